@@ -54,7 +54,7 @@ func TestAutopsyOutOfMemory(t *testing.T) {
 	s := newStage(t)
 	dir := memoryGroup(t, 128<<20)
 	s.ringrun("-n", "3", "-min-n", "2", "-restart", "never", "sh", "-c", p1Within, dir, trainerProg(t), "-steps", "60", "-eat", "p1").ends(0,
-		`^ringrun: worker 1 was killed for want of memory: \d+ MB in use, the limit is 134 MB$`)
+		`^ringrun: worker 1 was killed for lack of memory: \d+ MB in use, the limit is 134 MB$`)
 	s.ringrun("autopsy").ends(0,
 		`^p1 on host \S+ was killed by signal 9 \(out of memory: \d+ MB in use, the limit is 134 MB\), at .*; the others went on .* later, and ended well`)
 }

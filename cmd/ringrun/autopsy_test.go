@@ -110,7 +110,7 @@ func TestAutopsyOfTheLiving(t *testing.T) {
 	for _, arg := range []string{dirs[0], filepath.Dir(dirs[0]), run, run[:4]} {
 		s.ringrun("autopsy", arg).ends(0, `^run `+run+`, `)
 	}
-	s.ringrun("autopsy", "zz").ends(2, `there is no run zz, nor a folder of that name; there are `+run)
+	s.ringrun("autopsy", "zz").ends(2, `there is no run zz, nor a directory of that name; the known runs are `+run)
 	boxes, ends, bad, err := blackbox.ReadFolder(dirs[0])
 	if err != nil || len(boxes) != 2 || len(ends) != 2 || len(bad) > 0 {
 		t.Errorf("%d boxes, %v, %q, %v", len(boxes), ends, bad, err)
@@ -139,7 +139,7 @@ func TestAutopsyOfHosts(t *testing.T) {
 	elsewhere := &stage{t: t, dir: t.TempDir(), mark: s.mark, env: s.env}
 	elsewhere.env = append(elsewhere.env[:len(s.env):len(s.env)], "HOME="+elsewhere.dir, "XDG_RUNTIME_DIR="+elsewhere.dir)
 	elsewhere.ringrun("autopsy", "-H", "a,b").ends(2, `name the RUN`)
-	elsewhere.ringrun("autopsy", "-H", "a,b", "../"+run).ends(2, `is no name of a run`)
-	elsewhere.ringrun("autopsy", "-H", "a,b", "12345678").ends(1, `nothing is left of run 12345678: host a: it has no black boxes of that run; host b: `)
+	elsewhere.ringrun("autopsy", "-H", "a,b", "../"+run).ends(2, `not a valid name of a run`)
+	elsewhere.ringrun("autopsy", "-H", "a,b", "12345678").ends(1, `found no black boxes of run 12345678: host a: it has no black boxes of that run; host b: `)
 	elsewhere.ringrun("autopsy", "-H", "a,b", run).ends(0, `^p1 on host \S+ crashed: panic: `, `; from host a, host b`)
 }

@@ -81,7 +81,7 @@ func TestChaosFindsWhatIsBroken(t *testing.T) {
 	s.ringrun("chaos", "-n", "2", "-script", scriptFile(t, "kill p0 at step 1000"), trainerProg(t), "-steps", "20").ends(1,
 		`^ringrun: BROKEN: .*the program had ended before all faults had happened`)
 	s.ringrun("chaos", "-n", "2", "-hang", "300ms", "-timeout", "15s", "-script", scriptFile(t, "wait 1ms"), trainerProg(t), "-slow", "p1").ends(1,
-		`^ringrun: BROKEN: not over after 15s$`, `^ringrun: BROKEN: no step for \S+, though`)
+		`^ringrun: BROKEN: the run has not finished after 15s \(-timeout\)$`, `^ringrun: BROKEN: no step for \S+, though`)
 }
 
 func TestChaosUsage(t *testing.T) {
@@ -96,11 +96,11 @@ func TestChaosUsage(t *testing.T) {
 		{"chaos -n 0 true", 2, `-n 0: want 1 to`},
 		{"chaos -script /nonexistent true", 2, `-script: open /nonexistent`},
 		{"chaos -script " + scriptFile(t, "kill p9") + " true", 2, `-script .*: line 1, word 2: "p9", want a peer, p0 to p3`},
-		{"chaos -script x -seed 1 true", 2, `-script and -seed: which of the two\?`},
-		{"chaos -without rain true", 2, `-without rain: "rain" is no kind of fault`},
-		{"chaos -behind port true", 2, `-behind: "port": the first worker founds the run, and must be public`},
+		{"chaos -script x -seed 1 true", 2, `-script and -seed cannot be used together`},
+		{"chaos -without rain true", 2, `-without rain: "rain" is not a kind of fault`},
+		{"chaos -behind port true", 2, `-behind: "port": the first worker starts the run, so it must be public`},
 		{"chaos -behind public,moon true", 2, `-behind: "moon", want one of public, `},
-		{"chaos -behind public,cone -script " + scriptFile(t, "cut {p0} {p1} for 1s") + " true", 2, `-behind, -script .*: peers behind NATs cannot be cut apart`},
+		{"chaos -behind public,cone -script " + scriptFile(t, "cut {p0} {p1} for 1s") + " true", 2, `-behind, -script .*: the fault cut is not supported for peers behind NATs`},
 		{"witness", 2, `witness`},
 		{"-on-partition panic true", 2, `-on-partition panic: want pause, stop or prefer=ID`},
 	} {
@@ -120,7 +120,7 @@ func TestWitness(t *testing.T) {
 	s.ringrun("stop").ends(0)
 	l.ends(0)
 	w.ends(0, `^ringrun: witness of the run at `, `^ringrun: the run has ended`)
-	s.ringrun("witness", addr).ends(1, `nobody answers there`)
+	s.ringrun("witness", addr).ends(1, `nothing answers there`)
 }
 
 // The loop of "What one peer does" in docs/training.md does what that page says, although rank 0 dies and a

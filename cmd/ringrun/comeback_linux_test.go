@@ -15,7 +15,7 @@ import (
 // Stories of the set-up in home_linux_test.go: the cloud goes and comes back, and addresses change.
 
 const (
-	noDialable   = `^ringrun: the last peer that others could dial has gone: nobody can join`
+	noDialable   = `^ringrun: the last peer that accepted incoming connections has gone: no new peer can join`
 	keepsCalling = `nobody relays for this one, and nobody can join. It keeps calling at [\d.]+:7946: .* start the same command there again`
 )
 
@@ -47,7 +47,7 @@ func homesGoOn(t *testing.T, forwarded bool, options ...string) {
 	s.cloud.powerOff()
 	timed(t, 5*time.Second, "the homes say that the cloud has gone", said)
 	timed(t, 5*time.Second, "the homes train on without the machine", two)
-	if text := s.seenFrom(s.homes[0], 2); !strings.Contains(text, "no peer can be dialed") {
+	if text := s.seenFrom(s.homes[0], 2); !strings.Contains(text, "no peer accepts incoming connections") {
 		t.Errorf("ringrun status does not say that nobody can join:\n%s", text)
 	}
 
@@ -62,7 +62,7 @@ func homesGoOn(t *testing.T, forwarded bool, options ...string) {
 
 	two = lab.trainsAs(2)
 	s.inCloud.signal(syscall.SIGTERM)
-	s.inCloud.ends(0, `the last peer that others could dial was here.* Start the same command here again`)
+	s.inCloud.ends(0, `the last peer that accepted incoming connections belonged to this launcher.* Start the same command here again`)
 	two()
 	over(laptop, lab)
 }
@@ -159,7 +159,7 @@ func TestHomesOfDetachedCloud(t *testing.T) {
 	s.cloud.powerOff()
 	three := s.atHome[0].trainsAs(3)
 	s.restart("-detach")
-	s.inCloud.ends(0, `goes on: the workers here join it`)
+	s.inCloud.ends(0, `is still running: the workers here join it`)
 	three()
 	s.cloud.stops(s.atHome...)
 	if text := s.cloud.trains(args...).ends(0); strings.Contains(text, "looking for it") {
@@ -173,7 +173,7 @@ func TestHomesAfterDrain(t *testing.T) {
 	needLong(t)
 	s := newThreesome(t, false, []bool{false})
 	alone := s.atHome[0].trainsAs(1)
-	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer can be dialed: nobody can join`)
+	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer accepts incoming connections: no new peer can join`)
 	alone()
 	over(s.atHome[0], s.inCloud)
 }

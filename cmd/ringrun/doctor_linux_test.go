@@ -35,9 +35,9 @@ func TestDoctorHere(t *testing.T) {
 	s.ringrun("doctor", "-port", "70000").ends(2)
 	s.ringrun("doctor", "-H", "a:0").ends(2)
 	s.ringrun("doctor", "-network", "255.255.255.255/32").ends(1,
-		`^  fail +localhost +network +it has `, `^  cause:  none of its addresses is in the -network wanted$`)
+		`^  fail +localhost +network +it has `, `^  cause:  none of the host's addresses matches -network$`)
 	s.ringrun("doctor", "-network", "10.0.0.0/99").ends(2, `-network 10.0.0.0/99: `)
-	s.ringrun("doctor", "-cache", "here").ends(2, `-cache here: want a path`)
+	s.ringrun("doctor", "-cache", "here").ends(2, `-cache here: expected a path`)
 }
 
 func TestDoctorOutOfReach(t *testing.T) {
@@ -64,13 +64,13 @@ func TestDoctorBetweenHosts(t *testing.T) {
 			}
 		}, nil, `TCP 10\.77\.1\.2 → 10\.77\.2\.2; not by 172\.17\.0\.1 \(both have it\)$`},
 		{"a firewall that drops", true, func(n *network) { n.on("r", "rule add ipproto tcp to 10.77.2.2 blackhole") },
-			[]string{"fail a → b path: a firewall drops", "fail b → a path: a firewall drops the packets, or the way back"}, `let TCP and UDP from a to ports \d+-\d+ of b pass`},
+			[]string{"fail a → b path: a firewall silently drops", "fail b → a path: a firewall silently drops the packets or the replies"}, `let TCP and UDP from a to ports \d+-\d+ of b pass`},
 		{"a firewall that rejects", false, func(n *network) { n.on("r", "rule add ipproto tcp to 10.77.2.2 prohibit") },
-			[]string{"fail a → b path: a, or a router, knows no way", "fail b → a path: "}, `no route to host`},
+			[]string{"fail a → b path: a or a router has no route", "fail b → a path: "}, `no route to host`},
 		{"a firewall of its own", false, func(n *network) { n.on("a", "route add prohibit 10.77.2.2/32") },
 			[]string{"fail a → b path: a firewall forbids it", "fail b → a path: "}, `permission denied`},
 		{"no route", false, func(n *network) { n.on("a", "route del default") },
-			[]string{"fail a → b path: a, or a router, knows no way", "fail b → a path: a firewall drops the packets, or the way back"}, `network is unreachable`},
+			[]string{"fail a → b path: a or a router has no route", "fail b → a path: a firewall silently drops the packets or the replies"}, `network is unreachable`},
 		{"TCP only", true, func(n *network) { n.on("r", "rule add ipproto udp to 10.77.2.2 blackhole") },
 			[]string{"fail a → b UDP: TCP reaches 10.77.2.2 and UDP does not", "fail b → a UDP"}, ""},
 		{"a black hole for large packets", true, func(n *network) {

@@ -19,7 +19,7 @@ var ticketWord = regexp.MustCompile(`ringrun-ticket-[\w-]+`)
 // invite returns a ticket for the run on this stage.
 func (s *stage) invite(options ...string) string {
 	s.t.Helper()
-	return ticketWord.FindString(s.ringrun(append([]string{"ticket"}, options...)...).ends(0, `^ringrun: good until `))
+	return ticketWord.FindString(s.ringrun(append([]string{"ticket"}, options...)...).ends(0, `^ringrun: the ticket is good until `))
 }
 
 // reading runs ringrun with a standard input that has this text and does not end.
@@ -80,9 +80,9 @@ func TestGuest(t *testing.T) {
 			credential = string(found)
 		}
 	}
-	owner.ringrun("drain", "-forget", "p1").ends(1, `p1-\w+ is no guest's peer`)
+	owner.ringrun("drain", "-forget", "p1").ends(1, `p1-\w+ is not a guest's peer`)
 	alone := run.after(`^ringrun: view \d+: 2 peers`)
-	owner.ringrun("drain", "-forget", id).ends(0, `^ringrun: guest \w+ is shut out`)
+	owner.ringrun("drain", "-forget", id).ends(0, `^ringrun: guest \w+ is banned`)
 	guest.ends(0)
 	alone()
 	home.env = append(home.env, credential)
@@ -191,7 +191,7 @@ func TestTicketsUnderTLSNever(t *testing.T) {
 	run := server.trains("-network", "eth0", "-tls", "never")
 	at := run.until(1, `one more peer: ringrun -join (\S+)`)[0][1]
 	run.until(1, `step 1$`)
-	server.ringrun("ticket").ends(0, `-tls never, but the links .* are encrypted all the same`)
+	server.ringrun("ticket").ends(0, `-tls never, but the links .* are still encrypted`)
 	for _, join := range []string{at, server.ticket(), server.ticket("-owner")} {
 		other := i.at("public", slow.Line{})
 		if join == at {

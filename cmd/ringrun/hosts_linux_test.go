@@ -32,20 +32,20 @@ func TestHostsFrom(t *testing.T) {
 	l := s.ringrun("-hosts-from", "cat "+file, "-max-n", "3", trainerProg(t))
 	l.until(1, `^\[0\] step`)
 	list("a:1\nb:2 # new\n")
-	l.until(1, `^ringrun: host b is listed, with 2 slots$`)
+	l.until(1, `^ringrun: host b is now listed by -hosts-from, with 2 slots$`)
 	l.until(1, `^\[1\] step`)
 	l.until(1, `^\[2\] step`)
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	l.until(1, `^ringrun: -hosts-from cat .*: cat: .*: No such file or directory; its last list holds$`)
+	l.until(1, `^ringrun: -hosts-from cat .*: cat: .*: No such file or directory; keeping the last list of hosts$`)
 	list("dead:1\nb:2\n")
-	l.until(1, `^ringrun: -hosts-from cat .*: it answers again$`)
-	l.until(1, `^ringrun: host a is no longer listed: worker 0 is to leave$`)
+	l.until(1, `^ringrun: -hosts-from cat .*: the script works again$`)
+	l.until(1, `^ringrun: host a is no longer listed by -hosts-from: worker 0 is asked to leave$`)
 	l.until(2, `^ringrun: .*one more peer: `) // the first way in is gone
-	l.until(1, `^ringrun: host dead: ssh: connect to host dead port 22: Connection refused: .*; tried again in \S+s, and as long as it is listed$`)
+	l.until(1, `^ringrun: host dead: ssh: connect to host dead port 22: Connection refused: .*; retrying in \S+s, and for as long as the host is listed$`)
 	list("b:1\nc:1\nd:1\ne:1\n")
-	l.until(1, `^ringrun: host b has fewer slots: worker 2 is to leave$`)
+	l.until(1, `^ringrun: host b has fewer slots: worker 2 is asked to leave$`)
 	l.until(1, `^\[4\] step`)
 	time.Sleep(launcher.FirstPause / 2) // nothing tells what does not happen
 	l.signal(syscall.SIGTERM)
@@ -64,8 +64,8 @@ func TestHostsFromBegin(t *testing.T) {
 	s.ringrun("-hosts-from", "echo a:2", "-max-n", "1", prog).ends(0, `^\[0\] together`)
 	s.ringrun("-hosts-from", "echo oh >&2; exit 3", prog).ends(1, `^ringrun: -hosts-from echo oh >&2; exit 3: oh$`)
 	s.ringrun("-hosts-from", "echo", prog).ends(1, `^ringrun: -hosts-from echo: no host is named$`)
-	s.ringrun("-hosts-from", "echo", "-H", "a", prog).ends(2, `-hosts-from, and -H or -hostfile`)
-	s.ringrun("-hosts-from", "echo a", "-detach", prog).ends(2, `with -detach there is none`)
+	s.ringrun("-hosts-from", "echo", "-H", "a", prog).ends(2, `-hosts-from cannot be used together with -H or -hostfile`)
+	s.ringrun("-hosts-from", "echo a", "-detach", prog).ends(2, `cannot be used with -detach`)
 	l := s.ringrun("-hosts-from", "echo a; sleep 1000", prog)
 	s.untilRunning("sleep 1000")
 	l.signal(syscall.SIGKILL)
@@ -83,7 +83,7 @@ func TestHostComesBack(t *testing.T) {
 		}
 	}
 	l.until(1, `^ringrun: lost the agent on host b, and with it worker 1: `)
-	l.until(1, `^ringrun: host b: its agent is started again in \S+s$`)
+	l.until(1, `^ringrun: host b: restarting its agent in \S+s$`)
 	l.until(1, `^ringrun: view \d+: 2 peers \(p2 joined\)$`)
 	l.until(1, `^\[2\] waiting`)
 	l.signal(syscall.SIGINT)
@@ -103,7 +103,7 @@ func TestSilentHost(t *testing.T) {
 		}
 	}
 	kill(t, agent, syscall.SIGSTOP)
-	l.until(1, `^ringrun: host b does not answer, for \d(\.\d)?s: it is cut off, or overloaded; its workers are given up after 12s$`)
+	l.until(1, `^ringrun: host b has not answered for \d(\.\d)?s: it is unreachable or overloaded; its workers count as lost after 12s$`)
 	kill(t, agent, syscall.SIGCONT)
 	l.until(1, `^ringrun: host b answers again$`)
 	began := time.Now()
@@ -134,7 +134,7 @@ func TestSilentLauncher(t *testing.T) {
 	})
 	within(t, time.Since(began), 8*time.Second)
 	l.signal(syscall.SIGCONT)
-	l.ends(1, `^ringrun: host a: ringrun: no word from the launcher for 5s: its workers end here$`)
+	l.ends(1, `^ringrun: host a: ringrun: no message from the launcher for 5s: stopping its workers on this host$`)
 }
 
 // Whoever does not take the output of ringrun for a while does not cut it off.

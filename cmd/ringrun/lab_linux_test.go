@@ -238,7 +238,7 @@ func TestBareHosts(t *testing.T) {
 		took := time.Since(begin)
 		t.Logf("the %s start: %.2f s to the first step", tt.start, took.Seconds())
 		within(t, took, tt.limit)
-		r.ends(0, `^ringrun: p1 reaches p0 by 10\.71\.0\.2 \(eth1\), p0 reaches p1 by 10\.71\.0\.3 \(eth1\)$`)
+		r.ends(0, `^ringrun: p1 reaches p0 at 10\.71\.0\.2 \(eth1\), p0 reaches p1 at 10\.71\.0\.3 \(eth1\)$`)
 	}
 }
 
@@ -281,22 +281,22 @@ func TestManyNetworks(t *testing.T) {
 			l.hostsFile("a", "127.0.0.1 localhost\n127.0.1.1 a\n10.71.0.2 b\n")
 			l.hostsFile("b", "127.0.0.1 localhost\n127.0.1.1 b\n10.71.0.1 a\n")
 			l.up("", "b")
-		}, []string{"-H", "a,b"}, "p1 reaches p0 by 10.71.0.1 (eth1), p0 reaches p1 by 10.71.0.2 (eth1)"},
+		}, []string{"-H", "a,b"}, "p1 reaches p0 at 10.71.0.1 (eth1), p0 reaches p1 at 10.71.0.2 (eth1)"},
 		{"same bridge on both", []string{"a", "b"}, func(l *lab) {
 			docker(l)
 			l.join(1, true, false)
 			l.up("", "10.71.0.2")
-		}, []string{"-H", "localhost,b"}, "p1 reaches p0 by 10.71.0.1 (eth1), p0 reaches p1 by 10.71.0.2 (eth1)"},
+		}, []string{"-H", "localhost,b"}, "p1 reaches p0 at 10.71.0.1 (eth1), p0 reaches p1 at 10.71.0.2 (eth1)"},
 		{"IPv6 only", []string{"a", "b"}, func(l *lab) {
 			l.join(1, false, true)
 			l.up("", "fd00:71::2")
-		}, []string{"-H", "[fd00:71::1],[fd00:71::2]"}, "p1 reaches p0 by fd00:71::1 (eth1), p0 reaches p1 by fd00:71::2 (eth1)"},
+		}, []string{"-H", "[fd00:71::1],[fd00:71::2]"}, "p1 reaches p0 at fd00:71::1 (eth1), p0 reaches p1 at fd00:71::2 (eth1)"},
 		{"first network dead", []string{"a", "b"}, func(l *lab) {
 			l.join(1, true, false)
 			l.join(2, true, false)
 			l.in(labSwitch, "ip", "link", "set", "br1", "down") // all links are up, and nothing arrives
 			l.up("", "10.72.0.2")
-		}, []string{"-H", "a,b"}, "p1 reaches p0 by 10.72.0.1 (eth2), p0 reaches p1 by 10.72.0.2 (eth2)"},
+		}, []string{"-H", "a,b"}, "p1 reaches p0 at 10.72.0.1 (eth2), p0 reaches p1 at 10.72.0.2 (eth2)"},
 		{"ssh's network is not for the others", []string{"a", "b", "c"}, func(l *lab) {
 			l.join(1, true, false)
 			l.join(2, true, false)
@@ -304,12 +304,12 @@ func TestManyNetworks(t *testing.T) {
 				l.in(labSwitch, "bridge", "link", "set", "dev", l.port(1, host), "isolated", "on")
 			}
 			l.up("", "10.71.0.2", "10.71.0.3")
-		}, []string{"-H", "a,b,c"}, "p0 is reached by 10.72.0.1 (eth2), p1 by 10.72.0.2 (eth2), p2 by 10.72.0.3 (eth2)"},
+		}, []string{"-H", "a,b,c"}, "p0 is reached at 10.72.0.1 (eth2), p1 at 10.72.0.2 (eth2), p2 at 10.72.0.3 (eth2)"},
 		{"the user knows better", []string{"a", "b"}, func(l *lab) {
 			l.join(1, true, true)
 			l.join(2, true, false)
 			l.up("", "10.71.0.2")
-		}, []string{"-network", "eth2", "-H", "a,b"}, "p1 reaches p0 by 10.72.0.1 (eth2), p0 reaches p1 by 10.72.0.2 (eth2)"},
+		}, []string{"-network", "eth2", "-H", "a,b"}, "p1 reaches p0 at 10.72.0.1 (eth2), p0 reaches p1 at 10.72.0.2 (eth2)"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.name != "own name is loopback" && tt.name != "same bridge on both" {
@@ -338,5 +338,5 @@ func TestNoWay(t *testing.T) {
 	l.launch("here", l.self(), "-H", "a,b", workerProg(t)).ends(1,
 		`^ringrun: no other host reaches host a: 10\.71\.0\.2 \(eth1\): no (answer|route); does a firewall let TCP through between the hosts\? \(ringrun doctor `)
 	l.launch("here", l.self(), "-network", "10.99.0.0/16", "-H", "a,b", workerProg(t)).ends(1,
-		`^ringrun: host [ab] has no address in the -network wanted; it has 10\.71\.0\.[23] \(eth1\) \(ringrun doctor `)
+		`^ringrun: host [ab] has no address that matches -network; it has 10\.71\.0\.[23] \(eth1\) \(ringrun doctor `)
 }

@@ -73,14 +73,14 @@ func main() {
 	os.Exit(console.ExitCode(err))
 }
 
-const description = `PROG is a program, python3 and a script, or Go code that is built first: a folder with a main
-package, or a .go file. Options stand before PROG; all that follows it belongs to PROG.
+const description = `PROG is an executable, python3 followed by a script, or Go code that is built first: a directory with a main
+package, or a .go file. Put ringrun's options before PROG; everything after PROG is passed to it.
 
-Words:
-  peer    a member of the group that trains the model, with a copy of it
+Terms:
+  peer    a member of the group that trains the model; each has a copy
   worker  the process of a peer: PROG, as ringrun has started it
   host    a machine; it has a slot for each worker
-  view    the list of peers; its number grows when one comes or goes
+  view    the numbered list of peers; it changes when a peer joins or leaves
   step    one update of the model, from the gradients of all peers
   pass    one peer's forward and backward computation; a step has one or more
 
@@ -88,14 +88,14 @@ Examples:
   ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this host
   ringrun -n 4 python3 train.py              the same for a PyTorch script
   ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
-  ringrun -join 127.0.0.1:41234 ./cmd/mnist  one more peer for that run
-  ringrun status                             how the run on this host goes`
+  ringrun -join 127.0.0.1:41234 ./cmd/mnist  add a peer to an existing run
+  ringrun status                             show the run on this host`
 
 const notes = `ringrun COMMAND -h explains a command, and ringrun --version prints the version.
 
 Each line of output begins with the number of its worker, or with "ringrun:". Ctrl-C lets the workers finish their
-step and write a last checkpoint; a second one, or the end of -grace, kills them. A worker that dies does not end
-the run: the others go on, and -restart says how often it is replaced.
+step and write a last checkpoint; a second Ctrl-C, or the end of -grace, kills them. A worker that dies does not end
+the run: the other workers continue, and -restart sets how often it is replaced.
 
 ` + launcher.ExitStatus
 
@@ -116,7 +116,7 @@ func newCommand() *cli.Command {
 
 	const others = "Other commands"
 	all.Commands = slices.Concat(
-		cmdline.Topic("Commands for the run at ADDR, which may be a ticket, or else the only one here",
+		cmdline.Topic("Commands for a live run (ADDR: a peer or a ticket; default: the only run here)",
 			control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
 			runs.TraceCommand(), runs.TicketCommand(), control.StopCommand(), control.DrainCommand(), control.WitnessCommand()),
 		cmdline.Topic("Commands for before and after a run",
@@ -130,8 +130,8 @@ func newCommand() *cli.Command {
 	}
 	all.ConfigureShellCompletionCommand = func(c *cli.Command) {
 		c.Hidden, c.Category, c.ArgsUsage = false, others, "SHELL"
-		c.Usage = "print a script with which bash, zsh, fish or pwsh completes options"
-		c.Description = "Let the shell read it when it starts, for example in ~/.bashrc:\n\n  source <(ringrun completion bash)"
+		c.Usage = "print a completion script for bash, zsh, fish or pwsh"
+		c.Description = "Load the script when the shell starts, for example in ~/.bashrc:\n\n  source <(ringrun completion bash)"
 	}
 	return all
 }
@@ -204,29 +204,29 @@ const manualTail = `
 # ENVIRONMENT
 
 **RINGRUN_SECRET**
-: the secret of the run, in hex, where -secret-file names none
+: the secret of the run, in hex, unless -secret-file is given
 
 **XDG_STATE_HOME**, **XDG_CACHE_HOME**, **XDG_RUNTIME_DIR**
-: where the folders below are; relative paths are ignored
+: the locations of the directories under FILES; relative paths are ignored
 
 **SLURM_JOB_ID**, …
-: within a job of Slurm, the hosts are those of the job
+: inside a Slurm job, ringrun uses the job's nodes as hosts
 
 **NO_COLOR**
-: no colours on a terminal
+: disables colours on a terminal
 
-Workers have RANK, WORLD\_SIZE and the other variables of torchrun, and what begins with RINGRUN\_ for the library.
+Workers get RANK, WORLD\_SIZE and the other environment variables of torchrun. Variables that begin with RINGRUN\_ configure the library.
 
 # FILES
 
 **~/.local/state/ringrun/RUN**
-: black boxes of the last runs, and with -detach what the workers write
+: black boxes of the last runs, and with -detach the output of the workers
 
 **~/.local/state/ringrun/runs**
-: addresses and secrets of runs that go on, used tickets and forgotten guests; for this user only
+: addresses and secrets of live runs, used tickets and banned guests; readable by this user only
 
 **~/.cache/ringrun**
-: programs that were built here, and copies for this host
+: programs that were built here, or copied here from another host
 
 # SEE ALSO
 

@@ -78,8 +78,8 @@ func TestConfigFile(t *testing.T) {
 	for text, want := range map[string]string{
 		"n: 2\nspeed: 3\n": `line 2: there is no option "speed"`,
 		"n: two\n":         `line 1: n: .*"two"`,
-		"- n\n":            `want lines of the form option: value`,
-		"n: {a: 1}\n":      `line 1: n: want a value or a list`,
+		"- n\n":            `expected lines of the form option: value`,
+		"n: {a: 1}\n":      `line 1: n: expected a value or a list`,
 		"n: [\n":           `yaml: line`,
 		"config: x\n":      `there is no option "config"`,
 		"n: 1\n":           `^ringrun: no PROG`,
@@ -246,12 +246,12 @@ func TestPlan(t *testing.T) {
 	}
 	s.ringrun("plan", "-n", "2", "-stages", layers, "-bandwidth", "1Gbit").ends(0, `^1 +block\.7 to block\.12 +1 `, `^ 1 ·+░+█`, `^Cut the model: `)
 	for args, want := range map[string]string{
-		"plan -stages x -params 1M": `-params does not go with -stages`, "plan -stages 2": `-stages takes a file`, "plan -micro 4": `need -stages`,
+		"plan -stages x -params 1M": `-params cannot be used with -stages`, "plan -stages 2": `-stages takes a file`, "plan -micro 4": `need -stages`,
 		"plan -params 1M -tables 1M": `-tables and -row-length need -rows`, "plan -params 1M -compute 1s -n 1 -rows 1M": `1000000 touched rows, but`,
-		"plan": `-params: how many parameters`, "plan -params 1M": `-compute: what does a step`, "plan -params 1M -compute 1s": `-bandwidth: what do the links`,
+		"plan": `-params is missing`, "plan -params 1M": `-compute is missing`, "plan -params 1M -compute 1s": `-bandwidth is missing`,
 		"plan -params x": `"x" is not a number such as 25M`, "plan -params 1M -compute 1s -bandwidth 3": `"3": bits or bytes`,
 		"plan -params 1M -compute 1s -bandwidth 1Gbit -codec zstd": `codec "zstd"`, "plan -batch-policy x": `want constant, scale`,
-		"plan -plot x.png": `want an \.svg`, "plan -params 1M -bucket 0": `-bucket 0: want`, "plan -params 1M -compute 1s -bandwidth 1Gbit -n 0": `-n 0: want at least 1`,
+		"plan -plot x.png": `must end in \.svg`, "plan -params 1M -bucket 0": `-bucket 0: must be`, "plan -params 1M -compute 1s -bandwidth 1Gbit -n 0": `-n 0: want at least 1`,
 	} {
 		s.ringrun(strings.Fields(args)...).ends(2, want)
 	}
@@ -277,5 +277,5 @@ func TestPlanFromARun(t *testing.T) {
 		return
 	}
 	plan.ends(0, `^4 peers, 1 on each host; .*codec raw; `+atLeast20ms+` of computation in a step; links of `,
-		`^the run of 2 peers takes `+atLeast20ms+` a step \(\d+ steps seen\); the model says `)
+		`^the run of 2 peers takes `+atLeast20ms+` a step \(\d+ steps seen\); the prediction is `)
 }

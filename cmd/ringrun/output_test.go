@@ -19,7 +19,7 @@ func TestDetach(t *testing.T) {
 			state := t.TempDir()
 			s.env = append(s.env, "XDG_STATE_HOME="+state, "TEST_SESSION=1")
 			s.ringrun("-H", hosts, "-detach", trainerProg(t)).ends(0,
-				`^ringrun: 3 workers go on without this launcher; see ringrun status \d+\.\d`)
+				`^ringrun: 3 workers keep running without this launcher; see ringrun status \d+\.\d`)
 			follow := s.ringrun("logs", "-f")
 			follow.until(3, `^\[\d\] step \d1$`)
 			if err := os.RemoveAll(filepath.Join(s.dir, "ringrun")); err != nil { // XDG_RUNTIME_DIR, when the user has logged out
@@ -29,7 +29,7 @@ func TestDetach(t *testing.T) {
 			s.ringrun("logs").ends(0, `^\[0\] step 1$`, `^\[2\] step 1$`)
 			s.ringrun("stop").ends(0, `^ringrun: asking 3 peers to end$`)
 			follow.ends(0)
-			s.ringrun("status").ends(2, `no run of this user goes on here`)
+			s.ringrun("status").ends(2, `this user has no live run on this host`)
 			logs, _ := filepath.Glob(filepath.Join(state, "ringrun", "*", "worker-2.log"))
 			if len(logs) != 1 {
 				t.Fatalf("logs of worker 2: %q", logs)
@@ -50,7 +50,7 @@ func TestOutput(t *testing.T) {
 	if err != nil || !strings.Contains(string(b), "xxxxxxxxxx.\nno end\n") {
 		t.Errorf("worker 1 wrote %q, %v", b, err)
 	}
-	s.ringrun("-output", "/proc/none", workerProg(t)).ends(1, `^ringrun: worker 0 does not start on host localhost: a folder for the output: `)
+	s.ringrun("-output", "/proc/none", workerProg(t)).ends(1, `^ringrun: worker 0 cannot start on host localhost: create the output directory: `)
 }
 
 // With -log-format json nothing that a run writes is anything but an object: not
@@ -94,7 +94,7 @@ func TestOutputLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := s.ringrun("-n", "2", "-output", out, trainerProg(t))
-	l.until(1, `^ringrun: \S+/worker-1.log: no space left on device: what worker 1 prints is not kept until it can be; training goes on$`)
+	l.until(1, `^ringrun: \S+/worker-1.log: no space left on device: the output of worker 1 is not saved until the file can be written again; training continues$`)
 	lost := regexp.MustCompile(`(?m)^\d+ bytes that p1-\w+ printed are missing in \S+/worker-1.log on host \S+: no space left on device$`)
 	eventually(t, "a status that says what is lost", func() bool { return lost.MatchString(s.ringrun("status").ends(0)) })
 	l.signal(syscall.SIGTERM)

@@ -150,7 +150,7 @@ func TestPythonEmbeddings(t *testing.T) {
 	s.slowDown()
 	l := s.train("-n 2", "compare,tables,accumulate,twice --epochs 6 --count 350") // every batch has over 100 rows, whichever status sees
 	l.until(1, `step 3 of 2 peers`)
-	s.ringrun("status").ends(0, `^gradients travelled as rows in the last step: \d{3} of 36000 `)
+	s.ringrun("status").ends(0, `^gradients were sent as sparse rows in the last step: \d{3} of 36000 `)
 	s.speedUp()
 	neverDiverged(t, l.ends(0, `as one process`), 2)
 }

@@ -195,7 +195,7 @@ func TestOtherPlatform(t *testing.T) {
 	parallel(t)
 	s := newStage(t).withNewHosts().withUname("apple", "Darwin arm64")
 	s.ringrun("-H", "localhost,apple", workerProg(t)).ends(1,
-		`^ringrun: host apple is darwin/arm64, and \S+/worker is for `+remote.ThisPlatform+`: give its Go code \(a folder with a main package\), `+
+		`^ringrun: host apple is darwin/arm64, and \S+/worker is for `+remote.ThisPlatform+`: give its Go code \(a directory with a main package\), `+
 			`which is then built for each host, or an executable for darwin/arm64 \(ringrun doctor `)
 	if _, err := os.Stat("/usr/bin/go"); err == nil {
 		return // cannot be taken from PATH
@@ -266,9 +266,9 @@ func TestSlurmMistakes(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
 	s.env = append(s.env, "SLURM_JOB_ID=7", "SLURM_JOB_NODELIST=n1", "PATH="+t.TempDir())
-	s.ringrun(workerProg(t)).ends(1, `srun is not in PATH; add it \(module load slurm\).* \(ringrun doctor tells more\)$`)
+	s.ringrun(workerProg(t)).ends(1, `srun is not in PATH; add it \(module load slurm\).* \(ringrun doctor gives details\)$`)
 	s.ringrun("-H", "localhost:2", workerProg(t), "-env").ends(0, `^\[1\] HOME=`)
 
 	s.env = append(s.env, "SLURM_STEP_ID=0", "SLURM_STEP_NUM_TASKS=3", "SLURM_STEP_NODELIST=localhost", "SLURM_PROCID=0")
-	s.ringrun("-detach", workerProg(t)).ends(2, `^ringrun: -detach: Slurm ends what a task of a step leaves behind`)
+	s.ringrun("-detach", workerProg(t)).ends(2, `^ringrun: -detach cannot be used under srun`)
 }

@@ -17,7 +17,7 @@ func TestRestart(t *testing.T) {
 	l.until(2, `^\[\d\] step`)
 	kill(t, s.pidOf("p1-"), syscall.SIGKILL)
 	l.until(1, `^ringrun: worker 1 was killed by SIGKILL$`)
-	l.until(1, `^ringrun: worker 1 \(killed by SIGKILL\): starts again in \S+s as worker 2, 1 of 3$`)
+	l.until(1, `^ringrun: worker 1 \(killed by SIGKILL\): starts again in \S+s as worker 2, restart 1 of 3$`)
 	l.until(1, `^ringrun: view \d+: 2 peers \(p2 joined\)$`)
 	l.until(1, `^\[2\] step`)
 	s.ringrun("stop", "-grace", "1ms").ends(0, `^ringrun: killing 2 peers$`)
@@ -103,7 +103,7 @@ func TestMinAndMax(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
 	l := s.ringrun("-n", "2", "-min-n", "2", "-max-n", "2", "-lease", "1m", trainerProg(t))
-	addr := l.until(1, `^ringrun: listening; one more peer: ringrun -join (\S+) `)[0][1]
+	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(2, `^\[\d\] step`)
 	third := s.ringrun("-join", addr, trainerProg(t))
 	third.until(1, `the group has as many peers as it may have: this one waits until one of them leaves`)
@@ -113,9 +113,9 @@ func TestMinAndMax(t *testing.T) {
 	l.signal(syscall.SIGCONT)
 	id := l.until(1, `^ringrun: view \d+: 2 peers \(.*[(\s](\S+-\w{8}) joined\)$`)[0][1]
 	l.until(1, `^ringrun: worker 1 .* starts again .* as worker 2`)
-	l.until(1, `^ringrun: worker 2 waits: the run has the 2 peers of -max-n$`)
+	l.until(1, `^ringrun: worker 2 waits to start: the run already has the 2 peers that -max-n allows$`)
 	s.ringrun("drain", "-at", addr, id).ends(0)
-	l.until(1, `^ringrun: 1 peer in view \d+, and -min-n is 2: nobody trains until there are more, for at most 1m0s$`)
+	l.until(1, `^ringrun: 1 peer in view \d+, but -min-n is 2: training is paused until more peers join, for at most 1m0s$`)
 	l.until(1, `^\[2\] step`)
 	l.signal(syscall.SIGTERM)
 	l.ends(128 + int(syscall.SIGTERM))

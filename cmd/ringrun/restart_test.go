@@ -13,7 +13,7 @@ import (
 func TestRestartEnds(t *testing.T) {
 	parallel(t)
 	l := newStage(t).ringrun("-n", "2", "-restart", "1", workerProg(t), "-stay", "p0", "-exit", "3", "-why", "cannot count")
-	l.until(1, `^ringrun: worker 1 \(with status 3\): starts again in .* as worker 2, 1 of 1$`)
+	l.until(1, `^ringrun: worker 1 \(with status 3\): starts again in .* as worker 2, restart 1 of 1$`)
 	l.until(1, `^ringrun: worker 2 \(with status 3\): its slot on host localhost has lost 2 workers within \d+(\.\d)?s, `+
 		`and stays empty for 20m0s \(-restart 1\)$`)
 	l.endStaying("0")

@@ -24,7 +24,7 @@ func TestRun(t *testing.T) {
 	}
 	text = newStage(t).ringrun("-n", "3", workerProg(t), "--", "a", "-b").ends(0,
 		`^\[0\] together p0-\w{4} \[a -b\]`, `^\[1\] together p1-\w{4} `, `^\[2\] together p2-\w{4} `,
-		`^ringrun: listening; one more peer: ringrun -join 127\.0\.0\.1:\d+ `)
+		`^ringrun: listening; to add one more peer: ringrun -join 127\.0\.0\.1:\d+ `)
 	if n := strings.Count(text, "view 2: 3 peers"); n != 1 {
 		t.Errorf("view 2 is told %d times, want once:\n%s", n, text)
 	}
@@ -75,22 +75,22 @@ func TestUsage(t *testing.T) {
 		{"-frobnicate " + prog, 2, `-frobnicate`},
 		{"-transport udp " + prog, 2, `-transport udp: want auto, shm, tcp, rtc`},
 		{"-codec mp3 " + prog, 2, `-codec mp3: want raw, half, zstd`},
-		{"-n 2 -min-n 3 -max-n 2 " + prog, 2, `-min-n 3: want at most 2`},
+		{"-n 2 -min-n 3 -max-n 2 " + prog, 2, `-min-n 3: must be at most 2`},
 		{"-secure 2 " + prog, 2, `-secure 2: want at least 3`},
 		{"-port 70000 " + prog, 2, `-port 70000`},
-		{"-n 3 -max-n 2 " + prog, 2, `-max-n 2: want at least 3`},
-		{"-n 3 -shares 2,1 " + prog, 2, `-shares 2,1: for 2 peers, and there will be 3 workers`},
-		{"-restart often " + prog, 2, `-restart often: want a number of times, or never`},
+		{"-n 3 -max-n 2 " + prog, 2, `-max-n 2: must be at least 3`},
+		{"-n 3 -shares 2,1 " + prog, 2, `-shares 2,1: the shares are for 2 peers, but the run will have 3 workers`},
+		{"-restart often " + prog, 2, `-restart often: expected a number of times, or never`},
 		{"-elastic-timeout -1s " + prog, 2, `-elastic-timeout -1s: want 0 or more`},
 		{"-silence 1ms " + prog, 2, `-silence 1ms`},
 		{"-grace 1ms " + prog, 2, `-grace 1ms: want at least 100ms`},
 		{"-batch-policy half " + prog, 2, `-batch-policy half: want constant, scale`},
 		{"-on-divergence wait " + prog, 2, `-on-divergence wait: want heal, stop`},
-		{"-audit a -detach " + prog, 2, `-audit a: the launcher writes it`},
+		{"-audit a -detach " + prog, 2, `-audit a cannot be used with -detach`},
 		{"-audit /nonexistent/a " + prog, 1, `-audit: open /nonexistent/a`},
 		{"audit", 2, `no FILE`},
 		{"audit /nonexistent", 1, `/nonexistent`},
-		{"drain", 2, `which PEER`},
+		{"drain", 2, `give either the PEER`},
 		{"-join nowhere " + prog, 2, `-join nowhere: "nowhere" is not host:port`},
 		{"-H a:0 " + prog, 2, `-H a:0: .*"0" is not a number of slots`},
 		{"-H localhost:2 -n 3 " + prog, 2, `-n 3: the hosts have only 2 slots`},
@@ -100,9 +100,9 @@ func TestUsage(t *testing.T) {
 		{"no-such-program", 1, `no such program: no-such-program is neither in PATH`},
 		{"./no-such-program", 1, `no such program: \./no-such-program`},
 		{notExec, 1, `is not executable`},
-		{notProgram, 1, `worker 0 does not start on host localhost: .*exec format error`},
-		{"./testdata/empty", 1, `folder \./testdata/empty has no Go files`},
-		{"./testdata/library", 1, `folder \./testdata/library has package library, not a main package`},
+		{notProgram, 1, `worker 0 cannot start on host localhost: .*exec format error`},
+		{"./testdata/empty", 1, `directory \./testdata/empty has no Go files`},
+		{"./testdata/library", 1, `directory \./testdata/library has package library, not a main package`},
 		{"./testdata/broken", 1, `\./testdata/broken does not build`},
 	} {
 		t.Run(tt.args, func(t *testing.T) {
@@ -154,7 +154,7 @@ func TestFounderDies(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", workerProg(t), "-on", "p0", "-early", "4").ends(1,
-		`^ringrun: the founder, worker 0, ended before it could be joined \(with status 4\): last complaint$`)
+		`^ringrun: worker 0, which starts the run, ended before other workers could join it \(with status 4\): last complaint$`)
 	s.ringrun("-n", "2", "false").ends(1, `does it call elastic\.Run\?`)
 }
 
@@ -165,7 +165,7 @@ func TestNothingToTrain(t *testing.T) {
 	if text := s.ringrun("echo", "8 (91.6 %)").ends(0, `^\[0\] 8 \(91.6 %\)$`); strings.Contains(text, "ringrun:") {
 		t.Errorf("more is said than the program's own words:\n%s", text)
 	}
-	s.ringrun("-n", "3", workerProg(t), "-early", "0").ends(0, `^ringrun: worker 0 has ended well without elastic.Run: .* the others were not started$`)
+	s.ringrun("-n", "3", workerProg(t), "-early", "0").ends(0, `^ringrun: worker 0 exited with status 0 without calling elastic.Run: .* the other workers were not started$`)
 }
 
 func TestPort(t *testing.T) {
@@ -177,7 +177,7 @@ func TestPort(t *testing.T) {
 	}
 	begin := time.Now()
 	newStage(t).ringrun("-n", "2", "-port", port, workerProg(t)).ends(1,
-		`ended before it could be joined .*address already in use`)
+		`ended before other workers could join it .*address already in use`)
 	within(t, time.Since(begin), 10*time.Second)
 	l.Close()
 	newStage(t).ringrun("-n", "2", "-port", port, workerProg(t)).ends(0, `-join 127\.0\.0\.1:`+port+` `)
@@ -207,10 +207,10 @@ func TestJoin(t *testing.T) {
 	s.ringrun("-join", "localhost:"+port, workerProg(t)).ends(0)
 
 	stranger := newStage(t)
-	stranger.ringrun("-join", addr, workerProg(t)).ends(1, `^ringrun: -join `+regexp.QuoteMeta(addr)+`: somebody listens there, .*-secret-file`)
+	stranger.ringrun("-join", addr, workerProg(t)).ends(1, `^ringrun: -join `+regexp.QuoteMeta(addr)+`: something listens there, .*-secret-file`)
 	founder.signal(syscall.SIGTERM)
 	founder.ends(128+int(syscall.SIGTERM), `^\[0\] got terminated$`)
-	s.ringrun("-join", addr, workerProg(t)).ends(1, `^ringrun: -join `+regexp.QuoteMeta(addr)+`: nobody answers there: `)
+	s.ringrun("-join", addr, workerProg(t)).ends(1, `^ringrun: -join `+regexp.QuoteMeta(addr)+`: nothing answers there: `)
 	if left, _ := filepath.Glob(filepath.Join(s.dir, ".local", "state", "ringrun", "runs", "*")); len(left) > 0 {
 		t.Errorf("records are left: %q", left)
 	}
@@ -257,7 +257,7 @@ func TestSecretFile(t *testing.T) {
 	s.env = append(s.env, "RINGRUN_SECRET="+strings.Repeat("ab", 32))
 	s.ringrun(workerProg(t), "-env").ends(0, want)
 	s.env = append(s.env, "RINGRUN_SECRET=abcd")
-	s.ringrun(workerProg(t), "-env").ends(1, `^ringrun: RINGRUN_SECRET: want at least 16 bytes in hex: `)
+	s.ringrun(workerProg(t), "-env").ends(1, `^ringrun: RINGRUN_SECRET: expected at least 16 bytes in hex: `)
 }
 
 func TestReplayWithOtherSamples(t *testing.T) {
@@ -268,7 +268,7 @@ func TestReplayWithOtherSamples(t *testing.T) {
 {"kind":"st`, 0o600)
 	l := s.ringrun("-replay", s.dir+"/audit", trainerProg(t), "-data", "1000")
 	l.until(1, `-replay: line 3 of \S+ is cut off`)
-	l.until(1, `will not reach the same bits: the number of samples was 40 and is 1000`)
+	l.until(1, `will not reproduce the recorded run bit for bit: the number of samples was 40 and is 1000`)
 	l.signal(syscall.SIGINT)
 	l.wait()
 }

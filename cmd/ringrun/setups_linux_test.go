@@ -104,16 +104,16 @@ func (s *stage) script(script string) *command {
 }
 
 var brokenOptions = []setup{
-	{name: "hostfile with a bad line", see: "want slots=N", do: "after the name of the host",
+	{name: "hostfile with a bad line", see: "expected slots=N", do: "after the name of the host",
 		begin: func(t *testing.T) *command {
 			return with("-hostfile", checks.TempFile(t, "a slots=2\nb gpus=2\n", 0o600), "true")(t)
 		}},
 	{name: "too many slots", see: "has more than 16384 slots", do: "is the number right?", begin: with("-H", "a:20000000", "true")},
 	{name: "no slots", see: "is not a number of slots", do: "1 or more", begin: with("-H", "a:0", "true")},
 	{name: "more workers than slots", see: "the hosts have only 2 slots", do: "give them more", begin: with("-H", "a,b", "-n", "3", "true")},
-	{name: "short secret", see: "want at least 16 bytes", do: "openssl rand -hex 32",
+	{name: "short secret", see: "expected at least 16 bytes", do: "openssl rand -hex 32",
 		begin: in(`RINGRUN_SECRET=abcd exec "$RINGRUN" "$WORKER"`)},
-	{name: "short secret in a file", see: "want at least 16", do: "openssl rand -hex 32",
+	{name: "short secret in a file", see: "expected at least 16", do: "openssl rand -hex 32",
 		begin: func(t *testing.T) *command {
 			return with("-secret-file", checks.TempFile(t, "sesame", 0o600), "true")(t)
 		}},
@@ -144,10 +144,10 @@ var brokenPrograms = []setup{
 		begin: func(t *testing.T) *command { return with(checks.TempFile(t, foreignProgram(), 0o700))(t) }},
 	{name: "program is a text", see: "exec format error", do: "build it for this host",
 		begin: func(t *testing.T) *command { return with(checks.TempFile(t, "x", 0o700))(t) }},
-	{name: "interpreter is not there", see: "it is gone, or the interpreter", do: "CGO_ENABLED=0",
+	{name: "interpreter is not there", see: "the file is missing, or the interpreter", do: "CGO_ENABLED=0",
 		begin: func(t *testing.T) *command { return with(checks.TempFile(t, "#!/no/such/interpreter\n", 0o700))(t) }},
-	{name: "Go code does not compile", see: "does not build", do: "correct what the compiler says above", begin: with("./testdata/broken")},
-	{name: "program ends without a word", see: "ended before it could be joined", do: "does it call elastic.Run?", begin: with("-n", "2", "false")},
+	{name: "Go code does not compile", see: "does not build", do: "fix the compiler errors above", begin: with("./testdata/broken")},
+	{name: "program ends without a word", see: "ended before other workers could join it", do: "does it call elastic.Run?", begin: with("-n", "2", "false")},
 	{name: "program never joins", idle: true, see: "has not called elastic.Run", do: "Ctrl-C ends it",
 		begin: func(t *testing.T) *command {
 			l := with("-n", "2", workerProg(t), "-mute")(t)
@@ -167,7 +167,7 @@ func foreignProgram() string {
 }
 
 var brokenRuns = []setup{
-	{name: "nobody listens", see: "nobody answers there", do: "is the address right", begin: with("-join", "127.0.0.1:1", "true")},
+	{name: "nobody listens", see: "nothing answers there", do: "is the address right", begin: with("-join", "127.0.0.1:1", "true")},
 	{name: "nobody listens, and the secret is known", see: "no process listens there", do: "is the address right", slow: true,
 		begin: in(`RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` exec "$RINGRUN" -join 127.0.0.1:1 "$TRAINER"`)},
 	{name: "another program listens", idle: true, see: "it takes the connection and says nothing", do: "is that a ringrun peer's address",
@@ -195,7 +195,7 @@ var brokenRuns = []setup{
 			f.stop()
 			return newStage(t).ringrun("-join", ticket, trainerProg(t))
 		}},
-	{name: "run is over", see: "nobody answers there", do: "does that run still go on",
+	{name: "run is over", see: "nothing answers there", do: "is that run still running",
 		begin: func(t *testing.T) *command {
 			f := founder(t)
 			f.stop()
@@ -272,14 +272,14 @@ var brokenHosts = []setup{
 	{name: "login hangs", idle: true, see: "no answer within 9s", do: "ssh -v silent true", begin: onHosts("silent")},
 	{name: "login script starts another shell", see: "does not answer as a POSIX shell does", do: "ssh chatty sh -c true", begin: onHosts("chatty")},
 	{name: "disk full there", see: "are needed: make room there", do: "-cache DIR", begin: onDisk("size=1m")},
-	{name: "folder read-only there", see: "the file system of its cache folder cannot be written", do: "remount,rw", begin: onDisk("ro")},
+	{name: "folder read-only there", see: "the file system of its cache directory cannot be written", do: "remount,rw", begin: onDisk("ro")},
 	{name: "folder noexec there", see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
-	{name: "no home there", see: "that user has no home folder there", do: "-cache DIR", begin: onHosts("homeless")},
+	{name: "no home there", see: "that user has no home directory there", do: "-cache DIR", begin: onHosts("homeless")},
 	{name: "shared memory between hosts", see: "transport shm does not reach so far", do: "auto does", slow: true,
 		begin: func(t *testing.T) *command {
 			return newStage(t).withNetwork(newNetwork(t)).ringrun("-H", "a,b", "-transport", "shm", trainerProg(t), "-steps", "5")
 		}},
-	{name: "firewall between hosts", see: "no other host reaches host a", do: "does a firewall let TCP through", also: "ringrun doctor -H a,b tells more", slow: true,
+	{name: "firewall between hosts", see: "no other host reaches host a", do: "does a firewall let TCP through", also: "ringrun doctor -H a,b gives details", slow: true,
 		begin: func(t *testing.T) *command {
 			n := newNetwork(t)
 			n.on("r", "route add blackhole 10.77.1.2/32")

@@ -19,8 +19,8 @@ func TestCopyGoesOn(t *testing.T) {
 	parallel(t)
 	s := newStage(t).withNewHosts()
 	s.ringrun("-H", "cut", workerProg(t), "-env").ends(0,
-		`^ringrun: host cut: copy \S+: cut off: client_loop: send disconnect: Broken pipe; trying again$`,
-		`^ringrun: copying \S+ \(\d+\.\d MB, going on after [1-9]\d*\.\d MB\) to cut$`, `^\[0\] HOME=`)
+		`^ringrun: host cut: copy \S+: interrupted: client_loop: send disconnect: Broken pipe; trying again$`,
+		`^ringrun: copying \S+ \(\d+\.\d MB, resuming after [1-9]\d*\.\d MB\) to cut$`, `^\[0\] HOME=`)
 	if left, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/cut/.cache/ringrun/*/*.part.*"); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}
@@ -42,8 +42,8 @@ func TestCopyOfAnother(t *testing.T) {
 		left []byte
 		want []string
 	}{
-		"good":     {whole[:1e6], []string{"going on after 1.0 MB"}},
-		"damaged":  {make([]byte, 1e6), []string{"going on after 1.0 MB", "arrived damaged", "trying again", "copying prog (2.0 MB) to here"}},
+		"good":     {whole[:1e6], []string{"resuming after 1.0 MB"}},
+		"damaged":  {make([]byte, 1e6), []string{"resuming after 1.0 MB", "arrived damaged", "trying again", "copying prog (2.0 MB) to here"}},
 		"too long": {make([]byte, 3e6), []string{"copying prog (2.0 MB) to here"}},
 	} {
 		os.RemoveAll(r.Dir)
@@ -87,7 +87,7 @@ func TestDiskFull(t *testing.T) {
 	df := "#!/bin/sh\necho Filesystem 1024-blocks Used Available Capacity Mounted on\necho /dev/my disk 1000 990 10 99% /\n"
 	writeFile(t, filepath.Join(bin, "df"), df, 0o700)
 	s.ringrun("-H", "full", workerProg(t)).ends(1, `^ringrun: host full: copy \S+: the disk with \S+/full/\.cache/ringrun has 0\.0 MB left, `+
-		`and \d+\.\d MB are needed: make room there, or name a folder on another disk: -cache DIR \(ringrun doctor `)
+		`and \d+\.\d MB are needed: make room there, or name a directory on another disk: -cache DIR \(ringrun doctor `)
 	if left, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/full/.cache/ringrun/*/*"); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}
@@ -102,7 +102,7 @@ func TestDiskFull(t *testing.T) {
 	if copies, _ := filepath.Glob(s.dir + "/there/*/worker"); len(copies) != 1 {
 		t.Errorf("-cache: copies %q", copies)
 	}
-	s.ringrun("-H", "a", "-cache", "there", workerProg(t)).ends(2, `-cache there: want a path that begins with /`)
+	s.ringrun("-H", "a", "-cache", "there", workerProg(t)).ends(2, `-cache there: expected a path that begins with /`)
 }
 
 // cachedHost is a host that the ssh of the tests reaches, and a file for it.

@@ -15,8 +15,8 @@ import (
 // Names for which the ssh of TestBrokenSSH is to fail, see sshConfig.
 var brokenSSH = []setup{
 	{name: "wrongkey", see: "the host accepts none of the keys", do: "ssh-copy-id wrongkey"},
-	{name: "changed", see: "the host has another key than when it was last seen", do: "ssh-keygen -R changed"},
-	{name: "new", see: "this user has never said that the host's key is the right one", do: "ssh-keyscan new"},
+	{name: "changed", see: "the host key has changed", do: "ssh-keygen -R changed"},
+	{name: "new", see: "the host key is not in this user's known_hosts", do: "ssh-keyscan new"},
 	{name: "nowhere", see: "neither /etc/hosts nor DNS nor ~/.ssh/config knows that name", do: "check the spelling"},
 	{name: "off", see: "no sshd listens at that port", do: "systemctl start sshd"},
 	{name: "noroute", see: "has no route to that network", do: "ip route"},
@@ -34,7 +34,7 @@ func TestBrokenSSH(t *testing.T) {
 	})
 	for _, b := range brokenSSH {
 		b.begin = func(t *testing.T) *command { return newStage(t).withSSH(bin).ringrun("-H", b.name, workerProg(t)) }
-		b.also = "ringrun doctor -H " + b.name + " tells more"
+		b.also = "ringrun doctor -H " + b.name + " gives details"
 		t.Run(b.name, b.check)
 	}
 }

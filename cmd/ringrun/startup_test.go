@@ -19,7 +19,7 @@ func TestNeverJoins(t *testing.T) {
 	idle(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", "-start-timeout", "1s", workerProg(t), "-mute").ends(1,
-		`^ringrun: worker 0 runs but has not called elastic.Run within 1s \(-start-timeout\): .*worker must call it, or what it does before takes longer$`)
+		`^ringrun: worker 0 runs but has not called elastic.Run within 1s \(-start-timeout\): .*worker must call it; if the program needs more time before the call, raise the timeout$`)
 	s.nothingLeft()
 	l := s.ringrun("-n", "3", "-start-timeout", "5s", workerProg(t), "-on", "p1,p2", "-mute")
 	l.until(1, `^ringrun: workers? 1(, 2)? runs? but ha(s|ve) not called elastic.Run within 5s .*; it is killed$`)
@@ -28,7 +28,7 @@ func TestNeverJoins(t *testing.T) {
 	}
 	l.signal(syscall.SIGTERM)
 	l.ends(128 + int(syscall.SIGTERM))
-	s.ringrun("-start-timeout", "10ms", workerProg(t)).ends(2, `-start-timeout 10ms: want at least 1s`)
+	s.ringrun("-start-timeout", "10ms", workerProg(t)).ends(2, `-start-timeout 10ms: must be at least 1s`)
 }
 
 // The founder is killed while the other worker still loads its data. Another one founds the run
@@ -38,7 +38,7 @@ func TestFounderDiesWhileOthersLoad(t *testing.T) {
 	s := newStage(t)
 	prog := checks.TempFile(t, fmt.Sprintf("#!/bin/sh\ncase $RINGRUN_ID in p1*) echo loads; exec sleep 1000 ;; esac\nexec %s \"$@\"\n", trainerProg(t)), 0o755)
 	l := s.ringrun("-n", "2", prog)
-	at := l.until(1, `listening; one more peer: ringrun -join (\S+)`)[0][1]
+	at := l.until(1, `listening; to add one more peer: ringrun -join (\S+)`)[0][1]
 	l.until(1, `^\[1\] loads`)
 	pid := s.pids()["p0"]
 	if pid <= 0 {
@@ -99,7 +99,7 @@ func TestDeserters(t *testing.T) {
 func TestMissed(t *testing.T) {
 	parallel(t)
 	newStage(t).ringrun("-n", "3", "-min-n", "3", workerProg(t), "-on", "p1", "-missed").ends(0,
-		`^ringrun: worker 1 comes when the run has ended, and has nothing to do any more; it had 3 steps$`,
+		`^ringrun: worker 1 connected after the run had ended, so it has nothing left to do; it had completed 3 steps$`,
 		`^ringrun: done: 2 of 3 workers finished$`)
 }
 

@@ -50,7 +50,7 @@ func TestNotice(t *testing.T) {
 			status := 0
 			if who == "by Ctrl-C" {
 				status = 128 + int(syscall.SIGINT)
-				l.until(1, `^ringrun: Ctrl-C: the workers finish their step, write a last checkpoint into .*/saved, and end; once more kills`)
+				l.until(1, `^ringrun: Ctrl-C: the workers finish their step, write a last checkpoint into .*/saved, and exit; repeat it to kill`)
 			}
 			l.ends(status, `^ringrun: worker 0 has left after step \d+$`, `^ringrun: worker 1 has left after step \d+$`)
 			if files, _ := filepath.Glob(filepath.Join(saved, "*.ckpt")); len(files) == 0 {
@@ -88,10 +88,10 @@ func TestStopBeforeTheyAreTogether(t *testing.T) {
 		return strings.Contains(s.ringrun("status").ends(0), "of 16 workers")
 	})
 	s.ringrun("status").ends(0, `^- +p15-\w+ .* (starting|joining) \d`,
-		`^the group is coming together: of 16 workers, .* in no view yet \(p\d+-\w+, p\d+-\w+, p\d+-\w+ and \d+ others\)$`)
+		`^the group is still forming: of 16 workers, .* in no view yet \(p\d+-\w+, p\d+-\w+, p\d+-\w+ and \d+ others\)$`)
 	s.ringrun("stop").ends(0, `^ringrun: asking 16 peers to end$`)
 	l.ends(128 + int(syscall.SIGTERM))
-	s.ringrun("status").ends(2, `no run of this user goes on here`)
+	s.ringrun("status").ends(2, `this user has no live run on this host`)
 }
 
 // A run on a server and in two homes, whose peers nobody can dial: at home one sees all of it, and

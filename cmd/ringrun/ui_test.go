@@ -216,9 +216,9 @@ func TestUICountsToTheEnd(t *testing.T) {
 func TestUI(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	s.ringrun("ui", "-listen", "nowhere").ends(2, `^ringrun: -listen nowhere: want a port, or host:port`)
+	s.ringrun("ui", "-listen", "nowhere").ends(2, `^ringrun: -listen nowhere: expected a port, or host:port`)
 	l := s.ringrun("-n", "4", "-restart", "never", trainerProg(t))
-	addr := l.until(1, `^ringrun: listening; one more peer: ringrun -join (\S+) `)[0][1]
+	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(4, `^\[\d\] step 11$`)
 	ui := s.ringrun("ui", "-token", "always", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)), addr)
 	url := ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/\S+)$`)[0][1]
@@ -260,7 +260,7 @@ func TestAskOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := s.ringrun("-n", "2", "-restart", "never", "-secret-file", file, trainerProg(t))
-	addr := l.until(1, `^ringrun: listening; one more peer: ringrun -join (\S+) `)[0][1]
+	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(2, `^\[\d\] step 1$`)
 	cred, err := runs.ReadSecretFile(file)
 	if err != nil {

@@ -104,7 +104,7 @@ func TestWatchOtherHosts(t *testing.T) {
 		t.Errorf("the second worker of host a: %v\n%.300s", err, text)
 	}
 	r.signal(syscall.SIGINT)
-	r.ends(128+int(syscall.SIGINT), `^ringrun: metrics of host a: .*, those of its other workers at the ports that follow$`)
+	r.ends(128+int(syscall.SIGINT), `^ringrun: metrics of host a: .*; its other workers use the following ports$`)
 
 	r = l.launch("here", l.self(), "-H", "a", "-ui", "7464", "-ui-token", "always", trainerProg(t))
 	r.until(1, `^ringrun: see http://127\.0\.0\.1:7464/\?token=\w+ on host a; from here: ssh -L 7464:localhost:7464 a$`)

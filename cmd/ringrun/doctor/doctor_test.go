@@ -64,7 +64,7 @@ func TestJudgeHost(t *testing.T) {
 		{"lo is down", func(f *Facts) { f.Loopback = "no" }, Fail, "loopback", "lo is down"},
 		{"no address", func(f *Facts) { f.Addrs = nil }, Fail, "addresses", "no interface"},
 		{"no shared memory", func(f *Facts) { f.NoShared = "memfd_create: EPERM" }, Warn, "shared memory", "TCP instead"},
-		{"a quota", func(f *Facts) { f.Quota = 1.5 }, Warn, "processor", "2 peers are to share 1.5 cores"},
+		{"a quota", func(f *Facts) { f.Quota = 1.5 }, Warn, "processor", "2 peers would share 1.5 cores"},
 		{"busy", func(f *Facts) { f.Load = 20 }, Warn, "processor", "other programs"},
 		{"old processor", func(f *Facts) { f.Lacks = []string{"AVX2"} }, Warn, "processor", "lacks AVX2"},
 		{"little memory", func(f *Facts) { f.Memory = 100 << 20 }, Warn, "memory", "little"},
@@ -77,7 +77,7 @@ func TestJudgeHost(t *testing.T) {
 		{"little disk", func(f *Facts) { f.Folders[0].Free = 100 << 20 }, Warn, "folders", "little"},
 		{"read-only", func(f *Facts) { f.Folders[0].Error = "read-only file system" }, Fail, "folders", "nothing can be written"},
 		{"noexec", func(f *Facts) { f.Folders[0].NoExec = true }, Fail, "folders", "noexec"},
-		{"homeless", func(f *Facts) { f.Homeless, f.Folders = "$HOME is not defined", nil }, Fail, "folders", "no folder"},
+		{"homeless", func(f *Facts) { f.Homeless, f.Folders = "$HOME is not defined", nil }, Fail, "folders", "no directory"},
 		{"port taken", func(f *Facts) { f.PortBusy = "address already in use" }, Fail, "port", "another process"},
 	} {
 		f := well()
@@ -144,8 +144,8 @@ func TestJudgePair(t *testing.T) {
 	}{
 		{"no address", pair(), Fail, "path", "no address", "network"},
 		{"refused", way(Refused), Fail, "path", "a firewall rejects", "32768-60999"},
-		{"silent", way(Silent), Fail, "path", "a firewall drops", "32768-60999"},
-		{"unreachable", way(Unreachable), Fail, "path", "knows no way", "ip route get 10.0.0.2"},
+		{"silent", way(Silent), Fail, "path", "a firewall silently drops", "32768-60999"},
+		{"unreachable", way(Unreachable), Fail, "path", "has no route", "ip route get 10.0.0.2"},
 		{"prohibited", way(Prohibited), Fail, "path", "forbids", "32768-60999"},
 		{"stranger", way(Stranger), Fail, "path", "something else answers", "ip neigh"},
 		{"who", pair(Way{Addr: "10.0.0.2", TCP: Stranger, Who: "c"}), Fail, "path", "c answers instead", "ip neigh"},
@@ -262,8 +262,8 @@ func TestLargest(t *testing.T) {
 func TestExplain(t *testing.T) {
 	for said, want := range map[string][2]string{
 		"me@h: Permission denied (publickey,password).\n":                                           {"accepts none of the keys", "ssh-copy-id h"},
-		"@@@@\n@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.": {"another key than when", "ssh-keygen -R h"},
-		"No ED25519 host key is known for h\nHost key verification failed.\n":                       {"never said that the host's key", "ssh-keyscan h"},
+		"@@@@\n@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.": {"host key has changed", "ssh-keygen -R h"},
+		"No ED25519 host key is known for h\nHost key verification failed.\n":                       {"not in this user's known_hosts", "ssh-keyscan h"},
 		"ssh: Could not resolve hostname h: Name or service not known":                              {"neither /etc/hosts nor DNS", "spelling"},
 		"ssh: connect to host h port 22: Connection refused":                                        {"no sshd listens", "systemctl start sshd"},
 		"ssh: connect to host h port 22: No route to host":                                          {"does not answer on its network", "ping h"},
@@ -272,7 +272,7 @@ func TestExplain(t *testing.T) {
 		"mkdir: cannot create directory '/x': Permission denied":                                    {"cannot be made", "write there"},
 		"cat: write error: No space left on device":                                                 {"full", "free some"},
 		"sh: 1: exec: /x/ringrun: Permission denied":                                                {"noexec", "remount,exec"},
-		"sh: /x/ringrun: cannot execute binary file: Exec format error":                             {"another processor", "GOARCH"},
+		"sh: /x/ringrun: cannot execute binary file: Exec format error":                             {"another CPU architecture", "GOARCH"},
 		`exec: "ssh": executable file not found in $PATH`:                                           {"no ssh client", "install"},
 	} {
 		got := Explain("h", said)

@@ -40,7 +40,7 @@ func (t Token) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, t[:]
 // UnmarshalText decodes a hexadecimal token.
 func (t *Token) UnmarshalText(b []byte) error {
 	if len(b) != 2*len(t) {
-		return fmt.Errorf("doctor: %d characters are no token", len(b))
+		return fmt.Errorf("doctor: a token cannot be %d characters long", len(b))
 	}
 	_, err := hex.Decode(t[:], b)
 	return err

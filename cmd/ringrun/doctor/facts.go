@@ -142,7 +142,7 @@ func tryShared(identity string) string {
 	}
 	a.Close()
 	if identity == "" {
-		return "this host does not say what it is: /proc/sys/kernel/random/boot_id or /proc/self/ns cannot be read"
+		return "cannot identify this host: /proc/sys/kernel/random/boot_id or /proc/self/ns cannot be read"
 	}
 	return ""
 }
@@ -246,17 +246,18 @@ func (c Capacity) Lacks(workers, peers int) string {
 			room, why = most, fmt.Sprintf(format, args...)
 		}
 	}
-	add(c.Memory > 0, workers, c.Memory/workerMemory, "memory: %s are free, and each takes %s before it has a model; end other programs, or raise memory.max of the container",
+	add(c.Memory > 0, workers, c.Memory/workerMemory, "memory: %s are free, and each worker needs %s before it has a model; end other programs, "+
+		"or raise memory.max of the container",
 		size(c.Memory), size(workerMemory))
-	add(c.Tasks > 0, workers, c.Tasks/workerTasks, "processes and threads: there may be %d more, and each has about %d; raise %s", c.Tasks, workerTasks, c.TasksBy)
+	add(c.Tasks > 0, workers, c.Tasks/workerTasks, "processes and threads: %d more are allowed, and each worker uses about %d; raise %s", c.Tasks, workerTasks, c.TasksBy)
 	files := int64(c.Files) - leastFiles
 	add(c.Files > 0, max(workers, peers), min(files/workerFiles, files/filesPer), // a worker has links to the other peers
 		"open files: a process may open only %d; raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", c.Files)
-	add(c.Ports > 0, workers, c.Ports/workerPorts, "ports: the system hands out %d; widen net.ipv4.ip_local_port_range", c.Ports)
+	add(c.Ports > 0, workers, c.Ports/workerPorts, "ports: the system has only %d ephemeral ports; widen net.ipv4.ip_local_port_range", c.Ports)
 	if why == "" {
 		return ""
 	}
-	return fmt.Sprintf("there is room for %d, and what runs out first is %s", room, why)
+	return fmt.Sprintf("there is room for %d, and the limiting resource is %s", room, why)
 }
 
 // processor returns the CPU features that the compute kernels can use, and the missing ones that force
@@ -281,7 +282,7 @@ func processor() (has, lacks []string) {
 		note("FP16", cpu.ARM64.HasFPHP && cpu.ARM64.HasASIMDHP, false)
 	}
 	if runtime.GOARCH != "amd64" {
-		lacks = append(lacks, "our kernels in assembly, which are for amd64")
+		lacks = append(lacks, "ringrun's assembly kernels, which need amd64")
 	}
 	return has, lacks
 }

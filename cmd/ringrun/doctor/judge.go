@@ -51,10 +51,11 @@ func (p *checklist) ownName(f Facts, plan Plan) {
 	case f.Hostname == "":
 		p.add(Warn, "own name", "this host has no name", "give it one: hostname NAME", "none")
 	case len(addrs) == 0:
-		p.add(Warn, "own name", "neither /etc/hosts nor DNS knows this host's own name; ringrun does not need it, programs that use MASTER_ADDR=$(hostname) do",
+		p.add(Warn, "own name", "neither /etc/hosts nor DNS knows this host's own name; ringrun does not need it, but programs that use MASTER_ADDR=$(hostname) do",
 			"add a line with an address of this host and "+f.Hostname+" to /etc/hosts", "%s is not known", f.Hostname)
 	case plan.Hosts > 1 && allLoopback(addrs):
-		p.add(Warn, "own name", "/etc/hosts gives the host's own name a loopback address, which other hosts cannot use; ringrun goes by routes and is not misled, programs that use MASTER_ADDR=$(hostname) are",
+		p.add(Warn, "own name", "/etc/hosts gives the host's own name a loopback address, which other hosts cannot use; "+
+			"ringrun chooses addresses by route and is not affected, but programs that use MASTER_ADDR=$(hostname) are",
 			"in /etc/hosts, give "+f.Hostname+" an address of the network: "+strings.Join(f.Addrs, ", "), "%s is %s", f.Hostname, strings.Join(addrs, ", "))
 	default:
 		p.ok("own name", "%s is %s", f.Hostname, strings.Join(addrs, ", "))
@@ -67,7 +68,7 @@ func allLoopback(addrs []string) bool {
 
 func (p *checklist) loopback(f Facts) {
 	if f.Loopback != "" {
-		p.add(Fail, "loopback", "this host cannot reach itself at 127.0.0.1: the interface lo is down, or a firewall stops it",
+		p.add(Fail, "loopback", "this host cannot reach itself at 127.0.0.1: the interface lo is down, or a firewall blocks it",
 			"ip link set lo up", "%s", f.Loopback)
 		return
 	}
@@ -79,7 +80,7 @@ func (p *checklist) addresses(f Facts, plan Plan) {
 	case len(f.Addrs) > 0:
 		p.ok("addresses", "%s", strings.Join(f.Addrs, ", "))
 	case plan.Hosts > 1:
-		p.add(Fail, "addresses", "no interface but loopback has an address", "ip addr; bring up the network of this host", "none")
+		p.add(Fail, "addresses", "no interface but loopback has an address", "check ip addr, and bring up the network of this host", "none")
 	default:
 		p.ok("addresses", "loopback only")
 	}
@@ -88,12 +89,12 @@ func (p *checklist) addresses(f Facts, plan Plan) {
 func (p *checklist) shared(f Facts, plan Plan) {
 	switch {
 	case f.NoShared == "":
-		p.ok("shared memory", "memory files with seals")
+		p.ok("shared memory", "available (sealed memfd files)")
 	case plan.Slots > 1:
 		p.add(Warn, "shared memory", "peers on this host will use TCP instead, which is slower",
-			"Linux 5.1 or later is needed, and a sandbox or seccomp filter that lets memfd_create pass; -transport tcp says that it is wanted", "%s", f.NoShared)
+			"use Linux 5.1 or later, and allow memfd_create in any sandbox or seccomp filter; or choose TCP explicitly with -transport tcp", "%s", f.NoShared)
 	default:
-		p.ok("shared memory", "none (%s), and one peer alone needs none", f.NoShared)
+		p.ok("shared memory", "unavailable (%s), but a single peer does not need it", f.NoShared)
 	}
 }
 
@@ -102,18 +103,18 @@ func (p *checklist) processor(f Facts, plan Plan) {
 	cores := float64(f.Cores)
 	if f.Quota > 0 && f.Quota < cores {
 		cores = f.Quota
-		what += fmt.Sprintf(", of which the control group allows %.1f", f.Quota)
+		what += fmt.Sprintf(", of which the cgroup allows %.1f", f.Quota)
 	}
 	switch {
 	case float64(plan.Slots) > cores:
-		p.add(Warn, "processor", fmt.Sprintf("%d peers are to share %.3g cores: each waits for the others' turns", plan.Slots, cores),
+		p.add(Warn, "processor", fmt.Sprintf("%d peers would share %.3g cores, and compete for CPU time", plan.Slots, cores),
 			"give this host fewer slots, or its container more cores (cpu.max)", "%s", what)
 	case f.Load > 1.5*float64(f.Cores):
 		p.add(Warn, "processor", "other programs keep the cores busy, and a ring is as slow as its slowest peer",
-			"see what runs there: top", "%s, load %.1f", what, f.Load)
+			"run top on that host to find these programs", "%s, load %.1f", what, f.Load)
 	case len(f.Lacks) > 0:
-		p.add(Warn, "processor", "it lacks "+strings.Join(f.Lacks, ", ")+", so sums and matrix products take slower code",
-			"nothing, or another host; let a virtual machine see the real processor (host-passthrough)", "%s", what)
+		p.add(Warn, "processor", "the CPU lacks "+strings.Join(f.Lacks, ", ")+", so sums and matrix products use slower code",
+			"accept the lower speed, or use another host; in a virtual machine, expose the real CPU (host-passthrough)", "%s", what)
 	default:
 		p.ok("processor", "%s, load %.1f", what, f.Load)
 	}
@@ -125,9 +126,9 @@ func (p *checklist) memory(f Facts) {
 	case f.Memory == 0:
 		p.ok("memory", "not known here")
 	case f.Memory < leastRAM:
-		p.add(Fail, "memory", "a peer would be killed for want of memory", "end other programs, or raise memory.max of the container", "%s free", free)
+		p.add(Fail, "memory", "a peer would be killed for lack of memory", "end other programs, or raise memory.max of the container", "%s free", free)
 	case f.Memory < littleRAM:
-		p.add(Warn, "memory", "that is little for a model, its gradients and a copy of them", "end other programs, or raise memory.max of the container", "%s free", free)
+		p.add(Warn, "memory", "the free memory may be too little for a model, its gradients and a copy of them", "end other programs, or raise memory.max of the container", "%s free", free)
 	default:
 		p.ok("memory", "%s free", free)
 	}
@@ -154,30 +155,30 @@ const elsewhereCache = "XDG_CACHE_HOME here, -cache DIR for other hosts"
 
 func (p *checklist) folders(f Facts) {
 	if f.Homeless != "" {
-		p.add(Fail, "folders", "there is no folder for programs, builds and records: "+f.Homeless, "set HOME, or XDG_CACHE_HOME; on other hosts, -cache DIR", "no cache folder")
+		p.add(Fail, "folders", "there is no directory for programs, builds and records: "+f.Homeless, "set HOME, or XDG_CACHE_HOME; on other hosts, -cache DIR", "no cache directory")
 	}
 	for _, d := range f.Folders {
 		found := d.Path
 		if d.Sized {
 			found += ", " + size(d.Free) + " free"
 		}
-		elsewhere := "free some, or choose another folder: " + elsewhereCache
+		elsewhere := "free some space, or choose another directory: " + elsewhereCache
 		if d.Use == UseData {
-			elsewhere = "free some, or choose another folder"
+			elsewhere = "free some space, or choose another directory"
 		}
 		switch {
 		case d.Sized && (d.Free < 64<<10 || d.Inodes):
 			p.add(Fail, "folders", "the disk is full, and no room is left for "+d.Use, elsewhere, "%s", found)
 		case d.Error != "":
-			p.add(Fail, "folders", "nothing can be written there, and it is for "+d.Use+": "+d.Error,
-				"make it writable for this user (mount -o remount,rw; chown), or choose another folder: "+elsewhereCache+"; -output, -checkpoint", "%s", found)
+			p.add(Fail, "folders", "nothing can be written to this directory, which is needed for "+d.Use+": "+d.Error,
+				"make it writable for this user (mount -o remount,rw; chown), or choose another directory: "+elsewhereCache+"; -output, -checkpoint", "%s", found)
 		case d.NoExec && d.Use == UseCache:
 			p.add(Fail, "folders", "its file system is mounted noexec, so programs copied or built there do not start",
-				"mount -o remount,exec, or another folder: "+elsewhereCache, "%s", found)
+				"mount -o remount,exec, or choose another directory: "+elsewhereCache, "%s", found)
 		case d.Sized && d.Free < leastDisk && d.Use == UseCache:
 			p.add(Fail, "folders", "there is not enough room for "+d.Use, elsewhere, "%s", found)
 		case d.Sized && d.Free < littleDisk:
-			p.add(Warn, "folders", "that is little for "+d.Use, elsewhere, "%s", found)
+			p.add(Warn, "folders", "the free disk space may be too little for "+d.Use, elsewhere, "%s", found)
 		default:
 			p.ok("folders", "%s", found)
 		}
@@ -186,7 +187,7 @@ func (p *checklist) folders(f Facts) {
 
 func (p *checklist) port(f Facts) {
 	if f.PortBusy != "" {
-		p.add(Fail, "port", "the founder could not listen on it: another process does, or it is below 1024 and this user may not",
+		p.add(Fail, "port", "the first worker could not listen on this port: another process uses it, or it is below 1024 and this user lacks the privilege",
 			"find that process (ss -ltnup), or choose another -port", "%s", f.PortBusy)
 	}
 }
@@ -199,10 +200,11 @@ func JudgeName(host, other string, f Facts, others Facts) []Finding {
 	switch {
 	case net.ParseIP(name) != nil:
 	case len(addrs) == 0:
-		p.add(Warn, "name", "neither /etc/hosts nor DNS of "+host+" knows it; ringrun uses addresses, but programs and -join with that name do not work there",
+		p.add(Warn, "name", "neither /etc/hosts nor DNS of "+host+" knows this name; ringrun uses addresses, but programs and -join with that name do not work there",
 			"add it to /etc/hosts or DNS", "%s is not known", name)
 	case !slices.ContainsFunc(addrs, func(a string) bool { return slices.Contains(others.Addrs, a) }):
-		p.add(Warn, "name", "none of these is an address of that host: a stale or loopback line in /etc/hosts, a wrong DNS entry, or a translator between them",
+		p.add(Warn, "name", "the name resolves to addresses that the host does not have: the cause is a stale or loopback line in /etc/hosts, "+
+			"a wrong DNS entry, or a NAT between the hosts",
 			"correct /etc/hosts or DNS; that host has "+strings.Join(others.Addrs, ", "), "%s is %s", name, strings.Join(addrs, ", "))
 	default:
 		p.ok("name", "%s is %s", name, strings.Join(addrs, ", "))

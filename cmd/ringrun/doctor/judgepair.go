@@ -23,7 +23,7 @@ func JudgePair(q Pair) []Finding {
 		return p.findings
 	}
 	if q.SameMemory() {
-		p.ok("path", "shared memory: both are one host")
+		p.ok("path", "shared memory: both names refer to the same host")
 	} else {
 		p.ok("path", "TCP %s → %s%s", w.From, w.Addr, otherAddrs(q))
 	}
@@ -32,7 +32,7 @@ func JudgePair(q Pair) []Finding {
 	}
 	if w.Stalled {
 		p.add(Fail, "bandwidth", "short messages arrive, long ones do not: packets of full size are lost on the way",
-			"see the MTU; or a firewall that cuts long connections", "what is sent in bulk does not arrive")
+			"check the MTU, and whether a firewall cuts off long transfers", "bulk data does not arrive")
 		return p.findings
 	}
 	p.speed(q, w)
@@ -97,23 +97,23 @@ func (p *checklist) unreached(q Pair, w Way) {
 func because(q Pair, w Way) string {
 	switch {
 	case net.ParseIP(w.Addr).IsLoopback():
-		return fmt.Sprintf("%s is known by a loopback address only, which means every host itself", q.To)
+		return fmt.Sprintf("%s is known only by a loopback address, which other hosts cannot reach", q.To)
 	case slices.Contains(q.FromFacts.Addrs, w.Addr):
-		return fmt.Sprintf("both hosts have the address %s, so what %s sends there never leaves it", w.Addr, q.From)
+		return fmt.Sprintf("both hosts have the address %s, so packets that %s sends to it never leave that host", w.Addr, q.From)
 	case w.TCP == Refused:
-		return fmt.Sprintf("a firewall rejects the connection, or %s is also the address of another host: %s listens there", w.Addr, q.To)
+		return fmt.Sprintf("a firewall rejects the connection, or %s is also the address of another host, since %s does listen on that port", w.Addr, q.To)
 	case w.TCP == Silent:
-		return "a firewall drops the packets, or the way back, without a word"
+		return "a firewall silently drops the packets or the replies"
 	case w.TCP == Unreachable:
-		return fmt.Sprintf("%s, or a router, knows no way to that address, a firewall says so, or the host does not answer on its network", q.From)
+		return fmt.Sprintf("%s or a router has no route to that address, a firewall reports it as unreachable, or the host does not answer on its network", q.From)
 	case w.TCP == Prohibited:
 		return "a firewall forbids it, on " + q.From + " itself or on the way"
 	case w.TCP == Stranger && w.Who != "":
 		return fmt.Sprintf("at that address %s answers instead: two hosts have the same address", w.Who)
 	case w.TCP == Stranger:
-		return "something else answers at that address: two hosts have the same one, or a proxy stands between"
+		return "something else answers at that address: two hosts have the same one, or there is a proxy in between"
 	}
-	return "the system says so"
+	return "the operating system reports a connection error"
 }
 
 func remedy(q Pair, w Way) string {
@@ -124,9 +124,9 @@ func remedy(q Pair, w Way) string {
 	case slices.Contains(q.FromFacts.Addrs, w.Addr):
 		return "give each host an address of its own, or name them in -H by addresses that differ"
 	case w.TCP == Unreachable:
-		return fmt.Sprintf("ip route get %s on %s; ip addr on %s", w.Addr, q.From, q.To)
+		return fmt.Sprintf("check ip route get %s on %s, and ip addr on %s", w.Addr, q.From, q.To)
 	case w.TCP == Stranger:
-		return "give each host an address of its own; ip neigh on " + q.From + " tells who answers"
+		return "give each host an address of its own; ip neigh on " + q.From + " shows which machine answers"
 	}
 	return fmt.Sprintf("let TCP and UDP from %s to ports %s of %s pass (nft list ruleset, iptables -L, security groups of the cloud)", q.From, ports, q.To)
 }
@@ -146,14 +146,15 @@ func (p *checklist) mtu(w Way) {
 	switch {
 	case m.Believed == 0:
 	case m.Passes == m.Believed && m.Passes < smallMTU:
-		p.add(Warn, "MTU", "packets are very small, so each byte costs more", "raise the MTU of the interface: ip link set DEV mtu 1500", "%d bytes", m.Passes)
+		p.add(Warn, "MTU", "packets are very small, so their overhead is high", "raise the MTU of the interface: ip link set DEV mtu 1500", "%d bytes", m.Passes)
 	case m.Passes == m.Believed:
 		p.ok("MTU", "%d bytes", m.Passes)
 	case m.Passes == 0:
-		p.add(Fail, "MTU", fmt.Sprintf("no large packet arrives, though the interface takes %d bytes, and nobody tells so: a black hole", m.Believed),
+		p.add(Fail, "MTU", fmt.Sprintf("no large packet arrives, although the interface's MTU is %d bytes, and no ICMP error reports the loss: a black hole", m.Believed),
 			"let ICMP (type 3 code 4; ICMPv6 type 2) pass on the way, or set the MTU of the interface lower: ip link set DEV mtu 1280", "not even %d bytes", packetSizes[0])
 	default:
-		p.add(Fail, "MTU", fmt.Sprintf("packets of more than %d bytes are lost without a word, though the interface takes %d: a tunnel on the way, and a firewall that drops ICMP", m.Passes, m.Believed),
+		p.add(Fail, "MTU", fmt.Sprintf("packets of more than %d bytes are lost silently, although the interface's MTU is %d: the path has a tunnel, "+
+			"and a firewall that drops ICMP", m.Passes, m.Believed),
 			fmt.Sprintf("ip link set DEV mtu %d on both hosts, or let ICMP (type 3 code 4; ICMPv6 type 2) pass on the way", m.Passes), "%d bytes, not %d", m.Passes, m.Believed)
 	}
 }
@@ -165,13 +166,14 @@ func (p *checklist) speed(q Pair, w Way) {
 		p.ok("speed", "%s by TCP; shared memory is faster", found)
 	case w.Bandwidth < slowRate:
 		p.add(Warn, "speed", "the link is slow: a step must send about twice the bytes of the gradients over it",
-			"-codec half sends half of them, int8 a quarter; -local 50 sends once in 50 steps; -params and -compute tell by how much that helps; ethtool DEV shows what the card has agreed on", "%s", found)
+			"-codec half halves the traffic, and int8 quarters it; -local 50 synchronises only every 50 steps; "+
+				"add -params and -compute to estimate the gain; ethtool DEV shows the negotiated link speed", "%s", found)
 	case q.Back > lopsided*w.Bandwidth:
-		p.add(Warn, "speed", fmt.Sprintf("the other way is %.0f times as fast (%s): half duplex, a busy link, or another route", q.Back/w.Bandwidth, rate(q.Back)),
-			"ethtool DEV and ip route get on both hosts", "%s", found)
+		p.add(Warn, "speed", fmt.Sprintf("the opposite direction is %.0f times as fast (%s): half duplex, a busy link, or another route", q.Back/w.Bandwidth, rate(q.Back)),
+			"check ethtool DEV and ip route get on both hosts", "%s", found)
 	case w.RTT > slowRTT:
 		p.add(Warn, "speed", "the hosts are far apart, and each step waits for round trips: two for each peer of the ring",
-			"hosts of one site; or a larger batch, or -local 50, so that peers wait less often", "%s", found)
+			"use hosts at one site; or use a larger batch or -local 50, so that peers wait less often", "%s", found)
 	default:
 		p.ok("speed", "%s", found)
 	}

@@ -67,7 +67,7 @@ func (s *Servant) Serve(ctx context.Context, r Request) Reply {
 	return reply
 }
 
-var errOpen = errors.New("doctor: open already")
+var errOpen = errors.New("doctor: the listener for probes is already open")
 
 func (s *Servant) open(o Open) (int, error) {
 	if s.echo != nil {
@@ -97,30 +97,30 @@ type explanation struct {
 
 // sshWords are matched in order, before hostWords, against the messages of ssh and the remote shell.
 var sshWords = []explanation{
-	{"IDENTIFICATION HAS CHANGED", "the host has another key than when it was last seen: it was installed anew, or another host answers at its address",
+	{"IDENTIFICATION HAS CHANGED", "the host key has changed: the host was reinstalled, or another host answers at its address",
 		"if that is expected: ssh-keygen -R HOST; ssh HOST"},
-	{"Host key verification failed", "this user has never said that the host's key is the right one, and ringrun does not ask",
+	{"Host key verification failed", "the host key is not in this user's known_hosts, and ringrun does not prompt to accept it",
 		"ssh HOST once by hand, or ssh-keyscan HOST >>~/.ssh/known_hosts"},
-	{"host key is known for", "this user has never said that the host's key is the right one, and ringrun does not ask",
+	{"host key is known for", "the host key is not in this user's known_hosts, and ringrun does not prompt to accept it",
 		"ssh HOST once by hand, or ssh-keyscan HOST >>~/.ssh/known_hosts"},
-	{"Too many authentication failures", "the agent offers too many keys before the right one",
+	{"Too many authentication failures", "ssh-agent offers too many keys before the right one",
 		"in ~/.ssh/config: Host HOST, IdentitiesOnly yes, IdentityFile KEY"},
-	{"UNPROTECTED PRIVATE KEY", "others may read the private key, so ssh does not use it", "chmod 600 KEY"},
-	{"invalid format", "the private key is no key, or damaged", "ssh-keygen -y -f KEY tells; name another IdentityFile"},
+	{"UNPROTECTED PRIVATE KEY", "other users can read the private key, so ssh does not use it", "chmod 600 KEY"},
+	{"invalid format", "the private key file is damaged, or is not a key", "check it with ssh-keygen -y -f KEY, or name another IdentityFile"},
 	{"Permission denied (", "the host accepts none of the keys that ssh offers without a password",
 		"ssh-copy-id HOST; ssh-add, if the key has a passphrase; or name another user or key in ~/.ssh/config"},
 	{"Could not resolve hostname", "neither /etc/hosts nor DNS nor ~/.ssh/config knows that name",
 		"check the spelling; add it to /etc/hosts, or HostName to ~/.ssh/config; or write its address in -H"},
-	{"Connection refused", "the host is up and no sshd listens at that port, or a firewall rejects it",
+	{"Connection refused", "the host is up but no sshd listens at that port, or a firewall rejects it",
 		"start sshd there (systemctl start sshd), or name its Port in ~/.ssh/config"},
-	{"No route to host", "the host does not answer on its network, or a firewall says that it may not be reached",
+	{"No route to host", "the host does not answer on its network, or a firewall reports it as unreachable",
 		"is it up, and the address right? ip route get HOST; ping HOST"},
 	{"Network is unreachable", "this host has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
 	{"Operation timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"Connection timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
-	{"banner exchange", "something else than sshd listens there, or sshd is overloaded", "name its Port in ~/.ssh/config; see MaxStartups in sshd_config"},
-	{"kex_exchange_identification", "sshd hung up at once: too many connections, or it refuses this address", "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"},
-	{"Bad configuration option", "ssh does not understand its own configuration", "correct the line it names"},
+	{"banner exchange", "something other than sshd listens there, or sshd is overloaded", "name its Port in ~/.ssh/config; see MaxStartups in sshd_config"},
+	{"kex_exchange_identification", "sshd closed the connection at once: too many connections, or it refuses this address", "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"},
+	{"Bad configuration option", "ssh does not understand its own configuration", "correct the line that ssh reports"},
 	{"executable file not found", "there is no ssh client on this host", "install it: openssh-client"},
 }
 
@@ -133,16 +133,16 @@ var srunWords = []explanation{
 // hostWords match the messages of the remote shell.
 var hostWords = []explanation{
 	{"account is currently not available", "that user may not run programs there", "name another user: user@HOST"},
-	{"No space left on device", "the disk of its cache folder is full, or has no inode free", "free some; or name a folder on a larger disk: -cache DIR"},
-	{"Disk quota exceeded", "this user's quota on the disk of its cache folder is used up", "free some; or name another folder: -cache DIR"},
-	{"Read-only file system", "the file system of its cache folder cannot be written", "mount -o remount,rw there; or name another folder: -cache DIR"},
-	{"HOME is not set", "that user has no home folder there, and ringrun no folder to copy to", "give it one (usermod -d), or name a folder: -cache DIR"},
-	{"mkdir: ", "its cache folder cannot be made", "let that user write there; or name another folder: -cache DIR"},
-	{"Exec format error", "the program is for another processor or system", "build it for that host: GOOS=… GOARCH=… go build"},
-	{"cannot execute binary file", "the program is for another processor or system", "build it for that host: GOOS=… GOARCH=… go build"},
-	{"annot execute", "its cache folder is mounted noexec, or the file there is damaged", "mount -o remount,exec there; or name another folder: -cache DIR"},
-	{"Permission denied", "its cache folder is not this user's, or is mounted noexec", "chown or mount -o remount,exec there; or name another folder: -cache DIR"},
-	{"srun: ", "Slurm does not start a step on that host", "sinfo -n HOST; the allocation must still stand: squeue"},
+	{"No space left on device", "the disk of its cache directory is full, or has no inode free", "free some space; or name a directory on a larger disk: -cache DIR"},
+	{"Disk quota exceeded", "this user's quota on the disk of its cache directory is used up", "free some space; or name another directory: -cache DIR"},
+	{"Read-only file system", "the file system of its cache directory cannot be written", "mount -o remount,rw there; or name another directory: -cache DIR"},
+	{"HOME is not set", "that user has no home directory there, so ringrun has nowhere to copy the program", "give it one (usermod -d), or name a directory: -cache DIR"},
+	{"mkdir: ", "its cache directory cannot be made", "let that user write there; or name another directory: -cache DIR"},
+	{"Exec format error", "the program was built for another CPU architecture or operating system", "build it for that host: GOOS=… GOARCH=… go build"},
+	{"cannot execute binary file", "the program was built for another CPU architecture or operating system", "build it for that host: GOOS=… GOARCH=… go build"},
+	{"annot execute", "its cache directory is mounted noexec, or the file there is damaged", "mount -o remount,exec there; or name another directory: -cache DIR"},
+	{"Permission denied", "its cache directory is not this user's, or is mounted noexec", "chown or mount -o remount,exec there; or name another directory: -cache DIR"},
+	{"srun: ", "Slurm does not start a step on that host", "check the node with sinfo -n HOST, and check with squeue that the allocation still exists"},
 }
 
 // Explain returns why a host cannot be used, given the error output of ssh, srun or the remote shell.

@@ -92,7 +92,7 @@ func Run() error {
 			return nil
 		case <-beat.C:
 			if lease := a.heartbeat.lease; lease > 0 && a.heartbeat.beat() >= lease && !a.batch.checkFirstNode() {
-				return fmt.Errorf("no word from the launcher for %v: its workers end here", lease)
+				return fmt.Errorf("no message from the launcher for %v: stopping its workers on this host", lease)
 			}
 		case r, ok := <-requests:
 			if !ok && a.heartbeat.lease > 0 && a.batch.hasLostFirstNode() {
@@ -338,7 +338,7 @@ func (a *agent) startIn(dir string) string {
 		return a.dir
 	}
 	host, _ := os.Hostname()
-	why := fmt.Sprintf("%s has no folder %s", host, dir)
+	why := fmt.Sprintf("%s has no directory %s", host, dir)
 	if !errors.Is(err, fs.ErrNotExist) && !may {
 		why = fmt.Sprintf("the user of host %s may not enter %s", host, dir)
 	}
@@ -385,7 +385,7 @@ func (a *agent) leave(requests <-chan Request) {
 			case !ok:
 				requests = nil
 			case r.Start != nil:
-				a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: "its agent has got SIGTERM"})
+				a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: "the host's agent has received SIGTERM and is shutting down"})
 			case r.Signal != 0:
 				a.signal(r.Signal, r.Only, "by ringrun")
 			}

@@ -137,7 +137,7 @@ func TestLogOnFullDisk(t *testing.T) {
 		t.Errorf("the file holds\n%s\nwant\n%s", disk.text, want)
 	}
 	if want := []string{
-		"/out/worker-3.log: no space left on device: what worker 3 prints is not kept until it can be; training goes on",
+		"/out/worker-3.log: no space left on device: the output of worker 3 is not saved until the file can be written again; training continues",
 		"15 bytes that worker 3 printed are missing in /out/worker-3.log: no space left on device",
 	}; !slices.Equal(told, want) {
 		t.Errorf("told\n%s\nwant\n%s", strings.Join(told, "\n"), strings.Join(want, "\n"))

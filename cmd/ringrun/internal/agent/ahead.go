@@ -35,7 +35,7 @@ func (a *agent) direct(s Start) error {
 		env = append(a.networkEnv(s), "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
 	}
 	if err := runs.WriteFile(file, []byte(strings.Join(env, "\x00"))); err != nil {
-		return fmt.Errorf("the file with the founder's address: %w", err)
+		return fmt.Errorf("write the file with the address of worker 0: %w", err)
 	}
 	return nil
 }

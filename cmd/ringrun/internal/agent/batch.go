@@ -75,7 +75,7 @@ func (b *batchJob) checkFirstNode() (isLost bool) {
 	if !b.detour.isOpen() && b.job.FirstNodeIsLost(ctx) {
 		file, _ := b.job.OpenOutput(ctx) // without a file the workers still go on
 		b.detour.open(file)
-		b.note("the first node of the job does not answer. The workers here go on without it, but are no longer replaced")
+		b.note("the first node of the job does not answer. The workers here continue without it, but are no longer replaced if they die")
 	}
 	return b.detour.isOpen()
 }

@@ -138,7 +138,7 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 		if t := doctor.Explain(c.Host.Name, err.Error()); t != nil {
 			err = t
 		}
-		return fmt.Errorf("its agent does not start: %w", err)
+		return fmt.Errorf("its agent cannot start: %w", err)
 	} else if err != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (c *Conn) lastStderr(err error) string {
 		return c.stderr
 	}
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, os.ErrClosed) {
-		return "it ended"
+		return "the agent exited"
 	}
 	return err.Error()
 }

@@ -120,7 +120,7 @@ func (d *detour) open(file *os.File) {
 	}
 
 	host, _ := os.Hostname()
-	d.print(Event{Kind: EvNote, Text: fmt.Sprintf("%s repeats its last lines, which may have been lost", host)})
+	d.print(Event{Kind: EvNote, Text: fmt.Sprintf("%s repeats its last lines of output, which may have been lost", host)})
 	for _, e := range d.recent {
 		if time.Since(e.at) < repeatTime {
 			d.print(e.Event)

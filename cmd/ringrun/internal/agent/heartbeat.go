@@ -88,13 +88,13 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 			note("host %s answers again", c.Host.Name)
 		case silence >= lease:
 			c.stderrMu.Lock()
-			c.stderr = fmt.Sprintf("no answer for %v: it is cut off, or has lost power (-lease)", lease)
+			c.stderr = fmt.Sprintf("no answer for %v: it is cut off from the network, or has lost power (-lease)", lease)
 			c.stderrMu.Unlock()
 			c.Kill()
 			return
 		case silence >= lease/3 && !told:
 			told = true
-			note("host %s does not answer, for %v: it is cut off, or overloaded; its workers are given up after %v", c.Host.Name, console.Round(silence), lease)
+			note("host %s has not answered for %v: it is unreachable or overloaded; its workers count as lost after %v", c.Host.Name, console.Round(silence), lease)
 		}
 	}
 }

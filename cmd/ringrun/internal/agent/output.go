@@ -72,7 +72,7 @@ func (k *logWriter) put(line []byte) {
 		k.lost.Error = p.Err.Error() // without the path, which is printed separately
 	}
 	if first {
-		k.notify(fmt.Sprintf("%s: %s: what worker %d prints is not kept until it can be; training goes on", k.name, k.lost.Error, k.worker))
+		k.notify(fmt.Sprintf("%s: %s: the output of worker %d is not saved until the file can be written again; training continues", k.name, k.lost.Error, k.worker))
 	}
 	k.lose(int64(len(line) + 1 - n))
 }

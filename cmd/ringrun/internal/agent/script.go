@@ -81,7 +81,7 @@ func (a *agent) leaveScript() {
 func (a *agent) pythonEnv(s Start, env []string) []string {
 	added, err := python.Env(value(env, "PYTHONPATH"))
 	if err != nil && s.Script != nil {
-		a.send(Event{Kind: EvNote, Text: fmt.Sprintf("scripts cannot import ringrun: %v: set HOME, or XDG_CACHE_HOME, to a folder that can be written", err)})
+		a.send(Event{Kind: EvNote, Text: fmt.Sprintf("scripts cannot import ringrun: %v: set HOME, or XDG_CACHE_HOME, to a writable directory", err)})
 	}
 	if value(env, "PYTHONUNBUFFERED") == "" { // its output is a pipe, and should appear as on a terminal
 		added = append(added, "PYTHONUNBUFFERED=1")

@@ -307,14 +307,14 @@ func whyNoStart(err error) error {
 	said := err.Error()
 	switch {
 	case strings.Contains(said, syscall.ENOEXEC.Error()):
-		return fmt.Errorf("%w: it is no program for %s/%s: build it for this host, GOOS=%[2]s GOARCH=%[3]s go build",
+		return fmt.Errorf("%w: not a %s/%s executable: build it for this host with GOOS=%[2]s GOARCH=%[3]s go build",
 			err, runtime.GOOS, runtime.GOARCH)
 	case errors.Is(err, fs.ErrPermission), strings.Contains(said, syscall.EACCES.Error()):
-		return fmt.Errorf("%w: this user may not, or its file system is mounted noexec: chmod +x, or move it", err)
+		return fmt.Errorf("%w: this user may not execute the file, or its file system is mounted noexec: chmod +x, or move it", err)
 	case strings.Contains(said, syscall.ENOENT.Error()):
-		return fmt.Errorf("%w: it is gone, or the interpreter or linker that it names is not on this host: build with CGO_ENABLED=0", err)
+		return fmt.Errorf("%w: the file is missing, or the interpreter or linker that it names is not on this host: build with CGO_ENABLED=0", err)
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EAGAIN):
-		return fmt.Errorf("%w: a limit of this user is reached: raise ulimit -n, -u", err)
+		return fmt.Errorf("%w: this user's limit on open files or processes is reached: raise ulimit -n or ulimit -u", err)
 	}
 	return err
 }
@@ -327,5 +327,6 @@ func enoughFiles(env []string) error {
 	if limit == 0 || limit >= need {
 		return nil
 	}
-	return fmt.Errorf("a process may open only %d files and sockets here, and one of %d peers needs about %d: raise the hard limit (ulimit -Hn, limits.conf, LimitNOFILE=)", limit, peers, need)
+	return fmt.Errorf("a process may open only %d files and sockets here, and each of %d peers needs about %d: raise the hard limit (ulimit -Hn, "+
+		"limits.conf, LimitNOFILE=)", limit, peers, need)
 }

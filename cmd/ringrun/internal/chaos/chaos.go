@@ -32,19 +32,19 @@ import (
 func Command() *cli.Command {
 	progIsFirst, t := 1, new(scenario)
 	return &cli.Command{
-		Name: "chaos", Usage: "inject faults into a run, and check that it keeps its promises",
+		Name: "chaos", Usage: "inject faults into a run, and check that it recovers correctly",
 		ArgsUsage: "PROG [arguments of PROG]", Description: chaosHelp, StopOnNthArg: &progIsFirst,
 		Flags: cmdline.Flags(t.settings()), Action: func(ctx context.Context, c *cli.Command) error { return t.run(ctx, c) },
 	}
 }
 
 const chaosHelp = `Starts PROG as workers on this host, injects faults, and checks at the end that the run
-completed, every sample was used once, the survivors held equal bits after every step, there never were two groups,
-nothing hung, and no process is left. The command fails if a promise was broken. Killed and drained workers need
-not end well, and time in which peers are cut off or most are stopped is no hang.
+completed, every sample was used once, the survivors had bit-identical models after every step, there never were two groups,
+nothing hung, and no process is left. The command fails if one of these checks fails. Killed and drained workers need
+not exit successfully, and time in which peers are cut off or most are stopped does not count as a hang.
 
-A script has one fault a line. Each takes effect after the one before, or later if it says "at step N" or
-"after TIME"; a fault that lasts goes on meanwhile. Peers are numbered in the order of their starts.
+A script has one fault per line. Each takes effect after the one before, or later if it says "at step N" or
+"after TIME"; a fault with a duration stays in effect meanwhile. Peers are numbered in the order of their starts.
 
   kill p2 at step 7            # SIGKILL
   stop p1 for 3s               # SIGSTOP, later SIGCONT
@@ -56,7 +56,7 @@ A script has one fault a line. Each takes effect after the one before, or later 
   slow p1 10ms for 5s          # stopped for 10 ms out of every 20
   wait 2s after 500ms
 
-Without a script, faults are generated: the same for the same seed, as far as the run takes the same course. Some
+Without a script, faults are random. The same seed gives the same faults, as long as the run takes the same course. At least one
 peer with the state always survives. For cut, -apart, -behind and -link every worker gets a network namespace, and
 peers use TCP. That needs Linux with /dev/net/tun, and root or user namespaces.`
 
@@ -86,16 +86,16 @@ func (s *scenario) settings() settings.Table {
 		{At: &s.loading, Flag: "loading", Min: "0", Help: "the first workers wait up to this `TIME` before they call elastic.Run"},
 		{At: &s.apart, Flag: "apart", Help: "give every worker a network namespace"},
 		{At: new(string), Flag: "behind", Read: s.readGates, Help: "put the workers behind these `KINDS` of NAT in turn; see ringbench nat -h"},
-		{At: new(string), Flag: "link", Read: s.readLine, Help: "put each worker behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+		{At: new(string), Flag: "link", Read: s.readLine, Help: "give each worker a simulated network `LINK`, such as rtt=80ms,rate=50mbit,loss=1%"},
 	}), settings.About("Faults", settings.Table{
 		{At: new(string), Flag: "script", Path: true, Help: "read the faults from this `FILE`"},
 		{At: &s.seed, Flag: "seed", Help: "generate the faults from this `SEED` (default: a new one)"},
 		{At: &s.count, Flag: "faults", Default: "20", Help: "generate `N` faults"},
 		{At: new(string), Flag: "without", Help: "generate no faults of these `KINDS`, such as cut,drain"},
-		{At: &s.most, Flag: "most", Default: "6", Help: "generated faults leave at most `N` workers at a time"},
+		{At: &s.most, Flag: "most", Default: "6", Help: "generate faults so that at most `N` workers run at a time"},
 		{At: &s.pause, Flag: "pause", Default: "1s", Help: "the longest `TIME` between two generated faults"},
 	}), settings.About("Checks", settings.Table{
-		{At: &s.hang, Flag: "hang", Default: "5s", Help: "a `TIME` without a step that counts as a hang"},
+		{At: &s.hang, Flag: "hang", Default: "5s", Help: "report a hang if no step completes for this `TIME`"},
 		{At: &s.timeout, Flag: "timeout", Default: "10m", Help: "kill all workers after this `TIME`"},
 	}), settings.About("As for ringrun", s.worker.Settings().Only("transport", "codec", "silence", "on-partition", "min-n", "local", "log")))
 }
@@ -108,7 +108,7 @@ func (s *scenario) run(ctx context.Context, c *cli.Command) error {
 		return err
 	}
 	ctx, _ = proc.Signals(ctx)
-	ctx, cancel := context.WithTimeoutCause(ctx, s.timeout, fmt.Errorf("not over after %v", s.timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, s.timeout, fmt.Errorf("the run has not finished after %v (-timeout)", s.timeout))
 	defer cancel()
 	cl := newCluster(s, console.NewPrinter(os.Stdout, os.Stderr))
 	defer cl.close()
@@ -127,9 +127,9 @@ func (s *scenario) parse(c *cli.Command) error {
 	args := c.Args().Slice()
 	switch {
 	case len(args) == 0:
-		return console.Usagef("no PROG: which program shall the workers run?")
+		return console.Usagef("no PROG given: name the program that the workers should run")
 	case c.IsSet("script") && c.IsSet("seed"):
-		return console.Usagef("-script and -seed: which of the two?")
+		return console.Usagef("-script and -seed cannot be used together")
 	}
 	s.prog, s.args = args[0], args[1:]
 	s.apart = s.apart || s.gates != nil || s.line != slow.Line{}
@@ -142,17 +142,17 @@ func (s *scenario) parse(c *cli.Command) error {
 			return console.Usagef("-script %s: %w", c.String("script"), err)
 		}
 		if len(s.faults) == 0 {
-			return console.Usagef("-script %s: there is no fault in it", c.String("script"))
+			return console.Usagef("-script %s: the file lists no faults", c.String("script"))
 		}
 		cuts := slices.ContainsFunc(s.faults, func(f chaos.Fault) bool { return f.Kind == chaos.Cut })
 		if cuts && s.gates != nil {
-			return console.Usagef("-behind, -script %s: peers behind NATs cannot be cut apart", c.String("script"))
+			return console.Usagef("-behind, -script %s: the fault cut is not supported for peers behind NATs", c.String("script"))
 		}
 		if err := s.needNetworks(cuts); err != nil {
 			return err
 		}
 		if n := chaos.Peers(s.faults, s.n); s.apart && n > maxApart {
-			return console.Usagef("-script %s: it makes %d workers, and %d can have networks of their own, as for a cut", c.String("script"), n, maxApart)
+			return console.Usagef("-script %s: the script needs %d workers, but at most %d can have their own network namespaces", c.String("script"), n, maxApart)
 		}
 		return nil
 	}
@@ -167,7 +167,7 @@ func (s *scenario) prepareRandom(c *cli.Command) error {
 	kinds := []chaos.Kind{chaos.Kill, chaos.Stop, chaos.Join, chaos.Misfit, chaos.Drain, chaos.Cut, chaos.Slow}
 	for _, k := range input.List(strings.ToLower(c.String("without"))) {
 		if k != "" && !slices.Contains(kinds, chaos.Kind(k)) {
-			return console.Usagef("-without %s: %q is no kind of fault", c.String("without"), k)
+			return console.Usagef("-without %s: %q is not a kind of fault", c.String("without"), k)
 		}
 		kinds = slices.DeleteFunc(kinds, func(have chaos.Kind) bool { return have == chaos.Kind(k) })
 	}
@@ -179,7 +179,7 @@ func (s *scenario) prepareRandom(c *cli.Command) error {
 		return err
 	}
 	if len(kinds) == 0 {
-		return console.Usagef("-without %s: nothing is left", c.String("without"))
+		return console.Usagef("-without %s: this excludes every kind of fault", c.String("without"))
 	}
 	s.random = &chaos.Random{Rng: rand.New(rand.NewPCG(s.seed, 0)), Allowed: kinds, Most: s.most, Pause: s.pause}
 	return nil
@@ -212,7 +212,7 @@ func (s *scenario) play(ctx context.Context, cl *cluster) error {
 	return err
 }
 
-var errProgramEnded = errors.New("the program had ended before all faults had happened: let it make more steps")
+var errProgramEnded = errors.New("the program had ended before all faults had happened: let it train for more steps")
 
 func (s *scenario) playRandom(ctx context.Context, p *chaos.Player, cl *cluster) error {
 	if err := cl.Await(ctx, 1); err != nil {

@@ -46,7 +46,7 @@ func (cl *cluster) Do(f chaos.Fault) (undo func() error, err error) {
 	case chaos.Slow:
 		return cl.slow(a, f.Delay), nil
 	}
-	return nil, fmt.Errorf("%s is not for workers", f.Kind)
+	return nil, fmt.Errorf("the fault %s cannot be applied to workers", f.Kind)
 }
 
 // Await waits until the given step is committed. It fails if the run ends first.
@@ -77,7 +77,7 @@ func (cl *cluster) present() (view []int, living int) {
 	return view, living
 }
 
-var errGone = errors.New("it has ended already")
+var errGone = errors.New("the worker has already exited")
 
 // strike kills or drains a worker.
 func (cl *cluster) strike(w *worker, k chaos.Kind, s syscall.Signal) error {
@@ -148,7 +148,7 @@ func (s *scenario) readGates(text string) (string, error) {
 		s.gates = append(s.gates, g)
 	}
 	if len(s.gates) > 0 && s.gates[0].Filters {
-		return "", fmt.Errorf("%q: the first worker founds the run, and must be public", text)
+		return "", fmt.Errorf("%q: the first worker starts the run, so it must be public, not behind a NAT", text)
 	}
 	return text, nil
 }
@@ -189,7 +189,7 @@ func (s *scenario) needNetworks(cuts bool) error {
 	case s.apart:
 		what = "-apart"
 	case cuts && s.faults == nil:
-		what = "cut (-without cut leaves that out)"
+		what = "cut (-without cut disables this fault)"
 	case cuts:
 		what = "cut"
 	default:
@@ -242,7 +242,7 @@ func (n *networks) host(worker int) (*lab.Host, error) {
 		return h, nil
 	}
 	if worker >= maxApart {
-		return nil, fmt.Errorf("no more than %d workers can have networks of their own", maxApart)
+		return nil, fmt.Errorf("at most %d workers can have their own network namespaces", maxApart)
 	}
 	h, err := n.siteOf(worker).Host()
 	if err == nil {
@@ -254,7 +254,7 @@ func (n *networks) host(worker int) (*lab.Host, error) {
 // cut silently drops all packets between two sets of workers until heal is called.
 func (n *networks) cut(left, right []int) (heal func(), err error) {
 	if n == nil {
-		return nil, errors.New("the workers have no networks of their own")
+		return nil, errors.New("the workers do not have their own network namespaces")
 	}
 	var sides [2][]*lab.Host
 	for i, side := range [][]int{left, right} {

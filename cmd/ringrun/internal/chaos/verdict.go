@@ -27,14 +27,14 @@ func (cl *cluster) verdict(played error) bool {
 	if lost, err := cl.audit.Verify(end); err != nil {
 		add("%v", err)
 	} else if lost > 0 {
-		cl.out.Note("%s made again, which only lost peers had committed", console.Count(lost, "step"))
+		cl.out.Note("%s repeated, because only peers that were then lost had committed the result", console.Count(lost, "step"))
 	}
 	if cl.stall.longest > cl.scenario.hang {
 		add("no step for %v, though most workers ran and could reach each other", cl.stall.longest.Round(sampleInterval))
 	}
 	for name := range segments() {
 		if !cl.shm[name] && strings.Contains(name, "ringrun") {
-			add("the shared memory %s is left", name)
+			add("the shared memory segment %s was left behind", name)
 		}
 	}
 	for _, b := range broken {
@@ -107,7 +107,7 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 		case a.leftProcesses():
 			add("worker %d left processes behind", a.number)
 		case a.misfit && a.seen:
-			add("worker %d, whose options differ, was let in", a.number)
+			add("worker %d was admitted to the run, although its options differ", a.number)
 		case a.misfit && (a.why != "" || a.struck != ""):
 		case a.struck != "" && !a.done:
 		case a.done:
@@ -124,7 +124,7 @@ func (cl *cluster) checkEnds(add func(format string, args ...any)) string {
 		}
 		if n := len(a.rss); n > 2*settleSamples && a.struck != chaos.Kill {
 			if grown := a.rss[n-1] - slices.Max(a.rss[:n/2]); grown > growth {
-				add("worker %d has grown by %d MiB since half of its time", a.number, grown>>10)
+				add("the memory of worker %d grew by %d MiB in the second half of its lifetime", a.number, grown>>10)
 			}
 		}
 	}

@@ -169,7 +169,7 @@ func (s *sink) lossMessage(end bool) string {
 		return fmt.Sprintf("%s of the output are missing: %v", Size(s.lost), s.err)
 	}
 	s.told = true
-	return fmt.Sprintf("what workers print is lost until it can be written: %v; training goes on", s.err)
+	return fmt.Sprintf("the workers' output is discarded until it can be written again: %v; training continues", s.err)
 }
 
 // ReportLost warns once that output is being lost; with end set, it prints the total.

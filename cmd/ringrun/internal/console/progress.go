@@ -55,7 +55,7 @@ func (p *Printer) Begin(name string, size int64, to string, alive func()) *Copyi
 func (c *Copying) Start(from int64) {
 	rest := ""
 	if from > 0 {
-		rest = fmt.Sprintf(", going on after %s", Megabytes(from))
+		rest = fmt.Sprintf(", resuming after %s", Megabytes(from))
 	}
 	c.out.Note("copying %s (%s%s) to %s", c.name, Megabytes(c.size), rest, c.to)
 	p := &c.out.progress

@@ -178,7 +178,7 @@ func TestObjects(t *testing.T) {
 	info := func(worker float64, stream, key string, what any) map[string]any {
 		return map[string]any{"level": "info", "msg": "output", "worker": worker, "stream": stream, key: what}
 	}
-	usage := map[string]any{"level": "error", "msg": "no PROG (ringrun -h explains)"}
+	usage := map[string]any{"level": "error", "msg": "no PROG (see ringrun -h)"}
 	for _, tt := range []struct {
 		name, text string
 		want       []map[string]any

@@ -25,7 +25,7 @@ func TestOutputToFullDisk(t *testing.T) {
 	p.ReportLost(true)
 	got, err := os.ReadFile(said.Name())
 	const why = "write /dev/full: no space left on device"
-	want := "ringrun: what workers print is lost until it can be written: " + why + "; training goes on\nringrun: 27 bytes of the output are missing: " + why + "\n"
+	want := "ringrun: the workers' output is discarded until it can be written again: " + why + "; training continues\nringrun: 27 bytes of the output are missing: " + why + "\n"
 	if err != nil || string(got) != want {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}

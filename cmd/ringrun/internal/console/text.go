@@ -145,7 +145,7 @@ func ExitCode(err error) int {
 // explain returns the message and the exit status for an error: 2 for a UsageError, else 1.
 func explain(err error) (text string, status int) {
 	if text = withoutTickets(err.Error()); errors.As(err, new(UsageError)) {
-		return text + " (ringrun -h explains)", 2
+		return text + " (see ringrun -h)", 2
 	}
 	return text, 1
 }

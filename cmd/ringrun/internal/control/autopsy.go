@@ -21,22 +21,22 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-const autopsyHelp = `RUN is the name of a run that had peers on this host; the default is the last one. A FOLDER has
-black boxes that were copied from their hosts; with -H they are fetched by ssh. If the run goes on, its peers are
-asked as well: those that are recorded here, or the one at ADDR. Times are those of this host's clock.
+const autopsyHelp = `RUN is the name of a run that had peers on this host; the default is the last one. A DIR contains
+black boxes that were copied from their hosts; with -H they are fetched by ssh. If the run is still live, its peers are
+queried as well: the peers recorded on this host, or the peer at ADDR. All times are converted to this host's clock.
 
-Each finding has its source:
+The possible findings, and the evidence for each:
 
   killed by a signal     the agent; "out of memory" if the kernel counted such
                          a kill in the same second
   crashed                the black box, or the panic on stderr
   ended with a status    the agent; the last line on stderr follows
-  did not run            the box: the clock went on and the process did not, as
+  did not run            a gap in the black box: the process was paused, as
                          after SIGSTOP, in a suspended host or without a CPU
-  was cut off            its box goes on after the others lost the peer
+  was cut off            its black box continues after the group lost the peer
   gone with its host     only the neighbour's copy of the box is left
   kept others waiting    a stall that never ended
-  held other bits        the comparison after each step
+  held other bits        the comparison of the peers' models after each step
   wrote no checkpoint    the error; a full disk is named
   was ended              ringrun stop, or an agent that lost its launcher`
 
@@ -45,10 +45,10 @@ Each finding has its source:
 // peers, passes them to autopsy.Examine, and formats the report.
 func AutopsyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "autopsy", Usage: "tell why a run ended, or what happened to it",
-		ArgsUsage:   "[RUN | FOLDER… | ADDR]",
+		Name: "autopsy", Usage: "explain why a run ended, or what happened to it",
+		ArgsUsage:   "[RUN | DIR… | ADDR]",
 		Description: autopsyHelp,
-		Flags: runs.AskFlags(append(hosts.Settings("the run was on these `HOSTS`: fetch what they have kept of it"), settings.Table{
+		Flags: runs.AskFlags(append(hosts.Settings("fetch the run's black boxes from these `HOSTS`"), settings.Table{
 			{At: new(bool), Flag: "all", Help: "print the whole timeline"},
 			{At: new(bool), Flag: "json", Help: "print one JSON object"},
 		}...)),
@@ -106,7 +106,7 @@ func gather(ctx context.Context, c *cli.Command) (*evidence, error) {
 	}
 	if addr := e.liveAddr(); addr != "" {
 		if err := e.askPeers(ctx, c, addr); err != nil {
-			e.problems = append(e.problems, "peers that run: "+err.Error())
+			e.problems = append(e.problems, "query the live peers: "+err.Error())
 		}
 	}
 	return e, nil
@@ -121,7 +121,7 @@ func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string
 	}
 	run := strings.Join(args, " ")
 	if runs.IsFolder(run) {
-		return console.Usagef("-H and the folder %s: which of the two?", run)
+		return console.Usagef("-H and the directory %s cannot be used together", run)
 	}
 	if dir, err := folderOf(run); err == nil {
 		run = filepath.Base(filepath.Dir(dir))
@@ -129,15 +129,15 @@ func (e *evidence) gatherFrom(ctx context.Context, c *cli.Command, args []string
 			e.problems = append(e.problems, err.Error())
 		}
 	} else if run != filepath.Base(run) && run != "" {
-		return console.Usagef("autopsy -H %s: it is no name of a run", run)
+		return console.Usagef("autopsy -H %s: not a valid name of a run", run)
 	} else if run == "" {
-		return console.Usagef("autopsy -H: no run of this user has left anything here: name the RUN, as ringrun did when it ended")
+		return console.Usagef("autopsy -H: this host has no black boxes of this user's runs: name the RUN, which ringrun printed when it ended")
 	}
 	if err := e.fetch(ctx, hosts, run); err != nil {
 		return err
 	}
 	if len(e.from) == 0 {
-		return fmt.Errorf("nothing is left of run %s: %s", run, strings.Join(e.problems, "; "))
+		return fmt.Errorf("found no black boxes of run %s: %s", run, strings.Join(e.problems, "; "))
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func folderOf(run string) (string, error) {
 	}
 	all := runs.BoxFolders(filepath.Dir(filepath.Dir(dir)))
 	if len(all) == 0 {
-		return "", console.Usagef("no run of this user has left a black box here: name a FOLDER that has some, or the ADDR of a peer")
+		return "", console.Usagef("no run of this user has left a black box here: name a DIR that contains black boxes, or the ADDR of a peer")
 	}
 	var names []string
 	for _, dir := range all {
@@ -159,7 +159,7 @@ func folderOf(run string) (string, error) {
 			return dir, nil
 		}
 	}
-	return "", console.Usagef("there is no run %s, nor a folder of that name; there are %s", run, strings.Join(names, ", "))
+	return "", console.Usagef("there is no run %s, nor a directory of that name; the known runs are %s", run, strings.Join(names, ", "))
 }
 
 // read adds the boxes in dir, or in its subfolder runs.BoxesDir. from names the source in messages.
@@ -177,7 +177,7 @@ func (e *evidence) read(dir, from string) error {
 	e.from = append(e.from, from)
 	e.Boxes, e.Ends = append(e.Boxes, boxes...), append(e.Ends, ends...)
 	for _, name := range bad {
-		e.problems = append(e.problems, filepath.Join(from, name)+" is no black box, or not a whole one")
+		e.problems = append(e.problems, filepath.Join(from, name)+" is not a black box, or is incomplete")
 	}
 	return nil
 }
@@ -270,10 +270,10 @@ func (e *evidence) printFooter(w io.Writer, r autopsy.Report, left int) error {
 	}
 	fmt.Fprintln(w)
 	if len(r.Missing) > 0 {
-		fmt.Fprintf(w, "nothing is left here of %s: ringrun autopsy -H a,b fetches what their hosts have kept\n", strings.Join(r.Missing, ", "))
+		fmt.Fprintf(w, "this host has no black box of %s: ringrun autopsy -H a,b fetches black boxes from other hosts\n", strings.Join(r.Missing, ", "))
 	}
 	if len(r.Unaligned) > 0 {
-		fmt.Fprintf(w, "nobody has compared the clock of %s: their times may be off\n", strings.Join(r.Unaligned, ", "))
+		fmt.Fprintf(w, "the clock offset of %s was never measured, so the times shown may be off\n", strings.Join(r.Unaligned, ", "))
 	}
 	for _, s := range e.problems {
 		fmt.Fprintln(w, s)

@@ -79,7 +79,7 @@ echo "` + remote.Marker + `end"`
 
 // fetchBoxes copies the boxes of a run from host h into the local folder dir.
 func fetchBoxes(ctx context.Context, h hosts.Host, run, dir string, g *proc.Guard) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchWait, fmt.Errorf("its black boxes have not come within %v", fetchWait))
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchWait, fmt.Errorf("its black boxes did not arrive within %v", fetchWait))
 	defer cancel()
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
@@ -105,7 +105,7 @@ func fetchBoxes(ctx context.Context, h hosts.Host, run, dir string, g *proc.Guar
 
 var (
 	errNoBoxes  = errors.New("it has no black boxes of that run")
-	errCutBoxes = errors.New("its black boxes came only in part")
+	errCutBoxes = errors.New("the transfer of its black boxes was incomplete")
 )
 
 // unpackBoxes parses the output of boxScript into files in dir. It skips lines without the marker, which

@@ -31,11 +31,11 @@ import (
 // StopCommand returns "ringrun stop".
 func StopCommand() *cli.Command {
 	return &cli.Command{
-		Name: "stop", Usage: "ask all peers of a run to end, and kill those that do not", ArgsUsage: "[ADDR]",
-		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still there after this `TIME`"}}),
+		Name: "stop", Usage: "ask all peers of a run to exit, and kill any that do not", ArgsUsage: "[ADDR]",
+		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still running after this `TIME`"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			if err := a.Credential.OwnerOnly("stop it"); err != nil {
-				return fmt.Errorf("%w; a guest takes its own workers out by Ctrl-C or ringrun drain", err)
+				return fmt.Errorf("%w; a guest can remove its own workers with Ctrl-C or ringrun drain", err)
 			}
 			ctx, _ = proc.Signals(ctx)
 			if err := stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace")); err != nil {
@@ -64,7 +64,7 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	left.relayed = slices.ContainsFunc(left.peers, func(p elastic.StatusPeer) bool { return membership.OnlyDialsOut(p.Addr) })
 	silent := slices.ContainsFunc(answers, func(an runs.Answer) bool { return an.Err != nil })
 	if missed := unreached(a, answers); len(missed) > 0 {
-		out.Note("%s not reached; if it runs, ringrun stop on its host ends it", console.Few(missed)+console.Either(len(missed), " is", " are"))
+		out.Note("%s not reachable; to stop a peer that is still running, use ringrun stop on its host", console.Few(missed)+console.Either(len(missed), " is", " are"))
 	}
 	for _, round := range []struct {
 		path     string
@@ -199,15 +199,15 @@ func poll(ctx context.Context, grace time.Duration, left func() int) (n int, err
 // DrainCommand returns "ringrun drain".
 func DrainCommand() *cli.Command {
 	return &cli.Command{
-		Name: "drain", Usage: "let peers leave between two steps, while the others go on", ArgsUsage: "PEER…",
-		Description: `With -forget all peers of the guest leave, and those that have not after -grace are
-cut off. The guest's ticket is void; its other users stay only if they are in
-the run now. To forget a guest that has left, give a whole ID of one of its peers.`,
+		Name: "drain", Usage: "remove peers from a run between two steps, while the other peers continue", ArgsUsage: "PEER…",
+		Description: `With -forget, all peers of the same guest are asked to leave, and any that remain after -grace are
+disconnected. The guest's ticket is revoked; other guests who used that ticket keep their access only if they are
+in the run now. To ban a guest that has already left, give the full ID of one of its peers.`,
 		Flags: runs.AskFlags(settings.Table{
-			{At: new(string), Flag: "at", Help: "the run has a peer at this `ADDR` (default: the only run here)"},
+			{At: new(string), Flag: "at", Help: "the `ADDR` of any peer of the run (default: the only run on this host)"},
 			{At: new(string), Flag: "all-on", Help: "drain all peers on this `HOST`"},
-			{At: new(bool), Flag: "forget", Help: "shut the guests that these peers belong to out for good"},
-			{At: new(time.Duration), Flag: "grace", Default: "30s", Help: "wait this `TIME` for them to leave"},
+			{At: new(bool), Flag: "forget", Help: "permanently ban the guests that these peers belong to"},
+			{At: new(time.Duration), Flag: "grace", Default: "30s", Help: "wait this `TIME` for the peers to leave"},
 		}),
 		Action: runDrain,
 	}
@@ -215,7 +215,7 @@ the run now. To forget a guest that has left, give a whole ID of one of its peer
 
 func runDrain(ctx context.Context, c *cli.Command) error {
 	if (c.NArg() == 0) == !c.IsSet("all-on") {
-		return console.Usagef("drain: which PEER, or -all-on which HOST?")
+		return console.Usagef("drain: give either the PEER to drain, or -all-on HOST")
 	}
 	a, err := runs.NewClient(ctx, c, c.String("at"))
 	if err != nil {
@@ -266,7 +266,7 @@ func leaversOf(ctx context.Context, a *runs.Client, names []string, host string)
 		}
 	}
 	if len(found) == 0 {
-		return nil, fmt.Errorf("no peer is on host %s; they are on %s", host, console.Few(hosts))
+		return nil, fmt.Errorf("no peer is on host %s; the peers are on %s", host, console.Few(hosts))
 	}
 	return found, nil
 }
@@ -309,11 +309,11 @@ func awaitLeavers(ctx context.Context, a *runs.Client, peers []elastic.StatusPee
 // WitnessCommand returns "ringrun witness".
 func WitnessCommand() *cli.Command {
 	return &cli.Command{
-		Name: "witness", Usage: "vote in a run from a third host, so that one of two hosts can go on alone",
+		Name: "witness", Usage: "join a run from a third host as a tie-breaking voter, so that either of two hosts can continue alone",
 		ArgsUsage: "ADDR",
 		Flags: runs.AskFlags(settings.Table{
 			{At: new(int), Flag: "port", Help: "listen on this `PORT` (default: any)"},
-			{At: new(string), Flag: "advertise", Help: "the others reach this host at `HOST` (default: the address that routes to ADDR)"},
+			{At: new(string), Flag: "advertise", Help: "the `HOST` name or address at which peers reach this witness (default: the address that routes to ADDR)"},
 		}),
 		Action: runWitness,
 	}
@@ -322,7 +322,7 @@ func WitnessCommand() *cli.Command {
 // runWitness joins a run as a witness, until all its peers have left or a signal arrives.
 func runWitness(ctx context.Context, c *cli.Command) error {
 	if c.NArg() == 0 {
-		return console.Usagef("witness: which ADDR has a peer of the run?")
+		return console.Usagef("witness: no ADDR given: name the address of a peer of the run")
 	}
 	cred, addrs, err := runs.FindRun(ctx, c, c.Args().First(), membership.Ticket.Redeem)
 	if err != nil {
@@ -334,7 +334,7 @@ func runWitness(ctx context.Context, c *cli.Command) error {
 	if err != nil {
 		host = "somewhere"
 	}
-	out.Note("witness of the run at %s: it votes and does nothing else", addrs[0])
+	out.Note("witness of the run at %s: it votes on membership changes, and does not train", addrs[0])
 	err = membership.Witness(ctx, membership.Config{
 		ID: witnessID(host), Run: cred.Run(), Secret: cred.Secret, Join: addrs,
 		Bind:      net.JoinHostPort(hosts.BindAddress(nil, hosts.Of(addrs)), strconv.Itoa(c.Int("port"))),

@@ -18,7 +18,7 @@ import (
 // forgetGuests is "ringrun drain -forget". It first drains the guests' peers, which costs the others no step, and then
 // has one of the owner's peers shut the guests out, whether they have left or not.
 func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, names []string, host string, grace time.Duration) error {
-	if err := a.Credential.OwnerOnly("shut guests out"); err != nil {
+	if err := a.Credential.OwnerOnly("ban guests"); err != nil {
 		return err
 	}
 	guests, err := guestsOf(ctx, a, names, host)
@@ -38,7 +38,7 @@ func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, nam
 		}
 	}
 	if len(owners) == 0 {
-		return errors.New("no peer of the run's owner answers, and only those can shut a guest out: start one with ringrun -join")
+		return errors.New("none of the run owner's peers answers, and only they can ban a guest: start one with ringrun -join")
 	}
 	leavers = filter(leavers, func(p elastic.StatusPeer) bool { return a.Post(ctx, p.Addr, "/drain") == nil })
 	if _, err := awaitLeavers(ctx, a, leavers, grace); err != nil {
@@ -53,7 +53,7 @@ func forgetGuests(ctx context.Context, a *runs.Client, out *console.Printer, nam
 		if err != nil {
 			return err
 		}
-		out.Note("guest %s is shut out, and its ticket is void", guest)
+		out.Note("guest %s is banned, and its ticket is revoked", guest)
 	}
 	return nil
 }
@@ -66,7 +66,7 @@ func forgetAt(ctx context.Context, a *runs.Client, addr, guest string) error {
 		return err
 	}
 	if id := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; membership.GuestOf(id) != "" {
-		return fmt.Errorf("%s has answered in the place of the owner's peer at %s: repeat the command on that peer's host", id, addr)
+		return fmt.Errorf("%s has answered instead of the owner's peer at %s: repeat the command on that peer's host", id, addr)
 	}
 	return nil
 }
@@ -89,7 +89,7 @@ func guestsOf(ctx context.Context, a *runs.Client, names []string, host string) 
 	for _, id := range append(whole, runs.IDs(found)...) {
 		guest := membership.GuestOf(id)
 		if guest == "" {
-			return nil, fmt.Errorf("%s is no guest's peer: it has the run's secret, and only a new run with another secret shuts it out", id)
+			return nil, fmt.Errorf("%s is not a guest's peer: it has the run's secret, so the only way to ban it is to start a new run with another secret", id)
 		}
 		guests = append(guests, guest)
 	}

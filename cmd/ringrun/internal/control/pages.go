@@ -97,7 +97,7 @@ func listenForPage(listen string) (net.Listener, error) {
 // LogsCommand returns "ringrun logs".
 func LogsCommand() *cli.Command {
 	return &cli.Command{
-		Name: "logs", Usage: "print what the workers write, if -output or -detach keeps it", ArgsUsage: "[ADDR]",
+		Name: "logs", Usage: "print the output of the workers, in a run started with -output or -detach", ArgsUsage: "[ADDR]",
 		Flags: runs.AskFlags(settings.Table{{At: new(bool), Flag: "f", Help: "follow the output until Ctrl-C or the end of the run"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			ctx, _ = proc.Signals(ctx)
@@ -154,11 +154,11 @@ func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow 
 // StacksCommand returns "ringrun stacks".
 func StacksCommand() *cli.Command {
 	return &cli.Command{
-		Name: "stacks", Usage: "print what every goroutine of a peer does", ArgsUsage: "PEER [ADDR]",
+		Name: "stacks", Usage: "print the stack traces of all goroutines of a peer", ArgsUsage: "PEER [ADDR]",
 		Flags: runs.AskFlags(nil),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			if c.Args().Len() < 1 {
-				return console.Usagef("stacks: which peer? ringrun status lists them")
+				return console.Usagef("stacks: no PEER given; ringrun status lists the peers")
 			}
 			a, err := runs.NewClient(ctx, c, c.Args().Get(1))
 			if err != nil {

@@ -34,7 +34,7 @@ func namedSets(answers []runs.Answer) (lines []string) {
 		lines = append(lines, line)
 	}
 	if furthest.Secure > 0 {
-		lines = append(lines, fmt.Sprintf("sums are masked, and have at least %d sets", furthest.Secure))
+		lines = append(lines, fmt.Sprintf("secure sums are on: contributions are masked, and each sum covers at least %d sets", furthest.Secure))
 	}
 	return lines
 }

@@ -82,8 +82,8 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
-const noneDialable = "no peer can be dialed: nobody can join, and the next death may stop the run. " +
-	"If the last such peer had a -port, the same command on its host brings it back"
+const noneDialable = "no peer accepts incoming connections: no new peer can join, and losing another peer may stop the run. " +
+	"If the last such peer was started with -port, repeat the same command on its host to bring it back"
 
 func dialable(p elastic.StatusPeer) bool { return !membership.OnlyDialsOut(p.Addr) }
 
@@ -98,7 +98,7 @@ func remarks(answers []runs.Answer) (all []string) {
 		return append([]string{split}, all...) // the split explains any waiting
 	}
 	if who := blocking(answers); who != "" {
-		all = append(all, "all wait for "+who)
+		all = append(all, "all peers wait for "+who)
 	}
 	if view := runs.NewestView(answers); len(view) > 0 && !slices.ContainsFunc(view, dialable) {
 		all = append(all, noneDialable)
@@ -115,11 +115,11 @@ func remarks(answers []runs.Answer) (all []string) {
 		all = append(all, fmt.Sprintf("faster peers get more samples: with even shares the slowest peer would compute %.1f times as long", gain))
 	}
 	if slices.ContainsFunc(answers, func(a runs.Answer) bool { return a.Lapsed }) {
-		all = append(all, "nobody writes checkpoints any more: start a peer that has -checkpoint")
+		all = append(all, "no remaining peer writes checkpoints: start a peer with -checkpoint")
 	}
 	for _, a := range answers {
 		if a.Missed > 0 {
-			all = append(all, fmt.Sprintf("%s was late now and then: %s went on without it", a.ID, console.Count(int(a.Missed), "step")))
+			all = append(all, fmt.Sprintf("%s was sometimes late: %s completed without it", a.ID, console.Count(int(a.Missed), "step")))
 		}
 		if u := a.Unkept; u != nil {
 			all = append(all, fmt.Sprintf("%s that %s printed are missing in %s on host %s: %s", console.Size(u.Bytes), a.ID, u.File, a.Host, u.Error))
@@ -145,9 +145,9 @@ func sparseRows(answers []runs.Answer) []string {
 	}
 	when := "in the last step"
 	if last.Step < steps {
-		when = fmt.Sprintf("last in step %d", last.Step)
+		when = fmt.Sprintf("most recently in step %d", last.Step)
 	}
-	return []string{fmt.Sprintf("gradients travelled as rows %s: %d of %d (%.3g %%), %d from a peer on average; these peers have sent %d in all",
+	return []string{fmt.Sprintf("gradients were sent as sparse rows %s: %d of %d (%.3g %%), %d from a peer on average; these peers have sent %d rows in all",
 		when, last.Summed, last.Of, 100*float64(last.Summed)/float64(last.Of), sent/peers, total)}
 }
 
@@ -194,9 +194,9 @@ func describeSplit(answers []runs.Answer) string {
 	if len(mute) > 0 {
 		parts = append(parts, fmt.Sprintf("%d without an answer (%s)", len(mute), console.Few(mute)))
 	}
-	what := "the group is coming together"
+	what := "the group is still forming"
 	if len(groups) > 1 {
-		what = "the group has fallen apart"
+		what = "the group has split"
 	}
 	return fmt.Sprintf("%s: of %s, %s", what, console.Count(len(answers), "worker"), strings.Join(parts, ", "))
 }
@@ -218,7 +218,7 @@ func largeContributions(answers []runs.Answer) (all []string) {
 	remark := func(steps map[string]uint64, outcome string) {
 		for _, id := range slices.Sorted(maps.Keys(steps)) {
 			count := console.Count(int(steps[id]), "step")
-			all = append(all, fmt.Sprintf("%s contributed far more than the others: it was %s in %s (see -robust)", id, outcome, count))
+			all = append(all, fmt.Sprintf("%s contributed far larger values than the other peers: its contribution was %s in %s (see -robust)", id, outcome, count))
 		}
 	}
 	remark(bounded, "bounded")

@@ -20,9 +20,9 @@ func TestApart(t *testing.T) {
 		{aPart(2, 0, 64), ""},
 		{append(aPart(2, 0, 3), lost), ""},
 		{during, ""},
-		{append(aPart(2, 0, 3), late), "the group is coming together: of 4 workers, 3 with p00-0, 1 in no view yet (p98-0)"},
+		{append(aPart(2, 0, 3), late), "the group is still forming: of 4 workers, 3 with p00-0, 1 in no view yet (p98-0)"},
 		{append(append(aPart(4, 0, 40), aPart(2, 40, 60)...), lost, late),
-			"the group has fallen apart: of 62 workers, 40 with p00-0, 20 with p40-0, 1 in no view yet (p98-0), 1 without an answer (p99-0)"},
+			"the group has split: of 62 workers, 40 with p00-0, 20 with p40-0, 1 in no view yet (p98-0), 1 without an answer (p99-0)"},
 	} {
 		if got := describeSplit(tt.all); got != tt.want {
 			t.Errorf("got  %q\nwant %q", got, tt.want)

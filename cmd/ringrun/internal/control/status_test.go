@@ -33,8 +33,8 @@ func TestTop(t *testing.T) {
 	second[1].StatusPart = elastic.StatusPart{Shares: map[string]float64{"p0-ab": .85, "p1-cd": .15, "p2-ef": 0}, Gain: 1.62, Missed: 7}
 	third := slices.Clone(second)
 	text := next.(topModel).text()
-	for _, want := range []string{`view 2 · 3 peers · 6 steps · 10.0 steps/s`, `◌ p0 → ● p1 → ◌ p2 → ◌ p0`, `3.0 MB`, `all wait for p1-cd`, `p1-cd computes 1.6 times as long as the others`,
-		` 85% `, ` 15% `, ` reserve `, `with even shares the slowest peer would compute 1.6 times as long`, `7 steps went on without it`} {
+	for _, want := range []string{`view 2 · 3 peers · 6 steps · 10.0 steps/s`, `◌ p0 → ● p1 → ◌ p2 → ◌ p0`, `3.0 MB`, `all peers wait for p1-cd`, `p1-cd computes 1.6 times as long as the others`,
+		` 85% `, ` 15% `, ` reserve `, `with even shares the slowest peer would compute 1.6 times as long`, `7 steps completed without it`} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}

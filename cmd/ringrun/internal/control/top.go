@@ -221,7 +221,7 @@ func (m topModel) text() string {
 	var top []string
 	switch {
 	case m.ended():
-		top = append(top, m.wrap(topAlarm, "the run has ended; this is what its peers said last"))
+		top = append(top, m.wrap(topAlarm, "the run has ended; this is the last status that its peers reported"))
 	case m.err != nil:
 		top = append(top, m.wrap(topAlarm, m.err.Error()))
 	case m.answers == nil:

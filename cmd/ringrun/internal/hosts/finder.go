@@ -40,7 +40,7 @@ func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 		return nil, proc.FailureCause(ctx, err, stderr)
 	}
 	if len(stdout) > maxAnswer {
-		return nil, fmt.Errorf("more than %d bytes", maxAnswer)
+		return nil, fmt.Errorf("the script printed more than %d bytes", maxAnswer)
 	}
 	return parseHostLines(string(stdout))
 }
@@ -63,7 +63,7 @@ func (f *Finder) Next(ctx context.Context, last []Host) ([]Host, error) {
 			return nil, context.Cause(ctx)
 		case err == nil:
 			if f.failing {
-				f.Note("-hosts-from %s: it answers again", f.Script)
+				f.Note("-hosts-from %s: the script works again", f.Script)
 			}
 			f.failing = false
 			if !slices.Equal(hosts, last) {
@@ -71,7 +71,7 @@ func (f *Finder) Next(ctx context.Context, last []Host) ([]Host, error) {
 			}
 		case !f.failing:
 			f.failing = true
-			f.Note("-hosts-from %s: %v; its last list holds", f.Script, err)
+			f.Note("-hosts-from %s: %v; keeping the last list of hosts", f.Script, err)
 		}
 		if err := proc.Sleep(ctx, findEvery); err != nil {
 			return nil, err
@@ -97,7 +97,7 @@ func (f *Finder) Watch(ctx context.Context, last []Host, lists chan<- []Host) {
 
 // First polls the script until its list has at least need slots, or patience has passed.
 func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([]Host, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("no %d slots within -elastic-timeout %v", need, patience))
+	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("the script did not list %d slots within -elastic-timeout %v", need, patience))
 	defer cancel()
 	hosts, err := f.ask(ctx)
 	for err == nil && Slots(hosts) < need {
@@ -114,7 +114,7 @@ func (f *Finder) First(ctx context.Context, need int, patience time.Duration) ([
 func Settings(help string) settings.Table {
 	return settings.Table{
 		{At: new(string), Flag: "H host hosts", Help: help},
-		{At: new(string), Flag: "hostfile machinefile f", Path: true, Help: "read the hosts from this `FILE`, one a line"},
+		{At: new(string), Flag: "hostfile machinefile f", Path: true, Help: "read the hosts from this `FILE`, one per line"},
 	}
 }
 
@@ -124,11 +124,11 @@ func Find(c *cli.Command, getenv func(string) string) ([]Host, error) {
 	list, file := c.String("H"), c.String("hostfile")
 	switch named := c.IsSet("H") || c.IsSet("hostfile"); {
 	case c.IsSet("hosts-from") && named:
-		return nil, console.Usagef("-hosts-from, and -H or -hostfile: which of the two?")
+		return nil, console.Usagef("-hosts-from cannot be used together with -H or -hostfile")
 	case c.IsSet("hosts-from"), c.IsSet("join") && !named:
 		return nil, nil
 	case c.IsSet("H") && c.IsSet("hostfile"):
-		return nil, console.Usagef("-H and -hostfile: which of the two?")
+		return nil, console.Usagef("-H and -hostfile cannot be used together")
 	case c.IsSet("H") && list == "":
 		return nil, console.Usagef("-H: no host is named")
 	case c.IsSet("H"):

@@ -92,7 +92,7 @@ func (r *slotList) addList(list string) error {
 	for _, part := range splitHosts(list) {
 		words := input.Words(part)
 		if len(words) == 0 {
-			return fmt.Errorf("%q has a comma without a host: leave it out, or is a variable empty?", list)
+			return fmt.Errorf("%q has a comma without a host: remove the comma, or check for an empty shell variable", list)
 		}
 		for len(words) > 0 {
 			entry, rest := words[0], words[1:]
@@ -222,7 +222,7 @@ func errNoBrackets(entry string) error {
 	if net.ParseIP(zoneless(address)) != nil {
 		example = user + "[" + address + "]"
 	}
-	return fmt.Errorf("%q: an IPv6 address stands in brackets, as in %s", entry, example)
+	return fmt.Errorf("%q: an IPv6 address must be in brackets, as in %s", entry, example)
 }
 
 // validHostName refuses names that ssh or a shell would take for an option or a command.
@@ -426,7 +426,7 @@ func ParseListen(s string) (string, error) {
 	}
 	host, port, err := net.SplitHostPort(s)
 	if err != nil {
-		return "", fmt.Errorf("want a port, or host:port")
+		return "", fmt.Errorf("expected a port, or host:port")
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return "", fmt.Errorf("%q is not a port", port)

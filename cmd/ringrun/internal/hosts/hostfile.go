@@ -79,7 +79,7 @@ func hostLine(words []string) (string, error) {
 		case slices.Contains(userWords, key) && !strings.Contains(entry, "@"):
 			entry = value + "@" + entry
 		default:
-			err = fmt.Errorf("%q: want slots=N after the name of the host", w)
+			err = fmt.Errorf("%q: expected slots=N after the name of the host", w)
 		}
 		if err != nil {
 			return "", err
@@ -129,7 +129,7 @@ func Slurm(getenv func(string) string) ([]Host, error) {
 	tasks := cmp.Or(getenv("SLURM_TASKS_PER_NODE"), fmt.Sprintf("1(x%d)", len(names)))
 	slots, err := expandCounts(tasks)
 	if err != nil || len(slots) != len(names) {
-		return nil, fmt.Errorf("SLURM_TASKS_PER_NODE of Slurm job %s is %q, want a number for each of its %d nodes", job, tasks, len(names))
+		return nil, fmt.Errorf("SLURM_TASKS_PER_NODE of Slurm job %s is %q, expected a number for each of its %d nodes", job, tasks, len(names))
 	}
 	var hosts []Host
 	for i, name := range names {
@@ -221,7 +221,7 @@ func expandRange(s string) ([]string, error) {
 	a, err1 := strconv.ParseUint(lo, 10, 32)
 	b, err2 := strconv.ParseUint(hi, 10, 32)
 	if err := errors.Join(err1, err2); err != nil || b < a || b-a >= MaxNodes {
-		return nil, fmt.Errorf("%w: %q is no range of numbers", errNodes, s)
+		return nil, fmt.Errorf("%w: %q is not a range of numbers", errNodes, s)
 	}
 	var all []string
 	for n := a; n <= b; n++ {

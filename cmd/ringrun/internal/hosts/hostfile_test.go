@@ -27,8 +27,8 @@ func TestHostFile(t *testing.T) {
 		"# nothing\n":                            "no host is named",
 		"a\nb slots=x":                           `line 2: "b:x": "x" is not a number of slots`,
 		"a:2 slots=3":                            `line 1: "a:2" and "3" both give a number of slots`,
-		"a 2 3":                                  `line 1: "3": want slots=N`,
-		"a\n\nb gpu=1":                           `line 3: "gpu=1": want slots=N`,
+		"a 2 3":                                  `line 1: "3": expected slots=N`,
+		"a\n\nb gpu=1":                           `line 3: "gpu=1": expected slots=N`,
 		"a slots=4 max_slots=2":                  `line 1: "a" has 4 slots, but max_slots=2`,
 		"a slots=9000\na slots=9000":             `line 2: host a has more than 16384 slots`,
 		"a slots=9223372036854775807\na slots=1": `line 1: host a has more than 16384 slots`,
@@ -131,9 +131,9 @@ func TestExpandNodes(t *testing.T) {
 		"a,b[3]":            "a b3",
 		"":                  "not a list of nodes: it is empty",
 		"n[1-":              `not a list of nodes: no ] in "n[1-"`,
-		"n[3-1]":            `not a list of nodes: "3-1" is no range of numbers in "n[3-1]"`,
-		"n[a]":              `not a list of nodes: "a" is no range of numbers in "n[a]"`,
-		"n[0-999999]":       `not a list of nodes: "0-999999" is no range of numbers in "n[0-999999]"`,
+		"n[3-1]":            `not a list of nodes: "3-1" is not a range of numbers in "n[3-1]"`,
+		"n[a]":              `not a list of nodes: "a" is not a range of numbers in "n[a]"`,
+		"n[0-999999]":       `not a list of nodes: "0-999999" is not a range of numbers in "n[0-999999]"`,
 		"n[0-999]x[0-9999]": "not a list of nodes: more than 131072",
 	} {
 		got, err := ExpandNodes(list)

@@ -76,20 +76,21 @@ func (m *manifest) write(w io.Writer) error {
 func (m *manifest) settings() settings.Table {
 	return slices.Concat(settings.About("The job", settings.Table{
 		{At: &m.N, Flag: "n", Help: "start `N` pods"},
-		{At: &m.Image, Flag: "image", Help: "the `IMAGE` that has PROG"},
-		{At: &m.Name, Flag: "name", Help: "the job's `NAME` (default: that of PROG, or of its script)"},
-		{At: &m.Namespace, Flag: "namespace", Help: "the job's `NAMESPACE` (default: that of kubectl)"},
-		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod requests `N` processors, such as 4 or 500m"},
+		{At: &m.Image, Flag: "image", Help: "the container `IMAGE` that contains PROG"},
+		{At: &m.Name, Flag: "name", Help: "the job's `NAME` (default: the name of PROG, or of its script)"},
+		{At: &m.Namespace, Flag: "namespace", Help: "the job's `NAMESPACE` (default: kubectl's current namespace)"},
+		{At: &m.CPU, Flag: "cpu", Default: "1", Read: quantityOf("4 or 500m"), Help: "each pod requests `N` CPUs, such as 4 or 500m"},
 		{At: &m.Memory, Flag: "memory", Read: quantityOf("8Gi"), Help: "each pod may use this `SIZE` of memory, such as 8Gi (default: 1Gi, or 4Gi for Python)"},
-		{At: &m.GPUs, Flag: "gpu", Min: "0", Help: "each pod gets `N` GPUs of NVIDIA"},
+		{At: &m.GPUs, Flag: "gpu", Min: "0", Help: "each pod gets `N` NVIDIA GPUs"},
 		{At: new([]string), Flag: "resource", Help: "each pod gets another resource, as `NAME=QUANTITY`, such as amd.com/gpu=1; may be repeated"},
-		{At: new([]string), Flag: "env", Help: "give each pod this variable: `NAME` or NAME=VALUE; may be repeated"},
+		{At: new([]string), Flag: "env", Help: "set an environment variable in each pod: `NAME` or NAME=VALUE; may be repeated"},
 		{At: &m.User, Flag: "user", Default: "65532", Min: "0", Help: "run as this `UID`; not every cluster allows 0, root"},
-		{At: new(string), Flag: "volume", Help: "mount `CLAIM:/DIR` in all pods"},
+		{At: new(string), Flag: "volume", Help: "mount a persistent volume claim in all pods, given as `CLAIM:/DIR`"},
 		{At: &m.Port, Flag: "port", Default: "29400", Min: "1", Max: "65535", Help: "peers listen on this `PORT`"},
-		{At: new(string), Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else one that follows from the options and a key of this user)"},
+		{At: new(string), Flag: "secret-file", Path: true, Help: "read the run's shared secret from this `FILE` (default: RINGRUN_SECRET, " +
+			"else a secret derived from the options and a key of this user)"},
 	}), settings.About("The run", m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
-		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to end"},
+		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to exit"},
 	)))
 }
 
@@ -104,7 +105,7 @@ const mostPeers = 16
 func (m *manifest) parse(c *cli.Command) error {
 	m.Command = c.Args().Slice()
 	if len(m.Command) == 0 || m.Command[0] == "" {
-		return console.Usagef("kubernetes: no PROG: which program of the image shall the pods run?")
+		return console.Usagef("kubernetes: no PROG given: name the program in the image that the pods should run")
 	}
 	env, err := proc.ParseEnv(c.StringSlice("env"), os.LookupEnv)
 	if err != nil {
@@ -143,7 +144,7 @@ func (m *manifest) parseResources(list []string) error {
 
 	for i, r := range pairs(list) {
 		if !resourceName.MatchString(r.Name) || !quantity.MatchString(r.Value) {
-			return console.Usagef("kubernetes -resource %s: want NAME=QUANTITY, such as amd.com/gpu=1; -cpu and -memory are options of their own", list[i])
+			return console.Usagef("kubernetes -resource %s: expected NAME=QUANTITY, such as amd.com/gpu=1; -cpu and -memory are options of their own", list[i])
 		}
 		if has(m.Resources, r.Name) {
 			return console.Usagef("kubernetes: the resource %s is asked for twice: leave one out", r.Name)
@@ -232,7 +233,7 @@ var meetsOthers = regexp.MustCompile(`^--?(join|nnodes|config)\b`)
 func quantityOf(such string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !quantity.MatchString(s) {
-			return "", errors.New("want a quantity such as " + such)
+			return "", errors.New("expected a quantity such as " + such)
 		}
 		return s, nil
 	}
@@ -254,15 +255,15 @@ func (m *manifest) validate(c *cli.Command) error {
 	case m.N > 1 && path.Base(m.Command[0]) == "ringrun" && !slices.ContainsFunc(m.Command, meetsOthers.MatchString):
 		return console.Usagef("kubernetes: with %s as PROG each pod would train alone: name the program itself, such as python3 train.py", m.Command[0])
 	case m.Image == "":
-		return console.Usagef("kubernetes: no -image: which one has %s?", m.Command[0])
+		return console.Usagef("kubernetes: no -image given: name the container image that contains %s", m.Command[0])
 	case !label.MatchString(m.Name):
-		return console.Usagef("kubernetes: %q cannot be a name there: -name wants small letters, digits and dashes, a letter first, at most 53", m.Name)
+		return console.Usagef("kubernetes: %q is not a valid job name: -name must start with a letter and have only lowercase letters, digits and dashes, at most 53", m.Name)
 	case m.Namespace != "" && !label.MatchString(m.Namespace):
-		return console.Usagef("kubernetes -namespace %s: want small letters, digits and dashes", m.Namespace)
+		return console.Usagef("kubernetes -namespace %s: expected lowercase letters, digits and dashes", m.Namespace)
 	case c.IsSet("volume") && (!label.MatchString(m.Claim) || !strings.HasPrefix(m.Dir, "/")):
-		return console.Usagef("kubernetes -volume %s: want CLAIM:/DIR", c.String("volume"))
+		return console.Usagef("kubernetes -volume %s: expected CLAIM:/DIR", c.String("volume"))
 	case m.peer.MinSize > m.N:
-		return console.Usagef("kubernetes -min-n %d: want 1 to %d, the number of pods", m.peer.MinSize, m.N)
+		return console.Usagef("kubernetes -min-n %d: must be 1 to %d, the number of pods", m.peer.MinSize, m.N)
 	}
 	return nil
 }

@@ -67,11 +67,11 @@ func (a *auditFile) write(record []byte) error {
 func AuditCommand() *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "check that a run has used every sample exactly once", ArgsUsage: "FILE…",
-		Description: "The files are those that the launchers of one run have written with -audit. " +
-			"The command fails if a sample is missing or was used twice, and names each fault.",
+		Description: "Give the files that the launchers of one run have written with -audit. " +
+			"The command lists each sample that is missing or was used twice, and fails if there is one.",
 		Action: func(_ context.Context, c *cli.Command) error {
 			if c.NArg() == 0 {
-				return console.Usagef("no FILE: which audit?")
+				return console.Usagef("no FILE given: name the file that a run has written with -audit")
 			}
 			paths, err := cmdline.Paths(c)
 			if err != nil {
@@ -107,7 +107,7 @@ func readRecording(path string) (r recording, err error) {
 		}
 		var record elastic.Record
 		if err := json.NewDecoder(bytes.NewReader(bytes.TrimRight(line, "\x00"))).Decode(&record); err == io.ErrUnexpectedEOF {
-			lines[i], r.torn = nil, fmt.Sprintf("line %d of %s is cut off, and left out", i+1, path)
+			lines[i], r.torn = nil, fmt.Sprintf("line %d of %s is cut off, and is ignored", i+1, path)
 		}
 		r.samples = cmp.Or(record.Samples, r.samples)
 	}
@@ -150,7 +150,7 @@ func (n *notices) compareReplay(record []byte) {
 		return
 	}
 	if changes := changedSamples(*then, *r.Samples); changes != "" {
-		n.once("replay", "-replay %s: this run will not reach the same bits: %s", n.opts.replay, changes)
+		n.once("replay", "-replay %s: this run will not reproduce the recorded run bit for bit: %s", n.opts.replay, changes)
 	}
 }
 
@@ -190,7 +190,7 @@ func checkAudit(w io.Writer, paths []string) error {
 	fmt.Fprintf(w, "run %s: steps %d to %d in %s, %s through the data complete\n",
 		a.Run, a.First, a.Last, console.Count(a.Views, "view"), console.Count(a.Walks, "walk"))
 	if a.Again > 0 {
-		fmt.Fprintf(w, "%s made again, which only lost peers had committed\n", console.Count(a.Again, "step"))
+		fmt.Fprintf(w, "%s repeated, because only peers that were then lost had committed the result", console.Count(a.Again, "step"))
 	}
 	used := "every sample of these walks was used exactly once"
 	for _, set := range a.Sets {

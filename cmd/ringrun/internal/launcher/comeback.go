@@ -82,7 +82,7 @@ func (c *comeback) find(ctx context.Context, o *options, cred *runs.Credential, 
 		if len(c.past.Others) > 0 {
 			with = ", with " + console.Few(c.past.Others)
 		}
-		out.Note("this command was in run %s%s: looking for it", wanted.Run(), with)
+		out.Note("this command previously took part in run %s%s: looking for it", wanted.Run(), with)
 	case cred.Given && len(o.join) == 0 && len(conns) == 1 && !ip.IsLoopback():
 		wanted, patience = *cred, guessTime
 	default:
@@ -100,13 +100,13 @@ func (c *comeback) find(ctx context.Context, o *options, cred *runs.Credential, 
 	case err != nil && c.recorded():
 		return false, err
 	case addr == "" && c.recorded() && len(o.join) == 0 && o.ticket == nil:
-		out.Note("no peer of run %s has answered within %v, so a new run begins. If that one goes on after all, "+
-			"end this one by Ctrl-C and start the command again while its peers are online", wanted.Run(), patience)
+		out.Note("no peer of run %s has answered within %v, so a new run begins. If the old run is in fact still running, "+
+			"stop the new one with Ctrl-C and repeat the command while the old run's peers are online", wanted.Run(), patience)
 	}
 	if addr == "" {
 		return false, nil
 	}
-	out.Note("run %s goes on: the workers here join it. For a new run, first end that one (ringrun stop), or take another -port", wanted.Run())
+	out.Note("run %s is still running: the workers here join it. To start a new run, first end the old one with ringrun stop, or choose another -port", wanted.Run())
 	*cred, o.join, o.there, c.ours = wanted, []string{addr}, c.past.Others, true
 	if !conns[0].At.IP.IsValid() {
 		o.own.bind = c.bind // no route leads to a virtual address, by which the agent could choose
@@ -154,7 +154,7 @@ func (c *comeback) write(j *job, rec runs.PortRecord) {
 	c.now, c.ours = rec, true
 	if err := c.file.Write(rec); err != nil {
 		c.forget() // an older record would name a view that is not the last
-		j.notices.once("record", "the run cannot be recorded here, so after a restart this command finds it only if -secret-file gives the secret: %v", err)
+		j.notices.once("record", "cannot save a record of the run on this host, so after a restart this command can rejoin the run only with -secret-file: %v", err)
 	}
 }
 
@@ -179,12 +179,13 @@ func (c *comeback) jobEnds(j *job) {
 		}
 	case !j.views.others() || !slices.ContainsFunc(j.addrs, dialable):
 	case !slices.ContainsFunc(j.addrs, func(addr string) bool { return dialable(addr) && ours[addr] == nil }):
-		back := "Start the same command here again to come back"
+		back := "Start the same command here again to rejoin"
 		if c.now.Secret == nil {
-			back = "This host cannot come back, which it could with -port"
+			back = "This host cannot rejoin, because ringrun was started without -port"
 		}
-		j.out.Note("the last peer that others could dial was here. They go on if they reach each other, and else wait; "+
-			"nobody can join them, and the next death may stop them. %s; ringrun stop on a host of the owner, or Ctrl-C on each, ends the run", back)
+		j.out.Note("the last peer that accepted incoming connections belonged to this launcher. "+
+			"The remaining peers continue if they can reach each other, and otherwise wait; no new peer can join them, "+
+			"and losing another peer may stop them. %s; to end the run, use ringrun stop on one of the owner's hosts, or Ctrl-C on every host", back)
 	}
 }
 

@@ -91,7 +91,7 @@ func readYAML(name string) ([]*yaml.Node, error) {
 		return nil, nil
 	}
 	if doc.Content[0].Kind != yaml.MappingNode {
-		return nil, errors.New("want lines of the form option: value")
+		return nil, errors.New("expected lines of the form option: value")
 	}
 	return doc.Content[0].Content, nil
 }
@@ -121,7 +121,7 @@ func (f *configFile) applyEntry(c *cli.Command, key, value *yaml.Node) error {
 		name = c.Flags[option].Names()[0]
 	}
 	if line := f.lines[name]; line > 0 {
-		return fmt.Errorf("%s is already set in line %d: which of the two?", name, line)
+		return fmt.Errorf("%s is already set in line %d: remove one of the two lines", name, line)
 	}
 	f.lines[name] = key.Line
 	words, err := scalarValues(value)
@@ -136,7 +136,7 @@ func (f *configFile) applyEntry(c *cli.Command, key, value *yaml.Node) error {
 		f.Args = words
 		return nil
 	case name == "program" || name == "args":
-		return fmt.Errorf("want program: NAME, and args: [-epochs, 3]")
+		return fmt.Errorf("program takes one value and args takes a list, as in program: NAME and args: [-epochs, 3]")
 	case option < 0 || name == "config" || name == "help" || name == "version":
 		return unknownOption(c, key.Value)
 	case f.overridden(name):
@@ -166,7 +166,7 @@ func unknownOption(c *cli.Command, name string) error {
 		names = append(names, f.Names()...)
 	}
 	if near := cmdline.Nearest(name, names); near != "" {
-		return fmt.Errorf("there is no option %q; is %s meant?", name, near)
+		return fmt.Errorf("there is no option %q; did you mean %s?", name, near)
 	}
 	return fmt.Errorf("there is no option %q", name)
 }
@@ -184,9 +184,9 @@ func scalarValues(value *yaml.Node) ([]string, error) {
 		}
 		switch {
 		case v.Kind != yaml.ScalarNode:
-			return nil, errors.New("want a value or a list of them, such as [a:2, b:2] without a space after the colon")
+			return nil, errors.New("expected a value or a list of them, such as [a:2, b:2] without a space after the colon")
 		case v.Tag == "!!null":
-			return nil, fmt.Errorf("%q stands for no value: leave the line out, or write \"%s\" in quotes", v.Value, v.Value)
+			return nil, fmt.Errorf("%q stands for no value in YAML: leave the line out, or write \"%s\" in quotes", v.Value, v.Value)
 		}
 		if input.CheckEncoding(v.Value) != nil { // its error quotes the value, which may have a password
 			return nil, errors.New("the value is in an unknown encoding: save the file as UTF-8")
@@ -200,18 +200,18 @@ func scalarValues(value *yaml.Node) ([]string, error) {
 var remedies = func() map[string]string {
 	all := map[string]string{}
 	for _, r := range []struct{ names, remedy string }{
-		{"np", "-n N is how many"}, // these three are for subcommands that lack these aliases
-		{"host hosts", "-H names the hosts"},
-		{"machinefile", "-hostfile FILE names the hosts"},
-		{"nodes", "the hosts are those of -H or -hostfile, all of them"},
+		{"np", "use -n N to set the number of workers"}, // these three are for subcommands that lack these aliases
+		{"host hosts", "use -H to name the hosts"},
+		{"machinefile", "use -hostfile FILE to name the hosts"},
+		{"nodes", "use -H or -hostfile to choose the hosts"},
 		{"launcher bootstrap mca", "leave it out: peers find each other"},
-		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: ringrun binds each worker to its share of the processors, and workers may outnumber them"},
-		{"allow-run-as-root", "leave it out: root may do it"},
-		{"fusion-threshold-mb cycle-time-ms cache-capacity autotune hierarchical-allreduce", "leave it out: ringrun has no cycles to tune"},
+		{"oversubscribe bind-to map-by rank-by report-bindings", "leave it out: ringrun binds each worker to its share of the CPUs, and allows more workers than CPUs"},
+		{"allow-run-as-root", "leave it out: ringrun can run as root without an option"},
+		{"fusion-threshold-mb cycle-time-ms cache-capacity autotune hierarchical-allreduce", "leave it out: Horovod's tuning options do not apply to ringrun"},
 		{"network-interface network-interfaces local-addr", "-network names the interfaces or addresses"},
 		{"timeline-filename", "-trace FILE records a timeline"},
-		{"log-dir redirects tee output-filename", "-output DIR keeps what workers write"},
-		{"wdir wd", "workers start in the folder in which ringrun is started"},
+		{"log-dir redirects tee output-filename", "-output DIR saves the output of the workers"},
+		{"wdir wd", "workers start in the directory in which ringrun is started"},
 	} {
 		for name := range strings.FieldsSeq(r.names) {
 			all[name] = r.remedy
@@ -236,7 +236,7 @@ func checkMistyped(c *cli.Command, prog string) error {
 		names = append(names, sub.Name)
 	}
 	if near := cmdline.Nearest(prog, names); near != "" {
-		return console.Usagef("no program %s, in PATH or here: is the command ringrun %s meant?", prog, near)
+		return console.Usagef("no program %s in PATH or in this directory: did you mean the command ringrun %s?", prog, near)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func TestCommandLineCountsMore(t *testing.T) {
 		{"port: 4000\nmax-n: 9", []string{"-join", "127.0.0.1:1"}, "localhost"},
 		{"H: [a, b]", []string{"-nproc-per-node", "2"}, "a a b b"},
 		{"detach: true\naudit: x", []string{"-detach=false"}, "localhost"},
-		{"H: a\nhostfile: none", nil, "-H and -hostfile: which of the two?"},
+		{"H: a\nhostfile: none", nil, "-H and -hostfile cannot be used together"},
 	} {
 		o, err := readOptions(t, "program: true\n"+tt.file, tt.args...)
 		var got []string
@@ -68,9 +68,9 @@ func TestConfigNothingIsDropped(t *testing.T) {
 		"n: 1\nnp: 2\n":                     "line 2: n is already set in line 1",
 		"codec:\n":                          `line 1: codec: "" stands for no value`,
 		"args: [-tag, null, -lr, 0.1]\n":    `line 1: args: "null" stands for no value`,
-		"args: -epochs 3\n":                 "line 1: want program: NAME, and args: [",
+		"args: -epochs 3\n":                 "line 1: program takes one value and args takes a list",
 		"H: [a: 2]\n":                       "without a space after the colon",
-		"cdec: half\n":                      `there is no option "cdec"; is codec meant?`,
+		"cdec: half\n":                      `there is no option "cdec"; did you mean codec?`,
 		"n: 1\n---\nn: 2\n":                 "line 3 begins a second document",
 		"program: M\xfcller\n":              "in an unknown encoding: save the file as UTF-8",
 		"program: true # M\xfcller\nn: x\n": `line 2: n: "x" is not a whole number`,
@@ -105,8 +105,8 @@ func TestOtherLaunchersOptions(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--nodes 2 true": "there is no option -nodes: the hosts are those of -H", "-ppn 0 true": "want 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
-		"-machinefile /nonexistent true": "-hostfile /nonexistent: open", "statsu": "is the command ringrun status meant?",
+		"--nodes 2 true": "there is no option -nodes: use -H or -hostfile", "-ppn 0 true": "want 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
+		"-machinefile /nonexistent true": "-hostfile /nonexistent: open", "statsu": "did you mean the command ringrun status?",
 	} {
 		if _, err := readOptions(t, "", strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v; want %s", args, err, want)
@@ -154,7 +154,7 @@ func TestCheckpointFlags(t *testing.T) {
 		{"-checkpoint /a/b -checkpoint-every 30s -checkpoint-keep 1", []string{"RINGRUN_CHECKPOINT_DIR=/a/b", "RINGRUN_CHECKPOINT_EVERY=30s", "RINGRUN_CHECKPOINT_KEEP=1"}, ""},
 		{"-checkpoint d -checkpoint-anew", []string{"RINGRUN_CHECKPOINT_DIR=d", "RINGRUN_CHECKPOINT_EVERY=100", "RINGRUN_CHECKPOINT_KEEP=3", "RINGRUN_CHECKPOINT_ANEW=1"}, ""},
 		{"-checkpoint-anew", nil, "-checkpoint, which is not given"},
-		{"-checkpoint=", nil, "no folder"},
+		{"-checkpoint=", nil, "directory name is empty"},
 		{"-checkpoint d -checkpoint-every soon", nil, `"soon" is neither`},
 		{"-checkpoint d -checkpoint-every 0", nil, `"0" is neither`},
 		{"-checkpoint d -checkpoint-keep 0", nil, "at least 1"},

@@ -115,11 +115,11 @@ func (x *dialer) checkCapacity() error {
 			return fmt.Errorf("%s on host %s: %s", console.Count(workers, "worker"), c.Host.Name, why)
 		}
 		if n := c.Capacity.Processors; n > 0 && workers > crowded*n {
-			full = append(full, fmt.Sprintf("%s share %s of host %s", console.Count(workers, "worker"), console.Count(n, "processor"), c.Host.Name))
+			full = append(full, fmt.Sprintf("%s share %s of host %s", console.Count(workers, "worker"), console.Count(n, "CPU"), c.Host.Name))
 		}
 	}
 	if len(full) > 0 {
-		x.out.Note("%s: they take turns, so they start slowly and train no faster than a few", strings.Join(full, "; "))
+		x.out.Note("%s: they compete for CPU time, so they start slowly and train no faster than fewer workers would", strings.Join(full, "; "))
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (x *dialer) hintEnv(progs []string) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	are, them := console.Either(len(names), "is", "are"), console.Either(len(names), "it", "them")
-	x.out.Note("%s %s set here and not on host %s, and %s seems to read %s: -env %s passes %s on",
+	x.out.Note("%s %s set here and not on host %s, and %s seems to read %s: add -env %s to pass %s to the workers",
 		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.progName()), them, strings.Join(names, ","), them)
 }
 

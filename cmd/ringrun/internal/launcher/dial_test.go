@@ -22,7 +22,7 @@ func TestFits(t *testing.T) {
 		err, note string // patterns
 	}{
 		{[2]int{2, 16}, "", ""},
-		{[2]int{17, 60}, "", `17 workers share 2 processors of host a; 60 workers share 2 processors of host b: .*\n$`},
+		{[2]int{17, 60}, "", `17 workers share 2 CPUs of host a; 60 workers share 2 CPUs of host b: .*\n$`},
 		{[2]int{1, 65}, "65 workers on host b: there is room for 64, .* memory", ""},
 	} {
 		out, err := os.CreateTemp(t.TempDir(), "out")

@@ -72,12 +72,12 @@ func (j *job) checkRanks() {
 	case j.workers[lost].exitReason >= asked:
 		j.fail("rank %d was asked to end, so the run stops unfinished", rank)
 	case o.recover:
-		j.fail("rank %d has ended and has left no spare that could take over, so all ranks end", rank)
+		j.fail("rank %d has ended, and -recover has no spare copy of its process to take over, so all ranks end", rank)
 	case o.mostRestarts > 0:
-		j.fail("rank %d has ended, so all ranks end; with -recover one that is killed is replaced alone", rank)
+		j.fail("rank %d has ended, so all ranks end; with -recover, a killed rank is replaced without restarting the other ranks", rank)
 	default:
-		j.fail("rank %d has ended, so all ranks end, as under torchrun. With -recover a rank that is killed is replaced, and the "+
-			"others keep their state; -max-restarts N starts all again", rank)
+		j.fail("rank %d has ended, so all ranks end, as under torchrun. "+
+			"Use -recover to replace a killed rank while the other ranks keep their state, or -max-restarts N to restart all ranks", rank)
 	}
 }
 
@@ -125,7 +125,7 @@ func (n *notices) tellRanks(addr string) {
 
 	how := fmt.Sprintf("ringrun ticket %s prints a ticket, and ringrun -n %d -join TICKET … starts them on another host", addr, o.n)
 	if o.endpoint != "" {
-		how = "their launchers need this run's secret, from a shared home folder, RINGRUN_SECRET or -secret-file"
+		how = "their launchers need this run's secret, from a shared home directory, RINGRUN_SECRET or -secret-file"
 	}
 	n.out.Note("listening at %s for %s: %s", addr, console.Count(missing, "more rank"), how)
 }

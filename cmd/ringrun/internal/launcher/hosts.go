@@ -130,13 +130,13 @@ func (j *job) updateHosts(all []hosts.Host) {
 	for _, h := range j.hosts {
 		if !h.gone && !slices.ContainsFunc(all, func(l hosts.Host) bool { return l.Name == h.Name }) {
 			h.gone = true
-			j.drainSlots(h.slots, "host "+h.Name+" is no longer listed")
+			j.drainSlots(h.slots, "host "+h.Name+" is no longer listed by -hosts-from")
 			j.dismiss(h)
 		}
 	}
 	for _, h := range all {
 		if j.find(h.Name) == nil {
-			j.out.Note("host %s is listed, with %s", h.Name, console.Count(h.Slots, "slot"))
+			j.out.Note("host %s is now listed by -hosts-from, with %s", h.Name, console.Count(h.Slots, "slot"))
 		}
 		j.drainSlots(j.resize(h), "host "+h.Name+" has fewer slots")
 	}
@@ -159,7 +159,7 @@ func (j *job) drainSlots(from []*slot, why string) {
 	if len(leave) == 0 {
 		return
 	}
-	j.out.Note("%s: %s %s to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
+	j.out.Note("%s: %s %s asked to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
 	j.signal(syscall.SIGTERM, leave...)
 	j.timers.after(j.opts.worker.Grace, func() { j.signal(syscall.SIGKILL, leave...) })
 }
@@ -253,7 +253,7 @@ func (j *job) agentArrived(a newHost) {
 		wait := j.dialLater(h)
 		if text := a.err.Error(); !h.gone && !j.stopping() && text != h.trouble {
 			h.trouble = text
-			j.out.Note("%s; tried again in %v, and as long as it is listed", text, console.Round(wait))
+			j.out.Note("%s; retrying in %v, and for as long as the host is listed", text, console.Round(wait))
 		}
 		return
 	}
@@ -289,7 +289,7 @@ func (j *job) vacate(c *agent.Conn) {
 		}
 		h.conn = nil
 		if j.opts.restart > 0 && !h.gone && !j.stopping() && !j.over && j.founded && h.vacant() > 0 {
-			j.out.Note("host %s: its agent is started again in %v", h.Name, console.Round(j.dialLater(h)))
+			j.out.Note("host %s: restarting its agent in %v", h.Name, console.Round(j.dialLater(h)))
 		}
 	}
 }

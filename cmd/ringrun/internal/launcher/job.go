@@ -198,7 +198,7 @@ func (j *job) handle(e connEvent) {
 		j.driver.Started(e.Worker, e.Process)
 		j.listWorkers()
 	case agent.EvRefused:
-		why := fmt.Sprintf("worker %d does not start on host %s: %s", e.Worker, e.conn.Host.Name, e.Text)
+		why := fmt.Sprintf("worker %d cannot start on host %s: %s", e.Worker, e.conn.Host.Name, e.Text)
 		if w.state = failed; w.newcomer {
 			j.out.Note("%s", why)
 			j.scheduleRestart(e.Worker, "not started")
@@ -234,7 +234,7 @@ func (j *job) exited(i int, e agent.Event) {
 	how := fmt.Sprintf("with status %d", e.Status)
 	switch {
 	case e.End != nil && e.End.OOM:
-		how = "killed for want of memory"
+		how = "killed for lack of memory"
 	case e.Signal != 0:
 		how = "killed by " + unix.SignalName(e.Signal)
 	}
@@ -248,7 +248,7 @@ func (j *job) exited(i int, e agent.Event) {
 	case w.state == finished && j.opts.step == nil:
 		j.endUntrained()
 	default:
-		j.fail("the founder, worker 0, ended before it could be joined (%s)%s", how, w.lastError())
+		j.fail("worker 0, which starts the run, ended before other workers could join it (%s)%s", how, w.lastError())
 	}
 	j.checkRanks()
 	if j.opts.restart > 0 && j.founded && !j.stopping() && w.replaceable(e.Signal) {
@@ -291,10 +291,10 @@ func (j *job) endUntrained() {
 	ahead := j.count(running) > 0
 	j.direct(nil)
 	if ahead {
-		j.out.Note("worker 0 has ended well without %s: there was nothing to train", j.opts.entry())
+		j.out.Note("worker 0 exited with status 0 without calling %s: there was nothing to train", j.opts.entry())
 	}
 	if others := j.dropUnstarted(); others > 0 {
-		j.out.Note("worker 0 has ended well without %s: there was nothing to train, and %s not started", j.opts.entry(), console.Either(others, "worker 1 was", "the others were"))
+		j.out.Note("worker 0 exited with status 0 without calling %s: there was nothing to train, and %s not started", j.opts.entry(), console.Either(others, "worker 1 was", "the other workers were"))
 	}
 }
 
@@ -315,7 +315,7 @@ func (j *job) lost(c *agent.Conn, why string) {
 		j.out.Note("lost the agent on host %s, and with it %s: %s", c.Host.Name, console.Workers(gone), why)
 		j.notices.tellViews(false)
 		if !j.founded && j.workers[0].state == killed {
-			j.fail("the founder is lost")
+			j.fail("worker 0, which starts the run, was lost before other workers could join it")
 		}
 	}
 	j.checkRanks()

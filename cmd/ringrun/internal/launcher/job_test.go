@@ -111,7 +111,7 @@ func TestLastOpenPeer(t *testing.T) {
 	}
 	write.Close()
 	text, err := io.ReadAll(read)
-	if n := strings.Count(string(text), "nobody can join this run any more"); err != nil || n != 1 {
+	if n := strings.Count(string(text), "no new peer can join this run"); err != nil || n != 1 {
 		t.Errorf("said %d times, %v:\n%s", n, err, text)
 	}
 }

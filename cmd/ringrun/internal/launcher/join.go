@@ -34,7 +34,7 @@ func (o *options) credential(ctx context.Context, recs runs.Records, note func(s
 		if none, ok := errors.AsType[*runs.NoSecret](err); ok {
 			err = fmt.Errorf("-join %w", none)
 			if none.Ticket {
-				err = fmt.Errorf("%w; or instead of the address a ticket (ringrun ticket, there)", err)
+				err = fmt.Errorf("%w; or run ringrun ticket on that host, and give the ticket instead of the address", err)
 			}
 		}
 		if err == nil && len(o.join) > 0 {
@@ -108,10 +108,10 @@ func (o *options) adoptOptions(alike []string) error {
 			continue // the default of 01b817e, whose runs, tickets and records omit it; the worker checks it
 		}
 		if err := s.Set(value); err != nil {
-			return fmt.Errorf("-join: the run has -%s %s, which this ringrun does not know: %w", s.Flag, value, err)
+			return fmt.Errorf("-join: the run uses -%s %s, which this version of ringrun does not support: %w", s.Flag, value, err)
 		}
 		if slices.Contains(o.typed, s.Flag) && typed != s.String() {
-			return console.Usagef("-%s %s: the peers of the run have %s: leave the option out", s.Flag, typed, s.String())
+			return console.Usagef("-%s %s: the peers of the run use %s, and all peers must agree: leave the option out", s.Flag, typed, s.String())
 		}
 	}
 	return nil
@@ -178,10 +178,10 @@ func (j *job) answered(a answer) {
 		return
 	case a.ended && lost:
 		j.othersDone = true
-		j.endOthers("the run has ended well, without the worker that was lost here")
+		j.endOthers("the run has finished successfully, without the worker that this launcher lost")
 		return
 	case errors.Is(a.err, syscall.ECONNREFUSED) && lost:
-		j.endOthers("no peer of the run is left at " + strings.Join(sampleAddrs(j.joinAddrs()), ", ") + ": it has ended, and it is not known how")
+		j.endOthers("no peer of the run is left at " + strings.Join(sampleAddrs(j.joinAddrs()), ", ") + ": the run has ended, and its outcome is unknown")
 		return
 	case a.err == nil && !a.ended:
 		var addrs []string

@@ -41,10 +41,10 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	}
 	out := o.printer()
 	if o.misplaced != "" {
-		out.Note("one worker starts: %s stands behind %s and is for that program; options of ringrun stand before it", o.misplaced, o.prog)
+		out.Note("starting only one worker: %s comes after %s, so it is passed to that program; put ringrun's options before the program", o.misplaced, o.prog)
 	}
 	if o.recorded.torn != "" {
-		out.Note("-replay: %s; later steps may reach other bits", o.recorded.torn)
+		out.Note("-replay: %s; later steps may not match the recorded run bit for bit", o.recorded.torn)
 	}
 	err := runAttempts(ctx, *o, out)
 	out.Merger.Flush()
@@ -75,7 +75,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if o.step != nil && o.step.Rank == 0 {
 		withdraw, err := o.step.Tell("", cred.Secret)
 		if err != nil {
-			return fmt.Errorf("the other tasks of the Slurm step: %w", err)
+			return fmt.Errorf("write the file through which the other tasks of the Slurm step find the run: %w", err)
 		}
 		defer withdraw()
 	}
@@ -118,7 +118,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	run := cred.Run()
 	if why := runs.NoBoxes(run); why != "" {
-		out.Note("there will be nothing for ringrun autopsy: %s; after a sudo ringrun that folder may belong to root: chown it", why)
+		out.Note("no black boxes will be recorded for ringrun autopsy: %s; if ringrun was once run with sudo, that directory may belong to root: chown it", why)
 	}
 	j := newJob(o, cred, recs, out)
 	j.audit, j.conns, j.startAgent, j.comeback = audit, x.conns, x.lateHost, back
@@ -135,7 +135,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	err = j.run(signals)
 	dir, noHome := runs.BoxFolder(run)
 	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
-		out.Note("ringrun autopsy %s tells what happened", run)
+		out.Note("ringrun autopsy %s shows what happened", run)
 	}
 	return j.restartAfter(err)
 }
@@ -163,7 +163,7 @@ func endTrace(r *runs.Recorder, out *console.Printer) {
 // pointToDoctor appends the ringrun doctor command line to an error from starting on other hosts.
 func pointToDoctor(err error, all []hosts.Host) error {
 	if how := hosts.DoctorCall(all); how != "" && !errors.As(err, new(proc.Interrupted)) {
-		return fmt.Errorf("%w (%s tells more)", err, how)
+		return fmt.Errorf("%w (%s gives details)", err, how)
 	}
 	return err
 }

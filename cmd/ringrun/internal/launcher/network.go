@@ -48,7 +48,7 @@ func (x *dialer) findPaths(ctx context.Context) error {
 		x.conns[i].At = hosts[i].Addresses[at]
 		x.conns[i].Own = ownIP(hosts[i].Addresses)
 		if missing := x.unreached(i, at, hosts[i]); missing != "" {
-			x.out.Note("host %s is not reached by %s; ringrun doctor tells more", x.conns[i].Host.Name, missing)
+			x.out.Note("host %s cannot be reached from %s; ringrun doctor gives details", x.conns[i].Host.Name, missing)
 		}
 	}
 	x.tellPaths()
@@ -117,7 +117,7 @@ func (x *dialer) usable(c *agent.Conn, all []*agent.Conn, own []paths.Address) (
 		}
 	}
 	if len(good) == 0 {
-		return nil, fmt.Errorf("host %s has no address in the -network wanted; it has %s", c.Host.Name, list(known))
+		return nil, fmt.Errorf("host %s has no address that matches -network; it has %s", c.Host.Name, list(known))
 	}
 	return good, nil
 }
@@ -175,13 +175,13 @@ func (x *dialer) tellPaths() {
 	for i, c := range x.conns {
 		switch {
 		case len(x.conns) == 1:
-			parts = append(parts, fmt.Sprintf("the workers are reached by %s", c.At))
+			parts = append(parts, fmt.Sprintf("the workers listen at %s", c.At))
 		case len(x.conns) == 2:
-			parts = append(parts, fmt.Sprintf("p%d reaches p%d by %s", first(i+1), first(i), c.At))
+			parts = append(parts, fmt.Sprintf("p%d reaches p%d at %s", first(i+1), first(i), c.At))
 		case i == 0:
-			parts = append(parts, fmt.Sprintf("p%d is reached by %s", first(i), c.At))
+			parts = append(parts, fmt.Sprintf("p%d is reached at %s", first(i), c.At))
 		case i < most:
-			parts = append(parts, fmt.Sprintf("p%d by %s", first(i), c.At))
+			parts = append(parts, fmt.Sprintf("p%d at %s", first(i), c.At))
 		case i == most:
 			parts = append(parts, fmt.Sprintf("and so on for %d more hosts", len(x.conns)-i))
 		}
@@ -235,7 +235,7 @@ func (o *options) readAddress(getenv func(string) string) error {
 		}
 		n, err := strconv.ParseUint(number, 10, 16)
 		if err != nil {
-			return console.Usagef("%s=%s: port %q, want a number up to 65535", v.name, text, number)
+			return console.Usagef("%s=%s: port %q, expected a number up to 65535", v.name, text, number)
 		}
 		*v.host = host
 		if *v.port == 0 {

@@ -49,18 +49,18 @@ const (
 
 func (t *torchrunOptions) settings() settings.Table {
 	return settings.About("Scripts for torchrun or horovodrun", settings.Table{
-		{At: &t.recover, Flag: "recover", Help: "replace a rank that is killed by a spare copy of its process; the others keep their state"},
-		{At: &t.mostRestarts, Flag: "max-restarts", Min: "0", Help: "if a rank is lost, start all again, up to `N` times (default: 0, or -restart with -recover)"},
-		{At: &t.module, Flag: "m module", Help: "PROG is a module of Python"},
-		{At: &t.standalone, Flag: "standalone", Help: "use this host alone, also within a Slurm job"},
-		{At: new(string), Flag: "nnodes", Read: cmdline.As(&t.nodes, parseNodes), Help: "the run has `N` hosts: those of -H or of Slurm, or else each with a launcher of its own"},
-		{At: &t.node, Flag: "node-rank", Min: "0", Help: "this launcher's `INDEX` among them (default: by the order of arrival)"},
-		{At: &t.endpoint, Flag: "rdzv-endpoint", Read: settings.Trim, Help: "these launchers meet at this `HOST:PORT` of node 0"},
-		{At: &t.masterHost, Flag: "master-addr", Read: settings.Trim, Help: "the `HOST` of -rdzv-endpoint, and MASTER_ADDR"},
-		{At: &t.masterPort, Flag: "master-port", Min: "0", Max: "65535", Help: "the `PORT` of -rdzv-endpoint; with one launcher, MASTER_PORT"},
-		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "has no effect: `WORDS`"},
-		{At: new([]string), Flag: "rdzv-id rdzv-conf monitor-interval start-method", Help: "has no effect, with any `VALUE`"},
-		{At: new(bool), Flag: "no-python gloo mpi verbose", Help: "has no effect"},
+		{At: &t.recover, Flag: "recover", Help: "replace a killed rank with a spare copy of its process; the other ranks keep their state"},
+		{At: &t.mostRestarts, Flag: "max-restarts", Min: "0", Help: "if a rank is lost, restart all ranks, up to `N` times (default: 0, or -restart with -recover)"},
+		{At: &t.module, Flag: "m module", Help: "run PROG as a Python module, like python3 -m"},
+		{At: &t.standalone, Flag: "standalone", Help: "use only this host, even inside a Slurm job"},
+		{At: new(string), Flag: "nnodes", Read: cmdline.As(&t.nodes, parseNodes), Help: "the run has `N` hosts; unless -H or Slurm provides them, start one launcher on each host"},
+		{At: &t.node, Flag: "node-rank", Min: "0", Help: "the `INDEX` of this launcher's host among the hosts of -nnodes (default: assigned in order of arrival)"},
+		{At: &t.endpoint, Flag: "rdzv-endpoint", Read: settings.Trim, Help: "the `HOST:PORT` of node 0, at which the launchers of -nnodes meet"},
+		{At: &t.masterHost, Flag: "master-addr", Read: settings.Trim, Help: "the `HOST` part of -rdzv-endpoint; also sets MASTER_ADDR"},
+		{At: &t.masterPort, Flag: "master-port", Min: "0", Max: "65535", Help: "the `PORT` part of -rdzv-endpoint; with a single launcher it sets MASTER_PORT"},
+		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "accepted for compatibility and ignored: `WORDS`"},
+		{At: new([]string), Flag: "rdzv-id rdzv-conf monitor-interval start-method", Help: "accepted for compatibility with any `VALUE`, and ignored"},
+		{At: new(bool), Flag: "no-python gloo mpi verbose", Help: "accepted for compatibility and ignored"},
 	})
 }
 
@@ -70,9 +70,9 @@ func parseNodes(text string) (int, error) {
 	n, err := strconv.Atoi(least)
 	switch {
 	case err != nil || n < 1 || n > hosts.MaxWorkers:
-		return 0, fmt.Errorf("want 1 to %d", hosts.MaxWorkers)
+		return 0, fmt.Errorf("expected 1 to %d", hosts.MaxWorkers)
 	case isRange && least != most:
-		return 0, errors.New("want one number, since ranks are fixed; with ringrun.join or hvd.elastic hosts may come and go")
+		return 0, errors.New("expected one number, not a range, because ranks are fixed; hosts can join and leave only if the script uses ringrun.join or hvd.elastic")
 	}
 	return n, nil
 }
@@ -88,7 +88,7 @@ func (n *perNode) Set(text string) error {
 		*n = perNode(runtime.GOMAXPROCS(0))
 		return nil
 	case "gpu", "auto":
-		return errors.New("ringrun does not count GPUs: want a number, or cpu for one worker on each processor")
+		return errors.New("ringrun does not count GPUs: give a number, or cpu for one worker per CPU")
 	}
 	return settings.Setting{At: (*int)(n), Min: "1", Max: strconv.Itoa(hosts.MaxWorkers)}.Set(text)
 }
@@ -114,13 +114,13 @@ func (o *options) parseTorchrun(c *cli.Command) error {
 	startsAll := len(o.hosts) != 1 || !o.hosts[0].Local
 	switch {
 	case o.recover && runtime.GOOS != "linux":
-		return console.Usagef("-recover needs Linux; -max-restarts N starts all ranks again")
+		return console.Usagef("-recover needs Linux; use -max-restarts N to restart all ranks instead")
 	case o.standalone && (o.nodes > 1 || startsAll):
-		return console.Usagef("-standalone means this host alone, and other hosts are asked for too: leave it out")
+		return console.Usagef("-standalone means this host alone, but other options ask for more hosts: leave it out")
 	case o.node >= max(o.nodes, 1):
-		return console.Usagef("-node-rank %d: want less than -nnodes, which is %d", o.node, max(o.nodes, 1))
+		return console.Usagef("-node-rank %d: must be less than -nnodes, which is %d", o.node, max(o.nodes, 1))
 	case o.nodes > 0 && startsAll && o.nodes != len(o.hosts):
-		return console.Usagef("-nnodes %d: workers are to start on %s", o.nodes, console.Count(len(o.hosts), "host"))
+		return console.Usagef("-nnodes %d does not match the list of hosts, which places workers on %s", o.nodes, console.Count(len(o.hosts), "host"))
 	case o.nodes > 1 && o.step != nil && o.nodes != o.step.Size:
 		return console.Usagef("-nnodes %d: srun has started %s; it needs --ntasks-per-node 1", o.nodes, console.Count(o.step.Size, "task"))
 	case o.step != nil && o.n > 1:
@@ -149,7 +149,7 @@ func (o *options) parseEndpoint() error {
 	host, port, _ := net.SplitHostPort(o.endpoint)
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || number == 0 || host == "" {
-		return console.Usagef("-rdzv-endpoint %s: want the host of node 0 and a port from 1 to 65535, such as alpha:29400", o.endpoint)
+		return console.Usagef("-rdzv-endpoint %s: expected the host of node 0 and a port from 1 to 65535, such as alpha:29400", o.endpoint)
 	}
 	o.masterHost, o.masterPort = host, int(number)
 	return nil
@@ -194,7 +194,7 @@ func (o *options) meetNodes(ctx context.Context, recs runs.Records, note func(st
 func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note func(string, ...any)) error {
 	addrs, err := net.DefaultResolver.LookupHost(ctx, o.masterHost)
 	if err != nil {
-		return fmt.Errorf("the host of node 0: %w", err)
+		return fmt.Errorf("resolve the host name of node 0: %w", err)
 	}
 	slices.SortStableFunc(addrs, func(a, b string) int { return strings.Count(a, ":") - strings.Count(b, ":") }) // IPv4 first
 	own := slices.IndexFunc(addrs, func(addr string) bool { return !hosts.IsForeign(addr) })
@@ -248,7 +248,7 @@ func (o *options) awaitEndpoint(ctx context.Context, recs runs.Records, note fun
 	began := time.Now()
 	for !accepts(ctx, o.join[0]) {
 		if o.startWait > 0 && time.Since(began) > o.startWait {
-			return fmt.Errorf("node 0 has not listened at %s within %v (-start-timeout): is it started, and is that port open?", o.endpoint, o.startWait)
+			return fmt.Errorf("node 0 did not accept connections at %s within %v (-start-timeout): has it been started, and is that port open?", o.endpoint, o.startWait)
 		}
 		if err := proc.Sleep(ctx, endpointPause); err != nil {
 			return err
@@ -264,8 +264,8 @@ func (o *options) awaitEndpoint(ctx context.Context, recs runs.Records, note fun
 			return err
 		}
 	}
-	return fmt.Errorf("node 0 listens at %s, and its secret is not known here. Unlike torchrun, ringrun admits nobody without it: give "+
-		"all nodes the same RINGRUN_SECRET (openssl rand -hex 32) or -secret-file, or start them from one host with -H", o.endpoint)
+	return fmt.Errorf("node 0 listens at %s, but its secret is not known here. Unlike torchrun, ringrun requires a shared secret: "+
+		"give all nodes the same RINGRUN_SECRET (openssl rand -hex 32) or -secret-file, or start them from one host with -H", o.endpoint)
 }
 
 // accepts reports whether something listens at an address.

@@ -57,11 +57,11 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Saved:
 		n.saved = max(n.saved, r.Steps)
 	case event.Idle:
-		n.once("idle", "nothing is left to do: the checkpoint is of step %d, and the program asks for no more (%s). "+
-			"With more it goes on; -checkpoint-anew begins from scratch", r.Steps, r.For)
+		n.once("idle", "nothing is left to do: the checkpoint is of step %d, and the program asks for no more (%s). To continue, "+
+			"let the program train for longer; to start from scratch, use -checkpoint-anew", r.Steps, r.For)
 	case event.Lingers:
 		if !n.stopping() {
-			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which may come back for the result",
+			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which lost contact and may reconnect to get the final model",
 				r.Steps, console.Few(n.views.names(r.Peers)))
 		}
 	case event.Travels, event.Spoiled, event.Replaced, event.Unshared:
@@ -112,7 +112,7 @@ func (n *notices) report(i int, r event.Event) {
 			h.metrics = r.Addr
 			more := ""
 			if len(h.slots) > 1 {
-				more = ", those of its other workers at the ports that follow"
+				more = "; its other workers use the following ports"
 			}
 			n.out.Note("metrics of host %s: %s%s%s", h.Name, r.Addr, more, w.tunnelHint(r.Addr))
 		}
@@ -136,7 +136,7 @@ func (n *notices) few(epoch uint64, have, want int) {
 	}
 	n.lastFew = epoch
 	n.tellViews(true)
-	n.out.Note("%s in view %d, and -min-n is %d: nobody trains until there are more, for at most %v", console.Count(have, "peer"), epoch, want, n.opts.worker.MinWait)
+	n.out.Note("%s in view %d, but -min-n is %d: training is paused until more peers join, for at most %v", console.Count(have, "peer"), epoch, want, n.opts.worker.MinWait)
 }
 
 // taken prints that the port of -metrics or -ui is in use, unless one of our workers serves the page there.
@@ -146,12 +146,12 @@ func (n *notices) taken(i int, what, at string) {
 	switch {
 	case what == "metrics":
 		if port == "9400" {
-			who = " (NVIDIA's dcgm-exporter usually has it)"
+			who = " (NVIDIA's dcgm-exporter usually uses it)"
 		}
 		n.out.Note("-metrics: port %s of host %s is taken by another program%s: there are no metrics of worker %d until it is free; choose another port",
 			port, host, who, i)
 	case n.page == "":
-		n.once("taken", "-ui: port %s of host %s is taken by another program, or another run: there is no page until it is free; choose another port", port, host)
+		n.once("taken", "-ui: port %s of host %s is taken by another program, or another run: the web page is unavailable until it is free; choose another port", port, host)
 	}
 }
 
@@ -179,15 +179,15 @@ func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	case epoch == n.addrsOf || n.stopping() || n.over || !stays:
 	case was && !is:
 		n.shut = true
-		end := "ringrun stop ends the run in good order"
+		end := "ringrun stop ends the run cleanly"
 		if n.cred.Guest() != "" {
-			end = "Ctrl-C takes the workers here out"
+			end = "Ctrl-C removes this launcher's workers from the run"
 		}
-		n.out.Note("the last peer that others could dial has gone: nobody can join this run any more, and the next death may stop it. "+
-			"If its host had a -port, the same command there brings it back; %s", end)
+		n.out.Note("the last peer that accepted incoming connections has gone: no new peer can join this run, "+
+			"and losing another peer may stop it. If that peer was started with -port, repeat the same command on its host to bring it back; %s", end)
 	case is && n.shut:
 		n.shut = false
-		n.out.Note("a peer that others can dial is back: the run can be joined again")
+		n.out.Note("a peer that accepts incoming connections is back: the run can be joined again")
 	}
 	n.addrs, n.addrsOf = addrs, epoch
 }
@@ -243,9 +243,9 @@ func (n *notices) nextContact() int {
 func (n *notices) tellJoin(addr, prefix string) {
 	how := ""
 	if n.cred.Given {
-		how = " (elsewhere with the same secret)"
+		how = " (other hosts need the same secret)"
 	}
-	n.out.Note("%sone more peer: %s%s", prefix, n.opts.joinCommand(addr), how)
+	n.out.Note("%sto add one more peer: %s%s", prefix, n.opts.joinCommand(addr), how)
 }
 
 // joinCommand returns the command line that adds a peer to this run. It has the options that all peers share,
@@ -274,9 +274,9 @@ func (o *options) joinCommand(addr string) string {
 func (n *notices) exited(i int, e agent.Event, how string) {
 	switch w := n.workers[i]; {
 	case w.state == killed && e.Signal == 0 && w.exitReason == late:
-		n.out.Note("worker %d was left out and came back too late: %s", i, w.why)
+		n.out.Note("worker %d was excluded from the group and came back too late: %s", i, w.why)
 	case w.state == killed && e.Signal == 0:
-		n.out.Note("worker %d, which was to leave, failed: %s", i, w.why)
+		n.out.Note("worker %d failed after it was asked to leave: %s", i, w.why)
 	case w.state == killed && e.End != nil && e.End.OOM:
 		n.out.Note("worker %d was %s: %s", i, how, event.InUse(e.End.Memory, e.End.Limit))
 	case w.state == killed:
@@ -286,7 +286,7 @@ func (n *notices) exited(i int, e agent.Event, how string) {
 	case w.state == deserted && w.joined:
 		n.out.Note("worker %d has ended with status 0 in the middle of the run: %s", i, n.opts.unfinished())
 	case w.state == deserted:
-		n.out.Note("worker %d has ended with status 0 before it joined the others: it must call %s", i, n.opts.entry())
+		n.out.Note("worker %d has ended with status 0 before it joined the run: it must call %s", i, n.opts.entry())
 	case w.state == failed && w.why == "":
 		n.out.Of(i, "failed "+how, "failed "+how)
 	case w.state == failed && w.why == n.reason:
@@ -299,7 +299,7 @@ func (n *notices) exited(i int, e agent.Event, how string) {
 			n.out.Note("worker %d failed %s: %s", i, how, w.why)
 		}
 		if call := hosts.DoctorCall(n.opts.hosts); call != "" && strings.HasPrefix(w.why, "membership: ") {
-			n.once("doctor", "%s tells what is wrong between the hosts", call)
+			n.once("doctor", "run %s to check the network between the hosts", call)
 		}
 	}
 }
@@ -309,15 +309,15 @@ func (n *notices) whatIsKept() string {
 	dir := n.opts.worker.Checkpoint.Dir
 	switch {
 	case !n.takesPart():
-		return "the workers end; none of them has begun to train, so nothing is lost"
+		return "stopping the workers; none of them has begun to train, so nothing is lost"
 	case n.fixed:
-		return "the ranks end; only what the script itself saves is kept"
+		return "stopping the ranks; only what the script itself saves is kept"
 	case n.views.others():
-		return "the workers here finish their step and leave; the others go on"
+		return "the workers here finish their step and leave; the other peers continue"
 	case dir != "":
-		return "the workers finish their step, write a last checkpoint into " + dir + ", and end"
+		return "the workers finish their step, write a last checkpoint into " + dir + ", and exit"
 	}
-	return "the workers finish their step and end; without -checkpoint only what the program itself saves is kept"
+	return "the workers finish their step and exit; without -checkpoint only what the program itself saves is kept"
 }
 
 // whatIsLost describes how many steps are in no checkpoint, judging by the workers' black boxes (flight

@@ -105,33 +105,40 @@ func (o *options) settings() settings.Table {
 	w := &o.worker
 	all := slices.Concat(settings.About("Workers and hosts", slices.Concat(settings.Table{
 		{At: &o.n, Flag: "n np num-proc", Help: "start `N` workers (default: one, or one per slot of -H)"},
-		{At: &o.perNode, Flag: "nproc-per-node ppn npernode", Help: "start `N` workers on each host, however many slots it has; cpu: as many as this host has processors"},
-	}, hosts.Settings("start workers on these `HOSTS`, by ssh: name:slots,… or [IPv6]:slots (default: those of the Slurm job, else this host)"), settings.Table{
-		{At: &o.hostsFrom, Flag: "hosts-from host-discovery-script", Help: "this shell `SCRIPT` prints the hosts, as in a hostfile, and is asked every two seconds"},
-		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "other hosts keep ringrun and PROG in this `DIR` (default: ~/.cache/ringrun there)"},
-		{At: new([]string), Flag: "env x", Help: "give workers on other hosts this variable: `NAME` or NAME=VALUE; may be repeated"},
-		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: an address that all hosts reach)"},
+		{At: &o.perNode, Flag: "nproc-per-node ppn npernode", Help: "start `N` workers on each host, regardless of its slots; cpu means the number of CPUs of this host"},
+	}, hosts.Settings("start workers on these `HOSTS` over ssh: name:slots,… or [IPv6]:slots (default: the nodes of the Slurm job, else this host)"), settings.Table{
+		{At: &o.hostsFrom, Flag: "hosts-from host-discovery-script", Help: "run this shell `SCRIPT` every two seconds to get the current hosts, " +
+			"which it prints in the format of -hostfile"},
+		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun and PROG into this `DIR` on other hosts (default: ~/.cache/ringrun there)"},
+		{At: new([]string), Flag: "env x", Help: "pass an environment variable to workers on other hosts: `NAME` or NAME=VALUE; may be repeated"},
+		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
+			"an address that all hosts can reach)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run or ringrun.join within this `TIME`; 0: no limit"},
-		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace the worker of a slot up to `N` times in a short while, or never"},
-		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "workers end when their host has not heard from the launcher for this `TIME`; not with -detach"},
-		{At: &o.detach, Flag: "detach", Help: "end ringrun when the group has come together; the workers go on"},
+		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace a worker that dies, unless its slot has recently lost more than " +
+			"`N` workers; the value never disables replacement"},
+		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "stop the workers of a host that has had no contact with " +
+			"the launcher for this `TIME`; does not apply with -detach"},
+		{At: &o.detach, Flag: "detach", Help: "exit once the workers have formed a group, and leave them running in the background"},
 		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the others", settings.Table{
-		{At: new(string), Flag: "join", Help: "join the run that has a peer at `ADDR` (host:port), or that a ticket is for; - reads the ticket from standard input"},
-		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, by TCP and UDP (default: any)"},
-		{At: &o.secretFile, Flag: "secret-file", Path: true, Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, else a new one)"},
+		{At: new(string), Flag: "join", Help: "join an existing run, given the `ADDR` (host:port) of one of its peers or a ticket; " +
+			"- reads the ticket from standard input"},
+		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, with TCP and UDP (default: any)"},
+		{At: &o.secretFile, Flag: "secret-file", Path: true, Help: "read the run's shared secret from this `FILE` (default: RINGRUN_SECRET, else a new random secret)"},
 	}), w.Settings().With(
 		settings.Setting{Flag: "min-n min-np min-num-proc"},
 		settings.Setting{Flag: "max-n max-np max-num-proc"},
 		settings.Setting{Flag: "elastic-timeout", Default: "1m"},
 		settings.Setting{Flag: "grace", Default: "5s", Min: "100ms"},
 		settings.Setting{Flag: "log-format", Help: "the format of the run's output: `WORDS`"},
-		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "a worker serves the page of ringrun ui at this `ADDR`: host:port, or a port for its own host only"},
-		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "the workers of each host serve /metrics for Prometheus at this `ADDR`, a port or host:port, and the following ports"},
+		settings.Setting{Flag: "ui", Read: hosts.ParseListen, Help: "serve the web page of ringrun ui from a worker at this `ADDR`: host:port, " +
+			"or a port on that worker's localhost"},
+		settings.Setting{Flag: "metrics", Read: hosts.ParseListen, Help: "serve /metrics for Prometheus at this `ADDR`, a port or host:port; " +
+			"further workers of a host use the following ports"},
 	), settings.About("Watching a run", slices.Concat(settings.Table{
-		{At: &o.output, Flag: "output", Help: "keep each worker's output in this `DIR` on its host"},
+		{At: &o.output, Flag: "output", Help: "save each worker's output in this `DIR` on its host"},
 		{At: &o.audit, Flag: "audit", Path: true, Help: "record the samples of each step in this `FILE`, for ringrun audit"},
-		{At: &o.replay, Flag: "replay", Path: true, Help: "split each batch as this `FILE` of -audit records, to reach the same bits"},
+		{At: &o.replay, Flag: "replay", Path: true, Help: "split each batch among the peers as recorded in this -audit `FILE`, to reproduce that run bit for bit"},
 	}, o.trace.Settings())), o.torchrunOptions.settings())
 	return all.ByTopic()
 }
@@ -200,7 +207,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 		o.output = runs.DefaultOutput
 	}
 	if len(args) == 0 || args[0] == "" {
-		return console.Usagef("no PROG: which program shall the workers run?")
+		return console.Usagef("no PROG given: name the program that the workers should run")
 	}
 	if o.module {
 		args = append([]string{"python3", "-m"}, args...)
@@ -238,7 +245,7 @@ func (o *options) parseHosts(c *cli.Command) error {
 		}
 	}
 	if o.step != nil && c.IsSet("n") {
-		return console.Usagef("-n %d: srun has started %d tasks already, one worker each", o.n, o.step.Size)
+		return console.Usagef("-n %d: srun has started %d tasks already, with one worker each: leave -n out", o.n, o.step.Size)
 	}
 	if o.ticket == nil && c.IsSet("join") {
 		if o.join, err = hosts.ParseAddrs(c.String("join")); err != nil {
@@ -295,35 +302,36 @@ func (o *options) validate(c *cli.Command) error {
 	dealt := sharers(o.worker.Shares)
 	switch {
 	case o.hostsFrom != "" && o.detach:
-		return console.Usagef("-hosts-from %s: the launcher asks it, and with -detach there is none", o.hostsFrom)
+		return console.Usagef("-hosts-from %s cannot be used with -detach, because the launcher must stay to run the script", o.hostsFrom)
 	case o.step != nil && o.detach:
-		return console.Usagef("-detach: Slurm ends what a task of a step leaves behind; sbatch lets the job go on without this terminal")
+		return console.Usagef("-detach cannot be used under srun, because Slurm kills the processes that a task leaves behind; " +
+			"use sbatch to run the job in the background")
 	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < o.worker.MinSize:
-		return console.Usagef("-min-n %d: want at most %d, as -max-n says", o.worker.MinSize, o.worker.Membership.Limit)
+		return console.Usagef("-min-n %d: must be at most %d, the value of -max-n", o.worker.MinSize, o.worker.Membership.Limit)
 	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < total:
-		return console.Usagef("-max-n %d: want at least %d, the number of workers", o.worker.Membership.Limit, total)
+		return console.Usagef("-max-n %d: must be at least %d, the number of workers", o.worker.Membership.Limit, total)
 	case o.worker.Membership.Limit > 0 && len(o.join) > 0:
-		return console.Usagef("-max-n %d: the founder of the run has said how many peers it may have", o.worker.Membership.Limit)
+		return console.Usagef("-max-n %d cannot be used with -join: the launcher that started the run sets the maximum number of peers", o.worker.Membership.Limit)
 	case len(o.join) == 0 && o.hostsFrom == "" && total > 0 && dealt > 0 && dealt != max(total, o.worker.MinSize):
 		how := "-shares " + o.worker.Shares
 		if o.replay != "" {
 			how = "-replay " + o.replay
 		}
-		return console.Usagef("%s: for %s, and there will be %s", how, console.Count(dealt, "peer"), console.Count(total, "worker"))
+		return console.Usagef("%s: the shares are for %s, but the run will have %s", how, console.Count(dealt, "peer"), console.Count(total, "worker"))
 	case o.startWait != 0 && o.startWait < time.Second:
-		return console.Usagef("-start-timeout %v: want at least 1s, or 0 to wait for ever", o.startWait)
+		return console.Usagef("-start-timeout %v: must be at least 1s, or 0 for no timeout", o.startWait)
 	case o.worker.Metrics != "" && !o.metricsFit():
-		return console.Usagef("-metrics %s: %d workers need as many ports from there on", o.worker.Metrics, o.n)
+		return console.Usagef("-metrics %s: %d workers need consecutive ports, which would exceed 65535: choose a lower port", o.worker.Metrics, o.n)
 	case c.IsSet("checkpoint") && o.worker.Checkpoint.Dir == "":
-		return console.Usagef("-checkpoint: no folder is named")
+		return console.Usagef("-checkpoint: the directory name is empty")
 	case o.worker.Checkpoint.Dir == "" && (c.IsSet("checkpoint-every") || c.IsSet("checkpoint-keep") || o.worker.Checkpoint.Anew):
-		return console.Usagef("-checkpoint-every, -checkpoint-keep and -checkpoint-anew: for -checkpoint, which is not given")
+		return console.Usagef("-checkpoint-every, -checkpoint-keep and -checkpoint-anew need -checkpoint, which is not given")
 	case o.audit != "" && o.detach:
-		return console.Usagef("-audit %s: the launcher writes it, and with -detach there is none", o.audit)
+		return console.Usagef("-audit %s cannot be used with -detach, because the launcher must stay to write the file", o.audit)
 	case o.trace.File == "" && (c.IsSet("trace-steps") || c.IsSet("trace-mb")):
-		return console.Usagef("-trace-steps and -trace-mb are for -trace FILE")
+		return console.Usagef("-trace-steps and -trace-mb need -trace FILE")
 	case o.trace.File != "" && o.detach:
-		return console.Usagef("-trace %s: the launcher writes it, and with -detach there is none; ringrun trace records a run that goes on", o.trace.File)
+		return console.Usagef("-trace %s cannot be used with -detach, because the launcher must stay to write the file; use ringrun trace to record a detached run", o.trace.File)
 	}
 	return nil
 }

@@ -344,7 +344,7 @@ func (p *pool) record(w *worker) {
 	remove, err := p.recs.Put(w.addr, p.cred.Secret)
 	if err != nil {
 		if !p.founded {
-			p.out.Note("the secret of this run cannot be recorded here, so -join will need it by -secret-file or RINGRUN_SECRET: %v", err)
+			p.out.Note("the secret of this run cannot be recorded here, so -join will need it from -secret-file or RINGRUN_SECRET: %v", err)
 		}
 		return
 	}

@@ -20,7 +20,7 @@ import (
 func (j *job) report(i int, line []byte) {
 	var r event.Event
 	if err := json.Unmarshal(line, &r); err != nil {
-		j.out.Note("worker %d reports what is not JSON: %q", i, line)
+		j.out.Note("worker %d sent a report that is not valid JSON: %q", i, line)
 		return
 	}
 	j.driver.Heard(i, r)
@@ -115,7 +115,7 @@ func (j *job) finishes(i int, r event.Event) {
 		j.out.Of(i, "has "+after, "have "+after)
 	case event.Over:
 		w.part, j.over = outlived, true
-		j.out.Note("worker %d comes when the run has ended, and has nothing to do any more; it had %s", i, console.Count(int(r.Steps), "step"))
+		j.out.Note("worker %d connected after the run had ended, so it has nothing left to do; it had completed %s", i, console.Count(int(r.Steps), "step"))
 	}
 	j.notices.tellViews(false)
 }
@@ -162,7 +162,7 @@ func (j *job) founderListens(addr string) {
 	if s := j.opts.step; s != nil {
 		remove, err := s.Tell(addr, j.cred.Secret)
 		if err != nil {
-			j.fail("the other tasks of the Slurm step cannot be told where to join: %v", err)
+			j.fail("cannot publish the run's address to the other tasks of the Slurm step: %v", err)
 			return
 		}
 		j.unrecord = append(j.unrecord, remove)

@@ -51,7 +51,7 @@ func (j *job) replace(i int, how string) {
 			i, how, s.host.Name, n, console.Round(now.Sub(s.failures.first)), rest.Round(time.Minute), j.opts.restart)
 		j.timers.after(rest, func() {
 			if !j.stopping() && !j.over && !s.host.gone {
-				j.out.Note("the slot of worker %d on host %s is tried again, by worker %d", i, s.host.Name, len(j.workers))
+				j.out.Note("retrying the empty slot of worker %d on host %s: starting worker %d", i, s.host.Name, len(j.workers))
 				j.startReplacement(j.addReplacement(i))
 			}
 		})
@@ -62,7 +62,7 @@ func (j *job) replace(i int, how string) {
 	wait := j.startLater(next, randomPause(n))
 	again := fmt.Sprintf("(%s): starts again in %v", how, console.Round(wait))
 	j.out.Merger.Say(i, how+" again",
-		func() { j.out.Note("worker %d %s as worker %d, %d of %d", i, again, next, n, j.opts.restart) },
+		func() { j.out.Note("worker %d %s as worker %d, restart %d of %d", i, again, next, n, j.opts.restart) },
 		func(all []int) {
 			j.out.Note("%s (%s): each starts again, in about %v", console.Workers(all), how, console.Round(wait))
 		})
@@ -118,7 +118,7 @@ func (j *job) startReplacement(i int) {
 	case w.state != due:
 	case most > 0 && len(addrs) >= most:
 		if !w.toldWaits {
-			j.out.Note("worker %d waits: the run has the %d peers of -max-n", i, most)
+			j.out.Note("worker %d waits to start: the run already has the %d peers that -max-n allows", i, most)
 		}
 		w.toldWaits = true
 		j.timers.after(FirstPause, func() { j.startReplacement(i) })
@@ -158,7 +158,7 @@ func (r *restarts) Set(text string) error {
 	}
 	n, err := strconv.Atoi(text)
 	if err != nil || n < 0 {
-		return errors.New("want a number of times, or never")
+		return errors.New("expected a number of times, or never")
 	}
 	*r = restarts(n)
 	return nil

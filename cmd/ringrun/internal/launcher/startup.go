@@ -144,18 +144,18 @@ func (n *notices) tellAbsent(all []int, since time.Duration) {
 	for _, i := range all {
 		n.workers[i].toldAbsent = true
 	}
-	until := "ringrun waits for ever (-start-timeout 0); Ctrl-C ends it"
+	until := "ringrun waits indefinitely (-start-timeout 0); Ctrl-C ends it"
 	if n.opts.startWait > 0 {
 		until = fmt.Sprintf("ringrun waits up to -start-timeout %v; Ctrl-C ends it", n.opts.startWait)
 	}
 	wait := ""
 	switch {
 	case !n.founded:
-		wait = ", and the others wait for it"
+		wait = ", and the other workers are waiting for it"
 	case n.opts.detach:
-		wait = ", and -detach waits for that"
+		wait = ", and -detach waits for that call"
 	}
-	n.out.Note("%s%s: does %s call it, and what does it do before? %s", n.opts.notCome(all, console.Round(since)), wait, n.opts.progName(), until)
+	n.out.Note("%s%s: does %s call it, or is it still busy before the call? %s", n.opts.notCome(all, console.Round(since)), wait, n.opts.progName(), until)
 }
 
 func (o *options) notCome(all []int, d time.Duration) string {
@@ -177,9 +177,9 @@ func (o program) entry() string {
 // unfinished says how a program may have exited without leaving the run.
 func (o program) unfinished() string {
 	if o.script != nil {
-		return "Python did not end in the usual way (os._exit?)"
+		return "Python did not exit normally (was os._exit called?)"
 	}
-	return "elastic.Run had not returned (os.Exit?)"
+	return "elastic.Run had not returned (was os.Exit called?)"
 }
 
 // progName names the program in messages: of a Python command line, the script.
@@ -197,7 +197,7 @@ func (j *job) giveUp(w *worker) {
 	if j.stopping() || !slices.Contains(all, j.number(w)) {
 		return
 	}
-	why := fmt.Sprintf("%s (-start-timeout): %s must call it, or what it does before takes longer", j.opts.notCome(all, j.opts.startWait), j.opts.progName())
+	why := fmt.Sprintf("%s (-start-timeout): %s must call it; if the program needs more time before the call, raise the timeout", j.opts.notCome(all, j.opts.startWait), j.opts.progName())
 	if !j.founded {
 		j.fail("%s", why)
 		return

@@ -59,7 +59,7 @@ func (j *job) interrupt(s syscall.Signal) {
 	if s == syscall.SIGINT {
 		what = "Ctrl-C"
 	}
-	j.out.Note("%s: %s; once more kills what is left", what, j.notices.whatIsKept())
+	j.out.Note("%s: %s; repeat it to kill them at once", what, j.notices.whatIsKept())
 	j.stop(s)
 }
 
@@ -79,7 +79,7 @@ func (j *job) deadlinePassed() {
 	case j.stopping():
 		j.kill()
 	case j.stage == gathering:
-		j.fail("the workers have not come together within %v", console.Round(detachWait+j.maxStartupDelay()))
+		j.fail("the workers have not formed a group within %v", console.Round(detachWait+j.maxStartupDelay()))
 	}
 }
 
@@ -104,11 +104,12 @@ func (j *job) kill() {
 }
 
 // ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
-const ExitStatus = "The exit status is 0 if at least -min-n peers have finished and no worker has failed, or if all " +
-	"have left in time after SIGTERM. A worker that ends with an error has failed, unless -restart allows a " +
-	"replacement and the error came before the end of the last step; one that is killed or drained has not. The " +
-	"status is 2 for a mistake on the command line, 128 plus the number of a signal that ended ringrun " +
-	"(130 for Ctrl-C), and otherwise 1. In a Slurm job a run that was stopped unfinished never has status 0."
+const ExitStatus = "The exit status is 0 if at least -min-n peers have finished and no worker has failed, " +
+	"or if all workers have left in time after SIGTERM. A worker that exits with an error counts as failed, " +
+	"unless -restart allows a replacement and the error came before the end of the last step. " +
+	"A worker that is killed or drained does not count as failed. The status is 2 for a mistake on the command line, " +
+	"128 plus the number of a signal that ended ringrun (130 for Ctrl-C), and otherwise 1. In a Slurm job, " +
+	"a run that was stopped before its end never has status 0."
 
 // verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
@@ -184,7 +185,7 @@ func (j *job) hostLeaves(c *agent.Conn) {
 	case c.Host.Via == hosts.ViaSlurm:
 		j.interrupt(syscall.SIGTERM)
 	default:
-		j.out.Note("host %s: its agent has got SIGTERM, so its workers leave", c.Host.Name)
+		j.out.Note("host %s: its agent has received SIGTERM, so its workers leave the run", c.Host.Name)
 	}
 	for _, w := range j.workers {
 		if w.conn == c {
@@ -216,14 +217,14 @@ func (j *job) detach() {
 	for _, w := range j.workers {
 		if w.state == running && w.addr != "" {
 			if err := j.recs.Keep(w.addr, j.cred.Secret); err != nil {
-				j.out.Note("the secret of this run cannot be recorded here, so ringrun status, logs and stop will need it by -secret-file: %v", err)
+				j.out.Note("the secret of this run cannot be recorded here, so ringrun status, logs and stop will need it from -secret-file: %v", err)
 			}
 		}
 	}
 	j.writeList(proc.Process{})
 	j.sendAll(agent.Request{Detach: true})
-	j.out.Note("%s %s on without this launcher; see ringrun status %s, and logs, top, stop",
-		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "goes", "go"), j.workers[j.notices.contact].addr)
+	j.out.Note("%s %s running without this launcher; see ringrun status %s, and the commands logs, top and stop",
+		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "keeps", "keep"), j.workers[j.notices.contact].addr)
 	for _, c := range j.conns {
 		c.Leave()
 	}

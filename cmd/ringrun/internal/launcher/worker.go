@@ -129,7 +129,7 @@ func (w *worker) lastError() string {
 	if s := w.lastStderr.Load(); s != nil {
 		return ": " + *s
 	}
-	return ": it said nothing on stderr; does it call elastic.Run?"
+	return ": it wrote nothing to stderr; does it call elastic.Run?"
 }
 
 // tunnelHint says how to reach a URL that a worker on another host serves on loopback; "" for other URLs.

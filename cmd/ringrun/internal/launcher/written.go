@@ -56,9 +56,9 @@ func (w *writtenFiles) tell(out *console.Printer) {
 	slices.SortStableFunc(w.folders, func(a, b string) int { return cmp.Compare(hostsWith[w.names[a][0]], hostsWith[w.names[b][0]]) })
 
 	for _, folder := range w.folders[:min(len(w.folders), mostFolders)] {
-		out.Note("written on another host, in %s: %s", folder, console.Few(w.names[folder]))
+		out.Note("files written on another host, in %s: %s", folder, console.Few(w.names[folder]))
 	}
 	if more := len(w.folders) - mostFolders; more > 0 {
-		out.Note("files were written in %s of other hosts", console.Count(more, "more folder"))
+		out.Note("files were written in %d more %s on other hosts", more, console.Either(more, "directory", "directories"))
 	}
 }

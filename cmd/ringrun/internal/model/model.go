@@ -25,17 +25,19 @@ import (
 func Command() *cli.Command {
 	var all, asJSON bool
 	return &cli.Command{
-		Name: "model", Usage: "tell what a safetensors file holds, or how others differ from it", ArgsUsage: "FILE…",
-		Description: "The file may be of mnist, charlm or a program of yours, of PyTorch, of Hugging Face, or the index of several\n" +
-			"(model.safetensors.index.json). TYPE is what -form of mnist and charlm writes: keep=0.25 says that a quarter of the\n" +
-			"weights is left. Two runs have the same order if they used as many samples with the same seed.",
+		Name: "model", Usage: "list the tensors in a safetensors file, or compare other files with it", ArgsUsage: "FILE…",
+		Description: "A FILE may come from mnist, charlm, your own program, PyTorch or Hugging Face, " +
+			"or be the index of a sharded model (model.safetensors.index.json). " +
+			"The TYPE column uses the notation of -form in mnist and charlm: " +
+			"keep=0.25 means that a quarter of the weights remain after pruning. " +
+			"Two runs show the same order if they used the same number of samples with the same seed.",
 		Flags: cmdline.Flags(settings.Table{
-			{At: &all, Flag: "range", Help: "also print the ranges of tensors in files above 256 MB, and in several files"},
+			{At: &all, Flag: "range", Help: "print the value range of each tensor even for files above 256 MB, or when several files are given"},
 			{At: &asJSON, Flag: "json", Help: "print one JSON object for each file"},
 		}),
 		Action: func(_ context.Context, c *cli.Command) error {
 			if c.NArg() == 0 {
-				return console.Usagef("no FILE: which model?")
+				return console.Usagef("no FILE given: name a safetensors file")
 			}
 			reports, err := examine(c.Args().Slice(), all)
 			if err != nil {

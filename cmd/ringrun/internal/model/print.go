@@ -70,7 +70,7 @@ func (r Report) printTensors(w io.Writer) error {
 		return err
 	}
 	if r.unread {
-		fmt.Fprintf(w, "\n-range tells the range of each: that takes a while\n")
+		fmt.Fprintf(w, "\nadd -range to print the value range of each tensor, which takes a while\n")
 	}
 	return nil
 }

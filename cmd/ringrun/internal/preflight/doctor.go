@@ -32,39 +32,40 @@ import (
 	"golang.org/x/term"
 )
 
-const doctorHelp = `It uses the same ssh, agents and addresses as a run, so give it the run's -port, -network, -cache,
+const doctorHelp = `The checks use the same ssh, agents and addresses as a run, so pass the run's -port, -network, -cache,
 -output and -checkpoint. Every finding is ok, warn or fail, with its cause and a remedy. The command fails if a run
 would not work. It examines:
 
   ssh, names   how each host is reached; host names; loopback in /etc/hosts
-  addresses    which one is used, which others would do, and which two hosts
-               share; TCP and UDP; whether a firewall drops or rejects
+  addresses    the address in use, working alternatives, and duplicates on two
+               hosts; TCP and UDP; whether a firewall drops or rejects
   MTU          the largest packet that arrives, and black holes for larger ones
-  speed        round trip and bandwidth of each pair, one pair a host at a time
+  speed        latency and bandwidth of each pair of hosts, measured in turns
   model        with -params and -compute: a step over the slowest pair, and
                how much -codec and -local would help
   clocks       the offset from this host's; tickets depend on both sides' clocks
   host         shared memory, cores and quota, load, AVX2, FMA, AVX-512, memory,
                open files, disk, noexec, the versions of kernel and Go
 
-The size of /dev/shm does not matter: shared memory has no file. Without -port, ports are probed in the range that the
-system hands out.`
+The size of /dev/shm does not matter: shared memory has no file. Without -port, the probes use the system's
+ephemeral ports.`
 
 // DoctorCommand returns ringrun doctor. It starts an agent on each host, collects each host's facts (limits,
 // clock, addresses), and probes the network between all pairs. Package doctor turns the results into findings.
 func DoctorCommand() *cli.Command {
 	x, asJSON := new(checkup), new(bool)
 	return &cli.Command{
-		Name: "doctor", Usage: "tell what would keep a run from working, on this host or between several",
+		Name: "doctor", Usage: "check this host, or several hosts and their network, for problems that would break a run",
 		Description: doctorHelp,
 		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS` and the network between them"), settings.Table{
-			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "other hosts keep ringrun and PROG in this `DIR` (default: ~/.cache/ringrun there)"},
-			{At: &x.network, Flag: "network", Help: "use only these `NETWORKS`: 10.1.0.0/16, or names of interfaces (default: an address that all hosts reach)"},
-			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "check this `PORT`"},
-			{At: &x.dirs, Flag: "output", Help: "check this `DIR` for output"},
-			{At: &x.dirs, Flag: "checkpoint", Help: "check this `DIR` for checkpoints"},
-			{At: new(string), Flag: "params", Read: cmdline.As(&x.model.params, input.Count), Help: "also advise options for a model of `N` parameters, such as 25M"},
-			{At: &x.model.compute, Flag: "compute", Help: "a pass of that model takes one peer this `TIME`"},
+			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun and PROG into this `DIR` on other hosts (default: ~/.cache/ringrun there)"},
+			{At: &x.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
+				"an address that all hosts can reach)"},
+			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "check that workers can use this `PORT`"},
+			{At: &x.dirs, Flag: "output", Help: "check that output can be written to this `DIR`"},
+			{At: &x.dirs, Flag: "checkpoint", Help: "check that checkpoints can be written to this `DIR`"},
+			{At: new(string), Flag: "params", Read: cmdline.As(&x.model.params, input.Count), Help: "also recommend options for a model of `N` parameters, such as 25M"},
+			{At: &x.model.compute, Flag: "compute", Help: "the `TIME` that one peer needs for a forward and backward pass of the model of -params"},
 			{At: asJSON, Flag: "json", Help: "print one JSON object"},
 		}...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
@@ -183,7 +184,7 @@ func (h *host) ask(ctx context.Context, r doctor.Request) (doctor.Reply, error) 
 // fail records an error as a finding.
 func (h *host) fail(check string, err error) {
 	f := doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: check, Found: err.Error(),
-		Cause: "the agent there does not do what it should", Remedy: h.LoginCommand() + " by hand; what it said is above"}
+		Cause: "ringrun's agent on that host did not start, or does not respond correctly", Remedy: h.LoginCommand() + " by hand, to check the login; the error message is above"}
 	if t, ok := errors.AsType[*doctor.Trouble](err); ok {
 		f.Found, f.Cause, f.Remedy = t.Said, t.Cause, t.Remedy
 	}
@@ -202,7 +203,7 @@ func (x *checkup) startAgents(ctx context.Context, in *remote.Installer) {
 			}
 			h.agent = c
 			h.findings = append(h.findings, doctor.Finding{Status: doctor.OK, Host: h.Name, Check: h.login(),
-				Found: fmt.Sprintf("an agent runs there, after %v", time.Since(begin).Round(10*time.Millisecond))})
+				Found: fmt.Sprintf("ringrun's agent started in %v", time.Since(begin).Round(10*time.Millisecond))})
 		})
 	}
 	all.Wait()
@@ -338,8 +339,8 @@ func (h *host) limit(network paths.Filter) {
 	}
 	h.port = 0 // the others need not probe it
 	h.findings = append(h.findings, doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: "network",
-		Found: "it has " + strings.Join(h.facts.Addrs, ", "), Cause: "none of its addresses is in the -network wanted",
-		Remedy: "another -network, or an address of that network for the host"})
+		Found: "it has " + strings.Join(h.facts.Addrs, ", "), Cause: "none of the host's addresses matches -network",
+		Remedy: "choose another -network, or give the host an address in that network"})
 }
 
 // readClock estimates the host's clock offset from the fastest of several round trips, as NTP does. The

@@ -22,9 +22,9 @@ import (
 	"github.com/urfave/cli/v3"
 )
 
-const planHelp = `The links are given by -bandwidth and -latency, or were measured: by ringrun doctor -json (-links),
-or in a run that goes on (-from). The latter watches the run for 3 s, takes the step time and the size of the
-gradients from it, and says how far the prediction is off for it.
+const planHelp = `Describe the network links with -bandwidth and -latency, or use measurements from ringrun doctor -json (-links),
+or from a live run (-from). With -from, the command watches the run for 3 s, takes the step time and the size of the
+gradients from it, and reports the error of the prediction for that run.
 
   ringrun plan -n 64 -params 25M -compute 180ms -bandwidth 1Gbit -latency 100us
   ringrun plan -n 8 -params 16M -rows 10k -compute 5ms -bandwidth 1Gbit
@@ -33,8 +33,8 @@ The prediction covers the algorithms as peers choose them, overlap with the back
 rows of embeddings, jitter and hosts of different speed. It does not cover peers that compete for one host's
 processors and memory, switches that carry less than their ports, or packet loss.
 
--stages asks whether the model is better cut into a pipeline, or its layers divided by weights. Its file has a line for
-each layer: name, parameters, bytes of output, time of both passes, and perhaps repeats, all for one peer's batch.
+-stages predicts whether pipeline or tensor parallelism would be faster than data parallelism. Its file has a line for
+each layer: name, parameters, bytes of output, time of both passes, and an optional repeat count, all for one peer's batch.
 
   embedding  39M   3MB  1ms
   block      7M    3MB  14ms  x12
@@ -95,39 +95,39 @@ type planOptions struct {
 
 func (w *planOptions) settings() settings.Table {
 	return slices.Concat(settings.About("Peers and model", settings.Table{
-		{At: &w.Peers, Flag: "n", Min: "1", Help: "the number of peers (default: 8, or those of -from)"},
-		{At: &w.Slots, Flag: "slots", Default: "1", Help: "peers on each host"},
+		{At: &w.Peers, Flag: "n", Min: "1", Help: "the number of peers (default: 8, or as in the run of -from)"},
+		{At: &w.Slots, Flag: "slots", Default: "1", Help: "the number of peers on each host"},
 		{At: new(string), Flag: "params", Read: cmdline.As(&w.Params, input.Count), Help: "the model has `N` parameters, such as 25M"},
-		{At: &w.Width, Flag: "width", Default: "4", Help: "bytes of a gradient's element"},
+		{At: &w.Width, Flag: "width", Default: "4", Help: "the size of one gradient element in bytes"},
 		{At: new(string), Flag: "rows", Read: cmdline.As(&w.Tables.Touched, input.Count), Help: "a peer touches `N` rows of embeddings in a step"},
-		{At: &w.Tables.Length, Flag: "row-length", Min: "1", Help: "a row has `N` elements (default: 16)"},
-		{At: new(string), Flag: "tables", Read: cmdline.As(&w.Tables.Params, input.Count), Help: "embeddings have `N` of the parameters (default: all)"},
-		{At: &w.Codec, Flag: "codec", Help: "raw, half, bf16, int8 or int4 (default: raw, or that of -from)"},
-		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "local steps between two all-reduces"},
-		{At: &w.Compute, Flag: "compute", Help: "a pass takes one peer this `TIME`"},
+		{At: &w.Tables.Length, Flag: "row-length", Min: "1", Help: "an embedding row has `N` elements (default: 16)"},
+		{At: new(string), Flag: "tables", Read: cmdline.As(&w.Tables.Params, input.Count), Help: "`N` of the parameters belong to embedding tables (default: all)"},
+		{At: &w.Codec, Flag: "codec", Help: "how gradients are compressed: raw, half, bf16, int8 or int4 (default: raw, or as in the run of -from)"},
+		{At: &w.Alone, Flag: "local", Default: "1", Min: "1", Help: "the number of local steps between two all-reduces"},
+		{At: &w.Compute, Flag: "compute", Help: "the `TIME` that one peer needs for a forward and backward pass"},
 		{At: new(string), Flag: "speeds", Read: cmdline.As(&w.Speeds, plan.ParseSpeeds),
 			Help: "relative `SPEEDS` of the peers, such as 1,1,0.5; the list repeats (default: all 1)"},
-		{At: &w.Jitter, Flag: "jitter", Default: "0.02", Help: "the variation of the peers' pass times, as a share"},
-		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "auto gives faster peers more samples, even gives all as many"},
+		{At: &w.Jitter, Flag: "jitter", Default: "0.02", Help: "the variation of the peers' pass times, as a fraction"},
+		{At: &w.shares, Flag: "shares", Default: "auto", Words: []string{"auto", "even"}, Help: "how a batch is split: auto gives faster peers more samples, even gives every peer the same number"},
 		{At: &w.Update, Flag: "update", Help: "the update of the parameters takes this `TIME`"},
-		{At: &w.Batch, Flag: "batch", Help: "samples of one peer in a step"},
+		{At: &w.Batch, Flag: "batch", Help: "the number of samples that one peer processes in a step"},
 		{At: &w.policy, Flag: "batch-policy", Default: "scale", Words: []string{"constant", "scale"},
-			Help: "`POLICY` for more peers: constant keeps the total batch, scale keeps each peer's"},
+			Help: "the `POLICY` when peers are added: constant keeps the global batch size, scale keeps each peer's batch size"},
 	}), settings.About("Links", settings.Table{
 		{At: new(string), Flag: "bandwidth", Read: cmdline.As(&w.Link.Bandwidth, plan.ParseBandwidth),
-			Help: "the `RATE` of each host's link, such as 1Gbit, of which 94 % is payload, or 118MB of payload"},
-		{At: &w.Link.Latency, Flag: "latency", Help: "latency between hosts, with processor time (default: 50us, or as measured)"},
-		{At: &w.links, Flag: "links", Path: true, Help: "take the slowest link in this `FILE` of ringrun doctor -json"},
+			Help: "the `RATE` of each host's network link: in bits, such as 1Gbit, of which 94 % is payload, or in bytes of payload, such as 118MB"},
+		{At: &w.Link.Latency, Flag: "latency", Help: "latency between hosts, including CPU time (default: 50us, or as measured)"},
+		{At: &w.links, Flag: "links", Path: true, Help: "use the slowest network link in this `FILE`, which ringrun doctor -json has written"},
 		{At: &w.from, Flag: "from", Help: "measure the run that has a peer at `ADDR`"},
 		{At: &w.Late, Flag: "late", Help: "no overlap: the all-reduce begins after the backward pass"},
 		{At: new(string), Flag: "bucket", Default: "256K", Read: cmdline.As(&w.Bucket, input.Size), Help: "`BYTES` of gradients that are sent together"},
 	}), settings.About("Cutting the model", settings.Table{
 		{At: &w.stages, Flag: "stages", Path: true, Help: "divide the layers in this `FILE` between the peers"},
-		{At: &w.micro, Flag: "micro", Default: "16", Min: "1", Max: "1024", Help: "micro-batches in a step"},
-		{At: new(string), Flag: "memory", Read: cmdline.As(&w.memory, input.Size), Help: "a peer has these `BYTES` of memory"},
+		{At: &w.micro, Flag: "micro", Default: "16", Min: "1", Max: "1024", Help: "the number of micro-batches in a step"},
+		{At: new(string), Flag: "memory", Read: cmdline.As(&w.memory, input.Size), Help: "the memory of each peer, in `BYTES`"},
 	}), settings.Table{
 		{At: &w.json, Flag: "json", Help: "print one JSON object"},
-		{At: &w.plot, Flag: "plot", Path: true, Help: "also draw the efficiency, or the schedule, in `FILE`, an .svg"},
+		{At: &w.plot, Flag: "plot", Path: true, Help: "also plot the efficiency, or the schedule of -stages, in this .svg `FILE`"},
 	})
 }
 
@@ -143,7 +143,7 @@ type Forecast struct {
 // except that the larger of the two update times is used.
 func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecast, error) {
 	if w.plot != "" && !strings.HasSuffix(w.plot, ".svg") {
-		return nil, console.Usagef("-plot %s: want an .svg", w.plot)
+		return nil, console.Usagef("-plot %s: the file name must end in .svg", w.plot)
 	}
 	p := &Forecast{Setup: w.Setup}
 	s := &p.Setup
@@ -167,19 +167,21 @@ func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecas
 	}
 	switch {
 	case s.Tables.Touched == 0 && s.Tables != plan.Tables{}:
-		return nil, console.Usagef("-tables and -row-length need -rows: how many rows does a peer touch in a step? -rows 10k, say")
+		return nil, console.Usagef("-tables and -row-length need -rows, the number of embedding rows that a peer touches in a step, such as -rows 10k")
 	case s.Bucket == 0:
-		return nil, console.Usagef("-bucket 0: want at least a byte")
+		return nil, console.Usagef("-bucket 0: must be at least 1 byte")
 	case s.Params == 0:
-		return nil, console.Usagef("-params: how many parameters has the model? -params 25M, say, or -from a run that has it")
+		return nil, console.Usagef("-params is missing: give the model's number of parameters, such as -params 25M, or measure a live run with -from")
 	case s.Compute == 0:
-		return nil, console.Usagef("-compute: what does a step take one peer? -compute 180ms, say, or -from a run")
+		return nil, console.Usagef("-compute is missing: give one peer's computation time for a step, such as -compute 180ms, or measure a live run with -from")
 	case s.Peers > s.Slots && s.Link.Bandwidth == 0 && p.Run != nil && p.Run.linkUnknown:
-		return nil, console.Usagef("-bandwidth: what do the links between the hosts carry? The peers of -from were too busy to measure it: 1Gbit, say; or -links")
+		return nil, console.Usagef("-bandwidth is missing, and the peers of -from were too busy to measure it: give the bandwidth between the hosts, " +
+			"such as 1Gbit, or use -links")
 	case s.Peers > s.Slots && s.Link.Bandwidth == 0 && w.from != "":
-		return nil, console.Usagef("-bandwidth: what will the links between the hosts carry? The peers of -from share the memory of one, so it is not known: 1Gbit, say; or -links")
+		return nil, console.Usagef("-bandwidth is missing, and the peers of -from cannot measure it because they share one host: " +
+			"give the bandwidth between the hosts, such as 1Gbit, or use -links")
 	case s.Peers > s.Slots && s.Link.Bandwidth == 0:
-		return nil, console.Usagef("-bandwidth: what do the links between the hosts carry? 1Gbit, say; or -links, or -from")
+		return nil, console.Usagef("-bandwidth is missing: give the bandwidth between the hosts, such as 1Gbit, or use -links or -from")
 	}
 	return p, nil
 }
@@ -188,7 +190,7 @@ func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecas
 func (w *planOptions) cut(ctx context.Context, c *cli.Command) error {
 	for _, flag := range []string{"params", "compute", "rows", "codec", "local", "from"} {
 		if c.IsSet(flag) {
-			return console.Usagef("-%s does not go with -stages, whose file describes the model", flag)
+			return console.Usagef("-%s cannot be used with -stages, whose file describes the model", flag)
 		}
 	}
 	layers, err := stages.ReadLayers(w.stages)

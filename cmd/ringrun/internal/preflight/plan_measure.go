@@ -39,7 +39,7 @@ func (o *observed) print(w io.Writer) {
 		fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen)\n", console.Count(o.Peers, "peer"), formatDuration(o.Step), o.Steps)
 		return
 	}
-	fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen); the model says %v for it, %+.0f %%\n",
+	fmt.Fprintf(w, "the run of %s takes %v a step (%d steps seen); the prediction is %v, %+.0f %%\n",
 		console.Count(o.Peers, "peer"), formatDuration(o.Step), o.Steps, formatDuration(o.Predicted), 100*(o.Predicted.Seconds()/o.Step.Seconds()-1))
 }
 
@@ -66,7 +66,7 @@ func (p *Forecast) observe(ctx context.Context, c *cli.Command, addr string) err
 // compare fills in the Setup from two snapshots of the same peers, taken took apart.
 func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) error {
 	if len(before) != len(after) {
-		return fmt.Errorf("-from: peers have come or gone meanwhile: %d, then %d", len(before), len(after))
+		return fmt.Errorf("-from: the number of peers changed from %d to %d during the measurement", len(before), len(after))
 	}
 	n := len(after)
 	var compute, update, sent []float64
@@ -135,11 +135,11 @@ func slowestLink(file string) (plan.Link, error) {
 	}
 	var found struct{ Pairs []pair }
 	if err := json.Unmarshal([]byte(text), &found); err != nil {
-		return plan.Link{}, fmt.Errorf("-links %s: want what ringrun doctor -json prints: %w", file, err)
+		return plan.Link{}, fmt.Errorf("-links %s: expected the output of ringrun doctor -json: %w", file, err)
 	}
 	l, _ := slowest(found.Pairs)
 	if l.Bandwidth == 0 {
-		return l, fmt.Errorf("-links %s: no pair of hosts was measured in it: ringrun doctor -H a,b -json", file)
+		return l, fmt.Errorf("-links %s: the file has no measurement between two hosts: create it with ringrun doctor -H a,b -json", file)
 	}
 	return l, nil
 }

@@ -36,7 +36,7 @@ const GuardName = "rr-guard"
 func StartGuard() (*Guard, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find ringrun itself: %w", err)
+		return nil, fmt.Errorf("find the ringrun executable: %w", err)
 	}
 	g := &Guard{self: self, cmd: exec.Command(self, "_guard")}
 	g.cmd.Args[0] = GuardName
@@ -46,7 +46,7 @@ func StartGuard() (*Guard, error) {
 		return nil, err
 	}
 	if err := g.cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start the guard: %w", err)
+		return nil, fmt.Errorf("start the guard process, which cleans up if ringrun is killed: %w", err)
 	}
 	return g, nil
 }

@@ -90,9 +90,9 @@ func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, 
 			v := s
 			switch value, set := lookup(name); {
 			case !Variable.MatchString(name):
-				return nil, console.Usagef("-env %s: want NAME or NAME=VALUE", name)
+				return nil, console.Usagef("-env %s: expected NAME or NAME=VALUE", name)
 			case strings.HasPrefix(name, "RINGRUN_"):
-				return nil, console.Usagef("-env %s: ringrun itself tells workers what begins with RINGRUN_, by its options", name)
+				return nil, console.Usagef("-env %s: ringrun sets the RINGRUN_ variables of workers itself: use the corresponding option", name)
 			case !given && !set:
 				return nil, console.Usagef("-env %s: it is not set here: export it, or give its value, %s=VALUE", name, name)
 			case !given:

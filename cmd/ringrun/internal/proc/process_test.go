@@ -10,8 +10,8 @@ func TestParseEnv(t *testing.T) {
 	for arg, want := range map[string]string{
 		"A": "A=here", "A,B": "A=here B=here", "A=": "A=", "A=b=c,d": "A=b=c,d",
 		"UNSET":       "-env UNSET: it is not set here: export it, or give its value, UNSET=VALUE",
-		"1A=x":        "-env 1A: want NAME or NAME=VALUE",
-		"RINGRUN_X=1": "-env RINGRUN_X: ringrun itself tells workers what begins with RINGRUN_, by its options",
+		"1A=x":        "-env 1A: expected NAME or NAME=VALUE",
+		"RINGRUN_X=1": "-env RINGRUN_X: ringrun sets the RINGRUN_ variables of workers itself: use the corresponding option",
 	} {
 		env, err := ParseEnv([]string{arg}, lookup)
 		got := strings.Join(env, " ")

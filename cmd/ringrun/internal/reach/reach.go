@@ -182,7 +182,7 @@ func (s *Stranger) Error() string {
 	return "host " + s.Name + " answers"
 }
 
-var errSilent = errors.New("the connection is accepted, and no answer comes")
+var errSilent = errors.New("the connection was accepted, but no answer arrived")
 
 // Dial connects to a target at one of its addresses, and verifies the name in the reply.
 func Dial(ctx context.Context, addr string, t Target, kind byte) (*net.TCPConn, error) {

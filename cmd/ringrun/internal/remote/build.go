@@ -58,9 +58,9 @@ func FindProgram(name string, args []string) (Program, error) {
 	st, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && strings.Contains(name, "/"):
-		return p, fmt.Errorf("no such program: %s; is the path right, from the folder in which ringrun was started?", name)
+		return p, fmt.Errorf("no such program: %s; is the path right, relative to the directory in which ringrun was started?", name)
 	case errors.Is(err, fs.ErrNotExist):
-		return p, fmt.Errorf("no such program: %s is neither in PATH nor in this folder", name)
+		return p, fmt.Errorf("no such program: %s is neither in PATH nor in this directory", name)
 	case err != nil:
 		return p, fmt.Errorf("program %s: %w", name, err)
 	case st.IsDir():
@@ -70,7 +70,7 @@ func FindProgram(name string, args []string) (Program, error) {
 		p.source = true
 		return p, checkFile(path, name)
 	case st.Mode()&0o111 == 0 && !strings.HasSuffix(name, ".py"):
-		return p, fmt.Errorf("program %s is not executable: chmod +x %s, or name the folder of its Go code", name, name)
+		return p, fmt.Errorf("program %s is not executable: chmod +x %s, or name the directory of its Go code", name, name)
 	}
 	p.Script, err = findScript(p, args)
 	return p, err
@@ -81,11 +81,11 @@ func checkFolder(path, name string) error {
 	var none *build.NoGoError
 	switch {
 	case errors.As(err, &none):
-		return fmt.Errorf("folder %s has no Go files: a program or a folder with a main package is wanted", name)
+		return fmt.Errorf("directory %s has no Go files: expected an executable, or a directory with a main package", name)
 	case err != nil:
-		return fmt.Errorf("folder %s: %w", name, err)
+		return fmt.Errorf("directory %s: %w", name, err)
 	case pkg.Name != "main":
-		return fmt.Errorf("folder %s has package %s, not a main package", name, pkg.Name)
+		return fmt.Errorf("directory %s has package %s, not a main package", name, pkg.Name)
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func (in *Installer) buildProgram(ctx context.Context, platform string, static b
 		return "", fmt.Errorf("%s is Go code, and %w", p.shown, err)
 	}
 	if err != nil && ctx.Err() == nil {
-		err = fmt.Errorf("%s does not build%s (%w): correct what the compiler says above", p.shown, target, err)
+		err = fmt.Errorf("%s does not build%s (%w): fix the compiler errors above", p.shown, target, err)
 		if static {
 			err = fmt.Errorf("%w (other platforms are built without cgo; an executable that was built there can be given instead)", err)
 		}
@@ -197,7 +197,7 @@ type goBuild struct {
 type cacheError struct{ error }
 
 func (e cacheError) Error() string {
-	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a folder that can be written", e.error)
+	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a writable directory", e.error)
 }
 
 // goBuild builds into the cache, and returns the path of the executable.
@@ -249,7 +249,7 @@ const ourModule = "github.com/ringrun/ringrun"
 func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("find ringrun itself: %w", err)
+		return "", fmt.Errorf("find the ringrun executable: %w", err)
 	}
 
 	why := "is " + r.platform
@@ -259,7 +259,7 @@ func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) 
 			return self, nil
 		}
 		why = "cannot start this ringrun, which " + lack
-		in.Out.Note("host %s %s; it needs one that was built with CGO_ENABLED=0", r.Host.Name, why)
+		in.Out.Note("host %s %s; it needs a ringrun built with CGO_ENABLED=0", r.Host.Name, why)
 	}
 
 	exe, err := in.buildRingrun(ctx, self, r.platform)
@@ -284,7 +284,7 @@ func (in *Installer) buildRingrun(ctx context.Context, self, on string) (string,
 	}
 	dir, err := in.ourSource(ctx)
 	if err != nil {
-		return "", fmt.Errorf("to build ringrun for it its source is needed: %w; put ringrun of that platform and the same version here instead: %s", err, beside)
+		return "", fmt.Errorf("building ringrun for that platform needs ringrun's source code: %w; put ringrun of that platform and the same version here instead: %s", err, beside)
 	}
 	exe, err := in.goBuild(ctx, goBuild{
 		what: "ringrun for " + on, dir: dir, args: []string{"-trimpath", "-ldflags=-s -w", "./cmd/ringrun"},
@@ -328,7 +328,7 @@ func (in *Installer) ourSource(ctx context.Context) (string, error) {
 		return m.Dir, nil
 	}
 	if !known {
-		return "", fmt.Errorf("this ringrun is version %s, and %s is of no module that uses %s", version, cmp.Or(in.Prog.shown, "this folder"), ourModule)
+		return "", fmt.Errorf("this ringrun is version %s, and %s is not in a Go module that uses %s", version, cmp.Or(in.Prog.shown, "this directory"), ourModule)
 	}
 	m, err = in.askGo(ctx, os.TempDir(), "mod", "download", "-json", ourModule+"@"+version)
 	if err == nil && m.Dir == "" {

@@ -69,7 +69,8 @@ func (s *Script) Interpreter(dir string, env []string) (string, error) {
 		found = append(found, path)
 	}
 
-	const remedy = "each host needs its own Python with torch, at the launcher's path, at the same place in its home folder, or by that name in PATH"
+	const remedy = "each host needs its own Python with torch: at the same path as on the launcher's host, " +
+		"at the same path relative to the home directory, or under the same name in PATH"
 	switch {
 	case len(found) == 0:
 		return "", fmt.Errorf("there is no %s: %s", strings.Join(s.interpreters(), " and no "), remedy)
@@ -84,7 +85,7 @@ func (s *Script) NoteOn(python string) string {
 	if !s.InEnvironment || python == "" || strings.HasSuffix(python, strings.TrimPrefix(s.Found, s.Home)) {
 		return ""
 	}
-	return fmt.Sprintf("use %s in place of %s, so they may have other packages", python, s.Found)
+	return fmt.Sprintf("use %s in place of %s, so they may have different packages", python, s.Found)
 }
 
 // interpreters returns the names and paths that may be the user's Python on this host, the most likely first.

@@ -32,7 +32,8 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(left) > 0 {
-		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): they need their own, by an absolute path",
+		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
+			"and refer to them by an absolute path",
 			s.Root, strings.Join(left, ", "), console.Megabytes(entryBytes), entryFiles)
 	}
 
@@ -98,7 +99,7 @@ func (s *Script) files() (names, left []string, err error) {
 	}
 
 	if total > folderBytes {
-		return nil, nil, fmt.Errorf("other hosts get a copy of the script's folder, and %s has %s, at most %s: move the script, or the data",
+		return nil, nil, fmt.Errorf("the script's directory is copied to other hosts, but %s holds %s, and the limit is %s: move the script or the data elsewhere",
 			s.Folder, console.Megabytes(total), console.Megabytes(folderBytes))
 	}
 	slices.Sort(names)
@@ -225,7 +226,7 @@ func readArchive(file string, visit func(*tar.Header, io.Reader) error) error {
 		case err != nil:
 			return fmt.Errorf("%s: %w", file, err)
 		case !filepath.IsLocal(h.Name):
-			return fmt.Errorf("%s has a file outside of the folder: %q", file, h.Name)
+			return fmt.Errorf("%s has a file outside of the directory: %q", file, h.Name)
 		}
 		if err := visit(h, r); err != nil {
 			return err

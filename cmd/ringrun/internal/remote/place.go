@@ -109,12 +109,12 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 
 		own := s.compare(c.wanted, p.runs)
 		if len(own.large) > 0 {
-			p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s, too large to be compared", console.Few(own.large)))
+			p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s, which is too large to compare with the launcher's version", console.Few(own.large)))
 		}
 		if len(own.differing) == 0 {
 			return p, nil
 		}
-		why = fmt.Sprintf(", since that host's own differs in %s", console.Few(own.differing))
+		why = fmt.Sprintf(", since that host's own version differs in %s", console.Few(own.differing))
 		c.overlay(s.Root, own.links)
 	case s.Root != s.Folder && exists(s.Root): // a folder that the user has prepared for data
 		c.linkEntries(s.Root, ".", anyName)

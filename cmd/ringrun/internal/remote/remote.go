@@ -61,7 +61,7 @@ var homePrefix = regexp.MustCompile(`^~(\w[\w.-]*)?(/|$)`)
 // ParseCache validates the value of -cache.
 func ParseCache(dir string) (string, error) {
 	if dir != "" && !path.IsAbs(dir) && !homePrefix.MatchString(dir) {
-		return "", errors.New("want a path that begins with / or ~/")
+		return "", errors.New("expected a path that begins with / or ~/")
 	}
 	return dir, nil
 }
@@ -77,7 +77,7 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 	if h.Via == hosts.ViaSlurm {
 		wait = hosts.SrunWait
 		slow := time.AfterFunc(reachWait, func() {
-			in.Out.Note("host %s: srun has begun nothing there within %v: the node boots, or its prolog runs; waiting for it", h.Name, reachWait)
+			in.Out.Note("host %s: srun has not started a task there within %v: the node may be booting or running its prolog; still waiting", h.Name, reachWait)
 		})
 		defer slow.Stop()
 	}
@@ -92,7 +92,7 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 			folder += proc.Quote(rest)
 		}
 		folder += `
-case $d in (/*) ;; (*) echo "-cache $d: that home folder is not known here" >&2; exit 1 ;; esac`
+case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >&2; exit 1 ;; esac`
 	}
 	askProject, removeProbe := in.Prog.Script.probe(h)
 	defer removeProbe()
@@ -106,7 +106,7 @@ echo "`+Marker+`dir $(pwd)"`)
 		return nil, fmt.Errorf("host %s: %w", h.Name, err)
 	}
 	if r.Dir = said["dir"]; !path.IsAbs(r.Dir) {
-		return nil, fmt.Errorf("host %s: its shell does not answer as a POSIX shell does: %s sh -c true must work; does a login script end it, or start another?", h.Name, h.LoginCommand())
+		return nil, fmt.Errorf("host %s: its shell does not answer as a POSIX shell does: %s sh -c true must work; does a login script exit, or start another shell?", h.Name, h.LoginCommand())
 	}
 	r.platform = platform(said["os"])
 	r.libc = parseLibc(said)
@@ -142,7 +142,7 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 		if is, err := PlatformsOf(exe); err != nil {
 			return nil, fmt.Errorf("program %s: %w", in.Prog.shown, err)
 		} else if !fits(is, r.platform) {
-			return nil, fmt.Errorf("host %s is %s, and %s is for %s: give its Go code (a folder with a main package), "+
+			return nil, fmt.Errorf("host %s is %s, and %s is for %s: give its Go code (a directory with a main package), "+
 				"which is then built for each host, or an executable for %[2]s", r.Host.Name, r.platform, in.Prog.shown, strings.Join(is, ", "))
 		}
 		paths = []string{exe}
@@ -280,13 +280,13 @@ func noAnswer(h hosts.Host, waited time.Duration) error {
 	if h.Via == hosts.ViaSlurm {
 		return &doctor.Trouble{
 			Said:   said,
-			Cause:  "srun waits for the node: it boots, its prolog hangs, or Slurm has lost it",
-			Remedy: "sinfo -n " + h.Name + " tells its state",
+			Cause:  "srun waits for the node: it is booting, its prolog hangs, or Slurm has lost it",
+			Remedy: "sinfo -n " + h.Name + " shows the node's state",
 		}
 	}
 	return &doctor.Trouble{
 		Said:   said,
-		Cause:  "ssh waits for something: a firewall that drops packets, a login script, or a home folder on a disk that hangs",
-		Remedy: "ssh -v " + h.Name + " true tells where it stops",
+		Cause:  "ssh waits for something: a firewall that drops packets, a login script, or a home directory on a disk that hangs",
+		Remedy: "ssh -v " + h.Name + " true shows where it hangs",
 	}
 }

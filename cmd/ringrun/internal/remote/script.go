@@ -68,7 +68,7 @@ func findScript(p Program, args []string) (*Script, error) {
 			return nil, err
 		}
 		if _, err := os.Stat(s.Args[s.At]); err != nil {
-			return nil, fmt.Errorf("no such script: %s; is the path right, from the folder in which ringrun was started?", s.Args[s.At])
+			return nil, fmt.Errorf("no such script: %s; is the path right, relative to the directory in which ringrun was started?", s.Args[s.At])
 		}
 		s.File, err = filepath.Abs(s.Args[s.At])
 		s.Folder = filepath.Dir(s.File)

@@ -132,7 +132,7 @@ func (r *Remote) findScript(p File) string {
 }
 
 var (
-	errCutOff  = errors.New("cut off")
+	errCutOff  = errors.New("interrupted")
 	errDamaged = errors.New("arrived damaged")
 )
 
@@ -245,7 +245,7 @@ func shipResult(ctx context.Context, p File, said map[string]string, fed, ran er
 	case fed != nil && !errors.Is(fed, errCutOff):
 		return fed
 	case said["damaged"] != "":
-		return fmt.Errorf("%w: length and SHA-256 are %s, want %d %s", errDamaged, said["damaged"], p.size, p.hash)
+		return fmt.Errorf("%w: length and SHA-256 are %s, expected %d %s", errDamaged, said["damaged"], p.size, p.hash)
 	case diskFull(last):
 		return &diskFullError{free: -1, why: last}
 	case said["from"] == "": // before the first byte
@@ -321,7 +321,7 @@ func compressor(how string, w io.Writer) (io.WriteCloser, error) {
 	case "cat":
 		return asIs{w}, nil
 	}
-	return nil, fmt.Errorf("it wants files packed by %q", how)
+	return nil, fmt.Errorf("the host asks for an unknown compression format, %q", how)
 }
 
 type asIs struct{ io.Writer }
@@ -382,7 +382,7 @@ func withRemedy(host string, err error) error {
 	case errors.As(err, new(*doctor.Trouble)):
 		return err
 	case errors.As(err, &full) && full.free >= 0:
-		return fmt.Errorf("%w: make room there, or name a folder on another disk: -cache DIR", err)
+		return fmt.Errorf("%w: make room there, or name a directory on another disk: -cache DIR", err)
 	}
 	if t := doctor.Explain(host, err.Error()); t != nil {
 		return t

@@ -38,11 +38,11 @@ func TestShipped(t *testing.T) {
 		{said: map[string]string{"from": "0", "done": "abc"}, ran: errors.New("exit status 255"), want: "<nil>"},
 		{ctx: over, want: "all is over"},
 		{said: map[string]string{"from": "0"}, stderr: "cat: write error: No space left on device\n", fed: fmt.Errorf("%w: EPIPE", errCutOff),
-			want: "cat: write error: No space left on device: the disk of its cache folder is full, or has no inode free; free some; or name a folder on a larger disk: -cache DIR"},
+			want: "cat: write error: No space left on device: the disk of its cache directory is full, or has no inode free; free some space; or name a directory on a larger disk: -cache DIR"},
 		{stderr: "mkdir: cannot create directory '/root': Read-only file system", want: "mkdir: cannot create directory '/root': Read-only file system: " +
-			"the file system of its cache folder cannot be written; mount -o remount,rw there; or name another folder: -cache DIR"},
-		{said: map[string]string{"from": "4"}, stderr: "timed out", want: "cut off: timed out"},
-		{said: map[string]string{"from": "4"}, want: "cut off"},
+			"the file system of its cache directory cannot be written; mount -o remount,rw there; or name another directory: -cache DIR"},
+		{said: map[string]string{"from": "4"}, stderr: "timed out", want: "interrupted: timed out"},
+		{said: map[string]string{"from": "4"}, want: "interrupted"},
 		{ran: errors.New("exit status 1"), want: "exit status 1"},
 	} {
 		if tt.ctx == nil {

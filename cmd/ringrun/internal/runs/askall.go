@@ -243,7 +243,7 @@ func (w Worker) absence(now time.Time) error {
 	ago := console.Round(now.Sub(w.Began))
 	switch {
 	case w.Addr != "":
-		return Missing{Text: fmt.Sprintf("runs, and does not answer, %v", ago)}
+		return Missing{Text: fmt.Sprintf("is running but does not answer, %v", ago)}
 	case w.Host == "" && w.PID == 0:
 		return Missing{Text: fmt.Sprintf("starting %v", ago)}
 	}

@@ -34,7 +34,7 @@ const (
 	PollEvery  = 200 * time.Millisecond // interval of polling for peers to appear or exit
 )
 
-var errNobodyYet = errors.New("no worker of this run has come into its group yet: ringrun status lists them")
+var errNobodyYet = errors.New("no worker of this run has joined the group yet: ringrun status lists the workers")
 
 // A Client sends HTTP requests to the peers of a run, authenticated by the run's secret. The commands of
 // package control get one from NewClient; the launcher and the agents, which know the secret, from ClientOf.
@@ -144,7 +144,7 @@ func Asking(do func(context.Context, *cli.Command, *Client) error) cli.ActionFun
 // AskFlags returns the flags of a command that uses a Client: its own, plus -secret-file.
 func AskFlags(own settings.Table) []cli.Flag {
 	return cmdline.Flags(append(own, settings.Setting{At: new(string), Flag: "secret-file", Path: true,
-		Help: "the run's secret is in this `FILE` (default: RINGRUN_SECRET, or what this host knows)"}))
+		Help: "read the run's shared secret from this `FILE` (default: RINGRUN_SECRET, or the secret recorded on this host)"}))
 }
 
 // isOf reports whether a recorded secret is that of the client's run.
@@ -288,9 +288,9 @@ func choose(peers []elastic.StatusPeer, name string) (elastic.StatusPeer, error)
 	case 1:
 		return found[0], nil
 	case 0:
-		return elastic.StatusPeer{}, noPeer{fmt.Errorf("there is no peer %s; there are %s", name, console.Few(IDs(peers)))}
+		return elastic.StatusPeer{}, noPeer{fmt.Errorf("there is no peer %s; the peers are %s", name, console.Few(IDs(peers)))}
 	}
-	return elastic.StatusPeer{}, fmt.Errorf("%d peers are called %s: give the whole ID, one of %s", len(found), name, console.Few(IDs(found)))
+	return elastic.StatusPeer{}, fmt.Errorf("%d peers are called %s: give the full ID, one of %s", len(found), name, console.Few(IDs(found)))
 }
 
 // unwrapURL removes the method and URL that package http adds to an error.

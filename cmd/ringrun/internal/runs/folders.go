@@ -134,19 +134,19 @@ func OpenLog(dir, run string, worker int) (io.WriteCloser, string, error) {
 	if dir == DefaultOutput {
 		var err error
 		if dir, err = logFolder(run); err != nil {
-			return nil, "", fmt.Errorf("a folder for the output: %w", err)
+			return nil, "", fmt.Errorf("create the output directory: %w", err)
 		}
 	}
 	name := filepath.Join(dir, fmt.Sprintf("worker-%d.log", worker))
 	// The logger opens its file lazily, so open it once here to report errors early.
 	if err := xdg.Make(dir); err != nil && !isFull(err) {
-		return nil, "", fmt.Errorf("a folder for the output: %w", err)
+		return nil, "", fmt.Errorf("create the output directory: %w", err)
 	}
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err == nil {
 		f.Close()
 	} else if !isFull(err) && !errors.Is(err, fs.ErrNotExist) { // ErrNotExist: no room for the folder
-		return nil, "", fmt.Errorf("a file for the output: %w", err)
+		return nil, "", fmt.Errorf("create the output file: %w", err)
 	}
 	return &lumberjack.Logger{Filename: name, MaxSize: logMegabytes, MaxBackups: logBackups}, name, nil
 }

@@ -81,7 +81,7 @@ func (r Records) Keep(addr string, secret []byte) error {
 	return err
 }
 
-var errNoFolder = errors.New("there is neither a home folder nor XDG_RUNTIME_DIR")
+var errNoFolder = errors.New("there is neither a home directory nor XDG_RUNTIME_DIR")
 
 // write uses the first folder that works.
 func (r Records) write(rec record) (remove func(), err error) {
@@ -185,10 +185,10 @@ func (r Records) only() (secret []byte, addrs []string, err error) {
 		}
 	}
 	if len(runs) == 0 {
-		return nil, nil, console.Usagef("no run of this user goes on here: name the address of one of its peers, as in ringrun status HOST:PORT")
+		return nil, nil, console.Usagef("this user has no live run on this host: name the address of one of its peers, as in ringrun status HOST:PORT")
 	}
 	slices.Sort(first)
-	return nil, nil, console.Usagef("there are %d runs, with peers at %s: name one", len(runs), console.Few(first))
+	return nil, nil, console.Usagef("there are %d runs, with peers at %s: give one of these addresses", len(runs), console.Few(first))
 }
 
 // find returns the secret of the run that has a peer at addr. A host name
@@ -294,9 +294,9 @@ func privateFolder(dir string) error {
 	owner, ok := st.Sys().(*syscall.Stat_t)
 	switch {
 	case !st.IsDir():
-		return fmt.Errorf("%s is not a folder", dir)
+		return fmt.Errorf("%s is not a directory", dir)
 	case st.Mode().Perm()&0o077 != 0:
-		return fmt.Errorf("%s is open to others (mode %04o, want 0700)", dir, st.Mode().Perm())
+		return fmt.Errorf("%s is accessible to other users (mode %04o, expected 0700)", dir, st.Mode().Perm())
 	case ok && int(owner.Uid) != os.Getuid() && (os.Getuid() != 0 || strconv.Itoa(int(owner.Uid)) != os.Getenv("SUDO_UID")):
 		return fmt.Errorf("%s belongs to another user", dir)
 	}

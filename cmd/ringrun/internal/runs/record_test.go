@@ -122,7 +122,7 @@ func TestRecordsAreAPrivateMatter(t *testing.T) {
 		t.Fatal(err)
 	}
 	open := Records{Dirs: []string{dir}}
-	if _, err := open.Put("127.0.0.1:1", nil); err == nil || !strings.Contains(err.Error(), "open to others (mode 0755") {
+	if _, err := open.Put("127.0.0.1:1", nil); err == nil || !strings.Contains(err.Error(), "accessible to other users (mode 0755") {
 		t.Errorf("put into a folder that others can read: %v", err)
 	}
 	both := Records{Dirs: []string{dir, filepath.Join(t.TempDir(), "runs")}}

@@ -159,7 +159,7 @@ func (r *Recorder) read(p elastic.StatusPeer, ahead int64) error {
 	case resp.StatusCode == http.StatusServiceUnavailable:
 		return notYet{fmt.Errorf("peer at %s: %s", p.Addr, resp.Status)}
 	case resp.StatusCode != http.StatusOK || got != elastic.SpanType:
-		return fmt.Errorf("peer at %s: %s, %q; want %q: is its program older than this ringrun, or newer?", p.Addr, resp.Status, got, elastic.SpanType)
+		return fmt.Errorf("peer at %s: %s, %q; expected %q: was its program built with another version of ringrun?", p.Addr, resp.Status, got, elastic.SpanType)
 	}
 	var later atomic.Int64
 	later.Store(ahead)
@@ -222,7 +222,7 @@ func (r *Recorder) Close(out *console.Printer) error {
 		out.Note("%s: %d spans of %s", r.t.name, r.t.spans, console.Count(len(r.t.peers), "peer"))
 	}
 	if r.t.lost > 0 {
-		out.Note("%d more came too fast to be recorded", r.t.lost)
+		out.Note("%d more spans arrived too fast to be recorded", r.t.lost)
 	}
 	return errors.Join(Together(r.failed), err)
 }
@@ -255,7 +255,7 @@ func (o *TraceOptions) Settings() settings.Table {
 	return settings.Table{
 		{At: &o.File, Flag: "trace", Path: true, Help: "record a timeline of all peers, from the first step on, to this `FILE`"},
 		{At: &o.steps, Flag: "trace-steps", Help: "trace the first `N` steps only"},
-		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "rename the trace at this many `MB`, trace.json to trace.1.json, and begin a new one"},
+		{At: &o.Megabytes, Flag: "trace-mb", Default: "256", Min: "1", Help: "rotate the trace file at this size in `MB`: trace.json becomes trace.1.json, and a new file begins"},
 	}
 }
 
@@ -291,7 +291,7 @@ func (a *Client) ClockOf(ctx context.Context, addr string) (ahead int64, err err
 		took := time.Since(began)
 		there, err := strconv.ParseInt(b.String(), 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("peer at %s: its clock says %q", addr, b.String())
+			return 0, fmt.Errorf("peer at %s: invalid clock reading %q", addr, b.String())
 		}
 		if took < best {
 			best, ahead = took, there-began.Add(took/2).UnixNano()

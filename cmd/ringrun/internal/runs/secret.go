@@ -86,7 +86,7 @@ func FindCredential(ctx context.Context, secretFile string, join []string, env s
 	if input.Trim(env) != "" {
 		secret, err := hex.DecodeString(input.Trim(env))
 		if err != nil || len(secret) < minSecret {
-			return Credential{}, fmt.Errorf("RINGRUN_SECRET: want at least %d bytes in hex: openssl rand -hex 32 makes some", minSecret)
+			return Credential{}, fmt.Errorf("RINGRUN_SECRET: expected at least %d bytes in hex: generate a secret with openssl rand -hex 32", minSecret)
 		}
 		return Credential{Secret: secret, Given: true}, nil
 	}
@@ -118,11 +118,11 @@ func noSecretFor(addrs []string) error {
 		c, err := net.DialTimeout("tcp", addr, 3*time.Second)
 		if err == nil {
 			c.Close()
-			return &NoSecret{addr + ": somebody listens there, but not a run of this user on this host, " +
-				"so its secret is needed: -secret-file, or RINGRUN_SECRET", true}
+			return &NoSecret{addr + ": something listens there, but it is not a run that this user started on this host, so its secret is needed: " +
+				"use -secret-file or RINGRUN_SECRET", true}
 		}
 	}
-	return &NoSecret{text: strings.Join(addrs, ",") + ": nobody answers there: is the address right, and does that run still go on?"}
+	return &NoSecret{text: strings.Join(addrs, ",") + ": nothing answers there: is the address right, and is that run still running?"}
 }
 
 // RandomHex returns n random bytes in hex.

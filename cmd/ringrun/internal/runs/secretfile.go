@@ -33,16 +33,16 @@ func readSecretFile(name string, warnings io.Writer) (Credential, error) {
 		return Credential{}, fmt.Errorf("-secret-file: %w", err)
 	}
 	if len(b) < minSecret {
-		return Credential{}, fmt.Errorf("-secret-file %s: %d bytes, want at least %d: openssl rand -hex 32 makes some", name, len(b), minSecret)
+		return Credential{}, fmt.Errorf("-secret-file %s: %d bytes, expected at least %d: generate a secret with openssl rand -hex 32", name, len(b), minSecret)
 	}
 	warn := func(format string, args ...any) {
 		fmt.Fprintf(warnings, "ringrun: -secret-file %s: %s\n", name, fmt.Sprintf(format, args...))
 	}
 	switch text := string(b); {
 	case isPattern(text) || isFewWords(text):
-		warn("this secret is easy to guess: take six random words, or what openssl rand -hex 32 prints")
+		warn("this secret is easy to guess: use six random words, or the output of openssl rand -hex 32")
 	case len(b)%2 == 1 && len(b) >= 2*minSecret-1 && strings.Trim(text, "0123456789abcdefABCDEF") == "":
-		warn("%d hex digits are no whole number of bytes, so they are taken as a passphrase: is one missing?", len(b))
+		warn("%d hex digits are not a whole number of bytes, so they are treated as a passphrase: is a digit missing?", len(b))
 	}
 	if othersCanRead(name) {
 		warn("other users can read it: chmod 600 %s", proc.ShellWord(name))

@@ -63,7 +63,7 @@ func TestWeakSecrets(t *testing.T) {
 		"mysupersecretpassword", "password12345678",
 	} {
 		name := checks.TempFile(t, text, 0o600)
-		want := "ringrun: -secret-file " + name + ": this secret is easy to guess: take six random words, or what openssl rand -hex 32 prints\n"
+		want := "ringrun: -secret-file " + name + ": this secret is easy to guess: use six random words, or the output of openssl rand -hex 32\n"
 		if got := warningsOf(t, name); got != want {
 			t.Errorf("%q: warned %q, want %q", text, got, want)
 		}

@@ -31,16 +31,16 @@ import (
 // TicketCommand returns "ringrun ticket".
 func TicketCommand() *cli.Command {
 	return &cli.Command{
-		Name: "ticket", Usage: "print one word with which others can join a run", ArgsUsage: "[ADDR]",
-		Description: `Whoever joins with the ticket is a guest, also after it has expired: a guest trains,
-and sees status, top and ui. Logs, stacks, black boxes, stop, drain and tickets
-stay with the owner, and ringrun drain -forget shuts a guest out.`,
+		Name: "ticket", Usage: "print a ticket, a token with which other people can join a run", ArgsUsage: "[ADDR]",
+		Description: `A user who joins with the ticket is a guest, and remains one after the ticket has expired. A guest trains,
+and can use status, top and ui. Only the run's owner can read logs, stacks and black boxes, stop the run, drain other
+users' peers and create tickets. ringrun drain -forget bans a guest.`,
 		Flags: AskFlags(settings.Table{
 			{At: new(time.Duration), Flag: "for", Default: "24h", Help: "the ticket is valid for this `TIME`"},
 			{At: new(int), Flag: "uses", Default: strconv.Itoa(membership.MaxUses), Min: "1", Max: strconv.Itoa(membership.MaxUses),
-				Help: "`N` starts of ringrun -join can use it"},
-			{At: new(bool), Flag: "owner", Help: "its holder gets the run's secret for good, and may do all that you may"},
-			{At: new(string), Flag: "at", Help: "others reach the run at these `ADDRESSES` of a router or a cloud: host or host:port,…"},
+				Help: "the ticket can be used for `N` starts of ringrun -join"},
+			{At: new(bool), Flag: "owner", Help: "give the ticket's holder the run's secret, and with it all rights of the owner, permanently"},
+			{At: new(string), Flag: "at", Help: "the public `ADDRESSES` that a router or a cloud forwards to the run: host or host:port,…"},
 		}),
 		Action: Asking(printTicket),
 	}
@@ -48,7 +48,7 @@ stay with the owner, and ringrun drain -forget shuts a guest out.`,
 
 func printTicket(ctx context.Context, c *cli.Command, a *Client) error {
 	if c.Duration("for") <= 0 {
-		return console.Usagef("-for %v: want more than 0, such as 1h", c.Duration("for"))
+		return console.Usagef("-for %v: expected more than 0, such as 1h", c.Duration("for"))
 	}
 	if err := a.Credential.OwnerOnly("make tickets"); err != nil {
 		return err
@@ -68,8 +68,8 @@ func printTicket(ctx context.Context, c *cli.Command, a *Client) error {
 		return err
 	}
 	if addrs = byHost(slices.DeleteFunc(append(at, addrs...), membership.OnlyDialsOut)); len(addrs) == 0 {
-		return errors.New("no peer of the run's owner can be dialed from elsewhere: start one where others reach it, " +
-			"with the secret or a ticket of -owner, or forward a port to one and say so with -at HOST:PORT")
+		return errors.New("none of the run owner's peers accepts connections from other hosts: start a peer on a reachable host, " +
+			"with the secret or an -owner ticket, or forward a port to a peer and give it with -at HOST:PORT")
 	}
 	terms := membership.Invitation{Expires: time.Now().Add(c.Duration("for")), Owner: c.Bool("owner")}
 	if c.IsSet("uses") {
@@ -87,21 +87,22 @@ func printTicket(ctx context.Context, c *cli.Command, a *Client) error {
 
 func explainTicket(out *console.Printer, t membership.Ticket, terms membership.Invitation) {
 	if !slices.ContainsFunc(t.Addrs, public) {
-		out.Note("it is for this network only, as far as the peers' addresses say. If a router forwards a port to one of them, add -at with the address outside")
+		out.Note("the peers have only private addresses, so the ticket works only in their network. " +
+			"If a router forwards a port to one of them, give the public address with -at")
 	}
 	if slices.Contains(t.Alike, "RINGRUN_TLS=never") {
-		out.Note("the run has -tls never, but the links of those who join with a ticket are encrypted all the same")
+		out.Note("the run has -tls never, but the links of peers that join with a ticket are still encrypted")
 	}
 	if terms.Owner {
-		out.Note("its holder gets the secret of the run, and cannot be shut out again")
+		out.Note("the ticket's holder gets the secret of the run, and cannot be banned later")
 	} else {
-		out.Note("its holder is a guest, who trains and sees the model and the run's state; -owner gives more")
+		out.Note("the ticket's holder is a guest, who trains and sees the model and the run's status; -owner grants full rights")
 	}
 	uses := ""
 	if terms.Uses > 0 {
-		uses = " and " + console.Count(terms.Uses, "use")
+		uses = ", for " + console.Count(terms.Uses, "use")
 	}
-	out.Note("good until %s%s for: ringrun -join TICKET PROG", t.Expires.Format(time.DateTime), uses)
+	out.Note("the ticket is good until %s%s; to use it: ringrun -join TICKET PROG", t.Expires.Format(time.DateTime), uses)
 }
 
 // byHost moves one address of each host to the front: a ticket holds only a few, and must survive the
@@ -166,7 +167,7 @@ func ReadTicket(arg string) (*membership.Ticket, error) {
 		os.Unsetenv(TicketEnv) // ssh, go and scripts need not inherit it
 	case !hasTicket(arg):
 		if slices.ContainsFunc(input.List(arg), func(a string) bool { return len(a) > longestHost && !strings.Contains(a, ":") }) {
-			return nil, fmt.Errorf("%w; it begins with %s", membership.ErrTicket, membership.TicketPrefix)
+			return nil, fmt.Errorf("%w; a ticket begins with %s", membership.ErrTicket, membership.TicketPrefix)
 		}
 		return nil, nil
 	}
@@ -219,16 +220,16 @@ func HideTicket(root *cli.Command, args []string) error {
 		switch {
 		case root.Command(args[1]) != nil, strings.HasPrefix(flag, "-") && strings.Trim(flag, "-") == "join":
 		case i == 1, i == 2 && (args[1] == "join" || args[1] == "-H"):
-			return console.Usagef("a ticket stands behind -join: ringrun -join TICKET PROG")
+			return console.Usagef("a ticket must follow -join: ringrun -join TICKET PROG")
 		default:
 			continue
 		}
 		self, err := os.Executable()
 		if err != nil {
-			return fmt.Errorf("find ringrun itself: %w", err)
+			return fmt.Errorf("find the ringrun executable: %w", err)
 		}
 		os.Setenv(TicketEnv, ticket)
-		return fmt.Errorf("start anew without the ticket in sight: %w", syscall.Exec(self, hidden, os.Environ()))
+		return fmt.Errorf("re-execute ringrun to hide the ticket from the process list: %w", syscall.Exec(self, hidden, os.Environ()))
 	}
 	return nil
 }

@@ -150,7 +150,7 @@ func FindStep(getenv func(string) string) (*SlurmStep, error) {
 	size, err1 := strconv.Atoi(tasks)
 	rank, err2 := strconv.Atoi(getenv("SLURM_PROCID"))
 	if err := errors.Join(err1, err2); err != nil || rank < 0 || rank >= size {
-		return nil, fmt.Errorf("SLURM_PROCID of Slurm step %s.%s is %q, want a number below that of its tasks, %q",
+		return nil, fmt.Errorf("SLURM_PROCID of Slurm step %s.%s is %q, expected a number below the step's task count, %q",
 			job, id, getenv("SLURM_PROCID"), tasks)
 	}
 	if size == 1 {
@@ -196,13 +196,13 @@ func (s *SlurmStep) Meet(ctx context.Context, note func(string, ...any)) (record
 			return rec, fmt.Errorf("the record of Slurm's task 0: %w", err)
 		case seen:
 			if missed++; missed == meetMisses {
-				return rec, errors.New("task 0 of the Slurm step has ended before anybody could join it")
+				return rec, errors.New("task 0 of the Slurm step has ended before other tasks could join it")
 			}
 		case waited >= meetWait:
-			return rec, fmt.Errorf("task 0 of the Slurm step has not written %s within %v: is that folder shared by all nodes?", s.file, meetWait)
+			return rec, fmt.Errorf("task 0 of the Slurm step has not written %s within %v: is that directory shared by all nodes?", s.file, meetWait)
 		case waited >= meetLate && !told:
 			told = true
-			note("task 0 of the Slurm step has not written %s within %v: its node is not ready, or that folder is not shared by all nodes", s.file, meetLate)
+			note("task 0 of the Slurm step has not written %s within %v: its node is not ready, or that directory is not shared by all nodes", s.file, meetLate)
 		}
 		if err := proc.Sleep(ctx, meetCheck); err != nil {
 			return rec, err

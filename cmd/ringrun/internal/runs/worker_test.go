@@ -51,7 +51,7 @@ func slurmMeet(t *testing.T) {
 	}
 	go meet()
 	time.AfterFunc(3*meetCheck, remove)
-	if got := <-met; !strings.HasSuffix(got, "has ended before anybody could join it") {
+	if got := <-met; !strings.HasSuffix(got, "has ended before other tasks could join it") {
 		t.Errorf("met %s after task 0 had ended", got)
 	}
 

@@ -58,7 +58,7 @@ func TestSSHHostHasItsOwnCheckout(t *testing.T) {
 	laptop.login(train+"1").ends(0, "server runs /home/ada/project/train.py", "in server:/home/ada/project: m.pt")
 
 	laptop.run("mv project/data/bad project/data/good")
-	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, "own differs in data/good, data/bad:", "goes on from step 10")
+	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, "own version differs in data/good, data/bad:", "goes on from step 10")
 	server.run("test -e project/data/bad && ! test -e project/data/good")
 }
 

@@ -71,7 +71,7 @@ func (p Problem) Verdict(c Cut) string {
 	case c.Stages == nil:
 		return "Stay data parallel: there is no other way to use these workers."
 	case !p.fits(c.DataMemory):
-		return fmt.Sprintf("Cut the model: a step takes %s, and whole it needs %s on each worker.", seconds(c.Step), size(c.DataMemory))
+		return fmt.Sprintf("Cut the model: a step takes %s, and the uncut model would need %s on each worker.", seconds(c.Step), size(c.DataMemory))
 	case c.Pays:
 		return fmt.Sprintf("Cut the model: a step takes %s, %.1f times as fast as data parallel (%s).", seconds(c.Step), c.Data/c.Step, seconds(c.Data))
 	}
@@ -126,7 +126,7 @@ func (p Problem) Write(w io.Writer, c Cut) error {
 	}
 	fmt.Fprintln(t, p.Verdict(c))
 	if at := p.BreakEven(c); at > 0 {
-		fmt.Fprintf(t, "With links of about %s/s the answer is the other one.\n", size(at))
+		fmt.Fprintf(t, "With a bandwidth of about %s/s, the recommendation would be the opposite.\n", size(at))
 	}
 	return t.Flush()
 }

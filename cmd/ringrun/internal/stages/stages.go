@@ -60,7 +60,7 @@ func ReadLayers(file string) (layers []Layer, err error) {
 			continue
 		}
 		if len(cells) <= slices.Max(at[:4]) || len(cells) > width || strings.EqualFold(cells[at[0]], "total") {
-			return nil, fmt.Errorf("%s:%d: %q, want one layer's name, parameters, activations and time, as in: block 7M 12MB 9ms", file, line, cells)
+			return nil, fmt.Errorf("%s:%d: %q, expected one layer's name, parameters, activations and time, as in: block 7M 12MB 9ms", file, line, cells)
 		}
 		l, times, errs := Layer{Name: cells[at[0]]}, 1, [4]error{}
 		if cells[at[1]] != "0" {
@@ -74,7 +74,7 @@ func ReadLayers(file string) (layers []Layer, err error) {
 			return nil, fmt.Errorf("%s:%d: %s: %w", file, line, []string{"parameters", "activations", "time", "repeats"}[i], errs[i])
 		}
 		if l.Time < 0 || l.Time > time.Hour || times < 1 || times > maxLayers-len(layers) {
-			return nil, fmt.Errorf("%s:%d: want a time of at most 1h, and from 1 to %d layers in all", file, line, maxLayers)
+			return nil, fmt.Errorf("%s:%d: expected a time of at most 1h, and from 1 to %d layers in all", file, line, maxLayers)
 		}
 		for i := range times {
 			if layers = append(layers, l); times > 1 {
