@@ -94,7 +94,7 @@ func (j *job) restartAfter(err error) error {
 	o := &j.opts
 	wasAsked := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.exitReason >= asked })
 	hasBegun := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.called })
-	if err == nil || j.sig != 0 || wasAsked || (hasBegun && !j.fixed) || o.restarts >= o.mostRestarts {
+	if err == nil || j.stopSignal != 0 || wasAsked || (hasBegun && !j.fixed) || o.restarts >= o.mostRestarts {
 		return err
 	}
 

@@ -236,7 +236,7 @@ func (j *job) dial(h *hostSlots) {
 	j.background.Go(func() {
 		c, err := j.startAgent(j.ctx, listed)
 		select {
-		case j.arrivals <- newHost{h, c, err}:
+		case j.newAgents <- newHost{h, c, err}:
 		case <-j.quit:
 			if c != nil {
 				c.Close()

@@ -234,9 +234,9 @@ func TestExitReason(t *testing.T) {
 func TestSignalsOfAShutdown(t *testing.T) {
 	for first, second := range map[syscall.Signal]syscall.Signal{syscall.SIGTERM: syscall.SIGHUP, syscall.SIGHUP: syscall.SIGTERM} {
 		j := new(job)
-		j.sig, j.sigAt = first, time.Now().Add(time.Hour)
-		if j.interrupt(second); j.sig != syscall.SIGTERM {
-			t.Errorf("%v and then %v count as %v", first, second, j.sig)
+		j.stopSignal, j.stopSignalAt = first, time.Now().Add(time.Hour)
+		if j.interrupt(second); j.stopSignal != syscall.SIGTERM {
+			t.Errorf("%v and then %v count as %v", first, second, j.stopSignal)
 		}
 	}
 }

@@ -145,13 +145,13 @@ const pollInterval = time.Second
 // pollRun asks the joined run for its peers, unless a worker of this launcher is in it and reports them.
 // It also detects the end of that run.
 func (j *job) pollRun() {
-	if j.others == nil || j.polling || j.othersOver || j.stopping() || j.over || j.takesPart() {
+	if j.joinedRun == nil || j.polling || j.joinedRunOver || j.stopping() || j.over || j.takesPart() {
 		return
 	}
 	j.polling = true
-	j.others.Know(j.joinAddrs())
+	j.joinedRun.Know(j.joinAddrs())
 	j.background.Go(func() {
-		s, err := j.others.First(j.ctx)
+		s, err := j.joinedRun.First(j.ctx)
 		j.answer(answer{status: s, err: err, ended: errors.Is(err, syscall.ECONNREFUSED) && runs.Done(j.cred.Run())})
 	})
 }
@@ -173,11 +173,11 @@ func (p *pool) takesPart() bool {
 func (j *job) answered(a answer) {
 	lost := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.joined })
 	switch {
-	case j.othersOver || j.stopping() || lost && j.takesPart():
+	case j.joinedRunOver || j.stopping() || lost && j.takesPart():
 		j.polling = false
 		return
 	case a.ended && lost:
-		j.othersDone = true
+		j.joinedRunDone = true
 		j.endOthers("the run has finished successfully, without the worker that this launcher lost")
 		return
 	case errors.Is(a.err, syscall.ECONNREFUSED) && lost:
@@ -209,7 +209,7 @@ func (j *job) awaitEnd(peers []elastic.StatusPeer) {
 		}
 		j.awaited[p.ID] = true
 		j.background.Go(func() {
-			if j.others.AwaitLast(j.ctx, p.Addr) {
+			if j.joinedRun.AwaitLast(j.ctx, p.Addr) {
 				j.answer(answer{ended: true})
 			}
 		})
@@ -218,7 +218,7 @@ func (j *job) awaitEnd(peers []elastic.StatusPeer) {
 
 // endOthers stops this launcher's workers because the joined run no longer exists.
 func (j *job) endOthers(why string) {
-	j.othersOver, j.over = true, true
+	j.joinedRunOver, j.over = true, true
 	j.out.Note("%s", why)
 	j.dropUnstarted()
 	for i, w := range j.workers {

@@ -5,7 +5,7 @@
 //	options.go, config.go   the command line, and the file of -config
 //	launch.go               from the options to a job that runs
 //	dial.go, network.go     an agent on each host, and the address at which others reach the host
-//	job.go                  the event loop: every event of a run passes job.handle
+//	job.go, timers.go       the event loop: every event of a run passes job.handle
 //	pool.go, worker.go      the workers: their IDs, environment and state
 //	startup.go, join.go     the start of a new run, and joining that of another launcher
 //	comeback.go             finding the run again that has gone on without this host
@@ -123,7 +123,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	j := newJob(o, cred, recs, out)
 	j.audit, j.conns, j.startAgent, j.comeback = audit, x.conns, x.lateHost, back
 	if script != nil {
-		j.background.Go(func() { script.Watch(j.ctx, o.found, j.lists) })
+		j.background.Go(func() { script.Watch(j.ctx, o.found, j.hostLists) })
 	}
 	if o.trace.File != "" && (o.step == nil || o.step.Rank == 0) {
 		j.trace, err = runs.NewRecorder(context.Background(), runs.ClientOf(cred), o.trace.File, o.trace.TraceLimits)

@@ -40,7 +40,7 @@ func (j *job) report(i int, line []byte) {
 		}
 		w.addr = r.Addr
 		j.notices.listens(w)
-		if j.lastCame = time.Now(); j.firstTook == 0 {
+		if j.lastListening = time.Now(); j.firstTook == 0 {
 			j.firstTook = time.Since(w.began)
 		}
 		j.record(w)
@@ -126,10 +126,10 @@ const announceEvery = time.Second
 // announceEnd repeatedly notifies the remaining workers that the run has ended. A worker that was paused or
 // cut off during the last step would otherwise find no peer to learn it from.
 func (j *job) announceEnd(e membership.End) {
-	if j.announced || e.Epoch == 0 {
+	if j.announcingEnd || e.Epoch == 0 {
 		return
 	}
-	j.announced = true
+	j.announcingEnd = true
 	a := runs.ClientOf(j.cred)
 	path := "/over?" + url.Values{"group": {e.Group}, "epoch": {fmt.Sprint(e.Epoch)}, "steps": {fmt.Sprint(e.Steps)}}.Encode()
 	var again func()

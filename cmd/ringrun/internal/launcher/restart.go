@@ -25,9 +25,9 @@ func (j *job) scheduleRestart(i int, how string) {
 	w.slot.failures.add(now)
 	w.mayBeReplaced = w.slot.failures.count(now) <= j.opts.restart
 
-	j.undecided++
+	j.undecidedRestarts++
 	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() {
-		j.undecided--
+		j.undecidedRestarts--
 		if !j.stopping() && !j.over && !w.slot.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
 			j.replace(i, how)
 		}
@@ -87,17 +87,17 @@ type joinBatch struct {
 // startLater starts worker i after about wait, in the pending batch if that is due at a similar time.
 // It returns the actual wait.
 func (j *job) startLater(i int, wait time.Duration) time.Duration {
-	if j.batch != nil {
-		if rest := time.Until(j.batch.at); rest > wait/2 && rest < 2*wait {
-			j.batch.workers = append(j.batch.workers, i)
+	if j.nextBatch != nil {
+		if rest := time.Until(j.nextBatch.at); rest > wait/2 && rest < 2*wait {
+			j.nextBatch.workers = append(j.nextBatch.workers, i)
 			return rest
 		}
 	}
 	b := &joinBatch{time.Now().Add(wait), []int{i}}
-	j.batch = b
+	j.nextBatch = b
 	j.timers.after(wait, func() {
-		if j.batch == b {
-			j.batch = nil
+		if j.nextBatch == b {
+			j.nextBatch = nil
 		}
 		together := len(b.workers)
 		if most := j.opts.worker.Membership.Limit; most > 0 {
@@ -142,7 +142,7 @@ func (j *job) restartPending() bool {
 	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
 		return false
 	}
-	return j.undecided > 0 || j.count(due) > 0 ||
+	return j.undecidedRestarts > 0 || j.count(due) > 0 ||
 		slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.dialing && h.vacant() > 0 })
 }
 

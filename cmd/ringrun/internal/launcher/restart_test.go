@@ -14,7 +14,7 @@ import (
 func TestReplacementsStartTogether(t *testing.T) {
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
 	first := j.startLater(8, time.Second)
-	batch := j.batch
+	batch := j.nextBatch
 	for i := 9; i < 12; i++ {
 		if wait := j.startLater(i, first*5/4); wait > first {
 			t.Errorf("worker %d starts after %v, the first one after %v", i, wait, first)

@@ -108,7 +108,7 @@ func (j *job) watchStartup(w *worker) {
 	var look func()
 	look = func() {
 		since := time.Since(w.began)
-		if rest := absentAfter - time.Since(j.lastCame); rest > 0 && w.state == running && w.addr == "" {
+		if rest := absentAfter - time.Since(j.lastListening); rest > 0 && w.state == running && w.addr == "" {
 			j.timers.after(rest, look)
 		} else if all := j.absent(min(since, absentAfter)); slices.Contains(all, j.number(w)) {
 			j.notices.tellAbsent(all, since)

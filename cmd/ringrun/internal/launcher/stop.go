@@ -44,17 +44,17 @@ const echoTime = 3 * time.Second
 // interrupt handles a signal. The first, of any kind, drains the workers between two steps; a second kills them.
 func (j *job) interrupt(s syscall.Signal) {
 	switch {
-	case j.sig == 0:
-	case s != syscall.SIGINT && j.sig != syscall.SIGINT && time.Since(j.sigAt) < echoTime:
+	case j.stopSignal == 0:
+	case s != syscall.SIGINT && j.stopSignal != syscall.SIGINT && time.Since(j.stopSignalAt) < echoTime:
 		if s == syscall.SIGTERM { // of two signals that are pending together, SIGHUP arrives first
-			j.sig = s
+			j.stopSignal = s
 		}
 		return
 	default:
 		j.kill()
 		return
 	}
-	j.sig, j.sigAt = s, time.Now()
+	j.stopSignal, j.stopSignalAt = s, time.Now()
 	what := unix.SignalName(s)
 	if s == syscall.SIGINT {
 		what = "Ctrl-C"
@@ -128,13 +128,13 @@ func (j *job) verdict() error {
 
 	// Slurm takes status 0 for a completed job, and starts the jobs that depend on it.
 	switch {
-	case j.detached, j.sig == syscall.SIGTERM && allDrained && !slurm.InJob():
+	case j.detached, j.stopSignal == syscall.SIGTERM && allDrained && !slurm.InJob():
 		return nil
-	case j.sig != 0:
-		return proc.Interrupted(j.sig)
+	case j.stopSignal != 0:
+		return proc.Interrupted(j.stopSignal)
 	case j.broken, isUnfinished && slurm.InJob():
 		return console.ExitStatus(1)
-	case (j.untrained || j.othersDone) && n[failed] == 0:
+	case (j.untrained || j.joinedRunDone) && n[failed] == 0:
 		return nil
 	case n[failed] > 0:
 		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))
@@ -169,7 +169,7 @@ func (j *job) isUnfinished() bool {
 // step stays a failure: the worker may have been saving the result.
 func (j *job) fate(w *worker) state {
 	// A launcher whose workers have all ended hears of no further steps, only of the end of the run.
-	outlived := j.views.trained > w.lastView || j.othersDone && w.part == training
+	outlived := j.views.trained > w.lastView || j.joinedRunDone && w.part == training
 	if w.state == failed && w.mayBeReplaced && outlived {
 		return killed
 	}
