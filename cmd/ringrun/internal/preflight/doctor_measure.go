@@ -1,0 +1,167 @@
+package preflight
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+)
+
+// The measurements of ringrun doctor: each host's clock and facts, and the network between each pair of hosts.
+
+const (
+	factsWait = 15 * time.Second // for a host's facts
+	probeWait = 8 * time.Second  // for the probes of all addresses of one host
+	clockAsks = 9                // round trips to measure a clock
+)
+
+var errSlowAgent = errors.New("the agent there does not answer in time")
+
+// askFacts reads each host's clock, opens its listener for probes, and collects its facts.
+func (x *checkup) askFacts(ctx context.Context) {
+	var conns []*agent.Conn
+	for _, h := range x.hosts {
+		if h.agent != nil {
+			conns = append(conns, h.agent)
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, factsWait, errSlowAgent)
+	defer cancel()
+	x.each(func(h *host) error {
+		if err := h.readClock(ctx); err != nil {
+			return err
+		}
+		if err := x.open(ctx, h, conns); err != nil {
+			return err
+		}
+		q := doctor.Query{Dirs: x.dirs}
+		if !h.Local {
+			q.Cache = x.cache
+		}
+		for _, other := range x.hosts {
+			if other != h && !other.Local {
+				q.Names = append(q.Names, other.Address())
+			}
+		}
+		reply, err := h.ask(ctx, doctor.Request{Query: &q})
+		if err == nil {
+			busy := h.facts.PortBusy
+			h.facts = *reply.Facts
+			h.facts.PortBusy = busy
+			h.limit(x.network)
+		}
+		return err
+	})
+}
+
+// limit restricts the host to the addresses that -network allows.
+func (h *host) limit(network paths.Filter) {
+	if network.Empty() {
+		return
+	}
+	lets := func(addr string) bool {
+		ip, err := netip.ParseAddr(addr)
+		return err == nil && network.Lets(paths.Address{IP: ip.Unmap(), Iface: h.facts.Ifaces[addr]})
+	}
+	h.wanted = lets
+	var good []string
+	for _, a := range append([]string{h.use, h.agent.Server}, h.facts.Addrs...) {
+		if lets(a) {
+			good = append(good, a)
+		}
+	}
+	if len(good) > 0 {
+		h.use = good[0]
+		return
+	}
+	h.port = 0 // the others need not probe it
+	h.findings = append(h.findings, doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: "network",
+		Found: "it has " + strings.Join(h.facts.Addrs, ", "), Cause: "none of the host's addresses matches -network",
+		Remedy: "choose another -network, or give the host an address in that network"})
+}
+
+// readClock estimates the host's clock offset from the fastest of several round trips, as NTP does. The
+// uncertainty is half of that round trip.
+func (h *host) readClock(ctx context.Context) error {
+	for range clockAsks {
+		sent := time.Now()
+		reply, err := h.ask(ctx, doctor.Request{})
+		if err != nil {
+			return err
+		}
+		half := time.Since(sent) / 2
+		if h.clockError == 0 || half < h.clockError {
+			h.clockError, h.ahead = half, reply.Now.Sub(sent.Round(0).Add(half)) // Round(0) drops the monotonic reading
+		}
+	}
+	return nil
+}
+
+// open starts a host's listener for probes. It tries -port, which a firewall may be the only one to let through,
+// and falls back to any port if that is taken. Only on the first host a run would fail then.
+func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error {
+	o := doctor.Open{Name: h.Name, Token: x.token, Port: x.port, Reached: h.agent.Reached(conns), Toward: h.agent.Toward(conns)}
+	reply, err := h.ask(ctx, doctor.Request{Open: &o})
+	if err == nil && reply.Error != "" && o.Port != 0 {
+		if h == x.hosts[0] {
+			h.facts.PortBusy = reply.Error
+		}
+		o.Port = 0
+		reply, err = h.ask(ctx, doctor.Request{Open: &o})
+	}
+	if err == nil && reply.Error != "" {
+		err = errors.New(reply.Error)
+	}
+	h.port, h.use = reply.Port, reply.Use
+	return err
+}
+
+// probeAll probes all pairs of hosts in both directions, in rounds in which each host has at most one partner.
+func (x *checkup) probeAll(ctx context.Context) {
+	for _, round := range doctor.Rounds(len(x.hosts)) {
+		var pairs sync.WaitGroup
+		for _, pair := range round {
+			pairs.Go(func() {
+				x.probe(ctx, pair[0], pair[1])
+				x.probe(ctx, pair[1], pair[0])
+			})
+		}
+		pairs.Wait()
+	}
+}
+
+func (x *checkup) probe(ctx context.Context, from, to int) {
+	h, q := x.hosts[from], x.hosts[to]
+	if h.agent == nil || q.agent == nil || q.port == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, probeWait, errSlowAgent)
+	defer cancel()
+	reply, err := h.ask(ctx, doctor.Request{Target: &doctor.Target{Host: q.Name, Addrs: q.addrs(), Port: q.port, Token: x.token}})
+	if err != nil {
+		h.fail("agent", err)
+		return
+	}
+	h.ways[to] = reply.Ways
+}
+
+// maxWays is how many addresses of a host are tried.
+const maxWays = 8
+
+// addrs returns the host's addresses to probe; the first is the one that peers would use.
+func (h *host) addrs() []string {
+	addrs := []string{h.use}
+	seen := map[string]bool{h.use: true}
+	for _, a := range append([]string{h.agent.Server}, h.facts.Addrs...) {
+		if a != "" && !seen[a] && len(addrs) < maxWays && (h.wanted == nil || h.wanted(a)) {
+			addrs, seen[a] = append(addrs, a), true
+		}
+	}
+	return addrs
+}
