@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"golang.org/x/sys/unix"
@@ -199,15 +200,7 @@ func addEntry(archive *tar.Writer, root, name string) error {
 
 // replaceFile writes a file under another name first, since another run may be reading it.
 func replaceFile(name string, mode os.FileMode, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(name), ".new")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name()) // unless it was renamed
-	if err := errors.Join(write(f), f.Chmod(mode), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), name)
+	return atomicfile.Replace(name, func(f *os.File) error { return errors.Join(write(f), f.Chmod(mode)) })
 }
 
 // readArchive calls visit for each entry of a tar file that pack has written.

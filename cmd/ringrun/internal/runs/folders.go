@@ -11,6 +11,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -163,16 +164,8 @@ func WriteFile(name string, text []byte) error {
 
 // writeFile is WriteFile, and calls written before the new file takes the name.
 func writeFile(name string, text []byte, written func(*os.File) error) error {
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".new") // mode 0600
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	if err = errors.Join(err, written(f), f.Close()); err == nil {
-		err = os.Rename(f.Name(), name)
-	}
-	if err != nil {
-		os.Remove(f.Name())
-	}
-	return err
+	return atomicfile.Replace(name, func(f *os.File) error {
+		_, err := f.Write(text)
+		return errors.Join(err, written(f))
+	})
 }

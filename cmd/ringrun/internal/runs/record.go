@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -105,21 +106,17 @@ func (r Records) write(rec record) (remove func(), err error) {
 }
 
 func (rec record) write(dir string) (remove func(), err error) {
-	f, err := os.CreateTemp(dir, "new") // mode 0600
-	if err != nil {
-		return nil, err
-	}
 	name := recordFile(dir, rec.Addr)
-	if err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err == nil {
-		if err = json.NewEncoder(f).Encode(rec); err == nil {
-			err = os.Rename(f.Name(), name)
+	f, err := atomicfile.ReplaceOpen(name, func(f *os.File) error {
+		if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+			return err
 		}
-	}
+		return json.NewEncoder(f).Encode(rec)
+	})
 	if err != nil {
-		os.Remove(f.Name())
-		f.Close()
 		return nil, err
 	}
+
 	return func() {
 		removeSame(name, f)
 		f.Close()
