@@ -250,7 +250,7 @@ func IsLocal(h Host) bool {
 		return true
 	}
 	if ip := net.ParseIP(zoneless(h.Name)); ip != nil {
-		return isOwnAddress(ip)
+		return reach.IsOwn(ip)
 	}
 	own, err := os.Hostname()
 	if err != nil {
@@ -327,19 +327,10 @@ func DoctorCall(hosts []Host) string {
 	return "ringrun doctor -H " + strings.Join(names, ",")
 }
 
-// isOwnAddress reports whether ip belongs to any interface of this host, loopback included.
-func isOwnAddress(ip net.IP) bool {
-	addrs, _ := net.InterfaceAddrs()
-	return slices.ContainsFunc(addrs, func(a net.Addr) bool {
-		n, ok := a.(*net.IPNet)
-		return ok && n.IP.Equal(ip)
-	})
-}
-
 // IsForeign reports whether s is an IP address at which this host cannot listen.
 func IsForeign(s string) bool {
 	ip := net.ParseIP(s)
-	return ip != nil && !ip.IsUnspecified() && !ip.IsLoopback() && !isOwnAddress(ip)
+	return ip != nil && !ip.IsUnspecified() && !ip.IsLoopback() && !reach.IsOwn(ip)
 }
 
 // BindAddress chooses the address of this host at which the peers on other
@@ -351,7 +342,7 @@ func IsForeign(s string) bool {
 // With no other host, and when all that is known is loopback, it is loopback.
 func BindAddress(reached, toward []string) string {
 	for _, s := range reached {
-		if ip := net.ParseIP(s); ip != nil && !ip.IsLoopback() && isOwnAddress(ip) {
+		if ip := net.ParseIP(s); ip != nil && !ip.IsLoopback() && reach.IsOwn(ip) {
 			return s
 		}
 	}

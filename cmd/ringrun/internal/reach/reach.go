@@ -37,6 +37,17 @@ type Address struct {
 // Own returns the addresses of this host, except loopback and link-local ones. It includes an ordinary address
 // on the loopback interface, because that shadows the same address of another host.
 func Own() ([]Address, error) {
+	return ownAddresses(netip.Addr.IsGlobalUnicast)
+}
+
+// IsOwn reports whether ip belongs to any interface of this host, loopback and link-local addresses included.
+func IsOwn(ip net.IP) bool {
+	found, _ := ownAddresses(func(a netip.Addr) bool { return ip.Equal(a.AsSlice()) })
+	return len(found) > 0
+}
+
+// ownAddresses returns the addresses of this host's interfaces for which keep returns true.
+func ownAddresses(keep func(netip.Addr) bool) ([]Address, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil, err
@@ -49,7 +60,7 @@ func Own() ([]Address, error) {
 			continue // it is gone
 		}
 		for _, a := range addrs {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && keep(p.Addr()) {
 				all = append(all, Address{Prefix: p, Iface: i.Name, Mbits: mbits(i.Name), Linked: linked})
 			}
 		}
