@@ -20,7 +20,7 @@ func TestCopyGoesOn(t *testing.T) {
 	s := newStage(t).withNewHosts()
 	s.ringrun("-H", "cut", workerProg(t), "-env").ends(0,
 		`^ringrun: host cut: copy \S+: interrupted: client_loop: send disconnect: Broken pipe; trying again$`,
-		`^ringrun: copying \S+ \(\d+\.\d MB, resuming after [1-9]\d*\.\d MB\) to cut$`, `^\[0\] HOME=`)
+		`^ringrun: copying \S+ \(\d+ MB, resuming after [1-9]\d* MB\) to cut$`, `^\[0\] HOME=`)
 	if left, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/cut/.cache/ringrun/*/*.part.*"); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}
@@ -42,9 +42,9 @@ func TestCopyOfAnother(t *testing.T) {
 		left []byte
 		want []string
 	}{
-		"good":     {whole[:1e6], []string{"resuming after 1.0 MB"}},
-		"damaged":  {make([]byte, 1e6), []string{"resuming after 1.0 MB", "arrived damaged", "trying again", "copying prog (2.0 MB) to here"}},
-		"too long": {make([]byte, 3e6), []string{"copying prog (2.0 MB) to here"}},
+		"good":     {whole[:1e6], []string{"resuming after 1 MB"}},
+		"damaged":  {make([]byte, 1e6), []string{"resuming after 1 MB", "arrived damaged", "trying again", "copying prog (2 MB) to here"}},
+		"too long": {make([]byte, 3e6), []string{"copying prog (2 MB) to here"}},
 	} {
 		os.RemoveAll(r.Dir)
 		if err := os.MkdirAll(filepath.Dir(part), 0o700); err != nil {
@@ -86,8 +86,8 @@ func TestDiskFull(t *testing.T) {
 	}
 	df := "#!/bin/sh\necho Filesystem 1024-blocks Used Available Capacity Mounted on\necho /dev/my disk 1000 990 10 99% /\n"
 	writeFile(t, filepath.Join(bin, "df"), df, 0o700)
-	s.ringrun("-H", "full", workerProg(t)).ends(1, `^ringrun: host full: copy \S+: the disk with \S+/full/\.cache/ringrun has 0\.0 MB left, `+
-		`and \d+\.\d MB are needed: make room there, or name a directory on another disk: -cache DIR \(ringrun doctor `)
+	s.ringrun("-H", "full", workerProg(t)).ends(1, `^ringrun: host full: copy \S+: the disk with \S+/full/\.cache/ringrun has \d+ bytes left, `+
+		`and \d+ MB are needed: make room there, or name a directory on another disk: -cache DIR \(ringrun doctor `)
 	if left, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/full/.cache/ringrun/*/*"); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}

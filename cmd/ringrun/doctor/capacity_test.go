@@ -20,7 +20,7 @@ func TestCapacity(t *testing.T) {
 	}{
 		{"a laptop", laptop, 200, 200, ""},
 		{"nothing is known", Capacity{}, 10000, 10000, ""},
-		{"little memory", small(func(c *Capacity) { c.Memory = 1 << 30 }), 200, 200, `room for 56, .* memory: 1024 MiB are free`},
+		{"little memory", small(func(c *Capacity) { c.Memory = 1 << 30 }), 200, 200, `room for 56, .* memory: 1\.1 GB are free`},
 		{"few processes", small(func(c *Capacity) { c.Tasks = 512 }), 200, 200, `room for 42, .* raise kernel.pid_max`},
 		{"the fewest", small(func(c *Capacity) { c.Memory, c.Tasks = 1<<30, 512 }), 200, 200, `room for 42, `},
 		{"few files", small(func(c *Capacity) { c.Files = 256 }), 200, 200, `room for 32, .* open files: a process may open only 256`},

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // JudgeHost turns the facts of a host into findings: one for each check, with a cause and a remedy
@@ -246,12 +248,4 @@ func short(d time.Duration) string {
 	return d.String()
 }
 
-func size(bytes int64) string {
-	switch {
-	case bytes >= 10<<30:
-		return fmt.Sprintf("%d GiB", bytes>>30)
-	case bytes >= 10<<20:
-		return fmt.Sprintf("%d MiB", bytes>>20)
-	}
-	return fmt.Sprintf("%d KiB", bytes>>10)
-}
+func size(bytes int64) string { return event.Size(uint64(max(bytes, 0))) }

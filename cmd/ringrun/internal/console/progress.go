@@ -55,9 +55,9 @@ func (p *Printer) Begin(name string, size int64, to string, alive func()) *Copyi
 func (c *Copying) Start(from int64) {
 	rest := ""
 	if from > 0 {
-		rest = fmt.Sprintf(", resuming after %s", Megabytes(from))
+		rest = fmt.Sprintf(", resuming after %s", Size(from))
 	}
-	c.out.Note("copying %s (%s%s) to %s", c.name, Megabytes(c.size), rest, c.to)
+	c.out.Note("copying %s (%s%s) to %s", c.name, Size(c.size), rest, c.to)
 	p := &c.out.progress
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,7 +90,7 @@ func (c *Copying) End() {
 		c.out.status("")
 	}
 	if took := time.Since(c.begun); c.done == c.size && !c.begun.IsZero() && took > slowCopy {
-		c.out.Note("copied %s to %s in %.0f s (%s a second)", c.name, c.to, took.Seconds(), Megabytes(c.rate(took)))
+		c.out.Note("copied %s to %s in %.0f s (%s a second)", c.name, c.to, took.Seconds(), Size(c.rate(took)))
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
 )
 
@@ -97,15 +98,12 @@ func Cut(text string, most int) string {
 	return text
 }
 
-// Megabytes formats a number of bytes as "1.5 MB".
-func Megabytes(n int64) string { return fmt.Sprintf("%.1f MB", float64(n)/1e6) }
-
-// Size formats a number of bytes; from 100 kB on, in MB.
+// Size formats a number of bytes as event.Size does, except that a number below 100 kB stays exact.
 func Size(n int64) string {
 	if n < 1e5 {
 		return fmt.Sprintf("%d bytes", n)
 	}
-	return Megabytes(n)
+	return event.Size(uint64(n))
 }
 
 // Round rounds a duration for display: to 0.1 s, or from 10 s on to 1 s.

@@ -35,7 +35,7 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 	if len(left) > 0 {
 		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
 			"and refer to them by an absolute path",
-			s.Root, strings.Join(left, ", "), console.Megabytes(entryBytes), entryFiles)
+			s.Root, strings.Join(left, ", "), console.Size(entryBytes), entryFiles)
 	}
 
 	cache, err := xdg.Cache()
@@ -101,7 +101,7 @@ func (s *Script) files() (names, left []string, err error) {
 
 	if total > folderBytes {
 		return nil, nil, fmt.Errorf("the script's directory is copied to other hosts, but %s holds %s, and the limit is %s: move the script or the data elsewhere",
-			s.Folder, console.Megabytes(total), console.Megabytes(folderBytes))
+			s.Folder, console.Size(total), console.Size(folderBytes))
 	}
 	slices.Sort(names)
 	return names, left, nil

@@ -354,7 +354,7 @@ func (e *diskFullError) Error() string {
 	if e.free < 0 {
 		return e.why
 	}
-	return fmt.Sprintf("the disk with %s has %s left, and %s are needed", e.dir, console.Megabytes(e.free), console.Megabytes(e.want))
+	return fmt.Sprintf("the disk with %s has %s left, and %s are needed", e.dir, console.Size(e.free), console.Size(e.want))
 }
 
 // diskFull reports whether an error message means a full disk or an exceeded quota.

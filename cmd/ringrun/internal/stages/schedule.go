@@ -8,6 +8,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // The schedule of a pipeline, and how a Cut is shown: as text, and as a picture.
@@ -143,12 +144,7 @@ func seconds(s float64) string {
 	return fmt.Sprintf("%.3g ms", 1e3*s)
 }
 
-func size(bytes float64) string {
-	if bytes >= 1e9 {
-		return fmt.Sprintf("%.1f GB", bytes/1e9)
-	}
-	return fmt.Sprintf("%.3g MB", bytes/1e6)
-}
+func size(bytes float64) string { return event.Size(uint64(bytes)) }
 
 // SVG draws the schedule under the verdict.
 func (p Problem) SVG(c Cut) []byte {
