@@ -286,3 +286,12 @@ func TestViewWithoutPeersOfOthers(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// TestNamesOnce checks that a worker that was lost under two IDs is named once in a notice.
+func TestNamesOnce(t *testing.T) {
+	l := viewLog{index: map[string]int{"p1-ab": 1, "p1-cd": 1, "p2-ef": 2}}
+	got := strings.Join(l.names([]string{"p1-ab", "p2-ef", "p1-cd", "q-12"}), " ")
+	if want := "p1 p2 q-12"; got != want {
+		t.Errorf("names = %q, want %q", got, want)
+	}
+}

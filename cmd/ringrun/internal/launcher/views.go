@@ -221,13 +221,16 @@ func (l *viewLog) returned(id string, peers []string) bool {
 	return mine && slices.ContainsFunc(peers, func(is string) bool { v, ok := l.index[is]; return ok && v == w })
 }
 
-// names returns the display names of peers.
+// names returns the display names of peers, each name once. A worker that has rejoined has several IDs, but one name.
 func (l *viewLog) names(ids []string) []string {
-	names := make([]string, len(ids))
-	for i, id := range ids {
-		names[i] = id
+	var names []string
+	for _, id := range ids {
+		name := id
 		if w, ok := l.index[id]; ok {
-			names[i] = ownName(id, w)
+			name = ownName(id, w)
+		}
+		if !slices.Contains(names, name) {
+			names = append(names, name)
 		}
 	}
 	return names
@@ -236,7 +239,7 @@ func (l *viewLog) names(ids []string) []string {
 // say returns the phrase for a change of some peers, or nothing if there are none.
 func (l *viewLog) say(ids []string, one, many string) []string {
 	names := l.names(ids)
-	switch len(ids) {
+	switch len(names) {
 	case 0:
 		return nil
 	case 1:
