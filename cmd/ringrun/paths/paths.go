@@ -1,5 +1,7 @@
 // Package paths chooses, for each host of a run, the address at which the other hosts reach it.
 //
+// This package serves ringrun itself. Training programs do not need to import it.
+//
 // Names of interfaces and hosts are no guide: /etc/hosts may map a host to 127.0.1.1, container bridges have
 // the same address everywhere, and a network may be down. So every host listens, every other host dials all
 // of its addresses, and [Choose] picks among those that work:
