@@ -272,7 +272,7 @@ func TestPlanFromARun(t *testing.T) {
 
 	plan := s.ringrun("plan", "-from", addr, "-n", "4")
 	if strings.Contains(plan.wait(), "too busy to measure it") { // the other tests have taken the processors
-		plan.ends(2, `^ringrun: -bandwidth: `)
+		plan.ends(2, `^ringrun: -bandwidth is missing`)
 		s.ringrun("plan", "-from", addr, "-n", "4", "-bandwidth", "1Gbit").ends(0, `^the run of 2 peers takes `+atLeast20ms)
 		return
 	}

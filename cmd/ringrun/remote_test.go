@@ -52,7 +52,7 @@ func TestHosts(t *testing.T) {
 	parallel(t)
 	s := newStage(t).withHosts()
 	args := []string{"-H", "a:2,me@b", newWorkerProg(t), "-env"}
-	s.ringrun(args...).ends(0, `^ringrun: copying worker \(\d+\.\d MB\) to a$`, `^ringrun: copying worker .* to me@b$`,
+	s.ringrun(args...).ends(0, `^ringrun: copying worker \(\d+ MB\) to a$`, `^ringrun: copying worker .* to me@b$`,
 		`^\[0\] HOME=.*/a$`, `^\[1\] HOME=.*/a$`, `^\[2\] HOME=.*/me@b$`, `^\[2\] RINGRUN_ID=p2-`)
 	if text := s.ringrun(args...).ends(0); strings.Contains(text, "copying") {
 		t.Errorf("what was there is copied again:\n%s", text)

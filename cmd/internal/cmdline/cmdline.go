@@ -173,7 +173,7 @@ func Mistake(c *cli.Command, err error, remedies map[string]string, wrong string
 	}
 	text := err.Error()
 	if near := Nearest(name, names); near != "" {
-		text += "; is -" + near + " meant?"
+		text += "; did you mean -" + near + "?"
 	}
 	return errors.New(text)
 }

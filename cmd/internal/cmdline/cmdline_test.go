@@ -66,7 +66,7 @@ func TestOptionsAsTyped(t *testing.T) {
 		{[]string{"-wait", "90", "prog"}, `-wait: "90" has no unit: 90s are seconds, 90m minutes`},
 		{[]string{"-n", "four", "prog"}, `-n: "four" is not a whole number`},
 		{[]string{"-share", "0,5", "prog"}, `-share: "0,5" has a comma`},
-		{[]string{"-nmae", "x", "prog"}, "flag provided but not defined: -nmae; is -name meant?"},
+		{[]string{"-nmae", "x", "prog"}, "flag provided but not defined: -nmae; did you mean -name?"},
 		{[]string{"-bind_to", "core", "prog"}, "there is no option -bind_to: leave it out"},
 		{[]string{"-n"}, "flag needs an argument: -n"},
 	} {

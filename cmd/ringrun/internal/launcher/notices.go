@@ -61,7 +61,7 @@ func (n *notices) report(i int, r event.Event) {
 			"let the program train for longer; to start from scratch, use -checkpoint-anew", r.Steps, r.For)
 	case event.Lingers:
 		if !n.stopping() {
-			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which lost contact and may reconnect to get the final model",
+			n.once("lingers", "all %d steps are done; waiting some seconds for %s, which may still connect to get the final model",
 				r.Steps, console.Few(n.views.names(r.Peers)))
 		}
 	case event.Travels, event.Spoiled, event.Replaced, event.Unshared:

@@ -106,7 +106,7 @@ func TestReadLayers(t *testing.T) {
 		"# a model\nin 0 2K 1ms\n\nb 7M 1M 1s x2":                                                         "",
 		"\ufeffName;Parameters;Activations;Time;Repeats\r\n\"in\";0;2 KB;1 ms;\r\nb;7000000;1MB;1s;2\r\n": "",
 		"layer,Time,note,params,act,repeat\nin,1ms,x,0,2K\n,,,,,\nb,1s,,7M,1M,2":                          "",
-		"in 0 2K": ":1: [", "in 1 1 1s\nTotal 1 1 1s": ":2: [", "\nin 5 2K 9": ":2: time", "in 1 1 1s 0": ":1: want", "": "no layer",
+		"in 0 2K": ":1: [", "in 1 1 1s\nTotal 1 1 1s": ":2: [", "\nin 5 2K 9": ":2: time", "in 1 1 1s 0": ":1: expected", "": "no layer",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
