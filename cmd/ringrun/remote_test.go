@@ -114,7 +114,7 @@ func TestEnvOfOtherHosts(t *testing.T) {
 	prog := filepath.Join(s.dir, "start.sh")
 	writeFile(t, prog, "#!/bin/sh\necho \"DATA is $DATA, RATE is $RATE\"\nexec '"+workerProg(t)+"'\n", 0o700)
 	s.ringrun("-H", "localhost,a", prog).ends(0, `^\[0\] DATA is /data, RATE is 0.1, say$`, `^\[1\] DATA is , RATE is $`,
-		`^ringrun: DATA, RATE are set here and not on host a, and start.sh seems to read them: -env DATA,RATE passes them on$`)
+		`^ringrun: DATA, RATE are set here and not on host a, and start.sh seems to read them: add -env DATA,RATE to pass them to the workers$`)
 	text := s.ringrun("-H", "a", "-env", "RATE", "-env", "DATA=x,y", prog).ends(0, `^\[0\] DATA is x,y, RATE is 0.1, say$`)
 	if strings.Contains(text, "-env") {
 		t.Errorf("nothing is missing:\n%s", text)
