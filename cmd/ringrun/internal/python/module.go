@@ -111,8 +111,8 @@ func ModuleCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "module",
 		Usage: "print the Python module: ringrun module > ringrun.py",
-		Description: "Scripts that ringrun starts find the module by themselves. With a copy beside it\n" +
-			"a script also runs alone, as python3 train.py, and under other launchers.",
+		Description: "Scripts that ringrun starts find the module automatically. With a copy in its\n" +
+			"directory, a script also runs alone, as python3 train.py, and under other launchers.",
 		Action: func(_ context.Context, c *cli.Command) error {
 			if c.Args().Present() {
 				return console.Usagef("ringrun module takes no arguments: ringrun module > ringrun.py")

@@ -38,10 +38,10 @@ type peer struct {
 	notice   atomic.Pointer[notice]
 }
 
-var errState = errors.New("not a state of this script")
+var errState = errors.New("the training state does not belong to this script")
 
-const inexact = "All had the same gradients, so the scripts use them in other ways: with other versions of torch, a fused optimizer on " +
-	"another kind of processor, or numbers of each peer's own, such as its accuracy, its clock or random numbers. " +
+const inexact = "All peers had the same gradients, so the scripts apply them differently. Possible causes are different versions of torch, a fused optimizer on " +
+	"different kinds of CPU, or values that differ between peers, such as a local accuracy, the clock or random numbers. " +
 	"Take results from ring.loss, ring.gather or ring.sum"
 
 // newPeer connects the model in the script's first request to the group.
@@ -135,7 +135,7 @@ func (p *peer) serve(ctx context.Context) error {
 		case "leave":
 			return nil
 		default:
-			return fmt.Errorf("the script sends %q between two steps: was it interrupted?", r.Op)
+			return fmt.Errorf("the script sent the unexpected request %q between two steps: was it interrupted?", r.Op)
 		}
 	}
 	return err

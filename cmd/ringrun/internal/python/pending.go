@@ -29,10 +29,10 @@ func awaitFounder() error {
 		text, err = os.ReadFile(file)
 	}
 	if err != nil {
-		return fmt.Errorf("the founder's address: %w", err)
+		return fmt.Errorf("the address of worker 0, which starts the group: %w", err)
 	}
 	if len(text) == 0 {
-		return errors.New("worker 0 has ended without ringrun.join, so there is no run: call ringrun.join on all workers")
+		return errors.New("worker 0 has ended without calling ringrun.join, so there is no run: call ringrun.join on all workers")
 	}
 
 	for variable := range strings.SplitSeq(string(text), "\x00") {

@@ -61,7 +61,7 @@ func Command(name string, serve func(ctx context.Context, script net.Conn, memor
 
 		memory, err := mapMemory(descriptor)
 		if err != nil {
-			return fmt.Errorf("the memory of the script: %w", err)
+			return fmt.Errorf("the memory shared with the script: %w", err)
 		}
 
 		ended := make(chan error)
@@ -204,7 +204,7 @@ func (p *peer) watch(ctx context.Context, pid int, every time.Duration) {
 		if _, state, _ := blackbox.StartOf(pid); state != "T" || alone {
 			stopped = 0
 		} else if stopped++; stopped == stoppedTicks {
-			fmt.Fprintf(os.Stderr, "ringrun: the script has been stopped for %v, and other peers wait for it: it is killed\n", stoppedTicks*every)
+			fmt.Fprintf(os.Stderr, "ringrun: the script has been stopped for %v, and other peers are waiting for it, so it is killed\n", stoppedTicks*every)
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}

@@ -84,7 +84,7 @@ func (s *script) order(what answer, payload ...[]byte) (done request, err error)
 	case done.Error != "":
 		return done, errors.New(done.Error)
 	case done.Op != "done":
-		return done, fmt.Errorf("the script answers the order %q with %q: was it interrupted?", what.Order, done.Op)
+		return done, fmt.Errorf("the script answered the request %q with the unexpected message %q: was it interrupted?", what.Order, done.Op)
 	}
 	return done, nil
 }

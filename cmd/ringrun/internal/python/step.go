@@ -43,8 +43,8 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 			mismatches++
 		}
 		if mismatches == maxMismatches {
-			return fmt.Errorf("%w in step %d: all peers must leave out the same batches, have the same parameter groups, "+
-				"and call ring.sum and ring.save alike (%v)", errUnlike, g.Steps()+1, err)
+			return fmt.Errorf("%w in step %d: all peers must skip the same batches, have the same parameter groups, "+
+				"and call ring.sum and ring.save at the same points (%v)", errUnlike, g.Steps()+1, err)
 		}
 		return err
 	}, apply)

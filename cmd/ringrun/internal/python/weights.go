@@ -53,12 +53,12 @@ func (w *weightsFile) send(file *os.File) error {
 		return errGone
 	}
 	if err != nil {
-		return fmt.Errorf("send the model of this host to the script: %w; -host-model off does without", err)
+		return fmt.Errorf("send the model of this host to the script: %w; with -host-model off each peer keeps its own copy instead", err)
 	}
 	return nil
 }
 
-var errNoFile = errors.New("a file from the script has not arrived: is the limit on open files (ulimit -n) too low?")
+var errNoFile = errors.New("a file descriptor from the script has not arrived: is the limit on open files (ulimit -n) too low?")
 
 func (w *weightsFile) receive() (descriptor int, err error) {
 	control := make([]byte, unix.CmsgSpace(4))

@@ -38,7 +38,7 @@ const (
 	inlineBytes = 2 << 10 // the largest input that travels with a call
 )
 
-var errCall = errors.New("a rank has sent a damaged call")
+var errCall = errors.New("a rank has sent a malformed description of its collective call")
 
 func (c call) encode() []byte {
 	b := make([]byte, 1, callBytes+len(c.text)+len(c.data))
@@ -107,7 +107,7 @@ func (p *peer) collective(ctx context.Context, w *world, r *request, memory []by
 	return 0, p.pinWorld().openGroup(ctx, int(r.tag), memory[:r.input])
 }
 
-var errNoGroup = errors.New("this group was made before the ranks have changed: make it again")
+var errNoGroup = errors.New("the ranks have changed since this process group was created: create it again")
 
 // reduce is the all-reduce. After one of gradients the ranks may change to a better ring.
 func (p *peer) reduce(ctx context.Context, w *world, g *group, r *request, memory []byte) error {

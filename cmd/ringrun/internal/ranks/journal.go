@@ -100,13 +100,13 @@ func (j *journal) find(r *request, input []byte) (e *entry, remark string) {
 	case r.kind == kindAgain:
 		return e, ""
 	case !sameCall(*r, *e.request):
-		return diverged("its spare calls %s, where it had called %s", describe(r.text), describe(e.request.text)), ""
+		return diverged("its spare calls %s, where the original process had called %s", describe(r.text), describe(e.request.text)), ""
 	case allreduce.Of(input).Hash() == e.hash:
 		return e, ""
 	case isStatistic(r):
-		return e, fmt.Sprintf("the spare has other numbers for %s, such as a measured time; the first result counts", describe(r.text))
+		return e, fmt.Sprintf("the spare process passes different numbers to %s than the process that it replaces, perhaps a measured time; the original result is used", describe(r.text))
 	}
-	return diverged("its spare computes other values for %s, so the script depends on a clock, on the system's random "+
+	return diverged("its spare computes different values for %s than the original process, so the script depends on a clock, on the system's random "+
 		"numbers or on files that have changed", describe(r.text)), ""
 }
 

@@ -109,8 +109,8 @@ func (s *seats) answer(query url.Values) seatAnswer {
 	seat := s.next
 	workers, _ := strconv.Atoi(query.Get(seatQuery))
 	if free := seat.Size - seat.First; workers < 1 || workers > free {
-		return seatAnswer{Refusal: fmt.Sprintf("the script of this run has a fixed number of ranks, %d, and this peer has %d to give "+
-			"out, not %d. Start the first launcher with -nnodes for all hosts, and join at the address of its rank 0", seat.Size, free, workers)}
+		return seatAnswer{Refusal: fmt.Sprintf("the script of this run has a fixed number of ranks, %d, and this peer has %d left to "+
+			"assign, but %d were requested. Start the first launcher with -nnodes set to the number of hosts, and join at the address of its rank 0", seat.Size, free, workers)}
 	}
 
 	s.next.Node++

@@ -87,7 +87,7 @@ func (p *peer) meet(ctx context.Context, self member, least int, patience time.D
 }
 
 func (p *peer) openWorld(ctx context.Context, self member, least int, patience time.Duration) (*world, error) {
-	late := fmt.Errorf("%d ranks have not come together within %v", least, patience.Round(time.Second))
+	late := fmt.Errorf("fewer than the required %d ranks have joined within %v", least, patience.Round(time.Second))
 	opening, cancel := context.WithTimeoutCause(ctx, patience, late)
 	defer cancel()
 
@@ -130,7 +130,7 @@ func assignRanks(blobs [][]byte) (members []member, positions []int, err error) 
 	said := make([]member, len(blobs))
 	for position, blob := range blobs {
 		if err := json.Unmarshal(blob, &said[position]); err != nil || said[position].Size < 1 {
-			return nil, nil, errors.New("some peers of this run do not use torch.distributed or Horovod: start the same script on all")
+			return nil, nil, errors.New("some peers of this run do not use torch.distributed or Horovod: start the same script on all peers")
 		}
 		positions = append(positions, position)
 	}
@@ -145,7 +145,7 @@ func assignRanks(blobs [][]byte) (members []member, positions []int, err error) 
 	slices.SortStableFunc(positions, func(a, b int) int { return cmp.Compare(seniority(said[a]), seniority(said[b])) })
 	first := said[positions[0]]
 	if first.Newcomer {
-		return nil, nil, fmt.Errorf("%w: no rank that has trained is left", elastic.ErrOver)
+		return nil, nil, fmt.Errorf("%w: all ranks that had the training state are gone", elastic.ErrOver)
 	}
 
 	for rank, position := range positions {
@@ -153,7 +153,7 @@ func assignRanks(blobs [][]byte) (members []member, positions []int, err error) 
 		switch {
 		case first.Resizes:
 		case m.Size != len(said) || m.Newcomer:
-			return nil, nil, fmt.Errorf("%d workers have met, and rank %d expects %d: give all launchers the same -nnodes and "+
+			return nil, nil, fmt.Errorf("%d workers have joined, but rank %d expects %d: give all launchers the same -nnodes and "+
 				"-nproc-per-node", len(said), m.Rank, m.Size)
 		case m.Rank != rank:
 			return nil, nil, fmt.Errorf("no worker has rank %d, or two have rank %d: give each launcher its own -node-rank, and let "+

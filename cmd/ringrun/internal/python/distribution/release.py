@@ -16,7 +16,7 @@ from .source import LICENCES, PACKAGE, ROOT, VERSION, BuildError
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
-    parser.add_argument("folder", metavar="DIR", type=Path, help="a new or empty folder for the files")
+    parser.add_argument("folder", metavar="DIR", type=Path, help="a new or empty directory for the files")
     folder = parser.parse_args().folder.expanduser()
 
     _check_commit()
@@ -56,10 +56,10 @@ def _prepare_folder(folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=folder).close()
     except OSError as error:
-        raise BuildError(f"cannot write into {folder}: {error.strerror}: name another folder") from None
+        raise BuildError(f"cannot write into {folder}: {error.strerror}: name another directory") from None
 
     if any(folder.iterdir()):
-        raise BuildError(f"{folder} is not empty: empty it, or name a new folder")
+        raise BuildError(f"{folder} is not empty: empty it, or name a new directory")
 
 
 def _build_all(folder: Path) -> None:

@@ -9,59 +9,65 @@
             optimizer.step()
     ring.save(lambda: torch.save(model.state_dict(), "m.pt"))    # one peer writes
 
-A script ends with the model of one process, or it stops with a message that names the line and the remedy. Started as
-python3 train.py it trains alone, on the same batches. This package needs torch and nothing else.
+Call join first. It returns a Ring, whose methods divide batches and evaluations among the peers. The loader's batch size
+is the global batch size, so the learning rate does not depend on the number of peers.
 
-What a script calls:
-
-    api                           join and Ring
-    samplers, loaders             the batches of one process, and DataLoaders for them
-    sets, streams                 batches over the data of several sites, and of an IterableDataset
-    sums                          the results of ring.sum
-
-Following the script:
-
-    loop                          which batch a backward pass belongs to; all that a script needs alone
-    member, together, local       the loop of a peer: in general, in step with the others, and with local steps
-    source, place                 the loops that the script is in
-    variables, holders, values    what its variables hold
-    carried                       which of them hold a peer's own samples
-    catchup, repeat, iterators    moving its loop forward to the run, and back by one batch
-    arrival, finishing, leaving   how it enters the run, completes a step that was saved early, and leaves
-
-One step:
-
-    reducer, ballots              averaging a backward pass, and checking that it covers the batch
-    remedies                      what the peers do if it does not
-    terms, losses, weigher        the weight of each peer's loss
-    mixing                        statistics over the batch that the script computes itself
-    private, clipping             differential privacy for each sample
-    gradients, buffers            p.grad, and what the forward pass changes
-    batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
-
-The state for newcomers and checkpoints:
-
-    state, snapshots              what it has, and copies of it
-    stored, link                  its bytes, and their way to and from the peer
-    sharing                       which of it may go to another site
-    optimizers, schedules         the script's optimizers and schedulers
-
-One model on each host:
-
-    host, hosted                  when the update is shared, and the tensors in the host's file
-    team, blocks                  dividing the update
-    frozen, regions, pages, heap  frozen parameters, and the memory under all this
-
-The lower half, which does not depend on join:
-
-    peer, signals, environment    the child process that does everything that needs a network
-    executable, version           its program, which must have the version of this package
-    model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
-    imports, modes                patching other packages, and intercepting the operations of torch
-    output, errors                what the script writes, and messages
-
-The folders ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
+The script trains the same model as a single process would, up to rounding; docs/pytorch.md lists the exceptions. If the
+script does something that cannot be distributed, it stops with an Error that names the line and the remedy. Started as
+python3 train.py, it trains alone on the same batches. torch is this package's only dependency.
 """
+
+# The modules of this package, by subject.
+#
+# What a script calls:
+#
+#     api                           join and Ring
+#     samplers, loaders             the batches of one process, and DataLoaders for them
+#     sets, streams                 batches over the data of several sites, and of an IterableDataset
+#     sums                          the results of ring.sum
+#
+# Following the script:
+#
+#     loop                          which batch a backward pass belongs to; all that a script needs alone
+#     member, together, local       the loop of a peer: in general, in step with the others, and with local steps
+#     source, place                 the loops that the script is in
+#     variables, holders, values    what its variables hold
+#     carried                       which of them hold a peer's own samples
+#     catchup, repeat, iterators    moving its loop forward to the run, and back by one batch
+#     arrival, finishing, leaving   how it enters the run, completes a step that was saved early, and leaves
+#
+# One step:
+#
+#     reducer, ballots              averaging a backward pass, and checking that it covers the batch
+#     remedies                      what the peers do if it does not
+#     terms, losses, weigher        the weight of each peer's loss
+#     mixing                        statistics over the batch that the script computes itself
+#     private, clipping             differential privacy for each sample
+#     gradients, buffers            p.grad, and what the forward pass changes
+#     batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
+#
+# The state for newcomers and checkpoints:
+#
+#     state, snapshots              what it has, and copies of it
+#     stored, link                  its bytes, and their way to and from the peer
+#     sharing                       which of it may go to another site
+#     optimizers, schedules         the script's optimizers and schedulers
+#
+# One model on each host:
+#
+#     host, hosted                  when the update is shared, and the tensors in the host's file
+#     team, blocks                  dividing the update
+#     frozen, regions, pages, heap  frozen parameters, and the memory under all this
+#
+# The lower half, which does not depend on join:
+#
+#     peer, signals, environment    the child process that does everything that needs a network
+#     executable, version           its program, which must have the version of this package
+#     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
+#     imports, modes                patching other packages, and intercepting the operations of torch
+#     output, errors                what the script writes, and messages
+#
+# The packages ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
 
 import importlib.util as _importlib_util
 import os as _os

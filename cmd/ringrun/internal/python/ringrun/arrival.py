@@ -288,7 +288,10 @@ class Arrival:
         target = self.target
         assert target is not None
         if not self._has_told and target.passes > place.passes and not self._member.has_stepped:
-            note(f"the run has done {target.passes} epochs; this script goes through them without training or printing")
+            note(
+                f"the run has done {target.passes} epochs; this script fast-forwards through them without training or "
+                "printing"
+            )
         self._has_told = True
         self._member.output.mute(bool(here.site.loops) or not self.has_only_read)
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
@@ -318,7 +321,8 @@ class Arrival:
             self._load_progress(cursor, target, is_old=annex is None)
         if cursor is not None and annex is not None and cursor.sampler.order.digest(target.walk) != target.order:
             raise refusal(
-                "the sampler gives other batches than in the run: seed its own generator, and create it before the loop"
+                "this script's sampler yields different batches than the run has used: "
+                "seed the sampler's own generator, and create the sampler before the loop"
             )
 
         state.mark.tensors.restore()
@@ -328,7 +332,10 @@ class Arrival:
             annex.load(state, here)
         else:
             member.loss = serial.read_head(state.mark.stored[0])["loss"]
-            note("this checkpoint is of a release that did not keep the script's variables: its own counters begin anew")
+            note(
+                "this checkpoint was written by an older ringrun that did not save the script's variables, so the "
+                "script's own counters start over"
+            )
         state.plans.follow()
         state.buffers.agree()
         state.look(here, thorough=True)
@@ -403,7 +410,7 @@ class Arrival:
         if self._own_weights is None or way.dry_steps or member.options["local"]:
             raise Error(
                 f"{here.site.where()}: the script is in a later epoch than the run, which is at {target.describe()}: "
-                "remove the script's own snapshot, or use -checkpoint-anew to continue from that"
+                "delete the snapshot file that the script loads itself, or use -checkpoint-anew to continue from that file"
             )
 
         epochs = way.epochs_beyond(here.site, place)
@@ -412,7 +419,10 @@ class Arrival:
             stored.load_common(state, state.mark.stored[0], settings=False)
         else:
             self._own_weights.restore()
-            note(f"the script has resumed by itself, later than the checkpoint of {target.describe()}: its own state counts")
+            note(
+                f"the script has resumed by itself, from a later point than ringrun's checkpoint of {target.describe()}: "
+                "training continues from the script's own state"
+            )
 
         assert member.main is not None
         missed = epochs * len(member.main) - target.index if here.site.header else epochs

@@ -216,6 +216,6 @@ class CatchUp:
         for name in self._inspect(here, cursor)[1]:
             if name not in here.site.loops[-1].level.scope.loop_variables:
                 raise refusal(
-                    f"ring.epochs has left out epochs, and so {name} is not where it is in the run: "
-                    "give its DataLoader to ring.loader too, or write range in place of ring.epochs"
+                    f"ring.epochs has skipped the finished epochs, so the iterator {name} is not at the position that it "
+                    "has in the run: pass its DataLoader to ring.loader too, or use range instead of ring.epochs"
                 )

@@ -111,8 +111,8 @@ class Clipping:
             sums = self._by_samples(whole, {each: found[each] for each in outputs if each in found}, rows)
         if sums is None:
             raise refusal(
-                "with epsilon= the loss must depend on the weights only through what the model returns, with a row for "
-                "each sample: call the model itself, and give a penalty to the optimizer as weight_decay"
+                "with epsilon= the loss must depend on the weights only through the model's output, which must have a row "
+                "for each sample: call the model itself, and replace any weight penalty with the optimizer's weight_decay"
             )
         return sums
 
@@ -136,7 +136,10 @@ class Clipping:
         if not at_outputs:
             return None
         if not _squared_norm(whole.values()).isfinite():  # a NaN in one row would spread to the gradients of all samples
-            raise refusal("the gradient is not finite, and this model cannot leave out the sample: look at the data")
+            raise refusal(
+                "the gradient is not finite, and with this model ringrun cannot exclude the sample that causes it: "
+                "check the data"
+            )
 
         unclipped = {p: torch.zeros_like(p) for p in whole}
         clipped = {p: torch.zeros_like(p) for p in whole}
@@ -152,14 +155,15 @@ class Clipping:
         if not _adds_up(unclipped, whole, torch.stack(norms).sum()):
             return None
         note_once(
-            "with epsilon= this model takes a backward pass for each sample. It is faster if all its weights are in "
-            "Linear, Conv, Embedding, LayerNorm and GroupNorm layers, each called once with the samples as its rows"
+            "with epsilon= this model needs a backward pass for each sample. Training is faster if all weights are in "
+            "Linear, Conv, Embedding, LayerNorm and GroupNorm layers, each called once with the samples along the first "
+            "dimension"
         )
         return clipped
 
     def _factors(self, norms: torch.Tensor) -> torch.Tensor:
         if not norms.isfinite().all():
-            note_once("the gradient of a sample is not finite, and counts as zero")
+            note_once("the gradient of a sample is not finite, so it is treated as zero")
         return (self._norm / norms).clamp(max=1).nan_to_num(0)
 
 

@@ -162,8 +162,8 @@ def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
 
         text = (
             f"the data differ from those of {whose}, in {name}: all peers need the same samples in the same order. "
-            "Seed what shuffles or splits them, such as random_split, and sort lists of files and classes"
+            "Seed any code that shuffles or splits them, such as random_split, and sort lists of files and classes"
         )
         if own.turns == other.turns:
             raise refusal(text, own.line)
-        note_once(f"unless they change from epoch to epoch, {text}", own.line)
+        note_once(f"ignore this if the data change from epoch to epoch; {text}", own.line)

@@ -44,8 +44,8 @@ def find_ringrun() -> str | None:
     program = find_executable()
     if not program:
         raise refusal(
-            "another launcher has started this script as a peer, and there is no ringrun in PATH: put it there, or set "
-            "RINGRUN_EXE. To let each process train alone, set WORLD_SIZE=1"
+            "another launcher has started this script as a peer, but there is no ringrun in PATH: "
+            "put it there, or set RINGRUN_EXE. To let each process train alone, set WORLD_SIZE=1"
         )
     check_version(program)
     return program

@@ -133,7 +133,10 @@ def _file_with(parts: list[Part], size: int) -> Iterator[IO[bytes] | None]:
             stack.enter_context(_lock(name))
             file = stack.enter_context(_find(name, parts, size) or _create(name, parts, size))
         except OSError as error:
-            note_once(f"this script keeps its own copy of the frozen parameters: {error}")
+            note_once(
+                "this script keeps its own copy of the frozen parameters, because it cannot share them on this host: "
+                f"{error}"
+            )
         yield file
 
 

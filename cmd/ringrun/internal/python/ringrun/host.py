@@ -52,11 +52,11 @@ class Host:
 
         objection = ""
         if platform.machine() != "x86_64" or not pages.can_share():
-            objection = "scripts can share it only on x86-64, with /proc/self/pagemap, and without ulimit -v"
+            objection = "scripts can share a model only on x86-64, with /proc/self/pagemap, and without ulimit -v"
         elif any(p.dtype != travels_as(p) for p in model.trained):
-            objection = "it has trained parameters of 16 bits"
+            objection = "the model has trainable parameters of 16 bits"
         elif any(module.sparse and module.weight.requires_grad for module in model.embeddings()):
-            objection = "it has embeddings with sparse gradients, which are summed and updated by rows"
+            objection = "the model has embeddings with sparse gradients, which are summed and updated by rows"
 
         once = team.ARRAYS * model.trained_bytes + team.room_for(self._most_blocks())
         return {"room": {"once": once, "eachPeer": team.SLOT_BYTES}, "objection": objection}
@@ -131,7 +131,10 @@ class Host:
                 module[name] = originals[name]
 
         if not self._has_updated:
-            self._disturb(f"the optimizer is {type(optimizer).__name__}, and only SGD, Adam and AdamW can be divided")
+            self._disturb(
+                f"the optimizer is {type(optimizer).__name__}, and only the updates of SGD, Adam and AdamW can be divided "
+                "among the peers"
+            )
 
     def _update(self, function: Callable[..., None], count: int, /, *lists: list[Any], **options: Any) -> None:
         """Stands for one of the FUNCTIONS."""
@@ -139,11 +142,11 @@ class Host:
         self._has_updated = True
         try:
             if len(lists) != count:
-                raise Disturbance(f"the optimizers of torch {torch.__version__} are called in an unknown way")
+                raise Disturbance(f"ringrun does not support the internal optimizer interface of torch {torch.__version__}")
             if torch.is_grad_enabled() or not all(
                 each is None or isinstance(each, (int, float)) for each in options.values()
             ):
-                raise Disturbance("the optimizer is differentiable, or has an option that is no plain number")
+                raise Disturbance("the optimizer is differentiable, or has an option that is not a plain number")
             if not lists[0]:
                 return
             call = blocks.Call(function, lists, options)

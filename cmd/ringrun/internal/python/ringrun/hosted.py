@@ -138,7 +138,9 @@ class Hosted:
             if gradient is not mean or gradient.data_ptr() != means.watch.address + offset:
                 raise Disturbance("the script replaces the mean gradients, or adds up those of several batches")
             if any(each[i] is not None and (each[i].dtype, each[i].shape) != (p.dtype, p.shape) for each in call.states):
-                raise Disturbance(f"the optimizer's state of {self._model.names[p]} has another type or shape")
+                raise Disturbance(
+                    f"the optimizer's state of {self._model.names[p]} differs from that parameter in dtype or shape"
+                )
 
     def _adopt(self, call: Call) -> None:
         """Moves the weights and the state of a call into the file. The first member writes them, and all compare."""

@@ -56,7 +56,7 @@ def _count_field(counter: object) -> ctypes.c_ssize_t:
 def find(here: Here, site: Site, feed: Feed | None) -> Iterators:
     """Returns the iterators of a loop that fetches from a feed at a site. The script must be within that loop."""
     if not site.loops:
-        return Iterators("its source text is not available")
+        return Iterators("its source code is not available")
 
     everything = _all_iterators()
     sources = {id(each): _sources(each) for each in everything}
@@ -84,13 +84,13 @@ def find(here: Here, site: Site, feed: Feed | None) -> Iterators:
 
     found.obstacle = _obstacle(site, chain, sources, ours)
     if site.direct and feed is not None and feed.looks_ahead:
-        found.obstacle = "it stores batches for later turns"
+        found.obstacle = "it stores batches for later iterations"
     if found.foreign:
         found.obstacle = f"it also takes items from {found.foreign[0]}"
     if any(isinstance(each, types.GeneratorType) and each.gi_running and each.gi_frame not in running for each in chain):
         found.obstacle = "it is in a generator"
     if found.counts() != [_count_field(counter).value for counter in found.counters]:
-        found.obstacle = "this Python has another kind of enumerate"
+        found.obstacle = "ringrun cannot rewind enumerate in this version of Python"
     return found
 
 

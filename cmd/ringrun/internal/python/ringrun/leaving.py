@@ -110,26 +110,28 @@ class Leaving:
             time.sleep(POLL)
         if target is not None:
             raise refusal(
-                f"the script has ended before it came to the place of the run, {(arrival.target or target).describe()}. "
-                "It was asked for fewer epochs, its loops were changed, or it has stopped early in the epochs that it has "
-                "missed: `for epoch in ring.epochs(n)` leaves these out"
+                "the script has ended before it caught up with the run, which is at "
+                f"{(arrival.target or target).describe()}. Either it was started with fewer epochs, its loops were "
+                "changed, or it stopped early while fast-forwarding through the finished epochs. "
+                "`for epoch in ring.epochs(n)` skips those epochs"
             )
 
         if member.has_trained or (arrival.has_summed and not self.untrained_loop):
             return
         if self.untrained_loop:
             raise refusal(
-                "this loop has made no backward pass: ringrun averages what backward leaves in p.grad, and a peer has "
-                "only a part of each batch, so write drop_last=True in place of a test of its length",
+                "this loop has made no backward pass, so ringrun had no gradients to average. If the loop skips short "
+                "batches by their length, use drop_last=True instead: each peer gets only a part of a batch",
                 self.untrained_loop,
             )
         if member.own_gradients and arrival.weights_have_changed():
             raise refusal(
-                "the script has trained without batches of the ring, and so alone: use ring.loader or ring.sampler"
+                "the script has trained alone, because its batches did not come from ringrun: "
+                "use ring.loader or ring.sampler"
             )
         note(
-            "the script has ended without a backward pass on a batch of ring.sampler(), so it has not "
-            "trained with the others"
+            "the script has ended without a backward pass on a batch from ring.loader or ring.sampler, so it has not "
+            "trained with the other peers"
         )
 
     def _on_interrupt(self, frame: types.FrameType | None) -> None:

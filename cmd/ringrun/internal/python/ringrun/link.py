@@ -54,7 +54,10 @@ class Link:
         if self.drained:
             raise SystemExit(0)
         if self.task is not None and op != "sum":
-            raise Error("the function of ring.sum or ring.save uses the ring: it runs on one peer, and must not train")
+            raise Error(
+                "the function passed to ring.sum or ring.save tries to communicate with other peers: "
+                "it runs on one peer only, so it must not train"
+            )
 
         request = {"op": op, **self.extra, **fields}
         self.extra = {}

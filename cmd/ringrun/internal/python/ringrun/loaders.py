@@ -25,7 +25,8 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
     """Returns the arguments of Ring.sampler for a loader, and its batch sampler or stream if that chooses the batches."""
     if not isinstance(loader, DataLoader):
         raise refusal(
-            f"ring.loader needs a DataLoader, and has got a {type(loader).__name__}: take indices from ring.sampler"
+            f"ring.loader needs a DataLoader, but got a {type(loader).__name__}: "
+            "without a DataLoader, take indices from ring.sampler"
         )
     batches = loader.batch_sampler
     if batches is None:
@@ -33,14 +34,14 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
             "ring.loader needs a DataLoader with batch_size or batch_sampler: let its data set return single samples"
         )
     if isinstance(batches, Sampler):
-        raise refusal("this DataLoader has a sampler of the ring already: leave out ring.loader")
+        raise refusal("this DataLoader already uses a ringrun sampler: remove this call of ring.loader")
 
     if isinstance(loader.dataset, IterableDataset):
         return _describe_stream(loader, options)
 
     order = getattr(batches, "sampler", batches)
     if getattr(order, "num_replicas", 1) > 1:
-        raise refusal(f"{type(order).__name__} would divide the data a second time: write shuffle=True in its place")
+        raise refusal(f"{type(order).__name__} would divide the data a second time: replace it with shuffle=True")
 
     count = len(loader.dataset)
     is_standard = type(batches) is BatchSampler and type(order) in (RandomSampler, SequentialSampler)
@@ -50,7 +51,10 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
 
     if options.get("set") is not None:
         if type(batches) is not BatchSampler or not hasattr(order, "__len__"):
-            raise refusal("with set= a batch is drawn from all sets: give the DataLoader a batch_size, and no batch_sampler")
+            raise refusal(
+                "with set= a batch is drawn from the data sets of all peers: "
+                "give the DataLoader a batch_size, and no batch_sampler"
+            )
         whole = BatchSampler(order, batches.batch_size, drop_last=False)
         return {"count": len(order), "batch": batches.batch_size, "drop_last": batches.drop_last}, whole
 
@@ -66,11 +70,11 @@ def describe(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any
 def _describe_stream(loader: DataLoader, options: dict[str, Any]) -> tuple[dict[str, Any], Window]:
     if options.get("set") is None:
         raise refusal(
-            "ringrun cannot divide an IterableDataset without a name that all its readers share: "
+            "ringrun can divide an IterableDataset only if all peers that read it give it the same name: "
             'write ring.loader(loader, set="name"), or use a data set with __len__ and __getitem__'
         )
     if options.get("shard"):
-        raise refusal("shard= does not work with an IterableDataset: leave it out, and take a smaller batch")
+        raise refusal("shard= does not work with an IterableDataset: remove shard=, and use a smaller batch size")
 
     reading = {
         **_options_of(loader),

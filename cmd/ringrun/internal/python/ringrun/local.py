@@ -158,7 +158,7 @@ class LocalLoop(Member):
         if self.private is not None:
             return list(plan["positions"])  # the samples themselves
         if order.spec.custom and order.length(walk) != order.spec.count:
-            self.refuse("with -local a sampler must draw as many samples as the data set has: leave -local out")
+            self.refuse("with -local a sampler must draw as many samples as the data set has: run without -local")
 
         positions = plan.get("positions", [0])
         if positions[-1] - positions[0] == len(positions) - 1:
@@ -190,10 +190,15 @@ class LocalLoop(Member):
             gradients.discard(run)
             return
         if self.holding or not self._is_main(step.batches[0].cursor) or not self._plans:
-            self.refuse("with -local the script must train on its first sampler, and not fetch ahead: leave -local out")
+            self.refuse(
+                "with -local the script must train on its first sampler, and must not prefetch batches: run without -local"
+            )
         if gradients.thawed():
             name = self.model.names[gradients.parameters[gradients.thawed()[0]]]
-            self.refuse(f"{name} was frozen at ringrun.join, and is trained now: with -local join first, and then freeze it")
+            self.refuse(
+                f"{name} was frozen at ringrun.join, but is trained now: "
+                "with -local, call ringrun.join first and freeze it afterwards"
+            )
 
         plan = self._plans[0]
         if step.batches[0].cursor.sampler.order.spec.shard:
@@ -207,7 +212,7 @@ class LocalLoop(Member):
 
     def _add_pass(self, run: Backward, loss: torch.Tensor | None, plan: dict[str, Any]) -> None:
         if self.step.backwards:
-            self.refuse("with shard a step has one backward pass: add the losses up, or leave shard out")
+            self.refuse("with shard= a step can have only one backward pass: add the losses up, or remove shard=")
         gradients = self.state.gradients
         before = gradients.leave_buffers()
         target = Pass(self._side, plan["weight"], adds="first" not in plan)
@@ -256,7 +261,7 @@ class LocalLoop(Member):
         super().end_step()
 
     def gather(self, tensors: list[torch.Tensor], dim: int) -> list[torch.Tensor]:
-        self.refuse("ring.gather needs the peers at one batch: leave -local out")
+        self.refuse("ring.gather needs all peers to be at the same batch: run without -local")
         return tensors
 
     def can_sum(self) -> bool:

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 # As Feed.ahead: the script fetches several batches, and then trains on one after another.
 CHUNKED = -1
 
-READS_STREAM = "this loop reads the stream of ring.loader without training: put it under torch.no_grad()"
-READS_PRIVATE = "with epsilon= a loop must train on every batch: to read the data, put it under torch.no_grad()"
+READS_STREAM = "this loop reads the IterableDataset of ring.loader without training: put the loop under torch.no_grad()"
+READS_PRIVATE = "with epsilon= a loop must train on every batch: to only read the data, put the loop under torch.no_grad()"
 
 Backward = Callable[[], None]
 
@@ -137,7 +137,10 @@ class Loop:
     def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
         """Returns the order for new_sampler."""
         if spec.privacy is not None:
-            raise refusal("with epsilon= the peer adds the noise and keeps the budget: start the script with ringrun")
+            raise refusal(
+                "epsilon= needs a ringrun process, which adds the noise and tracks the privacy budget: "
+                "start the script with ringrun"
+            )
         if isinstance(custom, Window):
             return StreamOrder(spec, custom)
         if custom is not None:
@@ -155,7 +158,10 @@ class Loop:
         if cursor.reads or not torch.is_grad_enabled():
             return self._fetch_whole(cursor)
         if threading.get_ident() != self._thread:
-            self.refuse("another thread fetches the batches: use num_workers of the DataLoader to read ahead")
+            self.refuse(
+                "another thread fetches the batches, which ringrun does not support: "
+                "use the DataLoader's num_workers to prefetch"
+            )
 
         here = Here()
         feed = cursor.sampler.feed
@@ -198,7 +204,10 @@ class Loop:
         before = feed.cursor
         if before is not None and before is not cursor and not (before.stopped and feed.looks_ahead):
             if feed.held and feed.held[-1].site is site and site.header and not before.closed:
-                self.refuse("two loops over one sampler feed one step: call ring.loader or ring.sampler once for each")
+                self.refuse(
+                    "one step takes batches from two loops over the same sampler: "
+                    "call ring.loader or ring.sampler once for each loop"
+                )
             self.drop_held([feed])
 
         for other in list(self.holding):
@@ -387,7 +396,10 @@ class Loop:
             return 0
         passed = max(len(feed.held) - 1 - (max(ahead - 1, 0) if last.cursor.stopped else ahead), 0)
         if passed and not skipped and not last.site.wrappers and not _may_skip(Here().site):
-            self.refuse("a step takes several batches of one sampler: take one larger batch, or a sampler for each")
+            self.refuse(
+                "a step takes several batches from the same sampler: "
+                "use one larger batch, or a separate sampler for each of them"
+            )
         return passed
 
     def _before_forward(self, *_: object) -> None:

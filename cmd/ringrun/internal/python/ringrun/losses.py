@@ -103,7 +103,7 @@ def choose_rules(parts: list[Part], probed: bool) -> list[Rule] | Rule:
     if several and all(part.mixing for part in several):
         if not probed:
             raise NeedsProbe
-        raise Indivisible(f"depends on a statistic over the batch, from {several[0].mixing}")
+        raise Indivisible(f"depends on a statistic over the batch, computed at {several[0].mixing}")
 
     if len({part.structure() for part in parts}) > 1:
         return _rule_for_loop(parts)
@@ -117,7 +117,7 @@ def choose_rules(parts: list[Part], probed: bool) -> list[Rule] | Rule:
 def _rule_for_loop(parts: list[Part]) -> Rule:
     """Returns the rule for a loss that has terms for each sample."""
     if _varies(len(part.terms) / part.rows for part in parts):
-        raise Indivisible("has other terms on each peer")
+        raise Indivisible("has different terms on each peer")
     return Rule.SAMPLES if _varies(part.terms[0].factor for part in parts) else Rule.SUM
 
 

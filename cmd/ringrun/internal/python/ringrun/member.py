@@ -169,9 +169,14 @@ class Member(Loop):
         if not spec.set:
             return super().new_order(spec, custom, site)
         if self.own_set is None and self.main is not None:
-            self.refuse("set= after the first batch of another sampler: name the set before any loop")
+            self.refuse(
+                "the sampler with set= is created after another sampler has yielded a batch: create it before any loop"
+            )
         if self.own_set not in (None, spec):
-            self.refuse("a second sampler with set=, and a peer trains on one set: evaluate with ring.sum(…, set=…)")
+            self.refuse(
+                "this is a second sampler with set=, but a peer can train on only one data set: "
+                "evaluate with ring.sum(…, set=…)"
+            )
 
         if self.own_set is None:
             self.own_set = spec
@@ -199,7 +204,9 @@ class Member(Loop):
         """Refuses watched buffers that a forward pass has changed, on a confidential peer."""
         if changed and self.is_confidential:
             name = self.state.buffers.watched[min(changed)].entry.name
-            raise refusal(f"the forward pass changes {name}, which would reveal this site's samples: keep it constant")
+            raise refusal(
+                f"the forward pass changes the buffer {name}, which would reveal this site's samples: keep it constant"
+            )
 
     def digest_of_set(self) -> str:
         """Returns a text that is equal on the peers of one named set."""
@@ -266,7 +273,10 @@ class Member(Loop):
     def backward(self, run: Backward, loss: torch.Tensor | None) -> None:
         name = self.step.start and self._summed_losses.get(self.step.start.site.name)
         if name and self.holding:
-            self.refuse(f"{name} has the losses of several batches: call backward for each batch, and step after the last")
+            self.refuse(
+                f"{name} accumulates the losses of several batches: "
+                "call backward for each batch, and optimizer.step() after the last one"
+            )
         super().backward(run, loss)
 
     def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
@@ -287,8 +297,8 @@ class Member(Loop):
         files = {level.code.co_filename for level in site.levels if level.is_script}
         if any(source.calls(file, "cycle") for file in files) and iterators.is_cached(cursor):
             self.refuse(
-                "itertools.cycle would repeat this peer's parts of the first epoch, whichever peers come and go: "
-                "write ring.loader(loader, steps=N), or a generator with `while True: yield from loader`"
+                "itertools.cycle would replay this peer's parts of the first epoch's batches, even after peers join or "
+                "leave: write ring.loader(loader, steps=N), or a generator with `while True: yield from loader`"
             )
 
     # Steps.
@@ -296,7 +306,7 @@ class Member(Loop):
     def begin(self, here: Here, sampler: Sampler) -> None:
         """Is called before the first batch."""
         if self.is_confidential and self.own_set is None:
-            self.refuse('-secure counts named sets: name this site\'s data, as in ring.loader(loader, set="north")')
+            self.refuse('-secure needs named data sets: name this site\'s data, as in ring.loader(loader, set="north")')
         if self.main is None:
             self.main = sampler
             self.has_fetched = True
@@ -408,11 +418,15 @@ class Member(Loop):
     def update(self, optimizer: torch.optim.Optimizer, step: Callable[[], object]) -> None:
         self.before_update()
         if self.own_gradients and not self.step.batches and self.own_set is not None:
-            self.refuse("optimizer.step() with gradients that are of no batch of the sampler with set=: train on that one")
+            self.refuse(
+                "optimizer.step() uses gradients that do not come from a batch of the sampler with set=: "
+                "train only on that sampler"
+            )
         if self.own_gradients and not self.step.batches:
             self.refuse(
-                "optimizer.step() with gradients that are of no batch of ring.sampler(), and so of this peer alone: "
-                "loop over ring.loader(loader) itself, outside of torch.no_grad(), with the model in training mode"
+                "optimizer.step() uses gradients that were not averaged over the peers, because their batch did not come "
+                "from ringrun: loop over ring.loader(loader) itself, outside of torch.no_grad(), with the model in "
+                "training mode"
             )
 
         if optimizer not in self._used_optimizers:
@@ -436,8 +450,8 @@ class Member(Loop):
         strangers = [p for p in parameters_of(optimizer) if p not in self.model.names and p.grad is not None]
         if self.step.batches and any(isinstance(p, torch.nn.Parameter) for p in strangers):
             self.refuse(
-                "this optimizer trains a parameter that was not in the model at ringrun.join, with the gradient of "
-                "this peer alone: create all layers first, and give all models to ringrun.join"
+                "this optimizer trains a parameter that was not in the model at ringrun.join, so its gradient is not "
+                "averaged over the peers: create all layers first, and pass all models to ringrun.join"
             )
 
     def end_reading(self, cursor: Cursor, here: Here) -> None:
@@ -475,7 +489,10 @@ class Member(Loop):
             return sums.Result(shape, base64.b64decode(numbers))
         if result is None and task.set:
             if not self._is_passing():
-                note_once("the other peers are not at this ring.sum, so it has only this peer's set: call it between epochs")
+                note_once(
+                    "the other peers are not at this call of ring.sum, so the total covers only this peer's data set: "
+                    "call ring.sum between epochs"
+                )
             return task.compute_all()
         result = result or task.compute_all()
 
@@ -495,9 +512,15 @@ class Member(Loop):
         result = self._sum_over_ring(name, dataclasses.replace(task, function=compute_and_check))
         total, changes = result.value() if result else (None, 0)
         if changes > 0 and task.set:
-            self.refuse("this evaluation changes the model, by the samples of one set: call model.eval() before it")
+            self.refuse(
+                "this evaluation changes the model's buffers, using the samples of only one data set: "
+                "call model.eval() before it"
+            )
         if changes > 0 and self.size > 1:
-            note_once("this evaluation changes the model, so every peer computes all of it: is model.eval() missing?")
+            note_once(
+                "this evaluation changes the model's buffers, so every peer computes the whole evaluation: "
+                "is model.eval() missing?"
+            )
             buffers.restore(before)
             return None
         return result and sums.Result.of(total)

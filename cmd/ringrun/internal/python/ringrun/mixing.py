@@ -102,8 +102,8 @@ class MixingWatch(Mode):
         permutes = name == "randperm" and isinstance(first, int) and first == self._rows() > 1
         if permutes or (self._has_samples(first) and _includes_first(dims, first)):
             note_once(
-                f"{name} pairs the samples within each peer's part of a batch. For the pairs of one process, "
-                "take the partners from ring.gather"
+                f"{name} pairs the samples only within each peer's part of a batch. "
+                "To pair them across the whole batch, as a single process does, take the partners from ring.gather"
             )
 
     def _has_samples(self, value: Any) -> bool:

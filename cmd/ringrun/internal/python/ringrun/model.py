@@ -171,7 +171,7 @@ class Model:
             if tensor.shape == shared.shape:
                 yield tensor.data, shared
             elif entry.module is None:  # a buffer that has changed is in the annex
-                raise refusal(f"{entry.name} has another shape than at ringrun.join: change the model before you join")
+                raise refusal(f"{entry.name} has changed its shape since ringrun.join: change the model before you join")
 
 
 def travels_as(parameter: torch.Tensor) -> torch.dtype:

@@ -104,7 +104,7 @@ class Watcher:
         return result
 
 
-NO_LBFGS = "LBFGS cannot be distributed: its line search follows the loss of one peer. Take another optimizer"
+NO_LBFGS = "LBFGS cannot be distributed: its line search would use the loss of only one peer. Use another optimizer"
 
 
 def inner_optimizers(optimizer: Optimizer) -> list[Optimizer]:

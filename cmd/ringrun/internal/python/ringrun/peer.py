@@ -85,7 +85,9 @@ class Peer:
         """Returns the file that the last answer refers to."""
         _, control, _, _ = self._files.recvmsg(1, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
         if not control:
-            raise Error("a file from the peer has not arrived: is the limit on open files (ulimit -n) too low?")
+            raise Error(
+                "a file descriptor from the ringrun process has not arrived: is the limit on open files (ulimit -n) too low?"
+            )
         return os.fdopen(array.array("i", control[0][2])[0], "r+b")
 
     def ask(self, request: dict[str, Any], pieces: Sequence[bytes | memoryview] = ()) -> Answer:

@@ -20,11 +20,12 @@ if TYPE_CHECKING:
     from .member import Member
 
 PLAIN_MEAN = (
-    "with epsilon= the loss must be the plain mean of the samples' own losses, so that no sample changes the weight of "
-    'another: write loss_function(…, reduction="sum") / len(x), and give a penalty to the optimizer as weight_decay'
+    "with epsilon= the loss must be the plain mean of the per-sample losses, so that no sample changes the weight of "
+    'another: write loss_function(…, reduction="sum") / len(x), and replace any weight penalty with the optimizer\'s '
+    "weight_decay"
 )
 
-SKIPS_PRIVATE = "with epsilon= a batch that is left out would reveal its samples: train on every batch"
+SKIPS_PRIVATE = "with epsilon=, skipping a batch would reveal information about its samples: train on every batch"
 
 
 def check_opacus(model: Model, optimizers: Iterable[Any]) -> None:
@@ -32,8 +33,8 @@ def check_opacus(model: Model, optimizers: Iterable[Any]) -> None:
     has_optimizer = any(hasattr(each, "noise_multiplier") and hasattr(each, "max_grad_norm") for each in optimizers)
     if has_optimizer or any(hasattr(p, "grad_sample") for p in model.trained):
         raise refusal(
-            "Opacus adds its noise after backward has sent the gradient to other peers: leave it out, and write "
-            'ring.loader(loader, set="name", epsilon=3, clip=1)'
+            "Opacus adds its noise after backward has sent the gradient to other peers: "
+            'remove Opacus, and write ring.loader(loader, set="name", epsilon=3, clip=1)'
         )
 
 
@@ -61,7 +62,10 @@ class Private:
     def plan(self, steps: int) -> dict[str, Any]:
         """Returns the fields of elastic.Privacy, for a sampler whose loops have so many steps, or 0 for an epoch."""
         if not self.loops and not steps:
-            raise refusal("epsilon= is spread over all steps: loop over ring.epochs(n), or give epochs=n along with it")
+            raise refusal(
+                "the privacy budget epsilon= is spread over all steps, so ringrun needs their number: "
+                "loop over ring.epochs(n), or also pass epochs=n"
+            )
         length = {"epochs": 0, "steps": steps * max(self.loops, 1)} if steps else {"epochs": self.loops}
         return {**self._privacy._asdict(), **length}
 
@@ -96,7 +100,7 @@ class Private:
         """Returns a backward pass that yields the sum of the samples' clipped gradients."""
         self._check_step()
         if loss is None:
-            raise refusal("with epsilon= the gradients must come from loss.backward(), with a loss that is one number")
+            raise refusal("with epsilon= the gradients must come from loss.backward(), with a scalar loss")
 
         sums = {}
         if self._rows:
@@ -118,12 +122,14 @@ class Private:
     def _check_step(self) -> None:
         member = self._member
         if member.step.backwards:
-            raise refusal("with epsilon= a batch has one backward pass: add the losses up")
+            raise refusal("with epsilon= a batch can have only one backward pass: add the losses up")
         if member.holding or member.step.passed or len(member.step.batches) > 1:
-            raise refusal("with epsilon= the loop must train on each batch before it fetches the next: use num_workers")
+            raise refusal(
+                "with epsilon= the loop must train on each batch before it fetches the next: use num_workers to prefetch"
+            )
         if member.state.gradients.thawed():
             raise refusal(
-                "with epsilon= all trained parameters must require a gradient at ringrun.join: freeze them after it"
+                "with epsilon= all trained parameters must require a gradient at ringrun.join: freeze them after that call"
             )
         member.check_buffers(member.state.buffers.changed())
 
@@ -131,7 +137,11 @@ class Private:
         culprit = self._mixing.culprit(loss)
         self._mixing.stop()
         if culprit and self._rows > 1:
-            raise refusal("with epsilon= no sample may depend on the others of its batch: use constants here", culprit)
+            raise refusal(
+                "with epsilon= no sample may depend on the other samples of its batch: "
+                "replace the batch statistic on this line with constants",
+                culprit,
+            )
         self._is_watched = self._is_watched or self._rows > 1
 
         terms = list(terms_of(loss).values())

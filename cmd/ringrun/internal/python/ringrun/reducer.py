@@ -326,13 +326,13 @@ class Reducer:
         own = self._rates()
         if not all(math.isclose(a, b, rel_tol=1e-6) for a, b in zip(own, rates)):
             text = (
-                f"the learning rate is {own} here and {rates} on the oldest peer, so it follows something of each "
-                "peer's own, such as its accuracy or its clock: "
-                "compute it from the loss after backward, from ring.gather or from ring.sum"
+                f"the learning rate is {own} here and {rates} on the oldest peer, so it depends on a value that differs "
+                "between peers, such as a local accuracy or the clock: compute it from the loss after backward, from "
+                "ring.gather or from ring.sum"
             )
             if self._loop.options["strict"]:
                 raise refusal(text)
-            note_once(f"{text}. All peers use the rates of the oldest", topic="rates")
+            note_once(f"{text}. All peers use the learning rates of the oldest peer", topic="rates")
 
         remaining = iter(zip(own, rates))
         for optimizer in self._state.optimizers:

@@ -103,9 +103,9 @@ class Remedies:
         loop = self._loop
         step = loop.step
         if loop.is_confidential:
-            return "no sample may be in two sums"
+            return "a secure or private run must not include a sample in two gradient sums"
         if step.backwards and loop.record.rollback is None:
-            return "it has made more backward passes than ever before"
+            return "it has made more backward passes than in any earlier step"
         if (after_skip or step.passed) and not (step.start and step.start.site.fetching):
             return "its body fetches the batches"
         self._iterators = self._iterators or inspect_loop(step, Here())
@@ -118,7 +118,8 @@ class Remedies:
     def _repeat(self, cause: Finding, division: Division) -> Action:
         if self.attempt.number == MOST_ATTEMPTS:
             raise refusal(
-                f"step {self._loop.steps + 1} has failed {MOST_ATTEMPTS} times: all peers must do the same in a step"
+                f"step {self._loop.steps + 1} has failed {MOST_ATTEMPTS} times: "
+                "all peers must run the same operations in a step"
             )
         self.attempt = Attempt(self.attempt.number + 1, division, cause)
         return Action.REPEAT
@@ -132,7 +133,8 @@ class Remedies:
         batch = loop.step.batches[0]
         if reduction.mismatch:
             raise refusal(
-                "this peer makes a further backward pass for a batch, and others do not: decide that alike on all peers"
+                "this peer makes an extra backward pass for a batch, but other peers do not: "
+                "use a condition that is the same on all peers"
             )
         if reduction.means is None:
             return self.after_break()
@@ -177,7 +179,7 @@ class Remedies:
         obstacle = self._obstacle()
         if not obstacle:
             return self._repeat(Finding.INCOMPLETE, Division.SHARES)
-        self._note_loss(obstacle, "its remaining updates are left out")
+        self._note_loss(obstacle, "the step's remaining updates are skipped")
         return Action.DROP
 
     def _for_missing_samples(self, reduction: Reduction) -> Action:
@@ -195,7 +197,7 @@ class Remedies:
         span = batch.span
         offsets = ballots.missing(reduction.ballots, span.size)
         if self._loop.own_set is not None:
-            self._note_loss(obstacle, f"{len(offsets) - reduction.excused} of its samples are missed")
+            self._note_loss(obstacle, f"{len(offsets) - reduction.excused} of its samples are not trained on")
         elif not step.backwards:
             positions = [(span.walk, position) for position in range(span.first, span.end)] + list(span.owed)
             batch.cursor.sampler.feed.track.owed += tuple(positions[offset] for offset in offsets)
@@ -208,7 +210,7 @@ class Remedies:
         cause = f"step {self._loop.steps + 1} has lost a peer, and this loop cannot repeat a batch, since {obstacle}"
         if self._loop.options["strict"]:
             raise refusal(f"{cause}: start the run again from its checkpoint. {PLAIN_LOOP}", self._where())
-        note(f"{self._where()}: {cause}. So {consequence}, unlike in one process. {PLAIN_LOOP}")
+        note(f"{self._where()}: {cause}. So {consequence}, unlike in a single process. {PLAIN_LOOP}")
 
     # Scripts leave batches out.
 
@@ -216,9 +218,9 @@ class Remedies:
         if not self._loop.is_undivided and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
         raise refusal(
-            "the peers are at different batches or epochs. Decide about break and continue by what they share, such as "
-            "ring.steps or the result of ring.gather; seed a sampler's own generator; "
-            "and let all hosts resume from one snapshot",
+            "the peers are at different batches or epochs. Base break and continue on values that are the same on all "
+            "peers, such as ring.steps or the result of ring.gather; seed a sampler's own generator; and let all hosts "
+            "resume from the same snapshot",
             self._where(),
         )
 
@@ -234,8 +236,8 @@ class Remedies:
     def _check_length_test(self) -> None:
         if self.attempt.cause is Finding.ALL_SKIPPED and not self.has_trained_on_part:
             raise refusal(
-                "the script leaves out a peer's part of a batch, but not the whole batch: "
-                "write drop_last=True in place of a test of its length",
+                "the script skips a peer's part of a batch, although it would train on the whole batch: "
+                "use drop_last=True instead of testing the batch's length",
                 self._where(),
             )
 
@@ -246,8 +248,9 @@ class Remedies:
 
         if not all(ballot.flags & Flag.SKIPPED for ballot in reduction.ballots):
             note_once(
-                "some peers leave out a batch that others train on, so all leave it out, which one process may not. "
-                "Decide by what they share, such as ring.steps or the result of ring.gather",
+                "some peers skip a batch that others train on, so all peers skip it, although a single process might not. "
+                "Base the condition on values that are the same on all peers, such as ring.steps or the result of "
+                "ring.gather",
                 self._where(),
             )
         return Action.PASS if reduction.skipped else Action.DROP
@@ -264,8 +267,11 @@ class Remedies:
             return action
 
         if reduction.weighing.mixing:
-            text = "if this is a statistic over the samples, it covers each peer's part of a batch, unlike in one process"
-            note_once(f"{text}: take it from ring.gather", reduction.weighing.mixing)
+            text = (
+                "if this line computes a statistic over the samples, it covers only each peer's part of a batch, unlike "
+                "in a single process"
+            )
+            note_once(f"{text}: compute it from the result of ring.gather", reduction.weighing.mixing)
             return Action.ACCEPT
 
         # The peers try again in the next step, unless this loop can never repeat one.
@@ -273,8 +279,8 @@ class Remedies:
             structure, rules = reduction.weighing.assumed
             loop.reducer.weigher.agreement(reduction.key).rules[structure] = rules
         note_once(
-            "this loop cannot repeat a batch to check how its loss combines over the peers. A sum is taken to be a mean "
-            f"if it is divided by at least the number of this peer's samples. {WEIGH}"
+            "this loop cannot repeat a batch, so ringrun cannot check how the peers' losses combine. "
+            f"It treats a sum as a mean if the sum is divided by at least the number of this peer's samples. {WEIGH}"
         )
         return Action.ACCEPT
 
@@ -287,7 +293,7 @@ class Remedies:
 
     def _for_indivisible(self, finding: Finding, reduction: Reduction) -> Action:
         loop = self._loop
-        reason = reduction.weighing.reason or f"the peers' losses do not add up to that of the whole batch. {WEIGH}"
+        reason = reduction.weighing.reason or f"the peers' losses do not add up to the loss of the whole batch. {WEIGH}"
         if loop.step.batches[0].cursor.sampler.order.spec.shard or self._obstacle():
             raise refusal(reason)
 
@@ -303,7 +309,7 @@ class Remedies:
 
     def _stop_dividing(self, reason: str) -> None:
         self.is_undivided = True
-        note_once(f"every peer computes whole batches from now on, so more peers are no faster: {reason}")
+        note_once(f"every peer computes whole batches from now on, so more peers do not speed up training: {reason}")
 
     def _check_buffers(self, reduction: Reduction) -> Action:
         """Compares the mean of the peers' buffers with what the whole batch gives."""
@@ -311,14 +317,15 @@ class Remedies:
         buffers = loop.state.buffers
         now = {i: tensor.clone() for i, tensor in buffers.changed().items() if buffers.watched[i].limited is None}
         names = ", ".join(buffers.watched[i].entry.name for i in list(now)[:3])
-        remedy = "With ringrun.join(…, average_buffers=True) they use that mean"
+        remedy = "To use the average anyway, call ringrun.join(…, average_buffers=True)"
 
         if self.attempt.buffers is not None and self.attempt.buffers[0] == reduction.key:
             self.buffers_checked = True
             if _are_close(now, self.attempt.buffers[1]):
                 return self._end_check()
             self._stop_dividing(
-                f"the forward pass changes the buffer {names} in a way that the peers' mean does not give. {remedy}"
+                f"the forward pass changes the buffer {names} in a way that averaging it over the peers does not "
+                f"reproduce. {remedy}"
             )
             return Action.ACCEPT
 
@@ -328,7 +335,8 @@ class Remedies:
         if loop.step.batches[0].cursor.sampler.order.spec.shard or not self._can_repeat_whole():
             self.buffers_checked = True
             note_once(
-                f"the forward pass changes the buffer {names}, and the peers take its mean, which one process may not have"
+                f"the forward pass changes the buffer {names}, and the peers average it, so its value may differ from "
+                "training in a single process"
             )
             return Action.ACCEPT
 

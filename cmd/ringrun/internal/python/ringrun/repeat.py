@@ -38,7 +38,7 @@ def inspect_loop(step: Step, here: Here, known: Iterators | None = None) -> Iter
     batch = step.batches[0]
     feed = batch.cursor.sampler.feed
     if not site.loops:
-        return Iterators("it is not a for or a while statement whose source text is available")
+        return Iterators("it is not a for or a while statement whose source code is available")
 
     loop = site.loops[-1]
     outer = len(site.loops) - 1
@@ -54,7 +54,7 @@ def inspect_loop(step: Step, here: Here, known: Iterators | None = None) -> Iter
         is_last = batch.site.header and (batch.cursor.stopped or not site.fetching)
         is_first = not batch.site.header and batch.site.name != site.name
         if is_last or is_first or feed.ahead[feed.trained_at or ""] == CHUNKED:
-            return Iterators("it has fetched ahead")
+            return Iterators("it has prefetched batches")
     return known or iterators.find(here, site, feed)
 
 
@@ -124,8 +124,9 @@ class Repeat:
     def escaped(self) -> Error:
         """Returns the error for a script that has left its loop meanwhile."""
         return Error(
-            f"{self.start.site.where()}: the script has left this loop while step {self.start.place.steps + 1} was to be "
-            "repeated, so that step is missing: put its break into a statement of its own, at the end of the body"
+            f"{self.start.site.where()}: the script has left this loop while step {self.start.place.steps + 1} was waiting "
+            "to be repeated, so that step is missing: put the break into a statement of its own, at the end of the loop "
+            "body"
         )
 
     def undo_tensors(self) -> None:

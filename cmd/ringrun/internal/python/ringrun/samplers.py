@@ -340,9 +340,9 @@ class Cursor:
 
 
 class Sampler:
-    """Yields this peer's part of each batch, as a list of indices. Ring.sampler returns one.
+    """Yields this peer's part of each batch, as a list of sample indices. Ring.sampler returns one.
 
-    A loop over it without a backward pass, as for evaluation, gets all samples.
+    A loop that makes no backward pass, such as an evaluation, gets all samples on every peer.
     """
 
     def __init__(self, loop: Loop, feed: Feed, order: Order) -> None:
@@ -353,7 +353,7 @@ class Sampler:
 
     @property
     def spec(self) -> dict[str, Any]:
-        """The arguments with which it was created."""
+        """The arguments with which the sampler was created."""
         return dataclasses.asdict(self.order.spec)
 
     def __len__(self) -> int:
@@ -363,7 +363,7 @@ class Sampler:
         return self.stand_in() if self.stand_in else Batches(self)
 
     def set_epoch(self, epoch: int) -> None:
-        """Does nothing: each epoch has another order anyway."""
+        """Does nothing. Unlike DistributedSampler, this sampler counts the epochs itself."""
 
 
 class Batches:

@@ -96,7 +96,10 @@ def _replay(plan: Plan) -> None:
     steps = _steps(scheduler)
     before = float(groups[0]["lr"])
     if steps > plan.state.get("total_steps", steps):
-        raise refusal(f"the run has made {steps} steps, and {name} has fewer: ask for more epochs, or use -checkpoint-anew")
+        raise refusal(
+            f"the run has made {steps} steps, but the schedule of {name} has fewer: "
+            "train for more epochs, or use -checkpoint-anew"
+        )
 
     scheduler.load_state_dict(plan.state)
     for group, first in zip(groups, plan.groups):
@@ -107,6 +110,6 @@ def _replay(plan: Plan) -> None:
             scheduler.step()
 
     note(
-        f"{name} has another length than in the checkpoint, and follows the new one from its step {steps} on: "
+        f"{name} has a different length than in the checkpoint, and follows the new schedule from its step {steps} on: "
         f"the learning rate goes from {before:.3g} to {float(groups[0]['lr']):.3g}"
     )

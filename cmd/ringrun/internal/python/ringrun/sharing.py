@@ -51,10 +51,13 @@ def would_be_missed(state: State, path: Path, slot: Slot) -> bool:
 
 def note_withheld(state: State, names: list[str]) -> None:
     """Reports what a newcomer, or a script that resumes, has not got."""
-    remedy = "give ring.keep what is equal at all sites"
+    remedy = "pass objects that are equal at all sites to ring.keep"
     if state.loop.withholds_moments:
-        remedy = "compute what matters from ring.steps"
-    note_once(f"{', '.join(names)} may hold data of one site, so this script lacks the run's values: {remedy}")
+        remedy = "compute the values that training needs from ring.steps"
+    note_once(
+        f"{', '.join(names)} may contain one site's private data, so the run's values were not restored in this script: "
+        f"{remedy}"
+    )
 
 
 def censor(state: State, rest: dict[str, Any]) -> None:

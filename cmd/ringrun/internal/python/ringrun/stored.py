@@ -55,11 +55,11 @@ def check_common(state: State, packed: bytes) -> None:
     own = [type(optimizer).__name__ for optimizer in state.optimizers]
     if head["version"] != VERSION:
         raise refusal(
-            f"the state of the run has version {head['version']}, and this ringrun reads {VERSION}: take a newer one"
+            f"the state of the run has format version {head['version']}, but this ringrun reads {VERSION}: upgrade ringrun"
         )
     if head["optimizers"] != own:
         raise refusal(
-            f"the run trains with {', '.join(head['optimizers'])}, this script with {', '.join(own)}: {SAME_SCRIPT}"
+            f"the run trains with {', '.join(head['optimizers'])}, but this script with {', '.join(own)}: {SAME_SCRIPT}"
         )
 
 
@@ -106,8 +106,8 @@ def _load_settings(state: State, encoded: Any, tensors: list[torch.Tensor]) -> N
     groups, kept = serial.decode(encoded, tensors, own)
     if (len(groups), len(kept)) != (len(own_groups), len(own_kept)):
         raise refusal(
-            f"the run has {len(groups)} parameter groups and keeps {len(kept)} schedulers and the like, this script has "
-            f"{len(own_groups)} and {len(own_kept)}: {SAME_SCRIPT}"
+            f"the run has {len(groups)} parameter groups and keeps {len(kept)} schedulers or similar objects, but this "
+            f"script has {len(own_groups)} and {len(own_kept)}: {SAME_SCRIPT}"
         )
 
     saved_groups = iter(groups)
@@ -227,7 +227,10 @@ class Annex:
     def __init__(self, packed: bytes) -> None:
         self.head = serial.read_head(packed)
         if self.head["version"] != VERSION:
-            raise refusal(f"the state of the run has an annex of version {self.head['version']}: take a newer ringrun")
+            raise refusal(
+                f"the script's variables in the state of the run have format version {self.head['version']}, which this "
+                "ringrun cannot read: upgrade ringrun"
+            )
         self._tensors = serial.read_tensors(packed, self.head)
         self.rest: dict[str, Any] = serial.decode(self.head["rest"], self._tensors)
 
@@ -317,8 +320,8 @@ class Annex:
 
 def _missing(path: Path, theirs: str, own: str) -> Error:
     return refusal(
-        f"{describe(path)} is {theirs} in the run, and {own} in this script, which has passed over the finished batches: "
-        "create it on all peers, before the loop or under a condition on the epoch"
+        f"{describe(path)} is {theirs} in the run, but {own} in this script, which has fast-forwarded through the finished "
+        "batches: create it on all peers, before the loop or under a condition on the epoch"
     )
 
 

@@ -47,7 +47,10 @@ class Window:
             self._walk = -1
         self._read_beyond(walk, position)
         if position >= self._read:
-            raise refusal("the IterableDataset is shorter when it is read again: let __iter__ begin anew, in the same order")
+            raise refusal(
+                "the IterableDataset is shorter when it is read again: "
+                "make __iter__ restart from the first sample, in the same order"
+            )
         return self._latest[position - self._read]
 
     def known_length(self, walk: int) -> int | None:
@@ -73,7 +76,9 @@ class Window:
             with seeded(mix(self._seed, walk, self._read)):
                 chunk = next(self._reader, None)
             if chunk is None and not self._read:
-                raise refusal(f"the IterableDataset has no samples in epoch {walk + 1}: let __iter__ begin anew")
+                raise refusal(
+                    f"the IterableDataset has no samples in epoch {walk + 1}: make __iter__ restart from the first sample"
+                )
             if chunk is None:
                 self._lengths[walk] = self._read
                 return
@@ -92,7 +97,7 @@ class StreamOrder(Order):
         self._window = window
 
     def batches(self) -> int:
-        raise TypeError("a loader of an IterableDataset has no length under ringrun: give steps= to ring.loader")
+        raise TypeError("a loader of an IterableDataset has no length under ringrun: pass steps= to ring.loader")
 
     def length(self, walk: int) -> int:
         return self._window.known_length(walk) or STREAM_ROOM

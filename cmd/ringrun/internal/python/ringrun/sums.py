@@ -56,7 +56,10 @@ class Task:
         """Returns the result of one batch."""
         result = Result.of(self.function(list(range(first, end))))
         if self.shape not in ("", result.shape):
-            raise refusal(f"ring.sum: the batch from sample {first} on gives another shape: sum over the samples")
+            raise refusal(
+                f"ring.sum: the result for the batch that starts at sample {first} has a different shape than earlier "
+                "results: return a sum over the samples"
+            )
         self.shape = result.shape
         return result
 

@@ -121,8 +121,9 @@ class TogetherLoop(Member):
         super().take_notes(notes)
         if notes.get("private"):
             raise refusal(
-                f"{notes['private']} is carried from batch to batch for the samples of one peer, so it cannot be resumed: "
-                "keep it for the whole batch with ring.gather, and take this peer's part from that in each step"
+                f"{notes['private']} is carried from batch to batch but covers only one peer's samples, so it cannot be "
+                "resumed: keep it for the whole batch with ring.gather, and take this peer's part from the result in each "
+                "step"
             )
         self._late = notes.get("late", {})
         self.remedies.end_step()
@@ -369,7 +370,7 @@ class TogetherLoop(Member):
         elif self.step.muted:
             gradients.discard(run)
         elif self.record.is_settled:
-            self.refuse("a backward pass after ring.sum, for the same batch: evaluate after the last backward pass")
+            self.refuse("backward is called after ring.sum for the same batch: evaluate after the last backward pass")
         else:
             try:
                 self._reduce(run, loss)
@@ -387,7 +388,10 @@ class TogetherLoop(Member):
         if self.private is not None:
             self.refuse(SKIPS_PRIVATE)
         if self.reducer.passes is not None:
-            self.refuse("the script leaves out a part of a batch, with shard: decide by ring.steps, or leave shard out")
+            self.refuse(
+                "with shard= the script must not skip only a part of a batch: "
+                "base the condition on ring.steps, or remove shard="
+            )
 
         self.reducer.flags |= Flag.SKIPPED
         if self.step.start is not None and self.state.buffers.capture().equals(self.step.start.buffers):
@@ -405,7 +409,9 @@ class TogetherLoop(Member):
             before = self._begin_reducing(batch)
 
         if spec.shard and (self.step.backwards or len(self.step.batches) > 1 or self.holding):
-            self.refuse("with shard a step has one batch and one backward pass: add the losses up, or leave shard out")
+            self.refuse(
+                "with shard= a step can have only one batch and one backward pass: add the losses up, or remove shard="
+            )
         more = bool(spec.shard) and not batch.whole and batch.high < self._passes(batch.cursor, batch.span)[-1][1]
         if more and self.reducer.has_skipped:
             batch.high = self._passes(batch.cursor, batch.span)[-1][1]
@@ -454,7 +460,7 @@ class TogetherLoop(Member):
         layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
         if self.rank == 0 and not all(isinstance(each, torch.nn.SyncBatchNorm) for each in layers):
             note_once(
-                "batch norm normalises over each peer's part of a batch. For the model of one process, write "
+                "batch norm normalises over each peer's part of a batch. To get the same model as a single process, write "
                 "model = torch.nn.SyncBatchNorm.convert_sync_batchnorm(model) before ringrun.join"
             )
 
@@ -520,7 +526,7 @@ class TogetherLoop(Member):
             self.step, here, self._pass_loop[1] if self._pass_loop and self._pass_loop[0] is cursor else None
         )
         if found.obstacle:
-            self.refuse(f"with shard the loop must be able to repeat a batch, and {found.obstacle}: leave shard out")
+            self.refuse(f"with shard= the loop must be able to repeat a batch, but {found.obstacle}: remove shard=")
         self._pass_loop = cursor, found
 
         tensors = self.state.snapshot(weights=self.state.by_hand, constants=False)
@@ -575,9 +581,11 @@ class TogetherLoop(Member):
         if batch is None or not self._has_others() or (self.step.updates and not torch.is_grad_enabled()):
             return None
         if self.is_confidential:
-            self.refuse("SyncBatchNorm would send the statistics of each site: use GroupNorm or LayerNorm")
+            self.refuse(
+                "SyncBatchNorm would reveal each site's batch statistics to the other sites: use GroupNorm or LayerNorm"
+            )
         if batch.cursor.sampler.order.spec.shard:
-            self.refuse("SyncBatchNorm needs the whole batch at once: leave shard out")
+            self.refuse("SyncBatchNorm needs the whole batch at once: remove shard=")
         return self.reducer
 
     def gather(self, tensors: list[torch.Tensor], dim: int) -> list[torch.Tensor]:
@@ -590,9 +598,14 @@ class TogetherLoop(Member):
             return self._finishing.gather(tensors)
         if any(tensor.shape[dim] != batch.rows for tensor in tensors):
             shapes = ", ".join(str(tuple(tensor.shape)) for tensor in tensors)
-            self.refuse(f"ring.gather: dimension {dim} of {shapes} is not this peer's {batch.rows} samples: give dim=")
+            self.refuse(
+                f"ring.gather: dimension {dim} of {shapes} does not match this peer's {batch.rows} samples: "
+                "pass the batch dimension as dim="
+            )
         if batch.cursor.sampler.order.spec.shard or self.record.is_settled:
-            self.refuse("ring.gather needs the peers at one batch: leave shard out, and call it before ring.sum")
+            self.refuse(
+                "ring.gather needs all peers to be at the same batch: remove shard=, and call ring.gather before ring.sum"
+            )
 
         whole = self._gather_rows(tensors, dim, batch) if self._has_others() else None
         if whole is None:  # the script needs something of the right shape, whether or not this step counts
@@ -708,4 +721,7 @@ class TogetherLoop(Member):
             raise self._repeat.escaped()
         owed = sum(len(track.owed) for track in self.tracks.values())
         if owed:
-            note(f"no later batch has come for the {owed} samples of the lost peer, so they were not trained on")
+            note(
+                f"training ended before the {owed} samples of the lost peer could move into a later batch, so they were "
+                "not trained on"
+            )

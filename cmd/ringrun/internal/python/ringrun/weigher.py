@@ -148,8 +148,9 @@ class Weigher:
             return
         if any(term.kind == HIDDEN for term in parts[0].terms):
             note_once(
-                "this loss comes out of torch.compile or a custom function, and counts as a mean over the samples. "
-                "If it is a mean over tokens or has class weights, call ring.weigh with their count before backward"
+                "this loss is computed inside torch.compile or a custom autograd function, so ringrun treats it as a mean "
+                "over the samples. If it is a mean over tokens or has class weights, call ring.weigh with their count "
+                "before backward"
             )
 
         earlier = self.seen.get(key, [])

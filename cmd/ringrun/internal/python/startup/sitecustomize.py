@@ -19,7 +19,7 @@ PATIENCE = 3.0  # seconds from the first backward pass; a script may try its mod
 REMEDY = "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop"
 OTHER_REMEDIES = {
     "accelerate": "Accelerate and Trainer are distributed on CPUs only with cpu=True, use_cpu=True or ACCELERATE_USE_CPU=1",
-    "lightning": 'Lightning is distributed only with strategy="ddp", and devices for the workers of a host',
+    "lightning": 'Lightning is distributed only with strategy="ddp", and devices= set to the number of workers per host',
 }
 JOINS = r"ringrun\.join|from ringrun import|import ringrun as|init_process_group|import horovod"
 
@@ -63,7 +63,7 @@ def on_first_backward() -> None:
     own = [frame for frame in frames if not re.search("-packages|sitecustomize", frame.f_code.co_filename)]
     caller = own[0] if own else frames[-1]
     place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"
-    text = f"{place}: the script trains, and has not called ringrun.join, so it would train alone. {REMEDY}"
+    text = f"{place}: the script trains but has not called ringrun.join, so it would train alone. {REMEDY}"
     text += "".join(f". {remedy}" for library, remedy in OTHER_REMEDIES.items() if library in sys.modules)
 
     if not may_join_later(frames):

@@ -38,7 +38,7 @@ def trial(seed, folder):
         verdict = RIGHT
     elif outcome.status == 1 and re.search(r"ringrun\.Error: train\.py:\d+: ", outcome.output):
         verdict = REFUSED
-    elif outcome.status == 0 and re.search(r"ringrun: train\.py:\d+: .*(one process|cannot repeat)", outcome.output):
+    elif outcome.status == 0 and re.search(r"ringrun: train\.py:\d+: .*(single process|cannot repeat)", outcome.output):
         verdict = TOLD
     else:
         verdict = WRONG

@@ -120,7 +120,7 @@ def test_elastic_run_fails_if_only_a_newcomer_is_left(tmp_path):
     run = ringrun(tmp_path, "-np 2 --min-np 1 -restart 1", write_script(tmp_path, body, START))
     run.until("p2 is joining|p2 joined")
     os.kill(run.pid_of(0), 9)
-    run.ends(1).until("no rank that has trained is left")
+    run.ends(1).until("all ranks that had the training state are gone")
 
 
 def test_negotiation_decides_alike_in_any_order(monkeypatch):

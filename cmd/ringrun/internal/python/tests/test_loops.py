@@ -118,7 +118,7 @@ REFUSED = {
     ),
     "break on one peer": (
         dict(batches="for i, (x, y) in enumerate(loader):  # culprit", last="if ring.rank and i == 2: break"),
-        "by what they share",
+        "values that are the same on all peers",
     ),
 }
 

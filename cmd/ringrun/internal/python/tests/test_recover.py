@@ -88,7 +88,7 @@ def test_open_requests_shared_logs_and_files_that_are_read(tmp_path):
         assert late == 1 and history.read_text() == "[0, 3, 6, 9]"
     """
     script = write_script(tmp_path, body)
-    ringrun(tmp_path, f"-n 2 {RECOVER}", script).ends().until("other numbers for all_reduce of 1 float64")
+    ringrun(tmp_path, f"-n 2 {RECOVER}", script).ends().until("different numbers to all_reduce of 1 float64")
     for rank in range(2):
         assert "".join(re.findall(rf"\d {rank} (.)\n", (tmp_path / "all.log").read_text())) == script.read_text()[:12]
 
@@ -157,7 +157,7 @@ def test_tensorboard(tmp_path):
 @pytest.mark.parametrize(
     "before, why",
     [
-        ("x = torch.tensor(os.getpid())", "its spare computes other values for all_reduce of 1 int64 at train.py:7"),
+        ("x = torch.tensor(os.getpid())", "its spare computes different values for all_reduce of 1 int64 at train.py:7"),
         pytest.param(
             "threading.Thread(target=threading.Event().wait, name='feeder', daemon=True).start(); save()",
             "thread 'feeder'",

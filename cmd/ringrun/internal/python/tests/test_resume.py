@@ -38,7 +38,7 @@ def test_more_epochs_with_one_cycle(usual):
 
     longer = train.run("4", options=CHECKPOINT)
     assert_same(longer, want)
-    assert "OneCycleLR has another length" in longer.output
+    assert "OneCycleLR has a different length" in longer.output
 
 
 @long

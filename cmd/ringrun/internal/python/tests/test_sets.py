@@ -95,7 +95,7 @@ def test_samples_stay_out_of_the_state(tmp_path):
     script = Script(tmp_path, text.replace("model(x), y", "model(x + 0 * len(seen)), y"))  # so training depends on it
     outcome = script.run(peers=3, options="-checkpoint saved", fault="lose 5")
 
-    assert outcome.status == 0 and "seen may hold data of one site" in outcome.output, outcome.output
+    assert outcome.status == 0 and "seen may contain one site's private data" in outcome.output, outcome.output
     saved = [path.read_bytes() for path in (script.work / "saved").glob("*.ckpt")]
     assert saved and not any(b"record" in each for each in saved)
 

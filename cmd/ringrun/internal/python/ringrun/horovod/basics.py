@@ -14,7 +14,7 @@ from .timeline import Timeline
 
 
 class ProcessSet:
-    """Some ranks that call collectives among themselves. hvd.init or hvd.add_process_set registers them."""
+    """A subset of the ranks that runs its own collectives. Register it with hvd.init or hvd.add_process_set."""
 
     def __init__(self, ranks_or_comm: Iterable[int]) -> None:
         ranks = list(ranks_or_comm) if isinstance(ranks_or_comm, Iterable) else [None]
@@ -49,7 +49,7 @@ _registered = {0: global_process_set}
 
 
 def init(comm: Any = None, process_sets: Sequence[ProcessSet] | str | None = None) -> None:
-    """Joins the run, and returns when all ranks have.
+    """Joins the run, and returns when all ranks have joined.
 
     Args:
         comm: None, or the list of all ranks.
@@ -104,7 +104,7 @@ def regroup() -> None:
 
 
 def is_initialized() -> bool:
-    """Returns whether init was called, and shutdown not since."""
+    """Returns whether init has been called without a later shutdown."""
     return _is_initialized
 
 
@@ -121,7 +121,7 @@ def place() -> run.Place:
 
 
 def rank() -> int:
-    """Returns this process's index among all."""
+    """Returns this process's rank, from 0 to size() - 1."""
     return place().rank
 
 
@@ -141,7 +141,7 @@ def local_size() -> int:
 
 
 def cross_rank() -> int:
-    """Returns this rank's index among those with its local rank."""
+    """Returns this rank's index among the ranks that have the same local rank."""
     return place().cross_rank
 
 
@@ -151,7 +151,7 @@ def cross_size() -> int:
 
 
 def is_homogeneous() -> bool:
-    """Returns whether all hosts have as many ranks."""
+    """Returns whether all hosts have the same number of ranks."""
     return place().is_even
 
 
@@ -166,12 +166,12 @@ def team_of(process_set: ProcessSet) -> Team:
 
 
 def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
-    """Registers a set, and returns it. All ranks call this."""
+    """Registers a process set, and returns it. All ranks must call this."""
     if not isinstance(process_set, ProcessSet):
         process_set = ProcessSet(process_set)
     ranks = process_set.ranks
     if len(set(ranks)) < len(ranks) or not set(ranks) <= set(range(size())):
-        raise ValueError(f"{process_set} must have different ranks from 0 to {size() - 1}")
+        raise ValueError(f"{process_set} must have distinct ranks from 0 to {size() - 1}")
     if any(ranks == other.ranks for other in _registered.values()):
         raise ValueError(f"{process_set} is a duplicate of a registered process set")
 
@@ -188,7 +188,7 @@ def add_process_set(process_set: ProcessSet | Iterable[int]) -> ProcessSet:
 
 
 def remove_process_set(process_set: ProcessSet) -> bool:
-    """Is the reverse of add_process_set, and returns whether the set was registered."""
+    """Unregisters a process set, and returns whether it was registered."""
     if not process_set.process_set_id:
         return False
     _agree("remove_process_set", process_set.ranks)
@@ -215,14 +215,14 @@ def _forget_process_sets() -> None:
 
 
 def start_timeline(file_path: str, mark_cycles: bool = False) -> None:
-    """Lets rank 0 record its collectives in a file."""
+    """Makes rank 0 record its collectives in a timeline file for chrome://tracing or Perfetto."""
     stop_timeline()
     if rank() == 0:
         engine().timeline = Timeline(file_path, mark_cycles)
 
 
 def stop_timeline() -> None:
-    """Closes that file."""
+    """Stops recording, and closes the timeline file."""
     timeline = engine().timeline
     engine().timeline = None
     if timeline is not None:

@@ -31,7 +31,9 @@ class SyncBatchNorm(BatchNorm):
 
     def _check_input_dim(self, x: torch.Tensor) -> None:
         if x.dim() < 2:
-            raise ValueError(f"SyncBatchNorm needs samples and channels, and has got the shape {tuple(x.shape)}")
+            raise ValueError(
+                f"SyncBatchNorm needs a batch dimension and a channel dimension, but got the shape {tuple(x.shape)}"
+            )
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         self._check_input_dim(x)

@@ -43,7 +43,7 @@ def grouped_allreduce(
     postscale_factor: float = 1.0,
     process_set: ProcessSet = global_process_set,
 ) -> list[torch.Tensor]:
-    """Returns the reductions of some tensors."""
+    """Reduces each tensor of a list over the ranks, by default to its mean, and returns the results."""
     how = starting.choose_op(average, op), prescale_factor, postscale_factor, process_set
 
     def function(inputs: Tensors) -> Tensors:
@@ -56,22 +56,22 @@ def grouped_allreduce(
 
 
 def allreduce(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-    """Is grouped_allreduce of one tensor."""
+    """Reduces a tensor over the ranks, by default to its mean, and returns the result as a new tensor."""
     return grouped_allreduce([tensor], *args, **kwargs)[0]
 
 
 def allreduce_(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-    """Waits for allreduce_async_."""
+    """Reduces a tensor over the ranks in place, by default to its mean."""
     return synchronize(starting.allreduce_async_(tensor, *args, **kwargs))
 
 
 def grouped_allreduce_(tensors: Tensors, *args: Any, **kwargs: Any) -> Tensors:
-    """Waits for grouped_allreduce_async_."""
+    """Reduces each tensor of a list over the ranks in place, by default to its mean."""
     return synchronize(starting.grouped_allreduce_async_(tensors, *args, **kwargs))
 
 
 def grouped_allgather(tensors: Tensors, name: str | None = None, process_set: ProcessSet = global_process_set) -> Tensors:
-    """Returns the concatenations of some tensors over the ranks."""
+    """Applies allgather to each tensor of a list, and returns the results."""
     shapes = [tensor.shape for tensor in tensors]
 
     def function(inputs: Tensors) -> Tensors:
@@ -88,7 +88,7 @@ def grouped_allgather(tensors: Tensors, name: str | None = None, process_set: Pr
 
 
 def allgather(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-    """Is grouped_allgather of one tensor."""
+    """Returns the tensors of all ranks, concatenated along the first dimension."""
     return grouped_allgather([tensor], *args, **kwargs)[0]
 
 
@@ -107,14 +107,17 @@ def broadcast(
 
 
 def broadcast_(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-    """Waits for broadcast_async_."""
+    """Overwrites a tensor with its value on root_rank."""
     return synchronize(starting.broadcast_async_(tensor, *args, **kwargs))
 
 
 def alltoall(
     tensor: torch.Tensor, splits: Any = None, name: str | None = None, process_set: ProcessSet = global_process_set
 ) -> Any:
-    """Returns the rows that the ranks send here and, if splits is given, how many each has sent."""
+    """Sends splits[r] rows to each rank r, and returns the received rows.
+
+    If splits is given, it also returns the number of rows from each rank. Otherwise the rows are divided equally.
+    """
     received = None
 
     def function(inputs: Tensors) -> Tensors:
@@ -138,7 +141,7 @@ def grouped_reducescatter(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> list[torch.Tensor]:
-    """Returns this rank's rows of the reductions of some tensors."""
+    """Applies reducescatter to each tensor of a list, and returns the results."""
 
     def function(inputs: Tensors) -> Tensors:
         return synchronize(
@@ -153,5 +156,5 @@ def grouped_reducescatter(
 
 
 def reducescatter(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-    """Is grouped_reducescatter of one tensor."""
+    """Reduces a tensor over the ranks, and returns this rank's part of the result's rows."""
     return grouped_reducescatter([tensor], *args, **kwargs)[0]

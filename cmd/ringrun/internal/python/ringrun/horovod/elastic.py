@@ -40,7 +40,7 @@ def run(func: Callable[..., Any]) -> Callable[..., Any]:
             except Disagreement:
                 raise
             except HorovodInternalError as error:
-                note(f"{error}; this rank returns to its last commit")
+                note(f"{error}; this rank rolls back to its last commit")
                 forget_steps()
                 state.restore()
             except HostsUpdatedInterrupt:
@@ -56,7 +56,7 @@ def run(func: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class State:
-    """What all ranks have in common. Subclasses define save, restore and sync."""
+    """The training state that all ranks share. Subclasses define save, restore and sync."""
 
     def __init__(self, bcast_object: Any = broadcast_object, get_rank: Any = basics.rank) -> None:
         self._broadcast = bcast_object
@@ -67,12 +67,12 @@ class State:
         self._on_reset += callbacks
 
     def on_reset(self) -> None:
-        """Calls reset, and those functions."""
+        """Calls reset, and the registered reset callbacks."""
         for callback in (self.reset, *self._on_reset):
             callback()
 
     def commit(self) -> None:
-        """Keeps a copy of the state in memory, and admits the workers that wait."""
+        """Keeps a copy of the state in memory, and admits any workers that are waiting to join."""
         self.save()
         self.check_host_updates()
 
@@ -86,11 +86,11 @@ class State:
         raise NotImplementedError
 
     def restore(self) -> None:
-        """Returns to that copy."""
+        """Restores the state from the copy that save made."""
         raise NotImplementedError
 
     def sync(self) -> None:
-        """Takes the state of rank 0."""
+        """Replaces this rank's state with the state of rank 0."""
         raise NotImplementedError
 
     def reset(self) -> None:
@@ -141,7 +141,7 @@ class ElasticSampler(torch.utils.data.Sampler):
         self.load_state_dict({"epoch": epoch, "processed_num": 0})
 
     def record_batch(self, batch_idx: int, batch_size: int) -> None:
-        """Counts a batch of each rank."""
+        """Marks one batch of each rank as processed."""
         self.processed_num += self.num_replicas * batch_size
 
     def state_dict(self) -> dict[str, int]:
@@ -225,7 +225,7 @@ def get_handler_registry() -> list[tuple[Any, type[StateHandler]]]:
 
 
 def set_handler_registry(registry: list[tuple[Any, type[StateHandler]]]) -> None:
-    """Replaces these pairs."""
+    """Replaces the list of (class, StateHandler) pairs that TorchState uses."""
     _handlers[:] = registry
 
 

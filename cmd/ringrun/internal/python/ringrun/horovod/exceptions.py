@@ -14,7 +14,7 @@ class Disagreement(HorovodInternalError):
 
 
 class HostsUpdatedInterrupt(RuntimeError):
-    """Workers wait to join an elastic run."""
+    """Workers are waiting to join an elastic run."""
 
     def __init__(self, skip_sync: bool) -> None:
         super().__init__(skip_sync)

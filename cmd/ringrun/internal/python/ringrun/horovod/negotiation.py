@@ -95,7 +95,7 @@ class Negotiation:
     def _compare(self, wishes: dict[int, Wish]) -> str:
         (first_rank, first), *others = sorted(wishes.items())
         if len(wishes) < len(self._ranks) and first.kind not in ("allreduce", "barrier"):
-            return f"{first.describe()} needs all ranks, and some have called hvd.join, which stands in for allreduce only"
+            return f"{first.describe()} needs all ranks, but some have called hvd.join, which supports only allreduce"
 
         for rank, wish in others:
             for key, value in first.common.items():
@@ -113,6 +113,6 @@ class Negotiation:
 
         error = (
             f"the ranks call different collectives: {', and '.join(calls.values())}. "
-            "All must make the same calls, and one that runs out of data must call hvd.join()"
+            "All ranks must make the same calls, and a rank that runs out of data must call hvd.join()"
         )
         return [Decision(name, self._wishes.pop(name), error) for name in calls]

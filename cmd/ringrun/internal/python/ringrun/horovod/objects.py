@@ -56,7 +56,7 @@ def allgather_object(obj: Any, name: str | None = None) -> list[Any]:
 
 
 def broadcast_parameters(params: Any, root_rank: int) -> None:
-    """Replaces tensors by those of root_rank: those of a state_dict, of named_parameters, or of a list."""
+    """Overwrites tensors with their values on root_rank. It accepts a state_dict, named_parameters(), or a list."""
     entries = params.items() if isinstance(params, Mapping) else params
     named = [entry if isinstance(entry, tuple) else (None, entry) for entry in entries]
     for handle in [broadcast_async_(tensor, root_rank, name) for name, tensor in named]:
@@ -64,13 +64,13 @@ def broadcast_parameters(params: Any, root_rank: int) -> None:
 
 
 def broadcast_optimizer_state(optimizer: torch.optim.Optimizer, root_rank: int, model: Any = None) -> None:
-    """Gives an optimizer the state and the options that it has on root_rank.
+    """Copies an optimizer's state and options from root_rank to all ranks.
 
-    If it has no state there, all ranks first make a step with gradients of zero, as Horovod does. That counts for
-    Adam, and applies the weight decay once. model tells which of these gradients must be sparse.
+    If the optimizer has no state on root_rank, all ranks first take a step with zero gradients, as Horovod does. This
+    advances Adam's step counter, and applies the weight decay once. model determines which of these gradients are sparse.
     """
     if isinstance(optimizer, torch.optim.LBFGS):
-        raise ValueError("the state of LBFGS cannot be broadcast: take another optimizer")
+        raise ValueError("the state of LBFGS cannot be broadcast: use another optimizer")
     parameters = [p for group in optimizer.param_groups for p in group["params"]]
     if broadcast_object(not optimizer.state, root_rank, "optimizer is new"):
         _step_with_zeros(optimizer, parameters, model)

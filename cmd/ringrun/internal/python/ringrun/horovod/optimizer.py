@@ -102,7 +102,7 @@ class Gradients:
         self.passes[p] += 1
         if self.passes[p] > self.options.passes:
             raise AssertionError(
-                f"{self._names[p]} has got a gradient more than backward_passes_per_step={self.options.passes} times "
+                f"{self._names[p]} has received a gradient more than backward_passes_per_step={self.options.passes} times "
                 "since the last step(): raise that number to accumulate gradients"
             )
 
@@ -307,7 +307,8 @@ class _Distributed:
     def zero_grad(self, *args: Any, **kwargs: Any) -> None:
         if self._gradients.passes:
             raise AssertionError(
-                "optimizer.zero_grad() after backward(), while gradients are reduced: call step() or synchronize() first"
+                "optimizer.zero_grad() was called after backward(), while gradients are being reduced: "
+                "call step() or synchronize() first"
             )
         self._plain.zero_grad(self, *args, **kwargs)
 
@@ -329,19 +330,19 @@ def DistributedOptimizer(
     sparse_as_dense: bool = False,
     process_set: ProcessSet = global_process_set,
 ) -> Any:
-    """Returns an optimizer with the parameters and the state of another, whose step reduces the gradients first.
+    """Wraps an optimizer, so that step reduces the gradients over the ranks before it updates the parameters.
 
     Args:
-        optimizer: That other one.
+        optimizer: The optimizer to wrap. Its parameters and its state are kept.
         named_parameters: The names by which the ranks match their parameters; by default their positions.
-        compression: Converts the gradients for their way.
+        compression: How gradients are compressed for sending, such as hvd.Compression.fp16.
         backward_passes_per_step: How many passes add up their gradients before a step.
         op: The reduction.
         gradient_predivide_factor: The gradients are divided by this before a mean, and multiplied after it.
         num_groups: Has no effect, since the buckets are always fixed.
-        groups: Likewise.
-        sparse_as_dense: Whether sparse gradients travel as dense ones.
-        process_set: The ranks that reduce. On the others the optimizer works alone.
+        groups: Has no effect either.
+        sparse_as_dense: Whether sparse gradients are sent as dense tensors.
+        process_set: The ranks that reduce. On any other rank the optimizer uses only the local gradients.
 
     Raises:
         ValueError: If a parameter has no name or shares it, or the arguments do not fit together.
@@ -349,7 +350,7 @@ def DistributedOptimizer(
     if gradient_predivide_factor != 1 and op != Average:
         raise ValueError("gradient_predivide_factor needs op=hvd.Average")
     if backward_passes_per_step < 1:
-        raise ValueError(f"backward_passes_per_step is {backward_passes_per_step}: want at least 1")
+        raise ValueError(f"backward_passes_per_step is {backward_passes_per_step}: expected at least 1")
     named = None if named_parameters is None else list(named_parameters)
     names = _name_parameters(optimizer, named)
 

@@ -16,7 +16,7 @@ OP_NAMES = ("Average", "Sum", "Adasum", "Min", "Max", "Product")
 def describe(tensors: list[torch.Tensor], op: int, prescale: float, postscale: float) -> dict[str, Any]:
     """Returns what all ranks must agree on for a reduction."""
     if op not in range(len(OP_NAMES)):
-        raise ValueError(f"op is {op!r}: want one of hvd.{', hvd.'.join(OP_NAMES)}")
+        raise ValueError(f"op is {op!r}: expected one of hvd.{', hvd.'.join(OP_NAMES)}")
     return {**layout(tensors), "reduction operation": OP_NAMES[op], "scale factors": [float(prescale), float(postscale)]}
 
 

@@ -32,7 +32,7 @@ def _listed(given: Any) -> list[torch.Tensor]:
     """Returns the tensors of a collective, which has got one or a group of them."""
     tensors = [given] if isinstance(given, torch.Tensor) else list(given)
     if any(tensor.is_sparse for tensor in tensors):
-        raise ValueError("this collective takes no sparse tensor: use hvd.sparse_allreduce_async, or to_dense()")
+        raise ValueError("this collective does not support sparse tensors: use hvd.sparse_allreduce_async, or to_dense()")
     return tensors
 
 
@@ -50,7 +50,7 @@ def choose_op(average: bool | None, op: int | None) -> int:
     if average is None:
         return Average if op is None else op
     if op is not None:
-        raise ValueError("op replaces average: give only one of them")
+        raise ValueError("the argument op replaces the argument average: pass only one of them")
     warnings.warn("average is deprecated: write op=hvd.Average or op=hvd.Sum", DeprecationWarning, stacklevel=2)
     return Average if average else Sum
 
@@ -63,7 +63,7 @@ def start_allreduce(
     tensors = _listed(given)
     agreed = reductions.describe(tensors, op, *factors)
     if op == Adasum and team.group.size & (team.group.size - 1):
-        raise NotImplementedError(f"Adasum needs a power of 2 of ranks, not {team.group.size}")
+        raise NotImplementedError(f"Adasum needs the number of ranks to be a power of 2, not {team.group.size}")
 
     def start(group: Group, _: Wishes, may_block: bool) -> tuple[Operation, Any]:
         return reductions.start(group, tensors, agreed, may_block, bucket), _like(given, tensors)
@@ -80,22 +80,25 @@ def allreduce_async_(
     postscale_factor: float = 1.0,
     process_set: ProcessSet = global_process_set,
 ) -> int:
-    """Reduces a tensor over the ranks, by default to its mean. The factors apply before and after that."""
+    """Starts an in-place allreduce, by default a mean, and returns a handle for synchronize.
+
+    The tensor is multiplied by prescale_factor before the reduction, and by postscale_factor after it.
+    """
     return start_allreduce(tensor, name, choose_op(average, op), (prescale_factor, postscale_factor), process_set)
 
 
 def allreduce_async(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> int:
-    """Is allreduce_async_ of a copy."""
+    """Starts an allreduce into a new tensor, and returns a handle for synchronize."""
     return allreduce_async_(_copy(tensor), *args, **kwargs)
 
 
 def grouped_allreduce_async_(tensors: Tensors, *args: Any, **kwargs: Any) -> int:
-    """Is allreduce_async_ of several tensors at once."""
+    """Starts an in-place allreduce of several tensors, and returns a handle for synchronize."""
     return allreduce_async_(list(tensors), *args, **kwargs)
 
 
 def grouped_allreduce_async(tensors: Tensors, *args: Any, **kwargs: Any) -> int:
-    """Is allreduce_async of several tensors at once."""
+    """Starts an allreduce of several tensors into new tensors, and returns a handle for synchronize."""
     return allreduce_async(list(tensors), *args, **kwargs)
 
 
@@ -115,10 +118,10 @@ def sparse_allreduce_async(
 
 
 def allgather_async(tensor: torch.Tensor, name: str | None = None, process_set: ProcessSet = global_process_set) -> int:
-    """Concatenates the tensors of all ranks, whose first dimensions may differ."""
+    """Starts an allgather, and returns a handle for synchronize. The first dimension may differ between ranks."""
     tensors = _listed(tensor)
     if not all(each.dim() for each in tensors):
-        raise Disagreement("allgather of a scalar: give it a first dimension, by unsqueeze(0)")
+        raise Disagreement("allgather does not support a scalar: add a first dimension with unsqueeze(0)")
 
     def start(group: Group, wishes: Wishes, _: bool) -> tuple[Operation, Any]:
         operation = Operation(group, [])
@@ -133,14 +136,14 @@ def allgather_async(tensor: torch.Tensor, name: str | None = None, process_set: 
 
 
 def grouped_allgather_async(tensors: Tensors, *args: Any, **kwargs: Any) -> int:
-    """Is allgather_async of several tensors at once."""
+    """Starts an allgather of several tensors, and returns a handle for synchronize."""
     return allgather_async(list(tensors), *args, **kwargs)
 
 
 def broadcast_async_(
     tensor: torch.Tensor, root_rank: int, name: str | None = None, process_set: ProcessSet = global_process_set
 ) -> int:
-    """Replaces a tensor by that of root_rank, which counts among all ranks."""
+    """Starts an in-place broadcast, and returns a handle for synchronize. root_rank is a global rank."""
     team = team_of(process_set)
     if root_rank not in team.ranks:
         raise ValueError(f"invalid root rank {root_rank} for {process_set}")
@@ -152,14 +155,17 @@ def broadcast_async_(
 
 
 def broadcast_async(tensor: torch.Tensor, *args: Any, **kwargs: Any) -> int:
-    """Is broadcast_async_ of a copy."""
+    """Starts a broadcast into a new tensor, and returns a handle for synchronize."""
     return broadcast_async_(_copy(tensor), *args, **kwargs)
 
 
 def alltoall_async(
     tensor: torch.Tensor, splits: Any = None, name: str | None = None, process_set: ProcessSet = global_process_set
 ) -> int:
-    """Sends splits[r] rows to each rank r. The output has the rows from all ranks, and how many each has sent."""
+    """Starts sending splits[r] rows to each rank r, and returns a handle for synchronize.
+
+    The output has the received rows, and the number of rows from each rank.
+    """
     team = team_of(process_set)
     sent = _rows_to_send(tensor, splits, team.group.size)
 
@@ -178,12 +184,12 @@ def _rows_to_send(tensor: torch.Tensor, splits: Any, size: int) -> list[int]:
 
     if splits is None or not len(splits):
         if len(tensor) % size:
-            raise ValueError(f"alltoall cannot divide {len(tensor)} rows equally among {size} ranks: give splits")
+            raise ValueError(f"alltoall cannot divide {len(tensor)} rows equally among {size} ranks: pass splits=")
         return [len(tensor) // size] * size
 
     rows = list(map(int, splits))
     if len(rows) != size or min(rows) < 0 or sum(rows) > len(tensor):
-        raise ValueError(f"splits of alltoall are {rows}: want {size} numbers that add up to at most {len(tensor)}")
+        raise ValueError(f"splits of alltoall are {rows}: expected {size} numbers that add up to at most {len(tensor)}")
     return rows
 
 
@@ -195,13 +201,16 @@ def reducescatter_async(
     prescale_factor: float = 1.0,
     postscale_factor: float = 1.0,
 ) -> int:
-    """Reduces a tensor, and gives each rank a part of its rows. The first ranks get one more if they do not divide."""
+    """Starts a reducescatter, and returns a handle for synchronize.
+
+    If the rows do not divide evenly, each of the first ranks gets one extra row.
+    """
     totals = _listed(_copy(tensor))
     agreed = reductions.describe(totals, op, prescale_factor, postscale_factor)
     if op not in (Average, Sum):
         raise Disagreement("reducescatter takes op=hvd.Average or op=hvd.Sum")
     if not all(each.dim() for each in totals):
-        raise ValueError("reducescatter of a scalar: use allreduce")
+        raise ValueError("reducescatter does not support a scalar: use allreduce")
 
     def start(group: Group, _: Wishes, may_block: bool) -> tuple[Operation, Any]:
         parts = [total.tensor_split(group.size)[group.rank].data for total in totals]
@@ -211,17 +220,17 @@ def reducescatter_async(
 
 
 def grouped_reducescatter_async(tensors: Tensors, *args: Any, **kwargs: Any) -> int:
-    """Is reducescatter_async of several tensors at once."""
+    """Starts a reducescatter of several tensors, and returns a handle for synchronize."""
     return reducescatter_async(list(tensors), *args, **kwargs)
 
 
 def barrier(process_set: ProcessSet = global_process_set) -> None:
-    """Returns when all ranks have called it, and the collectives that they have asked for before have ended."""
+    """Waits until all ranks have called barrier, and the collectives that they started earlier have finished."""
     synchronize(engine().submit(team_of(process_set), "barrier", None, {}, lambda group, *_: (group.earlier(), None)))
 
 
 def join(device: int = -1) -> int:
-    """Contributes zeros to the allreduces of the other ranks until all have called it. Returns the last of them."""
+    """Contributes zeros to the other ranks' allreduces until all ranks have called join. Returns the last to do so."""
 
     def start(group: Group, wishes: Wishes, _: bool) -> tuple[Operation, Any]:
         return group.earlier(), list(wishes)[-1]

@@ -185,7 +185,7 @@ class ProcessGroup(dist.ProcessGroup):
     def _reduce(self, name: str, tensors: Tensors, options: Any, waits: bool, bucket: int = 0) -> Operation:
         op = _op_of(options)
         if len(tensors) > 1 and any(tensor.dtype != tensors[0].dtype for tensor in tensors):
-            raise Error(f"{script_line()}: the tensors of {name} must have one type")
+            raise Error(f"{script_line()}: the tensors of {name} must have the same dtype")
         if tensors[0].is_sparse and op == "SUM":
             return self._sum_sparse(name, tensors)
         if op != "AVG":

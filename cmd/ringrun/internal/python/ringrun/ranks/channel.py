@@ -116,7 +116,8 @@ class Regions:
 
         if self._top + size > self._total:
             raise Error(
-                f"the collectives in progress need more than {self._total >> 20} MiB: wait for some, or raise ulimit -v"
+                f"the collectives in progress need more than {self._total >> 20} MiB: "
+                "wait for some of them to finish, or raise ulimit -v"
             )
         self._top += size
         return self._top - size
@@ -203,7 +204,9 @@ class Channel:
 
     def _prepare(self) -> None:
         if os.getpid() != self.owner:
-            raise Error("a child of the script calls a collective: only the process that has joined the run can")
+            raise Error(
+                "a child process of the script calls a collective, but only the process that has joined the run may do so"
+            )
         self.before_request()
         self._threads.add(threading.get_ident())
 
@@ -266,7 +269,7 @@ class Channel:
             waited = time.monotonic() - began
             if waited > timeout:
                 call = requests[0].call.text.replace("\n", " at ")
-                self.timed_out = f"{call} has timed out after {timeout:g} s: another rank has not come to it"
+                self.timed_out = f"{call} has timed out after {timeout:g} s: another rank has not reached this call"
                 raise Error(self.timed_out)
 
             if may_tell and waited > LOOK_EVERY / 2 and len(self._threads) == 1:
@@ -299,7 +302,7 @@ class Channel:
         except ConnectionError:
             data = b""
         if not data:
-            raise Error(f"the ringrun process beside this script, {self.peer.pid}, has died")
+            raise Error(f"the ringrun process that communicates for this script (PID {self.peer.pid}) has died")
         return data
 
     def _read(self, flags: int) -> None:

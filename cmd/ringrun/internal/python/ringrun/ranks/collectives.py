@@ -94,7 +94,7 @@ class Memory:
 
     def _span_of(self, tensor: torch.Tensor) -> Span:
         if tensor.layout != torch.strided:
-            raise Error(f"{script_line()}: this collective takes no sparse tensor: call to_dense() first")
+            raise Error(f"{script_line()}: this collective does not support sparse tensors: call to_dense() first")
         if not (tensor.is_cpu and tensor.is_contiguous()) or tensor.is_conj() or tensor.is_neg():
             dense = tensor.detach().resolve_conj().resolve_neg().cpu().contiguous()
             self._copies.append((tensor, dense))
@@ -149,7 +149,9 @@ def sparse_tensor(places: torch.Tensor, values: torch.Tensor, shape: torch.Size)
     """Returns the tensor with a value at each row of places. These come from other ranks, and torch would trust them."""
     limits = places.new_tensor(shape[: places.shape[1]])
     if (places < 0).any() or (places >= limits).any():
-        raise Error(f"{script_line()}: another rank has a sparse tensor that does not fit into {tuple(shape)}")
+        raise Error(
+            f"{script_line()}: another rank has a sparse tensor whose indices do not fit into the shape {tuple(shape)}"
+        )
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Sparse invariant checks")
         return torch.sparse_coo_tensor(places.t(), values, shape)
@@ -190,7 +192,7 @@ class Group:
         if op != "SUM":
             name = f"{name} ({op})"
         if op[0] == "B" and (dtype.is_floating_point or dtype.is_complex):
-            raise Error(f"{script_line()}: cannot use ReduceOp.{op} with {dtype}, which is no integer")
+            raise Error(f"{script_line()}: cannot use ReduceOp.{op} with {dtype}, which is not an integer type")
         if dtype not in ELEMENTS or op not in OPS:
             return self._reduce_here(name, tensors, op)
 
@@ -243,8 +245,8 @@ class Group:
             counts = [counts[0] // self.size] * self.size
         if len(counts) != self.size or counts[self.rank] != tensor.numel() or any(o.dtype != tensor.dtype for o in outputs):
             raise Error(
-                f"{script_line()}: {name} of {tensor.numel()} {tensor.dtype} among {self.size} ranks does not fit into "
-                f"{[(output.numel(), output.dtype) for output in outputs]}"
+                f"{script_line()}: {name} of {tensor.numel()} {tensor.dtype} among {self.size} ranks does not fit into the "
+                f"outputs {[(output.numel(), output.dtype) for output in outputs]}"
             )
 
         source = Memory([tensor])
@@ -293,7 +295,7 @@ class Group:
         """Sends an input to each rank, and receives an output from each."""
         dtypes = {block.dtype for block in (*outputs, *inputs) if block is not None}
         if len(outputs) != self.size or len(inputs) != self.size or len(dtypes) != 1:
-            raise Error(f"{script_line()}: {name} needs one tensor for each of the {self.size} ranks, all of one type")
+            raise Error(f"{script_line()}: {name} needs one tensor for each of the {self.size} ranks, all of the same dtype")
 
         source = Memory(inputs)
         target = Memory(outputs)

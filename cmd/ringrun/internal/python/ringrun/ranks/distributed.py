@@ -81,16 +81,18 @@ def _is_for_the_run(asked: dict[str, Any]) -> bool:
     is_spawned = multiprocessing.parent_process() is not None
     if size != workers and workers == 1 and is_spawned:
         note_once(
-            "the script starts its own ranks, which use torch's backend. ringrun does not see them, and ends them "
-            "at -start-timeout: call the function of mp.spawn directly, with the rank in RANK"
+            "the script starts its own ranks, which use torch's backend. ringrun does not see them, and will stop them "
+            "after -start-timeout: instead of using mp.spawn, call its function directly with the rank from the "
+            "environment variable RANK"
         )
         os.environ["RINGRUN_JOINED"] = "1"
         return False
     if size != workers:
-        raise refusal(f"the script asks for {size} ranks, and the run has {workers}: start it with ringrun -n {size}")
+        raise refusal(f"the script asks for {size} ranks, but the run has {workers}: start it with ringrun -n {size}")
     if is_spawned and asked.get("rank", -1) not in (-1, int(os.environ["HOROVOD_RANK"])):
         raise refusal(
-            "each worker starts ranks of its own, as by mp.spawn: call the function directly, with the rank in RANK"
+            "each worker starts ranks of its own, for example with mp.spawn: "
+            "call the training function directly with the rank from the environment variable RANK"
         )
     return True
 
@@ -104,7 +106,7 @@ def _is_replaced(backend: str | None) -> bool:
     if names & {"nccl", "undefined"} and _has_nccl():
         return False
     if names == {"nccl"}:
-        note_once("there is no nccl with a GPU here, so the collectives use ringrun's links")
+        note_once("nccl or a GPU is not available here, so the collectives use ringrun's backend")
     return names <= {"gloo", "mpi", "nccl", "undefined", NAME}
 
 
@@ -122,7 +124,7 @@ def _patch_torch() -> None:
             return plain_helper(size, rank, ranks, backend, *args, **kwargs)
         if sys._getframe(1).f_locals.get("use_local_synchronization") and size < run.join().place.size:
             raise refusal(
-                "all ranks must call new_group, also those outside of the group: leave use_local_synchronization out"
+                "all ranks must call new_group, including ranks outside the group: remove use_local_synchronization"
             )
 
         is_default = not dist.is_initialized()

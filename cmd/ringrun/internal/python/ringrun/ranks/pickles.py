@@ -70,8 +70,9 @@ def repeatable(pickler: Any) -> Any:
 def refused(what: str) -> Error:
     """Returns the error for an object that may run code."""
     return refusal(
-        f"{what} is refused: this run has a guest, and unpickling that could run the guest's code on this host. Send "
-        "tensors, arrays, numbers, strings, lists and dicts; or, if you trust the guest, invite it by ringrun ticket -owner"
+        f"{what} is refused: this run has a guest, and unpickling it could run the guest's code on this host. Send "
+        "tensors, arrays, numbers, strings, lists and dicts; or, if you trust the guest, invite it with ringrun ticket "
+        "-owner"
     )
 
 

@@ -48,7 +48,9 @@ def join(rank: int | None = None) -> Run:
     global _run
     if _run is None:
         if "RINGRUN_JOINED" in os.environ:
-            raise refusal("this worker is in the run already, by ringrun.join or by its parent process: join only once")
+            raise refusal(
+                "this worker has already joined the run, through ringrun.join or in its parent process: join only once"
+            )
         _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank)
     return _run
 

@@ -48,4 +48,7 @@ def protect(channel: Channel, rank: int) -> None:
     elif VARIABLE in os.environ:
         from ..errors import note
 
-        note(f"rank {rank} cannot be recovered, since another Python has started it: give ringrun the script itself")
+        note(
+            f"rank {rank} cannot be recovered, since another Python process has started it: "
+            "start the training script directly with ringrun"
+        )

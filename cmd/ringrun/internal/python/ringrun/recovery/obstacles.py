@@ -56,7 +56,7 @@ class Threads:
             writer.start()
 
         for name in self.sleepers:
-            note_aside(f"the thread {name!r} was asleep, and does not go on in the spare")
+            note_aside(f"the thread {name!r} was asleep, and does not continue in the spare process that replaces this rank")
 
 
 class Obstacles:
@@ -82,15 +82,18 @@ class Obstacles:
                 self._has_old_openmp = True
 
         if self._has_old_openmp and torch.get_num_threads() > 1:
-            note("with -recover this torch computes in one thread, as under torchrun: its OpenMP is too old to be forked")
+            note(
+                "with -recover this build of torch computes in one thread, as under torchrun: "
+                "its OpenMP library is too old to survive a fork"
+            )
             torch.set_num_threads(1)
 
     def check(self, own_children: set[int]) -> Threads:
         """Raises an Obstacle, or makes the process ready for a fork."""
         if torch.cuda.is_initialized():
-            raise Obstacle("it uses a GPU, whose memory a fork does not have")
+            raise Obstacle("it uses a GPU, and a fork does not copy GPU memory")
         if self._has_old_openmp and torch.get_num_threads() > 1:
-            raise Obstacle("its OpenMP is too old to be forked: leave torch.set_num_threads out")
+            raise Obstacle("its OpenMP library is too old to survive a fork: remove the call of torch.set_num_threads")
         threads = check_threads()
         self._check_children(own_children)
         self._check_mappings()
@@ -104,7 +107,7 @@ class Obstacles:
 
     def _check_children(self, own: set[int]) -> None:
         if any(child.pid not in own for child in multiprocessing.active_children()):
-            raise Obstacle("it has processes of multiprocessing, other than the forked workers of a DataLoader")
+            raise Obstacle("it has child processes from multiprocessing, other than the forked workers of a DataLoader")
         if not self.may_have_children:
             return
 
@@ -119,7 +122,7 @@ class Obstacles:
         for line in _mappings().splitlines():
             shared = b"s " in line[:40] and SHARED_MAPPING.match(line)
             if shared and int(shared[1], 16) not in self._own_mappings and not shared[2].startswith(STATELESS):
-                raise Obstacle(f"it can write to {os.fsdecode(shared[2])} in shared memory, of which a fork keeps no copy")
+                raise Obstacle(f"it can write to {os.fsdecode(shared[2])} in shared memory, which a fork does not copy")
 
 
 def check_threads() -> Threads:
@@ -135,7 +138,7 @@ def check_threads() -> Threads:
         elif isinstance(thread, threading.Timer) or (thread.daemon and _is_asleep(thread)):
             found.sleepers.append(thread.name)
         else:
-            raise Obstacle(f"it has the thread {thread.name!r}, and a fork has no threads")
+            raise Obstacle(f"it has the thread {thread.name!r}, and a fork does not copy threads")
     return found
 
 
@@ -148,7 +151,7 @@ def _check_child(pid: str) -> None:
     with open(f"/proc/{pid}/cmdline", errors="replace") as file:
         command = file.read().replace("\0", " ").strip()
     if "multiprocessing.resource_tracker" not in command:
-        raise Obstacle(f"it has the child process {pid} ({command[:80]}), of which a fork has no copy")
+        raise Obstacle(f"it has the child process {pid} ({command[:80]}), which a fork does not copy")
 
 
 def _mappings() -> bytes:

@@ -108,7 +108,8 @@ class Spares:
 
         if self._forking_time > max(TELL_AFTER, (time.monotonic() - self._began) / 4):
             note_once(
-                "with -recover each change to a file costs a fork, and this script makes many: append, or keep the file open"
+                "with -recover each change to a file costs a fork, and this script makes many changes: "
+                "append to the file, or keep it open"
             )
 
     def _before_command(self, what: str) -> None:
@@ -138,7 +139,10 @@ class Spares:
         self._due_at = now + LEAST_AGE
 
         if not self._spare and now - self._forked_at > TELL_AFTER:
-            note_once(f"rank {self._rank} has no spare, so its death would restart all ranks: {obstacle}", topic="spare")
+            note_once(
+                f"rank {self._rank} has no spare process to replace it, so its death would restart all ranks: {obstacle}",
+                topic="spare",
+            )
 
     def _fork(self, undo: Callable[[], None]) -> bool:
         """Forks a spare. In that, it returns True when it has taken over."""
@@ -208,7 +212,7 @@ class Spares:
         self._woken_at = time.monotonic()
         age = self._woken_at - forked_at
         news = (
-            f"rank {self._rank} was killed by {cause}; its spare, process {os.getpid()}, goes on from step "
+            f"rank {self._rank} was killed by {cause}; its spare, process {os.getpid()}, continues from step "
             f"{self._channel.steps} while the others wait"
         )
         try:
@@ -235,7 +239,10 @@ class Spares:
             if self._channel.sent > self._replayed + 1:
                 return
             if not self._channel.open and time.process_time() - before < 0.01:
-                self._give_up(f"its spare has done nothing for {patience:.0f}s, and may wait for a thread that a fork lacks")
+                self._give_up(
+                    f"its spare process has made no progress for {patience:.0f}s, and may be waiting for a thread that the "
+                    "fork did not copy"
+                )
 
     def _give_up(self, why: str) -> NoReturn:
         self._replace(0)
