@@ -77,7 +77,7 @@ func readModelFile(path string) (*modelFile, error) {
 		o.pruned = o.pruned || t.Form.Keep > 0
 	}
 	if err := o.parseAlphabet(f.Metadata()[alphabetKey]); err != nil {
-		return nil, fmt.Errorf("%s: %w; want a file that charlm -save has written", path, err)
+		return nil, fmt.Errorf("%s: %w; expected a file written by charlm -save", path, err)
 	}
 	table, hidden := shapeIn(shapes, "embedding"), shapeIn(shapes, "hidden")
 	if len(table) != 2 || len(hidden) != 2 || table[1] == 0 || hidden[1]%table[1] != 0 || table[0] != len(o.alphabet)+1 {
@@ -105,7 +105,7 @@ func (o *modelFile) parseAlphabet(text string) error {
 	}
 	for _, n := range numbers {
 		if n < 0 || n > math.MaxUint8 || slices.Contains(o.alphabet, byte(n)) {
-			return fmt.Errorf("its %s has %d twice, or where a byte should be", alphabetKey, n)
+			return fmt.Errorf("its %s contains %d, which is a duplicate or is not a byte value", alphabetKey, n)
 		}
 		o.alphabet = append(o.alphabet, byte(n))
 	}
@@ -163,7 +163,7 @@ func (s settings) continueText(m *model, known *text, chars []byte, rng *rand.Ra
 // printLoss prints the model's loss on a text, in bits per character.
 func (s settings) printLoss(m *model, known *text, path string, chars []byte, out io.Writer) error {
 	if len(chars) <= s.shape.context {
-		return fmt.Errorf("%s has %d characters, and the model predicts one from the %d before it", path, len(chars), s.shape.context)
+		return fmt.Errorf("%s has %d characters, which is too short: the model predicts each character from the %d before it", path, len(chars), s.shape.context)
 	}
 	bits, err := m.bits(context.Background(), nil, known.encode(chars))
 	if err == nil && example.Finite(bits) == nil {

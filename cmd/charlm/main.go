@@ -105,22 +105,22 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f := usage.NewFlagSet("charlm")
 	f.SetOutput(stderr)
 	f.Uint64Var(&s.steps, "steps", 4000, "train for `N` steps")
-	f.IntVar(&s.batch, "batch", 128, "predict `N` characters in a step, over all peers")
-	f.IntVar(&s.shard, "shard", 0, "`N` characters in a pass (default: a quarter of the batch)")
-	f.IntVar(&s.stages, "stages", 0, "cut the model into `N` stages of a pipeline; a shard is a micro-batch")
-	f.Float64Var(&s.lr, "lr", 0.003, "the largest learning `RATE` of AdamW, with warm-up and cosine decay")
+	f.IntVar(&s.batch, "batch", 128, "global batch size: all peers together predict `N` characters in a step")
+	f.IntVar(&s.shard, "shard", 0, "compute `N` characters in each forward and backward pass (default: a quarter of the batch)")
+	f.IntVar(&s.stages, "stages", 0, "split the model into `N` pipeline stages; -shard is then the micro-batch size")
+	f.Float64Var(&s.lr, "lr", 0.003, "the peak learning `RATE` of AdamW, with warm-up and cosine decay")
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights and of the order of samples")
-	f.StringVar(&s.text, "text", "", "`PATH` of a file or folder to learn; of a folder the Go files, else all texts (default: Go's standard library)")
+	f.StringVar(&s.text, "text", "", "`PATH` of a file or directory to train on; a directory's Go files are used, or all its text files if it has none (default: Go's standard library)")
 	f.StringVar(&s.decoder.encoding, "encoding", "", "`NAME` of the texts' encoding, such as koi8-r (default: UTF-8, UTF-16 or Windows-1252)")
-	f.IntVar(&s.bytes, "bytes", 1<<20, "learn at most `N` bytes; the text after them is the test")
+	f.IntVar(&s.bytes, "bytes", 1<<20, "train on at most `N` bytes; the text after them is the test set")
 	f.IntVar(&s.sample, "sample", 0, "generate `N` characters at the end; with -predict, after each text")
 	f.StringVar(&s.Save, "save", "", "write the model to this safetensors `FILE`")
-	f.StringVar(&s.Load, "load", "", "begin with this `FILE` of -save")
+	f.StringVar(&s.Load, "load", "", "start from the model in this `FILE`, written by -save")
 	f.BoolVar(&s.Predict, "predict", false, "print the bits per character that the model of -load needs for the files")
 	f.StringVar(&s.course, "course", "", "write the learning curve to this `FILE`, one JSON object a second")
 	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
 	f.IntVar(&s.delay, "delay", 0, "overlap the all-reduce with the last `N` steps of a round")
-	f.BoolVar(&s.average, "average", false, "end a round with the mean of the weights, without momentum")
+	f.BoolVar(&s.average, "average", false, "end each round of local steps by averaging the weights, without momentum")
 	f.IntVar(&s.shape.context, "context", 8, "predict from the last `N` characters")
 	f.IntVar(&s.shape.embedding, "embedding", 16, "`WIDTH` of a character's embedding")
 	f.IntVar(&s.shape.hidden, "hidden", 256, "`WIDTH` of a hidden layer")
@@ -132,7 +132,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	s := settings{decoder: decoder{notes: stderr}}
 	f := s.flags(stderr)
-	err := s.Parse(f, args, "give those with text to read: charlm -load m.safetensors -predict main.go")
+	err := s.Parse(f, args, "name the text files to evaluate, as in charlm -load m.safetensors -predict main.go")
 	if err != nil {
 		return settings{}, err
 	}
@@ -174,7 +174,7 @@ func (s settings) validate() error {
 	case s.steps == 0:
 		return errors.New("-steps 0, want at least 1")
 	case s.stages > 0 && s.batch > maxMicroBatches*s.shard:
-		return fmt.Errorf("-batch %d in shards of %d: with -stages, want at most %d shards", s.batch, s.shard, maxMicroBatches)
+		return fmt.Errorf("-batch %d in shards of %d: -stages supports at most %d shards", s.batch, s.shard, maxMicroBatches)
 	case s.stages > 0 && s.loaded != nil && s.loaded.pruned:
 		return fmt.Errorf("%s is pruned, and -stages would not keep its zeros: train it without -stages", s.Load)
 	case !(s.lr > 0):

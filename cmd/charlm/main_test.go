@@ -26,12 +26,12 @@ func TestSettingsAreChecked(t *testing.T) {
 		"-context 0":        "-context 0, want 1",
 		"-context 1024 -embedding 4096 -hidden 65536": "million weights take",
 		"-stages 3":               "-stages 3, want 0 to 2",
-		"-stages 2 -local 5":      "leave out -local",
+		"-stages 2 -local 5":      "remove -local",
 		"-steps 0":                "-steps 0, want at least 1",
 		"-lr NaN":                 "-lr NaN, want more than 0",
 		"somewhere":               `unexpected argument "somewhere"`,
 		"-text /does/not/be":      "/does/not/be: no such file",
-		"-text reference_test.go": "bytes of text, want 2048 or more",
+		"-text reference_test.go": "bytes of text, but at least 2048 are needed",
 		"-sample -1 -hidden 9":    "-sample -1",
 	} {
 		err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard)

@@ -86,11 +86,11 @@ func TestFilesAreChecked(t *testing.T) {
 		"-predict " + text:             "-predict needs -load",
 		"-form i8":                     "-form i8 needs -save",
 		"-load " + text:                "this is no safetensors file",
-		"-load " + file(""):            "its metadata has no alphabet; want a file that charlm -save has written",
-		"-load " + file("[7,7]"):       "its alphabet has 7 twice",
+		"-load " + file(""):            "its metadata has no alphabet; expected a file written by charlm -save",
+		"-load " + file("[7,7]"):       "its alphabet contains 7, which is a duplicate",
 		"-load " + file("[7]"):         "has an embedding [] and a hidden layer [] for 1 characters",
 		"-load " + path + " -hidden 9": "-hidden 9, but the model of -load has 8",
-		"-load " + path + " -predict " + write(t, "tiny", []byte("if")): "tiny has 2 characters, and the model predicts one from the 8 before it",
+		"-load " + path + " -predict " + write(t, "tiny", []byte("if")): "tiny has 2 characters, which is too short: the model predicts each character from the 8 before it",
 	} {
 		err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard)
 		if err == nil || !strings.Contains(err.Error(), want) {

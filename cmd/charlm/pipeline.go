@@ -90,7 +90,7 @@ func newPipeline(m *model, s settings, data *text) *pipeline {
 func (t *trained) pipelined(ctx context.Context, s settings, data *text) error {
 	g, p, solver, passes := t.Group, newPipeline(t.model, s, data), s.solver(t.Group.LearningRateScale), 0.0
 	if s.local > 1 || g.Local() > 1 || !g.Choice().Exact() {
-		return errors.New("-stages sums exact gradients in every step: leave out -local and -codec")
+		return errors.New("-stages sums exact gradients in every step: remove -local and -codec")
 	}
 	defer p.closeParts()
 	t.Bridge.Solver(solver)

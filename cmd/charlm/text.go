@@ -55,7 +55,7 @@ func load(ctx context.Context, s settings) (*text, error) {
 		learn = len(chars) - max(minTest, len(chars)/10)
 	}
 	if learn < minLearn {
-		return nil, fmt.Errorf("%s has %d bytes of text, want %d or more", path, len(chars), minLearn+minTest)
+		return nil, fmt.Errorf("%s has %d bytes of text, but at least %d are needed", path, len(chars), minLearn+minTest)
 	}
 	t, err := newText(chars, learn, alphabet)
 	if err == nil {
@@ -83,14 +83,14 @@ func (t *text) symbols() int { return len(t.alphabet) + 1 }
 // that of a loaded model, or nil to derive it from the training part.
 func newText(chars []byte, learn int, alphabet []byte) (*text, error) {
 	if len(chars) < learn+minTest {
-		return nil, fmt.Errorf("a text of %d bytes, want %d to learn and %d to test with; see -bytes", len(chars), learn, minTest)
+		return nil, fmt.Errorf("the text has %d bytes, but needs %d for training and %d for testing; see -bytes", len(chars), learn, minTest)
 	}
 	t := &text{sum: crc32.ChecksumIEEE(chars[:learn]), alphabet: alphabet, learned: chars[:learn]}
 	if alphabet == nil {
 		t.alphabet = alphabetOf(chars[:learn])
 	}
 	if len(t.alphabet) >= 255 { // 255 is all: reading has turned \r into \n
-		return nil, errors.New("the text has all 256 bytes: it is not a text")
+		return nil, errors.New("the input contains all 256 byte values, so it is not a text file")
 	}
 	encoded := t.encode(chars)
 	t.train, t.test = encoded[:learn], encoded[learn:]
@@ -150,7 +150,7 @@ func goRoot(ctx context.Context) (string, error) {
 	out, err := exec.CommandContext(ctx, "go", "env", "GOROOT").Output()
 	root := strings.TrimSpace(string(out))
 	if err != nil || root == "" {
-		return "", fmt.Errorf("go env GOROOT: %w; is Go installed here? -text takes any other text", err)
+		return "", fmt.Errorf("go env GOROOT: %w; is Go installed here? Use -text to train on something other than Go's standard library", err)
 	}
 	return root, nil
 }
@@ -224,7 +224,7 @@ func readHead(path string, limit int) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, int64(limit)))
 }
 
-var errNoText = errors.New("this is no text")
+var errNoText = errors.New("not a text file")
 
 // A decoder reads text files as UTF-8.
 type decoder struct {
@@ -304,7 +304,7 @@ func (d *decoder) western(path string, b []byte) ([]byte, error) {
 			}
 			if words++; oddWord.Match(word) {
 				if odd++; odd == 1 {
-					first = fmt.Sprintf("line %d is not UTF-8, and in Windows-1252 it would have %.20q", n, word)
+					first = fmt.Sprintf("line %d is not UTF-8, and in Windows-1252 it would contain the unlikely word %.20q", n, word)
 				}
 			}
 		}
@@ -313,7 +313,7 @@ func (d *decoder) western(path string, b []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %s: name its encoding with -encoding, such as windows-1251, koi8-r, shift_jis, gbk, cp850, macintosh or windows-1252", path, first)
 	}
 	if d.notes != nil {
-		fmt.Fprintf(d.notes, "%s is not UTF-8, and is read as Windows-1252; -encoding names another\n", path)
+		fmt.Fprintf(d.notes, "%s is not UTF-8, and is read as Windows-1252; use -encoding to choose another encoding\n", path)
 		d.notes = nil
 	}
 	return b, nil

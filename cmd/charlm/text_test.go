@@ -32,7 +32,7 @@ func TestText(t *testing.T) {
 	if data.sum == mustText(t, chars[1:], 1000).sum {
 		t.Error("two texts have one sum")
 	}
-	for want, chars := range map[string][]byte{"a text of 1500 bytes": chars[:1500], "all 256 bytes": allBytes()} {
+	for want, chars := range map[string][]byte{"the text has 1500 bytes": chars[:1500], "all 256 byte values": allBytes()} {
 		if _, err := newText(chars, 1000, nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want it to say %q", err, want)
 		}
@@ -95,7 +95,7 @@ func TestReadEncodings(t *testing.T) {
 	if got, err := new(decoder).read(dir, 1000); err != nil || string(got) != strings.Repeat(text, 3) {
 		t.Errorf("read %q, error %v, want three times %q", got, err, text)
 	}
-	if _, err := new(decoder).read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "e.png: this is no text") {
+	if _, err := new(decoder).read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "e.png: not a text file") {
 		t.Errorf("of a picture: error %v", err)
 	}
 }
@@ -158,7 +158,7 @@ func TestUnknownEncodings(t *testing.T) {
 func TestShortText(t *testing.T) {
 	for size, want := range map[int]int{30_000: 27_000, 4_000: 4_000 - minTest, 2_000: 0} {
 		got, err := load(t.Context(), settings{text: write(t, "short", bytes.Repeat([]byte("ab"), size/2)), bytes: 1 << 20})
-		if want == 0 && (err == nil || !strings.Contains(err.Error(), "short has 2000 bytes of text, want 2048")) || want > 0 && (err != nil || len(got.train) != want) {
+		if want == 0 && (err == nil || !strings.Contains(err.Error(), "short has 2000 bytes of text, but at least 2048")) || want > 0 && (err != nil || len(got.train) != want) {
 			t.Errorf("%d bytes: error %v, want %d to learn", size, err, want)
 		}
 	}

@@ -32,14 +32,14 @@ func (p *program) sweepCommand(name string) *cli.Command {
 	return &cli.Command{
 		Name:  name,
 		Usage: "time " + name + " over a list of sizes",
-		Description: "Every size is checked against known results before it is timed; a wrong one\n" +
-			"makes the exit status 1. The columns are those of nccl-tests; the range is that\n" +
-			"of the rounds, cpu is the processor time of all peers per GB of vector. A size is\n" +
-			"that of the whole vector: what a peer has at the end of allreduce, allgather\n" +
-			"and broadcast, what it gives to reducescatter and alltoall.",
+		Description: "Each size is checked against known results before it is timed; a wrong result makes\n" +
+			"the exit status 1. The columns follow nccl-tests. In addition, range is the spread\n" +
+			"over the rounds, and cpu is the CPU time of all peers per GB of vector. A size\n" +
+			"refers to the whole vector: a peer's output of allreduce, allgather and broadcast,\n" +
+			"or its input to reducescatter and alltoall.",
 		Flags: cmdline.Flags(append(s.settings(),
 			settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
-				Help: "of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct"},
+				Help: "the algorithm of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct"},
 			s.plotFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
 	}
@@ -56,15 +56,15 @@ type sweep struct {
 func (s *sweep) settings() settings.Table {
 	return append(settings.Table{
 		{At: &s.n, Flag: "n", Default: "2", Min: "1", Max: fmt.Sprint(maxPeers), Help: "number of peers"},
-		{At: new(string), Flag: "sizes", Default: "4,1K,64K,1M,16M,64M", Read: list(&s.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
+		{At: new(string), Flag: "sizes", Default: "4,1K,64K,1M,16M,64M", Read: list(&s.Sizes, bench.ParseSize), Help: "vector sizes in bytes"},
 		{At: new(string), Flag: "type", Default: "float32", Read: cmdline.As(&s.Type, oneOf(allreduce.Types()...)),
 			Help: "float16 to float64, bfloat16, int8 to int64, or uint8 to uint64"},
 		{At: new(string), Flag: "op", Default: "sum", Help: "sum, mean, min, max, product; for integers also and, or",
 			Read: cmdline.As(&s.Op, oneOf(allreduce.Sum, allreduce.Mean, allreduce.Min, allreduce.Max, allreduce.Product, allreduce.And, allreduce.Or))},
-		{At: &s.MinTime, Flag: "min-time", Default: "500ms", Min: "1us", Help: "length of a round"},
+		{At: &s.MinTime, Flag: "min-time", Default: "500ms", Min: "1us", Help: "duration of each round of measurement"},
 		{At: &s.memory, Flag: "memory", Default: "heap", Words: []string{"heap", "arena"},
-			Help: "where vectors are: `WORDS`; the second is the shared memory of Group.Alloc"},
-		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which other programs used more than `X` processors"},
+			Help: "where vectors are allocated: `WORDS`; the second is the shared memory of Group.Alloc"},
+		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which other programs used more than `X` CPUs"},
 	}, s.measureFlags()...)
 }
 
@@ -96,9 +96,9 @@ func (s *sweep) check() error {
 	s.Transport, s.Codec, s.Rounds, s.Arena = s.peer.Transport, s.peer.Codec, s.rounds, s.memory == "arena"
 	switch {
 	case (s.Op == allreduce.And || s.Op == allreduce.Or) && strings.Contains(s.Type.String(), "float"):
-		return fmt.Errorf("-op: %v is for integers, and -type is %v", s.Op, s.Type)
+		return fmt.Errorf("-op: %v is for integers, but -type is %v", s.Op, s.Type)
 	case s.Algorithm != allreduce.Auto && s.Collective != "allreduce":
-		return errors.New("-algorithm: only allreduce has a choice")
+		return errors.New("-algorithm: only allreduce has a choice of algorithms")
 	}
 	if err := checkSizes(s.Sizes, s.Type); err != nil {
 		return err
@@ -113,13 +113,14 @@ func (p *program) selectCommand() *cli.Command {
 	f, t := new(common), new(bench.Contest)
 	return &cli.Command{
 		Name:  "select",
-		Usage: "time an all-reduce by every algorithm, and by the chosen one",
-		Description: "The algorithms take turns. Choice is what the peers choose by what they measured\n" +
-			"when they came together; ratio is its time over that of the best.",
+		Usage: "time every all-reduce algorithm, and the automatic choice",
+		Description: "The algorithms are measured in turns. The column choice is the algorithm that the\n" +
+			"peers select from their measurements at startup; ratio is its time divided by the\n" +
+			"time of the fastest algorithm.",
 		Flags: cmdline.Flags(append(settings.Table{
 			f.peersFlag("4", "number of peers"),
-			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "bytes of the vectors"},
-			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "length of an algorithm's turn"},
+			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "vector sizes in bytes"},
+			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "how long each algorithm runs in a round"},
 		}, f.measureFlags()...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
 	}
@@ -134,7 +135,7 @@ func (p *program) selection(ctx context.Context, f *common, t *bench.Contest) er
 		return err
 	}
 	if f.peer.Codec != "raw" {
-		return fmt.Errorf("-codec: with %s there is only the ring", f.peer.Codec)
+		return fmt.Errorf("-codec: %s supports only the ring algorithm, so there is nothing to compare", f.peer.Codec)
 	}
 	for _, n := range f.peers {
 		if !f.json {
@@ -154,11 +155,12 @@ func (p *program) kernelsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "kernels",
 		Usage: "time the inner loops: additions, conversions, copies",
-		Description: "GB/s of one vector, and of all memory that is read and written for it, on one\n" +
-			"core, for each level of instructions that this processor has. The ratios compare\n" +
-			"that traffic with Go's copy, and with the most that any loop has reached.",
+		Description: "Each kernel runs on one core, with each instruction set that this CPU supports.\n" +
+			"Throughput is given in GB/s of one vector, and in GB/s of all memory that the kernel\n" +
+			"reads and writes. The ratios compare this memory traffic with Go's copy, and with\n" +
+			"the highest traffic that any kernel has reached.",
 		Flags: cmdline.Flags(settings.Table{
-			{At: new(string), Flag: "sizes", Default: "64K,64M", Read: sorted(&k.Sizes, parseKernelSize), Help: "bytes of the vectors"},
+			{At: new(string), Flag: "sizes", Default: "64K,64M", Read: sorted(&k.Sizes, parseKernelSize), Help: "vector sizes in bytes"},
 			{At: new(string), Flag: "only", Read: cmdline.As(&k.Only, regexp.Compile), Help: "measure the kernels that match this `REGEXP`, and copy"},
 			f.roundsFlag("5"),
 			{At: &k.MinTime, Flag: "min-time", Default: "10ms", Min: "1us", Help: "time for one kernel in a round"},
@@ -204,8 +206,8 @@ func (p *program) matrixCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "matrix",
 		Usage: "measure the links between all pairs of peers",
-		Description: "Pairs take turns, each over a link of its own. At the end stands the order in\n" +
-			"which a ring of these peers would be fastest.",
+		Description: "The pairs are measured one after another, each over its own link. The output ends\n" +
+			"with the order of peers that would make the fastest ring.",
 		Flags:  cmdline.Flags(append(settings.Table{f.peersFlag("4", "number of peers"), f.jsonFlag()}, f.linkFlags()...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.matrix(ctx, f) },
 	}
@@ -215,7 +217,7 @@ func (p *program) matrix(ctx context.Context, f *common) error {
 	f.peer.Codec = "raw"
 	for _, n := range f.peers {
 		if n > maxMatrix {
-			return fmt.Errorf("-n: %d, want at most %d: each pair has a group of its own", n, maxMatrix)
+			return fmt.Errorf("-n: %d, want at most %d: each pair of peers needs a separate group", n, maxMatrix)
 		}
 		err := p.launch(ctx, n, *f, bench.Job{Matrix: &bench.Matrix{}}, func(r bench.Result) { p.row(f.json, r.Matrix, r.Matrix.Write) })
 		if err != nil {

@@ -43,12 +43,12 @@ type description struct {
 func scenarios() []string { return slices.Sorted(maps.Keys(sim.Scenarios)) }
 
 func clusterHelp() string {
-	text := "The cluster is a -scenario, which other options change:\n"
+	text := "-scenario selects a predefined cluster, which the other options modify:\n"
 	for _, name := range scenarios() {
 		text += fmt.Sprintf("  %-11s%s\n", name, strings.Replace(sim.Scenarios[name], " jitter", "\n             jitter", 1))
 	}
-	return text + "Or a -cluster file has a line for each kind of peers, with their number and the\n" +
-		"options in which they differ. A line with uplink or rtt is a site of its own:\n" +
+	return text + "Alternatively, a -cluster file has a line for each kind of peer, with a count and\n" +
+		"the options that differ. A line with uplink or rtt describes a separate site:\n" +
 		"  6 rate=10Gbit\n" +
 		"  2 speed=0.5 uplink=100Mbit rtt=40ms deaths=2m"
 }
@@ -59,10 +59,10 @@ func (d *description) flags(n settings.Setting, own ...settings.Setting) []cli.F
 		{At: &d.scenario, Flag: "scenario", Default: "lan", Words: scenarios(), Help: "the `KIND` of cluster"},
 		{At: &d.file, Flag: "cluster", Path: true, Help: "read the peers from this `FILE`"},
 	}, new(sim.Group).Settings()...)), settings.About("Model", settings.Table{
-		{At: &d.model, Flag: "model", Default: "resnet50", Words: bench.Models(), Help: "the `MODEL` whose layers, size and time count"},
-		{At: new(string), Flag: "params", Read: cmdline.As(&d.params, input.Count), Help: "scale it to `N` parameters"},
-		{At: &d.compute, Flag: "compute", Min: "1ms", Max: "1h", Help: "let its pass take this `TIME`"},
-	}), settings.Table{{At: &d.seed, Flag: "seed", Default: "1", Help: "the seed of all that is random"}, d.jsonFlag(), d.plotFlag()}))
+		{At: &d.model, Flag: "model", Default: "resnet50", Words: bench.Models(), Help: "the `MODEL` whose layers, size and compute time are simulated"},
+		{At: new(string), Flag: "params", Read: cmdline.As(&d.params, input.Count), Help: "scale the model to `N` parameters"},
+		{At: &d.compute, Flag: "compute", Min: "1ms", Max: "1h", Help: "the `TIME` of the model's forward and backward pass"},
+	}), settings.Table{{At: &d.seed, Flag: "seed", Default: "1", Help: "the seed of all random choices"}, d.jsonFlag(), d.plotFlag()}))
 }
 
 // clusters returns the cluster of the file, or one for each number of peers.
@@ -84,7 +84,7 @@ func (d *description) clusters(c *cli.Command, least, most int) (all []*sim.Clus
 	}
 	if d.file != "" {
 		if c.IsSet("n") {
-			return nil, errors.New("-n and -cluster both say how many peers there are: give one of them")
+			return nil, errors.New("-n and -cluster both set the number of peers: give only one of them")
 		}
 		groups, err := sim.ReadGroups(d.file, base, least, most)
 		if each = [][]sim.Group{groups}; err != nil {
@@ -129,12 +129,13 @@ func methodsCommand(p *program) *cli.Command {
 	return &cli.Command{
 		Name:  "methods",
 		Usage: "compare how the methods of distributed training learn on your cluster",
-		Description: "A small perceptron really trains by each method, for the same simulated time. Its\n" +
-			"passes take as long, and its messages are as large, as those of -model. Encoding\n" +
-			"takes no time. A large model may rank the methods differently: try the best on it.\n" +
-			"Local steps need many rounds to pay: on slow links, also try more -passes.\n" +
+		Description: "Each method trains a real, small perceptron for the same simulated time. Compute\n" +
+			"times and message sizes are taken from -model; encoding takes no time. A large model\n" +
+			"may rank the methods differently, so try the best ones on your model. Local steps\n" +
+			"pay off only after many rounds: on slow links, also try more -passes.\n" +
 			"  ringbench methods -n 8 -rate 1Gbit -speeds 1,1,1,0.25 -plot methods.svg\n" +
-			"Without names all methods run. The column sooner compares with the first one.\n" +
+			"If no method is named, all run. The column sooner shows how many times sooner a\n" +
+			"method reaches the final loss of the first method.\n" +
 			methods.Help() + "\n\n" + clusterHelp(),
 		ArgsUsage: "[method …]",
 		Flags: f.flags(
@@ -144,8 +145,8 @@ func methodsCommand(p *program) *cli.Command {
 				return text, err
 			}},
 			settings.Setting{At: &f.passes, Flag: "passes", Default: "1500", Min: "50", Max: "100000", Help: "train for as long as `N` passes of the fastest peer"},
-			settings.Setting{At: &f.text, Flag: "text", Path: true, Help: "learn the text in this `FILE`, and not to classify"},
-			settings.Setting{At: &f.controls, Flag: "controls", Help: "also run each method without its idea"}),
+			settings.Setting{At: &f.text, Flag: "text", Path: true, Help: "train a language model on this text `FILE` instead of a classifier"},
+			settings.Setting{At: &f.controls, Flag: "controls", Help: "also run each method with its key technique turned off, as a control"}),
 		Action: func(ctx context.Context, c *cli.Command) error { return f.run(ctx, p, c) },
 	}
 }
@@ -216,20 +217,21 @@ func simulateCommand(p *program) *cli.Command {
 	return &cli.Command{
 		Name:  "simulate",
 		Usage: "simulate a day of training among up to thousands of peers that fail",
-		Description: "The real agreement gives the time of a death and of a join, as in crowd, on the\n" +
-			"cluster's typical link. All-reduces are flows that share its links. Efficiency is the\n" +
-			"share of the peers' time that goes into training; goodput is that with failures, and\n" +
-			"restarting the goodput of a job that goes back to a checkpoint at each one. Not\n" +
-			"simulated are lost packets, encoding, and skipping a straggler. Ways are those\n" +
-			"of codecs; by default raw, int8 and int8+50.\n" +
+		Description: "The time lost to a death or a join comes from running the real membership protocol\n" +
+			"over the cluster's typical link, as ringbench crowd does. All-reduces are simulated\n" +
+			"as flows that share the links. The column efficiency is the fraction of the peers'\n" +
+			"time spent on training; goodput is that fraction with failures; restarting is the\n" +
+			"goodput of a job that restarts from a checkpoint after each failure. Packet loss,\n" +
+			"encoding time and skipping a straggler are not simulated. A way is a codec with\n" +
+			"optional local steps, as in ringbench codecs; the default is raw, int8 and int8+50.\n" +
 			"  ringbench simulate -scenario spot -n 10,100,1000 -plot spot.svg\n\n" + clusterHelp(),
 		ArgsUsage: "[way …]",
 		Flags: d.flags(
 			settings.Setting{At: new(string), Flag: "n", Default: "10,100,1000", Read: sorted(&d.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},
-			settings.Setting{At: &t.For, Flag: "for", Default: "24h", Min: "1s", Max: "365d", Help: "the `TIME` of the run"},
+			settings.Setting{At: &t.For, Flag: "for", Default: "24h", Min: "1s", Max: "365d", Help: "simulate a run that lasts this `TIME`"},
 			settings.Setting{At: &t.Restart, Flag: "restart", Default: "10m", Min: "1s", Max: "365d", Help: "a failed peer or job is back after this `TIME`"},
-			settings.Setting{At: &t.Checkpoint, Flag: "checkpoint", Default: "6s", Min: "0", Max: "1h", Help: "a job that restarts pauses this `TIME` for a checkpoint"},
-			settings.Setting{At: &t.Patience, Flag: "patience", Default: "2m", Min: "0", Help: "give up simulating the agreement after this real `TIME`; 0: never"}),
+			settings.Setting{At: &t.Checkpoint, Flag: "checkpoint", Default: "6s", Min: "0", Max: "1h", Help: "the `TIME` that writing a checkpoint costs the job in the column restarting"},
+			settings.Setting{At: &t.Patience, Flag: "patience", Default: "2m", Min: "0", Help: "give up simulating the membership protocol after this wall-clock `TIME`; 0: never"}),
 		Action: func(ctx context.Context, c *cli.Command) error { return d.simulate(ctx, p, c, *t) },
 	}
 }

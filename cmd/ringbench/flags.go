@@ -43,7 +43,7 @@ const maxPeers = 256
 func (f *common) linkFlags() settings.Table {
 	return settings.About("Links", append(f.peer.Settings().Only("transport"), settings.Table{
 		{At: &f.hosts, Flag: "hosts", Min: "0", Max: fmt.Sprint(maxPeers), Help: "treat the peers as if they were on `N` hosts"},
-		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+		{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind an emulated network `LINK` such as rtt=80ms,rate=50mbit,loss=1%"},
 		{At: new(string), Flag: "netns", Read: f.parseNetns, Help: "spread the peers over these network namespaces: `NAME=ADDRESS,…`"},
 	}...))
 }
@@ -62,11 +62,11 @@ func (f *common) checkCodec() error {
 }
 
 func (f *common) roundsFlag(times string) settings.Setting {
-	return settings.Setting{At: &f.rounds, Flag: "rounds", Default: times, Min: "1", Max: "1000", Help: "how often to measure"}
+	return settings.Setting{At: &f.rounds, Flag: "rounds", Default: times, Min: "1", Max: "1000", Help: "number of rounds of measurement"}
 }
 
 func (f *common) turnsFlag() settings.Setting {
-	return settings.Setting{At: &f.turns, Flag: "turns", Default: "3", Min: "1", Help: "how often each is measured"}
+	return settings.Setting{At: &f.turns, Flag: "turns", Default: "3", Min: "1", Help: "how many times each configuration is measured"}
 }
 
 func (f *common) jsonFlag() settings.Setting {
@@ -80,7 +80,7 @@ func (f *common) plotFlag() settings.Setting {
 		}
 		return file, chart.CheckFile(file)
 	}
-	return settings.Setting{At: &f.plot, Flag: "plot", Path: true, Topic: "Output", Read: check, Help: "also draw `FILE`, an .svg or .png"}
+	return settings.Setting{At: &f.plot, Flag: "plot", Path: true, Topic: "Output", Read: check, Help: "also draw a chart in `FILE`, an .svg or .png"}
 }
 
 // peersFlag returns the flag -n, a list of peer counts, with the default usual.
@@ -138,7 +138,7 @@ func oneOf[T any](all ...T) func(string) (T, error) {
 	}
 }
 
-var errBothNets = errors.New("-link makes a network, and -netns uses one that exists: give only one of them")
+var errBothNets = errors.New("-link emulates a network, but -netns uses an existing one: give only one of them")
 
 // parseNetns parses -netns, a list of NAME=ADDRESS.
 func (f *common) parseNetns(text string) (string, error) {
@@ -151,7 +151,7 @@ func (f *common) parseNetns(text string) (string, error) {
 	return list(&f.netns, func(s string) (bench.Netns, error) {
 		name, addr, ok := strings.Cut(s, "=")
 		if _, err := netip.ParseAddr(addr); !ok || name == "" || err != nil {
-			return bench.Netns{}, fmt.Errorf("%q, want a name, = and an address", s)
+			return bench.Netns{}, fmt.Errorf("%q, want NAME=ADDRESS", s)
 		}
 		return bench.Netns{Name: name, Addr: addr}, nil
 	})(text)
@@ -174,7 +174,7 @@ func (f *common) parseLink(text string) (string, error) {
 func checkMemory(peers int, sizes []int) error {
 	most, have := slices.Max(sizes), blackbox.Limit(os.Getpid())
 	if have > 0 && uint64(most) > have/uint64(peers) {
-		return fmt.Errorf("-sizes: %s for each of -n %d, and there are %d MB of memory: at most %s each",
+		return fmt.Errorf("-sizes: %s for each of -n %d peers does not fit into %d MB of memory: use at most %s",
 			bench.FormatSize(most), peers, have>>20, bench.FormatSize(int(have/uint64(peers))>>20<<20))
 	}
 	return nil
@@ -184,7 +184,7 @@ func checkMemory(peers int, sizes []int) error {
 func checkSizes(sizes []int, of allreduce.Type) error {
 	for _, n := range sizes {
 		if n%of.Size() != 0 {
-			return fmt.Errorf("-sizes: %s is no multiple of %d bytes, the size of a %v", bench.FormatSize(n), of.Size(), of)
+			return fmt.Errorf("-sizes: %s is not a multiple of %d bytes, the size of a %v", bench.FormatSize(n), of.Size(), of)
 		}
 	}
 	return nil

@@ -93,8 +93,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 const labHelp = `Every result is checked before it is timed. ringbench COMMAND -h explains a command, and
 ringbench --version prints the version.
 
-With -link, and in nat, packets pass through ringbench itself and never leave it; a line holds 100 ms of packets,
-then drops. That needs Linux with /dev/net/tun, and root or user namespaces.`
+With -link, and in the command nat, ringbench emulates the network in its own process. A link queues 100 ms of
+packets and drops any more. The emulation needs Linux with /dev/net/tun, and root or user namespaces.`
 
 const exitStatus = "The exit status is 0, or 1 after any failure or wrong result."
 
@@ -109,7 +109,7 @@ func (p *program) command() *cli.Command {
 			cmdline.Topic("Collectives", p.sweepCommands()...),
 			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
 			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand(), reportCommand(p), compareCommand(p)),
-			cmdline.Topic("Against others", p.versusCommand(), p.torchCommand()),
+			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.torchCommand()),
 			cmdline.Topic("Simulations", methodsCommand(p), simulateCommand(p), p.crowdCommand(), p.natCommand())),
 		Version:        cmdline.Version(),
 		Writer:         p.stdout,
@@ -121,7 +121,7 @@ func (p *program) command() *cli.Command {
 				for _, c := range c.VisibleCommands() {
 					names = append(names, c.Name)
 				}
-				return fmt.Errorf("no command %q; there are %s", c.Args().First(), strings.Join(names, ", "))
+				return fmt.Errorf("no command %q; the commands are %s", c.Args().First(), strings.Join(names, ", "))
 			}
 			return cli.ShowAppHelp(c)
 		},
@@ -142,7 +142,7 @@ func (p *program) command() *cli.Command {
 
 func onlyFlags(c *cli.Command) error {
 	if c.Args().Present() {
-		return fmt.Errorf("argument %q, want only flags", c.Args().First())
+		return fmt.Errorf("unexpected argument %q: this command takes only flags", c.Args().First())
 	}
 	return nil
 }

@@ -261,7 +261,7 @@ func TestBadInputNamesTheFlag(t *testing.T) {
 		{"allreduce -link speed=1gbit", []string{"-link:", "speed", "rate=", "loss="}},
 		{"allreduce -link rtt=1ms -netns a=10.0.0.1", []string{"-link", "-netns"}},
 		{"nat -between port,round", []string{"-between:", `"round"`, "symmetric"}},
-		{"versus -link rtt=1ms", []string{"-link:", "others"}},
+		{"versus -link rtt=1ms", []string{"-link:", "other libraries"}},
 		{"allreduce 64K", []string{`"64K"`}},
 		{"allreduce -no-such-flag", []string{"no-such-flag"}},
 		{"scale -model alexnet", []string{"-model:", `"alexnet"`, "vgg16"}},

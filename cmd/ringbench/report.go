@@ -36,22 +36,23 @@ func reportCommand(p *program) *cli.Command {
 	return &cli.Command{
 		Name:  "report",
 		Usage: "study how your program scales on your machines, in one HTML file",
-		Description: "It runs what follows -- under ringrun, on each number of peers, with a constant\n" +
-			"batch (strong scaling) and with a growing one (weak). Each run is watched for -time\n" +
-			"and 20 steps, and then stopped; so the program must train for longer, and take its\n" +
-			"samples from ringrun. Without a program the example mnist runs.\n" +
+		Description: "The arguments after -- are run under ringrun with each number of peers, both with a\n" +
+			"constant global batch size (strong scaling) and with one that grows with the peers\n" +
+			"(weak scaling). Each run is measured for at least -time and 20 steps, and is then\n" +
+			"stopped. The program must train for longer than that, and must take its samples from\n" +
+			"ringrun. The default program is the example mnist.\n" +
 			"  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json",
 		ArgsUsage: "[-- options of ringrun, PROG, its arguments]",
 		Flags: cmdline.Flags(settings.Table{
 			s.peersFlag("1,2,4", "numbers of peers"),
-			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how often each is measured"},
+			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how many times each configuration is measured"},
 			{At: &s.Time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
 			{At: &s.file, Flag: "o", Default: "report.html", Path: true, Help: "write the study to this `FILE`"},
 			s.jsonFlag(),
 		}),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			if s.Args = c.Args().Slice(); slices.ContainsFunc(s.Args, func(a string) bool { return strings.Contains(a, "-secret-file") }) {
-				return errors.New("-secret-file: the runs of a study get secrets of their own; leave it out")
+				return errors.New("-secret-file: ringbench report creates the secrets of its runs itself; remove this option")
 			}
 			return s.run(ctx, p)
 		},
@@ -60,7 +61,7 @@ func reportCommand(p *program) *cli.Command {
 
 func (s *study) run(ctx context.Context, p *program) error {
 	if info, err := os.Stat(filepath.Dir(s.file)); err != nil || !info.IsDir() || !strings.HasSuffix(strings.ToLower(s.file), ".html") {
-		return fmt.Errorf("-o %s: want an .html file in a folder that exists", s.file)
+		return fmt.Errorf("-o %s: want an .html file in a directory that exists", s.file)
 	}
 	dir, err := os.MkdirTemp("", "ringbench-report-")
 	if err != nil {
@@ -72,7 +73,7 @@ func (s *study) run(ctx context.Context, p *program) error {
 		usual, s.Args = examples.All()[:1], strings.Fields("mnist -hidden 512,512 -batch 512 -epochs 1000000")
 	}
 	host, _ := os.Hostname()
-	about := []string{"ringrun " + strings.Join(s.Args, " "), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d processors) on %s; %d turns",
+	about := []string{"ringrun " + strings.Join(s.Args, " "), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d CPUs) on %s; %d turns",
 		cmdline.Version(), host, runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), time.Now().Format(time.DateOnly), s.turns)}
 	files, err := p.examplePrograms(ctx, dir, usual)
 	if err != nil {
@@ -119,11 +120,12 @@ func compareCommand(p *program) *cli.Command {
 	f := new(common)
 	return &cli.Command{
 		Name:  "compare",
-		Usage: "tell which times differ between two results by more than chance",
-		Description: "The files hold the -json of report, or of several runs of scale or of a collective;\n" +
-			"each line is one sample. Speed is new against old. With 95 % confidence all intervals\n" +
-			"hold, if samples are independent. They are not if the machine was busier during one\n" +
-			"file: on a shared one, append runs of the old and the new in turns.",
+		Usage: "show which timings differ significantly between two result files",
+		Description: "Each file holds the -json output of report, or of several runs of scale or of a\n" +
+			"collective; each line is one sample. Speed is the new result relative to the old.\n" +
+			"All intervals hold together with 95 % confidence if the samples are independent.\n" +
+			"That is not the case if the machine was busier while one file was recorded, so on a\n" +
+			"shared machine alternate between old and new runs, and append to the files.",
 		ArgsUsage: "OLD NEW",
 		Flags:     cmdline.Flags(settings.Table{f.jsonFlag()}),
 		Action: func(_ context.Context, c *cli.Command) error {

@@ -29,19 +29,19 @@ func (p *program) rowsCommand() *cli.Command {
 	f := new(rowsFlags)
 	return &cli.Command{
 		Name:  "rows",
-		Usage: "train an embedding by rows, and whole",
+		Usage: "train an embedding with sparse and with dense all-reduce",
 		Description: "Each peer looks up some rows of a table in Gorgonia, and SGD updates them. The runs with\n" +
-			"-sparse auto, never and always take turns, and must come to the same loss. A sample is a row.\n" +
+			"-sparse auto, never and always take turns, and must reach the same loss. A sample is a row.\n" +
 			"With -torch, an Embedding with sparse gradients also trains on ringrun, and under\n" +
 			"DistributedDataParallel over gloo.",
 		Flags: cmdline.Flags(slices.Concat(settings.Table{
 			f.peersFlag("4", "numbers of peers"),
 			{At: new(string), Flag: "rows", Default: "1M", Read: cmdline.As(&f.task.Rows, input.Count), Help: "the table has `N` rows"},
 			{At: &f.task.Width, Flag: "width", Default: "16", Min: "1", Max: "65536", Help: "float32 numbers in a row"},
-			{At: new(string), Flag: "touched", Default: "1%", Read: list(&f.touched, parseTouched), Help: "`SHARES` of the rows that a peer touches"},
+			{At: new(string), Flag: "touched", Default: "1%", Read: list(&f.touched, parseTouched), Help: "`SHARES` of the rows that a peer looks up in a step"},
 			f.turnsFlag(),
 			turnTimeFlag(&f.task.Time),
-			{At: &f.task.Loop, Flag: "loop", Help: "use package loop in place of Gorgonia, and do not name the rows"},
+			{At: &f.task.Loop, Flag: "loop", Help: "use package loop instead of Gorgonia, without declaring which rows a step uses"},
 			{At: &f.torch, Flag: "torch", Help: "also run PyTorch"},
 			pythonFlag(&f.python),
 		}, f.linkFlags(), settings.Table{f.jsonFlag()})),
@@ -68,7 +68,7 @@ func (p *program) rows(ctx context.Context, f *rowsFlags) error {
 	case bytes > 1<<37 || checkMemory(peers, []int{tableCopies * int(bytes)}) != nil:
 		return fmt.Errorf("-rows and -width: a table of %.0f MB is too large for the memory of -n %d", bytes/1e6, peers)
 	case f.torch && (f.link != "" || f.hosts > 0):
-		return errors.New("-torch runs on one host, or with -netns: leave out -link and -hosts")
+		return errors.New("-torch runs on one host, or with -netns: remove -link and -hosts")
 	}
 	torch, ringrun := &bench.Torch{Version: "not asked"}, ""
 	if f.torch {

@@ -25,7 +25,7 @@ func TestRowsFlags(t *testing.T) {
 		"-touched 1%,200%":   `-touched: "200%"`,
 		"-rows 1":            "-rows: want at least 2",
 		"-width 0":           `-width: "0"`,
-		"-torch -hosts 2":    "leave out -link and -hosts",
+		"-torch -hosts 2":    "remove -link and -hosts",
 		"-rows 2G -width 99": "is too large",
 	} {
 		var stderr bytes.Buffer

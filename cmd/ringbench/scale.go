@@ -24,18 +24,19 @@ func (p *program) scaleCommand() *cli.Command {
 	f, t, models := new(common), new(bench.Training), new(string)
 	return &cli.Command{
 		Name:  "scale",
-		Usage: "measure training by the number of peers, emulated or real",
-		Description: "Every peer sleeps through the layers of the model, as long as an accelerator\n" +
-			"would compute, and all-reduces each bucket of gradients as soon as the backward\n" +
-			"pass has been through its layers. Exposed is the communication that is left when\n" +
-			"the backward pass has ended; efficiency is the step of one peer over this one's.\n\n" +
+		Usage: "measure how emulated or real training scales with the number of peers",
+		Description: "Each peer emulates an accelerator by sleeping for the compute time of each layer. It\n" +
+			"all-reduces a bucket of gradients as soon as the backward pass has finished the\n" +
+			"bucket's layers. The column exposed is the communication time that remains after the\n" +
+			"backward pass; efficiency is the step time of one peer divided by the step time in\n" +
+			"this row.\n\n" +
 			exampleHelp,
 		ArgsUsage: "[-- options of mnist or charlm]",
 		Flags: cmdline.Flags(append(settings.Table{
 			f.peersFlag("1,2,4", "numbers of peers"),
 			{At: models, Flag: "model", Default: "resnet50", Help: strings.Join(bench.Models(), ", ") + "; several, or all; or mnist, charlm, which train for real"},
 			{At: &t.Compute, Flag: "compute", Min: "1ms", Max: "1m", Help: "time of a pass (default: as published for 64 images on a P100, else 450ms)"},
-			{At: &t.Scale, Flag: "scale", Default: "1", Min: "0.000001", Max: "1", Help: "move only this share of the gradients"},
+			{At: &t.Scale, Flag: "scale", Default: "1", Min: "0.000001", Max: "1", Help: "send only this fraction of the gradients"},
 			{At: &t.Steps, Flag: "steps", Default: "5", Min: "1", Max: "1000000", Help: "steps in a round; 2000 for mnist and charlm"},
 			{At: new(string), Flag: "first", Default: "1M", Read: cmdline.As(&t.FirstBytes, bucketSize), Help: "`BYTES` of the first bucket"},
 			{At: new(string), Flag: "bucket", Default: "25M", Read: cmdline.As(&t.BucketBytes, bucketSize), Help: "`BYTES` of the other buckets"},
@@ -160,9 +161,9 @@ func withModels(t bench.Training, list string) ([]bench.Training, error) {
 	return all, nil
 }
 
-const exampleHelp = "With -model mnist or charlm the example program of that name trains for real, under\n" +
-	"ringrun: 1 peer and each number of -n, in turns, and as many independent processes,\n" +
-	"which show what the machine gives. What follows -- goes to the program:\n" +
+const exampleHelp = "With -model mnist or charlm, that example program really trains under ringrun, in\n" +
+	"turns with 1 peer and with each number in -n. The same numbers of independent\n" +
+	"processes show the machine's limit. Arguments after -- are passed to the program:\n" +
 	"  ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512 -batch 128\n" +
 	"In a clone of the repository the programs are built first; elsewhere ringrun and\n" +
 	"the example must be installed."
@@ -260,8 +261,8 @@ func (p *program) codecsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "codecs",
 		Usage: "compare what a small language model learns over slow links with each codec",
-		Description: "A way is a codec, or a codec, a plus sign and a number of local steps, which each\n" +
-			"peer takes by itself between two sums:\n" +
+		Description: "Each argument is a way to communicate: a codec, optionally followed by a plus sign\n" +
+			"and the number of local steps that each peer takes between two all-reduces:\n" +
 			"  ringbench codecs -link rate=20mbit,rtt=80ms raw int8 topk:0.01 int8+50\n" +
 			"All runs learn from the same text. The column loss compares each with the first.\n" +
 			"-plot draws two files: the loss over time, and over the bytes sent.",

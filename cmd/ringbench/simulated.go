@@ -38,15 +38,16 @@ func (p *program) crowdCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "crowd",
 		Usage: "simulate a start, a death, a join and a step among thousands of peers",
-		Description: "All peers are in this process and run the code of real ones: they agree on views, open\n" +
-			"rings and reduce. Links and time are simulated, so the times are those of machines that\n" +
-			"compute at once. A start ends when the first step can begin, a death when the step that\n" +
-			"it has interrupted is done. A step sums three numbers; then peers exchange their reports\n" +
-			"(the part notes). The copy of the state to a peer that joins is not counted.",
+		Description: "All peers run in this process, with the code of real peers: they agree on views,\n" +
+			"open rings and all-reduce. Links and time are simulated, and computing takes no\n" +
+			"time. A start is timed until the first step can begin, and a death until the\n" +
+			"interrupted step is complete. In a step the peers sum three numbers and then\n" +
+			"exchange their reports (the phase named notes). The time to copy the state to a\n" +
+			"joining peer is not counted.",
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "n", Default: "8,64,512,4096,10000", Read: sorted(&s.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},
 			{At: &s.played, Flag: "played", Default: "512", Min: "0", Max: fmt.Sprint(membership.MaxPeers - 1),
-				Help: "simulate everything for up to `N` peers, and beyond that only the agreement"},
+				Help: "simulate everything for up to `N` peers, and for more peers only the membership protocol"},
 			{At: &s.Latency, Flag: "latency", Default: "1ms", Min: "1us", Max: "1s", Help: "latency from one peer to another"},
 			{At: &s.rate, Flag: "rate", Default: "1Gbit", Read: cmdline.As(&s.Rate, parseRate), Help: "the `RATE` at which a peer sends, such as 10Gbit or 118MB"},
 			{At: &s.parts, Flag: "parts", Help: "also print the phases of each event"},
@@ -68,7 +69,7 @@ func (p *program) crowd(ctx context.Context, s *simulation) error {
 	if !s.json {
 		fmt.Fprintf(p.stdout, "# %v from peer to peer, %s from each; without heartbeats and TLS\n", s.Latency, s.rate)
 		if s.peers[len(s.peers)-1] > s.played {
-			fmt.Fprintf(p.stdout, "# *: only the agreement was simulated, the rest is counted by its schedules; see -played\n")
+			fmt.Fprintf(p.stdout, "# *: only the agreement on views was simulated; the rest is calculated from the communication schedules; see -played\n")
 		}
 		crowd.Header(p.stdout)
 	}
@@ -93,7 +94,7 @@ func (p *program) crowd(ctx context.Context, s *simulation) error {
 func checkCrowdMemory(peers []int, played int, have uint64) error {
 	for _, n := range peers {
 		if need := crowd.Memory(n); n <= played && have > 0 && need > have {
-			return fmt.Errorf("-played: %d peers take about %d MB, and there are %d MB of memory", n, need>>20, have>>20)
+			return fmt.Errorf("-played: %d peers take about %d MB, but there are only %d MB of memory", n, need>>20, have>>20)
 		}
 	}
 	return nil
@@ -116,19 +117,19 @@ func (p *program) natCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "nat",
 		Usage: "show how peers behind NATs and firewalls reach each other, and how fast",
-		Description: "For each pair of kinds, three peers come together on hosts that are made for it: one\n" +
-			"that all reach, and one behind each of the two. The kinds are\n" +
-			"  public      all get in\n" +
-			"  firewall    only who was sent something may answer\n" +
-			"  cone        a NAT that lets anybody answer at a port that was used\n" +
-			"  restricted  the same, for hosts to which something was sent\n" +
-			"  port        the same, for the very ports: most homes\n" +
-			"  nohairpin   the same, but neighbours cannot use their outer address\n" +
-			"  symmetric   the same, with another port for every host outside: some offices\n" +
-			"  carrier     port behind port: mobile networks",
+		Description: "For each pair of network kinds, three peers form a group on emulated hosts: one with\n" +
+			"a public address, and one in each of the two networks. The kinds are\n" +
+			"  public      accepts all incoming packets\n" +
+			"  firewall    accepts only replies to outgoing packets\n" +
+			"  cone        a NAT that accepts packets from any host at a mapped port\n" +
+			"  restricted  like cone, but only from hosts that the peer has sent to\n" +
+			"  port        like restricted, but the port must match too: most home routers\n" +
+			"  nohairpin   like port, but hosts behind the NAT cannot use its public address\n" +
+			"  symmetric   like nohairpin, with a new port for each destination: some offices\n" +
+			"  carrier     two nested NATs of the kind port: mobile networks",
 		Flags: cmdline.Flags(settings.Table{
 			{At: new(string), Flag: "between", Default: "firewall,port,symmetric,carrier", Read: list(gates, lab.GateNamed), Help: "all pairs of these `KINDS`: " + strings.Join(names, ", ")},
-			{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind a `LINE` such as rtt=80ms,rate=50mbit,loss=1%"},
+			{At: &f.link, Flag: "link", Read: f.parseLink, Help: "put each host behind an emulated network `LINK` such as rtt=80ms,rate=50mbit,loss=1%"},
 			{At: patience, Flag: "patience", Default: "15s", Min: "0", Help: "wait this `TIME` for a relayed link to become a direct one"},
 			f.jsonFlag(),
 		}),

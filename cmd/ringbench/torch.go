@@ -27,11 +27,11 @@ func (p *program) torchCommand() *cli.Command {
 	f := new(torchFlags)
 	return &cli.Command{
 		Name:  "versus-torch",
-		Usage: "train small nets in turns with PyTorch",
-		Description: "Both train the same weights on the same batches with the same solver, one thread\n" +
-			"in each process, and must come to the same loss. The contests are\n" +
-			"  step      one process of each\n" +
-			"  gorgonia  one process with our kernels, with gonum's product, and with\n" +
+		Usage: "compare the training speed of small nets with PyTorch",
+		Description: "ringrun and PyTorch train the same weights on the same batches with the same\n" +
+			"optimizer and one thread per process, and must reach the same loss. The contests are\n" +
+			"  step      one ringrun process against one PyTorch process\n" +
+			"  gorgonia  one process with ringrun's kernels, with gonum's BLAS, and with\n" +
 			"            Gorgonia's own solver wrapped; needs no torch\n" +
 			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
 			"            as many independent ones (\"no talk\"), which show what is lost by\n" +
@@ -39,16 +39,16 @@ func (p *program) torchCommand() *cli.Command {
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
 			"            DistributedDataParallel, one process, and independent processes;\n" +
 			"            also Adam with fused=True, and Horovod, if that Python has them\n" +
-			"and the nets\n" + describeNets() +
-			"Times are medians over the turns; ratios are taken turn by turn, their median\n" +
-			"and range printed. A pass is forward and backward; beside each median stands\n" +
-			"what nine tenths take at most. Needs a Python with torch, as Debian's\n" +
+			"The nets are\n" + describeNets() +
+			"Times are medians over the turns, each followed by the 90th percentile. Ratios are\n" +
+			"computed for each turn, and printed as median and range. A pass is one forward and\n" +
+			"backward pass. The command needs a Python with torch, such as Debian's\n" +
 			"python3-torch.",
 		Flags: cmdline.Flags(append(f.peer.Settings().Only("transport"), settings.Table{
-			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "which of step, gorgonia, ddp and script"},
-			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "which nets, or all (default: deep for step and gorgonia, else mlp)"},
+			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "the contests to run: any of step, gorgonia, ddp and script"},
+			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "the nets to train, or all (default: deep for step and gorgonia, else mlp)"},
 			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
-				Help: strings.Join(bench.Solvers(), ", ") + "; several; PyTorch's rmsprop is another one"},
+				Help: strings.Join(bench.Solvers(), ", ") + ", or a list of these optimizers; rmsprop works only with -contest gorgonia"},
 			f.peersFlag("2", "numbers of peers in ddp and script"),
 			f.turnsFlag(),
 			turnTimeFlag(&f.time),
@@ -64,12 +64,12 @@ func turnTimeFlag(at *time.Duration) settings.Setting {
 }
 
 func pythonFlag(at *string) settings.Setting {
-	return settings.Setting{At: at, Flag: "python", Path: true, Help: "the `PROGRAM` that imports torch (default: python3)"}
+	return settings.Setting{At: at, Flag: "python", Path: true, Help: "the Python `PROGRAM` that has torch installed (default: python3)"}
 }
 
 func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
-		return errors.New("-solver: PyTorch's rmsprop is another one than ours; only -contest gorgonia has it")
+		return errors.New("-solver: PyTorch's rmsprop differs from ringrun's, so only -contest gorgonia supports it")
 	}
 	if slices.Contains(f.nets, transformer.name) && !slices.Equal(f.contests, []string{"script"}) {
 		return errors.New("-net: only -contest script has the transformer")
@@ -367,14 +367,14 @@ func (p *program) race(ctx context.Context, c contest, turns int) (raceResults, 
 			result, err := r.run(ctx, r.peers)
 			if errors.Is(err, bench.ErrDeadline) && r.rival() {
 				p.line.clear()
-				fmt.Fprintf(p.stderr, "ringbench: going on without %s: %v\n", r.name, err)
+				fmt.Fprintf(p.stderr, "ringbench: continuing without %s: %v\n", r.name, err)
 				continue
 			}
 			if err != nil {
 				return out, err
 			}
 			if want := out.lossOf(r.together(), result.Loss); math.Abs(result.Loss-want) > 1e-3*want {
-				return out, fmt.Errorf("%s comes to a loss of %v where the first with %d peers came to %v: they do not do the same work", r.name, result.Loss, r.together(), want)
+				return out, fmt.Errorf("%s reached a loss of %v, but the first run with %d peers reached %v: they do not do the same work", r.name, result.Loss, r.together(), want)
 			}
 			out.turns[i] = append(out.turns[i], result)
 		}

@@ -21,12 +21,12 @@ func (p *program) versusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "versus",
 		Usage: "time the all-reduce in turns with Open MPI, MPICH and gloo",
-		Description: "Those that are installed are built from small programs of ours and measured in\n" +
-			"the same way, in turns with ringrun. The ratio says how many times as fast\n" +
-			"ringrun is as the best of them at that size: medians over the turns, and the\n" +
-			"range of the single turns.",
+		Description: "ringbench builds a small benchmark for each of these libraries that is installed,\n" +
+			"and measures it in the same way as ringrun, in turns. The ratio is ringrun's speed\n" +
+			"divided by the speed of the fastest other library at that size. The output has the\n" +
+			"medians over the turns, and the range of the single turns.",
 		Flags: cmdline.Flags(append(s.settings().With(
-			settings.Setting{Flag: "type", Help: "only float32, which all of them have"},
+			settings.Setting{Flag: "type", Help: "only float32, which all the libraries support"},
 			settings.Setting{Flag: "op", Help: "only sum"},
 			settings.Setting{Flag: "min-time", Default: "300ms"},
 		), s.turnsFlag())),
@@ -48,7 +48,7 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 		return errors.New("-type, -op, -codec: only the sum of raw float32 can be compared")
 	}
 	if s.link != "" {
-		return errors.New("-link: it would slow down only ringrun, not the others")
+		return errors.New("-link: it would slow down only ringrun, not the other libraries")
 	}
 	s.seated = bench.Pinned(s.n)
 
@@ -94,7 +94,7 @@ func (p *program) rivals(ctx context.Context, dir, transport string) ([]contesta
 		program, err := r.Build(ctx, dir)
 		if errors.Is(err, bench.ErrNotInstalled) {
 			p.line.clear()
-			fmt.Fprintf(p.stderr, "ringbench: without %v\n", err)
+			fmt.Fprintf(p.stderr, "ringbench: continuing without %v\n", err)
 			continue
 		}
 		if err != nil {
@@ -103,7 +103,7 @@ func (p *program) rivals(ctx context.Context, dir, transport string) ([]contesta
 		out = append(out, contestant{r, program})
 	}
 	if len(out) == 0 {
-		return nil, fmt.Errorf("nobody to compare with over %s: install Open MPI (openmpi-bin, libopenmpi-dev), MPICH or gloo (libgloo-dev)", kind)
+		return nil, fmt.Errorf("no library to compare with over %s: install Open MPI (openmpi-bin, libopenmpi-dev), MPICH or gloo (libgloo-dev)", kind)
 	}
 	return out, nil
 }

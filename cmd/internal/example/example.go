@@ -39,7 +39,7 @@ type Files struct {
 
 // AddForm adds -form to the flags.
 func (s *Files) AddForm(f *flag.FlagSet) {
-	f.Func("form", "save in this smaller `FORM`: f16, bf16, i8, or keep=0.1 for the largest tenth of the weights", func(text string) (err error) {
+	f.Func("form", "save in this smaller `FORM`: f16, bf16, i8, or keep=0.1 to keep only the largest tenth of the weights", func(text string) (err error) {
 		s.Form, err = weights.ParseForm(text)
 		return err
 	})
@@ -66,7 +66,7 @@ func (s *Files) Parse(f *flag.FlagSet, args []string, hint string) error {
 	case s.Predict && len(s.Inputs) == 0:
 		return errors.New("-predict: no files; " + hint)
 	case s.Predict && s.Load == "":
-		return errors.New("-predict needs -load and the file of a model, as -save writes it")
+		return errors.New("-predict needs -load with a model file written by -save")
 	}
 	return checkWritable(s.Save)
 }
@@ -98,7 +98,7 @@ func checkWritable(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case err == nil && info.IsDir():
-		return fmt.Errorf("-save %s: that is a folder, want a file in it", path)
+		return fmt.Errorf("-save %s: is a directory; name a file in it", path)
 	case err == nil && !info.Mode().IsRegular():
 		return nil // a device or a pipe
 	}
@@ -131,7 +131,7 @@ var ErrNotFinite = errors.New("the model of -load computes NaN or infinity: some
 func CheckMemory(flags string, weights uint64) error {
 	const bytes = 4 * 4 // the weight, its gradient, and Adam's two moments
 	if memory := blackbox.Limit(os.Getpid()); memory > 0 && weights > memory/bytes {
-		return fmt.Errorf("%s: %d million weights take %d MB with their gradients and optimizer state, and there are %d MB of memory",
+		return fmt.Errorf("%s: %d million weights take %d MB with their gradients and optimizer state, but there are only %d MB of memory",
 			flags, weights/1e6, weights*bytes>>20, memory>>20)
 	}
 	return nil

@@ -27,7 +27,7 @@ func (u Usage) NewFlagSet(name string) *flag.FlagSet {
 func (u Usage) Page(f *flag.FlagSet) help.Page {
 	p := help.Page{
 		Name: f.Name(), Args: "[FILE…]", Summary: u.Summary,
-		Description: "Start it with ringrun to train on several peers. The files are for -predict.",
+		Description: "Start it with ringrun to train on several peers. File arguments are the inputs of -predict.",
 		Notes:       "The exit status is 0 on success, and otherwise 1.",
 	}
 	add := func(topic string, x *flag.Flag) {

@@ -59,7 +59,7 @@ func ReadResult(file string) (r Result, err error) {
 		}
 	}
 	if r.names == nil {
-		return r, fmt.Errorf("%s has no object with %s: want the -json of report, scale or a collective", file, strings.Join(metrics, ", "))
+		return r, fmt.Errorf("%s has no object with %s: expected the -json output of ringbench report, scale or a collective", file, strings.Join(metrics, ", "))
 	}
 	return r, nil
 }

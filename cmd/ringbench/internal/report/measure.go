@@ -92,7 +92,7 @@ func (r Run) Measure(ctx context.Context, scaling string, peers int) (Measuremen
 	}
 	var ended sync.WaitGroup
 	ended.Go(func() {
-		stop(cmp.Or(launcher.Wait(), errors.New("it has ended before it was measured: let it train longer")))
+		stop(cmp.Or(launcher.Wait(), errors.New("the program has ended before it was measured: let it train longer")))
 	})
 	first, last, err := r.watch(running, out, env, peers)
 	stop(nil)
@@ -121,11 +121,11 @@ func (r Run) watch(ctx context.Context, out *log, env []string, peers int) (firs
 			}
 			switch last, err = r.status(ctx, out, env); {
 			case len(last) > peers:
-				return nil, nil, fmt.Errorf("the run has %d peers: leave their number to ringbench's -n", len(last))
+				return nil, nil, fmt.Errorf("the run has %d peers: set the number of peers only with ringbench's -n", len(last))
 			case len(last) == peers && slices.MinFunc(last, bySteps).Steps > steps:
 				steps, moved = slices.MinFunc(last, bySteps).Steps, time.Now()
 			case time.Since(moved) > patience:
-				return nil, nil, errors.Join(fmt.Errorf("no step of all peers was seen for %v", patience), err)
+				return nil, nil, errors.Join(fmt.Errorf("no training step with all peers was completed within %v", patience), err)
 			}
 		}
 	}
@@ -161,7 +161,7 @@ func between(scaling string, first, last []elastic.Status) (Measurement, error) 
 	for i, b := range last {
 		a := first[i]
 		if a.ID != b.ID || a.Epoch != b.Epoch || b.Steps <= a.Steps {
-			return m, fmt.Errorf("%d peers: the view has changed while they were measured", len(last))
+			return m, fmt.Errorf("%d peers: the view has changed during the measurement, as when a peer joins or leaves", len(last))
 		}
 		each := 1 / float64(b.Steps-a.Steps) / float64(len(last))
 		spent := func(p elastic.Phase) float64 { return 1e3 * each * (b.Spent[p] - a.Spent[p]) }

@@ -124,11 +124,11 @@ func Finding(rows []Row) string {
 	if last.Efficiency >= 0.9 {
 		return text
 	}
-	return fmt.Sprintf("%s Among %d the largest loss is that %s.", text, last.Peers, []string{
-		"passes are slower than the batch explains: peers compete for processors or memory, or their batches are too small",
+	return fmt.Sprintf("%s With %d peers, the main bottleneck is that %s.", text, last.Peers, []string{
+		"passes are slower than their batch size explains: peers compete for CPUs or memory, or their batches are too small",
 		"peers wait for the all-reduce, or for each other: see ringrun plan for what would help",
 		"every peer updates all weights: a larger batch would help",
-		"peers idle or wait outside the all-reduce, as when a host has more peers than processors",
+		"peers idle or wait outside the all-reduce, as when a host has more peers than CPUs",
 	}[slices.Index(losses, slices.Max(losses))])
 }
 
@@ -166,7 +166,7 @@ func WritePage(w io.Writer, about []string, all []Measurement) error {
 		if err != nil {
 			return err
 		}
-		title := map[string]string{Strong: "Strong scaling: the batch of all peers together stays the same", Weak: "Weak scaling: the batch of each peer stays the same"}[scaling]
+		title := map[string]string{Strong: "Strong scaling: the global batch size stays the same", Weak: "Weak scaling: the batch size of each peer stays the same"}[scaling]
 		sections = append(sections, section{title, Finding(rows), rows, template.URL("data:image/svg+xml;base64," + base64.StdEncoding.EncodeToString(svg))})
 	}
 	return page.Execute(w, map[string]any{"About": about, "Sections": sections, "All": all})
