@@ -43,7 +43,7 @@ func TestResumeOrAnew(t *testing.T) {
 	}
 	other.wait()
 	for _, p := range other.peers {
-		if p.err == nil || !strings.Contains(p.err.Error(), "with seed 1, here are 500 with seed 2") || !strings.Contains(p.err.Error(), "000020.ckpt") {
+		if p.err == nil || !strings.Contains(p.err.Error(), "with seed 1, but this run has 500 with seed 2") || !strings.Contains(p.err.Error(), "000020.ckpt") {
 			t.Errorf("%s: %v, want an error that names the file and both seeds", p.id, p.err)
 		}
 	}

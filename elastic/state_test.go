@@ -286,7 +286,7 @@ func TestRestartFromWhatIsGood(t *testing.T) {
 		t.Errorf("went on at step %d, want 15", first)
 	}
 	for _, name := range append(foreign, filepath.Base(newest)) {
-		if r.logged("a checkpoint is of no use here", name) != 2 {
+		if r.logged("skipping a checkpoint that this run cannot use", name) != 2 {
 			t.Errorf("%s was not named by both peers", name)
 		}
 	}

@@ -38,6 +38,20 @@ func ParseTicket(s string) (Ticket, error) {
 // ticketStart matches the prefix, wherever it is broken, and as its group the base64 with which JSON objects begin.
 var ticketStart = regexp.MustCompile(`(?i)` + strings.Join(strings.Split("ringrunticket", ""), `[ -]*`) + `[ -]*(e[ -]*y[ -]*J)`)
 
+// ContainsTicket reports whether text contains a ticket, whole or damaged, perhaps among other words.
+func ContainsTicket(text string) bool {
+	_, err := ParseTicket(text) // for an altered ticket it wraps ErrTicket
+	return err != ErrTicket || strings.Contains(text, TicketPrefix)
+}
+
+// RedactTickets shortens each ticket in text to its prefix, so that the text can go into logs and bug reports.
+func RedactTickets(text string) string {
+	return quotedTicket.ReplaceAllLiteralString(text, TicketPrefix+"…")
+}
+
+// quotedTicket matches a ticket by its prefix, whatever has become of the hyphens, with the lines that continue it.
+var quotedTicket = regexp.MustCompile(`(?i)ringrun\W*ticket(-|\W+ey)[\w\p{Pd}]+(\W+[\w\p{Pd}]{20,})*`)
+
 func base64OrSpace(r rune) rune {
 	if r < 0x80 && (r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r)) {
 		return r

@@ -22,9 +22,9 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// The simulator against published results, whose sources are in docs/planning.md, and against runs on one machine.
+// The simulator against published results, whose sources are in docs/performance.md, and against runs on one machine.
 
-var plots = flag.String("plots", "", "draw the pictures of docs/planning.md in this folder")
+var plots = flag.String("plots", "", "draw the pictures of docs/performance.md in this folder")
 
 // One set of parameters for each transport, on hosts of four GPUs with 25 Gbit/s.
 const (
@@ -181,7 +181,7 @@ func TestPublishedIntellect(t *testing.T) {
 }
 
 // Each file has what ringbench scale -json has measured between network namespaces, after this test had printed its
-// predictions; docs/planning.md has the command. The links' parameters come from all-reduces alone.
+// predictions; docs/performance.md has the command. The links' parameters come from all-reduces alone.
 func TestHeldOutRuns(t *testing.T) {
 	var runs []chart.Point
 	for _, rate := range []string{"100Mbit", "400Mbit"} {

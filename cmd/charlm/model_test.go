@@ -85,7 +85,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-predict":                     "-predict: no files",
 		"-predict " + text:             "-predict needs -load",
 		"-form i8":                     "-form i8 needs -save",
-		"-load " + text:                "this is no safetensors file",
+		"-load " + text:                "this is not a safetensors file",
 		"-load " + file(""):            "its metadata has no alphabet; expected a file written by charlm -save",
 		"-load " + file("[7,7]"):       "its alphabet contains 7, which is a duplicate",
 		"-load " + file("[7]"):         "has an embedding [] and a hidden layer [] for 1 characters",

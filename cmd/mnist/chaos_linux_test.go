@@ -85,7 +85,7 @@ func TestRealHalves(t *testing.T) {
 			t.Errorf("a half has gone on: %s", j.seen[i])
 		}
 	}
-	if n := len(j.where(`no word since .* 2 of the 4 members .* this peer waits`)); n != 4 {
+	if n := len(j.where(`no message since .* 2 of the 4 members .* this peer waits`)); n != 4 {
 		t.Errorf("%d peers say that they wait, want 4:\n%s", n, strings.Join(j.seen, "\n"))
 	}
 }

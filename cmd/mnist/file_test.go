@@ -515,16 +515,16 @@ func TestFilesAreChecked(t *testing.T) {
 		"-predict x.png":                                          "-predict needs -load",
 		"-form i8 -save m":                                        `-form i8 needs -save with a name that ends in .safetensors, not "m"`,
 		"-save DIR/none/m":                                        "-save DIR/none/m: stat DIR/none: no such file",
-		"-save DIR":                                               "that is a folder",
-		"-form f8":                                                `"f8" is no form of weights`,
+		"-save DIR":                                               "is a directory; name a file",
+		"-form f8":                                                `"f8" is not a storage format for weights`,
 		"-load DIR/none":                                          "no such file",
-		"-load DIR/x.bin":                                         "x.bin: this is no safetensors file",
+		"-load DIR/x.bin":                                         "x.bin: this is not a safetensors file",
 		"-load DIR/two.safetensors":                               "two.safetensors: its last layer does not have the 10 outputs",
 		"-load DIR/gap.safetensors":                               `gap.safetensors: layer "b" is [10 3], and where it stands a model of mnist has [10 2]`,
 		"-load DIR/none.safetensors -hidden 4":                    "none.safetensors has no layers",
 		"-load DIR/hollow.safetensors":                            `hollow.safetensors: tensor "a.weight" F32 [0 784] is no weight`,
 		"-load DIR/orphan.safetensors":                            `orphan.safetensors: the bias of "b" belongs to no weight`,
-		"-load DIR/blocks.safetensors":                            `"a.weight_scale" F32 [2 7] does not have the scales of "a.weight"`,
+		"-load DIR/blocks.safetensors":                            `"a.weight_scale" F32 [2 7] has the scales of "a.weight"`,
 		"-load DIR/norm.safetensors":                              `tensor "1.weight" F32 [10] is no weight`,
 		"-load DIR/flax.safetensors":                              `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
 		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
@@ -533,7 +533,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/m.safetensors -predict DIR/page.jpg":           "page.jpg: is a web page",
 		"-load DIR/m.safetensors -predict DIR/seven.svg":          "seven.svg: is an SVG drawing",
 		"-load DIR/m.safetensors -predict DIR/scan.pdf":           "scan.pdf: is a PDF",
-		"-data DIR/gap.csv":                                       "line 1: column 2 has no value: leave the column out with -without, or write one",
+		"-data DIR/gap.csv":                                       "line 1: column 2 has no value: leave the column out with -without, or fill in the value",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",
 		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first one is [4 784], want [8 1 3 3]",
 		"-load DIR/m.safetensors -predict DIR/no":                 "DIR/no: no such file",
@@ -583,7 +583,7 @@ func TestOtherRows(t *testing.T) {
 		want  string
 	}{
 		{read(table(true), "1"), "line 1 of "},
-		{generated(1, 0, 16), "makes its samples itself"},
+		{generated(1, 0, 16), "generates its own samples"},
 	} {
 		_, errs := peersOn(t, s, []*samples{read(table(false), "1"), tt.other})
 		if err := errs[1]; err == nil || !strings.Contains(err.Error(), "peers read different data") || !strings.Contains(err.Error(), tt.want) {

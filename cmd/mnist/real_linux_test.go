@@ -440,7 +440,7 @@ func TestRealTooLate(t *testing.T) {
 	j.until(`summary`)
 	j.until(`summary`)
 	j.kill(2, syscall.SIGCONT)
-	j.until(`worker 2 comes when the run has ended`)
+	j.until(`worker 2 connected after the run had ended`)
 	if status := j.wait(); status != 0 {
 		t.Fatalf("status %d, want 0:\n%s", status, strings.Join(j.seen, "\n"))
 	}

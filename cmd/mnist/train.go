@@ -39,8 +39,8 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 	}
 	solver := b.Local(s.newSolver(count, g.LearningRateScale), s.local)
 	progress := newProgress(g, b, s.shard, out)
-	data.digest.Compare(g)                 // all peers are to have the same file
-	elastic.SetEncodingDigest(g, nil, nil) // or with -set any file: each becomes 784 pixels and a digit
+	data.digest.Compare(g)        // all peers are to have the same file
+	g.SetEncodingDigest(nil, nil) // or with -set any file: each becomes 784 pixels and a digit
 
 	for shard, err := range g.Shards(ctx, s.samples(data)) {
 		if err != nil {

@@ -429,7 +429,7 @@ func TestAlgorithms(t *testing.T) {
 			t.Errorf("%s: status %d, says %q, %+v, %v", name, status, errs, r, err)
 		}
 	}
-	if _, errs, status := ringbench(t, append([]string{"allreduce", "-n", "2", "-transport", "tcp", "-algorithm", "two-level", "-sizes", "1K"}, quick...)...); status != 1 || !strings.Contains(errs, "no such algorithm here") {
+	if _, errs, status := ringbench(t, append([]string{"allreduce", "-n", "2", "-transport", "tcp", "-algorithm", "two-level", "-sizes", "1K"}, quick...)...); status != 1 || !strings.Contains(errs, "algorithm not available") {
 		t.Errorf("two levels on one host: status %d, says %q", status, errs)
 	}
 }

@@ -56,7 +56,7 @@ func TestAutopsyOutOfMemory(t *testing.T) {
 	s.ringrun("-n", "3", "-min-n", "2", "-restart", "never", "sh", "-c", p1Within, dir, trainerProg(t), "-steps", "60", "-eat", "p1").ends(0,
 		`^ringrun: worker 1 was killed for lack of memory: \d+ MB in use, the limit is 134 MB$`)
 	s.ringrun("autopsy").ends(0,
-		`^p1 on host \S+ was killed by signal 9 \(out of memory: \d+ MB in use, the limit is 134 MB\), at .*; the others went on .* later, and ended well`)
+		`^p1 on host \S+ was killed by signal 9 \(out of memory: \d+ MB in use, the limit is 134 MB\), at .*; the others continued .* later, and finished normally`)
 }
 
 // The network between two halves is cut, then between one peer and the others.
@@ -69,7 +69,7 @@ func TestAutopsyOfACut(t *testing.T) {
 	}
 	t.Parallel()
 	for _, tt := range []struct{ script, want string }{
-		{"cut {p0 p1} {p2 p3} for 7s at step 20", `^p\d on host \S+ was cut off by the network from p\d, p\d, which ran, and those who could reach each other were too few to go on`},
+		{"cut {p0 p1} {p2 p3} for 7s at step 20", `^p\d on host \S+ was cut off by the network from p\d, p\d, which kept running, and too few peers could reach each other to continue`},
 		{"cut {p0 p1 p3} {p2} for 7s at step 20", `^p2 on host \S+ was cut off`},
 	} {
 		t.Run(tt.script, func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestAutopsyOfACut(t *testing.T) {
 				s := newStage(t)
 				s.chaos(60, []string{"-n", "4", "-script", scriptFile(t, tt.script), trainerProg(t), "-silence", "0"}).ends(0)
 				text = s.ringrun("autopsy").ends(0)
-				if cause, _, _ := strings.Cut(text, "\n"); !strings.Contains(cause, "got no processor") {
+				if cause, _, _ := strings.Cut(text, "\n"); !strings.Contains(cause, "got no CPU time") {
 					break
 				}
 			}

@@ -53,16 +53,16 @@ func TestAutopsy(t *testing.T) {
 		want   string
 	}{
 		{"killed", "", -1, func(l *command) { strike(syscall.SIGKILL)(l); l.until(1, `^ringrun: view 3[\s\S]*^\[0\] step \d+1$`) }, autopsy.Killed,
-			`^p1 on host \S+ was killed by signal 9 \(SIGKILL\), at \d\d:\d\d:\d\d\.\d{3}, in step \d+ \(\w+(, bucket 1 of 1)?\); the others went on \d+(\.\d+)?ms later`},
+			`^p1 on host \S+ was killed by signal 9 \(SIGKILL\), at \d\d:\d\d:\d\d\.\d{3}, in step \d+ \(\w+(, bucket 1 of 1)?\); the others continued \d+(\.\d+)?ms later`},
 		{"stopped", "-silence 0", -1, strike(syscall.SIGSTOP, syscall.SIGCONT), autopsy.Frozen,
-			`^p1 on host \S+ (did not run for .* \(it was stopped, or got no processor\)|stopped: there is no sign of life from it since), and the others went on without it`},
+			`^p1 on host \S+ (did not run for .* \(it was stopped, or got no CPU time\)|stopped: it has shown no sign of life since), and the others continued without it`},
 		{"crash", "-steps 100 -crash p1", 1, nil, autopsy.Crashed,
-			`^p1 on host \S+ crashed: panic: runtime error: index out of range \[5\] with length 0, at .*, in step 6 \(computing\); the others went on .* later, and ended well`},
+			`^p1 on host \S+ crashed: panic: runtime error: index out of range \[5\] with length 0, at .*, in step 6 \(computing\); the others continued .* later, and finished normally`},
 		{"exit", "-steps 100 -exit p1", 1, nil, autopsy.Exited,
-			`^p1 on host \S+ ended with status 3, without a word to the others: no such file, at .*, in step 6 \(computing\); the others went on`},
+			`^p1 on host \S+ exited with status 3 without notifying the other peers: no such file, at .*, in step 6 \(computing\); the others continued`},
 		{"stuck", "-slow p1", -1, func(l *command) { l.until(1, `^ringrun: step 5 waits for p1`) }, autopsy.Stuck,
-			`^p1 on host \S+ kept the others waiting: computing.*, at .*, in step 6; nobody made a step after that$`},
-		{"well", "-steps 20", 0, nil, "", `^nothing went wrong: 3 peers ended well after step 20`},
+			`^p1 on host \S+ kept the others waiting: computing.*, at .*, in step 6; no step was completed after that$`},
+		{"well", "-steps 20", 0, nil, "", `^nothing went wrong: 3 peers finished normally after step 20`},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			parallel(t)
@@ -97,7 +97,7 @@ func TestAutopsyOfTheLiving(t *testing.T) {
 	s.ringrun("autopsy").ends(2, `no run of this user has left a black box here`)
 	l := s.ringrun("-n", "2", trainerProg(t))
 	l.pid(1)
-	s.ringrun("autopsy").ends(0, `^nothing went wrong so far: the run goes on, after step \d+`, `from .*boxes, 2 of the 2 peers of the run`)
+	s.ringrun("autopsy").ends(0, `^nothing went wrong so far: the run is still in progress, after step \d+`, `from .*boxes, 2 of the 2 peers of the run`)
 	addr := l.until(1, `-join (\S+) `)[0][1]
 	s.ringrun("autopsy", "-all", addr).ends(0, `p1: listens at `, `from 2 of the 2 peers of the run$`)
 	l.signal(syscall.SIGTERM)
@@ -132,7 +132,7 @@ func TestAutopsyOfHosts(t *testing.T) {
 	s := newStage(t).withHosts()
 	s.ringrun("-H", "a,b:2", "-restart", "never", trainerProg(t), "-steps", "100", "-crash", "p1").ends(1)
 	text := s.ringrun("autopsy", "-H", "a,b,dead").ends(0,
-		`^p1 on host \S+ crashed: panic: runtime error: .*, in step 6 \(computing\); the others went on .* later, and ended well`,
+		`^p1 on host \S+ crashed: panic: runtime error: .*, in step 6 \(computing\); the others continued .* later, and finished normally`,
 		`; from .*boxes, host a, host b`, `^host dead: .*Connection refused`)
 	run := regexp.MustCompile(`(?m)^run (\w{8}), `).FindStringSubmatch(text)[1]
 

@@ -16,7 +16,7 @@ import (
 
 const (
 	noDialable   = `^ringrun: the last peer that accepted incoming connections has gone: no new peer can join`
-	keepsCalling = `nobody relays for this one, and nobody can join. It keeps calling at [\d.]+:7946: .* start the same command there again`
+	keepsCalling = `this peer has no relay, and no new peer can join. This peer keeps trying to connect to [\d.]+:7946: .* start the same command there again`
 )
 
 // The homes have a tunnel. They go on when the cloud's worker dies, and when its machine does; and both
@@ -134,7 +134,7 @@ func TestHomeAlone(t *testing.T) {
 	said := s.atHome[0].after(keepsCalling)
 	s.cloud.powerOff()
 	said()
-	step, late := s.atHome[0].lastStep(), s.atHome[0].after(`the others may have gone on`)
+	step, late := s.atHome[0].lastStep(), s.atHome[0].after(`the others may have continued`)
 	s.cloud.admits("th dport 7946")
 	late()
 	s.restart()

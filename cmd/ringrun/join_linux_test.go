@@ -32,7 +32,7 @@ func TestJoinTicket(t *testing.T) {
 	elsewhere.ringrun("join", ticket, trainerProg(t)).ends(2, `^ringrun: a ticket must follow -join`)
 	short := s.ringrun("ticket", "-for", "1ns").ends(0)
 	short, _, _ = strings.Cut(short[strings.Index(short, "ringrun-ticket-"):], "\n")
-	elsewhere.ringrun("-join", short, trainerProg(t)).ends(1, `^ringrun: -join: membership: the ticket has expired at .*: ask for a new one \(ringrun ticket\), or set the clock`)
+	elsewhere.ringrun("-join", short, trainerProg(t)).ends(1, `^ringrun: -join: membership: the ticket has expired at .*: ask for a new one \(ringrun ticket\), or correct the clock`)
 	s.ringrun("stop").ends(0)
 	l.ends(0)
 	join.ends(0)

@@ -204,7 +204,7 @@ func TestModel(t *testing.T) {
 		t.Fatal(err)
 	}
 	for args, want := range map[string]string{
-		"model": `no FILE`, "model " + text: `text: this is no safetensors file`, "model " + filepath.Dir(dir): `is a folder`, "model " + path + " " + dir + "/none": `none: no such file`,
+		"model": `no FILE`, "model " + text: `text: this is not a safetensors file`, "model " + filepath.Dir(dir): `is a directory`, "model " + path + " " + dir + "/none": `none: no such file`,
 	} {
 		status := 1
 		if args == "model" {
@@ -220,7 +220,7 @@ func TestPlan(t *testing.T) {
 	svg := filepath.Join(t.TempDir(), "plan.svg")
 	s.ringrun("plan", "-n", "64", "-params", "25M", "-batch", "32", "-compute", "180ms", "-bandwidth", "1Gbit", "-latency", "100us", "-plot", svg).ends(0,
 		`^64 peers, 1 on each host; 25 M parameters of 4 bytes, codec raw; 180ms of computation in a step of 32 samples; links of 118 MB/s and 100µs$`,
-		`^ +1 +180ms +0s +0s +0s +1\.00 +█{10} +1\.0 +178 *$`, `^ +64 +1\.\d+s `, `^limited by bandwidth: 196\.9 MB leave each host`,
+		`^ +1 +180ms +0s +0s +0s +1\.00 +█{10} +1\.0 +178 *$`, `^ +64 +1\.\d+s `, `^limited by bandwidth: 197 MB leave each host`,
 		`^  -codec int8 +0\.\d\d → 0\.\d\d, 3\.\d+ times as fast  \(gradients are rounded`)
 	text, err := os.ReadFile(svg)
 	if err != nil || strings.Count(string(text), "<circle") != 7 {

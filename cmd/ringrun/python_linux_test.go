@@ -294,7 +294,7 @@ func TestPythonSameBits(t *testing.T) {
 	})
 	t.Run("a script that differs", func(t *testing.T) {
 		s := newTorchStage(t)
-		sameWeights(t, s.train("-n 2", "noise,skip,stop,bfloat16 --epochs 40").ends(0, `diverged.*The run goes on with the state of`), 2)
+		sameWeights(t, s.train("-n 2", "noise,skip,stop,bfloat16 --epochs 40").ends(0, `diverged.*The run continues with the state of`), 2)
 	})
 }
 

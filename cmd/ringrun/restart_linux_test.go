@@ -106,7 +106,7 @@ func TestMinAndMax(t *testing.T) {
 	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(2, `^\[\d\] step`)
 	third := s.ringrun("-join", addr, trainerProg(t))
-	third.until(1, `the group has as many peers as it may have: this one waits until one of them leaves`)
+	third.until(1, `the group has its maximum number of peers: this peer waits until one of them leaves`)
 	l.signal(syscall.SIGSTOP) // or it may start another before the third has come in
 	kill(t, s.pidOf("p1-"), syscall.SIGKILL)
 	third.until(1, `^\[0\] step`)

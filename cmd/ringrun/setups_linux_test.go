@@ -130,7 +130,7 @@ var brokenOptions = []setup{
 			t.Cleanup(func() { l.Close() })
 			return with("-n", "2", "-port", strconv.Itoa(l.Addr().(*net.TCPAddr).Port), trainerProg(t))(t)
 		}},
-	{name: "address of another machine", see: "is no address of this host", do: "bind one that it has",
+	{name: "address of another machine", see: "is not an address of this host", do: "bind one of its addresses",
 		begin: in(`RINGRUN_FOUND=1 RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` RINGRUN_BIND=203.0.113.77:0 exec "$TRAINER"`)},
 	{name: "name of the founder is unknown", see: "cannot be resolved", do: "nowhere.invalid",
 		begin: in(`RINGRUN_JOIN=nowhere.invalid:4000 RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` exec "$TRAINER"`)},
@@ -170,9 +170,9 @@ var brokenRuns = []setup{
 	{name: "nobody listens", see: "nothing answers there", do: "is the address right", begin: with("-join", "127.0.0.1:1", "true")},
 	{name: "nobody listens, and the secret is known", see: "no process listens there", do: "is the address right", slow: true,
 		begin: in(`RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` exec "$RINGRUN" -join 127.0.0.1:1 "$TRAINER"`)},
-	{name: "another program listens", idle: true, see: "it takes the connection and says nothing", do: "is that a ringrun peer's address",
+	{name: "another program listens", idle: true, see: "it accepts the connection but sends nothing", do: "is that a ringrun peer's address",
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "")) }},
-	{name: "a web server listens", see: "it is not a ringrun peer", do: `it said "HTTP/1.1`,
+	{name: "a web server listens", see: "it is not a ringrun peer", do: `it sent "HTTP/1.1`,
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "HTTP/1.1 400 Bad Request\r\n\r\n")) }},
 	{name: "another version", see: "use one build of ringrun everywhere", do: "it speaks version 99",
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "RINGRUN\x63\x04\x00\x00")) }},
@@ -188,7 +188,7 @@ var brokenRuns = []setup{
 		begin: func(t *testing.T) *command {
 			return newStage(t).ringrun("-join", founder(t).ticket("1ns"), trainerProg(t))
 		}},
-	{name: "ticket of a run that is over", see: "nobody takes the ticket", do: "that peer still running?",
+	{name: "ticket of a run that is over", see: "no peer accepted the ticket", do: "that peer still running?",
 		begin: func(t *testing.T) *command {
 			f := founder(t)
 			ticket := f.ticket("1h")
@@ -275,7 +275,7 @@ var brokenHosts = []setup{
 	{name: "folder read-only there", see: "the file system of its cache directory cannot be written", do: "remount,rw", begin: onDisk("ro")},
 	{name: "folder noexec there", see: "is mounted noexec", do: "remount,exec", begin: onDisk("noexec")},
 	{name: "no home there", see: "that user has no home directory there", do: "-cache DIR", begin: onHosts("homeless")},
-	{name: "shared memory between hosts", see: "transport shm does not reach so far", do: "auto does", slow: true,
+	{name: "shared memory between hosts", see: "transport shm does not reach other hosts", do: "use transport auto", slow: true,
 		begin: func(t *testing.T) *command {
 			return newStage(t).withNetwork(newNetwork(t)).ringrun("-H", "a,b", "-transport", "shm", trainerProg(t), "-steps", "5")
 		}},

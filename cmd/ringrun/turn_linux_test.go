@@ -91,7 +91,7 @@ func TestTURN(t *testing.T) {
 			servers := fmt.Sprintf("alice:guessed@%s, turn:alice:se:cr@t@%[1]s%s", at, tt.by)
 			first := i.at("symmetric", slow.Line{}).train("-join", ticket, "-turn", servers)
 			second := i.at("symmetric", slow.Line{}).train("-join", ticket) // one that knows the server is enough
-			first.until(1, `turn:`+at+`\S* does not serve user .*alice`)
+			first.until(1, `turn:`+at+`\S* rejects user .*alice`)
 			first.until(1, `by": "rtc"`)
 			second.until(1, `by": "rtc"`)
 			server.ringrun("status").ends(0, `by WebRTC: .*TURN server `+at)

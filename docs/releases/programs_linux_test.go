@@ -63,7 +63,7 @@ func TestStoredRun(t *testing.T) {
 			first := u.summaryOf(old, r.steady(), "-checkpoint saved -audit run.jsonl", oldExample, options, "-steps 10")
 
 			u.run(ringrun, "audit run.jsonl")
-			if report := u.run(ringrun, "autopsy"); !strings.Contains(report, "ended well") {
+			if report := u.run(ringrun, "autopsy"); !strings.Contains(report, "peers finished normally") {
 				t.Errorf("%s: the black boxes do not show a run that ended well:\n%s", example, report)
 			}
 

@@ -57,7 +57,7 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 		}
 		digest.Compare(g)
 		samples.Seed ^= print
-		f := s.batchReader(ctx, func(n int) []int { return elastic.Upcoming(g, n) })
+		f := s.batchReader(ctx, g.Upcoming)
 		defer f.end()
 		f.waited = func(began time.Time) { elastic.WaitedForData(g, began) }
 		f.observe = func(percent float64) { g.Observe("data wait %", percent) }

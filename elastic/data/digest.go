@@ -95,8 +95,8 @@ func (d *Digest) Compare(g *elastic.Group) {
 	if d == nil {
 		return
 	}
-	elastic.SetDataDigest(g, d.encode(), d.compare)
-	elastic.SetEncodingDigest(g, d.meaning, compareMeanings)
+	g.SetDataDigest(d.encode(), d.compare)
+	g.SetEncodingDigest(d.meaning, compareMeanings)
 	if d.about != "" {
 		elastic.DescribeData(g, d.about)
 	}

@@ -63,7 +63,7 @@ func TestOptionsAsTyped(t *testing.T) {
 		{[]string{"-wait", "2 min", "prog", "-x"}, "run 2m0s  prog -x"},
 		{[]string{"prog"}, "run 1m0s  prog"},
 		{[]string{"plan", "-wait", "90 sec"}, "plan 1m30s "},
-		{[]string{"-wait", "90", "prog"}, `-wait: "90" has no unit: 90s are seconds, 90m minutes`},
+		{[]string{"-wait", "90", "prog"}, `-wait: "90" has no unit: write 90s for seconds or 90m for minutes`},
 		{[]string{"-n", "four", "prog"}, `-n: "four" is not a whole number`},
 		{[]string{"-share", "0,5", "prog"}, `-share: "0,5" has a comma`},
 		{[]string{"-nmae", "x", "prog"}, "flag provided but not defined: -nmae; did you mean -name?"},

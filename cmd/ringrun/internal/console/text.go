@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -148,12 +147,9 @@ func explain(err error) (text string, status int) {
 	return text, 1
 }
 
-// ticketWord matches a ticket by its prefix, whatever has become of the hyphens, with the lines that continue it.
-var ticketWord = regexp.MustCompile(`(?i)ringrun\W*ticket(-|\W+ey)[\w\p{Pd}]+(\W+[\w\p{Pd}]{20,})*`)
-
 // withoutTickets shortens the tickets that a message quotes from a wrong place. Messages end up in logs and bug reports.
 func withoutTickets(text string) string {
-	return ticketWord.ReplaceAllLiteralString(text, membership.TicketPrefix+"…")
+	return membership.RedactTickets(text)
 }
 
 // PrintJSON prints one indented object, for -json.

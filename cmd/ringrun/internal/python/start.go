@@ -157,7 +157,7 @@ func (p *peer) enter(ctx context.Context) error {
 	p.samples = asked.elastic()
 	p.state.training = true
 	if digest := p.script.request.Digest; digest != "" {
-		elastic.SetDataDigest(p.group.Group, []byte(digest), nil)
+		p.group.SetDataDigest([]byte(digest), nil)
 	}
 	if err := p.guide.Enter(ctx, p.samples); err != nil {
 		return err

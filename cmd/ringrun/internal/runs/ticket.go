@@ -165,7 +165,7 @@ func ReadTicket(arg string) (*membership.Ticket, error) {
 	case arg == TicketEnv:
 		arg = os.Getenv(TicketEnv)
 		os.Unsetenv(TicketEnv) // ssh, go and scripts need not inherit it
-	case !hasTicket(arg):
+	case !membership.ContainsTicket(arg):
 		if slices.ContainsFunc(input.List(arg), func(a string) bool { return len(a) > longestHost && !strings.Contains(a, ":") }) {
 			return nil, fmt.Errorf("%w; a ticket begins with %s", membership.ErrTicket, membership.TicketPrefix)
 		}
@@ -173,12 +173,6 @@ func ReadTicket(arg string) (*membership.Ticket, error) {
 	}
 	t, err := membership.ParseTicket(arg)
 	return &t, err
-}
-
-// hasTicket reports whether an argument has a ticket in it, whole or damaged, perhaps among other words.
-func hasTicket(arg string) bool {
-	_, err := membership.ParseTicket(arg) // for an altered ticket it wraps ErrTicket
-	return err != membership.ErrTicket || strings.Contains(arg, membership.TicketPrefix)
 }
 
 // longestHost is the maximum length of a DNS label. A longer word that is no address is taken for a damaged
@@ -209,7 +203,7 @@ func scanTicket(r io.Reader) (*membership.Ticket, error) {
 // none, or with an error.
 func HideTicket(root *cli.Command, args []string) error {
 	for i, a := range args {
-		if i == 0 || !hasTicket(a) {
+		if i == 0 || !membership.ContainsTicket(a) {
 			continue
 		}
 		flag, ticket, joined := strings.Cut(a, "=")

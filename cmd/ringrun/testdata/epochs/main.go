@@ -59,7 +59,7 @@ func train(ctx context.Context) error {
 				weight[0] -= gradient[0]
 			}
 		}
-		if !elastic.EpochEnded(group, epoch) {
+		if !group.EpochEnded(epoch) {
 			continue
 		}
 		done = epoch
