@@ -385,10 +385,11 @@ func (r *rendezvous) reportSilent(gen *generation) {
 		return
 	}
 
-	const lastHeard = "; last heard "
+	// The peer that broke the ring may not know the silent peer's last status. Add it if this peer does.
 	why := abort.Text
-	if word := gen.comm.Heard()[abort.About]; word != 0 && !strings.Contains(why, lastHeard) { // a neighbour that gets no heartbeats was first
-		why += lastHeard + LastHeard(word)
+	status := gen.comm.Heard()[abort.About]
+	if status != 0 && !strings.Contains(why, ring.LastHeardSeparator) {
+		why += ring.LastHeardSeparator + LastHeard(status)
 	}
 	r.monitor.Warn("a peer is silent", zap.String("silent", abort.About), zap.Uint64("epoch", gen.view.Epoch), zap.String("why", why))
 	r.monitor.Emit(event.Event{Kind: event.Silent, Peers: []string{abort.About}, Error: why})

@@ -418,6 +418,10 @@ func (e *endpoint) recordPulse(word uint64) {
 	}
 }
 
+// LastHeardSeparator precedes the last known status of a silent peer in the text of an [AbortError]. Launchers of
+// other builds look for it in that text, so it must not change.
+const LastHeardSeparator = "; last heard "
+
 // silenceError returns the error for a peer that has been silent for Silence plus the grace period.
 func (e *endpoint) silenceError() *AbortError {
 	r := e.ring
@@ -426,7 +430,7 @@ func (e *endpoint) silenceError() *AbortError {
 		text += fmt.Sprintf(", which is the timeout of %v plus an allowance for %s", r.silence, e.detector.why)
 	}
 	if word := r.Heard()[e.peer]; word != 0 && r.pulse.Read != nil {
-		text += "; last heard " + r.pulse.Read(word)
+		text += LastHeardSeparator + r.pulse.Read(word)
 	}
 	return &AbortError{Peer: r.peers[r.rank], About: e.peer, Text: text}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring"
 )
 
 // notices prints the launcher's messages about the run: changes of the view, stalls, exits of workers,
@@ -95,7 +96,7 @@ func (n *notices) report(i int, r event.Event) {
 				why = text
 			}
 			about := "silent " + r.Peers[0]
-			if strings.Contains(why, "; last heard ") { // one neighbour knows that, and the other may have reported first
+			if strings.Contains(why, ring.LastHeardSeparator) { // one neighbour knows that, and the other may have reported first
 				n.said[about], about = true, about+", last heard"
 			}
 			n.once(about, "%s", n.named(why))
