@@ -156,7 +156,7 @@ func (c *Config) Settings() settings.Table {
 		{At: (*addresses)(&c.Join), Env: "RINGRUN_JOIN", Help: "join the group that has peers at these `ADDRESSES`: host:port,…"},
 		{At: &c.JoinFile, Env: "RINGRUN_JOIN_FILE", Path: true, Internal: true, Help: "a `FILE` with further addresses, one per line, which a launcher keeps up to date"},
 		{At: &c.Guests.Ledger, Env: "RINGRUN_LEDGER", Path: true, Help: "keep used tickets and forgotten guests in this `FILE`; ringrun chooses one"},
-		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 10s"},
+		{At: &c.JoinWait, Env: "RINGRUN_JOIN_WAIT", Min: "0", Help: "keep trying to join for this `TIME`, if that is more than 8s"},
 		{At: (*addresses)(&c.peers), Env: "RINGRUN_PEERS", Help: "`ADDRESSES` at which peers may be, for workers that another launcher restarts at their old addresses"},
 		{At: &c.Expect, Env: "RINGRUN_EXPECT", Min: "1", Max: most, Help: "begin training with this many peers, or with fewer if no new peer has joined for a while"},
 		{At: &c.StartTimeout, Env: "RINGRUN_START_TIMEOUT", Default: "10m", Min: "1s", Help: "the peer that started the group gives up if too few peers have joined after this `TIME`"},

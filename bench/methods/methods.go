@@ -35,10 +35,10 @@ func table(n int) []row {
 	return []row{
 		{"ring", "all-reduce during the backward pass; shares follow speed", "no option", ringSGD{bySpeed: true}, ringSGD{plain: true}, "overlap and shares"},
 		{"one-peer", "only the fastest peer trains", "-n 1", alone{}, nil, ""},
-		{"even", "the same, with as many samples for every peer", "-shares even", ringSGD{}, ringSGD{plain: true}, "overlap"},
+		{"even", "like ring, but every peer gets the same number of samples", "-shares even", ringSGD{}, ringSGD{plain: true}, "overlap"},
 		{"local:16", "N local steps, then the mean of the weights", "-local N and local.Average", localSGD{steps: n}, localSGD{steps: n, apart: true}, "the mean"},
 		{"diloco:50", "N local steps of AdamW, then an outer step", "-local N", localSGD{steps: n, adam: true, outer: true}, localSGD{steps: n, adam: true}, "outer momentum"},
-		{"diloco-int8:50", "the same, sent in 8 bits", "-local N -codec int8", localSGD{steps: n, adam: true, outer: true, codec: "int8"}, nil, ""},
+		{"diloco-int8:50", "like diloco, but sent in 8 bits", "-local N -codec int8", localSGD{steps: n, adam: true, outer: true, codec: "int8"}, nil, ""},
 		{"backup:1", "a step drops its N slowest peers", "", backup{n}, backup{0}, "dropping"},
 		{"delayed", "gradients are applied one step late", "", delayed{}, ringSGD{}, "the delay"},
 		{"adasum", "orthogonal updates add, parallel ones are averaged", "", adasum{}, adasum{average: true}, "adding"},

@@ -333,7 +333,7 @@ func (s Setup) Advice() ([]Advice, error) {
 	if s.Peers > s.Slots {
 		try("links of twice the bandwidth", "", func(t *Setup) { t.Link.Bandwidth *= 2 })
 		try("links of half the latency", "", func(t *Setup) { t.Link.Latency /= 2 })
-		try("twice as many peers on each host", "processors for them", func(t *Setup) { t.Slots *= 2 })
+		try("twice as many peers on each host", "CPUs for them", func(t *Setup) { t.Slots *= 2 })
 	}
 	slices.SortStableFunc(all, func(a, b Advice) int { return cmp.Compare(b.Gain, a.Gain) })
 	return all, nil
