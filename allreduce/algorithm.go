@@ -206,11 +206,11 @@ func (c *selector) overLinks() []Algorithm {
 // allows returns an error if the ring or the codec rules out an algorithm.
 func (c *selector) allows(a Algorithm, codec Codec) error {
 	if !slices.Contains(c.Algorithms(), a) {
-		return fmt.Errorf("%w: %v among %d peers with %d chords", ErrAlgorithm, a, c.engine.size, len(c.engine.ring.Chords()))
+		return fmt.Errorf("%w: %v cannot run among %d peers with %d chords", ErrAlgorithm, a, c.engine.size, len(c.engine.ring.Chords()))
 	}
 	swaps := a == Exchange && c.engine.size == 2
 	if codec != nil && a != Ring && a != TwoLevel && a != Direct && (!swaps || codec.Lossy()) {
-		return fmt.Errorf("%w: %v with codec %s", ErrAlgorithm, a, codec.Name())
+		return fmt.Errorf("%w: %v cannot be used with codec %s", ErrAlgorithm, a, codec.Name())
 	}
 	return nil
 }

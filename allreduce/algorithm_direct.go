@@ -140,12 +140,12 @@ func (f *directLane) take(h ring.Header, b body) (bool, error) {
 		owner = f.l.previous()
 	}
 	if h.Step > 1 || f.here[h.Step] == f.pieces {
-		return false, fmt.Errorf("segment at %d, want no more of that step", h.Offset)
+		return false, fmt.Errorf("received a segment at offset %d, but expected no more segments of its step", h.Offset)
 	}
 	i := f.here[h.Step]
 	lo, hi := f.piece(owner, i)
 	if h.Offset != uint64(lo) {
-		return false, fmt.Errorf("segment at %d, want one at %d", h.Offset, lo)
+		return false, fmt.Errorf("received a segment at offset %d, expected offset %d", h.Offset, lo)
 	}
 	x := f.w.x.Slice(lo, hi)
 	n, err := f.w.readCount(x, int(h.Length), b)
@@ -153,7 +153,7 @@ func (f *directLane) take(h ring.Header, b body) (bool, error) {
 		return false, err
 	}
 	if n != x.len {
-		return false, fmt.Errorf("%d encoded elements, want %d", n, x.len)
+		return false, fmt.Errorf("received %d encoded elements, expected %d", n, x.len)
 	}
 	enc := e.buffers.Get(int(h.Length) - countBytes)
 	if err := b.fill(enc); err != nil {

@@ -185,12 +185,12 @@ func TestDirectOverTCP(t *testing.T) {
 // TestDirectMismatch: who wants something else is named.
 func TestDirectMismatch(t *testing.T) {
 	for want, other := range map[string]call{
-		"p2 wants the sum of 999 float32 (int8)": by(allreduce.Auto, 999),
-		"p2 wants the sum of 1000 float32 (raw)": func(ctx context.Context, c *allreduce.Comm) error { return by(allreduce.Auto, 1000)(ctx, c.With(nil)) },
-		"p2 wants the sum of 1000 float32 (half)": func(ctx context.Context, c *allreduce.Comm) error {
+		"p2 requested the sum of 999 float32 (int8)": by(allreduce.Auto, 999),
+		"p2 requested the sum of 1000 float32 (raw)": func(ctx context.Context, c *allreduce.Comm) error { return by(allreduce.Auto, 1000)(ctx, c.With(nil)) },
+		"p2 requested the sum of 1000 float32 (half)": func(ctx context.Context, c *allreduce.Comm) error {
 			return by(allreduce.Auto, 1000)(ctx, c.With(codec.Half{}))
 		},
-		"p2 wants a barrier": func(ctx context.Context, c *allreduce.Comm) error { return c.Barrier(ctx) },
+		"p2 requested a barrier": func(ctx context.Context, c *allreduce.Comm) error { return c.Barrier(ctx) },
 	} {
 		g := openMesh(t, 5, ringtest.Options{}, allreduce.Config{Codec: codec.Int8{}})
 		for rank, err := range g.each(func(ctx context.Context, c *allreduce.Comm) error {

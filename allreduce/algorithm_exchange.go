@@ -99,7 +99,7 @@ func (f *codedExchange) open() segment {
 
 func (f *codedExchange) take(h ring.Header, b body) (bool, error) {
 	if h.Step != 0 || h.Offset != uint64(f.done) {
-		return false, fmt.Errorf("segment at %d, want step 0 at %d", h.Offset, f.done)
+		return false, fmt.Errorf("received an unexpected segment at offset %d, expected step 0 at offset %d", h.Offset, f.done)
 	}
 	rest := f.theirs.Slice(f.done, f.theirs.len)
 	n, err := f.w.readCount(rest, int(h.Length), b)
@@ -107,7 +107,7 @@ func (f *codedExchange) take(h ring.Header, b body) (bool, error) {
 		return false, err
 	}
 	if n == 0 && rest.len > 0 {
-		return false, fmt.Errorf("empty segment of %d elements", rest.len)
+		return false, fmt.Errorf("received an empty segment while %d elements are still missing", rest.len)
 	}
 	enc := f.w.e.buffers.Get(int(h.Length) - countBytes)
 	defer f.w.e.buffers.Put(enc)

@@ -32,7 +32,7 @@ func (c *Comm) StartAllToAll(dst, src []Vector) *Work {
 
 func newAllToAll(c *Comm, dst, src []Vector) (*allToAll, error) {
 	if len(dst) != c.size || len(src) != c.size {
-		return nil, fmt.Errorf("%w: all-to-all of %d vectors into %d, with %d ranks", ErrParts, len(src), len(dst), c.size)
+		return nil, fmt.Errorf("%w: all-to-all got %d source and %d destination vectors, but needs one of each for each of the %d ranks", ErrParts, len(src), len(dst), c.size)
 	}
 	typ, bytes := src[0].typ, 0
 	for i := range c.size {
@@ -40,7 +40,7 @@ func newAllToAll(c *Comm, dst, src []Vector) (*allToAll, error) {
 			return nil, err
 		}
 		if src[i].typ != typ || dst[i].typ != typ {
-			return nil, fmt.Errorf("%w: all-to-all of vectors of %v, %v and %v", ErrType, typ, src[i].typ, dst[i].typ)
+			return nil, fmt.Errorf("%w: all-to-all needs vectors of one type, but got %v, %v and %v", ErrType, typ, src[i].typ, dst[i].typ)
 		}
 		bytes += len(src[i].Bytes())
 	}
@@ -103,7 +103,7 @@ func (f *pairwise) take(h ring.Header, b body) (bool, error) {
 	size := f.w.e.size
 	step := f.number(f.away, f.left)
 	if h.Step != uint16(step) || h.Offset != uint64(f.done) || uint64(f.done)+uint64(h.Length) > h.Count || h.Length == 0 && h.Count > 0 {
-		return false, fmt.Errorf("%d of %d bytes at %d, want step %d at %d", h.Length, h.Count, h.Offset, step, f.done)
+		return false, fmt.Errorf("received an invalid frame with %d of %d bytes at offset %d, expected step %d at offset %d", h.Length, h.Count, h.Offset, step, f.done)
 	}
 	whole := uint64(f.done)+uint64(h.Length) == h.Count
 	if f.left > 1 {

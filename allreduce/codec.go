@@ -101,7 +101,7 @@ func (f *ringFlow) takeEncoded(g hop, x Vector, length int, b body) (segment, in
 // readCount reads the element count of an encoded frame, and validates it against x and length.
 func (w *Work) readCount(x Vector, length int, b body) (int, error) {
 	if most := w.e.ring.FrameBytes(); length < countBytes || length > most {
-		return 0, fmt.Errorf("%d bytes of encoded elements, want %d to %d", length, countBytes, most)
+		return 0, fmt.Errorf("received %d bytes of encoded elements, expected %d to %d", length, countBytes, most)
 	}
 	var p [countBytes]byte
 	if err := b.fill(p[:]); err != nil {
@@ -109,10 +109,10 @@ func (w *Work) readCount(x Vector, length int, b body) (int, error) {
 	}
 	n := binary.LittleEndian.Uint32(p[:])
 	if uint64(n) > uint64(x.len) {
-		return 0, fmt.Errorf("%d encoded elements, want at most %d", n, x.len)
+		return 0, fmt.Errorf("received %d encoded elements, expected at most %d", n, x.len)
 	}
 	if most := w.codec.Bound(x.typ, int(n)); length-countBytes > most {
-		return 0, fmt.Errorf("%d bytes for %d encoded elements, want at most %d", length-countBytes, n, most)
+		return 0, fmt.Errorf("received %d bytes for %d encoded elements, expected at most %d", length-countBytes, n, most)
 	}
 	return int(n), nil
 }

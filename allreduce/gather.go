@@ -152,7 +152,7 @@ func (f *ringGather) take(h ring.Header, b body) (bool, error) {
 func appendFrame(part *[]byte, length uint64, unit, step int, h ring.Header, b body) (piece []byte, err error) {
 	at, n := len(*part), int(h.Length)
 	if int(h.Step) != step || h.Offset != uint64(at/unit) || n%unit != 0 || uint64(at+n) > length || n == 0 && length > 0 {
-		return nil, fmt.Errorf("%d of %d bytes at %d, want step %d at %d", n, length, h.Offset, step, at/unit)
+		return nil, fmt.Errorf("received an invalid frame with %d of %d bytes at offset %d, expected step %d at offset %d", n, length, h.Offset, step, at/unit)
 	}
 	*part = slices.Grow(*part, n)[:at+n]
 	piece = (*part)[at:]
@@ -271,14 +271,14 @@ func splitBlobs(b []byte, n int) (blobs [][]byte, ends []int, err error) {
 	for i := range n {
 		length, k := binary.Uvarint(b[at:])
 		if k <= 0 || length > uint64(len(b)-at-k) {
-			return nil, nil, fmt.Errorf("%w: blob %d of %d at %d of %d bytes", errBlobs, i, n, at, len(b))
+			return nil, nil, fmt.Errorf("%w: blob %d of %d has an invalid length at offset %d of %d bytes", errBlobs, i, n, at, len(b))
 		}
 		from := at + k
 		at = from + int(length)
 		blobs, ends = append(blobs, b[from:at:at]), append(ends, at)
 	}
 	if at < len(b) {
-		return nil, nil, fmt.Errorf("%w: %d end at %d of %d bytes", errBlobs, n, at, len(b))
+		return nil, nil, fmt.Errorf("%w: all %d blobs end after %d of %d bytes", errBlobs, n, at, len(b))
 	}
 	return blobs, ends, nil
 }

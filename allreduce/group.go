@@ -239,7 +239,7 @@ func (c *Comm) Ways(ctx context.Context, among []int) ([][]ring.Way, error) {
 		}
 		i, j := int(x[0]), int(x[1])
 		if i < 0 || j < 0 || i >= n || j >= n {
-			return nil, fmt.Errorf("%w: the way from %d to %d of %d", ErrGroup, i, j, n)
+			return nil, fmt.Errorf("%w: received a measurement from peer %d to peer %d, but only %d peers were measured", ErrGroup, i, j, n)
 		}
 		ways[i][j] = ring.Way{Rate: x[2], Latency: x[3]}
 		ways[j][i] = ways[i][j]

@@ -160,7 +160,7 @@ func (l *lane) accept(h ring.Header) error {
 	l.e.stats.received.Add(uint64(h.Length))
 	l.e.stats.receivedFrames.Add(1)
 	if most := l.e.ring.FrameBytes(); int(h.Length) > most { // it may have to be forwarded
-		return fmt.Errorf("frame of %d bytes, want at most %d", h.Length, most)
+		return fmt.Errorf("received a frame of %d bytes, expected at most %d", h.Length, most)
 	}
 	switch h.Op {
 	case kindNotice:
@@ -307,7 +307,7 @@ func (k *buffered) fill(p []byte) error {
 
 func (k *buffered) next(n int) ([]byte, error) {
 	if n > len(*k) {
-		return nil, fmt.Errorf("frame ends after %d bytes, want %d", len(*k), n)
+		return nil, fmt.Errorf("frame ends after %d bytes, expected %d", len(*k), n)
 	}
 	p := (*k)[:n]
 	*k = (*k)[n:]

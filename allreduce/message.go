@@ -207,7 +207,7 @@ func (m *messages) receiveMessage(l *lane, h ring.Header) error {
 	}
 	other := k.from + k.to - end
 	if k.from >= e.size || k.to >= e.size || other == e.rank || k.from == k.to || l.index > 0 || h.Codec != 0 || grants && h.Length > 0 {
-		return fmt.Errorf("frame of a message from rank %d to %d, of %d bytes", k.from, k.to, h.Length)
+		return fmt.Errorf("received an invalid frame of a message from rank %d to %d (%d bytes): its ranks, lane, codec or length are not allowed", k.from, k.to, h.Length)
 	}
 	switch {
 	case end != e.rank:
@@ -264,7 +264,7 @@ func (m *messages) take(l *lane, k messageKey, h ring.Header) error {
 	}
 	if n == nil || h.Count != uint64(n.x.len) || Type(h.Type) != n.x.typ || h.Offset != uint64(at) ||
 		int(h.Length) > allowed-at || h.Length == 0 && n.bytes > 0 {
-		return fmt.Errorf("message from rank %d: %d bytes at %d, want some at %d of %d", k.from, h.Length, h.Offset, at, allowed)
+		return fmt.Errorf("message from rank %d: received an unexpected frame of %d bytes at offset %d, expected data at offset %d of the %d bytes granted", k.from, h.Length, h.Offset, at, allowed)
 	}
 	if _, err := io.ReadFull(l, n.x.Bytes()[at:at+int(h.Length)]); err != nil {
 		return err

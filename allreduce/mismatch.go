@@ -61,8 +61,8 @@ func (d *mismatches) dispute(own *ring.Header, h ring.Header, from int) {
 // disagree is dispute with the engine's lock held.
 func (d *mismatches) disagree(own *ring.Header, h ring.Header, from int) {
 	e := d.engine
-	mine := e.peers[e.rank] + " wants " + describe(*own)
-	theirs := e.peers[from] + " wants " + describe(h)
+	mine := e.peers[e.rank] + " requested " + describe(*own)
+	theirs := e.peers[from] + " requested " + describe(h)
 	if h.Seq != own.Seq {
 		theirs += fmt.Sprintf(" as collective %d", h.Seq)
 	}
@@ -119,7 +119,7 @@ func (d *mismatches) sendNotice(rank int, text string) {
 func (d *mismatches) receiveNotice(h ring.Header, r io.Reader) error {
 	e := d.engine
 	if int64(h.Root) >= int64(e.size) || int(h.Length) > min(maxNotice, e.ring.FrameBytes()) {
-		return fmt.Errorf("notice of rank %d in %d bytes", h.Root, h.Length)
+		return fmt.Errorf("received an invalid mismatch notice: its rank (%d) or its length (%d bytes) is out of range", h.Root, h.Length)
 	}
 	b := make([]byte, h.Length)
 	if _, err := io.ReadFull(r, b); err != nil {

@@ -202,7 +202,7 @@ func disagree(g *group, odd int, most, other call, says [2]string) {
 	}
 	text := errs[0].Error()
 	named := func(rank int, what string) bool {
-		return strings.Contains(text, fmt.Sprintf("p%d wants %s", rank, what))
+		return strings.Contains(text, fmt.Sprintf("p%d requested %s", rank, what))
 	}
 	others := false
 	for rank := range n {

@@ -117,7 +117,7 @@ func TestWith(t *testing.T) {
 		}
 		return c.AllReduce(ctx, allreduce.Of(make([]float32, 100)), allreduce.Sum)
 	}) {
-		if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), "p1 wants the sum of 100 float32 (int8)") {
+		if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), "p1 requested the sum of 100 float32 (int8)") {
 			t.Errorf("rank %d: %v", rank, err)
 		}
 	}

@@ -124,7 +124,7 @@ func (f *ringFlow) take(header ring.Header, b body) (bool, error) {
 	expected := f.subrange(f.arrival(f.waves.Hop), f.waves.Piece)
 	offset := expected.lo + f.received
 	if int(header.Step) != expected.step || header.Offset != uint64(offset) {
-		return false, fmt.Errorf("segment at %d, want step %d at %d", header.Offset, expected.step, offset)
+		return false, fmt.Errorf("received an unexpected segment at offset %d, expected step %d at offset %d", header.Offset, expected.step, offset)
 	}
 
 	out, count, err := f.takeBody(expected, int(header.Length), b)
@@ -165,7 +165,7 @@ func (f *ringFlow) take(header ring.Header, b body) (bool, error) {
 // step 0. Its header lets the receiver check that both peers have called the same collective.
 func checkGreeting(h ring.Header) error {
 	if h.Step != 0 || h.Length != 0 {
-		return fmt.Errorf("%d bytes, want an empty frame of step 0 first", h.Length)
+		return fmt.Errorf("received a frame of %d bytes, expected an empty frame of step 0 first", h.Length)
 	}
 	return nil
 }
@@ -188,7 +188,7 @@ func (f *ringFlow) takeRaw(h hop, x Vector, length int, b body) (int, error) {
 	elementBytes := x.typ.Size()
 	local := x.Bytes()
 	if length%elementBytes != 0 || length > len(local) {
-		return 0, fmt.Errorf("%d bytes of %v, want at most %d elements", length, x.typ, x.len)
+		return 0, fmt.Errorf("received %d bytes of %v, expected at most %d whole elements", length, x.typ, x.len)
 	}
 
 	// A copy needs no buffer: it is read straight into the vector.

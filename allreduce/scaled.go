@@ -73,7 +73,7 @@ func newScaled(c *Comm, x Vector, op Op, by Scale) (*allReduce, error) {
 		return nil, err
 	}
 	if x.typ.integral() {
-		return nil, fmt.Errorf("%w: scale %v", ErrType, x.typ)
+		return nil, fmt.Errorf("%w: cannot scale a vector of the integer type %v", ErrType, x.typ)
 	}
 	w := c.allReduce(x, op)
 	w.reduction.Scaled, w.reduction.Before, w.reduction.After = true, by.Before, by.After
@@ -84,7 +84,7 @@ func newScaled(c *Comm, x Vector, op Op, by Scale) (*allReduce, error) {
 func newInto(c *Comm, s Into, op Op) (*allReduce, error) {
 	x, from := s.To, s.From
 	if x.typ != from.typ || x.len != from.len {
-		return nil, fmt.Errorf("%w: all-reduce of %d %v into %d %v", ErrType, from.len, from.typ, x.len, x.typ)
+		return nil, fmt.Errorf("%w: cannot all-reduce %d %v into %d %v: type and length must match", ErrType, from.len, from.typ, x.len, x.typ)
 	}
 	if s.Rest.len != 0 && (s.Rest.typ != x.typ || s.Rest.len != x.len) {
 		return nil, fmt.Errorf("%w: the vector has %d %v, but Rest has %d %v", ErrType, x.len, x.typ, s.Rest.len, s.Rest.typ)

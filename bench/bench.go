@@ -101,7 +101,7 @@ func exchange(ctx context.Context, c Comm, mine ...float64) ([][]float64, error)
 	table := make([][]float64, len(all))
 	for r, b := range all {
 		if len(b) != 8*len(mine) {
-			return nil, fmt.Errorf("bench: rank %d sent %d bytes of figures, want %d", r, len(b), 8*len(mine))
+			return nil, fmt.Errorf("bench: rank %d sent %d bytes of figures, expected %d", r, len(b), 8*len(mine))
 		}
 		for ; len(b) > 0; b = b[8:] {
 			table[r] = append(table[r], math.Float64frombits(binary.LittleEndian.Uint64(b)))

@@ -66,7 +66,7 @@ type launchEvent struct {
 // not exit are killed. If this process dies, the input closes too, and Serve ends.
 func (l Launch) Run(ctx context.Context) error {
 	if l.Peers < 1 {
-		return fmt.Errorf("bench: %d peers, want at least 1", l.Peers)
+		return fmt.Errorf("bench: %d peers, expected at least 1", l.Peers)
 	}
 	if l.Stderr == nil {
 		l.Stderr = os.Stderr

@@ -68,7 +68,7 @@ type TrainResult struct {
 func (p Perceptron) Run(g *elastic.Group, report func(Result)) error {
 	p = p.WithDefaults()
 	if _, ok := solvers[p.Solver]; !ok {
-		return fmt.Errorf("bench: solver %q, want one of %v", p.Solver, Solvers())
+		return fmt.Errorf("bench: solver %q, expected one of %v", p.Solver, Solvers())
 	}
 	if p.Layers > 0 {
 		return errors.New("bench: only PyTorch can train the transformer")

@@ -136,8 +136,8 @@ func TestMeanByMethod(t *testing.T) {
 func TestCodecIsChecked(t *testing.T) {
 	t.Parallel()
 	for codec, want := range map[string]string{
-		"topk:2":    `codec is "topk:2", which is wrong: topk: share is "2", want a number from 1e-06 to 1`,
-		"toppk:0.1": `codec is "toppk:0.1", want raw, half, zstd, int8`,
+		"topk:2":    `codec is "topk:2", which is wrong: topk: share is "2", expected a number from 1e-06 to 1`,
+		"toppk:0.1": `codec is "toppk:0.1", expected raw, half, zstd, int8`,
 		"half:2":    `codec is "half:2", which is wrong: half: no parameter "2"`,
 	} {
 		err := Run(t.Context(), Config{Codec: codec}, func(context.Context, *Group) error { return nil })

@@ -202,7 +202,7 @@ func (c Config) validate() error {
 	case len(c.Meta) > consensus.MaxMeta:
 		return fmt.Errorf("membership: Meta has %d bytes, at most %d are allowed", len(c.Meta), consensus.MaxMeta)
 	case c.Expect < 0 || c.ExpectTimeout < 0 || c.JoinTimeout < 0 || c.JoinWait < 0:
-		return fmt.Errorf("membership: negative Expect (%d), ExpectTimeout (%v), JoinTimeout (%v) or JoinWait (%v)",
+		return fmt.Errorf("membership: negative Expect (%d), ExpectTimeout (%v), JoinTimeout (%v) or JoinWait (%v): each must be 0 or more",
 			c.Expect, c.ExpectTimeout, c.JoinTimeout, c.JoinWait)
 	case c.Limit > 0 && c.Limit < c.Expect:
 		return fmt.Errorf("membership: the group is limited to at most %d peers, but %d are expected at the start", c.Limit, c.Expect)
@@ -237,7 +237,7 @@ func (c Config) validate() error {
 // checkName returns an error unless s fits into messages and is safe to log.
 func checkName(s string) error {
 	if s == "" || len(s) > maxNameBytes {
-		return fmt.Errorf("has %d bytes, want 1 to %d", len(s), maxNameBytes)
+		return fmt.Errorf("has %d bytes, expected 1 to %d", len(s), maxNameBytes)
 	}
 	bad := func(r rune) bool { return !unicode.IsPrint(r) }
 	if !utf8.ValidString(s) || strings.ContainsFunc(s, bad) {
@@ -249,10 +249,10 @@ func checkName(s string) error {
 func checkHostPort(s string) error {
 	_, port, err := net.SplitHostPort(s)
 	if err != nil {
-		return errors.New("want host:port")
+		return errors.New("expected host:port")
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("port %q, want a number up to 65535", port)
+		return fmt.Errorf("port %q, expected a number up to 65535", port)
 	}
 	return nil
 }
@@ -315,7 +315,7 @@ func strayTicket(env []string) string {
 func readPolicy(s string) (string, error) {
 	s = input.Trim(s)
 	if _, err := parsePolicy(s); err != nil {
-		return "", errors.New("want pause, stop or prefer=ID, such as prefer=p0")
+		return "", errors.New("expected pause, stop or prefer=ID, such as prefer=p0")
 	}
 	return s, nil
 }
@@ -353,7 +353,7 @@ func (r *rate) Set(text string) error {
 		return err
 	}
 	if bytes < 1 || bytes > math.MaxInt32 {
-		return errors.New("want 8bit to 16Gbit")
+		return errors.New("expected 8bit to 16Gbit")
 	}
 	*r = rate(bytes)
 	return nil
@@ -422,7 +422,7 @@ func (c *Config) fromLauncher(getenv func(string) string, peers []string) error 
 	case host == "" || port == "":
 		return fmt.Errorf("membership: according to %s this is one of %d processes: set MASTER_ADDR and MASTER_PORT so that they can find each other", d.size, size)
 	case err != nil || p == 0:
-		return fmt.Errorf("membership: MASTER_PORT is %q, want a port", port)
+		return fmt.Errorf("membership: MASTER_PORT is %q, expected a port", port)
 	case getenv("TORCHELASTIC_RUN_ID") != "": // torchrun itself listens at that port
 		port = strconv.FormatUint(p%65535+1, 10)
 		master = net.JoinHostPort(host, port)
@@ -476,7 +476,7 @@ func findLauncher(getenv func(string) string) (d rankVars, rank, size int, err e
 		r, err1 := strconv.Atoi(rank)
 		n, err2 := strconv.Atoi(size)
 		if err := errors.Join(err1, err2); err != nil || r < 0 || r >= n {
-			return d, 0, 0, fmt.Errorf("membership: %s is %q and %s is %q, want a rank below the size", d.rank, rank, d.size, size)
+			return d, 0, 0, fmt.Errorf("membership: %s is %q and %s is %q, expected a rank below the size", d.rank, rank, d.size, size)
 		}
 		return d, r, n, nil
 	}

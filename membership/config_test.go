@@ -76,7 +76,7 @@ func TestOtherLaunchers(t *testing.T) {
 	for want, env := range map[string][]string{
 		"one of 2 processes, but RINGRUN_SECRET is not set": {"OMPI_COMM_WORLD_RANK=0", "OMPI_COMM_WORLD_SIZE=2"},
 		"set MASTER_ADDR and MASTER_PORT":                   {"RINGRUN_SECRET=" + secret, "RANK=0", "WORLD_SIZE=2"},
-		"want a rank below the size":                        {"RANK=2", "WORLD_SIZE=2"},
+		"expected a rank below the size":                    {"RANK=2", "WORLD_SIZE=2"},
 		`MASTER_PORT is "x"`:                                {"RINGRUN_SECRET=" + secret, "RANK=0", "WORLD_SIZE=2", "MASTER_ADDR=h", "MASTER_PORT=x"},
 	} {
 		if _, err := from(env...); err == nil || !strings.Contains(err.Error(), want) {

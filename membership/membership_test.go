@@ -83,11 +83,11 @@ func TestFromEnvErrors(t *testing.T) {
 		{"RINGRUN_EXPECT", "0", `is "0"`},
 		{"RINGRUN_EXPECT", "many", `is "many"`},
 		{"RINGRUN_JOIN_WAIT", "90", "90s for seconds"},
-		{"RINGRUN_JOIN", "host", `holds "host": want host:port`},
+		{"RINGRUN_JOIN", "host", `holds "host": expected host:port`},
 		{"RINGRUN_JOIN", TicketPrefix + secret, "pass it to -join instead: ringrun -join TICKET"},
 		{"RINGRUN_RUN", TicketPrefix + secret, "holds a ticket"},
 		{"RINGRUN_RELAY_RATE", "20", "bits or bytes?"},
-		{"RINGRUN_RELAY_RATE", "20Tbit", "want 8bit to 16Gbit"},
+		{"RINGRUN_RELAY_RATE", "20Tbit", "expected 8bit to 16Gbit"},
 		{"RINGRUN_JOIN", "host:http", `holds "host:http": port "http"`},
 	} {
 		vars := map[string]string{"RINGRUN_SECRET": secret, "RINGRUN_FOUND": "1"}

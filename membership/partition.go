@@ -43,7 +43,7 @@ func parsePolicy(s string) (policy, error) {
 	case name == "prefer" && has:
 		return policy{prefer: id}, checkName(id)
 	}
-	return policy{}, errors.New("want pause, stop or prefer=ID")
+	return policy{}, errors.New("expected pause, stop or prefer=ID")
 }
 
 // A pause is the time in which a change of view waits for silent members.

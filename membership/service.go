@@ -22,7 +22,7 @@ import (
 // has the requested ID. The stream is not encrypted, and a relay can read and alter it; see [TLS].
 func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via string, err error) {
 	if service == "" || len(service) > maxService {
-		return nil, "", fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
+		return nil, "", fmt.Errorf("membership: the service name has %d bytes, expected 1 to %d", len(service), maxService)
 	}
 	addr, ok := n.addrOf(peer)
 	if !ok || peer == n.cfg.ID {
@@ -50,7 +50,7 @@ func (n *Node) Dial(ctx context.Context, peer, service string) (c net.Conn, via 
 // listening peer dialed back because it cannot be dialed.
 func (n *Node) Listen(service string) (net.Listener, error) {
 	if service == "" || len(service) > maxService {
-		return nil, fmt.Errorf("membership: a service with a name of %d bytes, want 1 to %d", len(service), maxService)
+		return nil, fmt.Errorf("membership: the service name has %d bytes, expected 1 to %d", len(service), maxService)
 	}
 	l := n.gossip.port.listenTo(service)
 	if l == nil {

@@ -63,7 +63,7 @@ func Invite(secret []byte, run string, addrs []string, i Invitation) (Ticket, er
 	case c.Guest != "":
 		return Ticket{}, errors.New("membership: only the owner of a run may invite, not a guest")
 	case i.Uses < 0 || i.Uses > MaxUses:
-		return Ticket{}, fmt.Errorf("membership: a ticket for %d uses, want 1 to %d", i.Uses, MaxUses)
+		return Ticket{}, fmt.Errorf("membership: cannot issue a ticket for %d uses, expected 1 to %d", i.Uses, MaxUses)
 	case i.Owner:
 		role = trust.Owner
 	}

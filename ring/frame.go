@@ -101,17 +101,17 @@ func (h Header) AppendTo(b []byte) []byte {
 // ParseHeader decodes the header at the start of b. Its errors wrap ErrFrame.
 func ParseHeader(b []byte) (Header, error) {
 	if len(b) < HeaderBytes {
-		return Header{}, fmt.Errorf("%w: %d bytes, want at least %d", ErrFrame, len(b), HeaderBytes)
+		return Header{}, fmt.Errorf("%w: the header has %d bytes, expected at least %d", ErrFrame, len(b), HeaderBytes)
 	}
 	if b[0] != magic {
-		return Header{}, fmt.Errorf("%w: first byte %#x, want %#x", ErrFrame, b[0], magic)
+		return Header{}, fmt.Errorf("%w: first byte %#x, expected %#x", ErrFrame, b[0], magic)
 	}
 	if b[1] != Version {
 		return Header{}, fmt.Errorf("%w: version %d, this is version %d", ErrFrame, b[1], Version)
 	}
 	sum := crc32.Checksum(b[:HeaderBytes-4], castagnoli)
 	if got := binary.LittleEndian.Uint32(b[HeaderBytes-4:]); got != sum {
-		return Header{}, fmt.Errorf("%w: checksum %#x, want %#x", ErrFrame, got, sum)
+		return Header{}, fmt.Errorf("%w: checksum %#x, expected %#x", ErrFrame, got, sum)
 	}
 	h := Header{
 		Kind:   Kind(b[2]),
@@ -127,10 +127,10 @@ func ParseHeader(b []byte) (Header, error) {
 		Root:   binary.LittleEndian.Uint32(b[40:]),
 	}
 	if h.Kind < Data || h.Kind > Bye {
-		return Header{}, fmt.Errorf("%w: kind %d", ErrFrame, h.Kind)
+		return Header{}, fmt.Errorf("%w: unknown kind %d", ErrFrame, h.Kind)
 	}
 	if h.Length > MaxBody {
-		return Header{}, fmt.Errorf("%w: body of %d bytes, at most %d", ErrFrame, h.Length, MaxBody)
+		return Header{}, fmt.Errorf("%w: the body has %d bytes, expected at most %d", ErrFrame, h.Length, MaxBody)
 	}
 	return h, nil
 }

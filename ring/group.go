@@ -46,7 +46,7 @@ func (r *Ring) group(ctx context.Context, ranks []int, number int, mesh bool) (*
 		return nil, err
 	}
 	if number < 1 || number > MaxGroup {
-		return nil, fmt.Errorf("ring: group number %d, want 1 to %d", number, MaxGroup)
+		return nil, fmt.Errorf("ring: invalid group number %d, expected 1 to %d", number, MaxGroup)
 	}
 	g := newRing(Config{
 		Self: r.peers[r.rank], Peers: peers, Epoch: r.epoch, Transport: r.transport,

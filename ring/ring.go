@@ -112,13 +112,13 @@ func (c Config) validate() error {
 		return fmt.Errorf("ring: a peer is listed twice in %q", c.Peers)
 	}
 	if c.Lanes < 0 || c.Lanes > maxLanes {
-		return fmt.Errorf("ring: %d lanes, want 1 to %d", c.Lanes, maxLanes)
+		return fmt.Errorf("ring: cannot use %d lanes, expected 1 to %d", c.Lanes, maxLanes)
 	}
 	if c.Silence < 0 || c.Silence > 0 && c.Silence < time.Millisecond {
 		return fmt.Errorf("ring: the silence timeout is %v, but must be at least 1ms", c.Silence)
 	}
 	if c.Transport == nil && len(c.Peers) > 1 {
-		return errors.New("ring: no transport")
+		return errors.New("ring: no transport is configured")
 	}
 	return nil
 }

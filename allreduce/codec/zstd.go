@@ -119,7 +119,7 @@ func (z *Zstd) Decode(x allreduce.Vector, b []byte) error {
 		length -= how
 		b = b[lengthBytes:]
 		if length > uint64(n) || length > uint64(len(b)) {
-			return fmt.Errorf("codec: zstd: plane %d of %d bytes, with %d elements and %d bytes left", k, length, n, len(b))
+			return fmt.Errorf("codec: zstd: plane %d declares %d bytes, too many for %d elements or for the %d bytes left", k, length, n, len(b))
 		}
 		if err := z.unpack(planes[k*n:(k+1)*n], b[:length], how); err != nil {
 			return fmt.Errorf("codec: zstd: plane %d: %w", k, err)
@@ -127,7 +127,7 @@ func (z *Zstd) Decode(x allreduce.Vector, b []byte) error {
 		b = b[length:]
 	}
 	if len(b) > 0 {
-		return fmt.Errorf("codec: zstd: %d bytes too many", len(b))
+		return fmt.Errorf("codec: zstd: %d extra bytes follow the last plane", len(b))
 	}
 	join(x, planes)
 	return nil
@@ -146,7 +146,7 @@ func (z *Zstd) unpack(plane, b []byte, how uint64) (err error) {
 		copy(plane, b)
 	}
 	if err == nil && len(got) != n {
-		err = fmt.Errorf("%d bytes, want %d", len(got), n)
+		err = fmt.Errorf("decompressed to %d bytes, expected %d", len(got), n)
 	}
 	return err
 }
@@ -154,7 +154,7 @@ func (z *Zstd) unpack(plane, b []byte, how uint64) (err error) {
 // unpackHuffman decodes a plane that huff0 has compressed.
 func (z *Zstd) unpackHuffman(plane, b []byte) ([]byte, error) {
 	if len(plane) == 0 || len(plane) > huff0.BlockSizeMax {
-		return nil, errors.New("no plane for huff0")
+		return nil, errors.New("the plane is empty or too large for Huffman coding")
 	}
 	s := z.table()
 	defer z.tables.Put(s)

@@ -154,7 +154,7 @@ func Read(text string) (string, error) {
 	_, m, err := Choose(name)
 	switch {
 	case errors.Is(err, errName):
-		return "", fmt.Errorf("want %s", strings.Join(Choices(), ", "))
+		return "", fmt.Errorf("expected %s", strings.Join(Choices(), ", "))
 	case err != nil:
 		return "", fmt.Errorf("%q is wrong: %s", text, strings.TrimPrefix(err.Error(), "compress: "))
 	case m != nil:
@@ -189,7 +189,7 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 		}
 		v, err := strconv.ParseFloat(text, 64)
 		if err != nil || !(v >= least && v <= most) {
-			p.fail("%s is %q, want a number from %v to %v", name, text, least, most)
+			p.fail("%s is %q, expected a number from %v to %v", name, text, least, most)
 			return usual
 		}
 		if seen {
@@ -210,7 +210,7 @@ func (p *parameters) number(name string, usual, least, most float64) float64 {
 func (p *parameters) integer(name string, usual, least, most int) int {
 	v := p.number(name, float64(usual), float64(least), float64(most))
 	if v != math.Trunc(v) {
-		p.fail("%s is %v, want a whole number", name, v)
+		p.fail("%s is %v, expected a whole number", name, v)
 	}
 	return int(v)
 }

@@ -269,14 +269,14 @@ func TestNames(t *testing.T) {
 	for name, want := range map[string]string{
 		"":                 "there are topk:0.001",
 		"topp:0.1":         "there are topk:0.001",
-		"topk:2":           "share is \"2\", want a number from",
+		"topk:2":           "share is \"2\", expected a number from",
 		"topk:0.1,share=1": "share is given twice, as 0.1 and 1",
 		"topk:0.1,":        "an extra comma",
-		"topk:nan":         "share is \"nan\", want a number from",
-		"topk:x":           "share is \"x\", want a number from",
+		"topk:nan":         "share is \"nan\", expected a number from",
+		"topk:x":           "share is \"x\", expected a number from",
 		"topk:0.1,0.2":     "no parameter \"0.2\"; the parameters are share, warmup",
 		"topk:0.1,speed=1": "no parameter \"speed=1\"; the parameters are share, warmup",
-		"topk:warmup=1.5":  "warmup is 1.5, want a whole number",
+		"topk:warmup=1.5":  "warmup is 1.5, expected a whole number",
 	} {
 		if m, err := ByName(name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, %v; want %q", name, m, err, want)

@@ -172,7 +172,7 @@ var errChosen = errors.New("invalid sparse elements")
 func addChosen(x []float32, b []byte) ([]byte, error) {
 	count, size := binary.Uvarint(b)
 	if size <= 0 || count > uint64(len(x)) || 4*count > uint64(len(b)-size) {
-		return nil, fmt.Errorf("%w: %d of %d, in %d bytes", errChosen, count, len(x), len(b))
+		return nil, fmt.Errorf("%w: cannot read %d of %d elements from %d bytes", errChosen, count, len(x), len(b))
 	}
 	if count == 0 {
 		return b[size:], nil
@@ -231,7 +231,7 @@ func lowBits(count, n int) int {
 // returns the rest of b.
 func eachGap(b []byte, count, n int, f func(k, i int)) ([]byte, error) {
 	if len(b) == 0 || b[0] > 31 {
-		return nil, fmt.Errorf("%w: no gaps", errChosen)
+		return nil, fmt.Errorf("%w: the header of the index list is missing or invalid", errChosen)
 	}
 	low := int(b[0])
 	b = b[1:]
@@ -240,7 +240,7 @@ func eachGap(b []byte, count, n int, f func(k, i int)) ([]byte, error) {
 		zeros := 0
 		for {
 			if at >= 8*len(b) {
-				return nil, fmt.Errorf("%w: %d of %d gaps", errChosen, k, count)
+				return nil, fmt.Errorf("%w: the data ends after %d of %d indices", errChosen, k, count)
 			}
 			z := bits.TrailingZeros64(window(b, at) | 1<<56)
 			zeros += z
@@ -250,13 +250,13 @@ func eachGap(b []byte, count, n int, f func(k, i int)) ([]byte, error) {
 			}
 		}
 		if zeros > n>>low {
-			return nil, fmt.Errorf("%w: a gap of more than %d", errChosen, n)
+			return nil, fmt.Errorf("%w: a gap between indices exceeds the vector length %d", errChosen, n)
 		}
 		at++
 		i := next + zeros<<low + int(window(b, at)&(1<<low-1))
 		at += low
 		if i < next || i >= n || at > 8*len(b) {
-			return nil, fmt.Errorf("%w: one at %d of %d", errChosen, i, n)
+			return nil, fmt.Errorf("%w: index %d is truncated or out of range for %d elements", errChosen, i, n)
 		}
 		f(k, i)
 		next = i + 1

@@ -134,7 +134,7 @@ func Width(elements int) int { return min(elements&-elements, blockWidth) }
 // means that it is not known. Each call searches all of x, and lets the peers count; a Summer saves that.
 func AllReduce(ctx context.Context, c *allreduce.Comm, x allreduce.Vector, width int) error {
 	if t := x.Type(); t != allreduce.Float32 && t != allreduce.Float64 || width < 0 {
-		return fmt.Errorf("%w: sum of %v in rows of %d", allreduce.ErrType, t, width)
+		return fmt.Errorf("%w: cannot sum %v in rows of %d: the type must be float32 or float64, and the width must not be negative", allreduce.ErrType, t, width)
 	}
 	s, v := &Summer{Mode: Auto}, &Vector{Dense: x}
 	v.Cut(0, x.Len(), 0, width)
@@ -300,7 +300,7 @@ func shareCounts(ctx context.Context, c *allreduce.Comm, vectors []*Vector) ([][
 	}
 	for i, n := range all {
 		if most := limits[i/c.Size()]; n < 0 || int(n) > most {
-			return nil, fmt.Errorf("%w: rank %d counts %d rows of %d", ErrRows, i%c.Size(), n, most)
+			return nil, fmt.Errorf("%w: rank %d reported %d rows, expected 0 to %d", ErrRows, i%c.Size(), n, most)
 		}
 	}
 	return slices.Collect(slices.Chunk(all, c.Size())), nil

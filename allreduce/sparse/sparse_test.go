@@ -215,7 +215,7 @@ func TestTooManyRows(t *testing.T) {
 		x := allreduce.Of(make([]float32, 64))
 		v := &Vector{Dense: x}
 		v.Cut(0, 64, 0, 16)
-		if err := sum(t, &Summer{Mode: Always}, g[0], 0, v, x, 1); !errors.Is(err, ErrRows) || !strings.Contains(err.Error(), "rank 1 counts 5 rows of 4") {
+		if err := sum(t, &Summer{Mode: Always}, g[0], 0, v, x, 1); !errors.Is(err, ErrRows) || !strings.Contains(err.Error(), "rank 1 reported 5 rows, expected 0 to 4") {
 			t.Errorf("got %v", err)
 		}
 		return nil

@@ -33,7 +33,7 @@ func ParseWay(s string) (w Way, err error) {
 		return w, err
 	}
 	if w.Local, err = strconv.Atoi(local); err != nil || w.Local < 2 {
-		return w, fmt.Errorf("%q: want at least 2 steps after the plus sign, as in int8+50", s)
+		return w, fmt.Errorf("%q: expected at least 2 steps after the plus sign, as in int8+50", s)
 	}
 	return w, nil
 }

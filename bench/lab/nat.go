@@ -72,7 +72,7 @@ func GateNamed(name string) (Gate, error) {
 		}
 		names = append(names, g.Name)
 	}
-	return Gate{}, fmt.Errorf("%q, want one of %s", name, strings.Join(names, ", "))
+	return Gate{}, fmt.Errorf("%q, expected one of %s", name, strings.Join(names, ", "))
 }
 
 // mappingTimeout is the timeout of an unused mapping or filter entry.

@@ -96,7 +96,7 @@ func Parse(text string) (Method, error) {
 	if given && !takes {
 		return Method{}, fmt.Errorf("%q: %s has no parameter", text, name)
 	} else if err != nil || n < 1 || n > 10000 {
-		return Method{}, fmt.Errorf("%q: want 1 to 10000 after the colon", text)
+		return Method{}, fmt.Errorf("%q: expected 1 to 10000 after the colon", text)
 	}
 	r := table(n)[i]
 	m := Method{Name: strings.Replace(r.name, ":"+usual, fmt.Sprint(":", n), 1), Options: strings.ReplaceAll(r.options, "N", fmt.Sprint(n)), method: r.method}

@@ -102,7 +102,7 @@ func ParseSpeeds(text string) (all []float64, err error) {
 	for _, part := range input.List(text) {
 		v, err := input.Share(part)
 		if err != nil || !(v >= 0.001 && v <= 1000) {
-			return nil, cmp.Or(err, fmt.Errorf("a peer of speed %v, want 0.001 to 1000", v))
+			return nil, cmp.Or(err, fmt.Errorf("a peer of speed %v, expected 0.001 to 1000", v))
 		}
 		all = append(all, v)
 	}
@@ -233,39 +233,39 @@ func (s Setup) validate() error {
 	}
 	for _, v := range s.Speeds {
 		if !(v >= 0.001 && v <= 1000) {
-			return bad("a peer of speed %v, want 0.001 to 1000", v)
+			return bad("a peer of speed %v, expected 0.001 to 1000", v)
 		}
 	}
 	switch {
 	case s.Peers < 1 || s.Peers > 1<<20:
-		return bad("%d peers, want 1 to %d", s.Peers, 1<<20)
+		return bad("%d peers, expected 1 to %d", s.Peers, 1<<20)
 	case s.Params < 1 || int64(s.Params) > 1<<42:
-		return bad("%d parameters, want 1 to %d", s.Params, int64(1<<42))
+		return bad("%d parameters, expected 1 to %d", s.Params, int64(1<<42))
 	case s.Compute <= 0 || s.Compute > 24*time.Hour:
-		return bad("%v of computation in a step, want more than 0 and at most 24h", s.Compute)
+		return bad("%v of computation in a step, expected more than 0 and at most 24h", s.Compute)
 	case s.Update < 0:
-		return bad("an update of %v, want 0 or more", s.Update)
+		return bad("an update of %v, expected 0 or more", s.Update)
 	case s.Cycle < 0:
-		return bad("a cycle of %v, want 0 or more", s.Cycle)
+		return bad("a cycle of %v, expected 0 or more", s.Cycle)
 	case !(s.Forward > 0 && s.Forward < 1):
-		return bad("a forward pass of %v of the computation, want a share above 0 and below 1", s.Forward)
+		return bad("a forward pass of %v of the computation, expected a share above 0 and below 1", s.Forward)
 	case codecs[s.Codec].share == 0:
 		return bad("codec %q cannot be predicted: how much zstd and others save depends on the gradients; choose one of %s", s.Codec,
 			strings.Join(slices.Sorted(maps.Keys(codecs)), ", "))
 	case s.Alone < 1:
-		return bad("%d local steps, want at least 1", s.Alone)
+		return bad("%d local steps, expected at least 1", s.Alone)
 	case s.Width < 1 || s.Width > 8:
-		return bad("a width of %d, want 1 to 8 bytes: 2 for 16 bits, 4 for 32", s.Width)
+		return bad("a width of %d, expected 1 to 8 bytes: 2 for 16 bits, 4 for 32", s.Width)
 	case s.First < 1 || s.Bucket < 1:
-		return bad("a bucket of %d bytes, want at least 1", min(s.First, s.Bucket))
+		return bad("a bucket of %d bytes, expected at least 1", min(s.First, s.Bucket))
 	case !(s.Jitter >= 0 && s.Jitter <= 1):
-		return bad("a jitter of %v, want a share from 0 to 1, such as 0.05 or 5%%", s.Jitter)
+		return bad("a jitter of %v, expected a share from 0 to 1, such as 0.05 or 5%%", s.Jitter)
 	case !(work > 0):
 		return bad("the total work of the layers must be more than 0")
 	case s.Peers > s.Slots && !(s.Link.Bandwidth > 0):
-		return bad("a bandwidth of %v bytes/s between hosts, want more than 0", s.Link.Bandwidth)
+		return bad("a bandwidth of %v bytes/s between hosts, expected more than 0", s.Link.Bandwidth)
 	case s.Peers > s.Slots && s.Link.Latency < 0:
-		return bad("a latency of %v between hosts, want 0 or more", s.Link.Latency)
+		return bad("a latency of %v between hosts, expected 0 or more", s.Link.Latency)
 	}
 	return s.Tables.validate(s.Params)
 }

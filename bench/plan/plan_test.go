@@ -239,7 +239,7 @@ func TestUnevenPeers(t *testing.T) {
 
 func TestErrorNamesOneMistake(t *testing.T) {
 	for want, s := range map[string]Setup{
-		"a width of 16, want 1 to 8 bytes": {Width: 16}, "a jitter of 5, want a share": {Jitter: 5}, "an update of -1ns, want": {Update: -1},
+		"a width of 16, expected 1 to 8 bytes": {Width: 16}, "a jitter of 5, expected a share": {Jitter: 5}, "an update of -1ns, expected": {Update: -1},
 	} {
 		s.Peers, s.Params, s.Compute = 1, 1000, time.Second
 		if _, err := s.Table(); err == nil || !strings.Contains(err.Error(), want) {

@@ -27,7 +27,7 @@ func (t Tables) validate(params int) error {
 	switch {
 	case t.Touched == 0:
 	case t.Length < 1 || t.Params < t.Length || t.Params > params:
-		return bad("tables of %d parameters in rows of %d, want at least one row, and at most the model's %d parameters", t.Params, t.Length, params)
+		return bad("tables of %d parameters in rows of %d, expected at least one row, and at most the model's %d parameters", t.Params, t.Length, params)
 	case t.Touched < 0 || t.Touched > t.Params/t.Length:
 		return bad("%d touched rows, but tables of %d parameters have %d rows of %d", t.Touched, t.Params, t.Params/t.Length, t.Length)
 	}

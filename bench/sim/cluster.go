@@ -142,7 +142,7 @@ func parseTimes(text string) (all []time.Duration, err error) {
 	for _, part := range input.List(text) {
 		d, err := input.Duration(part)
 		if err != nil || d <= 0 {
-			return nil, cmp.Or(err, fmt.Errorf("%q, want a time after the start", part))
+			return nil, cmp.Or(err, fmt.Errorf("%q, expected a time after the start", part))
 		}
 		all = append(all, d)
 	}
@@ -168,7 +168,7 @@ func (g *Group) Set(options string) error {
 		i := slices.IndexFunc(table, func(s settings.Setting) bool { return slices.Contains(strings.Fields(s.Flag), strings.ToLower(name)) })
 		switch {
 		case !ok || i < 0:
-			return fmt.Errorf("%q, want a cluster option as NAME=VALUE without spaces, such as rate=1Gbit", word)
+			return fmt.Errorf("%q, expected a cluster option as NAME=VALUE without spaces, such as rate=1Gbit", word)
 		case seen[i]:
 			return fmt.Errorf("%s is given twice", name)
 		}
@@ -191,7 +191,7 @@ func ReadGroups(file string, base Group, least, most int) (groups []Group, err e
 	for line, words := range input.Lines(text) {
 		g := base
 		if g.Peers, err = input.Int(words[0]); err != nil || g.Peers < 1 {
-			return nil, fmt.Errorf("%s:%d: %q, want a number of peers first, as in: 4 speed=0.5 rate=1Gbit", file, line, words[0])
+			return nil, fmt.Errorf("%s:%d: %q, expected a number of peers first, as in: 4 speed=0.5 rate=1Gbit", file, line, words[0])
 		}
 		if err := cmp.Or(g.Set(strings.Join(words[1:], " ")), g.check()); err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", file, line, err)
@@ -199,7 +199,7 @@ func ReadGroups(file string, base Group, least, most int) (groups []Group, err e
 		groups, total = append(groups, g), total+min(g.Peers, 1<<30)
 	}
 	if total < least || total > most {
-		return nil, fmt.Errorf("%s has %d peers, want %d to %d, in lines such as: 4 speed=0.5 rate=1Gbit", file, total, least, most)
+		return nil, fmt.Errorf("%s has %d peers, expected %d to %d, in lines such as: 4 speed=0.5 rate=1Gbit", file, total, least, most)
 	}
 	return groups, nil
 }

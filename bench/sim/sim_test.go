@@ -26,8 +26,8 @@ func TestReadGroups(t *testing.T) {
 	for text, want := range map[string]string{
 		"\ufeff# ours\r\n1\r\n\r\n2\tSpeed = 1, 50% rtt=4ms deaths=1m": "[{1 0 0 5 5 0s 0 0s 0s} {1 0 0 5 5 0s 1 0s 0s} {0.5 0 0 5 5 0s 1 1m0s 0s}] [{0 0s false} {0 4ms false}]",
 		"3 slots=2 latency=1ms": "[{0 0s false} {5 2ms true} {5 2ms true}]",
-		"2 rate=1 Gbit":         "cluster:1: rate=1: ", "2\n2 fast": `cluster:2: "fast", want a cluster option`, "two": "want a number of peers",
-		"2 speed=1 speeds=2": "given twice", "2 deaths=1s,2s,3s": "3 deaths among 2", "2 sites=2": "sites needs", "2 rtt=1s": "give sites", "9": "9 peers, want 2 to 8",
+		"2 rate=1 Gbit":         "cluster:1: rate=1: ", "2\n2 fast": `cluster:2: "fast", expected a cluster option`, "two": "expected a number of peers",
+		"2 speed=1 speeds=2": "given twice", "2 deaths=1s,2s,3s": "3 deaths among 2", "2 sites=2": "sites needs", "2 rtt=1s": "give sites", "9": "9 peers, expected 2 to 8",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -160,7 +160,7 @@ func (s settings) validate() error {
 		{"sample", s.sample, 0, 1 << 20}, {"local", s.local, 0, 1 << 20}, {"delay", s.delay, 0, 1 << 20},
 	} {
 		if f.x < f.lo || f.x > f.top {
-			return fmt.Errorf("-%s %d, want %d to %d", f.name, f.x, f.lo, f.top)
+			return fmt.Errorf("-%s %d, expected %d to %d", f.name, f.x, f.lo, f.top)
 		}
 	}
 	if _, err := input.Decode(nil, cmp.Or(s.decoder.encoding, "utf-8")); err != nil {
@@ -172,13 +172,13 @@ func (s settings) validate() error {
 	}
 	switch {
 	case s.steps == 0:
-		return errors.New("-steps 0, want at least 1")
+		return errors.New("-steps 0, expected at least 1")
 	case s.stages > 0 && s.batch > maxMicroBatches*s.shard:
 		return fmt.Errorf("-batch %d in shards of %d: -stages supports at most %d shards", s.batch, s.shard, maxMicroBatches)
 	case s.stages > 0 && s.loaded != nil && s.loaded.pruned:
 		return fmt.Errorf("%s is pruned, and -stages would not keep its zeros: train it without -stages", s.Load)
 	case !(s.lr > 0):
-		return fmt.Errorf("-lr %v, want more than 0", s.lr)
+		return fmt.Errorf("-lr %v, expected more than 0", s.lr)
 	case s.Form != (weights.Form{}) && s.Save == "":
 		return fmt.Errorf("-form %v needs -save", s.Form)
 	}

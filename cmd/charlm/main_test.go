@@ -20,15 +20,15 @@ import (
 
 func TestSettingsAreChecked(t *testing.T) {
 	for args, want := range map[string]string{
-		"-batch 0":          "-batch 0, want 1 to",
-		"-batch 8 -shard 9": "-shard 9, want 1 to 8",
-		"-bytes 100":        "-bytes 100, want 1024",
-		"-context 0":        "-context 0, want 1",
+		"-batch 0":          "-batch 0, expected 1 to",
+		"-batch 8 -shard 9": "-shard 9, expected 1 to 8",
+		"-bytes 100":        "-bytes 100, expected 1024",
+		"-context 0":        "-context 0, expected 1",
 		"-context 1024 -embedding 4096 -hidden 65536": "million weights take",
-		"-stages 3":               "-stages 3, want 0 to 2",
+		"-stages 3":               "-stages 3, expected 0 to 2",
 		"-stages 2 -local 5":      "remove -local",
-		"-steps 0":                "-steps 0, want at least 1",
-		"-lr NaN":                 "-lr NaN, want more than 0",
+		"-steps 0":                "-steps 0, expected at least 1",
+		"-lr NaN":                 "-lr NaN, expected more than 0",
 		"somewhere":               `unexpected argument "somewhere"`,
 		"-text /does/not/be":      "/does/not/be: no such file",
 		"-text reference_test.go": "bytes of text, but at least 2048 are needed",

@@ -196,7 +196,7 @@ const maxKernelBytes = 1 << 30
 func parseKernelSize(s string) (int, error) {
 	bytes, err := bench.ParseSize(s)
 	if err == nil && (bytes < 1 || bytes > maxKernelBytes || bytes%bench.KernelUnit != 0) {
-		err = fmt.Errorf("%q, want a multiple of %s up to %s", s, bench.FormatSize(bench.KernelUnit), bench.FormatSize(maxKernelBytes))
+		err = fmt.Errorf("%q, expected a multiple of %s up to %s", s, bench.FormatSize(bench.KernelUnit), bench.FormatSize(maxKernelBytes))
 	}
 	return bytes, err
 }
@@ -217,7 +217,7 @@ func (p *program) matrix(ctx context.Context, f *common) error {
 	f.peer.Codec = "raw"
 	for _, n := range f.peers {
 		if n > maxMatrix {
-			return fmt.Errorf("-n: %d, want at most %d: each pair of peers needs a separate group", n, maxMatrix)
+			return fmt.Errorf("-n: %d, expected at most %d: each pair of peers needs a separate group", n, maxMatrix)
 		}
 		err := p.launch(ctx, n, *f, bench.Job{Matrix: &bench.Matrix{}}, func(r bench.Result) { p.row(f.json, r.Matrix, r.Matrix.Write) })
 		if err != nil {

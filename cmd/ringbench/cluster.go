@@ -179,7 +179,7 @@ func (f *comparison) run(ctx context.Context, p *program, c *cli.Command) error 
 	var text string
 	if f.text != "" {
 		if text, err = input.ReadFile(f.text); err != nil || len(text) < methods.MinText {
-			return fmt.Errorf("-text: %w", cmp.Or(err, fmt.Errorf("%s has %d bytes, want at least %d", f.text, len(text), methods.MinText)))
+			return fmt.Errorf("-text: %w", cmp.Or(err, fmt.Errorf("%s has %d bytes, expected at least %d", f.text, len(text), methods.MinText)))
 		}
 	}
 	model, err := f.setup(p)
@@ -245,7 +245,7 @@ func (d *description) simulate(ctx context.Context, p *program, c *cli.Command, 
 	for _, name := range names {
 		w, err := examples.ParseWay(name)
 		if ways = append(ways, w); err != nil || plan.Share(w.Codec) == 0 || w.Local > 10000 {
-			return cmp.Or(err, fmt.Errorf("%q, want raw, half, bf16, int8 or int4, with at most 10000 local steps", name))
+			return cmp.Or(err, fmt.Errorf("%q, expected raw, half, bf16, int8 or int4, with at most 10000 local steps", name))
 		}
 	}
 	clusters, err := d.clusters(c, crowd.Least, membership.MaxPeers-1)

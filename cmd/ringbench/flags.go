@@ -93,7 +93,7 @@ func numberOf(least, most int) func(string) (int, error) {
 	return func(s string) (int, error) {
 		n, err := input.Int(s)
 		if err != nil || n < least || n > most {
-			return 0, fmt.Errorf("%q, want %d to %d peers", s, least, most)
+			return 0, fmt.Errorf("%q, expected %d to %d peers", s, least, most)
 		}
 		return n, nil
 	}
@@ -134,7 +134,7 @@ func oneOf[T any](all ...T) func(string) (T, error) {
 				return x, nil
 			}
 		}
-		return x, fmt.Errorf("%q, want one of %s", name, strings.Join(names, ", "))
+		return x, fmt.Errorf("%q, expected one of %s", name, strings.Join(names, ", "))
 	}
 }
 
@@ -151,7 +151,7 @@ func (f *common) parseNetns(text string) (string, error) {
 	return list(&f.netns, func(s string) (bench.Netns, error) {
 		name, addr, ok := strings.Cut(s, "=")
 		if _, err := netip.ParseAddr(addr); !ok || name == "" || err != nil {
-			return bench.Netns{}, fmt.Errorf("%q, want NAME=ADDRESS", s)
+			return bench.Netns{}, fmt.Errorf("%q, expected NAME=ADDRESS", s)
 		}
 		return bench.Netns{Name: name, Addr: addr}, nil
 	})(text)

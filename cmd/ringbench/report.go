@@ -61,7 +61,7 @@ func reportCommand(p *program) *cli.Command {
 
 func (s *study) run(ctx context.Context, p *program) error {
 	if info, err := os.Stat(filepath.Dir(s.file)); err != nil || !info.IsDir() || !strings.HasSuffix(strings.ToLower(s.file), ".html") {
-		return fmt.Errorf("-o %s: want an .html file in a directory that exists", s.file)
+		return fmt.Errorf("-o %s: expected an .html file in a directory that exists", s.file)
 	}
 	dir, err := os.MkdirTemp("", "ringbench-report-")
 	if err != nil {
@@ -131,7 +131,7 @@ func compareCommand(p *program) *cli.Command {
 		Action: func(_ context.Context, c *cli.Command) error {
 			files, err := cmdline.Paths(c)
 			if err != nil || len(files) != 2 {
-				return cmp.Or(err, errors.New("want two files: ringbench compare old.json new.json"))
+				return cmp.Or(err, errors.New("expected two files: ringbench compare old.json new.json"))
 			}
 			old, err := report.ReadResult(files[0])
 			now, err2 := report.ReadResult(files[1])

@@ -52,7 +52,7 @@ func (p *program) rowsCommand() *cli.Command {
 func parseTouched(text string) (float64, error) {
 	share, err := input.Share(text)
 	if err != nil || !(share > 0 && share <= 1) {
-		return 0, fmt.Errorf("%q, want a share above 0 and up to 100%%, such as 1%%", text)
+		return 0, fmt.Errorf("%q, expected a share above 0 and up to 100%%, such as 1%%", text)
 	}
 	return share, nil
 }
@@ -64,7 +64,7 @@ func (p *program) rows(ctx context.Context, f *rowsFlags) error {
 	peers := slices.Max(f.peers)
 	switch bytes := 4 * float64(f.task.Rows) * float64(f.task.Width); {
 	case f.task.Rows < 2:
-		return errors.New("-rows: want at least 2")
+		return errors.New("-rows: expected at least 2")
 	case bytes > 1<<37 || checkMemory(peers, []int{tableCopies * int(bytes)}) != nil:
 		return fmt.Errorf("-rows and -width: a table of %.0f MB is too large for the memory of -n %d", bytes/1e6, peers)
 	case f.torch && (f.link != "" || f.hosts > 0):

@@ -21,9 +21,9 @@ func TestRows(t *testing.T) {
 
 func TestRowsFlags(t *testing.T) {
 	for args, want := range map[string]string{
-		"-touched 0":         `-touched: "0", want a share`,
+		"-touched 0":         `-touched: "0", expected a share`,
 		"-touched 1%,200%":   `-touched: "200%"`,
-		"-rows 1":            "-rows: want at least 2",
+		"-rows 1":            "-rows: expected at least 2",
 		"-width 0":           `-width: "0"`,
 		"-torch -hosts 2":    "remove -link and -hosts",
 		"-rows 2G -width 99": "is too large",

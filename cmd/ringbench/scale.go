@@ -60,7 +60,7 @@ func (p *program) scaleCommand() *cli.Command {
 func bucketSize(s string) (int, error) {
 	bytes, err := bench.ParseSize(s)
 	if err == nil && bytes < 1 {
-		err = errors.New("want at least a byte")
+		err = errors.New("expected at least a byte")
 	}
 	return bytes, err
 }
@@ -183,7 +183,7 @@ func parseExamples(c *cli.Command, models string) (found []examples.Example, err
 		return nil, nil
 	}
 	if len(found) < len(names) {
-		return nil, fmt.Errorf("-model: %q, want either programs that train for real, as %s does, or models that are emulated", models, found[0].Name)
+		return nil, fmt.Errorf("-model: %q, expected either programs that train for real, as %s does, or models that are emulated", models, found[0].Name)
 	}
 	for _, flag := range []string{"compute", "scale", "first", "bucket", "hosts", "netns"} {
 		if c.IsSet(flag) {

@@ -55,14 +55,14 @@ func TestCrowd(t *testing.T) {
 
 func TestCrowdRefuses(t *testing.T) {
 	for args, want := range map[string]string{
-		"-n 2":                      `-n: "2", want 3 to`,
-		"-n 1000000":                `-n: "1000000", want 3 to`,
-		"-n 8 -latency 0s":          `-latency: "0s", want`,
+		"-n 2":                      `-n: "2", expected 3 to`,
+		"-n 1000000":                `-n: "1000000", expected 3 to`,
+		"-n 8 -latency 0s":          `-latency: "0s", expected`,
 		"-n 8 -rate 10":             `-rate: "10": bits or bytes?`,
 		"-n 8 -plot x.jpg":          "-plot: ",
 		"-n 8 x":                    `argument "x"`,
-		"-n 16000 -played 16000000": `-played: "16000000", want 0 to`,
-		"-n 8 -played -1":           `-played: "-1", want 0 to`,
+		"-n 16000 -played 16000000": `-played: "16000000", expected 0 to`,
+		"-n 8 -played -1":           `-played: "-1", expected 0 to`,
 	} {
 		if out, errs, status := ringbench(t, append([]string{"crowd"}, strings.Fields(args)...)...); status != 1 || out != "" || !strings.Contains(errs, want) {
 			t.Errorf("%s: status %d, %q, says %q, want %q", args, status, out, errs, want)

@@ -115,8 +115,8 @@ func TestVersusTorchFlags(t *testing.T) {
 		"-net tiny":     `-net: "tiny"`,
 		"-solver magic": `-solver: "magic"`,
 		"-n 0":          `-n: "0"`,
-		"-turns 0":      `-turns: "0", want at least 1`,
-		"-time 0s":      `-time: "0s", want`,
+		"-turns 0":      `-turns: "0", expected at least 1`,
+		"-time 0s":      `-time: "0s", expected`,
 		"-transport x":  `-transport: "x"`,
 		"here":          `argument "here"`,
 

@@ -93,16 +93,16 @@ func TestChaosUsage(t *testing.T) {
 		want   string
 	}{
 		{"chaos", 2, `no PROG`},
-		{"chaos -n 0 true", 2, `-n 0: want 1 to`},
+		{"chaos -n 0 true", 2, `-n 0: expected 1 to`},
 		{"chaos -script /nonexistent true", 2, `-script: open /nonexistent`},
-		{"chaos -script " + scriptFile(t, "kill p9") + " true", 2, `-script .*: line 1, word 2: "p9", want a peer, p0 to p3`},
+		{"chaos -script " + scriptFile(t, "kill p9") + " true", 2, `-script .*: line 1, word 2: "p9", expected a peer, p0 to p3`},
 		{"chaos -script x -seed 1 true", 2, `-script and -seed cannot be used together`},
 		{"chaos -without rain true", 2, `-without rain: "rain" is not a kind of fault`},
 		{"chaos -behind port true", 2, `-behind: "port": the first worker starts the run, so it must be public`},
-		{"chaos -behind public,moon true", 2, `-behind: "moon", want one of public, `},
+		{"chaos -behind public,moon true", 2, `-behind: "moon", expected one of public, `},
 		{"chaos -behind public,cone -script " + scriptFile(t, "cut {p0} {p1} for 1s") + " true", 2, `-behind, -script .*: the fault cut is not supported for peers behind NATs`},
 		{"witness", 2, `witness`},
-		{"-on-partition panic true", 2, `-on-partition panic: want pause, stop or prefer=ID`},
+		{"-on-partition panic true", 2, `-on-partition panic: expected pause, stop or prefer=ID`},
 	} {
 		s.ringrun(strings.Fields(tt.args)...).ends(tt.status, tt.want)
 	}

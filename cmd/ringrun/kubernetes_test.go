@@ -102,8 +102,8 @@ func TestManifestMistakes(t *testing.T) {
 		"-n 2 -image i ringrun prog":       `each pod would train alone`,
 		"-n 2 -image i -min-n 3 prog":      `-min-n 3: must be 1 to 2`,
 		"-n 2 -image i -volume x prog":     `-volume x: expected CLAIM:/DIR`,
-		"-n 2 -image i -port 70000 prog":   `-port 70000: want 1 to 65535`,
-		"-n 2 -image i -codec tar prog":    `-codec tar: want raw, half, zstd`,
+		"-n 2 -image i -port 70000 prog":   `-port 70000: expected 1 to 65535`,
+		"-n 2 -image i -codec tar prog":    `-codec tar: expected raw, half, zstd`,
 	} {
 		s.ringrun(append([]string{"kubernetes"}, strings.Fields(args)...)...).ends(2, want)
 	}

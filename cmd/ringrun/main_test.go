@@ -250,8 +250,8 @@ func TestPlan(t *testing.T) {
 		"plan -params 1M -tables 1M": `-tables and -row-length need -rows`, "plan -params 1M -compute 1s -n 1 -rows 1M": `1000000 touched rows, but`,
 		"plan": `-params is missing`, "plan -params 1M": `-compute is missing`, "plan -params 1M -compute 1s": `-bandwidth is missing`,
 		"plan -params x": `"x" is not a number such as 25M`, "plan -params 1M -compute 1s -bandwidth 3": `"3": bits or bytes`,
-		"plan -params 1M -compute 1s -bandwidth 1Gbit -codec zstd": `codec "zstd"`, "plan -batch-policy x": `want constant, scale`,
-		"plan -plot x.png": `must end in \.svg`, "plan -params 1M -bucket 0": `-bucket 0: must be`, "plan -params 1M -compute 1s -bandwidth 1Gbit -n 0": `-n 0: want at least 1`,
+		"plan -params 1M -compute 1s -bandwidth 1Gbit -codec zstd": `codec "zstd"`, "plan -batch-policy x": `expected constant, scale`,
+		"plan -plot x.png": `must end in \.svg`, "plan -params 1M -bucket 0": `-bucket 0: must be`, "plan -params 1M -compute 1s -bandwidth 1Gbit -n 0": `-n 0: expected at least 1`,
 	} {
 		s.ringrun(strings.Fields(args)...).ends(2, want)
 	}

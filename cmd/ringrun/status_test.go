@@ -145,5 +145,5 @@ func TestTraceOfRun(t *testing.T) {
 func TestTraceTime(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	s.ringrun("trace", "-for", "-1s").ends(2, `^ringrun: -for -1s: want at least 1ms`)
+	s.ringrun("trace", "-for", "-1s").ends(2, `^ringrun: -for -1s: expected at least 1ms`)
 }

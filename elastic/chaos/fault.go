@@ -130,7 +130,7 @@ func (e *SyntaxError) Error() string {
 	if e.Text == "" {
 		return fmt.Sprintf("line %d ends where %s is expected", e.Line, e.Want)
 	}
-	return fmt.Sprintf("line %d, word %d: %q, want %s", e.Line, e.Word, e.Text, e.Want)
+	return fmt.Sprintf("line %d, word %d: %q, expected %s", e.Line, e.Word, e.Text, e.Want)
 }
 
 // MaxJoin is the most peers that one line may start.

@@ -32,7 +32,7 @@ type key struct {
 var (
 	jsonStart = regexp.MustCompile(`^\s*(\[\s*)?(\{|\[\s*(?:["\[{\]]|[-+.\w]+\s*,))`) // but not [cm] or [0-10]
 	errCutOff = errors.New("a bracket is left open: is the file cut off?")
-	errFrame  = errors.New(`all of it is one object: want one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
+	errFrame  = errors.New(`all of it is one object: expected one for each sample, a line each or in an array; pandas writes them with to_json(NAME, orient="records", lines=True)`)
 )
 
 // openJSON collects the keys of the first records, or of all, and returns the first samples.

@@ -111,7 +111,7 @@ func (h header) checkLayout(data int64) error {
 			return fmt.Errorf("tensor %q takes %d bytes, more than a process can address on this machine", e.Name, n)
 		}
 		if e.begin != at {
-			return fmt.Errorf("tensor %q begins at byte %d of the data, but %s ends at %d", e.Name, e.begin, before, at)
+			return fmt.Errorf("tensor %q begins at byte %d of the data, but %s ends at %d: tensors must not overlap or leave gaps", e.Name, e.begin, before, at)
 		}
 		if e.end > data {
 			return fmt.Errorf("tensor %q ends at byte %d of the data, but there are only %d bytes: the file has been cut off", e.Name, e.end, data)

@@ -21,7 +21,7 @@ func Size(s string) (int, error) {
 	case u.bits() && !u.lowerCase():
 		return 0, fmt.Errorf("%q is a number of bits: write %s for bytes", s, u.format(x, "B"))
 	case u.perSecond != "":
-		return 0, fmt.Errorf("%q is a rate, want %s", s, want)
+		return 0, fmt.Errorf("%q is a rate, expected %s", s, want)
 	}
 	x *= math.Pow(1024, u.power())
 	if x > min(MaxSize, math.MaxInt) || x != math.Trunc(x) {

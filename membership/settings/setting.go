@@ -39,7 +39,7 @@ type Setting struct {
 }
 
 // Set parses and validates text, and stores the value. An error is a sentence fragment for the
-// caller to complete: "want at least 10ms", "is not hexadecimal", or `"90" has no unit`.
+// caller to complete: "expected at least 10ms", "is not hexadecimal", or `"90" has no unit`.
 func (s Setting) Set(text string) error {
 	err := s.set(text)
 	if err != nil && s.Secret && shows(err, text) {
@@ -79,7 +79,7 @@ func (s Setting) set(text string) error {
 func (s Setting) setString(p *string, text string) (err error) {
 	if s.Words != nil {
 		if text = strings.ToLower(input.Trim(text)); !slices.Contains(s.Words, text) {
-			return fmt.Errorf("want %s", strings.Join(s.Words, ", "))
+			return fmt.Errorf("expected %s", strings.Join(s.Words, ", "))
 		}
 	}
 	if s.Path {
@@ -104,7 +104,7 @@ func setBool(p *bool, text string) error {
 	case "0", "f", "false", "n", "no", "off":
 		*p = false
 	default:
-		return errors.New("want true or false")
+		return errors.New("expected true or false")
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func setWithin[T cmp.Ordered](s Setting, p *T, text string, read func(string) (T
 	least, err1 := read(s.Min)
 	most, err2 := read(s.Max)
 	if s.Min != "" && (err1 != nil || x < least) || s.Max != "" && (err2 != nil || x > most) {
-		return fmt.Errorf("want %s", s.Limits())
+		return fmt.Errorf("expected %s", s.Limits())
 	}
 	*p = x
 	return nil

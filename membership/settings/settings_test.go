@@ -108,16 +108,16 @@ func TestYesAndNo(t *testing.T) {
 // An error names the setting, the value and what is wanted.
 func TestMistakes(t *testing.T) {
 	for env, want := range map[string]string{
-		"STEPS=0": `STEPS is "0", want 1 to 99`, "STEPS=x": `STEPS is "x", which is not a whole number`, "SEED=-1": `SEED is "-1", which is not a whole number of 0 or more`,
-		"PAUSE=5ms": `PAUSE is "5ms", want at least 10ms`, "PAUSE=90": `PAUSE is "90", which has no unit: write 90s for seconds or 90m for minutes`,
-		"SOLVER=lamb": `SOLVER is "lamb", want sgd, adam`, "VERBOSE=maybe": `VERBOSE is "maybe", want true or false`, "SAVE=/": `SAVE is the root of all files`,
+		"STEPS=0": `STEPS is "0", expected 1 to 99`, "STEPS=x": `STEPS is "x", which is not a whole number`, "SEED=-1": `SEED is "-1", which is not a whole number of 0 or more`,
+		"PAUSE=5ms": `PAUSE is "5ms", expected at least 10ms`, "PAUSE=90": `PAUSE is "90", which has no unit: write 90s for seconds or 90m for minutes`,
+		"SOLVER=lamb": `SOLVER is "lamb", expected sgd, adam`, "VERBOSE=maybe": `VERBOSE is "maybe", expected true or false`, "SAVE=/": `SAVE is the root of all files`,
 	} {
 		if _, err := new(trainer).settings().ReadEnv(lookup(env)); err == nil || err.Error() != want {
 			t.Errorf("%s: %v; want %s", env, err, want)
 		}
 	}
 	a := trainer{steps: 100}
-	if err, want := a.settings().Check(), `steps is "100", want 1 to 99`; err == nil || err.Error() != want {
+	if err, want := a.settings().Check(), `steps is "100", expected 1 to 99`; err == nil || err.Error() != want {
 		t.Errorf("%v; want %s", err, want)
 	}
 }
@@ -153,6 +153,7 @@ func TestTakeEnv(t *testing.T) {
 
 func TestSecretInNoError(t *testing.T) {
 	for reason, want := range map[error]string{
+		errors.New("expected a server"):    "KEY is not valid, expected a server",
 		errors.New("want a server"):        "KEY is not valid, want a server",
 		errors.New("has no server"):        "KEY has no server",
 		errors.New("alice:hunter2 is bad"): "KEY is not valid",

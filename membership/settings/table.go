@@ -133,7 +133,8 @@ func (s Setting) valueError(name, text string, err error) error {
 	if rest, ok := strings.CutPrefix(err.Error(), strconv.Quote(text)+" "); ok {
 		return fmt.Errorf("%s, which %s", is, rest)
 	}
-	if strings.HasPrefix(err.Error(), "want ") {
+	// Settings that other programs define may use either prefix.
+	if strings.HasPrefix(err.Error(), "expected ") || strings.HasPrefix(err.Error(), "want ") {
 		return fmt.Errorf("%s, %w", is, err)
 	}
 	return fmt.Errorf("%s %w", name, err)

@@ -113,7 +113,7 @@ func (l *link) RTT() time.Duration { return l.rtt }
 // Send implements ring.Link. It blocks while more than the stream's backlog is unsent.
 func (l *link) Send(h ring.Header, body []byte) error {
 	if len(body) > ring.MaxBody {
-		return fmt.Errorf("rtc: body of %d bytes, at most %d", len(body), ring.MaxBody)
+		return fmt.Errorf("rtc: the frame body has %d bytes, expected at most %d", len(body), ring.MaxBody)
 	}
 	return l.write(h.AppendTo(l.sendHeader[:0]), body)
 }

@@ -83,7 +83,7 @@ func (m message) encode() []byte {
 // parseMessage decodes and validates a signal. Its errors wrap errMessage.
 func parseMessage(b []byte) (message, error) {
 	if len(b) > maxSignal {
-		return message{}, fmt.Errorf("%w: %d bytes, at most %d", errMessage, len(b), maxSignal)
+		return message{}, fmt.Errorf("%w: it has %d bytes, expected at most %d", errMessage, len(b), maxSignal)
 	}
 	var m message
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -92,7 +92,7 @@ func parseMessage(b []byte) (message, error) {
 		return message{}, fmt.Errorf("%w: %w", errMessage, err)
 	}
 	if d.More() {
-		return message{}, fmt.Errorf("%w: more than one value", errMessage)
+		return message{}, fmt.Errorf("%w: it contains more than one value", errMessage)
 	}
 	if err := m.check(); err != nil {
 		return message{}, fmt.Errorf("%w: %w", errMessage, err)
@@ -105,30 +105,30 @@ func (m message) check() error {
 		return fmt.Errorf("version %d, this is version %d", m.Version, version)
 	}
 	if s, err := hex.DecodeString(m.Session); err != nil || len(s) != sessionBytes {
-		return fmt.Errorf("session %.40q", m.Session)
+		return fmt.Errorf("invalid session %.40q", m.Session)
 	}
 	for _, id := range []string{m.From, m.To} {
 		if id == "" || len(id) > maxID {
-			return fmt.Errorf("peer ID of %d bytes, want 1 to %d", len(id), maxID)
+			return fmt.Errorf("a peer ID has %d bytes, expected 1 to %d", len(id), maxID)
 		}
 	}
 	if m.From == m.To {
-		return fmt.Errorf("edge from %q to itself", m.From)
+		return fmt.Errorf("it describes an edge from %q to itself", m.From)
 	}
 	if m.Lane < 0 || m.Lane >= maxLane {
-		return fmt.Errorf("lane %d, want 0 to %d", m.Lane, maxLane-1)
+		return fmt.Errorf("invalid lane %d, expected 0 to %d", m.Lane, maxLane-1)
 	}
 	switch m.Kind {
 	case kindOffer, kindAnswer:
 		if m.SDP == "" || m.Reason != "" {
-			return fmt.Errorf("%s with a description of %d bytes and reason %q", m.Kind, len(m.SDP), m.Reason)
+			return fmt.Errorf("an %s needs a description and no reason, but has a description of %d bytes and reason %q", m.Kind, len(m.SDP), m.Reason)
 		}
 	case kindEnd:
 		if m.SDP != "" || len(m.Reason) > maxReason {
-			return fmt.Errorf("end with a description of %d bytes and a reason of %d", len(m.SDP), len(m.Reason))
+			return fmt.Errorf("an end message may have only a short reason, but has a description of %d bytes and a reason of %d bytes", len(m.SDP), len(m.Reason))
 		}
 	default:
-		return fmt.Errorf("kind %.40q", m.Kind)
+		return fmt.Errorf("unknown kind %.40q", m.Kind)
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func parseDescription(m message) (description, error) {
 		return d, fmt.Errorf("rtc: description: %w", err)
 	}
 	if n := len(s.MediaDescriptions); n != 1 || s.MediaDescriptions[0].MediaName.Media != "video" {
-		return d, fmt.Errorf("rtc: description of %d media, want one track", n)
+		return d, fmt.Errorf("rtc: the session description has %d media sections, expected one track", n)
 	}
 	var fingerprints []string
 	candidates := 0
@@ -163,10 +163,10 @@ func parseDescription(m message) (description, error) {
 		}
 	}
 	if len(fingerprints) != 1 {
-		return d, fmt.Errorf("rtc: description with %d fingerprints, want 1", len(fingerprints))
+		return d, fmt.Errorf("rtc: the session description has %d fingerprints, expected 1", len(fingerprints))
 	}
 	if candidates == 0 || candidates > maxCandidates {
-		return d, fmt.Errorf("rtc: description with %d candidates, want 1 to %d", candidates, maxCandidates)
+		return d, fmt.Errorf("rtc: the session description has %d candidates, expected 1 to %d", candidates, maxCandidates)
 	}
 	d.fingerprint, err = parseFingerprint(fingerprints[0])
 	return d, err
@@ -175,7 +175,7 @@ func parseDescription(m message) (description, error) {
 func parseFingerprint(s string) (sum [32]byte, err error) {
 	algorithm, value, _ := strings.Cut(s, " ")
 	if !strings.EqualFold(algorithm, "sha-256") {
-		return sum, fmt.Errorf("rtc: fingerprint by %.20q, want sha-256", algorithm)
+		return sum, fmt.Errorf("rtc: the fingerprint uses the algorithm %.20q, expected sha-256", algorithm)
 	}
 	b, err := hex.DecodeString(strings.ReplaceAll(value, ":", ""))
 	if err != nil || len(b) != len(sum) {
@@ -244,7 +244,7 @@ func (t *Transport) checkSender(from string, m message) error {
 		dials = false
 	}
 	if !dials && !accepts {
-		return fmt.Errorf("%w: %s from %q for the edge %s", errMessage, m.Kind, from, m.edge)
+		return fmt.Errorf("%w: received an unexpected %s from %q for the edge %s", errMessage, m.Kind, from, m.edge)
 	}
 	return nil
 }

@@ -109,13 +109,13 @@ const frameBytes = 64 << 10
 
 func (c Config) validate() (Config, error) {
 	if c.ID == "" || len(c.ID) > maxID {
-		return c, fmt.Errorf("rtc: ID of %d bytes, want 1 to %d", len(c.ID), maxID)
+		return c, fmt.Errorf("rtc: the ID has %d bytes, expected 1 to %d", len(c.ID), maxID)
 	}
 	if c.Signal == nil {
-		return c, errors.New("rtc: no Signaler")
+		return c, errors.New("rtc: no Signaler is configured")
 	}
 	if c.Lanes < 0 || c.Lanes > maxLanes {
-		return c, fmt.Errorf("rtc: %d lanes, want 1 to %d", c.Lanes, maxLanes)
+		return c, fmt.Errorf("rtc: cannot use %d lanes, expected 1 to %d", c.Lanes, maxLanes)
 	}
 	c.Lanes = cmp.Or(c.Lanes, 1)
 	if c.Gather <= 0 {
@@ -206,9 +206,9 @@ func (t *Transport) begin(ctx context.Context, e ring.Edge) (_ context.Context, 
 	case e.Self != t.cfg.ID:
 		return nil, nil, fmt.Errorf("rtc: the requested link belongs to peer %q, but this is %q", e.Self, t.cfg.ID)
 	case e.Peer == e.Self || e.Peer == "" || len(e.Peer) > maxID:
-		return nil, nil, fmt.Errorf("rtc: no link from %q to %q", e.Self, e.Peer)
+		return nil, nil, fmt.Errorf("rtc: cannot open a link from %q to %q: the remote ID is empty, too long or this peer's own", e.Self, e.Peer)
 	case e.Lane < 0 || e.Lane >= maxLane:
-		return nil, nil, fmt.Errorf("rtc: lane %d, want 0 to %d", e.Lane, maxLane-1)
+		return nil, nil, fmt.Errorf("rtc: invalid lane %d, expected 0 to %d", e.Lane, maxLane-1)
 	}
 	peer := t.peer(e.Peer)
 	t.mu.Lock()

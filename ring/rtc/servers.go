@@ -245,13 +245,13 @@ func TURN(text string) (Server, error) {
 	case loginErr != nil:
 		return Server{}, loginErr
 	case user == "" || password == "":
-		return Server{}, errors.New("want a user and a password: user:password@host:port")
+		return Server{}, errors.New("expected a user and a password: user:password@host:port")
 	case transport == "" && secure:
 		transport = "tcp"
 	case transport == "":
 		transport = "udp"
 	case transport != "udp" && transport != "tcp" || secure && transport == "udp":
-		return Server{}, errors.New("want turn: with udp or tcp, or turns: with tcp")
+		return Server{}, errors.New("expected turn: with udp or tcp, or turns: with tcp")
 	}
 	return Server{URLs: []string{scheme + addr + "?transport=" + transport}, Username: user, Credential: password}, nil
 }
@@ -273,7 +273,7 @@ func login(who string) (user, password string, secure bool, err error) {
 	}
 	switch {
 	case otherScheme.MatchString(who):
-		return "", "", false, errors.New("want turn:// or turns:// at the beginning, or neither")
+		return "", "", false, errors.New("expected turn:// or turns:// at the beginning, or neither")
 	case twoServers.MatchString(who):
 		return "", "", false, errors.New("may be two servers, or one: separate two servers with a comma; for an @ in a password, begin with turn:// and write %40")
 	}
@@ -305,7 +305,7 @@ func hostPort(s, defaultPort string) (string, error) {
 	}
 	_, err = net.LookupPort("udp", port)
 	if host == "" || strings.ContainsAny(host, "/?@; \t\n") || strings.Contains(host, ":") && net.ParseIP(host) == nil || err != nil {
-		return "", errors.New("want a server as host:port")
+		return "", errors.New("expected a server as host:port")
 	}
 	return net.JoinHostPort(host, port), nil
 }

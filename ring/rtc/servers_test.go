@@ -127,20 +127,20 @@ func TestParseServer(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{
-		"turn:turn.example.org:3478":                  "want a user and a password",
-		"turns:turn.example.org:3478":                 "want a user and a password",
-		"alice@turn.example.org":                      "want a user and a password",
-		"alice:secret@turn.example.org:port":          "want a server as host:port",
-		"turn.example.org@alice:secret":               "want a server as host:port",
-		"secret":                                      "want a user and a password",
+		"turn:turn.example.org:3478":                  "expected a user and a password",
+		"turns:turn.example.org:3478":                 "expected a user and a password",
+		"alice@turn.example.org":                      "expected a user and a password",
+		"alice:secret@turn.example.org:port":          "expected a server as host:port",
+		"turn.example.org@alice:secret":               "expected a server as host:port",
+		"secret":                                      "expected a user and a password",
 		"stun:turn.example.org:3478":                  "has no @ before a server",
 		"alice:secret":                                "has no @ before a server",
 		"alice:secret@turn.example.org?transport=sip": "with udp or tcp",
 		"a:secret@a.example:3478 b:secret@b.example":  "may be two servers",
 		"a:secret@a.example;b:secret@b.example":       "may be two servers",
-		"a:secret@a.example\nb.example":               "want a server as host:port",
+		"a:secret@a.example\nb.example":               "expected a server as host:port",
 		"a:secret@a:3478 b:secret@b":                  "may be two servers",
-		"https://alice:secret@turn.example.org":       "want turn:// or turns://",
+		"https://alice:secret@turn.example.org":       "expected turn:// or turns://",
 		"turn://alice:%secret@turn.example.org":       "write %25",
 	} {
 		if _, err := TURN(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret") {

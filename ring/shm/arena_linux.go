@@ -58,7 +58,7 @@ func NewArena() (*Arena, error) {
 // arena counts as allocated: the caller divides mem itself.
 func AdoptArena(fd int, mem []byte) (*Arena, error) {
 	if len(mem) == 0 || len(mem) > maxArena || len(mem)%pageBytes != 0 {
-		return nil, fmt.Errorf("shm: an arena of %d bytes, want whole pages, at most %d bytes", len(mem), maxArena)
+		return nil, fmt.Errorf("shm: the arena has %d bytes, expected whole pages, at most %d bytes", len(mem), maxArena)
 	}
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, seals); err != nil {
 		return nil, fmt.Errorf("shm: seal an arena: %w", err)

@@ -46,18 +46,18 @@ const seals = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE |
 func inspect(fd int, fits func(size int64) bool) (size int, err error) {
 	const must = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW
 	if got, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0); err != nil || got&must != must {
-		return 0, fmt.Errorf("%w: seals %#x, want at least %#x", errSegment, got, must)
+		return 0, fmt.Errorf("%w: it has the seals %#x, expected at least %#x", errSegment, got, must)
 	}
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(fd, &fs); err != nil || fs.Type != unix.TMPFS_MAGIC {
-		return 0, fmt.Errorf("%w: in a file system of type %#x", errSegment, fs.Type)
+		return 0, fmt.Errorf("%w: it is in a file system of type %#x, expected tmpfs", errSegment, fs.Type)
 	}
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return 0, fmt.Errorf("%w: %w", errSegment, err)
 	}
 	if !fits(st.Size) {
-		return 0, fmt.Errorf("%w: %d bytes", errSegment, st.Size)
+		return 0, fmt.Errorf("%w: it has an unexpected size of %d bytes", errSegment, st.Size)
 	}
 	return int(st.Size), nil
 }

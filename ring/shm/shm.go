@@ -50,7 +50,7 @@ func (c *Config) validate() error {
 	case c.Resolve == nil:
 		return errors.New("shm: Config.Resolve is not set, so the transport cannot resolve peers to addresses")
 	case !validRing(c.RingBytes):
-		return fmt.Errorf("shm: ring of %d bytes, want a power of two from %d to %d", c.RingBytes, minRing, maxRing)
+		return fmt.Errorf("shm: the ring buffer has %d bytes, expected a power of two from %d to %d", c.RingBytes, minRing, maxRing)
 	}
 	return host.Validate(c.FrameBytes, c.Lanes)
 }

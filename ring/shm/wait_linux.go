@@ -93,7 +93,7 @@ const (
 func (w *waiter) poll(target, limit uint64) (bool, error) {
 	v := w.word.Load()
 	if v < w.seen || v > limit {
-		return false, fmt.Errorf("%w: %d, want %d to %d", errCursor, v, w.seen, limit)
+		return false, fmt.Errorf("%w: %d, expected %d to %d", errCursor, v, w.seen, limit)
 	}
 	w.seen = v
 	if v < target {

@@ -290,7 +290,7 @@ type Line struct {
 	Loss float64       // the share of packets that is lost on the way to another peer
 }
 
-const wanted = "want rate=20mbit,rtt=80ms,loss=1% or similar; each part is optional"
+const wanted = "expected rate=20mbit,rtt=80ms,loss=1% or similar; each part is optional"
 
 // Parse reads a line: "rate=20mbit,rtt=80ms,loss=1%", or some of these parts.
 func Parse(text string) (l Line, err error) {
@@ -311,7 +311,7 @@ func Parse(text string) (l Line, err error) {
 			l.RTT, err = input.Duration(value)
 		case "loss":
 			if l.Loss, err = input.Share(value); err == nil && (l.Loss < 0 || l.Loss > mostLoss) {
-				err = fmt.Errorf("loss=%s: want 0%% to %.0f%%", input.Trim(value), 100*mostLoss)
+				err = fmt.Errorf("loss=%s: expected 0%% to %.0f%%", input.Trim(value), 100*mostLoss)
 			}
 		default:
 			err = fmt.Errorf("%q is not one of rate=…, rtt=… and loss=…: %s", part, wanted)

@@ -27,7 +27,7 @@ func NewParts(n, size int, lengths []int) (Parts, error) {
 		return p, nil
 	}
 	if len(lengths) != size {
-		return p, fmt.Errorf("%d parts for %d ranks", len(lengths), size)
+		return p, fmt.Errorf("got %d parts for %d ranks, expected one per rank", len(lengths), size)
 	}
 	bounds, even, at := make([]int, 0, size+1), true, 0
 	for rank, length := range lengths {

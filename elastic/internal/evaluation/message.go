@@ -41,7 +41,7 @@ func Parse(b []byte) (Message, error) {
 
 	for _, k := range []*Key{m.Wants, m.About} {
 		if k != nil && (k.Count < 1 || k.Batch < 1) {
-			return Message{}, fmt.Errorf("a sum of %d samples in batches of %d", k.Count, k.Batch)
+			return Message{}, fmt.Errorf("the message describes an evaluation of %d samples in batches of %d, but both must be at least 1", k.Count, k.Batch)
 		}
 	}
 

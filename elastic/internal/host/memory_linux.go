@@ -47,7 +47,7 @@ func mapShared(file *os.File, bytes int) ([]byte, error) {
 	}
 	seals, err := unix.FcntlInt(file.Fd(), unix.F_GET_SEALS, 0)
 	if err != nil || seals&fixedSize != fixedSize || info.Size() != int64(bytes) {
-		return nil, fmt.Errorf("a file of %d bytes with seals %#x, want a fixed size of %d", info.Size(), seals, bytes)
+		return nil, fmt.Errorf("the shared memory file has %d bytes and seals %#x, expected a fixed size of %d", info.Size(), seals, bytes)
 	}
 	return mmap(int(file.Fd()), 0, bytes, unix.MAP_SHARED)
 }

@@ -46,7 +46,7 @@ func (s Set) Room() int {
 func CheckName(name string) error {
 	isPrintable := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
 	if name == "" || len(name) > MaxSetName || !isPrintable || name != strings.TrimSpace(name) {
-		return fmt.Errorf("elastic: the set is named %.60q: want 1 to %d bytes of printable text, without spaces at its ends", name, MaxSetName)
+		return fmt.Errorf("elastic: the set is named %.60q: expected 1 to %d bytes of printable text, without spaces at its ends", name, MaxSetName)
 	}
 	return nil
 }

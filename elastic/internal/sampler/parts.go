@@ -209,7 +209,7 @@ func (s schedule) at(steps uint64) (w []int) {
 // maxWeight is the largest valid weight, in Config.Shares and from other peers.
 const maxWeight = 1_000_000
 
-var errShares = errors.New("want auto, even, or a number for each peer, such as 2,2,1")
+var errShares = errors.New("expected auto, even, or a number for each peer, such as 2,2,1")
 
 // Check validates a value of Config.Shares.
 func Check(shares string) error {

@@ -40,7 +40,7 @@ func (narrow) AppendTo(b []byte, x allreduce.Vector) []byte {
 
 func (c narrow) Decode(x allreduce.Vector, b []byte) error {
 	if len(b) != c.Bound(x.Type(), x.Len()) {
-		return fmt.Errorf("secure: %d bytes for %d masked words", len(b), x.Len())
+		return fmt.Errorf("secure: received %d bytes, which is the wrong size for %d masked words", len(b), x.Len())
 	}
 
 	words := allreduce.Elements[uint32](x)

@@ -94,7 +94,7 @@ func (r *Reader) Next() (Span, error) {
 		return Span{}, err
 	}
 	if track > byte(Counts) {
-		return Span{}, fmt.Errorf("%w: track %d", ErrSpan, track)
+		return Span{}, fmt.Errorf("%w: unknown track %d", ErrSpan, track)
 	}
 	r.err = nil
 	s := Span{Track: Track(track), Name: r.text(), Begin: int64(r.number())}
@@ -128,7 +128,7 @@ func (r *Reader) number() uint64 {
 			break
 		}
 	}
-	r.err = fmt.Errorf("%w: a number of more than 64 bits", ErrSpan)
+	r.err = fmt.Errorf("%w: a number has more than 64 bits", ErrSpan)
 	return 0
 }
 
@@ -138,7 +138,7 @@ const maxTexts = 4096
 func (r *Reader) text() string {
 	n := r.number()
 	if r.err == nil && n > maxText {
-		r.err = fmt.Errorf("%w: a name of %d bytes", ErrSpan, n)
+		r.err = fmt.Errorf("%w: a name of %d bytes is too long", ErrSpan, n)
 	}
 	if r.err != nil {
 		return ""

@@ -64,7 +64,7 @@ func parseManifest(b []byte, bytes int64, sum uint64) (manifest, error) {
 		return manifest{}, fmt.Errorf("elastic: %d hashes and %d bytes describe a state of %d bytes, which has %d pieces", len(m.hashes), len(b), bytes, piecesIn(bytes))
 	}
 	if got := m.sum(); got != sum {
-		return manifest{}, fmt.Errorf("elastic: the description of a state arrived with sum %#x, want %#x", got, sum)
+		return manifest{}, fmt.Errorf("elastic: the description of a state arrived with checksum %#x, expected %#x", got, sum)
 	}
 	return m, nil
 }

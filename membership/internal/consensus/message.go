@@ -131,14 +131,14 @@ func decompress(b []byte) ([]byte, error) {
 	if len(b) > 0 && b[0] == packed {
 		size, err := s2.DecodedLen(b[1:])
 		if err != nil || size > maxMessage {
-			return nil, fmt.Errorf("%w: %d bytes that hold %d, at most %d; %w", errMessage, len(b), size, maxMessage, err)
+			return nil, fmt.Errorf("%w: cannot decompress %d bytes to %d (the limit is %d); %w", errMessage, len(b), size, maxMessage, err)
 		}
 		if b, err = s2.Decode(nil, b[1:]); err != nil {
 			return nil, fmt.Errorf("%w: %w", errMessage, err)
 		}
 	}
 	if len(b) > maxMessage {
-		return nil, fmt.Errorf("%w: %d bytes, at most %d", errMessage, len(b), maxMessage)
+		return nil, fmt.Errorf("%w: it has %d bytes, expected at most %d", errMessage, len(b), maxMessage)
 	}
 	return b, nil
 }
@@ -156,17 +156,17 @@ func Decode(b []byte) (Message, error) {
 		return m, fmt.Errorf("%w: %w", errMessage, err)
 	}
 	if d.More() {
-		return m, fmt.Errorf("%w: more than one", errMessage)
+		return m, fmt.Errorf("%w: it contains more than one JSON value", errMessage)
 	}
 	return m, m.validate()
 }
 
 func (m Message) validate() error {
 	if m.From == "" || len(m.From) > maxName || len(m.Addr) > maxName {
-		return fmt.Errorf("%w: from %.40q at %.40q", errMessage, m.From, m.Addr)
+		return fmt.Errorf("%w: the sender's ID %.40q is empty or too long, or its address %.40q is too long", errMessage, m.From, m.Addr)
 	}
 	if m.Ballot.Round > maxRound || m.Accepted.Round > maxRound {
-		return fmt.Errorf("%w: ballots of rounds %d and %d", errMessage, m.Ballot.Round, m.Accepted.Round)
+		return fmt.Errorf("%w: one of the ballot rounds %d and %d is too large", errMessage, m.Ballot.Round, m.Accepted.Round)
 	}
 	if err := checkPeers(m.Newcomers); err != nil {
 		return err
@@ -174,15 +174,15 @@ func (m Message) validate() error {
 	switch m.Kind {
 	case kindAccept, kindDecided:
 		if m.View == nil && m.Change == nil {
-			return fmt.Errorf("%w: %s without a view", errMessage, m.Kind)
+			return fmt.Errorf("%w: the %s message has no view", errMessage, m.Kind)
 		}
 	case KindJoin:
 		if len(m.Newcomers) != 1 || m.Newcomers[0].ID != m.From {
-			return fmt.Errorf("%w: %s joins with %d peers, want itself", errMessage, m.From, len(m.Newcomers))
+			return fmt.Errorf("%w: the join request of %s lists %d peers, but must list only its sender", errMessage, m.From, len(m.Newcomers))
 		}
 	case kindLeave, kindRenew, kindPrepare, kindPromise, kindAccepted, kindBusy, kindRefuse, kindAsk, KindSignal, kindFull, kindNoted, kindNews, kindOver:
 	default:
-		return fmt.Errorf("%w: kind %.40q", errMessage, m.Kind)
+		return fmt.Errorf("%w: unknown kind %.40q", errMessage, m.Kind)
 	}
 	if m.Change != nil {
 		return checkPeers(m.Change.Others)
@@ -191,13 +191,13 @@ func (m Message) validate() error {
 		return nil
 	}
 	if v := m.View; len(v.Peers) == 0 || v.Epoch == 0 || v.Epoch != m.Epoch || v.Group == "" {
-		return fmt.Errorf("%w: %s for epoch %d with view %d of %d peers, group %.40q", errMessage, m.Kind, m.Epoch, v.Epoch, len(v.Peers), v.Group)
+		return fmt.Errorf("%w: the %s message for epoch %d has an incomplete or mismatched view: view %d of %d peers, group %.40q", errMessage, m.Kind, m.Epoch, v.Epoch, len(v.Peers), v.Group)
 	}
 	if q := m.View.Quarantine; q < 0 || q > quarantine || len(m.View.Prefer) > maxName {
-		return fmt.Errorf("%w: a view with a quarantine of %d, that prefers %.40q", errMessage, q, m.View.Prefer)
+		return fmt.Errorf("%w: the view's quarantine (%d) is out of range, or its preferred ID %.40q is too long", errMessage, q, m.View.Prefer)
 	}
 	if m.View.Limit < 0 {
-		return fmt.Errorf("%w: a view of at most %d peers", errMessage, m.View.Limit)
+		return fmt.Errorf("%w: the view has a negative peer limit (%d)", errMessage, m.View.Limit)
 	}
 	if err := checkPeers(m.View.LeftOut); err != nil {
 		return err
@@ -207,15 +207,15 @@ func (m Message) validate() error {
 
 func checkPeers(peers []Peer) error {
 	if len(peers) > MaxPeers {
-		return fmt.Errorf("%w: %d peers, at most %d", errMessage, len(peers), MaxPeers)
+		return fmt.Errorf("%w: it lists %d peers, expected at most %d", errMessage, len(peers), MaxPeers)
 	}
 	seen := make(ids, len(peers))
 	for _, p := range peers {
 		if p.ID == "" || len(p.ID) > maxName || p.Addr == "" || len(p.Addr) > maxName || len(p.Meta) > MaxMeta {
-			return fmt.Errorf("%w: peer %.40q at %.40q with %d bytes", errMessage, p.ID, p.Addr, len(p.Meta))
+			return fmt.Errorf("%w: peer %.40q at %.40q with %d bytes of metadata has a field that is missing or too long", errMessage, p.ID, p.Addr, len(p.Meta))
 		}
 		if seen[p.ID] {
-			return fmt.Errorf("%w: peer %q twice", errMessage, p.ID)
+			return fmt.Errorf("%w: peer %q is listed twice", errMessage, p.ID)
 		}
 		seen[p.ID] = true
 	}

@@ -66,15 +66,15 @@ func (c *Config) privacy(conn net.Conn, peer string) Privacy {
 func (c *Config) Validate(frameBytes, lanes int) error {
 	switch {
 	case frameBytes < 0 || frameBytes > ring.MaxBody:
-		return fmt.Errorf("%s: frames of %d bytes, want 1 to %d", c.Transport, frameBytes, ring.MaxBody)
+		return fmt.Errorf("%s: cannot use frames of %d bytes, expected 1 to %d", c.Transport, frameBytes, ring.MaxBody)
 	case lanes < 0:
-		return fmt.Errorf("%s: %d lanes", c.Transport, lanes)
+		return fmt.Errorf("%s: cannot use %d lanes: the number must not be negative", c.Transport, lanes)
 	case c.ID == "" || len(c.ID) > MaxName:
-		return fmt.Errorf("%s: ID %q of %d bytes, want 1 to %d", c.Transport, c.ID, len(c.ID), MaxName)
+		return fmt.Errorf("%s: ID %q has %d bytes, expected 1 to %d", c.Transport, c.ID, len(c.ID), MaxName)
 	case len(c.Run) > MaxName:
-		return fmt.Errorf("%s: run name of %d bytes, at most %d", c.Transport, len(c.Run), MaxName)
+		return fmt.Errorf("%s: the run name has %d bytes, expected at most %d", c.Transport, len(c.Run), MaxName)
 	case len(c.Secret) < 16:
-		return fmt.Errorf("%s: secret of %d bytes, want at least 16", c.Transport, len(c.Secret))
+		return fmt.Errorf("%s: the secret has %d bytes, expected at least 16", c.Transport, len(c.Secret))
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func ReadResult(file string) (r Result, err error) {
 	for d.UseNumber(); d.More(); {
 		var object map[string]any
 		if line := 1 + strings.Count(text[:d.InputOffset()], "\n"); d.Decode(&object) != nil {
-			return r, fmt.Errorf("%s:%d: want JSON objects, as ringbench prints them with -json", file, line)
+			return r, fmt.Errorf("%s:%d: expected JSON objects, as ringbench prints them with -json", file, line)
 		}
 		i := slices.IndexFunc(metrics, func(m string) bool { return object[m] != nil })
 		if i < 0 {
@@ -52,7 +52,7 @@ func ReadResult(file string) (r Result, err error) {
 		value, _ := number.Float64()
 		key := strings.Join(append(name, metrics[i]), " ")
 		if !(value > 0) {
-			return r, fmt.Errorf("%s: %s is %v, want more than 0", file, key, object[metrics[i]])
+			return r, fmt.Errorf("%s: %s is %v, expected more than 0", file, key, object[metrics[i]])
 		}
 		if r.values[key] = append(r.values[key], value); len(r.values[key]) == 1 {
 			r.names = append(r.names, key)

@@ -48,7 +48,7 @@ func TestReadResult(t *testing.T) {
 	for text, want := range map[string]string{
 		"\ufeff{\"np\":2,\"step_ms\":3}\r\n\r\n{\"advice\":\"\"}{\"np\":2,\n\"step_ms\":4}": "map[np=2 step_ms:[3 4]]",
 		`{"np":2,"bytes":16777216,"median_us":3}`:                                           "np=2 bytes=16777216 median_us:[3]",
-		"{\"step_ms\":1}\n# peers":                                                          "result.json:2: want JSON", `{"step_ms":"x"}`: "want more than 0", `{}`: "has no object with",
+		"{\"step_ms\":1}\n# peers":                                                          "result.json:2: expected JSON", `{"step_ms":"x"}`: "expected more than 0", `{}`: "has no object with",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

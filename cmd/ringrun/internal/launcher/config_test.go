@@ -105,7 +105,7 @@ func TestOtherLaunchersOptions(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--nodes 2 true": "there is no option -nodes: use -H or -hostfile", "-ppn 0 true": "want 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
+		"--nodes 2 true": "there is no option -nodes: use -H or -hostfile", "-ppn 0 true": "expected 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
 		"-machinefile /nonexistent true": "-hostfile /nonexistent: open", "statsu": "did you mean the command ringrun status?",
 	} {
 		if _, err := readOptions(t, "", strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {

@@ -77,7 +77,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 	}
 	for i, t := range slices.Concat(l.Trained, frozen) {
 		if len(t.Name) > state.MaxName || len(t.Shape) > adapter.MaxDims {
-			return nil, c, fmt.Errorf("parameter %q: want a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
+			return nil, c, fmt.Errorf("parameter %q: expected a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
 		}
 		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
 			c.Params = append(c.Params, t.param())

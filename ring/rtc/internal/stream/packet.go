@@ -123,7 +123,7 @@ func (a *ack) parse(b []byte) error {
 }
 
 func malformed(b []byte) error {
-	return fmt.Errorf("%w: packet of %d bytes that begins with %.16x", ErrProtocol, len(b), b)
+	return fmt.Errorf("%w: received a malformed packet of %d bytes that begins with %.16x", ErrProtocol, len(b), b)
 }
 
 // fields reads the varints of a packet.

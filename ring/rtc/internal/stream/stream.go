@@ -163,7 +163,7 @@ func (r *receiver) onData(now time.Duration, d data) error {
 	end := d.offset + uint64(len(d.bytes))
 	switch {
 	case end > r.limit:
-		return fmt.Errorf("%w: bytes up to offset %d, the window ends at %d", ErrProtocol, end, r.limit)
+		return fmt.Errorf("%w: received bytes up to offset %d, but the window ends at %d", ErrProtocol, end, r.limit)
 	case end > r.end, d.fin && end < r.have.end(), d.fin && r.end != noEnd && end != r.end:
 		return fmt.Errorf("%w: offset %d contradicts the end of the stream", ErrProtocol, end)
 	case len(r.have) >= maxGaps && d.offset > r.have.prefix():
