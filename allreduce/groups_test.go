@@ -304,7 +304,7 @@ func TestGroupLeft(t *testing.T) {
 		if d := time.Since(begin); d > 11*time.Second {
 			t.Errorf("they knew after %v", d)
 		}
-		if !strings.Contains(fmt.Sprint(errs[0]), "p2: closed") {
+		if !strings.Contains(fmt.Sprint(errs[0]), "p2: the communicator was closed") {
 			t.Errorf("rank 0: %v, want an error about p2", errs[0])
 		}
 	})

@@ -41,7 +41,7 @@ args = parser.parse_args()
 
 text = args.text.read() if args.text else " ".join(" ".join(pydoc_data.topics.topics.values()).split()).encode()
 if len(text) <= CONTEXT:
-    parser.error(f"--text has {len(text)} bytes, want more than {CONTEXT}")
+    parser.error(f"--text has {len(text)} bytes, expected more than {CONTEXT}")
 windows = torch.tensor(list(text)).unfold(0, CONTEXT + 1, 1)
 
 model = Transformer()

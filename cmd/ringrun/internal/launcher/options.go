@@ -115,12 +115,12 @@ func (o *options) settings() settings.Table {
 			"an address that all hosts can reach)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run or ringrun.join within this `TIME`; 0: no limit"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace a worker that dies, unless its slot has recently lost more than " +
-			"`N` workers; the value never disables replacement"},
+			"`N` workers; -restart never turns replacement off"},
 		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "stop the workers of a host that has had no contact with " +
 			"the launcher for this `TIME`; does not apply with -detach"},
 		{At: &o.detach, Flag: "detach", Help: "exit once the workers have formed a group, and leave them running in the background"},
 		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
-	})), settings.About("Finding the others", settings.Table{
+	})), settings.About("Finding the other peers", settings.Table{
 		{At: new(string), Flag: "join", Help: "join an existing run, given the `ADDR` (host:port) of one of its peers or a ticket; " +
 			"- reads the ticket from standard input"},
 		{At: &o.port, Flag: "port", Min: "0", Max: "65535", Help: "the workers of each host listen on this `PORT` and the following ones, with TCP and UDP (default: any)"},
