@@ -74,7 +74,11 @@ func readLayers(path string) ([]layer, error) {
 		return nil, err
 	}
 	defer f.Close()
+	return layersOf(f)
+}
 
+// layersOf is readLayers for an open file.
+func layersOf(f *safetensors.File) ([]layer, error) {
 	// Keras saves the moments of its optimizer with the model. Tensors with such names are left out, unless they are
 	// ordinary layers that make a whole model with the others.
 	all := weights.List(f)

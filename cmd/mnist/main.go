@@ -11,6 +11,10 @@
 //
 //	ringrun -n 4 ./cmd/mnist -save m.safetensors
 //	mnist -load m.safetensors -predict photo.png digits.csv
+//
+// -serve answers prediction requests over HTTP, and reloads the file when it is replaced:
+//
+//	mnist -load m.safetensors -serve 8000
 package main
 
 import (
@@ -29,6 +33,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	"github.com/ringrun/ringrun/elastic/serve"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"gorgonia.org/gorgonia"
 )
@@ -48,6 +53,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	if s.Predict {
 		return s.predict(stdout, stderr)
+	}
+	if s.serveAddress != "" {
+		return s.serve(ctx, stdout, stderr)
 	}
 	data, test, err := load(s)
 	if err != nil {
@@ -100,6 +108,9 @@ type settings struct {
 
 	privacy elastic.Privacy
 
+	serveAddress string
+	server       serve.Config
+
 	example.Files
 	loaded []layer // the layers in the file of -load
 }
@@ -110,6 +121,7 @@ var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2
 	{"Sites with data of their own", "set epsilon delta clip"},
 	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
+	{"Serving", "serve target max-batch cache"},
 }}
 
 // flags binds the options to s.
@@ -138,6 +150,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
 	f.BoolVar(&s.stats, "stats", false, "print how much communication overlapped with the passes")
 	s.AddForm(f)
+	s.addServeFlags(f)
 	return f
 }
 
@@ -147,6 +160,9 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	err := s.Parse(f, args, "give those with digits to read: mnist -load m.safetensors -predict photo.png")
 	if err != nil {
 		return settings{}, err
+	}
+	if err := s.checkServeFlags(f); err != nil || s.serveAddress != "" {
+		return s, err
 	}
 	if s.shape.hidden, err = parseWidths(f.Lookup("hidden").Value.String()); err != nil {
 		return settings{}, err

@@ -1,0 +1,134 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/signal"
+	"slices"
+	"syscall"
+
+	"github.com/ringrun/ringrun/elastic/safetensors"
+	"github.com/ringrun/ringrun/elastic/serve"
+	"github.com/ringrun/ringrun/membership/input"
+)
+
+// servedName is the model's name in URLs.
+const servedName = "digits"
+
+// addServeFlags binds -serve and its options to s.
+func (s *settings) addServeFlags(f *flag.FlagSet) {
+	f.StringVar(&s.serveAddress, "serve", "", "answer HTTP prediction requests with the -load model at `ADDR`: a port on loopback, or HOST:PORT")
+	f.DurationVar(&s.server.Target, "target", serve.DefaultTarget, "with -serve: the latency target; a request that would take longer than this `TIME` gets the status 503")
+	f.IntVar(&s.server.MaxBatch, "max-batch", serve.DefaultMaxBatch, "with -serve: compute at most `N` images in one forward pass")
+	f.Func("cache", "with -serve: cache predictions in memory of this `SIZE`, such as 64MiB (default: no cache)", func(text string) error {
+		size, err := input.Size(text)
+		s.server.CacheBytes = int64(size)
+		return err
+	})
+}
+
+// checkServeFlags checks the options of -serve, and refuses flags that would have no effect.
+func (s settings) checkServeFlags(f *flag.FlagSet) error {
+	var given []string
+	f.Visit(func(x *flag.Flag) { given = append(given, x.Name) })
+
+	serving := slices.Contains(given, "serve")
+	for _, name := range given {
+		forServing := slices.Contains([]string{"serve", "target", "max-batch", "cache"}, name)
+		switch {
+		case forServing && !serving:
+			return fmt.Errorf("-%s needs -serve", name)
+		case serving && !forServing && name != "load":
+			return fmt.Errorf("-%s cannot be combined with -serve, which takes only -load, -target, -max-batch and -cache", name)
+		}
+	}
+
+	switch {
+	case serving && (s.serveAddress == "" || s.Load == ""):
+		return errors.New("-serve needs an address and a model file: mnist -load m.safetensors -serve 8000")
+	case s.server.Target <= 0:
+		return fmt.Errorf("-target %v: the latency target must be positive", s.server.Target)
+	case s.server.MaxBatch < 1:
+		return fmt.Errorf("-max-batch %d: the batch size must be at least 1", s.server.MaxBatch)
+	}
+	return nil
+}
+
+// serve implements -serve: it answers requests until SIGTERM or SIGINT, and then drains.
+func (s settings) serve(ctx context.Context, stdout, stderr io.Writer) error {
+	server, err := s.newServer(stderr)
+	if err != nil {
+		return err
+	}
+	defer server.Close()
+
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+
+	listener, err := serve.Listen(s.serveAddress)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stdout, "serving http://%s/v2/models/%s\n", listener.Addr(), servedName)
+	return server.Serve(ctx, listener)
+}
+
+func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
+	config := s.server
+	config.Name = servedName
+	config.Path = s.Load
+	config.Logger = slog.New(slog.NewTextHandler(stderr, nil))
+	config.Load = func(contents []byte) (serve.Model, error) {
+		f, err := safetensors.New(bytes.NewReader(contents), int64(len(contents)), s.Load)
+		if err != nil {
+			return serve.Model{}, err
+		}
+		n, err := readNetwork(f, config.Logger)
+		if err != nil {
+			return serve.Model{}, err
+		}
+
+		return serve.Model{
+			Inputs:  []serve.Tensor{{Name: "pixels", Shape: []int{imageBytes}}},
+			Outputs: []serve.Tensor{{Name: "probabilities", Shape: []int{classes}}},
+			Prepare: func(inputs [][]float32) error { return normalizePixels(inputs[0]) },
+			Forward: func(_ int, inputs, outputs [][]float32) error {
+				n.forward(inputs[0], outputs[0])
+				return nil
+			},
+		}, nil
+	}
+	return serve.New(config)
+}
+
+// normalizePixels converts the images of one request to the model's input, as -predict converts the rows of one table:
+// pixels range from 0 to 255, or from 0 to 1 if none exceeds 1, and are inverted if most are light.
+func normalizePixels(pixels []float32) error {
+	scale := float32(255)
+	for i, v := range pixels {
+		if v < 0 || v > 255 {
+			return fmt.Errorf("image %d: pixel %d is %v, expected 0 to 255, or 0 to 1", i/imageBytes+1, i%imageBytes+1, v)
+		}
+		if v > 1 {
+			scale = 1
+		}
+	}
+
+	images := samples{pixels: make([]byte, len(pixels))}
+	for i, v := range pixels {
+		images.pixels[i] = byte(v*scale + .5)
+	}
+	images.invert()
+
+	for i, p := range images.pixels {
+		pixels[i] = brightness[p]
+	}
+	return nil
+}

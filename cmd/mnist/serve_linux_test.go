@@ -1,0 +1,227 @@
+package main
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// The tests in this file run mnist -serve as a process, and the examples of docs/serving.md with the real tools.
+
+var servingTools = flag.Bool("serving-tools", false, "fail instead of skipping if tritonclient, nginx or ONNX Runtime is missing")
+
+// needTool skips the test unless the command succeeds.
+func needTool(t *testing.T, command ...string) {
+	t.Helper()
+	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
+	switch {
+	case err != nil && *servingTools:
+		t.Fatalf("%v: %v\n%s", command, err, out)
+	case err != nil:
+		t.Skipf("%v: %v; .ci/serving installs the tools", command, err)
+	}
+}
+
+// manualBlock returns the code block of serving.md that contains the text.
+func manualBlock(t *testing.T, text string) string {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/serving.md")
+	must(t, err)
+	for i, block := range strings.Split(string(page), "```") {
+		if _, code, _ := strings.Cut(block, "\n"); i%2 == 1 && strings.Contains(code, text) {
+			return code
+		}
+	}
+	t.Fatalf("serving.md has no code with %q", text)
+	return ""
+}
+
+// startProcess starts cmd, and kills it at the end of the test.
+func startProcess(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	cmd.Stderr = t.Output()
+	must(t, cmd.Start())
+	t.Cleanup(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+}
+
+// startReplica runs mnist -serve on a free port, with a target that a busy machine meets.
+func startReplica(t *testing.T, model string) (cmd *exec.Cmd, address string) {
+	t.Helper()
+	cmd = exec.Command(os.Args[0], "-load", model, "-serve", "0", "-target", "1h")
+	cmd.Env = append(os.Environ(), "TEST_BRAKE=none") // see TestMain
+	stdout, err := cmd.StdoutPipe()
+	must(t, err)
+	startProcess(t, cmd)
+
+	var printed string
+	_, err = fmt.Fscanf(stdout, "serving %s", &printed)
+	must(t, err)
+	location, err := url.Parse(printed)
+	must(t, err)
+	return cmd, location.Host
+}
+
+// inferVersion sends a request, and returns the version that answered it.
+func inferVersion(address, request string) (string, error) {
+	response, err := http.Post("http://"+address+inferPath, "application/json", strings.NewReader(request))
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("status %s", response.Status)
+	}
+
+	var body inferResponse
+	err = json.NewDecoder(response.Body).Decode(&body)
+	return body.Version, err
+}
+
+func TestServeExitsCleanlyOnSIGTERM(t *testing.T) {
+	t.Parallel()
+	replica, address := startReplica(t, randomModelFile(t, shape{}, "f32"))
+	_, request := tableAndRequest(t, 0, 1)
+	_, err := inferVersion(address, request)
+	must(t, err)
+
+	must(t, replica.Process.Signal(syscall.SIGTERM))
+	must(t, replica.Wait())
+}
+
+func TestManualTritonClient(t *testing.T) {
+	needTool(t, "python3", "-c", "import tritonclient.http")
+	model := filepath.Join(t.TempDir(), "m.safetensors")
+	mnist(t, "-steps", "40", "-hidden", "24", "-save", model)
+	_, address := startReplica(t, model)
+	table, _ := tableAndRequest(t, 0, 1)
+
+	python := func(args ...string) string {
+		cmd := exec.Command("python3", args...)
+		cmd.Stderr = t.Output()
+		out, err := cmd.Output()
+		must(t, err)
+		return string(out)
+	}
+	python("-c", strings.ReplaceAll(manualBlock(t, "import tritonclient"), "127.0.0.1:8000", address))
+	if got, want := python("testdata/triton.py", address, table), mnist(t, "-load", model, "-predict", table); got != want {
+		t.Errorf("tritonclient gets\n%s-predict prints\n%s", got, want)
+	}
+}
+
+// startNginx runs the manual's configuration with other ports, and returns the address of the proxy.
+func startNginx(t *testing.T, replicas ...string) string {
+	t.Helper()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	must(t, err)
+	defer listener.Close()
+	socket, err := listener.File()
+	must(t, err)
+	defer socket.Close()
+
+	config := manualBlock(t, "upstream digits")
+	for i, address := range append([]string{listener.Addr().String()}, replicas...) {
+		config = strings.ReplaceAll(config, fmt.Sprint("127.0.0.1:", 8000+i), address)
+	}
+
+	// nginx inherits the listening socket, so no other process can take the port, and requests wait for its start.
+	cmd := exec.Command("nginx", "-p", ".", "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off; master_process off;")
+	cmd.Dir = t.TempDir()
+	cmd.Env = append(os.Environ(), "NGINX=3;")
+	cmd.ExtraFiles = []*os.File{socket}
+	must(t, os.WriteFile(filepath.Join(cmd.Dir, "nginx.conf"), []byte(config), 0o600))
+	startProcess(t, cmd)
+	return listener.Addr().String()
+}
+
+func TestManualProxy(t *testing.T) {
+	needTool(t, "nginx", "-v")
+	model := randomModelFile(t, shape{}, "f32")
+	victim, first := startReplica(t, model)
+	_, second := startReplica(t, model)
+	_, canary := startReplica(t, randomModelFile(t, shape{}, "f16"))
+	proxy := startNginx(t, first, second, canary)
+	_, request := tableAndRequest(t, 0, 1)
+
+	const clients, requests = 8, 800
+	versions := make(chan string)
+	var running sync.WaitGroup
+	for range clients {
+		running.Go(func() {
+			for range requests / clients {
+				version, err := inferVersion(proxy, request)
+				if err != nil {
+					t.Error(err)
+				}
+				versions <- version
+			}
+		})
+	}
+
+	answers := make(map[string]int)
+	for i := range requests {
+		answers[<-versions]++
+		if i == requests/2 {
+			// Stopping the replica first makes it die with requests in progress.
+			must(t, victim.Process.Signal(syscall.SIGSTOP))
+			time.AfterFunc(200*time.Millisecond, func() { victim.Process.Kill() })
+		}
+	}
+	running.Wait()
+
+	candidate, err := inferVersion(canary, request)
+	must(t, err)
+	if n := answers[candidate]; len(answers) != 2 || n < requests/20 || n > requests/4 {
+		t.Errorf("answers by version: %v; the canary has %s", answers, candidate)
+	}
+}
+
+// exportScript trains, exports after each epoch with the first inserted block, and predicts with the second.
+const exportScript = `
+import ringrun
+import torch
+
+torch.manual_seed(1)
+x, y = torch.rand(64, 784), torch.arange(64) %% 10
+model = torch.nn.Sequential(torch.nn.Linear(784, 16), torch.nn.ReLU(), torch.nn.Dropout(), torch.nn.Linear(16, 10))
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+ring = ringrun.join(model, optimizer)
+sampler = ring.sampler(64, 16)
+for epoch in range(2):
+    for batch in sampler:
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(model(x[batch]), y[batch]).backward()
+        optimizer.step()
+    %s
+assert model.training
+images = x.numpy()
+%s
+assert newest.name == "8", newest
+with torch.no_grad():
+    assert torch.allclose(torch.from_numpy(logits), model.eval()(x), atol=1e-5)
+`
+
+func TestManualExport(t *testing.T) {
+	needTool(t, "python3", "-c", "import onnxruntime, onnx, torch")
+	export := strings.ReplaceAll(manualBlock(t, "torch.onnx.export"), "\n", "\n    ")
+	script := filepath.Join(t.TempDir(), "train.py")
+	must(t, os.WriteFile(script, fmt.Appendf(nil, exportScript, export, manualBlock(t, "import onnxruntime")), 0o600))
+
+	j := startJob(t, "-n", "2", "python3", script)
+	if status := j.wait(); status != 0 {
+		t.Errorf("exit status %d:\n%s", status, strings.Join(j.seen, "\n"))
+	}
+}
