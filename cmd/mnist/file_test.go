@@ -190,7 +190,7 @@ func TestSavedModel(t *testing.T) {
 	}
 	fresh := parseSummary(t, mnist(t, "-steps", "1", "-hidden", "24,20"))
 	said, rest, _ := strings.Cut(mnist(t, "-steps", "1", "-hidden", "24,20", "-load", path), "\n")
-	if s := parseSummary(t, rest); s.Params == fresh.Params || said != "1 of 3 layers begin as in "+path+", the others anew" {
+	if s := parseSummary(t, rest); s.Params == fresh.Params || said != "1 of 3 layers were loaded from "+path+"; the rest start with random weights" {
 		t.Errorf("a model with another second layer says %q; its parameters are %s, without the file %s", said, s.Params, fresh.Params)
 	}
 }
@@ -436,7 +436,7 @@ func TestUnusedLayerIsNotRead(t *testing.T) {
 	t.Parallel()
 	head := safetensors.Of("head.weight", make([]int32, 3*12), 3, 12)
 	path := fileOf(t, append(partsOf(sineLayers(12), "body"), head)...)
-	if got := mnist(t, "-steps", "1", "-hidden", "12", "-load", path); !strings.HasPrefix(got, "1 of 2 layers begin as in") {
+	if got := mnist(t, "-steps", "1", "-hidden", "12", "-load", path); !strings.HasPrefix(got, "1 of 2 layers were loaded from") {
 		t.Errorf("mnist prints %q", got)
 	}
 }
@@ -519,14 +519,14 @@ func TestFilesAreChecked(t *testing.T) {
 		"-form f8":                                                `"f8" is not a storage format for weights`,
 		"-load DIR/none":                                          "no such file",
 		"-load DIR/x.bin":                                         "x.bin: this is not a safetensors file",
-		"-load DIR/two.safetensors":                               "two.safetensors: its last layer does not have the 10 outputs",
-		"-load DIR/gap.safetensors":                               `gap.safetensors: layer "b" is [10 3], and where it stands a model of mnist has [10 2]`,
+		"-load DIR/two.safetensors":                               "two.safetensors: the model's last layer does not have 10 outputs",
+		"-load DIR/gap.safetensors":                               `gap.safetensors: layer "b" has the shape [10 3], but its position in the model requires [10 2]`,
 		"-load DIR/none.safetensors -hidden 4":                    "none.safetensors has no layers",
-		"-load DIR/hollow.safetensors":                            `hollow.safetensors: tensor "a.weight" F32 [0 784] is no weight`,
-		"-load DIR/orphan.safetensors":                            `orphan.safetensors: the bias of "b" belongs to no weight`,
+		"-load DIR/hollow.safetensors":                            `hollow.safetensors: tensor "a.weight" F32 [0 784] is not the weight`,
+		"-load DIR/orphan.safetensors":                            `orphan.safetensors: the bias of "b" has no matching weight`,
 		"-load DIR/blocks.safetensors":                            `"a.weight_scale" F32 [2 7] has the scales of "a.weight"`,
-		"-load DIR/norm.safetensors":                              `tensor "1.weight" F32 [10] is no weight`,
-		"-load DIR/flax.safetensors":                              `flax.safetensors: filters "a.kernel" are [3 3 1 8], want [out in 3 3]`,
+		"-load DIR/norm.safetensors":                              `tensor "1.weight" F32 [10] is not the weight`,
+		"-load DIR/flax.safetensors":                              `flax.safetensors: the convolution filters "a.kernel" have the shape [3 3 1 8], expected PyTorch's layout [out in 3 3]`,
 		"-load DIR/nan.safetensors -predict DIR/light.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/nan.safetensors -predict DIR/seven.csv":        "the model of -load computes NaN or infinity",
 		"-load DIR/m.safetensors -predict DIR/photo.heic":         "photo.heic: is a HEIC picture",
@@ -535,12 +535,12 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/m.safetensors -predict DIR/scan.pdf":           "scan.pdf: is a PDF",
 		"-data DIR/gap.csv":                                       "line 1: column 2 has no value: leave the column out with -without, or fill in the value",
 		"-data DIR/archive.zip":                                   "archive.zip: is a ZIP archive: unpack it",
-		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first one is [4 784], want [8 1 3 3]",
+		"-load DIR/m.safetensors -model conv":                     "has no layer that fits -model and -hidden: its first layer has the shape [4 784], expected [8 1 3 3]",
 		"-load DIR/m.safetensors -predict DIR/no":                 "DIR/no: no such file",
-		"-load DIR/m.safetensors -predict DIR/x.bin":              "x.bin: is none of PNG, JPEG, GIF, BMP, WebP, IDX",
-		"-load DIR/m.safetensors -predict DIR/short.csv":          "short.csv: a line has 3 numbers, want the 784 pixels",
-		"-load DIR/m.safetensors -predict DIR/dark.csv":           "dark.csv: image 1: the pixel in column 784 is 256, want 0 to 255",
-		"-load DIR/m.safetensors -predict DIR/letter.csv":         "letter.csv: image 1: the digit, column 1, is 10, want 0 to 9",
+		"-load DIR/m.safetensors -predict DIR/x.bin":              "x.bin: has an unknown format: expected PNG, JPEG, GIF, BMP, WebP, IDX",
+		"-load DIR/m.safetensors -predict DIR/short.csv":          "short.csv: a line has 3 numbers, expected the 784 pixels",
+		"-load DIR/m.safetensors -predict DIR/dark.csv":           "dark.csv: image 1: the pixel in column 784 is 256, expected 0 to 255",
+		"-load DIR/m.safetensors -predict DIR/letter.csv":         "letter.csv: image 1: the label in column 1 is 10, expected 0 to 9",
 		"-load DIR/m.safetensors -predict DIR/empty.csv":          "empty.csv: it has no samples",
 		"-load DIR/m.safetensors -hidden 5 -predict DIR/dark.csv": "leave out -model and -hidden",
 	} {

@@ -200,11 +200,11 @@ func isCounter(t weights.Weight) bool {
 func checkWeight(f *safetensors.File, t weights.Weight) error {
 	switch {
 	case biasEnd.MatchString(t.Name) && (len(t.Shape) < 2 || slices.Contains(t.Shape, t.Len())):
-		return fmt.Errorf("%s: the bias of %q belongs to no weight: want both under one name", f.Name(), biasEnd.ReplaceAllString(t.Name, ""))
+		return fmt.Errorf("%s: the bias of %q has no matching weight: expected the tensors NAME.weight and NAME.bias", f.Name(), biasEnd.ReplaceAllString(t.Name, ""))
 	case len(t.Shape) != 2 && len(t.Shape) != 4 || t.Len() == 0:
-		return fmt.Errorf("%s: tensor %v is no weight of a layer that mnist has, nor named as the bias of one, like b1 of W1: see its -model and -hidden", f.Name(), t)
+		return fmt.Errorf("%s: tensor %v is not the weight of a dense or convolutional layer, and is not named as a bias (such as b1 for W1): see -model and -hidden for the supported layers", f.Name(), t)
 	case len(t.Shape) == 4 && (t.Shape[2] != 3 || t.Shape[3] != 3):
-		return fmt.Errorf("%s: filters %q are %v, want [out in 3 3], as PyTorch has them", f.Name(), t.Name, t.Shape)
+		return fmt.Errorf("%s: the convolution filters %q have the shape %v, expected PyTorch's layout [out in 3 3]", f.Name(), t.Name, t.Shape)
 	}
 	return nil
 }
@@ -298,15 +298,15 @@ func shapeOf(layers []layer) (s shape, err error) {
 		}
 	}
 	if len(s.hidden) == 0 || s.hidden[len(s.hidden)-1] != classes {
-		return s, fmt.Errorf("its last layer does not have the %d outputs of digits", classes)
+		return s, fmt.Errorf("the model's last layer does not have %d outputs, one for each digit", classes)
 	}
 	s.hidden = s.hidden[:len(s.hidden)-1]
 	if len(s.channels) > maxConvLayers {
-		return s, fmt.Errorf("%d layers of filters, at most %d", len(s.channels), maxConvLayers)
+		return s, fmt.Errorf("the model has %d convolutional layers, but at most %d are supported", len(s.channels), maxConvLayers)
 	}
 	for i, l := range s.layers() {
 		if !slices.Equal(l.shape, layers[i].shape) {
-			return s, fmt.Errorf("layer %q is %v, and where it stands a model of mnist has %v", layers[i].name, layers[i].shape, l.shape)
+			return s, fmt.Errorf("layer %q has the shape %v, but its position in the model requires %v", layers[i].name, layers[i].shape, l.shape)
 		}
 	}
 	return s, nil

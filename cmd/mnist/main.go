@@ -115,10 +115,10 @@ type settings struct {
 	loaded []layer // the layers in the file of -load
 }
 
-var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2]string{
+var usage = example.Usage{Summary: "train a neural network that classifies digits", Topics: [][2]string{
 	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
 	{"Data and model", "data model hidden"},
-	{"Sites with data of their own", "set epsilon delta clip"},
+	{"Sites with their own data", "set epsilon delta clip"},
 	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
 	{"Serving", "serve target max-batch cache"},
@@ -128,27 +128,27 @@ var usage = example.Usage{Summary: "train a net that reads digits", Topics: [][2
 func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f := usage.NewFlagSet("mnist")
 	f.SetOutput(stderr)
-	f.IntVar(&s.epochs, "epochs", 10, "train for `N` epochs; 0: until -steps")
-	f.Uint64Var(&s.steps, "steps", 0, "end after `N` steps")
-	f.IntVar(&s.batch, "batch", 128, "`N` samples in a step, over all peers")
-	f.IntVar(&s.shard, "shard", 0, "`N` samples in a pass (default: an eighth of the batch)")
-	f.Float64Var(&s.lr, "lr", 0.001, "the largest learning `RATE`")
-	f.StringVar(&s.solver, "solver", "adam", "adam, momentum, or for large batches lars or lamb")
-	f.Float64Var(&s.scale, "scale", 1, "multiply the rate of momentum by `K`, with warm-up, for a batch K times as large")
-	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights, the order of samples, and generated digits")
-	f.StringVar(&s.data, "data", "", "`PATH` of a table with an image a line, or of a folder with IDX files or with images in folders 0 to 9 (default: generate digits)")
-	f.StringVar(&s.set, "set", "", "this peer's -data is the set with this `NAME`; peers with other names have other digits")
-	f.Float64Var(&s.privacy.Epsilon, "epsilon", 0, "train with differential privacy: all runs on the set together spend this `EPSILON`")
-	f.Float64Var(&s.privacy.Delta, "delta", 0, "with -epsilon: its `DELTA` (default 1e-5)")
-	f.Float64Var(&s.privacy.Clip, "clip", 0, "with -epsilon: scale the gradient of each sample down to this `NORM` (default 1)")
+	f.IntVar(&s.epochs, "epochs", 10, "train for `N` epochs; 0 trains until -steps is reached")
+	f.Uint64Var(&s.steps, "steps", 0, "stop after `N` steps")
+	f.IntVar(&s.batch, "batch", 128, "global batch size: `N` samples per step, over all peers")
+	f.IntVar(&s.shard, "shard", 0, "divide each batch among the peers in shards of `N` samples (default: an eighth of -batch)")
+	f.Float64Var(&s.lr, "lr", 0.001, "peak learning `RATE`")
+	f.StringVar(&s.solver, "solver", "adam", "optimizer: adam or momentum, or lars or lamb for large batches")
+	f.Float64Var(&s.scale, "scale", 1, "with -solver momentum: multiply the learning rate by `K`, with warm-up, for a batch K times as large")
+	f.Uint64Var(&s.seed, "seed", 1, "random seed for the initial weights, the order of samples and the generated digits")
+	f.StringVar(&s.data, "data", "", "`PATH` of a table with one image per row, or of a directory with IDX files or with images in subdirectories 0 to 9 (default: generate digits)")
+	f.StringVar(&s.set, "set", "", "`NAME` of this peer's data set; peers with different names train on different data")
+	f.Float64Var(&s.privacy.Epsilon, "epsilon", 0, "train with differential privacy: `EPSILON` is the total privacy budget of all runs on the data set")
+	f.Float64Var(&s.privacy.Delta, "delta", 0, "with -epsilon: the `DELTA` of the privacy guarantee (default 1e-5)")
+	f.Float64Var(&s.privacy.Clip, "clip", 0, "with -epsilon: clip the gradient of each sample to this `NORM` (default 1)")
 	addTableFlags(f, &s.table)
-	f.String("model", "mlp", "mlp, or conv: two layers of 3×3 filters before the hidden ones")
+	f.String("model", "mlp", "architecture: mlp, or conv, which adds two 3×3 convolutional layers before the hidden layers")
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
-	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, else bare little-endian numbers")
-	f.StringVar(&s.Load, "load", "", "begin with this safetensors `FILE`, also one of PyTorch; with -model or -hidden, with the layers that fit")
-	f.BoolVar(&s.Predict, "predict", false, "classify the files with the model of -load: IDX, CSV, or PNG, JPEG, GIF, BMP or WebP with one digit each, also photos; or folders of these")
+	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, otherwise as raw little-endian numbers")
+	f.StringVar(&s.Load, "load", "", "load the model from this safetensors `FILE`, which may come from PyTorch; with -model or -hidden, load only the layers whose shapes match")
+	f.BoolVar(&s.Predict, "predict", false, "classify the given files or directories with the -load model: IDX, CSV, or images and photos of one digit each (PNG, JPEG, GIF, BMP, WebP)")
 	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
-	f.BoolVar(&s.stats, "stats", false, "print how much communication overlapped with the passes")
+	f.BoolVar(&s.stats, "stats", false, "print how much communication overlapped with computation")
 	s.AddForm(f)
 	s.addServeFlags(f)
 	return f
@@ -157,7 +157,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	var s settings
 	f := s.flags(stderr)
-	err := s.Parse(f, args, "give those with digits to read: mnist -load m.safetensors -predict photo.png")
+	err := s.Parse(f, args, "name the files to classify: mnist -load m.safetensors -predict photo.png")
 	if err != nil {
 		return settings{}, err
 	}
@@ -172,7 +172,7 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 	case "conv":
 		s.shape.channels = convChannels
 	default:
-		return settings{}, fmt.Errorf("-model %q, want mlp or conv", kind)
+		return settings{}, fmt.Errorf("-model %q, expected mlp or conv", kind)
 	}
 	shaped := false
 	f.Visit(func(f *flag.Flag) { shaped = shaped || f.Name == "model" || f.Name == "hidden" })
@@ -211,23 +211,23 @@ func isSafetensors(path string) bool { return strings.EqualFold(filepath.Ext(pat
 func (s settings) validate() error {
 	switch {
 	case s.epochs < 0:
-		return fmt.Errorf("-epochs %d, want 0 or more", s.epochs)
+		return fmt.Errorf("-epochs %d, expected 0 or more", s.epochs)
 	case s.epochs == 0 && s.steps == 0:
 		return errors.New("-epochs 0 and -steps 0: training would never end")
 	case s.batch < 1:
-		return fmt.Errorf("-batch %d, want at least 1", s.batch)
+		return fmt.Errorf("-batch %d, expected at least 1", s.batch)
 	case s.shard < 1 || s.shard > s.batch:
-		return fmt.Errorf("-shard %d, want 1 to the batch of %d", s.shard, s.batch)
+		return fmt.Errorf("-shard %d, expected 1 to the global batch size of %d", s.shard, s.batch)
 	case s.isPrivate() && s.set == "":
-		return errors.New("-epsilon needs -set and a name, under which the budget of the data is kept")
+		return errors.New("-epsilon needs -set NAME: the privacy budget of the data is recorded under that name")
 	case s.local < 0:
-		return fmt.Errorf("-local %d, want 0 or more", s.local)
+		return fmt.Errorf("-local %d, expected 0 or more", s.local)
 	case !(s.lr > 0):
-		return fmt.Errorf("-lr %v, want more than 0", s.lr)
+		return fmt.Errorf("-lr %v, expected more than 0", s.lr)
 	case !slices.Contains(solvers, s.solver):
-		return fmt.Errorf("-solver %q, want one of %v", s.solver, solvers)
+		return fmt.Errorf("-solver %q, expected one of %v", s.solver, solvers)
 	case !(s.scale >= 1):
-		return fmt.Errorf("-scale %v, want at least 1", s.scale)
+		return fmt.Errorf("-scale %v, expected at least 1", s.scale)
 	case s.scale != 1 && s.solver != "momentum":
 		return fmt.Errorf("-scale is for -solver momentum, not %s", s.solver)
 	case s.Form != (weights.Form{}) && !isSafetensors(s.Save):

@@ -33,7 +33,7 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 		return nil, err
 	}
 	if info.Width*info.Height > maxPicture || info.Width > maxPicture || info.Height > maxPicture {
-		return nil, fmt.Errorf("a picture of %d×%d, at most %d million pixels", info.Width, info.Height, int(maxPicture/1e6))
+		return nil, fmt.Errorf("the image is %d×%d, which exceeds the limit of %d million pixels", info.Width, info.Height, int(maxPicture/1e6))
 	}
 	if _, err := r.Seek(0, io.SeekStart); err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 	file, _ := io.ReadAll(io.LimitReader(r, 8*maxPicture)) // Decode reports the error
 	picture, _, err := image.Decode(bytes.NewReader(file))
 	if err != nil {
-		return nil, fmt.Errorf("a damaged %s: %w", format, err)
+		return nil, fmt.Errorf("damaged %s image: %w", format, err)
 	}
 	if all := image.Rect(0, 0, info.Width, info.Height); picture.Bounds() != all { // the frame of a GIF
 		screen := image.NewNRGBA(all)
@@ -58,12 +58,12 @@ func readPicture(r io.ReadSeeker) ([]byte, error) {
 		default:
 			ink, n := c.mainInk()
 			if n > 1 {
-				return nil, fmt.Errorf("%d digits or more stand on it: crop it to one", n)
+				return nil, fmt.Errorf("the image shows %d digits or more: crop it to one", n)
 			}
 			return ink.cropped().scaled().centred().bytes(), nil
 		}
 	}
-	return nil, errors.New("nothing is drawn on it")
+	return nil, errors.New("the image is blank")
 }
 
 const (

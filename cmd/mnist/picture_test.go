@@ -236,18 +236,18 @@ func TestSmallPictureStaysAsItIs(t *testing.T) {
 }
 
 func TestPicturesAreChecked(t *testing.T) {
-	if _, err := readPicture(encoded(t, image.NewGray(image.Rect(0, 0, 40, 30)), "png")); err == nil || err.Error() != "nothing is drawn on it" {
+	if _, err := readPicture(encoded(t, image.NewGray(image.Rect(0, 0, 40, 30)), "png")); err == nil || err.Error() != "the image is blank" {
 		t.Errorf("an empty sheet: error %v", err)
 	}
 	b := make([]byte, 200)
 	if _, err := encoded(t, image.NewGray(image.Rect(0, 0, 40, 30)), "png").Read(b); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := readPicture(bytes.NewReader(b[:45])); err == nil || !strings.Contains(err.Error(), "a damaged png") {
+	if _, err := readPicture(bytes.NewReader(b[:45])); err == nil || !strings.Contains(err.Error(), "damaged png") {
 		t.Errorf("half a picture: error %v", err)
 	}
 	huge := []byte("GIF89a\xff\xff\xff\xff\x00\x00\x00;")
-	if _, err := readPicture(bytes.NewReader(huge)); err == nil || !strings.Contains(err.Error(), "65535×65535, at most 64 million") {
+	if _, err := readPicture(bytes.NewReader(huge)); err == nil || !strings.Contains(err.Error(), "65535×65535, which exceeds the limit of 64 million") {
 		t.Errorf("a picture without end: error %v", err)
 	}
 }

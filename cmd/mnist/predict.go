@@ -27,7 +27,7 @@ func (s settings) predict(out, stderr io.Writer) error {
 	}
 	opts, missing := matching(s.shape.layers(), s.loaded)
 	if missing > 0 {
-		return fmt.Errorf("-predict takes the model as %s has it: leave out -model and -hidden", s.Load)
+		return fmt.Errorf("-predict uses the architecture that is stored in %s: leave out -model and -hidden", s.Load)
 	}
 	if err := m.Read(s.Load, stderr, opts...); err != nil {
 		return err
@@ -126,15 +126,15 @@ func readDigits(path string, table data.Options) (s *samples, known string, err 
 		case markup.Match(head) && bytes.Contains(head, []byte("<svg")):
 			err = errors.New("is an SVG drawing: save it as PNG")
 		case markup.Match(head):
-			err = errors.New("is a web page or XML, and no picture: save the picture itself")
+			err = errors.New("is a web page or XML, not an image: download the image itself")
 		case isText(head):
 			return readTable(path, table)
 		case strings.HasPrefix(string(head), "PK\x03\x04"):
 			err = errors.New("is a ZIP archive: unpack it")
 		case len(head) > 12 && string(head[4:8]) == "ftyp":
-			err = errors.New("is a HEIC picture, as some phones take: save it as JPEG or PNG")
+			err = errors.New("is a HEIC picture, which is not supported: save it as JPEG or PNG")
 		default:
-			err = errors.New("is none of PNG, JPEG, GIF, BMP, WebP, IDX with images, and text with 784 pixels a line")
+			err = errors.New("has an unknown format: expected PNG, JPEG, GIF, BMP, WebP, IDX images, or text with 784 pixels per line")
 		}
 	}
 	if err != nil {

@@ -116,13 +116,13 @@ func readDataSet(path string, table data.Options) (train, test *samples, err err
 	case err != nil:
 		return nil, nil, err
 	case known == "":
-		return nil, nil, fmt.Errorf("-data %s: it does not say which digits its images are: want a folder with the four files of MNIST, or a table with %d columns", path, imageBytes+1)
+		return nil, nil, fmt.Errorf("-data %s: the images have no labels: expected a directory with the four MNIST files, or a table with %d columns", path, imageBytes+1)
 	}
 	counts := make([]int, classes)
 	for _, digit := range s.labels {
 		counts[digit]++
 	}
-	s.remark = fmt.Sprintf("its %s says which digits they are; 0 to %d come %v times", known, classes-1, counts)
+	s.remark = fmt.Sprintf("the labels are in %s; the digits 0 to %d occur %v times", known, classes-1, counts)
 	return s.holdOut(path)
 }
 
@@ -150,7 +150,7 @@ func readFolder(path string) (train, test *samples, err error) {
 		}
 	}
 	if train != nil && others != nil {
-		train.remark = "the images in " + strings.Join(others, ", ") + " are left out: it reads one folder train, and one folder test"
+		train.remark = "the images in " + strings.Join(others, ", ") + " are left out: only one train directory and one test directory are read"
 	}
 	switch {
 	case err != nil || train != nil && test != nil:
@@ -159,7 +159,7 @@ func readFolder(path string) (train, test *samples, err error) {
 		return train.holdOut(path)
 	}
 	if train, test, err = readMNIST(path); errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("%w, or folders 0 to %d with images", err, classes-1)
+		err = fmt.Errorf("%w, or subdirectories 0 to %d with images", err, classes-1)
 	}
 	return train, test, err
 }
@@ -177,7 +177,7 @@ func hasDigitFolders(path string) bool {
 // holdOut sets every fifth image apart for testing.
 func (s *samples) holdOut(path string) (train, test *samples, err error) {
 	if s.count() < 5 {
-		return nil, nil, fmt.Errorf("-data %s: %d images, want some to train and some to test with", path, s.count())
+		return nil, nil, fmt.Errorf("-data %s: %d images are too few to split into a training set and a test set", path, s.count())
 	}
 	train, test = &samples{digest: s.digest, remark: s.remark}, &samples{}
 	for i, label := range s.labels {
@@ -199,7 +199,7 @@ func readImages(path string) (*samples, error) {
 	defer set.Close()
 	for _, name := range set.Classes() {
 		if len(name) != 1 || name[0] < '0' || name[0] > '9' {
-			return nil, fmt.Errorf("%s is a folder of images beside those of digits: want 0 to %d", filepath.Join(path, name), classes-1)
+			return nil, fmt.Errorf("%s is a directory of images that is not named after a digit: expected only the directories 0 to %d", filepath.Join(path, name), classes-1)
 		}
 	}
 	s := &samples{labels: make([]byte, set.Len())}
@@ -237,7 +237,7 @@ func readMNIST(dir string) (train, test *samples, err error) {
 		return nil, nil, err
 	}
 	if train.count() == 0 || test.count() == 0 {
-		return nil, nil, fmt.Errorf("%s: %d samples to train and %d to test with, want at least one of each", dir, train.count(), test.count())
+		return nil, nil, fmt.Errorf("%s: %d training samples and %d test samples, expected at least one of each", dir, train.count(), test.count())
 	}
 	return train, test, nil
 }
@@ -294,12 +294,12 @@ func readIDX(images, labels string) (*samples, error) {
 		return nil, err
 	}
 	if !slices.Equal(shape, []int{1, side, side}) {
-		return nil, fmt.Errorf("%s: its samples have the shape %v, want images of %dx%d", images, shape, side, side)
+		return nil, fmt.Errorf("%s: its samples have the shape %v, expected images of %dx%d", images, shape, side, side)
 	}
 	s := &samples{pixels: pixels, labels: make([]byte, len(pixels)/imageBytes)}
 	for i, digit := range digits {
 		if !isDigit(digit) {
-			return nil, fmt.Errorf("%s: label %d is %v, want 0 to %d", labels, i, digit, classes-1)
+			return nil, fmt.Errorf("%s: label %d is %v, expected 0 to %d", labels, i, digit, classes-1)
 		}
 		s.labels[i] = byte(digit)
 	}

@@ -113,18 +113,18 @@ func TestReadDataErrors(t *testing.T) {
 		{"no labels", map[string][]byte{testImages: images}, []string{"expected the file t10k-labels-idx1-ubyte"}},
 		{"train half there", map[string][]byte{testImages: images, testLabels: labels, trainImages: images}, []string{"expected the file train-labels-idx1-ubyte"}},
 		{"empty", map[string][]byte{testImages: nil, testLabels: labels}, []string{testImages, "this is not an IDX file"}},
-		{"labels as images", map[string][]byte{testImages: labelsFile(10), testLabels: labels}, []string{testImages, "its samples have the shape [1], want images of 28x28"}},
+		{"labels as images", map[string][]byte{testImages: labelsFile(10), testLabels: labels}, []string{testImages, "its samples have the shape [1], expected images of 28x28"}},
 		{"images as labels", map[string][]byte{testImages: images, testLabels: images}, []string{testLabels, "labels of the shape [28 28]"}},
 		{"truncated", map[string][]byte{testImages: images[:5000], testLabels: labels}, []string{testImages, "4984 bytes follow the header, which declares 7840: the file is cut off"}},
 		{"truncated gzip", map[string][]byte{testImages + ".gz": zipped(images)[:40], testLabels: labels}, []string{testImages + ".gz", "unexpected EOF"}},
 		{"neither gzip nor IDX", map[string][]byte{testImages + ".gz": []byte("<!DOCTYPE html>"), testLabels: labels}, []string{testImages + ".gz", "this is not an IDX file", "<!DOCTYPE html>"}},
 		{"huge count", map[string][]byte{testImages: header(imagesMagic, 1<<32-1, side, side), testLabels: labels}, []string{testImages, "its header declares 4294967295 samples"}},
 		{"too long", map[string][]byte{testImages: append(bytes.Clone(images), 7), testLabels: labels}, []string{testImages, "7841 bytes follow the header, which declares 7840"}},
-		{"other size", map[string][]byte{testImages: append(header(imagesMagic, 10, 32, 32), make([]byte, 10*32*32)...), testLabels: labels}, []string{"[1 32 32], want images of 28x28"}},
+		{"other size", map[string][]byte{testImages: append(header(imagesMagic, 10, 32, 32), make([]byte, 10*32*32)...), testLabels: labels}, []string{"[1 32 32], expected images of 28x28"}},
 		{"no bytes", map[string][]byte{testImages: append(header(0xd03, 10, side, side), bytes.Repeat([]byte{64}, 4*10*imageBytes)...), testLabels: labels}, []string{testImages, "type 0x0d, expected bytes"}},
 		{"counts differ", map[string][]byte{testImages: images, testLabels: labelsFile(9)}, []string{testLabels, "has 9 labels", testImages, "10 samples"}},
-		{"no such label", map[string][]byte{testImages: images, testLabels: wrongLabel}, []string{testLabels, "label 3 is 12, want 0 to 9"}},
-		{"too few to split", map[string][]byte{testImages: imagesFile(1), testLabels: labelsFile(1)}, []string{"0 samples to train"}},
+		{"no such label", map[string][]byte{testImages: images, testLabels: wrongLabel}, []string{testLabels, "label 3 is 12, expected 0 to 9"}},
+		{"too few to split", map[string][]byte{testImages: imagesFile(1), testLabels: labelsFile(1)}, []string{"0 training samples"}},
 	} {
 		dir := dirOf(t, tt.files)
 		_, _, err := readMNIST(dir)

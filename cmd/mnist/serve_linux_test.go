@@ -137,8 +137,11 @@ func startNginx(t *testing.T, replicas ...string) string {
 		config = strings.ReplaceAll(config, fmt.Sprint("127.0.0.1:", 8000+i), address)
 	}
 
+	// If root starts nginx, it looks up a user and group, and Debian lacks the default group "nobody".
+	const process = "daemon off; master_process off; user daemon;"
+
 	// nginx inherits the listening socket, so no other process can take the port, and requests wait for its start.
-	cmd := exec.Command("nginx", "-p", ".", "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off; master_process off;")
+	cmd := exec.Command("nginx", "-p", ".", "-c", "nginx.conf", "-e", "stderr", "-g", process)
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(os.Environ(), "NGINX=3;")
 	cmd.ExtraFiles = []*os.File{socket}
@@ -163,7 +166,7 @@ func TestManualProxy(t *testing.T) {
 		running.Go(func() {
 			for range requests / clients {
 				version, err := inferVersion(proxy, request)
-				if err != nil {
+				if err != nil && !t.Failed() {
 					t.Error(err)
 				}
 				versions <- version

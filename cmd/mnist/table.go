@@ -27,10 +27,10 @@ func readTable(path string, o data.Options) (s *samples, digit string, err error
 	defer set.Close()
 	t := &table{names: set.Columns(), values: make([]float32, 0, set.Len()*set.Width())}
 	if i := slices.IndexFunc(t.names, func(name string) bool { return strings.Contains(name, "=") }); i >= 0 {
-		return nil, "", fmt.Errorf("%s: a column has texts, as %s: want numbers, also for digits; -without leaves a column out", path, t.names[i])
+		return nil, "", fmt.Errorf("%s: a column contains text (%s), but pixels and labels must be numbers: exclude the column with -without", path, t.names[i])
 	}
 	if n := len(t.names); n != imageBytes && n != imageBytes+1 {
-		return nil, "", fmt.Errorf("%s: a line has %d numbers, want the %d pixels of an image, or %d with its digit", path, n, imageBytes, imageBytes+1)
+		return nil, "", fmt.Errorf("%s: a line has %d numbers, expected the %d pixels of an image, or %d numbers including its label", path, n, imageBytes, imageBytes+1)
 	}
 	for i := range set.Len() {
 		row := t.values[len(t.values):][:set.Width()]
@@ -67,18 +67,18 @@ func addTableFlags(f *flag.FlagSet, o *data.Options) {
 		return func(s string) error {
 			s = cmp.Or(map[string]string{"tab": "\t", `\t`: "\t", "space": " "}[s], s)
 			if len(s) != 1 {
-				return errors.New("want one character, or tab or space")
+				return errors.New("expected one character, or tab or space")
 			}
 			*to = rune(s[0])
 			return nil
 		}
 	}
-	f.StringVar(&o.Label, "label", "", "name or number, from 1, of the table's `COLUMN` with the digit (default: label or class, else the first or last)")
+	f.StringVar(&o.Label, "label", "", "the `COLUMN` with the labels, by name or by number from 1 (default: a column named label or class, otherwise the first or last)")
 	f.Func("without", "`COLUMNS` to leave out, such as file,id", func(s string) error { o.Without = append(o.Without, input.List(s)...); return nil })
 	f.Func("comma", "the `CHARACTER` between fields, or tab or space", character(&o.Comma))
-	f.Func("decimal", "the decimal `SIGN`, . or ,", character(&o.Decimal))
-	f.IntVar(&o.Header, "header", 0, "the `LINE` with the names of the columns; -1: none")
-	f.IntVar(&o.Footer, "footer", 0, "leave out the last `N` lines; -1: the last is no total")
+	f.Func("decimal", "the decimal `SIGN`: a point or a comma", character(&o.Decimal))
+	f.IntVar(&o.Header, "header", 0, "the `LINE` with the names of the columns; -1 if there is no header")
+	f.IntVar(&o.Footer, "footer", 0, "skip the last `N` lines; -1 keeps the last line even if it looks like a total")
 	f.StringVar(&o.Encoding, "encoding", "", "the table's encoding, a `NAME` such as windows-1252 (default: UTF-8 or UTF-16)")
 }
 
@@ -99,7 +99,7 @@ func (t *table) digitColumn(label string) (int, error) {
 	case len(t.names) == imageBytes && (label == "" || label == "-"):
 		return -1, nil
 	case len(t.names) == imageBytes:
-		return 0, fmt.Errorf("-label %s: a line has the %d pixels of an image, and no digit", label, imageBytes)
+		return 0, fmt.Errorf("-label %s: the table has only the %d pixel columns, and no label column", label, imageBytes)
 	case label != "":
 		return t.find(label)
 	}
@@ -116,7 +116,7 @@ func (t *table) digitColumn(label string) (int, error) {
 			return left[0], nil
 		}
 	}
-	return 0, fmt.Errorf("is the digit in the first column or in the last? Say -label %s or -label %s", t.names[0], t.names[len(t.names)-1])
+	return 0, fmt.Errorf("cannot determine whether the first or the last column has the labels: pass -label %s or -label %s", t.names[0], t.names[len(t.names)-1])
 }
 
 // hasDigits reports whether a column has only 0 to 9, and not only 0. The corner of an image, which is
@@ -150,7 +150,7 @@ func (t *table) find(label string) (int, error) {
 	if i, err := strconv.Atoi(label); err == nil && i > 0 && i <= len(t.names) {
 		return i - 1, nil
 	}
-	return 0, fmt.Errorf("-label %s: its %d columns are %s, %s, …, %s", label, len(t.names), t.names[0], t.names[1], t.names[len(t.names)-1])
+	return 0, fmt.Errorf("-label %s: no such column; the table's %d columns are %s, %s, …, %s", label, len(t.names), t.names[0], t.names[1], t.names[len(t.names)-1])
 }
 
 // samples converts the table to samples. digit is the label column; if it is -1, all labels are 0.
@@ -161,9 +161,9 @@ func (t *table) samples(digit int) (*samples, error) {
 		for j, name := range t.names {
 			switch v := t.at(i, j); {
 			case j == digit && !isDigit(v):
-				return nil, fmt.Errorf("image %d: the digit, column %s, is %v, want 0 to %d: if another column has it, say -label", i+1, name, v, classes-1)
+				return nil, fmt.Errorf("image %d: the label in column %s is %v, expected 0 to %d: if another column has the labels, select it with -label", i+1, name, v, classes-1)
 			case j != digit && !(v >= 0 && v <= 255):
-				return nil, fmt.Errorf("image %d: the pixel in column %s is %v, want 0 to 255, or 0 to 1", i+1, name, v)
+				return nil, fmt.Errorf("image %d: the pixel in column %s is %v, expected 0 to 255, or 0 to 1", i+1, name, v)
 			case j != digit && v > 1:
 				scale = 1
 			}

@@ -106,10 +106,10 @@ func TestDarkDigits(t *testing.T) {
 // Where nothing tells, the user has to.
 func TestWhereIsTheDigit(t *testing.T) {
 	for _, tt := range []struct{ first, last, label, want string }{
-		{"0", "", "", "say -label 1 or -label 785"},
-		{"0", "", "digit", "-label digit: its 785 columns are 1, 2, …, 785"},
-		{"", "", "1", "a line has the 784 pixels of an image, and no digit"},
-		{"12", "", "", "the digit, column 1, is 12, want 0 to 9"},
+		{"0", "", "", "pass -label 1 or -label 785"},
+		{"0", "", "digit", "-label digit: no such column; the table's 785 columns are 1, 2, …, 785"},
+		{"", "", "1", "only the 784 pixel columns, and no label column"},
+		{"12", "", "", "the label in column 1 is 12, expected 0 to 9"},
 	} {
 		_, _, err := readTable(tableOf(t, "", tt.first, "%.0f", 255, tt.last), data.Options{Label: tt.label})
 		if err == nil || !strings.Contains(strings.ToLower(err.Error()), tt.want) {
@@ -130,7 +130,7 @@ func TestTableFlags(t *testing.T) {
 		t.Errorf("with the names of files: %v", err)
 	}
 	var out strings.Builder
-	if err := run(t.Context(), append(args, "-without", "file"), &out, io.Discard); err != nil || !strings.Contains(out.String(), "column digit says which digits they are; 0 to 9 come [10 10 0 0 0 0 0 0 0 0] times") {
+	if err := run(t.Context(), append(args, "-without", "file"), &out, io.Discard); err != nil || !strings.Contains(out.String(), "the labels are in column digit; the digits 0 to 9 occur [10 10 0 0 0 0 0 0 0 0] times") {
 		t.Errorf("%s, error %v", &out, err)
 	}
 }
@@ -139,7 +139,7 @@ func TestTableFlags(t *testing.T) {
 func TestTableAdvice(t *testing.T) {
 	row := strings.Repeat(",0", imageBytes) + "\n"
 	for _, tt := range []struct{ usual, last, want string }{
-		{"ann", "Ann", "-without leaves a column out"},
+		{"ann", "Ann", "exclude the column with -without"},
 		{"7", "seven", "name the column in -without"},
 	} {
 		text := "writer" + strings.Repeat(",pixel", imageBytes) + "\n" + strings.Repeat(tt.usual+row, 20) + tt.last + row

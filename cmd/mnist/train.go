@@ -77,7 +77,7 @@ func (s settings) loadLayers(m *model, b *bridge.Bridge, out io.Writer) error {
 	layers := s.shape.layers()
 	opts, missing := matching(layers, s.loaded)
 	if missing == len(layers) {
-		misfit := fmt.Errorf("%s has no layer that fits -model and -hidden: its first one is %v, want %v", s.Load, s.loaded[0].shape, layers[0].shape)
+		misfit := fmt.Errorf("%s has no layer that fits -model and -hidden: its first layer has the shape %v, expected %v", s.Load, s.loaded[0].shape, layers[0].shape)
 		return cmp.Or(firstUnreadable(s.loaded), misfit)
 	}
 	if _, err := b.ReadSafetensors(s.Load, opts...); err != nil {
@@ -87,7 +87,7 @@ func (s settings) loadLayers(m *model, b *bridge.Bridge, out io.Writer) error {
 		m.KeepZeros(b)
 	}
 	if missing > 0 {
-		fmt.Fprintf(out, "%d of %d layers begin as in %s, the others anew\n", len(layers)-missing, len(layers), s.Load)
+		fmt.Fprintf(out, "%d of %d layers were loaded from %s; the rest start with random weights\n", len(layers)-missing, len(layers), s.Load)
 	}
 	return nil
 }
