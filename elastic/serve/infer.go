@@ -55,10 +55,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	response, jsonLength, err := v.signature.Encode(request, s.config.Name, v.id, outputs)
-	if err != nil {
-		return err
-	}
+	response, jsonLength := v.signature.Encode(request, s.config.Name, v.id, outputs)
 	contentType := "application/json"
 	if jsonLength < len(response) {
 		contentType = "application/octet-stream"

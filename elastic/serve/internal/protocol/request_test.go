@@ -45,7 +45,7 @@ var edits = []struct{ old, new, err string }{
 	{"[1,2,3,4]", "[[1],[2,3,4]]", "length 1"},
 	{"[1,2,3,4]", "[[1,2],3,4]", "requires an array"},
 	{"3,4", "null,4", "element 2 is null"},
-	{"3,4", `"3",4`, "expected a number"},
+	{"3,4", `"3",4`, "not a finite"},
 	{"3,4", "NaN,4", "not valid JSON"},
 	{"3,4", "1e39,4", "not a finite"},
 	{"3,4", "-1e999,4", "not a finite"},
@@ -106,13 +106,13 @@ func TestEncodeRequestedOutputs(t *testing.T) {
 	want := `{"model_name":"m","model_version":"v","id":"a","outputs":[` +
 		`{"name":"z","datatype":"FP32","shape":[2],"parameters":{"binary_data_size":8}},` +
 		`{"name":"y","datatype":"FP32","shape":[2],"data":[0.1,7]}]}`
-	body, length, err := signature.Encode(r, "m", "v", [][]float32{{0.1, 7}, {1, -2}})
-	if err != nil || length != len(want) || string(body) != want+"\x00\x00\x80\x3f\x00\x00\x00\xc0" {
-		t.Errorf("%q with %d bytes of JSON, error %v", body, length, err)
+	body, length := signature.Encode(r, "m", "v", [][]float32{{0.1, 7}, {1, -2}})
+	if length != len(want) || string(body) != want+"\x00\x00\x80\x3f\x00\x00\x00\xc0" {
+		t.Errorf("%q with %d bytes of JSON", body, length)
 	}
 }
 
-// FuzzDecode checks that every accepted request is valid JSON, and is safe to put into a batch.
+// FuzzDecode checks that every accepted request is valid JSON, is safe to put into a batch, and gets a valid response.
 func FuzzDecode(f *testing.F) {
 	for _, e := range edits {
 		f.Add(strings.Replace(valid, e.old, e.new, 1), "")
@@ -132,6 +132,31 @@ func FuzzDecode(f *testing.F) {
 			if len(input) != r.Rows*signature.Inputs[i].Width() || IndexNonFinite(input) >= 0 {
 				t.Fatalf("input %d is %v for %d rows", i, input, r.Rows)
 			}
+		}
+
+		body, length := signature.Encode(r, "m", "v", [][]float32{r.Inputs[1], r.Inputs[1]})
+		if !json.Valid(body[:length]) {
+			t.Fatalf("the response is %q", body)
+		}
+	})
+}
+
+// FuzzDecodeJSON compares the scanner of arrays with encoding/json.
+func FuzzDecodeJSON(f *testing.F) {
+	for _, seed := range []string{"[0, 10.0, -0, 1.05, 16777217, 1e-50, 99999999999999999999]", `["]"]`, "[[1],2]", "[{}]", "1"} {
+		f.Add(seed)
+	}
+
+	f.Fuzz(func(t *testing.T, text string) {
+		if !json.Valid([]byte(text)) {
+			return
+		}
+
+		var want []float32
+		isNumbers := json.Unmarshal([]byte(text), &want) == nil && !strings.Contains(text, "null")
+		got, err := decodeJSON(text, []int{len(want)}, len(want))
+		if isNumbers != (err == nil) || (isNumbers && fmt.Sprint(got) != fmt.Sprint(want)) {
+			t.Errorf("%v, error %v; want %v", got, err, want)
 		}
 	})
 }

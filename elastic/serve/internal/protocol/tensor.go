@@ -60,25 +60,16 @@ func (t Tensor) decode(fields map[string]gjson.Result, unread *bytes.Buffer) ([]
 		return nil, err
 	}
 
-	var elements []float32
 	count := shape[0] * t.Width()
+	data := fields["data"]
 	size := fields["parameters"].Get("binary_data_size")
-	switch data := fields["data"]; {
+	switch {
 	case data.Exists() == size.Exists():
-		err = errors.New(`expected either "data" or the parameter "binary_data_size"`)
+		return nil, errors.New(`expected either "data" or the parameter "binary_data_size"`)
 	case data.Exists():
-		elements, err = decodeJSON(data, shape, count)
-	default:
-		elements, err = decodeBinary(unread, size, count)
+		return decodeJSON(data.Raw, shape, count)
 	}
-	if err != nil {
-		return nil, err
-	}
-
-	if i := IndexNonFinite(elements); i >= 0 {
-		return nil, fmt.Errorf("element %d is not a finite FP32 number", i)
-	}
-	return elements, nil
+	return decodeBinary(unread, size, count)
 }
 
 // decodeShape parses the shape of an input, and checks it against t.
@@ -105,42 +96,6 @@ func (t Tensor) decodeShape(list gjson.Result) ([]int, error) {
 	return shape, nil
 }
 
-// decodeJSON returns the count elements of an array that is either flat or nested as shape describes.
-func decodeJSON(data gjson.Result, shape []int, count int) ([]float32, error) {
-	if !data.Get("0").IsArray() {
-		shape = []int{count}
-	}
-
-	room := min(count, len(data.Raw)/len("0,"))
-	return appendArray(make([]float32, 0, room), data, shape)
-}
-
-func appendArray(elements []float32, array gjson.Result, shape []int) (_ []float32, err error) {
-	if !array.IsArray() {
-		return nil, fmt.Errorf(`"data" has %.40s where the shape requires an array`, array.Raw)
-	}
-
-	length := 0
-	for _, item := range array.ForEach {
-		length++
-		switch {
-		case len(shape) > 1:
-			if elements, err = appendArray(elements, item, shape[1:]); err != nil {
-				return nil, err
-			}
-		case item.Type == gjson.Number:
-			elements = append(elements, float32(item.Num))
-		default:
-			return nil, fmt.Errorf("element %d is %.40s, expected a number", len(elements), item.Raw)
-		}
-	}
-
-	if length != shape[0] {
-		return nil, fmt.Errorf(`"data" has an array of length %d where the shape requires %d`, length, shape[0])
-	}
-	return elements, nil
-}
-
 // decodeBinary takes count elements from unread. size is the number of bytes that the request states.
 func decodeBinary(unread *bytes.Buffer, size gjson.Result, count int) ([]float32, error) {
 	needed := count * ElementBytes
@@ -155,6 +110,10 @@ func decodeBinary(unread *bytes.Buffer, size gjson.Result, count int) ([]float32
 	elements := make([]float32, count)
 	for i := range elements {
 		elements[i] = math.Float32frombits(binary.LittleEndian.Uint32(data[i*ElementBytes:]))
+	}
+
+	if i := IndexNonFinite(elements); i >= 0 {
+		return nil, fmt.Errorf("element %d is %v, which is not a finite FP32 number", i, elements[i])
 	}
 	return elements, nil
 }
