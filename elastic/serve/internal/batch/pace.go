@@ -4,8 +4,8 @@ import "time"
 
 // A pace learns how long forward passes take, and derives the batch size and the tolerable delay from the latency target.
 //
-// It models a pass as a cost for the first row plus a smaller cost for each further row. About half of the target may go
-// to waiting and a quarter to the request's own pass. The rest is a margin for HTTP and for errors of the estimate.
+// It models a pass as a cost for the first row plus a smaller cost for each further row. At most half of the target may go
+// to waiting and a fifth to the request's own pass. The rest is a margin for HTTP and for errors of the estimate.
 type pace struct {
 	target  time.Duration
 	maxRows int
@@ -71,7 +71,7 @@ func (p *pace) updateCosts(rows int, took time.Duration) {
 // (Crankshaw et al., 2017). The steps are proportional to the difference, so a few passes find the limit.
 func (p *pace) updateLimit(rows int, took time.Duration) {
 	// If one row alone exceeds the budget, further rows that cost little should still share its pass.
-	budget := max(p.target/4, p.firstRow*5/4)
+	budget := max(p.target/5, p.firstRow*5/4)
 	fitting := int(min(float64(rows)*float64(budget)/float64(took), float64(p.maxRows)))
 
 	if took <= budget {

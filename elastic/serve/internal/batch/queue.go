@@ -163,10 +163,16 @@ func (q *Queue) admit() (maxWait time.Duration, err error) {
 	if running {
 		delay += time.Until(q.passEnd).Abs() // an overdue pass is expected to be as late again
 	}
-	if delay >= slack/2 {
+
+	// A backlog beyond the next batch adds latency but no throughput, so less delay is tolerated for it.
+	tolerated := slack / 2
+	if q.waitingRows >= q.pace.limit {
+		tolerated = slack / 4
+	}
+	if delay >= tolerated {
 		return 0, ErrOverloaded
 	}
-	return slack * 3 / 5, nil
+	return slack / 2, nil
 }
 
 // expire removes a job unless a pass has begun to compute it, and reports whether it did.

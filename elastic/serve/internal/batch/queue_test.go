@@ -141,8 +141,8 @@ func TestFailureHarmsOnlyItsRequest(t *testing.T) {
 func TestTenfoldOverload(t *testing.T) {
 	for _, tt := range []struct {
 		fixed, perRow time.Duration
-		capacity      int // rows in a second, with passes of a quarter of the target
-	}{{5 * ms, ms, 800}, {0, 5 * ms, 200}, {0, 20 * ms, 50}, {25 * ms, 0, 2560}} {
+		capacity      int // rows in a second, with passes of about a fifth of the target
+	}{{5 * ms, ms, 750}, {0, 5 * ms, 200}, {0, 20 * ms, 50}, {25 * ms, 0, 2560}} {
 		t.Run(fmt.Sprint(tt), func(t *testing.T) {
 			withQueue(t, tt.fixed, tt.perRow, func(t *testing.T, f *fixture) {
 				_, lateAtFirst := f.offer(10 * tt.capacity)
