@@ -125,10 +125,12 @@ func TestManualTritonClient(t *testing.T) {
 // startNginx runs the manual's configuration with other ports, and returns the address of the proxy.
 func startNginx(t *testing.T, replicas ...string) string {
 	t.Helper()
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	var plain net.ListenConfig
+	plain.SetMultipathTCP(false) // nginx would replace a socket of another protocol
+	listener, err := plain.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	must(t, err)
 	defer listener.Close()
-	socket, err := listener.File()
+	socket, err := listener.(*net.TCPListener).File()
 	must(t, err)
 	defer socket.Close()
 
