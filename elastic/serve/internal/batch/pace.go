@@ -62,21 +62,26 @@ func (p *pace) updateCosts(rows int, took time.Duration) {
 		return
 	}
 
-	p.firstRow = min(p.firstRow, took)
 	p.furtherTime += (float64(took-p.firstRow) - p.furtherTime) / smoothing
 	p.furtherRows += (float64(rows-1) - p.furtherRows) / smoothing
+
+	// If batches are faster on average than a single row was, then firstRow is out of date.
+	if p.furtherTime < 0 {
+		p.firstRow += time.Duration(p.furtherTime)
+		p.furtherTime = 0
+	}
 }
 
 // updateLimit raises the limit after a pass within its time budget, and lowers it after a longer one, as Clipper does
 // (Crankshaw et al., 2017). The steps are proportional to the difference, so a few passes find the limit.
 func (p *pace) updateLimit(rows int, took time.Duration) {
-	// If one row alone exceeds the budget, further rows that cost little should still share its pass.
-	budget := max(p.target/5, p.firstRow*5/4)
+	// If the first row alone uses up most of the budget, further rows that cost little should still share its pass.
+	budget := max(p.target/5, p.firstRow+min(p.firstRow, p.target/5))
 	fitting := int(min(float64(rows)*float64(budget)/float64(took), float64(p.maxRows)))
 
 	if took <= budget {
 		p.limit = min(max(p.limit, fitting, rows+1), p.maxRows)
-	} else {
-		p.limit = max(fitting, p.limit/2, 1)
+	} else if rows > 1 {
+		p.limit = max(fitting, p.limit*3/4, 1)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -177,4 +178,22 @@ func TestModelSlowerThanTargetStillBatches(t *testing.T) {
 			t.Errorf("%d of 20 answers, in passes of %v", answered, f.passes)
 		}
 	})
+}
+
+// On a busy machine, passes often exceed their budget whatever their size. Smaller batches would only lose throughput.
+func TestNoisyPassesKeepTheirBatches(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	p := newPace(target, 32, 5*ms)
+
+	const passes = 1000
+	rows := 0
+	for range passes {
+		rows += p.limit
+		typical := 20*ms + time.Duration(p.limit)*ms/4
+		p.observe(p.limit, time.Duration(float64(typical)*(0.5+random.Float64())))
+	}
+
+	if mean := rows / passes; mean < 16 {
+		t.Errorf("a pass has %d rows on average", mean)
+	}
 }
