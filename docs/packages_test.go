@@ -12,7 +12,7 @@ import (
 
 // userPackages are the packages that the manual tells users to import.
 var userPackages = []string{
-	"elastic", "elastic/data", "elastic/local", "elastic/loop", "elastic/safetensors", "elastic/safetensors/weights",
+	"elastic", "elastic/data", "elastic/local", "elastic/loop", "elastic/safetensors", "elastic/safetensors/weights", "elastic/serve",
 	"gorgonia_bridge", "gorgonia_bridge/blas", "gorgonia_bridge/blas/openblas", "gorgonia_bridge/solver",
 }
 

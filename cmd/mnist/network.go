@@ -2,7 +2,7 @@ package main
 
 import (
 	"fmt"
-	"log/slog"
+	"io"
 	"math"
 	"slices"
 
@@ -31,7 +31,7 @@ type networkLayer struct {
 }
 
 // readNetwork reads any model that -predict takes. It refuses weights that are NaN or infinite.
-func readNetwork(f *safetensors.File, logger *slog.Logger) (*network, error) {
+func readNetwork(f *safetensors.File, warnings io.Writer) (*network, error) {
 	stored, err := layersOf(f)
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func readNetwork(f *safetensors.File, logger *slog.Logger) (*network, error) {
 		return nil, err
 	}
 	for _, doubt := range found.Doubts {
-		logger.Warn(doubt, "path", f.Name())
+		fmt.Fprintf(warnings, "mnist: %s: %s\n", f.Name(), doubt)
 	}
 
 	notFinite := func(v float32) bool { return math.IsNaN(float64(v)) || math.IsInf(float64(v), 0) }

@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"os/signal"
 	"slices"
@@ -84,13 +83,12 @@ func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
 	config := s.server
 	config.Name = servedName
 	config.Path = s.Load
-	config.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	config.Load = func(contents []byte) (serve.Model, error) {
 		f, err := safetensors.New(bytes.NewReader(contents), int64(len(contents)), s.Load)
 		if err != nil {
 			return serve.Model{}, err
 		}
-		n, err := readNetwork(f, config.Logger)
+		n, err := readNetwork(f, stderr)
 		if err != nil {
 			return serve.Model{}, err
 		}

@@ -4,9 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
+	"io"
+	"os"
 	"regexp"
 	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 )
 
 // The defaults of the fields of [Config].
@@ -56,8 +60,9 @@ type Config struct {
 	// a load balancer can notice. A negative value means no delay. The default is DefaultDrainDelay.
 	DrainDelay time.Duration
 
-	// Logger receives the loaded versions, refused files and failures of the model. The default is slog.Default().
-	Logger *slog.Logger
+	// Logger receives the loaded versions, refused files and failures of the model. By default they are written to
+	// standard error.
+	Logger *zap.Logger
 }
 
 var validName = regexp.MustCompile(`^\w[\w.-]*$`)
@@ -80,6 +85,12 @@ func (c Config) withDefaults() Config {
 	c.MaxBodyBytes = cmp.Or(c.MaxBodyBytes, DefaultMaxBodyBytes)
 	c.PollInterval = cmp.Or(c.PollInterval, DefaultPollInterval)
 	c.DrainDelay = cmp.Or(c.DrainDelay, DefaultDrainDelay)
-	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.Logger = cmp.Or(c.Logger, newLogger(os.Stderr))
 	return c
+}
+
+// newLogger returns a logger that writes lines of text to w.
+func newLogger(w io.Writer) *zap.Logger {
+	encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
+	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), zap.InfoLevel))
 }

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
 )
 
@@ -19,7 +21,7 @@ func (s *Server) infer(w http.ResponseWriter, r *http.Request) {
 	s.metrics.observeRequest(status, time.Since(began))
 
 	if status == http.StatusInternalServerError {
-		s.config.Logger.Error("the model failed on a request", "error", err)
+		s.config.Logger.Error("the model failed on a request", zap.Error(err))
 	}
 	if err != nil {
 		writeError(w, r, err)

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"strings"
 	"time"
+
+	"go.uber.org/zap"
 )
 
 const (
@@ -44,7 +45,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 		ReadTimeout:    transferTimeout,
 		IdleTimeout:    idleTimeout,
 		MaxHeaderBytes: 64 << 10,
-		ErrorLog:       slog.NewLogLogger(s.config.Logger.Handler(), slog.LevelError),
+		ErrorLog:       zap.NewStdLog(s.config.Logger),
 	}
 	defer server.Close()
 

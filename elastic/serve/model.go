@@ -3,10 +3,10 @@ package serve
 import (
 	"errors"
 	"fmt"
-	"log/slog"
-	"runtime/debug"
 	"slices"
 	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/ringrun/ringrun/elastic/serve/internal/batch"
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
@@ -51,7 +51,7 @@ type version struct {
 	model     Model
 	signature protocol.Signature
 	batch     batch.Model
-	logger    *slog.Logger
+	logger    *zap.Logger
 
 	// sampleTime is the duration of a pass with one row.
 	sampleTime time.Duration
@@ -174,9 +174,9 @@ func (v *version) checkFinite(outputs [][]float32) error {
 }
 
 // catchPanic, when deferred, logs a panic of the named function and stores it in *err.
-func catchPanic(logger *slog.Logger, function string, err *error) {
+func catchPanic(logger *zap.Logger, function string, err *error) {
 	if value := recover(); value != nil {
 		*err = fmt.Errorf("%s panicked: %v", function, value)
-		logger.Error("recovered from a panic", "error", *err, "stack", string(debug.Stack()))
+		logger.Error("recovered from a panic", zap.Error(*err), zap.Stack("stack"))
 	}
 }

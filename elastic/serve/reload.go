@@ -9,6 +9,8 @@ import (
 	"reflect"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/elastic/serve/internal/modelfile"
 )
 
@@ -37,7 +39,7 @@ func (s *Server) watch(ctx context.Context, file *modelfile.Watcher) {
 		case err.Error() != lastFailure:
 			lastFailure = err.Error()
 			s.metrics.loadFailures.Inc()
-			s.config.Logger.Error("refused the model file; the current version stays in use", "version", s.Version(), "error", err)
+			s.config.Logger.Error("refused the model file; the current version stays in use", zap.String("version", s.Version()), zap.Error(err))
 		}
 	}
 }
@@ -68,9 +70,10 @@ func (s *Server) reload(ctx context.Context, file *modelfile.Watcher, settle tim
 
 	s.metrics.loads.Inc()
 	s.current.Store(v)
-	s.config.Logger.Info("loaded the model", "path", file.Path, "version", id)
+	s.config.Logger.Info("loaded the model", zap.String("path", file.Path), zap.String("version", id))
 	if v.sampleTime > s.config.Target {
-		s.config.Logger.Warn("a forward pass with one row takes longer than the latency target", "pass", v.sampleTime, "target", s.config.Target)
+		s.config.Logger.Warn("a forward pass with one row takes longer than the latency target",
+			zap.Duration("pass", v.sampleTime), zap.Duration("target", s.config.Target))
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package serve
 
 import (
 	"fmt"
-	"log/slog"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -89,7 +88,7 @@ func TestFrequentRenamesDoNotPreventLoading(t *testing.T) {
 func TestDamagedFilesAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		s := start(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		s := start(t, Config{Logger: newLogger(&log)})
 		causes := map[string]string{"": "EOF", "3": "EOF", "NaN 1": "computed NaN", "3 2": "clients expect", "panic": "Load panicked"}
 		for contents := range causes {
 			must(t, os.WriteFile(s.config.Path, []byte(contents), 0o600))

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http/httptest"
 	"os"
 	"os/exec"
@@ -19,6 +18,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 )
@@ -89,7 +90,7 @@ func start(t *testing.T, c Config) *Server {
 	t.Helper()
 	c.Name = "m"
 	c.Target = cmp.Or(c.Target, time.Hour)
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	if c.Load == nil {
 		c.Load = loadFactor
 	}

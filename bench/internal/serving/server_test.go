@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
 	gonum "gonum.org/v1/gonum/blas"
 
 	"github.com/ringrun/ringrun/elastic/serve"
@@ -74,7 +74,7 @@ func TestMain(m *testing.M) {
 // The two share one perceptron, so that they run on the same memory, and must not be used at the same time.
 func runServer(options string) error {
 	var hidden int
-	config := serve.Config{Name: "m", Path: "doc.go", Logger: slog.New(slog.DiscardHandler)} // Load ignores the file
+	config := serve.Config{Name: "m", Path: "doc.go", Logger: zap.NewNop()} // Load ignores the file
 	if _, err := fmt.Sscan(options, &hidden, &config.MaxBatch, &config.Target); err != nil {
 		return err
 	}
