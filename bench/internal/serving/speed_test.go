@@ -103,8 +103,10 @@ func passSeconds(p *perceptron, rows int) float64 {
 	return median(times)
 }
 
-// oneClient sends requests to the server and to the bare handler in turn.
+// oneClient sends series of requests to the server and to the bare handler in turn. Alternating single requests would
+// favour one of them, because a pass is faster if the previous request has left the threads awake.
 func (s setup) oneClient(t testing.TB, encoding string) figures {
+	const series = 9
 	request := encodeRequest(t, encoding, 1)
 	address, bareAddress := s.startServer(t, serve.DefaultMaxBatch)
 	toServer, toBare := dial(t, address), dial(t, bareAddress)
@@ -112,14 +114,24 @@ func (s setup) oneClient(t testing.TB, encoding string) figures {
 	var served, bare latencies
 	began := time.Now()
 	for more := true; more; more = time.Since(began) < 8*s.round {
-		served.measure(t, toServer, request)
-		bare.measure(t, toBare, request)
+		for range series {
+			served.measure(t, toServer, request)
+		}
+		for range series {
+			bare.measure(t, toBare, request)
+		}
+	}
+
+	// The machine's speed drifts, so each request is compared with its counterpart in the next series.
+	var extra []float64
+	for i, took := range served.answered {
+		extra = append(extra, took-bare.answered[i])
 	}
 
 	return figures{
 		"served-ms":       median(served.answered),
 		"bare-ms":         median(bare.answered),
-		"extra-ms":        median(served.answered) - median(bare.answered),
+		"extra-ms":        median(extra),
 		"forward-only-ms": 1e3 * passSeconds(newPerceptron(s.hidden), 1),
 	}
 }

@@ -29,16 +29,16 @@ type Config struct {
 	Observe func(rows int, took time.Duration)
 }
 
-// A Queue computes requests in order of arrival, on one goroutine.
+// A Queue computes requests in order of arrival, one pass at a time.
 type Queue struct {
 	observe func(rows int, took time.Duration)
 	worker  sync.WaitGroup
 
-	// inputs and outputs are the worker's buffers for a pass.
+	// inputs and outputs are the buffers of the running pass.
 	inputs, outputs [][]float32
 
 	mu      sync.Mutex // guards the fields below, and job.taken
-	changed sync.Cond  // signals a new job, or closed
+	changed sync.Cond  // wakes the worker after a pass, and at Close
 	pace    pace
 	closed  bool
 
@@ -107,9 +107,17 @@ func (q *Queue) Check() error {
 // Do computes the outputs of the model for some rows. A large request is divided among several passes.
 func (q *Queue) Do(ctx context.Context, m *Model, rows int, inputs [][]float32) ([][]float32, error) {
 	j := &job{model: m, rows: rows, inputs: inputs, outputs: zeroed(nil, m.OutputWidths, rows), done: make(chan error, 1)}
-	maxWait, err := q.add(j)
+	wasIdle, maxWait, err := q.add(j)
 	if err != nil {
 		return nil, err
+	}
+
+	// In an idle queue the caller runs the pass itself, which saves waking the worker and being woken by it.
+	if wasIdle {
+		if runtime.GOMAXPROCS(0) == 1 {
+			runtime.Gosched() // no handler can run beside the pass, so batches form only here
+		}
+		q.runPass()
 	}
 
 	var expired <-chan time.Time
@@ -131,24 +139,27 @@ func (q *Queue) Do(ctx context.Context, m *Model, rows int, inputs [][]float32) 
 	}
 }
 
-// add appends a job to the queue, if admit allows it.
-func (q *Queue) add(j *job) (maxWait time.Duration, err error) {
+// running reports whether a pass is in progress. The caller holds q.mu.
+func (q *Queue) running() bool { return !q.passEnd.IsZero() }
+
+// add appends a job to the queue, if admit allows it. If the queue was idle, the caller must call runPass.
+func (q *Queue) add(j *job) (wasIdle bool, maxWait time.Duration, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if maxWait, err = q.admit(); err != nil {
-		return 0, err
+		return false, 0, err
 	}
 
+	wasIdle = !q.running() && len(q.waiting) == 0
 	q.waiting = append(q.waiting, j)
 	q.waitingRows += j.rows
-	q.changed.Signal()
-	return maxWait, nil
+	return wasIdle, maxWait, nil
 }
 
 // admit decides whether a new request may join the queue. If maxWait is not zero, the request is to be refused
 // after all unless its first pass begins within that time. The caller holds q.mu.
 func (q *Queue) admit() (maxWait time.Duration, err error) {
-	running := !q.passEnd.IsZero()
+	running := q.running()
 	slack := q.pace.slack()
 	switch {
 	case q.closed:
@@ -201,24 +212,29 @@ func (q *Queue) remove(j *job) {
 	}
 }
 
+// work runs passes for the jobs that are still waiting when a pass ends.
 func (q *Queue) work() {
 	for q.awaitJob() {
 		// A pass may occupy all CPUs. First let the handlers that are ready to run send their responses
 		// and add their requests.
 		runtime.Gosched()
-
-		if parts := q.takeBatch(); len(parts) > 0 {
-			q.compute(parts)
-			q.finish(parts)
-		}
+		q.runPass()
 	}
 }
 
-// awaitJob blocks until a job is waiting. It returns false if the queue is closed and empty.
+// runPass computes the next batch, unless another goroutine is already running a pass.
+func (q *Queue) runPass() {
+	if parts := q.takeBatch(); len(parts) > 0 {
+		q.compute(parts)
+		q.finish(parts)
+	}
+}
+
+// awaitJob blocks until a job is waiting and no pass is running. It returns false if the queue is closed and empty.
 func (q *Queue) awaitJob() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for len(q.waiting) == 0 && !q.closed {
+	for q.running() || (len(q.waiting) == 0 && !q.closed) {
 		q.changed.Wait()
 	}
 	return len(q.waiting) > 0
@@ -228,6 +244,9 @@ func (q *Queue) awaitJob() bool {
 func (q *Queue) takeBatch() (parts []part) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if q.running() {
+		return nil
+	}
 
 	rows := 0
 	for _, j := range q.waiting {
@@ -255,6 +274,10 @@ func (q *Queue) finish(parts []part) {
 	defer q.mu.Unlock()
 
 	q.passEnd = time.Time{}
+	if len(q.waiting) > 0 || q.closed {
+		q.changed.Signal()
+	}
+
 	for _, p := range parts {
 		switch {
 		case p.err != nil:
