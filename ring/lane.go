@@ -160,7 +160,7 @@ func (e *endpoint) receive() (Header, error) {
 // handle checks the epoch of a frame, and acts on it if it is a control frame.
 func (e *endpoint) handle(h Header) error {
 	if h.Epoch != e.ring.epoch {
-		e.ring.fail(fmt.Errorf("lane %d: received a frame of epoch %d from %s, which is not the epoch of this ring", e.lane, h.Epoch, e.peer))
+		e.ring.fail(fmt.Errorf("lane %d: received a frame of epoch %d from %s, but this ring has another epoch", e.lane, h.Epoch, e.peer))
 		return e.ring.Err()
 	}
 	switch h.Kind {

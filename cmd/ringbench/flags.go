@@ -174,7 +174,7 @@ func (f *common) parseLink(text string) (string, error) {
 func checkMemory(peers int, sizes []int) error {
 	most, have := slices.Max(sizes), blackbox.Limit(os.Getpid())
 	if have > 0 && uint64(most) > have/uint64(peers) {
-		return fmt.Errorf("-sizes: %s for each of -n %d peers does not fit into %d MB of memory: use at most %s",
+		return fmt.Errorf("-sizes: %s for each of -n %d peers does not fit into %d MB of memory: use at most %s per peer",
 			bench.FormatSize(most), peers, have>>20, bench.FormatSize(int(have/uint64(peers))>>20<<20))
 	}
 	return nil

@@ -50,7 +50,7 @@ func TestNotice(t *testing.T) {
 			status := 0
 			if who == "by Ctrl-C" {
 				status = 128 + int(syscall.SIGINT)
-				l.until(1, `^ringrun: Ctrl-C: the workers finish their step, write a last checkpoint into .*/saved, and exit; repeat it to kill`)
+				l.until(1, `^ringrun: Ctrl-C: the workers finish their step, write a last checkpoint into .*/saved, and exit; a second signal kills`)
 			}
 			l.ends(status, `^ringrun: worker 0 has left after step \d+$`, `^ringrun: worker 1 has left after step \d+$`)
 			if files, _ := filepath.Glob(filepath.Join(saved, "*.ckpt")); len(files) == 0 {

@@ -97,7 +97,7 @@ func (s *stage) heard(pattern string) {
 func TestStoppedIsNamed(t *testing.T) {
 	group(t)
 	const last = `computing, step 5, last bucket 3 of 7`
-	const silent = ` has been silent for (3s|[\d.]+s, 3s and what [^;]+); last heard `
+	const silent = ` has been silent for (3s|[\d.]+s, which is the timeout of 3s plus [^;]+); last heard `
 	t.Run("and left out", func(t *testing.T) {
 		parallel(t)
 		s, l, pid := stuckRun(t, "-silence", "3s", trainerProg(t), "-silence", "0", "-steps", "100")

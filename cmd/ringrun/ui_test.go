@@ -151,8 +151,8 @@ func TestPortsTaken(t *testing.T) {
 	}
 	l.until(1, `^ringrun: see http://127\.0\.0\.1:`+ports[1]+`/`)
 	l.until(1, `^ringrun: metrics of host \S+: http://127\.0\.0\.1:`+ports[0]+`/`)
-	l.signal(syscall.SIGTERM)
-	l.ends(128 + int(syscall.SIGTERM))
+	l.signal(syscall.SIGINT) // after SIGTERM the status would depend on whether training has begun
+	l.ends(128 + int(syscall.SIGINT))
 }
 
 // Whoever asks for the page when the run has just begun gets it as soon as there is something to see.

@@ -52,7 +52,7 @@ func TestBrowser(t *testing.T) {
 	}
 	c.peers[5].phase = "computing"
 	c.mu.Unlock()
-	b.Until(fmt.Sprintf(count, "#ring .halo", 1) + ` && document.querySelector('#ring .warn').textContent === 'all wait for p5'`)
+	b.Until(fmt.Sprintf(count, "#ring .halo", 1) + ` && document.querySelector('#ring .warn').textContent === 'all peers wait for p5'`)
 	b.Until(fmt.Sprintf(count, "#ring line.wait", 15))
 	b.Until(`document.querySelector('#peers tbody').innerText.includes('1.6 × as long: other load')`)
 	b.Shot("blocked-light")

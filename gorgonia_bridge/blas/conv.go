@@ -28,7 +28,7 @@ func Conv2d(im, filter *gorgonia.Node, kernel tensor.Shape, pad, stride, dilatio
 	case is.Dims() != 4 || fs.Dims() != 4:
 		return nil, fmt.Errorf("blas: convolution of images %v by filters %v: expected 4 dimensions each", is, fs)
 	case fs[1] != is[1] || fs[2] != kernel[0] || fs[3] != kernel[1]:
-		return nil, fmt.Errorf("blas: convolution of images %v by filters %v with a kernel %v: the filters must have the images' number of channels and the kernel's size", is, fs, kernel)
+		return nil, fmt.Errorf("blas: convolution of images %v by filters %v with a kernel %v: the filters must match the images in channels, and the kernel in size", is, fs, kernel)
 	case w.outputSize(0, is[2]) < 1 || w.outputSize(1, is[3]) < 1:
 		return nil, fmt.Errorf("blas: convolution of images %v: a kernel of %v does not fit", is, kernel)
 	}

@@ -282,7 +282,7 @@ func processor() (has, lacks []string) {
 		note("FP16", cpu.ARM64.HasFPHP && cpu.ARM64.HasASIMDHP, false)
 	}
 	if runtime.GOARCH != "amd64" {
-		lacks = append(lacks, "ringrun's assembly kernels, which need amd64")
+		lacks = append(lacks, "the amd64 instructions that ringrun's assembly kernels need")
 	}
 	return has, lacks
 }

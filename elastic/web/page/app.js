@@ -178,7 +178,7 @@ function drawNotes(shot) {
   const notes = [], gain = Math.max(0, ...shot.nodes.map(n => n.status && n.status.gain || 0));
   if (gain >= 1.05) notes.push(`Who is faster gets more samples: with even shares the slowest peer would compute ${gain.toFixed(1)} times as long.`);
   for (const n of shot.nodes) {
-    if (n.status && n.status.missed) notes.push(`${short(n.id)} was late now and then: ${plural(n.status.missed, 'step')} went on without it.`);
+    if (n.status && n.status.missed) notes.push(`${short(n.id)} was sometimes late: ${plural(n.status.missed, 'step')} completed without it.`);
   }
   renew($('notes'), notes.map(text => html(null, 'li', '', text)));
 }
@@ -210,7 +210,7 @@ function drawMap(shot) {
   const center = shot.ended ? [['big', 'ended'], ['mid', `after ${steps.toLocaleString('en')} step${steps === 1 ? '' : 's'}`], ['mid', `view ${shot.epoch}`]]
     : shot.nodes.length === 0 ? [['mid', shot.why ? 'no peer answers' : 'looking for peers']]
     : [['big', rate[0]], ['mid', rate[1]], ['mid', `view ${shot.epoch} · ${plural(live, 'peer')}`],
-      ['mid warn', shot.blocking.length ? 'all wait for ' + shot.blocking.map(short).slice(0, 3).join(', ') : '']];
+      ['mid warn', shot.blocking.length ? 'all peers wait for ' + shot.blocking.map(short).slice(0, 3).join(', ') : '']];
   drawRing($('ring'), nodes, center, shot.blocking, last && last.steps > 0 && !shot.ended && shot.blocking.length === 0);
 }
 

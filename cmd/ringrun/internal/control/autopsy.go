@@ -273,7 +273,7 @@ func (e *evidence) printFooter(w io.Writer, r autopsy.Report, left int) error {
 		fmt.Fprintf(w, "this host has no black box of %s: ringrun autopsy -H a,b fetches black boxes from other hosts\n", strings.Join(r.Missing, ", "))
 	}
 	if len(r.Unaligned) > 0 {
-		fmt.Fprintf(w, "the clock offset of %s was never measured, so the times shown may be off\n", strings.Join(r.Unaligned, ", "))
+		fmt.Fprintf(w, "no clock offset was measured for %s, so the times shown may be off\n", strings.Join(r.Unaligned, ", "))
 	}
 	for _, s := range e.problems {
 		fmt.Fprintln(w, s)

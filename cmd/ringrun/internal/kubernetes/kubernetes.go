@@ -257,7 +257,7 @@ func (m *manifest) validate(c *cli.Command) error {
 	case m.Image == "":
 		return console.Usagef("kubernetes: no -image given: name the container image that contains %s", m.Command[0])
 	case !label.MatchString(m.Name):
-		return console.Usagef("kubernetes: %q is not a valid job name: -name must start with a letter and have only lowercase letters, digits and dashes, at most 53", m.Name)
+		return console.Usagef("kubernetes: %q is not a valid job name: -name must start with a letter and have only lowercase letters, digits and dashes, at most 53 characters in all", m.Name)
 	case m.Namespace != "" && !label.MatchString(m.Namespace):
 		return console.Usagef("kubernetes -namespace %s: expected lowercase letters, digits and dashes", m.Namespace)
 	case c.IsSet("volume") && (!label.MatchString(m.Claim) || !strings.HasPrefix(m.Dir, "/")):

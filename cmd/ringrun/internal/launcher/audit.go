@@ -190,7 +190,7 @@ func checkAudit(w io.Writer, paths []string) error {
 	fmt.Fprintf(w, "run %s: steps %d to %d in %s, %s through the data complete\n",
 		a.Run, a.First, a.Last, console.Count(a.Views, "view"), console.Count(a.Walks, "walk"))
 	if a.Again > 0 {
-		fmt.Fprintf(w, "%s repeated, because only peers that were then lost had committed the result", console.Count(a.Again, "step"))
+		fmt.Fprintf(w, "%s repeated, because only peers that were then lost had committed the result\n", console.Count(a.Again, "step"))
 	}
 	used := "every sample of these walks was used exactly once"
 	for _, set := range a.Sets {

@@ -181,7 +181,7 @@ func (c *comeback) jobEnds(j *job) {
 	case !slices.ContainsFunc(j.addrs, func(addr string) bool { return dialable(addr) && ours[addr] == nil }):
 		back := "Start the same command here again to rejoin"
 		if c.now.Secret == nil {
-			back = "This host cannot rejoin, because ringrun was started without -port"
+			back = "This host cannot rejoin, because it has no record of the run (ringrun keeps none without -port)"
 		}
 		j.out.Note("the last peer that accepted incoming connections belonged to this launcher. "+
 			"The remaining peers continue if they can reach each other, and otherwise wait; no new peer can join them, "+

@@ -59,7 +59,7 @@ func (j *job) interrupt(s syscall.Signal) {
 	if s == syscall.SIGINT {
 		what = "Ctrl-C"
 	}
-	j.out.Note("%s: %s; repeat it to kill them at once", what, j.notices.whatIsKept())
+	j.out.Note("%s: %s; a second signal kills this launcher's workers at once", what, j.notices.whatIsKept())
 	j.stop(s)
 }
 

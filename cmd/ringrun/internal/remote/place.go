@@ -109,7 +109,7 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 
 		own := s.compare(c.wanted, p.runs)
 		if len(own.large) > 0 {
-			p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s, which is too large to compare with the launcher's version", console.Few(own.large)))
+			p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s (too large to compare with the launcher's version)", console.Few(own.large)))
 		}
 		if len(own.differing) == 0 {
 			return p, nil

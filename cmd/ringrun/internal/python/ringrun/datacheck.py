@@ -166,4 +166,4 @@ def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
         )
         if own.turns == other.turns:
             raise refusal(text, own.line)
-        note_once(f"ignore this if the data change from epoch to epoch; {text}", own.line)
+        note_once(f"{text}. Ignore this if the data change from epoch to epoch", own.line)
