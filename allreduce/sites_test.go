@@ -41,6 +41,13 @@ func (p *places) pass(line string, size int, at time.Time) time.Time {
 	return p.free[line]
 }
 
+// bytesOver returns the bytes that have gone over a line. Heartbeats add to them at any time.
+func (p *places) bytesOver(line string) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.passed[line]
+}
+
 func (p *places) place(peer string) string {
 	var rank int
 	fmt.Sscanf(peer, "p%d", &rank)
@@ -143,7 +150,7 @@ func (p *places) takes(t *testing.T, cfg allreduce.Config, size int, tell func(c
 		if tell != nil {
 			g.must(func(ctx context.Context, c *allreduce.Comm) error { return tell(ctx, c, strings.Split(p.of, "")) })
 		}
-		clear(p.passed)
+		before := p.bytesOver("up a")
 		begun := time.Now()
 		g.must(func(ctx context.Context, c *allreduce.Comm) error {
 			x := random(size/4, c.Rank())
@@ -152,7 +159,7 @@ func (p *places) takes(t *testing.T, cfg allreduce.Config, size int, tell func(c
 			}
 			return c.AllReduce(ctx, allreduce.Of(x), allreduce.Sum)
 		})
-		took, vectors = time.Since(begun), float64(p.passed["up a"])/float64(size)
+		took, vectors = time.Since(begun), float64(p.bytesOver("up a")-before)/float64(size)
 		g.close()
 		time.Sleep(time.Minute) // for what is still on its way
 	})
