@@ -129,7 +129,7 @@ func (u *tutorialUser) awaitExit(p *process, status int) {
 // anything, except for the number of peers.
 func outputPattern(line string) string {
 	words := strings.Fields(line)
-	if _, err := strconv.Atoi(words[0]); err == nil {
+	if regexp.MustCompile(`^\d +p\d-`).MatchString(line) {
 		// In a row of ringrun status, the columns after the host depend on the moment.
 		return `^` + words[0] + `\s+p\d-\w+\s+` + words[2]
 	}
