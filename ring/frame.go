@@ -107,7 +107,7 @@ func ParseHeader(b []byte) (Header, error) {
 		return Header{}, fmt.Errorf("%w: first byte %#x, expected %#x", ErrFrame, b[0], magic)
 	}
 	if b[1] != Version {
-		return Header{}, fmt.Errorf("%w: version %d, this is version %d", ErrFrame, b[1], Version)
+		return Header{}, fmt.Errorf("%w: version %d, but this peer uses version %d", ErrFrame, b[1], Version)
 	}
 	sum := crc32.Checksum(b[:HeaderBytes-4], castagnoli)
 	if got := binary.LittleEndian.Uint32(b[HeaderBytes-4:]); got != sum {

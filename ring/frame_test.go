@@ -61,7 +61,7 @@ func TestHeaderErrors(t *testing.T) {
 		{"nothing", nil, "0 bytes, expected at least 48"},
 		{"short", full.AppendTo(nil)[:47], "47 bytes"},
 		{"http", []byte("GET / HTTP/1.1\r\nHost: localhost\r\nAccept: */*\r\n\r\n"), "first byte 0x47, expected 0x52"},
-		{"version", change(1, 9), "version 9, this is version 1"},
+		{"version", change(1, 9), "version 9, but this peer uses version 1"},
 		{"kind zero", change(2, 0), "kind 0"},
 		{"kind", change(2, 5), "kind 5"},
 		{"length", change(23, 1), "at most 4194304"},

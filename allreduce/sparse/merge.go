@@ -189,7 +189,7 @@ func (m *merger[T]) unite(t *Table, terms []term) error {
 		least := uint32(0)
 		for _, row := range term.numbers {
 			if row < least || row >= uint32(rows) {
-				return fmt.Errorf("%w: rank %d has sent row %d of %d, expected one from %d on", ErrRows, rank, row, rows, least)
+				return fmt.Errorf("%w: rank %d has sent row %d of a table with %d rows; rows must ascend, so it must be at least %d and within the table", ErrRows, rank, row, rows, least)
 			}
 			m.marks[row>>6] |= 1 << (row & 63)
 			least = row + 1

@@ -116,7 +116,7 @@ func (o *modelFile) parseAlphabet(text string) error {
 func (o *modelFile) checkFlag(f *flag.Flag) error {
 	has, ok := map[string]int{"context": o.shape.context, "embedding": o.shape.embedding, "hidden": o.shape.hidden, "depth": 1 + o.shape.deeper}[f.Name]
 	if ok && f.Value.String() != fmt.Sprint(has) {
-		return fmt.Errorf("-%s %v, but the model of -load has %d", f.Name, f.Value, has)
+		return fmt.Errorf("-%s %v does not match the model file of -load, which has %d", f.Name, f.Value, has)
 	}
 	return nil
 }

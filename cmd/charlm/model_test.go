@@ -89,7 +89,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load " + file(""):            "its metadata has no alphabet; expected a file written by charlm -save",
 		"-load " + file("[7,7]"):       "its alphabet contains 7, which is a duplicate",
 		"-load " + file("[7]"):         "has an embedding [] and a hidden layer [] for 1 characters",
-		"-load " + path + " -hidden 9": "-hidden 9, but the model of -load has 8",
+		"-load " + path + " -hidden 9": "-hidden 9 does not match the model file of -load, which has 8",
 		"-load " + path + " -predict " + write(t, "tiny", []byte("if")): "tiny has 2 characters, which is too short: the model predicts each character from the 8 before it",
 	} {
 		err := run(t.Context(), strings.Fields(args), io.Discard, io.Discard)

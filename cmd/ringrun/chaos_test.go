@@ -69,7 +69,7 @@ func TestChaosOfASeed(t *testing.T) {
 	parallel(t)
 	needLong(t)
 	newStage(t).chaos(400, []string{"-n", "3", "-seed", "5", "-faults", "8", "-pause", "100ms", "-without", "cut,drain,stop", trainerProg(t)}).ends(0,
-		`^ringrun: faults of seed 5$`, `^ringrun: 8 faults`, `^ringrun: all promises kept: `)
+		`^ringrun: injecting random faults with the seed 5$`, `^ringrun: 8 faults`, `^ringrun: all promises kept: `)
 }
 
 // What goes wrong is said, and the status tells.

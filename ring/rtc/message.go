@@ -102,7 +102,7 @@ func parseMessage(b []byte) (message, error) {
 
 func (m message) check() error {
 	if m.Version != version {
-		return fmt.Errorf("version %d, this is version %d", m.Version, version)
+		return fmt.Errorf("version %d, but this peer uses version %d", m.Version, version)
 	}
 	if s, err := hex.DecodeString(m.Session); err != nil || len(s) != sessionBytes {
 		return fmt.Errorf("invalid session %.40q", m.Session)

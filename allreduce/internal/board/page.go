@@ -248,7 +248,7 @@ func (p *pages) await(rank, at int, value, limit uint64) (uint64, error) {
 }
 
 func (p *pages) limitError(rank, at int, v, limit uint64) error {
-	return fmt.Errorf("%s has %d in word %d, expected at most %d", p.peers[rank], v, at, limit)
+	return fmt.Errorf("peer %s has written %d into word %d of the shared memory, expected at most %d", p.peers[rank], v, at, limit)
 }
 
 // awaitPart waits until a peer's progress word shows done of this turn's parts.

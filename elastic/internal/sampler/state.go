@@ -119,7 +119,7 @@ func (st *State) Validate() error {
 		return fmt.Errorf("elastic: the saved progress is invalid: it has %d samples of a step", st.Part)
 	}
 	if err := ValidWeights(st.Shares); err != nil {
-		return fmt.Errorf("elastic: the saved progress has invalid shares: %w", err)
+		return fmt.Errorf("elastic: the saved progress has invalid values for the peers' shares of a batch: %w", err)
 	}
 	if st.Epoch < 0 || st.Cursor < 0 || st.Cursor > st.Count() {
 		return fmt.Errorf("elastic: the saved progress is out of range: epoch %d, position %d of %d", st.Epoch, st.Cursor, st.Count())

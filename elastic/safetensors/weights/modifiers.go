@@ -45,7 +45,7 @@ func checkModifiers(f *safetensors.File, t safetensors.Tensor, own map[string]bo
 		}
 
 		if !m.isNeutral(f, t, other) {
-			return "", fmt.Errorf("%s: tensor %v has %s in %v, which are not supported: %s", f.Name(), t, m.what, other, useFloats)
+			return "", fmt.Errorf("%s: tensor %v has %s in %v, which are not supported for quantized weights: %s", f.Name(), t, m.what, other, useFloats)
 		}
 		if m.doubtful {
 			doubt = fmt.Sprintf("tensor %v is multiplied by %q: if %q is meant instead, the weight is wrong; in that case, %s",

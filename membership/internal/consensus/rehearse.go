@@ -101,7 +101,7 @@ func Rehearse(ctx context.Context, r Rehearsal) (*Rehearsed, Cost, error) {
 func (g *Rehearsed) Kill(ctx context.Context, peers int) (Cost, error) {
 	living := g.living()
 	if peers >= len(living) {
-		return Cost{}, fmt.Errorf("membership: %d peers cannot lose %d", len(living), peers)
+		return Cost{}, fmt.Errorf("membership: a simulated group of %d peers cannot lose %d: at least one peer must remain", len(living), peers)
 	}
 	g.rng.Shuffle(len(living), func(i, j int) { living[i], living[j] = living[j], living[i] })
 	return g.kill(ctx, living[:peers])

@@ -201,7 +201,7 @@ func (s *scenario) play(ctx context.Context, cl *cluster) error {
 	if s.random == nil {
 		err = p.Play(fctx, s.faults)
 	} else {
-		cl.out.Note("faults of seed %d", s.seed)
+		cl.out.Note("injecting random faults with the seed %d", s.seed)
 		err = s.playRandom(fctx, p, cl)
 	}
 	p.Wait()

@@ -64,7 +64,7 @@ func (j *job) replace(i int, how string) {
 	j.out.Merger.Say(i, how+" again",
 		func() { j.out.Note("worker %d %s as worker %d, restart %d of %d", i, again, next, n, j.opts.restart) },
 		func(all []int) {
-			j.out.Note("%s (%s): each starts again, in about %v", console.Workers(all), how, console.Round(wait))
+			j.out.Note("%s (%s): these workers will be restarted in about %v", console.Workers(all), how, console.Round(wait))
 		})
 }
 

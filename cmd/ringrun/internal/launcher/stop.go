@@ -108,7 +108,7 @@ const ExitStatus = "The exit status is 0 if at least -min-n peers have finished 
 	"or if all workers have left in time after SIGTERM. A worker that exits with an error counts as failed, " +
 	"unless -restart allows a replacement and the error came before the end of the last step. " +
 	"A worker that is killed or drained does not count as failed. The status is 2 for a mistake on the command line, " +
-	"128 plus the number of a signal that ended ringrun (130 for Ctrl-C), and otherwise 1. In a Slurm job, " +
+	"128 plus the number of a signal that ended ringrun (130 for Ctrl-C), and 1 in all other cases. In a Slurm job, " +
 	"a run that was stopped before its end never has status 0."
 
 // verdict returns the result of the job, from which its exit status follows.

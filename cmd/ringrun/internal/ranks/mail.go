@@ -90,7 +90,7 @@ func (l letter) open(r *request, memory []byte, source int) result {
 	}
 
 	if length > len(memory) {
-		return result{err: fmt.Errorf("%s has room for %d bytes, and rank %d has sent %d", describe(r.text), len(memory), l.from, length)}
+		return result{err: fmt.Errorf("the tensor of %s has room for %d bytes, but rank %d has sent %d bytes", describe(r.text), len(memory), l.from, length)}
 	}
 	return result{length: length, source: source}
 }
