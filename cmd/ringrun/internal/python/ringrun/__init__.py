@@ -44,6 +44,7 @@ python3 train.py, it trains alone on the same batches. torch is this package's o
 #     mixing                        statistics over the batch that the script computes itself
 #     private, clipping             differential privacy for each sample
 #     gradients, buffers            p.grad, and what the forward pass changes
+#     totals                        training metrics that cover only one peer's samples
 #     batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
 #
 # The state for newcomers and checkpoints:

@@ -12,7 +12,7 @@ from typing import Any, Callable, Iterable, Iterator, Sized
 
 import torch
 
-from . import carried, datacheck, iterators, source, sums
+from . import carried, datacheck, iterators, source, sums, totals
 from .arrival import Arrival
 from .catchup import Place, Visits
 from .errors import note_once, refusal
@@ -282,6 +282,12 @@ class Member(Loop):
     def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
         if not self.has_stepped or "opacus" in sys.modules:
             check_opacus(self.model, self.state.all_optimizers())
+
+        # With set= the script knows only its own data set, of which this peer may well compute all.
+        batch = self.step.batches[0]
+        if self.rank == 0 and self.size > 1 and self.own_set is None and not batch.whole:
+            totals.check(batch.site)
+
         if self.private is None or self.step.muted:
             self.train(run, loss)
             return

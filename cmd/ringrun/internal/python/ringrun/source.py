@@ -30,7 +30,7 @@ class Scope:
 
     def __init__(self, node: Any) -> None:
         self.node = node
-        self._nodes = list(_own_nodes(node.body))
+        self._nodes = list(own_nodes(node.body))
         self.loops = [each for each in self._nodes if isinstance(each, (ast.For, ast.While))]
 
     def loops_around(self, line: int) -> list[LoopNode]:
@@ -48,18 +48,18 @@ class Scope:
 
     def call_number(self, function: str, line: int) -> int:
         """Returns how many calls of a function stand before a line."""
-        return sum(_called(node) == function and last_line(node) < line for node in self._nodes)
+        return sum(called(node) == function and last_line(node) < line for node in self._nodes)
 
     @functools.cached_property
     def trains(self) -> bool:
         """Whether it calls backward itself."""
-        return any(_called(node) == "backward" for node in self._nodes)
+        return any(called(node) == "backward" for node in self._nodes)
 
     @functools.cached_property
     def withholds(self) -> bool:
         """Whether it is a generator that does not yield in every turn."""
         conditions = [node for node in self._nodes if isinstance(node, ast.If)]
-        return any(isinstance(node, ast.Yield) for node in _own_nodes(conditions))
+        return any(isinstance(node, ast.Yield) for node in own_nodes(conditions))
 
     @functools.cached_property
     def loop_variables(self) -> set[str]:
@@ -120,7 +120,7 @@ class Scope:
             if not isinstance(node, ast.Assign):
                 continue
             if node.lineno <= line <= last_line(node) or (not self.loops and loaded(node.value) & names):
-                parts = [each for each in _own_nodes(node.targets) if isinstance(each, ast.Attribute)]
+                parts = [each for each in own_nodes(node.targets) if isinstance(each, ast.Attribute)]
                 found.update(each.attr for each in parts if isinstance(each.ctx, ast.Store))
         return found
 
@@ -138,7 +138,7 @@ class Scope:
             killed |= kills
 
         # An inner function may run at any time, unless it is only given to Ring.save or Ring.sum.
-        at_once = [getattr(node, "args", [])[:1] for node in self._nodes if _called(node) in ("save", "sum")]
+        at_once = [getattr(node, "args", [])[:1] for node in self._nodes if called(node) in ("save", "sum")]
         for node in self._nodes:
             if isinstance(node, SCOPES) and [node] not in at_once:
                 live |= _free_names(node)
@@ -196,7 +196,7 @@ def targets(loop: LoopNode) -> list[str]:
     """Returns the names that a for statement sets."""
     if not isinstance(loop, ast.For):
         return []
-    return [node.id for node in _own_nodes([loop.target]) if isinstance(node, ast.Name)]
+    return [node.id for node in own_nodes([loop.target]) if isinstance(node, ast.Name)]
 
 
 def counter_of(loop: LoopNode) -> list[str]:
@@ -207,13 +207,13 @@ def counter_of(loop: LoopNode) -> list[str]:
 
 def stored(nodes: Iterable[ast.AST]) -> set[str]:
     """Returns the names that some statements set in any way."""
-    return {node.id for node in _own_nodes(nodes) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+    return {node.id for node in own_nodes(nodes) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
 
 
 def assigned(nodes: Iterable[ast.AST]) -> set[str]:
     """Returns the names that some statements set by assignments."""
     kinds = (ast.Assign, ast.AugAssign, ast.AnnAssign, ast.NamedExpr)
-    return stored(node for node in _own_nodes(nodes) if isinstance(node, kinds))
+    return stored(node for node in own_nodes(nodes) if isinstance(node, kinds))
 
 
 def loaded(node: ast.AST | None) -> set[str]:
@@ -233,7 +233,7 @@ def loaded(node: ast.AST | None) -> set[str]:
 
 def may_skip(loop: LoopNode, line: int) -> bool:
     """Returns whether a turn of a loop may end without reaching a line."""
-    for node in _own_nodes(loop.body):
+    for node in own_nodes(loop.body):
         if isinstance(node, ast.Continue) and node.lineno < line:
             return True
         guards = isinstance(node, ast.Try) or (isinstance(node, ast.If) and not node.orelse)
@@ -256,7 +256,7 @@ def set_in_turn(loop: LoopNode, line: int) -> set[str]:
 @functools.lru_cache(maxsize=None)
 def appended(loop: LoopNode) -> set[str]:
     """Returns the names of the lists that the body of a loop extends."""
-    return set().union(*(_flow(node)[0] for node in _own_nodes(loop.body) if isinstance(node, ast.Expr)))
+    return set().union(*(_flow(node)[0] for node in own_nodes(loop.body) if isinstance(node, ast.Expr)))
 
 
 @functools.lru_cache(maxsize=None)
@@ -267,12 +267,12 @@ def used_later(loop: LoopNode) -> set[str]:
 
 def trains_in(loop: LoopNode) -> bool:
     """Returns whether the body of a loop computes gradients."""
-    return any(_called(node) in ("backward", "grad") for node in _own_nodes(loop.body))
+    return any(called(node) in ("backward", "grad") for node in own_nodes(loop.body))
 
 
 def calls(file: str, function: str) -> bool:
     """Returns whether a file has a call of a function with that name."""
-    return any(_called(node) == function for node in ast.walk(_parse(file)))
+    return any(called(node) == function for node in ast.walk(_parse(file)))
 
 
 def mentions(file: str, module: str, attribute: str) -> bool:
@@ -296,16 +296,16 @@ def exits(loop: LoopNode) -> list[ast.stmt]:
 def range_arguments(loop: LoopNode) -> list[ast.expr]:
     """Returns the arguments of the range in a for statement, or nothing."""
     for node in ast.walk(loop.iter) if isinstance(loop, ast.For) else ():
-        if isinstance(node, ast.Call) and _called(node) in ("range", "trange"):
+        if isinstance(node, ast.Call) and called(node) in ("range", "trange"):
             return node.args
     return []
 
 
-def _called(node: ast.AST) -> str:
+def called(node: ast.AST) -> str:
     return str(getattr(node.func, "id", getattr(node.func, "attr", ""))) if isinstance(node, ast.Call) else ""
 
 
-def _own_nodes(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+def own_nodes(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """Yields nodes and their descendants in the order of the text, without those of inner scopes."""
     stack = list(nodes)[::-1]
     while stack:
@@ -385,7 +385,7 @@ def _is_harmless(call: ast.Call) -> bool:
     while isinstance(root, (ast.Attribute, ast.Call)):
         root = root.func if isinstance(root, ast.Call) else root.value
     name = getattr(root, "id", "")
-    return name in HARMLESS or _called(call) == "write" or (name.endswith("Error") and hasattr(builtins, name))
+    return name in HARMLESS or called(call) == "write" or (name.endswith("Error") and hasattr(builtins, name))
 
 
 def _escaping(node: ast.AST) -> set[str]:
@@ -442,6 +442,6 @@ def _flow(statement: ast.stmt) -> tuple[set[str], list[ast.expr]]:
 
     call: Any = statement.value if isinstance(statement, ast.Expr) else None
     owner = getattr(getattr(call, "func", None), "value", None)
-    if isinstance(owner, ast.Name) and _called(call) in ("append", "extend"):
+    if isinstance(owner, ast.Name) and called(call) in ("append", "extend"):
         return {owner.id}, call.args
     return set(), []
