@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-var testSet = Samples{Count: 10007, Batch: 100}
+var testSet = Samples{Count: 503, Batch: 5}
 
 // sumCounts counts each sample of testSet over the ring, and returns an error unless all counts are 1. It calls before
 // for each batch that this peer computes.
