@@ -23,9 +23,10 @@ type setup struct {
 	slow  bool // only with -long
 	idle  bool // it waits for a timeout
 	begin func(t *testing.T) *command
-	see   string // in the output: the cause
-	do    string // in the output: the remedy
-	also  string // in the output
+	see   string        // in the output: the cause
+	do    string        // in the output: the remedy
+	also  string        // in the output
+	waits time.Duration // on purpose, in addition to setupTime
 }
 
 const setupTime = 15 * time.Second
@@ -51,7 +52,7 @@ func (b setup) check(t *testing.T) {
 	text := l.wait()
 	took := time.Since(began)
 	status := l.cmd.ProcessState.ExitCode()
-	within(t, took, setupTime)
+	within(t, took, b.waits+setupTime)
 	if status == 0 || !strings.Contains(text, b.see) || !strings.Contains(text, b.do) || !strings.Contains(text, b.also) {
 		t.Errorf("exit status %d, want another than 0, with %q, %q and %q; ringrun said:\n%s", status, b.see, b.do, b.also, text)
 	}
@@ -171,6 +172,7 @@ var brokenRuns = []setup{
 	{name: "nobody listens, and the secret is known", see: "no process listens there", do: "is the address right", slow: true,
 		begin: in(`RINGRUN_SECRET=` + strings.Repeat("ab", 32) + ` exec "$RINGRUN" -join 127.0.0.1:1 "$TRAINER"`)},
 	{name: "another program listens", idle: true, see: "it accepts the connection but sends nothing", do: "is that a ringrun peer's address",
+		waits: 30 * time.Second, // it could be an overloaded peer
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "")) }},
 	{name: "a web server listens", see: "it is not a ringrun peer", do: `it sent "HTTP/1.1`,
 		begin: func(t *testing.T) *command { return joinWith(t, answering(t, "HTTP/1.1 400 Bad Request\r\n\r\n")) }},
