@@ -31,9 +31,9 @@ type groups struct {
 var (
 	// ErrGroup reports that peers disagree about the members of a group. All peers
 	// get it, and the Comm remains usable.
-	ErrGroup = errors.New("allreduce: peers disagree about a group")
+	ErrGroup = errors.New("allreduce: the peers disagree about which ranks form a subgroup")
 	// ErrNotMember reports that this peer is in none of the groups that were made.
-	ErrNotMember = errors.New("allreduce: not in the group")
+	ErrNotMember = errors.New("allreduce: this peer belongs to none of the new subgroups")
 )
 
 // Group returns a Comm for a subset of the peers: ranks[i] of c becomes rank i of the

@@ -51,7 +51,7 @@ func TestGoNames(t *testing.T) {
 // generated from the programs.
 func TestOptionNames(t *testing.T) {
 	reference := readPage(t, "reference.md")
-	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pkill|kubectl|python3|#SBATCH|\.ci/services) |^--`) // another program's options
+	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH|\.ci/services) |^--`) // another program's options
 	name := regexp.MustCompile(`(?:^| )(-[a-zA-Z][a-z-]*)|(RINGRUN_[A-Z_]+)|^(ring(?:run|bench) [a-z][a-z-]*)(?: |$)`)
 	eachCode(t, func(page, text string) {
 		if other.MatchString(text) {

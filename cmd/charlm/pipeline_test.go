@@ -109,7 +109,7 @@ func TestDeepModelFile(t *testing.T) {
 	if err != nil || !strings.Contains(predicted.String(), "bits/char") {
 		t.Fatalf("%v: %s", err, &predicted)
 	}
-	if err := run(t.Context(), []string{"-load", file, "-depth", "2"}, io.Discard, io.Discard); !strings.Contains(fmt.Sprint(err), "-load has 3") {
+	if err := run(t.Context(), []string{"-load", file, "-depth", "2"}, io.Discard, io.Discard); !strings.Contains(fmt.Sprint(err), "-load, which has 3") {
 		t.Errorf("another depth: %v", err)
 	}
 	err = run(t.Context(), append(args, "-form", "keep=0.5"), io.Discard, io.Discard)

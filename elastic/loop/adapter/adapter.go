@@ -42,6 +42,7 @@ type Adapter struct {
 // New returns an Adapter for a model. It assumes that gradients become ready in the reverse order of
 // the parameters; see Arrange.
 func New(g Group, f Framework, c Config) *Adapter {
+	// The gradient buffers are allocated later, when their order is final.
 	gs := &gradients{
 		params:    c.Params,
 		each:      make([]gradient, len(c.Params)),
@@ -54,22 +55,29 @@ func New(g Group, f Framework, c Config) *Adapter {
 		gs.each[i].touched = newTouched(p)
 	}
 
+	// The reducer averages the gradients over the peers. Its bound scales down a gradient that is far too large, and
+	// its summer sends only the nonzero rows of sparse gradients. Both need the underlying group, c.Of, which may be nil.
 	r := &reducer{
-		gradients:        gs,
-		trailer:          newTrailer(c.Params, c.Means),
-		planner:          planner{Buckets: c.Buckets},
-		bound:            elastic.NewBound(c.Of),
-		summer:           elastic.NewSummer(c.Of),
-		steps:            func() uint64 { return 0 },
-		changed:          c.Changed,
-		largest:          c.Largest,
-		followPassThread: c.Apart && runtime.GOMAXPROCS(0) == 1,
+		gradients: gs,
+		trailer:   newTrailer(c.Params, c.Means),
+		planner:   planner{Buckets: c.Buckets},
+		bound:     elastic.NewBound(c.Of),
+		summer:    elastic.NewSummer(c.Of),
+		steps:     func() uint64 { return 0 },
+		changed:   c.Changed,
+		largest:   c.Largest,
 	}
+
+	// If the framework computes passes on a thread of its own, a peer with one CPU updates the weights where the pass
+	// ran, because they are in that CPU's cache.
+	r.followPassThread = c.Apart && runtime.GOMAXPROCS(0) == 1
 
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
 	r.host = Host{adapter: a, peer: new(host.Peer)}
 	r.early = a.early
+
+	// The group counts the steps. All peers use the hyperparameters of the peer that has been in it longest.
 	if c.Of != nil {
 		r.steps = c.Of.Steps
 		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
