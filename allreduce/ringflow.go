@@ -370,10 +370,12 @@ func (r *ringBased) flow(l *lane) flow {
 		lane:           l,
 		schedule:       scheduler.schedule(),
 		laneCount:      r.lanes(),
-		awaitsGreeting: r.rooted,
+		awaitsGreeting: r.rooted, // an empty first frame, which shows that the neighbour runs the same collective
 		waves:          cut.Waves{Pieces: 1, Ahead: cut.Near},
 	}
-	f.waves.Hops = f.arrivals
+
+	// A hop is the transfer of one chunk from the previous peer. waves tracks which piece of which hop arrives next.
+	f.waves.Hops = f.schedule.arrivals
 
 	// Long hops are cut into pieces, so that merged elements are forwarded while they are still in the cache.
 	if !r.rooted {
