@@ -66,10 +66,16 @@ func (j *job) checkRanks() {
 		return
 	}
 
+	// A rank that fails may take longer to exit than the ranks that notice its failure.
+	w := j.workers[lost]
+	rank, _, _ := j.place(w)
+	if culprit, ok := ranks.LostRank(w.why); ok && w.exitReason < asked {
+		rank = culprit
+	}
+
 	j.out.Merger.Flush()
-	rank, _, _ := j.place(j.workers[lost])
 	switch o := &j.opts; {
-	case j.workers[lost].exitReason >= asked:
+	case w.exitReason >= asked:
 		j.fail("rank %d was asked to end, so the run stops unfinished", rank)
 	case o.recover:
 		j.fail("rank %d has ended, and -recover has no spare copy of its process to take over, so all ranks end", rank)

@@ -116,7 +116,7 @@ func dismiss(w will, status syscall.WaitStatus) {
 	if w.Spare != 0 {
 		_ = syscall.Kill(w.Spare, syscall.SIGKILL) // it is a child, so its ID is still its own
 		if status.ExitStatus() > 0 {
-			why = "the script has ended with an error, and its spare would do the same"
+			why = "the script has ended with an error, which its spare would repeat" // by os._exit; spare.py reports other errors
 		}
 	}
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -288,6 +289,16 @@ func (p *peer) watchRing(ctx context.Context, w *world) {
 // A lostError reports that the ring has broken.
 type lostError struct{ error }
 
+// lostRankFormat is the text of a lostError whose cause is known.
+const lostRankFormat = "rank %d has ended or was lost"
+
+// LostRank returns the other rank whose loss has made a script fail, if the script's error names one.
+func LostRank(failure string) (rank int, ok bool) {
+	start := max(strings.LastIndex(failure, "rank "), 0)
+	_, err := fmt.Sscanf(failure[start:], lostRankFormat, &rank)
+	return rank, err == nil && rank >= 0
+}
+
 // namingTime is how long an error waits for the view that shows which rank is gone.
 const namingTime = time.Second
 
@@ -306,7 +317,7 @@ func (p *peer) explain(ctx context.Context, w *world, err error) error {
 
 		w.lost = fmt.Errorf("the connection to another rank is lost: %v", err)
 		if gone := p.ring.Lost(ctx, w.view); len(gone) > 0 {
-			w.lost = fmt.Errorf("rank %d has ended or was lost", slices.Index(w.all.positions, w.view.Rank(gone[0])))
+			w.lost = fmt.Errorf(lostRankFormat, slices.Index(w.all.positions, w.view.Rank(gone[0])))
 		}
 	})
 	return lostError{w.lost}

@@ -241,3 +241,19 @@ def test_nccl_stays_where_it_is_available(tmp_path):
     """There is no GPU, so torch is told that it has one, and then fails to make the backend that it was asked for."""
     start = 'torch.cuda.is_available = dist.is_nccl_available = lambda: True\ndist.init_process_group("nccl")'
     ringrun(tmp_path, "-n 1", write_script(tmp_path, "", start)).ends(1).until("have NCCL built in")
+
+
+@pytest.mark.parametrize("option", ["", pytest.param("-recover --max-restarts 0", marks=pytest.mark.long)])
+def test_the_rank_that_fails_first_is_blamed_even_if_it_exits_last(tmp_path, option):
+    body = """
+        class SlowToFree:
+            def __del__(self, sleep=time.sleep):
+                sleep(999)
+        if rank == 1:
+            slow = SlowToFree()
+            raise ValueError("a bad sample")
+        dist.barrier()
+    """
+    run = ringrun(tmp_path, f"-n 2 {option}", write_script(tmp_path, body)).ends(1)
+    run.until("ringrun: rank 1 has ended, .*so all ranks end")
+    assert ("rank 1 cannot be recovered: the script has ended with an error" in run.output) == bool(option)

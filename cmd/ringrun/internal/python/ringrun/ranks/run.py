@@ -76,7 +76,7 @@ class Run:
         hooks.at_exit.append(self._leave)
         self._count_steps()
         self._watch_exit()
-        keeper.protect(self.channel, self.place.rank)
+        keeper.protect(self.channel, self.place.rank, self.failure)
 
     def _meet(self, kind: Kind, hello: bytes = b"") -> Place:
         try:

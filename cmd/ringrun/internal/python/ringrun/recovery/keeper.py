@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Callable
 
 if TYPE_CHECKING:
     from ..ranks.channel import Channel
@@ -39,12 +39,12 @@ def start() -> None:
     _script = os.getpid()
 
 
-def protect(channel: Channel, rank: int) -> None:
-    """With -recover, keeps a spare of this process from now on."""
+def protect(channel: Channel, rank: int, failure: Callable[[], str]) -> None:
+    """With -recover, keeps a spare of this process from now on. At the exit, failure returns the script's error, if any."""
     if _script == os.getpid():
         from .spare import Spares
 
-        Spares(channel, rank, _will).start()
+        Spares(channel, rank, _will).start(failure)
     elif VARIABLE in os.environ:
         from ..errors import note
 

@@ -59,8 +59,8 @@ class Spares:
         self._woken_at = 0.0  # until it has caught up
         self._deaths = 0
 
-    def start(self) -> None:
-        """Forks the first spare."""
+    def start(self, failure: Callable[[], str]) -> None:
+        """Forks the first spare. The argument is that of keeper.protect."""
         self._obstacles.prepare()
         self._appends.install()
         self._files.install()
@@ -68,8 +68,17 @@ class Spares:
         self._channel.lends_memory = False  # a fork has no copy of it
         self._channel.before_request = self._before_request
         self._channel.on_divergence = self._give_up
+        hooks.at_exit.insert(0, lambda: self._before_leaving(failure()))
         hooks.at_exit.append(self._at_exit)
         self._renew()
+
+    def _before_leaving(self, failure: str) -> None:
+        """Explains why an error is not recovered. Once the other ranks notice it, the launcher may kill the keeper."""
+        if failure and self._is_rank() and not self._channel.is_lost:
+            self._replace(0)
+            note_aside(
+                f"rank {self._rank} cannot be recovered: the script has ended with an error, which its spare would repeat"
+            )
 
     def _at_exit(self) -> None:
         if self._is_rank() and self._channel.is_lost:  # the keeper is not to blame this rank's script
