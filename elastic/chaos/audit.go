@@ -100,7 +100,7 @@ func (a *Audit) Verify(end string) (lost int, err error) {
 		at = a.unchanged(at)
 		s, known := a.steps[at]
 		if !known {
-			return 0, fmt.Errorf("%w: no peer has reported the step %d that produced the model with the checksum %s", ErrAudit, at.steps, at.sum)
+			return 0, fmt.Errorf("%w: no peer has reported step %d, which produced the model with the checksum %s", ErrAudit, at.steps, at.sum)
 		}
 		if err := markConsumed(walks, s); err != nil {
 			return 0, err

@@ -34,7 +34,7 @@ func TestAudit(t *testing.T) {
 	}
 	a.Add(Step{ID: "c", View: 1, Steps: 4, Was: "x", Sum: "y"})
 	wrong(t, a, "", "two groups: c continued to step 4")
-	wrong(t, books(func(int, *Step) {}), "s9", "step 5 that produced the model with the checksum s9")
+	wrong(t, books(func(int, *Step) {}), "s9", "step 5, which produced the model with the checksum s9")
 	wrong(t, &Audit{}, "", "no step was reported")
 	wrong(t, books(func(i int, s *Step) {
 		if i == 2 {
