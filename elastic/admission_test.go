@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
 )
@@ -19,6 +20,13 @@ func TestWrongNewcomerIsNotNoticed(t *testing.T) {
 		if i == 3 {
 			cfg.Codec = "int8"
 		}
+	}
+	c.state = func(p *peer) State {
+		if p.id == "p2-0" { // it waits so long before its check that it looks for a stall
+			p.g.setPhase(Waiting)
+			time.Sleep(3 * stallTime)
+		}
+		return &p.model
 	}
 	var views atomic.Int32
 	c.heard = func(p *peer, e event.Event) {

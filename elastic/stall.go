@@ -77,7 +77,9 @@ func (g *Group) watchStalls(ctx context.Context) {
 			g.reportStall(r, all, series.repeats(r.Step, all))
 		}
 		late.Reset(stallCheck)
-		if size := g.Size(); size > smallView {
+
+		// Group.Size would get a newcomer admitted before it has checked that it fits.
+		if size := len(g.lastOrCurrent().view.Peers); size > smallView {
 			late.Reset(stallCheck * time.Duration(size))
 		}
 	}
