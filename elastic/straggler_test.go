@@ -16,6 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
+// The tests that use these times do not run in parallel with other tests, whose computing would make every step
+// longer than the pause.
 const (
 	latePause = 250 * time.Millisecond // of the peer that is late
 	lateStep  = 2 * time.Millisecond   // of the others
@@ -26,7 +28,6 @@ const (
 //
 // Promise: balanced shares.
 func TestLatePeer(t *testing.T) {
-	t.Parallel()
 	const late = 2
 	for _, tt := range []struct {
 		name string
@@ -94,7 +95,6 @@ func TestLatePeer(t *testing.T) {
 // What a program's peers say to each other while they reduce does not mix with what is said about the
 // late one.
 func TestLatePeerOfAProgramThatTalks(t *testing.T) {
-	t.Parallel() // it mostly sleeps
 	const late = 3
 	c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 6, Seed: 1})
 	c.shares = "auto"
