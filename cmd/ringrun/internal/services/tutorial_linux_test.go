@@ -41,14 +41,13 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// TestReadmeScripts runs the two Python scripts of the README with the README's commands, for fewer steps.
+// TestReadmeScripts runs the first Python script of the README and of torchrun.md with that page's command,
+// for fewer steps.
 func TestReadmeScripts(t *testing.T) {
 	laptop := newCluster(t).add("laptop", "laptop")
-	page := readFile(t, repository+"/README.md")
-	scripts := codeBlocks(page, "python")
-
-	for i, name := range []string{"train.py", "ddp.py"} {
-		shortened := regexp.MustCompile(`range\([\d_]+\)`).ReplaceAllString(scripts[i], "range(2)")
+	for name, path := range map[string]string{"train.py": "/README.md", "ddp.py": "/docs/torchrun.md"} {
+		page := readFile(t, repository+path)
+		shortened := regexp.MustCompile(`range\([\d_]+\)`).ReplaceAllString(codeBlocks(page, "python")[0], "range(2)")
 		laptop.put(name, shortened)
 
 		command := regexp.MustCompile(`(?m)^ringrun .*?` + name).FindString(page)

@@ -1,0 +1,79 @@
+package docs
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// readmeFigures lists each figure that the README repeats, with the page that is its home. In the two phrases, {} stands
+// for the figure, and # for any other number.
+var readmeFigures = []struct{ readme, page, home string }{
+	{"You need Go {},", "install.md", "from source with Go {}."},
+	{"exit after {} s", "failures.md", "`-lease` ({} s)"},
+	{"| {} samples/s", "performance.md", "| two Go peers | {} |"},
+	{"samples/s | {} with DDP", "performance.md", "| two DDP processes over gloo | {} |"},
+	{"{} times as fast as PyTorch", "performance.md", "| MLP 784-512-512-10, batch 64 | # ms | {} |"},
+	{"step of an MLP | {} ms", "performance.md", "| MLP, SGD | # | {} |"},
+	{"step of an MLP | # ms | {} ms", "performance.md", "| MLP, SGD | {} |"},
+	{"a transformer | {} ms", "performance.md", "| transformer, AdamW | # | {} |"},
+	{"a transformer | # ms | {} ms", "performance.md", "| transformer, AdamW | {} |"},
+	{"with momentum | {} ms", "performance.md", "samples per rank | # | {} |"},
+	{"{} ms with `-recover`", "performance.md", "samples per rank | # | # | # | {} |"},
+	{"{} ms over gloo", "performance.md", "samples per rank | {} |"},
+	{"summing 16 MB in shared memory | {} times", "performance.md", "| 16 MB | # ({}) |"},
+	{"in {} of the # measured", "performance.md", "in {} of the # cases over TCP"},
+	{"in # of the {} measured", "performance.md", "in # of the {} cases over TCP"},
+	{"next step in about {} ms", "performance.md", "killed with SIGKILL | {} ms"},
+	{"{} % of the time trained", "torchrun.md", "{} % of the training time"},
+	{"take {} to # times as long", "performance.md", "scripts take {} to # times as long"},
+	{"take # to {} times as long", "performance.md", "scripts take # to {} times as long"},
+}
+
+const figurePattern = `\d+(?:[.,]\d+)*`
+
+// TestReadmeFigures checks that each figure in the README equals the figure on its home page.
+func TestReadmeFigures(t *testing.T) {
+	for _, figure := range readmeFigures {
+		got, want := findFigure(t, "../README.md", figure.readme), findFigure(t, figure.page, figure.home)
+		if got != want {
+			t.Errorf("the README has %s in %q, but %s has %s", got, figure.readme, figure.page, want)
+		}
+	}
+}
+
+// TestReadmeFiguresAreListed checks that readmeFigures covers every number in the README's section on speed.
+func TestReadmeFiguresAreListed(t *testing.T) {
+	_, section, found := strings.Cut(readPage(t, "../README.md"), "\n## Speed\n")
+	if !found {
+		t.Fatal(`the README has no section "Speed"`)
+	}
+	section, _, _ = strings.Cut(section, "\n## ")
+	section = oneLine(section)
+
+	unlisted := []byte(section)
+	for _, figure := range readmeFigures {
+		if at := phrasePattern(figure.readme).FindStringIndex(section); at != nil {
+			clear(unlisted[at[0]:at[1]])
+		}
+	}
+	for _, number := range regexp.MustCompile(figurePattern).FindAll(unlisted, -1) {
+		t.Errorf("the README's figure %s has no entry in readmeFigures", number)
+	}
+}
+
+// findFigure returns the figure in a phrase, which must occur once on the page.
+func findFigure(t *testing.T, page, phrase string) string {
+	t.Helper()
+	matches := phrasePattern(phrase).FindAllStringSubmatch(oneLine(readPage(t, page)), -1)
+	if len(matches) != 1 {
+		t.Fatalf("%s has %q %d times, want once", page, phrase, len(matches))
+	}
+	return matches[0][1]
+}
+
+// phrasePattern compiles a phrase of readmeFigures. The only group of the result is the figure.
+func phrasePattern(phrase string) *regexp.Regexp {
+	placeholders := strings.NewReplacer(`\{\}`, "("+figurePattern+")", "#", figurePattern)
+	return regexp.MustCompile(placeholders.Replace(regexp.QuoteMeta(phrase)))
+}
