@@ -12,9 +12,10 @@
 Call join first. It returns a Ring, whose methods divide batches and evaluations among the peers. The loader's batch size
 is the global batch size, so the learning rate does not depend on the number of peers.
 
-The script trains the same model as a single process would, up to rounding; docs/pytorch.md lists the exceptions. If the
-script does something that cannot be distributed, it stops with an Error that names the line and the remedy. Started as
-python3 train.py, it trains alone on the same batches. torch is this package's only dependency.
+The script trains the same model as a single process would, up to rounding; docs/pytorch.md lists the exceptions. If
+ringrun detects something that cannot be distributed, the script stops with an Error that names the line and the remedy,
+but it does not detect every case. Started as python3 train.py, the script trains alone on the same batches. torch is this
+package's only dependency.
 """
 
 # The modules of this package, by subject.
@@ -66,6 +67,7 @@ python3 train.py, it trains alone on the same batches. torch is this package's o
 #     executable, version           its program, which must have the version of this package
 #     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
 #     imports, modes                patching other packages, and intercepting the operations of torch
+#     compatibility                 the tested versions, and the private names that torch must have
 #     output, errors                what the script writes, and messages
 #
 # The packages ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
@@ -107,6 +109,9 @@ else:
     if _importlib_util.find_spec("torch") is None:
         globals()["__getattr__"] = _missing_torch  # hidden from type checkers, which would accept any name
     elif not _is_command():
+        from .compatibility import check_join as _check_join
+
+        _check_join()  # the next import uses some of the names
         from .api import Ring, join
         from .environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .environment import take_secrets as _take_secrets

@@ -9,7 +9,7 @@ from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsInd
 import torch
 from torch.utils.data import DataLoader
 
-from . import batchnorm, loaders, sums
+from . import batchnorm, compatibility, loaders, sums
 from .environment import check_accelerate, find_ringrun
 from .errors import refusal
 from .local import LocalLoop
@@ -55,6 +55,7 @@ def join(*parts: Any, keep: Any = (), staged: bool = False, average_buffers: boo
     models = [each for each in given if isinstance(each, torch.nn.Module)]
     optimizers = [each for each in given if isinstance(each, torch.optim.Optimizer)]
     _check_join(given, models, optimizers)
+    compatibility.note_untested_versions()
 
     model = Model(models, optimizers, staged)
     if not model.names:

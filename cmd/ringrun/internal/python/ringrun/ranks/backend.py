@@ -6,7 +6,7 @@ import datetime
 import functools
 import sys
 import types
-from typing import Any, List
+from typing import Any, List, Sequence
 
 import torch
 import torch.distributed as dist
@@ -154,11 +154,19 @@ def _divide(tensors: Tensors, count: int) -> None:
 class ProcessGroup(dist.ProcessGroup):
     """A Group with the methods that torch calls."""
 
+    # Torch's own property lists the devices of a group's backends in C++. monitored_barrier of torch 2.16 needs the CPU
+    # here. But while torch makes the group, the list must be empty, or torch would use those backends.
+    _device_types: Sequence[torch.device] = ()
+
     def __init__(self, group: Group) -> None:
         super().__init__(group.rank, group.size)
         self._group = group
         self._name = ""
         self._description = ""
+
+    def declare_devices(self) -> None:
+        """Is called when torch has made the group."""
+        self._device_types = [torch.device("cpu")]
 
     # Torch keeps these in the backends of a ProcessGroup, of which this one has none.
 
@@ -176,6 +184,13 @@ class ProcessGroup(dist.ProcessGroup):
 
     def setGroupDesc(self, description: str) -> None:
         self._description = description
+
+    def set_timeout(self, timeout: datetime.timedelta) -> None:
+        self._group.timeout = _seconds(timeout)
+
+    def _get_backend(self, device: torch.device) -> types.SimpleNamespace:
+        """Returns the abilities for which torch asks a backend, as batch_isend_irecv of torch 2.16 does."""
+        return types.SimpleNamespace(supports_coalescing=False, supports_splitting=False)
 
     def _set_sequence_number_for_group(self) -> None:
         """Does nothing: each collective compares the calls of the ranks."""
@@ -297,6 +312,9 @@ class ProcessGroup(dist.ProcessGroup):
         received = outputs[0] if root == self._group.rank else self._only_for(root, None)
         operation = self._group.exchange(f"gather to rank {root}", received, self._only_for(root, inputs[0]))
         return _work(operation, outputs[0] if outputs else [], Caller(opts))
+
+    def gather_single(self, output: torch.Tensor, tensor: torch.Tensor, opts: Any = None) -> Any:
+        return self.gather([self._split(output.view(-1), [])], [tensor], opts)
 
     @uncompiled
     def scatter(self, outputs: Tensors, inputs: list[Tensors], opts: Any = None) -> Any:

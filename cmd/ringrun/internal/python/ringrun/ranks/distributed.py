@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
-from .. import frozen
+from .. import compatibility, frozen
 from ..errors import note_once, refusal
 from ..imports import when_imported
 from . import pickles, run
@@ -129,11 +129,12 @@ def _patch_torch() -> None:
 
         is_default = not dist.is_initialized()
         group = run.join().group(None if is_default else list(ranks), kwargs["timeout"].total_seconds())
-        ours = group and ProcessGroup(group)
+        ours = ProcessGroup(group) if group else None
         made[:] = [ours] if ours else []
         result = plain_helper(size, rank, ranks, dist.Backend(NAME), *args, **kwargs)
 
-        if ours in c10d._pg_map:
+        if ours is not None and ours in c10d._pg_map:
+            ours.declare_devices()
             c10d._pg_map[ours] = (dist.Backend.GLOO, c10d._pg_map[ours][1])
         return result
 
@@ -166,4 +167,5 @@ def _refuse_loading(zero: Any) -> None:
     def refuse(*args: Any, **kwargs: Any) -> None:
         raise pickles.refused("the state of ZeroRedundancyOptimizer")
 
+    compatibility.check_zero_redundancy(zero)
     zero._broadcast_object = refuse  # it calls torch.load

@@ -47,6 +47,9 @@ def _wrap_init(c10d: Any) -> None:
 
     @functools.wraps(plain)
     def init_process_group(*args: Any, **kwargs: Any) -> None:
+        from .. import compatibility
+
+        compatibility.check_distributed()  # the next import uses some of the names
         from . import distributed
 
         distributed.init(plain, args, kwargs)
@@ -67,6 +70,9 @@ class _HorovodImporter:
         return None
 
     def exec_module(self, module: types.ModuleType) -> None:
+        if module.__name__ != "horovod":  # which needs no torch
+            importlib.import_module("..compatibility", __package__).check_horovod()
+
         ours = importlib.import_module("..horovod" + HOROVOD[module.__name__], __package__)
         names = getattr(ours, "__all__", [name for name in vars(ours) if not name.startswith("_")])
         vars(module).update((name, getattr(ours, name)) for name in names)

@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from .. import compatibility
 from ..errors import Error, note, refusal, script_line
 from ..recovery import keeper
 from . import hooks
@@ -51,6 +52,7 @@ def join(rank: int | None = None) -> Run:
             raise refusal(
                 "this worker has already joined the run, through ringrun.join or in its parent process: join only once"
             )
+        compatibility.note_untested_versions()
         _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank)
     return _run
 

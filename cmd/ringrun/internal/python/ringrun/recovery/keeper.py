@@ -42,6 +42,9 @@ def start() -> None:
 def protect(channel: Channel, rank: int, failure: Callable[[], str]) -> None:
     """With -recover, keeps a spare of this process from now on. At the exit, failure returns the script's error, if any."""
     if _script == os.getpid():
+        from .. import compatibility
+
+        compatibility.check_recovery()  # the next import uses some of the names
         from .spare import Spares
 
         Spares(channel, rank, _will).start(failure)

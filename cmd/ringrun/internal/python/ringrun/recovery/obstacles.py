@@ -73,6 +73,11 @@ class Obstacles:
         self._has_old_openmp = False
 
     def prepare(self) -> None:
+        """Keeps the threads of torch from becoming obstacles."""
+        self._prepare_openmp()
+        _start_autograd()
+
+    def _prepare_openmp(self) -> None:
         """Deals with GNU OpenMP, which hangs in a fork unless its threads were ended before. Version 9 can do that."""
         for path in set(re.findall(rb"/.*/libgomp[^/\n]*", _mappings())):
             library = ctypes.CDLL(os.fsdecode(path))
@@ -123,6 +128,18 @@ class Obstacles:
             shared = b"s " in line[:40] and SHARED_MAPPING.match(line)
             if shared and int(shared[1], 16) not in self._own_mappings and not shared[2].startswith(STATELESS):
                 raise Obstacle(f"it can write to {os.fsdecode(shared[2])} in shared memory, which a fork does not copy")
+
+
+def _start_autograd() -> None:
+    """Makes the first backward pass, in which autograd starts a thread for each GPU, while it sees that there is none.
+
+    Once torch.compile has run, torch 2.16 for CUDA pretends to have GPUs, and autograd with threads fails in a fork.
+    """
+    if torch.cuda.is_available():
+        return
+    with torch.inference_mode(False), torch.enable_grad():
+        x = torch.ones(1, device="cpu", requires_grad=True)
+        torch.autograd.grad(x + 1, x)
 
 
 def check_threads() -> Threads:
