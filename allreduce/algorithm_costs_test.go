@@ -186,6 +186,7 @@ func TestTuneOfOne(t *testing.T) {
 // TestTuneMany: more peers than time every algorithm. What they measure takes hardly longer
 // the more they are, all know the same, and choose by it.
 func TestTuneMany(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const delay = time.Millisecond
 	for _, tt := range []struct {
 		n      int

@@ -54,6 +54,7 @@ func errorOf(g *group, a allreduce.Algorithm, length int) (off float64, sent uin
 // TestDirectError: what a codec loses does not grow with the number of peers, and
 // costs no more bytes than round the ring.
 func TestDirectError(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	const length = 1 << 16
 	for _, n := range few(64, 2, 4, 8) {
@@ -77,6 +78,7 @@ func TestDirectError(t *testing.T) {
 // TestDirectIsExact holds the bits to be those of the oracle where a codec loses nothing,
 // in many pieces and few, while links are slow, and while others are polled.
 func TestDirectIsExact(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	r := rand.New(rand.NewPCG(8, 6))
 	for m, n := range few(7, 3, 4) {

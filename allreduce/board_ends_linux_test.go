@@ -10,11 +10,13 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestBoardDisagreements: whatever one peer calls while the others call something
 // else, on the board or over the links, all learn who wanted what.
 func TestBoardDisagreements(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	for _, tt := range disagreements {
 		for _, n := range []int{2, 3} {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/shm"
 )
 
@@ -123,6 +124,7 @@ func TestBoardMethods(t *testing.T) {
 // TestBoardTypesAndOps compares every type and operation with the oracle of the
 // ring, bit for bit, for vectors that take each of the ways there are.
 func TestBoardTypesAndOps(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	groups := 0
 	for n, g := range openSharedGroups(t, 1, 5, 2, 3) {
@@ -348,6 +350,7 @@ func TestBoardNoAllocs(t *testing.T) {
 // TestBoardReducesInto has the vectors, and the results, of none, some and all
 // ranks in the arenas.
 func TestBoardReducesInto(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	for n, g := range openSharedGroups(t, 2, 3) {
 		for _, length := range intoLengths {
@@ -371,6 +374,7 @@ func TestBoardReducesInto(t *testing.T) {
 // caller again, who writes the operands of the next one there at once, whether
 // others have copied their results or not.
 func TestBoardGivesBack(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	rounds := 88 // twice every collective with every vector
 	if testing.Short() {
@@ -432,6 +436,7 @@ func TestBoardGivesBack(t *testing.T) {
 // vectors of none, some and all in the arenas, and whatever the parts. What a
 // peer does not own, and no result, stays as it was.
 func TestBoardParts(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	for n, g := range openSharedGroups(t, 5, 2, 3) {
 		r := rand.New(rand.NewPCG(5, uint64(n)))

@@ -71,6 +71,7 @@ func asymmetric(ctx context.Context, c *allreduce.Comm, todo []job) error {
 // TestManyInFlight runs random collectives in random rings with random pauses,
 // over links with a delay, in virtual time.
 func TestManyInFlight(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 200, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) { manyInFlight(t, seed) })
 	})

@@ -20,6 +20,7 @@ import (
 // started one after another, and for messages, over links that can be polled and
 // whose windows are tiny. One of them polls at a time.
 func TestPolling(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	for _, n := range few(4, 2, 3) {
 		for _, opts := range []ringtest.Options{

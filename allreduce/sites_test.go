@@ -277,6 +277,7 @@ func TestSitesBits(t *testing.T) {
 
 // TestSitesTimes prints how long all-reduces take in networks of several kinds; with -v.
 func TestSitesTimes(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	if !testing.Verbose() {
 		t.Skip("nothing to check")
 	}

@@ -286,6 +286,7 @@ func messageTask(r *rand.Rand, n, length int) func(ctx context.Context, c *allre
 // TestCollectives runs every collective on every size of ring, with the lengths
 // that could matter, raw and with a codec that loses nothing.
 func TestCollectives(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	noLeaks(t)
 	r := rand.New(rand.NewPCG(8, 8))
 	most := 8

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var smallPerceptron = Perceptron{Widths: []int{20, 16, 16, 10}, Batch: 8, Time: 20 * time.Millisecond, Warmup: 30, Rate: 0.5}
@@ -44,6 +45,7 @@ func TestPerceptron(t *testing.T) {
 
 // PyTorch, if it is here, comes to the same loss from the same weights.
 func TestTorchDoesTheSame(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	if testing.Short() {
 		t.Skip("starts Python")
 	}
@@ -93,6 +95,7 @@ func TestForeignSolvers(t *testing.T) {
 }
 
 func TestNoTorch(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Setenv("PATH", t.TempDir())
 	if _, err := FindTorch(t.Context(), t.TempDir(), "/does/not/exist"); err != nil && !errors.Is(err, ErrNotInstalled) {
 		t.Errorf("error %v, want ErrNotInstalled", err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // quick is a sweep that is over soon, however busy the machine is.
@@ -51,6 +52,7 @@ func checkOnly(t *testing.T, size int, s Sweep) {
 func sound(c *allreduce.Comm) Comm { return c }
 
 func TestSweepAcceptsEveryRightResult(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, typ := range allreduce.Types() {
 		for _, op := range []allreduce.Op{allreduce.Sum, allreduce.Mean, allreduce.Min, allreduce.Max, allreduce.Product, allreduce.And, allreduce.Or} {
 			for _, coder := range codec.Names() {

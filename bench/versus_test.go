@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestCompare(t *testing.T) {
@@ -49,6 +50,7 @@ func TestCompareTurns(t *testing.T) {
 
 // The rivals that this machine has are built and give results that are right.
 func TestRivals(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	if testing.Short() {
 		t.Skip("builds and starts programs")
 	}

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const releasedAPI = "testdata/api.txt"
@@ -22,6 +24,7 @@ var release = flag.String("release", "", "write "+releasedAPI+" from the checkou
 // TestReleasedAPI holds every exported name of the releases to its type, so that programs written against them
 // still compile.
 func TestReleasedAPI(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
 		t.Skip("the list is that of linux/amd64")
 	}

@@ -51,7 +51,7 @@ func TestGoNames(t *testing.T) {
 // generated from the programs.
 func TestOptionNames(t *testing.T) {
 	reference := readPage(t, "reference.md")
-	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH|\.ci/services) |^--`) // another program's options
+	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH) |^--`) // another program's options
 	name := regexp.MustCompile(`(?:^| )(-[a-zA-Z][a-z-]*)|(RINGRUN_[A-Z_]+)|^(ring(?:run|bench) [a-z][a-z-]*)(?: |$)`)
 	eachCode(t, func(page, text string) {
 		if other.MatchString(text) {
@@ -72,7 +72,7 @@ func TestOptionNames(t *testing.T) {
 // TestSourceNames checks that the tests and metrics that the manual names stand in the source, a test in the package
 // that its command names.
 func TestSourceNames(t *testing.T) {
-	test, folder := regexp.MustCompile(`\bTest[A-Z]\w*`), regexp.MustCompile(`^go test (\./\S+)`)
+	test, folder := regexp.MustCompile(`\bTest[A-Z]\w*`), regexp.MustCompile(`^(?:\w+=\S+ )?go test (\./\S+)`)
 	metric := regexp.MustCompile(`^ringrun_([a-z_]+)`)
 	eachCode(t, func(page, text string) {
 		if m := metric.FindStringSubmatch(text); m != nil && !inSource(t, "../elastic/metrics", m[0]+`"`, `"`+m[1]+`"`) {

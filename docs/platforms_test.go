@@ -2,7 +2,6 @@ package docs
 
 import (
 	"cmp"
-	"flag"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -10,16 +9,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-)
 
-var platforms = flag.Bool("platforms", false, "check the types of all packages for other systems")
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
 
 // TestPlatforms checks that the code is well typed on the systems that the README names and no test runs on. That takes a
 // tenth of the time of compiling it for them.
 func TestPlatforms(t *testing.T) {
-	if !*platforms {
-		t.Skip("only with -platforms")
-	}
+	ringtest.NeedTier(t, ringtest.Full)
 	for _, tt := range []struct {
 		os, arch string
 		args     []string

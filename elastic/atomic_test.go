@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The tests in this file let peers die at exact points, and check after every
@@ -129,6 +130,7 @@ func stride() int {
 //
 // Promise: atomic steps.
 func TestDeathAtEveryFrame(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for victim := range 3 {
 		for k := 1; k <= 12; k += stride() {
@@ -156,6 +158,7 @@ func TestDeathAtEveryFrame(t *testing.T) {
 //
 // Promise: atomic steps.
 func TestDeathAroundApply(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for victim := range 3 {
 		for _, point := range []string{"before", "after"} {
@@ -189,6 +192,7 @@ func TestDeathAroundApply(t *testing.T) {
 //
 // Promise: atomic steps.
 func TestDeathDuringRecovery(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, second := range []int{0, 2, 3} {
 		for k := 1; k <= 10; k += stride() {

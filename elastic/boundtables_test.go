@@ -7,6 +7,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A weight is a State of one number.
@@ -88,6 +90,7 @@ func trainSpiky(t *testing.T, dirs []string, until uint64) (learned float32, sca
 //
 // Promise: resumption.
 func TestBoundResumes(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	const steps = 400
 	want, scaledLate := trainSpiky(t, make([]string, 4), steps)
@@ -107,6 +110,7 @@ func TestBoundResumes(t *testing.T) {
 
 // TestBoundResumesWithOtherPeers checks that the peaks of a checkpoint excuse rare samples among any number of peers.
 func TestBoundResumesWithOtherPeers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	dir := t.TempDir()
 	trainSpiky(t, []string{dir, dir, dir, dir}, 200)

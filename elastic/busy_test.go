@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Peers that compute on all processors, more of them than there are, for longer
@@ -13,6 +15,7 @@ import (
 //
 // Promise: failure detection.
 func TestBusyPeersAreNotDead(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const silence, busy = 4 * time.Second, 5 * time.Second
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // four peers keep one processor busier than two
 	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 32, Epochs: 1, Seed: 1})

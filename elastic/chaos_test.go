@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/chaos"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -146,6 +147,7 @@ func (m moody) Load(r io.Reader) error {
 // Promise: every sample once.
 // Promise: complete audit.
 func TestChaos(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	seeds.Each(t, 12, runChaos)
 }

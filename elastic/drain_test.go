@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Some of four peers are asked to leave in the middle of a step. They finish it
@@ -21,6 +22,7 @@ import (
 //
 // Promise: planned changes.
 func TestDrain(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, leavers := range [][]int{{0}, {3}, {1, 2}, {0, 2, 3}} {
 		t.Run(fmt.Sprint(leavers), func(t *testing.T) {

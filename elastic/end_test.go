@@ -13,6 +13,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -163,6 +164,7 @@ func (s *stage) committed(p int) uint64 {
 //
 // Promise: one result.
 func TestEnd(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, seed := range seeds.All(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {

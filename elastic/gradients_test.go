@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A centring learns the centre of noisy points with Mean. Its loss is the mean squared distance to the points.
@@ -105,6 +106,7 @@ func (c *centring) run(peers int) (loss float64, bounded uint64) {
 
 // One of eight peers whose gradients are 100 times too large costs less than 2 % of the loss.
 func TestBoundOfMean(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, tt := range []struct {
 		robust      string
@@ -131,6 +133,7 @@ func TestBoundOfMean(t *testing.T) {
 // TestDefaultOnlyWarns checks that the default policy names a peer of the owner whose gradients are too large, and
 // trains to the same bits as a run that does not compare gradients.
 func TestDefaultOnlyWarns(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	weights := map[string][]float32{}
 	for _, robust := range []string{"off", ""} {
@@ -160,6 +163,7 @@ func TestDefaultOnlyWarns(t *testing.T) {
 
 // What was summed before the verdict leaves no trace in a residual, and does not turn the guard against the codec.
 func TestBoundWithCodecs(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, codec := range []string{"half", "int8", "topk:0.5,warmup=0", "powersgd:4", "int4"} {
 		c := newCentring(t, 1024, timesOn(3, 0, 1e30))

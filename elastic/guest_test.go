@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A tally is a model that grows by its rate in each step.
@@ -60,6 +61,7 @@ func (l listening) Write(line []byte) (int, error) {
 //
 // Promise: guests.
 func TestOwnerPrevails(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	secret, foreign := []byte("the secret of the owner"), t.TempDir()
 	solo := Config{Checkpoint: Checkpoint{Dir: foreign}, Membership: membership.Config{Secret: []byte("the secret of another run"), Found: true}}
 	if err := Run(t.Context(), solo, (&tally{rate: 1000, until: func(g *Group) bool { return g.Steps() == 5000 }}).train); err != nil {

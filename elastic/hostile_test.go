@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/strangers/mob"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/tcp"
 )
 
@@ -26,6 +27,7 @@ func encrypted(_ int, cfg *Config) { cfg.Transport, cfg.TLS = "tcp", "always" }
 //
 // Promise: hostile traffic.
 func TestHostileNetwork(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = encrypted

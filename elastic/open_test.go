@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A slothful transport takes longer to open a link than a ring of two has on a machine that is
@@ -23,6 +24,7 @@ func (s slothful) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 
 // On a busy machine links take long to open, and the ring has the time.
 func TestRingOpensOnBusyMachine(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	c := newCluster(t, someSamples)
 	c.config = func(_ int, cfg *Config) {

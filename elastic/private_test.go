@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/elastic/internal/privacy"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A privateRun is a federation whose gradients are huge in the element of their sample, and zero in all others.
@@ -75,6 +76,7 @@ func (r *privateRun) spent(set string) privacy.History {
 //
 // Promise: privacy budget.
 func TestPrivateSteps(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
 
@@ -123,6 +125,7 @@ var smallBudget = Samples{Batch: 20, Shard: 1, Epochs: 2, Private: Privacy{Epsil
 //
 // Promise: privacy budget.
 func TestPrivateRunWithADeath(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for frame := range 6 {
 		r := newPrivateRun(t, 3*(frame%2), t.TempDir(), smallBudget)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func kinds(r blackbox.Recording) (all []blackbox.Kind) {
@@ -35,6 +36,7 @@ func inOrder(r blackbox.Recording, want ...blackbox.Kind) bool {
 // Of three peers one dies. The others' boxes say what came of it, and a neighbour
 // has the box of the dead one with its last moments and its clock.
 func TestBlackBox(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	dir := t.TempDir()
 	c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 100})

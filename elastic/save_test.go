@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A shelf is where the peers of a cluster save what they hold.
@@ -89,6 +90,7 @@ func TestSaveTakesOver(t *testing.T) {
 // The first of three peers is cut off for good while it writes. The second writes as well, and
 // nobody waits for the other side.
 func TestSaveApart(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	st := newStage(t, 0, Samples{Count: 96, Batch: 32, Shard: 4, Epochs: 1, Seed: 1})
 	plug := st.c.config
@@ -170,6 +172,7 @@ func TestSaveAfterEachLoop(t *testing.T) {
 // is written last is what all steps have come to, also where some of the others have heard of
 // a file and some have not.
 func TestSaveAndDie(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for victim := range 3 {
 		for frame := 1; frame <= 8; frame += stride() {
@@ -236,6 +239,7 @@ func TestSaveAndDie(t *testing.T) {
 // moment around the end of the first epoch, so that some of the others have returned from Shards, and have changed
 // their state, and some have not. That is no divergence, and the result of each epoch is written.
 func TestKeepTheBestAndDie(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for victim := range 4 {
 		for frame := 1; frame <= 8; frame += stride() {

@@ -216,6 +216,7 @@ func play(t *testing.T, s *stage, next func() (chaos.Fault, bool)) {
 
 // TestScript plays a story: all kinds of faults, one after the other.
 func TestScript(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const script = `
 kill p2 at step 5
 join at step 10
@@ -246,6 +247,7 @@ join at step 100`
 //
 // Promise: every sample once.
 func TestRandomScripts(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {
 		t.Parallel()

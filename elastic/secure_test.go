@@ -17,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func newSecureFederation(t *testing.T, s Samples) *federation {
@@ -58,6 +59,7 @@ func (f *federation) watchSums() {
 //
 // Promise: secure sum.
 func TestSecureSumWithADeath(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for frame := range 14 {
 		t.Run(fmt.Sprint("replaced ", frame), func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // sitesOfTests are the sets of a federation: the first sample of each in the pooled data, and their number.
@@ -254,6 +255,7 @@ func TestSetsCountByTheirSize(t *testing.T) {
 //
 // Promise: every sample once.
 func TestSetIsWaitedFor(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for frame := range 8 {
 		t.Run(fmt.Sprint(frame), func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Who gets more samples by Config.Shares computes more of each step, also of its own in rounds of
@@ -182,6 +183,7 @@ func TestDealtSharesOfChangingPeers(t *testing.T) {
 //
 // Promise: every sample once.
 func TestReserve(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, tt := range []struct {
 		name string

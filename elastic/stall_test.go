@@ -9,11 +9,13 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A peer that computes for long is named by the others, who wait for it; where there are
 // many, by one of the first.
 func TestStall(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, n := range []int{3, smallView + 2} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) { testStall(t, n) })

@@ -405,6 +405,7 @@ func TestSlowDisk(t *testing.T) {
 //
 // Promise: whole checkpoints.
 func TestWriterIsReplaced(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, host := range []string{"a", "b"} {
 		t.Run("on "+host, func(t *testing.T) {

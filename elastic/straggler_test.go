@@ -28,6 +28,7 @@ const (
 //
 // Promise: balanced shares.
 func TestLatePeer(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const late = 2
 	for _, tt := range []struct {
 		name string
@@ -95,6 +96,7 @@ func TestLatePeer(t *testing.T) {
 // What a program's peers say to each other while they reduce does not mix with what is said about the
 // late one.
 func TestLatePeerOfAProgramThatTalks(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const late = 3
 	c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 6, Seed: 1})
 	c.shares = "auto"

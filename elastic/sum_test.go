@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var testSet = Samples{Count: 503, Batch: 5}
@@ -60,6 +62,7 @@ func (c *cluster) succeed() {
 
 // TestSumWithoutTraining checks that every peer computes a part, and no batch is computed twice.
 func TestSumWithoutTraining(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for size := 1; size <= 7; size++ {
 		c := newCluster(t, someSamples)

@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/transfer"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const bulkPieces = 12 // and a little
@@ -175,6 +176,7 @@ func TestStateFromAll(t *testing.T) {
 //
 // Promise: state transfer.
 func TestDonorDies(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, last := range []int{1, 3} {
 		t.Run(fmt.Sprintf("piece=%d", last), func(t *testing.T) {
@@ -205,6 +207,7 @@ func TestDonorDies(t *testing.T) {
 
 // Donors that pause for less than Silence are waited for, also if that is longer than is usual for a donor.
 func TestDonorsPause(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	d := newDepot(t)
 	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
@@ -259,6 +262,7 @@ func TestDamagedPieces(t *testing.T) {
 // Of seven peers four give the state to a newcomer. Where some of them cannot be reached
 // others stand in.
 func TestStandIns(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	d := newDepot(t)
 	d.first = 7

@@ -4,12 +4,15 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestUpcoming: while nobody comes or goes, each peer gets what it was told to expect, over the
 // ends of steps, rounds and walks through the data, and nothing after the end. To ask changes
 // nothing.
 func TestUpcoming(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	local, rows, few := someSamples, someSamples, someSamples
 	local.Local, rows.Rows, few.Shard = 5, 12, 32 // few shards: one for all peers

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -138,6 +139,7 @@ func (h *hoard) verify(dir string) {
 //
 // Promise: planned changes.
 func TestWholeSteps(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
 		t.Parallel()

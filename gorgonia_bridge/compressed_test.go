@@ -10,6 +10,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // wide is how many hidden units a test's model has where methods take its weights.
@@ -18,6 +19,7 @@ const wide = 500
 // A method that leaves nothing out trains as an all-reduce does: with peers, and alone; where
 // gradients lie in the arenas, and where they do not.
 func TestMethodThatSendsAll(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, of := range []struct {
 		dtype tensor.Dtype
 		kind  string
@@ -60,6 +62,7 @@ func TestMethodThatSendsAll(t *testing.T) {
 
 // Peers come and go, and have equal bits after every step.
 func TestMethodsLoseAndGainPeers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, codec := range []string{"topk:0.01,warmup=0", "powersgd:1", "int8", "auto"} {
 		t.Run(codec, func(t *testing.T) { loseAndGain(t, solvers["our Adam"], codec, wide) })
 	}

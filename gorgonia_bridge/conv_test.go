@@ -12,6 +12,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const (
@@ -74,6 +75,7 @@ func (n *net) convPass(first int, s gorgonia.Solver) error {
 // Peers with an even part of the batch each train a convolutional net like one
 // with all of it, and all end with the same bits.
 func TestPeersTrainConvNetsLikeOne(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, name := range someSolvers {
 		newSolver := solvers[name]
 		for _, dtype := range both {

@@ -10,6 +10,8 @@ import (
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A foreign loop is how somebody who does not know us writes one, in the shapes
@@ -81,6 +83,7 @@ var foreignLoops = map[string]foreign{
 // end with the same bits, and with what one peer makes of all rows; the gradients
 // of all tensors go while the machine runs, where it can be watched.
 func TestForeignLoops(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, u := range foreignLoops {
 		t.Run(name, func(t *testing.T) {
 			one := runForeign(t, u, 1)[0]

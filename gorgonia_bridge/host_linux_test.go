@@ -19,6 +19,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A hostProgram trains a model that is large enough to be shared. Its lengths are no multiples of a page.
@@ -200,6 +201,7 @@ var hostPrograms = []hostProgram{
 
 // Peers that share their model end with the bits of peers that do not. If they cannot share it, one line says why.
 func TestHostModel(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, h := range hostPrograms {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()

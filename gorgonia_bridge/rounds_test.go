@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/local"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // trainRounds takes so many local steps in a round, each of whole shards.
@@ -32,6 +33,7 @@ func trainRounds(ctx context.Context, g *elastic.Group, w *worker, local int) er
 // One peer whose rounds end with the mean of its own weights trains as if there were no
 // rounds, whatever passes a step has.
 func TestRoundsOfOnePeer(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, newSolver := range solvers {
 		for _, dtype := range both {
 			if dtype == tensor.Float64 && !slices.Contains(someSolvers, name) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const tableRows, tableWidth, lookups = 5000, 8, 4
@@ -142,6 +143,7 @@ func (s spy) Step(model []G.ValueGrad) error {
 
 // With every solver the rows of ByIndices give the bits of whole gradients.
 func TestRowsWithEverySolver(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	rate, clip := ours.WithLearnRate(0.05), ours.WithClipNorm(0.3)
 	solvers := []func() G.Solver{
 		func() G.Solver { return ours.NewSGD(rate) },
@@ -177,6 +179,7 @@ func TestRowsWithEverySolver(t *testing.T) {
 
 // Whatever else writes to the gradient of a table counts as it does without rows.
 func TestRowsBesidesByIndices(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, r := range map[string]ranker{
 		"without the option VM": {plain: true},
 		"tied to a dense layer": {tied: true},

@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
@@ -99,6 +100,7 @@ func (w *worker) step(step, rank, size int) error {
 // pass that is not full and with a peer that gets none, train like one process
 // with the whole batch; and all end with the same bits.
 func TestPeersTrainLikeOne(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, newSolver := range solvers {
 		for _, dtype := range both {
 			want, wantLoss := plain(t, dtype, newSolver())

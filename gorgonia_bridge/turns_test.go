@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A netPair is two nets that step in turns: the first learns to tell labels, and the second, whose labels
@@ -112,6 +113,7 @@ func TestNetsInTurns(t *testing.T) {
 //
 // Promise: every sample once.
 func TestNetsInTurnsLoseAndGainPeers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	errLost := errors.New("lost")
 	for _, between := range []bool{false, true} {
 		t.Run(fmt.Sprintf("between=%t", between), func(t *testing.T) {

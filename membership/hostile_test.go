@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/strangers/mob"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -157,6 +158,7 @@ func (r *recorder) replay(t *testing.T, to string) {
 //
 // Promise: hostile traffic.
 func TestHostileNetwork(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	w := onMachine(t)
 	core, logs := observer.New(zap.WarnLevel)

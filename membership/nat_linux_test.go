@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A lab is a network of its own: a street with public addresses, and homes behind routers that
@@ -30,6 +32,7 @@ var labs atomic.Int32
 // newLab makes the test parallel, or skips it where namespaces are not allowed.
 func newLab(t *testing.T) *lab {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
@@ -334,6 +337,7 @@ func ask(client *http.Client, addr string) (string, error) {
 //
 // Promise: reachability.
 func TestBehindRouters(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	l := newLab(t)
 	l.house("tower", "203.0.113.1")
 	l.home("cottage", "203.0.113.11")

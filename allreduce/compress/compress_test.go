@@ -11,11 +11,13 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestConservation holds what was sent, and what is left, to be what peers had: through steps that
 // were interrupted, in which some peers had a sum already, and with fewer and more peers.
 func TestConservation(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, name := range Names() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -184,6 +186,7 @@ func memoryOf(m Method) *feedback {
 // TestNotFinite wants all peers to see what is no number, and the next step to be as if that one
 // had not been.
 func TestNotFinite(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, name := range append(Names(), "topk:0.01,momentum=0.9") {
 		for _, bad := range []float32{float32(math.NaN()), float32(math.Inf(1)), float32(math.Inf(-1)), math.MaxFloat32} {
 			t.Run(name, func(t *testing.T) {
@@ -230,6 +233,7 @@ func TestNotFinite(t *testing.T) {
 
 // TestSizes holds all peers to equal bits, at all sizes of a group, in place too.
 func TestSizes(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, name := range append(Names(), "topk:0.01,momentum=0.9,warmup=4") {
 		for _, n := range []int{1, 2, 3, 4, 8} {
 			g := newGroup(t, methodsOf(t, n, name))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A cutter is a codec that rounds towards zero, to so many steps of the greatest magnitude among 256.
@@ -97,6 +98,7 @@ func guards(t *testing.T, n int, name string, in allreduce.Codec, said *[]string
 
 // TestGuard plays steps with gradients of some kinds, and looks at what they travel by at the end.
 func TestGuard(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	usual := func(r *rand.Rand, _ int) float64 { return math.Pow(r.NormFloat64(), 3) }
 	rare := func(huge float64) func(r *rand.Rand, i int) float64 {
 		return func(r *rand.Rand, i int) float64 {
@@ -163,6 +165,7 @@ func TestGuard(t *testing.T) {
 // TestGuardBounds shows where mostLost comes from: what is lost in training, and what becomes of the
 // loss of the model.
 func TestGuardBounds(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("for some seconds")
 	}
@@ -178,7 +181,7 @@ func TestGuardBounds(t *testing.T) {
 		{cutter{steps: 7}, true, mostLost * 1.5, 1, "cutter", 1},
 		{cutter{steps: 7}, false, mostLost * 1.5, 1, "half", 0.01},
 	} {
-		if tt.blind && !*long {
+		if tt.blind && !ringtest.InTier(ringtest.Full) {
 			continue
 		}
 		var said []string

@@ -1,7 +1,6 @@
 package compress
 
 import (
-	"flag"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce/internal/simd"
 	fast "github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Eight peers teach a small net what another one answers, in steps of 128 samples.
@@ -26,10 +26,8 @@ var (
 	widths     = []int{32, 64, 64, 10}
 )
 
-var long = flag.Bool("long", false, "train a wider net for longer, and with every method, not only with one of each kind")
-
 func TestMain(m *testing.M) {
-	if flag.Parse(); *long {
+	if ringtest.InTier(ringtest.Full) {
 		trainSteps, widths = 600, []int{32, 256, 256, 10}
 	}
 	m.Run()
@@ -213,6 +211,7 @@ func undisturbed(t *testing.T) (exam, float64) {
 // TestTraining holds the loss of training with each method to that without, and shows that it needs
 // what was left out.
 func TestTraining(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("for some seconds")
 	}
@@ -234,7 +233,7 @@ func TestTraining(t *testing.T) {
 		{"onebit", 0.05, 0.05, false},
 		{"int4", 0.03, 0, true},
 	} {
-		if !tt.always && !*long {
+		if !tt.always && !ringtest.InTier(ringtest.Full) {
 			continue
 		}
 		methods := methodsOf(t, trainPeers, tt.name)

@@ -93,6 +93,7 @@ func sum(t *testing.T, s *Summer, c *allreduce.Comm, step uint64, v *Vector, x a
 }
 
 func TestBitsOfTheAllReduce(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, places := range []string{"ab", "abc", "abcde", "aabb", "abab", "aaabbbccc", "abccba", "aaabbc", "abbbb", "AB", "ABC", "AABBCC", "ABBBC"} {
 		t.Run(places, func(t *testing.T) {
 			g := open(t, places)

@@ -20,11 +20,12 @@ import (
 	"github.com/ringrun/ringrun/bench/plan"
 	"github.com/ringrun/ringrun/bench/sim"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// The simulator against published results, whose sources are in docs/performance.md, and against runs on one machine.
+// The simulator against published results, whose sources are in docs/experiments.md, and against runs on one machine.
 
-var plots = flag.String("plots", "", "draw the pictures of docs/performance.md in this folder")
+var plots = flag.String("plots", "", "draw the pictures of docs/experiments.md in this folder")
 
 // One set of parameters for each transport, on hosts of four GPUs with 25 Gbit/s.
 const (
@@ -152,6 +153,7 @@ func TestPublishedHorovod(t *testing.T) {
 
 // How evenly the servers were loaded is not published, so half must lie between the two ways.
 func TestPublishedServers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, model := range []string{"inception3", "resnet101"} {
 		whole, cut := efficiency(t, model, tcp, 128, servers(true)), efficiency(t, model, tcp, 128, servers(false))
 		fewer, ring := efficiency(t, model, tcp, 32, servers(true)), efficiency(t, model, tcp, 128, horovod)
@@ -181,8 +183,9 @@ func TestPublishedIntellect(t *testing.T) {
 }
 
 // Each file has what ringbench scale -json has measured between network namespaces, after this test had printed its
-// predictions; docs/performance.md has the command. The links' parameters come from all-reduces alone.
+// predictions; docs/experiments.md has the command. The links' parameters come from all-reduces alone.
 func TestHeldOutRuns(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	var runs []chart.Point
 	for _, rate := range []string{"100Mbit", "400Mbit"} {
 		text, err := os.ReadFile("testdata/" + rate + ".json")

@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/bench/plan"
 	"github.com/ringrun/ringrun/bench/sim"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func cluster(t *testing.T, peers int, options string) *sim.Cluster {
@@ -76,6 +77,7 @@ func reduceForReal(t *testing.T, c *sim.Cluster, s plan.Setup) float64 {
 }
 
 func TestFlowsAgreeWithTheRealCode(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, tt := range []struct {
 		peers, bytes, buckets int
 		options               string
@@ -101,6 +103,7 @@ func TestFlowsAgreeWithTheRealCode(t *testing.T) {
 }
 
 func TestSameSeedSameOutcome(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	s := plan.Setup{Params: 25e6, Compute: time.Second, Codec: "int8", Alone: 50}
 	run := Training{Cluster: cluster(t, 100, sim.Scenarios["homes"]), For: 24 * time.Hour, Restart: 10 * time.Minute, Seed: 7}
 	first, again := simulate(t, run, s), simulate(t, run, s)

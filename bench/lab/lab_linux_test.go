@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
 func newNet(t testing.TB) *lab.Net {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	if err := lab.Possible(); err != nil {
 		t.Skip("no laboratory here: ", err)
 	}

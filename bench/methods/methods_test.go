@@ -1,7 +1,6 @@
 package methods
 
 import (
-	"flag"
 	"fmt"
 	"go/build"
 	"math"
@@ -17,12 +16,11 @@ import (
 
 	"github.com/ringrun/ringrun/bench/plan"
 	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-var long = flag.Bool("long", false, "hold the methods to their claims in the mean of three seeds, and also on text")
-
 // slack is what one seed adds to the error of a loss, as a share, or of an accuracy.
-func slack() float64 { return map[bool]float64{false: 0.01}[*long] }
+func slack() float64 { return map[bool]float64{false: 0.01}[ringtest.InTier(ringtest.Full)] }
 
 // In these clusters a pass takes a second, and a copy of the model 0.2 s over a link.
 const (
@@ -60,7 +58,7 @@ type outcome struct{ loss, accuracy, passes, bytes, soon float64 }
 func (s Study) try(t *testing.T, m method) (o outcome) {
 	t.Helper()
 	seeds := 1.0
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		seeds = 3
 	}
 	for s.seed = 1; s.seed <= uint64(seeds); s.seed++ {
@@ -90,6 +88,7 @@ func (s Study) hold(t *testing.T, m Method, claim string, holds func(outcome) bo
 
 // The claims are against plain synchronous SGD, on the same cluster and for the same time.
 func TestBars(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	for _, cluster := range []struct {
 		peers   int
 		options string
@@ -104,7 +103,7 @@ func TestBars(t *testing.T) {
 		t.Run(cluster.options, func(t *testing.T) {
 			t.Parallel()
 			s := study(t, cluster.peers, cluster.options, 1500)
-			if cluster.options == perfect && !*long {
+			if cluster.options == perfect && !ringtest.InTier(ringtest.Full) {
 				s.passes = 600
 			}
 			plain := s.try(t, ringSGD{plain: true})
@@ -119,6 +118,7 @@ func TestBars(t *testing.T) {
 }
 
 func TestBarsAgainstOthers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	s := study(t, 8, twoSites, 1500)
 	gossip := s.try(t, pairwise{})
@@ -143,6 +143,7 @@ func TestBarsAgainstOthers(t *testing.T) {
 
 // Sixteen workers learn from the same samples as much as one, at its learning rate.
 func TestAdasum(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	one, many := study(t, 1, perfect, 6000), study(t, 16, perfect, 375)
 	one.batch, one.rate, many.batch, many.rate = 32, 0.02, 32, 0.02
@@ -160,9 +161,10 @@ func TestAdasum(t *testing.T) {
 }
 
 func TestLocalSteps(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	s, most := study(t, 8, perfect, 1201), map[string]float64{"local:16": 1.04, "local:64": 1.08}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		files, _ := filepath.Glob(filepath.Join(build.Default.GOROOT, "src", "archive", "*", "*.go"))
 		var text []byte
 		for _, file := range files {
@@ -181,7 +183,7 @@ func TestLocalSteps(t *testing.T) {
 	if t.Logf("DiLoCo %.4g, averaged %.4g", diloco, averaged); diloco.loss >= averaged.loss || 50*diloco.bytes > adam.bytes*1.001 {
 		t.Error("want less loss than with averaging, and a fiftieth of the bytes")
 	}
-	if *long && (diloco.loss > 1.03*adam.loss || diloco.loss > 0.85*averaged.loss) {
+	if ringtest.InTier(ringtest.Full) && (diloco.loss > 1.03*adam.loss || diloco.loss > 0.85*averaged.loss) {
 		t.Error("want at most 3 % more loss than AdamW in step, and 15 % less than with averaging")
 	}
 }
@@ -241,6 +243,7 @@ func TestPushSumKeepsMass(t *testing.T) {
 
 // Every method goes on when the first worker dies and another, repeats its result, and survives the death of all.
 func TestDeathsAndSeeds(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	small := teacherTask(16)
 	for _, name := range Names() {

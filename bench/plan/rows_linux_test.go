@@ -21,6 +21,7 @@ const rowLength = 16
 // TestRowsAsInARun finds the number of touched rows from which on a prediction sends whole tables, and checks that
 // real peers send rows just below it, and whole tables just above.
 func TestRowsAsInARun(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	links := map[string]Link{
 		"shared memory": {},
 		"10 Gbit":       {20 * time.Microsecond, 1.2e9},

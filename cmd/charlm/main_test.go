@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestSettingsAreChecked(t *testing.T) {
@@ -44,6 +45,7 @@ func TestSettingsAreChecked(t *testing.T) {
 // The whole program on the standard library, as a group of one: it learns more
 // than how often each character comes, and does the same again.
 func TestRun(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	var first summary
 	for i := range 2 {
 		var out bytes.Buffer

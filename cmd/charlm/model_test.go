@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/elastic/safetensors"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // charlm runs the program and returns what it prints.
@@ -35,6 +36,7 @@ func write(t *testing.T, name string, text []byte) string {
 // A model that was saved measures a text as it did when it was trained, continues it, and
 // learns on from there: also another text, with the characters that it knows.
 func TestSavedModel(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	learned := words(8000)
 	text := write(t, "text", learned)
 	for _, form := range []string{"f32", "i8", "keep=0.9"} {

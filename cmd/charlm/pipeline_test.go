@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	gonum "gonum.org/v1/gonum/blas"
 	"gorgonia.org/gorgonia"
 )
@@ -37,6 +38,7 @@ func summaryOf(t *testing.T, r *trained, s settings, data *text) summary {
 
 // One stage learns what the ordinary loop does, up to rounding; any pipelines give the bits of one stage.
 func TestPipelineIsExact(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	s, data := staged(t, 0)
 	ordinary := summaryOf(t, runPeers(t, 1, s, data)[0], s, data)
 	s.stages = 1
@@ -71,6 +73,7 @@ func (d dying) Sgemm(tA, tB gonum.Transpose, m, n, k int, alpha float32, a []flo
 
 // One peer is a process that is killed. It computes a stage of the only pipeline, or of one of two.
 func TestPipelineSurvivesAKill(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	s, data := staged(t, 2)
 	if os.Getenv("CHARLM_DIES") != "" {
 		gorgonia.Use(dying{products: new(int)})

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"gorgonia.org/gorgonia"
 )
 
@@ -68,6 +69,7 @@ func (j *job) has(pattern string) {
 // Promise: one group.
 // Promise: partitions.
 func TestRealHalves(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	needNamespaces(t)
 	j := startChaos(t, 4, "cut {p0 p1} {p2 p3} for 5s at step 10", "-silence", "1s", "PROG", "-steps", "40")
@@ -94,7 +96,7 @@ func TestRealHalves(t *testing.T) {
 //
 // Promise: one group.
 func TestRealMinority(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	needNamespaces(t)
 	j := startChaos(t, 4, "cut {p0 p1 p2} {p3} for 4s at step 10", "-silence", "1s", "PROG", "-batch", "1024", "-hidden", "512,256", "-steps", "200")
 	j.has(`^ringrun: view \d+: 3 peers \(p3 was lost\)$`)
@@ -110,6 +112,7 @@ func TestRealMinority(t *testing.T) {
 // without. With fewer than four the others wait, or those who join might come when all is
 // over. MNIST_DATA names a folder with the real digits.
 func TestRealLossUnderFaults(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	const faults = `
 join at step 5

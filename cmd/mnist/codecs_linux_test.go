@@ -16,11 +16,13 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // With each way to send less one peer leaves, one dies and one joins. Every sample is used as
 // often as it should be, all who stay end alike, and with what an undisturbed run learns.
 func TestRealCodecs(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	t.Run("short", func(t *testing.T) {
 		// A method of its own, in rounds. To be quick, the model learns a few digits by heart. An
@@ -33,7 +35,7 @@ func TestRealCodecs(t *testing.T) {
 		}
 		changes(t, "-codec topk:0.001 -local 20", 300, "-data", dir, "-batch", "4", "-shard", "1", "-lr", "0.004")
 	})
-	if !*long {
+	if !ringtest.InTier(ringtest.Full) {
 		return
 	}
 	dir := digitsDir(t, generatedTrain, generatedTest)

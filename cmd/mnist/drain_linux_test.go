@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // ringrun runs the launcher for one of its commands, in the place of a job.
@@ -81,11 +83,12 @@ func (j *job) audited(file string, steps uint64) {
 //
 // Promise: planned changes.
 func TestRealDrain(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	for _, victims := range [][]int{{0}, {2}, {1, 3}} {
 		t.Run(fmt.Sprint(victims), func(t *testing.T) {
 			if len(victims) == 1 {
-				needLong(t)
+				ringtest.NeedTier(t, ringtest.Full)
 			}
 			file := filepath.Join(t.TempDir(), "audit")
 			j := startJob(t, "-n", "4", "-audit", file, "PROG", "-epochs", endless)
@@ -111,6 +114,7 @@ func TestRealDrain(t *testing.T) {
 //
 // Promise: planned changes.
 func TestRealDrainOfAll(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	j := startJob(t, "-n", "3", "PROG", "-epochs", endless)
 	j.until(`step \d+`)
@@ -124,6 +128,7 @@ func TestRealDrainOfAll(t *testing.T) {
 //
 // Promise: complete audit.
 func TestRealAudit(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	file := filepath.Join(t.TempDir(), "audit")
 	j := startJob(t, "-n", "4", "-audit", file, "PROG", "-steps", "60")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/membership/strangers/mob"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // What strangers may take of a peer: for those whom it has let in, and lines of its log.
@@ -25,11 +26,12 @@ const (
 // are scanners, random bytes, what others have said when they joined, peers with
 // another secret, and connections that say nothing.
 func TestRealHostile(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	launcher(t)
 	secret := strings.Repeat("5e", 32)
 	t.Setenv("RINGRUN_SECRET", secret)
 	steps, halfOpen := 60, 600
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		steps, halfOpen = 4000, 10000
 	}
 	args := []string{"-n", "3", "-shares", "even", "-transport", "tcp", "-tls", "always", "PROG", "-steps", strconv.Itoa(steps)}
@@ -64,7 +66,7 @@ func TestRealHostile(t *testing.T) {
 		t.Cleanup(mob.Pester(t, p.addr, p.magic))
 		said.replay(t, p.addr)
 	}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		t.Setenv("RINGRUN_SECRET", strings.Repeat("a5", 32))
 		other := startJob(t, "-n", "1", "-join", addr, "PROG", "-epochs", endless)
 		other.until(`that both have the same secret`)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestSettingsAreChecked(t *testing.T) {
@@ -116,6 +117,7 @@ func TestSolversLearn(t *testing.T) {
 // Any number of peers comes to the same parameters up to rounding, and all peers
 // of a run to the same bits.
 func TestNumberOfPeersDoesNotMatter(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for name, sh := range map[string]shape{"mlp": {hidden: []int{12}}, "conv": {channels: []int{2, 3}, hidden: []int{12}}} {
 		t.Run(name, func(t *testing.T) {
@@ -155,6 +157,7 @@ func numberOfPeersDoesNotMatter(t *testing.T, s settings) {
 // With the policy that scales the batch, two peers train as one does with twice the
 // batch and twice the rate, warm-up included.
 func TestRateFollowsTheBatch(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	s := settings{steps: 30, batch: 56, shard: 28, lr: 0.02, solver: "momentum", scale: 2, seed: 4, shape: shape{hidden: []int{12}}}
 	data, _ := generate(s.seed, 0, 500).split(400)

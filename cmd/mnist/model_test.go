@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // reference computes loss and gradients of the same model in float64, by hand.
@@ -141,6 +143,7 @@ func TestWeightsDependOnSeedOnly(t *testing.T) {
 // The generated digits are of use only if they need more than a weight for each
 // pixel.
 func TestLinearModelIsWorse(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	dir := digitsDir(t, generatedTrain, generatedTest)
 	got := make(map[string]float64)
@@ -206,6 +209,7 @@ func TestConvolutionalGradients(t *testing.T) {
 
 // Three walks through a few digits teach the convolutional net more than chance.
 func TestConvolutionalNetLearns(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	out := mnist(t, "-data", digitsDir(t, 1500, 500), "-model", "conv", "-hidden", "32", "-batch", "50", "-epochs", "3", "-lr", "0.003")
 	got := parseSummary(t, out).Accuracy

@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The tests in this file run the real launcher with the real program.
@@ -138,7 +139,7 @@ func alone(t *testing.T, args ...string) []float32 {
 
 // parallel lets a test run beside others, unless times are measured.
 func parallel(t *testing.T) {
-	if !*long && *recoveries == 1 {
+	if !ringtest.InTier(ringtest.Soak) && *recoveries == 1 {
 		t.Parallel()
 	}
 }
@@ -317,24 +318,15 @@ func (j *job) kill(worker int, sig syscall.Signal) {
 	}
 }
 
-var long = flag.Bool("long", false, "all tests with real processes, not only some of each kind")
-
-// within reports what took longer than it may. Without -long only what waits for
+// within reports what took longer than it may. Below the soak tier only what waits for
 // silence, or hangs, is wrong: other tests take their time as well.
 func within(t *testing.T, took, most time.Duration) {
 	t.Helper()
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		most = noSilence * 3 / 4
 	}
 	if took > most {
 		t.Errorf("that took %v, want at most %v", took, most)
-	}
-}
-
-func needLong(t *testing.T) {
-	t.Helper()
-	if !*long {
-		t.Skip("without -long")
 	}
 }
 
@@ -352,7 +344,7 @@ func TestRealKill(t *testing.T) {
 		{4, 2, "shm", false}, {2, 0, "shm", true}, {3, 1, "auto", true}, {3, 0, "rtc", false}} {
 		t.Run(fmt.Sprintf("%s/n=%d/victim=%d", tt.transport, tt.n, tt.victim), func(t *testing.T) {
 			if tt.long {
-				needLong(t)
+				ringtest.NeedTier(t, ringtest.Full)
 			}
 			parallel(t)
 			j := startJob(t, "-n", strconv.Itoa(tt.n), "-transport", tt.transport, "PROG", "-hidden", "128", "-steps", "24")
@@ -382,11 +374,12 @@ func TestRealKill(t *testing.T) {
 //
 // Promise: failure detection.
 func TestRealStop(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	for _, victim := range []int{0, 2} {
 		t.Run(fmt.Sprintf("victim=%d", victim), func(t *testing.T) {
 			if victim == 2 {
-				needLong(t)
+				ringtest.NeedTier(t, ringtest.Full)
 			}
 			j := startJob(t, "-n", "3", "-silence", "2s", "PROG", "-steps", "100")
 			addr := j.addr()
@@ -414,7 +407,7 @@ func TestRealStop(t *testing.T) {
 //
 // Promise: one result.
 func TestRealBackInTime(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	j := startJob(t, "-n", "3", "-silence", "1s", "PROG", "-steps", "300")
 	j.until(`step \d+`)
 	j.kill(2, syscall.SIGSTOP)
@@ -431,7 +424,7 @@ func TestRealBackInTime(t *testing.T) {
 //
 // Promise: one result.
 func TestRealTooLate(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	file := filepath.Join(t.TempDir(), "params")
 	j := startJob(t, "-n", "3", "-silence", "3s", "PROG", "-steps", "300", "-save", file)
 	j.until(`step \d+`)
@@ -466,6 +459,7 @@ func hashOf(params []float32) string {
 //
 // Promise: failure detection.
 func TestRealPause(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	const silence = 5 * time.Second
 	j := startJob(t, "-n", "3", "-silence", silence.String(), "PROG", "-steps", "40")
@@ -484,11 +478,12 @@ func TestRealPause(t *testing.T) {
 
 // The number of peers changes the order of additions and nothing else.
 func TestRealSizes(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	args := []string{"-steps", "20", "-batch", "256", "-hidden", "128"}
 	want := alone(t, args...)
 	for _, n := range []string{"2", "4", "7"} {
-		if !*long && n != "7" {
+		if !ringtest.InTier(ringtest.Full) && n != "7" {
 			continue
 		}
 		file := filepath.Join(t.TempDir(), "params")
@@ -523,13 +518,14 @@ func readFloats(t *testing.T, file string) []float32 {
 // The same peers do the same twice, over any transport; every codec keeps the
 // peers equal.
 func TestRealTransportsAndCodecs(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	params := make(map[string]string)
 	for how, always := range map[string]bool{
 		"-transport=tcp": true, "-transport=tcp ": false, "-transport=shm": false, "-transport=auto": true, "-transport=rtc": true,
 		"-codec=half": true, "-codec=zstd": false,
 	} {
-		if !always && !*long {
+		if !always && !ringtest.InTier(ringtest.Full) {
 			continue
 		}
 		j := startJob(t, "-n", "3", strings.TrimSpace(how), "PROG", "-hidden", "128", "-steps", "10")
@@ -547,6 +543,7 @@ func TestRealTransportsAndCodecs(t *testing.T) {
 }
 
 func TestRealDifferentModels(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	j := startJob(t, "-n", "1", "PROG", "-epochs", endless)
 	addr := j.addr()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // How long recovery takes, from the signal to the next committed step; the bars of
@@ -103,6 +104,7 @@ func recovery(t *testing.T, victim int, sig syscall.Signal, silence time.Duratio
 // Promise: failure detection.
 // Promise: survivors continue.
 func TestRealRecovery(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	for _, tt := range []struct {
 		name         string

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Everything is killed: the launcher, its agents and all peers. The same command
@@ -21,11 +23,12 @@ import (
 //
 // Promise: resumption.
 func TestRealRestart(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	for _, n := range []int{2, 3} {
 		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) {
 			if n == 2 {
-				needLong(t)
+				ringtest.NeedTier(t, ringtest.Full)
 			}
 			dir, peers := filepath.Join(t.TempDir(), "made", "by", "it"), strconv.Itoa(n)
 			j := startJob(t, "-n", peers, "-shares", "even", "-checkpoint", dir, "-checkpoint-every", "10", "PROG", "-steps", "100000")

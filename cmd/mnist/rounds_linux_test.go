@@ -8,13 +8,15 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Where peers take steps of their own, one that leaves, one that dies and one that joins in
 // the middle of a round cost no sample, the others end alike, and the language model learns
 // as much as undisturbed.
 func TestRealRounds(t *testing.T) {
-	needLong(t) // TestRealCodecs has rounds, too
+	ringtest.NeedTier(t, ringtest.Full) // TestRealCodecs has rounds, too
 	launcher(t)
 	charlm := filepath.Join(t.TempDir(), "charlm")
 	if out, err := exec.Command("go", "build", "-o", charlm, "../charlm").CombinedOutput(); err != nil {
@@ -83,6 +85,7 @@ func TestRealRounds(t *testing.T) {
 
 // From a checkpoint rounds go on to the same bits as if nobody had been killed.
 func TestRealRoundsRestart(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	run := func(dir, steps string) *job {
 		return startJob(t, "-n", "2", "-shares", "even", "-local", "5", "-checkpoint", dir, "-checkpoint-every", "10", "PROG", "-steps", steps)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The first peer is killed while it writes the model, into a pipe that has taken the
@@ -14,6 +16,7 @@ import (
 //
 // Promise: one result.
 func TestRealKillWhileSaving(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	launcher(t)
 	pipe := filepath.Join(t.TempDir(), "pipe.safetensors")

@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -15,21 +14,18 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The tests in this file run mnist -serve as a process, and the examples of docs/serving.md with the real tools.
 
-var servingTools = flag.Bool("serving-tools", false, "fail instead of skipping if tritonclient, nginx or ONNX Runtime is missing")
-
 // needTool skips the test unless the command succeeds.
 func needTool(t *testing.T, command ...string) {
 	t.Helper()
-	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
-	switch {
-	case err != nil && *servingTools:
-		t.Fatalf("%v: %v\n%s", command, err, out)
-	case err != nil:
-		t.Skipf("%v: %v; .ci/serving installs the tools", command, err)
+	ringtest.NeedTier(t, ringtest.Full)
+	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+		t.Skipf("%v: %v; .ci/run full installs the tools\n%s", command, err, out)
 	}
 }
 

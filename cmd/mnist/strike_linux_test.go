@@ -26,6 +26,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 	"github.com/ringrun/ringrun/gorgonia_bridge/solver"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Workers are stopped and killed within the update that they share. Each sets a timer of the kernel when its solver
@@ -147,6 +148,7 @@ func TestStruckWorker(t *testing.T) {
 
 // Promise: atomic steps.
 func TestStrikesInTheUpdate(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	parallel(t)
 	state := regexp.MustCompile(`state [0-9a-f]{64}`)
 	run := func(args ...string) (*job, string) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The test binary is ringbench too: as a peer, when ringbench under test starts
@@ -137,6 +138,7 @@ func TestAllReduceTable(t *testing.T) {
 }
 
 func TestAllReduceJSON(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, transport := range []string{"auto", "shm", "tcp", "rtc"} {
 		out, errs, status := ringbench(t, append([]string{"allreduce", "-n", "3", "-transport", transport, "-codec", "zstd", "-sizes", "1K", "-json"}, quick...)...)
@@ -161,6 +163,7 @@ func TestAllReduceJSON(t *testing.T) {
 }
 
 func TestCollectivesTable(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, name := range bench.Collectives() {
 		out, errs, status := ringbench(t, append([]string{name, "-n", "2", "-transport", "tcp", "-sizes", "1000"}, quick...)...)
@@ -391,6 +394,7 @@ func TestVectorsBeyondMemory(t *testing.T) {
 
 // TestSelect lets four peers on two hosts choose.
 func TestSelect(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	out, errs, status := ringbench(t, "select", "-n", "4", "-hosts", "2", "-sizes", "4,256K", "-rounds", "1", "-min-time", "1ms", "-json")
 	if status != 0 || errs != "" {
@@ -421,6 +425,7 @@ func TestSelect(t *testing.T) {
 }
 
 func TestAlgorithms(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, name := range []string{"ring", "two-level"} {
 		out, errs, status := ringbench(t, append([]string{"allreduce", "-n", "4", "-hosts", "2", "-algorithm", name, "-sizes", "1K", "-json"}, quick...)...)

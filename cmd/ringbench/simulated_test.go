@@ -16,6 +16,7 @@ import (
 	"github.com/ringrun/ringrun/bench/crowd"
 	"github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -98,6 +99,7 @@ func TestLink(t *testing.T) {
 // Three peers learn the same, bit by bit, whether they reach each other by TCP, or by WebRTC
 // and through the one that all reach.
 func TestBitsBehindNAT(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
@@ -133,6 +135,7 @@ func TestBitsBehindNAT(t *testing.T) {
 
 // Two peers that nobody gets in to meet directly nevertheless.
 func TestNAT(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
@@ -161,6 +164,7 @@ func says(t *testing.T, args string, patterns ...string) string {
 
 // The advice follows the cluster.
 func TestMethods(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	plot := filepath.Join(t.TempDir(), "methods.svg")
 	says(t, "methods -passes 300 -rate 100Gbit -controls ring int8 gossip", `\n gossip without averaging +[12]\.`, `\nOn this cluster use ring \(ringrun with no option\)`)
 	says(t, "methods -passes 300 -json -plot "+plot+" ring int8", `"method":"int8".*"curve":\[\{"seconds":`, `"advised":"int8"`)
@@ -174,6 +178,7 @@ func TestMethods(t *testing.T) {
 
 // A real program under the real launcher; and its result is no different from itself.
 func TestReport(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Setenv("XDG_STATE_HOME", t.TempDir())
 	t.Setenv("RINGRUN_SILENCE", "30s")
 	page, result := filepath.Join(t.TempDir(), "r.html"), filepath.Join(t.TempDir(), "r.json")

@@ -10,12 +10,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // memoryGroup makes a control group with so many bytes of memory for workers,
 // or skips the test where that cannot be.
 func memoryGroup(t *testing.T, bytes int) string {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	for root, limit := range map[string]string{"/sys/fs/cgroup/memory": "memory.limit_in_bytes", "/sys/fs/cgroup": "memory.max"} {
 		dir := filepath.Join(root, fmt.Sprintf("ringrun-test-%d", os.Getpid()))
 		if os.Mkdir(dir, 0o755) != nil {
@@ -61,6 +64,7 @@ func TestAutopsyOutOfMemory(t *testing.T) {
 
 // The network between two halves is cut, then between one peer and the others.
 func TestAutopsyOfACut(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if os.Getuid() != 0 {
 		t.Skip("needs root, for network namespaces")
 	}

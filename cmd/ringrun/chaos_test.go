@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func scriptFile(t *testing.T, text string) string {
@@ -67,7 +69,7 @@ kill p0 at step 20`)
 
 func TestChaosOfASeed(t *testing.T) {
 	parallel(t)
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	newStage(t).chaos(400, []string{"-n", "3", "-seed", "5", "-faults", "8", "-pause", "100ms", "-without", "cut,drain,stop", trainerProg(t)}).ends(0,
 		`^ringrun: injecting random faults with the seed 5$`, `^ringrun: 8 faults`, `^ringrun: all promises kept: `)
 }

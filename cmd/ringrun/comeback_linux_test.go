@@ -9,6 +9,7 @@ import (
 	"time"
 
 	laboratory "github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -24,7 +25,7 @@ const (
 func TestHomesGoOn(t *testing.T) {
 	idle(t)
 	t.Run("as in the manual", func(t *testing.T) { homesGoOn(t, false) })
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		t.Run("behind a router", func(t *testing.T) { homesGoOn(t, true) })
 		t.Run("rtc", func(t *testing.T) { homesGoOn(t, false, "-transport", "rtc") })
 		t.Run("checkpoint", func(t *testing.T) { homesGoOn(t, false, "-checkpoint", t.TempDir(), "-checkpoint-every", "10") })
@@ -38,7 +39,7 @@ func homesGoOn(t *testing.T, forwarded bool, options ...string) {
 
 	two, three := lab.trainsAs(2), s.inCloud.after(`^\[1\] step \d+$`)
 	kill(t, s.cloud.worker(), syscall.SIGKILL)
-	if *long { // on a busy machine the replacement may be the first
+	if ringtest.InTier(ringtest.Soak) { // on a busy machine the replacement may be the first
 		timed(t, 5*time.Second, "the homes train on", two)
 	}
 	timed(t, 15*time.Second, "the cloud's worker is back", three)
@@ -69,7 +70,8 @@ func homesGoOn(t *testing.T, forwarded bool, options ...string) {
 
 // With the cloud gone a home's line is dead for a while. The tunnel outlasts that.
 func TestHomeOutage(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
+	idle(t)
 	s := newThreesome(t, false, []bool{false, false})
 	s.atHome[0].until(1, `a tunnel is open`)
 	two := s.atHome[0].trainsAs(2)
@@ -85,7 +87,7 @@ func TestHomeOutage(t *testing.T) {
 
 // Each of the three machines has two workers, and the cloud still lets in only one port.
 func TestHomesOfSeveralWorkers(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	s := newThreesome(t, false, nil, "-n", "2")
 	for n := range 2 {
 		p := s.behind(s.router(false))
@@ -147,7 +149,7 @@ func TestHomeAlone(t *testing.T) {
 
 // The cloud's launcher has detached before anybody joins. Its command finds the run all the same.
 func TestHomesOfDetachedCloud(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	s := &threesome{internet: newInternet(t)}
 	s.cloud = s.server()
 	args := append([]string{"-detach"}, cloudArgs...)
@@ -170,7 +172,7 @@ func TestHomesOfDetachedCloud(t *testing.T) {
 
 // The last peer that can be dialed is drained. The command says what that means.
 func TestHomesAfterDrain(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	s := newThreesome(t, false, []bool{false})
 	alone := s.atHome[0].trainsAs(1)
 	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer accepts incoming connections: no new peer can join`)
@@ -206,7 +208,7 @@ func TestHomeLaptopTravels(t *testing.T) {
 
 // A second machine joins at a port that its router forwards. Then the first is dispensable, and finds the run there.
 func TestHomesSecondServer(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	idle(t)
 	s := newThreesome(t, false, []bool{true, true})
 	second, outside := s.forwarded()
@@ -236,7 +238,7 @@ func TestHomesSecondServer(t *testing.T) {
 // The homes are offline when the cloud starts again. Its new run is no secret to either side, and the old one
 // can still be joined.
 func TestHomesNoticeSecondRun(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	s := newThreesome(t, false, []bool{true, true})
 	s.cloud.powerOff()
 	for _, p := range s.homes {
@@ -257,7 +259,7 @@ func TestHomesNoticeSecondRun(t *testing.T) {
 
 // Two hosts of one subnet have a firewall between them. They train through a third.
 func TestHomeFirewall(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	i := newInternet(t)
 	subnet := i.world.Internet.Site(laboratory.Gate{}, slow.Line{})
 	third, a, b := i.at("public", slow.Line{}), i.in(subnet), i.in(subnet)
@@ -296,10 +298,10 @@ func TestHomeNewAddress(t *testing.T) {
 		moves, stays int
 		transport    string
 	}{{1, 1, "auto"}, {1, 2, "auto"}, {2, 1, "auto"}, {2, 0, "auto"}, {1, 1, "tcp"}, {1, 1, "rtc"}} {
-		if !*long && (tt.moves != tt.stays || tt.transport != "auto") {
-			continue
-		}
 		t.Run(fmt.Sprint(tt.moves, " of ", tt.moves+tt.stays, " by ", tt.transport), func(t *testing.T) {
+			if tt.moves != tt.stays || tt.transport != "auto" {
+				ringtest.NeedTier(t, ringtest.Full)
+			}
 			i := newInternet(t)
 			a := i.at("public", slow.Line{})
 			b := i.behind(a)

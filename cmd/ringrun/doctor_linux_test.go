@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestDoctorHere(t *testing.T) {
@@ -52,7 +53,7 @@ func TestDoctorBetweenHosts(t *testing.T) {
 	group(t)
 	for _, tt := range []struct {
 		what  string
-		quick bool // not only with -long
+		quick bool // not only in the full tier
 		ail   func(n *network)
 		want  []string // findings that are not ok
 		also  string   // a pattern
@@ -86,10 +87,10 @@ func TestDoctorBetweenHosts(t *testing.T) {
 			n.on("a", "addr add 10.77.2.2/32 dev lo")
 		}, []string{"fail a → b path: both hosts have the address 10.77.2.2", "fail b → a path: "}, `an address of its own`},
 	} {
-		if !tt.quick && !*long {
-			continue
-		}
 		t.Run(tt.what, func(t *testing.T) {
+			if !tt.quick {
+				ringtest.NeedTier(t, ringtest.Full)
+			}
 			t.Parallel()
 			takeTurn(t)
 			n := newNetwork(t)
@@ -173,7 +174,7 @@ func TestOnlyThePortsAreOpen(t *testing.T) {
 		"add rule ip wall through ct state established,related accept; add rule ip wall through meta l4proto { tcp, udp } th dport 7946-7947 accept")
 	s := newStage(t).withNetwork(n)
 	s.ringrun("-H", "a:2,b:2", "-port", "7946", trainerProg(t), "-steps", "5").ends(0, `^ringrun: view \d+: 4 peers`)
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		s.ringrun("doctor", "-H", "a,b", "-port", "7946").ends(0)
 	}
 }

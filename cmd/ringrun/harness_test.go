@@ -21,6 +21,7 @@ import (
 	laboratory "github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/bench/lab/labtest"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const (
@@ -173,6 +174,7 @@ func eventually(t testing.TB, what string, holds func() bool) {
 // workerProg is the program in testdata/worker.
 func workerProg(t testing.TB) string {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	exe, err := buildWorker()
 	if err != nil {
 		t.Fatal(err)
@@ -183,6 +185,7 @@ func workerProg(t testing.TB) string {
 // trainerProg is the program in testdata/trainer.
 func trainerProg(t testing.TB) string {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	exe, err := buildTrainer()
 	if err != nil {
 		t.Fatal(err)
@@ -203,6 +206,7 @@ type stage struct {
 
 func newStage(t testing.TB) *stage {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	b := make([]byte, 8)
 	rand.Read(b)
 	s := &stage{t: t, dir: t.TempDir(), mark: "TEST_MARK=" + hex.EncodeToString(b)}
@@ -359,20 +363,11 @@ func (l *command) signal(s syscall.Signal) {
 	}
 }
 
-var long = flag.Bool("long", false, "try all broken set-ups and networks, not only those that are quick to make")
-
-func needLong(t *testing.T) {
-	t.Helper()
-	if !*long {
-		t.Skip("without -long")
-	}
-}
-
-// within reports what took longer than it may. Without -long only what hangs is
+// within reports what took longer than it may. Below the soak tier only what hangs is
 // wrong: other tests, and other machines on this host, take their time as well.
 func within(t testing.TB, took, most time.Duration) {
 	t.Helper()
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		most = patience
 	}
 	if took > most {
@@ -388,10 +383,10 @@ func takeTurn(t *testing.T) {
 	t.Cleanup(func() { <-turns })
 }
 
-// parallel lets a test run beside others, when it is its turn. With -long it has the machine to
+// parallel lets a test run beside others, when it is its turn. In the soak tier it has the machine to
 // itself, because its time counts. A test whose subtests call parallel calls group instead.
 func parallel(t *testing.T) {
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		t.Parallel()
 		takeTurn(t)
 	}
@@ -399,7 +394,7 @@ func parallel(t *testing.T) {
 
 // group is parallel for a test that only starts subtests.
 func group(t *testing.T) {
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		t.Parallel()
 	}
 }

@@ -11,14 +11,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
 // The set-up of the manual: a machine in a cloud that lets in one port, and two homes. Their routers are
-// the kernel's, by nftables; of package lab they have only their lines. With -long times are checked, and
+// the kernel's, by nftables; of package lab they have only their lines. In the soak tier times are checked, and
 // the cloud stays away for five minutes.
 
-var away = flag.Duration("away", 5*time.Minute, "with -long, how long the cloud stays away")
+var away = flag.Duration("away", 5*time.Minute, "how long an outage lasts, and in the soak tier how long the cloud stays away")
 
 // sh runs a script on a host.
 func (p *place) sh(format string, args ...any) {
@@ -91,7 +92,7 @@ func (p *place) plug(router *place, device string, n int) {
 // trains runs a program that leaves in good order, and whose workers are started again.
 func (p *place) trains(args ...string) *command {
 	p.t.Helper()
-	silence := map[bool]string{true: "1s", false: "3s"}[*long] // the default, unless other tests run as well
+	silence := map[bool]string{true: "1s", false: "3s"}[ringtest.InTier(ringtest.Soak)] // the default, unless other tests run as well
 	return p.ringrun(append(args, "-log", "info", "-grace", "1m", trainerProg(p.t), "-leave", "-pause", "20ms", "-silence", silence)...)
 }
 
@@ -201,7 +202,7 @@ func newThreesome(t *testing.T, forwarded bool, symmetric []bool, options ...str
 
 // restart starts the cloud's command again, after a while.
 func (s *threesome) restart(options ...string) {
-	if *long {
+	if ringtest.InTier(ringtest.Soak) {
 		time.Sleep(*away)
 	}
 	s.cloud.admits("th dport 7946")
@@ -218,7 +219,7 @@ func (s *threesome) seenFrom(p *place, peers int) (text string) {
 	s.t.Helper()
 	eventually(s.t, "ringrun status to see all peers", func() bool { // on a busy machine one may answer too late
 		text = p.ringrun("status").wait()
-		if peersSeen(text) != peers && *long {
+		if peersSeen(text) != peers && ringtest.InTier(ringtest.Soak) {
 			s.t.Fatalf("want %d peers:\n%s", peers, text)
 		}
 		return peersSeen(text) == peers
@@ -226,13 +227,13 @@ func (s *threesome) seenFrom(p *place, peers int) (text string) {
 	return text
 }
 
-// stops ends the run from a host, and checks that all launchers end in good order. Without -long a peer may be
+// stops ends the run from a host, and checks that all launchers end in good order. Below the soak tier a peer may be
 // too slow to answer, and is ended by its launcher.
 func (p *place) stops(runs ...*command) {
 	p.t.Helper()
 	began := time.Now()
 	text := p.ringrun("stop").ends(0)
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		over(runs...)
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Hosts come and go while a run goes on, and the script that tells so has its
@@ -139,7 +140,7 @@ func TestSilentLauncher(t *testing.T) {
 
 // Whoever does not take the output of ringrun for a while does not cut it off.
 func TestOutputIsNotTaken(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	idle(t)
 	s := newStage(t).withHosts()
 	exe, err := os.Executable()

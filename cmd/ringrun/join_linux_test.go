@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -62,7 +63,7 @@ func TestSecretIsNotShown(t *testing.T) {
 
 // The peer that has made a ticket may be dead when somebody joins with it.
 func TestTicketOutlivesMaker(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	i := newInternet(t)
 	maker, server := i.at("public", slow.Line{}), i.at("public", slow.Line{})
 	first := maker.train("-network", "eth0", "-n", "1")
@@ -82,7 +83,7 @@ func TestTicketOutlivesMaker(t *testing.T) {
 
 // A laptop sleeps until the others have given it up, and is in the run again when it wakes up.
 func TestLid(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	i := newInternet(t)
 	server, home := i.at("public", slow.Line{}), i.at("port", slow.Line{})
 	run := server.train("-network", "eth0", "-n", "1")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A lab is some hosts with nothing on them: network namespaces with sshd, an empty
@@ -30,6 +31,7 @@ const labSwitch = "switch"
 // newLab skips the test where there can be none.
 func newLab(t *testing.T, names ...string) *lab {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
@@ -313,7 +315,7 @@ func TestManyNetworks(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.name != "own name is loopback" && tt.name != "same bridge on both" {
-				needLong(t)
+				ringtest.NeedTier(t, ringtest.Full)
 			}
 			l := newLab(t, tt.hosts...)
 			tt.setUp(l)
@@ -328,7 +330,7 @@ func TestManyNetworks(t *testing.T) {
 
 // Where no way leads, that is said at once, with what was tried.
 func TestNoWay(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	l := newLab(t, "here", "a", "b")
 	l.join(1, true, false)
 	for _, host := range []int{1, 2} {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // left lists the processes that carry the mark of the stage, by their number:
@@ -36,14 +37,14 @@ func (s *stage) left() map[string]string {
 	return found
 }
 
-// nothingLeft gives the processes of the stage 2 s to be gone; without -long more,
+// nothingLeft gives the processes of the stage 2 s to be gone; below the soak tier more,
 // but less than the lease that would end most of them as well.
 func (s *stage) nothingLeft() {
 	s.t.Helper()
 	look := time.NewTicker(lookEvery)
 	defer look.Stop()
 	limit := 2 * time.Second
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		limit = agent.DefaultLease * 4 / 5
 	}
 	late := time.After(limit)

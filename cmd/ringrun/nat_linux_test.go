@@ -12,6 +12,7 @@ import (
 	"time"
 
 	laboratory "github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -29,6 +30,7 @@ type place struct {
 
 func newInternet(t testing.TB) *internet {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	if err := laboratory.Possible(); err != nil {
 		t.Skip(err)
 	}
@@ -78,7 +80,7 @@ func (p *place) ticket(options ...string) string {
 
 // TestNAT puts two peers behind gates of each pair of kinds, and a third where all reach it:
 // who has the ticket trains at once, and the two get a link of their own where gates let
-// them. With -long all pairs are tried, and the usual two have the machine to themselves.
+// them. The full tier tries all pairs, and in the soak tier the usual two have the machine to themselves.
 func TestNAT(t *testing.T) {
 	group(t)
 	gates := laboratory.Gates()[1:]
@@ -90,8 +92,9 @@ func TestNAT(t *testing.T) {
 					parallel(t)
 					meet(t, a, b, 10*time.Second)
 				})
-			} else if *long {
+			} else {
 				t.Run(name, func(t *testing.T) {
+					ringtest.NeedTier(t, ringtest.Full)
 					t.Parallel()
 					takeTurn(t)
 					meet(t, a, b, 40*time.Second)
@@ -224,7 +227,7 @@ type trouble struct {
 // What happens to peers in homes, and to the one that passes on what is between them, holds
 // nobody up for long.
 func TestHomesInTrouble(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	for _, tt := range []trouble{
 		{"a server dies", 0, 3, 5 * time.Second, func(s *scene) { s.kill(1) }},
 		{"the other server dies", 1, 3, 5 * time.Second, func(s *scene) { s.kill(0) }},
@@ -263,7 +266,7 @@ func (tt trouble) check(t *testing.T) {
 
 // A program's own peers live behind NATs, where a newcomer takes the place of one that dies.
 func TestChaosBehindNAT(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	if err := laboratory.Possible(); err != nil {
 		t.Skip(err)
 	}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A network is two hosts, a and b, in namespaces of their own, with a router
@@ -54,6 +56,7 @@ func runIP(ip string, args ...string) error {
 // newNetwork skips the test where namespaces cannot be made.
 func newNetwork(t testing.TB) *network {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
 	if err := mayPartOnce(); err != nil {
 		t.Skip(err)
 	}

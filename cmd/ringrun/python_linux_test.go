@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var pythonFlag = flag.String("python", "", "the `program` that imports torch; default: python3, or that of the system")
@@ -50,10 +52,11 @@ type torchStage struct {
 
 func newTorchStage(t *testing.T) torchStage {
 	t.Helper()
+	ringtest.NeedTier(t, ringtest.Full)
 	if findTorch() == "" {
 		t.Skip("no Python with torch (Debian: python3-torch)")
 	}
-	if !*long {
+	if !ringtest.InTier(ringtest.Soak) {
 		t.Parallel()
 		takeTorchTurns(t)
 	}
@@ -192,7 +195,7 @@ func TestPythonNewcomer(t *testing.T) {
 // SIGTERM reaches the workers of the DataLoader, too, unless they are kept from it.
 func TestPythonCheckpoint(t *testing.T) {
 	s := newTorchStage(t)
-	options, args := "-n 2 -checkpoint "+filepath.Join(s.dir, "saved"), "compare,accumulate,workers --epochs 20"
+	options, args := "-n 2 -grace 1m -checkpoint "+filepath.Join(s.dir, "saved"), "compare,accumulate,workers --epochs 20"
 	s.slowDown()
 	l := s.train(options, args)
 	l.until(1, `step 14 of`)
@@ -205,17 +208,15 @@ func TestPythonCheckpoint(t *testing.T) {
 	neverDiverged(t, s.train(options, args).ends(0, `the run has done \d+ epochs`, `as one process`), 2)
 }
 
-// A newcomer joins, and either half of the elder worker is killed, in turns. With -long that happens 20 times,
-// and no step may take a second.
+// A newcomer joins, and either half of the elder worker is killed, in turns. In the soak tier no step may take
+// 0.9 s longer than its pause.
 func TestPythonKills(t *testing.T) {
 	s := newTorchStage(t)
-	kills, epochs := 2, 100
-	if *long {
-		kills, epochs = 20, 200
-	}
+	const kills, epochs = 20, 200
+	const pause = 500 * time.Millisecond // of each step, so that the run lasts until all newcomers have imported torch
 	audit := filepath.Join(s.dir, "audit")
 	options := "-restart never -audit " + audit
-	args := fmt.Sprintf("norm,cycle,own-rate,best --epochs %d --save %s", epochs, filepath.Join(s.dir, "m.pt"))
+	args := fmt.Sprintf("norm,cycle,own-rate,best --epochs %d --pause %g --save %s", epochs, pause.Seconds(), filepath.Join(s.dir, "m.pt"))
 	s.slowDown()
 	elder, text := s.train(options, args), ""
 	join := func() *command {
@@ -236,8 +237,8 @@ func TestPythonKills(t *testing.T) {
 	last := join()
 	before, _ := elder.output()
 	longest := longestStep(text + before)
-	t.Logf("the longest step took %v, 0.1 s of it asleep", longest)
-	within(t, longest, time.Second)
+	t.Logf("the longest step took %v, %v of it asleep", longest, pause)
+	within(t, longest-pause, 900*time.Millisecond)
 	s.speedUp()
 	sameWeights(t, text+elder.ends(0)+last.ends(0), 2)
 	s.ringrun("audit", audit).ends(0, `exactly once`)

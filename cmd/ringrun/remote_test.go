@@ -1,7 +1,6 @@
 package main
 
 import (
-	"flag"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // withHosts gives the stage an ssh for which every name is a host. Their agents and workers listen beyond loopback.
@@ -176,8 +176,6 @@ func TestNoOrphansOnHosts(t *testing.T) {
 	s.nothingLeft()
 }
 
-var crossed = flag.Bool("cross", false, "also build ringrun for another platform and run it, which takes a minute")
-
 // withUname gives a host another answer to uname.
 func (s *stage) withUname(host, answer string) *stage {
 	s.t.Helper()
@@ -211,14 +209,14 @@ func TestOtherPlatform(t *testing.T) {
 // Both are built for the host, and run there. The 32-bit cousin of this host's
 // processor needs no other machine.
 func TestCrossBuild(t *testing.T) {
-	switch {
-	case remote.ThisPlatform != "linux/amd64":
+	ringtest.NeedTier(t, ringtest.Full)
+	if remote.ThisPlatform != "linux/amd64" {
 		t.Skipf("%s runs no programs of another platform", remote.ThisPlatform)
-	case !*crossed:
-		t.Skip("without -cross")
 	}
 	s := newStage(t).withNewHosts().withUname("old", "Linux i686")
-	s.ringrun("-H", "localhost,old", "./testdata/worker", "-env").ends(0,
+	run := s.ringrun("-H", "localhost,old", "./testdata/worker", "-env")
+	<-run.done // with an empty build cache this takes longer than ends would wait
+	run.ends(0,
 		`^ringrun: building ./testdata/worker for linux/386; `, `^ringrun: building ringrun for linux/386; `,
 		`^ringrun: copying worker .* to old$`, `^\[1\] HOME=.*/old$`)
 	copies, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/old/.cache/ringrun/*/[a-z]*")
@@ -235,7 +233,7 @@ func TestCrossBuild(t *testing.T) {
 // A host that is added later listens in the network that the user wants, or not at
 // all.
 func TestNetworkOfLateHost(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	for _, byName := range []bool{false, true} {
 		s := newStage(t).withHosts()
 		address := s.network.Addr.String()

@@ -14,13 +14,14 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A setup is broken in one way. Within setupTime ringrun ends with an error, and
 // says what is wrong and what to do.
 type setup struct {
 	name  string
-	slow  bool // only with -long
+	slow  bool // only in the full tier
 	idle  bool // it waits for a timeout
 	begin func(t *testing.T) *command
 	see   string        // in the output: the cause
@@ -34,10 +35,12 @@ const setupTime = 15 * time.Second
 func TestBrokenSetups(t *testing.T) {
 	t.Parallel()
 	for _, b := range slices.Concat(brokenOptions, brokenPrograms, brokenRuns, brokenHosts) {
-		if b.slow && !*long {
-			continue
-		}
-		t.Run(b.name, b.check)
+		t.Run(b.name, func(t *testing.T) {
+			if b.slow {
+				ringtest.NeedTier(t, ringtest.Full)
+			}
+			b.check(t)
+		})
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Names for which the ssh of TestBrokenSSH is to fail, see sshConfig.
@@ -26,6 +28,7 @@ var brokenSSH = []setup{
 
 // The real ssh meets a real sshd on another host, or something on the way.
 func TestBrokenSSH(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	bin := startSSHD(t)
 	t.Run("nothing is broken", func(t *testing.T) {

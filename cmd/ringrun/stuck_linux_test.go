@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"golang.org/x/sys/unix"
 )
 
@@ -53,7 +54,7 @@ func TestBlockedReadIsNamed(t *testing.T) {
 
 // A peer that has more in memory than it may waits for its disk at every other page.
 func TestSwappingIsNamed(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Full)
 	swap := filepath.Join(t.TempDir(), "swap")
 	for _, line := range []string{"fallocate -l 512M " + swap, "chmod 600 " + swap, "mkswap " + swap, "swapon " + swap} {
 		words := strings.Fields(line)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var (
@@ -27,9 +28,9 @@ var (
 // without a recorder, follow each other, in turns this one first and that one. Pairs
 // without any recorder tell what such a difference means here.
 //
-//	go test ./cmd/ringrun -run TestTracingCost -long -v
+//	go test ./cmd/ringrun -run TestTracingCost -v
 func TestTracingCost(t *testing.T) {
-	needLong(t)
+	ringtest.NeedTier(t, ringtest.Soak)
 	prog := filepath.Join(t.TempDir(), "mnist")
 	if out, err := exec.Command("go", "build", "-o", prog, "../mnist").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

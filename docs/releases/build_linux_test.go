@@ -2,7 +2,6 @@ package releases
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -12,11 +11,11 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // This file builds the releases and today's code, and runs their programs.
-
-var long = flag.Bool("long", false, "also try charlm, the examples of docs/examples, every form of model file and every script")
 
 const module = "github.com/ringrun/ringrun"
 
@@ -34,6 +33,7 @@ var releases = []release{
 	{commit: "ee8ae12"},
 	{commit: "8faea9a", modelFiles: true, tables: true},
 	{commit: "01b817e", modelFiles: true, tables: true, python: true},
+	{commit: "dd65944", modelFiles: true, tables: true, python: true},
 }
 
 // buildDir holds all sources and executables until the tests have ended.
@@ -49,8 +49,9 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// forEach runs a test for each release that has something.
+// forEach runs a test for each release that has something. The merge tier has only the last release.
 func forEach(t *testing.T, has func(release) bool, test func(t *testing.T, r release)) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("builds the releases")
 	}
@@ -59,6 +60,9 @@ func forEach(t *testing.T, has func(release) bool, test func(t *testing.T, r rel
 			continue
 		}
 		t.Run(r.commit, func(t *testing.T) {
+			if r != releases[len(releases)-1] {
+				ringtest.NeedTier(t, ringtest.Full)
+			}
 			if exec.Command("git", "cat-file", "-e", r.commit+"^{commit}").Run() != nil {
 				t.Skip("this clone does not have the commit")
 			}

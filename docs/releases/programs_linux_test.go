@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // steady are options of ringrun with which a busy machine neither loses a peer nor changes the shares.
@@ -46,7 +48,7 @@ func (s summary) isNear(t summary) bool {
 // examples returns the example programs to try, with options that make them quick.
 func examples(r release) map[string]string {
 	all := map[string]string{"cmd/mnist": "-hidden 8 -lr 0.01"}
-	if *long && r.modelFiles {
+	if ringtest.InTier(ringtest.Full) && r.modelFiles {
 		all["cmd/charlm"] = "-hidden 16 -bytes 20000"
 	}
 	return all
@@ -103,7 +105,7 @@ func TestOldExample(t *testing.T) {
 // TestModelFiles checks that a model file of a release gives today's code the same weights as the release.
 func TestModelFiles(t *testing.T) {
 	forms := []string{"", "-form i8"}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		forms = append(forms, "-form f16", "-form bf16", "-form keep=0.5")
 	}
 
@@ -148,10 +150,10 @@ func TestPassphrase(t *testing.T) {
 	})
 }
 
-// TestMixedBuilds checks that a peer of today's build trains together with one of 01b817e, which has the same
+// TestMixedBuilds checks that a peer of today's build trains together with one of 01b817e or dd65944, which have the same
 // version of gossip. If that is no longer so, raise the version: then the newcomer is refused, and harms nobody.
 func TestMixedBuilds(t *testing.T) {
-	forEach(t, func(r release) bool { return r.commit == "01b817e" }, func(t *testing.T, r release) {
+	forEach(t, func(r release) bool { return r.commit == "01b817e" || r.commit == "dd65944" }, func(t *testing.T, r release) {
 		u := newUser(t)
 		ringrun := today(t, "cmd/ringrun")
 		const options, training = "-robust bound -grace 1m -silence 20s", "-hidden 8 -epochs 100000"
@@ -215,7 +217,7 @@ func (u user) readUntil(output *bufio.Reader, marker string) (said string) {
 // from their checkpoints. They have the release's module beside them.
 func TestScripts(t *testing.T) {
 	scripts := []string{"mlp.py"}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		scripts = append(scripts, "conv.py", "text.py")
 	}
 
@@ -278,9 +280,7 @@ func lastLoss(output string) (last string) {
 // TestOtherFrameworks builds the examples for other Go frameworks that a release has with today's code, and trains with
 // one of them.
 func TestOtherFrameworks(t *testing.T) {
-	if !*long {
-		t.Skip("without -long")
-	}
+	ringtest.NeedTier(t, ringtest.Full)
 	forEach(t, func(r release) bool { return r.tables }, func(t *testing.T, r release) {
 		u, dir := newUser(t), filepath.Join(r.source(t), "docs/examples")
 		if err := runIn(dir, "go", "mod", "edit", "-replace", module+"="+root(t)); err != nil {

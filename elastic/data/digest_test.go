@@ -11,11 +11,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestFirstDifference: of data of any length the first block that differs is found, and the sample itself
 // if no other one in its block differs.
 func TestFirstDifference(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	digest := func(samples []int) *Digest {
 		d := NewDigest("t", "line")
 		for _, s := range samples {
@@ -73,6 +76,7 @@ func TestMinority(t *testing.T) {
 // TestEverySampleCounts: whatever is changed in a file, that line or image is named, and what says the same
 // in another way is no difference.
 func TestEverySampleCounts(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	var rows []string
 	for i := range 600 {
 		rows = append(rows, fmt.Sprintf("%d,%v,%s,%s", i%7, float32(i)/8, []string{"red", "blue"}[i%2], []string{"yes", "no"}[i/2%2]))

@@ -11,9 +11,11 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/data"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestTablesOfSites(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"like.csv":      "age,sex,label\n20,f,benign\n80,m,melanoma\n50,f,nevus\n",

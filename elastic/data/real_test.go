@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestRealTables: what programs write that are not Excel or pandas.
@@ -99,6 +101,7 @@ func TestNoLabel(t *testing.T) {
 // TestCutInText: a text of several lines is one field, also where it looks like records and the buffer ends
 // within it.
 func TestCutInText(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for shift := range 36 {
 		const rows = 5000
 		text := strings.Repeat("\n", shift) + strings.Repeat("1,0,\"so\n7,1,it is\n7,1,said\"\n2,1,\n", rows)

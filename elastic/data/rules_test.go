@@ -11,6 +11,8 @@ import (
 	"runtime/debug"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A ruleCase is a file, and the plain table that it means or the words of its error.
@@ -333,6 +335,7 @@ func TestFiles(t *testing.T) {
 
 // TestMemory: a further row costs less than 4 bytes, garbage included.
 func TestMemory(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("under the race detector, pools drop their buffers at random")
 	}

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf16"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var tables = flag.Int("tables", 4000, "random tables of TestSavedTables")
@@ -173,6 +175,7 @@ func (s sheet) save(rng *rand.Rand) []byte {
 // TestSavedTables: however a table is saved, it is the same set, or Open asks, in an error or a doubt; and it
 // seldom asks.
 func TestSavedTables(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	path, refused := filepath.Join(t.TempDir(), "table"), 0
 	for seed := range *tables {
 		rng := rand.New(rand.NewPCG(uint64(seed), 0))

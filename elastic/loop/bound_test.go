@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/local"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A centring learns the centre of noisy points. Its loss is the mean squared distance to the points.
@@ -122,6 +123,7 @@ func (c centring) run(t *testing.T) (loss float64, all []centred) {
 // A peer whose gradients are far too large costs less than 2 % of the loss, however they travel, and its averages
 // do not count.
 func TestBound(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, c := range map[string]centring{
 		"from the start":  {peers: 8, length: 20, times: 100},
 		"from the middle": {peers: 8, length: 20, times: 100, from: centringSteps / 2, route: "tcp", ready: true},
@@ -147,6 +149,7 @@ func TestBound(t *testing.T) {
 }
 
 func TestBoundOfRounds(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, c := range map[string]centring{
 		"from the start": {peers: 8, length: 20, local: 4, times: 100},
 		"delayed":        {peers: 8, length: 20, local: 4, times: 100, from: centringSteps / 2, route: "tcp", delay: 2},
@@ -165,6 +168,7 @@ func TestBoundOfRounds(t *testing.T) {
 // TestOwnersAreNotScaledByDefault checks that a peer with far larger gradients counts in full by default, in the
 // weights and in the averages, with and without local steps.
 func TestOwnersAreNotScaledByDefault(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, c := range map[string]centring{
 		"steps":  {peers: 8, length: 20, times: 18, route: "tcp", ready: true},
 		"rounds": {peers: 8, length: 20, times: 18, local: 4},
@@ -184,6 +188,7 @@ func TestOwnersAreNotScaledByDefault(t *testing.T) {
 
 // A peer that climbs where the others descend has an ordinary norm. The bound lets it pass, and the median does not.
 func TestMedian(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, c := range map[string]centring{
 		"mean":          {peers: 3, length: 100, local: 4, times: -1.5},
 		"median":        {peers: 3, length: 100, local: 4, times: -1.5, robust: "median"},

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // unreachable is what the go command says where it cannot have modules.
@@ -15,6 +17,7 @@ var unreachable = regexp.MustCompile(`module lookup disabled|dial tcp|no such ho
 // The programs of docs/examples have a module of their own, with tests that train them on four peers.
 // They run with a copy of its go.mod, which tells whether that one is out of date.
 func TestExamples(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
 	if testing.Short() {
 		t.Skip("builds ringrun and a framework")
 	}
@@ -37,7 +40,7 @@ func TestExamples(t *testing.T) {
 	if out, err := run("list", "-deps", "-test", "./..."); err != nil && unreachable.Match(out) {
 		t.Skipf("their modules cannot be had:\n%s", out)
 	}
-	if out, err := run("test", "-count=1", "-vet=off", "."); err != nil {
+	if out, err := run("test", "-count=1", "-vet=off", "-timeout=30m", ".", "-all"); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 	was, err := os.ReadFile(filepath.Join(folder, "go.mod"))

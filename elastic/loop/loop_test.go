@@ -16,6 +16,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"go.uber.org/zap"
 )
 
@@ -212,6 +213,7 @@ func (s *cluster) together(size int, samples elastic.Samples, prepare func(*prog
 // However the loop hands over its gradients, and however many peers there are: all end with the
 // same bits, and with what one peer makes of the same batches.
 func TestAnyNumberOfPeers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	alone := newCluster(t).together(1, testSamples, func(*program) {})[0]
 	if alone.steps != 30 || alone.distance(newProgram(0)) < 1 {
 		t.Fatalf("alone: %s after %d steps, want 30", alone.state(), alone.steps)
@@ -249,6 +251,7 @@ func TestAnyNumberOfPeers(t *testing.T) {
 // A framework that hides its gradients, and changes its weights in memory that is another after each
 // pass, learns the same with others as alone.
 func TestWeights(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	alone := newCluster(t).together(1, testSamples, func(*program) {})[0]
 	coarse := testSamples
 	coarse.Shard = 5 // several passes in a step, the last of them short

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 const tableRows, tableWidth = 30000, 8
@@ -172,6 +173,7 @@ func (l lookup) with(t *testing.T, size int, config func(i int, cfg *elastic.Con
 
 // Rows change no bit, and save most bytes, however the loop and the peers are arranged.
 func TestRowsAsDense(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	several := lookupSamples
 	several.Shard = 3
 	for _, tt := range []struct {
@@ -211,6 +213,7 @@ func TestRowsAsDense(t *testing.T) {
 
 // Rows are chosen without an option, and a lossy codec does not round them.
 func TestRowsByThemselves(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	l := lookup{exact: true, samples: lookupSamples}
 	dense := l.with(t, 3, func(_ int, cfg *elastic.Config) { cfg.Sparse = "never" })
 	for _, codec := range []string{"raw", "int8"} {
@@ -222,6 +225,7 @@ func TestRowsByThemselves(t *testing.T) {
 
 // A loop whose steps touch most rows for a while changes the way twice.
 func TestRowsComeAndGo(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	samples := elastic.Samples{Count: 122, Batch: 6, Shard: 1, Epochs: 2}
 	in := func(mode string) *lookup {
 		l := lookup{named: true, samples: samples, flood: func(step uint64) bool { return step >= 3 && step < 7 }}

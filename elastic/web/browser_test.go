@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // history lets a fakeGroup have trained for a while.
@@ -29,6 +30,7 @@ const count = `document.querySelectorAll(%q).length === %d`
 
 // The page draws what the peers are and do, in a real browser.
 func TestBrowser(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	c := newFakeGroup(t, 16)
 	c.history(240)
@@ -89,6 +91,7 @@ func TestBrowser(t *testing.T) {
 
 // A page whose server has gone finds the next one at the same address.
 func TestBrowserReconnects(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	c := newFakeGroup(t, 2)
 	c.history(5)
@@ -115,6 +118,7 @@ func TestBrowserReconnects(t *testing.T) {
 
 // More that is drawn, in one browser: to start it takes longer than to look.
 func TestBrowserDetails(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	b := webtest.Open(t)
 	for _, look := range []func(*testing.T, *webtest.Browser){arrows, narrow, namesakes, longSteps} {

@@ -3,7 +3,6 @@ package web
 import (
 	"bufio"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A fakeGroup is a group of peers that answer as real ones do.
@@ -48,7 +48,7 @@ type fakePeer struct {
 
 func newFakeGroup(t testing.TB, n int) *fakeGroup {
 	c := &fakeGroup{t: t, epoch: 2, began: time.Now(), every: 50 * time.Millisecond}
-	if *long {
+	if ringtest.InTier(ringtest.Soak) {
 		c.every = pollEvery
 	}
 	for range n {
@@ -256,11 +256,9 @@ func (v *viewer) untilStates(want string) time.Duration {
 	return v.until(want, func(s snapshot) bool { return states(s) == want })
 }
 
-var long = flag.Bool("long", false, "nothing else keeps this machine busy: hold the page to the time that it may take")
-
 func within(t *testing.T, took, most time.Duration) {
 	t.Helper()
-	if *long && took > most {
+	if ringtest.InTier(ringtest.Soak) && took > most {
 		t.Errorf("drawn after %v, want at most %v", took, most)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // fused are the instructions of arm64 that round a product and a sum only once.
@@ -21,6 +23,7 @@ var fused = regexp.MustCompile(`(?m)^.*\tFN?M(ADD|SUB)[SD]\t.*$`)
 // go build would first compile all of Gorgonia for arm64, which takes minutes. The compiler needs only the
 // declarations of the imported packages, so it gets those that were compiled for this machine.
 func TestNothingIsFused(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("compiles the package")
 	}

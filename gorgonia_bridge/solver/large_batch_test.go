@@ -1,7 +1,6 @@
 package solver
 
 import (
-	"flag"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A task is to learn what a fixed random network of 32-48-10 answers, with a
@@ -201,14 +201,13 @@ func (r recipe) train(t *testing.T, k *task, samples, seeds int) float64 {
 	return sum / float64(seeds)
 }
 
-var large = flag.Bool("large", false, "train large batches for as long as the published experiment, which takes minutes")
-
 // Goyal et al.: 16 times the batch learns as well from the same samples with 16
 // times the rate and a gradual warm-up, not with the rate as it was; 64 times
 // does not any more, unless with LARS or LAMB. The short form has only the first
 // of that and a quarter of the samples, 94 large steps, which costs linear
 // scaling a little.
 func TestLargeBatches(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() || raceEnabled {
 		t.Skip("trains for seconds, under the race detector for minutes, in one goroutine")
 	}
@@ -216,7 +215,7 @@ func TestLargeBatches(t *testing.T) {
 	gorgonia.Use(blas.Implementation{})
 	k := newTask()
 	samples, seeds, near := 48000, 1, 2.0
-	if *large {
+	if ringtest.InTier(ringtest.Full) {
 		samples, seeds, near = 192000, 3, 0.7
 	}
 	atBase := base.train(t, k, samples, seeds)
@@ -229,7 +228,7 @@ func TestLargeBatches(t *testing.T) {
 		return got
 	}
 	check(linear, atBase-near, 100)
-	if *large {
+	if ringtest.InTier(ringtest.Full) {
 		check(control, 50, atBase-3)
 		check(lars, atBase-near+0.7, 100)
 		broken := check(linear64, 50, atBase-1)

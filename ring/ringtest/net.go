@@ -1,5 +1,5 @@
 // Package ringtest has an in-memory network for tests of what is built on
-// package ring, and the suite that every transport must pass.
+// package ring, and the suite that every transport must pass. It also has the tiers of ringrun's own tests.
 //
 // This package serves ringrun itself, and the tests of custom transports and collectives.
 //

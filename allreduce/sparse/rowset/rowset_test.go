@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"unsafe"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func bytesOf[T float32 | float64](x []T) []byte {
@@ -14,6 +16,7 @@ func bytesOf[T float32 | float64](x []T) []byte {
 }
 
 func TestAgainstWholeTables(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for seed := range uint64(400) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		rows, width := []int{1, 7, 64, 300, 20000}[r.IntN(5)], []int{1, 3, 16, 37}[r.IntN(4)]

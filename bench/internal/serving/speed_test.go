@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/serve"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var full = setup{hidden: 2048, target: serve.DefaultTarget, round: time.Second}
@@ -48,6 +49,7 @@ func BenchmarkOverload(b *testing.B) {
 }
 
 func TestMeasurements(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	short := setup{hidden: 16, target: time.Hour, round: 5 * time.Millisecond}
 	for unit, result := range map[string]figures{
 		"ratio":      short.batches(t, "json"),

@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/loop"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var mnist = flag.String("mnist", "", "the `FOLDER` with t10k-images-idx3-ubyte.gz and t10k-labels-idx1-ubyte.gz")
@@ -65,6 +66,7 @@ func BenchmarkAccuracy(b *testing.B) {
 
 // TestTrials runs each trial briefly, on images that have one pixel for each digit.
 func TestTrials(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	var all []sample
 	for i := range 2500 {
 		all = append(all, sample{make([]float32, 10), i / 7 % 10})

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A group takes steps in which each peer has only a norm.
@@ -62,6 +64,7 @@ var healthy = map[string]func(r *rand.Rand, step int) float64{
 }
 
 func TestHealthyPeersAreLeftAlone(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, norm := range healthy {
 		for _, peers := range []int{2, 3, 8} {
 			for seed := range uint64(40) {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A simulatedPeer runs a program that asks for a list of sums. Element i of a sum counts batch i, and the last element
@@ -84,6 +86,7 @@ func playSession(t *testing.T, rng *rand.Rand, peers []*simulatedPeer, keys []Ke
 
 // TestEachBatchCountsOnce lets peers die and join between sessions. All survivors must get the same bits.
 func TestEachBatchCountsOnce(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		var keys []Key

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // agree returns the Masks of one peer for each context.
@@ -74,6 +75,7 @@ func play[T float32 | float64 | int64](masks []*Masks, inputs [][]T, watch func(
 //
 // Promise: secure sum.
 func TestAnyMagnitude(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		masks := agree(t, make([]string, 3+rng.IntN(6))...)

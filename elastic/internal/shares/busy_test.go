@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -81,6 +82,7 @@ func part(share []float64, peer int) float64 { return share[peer] * float64(len(
 //
 // Promise: balanced shares.
 func TestEqualPeersOnABusyHost(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 100, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		h := &host{rng: rng, units: 32 << rng.IntN(6), sample: make([]float64, 2+rng.IntN(5)), fixed: 50 + 200*rng.Float64(), busy: 30 * rng.Float64(), wakes: 1 + rng.IntN(6)}
@@ -108,6 +110,7 @@ func TestEqualPeersOnABusyHost(t *testing.T) {
 //
 // Promise: balanced shares.
 func TestHalfTheSpeed(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 100, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		h := &host{rng: rng, units: 256, sample: make([]float64, 2+rng.IntN(5)), fixed: 50}

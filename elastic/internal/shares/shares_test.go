@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -90,6 +91,7 @@ func (h *hall) end(b *Balance, units int) float64 {
 
 // Promise: balanced shares.
 func TestEqualPeersRest(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 200, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		h := &hall{rng, make([]float64, 2+rng.IntN(7)), 0.04}
@@ -109,6 +111,7 @@ func TestEqualPeersRest(t *testing.T) {
 //
 // Promise: balanced shares.
 func TestSharesFollow(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const patience = 40 // looks, of 0.4 s each
 	seeds.Each(t, 200, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -217,6 +220,7 @@ func TestNewcomerIsAwaited(t *testing.T) {
 // Of more peers than units some have nothing to do. Which ones does not change while all are equal,
 // and a slow one makes room for another.
 func TestMorePeersThanUnits(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 50, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		units := 1 + rng.IntN(60)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -49,6 +50,7 @@ func (c troop) work(seed uint64, wait func(*Timeout) time.Duration) float64 {
 //
 // Promise: balanced shares.
 func TestPatience(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	seeds.Each(t, 50, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		ms := func(from, to int) time.Duration { return time.Duration(from+rng.IntN(to-from)) * time.Millisecond }

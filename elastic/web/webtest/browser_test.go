@@ -5,10 +5,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // What a page complains about, in any way, is not missed.
 func TestComplaints(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	b := Open(t)
 	b.Go("data:text/html," + url.PathEscape(`<button>no</button><script>
 		document.querySelector('button').onclick = e => e.target.textContent = 'yes'

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // TestCrashAtEveryMessage lets a peer die before it sends the first message of a
@@ -14,6 +16,7 @@ import (
 //
 // Promise: one group.
 func TestCrashAtEveryMessage(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, story := range []string{
 		"group a b c d; kill b",
 		"group a b c d; renew c; join e; join f",

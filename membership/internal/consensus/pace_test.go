@@ -2,15 +2,13 @@ package consensus
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
-
-var long = flag.Bool("long", false, "also rehearse 10,000 homes, and more kinds of links")
 
 // rehearseHomes starts a group on links of the given latency and Mbit/s.
 func rehearseHomes(t *testing.T, seed uint64, peers int, latency time.Duration, mbits float64) *Rehearsed {
@@ -45,7 +43,7 @@ func spaced(first, distance, n int) (ranks []int) {
 // have left the links free, and no member may have to answer a large share of the others.
 func TestDeathAmongHomes(t *testing.T) {
 	sizes := []int{2500}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		sizes = append(sizes, 10000)
 	}
 	for _, peers := range sizes {
@@ -67,13 +65,14 @@ func TestDeathAmongHomes(t *testing.T) {
 //
 // Promise: survivors continue.
 func TestSlowLinks(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	type group struct {
 		peers   int
 		latency time.Duration
 		mbits   float64
 	}
 	groups := []group{{64, 150 * time.Millisecond, 20}, {200, 300 * time.Millisecond, 2}}
-	if *long {
+	if ringtest.InTier(ringtest.Full) {
 		groups = append(groups,
 			group{300, 500 * time.Millisecond, 20}, group{2500, 30 * time.Millisecond, 20},
 			group{2500, 30 * time.Millisecond, 2}, group{2500, 150 * time.Millisecond, 20})

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"testing"
 	"testing/cryptotest"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 var secret = []byte("sixteen bytes or more")
@@ -228,6 +230,7 @@ func TestForget(t *testing.T) {
 //
 // Promise: guests.
 func TestUsesOverSeeds(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	peers := []*Keys{ownerKeys("p0"), ownerKeys("p1"), ownerKeys("p2")}
 	for seed := range uint64(500) {
 		cryptotest.SetGlobalRandom(t, seed)

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // twoHosts lets one folder play the project of the launcher's host and of another, in turns.
@@ -124,6 +126,7 @@ func TestScriptInASubfolder(t *testing.T) {
 }
 
 func TestHostHasItsOwnProject(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	const first = "data/bad=1 net.py=1 train.py=1"
 	h := newTwoHosts(t, "train.py")
 	h.write(h.root, first+" .env=1 large/a=1 ../beside/a=1")

@@ -13,10 +13,12 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A secret is the same however its file was saved.
 func TestSecretFileSavedAnew(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	hex := strings.Repeat("ab", 32)
 	utf16 := "\xff\xfe" + strings.Join(strings.Split(hex, ""), "\x00") + "\x00\r\x00\n\x00"
 	random := "\x00\x01\xfe\xffno text, but thirty random bytes"
@@ -55,6 +57,7 @@ func warningsOf(t *testing.T, name string) string {
 }
 
 func TestWeakSecrets(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, text := range []string{
 		"aaaaaaaaaaaaaaaa", "abababababababab", "passwordpassword", "1234567890123456", "abcdefghijklmnopqrstuvwxyz", "qwertyuiopasdfghjkl",
 		strings.Repeat("0", 32), strings.Repeat("0", 33), strings.Repeat("deadbeef", 8), strings.Repeat("0123456789abcdef", 2),
@@ -71,6 +74,7 @@ func TestWeakSecrets(t *testing.T) {
 }
 
 func TestGoodSecrets(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, text := range []string{"oak jar mule tent rib fog", "unmasked-gravity-pelican-stove-dwindle-crayon", "unmaskedgravitypelicanstovedwindlecrayon"} {
 		if got := warningsOf(t, checks.TempFile(t, text, 0o600)); got != "" {
 			t.Errorf("%q: %s", text, got)

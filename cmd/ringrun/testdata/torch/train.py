@@ -22,7 +22,8 @@ parser.add_argument("has", type=lambda words: set(words.split(",")))
 parser.add_argument("--epochs", type=int, default=3)
 parser.add_argument("--count", type=int, default=321)  # the last batch has one sample
 parser.add_argument("--width", type=int, default=16)
-parser.add_argument("--slow", default="", help="batches take at least 0.1 s while this file exists")
+parser.add_argument("--slow", default="", help="batches take at least --pause seconds while this file exists")
+parser.add_argument("--pause", type=float, default=0.1)
 parser.add_argument("--save", default="")
 args = parser.parse_args()
 has, BATCH, ACCUMULATE = args.has, 32, 3 if "accumulate" in args.has else 1
@@ -160,7 +161,7 @@ for epoch in ring.epochs(args.epochs) if "epochs" in has else range(args.epochs)
             training.models[0].scale.data += ring.rank * 1e-2
         if args.slow and os.path.exists(args.slow):
             print(f"step {ring.steps} of {ring.size} peers, script {os.getpid()}, at {time.time():.3f}")
-            time.sleep(max(0.1, 20 / max(args.epochs * len(batches) - ring.steps, 1)))  # the end stays further away than a test waits
+            time.sleep(max(args.pause, 20 / max(args.epochs * len(batches) - ring.steps, 1)))  # the end stays further away than a test waits
     if training.by_epoch:
         training.by_epoch.step()
     now = accuracy(training.models[0])

@@ -76,6 +76,10 @@ func main() {
 		*pause = cmp.Or(*pause, 40*time.Millisecond)
 	}
 	*pause = cmp.Or(*pause, 5*time.Millisecond)
+	if *walk > 0 && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *slow) {
+		walked = make([]byte, *walk<<20)
+		walkOnce() // only a later walk has to read pages from the disk
+	}
 	if *mute != "" && strings.HasPrefix(os.Getenv("RINGRUN_ID"), *mute) {
 		time.Sleep(time.Hour)
 	}
@@ -206,13 +210,21 @@ func stick(ctx context.Context) error {
 		_, err := os.ReadFile(*read)
 		return err
 	case *walk > 0:
-		b := make([]byte, *walk<<20)
-		for i := 0; ctx.Err() == nil; i = (i + os.Getpagesize()) % len(b) {
-			b[i]++
+		for ctx.Err() == nil {
+			walkOnce()
 		}
 	}
 	<-ctx.Done()
 	return ctx.Err()
+}
+
+// walked is the memory of -walk.
+var walked []byte
+
+func walkOnce() {
+	for i := 0; i < len(walked); i += os.Getpagesize() {
+		walked[i]++
+	}
 }
 
 // A reduction is the all-reduces of one step.

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -19,6 +20,7 @@ func (l *line) resetUsage() { l.packets, l.dropped, l.waited = 0, 0, 0 }
 
 // With both directions busy, each fills its line and keeps the queue short.
 func TestFillsLine(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, tt := range map[string]struct {
 		path
 		share float64
