@@ -5,6 +5,9 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -12,12 +15,20 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 300
+    env:
+      TIER: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && 'full' || 'merge' }}
+      TEST_TOOLS: /var/cache/ringrun-ci
     # .ci/run installs Debian 12's packages as root, and its tests make network namespaces.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --shm-size 2g
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     steps:
+      - name: Make room for torch on the runner's disk
+        run: find /unused -mindepth 2 -delete
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the linters and the tests of earlier releases read the history
@@ -28,7 +39,12 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - uses: actions/cache@v4
+        if: env.TIER == 'merge' # the full tier also proves that everything can still be installed
+        with:
+          path: ${{ env.TEST_TOOLS }}
+          key: tools-${{ hashFiles('.ci/install.sh', '.ci/requirements.txt') }}
+      - run: .ci/run "$TIER"
 
   release:
     runs-on: ubuntu-24.04

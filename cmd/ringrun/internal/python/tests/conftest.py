@@ -1,6 +1,12 @@
+import os
+
+import preloaded
 import pytest
 from harness import Script
 from usual import write
+
+# uv installs no bytecode. With this variable, every script would then compile all of torch again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 
 def pytest_addoption(parser):
@@ -8,13 +14,22 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "long: runs only with --long")
+    config.addinivalue_line("markers", "long: belongs to the full tier, which --long or TEST_TIER selects")
+    config.addinivalue_line("markers", "cold: its scripts start in a new interpreter; see the package preloaded")
+    config.addinivalue_line("markers", "versions: is in the short set, which other versions of torch and Python run")
 
 
 def pytest_collection_modifyitems(config, items):
-    if not config.getoption("--long"):
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
+    if config.getoption("--long") or os.environ.get("TEST_TIER") in ("full", "soak"):
+        return
+    for item in items:
+        if item.get_closest_marker("long"):
+            item.add_marker(pytest.mark.skip(reason="belongs to the full tier"), append=False)
+
+
+@pytest.fixture(autouse=True)
+def choose_python(request, monkeypatch):
+    monkeypatch.setattr(preloaded, "is_wanted", request.node.get_closest_marker("cold") is None)
 
 
 @pytest.fixture

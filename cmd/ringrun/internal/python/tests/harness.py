@@ -14,6 +14,7 @@ import textwrap
 from pathlib import Path
 
 import plain
+import preloaded
 import torch
 
 TESTS = Path(__file__).parent
@@ -73,6 +74,7 @@ class Script:
             torch.set_default_dtype(getattr(torch, self.env.get("DTYPE", "float64")))
             runpy.run_path(str(self.path), run_name="__main__")
 
+        torch.optim.SGD([torch.zeros(1)], lr=1)  # the first optimizer imports much more of torch
         process = multiprocessing.get_context("fork").Process(target=run)
         process.start()
         process.join()
@@ -89,7 +91,7 @@ class Script:
         if fault:
             env["FAULT"] = f"{fault} {peers}"
 
-        command = [sys.executable, *(program or [str(self.path)]), *args]
+        command = [preloaded.python(), *(program or [str(self.path)]), *args]
         if peers:
             command = [launcher(), "-n", str(peers), "-silence", "60s", "-grace", "60s", *options.split(), *command]
         return subprocess.Popen(command, cwd=self.work, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)

@@ -11,6 +11,7 @@ import textwrap
 import threading
 from pathlib import Path
 
+import preloaded
 import torch
 from harness import HANG_TIME, TESTS, launcher
 
@@ -29,7 +30,7 @@ class Launch:
 
         env = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
         env.update(HOME=_home.name, OMP_NUM_THREADS="1", HF_HUB_OFFLINE="1", GLOO_SOCKET_IFNAME="lo", PYTHONHASHSEED="0")
-        env["PATH"] = os.path.dirname(sys.executable) + os.pathsep + env["PATH"]
+        env["PATH"] = os.path.dirname(preloaded.python()) + os.pathsep + env["PATH"]
         self.process = subprocess.Popen(
             list(map(str, command)),
             cwd=folder,

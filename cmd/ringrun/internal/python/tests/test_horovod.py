@@ -24,6 +24,7 @@ def horovod(folder, ranks, *command):
 
 
 @pytest.mark.parametrize("options", ["-np 2 -H localhost:2 --gloo", pytest.param("-np 3 -transport tcp", marks=long)])
+@pytest.mark.versions
 def test_horovod_calls(tmp_path, options):
     ringrun(tmp_path, options, UNCHANGED / "horovod_calls.py").ends().until("join is right")
 

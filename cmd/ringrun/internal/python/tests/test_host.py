@@ -30,6 +30,7 @@ def reasons(outcome):
 
 
 @pytest.mark.parametrize("dtype", ["float32", pytest.param("float64", marks=long)])
+@pytest.mark.versions
 def test_bits_of_torch(usual, dtype):
     fused = "fused=True" if torch.__version__ >= "2.4" else "foreach=True"
     changes = {

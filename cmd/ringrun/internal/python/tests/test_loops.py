@@ -6,7 +6,7 @@ import pytest
 import torch
 from harness import assert_refused, assert_same
 
-pytestmark = pytest.mark.long
+long = pytest.mark.long
 
 CODEBOOK = """
     class Codebook(nn.Module):
@@ -124,6 +124,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("name", RIGHT)
+@long
 def test_as_one_process(usual, name):
     train = usual(**RIGHT[name])
     want = train.one_process()
@@ -219,6 +220,7 @@ CHUNKS = {
 
 
 @pytest.mark.parametrize("name", CHUNKS)
+@long
 def test_several_batches_at_once(usual, name):
     train = usual(loop=CHUNKS[name])
     want = train.one_process()
@@ -230,6 +232,7 @@ def test_several_batches_at_once(usual, name):
         assert_same(outcome, want)
 
 
+@long
 def test_death_in_a_loop_that_cannot_repeat_a_batch(usual):
     train = usual(batches="for i, (x, y) in zip(range(7), loader):  # culprit")
     want = train.one_process()
@@ -241,6 +244,7 @@ def test_death_in_a_loop_that_cannot_repeat_a_batch(usual):
     assert_same(train.run(options=strict), want)
 
 
+@long
 def test_observers_of_quantization(usual):
     train = usual(
         before="""
@@ -253,17 +257,25 @@ def test_observers_of_quantization(usual):
     assert_same(train.survive("kill 8"), want, 1e-4)
 
 
+# On a machine without a GPU, torch.compile of torch 2.16 for CUDA pretends to have some. If autograd is first used after
+# that, it starts threads for them, which sometimes abort the process, also without ringrun.
+START_AUTOGRAD = "(lambda x: torch.autograd.grad(x + 1, x))(torch.ones(1, requires_grad=True))"
+
+
 @pytest.mark.skipif(not hasattr(torch, "compile"), reason="needs torch 2")
 @pytest.mark.parametrize("where", ["before", "setup"])
+@long
 def test_compiled_model(usual, where):
-    train = usual(**{where: 'model = torch.compile(model, backend="aot_eager")'})
+    train = usual(**{where: START_AUTOGRAD + '; model = torch.compile(model, backend="aot_eager")'})
     want = train.one_process()
     assert_same(train.survive("kill 8"), want)
 
 
 @pytest.mark.skipif(not hasattr(torch, "compile"), reason="needs torch 2")
+@long
 def test_compiled_step(usual):
     train = usual(
+        before=START_AUTOGRAD,
         setup="""
             @torch.compile(backend="aot_eager")
             def step(x, y):
@@ -280,6 +292,7 @@ def test_compiled_step(usual):
 
 @pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")
 @pytest.mark.parametrize("fault", ["", "stop 9"])
+@long
 def test_trainer_with_accumulation(usual, fault):
     train = usual(
         loop="""

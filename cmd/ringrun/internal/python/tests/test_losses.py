@@ -8,6 +8,8 @@ from ringrun import losses
 from ringrun.mixing import MixingWatch
 from ringrun.terms import terms_of
 
+pytestmark = pytest.mark.versions
+
 GENERATOR = torch.Generator().manual_seed(0)
 X = torch.randn(24, 5, dtype=torch.float64, generator=GENERATOR)
 Y = X[:, :3].argmax(1)

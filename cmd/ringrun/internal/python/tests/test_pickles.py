@@ -16,6 +16,8 @@ import torch
 from ringrun import Error
 from ringrun.ranks.pickles import GuestUnpickler
 
+pytestmark = pytest.mark.versions
+
 DATA = [
     {"a": [1, 2.5, None, "é", b"x", 1j], (1, 2): {3}, 4: range(3)},
     [argparse.Namespace(rate=0.1), pathlib.Path("a/b"), collections.Counter("aab"), collections.defaultdict(list, a=[1])],

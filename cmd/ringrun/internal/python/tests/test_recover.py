@@ -4,6 +4,7 @@ import re
 import sys
 
 import pytest
+import torch
 from harness import TESTS, launcher
 from launching import UNCHANGED, Launch, differences, ringrun, write_script
 
@@ -182,3 +183,18 @@ def test_what_falls_back_to_a_restart(tmp_path, before, why):
     run = ringrun(tmp_path, "-n 2 -recover", write_script(tmp_path, body)).ends()
     run.until(f"rank 1 cannot be recovered: .*{why}")
     run.until("restart 1 of 3")
+
+
+@long
+@pytest.mark.skipif(not hasattr(torch, "compile"), reason="needs torch 2")
+def test_a_compiled_model(tmp_path):
+    body = """
+        model = torch.compile(torch.nn.Linear(4, 4), backend="aot_eager")
+        for step in range(6):
+            model(torch.ones(4)).sum().backward()
+            torch.save(step, f"step-{rank}.pt")  # renews the spare
+            dist.barrier()
+            if step == 3:
+                os.kill(os.getpid(), 9)
+    """
+    ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")

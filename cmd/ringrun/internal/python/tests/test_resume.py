@@ -16,6 +16,7 @@ CHECKPOINT = "-checkpoint saved -checkpoint-every 1h"
 
 # Step 14 has the short batch of an epoch, for which the resumed run checks its loss by another division.
 @pytest.mark.parametrize("fault", ["raise 13", pytest.param("stop 10", marks=long)])
+@pytest.mark.versions
 def test_dropout_and_augmentation_continue_bit_for_bit(usual, fault):
     train = usual(
         model="model = nn.Sequential(nn.Linear(6, 8), nn.Dropout(), nn.Linear(8, 3))",

@@ -29,7 +29,7 @@ def text_of(name):
 def trials():
     for name, (always, _) in SCRIPTS.items():
         for fault in dict.fromkeys([*FAULTS, always or ""]):
-            yield pytest.param(name, fault, marks=() if fault == always else pytest.mark.long)
+            yield pytest.param(name, fault, marks=pytest.mark.versions if fault == always else pytest.mark.long)
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -68,3 +68,10 @@ def test_resuming_by_its_own_code_alone(script):
 def test_generated(tmp_path, seed):
     verdict, description, output = soak.trial(seed, tmp_path)
     assert verdict == soak.RIGHT, f"{description}\n{output}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [42, 449])
+def test_generated_loops_that_cannot_repeat_a_batch(tmp_path, seed):
+    verdict, description, output = soak.trial(seed, tmp_path)
+    assert verdict == soak.TOLD and "cannot repeat" in output, f"{description}\n{output}"

@@ -8,6 +8,8 @@ import torch
 
 from ringrun.serial import dumps, loads
 
+pytestmark = pytest.mark.versions
+
 
 @pytest.mark.parametrize(
     "value",

@@ -16,6 +16,7 @@ TORCHRUN = """RANK WORLD_SIZE LOCAL_RANK LOCAL_WORLD_SIZE GROUP_RANK GROUP_WORLD
 MASTER_ADDR MASTER_PORT TORCHELASTIC_RUN_ID TORCHELASTIC_RESTART_COUNT TORCHELASTIC_MAX_RESTARTS""".split()
 
 
+@pytest.mark.cold
 def test_join_returns_with_the_run(usual):
     train = usual(
         before="""
@@ -92,6 +93,7 @@ def test_augmentation_is_allowed(usual, noise):
 
 
 @pytest.mark.parametrize("imports", ["", pytest.param("import ringrun", marks=long)])
+@pytest.mark.cold
 def test_never_joins(script, imports):
     train = script(f"""
         import torch

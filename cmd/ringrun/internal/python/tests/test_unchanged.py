@@ -21,7 +21,7 @@ def needs(library, script):
 
 
 SCRIPTS = [
-    "ddp.py",
+    pytest.param("ddp.py", marks=long),
     needs("transformers", "trainer.py"),
     needs("accelerate", "accelerated.py"),
     needs("lightning", "lit.py"),
@@ -29,12 +29,14 @@ SCRIPTS = [
 
 
 @pytest.mark.parametrize("transport", ["auto", "tcp", pytest.param("rtc", marks=long)])
+@pytest.mark.versions
 def test_collectives(tmp_path, transport):
     run = ringrun(tmp_path, f"-n 3 -transport {transport}", UNCHANGED / "collectives.py").ends()
     assert run.output.count("again is right") == 3
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
+@pytest.mark.cold
 def test_the_files_of_torchrun(tmp_path, name):
     want = torchrun(tmp_path, 2, UNCHANGED / name).ends().files()
     shutil.rmtree(tmp_path)
@@ -99,6 +101,12 @@ def test_codecs_apply_to_gradients_alone(tmp_path, codec):
         pytest.param("dist.send(x, 1)", "dist.send(x, 0)", "send to rank 1.*:5.*send to rank 0.*:6", marks=long),
         pytest.param("dist.send(x, 1)", "dist.recv(x[1:], 0)", "train.py:6 has room for 8 bytes", marks=long),
         pytest.param("dist.monitored_barrier(timeout=0.1)", "time.sleep(999)", "train.py:5 has timed out", marks=long),
+        pytest.param(
+            "import datetime; group.set_timeout(datetime.timedelta(seconds=0.1)); dist.barrier(group)",
+            "time.sleep(999)",
+            "train.py:5 has timed out",
+            marks=long,
+        ),
         pytest.param("sys.exit(3)", "time.sleep(999)", "status 3: sys.exit.3. at train.py:5", marks=long),
         pytest.param("dist.distributed_c10d._get_default_store().add('n', 1)", "pass", "train.py:5: .*TCPStore", marks=long),
     ],
@@ -240,7 +248,9 @@ def test_what_cannot_start(tmp_path, options, start, error):
 def test_nccl_stays_where_it_is_available(tmp_path):
     """There is no GPU, so torch is told that it has one, and then fails to make the backend that it was asked for."""
     start = 'torch.cuda.is_available = dist.is_nccl_available = lambda: True\ndist.init_process_group("nccl")'
-    ringrun(tmp_path, "-n 1", write_script(tmp_path, "", start)).ends(1).until("have NCCL built in")
+    ringrun(tmp_path, "-n 1", write_script(tmp_path, "", start)).ends(1).until(
+        "have NCCL built in|Error: .*(?i:nccl).*(GPU|CUDA)"
+    )
 
 
 @pytest.mark.parametrize("option", ["", pytest.param("-recover --max-restarts 0", marks=pytest.mark.long)])

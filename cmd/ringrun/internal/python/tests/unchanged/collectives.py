@@ -87,6 +87,11 @@ def copies():
         dist.scatter(x, parts and parts[::-1], 1)
         equal(x, want[2 - RANK])
 
+        if hasattr(dist, "gather_single"):
+            gathered = torch.empty(3, count) if RANK == 1 else None
+            dist.gather_single(want[RANK], gathered, 1)
+            equal(gathered, torch.stack(want) if RANK == 1 else None)
+
         dist.reduce_scatter(x, want)
         equal(x, 3 * want[RANK])
         dist.reduce_scatter_tensor(x, whole + RANK, Op.MAX)

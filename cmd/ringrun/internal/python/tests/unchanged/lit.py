@@ -12,6 +12,9 @@ from torch.utils.data import DataLoader, TensorDataset
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)
+parser.add_argument("--workers", type=int, default=1)
+parser.add_argument("--resume", action="store_true")
+options = parser.parse_args()
 
 
 class Classifier(lightning.LightningModule):
@@ -21,6 +24,9 @@ class Classifier(lightning.LightningModule):
 
     def on_fit_start(self):
         print(f"rank {self.global_rank} is process {os.getpid()}")
+
+    def on_train_epoch_start(self):
+        torch.manual_seed(self.current_epoch)  # Lightning's checkpoints do not hold the random numbers for dropout
 
     def training_step(self, batch):
         loss = nn.functional.cross_entropy(self.layers(batch[0]), batch[1])
@@ -45,10 +51,12 @@ trainer = lightning.Trainer(
     accelerator="cpu",
     devices=int(os.environ["LOCAL_WORLD_SIZE"]),
     strategy="ddp",
-    max_epochs=parser.parse_args().epochs,
+    max_epochs=options.epochs,
     logger=CSVLogger("logs"),
     log_every_n_steps=10,
     callbacks=[ModelCheckpoint(monitor="error", save_top_k=2, save_last=True)],
 )
-trainer.fit(model, loader(1920, shuffle=True, num_workers=1, persistent_workers=True), loader(192))
+checkpoint = "logs/lightning_logs/version_0/checkpoints/last.ckpt" if options.resume else None
+training = loader(1920, shuffle=True, num_workers=options.workers, persistent_workers=options.workers > 0)
+trainer.fit(model, training, loader(192), ckpt_path=checkpoint)
 torch.save(model.state_dict(), f"model-{trainer.global_rank}.pt")

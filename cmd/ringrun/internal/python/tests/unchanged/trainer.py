@@ -8,10 +8,13 @@ from transformers import BertConfig, BertForSequenceClassification, Trainer, Tra
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)
+parser.add_argument("--resume", action="store_true")
+options = parser.parse_args()
+
 arguments = TrainingArguments(
     "out",
     use_cpu=True,
-    num_train_epochs=parser.parse_args().epochs,
+    num_train_epochs=options.epochs,
     per_device_train_batch_size=4,
     gradient_accumulation_steps=2,
     learning_rate=1e-3,
@@ -35,6 +38,6 @@ def collate(batch):
 
 config = BertConfig(vocab_size=20, hidden_size=32, num_hidden_layers=2, num_attention_heads=2, intermediate_size=64)
 trainer = Trainer(BertForSequenceClassification(config), arguments, collate, texts[:240], texts[240:])
-trainer.train()
+trainer.train(resume_from_checkpoint=options.resume)
 trainer.save_model()
 torch.save(trainer.model.state_dict(), f"model-{arguments.process_index}.pt")

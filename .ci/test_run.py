@@ -1,0 +1,88 @@
+""".ci/run fails, and says why, if a download, a linter or a test fails, or a test lacks what it needs."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Returns a function that runs a copy of .ci/run in a module with one Go test, with some shell functions replaced."""
+
+    def run(arguments, functions="", go_test="t.Log()"):
+        shutil.copytree(Path(__file__).parent, tmp_path / ".ci", dirs_exist_ok=True)
+        with open(tmp_path / ".ci" / "stages.sh", "a") as stages:
+            print("stage_install() { :; }; sleep() { :; }", functions, sep="\n", file=stages)
+        (tmp_path / "go.mod").write_text("module example\n")
+        (tmp_path / "a_test.go").write_text(f'package a\n\nimport "testing"\n\nfunc TestA(t *testing.T) {{ {go_test} }}\n')
+
+        env = {**os.environ, "TEST_TOOLS": str(tmp_path / "tools"), "TMPDIR": str(tmp_path / ".ci")}
+        command = [tmp_path / ".ci" / "run", *arguments.split()]
+        done = subprocess.run(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600)
+        return done.returncode, done.stdout
+
+    return run
+
+
+def write_program(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+@pytest.mark.parametrize(
+    "go_test, status, message",
+    [
+        ("t.Log()", 0, "ok  \texample"),
+        ('t.Skip("belongs to the full tier")', 0, "example (belongs to the full tier): TestA"),
+        ('t.Skip("no torch")', 1, "TestA skips for a reason not in .ci/skips.txt: no torch"),
+        ('t.Error("a wrong sum")', 1, "a wrong sum"),
+        ('go panic("a crash"); select {}', 1, "panic: a crash"),
+        ("typo()", 1, "undefined: typo"),
+    ],
+)
+def test_go_results(run, go_test, status, message):
+    got, output = run("merge go", go_test=go_test)
+    assert got == status and message in output, output
+
+
+def test_a_missing_python_library(run, tmp_path):
+    (tmp_path / "test_a.py").write_text("import pytest\ndef test_a(): pytest.importorskip('absent')")
+    status, output = run("merge python", f"go() {{ :; }}; stage_python() {{ py_test {sys.executable} -n 0 test_a.py; }}")
+    assert status == 1 and "test_a skips for a reason not in .ci/skips.txt: could not import 'absent'" in output, output
+
+
+@pytest.mark.parametrize(
+    "staticcheck, message",
+    [
+        ("kill -9 $$", "staticcheck has failed with status 137"),
+        ("exit 1", "staticcheck has failed with status 1"),
+        ("echo a_test.go:1:1: unused", "staticcheck has the findings"),
+    ],
+)
+def test_staticcheck_fails(run, tmp_path, staticcheck, message):
+    write_program(tmp_path / "tools" / "staticcheck" / "staticcheck", staticcheck)
+    status, output = run("", "added_since() { echo a_test.go; }")
+    assert status == 1 and message in output and "== go" not in output, output
+
+
+def test_torch_cannot_be_installed(run, tmp_path):
+    write_program(tmp_path / "tools" / "uv" / "bin" / "uv", "mkdir tools/torch || { echo no such version; exit 1; }")
+    status, output = run("full", "stage_install() { keep torch torch_environment python3 pins torch; }")
+
+    assert status == 1 and "cannot install torch" in output and "== lint" not in output, output
+    assert output.count("no such version") == 3
+    assert not (tmp_path / "tools" / "torch" / "recipe").exists()
+
+
+def test_a_download_is_retried_and_kept(run, tmp_path):
+    write_program(tmp_path / "fetch", 'echo $2 >>calls; [ $(wc -l <calls) != 1 ] && mkdir -p "$1"')
+    functions = 'stage_readme() { :; }; fetch() { download it ./fetch "$@"; }; stage_install() { keep it fetch VERSION; }'
+    for version in ("1", "1", "2"):
+        status, output = run("merge readme", functions.replace("VERSION", version))
+        assert status == 0, output
+    assert (tmp_path / "calls").read_text().split() == ["1", "1", "2"]

@@ -1,0 +1,62 @@
+"""Lets the server run a script, passes signals on to it, and ends as it does: client.py SOCKET SCRIPT [ARGUMENT...]"""
+
+import array
+import contextlib
+import marshal
+import os
+import signal
+import socket
+import sys
+
+
+def inherited_descriptors():
+    found = []
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with contextlib.suppress(OSError):  # that of the listing is closed by now
+            if os.get_inheritable(descriptor):
+                found.append(descriptor)
+    return found
+
+
+def forward_signals(pid):
+    def forward(number, _):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, forward)
+
+
+def end_with(status):
+    if not os.WIFSIGNALED(status):
+        os._exit(os.WEXITSTATUS(status))
+
+    number = os.WTERMSIG(status)
+    if number != signal.SIGKILL:
+        signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+
+
+def main():
+    address, *arguments = sys.argv[1:]
+
+    # Options need the real interpreter, and so does -recover, which rearranges the launcher's children.
+    if not arguments[0].endswith(".py") or "RINGRUN_RECOVER" in os.environ:
+        os.execv(sys.executable, [sys.executable, *arguments])
+
+    descriptors = inherited_descriptors()
+    server = socket.socket(socket.AF_UNIX)
+    server.connect(address)
+    server.sendmsg([b"!"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))])
+    server.sendall(marshal.dumps((arguments, dict(os.environ), os.getcwd(), descriptors)))
+    for descriptor in descriptors:
+        if descriptor != sys.stderr.fileno():
+            os.close(descriptor)
+
+    answers = server.makefile()
+    forward_signals(int(answers.readline()))
+    end_with(int(answers.readline()))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,124 @@
+"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENING_DESCRIPTOR"""
+
+import array
+import builtins
+import contextlib
+import fcntl
+import gc
+import importlib.util
+import marshal
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+import types
+
+import numpy
+import torch
+
+MAX_DESCRIPTORS = 64
+
+
+def preload():
+    # Torch 2 imports its compiler for the first optimizer. Triton is for GPUs, and would report frozen objects as leaks.
+    sys.modules["triton"] = None
+    torch.optim.SGD([torch.zeros(1)], lr=1)
+    del sys.modules["triton"]
+
+    # Otherwise each fork would copy all these objects when it collects garbage.
+    gc.collect()
+    gc.freeze()
+
+
+def accept(listener):
+    """Returns once for each client, in a new process."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
+        client, _ = listener.accept()
+        if os.fork() == 0:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            listener.close()
+            return client
+        client.close()
+    os._exit(0)
+
+
+def supervise(client, pid):
+    """Reports the script's exit status, and kills its process group when the client is gone. It does not return."""
+
+    def report():
+        with contextlib.suppress(OSError):
+            client.sendall(b"%d\n" % pid)
+            client.sendall(b"%d\n" % os.waitpid(pid, 0)[1])
+
+    threading.Thread(target=report).start()
+    with contextlib.suppress(OSError):
+        client.recv(1)
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
+    os._exit(0)
+
+
+def take_over(client):
+    """Gives this process the open files, folder, variables and arguments of the client."""
+    _, [(_, _, rights)], _, _ = client.recvmsg(1, socket.CMSG_SPACE(4 * MAX_DESCRIPTORS))
+    received = array.array("i", rights)
+    with client.makefile("rb") as request:
+        arguments, variables, folder, descriptors = marshal.load(request)
+
+    pid = os.fork()
+    os.setpgid(pid, pid)
+    if pid:
+        for descriptor in received:
+            os.close(descriptor)
+        supervise(client, pid)
+    client.close()
+
+    # A received descriptor may have the number that another one needs.
+    moved = [fcntl.fcntl(each, fcntl.F_DUPFD, max(descriptors) + 1) for each in received]
+    for descriptor in received:
+        os.close(descriptor)
+    for source, target in zip(moved, descriptors):
+        os.dup2(source, target)
+        os.close(source)
+
+    os.chdir(folder)
+    os.environ.clear()
+    os.environ.update(variables)
+    sys.argv = arguments
+    sys.orig_argv = [sys.executable, *arguments]
+
+
+def start_as_python_does():
+    torch.default_generator.seed()
+    numpy.random.seed()
+
+    sys.path[:1] = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    sys.modules.pop("sitecustomize", None)
+    if importlib.util.find_spec("sitecustomize"):
+        importlib.import_module("sitecustomize")
+    sys.path.insert(0, os.path.dirname(os.path.realpath(sys.argv[0])))
+
+    # The launcher's sitecustomize wraps this function, usually before torch.distributed imports it.
+    torch.distributed.init_process_group = torch.distributed.distributed_c10d.init_process_group
+
+
+def run_script():
+    script = types.ModuleType("__main__")
+    script.__file__ = os.path.abspath(sys.argv[0])
+    script.__builtins__ = builtins
+    sys.modules["__main__"] = script
+
+    with open(script.__file__, "rb") as source:
+        code = compile(source.read(), script.__file__, "exec")
+    exec(code, vars(script))
+
+
+if __name__ == "__main__":
+    preload()
+    print("ready")
+    take_over(accept(socket.socket(fileno=int(sys.argv[1]))))
+    start_as_python_does()
+    run_script()
