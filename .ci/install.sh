@@ -12,7 +12,7 @@ merge_packages=(
 	gcc libc6-dev # the race detector
 	chromium      # the page of ringrun ui
 	iproute2 nftables openssh-server procps
-	python3-torch libopenblas0-pthread python3-pytest python3-pytest-xdist python3-venv
+	python3-torch libopenblas0-pthread python3-venv
 	openmpi-bin
 )
 full_packages=(
@@ -93,9 +93,10 @@ from_go() {
 	GOBIN=$1 GOGC=400 download "$2" go install "$2"
 }
 
+# with_pip FOLDER REQUIREMENT... makes an environment that also sees Debian's libraries.
 with_pip() {
-	$debian_python -m venv "$1"
-	download "$2" "$1/bin/python" -m pip install "$2"
+	$debian_python -m venv --system-site-packages "$1"
+	download "${*:2}" "$1/bin/python" -m pip install --ignore-installed "${@:2}"
 }
 
 # torch_environment FOLDER PYTHON PINS REQUIREMENT...
@@ -130,6 +131,7 @@ stage_install() {
 	pins=$(<.ci/requirements.txt)
 	from_debian "${merge_packages[@]}"
 	keep uv with_pip "$(grep '^uv==' <<<"$pins")"
+	keep oldest-torch with_pip $(grep -E '^(pytest|pytest-xdist|execnet)==' <<<"$pins")
 	keep torch torch_environment $debian_python "$pins" -r .ci/requirements.txt
 	keep staticcheck from_go honnef.co/go/tools/cmd/staticcheck@v0.8.2 "$(go env GOVERSION)"
 

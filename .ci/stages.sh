@@ -8,23 +8,24 @@ soak_stages=(timed seeds strikes cold_python generated_scripts kills benchmarks)
 package=cmd/ringrun/internal/python
 services=./cmd/ringrun/internal/services
 
+# After this time the tests of one Go package count as hanging.
+case $TEST_TIER in
+full) go_timeout=3h ;;
+soak) go_timeout=8h ;;
+*) go_timeout=30m ;;
+esac
+
 # go_test prints what go test does, and records each test for the summary.
 go_test() {
-	local timeout=3h
-	case $TEST_TIER in
-	quick | merge) timeout=30m ;;
-	soak) timeout=8h ;;
-	esac
-
 	# The stage lint runs vet. Many tests wait for other processes, so three packages run at once.
-	go test -json -count=1 -vet=off -p=3 -timeout=$timeout "$@" | python3 .ci/report.py go "$results/$stage.json"
+	go test -json -count=1 -vet=off -p=3 -timeout=$go_timeout "$@" | python3 .ci/report.py go "$results/$stage.json"
 }
 
 # py_test PYTHON ARGUMENT... is the same for pytest.
 py_test() {
 	go build -o "$results/ringrun" ./cmd/ringrun
 	trap 'rm -f "$results/ringrun"' EXIT
-	TEST_RINGRUN=$results/ringrun "$1" -m pytest -v -n 3 --junitxml "$(mktemp "$results/$stage.XXXX.xml")" "${@:2}"
+	TEST_RINGRUN=$results/ringrun "$1" -m pytest -v -n 3 --dist worksteal --junitxml "$(mktemp "$results/$stage.XXXX.xml")" "${@:2}"
 }
 
 use_current_torch() {
@@ -92,10 +93,10 @@ stage_python() {
 stage_oldest_torch() {
 	if [[ $TEST_TIER == merge ]]; then
 		leave_out "the Python tests that are not marked versions"
-		py_test $debian_python $package/tests -m 'versions and not long'
+		py_test "$tools/oldest-torch/bin/python" $package/tests -m 'versions and not long'
 	else
 		leave_out "the Python tests that are marked long"
-		py_test $debian_python $package/tests -m 'not long'
+		py_test "$tools/oldest-torch/bin/python" $package/tests -m 'not long'
 	fi
 }
 
@@ -113,22 +114,22 @@ stage_distribution() {
 
 stage_race() {
 	export CGO_ENABLED=1
+	race=(-race -short -parallel 2)
+	leave_out "what -short skips; TestChurn, for a race within pion (see conn.close in ring/rtc)"
+
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "the tests of the merge tier, and the packages outside the data path and the launcher"
-		TEST_TIER=quick
-		packages=(./allreduce ./elastic ./elastic/internal/{checkpoint,session,transfer} ./ring ./ring/{rtc,shm,tcp})
-		packages+=(./cmd/ringrun/internal/{agent,launcher,python,ranks})
-	else
-		leave_out "the tests of the full tier"
-		TEST_TIER=merge
-		packages=($(go list ./... | grep -v /membership))
+		sums='Loss|Exact|TypesAndOps|TestRest$|TwoLevels$' # many sums by the same few goroutines
+		leave_out "the tests beyond the quick tier, the packages outside the data path and the launcher, and $sums"
+		TEST_TIER=quick go_test "${race[@]}" -skip "TestChurn|$sums" ./allreduce ./elastic ./ring ./ring/{rtc,shm,tcp} \
+			./elastic/internal/{checkpoint,session,transfer} ./cmd/ringrun/internal/{agent,launcher,python,ranks}
+		return
 	fi
 
-	leave_out "what -short skips; TestChurn, for a race within pion (see conn.close in ring/rtc)"
-	go_test -race -short -parallel 2 -skip TestChurn "${packages[@]}"
+	leave_out "the tests beyond the merge tier"
+	TEST_TIER=merge go_test "${race[@]}" -skip TestChurn $(go list ./... | grep -v /membership)
 
 	# On several processors the detector itself can crash when timers of virtual time fire at once: go.dev/issue/78156.
-	go_test -race -short -parallel 2 -cpu 1 ./membership/...
+	TEST_TIER=merge go_test "${race[@]}" -cpu 1 ./membership/...
 }
 
 stage_readme() {

@@ -143,7 +143,7 @@ func (s spy) Step(model []G.ValueGrad) error {
 
 // With every solver the rows of ByIndices give the bits of whole gradients.
 func TestRowsWithEverySolver(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	rate, clip := ours.WithLearnRate(0.05), ours.WithClipNorm(0.3)
 	solvers := []func() G.Solver{
 		func() G.Solver { return ours.NewSGD(rate) },

@@ -165,7 +165,7 @@ func TestGuard(t *testing.T) {
 // TestGuardBounds shows where mostLost comes from: what is lost in training, and what becomes of the
 // loss of the model.
 func TestGuardBounds(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	if testing.Short() {
 		t.Skip("for some seconds")
 	}

@@ -211,7 +211,7 @@ func undisturbed(t *testing.T) (exam, float64) {
 // TestTraining holds the loss of training with each method to that without, and shows that it needs
 // what was left out.
 func TestTraining(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	if testing.Short() {
 		t.Skip("for some seconds")
 	}

@@ -243,7 +243,7 @@ func TestPushSumKeepsMass(t *testing.T) {
 
 // Every method goes on when the first worker dies and another, repeats its result, and survives the death of all.
 func TestDeathsAndSeeds(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	small := teacherTask(16)
 	for _, name := range Names() {

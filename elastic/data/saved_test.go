@@ -175,7 +175,7 @@ func (s sheet) save(rng *rand.Rand) []byte {
 // TestSavedTables: however a table is saved, it is the same set, or Open asks, in an error or a doubt; and it
 // seldom asks.
 func TestSavedTables(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	path, refused := filepath.Join(t.TempDir(), "table"), 0
 	for seed := range *tables {
 		rng := rand.New(rand.NewPCG(uint64(seed), 0))

@@ -18,7 +18,7 @@ func (w *world) besideReno(d time.Duration, a *end, delivered *int) (stream, ren
 
 // Reno gets a quarter of the line and the stream a fifth, whichever starts first.
 func TestFairToReno(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	for _, p := range []path{
 		{rate: 5 * mbit, rtt: 10 * ms, queue: 5 * ms},
 		{rate: 5 * mbit, rtt: 40 * ms, queue: 5 * ms},

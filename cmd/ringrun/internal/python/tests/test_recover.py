@@ -48,6 +48,7 @@ def test_deaths_all_over_a_script(tmp_path, options, workers):
     assert sorted(re.findall("rank . has done.*", got.output)) == sorted(re.findall("rank . has done.*", want.output))
 
 
+@long
 def test_a_kill_at_a_random_time(tmp_path):
     command = sys.executable, TESTS / "kills.py", "--times", 1, UNCHANGED / "ddp.py"
     Launch(tmp_path, *command, TEST_RINGRUN=launcher()).ends().until("the same files")

@@ -134,6 +134,7 @@ def test_a_death_ends_all(tmp_path):
     ringrun(tmp_path, run.until(r"ringrun (autopsy \w+)")[1]).ends().until("p1.*SIGKILL")
 
 
+@long
 def test_max_restarts_with_a_module(tmp_path):
     write_script(tmp_path, DIES_ONCE)
     ringrun(tmp_path, "--nnodes=1 --nproc-per-node 2 --max-restarts 1 -m train").ends().until(
@@ -171,6 +172,7 @@ def test_a_node_restarts_while_the_other_still_computes(tmp_path):
         node.ends().until("restart 1 of 1")
 
 
+@long
 def test_the_benchmark(tmp_path):
     benchmark = TESTS.parents[4] / "bench" / "versus" / "unchanged.py"
     run = Launch(tmp_path, sys.executable, benchmark, "gloo", "--turns=1", "--count=2", "--ringrun", launcher())

@@ -42,7 +42,7 @@ class Classifier(lightning.LightningModule):
 
 def loader(count, **options):
     inputs = torch.randn(count, 32)
-    return DataLoader(TensorDataset(inputs, inputs[:, :5].argmax(1)), 16, **options)
+    return DataLoader(TensorDataset(inputs, inputs[:, :5].argmax(1)), 16, generator=torch.Generator(), **options)
 
 
 lightning.seed_everything(0)
