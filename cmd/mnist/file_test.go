@@ -513,7 +513,7 @@ func TestFilesAreChecked(t *testing.T) {
 	for args, want := range map[string]string{
 		"-predict":                                                "-predict: no files",
 		"-predict x.png":                                          "-predict needs -load",
-		"-form i8 -save m":                                        `-form i8 needs -save with a name that ends in .safetensors, not "m"`,
+		"-form i8 -save DIR/m":                                    `-form i8 needs -save with a name that ends in .safetensors, not "DIR/m"`,
 		"-save DIR/none/m":                                        "-save DIR/none/m: stat DIR/none: no such file",
 		"-save DIR":                                               "is a directory; name a file",
 		"-form f8":                                                `"f8" is not a storage format for weights`,
