@@ -410,6 +410,7 @@ class Arrival:
         if self._own_weights is None or way.dry_steps or member.options["local"]:
             raise Error(
                 f"{here.site.where()}: the script is in a later epoch than the run, which is at {target.describe()}: "
+                "if the batch size or another option of its loader has changed since then, change it back. Otherwise "
                 "delete the snapshot file that the script loads itself, or use -checkpoint-anew to continue from that file"
             )
 
