@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 parser = argparse.ArgumentParser()
-parser.add_argument("library", choices=["ddp", "horovod"])
+parser.add_argument("interface", choices=["ddp", "horovod"])
 parser.add_argument("--resume", action="store_true")
 options = parser.parse_args()
 
@@ -15,7 +15,7 @@ torch.manual_seed(0)
 net = nn.Sequential(nn.Linear(32, 64), nn.Tanh(), nn.Dropout(0.1), nn.Linear(64, 5))
 optimizer = torch.optim.AdamW(net.parameters())
 
-if options.library == "ddp":
+if options.interface == "ddp":
     torch.distributed.init_process_group("gloo")
     rank = torch.distributed.get_rank()
     model = nn.parallel.DistributedDataParallel(net)
