@@ -13,10 +13,10 @@ merge_packages=(
 	chromium      # the page of ringrun ui
 	iproute2 nftables openssh-server procps
 	python3-torch libopenblas0-pthread python3-venv
-	openmpi-bin
+	coturn openmpi-bin
 )
 full_packages=(
-	munge slurmctld slurmd slurm-client coturn openssl
+	munge slurmctld slurmd slurm-client openssl
 	g++ libgloo-dev # a rival in the benchmarks
 	qemu-user man-db zsh fish
 )
@@ -118,7 +118,7 @@ stage_install() {
 
 	mkdir -p "$tools" /run/sshd
 	exec 9>"$tools/lock"
-	flock 9
+	flock --wait 3600 9 || fail "another run has been installing into $tools for an hour"
 
 	# Installing leaves a processor idle, on which Go compiles meanwhile.
 	download "the Go modules" go mod download

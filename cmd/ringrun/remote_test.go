@@ -215,7 +215,10 @@ func TestCrossBuild(t *testing.T) {
 	}
 	s := newStage(t).withNewHosts().withUname("old", "Linux i686")
 	run := s.ringrun("-H", "localhost,old", "./testdata/worker", "-env")
-	<-run.done // with an empty build cache this takes longer than ends would wait
+	select {
+	case <-run.done:
+	case <-time.After(30 * time.Minute): // with an empty build cache this takes longer than ends would wait
+	}
 	run.ends(0,
 		`^ringrun: building ./testdata/worker for linux/386; `, `^ringrun: building ringrun for linux/386; `,
 		`^ringrun: copying worker .* to old$`, `^\[1\] HOME=.*/old$`)
