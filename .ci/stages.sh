@@ -81,7 +81,7 @@ stage_lint() {
 stage_go() {
 	use_current_torch
 	PATH=$tools/nginx/bin:$PATH
-	[[ $TEST_TIER == full ]] || leave_out "the longer forms of the tests that call ringtest.InTier"
+	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
 	go_test ./...
 }
 
@@ -169,6 +169,7 @@ stage_timed() {
 stage_seeds() {
 	go_test ./elastic -run TestChaos -seeds 200
 	go_test ./membership/internal/consensus -run TestSimulation -seeds 20000
+	go_test ./bench/methods
 }
 
 stage_strikes() {

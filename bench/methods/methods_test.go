@@ -20,7 +20,7 @@ import (
 )
 
 // slack is what one seed adds to the error of a loss, as a share, or of an accuracy.
-func slack() float64 { return map[bool]float64{false: 0.01}[ringtest.InTier(ringtest.Full)] }
+func slack() float64 { return map[bool]float64{false: 0.01}[ringtest.InTier(ringtest.Soak)] }
 
 // In these clusters a pass takes a second, and a copy of the model 0.2 s over a link.
 const (
@@ -58,7 +58,7 @@ type outcome struct{ loss, accuracy, passes, bytes, soon float64 }
 func (s Study) try(t *testing.T, m method) (o outcome) {
 	t.Helper()
 	seeds := 1.0
-	if ringtest.InTier(ringtest.Full) {
+	if ringtest.InTier(ringtest.Soak) {
 		seeds = 3
 	}
 	for s.seed = 1; s.seed <= uint64(seeds); s.seed++ {
@@ -103,7 +103,7 @@ func TestBars(t *testing.T) {
 		t.Run(cluster.options, func(t *testing.T) {
 			t.Parallel()
 			s := study(t, cluster.peers, cluster.options, 1500)
-			if cluster.options == perfect && !ringtest.InTier(ringtest.Full) {
+			if cluster.options == perfect && !ringtest.InTier(ringtest.Soak) {
 				s.passes = 600
 			}
 			plain := s.try(t, ringSGD{plain: true})
@@ -164,7 +164,7 @@ func TestLocalSteps(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	s, most := study(t, 8, perfect, 1201), map[string]float64{"local:16": 1.04, "local:64": 1.08}
-	if ringtest.InTier(ringtest.Full) {
+	if ringtest.InTier(ringtest.Soak) {
 		files, _ := filepath.Glob(filepath.Join(build.Default.GOROOT, "src", "archive", "*", "*.go"))
 		var text []byte
 		for _, file := range files {
@@ -183,7 +183,7 @@ func TestLocalSteps(t *testing.T) {
 	if t.Logf("DiLoCo %.4g, averaged %.4g", diloco, averaged); diloco.loss >= averaged.loss || 50*diloco.bytes > adam.bytes*1.001 {
 		t.Error("want less loss than with averaging, and a fiftieth of the bytes")
 	}
-	if ringtest.InTier(ringtest.Full) && (diloco.loss > 1.03*adam.loss || diloco.loss > 0.85*averaged.loss) {
+	if ringtest.InTier(ringtest.Soak) && (diloco.loss > 1.03*adam.loss || diloco.loss > 0.85*averaged.loss) {
 		t.Error("want at most 3 % more loss than AdamW in step, and 15 % less than with averaging")
 	}
 }

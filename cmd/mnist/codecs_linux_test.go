@@ -40,9 +40,11 @@ func TestRealCodecs(t *testing.T) {
 	}
 	dir := digitsDir(t, generatedTrain, generatedTest)
 	for _, codec := range compress.Choices() {
-		for local, steps := range map[string]int{"": 1500, " -local 20": 4000} {
-			t.Run(codec+local, func(t *testing.T) { changes(t, "-codec "+codec+local, steps, "-data", dir) })
-		}
+		t.Run(codec, func(t *testing.T) { changes(t, "-codec "+codec, 1500, "-data", dir) })
+		t.Run(codec+" -local 20", func(t *testing.T) {
+			ringtest.NeedTier(t, ringtest.Soak)
+			changes(t, "-codec "+codec+" -local 20", 4000, "-data", dir)
+		})
 	}
 }
 
