@@ -91,11 +91,15 @@ func makeAnonymous(pages []byte) error {
 // has removed them.
 func move(mapping, pages []byte) error {
 	size := uintptr(len(pages))
-	_, err := unix.MremapPtr(unsafe.Pointer(&mapping[0]), size, unsafe.Pointer(&pages[0]), size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED)
-	if err != nil {
+
+	// unix.MremapPtr turns its result into a pointer to Go's heap, which ends a program that was built with -race.
+	const flags = unix.MREMAP_MAYMOVE | unix.MREMAP_FIXED
+	_, _, errno := unix.Syscall6(unix.SYS_MREMAP, uintptr(unsafe.Pointer(&mapping[0])), size, size, flags, uintptr(unsafe.Pointer(&pages[0])), 0)
+	if errno != 0 {
 		unmap(mapping)
+		return os.NewSyscallError("mremap", errno)
 	}
-	return os.NewSyscallError("mremap", err)
+	return nil
 }
 
 // anonymousMemory returns the addresses of this process that are private, writable, and of no file.
