@@ -61,6 +61,7 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 			found.Doubts = append(found.Doubts, doubt)
 		}
 	}
+	rememberRecord(both, found.Metadata[PreprocessingKey], len(model)+len(found.Unused))
 	return found, nil
 }
 

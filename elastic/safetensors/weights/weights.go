@@ -19,12 +19,13 @@ type Tensor struct {
 	Shape []int
 
 	memory  allreduce.Vector
-	strides []int // of each dimension, in elements; nil means row-major
+	strides []int     // of each dimension, in elements; nil means row-major
+	read    *lastRead // shared by all copies of the tensor
 }
 
 // Of returns a tensor of the given shape, backed by memory in row-major order.
 func Of[T float32 | float64](name string, memory []T, shape ...int) Tensor {
-	return Tensor{Name: name, Shape: shape, memory: allreduce.Of(memory)}
+	return Tensor{Name: name, Shape: shape, memory: allreduce.Of(memory), read: new(lastRead)}
 }
 
 // Len returns the number of elements.
@@ -95,6 +96,9 @@ func Write(path string, model []Tensor, opts ...Option) error {
 	if err != nil {
 		return err
 	}
+	if err := o.notePreprocessing(model); err != nil {
+		return err
+	}
 	var parts []safetensors.Part
 	for _, p := range placed {
 		if !p.except {
@@ -115,6 +119,10 @@ type options struct {
 	partly     bool
 	form       Form
 	notes      map[string]string
+
+	preprocessing *Preprocessing
+	declared      bool // Preprocessed was given, perhaps with nil
+	defaultRecord func() string
 }
 
 func newOptions(opts []Option) options {
