@@ -203,6 +203,8 @@ type Group struct {
 	nonFiniteSteps int
 	// dataDescription is the last text that DescribeData has logged.
 	dataDescription string
+	// modelNotes is the result of ModelNotesOf.
+	modelNotes ModelNotes
 
 	// preview is the handler that OfferPreview has set.
 	preview atomic.Pointer[http.HandlerFunc]

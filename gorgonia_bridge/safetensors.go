@@ -25,6 +25,10 @@ import (
 // metadata has the number of steps, the version of this module, and the hash that Order adds. The
 // file is written atomically.
 //
+// The file also gets the preprocessing of the data.Set whose Shards the run has used, unless Samples.Set names it as
+// a site's own data. Parameters that are unchanged since ReadSafetensors keep the preprocessing of that file. The
+// option weights.Preprocessed overrides both.
+//
 // All peers may call it, after the same step, and rank 0 writes. At the end of the run the next
 // peer takes over if that one dies: see elastic.Group.Save. A peer that was drained does not write,
 // since its parameters are not the final ones.
@@ -49,8 +53,32 @@ func (b *Bridge) writeSafetensors(path string, opts []weights.Option) error {
 	notes := []weights.Option{weights.Note("version", membership.Version())}
 	if g := coreOf(b.group); g != nil {
 		notes = append(notes, weights.Note("steps", fmt.Sprint(g.OwnSteps())))
+		notes = append(notes, weights.DefaultPreprocessing(func() string { return b.preprocessingFor(g, path) }))
 	}
 	return weights.Write(path, all, append(notes, opts...)...)
+}
+
+// preprocessingFor returns the preprocessing for a file if the program has declared none, or "".
+func (b *Bridge) preprocessingFor(g *elastic.Group, path string) string {
+	notes := elastic.ModelNotesOf(g)
+	reason := notes.Withheld
+	if len(notes.Loaded) > 0 {
+		if record, unchanged := notes.Loaded[b.ParamsHash()]; unchanged {
+			return record
+		}
+		if reason == "" && notes.Preprocessing == "" {
+			reason = "the loaded model may have been trained further on other data"
+		}
+	}
+	if reason == "" {
+		return notes.Preprocessing
+	}
+
+	if !notes.Warned {
+		notes.Warned = true
+		g.Warn(path + " is saved without its preprocessing: " + reason + ". Pass weights.Preprocessed to WriteSafetensors, with the preprocessing or with nil")
+	}
+	return ""
 }
 
 // Order makes WriteSafetensors record the order of the samples: a hash that is equal for runs
@@ -82,11 +110,28 @@ func (b *Bridge) ReadSafetensors(path string, opts ...weights.Option) (weights.F
 	for _, doubt := range found.Doubts {
 		b.group.Warn(path + ": " + doubt)
 	}
+	if err == nil && g != nil {
+		b.rememberPreprocessing(g, found)
+	}
 	if err != nil || b.running == nil {
 		return found, err
 	}
 	var kept bytes.Buffer // Read has changed running.kept; Save and Load copy that to the nodes
 	return found, errors.Join(b.running.Save(&kept), b.running.Load(&kept))
+}
+
+// rememberPreprocessing keeps the preprocessing of a file that was read whole, for WriteSafetensors.
+func (b *Bridge) rememberPreprocessing(g *elastic.Group, found weights.Found) {
+	record := found.Metadata[weights.PreprocessingKey]
+	if record == "" || len(found.Missing)+len(found.Unused) > 0 {
+		return
+	}
+
+	notes := elastic.ModelNotesOf(g)
+	if notes.Loaded == nil {
+		notes.Loaded = make(map[string]string)
+	}
+	notes.Loaded[b.ParamsHash()] = record
 }
 
 // weights returns the tensors to write or read.

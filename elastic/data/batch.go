@@ -56,6 +56,7 @@ func (s *Set) Shards(ctx context.Context, g *elastic.Group, samples elastic.Samp
 			return
 		}
 		digest.Compare(g)
+		s.notePreprocessing(elastic.ModelNotesOf(g), samples)
 		samples.Seed ^= print
 		f := s.batchReader(ctx, g.Upcoming)
 		defer f.end()

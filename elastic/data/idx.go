@@ -23,6 +23,8 @@ type idx struct {
 	shape []int        // of a sample
 	begin int64        // offset of the values
 	count int
+
+	pixels bool // the values are unsigned bytes
 }
 
 // An encoding is the size of a value in bytes, and the function that decodes it.
@@ -60,6 +62,7 @@ func (x *idx) header() error {
 		return fmt.Errorf("this is not an IDX file, the format of MNIST: it begins with %q; data.Open reads CSV, JSON and directories of images", head[:min(len(head), 16)])
 	}
 	x.as, x.begin = encodings[head[2]], 4+4*int64(head[3])
+	x.pixels = head[2] == 0x08
 	if x.as.size == 1 {
 		for v := range x.table {
 			x.table[v] = x.as.value([]byte{byte(v)})

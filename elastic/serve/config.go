@@ -36,6 +36,11 @@ type Config struct {
 	// If Load returns an error or panics, the file is refused.
 	Load func(contents []byte) (Model, error)
 
+	// Preprocess selects where the preprocessing that the file carries is applied: InServer or Elsewhere. With either, the
+	// model's metadata publishes it, including its statistics of the training data. By default the server neither
+	// applies nor publishes it, and logs a warning if the model needs scaling.
+	Preprocess PreprocessMode
+
 	// Target is the latency that a request should not exceed, including its wait in the queue. An idle server accepts
 	// a request even if computing it takes longer. The default is DefaultTarget.
 	Target time.Duration
@@ -73,6 +78,8 @@ func (c Config) validate() error {
 		return fmt.Errorf(`serve: Config.Name is %q, expected a name for URLs such as "digits" or "my-model.v2"`, c.Name)
 	case c.Path == "" || c.Load == nil:
 		return errors.New("serve: Config.Path and Config.Load are required")
+	case c.Preprocess < 0 || c.Preprocess > Elsewhere:
+		return fmt.Errorf("serve: Config.Preprocess is %d, expected InServer or Elsewhere", c.Preprocess)
 	case c.Target < 0 || c.MaxBatch < 0 || c.MaxBodyBytes < 0 || c.CacheBytes < 0 || c.PollInterval < 0:
 		return errors.New("serve: Config.Target, MaxBatch, MaxBodyBytes, CacheBytes and PollInterval must not be negative")
 	}

@@ -20,6 +20,11 @@
 //
 // The server has neither authentication nor TLS. Put it behind a proxy before other hosts can reach it.
 //
+// # Preprocessing
+//
+// If [Config.Preprocess] is [InServer], clients send raw samples, and the server scales and encodes them as the model
+// file describes. Rows of a table may then also have the datatype BYTES, with a text for each column.
+//
 // # Batches and overload
 //
 // Requests that arrive during a forward pass are computed together in the next one; a lone request is computed at once.

@@ -45,7 +45,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	request, err := v.signature.Decode(body.data, r.Header.Get(protocol.LengthHeader))
+	request, err := v.decode(body.data, r.Header.Get(protocol.LengthHeader))
 	if err != nil {
 		return badRequest(err)
 	}
@@ -108,6 +108,9 @@ func (s *Server) predict(ctx context.Context, v *version, request *protocol.Requ
 	outputs, err := s.queue.Do(ctx, &v.batch, request.Rows, request.Inputs)
 	switch {
 	case err == nil:
+		if v.preprocesses {
+			v.preprocessing.Restore(outputs[0])
+		}
 		return outputs, v.checkFinite(outputs)
 	case ctx.Err() != nil:
 		return nil, statusError{err, statusClientClosed}

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/elastic/serve/internal/batch"
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
 )
@@ -27,12 +28,16 @@ type Model struct {
 	Forward func(rows int, inputs, outputs [][]float32) error
 
 	// Prepare, if not nil, checks the inputs of one request before they join a batch, and may change their elements.
-	// Its error is sent to the client with the status 400. Prepare is called concurrently.
+	// Its error is sent to the client with the status 400. Prepare is called concurrently, after any preprocessing.
 	Prepare func(inputs [][]float32) error
 
 	// Sample has one row for each input, with which the server tests Forward before it uses the model. The outputs must
 	// be finite. By default all elements are 1.
 	Sample [][]float32
+
+	// Preprocessing, if not nil, is applied and published in place of the file's, regardless of Config.Preprocess.
+	// Use it for a file that carries none.
+	Preprocessing *weights.Preprocessing
 }
 
 // A Tensor describes an input or output. Its datatype in the protocol is FP32.
@@ -52,6 +57,13 @@ type version struct {
 	signature protocol.Signature
 	batch     batch.Model
 	logger    *zap.Logger
+
+	// preprocessing is published unless it is nil, and applied if preprocesses is set.
+	preprocessing *weights.Preprocessing
+	preprocesses  bool
+
+	// text is nil unless the server preprocesses a table.
+	text *protocol.TextInput
 
 	// sampleTime is the duration of a pass with one row.
 	sampleTime time.Duration
@@ -74,6 +86,9 @@ func loadVersion(c Config, id string, contents []byte) (_ *version, err error) {
 		return nil, err
 	}
 	if v.signature.Outputs, v.batch.OutputWidths, err = describe(m.Outputs); err != nil {
+		return nil, err
+	}
+	if err := v.loadPreprocessing(c, contents); err != nil {
 		return nil, err
 	}
 

@@ -80,13 +80,18 @@ func (s *Server) modelMetadata(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	writeJSON(w, http.StatusOK, object{
+	metadata := object{
 		"name":     s.config.Name,
 		"versions": []string{v.id},
 		"platform": "ringrun_go",
 		"inputs":   v.signature.Inputs,
 		"outputs":  v.signature.Outputs,
-	})
+	}
+	if v.preprocessing != nil {
+		metadata["preprocessing"] = v.preprocessing
+		metadata["preprocessing_applied"] = v.preprocesses
+	}
+	writeJSON(w, http.StatusOK, metadata)
 }
 
 // requestedVersion returns the current version, unless the URL names another model or version.

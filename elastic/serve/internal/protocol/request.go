@@ -1,5 +1,6 @@
 // Package protocol decodes the inference requests and encodes the responses of the Open Inference Protocol (KServe v2),
-// with Triton's extension for binary tensor data. All tensors are FP32, and their first dimension counts rows.
+// with Triton's extension for binary tensor data. All tensors are FP32, except for a [TextInput], and their first
+// dimension counts rows.
 //
 // A body is a JSON object. If it has binary tensors, they follow in the order in which the object lists them:
 //
@@ -25,7 +26,13 @@ const LengthHeader = "Inference-Header-Content-Length"
 type Signature struct {
 	Inputs  []Tensor `json:"inputs"`
 	Outputs []Tensor `json:"outputs"`
+
+	// Text, if not nil, is another form of the first input.
+	Text *TextInput `json:"-"`
 }
+
+// String lists the tensors.
+func (s Signature) String() string { return fmt.Sprintf("{Inputs:%v Outputs:%v}", s.Inputs, s.Outputs) }
 
 // A Request is an inference request that matches a Signature.
 type Request struct {
@@ -34,6 +41,9 @@ type Request struct {
 
 	// Inputs has the elements of each input, in the order of the signature. All are finite.
 	Inputs [][]float32
+
+	// FromText is set if the first input is a result of TextInput.Encode.
+	FromText bool
 
 	// Outputs lists the outputs to return, in the order of the response.
 	Outputs []Output
@@ -47,6 +57,7 @@ type Output struct {
 
 // Decode parses a request and checks it against s. jsonLength is the value of LengthHeader, or empty.
 // The memory that Decode allocates is proportional to len(body), whatever shapes the request claims.
+// Encoded text is limited by TextInput.MaxRows instead.
 func (s Signature) Decode(body []byte, jsonLength string) (*Request, error) {
 	text, binary, err := split(body, jsonLength)
 	if err != nil {
@@ -198,7 +209,12 @@ func (s Signature) decodeInputs(r *Request, list gjson.Result, binary []byte) er
 			return fmt.Errorf("input %q is given twice", name)
 		}
 
-		if r.Inputs[i], err = s.Inputs[i].decode(fields, unread); err != nil {
+		decode := s.Inputs[i].decode
+		if i == 0 && s.Text != nil && fields["datatype"].Str == "BYTES" {
+			decode = s.Text.decode
+			r.FromText = true
+		}
+		if r.Inputs[i], err = decode(fields, unread); err != nil {
 			return fmt.Errorf("input %q: %w", name, err)
 		}
 		rows := len(r.Inputs[i]) / s.Inputs[i].Width()
