@@ -14,7 +14,7 @@
 //
 // -serve answers prediction requests over HTTP, and reloads the file when it is replaced:
 //
-//	mnist -load m.safetensors -serve 8000
+//	mnist -load m.safetensors -pixels 0-255 -serve 8000
 package main
 
 import (
@@ -109,6 +109,7 @@ type settings struct {
 	privacy elastic.Privacy
 
 	serveAddress string
+	pixels       string // a key of pixelFormats, or empty
 	server       serve.Config
 
 	example.Files
@@ -121,7 +122,7 @@ var usage = example.Usage{Summary: "train a neural network that classifies digit
 	{"Sites with their own data", "set epsilon delta clip"},
 	{"Tables", "label without comma decimal header footer encoding"},
 	{"Model files", "save form load predict"},
-	{"Serving", "serve target max-batch cache"},
+	{"Serving", "serve pixels target max-batch cache"},
 }}
 
 // flags binds the options to s.
@@ -192,6 +193,9 @@ func parseSettings(args []string, stderr io.Writer) (settings, error) {
 func (s *settings) readLoaded(shaped bool) (err error) {
 	if s.Load == "" {
 		return nil
+	}
+	if err := s.readPreprocessing(); err != nil {
+		return err
 	}
 	if s.loaded, err = readLayers(s.Load); err != nil || shaped {
 		return err

@@ -23,6 +23,7 @@ const servedName = "digits"
 // addServeFlags binds -serve and its options to s.
 func (s *settings) addServeFlags(f *flag.FlagSet) {
 	f.StringVar(&s.serveAddress, "serve", "", "answer HTTP prediction requests with the -load model at `ADDR`: a port on loopback, or HOST:PORT")
+	f.Func("pixels", "the `RANGE` of pixels in requests, from background to ink: 0-255, 0-1, 255-0 or 1-0; -save stores it (default: the range in the -load model)", s.setPixels)
 	f.DurationVar(&s.server.Target, "target", serve.DefaultTarget, "with -serve: the latency target; a request that would take longer than this `TIME` gets the status 503")
 	f.IntVar(&s.server.MaxBatch, "max-batch", serve.DefaultMaxBatch, "with -serve: compute at most `N` images in one forward pass")
 	f.Func("cache", "with -serve: cache predictions in memory of this `SIZE`, such as 64MiB (default: no cache)", func(text string) error {
@@ -43,14 +44,16 @@ func (s settings) checkServeFlags(f *flag.FlagSet) error {
 		switch {
 		case forServing && !serving:
 			return fmt.Errorf("-%s needs -serve", name)
-		case serving && !forServing && name != "load":
-			return fmt.Errorf("-%s cannot be combined with -serve, which takes only -load, -target, -max-batch and -cache", name)
+		case serving && !forServing && name != "load" && name != "pixels":
+			return fmt.Errorf("-%s cannot be combined with -serve, which takes only -load, -pixels, -target, -max-batch and -cache", name)
 		}
 	}
 
 	switch {
 	case serving && (s.serveAddress == "" || s.Load == ""):
 		return errors.New("-serve needs an address and a model file: mnist -load m.safetensors -serve 8000")
+	case s.pixels != "" && !serving && !isSafetensors(s.Save):
+		return errors.New("-pixels needs -serve, or -save with a name that ends in .safetensors")
 	case s.server.Target <= 0:
 		return fmt.Errorf("-target %v: the latency target must be positive", s.server.Target)
 	case s.server.MaxBatch < 1:
@@ -83,6 +86,7 @@ func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
 	config := s.server
 	config.Name = servedName
 	config.Path = s.Load
+	config.Preprocess = serve.Elsewhere // unless Load sets Model.Preprocessing
 	config.Load = func(contents []byte) (serve.Model, error) {
 		f, err := safetensors.New(bytes.NewReader(contents), int64(len(contents)), s.Load)
 		if err != nil {
@@ -93,40 +97,21 @@ func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
 			return serve.Model{}, err
 		}
 
-		return serve.Model{
+		m := serve.Model{
 			Inputs:  []serve.Tensor{{Name: "pixels", Shape: []int{imageBytes}}},
 			Outputs: []serve.Tensor{{Name: "probabilities", Shape: []int{classes}}},
-			Prepare: func(inputs [][]float32) error { return normalizePixels(inputs[0]) },
 			Forward: func(_ int, inputs, outputs [][]float32) error {
 				n.forward(inputs[0], outputs[0])
 				return nil
 			},
-		}, nil
+		}
+
+		m.Preprocessing, err = s.servedPreprocessing(f.Metadata())
+		if err == nil && m.Preprocessing == nil {
+			fmt.Fprintf(stderr, "mnist: no pixel range is declared, so ambiguous requests are refused: %s\n", declarePixels)
+			m.Prepare = func(inputs [][]float32) error { return normalizePixels(inputs[0]) }
+		}
+		return m, err
 	}
 	return serve.New(config)
-}
-
-// normalizePixels converts the images of one request to the model's input, as -predict converts the rows of one table:
-// pixels range from 0 to 255, or from 0 to 1 if none exceeds 1, and are inverted if most are light.
-func normalizePixels(pixels []float32) error {
-	scale := float32(255)
-	for i, v := range pixels {
-		if v < 0 || v > 255 {
-			return fmt.Errorf("image %d: pixel %d is %v, expected 0 to 255, or 0 to 1", i/imageBytes+1, i%imageBytes+1, v)
-		}
-		if v > 1 {
-			scale = 1
-		}
-	}
-
-	images := samples{pixels: make([]byte, len(pixels))}
-	for i, v := range pixels {
-		images.pixels[i] = byte(v*scale + .5)
-	}
-	images.invert()
-
-	for i, p := range images.pixels {
-		pixels[i] = brightness[p]
-	}
-	return nil
 }

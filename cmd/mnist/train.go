@@ -123,6 +123,7 @@ func (t *trained) save(s settings, data *samples) error {
 	}
 	layers := s.shape.layers()
 	opts, _ := matching(layers, layers)
+	opts = append(opts, s.preprocessingOptions()...)
 	return t.Bridge.WriteSafetensors(s.Save, append(opts, weights.In(s.Form), bridge.Order(s.samples(data)))...)
 }
 
