@@ -239,10 +239,9 @@ func (j *job) forward(c *agent.Conn, e agent.Event) {
 		if !e.Stderr || j.out.Objects != nil || !j.notices.reasons.repeats(e.Worker, e.Line) {
 			j.out.Line(e.Worker, e.Stderr, e.Line)
 		}
-		// If the worker exits without reporting a reason, its last line on stderr is the best explanation.
+		// If the worker exits without reporting a reason, its stderr has the best explanation.
 		if e.Stderr {
-			text := string(e.Line)
-			workers[e.Worker].lastStderr.Store(&text)
+			workers[e.Worker].stderr.add(string(e.Line))
 		}
 		return
 

@@ -40,9 +40,9 @@ type worker struct {
 	state      state
 	part       part
 	exitReason exitReason
-	why        string                 // its own report of a failure
-	lastStderr atomic.Pointer[string] // its last line on stderr
-	forget     func()                 // removes the record of its address; nil: there is none
+	why        string       // its own report of a failure
+	stderr     stderrReason // explains an exit without such a report
+	forget     func()       // removes the record of its address; nil: there is none
 
 	toldWaits  bool        // the user was told that it waits for room in the run
 	toldAbsent bool        // the user was told that it has not called elastic.Run
@@ -126,8 +126,8 @@ func (w *worker) lastError() string {
 	if w.why != "" {
 		return ": " + w.why
 	}
-	if s := w.lastStderr.Load(); s != nil {
-		return ": " + *s
+	if s := w.stderr.String(); s != "" {
+		return ": " + s
 	}
 	return ": it wrote nothing to stderr; does it call elastic.Run?"
 }
