@@ -218,6 +218,7 @@ type hooks struct {
 	minSets      int            // MinSize, if the user has set it
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
+	measured     bool           // ringbench report times this run; see work.go
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
 	wrap    func(self string, links ring.Transport) ring.Transport                               // none
@@ -291,6 +292,7 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Trace, Env: "RINGRUN_TRACE", Internal: true, Help: "buffer the trace from the first step, for -trace"},
 		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same value of this variable reports which samples each step used, for -audit"},
 		{At: (*reporter)(c), Env: "RINGRUN_REPORT", Internal: true, Help: "report events to the launcher as JSON, on this file `DESCRIPTOR`"},
+		{At: &c.measured, Env: "RINGRUN_MEASURED", Internal: true, Help: "report counters to the launcher and use no checkpoints, for ringbench report"},
 		{At: &c.ReportSteps, Env: "RINGRUN_REPORT_STEPS", Internal: true, Help: "also report every step to the launcher, with a hash of the state"},
 	}))
 }

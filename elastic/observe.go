@@ -81,7 +81,7 @@ type Point struct {
 	Step uint64 `json:"step"`
 	// Steps is the number of steps per second.
 	Steps float64 `json:"steps"`
-	// Samples is the number of samples per second, over all peers.
+	// Samples is the number of samples per second, over all peers. After Guide.CountBatches it counts batches.
 	Samples float64 `json:"samples"`
 	// Observed has the metrics passed to Group.Observe, by name.
 	Observed map[string]Number `json:"observed,omitempty"`
@@ -252,6 +252,7 @@ type monitor struct {
 	sets       atomic.Pointer[[]Set]        // nil without named sets
 	privacy    atomic.Pointer[PrivacySpent] // nil without Samples.Private
 
+	work         workCounter // see work.go
 	confidential atomic.Bool // see confidential.go
 	guest        string      // whose peer this is; "": the owner's
 }
@@ -294,7 +295,7 @@ func (d *assignment) shares() map[string]float64 {
 }
 
 // newMonitor starts the monitor. It changes cfg so that log lines and notices of the node also reach the
-// black box.
+// black box, and so that a measured run neither resumes nor replaces the checkpoints of a real one.
 func newMonitor(cfg *Config) *monitor {
 	m, raw := &cfg.Membership, cfg.Logger
 	box := recorder.New(recorder.Config{
@@ -312,6 +313,10 @@ func newMonitor(cfg *Config) *monitor {
 	w.Annotate(raw)
 	if cfg.Trace {
 		w.Trace.Record()
+	}
+	if cfg.measured {
+		cfg.Checkpoint.Dir = ""
+		w.Emit(event.Event{Kind: event.Measured, Totals: new(event.Totals)})
 	}
 
 	made := &monitor{Stats: w, box: box, log: raw, guest: membership.GuestOf(m.ID)}
@@ -367,6 +372,11 @@ func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event
 		m.emit(event.Event{Kind: event.AllHaveState, Epoch: gen.view.Epoch})
 	}
 	m.emit(e)
+
+	m.countWork(done)
+	if m.cfg.measured {
+		m.reportTotals(gen)
+	}
 	return &e, nil
 }
 

@@ -118,6 +118,11 @@ type StatusPart struct {
 	Secure int `json:"secure,omitempty"`
 	// Privacy is how much of its privacy budget this peer's set has spent. It is nil without Samples.Private.
 	Privacy *PrivacySpent `json:"privacy,omitempty"`
+
+	// Trained is the work of all peers in the steps that this peer has committed, in Unit.
+	Trained uint64 `json:"trained,omitempty"`
+	// Unit is "samples", or "batches" if the program cuts its own batches. It is empty while Trained is 0.
+	Unit string `json:"unit,omitempty"`
 }
 
 // StatusRows is the part of a Status that counts the rows sent in place of dense gradients.
@@ -161,6 +166,10 @@ func (g *Group) inspect() Status {
 	}
 	s.Host, _ = os.Hostname()
 	s.Alike = g.cfg.alikeEnv()
+	s.Trained = g.monitor.work.trained.Load()
+	if s.Trained > 0 {
+		s.Unit = g.monitor.work.unit()
+	}
 	s.Secure = g.cfg.Secure
 	s.Privacy = g.monitor.privacy.Load()
 	s.Sets = g.monitor.knownSets()
@@ -189,10 +198,7 @@ func (g *Group) inspect() Status {
 		s.Sent, s.Received = counts.Sent, counts.Received
 		s.Heard = gen.comm.Heard()
 		s.Routes = Routes(g)
-		if k := gen.comm.Costs(); k != nil {
-			latency, bandwidth := k.Link()
-			s.Link = &StatusLink{latency.Seconds(), bandwidth, s.Codec == allreduce.Raw.Name() && gen.comm.Packs(usualBytes)}
-		}
+		s.Link = g.statusLink(gen)
 	}
 	if v := g.newestView(); v.Epoch > s.Epoch { // its ring is about to open
 		s.Epoch, s.Rank, s.Peers = v.Epoch, v.Rank(s.ID), statusPeers(v)
@@ -207,6 +213,16 @@ func (g *Group) inspect() Status {
 	s.Memory = memory[0].Value.Uint64() + g.cfg.partner.resident()
 	s.PSS = stats.ProportionalSize(os.Getpid()) + stats.ProportionalSize(g.cfg.partner.current())
 	return s
+}
+
+// statusLink returns the measured speed of a ring's links, or nil.
+func (m *member) statusLink(gen *generation) *StatusLink {
+	costs := gen.comm.Costs()
+	if costs == nil {
+		return nil
+	}
+	latency, bandwidth := costs.Link()
+	return &StatusLink{latency.Seconds(), bandwidth, m.cfg.Codec == allreduce.Raw.Name() && gen.comm.Packs(usualBytes)}
 }
 
 // usualBytes is the typical size of a gradient bucket.

@@ -48,6 +48,7 @@ type Event struct {
 	File    string          `json:"file,omitempty"`  // a checkpoint
 	Count   int             `json:"count,omitempty"` // size of the data set, or number of peers required
 	Epsilon float64         `json:"epsilon,omitempty"`
+	Totals  *Totals         `json:"totals,omitempty"`
 	Commit
 
 	// Not sent to the launcher.
@@ -161,6 +162,7 @@ const (
 	Bounded  Kind = "bounded"  // the contribution of Peers[0] was scaled down; For says by how much
 	Outlier  Kind = "outlier"  // the contribution of Peers[0] was far larger than the others', and was used unchanged
 	Unshared Kind = "unshared" // the peers of a host cannot keep one model; For says why
+	Measured Kind = "measured" // Totals, in a run of ringbench report; empty ones when the peer starts
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
 
@@ -250,6 +252,7 @@ var kinds = map[Kind]Row{
 	Spoiled:  {Line: true},
 	Bounded:  {Line: true},
 	Outlier:  {Line: true},
+	Measured: {Line: true},
 	Audit:    {Line: true},
 	Travels:  {Line: true},
 	Unshared: {Line: true},

@@ -205,7 +205,8 @@ function drawMap(shot) {
     host: n.status && hosts.size > 1 ? n.status.host : '',
   }));
   const last = run.points.at(-1), live = shot.nodes.filter(n => n.rank >= 0).length;
-  const rate = last ? (last.samples > 0 ? [number(last.samples), 'samples/s'] : [number(last.steps), 'steps/s']) : ['', ''];
+  run.unit = shot.nodes.find(n => n.status?.unit)?.status.unit || run.unit || 'samples';
+  const rate = last ? (last.samples > 0 ? [number(last.samples), `${run.unit}/s`] : [number(last.steps), 'steps/s']) : ['', ''];
   const steps = stepsOf(shot);
   const center = shot.ended ? [['big', 'ended'], ['mid', `after ${steps.toLocaleString('en')} step${steps === 1 ? '' : 's'}`], ['mid', `view ${shot.epoch}`]]
     : shot.nodes.length === 0 ? [['mid', shot.why ? 'no peer answers' : 'looking for peers']]
@@ -233,7 +234,8 @@ function chart(name, zero) {
 // elastic/event), and when, if not always. What the program observes follows them by itself.
 const samples = points => points.some(p => p.samples > 0);
 const counted = [
-  { name: 'Throughput', unit: 'samples/s', of: p => p.samples, when: samples },
+  { name: 'Throughput', unit: 'samples/s', of: p => p.samples, when: points => samples(points) && run.unit !== 'batches' },
+  { name: 'Throughput', unit: 'batches/s', of: p => p.samples, when: points => samples(points) && run.unit === 'batches' },
   { name: 'Throughput', unit: 'steps/s', of: p => p.steps, when: points => !samples(points) },
   { name: 'Step time', unit: 'ms', of: p => p.steps > 0 ? 1000 / p.steps : null },
 ];

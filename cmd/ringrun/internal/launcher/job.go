@@ -339,6 +339,10 @@ func (j *job) exited(i int, e agent.Event) {
 		j.fail("worker 0, which starts the run, ended before other workers could join it (%s)%s", how, w.lastError())
 	}
 
+	if j.opts.isMeasured() {
+		j.measuredExit(i, how)
+	}
+
 	// A job with fixed ranks stops when it loses one. Any other job may replace the worker.
 	j.checkRanks()
 	if j.opts.restart > 0 && j.founded && !j.stopping() && w.replaceable(e.Signal) {

@@ -12,6 +12,8 @@
 //	report.go               the events that workers report
 //	notices.go, views.go, repeats.go   the messages about them for the user
 //	hosts.go, restart.go    hosts that are added or removed, and replacements for workers that die
+//	stderr.go               the line of a worker's output that explains its exit
+//	measured.go             the runs of ringbench report
 //	stop.go                 signals, -detach, and the exit status
 package launcher
 
@@ -39,6 +41,11 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if err := o.parse(c, os.Args[1:]); err != nil {
 		return err
 	}
+	if err := o.openTotals(); err != nil {
+		return err
+	}
+	defer o.totals.Close() // harmless if there is none
+
 	out := o.printer()
 	if o.misplaced != "" {
 		out.Note("starting only one worker: %s comes after %s, so it is passed to that program; put ringrun's options before the program", o.misplaced, o.prog)

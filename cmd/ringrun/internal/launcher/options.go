@@ -79,6 +79,7 @@ type options struct {
 	cache      string          // folder for copies on other hosts
 	env        []string        // extra environment variables of workers
 	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
+	totals     *os.File        // see measured.go; nil in an ordinary run
 	perNode    perNode
 	program
 	torchrunOptions

@@ -188,6 +188,9 @@ func (p *pool) env(w *worker) []string {
 	}
 	c.UI, c.Metrics = p.pages(w.slot)
 	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
+	if o.isMeasured() {
+		env = append(env, "RINGRUN_MEASURED=1")
+	}
 	if !o.detach {
 		env = append(env, p.out.Environ()...)
 	}

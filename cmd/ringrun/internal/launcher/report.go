@@ -24,6 +24,9 @@ func (j *job) report(i int, line []byte) {
 		return
 	}
 	j.driver.Heard(i, r)
+	if j.opts.isMeasured() {
+		j.measuredReport(j.workers[i], r)
+	}
 	w := j.workers[i]
 	if r.ID != "" { // a peer that rejoins has a new ID
 		w.id = r.ID

@@ -65,6 +65,9 @@ func (j *job) interrupt(s syscall.Signal) {
 
 // stop sends all workers a signal and starts the grace period.
 func (j *job) stop(s syscall.Signal) {
+	if j.opts.isMeasured() {
+		s = syscall.SIGKILL // see measured.go
+	}
 	j.dropUnstarted()
 	j.sendAll(agent.Request{Signal: s})
 	if !j.stopping() {

@@ -33,6 +33,9 @@ type worker struct {
 	after    *worker // the worker that it replaces; nil: none
 	replaced bool    // another worker has its slot
 
+	// sendsTotals is set if it reports its counters in a measured run. Older builds do not.
+	sendsTotals bool
+
 	// mayBeReplaced is set if it has died, and -restart allows a replacement. The run may end before one joins.
 	mayBeReplaced bool
 	lastView      uint64 // the number of the last view that had it

@@ -1,0 +1,148 @@
+package launcher
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/event"
+)
+
+// A measured run is one that ringbench report starts only to time it. The launcher passes the counters of its peers on
+// through a file. The run has no checkpoints, ends with the first worker that fails, and is stopped by killing the
+// workers, which therefore cannot save a half-trained model.
+
+// openTotals makes this a measured run if the environment asks for one.
+func (o *options) openTotals() error {
+	name := os.Getenv(event.TotalsFileEnv)
+	if name == "" {
+		return nil
+	}
+	if o.detach || len(o.join) > 0 {
+		return console.Usagef("ringbench report starts and stops its own runs: remove -detach and -join")
+	}
+
+	file, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return fmt.Errorf("%s: %w", event.TotalsFileEnv, err)
+	}
+	o.totals = file
+	o.worker.Checkpoint = elastic.Checkpoint{}
+
+	// A first line shows ringbench that this launcher supports measured runs.
+	return json.NewEncoder(file).Encode(event.Totals{})
+}
+
+func (o *options) isMeasured() bool { return o.totals != nil }
+
+// measuredReport handles a worker's event in a measured run.
+func (j *job) measuredReport(w *worker, r event.Event) {
+	switch r.Kind {
+	case event.Listening:
+		if !w.sendsTotals {
+			j.background.Go(func() { j.pollTotals(r.Addr) })
+		}
+	case event.Measured:
+		w.sendsTotals = true
+		if err := json.NewEncoder(j.opts.totals).Encode(r.Totals); err != nil {
+			j.fail("pass the measurements to ringbench: %v", err)
+		}
+	case event.Fixed, event.Resizable:
+		j.fail("ringbench report cannot count the steps of a script for torchrun or Horovod: use ringrun.join, or time the script itself")
+	}
+}
+
+// measuredExit ends a measured run if worker i has not finished its training.
+func (j *job) measuredExit(i int, how string) {
+	w := j.workers[i]
+	if j.stopping() || w.state == finished {
+		return
+	}
+
+	reason := ""
+	if w.state == failed && (w.why != "" || w.stderr.String() != "") {
+		reason = w.lastError()
+	}
+	j.fail("the run cannot be measured, because worker %d has ended (%s)%s", i, how, reason)
+}
+
+// pollTotalsEvery is the time between two requests of pollTotals.
+const pollTotalsEvery = 100 * time.Millisecond
+
+// pollTotals asks the peer at addr for its counters until the job ends. It serves programs that were built with a
+// release whose peers do not report them.
+func (j *job) pollTotals(addr string) {
+	client := runs.ClientOf(j.cred)
+	var steps uint64
+	var rates elastic.Point
+
+	for {
+		select {
+		case <-j.ctx.Done():
+			return
+		case <-time.After(pollTotalsEvery):
+		}
+
+		glance, err := askGlance(j.ctx, client.HTTP, addr)
+		if err != nil {
+			continue // the peer is joining, or has ended
+		}
+		for _, point := range glance.Points {
+			if rates.Steps == 0 {
+				rates = point
+			}
+		}
+
+		if rates.Steps > 0 && glance.Status.Steps > steps {
+			steps = glance.Status.Steps
+			_ = json.NewEncoder(j.opts.totals).Encode(totalsOf(glance.Status, rates)) // ringbench reports missing steps
+		}
+	}
+}
+
+func askGlance(ctx context.Context, client *http.Client, addr string) (glance elastic.Glance, err error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/glance?points=0", nil)
+	if err != nil {
+		return glance, err
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return glance, err
+	}
+	defer response.Body.Close()
+
+	err = json.NewDecoder(response.Body).Decode(&glance)
+	return glance, err
+}
+
+// totalsOf converts a status. The work of a step comes from the rates that the peer has counted for its charts.
+func totalsOf(s elastic.Status, rates elastic.Point) event.Totals {
+	batch, unit := rates.Samples/rates.Steps, event.Samples
+	if batch == 0 { // a loop without Shards
+		batch, unit = float64(len(s.Peers)), event.Batches
+	}
+
+	return event.Totals{
+		ID:        s.ID,
+		Host:      s.Host,
+		View:      s.Epoch,
+		Size:      len(s.Peers),
+		Steps:     s.Steps,
+		Commits:   s.Steps,
+		Trained:   batch * float64(s.Steps),
+		Unit:      unit,
+		Batch:     batch,
+		Elapsed:   s.Uptime,
+		Computing: s.Spent[elastic.Computing],
+		Reducing:  s.Spent[elastic.Reducing],
+		Applying:  s.Spent[elastic.Applying],
+		Sent:      s.Sent,
+		Link:      (*event.Link)(s.Link),
+	}
+}
