@@ -260,16 +260,13 @@ func Plot(file string, results []Result) error {
 
 const module = "github.com/ringrun/ringrun"
 
-// FindPrograms returns the paths of the named commands of this module. If the module's source is
-// available, it builds them into dir. Otherwise it looks beside this executable and in PATH; if
-// one is missing, the error wraps bench.ErrNotInstalled.
+// FindPrograms returns the paths of the named commands of this module. In a clone it builds them into dir. Elsewhere
+// it looks beside this executable and in PATH, and then builds them from the version that the current directory's
+// module requires. If that fails for lack of source, the error wraps bench.ErrNotInstalled.
 func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]string, error) {
-	var packages []string
-	for _, name := range names {
-		packages = append(packages, module+"/cmd/"+name)
-	}
-	if exec.CommandContext(ctx, "go", append([]string{"list", "-mod=readonly"}, packages...)...).Run() == nil {
-		return buildPrograms(ctx, dir, names, packages)
+	source := findSource(ctx)
+	if source.Main {
+		return buildPrograms(ctx, source, dir, names)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -283,6 +280,9 @@ func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]
 		}
 		files[name] = file
 	}
+	if len(missing) > 0 && source.Dir != "" {
+		return buildPrograms(ctx, source, dir, names)
+	}
 	if len(missing) > 0 {
 		return nil, fmt.Errorf("%s: %w, and there is no source here to build it from: run this in a clone of %s, or install it once from a clone: go install ./cmd/%s",
 			strings.Join(missing, ", "), bench.ErrNotInstalled, module, strings.Join(missing, " ./cmd/"))
@@ -290,8 +290,34 @@ func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]
 	return files, nil
 }
 
-func buildPrograms(ctx context.Context, dir string, names, packages []string) (map[string]string, error) {
-	out, err := exec.CommandContext(ctx, "go", append([]string{"build", "-o", dir + string(filepath.Separator)}, packages...)...).CombinedOutput()
+// A moduleSource is the place of this module's source, as go list prints it. Dir is empty if there is none.
+type moduleSource struct {
+	Dir  string
+	Main bool
+}
+
+func findSource(ctx context.Context) (source moduleSource) {
+	out, err := exec.CommandContext(ctx, "go", "list", "-mod=readonly", "-m", "-json", module).Output()
+	if err != nil || json.Unmarshal(out, &source) != nil {
+		return moduleSource{}
+	}
+	return source
+}
+
+// buildPrograms builds in this module's own directory, because a user's go.sum lacks the commands' dependencies.
+func buildPrograms(ctx context.Context, source moduleSource, dir string, names []string) (map[string]string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+
+	build := exec.CommandContext(ctx, "go", "build", "-o", dir+string(filepath.Separator))
+	build.Dir = source.Dir
+	for _, name := range names {
+		build.Args = append(build.Args, "./cmd/"+name)
+	}
+
+	out, err := build.CombinedOutput()
 	if err != nil {
 		return nil, fmt.Errorf("go build: %w\n%s", err, out)
 	}
