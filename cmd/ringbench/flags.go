@@ -85,7 +85,37 @@ func (f *common) plotFlag() settings.Setting {
 
 // peersFlag returns the flag -n, a list of peer counts, with the default usual.
 func (f *common) peersFlag(usual, help string) settings.Setting {
-	return settings.Setting{At: new(string), Flag: "n", Default: usual, Read: sorted(&f.peers, numberOf(1, maxPeers)), Help: help}
+	read := func(text string) (string, error) {
+		var ranges [][]int
+		text, err := list(&ranges, peerRange)(text)
+		f.peers = slices.Concat(ranges...)
+		slices.Sort(f.peers)
+		f.peers = slices.Compact(f.peers)
+		return text, err
+	}
+	return settings.Setting{At: new(string), Flag: "n", Default: usual, Read: read, Help: help}
+}
+
+// peerRange parses a number of peers, or a range such as 1-4.
+func peerRange(text string) (peers []int, err error) {
+	from, to, _ := strings.Cut(text, "-")
+	if from == "" || to == "" {
+		from, to = text, text
+	}
+
+	first, err := numberOf(1, maxPeers)(from)
+	if err != nil {
+		return nil, err
+	}
+	last, err := numberOf(first, maxPeers)(to)
+	if err != nil {
+		return nil, err
+	}
+
+	for n := first; n <= last; n++ {
+		peers = append(peers, n)
+	}
+	return peers, nil
 }
 
 // numberOf returns a parser for a number of peers from least to most.

@@ -1,6 +1,7 @@
-// Ringbench measures how fast peers on this machine all-reduce, and how well
+// Ringbench measures how a training program scales, how fast peers on this machine all-reduce, and how well
 // emulated training of known models scales.
 //
+//	ringbench report -n 1-4 -- .
 //	ringbench allreduce -n 2 -sizes 4,1K,64K,1M,16M,64M
 //	ringbench allgather -n 4 -sizes 1M; and all others that "ringbench help" names
 //	ringbench select -n 4 -transport tcp
@@ -8,7 +9,6 @@
 //	ringbench scale -n 1,2,4 -model resnet50,vgg16 -plot scale.svg
 //	ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512
 //	ringbench rows -n 4 -touched 1%,10%
-//	ringbench report -n 1,2,4 -- ./prog
 //	ringbench kernels
 //	ringbench methods -n 8 -rate 1Gbit -plot methods.svg
 //	ringbench simulate -scenario spot -n 10,100,1000
@@ -90,6 +90,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 0
 }
 
+const firstCommands = `Most users need only these:
+  ringbench report -n 1-4 -- .         speedup of your program on 1 to 4 peers
+  ringbench compare old.json new.json  whether a change has made it faster
+  ringbench allreduce -n 4             speed of the all-reduce on this machine`
+
 const labHelp = `Every result is checked before it is timed. ringbench COMMAND -h explains a command, and
 ringbench --version prints the version.
 
@@ -102,13 +107,14 @@ const exitStatus = "The exit status is 0, or 1 after any failure or wrong result
 func (p *program) command() *cli.Command {
 	cmd := &cli.Command{
 		Name:        "ringbench",
-		Usage:       "measure all-reduce and emulated training on peers of this machine",
+		Usage:       "measure how training scales, and how fast peers communicate",
 		ArgsUsage:   "COMMAND [options]",
-		Description: labHelp,
+		Description: firstCommands,
 		Commands: slices.Concat(
+			cmdline.Topic("Your program", reportCommand(p), compareCommand(p)),
 			cmdline.Topic("Collectives", p.sweepCommands()...),
 			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
-			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand(), reportCommand(p), compareCommand(p)),
+			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand()),
 			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.torchCommand()),
 			cmdline.Topic("Simulations", methodsCommand(p), simulateCommand(p), p.crowdCommand(), p.natCommand())),
 		Version:        cmdline.Version(),
@@ -134,9 +140,14 @@ func (p *program) command() *cli.Command {
 	for _, c := range append(cmd.Commands, cmd) {
 		c.Metadata = map[string]any{cmdline.Notes: exitStatus}
 		c.OnUsageError = func(_ context.Context, c *cli.Command, err error, _ bool) error {
-			return cmdline.Mistake(c, err, nil, "-%s: %q, %s")
+			err = cmdline.Mistake(c, err, nil, "-%s: %q, %s")
+			if c.Name == "report" && strings.Contains(err.Error(), "not defined") {
+				return fmt.Errorf("%w (the options of ringrun, the program and its arguments belong after --)", err)
+			}
+			return err
 		}
 	}
+	cmd.Metadata[cmdline.Notes] = labHelp + "\n\n" + exitStatus
 	return cmd
 }
 

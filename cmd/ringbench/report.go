@@ -8,47 +8,60 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"text/tabwriter"
 	"time"
 
 	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/report"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
 
 // The commands report, which studies how a program scales, and compare, which tells whether two results differ.
 
-// A study holds the flags of report.
+// A study holds the flags of report, and its results.
 type study struct {
 	common
 	report.Run
 	file string
+
+	results report.Study
+	// saved is set while file has all results.
+	saved bool
+
+	backup *report.Backup
+	// changedFiles has the messages of backup.
+	changedFiles []string
 }
 
 func reportCommand(p *program) *cli.Command {
 	s := new(study)
 	return &cli.Command{
 		Name:  "report",
-		Usage: "study how your program scales on your machines, in one HTML file",
-		Description: "The arguments after -- are run under ringrun with each number of peers, both with a\n" +
+		Usage: "measure the speedup and efficiency of your program, with a plot",
+		Description: "The arguments after -- are run under ringrun with each number of peers: with a\n" +
 			"constant global batch size (strong scaling) and with one that grows with the peers\n" +
-			"(weak scaling). Each run is measured for at least -time and 20 steps, and is then\n" +
-			"stopped. The program must train for longer than that, and must take its samples from\n" +
-			"ringrun. The default program is the example mnist.\n" +
+			"(weak scaling), as far as the program allows. Each run is measured for at least -time\n" +
+			"and 20 steps, or 3 slow steps, and is then killed. Ctrl-C keeps the results so far.\n" +
+			"The default program is the example mnist.\n" +
+			"  ringbench report -n 1-4 -- . -epochs 100\n" +
 			"  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json",
 		ArgsUsage: "[-- options of ringrun, PROG, its arguments]",
 		Flags: cmdline.Flags(settings.Table{
-			s.peersFlag("1,2,4", "numbers of peers"),
+			s.peersFlag("1,2,4", "numbers of peers: a list, or a range such as 1-4"),
 			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how many times each configuration is measured"},
 			{At: &s.Time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
 			{At: &s.file, Flag: "o", Default: "report.html", Path: true, Help: "write the study to this `FILE`"},
 			s.jsonFlag(),
+			s.plotFlag(),
 		}),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			if s.Args = c.Args().Slice(); slices.ContainsFunc(s.Args, func(a string) bool { return strings.Contains(a, "-secret-file") }) {
@@ -63,57 +76,155 @@ func (s *study) run(ctx context.Context, p *program) error {
 	if info, err := os.Stat(filepath.Dir(s.file)); err != nil || !info.IsDir() || !strings.HasSuffix(strings.ToLower(s.file), ".html") {
 		return fmt.Errorf("-o %s: expected an .html file in a directory that exists", s.file)
 	}
+	if info, err := os.Stat(filepath.Dir(s.plot)); err != nil || !info.IsDir() {
+		return fmt.Errorf("-plot %s: expected a file in a directory that exists", s.plot)
+	}
+
+	// The backup must also be written if the terminal is closed.
+	if !signal.Ignored(syscall.SIGHUP) {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+
 	dir, err := os.MkdirTemp("", "ringbench-report-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+	if err := s.prepare(ctx, p, dir); err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+
+	err = s.takeTurns(ctx, p)
+	s.printResults(p)
+	return err
+}
+
+// prepare finds the launcher and the default program, or builds them into dir, and makes the backup.
+func (s *study) prepare(ctx context.Context, p *program, dir string) error {
 	var usual []examples.Example
 	if len(s.Args) == 0 {
-		usual, s.Args = examples.All()[:1], strings.Fields("mnist -hidden 512,512 -batch 512 -epochs 1000000")
+		fmt.Fprintln(p.stderr, "ringbench: measuring the example mnist; for the program in this directory, use: ringbench report -- .")
+		usual = examples.All()[:1]
+		s.Args = strings.Fields("mnist -hidden 512,512 -batch 512 -epochs 1000000")
 	}
+
 	host, _ := os.Hostname()
-	about := []string{"ringrun " + strings.Join(s.Args, " "), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d CPUs) on %s; %d turns",
+	s.results.About = []string{"ringrun " + strings.Join(s.Args, " "), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d CPUs) on %s; %d turns",
 		cmdline.Version(), host, runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), time.Now().Format(time.DateOnly), s.turns)}
+
 	files, err := p.examplePrograms(ctx, dir, usual)
 	if err != nil {
 		return err
 	}
-	if s.Ringrun = files["ringrun"]; usual != nil {
+	s.Ringrun = files["ringrun"]
+	if usual != nil {
 		s.Args[0] = files[usual[0].Name]
+		s.backup = new(report.Backup) // the example writes no file
+		return nil
 	}
-	all, err := s.takeTurns(ctx, p)
-	if err != nil {
-		return err
+
+	// Any argument may name the program's output, as in -save=FILE.
+	paths := []string{"."}
+	for _, arg := range s.Args {
+		_, value, _ := strings.Cut(arg, "=")
+		paths = append(paths, arg, value)
 	}
-	var page bytes.Buffer
-	if err := report.WritePage(&page, about, all); err != nil {
-		return err
-	}
-	if !s.json {
-		p.line.clear()
-		fmt.Fprintf(p.stdout, "Strong scaling: %s\nWeak scaling: %s\nThe study is in %s.\n",
-			report.Finding(report.Rows(all, report.Strong)), report.Finding(report.Rows(all, report.Weak)), s.file)
-	}
-	return os.WriteFile(s.file, page.Bytes(), 0o666)
+	s.backup = report.NewBackup(paths, []string{s.file, s.plot})
+	return nil
 }
 
 // takeTurns measures in turns, so that a machine that slows down affects all numbers of peers alike.
-func (s *study) takeTurns(ctx context.Context, p *program) (all []report.Measurement, err error) {
-	for turn := range s.turns {
-		for _, n := range slices.Compact(append([]int{1}, s.peers...)) {
-			for _, scaling := range []string{report.Strong, report.Weak}[:min(n, 2)] {
-				p.line.show(fmt.Sprintf("turn %d of %d: %d peers, %s scaling", turn+1, s.turns, n, scaling))
-				m, err := s.Measure(ctx, scaling, n)
-				if err != nil {
-					return nil, err
-				}
-				all = append(all, m)
-				p.row(s.json, m, func(w io.Writer) { fmt.Fprintf(w, "%6s %4d %10.2f ms a step\n", scaling, n, m.StepMS) })
+func (s *study) takeTurns(ctx context.Context, p *program) error {
+	for turn := 1; turn <= s.turns; turn++ {
+		for _, peers := range slices.Compact(append([]int{1}, s.peers...)) {
+			m, err := s.measure(ctx, p, turn, peers, report.Strong)
+			if err != nil {
+				return err
+			}
+
+			// The other batch policy would change nothing for these runs.
+			if peers == 1 || m.Scaling == report.Weak || m.Unit == event.Batches {
+				continue
+			}
+			if _, err := s.measure(ctx, p, turn, peers, report.Weak); err != nil {
+				return err
 			}
 		}
 	}
-	return all, nil
+
+	s.results.Unfinished = ""
+	return s.save()
+}
+
+// measure makes one run, and saves the study with its result, marked as unfinished.
+func (s *study) measure(ctx context.Context, p *program, turn, peers int, scaling string) (report.Measurement, error) {
+	position := fmt.Sprintf("turn %d of %d", turn, s.turns)
+	m, err := s.Measure(ctx, scaling, peers, p.runProgress(fmt.Sprintf("%s, -n %d", position, peers)))
+	s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
+	if err != nil {
+		return m, err
+	}
+
+	m = s.results.Add(m)
+	s.results.Unfinished = fmt.Sprintf("the last run measured was -n %d in %s", peers, position)
+	err = s.save()
+
+	p.row(s.json, m, func(w io.Writer) {
+		fmt.Fprintf(w, "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, peers, m.StepMS, m.Rate(), m.Unit, position)
+	})
+	return m, err
+}
+
+// progressEvery is the time between two lines of progress where there is no terminal.
+const progressEvery = 10 * time.Second
+
+// runProgress returns a function that shows the state of a run on standard error.
+func (p *program) runProgress(run string) func(state string) {
+	printedAt := time.Now()
+	return func(state string) {
+		p.line.show(run + ": " + state)
+		if p.line.w == nil && time.Since(printedAt) >= progressEvery {
+			printedAt = time.Now()
+			fmt.Fprintf(p.stderr, "ringbench: %s: %s\n", run, state)
+		}
+	}
+}
+
+// save writes the page, and the plot if one is wanted.
+func (s *study) save() error {
+	s.saved = false
+
+	var page bytes.Buffer
+	if err := s.results.WritePage(&page); err != nil {
+		return err
+	}
+	if err := os.WriteFile(s.file, page.Bytes(), 0o666); err != nil {
+		return err
+	}
+	s.saved = true
+
+	if s.plot == "" {
+		return nil
+	}
+	return s.results.SavePlot(s.plot)
+}
+
+// printResults prints the summary of a study, which may be unfinished, and names the files that have changed.
+func (s *study) printResults(p *program) {
+	p.line.clear()
+	if s.json && s.results.Unfinished != "" {
+		p.row(true, map[string]string{"unfinished": s.results.Unfinished}, nil)
+	}
+	if !s.json && s.saved {
+		s.results.WriteText(p.stdout)
+		fmt.Fprintf(p.stdout, "The study is in %s.\n", s.file)
+	}
+
+	for _, message := range s.changedFiles {
+		fmt.Fprintf(p.stderr, "ringbench: %s\n", message)
+	}
 }
 
 func compareCommand(p *program) *cli.Command {

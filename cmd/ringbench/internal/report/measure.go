@@ -1,22 +1,23 @@
 // Package report makes the scaling study of ringbench report, and compares two results for ringbench compare.
 //
-//	measure.go  runs a program under ringrun, and reads the time of a step and of its phases from ringrun status
+//	measure.go  runs a program under ringrun, and reads the counters that its peers report
+//	window.go   chooses the steps that count, and makes a measurement of them
+//	study.go    sorts the measurements into strong and weak scaling, and prints them
+//	backup.go   keeps the files that the program overwrites
 //	page.go     summarizes the measurements, with the prediction of package plan, in one HTML file
 //	compare.go  says which differences between two sets of measurements are more than chance
 package report
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,6 +25,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // The two kinds of scaling: the batch of all peers together stays the same, or that of each.
@@ -44,7 +46,18 @@ type Measurement struct {
 	Sent        float64 `json:"sent"` // bytes, by a peer
 
 	Link *elastic.StatusLink `json:"link,omitempty"`
+
+	// PerStep is the mean work of all peers in a step, and Batch the largest global batch. Both are in Unit, which is
+	// "samples" or "batches".
+	PerStep float64 `json:"per_step"`
+	Batch   float64 `json:"batch"`
+	Unit    string  `json:"unit"`
+	// Short is set if the program ended before a full measurement.
+	Short bool `json:"short,omitempty"`
 }
+
+// Rate returns the samples or batches that all peers train in a second.
+func (m Measurement) Rate() float64 { return 1e3 * m.PerStep / m.StepMS }
 
 // A Run says what to measure.
 type Run struct {
@@ -54,124 +67,166 @@ type Run struct {
 }
 
 const (
-	leastSteps = 20 // to watch
-	pollTime   = 100 * time.Millisecond
-	patience   = 10 * time.Minute // for the start, and for a step
+	pollTime = 100 * time.Millisecond
+	patience = 10 * time.Minute // for the start, and for a step
 )
 
-// A log keeps the end of what a launcher prints, and the address at which its run listens.
-type log struct {
-	mu   sync.Mutex // guards both
-	tail []byte
-	addr string
+// Measure starts the program on some peers, with the batch policy for a kind of scaling, and stops it once it is
+// measured. Meanwhile it calls progress with the state of the run. The result has no Scaling; see Study.Add.
+func (r Run) Measure(ctx context.Context, scaling string, peers int, progress func(string)) (Measurement, error) {
+	totals, err := os.CreateTemp("", "ringbench-totals-")
+	if err != nil {
+		return Measurement{}, err
+	}
+	defer os.Remove(totals.Name())
+	defer totals.Close()
+
+	w := &watcher{
+		history:  history{peers: peers, leastTime: r.Time, byPeer: map[string][]event.Totals{}},
+		totals:   totals,
+		progress: progress,
+	}
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+
+	launcher := r.command(running, scaling, peers, totals.Name())
+	launcher.Stdout, launcher.Stderr = &w.output, &w.output
+	if err := launcher.Start(); err != nil {
+		return Measurement{}, err
+	}
+
+	exited := make(chan error, 1) // the watcher may have returned already
+	var waiting sync.WaitGroup
+	waiting.Go(func() { exited <- launcher.Wait() })
+	m, err := w.watch(exited)
+	lastLines := w.output.lastLines()
+	stop()
+	waiting.Wait()
+
+	if err != nil && ctx.Err() != nil {
+		return m, ctx.Err()
+	}
+	if err != nil {
+		return m, fmt.Errorf("ringrun -n %d: %w\n%s", peers, err, lastLines)
+	}
+	return m, nil
 }
 
-var listening = regexp.MustCompile(`listening; .*? -join (\S+) `)
+// command returns the launcher of a measured run, which kills its workers when ctx ends.
+func (r Run) command(ctx context.Context, scaling string, peers int, totalsFile string) *exec.Cmd {
+	policy := map[string]string{Strong: "constant", Weak: "scale"}[scaling]
+	args := append([]string{"-n", strconv.Itoa(peers), "-batch-policy", policy, "-restart", "never"}, r.Args...)
+
+	launcher := exec.CommandContext(ctx, r.Ringrun, args...)
+	launcher.Env = append(os.Environ(), fmt.Sprintf("RINGRUN_SECRET=%x", rand.Text()), event.TotalsFileEnv+"="+totalsFile)
+	launcher.Cancel = func() error { return launcher.Process.Signal(syscall.SIGTERM) }
+	launcher.WaitDelay = 30 * time.Second
+	return launcher
+}
+
+// A watcher follows one run.
+type watcher struct {
+	history
+	output   log
+	progress func(string)
+
+	// totals is the file to which the launcher appends. partial is its last line, while that is incomplete.
+	totals  io.Reader
+	partial []byte
+	// supported is set once the launcher has written a line.
+	supported bool
+}
+
+// watch returns when the run is measured, or has ended. exited carries the result of the launcher.
+func (w *watcher) watch(exited <-chan error) (Measurement, error) {
+	lastStepAt := time.Now()
+	for ended := false; !ended && !w.isComplete(); {
+		select {
+		case err := <-exited:
+			if err != nil {
+				return Measurement{}, err
+			}
+			ended = true
+		case <-time.After(pollTime):
+		}
+
+		listening := w.output.isListening()
+		before := w.steps
+		if err := w.readTotals(); err != nil {
+			return Measurement{}, err
+		}
+
+		switch {
+		case listening && !w.supported:
+			return Measurement{}, errors.New("this ringrun is older than ringbench: install both from one clone, with go install ./cmd/ringrun ./cmd/ringbench")
+		case w.steps > before:
+			lastStepAt = time.Now()
+			w.progress(fmt.Sprintf("step %d", w.steps))
+		case time.Since(lastStepAt) > patience:
+			return Measurement{}, fmt.Errorf("no training step with all peers was completed within %v", patience)
+		case !listening:
+			w.progress("building or starting")
+		case w.steps == 0:
+			w.progress("waiting for the first step")
+		}
+	}
+	return w.measurement()
+}
+
+// readTotals adds the lines that the launcher has completed since the last call.
+func (w *watcher) readTotals() error {
+	added, err := io.ReadAll(w.totals)
+	if err != nil {
+		return err
+	}
+	text := append(w.partial, added...)
+	end := bytes.LastIndexByte(text, '\n') + 1
+	w.partial = text[end:]
+
+	for line := range bytes.Lines(text[:end]) {
+		w.supported = true
+		var t event.Totals
+		if err := json.Unmarshal(line, &t); err != nil {
+			return fmt.Errorf("read the counters of the peers: %w", err)
+		}
+		if err := w.add(t); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A log keeps the end of what a launcher prints.
+type log struct {
+	mu        sync.Mutex // guards both
+	tail      []byte
+	listening bool
+}
+
+// An error quotes at most so much of the launcher's output.
+const (
+	tailBytes = 8000
+	tailLines = 20
+)
 
 func (l *log) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.tail = append(l.tail[max(0, len(l.tail)-1000):], b...)
-	if found := listening.FindSubmatch(l.tail); found != nil && l.addr == "" {
-		l.addr = string(found[1])
-	}
+	l.tail = append(l.tail[max(0, len(l.tail)-tailBytes):], b...)
+	l.listening = l.listening || bytes.Contains(l.tail, []byte("listening; "))
 	return len(b), nil
 }
 
-// Measure starts the program on some peers, watches it once it has warmed up, and stops it.
-func (r Run) Measure(ctx context.Context, scaling string, peers int) (Measurement, error) {
-	env := append(os.Environ(), fmt.Sprintf("RINGRUN_SECRET=%x", rand.Text()))
-	policy := map[string]string{Strong: "constant", Weak: "scale"}[scaling]
-	running, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	launcher, out := exec.CommandContext(running, r.Ringrun, append([]string{"-n", strconv.Itoa(peers), "-batch-policy", policy, "-restart", "never"}, r.Args...)...), new(log)
-	launcher.Env, launcher.Stdout, launcher.Stderr, launcher.WaitDelay = env, out, out, 30*time.Second
-	launcher.Cancel = func() error { return launcher.Process.Signal(syscall.SIGTERM) }
-	if err := launcher.Start(); err != nil {
-		return Measurement{}, err
-	}
-	var ended sync.WaitGroup
-	ended.Go(func() {
-		stop(cmp.Or(launcher.Wait(), errors.New("the program has ended before it was measured: let it train longer")))
-	})
-	first, last, err := r.watch(running, out, env, peers)
-	stop(nil)
-	if ended.Wait(); err != nil {
-		lines := strings.Split(strings.TrimSpace(string(out.tail)), "\n")
-		return Measurement{}, fmt.Errorf("ringrun -n %d: %w\n%s", peers, err, strings.Join(lines[max(0, len(lines)-4):], "\n"))
-	}
-	return between(scaling, first, last)
+// isListening reports whether the first worker has started the run.
+func (l *log) isListening() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.listening
 }
 
-// watch returns two looks at all peers: one after they have warmed up, and one after the time of the run.
-func (r Run) watch(ctx context.Context, out *log, env []string, peers int) (first, last []elastic.Status, err error) {
-	var steps uint64 // that all peers have made
-	for _, next := range []struct {
-		after time.Duration
-		steps uint64
-	}{{0, 1}, {r.Time / 4, leastSteps / 4}, {r.Time, leastSteps}} {
-		if first = last; first != nil {
-			steps = slices.MaxFunc(first, bySteps).Steps // peers do not answer at the same moment
-		}
-		for goal, moved := steps+next.steps, time.Now().Add(next.after); steps < goal; next.after = pollTime {
-			select {
-			case <-ctx.Done():
-				return nil, nil, context.Cause(ctx)
-			case <-time.After(next.after):
-			}
-			switch last, err = r.status(ctx, out, env); {
-			case len(last) > peers:
-				return nil, nil, fmt.Errorf("the run has %d peers: set the number of peers only with ringbench's -n", len(last))
-			case len(last) == peers && slices.MinFunc(last, bySteps).Steps > steps:
-				steps, moved = slices.MinFunc(last, bySteps).Steps, time.Now()
-			case time.Since(moved) > patience:
-				return nil, nil, errors.Join(fmt.Errorf("no training step with all peers was completed within %v", patience), err)
-			}
-		}
-	}
-	return first, last, nil
-}
-
-func bySteps(a, b elastic.Status) int { return cmp.Compare(a.Steps, b.Steps) }
-
-// status returns what ringrun status says, by rank, or nothing before the run listens.
-func (r Run) status(ctx context.Context, out *log, env []string) (all []elastic.Status, err error) {
-	out.mu.Lock()
-	ask, known := exec.CommandContext(ctx, r.Ringrun, "status", "-json", out.addr), out.addr != ""
-	out.mu.Unlock()
-	if ask.Env = env; !known {
-		return nil, nil
-	}
-	text, err := ask.Output()
-	for d := json.NewDecoder(bytes.NewReader(text)); err == nil && d.More(); {
-		all = append(all, elastic.Status{})
-		err = d.Decode(&all[len(all)-1])
-	}
-	if err != nil {
-		return nil, fmt.Errorf("ringrun status: %w", err)
-	}
-	slices.SortFunc(all, func(a, b elastic.Status) int { return a.Rank - b.Rank })
-	return all, nil
-}
-
-// between returns the measurement that two looks at the same peers give.
-func between(scaling string, first, last []elastic.Status) (Measurement, error) {
-	m := Measurement{Scaling: scaling, Peers: len(last), Link: last[0].Link}
-	hosts := map[string]bool{}
-	for i, b := range last {
-		a := first[i]
-		if a.ID != b.ID || a.Epoch != b.Epoch || b.Steps <= a.Steps {
-			return m, fmt.Errorf("%d peers: the view has changed during the measurement, as when a peer joins or leaves", len(last))
-		}
-		each := 1 / float64(b.Steps-a.Steps) / float64(len(last))
-		spent := func(p elastic.Phase) float64 { return 1e3 * each * (b.Spent[p] - a.Spent[p]) }
-		m.StepMS += 1e3 * each * (b.Uptime - a.Uptime)
-		m.ComputingMS += spent(elastic.Computing)
-		m.ReducingMS += spent(elastic.Reducing)
-		m.ApplyingMS += spent(elastic.Applying)
-		m.Sent += each * float64(b.Sent-a.Sent)
-		hosts[b.Host] = true
-	}
-	m.Hosts = len(hosts)
-	return m, nil
+func (l *log) lastLines() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lines := strings.Split(strings.TrimSpace(string(l.tail)), "\n")
+	return strings.Join(lines[max(0, len(lines)-tailLines):], "\n")
 }

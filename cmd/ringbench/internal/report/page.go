@@ -23,7 +23,11 @@ type Row struct {
 	Measurement
 	LowMS, HighMS       float64 // the fastest and the slowest turn
 	PredictedMS         float64
-	Speedup, Efficiency float64 // in samples a second, against one peer
+	Speedup, Efficiency float64 // of MedianRate, against one peer
+
+	// Turns is the number of measurements. The rates are the median and the extremes of their Rate.
+	Turns                         int
+	MedianRate, LowRate, HighRate float64
 }
 
 // OtherMS returns the rest of a step: peers compare reports, wait for a view or idle in reserve.
@@ -44,14 +48,6 @@ func (r Row) Phases() []Phase {
 // Off returns by how many percent a step is longer than predicted.
 func (r Row) Off() float64 { return 100 * (r.StepMS/r.PredictedMS - 1) }
 
-// speedup returns that of a step of the given time.
-func (r Row) speedup(one Row, ms float64) float64 {
-	if r.Scaling == Weak {
-		return float64(r.Peers) * one.StepMS / ms
-	}
-	return one.StepMS / ms
-}
-
 func median(v []float64) float64 {
 	v = slices.Sorted(slices.Values(v))
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
@@ -71,7 +67,10 @@ func Rows(all []Measurement, scaling string) (rows []Row) {
 	for i := range rows {
 		r := &rows[i]
 		var times [4][]float64
+		var rates, work []float64
 		for _, m := range turns[r.Peers] {
+			rates = append(rates, m.Rate())
+			work = append(work, m.PerStep)
 			if m.Link != nil && (r.Link == nil || m.Link.Latency < r.Link.Latency) { // the others were disturbed more
 				r.Link = m.Link
 			}
@@ -81,7 +80,12 @@ func Rows(all []Measurement, scaling string) (rows []Row) {
 		}
 		r.StepMS, r.ComputingMS, r.ReducingMS, r.ApplyingMS = median(times[0]), median(times[1]), median(times[2]), median(times[3])
 		r.Scaling, r.LowMS, r.HighMS = scaling, slices.Min(times[0]), slices.Max(times[0])
-		r.Speedup = r.speedup(rows[0], r.StepMS)
+
+		r.Turns = len(rates)
+		r.PerStep = median(work)
+		r.MedianRate = median(rates)
+		r.LowRate, r.HighRate = slices.Min(rates), slices.Max(rates)
+		r.Speedup = r.MedianRate / rows[0].MedianRate
 		r.Efficiency, r.PredictedMS = r.Speedup/float64(r.Peers), r.predict(rows[0])
 	}
 	return rows
@@ -115,10 +119,7 @@ func Finding(rows []Row) string {
 	if best.Peers == 1 {
 		text = "One peer is the fastest."
 	}
-	ideal := rows[0].ComputingMS
-	if last.Scaling == Strong {
-		ideal /= float64(last.Peers)
-	}
+	ideal := rows[0].ComputingMS * last.PerStep / rows[0].PerStep / float64(last.Peers)
 	// Slow passes count twice: they are uneven too, so that peers wait for each other.
 	losses := []float64{2 * (last.ComputingMS - ideal), last.ReducingMS, last.ApplyingMS - rows[0].ApplyingMS*ideal/rows[0].ComputingMS, last.OtherMS()}
 	if last.Efficiency >= 0.9 {
@@ -139,35 +140,64 @@ var pageText string
 
 var page = template.Must(template.New("").Parse(pageText))
 
-// WritePage writes the study as HTML that needs no other file. about says what was measured, where and when; a
-// password in it, as of -turn, is left out.
-func WritePage(w io.Writer, about []string, all []Measurement) error {
-	type section struct {
-		Title, Finding string
-		Rows           []Row
-		Picture        template.URL
+// WritePage writes the study as HTML that needs no other file. A password in About, as of -turn, is left out.
+func (s *Study) WritePage(w io.Writer) error {
+	type illustrated struct {
+		section
+		Picture template.URL
 	}
-	var sections []section
-	about = strings.Split(password.ReplaceAllString(strings.Join(about, "\n"), ":…@"), "\n")
-	for _, scaling := range []string{Strong, Weak} {
-		rows := Rows(all, scaling)
-		speedup := chart.Chart{Title: "Speed-up; dashed: predicted", X: "peers", Y: "times the samples/s of one peer"}
-		efficiency := chart.Chart{Title: "Efficiency; dashed: predicted", X: "peers", Y: "speed-up for each peer"}
-		for _, r := range rows {
-			for c, per := range map[*chart.Chart]float64{&speedup: 1, &efficiency: float64(r.Peers)} {
-				at := func(ms float64) float64 { return r.speedup(rows[0], ms) / per }
-				c.Add("measured", chart.Point{X: float64(r.Peers), Y: at(r.StepMS), Low: at(r.HighMS), High: at(r.LowMS)}, strconv.Itoa(r.Peers))
-				if r.PredictedMS > 0 {
-					c.AddDashed("measured", chart.Point{X: float64(r.Peers), Y: at(r.PredictedMS)})
-				}
+
+	var sections []illustrated
+	for _, part := range s.sections() {
+		next := illustrated{section: part}
+		if part.Rows != nil {
+			svg, err := chart.Page("svg", s.plotTitle(), s.charts(part)...)
+			if err != nil {
+				return err
 			}
+			next.Picture = template.URL("data:image/svg+xml;base64," + base64.StdEncoding.EncodeToString(svg))
 		}
-		svg, err := chart.Page("svg", "", &speedup, &efficiency)
-		if err != nil {
-			return err
-		}
-		title := map[string]string{Strong: "Strong scaling: the global batch size stays the same", Weak: "Weak scaling: the batch size of each peer stays the same"}[scaling]
-		sections = append(sections, section{title, Finding(rows), rows, template.URL("data:image/svg+xml;base64," + base64.StdEncoding.EncodeToString(svg))})
+		sections = append(sections, next)
 	}
-	return page.Execute(w, map[string]any{"About": about, "Sections": sections, "All": all})
+
+	about := strings.Split(password.ReplaceAllString(strings.Join(s.About, "\n"), ":…@"), "\n")
+	return page.Execute(w, map[string]any{
+		"About": about, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All,
+	})
+}
+
+// SavePlot draws the speedup and the efficiency into an .svg or .png file.
+func (s *Study) SavePlot(file string) error {
+	return chart.SavePage(file, s.plotTitle(), s.charts(s.sections()...)...)
+}
+
+func (s *Study) plotTitle() string {
+	if s.Unfinished == "" {
+		return ""
+	}
+	return "Unfinished: " + s.Unfinished
+}
+
+// charts returns the charts of speedup and efficiency, with a line for each section.
+func (s *Study) charts(sections ...section) []*chart.Chart {
+	speedup := &chart.Chart{Title: "Speed-up; dashed: predicted", X: "peers", Y: "times the " + s.All[0].Unit + "/s of one peer"}
+	efficiency := &chart.Chart{Title: "Efficiency; dashed: predicted", X: "peers", Y: "speed-up for each peer"}
+
+	for _, part := range sections {
+		for _, r := range part.Rows {
+			onePeer := part.Rows[0].MedianRate
+			r.draw(speedup, part.Name, onePeer)
+			r.draw(efficiency, part.Name, onePeer*float64(r.Peers))
+		}
+	}
+	return []*chart.Chart{speedup, efficiency}
+}
+
+// draw adds the measured and the predicted rate to a chart, as multiples of base.
+func (r Row) draw(c *chart.Chart, label string, base float64) {
+	x := float64(r.Peers)
+	c.Add(label, chart.Point{X: x, Y: r.MedianRate / base, Low: r.LowRate / base, High: r.HighRate / base}, strconv.Itoa(r.Peers))
+	if r.PredictedMS > 0 {
+		c.AddDashed(label, chart.Point{X: x, Y: 1e3 * r.PerStep / r.PredictedMS / base})
+	}
 }

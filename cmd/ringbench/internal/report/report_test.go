@@ -65,12 +65,13 @@ func TestReadResult(t *testing.T) {
 func TestRows(t *testing.T) {
 	var all []Measurement
 	for _, ms := range []float64{9, 10, 50} {
-		all = append(all, Measurement{Scaling: Strong, Peers: 1, StepMS: 10, ComputingMS: 8, ApplyingMS: 2},
-			Measurement{Scaling: Strong, Peers: 2, StepMS: ms, ComputingMS: 4, ReducingMS: ms - 6, ApplyingMS: 2},
-			Measurement{Scaling: Weak, Peers: 2, StepMS: 10, ComputingMS: 8, ApplyingMS: 2})
+		all = append(all, Measurement{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2},
+			Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: ms, ComputingMS: 4, ReducingMS: ms - 6, ApplyingMS: 2},
+			Measurement{Scaling: Weak, Peers: 2, PerStep: 16, StepMS: 10, ComputingMS: 8, ApplyingMS: 2})
 	}
 	var page strings.Builder
-	err := WritePage(&page, []string{"-turn me:hunter2@t -H a:4,me@b <b>"}, all)
+	study := Study{About: []string{"-turn me:hunter2@t -H a:4,me@b <b>"}, All: all}
+	err := study.WritePage(&page)
 	if want := "-turn me:…@t -H a:4,me@b &lt;b&gt;"; err != nil || !strings.Contains(page.String(), want) {
 		t.Errorf("%v; want a page with %s", err, want)
 	}

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
+
+// TestStudy measures the kinds of program that users have, under the real launcher, in a directory with a model.
+func TestStudy(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	bin := t.TempDir()
+	if out, err := exec.Command("go", "build", "-o", bin, "../ringrun", "./testdata/sleeper").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	t.Setenv("PATH", bin)
+	t.Setenv("XDG_STATE_HOME", t.TempDir())
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("model", []byte("trained"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	const study = "report -n 1-2 -turns 1 -time 1ms "
+	const sleeper = " -- -silence 30s -checkpoint saved -checkpoint-every 1 sleeper "
+
+	t.Run("endless", func(t *testing.T) {
+		says(t, study+"-json"+sleeper+"-loop shards", `"strong","np":2.*"per_step":8,.*"samples"`, `"weak","np":2.*"per_step":16,`)
+		says(t, study+"-json"+sleeper+"-loop own", `"weak","np":2.*"per_step":2,.*"batches"`)
+		says(t, study+"-json"+sleeper+"-fixed 4", `"strong","np":2.*"per_step":4,.*"batches"`)
+		says(t, study+sleeper, `Strong scaling: not measured.*grows`, `batches/s +speedup +efficiency`)
+
+		checkFile(t, "model", "trained", true)
+		checkFile(t, "report.html", "Unfinished", false)
+		if _, err := os.Stat("saved"); err == nil {
+			t.Error("the study has made a checkpoint directory")
+		}
+	})
+
+	t.Run("interrupted", func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		out := &interrupter{interrupt: cancel}
+
+		status := run(ctx, strings.Fields("ringbench "+study+"-plot p.svg"+sleeper), out, t.Output())
+		if status != 1 || !strings.Contains(out.String(), "UNFINISHED") {
+			t.Errorf("status %d\n%s", status, out)
+		}
+		checkFile(t, "report.html", "Unfinished", true)
+		checkFile(t, "p.svg", "Unfinished", true)
+	})
+
+	t.Run("short", func(t *testing.T) {
+		says(t, study+sleeper+"-steps 8", `Weak scaling: .*fastest`, `ended before a full measurement`)
+		checkFile(t, "model.before-study-1", "trained", true)
+	})
+
+	t.Run("failing", func(t *testing.T) {
+		for args, want := range map[string]string{
+			"-panic":   "(with status 2): panic: out of patience",
+			"-step 3":  "(with status 2): flag provided but not defined: -step",
+			"-steps 2": "let it train longer",
+		} {
+			_, errs, status := ringbench(t, strings.Fields(study+sleeper+args)...)
+			if status != 1 || !strings.Contains(errs, want) {
+				t.Errorf("%s: status %d, want 1 and %q\n%s", args, status, want, errs)
+			}
+		}
+	})
+}
+
+// An interrupter is a standard output that interrupts the study at its first result.
+type interrupter struct {
+	bytes.Buffer
+	interrupt func()
+}
+
+func (w *interrupter) Write(b []byte) (int, error) {
+	w.interrupt()
+	return w.Buffer.Write(b)
+}
+
+func checkFile(t *testing.T, file, text string, want bool) {
+	t.Helper()
+	contents, err := os.ReadFile(file)
+	if got := bytes.Contains(contents, []byte(text)); err != nil || got != want {
+		t.Errorf("%s contains %q: %v, want %v (error %v)", file, text, got, want, err)
+	}
+}
