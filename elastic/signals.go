@@ -38,6 +38,10 @@ type signalDrain struct {
 	// hadHandler is set if the program had its own handler for SIGINT when Run began. It may remove that as soon as
 	// the signal arrives, as with signal.NotifyContext.
 	hadHandler atomic.Bool
+
+	// signalled is set once watch has received a signal.
+	signalled atomic.Bool
+	deferral  deferral
 }
 
 // drainOnSignal installs the handlers. headStart is the time that a program's own handler for SIGINT has to itself.
@@ -75,6 +79,7 @@ func (n *signalDrain) translate(interrupts <-chan os.Signal, headStart time.Dura
 
 func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 	s, from := <-heard, time.Now()
+	n.signalled.Store(true)
 	if n.peer.Load() != nil || n.began.Load() && s != os.Interrupt {
 		signal.Ignore(syscall.SIGPIPE) // the reader of this peer's output may have ended at once
 		n.begin()

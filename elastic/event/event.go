@@ -49,6 +49,7 @@ type Event struct {
 	Count   int             `json:"count,omitempty"` // size of the data set, or number of peers required
 	Epsilon float64         `json:"epsilon,omitempty"`
 	Totals  *Totals         `json:"totals,omitempty"`
+	PID     int             `json:"pid,omitempty"`
 	Commit
 
 	// Not sent to the launcher.
@@ -117,6 +118,7 @@ const (
 	Unsaved   Kind = "no checkpoint"
 	Draining  Kind = "draining"
 	Ending    Kind = "ending" // this peer is asked to end, or is being killed
+	Defers    Kind = "defers" // process PID wants substitutes for SIGINT and SIGTERM; see DeferredInterrupt
 	Lapse     Kind = "lapse"  // this process did not run for Value ns
 	Panicked  Kind = "panic"
 	Logged    Kind = "log"
@@ -205,6 +207,7 @@ var kinds = map[Kind]Row{
 	Began:     {Box: blackbox.Began, Say: "started{why}", Weight: 1},
 	Listening: {Line: true, Box: blackbox.Named, Say: "listens at {text}", Weight: 1},
 	Joining:   {Line: true},
+	Defers:    {Line: true},
 	Taken:     {Line: true},
 	Page:      {Line: true},
 	Metrics:   {Line: true},

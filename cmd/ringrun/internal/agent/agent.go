@@ -24,6 +24,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/elastic/event"
 	"golang.org/x/sys/unix"
 )
 
@@ -259,6 +260,7 @@ func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	defer a.liveMu.Unlock()
 
 	interrupted := map[int]syscall.Signal{}
+	var spared []int
 	for pid, w := range a.live {
 		if only != nil && !slices.Contains(only, w.index) {
 			continue
@@ -271,15 +273,18 @@ func (a *agent) signal(s syscall.Signal, only []int, why string) {
 			interrupted[pid] = syscall.SIGTERM // SIGINT would raise KeyboardInterrupt within a step
 		case s == syscall.SIGINT:
 			interrupted[pid] = syscall.SIGINT
+			spared = append(spared, w.sendSubstitute(event.DeferredInterrupt))
 		case s == syscall.SIGHUP:
 			_ = syscall.Kill(-pid, syscall.SIGHUP)
-			_ = syscall.Kill(-pid, syscall.SIGTERM)
+			w.terminate()
+		case s == syscall.SIGTERM:
+			w.terminate()
 		default:
 			_ = syscall.Kill(-pid, s)
 		}
 	}
 	if len(interrupted) > 0 {
-		proc.Interrupt(interrupted)
+		proc.Interrupt(interrupted, spared...)
 	}
 }
 

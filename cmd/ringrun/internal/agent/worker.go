@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -41,6 +42,9 @@ type worker struct {
 	isScript       bool          // it is a Python script
 	exit           *exitRecorder
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
+
+	// deferring is the ID of the process that defers signals, or 0.
+	deferring atomic.Int64
 }
 
 // startWorker starts the process that s describes. The caller must then call run.
@@ -177,7 +181,10 @@ func (w *worker) run(a *agent) {
 			if w.log != nil {
 				w.log.learnAddr(line)
 			}
-			a.send(Event{Kind: EvReport, Worker: w.index, Line: line})
+			e := Event{Kind: EvReport, Worker: w.index, Line: line}
+			report := parseReport(e)
+			w.followDeferral(report)
+			a.send(e)
 		})
 	})
 	ctx, stopPushing := context.WithCancel(context.Background())
@@ -187,7 +194,7 @@ func (w *worker) run(a *agent) {
 	asked := ""
 	err := proc.Reap(w.cmd, func(by syscall.Signal) {
 		if by == syscall.SIGTERM || (by == syscall.SIGINT && a.asked(w) == "") {
-			_ = syscall.Kill(-w.pid, syscall.SIGTERM) // in case only a wrapper script has got the signal
+			w.terminate() // in case only a wrapper script has got the signal
 		}
 		if by == syscall.SIGTERM || by == syscall.SIGINT {
 			w.awaitPeer(silent)

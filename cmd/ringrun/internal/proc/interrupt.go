@@ -4,6 +4,7 @@ import (
 	"debug/buildinfo"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -27,8 +28,8 @@ func IgnoredAtStart(program string) []syscall.Signal {
 }
 
 // Interrupt passes Ctrl-C on to every process in some process groups. Without /proc it cannot see their handlers,
-// and sends each group the signal that the map has for it.
-func Interrupt(groups map[int]syscall.Signal) {
+// and sends each group the signal that the map has for it. The spared processes get no signal.
+func Interrupt(groups map[int]syscall.Signal, spared ...int) {
 	all, _ := procfs.AllProcs()
 	signals := map[int]syscall.Signal{} // by process
 	seen := map[int]bool{}              // groups
@@ -38,7 +39,9 @@ func Interrupt(groups map[int]syscall.Signal) {
 			continue
 		}
 		seen[stat.PGRP] = true
-		signals[p.PID] = signalForCtrlC(caughtSignals(p.PID))
+		if !slices.Contains(spared, p.PID) {
+			signals[p.PID] = signalForCtrlC(caughtSignals(p.PID))
+		}
 	}
 
 	// An error of Kill means that the process has ended.

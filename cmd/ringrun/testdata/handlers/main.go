@@ -22,11 +22,14 @@ var (
 	catch = flag.String("catch", "", "handle these signals: INT, TERM or HUP, with commas between them")
 	late  = flag.Bool("late", false, "install the handler inside elastic.Run, not before elastic.FromEnv")
 	more  = flag.Int("more", 0, "after a signal, make this many more steps and then save; 0: train until drained")
+
+	defers = flag.Bool("defer", false, "call elastic.DeferSignals, and exit at once in the handler")
 )
 
 var (
 	signalled atomic.Bool
 	first     sync.WaitGroup // done at the first signal, if there is a handler
+	deliver   func() bool    // the result of elastic.DeferSignals
 )
 
 func handle() {
@@ -43,6 +46,9 @@ func handle() {
 	go func() {
 		for s := range signals {
 			fmt.Println("got", s)
+			if *defers {
+				os.Exit(1)
+			}
 			if !signalled.Swap(true) {
 				first.Done()
 			}
@@ -62,12 +68,18 @@ func main() {
 	if err := elastic.Run(context.Background(), cfg, train); err != nil {
 		log.Fatal(err)
 	}
+	if *defers {
+		fmt.Println("handled:", deliver())
+	}
 	first.Wait()
 }
 
 func train(ctx context.Context, g *elastic.Group) error {
 	if *late {
 		handle()
+	}
+	if *defers {
+		deliver = elastic.DeferSignals(g)
 	}
 	stepsSinceSignal := 0
 	for shard, err := range g.Shards(ctx, elastic.Samples{Count: 100, Batch: 10}) {
