@@ -88,7 +88,7 @@ func CurrentCall(ctx context.Context, g *Group) int {
 func publishCall(m *member) {
 	if held := m.common.Load(); held != nil {
 		c := *held
-		c.Call = m.sampler.Call
+		c.Call = m.publishedCall()
 		m.common.Store(&c)
 	}
 }

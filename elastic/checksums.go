@@ -116,7 +116,7 @@ func (c *checksums) afterSync(_ context.Context, gen *generation, all []status, 
 	case !mine.WasShared, needed && mine.Steps < steps: // it is new, or has missed steps
 		c.seniority = seniority{Joined: steps}
 		c.resumed = mine.HasState && mine.Steps > 0
-	case needed && mine.Steps == steps && !behind: // it had diverged
+	case needed && mine.Steps == steps && !behind && !mine.Unsettled: // it had diverged
 		c.Healed++
 		c.Verified = false
 	}

@@ -35,6 +35,10 @@ type guiding struct {
 
 	// ended is set from EndEpoch until the next step.
 	ended bool
+
+	// position is the argument of FollowCalls, or nil. unsettled is set from EndCall until the next step.
+	position  func() (call, admitIn int)
+	unsettled bool
 }
 
 func (d *guiding) attach(m *member) feature {
@@ -42,7 +46,13 @@ func (d *guiding) attach(m *member) feature {
 	return d
 }
 
-func (d *guiding) fillStatus(_ *generation, s *status) { s.Guided = d.m.sampler.Rule.Guided }
+func (d *guiding) fillStatus(_ *generation, s *status) {
+	s.Guided = d.m.sampler.Rule.Guided
+	s.Unsettled = d.unsettled
+	if d.position != nil {
+		s.Call, _ = d.position()
+	}
+}
 
 func (d *guiding) afterSync(_ context.Context, _ *generation, all []status, _ bool) error {
 	d.interrupted = slices.ContainsFunc(all, func(s status) bool { return s.HasGradient && s.Steps == d.m.sampler.Steps })
@@ -136,6 +146,7 @@ type GuidedBatch struct {
 // Record notes the batch of the step that is being applied.
 func (d Guide) Record(b GuidedBatch) {
 	d.g.guiding.interrupted = false
+	d.g.guiding.unsettled = false
 	d.g.sampler.Record(sampler.Batch(b))
 }
 

@@ -366,7 +366,7 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 	if err := m.hashState(); err != nil {
 		return err
 	}
-	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.sampler.Call, Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
+	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.publishedCall(), Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
 
 	// Divide the next step among the peers of this view.

@@ -131,6 +131,7 @@ type resumeInfo struct {
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
 	Guided     bool `json:",omitempty"` // its program uses a Guide
+	Unsettled  bool `json:",omitempty"` // its program may have changed the state in its own way; see Guide.EndCall
 	StaleAnnex bool `json:",omitempty"` // it lacks the annex of its state; see Annexed
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
 	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step

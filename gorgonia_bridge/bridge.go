@@ -72,10 +72,12 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, m := range o.means {
-		if slices.ContainsFunc(o.means[:i], func(other *adapter.Mean) bool { return other.Name == m.Name }) {
-			return nil, fmt.Errorf("bridge: two averages are named %q", m.Name)
+	var means []*adapter.Mean
+	for _, a := range o.averages {
+		if slices.ContainsFunc(means, func(other *adapter.Mean) bool { return other.Name == a.name }) {
+			return nil, fmt.Errorf("bridge: two averages are named %q", a.name)
 		}
+		means = append(means, adapter.NewMean(a.name, func() (float64, error) { return scalarOf(a.name, *a.value) }))
 	}
 	m := &model{params: all[:len(nodes):len(nodes)], frozen: all[len(nodes):]}
 	b := &Bridge{group: g, model: m}
@@ -85,7 +87,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	}
 	b.adapter = adapter.New(g, b.gradients, adapter.Config{
 		Who: "bridge", Bad: ErrState, Params: adapterParams(m.params), Frozen: adapterParams(m.frozen),
-		Means: o.means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
+		Means: means, Buckets: o.buckets, Changed: changed, Largest: largest, Apart: true, Of: coreOf(g),
 	})
 	b.gradients.adapter = b.adapter
 	b.adapter.Host().Share(leastShared, adapter.Room{})
@@ -170,9 +172,15 @@ func (b *Bridge) Close() {
 type Option func(*options)
 
 type options struct {
-	means   []*adapter.Mean
-	frozen  gorgonia.Nodes
-	buckets adapter.Buckets
+	averages []average
+	frozen   gorgonia.Nodes
+	buckets  adapter.Buckets
+}
+
+// An average holds the arguments of Average.
+type average struct {
+	name  string
+	value *gorgonia.Value
 }
 
 // Frozen names parameters that are not trained. Peers synchronize them like the
@@ -200,9 +208,7 @@ func MeasuredBuckets() Option {
 // step, weighted like the gradient. *v is the target of a gorgonia.Read: a scalar
 // of float32 or float64, such as the loss.
 func Average(name string, v *gorgonia.Value) Option {
-	return func(o *options) {
-		o.means = append(o.means, adapter.NewMean(name, func() (float64, error) { return scalarOf(name, *v) }))
-	}
+	return func(o *options) { o.averages = append(o.averages, average{name, v}) }
 }
 
 func scalarOf(name string, v gorgonia.Value) (float64, error) {

@@ -1,5 +1,8 @@
 // Package bridge makes a Gorgonia training loop data-parallel.
 //
+// For an existing loop that cuts its own batches, call [MustJoin], and see [Ring]. The rest of this text is about
+// loops that take their samples from the group, whose global batch size does not depend on the number of peers.
+//
 // Call [Attach] first, in the function given to [elastic.Run]. Then pass [Bridge.VM] to the tape machine,
 // wrap the solver, and take the samples from the group. Error handling is omitted here:
 //
@@ -50,3 +53,11 @@ package bridge
 //	norms.go     running statistics of batch norm
 //	syncnorm.go  batch norm over the rows of all peers
 //	turns.go     several models that are updated alternately, as in a GAN
+//
+// A Ring has an Adapter for each call of Step in the body of a loop:
+//
+//	ring.go          the API; ring_results.go has Sum and Save, and ring_alone.go runs without a launcher
+//	ring_call.go     one call of Batches: joining, catching up, and taking steps
+//	ring_probe.go    finds the solvers and weights; ring_inputs.go finds and compares the inputs
+//	ring_step.go     one step; ring_turn.go connects it with the Adapters, and ring_vm.go with the tape machine
+//	ring_state.go    the saved state, with ring_tensors.go and ring_solver.go

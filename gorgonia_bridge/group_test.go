@@ -72,6 +72,15 @@ func (c *cluster) report(e event) {
 
 // run is peer i of a group that begins with size peers.
 func (c *cluster) run(i, size int, train func(i int, ctx context.Context, g *elastic.Group) error) error {
+	cfg, err := c.configOf(i, size)
+	if err != nil {
+		return err
+	}
+	return elastic.Run(c.ctx, cfg, func(ctx context.Context, g *elastic.Group) error { return train(i, ctx, g) })
+}
+
+// configOf returns the configuration of that peer, once it can start.
+func (c *cluster) configOf(i, size int) (elastic.Config, error) {
 	cfg := elastic.Config{
 		Membership: membership.Config{ID: fmt.Sprintf("p%d", i), Run: c.t.Name(), Secret: []byte("a secret of the test")},
 		Size:       size, VerifyEvery: c.verify, Codec: c.codec, Logger: c.logger,
@@ -87,11 +96,11 @@ func (c *cluster) run(i, size int, train func(i int, ctx context.Context, g *ela
 		cfg.Report = reports(c.report)
 	} else {
 		if err := wait(c.ctx, c.founded); err != nil {
-			return err
+			return cfg, err
 		}
 		cfg.Membership.Join = []string{c.addr}
 	}
-	return elastic.Run(c.ctx, cfg, func(ctx context.Context, g *elastic.Group) error { return train(i, ctx, g) })
+	return cfg, nil
 }
 
 // start runs size peers at once and returns the error of each.

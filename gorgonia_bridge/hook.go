@@ -50,7 +50,7 @@ func newHook(gs *gradients) *hook {
 // the same results.
 func (b *Bridge) VM() gorgonia.VMOpt {
 	return func(m gorgonia.VM) {
-		if fmt.Sprintf("%T", m) != "*gorgonia.tapeMachine" {
+		if !isTapeMachine(m) {
 			return // the Lisp machine adds to a gradient more than once
 		}
 		if err := b.prepare(); err != nil {

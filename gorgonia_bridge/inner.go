@@ -120,8 +120,16 @@ func (t *tuning) rate() float64 {
 }
 
 // Numbers returns the float options of the solver.
-func (gs *gradients) Numbers() []float64 {
-	t := &gs.inner.tuning
+func (gs *gradients) Numbers() []float64 { return gs.inner.tuning.values() }
+
+// set is the reverse of values.
+func (t *tuning) set(values []float64) {
+	for i, at := range t.at {
+		*at = values[i]
+	}
+}
+
+func (t *tuning) values() []float64 {
 	all := make([]float64, len(t.at))
 	for i, at := range t.at {
 		all[i] = *at

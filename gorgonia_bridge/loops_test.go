@@ -1,17 +1,13 @@
 package bridge
 
 import (
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/membership"
 )
 
 // The loops of Gorgonia's own examples (v0.9.18), each with the lines that differ
@@ -196,19 +192,9 @@ func TestLoopsOfGorgonia(t *testing.T) {
 
 // join is run for Join.
 func (c *cluster) join(i, size int, params G.Nodes) (*Bridge, func(error) error, error) {
-	cfg := elastic.Config{
-		Membership: membership.Config{ID: fmt.Sprintf("p%d", i), Run: c.t.Name(), Secret: []byte("a secret of the test")},
-		Size:       size,
-		Silence:    20 * time.Second, // nobody is lost because the machine is busy
-	}
-	if i == 0 {
-		cfg.Membership.Found = true
-		cfg.Report = reports(c.report)
-	} else {
-		if err := wait(c.ctx, c.founded); err != nil {
-			return nil, nil, err
-		}
-		cfg.Membership.Join = []string{c.addr}
+	cfg, err := c.configOf(i, size)
+	if err != nil {
+		return nil, nil, err
 	}
 	return join(c.ctx, cfg, params)
 }

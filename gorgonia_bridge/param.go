@@ -109,22 +109,32 @@ func newParams(nodes gorgonia.Nodes) ([]param, error) {
 			return nil, fmt.Errorf("bridge: parameter %d has a name of %d bytes, expected 1 to %d", i, len(name), state.MaxName)
 		}
 		seen[name] = i
-		a, err := elementsOf(n.Value())
-		if err != nil {
-			return nil, fmt.Errorf("bridge: parameter %q %w", name, err)
-		}
-		params[i] = param{node: n, name: name, dtype: n.Value().Dtype(), shape: n.Value().Shape().Clone(), len: a.Len()}
-		if d, ok := n.Value().(*tensor.Dense); ok {
-			params[i].colMajor = d.DataOrder().IsColMajor()
-		}
-		if a.Len() == 0 {
-			return nil, fmt.Errorf("bridge: parameter %q has no elements: %v", name, params[i].shape)
-		}
-		if len(params[i].shape) > adapter.MaxDims {
-			return nil, fmt.Errorf("bridge: parameter %q has %d dimensions, expected at most %d", name, len(params[i].shape), adapter.MaxDims)
+
+		var err error
+		if params[i], err = newParam(n, name); err != nil {
+			return nil, err
 		}
 	}
 	return params, nil
+}
+
+func newParam(n *gorgonia.Node, name string) (param, error) {
+	a, err := elementsOf(n.Value())
+	if err != nil {
+		return param{}, fmt.Errorf("bridge: parameter %q %w", name, err)
+	}
+
+	p := param{node: n, name: name, dtype: n.Value().Dtype(), shape: n.Value().Shape().Clone(), len: a.Len()}
+	if d, ok := n.Value().(*tensor.Dense); ok {
+		p.colMajor = d.DataOrder().IsColMajor()
+	}
+	if a.Len() == 0 {
+		return param{}, fmt.Errorf("bridge: parameter %q has no elements: %v", name, p.shape)
+	}
+	if len(p.shape) > adapter.MaxDims {
+		return param{}, fmt.Errorf("bridge: parameter %q has %d dimensions, expected at most %d", name, len(p.shape), adapter.MaxDims)
+	}
+	return p, nil
 }
 
 func nodesOf(params []param) gorgonia.Nodes {
@@ -137,14 +147,10 @@ func nodesOf(params []param) gorgonia.Nodes {
 
 // opsOf returns the ops of type T in the graphs of the parameters.
 func opsOf[T any](params []param) (ops []T) {
-	seen := make(map[*gorgonia.ExprGraph]bool)
-	for _, p := range params {
-		if g := p.node.Graph(); !seen[g] {
-			seen[g] = true
-			for _, n := range g.AllNodes() {
-				if op, ok := n.Op().(T); ok {
-					ops = append(ops, op)
-				}
+	for _, g := range graphsOf(params) {
+		for _, n := range g.AllNodes() {
+			if op, ok := n.Op().(T); ok {
+				ops = append(ops, op)
 			}
 		}
 	}

@@ -100,6 +100,26 @@ func (in *inner) write(e *state.Encoder, params []param) error {
 	return nil
 }
 
+// saveAlone is write with a checksum of its own.
+func (in *inner) saveAlone(w io.Writer, params []param) error {
+	e := state.NewEncoder(w, "", 1)
+	if err := in.write(e, params); err != nil {
+		return err
+	}
+	return e.Close()
+}
+
+// loadAlone is the reverse of saveAlone.
+func (in *inner) loadAlone(r io.Reader, params []param) error {
+	d := state.NewDecoder(r, "bridge", ErrState)
+	d.Begin("", 1, "")
+	take := in.load(d, params)
+	if err := d.Close(); err != nil {
+		return err
+	}
+	return take()
+}
+
 // checkState returns an error if the state cannot be saved or loaded.
 func (b *Bridge) checkState() error {
 	if b.inner.err != nil {

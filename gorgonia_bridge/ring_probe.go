@@ -1,0 +1,217 @@
+package bridge
+
+import (
+	"fmt"
+	"slices"
+
+	"gorgonia.org/gorgonia"
+)
+
+// Only Step names the weights. So each call of Batches begins with a probe: it runs the body, notes what Step is given,
+// and discards the gradients.
+
+// A probe is what one such run has shown.
+type probe struct {
+	batch int
+	turns []probedTurn
+
+	// variables are those of the graphs at the last Step, and weightsHash is the hash of the weights at that time.
+	variables   []variable
+	weightsHash uint32
+}
+
+type probedTurn struct {
+	solver  *ringSolver
+	params  []param
+	weights []*knownTensor
+}
+
+// A loop is a range statement over Batches together with the weights that it trains. A statement that trains one layer
+// after another is several loops.
+type loop struct {
+	// signature is the same on all peers. With calls, it identifies a call even on a newcomer, which does not notice
+	// that an earlier loop was stopped early.
+	signature string
+	calls     int
+
+	// turns are the calls of Step in its body.
+	turns []*turn
+	// inputs has the keys of the variables that the peers compare.
+	inputs map[string]bool
+	norms  normStatistics
+}
+
+// loops are the loops that the program has shown so far.
+type loops struct {
+	// sites are their source lines. A signature has only the index, so a program may be edited before it resumes.
+	sites []string
+	all   []*loop
+	last  *loop
+
+	// changing has the keys of the variables that were seen to change from batch to batch.
+	changing map[string]bool
+	// graphHash is the hash of the data that the first probe of the process has built into its graph.
+	graphHash uint32
+}
+
+// layout describes the vectors that a step sums.
+func (l *loop) layout() string {
+	var turns []string
+	for _, t := range l.turns {
+		turns = append(turns, fmt.Sprintf("%s, %d averages, buckets %v, order %v", t.solver.inner.typeName(), len(t.solver.metrics), t.adapter.Digest().Bucket, t.adapter.Order()))
+	}
+	return fmt.Sprintf("%q", turns)
+}
+
+// discover probes the body, and sets c.loop and c.inputs. c.loop stays nil if the body leaves the loop before any Step.
+func (c *call) discover() error {
+	r := c.ring
+	hadGradients := r.state.tensors.withLeftoverGradients()
+	first, err := c.probe(0)
+	switch {
+	case err != nil:
+		return err
+	case len(first.turns) == 0 && c.hasLeft:
+		return nil
+	case len(first.turns) == 0:
+		return refuse("the body of the loop over Batches (%s) has not called Step on a solver from Ring.Solver: wrap the solver, and call Step for every batch; to divide an evaluation among the peers, use Ring.Sum", c.site)
+	}
+
+	if err := c.selectLoop(first); err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(hadGradients, func(t *knownTensor) bool { return slices.Contains(first.weights(), t) }); i >= 0 {
+		r.warnOnce(leftoverWarning, hadGradients[i].name)
+	}
+
+	if c.loop.calls == 1 {
+		if err := c.findInputs(first); err != nil {
+			return err
+		}
+	}
+	c.inputs = c.hashInputs(first)
+	if c.hasLeft {
+		r.warnOnce("the body has left the loop over Batches (%s) during the probe, so this call trains nothing", c.site)
+	}
+	return nil
+}
+
+// probe runs the body for the batches from this one on, until one calls Step.
+func (c *call) probe(from int) (*probe, error) {
+	tensors := &c.ring.state.tensors
+	defer tensors.preserveStatistics()()
+
+	p := new(probe)
+	onStep := func(_ int, s *ringSolver, nodes gorgonia.Nodes) error { return p.note(tensors, s, nodes) }
+	for batch := from; batch < c.batches && !c.hasLeft && len(p.turns) == 0; batch++ {
+		p.batch = batch
+		if err := c.runBody(batch, onStep); err != nil {
+			return nil, err
+		}
+	}
+
+	for _, t := range p.turns {
+		zeroGradients(t.params)
+	}
+	if p.weightsHash != hashTensors(p.weights()) {
+		return nil, refuse("the body of the loop over Batches (%s) changes weights after Step, which a peer with several batches or none would do another number of times: "+
+			"make that change in the Step of your own solver, or between the calls of Batches", c.site)
+	}
+	return p, nil
+}
+
+// note records a call of Step.
+func (p *probe) note(tensors *knownTensors, s *ringSolver, nodes gorgonia.Nodes) error {
+	t := probedTurn{solver: s}
+	for i, node := range nodes {
+		param, err := newParam(node, nameOf(node, i))
+		if err != nil {
+			return refusal{err}
+		}
+		t.params = append(t.params, param)
+		t.weights = append(t.weights, tensors.addWeight(param))
+	}
+
+	p.turns = append(p.turns, t)
+	p.variables = variablesOf(p.params())
+	p.weightsHash = hashTensors(p.weights())
+	return nil
+}
+
+func (p *probe) params() (all []param) {
+	for _, t := range p.turns {
+		all = append(all, t.params...)
+	}
+	return all
+}
+
+func (p *probe) weights() (all []*knownTensor) {
+	for _, t := range p.turns {
+		all = append(all, t.weights...)
+	}
+	return all
+}
+
+// selectLoop finds the loop that a probe belongs to, and gives it the solvers and nodes of this call.
+func (c *call) selectLoop(p *probe) error {
+	r := c.ring
+	c.loop = r.loops.find(c.site, p)
+	c.loop.calls++
+
+	for i, probed := range p.turns {
+		if i == len(c.loop.turns) {
+			c.loop.turns = append(c.loop.turns, newTurn(r, probed))
+		}
+		c.loop.turns[i].probedTurn = probed
+
+		role := fmt.Sprintf("Step %d of %s", i+1, c.loop.signature)
+		if err := r.state.solvers.use(probed, role, c.loop.calls); err != nil {
+			return err
+		}
+		if err := r.state.tensors.addFrozen(probed.solver.frozen); err != nil {
+			return err
+		}
+	}
+	c.loop.norms = r.state.tensors.addStatistics(p.params())
+
+	switch {
+	case len(opsOf[*SyncNormOp](p.params())) > 0:
+		return refuse("SyncBatchNorm needs all peers in every pass, so it does not work with Batches: use gorgonia.BatchNorm, or take the samples from Group.Shards")
+	case r.config.Codec != "" && r.config.Codec != "raw" && (len(r.loops.all) > 1 || len(p.turns) > 1):
+		return refuse("-codec %s needs one loop over Batches with one Step, always on the same weights (%s): run this program without -codec", r.config.Codec, c.site)
+	}
+	return nil
+}
+
+// find returns the loop of a probe, which may be new.
+func (ls *loops) find(site string, p *probe) *loop {
+	if ls.all == nil {
+		ls.changing = map[string]bool{}
+		ls.graphHash = hashGraphs(p.params())
+	}
+	if !slices.Contains(ls.sites, site) {
+		ls.sites = append(ls.sites, site)
+	}
+
+	signature := fmt.Sprint("loop ", slices.Index(ls.sites, site)+1)
+	for _, t := range p.turns {
+		signature += ", tensors"
+		for _, weight := range t.weights {
+			signature += fmt.Sprint(" ", weight.number)
+		}
+	}
+	at := slices.IndexFunc(ls.all, func(l *loop) bool { return l.signature == signature })
+	if at < 0 {
+		at = len(ls.all)
+		ls.all = append(ls.all, &loop{signature: signature, inputs: map[string]bool{}})
+	}
+
+	// The previous loop allocates its gradient buffers again if it comes back.
+	if ls.last != nil && ls.last != ls.all[at] {
+		for _, t := range ls.last.turns {
+			t.adapter.Leave(true)
+		}
+	}
+	ls.last = ls.all[at]
+	return ls.last
+}

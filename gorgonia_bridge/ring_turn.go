@@ -1,0 +1,139 @@
+package bridge
+
+import (
+	"context"
+	"slices"
+
+	"gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/allreduce/compress"
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/elastic/loop/state"
+)
+
+// A turn is one of the calls of Step in the body of a loop. It is the adapter.Framework of its own Adapter. The gradients
+// stay in Gorgonia's memory, because the nodes may belong to other turns too, or be new for every batch.
+type turn struct {
+	probedTurn
+	ring    *Ring
+	adapter *adapter.Adapter
+	reset   resetCheck
+}
+
+func newTurn(r *Ring, probed probedTurn) *turn {
+	t := &turn{probedTurn: probed, ring: r}
+	t.adapter = adapter.New(turnGroup{r.group, r}, t, adapter.Config{
+		Who: "bridge", Bad: ErrState, Params: adapterParams(t.params), Buckets: t.solver.buckets,
+		Changed: changed, Largest: largest, Of: r.group,
+	})
+	t.adapter.Arrange(readyOrder(t.params))
+	return t
+}
+
+// follow switches to the nodes of a call of Step. It returns false unless they have this turn's solver and weights.
+func (t *turn) follow(s *ringSolver, nodes gorgonia.Nodes) bool {
+	isWeight := func(w *knownTensor, node *gorgonia.Node) bool { return w.is(node, node.Value()) }
+	if s != t.solver || !slices.EqualFunc(t.weights, nodes, isWeight) {
+		return false
+	}
+
+	for i, node := range nodes {
+		t.params[i].node = node
+		t.weights[i].node = node
+	}
+	return true
+}
+
+// pass hands the gradients of a batch to the Adapter.
+func (t *turn) pass() error {
+	if err := t.reset.check(t.params, t.ring.group.Warn); err != nil {
+		return refusal{err}
+	}
+	return t.adapter.Pass(false, t.ring.call.step.update)
+}
+
+// passWithoutBatch takes part in the turn with the nodes of an earlier batch.
+func (t *turn) passWithoutBatch() error {
+	for i, p := range t.params {
+		if _, _, err := p.grad(); err != nil { // the program has released its graph
+			t.params[i].node = p.nodeOver(t.weights[i].elements())
+		}
+	}
+
+	zeroGradients(t.params)
+	return t.adapter.Pass(false, t.ring.call.step.update)
+}
+
+// update multiplies the mean gradients by a factor, and lets the solver apply them.
+func (t *turn) update(factor float64) error {
+	var scaled []array.Array // parameters may share a gradient
+	for i := 0; i < len(t.params) && factor != 1; i++ {
+		gradient, _, err := t.Gradient(i)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(scaled, func(a array.Array) bool { return sameMemory(a, gradient) }) {
+			adapter.Scale(gradient, factor)
+			scaled = append(scaled, gradient)
+		}
+	}
+	return t.solver.inner.stepper.Step(gorgonia.NodesToValueGrads(nodesOf(t.params)))
+}
+
+func (t *turn) hasGradient() bool { return anyGradient(t.params) }
+
+const leftoverWarning = "%s has a gradient from a pass after which it was not given to Step. With peers that gradient is discarded, " +
+	"while Gorgonia alone adds it to the next one. To get the same in both cases, zero it, or leave the weight out of that machine's BindDualValues"
+
+// dropLeftovers zeroes the gradients at the end of a body.
+func (t *turn) dropLeftovers() {
+	for i, p := range t.params {
+		if !t.ring.call.hasLeft && hasLeftoverGradient(p.node) {
+			t.ring.warnOnce(leftoverWarning, t.weights[i].name)
+		}
+	}
+	zeroGradients(t.params)
+}
+
+func (t *turn) Weights(i int) (array.Array, error) { return t.weights[i].elements(), nil }
+
+func (t *turn) Gradient(i int) (a array.Array, home bool, err error) {
+	_, a, err = t.params[i].grad()
+	return a, false, err
+}
+
+// Show is never called, since no gradient is at home.
+func (t *turn) Show(int, int) {}
+
+func (t *turn) Keep(e *state.Encoder) error        { return t.solver.inner.write(e, t.solver.params) }
+func (t *turn) Take(d *state.Decoder) func() error { return t.solver.inner.load(d, t.solver.params) }
+
+func (t *turn) Votes() []float64 { return t.ring.call.step.votes() }
+
+func (t *turn) Counted(sums []float64) {
+	s := t.ring.call.step
+	s.total = s.own.decode(sums)
+}
+
+// A turnGroup is the adapter.Group of a turn. The step in progress decides when the gradients are sent and committed.
+type turnGroup struct {
+	groupServices
+	ring *Ring
+}
+
+// groupServices are the methods of elastic.Group that a turnGroup passes on.
+type groupServices interface {
+	adapter.Group
+	Method() compress.Method
+	Choice() *compress.Choice
+	Steps() uint64
+}
+
+func (g turnGroup) Accumulating() bool { return !g.ring.call.step.isLastBatch }
+
+func (g turnGroup) Commit(_ context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
+	return g.ring.call.step.finishTurn(reduce, apply)
+}
