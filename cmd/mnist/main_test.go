@@ -215,10 +215,11 @@ func peersOn(t *testing.T, s settings, data []*samples, policy ...string) ([]*tr
 	results, errs := make([]*trained, size), make([]error, size)
 	addr := make(chan string, size) // one for each that joins
 	var all sync.WaitGroup
+	even := elastic.Dealing{Shares: "even"} // or a busy machine would have late peers left out of steps
 	start := func(i int, m membership.Config, report io.Writer) {
 		m.ID, m.Run, m.Secret = fmt.Sprintf("p%d", i), t.Name(), []byte("a secret of the test")
 		all.Go(func() {
-			errs[i] = elastic.Run(ctx, elastic.Config{Membership: m, Size: size, Silence: 20 * time.Second, Report: report, Batch: strings.Join(policy, "")}, func(ctx context.Context, g *elastic.Group) (err error) {
+			errs[i] = elastic.Run(ctx, elastic.Config{Membership: m, Size: size, Silence: 20 * time.Second, Dealing: even, Report: report, Batch: strings.Join(policy, "")}, func(ctx context.Context, g *elastic.Group) (err error) {
 				results[i], err = train(ctx, g, s, data[i], io.Discard)
 				return err
 			})

@@ -42,8 +42,10 @@ func TestMain(m *testing.M) {
 	binDir = dir
 	heedSignals()
 	flag.Parse()
-	if n := flag.Lookup("test.parallel"); n.Value.String() == n.DefValue {
-		_ = n.Value.Set("1000") // see turns
+	isLimited := false
+	flag.Visit(func(f *flag.Flag) { isLimited = isLimited || f.Name == "test.parallel" })
+	if !isLimited {
+		_ = flag.Set("test.parallel", "1000") // see turns
 	}
 	status := m.Run()
 	os.RemoveAll(dir)
