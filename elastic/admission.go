@@ -30,10 +30,11 @@ import (
 type common struct {
 	ID      string
 	Steps   uint64
-	Call    int      // see CurrentCall
-	Alike   []string // as in Status
-	Prelude bool     `json:",omitempty"` // the peer has not begun to train
-	Sets    []Set    `json:",omitempty"`
+	Call    int          // see CurrentCall
+	Alike   []string     // as in Status
+	Prelude bool         `json:",omitempty"` // the peer has not begun to train
+	Sets    []Set        `json:",omitempty"`
+	Inputs  sampleHashes `json:",omitempty"` // see NoteInputs
 	mustMatch
 }
 
@@ -50,6 +51,7 @@ func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	c := *held
 	c.Steps = g.monitor.Committed()
 	c.Sets = g.monitor.knownSets()
+	c.Inputs = g.inputs.published()
 	answerJSON(w, c)
 }
 

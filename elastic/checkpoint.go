@@ -110,6 +110,9 @@ type disk struct {
 	resumed  uint64           // steps in the checkpoint that this peer loaded; 0: none
 	changed  string           // which options differed when that was written
 
+	// isPostponed is set while a checkpoint waits for the program to call Shards; see SyncUnlessShards.
+	isPostponed bool
+
 	begun   string // checkpoint.Lineage.Begun
 	named   string // checkpoint.Lineage.Name
 	refused string // why none of the checkpoints that are there could be used
@@ -259,8 +262,13 @@ func (d *disk) save(m *member) error {
 
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
+	d.flush(m, well)
+	d.folder.Release(survivorAddr(m))
+}
+
+// flush is close without releasing the folder.
+func (d *disk) flush(m *member, well bool) {
 	r := &m.replica
-	defer func() { d.folder.Release(survivorAddr(m)) }()
 	if d.Dir == "" {
 		return
 	}

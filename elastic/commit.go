@@ -51,6 +51,9 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			*next = sampler.Step{} // so that Shards ends
 			return false, nil
 		}
+		if errors.Is(err, ErrDrained) { // many programs exit at the first error, and never return to Run
+			g.disk.flush(&g.member, writesFinalCheckpoint(&g.member, err))
+		}
 		if err != nil {
 			return false, err
 		}

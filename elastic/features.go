@@ -33,6 +33,8 @@ type sideFeatures struct {
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
 	secureSum  secureSum      // secure.go: masked sums
 	private    privateSteps   // private.go: differential privacy for each sample
+	ownBatches ownBatches     // ownbatches.go: loops that cut their own batches
+	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails
 
 	subgroups subgroups
 	bounds    boundTables
@@ -46,6 +48,8 @@ func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
 		&m.bounds,
+		&m.ignored,
+		m.ownBatches.attach(m),
 		m.flush.attach(m),
 		m.local.attach(m),
 		m.speeds.attach(m),
@@ -71,6 +75,7 @@ func (m *member) switchOn() {
 type feature interface {
 	// When the peers make their states equal (member.syncState).
 	fillStatus(gen *generation, s *status)                                           // adds what the other peers must know
+	beforePlan(gen *generation, all []status) error                                  // may end this peer's loop, or the generation
 	readStatuses(gen *generation, all []status, p plan) error                        // sees all statuses, before the state is transferred
 	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error  // all peers have the state
 	afterSync(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
@@ -107,6 +112,7 @@ type feature interface {
 type noHooks struct{}
 
 func (noHooks) fillStatus(*generation, *status)                                  {}
+func (noHooks) beforePlan(*generation, []status) error                           { return nil }
 func (noHooks) readStatuses(*generation, []status, plan) error                   { return nil }
 func (noHooks) afterSync(context.Context, *generation, []status, bool) error     { return nil }
 func (noHooks) afterTransfer(context.Context, *generation, []status, plan) error { return nil }

@@ -66,8 +66,11 @@ type member struct {
 
 	// askedToJoin is set once this peer has asked to be admitted to the view.
 	askedToJoin bool
-	// inShards is set while the program is in a loop over Shards.
+	// inShards is set while the program is in a loop over Shards, and shard is what that has yielded last.
 	inShards bool
+	shard    Shard
+	// inputs has hashes of the inputs of a few samples.
+	inputs inputWatch
 	// overtaken is set if the group has begun its next call of Shards since this peer's last call ended.
 	overtaken bool
 }
@@ -447,6 +450,11 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 			m.cfg.Logger.Warn("a newcomer does not match the run's model, data or options", zap.Error(err))
 		}
 		return p, err
+	}
+	for _, f := range m.features {
+		if err = f.beforePlan(gen, all); err != nil {
+			return p, err
+		}
 	}
 	if err = settleMismatch(all, gen.rank, &m.mismatch); err != nil {
 		return p, err

@@ -45,6 +45,7 @@ func (g *Group) Shards(ctx context.Context, s Samples) iter.Seq2[Shard, error] {
 				yield(Shard{}, err)
 				return
 			}
+			g.shard = shard
 			if !more || !yield(shard, nil) {
 				return
 			}
@@ -118,7 +119,10 @@ func (g *Group) beginShards(s Samples) (nothing bool, err error) {
 		}
 	}
 	if sm.State == nil && g.syncedID != "" {
-		return false, errors.New("elastic: Shards was first called after Commit or Sync: a program must take all of its samples from Shards, or none")
+		if sm.Steps > 0 {
+			return false, errors.New("elastic: Shards was first called after Commit, in this run or before its checkpoint: a program must take all of its samples from Shards, or none")
+		}
+		g.syncAgain()
 	}
 
 	// Count the call. The first one needs nothing more, nor does a call that the group has begun already.

@@ -27,7 +27,8 @@ type Bridge struct {
 	gradients *gradients
 	adapter   *adapter.Adapter
 	hook      *hook
-	inner     inner
+	inner     inner // the first solver
+	mistakes  mistakes
 	adjust    func() error // see Adjust; may be nil
 
 	norms   syncNorms
@@ -45,7 +46,7 @@ type group interface {
 
 // Attach connects the parameters of a graph to a group. At the start of training all peers
 // receive the parameters and the solver state of one of them, and so does a peer that joins
-// later. It must be called before the first Shards. Parameters need values, unique names,
+// later. It must be called before the first Shards. Parameters need values, unique names or none,
 // contiguous memory, and type float32 or float64; the error names the one that does not. Two
 // peers whose parameters differ in name, shape or type cannot train together: elastic.Run
 // fails on all of them, with one error that names the parameter and both shapes.
@@ -82,7 +83,7 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	m := &model{params: all[:len(nodes):len(nodes)], frozen: all[len(nodes):]}
 	b := &Bridge{group: g, model: m}
 	b.gradients = &gradients{
-		model: m, inner: &b.inner, warn: g.Warn,
+		model: m, first: &b.inner, inner: &b.inner, warn: g.Warn,
 		homes: make([][2]*tensor.Dense, len(m.params)), tensors: make(map[*tensor.Dense]int),
 	}
 	b.adapter = adapter.New(g, b.gradients, adapter.Config{
@@ -99,6 +100,11 @@ func attach(g group, nodes gorgonia.Nodes, opts ...Option) (*Bridge, error) {
 	g.SetState(b)
 	g.SetCheck(b.hashCheck())
 	b.publishDigest()
+	if core := coreOf(g); core != nil {
+		elastic.CheckIgnored(core, b.ignoredError)
+		elastic.CountsOwnSteps(core)
+	}
+	b.checkSeed()
 	return b, nil
 }
 
@@ -236,7 +242,7 @@ func (b *Bridge) Metric(name string) float64 {
 // Join joins the group that the launcher describes in environment variables, and attaches the parameters.
 // It replaces [elastic.Run] and [Attach] in a program that keeps its loop in main. Without a launcher, the
 // program trains alone. Call leave once, after the loop, with the loop's error; leave returns the error of
-// the run.
+// the run. For a loop that cuts its own batches, [MustJoin] is better: it keeps the loop's position.
 //
 //	b, leave, err := bridge.Join(ctx, params)
 //	…
@@ -266,7 +272,7 @@ func join(ctx context.Context, cfg elastic.Config, params gorgonia.Nodes, opts .
 		}
 		return nil, nil, err
 	}
-	b.joined, b.waitForPeers = g, func() error { return g.Sync(ctx) }
+	b.joined, b.waitForPeers = g, func() error { return elastic.SyncUnlessShards(ctx, g) }
 	return b, leave, nil
 }
 

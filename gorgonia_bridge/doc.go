@@ -49,6 +49,9 @@ package bridge
 //	rows.go      the rows of embeddings that a step has touched
 //	host.go      the peers of a host divide the step of the solver
 //	inner.go     that solver, and its learning rate
+//	solvers.go   further solvers
+//	selection.go a Step on some of the parameters
+//	mistakes.go  ignored errors, padding and inputs that differ; reset.go finds a forgotten Reset
 //	state.go     the saved state, for joining peers and checkpoints
 //	norms.go     running statistics of batch norm
 //	syncnorm.go  batch norm over the rows of all peers

@@ -18,7 +18,9 @@ import (
 // Adapter, called its homes, so that it is all-reduced without a copy.
 type gradients struct {
 	*model
-	inner   *inner
+	first   *inner
+	later   laterSolvers
+	inner   *inner // the solver of the current or the last Step
 	adapter *adapter.Adapter
 	warn    func(string)
 
@@ -51,11 +53,25 @@ func (gs *gradients) Gradient(i int) (a array.Array, home bool, err error) {
 // Show makes one of the two homes the gradient of the node.
 func (gs *gradients) Show(i, side int) { gorgonia.WithGrad(gs.homes[i][side])(gs.params[i].node) }
 
-// Keep writes the state of the solver.
-func (gs *gradients) Keep(e *state.Encoder) error { return gs.inner.write(e, gs.params) }
+// Keep writes the state of the solvers.
+func (gs *gradients) Keep(e *state.Encoder) error {
+	if err := gs.later.write(e, gs.params); err != nil {
+		return err
+	}
+	return gs.first.write(e, gs.params)
+}
 
-// Take reads the state of a solver like this one.
-func (gs *gradients) Take(d *state.Decoder) (take func() error) { return gs.inner.load(d, gs.params) }
+// Take reads the state of solvers like these.
+func (gs *gradients) Take(d *state.Decoder) (take func() error) {
+	later, firstType := readLater(d)
+	takeFirst := gs.first.load(d, firstType, gs.params)
+	return func() error {
+		if err := gs.later.load(later, gs.params); err != nil {
+			return err
+		}
+		return takeFirst()
+	}
+}
 
 // SetSteps sets the step count of a solver that has a learning rate schedule.
 // SetSteps tells a solver whose learning rate follows its steps how many there were.

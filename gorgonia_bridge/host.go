@@ -17,7 +17,7 @@ const leastShared = 256 << 10
 func (gs *gradients) Objection() string {
 	switch {
 	case gs.stepping == nil:
-		return "the program updates the weights itself"
+		return "the program updates the weights itself, or only some of them"
 	case !ours.Elementwise(gs.inner.stepper):
 		name, _, _ := strings.Cut(gs.inner.name(), "(")
 		return "the solver " + name + " cannot update a part of a parameter"

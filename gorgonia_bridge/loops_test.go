@@ -7,7 +7,6 @@ import (
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
-
 )
 
 // The loops of Gorgonia's own examples (v0.9.18), each with the lines that differ

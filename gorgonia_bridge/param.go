@@ -25,19 +25,6 @@ type model struct {
 // all returns the trained parameters followed by the frozen ones.
 func (m *model) all() []param { return append(slices.Clone(m.params), m.frozen...) }
 
-// check returns an error unless Step was given exactly the trained parameters, in order.
-func (m *model) check(given []gorgonia.ValueGrad) error {
-	if len(given) != len(m.params) {
-		return fmt.Errorf("bridge: Step got %d parameters, but %d are attached: %s", len(given), len(m.params), perNet)
-	}
-	for i, p := range m.params {
-		if n, ok := given[i].(*gorgonia.Node); !ok || n != p.node {
-			return fmt.Errorf("bridge: Step got %v as parameter %d, but %q was attached at that position", given[i], i, p.name)
-		}
-	}
-	return nil
-}
-
 // matching checks that the nodes of a new graph match the trained parameters, and returns them.
 func (m *model) matching(nodes gorgonia.Nodes) ([]param, error) {
 	all, err := newParams(nodes)
@@ -97,11 +84,18 @@ type param struct {
 func newParams(nodes gorgonia.Nodes) ([]param, error) {
 	params := make([]param, len(nodes))
 	seen := make(map[string]int)
+	unnamed := len(slices.DeleteFunc(slices.Clone(nodes), func(n *gorgonia.Node) bool { return n == nil || isNamed(n) }))
 	for i, n := range nodes {
 		if n == nil {
 			return nil, fmt.Errorf("bridge: parameter %d is nil", i)
 		}
-		name := n.Name()
+		name := nameOf(n, i)
+		if unnamed == 1 { // checkpoints and model files have Gorgonia's name for it
+			name = n.Name()
+		}
+		if first := slices.Index(nodes, n); first < i && !isNamed(n) {
+			return nil, fmt.Errorf("bridge: parameters %d and %d are one node, because Gorgonia merges unnamed nodes of the same shape %v: give each a unique name with gorgonia.WithName", first, i, n.Shape())
+		}
 		if first, dup := seen[name]; dup {
 			return nil, fmt.Errorf("bridge: parameters %d and %d are both named %q; Gorgonia treats nodes with equal names as one node, so give each a unique name with gorgonia.WithName", first, i, name)
 		}

@@ -26,7 +26,8 @@ type variable struct {
 	key   string
 	node  *gorgonia.Node
 	value gorgonia.Value
-	hash  uint32
+	// hash is set by a probe.
+	hash uint32
 }
 
 // variablesOf returns the variables that have a value in the graphs of the parameters, without the parameters.
@@ -45,7 +46,7 @@ func variablesOf(params []param) (all []variable) {
 			if i > 0 {
 				key += fmt.Sprint(" in graph ", i+1)
 			}
-			all = append(all, variable{key, node, node.Value(), crc32.ChecksumIEEE(bytesOf(node.Value()))})
+			all = append(all, variable{key: key, node: node, value: node.Value()})
 		}
 	}
 	return all

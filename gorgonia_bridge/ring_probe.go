@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"fmt"
+	"hash/crc32"
 	"slices"
 
 	"gorgonia.org/gorgonia"
@@ -134,6 +135,9 @@ func (p *probe) note(tensors *knownTensors, s *ringSolver, nodes gorgonia.Nodes)
 
 	p.turns = append(p.turns, t)
 	p.variables = variablesOf(p.params())
+	for i, v := range p.variables {
+		p.variables[i].hash = crc32.ChecksumIEEE(bytesOf(v.value))
+	}
 	p.weightsHash = hashTensors(p.weights())
 	return nil
 }

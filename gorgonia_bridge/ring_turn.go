@@ -108,8 +108,10 @@ func (t *turn) Gradient(i int) (a array.Array, home bool, err error) {
 // Show is never called, since no gradient is at home.
 func (t *turn) Show(int, int) {}
 
-func (t *turn) Keep(e *state.Encoder) error        { return t.solver.inner.write(e, t.solver.params) }
-func (t *turn) Take(d *state.Decoder) func() error { return t.solver.inner.load(d, t.solver.params) }
+func (t *turn) Keep(e *state.Encoder) error { return t.solver.inner.write(e, t.solver.params) }
+func (t *turn) Take(d *state.Decoder) func() error {
+	return t.solver.inner.load(d, d.Name(), t.solver.params)
+}
 
 func (t *turn) Votes() []float64 { return t.ring.call.step.votes() }
 

@@ -36,7 +36,8 @@ import (
 //	| CRC-32C of all the above                       |
 //	+------------------------------------------------+
 //
-// If peers take local steps, the output of local.Outer.Save follows.
+// If peers take local steps, the output of local.Outer.Save follows. If the program has wrapped more solvers, their
+// states come before the type of the first.
 //
 //	name   uint16 length, bytes
 //	value  uint8 bytes in an element (4: float32, 8: float64), uint8 order
@@ -113,7 +114,7 @@ func (in *inner) saveAlone(w io.Writer, params []param) error {
 func (in *inner) loadAlone(r io.Reader, params []param) error {
 	d := state.NewDecoder(r, "bridge", ErrState)
 	d.Begin("", 1, "")
-	take := in.load(d, params)
+	take := in.load(d, d.Name(), params)
 	if err := d.Close(); err != nil {
 		return err
 	}
@@ -128,9 +129,9 @@ func (b *Bridge) checkState() error {
 	return b.checkLocal()
 }
 
-// load decodes the output of write; take installs it in the solver.
-func (in *inner) load(d *state.Decoder, params []param) (take func() error) {
-	numbers, kept := in.read(d, params)
+// load decodes the output of write after the type of the solver; take installs it in the solver.
+func (in *inner) load(d *state.Decoder, savedType string, params []param) (take func() error) {
+	numbers, kept := in.read(d, savedType, params)
 	own := in.state()
 	if own == nil {
 		return func() error {
@@ -167,13 +168,13 @@ func (p param) read(d *state.Decoder, what string) gorgonia.Value {
 }
 
 // read reads the numbers and values of one of Gorgonia's solvers.
-func (in *inner) read(d *state.Decoder, params []param) (numbers []native.Number, kept [][]gorgonia.Value) {
+func (in *inner) read(d *state.Decoder, savedType string, params []param) (numbers []native.Number, kept [][]gorgonia.Value) {
 	values := 0
 	if in.native != nil {
 		numbers, values = in.native.Numbers(), in.native.Values()
 	}
-	if t := d.Name(); t != in.typeName() {
-		d.Fail("it was saved with solver %q, but this program uses %q", t, in.typeName())
+	if savedType != in.typeName() {
+		d.Fail("it was saved with solver %q, but this program uses %q", savedType, in.typeName())
 	}
 	numbers = readNumbers(d, numbers)
 	switch n := d.Uint(4); {

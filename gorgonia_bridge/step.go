@@ -14,7 +14,11 @@ import (
 
 // Solver wraps a Gorgonia solver, and returns the solver that the training loop must use. After the last
 // pass of a step, its Step averages the gradients of all peers and then calls s.Step. After earlier passes
-// it only accumulates them. Step must be given exactly the attached parameters, in their order.
+// it only accumulates them. Step may be given some of the attached parameters, in any order, or nodes of
+// another graph that share their tensors; all peers must give it the same. If the program ignores an error of Step,
+// the run fails at its end.
+//
+// A program may wrap further solvers, in the same order on all peers. A pass ends with the Step of one of them.
 //
 // For Gorgonia's Vanilla, Momentum, RMSProp, Adam and AdaGrad solvers, package solver computes the same
 // update faster; see solver.StepperOf.
@@ -28,7 +32,8 @@ import (
 // that fails, Step returns the error.
 func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 	if b.inner.solver != nil {
-		return &solver{bridge: b, err: errors.New("bridge: cannot wrap a second solver for the same parameters: " + perNet)}
+		in, err := b.gradients.later.add(s, b.model.params)
+		return &solver{bridge: b, inner: in, err: err}
 	}
 
 	// The solver is part of the digest by which the peers check that they train the same model.
@@ -39,12 +44,13 @@ func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
 	if err == nil && b.waitForPeers != nil {
 		err = b.waitForPeers()
 	}
-	return &solver{bridge: b, err: err}
+	return &solver{bridge: b, inner: &b.inner, err: err}
 }
 
 // A solver is the wrapper that Bridge.Solver returns.
 type solver struct {
 	bridge *Bridge
+	inner  *inner
 
 	// err is an error from setting up the wrapper. Every call of Step returns it.
 	err error
@@ -55,18 +61,60 @@ type solver struct {
 //
 // Gorgonia's Solver takes no context; the context given to elastic.Run cancels Step.
 func (s *solver) Step(model []gorgonia.ValueGrad) error {
-	if s.err != nil {
-		return s.err
-	}
 	b := s.bridge
-	if err := b.model.check(model); err != nil {
+	if s.err != nil {
+		return b.noteResult(s.err, nil)
+	}
+	selected, err := b.model.selectionOf(model)
+	if err != nil {
+		return b.noteResult(err, nil)
+	}
+
+	// The function given to Adjust may write to any row, so the nonzero rows must be found again.
+	var adjustErr error
+	adjust := func() error {
+		if b.adjust != nil {
+			adjustErr = b.adjust()
+			b.searchRows()
+		}
+		return adjustErr
+	}
+
+	b.gradients.inner = s.inner
+	if selected == nil {
+		err = s.stepOnAll(model, adjust)
+	} else {
+		err = s.stepOnSome(selected, adjust)
+	}
+	return b.noteResult(err, adjustErr)
+}
+
+func (s *solver) stepOnSome(selected *selection, adjust func() error) error {
+	b := s.bridge
+	release, err := b.adopt(selected)
+	defer release()
+	if err != nil {
+		return err
+	}
+	if err := b.checkDiscarded(selected); err != nil {
 		return err
 	}
 
+	return b.pass(false, func() error {
+		if err := adjust(); err != nil {
+			return err
+		}
+		return s.inner.stepOn(selected, b.model.params)
+	})
+}
+
+func (s *solver) stepOnAll(model []gorgonia.ValueGrad, adjust func() error) error {
+	b := s.bridge
+
 	// The optimizers of package solver can skip the rows of a gradient that are zero. A program's own type
-	// that embeds one of them is a Stepper too, but may read any row; b.inner.zeroes is false for it.
-	_, isStepper := b.inner.stepper.(ours.Stepper)
-	takesRows := isStepper && b.inner.zeroes
+	// that embeds one of them is a Stepper too, but may read any row; s.inner.zeroes is false for it.
+	_, isStepper := s.inner.stepper.(ours.Stepper)
+	takesRows := isStepper && s.inner.zeroes
 
 	// If no code of the program reads the means, the Adapter need not store them in Gorgonia's tensors.
 	b.gradients.onlySolver = takesRows && b.adjust == nil
@@ -77,26 +125,21 @@ func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	}()
 
 	update := func() error {
-		// The function given to Adjust may write to any row, so the nonzero rows must be found again.
-		if b.adjust != nil {
-			err := b.adjust()
-			b.searchRows()
-			if err != nil {
-				return err
-			}
+		if err := adjust(); err != nil {
+			return err
 		}
 
 		// An unknown solver may depend on its thread, which NearPass can change.
 		if !isStepper {
-			return b.inner.stepper.Step(model)
+			return s.inner.stepper.Step(model)
 		}
 
 		if takesRows {
 			model = b.withRows(model)
 		}
-		return b.adapter.NearPass(func() error { return b.inner.stepper.Step(model) })
+		return b.adapter.NearPass(func() error { return s.inner.stepper.Step(model) })
 	}
-	return b.pass(b.inner.zeroes, update)
+	return b.pass(s.inner.zeroes, update)
 }
 
 // Adjust registers a function that runs in every step, after the gradients have been averaged
@@ -108,7 +151,14 @@ func (b *Bridge) Adjust(change func() error) { b.adjust = change }
 // it calls update. During that call the gradient of every parameter is the mean over all peers; afterwards
 // it is zero. If update keeps state between steps, register it with [Bridge.Keep], or joining peers will
 // not receive it.
-func (b *Bridge) Step(update func() error) error { return b.pass(false, update) }
+func (b *Bridge) Step(update func() error) error {
+	var updateErr error
+	err := b.pass(false, func() error {
+		updateErr = update()
+		return updateErr
+	})
+	return b.noteResult(err, updateErr)
+}
 
 // pass ends a forward and backward pass. After the last pass of a step it averages the gradients over all
 // peers and calls update. updateZeroes is true if update itself zeroes the gradients.
@@ -147,7 +197,10 @@ func (b *Bridge) checkPass() error {
 	if err := b.hook.check(); err != nil {
 		return err
 	}
-	return b.gradients.check()
+	if err := b.gradients.check(); err != nil {
+		return err
+	}
+	return b.checkInputs()
 }
 
 // NoSync calls run, which makes one pass, and sends nothing, like PyTorch's no_sync. The gradients
@@ -188,11 +241,12 @@ func (b *Bridge) checkLocal() error {
 }
 
 // Forget discards the gradients accumulated since the last Step. It is for loops
-// that continue after an error of RunAll; the machine must be Reset, too.
+// that continue after an error of RunAll or Step; the machine must be Reset, too.
 func (b *Bridge) Forget() {
 	b.hook.Lock()
 	defer b.hook.Unlock()
 
+	b.mistakes.failed = nil
 	b.adapter.Forget()
 	b.norms.endPass()
 }

@@ -322,8 +322,6 @@ func TestSolverRefuses(t *testing.T) {
 	}
 	w := fresh(solvers["SGD"]())
 	model := gorgonia.NodesToValueGrads(w.params)
-	swapped := slices.Clone(model)
-	swapped[0], swapped[1] = swapped[1], swapped[0]
 	for _, tt := range []struct {
 		name string
 		err  error
@@ -331,9 +329,8 @@ func TestSolverRefuses(t *testing.T) {
 	}{
 		{"a solver of the user", fresh(ownSolver{}).pass(0, shard, fresh(ownSolver{}).solver), "bridge.ownSolver is not one of Gorgonia's own solvers"},
 		{"no solver", fresh(nil).solver.Step(model), "the solver is nil"},
-		{"a second solver", w.bridge.Solver(solvers["Adam"]()).Step(model), "a second solver"},
-		{"too few parameters", w.solver.Step(model[1:]), "Step got 4 parameters, but 5 are attached"},
-		{"another order", w.solver.Step(swapped), `as parameter 0, but "w0" was attached at that position`},
+		{"a parameter twice", w.solver.Step(slices.Concat(model, model[:1])), `the parameter "w0" twice`},
+		{"another model", fresh(solvers["SGD"]()).solver.Step(model), "as parameter 0, which is not attached"},
 		{"before the machine ran", w.solver.Step(model), `"w0" has no gradient`},
 	} {
 		if tt.err == nil || !strings.Contains(tt.err.Error(), tt.want) {

@@ -203,6 +203,8 @@ func (s *Solver) Kept(params gorgonia.Nodes) ([][]gorgonia.Value, error) {
 			if p != nil {
 				out[i] = []gorgonia.Value{p[0], p[1]}
 				found++
+			} else {
+				all-- // Step has not been given this parameter yet
 			}
 		}
 	}

@@ -1,0 +1,172 @@
+package bridge
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// mistakes detects what a loop around a Bridge can get wrong without noticing.
+type mistakes struct {
+	// failed is the first error of a Step that the program has not answered with Forget.
+	failed error
+	// isHandled is set if that error is the program's own, and the loop has ended with it. It may mean "stop early".
+	isHandled bool
+	isLogged  bool
+
+	reset resetCheck
+	// discarded are the indices of the parameters whose gradients the last Step on a selection has discarded.
+	discarded []int
+	// paddedPasses counts the passes whose padding was checked.
+	paddedPasses int
+	hasPassed    bool
+}
+
+// maxPaddedPasses limits that check. The first passes may not show padding: rows of zeros cause no error without a bias.
+const maxPaddedPasses = 8
+
+// noteResult records the result of a Step, and returns it. own is the error that a function of the program has returned.
+func (b *Bridge) noteResult(err, own error) error {
+	m := &b.mistakes
+	switch {
+	case m.failed != nil:
+		m.isHandled = false
+		if !m.isLogged {
+			m.isLogged = true
+			b.group.Warn(b.ignoredError().Error())
+		}
+	case err != nil && !errors.Is(err, elastic.ErrDrained) && !errors.Is(err, elastic.ErrOver):
+		m.failed = err
+		m.isHandled = own != nil
+	}
+	return err
+}
+
+// ignoredError returns the error with which the run must end, although the program has reported none.
+func (b *Bridge) ignoredError() error {
+	if m := &b.mistakes; m.failed != nil && !m.isHandled {
+		return fmt.Errorf("bridge: the program has ignored an error of Step (to continue after one on purpose, call Forget): %w", m.failed)
+	}
+	return nil
+}
+
+// checkDiscarded detects a second Step after one pass, which would find only zeros.
+func (b *Bridge) checkDiscarded(s *selection) error {
+	m := &b.mistakes
+	params := b.model.params
+	if at := slices.IndexFunc(m.discarded, func(i int) bool { return slices.Contains(s.indices, i) }); at >= 0 && !anyGradient(params) && b.hasSamples() {
+		return fmt.Errorf("bridge: the gradient of %q was discarded by an earlier Step after the same pass: %s; or use MustJoin", params[m.discarded[at]].name, perNet)
+	}
+
+	m.discarded = nil
+	for i := range params {
+		if !slices.Contains(s.indices, i) && anyGradient(params[i:i+1]) {
+			m.discarded = append(m.discarded, i)
+		}
+	}
+	return nil
+}
+
+// hasSamples is false in a pass over an empty shard, for which the program need not run the machine.
+func (b *Bridge) hasSamples() bool {
+	g := coreOf(b.group)
+	if g == nil {
+		return true
+	}
+	shard, inShards := elastic.CurrentShard(g)
+	return !inShards || len(shard.Samples) > 0
+}
+
+// checkSeed ends the effect of rand.Seed in a process that has peers; see random.go.
+func (b *Bridge) checkSeed() {
+	if g := coreOf(b.group); g != nil && elastic.ExpectsPeers(g) && unseed() {
+		b.group.Warn("bridge: rand.Seed holds only for the numbers that were drawn before joining; later ones differ between the peers. To shuffle alike on all, use rand.New(rand.NewSource(seed))")
+	}
+}
+
+// checkInputs is called after each pass.
+func (b *Bridge) checkInputs() error {
+	m := &b.mistakes
+	g := coreOf(b.group)
+	if !m.hasPassed && g != nil && elastic.ExpectsPeers(g) {
+		b.checkSeed()
+		disableSeed()
+	}
+	m.hasPassed = true
+
+	if !b.hasSamples() {
+		return nil
+	}
+	if g != nil {
+		if shard, ok := elastic.CurrentShard(g); ok {
+			b.checkPadding(shard)
+			b.noteInputs(g, shard)
+		}
+	}
+
+	if b.gradients.watched() {
+		return nil
+	}
+	return m.reset.check(b.model.params, b.group.Warn)
+}
+
+// checkPadding warns if the rows after the samples of a short shard have a gradient in the model's last layer.
+func (b *Bridge) checkPadding(shard elastic.Shard) {
+	m := &b.mistakes
+	if len(shard.Samples) == shard.Rows || m.paddedPasses >= maxPaddedPasses {
+		return
+	}
+	m.paddedPasses++
+
+	product := lastProduct(b.model.params, shard.Rows)
+	if product == nil {
+		return
+	}
+	gradient, err := elementsOf(product.Deriv().Value())
+	if err != nil || isZero(gradient.Part(gradient.Len()/shard.Rows*len(shard.Samples), gradient.Len())) {
+		return
+	}
+
+	m.paddedPasses = maxPaddedPasses
+	b.group.Warn(fmt.Sprintf("bridge: a shard has %d samples for the graph's %d rows, and the padding rows have a gradient, so the model learns them as samples: "+
+		"multiply the loss of each row by a mask that is 0 for padding, or use a number of samples that is a multiple of %[2]d", len(shard.Samples), shard.Rows))
+}
+
+// lastProduct returns the last node that multiplies a matrix with this number of rows by a parameter, or nil.
+func lastProduct(params []param, rows int) (last *gorgonia.Node) {
+	for _, p := range params {
+		for users := p.node.Graph().To(p.node.ID()); users.Next(); {
+			n := users.Node().(*gorgonia.Node)
+			isProduct := fmt.Sprintf("%T", n.Op()) == "gorgonia.linAlgBinOp" && n.Deriv() != nil && n.Dims() > 0 && !p.scalar()
+			if isProduct && n.Shape()[0] == rows && slices.Equal(n.Shape()[1:], p.shape[1:]) && (last == nil || n.ID() > last.ID()) {
+				last = n
+			}
+		}
+	}
+	return last
+}
+
+// noteInputs lets the group compare the inputs that have one row for each sample.
+func (b *Bridge) noteInputs(g *elastic.Group, shard elastic.Shard) {
+	var variables []variable
+	elastic.NoteInputs(g, func(row int) map[string]uint32 {
+		if variables == nil {
+			variables = variablesOf(b.model.all())
+		}
+
+		hashes := map[string]uint32{}
+		for _, v := range variables {
+			if shape := v.value.Shape(); len(shape) > 0 && shape[0] == shard.Rows {
+				all := bytesOf(v.value)
+				width := len(all) / shard.Rows
+				hashes[v.key] = crc32.ChecksumIEEE(all[row*width:][:width])
+			}
+		}
+		return hashes
+	})
+}

@@ -1,0 +1,278 @@
+package bridge
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	G "gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// A joinedLoop trains after Join.
+type joinedLoop func(peer int, b *Bridge, m *mlp) error
+
+func newProcess(peer, rows int) *process {
+	return &process{rows: rows, initial: rand.New(rand.NewSource(int64(peer)))}
+}
+
+func (run *ringRun) joinedPeer(i, size int, loop joinedLoop) ringResult {
+	m := newProcess(i, programRows).mlp(G.BindDualValues)
+	b, leave, err := run.join(i, size, m.weights)
+	if err != nil {
+		return ringResult{err: err}
+	}
+	err = leave(loop(i, b, m))
+	return ringResult{valuesIn(m.weights), b.Group().Steps(), err}
+}
+
+func (run *ringRun) joinedPair(loop joinedLoop) []ringResult {
+	results := make([]ringResult, 2)
+	together(2, func(i int) { results[i] = run.joinedPeer(i, 2, loop) })
+	return results
+}
+
+func (m *mlp) useVM(b *Bridge) {
+	building.Lock()
+	defer building.Unlock()
+	m.vm = G.NewTapeMachine(m.x.Graph(), b.VM())
+}
+
+func TestJoinedLoopsLikeGorgonia(t *testing.T) {
+	type wrapper = func(G.Solver) G.Solver
+	for name, loop := range map[string]func(m *mlp, wrap wrapper, batch func(step int) int){
+		"another order": func(m *mlp, wrap wrapper, batch func(int) int) {
+			s := wrap(adam())
+			for step := range 6 {
+				m.pass(batch(step))
+				stepOn(s, m.weights[1], m.weights[0])
+			}
+		},
+		"a second solver for some weights": func(m *mlp, wrap wrapper, batch func(int) int) {
+			s, weights := wrap(adam()), m.weights
+			for step := range 6 {
+				if step == 3 {
+					s, weights = wrap(G.NewMomentum(G.WithLearnRate(0.1))), weights[1:]
+				}
+				m.pass(batch(step))
+				stepOn(s, weights...)
+			}
+		},
+		"twins": func(m *mlp, wrap wrapper, batch func(int) int) {
+			twin := m.mlp(G.BindDualValues)
+			for i, w := range m.weights {
+				must(G.Let(twin.weights[i], w.Value()))
+			}
+			s := wrap(adam())
+			for step := range 6 {
+				m, twin = twin, m
+				m.pass(batch(step))
+				stepOn(s, m.weights...)
+			}
+		},
+	} {
+		for _, withVM := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", VM ", withVM), func(t *testing.T) {
+				plain := newProcess(0, 2*programRows).mlp(G.BindDualValues)
+				loop(plain, plain.solver, func(step int) int { return step })
+
+				run := newRingRun(t, nil)
+				run.expect(valuesIn(plain.weights), run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
+					if withVM {
+						m.useVM(b)
+					}
+					loop(m, b.Solver, func(step int) int { return 2*step + peer })
+					return checkStateTravels(t, b)
+				})...)
+			})
+		}
+	}
+}
+
+// checkStateTravels checks that a program which has wrapped only the first solver can take the state, and pass it on.
+func checkStateTravels(t *testing.T, from *Bridge) error {
+	var saved, again bytes.Buffer
+	result := newRingRun(t, nil).joinedPeer(0, 1, func(_ int, to *Bridge, _ *mlp) error {
+		to.Solver(adam())
+		return errors.Join(from.Save(&saved), to.Load(bytes.NewReader(saved.Bytes())), to.Save(&again))
+	})
+	if !bytes.Equal(saved.Bytes(), again.Bytes()) {
+		t.Error("the state has changed on its way")
+	}
+	return result.err
+}
+
+func TestIgnoredMistakesFailTheRun(t *testing.T) {
+	for want, body := range map[string]func(m *mlp, s G.Solver){
+		"was it Reset": func(m *mlp, s G.Solver) {
+			must(m.vm.RunAll())
+			stepOn(s, m.weights...)
+		},
+		"is not attached": func(m *mlp, s G.Solver) {
+			m.pass(0)
+			stepOn(s, m.x)
+		},
+		"discarded by an earlier Step": func(m *mlp, s G.Solver) {
+			m.pass(0)
+			stepOn(s, m.weights[0])
+			stepOn(s, m.weights[1])
+		},
+	} {
+		for _, result := range newRingRun(t, nil).joinedPair(func(_ int, b *Bridge, m *mlp) error {
+			s := b.Solver(adam())
+			m.pass(0)
+			for range 4 {
+				body(m, s)
+			}
+			return nil
+		}) {
+			if !strings.Contains(fmt.Sprint(result.err), want) {
+				t.Errorf("error %v, want it to say %q", result.err, want)
+			}
+		}
+	}
+}
+
+func TestZeroGradientsAndOwnErrorsAreNoMistake(t *testing.T) {
+	result := newRingRun(t, nil).joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
+		m.xs.Zero()
+		s := b.Solver(adam())
+		for range 4 {
+			m.pass(0)
+			stepOn(s, m.weights...)
+		}
+
+		b.Adjust(func() error { return errors.New("good enough") })
+		m.pass(0)
+		stepOn(s, m.weights...)
+		return nil
+	})
+	if result.err != nil || result.steps != 4 {
+		t.Errorf("%d steps, error %v", result.steps, result.err)
+	}
+}
+
+// overShards fills the inputs from the given rows of the data. With a target of padding other than 0, that has a gradient.
+func overShards(t *testing.T, count, epochs int, padding float64, rowOf func(peer, sample int) int) joinedLoop {
+	return func(peer int, b *Bridge, m *mlp) error {
+		m.useVM(b)
+		s := b.Solver(adam())
+		xs, ys := m.xs.Float64s(), m.ys.Float64s()
+		for shard, err := range b.Group().Shards(t.Context(), elastic.Samples{Count: count, Batch: 8, Shard: programRows, Epochs: epochs}) {
+			if err != nil {
+				return err
+			}
+			m.xs, m.ys = tensor.New(tensor.WithShape(4, 5), tensor.Of(tensor.Float64)), dataOf(2)
+			must(m.ys.Memset(padding))
+			for row, sample := range shard.Samples {
+				copy(m.xs.Float64s()[5*row:], xs[5*rowOf(peer, sample):][:5])
+				copy(m.ys.Float64s()[2*row:], ys[2*sample:][:2])
+			}
+			m.pass(0)
+			stepOn(s, m.weights...)
+		}
+		return nil
+	}
+}
+
+func sameRow(_, sample int) int { return sample }
+
+func TestWarningsAboutShards(t *testing.T) {
+	for _, tt := range []struct {
+		name string
+		loop joinedLoop
+		want string
+	}{
+		{"harmless padding", overShards(t, 46, 3, 0, sameRow), ""},
+		{"random inputs", overShards(t, 48, 3, 0, func(int, int) int { return rand.Intn(48) }), ""},
+		{"learned padding", overShards(t, 46, 3, 1, sameRow), "padding rows have a gradient"},
+		{"another order on each peer", overShards(t, 48, 3, 0, func(peer, sample int) int { return (sample + peer) % 48 }), `different values of the input "x"`},
+	} {
+		run := newRingRun(t, nil)
+		results := run.joinedPair(tt.loop)
+		run.expect(results[0].weights, results...)
+		if found := run.logs.FilterMessageSnippet(tt.want).Len() > 0; found != (tt.want != "") {
+			t.Errorf("%s: warnings %v, want %q", tt.name, run.logs.All(), tt.want)
+		}
+	}
+}
+
+func TestJoinThenShardsResumes(t *testing.T) {
+	want := newRingRun(t, nil).joinedPair(overShards(t, 48, 2, 0, sameRow))[0]
+
+	dir := t.TempDir()
+	for epochs := 1; epochs <= 2; epochs++ {
+		run := newRingRun(t, nil)
+		run.configure = func(peer int, c *elastic.Config) { c.Checkpoint.Dir = filepath.Join(dir, fmt.Sprint(peer)) }
+		results := run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
+			err := overShards(t, 48, epochs, 0, sameRow)(peer, b, m)
+			if b.Stats().Steps != 6 {
+				t.Errorf("%d steps in the run up to epoch %d, want 6", b.Stats().Steps, epochs)
+			}
+			return err
+		})
+		if epochs == 2 {
+			run.expect(want.weights, results...)
+		}
+	}
+}
+
+func TestCheckpointComesBeforeTheErrorOfADrain(t *testing.T) {
+	dir := t.TempDir()
+	run := newRingRun(t, nil)
+	run.configure = func(_ int, c *elastic.Config) { c.Checkpoint = elastic.Checkpoint{Dir: dir, Interval: time.Hour} }
+
+	run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) (err error) {
+		s := b.Solver(adam())
+		for err == nil {
+			m.pass(0)
+			err = s.Step(G.NodesToValueGrads(m.weights))
+			b.Group().Drain()
+		}
+		if files, _ := filepath.Glob(fmt.Sprintf("%s/*0%d.ckpt", dir, b.Group().Steps())); len(files) != 1 {
+			t.Errorf("no checkpoint of step %d after the error %v", b.Group().Steps(), err)
+		}
+		return err
+	})
+}
+
+func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
+	run := newRingRun(t, nil)
+	run.configure = func(_ int, c *elastic.Config) {
+		c.MinSize = 2
+		c.MinWait = time.Minute
+	}
+	loop := func(peer int, b *Bridge, m *mlp) error {
+		s := b.Solver(adam())
+		for step := range 12 {
+			if peer == 1 && step == 5 {
+				return errors.New("a crash")
+			}
+			m.pass(step)
+			if err := s.Step(G.NodesToValueGrads(m.weights)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+
+	together(2, func(i int) {
+		result := run.joinedPeer(i, 2, loop)
+		if i == 1 {
+			result = run.joinedPeer(2, 1, loop)
+		}
+		if result.err != nil || result.steps != 12 {
+			t.Errorf("peer %d ends after %d steps with %v, want 12", i, result.steps, result.err)
+		}
+	})
+	if run.logs.FilterMessageSnippet("cuts its own batches").Len() == 0 {
+		t.Error("the replacement gives no warning")
+	}
+}

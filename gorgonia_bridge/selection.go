@@ -1,0 +1,127 @@
+package bridge
+
+import (
+	"fmt"
+	"slices"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// Step may be given some of the attached parameters, in any order, and twins of them: nodes of another graph with the
+// same memory. The gradients of all parameters are still averaged, and those that Step was not given are discarded.
+
+// A selection is the argument of such a Step.
+type selection struct {
+	nodes gorgonia.Nodes
+	// indices has the index of the attached parameter for each node.
+	indices []int
+}
+
+// selectionOf returns nil in the usual case, in which Step is given exactly the attached parameters.
+func (m *model) selectionOf(given []gorgonia.ValueGrad) (*selection, error) {
+	if slices.EqualFunc(given, m.params, func(g gorgonia.ValueGrad, p param) bool { return g == gorgonia.ValueGrad(p.node) }) {
+		return nil, nil
+	}
+	nodes, err := nodesIn(given)
+	if err != nil {
+		return nil, err
+	}
+
+	s := &selection{nodes: nodes}
+	for at, node := range nodes {
+		i := slices.Index(nodesOf(m.params), node)
+		if i < 0 {
+			i = slices.IndexFunc(m.params, func(p param) bool { return p.isTwin(node) })
+		}
+
+		switch {
+		case i < 0:
+			return nil, fmt.Errorf("bridge: Step got %q %v as parameter %d, which is not attached and shares no attached tensor: %s", nameOf(node, at), node.Shape(), at, perNet)
+		case slices.Contains(s.indices, i):
+			return nil, fmt.Errorf("bridge: Step got the parameter %q twice: list it once", m.params[i].name)
+		}
+		s.indices = append(s.indices, i)
+	}
+	return s, nil
+}
+
+func (p param) isTwin(node *gorgonia.Node) bool {
+	own, ownErr := p.value()
+	other, otherErr := elementsOf(node.Value())
+	return ownErr == nil && otherErr == nil && sameMemory(own, other)
+}
+
+// adopt makes the gradients of a selection those of the attached parameters, until release is called.
+func (b *Bridge) adopt(s *selection) (release func(), err error) {
+	params := b.model.params
+	attached := nodesOf(params)
+	release = func() {
+		for i, node := range attached {
+			params[i].node = node
+		}
+	}
+
+	for at, i := range s.indices {
+		home := b.gradients.homes[i][b.adapter.Side()]
+		switch twin := s.nodes[at]; {
+		case twin == attached[i]:
+		case home == nil:
+			params[i].node = twin
+		default:
+			if err := b.moveHome(i, twin, home); err != nil {
+				return release, err
+			}
+		}
+	}
+
+	// A parameter that is not trained in this step need not have a gradient.
+	for i, p := range params {
+		if memory, err := p.value(); err == nil && p.gradient() == nil && !slices.Contains(s.indices, i) {
+			params[i].node = p.nodeOver(memory)
+		}
+	}
+	return release, nil
+}
+
+// moveHome moves the gradient of a twin into the buffer of parameter i.
+func (b *Bridge) moveHome(i int, twin *gorgonia.Node, home *tensor.Dense) error {
+	p := b.model.params[i]
+	p.node = twin
+	value, gradient, err := p.grad()
+	if err != nil {
+		return err
+	}
+
+	_, err = b.hook.addGradient(i, home, value.(tensor.Tensor), []tensor.FuncOpt{tensor.UseUnsafe()})
+	gradient.Zero()
+	return err
+}
+
+// stepOn applies the gradients of a selection. Gorgonia's solvers keep their state by the position in Step's argument,
+// and the saved state has it by the attached parameter.
+func (in *inner) stepOn(s *selection, params []param) error {
+	model := make([]gorgonia.ValueGrad, len(s.indices))
+	for at, i := range s.indices {
+		model[at] = params[i].node
+	}
+	if in.native == nil || in.native.Pairs == nil {
+		return in.stepper.Step(model)
+	}
+
+	all := make([]*[2]gorgonia.Value, len(params))
+	pairs := in.native.Pairs
+	if copy(all, *pairs) > 0 {
+		*pairs = nil
+		for _, i := range s.indices {
+			*pairs = append(*pairs, all[i])
+		}
+	}
+
+	err := in.stepper.Step(model)
+	for at, pair := range *pairs {
+		all[s.indices[at]] = pair
+	}
+	*pairs = all
+	return err
+}
