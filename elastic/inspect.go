@@ -205,6 +205,9 @@ func (in *inspector) end(w http.ResponseWriter, r *http.Request) {
 	if g := in.group.Load(); g != nil && g.cfg.partner.pid != 0 && ossignal.Ignored(signal) { // the peer leaves signals to its partner
 		g.Drain()
 	}
+	if g := in.group.Load(); g != nil && signal == syscall.SIGTERM && g.cfg.signals.withhold(signal) {
+		return
+	}
 	raise(signal)
 }
 
