@@ -29,6 +29,8 @@ type Record struct {
 	Kind string `json:"kind"`
 	// Run is the ID of the peer that started the group.
 	Run string `json:"run"`
+	// Training is 2 in the second training of a program, and so on. It is 0 in the first.
+	Training int `json:"training,omitempty"`
 	// Epoch is the number of the view. The training epoch is Walk.
 	Epoch uint64 `json:"epoch"`
 	// Step is the number of the step, counted from 1. In a view record it is the number of steps before that view.
@@ -223,6 +225,7 @@ func (a *auditing) flush() {
 }
 
 func (a *auditing) record(r Record) {
+	r.Training = a.m.cfg.training
 	b, err := json.Marshal(r)
 	if err != nil {
 		panic(err) // strings and numbers

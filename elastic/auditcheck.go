@@ -44,6 +44,11 @@ type AuditReport struct {
 	Sets []Set
 	// Private is set if the samples were drawn in secret. The positions then stand for the expected samples.
 	Private bool
+
+	// Training is the Record.Training of the steps that this report describes.
+	Training int
+	// Later has a report for each further training of the program. Problems and Unrecorded include their problems.
+	Later []AuditReport
 }
 
 const maxProblems = 20
@@ -53,21 +58,36 @@ const maxProblems = 20
 // peers' states were equal whenever they were compared. If the run was restarted from a checkpoint, the earlier
 // records of steps after that checkpoint are ignored.
 func CheckAudit(files ...io.Reader) (AuditReport, error) {
-	a, err := readAudit(files)
+	trainings, err := readAudit(files)
 	if err != nil {
 		return AuditReport{}, err
 	}
+
+	a := trainings[0]
 	a.check()
+	for _, later := range trainings[1:] {
+		later.check()
+		a.Later = append(a.Later, later.AuditReport)
+		a.Unrecorded += later.Unrecorded
+		for _, text := range later.Problems {
+			a.problem("training %d: %s", later.Training, text)
+		}
+	}
 	return a.AuditReport, nil
 }
 
 // DealtShares returns how the steps of a run were divided, as a value for Config.Shares. With it another run
 // has the same result bit for bit, from the start or from a checkpoint. It reads the same records as CheckAudit.
 func DealtShares(files ...io.Reader) (string, error) {
-	a, err := readAudit(files)
+	trainings, err := readAudit(files)
 	if err != nil {
 		return "", err
 	}
+	if len(trainings) > 1 {
+		return "", fmt.Errorf("elastic: the audit has %d trainings, but only one can be repeated: use -shares even for a repeatable run", len(trainings))
+	}
+
+	a := trainings[0]
 	var all []string
 	last, peers := "", 0
 	for _, n := range slices.Sorted(maps.Keys(a.steps)) {
@@ -123,8 +143,9 @@ func (r Record) followsShares(shard int) bool {
 	return matches(1) || matches(shard)
 }
 
-func readAudit(files []io.Reader) (*auditChecker, error) {
-	a := &auditChecker{epochs: map[uint64]bool{}, steps: map[uint64]Record{}, states: map[uint64]map[string]string{}}
+// readAudit returns a checker for each training that has steps, in order. There is at least one.
+func readAudit(files []io.Reader) ([]*auditChecker, error) {
+	byNumber := map[int]*auditChecker{}
 	for _, f := range files {
 		lines := bufio.NewScanner(input.Reader(f))
 		lines.Buffer(nil, 64<<20)
@@ -136,16 +157,29 @@ func readAudit(files []io.Reader) (*auditChecker, error) {
 			if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
 				return nil, fmt.Errorf("elastic: audit, line %d: %w", n, err)
 			}
+			a := byNumber[r.Training]
+			if a == nil {
+				a = &auditChecker{epochs: map[uint64]bool{}, steps: map[uint64]Record{}, states: map[uint64]map[string]string{}}
+				a.Training = r.Training
+				byNumber[r.Training] = a
+			}
 			a.take(r)
 		}
 		if err := lines.Err(); err != nil {
 			return nil, fmt.Errorf("elastic: audit: %w", err)
 		}
 	}
-	if len(a.steps) == 0 {
+
+	var trainings []*auditChecker
+	for _, number := range slices.Sorted(maps.Keys(byNumber)) {
+		if a := byNumber[number]; len(a.steps) > 0 {
+			trainings = append(trainings, a)
+		}
+	}
+	if len(trainings) == 0 {
 		return nil, fmt.Errorf("elastic: audit: no step is recorded")
 	}
-	return a, nil
+	return trainings, nil
 }
 
 // An auditChecker collects the records that CheckAudit reads, and checks them.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -206,6 +207,8 @@ type Dealing struct {
 // hooks are the settings that only FromEnv and tests change. The comments name the defaults.
 type hooks struct {
 	launched     bool           // the environment describes one peer of several
+	history      *history       // nil: calls of Run are independent of each other
+	training     int            // 0; see training.number
 	signals      *signalDrain   // nil: signals are not caught
 	linger       time.Duration  // lingerTime
 	lockTimeout  time.Duration  // lockTimeout
@@ -382,8 +385,11 @@ func FromEnv() (Config, error) {
 	if os.Getenv("SLURM_JOB_ID") != "" && c.Report == nil && os.Getenv("RINGRUN_DRAIN_FAILS") == "" {
 		c.DrainFails = true // without a launcher, only the exit status shows Slurm that the run is unfinished
 	}
+	if c.launched || c.Report != nil {
+		c.history = &workerHistory
+	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {
-		c.signals = drainOnSignal(duplicateTime, c.Grace/2)
+		c.signals = signalsFor(c)
 		c.Drain = c.signals.drain
 	}
 	c.Logger = stats.Logger(c.Log, c.LogFormat, zapcore.Lock(os.Stderr))
@@ -429,9 +435,22 @@ func (r *reporter) Set(text string) error {
 		return errors.New("expected a file descriptor of 3 or higher")
 	}
 	closeOnExec(syscall.CloseOnExec, fd)
-	r.Report = os.NewFile(uintptr(fd), "report")
+
+	reportFiles.Lock()
+	defer reportFiles.Unlock()
+	if reportFiles.open[fd] == nil {
+		reportFiles.open[fd] = os.NewFile(uintptr(fd), "report")
+	}
+	r.Report = reportFiles.open[fd]
 	return nil
 }
+
+// reportFiles keeps one File for each descriptor. The garbage collector would close the descriptor along with the File
+// of an earlier Config.
+var reportFiles = struct {
+	sync.Mutex
+	open map[int]*os.File
+}{open: map[int]*os.File{}}
 
 // closeOnExec calls syscall.CloseOnExec, whose argument has another type on Windows.
 func closeOnExec[T ~int | ~uintptr](call func(T), fd int) { call(T(fd)) }

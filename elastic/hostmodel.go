@@ -55,11 +55,19 @@ func (h *hostModel) report(why string) {
 	h.m.current().log(text)
 }
 
-// close leaves the tensors of a launched program shared: its process has only this run, and its host may have no room for
-// a copy for each peer.
+// close leaves the tensors of a launched program shared: its host may have no room for a copy for each peer.
 func (h *hostModel) close(bool) {
 	h.peer.EndTeam()
 	if !h.m.cfg.launched {
 		h.peer.Release()
 	}
+}
+
+// lateRelease returns a function that ends the sharing which close has left, or nil. The next training calls it,
+// because it may share the same tensors again.
+func (h *hostModel) lateRelease() func() {
+	if h.peer.Team() == nil {
+		return nil
+	}
+	return h.peer.Release
 }

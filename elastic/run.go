@@ -35,12 +35,6 @@ type State interface {
 	Load(r io.Reader) error
 }
 
-// hasRun is set once this process has joined as the peer that its launcher describes.
-var hasRun atomic.Bool
-
-var errTwice = errors.New("elastic: Run is called a second time in this process, but a worker that a launcher has started can join only one run. " +
-	"To train several times, as for cross-validation or different learning rates, start a run for each: for r in 0.1 0.01; do ringrun -n 4 ./prog -lr $r; done")
-
 // Run joins the group, calls train, and leaves. It returns the error of train, or the error of joining.
 // When train returns nil, Run first waits until all peers have committed the last step. It also waits a
 // few seconds for any excluded peer, which may come back for the final state.
@@ -50,12 +44,27 @@ var errTwice = errors.New("elastic: Run is called a second time in this process,
 //
 // A peer that the others have excluded because it did not answer in time joins them again under a new ID;
 // train notices only a pause.
+//
+// A worker may call Run again after it has returned, and then trains with the peers that completed the previous
+// training. On a peer that was drained or came too late, that call fails with ErrDrained, ErrOver or
+// membership.ErrOtherTraining.
 func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Group) error) error {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
 		return err
 	}
 
+	t, err := beginTraining(&cfg)
+	if err != nil {
+		return err
+	}
+	err = t.run(ctx, cfg, train)
+	t.end(cfg, err)
+	return err
+}
+
+// run is Run for a Config that is complete and valid.
+func (t *training) run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Group) error) error {
 	name := cmp.Or(cfg.Membership.ID, fmt.Sprintf("peer-%08x", rand.Uint32()))
 	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(name)
 
@@ -72,7 +81,7 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 	// The peer answers control requests as soon as it listens. It is held outside the view until the program is ready
 	// to train, so that no other peer waits while it loads its data.
 	control := newInspector(mon)
-	cfg.Membership.Control = control
+	cfg.Membership.Control = t.control(control)
 	cfg.Membership.Guests.Requests = guestRequests
 	cfg.Membership.Held = true
 
@@ -88,24 +97,18 @@ func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Gro
 		arena = nil
 	}
 
-	// Connect to the other peers. A process that a launcher has started can do so only once.
-	if cfg.launched && hasRun.Swap(true) {
-		mon.Emit(failure(errTwice))
-		return errTwice
-	}
-	mon.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID, Count: cfg.Secure})
-	sess, err := session.Join(ctx, cfg.session(), arena)
+	// Connect to the other peers.
+	mon.Emit(event.Event{Kind: event.Joining, ID: cfg.Membership.ID, Count: cfg.Secure, Training: t.number})
+	sess, err := t.join(ctx, cfg, arena)
 	if err != nil {
-		if cfg.launched { // the program may call Run again
-			hasRun.Store(false)
-		}
-		mon.Emit(failure(err))
+		mon.Emit(notJoined(err, t.number > 0))
 		return err
 	}
 	mon.Emit(event.Event{Kind: event.Listening, ID: sess.Node.ID(), Addr: sess.Node.Addr()})
 
 	// From here on, signals and control requests act on the group.
 	g := newGroup(cfg, mon, sess, arena, choice)
+	t.group = g
 	releaseSignals := cfg.signals.hold(&g.member)
 	defer releaseSignals()
 	control.group.Store(g)

@@ -39,9 +39,32 @@ type signalDrain struct {
 	// the signal arrives, as with signal.NotifyContext.
 	hadHandler atomic.Bool
 
+	// install registers the handlers. It may be called repeatedly.
+	install func()
+
 	// signalled is set once watch has received a signal.
 	signalled atomic.Bool
 	deferral  deferral
+}
+
+// workerSignals has the handlers of a process that a launcher has started. All its trainings share them, so that a signal
+// between two trainings prevents the second.
+var workerSignals struct {
+	once  sync.Once
+	drain *signalDrain
+}
+
+// signalsFor returns the handlers for a Config from the environment.
+func signalsFor(c Config) *signalDrain {
+	if c.history == nil {
+		return drainOnSignal(duplicateTime, c.Grace/2)
+	}
+	workerSignals.once.Do(func() { workerSignals.drain = drainOnSignal(duplicateTime, c.Grace/2) })
+	n := workerSignals.drain
+	if !n.signalled.Load() {
+		n.install() // the program may have reset the handlers since the last training
+	}
+	return n
 }
 
 // drainOnSignal installs the handlers. headStart is the time that a program's own handler for SIGINT has to itself.
@@ -50,14 +73,19 @@ func drainOnSignal(echo, headStart time.Duration) *signalDrain {
 	n.begin = sync.OnceFunc(func() { close(n.drain) })
 
 	heard := make(chan os.Signal, 1)
-	signal.Notify(heard, syscall.SIGTERM)
+	interrupts := make(chan os.Signal, 1)
+	n.install = func() {
+		signal.Notify(heard, syscall.SIGTERM)
+		if interrupt.Launched() {
+			interrupt.Notify(interrupts)
+		} else {
+			signal.Notify(heard, os.Interrupt)
+		}
+	}
+	n.install()
 
 	if interrupt.Launched() {
-		interrupts := make(chan os.Signal, 1)
-		interrupt.Notify(interrupts)
 		go n.translate(interrupts, headStart)
-	} else {
-		signal.Notify(heard, os.Interrupt)
 	}
 	go n.watch(heard, echo)
 	return n

@@ -51,15 +51,22 @@ func TestLonelyFounder(t *testing.T) {
 // Of two loops that begin at once in a process that a launcher has started, one is told that there is
 // another. Both would be the same peer.
 func TestTwoLoopsAtOnce(t *testing.T) {
-	t.Cleanup(func() { hasRun.Store(false) })
-	errs := make(chan error, 2)
-	for i := range 2 {
-		go func() {
-			cfg := Config{Membership: membership.Config{ID: fmt.Sprint("p", i), Run: "test", Secret: []byte("a secret of the test"), Found: true}, hooks: hooks{launched: true}}
-			errs <- Run(t.Context(), cfg, func(context.Context, *Group) error { return nil })
-		}()
+	cfg := Config{
+		Membership: membership.Config{ID: "p0", Run: "test", Secret: []byte("a secret of the test"), Found: true},
+		hooks:      hooks{launched: true, history: new(history)},
 	}
-	if a, b := <-errs, <-errs; errors.Is(a, errTwice) == errors.Is(b, errTwice) || a != nil && b != nil {
-		t.Errorf("errors %v and %v, want %v from one", a, b, errTwice)
+	nothing := func(context.Context, *Group) error { return nil }
+
+	err := Run(t.Context(), cfg, func(ctx context.Context, _ *Group) error {
+		if err := Run(ctx, cfg, nothing); !errors.Is(err, errTwice) {
+			return fmt.Errorf("during another call: %v, want %v", err, errTwice)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := Run(t.Context(), cfg, nothing); err != nil {
+		t.Errorf("after another call: %v", err)
 	}
 }

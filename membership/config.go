@@ -131,11 +131,17 @@ type Config struct {
 	search
 }
 
-// search is what FromEnv and Find add to a Config, for a peer that starts where another has been.
+// search is what FromEnv, Find and a Meeting add to a Config, for a peer that starts where another has been.
 type search struct {
 	peers  []string     // further addresses to join at, under another launcher
 	deaths relay.Deaths // see Find
+
+	earlier int      // the number of trainings that this process has completed
+	meeting *Meeting // nil in the first training, and for a peer that was alone
 }
+
+// meets reports whether Start finds the group through a Meeting.
+func (s search) meets() bool { return s.meeting != nil && !s.meeting.held.Load() }
 
 // Limits of what a Config may hold.
 const (

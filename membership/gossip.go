@@ -84,7 +84,7 @@ func (g *gossip) config(cfg Config) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name = cfg.ID
 	c.Transport = g.port
-	c.SecretKey = g.port.self.Shared("memberlist")            // 32 bytes: AES-256-GCM
+	c.SecretKey = g.port.self.TrainingKey("memberlist")       // 32 bytes: AES-256-GCM
 	c.Logger, _ = zap.NewStdLogAt(cfg.Logger, zap.DebugLevel) // fails for no valid level
 	c.Delegate = delegate{g}
 	c.Events = events{g}

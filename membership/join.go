@@ -69,6 +69,9 @@ func Find(ctx context.Context, cfg Config, view uint64, dead []string) (addr str
 // join enters the gossip of an existing group, or reports that this peer founds the group. It also tries
 // the members that call at this peer's port.
 func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error) {
+	if cfg.meets() {
+		return cfg.meeting.attend(ctx, g, cfg.StartTimeout)
+	}
 	if cfg.Found {
 		return g.foundOrJoin(ctx, cfg)
 	}
@@ -270,6 +273,8 @@ func (g *gossip) isMember(ctx context.Context, at string) error {
 	case w.ID == self.ID:
 		return &hello.MismatchError{Ours: true, Text: fmt.Sprintf(
 			"it has the ID %q too: each start of a peer needs an ID of its own (RINGRUN_ID)", w.ID)}
+	case w.Earlier != self.Earlier():
+		return otherTraining(self.Earlier(), w.Earlier)
 	case !w.Grouped:
 		return errAlone
 	case !sameHost && g.port.relay.Listens.Addr().IsLoopback():

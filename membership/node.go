@@ -68,6 +68,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if n.gossip, err = startGossip(ctx, cfg, n.deliver); err != nil {
 		return nil, err
 	}
+	if cfg.meets() {
+		cfg.meeting.conclude(&cfg)
+	}
 	probing, stop := context.WithCancel(context.Background())
 	n.stop = stop
 	l := &loop{

@@ -90,6 +90,7 @@ func listen(cfg Config) (*port, error) {
 		host: cfg.host, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), slots: make(chan struct{}, maxStreams),
 	}
+	p.self.SetEarlier(cfg.earlier)
 	p.ctx, p.end = context.WithCancel(context.Background())
 	p.crowd = strangers.New(strangers.Limits{}, func(line string) { p.log.Warn("gossip: " + line) })
 	at, err := advertised(cfg.Advertise, relay.AddrPort(l.Addr()))

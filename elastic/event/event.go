@@ -50,6 +50,8 @@ type Event struct {
 	Epsilon float64         `json:"epsilon,omitempty"`
 	Totals  *Totals         `json:"totals,omitempty"`
 	PID     int             `json:"pid,omitempty"`
+	// Training is set on Joining by a process that calls elastic.Run again: 2 for its second training, and so on.
+	Training int `json:"training,omitempty"`
 	Commit
 
 	// Not sent to the launcher.
@@ -186,6 +188,7 @@ const (
 	Done     Kind = "done"
 	Drained  Kind = "drained" // this peer has left between two steps: it was asked to, or its loop has ended
 	Over     Kind = "over"    // the run has ended without this peer
+	Skips    Kind = "skips"   // this peer joins no further training: it has left the run, or is Late
 	Failed   Kind = "failed"
 )
 
@@ -271,6 +274,7 @@ var kinds = map[Kind]Row{
 	Complete: {Line: true},
 	Again:    {Line: true},
 	Idle:     {Line: true},
+	Skips:    {Line: true},
 	Lingers:  {Line: true},
 	Done:     {Line: true, Box: blackbox.Done, Say: "done after step {step}", Weight: 1},
 	Drained:  {Line: true, Page: true, Box: blackbox.Drained, Say: "left after step {step}", Weight: 1},

@@ -9,6 +9,7 @@ package interrupt
 import (
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 )
 
@@ -34,7 +35,9 @@ func Launched() bool { return launched }
 func Notify(c chan<- os.Signal) {
 	ours.Lock()
 	defer ours.Unlock()
-	ours.channels = append(ours.channels, c)
+	if !slices.Contains(ours.channels, c) {
+		ours.channels = append(ours.channels, c)
+	}
 	signal.Notify(c, os.Interrupt)
 }
 

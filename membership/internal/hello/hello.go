@@ -10,6 +10,7 @@ package hello
 import (
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -62,13 +63,26 @@ func New(run, id string, secret []byte) *Identity {
 
 // A Welcome is an acceptor's answer. On the wire it is a byte for Grouped, the ID, start, and the signature.
 // A forgotten guest gets the byte shutOut instead, and the entry of the ledger that says so.
+// After its first training an acceptor puts the byte later and 4 bytes for Earlier in front, except on a control stream.
 type Welcome struct {
 	Grouped bool // the acceptor belongs to a group that was founded
+	Earlier int  // the number of trainings that the acceptor has completed
 	ID      string
 	start   [startBytes]byte
 }
 
-const shutOut = 2
+const (
+	shutOut = 2
+	later   = 3
+)
+
+// cutEarlier returns Welcome.Earlier, and the rest of an answer.
+func cutEarlier(answer []byte) (earlier int, rest []byte) {
+	if len(answer) < 5 || answer[0] != later {
+		return 0, answer
+	}
+	return int(binary.BigEndian.Uint32(answer[1:])), answer[5:]
+}
 
 // Is reports whether w came from this peer itself.
 func (d *Identity) Is(w Welcome) bool { return w.start == d.start }
@@ -83,11 +97,12 @@ func (d *Identity) Dial(rw io.ReadWriter, kind byte) (Welcome, error) {
 	if len(s.Answer) > 0 && s.Answer[0] == shutOut && d.Ledger.Merge(s.Answer[1:]) == nil && d.Ledger.Forgotten(d.ID) {
 		return Welcome{}, &MismatchError{Ours: true, Text: trust.ErrForgotten.Error(), cause: trust.ErrForgotten}
 	}
-	id, rest := handshake.CutName(s.Answer[min(1, len(s.Answer)):])
-	if len(rest) < startBytes || s.Answer[0] > 1 {
+	earlier, answer := cutEarlier(s.Answer)
+	id, rest := handshake.CutName(answer[min(1, len(answer)):])
+	if len(rest) < startBytes || answer[0] > 1 {
 		return Welcome{}, &MismatchError{Text: "its handshake message cannot be parsed"}
 	}
-	w, signed := Welcome{Grouped: s.Answer[0] == 1, ID: id, start: [startBytes]byte(rest)}, rest[startBytes:]
+	w, signed := Welcome{Grouped: answer[0] == 1, Earlier: earlier, ID: id, start: [startBytes]byte(rest)}, rest[startBytes:]
 	if kind == Control {
 		return w, nil
 	}
@@ -197,6 +212,9 @@ func (d *Identity) welcome(s *handshake.Session, grouped bool) ([]byte, error) {
 	}
 	if b = append(handshake.AppendName(b, d.ID), d.start[:]...); s.Kind == Control {
 		return b, nil
+	}
+	if d.Earlier() > 0 {
+		b = append(binary.BigEndian.AppendUint32([]byte{later}, uint32(d.Earlier())), b...)
 	}
 	return append(b, d.Sign("acceptor", slices.Concat(s.Said, b))...), nil
 }

@@ -32,6 +32,7 @@ type Keys struct {
 	key         ed25519.PrivateKey
 	certificate []byte
 	packets     cipher.AEAD
+	earlier     int
 
 	mu       sync.Mutex        // guards verified
 	verified map[string]Signer // by certificate
@@ -56,9 +57,27 @@ func NewKeys(c Credential, id string) *Keys {
 	public, private, _ := ed25519.GenerateKey(nil) // never fails
 	b := append(handshake.AppendName(nil, k.ID), public...)
 	k.key, k.certificate = private, slices.Concat(b, sign(c.signer, "peer", b), c.grant)
-	block, _ := aes.NewCipher(c.Shared("packets"))     // cannot fail with a 32-byte key
-	k.packets, _ = cipher.NewGCMWithRandomNonce(block) // cannot fail with AES
+	k.SetEarlier(0)
 	return k
+}
+
+// SetEarlier sets the number of trainings that this process has completed. Only peers with the same number can open
+// each other's packets. It must be called before the keys are used.
+func (k *Keys) SetEarlier(trainings int) {
+	k.earlier = trainings
+	block, _ := aes.NewCipher(k.TrainingKey("packets")) // cannot fail with a 32-byte key
+	k.packets, _ = cipher.NewGCMWithRandomNonce(block)  // cannot fail with AES
+}
+
+// Earlier returns the argument of SetEarlier.
+func (k *Keys) Earlier() int { return k.earlier }
+
+// TrainingKey is like Shared, but returns another key in each training.
+func (k *Keys) TrainingKey(purpose string) []byte {
+	if k.earlier > 0 {
+		purpose = fmt.Sprintf("%s of training %d", purpose, k.earlier+1)
+	}
+	return k.Shared(purpose)
 }
 
 // Sign returns this peer's certificate and its signature of data.

@@ -57,6 +57,13 @@ func (c *exitRecorder) started(pid int) {
 	c.ooms.watch(pid)
 }
 
+// rename makes the record belong to the black box of a later training.
+func (c *exitRecorder) rename(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.end.ID = id
+}
+
 // crashes are the prefixes of the lines that the Go runtime prints when a program crashes.
 var crashes = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("runtime: out of memory"), []byte("unexpected fault address")}
 

@@ -18,6 +18,7 @@ type progress struct {
 	finished bool // a worker has seen the end of the run
 	stopped  bool // the worker that exited last had been asked to
 	gaveUp   bool // the agent itself has asked
+	training int  // the greatest event.Event.Training
 }
 
 type workerProgress struct {
@@ -27,6 +28,7 @@ type workerProgress struct {
 	complete bool // it has made all steps, and may be evaluating
 	asked    bool // to leave
 	exited   bool // its exit is being passed on
+	training int  // its last event.Event.Training
 }
 
 func newProgress() *progress { return &progress{running: map[int]*workerProgress{}} }
@@ -44,7 +46,9 @@ func (p *progress) observe(e Event, now time.Time) {
 		p.stopped = w.asked
 		delete(p.running, e.Worker)
 	case e.Kind == EvReport:
-		p.observeReport(w, parseReport(e).Kind, now)
+		report := parseReport(e)
+		p.observeTraining(w, report)
+		p.observeReport(w, report.Kind, now)
 	}
 }
 
@@ -52,6 +56,26 @@ func (p *progress) observe(e Event, now time.Time) {
 func parseReport(e Event) (report event.Event) {
 	_ = json.Unmarshal(e.Line, &report) // the launcher reports a line that is not JSON
 	return report
+}
+
+// observeTraining takes back the end of the run when the program turns out to have a further training.
+func (p *progress) observeTraining(w *workerProgress, report event.Event) {
+	next := report.Training
+	if report.Kind == event.Skips && !report.Late {
+		w.asked = true
+		if w.complete {
+			next = max(w.training, 1) + 1
+		}
+	}
+
+	if next > w.training {
+		w.training = next
+		w.complete = false
+	}
+	if next > p.training {
+		p.training = next
+		p.finished = false
+	}
 }
 
 func (p *progress) observeReport(w *workerProgress, kind event.Kind, now time.Time) {
@@ -70,7 +94,7 @@ func (p *progress) observeReport(w *workerProgress, kind event.Kind, now time.Ti
 		w.complete = false
 	case event.Done, event.Over:
 		w.complete = true
-		p.finished = true
+		p.finished = p.finished || w.training == p.training
 	case event.Draining, event.Drained, event.Ending:
 		w.asked = true
 	}

@@ -184,6 +184,9 @@ func (w *worker) run(a *agent) {
 			e := Event{Kind: EvReport, Worker: w.index, Line: line}
 			report := parseReport(e)
 			w.followDeferral(report)
+			if report.Training > 0 {
+				w.exit.rename(report.ID)
+			}
 			a.send(e)
 		})
 	})

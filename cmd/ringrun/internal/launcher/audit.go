@@ -189,6 +189,14 @@ func checkAudit(w io.Writer, paths []string) error {
 	}
 	fmt.Fprintf(w, "run %s: steps %d to %d in %s, %s through the data complete\n",
 		a.Run, a.First, a.Last, console.Count(a.Views, "view"), console.Count(a.Walks, "walk"))
+	for _, later := range a.Later {
+		fmt.Fprintf(w, "training %d: steps %d to %d in %s, %s through the data complete\n",
+			later.Training, later.First, later.Last, console.Count(later.Views, "view"), console.Count(later.Walks, "walk"))
+		a.Again += later.Again
+		a.Compared += later.Compared
+		a.Sets = append(a.Sets, later.Sets...)
+		a.Private = a.Private || later.Private
+	}
 	if a.Again > 0 {
 		fmt.Fprintf(w, "%s repeated, because only peers that were then lost had committed the result\n", console.Count(a.Again, "step"))
 	}

@@ -232,7 +232,7 @@ func (n *notices) tellNewJoin() {
 
 // nextContact returns a worker to replace n.contact if that has exited; -1 if there is no need, or no candidate.
 func (n *notices) nextContact() int {
-	if !n.founded || n.stopping() || n.fixed || n.workers[n.contact].state == running {
+	if !n.founded || n.stopping() || n.fixed || n.trainings.number > 0 || n.workers[n.contact].state == running {
 		return -1
 	}
 	return slices.IndexFunc(n.workers, func(w *worker) bool {
@@ -274,6 +274,7 @@ func (o *options) joinCommand(addr string) string {
 // exited prints how a worker has exited.
 func (n *notices) exited(i int, e agent.Event, how string) {
 	switch w := n.workers[i]; {
+	case w.training.skips: // see excuseSkips
 	case w.state == killed && e.Signal == 0 && w.exitReason == late:
 		n.out.Note("worker %d was excluded from the group and came back too late: %s", i, w.why)
 	case w.state == killed && e.Signal == 0:

@@ -40,10 +40,11 @@ type pool struct {
 	workers   []*worker     // including those that have exited; append only with workersMu held
 	workersMu sync.Mutex
 	views     viewLog
+	trainings trainings
 	fixedRanks
 
 	founded  bool  // the run exists, so workers can join it
-	over     bool  // the run has ended
+	over     bool  // the run has ended, or at least its first training
 	detached bool  // the workers keep running without this launcher
 	stage    stage // of the shutdown
 

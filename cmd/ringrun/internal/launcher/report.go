@@ -32,6 +32,9 @@ func (j *job) report(i int, line []byte) {
 		w.id = r.ID
 		j.views.index[r.ID] = i
 	}
+	if !j.followTrainings(w, r) {
+		return
+	}
 	switch r.Kind {
 	case event.Joining:
 		w.called = true
@@ -135,9 +138,16 @@ func (j *job) announceEnd(e membership.End) {
 	j.announcingEnd = true
 	a := runs.ClientOf(j.cred)
 	path := "/over?" + url.Values{"group": {e.Group}, "epoch": {fmt.Sprint(e.Epoch)}, "steps": {fmt.Sprint(e.Steps)}}.Encode()
+	number := j.trainings.number
+	if number > 0 {
+		path += fmt.Sprint("&training=", number)
+	}
 	var again func()
 	again = func() {
 		for _, w := range j.workers {
+			if w.training.number != number {
+				continue
+			}
 			if w.state == running && w.addr != "" && !j.views.finished[w.id] && w.beingTold.CompareAndSwap(false, true) {
 				addr := w.addr
 				j.background.Go(func() {

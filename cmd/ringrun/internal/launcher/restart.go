@@ -28,6 +28,7 @@ func (j *job) scheduleRestart(i int, how string) {
 	j.undecidedRestarts++
 	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() {
 		j.undecidedRestarts--
+		j.tellNoRestart()
 		if !j.stopping() && !j.over && !w.slot.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
 			j.replace(i, how)
 		}

@@ -116,6 +116,7 @@ const ExitStatus = "The exit status is 0 if at least -min-n peers have finished 
 
 // verdict returns the result of the job, from which its exit status follows.
 func (j *job) verdict() error {
+	j.excuseSkips()
 	n, slots, allDrained := map[state]int{}, 0, true
 	for _, w := range j.workers {
 		if !w.replaced {
@@ -127,6 +128,9 @@ func (j *job) verdict() error {
 	isUnfinished := j.isUnfinished()
 	if isUnfinished {
 		j.out.Note("the run has stopped unfinished")
+		if j.trainings.skipped {
+			j.notices.end.peers = 0 // the last line must not report the earlier training as the result
+		}
 	}
 
 	// Slurm takes status 0 for a completed job, and starts the jobs that depend on it.
@@ -141,6 +145,9 @@ func (j *job) verdict() error {
 		return nil
 	case n[failed] > 0:
 		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))
+		return console.ExitStatus(1)
+	case j.lostTraining():
+		j.out.Note("the job failed: no worker has finished the last training")
 		return console.ExitStatus(1)
 	case n[finished]+n[missed] < j.leastFinished():
 		j.out.Note("the job failed: %s finished, -min-n is %d", console.Count(n[finished], "worker"), j.opts.worker.MinSize)
@@ -164,7 +171,7 @@ func (j *job) leastFinished() int {
 func (j *job) isUnfinished() bool {
 	wasDrained := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.part == drained })
 	hasStopped := j.comeback.ended || (wasDrained && !j.views.others())
-	return hasStopped && !j.over && !j.detached
+	return hasStopped && !j.isComplete() && !j.detached
 }
 
 // fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished

@@ -47,6 +47,8 @@ type worker struct {
 	stderr     stderrReason // explains an exit without such a report
 	forget     func()       // removes the record of its address; nil: there is none
 
+	training workerTraining
+
 	toldWaits  bool        // the user was told that it waits for room in the run
 	toldAbsent bool        // the user was told that it has not called elastic.Run
 	beingTold  atomic.Bool // a request of announceEnd is under way
