@@ -20,6 +20,7 @@ var (
 	oneEpoch elastic.Samples
 	t        *loop.Trainer
 	b        *bridge.Bridge
+	ring     *bridge.Ring
 	g        *gorgonia.ExprGraph
 	vm       gorgonia.VM
 	x        *gorgonia.Node

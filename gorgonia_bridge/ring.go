@@ -270,7 +270,11 @@ func (r *Ring) fail(err error) {
 }
 
 // handlerTime is how long the program's own signal handler has, after the last checkpoint, until the process exits.
-const handlerTime = 10 * time.Second
+// A handler for SIGTERM alone cannot be detected, and has only shortHandlerTime.
+const (
+	handlerTime      = 10 * time.Second
+	shortHandlerTime = 200 * time.Millisecond
+)
 
 // end leaves the group, and records the result. Under MustJoin it returns only if the run has finished.
 func (r *Ring) end(err error) {
@@ -287,6 +291,8 @@ func (r *Ring) end(err error) {
 
 	if hasHandler {
 		time.Sleep(handlerTime)
+	} else if errors.Is(r.err, elastic.ErrDrained) {
+		time.Sleep(shortHandlerTime)
 	}
 
 	// A launcher knows that a drained worker has not finished. Any other parent can learn that only from the status.
