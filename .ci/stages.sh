@@ -3,7 +3,7 @@
 
 merge_stages=(lint go python oldest_torch distribution race readme)
 full_stages=("${merge_stages[@]}" newer_pythons services platforms)
-soak_stages=(timed seeds strikes cold_python generated_scripts kills benchmarks)
+soak_stages=(timed race seeds strikes cold_python generated_scripts kills benchmarks)
 
 package=cmd/ringrun/internal/python
 services=./cmd/ringrun/internal/services
@@ -125,8 +125,14 @@ stage_race() {
 		return
 	fi
 
-	leave_out "the tests beyond the merge tier"
-	TEST_TIER=merge go_test "${race[@]}" -skip TestChurn $(go list ./... | grep -v /membership)
+	# The tests of the merge tier compute so much that the detector needs over half an hour for them.
+	tests=quick
+	if [[ $TEST_TIER == soak ]]; then
+		tests=merge
+		race+=(-p=1)
+	fi
+	leave_out "the tests beyond the $tests tier"
+	TEST_TIER=$tests go_test "${race[@]}" -skip TestChurn $(go list ./... | grep -v /membership)
 
 	# On several processors the detector itself can crash when timers of virtual time fire at once: go.dev/issue/78156.
 	TEST_TIER=merge go_test "${race[@]}" -cpu 1 ./membership/...

@@ -7,11 +7,15 @@ import (
 
 func TestAll(t *testing.T) {
 	defer func(o uint64, m int) { *one, *many = o, m }(*one, *many)
+	usual := []uint64{1, 2, 3}
+	if testing.Short() {
+		usual = usual[:1]
+	}
 	for _, tt := range []struct {
 		one  uint64
 		many int
 		want []uint64
-	}{{0, 0, []uint64{1, 2, 3}}, {0, 2, []uint64{1, 2}}, {17, 0, []uint64{17}}} {
+	}{{0, 0, usual}, {0, 2, []uint64{1, 2}}, {17, 0, []uint64{17}}} {
 		*one, *many = tt.one, tt.many
 		if got := All(3); !slices.Equal(got, tt.want) {
 			t.Errorf("-seed %d -seeds %d: %v, want %v", tt.one, tt.many, got, tt.want)
