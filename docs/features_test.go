@@ -41,7 +41,7 @@ func readSource(t *testing.T, dir string) source {
 }
 
 // mainFile maps the second file of a feature to the file that has its attach method.
-var mainFile = map[string]string{"auditcheck.go": "audit.go", "diverge.go": "checksums.go"}
+var mainFile = map[string]string{"auditcheck.go": "audit.go", "calls.go": "guide.go", "diverge.go": "checksums.go"}
 
 // file returns the name of the file that contains a position. All files of a feature count as its main file.
 func (s source) file(at token.Pos) string {

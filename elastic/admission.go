@@ -86,6 +86,9 @@ func CurrentCall(ctx context.Context, g *Group) int {
 	return g.sampler.Call
 }
 
+// publishedCall returns the answer to a newcomer's CurrentCall.
+func (m *member) publishedCall() int { return cmp.Or(m.admitIn, m.sampler.Call) }
+
 // publishCall tells newcomers of a new call of Shards.
 func publishCall(m *member) {
 	if held := m.common.Load(); held != nil {

@@ -31,6 +31,7 @@ func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 // loaded a State of this call must not call it.
 func (d Guide) BeginCall(ctx context.Context) error {
 	g := d.g
+	_, g.admitIn = g.guiding.position()
 	publishCall(&g.member)
 	comm := d.Comm()
 	if comm == nil || comm.Size() == 1 {
@@ -61,12 +62,3 @@ func (d Guide) EndCall() { d.g.guiding.unsettled = true }
 
 // LeftAlone reports, after Run has returned, whether this peer's program ended while other peers were still training.
 func (d Guide) LeftAlone() bool { return d.g.ending.Phase() == ending.Alone }
-
-// publishedCall returns the answer to a newcomer's CurrentCall.
-func (m *member) publishedCall() int {
-	if m.guiding.position == nil {
-		return m.sampler.Call
-	}
-	_, admitIn := m.guiding.position()
-	return admitIn
-}

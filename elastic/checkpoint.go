@@ -262,12 +262,12 @@ func (d *disk) save(m *member) error {
 
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
-	d.flush(m, well)
+	d.writeLast(m, well)
 	d.folder.Release(survivorAddr(m))
 }
 
-// flush is close without releasing the folder.
-func (d *disk) flush(m *member, well bool) {
+// writeLast is close without releasing the folder.
+func (d *disk) writeLast(m *member, well bool) {
 	r := &m.replica
 	if d.Dir == "" {
 		return

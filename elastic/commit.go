@@ -52,7 +52,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			return false, nil
 		}
 		if errors.Is(err, ErrDrained) { // many programs exit at the first error, and never return to Run
-			g.disk.flush(&g.member, writesFinalCheckpoint(&g.member, err))
+			g.disk.writeLast(&g.member, writesFinalCheckpoint(&g.member, err))
 		}
 		if err != nil {
 			return false, err

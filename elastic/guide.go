@@ -54,6 +54,13 @@ func (d *guiding) fillStatus(_ *generation, s *status) {
 	}
 }
 
+func (d *guiding) afterTransfer(context.Context, *generation, []status, plan) error {
+	if d.position != nil {
+		_, d.m.admitIn = d.position()
+	}
+	return nil
+}
+
 func (d *guiding) afterSync(_ context.Context, _ *generation, all []status, _ bool) error {
 	d.interrupted = slices.ContainsFunc(all, func(s status) bool { return s.HasGradient && s.Steps == d.m.sampler.Steps })
 	return nil
@@ -231,3 +238,10 @@ func (d Guide) Failure(err error, intact, final bool) error {
 func (Guide) Shuffled(s Samples, epoch, lo, hi int) []int {
 	return sampler.Shuffled(s.Count, s.Seed, epoch, lo, hi)
 }
+
+// CountBatches declares that each position passed to Record is a whole batch, whose size ringrun does not know. The
+// status and ringbench report then count batches instead of samples. Call it before Enter.
+func (d Guide) CountBatches() { d.g.monitor.work.inBatches.Store(true) }
+
+// Measured reports whether ringbench report has started this run only to time it. Such a run should save no model.
+func (d Guide) Measured() bool { return d.g.cfg.measured }

@@ -60,14 +60,7 @@ func (h *hostModel) close(bool) {
 	h.peer.EndTeam()
 	if !h.m.cfg.launched {
 		h.peer.Release()
+	} else if h.peer.Team() != nil { // a further training may share the same tensors again
+		h.m.lateRelease = h.peer.Release
 	}
-}
-
-// lateRelease returns a function that ends the sharing which close has left, or nil. The next training calls it,
-// because it may share the same tensors again.
-func (h *hostModel) lateRelease() func() {
-	if h.peer.Team() == nil {
-		return nil
-	}
-	return h.peer.Release
 }

@@ -64,6 +64,11 @@ type member struct {
 	// mean holds the buffers of Mean.
 	mean meanState
 
+	// admitIn is the call in which newcomers should ask to be admitted. With 0 it is the current call.
+	admitIn int
+	// lateRelease frees what a feature has kept beyond the end of the run, before a further training. It may be nil.
+	lateRelease func()
+
 	// askedToJoin is set once this peer has asked to be admitted to the view.
 	askedToJoin bool
 	// inShards is set while the program is in a loop over Shards, and shard is what that has yielded last.

@@ -35,20 +35,6 @@ func areAllOfShards(headers map[string]checkpoint.Header) bool {
 	return len(headers) > 0
 }
 
-// syncAgain undoes a Sync before the first step: this peer looks for a checkpoint again, and the peers then share the
-// state anew, as after a prelude.
-func (m *member) syncAgain() {
-	m.prelude.metAs = m.syncedID
-	m.syncedID = ""
-	m.current().stateSynced = false
-
-	m.disk.folder.Release("")
-	m.disk.folder = nil
-	m.disk.locked = false
-	m.disk.restored = false
-	m.disk.isPostponed = false
-}
-
 // CountsOwnSteps is for adapters of programs that count their epochs themselves if they do not call Shards. A newcomer's
 // count begins at 0. So the run ends with the loops of the peers that came first, and Commit returns ErrDrained on the others.
 func CountsOwnSteps(g *Group) { g.ownBatches.countsSteps = true }
@@ -58,7 +44,7 @@ type ownBatches struct {
 	noHooks
 	m           *member
 	countsSteps bool
-	hasStepped  bool
+	hasSynced   bool
 }
 
 func (o *ownBatches) attach(m *member) feature {
@@ -73,12 +59,17 @@ func (o *ownBatches) checkProgram() error {
 	if m.disk.isPostponed {
 		return incompatible{fmt.Errorf("elastic: the checkpoints in %s are of a run that took its samples from ringrun, but this program cuts its own batches: use another checkpoint directory, or -checkpoint-anew", m.disk.Dir)}
 	}
-	if !o.countsSteps || o.hasStepped || m.sampler.State != nil || m.syncedID == "" {
+	return nil
+}
+
+func (o *ownBatches) afterSync(context.Context, *generation, []status, bool) error {
+	m := o.m
+	if !o.countsSteps || o.hasSynced || m.sampler.State != nil {
 		return nil
 	}
 
-	o.hasStepped = true
-	if steps := m.checksums.Joined; steps > 0 {
+	o.hasSynced = true
+	if steps := m.sampler.Steps; steps > 0 {
 		m.cfg.Logger.Warn(fmt.Sprintf("this peer begins after step %d, but its loop cuts its own batches. If that loop has begun at its first epoch again, it repeats samples, and a resumed run takes too many steps: %s", steps, ownBatchesAdvice))
 	}
 	return nil

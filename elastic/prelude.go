@@ -58,3 +58,17 @@ func (m *member) met(ctx context.Context, gen *generation, all []status) error {
 	m.excluded.Store(false)
 	return m.attend(ctx, gen, all)
 }
+
+// syncAgain undoes a Sync before the first step: this peer looks for a checkpoint again, and the peers then share the
+// state anew, as after a prelude.
+func (m *member) syncAgain() {
+	m.prelude.metAs = m.syncedID
+	m.syncedID = ""
+	m.current().stateSynced = false
+
+	m.disk.folder.Release("")
+	m.disk.folder = nil
+	m.disk.locked = false
+	m.disk.restored = false
+	m.disk.isPostponed = false
+}

@@ -236,7 +236,7 @@ func (t *training) end(cfg Config, err error) {
 func (h *history) complete(g *Group) {
 	h.completed++
 	h.meeting = g.node().NextMeeting(g.lastOrCurrent().view)
-	h.release = g.hostModel.lateRelease()
+	h.release = g.lateRelease
 
 	if h.begun == nil {
 		h.begun = map[string]string{}

@@ -12,13 +12,6 @@ import (
 
 // This file counts the work that committed steps have done, for the Status and for ringbench report.
 
-// CountBatches declares that each position passed to Record is a whole batch, whose size ringrun does not know. The
-// status and ringbench report then count batches instead of samples. Call it before Enter.
-func (d Guide) CountBatches() { d.g.monitor.work.inBatches.Store(true) }
-
-// Measured reports whether ringbench report has started this run only to time it. Such a run should save no model.
-func (d Guide) Measured() bool { return d.g.cfg.measured }
-
 // A workCounter adds up the work of all peers in the steps that this peer has committed.
 type workCounter struct {
 	trained   atomic.Uint64

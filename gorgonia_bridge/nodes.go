@@ -42,6 +42,22 @@ func nameOf(n *gorgonia.Node, position int) string {
 	return fmt.Sprint("unnamed", position)
 }
 
+// A nodeRef refers to a node that the program may release with gorgonia.ReturnNode. Gorgonia then reuses it for another.
+type nodeRef struct {
+	node  *gorgonia.Node
+	graph *gorgonia.ExprGraph
+}
+
+func refTo(n *gorgonia.Node) nodeRef { return nodeRef{n, n.Graph()} }
+
+// get returns nil if the node was released.
+func (r nodeRef) get() *gorgonia.Node {
+	if r.node == nil || r.node.Graph() != r.graph {
+		return nil
+	}
+	return r.node
+}
+
 func graphsOf(params []param) (graphs []*gorgonia.ExprGraph) {
 	for _, p := range params {
 		if g := p.node.Graph(); !slices.Contains(graphs, g) {

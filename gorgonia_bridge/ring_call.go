@@ -275,6 +275,12 @@ func (c *call) runBody(batch int, onStep func(int, *ringSolver, gorgonia.Nodes) 
 	c.isBeforeStep = true
 	c.hasLeft = !c.yield(batch)
 	c.isBeforeStep = false
+
+	if c.loop != nil {
+		for _, t := range c.loop.turns {
+			t.replaceReleased()
+		}
+	}
 	return c.ring.err
 }
 

@@ -24,7 +24,7 @@ const inputsAdvice = "All peers must have the same data in the same order. Sort 
 type variable struct {
 	// key identifies it on all peers, and in messages.
 	key   string
-	node  *gorgonia.Node
+	node  nodeRef
 	value gorgonia.Value
 	// hash is set by a probe.
 	hash uint32
@@ -46,7 +46,7 @@ func variablesOf(params []param) (all []variable) {
 			if i > 0 {
 				key += fmt.Sprint(" in graph ", i+1)
 			}
-			all = append(all, variable{key: key, node: node, value: node.Value()})
+			all = append(all, variable{key: key, node: refTo(node), value: node.Value()})
 		}
 	}
 	return all

@@ -16,15 +16,29 @@ type probe struct {
 	batch int
 	turns []probedTurn
 
-	// variables are those of the graphs at the last Step, and weightsHash is the hash of the weights at that time.
+	// variables are those of the graphs at the last Step, and the hashes are of that time too.
 	variables   []variable
 	weightsHash uint32
+	graphHash   uint32
 }
 
 type probedTurn struct {
 	solver  *ringSolver
 	params  []param
 	weights []*knownTensor
+	// refs are the nodes of params.
+	refs []nodeRef
+}
+
+// replaceReleased is called after each body. It replaces the nodes that the body has released by others with the same
+// weights, for a step in which this peer has no batch.
+func (t probedTurn) replaceReleased() {
+	for i, p := range t.params {
+		if t.refs[i].get() == nil || p.node.Value() == nil || p.gradient() == nil {
+			t.params[i].node = p.nodeOver(t.weights[i].elements())
+			t.refs[i] = refTo(t.params[i].node)
+		}
+	}
 }
 
 // A loop is a range statement over Batches together with the weights that it trains. A statement that trains one layer
@@ -103,7 +117,13 @@ func (c *call) probe(from int) (*probe, error) {
 	defer tensors.preserveStatistics()()
 
 	p := new(probe)
-	onStep := func(_ int, s *ringSolver, nodes gorgonia.Nodes) error { return p.note(tensors, s, nodes) }
+	onStep := func(_ int, s *ringSolver, nodes gorgonia.Nodes) error {
+		err := p.note(tensors, s, nodes)
+		if c.ring.loops.last == nil {
+			p.graphHash = hashGraphs(p.params())
+		}
+		return err
+	}
 	for batch := from; batch < c.batches && !c.hasLeft && len(p.turns) == 0; batch++ {
 		p.batch = batch
 		if err := c.runBody(batch, onStep); err != nil {
@@ -112,6 +132,7 @@ func (c *call) probe(from int) (*probe, error) {
 	}
 
 	for _, t := range p.turns {
+		t.replaceReleased()
 		zeroGradients(t.params)
 	}
 	if p.weightsHash != hashTensors(p.weights()) {
@@ -123,6 +144,10 @@ func (c *call) probe(from int) (*probe, error) {
 
 // note records a call of Step.
 func (p *probe) note(tensors *knownTensors, s *ringSolver, nodes gorgonia.Nodes) error {
+	for _, earlier := range p.turns {
+		earlier.replaceReleased()
+	}
+
 	t := probedTurn{solver: s}
 	for i, node := range nodes {
 		param, err := newParam(node, nameOf(node, i))
@@ -130,9 +155,11 @@ func (p *probe) note(tensors *knownTensors, s *ringSolver, nodes gorgonia.Nodes)
 			return refusal{err}
 		}
 		t.params = append(t.params, param)
+		t.refs = append(t.refs, refTo(node))
 		t.weights = append(t.weights, tensors.addWeight(param))
 	}
 
+	zeroGradients(t.params)
 	p.turns = append(p.turns, t)
 	p.variables = variablesOf(p.params())
 	for i, v := range p.variables {
@@ -191,7 +218,7 @@ func (c *call) selectLoop(p *probe) error {
 func (ls *loops) find(site string, p *probe) *loop {
 	if ls.all == nil {
 		ls.changing = map[string]bool{}
-		ls.graphHash = hashGraphs(p.params())
+		ls.graphHash = p.graphHash
 	}
 	if !slices.Contains(ls.sites, site) {
 		ls.sites = append(ls.sites, site)

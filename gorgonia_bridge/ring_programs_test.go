@@ -263,10 +263,11 @@ func layerByLayer(p *process) (all G.Nodes) {
 	return all
 }
 
-// characterRNN builds a graph for every batch, whose characters are constants, and runs it with the Lisp machine.
+// characterRNN builds a graph for every batch, whose characters are constants, runs it with the Lisp machine, and
+// releases its nodes.
 func characterRNN(numberOf func(character int) int) ringProgram {
 	const characters, hidden, length = 5, 3, 3
-	return func(p *process) (weights G.Nodes) {
+	return func(p *process) (result G.Nodes) {
 		values := []*tensor.Dense{randomTensor(p.initial, characters, hidden), randomTensor(p.initial, hidden, hidden), randomTensor(p.initial, hidden, characters)}
 		oneHot := func(g *G.ExprGraph, b, at int) *G.Node {
 			d := tensor.New(tensor.WithShape(p.rows, characters), tensor.Of(tensor.Float64))
@@ -281,7 +282,7 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 			for b := range p.batches() {
 				building.Lock()
 				g := G.NewGraph()
-				weights = nil
+				var weights G.Nodes
 				for _, v := range values {
 					weights = append(weights, G.NodeFromAny(g, v))
 				}
@@ -295,9 +296,16 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 
 				must(err)
 				stepOn(s, weights...)
+				for _, node := range weights {
+					G.ReturnNode(node)
+				}
 			}
 		}
-		return weights
+
+		for _, v := range values {
+			result = append(result, G.NewConstant(v))
+		}
+		return result
 	}
 }
 

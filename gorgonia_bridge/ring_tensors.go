@@ -30,8 +30,8 @@ type knownTensor struct {
 	kind   tensorKind
 	memory array.Array
 
-	// node is the last node in which it was seen, or nil.
-	node *gorgonia.Node
+	// node is the last node in which it was seen.
+	node nodeRef
 	// atStart is the value of a constant at the start of the call. The state has this copy, because the tensor may
 	// be an input after all, which was only the same in the two batches that were probed.
 	atStart array.Array
@@ -39,8 +39,8 @@ type knownTensor struct {
 
 // elements returns the tensor's memory. A weight follows its node, to which gorgonia.Let may have given another value.
 func (t *knownTensor) elements() array.Array {
-	if t.kind == weightTensor {
-		if a, err := elementsOf(t.node.Value()); err == nil && a.Len() == t.memory.Len() && a.Size() == t.memory.Size() {
+	if node := t.node.get(); node != nil && t.kind == weightTensor {
+		if a, err := elementsOf(node.Value()); err == nil && a.Len() == t.memory.Len() && a.Size() == t.memory.Size() {
 			t.memory = a
 		}
 	}
@@ -57,7 +57,7 @@ func (t *knownTensor) saved() array.Array {
 
 // is reports whether t is the value of this node, which may be nil.
 func (t *knownTensor) is(node *gorgonia.Node, value gorgonia.Value) bool {
-	if node != nil && node == t.node {
+	if node != nil && node == t.node.get() {
 		return true
 	}
 	a, err := elementsOf(value)
@@ -81,8 +81,8 @@ func (ts knownTensors) find(node *gorgonia.Node, value gorgonia.Value) *knownTen
 }
 
 // add returns the tensor of a valid value. The name and the kind count only if it is new.
-func (ts *knownTensors) add(node *gorgonia.Node, value gorgonia.Value, name string, kind tensorKind) *knownTensor {
-	if t := ts.find(node, value); t != nil {
+func (ts *knownTensors) add(node nodeRef, value gorgonia.Value, name string, kind tensorKind) *knownTensor {
+	if t := ts.find(node.get(), value); t != nil {
 		return t
 	}
 
@@ -93,9 +93,9 @@ func (ts *knownTensors) add(node *gorgonia.Node, value gorgonia.Value, name stri
 }
 
 func (ts *knownTensors) addWeight(p param) *knownTensor {
-	t := ts.add(p.node, p.node.Value(), fmt.Sprintf("the weight %q %v", p.name, p.shape), weightTensor)
+	t := ts.add(refTo(p.node), p.node.Value(), fmt.Sprintf("the weight %q %v", p.name, p.shape), weightTensor)
 	t.kind = weightTensor
-	t.node = p.node
+	t.node = refTo(p.node)
 	t.atStart = array.Array{}
 	return t
 }
@@ -123,7 +123,7 @@ func (ts *knownTensors) addConstant(v variable) {
 
 // withLeftoverGradients returns the tensors to whose gradient a machine has added since any Step has used it.
 func (ts knownTensors) withLeftoverGradients() []*knownTensor {
-	return slices.DeleteFunc(slices.Clone(ts), func(t *knownTensor) bool { return t.node == nil || !hasLeftoverGradient(t.node) })
+	return slices.DeleteFunc(slices.Clone(ts), func(t *knownTensor) bool { return t.node.get() == nil || !hasLeftoverGradient(t.node.get()) })
 }
 
 // load sets the tensors that the program has shown so far. It returns the name of a constant that has changed, or "".
@@ -181,7 +181,7 @@ type normStatistics []*knownTensor
 func (ts *knownTensors) addStatistics(params []param) (all normStatistics) {
 	for _, op := range opsOf[*gorgonia.BatchNormOp](params) {
 		mean, variance := op.Stats()
-		all = append(all, ts.add(nil, mean, "a running mean", statisticTensor), ts.add(nil, variance, "a running variance", statisticTensor))
+		all = append(all, ts.add(nodeRef{}, mean, "a running mean", statisticTensor), ts.add(nodeRef{}, variance, "a running variance", statisticTensor))
 	}
 	return all
 }

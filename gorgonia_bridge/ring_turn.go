@@ -42,7 +42,8 @@ func (t *turn) follow(s *ringSolver, nodes gorgonia.Nodes) bool {
 
 	for i, node := range nodes {
 		t.params[i].node = node
-		t.weights[i].node = node
+		t.refs[i] = refTo(node)
+		t.weights[i].node = t.refs[i]
 	}
 	return true
 }
@@ -57,12 +58,6 @@ func (t *turn) pass() error {
 
 // passWithoutBatch takes part in the turn with the nodes of an earlier batch.
 func (t *turn) passWithoutBatch() error {
-	for i, p := range t.params {
-		if _, _, err := p.grad(); err != nil { // the program has released its graph
-			t.params[i].node = p.nodeOver(t.weights[i].elements())
-		}
-	}
-
 	zeroGradients(t.params)
 	return t.adapter.Pass(false, t.ring.call.step.update)
 }
