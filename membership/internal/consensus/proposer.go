@@ -30,7 +30,8 @@ const (
 	lateTurn    = 60  // extra delay for a member with more than maxDirect others before it
 	patience    = 10  // backoff per attempt, and while another member proposes
 	mostPatient = 4   // limit on the number of attempts that count for the backoff
-	holdOff     = 60  // longest time for which another proposer's retransmissions postpone our turn
+	holdOff     = 60  // time for which another proposer's retransmissions postpone our turn, at first
+	mostDoubled = 4   // limit on how often holdOff doubles; see holdOffTime
 )
 
 // rules are the parameters for building the next view.
@@ -171,15 +172,27 @@ func (p *proposer) promise(b Ballot) Message {
 }
 
 // backOff promises another proposer's ballot and postpones our turn. Its retransmissions postpone
-// it further, since it may be waiting for others, but only up to holdOff, since it may not hear us.
+// it further, since it may be waiting for others, but only up to holdOffTime, since it may not hear us.
 func (p *proposer) backOff(b Ballot) {
 	if p.vote.promised.less(b) {
 		p.vote.promised = b
 		p.proposal = nil
 		p.since, p.yieldedAt = p.now, p.now
-	} else if p.now-p.yieldedAt < holdOff*p.treeDepth() {
+	} else if p.now-p.yieldedAt < p.holdOffTime() {
 		p.since = p.now
 	}
+}
+
+// holdOffTime returns for how many ticks the retransmissions of the promised ballot postpone our turn.
+//
+// A proposal takes two round trips and up to mostGrace. If the other members always wait for less, they preempt each
+// other forever. So the time doubles with each round. A proposer that falls silent is replaced as quickly in any round.
+func (p *proposer) holdOffTime() int {
+	if p.largeView() {
+		return holdOff * p.treeDepth() // "busy" messages extend the wait; see pace.go
+	}
+	earlierRounds := max(p.vote.promised.Round%lastRound, 1) - 1
+	return max(holdOff*p.treeDepth(), holdOff<<min(earlierRounds, mostDoubled))
 }
 
 // postpone restarts the wait for our turn, because another member's proposal has advanced.
