@@ -144,6 +144,8 @@ type cluster struct {
 	config  func(i int, cfg *Config)          // called before each start
 	loads   func(p *peer) time.Duration       // how long a peer takes before it calls Run; default: no time
 
+	recent recentEvents
+
 	mu    sync.Mutex // guards peers while some are started in the background
 	peers []*peer
 }
@@ -156,7 +158,9 @@ const (
 func newCluster(t *testing.T, s Samples) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), hangTime)
 	t.Cleanup(cancel)
-	return &cluster{t: t, ctx: ctx, samples: s, secret: []byte("a secret of the test"), addr: make(chan string, 1)}
+	c := &cluster{t: t, ctx: ctx, samples: s, secret: []byte("a secret of the test"), addr: make(chan string, 1)}
+	c.recent.logAfter(t, hangTime-10*time.Second) // before the deadline wakes the goroutines
+	return c
 }
 
 func (c *cluster) host(i int) string {
@@ -208,6 +212,7 @@ func (c *cluster) startAs(size int, change func(p *peer)) *peer {
 		cfg.wrap = c.tap.wrap(p)
 	}
 	cfg.Report = events(func(e event.Event) {
+		c.recent.add(p.id, e)
 		if i == 0 && e.Kind == "listening" && e.ID == p.id { // and not when it joins again
 			c.addr <- e.Addr
 		}
