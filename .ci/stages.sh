@@ -176,6 +176,7 @@ stage_seeds() {
 	go_test ./elastic -run TestChaos -seeds 200
 	go_test ./membership/internal/consensus -run TestSimulation -seeds 20000
 	go_test ./bench/methods
+	go_test ./gorgonia_bridge -run TestRingSurvives -seeds 500
 }
 
 stage_strikes() {

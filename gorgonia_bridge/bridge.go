@@ -159,7 +159,7 @@ func (b *Bridge) Rebind(params gorgonia.Nodes) error {
 	if err != nil {
 		return err
 	}
-	b.Forget()
+	b.dropGradients()
 	b.gradients.unbind()
 	b.model.params, b.hook.machines = all, 0
 	return b.norms.connect(b.group, all)

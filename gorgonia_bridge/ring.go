@@ -51,6 +51,7 @@ type Ring struct {
 	loops     loops
 	metrics   map[string]*metric
 	random    *rand.Rand
+	source    fastSource
 	warned    map[string]bool
 
 	// calls counts the calls of Batches, and call is the one in progress.
@@ -133,7 +134,7 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 	}
 
 	r.isAlone = r.state.PerStep == 1 && !needsGroup(config)
-	r.random = rand.New(new(fastSource))
+	r.random = rand.New(&r.source)
 	r.reseed(betweenCalls)
 	return r, nil
 }

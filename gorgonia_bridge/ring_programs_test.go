@@ -297,7 +297,7 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 				must(err)
 				stepOn(s, weights...)
 				for _, node := range weights {
-					G.ReturnNode(node)
+					*node = G.Node{} // like ReturnNode, which would also damage Gorgonia's pools
 				}
 			}
 		}

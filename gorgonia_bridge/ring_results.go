@@ -22,7 +22,8 @@ func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) {
 	}
 
 	// Each peer has other batches, and must still draw the same numbers afterwards.
-	defer r.reseed(betweenCalls)
+	before := r.source
+	defer func() { r.source = before }()
 	addBatch := func(b int, sums []float64) {
 		r.reseed(betweenCalls - 1 - b)
 		add(b, sums)

@@ -37,6 +37,7 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 
 	wrapper.inner = newInner(s)
 	r.fail(wrapper.inner.err)
+	r.fail(checkLostOption())
 	return wrapper
 }
 

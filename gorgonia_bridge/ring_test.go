@@ -20,6 +20,8 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
 // A ringRun is a group of real peers in this process that run one program.
@@ -77,7 +79,11 @@ func (run *ringRun) peer(i, size int) ringResult {
 		}
 	}
 	weights := valuesIn(run.program(p))
-	return ringResult{weights: weights, err: r.Close(), steps: r.Group().Steps()}
+	result := ringResult{weights: weights, err: r.Close()}
+	if g := r.Group(); g != nil {
+		result.steps = g.Steps()
+	}
+	return result
 }
 
 func (run *ringRun) all(size int) []ringResult {
@@ -179,6 +185,67 @@ func testNewcomer(t *testing.T, program ringProgram, want []float64, step uint64
 		}
 	})
 	run.expect(want, results...)
+}
+
+// TestRingSurvivesFaultsAtAnyMoment cuts off or drains a peer at a random time, also between the calls of Batches, while
+// a newcomer arrives at another.
+func TestRingSurvivesFaultsAtAnyMoment(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	programs := []ringProgram{foldsStopEarly, adversarial, layerByLayer, headFirst}
+	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
+		random := rand.New(rand.NewSource(int64(seed)))
+		program := programs[seed%4]
+		faultStep, joinStep := uint64(1+random.Intn(12)), uint64(1+random.Intn(8))
+		delay := time.Duration(random.Intn(4000)) * time.Microsecond
+		isDrain := random.Intn(3) == 0
+
+		var results [4]ringResult
+		var newcomer sync.WaitGroup
+		var strike, join sync.Once
+		run := newRingRun(t, program)
+		run.configure = func(peer int, c *elastic.Config) {
+			if peer == 3 {
+				c.Membership.JoinTimeout = 2 * time.Second
+			}
+		}
+		run.onBody = func(peer int, r *Ring, fault func()) {
+			if isDrain {
+				fault = r.group.Drain
+			}
+			if peer == 1 && r.group.Steps() >= faultStep {
+				strike.Do(func() { time.AfterFunc(delay, fault) })
+			}
+			if r.group.Steps() >= joinStep {
+				join.Do(func() { newcomer.Go(func() { results[3] = run.peer(3, 1) }) })
+			}
+			time.Sleep(2 * time.Millisecond)
+		}
+		copy(results[:], run.all(3))
+		newcomer.Wait()
+
+		want := plainWeights(program, 3*programRows)
+		run.expect(want, results[0], results[2])
+		if results[3].steps > 0 { // or it came too late
+			run.expect(want, results[3])
+		}
+	})
+}
+
+func TestRingWithACodec(t *testing.T) {
+	run := newRingRun(t, unnamedWithSchedule)
+	run.codec = "topk:0.5"
+	results := run.all(2)
+	run.expect(results[0].weights, results...)
+}
+
+func TestRingRefusesAnOptionOnTheWrapper(t *testing.T) {
+	checkedLines.Clear()
+	r := aloneRing(t, PerStep(2))
+	solver := r.Solver(adam())
+	G.WithLearnRate(0.1)(solver)
+	if err := r.Close(); !strings.Contains(fmt.Sprint(err), "WithLearnRate has no effect on solver") {
+		t.Errorf("error %v", err)
+	}
 }
 
 func aloneRing(t *testing.T, options ...RingOption) *Ring {

@@ -31,6 +31,9 @@ import (
 // On a Bridge from [Join], Solver waits until the first peers have joined and have the same parameters. If
 // that fails, Step returns the error.
 func (b *Bridge) Solver(s gorgonia.Solver) gorgonia.Solver {
+	if err := checkLostOption(); err != nil {
+		b.group.Warn(err.Error())
+	}
 	if b.inner.solver != nil {
 		in, err := b.gradients.later.add(s, b.model.params)
 		return &solver{bridge: b, inner: in, err: err}
@@ -243,10 +246,14 @@ func (b *Bridge) checkLocal() error {
 // Forget discards the gradients accumulated since the last Step. It is for loops
 // that continue after an error of RunAll or Step; the machine must be Reset, too.
 func (b *Bridge) Forget() {
+	b.mistakes.failed = nil
+	b.dropGradients()
+}
+
+func (b *Bridge) dropGradients() {
 	b.hook.Lock()
 	defer b.hook.Unlock()
 
-	b.mistakes.failed = nil
 	b.adapter.Forget()
 	b.norms.endPass()
 }
