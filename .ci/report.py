@@ -137,7 +137,7 @@ def summarize(tier: str, folder: Path, all_stages: list[str]) -> bool:
     if (folder / "left-out").exists():
         print((folder / "left-out").read_text(), end="")
     started = [name for name, _, _ in stages]
-    print("whole stages:", ", ".join(name for name in all_stages if name not in started))
+    print("whole stages:", ", ".join(name for name in dict.fromkeys(all_stages) if name not in started))
 
     failures = []
     for each in results:
