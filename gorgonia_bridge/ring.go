@@ -11,8 +11,12 @@ import (
 	"runtime"
 	"time"
 
+	"gonum.org/v1/gonum/blas/gonum"
+	"gorgonia.org/gorgonia"
+
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
 // A Ring makes an existing training loop data-parallel. The loop stays where it is, and cuts its own batches:
@@ -108,12 +112,22 @@ func MustJoin(opts ...RingOption) *Ring {
 
 // JoinRing returns a Ring for the run that the launcher describes. It connects to the other peers in the first call of
 // [Ring.Batches]. After an error, Batches yields nothing more, and [Ring.Close] returns that error.
+//
+// Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 	config, err := elastic.FromEnv()
 	if err != nil {
 		return nil, err
 	}
-	return newRing(ctx, config, opts...)
+	r, err := newRing(ctx, config, opts...)
+	if err != nil {
+		return nil, err
+	}
+
+	if _, isDefault := gorgonia.WhichBLAS().(gonum.Implementation); isDefault && !r.isAlone {
+		gorgonia.Use(blas.Implementation{})
+	}
+	return r, nil
 }
 
 func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*Ring, error) {
