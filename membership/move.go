@@ -29,6 +29,7 @@ type ownAddress struct {
 	port     *port
 	device   string // the network interface that had the first address; "": the address is not watched
 	wildcard bool
+	first    netip.AddrPort
 	now      atomic.Pointer[netip.AddrPort]
 }
 
@@ -44,6 +45,7 @@ func (a *ownAddress) init(p *port, bound, advertised netip.AddrPort) {
 	if a.port, a.wildcard = p, bound.Addr().IsUnspecified(); a.wildcard {
 		bound = netip.AddrPortFrom(advertised.Addr(), bound.Port())
 	}
+	a.first = bound
 	if a.now.Store(&bound); !bound.Addr().IsLoopback() {
 		a.device = p.Addrs()[bound.Addr()]
 	}
@@ -84,6 +86,22 @@ func (a *ownAddress) watch(moved func(to netip.AddrPort)) {
 			moved(to)
 		}
 	}
+}
+
+// movedAlong returns the new addresses of the other peers of this host, if it has moved. A peer may be excluded before
+// it has reached any of them there.
+func (a *ownAddress) movedAlong(addrs []string) (moved []string) {
+	now := a.now.Load()
+	if now == nil || *now == a.first {
+		return nil
+	}
+
+	for _, text := range addrs {
+		if old, err := netip.ParseAddrPort(text); err == nil && old.Addr() == a.first.Addr() && old != a.first {
+			moved = append(moved, netip.AddrPortFrom(now.Addr(), old.Port()).String())
+		}
+	}
+	return moved
 }
 
 // successor returns the present address if the host still has it. Otherwise it returns another one of

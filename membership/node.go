@@ -159,6 +159,7 @@ func (n *Node) Others() []string {
 		addrs = append(addrs, p.Addr)
 	}
 	addrs = slices.Concat(addrs, n.gossip.members(), n.cfg.joinAddrs())
+	addrs = append(addrs, n.gossip.port.own.movedAlong(addrs)...)
 	slices.Sort(addrs)
 	addrs = slices.Compact(addrs)
 	return slices.DeleteFunc(addrs, func(a string) bool { return a == n.Addr() })
