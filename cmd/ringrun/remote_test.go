@@ -222,7 +222,7 @@ func TestCrossBuild(t *testing.T) {
 	run.ends(0,
 		`^ringrun: building ./testdata/worker for linux/386; `, `^ringrun: building ringrun for linux/386; `,
 		`^ringrun: copying worker .* to old$`, `^\[1\] HOME=.*/old$`)
-	copies, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/old/.cache/ringrun/*/[a-z]*")
+	copies, _ := filepath.Glob(envOf(s, "TEST_HOSTS") + "/old/.cache/ringrun/[0-9a-f]*/[a-z]*") // without the Python package
 	for _, c := range copies {
 		if is, err := remote.PlatformsOf(c); err != nil || !slices.Equal(is, []string{"linux/386"}) {
 			t.Errorf("%s is for %s, %v", c, is, err)
