@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
 	"github.com/ringrun/ringrun/elastic/serve/internal/batch"
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
 )
@@ -37,7 +37,7 @@ type Model struct {
 
 	// Preprocessing, if not nil, is applied and published in place of the file's, regardless of Config.Preprocess.
 	// Use it for a file that carries none.
-	Preprocessing *weights.Preprocessing
+	Preprocessing *preprocessing.Preprocessing
 }
 
 // A Tensor describes an input or output. Its datatype in the protocol is FP32.
@@ -59,7 +59,7 @@ type version struct {
 	logger    *zap.Logger
 
 	// preprocessing is published unless it is nil, and applied if preprocesses is set.
-	preprocessing *weights.Preprocessing
+	preprocessing *preprocessing.Preprocessing
 	preprocesses  bool
 
 	// text is nil unless the server preprocesses a table.

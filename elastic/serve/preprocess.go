@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
 	"github.com/ringrun/ringrun/elastic/safetensors"
-	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
 )
 
@@ -57,12 +57,12 @@ func (v *version) loadPreprocessing(c Config, contents []byte) (err error) {
 }
 
 // storedPreprocessing returns the preprocessing in a model file, or nil.
-func storedPreprocessing(contents []byte) (*weights.Preprocessing, error) {
+func storedPreprocessing(contents []byte) (*preprocessing.Preprocessing, error) {
 	f, err := safetensors.New(bytes.NewReader(contents), int64(len(contents)), "the model")
 	if err != nil {
 		return nil, nil // Config.Load may decode any format
 	}
-	return weights.PreprocessingOf(f.Metadata())
+	return preprocessing.Of(f.Metadata())
 }
 
 // hasScaling reports whether the model in a file is known to compute wrong results from raw numbers.
@@ -72,14 +72,14 @@ func hasScaling(contents []byte) bool {
 		return false
 	}
 
-	isScaled := func(c weights.Column) bool { return c.Origin != 0 || c.Scaling != weights.Scaling{} }
-	return p.Pixels != weights.PixelRange{} || len(p.Scaling)+len(p.Targets) > 0 || slices.ContainsFunc(p.Columns, isScaled)
+	isScaled := func(c preprocessing.Column) bool { return c.Origin != 0 || c.Scaling != preprocessing.Scaling{} }
+	return p.Pixels != preprocessing.PixelRange{} || len(p.Scaling)+len(p.Targets) > 0 || slices.ContainsFunc(p.Columns, isScaled)
 }
 
 // changedMeaning names a difference between two versions that changes the meaning of requests or responses, or
 // returns "". The scaling may differ, because the server applies it.
 func changedMeaning(old, next *version) string {
-	sameColumn := func(a, b weights.Column) bool {
+	sameColumn := func(a, b preprocessing.Column) bool {
 		return a.Name == b.Name && a.Unit == b.Unit && slices.Equal(a.Categories, b.Categories)
 	}
 

@@ -287,7 +287,7 @@ func TestImportsNothingOfTheRing(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", ".").Output()
 	must(t, err)
 
-	allowed := regexp.MustCompile(`^(elastic/serve(/.*)?|elastic/safetensors|membership/input)$`)
+	allowed := regexp.MustCompile(`^(elastic/serve(/.*)?|elastic/safetensors|elastic/internal/preprocessing|membership/input)$`)
 	for path := range strings.FieldsSeq(string(out)) {
 		if name, ours := strings.CutPrefix(path, "github.com/ringrun/ringrun/"); ours && !allowed.MatchString(name) {
 			t.Errorf("the package depends on %s", name)

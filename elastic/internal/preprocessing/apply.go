@@ -1,4 +1,4 @@
-package weights
+package preprocessing
 
 import (
 	"cmp"
@@ -170,7 +170,7 @@ func (c Column) encode(field string, x []float32) (err error) {
 	case field != "":
 		i := c.findCategory(field)
 		if i < 0 {
-			return fmt.Errorf("%.40q is not one of the categories %s", field, quoteFirst(c.Categories))
+			return fmt.Errorf("%.40q is not one of the categories %s", field, c.someCategories())
 		}
 		x[i] = 1
 	}
@@ -204,4 +204,17 @@ func (c Column) findCategory(name string) int {
 		return -1
 	}
 	return i
+}
+
+// someCategories lists the first categories, for a message.
+func (c Column) someCategories() string {
+	const most = 5
+	var names []string
+	for _, name := range c.Categories[:min(most, len(c.Categories))] {
+		names = append(names, strconv.Quote(name))
+	}
+	if len(c.Categories) > most {
+		names = append(names, "…")
+	}
+	return strings.Join(names, ", ")
 }
