@@ -27,7 +27,7 @@ func TestPreprocessingSurvivesConversion(t *testing.T) {
 		}
 	}
 
-	p := &Preprocessing{Shape: []int{2}, Scaling: []Scaling{{0.1, 3}}, Classes: []string{"a", "b"}}
+	p := &Preprocessing{Shape: []int{2}, Scaling: []Scaling{{Shift: 0.1, Divisor: 3}}, Classes: []string{"a", "b"}}
 	writeAndRead(p, Preprocessed(p))
 	for _, name := range []string{"f16", "i8", "keep=0.5"} {
 		form, err := ParseForm(name)
@@ -45,7 +45,7 @@ func TestPreprocessingSurvivesConversion(t *testing.T) {
 }
 
 func TestPreprocessingOfChannels(t *testing.T) {
-	p := &Preprocessing{Shape: []int{2, 1, 2}, Pixels: PixelRange{From: 255}, Scaling: []Scaling{{}, {0.5, 0.25}}}
+	p := &Preprocessing{Shape: []int{2, 1, 2}, Pixels: PixelRange{From: 255}, Scaling: []Scaling{{}, {Shift: 0.5, Divisor: 0.25}}}
 	x := []float32{0, 255, 0, 255}
 	if err := p.Apply(x); err != nil || !slices.Equal(x, []float32{1, 0, 2, -2}) {
 		t.Errorf("got %v, error %v", x, err)
