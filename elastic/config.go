@@ -93,6 +93,10 @@ type Config struct {
 	// Checkpoint specifies where and how often checkpoints are written. By default none are.
 	Checkpoint Checkpoint
 
+	// CheckpointPerTraining gives each later call of Run in a launcher's only worker a subdirectory of Checkpoint.Dir.
+	// By default such a call may resume from the checkpoint of an earlier one. Several workers always use subdirectories.
+	CheckpointPerTraining bool
+
 	// Drain is an optional channel. Closing it has the effect of Group.Drain. See FromEnv and OnSignal.
 	Drain <-chan struct{}
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -99,7 +100,7 @@ func (h *history) begin(cfg *Config) (*training, error) {
 	cfg.training = t.number
 	cfg.Size = cfg.Membership.Expect
 	cfg.Membership.ID = freshID(cmp.Or(cfg.Membership.ID, "peer")) + fmt.Sprintf("%04x", t.number)
-	cfg.Checkpoint.Dir = h.checkpointDir(cfg.Checkpoint.Dir, t.number)
+	cfg.Checkpoint.Dir = h.checkpointDir(*cfg, t.number)
 	return t, nil
 }
 
@@ -114,14 +115,33 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// checkpointDir returns dir, or a subdirectory if an earlier training has used dir. Its name changes with each start
-// from scratch, so that a resumed run does not find the later trainings of a run before that.
-func (h *history) checkpointDir(dir string, number int) string {
+// checkpointDir returns the directory for the checkpoints of a later training.
+func (h *history) checkpointDir(cfg Config, number int) string {
+	dir := cfg.Checkpoint.Dir
 	begun, used := h.begun[dir]
 	if dir == "" || !used {
 		return dir
 	}
 
+	// A run that has had several workers keeps its subdirectories when one worker resumes it.
+	separate := cfg.launched || cfg.CheckpointPerTraining
+	for n := 2; n <= number && !separate; n++ {
+		_, err := os.Stat(trainingDir(dir, begun, n))
+		separate = err == nil
+	}
+	if separate {
+		return trainingDir(dir, begun, number)
+	}
+
+	// The program of an only worker may rely on continuing from its own checkpoint, as it does without a launcher.
+	cfg.Logger.Warn(fmt.Sprintf("training %d shares %s with an earlier training, and resumes from its checkpoint if model, data and seed are the same: "+
+		"to keep them apart, set Config.CheckpointPerTraining, or use bridge.MustJoin or several workers", number, dir))
+	return dir
+}
+
+// trainingDir returns the subdirectory of a training. Its name changes with each start from scratch, so that a resumed
+// run does not find the later trainings of a run before that.
+func trainingDir(dir, begun string, number int) string {
 	name := fmt.Sprintf("training-%d", number)
 	if begun != "" {
 		name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE([]byte(begun)))

@@ -93,7 +93,8 @@ func newParams(nodes gorgonia.Nodes) ([]param, error) {
 		if unnamed == 1 { // checkpoints and model files have Gorgonia's name for it
 			name = n.Name()
 		}
-		if first := slices.Index(nodes, n); first < i && !isNamed(n) {
+		if !isNamed(n) && slices.Contains(nodes[:i], n) {
+			first := slices.Index(nodes, n)
 			return nil, fmt.Errorf("bridge: parameters %d and %d are one node, because Gorgonia merges unnamed nodes of the same shape %v: give each a unique name with gorgonia.WithName", first, i, n.Shape())
 		}
 		if first, dup := seen[name]; dup {

@@ -4,6 +4,7 @@ import (
 	"math/rand"
 	randv2 "math/rand/v2"
 	"os"
+	"runtime/debug"
 	"runtime/metrics"
 	"strings"
 	"sync/atomic"
@@ -18,7 +19,19 @@ import (
 const seedSetting = "randseednop"
 
 // ownsSeedSetting is false if the user has made the choice.
-var ownsSeedSetting = !strings.Contains(os.Getenv("GODEBUG"), seedSetting)
+var ownsSeedSetting = !strings.Contains(os.Getenv("GODEBUG")+","+builtInGODEBUG(), seedSetting)
+
+// builtInGODEBUG returns the settings from the program's go:debug directives and from its go.mod.
+func builtInGODEBUG() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		for _, setting := range info.Settings {
+			if setting.Key == "DefaultGODEBUG" {
+				return setting.Value
+			}
+		}
+	}
+	return ""
+}
 
 // knownSeeds is the number of calls of rand.Seed that are not the program's, or whose effect has ended.
 var knownSeeds atomic.Uint64

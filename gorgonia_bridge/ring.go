@@ -131,6 +131,7 @@ func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 }
 
 func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*Ring, error) {
+	config.CheckpointPerTraining = true
 	r := &Ring{ctx: ctx, config: config, metrics: map[string]*metric{}, warned: map[string]bool{}}
 	for _, opt := range opts {
 		opt(&r.ringOptions)
@@ -209,7 +210,8 @@ func (r *Ring) Keep(name string, what any) {
 }
 
 // Group returns the group of peers, or nil if this peer could not connect. It is for Steps, Rank, Size and Observe,
-// which have their values from the first step on. Do not train or save with it.
+// which have their values from the first step on. Do not train or save with it. Call it before Close: without a
+// launcher there is no group until the first call.
 func (r *Ring) Group() *elastic.Group {
 	if !r.hasEnded {
 		r.fail(r.connect())
@@ -272,6 +274,8 @@ func (r *Ring) connect() error {
 
 // A refusal is a mistake in the program, which a replacement of this worker would repeat.
 type refusal struct{ error }
+
+func (r refusal) Unwrap() error { return r.error }
 
 func refuse(format string, args ...any) error {
 	return refusal{fmt.Errorf("bridge: "+format, args...)}

@@ -171,8 +171,9 @@ func (c *call) catchUp() error {
 	if err != nil {
 		return err
 	}
-	if replaced != "" && c.batches == 1 {
-		r.warnOnce("%s is not trained, and differs between the peers, so all use the values of one. If it is an input, the peers have different data", replaced)
+	if replaced != "" {
+		r.warnOnce("%s is not trained, and has other values on another peer or in the checkpoint, which this peer takes over. "+
+			"That is right for a frozen weight. If it is an input or a setting, check why it differs", replaced)
 	}
 	if r.isBehind {
 		if r.calls > saved.Call+maxExtraCalls {

@@ -87,6 +87,7 @@ func (c *call) discover() error {
 	case err != nil:
 		return err
 	case len(first.turns) == 0 && c.hasLeft:
+		r.warnOnce(leftWarning, c.site)
 		return nil
 	case len(first.turns) == 0:
 		return refuse("the body of the loop over Batches (%s) has not called Step on a solver from Ring.Solver: wrap the solver, and call Step for every batch; to divide an evaluation among the peers, use Ring.Sum", c.site)
@@ -106,10 +107,12 @@ func (c *call) discover() error {
 	}
 	c.inputs = c.hashInputs(first)
 	if c.hasLeft {
-		r.warnOnce("the body has left the loop over Batches (%s) during the probe, so this call trains nothing", c.site)
+		r.warnOnce(leftWarning, c.site)
 	}
 	return nil
 }
+
+const leftWarning = "the body has left the loop over Batches (%s) during the probe, so this call trains nothing"
 
 // probe runs the body for the batches from this one on, until one calls Step.
 func (c *call) probe(from int) (*probe, error) {

@@ -447,6 +447,31 @@ func TestRingRefuses(t *testing.T) {
 	}
 }
 
+func TestRingWarns(t *testing.T) {
+	for want, program := range map[string]ringProgram{
+		"right for a frozen weight": headFirst,
+		"this call trains nothing": func(p *process) G.Nodes {
+			for range p.batches() {
+				break
+			}
+			return unnamedWithSchedule(p)
+		},
+	} {
+		run := newRingRun(t, program)
+		run.expect(plainWeights(program, 2*programRows), run.all(2)...)
+		if run.logs.FilterMessageSnippet(want).Len() == 0 {
+			t.Errorf("warnings %v, want %q", run.logs.All(), want)
+		}
+	}
+}
+
+func TestRingSeed(t *testing.T) {
+	draw := func(seed int64) int64 { return aloneRing(t, Seed(seed)).Rand().Int63() }
+	if first, again, other := draw(1), draw(1), draw(2); first != again || first == other {
+		t.Errorf("the seeds 1, 1 and 2 give %d, %d and %d", first, again, other)
+	}
+}
+
 func TestRingRandomInputs(t *testing.T) {
 	run := newRingRun(t, reshuffles, RandomInputs())
 	results := run.all(2)

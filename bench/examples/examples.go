@@ -260,13 +260,12 @@ func Plot(file string, results []Result) error {
 
 const module = "github.com/ringrun/ringrun"
 
-// FindPrograms returns the paths of the named commands of this module. In a clone it builds them into dir. Elsewhere
-// it looks beside this executable and in PATH, and then builds them from the version that the current directory's
-// module requires. If that fails for lack of source, the error wraps bench.ErrNotInstalled.
+// FindPrograms returns the paths of the named commands of this module. If they can be built in the current directory,
+// it builds them into dir. Otherwise it looks beside this executable and in PATH, and then builds them in the source that
+// the current directory's module requires. If there is no source, the error wraps bench.ErrNotInstalled.
 func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]string, error) {
-	source := findSource(ctx)
-	if source.Main {
-		return buildPrograms(ctx, source, dir, names)
+	if goCommand(ctx, names, "list", "-mod=readonly", "-deps").Run() == nil {
+		return buildPrograms(ctx, ".", dir, names)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -280,43 +279,43 @@ func FindPrograms(ctx context.Context, dir string, names ...string) (map[string]
 		}
 		files[name] = file
 	}
-	if len(missing) > 0 && source.Dir != "" {
-		return buildPrograms(ctx, source, dir, names)
-	}
 	if len(missing) > 0 {
+		// A user's go.sum may lack the commands' dependencies, which this module's own has.
+		if source := findSource(ctx); source != "" {
+			return buildPrograms(ctx, source, dir, names)
+		}
 		return nil, fmt.Errorf("%s: %w, and there is no source here to build it from: run this in a clone of %s, or install it once from a clone: go install ./cmd/%s",
 			strings.Join(missing, ", "), bench.ErrNotInstalled, module, strings.Join(missing, " ./cmd/"))
 	}
 	return files, nil
 }
 
-// A moduleSource is the place of this module's source, as go list prints it. Dir is empty if there is none.
-type moduleSource struct {
-	Dir  string
-	Main bool
-}
-
-func findSource(ctx context.Context) (source moduleSource) {
-	out, err := exec.CommandContext(ctx, "go", "list", "-mod=readonly", "-m", "-json", module).Output()
-	if err != nil || json.Unmarshal(out, &source) != nil {
-		return moduleSource{}
+// findSource returns the directory of this module's source, or "".
+func findSource(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "go", "list", "-mod=readonly", "-m", "-f", "{{.Dir}}", module).Output()
+	if err != nil {
+		return ""
 	}
-	return source
+	return strings.TrimSpace(string(out))
 }
 
-// buildPrograms builds in this module's own directory, because a user's go.sum lacks the commands' dependencies.
-func buildPrograms(ctx context.Context, source moduleSource, dir string, names []string) (map[string]string, error) {
+// goCommand returns a go command on the named commands of this module.
+func goCommand(ctx context.Context, names []string, args ...string) *exec.Cmd {
+	for _, name := range names {
+		args = append(args, module+"/cmd/"+name)
+	}
+	return exec.CommandContext(ctx, "go", args...)
+}
+
+// buildPrograms runs go build in the directory source.
+func buildPrograms(ctx context.Context, source, dir string, names []string) (map[string]string, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
 	}
 
-	build := exec.CommandContext(ctx, "go", "build", "-o", dir+string(filepath.Separator))
-	build.Dir = source.Dir
-	for _, name := range names {
-		build.Args = append(build.Args, "./cmd/"+name)
-	}
-
+	build := goCommand(ctx, names, "build", "-o", dir+string(filepath.Separator))
+	build.Dir = source
 	out, err := build.CombinedOutput()
 	if err != nil {
 		return nil, fmt.Errorf("go build: %w\n%s", err, out)

@@ -114,6 +114,15 @@ func TestTrainingsResume(t *testing.T) {
 	l.ends(0, `goes on from step \d+, with the checkpoint .*training-2-`, foldResult(1, 1), foldResult(2, 1), foldResult(3, 1))
 }
 
+// TestTrainingsOfOnlyWorker checks that an only worker continues from its own checkpoint, unless it asks not to.
+func TestTrainingsOfOnlyWorker(t *testing.T) {
+	s := newFoldsStage(t, "per-training")
+	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "apart")).ends(0, foldResult(2, 1), foldResult(3, 1))
+
+	s.remove("per-training")
+	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "shared")).ends(0, `training 2 shares .*PerTraining`, `fold 2: 1 for each step`)
+}
+
 // TestTrainingsStopInBetween stops a run while one worker waits for the other.
 func TestTrainingsStopInBetween(t *testing.T) {
 	s := newFoldsStage(t, "hold-p0-2")

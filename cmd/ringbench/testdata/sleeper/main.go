@@ -16,7 +16,6 @@ var (
 	loop   = flag.String("loop", "guided", "guided, shards or own")
 	steps  = flag.Int("steps", 1e6, "steps to train, except with -loop shards")
 	fixed  = flag.Int("fixed", 0, "batches in a guided step (default: one for each peer)")
-	pause  = flag.Duration("pause", time.Millisecond, "time of a pass")
 	panics = flag.Bool("panic", false, "the peer of rank 1 panics")
 )
 
@@ -70,7 +69,7 @@ func pass(ctx context.Context, g *elastic.Group, apply func()) {
 		panic("out of patience")
 	}
 
-	time.Sleep(*pause)
+	time.Sleep(time.Millisecond) // stands for the computation
 	check(elastic.Mean(ctx, g, []float64{1}, func([]float64) error {
 		apply()
 		return nil

@@ -34,6 +34,7 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
+		cfg.CheckpointPerTraining = exists("per-training")
 		if exists("impatient") && fold == 2 {
 			cfg.Membership.StartTimeout = 5 * time.Second
 		}
@@ -62,7 +63,7 @@ func train(ctx context.Context, g *elastic.Group, fold int) error {
 			fmt.Printf("in fold %d, pid %d\n", fold, os.Getpid())
 		}
 		if exists(fmt.Sprint("slow-", fold)) {
-			time.Sleep(200 * time.Millisecond)
+			time.Sleep(200 * time.Millisecond) // it cannot block, since peers join and leave only between steps
 		}
 		if err := elastic.Mean(ctx, g, []float64{1}, apply); err != nil {
 			return err

@@ -83,6 +83,6 @@ func suffer(fault string) {
 		panic("on purpose")
 	case "dawdle":
 		fmt.Println("dawdling")
-		time.Sleep(300 * time.Millisecond)
+		time.Sleep(300 * time.Millisecond) // it cannot block, since a drain takes further steps
 	}
 }
