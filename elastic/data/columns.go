@@ -74,6 +74,10 @@ func (t *table) choose(rows []record, o Options) error {
 			t.columns = append(t.columns, at(i, slices.Contains(exact, i) || hasTexts(c.values[i])))
 		}
 	}
+	if o.Columns == nil && t.names != nil && len(t.columns) > 0 && t.columns[0].field == 0 && isNearlyIndex(t.names[0], c.values[0]) {
+		const doubt = "column %s is taken for a feature, but only one value keeps it from being a row index: name it in Options.Without or Options.Columns"
+		t.doubts = append(t.doubts, fmt.Sprintf(doubt, c.names[0]))
+	}
 	if t.label = (column{name: "-", field: -1}); label >= 0 {
 		t.label = at(label, !o.Numbers)
 	}
@@ -144,6 +148,21 @@ func isIndex(name string, at int, column []string) bool {
 		return whole && repeats(column) == 0
 	}
 	return (name == "" || name == "index" || strings.HasSuffix(name, "id")) && countsRows(column)
+}
+
+// isNearlyIndex reports whether a first column would be an index without one value that is repeated or no whole number.
+func isNearlyIndex(name string, column []string) bool {
+	const leastRows = 10
+
+	var regular []string
+	seen := make(map[string]bool)
+	for _, value := range column {
+		if n, err := parseNumber(value, 0); err == nil && n.whole() && !seen[value] {
+			regular = append(regular, value)
+		}
+		seen[value] = true
+	}
+	return len(regular) >= leastRows && len(regular) == len(column)-1 && isIndex(input.Trim(name), 0, regular)
 }
 
 // countsRows reports whether each value of a column is one more than the last.

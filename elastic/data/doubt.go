@@ -69,7 +69,7 @@ func settle(name string, o Options, question error, first *firstTable) (source, 
 
 		t, err := readTable(name, o)
 		if err == nil && t.count == first.Len() && (t.separator == 0 || rune(t.separator) == first.Comma) {
-			t.doubts = doubts
+			t.doubts = append(doubts, t.doubts...)
 			return t, t.schema, nil
 		}
 		if err == nil { // the first rules have cut the file wrongly, so their answers are worth nothing
@@ -115,7 +115,7 @@ func doubtOfLabel(names []string, err error) error {
 func doubtOfDecimal(err error) error {
 	return &doubt{err, func(o *Options, first *firstTable) string {
 		o.Decimal = first.Decimal()
-		return fmt.Sprintf("the decimal sign is taken to be %q", o.Decimal)
+		return takenDecimal(o.Decimal)
 	}}
 }
 

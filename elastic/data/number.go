@@ -114,7 +114,7 @@ func (n *number) parseWritten(s string) error {
 		if whole[i] == n.sign {
 			return errText
 		}
-		n.sign = '.' + ',' - whole[i]
+		n.sign = otherSign(whole[i])
 	}
 	whole = strings.Join(strings.FieldsFunc(whole, func(r rune) bool { return r < '0' || r > '9' }), "")
 	x, _ := strconv.ParseFloat(whole+fraction+exponent, 64) // infinite if out of range

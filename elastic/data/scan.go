@@ -18,17 +18,18 @@ import (
 type scan struct {
 	*table
 	options Options
-	counts  []counts      // of the features, and then of the label
-	signs   [2][2]example // the first number with a point and with a comma, each without and with doubt
-	content []byte        // of the current record, for the digest
+	counts  []counts  // of the features, and then of the label
+	written notations // of all columns
+	content []byte    // of the current record, for the digest
 }
 
 // counts are what a column has had so far.
 type counts struct {
 	*column
-	sum   float64
-	texts map[string]*example // as they are written
-	most  int                 // categories that the column may have
+	sum     float64
+	written notations
+	texts   map[string]*example // as they are written
+	most    int                 // categories that the column may have
 }
 
 // An example is a text, where it comes first, and how often.
@@ -119,20 +120,9 @@ func (s *scan) addNumber(c *counts, text string, at int64) error {
 		return fmt.Errorf("which has a different unit than %s", cmp.Or(c.unit, "its other numbers, which have none"))
 	}
 	c.sum, s.content = c.sum+n.x, binary.LittleEndian.AppendUint32(s.content, math.Float32bits(x))
-	if n.sign != 0 {
-		if e := s.sign(n.sign, n.doubt); e.text == "" {
-			*e = example{text: strings.Clone(input.Trim(text)), at: at}
-		}
-	}
+	s.written.add(n, text, at)
+	c.written.add(n, text, at)
 	return err
-}
-
-func (s *scan) sign(sign byte, doubt bool) *example {
-	both := &s.signs[('.'-sign)/('.'-',')]
-	if doubt {
-		return &both[1]
-	}
-	return &both[0]
 }
 
 // addText counts a text, and checks it when it first comes.
@@ -176,42 +166,6 @@ func (s *scan) explain(err error, c *column, text string) error {
 		return fmt.Errorf("column %s has no value: set Options.Fill, leave the column out with Options.Without, or fill in the value", c.name)
 	}
 	return fmt.Errorf("column %s has %.40q, %w: correct it, or name the column in Options.Texts or Options.Without", c.name, text, err)
-}
-
-// findDecimal decides what 1,234 and 1.234 mean: what the other numbers say; or else a training set with the same
-// separator; or else the separator. Semicolons go with decimal commas, and tabs with either. In all other tables a
-// point does not separate thousands unless the user says so.
-func (s *scan) findDecimal() error {
-	has := func(sign byte, doubt bool) bool { return s.sign(sign, doubt).text != "" }
-	point, comma := has('.', false), has(',', false)
-	either := s.separator == ';' || s.separator == '\t'
-	switch like := s.options.Like; {
-	case s.options.Decimal != 0:
-		s.decimal = byte(s.options.Decimal)
-	case point && !comma:
-		s.decimal = '.'
-	case comma && !point && (either || !has('.', true)):
-		s.decimal = ','
-	case comma:
-	case like != nil && like.separator == s.separator && like.decimal != 0:
-		s.decimal = like.decimal
-	case s.separator == ';' && has(',', true) && !has('.', true):
-		s.decimal = ','
-	case !either && has('.', true) && !has(',', true):
-		s.decimal = '.'
-	}
-	if e := cmp.Or(*s.sign(',', true), *s.sign('.', true)); s.decimal == 0 && e.text != "" {
-		n, _ := parseNumber(e.text, 0)
-		err := fmt.Errorf("is %s about %.1f, or a thousand times that? Set Options.Decimal to '%c' or to '%c'", e.text, n.x, n.sign, '.'+','-n.sign)
-		if n.unit == "" { // the first rules take a number with a unit for a text, and so know nothing of its sign
-			err = doubtOfDecimal(err)
-		}
-		return s.errorAt(e.at, err)
-	}
-	if name := map[byte]string{'.': "point", ',': "comma"}[s.decimal]; name != "" || point {
-		s.say("decimal %s", cmp.Or(name, "points and commas"))
-	}
-	return nil
 }
 
 var totalWord = regexp.MustCompile(`(?i)^\s*((grand |sub)?total[se]?|sum(me|ma|a)?|gesamt\w*|insgesamt|somme|totaal|итого|合计|合計|mean|average)( .*|:)?$`)
