@@ -110,30 +110,21 @@ func (s settings) servedPreprocessing(metadata map[string]string) (*weights.Prep
 // 0.4.0 rely on this rule: pixels range from 0 to 255, or from 0 to 1 if none exceeds 1, and are inverted if most are
 // light. A request is refused if one of its images contradicts the result.
 func normalizePixels(pixels []float32) error {
-	const tolerance = 1.0 / 512 // rounds to the same byte
-	scale := float32(255)
 	for i, v := range pixels {
-		if v < -tolerance || v > 255+tolerance {
+		if !isPixel(v) {
 			return fmt.Errorf("image %d: pixel %d is %v, expected 0 to 255, or 0 to 1", i/imageBytes+1, i%imageBytes+1, v)
-		}
-		if v > 1+tolerance {
-			scale = 1
 		}
 	}
 
-	images := samples{pixels: make([]byte, len(pixels))}
-	for i, v := range pixels {
-		images.pixels[i] = byte(v*scale + .5)
+	converted, err := pixelBytes(pixels)
+	if err != nil {
+		return fmt.Errorf("%w: %s", err, declarePixels)
 	}
+	images := samples{pixels: converted}
 	images.invert()
 
 	for i := range len(pixels) / imageBytes {
-		raw := pixels[i*imageBytes:][:imageBytes]
-		switch peak := slices.Max(raw); {
-		case peak == slices.Min(raw): // a blank image may pad a batch in any format
-		case scale == 1 && peak < 2:
-			return fmt.Errorf("image %d: the pixel range is ambiguous, since the request exceeds 1 but this image reaches only %v: %s", i+1, peak, declarePixels)
-		case hasLightBorder(images.pixels[i*imageBytes:]):
+		if !isBlank(pixels[i*imageBytes:][:imageBytes]) && hasLightBorder(images.pixels[i*imageBytes:]) {
 			return fmt.Errorf("image %d: the background is ambiguous, since the border differs from most pixels of the request: %s", i+1, declarePixels)
 		}
 	}

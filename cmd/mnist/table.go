@@ -15,7 +15,7 @@ import (
 )
 
 // readTable reads a table with one image per row, like Kaggle's MNIST CSV, in any format of package data. A
-// row has 784 pixels from 0 to 255 (or 0 to 1, if no pixel exceeds 1), and optionally a label. o.Label names
+// row has 784 pixels from 0 to 255 or from 0 to 1 (see pixelBytes), and optionally a label. o.Label names
 // the label column; if it is "", digitColumn finds it. The result digit describes the column used.
 func readTable(path string, o data.Options) (s *samples, digit string, err error) {
 	label := o.Label
@@ -153,31 +153,39 @@ func (t *table) find(label string) (int, error) {
 	return 0, fmt.Errorf("-label %s: no such column; the table's %d columns are %s, %s, …, %s", label, len(t.names), t.names[0], t.names[1], t.names[len(t.names)-1])
 }
 
-// samples converts the table to samples. digit is the label column; if it is -1, all labels are 0.
+// samples converts the table to samples, and overwrites its values. digit is the label column; if it is -1, all labels are 0.
 func (t *table) samples(digit int) (*samples, error) {
-	s := &samples{pixels: make([]byte, 0, t.rows()*imageBytes), labels: make([]byte, t.rows())}
-	scale := float32(255)
 	for i := range t.rows() {
 		for j, name := range t.names {
 			switch v := t.at(i, j); {
 			case j == digit && !isDigit(v):
 				return nil, fmt.Errorf("image %d: the label in column %s is %v, expected 0 to %d: if another column has the labels, select it with -label", i+1, name, v, classes-1)
-			case j != digit && !(v >= 0 && v <= 255):
+			case j != digit && !isPixel(v):
 				return nil, fmt.Errorf("image %d: the pixel in column %s is %v, expected 0 to 255, or 0 to 1", i+1, name, v)
-			case j != digit && v > 1:
-				scale = 1
 			}
 		}
 	}
-	pixels := t.pixels(digit)
+
+	// The images take the place of the rows, since a copy of a large table would need hundreds of megabytes.
+	columns := t.pixels(digit)
+	labels := make([]byte, t.rows())
+	images := t.values[:0]
+	image := make([]float32, imageBytes)
 	for i := range t.rows() {
-		for _, j := range pixels {
-			s.pixels = append(s.pixels, byte(t.at(i, j)*scale+.5))
-		}
 		if digit >= 0 {
-			s.labels[i] = byte(t.at(i, digit))
+			labels[i] = byte(t.at(i, digit))
 		}
+		for p, j := range columns {
+			image[p] = t.at(i, j)
+		}
+		images = append(images, image...)
 	}
+
+	pixels, err := pixelBytes(images)
+	if err != nil {
+		return nil, fmt.Errorf("%w: write all pixels from 0 to 255, or all from 0 to 1", err)
+	}
+	s := &samples{pixels: pixels, labels: labels}
 	s.invert()
 	return s, nil
 }
