@@ -44,6 +44,8 @@ func (g *Group) watchStalls(ctx context.Context) {
 	var told, seen []blocker
 	var series stallSeries
 	for {
+		g.monitor.KeepBaseline() // this peer may be the next one that the others wait for
+
 		select {
 		case <-late.C:
 		case <-ctx.Done():

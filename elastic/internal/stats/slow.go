@@ -108,10 +108,13 @@ func (w *Stats) Speed() (s Speed) {
 	if q := w.slowDetector.peers[w.position.Load().id]; q != nil && (q.slow || q.exchanges > 0) { // slow, or about to be
 		s.why = w.processStats.reason()
 	} else {
-		w.processStats.sample(sampleSeldom)
+		w.KeepBaseline()
 	}
 	return s
 }
+
+// KeepBaseline reads the kernel's counters now and then, so that Why has a reading to compare with when it is first called.
+func (w *Stats) KeepBaseline() { w.processStats.sample(sampleSeldom) }
 
 // Word packs the speed into 64 bits:
 //
