@@ -75,12 +75,16 @@ func (j *job) measuredExit(i int, how string) {
 // pollTotalsEvery is the time between two requests of pollTotals.
 const pollTotalsEvery = 100 * time.Millisecond
 
+// usualPollFailures is how many requests may fail while a peer joins or ends.
+const usualPollFailures = 100
+
 // pollTotals asks the peer at addr for its counters until the job ends. It serves programs that were built with a
 // release whose peers do not report them.
 func (j *job) pollTotals(addr string) {
 	client := runs.ClientOf(j.cred)
 	var steps uint64
 	var rates elastic.Point
+	failures := 0 // in a row
 
 	for {
 		select {
@@ -91,8 +95,14 @@ func (j *job) pollTotals(addr string) {
 
 		glance, err := askGlance(j.ctx, client.HTTP, addr)
 		if err != nil {
-			continue // the peer is joining, or has ended
+			failures++
+			if failures == usualPollFailures {
+				j.out.Note("cannot read the counters of the peer at %s: %v", addr, err)
+			}
+			continue
 		}
+		failures = 0
+
 		for _, point := range glance.Points {
 			if rates.Steps == 0 {
 				rates = point
