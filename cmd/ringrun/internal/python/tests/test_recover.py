@@ -165,7 +165,7 @@ def test_tensorboard(tmp_path):
             "thread 'feeder'",
             marks=long,
         ),
-        pytest.param("x.share_memory_(); save()", "shared memory", marks=long),
+        pytest.param("large = torch.ones(5 << 20).share_memory_(); save()", "shared memory", marks=long),
         pytest.param("child = subprocess.Popen(['sleep', '99'])", "child process", marks=long),
         pytest.param("assert not first", "has ended with an error", marks=long),
         pytest.param("first and os.abort()", "4 times at the same place", marks=long),
@@ -197,5 +197,121 @@ def test_a_compiled_model(tmp_path):
             dist.barrier()
             if step == 3:
                 os.kill(os.getpid(), 9)
+    """
+    ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
+
+
+@pytest.mark.versions
+def test_what_a_fork_drops_or_shares_is_restored(tmp_path):
+    script = UNCHANGED / "stateful.py"
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", script).ends()
+
+    assert run.output.count(": restored") == script.read_text().count("@check"), run.output
+    assert "Traceback" not in run.output and "cannot restore" not in run.output, run.output
+    assert [path.read_text() for path in tmp_path.glob("unclosed-*")] == ["whole"] * 3
+
+
+# The words of a note, the line that causes it, and the line that removes the cause.
+OBSTACLES = [
+    ("thread 'feeder'", "it = threading.Thread(target=done.wait, name='feeder'); it.start()", "done.set(); it.join()"),
+    ("child process", "it = subprocess.Popen(['sleep', '999'])", "it.kill(); it.wait()"),
+    ("20.0 MiB of tensors", "it = torch.ones(5 << 20).share_memory_()", "del it"),
+    ("table in shared memory", "it = numpy.memmap('table', mode='w+', shape=1)", "del it"),
+    ("table, which is open for reading and writing", "it = open('table', 'r+')", "it.close()"),
+    ("MADV_DONTFORK", "it = mmap.mmap(-1, 1 << 26, mmap.MAP_PRIVATE); it.madvise(mmap.MADV_DONTFORK)", "it.close()"),
+    ("timer_create", "it = ctypes.c_void_p(); libc.timer_create(0, None, ctypes.byref(it))", "libc.timer_delete(it)"),
+    ("dump_traceback_later", "faulthandler.dump_traceback_later(999)", "faulthandler.cancel_dump_traceback_later()"),
+    ("reads from a pipe", "it = os.pipe(); os.write(it[1], b'x')", "os.close(it[0]); os.close(it[1])"),
+    ("a socket", "it = socket.socketpair()", "it[0].close(); it[1].close()"),
+    ("eventfd", "it = libc.eventfd(0, 0)", "os.close(it)"),
+    ("raw without the function open", "it = io.FileIO('raw', 'a')", "it.close()"),
+    ("seen, which a child process writes", "list(DataLoader([0], num_workers=1, collate_fn=log))", "pass"),
+]
+
+
+def test_obstacles_are_named_when_they_appear(tmp_path):
+    lines = [
+        "import ctypes, faulthandler, io, mmap, numpy, socket, subprocess, threading",
+        "from torch.utils.data import DataLoader",
+        "libc = ctypes.CDLL(None); done = threading.Event(); log = lambda _: open('seen', 'a').write('x')",
+    ]
+    for _, cause, removal in OBSTACLES:
+        lines += [cause, "open('saved', 'w').close(); dist.barrier(); print('next', file=sys.stderr)", removal]
+    lines += ["open('saved', 'w').close(); os.kill(os.getpid(), 9)"]
+
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, "\n".join(lines))).ends()
+    run.until("its spare, process")
+    for (words, _, _), notes in zip(OBSTACLES, re.split(r"next\n", run.output)):
+        assert words in notes, run.output
+
+
+@long
+@pytest.mark.parametrize(
+    "setup, use, name",
+    [
+        ("it = open('times', 'ab')", "numpy.int64([time.time_ns()]).tofile(it)", "times"),
+        ("it, end = os.pipe(); os.write(end, b'ab'); os.close(end)", "os.read(it, 1)", "a pipe"),
+        (
+            "server = socket.create_server(('127.0.0.1', 0)); it = socket.create_connection(server.getsockname()); "
+            "end, _ = server.accept(); end.send(bytes(99))",
+            "it.recv(9)",
+            "socket that is connected to",
+        ),
+    ],
+)
+def test_a_spare_that_would_differ_does_not_continue(tmp_path, setup, use, name):
+    body = f"""
+        import numpy, socket
+        {setup}
+        dist.barrier()
+        {use}
+        os.kill(os.getpid(), 9)
+    """
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends(1)
+    run.until(f"rank 0 cannot be recovered: .*{name}")
+    run.until(f"(?s)train.py:.*{name}.*cannot be recovered")
+
+
+@long
+def test_a_worker_that_always_crashes_is_named(tmp_path):
+    body = "list(torch.utils.data.DataLoader([0], num_workers=1, collate_fn=lambda _: os.abort()))"
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends(1)
+    run.until(r"cannot be recovered: the worker \d+ of its DataLoader was killed by signal 6 .* 4 times")
+
+
+@long
+def test_ranks_that_take_turns_under_a_lock(tmp_path):
+    body = """
+        import fcntl
+        index = []
+        for step in range(12):
+            with open("records", "a") as file:
+                fcntl.flock(file, fcntl.LOCK_EX)
+                index.append(file.seek(0, os.SEEK_END))
+                print(rank, step, time.time(), file=file, flush=True)
+                os.fsync(file.fileno())
+            dist.barrier()
+            if step % 4 == rank + 1:
+                os.kill(os.getpid(), 9)
+
+        text = open("records").read()
+        assert text.count("\\n") == 24 and all(text.startswith(f"{rank} {step} ", at) for step, at in enumerate(index))
+    """
+    ringrun(tmp_path, f"-n 2 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
+
+
+@long
+def test_the_package_filelock(tmp_path):
+    pytest.importorskip("filelock")
+    body = """
+        import filelock
+        lock = filelock.FileLock("guard.lock")
+        for step in range(2):
+            with lock:
+                torch.save(step, "saved")
+                os.kill(os.getpid(), 9)
+                assert lock.is_locked and f":{os.stat('guard.lock').st_ino} " in open("/proc/locks").read()
+            dist.barrier()
+            assert not lock.is_locked
     """
     ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")

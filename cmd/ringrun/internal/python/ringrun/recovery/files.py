@@ -8,9 +8,9 @@ were written before that change are never touched.
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import fcntl
 import functools
+import io
 import os
 import shutil
 import signal
@@ -18,13 +18,19 @@ import stat
 import sys
 import threading
 import traceback
+import weakref
 from typing import Any, Callable
 
 import torch
 
+from ..errors import is_ours
 from ..imports import when_imported
-from .appends import Appends
-from .obstacles import Obstacle
+from .appends import Appends, Rank, warn_of_worker
+from .descriptors import Descriptor, describe, plain_lseek
+from .locks import Locks
+from .notes import Obstacle, warn
+from .patches import for_writable_files
+from .rereads import Rereads
 
 Undo = Callable[[], None]
 
@@ -41,62 +47,18 @@ COMMANDS = {
 plain_kill = os.kill
 
 
-@dataclasses.dataclass
-class OpenFile:
-    """A file that is open at a fork. Both processes then share its offset."""
-
-    descriptor: int
-    flags: int
-    offset: int
-    version: tuple[int, int] | None = None  # of one that must not change, since the script may read what it writes
-
-
-def list_open_files() -> list[OpenFile]:
-    """Returns the regular files of this process."""
-    found = []
-    for descriptor in map(int, os.listdir("/proc/self/fd")):
-        with contextlib.suppress(OSError):  # the listing had one of its own
-            if stat.S_ISREG(os.fstat(descriptor).st_mode):
-                flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
-                found.append(OpenFile(descriptor, flags, os.lseek(descriptor, 0, os.SEEK_CUR)))
-    return found
-
-
-@dataclasses.dataclass
-class Offsets:
-    """The open files of a spare."""
-
-    files: list[OpenFile]
-
-    def restore(self) -> None:
-        """Lets the spare read, or overwrite, the same bytes as its predecessor."""
-        for file in self.files:
-            if file.version is not None:
-                _check_unchanged(_path_of(file.descriptor), file.version)
-            os.lseek(file.descriptor, file.offset, os.SEEK_SET)
-
-
 class Watch:
-    """Reports the changes before they are made.
+    """Reports the changes to the rank before they are made. Appending needs no fork, since appends takes care of it.
 
-    Args:
-        appends: Takes care of appending, which needs no fork.
-        before_change: Gets the function that undoes a change.
-        before_command: Gets a value of COMMANDS.
-        is_on: Returns whether the script itself is running.
+    Attributes:
+        locks: Those of the present spare.
     """
 
-    def __init__(
-        self,
-        appends: Appends,
-        before_change: Callable[[Undo], None],
-        before_command: Callable[[str], None],
-        is_on: Callable[[], bool],
-    ) -> None:
+    def __init__(self, appends: Appends, rank: Rank) -> None:
+        self.locks = Locks([])
         self._appends = appends
-        self._report_change = before_change
-        self._before_command = before_command
-        self._is_on = is_on
+        self._rank = rank
+        self._rereads: weakref.WeakValueDictionary[str, Rereads] = weakref.WeakValueDictionary()
         self._rewritten: set[str] = set()  # the files that were last opened with "w+" or "x+"
 
     def install(self) -> None:
@@ -109,14 +71,20 @@ class Watch:
             "os.rmdir": lambda path, folder: _remove(_path_of(path, folder), os.mkdir),
             "os.rename": lambda old, new, here, there: _rename(_path_of(old, here), _path_of(new, there)),
             "os.truncate": lambda *_: _nothing,
+            "fcntl.flock": self._lock,
+            "fcntl.lockf": self._lock,
         }
         events = {*handlers, *COMMANDS}
 
         def audit(event: str, args: tuple[Any, ...]) -> None:
-            if event not in events or not self._is_on():
+            if event not in events:
+                return
+            if not self._rank.is_watching():
+                if event == "open" and not self._rank.is_rank():
+                    _open_in_child(*args)
                 return
             if event in COMMANDS:
-                self._before_command(COMMANDS[event])
+                self._rank.before_command(COMMANDS[event])
                 return
 
             undo = None
@@ -125,6 +93,7 @@ class Watch:
             if undo is not None:
                 self._before_change(undo)
 
+        for_writable_files(self._adopt)
         sys.addaudithook(audit)
         self._watch_folders()
         self._watch_signals()
@@ -136,14 +105,35 @@ class Watch:
 
     def _before_change(self, undo: Undo) -> None:
         """Reports a change, unless it is one of the package filelock. That forbids a fork, and its files hold no result."""
-        if not any(frame.f_globals.get("__package__") == "filelock" for frame, _ in traceback.walk_stack(sys._getframe())):
-            self._report_change(undo)
+        modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_stack(sys._getframe()))
+        if not any(module.partition(".")[0] == "filelock" for module in modules):
+            self._rank.before_change(undo)
+
+    def _adopt(self, file: io.FileIO, is_text: bool) -> None:
+        if self._appends.adopt(file, is_text) or not self._rank.is_watching():
+            return
+        described = describe(file.fileno())
+        if described.is_file and not self._is_updated_in_place(described) and not _holds_no_result(described.path):
+            self._rereads[described.path] = Rereads(file, self._rank.before_rewrite)
+
+    def _is_updated_in_place(self, file: Descriptor) -> bool:
+        return bool(file.flags & os.O_RDWR and file.info.st_nlink and file.path not in self._rewritten)
+
+    def _lock(self, descriptor: int, operation: int, *_: int) -> Undo | None:
+        """Keeps a spare from repeating what was done under a released lock, and from holding that lock."""
+        if operation & fcntl.LOCK_UN:
+            return (lambda: self.locks.forget(descriptor)) if self.locks.note_unlocking(descriptor) else None
+
+        if self.locks.is_any_released():
+            self._before_change(_nothing)
+        self.locks.note_locking(descriptor)
+        return None
 
     def _watch_writer(self, owner: Any, name: str) -> None:
         plain = getattr(owner, name)
 
         def write(*args: Any, **kwargs: Any) -> Any:
-            if self._is_on():
+            if self._rank.is_watching():
                 self._before_change(_nothing)
             return plain(*args, **kwargs)
 
@@ -157,7 +147,7 @@ class Watch:
         def mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
             process = os.getpid()
             whole = _path_of(path, dir_fd)
-            if self._is_on() and not os.path.lexists(whole):
+            if self._rank.is_watching() and not os.path.lexists(whole):
                 self._before_change(_nothing)
             if os.getpid() == process or not os.path.isdir(whole):
                 plain(path, mode, dir_fd=dir_fd)
@@ -183,10 +173,10 @@ class Watch:
         vars(os)["kill"] = kill
 
     def _open(self, file: Any, _: str | None, flags: int) -> Undo | None:
-        if isinstance(file, int):
+        if isinstance(file, int) or os.fsdecode(file).startswith("/proc/"):
             return None
         if not flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT):
-            self._appends.note_reading(os.path.abspath(os.fsdecode(file)))
+            self._note_reading(os.path.abspath(os.fsdecode(file)))
             return None
 
         path = os.path.realpath(os.fsdecode(file))
@@ -194,28 +184,49 @@ class Watch:
         if _holds_no_result(path) or (exists and not os.path.isfile(path)):
             return None
 
+        if flags & os.O_APPEND and not is_ours(sys._getframe(2)):  # the caller is not the wrapper that adopts the file
+            self._rank.before_command(f"appends to {path} without the function open")
+            return None
         if flags & os.O_APPEND:
-            stream = self._appends.stream(path)
+            stream = self._appends.file(path)
             needs_fork = stream.is_observed or not exists
             stream.is_observed = False
             return _nothing if needs_fork else None
 
         if flags & os.O_RDWR and exists and not flags & os.O_TRUNC:
             self._rewritten.discard(path)
-            return functools.partial(_check_unchanged, path, _version_of(path))
+            return _expect_unchanged(path)
         if flags & os.O_RDWR:
             self._rewritten.add(path)
         return _create(path) if flags & os.O_EXCL else _nothing
 
-    def open_files(self) -> Offsets:
-        """Returns what a spare must know of the files that are open now."""
-        files = [file for file in list_open_files() if not file.flags & os.O_APPEND]
-        files = [file for file in files if not _holds_no_result(_path_of(file.descriptor))]
-        for file in files:
-            if file.flags & os.O_RDWR and os.fstat(file.descriptor).st_nlink:
-                path = _path_of(file.descriptor)
-                file.version = None if path in self._rewritten else _version_of(path)
-        return Offsets(files)
+    def _note_reading(self, path: str) -> None:
+        self._appends.note_reading(path)
+        rereads = self._rereads.get(path)
+        if rereads is not None:
+            rereads.note_reading_all()
+
+    def save(self, descriptors: list[Descriptor]) -> Callable[[], None]:
+        """Is called before a fork. Returns the function that lets the spare read, or overwrite, the same bytes again."""
+        files = [file for file in descriptors if file.offset is not None and not file.flags & os.O_APPEND]
+        files = [file for file in files if not _holds_no_result(file.path)]
+        checks = [_expect_unchanged(file.path, file.number) for file in files if self._is_updated_in_place(file)]
+
+        def restore() -> None:
+            for check in checks:
+                check()
+            for file in files:
+                plain_lseek(file.number, file.offset or 0, os.SEEK_SET)
+
+        return restore
+
+
+def _open_in_child(file: Any, _: str | None, flags: int) -> None:
+    """Warns of an update in place. A file that is written from its start can be written again."""
+    if not isinstance(file, int) and flags & os.O_RDWR and not flags & os.O_TRUNC:
+        path = os.fsdecode(file)
+        if os.path.isfile(path) and not _holds_no_result(path):
+            warn_of_worker(path)
 
 
 def _path_of(file: Any, folder: int | None = None) -> str:
@@ -228,14 +239,24 @@ def _holds_no_result(path: str) -> bool:
     return "/__pycache__" in path or path.startswith("/proc/") or path.endswith(".lock")
 
 
-def _version_of(path: str) -> tuple[int, int]:
-    info = os.stat(path)
-    return info.st_mtime_ns, info.st_size
+def _expect_unchanged(path: str, descriptor: int | None = None) -> Undo:
+    """Returns the function that raises an Obstacle if a file has changed. The script may read what it writes there."""
+    warn(
+        f"-recover cannot restore {path}, which is open for reading and writing: if the rank dies after a change to it, "
+        "and before its next fork, all ranks restart",
+        topic=f"in place: {os.path.dirname(path)} {os.path.splitext(path)[1]}",
+    )
 
+    def version() -> tuple[int, int]:
+        info = os.lstat(path) if descriptor is None else describe(descriptor).info
+        return info.st_mtime_ns, info.st_size
 
-def _check_unchanged(path: str, version: tuple[int, int]) -> None:
-    if _version_of(path) != version:
-        raise Obstacle(f"it has changed {path} in place, which cannot be repeated safely")
+    def check() -> None:
+        if version() != expected:
+            raise Obstacle(f"it has changed {path} in place, which cannot be repeated safely")
+
+    expected = version()
+    return check
 
 
 def _nothing() -> None:

@@ -38,6 +38,14 @@ def start() -> None:
         os.execv(program, [program, "_keeper", str(child), str(_will)])
     _script = os.getpid()
 
+    from . import clocks, descriptors, forks, patches, pools
+
+    patches.install()
+    clocks.install()
+    forks.install()
+    pools.install()
+    descriptors.accept_inherited()
+
 
 def protect(channel: Channel, rank: int, failure: Callable[[], str]) -> None:
     """With -recover, keeps a spare of this process from now on. At the exit, failure returns the script's error, if any."""

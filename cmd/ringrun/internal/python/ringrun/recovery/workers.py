@@ -10,35 +10,59 @@ from __future__ import annotations
 import collections
 import contextlib
 import dataclasses
+import fcntl
 import functools
 import io
-import logging
 import multiprocessing
 import os
 import pickle
 import queue
-import random
 import select
+import signal
 import socket
 import struct
 import threading
 import time
 import weakref
 from multiprocessing import connection, reduction
-from typing import Any, Callable, Iterator
+from typing import Any, Callable, Iterator, Protocol
 
 import torch
 from torch.utils.data import _utils, dataloader
 
-from .files import list_open_files
-from .obstacles import Obstacle, check_threads
+from ..pages import memory_file
+from . import clocks, descriptors
+from .files import plain_kill
+from .forks import fork, reap, without_collector
+from .locks import RANGE
+from .notes import Obstacle
+from .signals import STOPS
+from .threads import check_threads
 
 LENGTH = struct.Struct("=Q")
 FORK = "fork a spare"  # a message to a worker; the socket for that spare follows it
 FORK_TIME = 60.0  # seconds for which a rank waits for a worker to finish its batches, and to fork
+EXIT_TIME = 5.0  # seconds in which a worker ends once its socket is closed
 
 is_starting = False  # whether a worker is being forked
 _workers: weakref.WeakSet[Worker] = weakref.WeakSet()
+
+# Each worker that is not asleep holds a shared lock on this file. So a spare finds even those that are younger than itself.
+with memory_file() as _file:
+    _roll = os.dup(_file.fileno())
+
+
+class Rank(Protocol):
+    """What the workers need from the spares of a rank."""
+
+    def renew_if_due(self) -> None:
+        """Is called whenever the script takes a batch from any DataLoader."""
+
+    def after_worker_death(self, what: str) -> None:
+        """Lets the spare take over, or returns if that is not possible."""
+
+    def give_up(self, why: str) -> None:
+        """Ends a spare that cannot take over."""
 
 
 @dataclasses.dataclass
@@ -49,36 +73,9 @@ class Forked:
     obstacle: str = ""
 
 
-def fork() -> int:
-    """Is os.fork, but the child keeps what Python resets in it: the state of random, and the locks of logging."""
-    state = random.getstate()
-    locks = [handler.lock for handler in list(vars(logging)["_at_fork_reinit_lock_weakset"]) if handler.lock]
-    held = [lock for lock in locks if getattr(lock, "_is_owned", bool)()]  # a handler may be rotating its file
-
-    try:
-        child = os.fork()
-    except Exception as error:  # libraries forbid it at times
-        raise Obstacle(f"it cannot fork: {error}") from error
-
-    if not child:
-        random.setstate(state)
-        for lock in held:
-            lock.acquire()
-    return child
-
-
-def reap(children: list[int]) -> list[int]:
-    """Reaps those of some children that have ended, and returns the others."""
-    alive = []
-    for child in children:
-        with contextlib.suppress(ChildProcessError):
-            if os.waitpid(child, os.WNOHANG)[0] == 0:
-                alive.append(child)
-    return alive
-
-
-def install(before_batch: Callable[[], None]) -> None:
-    """Gives DataLoaders these workers, and calls before_batch whenever the script takes a batch from any."""
+def install(rank: Rank) -> None:
+    """Gives DataLoaders these workers."""
+    plain_check = _utils.signal_handling._error_if_any_worker_fails
     plain_init = dataloader._MultiProcessingDataLoaderIter.__init__
     plain_next = dataloader._BaseDataLoaderIter.__next__
     attribute = "_DataLoader__multiprocessing_context"
@@ -87,7 +84,7 @@ def install(before_batch: Callable[[], None]) -> None:
     def init(iterator: Any, loader: Any) -> None:
         given = loader.multiprocessing_context
         if (given or multiprocessing).get_start_method() != "spawn" and not torch.cuda.is_available():
-            vars(loader)[attribute] = Context()
+            vars(loader)[attribute] = Context(rank)
         try:
             plain_init(iterator, loader)
         finally:
@@ -95,9 +92,19 @@ def install(before_batch: Callable[[], None]) -> None:
 
     @functools.wraps(plain_next)
     def next_batch(iterator: Any) -> Any:
-        before_batch()
+        rank.renew_if_due()
         return plain_next(iterator)
 
+    def check_workers() -> None:
+        """Is called by torch's handler of SIGCHLD."""
+        try:
+            plain_check()
+        except RuntimeError:
+            for worker in list(_workers):
+                worker.report_if_killed()
+            raise
+
+    _utils.signal_handling._error_if_any_worker_fails = check_workers
     dataloader._MultiProcessingDataLoaderIter.__init__ = init
     dataloader._BaseDataLoaderIter.__next__ = next_batch
 
@@ -105,6 +112,26 @@ def install(before_batch: Callable[[], None]) -> None:
 def processes() -> list[int]:
     """Returns the IDs of the workers."""
     return [worker.pid for worker in _workers]
+
+
+def links() -> list[int]:
+    """Returns the descriptors of the sockets to the workers."""
+    return [worker.link.fileno() for worker in _workers]
+
+
+def end_orphans() -> None:
+    """Returns when the workers of a dead rank have ended. They get time for their last batch, which may write a cache."""
+    deadline = time.monotonic() + EXIT_TIME
+    while True:
+        kind, *_, pid = RANGE.unpack(fcntl.fcntl(_roll, fcntl.F_GETLK, RANGE.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)))
+        if kind == fcntl.F_UNLCK:
+            return
+        if time.monotonic() > deadline + FORK_TIME:
+            raise Obstacle(f"the old worker {pid} of its DataLoader does not end")
+        if time.monotonic() > deadline and pid > 0:
+            with contextlib.suppress(ProcessLookupError):
+                plain_kill(pid, signal.SIGKILL)
+        time.sleep(0.001)
 
 
 @contextlib.contextmanager
@@ -205,13 +232,14 @@ class Queue:
 class Worker:
     """The rank's side of a worker, in place of a Process."""
 
-    def __init__(self, target: Callable[..., None], args: tuple[Any, ...]) -> None:
+    def __init__(self, rank: Rank, target: Callable[..., None], args: tuple[Any, ...]) -> None:
         indices, results = (each for each in args if isinstance(each, Queue))
         indices.workers.append(self)
         results.workers.append(self)
 
         self.pid = 0
         self.link, self._their_link = _socket_pair()
+        self._rank = rank
         self._arrived = results.arrived
         self._forked: list[Forked] = []
         self._is_forking = False
@@ -222,7 +250,8 @@ class Worker:
         _workers.add(self)
         is_starting = True
         try:
-            self._process.start()
+            with descriptors.accepting_new():
+                self._process.start()
         finally:
             is_starting = False
         self._their_link.close()
@@ -233,6 +262,7 @@ class Worker:
             worker.link.close()
         _utils.worker.ManagerWatchdog.is_alive = lambda _: True  # it watches the parent, and a spare outlives that
 
+        fcntl.lockf(_roll, fcntl.LOCK_SH)
         inside = Inside(self._their_link)
         target(*(inside if isinstance(each, (Queue, threading.Event)) else each for each in args))
 
@@ -258,16 +288,34 @@ class Worker:
                 if select.select([self.link], [self.link], [])[0]:
                     self.receive()
             except ConnectionError:
-                self.link.close()
+                self._lose()
 
     def receive(self) -> None:
         """Reads one message."""
         try:
             message = _receive(self.link)
         except EOFError:
-            self.link.close()
+            self._lose()
             return
+
+        if isinstance(message, Obstacle):
+            self._rank.give_up(f"a worker of its DataLoader cannot be replaced, since {message}")
         (self._forked if isinstance(message, Forked) else self._arrived).append(message)
+
+    def _lose(self) -> None:
+        """Is called when the worker has closed its socket without being told to end."""
+        if self._process is None:  # only a parent learns the cause
+            self._rank.after_worker_death(f"the worker {self.pid} of its DataLoader has died")
+        self.join(EXIT_TIME)
+        self.report_if_killed()
+        self.link.close()
+
+    def report_if_killed(self) -> None:
+        """Reports a death that neither the worker nor the user has decided on."""
+        status = None if self._process is None else self._process.exitcode
+        if status is not None and status < 0 and -status not in STOPS:
+            cause = f"signal {-status} ({signal.strsignal(-status)})"
+            self._rank.after_worker_death(f"the worker {self.pid} of its DataLoader was killed by {cause}")
 
     def fork_spare(self) -> tuple[socket.socket, int]:
         """Takes the batches that are under way, and returns the socket and the ID of the worker's new spare."""
@@ -277,9 +325,10 @@ class Worker:
         self._is_forking = True
 
         ours, theirs = _socket_pair()
-        with theirs:
+        with theirs, contextlib.suppress(ConnectionError):  # receiving notices a worker that has died
             self.send(FORK)
-            reduction.sendfds(self.link, [theirs.fileno()])
+            if self.is_alive():
+                reduction.sendfds(self.link, [theirs.fileno()])
 
         deadline = time.monotonic() + FORK_TIME
         while not self._forked and self.is_alive() and connection.wait([self.link], deadline - time.monotonic()):
@@ -303,8 +352,10 @@ class Context:
     """What torch takes from a context of multiprocessing."""
 
     Queue = Queue
-    Process = Worker
     Event = threading.Event
+
+    def __init__(self, rank: Rank) -> None:
+        self.Process = functools.partial(Worker, rank)
 
 
 class Inside:
@@ -314,6 +365,7 @@ class Inside:
         self._link = link
         self._spares: list[int] = []
         self._has_ended = False
+        self._inherited = {(each.number, each.identity) for each in descriptors.list_open()}  # the rank checks these
 
     def get(self, timeout: float | None = None) -> Any:
         try:
@@ -321,7 +373,8 @@ class Inside:
                 message = _receive(self._link)
                 if message != FORK:
                     return message
-                self._fork()
+                with without_collector():
+                    self._fork()
         except (EOFError, ConnectionError):
             self._has_ended = True
         return None
@@ -329,9 +382,11 @@ class Inside:
     def _fork(self) -> None:
         link = socket.socket(fileno=reduction.recvfds(self._link, 1)[0])
         link.settimeout(None)
-        files = list_open_files()
         try:
-            check_threads()
+            threads = check_threads()  # first, since it waits for tasks that read files
+            files = descriptors.list_open(without=[link.fileno(), self._link.fileno()])
+            own = [each for each in files if (each.number, each.identity) not in self._inherited]
+            repairs = [descriptors.watch_unrestorable(own), clocks.save(), threads.restart]
             child = fork()
         except (Obstacle, OSError) as obstacle:
             link.close()
@@ -349,13 +404,16 @@ class Inside:
         if not link.recv(1, socket.MSG_PEEK):
             os._exit(0)
 
-        # The old worker may still be reading, so this one needs offsets of its own.
-        for file in files:
-            if file.flags & os.O_ACCMODE == os.O_RDONLY:
-                again = os.open(f"/proc/self/fd/{file.descriptor}", os.O_RDONLY)
-                os.lseek(again, file.offset, os.SEEK_SET)
-                os.dup2(again, file.descriptor, inheritable=False)
-                os.close(again)
+        fcntl.lockf(_roll, fcntl.LOCK_SH)
+        try:
+            # The old worker may still be at work, so this one needs offsets of its own.
+            for file in files:
+                if file.offset is not None and (file in own or not file.is_writable):
+                    file.reopen(file.number)
+            for repair in repairs:
+                repair()
+        except (Obstacle, OSError) as obstacle:
+            self.put(Obstacle(str(obstacle)))
 
     def put(self, message: Any) -> None:
         try:
@@ -368,5 +426,6 @@ class Inside:
 
     def close(self) -> None:
         self._link.close()
+        fcntl.lockf(_roll, fcntl.LOCK_UN)  # the exit may take seconds
 
     cancel_join_thread = close

@@ -1,0 +1,110 @@
+"""Gives a spare the timers and the CPU clocks of its predecessor. This file imports no torch.
+
+A fork has no timers, and its CPU clocks start at zero. Both continue from their values at the fork, as the script does.
+If a timer kept its deadline instead, a watchdog that the script has since reset would ring at the takeover.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import functools
+import math
+import os
+import resource
+import signal
+import threading
+import time
+from typing import Any, Callable
+
+from .notes import Obstacle
+from .patches import wrap_function
+
+TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
+TIMER_START = "_ringrun_started_at"  # an attribute of a threading.Timer
+
+# What the predecessors have used: nanoseconds by clock, and seconds of user and system time by the argument of getrusage.
+_nanoseconds: dict[int, int] = {}
+_usage: dict[int, tuple[float, float]] = {}
+
+_watchdog_until = 0.0  # when the thread of faulthandler.dump_traceback_later ends
+
+
+def install() -> None:
+    """Is called before the script, which may import the clocks by name."""
+    for name, clock in (("process_time", time.CLOCK_PROCESS_CPUTIME_ID), ("thread_time", time.CLOCK_THREAD_CPUTIME_ID)):
+        wrap_function(time, name, lambda plain, clock=clock: plain() + _used_before(clock) / 1e9)
+        wrap_function(time, f"{name}_ns", lambda plain, clock=clock: plain() + _used_before(clock))
+    wrap_function(time, "clock_gettime", lambda plain, clock: plain(clock) + _used_before(clock) / 1e9)
+    wrap_function(time, "clock_gettime_ns", lambda plain, clock: plain(clock) + _used_before(clock))
+    wrap_function(resource, "getrusage", lambda plain, who: _add_usage(plain(who), who))
+    wrap_function(os, "times", lambda plain: _add_usage(plain(), resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+
+    wrap_function(faulthandler, "dump_traceback_later", _start_watchdog)
+    wrap_function(faulthandler, "cancel_dump_traceback_later", _cancel_watchdog)
+
+    os.register_at_fork(after_in_child=_reset)
+
+    @functools.wraps(threading.Timer.start)
+    def start(timer: threading.Timer) -> None:
+        vars(timer)[TIMER_START] = time.monotonic()
+        super(threading.Timer, timer).start()
+
+    timer_class: Any = threading.Timer
+    timer_class.start = start
+
+
+def save() -> Callable[[], None]:
+    """Is called before a fork. Returns the function that restores the clocks and timers in the spare."""
+    with contextlib.suppress(FileNotFoundError), open("/proc/self/timers", "rb") as listing:  # not every kernel has it
+        if listing.read():
+            raise Obstacle("it has a timer from timer_create, which a fork does not copy: use signal.setitimer")
+    if time.monotonic() < _watchdog_until:
+        raise Obstacle("faulthandler.dump_traceback_later has a thread, which a fork does not copy: use signal.alarm")
+
+    timers = {timer: signal.getitimer(timer) for timer in TIMERS}
+    clocks = {clock: time.clock_gettime_ns(clock) for clock in (time.CLOCK_PROCESS_CPUTIME_ID, time.CLOCK_THREAD_CPUTIME_ID)}
+    usage = {who: resource.getrusage(who)[:2] for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)}
+
+    def restore() -> None:
+        _nanoseconds.update(clocks)
+        _usage.update(usage)
+        for timer, (remaining, interval) in timers.items():
+            signal.setitimer(timer, remaining or interval, interval)  # a periodic timer shows 0 while its signal is pending
+
+    return restore
+
+
+def _reset() -> None:
+    global _watchdog_until
+    _watchdog_until = 0.0
+    _nanoseconds.clear()
+    _usage.clear()
+
+
+def _start_watchdog(plain: Callable[..., None], timeout: float, repeat: bool = False, *args: Any, **kwargs: Any) -> None:
+    global _watchdog_until
+    plain(timeout, repeat, *args, **kwargs)
+    _watchdog_until = math.inf if repeat else time.monotonic() + timeout + 1
+
+
+def _cancel_watchdog(plain: Callable[[], None]) -> None:
+    global _watchdog_until
+    plain()
+    _watchdog_until = 0.0
+
+
+def _used_before(clock: int) -> int:
+    if clock == time.CLOCK_THREAD_CPUTIME_ID and threading.current_thread() is not threading.main_thread():
+        return 0
+    return _nanoseconds.get(clock, 0)
+
+
+def _add_usage(result: Any, *owners: int) -> Any:
+    """Corrects a result that begins with the user time and the system time of each owner."""
+    fields = list(result)
+    for index, who in enumerate(owners):
+        user, system = _usage.get(who, (0.0, 0.0))
+        fields[2 * index] += user
+        fields[2 * index + 1] += system
+    return type(result)(fields)

@@ -1,0 +1,155 @@
+"""Lists the threads that a spare can start again or do without. A fork has none, so every other thread is an obstacle."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import linecache
+import os
+import sys
+import threading
+import time
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+
+from . import pools
+from .clocks import TIMER_START
+from .notes import Obstacle, note_aside, warn
+
+OUR_THREAD = "ringrun"
+ARROW_TIME = 10.0  # seconds for which a fork waits for native threads
+
+_waits_for_arrow = True
+
+
+@dataclasses.dataclass
+class Threads:
+    """The threads at the time of a fork.
+
+    Attributes:
+        count: Torch's number of threads.
+        idle_pools: Each ThreadPoolExecutor that has no task.
+        writers: Those of TensorBoard. They keep nothing between two events.
+        timers: The remaining seconds of each threading.Timer.
+        sleepers: The names of the daemons that sleep between two looks at something.
+    """
+
+    count: int
+    idle_pools: list[Any]
+    writers: list[Any] = dataclasses.field(default_factory=list)
+    timers: dict[threading.Timer, float] = dataclasses.field(default_factory=dict)
+    sleepers: list[str] = dataclasses.field(default_factory=list)
+
+    def restart(self) -> None:
+        """Is called in a spare that takes over."""
+        if torch.get_num_threads() != self.count:
+            torch.set_num_threads(self.count)
+
+        for pool in self.idle_pools:
+            pools.reset(pool)
+
+        for writer in self.writers:  # tried with TensorBoard 2.20
+            writer._queue.__init__(writer._queue.maxsize)
+            _start_again(writer)
+
+        for timer, remaining in self.timers.items():
+            if not timer.finished.is_set():
+                threading.Event.__init__(timer.finished)  # the thread may have held its lock
+                timer.interval = remaining
+                _start_again(timer)
+
+        for name in self.sleepers:
+            note_aside(f"the thread {name!r} was asleep, and does not continue in the spare process that replaces this rank")
+
+
+def _start_again(thread: threading.Thread) -> None:
+    threading.Thread.__init__(thread, name=thread.name, daemon=thread.daemon)
+    thread.start()
+
+
+def check_threads() -> Threads:
+    """Returns the threads that a spare starts again or does without, and raises an Obstacle if there are others."""
+    found = Threads(torch.get_num_threads(), pools.await_idle())
+    _check_native_threads()
+
+    idle: set[threading.Thread] = set().union(*(pool._threads for pool in found.idle_pools))
+    known = {thread.ident: thread for thread in threading.enumerate()}
+    frames = sys._current_frames()
+    del frames[threading.get_ident()]  # that would be a cycle, which keeps the variables of all callers alive
+
+    for ident, frame in frames.items():
+        thread = known.get(ident)
+        kind = type(thread).__name__
+        if thread is None:
+            raise Obstacle(f"it has a thread in the function {frame.f_code.co_name}, and a fork does not copy threads")
+        if thread in idle or thread.name == OUR_THREAD or kind == "TMonitor":  # that is tqdm's
+            continue
+
+        is_asleep = "sleep(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
+        if kind == "_AsyncWriterThread":
+            found.writers.append(thread)
+        elif isinstance(thread, threading.Timer) and type(thread).run is threading.Timer.run:
+            found.timers[thread] = _remaining_time(thread)
+        elif isinstance(thread, threading.Timer) or (thread.daemon and is_asleep):
+            found.sleepers.append(thread.name)
+            warn(f"-recover cannot restore the sleeping thread {thread.name!r}: a spare would continue without it")
+        else:
+            raise Obstacle(f"it has the thread {thread.name!r}, and a fork does not copy threads")
+
+    return found
+
+
+def _remaining_time(timer: threading.Timer) -> float:
+    remaining = vars(timer)[TIMER_START] + timer.interval - time.monotonic()
+    if remaining <= 0:
+        timer.join(0.1)  # most functions of timers are short
+        if not timer.finished.is_set():
+            raise Obstacle(f"its timer {timer.name!r} is running, and a fork does not copy threads")
+    return remaining
+
+
+class _NativeThread(NamedTuple):
+    name: str
+    is_asleep: bool
+    waits_in: str  # a function of the kernel, or "0"
+
+
+def _check_native_threads() -> None:
+    """Accepts the pools of OpenMP, BLAS and Arrow, which start again after a fork. They spin, or wait for a futex."""
+    if _waits_for_arrow and "pyarrow._dataset" in sys.modules:
+        _await_arrow()
+
+    for thread in _native_threads():
+        if thread.name.startswith("pt_autograd"):
+            raise Obstacle("autograd has a thread for an accelerator, and fails in a fork: hide the device from torch")
+        if thread.is_asleep and thread.waits_in != "0" and "futex" not in thread.waits_in:
+            warn(f"-recover cannot restore the native thread {thread.name!r}: a spare would continue without it")
+
+
+def _await_arrow() -> None:
+    """Lets Arrow finish reading ahead. A spare would wait forever for a task that was running at its fork."""
+    global _waits_for_arrow
+    deadline = time.monotonic() + ARROW_TIME
+    quiet_looks = 0
+    while quiet_looks < 2:  # during one look, a thread may pass its work to another
+        quiet_looks = quiet_looks + 1 if all(thread.is_asleep for thread in _native_threads()) else 0
+        if time.monotonic() > deadline:
+            _waits_for_arrow = False
+            warn("-recover cannot restore a native thread that is always busy: a spare would continue without it")
+            return
+        time.sleep(0.0002)
+
+
+def _native_threads() -> list[_NativeThread]:
+    tasks = set(os.listdir("/proc/self/task")) - {str(os.getpid())}
+    tasks -= {str(thread.native_id) for thread in threading.enumerate() if type(thread).__name__ != "_DummyThread"}
+
+    threads = []
+    for task in tasks:
+        with contextlib.suppress(OSError):  # it has just ended
+            folder = Path("/proc/self/task", task)
+            name, _, status = os.fsdecode((folder / "stat").read_bytes()).partition("(")[2].rpartition(") ")
+            threads.append(_NativeThread(name, status.startswith("S"), (folder / "wchan").read_text()))
+    return threads
