@@ -86,6 +86,8 @@ def check_threads() -> Threads:
             raise Obstacle(f"it has a thread in the function {frame.f_code.co_name}, and a fork does not copy threads")
         if thread in idle or thread.name == OUR_THREAD or kind == "TMonitor":  # that is tqdm's
             continue
+        if kind == "_ChildProcessObserver":  # Lightning's; it has nothing to observe, since a child would be an obstacle
+            continue
 
         is_asleep = "sleep(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
         if kind == "_AsyncWriterThread":
