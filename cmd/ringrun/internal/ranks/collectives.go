@@ -104,7 +104,7 @@ func (p *peer) collective(ctx context.Context, w *world, r *request, memory []by
 	if _, err := g.agree(ctx, call{text: r.text}); err != nil {
 		return 0, err
 	}
-	return 0, p.pinWorld().openGroup(ctx, int(r.tag), memory[:r.input])
+	return 0, p.pinWorld().openGroup(ctx, r.group, int(r.tag), memory[:r.input])
 }
 
 var errNoGroup = errors.New("the ranks have changed since this process group was created: create it again")

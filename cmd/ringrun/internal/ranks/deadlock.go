@@ -2,9 +2,7 @@ package ranks
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -86,7 +84,7 @@ func (w *world) activity() activity {
 
 	blocked := w.progress.blocked.Load()
 	if blocked == nil || blocked.over.Load() || (blocked.For == forMessage && !slices.Contains(w.mail.wanted, blocked.receipt)) {
-		return activity{}
+		return activity{Started: maps.Clone(w.progress.started)}
 	}
 	return activity{
 		Blocked: blocked, Started: maps.Clone(w.progress.started),
@@ -161,15 +159,40 @@ func (p *peer) watchDeadlock(ctx context.Context, w *world, waiting *wait) {
 
 // askActivities returns the activity of each rank, up to the first that is not blocked.
 func (p *peer) askActivities(ctx context.Context, w *world) []activity {
-	const mostBytes = 1 << 20
-
 	all := make([]activity, len(w.members))
 	all[0] = w.activity()
 	for rank := 1; rank < len(all) && all[rank-1].Blocked != nil; rank++ {
-		read := func(r io.Reader) error { return json.NewDecoder(io.LimitReader(r, mostBytes)).Decode(&all[rank]) }
-		if p.ring.Ask(ctx, w.peerOf(rank).Addr, activityQuery, read) != nil {
+		if p.ask(ctx, w, rank, activityQuery, &all[rank]) != nil {
 			all[rank] = activity{}
 		}
 	}
 	return all
+}
+
+// lateRanks returns the first ranks that have not made their part of a call, or that do not answer.
+func (p *peer) lateRanks(ctx context.Context, overdue *wait) []int {
+	const mostNamed = 100
+	if overdue == nil {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, 5*namingTime)
+	defer cancel()
+
+	w := p.world.Load()
+	arrived := make([]bool, len(w.members))
+	arrived[w.rank] = true
+	var asking sync.WaitGroup
+	for _, rank := range overdue.Ranks {
+		if overdue.For == forCollective && rank != w.rank {
+			asking.Go(func() {
+				var a activity
+				arrived[rank] = p.ask(ctx, w, rank, activityQuery, &a) == nil && a.Started[overdue.Group] >= overdue.Number
+			})
+		}
+	}
+	asking.Wait()
+
+	late := slices.DeleteFunc(slices.Clone(overdue.Ranks), func(rank int) bool { return arrived[rank] })
+	return late[:min(len(late), mostNamed)]
 }

@@ -27,7 +27,7 @@ const (
 	kindBroadcast             // the region receives the input of the rank other
 	kindGather                // the output is the length of each rank's input, in 8 bytes, and then the inputs
 	kindExchange              // see exchange
-	kindGroup                 // the input lists the ranks of a new group, in JSON; tag is its number
+	kindGroup                 // the input lists the ranks of a new group within group, in JSON; tag is its number
 	kindEnd                   // the script has ended
 
 	kindSend
@@ -38,6 +38,8 @@ const (
 	kindNewcomers // the output tells, in JSON, whether kindRegroup would bring other peers
 	kindRegroup   // the output is a place
 	kindFail      // the text is the script's error
+	kindStore     // the input is a storeCall, and the output a storeReply
+	kindLate      // the output lists, in JSON, the ranks for which the request with the number tag waits
 
 	// These have no number of their own, and no region.
 	kindBlocked // the script does nothing until the request with this number is answered

@@ -8,6 +8,7 @@
 //	collectives.go  the collectives, and the check that all ranks call the same one
 //	gradients.go    codecs
 //	mail.go         send and receive
+//	store.go        the key-value store
 //	deadlock.go     ranks that wait for each other
 //	seats.go        ranks for the workers of other launchers
 //	journal.go      for -recover: the results that a spare needs to catch up
@@ -17,11 +18,14 @@ package ranks
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"os"
 	"os/signal"
 	"sync"
 	"sync/atomic"
@@ -55,6 +59,10 @@ type peer struct {
 	world  atomic.Pointer[world] // nil until all ranks have met
 	seats  seats
 
+	store      store      // in use on rank 0
+	storeTurn  sync.Mutex // held during a call of the store, so that the calls arrive in order
+	storeCalls uint64     // guarded by storeTurn
+
 	// These are set by join, before world.
 	cfg  elastic.Config
 	ring elastic.Bare
@@ -79,6 +87,9 @@ type hello struct {
 // leastSilence replaces the default of -silence. The loss of a fixed rank ends the run, so it is worth waiting.
 const leastSilence = time.Minute
 
+// GraceEnv names the variable that replaces -grace for such a script, which saves its state itself.
+const GraceEnv = "RINGRUN_RANK_GRACE"
+
 // join starts elastic.Run, and returns the script's place when all ranks have met.
 func (p *peer) join(ctx context.Context, input []byte) ([]byte, error) {
 	var h hello
@@ -86,6 +97,7 @@ func (p *peer) join(ctx context.Context, input []byte) ([]byte, error) {
 		return nil, err
 	}
 	p.script.Store(int64(h.Process))
+	h.StoreToken = rand.Text()
 
 	listens := make(chan struct{})
 	go func() {
@@ -128,6 +140,9 @@ func (p *peer) run(ctx context.Context, h *hello, listens chan<- struct{}) error
 
 	if silence := cfg.Settings().Only("silence")[0]; cfg.Silence == 0 || silence.String() == silence.Default {
 		cfg.Silence = leastSilence
+	}
+	if grace, err := time.ParseDuration(os.Getenv(GraceEnv)); err == nil {
+		cfg.Grace = grace
 	}
 	cfg.Membership.Least = cfg.Membership.Expect
 	p.cfg = cfg
@@ -180,11 +195,20 @@ func (p *peer) serveQuery(w http.ResponseWriter, r *http.Request) {
 		answer = p.seats.answer(query)
 	case query.Has(activityQuery) && world != nil:
 		answer = world.activity()
+	case query.Has(storeQuery) && world != nil:
+		answer = p.serveStore(world, query.Get(storeQuery))
 	default:
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
 	_ = json.NewEncoder(w).Encode(answer) // fails only if the client has gone
+}
+
+// ask sends a query to serveQuery of another rank, and decodes its answer.
+func (p *peer) ask(ctx context.Context, w *world, rank int, query string, answer any) error {
+	const mostBytes = 1 << 20
+	read := func(r io.Reader) error { return json.NewDecoder(io.LimitReader(r, mostBytes)).Decode(answer) }
+	return p.ring.Ask(ctx, w.peerOf(rank).Addr, query, read)
 }
 
 // resize lets the run go on with other numbers of ranks from now on, as hvd.elastic does.
@@ -249,6 +273,8 @@ func (p *peer) execute(ctx context.Context, r *request, memory []byte) result {
 	case kindNewcomers:
 		ready, same := p.ring.Next()
 		output, err = json.Marshal(ready && !same)
+	case kindStore:
+		output, err = p.useStore(ctx, memory[:r.input])
 	case kindEnd:
 		err = p.end(ctx, p.world.Load(), r)
 	case kindFail:

@@ -3,6 +3,7 @@ package ranks
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"io"
 	"sync"
 
@@ -97,6 +98,16 @@ func (s *server) schedule(ctx context.Context, e *entry, waiting *wait) func() r
 			res := await()
 			res.err = p.explain(ctx, w, res.err)
 			return res
+		}
+	}
+
+	if r.kind == kindLate {
+		s.mu.Lock()
+		overdue := s.running[uint64(r.tag)]
+		s.mu.Unlock()
+		return func() result {
+			output, err := json.Marshal(p.lateRanks(ctx, overdue))
+			return result{length: copy(e.memory, output), err: err}
 		}
 	}
 

@@ -28,6 +28,9 @@ type member struct {
 	Host       string // for the local ranks of Horovod
 	Newcomer   bool   // it was started for a run that goes on, so Rank and Size mean nothing
 	Resizes    bool   // it takes any rank, among any number
+
+	// StoreToken is random. Each query of the store has that of rank 0, since others than the ranks may query a peer.
+	StoreToken string
 }
 
 // A place is what the script learns when the ranks have met.
@@ -160,7 +163,7 @@ func assignRanks(blobs [][]byte) (members []member, positions []int, err error) 
 			return nil, nil, fmt.Errorf("no worker has rank %d, or two have rank %d: give each launcher its own -node-rank, and let "+
 				"the script take its rank from RANK", rank, m.Rank)
 		}
-		members = append(members, member{Rank: rank, Size: len(said), Host: m.Host})
+		members = append(members, member{Rank: rank, Size: len(said), Host: m.Host, StoreToken: m.StoreToken})
 	}
 	return members, positions, nil
 }
@@ -203,23 +206,26 @@ func (w *world) group(number int) *group {
 	return w.groups[number]
 }
 
-// openGroup makes a group of some ranks. All ranks of the world call it.
-func (w *world) openGroup(ctx context.Context, number int, input []byte) error {
-	g := &group{buckets: map[int64]*bucket{}}
-	if err := json.Unmarshal(input, &g.ranks); err != nil {
+// openGroup makes a group of some ranks of another group, all of whose ranks call it.
+func (w *world) openGroup(ctx context.Context, parentNumber, number int, input []byte) error {
+	var inParent []int
+	if err := json.Unmarshal(input, &inParent); err != nil {
 		return err
 	}
 
+	parent := w.group(parentNumber)
+	g := &group{buckets: map[int64]*bucket{}}
 	var chosen []int
-	for _, rank := range g.ranks {
-		chosen = append(chosen, w.all.positions[rank])
+	for _, rank := range inParent {
+		g.ranks = append(g.ranks, parent.ranks[rank])
+		chosen = append(chosen, parent.positions[rank])
 	}
 	inRingOrder := slices.Sorted(slices.Values(chosen))
 	for _, position := range chosen {
 		g.positions = append(g.positions, slices.Index(inRingOrder, position))
 	}
 
-	comm, err := w.all.comm.Group(ctx, inRingOrder)
+	comm, err := parent.comm.Group(ctx, inRingOrder)
 	if errors.Is(err, allreduce.ErrNotMember) {
 		return nil
 	}

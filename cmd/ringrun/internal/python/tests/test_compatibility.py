@@ -54,6 +54,11 @@ def test_every_private_attribute_is_checked():
     optional = {"_LRScheduler", "_storage_Use_Count", "_swap_data_ptr_"}
     checked = set(re.findall(r"\w+", (TESTS.parent / "ringrun" / "compatibility.py").read_text()))
 
+    # A process group can do without these.
+    optional |= {"_Options", "_len_torch_dispatch_stack", "_pg_backend_config", "_profiler_enabled", "_register_backend"}
+    optional |= {"_register_builtin_comm_hook", "_set_default_backend", "_set_forward_pass_work_handle"}
+    optional |= {"_set_group_desc", "_set_group_name"}
+
     used = set()
     own = set()
     for file in (TESTS.parent / "ringrun").rglob("*.py"):

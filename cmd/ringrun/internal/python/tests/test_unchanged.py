@@ -100,7 +100,9 @@ def test_codecs_apply_to_gradients_alone(tmp_path, codec):
         pytest.param("dist.barrier(group)", "dist.barrier()", "wait for each other.*:5.*:6", marks=long),
         pytest.param("dist.send(x, 1)", "dist.send(x, 0)", "send to rank 1.*:5.*send to rank 0.*:6", marks=long),
         pytest.param("dist.send(x, 1)", "dist.recv(x[1:], 0)", "train.py:6 has room for 8 bytes", marks=long),
-        pytest.param("dist.monitored_barrier(timeout=0.1)", "time.sleep(999)", "train.py:5 has timed out", marks=long),
+        pytest.param(
+            "dist.monitored_barrier(timeout=0.1)", "time.sleep(999)", "train.py:5 has timed out.*rank 1", marks=long
+        ),
         pytest.param(
             "import datetime; group.set_timeout(datetime.timedelta(seconds=0.1)); dist.barrier(group)",
             "time.sleep(999)",
@@ -108,7 +110,9 @@ def test_codecs_apply_to_gradients_alone(tmp_path, codec):
             marks=long,
         ),
         pytest.param("sys.exit(3)", "time.sleep(999)", "status 3: sys.exit.3. at train.py:5", marks=long),
-        pytest.param("dist.distributed_c10d._get_default_store().add('n', 1)", "pass", "train.py:5: .*TCPStore", marks=long),
+        pytest.param(
+            "dist.distributed_c10d._get_default_store().set('n', 'x' * 300_000)", "pass", "train.py:5: .*256 KiB", marks=long
+        ),
     ],
 )
 def test_ranks_that_disagree(tmp_path, first, second, error):

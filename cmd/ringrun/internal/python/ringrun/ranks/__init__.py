@@ -6,7 +6,12 @@ applies to such a script.
     hooks         what is patched when Python starts
     distributed   init_process_group and new_group
     backend       the ProcessGroup of torch.distributed
-    collectives   the collectives on tensors, for it and for the folder horovod
+    arguments     the forms in which its collectives can be called
+    methods       these collectives
+    work          the Work that they return
+    background    results for which the script does not wait
+    store         the key-value store
+    collectives   the collectives on tensors, for methods and for the folder horovod
     pickles       objects from a guest
     run           this process as a rank
     channel       requests to the peer

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import ctypes
 import enum
+import json
 import math
 import mmap
 import os
 import resource
+import select
 import socket
 import struct
+import sys
 import threading
 import time
+import traceback
 import weakref
 from typing import Any, Callable, NamedTuple, Sequence, Tuple
 
-from ..errors import Error
+from ..errors import Error, is_ours, is_script_file
 from ..peer import map_new_file, start_peer
+from ..recovery import keeper
 
 REQUEST = struct.Struct("=5QqiiH3B")
 ANSWER = struct.Struct("=QQIi")
@@ -45,6 +51,8 @@ class Kind(enum.IntEnum):
     NEWCOMERS = enum.auto()
     REGROUP = enum.auto()
     FAIL = enum.auto()
+    STORE = enum.auto()
+    LATE = enum.auto()
     BLOCKED = enum.auto()
     FORGET = enum.auto()
     RESUME = enum.auto()
@@ -85,6 +93,7 @@ class Request:
     Attributes:
         take: Gets the address and the length of the output, which is valid only during that call.
         source: The rank from which a message has come.
+        timed_out: The error of a wait for it that was given up.
     """
 
     def __init__(self, call: Call, number: int, at: int, size: int, take: Callable[[int, int], object] | None) -> None:
@@ -97,6 +106,7 @@ class Request:
         self.is_done = False
         self.error: Exception | None = None
         self.source = -1
+        self.timed_out = ""
 
 
 class Regions:
@@ -150,7 +160,7 @@ class Channel:
         traffic: The bytes of all regions so far.
         steps: The updates that the script has made.
         owner: The process that is the rank. Its children are not.
-        timed_out: The error of a wait that was given up.
+        subgroups: How many groups were made of the ranks of each group, by its number.
         is_lost: Whether a ring has broken.
         lends_memory: Whether the script may keep tensors in the shared memory.
         before_request: Is called before each request.
@@ -169,7 +179,7 @@ class Channel:
         self.traffic = 0
         self.steps = 0
         self.owner = os.getpid()
-        self.timed_out = ""
+        self.subgroups: collections.Counter[int] = collections.Counter()
         self.is_lost = False
         self.lends_memory = True
         self.before_request: Callable[[], None] = lambda: None
@@ -180,6 +190,11 @@ class Channel:
         self._threads: set[int] = set()
         self._writing = threading.RLock()  # a handler of a signal may call collectives too
         self._reading = threading.RLock()
+
+    @property
+    def timed_out(self) -> str:
+        """The error of a wait that was given up, unless the request has been answered since."""
+        return next((request.timed_out for request in list(self.open.values()) if request.timed_out), "")
 
     def post(
         self, call: Call, inputs: Sequence[Span] = (), size: int = 0, take: Callable[[int, int], object] | None = None
@@ -237,10 +252,10 @@ class Channel:
         """Returns whether a span is a whole buffer of allocate."""
         return self._lent.get(span[0]) == span[1]
 
-    def ask(self, call: Call, data: bytes = b"", timeout: float = math.inf) -> bytes:
-        """Sends a request with a short output, and returns that."""
+    def ask(self, call: Call, data: bytes = b"", timeout: float = math.inf, room: int = LEAST_REGION) -> bytes:
+        """Sends a request whose output has at most room bytes, and returns that."""
         outputs = []
-        size = max(len(data), LEAST_REGION)
+        size = max(len(data), room)
         self.wait(self.post(call, [span_of(data)], size, lambda *span: outputs.append(ctypes.string_at(*span))), timeout)
         return outputs[0]
 
@@ -263,28 +278,59 @@ class Channel:
 
     def wait_any(self, requests: list[Request], timeout: float = math.inf) -> None:
         """Returns when one of some requests is answered."""
+        self._threads.add(threading.get_ident())
         began = time.monotonic()
+        waited = 0.0
         may_tell = len(requests) == 1 and timeout > 10 * LOOK_EVERY  # a script may count on a short timeout
-        while not self._read_unless_done(requests):
+        while not self._read_unless_done(requests, timeout - waited):
             waited = time.monotonic() - began
             if waited > timeout:
-                call = requests[0].call.text.replace("\n", " at ")
-                self.timed_out = f"{call} has timed out after {timeout:g} s: another rank has not reached this call"
-                raise Error(self.timed_out)
+                raise self._time_out(requests[0], timeout)
 
-            if may_tell and waited > LOOK_EVERY / 2 and len(self._threads) == 1:
+            if may_tell and waited > LOOK_EVERY / 2 and not self._may_another_thread_call():
                 may_tell = False
                 self.write(Call(Kind.BLOCKED), requests[0].number)
 
-    def _read_unless_done(self, requests: list[Request]) -> bool:
+    def _time_out(self, request: Request, timeout: float) -> Error:
+        call = request.call.text.replace("\n", " at ")
+        late = []
+        if keeper.VARIABLE not in os.environ:  # a spare would not repeat this request, since it need not wait
+            late = json.loads(self.ask(Call(Kind.LATE, f"the timeout of {call}", tag=request.number)))
+
+        culprits = ", ".join(f"rank {rank}" for rank in late) or "another rank"
+        request.timed_out = f"{call} has timed out after {timeout:g} s: it waits for {culprits}"
+        return Error(request.timed_out)
+
+    def _may_another_thread_call(self) -> bool:
+        """Returns whether another thread may yet make a request. Those of progress bars and idle pools do not."""
+        threads = {thread.ident: thread for thread in threading.enumerate()}
+        for ident, top in sys._current_frames().items():
+            is_idle = top.f_globals.get("__name__") == "concurrent.futures.thread"
+            if ident == threading.get_ident() or is_idle:
+                continue
+
+            thread = threads.get(ident)
+            if ident in self._threads or thread is None or not thread.daemon or isinstance(thread, threading.Timer):
+                return True
+            for frame, _ in traceback.walk_stack(top):
+                if is_script_file(frame.f_code.co_filename) and not is_ours(frame):
+                    return True
+        return False
+
+    def _read_unless_done(self, requests: list[Request], patience: float) -> bool:
         # If another thread reads, it takes this thread's answers too.
         if self._reading.acquire(timeout=0.001):
             try:
-                if not _any_done(requests):
+                if not _any_done(requests) and (patience >= LOOK_EVERY or self._is_readable(patience)):
                     self._read(0)
             finally:
                 self._reading.release()
         return _any_done(requests)
+
+    def _is_readable(self, patience: float) -> bool:
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        return bool(poller.poll(max(patience, 0) * 1000))
 
     def poll(self) -> None:
         """Takes the answers that have come."""

@@ -5,8 +5,11 @@ from __future__ import annotations
 import ctypes
 import functools
 import itertools
+import json
 import struct
+import threading
 import warnings
+import zlib
 from typing import TYPE_CHECKING, Callable, Optional, Sequence
 
 import torch
@@ -44,13 +47,16 @@ Blocks = Sequence[Optional[torch.Tensor]]  # one for each rank
 bucket_numbers = itertools.count(1)
 NEW_BUCKET = -1  # stands for gradients that may not come again, so that no residuals are kept for them
 
+_finishing = threading.RLock()
+
 
 class Operation:
     """A collective in progress."""
 
     def __init__(self, group: Group, requests: list[Request]) -> None:
         self.requests = requests
-        self._group = group
+        self.group = group
+        self._error: Exception | None = None
         self._afterwards: list[Callable[[], object]] = []
 
     def then(self, function: Callable[[], object]) -> Operation:
@@ -64,17 +70,39 @@ class Operation:
         self._afterwards += other._afterwards
         return self
 
+    def is_message(self) -> bool:
+        """Returns whether this is a send or a receive, which has no place in the order of its group's collectives."""
+        return bool(self.requests) and self.requests[0].call.kind in (Kind.SEND, Kind.RECEIVE)
+
+    def is_answered(self) -> bool:
+        """Returns whether all answers of the peer have been read."""
+        return all(request.is_done for request in self.requests)
+
     def is_done(self) -> bool:
         """Returns whether wait would return at once."""
-        self._group.channel.poll()
-        return all(request.is_done for request in self.requests)
+        self.group.channel.poll()
+        return self.is_answered()
+
+    def error(self) -> Exception | None:
+        """Returns the first error so far."""
+        return next((request.error for request in self.requests if request.error), self._error)
 
     def wait(self, timeout: float = 0) -> None:
         """Returns when the results are in their tensors."""
         for request in self.requests:
-            self._group.channel.wait(request, timeout or self._group.timeout)
-        while self._afterwards:
-            self._afterwards.pop(0)()
+            self.group.channel.wait(request, timeout or self.group.timeout)
+        self.finish()
+        if self._error is not None:
+            raise self._error
+
+    def finish(self) -> None:
+        """Completes the result of an answered Operation. Any thread may call it, so an error is kept for wait."""
+        with _finishing:
+            try:
+                while self._afterwards and self.error() is None:
+                    self._afterwards.pop(0)()
+            except Exception as error:
+                self._error = error
 
 
 class Memory:
@@ -93,6 +121,8 @@ class Memory:
             self.size += span[1]
 
     def _span_of(self, tensor: torch.Tensor) -> Span:
+        if type(tensor).__name__ == "AsyncCollectiveTensor":  # the result of a functional collective wraps its tensor
+            tensor = tensor.wait()
         if tensor.layout != torch.strided:
             raise Error(f"{script_line()}: this collective does not support sparse tensors: call to_dense() first")
         if not (tensor.is_cpu and tensor.is_contiguous()) or tensor.is_conj() or tensor.is_neg():
@@ -172,6 +202,22 @@ class Group:
         self.place = place
         self._number = number
         self._piece = SHARED_PIECE if place.shares_memory else NETWORK_PIECE
+
+    def subgroup(self, ranks: list[int], timeout: float) -> Group | None:
+        """Returns a new Group of some ranks of this one, all of whose ranks must call this. Those outside get None."""
+        for rank in ranks:
+            self.check_rank(rank)
+
+        # The members must arrive at the same number, although each is in other groups. 0 is that of all ranks.
+        self.channel.subgroups[self._number] += 1
+        count = self.channel.subgroups[self._number]
+        number = count if self._number == 0 else 1 << 30 | zlib.crc32(f"{self._number}/{count}".encode()) >> 2
+
+        call = Call(Kind.GROUP, f"a new group\n{script_line()}", self._number, tag=number)
+        self.channel.ask(call, json.dumps(ranks).encode(), timeout)
+        if self.rank not in ranks:
+            return None
+        return Group(self.channel, number, ranks.index(self.rank), len(ranks), self.place, timeout)
 
     def new_vector(self, count: int, dtype: torch.dtype) -> torch.Tensor | None:
         """Returns a tensor that reduce need not copy, if there can be one."""

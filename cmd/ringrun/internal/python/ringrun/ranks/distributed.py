@@ -1,7 +1,7 @@
 """Gives init_process_group and new_group the backend of ringrun, unless the script gets one for its GPUs.
 
 Torch picks backends by name, and scripts test for the name "gloo". So the private function that makes all groups is
-wrapped, and the group is filed under that name. Tried with torch 1.13, 2.1 and 2.13.
+wrapped, and the group is filed under that name. Tried with torch 1.13, 2.1 and 2.16.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import multiprocessing
 import os
 import pickle
 import sys
-from typing import Any, Callable, NoReturn
+from typing import Any, Callable
 
 import torch
 import torch.distributed as dist
@@ -21,29 +21,20 @@ from torch.distributed import distributed_c10d as c10d
 from .. import compatibility, frozen
 from ..errors import note_once, refusal
 from ..imports import when_imported
-from . import pickles, run
+from . import pickles, run, work
 from .backend import ProcessGroup
+from .store import Store
 
 NAME = "ringrun"
 
 _is_active = False  # whether the default group is that of the run
-
-
-class NoStore(dist.Store):
-    """Stands for the store of rank 0. One that each rank had for itself would give wrong answers."""
-
-    def _refuse(self, *_: Any) -> NoReturn:
-        raise refusal("the ranks share no store under ringrun: pass one to init_process_group, as store=dist.TCPStore(…)")
-
-    add = check = compare_set = delete_key = get = num_keys = set = wait = _refuse
-
-
-_no_store = NoStore()  # torch does not keep the Python object alive
+_wants_nccl = False  # whether the script has asked for nccl as its backend
+_store = Store()  # torch does not keep the Python object alive
 
 
 def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Is init_process_group."""
-    global _is_active
+    global _is_active, _wants_nccl
     asked = inspect.signature(plain).bind(*args, **kwargs).arguments
     if dist.is_initialized():
         plain(**asked)  # raises torch's error
@@ -56,12 +47,15 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
     rank = asked.get("rank", -1)
     place = run.join(None if rank == -1 else rank).place
     _patch_torch()
+    _wants_nccl = str(asked.get("backend")).lower() == "nccl"
     if _is_replaced(asked.get("backend")):
         asked.update(backend="gloo", pg_options=None)
 
-    # Only nccl reads the store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
+    # Only nccl needs torch's own store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
     if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
-        asked.update(init_method=None, store=_no_store, rank=place.rank, world_size=place.size)
+        _store.set_timeout(asked.get("timeout") or c10d.default_pg_timeout)
+        store = dist.PrefixStore("default_pg", _store)
+        asked.update(init_method=None, store=store, rank=place.rank, world_size=place.size)
     plain(**asked)
 
 
@@ -129,20 +123,25 @@ def _patch_torch() -> None:
 
         is_default = not dist.is_initialized()
         group = run.join().group(None if is_default else list(ranks), kwargs["timeout"].total_seconds())
-        ours = ProcessGroup(group) if group else None
+        ours = ProcessGroup(group, _wants_nccl or backend == "nccl") if group else None
         made[:] = [ours] if ours else []
         result = plain_helper(size, rank, ranks, dist.Backend(NAME), *args, **kwargs)
 
         if ours is not None and ours in c10d._pg_map:
-            ours.declare_devices()
-            c10d._pg_map[ours] = (dist.Backend.GLOO, c10d._pg_map[ours][1])
+            _, store = c10d._pg_map[ours]
+            ours.set_up(store)
+            c10d._pg_map[ours] = (dist.Backend.GLOO, store)
+            if hasattr(c10d, "_pg_backend_config"):
+                c10d._pg_backend_config[ours] = str(c10d.BackendConfig(dist.Backend.GLOO))
         return result
 
     def barrier(*args: Any, **kwargs: Any) -> None:
-        if not _is_active or _has_nccl():  # otherwise the ranks have met already, and share no store
+        if not _is_active or _has_nccl():  # otherwise the ranks have met already
             plain_barrier(*args, **kwargs)
 
     _share_frozen_parameters(torch.nn.parallel.DistributedDataParallel)
+    _replace_builtin_hook(torch.nn.parallel.DistributedDataParallel)
+    work.convert_for_reducer()
     c10d._new_process_group_helper = helper
     c10d._store_based_barrier = barrier
     c10d._pickler = pickles.repeatable(c10d._pickler)
@@ -161,6 +160,24 @@ def _share_frozen_parameters(ddp: Any) -> None:
         frozen.share_parameters(self.parameters())
 
     ddp.__init__ = init
+
+
+def _replace_builtin_hook(ddp: Any) -> None:
+    """Replaces the hook for float16 in C++, which cannot read a Future from Python, by torch's equivalent in Python."""
+    plain = getattr(ddp, "_register_builtin_comm_hook", None)
+    if plain is None:
+        return
+
+    @functools.wraps(plain)
+    def register(self: Any, kind: Any) -> None:
+        from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
+
+        if kind == dist.BuiltinCommHookType.FP16_COMPRESS and isinstance(self.process_group, ProcessGroup):
+            self.register_comm_hook(self.process_group, fp16_compress_hook)
+        else:
+            plain(self, kind)
+
+    ddp._register_builtin_comm_hook = register
 
 
 def _refuse_loading(zero: Any) -> None:

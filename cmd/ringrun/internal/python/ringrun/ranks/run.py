@@ -62,7 +62,6 @@ class Run:
 
     def __init__(self, rank: int) -> None:
         self.channel = Channel(os.environ["RINGRUN_EXE"])
-        self._groups = 0
         self._counted_at = 0  # Channel.sent at the last step
         self._exit = (0, "")  # Channel.sent at the last sys.exit, and that call if it was a failure
 
@@ -91,20 +90,12 @@ class Run:
         for request in list(self.channel.open.values()):
             request.take = None
         self.place = self._meet(Kind.REGROUP)
-        self._groups = 0
+        self.channel.subgroups.clear()
 
     def group(self, ranks: list[int] | None = None, timeout: float = float("inf")) -> Group | None:
         """Returns the Group of all ranks, or a new one, which all ranks must ask for. Those outside of it get None."""
-        place = self.place
-        if ranks is None:
-            return Group(self.channel, 0, place.rank, place.size, place, timeout)
-
-        self._groups += 1
-        call = Call(Kind.GROUP, f"a new group\n{script_line()}", tag=self._groups)
-        self.channel.ask(call, json.dumps(ranks).encode(), timeout)
-        if place.rank not in ranks:
-            return None
-        return Group(self.channel, self._groups, ranks.index(place.rank), len(ranks), place, timeout)
+        everybody = Group(self.channel, 0, self.place.rank, self.place.size, self.place, timeout)
+        return everybody if ranks is None else everybody.subgroup(ranks, timeout)
 
     def _count_steps(self) -> None:
         """Counts the first update of an optimizer after a collective as a step."""

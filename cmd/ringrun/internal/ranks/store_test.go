@@ -1,0 +1,46 @@
+package ranks
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"testing"
+)
+
+func TestStoreTakesEachCallOfARankOnce(t *testing.T) {
+	var p peer
+	w := &world{members: []member{{StoreToken: "right"}, {}}}
+
+	for _, tt := range []struct {
+		rank        int
+		number      uint64
+		token, want string
+	}{
+		{1, 1, "right", "1"},
+		{0, 1, "right", "2"},
+		{1, 1, "right", "1"},
+		{1, 2, "wrong", ""},
+		{2, 1, "right", ""},
+		{1, 2, "right", "3"},
+	} {
+		text, _ := json.Marshal(storeCall{Op: "add", Key: "count", Amount: 1, Rank: tt.rank, Number: tt.number, Token: tt.token})
+		got := p.serveStore(w, base64.RawURLEncoding.EncodeToString(text))
+		if string(got.Value) != tt.want || (got.Error != "") != (tt.want == "") {
+			t.Errorf("%+v: got %q and the error %q", tt, got.Value, got.Error)
+		}
+	}
+}
+
+func TestStoreIsBounded(t *testing.T) {
+	s := store{bytes: mostStoreBytes - 2*mostValueBytes}
+	largest := make([]byte, mostValueBytes)
+
+	for i, tt := range []struct {
+		op, key string
+		fits    bool
+	}{{"set", "a", true}, {"set", "a", true}, {"append", "a", false}, {"set", "b", false}, {"delete_key", "a", true}, {"set", "b", true}} {
+		got := s.answer(storeCall{Op: tt.op, Key: tt.key, Value: largest, Number: uint64(i + 1)})
+		if (got.Error == "") != tt.fits {
+			t.Errorf("call %d, %+v: the error is %q", i, tt, got.Error)
+		}
+	}
+}
