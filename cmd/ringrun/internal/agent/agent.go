@@ -4,6 +4,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,10 +32,9 @@ import (
 // An agent is the state of the hidden command "ringrun _agent", which Dial starts. Run is its event loop.
 type agent struct {
 	guard *proc.Guard
-	run   string        // name of the run, from the first Start
-	dir   string        // where workers start, once known
-	grace time.Duration // how long workers have to exit after SIGTERM
-	left  bool          // leave has already waited for the grace period
+	run   string // name of the run, from the first Start
+	dir   string // where workers start, once known
+	left  bool   // leave has already waited for the grace period
 
 	outMu sync.Mutex
 	out   *json.Encoder
@@ -217,7 +217,7 @@ func (a *agent) serve(r Request) {
 	if r.Start == nil {
 		return
 	}
-	a.grace, a.run = r.Start.Grace, r.Start.Run
+	a.run = r.Start.Run
 	a.batch.starts(*r.Start)
 	w, err := startWorker(a, *r.Start)
 	if err != nil {
@@ -378,7 +378,7 @@ func (a *agent) leave(requests <-chan Request) {
 	a.left = true
 	a.send(Event{Kind: EvLeaving})
 	a.signal(syscall.SIGTERM, nil, "because its host or its job was to end")
-	gone, late := a.idle(), time.After(a.grace)
+	gone, late := a.idle(), time.After(a.grace())
 	for {
 		select {
 		case <-gone:
@@ -396,6 +396,17 @@ func (a *agent) leave(requests <-chan Request) {
 			}
 		}
 	}
+}
+
+// grace returns how long the workers have to exit after SIGTERM. One that has just exited needs time to report that.
+func (a *agent) grace() (longest time.Duration) {
+	a.liveMu.Lock()
+	defer a.liveMu.Unlock()
+
+	for _, w := range a.live {
+		longest = max(longest, w.gracePeriod())
+	}
+	return cmp.Or(longest, proc.KillGrace)
 }
 
 // detach makes the agent independent of the launcher and of the terminal.

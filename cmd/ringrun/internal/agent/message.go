@@ -59,6 +59,9 @@ type Start struct {
 
 	Grace time.Duration `json:"grace"` // from SIGTERM to SIGKILL, if the agent itself receives SIGTERM
 
+	// RankGrace replaces Grace once a worker turns out to be a script for torchrun or Horovod.
+	RankGrace time.Duration `json:"rank_grace"`
+
 	// JoinAddrs are the addresses of peers that can admit it, if it joins a run.
 	JoinAddrs []string `json:"doors,omitempty"`
 
@@ -82,6 +85,7 @@ const (
 	EvRefused = "refused" // Worker, Text: it could not be started
 	EvOutput  = "output"  // Worker, Stderr, Line, Live
 	EvReport  = "report"  // Worker, Line: JSON from the worker's RINGRUN_REPORT
+	EvTorch   = "torch"   // Worker, Torch
 	EvExited  = "exited"  // Worker, Status or Signal
 	evAlive   = "alive"   // the reply to a heartbeat
 	EvNote    = "note"    // Text, for the user
@@ -111,6 +115,7 @@ type Event struct {
 	Env []string `json:"env,omitempty"` // names of the variables that workers inherit on that host
 
 	Files []Written `json:"files,omitempty"`
+	Torch Torch     `json:"torch,omitzero"`
 
 	Doctor *doctor.Reply `json:"doctor,omitempty"`
 	Paths  *paths.Reply  `json:"paths,omitempty"`

@@ -24,6 +24,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 )
@@ -39,6 +40,9 @@ type worker struct {
 	report         *os.File
 	log            *logWriter    // the log file; nil without -output
 	grace          time.Duration // how long it has to exit after SIGTERM
+	rankGrace      time.Duration // replaces grace once isRank is set
+	isRank         atomic.Bool   // it has reported that it is a script for torchrun or Horovod
+	isFirst        bool          // among the workers of this host
 	isScript       bool          // it is a Python script
 	exit           *exitRecorder
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
@@ -58,7 +62,10 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
-	w := &worker{index: s.Worker, grace: s.Grace, isScript: s.Script != nil, exit: newExitRecorder(&a.ooms, s.Worker, s.Env)}
+	w := &worker{
+		index: s.Worker, grace: s.Grace, rankGrace: s.RankGrace, isFirst: s.Place == 0, isScript: s.Script != nil,
+		exit: newExitRecorder(&a.ooms, s.Worker, s.Env),
+	}
 	w.cmd = exec.Command(s.Path, s.Args...)
 	w.cmd.Dir = a.startIn(s.Dir)
 	w.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "RINGRUN_") })
@@ -174,6 +181,10 @@ func (w *worker) run(a *agent) {
 	readers.Go(func() {
 		console.EachDrawn(w.stderr, func(line []byte) { w.write(a, line, true) }, func(line []byte) { w.draw(a, line, true) })
 	})
+	starting, stopWatching := context.WithCancel(context.Background())
+	if w.isFirst { // the others run the same program
+		readers.Go(func() { w.watchTorch(starting, a) })
+	}
 	silent := make(chan struct{})
 	readers.Go(func() {
 		defer close(silent)
@@ -183,7 +194,11 @@ func (w *worker) run(a *agent) {
 			}
 			e := Event{Kind: EvReport, Worker: w.index, Line: line}
 			report := parseReport(e)
+			stopWatching()
 			w.followDeferral(report)
+			if report.Kind == event.Fixed || report.Kind == event.Resizable {
+				w.isRank.Store(true)
+			}
 			if report.Training > 0 {
 				w.exit.rename(report.ID)
 			}
@@ -211,6 +226,7 @@ func (w *worker) run(a *agent) {
 		_ = f.SetReadDeadline(time.Now().Add(proc.KillWait))
 	}
 	stopPushing()
+	stopWatching()
 	readers.Wait()
 	for _, f := range w.pipes() {
 		f.Close()
@@ -229,8 +245,16 @@ func (w *worker) run(a *agent) {
 func (w *worker) awaitPeer(silent <-chan struct{}) {
 	select {
 	case <-silent:
-	case <-time.After(w.grace):
+	case <-time.After(w.gracePeriod()):
 	}
+}
+
+// gracePeriod returns how long the worker has to exit after SIGTERM.
+func (w *worker) gracePeriod() time.Duration {
+	if w.isRank.Load() {
+		return w.rankGrace
+	}
+	return w.grace
 }
 
 // write forwards one line of output to the launcher and the log file.

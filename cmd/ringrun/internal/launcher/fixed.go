@@ -1,10 +1,12 @@
 package launcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
@@ -19,6 +21,7 @@ import (
 // An attempt is what a job takes over from the one before it. The zero value is that of the first job.
 type attempt struct {
 	restarts int
+	firstRun string // the name of the first job's run
 
 	// If the run has several launchers, they meet again in the same way.
 	cred        runs.Credential
@@ -57,6 +60,14 @@ func (j *job) ranksReported(r event.Event) {
 	j.fixed = !j.resizes
 	j.checkRanks()
 	j.fill() // hosts may have been added meanwhile
+}
+
+// grace returns how long the workers have to exit after a signal.
+func (p *pool) grace() time.Duration {
+	if p.fixed || p.resizes {
+		return p.opts.rankGrace
+	}
+	return p.opts.worker.Grace
 }
 
 // checkRanks ends a job that has lost a fixed rank.
@@ -104,7 +115,7 @@ func (j *job) restartAfter(err error) error {
 		return err
 	}
 
-	next := attempt{restarts: o.restarts + 1}
+	next := attempt{restarts: o.restarts + 1, firstRun: cmp.Or(o.firstRun, j.cred.Run())}
 	if o.hasOtherLaunchers() {
 		next.cred, next.joinedAt, next.seat = j.cred, o.join, o.seat
 		next.founderPort, next.same = j.workers[0].slot.port, o.worker.Environ()

@@ -161,7 +161,7 @@ func (j *job) drainSlots(from []*slot, why string) {
 	}
 	j.out.Note("%s: %s %s asked to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
 	j.signal(syscall.SIGTERM, leave...)
-	j.timers.after(j.opts.worker.Grace, func() { j.signal(syscall.SIGKILL, leave...) })
+	j.timers.after(j.grace(), func() { j.signal(syscall.SIGKILL, leave...) })
 }
 
 // dismiss closes the agent of a removed host, once its last worker has exited.

@@ -207,7 +207,9 @@ func (j *job) startFirstWorkers() {
 	// The other workers need the address of worker 0, so founderListens starts them later. Only Python scripts,
 	// which load slowly, start now and receive the address afterwards.
 	j.start(0, nil)
-	j.startAhead()
+	if j.opts.script != nil && j.opts.script.Trains() {
+		j.startAhead()
+	}
 }
 
 // listen starts the goroutines that read an agent's events and, if it is on another host, exchange heartbeats with it.
@@ -278,6 +280,8 @@ func (j *job) handle(e connEvent) {
 		j.startFailed(e)
 	case agent.EvReport:
 		j.report(e.Worker, e.Line)
+	case agent.EvTorch:
+		j.torchSeen(e.Worker, e.Torch)
 	case agent.EvExited:
 		j.exited(e.Worker, e.Event)
 	case agent.EvWritten:

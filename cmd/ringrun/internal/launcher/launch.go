@@ -50,6 +50,9 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.misplaced != "" {
 		out.Note("starting only one worker: %s comes after %s, so it is passed to that program; put ringrun's options before the program", o.misplaced, o.prog)
 	}
+	if names := torchrunVariables(os.Environ()); len(names) > 0 {
+		out.Note("ignoring %s: torchrun reads its options from such variables, but ringrun needs them on the command line", console.Few(names))
+	}
 	if o.recorded.torn != "" {
 		out.Note("-replay: %s; later steps may not match the recorded run bit for bit", o.recorded.torn)
 	}
@@ -193,6 +196,7 @@ func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, c
 	}
 	o.settings().Defaults()
 	o.restart = 0
+	o.rankGrace = o.worker.Grace
 	return runJob(ctx, o, out)
 }
 

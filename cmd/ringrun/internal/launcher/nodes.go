@@ -40,11 +40,17 @@ type torchrunOptions struct {
 	endpoint     string // host:port; "": the others come by -join, or by Slurm
 	masterHost   string
 	masterPort   int
+	runID        string
+	role         string
+
+	shutdownSeconds int
+	rankGrace       time.Duration // replaces -grace once the workers turn out to be scripts for torchrun or Horovod
 }
 
 const (
 	defaultMasterPort = 29500
 	defaultRdzvPort   = 29400
+	defaultRankGrace  = 30 * time.Second
 )
 
 func (t *torchrunOptions) settings() settings.Table {
@@ -58,8 +64,12 @@ func (t *torchrunOptions) settings() settings.Table {
 		{At: &t.endpoint, Flag: "rdzv-endpoint", Read: settings.Trim, Help: "the `HOST:PORT` of node 0, at which the launchers of -nnodes meet"},
 		{At: &t.masterHost, Flag: "master-addr", Read: settings.Trim, Help: "the `HOST` part of -rdzv-endpoint; also sets MASTER_ADDR"},
 		{At: &t.masterPort, Flag: "master-port", Min: "0", Max: "65535", Help: "the `PORT` part of -rdzv-endpoint; with a single launcher it sets MASTER_PORT"},
+		{At: &t.runID, Flag: "rdzv-id", Help: "set TORCHELASTIC_RUN_ID to this `NAME` (default: the name of the run)"},
+		{At: &t.role, Flag: "role", Help: "set ROLE_NAME to this `NAME`"},
+		{At: &t.shutdownSeconds, Flag: "shutdown-timeout", Min: "0", Max: "1000000", Help: "after a signal a rank has so many `SECONDS` to exit " +
+			"(default: -grace if it is given, else TORCH_ELASTIC_SHUTDOWN_TIMEOUT, else 30)"},
 		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "accepted for compatibility and ignored: `WORDS`"},
-		{At: new([]string), Flag: "rdzv-id rdzv-conf monitor-interval start-method", Help: "accepted for compatibility with any `VALUE`, and ignored"},
+		{At: new([]string), Flag: "rdzv-conf monitor-interval start-method", Help: "accepted for compatibility with any `VALUE`, and ignored"},
 		{At: new(bool), Flag: "no-python gloo mpi verbose", Help: "accepted for compatibility and ignored"},
 	})
 }
@@ -99,6 +109,20 @@ func (o *options) isOneNode(c *cli.Command) bool {
 	return !named && (o.standalone || o.nodes == 1 || c.IsSet("node-rank"))
 }
 
+// chooseRankGrace returns the value for rankGrace.
+func (o *options) chooseRankGrace(c *cli.Command) time.Duration {
+	seconds, err := strconv.ParseUint(os.Getenv("TORCH_ELASTIC_SHUTDOWN_TIMEOUT"), 10, 32)
+	switch {
+	case c.IsSet("shutdown-timeout"):
+		return time.Duration(o.shutdownSeconds) * time.Second
+	case c.IsSet("grace"):
+		return o.worker.Grace
+	case err == nil:
+		return time.Duration(seconds) * time.Second
+	}
+	return defaultRankGrace + proc.Crowding(o.n)
+}
+
 // parseTorchrun checks these options, once the hosts are known.
 func (o *options) parseTorchrun(c *cli.Command) error {
 	switch {
@@ -110,6 +134,7 @@ func (o *options) parseTorchrun(c *cli.Command) error {
 	if !c.IsSet("node-rank") {
 		o.node = -1
 	}
+	o.rankGrace = o.chooseRankGrace(c)
 
 	startsAll := len(o.hosts) != 1 || !o.hosts[0].Local
 	switch {

@@ -18,6 +18,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/membership"
@@ -189,6 +190,7 @@ func (p *pool) env(w *worker) []string {
 	}
 	c.UI, c.Metrics = p.pages(w.slot)
 	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
+	env = append(env, ranks.GraceEnv+"="+o.rankGrace.String())
 	if o.isMeasured() {
 		env = append(env, "RINGRUN_MEASURED=1")
 	}

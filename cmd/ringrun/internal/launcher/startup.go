@@ -36,7 +36,7 @@ func (j *job) start(i int, addrs []string) {
 
 // startAhead starts the other workers of a script together with the founder, since a script takes long to load.
 func (j *job) startAhead() {
-	if j.opts.driver != nil || j.opts.script == nil || !j.opts.script.Trains() {
+	if j.opts.driver != nil {
 		return
 	}
 	for i, w := range j.workers {
@@ -45,6 +45,38 @@ func (j *job) startAhead() {
 			j.start(i, nil)
 		}
 	}
+}
+
+// torchSeen handles what an agent has found out about a worker that has loaded torch, and is not in the run yet.
+//
+// A missing hook alone is not a failure: the process may only prepare data, or import a ringrun that pip has installed.
+func (j *job) torchSeen(i int, torch agent.Torch) {
+	w := j.workers[i]
+	if j.stopping() || w.called {
+		return
+	}
+	w.noHook = torch.NoHook
+
+	othersWait := !j.founded && slices.ContainsFunc(j.workers, func(w *worker) bool { return w.state == waiting })
+	switch {
+	case torch.NoHook == "" && torch.HasStore && othersWait:
+		j.startAhead() // the script waits for the other ranks before it calls init_process_group
+	case torch.NoHook == "":
+	case torch.AtMasterPort && othersWait:
+		j.fail("%s", j.missingHook(i))
+	case torch.HasStore || w.toldAbsent:
+		j.out.Note("%s", j.missingHook(i))
+	}
+}
+
+// missingHook explains why the Python of one of these workers cannot find the run. It returns "" if no cause is known.
+func (p *pool) missingHook(workers ...int) string {
+	for _, i := range workers {
+		if why := p.workers[i].noHook; why != "" {
+			return fmt.Sprintf("torch.distributed in worker %d cannot join the run, because %s", i, why)
+		}
+	}
+	return ""
 }
 
 // direct sends these workers the addresses at which they join; none if there will be no run.
@@ -74,7 +106,7 @@ func (j *job) describe(i int, addrs []string) agent.Start {
 	s := agent.Start{
 		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: dir, Env: j.env(w),
 		Script: j.opts.script, Remote: !w.conn.Host.Local, Ahead: w.ahead,
-		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace,
+		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace, RankGrace: j.opts.rankGrace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
 	}
@@ -156,6 +188,9 @@ func (n *notices) tellAbsent(all []int, since time.Duration) {
 		wait = ", and -detach waits for that call"
 	}
 	n.out.Note("%s%s: does %s call it, or is it still busy before the call? %s", n.opts.notCome(all, console.Round(since)), wait, n.opts.progName(), until)
+	if cause := n.missingHook(all...); cause != "" {
+		n.out.Note("%s", cause)
+	}
 }
 
 func (o *options) notCome(all []int, d time.Duration) string {
@@ -198,6 +233,9 @@ func (j *job) giveUp(w *worker) {
 		return
 	}
 	why := fmt.Sprintf("%s (-start-timeout): %s must call it; if the program needs more time before the call, raise the timeout", j.opts.notCome(all, j.opts.startWait), j.opts.progName())
+	if cause := j.missingHook(all...); cause != "" {
+		why = fmt.Sprintf("-start-timeout %v has passed, and %s", j.opts.startWait, cause)
+	}
 	if !j.founded {
 		j.fail("%s", why)
 		return

@@ -72,7 +72,7 @@ func (j *job) stop(s syscall.Signal) {
 	j.sendAll(agent.Request{Signal: s})
 	if !j.stopping() {
 		j.stage = terminating
-		j.deadline.Reset(j.opts.worker.Grace)
+		j.deadline.Reset(j.grace())
 	}
 }
 

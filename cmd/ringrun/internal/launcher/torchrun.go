@@ -69,15 +69,16 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	set("LOCAL_WORLD_SIZE", beside)
 	set("GROUP_RANK", host)
 	set("GROUP_WORLD_SIZE", hosts)
-	set("ROLE_NAME", "default")
+	set("ROLE_NAME", cmp.Or(p.opts.role, "default"))
 	set("ROLE_RANK", rank)
 	set("ROLE_WORLD_SIZE", size)
 	set("MASTER_ADDR", cmp.Or(p.opts.masterHost, os.Getenv("MASTER_ADDR"), p.masterAddr()))
 	set("MASTER_PORT", p.masterPort())
-	set("TORCHELASTIC_RUN_ID", p.cred.Run())
+	set("TORCHELASTIC_RUN_ID", cmp.Or(p.opts.runID, p.opts.firstRun, p.cred.Run()))
 	set("TORCHELASTIC_RESTART_COUNT", restarts)
-	set("TORCHELASTIC_MAX_RESTARTS", p.opts.restart)
+	set("TORCHELASTIC_MAX_RESTARTS", p.opts.restartLimit())
 	set("TORCHELASTIC_USE_AGENT_STORE", "False")
+	set("TORCH_NCCL_ASYNC_ERROR_HANDLING", cmp.Or(os.Getenv("TORCH_NCCL_ASYNC_ERROR_HANDLING"), "1"))
 	set("HOROVOD_RANK", rank)
 	set("HOROVOD_SIZE", size)
 	set("HOROVOD_LOCAL_RANK", w.slot.local)
@@ -86,6 +87,24 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	set("HOROVOD_CROSS_SIZE", hosts)
 	set("HOROVOD_HOSTNAME", w.slot.host.Name)
 	return env
+}
+
+// restartLimit returns how often a worker may start again: with all ranks in a script for torchrun, and otherwise alone.
+func (o *options) restartLimit() int {
+	if o.script != nil && !o.script.ImportsRingrun() {
+		return o.mostRestarts
+	}
+	return o.restart
+}
+
+// torchrunVariables returns the names of the variables from which torchrun would read options, such as PET_NNODES.
+func torchrunVariables(env []string) (names []string) {
+	for _, variable := range env {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "PET_") {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // masterAddr returns the name or the address of the host of rank 0.

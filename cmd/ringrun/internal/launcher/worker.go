@@ -50,6 +50,7 @@ type worker struct {
 	training workerTraining
 
 	toldWaits  bool        // the user was told that it waits for room in the run
+	noHook     string      // see agent.Torch
 	toldAbsent bool        // the user was told that it has not called elastic.Run
 	beingTold  atomic.Bool // a request of announceEnd is under way
 }
