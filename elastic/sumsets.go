@@ -75,7 +75,7 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 
 	s.isSpent = gen.masks != nil
 	copy(total.Sums, own.Sums)
-	return total, gen.masks.Sum(ctx, gen.comm, allreduce.Of(total.Sums))
+	return total, gen.masks.SumPrecisely(ctx, gen.comm, allreduce.Of(total.Sums))
 }
 
 // part returns the sum over the batches of one of a set's peers.

@@ -10,6 +10,7 @@
 //	masks.go  the keys of a view, and the masks that follow from them
 //	sum.go    the protocol of one sum, as a state machine without I/O
 //	scale.go  floats as integers, at a scale that the peers find together
+//	refine.go further passes for the small elements that such a scale rounds away
 //	run.go    runs that protocol on a communicator; narrow.go saves some of its bytes
 package secure
 

@@ -128,12 +128,23 @@ func toFloats(x allreduce.Vector, s scale) {
 // setNaN makes the elements of x NaN whose marks are not zero.
 func setNaN(x allreduce.Vector, marks []uint64) {
 	for i, mark := range marks {
-		switch {
-		case mark == 0:
-		case x.Type() == allreduce.Float32:
-			allreduce.Elements[float32](x)[i] = float32(math.NaN())
-		default:
-			allreduce.Elements[float64](x)[i] = math.NaN()
+		if mark != 0 {
+			setFloat(x, i, math.NaN())
 		}
+	}
+}
+
+func floatAt(x allreduce.Vector, i int) float64 {
+	if x.Type() == allreduce.Float32 {
+		return float64(allreduce.Elements[float32](x)[i])
+	}
+	return allreduce.Elements[float64](x)[i]
+}
+
+func setFloat(x allreduce.Vector, i int, value float64) {
+	if x.Type() == allreduce.Float32 {
+		allreduce.Elements[float32](x)[i] = float32(value)
+	} else {
+		allreduce.Elements[float64](x)[i] = value
 	}
 }

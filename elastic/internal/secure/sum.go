@@ -24,6 +24,9 @@ type Sum struct {
 	streams *streams
 	terms   []term
 
+	// onScales, if not nil, is called when the terms have their scales. It may still change vectors of integers.
+	onScales func()
+
 	messages       []message
 	sent, received int
 }
@@ -32,6 +35,7 @@ type Sum struct {
 type term struct {
 	x         allreduce.Vector
 	ladder    []uint64 // a part of the first message; nil for integers
+	scale     scale
 	notFinite []int
 }
 
@@ -127,20 +131,24 @@ func (s *Sum) plan(first []uint64) error {
 		return ErrMasks
 	}
 
-	for _, t := range s.terms {
+	for i := range s.terms {
+		t := &s.terms[i]
 		f, isFloat := formats[t.x.Type()]
-		var by scale
 		if isFloat {
-			by = f.scale(t.ladder[:f.rungs()], len(s.streams.sources))
+			t.scale = f.scale(t.ladder[:f.rungs()], len(s.streams.sources))
 		}
 
 		perPiece := pieceBytes / t.x.Type().Size()
 		for lo := 0; lo < t.x.Len(); lo += perPiece {
-			s.messages = append(s.messages, pieceMessage(t.x.Slice(lo, min(lo+perPiece, t.x.Len())), by))
+			s.messages = append(s.messages, pieceMessage(t.x.Slice(lo, min(lo+perPiece, t.x.Len())), t.scale))
 		}
 		if isFloat && t.ladder[f.rungs()] != 0 {
 			s.messages = append(s.messages, s.marksMessage(t))
 		}
+	}
+
+	if s.onScales != nil {
+		s.onScales()
 	}
 	return nil
 }
@@ -159,7 +167,7 @@ func pieceMessage(piece allreduce.Vector, by scale) message {
 	}
 }
 
-func (s *Sum) marksMessage(t term) message {
+func (s *Sum) marksMessage(t *term) message {
 	marks := make([]uint64, t.x.Len())
 	return message{
 		prepare: func() allreduce.Vector {
