@@ -226,8 +226,9 @@ func (s *speeds) slowdown(gen *generation, accounts stats.Extremes) stats.Slowdo
 		Codec:           cfg.Codec,
 		Transport:       cfg.Transport,
 		CanUseLocal:     l.Rule.Local && !takesLocalSteps && suitsLocalSteps,
-		CanUseAutoCodec: cfg.Robust != "median",
+		CanUseAutoCodec: cfg.Robust != "median" && cfg.Secure == 0 && !l.IsPrivate(),
 		FixedShares:     l.Parts.Fixed(),
+		HasSets:         l.HasSets(),
 	}
 
 	// The costs of an urgent ring are guessed, and busy peers may have measured no time for more bytes.

@@ -184,6 +184,7 @@ type Slowdown struct {
 	CanUseLocal      bool    // the program can take local steps, and takes none
 	CanUseAutoCodec  bool    // the other options allow the codec auto
 	FixedShares      bool    // shares do not follow the speed of peers, though they could
+	HasSets          bool    // peers hold data of their own, so the run cannot do without them
 }
 
 // Alone estimates the time of a step on the fastest peer alone, or returns 0. That peer would compute all samples, and
@@ -262,6 +263,9 @@ func (s Slowdown) slowPeer() string {
 	passes, rank, _ := parseWithPeer(s.Extremes[longestPasses])
 	waiting := passes - time.Duration(^s.Extremes[shortestPasses])
 	text := fmt.Sprintf(", and for up to %v of that the other peers wait for %s to compute", event.Short(waiting), s.peer(rank))
+	if s.HasSets {
+		return text + ". What helps: a faster host or more peers for its set"
+	}
 	if s.FixedShares {
 		return text + ". With -shares auto it gets fewer samples"
 	}
@@ -271,7 +275,7 @@ func (s Slowdown) slowPeer() string {
 func (s Slowdown) lackOfProcessors() string {
 	_, rank, crowded := parseWithPeer(s.Extremes[longestStarved])
 	text := fmt.Sprintf(", and for much of that %s waits for a CPU", s.peer(rank))
-	if crowded {
+	if crowded && !s.HasSets {
 		return text + ": its host has more peers than CPUs. Use fewer peers"
 	}
 	return text + ". What helps: less other load on its host, or more CPUs"
@@ -300,7 +304,7 @@ func (s Slowdown) slowLinks(waiting time.Duration) string {
 		helps = append(helps, "-codec auto (fewer bytes)")
 	}
 	if helps == nil {
-		helps = []string{"a larger batch", "fewer peers"}
+		helps = s.generalRemedies()
 	}
 	return text + ". What helps: " + strings.Join(helps, ", or ")
 }
@@ -314,8 +318,16 @@ func (s Slowdown) slowSum(waiting time.Duration) string {
 	if s.Codec != "raw" && s.Codec != "auto" {
 		helps = append(helps, "-codec raw (no encoding)")
 	}
-	helps = append(helps, "a larger batch", "fewer peers")
+	helps = append(helps, s.generalRemedies()...)
 	return fmt.Sprintf(", and for %v of that they sum their gradients within their host. What helps: %s", event.Short(waiting), strings.Join(helps, ", or "))
+}
+
+// generalRemedies returns what shortens the wait for sums, whatever its cause.
+func (s Slowdown) generalRemedies() []string {
+	if s.HasSets {
+		return []string{"a larger batch"}
+	}
+	return []string{"a larger batch", "fewer peers"}
 }
 
 // Starved returns for what share of the last seconds this peer's threads have waited for a processor. Each thread counts,

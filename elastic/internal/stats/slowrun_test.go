@@ -92,6 +92,10 @@ func TestWarning(t *testing.T) {
 		"a crowded host":         {alike(100*milli, peerStep{pass: 5 * milli, Circumstances: Circumstances{Starved: 0.7, Crowded: true}}), "CPU.*Use fewer peers", "network"},
 		"a busy host of several": {onePeer(100*milli, quick, peerStep{pass: 5 * milli, Circumstances: Circumstances{Starved: 0.9}}), "p1 waits for a CPU.*other load", "network|Use fewer"},
 		"a slow peer":            {onePeer(100*milli, quick, peerStep{pass: 95 * milli}), "90ms of that the other peers wait for p1 .*Without that peer", "network|-shares"},
+		"sites on one host":      {with(host, func(s *Slowdown) { s.HasSets = true }), "a larger batch", "fewer peers"},
+		"a slow site": {
+			with(onePeer(100*milli, quick, peerStep{pass: 95 * milli}), func(s *Slowdown) { s.HasSets = true }), "more peers for its set", "Without",
+		},
 		"a slow peer, even shares": {
 			with(onePeer(100*milli, quick, peerStep{pass: 95 * milli}), func(s *Slowdown) { s.FixedShares = true }), "-shares auto", "Without",
 		},
