@@ -133,7 +133,7 @@ class Arrival:
         self.is_outside = False
         self.progress = {**answer["progress"], "steps": answer.get("steps", 0)}
         if "homes" in answer:
-            state.gradients.attach(answer["homes"])
+            state.gradients.attach(member.peer.memory, member.peer.lendable, answer["homes"])
 
         if self.progress["steps"]:
             self.receive()

@@ -69,7 +69,7 @@ class Finishing:
         if made + 1 == len(losses) and WEIGHTS not in self._unfinished.updated:
             zeros = state.gradients.current()
             state.gradients.adopt(self._gradients)
-            state.gradients.show({**zeros, **state.gradients.pending})
+            state.gradients.show({**zeros, **state.gradients.current()})
 
     def is_due(self) -> bool:
         """Returns whether the script has come to the batch of that step. It may first leave others out, as it did then."""

@@ -17,11 +17,12 @@ import os
 import socket
 import time
 import zlib
-from typing import IO, Any, Iterable, Iterator, NamedTuple
+from typing import IO, Iterable, Iterator, NamedTuple
 
 import torch
 
 from . import pages
+from .aliases import find_aliased
 from .errors import note_once
 from .model import ALIGNMENT
 from .regions import Region
@@ -55,8 +56,9 @@ def share_parameters(parameters: Iterable[torch.Tensor]) -> None:
     """Shares those of some parameters that are frozen, by giving them new memory."""
     if not pages.can_share():
         return
-    loaded = _mapped_files()
-    movable = [p for p in parameters if not p.requires_grad and _owns_its_memory(p, loaded)]
+    dense = [p for p in parameters if not p.requires_grad and _is_dense(p)]
+    aliased = find_aliased(dense)
+    movable = [p for p in dense if id(p) not in aliased and not p.is_shared()]
 
     parts = []
     size = 0
@@ -75,46 +77,11 @@ def share_parameters(parameters: Iterable[torch.Tensor]) -> None:
     pages.trim_heap()
 
 
-def _mapped_files() -> list[range]:
-    """Returns the addresses of the files that this process has mapped privately, as safetensors does."""
-    with open("/proc/self/maps", "rb") as maps:
-        lines = [line.split() for line in maps]
-    return [range(*(int(at, 16) for at in line[0].split(b"-"))) for line in lines if line[1] == b"rw-p" and line[4] != b"0"]
-
-
-def _owns_its_memory(p: torch.Tensor, loaded: list[range]) -> bool:
-    """Returns whether a parameter fills memory that no other tensor or array refers to."""
+def _is_dense(p: torch.Tensor) -> bool:
+    """Returns whether a parameter is an ordinary one on the CPU, without gaps in its memory."""
     if type(p) is not torch.nn.Parameter or not p.is_cpu or p.layout != torch.strided or p.is_quantized or not p.numel():
         return False
-    if p.stride() != torch.empty_like(p, device="meta").stride() or p.is_shared():
-        return False
-    if not _is_of_torch(p) and not any(p.data_ptr() in each for each in loaded):
-        return False
-    return _users_of(p) == _users_of(torch.empty(1))
-
-
-def _storage_of(tensor: torch.Tensor) -> Any:
-    return tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage().untyped()
-
-
-def _is_of_torch(tensor: torch.Tensor) -> bool:
-    """Returns whether torch has allocated the memory, and not numpy. Only then can it be resized."""
-    storage = _storage_of(tensor)
-    if hasattr(storage, "resizable"):
-        return bool(storage.resizable())
-    try:
-        storage.resize_(storage.nbytes())
-    except RuntimeError:
-        return False
-    return True
-
-
-def _users_of(tensor: torch.Tensor) -> int:
-    """Returns the reference count of a tensor's storage."""
-    storage = _storage_of(tensor)
-    if hasattr(torch._C, "_storage_Use_Count"):  # since torch 2.1
-        return int(torch._C._storage_Use_Count(storage._cdata))
-    return ctypes.c_uint32.from_address(storage._cdata + 8).value  # it follows the pointer to the object's methods
+    return bool(p.stride() == torch.empty_like(p, device="meta").stride())
 
 
 @contextlib.contextmanager

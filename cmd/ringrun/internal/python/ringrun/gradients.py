@@ -4,6 +4,9 @@ Each trained parameter has two gradient buffers in the shared memory. Autograd's
 the peers read it. p.grad is then the other one, with the mean. A sparse gradient and its mean pass through a third
 place, as rows and their numbers. A parameter that is unfrozen after join has one buffer, which is summed in place.
 
+A gradient is kept if the script refers to it other than through p.grad. Torch would never replace such a tensor, nor
+write to it once it has left p.grad, so this module does neither; see lending.py.
+
 Sparse tensors are handled through private names of torch, which skip checks and copies. Tried with 1.13 and 2.13.
 """
 
@@ -11,10 +14,15 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import mmap
+import sys
 from typing import Any, Callable, Iterable
 
 import torch
 
+from .aliases import Users
+from .hooks import Hooks
+from .lending import GradientBuffer
 from .model import Model, size_of, travels_as
 
 EARLY_BYTES = 256 << 10  # of gradients, that are worth waking the peer
@@ -48,7 +56,8 @@ class Gradients:
     """The gradients of a model. Parameters are numbered: first the trained ones, then the frozen ones.
 
     Attributes:
-        pending: The gradients that a later step will add to, and that so belong to the state.
+        pending: The gradients that a later step will add to, and that so belong to the state. They are aliases of p.grad,
+            so that references to them do not count as the script's.
         uncleared: The parameters whose gradients the script does not clear after an update.
         zeroed: The parameters whose gradient would be zeros in one process, and is None here.
     """
@@ -57,6 +66,7 @@ class Gradients:
         self.model = model
         self.parameters = model.trained + model.frozen
         self.numbers = {id(p): i for i, p in enumerate(self.parameters)}
+        self.hooks = Hooks(model)
         self.pending: dict[int, torch.Tensor] = {}
         self.uncleared: set[int] = set()
         self.zeroed: set[int] = set()
@@ -67,11 +77,13 @@ class Gradients:
         self._sparse = {i for i, p in enumerate(self.parameters) if id(p) in sparse}
         self._types = list(map(travels_as, self.parameters))
         self._staged: set[int] = set()
-        self._homes: list[list[torch.Tensor]] = []
-        self._means: list[torch.Tensor] = []  # those of the shown side, or what stands for them in a team
+        self._lends = False  # p.grad may lie in a buffer; a script that has once kept a gradient gets copies
+        self._buffers: list[GradientBuffer] = []  # by side
+        self._unlent: list[GradientBuffer] = []  # the same, in the mapping that is never given away
+        self._means: GradientBuffer | None = None  # the shown side, or what stands for it in a team
         self._tables: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
         self._regions: dict[int, dict[str, Any]] = {}  # of frozen parameters: the gradient, and then a 1 if there is one
-        self._nodes: list[Any] = []  # of autograd, whose hooks live as long as they do
+        self._order: list[int] = []  # in which the last pass has completed the gradients
         self._pass: Pass | None = None
         self._filled: set[int] = set()  # the gradient is in its buffer, in this step
         self._fresh: set[int] = set()  # no optimizer has used the gradient
@@ -92,23 +104,17 @@ class Gradients:
                     self.model.view(offset + 8 * len(p), p, dtype),
                 )
 
-    def attach(self, offsets: list[list[int]]) -> None:
-        """Maps the buffers that the peer has allocated, and hooks into autograd."""
-        trained = self.model.trained
+    def attach(self, memory: mmap.mmap, lendable: mmap.mmap | None, offsets: list[list[int]]) -> None:
+        """Finds the buffers that the peer has allocated, in both mappings of the shared memory, and hooks into autograd."""
+        self._lends = lendable is not None
         for side in (0, 1):
-            self._homes.append([self.model.view(at[side], p, travels_as(p)) for p, at in zip(trained, offsets)])
-            self.buffers_at[side] = min((at[side] for at in offsets), default=0)
+            places = [at[side] for at in offsets]
+            self.buffers_at[side] = min(places)
+            self._buffers.append(GradientBuffer(self.model, lendable or memory, places))
+            self._unlent.append(GradientBuffer(self.model, memory, places))
 
-        for i, p in enumerate(trained):
-            required = p.requires_grad
-            p.requires_grad_(True)  # the script may have frozen it for now
-            hook = functools.partial(self._complete, i)
-            if hasattr(p, "register_post_accumulate_grad_hook"):  # since torch 2.1
-                p.register_post_accumulate_grad_hook(hook)
-            else:
-                self._nodes.append(p.expand_as(p).grad_fn.next_functions[0][0])  # accumulates p.grad
-                self._nodes[-1].register_hook(hook)
-            p.requires_grad_(required)
+        for i, p in enumerate(self.model.trained):
+            self.hooks.after_accumulation(p, functools.partial(self._complete, i))
 
     def find_staged(self) -> None:
         """Notes the parameters whose gradients cannot lie in the buffers. A script may move its model between two loops."""
@@ -116,7 +122,7 @@ class Gradients:
         self._staged = {i for i, (p, dtype) in pairs if self.model.staging or p.dtype != dtype or not p.is_cpu}
 
     def current(self) -> dict[int, torch.Tensor]:
-        """Returns the gradients that exist."""
+        """Returns the gradients that exist. They count as kept for as long as the result lives."""
         return {i: gradient for i, p in enumerate(self.parameters) if (gradient := p.grad) is not None}
 
     def show(self, gradients: dict[int, torch.Tensor]) -> None:
@@ -128,6 +134,52 @@ class Gradients:
         """Returns the parameters that were frozen at join, and are not now."""
         return [i for i, p in enumerate(self.model.frozen, len(self.model.trained)) if p.requires_grad]
 
+    # Gradients that the script keeps.
+
+    def release_kept(self) -> None:
+        """Makes sure that no later pass overwrites a mean that the script keeps."""
+        means = self._means
+        if means is None or not self._lends:
+            return
+        if all(self._is_in_buffer(i) and not self._is_kept(i) for i in means.lent()):
+            return
+
+        means.give_away()
+        self._lends = False
+        self._means = None
+        self._buffers = self._unlent
+
+    def drop_unkept(self) -> None:
+        """Removes the gradients that the script does not keep."""
+        for i, p in enumerate(self.parameters):
+            if not self._is_kept(i):
+                p.grad = None
+
+    def set_aside(self, numbers: Iterable[int]) -> dict[int, torch.Tensor]:
+        """Returns the values of some gradients, for adopt after a pass that does not count."""
+        values = {}
+        for i in numbers:
+            is_safe = self._is_pending(i) and not self._is_kept(i)
+            values[i] = self.pending[i] if is_safe else self.parameters[i].grad.clone()
+        return values
+
+    def _is_kept(self, i: int) -> bool:
+        p = self.parameters[i]
+        if p.grad is None or p.grad.is_sparse:
+            return False
+        if sys.getrefcount(p.grad) > _references_to_unkept():
+            return True
+        if self._means is not None and self._is_in_buffer(i):
+            return self._means.aliases(i) > 1
+        return Users(p.grad).count() > 1 + self._is_pending(i)
+
+    def _is_in_buffer(self, i: int) -> bool:
+        means = self._means.tensors if self._means is not None else []
+        return i < len(means) and _is_alias(self.parameters[i].grad, means[i])
+
+    def _is_pending(self, i: int) -> bool:
+        return i in self.pending and _is_alias(self.parameters[i].grad, self.pending[i])
+
     # The backward pass.
 
     def leave_buffers(self, skipped: bool = False) -> dict[int, torch.Tensor]:
@@ -135,19 +187,19 @@ class Gradients:
 
         A script that has skipped its batch may have skipped zero_grad too, so that shows nothing about its habits.
         """
-        left = self.current()
-        for i, gradient in list(left.items()):
-            if i in self.pending:
+        self.release_kept()
+        for i, p in enumerate(self.parameters):
+            if p.grad is None or i in self.pending:
                 continue
-            if bool((gradient._values() if gradient.is_sparse else gradient).any()):
+            if bool((p.grad._values() if p.grad.is_sparse else p.grad).any()):
                 if not skipped:
                     self.uncleared.add(i)
-                self.parameters[i].grad = left[i] = gradient.clone()
-            else:
+                if self._is_in_buffer(i):
+                    p.grad = p.grad.clone()
+            elif not self._is_kept(i):
                 self.zeroed.add(i)
-                self.parameters[i].grad = None
-                del left[i]
-        return left
+                p.grad = None
+        return self.current()
 
     def collect(
         self, run: Callable[[], None], target: Pass, before: dict[int, torch.Tensor], thawed: list[int]
@@ -162,8 +214,10 @@ class Gradients:
             self._filled.clear()
 
         self._pass = target
+        self._order = []
         try:
-            run()
+            with self.hooks.suspended():
+                run()
             for i in thawed:
                 self._collect_thawed(i, target)
         finally:
@@ -186,14 +240,29 @@ class Gradients:
 
     def discard(self, run: Callable[[], None]) -> None:
         """Runs a backward pass that must not train. It leaves zeros, since the script may read p.grad."""
+        kept = self._zero_kept()
         self.show({})
         run()
-        self.show({i: torch.zeros_like(gradient) for i, gradient in self.current().items()})
+        zeros = {i: torch.zeros_like(gradient) for i, gradient in self.current().items()}
+        self.show({**zeros, **kept})
 
     def show_zeros(self, unused: Iterable[int] = ()) -> None:
-        """Does the same after collect."""
+        """Does the same after collect. The hooks get zeros too, since the script may read what they record."""
         unused = set(unused)
-        self.show({i: self._zeros(i) for i, p in enumerate(self.parameters) if p.requires_grad and i not in unused})
+        self._zero_kept()
+        self._add({i: self._zeros(i) for i, p in enumerate(self.parameters) if p.requires_grad and i not in unused})
+        for i in self.hooks.hooked:
+            if self.parameters[i].grad is not None:
+                self.parameters[i].grad.zero_()
+
+    def _zero_kept(self) -> dict[int, torch.Tensor]:
+        """Fills the kept gradients with zeros and returns them. It removes the others."""
+        self.release_kept()
+        self.drop_unkept()
+        kept = self.current()
+        for gradient in kept.values():
+            gradient.data.zero_()
+        return kept
 
     def _complete(self, i: int, *_: object) -> None:
         """Moves a gradient from autograd to its buffer."""
@@ -203,10 +272,11 @@ class Gradients:
         p = self.parameters[i]
         gradient = p.grad
         p.grad = None
+        self._order.append(i)
         if gradient is None or not target.weight:
             return
 
-        home = self._homes[target.side][i]
+        home = self._buffers[target.side].tensors[i]
         is_table = target.by_rows and i in self._tables
         if not (is_table and self._write_rows(i, gradient, target)):
             if gradient.requires_grad or gradient.is_sparse or i in self._staged:
@@ -256,46 +326,73 @@ class Gradients:
 
     # The means.
 
-    def find_means(self, side: int, of_team: list[torch.Tensor] | None = None) -> None:
+    def find_means(self, side: int, of_team: GradientBuffer | None = None) -> None:
         """Notes where the means of a step's first backward pass are."""
         self.shown = side
-        self._means = of_team or self._homes[side]
+        self._means = of_team or self._buffers[side]
 
-    def add_means(self, side: int, means: dict[str, Any], factor: float) -> None:
-        """Adds the means, times a factor, to p.grad, as a backward pass would."""
+    def add_means(
+        self, side: int, means: dict[str, Any], factor: float, thawed: dict[int, torch.Tensor] | None = None
+    ) -> None:
+        """Adds the means, times a factor, to p.grad, as a backward pass would. thawed is the result of thawed_means."""
         unused = set(means.get("unused", ()))
         rows = means.get("rows", {})
-        for i, (p, mean) in enumerate(zip(self.parameters, self._means if side == self.shown else self._homes[side])):
+        buffer = self._means if side == self.shown and self._means is not None else self._buffers[side]
+
+        gradients = dict(thawed or {})
+        for i, (p, mean) in enumerate(zip(self.parameters, buffer.tensors)):
             if i in unused:
                 if i in self.zeroed and p.grad is None:
                     p.grad = self._zeros(i)
-                continue
-
-            if rows and str(i) in rows:
-                gradient = self._rows_as_gradient(i, rows[str(i)], factor)
+            elif rows and str(i) in rows:
+                gradients[i] = self._rows_as_gradient(i, rows[str(i)], factor)
             else:
                 if factor != 1:
                     mean.mul_(_as_tensor(factor, mean.dtype))
-                if side != self.shown and p.grad is None:  # p.grad never lies in the buffer of the next pass
-                    mean = self._means[i].copy_(mean)
-                gradient = self._as_gradient(i, mean)
-            self._add(i, p, gradient)
+                gradients[i] = self._as_gradient(i, self._lend(i, mean))
 
-    def add_thawed(self, thawed: list[int], factor: float) -> None:
-        """Does the same with the sums in the regions."""
+        self._fresh.update(gradients)
+        self._add(gradients)
+
+    def thawed_means(self, thawed: list[int], factor: float) -> dict[int, torch.Tensor]:
+        """Returns the sums in the regions, times a factor."""
+        gradients = {}
         for i in thawed:
             p = self.parameters[i]
             region = self._region(i)
             if region[-1]:
                 mean = torch.empty_like(p).copy_(region[:-1].mul_(factor).view(p.shape))
-                self._add(i, p, self._as_gradient(i, mean))
+                gradients[i] = self._as_gradient(i, mean)
+        return gradients
 
-    def _add(self, i: int, p: torch.Tensor, gradient: torch.Tensor) -> None:
-        self._fresh.add(i)
-        if p.grad is None:
-            p.grad = gradient
-        else:
-            p.grad.add_(gradient)
+    def _lend(self, i: int, mean: torch.Tensor) -> torch.Tensor:
+        """Returns a mean in memory that the script may get."""
+        if i in self.hooks.hooked:  # a hook may keep or change its argument
+            return mean.clone()
+        if self.parameters[i].grad is not None:  # the mean is only added to it
+            return mean
+        if not self._lends or self._means is None:
+            return mean.clone()
+
+        shown = self._means.tensors[i]
+        if mean is not shown:  # p.grad never lies in the buffer of the next pass
+            shown.copy_(mean)
+        return shown.data
+
+    def _add(self, gradients: dict[int, torch.Tensor]) -> None:
+        hooked = self.hooks.hooked & gradients.keys()
+        for i, gradient in gradients.items():
+            if i in hooked:
+                continue
+            p = self.parameters[i]
+            if p.grad is None:
+                p.grad = gradient
+            else:
+                p.grad.add_(gradient)
+
+        if hooked:
+            order = self._order + sorted(hooked, reverse=True)  # this peer's pass may not have reached all
+            self.hooks.feed({i: gradients[i] for i in order if i in hooked})
 
     def _as_gradient(self, i: int, mean: torch.Tensor) -> torch.Tensor:
         p = self.parameters[i]
@@ -329,29 +426,56 @@ class Gradients:
     def before_zeroing(self, parameters: Iterable[torch.Tensor]) -> None:
         """Drops the gradients that zero_grad is about to fill with zeros. That saves two passes over their memory."""
         for p in parameters:
-            if p.grad is not None and id(p) in self.numbers:
+            if p.grad is not None and id(p) in self.numbers and not self._is_kept(self.numbers[id(p)]):
                 p.grad = None
                 self.zeroed.add(self.numbers[id(p)])
 
     def carry(self) -> None:
         """Finds the pending gradients after a step, and moves them out of the buffers."""
-        self.pending = {}
-        for i in sorted(self._fresh | self.uncleared):
-            p = self.parameters[i]
-            if p.grad is not None:
-                is_in_buffer = i < len(self._means) and p.grad is self._means[i]
-                p.grad = self.pending[i] = p.grad.clone() if is_in_buffer else p.grad
+        self.release_kept()
+        self._make_pending(sorted(self._fresh | self.uncleared))
 
     def adopt(self, pending: dict[int, torch.Tensor]) -> None:
-        """Makes copies of some gradients the pending ones, and the only ones."""
-        self.pending = {}
+        """Makes copies of some gradients the pending ones. Of the others, only those remain that the script keeps."""
+        self.release_kept()
+        self.drop_unkept()
         for i, gradient in pending.items():
             p = self.parameters[i]
-            self.pending[i] = (
-                gradient.clone() if gradient.is_sparse else self._as_gradient(i, torch.empty_like(p).copy_(gradient))
-            )
+            if gradient.is_sparse:
+                p.grad = gradient.clone()
+            elif p.grad is None:
+                p.grad = self._as_gradient(i, torch.empty_like(p).copy_(gradient))
+            else:
+                p.grad.data.copy_(gradient)
+
         self._fresh = set(pending)
-        self.show(self.pending)
+        self._make_pending(pending)
+
+    def _make_pending(self, numbers: Iterable[int]) -> None:
+        pending = {}
+        for i in numbers:
+            p = self.parameters[i]
+            if self._is_in_buffer(i):
+                p.grad = p.grad.clone()
+            if self._is_pending(i):
+                pending[i] = self.pending[i]
+            elif p.grad is not None:
+                pending[i] = p.grad if p.grad.is_sparse else p.grad.data
+        self.pending = pending
+
+
+def _is_alias(gradient: torch.Tensor | None, other: torch.Tensor) -> bool:
+    if gradient is None or gradient.is_sparse or other.is_sparse:
+        return gradient is other
+    return bool(gradient.data_ptr() == other.data_ptr())
+
+
+@functools.lru_cache(maxsize=None)
+def _references_to_unkept() -> int:
+    """Returns Python's reference count of a gradient that only its parameter has. It depends on the version of torch."""
+    p = torch.zeros(1, device="cpu")
+    p.grad = torch.zeros_like(p)
+    return sys.getrefcount(p.grad)
 
 
 @functools.lru_cache(maxsize=16)

@@ -7,7 +7,6 @@ team.py divides it.
 from __future__ import annotations
 
 import functools
-import mmap
 import platform
 import sys
 import weakref
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable
 import torch
 
 from . import blocks, pages, team
+from .aliases import Users
 from .heap import Trimmer
 from .hosted import Disturbance, Hosted, Means
 from .model import travels_as
@@ -39,8 +39,8 @@ class Host:
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
 
         self._means: Means | None = None  # of this step
-        self._team_means: Means | None = None
-        self._own_means: dict[int, Means] = {}  # by side
+        self._team_means_at = 0
+        self._mapped: dict[int | None, Means] = {}  # by side; under None, the means in the team's file
         self._has_updated = False
         self._is_disturbed = False
 
@@ -57,6 +57,11 @@ class Host:
             objection = "the model has trainable parameters of 16 bits"
         elif any(module.sparse and module.weight.requires_grad for module in model.embeddings()):
             objection = "the model has embeddings with sparse gradients, which are summed and updated by rows"
+        elif aliased := [model.names[p] for p in model.trained if id(p) in model.aliased]:
+            objection = (
+                f"another tensor or array refers to the memory of {aliased[0]} at ringrun.join, such as a state_dict or "
+                "the result of a forward pass"
+            )
 
         once = team.ARRAYS * model.trained_bytes + team.room_for(self._most_blocks())
         return {"room": {"once": once, "eachPeer": team.SLOT_BYTES}, "objection": objection}
@@ -64,7 +69,7 @@ class Host:
     def _most_blocks(self) -> int:
         return blocks.most_pieces(len(self._model.trained), self._model.trained_bytes)
 
-    def begin_update(self, told: dict[str, Any] | None, side: int) -> list[torch.Tensor] | None:
+    def begin_update(self, told: dict[str, Any] | None, side: int) -> Means | None:
         """Takes what the peer says about the team of a step, and returns the means, unless the script is in no team."""
         if told is None:
             self._leave()
@@ -75,22 +80,28 @@ class Host:
         self._has_updated = False
         self._trimmer.step()
 
-        self._means = means = self._team_means if "means" in told and self._team_means else self._view_of(side)
+        self._means = means = self._map(None if "means" in told and self._hosted else side)
         if means.watch.is_written(pages.count_faults()):
             means.watch.forget_writes()
-        return means.tensors
+        return means
 
-    def _view_of(self, side: int) -> Means:
-        if side not in self._own_means:
-            memory = mmap.mmap(self._loop.peer.memory_file.fileno(), 0, flags=mmap.MAP_PRIVATE)
-            self._own_means[side] = Means(self._model, memory, self._loop.state.gradients.buffers_at[side])
-        return self._own_means[side]
+    def _map(self, side: int | None) -> Means:
+        """Returns the means in one of this peer's buffers, or for None those of the team."""
+        if side in self._mapped and not self._mapped[side].is_given_away:
+            return self._mapped[side]
+
+        if side is None:
+            assert self._hosted is not None
+            self._mapped[side] = Means(self._model, self._hosted.team.file, self._team_means_at)
+        else:
+            self._mapped[side] = Means(self._model, self._loop.peer.memory_file, self._loop.state.gradients.buffers_at[side])
+        return self._mapped[side]
 
     def _enter(self, told: dict[str, int]) -> None:
         self._close()
         joined = Team(self._loop.peer.receive_file(), told["member"], told["members"], told["room"], self._most_blocks())
         self._hosted = Hosted(self._model, self._loop.link.trained, joined)
-        self._team_means = Means(self._model, joined.private, told["means"])
+        self._team_means_at = told["means"]
         self._trimmer = Trimmer(self._model.trained_bytes)
         self._is_disturbed = False
 
@@ -98,18 +109,20 @@ class Host:
         if self._hosted is not None:
             self._moved.update((id(tensor), tensor) for tensor in self._hosted.states.values())
             self._hosted.team.file.close()
-        self._hosted = self._means = self._team_means = None
+        self._hosted = self._means = None
+        self._mapped.pop(None, None)
 
     def _leave(self) -> None:
         """Gives all tensors memory of their own, so that the files of the teams are freed."""
         if self._hosted is None:
             return
         self._close()
-        self._own_means.clear()
+        self._mapped.clear()
 
         self._loop.link.trained.uncover()
         for tensor in list(self._moved.values()):
-            tensor.data = tensor.clone()
+            if Users(tensor).count() == 1:  # a view could not move along
+                tensor.data = tensor.clone()
         self._moved.clear()
 
     def step(self, optimizer: torch.optim.Optimizer, plain: Callable[[], object]) -> None:

@@ -10,12 +10,14 @@ import dataclasses
 import mmap
 import struct
 import zlib
-from typing import Any
+from typing import IO, Any
 
 import torch
 
 from . import blocks, pages
+from .aliases import Users
 from .blocks import Call, Piece
+from .lending import GradientBuffer
 from .model import Model
 from .regions import Region
 from .team import ARRAYS, Block, Outcome, Team
@@ -27,15 +29,21 @@ class Disturbance(Exception):
     """The script must make this update by itself. The text says why; it is empty if another member has ended the team."""
 
 
-class Means:
+class Means(GradientBuffer):
     """The mean gradients as the script sees them: in a private mapping, so that a change is noticed."""
 
-    def __init__(self, model: Model, memory: mmap.mmap, base: int) -> None:
-        self.memory = memory
-        self.base = base
-        self.tensors = [model.view(base + model.offsets[id(p)], p, p.dtype, memory) for p in model.trained]
+    def __init__(self, model: Model, file: IO[bytes], base: int) -> None:
+        memory = mmap.mmap(file.fileno(), model.trained_bytes, flags=mmap.MAP_PRIVATE, offset=base)
+        super().__init__(model, memory, [model.offsets[id(p)] for p in model.trained])
         self.by_parameter = dict(zip(map(id, model.trained), self.tensors))
-        self.watch = pages.Watch(pages.address_of(memory) + base, model.trained_bytes)
+        self.watch = pages.Watch(pages.address_of(self.memory), model.trained_bytes)
+
+    def original(self, p: torch.Tensor, gradient: torch.Tensor) -> torch.Tensor:
+        """Returns the mean of a parameter if the gradient is an alias or a copy of it, and otherwise the gradient."""
+        mean = self.by_parameter.get(id(p))
+        if mean is None or gradient.is_sparse or not gradient.is_cpu or gradient.dtype != mean.dtype:
+            return gradient
+        return mean if gradient.is_set_to(mean) or torch.equal(gradient, mean) else gradient
 
 
 @dataclasses.dataclass
@@ -85,6 +93,7 @@ class Hosted:
             Disturbance: If it has changed no value.
         """
         self._check_writes(means, step)
+        call.gradients = list(map(means.original, call.parameters, call.gradients))
         ages = call.ages()
         key = id(means), id(call.parameters[0])
         plan = self._plans.get(key)
@@ -135,7 +144,7 @@ class Hosted:
             mean = means.by_parameter[id(p)]
             if p.data_ptr() != self._weights.address + offset or p.stride() != mean.stride():
                 raise Disturbance(f"the script has replaced the memory of {self._model.names[p]}")
-            if gradient is not mean or gradient.data_ptr() != means.watch.address + offset:
+            if gradient is not mean:
                 raise Disturbance("the script replaces the mean gradients, or adds up those of several batches")
             if any(each[i] is not None and (each[i].dtype, each[i].shape) != (p.dtype, p.shape) for each in call.states):
                 raise Disturbance(
@@ -148,6 +157,8 @@ class Hosted:
         for array, tensors in enumerate(call.states, 1):
             for i, (p, tensor) in enumerate(zip(call.parameters, tensors)):
                 if (array, id(p)) not in self.states:
+                    if tensor is not None and Users(tensor).count() > 1:
+                        raise Disturbance(f"the script has a view of the optimizer's state of {self._model.names[p]}")
                     moving.append((array, i, self._state_of(p, array, self.team.shared), tensor))
                 elif tensor is None or tensor.data_ptr() != self._own[array] + self._model.offsets[id(p)]:
                     raise Disturbance("the script replaces the optimizer's state")
@@ -193,7 +204,7 @@ class Hosted:
             pieces=pieces,
             blocks=[piece.block(self._shared[:used], self._own[:used]) for piece in pieces],
             arrays=[[piece.within(self.team.shared, base) for base in self._bases[:used]] for piece in pieces],
-            gradients=[piece.within(means.memory, means.base) for piece in pieces],
+            gradients=[piece.within(means.memory, 0) for piece in pieces],
             versions=[p.detach().as_strided((0,), (1,)) for p in call.parameters],
         )
 

@@ -418,6 +418,20 @@ class Member(Loop):
         """Returns a single sample twice if the model has batch norm."""
         return samples * 2 if len(samples) == 1 and self.model.has_batch_norm else samples
 
+    def before_update(self) -> None:
+        if not self.holding or self.step.batches:
+            return
+
+        # The script has set p.grad itself, so its hooks have run already, if at all.
+        hooks = self.state.gradients.hooks
+        with hooks.suspended():
+            super().before_update()
+        if hooks.hooked and self.size > 1 and not self.options["local"]:
+            note_once(
+                "the script sets p.grad itself, so the hooks of its parameters see only each peer's part of a batch: "
+                "call loss.backward() instead of torch.autograd.grad"
+            )
+
     def claim_gradients(self) -> Backward:
         return self.state.gradients.claim()
 

@@ -9,8 +9,9 @@ from typing import Any, Iterator
 import torch
 from torch import nn
 
+from .aliases import find_aliased
 from .errors import refusal
-from .pages import PAGE, round_up
+from .pages import PAGE, are_equal, round_up
 
 ALIGNMENT = 64  # of each tensor
 
@@ -36,7 +37,7 @@ class Model:
     """The parameters and buffers of all models that were given to join.
 
     Weights on the CPU move into the shared memory. Others, on a GPU or in 16 bits, are staged: they are copied there when
-    the peer needs them, and back.
+    the peer needs them, and back. So are weights of which the script has views, since these could not move along.
 
     Attributes:
         trained: The parameters that required a gradient at join.
@@ -44,6 +45,7 @@ class Model:
         vectors: The buffers that are numbers or vectors. The peers average them in every step.
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
+        aliased: The ids of the tensors that stay in their memory because something else refers to it.
         offsets: Those of the trained parameters in the weights' memory, by id. Their gradients have the same in a buffer.
         trained_bytes, frozen_bytes: The two parts of that memory.
     """
@@ -71,6 +73,7 @@ class Model:
         self.offsets, self.trained_bytes = _lay_out([(p, travels_as(p)) for p in reversed(self.trained)])
         self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
 
+        self.aliased: set[int] = set()
         self.weights_memory: mmap.mmap | None = None
         self._memory: mmap.mmap | None = None
         self._used = 0
@@ -108,6 +111,8 @@ class Model:
         """Puts matrices into the first memory and parameters into the second, and returns their part of the layout."""
         self._memory = memory
         self.weights_memory = weights
+        tensors = self.trained + self.frozen + [entry.tensor for entry in self.matrices]
+        self.aliased = find_aliased(tensor for tensor in tensors if tensor.is_cpu and not _is_expanded(tensor))
 
         trained = []
         for p in self.trained:
@@ -139,17 +144,17 @@ class Model:
         """Returns a tensor with the shape and the order of elements of another; by default in the shared memory."""
         strides = torch.empty_like(like, device="meta").stride()
         flat = torch.frombuffer(memory or self._memory, dtype=dtype, count=like.numel(), offset=offset)
-        return flat.as_strided(like.shape, strides)
+        return flat.as_strided(like.shape, strides).data  # the only user of its storage
 
     def stage(self) -> None:
         """Copies the tensors that lie elsewhere into the shared memory."""
         for tensor, shared in self._staged():
-            shared.copy_(tensor)
+            _update(shared, tensor)
 
     def unstage(self) -> None:
         """Copies them back."""
         for tensor, shared in self._staged():
-            tensor.copy_(shared)
+            _update(tensor, shared)
 
     def _place(self, entry: Entry, dtype: torch.dtype, offset: int) -> dict[str, Any]:
         tensor = entry.tensor
@@ -158,7 +163,8 @@ class Model:
         shared.copy_(tensor.detach())
 
         may_grow = entry.module is not None and tensor.numel() == 1  # as the zero point of a quantizer does
-        if tensor.device.type == "cpu" and tensor.dtype == dtype and not self.staging and not may_grow:
+        must_stay = self.staging or may_grow or id(tensor) in self.aliased
+        if tensor.is_cpu and tensor.dtype == dtype and not must_stay:
             tensor.data = shared
         self._placed.append((entry, shared))
         return {"at": offset, "parameter": is_parameter}
@@ -188,6 +194,18 @@ def parameters_of(optimizer: torch.optim.Optimizer) -> Iterator[torch.Tensor]:
     """Yields the parameters of all groups."""
     for group in optimizer.param_groups:
         yield from group["params"]
+
+
+def _is_expanded(tensor: torch.Tensor) -> bool:
+    """Returns whether several elements have one address, so that nothing can be copied into the tensor."""
+    return any(length > 1 and not stride for length, stride in zip(tensor.shape, tensor.stride()))
+
+
+def _update(target: torch.Tensor, source: torch.Tensor) -> None:
+    """Copies a tensor, unless the target has its bytes. A write would end the sharing of pages with other scripts."""
+    is_alike = target.is_cpu and source.is_cpu and (target.dtype, target.stride()) == (source.dtype, source.stride())
+    if not (is_alike and are_equal(target.data_ptr(), source.data_ptr(), target.numel() * target.element_size())):
+        target.copy_(source)
 
 
 def _lay_out(tensors: list[tuple[torch.Tensor, torch.dtype]]) -> tuple[dict[int, int], int]:

@@ -5,17 +5,20 @@ Torch's own hooks cannot hold a step back, so the methods are wrapped. Tried wit
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import functools
 import gc
 import inspect
 import types
-from typing import TYPE_CHECKING, Any, Callable, Iterable
+from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
 
 import torch
 from torch.optim import Optimizer
 
 from .imports import when_imported
 from .model import parameters_of
+from .values import is_tensor
 
 if TYPE_CHECKING:
     from .loop import Loop
@@ -134,6 +137,32 @@ def watch_zero_grad(before: Callable[[Iterable[torch.Tensor]], None]) -> None:
 def settings_of(optimizer: Optimizer) -> list[dict[str, Any]]:
     """Returns the options of each parameter group."""
     return [{key: value for key, value in sorted(group.items()) if key != "params"} for group in optimizer.param_groups]
+
+
+def state_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
+    """Returns the dense tensors of an optimizer's state, by their parameter and name."""
+    found = {}
+    for key, state in vars(optimizer).get("state", {}).items():
+        if isinstance(state, dict):
+            found.update({(key, name): value for name, value in state.items() if is_tensor(value)})
+    return found
+
+
+@contextlib.contextmanager
+def keeping_tensors(optimizer: Optimizer) -> Iterator[None]:
+    """Moves a state that is loaded meanwhile into the optimizer's present tensors, to which the script may refer."""
+    before = state_tensors(optimizer)
+    yield
+
+    # An optimizer that replaces its tensors in each step may begin with one tensor in several places.
+    uses = collections.Counter(tensor.data_ptr() for tensor in [*before.values(), *parameters_of(optimizer)])
+    for (key, name), new in state_tensors(optimizer).items():
+        old = before.get((key, name))
+        if old is None or uses[old.data_ptr()] > 1:
+            continue
+        if (old.shape, old.dtype, old.device) == (new.shape, new.dtype, new.device) and 0 not in old.stride():
+            old.data.copy_(new)
+            optimizer.state[key][name] = old
 
 
 def export_state(optimizer: Optimizer) -> dict[Any, Any]:

@@ -19,6 +19,7 @@ PAGE = mmap.PAGESIZE
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _MAP_FIXED = 0x10
+_COPY_BYTES = 4 << 20  # that detach holds twice at a time
 
 # The last byte of a word of /proc/self/pagemap says whether the page is in memory, swapped, and of a file.
 _NOT_OWN = bytes(byte for byte in range(256) if not byte & 0xC0 or byte & 0x20)
@@ -45,13 +46,34 @@ def address_of(memory: mmap.mmap) -> int:
 
 def map_over(address: int, length: int, file: IO[bytes], offset: int, private: bool) -> None:
     """Replaces some pages of a mapping, so that all tensors in them see a part of a file."""
+    _map_at(address, length, mmap.MAP_PRIVATE if private else mmap.MAP_SHARED, file.fileno(), offset)
+
+
+def detach(addresses: range) -> None:
+    """Replaces the pages that hold some addresses of a mapping by copies, which no longer follow its file."""
+    end = round_up(addresses.stop)
+    for start in range(addresses.start // PAGE * PAGE, end, _COPY_BYTES):
+        contents = ctypes.string_at(start, min(_COPY_BYTES, end - start))
+        _map_at(start, len(contents), mmap.MAP_PRIVATE | mmap.MAP_ANON, -1, 0)
+        ctypes.memmove(start, contents, len(contents))
+
+
+def _map_at(address: int, length: int, flags: int, descriptor: int, offset: int) -> None:
     call = _LIBC.mmap
     call.restype = ctypes.c_void_p
     call.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
 
-    flags = _MAP_FIXED | (mmap.MAP_PRIVATE if private else mmap.MAP_SHARED)
-    if call(address, length, mmap.PROT_READ | mmap.PROT_WRITE, flags, file.fileno(), offset) != address:
-        raise OSError(ctypes.get_errno(), f"cannot map {length} bytes of weights")
+    if call(address, length, mmap.PROT_READ | mmap.PROT_WRITE, _MAP_FIXED | flags, descriptor, offset) != address:
+        raise OSError(ctypes.get_errno(), f"cannot map {length} bytes of weights or gradients")
+
+
+def privately_mapped_files() -> list[range]:
+    """Returns the addresses of the files that this process has mapped privately, as safetensors does. It needs Linux."""
+    if not os.path.exists("/proc/self/maps"):
+        return []
+    with open("/proc/self/maps", "rb") as maps:
+        lines = [line.split() for line in maps]
+    return [range(*(int(at, 16) for at in line[0].split(b"-"))) for line in lines if line[1] == b"rw-p" and line[4] != b"0"]
 
 
 def are_equal(first: int, second: int, length: int) -> bool:
@@ -62,6 +84,11 @@ def are_equal(first: int, second: int, length: int) -> bool:
 def trim_heap() -> None:
     """Returns freed memory to the system."""
     getattr(_LIBC, "malloc_trim", lambda _: None)(0)
+
+
+def has_address_space() -> bool:
+    """Returns whether further mappings are free of cost, because no ulimit -v counts them."""
+    return resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY
 
 
 def count_faults() -> int:
@@ -101,7 +128,7 @@ def can_share() -> bool:
     """Returns whether all this works here. Sandboxes imitate Linux only in part."""
     if sys.platform != "linux" or sys.byteorder != "little":
         return False
-    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:  # sharing maps a model several times
+    if not has_address_space():  # sharing maps a model several times
         return False
 
     try:

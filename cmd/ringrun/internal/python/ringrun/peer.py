@@ -18,7 +18,7 @@ from typing import IO, Any, Callable, Dict, Iterator, NoReturn, Sequence
 
 from .environment import take_secrets
 from .errors import Error
-from .pages import memory_file
+from .pages import has_address_space, memory_file
 
 # A line from the peer. The byte strings that follow it are under "payload".
 Answer = Dict[str, Any]
@@ -32,6 +32,7 @@ class Peer:
         over: Whether the peer has left the run.
         waiting: Whether a request has not been answered. After an exception this means that the socket is of no use.
         memory, weights: What both processes map. The other peers of the host can read the first, which has the gradients.
+        lendable: A second mapping of memory, for lending.py; None if the address space is limited.
         uncovered: The regions of the weights that have their own pages again, for the next message.
         descriptors: Of the weights and of the socket for files, in the peer.
     """
@@ -48,6 +49,9 @@ class Peer:
         self.memory_file, self.memory = map_new_file(memory_size)
         self.weights_file, self.weights = map_new_file(weights_size)
         self.uncovered: list[dict[str, int]] = []
+
+        # The peer seals the file against further writable mappings, so this one cannot wait until it is needed.
+        self.lendable = mmap.mmap(self.memory_file.fileno(), memory_size) if has_address_space() else None
 
         self._files, theirs = socket.socketpair()
         with theirs:

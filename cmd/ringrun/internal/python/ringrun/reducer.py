@@ -15,6 +15,7 @@ from .ballots import Ballot, Flag
 from .errors import note_once, refusal
 from .gradients import Pass
 from .loop import Backward, number
+from .losses import scale_terms
 from .samplers import Batch
 from .seeds import mix_numbers
 from .weigher import Weigher, Weighing
@@ -119,15 +120,12 @@ class Reducer:
 
     # Backward passes.
 
-    def reduce(
-        self, run: Backward, loss: torch.Tensor | None, before: dict[int, torch.Tensor], more: bool = False
-    ) -> Reduction:
+    def reduce(self, run: Backward, loss: torch.Tensor | None, more: bool = False) -> Reduction:
         """Runs a backward pass, and averages its gradients. They do not reach p.grad before accept.
 
         Args:
             run: The backward pass.
             loss: What it is called on.
-            before: The gradients that exist.
             more: Whether another pass of this peer follows, so that nothing is averaged yet.
         """
         step = self._loop.step
@@ -147,16 +145,17 @@ class Reducer:
         self.passes = passes if more else None
 
         fields: dict[str, Any] = {"claim": self._claim(batch, passes, more)} if is_first else {}
-        target = Pass(self.side if is_first else 1 - gradients.shown, weight, passes.low < batch.low, by_rows=is_first)
+        rest = weight / self._scale_for_hooks(loss, weighing, weighing.amount / unit / batch.span.size)
+        target = Pass(self.side if is_first else 1 - gradients.shown, rest, passes.low < batch.low, by_rows=is_first)
         if is_first and self.early and not more and not self._syncs:
             target.send_ready = lambda ready: self._link.peer.send(
                 {"op": "ready", "ready": ready, "claim": fields.pop("claim", None)}
             )
 
         thawed = gradients.thawed()
-        self._weight = weight
+        self._weight = rest
         try:
-            unused = gradients.collect(run, target, before, thawed)
+            unused = gradients.collect(run, target, gradients.current(), thawed)
         finally:
             self._weight = None
             for hook in weighing.hooks:
@@ -185,6 +184,17 @@ class Reducer:
         if ballots.any_has(odd, Flag.DOUBT):
             self.weigher.agreement(key).consults = True
         return Reduction(key, weighing, means, side, odd, "mismatch" in answer, skipped, unused, thawed, changed)
+
+    def _scale_for_hooks(self, loss: torch.Tensor | None, weighing: Weighing, share: float) -> float:
+        """Gives the gradients of activations the size that they have in one process, if hooks see them.
+
+        A mean over this peer's share of the batch would make them larger. Returns the factor of the backward pass.
+        """
+        is_seen = self._state.gradients.hooks.on_activations
+        if not is_seen or not share or loss is None or loss.grad_fn is None:
+            return 1.0
+        weighing.hooks += scale_terms([loss.grad_fn], [share])
+        return share
 
     def _add_pass(self, batch: Batch, weighing: Weighing) -> Passes:
         earlier = self.passes
@@ -310,8 +320,6 @@ class Reducer:
         else:
             agreement.unit = amount / batch.span.size
 
-        gradients.add_means(reduction.side, means, factor / means["host"]["factor"] if "host" in means else factor)
-        gradients.add_thawed(reduction.thawed, factor * (spec.shard or spec.batch) / batch.span.size)
         if reduction.changed or reduction.ballots:
             self._state.buffers.agree()
         if "rates" in means:
@@ -320,6 +328,10 @@ class Reducer:
         total = float(means["loss"]) * factor
         if loss is not None and batch.high - batch.low < batch.span.size and not spec.shard:
             set_loss(loss, total, self._loop.retains_graph)
+
+        # This comes last, since it runs the script's hooks, which may even make the update.
+        thawed = gradients.thawed_means(reduction.thawed, factor * (spec.shard or spec.batch) / batch.span.size)
+        gradients.add_means(reduction.side, means, factor / means["host"]["factor"] if "host" in means else factor, thawed)
         return total
 
     def _take_rates(self, rates: list[float]) -> None:

@@ -83,6 +83,8 @@ def decode(encoded: Any, tensors: list[torch.Tensor], own: Any = None) -> Any:
             mapping[key] = decode(item, tensors, own.get(key))
         return mapping
 
+    if isinstance(own, dict):  # one with tensors as keys travels as a list
+        own = list(own.values())
     own = own if isinstance(own, (list, tuple)) else ()
     sequence = [decode(item, tensors, own[i] if i < len(own) else None) for i, item in enumerate(items)]
     return sequence if kind == "list" else tuple(sequence)

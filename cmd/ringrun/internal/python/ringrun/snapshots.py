@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Callable, Iterator
 import torch
 
 from . import values
-from .buffers import BufferValues, assign
+from .buffers import BufferValues, assign, is_same
 from .model import Model
-from .optimizers import inner_optimizers
+from .optimizers import inner_optimizers, state_tensors
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span
 from .serial import is_numpy
@@ -77,6 +77,7 @@ class Snapshot:
         self._generators = [values.get_state(generator) for generator in targets.generators]
         self._tensors = [_clone(tensor) for tensor in targets.tensors]
         self._optimizers: dict[torch.optim.Optimizer, dict[Any, Any]] = {}
+        self._moments: list[tuple[torch.Tensor, torch.Tensor]] = []  # the tensors of these optimizers, and their values
 
     @staticmethod
     def of_values(pairs: list[tuple[torch.Tensor, torch.Tensor]]) -> Snapshot:
@@ -89,7 +90,12 @@ class Snapshot:
     def add_optimizer(self, optimizer: torch.optim.Optimizer) -> None:
         """Copies the state of an optimizer too, unless that was done."""
         if optimizer not in self._optimizers and "state" in vars(optimizer):
-            self._optimizers[optimizer] = {key: _clone(state) for key, state in optimizer.state.items()}
+            states = self._optimizers[optimizer] = {key: _clone(state) for key, state in optimizer.state.items()}
+
+            # The values go back into the same tensors, since the script may have views of them.
+            for (key, name), tensor in state_tensors(optimizer).items():
+                self._moments.append((tensor, states[key][name]))
+                states[key][name] = tensor
         for inner in inner_optimizers(optimizer):
             self.add_optimizer(inner)
 
@@ -98,6 +104,7 @@ class Snapshot:
         targets = self.targets
         now = Snapshot(dataclasses.replace(targets, containers=targets.containers + targets.growing, growing=[]))
         now._optimizers = {optimizer: dict(optimizer.state) for optimizer in self._optimizers}
+        now._moments = [(tensor, old if is_same(tensor, old) else _clone(tensor)) for tensor, old in self._moments]
         return now
 
     @contextlib.contextmanager
@@ -126,6 +133,8 @@ class Snapshot:
                 tensor[...] = value
             else:
                 assign(tensor, value)
+        for tensor, value in self._moments:
+            assign(tensor, value)
         for optimizer, state in self._optimizers.items():
             values.refill(optimizer.state, {key: copy.copy(each) for key, each in state.items()})
 

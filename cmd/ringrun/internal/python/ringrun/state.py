@@ -127,6 +127,7 @@ class State:
         variables = self.variables
         variables.look(self.roots(here))
         self.gradients.find_staged()
+        self.gradients.hooks.look()
         self._look_at_frozen()
         slots = variables.found.slots
 

@@ -14,6 +14,7 @@ import torch
 from torch import nn
 
 from . import optimizers, serial, sharing, values
+from .aliases import Addresses, extent
 from .buffers import BufferValues
 from .catchup import Place
 from .errors import Error, refusal
@@ -77,7 +78,8 @@ def load_common(state: State, packed: bytes, settings: bool = True) -> dict[int,
             continue
         groups = optimizer.param_groups  # scripts, schedulers and inner optimizers hold on to them
         sharers = [each for each in optimizers.inner_optimizers(optimizer) if each.param_groups is groups]
-        optimizer.load_state_dict({**own, "state": saved})
+        with optimizers.keeping_tensors(optimizer):
+            optimizer.load_state_dict({**own, "state": saved})
         for each in (optimizer, *sharers):
             each.param_groups = groups
     return dict(pending)
@@ -170,11 +172,11 @@ def _dump_variables(state: State, place: Place, tensors: list[torch.Tensor], wit
     kept = {id(each) for each in state.loop.kept if isinstance(each, nn.Module)}
     weights = state.model.weights()
 
-    def stand_in(tensor: torch.Tensor) -> Any:
+    def stand_in(tensor: Any) -> Any:
         if not variables.is_weight(tensor):
             return tensor
-        number = variables.weight_number(tensor)
-        return serial.Given(number) if number >= 0 and weights[number].shape == tensor.shape else ...
+        number = variables.weight_number(tensor) if values.is_tensor(tensor) else -1
+        return serial.Given(number) if number >= 0 and values.is_same_view(weights[number], tensor) else ...
 
     entries = []
     for path, slot in variables.found.slots.items():
@@ -271,7 +273,8 @@ class Annex:
 
             if encoded is not None:
                 groups, moments = serial.decode(encoded, self._tensors, (optimizers.settings_of(own), None))
-                optimizers.import_state(own, moments)
+                with optimizers.keeping_tensors(own):
+                    optimizers.import_state(own, moments)
                 for group, saved in zip(own.param_groups, groups):
                     group.update(saved)
 
@@ -280,6 +283,7 @@ class Annex:
         variables = state.variables
         roots = _roots_by_name(state, here)
         tensors = self._tensors + state.model.weights()[::-1]
+        gradients = Addresses(extent(each) for each in state.gradients.current().values() if not each.is_sparse)
 
         for keys, changed, encoded in self.head["variables"]:
             path = tuple(keys)
@@ -297,6 +301,7 @@ class Annex:
 
             def may_overwrite(tensor: torch.Tensor, is_replaced: bool = is_replaced) -> bool:
                 is_view = tensor._base is not None  # perhaps of the data; the attribute is in torch 1.13 to 2.13
+                is_view = is_view and not gradients.overlaps(extent(tensor))
                 return not (is_replaced or is_view or tensor.is_inference() or variables.is_weight(tensor))
 
             _write(here, path, location, values.adopt(location.value, new, may_overwrite))

@@ -99,6 +99,7 @@ class TogetherLoop(Member):
         self._pass_loop: tuple[Cursor, Iterators] | None = None
         self._last_part = (0, 0)  # the rows of this peer and of all in the last step
         watch_zero_grad(self._before_zeroing)
+        self.state.gradients.hooks.watch_activations()
 
     @property
     def is_undivided(self) -> bool:
@@ -403,10 +404,10 @@ class TogetherLoop(Member):
         batch = self.step.batches[0]
         spec = batch.cursor.sampler.order.spec
         if self.step.backwards:
-            before = self.state.gradients.current()
+            self.state.gradients.release_kept()
             self._expect_late()
         else:
-            before = self._begin_reducing(batch)
+            self._begin_reducing(batch)
 
         if spec.shard and (self.step.backwards or len(self.step.batches) > 1 or self.holding):
             self.refuse(
@@ -417,7 +418,7 @@ class TogetherLoop(Member):
             batch.high = self._passes(batch.cursor, batch.span)[-1][1]
             more = False
 
-        reduction = self.reducer.reduce(run, loss, before, more)
+        reduction = self.reducer.reduce(run, loss, more)
         record.late += bool(self.step.backwards)
         if more:
             self._next_pass(reduction)
@@ -428,7 +429,7 @@ class TogetherLoop(Member):
             batch.high = batch.low
             batch.is_drawn = False
             self.reducer.side = reduction.side
-            reduction = self.reducer.reduce(lambda: None, None, self.state.gradients.current())
+            reduction = self.reducer.reduce(lambda: None, None)
         if self.arrival.is_behind:
             self._mute(reduction.unused)
             return
@@ -438,12 +439,13 @@ class TogetherLoop(Member):
             record.losses.append(self.reducer.accept(reduction, loss))
             self.loss = record.losses[0]
 
-    def _begin_reducing(self, batch: Batch) -> dict[int, torch.Tensor]:
+    def _begin_reducing(self, batch: Batch) -> None:
         record = self.record
-        record.before = self.state.gradients.leave_buffers(self.reducer.has_skipped)
+        left = list(self.state.gradients.leave_buffers(self.reducer.has_skipped))
+        record.before = self.state.gradients.set_aside(left)
         self._last_part = batch.rows, batch.span.size
         if self.peers == 1:
-            return record.before
+            return
 
         if self.step.start is not None:
             self.state.note_early_changes(self.step.start)
@@ -454,7 +456,6 @@ class TogetherLoop(Member):
             record.rollback = Undo(
                 self.state.snapshot(constants=made < 2), {i: each.clone() for i, each in record.before.items()}
             )
-        return record.before
 
     def _check_batch_norm(self) -> None:
         layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
@@ -512,7 +513,7 @@ class TogetherLoop(Member):
             undo = self._undo(here, rollback.gradients if rollback else record.before)
 
         record.is_accepted = False
-        self.state.gradients.show({})
+        self.state.gradients.drop_unkept()
         with undo.tensors.in_place():
             self._ask_for_step("abandon")
         if not self.arrival.is_behind:  # otherwise some peers have completed the step

@@ -54,6 +54,13 @@ def is_tensor(value: object) -> bool:
     return tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_meta or tensor.is_nested)
 
 
+def is_same_view(a: Any, b: Any) -> bool:
+    """Returns whether two values are tensors that show the same memory in the same way."""
+    if not is_tensor(a) or not is_tensor(b):
+        return False
+    return bool((a.data_ptr(), a.dtype, a.shape, a.stride()) == (b.data_ptr(), b.dtype, b.shape, b.stride()))
+
+
 def is_container(value: object) -> bool:
     """Returns whether a value is a list, a dict or the like."""
     return issubclass(type(value), (*SEQUENCES, dict))
@@ -118,11 +125,11 @@ def has_only_words(value: Any) -> bool:
     return not is_container(value) or all(map(has_only_words, value.values() if isinstance(value, dict) else value))
 
 
-def export(value: Any, stand_in: Callable[[torch.Tensor], Any]) -> Any:
-    """Returns plain data in the types that serial.py knows, with what stand_in returns for each tensor."""
+def export(value: Any, stand_in: Callable[[Any], Any]) -> Any:
+    """Returns plain data in the types that serial.py knows, with what stand_in returns for each tensor and array."""
     if is_generator(value):
         return get_state(value)
-    if isinstance(value, torch.Tensor):
+    if isinstance(value, torch.Tensor) or is_numpy(value):
         return stand_in(value)
     if isinstance(value, dict) and not any(isinstance(key, (torch.Tensor, torch.nn.Module)) for key in value):
         return {key: export(item, stand_in) for key, item in value.items()}
@@ -138,7 +145,7 @@ def adopt(own: Any, new: Any, may_overwrite: Callable[[torch.Tensor], bool]) -> 
 
     Containers and generators are changed in place, since other objects may refer to them.
     """
-    if own is new:
+    if own is new or is_same_view(own, new):
         return own
     if is_generator(own):
         set_state(own, new)

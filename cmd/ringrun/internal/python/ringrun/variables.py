@@ -15,10 +15,12 @@ import torch
 from torch import nn
 
 from . import source, values
+from .aliases import Addresses, extent
 from .holders import holder_of
 from .model import Model
 from .place import Here, Site, variables_of
 from .schedules import SCHEDULERS
+from .serial import is_numpy
 
 Path = Tuple[Union[str, int], ...]
 
@@ -164,7 +166,8 @@ class Variables:
         self._known_holders: set[Path] = set()
         self._at_join: set[int] = set()  # the ids of the tensors that are not made from the weights
         self._shapes = {p.shape for p in model.names if p.dim()}
-        self._weight_memory: dict[int, int] = {}  # the index in Model.weights by address; -1 for the state of optimizers
+        self._weight_numbers: dict[int, int] = {}  # the index in Model.weights, by address
+        self._weight_memory = Addresses([])  # including the state of optimizers
 
         self.found = Search([], set(), ())
         self.state: set[Path] = set()
@@ -234,12 +237,13 @@ class Variables:
             if any(self.is_fetched(key, found.slots[path].value) for key in path[2:]):
                 del found.slots[path]
 
-        self._weight_memory = {tensor.data_ptr(): i for i, tensor in enumerate(weights)}
+        self._weight_numbers = {tensor.data_ptr(): i for i, tensor in enumerate(weights)}
         for each in found.objects.values():
             states = vars(each).get("state", {}).values() if isinstance(each, torch.optim.Optimizer) else ()
             for state in states:
                 tensors = state.values() if isinstance(state, dict) else ()
-                self._weight_memory.update((tensor.data_ptr(), -1) for tensor in tensors if values.is_tensor(tensor))
+                weights += filter(values.is_tensor, tensors)
+        self._weight_memory = Addresses(map(extent, weights))
         return found
 
     def given(self) -> tuple[Frame, dict[str, Any]]:
@@ -248,13 +252,13 @@ class Variables:
         objects = [*self._model.models, *self._kept]
         return frame, {str(i): each for i, each in enumerate(objects)}
 
-    def is_weight(self, tensor: torch.Tensor) -> bool:
-        """Returns whether a tensor is the memory of a parameter, of a buffer, or of the state of an optimizer."""
-        return values.is_tensor(tensor) and tensor.numel() > 0 and tensor.data_ptr() in self._weight_memory
+    def is_weight(self, value: Any) -> bool:
+        """Returns whether a value is a tensor or an array in the memory of a parameter, a buffer or an optimizer's state."""
+        return (values.is_tensor(value) or is_numpy(value)) and self._weight_memory.overlaps(extent(value))
 
     def weight_number(self, tensor: torch.Tensor) -> int:
         """Returns the index of such a tensor in Model.weights, or -1."""
-        return self._weight_memory.get(tensor.data_ptr(), -1)
+        return self._weight_numbers.get(tensor.data_ptr(), -1)
 
     def note_join(self, here: Here) -> None:
         """Notes which tensors exist at join, and are not copies of the weights."""
