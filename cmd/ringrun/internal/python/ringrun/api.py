@@ -10,6 +10,7 @@ import torch
 from torch.utils.data import DataLoader
 
 from . import batchnorm, compatibility, loaders, sums
+from .advice import advice
 from .environment import check_accelerate, find_ringrun
 from .errors import refusal
 from .local import LocalLoop
@@ -322,10 +323,8 @@ class Ring:
         """
         example = "ring.sum(score, len(test), batch=500)"
         if not callable(function):
-            raise refusal(
-                f"ring.sum needs a function that takes sample indices, as in {example}. "
-                "For results of a training batch use ring.gather"
-            )
+            hint = advice.with_gather(". For results of a training batch use ring.gather", "")
+            raise refusal(f"ring.sum needs a function that takes sample indices, as in {example}{hint}")
         count = _whole_number(count, 1 if set is None else 0, "ring.sum: count", example)
         batch = _whole_number(batch, 1, "ring.sum: batch", example)
 

@@ -3,18 +3,21 @@
 The peers average numbers and vectors in every step; see buffers.go. That is right for the running statistics of batch
 norm. All other buffers are watched: if they come to differ between the peers, the reducer checks whether their mean is
 what one process would have.
+
+A vector that stays at its site is blank, which is NaN, wherever the peer reads it. The mean of blanks is a blank.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import math
 import zlib
 from typing import Any
 
 import torch
 from torch import nn
 
-from .model import Entry, Model
+from .model import Entry, Model, is_same
 from .serial import bytes_of
 
 # A larger buffer is compared only now and then, unless torch has counted a change. Writes through .data are not counted.
@@ -58,6 +61,8 @@ class Buffers:
         self._shared: torch.Tensor | None = None  # the vectors after the last step, in float64
         self._own: torch.Tensor | None = None  # those that this peer sends, and the means that it gets
         self._views: list[tuple[Entry, torch.Tensor]] = []  # into the latter
+        self._withheld: dict[Entry, tuple[Watched, torch.Tensor]] = {}  # with their parts of the former
+        self._has_begun = False
         self._stamp: int | None = None  # of the vectors, while they equal it
         self._comparisons = 0
 
@@ -81,11 +86,45 @@ class Buffers:
         self._own = self._model.flat(layout["own"]["at"], count, torch.float64)
 
         first = 0
+        watched = {each.entry: each for each in self.watched}
         for entry in self._model.vectors:
             shape = entry.tensor.shape
             self._views.append((entry, self._own[first : first + shape.numel()].view(shape)))
+            if entry in self._model.withheld:
+                self._withheld[entry] = watched[entry], self._shared[first : first + shape.numel()].fill_(math.nan)
             first += shape.numel()
         self.share()
+
+    # Buffers that stay at their site.
+
+    def begin(self, has_own_data: bool) -> None:
+        """Is called at the first batch. What the script has written to a withheld buffer so far is not a change."""
+        self._has_begun = True
+        if not has_own_data:
+            self._model.withheld.clear()
+            self._withheld.clear()
+            self._stamp = None
+
+        for watched in self.watched:
+            if watched.entry in self._model.withheld:
+                watched.agreed = watched.entry.tensor.detach().clone()
+                watched.has_changed = False
+
+    def is_copy_of_withheld(self, key: str, value: Any) -> bool:
+        """Returns whether a tensor of another module, such as an averaged model, stands for a constant of this site."""
+        for entry in self._model.withheld:
+            if entry.name.rpartition(".")[2] != key or entry.tensor.shape != getattr(value, "shape", None):
+                continue
+            is_changed_buffer = any(each.entry is entry and each.has_changed for each in self.watched)
+            if not is_changed_buffer and not self._model.has_changed(entry):
+                return True
+        return False
+
+    def _stays_blank(self, entry: Entry) -> bool:
+        """Returns whether training has changed a withheld vector neither here nor in the state of the run."""
+        watched, shared = self._withheld[entry]
+        has_changed = self._has_begun and (watched.has_changed or not is_same(entry.tensor, watched.agreed))
+        return not has_changed and _is_blank(shared)
 
     # Vectors.
 
@@ -94,13 +133,17 @@ class Buffers:
         self._stamp = None
         for entry, view in self._views:
             buffer = entry.owner[entry.key]
-            if buffer.shape == view.shape:
+            if entry in self._withheld and self._stays_blank(entry):
+                view.fill_(math.nan)
+            elif buffer.shape == view.shape:
                 view.copy_(buffer.data)
 
     def take(self) -> None:
         """Takes the vectors from that place, where the peer has left the means."""
         for entry, view in self._views:
             buffer = entry.owner[entry.key]
+            if entry in self._withheld and _is_blank(view):
+                continue
             if buffer.shape == view.shape:
                 buffer.data.copy_(view if buffer.is_floating_point() else view.round())
         self._stamp = self._versions()
@@ -220,17 +263,16 @@ def digest(changed: dict[int, torch.Tensor]) -> int:
     return total
 
 
-def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
-    """Returns whether two tensors have the same type and elements."""
-    return bool(a.dtype == b.dtype and torch.equal(a, b.to(a.device)))
-
-
 def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
     """Gives a tensor a copy of a value, unseen by autograd, and in its own memory if the shape allows."""
     if tensor.shape != value.shape:
         tensor.data = value.to(tensor, copy=True)
     elif not is_same(tensor, value):
         tensor.data.copy_(value)
+
+
+def _is_blank(vector: torch.Tensor) -> bool:
+    return bool(vector.isnan().all())
 
 
 def _limit_rows(watched: Watched, rows: list[torch.Tensor]) -> None:

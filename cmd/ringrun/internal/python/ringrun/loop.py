@@ -204,10 +204,8 @@ class Loop:
         before = feed.cursor
         if before is not None and before is not cursor and not (before.stopped and feed.looks_ahead):
             if feed.held and feed.held[-1].site is site and site.header and not before.closed:
-                self.refuse(
-                    "one step takes batches from two loops over the same sampler: "
-                    "call ring.loader or ring.sampler once for each loop"
-                )
+                remedy = "use one larger batch" if self.own_set else "call ring.loader or ring.sampler once for each loop"
+                self.refuse(f"one step takes batches from two loops over the same sampler: {remedy}")
             self.drop_held([feed])
 
         for other in list(self.holding):
@@ -396,10 +394,8 @@ class Loop:
             return 0
         passed = max(len(feed.held) - 1 - (max(ahead - 1, 0) if last.cursor.stopped else ahead), 0)
         if passed and not skipped and not last.site.wrappers and not _may_skip(Here().site):
-            self.refuse(
-                "a step takes several batches from the same sampler: "
-                "use one larger batch, or a separate sampler for each of them"
-            )
+            other = "" if self.own_set else ", or a separate sampler for each of them"
+            self.refuse(f"a step takes several batches from the same sampler: use one larger batch{other}")
         return passed
 
     def _before_forward(self, *_: object) -> None:

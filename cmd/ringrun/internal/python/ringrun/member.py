@@ -13,14 +13,16 @@ from typing import Any, Callable, Iterable, Iterator, Sized
 import torch
 
 from . import carried, datacheck, iterators, source, sums, totals
+from .advice import advice
 from .arrival import Arrival
 from .catchup import Place, Visits
+from .constants import Constants
 from .errors import note_once, refusal
 from .host import Host
 from .leaving import Leaving
 from .link import Link
 from .loop import Backward, Loop, number
-from .model import Model, parameters_of
+from .model import BatchNorm, Model, parameters_of
 from .output import Output
 from .peer import Answer, Peer
 from .place import Here, Site
@@ -87,6 +89,7 @@ class Member(Loop):
         self.must_look = False
         self.main: Sampler | None = None
 
+        self._constants = Constants(model)
         self._place: Place | None = None  # where the current step has begun
         self._dry_start: Moment | None = None  # stands for Step.start in the first dry steps of a loop
         self._turns: dict[str, int] = {}  # steps, by the name of their site
@@ -122,7 +125,8 @@ class Member(Loop):
 
         state.variables.note_join(Here())
         self.arrival.before_join()
-        answer = self.link.ask("join", model=layout)
+        with self._constants.watching():
+            answer = self.link.ask("join", model=layout)
         self.options = answer["run"]
         self.is_confidential = self.options["secure"]
         self.withholds_moments = self.is_confidential and self.options["local"]
@@ -316,9 +320,36 @@ class Member(Loop):
         if self.main is None:
             self.main = sampler
             self.has_fetched = True
+            self._settle_mode(sampler.order.spec)
             self.state.begin()
             self.state.look(here, thorough=True)
-            self.arrival.begin(here)
+            with self._constants.watching():
+                self.arrival.begin(here)
+            if self.has_own_data:
+                self._check_site()
+
+    def _settle_mode(self, spec: Spec) -> None:
+        """Passes on the mode of the run, which is certain only at the first batch."""
+        advice.has_sets = self.own_set is not None
+        advice.is_confidential = self.is_confidential
+        advice.is_local = self.options["local"]
+        advice.has_shard = bool(spec.shard)
+        self.state.buffers.begin(self.has_own_data)
+        self._constants.begin()
+
+    def _check_site(self) -> None:
+        """Reports the parts of the model that treat the sites as if their data were alike."""
+        self._constants.report(is_first_peer=self.rank == 0, is_new_run=not self.arrival.is_behind)
+        if self.options["local"]:  # otherwise the first divided batch does that
+            self.check_batch_norm()
+
+    def check_batch_norm(self) -> None:
+        """Writes a note if the model normalises over less than the whole batch."""
+        layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
+        if self.rank == 0 and any(advice.is_local or not isinstance(each, torch.nn.SyncBatchNorm) for each in layers):
+            harm = ", which costs much accuracy if the sites' data differ" if self.has_own_data else ""
+            aim = "To avoid that" if self.has_own_data else "To get the same model as a single process"
+            note_once(f"batch norm normalises over each peer's part of a batch{harm}. {aim}, {advice.for_batch_norm()}")
 
     def place(self, here: Here, cursor: Cursor | None) -> Place:
         """Returns where the script is."""

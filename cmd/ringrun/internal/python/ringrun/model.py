@@ -14,6 +14,7 @@ from .errors import refusal
 from .pages import PAGE, are_equal, round_up
 
 ALIGNMENT = 64  # of each tensor
+BLANK = 0xFF  # each byte of a withheld matrix or parameter in the state
 
 # The base of all kinds of batch norm has no public name in torch 1.13 to 2.13.
 BatchNorm = nn.modules.batchnorm._BatchNorm
@@ -45,6 +46,9 @@ class Model:
         vectors: The buffers that are numbers or vectors. The peers average them in every step.
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
+        withheld: The constants that stay at this site while the state has a blank for them; see constants.py.
+        baselines: The withheld parameters at the first batch. The state gets one once it differs. The annex does that
+            for matrices.
         aliased: The ids of the tensors that stay in their memory because something else refers to it.
         offsets: Those of the trained parameters in the weights' memory, by id. Their gradients have the same in a buffer.
         trained_bytes, frozen_bytes: The two parts of that memory.
@@ -57,6 +61,7 @@ class Model:
         self.trained = [p for p in self.names if p.requires_grad and p.numel()]
         self.frozen = [p for p in self.names if not p.requires_grad and p.numel()]
 
+        self.frozen_entries = [Entry(self.names[p], {"": p}, "") for p in self.frozen]
         self.vectors: list[Entry] = []
         self.matrices: list[Entry] = []
         self.empty: list[Entry] = []
@@ -73,6 +78,8 @@ class Model:
         self.offsets, self.trained_bytes = _lay_out([(p, travels_as(p)) for p in reversed(self.trained)])
         self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
 
+        self.withheld: set[Entry] = set()
+        self.baselines: dict[Entry, torch.Tensor] = {}
         self.aliased: set[int] = set()
         self.weights_memory: mmap.mmap | None = None
         self._memory: mmap.mmap | None = None
@@ -121,7 +128,7 @@ class Model:
             trained.append({"name": self.names[p], "shape": list(p.shape) or [1], "size": size_of(dtype), **place})
 
         frozen = []
-        for entry in self.matrices + [Entry(self.names[p], {"": p}, "") for p in self.frozen]:
+        for entry in self.matrices + self.frozen_entries:
             tensor = entry.tensor
             name = f"{entry.name} {tuple(tensor.shape)} {str(tensor.dtype)[len('torch.') :]}, frozen"
             words = -(-tensor.numel() * tensor.element_size() // 4)
@@ -148,34 +155,49 @@ class Model:
 
     def stage(self) -> None:
         """Copies the tensors that lie elsewhere into the shared memory."""
-        for tensor, shared in self._staged():
-            _update(shared, tensor)
+        for entry, shared in self._staged():
+            if not self._is_blank(entry, shared) or self.has_changed(entry):
+                _update(shared, entry.tensor.data)
 
     def unstage(self) -> None:
         """Copies them back."""
-        for tensor, shared in self._staged():
-            _update(tensor, shared)
+        for entry, shared in self._staged():
+            if not self._is_blank(entry, shared):
+                _update(entry.tensor.data, shared)
+
+    def has_changed(self, entry: Entry) -> bool:
+        """Returns whether a tensor has a baseline, and differs from it."""
+        return entry in self.baselines and not is_same(entry.tensor, self.baselines[entry])
+
+    def _is_blank(self, entry: Entry, shared: torch.Tensor) -> bool:
+        return entry in self.withheld and bool(_bytes_of(shared).min() == BLANK)
 
     def _place(self, entry: Entry, dtype: torch.dtype, offset: int) -> dict[str, Any]:
         tensor = entry.tensor
         is_parameter = entry.module is None
         shared = self.view(offset, tensor, dtype, self.weights_memory if is_parameter else None)
-        shared.copy_(tensor.detach())
+        self._placed.append((entry, shared))
+
+        if entry in self.withheld:
+            _bytes_of(shared).fill_(BLANK)
+        else:
+            shared.copy_(tensor.detach())
 
         may_grow = entry.module is not None and tensor.numel() == 1  # as the zero point of a quantizer does
-        must_stay = self.staging or may_grow or id(tensor) in self.aliased
+        must_stay = self.staging or may_grow or id(tensor) in self.aliased or entry in self.withheld
         if tensor.is_cpu and tensor.dtype == dtype and not must_stay:
             tensor.data = shared
-        self._placed.append((entry, shared))
+        elif _is_expanded(tensor):
+            tensor.data = tensor.contiguous()
         return {"at": offset, "parameter": is_parameter}
 
-    def _staged(self) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    def _staged(self) -> Iterator[tuple[Entry, torch.Tensor]]:
         for entry, shared in self._placed:
             tensor = entry.tensor
             if tensor.data_ptr() == shared.data_ptr():
                 continue
             if tensor.shape == shared.shape:
-                yield tensor.data, shared
+                yield entry, shared
             elif entry.module is None:  # a buffer that has changed is in the annex
                 raise refusal(f"{entry.name} has changed its shape since ringrun.join: change the model before you join")
 
@@ -194,6 +216,20 @@ def parameters_of(optimizer: torch.optim.Optimizer) -> Iterator[torch.Tensor]:
     """Yields the parameters of all groups."""
     for group in optimizer.param_groups:
         yield from group["params"]
+
+
+def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
+    """Returns whether two tensors have the same type and elements. NaN counts as equal to NaN."""
+    if a.dtype != b.dtype or a.shape != b.shape:
+        return False
+    b = b.to(a.device)
+    if torch.equal(a, b):
+        return True
+    return bool(a.is_floating_point() and a.sum().isnan() and ((a == b) | (a.isnan() & b.isnan())).all())
+
+
+def _bytes_of(shared: torch.Tensor) -> torch.Tensor:
+    return shared.as_strided((shared.numel(),), (1,)).view(torch.uint8)
 
 
 def _is_expanded(tensor: torch.Tensor) -> bool:

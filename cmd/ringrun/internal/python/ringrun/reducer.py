@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from . import ballots, buffers, datacheck, serial
+from .advice import advice
 from .ballots import Ballot, Flag
 from .errors import note_once, refusal
 from .gradients import Pass
@@ -339,8 +340,7 @@ class Reducer:
         if not all(math.isclose(a, b, rel_tol=1e-6) for a, b in zip(own, rates)):
             text = (
                 f"the learning rate is {own} here and {rates} on the oldest peer, so it depends on a value that differs "
-                "between peers, such as a local accuracy or the clock: compute it from the loss after backward, from "
-                "ring.gather or from ring.sum"
+                f"between peers, such as a local accuracy or the clock: compute it {advice.common_metrics()}"
             )
             if self._loop.options["strict"]:
                 raise refusal(text)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import torch
 
 from . import ballots
+from .advice import advice
 from .ballots import Finding, Flag
 from .errors import note, note_once, refusal
 from .iterators import Iterators
@@ -219,7 +220,7 @@ class Remedies:
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
         raise refusal(
             "the peers are at different batches or epochs. Base break and continue on values that are the same on all "
-            "peers, such as ring.steps or the result of ring.gather; seed a sampler's own generator; and let all hosts "
+            f"peers, such as {advice.common_values()}; seed a sampler's own generator; and let all hosts "
             "resume from the same snapshot",
             self._where(),
         )
@@ -249,8 +250,7 @@ class Remedies:
         if not all(ballot.flags & Flag.SKIPPED for ballot in reduction.ballots):
             note_once(
                 "some peers skip a batch that others train on, so all peers skip it, although a single process might not. "
-                "Base the condition on values that are the same on all peers, such as ring.steps or the result of "
-                "ring.gather",
+                f"Base the condition on values that are the same on all peers, such as {advice.common_values()}",
                 self._where(),
             )
         return Action.PASS if reduction.skipped else Action.DROP
@@ -271,7 +271,8 @@ class Remedies:
                 "if this line computes a statistic over the samples, it covers only each peer's part of a batch, unlike "
                 "in a single process"
             )
-            note_once(f"{text}: compute it from the result of ring.gather", reduction.weighing.mixing)
+            remedy = advice.with_gather("compute it from the result of ring.gather", "compute it once, before training")
+            note_once(f"{text}: {remedy}", reduction.weighing.mixing)
             return Action.ACCEPT
 
         # The peers try again in the next step, unless this loop can never repeat one.

@@ -27,6 +27,8 @@ def may_leave_site(state: State, place: Place, path: Path, slot: Slot) -> bool:
         return False
     if isinstance(slot.owner, SCHEDULERS):
         return True
+    if _is_constant(state, path, slot):
+        return False
     if isinstance(value, nn.Parameter):  # of an averaged model
         return not loop.withholds_moments
 
@@ -41,9 +43,17 @@ def may_keep(state: State, kept: Any) -> bool:
     return not state.loop.withholds_moments or isinstance(kept, SCHEDULERS)
 
 
+def without_constants(state: State, contents: dict[str, Any]) -> dict[str, Any]:
+    """Returns the state_dict of a kept module. An ellipsis tells the reader to keep its own copy of a site's constant."""
+    is_own = state.buffers.is_copy_of_withheld
+    return {name: ... if is_own(_key_of(name), value) else value for name, value in contents.items()}
+
+
 def would_be_missed(state: State, path: Path, slot: Slot) -> bool:
     """Returns whether a newcomer lacks something if the annex has not got a value."""
     if path not in state.variables.changed or (slot.frame is not None and path[-1] in slot.frame.scratch):
+        return False
+    if _is_constant(state, path, slot):
         return False
     shared = [*state.optimizers, *(each for each in state.loop.kept if may_keep(state, each))]
     return not any(each is slot.owner or each is slot.holder or each is slot.value for each in shared)
@@ -66,3 +76,12 @@ def censor(state: State, rest: dict[str, Any]) -> None:
     own_set = state.loop.own_set
     if state.loop.withholds_moments or (own_set is not None and own_set.privacy is not None):
         rest["loss"] = math.nan
+
+
+def _is_constant(state: State, path: Path, slot: Slot) -> bool:
+    """Returns whether a value is the copy of a site's constant, which an averaged model rewrites in each step."""
+    return state.buffers.is_copy_of_withheld(_key_of(str(path[-1])), slot.value)
+
+
+def _key_of(name: str) -> str:
+    return name.rpartition(".")[2]

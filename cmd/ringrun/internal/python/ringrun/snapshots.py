@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Callable, Iterator
 import torch
 
 from . import values
-from .buffers import BufferValues, assign, is_same
-from .model import Model
+from .buffers import BufferValues, assign
+from .model import Model, is_same
 from .optimizers import inner_optimizers, state_tensors
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span

@@ -40,11 +40,16 @@ def dump_common(state: State) -> serial.Pieces:
     if state.loop.withholds_moments:
         moments = [], {}
 
+    groups, kept = _settings(state)
+    for i, each in enumerate(state.loop.kept):
+        if isinstance(each, nn.Module) and kept[i] is not None:
+            kept[i] = sharing.without_constants(state, kept[i])
+
     tensors: list[torch.Tensor] = []
     head = {
         "version": VERSION,
         "optimizers": [type(optimizer).__name__ for optimizer in state.optimizers],
-        "settings": serial.encode(_settings(state), tensors),
+        "settings": serial.encode((groups, kept), tensors),
         "moments": serial.encode(moments, tensors),
     }
     return serial.pack(head, tensors)

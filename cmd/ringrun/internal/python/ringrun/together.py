@@ -15,15 +15,16 @@ from typing import Any, Iterable
 import torch
 
 from . import ballots, carried, serial, source, stored
+from .advice import advice
 from .ballots import Flag
 from .batchnorm import Peers
-from .errors import Error, note, note_once, refusal
+from .errors import Error, note, refusal
 from .finishing import Finishing
 from .iterators import Iterators
 from .loop import Backward
 from .member import Member
 from .mixing import MixingWatch
-from .model import BatchNorm, Model
+from .model import Model
 from .optimizers import watch_zero_grad
 from .peer import Answer
 from .place import Here, Site
@@ -121,10 +122,13 @@ class TogetherLoop(Member):
     def take_notes(self, notes: dict[str, Any]) -> None:
         super().take_notes(notes)
         if notes.get("private"):
+            remedy = advice.with_gather(
+                "keep it for the whole batch with ring.gather, and take this peer's part from the result in each step",
+                "reset it for each batch",
+            )
             raise refusal(
                 f"{notes['private']} is carried from batch to batch but covers only one peer's samples, so it cannot be "
-                "resumed: keep it for the whole batch with ring.gather, and take this peer's part from the result in each "
-                "step"
+                f"resumed: {remedy}"
             )
         self._late = notes.get("late", {})
         self.remedies.end_step()
@@ -451,18 +455,10 @@ class TogetherLoop(Member):
             self.state.note_early_changes(self.step.start)
         made = self._steps_at.get(record.site, 0)
         if made == 0:
-            self._check_batch_norm()
+            self.check_batch_norm()
         if self._late.get(record.site) or (made < 2 and sum(p.numel() for p in self.model.trained) < CHEAP_TO_COPY):
             record.rollback = Undo(
                 self.state.snapshot(constants=made < 2), {i: each.clone() for i, each in record.before.items()}
-            )
-
-    def _check_batch_norm(self) -> None:
-        layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
-        if self.rank == 0 and not all(isinstance(each, torch.nn.SyncBatchNorm) for each in layers):
-            note_once(
-                "batch norm normalises over each peer's part of a batch. To get the same model as a single process, write "
-                "model = torch.nn.SyncBatchNorm.convert_sync_batchnorm(model) before ringrun.join"
             )
 
     def _expect_late(self) -> None:

@@ -158,10 +158,10 @@ def test_through_faults(usual, name, fault, options):
 
 
 @long
-@pytest.mark.parametrize("name", ["gradients in one vector", "hooks", "hooks on activations"])
+@pytest.mark.parametrize("name", ["gradients in one vector", "hooks"])
 def test_with_shards(usual, name):
     loader = "loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True), shard=3)"
-    train = usual(**{**SCRIPTS[name], "loader": loader})
+    train = usual(**{**SCRIPTS[name], "loader": loader, "loss": SCRIPTS["hooks on activations"]["loss"]})
     want = train.one_process()
     assert_same(train.run(), want)
 
