@@ -213,14 +213,21 @@ func TestPythonCheckpoint(t *testing.T) {
 func TestPythonKills(t *testing.T) {
 	s := newTorchStage(t)
 	const kills, epochs = 20, 200
-	const pause = 500 * time.Millisecond // of each step, so that the run lasts until all newcomers have imported torch
+	const pause = 500 * time.Millisecond // of each step, so that the run lasts until all newcomers have joined
 	audit := filepath.Join(s.dir, "audit")
 	options := "-restart never -audit " + audit
 	args := fmt.Sprintf("norm,cycle,own-rate,best --epochs %d --pause %g --save %s", epochs, pause.Seconds(), filepath.Join(s.dir, "m.pt"))
+	hold := filepath.Join(s.dir, "hold")
+	args += " --hold " + hold
 	s.slowDown()
 	elder, text := s.train(options, args), ""
 	join := func() *command {
 		elder.until(1, `step \d+ of 1 peers`)
+
+		// On a busy machine the run would use up its epochs while the newcomers import torch.
+		if !ringtest.InTier(ringtest.Soak) {
+			writeFile(t, hold, "", 0o600)
+		}
 		l := s.train(options+" -join "+s.ringrun("status", "-json").until(1, `"addr":"([^"]+)"`)[0][1], args)
 		l.until(3, `step \d+ of 2 peers`)
 		return l

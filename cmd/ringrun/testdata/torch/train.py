@@ -24,6 +24,7 @@ parser.add_argument("--count", type=int, default=321)  # the last batch has one 
 parser.add_argument("--width", type=int, default=16)
 parser.add_argument("--slow", default="", help="batches take at least --pause seconds while this file exists")
 parser.add_argument("--pause", type=float, default=0.1)
+parser.add_argument("--hold", default="", help="no batch ends while this file exists; a script removes it before it joins")
 parser.add_argument("--save", default="")
 args = parser.parse_args()
 has, BATCH, ACCUMULATE = args.has, 32, 3 if "accumulate" in args.has else 1
@@ -126,6 +127,11 @@ def accuracy(net):
     return right / len(data)
 
 
+def wait_for_newcomer():
+    while os.path.exists(args.hold):
+        time.sleep(0.05)
+
+
 training = GAN() if "gan" in has else Ranker() if "tables" in has else Classifier()
 if "compare" in has:  # with what torch makes of the same batches by itself
     torch.manual_seed(1)
@@ -137,6 +143,8 @@ if "compare" in has:  # with what torch makes of the same batches by itself
         if plain.by_epoch:
             plain.by_epoch.step()
 
+if os.path.exists(args.hold):
+    os.remove(args.hold)
 ring = ringrun.join(training.models, training.optimizers, staged="staged" in has)
 best = ring.keep({"accuracy": 0, "epoch": 0})
 batches = ring.sampler(len(data), batch=BATCH, shard=5 if "shard" in has else 0)
@@ -162,6 +170,7 @@ for epoch in ring.epochs(args.epochs) if "epochs" in has else range(args.epochs)
         if args.slow and os.path.exists(args.slow):
             print(f"step {ring.steps} of {ring.size} peers, script {os.getpid()}, at {time.time():.3f}")
             time.sleep(max(args.pause, 20 / max(args.epochs * len(batches) - ring.steps, 1)))  # the end stays further away than a test waits
+            wait_for_newcomer()
     if training.by_epoch:
         training.by_epoch.step()
     now = accuracy(training.models[0])
