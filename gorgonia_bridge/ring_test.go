@@ -135,6 +135,7 @@ func crashIn(step uint64) func(int, *Ring, func()) {
 }
 
 func TestRingLearnsLikeAThreefoldBatch(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, program := range ringPrograms {
 		t.Run(name, func(t *testing.T) {
 			want := plainWeights(program, 3*programRows)
@@ -479,6 +480,7 @@ func TestRingRandomInputs(t *testing.T) {
 }
 
 func TestRingRefusesAnotherProgramsCheckpoint(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	trains := func(epochs int, scale float64) ringProgram {
 		return func(p *process) G.Nodes {
 			m := p.mlp(G.BindDualValues)

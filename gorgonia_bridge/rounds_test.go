@@ -70,6 +70,7 @@ func TestRoundsOfOnePeer(t *testing.T) {
 // Peers that take steps of their own end with the same bits, and with a loss that is the mean
 // over all samples of the last round, however coarse gradients are; so do those that take none.
 func TestRoundsTrain(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, tt := range []struct {
 		solver, codec string
 		local         int

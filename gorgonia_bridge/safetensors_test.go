@@ -15,11 +15,13 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Of three peers that all write one does, and other peers go on from what it has written,
 // though they began with other weights.
 func TestSafetensorsOfAGroup(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	dir := t.TempDir()
 	path := func(i int) string { return filepath.Join(dir, fmt.Sprint(i)) }
 	hashes := make([]string, 3)

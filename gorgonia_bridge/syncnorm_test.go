@@ -14,6 +14,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // newSyncNet is newNet's perceptron with batch norm before its tanh: Gorgonia's,
@@ -122,6 +123,7 @@ func equalBits(t *testing.T, ws []*worker) {
 // with all of it and Gorgonia's own batch norm: for 20 steps, rows that are left
 // out and running statistics included.
 func TestNormsOverAllPeers(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, tt := range []struct{ size, batch, shard int }{{4, 12, 3}, {2, 12, 6}, {2, 5, 3}, {3, 7, 3}} {
 		t.Run(fmt.Sprintf("%d of %d", tt.size, tt.batch), func(t *testing.T) {
 			samples := elastic.Samples{Count: tt.batch * 10, Batch: tt.batch, Shard: tt.batch, Epochs: 2, Seed: 3}
@@ -164,6 +166,7 @@ func TestNormsOfUnevenPasses(t *testing.T) {
 // pass, or in Step. They begin the step anew, end with equal bits, and use every
 // sample as often as ever.
 func TestNormsLoseAPeerInAPass(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	errLost := errors.New("lost")
 	for where, again := range map[string]int{"forward": 1, "backward": 1, "Step": 0} {
 		ws, errs := normed{size: 3, samples: elastic.Samples{Count: 48, Batch: 12, Shard: 4, Epochs: 4, Seed: 3}, sync: true,

@@ -59,6 +59,7 @@ func (d *netPair) hash() string {
 //
 // Promise: every sample once.
 func TestNetsInTurns(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, tt := range []struct {
 		every       uint64
 		kind, codec string
