@@ -296,7 +296,9 @@ class Member(Loop):
             self.train(run, loss)
             return
 
-        self.train(self.private.clip(loss), None)  # the loss has no noise, so it stays here
+        with self.state.gradients.hooks.suspended():  # they get the noisy mean instead
+            clipped = self.private.clip(loss)
+        self.train(clipped, None)  # the loss has no noise, so it stays here
         self.loss = number(loss)
 
     def _check_cache(self, cursor: Cursor) -> None:
