@@ -6,7 +6,7 @@ import re
 import preloaded
 import pytest
 import torch
-from launching import UNCHANGED, Launch, free_port, ringrun
+from launching import UNCHANGED, Launch, free_port, ringrun, write_script
 
 IS_OLDEST = torch.__version__.startswith("1.")
 
@@ -83,3 +83,21 @@ def test_the_results_of_gloo(tmp_path, script, options):
     assert not failing(got)
     assert not differing(got, want)
     assert not failing(want)
+
+
+@pytest.mark.long
+def test_a_spare_keeps_the_store_and_the_results_in_progress(tmp_path):
+    body = """
+        store = dist.distributed_c10d._get_default_store()
+        mean = torch.tensor(2.0 * rank)
+        dist.all_reduce(mean, dist.ReduceOp.AVG, async_op=True)
+        total = dist.all_reduce(torch.ones(1), async_op=True).get_future()
+        store.add("count", 1)
+        if rank == 0 and os.getpid() == first_process:
+            os.kill(os.getpid(), 9)
+        dist.barrier()
+        print("has", mean.item(), total.wait()[0].item(), store.add("count", 0))
+    """
+    start = 'first_process = os.getpid()\ndist.init_process_group("gloo"); rank = dist.get_rank()'
+    run = ringrun(tmp_path, "-n 2 -recover --max-restarts 0", write_script(tmp_path, body, start)).ends()
+    assert run.output.count("has 1.0 2.0 2") == 2 and "its spare" in run.output, run.output

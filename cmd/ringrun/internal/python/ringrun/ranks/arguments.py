@@ -58,6 +58,9 @@ OTHER_FORMS: dict[str, list[tuple[str, ...]]] = {
 
 _OPTIONAL = ("opts", "root", "op", "timeout", "tag")
 
+# These classes have no common base.
+_TORCH_OPTIONS = {cls for name, cls in vars(torch._C._distributed_c10d).items() if name.endswith("Options")}
+
 
 @dataclasses.dataclass
 class Options:
@@ -69,14 +72,15 @@ class Options:
 
 
 def is_torch_options(value: object) -> bool:
-    """Returns whether a value is an AllreduceOptions or the like, which have no common base class."""
-    return type(value).__name__.endswith("Options") and not isinstance(value, Options)
+    """Returns whether a value is an AllreduceOptions or the like."""
+    return type(value) in _TORCH_OPTIONS
 
 
 def in_full_form(name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
     """Returns the arguments of a call of a collective, in the order of its full form."""
-    if not kwargs and args and isinstance(args[0], list) and is_torch_options(args[-1]):
-        return args
+    if args and type(args[-1]) in _TORCH_OPTIONS and not kwargs:
+        if type(args[0]) is list or name == "barrier" or name.endswith("_single"):
+            return args
 
     given = _bind(name, args, kwargs)
     values = [value for parameter, value in given.items() if parameter not in _OPTIONAL]

@@ -160,12 +160,11 @@ class ProcessGroup(_Shared, dist.ProcessGroup):
 
     def _call(self, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         full = in_full_form(name, args, kwargs)
-        if self._dispatching is not None and self._is_observed() and _can_dispatch(full):
-            return getattr(self._dispatching, name)(*args, **kwargs)
+        if self._dispatching is not None:
+            is_observed = self._hooks or torch.autograd._profiler_enabled() or torch._C._len_torch_dispatch_stack()
+            if is_observed and _can_dispatch(full):
+                return getattr(self._dispatching, name)(*args, **kwargs)
         return getattr(self._methods, name)(*full)
-
-    def _is_observed(self) -> bool:
-        return bool(self._hooks) or torch.autograd._profiler_enabled() or torch._C._len_torch_dispatch_stack() > 0
 
     def register_pre_hook(self, hook_id: int, hook: Callable[[Any], None]) -> None:
         self._hooked().register_pre_hook(hook_id, hook)

@@ -54,6 +54,8 @@ def follow(operation: Operation) -> None:
 
 def finish_answered() -> None:
     """Completes the results of the followed operations that the peer has answered."""
+    if not _unfinished:
+        return
     with _lock:
         for group, queue in list(_unfinished.items()):
             while queue and queue[0].is_answered():

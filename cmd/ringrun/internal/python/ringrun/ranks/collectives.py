@@ -58,6 +58,7 @@ class Operation:
         self.group = group
         self._error: Exception | None = None
         self._afterwards: list[Callable[[], object]] = []
+        self._begun = 0  # of these; a handler of a signal may call finish within finish
 
     def then(self, function: Callable[[], object]) -> Operation:
         """Adds a function that completes the result, and returns this Operation."""
@@ -91,7 +92,8 @@ class Operation:
         """Returns when the results are in their tensors."""
         for request in self.requests:
             self.group.channel.wait(request, timeout or self.group.timeout)
-        self.finish()
+        if self._afterwards:
+            self.finish()
         if self._error is not None:
             raise self._error
 
@@ -99,10 +101,13 @@ class Operation:
         """Completes the result of an answered Operation. Any thread may call it, so an error is kept for wait."""
         with _finishing:
             try:
-                while self._afterwards and self.error() is None:
-                    self._afterwards.pop(0)()
+                while self._begun < len(self._afterwards) and self.error() is None:
+                    self._begun += 1
+                    self._afterwards[self._begun - 1]()
             except Exception as error:
                 self._error = error
+            self._afterwards.clear()  # only now, so that another thread's wait does not return too early
+            self._begun = 0
 
 
 class Memory:

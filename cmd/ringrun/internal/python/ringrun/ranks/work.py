@@ -30,6 +30,8 @@ CPP_CALLS_PYTHON = (
     and hasattr(torch.autograd, "_profiler_enabled")
 )
 
+_FUNCTIONS = vars(dist.distributed_c10d)
+
 # The modules whose frames lie between a caller and a collective.
 _BETWEEN = {f"{__package__}.backend", f"{__package__}.methods", uncompiled.__module__, "torch._dynamo.eval_frame"}
 
@@ -69,19 +71,26 @@ class Caller:
     """
 
     def __init__(self, options: Any) -> None:
-        frame = sys._getframe(2)
+        frame = sys._getframe(4)  # skips this frame, one of methods.py, and two of backend.py
         while frame.f_back is not None and frame.f_globals.get("__name__") in _BETWEEN:
             frame = frame.f_back
-        module = frame.f_globals.get("__name__", "")
-        self.is_python = frame.f_globals is vars(dist.distributed_c10d)
-        self.is_autograd = module.startswith("torch.autograd")
-        self.timeout = seconds(getattr(options, "timeout", None))
+        self.is_python = frame.f_globals is _FUNCTIONS
+        self.is_autograd = False
+
+        # Reading a timeout is slow, and of the functions of torch.distributed only barrier sets one.
+        has_timeout = not self.is_python or type(options) is dist.BarrierOptions
+        self.timeout = seconds(getattr(options, "timeout", None)) if has_timeout else 0
 
         if self.is_python:
             is_async = getattr(options, "asyncOp", None)
             self.waits = not (frame.f_locals.get("async_op", True) if is_async is None else is_async)
-        elif CPP_CALLS_PYTHON:
-            self.waits = module.startswith(_DDP_MODULES)
+            return
+
+        # In autograd's thread for a device, no Python has called.
+        module = frame.f_globals.get("__name__", "")
+        self.is_autograd = module.startswith("torch.autograd") or (module in _BETWEEN and is_within_pass())
+        if CPP_CALLS_PYTHON:
+            self.waits = self.is_autograd or module.startswith(_DDP_MODULES)
         else:
             self.waits = is_torch_options(options)  # C++ always passes these
 
