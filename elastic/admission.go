@@ -134,7 +134,7 @@ func (c *common) differs(m *member) error {
 	if err := checkMasking(c.ID, c.Secure, m.id(), m.cfg.Secure); err != nil {
 		return err
 	}
-	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust", "sparse"); err != nil {
+	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust", "sparse", "outer"); err != nil {
 		return err
 	}
 	mine := status{ID: m.id(), mustMatch: matchOf(m)}
@@ -164,7 +164,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.commonData().digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse, Secure: m.cfg.Secure}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.commonData().digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse, Outer: m.cfg.Outer, Secure: m.cfg.Secure}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
@@ -270,7 +270,8 @@ func checkMasking(a string, ofA int, b string, ofB int) error {
 	return fmt.Errorf("elastic: %s has -secure %d, but %s does not: every site must pass that option itself", a, max(ofA, ofB), b)
 }
 
-// checkOptions checks that all peers have the same options of those that decide which collectives they run.
+// checkOptions checks that all peers have the same options of those that decide which collectives they run, and
+// how they apply the result.
 func checkOptions(all []status) error {
 	const text = "elastic: peers disagree: %s has -%s %s, %s has -%[2]s %[5]s: start all with the same value"
 	for _, s := range all {
@@ -279,6 +280,8 @@ func checkOptions(all []status) error {
 			return fmt.Errorf(text, a.ID, "robust", a.Robust, s.ID, s.Robust)
 		case s.Sparse != a.Sparse:
 			return fmt.Errorf(text, a.ID, "sparse", a.Sparse, s.ID, s.Sparse)
+		case cmp.Or(s.Outer, "auto") != cmp.Or(a.Outer, "auto"):
+			return fmt.Errorf(text, a.ID, "outer", a.Outer, s.ID, s.Outer)
 		}
 	}
 	return nil

@@ -154,7 +154,7 @@ type Config struct {
 	// Dealing has the fields Shares and Local, which control how steps are divided among the peers.
 	Dealing
 
-	// Between has the fields Link, STUN, TURN, Robust, Sparse and Secure.
+	// Between has the fields Link, STUN, TURN, Robust, Sparse, Secure and Outer.
 	Between
 	hooks
 }
@@ -192,6 +192,12 @@ type Between struct {
 	// can then only sum, and a step whose sum is interrupted is dropped with its samples. With the default, 0,
 	// gradients are not masked. Flag: -secure.
 	Secure int
+
+	// Outer selects how a round of local steps ends. "nesterov" applies the mean of the peers' updates with momentum,
+	// and "average" averages their weights. The default, "auto", takes the program's option of package local, or else
+	// the rule of the checkpoint; without either it begins with momentum, and switches to averaging if training
+	// becomes unstable. All peers must use the same value. Flag: -outer.
+	Outer string
 }
 
 // Dealing is the part of a Config that specifies how the samples of a step are divided among the peers. It must be
@@ -255,6 +261,8 @@ func (c *Config) settings() settings.Table {
 			Help: "the peers of a host share one copy of the model: `WORDS`; auto does so unless the model is small"},
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
 			Help: "take `K` local steps between two all-reduces; auto chooses K from the measured compute and network times"},
+		{At: &c.Outer, Flag: "outer", Env: "RINGRUN_OUTER", Default: "auto", Words: []string{"auto", "nesterov", "average"},
+			Help: "`RULE` that ends a round of -local: nesterov applies the mean update with momentum, average only averages the weights, and auto switches from nesterov to average if training becomes unstable"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,
 			Help: "the peers' `SHARES` of the global batch: auto (faster peers get more), even, or one weight for each peer, such as 2,2,1"},
 		{At: &c.Order, Flag: "order", Env: "RINGRUN_ORDER", Default: "hosts", Words: []string{"hosts", "measured"},

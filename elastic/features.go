@@ -35,6 +35,7 @@ type sideFeatures struct {
 	private    privateSteps   // private.go: differential privacy for each sample
 	ownBatches ownBatches     // ownbatches.go: loops that cut their own batches
 	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails
+	tradeoffs  tradeoffs      // tradeoffs.go: warnings that name -local and -codec
 
 	subgroups subgroups
 	bounds    boundTables
@@ -52,6 +53,7 @@ func (m *member) switchOn() {
 		m.ownBatches.attach(m),
 		m.flush.attach(m),
 		m.local.attach(m),
+		m.tradeoffs.attach(m),
 		m.speeds.attach(m),
 		m.straggler.attach(m),
 		m.audit.attach(m),

@@ -188,7 +188,7 @@ func acknowledge(w http.ResponseWriter, status int) {
 
 // Alike is for launchers: it returns the settings that all peers of a run must have in common.
 func Alike(c *Config) settings.Table {
-	return c.Settings().Only("transport", "tls", "codec", "local", "batch-policy", "order", "robust", "sparse", "table-rules")
+	return c.Settings().Only("transport", "tls", "codec", "local", "outer", "batch-policy", "order", "robust", "sparse", "table-rules")
 }
 
 // end asks this process to end as a launcher does: by SIGTERM, or by SIGKILL.

@@ -228,3 +228,18 @@ func (g *Group) SetLocal(steps int) {
 		g.cfg.Local = steps
 	}
 }
+
+// OuterOf is for package local: it returns Config.Outer.
+func OuterOf(g *Group) string { return g.cfg.Outer }
+
+// MeanRound is for package local: it returns the mean number of local steps in a round, rounded up. That is less than
+// Group.Local if epochs are short, because a round ends with its epoch.
+func MeanRound(g *Group) int {
+	st := g.sampler.State
+	if st == nil || g.Local() <= 1 {
+		return g.Local()
+	}
+	steps := (st.Count()-1)/st.BatchSize() + 1
+	rounds := (steps-1)/g.Local() + 1
+	return (steps-1)/rounds + 1
+}

@@ -112,6 +112,7 @@ func Spoiled(g *Group, why string, undone int) error {
 	if undone > 0 {
 		text += ", and the step changes nothing"
 	}
+	text += g.divergenceAdvice()
 	g.Observe("steps with gradients not finite", float64(g.nonFiniteSteps))
 
 	if undone > maxUndone {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -110,7 +111,14 @@ func (n *Number) UnmarshalJSON(b []byte) error {
 // Observe publishes the latest value of a metric of the program, such as its loss: ringrun ui plots it, and
 // Prometheus gets it as ringrun_observed. It is cheap enough to call after each step. Only the first 16 names
 // are kept. It may be called from any goroutine.
-func (g *Group) Observe(name string, value float64) { g.monitor.Observe(name, value) }
+//
+// A run with local steps or a lossy codec warns if the metric named "loss" diverges.
+func (g *Group) Observe(name string, value float64) {
+	g.monitor.Observe(name, value)
+	if name == "loss" {
+		g.monitor.loss.Store(math.Float64bits(value))
+	}
+}
 
 // A Glance is for monitoring tools: it is the response to GET /glance, with a peer's status and the events and
 // points since the client's last request.
@@ -251,6 +259,7 @@ type monitor struct {
 	assignment atomic.Pointer[assignment]   // of the last step
 	sets       atomic.Pointer[[]Set]        // nil without named sets
 	privacy    atomic.Pointer[PrivacySpent] // nil without Samples.Private
+	loss       atomic.Uint64                // the bits of the metric "loss"; 0 once it was read
 
 	work         workCounter // see work.go
 	confidential atomic.Bool // see confidential.go
@@ -324,10 +333,39 @@ func newMonitor(cfg *Config) *monitor {
 	return made
 }
 
-// codecChanged reports that the codec has changed, and why.
-func (mon *monitor) codecChanged(how string) {
-	mon.Emit(event.Event{Kind: event.Travels, For: how})
-	mon.Warn(how)
+// warnOfTradeoff reports news of -local or -codec: to the launcher, or to the log if there is none.
+func (mon *monitor) warnOfTradeoff(text string) {
+	mon.Emit(event.Event{Kind: event.Travels, For: text})
+	mon.Warn(text)
+}
+
+// divergenceAdvice returns a sentence to append to a report of divergence, or "" if the run has no inexactOptions.
+func (m *member) divergenceAdvice() string {
+	options := m.inexactOptions()
+	if options == "" {
+		return ""
+	}
+	return fmt.Sprintf(". The cause may be %s: compare with a run without that", options)
+}
+
+// inexactOptions returns the options of the run that trade accuracy for traffic, as on the command line.
+func (m *member) inexactOptions() string {
+	if choice := m.replica.choice; choice == nil || choice.Exact() {
+		return m.localOption()
+	}
+	return strings.TrimSpace(m.localOption() + " -codec " + m.cfg.Codec)
+}
+
+// localOption returns the option -local with its value, or "" without local steps.
+func (m *member) localOption() string {
+	steps := localSteps(m.cfg.Local)
+	if st := m.sampler.State; st != nil {
+		steps = localSteps(st.Samples.Local)
+	}
+	if steps == 0 || steps == 1 {
+		return ""
+	}
+	return "-local " + steps.String()
 }
 
 func (m *member) emit(e event.Event) { m.monitor.Emit(e) }

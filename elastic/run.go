@@ -73,7 +73,7 @@ func (t *training) run(ctx context.Context, cfg Config, train func(ctx context.C
 	defer mon.box.Close()
 	defer mon.box.Panicked()
 
-	choice, err := compress.NewChoice(cfg.Codec, mon.codecChanged)
+	choice, err := compress.NewChoice(cfg.Codec, mon.warnOfTradeoff)
 	if err != nil {
 		return err
 	}

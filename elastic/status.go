@@ -107,6 +107,7 @@ type mustMatch struct {
 	Shares  string `json:",omitempty"` // Config.Shares; a newcomer takes those of the group
 	Robust  string `json:",omitempty"` // Config.Robust
 	Sparse  string `json:",omitempty"` // Config.Sparse
+	Outer   string `json:",omitempty"` // Config.Outer
 	Secure  int    `json:",omitempty"` // Config.Secure; its value may differ, if it is not 0
 }
 

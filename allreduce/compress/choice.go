@@ -145,7 +145,7 @@ func (ch *Choice) fallBack() {
 	ch.most = ch.now - 1
 	ch.next = ch.most
 	ch.errorGuard = errorGuard{next: ch.steps + checkAgain}
-	ch.report("%s loses too much of these gradients: from now on they travel by %s", ch.routes[ch.now].name, ch.routes[ch.next].name)
+	ch.report("-codec %s loses too much of these gradients: from now on they travel by %s", ch.routes[ch.now].name, ch.routes[ch.next].name)
 }
 
 func (ch *Choice) report(format string, args ...any) {

@@ -168,7 +168,7 @@ const (
 	Unshared Kind = "unshared" // the peers of a host cannot keep one model; For says why
 	Measured Kind = "measured" // Totals, in a run of ringbench report; empty ones when the peer starts
 	Audit    Kind = "audit"    // Record
-	Travels  Kind = "travels"  // the way gradients are sent has changed; For says how and why
+	Travels  Kind = "travels"  // the way updates are sent or combined has changed, or harms training; For says how
 
 	// Named sets.
 	Sets   Kind = "sets"   // For describes the sets of the run, and what they have missed

@@ -26,6 +26,10 @@
 // result is the plain mean of all peers' weights, which is local SGD. All peers continue from the new
 // global weights.
 //
+// In short rounds, the outer momentum and the momentum of the peers' own optimizer can make training
+// unstable. The default then switches to [Average] for the rest of the run, with a warning; see
+// elastic.Config.Outer.
+//
 // A round ends early when a peer joins or is asked to leave. Such a round neither uses nor changes the
 // velocity (the momentum buffer), because several rounds with few samples may follow each other, and the
 // weights would overshoot.
@@ -36,13 +40,14 @@
 // A difference that is far larger than the other peers' differences is reported or scaled down. With
 // -robust median, the median over the sites replaces the mean; see elastic.Config.Robust.
 //
-// Newcomers and checkpoints receive the global weights and their velocity. When a peer is lost, the
-// remaining peers average their differences again.
+// Newcomers and checkpoints receive the global weights, their velocity and the rule in force. When a
+// peer is lost, the remaining peers average their differences again.
 package local
 
 // The source files:
 //
 //	outer.go   the outer optimizer, for any tensors
+//	guard.go   the switch to plain averaging when training is unstable
 //	median.go  the median of the sites, in place of the mean
 //	rows.go    differences that are mostly zero travel as rows
 //	local.go   a Model connects it to a group, for weights in slices

@@ -15,7 +15,8 @@ import (
 type Model struct {
 	outer *Outer
 	group *elastic.Group
-	own   int // local steps of this peer in the round
+	own   int  // local steps of this peer in the round
+	usual bool // the program has chosen neither Nesterov nor Average
 }
 
 // New registers weights as the State of a group. Call it before the first Shards; all peers then start with the
@@ -37,7 +38,8 @@ func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) 
 	}
 	o.SetBound(elastic.NewBound(g))
 	o.SetSummer(elastic.NewSummer(g), nil)
-	m := &Model{outer: o, group: g}
+	m := &Model{outer: o, group: g, usual: o.rule.usual}
+	o.SetGroup(g)
 	g.SetState(m)
 	g.SetCheck(elastic.Check{Reduced: o.Reduced, State: o.Sums})
 	g.Carries()
@@ -61,8 +63,9 @@ func (m *Model) Step(ctx context.Context) error {
 		m.outer.Advance(left, g.EarlyRound)
 		return nil
 	}
-	if r := &m.outer.rule; g.Local() <= 1 && r.usual {
+	if r := &m.outer.rule; g.Local() <= 1 && m.usual {
 		r.rate, r.momentum = 1, 0
+		r.usual = true // so that a checkpoint does not impose this on a run with local steps
 	}
 	m.own = 0
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error { return m.outer.Reduce(ctx, c, w) }
@@ -106,7 +109,7 @@ func (m *Model) Load(r io.Reader) error {
 }
 
 // An Option configures how the peers combine their weights at the end of a round. All peers must use the
-// same options.
+// same options. The flag ringrun -outer overrides [Nesterov] and [Average].
 type Option func(*rule)
 
 // A rule holds the options of the outer optimizer.
@@ -116,8 +119,11 @@ type rule struct {
 	delay          int
 }
 
+// The default outer optimizer is that of DiLoCo.
+const usualRate, usualMomentum = 0.7, 0.9
+
 func newRule(opts []Option) (rule, error) {
-	r := rule{rate: 0.7, momentum: 0.9, usual: true}
+	r := rule{rate: usualRate, momentum: usualMomentum, usual: true}
 	for _, o := range opts {
 		o(&r)
 	}
@@ -150,7 +156,8 @@ func Describe(opts ...Option) string {
 	return r.String()
 }
 
-// Nesterov sets the learning rate and the momentum of the outer optimizer. Default: 0.7 and 0.9, as in DiLoCo.
+// Nesterov sets the learning rate and the momentum of the outer optimizer. The default is 0.7 and 0.9, as in DiLoCo,
+// with a switch to [Average] if training becomes unstable. With this option there is only a warning.
 func Nesterov(rate, momentum float64) Option {
 	return func(r *rule) { r.rate, r.momentum, r.usual = float32(rate), float32(momentum), false }
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/internal/stability"
 )
 
 // An Outer is the outer optimizer of DiLoCo, for adapters; training programs use [Model]. It holds the
@@ -22,7 +23,9 @@ import (
 //
 // Differences are sent as float32, even for float64 weights.
 type Outer struct {
-	rule    rule
+	asked   rule // by the program and the command line
+	rule    rule // in force; a saved state or the guard may replace the default
+	guard   guard
 	carrier Carrier
 	bound   *elastic.Bound
 	median  median
@@ -77,7 +80,7 @@ func NewOuter(c Carrier, tensors []Tensor, opts ...Option) (*Outer, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := &Outer{rule: r, carrier: c, bound: new(elastic.Bound), rows: rows{summer: new(sparse.Summer)}}
+	o := &Outer{asked: r, rule: r, carrier: c, bound: new(elastic.Bound), rows: rows{summer: new(sparse.Summer)}}
 	for _, t := range tensors {
 		w := t.Weights()
 		a := newGlobalWeights(w)
@@ -273,6 +276,8 @@ func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 
 // Apply ends the round: it updates the global weights with the result of Reduce, and this peer's weights to match.
 func (o *Outer) Apply() {
+	o.checkStability()
+
 	late := 0 // elements below this offset were sent early, and have changed since
 	if o.inFlight.early > 0 {
 		late = o.inFlight.parts[o.inFlight.early-1].hi
@@ -383,7 +388,7 @@ var ErrState = errors.New("local: the saved state is damaged or does not match t
 
 const (
 	stateMagic   = "RRLO"
-	stateVersion = 1
+	stateVersion = 2
 )
 
 // A head precedes the velocity in a saved state. Integers are little-endian, float32 values as in memory.
@@ -395,7 +400,20 @@ type head struct {
 	Rounds   uint64
 }
 
-// Save writes the velocity and the number of rounds. The caller saves the global weights.
+// A tail follows the velocity, from version 2 on.
+type tail struct {
+	Rate, Momentum float32 // both zero while the default rule is in force
+	History        stability.Rounds
+}
+
+// A saved is the content of a saved state.
+type saved struct {
+	head
+	velocity []float32
+	tail
+}
+
+// Save writes the number of rounds, the velocity and the rule in force. The caller saves the global weights.
 func (o *Outer) Save(w io.Writer) error {
 	h := head{Version: stateVersion, Elements: uint64(o.length), Rounds: o.rounds}
 	copy(h.Magic[:], stateMagic)
@@ -403,13 +421,22 @@ func (o *Outer) Save(w io.Writer) error {
 	if err == nil {
 		_, err = w.Write(allreduce.Of(o.velocity).Bytes())
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	t := tail{History: o.guard.history}
+	if !o.rule.usual {
+		t.Rate, t.Momentum = o.rule.rate, o.rule.momentum
+	}
+	return binary.Write(w, binary.LittleEndian, &t)
 }
 
 // Load reads what Save wrote. If that is valid, it calls weights, which loads the peer's weights; they become
-// the global ones. If r is empty, as after a run without local steps, the velocity starts at zero.
+// the global ones. If r is empty, as after a run without local steps, the velocity starts at zero. The saved rate and
+// momentum apply unless this run has chosen its own.
 func (o *Outer) Load(r io.Reader, weights func() error) error {
-	velocity, rounds, err := o.read(r)
+	s, err := o.read(r)
 	if err == nil {
 		err = weights()
 	}
@@ -419,26 +446,42 @@ func (o *Outer) Load(r io.Reader, weights func() error) error {
 	for _, t := range o.tensors {
 		copy(t.global.vector().Bytes(), t.Weights().Bytes())
 	}
-	o.velocity, o.rounds, o.share = velocity, rounds, 0
+	o.velocity, o.rounds, o.share = s.velocity, s.Rounds, 0
+
+	o.guard.history = s.History
+	o.rule = o.asked
+	if o.asked.usual && s.Rate != 0 {
+		Nesterov(float64(s.Rate), float64(s.Momentum))(&o.rule)
+	}
 	o.Reset()
 	return nil
 }
 
-func (o *Outer) read(r io.Reader) (velocity []float32, rounds uint64, err error) {
-	var h head
-	velocity = make([]float32, o.length)
-	switch err := binary.Read(r, binary.LittleEndian, &h); {
+func (o *Outer) read(r io.Reader) (*saved, error) {
+	s := &saved{velocity: make([]float32, o.length)}
+	switch err := binary.Read(r, binary.LittleEndian, &s.head); {
 	case errors.Is(err, io.EOF):
-		return velocity, 0, nil
+		return s, nil
 	case err != nil:
-		return nil, 0, fmt.Errorf("%w: %w", ErrState, err)
-	case string(h.Magic[:]) != stateMagic || h.Version != stateVersion:
-		return nil, 0, fmt.Errorf("%w: it begins with %q, version %d, expected %q, version %d", ErrState, h.Magic, h.Version, stateMagic, stateVersion)
-	case h.Elements != uint64(o.length):
-		return nil, 0, fmt.Errorf("%w: it has %d elements, expected %d", ErrState, h.Elements, o.length)
+		return nil, fmt.Errorf("%w: %w", ErrState, err)
+	case string(s.Magic[:]) != stateMagic || s.Version < 1 || s.Version > stateVersion:
+		return nil, fmt.Errorf("%w: it begins with %q, version %d, expected %q, version 1 to %d", ErrState, s.Magic, s.Version, stateMagic, stateVersion)
+	case s.Elements != uint64(o.length):
+		return nil, fmt.Errorf("%w: it has %d elements, expected %d", ErrState, s.Elements, o.length)
 	}
-	if _, err := io.ReadFull(r, allreduce.Of(velocity).Bytes()); err != nil {
-		return nil, 0, fmt.Errorf("%w: %w", ErrState, err)
+	if _, err := io.ReadFull(r, allreduce.Of(s.velocity).Bytes()); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrState, err)
 	}
-	return velocity, h.Rounds, nil
+
+	if s.Version == 1 { // its default never switched to averaging
+		s.Rate, s.Momentum = usualRate, usualMomentum
+		return s, nil
+	}
+	if err := binary.Read(r, binary.LittleEndian, &s.tail); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrState, err)
+	}
+	if !(s.Rate >= 0 && s.Momentum >= 0 && s.Momentum < 1) {
+		return nil, fmt.Errorf("%w: it has the rate %v and the momentum %v", ErrState, s.Rate, s.Momentum)
+	}
+	return s, nil
 }

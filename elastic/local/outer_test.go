@@ -332,3 +332,22 @@ func TestShortRound(t *testing.T) {
 		}
 	}
 }
+
+// TestStateOfVersion1 checks that a state of the first releases continues with the rule that it had there.
+func TestStateOfVersion1(t *testing.T) {
+	const state = "RRLO\x01\x00\x00\x00" + "\x01\x00\x00\x00\x00\x00\x00\x00" + "\x07\x00\x00\x00\x00\x00\x00\x00" +
+		"\x00\x00\x80\x3f" + "\x00\x00\x00\x40" // the velocity 1 and the weight 2
+	for want, opts := range map[rule][]Option{{rate: 0.7, momentum: 0.9}: nil, {rate: 1}: {Average()}} {
+		w := []float32{0}
+		o, err := NewOuter(carrier{}, []Tensor{{"w", []int{1}, func() allreduce.Vector { return allreduce.Of(w) }}}, opts...)
+		if err == nil {
+			err = (&Model{outer: o}).Load(bytes.NewBufferString(state))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if o.rule != want || o.rounds != 7 || o.velocity[0] != 1 || w[0] != 2 {
+			t.Errorf("rule %#v, %d rounds, velocity %v, weight %v", o.rule, o.rounds, o.velocity, w)
+		}
+	}
+}

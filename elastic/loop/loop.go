@@ -176,6 +176,21 @@ func (t *Trainer) Average(x *float64) {
 	t.fail(t.model.average(x))
 }
 
+// Loss is [Trainer.Average] for the training loss. It also publishes the mean, as Group.Observe does, and lets
+// ringrun notice when local steps or a codec make training diverge.
+func (t *Trainer) Loss(x *float64) {
+	if t.adapter != nil || t.model.loss != nil {
+		t.fail(errors.New("loop: Loss was called twice, or after the first pass: call it once, before Shards"))
+		return
+	}
+
+	t.Average(x)
+	if t.err == nil {
+		t.model.loss = t.model.means[len(t.model.means)-1]
+		t.model.loss.Name = "loss"
+	}
+}
+
 // fail records the first error.
 func (r *run) fail(err error) {
 	if r.err == nil {

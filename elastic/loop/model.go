@@ -26,6 +26,7 @@ type model struct {
 	index  map[string]int
 	items  *adapter.Items
 	means  []*average
+	loss   *average // the one of means that is the loss, or nil
 
 	learners []learner
 	behind   bool // the learners' memory differs from the weights that all peers share

@@ -280,6 +280,10 @@ func (t *Trainer) passes(yield func(updating bool) bool) {
 		}))
 		t.model.behind = t.model.behind || t.group.Local() > 1 // a round of local steps may have ended
 		t.model.catchUp()
+
+		if loss := t.model.loss; loss != nil && t == t.nets[0] { // a run has one metric of that name
+			t.group.Observe(loss.Name, loss.Last())
+		}
 	}
 }
 

@@ -50,6 +50,9 @@ type Header struct {
 	// Bounds is what each elastic.Bound of the program has learned: see bound.Table. Older files lack it.
 	Bounds [][]byte `json:",omitempty"`
 
+	// Tradeoffs describes the options -local and -codec of the run, for messages. Older files lack it.
+	Tradeoffs string `json:",omitempty"`
+
 	head int64 // bytes before the state, in a file that was read
 }
 

@@ -97,6 +97,7 @@ func (l *rounds) begin() error {
 	if err != nil {
 		return err
 	}
+	outer.SetGroup(a.Of)
 	outer.SetBound(a.reducer.bound)
 	outer.SetSummer(a.reducer.summer, widths)
 	l.sums = make([]float64, len(a.reducer.trailer.metrics))
@@ -343,10 +344,13 @@ func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) error {
 // apply updates the weights with the result of the round.
 func (l *rounds) apply() error {
 	a := l.adapter
-	l.outer.Apply()
 	for i, m := range a.reducer.trailer.metrics {
 		m.last = l.means[i]
+		if m.Name == "loss" {
+			l.outer.SetLoss(m.last)
+		}
 	}
+	l.outer.Apply()
 	if a.rider != nil {
 		a.rider.Commit()
 	}

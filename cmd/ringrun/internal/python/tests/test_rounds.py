@@ -1,0 +1,48 @@
+"""Short rounds of local steps, with optimizers that have momentum of their own."""
+
+import pytest
+
+long = pytest.mark.long
+
+REGRESSION = """
+    import ringrun
+    import torch
+    from torch.optim import SGD, AdamW
+
+    torch.manual_seed(0)
+    inputs = torch.randn(1280, 8)
+    truth = torch.randn(1, 8)
+    data = torch.utils.data.TensorDataset(inputs, inputs @ truth.T + 0.05 * torch.randn(1280, 1))
+
+    model = torch.nn.Linear(8, 1)
+    parameters = model.parameters()
+    optimizer = {}
+    ring = ringrun.join(model, optimizer)
+    loader = ring.loader(torch.utils.data.DataLoader(data, 32, shuffle=True))
+    for epoch in range(10):
+        for x, y in loader:
+            optimizer.zero_grad()
+            torch.nn.functional.mse_loss(model(x), y).backward()
+            optimizer.step()
+    torch.save(dict(error=(model.weight.detach() - truth).abs().max()), "result.pt")
+"""
+MOMENTUM = "SGD(parameters, lr=0.02, momentum=0.9)"
+
+
+@pytest.mark.parametrize(
+    "optimizer, options, switches",
+    [
+        (MOMENTUM, "-local 2", True),
+        pytest.param(MOMENTUM, "-local 4", True, marks=long),
+        pytest.param("AdamW(parameters, lr=0.01)", "-local 2", True, marks=long),
+        pytest.param("AdamW(parameters, lr=0.05)", "-local 4", True, marks=long),
+        pytest.param(MOMENTUM, "-local 2 -outer average", False, marks=long),
+        pytest.param(MOMENTUM, "-local 10", False, marks=long),
+        pytest.param("SGD(parameters, lr=0.05)", "-local 2", False, marks=long),
+    ],
+)
+def test_regression_settles(script, optimizer, options, switches):
+    outcome = script(REGRESSION.format(optimizer)).run(options=f"-shares even {options}")
+    assert outcome.status == 0 and outcome.result["error"] < 0.05, (outcome.result, outcome.output)
+    assert outcome.output.count("diverge") == switches, outcome.output
+    assert (f"with {options} " in outcome.output) == switches, outcome.output
