@@ -1,0 +1,75 @@
+package main
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
+
+var generatedGrid = sync.OnceValues(func() (grid, error) { return parse(nil) })
+
+func usualGrid(t *testing.T) grid {
+	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
+	g, err := generatedGrid()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return g
+}
+
+func train(t *testing.T, g grid, options, optimizer string) result {
+	t.Helper()
+	r, err := g.trainCell(t.Context(), cell{options, optimizer, 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// TestGrid runs a few cells in the merge tier, all of two peers in the full tier, and the whole grid in the soak tier.
+func TestGrid(t *testing.T) {
+	g := usualGrid(t)
+	if !ringtest.InTier(ringtest.Soak) {
+		g.peers = []int{2}
+	}
+	if !ringtest.InTier(ringtest.Full) {
+		g.rows = []string{"-local 4", "-local 64", "-codec int4"}
+		g.optimizers = []string{"momentum"}
+	}
+	if err := g.run(t.Context(), t.Output()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestShortRoundsWithMomentumAreRescued(t *testing.T) {
+	g := usualGrid(t)
+	fixed := train(t, g, "-local 2 -outer nesterov", "momentum")
+	for _, g.hidesLoss = range []bool{false, true} {
+		if r := train(t, g, "-local 2", "momentum"); r.accuracy < fixed.accuracy+20 || len(r.warnings) == 0 {
+			t.Errorf("loss hidden: %t: accuracy %v, and %v with -outer nesterov; warnings %q", g.hidesLoss, r.accuracy, fixed.accuracy, r.warnings)
+		}
+	}
+}
+
+func TestHealthyRoundsAreLeftAlone(t *testing.T) {
+	g := usualGrid(t)
+	g.epochs = 5
+	for optimizer, options := range map[string]string{"sgd": "-local 2", "momentum": "-local 16", "adamw": "-local 6"} {
+		got, want := train(t, g, options, optimizer), train(t, g, options+" -outer nesterov", optimizer)
+		if same := slices.Equal(got.model.hidden.weights, want.model.hidden.weights); !same || len(got.warnings) > 0 {
+			t.Errorf("%s with %s: same weights as with -outer nesterov: %t; warnings %q", options, optimizer, same, got.warnings)
+		}
+	}
+}
+
+func TestBadArguments(t *testing.T) {
+	for _, args := range []string{"-n 0", "-optimizers lion", "-epochs 0", "extra", "-mnist " + t.TempDir()} {
+		if _, err := parse(strings.Fields(args)); err == nil {
+			t.Errorf("%s is accepted", args)
+		}
+	}
+}
