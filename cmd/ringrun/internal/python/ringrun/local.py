@@ -233,7 +233,7 @@ class LocalLoop(Member):
     def _idle(self, gradients: dict[int, torch.Tensor]) -> None:
         self.step.muted = True
         self._is_idle = True
-        self._gradients = gradients
+        self._gradients = {i: gradient.clone() for i, gradient in gradients.items()}  # the step may zero the originals
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
 
     def skip(self, here: Here) -> None:
@@ -261,7 +261,8 @@ class LocalLoop(Member):
         super().end_step()
 
     def gather(self, tensors: list[torch.Tensor], dim: int) -> list[torch.Tensor]:
-        self.refuse("ring.gather needs all peers to be at the same batch: run without -local")
+        remedy = "use ring.sum(…, set=…)" if self.has_own_data else "run without -local"
+        self.refuse(f"ring.gather needs all peers to be at the same batch: {remedy}")
         return tensors
 
     def can_sum(self) -> bool:
