@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"context"
+	"errors"
 	"math"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -22,6 +23,9 @@ type Clipper struct {
 	charge func() error // records a step in the budget, or refuses it
 	isUsed bool
 
+	hasGradient bool // Add has been called in this pass
+	isRepeated  bool // Add was called twice in some pass, so no further step is sent
+
 	sum       []float64 // of the clipped gradients of this step
 	noisy     []int32
 	unit      float64 // of noisy, in the mean
@@ -38,7 +42,8 @@ func ClipperOf(g *Group) *Clipper {
 }
 
 // Add scales the gradient of the last pass down to the norm Privacy.Clip, and adds it to the step. A gradient that is not
-// finite counts as zero. The program of a Guide passes the sum of gradients that it has clipped itself.
+// finite counts as zero. The program of a Guide passes the sum of gradients that it has clipped itself. Any other program must
+// call Add only once in a pass, or Reduce fails: a sample with two gradients would move the sum by twice the norm.
 func (c *Clipper) Add(gradient []allreduce.Vector) {
 	s := &c.m.sampler
 	if !c.isUsed {
@@ -51,6 +56,12 @@ func (c *Clipper) Add(gradient []allreduce.Vector) {
 	if !s.Rule.Guided && s.Next.InPass() == 0 {
 		return
 	}
+
+	if c.hasGradient && !s.Rule.Guided {
+		c.isRepeated = true
+		return
+	}
+	c.hasGradient = true
 
 	squares := 0.0
 	for _, x := range gradient {
@@ -109,6 +120,10 @@ const roundingSlack = 1 + 1e-4
 
 // addNoise rounds the sum to integers, and adds a share of the variance of the noise.
 func (c *Clipper) addNoise(share, expected float64) error {
+	if c.isRepeated {
+		return incompatible{errors.New("elastic: private training allows only one gradient for each sample: add up the sample's losses, and call Mean or Step once in each pass")}
+	}
+
 	s := &c.m.sampler
 	clip := s.State.Samples.Private.Clip
 

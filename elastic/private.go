@@ -103,6 +103,12 @@ func (p *privateSteps) checkProgram() error {
 	return nil
 }
 
+func (p *privateSteps) beforePass(*generation) {
+	if c := p.m.clipper; c != nil {
+		c.hasGradient = false
+	}
+}
+
 // fillStatus has a round dropped whose local steps were charged: the budget has no room for taking them again.
 func (p *privateSteps) fillStatus(_ *generation, s *status) {
 	s.SpentStep = max(s.SpentStep, p.chargedStep)

@@ -63,6 +63,14 @@ func newPrivateRun(t *testing.T, secure int, budgets string, s Samples) *private
 	return r
 }
 
+// addGradient gives the sample of a pass a further gradient, unless that would end the step.
+func addGradient(p *peer, shard Shard) error {
+	if shard.Last {
+		return nil
+	}
+	return Mean(context.Background(), p.g, make([]float64, pooledSamples+noiseOnly), nil)
+}
+
 func (r *privateRun) spent(set string) privacy.History {
 	b, err := privacy.OpenBudget(r.budgets, set)
 	if err != nil {
@@ -215,6 +223,7 @@ func TestPrivateRefusals(t *testing.T) {
 		"Epochs or Steps":        func(r *privateRun) { r.samples.Epochs = 0 },
 		"planned for 4":          func(r *privateRun) { r.samples.Private.Epochs = 1 },
 		"without noise":          func(r *privateRun) { r.loop = r.count },
+		"only one gradient":      func(r *privateRun) { r.at = addGradient },
 	} {
 		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
 		change(r)
