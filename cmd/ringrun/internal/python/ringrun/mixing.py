@@ -12,6 +12,7 @@ from typing import Any, Callable, Iterable, NamedTuple, Sequence
 
 import torch
 
+from .advice import advice
 from .errors import note_once, script_line
 from .modes import Mode
 
@@ -101,10 +102,7 @@ class MixingWatch(Mode):
         """Notes mixup and the like. Any other sample serves these as a partner, so whole batches would be a waste."""
         permutes = name == "randperm" and isinstance(first, int) and first == self._rows() > 1
         if permutes or (self._has_samples(first) and _includes_first(dims, first)):
-            note_once(
-                f"{name} pairs the samples only within each peer's part of a batch. "
-                "To pair them across the whole batch, as a single process does, take the partners from ring.gather"
-            )
+            note_once(f"{name} pairs the samples only within each peer's part of a batch. {advice.for_pairs()}")
 
     def _has_samples(self, value: Any) -> bool:
         if not isinstance(value, torch.Tensor) or isinstance(value, torch.nn.Parameter) or value.is_nested:
