@@ -44,7 +44,9 @@ package's only dependency.
 #     terms, losses, weigher        the weight of each peer's loss
 #     mixing                        statistics over the batch that the script computes itself
 #     private, clipping             differential privacy for each sample
+#     tracing, sample_gradients     following each sample to the loss, and its gradient
 #     gradients, buffers            p.grad, and what the forward pass changes
+#     lending, hooks                gradients that the script keeps, and its hooks on them
 #     totals                        training metrics that cover only one peer's samples
 #     batchnorm, seeds, datacheck   SyncBatchNorm, random numbers, and comparing the peers' data
 #
@@ -52,7 +54,7 @@ package's only dependency.
 #
 #     state, snapshots              what it has, and copies of it
 #     stored, link                  its bytes, and their way to and from the peer
-#     sharing                       which of it may go to another site
+#     sharing, constants            which of it may go to another site
 #     optimizers, schedules         the script's optimizers and schedulers
 #
 # One model on each host:
@@ -66,9 +68,10 @@ package's only dependency.
 #     peer, signals, environment    the child process that does everything that needs a network
 #     executable, version           its program, which must have the version of this package
 #     model, serial, same_bits      tensors in shared memory, as bytes, and with equal rounding
+#     aliases                       what else refers to the memory of a tensor
 #     imports, modes                patching other packages, and intercepting the operations of torch
 #     compatibility                 the tested versions, and the private names that torch must have
-#     output, errors                what the script writes, and messages
+#     output, errors, advice        what the script writes, messages, and the remedies that fit the run
 #
 # The packages ranks, horovod and recovery build on that half, for scripts that were written for torchrun or horovodrun.
 

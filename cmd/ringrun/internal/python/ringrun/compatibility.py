@@ -29,12 +29,14 @@ COMMON_NAMES = (
     "nn.modules.batchnorm._BatchNorm",
 )
 JOIN_NAMES = (
+    "Tensor._backward_hooks",
     "Tensor._coalesced_",
     "Tensor._nnz",
     "Tensor._version",
     "_foreach_add_",
     "nn.modules.batchnorm._NormBase",
     "ops.aten._sparse_coo_tensor_unsafe",
+    "ops.aten.add.Tensor._schema",
     "overrides._get_current_function_mode_stack",
     "overrides._pop_mode",
     "overrides._push_mode",
@@ -73,6 +75,9 @@ def check_join() -> None:
     """Raises an Error if torch lacks a name that ringrun.join needs."""
     missing = _missing(torch, "torch", COMMON_NAMES + JOIN_NAMES)
     missing += _missing(torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters"))
+    missing += _missing(torch.nn.Module(), "Module", ["_backward_hooks"])
+    if hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
+        missing += _missing(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
     missing += _missing_in_graph()
     _refuse_if_any(missing, "ringrun.join")
 

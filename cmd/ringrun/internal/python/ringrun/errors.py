@@ -9,7 +9,7 @@ import types
 
 STANDARD_LIBRARY = os.path.dirname(os.__file__)
 
-_PACKAGES = {f"{__package__}{folder}" for folder in ("", ".horovod", ".ranks", ".recovery")}
+_PACKAGES = {f"{__package__}{folder}" for folder in ("", ".horovod", ".ranks", ".recovery", ".tracing")}
 
 _noted: set[str] = set()
 _short_names: dict[str, str] = {}  # by file; empty unless it is the user's. Each collective asks for its line

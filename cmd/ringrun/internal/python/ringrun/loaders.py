@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import copy
 import functools
 import multiprocessing
 from typing import Any, Callable, Iterator, List
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, IterableDataset, RandomSampler, SequentialSampler
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset, RandomSampler, SequentialSampler, default_collate
 
 from .errors import refusal
 from .samplers import Batches, Sampler
 from .seeds import generators, mix, seeded
 from .signals import WorkerInit, sigterm_blocked
 from .streams import Window
+from .tracing.collation import CheckedCollate, CheckedDataset, Collated
 
 OPTIONS = ("num_workers", "collate_fn", "pin_memory", "pin_memory_device", "timeout", "worker_init_fn", "generator")
 WORKER_OPTIONS = ("multiprocessing_context", "prefetch_factor", "persistent_workers")
@@ -137,6 +139,13 @@ def patch_iter(protect_workers: bool) -> None:
     DataLoader.__iter__ = iterate
 
 
+def _checked_collation(loader: DataLoader) -> dict[str, Any]:
+    """Returns the attributes with which a private loader checks the code of the script that sees a whole batch."""
+    if loader.batch_sampler is None:
+        return {"dataset": CheckedDataset(loader.dataset, loader.collate_fn), "collate_fn": copy.copy}
+    return {} if loader.collate_fn is default_collate else {"collate_fn": CheckedCollate(loader.collate_fn)}
+
+
 class Seeded(List[int]):
     """The indices of a batch, which seed the generators of the worker that unpickles them.
 
@@ -205,7 +214,16 @@ class LoaderBatches(Batches):
         return len(self.cursor.sampler)
 
     def __next__(self) -> Any:
-        indices = super().__next__()
+        indices = self.fetch()
+        batch = self._read(indices)
+        if self.private is None:
+            return batch
+
+        batch, layout = batch if isinstance(batch, Collated) else (batch, None)
+        self.private.follow(indices, batch, layout)
+        return batch
+
+    def _read(self, indices: list[int]) -> Any:
         sampler = self.cursor.sampler
         seed = None if self.cursor.reads else sampler.loop.sample_seed()
         if self._depth:
@@ -222,10 +240,15 @@ class LoaderBatches(Batches):
     def _open(self) -> None:
         sampler = self.cursor.sampler
         sampler.stand_in = lambda: self._requests
+        attributes = vars(self._loader)  # DataLoader refuses to set its dataset
+        originals = {name: attributes[name] for name in ("collate_fn", "dataset")}
+        if self.private is not None:
+            attributes.update(_checked_collation(self._loader))
         try:
             self._reader = self._start(self._loader)
         finally:
             sampler.stand_in = None
+            attributes.update(originals)
 
     def _read_ahead(self, indices: list[int]) -> Any:
         requests = self._requests

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 from typing import TYPE_CHECKING, Any, Iterable
 
@@ -11,19 +10,12 @@ import torch
 from .clipping import Clipping
 from .errors import refusal
 from .loop import Backward
-from .mixing import MixingWatch
 from .model import Model
 from .samplers import Privacy, Span
-from .terms import MEAN, SUM, Term, terms_of
+from .tracing.collation import Layout
 
 if TYPE_CHECKING:
     from .member import Member
-
-PLAIN_MEAN = (
-    "with epsilon= the loss must be the plain mean of the per-sample losses, so that no sample changes the weight of "
-    'another: write loss_function(…, reduction="sum") / len(x), and replace any weight penalty with the optimizer\'s '
-    "weight_decay"
-)
 
 SKIPS_PRIVATE = "with epsilon=, skipping a batch would reveal information about its samples: train on every batch"
 
@@ -49,12 +41,12 @@ class Private:
         self.loops = privacy.epochs
         self._member = member
         self._privacy = privacy
-        self._clipping = Clipping(member.model, privacy.clip)
-        self._mixing = MixingWatch(lambda: self._rows)
-        self._is_watched = False
+        assert member.own_set is not None
+        self._clipping = Clipping(member.model, privacy.clip, member.own_set.count)
+        self._awaits_batch = False  # the step has begun, and its samples are being read
+        self._has_clipped = False
         self._rows = 0  # the samples that were drawn for this step
         self._drawn: dict[Any, list[int]] = {}  # for later steps, which a DataLoader reads ahead
-        self._shapes: dict[Any, list[Any]] = {}  # of the terms of the loss, by the site and their number
 
         if member.model.has_batch_norm or any(getattr(each, "track_running_stats", 0) for each in member.model.modules()):
             raise refusal("epsilon= does not work with batch norm, which mixes the samples: use GroupNorm or LayerNorm")
@@ -86,27 +78,35 @@ class Private:
         self.end_step()
         self._rows = len(samples)
         torch.default_generator.manual_seed(secrets.randbits(63))  # other sites know the seeds of the run
-        self._clipping.start()
-        if not self._is_watched:
-            self._mixing.start()
+        self._awaits_batch = True
         return samples or [0]
 
+    def follow(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
+        """Is called with each batch that the script gets from the sampler. The arguments are those of Trace.begin."""
+        if self._awaits_batch:
+            self._awaits_batch = False
+            self._clipping.start(samples, batch, layout)
+
     def end_step(self) -> None:
-        """Stops watching the script."""
-        self._mixing.stop()
+        """Stops watching the script, and checks what it has done to the model since its backward pass."""
+        self._awaits_batch = False
         self._clipping.stop()
+        if self._has_clipped:
+            self._has_clipped = False
+            self._clipping.check_parameters()
 
     def clip(self, loss: torch.Tensor | None) -> Backward:
         """Returns a backward pass that yields the sum of the samples' clipped gradients."""
-        self._check_step()
-        if loss is None:
-            raise refusal("with epsilon= the gradients must come from loss.backward(), with a scalar loss")
-
-        sums = {}
-        if self._rows:
-            self._check_loss(loss)
-            sums = self._clipping.clipped_sum(loss, self._rows)
-        self.end_step()
+        try:
+            with self._clipping.trace.paused():
+                self._check_step()
+            if loss is None:
+                raise refusal("with epsilon= the gradients must come from loss.backward(), with a scalar loss")
+            with self._member.state.gradients.hooks.suspended():  # those of parameters get the noisy mean
+                sums = self._clipping.clipped_sum(loss) if self._rows else {}
+        finally:
+            self._clipping.end_pass()
+        self._has_clipped = True
 
         # Which parameters a batch has used is secret too.
         gradients = self._member.state.gradients
@@ -132,26 +132,3 @@ class Private:
                 "with epsilon= all trained parameters must require a gradient at ringrun.join: freeze them after that call"
             )
         member.check_buffers(member.state.buffers.changed())
-
-    def _check_loss(self, loss: torch.Tensor) -> None:
-        culprit = self._mixing.culprit(loss)
-        self._mixing.stop()
-        if culprit and self._rows > 1:
-            raise refusal(
-                "with epsilon= no sample may depend on the other samples of its batch: "
-                "replace the batch statistic on this line with constants",
-                culprit,
-            )
-        self._is_watched = self._is_watched or self._rows > 1
-
-        terms = list(terms_of(loss).values())
-        shapes = [(term.divisor / self._rows if term.kind == MEAN else 0, term.classes) for term in terms]
-        usual = self._shapes.setdefault((self._member.step.batches[0].site.name, len(terms)), shapes)
-        if shapes != usual or not terms or not all(map(self._is_plain_mean, terms)):
-            raise refusal(PLAIN_MEAN)
-
-    def _is_plain_mean(self, term: Term) -> bool:
-        if term.kind == MEAN:
-            counts_all = not term.classes or term.divisor * term.classes == term.elements  # unlike with weights or padding
-            return counts_all and term.divisor % self._rows == 0
-        return term.kind == SUM and math.isclose(abs(term.factor) * self._rows, 1, rel_tol=1e-5)

@@ -18,6 +18,7 @@ from .seeds import mix, seeded
 if TYPE_CHECKING:
     from .loop import Loop
     from .place import Site
+    from .private import Private
 
 BLOCK = 1 << 14  # positions that are shuffled at once
 
@@ -375,7 +376,20 @@ class Batches:
     def __iter__(self) -> Batches:
         return self
 
+    @property
+    def private(self) -> Private | None:
+        """The private steps of the loop, if the sampler has epsilon=."""
+        sampler = self.cursor.sampler
+        return getattr(sampler.loop, "private", None) if sampler.order.spec.privacy else None
+
     def __next__(self) -> Any:
+        samples = self.fetch()
+        if self.private is not None:
+            self.private.follow(samples, samples)
+        return samples
+
+    def fetch(self) -> list[int]:
+        """Returns the samples of the next batch, or raises StopIteration."""
         samples = self.cursor.sampler.loop.fetch(self.cursor)
         if samples is None:
             raise StopIteration

@@ -6,12 +6,11 @@ import pytest
 import sites
 import torch
 from harness import Script, assert_refused
+from private_steps import clipped_sum
 from torch import nn
 from torch.nn.functional import cross_entropy
 
-from ringrun.clipping import Clipping
 from ringrun.errors import Error
-from ringrun.model import Model
 
 long = pytest.mark.long
 PRIVATE = "ring.loader(DataLoader(data, 30), set=site, epsilon=40, clip=1)"
@@ -38,16 +37,6 @@ MODELS = {
 }
 
 
-def clipped_sum(model, loss_of, rows, norm):
-    clipping = Clipping(Model([model], [], False), norm)
-    clipping.start()
-    try:
-        sums = clipping.clipped_sum(loss_of(), rows)
-    finally:
-        clipping.stop()
-    return torch.cat([sums[p].flatten() for p in model.parameters()])
-
-
 @pytest.mark.parametrize("name", MODELS)
 def test_clipping_is_that_of_single_samples(name):
     torch.manual_seed(0)
@@ -65,13 +54,15 @@ def test_clipping_is_that_of_single_samples(name):
         singles.pop()
 
     want = sum(each * min(1, norm / float(each.norm())) for each in singles)
-    assert torch.allclose(clipped_sum(model, lambda: cross_entropy(model(x), y), 7, norm), want, atol=1e-5)
+    assert torch.allclose(
+        clipped_sum(model, lambda model, x, y: cross_entropy(model(x), y), list(zip(x, y)), norm), want, atol=1e-5
+    )
 
 
 def test_clipping_refuses_a_penalty():
     model = nn.Linear(3, 1)
     with pytest.raises(Error, match="weight_decay"):
-        clipped_sum(model, lambda: model(torch.ones(2, 3)).mean() + model.weight.mean(), 2, 1)
+        clipped_sum(model, lambda model, x: model(x).mean() + model.weight.mean(), [[torch.ones(3)]] * 2, 1)
 
 
 def history(script, name):
@@ -121,6 +112,8 @@ def test_private_script(tmp_path, options, kills, workers):
         pytest.param({"loss": "cross_entropy(model(x), y, reduction='sum')", "mark": CULPRIT}, "len(x)", marks=long),
         pytest.param({"loss": "cross_entropy(model(x - x.mean(0)), y)" + CULPRIT}, "constants", marks=long),
         pytest.param({"mark": f"; {sites.MEAN}.backward()" + CULPRIT}, "add the losses up", marks=long),
+        pytest.param({"loss": "cross_entropy(model(x / x.max().item()), y)" + CULPRIT}, "only for logging", marks=long),
+        pytest.param({"mark": "; model[0].weight.data += x.mean(0)" + CULPRIT}, "to the optimizer", marks=long),
     ],
 )
 def test_refused_with_epsilon(tmp_path, changes, remedy):
@@ -133,3 +126,27 @@ def test_sum_divided_by_the_samples(tmp_path):
     loss = "cross_entropy(model(x), y, weight=X[0, :3].abs(), reduction='sum') / len(x)"
     outcome = Script(tmp_path, sites.text(PRIVATE, loss)).run(peers=1, options="-budgets budgets")
     assert outcome.status == 0 and "for each sample" not in outcome.output, outcome.output
+
+
+SAMPLER = "ring.sampler(len(data), 30, set=site, epsilon=40, clip=1)"
+LOGS = "; total += loss.item() * len(x); hits += (model(x).argmax(1) == y).sum(); print(total, int(hits))"
+
+
+@pytest.mark.parametrize(
+    "loader, rows",
+    [
+        (SAMPLER, "data[batch]"),
+        pytest.param(SAMPLER, "[torch.from_numpy(array[batch]) for array in arrays]", marks=long),
+        pytest.param(SAMPLER, "torch.utils.data.default_collate([data[i] for i in batch])", marks=long),
+        pytest.param(f"DataLoader(data, None, sampler={SAMPLER})", "batch", marks=long),
+        pytest.param(
+            PRIVATE.replace("30", "30, num_workers=1, collate_fn=list"), "map(torch.stack, zip(*batch))", marks=long
+        ),
+    ],
+)
+def test_ways_to_read_a_batch_and_to_log(tmp_path, loader, rows):
+    loader += "; arrays = [each.numpy() for each in data.tensors]; total = hits = 0"
+    text = sites.text(loader, f"0.9 ** epoch * {sites.MEAN}", epochs=8, mark=LOGS)
+    text = text.replace("x, y, numbers in loader:", f"batch in loader:\n        x, y, numbers = {rows}")
+    outcome = Script(tmp_path, text).run(peers=1, options="-budgets budgets")
+    assert outcome.status == 0 and outcome.result["right"] > 35, outcome.output

@@ -1,0 +1,143 @@
+"""Times a private step of ringrun and of Opacus, in turns.
+
+    go build -o ringrun ./cmd/ringrun
+    python3 bench/versus/private_step.py ./ringrun
+
+Both train in a process of their own, with one thread, the same model, and equal expected batches. A step includes the
+loader, the noise and the update; with ringrun also the record in the budget file. Opacus runs in its default mode, and with
+ghost clipping.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
+
+BATCH = 64
+WARM_UP = 5
+SYSTEMS = ("ringrun", "hooks", "ghost")
+
+
+class Block(nn.Module):
+    """A block of a transformer. Opacus does not accept torch's own."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.inward = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 3 * width))
+        self.outward = nn.Linear(width, width)
+        self.mlp = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width))
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        heads = self.inward(x).unflatten(2, (3, 4, -1)).permute(2, 0, 3, 1, 4)
+        x = x + self.outward(nn.functional.scaled_dot_product_attention(*heads).transpose(1, 2).flatten(2))
+        return x + self.mlp(x)
+
+
+def mlp() -> tuple[list[nn.Module], torch.Tensor]:
+    return [nn.Linear(784, 256), nn.ReLU(), nn.Linear(256, 256), nn.ReLU(), nn.Linear(256, 10)], torch.randn(BATCH, 784)
+
+
+def small_mlp() -> tuple[list[nn.Module], torch.Tensor]:
+    return [nn.Linear(20, 32), nn.ReLU(), nn.Linear(32, 10)], torch.randn(BATCH, 20)
+
+
+def convnet() -> tuple[list[nn.Module], torch.Tensor]:
+    layers = []
+    for before, after in (3, 16), (16, 32), (32, 64):
+        layers += [nn.Conv2d(before, after, 3, padding=1), nn.GroupNorm(4, after), nn.ReLU(), nn.AvgPool2d(2)]
+    return [*layers, nn.Flatten(), nn.Linear(1024, 10)], torch.randn(BATCH, 3, 32, 32)
+
+
+def transformer() -> tuple[list[nn.Module], torch.Tensor]:
+    layers = [nn.Embedding(1000, 128), Block(128), Block(128), nn.Flatten(), nn.Linear(32 * 128, 10)]
+    return layers, torch.randint(1000, (BATCH, 32))
+
+
+MODELS = {build.__name__: build for build in (mlp, small_mlp, convnet, transformer)}
+
+
+def cpu_seconds(process: int) -> float:
+    """Returns the CPU time of a process and its children, such as ringrun's peer."""
+    total = 0.0
+    for thread in Path(f"/proc/{process}/task").iterdir():
+        total += int((thread / "schedstat").read_text().split()[0]) / 1e9
+        total += sum(cpu_seconds(int(child)) for child in (thread / "children").read_text().split())
+    return total
+
+
+def train(system: str, name: str, steps: int) -> None:
+    """Prints the milliseconds of a step: on the clock, and of CPU time."""
+    torch.set_num_threads(1)
+    torch.manual_seed(0)
+    layers, inputs = MODELS[name]()
+    model = nn.Sequential(*layers)
+    optimizer = torch.optim.SGD(model.parameters(), 0.01)
+    criterion = nn.CrossEntropyLoss()
+
+    count = BATCH * (WARM_UP + steps + 1)
+    loader: Any = DataLoader(TensorDataset(inputs[torch.arange(count) % BATCH], torch.arange(count) % 10), BATCH)
+    if system == "ringrun":
+        import ringrun
+
+        loader = ringrun.join(model, optimizer).loader(loader, set="bench", epsilon=3, clip=1, epochs=1)
+    else:
+        import opacus
+
+        parts = {"module": model, "optimizer": optimizer, "criterion": criterion, "data_loader": loader}
+        private = opacus.PrivacyEngine().make_private(**parts, noise_multiplier=1, max_grad_norm=1, grad_sample_mode=system)
+        model, optimizer, *_, loader = private
+        criterion = private[2] if system == "ghost" else criterion
+
+    clocks = []
+    for step, (x, y) in enumerate(loader, 1):
+        optimizer.zero_grad()
+        criterion(model(x), y).backward()
+        optimizer.step()
+        if step in (WARM_UP, WARM_UP + steps):
+            clocks.append((time.perf_counter(), cpu_seconds(os.getpid())))
+    print("result", *(1000 * (end - start) / steps for start, end in zip(*clocks)))
+
+
+def measure(launcher: str, system: str, name: str, steps: int) -> list[float]:
+    """Runs train in a new process, and returns what it prints."""
+    with tempfile.TemporaryDirectory() as budgets:
+        command = [launcher, "-n", "1", "-budgets", budgets] if system == "ringrun" else []
+        command += [sys.executable, __file__, launcher, "--train", system, "--models", name, "--steps", str(steps)]
+        run = subprocess.run(command, capture_output=True, text=True, check=False)
+    if run.returncode:
+        sys.exit(run.stdout + run.stderr)
+    return [float(word) for word in run.stdout.partition("result")[2].split()[:2]]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("launcher", help="the executable ringrun")
+    parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
+    parser.add_argument("--steps", type=int, default=50)
+    parser.add_argument("--turns", type=int, default=3)
+    parser.add_argument("--train", choices=SYSTEMS, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if args.train:
+        train(args.train, args.models[0], args.steps)
+        return
+
+    print("| median ms per step (CPU time) | ringrun | Opacus | Opacus, ghost clipping |\n|---|---|---|---|")
+    for name in args.models:
+        turns = [[measure(args.launcher, system, name, args.steps) for system in SYSTEMS] for _ in range(args.turns)]
+        cells = ["{:.1f} ({:.1f})".format(*map(statistics.median, zip(*results))) for results in zip(*turns)]
+        print("|", " | ".join([name, *cells]), "|", flush=True)
+
+
+if __name__ == "__main__":
+    main()
