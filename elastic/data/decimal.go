@@ -153,8 +153,9 @@ func (s *scan) assumeDecimal(sign byte) error {
 	open := s.written.of(sign).open
 
 	// A program that pads a fraction to 12.500 would write 999.000, so a plain 999 beside it speaks for thousands.
+	wasReleased := sign == ',' || s.separator != ';'
 	for _, c := range s.counts {
-		if c.written.hasWhole && c.written.of(sign).isPadded {
+		if c.written.hasWhole && c.written.of(sign).isPadded && !wasReleased {
 			return s.errorAt(open.at, decimalQuestion(open))
 		}
 	}

@@ -41,8 +41,6 @@ func treatment(t *testing.T, text string, o Options) string {
 func TestOpenNumbersWithEverySeparator(t *testing.T) {
 	for values, want := range map[string]string{
 		"1.234 2.345 3.456":           "1.234 in doubt",
-		"1.234 999 12.500":            "refused",
-		"1,234 999 12,500":            "refused",
 		"1.234 2,345":                 "refused",
 		"1.234 2.345 3.456 1,5":       "refused",
 		"1,234 2,345 3,456 1.5":       "refused",
@@ -69,6 +67,8 @@ func TestOpenNumbersWithEverySeparator(t *testing.T) {
 // Releases have read these tables with some separators. They keep that reading, but no longer without the question.
 func TestOpenNumbersAsReleased(t *testing.T) {
 	for _, tt := range []struct{ values, separators, read string }{
+		{"1.234 999 12.500", ",\t| ", "1.234 in doubt"},
+		{"1,234 999 12,500", ";", "1.234 in doubt"},
 		{"1,234 2,345", ";", "1.234 in doubt"},
 		{"1.234 1.234.567", ";\t", "1234 in doubt"},
 		{strings.Repeat("1.234 ", 50) + "1,5 2,5", ";\t", "1234 in doubt"},
