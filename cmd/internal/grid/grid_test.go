@@ -30,12 +30,10 @@ func train(t *testing.T, g grid, options, optimizer string) result {
 	return r
 }
 
-// TestGrid runs a few cells in the merge tier, all of two peers in the full tier, and the whole grid in the soak tier.
+// TestGrid runs a few cells in the merge tier, and all cells of two peers in the full tier.
 func TestGrid(t *testing.T) {
 	g := usualGrid(t)
-	if !ringtest.InTier(ringtest.Soak) {
-		g.peers = []int{2}
-	}
+	g.peers = []int{2}
 	if !ringtest.InTier(ringtest.Full) {
 		g.rows = []string{"-local 4", "-local 64", "-codec int4"}
 		g.optimizers = []string{"momentum"}

@@ -68,9 +68,12 @@ func (l *Loss) Setback() float64 {
 // Collapsed reports whether the loss has tripled, and has given back most of its progress.
 func (l *Loss) Collapsed() bool { return l.Mean > 3*l.Best && l.Setback() > 0.75 }
 
-// stumbles reports whether the loss has risen by a twentieth of its first value. That may be noise, so it only
-// supports other evidence.
-func (l *Loss) stumbles() bool { return l.Mean-l.Best > l.First/20 }
+// hasFallen reports whether the loss has been a third below its first value.
+func (l *Loss) hasFallen() bool { return 3*l.Best < 2*l.First }
+
+// stumbles reports whether the loss has fallen, and then risen a little. That may be noise, so it only supports other
+// evidence.
+func (l *Loss) stumbles() bool { return l.hasFallen() && l.Mean-l.Best > l.First/100 }
 
 // moved returns a moving average after one more value.
 func moved(average, value float64) float64 { return average + (value-average)/4 }

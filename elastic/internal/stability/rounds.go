@@ -41,9 +41,11 @@ const (
 	doubtfulSetback = 0.25
 	unstableSetback = 1
 
-	// The updates of healthy training shrink after the descent. They surge if their norm grows by surgeFactor instead.
-	// Later than surgeRounds after the descent, the likelier cause of that is a rising learning rate.
-	surgeFactor = 1.3
+	// The updates of healthy training shrink after the descent. They surge if their norm grows by surgeFactor instead,
+	// or by blindFactor if no loss can confirm it. Later than surgeRounds after the descent, or before the loss has
+	// fallen, the likelier cause is a rising learning rate.
+	surgeFactor = 1.1
+	blindFactor = 1.3
 	surgeRounds = 16
 )
 
@@ -96,14 +98,15 @@ func (r *Rounds) judgeOvershoot() Verdict {
 		growth = math.Sqrt(d.Recent.Update / d.Largest)
 	}
 
+	known := r.Loss.Known()
 	switch setback := r.Loss.Setback(); {
 	case setback > unstableSetback:
 		return Unstable
-	case growth > surgeFactor && (r.Stumbled || !r.Loss.Known()):
+	case known && r.Stumbled && growth > surgeFactor, !known && growth > blindFactor:
 		return Unstable
 	case setback > doubtfulSetback:
 		return Doubtful
-	case growth > 1 && (r.Stumbled || !r.Loss.Known()):
+	case growth > 1 && (!known || r.Loss.hasFallen()):
 		return Doubtful
 	}
 	return Stable
