@@ -24,7 +24,7 @@ import struct
 import threading
 import time
 import weakref
-from multiprocessing import connection, reduction
+from multiprocessing import connection
 from typing import Any, Callable, Iterator, Protocol
 
 import torch
@@ -40,6 +40,7 @@ from .signals import STOPS
 from .threads import check_threads
 
 LENGTH = struct.Struct("=Q")
+DESCRIPTOR = struct.Struct("i")
 FORK = "fork a spare"  # a message to a worker; the socket for that spare follows it
 FORK_TIME = 60.0  # seconds for which a rank waits for a worker to finish its batches, and to fork
 EXIT_TIME = 5.0  # seconds in which a worker ends once its socket is closed
@@ -192,6 +193,21 @@ def _receive(link: socket.socket) -> Any:
     return pickle.loads(read(LENGTH.unpack(read(LENGTH.size))[0]))
 
 
+def _send_socket(link: socket.socket, other: socket.socket) -> None:
+    """In Python 3.14, sendfds of multiprocessing waits for an acknowledgement, and would take a byte of a batch for it."""
+    link.sendmsg([b"."], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, DESCRIPTOR.pack(other.fileno()))])
+
+
+def _receive_socket(link: socket.socket) -> socket.socket:
+    attached = link.recvmsg(1, socket.CMSG_LEN(DESCRIPTOR.size), socket.MSG_CMSG_CLOEXEC)[1]
+    if not attached:
+        raise EOFError
+
+    other = socket.socket(fileno=DESCRIPTOR.unpack(attached[0][2])[0])
+    other.settimeout(None)
+    return other
+
+
 def _socket_pair() -> tuple[socket.socket, socket.socket]:
     pair = socket.socketpair()
     for end in pair:
@@ -328,7 +344,7 @@ class Worker:
         with theirs, contextlib.suppress(ConnectionError):  # receiving notices a worker that has died
             self.send(FORK)
             if self.is_alive():
-                reduction.sendfds(self.link, [theirs.fileno()])
+                _send_socket(self.link, theirs)
 
         deadline = time.monotonic() + FORK_TIME
         while not self._forked and self.is_alive() and connection.wait([self.link], deadline - time.monotonic()):
@@ -380,8 +396,7 @@ class Inside:
         return None
 
     def _fork(self) -> None:
-        link = socket.socket(fileno=reduction.recvfds(self._link, 1)[0])
-        link.settimeout(None)
+        link = _receive_socket(self._link)
         try:
             threads = check_threads()  # first, since it waits for tasks that read files
             files = descriptors.list_open(without=[link.fileno(), self._link.fileno()])
