@@ -231,7 +231,7 @@ class Spares:
             check_input = descriptors.watch_unrestorable(open_now)
             locks = Locks(open_now)
 
-            with workers.spares() as turn_to_spares, _signals_blocked():
+            with workers.spares() as turn_to_spares, threads.paused(), _signals_blocked():
                 repairs: list[Callable[[], object]] = [
                     check_input,
                     _save_memory(shared),

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Iterator, NamedTuple
 
 import torch
 
@@ -32,6 +32,7 @@ class Threads:
         count: Torch's number of threads.
         idle_pools: Each ThreadPoolExecutor that has no task.
         writers: Those of TensorBoard. They keep nothing between two events.
+        painters: Those that redraw a progress bar of the library rich, which Lightning uses.
         timers: The remaining seconds of each threading.Timer.
         sleepers: The names of the daemons that sleep between two looks at something.
     """
@@ -39,8 +40,19 @@ class Threads:
     count: int
     idle_pools: list[Any]
     writers: list[Any] = dataclasses.field(default_factory=list)
+    painters: list[Any] = dataclasses.field(default_factory=list)
     timers: dict[threading.Timer, float] = dataclasses.field(default_factory=dict)
     sleepers: list[str] = dataclasses.field(default_factory=list)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Keeps the painters from drawing during a fork, since the spare would find their locks taken."""
+        with contextlib.ExitStack() as held:
+            for painter in self.painters:
+                if not painter.live._lock.acquire(timeout=1):
+                    raise Obstacle("a thread is drawing its progress bar, and a fork does not copy threads")
+                held.callback(painter.live._lock.release)
+            yield
 
     def restart(self) -> None:
         """Is called in a spare that takes over."""
@@ -53,6 +65,11 @@ class Threads:
         for writer in self.writers:  # tried with TensorBoard 2.20
             writer._queue.__init__(writer._queue.maxsize)
             _start_again(writer)
+
+        for painter in self.painters:
+            if not painter.done.is_set():
+                painter.done = threading.Event()
+                _start_again(painter)
 
         for timer, remaining in self.timers.items():
             if not timer.finished.is_set():
@@ -92,6 +109,8 @@ def check_threads() -> Threads:
         is_asleep = "sleep(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
         if kind == "_AsyncWriterThread":
             found.writers.append(thread)
+        elif kind == "_RefreshThread" and hasattr(thread, "live"):
+            found.painters.append(thread)
         elif isinstance(thread, threading.Timer) and type(thread).run is threading.Timer.run:
             found.timers[thread] = _remaining_time(thread)
         elif isinstance(thread, threading.Timer) or (thread.daemon and is_asleep):
