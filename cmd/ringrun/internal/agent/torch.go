@@ -118,20 +118,23 @@ func isolatingOption(args []string) string {
 
 // listensAt reports whether a process listens at a TCP port.
 func listensAt(p procfs.Proc, port string) bool {
-	const listening = 10 // the state TCP_LISTEN
+	const (
+		address, state, inode = 1, 3, 9 // columns of /proc/net/tcp
+		listening             = "0A"
+	)
 
-	fs, err := procfs.NewDefaultFS()
-	if err != nil {
-		return false
-	}
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6()
+	number, _ := strconv.Atoi(port) // nobody listens at 0
 	files, _ := p.FileDescriptorTargets()
-
-	for _, socket := range slices.Concat(v4, v6) {
-		isAtPort := socket.St == listening && strconv.FormatUint(socket.LocalPort, 10) == port
-		if isAtPort && slices.Contains(files, fmt.Sprintf("socket:[%d]", socket.Inode)) {
-			return true
+	for _, protocol := range []string{"tcp", "tcp6"} {
+		table, _ := os.ReadFile(fmt.Sprintf("/proc/%d/net/%s", p.PID, protocol))
+		for line := range strings.Lines(string(table)) {
+			socket := strings.Fields(line)
+			if len(socket) <= inode || socket[state] != listening {
+				continue
+			}
+			if strings.HasSuffix(socket[address], fmt.Sprintf(":%04X", number)) && slices.Contains(files, "socket:["+socket[inode]+"]") {
+				return true
+			}
 		}
 	}
 	return false
