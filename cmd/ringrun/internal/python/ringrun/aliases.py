@@ -14,7 +14,7 @@ import gc
 import itertools
 import sys
 import traceback
-from typing import Any, Iterable, Iterator
+from typing import Any, Callable, Iterable, Iterator
 
 import torch
 
@@ -26,11 +26,12 @@ class Users:
 
     def __init__(self, tensor: torch.Tensor) -> None:
         self._storage = _storage_of(tensor)
+        self._references = _counter_of(self._storage)
         self._others = _references_besides_tensors()
 
     def count(self) -> int:
         """Returns their present number."""
-        return _references(self._storage) - self._others
+        return self._references() - self._others
 
 
 class Addresses:
@@ -135,13 +136,16 @@ def _is_of_torch(tensor: torch.Tensor) -> bool:
     return True
 
 
-def _references(storage: Any) -> int:
+def _counter_of(storage: Any) -> Callable[[], int]:
+    """Returns a function that reads the reference count of a storage. The caller must keep the storage alive."""
     if hasattr(torch._C, "_storage_Use_Count"):  # since torch 2.1
-        return int(torch._C._storage_Use_Count(storage._cdata))
-    return ctypes.c_uint32.from_address(storage._cdata + 8).value  # it follows the pointer to the object's methods
+        return functools.partial(torch._C._storage_Use_Count, storage._cdata)
+    word = ctypes.c_uint32.from_address(storage._cdata + 8)  # it follows the pointer to the object's methods
+    return lambda: word.value
 
 
 @functools.lru_cache(maxsize=None)
 def _references_besides_tensors() -> int:
     tensor = torch.empty(1, device="cpu")
-    return _references(_storage_of(tensor)) - 1
+    storage = _storage_of(tensor)
+    return _counter_of(storage)() - 1

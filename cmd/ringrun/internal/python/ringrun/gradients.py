@@ -22,7 +22,7 @@ import torch
 
 from .aliases import Users
 from .hooks import Hooks
-from .lending import GradientBuffer
+from .lending import GradientBuffer, references_to_unkept
 from .model import Model, size_of, travels_as
 
 EARLY_BYTES = 256 << 10  # of gradients, that are worth waking the peer
@@ -139,9 +139,7 @@ class Gradients:
     def release_kept(self) -> None:
         """Makes sure that no later pass overwrites a mean that the script keeps."""
         means = self._means
-        if means is None or not self._lends:
-            return
-        if all(self._is_in_buffer(i) and not self._is_kept(i) for i in means.lent()):
+        if means is None or not self._lends or not means.is_kept():
             return
 
         means.give_away()
@@ -167,7 +165,7 @@ class Gradients:
         p = self.parameters[i]
         if p.grad is None or p.grad.is_sparse:
             return False
-        if sys.getrefcount(p.grad) > _references_to_unkept():
+        if sys.getrefcount(p.grad) > references_to_unkept():
             return True
         if self._means is not None and self._is_in_buffer(i):
             return self._means.aliases(i) > 1
@@ -349,7 +347,7 @@ class Gradients:
             else:
                 if factor != 1:
                     mean.mul_(_as_tensor(factor, mean.dtype))
-                gradients[i] = self._as_gradient(i, self._lend(i, mean))
+                gradients[i] = self._as_gradient(i, self._lend(i, mean, p.grad is not None))
 
         self._fresh.update(gradients)
         self._add(gradients)
@@ -365,11 +363,13 @@ class Gradients:
                 gradients[i] = self._as_gradient(i, mean)
         return gradients
 
-    def _lend(self, i: int, mean: torch.Tensor) -> torch.Tensor:
-        """Returns a mean in memory that the script may get."""
+    def _lend(self, i: int, mean: torch.Tensor, is_added: bool) -> torch.Tensor:
+        """Returns a mean in memory that the script may get. With is_added, it is only added to an existing gradient."""
+        if i in self._staged or i in self._sparse:  # _as_gradient copies it
+            return mean
         if i in self.hooks.hooked:  # a hook may keep or change its argument
             return mean.clone()
-        if self.parameters[i].grad is not None:  # the mean is only added to it
+        if is_added:
             return mean
         if not self._lends or self._means is None:
             return mean.clone()
@@ -468,14 +468,6 @@ def _is_alias(gradient: torch.Tensor | None, other: torch.Tensor) -> bool:
     if gradient is None or gradient.is_sparse or other.is_sparse:
         return gradient is other
     return bool(gradient.data_ptr() == other.data_ptr())
-
-
-@functools.lru_cache(maxsize=None)
-def _references_to_unkept() -> int:
-    """Returns Python's reference count of a gradient that only its parameter has. It depends on the version of torch."""
-    p = torch.zeros(1, device="cpu")
-    p.grad = torch.zeros_like(p)
-    return sys.getrefcount(p.grad)
 
 
 @functools.lru_cache(maxsize=16)

@@ -184,6 +184,15 @@ def test_sharing_ends_only_with_a_reason(usual, changes, reason):
     assert reason in outcome.output and ("a model of its own" in outcome.output) == bool(reason), outcome.output
 
 
+@pytest.mark.parametrize("set_to_none", [False, pytest.param(True, marks=long)])
+@pytest.mark.versions
+def test_ordinary_script_needs_no_copies(usual, set_to_none):
+    update = f"optimizer.zero_grad(set_to_none={set_to_none}); loss.backward(); optimizer.step()"
+    train = usual(update=update, after="assert ring._loop.state.gradients._lends and not ring._loop.model.aliased")
+    outcome = train.run()
+    assert outcome.status == 0, outcome.output
+
+
 @pytest.mark.versions
 def test_find_aliased():
     arrays = {"held": numpy.zeros(4)}
