@@ -76,7 +76,7 @@ class Constants:
     def report(self, is_first_peer: bool, is_new_run: bool) -> None:
         """Writes what has become of the constants of a script that has named its set."""
         own = [entry for entry in self._watched if entry in self._model.withheld and entry not in self._replaced]
-        if own and is_first_peer:
+        if own and is_first_peer and is_new_run:
             note_once(
                 f"each site keeps its own values of these tensors while they are constant: {_names(own)}. "
                 "If the sites need equal values, compute or seed them alike"
