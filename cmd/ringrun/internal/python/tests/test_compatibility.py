@@ -54,6 +54,10 @@ def test_every_private_attribute_is_checked():
     optional = {"_LRScheduler", "_storage_Use_Count", "_swap_data_ptr_"}
     checked = set(re.findall(r"\w+", (TESTS.parent / "ringrun" / "compatibility.py").read_text()))
 
+    # -recover uses these of Python's standard library.
+    of_other_libraries |= {"_at_fork_reinit_lock_weakset", "_create_worker_context", "_fd", "_idle_semaphore"}
+    of_other_libraries |= {"_initializer", "_lastpid", "_parent_pid", "_pid", "_resource_tracker", "_work_queue"}
+
     # A process group can do without these.
     optional |= {"_Options", "_len_torch_dispatch_stack", "_pg_backend_config", "_profiler_enabled", "_register_backend"}
     optional |= {"_register_builtin_comm_hook", "_set_default_backend", "_set_forward_pass_work_handle"}
