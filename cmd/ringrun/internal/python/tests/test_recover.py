@@ -202,11 +202,18 @@ def test_a_compiled_model(tmp_path):
 
 
 @pytest.mark.versions
-def test_what_a_fork_drops_or_shares_is_restored(tmp_path):
+@pytest.mark.parametrize(
+    "checks",
+    [
+        pytest.param(["native_appends", "sizes", "timers", "shared_memory", "killed_workers"], id="some"),
+        pytest.param([], id="all", marks=long),
+    ],
+)
+def test_what_a_fork_drops_or_shares_is_restored(tmp_path, checks):
     script = UNCHANGED / "stateful.py"
-    run = ringrun(tmp_path, f"-n 1 {RECOVER}", script).ends()
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", script, *checks).ends()
 
-    assert run.output.count(": restored") == script.read_text().count("@check"), run.output
+    assert run.output.count(": restored") == (len(checks) or script.read_text().count("@check")), run.output
     assert "Traceback" not in run.output and "cannot restore" not in run.output, run.output
     assert [path.read_text() for path in tmp_path.glob("unclosed-*")] == ["whole"] * 3
 
@@ -229,6 +236,7 @@ OBSTACLES = [
 ]
 
 
+@long
 def test_obstacles_are_named_when_they_appear(tmp_path):
     lines = [
         "import ctypes, faulthandler, io, mmap, numpy, socket, subprocess, threading",
