@@ -53,6 +53,7 @@ DISTRIBUTED_NAMES = (
 )
 RECOVERY_NAMES = (
     "serialization._open_zipfile_writer_file",
+    "utils.data._utils.signal_handling._error_if_any_worker_fails",
     "utils.data._utils.worker.ManagerWatchdog.is_alive",
     "utils.data.dataloader._BaseDataLoaderIter",
     "utils.data.dataloader._MultiProcessingDataLoaderIter",
