@@ -122,6 +122,9 @@ func (g grid) run(ctx context.Context, out io.Writer) error {
 		notes := ""
 		for i, c := range columns {
 			c.options = row
+			if row == "" {
+				c.peers = 1 // without an option the number of peers affects only the rounding, and the time
+			}
 			r, err := g.trainCell(ctx, c)
 			if err != nil {
 				return fmt.Errorf("%v: %w", c, err)
