@@ -47,6 +47,9 @@ const (
 	surgeFactor = 1.1
 	blindFactor = 1.3
 	surgeRounds = 16
+
+	// Updates that keep steadyFactor of their norm in these rounds are doubtful.
+	steadyFactor = 0.95
 )
 
 // A Verdict is the condition of a training.
@@ -106,7 +109,7 @@ func (r *Rounds) judgeOvershoot() Verdict {
 		return Unstable
 	case setback > doubtfulSetback:
 		return Doubtful
-	case growth > 1 && (!known || r.Loss.hasFallen()):
+	case growth > steadyFactor && (!known || r.Loss.hasFallen()):
 		return Doubtful
 	}
 	return Stable
