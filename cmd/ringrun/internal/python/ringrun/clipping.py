@@ -16,8 +16,7 @@ from .model import Model
 from .sample_gradients import Dense, Gradients, Path, add_up, widened
 from .tracing.backward import run_backward
 from .tracing.collation import Layout
-from .tracing.labels import Label, Mixed, Single, Total, is_secret
-from .tracing.padding import PaddingCheck
+from .tracing.labels import REGROUPED, Label, Mixed, Single, Total, is_secret
 from .tracing.rules import PLAIN_MEAN
 from .tracing.trace import Trace
 
@@ -38,22 +37,20 @@ class Clipping:
         self.trace = Trace(set_size)
         self._model = model
         self._norm = norm
-        self._padding: PaddingCheck | None = None
+        self._is_recurrent = any(isinstance(each, torch.nn.RNNBase) for each in model.modules())  # it may pad by itself
         self._widths: dict[Any, tuple[int, ...]] = {}  # those of the first loss, by its line and their number
 
     def start(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
         """Follows a batch from now on. The arguments are those of Trace.begin."""
         self.stop()
-        if layout and layout.paddings:
-            self._padding = PaddingCheck(self.trace, self._model.models, layout.paddings)
         self.trace.begin(samples, batch, layout)
+        if self._is_recurrent or (layout and any(layout.paddings.values())):
+            self.trace.padding.watch(self._model.modules())
 
     def end_pass(self) -> None:
         """Forgets the forward pass. Until stop, the tensors that the script computes from the batch are still marked."""
         self.trace.forget_graph()
-        if self._padding is not None:
-            self._padding.stop()
-            self._padding = None
+        self.trace.padding.stop()
 
     def stop(self) -> None:
         """Stops following the script."""
@@ -83,7 +80,7 @@ class Clipping:
                 sums = self._clip({p: Dense(widened(each.to_dense())[None]) for p, each in pairs})
             else:
                 run_backward(trace, loss, parameters)
-                _refuse_if_mixed(trace.fault)
+                _refuse_if_mixed(trace.fault or trace.padding.fault)
                 sums = self._clip_paths(self._paths(set(parameters)))
             return {p: each.to(p) for p, each in sums.items()}
 
@@ -93,11 +90,12 @@ class Clipping:
             _refuse_if_mixed(Mixed(UNTRACED))
         if isinstance(label, Single) and self.trace.labels.count == 1:
             return
+        if isinstance(label, Total) and label.part:
+            _refuse_if_mixed(Mixed(REGROUPED, label.line))
         if not isinstance(label, Total) or 1 not in label.divisions:
             raise refusal(f"with epsilon= {PLAIN_MEAN}")
 
-        if self._padding is not None:
-            self._padding.check_loss(label.widths)
+        self.trace.padding.check_loss(label.widths)
         if self._widths.setdefault((script_line(), len(label.widths)), label.widths) != label.widths:
             raise refusal(f"with epsilon= {PLAIN_MEAN}")
 

@@ -14,10 +14,10 @@ import torch
 import torch.nn.functional as F
 
 from .errors import refusal
-from .tracing.backward import nodes_below
-from .tracing.labels import Rows, Single
+from .tracing.labels import Rows, Single, nodes_below
 from .tracing.trace import Use
 
+MEAN_OF_BAG, MAX_OF_BAG = 1, 2  # the argument mode of embedding_bag
 WEIGHT_ONLY = [False, True, False]  # asks a backward operation for neither the input's gradient nor the bias's
 
 
@@ -113,7 +113,7 @@ class Path:
         steps = [type(node).__name__ for node in nodes[:-1]]
         self._is_direct = set(steps) <= {"TBackward0", "ToCopyBackward0"}
         self._is_transposed = steps.count("TBackward0") % 2 == 1 and weight.dim() == 2
-        self.is_compact = self._is_direct and self._formula in (_matrix, _table)
+        self.is_compact = self._is_direct and self._formula in (_matrix, _table, _bags)
 
     def gradients(self, samples: range) -> Iterator[tuple[torch.Tensor, Gradients]]:
         """Yields each parameter with the gradients that some samples give it on this path."""
@@ -155,9 +155,13 @@ class Part:
         self._samples = samples
         self.gradient = self.split(use.gradient, use.label.dim)
 
+    def whole(self, tensor: torch.Tensor) -> torch.Tensor:
+        """Returns an argument with the rows of all samples."""
+        return _value_at_call(self._use, tensor)
+
     def argument(self, tensor: torch.Tensor) -> torch.Tensor:
         """Returns the rows of an argument that has the samples."""
-        return self.split(_value_at_call(self._use, tensor), self.call.axes[id(tensor)])
+        return self.split(self.whole(tensor), self.call.axes[id(tensor)])
 
     def split(self, tensor: torch.Tensor, dim: int) -> torch.Tensor:
         """Returns the rows of a tensor that has the samples in a dimension."""
@@ -229,6 +233,8 @@ def _choose_formula(use: Use, weight: torch.Tensor) -> Callable[[Part, torch.Ten
 
     if name == "add" or (name == "addmm" and weight is call.args[0]):
         return _summand
+    if name == "embedding_bag" and weight is call["weight"] and call["mode"] != MAX_OF_BAG:
+        return _bags
     return FORMULAS.get(name)
 
 
@@ -260,12 +266,39 @@ def _matrix(part: Part, weight: torch.Tensor) -> Gradients:
 
 
 def _table(part: Part, weight: torch.Tensor) -> Gradients:
-    height, width = weight.shape
     indices = part.argument(part.call["indices"]).reshape(part.count, -1)
-    firsts = torch.arange(part.count, device=indices.device)[:, None] * height
-    pairs, places = (firsts + indices).flatten().unique(return_inverse=True)
+    samples = torch.arange(part.count, device=indices.device)[:, None]
+    return _lookups(part, weight, samples, indices, part.gradient)
 
-    values = part.gradient.new_zeros(len(pairs), width).index_add_(0, places, part.gradient.reshape(-1, width))
+
+def _bags(part: Part, weight: torch.Tensor) -> Gradients:
+    call = part.call
+    indices, offsets = part.whole(call["indices"]), part.whole(call["offsets"])
+    bags = torch.bucketize(torch.arange(len(indices), device=indices.device), offsets.long(), right=True) - 1
+
+    factors = (indices != call["padding_idx"]).to(part.gradient)
+    if call["mode"] == MEAN_OF_BAG:
+        factors /= bags.bincount(factors).clamp(min=1)[bags]
+    if call["per_sample_weights"] is not None:
+        factors *= part.whole(call["per_sample_weights"])
+
+    # Find the row of each bag in part.gradient. The numbers start at 1, since split fills up with zeros.
+    numbers = part.split(torch.arange(1, len(call.results[0]) + 1, device=bags.device), 0)
+    places = bags.new_full([len(offsets) + 1], -1)
+    places[numbers.flatten()] = torch.arange(numbers.numel(), device=bags.device)
+    is_own = places[bags + 1] >= 0
+    rows = places[bags + 1][is_own]
+
+    samples = rows.div(numbers.shape[1], rounding_mode="floor")
+    return _lookups(part, weight, samples, indices[is_own], part.gradient.flatten(0, 1)[rows] * factors[is_own, None])
+
+
+def _lookups(part: Part, weight: torch.Tensor, samples: torch.Tensor, indices: torch.Tensor, terms: torch.Tensor) -> Lookups:
+    """Adds up the terms that have the same sample and the same index."""
+    height, width = weight.shape
+    pairs, places = (samples * height + indices).flatten().unique(return_inverse=True)
+
+    values = terms.new_zeros(len(pairs), width).index_add_(0, places, terms.reshape(-1, width))
     rows = pairs % height
     values[rows == part.call["padding_idx"]] = 0
     return Lookups(pairs.div(height, rounding_mode="floor"), rows, values, (part.count, height, width))
@@ -342,7 +375,8 @@ def _differentiate(use: Use, weight: torch.Tensor, sample: int) -> torch.Tensor 
             own = call.label(value)
             return rows_in(tensor, own if isinstance(own, Rows) else label.along(call.axes[id(value)]))
         if isinstance(label, Rows) and value is call["offsets"]:  # of an EmbeddingBag
-            return tensor[: len(gradient)]
+            ends = [len(argument(call["indices"]))] if call["include_last_offset"] else []
+            return torch.cat([tensor[: len(gradient)], tensor.new_tensor(ends)])
         return tensor.clone() if call.operation.written else tensor
 
     gradient = rows_in(use.gradient, label) if isinstance(label, Rows) else use.gradient

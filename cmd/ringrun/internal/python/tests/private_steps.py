@@ -39,7 +39,8 @@ def clipped_sum(model, loss_of, samples, norm, collate=None, steps=1, after=None
         batch, layout = CheckedCollate(collate)(list(samples)) if collate else (default_collate(samples), None)
         clipping.start(list(range(len(samples))), batch, layout)
         try:
-            sums = clipping.clipped_sum(loss_of(model, *batch))
+            loss = loss_of(model, *batch)
+            sums = clipping.clipped_sum(loss)
             clipping.end_pass()
             if after:
                 after(model, *batch)

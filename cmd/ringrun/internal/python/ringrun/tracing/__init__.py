@@ -8,6 +8,7 @@ rule allows it. Any other result is labelled as mixed: the script may log it, bu
     rules      the allowed operations
     escapes    values and sizes that leave torch as Python numbers
     collation  the labels of a new batch
+    chunks     a batch that is computed in parts
     trace      applies all these to the operations of a script
     padding    checks that a model ignores padding whose length depends on other samples
     backward   the backward pass, with the script's hooks and autograd functions

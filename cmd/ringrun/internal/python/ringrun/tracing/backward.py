@@ -7,12 +7,12 @@ functions can do anything, so their operations are followed like those of the fo
 from __future__ import annotations
 
 import functools
-from typing import Any, Iterator
+from typing import Any
 
 import torch
 from torch.autograd.function import BackwardCFunction
 
-from .labels import Label, Mixed, is_rows, is_secret
+from .labels import Label, Mixed, is_rows, is_secret, nodes_below
 from .trace import Trace, Use
 
 
@@ -41,18 +41,6 @@ def run_backward(trace: Trace, loss: torch.Tensor, parameters: list[torch.Tensor
     trace.stop_dispatch()
     for handle in handles:
         handle.remove()
-
-
-def nodes_below(root: Any) -> Iterator[Any]:
-    """Yields each node of autograd's graph once."""
-    seen = {None}
-    stack = [root]
-    while stack:
-        node = stack.pop()
-        if node not in seen:
-            seen.add(node)
-            stack += [each for each, _ in node.next_functions]
-            yield node
 
 
 def _deliver_among(use: Use, gradients: tuple[Any, ...]) -> None:

@@ -27,20 +27,19 @@ Path = Tuple[Any, ...]  # the keys that lead to a field of a batch
 
 
 class Padding(NamedTuple):
-    """The sample with the most padding in a dimension of a field: its row, and where its own elements are."""
+    """The size of a padded dimension, and how much of it each sample fills."""
 
-    row: int
     width: int
-    start: int
-    length: int
+    lengths: tuple[int, ...]
+    is_in_front: bool = False
 
 
 @dataclasses.dataclass
 class Layout:
-    """The labels of the fields of a batch, and their padding."""
+    """The labels of the fields of a batch, and their padded dimensions."""
 
     labels: dict[Path, Label] = dataclasses.field(default_factory=dict)
-    paddings: set[Padding] = dataclasses.field(default_factory=set)
+    paddings: dict[Path, dict[int, Padding]] = dataclasses.field(default_factory=dict)
 
 
 class Collated(NamedTuple):
@@ -194,7 +193,7 @@ def _layout(batch: Any, alone: list[dict[Path, torch.Tensor]], replaces: bool) -
             if all(is_equal(whole, part) for part in parts):
                 layout.labels[path] = None
                 continue
-            label = _find_rows(whole, parts, replaces, layout.paddings)
+            label = _find_rows(whole, parts, replaces, layout.paddings.setdefault(path, {})) or _find_joined(whole, parts)
         layout.labels[path] = label or Mixed(MIXES, "")
     return layout
 
@@ -208,7 +207,7 @@ def _find_single(path: Path, fields: dict[Path, torch.Tensor], alone: list[dict[
     return None
 
 
-def _find_rows(whole: torch.Tensor, parts: list[torch.Tensor], replaces: bool, paddings: set[Padding]) -> Label:
+def _find_rows(whole: torch.Tensor, parts: list[torch.Tensor], replaces: bool, paddings: dict[int, Padding]) -> Label:
     """Returns the label of a field that consists of the samples' own parts, and adds its padding to paddings."""
     for dim, size in enumerate(whole.shape):
         run, rest = divmod(size, len(parts))
@@ -230,6 +229,17 @@ def _find_rows(whole: torch.Tensor, parts: list[torch.Tensor], replaces: bool, p
     return None
 
 
+def _find_joined(whole: torch.Tensor, parts: list[torch.Tensor]) -> Label:
+    """Returns the label of a field in which parts of any length follow each other, as for an EmbeddingBag."""
+    if any(not part.dim() or part.shape[1:] != whole.shape[1:] for part in parts) or not is_equal(whole, torch.cat(parts)):
+        return None
+
+    owners = []
+    for sample, part in enumerate(parts):
+        owners += [sample] * len(part)
+    return Rows(0, 1, tuple(owners))
+
+
 def _window(row: torch.Tensor, part: torch.Tensor, at_end: bool) -> tuple[slice, ...]:
     return tuple(slice(width - size, width) if at_end else slice(0, size) for width, size in zip(row.shape, part.shape))
 
@@ -244,8 +254,8 @@ def _has_constant_padding(rows: list[torch.Tensor], windows: list[tuple[slice, .
     return len(values) <= 1
 
 
-def _paddings(shape: torch.Size, windows: list[tuple[slice, ...]]) -> Iterator[Padding]:
-    for width, ranges in zip(shape, zip(*windows)):
-        length, row = min((each.stop - each.start, row) for row, each in enumerate(ranges))
-        if length < width:
-            yield Padding(row, width, ranges[row].start, length)
+def _paddings(shape: torch.Size, windows: list[tuple[slice, ...]]) -> Iterator[tuple[int, Padding]]:
+    for dim, ranges in enumerate(zip(*windows)):
+        lengths = tuple(each.stop - each.start for each in ranges)
+        if min(lengths) < shape[dim]:
+            yield dim, Padding(shape[dim], lengths, any(each.start for each in ranges))

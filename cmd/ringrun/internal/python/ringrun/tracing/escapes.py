@@ -22,7 +22,9 @@ import torch
 from ..errors import is_ours, is_script_file
 
 FUNCTIONS = (ast.FunctionDef, ast.Lambda)
+LOOPS = (ast.For, ast.AsyncFor, ast.While)
 BRANCHES = (ast.If, ast.IfExp, ast.While)
+AGGREGATES = {"max", "min", "sum", "mean", "median", "sorted"}
 
 
 class Origin(enum.Flag):
@@ -32,6 +34,8 @@ class Origin(enum.Flag):
     VALUES = enum.auto()  # the elements of a tensor that depends on samples
     SIZE = enum.auto()  # the number of samples
     FIELD = enum.auto()  # a part of the batch that is not a tensor
+    WIDTH = enum.auto()  # the size of a padded dimension
+    LENGTH = enum.auto()  # the size of a sample that the batch has as a tensor of its own
 
 
 class Assignment(NamedTuple):
@@ -47,11 +51,13 @@ class Sources:
 
     Attributes:
         assignments: Their keys come from the method variable.
+        exits: The statements that may end a function or the body of a loop early.
     """
 
     def __init__(self) -> None:
         self.assignments: dict[Any, list[Assignment]] = collections.defaultdict(list)
         self.returns: dict[ast.AST, list[ast.AST]] = collections.defaultdict(list)
+        self.exits: dict[ast.AST, list[ast.stmt]] = collections.defaultdict(list)
         self._parents: dict[ast.AST, ast.AST] = {}
         self._locals: dict[ast.AST, set[str]] = collections.defaultdict(set)
         self._by_end: dict[str, dict[Any, list[Any]]] = {}
@@ -117,6 +123,13 @@ class Sources:
                 self._locals[self.scope(node)].difference_update(node.names)
         for node in nodes:
             self._note_assignments(node)
+            self._note_exit(node)
+
+    def _note_exit(self, node: ast.AST) -> None:
+        if isinstance(node, (ast.Break, ast.Continue)):
+            self.exits[next(each for each in self.ancestors(node) if isinstance(each, LOOPS))].append(node)
+        elif isinstance(node, ast.Return) and node.value and not isinstance(node.value, ast.Constant):
+            self.exits[self.scope(node)].append(node)
 
     def _note_assignments(self, node: ast.AST) -> None:
         if isinstance(node, ast.Assign):
@@ -166,7 +179,9 @@ class Escapes:
         self._callees: dict[ast.AST, set[ast.AST]] = collections.defaultdict(set)
         self._tensors: set[ast.AST | None] = set()
         self._around_loop: set[ast.AST] = set()
-        self._may_branch = False  # a number has left torch in a function or module with conditions
+        self._may_branch = False  # a number has left torch in a function or module with conditions, or is a LENGTH
+        self._restoring: set[ast.AST | None] = set()
+        self._carriers: set[ast.Call] = set()  # the calls that lead to those in _restoring
         self._noted: set[Any] = set()
         self._answers: dict[Any, Origin] = {}
         self._visited: dict[Any, Origin] = {}
@@ -180,6 +195,7 @@ class Escapes:
         """Is called while the script fetches a batch."""
         self.fields = fields
         self.recent.clear()
+        self._restoring.clear()
         for node in map(self._sources.running, script_frames()):
             if node is not None and node not in self._around_loop:
                 self._around_loop.update([node, *self._sources.ancestors(node)])
@@ -188,6 +204,20 @@ class Escapes:
         """Notes that the running expression gives a tensor, whose label makes it needless to look into the expression."""
         frame = next(script_frames(), None)
         self._tensors.add(frame and self._sources.running(frame))
+
+    def note_restoring(self, restores: bool) -> None:
+        """Notes whether the running call only turns the result of tolist or numpy into a labelled tensor again."""
+        nodes = tuple(map(self._sources.running, script_frames())) or (None,)
+        if not restores:
+            self._restoring.discard(nodes[0])
+            return
+
+        self._restoring.add(nodes[0])
+        for inner, outer in zip(nodes, nodes[1:]):
+            if inner is not None and isinstance(outer, ast.Call) and outer not in self._carriers:
+                self._callees[outer].add(self._sources.scope(inner))
+                self._carriers.add(outer)
+                self._answers.clear()
 
     def note(self, origin: Origin, indices: tuple[int | None, ...] = (None,)) -> None:
         """Notes the origin of the running expression, or of its items with some indices."""
@@ -198,6 +228,7 @@ class Escapes:
             return
         self._noted.add((nodes, origin, indices))
         self._may_branch |= any(isinstance(each, BRANCHES) for each in ast.walk(self._sources.scope(nodes[0])))
+        self._may_branch |= origin is Origin.LENGTH
         self._answers.clear()
 
         for index in indices:
@@ -215,17 +246,18 @@ class Escapes:
         if nodes[0] in self.recent:
             return Origin.VALUES
 
-        if nodes not in self._answers:
+        restores = nodes[0] in self._restoring
+        if (nodes, restores) not in self._answers:
             self._visited.clear()
             origin = Origin.NOTHING
-            for operand in _operands(nodes[0]):
+            for operand in [] if restores else _operands(nodes[0]):
                 is_shape = isinstance(operand, (ast.Tuple, ast.List))
                 origin |= self._follow(operand, None, frames) & ~(Origin.SIZE if is_shape else Origin.NOTHING)
             for depth, node in enumerate(nodes):
                 if node is not None:
-                    origin |= self._of_conditions(node, frames[depth:])
-            self._answers[nodes] = origin
-        return self._answers[nodes]
+                    origin |= self._of_conditions(node, frames[depth:]) | self._of_choices(node, frames[depth:])
+            self._answers[nodes, restores] = origin
+        return self._answers[nodes, restores]
 
     def is_in_loop(self) -> bool:
         """Returns whether the running operation is in a loop within the step."""
@@ -233,8 +265,47 @@ class Escapes:
         around = itertools.chain.from_iterable(map(self._sources.ancestors, nodes))
         return any(isinstance(each, (ast.For, ast.ListComp)) and each not in self._around_loop for each in around)
 
+    def is_chosen(self) -> bool:
+        """Returns whether the batch has decided which tensor a variable of the running expression stands for."""
+        frames = list(script_frames())
+        node = self._sources.running(frames[0]) if frames and self.recent else None
+        self._visited.clear()
+        return node is not None and Origin.VALUES in self._of_choices(node, frames)
+
+    def _of_choices(self, node: ast.AST, frames: list[FrameType]) -> Origin:
+        """Returns VALUES if an expression names a tensor that was chosen without an operation, as by loss = max(a, b)."""
+        names = [each for each in ast.walk(node) if isinstance(each, ast.Name)] if isinstance(node, ast.expr) else []
+        tensors = [name for name in names if isinstance(self._value(name, frames), torch.Tensor)]
+        return Origin.VALUES if any(self._is_choice(name, frames, set()) for name in tensors) else Origin.NOTHING
+
+    def _is_choice(self, node: ast.AST, frames: list[FrameType], seen: set[ast.AST]) -> bool:
+        sources: list[ast.AST] = []
+        if isinstance(node, ast.Name):
+            sources = [each.value for each in self._sources.assignments.get(self._sources.variable(node), ())]
+        elif isinstance(node, ast.IfExp):
+            sources = [node.body, node.orelse]
+        elif isinstance(node, ast.Call):
+            if getattr(node.func, "id", "") in AGGREGATES:
+                return self._origins.get((node, None)) is Origin.VALUES
+            for callee in self._callees.get(node, ()):
+                sources += self._sources.returns[callee]
+
+        seen.add(node)
+        if any(isinstance(each, ast.Name) and self._of_conditions(each, frames) for each in sources):
+            return True
+        return any(self._is_choice(each, frames, seen) for each in sources if each not in seen)
+
     def _of_conditions(self, node: ast.AST, frames: list[FrameType]) -> Origin:
         """Returns VALUES if the batch decides whether, or how often, a node runs."""
+        origin = self._of_branches(node, frames)
+        for block in set(self._sources.ancestors(node)) - self._around_loop:
+            for leave in self._sources.exits.get(block, ()):
+                if isinstance(leave, ast.Break) or leave.lineno < getattr(node, "lineno", 0):
+                    origin |= self._of_branches(leave, frames)
+        return origin
+
+    def _of_branches(self, node: ast.AST, frames: list[FrameType]) -> Origin:
+        """Is _of_conditions for only the statements around a node."""
         for each in self._sources.ancestors(node):
             if each in self._around_loop:
                 continue
@@ -288,11 +359,16 @@ class Escapes:
             results += self._sources.returns[callee]
         origin = self._follow_all(results, index, frames)
         gives_tensor = bool(results) and self._tensors.issuperset(results)
+        if node in self._carriers:  # _of_variable follows the arguments that reach the results
+            return origin
         if gives_tensor or node in self._around_loop or isinstance(self._value(node.func, frames), torch.nn.Module):
             return origin
 
         origin |= self._follow_all(ast.iter_child_nodes(node), None, frames)
-        return Origin.SIZE if origin is Origin.FIELD and getattr(node.func, "id", "") == "len" else origin
+        name = getattr(node.func, "id", None) or getattr(node.func, "attr", "")
+        if Origin.LENGTH in origin and name in AGGREGATES and len(node.args) == 1:
+            return Origin.VALUES
+        return Origin.SIZE if origin is Origin.FIELD and name == "len" else origin
 
     def _of_variable(self, node: ast.Name | ast.Attribute, index: Any, frames: list[FrameType]) -> Origin:
         origin = Origin.NOTHING
@@ -305,6 +381,9 @@ class Escapes:
 
         if isinstance(node, ast.Attribute):
             return origin | self._follow(node.value, None, frames)
+        for carrier in self._carriers:
+            if isinstance(scope, FUNCTIONS) and scope in self._callees[carrier]:
+                origin |= self._follow_all(_arguments_for(name, scope.args, carrier), index, frames)
         for frame, caller in zip(frames, frames[1:]):
             call = self._sources.running(caller)
             if isinstance(scope, FUNCTIONS) and self._scope_of(frame) is scope and isinstance(call, ast.Call):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Iterable, Union
+from typing import Any, Iterable, Iterator, Tuple, Union
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
@@ -15,6 +15,10 @@ REGROUPED = "this line takes a part of the batch, or reshapes it across samples:
 
 # Torch 1.13 has only the private name.
 storage_of = getattr(torch.Tensor, "untyped_storage", None) or vars(torch.Tensor.__base__)["_storage"]
+
+
+class Chunk(Tuple[int, ...]):
+    """The owners of some consecutive rows of a batch, as in x[4:8]."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -51,11 +55,13 @@ class Total:
             equal that number allows two answers, and terms that were divided differently allow none.
         line: Where the samples were added up.
         widths: The number of terms for each sample, in each mean that is part of the sum.
+        part: The samples that the sum has so far, if the script adds up chunks. It is empty for a complete sum.
     """
 
     divisions: frozenset[int]
     line: str
     widths: tuple[int, ...] = ()
+    part: tuple[int, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True)
@@ -65,10 +71,16 @@ class Noise:
 
 @dataclasses.dataclass(frozen=True)
 class Mixed:
-    """An element may depend on several samples. cause includes the remedy."""
+    """An element may depend on several samples. cause includes the remedy.
+
+    Attributes:
+        signs: The label that the memory would have if it held only the signs, where the other samples contribute
+            just a positive factor.
+    """
 
     cause: str
     line: str = dataclasses.field(default_factory=script_line)
+    signs: Rows | None = None
 
 
 Label = Union[Rows, Single, Total, Noise, Mixed, None]
@@ -115,6 +127,11 @@ class Labels:
         """Returns the label of a tensor."""
         label = self.of_memory(tensor)
         return self._of_view(tensor, label) if isinstance(label, Rows) else label
+
+    def of_signs(self, tensor: torch.Tensor) -> Label:
+        """Returns the label for the signs of a tensor's elements."""
+        label = self.of(tensor)
+        return self._of_view(tensor, label.signs) if isinstance(label, Mixed) and label.signs else label
 
     def of_memory(self, tensor: torch.Tensor) -> Label:
         """Returns the label of a tensor's whole storage, as a vector of bytes."""
@@ -176,9 +193,21 @@ class Labels:
                 reach += run - stride
             elif isinstance(found, Single) and self.allows_parts and stride == run:
                 found = Rows(dim, 1, tuple(memory.owners[(first + i) % len(memory.owners)] for i in range(size)))
+            elif (
+                isinstance(found, Single)
+                and run % stride == 0
+                and (chunk := self._chunk(memory, first, size * stride / run))
+            ):
+                found = Rows(dim, run // stride, chunk)
+                reach += run - stride
             else:
                 reach += (size - 1) * stride
         return found if reach < run else Mixed(REGROUPED)
+
+    def _chunk(self, memory: Rows, first: int, count: float) -> Chunk | None:
+        if count < 2 or count % 1 or first + count > self.count or memory.owners != self.batch.owners:
+            return None
+        return Chunk(range(first, first + int(count)))
 
 
 def is_secret(label: Label) -> bool:
@@ -189,6 +218,28 @@ def is_secret(label: Label) -> bool:
 def is_rows(label: Label) -> bool:
     """Returns whether each element of a tensor with this label belongs to one sample."""
     return isinstance(label, (Rows, Single))
+
+
+def is_chunk(label: Label) -> bool:
+    """Returns whether a tensor with this label has the rows of a Chunk."""
+    return isinstance(label, Rows) and isinstance(label.owners, Chunk)
+
+
+def memory_key(tensor: torch.Tensor) -> int:
+    """Returns a number that all views of a labelled tensor share, and that no other tensor gets during the batch."""
+    return int(storage_of(tensor)._cdata) if tensor.layout == torch.strided and not tensor.is_nested else id(tensor)
+
+
+def nodes_below(root: Any) -> Iterator[Any]:
+    """Yields each node of autograd's graph once."""
+    seen = {None}
+    stack = [root]
+    while stack:
+        node = stack.pop()
+        if node not in seen:
+            seen.add(node)
+            stack += [each for each, _ in node.next_functions]
+            yield node
 
 
 def tensors_in(values: Iterable[Any]) -> list[torch.Tensor]:

@@ -6,6 +6,7 @@ which dimension of the result each dimension of an argument becomes. The tests c
 
 from __future__ import annotations
 
+import bisect
 import collections
 import dataclasses
 import functools
@@ -15,7 +16,7 @@ from typing import Any, Callable, Iterable, Optional, Sequence
 import torch
 
 from ..errors import script_line
-from .labels import REGROUPED, Label, Labels, Mixed, Rows, Single, Total, is_secret, tensors_in
+from .labels import REGROUPED, Label, Labels, Mixed, Rows, Single, Total, is_chunk, is_rows, is_secret, tensors_in
 
 PLAIN_MEAN = (
     "the loss must be the plain mean of the per-sample losses, so that no sample changes the weight of another: "
@@ -51,8 +52,10 @@ class Operation:
 
     def __init__(self, func: Any) -> None:
         schema = func._schema
-        self.func = func
         self.name = schema.name.replace("aten::", "").strip("_")
+
+        # Torch 1.13 passes k | 1 to the overload for two tensors, which does not accept it back.
+        self.func = func.overloadpacket if self.name in ("bitwise_or", "bitwise_xor") else func
         self.positions = {each.name: i for i, each in enumerate(schema.arguments)}
         self.defaults = {each.name: each.default_value for each in schema.arguments}
         self.written = [each.name for each in schema.arguments if each.alias_info and each.alias_info.is_write]
@@ -65,6 +68,7 @@ class Operation:
         self.is_view = (returns_alias or "inplace_view" in tags or self.name in UNDECLARED_VIEWS) and self.name != FRESH
         self.is_random = "nondeterministic_seeded" in tags and self.name != "randperm"
         self.rule = RULES.get(self.name, _elementwise if "pointwise" in tags else None)
+        self.is_elementwise = self.rule is _elementwise
 
 
 @dataclasses.dataclass(eq=False)
@@ -95,10 +99,10 @@ class Call:
         """Returns the label that an argument had before the call."""
         return self.inputs.get(id(value))
 
-    def has_numbers(self) -> bool:
-        """Returns whether the call computes with a Python number."""
-        defaults = self.operation.defaults
-        return any(isinstance(self[name], (int, float)) and self[name] != defaults[name] for name in self.operation.operands)
+    def numbers(self) -> list[float]:
+        """Returns the Python numbers with which the call computes."""
+        names = [name for name in self.operation.operands if isinstance(self[name], (int, float))]
+        return [self[name] for name in names if self[name] != self.operation.defaults[name]]
 
     def weights(self) -> list[torch.Tensor]:
         """Returns the arguments that need a gradient and do not depend on samples."""
@@ -117,8 +121,12 @@ def result_of(call: Call) -> Label:
     # The order of the samples has no effect on the sum of their gradients, so it may depend on all of them.
     if name in ("index", "index_select") and (reordered := _reorder(call)):
         return reordered
+    if name in BAGS and (bags := _ragged_bags(call)):
+        return bags
     if Mixed in kinds:
-        return next(label for label in labels if isinstance(label, Mixed))
+        found = call.labels.of_signs(call["self"]) if name in ("sign", "sgn") else None
+        mixed = next(label for label in labels if isinstance(label, Mixed))
+        return found if isinstance(found, Rows) and not is_chunk(found) else Mixed(mixed.cause, mixed.line)
     if Total in kinds:
         return _of_totals(call, labels)
     if name == "index_put" and _puts_selection_back(call):
@@ -142,7 +150,7 @@ def scaled_by_count(call: Call) -> Total | None:
     if call.operation.name not in ("mul", "div") or not isinstance(number, (int, float)) or call["rounding_mode"]:
         return None
 
-    total = Total(SUM, script_line()) if isinstance(label, Rows) else label
+    total = Total(SUM, script_line()) if is_rows(label) else label
     for power in (1, -1):
         if isinstance(total, Total) and math.isclose(abs(number), call.labels.count**power, rel_tol=1e-6):
             more = power if call.operation.name == "div" else -power
@@ -254,7 +262,7 @@ def _without(rank: int, mixed: Iterable[int]) -> Dims:
     return [None if dim in excluded else dim for dim in range(rank)]
 
 
-def _named_dims(call: Call) -> list[int]:
+def named_dims(call: Call) -> list[int]:
     """Returns the dimensions that a call names. If it names none, it works on all."""
     rank = call.tensors[0].dim()
     dims = call["dims"] or call["dim"]
@@ -263,6 +271,9 @@ def _named_dims(call: Call) -> list[int]:
 
 def _mean(call: Call, rows: Rows, terms: int) -> Label:
     """Returns the label of a mean of so many terms, of which each sample must have equally many."""
+    if is_chunk(rows):
+        return Mixed("this line takes the mean of a part of the batch: add up the sums of all parts, and divide by len(x)")
+
     counts = collections.Counter(rows.owners)
     if len(counts) < call.labels.count or len(set(counts.values())) > 1:
         return Mixed(PLAIN_MEAN, "")
@@ -275,7 +286,7 @@ def _elementwise(call: Call) -> Label:
 
 def _along_dims(call: Call) -> Label:
     """The rule for an operation that mixes only along the dimensions that it names, such as softmax."""
-    label = _align(call, _broadcast(call.tensors, _without(call.results[0].dim(), _named_dims(call))))
+    label = _align(call, _broadcast(call.tensors, _without(call.results[0].dim(), named_dims(call))))
     if isinstance(label, Rows) and len({each.shape[label.dim] for each in call.tensors if each.dim() > label.dim}) > 1:
         return Mixed(REGROUPED)  # gather and scatter accept an index for only the first rows
     return label
@@ -297,7 +308,7 @@ def _reduction(call: Call) -> Label:
 
     source = call.args[0]
     rows = call.label(source)
-    reduced = _named_dims(call)
+    reduced = named_dims(call)
     if isinstance(rows, Rows) and rows.dim in reduced:
         if call.operation.name == "mean":
             return _mean(call, rows, math.prod(source.shape[dim] for dim in reduced))
@@ -384,13 +395,30 @@ def _embedding(call: Call) -> Label:
 
 
 def _embedding_bag(call: Call) -> Label:
-    """Allows one bag for each sample."""
+    """Allows bags of equal size that belong to one sample each."""
     rows = _align(call, [(call["indices"], [0]), (call["per_sample_weights"], [0])])
     if not isinstance(rows, Rows):
         return rows
     if call["scale_grad_by_freq"] or call["offsets"].tolist() != list(range(0, len(call["indices"]), rows.run)):
         return _across(call)
     return Rows(0, 1, rows.owners)
+
+
+def _ragged_bags(call: Call) -> Label:
+    """Allows offsets of any origin, if they give each sample a bag with exactly its own indices."""
+    indices, offsets, factors = call["indices"], call["offsets"], call["per_sample_weights"]
+    rows = call.label(indices)
+    if not isinstance(rows, Rows) or call["scale_grad_by_freq"] or is_secret(call.label(call["weight"])):
+        return None
+    if factors is not None and call.label(factors) != rows:
+        return None
+
+    owners = rows.listed(len(indices))
+    starts = [bisect.bisect_left(owners, i) for i in range(call.labels.count + bool(call["include_last_offset"]))]
+    if owners != sorted(owners) or offsets.tolist() != starts:
+        return None
+    call.axes.update({id(each): 0 for each in tensors_in([indices, factors])})
+    return call.labels.batch
 
 
 def _pad(call: Call) -> Label:
@@ -462,7 +490,7 @@ def _indices(call: Call) -> list[Any]:
     return [None] * (call["dim"] % max(call["self"].dim(), 1)) + [call["index"]]
 
 
-def _indexed_dims(call: Call) -> tuple[Dims, Dims]:
+def indexed_dims(call: Call) -> tuple[Dims, Dims]:
     """Returns the Dims of an indexed tensor, and of its indices."""
     indexed: list[int] = []
     dim = 0
@@ -500,17 +528,24 @@ def _reorder(call: Call) -> Label:
 
     order = indices.pop(rows.dim)
     size = source.shape[rows.dim]
-    if order is None or size not in order.shape or sorted(order.flatten().tolist()) != list(range(size)):
+    if order is None:
         return None
 
-    dim = _indexed_dims(call)[1][order.shape.index(size) - order.dim()]
+    if call.function == "repeat_interleave" and call.label(order) is None and len(order) % size == 0:  # in torch 1.13
+        times = len(order) // size
+        if times and order.tolist() == [i // times for i in range(len(order))]:
+            return Rows(rows.dim, rows.run * times, rows.owners)
+    if size not in order.shape or sorted(order.flatten().tolist()) != list(range(size)):
+        return None
+
+    dim = indexed_dims(call)[1][order.shape.index(size) - order.dim()]
     assert dim is not None
     return _align(call, _index_arguments(call, indices), _permuted(call, rows, order, dim), [source, order])
 
 
 def _index_arguments(call: Call, indices: list[Any]) -> list[tuple[Any, Dims]]:
     """Returns the Dims of some indices, and of the values that are assigned."""
-    of_source, of_indices = _indexed_dims(call)
+    of_source, of_indices = indexed_dims(call)
     rank = len(of_indices) + sum(dim is not None for dim in of_source)
     numbers = [index for index in indices if not _is_mask(index)]
     return _broadcast(numbers, of_indices) + _broadcast([call["values"]], range(rank))
@@ -520,7 +555,7 @@ def _index(call: Call) -> Label:
     indices = _indices(call)
     if len(indices) == 1 and _is_mask(indices[0]) and is_secret(call.label(indices[0])):
         return _select(call, indices[0])
-    return _align(call, [(call["self"], _indexed_dims(call)[0]), *_index_arguments(call, indices)])
+    return _align(call, [(call["self"], indexed_dims(call)[0]), *_index_arguments(call, indices)])
 
 
 def _masked_select(call: Call) -> Label:
@@ -570,17 +605,70 @@ def _index_along(call: Call) -> Label:
 
 
 def _search(call: Call) -> Label:
-    """The rule for looking each element up among constants."""
+    """The rule for looking each element up among constants, or in its own row."""
+    if call["sorted_sequence"] is not None and call["sorted_sequence"].dim() > 1:
+        return _along_last(1, call)
+
     elements = call["elements"] if call["self"] is None else call["self"]
     return _align(call, _broadcast([elements], range(call.results[0].dim())))
 
 
 def _matrices(call: Call) -> Label:
     """The rule for linear algebra on a batch of matrices."""
-    return _batch_first(len(call.tensors), call) if {each.dim() for each in call.tensors} in ({3}, {4}) else _across(call)
+    matrices = [each for each in call.tensors if each.dim()]
+    rank = max(each.dim() for each in matrices)
+    if call.operation.name == "linalg_solve_ex" and call["B"].shape == call["A"].shape[:-1]:  # a batch of vectors
+        return _align(call, [(call["A"], _without(rank, [-2, -1])), (call["B"], _without(rank - 1, [-1]))])
+
+    call.results = [each for each in call.results if each.numel()] or call.results  # svdvals leaves two of them empty
+    return _align(call, _broadcast(matrices, _without(rank, [-2, -1])))
+
+
+def _fractional_pool(call: Call) -> Label:
+    source = call["self"]
+    if source.dim() != len(call["kernel_size"]) + 2:
+        return _across(call)
+    return _align(call, [(each, _without(each.dim(), range(1, each.dim()))) for each in call.tensors])
+
+
+def _time_first_convolution(call: Call) -> Label:
+    return _align(call, [(call["self"], [None, 1, None])])
+
+
+def _diag_embed(call: Call) -> Label:
+    dims = _without(call.results[0].dim(), [call["dim1"], call["dim2"]])
+    return _align(call, [(call["self"], [*(dim for dim in dims if dim is not None), None])])
+
+
+def _scatter_into_view(call: Call) -> Label:
+    dims = _without(call["self"].dim(), [call["dim1"], call["dim2"]] if call["dim"] is None else [call["dim"]])
+    return _align(call, [(call["self"], dims), (call["src"], [*(dim for dim in dims if dim is not None), None])])
+
+
+def _masked_scatter(call: Call) -> Label:
+    """Allows a source in which each sample has as many elements as its part of the mask selects."""
+    target, mask, source = call.args
+    rows = _align(call, _broadcast([target, mask], range(target.dim())), call.labels.batch, [source])
+    own = call.label(source)
+    if not isinstance(rows, Rows) or not isinstance(own, Rows) or own.dim or call.weights():
+        return _across(call)
+
+    wanted = mask.expand_as(target).nonzero()[:, 0].cpu()
+    given = torch.tensor(own.listed(len(source))).repeat_interleave(source[0].numel())
+    return rows if len(target) == call.labels.count and torch.equal(wanted, given) else _across(call)
+
+
+def _renorm(call: Call) -> Label:
+    rank = call["self"].dim()
+    return _align(call, [(call["self"], _without(rank, set(range(rank)) - {call["dim"] % rank}))])
+
+
+def _take(call: Call) -> Label:
+    return _align(call, [(call["index"], range(call["index"].dim()))])
 
 
 FRESH = "lift_fresh"  # torch calls it on a tensor that it has made from Python numbers or from an array
+BAGS = {"embedding_bag", "embedding_bag_forward_only"}
 UNDECLARED_VIEWS = {"unsafe_view", "unsafe_split", "unsafe_split_with_sizes"}
 SHAPED_BY_ARGUMENTS = {"new_empty", "new_empty_strided", "new_full", "new_ones", "new_zeros"}
 LINEAR = {"add", "sub", "rsub", "neg", "sum", "mean", "stack", "cat", "clone", "copy", "to_copy"}
@@ -595,6 +683,9 @@ ELEMENTWISE = """
     neg normal ones_like poisson polar pow prelu_kernel rand_like randint_like randn_like random reciprocal relu remainder
     repeat round rrelu_with_noise rsqrt rsub sgn sigmoid sign silu sin sinh softplus softshrink sqrt standard_gamma sub tan
     tanh threshold to_copy trunc uniform where xlogy zero zeros_like
+    binomial cauchy copysign deg2rad fake_quantize_per_tensor_affine_cachemask gcd geometric heaviside i0 isneginf isposinf
+    lcm log_normal logaddexp2 lshift mvlgamma polygamma rad2deg rshift signbit sinc special_entr special_erfcx special_i0e
+    special_log_ndtr special_ndtri special_xlog1py
 """
 REDUCTIONS = """
     all amax amin aminmax any argmax argmin count_nonzero kthvalue linalg_vector_norm logsumexp max mean median min mode
@@ -602,9 +693,12 @@ REDUCTIONS = """
 """
 ALONG_DIMS = """
     cummax cummin cumprod cumsum fft_c2c fft_c2r fft_r2c flip gather glu linalg_cross log_softmax logcumsumexp roll
-    safe_softmax scatter scatter_add scatter_reduce softmax topk
+    narrow_copy rot90 safe_softmax scatter scatter_add scatter_reduce slice_scatter softmax topk
 """
-ALONG_LAST_1 = "multinomial reflection_pad1d replication_pad1d upsample_linear1d upsample_nearest1d upsample_nearest_exact1d"
+ALONG_LAST_1 = """
+    multinomial reflection_pad1d replication_pad1d sample_dirichlet upsample_linear1d upsample_nearest1d
+    upsample_nearest_exact1d
+"""
 ALONG_LAST_2 = """
     adaptive_avg_pool2d adaptive_max_pool2d avg_pool2d max_pool2d_with_indices max_unpool2d reflection_pad2d
     replication_pad2d scaled_dot_product_flash_attention_for_cpu scaled_dot_product_flash_attention
@@ -614,6 +708,10 @@ ALONG_LAST_2 = """
 ALONG_LAST_3 = """
     adaptive_avg_pool3d adaptive_max_pool3d avg_pool3d max_pool3d_with_indices max_unpool3d pixel_shuffle pixel_unshuffle
     reflection_pad3d replication_pad3d upsample_nearest3d upsample_nearest_exact3d upsample_trilinear3d
+"""
+MATRICES = """
+    cholesky_inverse cholesky_solve linalg_cholesky_ex linalg_det linalg_eigh linalg_inv_ex linalg_lu_factor_ex
+    linalg_matrix_exp linalg_pinv linalg_qr linalg_slogdet linalg_solve_ex linalg_solve_triangular linalg_svd
 """
 LOSSES = "binary_cross_entropy binary_cross_entropy_with_logits huber_loss mse_loss smooth_l1_loss soft_margin_loss"
 
@@ -639,7 +737,7 @@ GROUPS: dict[str, Callable[[Call], Label]] = {
     "native_layer_norm fused_rms_norm": _layer_norm,
     "native_batch_norm cudnn_batch_norm": _batch_norm,
     "embedding": _embedding,
-    "embedding_bag embedding_bag_forward_only": _embedding_bag,
+    " ".join(BAGS): _embedding_bag,
     "constant_pad_nd": _pad,
     "im2col col2im": _patches,
     "cat": _cat,
@@ -649,9 +747,17 @@ GROUPS: dict[str, Callable[[Call], Label]] = {
     "index index_select unsafe_index": _index,
     "masked_select": _masked_select,
     "index_put": _index_put,
-    "index_add index_copy index_fill": _index_along,
+    "index_add index_copy index_fill index_reduce": _index_along,
     "bucketize isin searchsorted": _search,
-    "linalg_cholesky_ex linalg_det linalg_inv_ex linalg_slogdet linalg_solve_ex linalg_solve_triangular": _matrices,
+    "fractional_max_pool2d fractional_max_pool3d": _fractional_pool,
+    "native_channel_shuffle": functools.partial(_batch_first, 1),
+    "conv_tbc": _time_first_convolution,
+    "diag_embed": _diag_embed,
+    "diagonal_scatter select_scatter": _scatter_into_view,
+    "masked_scatter": _masked_scatter,
+    "renorm": _renorm,
+    "take": _take,
+    MATRICES: _matrices,
 }
 RULES: dict[str, Callable[[Call], Label]] = {}
 for _names, _rule in GROUPS.items():

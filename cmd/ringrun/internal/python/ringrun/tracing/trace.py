@@ -12,7 +12,7 @@ import functools
 import itertools
 import os
 import sys
-from typing import Any, Callable, Iterator, Sequence, Tuple
+from typing import Any, Callable, Dict, Iterator, Sequence, Tuple
 
 import torch
 from torch.autograd.function import BackwardCFunction
@@ -21,6 +21,7 @@ from torch.utils._python_dispatch import TorchDispatchMode  # documented under t
 from ..errors import is_ours, is_script_file, script_line
 from ..modes import Mode
 from . import collation, rules
+from .chunks import Chunks
 from .escapes import Escapes, Origin
 from .labels import (
     KEPT,
@@ -32,11 +33,15 @@ from .labels import (
     Rows,
     Single,
     Total,
+    is_chunk,
     is_rows,
     is_secret,
+    memory_key,
+    nodes_below,
     storage_of,
     tensors_in,
 )
+from .padding import PADDED, PaddingCheck
 from .rules import Call, Operation
 
 ESCAPED = (
@@ -49,6 +54,10 @@ COUNTED = (
 )
 IN_PLACE = "this line writes samples into a tensor that was computed from weights: use torch.cat or torch.where instead"
 HOOKED = "this hook gives a sample a gradient that may depend on other samples: remove it"
+OF_MEAN = (
+    "the gradient of a mean depends on the size of the batch: "
+    'use only its sign(), or give autograd.grad a loss with reduction="sum"'
+)
 
 EXPORTS = {"tolist", "numpy", "__array__", "__dlpack__"}
 NUMBERS = {"item", "__float__", "__int__", "__bool__", "__index__"}
@@ -69,6 +78,7 @@ GLUE = {"torch._compile", "torch._dynamo.eval_frame", "torch._tensor", "torch.ov
 
 SEES_INDEXING = not torch.__version__.startswith("1.")  # whether a function mode sees x[i] and x[i] = y
 
+Array = Tuple[torch.Tensor, Label, Dict[int, collation.Padding]]  # a field, its label and its padded dimensions
 Edge = Tuple[Any, int]  # a node of autograd's graph, and the number of one of its outputs
 
 
@@ -127,14 +137,18 @@ class Trace(Mode):
         self.fault: Mixed | None = None
         self.has_hooks = False
         self.is_paused = False
+        self.padding = PaddingCheck(self.labels, self.paused)
 
         self._set_size = set_size
+        self._chunks = Chunks()
+        self._separate: set[int] = set()  # the memory of the fields that hold one sample each
+        self._lists: dict[int, tuple[Any, torch.Tensor]] = {}  # the results of tolist and numpy by id, with labelled copies
         self._escapes = Escapes()
         self._operations: dict[int, Operation] = {}
         self._dispatch: Dispatch | None = None
         self._function = ""  # the running Python function of torch
         self._indices: list[int] = []  # the samples, if the script reads them itself
-        self._arrays: list[tuple[torch.Tensor, Label]] = []  # the fields of the batch that the script may make tensors of
+        self._arrays: list[Array] = []  # the fields of the batch that the script may make tensors of
         self._exports: list[tuple[torch.Tensor, torch.Tensor, int, str]] = []
         self._last_use: Use | None = None  # until autograd has given its result a node
         os.register_at_fork(after_in_child=self.stop)
@@ -153,19 +167,27 @@ class Trace(Mode):
         self.has_hooks = False
         self._indices = list(samples) if batch is samples else []
         self._arrays = []
+        self._chunks = Chunks()
+        self._separate = set()
+        self.padding = PaddingCheck(self.labels, self.paused)
 
         fields = []
         for path, value in collation.fields_of(batch):
             label = layout.labels.get(path) if layout else self._stacked()
+            paddings = layout.paddings.get(path, {}) if layout else {}
             if not isinstance(value, torch.Tensor):
                 if value is not None and not isinstance(value, (int, str)):  # those have no identity of their own
                     fields.append(value)
                 if (array := collation.as_tensor(value)) is not None:
-                    self._arrays.append((array.clone(), label))
+                    self._arrays.append((array.clone(), label, paddings))
             elif label is not None:
                 if layout:  # it may share its memory with other fields, or with the data set
                     value.data = value.detach().clone()
                 self.labels.set(value, label)
+                for dim, padding in paddings.items():
+                    self.padding.mark(value, dim, padding)
+                if isinstance(label, Single) and len(samples) > 1:
+                    self._separate.add(memory_key(value))
         self._escapes.begin_batch(fields)
 
         self._start_dispatch()
@@ -175,6 +197,8 @@ class Trace(Mode):
         """Completes uses, edges and fault."""
         self._attach_last_use()
         self._note_edges([loss])
+        if self._escapes.is_chosen():
+            self.fault = Mixed(ESCAPED)
         for tensor, copy, version, line in self._exports:
             if tensor._version == version and not collation.is_equal(tensor, copy):  # it was changed through the array
                 self.fault = Mixed(ESCAPED, line)
@@ -191,6 +215,7 @@ class Trace(Mode):
         self.uses = []
         self.edges = {}
         self._exports = []
+        self._lists = {}
         self._last_use = None
         if self.is_started and not SEES_INDEXING:
             self._start_dispatch()
@@ -200,12 +225,12 @@ class Trace(Mode):
         self.forget_graph()
 
     @contextlib.contextmanager
-    def paused(self, is_paused: bool = True) -> Iterator[None]:
-        """Sets is_paused for a while."""
+    def paused(self, is_paused: bool = True) -> Iterator[bool]:
+        """Sets is_paused for a while, and yields its earlier value."""
         before = self.is_paused
         self.is_paused = is_paused
         try:
-            yield
+            yield before
         finally:
             self.is_paused = before
 
@@ -248,12 +273,21 @@ class Trace(Mode):
         self._attach_last_use()
         if isinstance(result, torch.Tensor):
             self._escapes.note_tensor()
+        elif name in ("tolist", "numpy") and args[0].dim() and is_rows(label := self.labels.of(args[0])):
+            if not self.padding.dims_of(args[0]) and not is_chunk(label):
+                self._lists[id(result)] = result, self.labelled_copy(args[0].detach(), label)
+        elif name in ("split", "chunk", "tensor_split") and is_chunk(self.labels.of(result[0])):
+            self._escapes.note(Origin.SIZE)  # for the number of chunks
         return result
 
     def _call_in_forward(self, func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         first = args[0]
         if name in RECURRENT:
             return self._call_recurrent(func, list(args), kwargs)
+        if func is torch.autograd.grad and self._is_gradient_of_each_sample(args[0], args[1], kwargs):
+            return self._call_grad(args[0], args[1], kwargs)
+        if name in ("tensor", "as_tensor") and self._lists and not isinstance(first, torch.Tensor):
+            return self._call_constructor(functools.partial(func, *args, **kwargs), first)
         if name == "__getitem__" and (own := self._owner_of_index(args[1])):
             self._function = OWN_INDEX
             result = func(*args)
@@ -276,8 +310,63 @@ class Trace(Mode):
             rows = self.labels.rows(0, rows.listed(len(lengths)))
             self.labels.set(padded, rows.along(0 if args[2] else 1))
             self.labels.set(lengths, rows)
+            self._note_unpacked(padded, int(args[2]), lengths, rows)
             return padded, lengths
         return func(*args, **kwargs)
+
+    def _note_unpacked(self, padded: torch.Tensor, dim: int, lengths: torch.Tensor, rows: Rows) -> None:
+        """Notes the padding from pad_packed_sequence, unless total_length has fixed it."""
+        with self.paused():
+            own = dict(zip(rows.listed(len(lengths)), lengths.tolist()))
+        width = padded.shape[dim]
+        if min(own.values()) < width and _caller().f_locals.get("total_length") is None:
+            self.padding.mark(
+                padded, dim, collation.Padding(width, tuple(own.get(i, width) for i in self.labels.batch.owners))
+            )
+
+    def _call_constructor(self, construct: Callable[[], torch.Tensor], values: Any) -> torch.Tensor:
+        """Makes a tensor. If the values are the unchanged result of tolist or numpy, they get their label back."""
+        _, known = self._lists.get(id(values), (None, None))
+        if known is not None and (_is_called_by_script() or _caller().f_code.co_name == "pack_padded_sequence"):
+            with self.paused():
+                tensor = construct()
+                if collation.is_equal(tensor, known):
+                    self.labels.set(tensor, self.labels.of(known))
+                    self._escapes.note_restoring(True)
+                    return tensor
+
+        self._escapes.note_restoring(False)
+        return construct()
+
+    def _is_gradient_of_each_sample(self, outputs: Any, inputs: Any, options: dict[str, Any]) -> bool:
+        """Returns whether autograd.grad asks how a sum over the samples depends on their rows, by torch's derivatives."""
+        if len(outputs) != 1 or options.get("create_graph") or options.get("grad_outputs") is not None or self.has_hooks:
+            return False
+        if not all(isinstance(each, torch.Tensor) for each in (*outputs, *inputs)):
+            return False
+
+        total = self.labels.of(outputs[0])
+        if not isinstance(total, Total) or total.part or not total.divisions:
+            return False
+        has_rows = all(isinstance(label, Rows) and not is_chunk(label) for label in map(self.labels.of, inputs))
+        return has_rows and not any(isinstance(node, BackwardCFunction) for node in nodes_below(outputs[0].grad_fn))
+
+    def _call_grad(self, outputs: Any, inputs: Any, options: dict[str, Any]) -> tuple[Any, ...]:
+        """Runs autograd.grad. Only a sample's own term depends on its rows, so a gradient has the label of its input."""
+        total = self.labels.of(outputs[0])
+        assert isinstance(total, Total)
+        with self.paused():
+            gradients = list(torch.autograd.grad(outputs, inputs, **options))
+
+        for i, source in enumerate(inputs):
+            if gradients[i] is None:
+                continue
+            gradients[i] = self.labelled_copy(gradients[i], self.labels.of(source))
+            for dim, padding in self.padding.dims_of(source).items():
+                self.padding.mark(gradients[i], dim, padding)
+            if 0 not in total.divisions and isinstance(memory := self.labels.of_memory(gradients[i]), Rows):
+                self.labels.set(gradients[i], Mixed(OF_MEAN, signs=memory))
+        return tuple(gradients)
 
     def _owner_of_index(self, index: Any) -> Single | None:
         """Returns the label of an index whose numbers come from one sample, as in states[i, : lengths[i]]."""
@@ -301,6 +390,8 @@ class Trace(Mode):
         if is_secret(rows):
             count = states[0].shape[-2]
             label = self.labels.rows(0, rows.listed(count)) if isinstance(rows, Rows) else rows
+            if isinstance(rows, Rows) and is_chunk(rows):
+                label = rows.along(0)
             zeros = self.labelled_copy(states[0].new_zeros(count, 1), label)
             states = [zeros + state for state in states]
             args[at] = states[0] if isinstance(args[at], torch.Tensor) else states
@@ -350,13 +441,17 @@ class Trace(Mode):
         if isinstance(rows, Mixed):  # as in len(y.unique())
             if rows.cause != KEPT:
                 self._escapes.note(Origin.VALUES)
+        elif memory_key(tensor) in self._separate:
+            self._escapes.note(Origin.LENGTH)
         elif isinstance(rows, Rows):
-            origin = Origin.SIZE if len(rows.owners) == self.labels.count else Origin.VALUES
-            dims = rows.dim, rows.dim - tensor.dim()
-            if name in ("shape", "size") and dim is None:
-                self._escapes.note(origin, dims)
-            elif name in ("numel", "nelement") or (dim or 0) in dims:
-                self._escapes.note(origin)
+            origins = dict.fromkeys(self.padding.dims_of(tensor), Origin.WIDTH)
+            origins[rows.dim] = Origin.SIZE if len(rows.owners) == self.labels.count or is_chunk(rows) else Origin.VALUES
+            for each, origin in origins.items():
+                dims = each, each - tensor.dim()
+                if name in ("shape", "size") and dim is None:
+                    self._escapes.note(origin, dims)
+                elif name in ("numel", "nelement") or (dim or 0) in dims:
+                    self._escapes.note(origin)
 
     def _note_exports(self, name: str, args: Sequence[Any]) -> None:
         if name in CONSTRUCTORS and isinstance(args[-1], (list, tuple)) and self._has_secrets(tensors_in(args[-1])):
@@ -381,7 +476,7 @@ class Trace(Mode):
         with self.paused(False):
             result = hook(gradient)
         result = gradient if result is None else result
-        if self.labels.of(result) != label:
+        if self.labels.of(result) != label or is_chunk(label):
             self.fault = Mixed(HOOKED, line)
         return result
 
@@ -409,7 +504,8 @@ class Trace(Mode):
         if is_chosen or self.labels.is_pinned(source):
             label = self.labels.of(source)
             for view in tensors_in([result]):
-                self.labels.pin(view, label if isinstance(label, Mixed) or not is_chosen else Mixed(ESCAPED))
+                is_mixed = isinstance(label, Mixed) and not label.signs
+                self.labels.pin(view, label if is_mixed or not is_chosen else Mixed(ESCAPED))
         return result
 
     def _compute(self, operation: Operation, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
@@ -466,14 +562,18 @@ class Trace(Mode):
             return known
 
         # What arange yields is checked where it meets the samples.
-        if isinstance(label, Mixed) or name == "arange":
-            return label
-        return self._check_numbers(call, label)
+        if not isinstance(label, Mixed) and name != "arange":
+            label = self._check_numbers(call, label)
+
+        revised = self._chunks.revise(call, label)
+        if isinstance(label, Mixed) and isinstance(revised, Total):  # two parts were added up
+            revised = self._check_numbers(call, revised)
+        return self.padding.revise(call, revised)
 
     def _check_numbers(self, call: Call, label: Label) -> Label:
         """Returns the label of a result, given the origin of the Python numbers in its call."""
         is_fresh = call.operation.name == rules.FRESH
-        has_numbers = is_fresh or call.has_numbers()
+        has_numbers = is_fresh or bool(call.numbers())
         if not has_numbers and not self._escapes.affects_all:
             return label
 
@@ -486,6 +586,8 @@ class Trace(Mode):
 
         if Origin.VALUES in origin or (has_numbers and Origin.FIELD in origin):
             return Mixed(ESCAPED)
+        if has_numbers and Origin.WIDTH in origin and is_secret(label) and call.operation.is_elementwise:
+            return Mixed(PADDED)
         is_shape = is_fresh and self.labels.count in call.results[0].shape  # as in range(len(x))
         if has_numbers and Origin.SIZE in origin and not is_shape and self.labels.count > 1:
             return rules.scaled_by_count(call) or Mixed(COUNTED)
@@ -496,7 +598,8 @@ class Trace(Mode):
         count = self.labels.count
         if count < 2 or [size for size in tensor.shape if size % count == 0] != [count] or not _is_called_by_script():
             return None
-        return self.labels.batch.along(tensor.shape.index(count)) if self._escapes.of_operation() is Origin.SIZE else None
+        has_size = self._escapes.of_operation() in (Origin.SIZE, Origin.SIZE | Origin.WIDTH)
+        return self.labels.batch.along(tensor.shape.index(count)) if has_size else None
 
     def _recognise(self, tensor: torch.Tensor) -> Label:
         """Returns the label of a new tensor that equals a field of the batch, or the samples' rows in the script's data."""
@@ -504,8 +607,10 @@ class Trace(Mode):
             return None
 
         rows = collation.rows_of_variables(self._indices, self._set_size) if self._indices else ()
-        for known, label in itertools.chain(self._arrays, zip(rows, itertools.repeat(self._stacked()))):
+        for known, label, paddings in itertools.chain(self._arrays, ((each, self._stacked(), {}) for each in rows)):
             if collation.is_equal(tensor, known):
+                for dim, padding in paddings.items():
+                    self.padding.mark(tensor, dim, padding)
                 return label
         return None
 
@@ -541,7 +646,7 @@ class Trace(Mode):
             vector = tensor.as_strided([length], [1], 0)
             memory = labels.of(vector)
             fits = isinstance(memory, Rows) and labels.of(tensor) == label and (old or rules.is_alike(vector, memory))
-            if isinstance(label, Rows) and not fits:
+            if isinstance(label, Rows) and (is_chunk(label) or not fits):
                 labels.set(tensor, Mixed(rules.BY_POSITION))
 
     def _write_among_samples(self, part: torch.Tensor, label: Label) -> None:
@@ -549,7 +654,9 @@ class Trace(Mode):
         labels = self.labels
         own = labels.of(part)
         if isinstance(own, Mixed):
-            labels.set(part, own)
+            labels.set(part, Mixed(own.cause, own.line))
+        elif is_chunk(own) and not is_chunk(labels.of_memory(part)):
+            labels.set(part, Mixed(REGROUPED))
         elif is_secret(label) and label != own:
             labels.set(part, Mixed(rules.PAIRED))
         elif isinstance(own, Single) and own != labels.of_memory(part) and not self._escapes.is_in_loop():
@@ -572,7 +679,12 @@ class Trace(Mode):
 
 def _is_called_by_script() -> bool:
     """Returns whether the script itself has called the running function of torch, and not through a library."""
+    return is_script_file(_caller().f_code.co_filename)
+
+
+def _caller() -> Any:
+    """Returns the frame that has called the running function of torch."""
     frame: Any = sys._getframe(1)
     while frame.f_back is not None and (is_ours(frame) or frame.f_globals.get("__name__") in GLUE):
         frame = frame.f_back
-    return is_script_file(frame.f_code.co_filename)
+    return frame
