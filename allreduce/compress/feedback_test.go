@@ -246,7 +246,7 @@ func TestGuardOfMethods(t *testing.T) {
 				}
 			}
 			for _, ch := range choices {
-				if want == "" && (ch.Method() == nil || len(said) > 0) || want != "" && (ch.Name() != want || len(said) != 1 || !strings.HasPrefix(said[0], name+" loses")) {
+				if want == "" && (ch.Method() == nil || len(said) > 0) || want != "" && (ch.Name() != want || len(said) != 1 || !strings.HasPrefix(said[0], "-codec "+name+" loses")) {
 					t.Errorf("ends with %s, and said %q", ch.Name(), said)
 				}
 			}
