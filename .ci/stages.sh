@@ -105,8 +105,8 @@ stage_distribution() {
 
 	# The tests of one file share what they build.
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "test_release.py and test_source.py"
-		py_test python3 --dist loadfile $package/distribution/tests/test_wheel.py
+		leave_out "test_release.py, test_source.py, and the tests of versions in test_wheel.py"
+		py_test python3 --dist loadfile $package/distribution/tests/test_wheel.py -k 'not _version'
 	else
 		py_test python3 --dist loadfile $package/distribution/tests
 	fi

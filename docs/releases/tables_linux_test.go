@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func hasTables(r release) bool { return r.tables }
@@ -97,6 +99,9 @@ func randomTable(r *rand.Rand) string {
 func TestRules(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	tables := make([]string, 3000)
+	if !ringtest.InTier(ringtest.Full) {
+		tables = tables[:1000]
+	}
 	for i := range tables {
 		tables[i] = randomTable(random)
 	}

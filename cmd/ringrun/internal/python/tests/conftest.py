@@ -20,6 +20,9 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(config, items):
+    # The longest tests begin first, so that none of them is left to run alone at the end.
+    items.sort(key=lambda item: item.path.name != "test_survival.py")
+
     if config.getoption("--long") or os.environ.get("TEST_TIER") in ("full", "soak"):
         return
     for item in items:

@@ -119,6 +119,7 @@ def test_workers_that_stream_a_file(tmp_path):
     assert ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().output.count("its spare") == 6
 
 
+@long
 def test_libraries_that_mind_a_fork(tmp_path):
     body = """
         import logging.handlers

@@ -64,7 +64,7 @@ def test_resuming_by_its_own_code_alone(script):
     assert_same(train.run(), want)
 
 
-@pytest.mark.parametrize("seed", [0, 11, 18])
+@pytest.mark.parametrize("seed", [0, pytest.param(11, marks=pytest.mark.long), 18])
 def test_generated(tmp_path, seed):
     verdict, description, output = soak.trial(seed, tmp_path)
     assert verdict == soak.RIGHT, f"{description}\n{output}"

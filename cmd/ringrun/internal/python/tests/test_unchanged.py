@@ -206,6 +206,7 @@ def test_objects_of_a_guest(tmp_path, kind):
     assert kind or owner.until("train.py:10: .*posix.mkdir.*ticket -owner")
 
 
+@pytest.mark.long
 def test_status_counts_updates_and_stop_reaches_the_script(tmp_path):
     body = """
         import signal
