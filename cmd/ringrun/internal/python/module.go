@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -40,10 +39,11 @@ func Version() string {
 	return number
 }
 
-// modules returns the paths of the package's files, without its folders: only scripts under the launcher need these.
+// modules returns the paths of the files that ringrun.join needs. The other folders serve only scripts under the launcher.
 func modules() []string {
-	names, _ := fs.Glob(sources, "ringrun/*.py") // the pattern is valid
-	return names
+	names, _ := fs.Glob(sources, "ringrun/*.py") // the patterns are valid
+	tracing, _ := fs.Glob(sources, "ringrun/tracing/*.py")
+	return append(names, tracing...)
 }
 
 // Env writes the package into the cache folder, and returns the variables with which a script finds it, and
@@ -72,8 +72,9 @@ func install() (dir string, err error) {
 		return "", err
 	}
 
-	inFolders, _ := fs.Glob(sources, "ringrun/*/*.py") // the pattern is valid
-	names := slices.Concat(modules(), inFolders, []string{"startup/ringrun_redirect.py", "startup/sitecustomize.py"})
+	atTop, _ := fs.Glob(sources, "ringrun/*.py") // the patterns are valid
+	inFolders, _ := fs.Glob(sources, "ringrun/*/*.py")
+	names := slices.Concat(atTop, inFolders, []string{"startup/ringrun_redirect.py", "startup/sitecustomize.py"})
 	sum := sha256.New()
 	for _, name := range names {
 		sum.Write(source(name))
@@ -101,7 +102,7 @@ func bundle() []byte {
 
 	var all bytes.Buffer
 	for _, name := range modules() {
-		fmt.Fprintf(&all, "SOURCES[%q] = r'''%s'''\n\n", strings.TrimSuffix(path.Base(name), ".py"), source(name))
+		fmt.Fprintf(&all, "SOURCES[%q] = r'''%s'''\n\n", strings.TrimSuffix(strings.TrimPrefix(name, "ringrun/"), ".py"), source(name))
 	}
 	return bytes.Replace(source("startup/bundle.py"), []byte(marker), all.Bytes(), 1)
 }

@@ -17,12 +17,22 @@ class Importer(importlib.abc.MetaPathFinder, importlib.abc.Loader):
     """Imports the modules of the package from SOURCES."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> importlib.machinery.ModuleSpec | None:
-        if path is not __path__ or name.rpartition(".")[2] not in SOURCES:
+        if path is not __path__ or source_name(name) not in SOURCES:
             return None
-        return importlib.machinery.ModuleSpec(name, self)
+
+        spec = importlib.machinery.ModuleSpec(name, self)
+        if source_name(name).endswith("/__init__"):
+            spec.submodule_search_locations = __path__
+        return spec
 
     def exec_module(self, module: types.ModuleType) -> None:
-        run_source(module.__name__.rpartition(".")[2], vars(module))
+        run_source(source_name(module.__name__), vars(module))
+
+
+def source_name(module: str) -> str:
+    """Returns the key in SOURCES for the full name of a module or a subpackage."""
+    path = module[len(__name__) + 1 :].replace(".", "/")
+    return path if path in SOURCES else f"{path}/__init__"
 
 
 def run_source(name: str, namespace: dict[str, object]) -> None:
