@@ -169,11 +169,12 @@ func (p *peer) askActivities(ctx context.Context, w *world) []activity {
 	return all
 }
 
-// lateRanks returns the first ranks that have not made their part of a call, or that do not answer.
+// lateRanks returns the first ranks that have not made their part of a call, or that do not answer. The result is
+// never nil, since the script expects a list in JSON.
 func (p *peer) lateRanks(ctx context.Context, overdue *wait) []int {
 	const mostNamed = 100
-	if overdue == nil {
-		return nil
+	if overdue == nil || len(overdue.Ranks) == 0 {
+		return []int{}
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, 5*namingTime)

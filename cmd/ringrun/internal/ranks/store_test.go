@@ -44,3 +44,18 @@ func TestStoreIsBounded(t *testing.T) {
 		}
 	}
 }
+
+func FuzzStoreQuery(f *testing.F) {
+	f.Add([]byte(`{"Op":"set","Key":"a","Value":"eA==","Number":1,"Token":"right"}`))
+	f.Add([]byte(`{"Op":"add","Key":"a","Amount":1,"Number":1,"Token":"wrong"}`))
+	f.Add([]byte(`{"Op":"get","Rank":-1}`))
+
+	f.Fuzz(func(t *testing.T, text []byte) {
+		var p peer
+		w := &world{members: []member{{StoreToken: "right"}, {}}}
+		reply := p.serveStore(w, base64.RawURLEncoding.EncodeToString(text))
+		if reply.Error != "" && len(p.store.values) > 0 {
+			t.Errorf("a query that was refused (%s) has changed the store", reply.Error)
+		}
+	})
+}

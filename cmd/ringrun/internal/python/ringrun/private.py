@@ -102,8 +102,7 @@ class Private:
                 self._check_step()
             if loss is None:
                 raise refusal("with epsilon= the gradients must come from loss.backward(), with a scalar loss")
-            with self._member.state.gradients.hooks.suspended():  # those of parameters get the noisy mean
-                sums = self._clipping.clipped_sum(loss) if self._rows else {}
+            sums = self._clipping.clipped_sum(loss) if self._rows else {}
         finally:
             self._clipping.end_pass()
         self._has_clipped = True
