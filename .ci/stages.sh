@@ -5,7 +5,7 @@ merge_stages=(lint go python oldest_torch distribution race readme)
 full_stages=("${merge_stages[@]}" newer_pythons services platforms)
 soak_stages=(timed race seeds strikes cold_python generated_scripts kills benchmarks)
 
-package=cmd/ringrun/internal/python
+package=elastic/pytorch
 services=./cmd/ringrun/internal/services
 
 # After this time the tests of one Go package count as hanging.

@@ -9,7 +9,7 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// These tests need hosts. The others for scripts with fixed ranks are in internal/python/tests.
+// These tests need hosts. The others for scripts with fixed ranks are in elastic/pytorch/tests.
 
 // ddpScript returns the command of a script for torchrun, and the function that lets it end.
 func ddpScript(s torchStage) (command []string, end func()) {

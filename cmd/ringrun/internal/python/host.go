@@ -36,7 +36,7 @@ type team struct {
 func (m *model) Objection() string { return m.objection }
 
 // Factor implements adapter.Rescaler. The gradients were divided by the amount that the script expected; see
-// Reducer.accept.
+// Stepper.accept in stepper.py.
 func (m *model) Factor(votes []float64) float64 {
 	amount := 0.0
 	for _, b := range readBallots(votes, claim{}) {

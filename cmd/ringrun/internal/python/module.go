@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"embed"
 	"fmt"
 	"io/fs"
 	"os"
@@ -15,17 +14,13 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/elastic/pytorch"
 	"github.com/urfave/cli/v3"
 )
 
-// sources has the package ringrun, and in startup the files that bring it to a script.
-//
-//go:embed ringrun/*.py ringrun/*/*.py startup/*.py
-var sources embed.FS
-
 // source returns an embedded file.
 func source(name string) []byte {
-	text, err := sources.ReadFile(name)
+	text, err := pytorch.Sources.ReadFile(name)
 	if err != nil {
 		panic(err)
 	}
@@ -39,11 +34,19 @@ func Version() string {
 	return number
 }
 
-// modules returns the paths of the files that ringrun.join needs. The other folders serve only scripts under the launcher.
+// packageFiles returns the paths of all files of the package.
+func packageFiles() (names []string) {
+	for _, pattern := range []string{"ringrun/*.py", "ringrun/*/*.py", "ringrun/*/*/*.py"} {
+		found, _ := fs.Glob(pytorch.Sources, pattern) // the patterns are valid
+		names = append(names, found...)
+	}
+	return names
+}
+
+// modules returns the paths of the files that a script needs which imports ringrun. The integrations serve only scripts
+// under the launcher.
 func modules() []string {
-	names, _ := fs.Glob(sources, "ringrun/*.py") // the patterns are valid
-	tracing, _ := fs.Glob(sources, "ringrun/tracing/*.py")
-	return append(names, tracing...)
+	return slices.DeleteFunc(packageFiles(), func(name string) bool { return strings.HasPrefix(name, "ringrun/integrations/") })
 }
 
 // Env writes the package into the cache folder, and returns the variables with which a script finds it, and
@@ -72,9 +75,7 @@ func install() (dir string, err error) {
 		return "", err
 	}
 
-	atTop, _ := fs.Glob(sources, "ringrun/*.py") // the patterns are valid
-	inFolders, _ := fs.Glob(sources, "ringrun/*/*.py")
-	names := slices.Concat(atTop, inFolders, []string{"startup/ringrun_redirect.py", "startup/sitecustomize.py"})
+	names := append(packageFiles(), "startup/ringrun_redirect.py", "startup/sitecustomize.py")
 	sum := sha256.New()
 	for _, name := range names {
 		sum.Write(source(name))

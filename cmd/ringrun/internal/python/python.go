@@ -1,6 +1,6 @@
 // Package python lets PyTorch scripts train as peers.
 //
-// The worker is the script. It imports the Python package in the folder ringrun, which an agent puts on the PYTHONPATH
+// The worker is the script. It imports the Python package in elastic/pytorch, which an agent puts on the PYTHONPATH
 // of all workers. That package starts ringrun again, as its child: the peer. The script computes, and the peer does
 // everything that needs a network. They talk over a socket, and both map the memory that holds weights and gradients.
 //

@@ -1,0 +1,79 @@
+"""Train a PyTorch model with other peers: ringrun -n 4 python3 train.py
+
+    ring = ringrun.join(model, optimizer)                        # instead of DistributedDataParallel
+    loader = ring.loader(loader)                                 # instead of DistributedSampler
+    for epoch in range(5):
+        for x, y in loader:
+            optimizer.zero_grad()
+            loss(model(x), y).backward()                         # leaves the gradient of the whole batch in p.grad
+            optimizer.step()
+    ring.save(lambda: torch.save(model.state_dict(), "m.pt"))    # one peer writes
+
+Call join first. It returns a Ring, whose methods divide batches and evaluations among the peers. The loader's batch size
+is the global batch size, so the learning rate does not depend on the number of peers.
+
+The script trains the same model as a single process would, up to rounding; docs/pytorch.md lists the exceptions. If
+ringrun detects something that cannot be distributed, the script stops with an Error that names the line and the remedy,
+but it does not detect every case. Started as python3 train.py, the script trains alone on the same batches. torch is this
+package's only dependency.
+"""
+
+# The package has three parts. tests/test_imports.py holds their imports to these arrows, and allows no cycle.
+#
+#     auto ──▶ core ◀── integrations
+#
+#     core          Replica, and the step that all peers make together. The caller names the state and the batch.
+#     auto          join, which finds these out from the script, and drives the same step.
+#     integrations  Scripts that were written for torchrun or horovodrun.
+
+import importlib.util as _importlib_util
+import os as _os
+import sys as _sys
+
+__all__ = ["Error", "Ring", "Sampler", "join"]
+
+
+def _is_command() -> bool:
+    """Returns whether python -m ringrun imports the package. The command needs no torch, and must inherit the secrets."""
+    importer = _sys._getframe(1).f_back
+    while importer is not None and importer.f_code.co_filename.startswith("<frozen importlib"):
+        importer = importer.f_back
+    return importer is not None and importer.f_globals.get("__name__") == "runpy"
+
+
+def _missing_torch(name: str) -> None:
+    """Is the package's __getattr__ where torch is not installed."""
+    if name in __all__:
+        raise ModuleNotFoundError(f"ringrun.{name} needs torch: {_sys.executable} -m pip install torch", name="torch")
+    raise AttributeError(f"module 'ringrun' has no attribute {name!r}")
+
+
+# A copy beside the script may be of another version than the ringrun that has started it, whose package then counts.
+_redirect = _os.environ.get("RINGRUN_MODULE", "")
+_original = _os.path.join(_os.path.dirname(_redirect), "ringrun", "__init__.py")
+
+if _os.path.isfile(_redirect) and _os.path.abspath(__file__) != _os.path.abspath(_original):
+    __file__ = _redirect
+    with open(_redirect, "rb") as _source:
+        exec(compile(_source.read(), _redirect, "exec"))
+else:
+    from . import errors as errors
+    from .core.errors import Error
+    from .version import __version__ as __version__
+
+    if _importlib_util.find_spec("torch") is None:
+        globals()["__getattr__"] = _missing_torch  # hidden from type checkers, which would accept any name
+    elif not _is_command():
+        from .core.compatibility import check_join as _check_join
+
+        _check_join()  # the next import uses some of the names
+        from . import api as api
+        from . import samplers as samplers
+        from .auto.api import Ring, join
+        from .auto.samplers import Sampler
+        from .auto.samplers import shuffled as _shuffled  # noqa: F401
+        from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
+        from .core.environment import take_secrets as _take_secrets
+
+        _take_secrets()
+        _hide_ranks_from_accelerate()

@@ -1,0 +1,387 @@
+"""What a script calls."""
+
+from __future__ import annotations
+
+import math
+import os
+from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsIndex, TypeVar
+
+import torch
+from torch.utils.data import DataLoader
+
+from ..core import compatibility, sums
+from ..core.environment import check_accelerate, find_ringrun
+from ..core.errors import refusal
+from ..core.model import Model
+from ..core.optimizers import NO_LBFGS
+from . import loaders
+from .advice import advice
+from .local import LocalLoop
+from .loop import Loop
+from .patches import patch_sync_batch_norm
+from .samplers import STREAM, Privacy, Sampler, Spec
+from .streams import Window
+from .together import TogetherLoop
+from .watcher import Watcher
+
+T = TypeVar("T")
+
+join_was_called = False  # sitecustomize.py reads it
+_ring: Ring | None = None
+
+
+def join(*parts: Any, keep: Any = (), staged: bool = False, average_buffers: bool = False) -> Ring:
+    """Joins this process to the training run as a peer. Call it once, before the training loop.
+
+    When join returns, the model has the run's weights. If no launcher has started the script, it trains alone.
+
+    Args:
+        *parts: The models and their optimizers, or lists of them. A script that updates its weights by hand, or that only
+            predicts, needs no optimizer.
+        keep: An object to pass to Ring.keep, or a list of such objects.
+        staged: Copies CPU tensors through the staging buffer that is otherwise used for GPU tensors.
+        average_buffers: Averages over the peers any buffers that a forward pass changes, even if a single process would
+            compute different values. By default, every peer computes whole batches in that case, which is exact but gives
+            no speed-up.
+
+    Returns:
+        The Ring, whose loader method divides the batches among the peers.
+
+    Raises:
+        Error: If the model cannot be distributed, or the run cannot be joined.
+    """
+    global join_was_called, _ring
+    join_was_called = True
+
+    given = []
+    for part in parts:
+        given += _as_list(part)
+    models = [each for each in given if isinstance(each, torch.nn.Module)]
+    optimizers = [each for each in given if isinstance(each, torch.optim.Optimizer)]
+    _check_join(given, models, optimizers)
+    compatibility.note_untested_versions()
+
+    model = Model(models, optimizers, staged)
+    if not model.names:
+        raise refusal("the model has no parameters")
+    if optimizers and not model.trained:
+        raise refusal("no parameter of the model requires a gradient")
+
+    _ring = Ring(_start(model, optimizers, average_buffers))
+    others = [each for each in given if not isinstance(each, (torch.nn.Module, torch.optim.Optimizer))]
+    for each in others + _as_list(keep):
+        _ring.keep(each)
+    return _ring
+
+
+def _as_list(value: Any) -> list[Any]:
+    return list(value) if isinstance(value, (list, tuple)) else [value]
+
+
+def _check_join(given: list[Any], models: list[Any], optimizers: list[Any]) -> None:
+    if not models:
+        got = ", ".join(type(each).__name__ for each in given) or "nothing"
+        raise refusal(f"ringrun.join(model, optimizer) needs a model, but got {got}")
+    if any(isinstance(each, torch.optim.LBFGS) for each in optimizers):
+        raise refusal(NO_LBFGS)
+    if _ring is not None:
+        raise refusal(
+            "ringrun.join is called a second time, but a process can join only one run: "
+            "pass all models and optimizers to one call, or start a separate run for each training job"
+        )
+    if "RINGRUN_JOINED" in os.environ:
+        raise refusal(
+            "ringrun.join is called in a child process of a script that has already joined, such as a DataLoader worker: "
+            'put the training under if __name__ == "__main__":'
+        )
+    check_accelerate()
+
+
+def _start(model: Model, optimizers: list[torch.optim.Optimizer], average_buffers: bool) -> Loop:
+    program = find_ringrun()
+    if program is None:
+        loop = Loop(model)
+    elif os.environ.get("RINGRUN_LOCAL", "").strip() not in ("", "1"):
+        loop = LocalLoop(model, optimizers, program)
+    else:
+        loop = TogetherLoop(model, optimizers, program, average_buffers)
+
+    loop.patch_backward()
+    Watcher(loop)
+    loaders.patch_iter(protect_workers=program is not None)
+    patch_sync_batch_norm(loop.sharers)
+    return loop
+
+
+class Ring:
+    """This process's handle on the training run. ringrun.join returns it."""
+
+    def __init__(self, loop: Loop) -> None:
+        self._loop = loop
+
+    @property
+    def rank(self) -> int:
+        """This peer's index, from 0 to size - 1. It can change when other peers leave.
+
+        A peer that joins a run in progress never starts with rank 0.
+        """
+        return self._loop.rank
+
+    @property
+    def size(self) -> int:
+        """The current number of peers. It changes when peers join or leave."""
+        return self._loop.size
+
+    @property
+    def steps(self) -> int:
+        """The number of batches in the run before the current batch."""
+        return self._loop.shown_steps()
+
+    @property
+    def loss(self) -> float:
+        """The loss of the most recent batch, over the samples of all peers.
+
+        If the batch had several backward passes, this is the loss of the first. With epsilon=, it covers only this peer's
+        samples.
+        """
+        return self._loop.loss
+
+    def sampler(
+        self,
+        count: int,
+        batch: int,
+        *,
+        seed: int = 0,
+        steps: int = 0,
+        shard: int = 0,
+        shuffle: bool = True,
+        drop_last: bool = False,
+        set: str | None = None,
+        epsilon: float | None = None,
+        clip: float | None = None,
+        delta: float | None = None,
+        epochs: int | None = None,
+    ) -> Sampler:
+        """Returns a Sampler that yields this peer's part of each batch, as a list of sample indices.
+
+        Iterate over it directly, or pass it to a DataLoader as batch_sampler.
+
+        Args:
+            count: The number of samples in the data set. Each sample is used once per epoch.
+            batch: The global batch size, which is divided among the peers.
+            seed: The seed for the order of the samples.
+            steps: If not 0, a loop over the sampler lasts this many batches instead of one epoch.
+            shard: If not 0, the maximum number of samples that a peer computes at once. The loop body then runs several
+                times for one batch, and only the last iteration updates the model.
+            shuffle: Whether the samples are reshuffled in each epoch. If False, they come in index order.
+            drop_last: Whether an incomplete last batch is dropped.
+            set: A name for this peer's data set, if the peers hold different data. count is then the size of that set,
+                and each batch takes the same fraction of every set. Peers with the same name must hold the same samples.
+            epsilon: Turns on sample-level differential privacy. The value is the total privacy budget for all runs on
+                this data set. Batches are then drawn secretly and vary in size, and backward leaves a noisy gradient in
+                p.grad. It needs set and clip.
+            clip: With epsilon, the norm to which each sample's gradient is clipped.
+            delta: With epsilon, the delta of the (epsilon, delta) guarantee. The default is 1e-5.
+            epochs: With epsilon, the number of epochs over which the budget is spread. A script that loops over
+                Ring.epochs does not need it.
+
+        Raises:
+            Error: If a number is out of range.
+        """
+        options = {"count": count, "batch": batch, "seed": seed, "steps": steps, "shard": shard}
+        privacy = {"epsilon": epsilon, "clip": clip, "delta": delta, "epochs": epochs}
+        sampler = self._sampler({**options, **privacy, "shuffle": shuffle, "drop_last": drop_last, "set": set})
+        self._loop.inspect_data(sampler)
+        return sampler
+
+    def _sampler(self, options: dict[str, Any], custom: Any = None) -> Sampler:
+        options["set"] = _name_of_set(options.get("set"))
+        for name in ("count", "batch", "seed", "steps", "shard"):
+            least = 1 if name == "batch" or (name == "count" and not options["set"]) else 0
+            options[name] = _whole_number(
+                options.get(name, 0), least, f"ring.sampler: {name}", "ring.sampler(len(data), batch=256)"
+            )
+        options["shard"] = min(options["shard"], options["batch"])
+        options["privacy"] = _take_privacy(options, custom)
+
+        if isinstance(custom, Window):
+            options["count"] = STREAM
+        elif custom is not None:
+            options["custom"] = True
+        return self._loop.new_sampler(Spec(**options), custom)
+
+    def loader(self, loader: DataLoader, **options: Any) -> DataLoader:
+        """Wraps a DataLoader, and returns one that yields only this peer's part of each batch.
+
+        Args:
+            loader: The DataLoader to divide. Its batch_size is the global batch size. It may have any sampler or batch
+                sampler, except one that already divides the data, such as DistributedSampler.
+            **options: Keyword arguments of Ring.sampler, such as seed, steps, shard and set.
+
+        Raises:
+            Error: If the loader cannot be divided, for example an IterableDataset without set=.
+        """
+        arguments, custom = loaders.describe(loader, options)
+        sampler = self._sampler({**arguments, **options}, custom)
+        result = loaders.like(loader, sampler, custom)
+        self._loop.inspect_data(sampler, result)
+        return result
+
+    def epochs(self, epochs: int | Iterable[Any]) -> Iterator[Any]:
+        """Iterates like range(epochs), but a peer that joins or resumes a run skips the finished epochs.
+
+        Args:
+            epochs: The number of epochs, or a range of epoch numbers.
+
+        Raises:
+            Error: If the script has not called Ring.loader or Ring.sampler yet.
+        """
+        if self._loop.first_sampler is None:
+            raise refusal("ring.epochs needs a sampler: call ring.sampler before it")
+        return self._loop.epochs(range(epochs) if isinstance(epochs, SupportsIndex) else epochs)
+
+    def keep(self, what: T) -> T:
+        """Adds an object to the training state, which is saved in checkpoints and sent to peers that join later.
+
+        Most scripts do not need this: ringrun finds the numbers and tensors that training changes in their variables.
+
+        Args:
+            what: A dict, an object with state_dict and load_state_dict, or an object with attributes. It must be equal on
+                all peers.
+
+        Returns:
+            The same object.
+
+        Raises:
+            Error: If the first batch has already been fetched, or the object cannot be changed in place.
+        """
+        if self._loop.has_fetched:
+            raise refusal("ring.keep was called after the first batch: call it before the training loop")
+        if not isinstance(what, dict) and not hasattr(what, "__dict__"):
+            raise refusal(f"ring.keep: a {type(what).__name__} cannot be changed in place: put it into a dict")
+        self._loop.kept.append(what)
+        return what
+
+    def weigh(self, amount: float | torch.Tensor) -> None:
+        """Declares that the loss of the next backward pass is a mean over this many items.
+
+        ringrun then weights this peer's gradient by that number. Use it for a loss that ringrun cannot inspect, such as
+        one inside torch.compile, or to average the peers' losses even though that differs from the loss of the whole
+        batch.
+
+        Args:
+            amount: The number of items in this peer's part of the batch, such as samples or tokens.
+
+        Raises:
+            Error: If the amount is negative or not finite.
+        """
+        stated = float(amount)
+        if not 0 <= stated < math.inf:
+            raise refusal(
+                f"ring.weigh: the amount is {stated}, expected a finite count of at least 0, such as this peer's number of "
+                "tokens"
+            )
+        self._loop.step.stated = stated
+
+    def gather(self, part: T, dim: int = 0) -> T:
+        """Combines the peers' per-sample values into a tensor for the whole current batch. All peers must call it.
+
+        Args:
+            part: A tensor, or a tuple or list of tensors, with values for this peer's samples, such as predictions or the
+                hidden state of an LSTM.
+            dim: The batch dimension.
+
+        Returns:
+            The same structure as part, for the whole batch, detached from autograd.
+
+        Raises:
+            Error: If the size of that dimension is not this peer's number of samples.
+        """
+        tensors = _as_list(part)
+        if not all(isinstance(tensor, torch.Tensor) and tensor.dim() for tensor in tensors):
+            raise refusal("ring.gather needs tensors with a value for each sample, as in ring.gather(out.argmax(1) == y)")
+        whole: Any = self._loop.gather([tensor.detach() for tensor in tensors], dim)
+        result: Any = tuple(whole) if isinstance(part, tuple) else whole if isinstance(part, list) else whole[0]
+        return result
+
+    def sum(self, function: Callable[[list[int]], Any], count: int, batch: int = 256, *, set: str | None = None) -> Any:
+        """Divides an evaluation among the peers, and returns the same total on each. All peers must call it.
+
+        Each sample is counted once. If a peer dies, the remaining peers call the function again for its batches.
+
+        Args:
+            function: Is called under torch.no_grad with a list of consecutive sample indices. It returns sums over these
+                samples: numbers, tensors or arrays, a tuple, list or dict of them, or None.
+            count: The number of samples.
+            batch: The maximum number of indices in one call of the function.
+            set: A name for this peer's samples, if the peers hold different data. The total then covers every set that a
+                current peer holds. If the run trains on named sets and this argument is omitted, nothing is sent, and
+                each peer gets the total of its own samples.
+
+        Returns:
+            The total, in the structure that the function returns. Tensors are float64 or int64, on the CPU.
+
+        Raises:
+            Error: If the results of two batches have different shapes.
+        """
+        example = "ring.sum(score, len(test), batch=500)"
+        if not callable(function):
+            hint = advice.with_gather(". For results of a training batch use ring.gather", "")
+            raise refusal(f"ring.sum needs a function that takes sample indices, as in {example}{hint}")
+        count = _whole_number(count, 1 if set is None else 0, "ring.sum: count", example)
+        batch = _whole_number(batch, 1, "ring.sum: batch", example)
+
+        with torch.no_grad():
+            return self._loop.sum(sums.Task(function, count, batch, _name_of_set(set))).value()
+
+    def save(self, write: Callable[[], object]) -> None:
+        """Calls write on only one peer, for example to save the model. All peers must call save.
+
+        Outside the loop over the batches, the other peers wait until write has returned, and the next peer takes over if
+        the writer dies. Inside that loop, rank 0 writes and no peer waits. In a run with named data sets (set=), one peer
+        of each guest site also calls write.
+
+        Args:
+            write: A function without arguments.
+
+        Raises:
+            Error: If write is not a function.
+        """
+        if not callable(write):
+            raise refusal('ring.save needs a function, as in ring.save(lambda: torch.save(model.state_dict(), "m.pt"))')
+        self._loop.save(write)
+
+
+def _take_privacy(options: dict[str, Any], custom: Any) -> Privacy | None:
+    """Removes the arguments for private training from those of Ring.sampler, and checks them."""
+    epsilon, delta, clip, epochs = (options.pop(name, None) for name in Privacy._fields)
+    if (epsilon, delta, clip, epochs) == (None,) * 4:
+        return None
+
+    example = 'ring.loader(loader, set="north", epsilon=3, clip=1)'
+    delta = 1e-5 if delta is None else delta
+    for name, value, limit in ("epsilon", epsilon, math.inf), ("clip", clip, math.inf), ("delta", delta, 1):
+        if not isinstance(value, SupportsFloat) or not 0 < float(value) < limit:
+            raise refusal(f"{name} is {value!r:.40}, expected a number above 0 and below {limit}, as in {example}")
+    if not options["set"]:
+        raise refusal(f"epsilon= needs set=, which names the data set whose privacy budget is tracked, as in {example}")
+    if custom is not None or options["shard"]:
+        raise refusal(
+            "with epsilon= ringrun draws the batches itself: "
+            "use a map-style data set, without a custom sampler and without shard="
+        )
+
+    options["drop_last"] = False  # all batches have the same expected size
+    return Privacy(float(epsilon), float(delta), float(clip), _whole_number(epochs or 0, 0, "epochs", "epochs=10"))
+
+
+def _name_of_set(name: Any) -> str:
+    if name is not None and not (isinstance(name, str) and name):
+        raise refusal(f'set is {name!r:.40}, expected a name for this peer\'s data, as in set="north"')
+    return name or ""
+
+
+def _whole_number(value: Any, least: int, name: str, example: str) -> int:
+    if not hasattr(value, "__index__") or value < least:
+        raise refusal(f"{name} is {value!r:.40}, expected an integer of at least {least}, as in {example}")
+    return int(value)

@@ -1,0 +1,143 @@
+"""The sum of the samples' gradients, each clipped to a norm, from one forward and one backward pass over a whole batch.
+
+Opacus computes the same sum for the layers that it knows. It cannot serve here: it takes the user's word for the dimension
+of the samples and for the form of the loss, and it needs its own attention and recurrent layers in the model.
+"""
+
+from __future__ import annotations
+
+import collections
+from typing import Any, Dict
+
+import torch
+
+from ..core.errors import note_once, refusal, script_line
+from ..core.model import Model
+from .sample_gradients import Dense, Gradients, Path, add_up, widened
+from .tracing.backward import run_backward
+from .tracing.collation import Layout
+from .tracing.labels import REGROUPED, Label, Mixed, Single, Total, is_secret
+from .tracing.rules import PLAIN_MEAN
+from .tracing.trace import Trace
+
+Sums = Dict[torch.Tensor, torch.Tensor]  # by parameter
+
+MOST_ELEMENTS = 1 << 25  # of the dense gradients that exist at one time, unless a single sample has more
+
+UNTRACED = (
+    "ringrun must follow each sample to the loss, and this loss does not come from the tensors of the batch: "
+    "prepare the samples in the data set, and take them from ring.loader"
+)
+
+
+class Clipping:
+    """Follows the forward passes of a model on the batches of a set, and clips."""
+
+    def __init__(self, model: Model, norm: float, set_size: int) -> None:
+        self.trace = Trace(set_size)
+        self._model = model
+        self._norm = norm
+        self._is_recurrent = any(isinstance(each, torch.nn.RNNBase) for each in model.modules())  # it may pad by itself
+        self._widths: dict[Any, tuple[int, ...]] = {}  # those of the first loss, by its line and their number
+
+    def start(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
+        """Follows a batch from now on. The arguments are those of Trace.begin."""
+        self.stop()
+        self.trace.begin(samples, batch, layout)
+        if self._is_recurrent or (layout and any(layout.paddings.values())):
+            self.trace.padding.watch(self._model.modules())
+
+    def end_pass(self) -> None:
+        """Forgets the forward pass. Until stop, the tensors that the script computes from the batch are still marked."""
+        self.trace.forget_graph()
+        self.trace.padding.stop()
+
+    def stop(self) -> None:
+        """Stops following the script."""
+        self.end_pass()
+        self.trace.stop()
+
+    def check_parameters(self) -> None:
+        """Refuses parameters into which the script has written anything that depends on samples."""
+        for p, name in self._model.names.items():
+            if is_secret(label := self.trace.labels.of_memory(p)):
+                cause = f"the samples must not change {name} without noise, as max_norm does: leave that to the optimizer"
+                _refuse_if_mixed(Mixed(cause, label.line if isinstance(label, Mixed) else ""))
+
+    def clipped_sum(self, loss: torch.Tensor) -> Sums:
+        """Returns the sum of the clipped gradients, or refuses a loss that is not a mean of separate samples' losses."""
+        trace = self.trace
+        parameters = [p for p in self._model.trained if p.requires_grad]
+        with trace.paused(), torch.no_grad(), torch.autocast(loss.device.type, enabled=False):
+            trace.end_forward(loss)
+            self.check_parameters()
+            self._check_loss(trace.labels.of(loss))
+
+            if trace.labels.count == 1:
+                found = torch.autograd.grad(loss, parameters, allow_unused=True)
+                _refuse_if_mixed(trace.fault)
+                pairs = [(p, each) for p, each in zip(parameters, found) if each is not None]
+                sums = self._clip({p: Dense(widened(each.to_dense())[None]) for p, each in pairs})
+            else:
+                run_backward(trace, loss, parameters)
+                _refuse_if_mixed(trace.fault or trace.padding.fault)
+                sums = self._clip_paths(self._paths(set(parameters)))
+            return {p: each.to(p) for p, each in sums.items()}
+
+    def _check_loss(self, label: Label) -> None:
+        _refuse_if_mixed(label)
+        if not is_secret(label):
+            _refuse_if_mixed(Mixed(UNTRACED))
+        if isinstance(label, Single) and self.trace.labels.count == 1:
+            return
+        if isinstance(label, Total) and label.part:
+            _refuse_if_mixed(Mixed(REGROUPED, label.line))
+        if not isinstance(label, Total) or 1 not in label.divisions:
+            raise refusal(f"with epsilon= {PLAIN_MEAN}")
+
+        self.trace.padding.check_loss(label.widths)
+        if self._widths.setdefault((script_line(), len(label.widths)), label.widths) != label.widths:
+            raise refusal(f"with epsilon= {PLAIN_MEAN}")
+
+    def _paths(self, trained: set[torch.Tensor]) -> list[Path]:
+        paths = []
+        for use in self.trace.uses:
+            if use.gradient is not None:
+                paths += [Path(use, weight, trained) for weight in use.weights]
+        return [path for path in paths if path.parameters]
+
+    def _clip_paths(self, paths: list[Path]) -> Sums:
+        """Returns the clipped sum. To bound the memory, it takes some samples at a time."""
+        compact = collections.Counter(path.parameters[0] for path in paths if path.is_compact)
+        elements = sum(p.numel() for p, uses in compact.items() if uses > 1)
+        for path in paths:
+            elements += 0 if path.is_compact else sum(p.numel() for p in path.parameters)
+        count = self.trace.labels.count
+        at_once = max(MOST_ELEMENTS // max(elements, 1), 1)
+
+        sums: Sums = {}
+        for first in range(0, count, at_once):
+            parts = collections.defaultdict(list)
+            for path in paths:
+                for p, gradients in path.gradients(range(first, min(first + at_once, count))):
+                    parts[p].append(gradients)
+            for p, clipped in self._clip({p: add_up(each) for p, each in parts.items()}).items():
+                sums[p] = sums[p].add_(clipped) if p in sums else clipped
+        return sums
+
+    def _clip(self, gradients: dict[torch.Tensor, Gradients]) -> Sums:
+        if not gradients:
+            return {}
+        norms = torch.linalg.vector_norm(torch.stack([each.norms().cpu() for each in gradients.values()]), dim=0)
+
+        kept: Any = slice(None)
+        if not norms.isfinite().all():
+            note_once("the gradient of a sample is not finite, so it is treated as zero")
+            kept = norms.isfinite()
+        factors = (self._norm / norms[kept]).clamp(max=1)
+        return {p: each.weighted_sum(factors, kept) for p, each in gradients.items()}
+
+
+def _refuse_if_mixed(label: Label) -> None:
+    if isinstance(label, Mixed):
+        raise refusal(f"with epsilon= {label.cause}", label.line)

@@ -1,0 +1,663 @@
+"""The loop of a peer: how it joins the run, takes its state, and evaluates. Subclasses make the steps."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import json
+import secrets
+import sys
+import time
+import weakref
+from typing import Any, Callable, Iterable, Iterator, Sized
+
+import torch
+
+from ..core import fingerprints, sums
+from ..core.errors import note_once, refusal
+from ..core.link import Link
+from ..core.model import BatchNorm, Model, parameters_of
+from ..core.peer import Answer, Peer
+from ..core.seeds import mix
+from ..core.stepper import Stepper
+from . import carried, datacheck, iterators, source, totals
+from .advice import advice
+from .arrival import Arrival
+from .catchup import Place, Visits
+from .constants import Constants
+from .handover import Handover
+from .leaving import Leaving
+from .loop import Backward, Loop, number
+from .output import Output
+from .place import Here, Site
+from .private import Private, check_opacus
+from .samplers import Batch, Cursor, Feed, Order, Sampler, Span, Spec
+from .sets import PooledOrder, Sets
+from .snapshots import Moment
+from .state import Mark, State, Unfinished
+from .streams import Window
+
+NOTICE_EVERY = 0.05  # seconds between two reports of the place, for newcomers
+REMEMBERED = 1 << 20  # bytes of a sum that newcomers get
+
+
+@dataclasses.dataclass
+class Facts:
+    """What a newcomer must know of the run before it has the state.
+
+    Attributes:
+        data: The fingerprint of each feed.
+        sums: The last result of each call of Ring.sum. It stands for the results of the epochs that are passed over.
+        epochs: The turns of Ring.epochs that cannot be left out, because they create an optimizer or the like.
+        last_stage: The steps by which the script had created its last optimizer.
+        ends: See Sets.ends.
+    """
+
+    data: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
+    sums: dict[str, list[str]] = dataclasses.field(default_factory=dict)
+    epochs: list[list[Any]] = dataclasses.field(default_factory=list)
+    last_stage: int = 0
+    ends: dict[str, int] = dataclasses.field(default_factory=dict)
+
+
+class Member(Loop):
+    """A Loop with a peer.
+
+    Attributes:
+        options: What the peer has said about the run; see options in message.go.
+        fingerprints: Of this peer's data, by feed.
+        counted: Whether the script has made a step that the Mark does not have yet.
+        has_stepped: Whether it has made any step that counts.
+        must_look: Whether the next step must search the script's variables again.
+        main: The sampler by which the peer names checkpoints, and whose positions it audits.
+    """
+
+    def __init__(self, model: Model, optimizers: list[torch.optim.Optimizer], program: str) -> None:
+        super().__init__(model)
+        check_opacus(model, optimizers)
+        self.private: Private | None = None
+        self.state = State(self, optimizers)
+        self.sets = Sets()
+        self.link = Link(program, model, Handover(self.state, self.sets, self.notes))
+        self.output = Output()
+        self.visits = Visits()
+        self.facts = Facts()
+        self.arrival = Arrival(self)
+        self.stepper = Stepper(self.link, self.state.gradients, self.state.buffers, self.arrival.receive)
+        self.leaving = Leaving(self)
+        self.options: dict[str, bool] = {}
+        self.fingerprints: dict[str, fingerprints.Fingerprint] = {}
+        self.counted = False
+        self.has_stepped = False
+        self.must_look = False
+        self.main: Sampler | None = None
+
+        self._constants = Constants(model)
+        self._place: Place | None = None  # where the current step has begun
+        self._dry_start: Moment | None = None  # stands for Step.start in the first dry steps of a loop
+        self._turns: dict[str, int] = {}  # steps, by the name of their site
+        self._noticed_at = 0.0
+        self._structure: Any = None
+        self._used_optimizers: weakref.WeakSet[torch.optim.Optimizer] = weakref.WeakSet(optimizers)
+        self._last_epochs = self.visits.epochs
+        self._cache_checked: set[Site] = set()
+        self._summed_losses: dict[str, str] = {}  # the variable that adds up the losses of several batches, by site
+        self._join()
+
+    @property
+    def peer(self) -> Peer:
+        """The child process."""
+        return self.link.peer
+
+    @property
+    def has_own_data(self) -> bool:
+        """Whether the script has named a set, or must do so."""
+        return self.own_set is not None or self.is_confidential
+
+    def _join(self) -> None:
+        state = self.state
+        layout = self.stepper.lay_out(self.leaving.signals.interruptible)
+
+        state.variables.note_join(Here())
+        self.arrival.before_join()
+        with self._constants.watching():
+            answer = self.link.ask("join", model=layout)
+        self.options = answer["run"]
+        self.is_confidential = self.options["secure"]
+        self.withholds_moments = self.is_confidential and self.options["local"]
+        self.take_rank(answer)
+        self.arrival.after_join(answer)
+
+        self.output.patch_save()
+        self.leaving.install()
+
+    def take_rank(self, answer: Answer) -> None:
+        """Takes the rank and the size from an answer."""
+        self.rank = answer.get("rank", 0)
+        self.size = answer["size"]
+
+    def notes(self) -> dict[str, Any]:
+        """Returns what the annex has about the loop."""
+        return {"facts": vars(self.facts), "visits": self.visits.counts}
+
+    def take_notes(self, notes: dict[str, Any]) -> None:
+        """Is the reverse of notes."""
+        self.visits.counts = notes["visits"]
+
+    def refuse(self, text: str) -> None:
+        raise refusal(text)
+
+    def shuffle(self, count: int, seed: int, walk: int, first: int, end: int) -> list[int]:
+        fields: dict[str, Any] = {"samples": {"count": count, "seed": seed}, "epoch": walk, "from": first, "to": end}
+        return memoryview(self.link.ask("shuffle", **fields)["payload"][0]).cast("q").tolist()
+
+    def shown_steps(self) -> int:
+        target = self.arrival.target
+        return super().shown_steps() if target is None or not self.has_fetched else max(target.steps - 1, 0)
+
+    # The data.
+
+    def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
+        if not spec.set:
+            return super().new_order(spec, custom, site)
+        if self.own_set is None and self.main is not None:
+            self.refuse(
+                "the sampler with set= is created after another sampler has yielded a batch: create it before any loop"
+            )
+        if self.own_set not in (None, spec):
+            self.refuse(
+                "this is a second sampler with set=, but a peer can train on only one data set: "
+                "evaluate with ring.sum(…, set=…)"
+            )
+
+        if self.own_set is None:
+            self.own_set = spec
+            self.first_sampler = None
+            if spec.privacy is not None:
+                self.private = Private(self, spec.privacy)
+                self.is_confidential = True
+            self.stepper.ask("set", samples={"set": spec.set, "count": spec.count})
+        own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False, privacy=None)
+        return PooledOrder(spec, super().new_order(own, custom, site), self.sets)
+
+    def end_streams(self, span: Span) -> None:
+        """Notes that all streams end with a batch."""
+        self.sets.ends.setdefault(str(span.walk), span.end)
+        self.facts.ends = self.sets.ends
+        self._publish_facts()
+
+    def samples_for_peer(self) -> dict[str, Any]:
+        """Returns what the peer must know of the main sampler."""
+        assert self.main is not None
+        spec = self.main.spec
+        return spec if self.private is None else {**spec, "private": self.private.plan(spec["steps"])}
+
+    def check_buffers(self, changed: dict[int, torch.Tensor]) -> None:
+        """Refuses watched buffers that a forward pass has changed, on a confidential peer."""
+        if changed and self.is_confidential:
+            name = self.state.buffers.watched[min(changed)].entry.name
+            raise refusal(
+                f"the forward pass changes the buffer {name}, which would reveal this site's samples: keep it constant"
+            )
+
+    def digest_of_set(self) -> str:
+        """Returns a text that is equal on the peers of one named set."""
+        if self.own_set is None or self.main is None:
+            return ""
+        return fingerprints.digest(each for name, each in self.fingerprints.items() if name.startswith(self.main.feed.name))
+
+    def inspect_data(self, sampler: Sampler, loader: Any = None) -> None:
+        feed = sampler.feed
+        if loader is None and feed.name not in self.fingerprints:
+            self.fingerprints[feed.name] = datacheck.of_variables(Here(), sampler.order.spec.count)
+        elif loader is not None and feed.random is None and hasattr(loader.dataset, "__len__"):
+            self.fingerprints[feed.name + " loader"], feed.random = fingerprints.of_loader(
+                loader, json.dumps(Here().turns())
+            )
+        else:
+            return
+        self.learn(vars(self.facts))
+
+    def learn(self, facts: dict[str, Any]) -> None:
+        """Adopts the Facts of the run, and compares the data with this peer's."""
+        self.facts = Facts(**facts)
+        self.sets.ends.update(self.facts.ends)
+        for name, own in self.fingerprints.items():
+            if name in self.facts.data:
+                fingerprints.compare(own, fingerprints.Fingerprint(**self.facts.data[name]), "the run")
+        self._publish_facts()
+
+    def fingerprints_of(self, samplers: Iterable[Sampler]) -> dict[str, dict[str, Any]]:
+        """Returns this peer's fingerprints for some samplers, as JSON. Those of a named set stay here."""
+        if self.has_own_data:
+            return {}
+        names = [sampler.feed.name + suffix for sampler in samplers for suffix in ("", " loader")]
+        return {name: vars(self.fingerprints[name]) for name in names if name in self.fingerprints}
+
+    def record_data(self, samplers: Iterable[Sampler]) -> None:
+        """Makes this peer's data that of the run, for samplers that the run has not trained on."""
+        self.facts.data = {**self.fingerprints_of(samplers), **self.facts.data}
+        self._publish_facts()
+
+    def _publish_facts(self) -> None:
+        self.link.extra["facts"] = vars(self.facts)
+
+    def sample_seed(self) -> int | None:
+        return self.state.seeds.origins["torch"] if self.private is None else secrets.randbits(63)
+
+    def fetch(self, cursor: Cursor) -> list[int] | None:
+        self.leaving.check()
+        if not cursor.started and not cursor.reads and torch.is_grad_enabled():
+            self._check_cache(cursor)
+        return super().fetch(cursor)
+
+    def keeps_batch(self, feed: Feed, here: Here) -> bool:
+        site = here.site
+        start = self.step.start or self._dry_start
+        added = carried.added(start, here) if start else {}
+        self._summed_losses.update((site.name, name) for name, value in added.items() if carried.is_loss(value))
+        if not site.direct or site.name in feed.ahead:
+            return site.direct and feed.ahead[site.name] != 0
+
+        names = [name for name, value in added.items() if carried.is_batch(value, feed.held[-1].rows)]
+        if names:
+            self.state.variables.note_own(site.loops[-1].level.scope, names)
+        return bool(names)
+
+    def backward(self, run: Backward, loss: torch.Tensor | None) -> None:
+        name = self.step.start and self._summed_losses.get(self.step.start.site.name)
+        if name and self.holding:
+            self.refuse(
+                f"{name} accumulates the losses of several batches: "
+                "call backward for each batch, and optimizer.step() after the last one"
+            )
+        super().backward(run, loss)
+
+    def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
+        if not self.has_stepped or "opacus" in sys.modules:
+            check_opacus(self.model, self.state.all_optimizers())
+
+        # With set= the script knows only its own data set, of which this peer may well compute all.
+        batch = self.step.batches[0]
+        if self.rank == 0 and self.size > 1 and self.own_set is None and not batch.whole:
+            totals.check(batch.site)
+
+        if self.private is None or self.step.muted:
+            self.train(run, loss)
+            return
+
+        with self.state.gradients.hooks.suspended():  # they get the noisy mean instead
+            clipped = self.private.clip(loss)
+        self.train(clipped, None)  # the loss has no noise, so it stays here
+        self.loss = number(loss)
+
+    def _check_cache(self, cursor: Cursor) -> None:
+        site = Here().site
+        if site in self._cache_checked:
+            return
+        self._cache_checked.add(site)
+        files = {level.code.co_filename for level in site.levels if level.is_script}
+        if any(source.calls(file, "cycle") for file in files) and iterators.is_cached(cursor):
+            self.refuse(
+                "itertools.cycle would replay this peer's parts of the first epoch's batches, even after peers join or "
+                "leave: write ring.loader(loader, steps=N), or a generator with `while True: yield from loader`"
+            )
+
+    # Steps.
+
+    def begin(self, here: Here, sampler: Sampler) -> None:
+        """Is called before the first batch."""
+        if self.is_confidential and self.own_set is None:
+            self.refuse('-secure needs named data sets: name this site\'s data, as in ring.loader(loader, set="north")')
+        if self.main is None:
+            self.main = sampler
+            self.has_fetched = True
+            self._settle_mode(sampler.order.spec)
+            self.state.begin()
+            self.state.look(here, thorough=True)
+            with self._constants.watching():
+                self.arrival.begin(here)
+            if self.has_own_data:
+                self._check_site()
+
+    def _settle_mode(self, spec: Spec) -> None:
+        """Passes on the mode of the run, which is certain only at the first batch."""
+        advice.has_sets = self.own_set is not None
+        advice.is_confidential = self.is_confidential
+        advice.is_local = self.options["local"]
+        advice.has_shard = bool(spec.shard)
+        self.state.buffers.begin(self.has_own_data)
+        self._constants.begin()
+
+    def _check_site(self) -> None:
+        """Reports the parts of the model that treat the sites as if their data were alike."""
+        self._constants.report(is_first_peer=self.rank == 0, is_new_run=not self.arrival.is_behind)
+        if self.options["local"]:  # otherwise the first divided batch does that
+            self.check_batch_norm()
+
+    def check_batch_norm(self) -> None:
+        """Writes a note if the model normalises over less than the whole batch."""
+        layers = [each for each in self.model.modules() if isinstance(each, BatchNorm) and each.training]
+        if self.rank == 0 and any(advice.is_local or not isinstance(each, torch.nn.SyncBatchNorm) for each in layers):
+            harm = ", which costs much accuracy if the sites' data differ" if self.has_own_data else ""
+            aim = "To avoid that" if self.has_own_data else "To get the same model as a single process"
+            note_once(f"batch norm normalises over each peer's part of a batch{harm}. {aim}, {advice.for_batch_norm()}")
+
+    def place(self, here: Here, cursor: Cursor | None) -> Place:
+        """Returns where the script is."""
+        held = len(self.holding[0].held) if self.holding else 0
+        place = self.visits.place(here, cursor, self.steps, held)
+        if cursor is not None:
+            self.arrival.align(cursor, place)
+            place.walk = cursor.walk
+            place.order = cursor.sampler.order.digest(cursor.walk)
+            place.ends = not held and self.is_at_end(cursor)
+        elif held:
+            last = self.holding[0].held[-1].cursor
+            place.walk, place.index = last.walk, last.index
+        return place
+
+    def begin_step(self, here: Here, cursor: Cursor | None) -> None:
+        if cursor is not None:
+            self.begin(here, cursor.sampler)
+        self._look(here, cursor)
+        self._place = place = self.place(here, cursor)
+
+        if not self.arrival.is_behind:
+            self._start_step(here, cursor, place)
+        while self.arrival.is_behind:
+            reached = self.arrival.approach(here, cursor, place)
+            if reached is None:
+                self.step.muted = True
+                self._dry_start = self.state.capture(here, place) if cursor and not cursor.trains else None
+                return
+            self._place = reached
+            self._start_step(here, cursor, reached)
+
+    def _start_step(self, here: Here, cursor: Cursor | None, place: Place) -> None:
+        self.step.start = self.state.capture(here, place)
+        if self.counted:
+            self.state.mark = Mark(self.step.start, fresh=True)
+            self.counted = False
+            self.has_stepped = True
+            self.publish(place)
+        self.synchronise(here, cursor)
+        self.link.share_frozen(trims=self.state.mark.stored is None)  # a stored Mark has a copy of the weights
+
+    def publish(self, place: Place, at_once: bool = False) -> None:
+        """Lets newcomers know of a place."""
+        now = time.monotonic()
+        if at_once or place.ends or place.index <= 1 + place.held or now - self._noticed_at > NOTICE_EVERY:
+            self._noticed_at = now
+            self.link.extra["place"] = vars(place)
+            self.leaving.signals.claim_ctrl_c()
+
+    def _look(self, here: Here, cursor: Cursor | None) -> None:
+        """Searches the script's variables for each new loop or optimizer, and in a loop's steps ever more rarely."""
+        turn = self._turns[here.site.name] = self._turns.get(here.site.name, 0) + 1
+        is_new_loop = cursor is not None and cursor.index == 0
+        if not (is_new_loop or self.must_look) and turn & (turn - 1) and turn % 1024:
+            return
+        self.must_look = False
+
+        state = self.state
+        for feed in self.holding:
+            state.variables.note_fetch(feed.held[-1].site)
+        state.look(here, thorough=turn < 4)
+        if turn > 1:
+            state.seeds.look()
+        if self.arrival.is_behind:
+            state.plans.note([*self.kept, *state.variables.found.objects.values()])
+        self._note_structure()
+
+    def _note_structure(self) -> None:
+        state = self.state
+        objects = {path: id(each) for path, each in state.variables.found.objects.items() if len(path) == 2}
+        stage = [(id(each), len(each.param_groups)) for each in state.all_optimizers()]
+        structure = stage, objects, len(self.feeds)
+        if self._structure not in (None, structure) and self.has_trained and not self.arrival.is_behind:
+            turns = (self._last_epochs, self.visits.epochs)
+            self.facts.epochs += [turn for turn in turns if turn[1] is not None and turn not in self.facts.epochs]
+            if stage != self._structure[0]:
+                self.facts.last_stage = self.steps
+            self._publish_facts()
+        self._structure = structure
+        self._last_epochs = self.visits.epochs
+
+    def end_step(self) -> None:
+        step = self.step
+        if step.batches and self._place is not None:
+            self.visits.count(self._place, step.batches[0].cursor)
+            self.arrival.count_step(step)
+        if self.private is not None:
+            self.private.end_step()
+        super().end_step()
+
+    def filler(self, batch: Batch, count: int = 1) -> list[int]:
+        """Returns samples that the script can compute, for a peer that has none that count."""
+        return self.computable(batch.cursor.filler(batch.span, count))
+
+    def computable(self, samples: list[int]) -> list[int]:
+        """Returns a single sample twice if the model has batch norm."""
+        return samples * 2 if len(samples) == 1 and self.model.has_batch_norm else samples
+
+    def before_update(self) -> None:
+        if not self.holding or self.step.batches:
+            return
+
+        # The script has set p.grad itself, so its hooks have run already, if at all.
+        hooks = self.state.gradients.hooks
+        with hooks.suspended():
+            super().before_update()
+        if hooks.hooked and self.size > 1 and not self.options["local"]:
+            note_once(
+                "the script sets p.grad itself, so the hooks of its parameters see only each peer's part of a batch: "
+                "call loss.backward() instead of torch.autograd.grad"
+            )
+
+    def claim_gradients(self) -> Backward:
+        return self.state.gradients.claim()
+
+    def update(self, optimizer: torch.optim.Optimizer, step: Callable[[], object]) -> None:
+        self.before_update()
+        if self.own_gradients and not self.step.batches and self.own_set is not None:
+            self.refuse(
+                "optimizer.step() uses gradients that do not come from a batch of the sampler with set=: "
+                "train only on that sampler"
+            )
+        if self.own_gradients and not self.step.batches:
+            self.refuse(
+                "optimizer.step() uses gradients that were not averaged over the peers, because their batch did not come "
+                "from ringrun: loop over ring.loader(loader) itself, outside of torch.no_grad(), with the model in "
+                "training mode"
+            )
+
+        if optimizer not in self._used_optimizers:
+            self._used_optimizers.add(optimizer)
+            self.must_look = True
+
+        self.step.updates += 1
+        if self.arrival.is_behind or not self.may_update(optimizer):
+            return
+
+        if not self.state.gradients.spend(optimizer):
+            self.check_stranger(optimizer)
+        self.state.by_hand = False
+
+        self.leaving.is_torn = True
+        self.stepper.host.step(optimizer, step, self.steps)
+        self.leaving.is_torn = False
+        self.leaving.changed_at = time.monotonic()
+
+    def check_stranger(self, optimizer: torch.optim.Optimizer) -> None:
+        strangers = [p for p in parameters_of(optimizer) if p not in self.model.names and p.grad is not None]
+        if self.step.batches and any(isinstance(p, torch.nn.Parameter) for p in strangers):
+            self.refuse(
+                "this optimizer trains a parameter that was not in the model at ringrun.join, so its gradient is not "
+                "averaged over the peers: create all layers first, and pass all models to ringrun.join"
+            )
+
+    def end_reading(self, cursor: Cursor, here: Here) -> None:
+        loops = here.site.loops
+        if self.arrival.has_only_read and len(loops) == 1:
+            self.output.mute(False)
+        if not self.has_trained and cursor.index > 1 and loops and source.trains_in(loops[-1].node):
+            self.leaving.untrained_loop = here.site.where()
+
+    def epochs(self, epochs: Iterable[Any]) -> Iterator[Any]:
+        assert self.first_sampler is not None
+        if self.private is not None and not self.private.loops and isinstance(epochs, Sized):
+            self.private.loops = len(epochs)
+        self.begin(Here(), self.first_sampler)
+        call = self.visits.epochs[0] + 1
+        by_value = isinstance(epochs, range) and epochs.step > 0
+        try:
+            for index, epoch in enumerate(epochs):
+                self.visits.epochs = [call, epoch if by_value else index]
+                if not self.arrival.skips_epoch():
+                    yield epoch
+        finally:
+            self.visits.epochs = [call, None]
+
+    # Evaluating and saving.
+
+    def sum(self, task: sums.Task) -> sums.Result:
+        name = _name_of_call(Here().site, "sum")
+        if self.link.task is not None or (self.has_own_data and not task.set):
+            return task.compute_all()
+
+        result = None if self._is_passing() else self._evaluate(name, task)
+        if result is None and name in self.facts.sums and self._is_passing():
+            shape, numbers = self.facts.sums[name]
+            return sums.Result(shape, base64.b64decode(numbers))
+        if result is None and task.set:
+            if not self._is_passing():
+                note_once(
+                    "the other peers are not at this call of ring.sum, so the total covers only this peer's data set: "
+                    "call ring.sum between epochs"
+                )
+            return task.compute_all()
+        result = result or task.compute_all()
+
+        if len(result.numbers) <= REMEMBERED:
+            self.facts.sums[name] = [result.shape, base64.b64encode(result.numbers).decode()]
+            self._publish_facts()
+        return result
+
+    def _evaluate(self, name: str, task: sums.Task) -> sums.Result | None:
+        """Returns the total over the ring, or None if this peer must compute it alone."""
+        buffers = self.state.buffers
+        before = buffers.capture()
+
+        def compute_and_check(samples: list[int]) -> tuple[Any, bool]:
+            return task.function(samples), not buffers.capture().equals(before)
+
+        result = self._sum_over_ring(name, dataclasses.replace(task, function=compute_and_check))
+        total, changes = result.value() if result else (None, 0)
+        if changes > 0 and task.set:
+            self.refuse(
+                "this evaluation changes the model's buffers, using the samples of only one data set: "
+                "call model.eval() before it"
+            )
+        if changes > 0 and self.size > 1:
+            note_once(
+                "this evaluation changes the model's buffers, so every peer computes the whole evaluation: "
+                "is model.eval() missing?"
+            )
+            buffers.restore(before)
+            return None
+        return result and sums.Result.of(total)
+
+    def save(self, write: Callable[[], object]) -> None:
+        def write_once(_: list[int]) -> None:
+            write()
+
+        site = Here().site
+        start = self.step.start
+        in_step = bool(self.step.batches or self.holding)
+        if self.link.task is not None:
+            write()
+        elif self._is_passing():
+            pass
+        elif (in_step and start is not None and site.name.startswith(start.site.name)) or not self.can_sum():
+            if self.rank == 0 or self.sets.saves_copy:
+                write()
+        else:
+            self._sum_over_ring(_name_of_call(site, "save"), sums.Task(write_once, 1, 1))
+            if self.sets.saves_copy:
+                write()
+
+    def _is_passing(self) -> bool:
+        """Returns whether the script runs through code that does not count."""
+        if self.arrival.has_only_read and not Here().site.loops:
+            return False
+        return self.arrival.target is not None or self.output.muted
+
+    def _sum_over_ring(self, name: str, task: sums.Task) -> sums.Result | None:
+        self.leaving.check()
+        if not self.can_sum():
+            return None
+        self.settle()
+
+        self.link.task = task
+        try:
+            answer = self.stepper.ask("sum", name=name, samples={"count": task.count, "batch": task.batch, "set": task.set})
+        finally:
+            self.link.task = None
+        if "failed" in answer:
+            self.arrival.refresh()
+            return None
+
+        self.arrival.has_summed = True
+        if not self.holding:
+            self.take_rank(answer)
+        return sums.Result(answer["shape"], answer["payload"][0])
+
+    # What subclasses supply.
+
+    def is_at_end(self, cursor: Cursor) -> bool:
+        """Returns whether a loop has had all its batches."""
+        return cursor.at_end() and not cursor.sampler.feed.again
+
+    def synchronise(self, here: Here, cursor: Cursor | None) -> None:
+        """Lets the peer commit the last step, and prepare the next."""
+        raise NotImplementedError
+
+    def compares_data_in_step(self) -> bool:
+        """Returns whether the peers will compare their data with each other, so that all stop if these differ."""
+        return False
+
+    def entered(self, answer: Answer) -> None:
+        """Is called when the peer has been admitted, or has resumed."""
+
+    def reload(self, common: bytes, healed: bool) -> None:
+        """Loads a state of the place where the script is: that of other peers if healed, or else one that was set aside."""
+        raise NotImplementedError
+
+    def check_end(self) -> None:
+        """Raises an error if the script must not end here."""
+
+    def may_update(self, optimizer: torch.optim.Optimizer) -> bool:
+        """Is called before the step of an optimizer, and returns whether that is to be made."""
+        return not self.step.muted
+
+    def can_sum(self) -> bool:
+        """Returns whether all peers can be expected in a sum now."""
+        return True
+
+    def settle(self) -> None:
+        """Makes the Mark include a step that the script has not ended, because the peer is about to commit that."""
+
+    def undo_partial_step(self) -> bool | None:
+        """Undoes a step that lacks a backward pass. Returns whether it has; None if it should and cannot."""
+        return False
+
+    def finish_step(self, unfinished: Unfinished) -> None:
+        """Is called when the script has arrived at a step that the run has averaged already."""
+
+
+def _name_of_call(site: Site, method: str) -> str:
+    if not site.levels:
+        return method
+    level = site.levels[-1]
+    return f"{level.name}/{method} {level.scope.call_number(method, level.line)}"

@@ -1,0 +1,133 @@
+"""Differential privacy for records: the script's side. It clips; the peer draws, adds the noise and keeps the budget."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Any, Iterable
+
+import torch
+
+from ..core.errors import refusal
+from ..core.model import Model
+from .clipping import Clipping
+from .loop import Backward
+from .samplers import Privacy, Span
+from .tracing.collation import Layout
+
+if TYPE_CHECKING:
+    from .member import Member
+
+SKIPS_PRIVATE = "with epsilon=, skipping a batch would reveal information about its samples: train on every batch"
+
+
+def check_opacus(model: Model, optimizers: Iterable[Any]) -> None:
+    """Refuses Opacus, which clips and adds noise in optimizer.step. By then backward has sent the gradient."""
+    has_optimizer = any(hasattr(each, "noise_multiplier") and hasattr(each, "max_grad_norm") for each in optimizers)
+    if has_optimizer or any(hasattr(p, "grad_sample") for p in model.trained):
+        raise refusal(
+            "Opacus adds its noise after backward has sent the gradient to other peers: "
+            'remove Opacus, and write ring.loader(loader, set="name", epsilon=3, clip=1)'
+        )
+
+
+class Private:
+    """The private steps of a Member.
+
+    Attributes:
+        loops: Over how many loops over the sampler the budget is spread; 0 while that is not known.
+    """
+
+    def __init__(self, member: Member, privacy: Privacy) -> None:
+        self.loops = privacy.epochs
+        self._member = member
+        self._privacy = privacy
+        assert member.own_set is not None
+        self._clipping = Clipping(member.model, privacy.clip, member.own_set.count)
+        self._awaits_batch = False  # the step has begun, and its samples are being read
+        self._has_clipped = False
+        self._rows = 0  # the samples that were drawn for this step
+        self._drawn: dict[Any, list[int]] = {}  # for later steps, which a DataLoader reads ahead
+
+        if member.model.has_batch_norm or any(getattr(each, "track_running_stats", 0) for each in member.model.modules()):
+            raise refusal("epsilon= does not work with batch norm, which mixes the samples: use GroupNorm or LayerNorm")
+
+    def plan(self, steps: int) -> dict[str, Any]:
+        """Returns the fields of elastic.Privacy, for a sampler whose loops have so many steps, or 0 for an epoch."""
+        if not self.loops and not steps:
+            raise refusal(
+                "the privacy budget epsilon= is spread over all steps, so ringrun needs their number: "
+                "loop over ring.epochs(n), or also pass epochs=n"
+            )
+        length = {"epochs": 0, "steps": steps * max(self.loops, 1)} if steps else {"epochs": self.loops}
+        return {**self._privacy._asdict(), **length}
+
+    def predict(self, span: Span, division: Any) -> list[int]:
+        """Returns the samples that draw will return for a batch, if the peers of the set stay the same."""
+        if (span, division) not in self._drawn:
+            self._drawn[span, division] = memoryview(self._member.link.ask("draw")["payload"][0]).cast("q").tolist()
+        return self._drawn[span, division]
+
+    def draw(self, span: Span, division: Any) -> list[int]:
+        """Returns this peer's secret samples for a batch. No draw serves twice."""
+        samples = self.predict(span, division)
+        self._drawn = {key: later for key, later in self._drawn.items() if key[0] > span}
+        return samples
+
+    def begin_step(self, samples: list[int]) -> list[int]:
+        """Is called with the samples of a step. Returns what the script computes, which is never nothing."""
+        self.end_step()
+        self._rows = len(samples)
+        torch.default_generator.manual_seed(secrets.randbits(63))  # other sites know the seeds of the run
+        self._awaits_batch = True
+        return samples or [0]
+
+    def follow(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
+        """Is called with each batch that the script gets from the sampler. The arguments are those of Trace.begin."""
+        if self._awaits_batch:
+            self._awaits_batch = False
+            self._clipping.start(samples, batch, layout)
+
+    def end_step(self) -> None:
+        """Stops watching the script, and checks what it has done to the model since its backward pass."""
+        self._awaits_batch = False
+        self._clipping.stop()
+        if self._has_clipped:
+            self._has_clipped = False
+            self._clipping.check_parameters()
+
+    def clip(self, loss: torch.Tensor | None) -> Backward:
+        """Returns a backward pass that yields the sum of the samples' clipped gradients."""
+        try:
+            with self._clipping.trace.paused():
+                self._check_step()
+            if loss is None:
+                raise refusal("with epsilon= the gradients must come from loss.backward(), with a scalar loss")
+            sums = self._clipping.clipped_sum(loss) if self._rows else {}
+        finally:
+            self._clipping.end_pass()
+        self._has_clipped = True
+
+        # Which parameters a batch has used is secret too.
+        gradients = self._member.state.gradients
+        before = gradients.current()
+        gradients.show({})
+        for p in self._member.model.trained:
+            if p.requires_grad:
+                p.grad = sums[p] if p in sums else torch.zeros_like(p)
+        run = gradients.claim()
+        gradients.show(before)
+        return run
+
+    def _check_step(self) -> None:
+        member = self._member
+        if member.step.backwards:
+            raise refusal("with epsilon= a batch can have only one backward pass: add the losses up")
+        if member.holding or member.step.passed or len(member.step.batches) > 1:
+            raise refusal(
+                "with epsilon= the loop must train on each batch before it fetches the next: use num_workers to prefetch"
+            )
+        if member.state.gradients.thawed():
+            raise refusal(
+                "with epsilon= all trained parameters must require a gradient at ringrun.join: freeze them after that call"
+            )
+        member.check_buffers(member.state.buffers.changed())

@@ -1,0 +1,204 @@
+"""Finds training metrics that come out wrong because a peer has only a part of each batch.
+
+    for x, y in loader:
+        ...
+        total += loss.item() * len(x)     # len(x) counts only this peer's samples
+    print(total / len(loader.dataset))    # so with n peers the result is n times too low
+
+A value that grows with this peer's number of samples is called partial here. The ratio of two partial values is a correct
+mean. The search reads the source text of the function that has the loop, and does not follow calls.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+from typing import Iterable
+
+from ..core.errors import note_once
+from . import source
+from .place import Site
+
+SUMS = ("sum", "count_nonzero")
+CONVERSIONS = ("item", "int", "float", "double", "detach", "cpu", "numpy", "to")
+
+
+@functools.lru_cache(maxsize=None)
+def check(fetch: Site) -> None:
+    """Writes a note for each wrong total in the loop that fetches its batches at a site."""
+    if not fetch.loops or not fetch.loops[-1].level.is_script:
+        return
+
+    loop = fetch.loops[-1]
+    scope = loop.level.scope
+    batch = source.targets(loop.node) if fetch.fetching else scope.fetched_at(loop.level.line)
+    for line in wrong_totals(scope, loop.node, batch):
+        where = loop.level.where(line)
+        note_once(
+            "this total covers only one peer's part of each batch, so a metric that is computed from it differs from that "
+            "of a single process. For a mean, add up both the values and the samples in this loop, as in "
+            "total += loss.item() * len(x) and seen += len(x), and report total / seen",
+            where,
+            topic=f"total at {where}",
+        )
+
+
+def wrong_totals(scope: source.Scope, loop: source.LoopNode, batch: Iterable[str]) -> list[int]:
+    """Returns the lines of a loop that add to a partial total which the function uses as if it covered all samples.
+
+    Args:
+        scope: The function that has the loop.
+        loop: The training loop.
+        batch: The names of the variables that receive the batch.
+    """
+    body = _Body(loop, batch)
+    lines: set[int] = set()
+    for node in source.own_nodes(scope.node.body):
+        if getattr(node, "lineno", 0) < loop.lineno:
+            continue
+
+        operands = _division(node)
+        if operands:
+            numerator, denominator = (body.totals_in(each) for each in operands)
+            if not numerator or not denominator:
+                lines |= numerator | denominator
+        elif isinstance(node, ast.Return) and not body.has_divisor():
+            lines |= body.totals_in(node)
+
+        body.forget_overwritten(node)
+    return sorted(lines)
+
+
+class _Body:
+    """The partial totals that the body of a training loop adds up."""
+
+    def __init__(self, loop: source.LoopNode, batch: Iterable[str]) -> None:
+        self._loop = loop
+        self._from_batch = set(batch)  # the variables that are computed from this peer's samples
+        self._partial: set[str] = set()  # the variables that hold a partial value of one batch
+        self._added: list[ast.expr] = []  # the partial values that the loop adds to totals
+        self._totals: dict[str, set[int]] = {}  # the lines that add to each total, by its _key
+
+        for node in source.own_nodes(loop.body):
+            addition = _addition(node)
+            if addition:
+                self._add(*addition)
+            elif isinstance(node, ast.Assign):
+                self._assign(node)
+            elif source.called(node) == "backward":  # afterwards the loss is that of the whole batch
+                self._from_batch -= _losses(node)
+                self._partial -= _losses(node)
+
+    def has_divisor(self) -> bool:
+        """Returns whether one total may be a count of this peer's samples or tokens, by which a caller can divide."""
+        return any(self._is_size(value) or isinstance(value, ast.Name) for value in self._added)
+
+    def totals_in(self, node: ast.AST) -> set[int]:
+        """Returns the lines of the totals that an expression uses, outside of divisions."""
+        if _division(node):
+            return set()
+        if _key(node) in self._totals:
+            return self._totals[_key(node)]
+        return set().union(*map(self.totals_in, ast.iter_child_nodes(node)))
+
+    def forget_overwritten(self, node: ast.AST) -> None:
+        """Forgets the totals whose variables a statement after the loop reuses, as for an evaluation."""
+        if not isinstance(node, ast.Assign) or node.lineno <= source.last_line(self._loop):
+            return
+
+        read = set(map(_key, ast.walk(node.value)))
+        for written in set(map(_key, source.own_nodes(node.targets))) - read:
+            self._totals.pop(written, None)
+
+    def _add(self, total: ast.expr, value: ast.expr) -> None:
+        is_running = getattr(total, "id", "") not in source.set_in_turn(self._loop, total.lineno)
+        if is_running and self._is_partial(value):
+            self._totals.setdefault(_key(total), set()).add(total.lineno)
+            self._added.append(value)
+
+    def _assign(self, statement: ast.Assign) -> None:
+        is_partial = self._is_partial(statement.value)
+        is_from_batch = self._is_from_batch(statement.value)
+        for name in source.stored(statement.targets):
+            self._partial.discard(name)
+            self._from_batch.discard(name)
+            if is_partial:
+                self._partial.add(name)
+            if is_from_batch:
+                self._from_batch.add(name)
+
+        # In `rows, columns = x.shape` the first name gets the number of samples.
+        names = getattr(statement.targets[0], "elts", [])
+        if names and isinstance(names[0], ast.Name) and self._is_shape(statement.value):
+            self._partial.add(names[0].id)
+
+    def _is_from_batch(self, node: ast.AST) -> bool:
+        if isinstance(node, ast.Name):
+            return node.id in self._from_batch
+        return not _is_ring_gather(node) and any(map(self._is_from_batch, ast.iter_child_nodes(node)))
+
+    def _is_shape(self, node: ast.AST) -> bool:
+        is_shape = getattr(node, "attr", "") == "shape" or source.called(node) == "size"
+        return is_shape and self._is_from_batch(node)
+
+    def _is_size(self, node: ast.AST) -> bool:
+        """Returns whether an expression is the size of this peer's part: len(x), x.size(0), x.shape[0] or x.numel()."""
+        if isinstance(node, ast.Subscript):
+            return self._is_shape(node.value) and _is_zero([node.slice])
+        if isinstance(node, ast.Call) and source.called(node) == "size":
+            return self._is_shape(node) and _is_zero([*node.args, *node.keywords])
+        return source.called(node) in ("len", "numel") and self._is_from_batch(node)
+
+    def _is_partial(self, node: ast.AST) -> bool:
+        operands = _division(node)
+        if operands:
+            return self._is_partial(operands[0]) and not self._is_partial(operands[1])
+        if isinstance(node, ast.BinOp):
+            return self._is_partial(node.left) or self._is_partial(node.right)
+        if isinstance(node, ast.Name):
+            return node.id in self._partial
+        if source.called(node) in SUMS:
+            return self._is_from_batch(node)
+        if source.called(node) in CONVERSIONS and isinstance(node, ast.Call):
+            return any(map(self._is_partial, [getattr(node.func, "value", node.func), *node.args]))
+        return self._is_size(node)
+
+
+def _key(node: ast.AST) -> str:
+    """Returns a text that is the same wherever a variable, an attribute or an item is read or written."""
+    return ast.dump(node).replace("Store()", "Load()")
+
+
+def _addition(node: ast.AST) -> tuple[ast.expr, ast.expr] | None:
+    """Returns a and b of `a += b` or `a = a + b`."""
+    if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add):
+        return node.target, node.value
+    if isinstance(node, ast.Assign) and isinstance(node.value, ast.BinOp) and isinstance(node.value.op, ast.Add):
+        return (node.targets[0], node.value.right) if _key(node.targets[0]) == _key(node.value.left) else None
+    return None
+
+
+def _division(node: ast.AST) -> tuple[ast.expr, ast.expr] | None:
+    """Returns a and b of `a / b` or `a /= b`."""
+    if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Div):
+        return node.left, node.right
+    if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Div):
+        return node.target, node.value
+    return None
+
+
+def _losses(backward: ast.AST) -> set[str]:
+    """Returns the name of the loss in `loss.backward()`, or nothing if the loss is an expression."""
+    owner = getattr(getattr(backward, "func", None), "value", None)
+    return {owner.id} if isinstance(owner, ast.Name) else set()
+
+
+def _is_ring_gather(node: ast.AST) -> bool:
+    """Tells Ring.gather from torch's gather, which also takes an index."""
+    if not isinstance(node, ast.Call) or source.called(node) != "gather":
+        return False
+    return len(node.args) == 1 and all(keyword.arg != "index" for keyword in node.keywords)
+
+
+def _is_zero(nodes: Iterable[ast.AST]) -> bool:
+    return [each.value for each in source.own_nodes(nodes) if isinstance(each, ast.Constant)] == [0]

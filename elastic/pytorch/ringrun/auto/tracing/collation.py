@@ -1,0 +1,261 @@
+"""Finds the samples in a new batch.
+
+A collate_fn may use any library, and may run in a worker, so its operations cannot be followed. It is also called with each
+sample alone, and each part of the batch must equal the result for that sample, apart from padding.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import secrets
+from typing import Any, Callable, Iterator, Mapping, NamedTuple, Tuple
+
+import torch
+
+from ...core.seeds import generators, seeded
+from ...core.serial import is_numpy
+from .escapes import script_frames
+from .labels import Label, Mixed, Rows, Single
+
+MIXES = (
+    "the loader's collate_fn gives a sample values that depend on the other samples of its batch: "
+    "let it only stack and pad, and move the rest into the data set's __getitem__"
+)
+
+Path = Tuple[Any, ...]  # the keys that lead to a field of a batch
+
+
+class Padding(NamedTuple):
+    """The size of a padded dimension, and how much of it each sample fills."""
+
+    width: int
+    lengths: tuple[int, ...]
+    is_in_front: bool = False
+
+
+@dataclasses.dataclass
+class Layout:
+    """The labels of the fields of a batch, and their padded dimensions."""
+
+    labels: dict[Path, Label] = dataclasses.field(default_factory=dict)
+    paddings: dict[Path, dict[int, Padding]] = dataclasses.field(default_factory=dict)
+
+
+class Collated(NamedTuple):
+    """What a loader yields in place of a batch that was checked."""
+
+    batch: Any
+    layout: Layout
+
+
+@dataclasses.dataclass
+class CheckedDataset:
+    """Stands for a data set that is indexed with all samples of a batch, and for the collate_fn that follows it."""
+
+    original: Any
+    convert: Callable[[Any], Any]
+
+    def __getattr__(self, name: str) -> Any:  # for a worker_init_fn
+        if name.startswith("__") or name == "original":
+            raise AttributeError(name)
+        return getattr(self.original, name)
+
+    def __getitem__(self, samples: list[int]) -> Collated:
+        return CheckedCollate(lambda some: self.convert(self.original[some]))(samples)
+
+
+@dataclasses.dataclass
+class CheckedCollate:
+    """Stands for a collate_fn."""
+
+    collate: Callable[[Any], Any]
+
+    def __call__(self, samples: Any) -> Collated:
+        if len(samples) == 1:
+            batch = self.collate(samples)
+            return Collated(batch, Layout(dict.fromkeys(_tensors(batch), Single(0))))
+
+        before = _random_state()
+        alone = [_tensors(self.collate([_copy(sample)])) for sample in samples]
+        is_random = _random_state() != before
+        sizes = [sum(tensor.numel() for tensor in each.values()) for each in alone]
+        longest_first = sorted(range(len(samples)), key=lambda i: -sizes[i])
+
+        # Random results cannot be compared. Unless the function is meant to mix, those for single samples replace them.
+        replaces = is_random and self._ignores_others(samples, longest_first[0])
+        batch = self.collate(samples)
+        layouts = [_layout(batch, alone, replaces)]
+        if _count_mixed(layouts[0]):
+            layouts.append(_layout(batch, [alone[i] for i in longest_first], replaces))
+        return Collated(batch, min(layouts, key=_count_mixed))
+
+    def _ignores_others(self, samples: list[Any], longest: int) -> bool:
+        """Returns whether, with the same random numbers, the longest sample stays the same when the others change."""
+        first = samples[longest]
+        others = samples[:longest] + samples[longest + 1 :]
+        seed = secrets.randbits(63)
+        results = []
+        for rest in (others, [first] * len(others)):
+            with seeded(seed):
+                results.append(_tensors(self.collate([_copy(each) for each in (first, *rest)])))
+
+        for one, other in zip(results[0].values(), results[1].values()):
+            dims = [dim for dim, size in enumerate(one.shape) if size == len(samples)]
+            if dims and not any(is_equal(one.select(dim, 0), other.select(dim, 0)) for dim in dims):
+                return False
+        return True
+
+
+def fields_of(batch: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yields the parts of a batch. A list of strings or numbers is one part."""
+    items: Any
+    if isinstance(batch, Mapping):
+        items = batch.items()
+    elif isinstance(batch, (list, tuple)) and not all(isinstance(item, (str, int, float)) for item in batch):
+        items = enumerate(batch)
+    elif hasattr(batch, "__dict__") and not isinstance(batch, torch.Tensor) and len(path) < 3:
+        items = vars(batch).items()
+    else:
+        yield path, batch
+        return
+
+    for key, item in items:
+        yield from fields_of(item, (*path, key))
+
+
+def as_tensor(value: Any) -> torch.Tensor | None:
+    """Returns a tensor, an array or a list of numbers as a tensor, and None for anything else."""
+    if not isinstance(value, (torch.Tensor, list, tuple)) and not is_numpy(value):
+        return None
+    try:
+        return torch.as_tensor(value)
+    except (TypeError, ValueError, RuntimeError):
+        return None
+
+
+def is_equal(one: torch.Tensor, other: torch.Tensor) -> bool:
+    """Returns whether two tensors are equal, apart from their type and from rounding."""
+    if one.shape != other.shape:
+        return False
+    other = other.to(one)
+    return bool(torch.equal(one, other) or (one.is_floating_point() and torch.allclose(one, other, 1e-5, 1e-7, True)))
+
+
+def rows_of_variables(samples: list[int], set_size: int) -> Iterator[torch.Tensor]:
+    """Yields the rows for some samples, from each array, list and data set that the running code of the script names."""
+    for frame in script_frames():
+        names = frame.f_code.co_names
+        values = [*map(frame.f_globals.get, names), *frame.f_locals.values()]
+        for owner in list(values):
+            members = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
+            values += [members[name] for name in names + frame.f_code.co_consts if isinstance(name, str) and name in members]
+
+        for value in {id(each): each for each in values}.values():
+            if (isinstance(value, torch.Tensor) or is_numpy(value)) and value.shape[:1] == (set_size,):
+                yield from _tensors(value[samples]).values()
+            elif isinstance(value, (list, torch.utils.data.Dataset)) and _length(value) == set_size:
+                try:
+                    yield from _tensors(torch.utils.data.default_collate([value[i] for i in samples])).values()
+                except (TypeError, RuntimeError):  # its items do not stack, so the script has not stacked them either
+                    continue
+
+
+def _length(value: Any) -> int:
+    return len(value) if hasattr(value, "__len__") else -1
+
+
+def _tensors(batch: Any) -> dict[Path, torch.Tensor]:
+    return {path: tensor for path, value in fields_of(batch) if (tensor := as_tensor(value)) is not None}
+
+
+def _copy(sample: Any) -> Any:
+    """Returns a copy that a collate_fn may change. deepcopy alone would copy all the data of which a tensor is a view."""
+    clones = {id(value): value.clone() for _, value in fields_of(sample) if isinstance(value, torch.Tensor)}
+    return copy.deepcopy(sample, clones)
+
+
+def _random_state() -> list[Any]:
+    return [generator.digest() for generator in generators().values()]
+
+
+def _count_mixed(layout: Layout) -> int:
+    return sum(isinstance(label, Mixed) for label in layout.labels.values())
+
+
+def _layout(batch: Any, alone: list[dict[Path, torch.Tensor]], replaces: bool) -> Layout:
+    layout = Layout()
+    fields = _tensors(batch)
+    for path, whole in fields.items():
+        parts = [each[path] for each in alone if path in each]
+        label = _find_single(path, fields, alone)
+        if label is None and len(parts) == len(alone):
+            if all(is_equal(whole, part) for part in parts):
+                layout.labels[path] = None
+                continue
+            label = _find_rows(whole, parts, replaces, layout.paddings.setdefault(path, {})) or _find_joined(whole, parts)
+        layout.labels[path] = label or Mixed(MIXES, "")
+    return layout
+
+
+def _find_single(path: Path, fields: dict[Path, torch.Tensor], alone: list[dict[Path, torch.Tensor]]) -> Label:
+    """Returns the label of a field in a list that has an item for each sample."""
+    for depth, key in enumerate(path):
+        first, second = ((*path[:depth], i, *path[depth + 1 :]) for i in (0, 1))
+        if key in range(len(alone)) and second in fields and second not in alone[key] and first in alone[key]:
+            return Single(key) if is_equal(fields[path], alone[key][first]) else None
+    return None
+
+
+def _find_rows(whole: torch.Tensor, parts: list[torch.Tensor], replaces: bool, paddings: dict[int, Padding]) -> Label:
+    """Returns the label of a field that consists of the samples' own parts, and adds its padding to paddings."""
+    for dim, size in enumerate(whole.shape):
+        run, rest = divmod(size, len(parts))
+        shaped = [part.unsqueeze(dim) if part.dim() == whole.dim() - 1 else part for part in parts]  # after a squeeze
+        if rest or not run or any(part.dim() != whole.dim() or part.shape[dim] != run for part in shaped):
+            continue
+
+        rows = whole.split(run, dim)
+        for at_end in (False, True):
+            windows = [_window(row, part, at_end) for row, part in zip(rows, shaped)]
+            if not _has_constant_padding(rows, windows):
+                continue
+            for row, window, part in zip(rows, windows, shaped):
+                if replaces and row[window].shape == part.shape:
+                    row[window] = part
+            if all(is_equal(row[window], part) for row, window, part in zip(rows, windows, shaped)):
+                paddings.update(_paddings(rows[0].shape, windows))
+                return Rows(dim, run, tuple(range(len(parts))))
+    return None
+
+
+def _find_joined(whole: torch.Tensor, parts: list[torch.Tensor]) -> Label:
+    """Returns the label of a field in which parts of any length follow each other, as for an EmbeddingBag."""
+    if any(not part.dim() or part.shape[1:] != whole.shape[1:] for part in parts) or not is_equal(whole, torch.cat(parts)):
+        return None
+
+    owners = []
+    for sample, part in enumerate(parts):
+        owners += [sample] * len(part)
+    return Rows(0, 1, tuple(owners))
+
+
+def _window(row: torch.Tensor, part: torch.Tensor, at_end: bool) -> tuple[slice, ...]:
+    return tuple(slice(width - size, width) if at_end else slice(0, size) for width, size in zip(row.shape, part.shape))
+
+
+def _has_constant_padding(rows: list[torch.Tensor], windows: list[tuple[slice, ...]]) -> bool:
+    values = set()
+    for row, window in zip(rows, windows):
+        if row[window].shape != row.shape:
+            outside = torch.ones_like(row, dtype=torch.bool)
+            outside[window] = False
+            values.update(row[outside].nan_to_num().unique().tolist())
+    return len(values) <= 1
+
+
+def _paddings(shape: torch.Size, windows: list[tuple[slice, ...]]) -> Iterator[tuple[int, Padding]]:
+    for dim, ranges in enumerate(zip(*windows)):
+        lengths = tuple(each.stop - each.start for each in ranges)
+        if min(lengths) < shape[dim]:
+            yield dim, Padding(shape[dim], lengths, any(each.start for each in ranges))

@@ -1,0 +1,28 @@
+"""The step that all peers make together. Every Python of a run loads this file, so it imports no torch.
+
+The core reads neither the source nor the variables of a script, and leaves no function of torch replaced.
+
+One step:
+
+    stepper, ballots              averaging a backward pass, and checking that it covers the batch
+    gradients, buffers            p.grad, and what the forward pass changes
+    lending, hooks                gradients that the script keeps, and its hooks on them
+    batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
+    sums, fingerprints            the results of an evaluation, and comparing the peers' data
+
+One model on each host:
+
+    host, hosted                  when the update is shared, and the tensors in the host's file
+    team, blocks                  dividing the update
+    frozen, regions, pages, heap  frozen parameters, and the memory under all this
+
+The peer, and basics:
+
+    peer, link                    the child process that does everything that needs a network, and its orders
+    signals, environment          what the launcher sends to the script
+    executable                    the peer's program, which must have the version of this package
+    model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
+    aliases                       what else refers to the memory of a tensor
+    imports, modes                waiting for the import of a package, and intercepting the operations of torch
+    compatibility, errors         the tested versions and the private names that torch must have, and messages
+"""

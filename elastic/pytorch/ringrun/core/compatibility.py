@@ -1,0 +1,142 @@
+"""Checks the versions of torch and Python, and that torch has the private names that this package relies on.
+
+Without the check, a missing name might first be noticed when a peer dies, hours into the run.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import os
+import sys
+from typing import Iterable, Iterator
+
+import torch
+
+from ..version import __version__
+from .errors import note, refusal
+
+# A test compares these with docs/install.md, and with what CI installs.
+TESTED_TORCH = ("1.13", "2.16")
+TESTED_PYTHON = ("3.11", "3.12", "3.13", "3.14")
+
+# The names are relative to the package torch. A name that this package can do without is not listed.
+COMMON_NAMES = (
+    "Tensor._base",
+    "Tensor._indices",
+    "Tensor._values",
+    "UntypedStorage._cdata",
+    "nn.modules.batchnorm._BatchNorm",
+)
+JOIN_NAMES = (
+    "Tensor._backward_hooks",
+    "Tensor._coalesced_",
+    "Tensor._nnz",
+    "Tensor._version",
+    "_foreach_add_",
+    "nn.modules.batchnorm._NormBase",
+    "ops.aten._sparse_coo_tensor_unsafe",
+    "ops.aten.add.Tensor._schema",
+    "overrides._get_current_function_mode_stack",
+    "overrides._pop_mode",
+    "overrides._push_mode",
+)
+DISTRIBUTED_NAMES = (
+    "_C._distributed_c10d.Work",
+    "_C._distributed_c10d._create_work_from_future",
+    "autograd.Variable._execution_engine.queue_callback",
+    "distributed.distributed_c10d._new_process_group_helper",
+    "distributed.distributed_c10d._pg_map",
+    "distributed.distributed_c10d._pickler",
+    "distributed.distributed_c10d._store_based_barrier",
+    "distributed.distributed_c10d._unpickler",
+)
+RECOVERY_NAMES = (
+    "serialization._open_zipfile_writer_file",
+    "utils.data._utils.signal_handling._error_if_any_worker_fails",
+    "utils.data._utils.worker.ManagerWatchdog.is_alive",
+    "utils.data.dataloader._BaseDataLoaderIter",
+    "utils.data.dataloader._MultiProcessingDataLoaderIter",
+)
+
+
+@functools.lru_cache(maxsize=None)
+def note_untested_versions() -> None:
+    """Writes a note, from one worker of each host, if torch or Python is not of a tested version."""
+    if os.environ.get("LOCAL_RANK", "0") != "0":
+        return
+
+    python = f"{sys.version_info[0]}.{sys.version_info[1]}"
+    for software, version, tested in (("torch", torch.__version__, TESTED_TORCH), ("Python", python, TESTED_PYTHON)):
+        if ".".join(version.split(".")[:2]) not in tested:
+            note(f"version {__version__} was not tested with {software} {version}; the tested ones are {', '.join(tested)}")
+
+
+def check_join() -> None:
+    """Raises an Error if torch lacks a name that ringrun.join needs."""
+    missing = _missing(torch, "torch", COMMON_NAMES + JOIN_NAMES)
+    missing += _missing(torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters"))
+    missing += _missing(torch.nn.Module(), "Module", ["_backward_hooks"])
+    if hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
+        missing += _missing(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
+    missing += _missing_in_graph()
+    _refuse_if_any(missing, "ringrun.join")
+
+
+def check_distributed() -> None:
+    """Raises an Error if torch lacks a name that the backend for torch.distributed needs."""
+    _refuse_if_any(_missing(torch, "torch", COMMON_NAMES + DISTRIBUTED_NAMES), "torch.distributed")
+
+
+def check_horovod() -> None:
+    """Raises an Error if torch lacks a name that horovod.torch needs."""
+    _refuse_if_any(_missing(torch, "torch", COMMON_NAMES), "horovod.torch")
+
+
+def check_recovery() -> None:
+    """Raises an Error if torch lacks a name that -recover needs."""
+    missing = _missing(torch, "torch", RECOVERY_NAMES)
+    missing += _missing(torch.utils.data.DataLoader([]), "DataLoader", ["_DataLoader__multiprocessing_context"])
+    _refuse_if_any(missing, "-recover")
+
+
+def check_zero_redundancy(module: object) -> None:
+    """Raises an Error if this module of torch lacks the function that must not load a guest's pickles."""
+    _refuse_if_any(_missing(module, "zero_redundancy_optimizer", ["_broadcast_object"]), "a run with guests")
+
+
+def _missing(owner: object, owner_name: str, names: Iterable[str]) -> list[str]:
+    missing = []
+    for name in names:
+        try:
+            operator.attrgetter(name)(owner)
+        except AttributeError:
+            missing.append(f"{owner_name}.{name}")
+    return missing
+
+
+def _missing_in_graph() -> Iterator[str]:
+    """Yields the attributes that terms.py reads from the graph of a loss, and that the nodes of such a graph lack."""
+    with torch.inference_mode(False), torch.enable_grad():
+        x = torch.ones(1, 1, dtype=torch.float32, device="cpu", requires_grad=True)
+        labels = torch.zeros(1, dtype=torch.long, device="cpu")
+        results = [
+            (x + x, ["_saved_alpha"]),
+            (x * x, ["_saved_other", "_saved_self"]),
+            (x.sum(0), ["_saved_dim"]),
+            (torch.nn.functional.nll_loss(x, labels), ["_saved_reduction", "_saved_self", "_saved_total_weight"]),
+        ]
+        mean = x.mean().grad_fn
+
+    for result, names in results:
+        yield from _missing(result.grad_fn, type(result.grad_fn).__name__, names)
+    if not hasattr(mean, "_saved_self_sizes"):  # the earlier name
+        yield from _missing(mean, type(mean).__name__, ["_saved_self_sym_sizes"])
+
+
+def _refuse_if_any(missing: list[str], feature: str) -> None:
+    if missing:
+        raise refusal(
+            f"torch {torch.__version__} lacks {', '.join(missing)}, which ringrun {__version__} needs for {feature}: "
+            f"use a newer ringrun, or a tested torch ({sys.executable} -m pip install 'torch=={TESTED_TORCH[-1]}.*')"
+        )

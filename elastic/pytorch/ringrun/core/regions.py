@@ -1,0 +1,74 @@
+"""The trained or the frozen weights, as a range of the file that script and peer keep them in.
+
+A region can be covered by a file of the host that has the same bytes. Its own pages are freed then. No address changes,
+so every tensor, view and array of the script stays what it was. weights.go is the peer's side.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+from typing import IO, Callable
+
+from . import pages
+from .peer import Answer, Peer
+
+
+class Region:
+    """Whole pages of Peer.weights."""
+
+    def __init__(self, peer: Peer, ask: Callable[..., Answer], offset: int, length: int) -> None:
+        self.address = pages.address_of(peer.weights) + offset
+        self.length = length
+
+        self._peer = peer
+        self._ask = ask
+        self._offset = offset
+        self._watch = pages.Watch(self.address, length)
+        self._cover: mmap.mmap | None = None  # the covering file, as the other scripts see it
+
+    def cover(self, file: IO[bytes], offset: int) -> None:
+        """Lets script and peer read the region from a file."""
+        self._peer.send_file(file)
+        self._ask("cover", cover={"at": self._offset, "bytes": self.length, "offset": offset})
+
+        self._cover = mmap.mmap(file.fileno(), self.length, flags=mmap.MAP_PRIVATE, offset=offset)
+        pages.map_over(self.address, self.length, file, offset, private=True)
+        with self._own_pages() as own:
+            own.madvise(mmap.MADV_REMOVE)
+
+    def is_written(self, faults: int) -> bool:
+        """Returns whether the script has written to the covered region."""
+        return self._cover is not None and self._watch.is_written(faults)
+
+    def forgive(self) -> bool:
+        """Returns whether the script has put the old values back, as after an evaluation, and then drops its copies."""
+        if self._cover is None or not pages.are_equal(self.address, pages.address_of(self._cover), self.length):
+            return False
+        self._watch.forget_writes()
+        return True
+
+    @property
+    def is_covered(self) -> bool:
+        """Whether the region is read from a file of the host."""
+        return self._cover is not None
+
+    def uncover(self) -> None:
+        """Moves what the script sees into the region's own pages. The peer learns that with the next message."""
+        if self._cover is None:
+            return
+        with self._own_pages() as own:
+            ctypes.memmove(pages.address_of(own), self.address, self.length)
+
+        peer = self._peer
+        pages.map_over(self.address, self.length, peer.weights_file, self._offset, private=False)
+        peer.uncovered.append({"at": self._offset, "bytes": self.length})
+        self._cover = None
+
+    def stage(self) -> None:
+        """Makes the peer see what the script sees."""
+        if self.is_written(pages.count_faults()):
+            self.uncover()
+
+    def _own_pages(self) -> mmap.mmap:
+        return mmap.mmap(self._peer.weights_file.fileno(), self.length, offset=self._offset)

@@ -1,0 +1,263 @@
+"""One step of all peers. Replica and join both make their steps through this module; step.go is the peer's side.
+
+    join ─▶ enter ─▶ begin ─▶ backward ─▶ reduce ─▶ exchange_rest ─▶ accept ─▶ the update
+                       ▲          ▲         │ │                                    │
+                       │          └─ more ──┘ │                                    │
+                       ├────── abandon ───────┘                                    │
+                       └────── commit ─────────────────────────────────────────────┘
+
+The caller chooses the batch, states the weight of each backward pass, and decides what to do if the ballots are irregular.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from typing import Any, Callable, TypedDict
+
+import torch
+
+from . import ballots, serial
+from .ballots import Ballot
+from .buffers import Buffers
+from .gradients import Gradients, Pass
+from .host import Host
+from .link import Link
+from .peer import Answer
+from .same_bits import probe_rounding
+
+
+class Claim(TypedDict, total=False):
+    """The batch of a step, and this peer's weight in it. ballot.go describes the fields."""
+
+    weight: float
+    mine: float
+    total: float
+    more: bool
+    last: bool
+    epoch: int
+    first: int
+    size: int
+    owed: list[int]
+    foreign: bool
+
+
+@dataclasses.dataclass
+class Division:
+    """How the peers divide the next batch. There are no shares if they have divided it before the group changed."""
+
+    rank: int = 0
+    shares: tuple[int, ...] = ()
+
+
+@dataclasses.dataclass
+class Computed:
+    """A backward pass whose gradients are in the buffers.
+
+    Attributes:
+        unused: The trained parameters that have no gradient in this step.
+        thawed: The parameters that are trained, though they were frozen at first.
+        changed: What the forward passes have changed among the watched tensors.
+    """
+
+    target: Pass
+    unused: list[int]
+    thawed: list[int]
+    changed: dict[int, torch.Tensor]
+
+
+@dataclasses.dataclass
+class Reduction(Computed):
+    """A backward pass that the peers have averaged.
+
+    Attributes:
+        means: The peer's description of the means; None if there are none.
+        side: The buffer that has them.
+        ballots: Those of all peers, unless they were regular.
+        mismatch: Whether the peers have called different collectives.
+        expected: The sum of the ballots' amounts that the gradients were weighted for.
+    """
+
+    means: dict[str, Any] | None
+    side: int
+    ballots: list[Ballot]
+    mismatch: bool
+    expected: float
+
+    @property
+    def excused(self) -> int:
+        """The samples of the batch that are of absent sets, or beyond the ends of streams."""
+        return int((self.means or {}).get("excused", 0))
+
+    @property
+    def amount(self) -> float:
+        """The number of items, such as samples or tokens, in the losses of all peers."""
+        return float((self.means or {})["amount"])
+
+    @property
+    def factor(self) -> float:
+        """What the means must be multiplied by, since the peer has divided by the expected amount."""
+        factor = self.expected / self.amount if self.amount else 1.0
+        return 1.0 if math.isclose(factor, 1, rel_tol=1e-13) else factor
+
+
+class Stepper:
+    """This script's side of the steps.
+
+    Attributes:
+        is_open: Whether the peer has averaged a step, and waits to commit it.
+        is_mixed: Whether the processors of the peers round differently.
+    """
+
+    def __init__(self, link: Link, gradients: Gradients, buffers: Buffers, take_state: Callable[[], None]) -> None:
+        """take_state is called after a request in which the peer has loaded a state, which is then in the link."""
+        self.link = link
+        self.host = Host(link, gradients)
+        self.is_open = False
+        self.is_mixed = False
+
+        self._gradients = gradients
+        self._buffers = buffers
+        self._take_state = take_state
+        self._side = 0  # the buffer for the gradients of the next step
+        self._sends_early = False
+        self._claim: Claim | None = None  # until it is sent
+
+    def lay_out(self, interruptible: bool = False) -> dict[str, Any]:
+        """Moves the model into the shared memory, and returns the layout for the request to join; see model.go."""
+        model = self._gradients.model
+        peer = self.link.peer
+        layout = model.move_to(peer.memory, peer.weights)
+        self._gradients.reserve(layout)
+        self._buffers.reserve(layout)
+
+        layout["free"] = model.reserve(0)
+        layout["weights"], layout["socket"] = peer.descriptors
+        layout["host"] = self.host.needs()
+        layout["rounding"] = probe_rounding(next(iter(model.names)).device)
+        layout["interruptible"] = interruptible
+        return layout
+
+    def enter(self, samples: dict[str, Any], digest: str = "") -> Answer:
+        """Resumes from a checkpoint, or has this peer admitted. A state that was loaded is left in the link."""
+        peer = self.link.peer
+        answer = self.link.ask("enter", samples=samples, digest=digest)
+        if "homes" in answer:
+            self._gradients.attach(peer.memory, peer.lendable, answer["homes"])
+        return answer
+
+    def ask(self, op: str, **fields: Any) -> Answer:
+        """Sends a request that may bring the state of another peer."""
+        answer = self.link.ask(op, **fields)
+        if self.link.common is not None or self.link.annex is not None:
+            self._take_state()
+        return answer
+
+    def begin(self, abandons: bool = False, ends_epoch: bool = False) -> Division:
+        """Commits the open step or abandons it, and waits until all peers have the same state."""
+        self.is_open = False
+        fields = {"ends": True} if ends_epoch else {}
+        answer = self.ask("abandon" if abandons else "next", **fields)
+
+        self._side = answer.get("side", 0)
+        self._sends_early = "early" in answer
+        self.is_mixed = "mixed" in answer
+        return Division(answer.get("rank", 0), tuple(answer.get("shares", ())))
+
+    def backward(self, run: Callable[[], None], claim: Claim, weight: float, adds: bool, overlaps: bool = True) -> Computed:
+        """Runs a backward pass. Its gradients do not reach p.grad before accept.
+
+        Args:
+            run: The backward pass.
+            claim: Describes it. It is not used for a further loss of a step that is open.
+            weight: The factor for its gradients.
+            adds: Whether this peer has made an earlier pass for the same loss.
+            overlaps: Whether gradients may be sent during the pass, which must then have no collectives of its own.
+        """
+        gradients = self._gradients
+        is_last = not claim.get("more")
+        if self.is_open:
+            target = Pass(1 - gradients.shown, weight, adds, by_rows=False)
+        else:
+            target = Pass(self._side, weight, adds)
+            self._claim = claim
+            if self._sends_early and is_last and overlaps:
+                target.send_ready = self._send_ready
+
+        thawed = gradients.thawed()
+        unused = gradients.collect(run, target, gradients.current(), thawed)
+        self._buffers.give()
+        return Computed(target, unused, thawed, self._buffers.changed() if is_last else {})
+
+    def _send_ready(self, parameters: list[int]) -> None:
+        claim, self._claim = self._claim, None
+        self.link.peer.send({"op": "ready", "ready": parameters, "claim": claim})
+
+    def reduce(self, computed: Computed, ballot: Ballot, loss: float, expected: float, **fields: Any) -> Reduction:
+        """Ends a backward pass. After this peer's last one it waits for the means.
+
+        Args:
+            computed: The result of backward.
+            ballot: Describes all passes of this peer for the loss.
+            loss: The loss of this pass, times its weight.
+            expected: See Reduction.
+            **fields: Further fields of the request.
+        """
+        target = computed.target
+        claim, self._claim = self._claim, None
+        optional = {
+            "claim": claim,
+            "unused": computed.unused,
+            "ready": target.ready,
+            "rows": target.rows,
+            "whole": target.whole,
+        }
+        fields.update((name, value) for name, value in optional.items() if value)
+
+        is_first = not self.is_open
+        answer = self.ask("step" if is_first else "again", ballot=ballot, loss=repr(loss), expected=expected, **fields)
+        means = answer.get("means")
+        side = answer.get("side", 0) if is_first else target.side
+
+        if is_first and means:
+            self.is_open = True
+            self._gradients.find_means(side, self.host.begin_update(means.get("host"), side))
+        elif is_first:
+            self._side = side
+
+        odd = ballots.read(means["odd"]) if means and "odd" in means else []
+        return Reduction(
+            **vars(computed), means=means, side=side, ballots=odd, mismatch="mismatch" in answer, expected=expected
+        )
+
+    def gather(self, mine: bytes) -> list[bytes] | None:
+        """Returns the bytes of all peers, or None if the ring has broken. It is not replaced within a step."""
+        answer = self.link.ask("gather", [mine])
+        return None if "failed" in answer else list(answer["payload"])
+
+    def exchange_rest(self, reduction: Reduction) -> bool:
+        """Averages what has not travelled with the gradients, and returns whether the ring has held."""
+        buffers = self._buffers
+        buffers.take()
+
+        if len({ballot.buffers for ballot in reduction.ballots}) > 1:
+            parts = self.gather(serial.dumps(buffers.contribution(reduction.changed)))
+            if parts is None:
+                return False
+            buffers.merge(list(map(serial.loads, parts)), [ballot.high - ballot.low for ballot in reduction.ballots])
+
+        if not reduction.thawed:
+            return True
+        return "failed" not in self.link.ask("add", regions=self._gradients.regions(reduction.thawed))
+
+    def accept(self, reduction: Reduction, factor: float, total: float) -> None:
+        """Adds the means, times a factor, to p.grad. This runs the script's hooks. total is that of the Claim."""
+        means = reduction.means
+        assert means is not None
+        if reduction.changed or reduction.ballots:
+            self._buffers.agree()
+
+        thawed = self._gradients.thawed_means(reduction.thawed, factor / total)
+        if "host" in means:  # the peers of a team have applied a factor already
+            factor /= means["host"]["factor"]
+        self._gradients.add_means(reduction.side, means, factor, thawed)

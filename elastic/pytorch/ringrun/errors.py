@@ -1,0 +1,5 @@
+"""Deprecated: import Error from ringrun itself."""
+
+from .core.errors import Error
+
+__all__ = ["Error"]

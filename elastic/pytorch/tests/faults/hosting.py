@@ -1,0 +1,64 @@
+"""Checks each step of an optimizer against torch's plain step on copies, bit for bit. A script imports this before it joins.
+
+STRIKE is "kill" or "stop", and a step: worker 1 then gets that signal in a block that it has half overwritten.
+"""
+
+import atexit
+import copy
+import os
+import signal
+import time
+
+import torch
+
+from ringrun.core import blocks, host, team
+
+KIND, STEP = os.environ.get("STRIKE", "none -1").split()
+IS_VICTIM = os.environ.get("RANK") == "1"
+
+blocks.LEAST_BYTES = blocks.BLOCK_BYTES = 4096  # small models get several blocks
+plain_step = host.Host.step
+plain_work = team.Team._work
+plain_apply = blocks.Call.apply
+seen = {"shared": 0, "step": 0}
+
+
+def tensors_of(optimizer):
+    parameters = [p for group in optimizer.param_groups for p in group["params"]]
+    return parameters + [each for p in parameters for each in optimizer.state.get(p, {}).values() if each is not None]
+
+
+def step(self, optimizer, plain, steps):
+    seen["step"] = steps
+    twin = copy.deepcopy(optimizer)
+    for p, its in zip(tensors_of(optimizer), tensors_of(twin)):
+        its.grad = None if p.grad is None else p.grad.clone()
+    type(twin).step(twin)
+
+    plain_step(self, optimizer, plain, steps)
+    got, want = tensors_of(optimizer), tensors_of(twin)
+    assert len(got) == len(want) and all(map(torch.equal, got, want)), f"other bits in step {seen['step']}"
+
+
+def work(self, *args):
+    seen["shared"] += 1
+    while seen["step"] == int(STEP) and not IS_VICTIM and not os.path.exists("struck"):
+        time.sleep(0.01)
+    plain_work(self, *args)
+
+
+def apply(self, arrays, *args):
+    if seen["step"] == int(STEP) and IS_VICTIM and not os.path.exists("struck"):
+        halves = [each[: len(each) // 2] for each in arrays]
+        torch._foreach_neg_(halves)
+        open("struck", "w").close()
+        print("struck", os.getpid(), flush=True)
+        os.kill(os.getpid(), signal.SIGKILL if KIND == "kill" else signal.SIGSTOP)
+        torch._foreach_neg_(halves)
+    plain_apply(self, arrays, *args)
+
+
+host.Host.step = step
+team.Team._work = work
+blocks.Call.apply = apply
+atexit.register(lambda: print(seen["shared"], "shared updates"))

@@ -1,0 +1,207 @@
+"""Views, kept gradients and hooks mean under ringrun.join what they mean in one process."""
+
+import numpy
+import pytest
+import torch
+from harness import assert_same
+
+from ringrun.core.aliases import find_aliased
+
+long = pytest.mark.long
+SHARED = "-host-model always"
+
+# Each script adds up in `seen` what it reads through its references.
+SAVE = 'ring.save(lambda: torch.save({**model.state_dict(), "seen": seen}, "result.pt"))'
+
+VIEWS = """
+    seen = torch.zeros(7)
+    live = model[0].state_dict()
+    row = model[2].weight.detach()[1]
+    array = model[2].bias.detach().numpy()[1:]
+    flat = {p: p.data.view(-1) for p in model[0].parameters()}
+    corner = model.table[1:]
+    squares = optimizer.state[model[0].weight]["sum"][2]
+"""
+READS_VIEWS = {
+    "optimizer": """
+        model.register_buffer("table", torch.ones(2, 2))
+        optimizer = torch.optim.Adagrad(model.parameters(), lr=0.1)
+    """,
+    "last": """
+        row.mul_(0.99)
+        corner.add_(0.25)
+        views = live["weight"], row, array, flat[model[0].weight], corner, model.table, squares
+        seen += torch.tensor([float(each.sum()) for each in views])
+    """,
+}
+
+SCRIPTS = {
+    "views from before join": {**READS_VIEWS, "before": VIEWS},
+    "views from after join": {**READS_VIEWS, "setup": VIEWS},
+    "weights in one memory": {
+        "model": """
+            model = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 6), nn.Tanh(), nn.Linear(6, 3))
+            model[2].weight.data = model[0].weight.data.t()
+            seen = nn.utils.parameters_to_vector(model[4].parameters()).detach()
+            nn.utils.vector_to_parameters(seen, model[4].parameters())
+        """,
+    },
+    "view of momentum": {
+        "before": """
+            seen = torch.zeros(2)
+            for p in model.parameters():
+                optimizer.state[p]["momentum_buffer"] = torch.zeros_like(p)
+            momentum = optimizer.state[model[0].bias]["momentum_buffer"]
+            array = optimizer.state[model[0].weight]["momentum_buffer"].numpy()
+        """,
+        "last": "seen += torch.tensor([float(momentum.sum()), float(array.sum())])",
+    },
+    "kept gradients": {
+        "setup": "seen, history = torch.zeros(3), []",
+        "update": """
+            optimizer.zero_grad(set_to_none=True)
+            loss.backward()
+            optimizer.step()
+            history.append((model[0].weight.grad, model[0].bias.grad[2:], model[2].weight.grad.numpy()))
+            del history[:-3]
+            seen += torch.tensor([float(abs(each).sum()) for each in history[0]])
+        """,
+    },
+    "gradients of two losses": {
+        "setup": "seen = torch.zeros(1)",
+        "update": """
+            optimizer.zero_grad(set_to_none=True)
+            loss.backward()
+            first = [p.grad for p in model.parameters()]
+            optimizer.zero_grad(set_to_none=True)
+            model(x).square().mean().backward()
+            for p, other in zip(model.parameters(), first):
+                p.grad.data = 0.1 * p.grad.data + other
+            optimizer.step()
+        """,
+    },
+    "gradients in one vector": {
+        "before": """
+            seen, vector = torch.zeros(1), torch.zeros(83)
+            for p, part in zip(model.parameters(), vector.split([48, 8, 24, 3])):
+                p.grad = part.view_as(p)
+        """,
+        "loss": "loss = F.cross_entropy(model(x), y, reduction='sum') / 16",
+        "update": """
+            loss.backward()
+            if i % 2:
+                vector.clamp_(-0.05, 0.05)
+                seen += vector.norm()
+                optimizer.step()
+                optimizer.zero_grad(set_to_none=False)
+        """,
+    },
+    "hooks": {
+        "before": """
+            seen, norms = torch.zeros(1), {}
+            model[0].weight.register_hook(lambda gradient: gradient.clamp(-0.02, 0.02))
+            model[0].weight.register_hook(lambda gradient: gradient * 2)
+        """,
+        "setup": """
+            model[2].weight.register_hook(lambda gradient: norms.update(last=gradient.norm()))
+            def normalise(*_):
+                model[2].bias.grad.div_(model[2].bias.grad.norm() + 1)
+            node = model[2].bias.view(-1).grad_fn.next_functions[0][0]
+            node.register_hook(normalise)
+        """,
+        "last": "seen += norms.pop('last')",
+    },
+    "hooks on activations": {
+        "setup": "seen = torch.zeros(1)",
+        "loss": """
+            hidden = model[:2](x)
+            hidden.register_hook(lambda gradient: gradient.clamp(-0.01, 0.01))
+            loss = F.cross_entropy(model[2](hidden), y)
+        """,
+    },
+    "update in a hook": {
+        "optimizer": """
+            optimizer = [torch.optim.Adam([p], lr=0.01) for p in model.parameters()]
+            seen, nodes = torch.zeros(1), []
+            for p, each in zip(model.parameters(), optimizer):
+                def update(*_, each=each):
+                    each.step()
+                    each.zero_grad()
+                if hasattr(p, "register_post_accumulate_grad_hook"):
+                    p.register_post_accumulate_grad_hook(update)
+                else:
+                    nodes.append(p.view(-1).grad_fn.next_functions[0][0])
+                    nodes[-1].register_hook(update)
+        """,
+        "update": "loss.backward()",
+    },
+}
+MERGE_TIER = {"views from before join", "kept gradients", "hooks"}
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.versions if name in MERGE_TIER else long) for name in SCRIPTS]
+)
+def test_as_in_one_process(usual, name):
+    train = usual(**SCRIPTS[name], save=SAVE)
+    want = train.one_process()
+    assert_same(train.run(), want)
+
+
+@long
+@pytest.mark.parametrize("fault, options", [("kill 9", SHARED), ("stop 10", "")])
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_through_faults(usual, name, fault, options):
+    train = usual(**SCRIPTS[name], save=SAVE)
+    want = train.one_process()
+    assert_same(train.survive(fault, options=options), want)
+
+
+@long
+@pytest.mark.parametrize("name", ["gradients in one vector", "hooks"])
+def test_with_shards(usual, name):
+    loader = "loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True), shard=3)"
+    train = usual(**{**SCRIPTS[name], "loader": loader, "loss": SCRIPTS["hooks on activations"]["loss"]})
+    want = train.one_process()
+    assert_same(train.run(), want)
+
+
+@long
+@pytest.mark.parametrize(
+    "changes, reason",
+    [
+        (SCRIPTS["kept gradients"], ""),
+        (SCRIPTS["view of momentum"], "a view of the optimizer's state of 0.weight"),
+        ({"before": "seen = model[0].bias.data if os.environ.get('RANK', '0') == '0' else model[0].bias"}, "of 0.bias"),
+    ],
+)
+def test_sharing_ends_only_with_a_reason(usual, changes, reason):
+    train = usual(**changes, save=SAVE)
+    want = train.one_process()
+
+    outcome = train.run(options=SHARED)
+    assert_same(outcome, want)
+    assert reason in outcome.output and ("a model of its own" in outcome.output) == bool(reason), outcome.output
+
+
+@pytest.mark.parametrize("set_to_none", [False, pytest.param(True, marks=long)])
+@pytest.mark.versions
+def test_ordinary_script_needs_no_copies(usual, set_to_none):
+    update = f"optimizer.zero_grad(set_to_none={set_to_none}); loss.backward(); optimizer.step()"
+    train = usual(update=update, after="assert ring._loop.state.gradients._lends and not ring._loop.model.aliased")
+    outcome = train.run()
+    assert outcome.status == 0, outcome.output
+
+
+@pytest.mark.versions
+def test_find_aliased():
+    arrays = {"held": numpy.zeros(4)}
+    halves = [half.data for half in torch.zeros(8).split(4)]
+    free = [torch.zeros(4), torch.from_numpy(numpy.zeros(4)), *halves]
+    held = [torch.zeros(4), torch.zeros(4), torch.from_numpy(arrays["held"][1:]), torch.zeros(4).share_memory_()]
+    views = [held[0][1:], held[1].numpy()]
+    assert find_aliased(free + held) == set(map(id, held))
+
+    views.clear()
+    arrays.clear()
+    assert find_aliased(free + held) == {id(held[3])}
