@@ -10,31 +10,47 @@ import dataclasses
 import os
 import time
 import warnings
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import torch
 
 from ..core import serial
 from ..core.errors import Error, note, refusal
+from ..core.link import Link
 from ..core.peer import Answer
 from . import stored, values
-from .catchup import CatchUp, Distance, Place
+from .catchup import CatchUp, Distance, Place, Visits
+from .facts import Board
 from .loop import Step
+from .output import Output
 from .place import Here
-from .samplers import Batch, Cursor, Span, Track
+from .samplers import Batch, Cursor, Sampler, Span, Track
 from .snapshots import ModelSnapshot, Moment, Snapshot, restore_variables
-from .state import Mark, Unfinished
+from .state import Mark, State, Unfinished
 from .variables import Frame
-
-if TYPE_CHECKING:
-    from .member import Member
 
 LAPS = 4  # how often a newcomer follows the run to a later place before it lets the others wait
 POLL = 0.1  # seconds between two looks at a run that has not come as far as the script
 
 
+class Entrant(Protocol):
+    """The parts of an arrival that depend on the kind of training. member.Member describes the methods."""
+
+    def enter(self, main: Sampler) -> Answer: ...
+
+    def entered(self, answer: Answer) -> None: ...
+
+    def compares_data_in_step(self) -> bool: ...
+
+    def reload(self, common: bytes, healed: bool) -> None: ...
+
+    def take_notes(self, notes: dict[str, Any]) -> None: ...
+
+    def arrive(self, place: Place, cursor: Cursor | None, unfinished: Unfinished | None) -> None: ...
+
+
 class Arrival:
-    """The way of a Member into the run.
+    """The way of a script into the run.
 
     Attributes:
         way: Is set while the script is not at the place of the run.
@@ -43,14 +59,22 @@ class Arrival:
         progress: How far the peer has counted the samples; see progress in message.go.
     """
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, entrant: Entrant, state: State, link: Link, board: Board, visits: Visits, output: Output) -> None:
         self.way: CatchUp | None = None
         self.is_outside = False
         self.has_summed = False
         self.progress: dict[str, Any] = {}
 
-        self._member = member
-        self._state = member.state
+        self._entrant = entrant
+        self._state = state
+        self._loop = state.loop
+        self._link = link
+        self._board = board
+        self._visits = visits
+        self._output = output
+
+        self._options: dict[str, bool] = {}  # see options in message.go
+        self._main: Sampler | None = None
         self._annex: stored.Annex | None = None  # of the state that waits
         self._laps = 0
         self._has_told = False
@@ -69,8 +93,7 @@ class Arrival:
     @property
     def has_only_read(self) -> bool:
         """Whether a resumed script has not begun to catch up. If it has resumed by itself, it may have no epoch left."""
-        member = self._member
-        return self.way is not None and not (member.options["newcomer"] or member.has_trained or self.way.skipped_epochs)
+        return self.way is not None and not (self._options["newcomer"] or self._loop.has_trained or self.way.skipped_epochs)
 
     # Joining.
 
@@ -81,11 +104,12 @@ class Arrival:
 
     def after_join(self, answer: Answer) -> None:
         """Is called when it has those of the run."""
-        if not answer["run"]["resumes"]:
+        self._options = answer["run"]
+        if not self._options["resumes"]:
             self._own_weights = None
         self._given_weights = self._fingerprint_weights()
 
-        if answer["run"]["newcomer"]:
+        if self._options["newcomer"]:
             self.is_outside = True
             self.way = CatchUp(None)
             self._read_notice(answer)
@@ -103,19 +127,20 @@ class Arrival:
 
     def refresh(self) -> bool:
         """Looks where the run is now, from outside. Returns whether a peer has answered."""
-        return self.is_outside and self._read_notice(self._member.link.ask("peek"))
+        return self.is_outside and self._read_notice(self._link.ask("peek"))
 
     def _read_notice(self, answer: Answer) -> bool:
         notice = answer.get("notice", {})
         if "facts" in notice:
-            self._member.learn(notice["facts"])
+            self._board.learn(notice["facts"])
         if "place" in notice and self.way is not None:
             self.way.target = Place(**notice["place"])
         return bool(notice)
 
-    def begin(self, here: Here) -> None:
-        """Is called before the first batch."""
-        self._state.plans.note(self._member.kept)
+    def begin(self, here: Here, main: Sampler) -> None:
+        """Is called before the first batch, with its sampler."""
+        self._main = main
+        self._state.plans.note(self._loop.kept)
         self._note_own_weights()
         if self.is_outside:
             self.refresh()
@@ -123,14 +148,12 @@ class Arrival:
             self._enter(here)
 
     def _enter(self, here: Here) -> None:
-        member = self._member
         state = self._state
-        assert member.main is not None
-        member.record_data([member.main])
+        assert self._main is not None
         state.buffers.share()
         state.mark = Mark(state.capture(here, Place()), fresh=True)
 
-        answer = member.stepper.enter(member.samples_for_peer(), member.digest_of_set())
+        answer = self._entrant.enter(self._main)
         self.is_outside = False
         self.progress = {**answer["progress"], "steps": answer.get("steps", 0)}
 
@@ -138,10 +161,10 @@ class Arrival:
             self.receive()
         else:
             self._take_first_state(here)
-        member.entered(answer)
+        self._entrant.entered(answer)
 
     def _take_received(self) -> tuple[bytes | None, bytes | None]:
-        link = self._member.link
+        link = self._link
         parts = link.common, link.annex
         link.common = link.annex = None
         return parts
@@ -157,8 +180,8 @@ class Arrival:
             state.buffers.take_shared()
         if packed:
             annex = stored.Annex(packed)
-            if not self._member.compares_data_in_step():
-                self._member.learn(annex.head["notes"]["facts"])
+            if not self._entrant.compares_data_in_step():
+                self._board.learn(annex.head["notes"]["facts"])
             annex.load_variables(state, here, only_tensors=True)
             annex.load_seeds(state)
 
@@ -169,29 +192,28 @@ class Arrival:
 
     def receive(self) -> None:
         """Deals with a state that the peer has loaded. The weights are in place already."""
-        member = self._member
         state = self._state
         common, packed = self._take_received()
         if common is None:  # this peer had the same state
             return
         annex = stored.Annex(packed) if packed else None
         if packed is None or self._is_at(annex):
-            member.reload(common, healed=packed is not None)
+            self._entrant.reload(common, healed=packed is not None)
             return
 
         state.buffers.take_shared()
         state.mark = Mark(None, ModelSnapshot(state.model), stored=(common, packed))
-        member.counted = False
-        member.step.muted = True
+        self._state.counted = False
+        self._loop.step.muted = True
 
         self._annex = annex
         self._given_weights = self._fingerprint_weights()
-        self.way = self.way or CatchUp(None, dry_steps=member.steps)
+        self.way = self.way or CatchUp(None, dry_steps=self._loop.steps)
         if annex is None:
             self._aim_without_annex(serial.read_head(common))
         else:
             self.way.target = Place(**annex.head["place"])
-            member.learn(annex.head["notes"]["facts"])
+            self._board.learn(annex.head["notes"]["facts"])
 
     def _is_at(self, annex: stored.Annex | None) -> bool:
         """Returns whether a state is of the same place as this peer's own, which it replaces because they differed."""
@@ -203,8 +225,8 @@ class Arrival:
 
     def _aim_without_annex(self, head: dict[str, Any]) -> None:
         """Sets the target for a checkpoint of the first release, which has counted loops and samples."""
-        assert self.way is not None and self._member.main is not None
-        spec = self._member.main.order.spec
+        assert self.way is not None and self._main is not None
+        spec = self._main.order.spec
         progress = self.progress
         passes = head["epoch"]
 
@@ -222,7 +244,7 @@ class Arrival:
     def skips_epoch(self) -> bool:
         """Returns whether Ring.epochs can leave out its present turn."""
         target = self.target
-        visits = self._member.visits
+        visits = self._visits
         if target is None or self.way is None:
             return False
         if not target.key:
@@ -233,7 +255,7 @@ class Arrival:
 
         (call, turn), (their_call, their_turn) = visits.epochs, target.epochs
         is_earlier = call < their_call or (call == their_call and (their_turn is None or turn < their_turn))
-        skips = is_earlier and visits.epochs not in self._member.facts.epochs
+        skips = is_earlier and visits.epochs not in self._board.facts.epochs
         self.way.skipped_epochs |= skips
         return bool(skips)
 
@@ -246,7 +268,7 @@ class Arrival:
 
     def is_due(self, batch: Batch) -> bool:
         """Returns whether the script fetches a batch ahead that it will train on, in a run that resumes."""
-        if self._annex is None or self._member.options["newcomer"] or self._member.has_stepped:
+        if self._annex is None or self._options["newcomer"] or self._state.has_stepped:
             return False
         _, held = self._annex.rest["feeds"].get(batch.cursor.sampler.feed.name, (None, []))
         return batch.span in held
@@ -260,7 +282,7 @@ class Arrival:
     def approach(self, here: Here, cursor: Cursor | None, place: Place) -> Place | None:
         """Is called when the script turns to a new batch. If it has arrived, gives it the state and returns its place."""
         while self.way is not None:
-            self.way.least_steps = self._member.facts.last_stage
+            self.way.least_steps = self._board.facts.last_stage
             distance = self.way.distance(here, cursor, place)
             if distance in (Distance.BEHIND, Distance.LOOP_BEHIND):
                 self._go_dry(here, cursor, place, ends_loop=distance == Distance.LOOP_BEHIND)
@@ -270,8 +292,8 @@ class Arrival:
             elif not self._follows_on(waits=distance == Distance.BEYOND):
                 self._enter(here)
 
-        self._member.step.muted = False
-        self._member.output.mute(False)
+        self._loop.step.muted = False
+        self._output.mute(False)
         return place
 
     def _follows_on(self, waits: bool) -> bool:
@@ -286,13 +308,13 @@ class Arrival:
     def _go_dry(self, here: Here, cursor: Cursor | None, place: Place, ends_loop: bool) -> None:
         target = self.target
         assert target is not None
-        if not self._has_told and target.passes > place.passes and not self._member.has_stepped:
+        if not self._has_told and target.passes > place.passes and not self._state.has_stepped:
             note(
                 f"the run has done {target.passes} epochs; this script fast-forwards through them without training or "
                 "printing"
             )
         self._has_told = True
-        self._member.output.mute(bool(here.site.loops) or not self.has_only_read)
+        self._output.mute(bool(here.site.loops) or not self.has_only_read)
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
         if cursor is not None and ends_loop:
             cursor.stopped = True
@@ -306,7 +328,6 @@ class Arrival:
             restore_variables(self._first_dry.roots, self._state.roots(here), here, _is_fraction)
 
     def _arrive(self, here: Here, cursor: Cursor | None, place: Place) -> Place:
-        member = self._member
         state = self._state
         way = self.way
         annex = self._annex
@@ -327,10 +348,10 @@ class Arrival:
         state.mark.tensors.restore()
         state.gradients.adopt(stored.load_common(state, state.mark.stored[0]))
         if annex is not None:
-            member.take_notes(annex.head["notes"])
+            self._entrant.take_notes(annex.head["notes"])
             annex.load(state, here)
         else:
-            member.loss = serial.read_head(state.mark.stored[0])["loss"]
+            self._loop.loss = serial.read_head(state.mark.stored[0])["loss"]
             note(
                 "this checkpoint was written by an older ringrun that did not save the script's variables, so the "
                 "script's own counters start over"
@@ -339,20 +360,11 @@ class Arrival:
         state.buffers.agree()
         state.look(here, thorough=True)
 
-        member.steps = target.steps
-        member.has_trained = True
-        member.visits.passes = target.passes
+        self._visits.passes = target.passes
         reached = target if target.key else dataclasses.replace(place, steps=target.steps, index=target.index)
-        if cursor is not None:
-            cursor.visit = ("", 0)
-            cursor.trains = True
-            member.visits.count(reached, cursor)
-            reached.ends = not reached.held and member.is_at_end(cursor)
-        member.publish(reached, at_once=True)
-
+        unfinished = annex.rest["unfinished"] if annex is not None else None
         self._end_way()
-        if annex is not None and annex.rest["unfinished"]:
-            member.finish_step(Unfinished(**annex.rest["unfinished"]))
+        self._entrant.arrive(reached, cursor, Unfinished(**unfinished) if unfinished else None)
         return reached
 
     def _end_way(self) -> None:
@@ -362,11 +374,10 @@ class Arrival:
         self._own_weights = None
 
     def _load_feeds(self, annex: stored.Annex) -> None:
-        member = self._member
         for kind, track in annex.rest["tracks"].items():
-            vars(member.tracks.setdefault(kind, Track())).update(vars(Track(**track)))
+            vars(self._loop.tracks.setdefault(kind, Track())).update(vars(Track(**track)))
 
-        for name, feed in member.feeds.items():
+        for name, feed in self._loop.feeds.items():
             position, held = annex.rest["feeds"].get(name, (None, []))
             cursor = feed.cursor
             if cursor is None or cursor.stopped or cursor.closed:
@@ -400,13 +411,12 @@ class Arrival:
 
     def _overtake(self, here: Here, place: Place) -> Place:
         """Continues from the script's own snapshot, which is later than the checkpoint."""
-        member = self._member
         state = self._state
         way = self.way
         assert way is not None and way.target is not None and state.mark.stored and state.mark.tensors
         target = way.target
         self._note_own_weights()
-        if self._own_weights is None or way.dry_steps or member.options["local"]:
+        if self._own_weights is None or way.dry_steps or self._options["local"]:
             raise Error(
                 f"{here.site.where()}: the script is in a later epoch than the run, which is at {target.describe()}: "
                 "if the batch size or another option of its loader has changed since then, change it back. Otherwise "
@@ -424,9 +434,9 @@ class Arrival:
                 "training continues from the script's own state"
             )
 
-        assert member.main is not None
-        missed = epochs * len(member.main) - target.index if here.site.header else epochs
-        member.steps = place.steps = target.steps + max(missed, 0)
+        assert self._main is not None
+        missed = epochs * len(self._main) - target.index if here.site.header else epochs
+        self._loop.steps = place.steps = target.steps + max(missed, 0)
         if self._annex is not None:
             self._annex.load_seeds(state)
         state.buffers.agree()

@@ -10,23 +10,33 @@ import contextlib
 import sys
 import time
 import types
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from ..core.errors import Error, is_ours, note, refusal
+from ..core.link import Link
 from ..core.peer import exit_now
 from ..core.signals import Signals
-from .arrival import POLL
-
-if TYPE_CHECKING:
-    from .member import Member
+from .arrival import POLL, Arrival
+from .output import Output
+from .state import State
 
 # A script is not interrupted for so many seconds after a backward pass or an update. It may be in the middle of a moving
 # average or the like.
 SETTLING = 0.5
 
 
+class LastStep(Protocol):
+    """Ends the step in which the script leaves. member.Member describes the methods."""
+
+    def undo_partial_step(self) -> bool | None: ...
+
+    def settle(self) -> None: ...
+
+    def check_end(self) -> None: ...
+
+
 class Leaving:
-    """The handlers through which a Member leaves.
+    """The handlers through which a script leaves.
 
     Attributes:
         is_torn: Whether the script is within the step of an optimizer.
@@ -35,14 +45,19 @@ class Leaving:
         untrained_loop: A loop that has ended without its backward pass, before any step.
     """
 
-    def __init__(self, member: Member) -> None:
-        self.signals = Signals(member.link.peer, self._on_interrupt)
+    def __init__(self, last_step: LastStep, state: State, link: Link, arrival: Arrival, output: Output) -> None:
+        self.signals = Signals(link.peer, self._on_interrupt)
         self.is_torn = False
         self.changed_at = 0.0
         self.refused: Error | None = None
         self.untrained_loop = ""
-        self._member = member
-        self._peer = member.link.peer
+
+        self._last_step = last_step
+        self._loop = state.loop
+        self._link = link
+        self._arrival = arrival
+        self._output = output
+        self._peer = link.peer
         self._excepthook = sys.excepthook
 
     def install(self) -> None:
@@ -58,13 +73,12 @@ class Leaving:
 
     def _hand_over(self, op: str, **fields: Any) -> None:
         """Sends the last request, with the Mark at the last whole step."""
-        member = self._member
-        member.output.mute(False)
-        undone = False if op == "leave" else member.undo_partial_step()
+        self._output.mute(False)
+        undone = False if op == "leave" else self._last_step.undo_partial_step()
         intact = undone is not None and not self.is_torn
         if intact and not undone:
-            member.settle()
-        member.link.ask(op, undone=bool(undone), intact=intact, **fields)
+            self._last_step.settle()
+        self._link.ask(op, undone=bool(undone), intact=intact, **fields)
 
     def _fail(self, error: BaseException) -> None:
         reason = f"{type(error).__name__}: {error}"
@@ -99,10 +113,9 @@ class Leaving:
 
     def _check_end(self) -> None:
         """Raises an error if the script has ended without the steps that one process would have made."""
-        member = self._member
-        arrival = member.arrival
+        arrival = self._arrival
         self.check()
-        member.check_end()
+        self._last_step.check_end()
 
         # A replacement that finds the script's last snapshot has nothing to do. The run is then about to end too.
         target = None if arrival.has_only_read else arrival.target
@@ -116,7 +129,7 @@ class Leaving:
                 "`for epoch in ring.epochs(n)` skips those epochs"
             )
 
-        if member.has_trained or (arrival.has_summed and not self.untrained_loop):
+        if self._loop.has_trained or (arrival.has_summed and not self.untrained_loop):
             return
         if self.untrained_loop:
             raise refusal(
@@ -124,7 +137,7 @@ class Leaving:
                 "batches by their length, use drop_last=True instead: each peer gets only a part of a batch",
                 self.untrained_loop,
             )
-        if member.own_gradients and arrival.weights_have_changed():
+        if self._loop.own_gradients and arrival.weights_have_changed():
             raise refusal(
                 "the script has trained alone, because its batches did not come from ringrun: "
                 "use ring.loader or ring.sampler"
@@ -138,7 +151,7 @@ class Leaving:
         """Leaves the run from the middle of the script's code. The peer signals again if this is a bad moment."""
         if not self._peer.is_open() or _is_busy(frame) or time.monotonic() - self.changed_at < SETTLING:
             return
-        if self._member.undo_partial_step() is None:
+        if self._last_step.undo_partial_step() is None:
             return
         try:
             self._hand_over("stop")

@@ -254,7 +254,7 @@ class LocalLoop(Member):
 
         if has_plan:
             self._ends_round = "last" in self._plans.popleft()
-            self.counted = not self.arrival.is_behind
+            self.state.counted = not self.arrival.is_behind
             if self._ends_round:
                 self.state.buffers.give()
             if step.batches[0].cursor.sampler.order.spec.shard:

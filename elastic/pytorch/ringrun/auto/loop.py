@@ -15,22 +15,20 @@ import dataclasses
 import functools
 import threading
 import warnings
-from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
+from typing import Any, Callable, Iterable, Iterator
 
 import torch
 
 from ..core import sums
+from ..core.batchnorm import Peers
 from ..core.errors import refusal
 from ..core.model import Model
 from ..core.modes import is_compiling, uncompiled
 from . import source
 from .place import Here, Site
 from .samplers import STREAM, Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec, Track, shuffled
+from .snapshots import Moment
 from .streams import StreamOrder, Window
-
-if TYPE_CHECKING:
-    from ..core.batchnorm import Peers
-    from .snapshots import Moment
 
 # As Feed.ahead: the script fetches several batches, and then trains on one after another.
 CHUNKED = -1

@@ -25,6 +25,7 @@ from .advice import advice
 from .arrival import Arrival
 from .catchup import Place, Visits
 from .constants import Constants
+from .facts import Board
 from .handover import Handover
 from .leaving import Leaving
 from .loop import Backward, Loop, number
@@ -41,33 +42,11 @@ NOTICE_EVERY = 0.05  # seconds between two reports of the place, for newcomers
 REMEMBERED = 1 << 20  # bytes of a sum that newcomers get
 
 
-@dataclasses.dataclass
-class Facts:
-    """What a newcomer must know of the run before it has the state.
-
-    Attributes:
-        data: The fingerprint of each feed.
-        sums: The last result of each call of Ring.sum. It stands for the results of the epochs that are passed over.
-        epochs: The turns of Ring.epochs that cannot be left out, because they create an optimizer or the like.
-        last_stage: The steps by which the script had created its last optimizer.
-        ends: See Sets.ends.
-    """
-
-    data: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
-    sums: dict[str, list[str]] = dataclasses.field(default_factory=dict)
-    epochs: list[list[Any]] = dataclasses.field(default_factory=list)
-    last_stage: int = 0
-    ends: dict[str, int] = dataclasses.field(default_factory=dict)
-
-
 class Member(Loop):
     """A Loop with a peer.
 
     Attributes:
         options: What the peer has said about the run; see options in message.go.
-        fingerprints: Of this peer's data, by feed.
-        counted: Whether the script has made a step that the Mark does not have yet.
-        has_stepped: Whether it has made any step that counts.
         must_look: Whether the next step must search the script's variables again.
         main: The sampler by which the peer names checkpoints, and whose positions it audits.
     """
@@ -81,14 +60,11 @@ class Member(Loop):
         self.link = Link(program, model, Handover(self.state, self.sets, self.notes))
         self.output = Output()
         self.visits = Visits()
-        self.facts = Facts()
-        self.arrival = Arrival(self)
+        self.board = Board(self.link, self.sets)
+        self.arrival = Arrival(self, self.state, self.link, self.board, self.visits, self.output)
         self.stepper = Stepper(self.link, self.state.gradients, self.state.buffers, self.arrival.receive)
-        self.leaving = Leaving(self)
+        self.leaving = Leaving(self, self.state, self.link, self.arrival, self.output)
         self.options: dict[str, bool] = {}
-        self.fingerprints: dict[str, fingerprints.Fingerprint] = {}
-        self.counted = False
-        self.has_stepped = False
         self.must_look = False
         self.main: Sampler | None = None
 
@@ -131,6 +107,11 @@ class Member(Loop):
         self.output.patch_save()
         self.leaving.install()
 
+    def enter(self, main: Sampler) -> Answer:
+        """Asks for admission to the run, and returns when the peer has its state."""
+        self.record_data([main])
+        return self.stepper.enter(self.samples_for_peer(), self.digest_of_set())
+
     def take_rank(self, answer: Answer) -> None:
         """Takes the rank and the size from an answer."""
         self.rank = answer.get("rank", 0)
@@ -138,7 +119,7 @@ class Member(Loop):
 
     def notes(self) -> dict[str, Any]:
         """Returns what the annex has about the loop."""
-        return {"facts": vars(self.facts), "visits": self.visits.counts}
+        return {"facts": vars(self.board.facts), "visits": self.visits.counts}
 
     def take_notes(self, notes: dict[str, Any]) -> None:
         """Is the reverse of notes."""
@@ -157,6 +138,12 @@ class Member(Loop):
 
     # The data.
 
+    def new_sampler(self, spec: Spec, custom: Iterable[Any] | Window | None = None) -> Sampler:
+        sampler = super().new_sampler(spec, custom)
+        if spec.privacy is not None:
+            sampler.private = self.private
+        return sampler
+
     def new_order(self, spec: Spec, custom: Iterable[Any] | Window | None, site: Site) -> Order:
         if not spec.set:
             return super().new_order(spec, custom, site)
@@ -174,7 +161,7 @@ class Member(Loop):
             self.own_set = spec
             self.first_sampler = None
             if spec.privacy is not None:
-                self.private = Private(self, spec.privacy)
+                self.private = Private(self.state, self.link, spec.privacy, spec.count)
                 self.is_confidential = True
             self.stepper.ask("set", samples={"set": spec.set, "count": spec.count})
         own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False, privacy=None)
@@ -183,8 +170,8 @@ class Member(Loop):
     def end_streams(self, span: Span) -> None:
         """Notes that all streams end with a batch."""
         self.sets.ends.setdefault(str(span.walk), span.end)
-        self.facts.ends = self.sets.ends
-        self._publish_facts()
+        self.board.facts.ends = self.sets.ends
+        self.board.publish()
 
     def samples_for_peer(self) -> dict[str, Any]:
         """Returns what the peer must know of the main sampler."""
@@ -192,55 +179,37 @@ class Member(Loop):
         spec = self.main.spec
         return spec if self.private is None else {**spec, "private": self.private.plan(spec["steps"])}
 
-    def check_buffers(self, changed: dict[int, torch.Tensor]) -> None:
-        """Refuses watched buffers that a forward pass has changed, on a confidential peer."""
-        if changed and self.is_confidential:
-            name = self.state.buffers.watched[min(changed)].entry.name
-            raise refusal(
-                f"the forward pass changes the buffer {name}, which would reveal this site's samples: keep it constant"
-            )
-
     def digest_of_set(self) -> str:
         """Returns a text that is equal on the peers of one named set."""
         if self.own_set is None or self.main is None:
             return ""
-        return fingerprints.digest(each for name, each in self.fingerprints.items() if name.startswith(self.main.feed.name))
+        return fingerprints.digest(
+            each for name, each in self.board.fingerprints.items() if name.startswith(self.main.feed.name)
+        )
 
     def inspect_data(self, sampler: Sampler, loader: Any = None) -> None:
         feed = sampler.feed
-        if loader is None and feed.name not in self.fingerprints:
-            self.fingerprints[feed.name] = datacheck.of_variables(Here(), sampler.order.spec.count)
+        if loader is None and feed.name not in self.board.fingerprints:
+            self.board.fingerprints[feed.name] = datacheck.of_variables(Here(), sampler.order.spec.count)
         elif loader is not None and feed.random is None and hasattr(loader.dataset, "__len__"):
-            self.fingerprints[feed.name + " loader"], feed.random = fingerprints.of_loader(
+            self.board.fingerprints[feed.name + " loader"], feed.random = fingerprints.of_loader(
                 loader, json.dumps(Here().turns())
             )
         else:
             return
-        self.learn(vars(self.facts))
-
-    def learn(self, facts: dict[str, Any]) -> None:
-        """Adopts the Facts of the run, and compares the data with this peer's."""
-        self.facts = Facts(**facts)
-        self.sets.ends.update(self.facts.ends)
-        for name, own in self.fingerprints.items():
-            if name in self.facts.data:
-                fingerprints.compare(own, fingerprints.Fingerprint(**self.facts.data[name]), "the run")
-        self._publish_facts()
+        self.board.learn(vars(self.board.facts))
 
     def fingerprints_of(self, samplers: Iterable[Sampler]) -> dict[str, dict[str, Any]]:
         """Returns this peer's fingerprints for some samplers, as JSON. Those of a named set stay here."""
         if self.has_own_data:
             return {}
         names = [sampler.feed.name + suffix for sampler in samplers for suffix in ("", " loader")]
-        return {name: vars(self.fingerprints[name]) for name in names if name in self.fingerprints}
+        return {name: vars(self.board.fingerprints[name]) for name in names if name in self.board.fingerprints}
 
     def record_data(self, samplers: Iterable[Sampler]) -> None:
         """Makes this peer's data that of the run, for samplers that the run has not trained on."""
-        self.facts.data = {**self.fingerprints_of(samplers), **self.facts.data}
-        self._publish_facts()
-
-    def _publish_facts(self) -> None:
-        self.link.extra["facts"] = vars(self.facts)
+        self.board.facts.data = {**self.fingerprints_of(samplers), **self.board.facts.data}
+        self.board.publish()
 
     def sample_seed(self) -> int | None:
         return self.state.seeds.origins["torch"] if self.private is None else secrets.randbits(63)
@@ -274,7 +243,7 @@ class Member(Loop):
         super().backward(run, loss)
 
     def protect_and_train(self, run: Backward, loss: torch.Tensor | None) -> None:
-        if not self.has_stepped or "opacus" in sys.modules:
+        if not self.state.has_stepped or "opacus" in sys.modules:
             check_opacus(self.model, self.state.all_optimizers())
 
         # With set= the script knows only its own data set, of which this peer may well compute all.
@@ -316,7 +285,7 @@ class Member(Loop):
             self.state.begin()
             self.state.look(here, thorough=True)
             with self._constants.watching():
-                self.arrival.begin(here)
+                self.arrival.begin(here, sampler)
             if self.has_own_data:
                 self._check_site()
 
@@ -376,13 +345,27 @@ class Member(Loop):
 
     def _start_step(self, here: Here, cursor: Cursor | None, place: Place) -> None:
         self.step.start = self.state.capture(here, place)
-        if self.counted:
+        if self.state.counted:
             self.state.mark = Mark(self.step.start, fresh=True)
-            self.counted = False
-            self.has_stepped = True
+            self.state.counted = False
+            self.state.has_stepped = True
             self.publish(place)
         self.synchronise(here, cursor)
         self.link.share_frozen(trims=self.state.mark.stored is None)  # a stored Mark has a copy of the weights
+
+    def arrive(self, place: Place, cursor: Cursor | None, unfinished: Unfinished | None) -> None:
+        """Is called when the script has caught up with the run, and has loaded its state."""
+        self.steps = place.steps
+        self.has_trained = True
+        if cursor is not None:
+            cursor.visit = ("", 0)
+            cursor.trains = True
+            self.visits.count(place, cursor)
+            place.ends = not place.held and self.is_at_end(cursor)
+        self.publish(place, at_once=True)
+
+        if unfinished is not None:
+            self.finish_step(unfinished)
 
     def publish(self, place: Place, at_once: bool = False) -> None:
         """Lets newcomers know of a place."""
@@ -417,10 +400,12 @@ class Member(Loop):
         structure = stage, objects, len(self.feeds)
         if self._structure not in (None, structure) and self.has_trained and not self.arrival.is_behind:
             turns = (self._last_epochs, self.visits.epochs)
-            self.facts.epochs += [turn for turn in turns if turn[1] is not None and turn not in self.facts.epochs]
+            self.board.facts.epochs += [
+                turn for turn in turns if turn[1] is not None and turn not in self.board.facts.epochs
+            ]
             if stage != self._structure[0]:
-                self.facts.last_stage = self.steps
-            self._publish_facts()
+                self.board.facts.last_stage = self.steps
+            self.board.publish()
         self._structure = structure
         self._last_epochs = self.visits.epochs
 
@@ -527,8 +512,8 @@ class Member(Loop):
             return task.compute_all()
 
         result = None if self._is_passing() else self._evaluate(name, task)
-        if result is None and name in self.facts.sums and self._is_passing():
-            shape, numbers = self.facts.sums[name]
+        if result is None and name in self.board.facts.sums and self._is_passing():
+            shape, numbers = self.board.facts.sums[name]
             return sums.Result(shape, base64.b64decode(numbers))
         if result is None and task.set:
             if not self._is_passing():
@@ -540,8 +525,8 @@ class Member(Loop):
         result = result or task.compute_all()
 
         if len(result.numbers) <= REMEMBERED:
-            self.facts.sums[name] = [result.shape, base64.b64encode(result.numbers).decode()]
-            self._publish_facts()
+            self.board.facts.sums[name] = [result.shape, base64.b64encode(result.numbers).decode()]
+            self.board.publish()
         return result
 
     def _evaluate(self, name: str, task: sums.Task) -> sums.Result | None:

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import secrets
-from typing import TYPE_CHECKING, Any, Iterable
+from typing import Any, Iterable
 
 import torch
 
 from ..core.errors import refusal
+from ..core.link import Link
 from ..core.model import Model
 from .clipping import Clipping
 from .loop import Backward
 from .samplers import Privacy, Span
+from .state import State
 from .tracing.collation import Layout
-
-if TYPE_CHECKING:
-    from .member import Member
 
 SKIPS_PRIVATE = "with epsilon=, skipping a batch would reveal information about its samples: train on every batch"
 
@@ -31,24 +30,24 @@ def check_opacus(model: Model, optimizers: Iterable[Any]) -> None:
 
 
 class Private:
-    """The private steps of a Member.
+    """The private steps of a peer whose data set has count samples.
 
     Attributes:
         loops: Over how many loops over the sampler the budget is spread; 0 while that is not known.
     """
 
-    def __init__(self, member: Member, privacy: Privacy) -> None:
+    def __init__(self, state: State, link: Link, privacy: Privacy, count: int) -> None:
         self.loops = privacy.epochs
-        self._member = member
+        self._state = state
+        self._link = link
         self._privacy = privacy
-        assert member.own_set is not None
-        self._clipping = Clipping(member.model, privacy.clip, member.own_set.count)
+        self._clipping = Clipping(state.model, privacy.clip, count)
         self._awaits_batch = False  # the step has begun, and its samples are being read
         self._has_clipped = False
         self._rows = 0  # the samples that were drawn for this step
         self._drawn: dict[Any, list[int]] = {}  # for later steps, which a DataLoader reads ahead
 
-        if member.model.has_batch_norm or any(getattr(each, "track_running_stats", 0) for each in member.model.modules()):
+        if state.model.has_batch_norm or any(getattr(each, "track_running_stats", 0) for each in state.model.modules()):
             raise refusal("epsilon= does not work with batch norm, which mixes the samples: use GroupNorm or LayerNorm")
 
     def plan(self, steps: int) -> dict[str, Any]:
@@ -64,7 +63,7 @@ class Private:
     def predict(self, span: Span, division: Any) -> list[int]:
         """Returns the samples that draw will return for a batch, if the peers of the set stay the same."""
         if (span, division) not in self._drawn:
-            self._drawn[span, division] = memoryview(self._member.link.ask("draw")["payload"][0]).cast("q").tolist()
+            self._drawn[span, division] = memoryview(self._link.ask("draw")["payload"][0]).cast("q").tolist()
         return self._drawn[span, division]
 
     def draw(self, span: Span, division: Any) -> list[int]:
@@ -108,10 +107,10 @@ class Private:
         self._has_clipped = True
 
         # Which parameters a batch has used is secret too.
-        gradients = self._member.state.gradients
+        gradients = self._state.gradients
         before = gradients.current()
         gradients.show({})
-        for p in self._member.model.trained:
+        for p in self._state.model.trained:
             if p.requires_grad:
                 p.grad = sums[p] if p in sums else torch.zeros_like(p)
         run = gradients.claim()
@@ -119,15 +118,15 @@ class Private:
         return run
 
     def _check_step(self) -> None:
-        member = self._member
-        if member.step.backwards:
+        loop = self._state.loop
+        if loop.step.backwards:
             raise refusal("with epsilon= a batch can have only one backward pass: add the losses up")
-        if member.holding or member.step.passed or len(member.step.batches) > 1:
+        if loop.holding or loop.step.passed or len(loop.step.batches) > 1:
             raise refusal(
                 "with epsilon= the loop must train on each batch before it fetches the next: use num_workers to prefetch"
             )
-        if member.state.gradients.thawed():
+        if self._state.gradients.thawed():
             raise refusal(
                 "with epsilon= all trained parameters must require a gradient at ringrun.join: freeze them after that call"
             )
-        member.check_buffers(member.state.buffers.changed())
+        self._state.check_buffers(self._state.buffers.changed())

@@ -6,7 +6,7 @@ import ctypes
 import dataclasses
 import json
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import torch
 
@@ -18,11 +18,9 @@ from ..core.stepper import Claim
 from .advice import advice
 from .loop import Backward, number
 from .losses import scale_terms
+from .member import Member
 from .samplers import Batch
 from .weigher import Weigher, Weighing
-
-if TYPE_CHECKING:
-    from .together import TogetherLoop
 
 
 @dataclasses.dataclass
@@ -44,6 +42,17 @@ class Reduction(stepper.Reduction):
     skipped: bool
 
 
+class Parts(Protocol):
+    """How the current batch is divided. together.TogetherLoop describes the members."""
+
+    peers: int
+
+    @property
+    def is_undivided(self) -> bool: ...
+
+    def current_batch(self) -> Batch | None: ...
+
+
 class Reducer:
     """The communication within a step.
 
@@ -53,13 +62,14 @@ class Reducer:
         compared: The feeds whose data the peers have compared.
     """
 
-    def __init__(self, loop: TogetherLoop) -> None:
-        self.weigher = Weigher({p.numel() for p in loop.model.names}, loop.mixing)
+    def __init__(self, loop: Member, parts: Parts, weigher: Weigher) -> None:
+        self.weigher = weigher
         self.flags = 0
         self.passes: Passes | None = None
         self.compared: set[str] = set()
 
         self._loop = loop
+        self._parts = parts
         self._stepper = loop.stepper
         self._state = loop.state
         self._weight: float | None = None  # of the backward pass in progress
@@ -73,11 +83,11 @@ class Reducer:
     # For SyncBatchNorm.
 
     def row_weight(self) -> float:
-        batch = self._loop.current_batch()
+        batch = self._parts.current_batch()
         return (batch.high - batch.low) / batch.rows if batch else 0.0
 
     def gradient_weight(self) -> float:
-        batch = self._loop.current_batch()
+        batch = self._parts.current_batch()
         if self._weight == 0 and self.row_weight():  # its rows count in the statistics, though it has no tokens
             self.flags |= Flag.WHOLE
         return self._weight if self._weight is not None else batch.high - batch.low if batch else 0.0
@@ -124,7 +134,7 @@ class Reducer:
             for hook in weighing.hooks:
                 hook.remove()
 
-        self._loop.check_buffers(computed.changed)
+        self._state.check_buffers(computed.changed)
         ballot = self._ballot(passes, weighing, unit, computed.thawed, computed.changed)
         weighted = number(loss) * weight * (weighing.scale or 1) if weight else 0.0
         news = batch.cursor.order.own.news(batch.span.walk)
@@ -221,8 +231,8 @@ class Reducer:
             loop.record_data(samplers)
             self.compared.update(sampler.feed.name for sampler in samplers)
 
-        may_consult = loop.peers > 1 and not samplers[0].order.spec.shard and not loop.is_confidential
-        wants = has_new_data or (self.weigher.agreement(key).consults and not loop.is_undivided)
+        may_consult = self._parts.peers > 1 and not samplers[0].order.spec.shard and not loop.is_confidential
+        wants = has_new_data or (self.weigher.agreement(key).consults and not self._parts.is_undivided)
         data = loop.fingerprints_of(samplers) if has_new_data else {}
 
         def consult(opinion: Any) -> list[Any] | None:
@@ -232,7 +242,9 @@ class Reducer:
             answers = [json.loads(part) for part in parts]
             for rank, (_, theirs) in enumerate(answers):
                 for name in theirs.keys() & data.keys():
-                    fingerprints.compare(loop.fingerprints[name], fingerprints.Fingerprint(**theirs[name]), f"rank {rank}")
+                    fingerprints.compare(
+                        loop.board.fingerprints[name], fingerprints.Fingerprint(**theirs[name]), f"rank {rank}"
+                    )
             return [each for each, _ in answers]
 
         return self.weigher.weigh(

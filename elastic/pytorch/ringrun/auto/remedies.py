@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from typing import TYPE_CHECKING
+from typing import Callable
 
 import torch
 
@@ -22,13 +22,11 @@ from ..core.ballots import Finding, Flag
 from ..core.errors import note, note_once, refusal
 from .advice import advice
 from .iterators import Iterators
+from .member import Member
 from .place import Here
-from .reducer import Reduction
+from .reducer import Parts, Reduction
 from .repeat import inspect_loop
-from .weigher import WEIGH
-
-if TYPE_CHECKING:
-    from .together import TogetherLoop
+from .weigher import WEIGH, Weigher
 
 MOST_ATTEMPTS = 32  # at one step
 
@@ -78,11 +76,16 @@ class Remedies:
         has_trained_on_part: Whether the script has accepted a part of a batch, and so does not test its length.
     """
 
-    def __init__(self, loop: TogetherLoop, average_buffers: bool) -> None:
+    def __init__(
+        self, loop: Member, parts: Parts, weigher: Weigher, can_roll_back: Callable[[], bool], average_buffers: bool
+    ) -> None:
         self.attempt = Attempt()
         self.is_undivided = False
         self.buffers_checked = average_buffers
         self._loop = loop
+        self._parts = parts
+        self._weigher = weigher
+        self._can_roll_back = can_roll_back  # whether the updates of this step can be undone
         self._iterators: Iterators | None = None  # of the current attempt, once they are known
         self.has_trained_on_part = False
 
@@ -91,7 +94,7 @@ class Remedies:
         if self.attempt.number > 1:
             self.attempt = Attempt()
         self._iterators = None
-        self._loop.reducer.weigher.seen.clear()
+        self._weigher.seen.clear()
 
     def take_iterators(self) -> Iterators:
         """Returns the iterators of the loop, after REPEAT."""
@@ -105,7 +108,7 @@ class Remedies:
         step = loop.step
         if loop.is_confidential:
             return "a secure or private run must not include a sample in two gradient sums"
-        if step.backwards and loop.record.rollback is None:
+        if step.backwards and not self._can_roll_back():
             return "it has made more backward passes than in any earlier step"
         if (after_skip or step.passed) and not (step.start and step.start.site.fetching):
             return "its body fetches the batches"
@@ -216,7 +219,7 @@ class Remedies:
     # Scripts leave batches out.
 
     def _for_other_batches(self) -> Action:
-        if not self._loop.is_undivided and self._can_repeat_whole(after_skip=True):
+        if not self._parts.is_undivided and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
         raise refusal(
             "the peers are at different batches or epochs. Base break and continue on values that are the same on all "
@@ -230,7 +233,7 @@ class Remedies:
         batch = self._loop.step.batches[0]
         is_short = batch.span.size < batch.cursor.sampler.order.spec.batch
         is_suspect = is_short or not self.has_trained_on_part
-        if is_suspect and self._loop.peers > 1 and not batch.whole and self._can_repeat_whole(after_skip=True):
+        if is_suspect and self._parts.peers > 1 and not batch.whole and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.ALL_SKIPPED, Division.WHOLE)
         return Action.PASS
 
@@ -244,7 +247,7 @@ class Remedies:
 
     def _for_skip_by_some(self, reduction: Reduction) -> Action:
         has_lost = bool(ballots.missing(reduction.ballots, self._loop.step.batches[0].span.size))
-        if (has_lost or not self._loop.is_undivided) and self._can_repeat_whole(after_skip=True):
+        if (has_lost or not self._parts.is_undivided) and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.SOME_SKIPPED, Division.WHOLE)
 
         if not all(ballot.flags & Flag.SKIPPED for ballot in reduction.ballots):
@@ -278,7 +281,7 @@ class Remedies:
         # The peers try again in the next step, unless this loop can never repeat one.
         if reduction.weighing.assumed is not None and loop.step.batches[0].cursor.index > 2:
             structure, rules = reduction.weighing.assumed
-            loop.reducer.weigher.agreement(reduction.key).rules[structure] = rules
+            self._weigher.agreement(reduction.key).rules[structure] = rules
         note_once(
             "this loop cannot repeat a batch, so ringrun cannot check how the peers' losses combine. "
             f"It treats a sum as a mean if the sum is divided by at least the number of this peer's samples. {WEIGH}"
@@ -299,7 +302,7 @@ class Remedies:
             raise refusal(reason)
 
         if finding is Finding.UNLIKE_LOSSES and self.attempt.cause is not finding:
-            loop.reducer.weigher.agreements.pop(reduction.key)
+            self._weigher.agreements.pop(reduction.key)
             return self._repeat(finding, Division.SHARES)
         if not self._can_repeat_whole():
             raise refusal(reason)

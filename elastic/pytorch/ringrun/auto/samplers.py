@@ -9,16 +9,13 @@ import bisect
 import dataclasses
 import functools
 import sys
-from typing import TYPE_CHECKING, Any, Callable, Iterable, List, NamedTuple
+from typing import Any, Callable, Iterable, List, NamedTuple, Protocol
 
 import torch
 
 from ..core.seeds import mix, seeded
-
-if TYPE_CHECKING:
-    from .loop import Loop
-    from .place import Site
-    from .private import Private
+from .place import Site
+from .tracing.collation import Layout
 
 BLOCK = 1 << 14  # positions that are shuffled at once
 
@@ -340,16 +337,39 @@ class Cursor:
         return sampler.order.samples(walk, first, end, shuffle)
 
 
+class Dealer(Protocol):
+    """Decides which samples each fetch yields. loop.Loop describes the members."""
+
+    size: int
+
+    def fetch(self, cursor: Cursor) -> list[int] | None: ...
+
+    def upcoming(self, cursor: Cursor, count: int) -> list[list[int]]: ...
+
+    def close(self, cursor: Cursor) -> None: ...
+
+    def inspect_data(self, sampler: Sampler, loader: Any = None) -> None: ...
+
+    def sample_seed(self) -> int | None: ...
+
+
+class Follower(Protocol):
+    """Follows each sample of a private batch to the loss; see private.Private."""
+
+    def follow(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None: ...
+
+
 class Sampler:
     """Yields this peer's part of each batch, as a list of sample indices. Ring.sampler returns one.
 
     A loop that makes no backward pass, such as an evaluation, gets all samples on every peer.
     """
 
-    def __init__(self, loop: Loop, feed: Feed, order: Order) -> None:
+    def __init__(self, loop: Dealer, feed: Feed, order: Order) -> None:
         self.loop = loop
         self.feed = feed
         self.order = order
+        self.private: Follower | None = None  # is set with epsilon=
         self.stand_in: Callable[[], Any] | None = None  # returns the iterator for a DataLoader; see loaders.py
 
     @property
@@ -372,15 +392,10 @@ class Batches:
 
     def __init__(self, sampler: Sampler) -> None:
         self.cursor = Cursor(sampler)
+        self.private = sampler.private
 
     def __iter__(self) -> Batches:
         return self
-
-    @property
-    def private(self) -> Private | None:
-        """The private steps of the loop, if the sampler has epsilon=."""
-        sampler = self.cursor.sampler
-        return getattr(sampler.loop, "private", None) if sampler.order.spec.privacy else None
 
     def __next__(self) -> Any:
         samples = self.fetch()

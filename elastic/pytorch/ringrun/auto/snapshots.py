@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-from typing import TYPE_CHECKING, Any, Callable, Iterator
+from typing import Any, Callable, Iterator
 
 import torch
 
@@ -18,12 +18,10 @@ from ..core.model import Model, is_same
 from ..core.optimizers import inner_optimizers, state_tensors
 from ..core.serial import is_numpy
 from . import values
+from .catchup import Place
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span
 from .variables import Frame, Roots
-
-if TYPE_CHECKING:
-    from .catchup import Place
 
 # Decides from the present value whether a variable or an attribute gets its old one. Only variables have a frame.
 Filter = Callable[["Frame | None", Any, Any], bool]

@@ -9,24 +9,23 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from typing import TYPE_CHECKING, Any, Iterator
+from typing import Any, Iterator
 
 import torch
 from torch import nn
 
 from ..core.buffers import Buffers
+from ..core.errors import refusal
 from ..core.gradients import Gradients
 from ..core.seeds import Seeds
 from ..core.serial import is_numpy
 from . import values
+from .catchup import Place
+from .loop import Loop
 from .place import Here
 from .schedules import SCHEDULERS, Plans, find_schedulers
 from .snapshots import FeedValues, Moment, Snapshot, Targets
 from .variables import Path, Roots, Variables, is_tally
-
-if TYPE_CHECKING:
-    from .catchup import Place
-    from .loop import Loop
 
 SMALL = 1 << 16  # elements of a constant value that is copied all the same, in case the script is about to change it
 MOST_HOLDERS = 64  # dicts and objects that are copied in every step, though their numbers have not changed yet
@@ -78,6 +77,8 @@ class State:
     Attributes:
         optimizers: Those that were given to join.
         by_hand: Whether no optimizer has made a step, so that the script may update the weights itself.
+        counted: Whether the script has made a step that the Mark does not have yet.
+        has_stepped: Whether it has made any step that counts.
     """
 
     def __init__(self, loop: Loop, optimizers: list[torch.optim.Optimizer]) -> None:
@@ -91,6 +92,8 @@ class State:
         self.plans = Plans()
         self.mark = Mark(None)
         self.by_hand = True
+        self.counted = False
+        self.has_stepped = False
 
         self._trained_at_first: list[bool] = []
         self._frozen_samples: dict[int, str] = {}  # by id, at the first batch
@@ -107,6 +110,14 @@ class State:
         self.seeds = Seeds()
         self._trained_at_first = [p.requires_grad for p in self.gradients.parameters]
         self._frozen_samples = {id(p): repr(values.sample(p)) for p in self.model.frozen}
+
+    def check_buffers(self, changed: dict[int, torch.Tensor]) -> None:
+        """Refuses watched buffers that a forward pass has changed, on a confidential peer."""
+        if changed and self.loop.is_confidential:
+            name = self.buffers.watched[min(changed)].entry.name
+            raise refusal(
+                f"the forward pass changes the buffer {name}, which would reveal this site's samples: keep it constant"
+            )
 
     def toggled(self) -> dict[int, bool]:
         """Returns requires_grad of the parameters that the script has frozen or unfrozen since its first batch."""

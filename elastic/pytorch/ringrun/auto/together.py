@@ -38,7 +38,7 @@ from .samplers import Batch, Cursor, Span
 from .snapshots import Snapshot, only_data, restore_variables
 from .state import Mark, Unfinished
 from .variables import Roots
-from .weigher import Agreement
+from .weigher import Agreement, Weigher
 
 # A model with fewer parameters is copied in the first steps of a loop, in case these have several backward passes.
 CHEAP_TO_COPY = 1 << 26
@@ -85,8 +85,9 @@ class TogetherLoop(Member):
 
         self.peers = self.size
         self.mixing = MixingWatch(self._own_rows)
-        self.reducer = Reducer(self)
-        self.remedies = Remedies(self, average_buffers)
+        weigher = Weigher({p.numel() for p in model.names}, self.mixing)
+        self.reducer = Reducer(self, self, weigher)
+        self.remedies = Remedies(self, self, weigher, lambda: self.record.rollback is not None, average_buffers)
         self._own_rank = self.rank
         self._shares: tuple[int, ...] = ()  # none: this peer has no part
         self._holders: list[int] = []  # those of Sets, in the view of the shares
@@ -132,7 +133,7 @@ class TogetherLoop(Member):
         self.remedies.end_step()
 
         # A script may have been edited since its checkpoint, so a resumed run finds these out again.
-        if self.options["newcomer"] or self.has_stepped:
+        if self.options["newcomer"] or self.state.has_stepped:
             self.reducer.weigher.agreements = {key: Agreement(**each) for key, each in notes.get("agreements", {}).items()}
             self.reducer.compared = set(notes.get("compared", ()))
             self.remedies.is_undivided = notes.get("undivided", False)
@@ -635,7 +636,7 @@ class TogetherLoop(Member):
         elif self._finishing is not None and self.step.batches:
             self._end_finishing()
         elif self.step.batches and record.is_accepted:
-            self.counted = not record.is_settled
+            self.state.counted = not record.is_settled
             self._steps_at[record.site] = self._steps_at.get(record.site, 0) + 1
             if self.step.backwards and self.peers > 1 and not self.step.batches[0].whole:
                 self._divided_at.add(record.site)
@@ -675,7 +676,7 @@ class TogetherLoop(Member):
             self._undo_dropped(None)
         if self.step.batches and record.is_accepted and not record.is_settled and start is not None:
             record.is_settled = True
-            self.has_stepped = True
+            self.state.has_stepped = True
             self.state.mark_unfinished(start, Unfinished(self.step.updates, [], record.losses, record.gathered))
             self.publish(start.place, at_once=True)
 

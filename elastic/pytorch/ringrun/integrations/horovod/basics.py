@@ -7,7 +7,7 @@ import numbers
 import os
 from typing import Any, Iterable, Sequence
 
-from ..ranks import hooks, run
+from ..ranks import lifetime, run
 from ..ranks.collectives import Operation
 from .engine import Engine, Team, horovod_errors
 from .timeline import Timeline
@@ -64,7 +64,7 @@ def init(comm: Any = None, process_sets: Sequence[ProcessSet] | str | None = Non
 
     if _engine is None:
         _start_engine()
-        hooks.at_exit.insert(0, shutdown)
+        lifetime.at_exit.insert(0, shutdown)
     _is_initialized = True
 
     for process_set in () if isinstance(process_sets, str) else process_sets or ():

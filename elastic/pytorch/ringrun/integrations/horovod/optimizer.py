@@ -6,7 +6,6 @@ import collections
 import contextlib
 import dataclasses
 import functools
-import os
 import warnings
 import weakref
 import zlib
@@ -15,8 +14,8 @@ from typing import Any, Callable, Iterable, Iterator
 import torch
 
 from ...core import frozen
+from ..ranks import lifetime
 from ..ranks.collectives import Group, bucket_numbers
-from ..recovery import keeper
 from .basics import ProcessSet, engine, global_process_set, place, size, team_of
 from .blocking import grouped_allreduce
 from .compression import Compression
@@ -114,7 +113,7 @@ class Gradients:
             self._start(bucket)
 
         # Over a network the sums overlap with the pass. A spare could not repeat the timing of that.
-        if not place().shares_memory and keeper.VARIABLE not in os.environ:
+        if not place().shares_memory and not lifetime.is_recovered():
             engine().advance()
 
     def _start(self, bucket: Bucket) -> None:

@@ -14,5 +14,6 @@ applies to such a script.
     collectives   the collectives on tensors, for methods and for the folder horovod
     pickles       objects from a guest
     run           this process as a rank
+    lifetime      its exit handlers, and whether it has a spare
     channel       requests to the peer
 """

@@ -9,13 +9,11 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-import os
 import threading
 from typing import Callable
 
 from ...core.errors import Error
-from ..recovery import keeper
-from . import hooks
+from . import lifetime
 from .channel import Channel
 from .collectives import Group, Operation
 
@@ -34,7 +32,7 @@ _is_polling = False
 
 def has_threads() -> bool:
     """Returns whether this process may have the threads of this module."""
-    return keeper.VARIABLE not in os.environ and not _is_exiting.is_set()
+    return not lifetime.is_recovered() and not _is_exiting.is_set()
 
 
 def is_in_job() -> bool:
@@ -79,8 +77,8 @@ def _start(name: str, target: Callable[[], None]) -> bool:
     except RuntimeError:  # Python 3.12 starts no thread in an exit handler
         return False
 
-    if _stop not in hooks.at_exit:
-        hooks.at_exit.append(_stop)
+    if _stop not in lifetime.at_exit:
+        lifetime.at_exit.append(_stop)
     return True
 
 

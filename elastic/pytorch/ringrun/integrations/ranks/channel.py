@@ -23,7 +23,7 @@ from typing import Any, Callable, NamedTuple, Sequence, Tuple
 
 from ...core.errors import Error, is_ours, is_script_file
 from ...core.peer import map_new_file, start_peer
-from ..recovery import keeper
+from . import lifetime
 
 REQUEST = struct.Struct("=5QqiiH3B")
 ANSWER = struct.Struct("=QQIi")
@@ -294,7 +294,7 @@ class Channel:
     def _time_out(self, request: Request, timeout: float) -> Error:
         call = request.call.text.replace("\n", " at ")
         late = []
-        if keeper.VARIABLE not in os.environ:  # a spare would not repeat this request, since it need not wait
+        if not lifetime.is_recovered():  # a spare would not repeat this request, since it need not wait
             late = json.loads(self.ask(Call(Kind.LATE, f"the timeout of {call}", tag=request.number)))
 
         culprits = ", ".join(f"rank {rank}" for rank in late) or "another rank"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import dataclasses
 import functools
 import itertools
 import json
@@ -10,15 +11,12 @@ import struct
 import threading
 import warnings
 import zlib
-from typing import TYPE_CHECKING, Callable, Optional, Sequence
+from typing import Callable, Optional, Sequence
 
 import torch
 
 from ...core.errors import Error, script_line
 from .channel import Call, Channel, Kind, Request, Span, span_of
-
-if TYPE_CHECKING:
-    from .run import Place
 
 # In the order of allreduce.Type, from 1 on.
 _ELEMENT_NAMES = "float32 float64 int32 int64 int8 uint8 int16 float16 bfloat16 uint16 uint32 uint64".split()
@@ -194,6 +192,22 @@ def sparse_tensor(places: torch.Tensor, values: torch.Tensor, shape: torch.Size)
 
 def _text(name: str, count: object, dtype: torch.dtype) -> str:
     return f"{name} of {count} {str(dtype)[6:]}\n{script_line()}"
+
+
+@dataclasses.dataclass
+class Place:
+    """This rank among the others; see place in world.go."""
+
+    rank: int
+    size: int
+    local_rank: int
+    local_size: int
+    cross_rank: int
+    cross_size: int
+    is_even: bool
+    shares_memory: bool
+    has_codec: bool
+    has_guests: bool
 
 
 class Group:

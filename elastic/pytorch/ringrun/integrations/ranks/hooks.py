@@ -8,9 +8,10 @@ import importlib
 import importlib.machinery
 import sys
 import types
-from typing import Any, Callable
+from typing import Any
 
 from ...core.imports import when_imported
+from .lifetime import at_exit
 
 # The modules of Horovod, and those of the folder horovod that have their names.
 HOROVOD = {
@@ -33,9 +34,6 @@ HOROVOD = {
 
 # Deprecated: pickles of release 0.4.0 name the classes of the folder horovod by this package.
 PICKLED = "_ringrun.horovod"
-
-# These run after all exit handlers of the script, which may still call collectives.
-at_exit: list[Callable[[], None]] = []
 
 
 def install() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import json
 import os
@@ -16,27 +15,11 @@ import torch
 from ...core import compatibility
 from ...core.errors import Error, note, refusal, script_line
 from ..recovery import keeper
-from . import hooks
+from . import lifetime
 from .channel import Call, Channel, Kind, Lost, Over
-from .collectives import Group
+from .collectives import Group, Place
 
 _run: Run | None = None
-
-
-@dataclasses.dataclass
-class Place:
-    """This rank among the others; see place in world.go."""
-
-    rank: int
-    size: int
-    local_rank: int
-    local_size: int
-    cross_rank: int
-    cross_size: int
-    is_even: bool
-    shares_memory: bool
-    has_codec: bool
-    has_guests: bool
 
 
 def current() -> Run | None:
@@ -74,7 +57,7 @@ class Run:
         }
         self.place = self._meet(Kind.JOIN, json.dumps(hello).encode())
 
-        hooks.at_exit.append(self._leave)
+        lifetime.at_exit.append(self._leave)
         self._count_steps()
         self._watch_exit()
         keeper.protect(self.channel, self.place.rank, self.failure)

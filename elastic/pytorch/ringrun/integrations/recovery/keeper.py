@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Callable
 
+from ..ranks.lifetime import RECOVER, is_recovered
+
 if TYPE_CHECKING:
     from ..ranks.channel import Channel
-
-VARIABLE = "RINGRUN_RECOVER"
 
 _will = -1  # the descriptor
 _script = 0  # the keeper's child
@@ -17,9 +17,9 @@ _script = 0  # the keeper's child
 def start() -> None:
     """With -recover, turns this process into the keeper, and returns in a child of it."""
     global _will, _script
-    if os.environ.get(VARIABLE) != "1":
+    if os.environ.get(RECOVER) != "1":
         return
-    os.environ[VARIABLE] = "kept"
+    os.environ[RECOVER] = "kept"
     os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")  # a fork would wait for these threads
 
     import ctypes
@@ -56,7 +56,7 @@ def protect(channel: Channel, rank: int, failure: Callable[[], str]) -> None:
         from .spare import Spares
 
         Spares(channel, rank, _will).start(failure)
-    elif VARIABLE in os.environ:
+    elif is_recovered():
         from ...core.errors import note
 
         note(

@@ -14,7 +14,7 @@ import time
 from typing import Callable, Iterator, NoReturn
 
 from ...core.errors import Error
-from ..ranks import hooks
+from ..ranks import lifetime
 from ..ranks.channel import Call, Channel, Kind
 from . import children, clocks, descriptors, files, forks, memory, signals, workers
 from .appends import Appends
@@ -83,8 +83,8 @@ class Spares:
         self._channel.lends_memory = False  # a fork has no copy of it
         self._channel.before_request = self._before_request
         self._channel.on_divergence = self.give_up
-        hooks.at_exit.insert(0, lambda: self._before_leaving(failure()))
-        hooks.at_exit.append(self._at_exit)
+        lifetime.at_exit.insert(0, lambda: self._before_leaving(failure()))
+        lifetime.at_exit.append(self._at_exit)
         self._renew()
 
     def _before_leaving(self, failure: str) -> None:
