@@ -402,3 +402,23 @@ func TestMissing(t *testing.T) {
 		w.until("nobody is missed, since c is back", func() bool { return len(nodes[0].Missing()) == 0 })
 	})
 }
+
+// TestRejoinedPeerIsNotMissing asks for the missing peers only after the return, as the end of a run does.
+func TestRejoinedPeerIsNotMissing(t *testing.T) {
+	inMemory(t, func(w *world) {
+		c := new(cable)
+		nodes := w.cutGroup(c, Config{}, 0, 0, 1)
+		c.set(true)
+		nodes[0].Renew(2)
+		w.see(2, nodes[0])
+		c.set(false)
+
+		addr := nodes[2].Addr()
+		nodes[2].Close()
+		w.start(Config{ID: "c-1", Bind: addr, Join: []string{nodes[0].Addr()}})
+		w.see(3, nodes[0])
+		if all := nodes[0].Missing(); len(all) > 0 {
+			w.Errorf("missing: %v, although c is back", all)
+		}
+	})
+}

@@ -43,14 +43,18 @@ type missingPeer struct {
 	till int // tick at which the entry expires; 0 until the peer is proven dead
 }
 
-// begin records the peers that a new view leaves out.
+// begin records the peers that a new view leaves out, and forgets those that are back.
 func (o *ending) begin() {
 	for _, p := range o.view.LeftOut {
 		if !p.Witness { // a witness has no use for the result
 			o.missing[p.ID] = missingPeer{peer: p}
 		}
 	}
-	maps.DeleteFunc(o.missing, func(id string, _ missingPeer) bool { return o.view.has(id) })
+
+	// A peer comes back under a new ID, but at its old address. So does its replacement.
+	maps.DeleteFunc(o.missing, func(id string, m missingPeer) bool {
+		return o.view.has(id) || slices.ContainsFunc(o.view.Peers, func(p Peer) bool { return p.Addr == m.peer.Addr })
+	})
 }
 
 func (o *ending) died(id string) {
