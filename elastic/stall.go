@@ -64,7 +64,7 @@ func (g *Group) watchStalls(ctx context.Context) {
 		}
 
 		before := seen
-		seen = g.blockers(ctx, r.Step)
+		seen, r.Step = g.blockers(ctx, r.Step)
 		all := dropNewlyBusy(seen, before)
 		all = dropBriefSilence(all, time.Since(r.Since))
 		if g.ringVouches(time.Since(r.Since)) {
@@ -173,16 +173,16 @@ func (m *member) reportStall(r stats.Reading, all []blocker, again bool) {
 }
 
 // blockers fetches the Status of all other peers of the view, and returns those that keep this peer waiting
-// after so many steps.
-func (g *Group) blockers(ctx context.Context, steps uint64) []blocker {
+// after so many steps. It also returns the steps of the run, which a peer that is joining has yet to learn.
+func (g *Group) blockers(ctx context.Context, steps uint64) (all []blocker, runSteps uint64) {
 	gen := g.current()
 	if gen == nil {
-		return nil
+		return nil, steps
 	}
 	client, err := g.node().ControlClient()
 	if err != nil {
 		g.cfg.Logger.Warn("cannot request the status of other peers", zap.Error(err))
-		return nil
+		return nil, steps
 	}
 	said := make([]Status, len(gen.view.Peers))
 	errs := make([]error, len(said))
@@ -205,8 +205,10 @@ func (g *Group) blockers(ctx context.Context, steps uint64) []blocker {
 			heard[id] = max(heard[id], word)
 		}
 	}
-	var all []blocker
+
+	runSteps = steps
 	for i, p := range gen.view.Peers {
+		runSteps = max(runSteps, said[i].Steps, stats.ParseActivity(heard[p.ID]).Step)
 		if what := describeBlocker(said[i], errs[i], heard[p.ID]); what != "" && i != gen.rank {
 			b := blocker{id: p.ID, what: what, silent: errs[i] != nil}
 			last := stats.ParseActivity(heard[p.ID])
@@ -215,7 +217,12 @@ func (g *Group) blockers(ctx context.Context, steps uint64) []blocker {
 			all = append(all, b)
 		}
 	}
-	return all
+
+	// A newcomer gets the state when the others have finished their step. That wait does not hold up the run.
+	if steps == 0 && runSteps > 0 {
+		all = slices.DeleteFunc(all, func(b blocker) bool { return !b.silent })
+	}
+	return all, runSteps
 }
 
 // describeBlocker describes a peer that keeps others waiting. It returns "" for a peer that is waiting too.

@@ -58,3 +58,15 @@ func TestNoRestart(t *testing.T) {
 		})
 	}
 }
+
+// TestNewcomerReportsNoStall lets a replacement join while the other peer is in a long step.
+func TestNewcomerReportsNoStall(t *testing.T) {
+	idle(t)
+	l := newStage(t).ringrun("-n", "2", trainerProg(t), "-pause", "4s", "-exit", "p1", "-exit-at", "1")
+	l.until(1, `p2 joined`)
+
+	text, _ := l.output()
+	if _, later, _ := strings.Cut(text, "starts again"); strings.Contains(later, "step 0 waits for p0 (computing") {
+		t.Errorf("a run that has made steps is said to be at step 0:\n%s", text)
+	}
+}
