@@ -218,6 +218,9 @@ func (d Guide) EndEpoch(ctx context.Context) error {
 	return err
 }
 
+// WritesResult reports whether this peer is the first to try writing the results of the run.
+func (d Guide) WritesResult() bool { return d.g.lastOrCurrent().writesResult() }
+
 // Draining returns a channel that is closed when this peer is asked to leave. Any goroutine may call it.
 func (d Guide) Draining() <-chan struct{} { return d.g.drained.Done() }
 

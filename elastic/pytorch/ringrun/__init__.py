@@ -1,21 +1,17 @@
 """Train a PyTorch model with other peers: ringrun -n 4 python3 train.py
 
-    ring = ringrun.join(model, optimizer)                        # instead of DistributedDataParallel
-    loader = ring.loader(loader)                                 # instead of DistributedSampler
-    for epoch in range(5):
-        for x, y in loader:
-            optimizer.zero_grad()
-            loss(model(x), y).backward()                         # leaves the gradient of the whole batch in p.grad
-            optimizer.step()
-    ring.save(lambda: torch.save(model.state_dict(), "m.pt"))    # one peer writes
+    replica = ringrun.Replica(model, optimizer, scheduler=scheduler)  # declares what training changes
+    for x, y in replica.batches(loader, epochs=5):                    # this peer's part of each batch
+        if replica.backward(loss(model(x), y)):                       # p.grad is the gradient of the whole batch
+            replica.step()
+            scheduler.step()
+    replica.save(lambda: torch.save(model.state_dict(), "m.pt"))      # one peer writes
 
-Call join first. It returns a Ring, whose methods divide batches and evaluations among the peers. The loader's batch size
-is the global batch size, so the learning rate does not depend on the number of peers.
+The loader's batch size is the global batch size, so the learning rate does not depend on the number of peers. Started as
+python3 train.py, the script trains alone on the same batches. docs/pytorch.md is the manual.
 
-The script trains the same model as a single process would, up to rounding; docs/pytorch.md lists the exceptions. If
-ringrun detects something that cannot be distributed, the script stops with an Error that names the line and the remedy,
-but it does not detect every case. Started as python3 train.py, the script trains alone on the same batches. torch is this
-package's only dependency.
+ringrun.join leaves a loop as it is, and finds out its state instead; see docs/join.md. torch is this package's only
+dependency.
 """
 
 # The package has three parts. tests/test_imports.py holds their imports to these arrows, and allows no cycle.
@@ -30,7 +26,7 @@ import importlib.util as _importlib_util
 import os as _os
 import sys as _sys
 
-__all__ = ["Error", "Ring", "Sampler", "join"]
+__all__ = ["Error", "Replica", "Ring", "Sampler", "join"]
 
 
 def _is_command() -> bool:
@@ -74,6 +70,7 @@ else:
         from .auto.samplers import shuffled as _shuffled  # noqa: F401
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
+        from .core.replica import Replica
 
         _take_secrets()
         _hide_ranks_from_accelerate()

@@ -16,12 +16,14 @@ from typing import Any
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 PATIENCE = 3.0  # seconds from the first backward pass; a script may try its model before it joins
-REMEDY = "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop"
+REMEDY = (
+    "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop, or use ringrun.Replica"
+)
 OTHER_REMEDIES = {
     "accelerate": "Accelerate and Trainer are distributed on CPUs only with cpu=True, use_cpu=True or ACCELERATE_USE_CPU=1",
     "lightning": 'Lightning is distributed only with strategy="ddp", and devices= set to the number of workers per host',
 }
-JOINS = r"ringrun\.join|from ringrun import|import ringrun as|init_process_group|import horovod"
+JOINS = r"ringrun\.(?:join|Replica)|from ringrun import|import ringrun as|init_process_group|import horovod"
 
 # Only the process that the launcher has started is stopped. Its children may train something else.
 IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and os.environ.get("WORLD_SIZE") != "1"
@@ -86,6 +88,8 @@ def watch_backward(autograd: Any) -> None:
         if first and not has_joined():
             on_first_backward()
         first = False
+        if autograd.backward is backward:  # unless something has wrapped it since
+            autograd.backward = plain
         return plain(*args, **kwargs)
 
     autograd.backward = backward

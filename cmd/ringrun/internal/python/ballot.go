@@ -117,6 +117,7 @@ func (p *peer) count(m *means, all []ballot) {
 		m.Excused = c.length() - due
 	}
 
+	m.Peers = len(all)
 	for _, b := range all {
 		m.Amount += number(b[ballotAmount])
 	}

@@ -45,6 +45,8 @@ func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
 	guard := c.Start(allreduce.Of(make([]int32, 1)), allreduce.Min)
 	all, err := c.Gather(ctx, mine)
 	a, err := outcome(errors.Join(err, guard.Wait(ctx)))
+	a.Rank = c.Rank()
+	a.Writes = p.guide.WritesResult() || p.guide.SavesCopy()
 	return a, all, err
 }
 
@@ -77,6 +79,7 @@ func (p *peer) sum(ctx context.Context) error {
 	p.admit()
 	a := p.place()
 	a.Shape = total.Shape
+	a.Writes = p.guide.SavesCopy()
 	return p.reply(ctx, a, allreduce.Of(total.Sums).Bytes())
 }
 

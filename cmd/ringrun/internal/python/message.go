@@ -26,8 +26,8 @@ import (
 //	sum                    ──▶    evaluates over the ring
 //	stop, leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead and cover. With
-// local steps it sends passes in place of next, and one answer may have several.
+// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, cover
+// and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
 //
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
 // set-annex and compute.
@@ -101,6 +101,10 @@ type answer struct {
 	Failed   bool `json:"failed,omitempty"`
 	Mismatch bool `json:"mismatch,omitempty"`
 
+	// Writes is set in the answer to gather if this peer calls the function of a save. In the answer to sum it is set if
+	// this peer calls that function again, for a copy.
+	Writes bool `json:"writes,omitempty"`
+
 	Run      *options  `json:"run,omitempty"`      // to join
 	Notice   *notice   `json:"notice,omitempty"`   // to join and peek
 	Progress *progress `json:"progress,omitempty"` // to enter
@@ -141,6 +145,7 @@ type means struct {
 	Rates  []float64   `json:"rates,omitempty"`  // those of the eldest peer, if they differ from this peer's
 	Rows   map[int]int `json:"rows,omitempty"`   // the count of each table's rows, by parameter
 	Host   *onHost     `json:"host,omitempty"`
+	Peers  int         `json:"peers,omitempty"` // that have taken part
 	Loss   number      `json:"loss"`
 	Amount number      `json:"amount"`        // the sum over the ballots
 	Odd    []ballot    `json:"odd,omitempty"` // the ballots of all peers, unless they are regular

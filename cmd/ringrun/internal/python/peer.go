@@ -163,6 +163,8 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			payload = [][]byte{asInt64s(p.guide.Draw())}
 		case "ahead":
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
+		case "look":
+			a.Notice, err = p.lookAtRun(ctx, false)
 		case "cover":
 			err = p.script.weights.cover(r.Cover)
 		case "gather":

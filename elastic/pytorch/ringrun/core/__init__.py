@@ -2,6 +2,15 @@
 
 The core reads neither the source nor the variables of a script, and leaves no function of torch replaced.
 
+Replica:
+
+    replica, scaling              what a script calls, and its GradScaler
+    pieces, order                 its micro-batches, and the global batches that they are cut from
+    reader, workers               loading their rows
+    session, peer_session         its updates, alone and in a run
+    evaluation, jobs              its sums, and dividing sums and saves within an update
+    declared, storable, committed its state, the values in that, and what the peer sees of it
+
 One step:
 
     stepper, ballots              averaging a backward pass, and checking that it covers the batch

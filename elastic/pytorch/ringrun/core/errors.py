@@ -6,6 +6,7 @@ import functools
 import os
 import sys
 import types
+from typing import Any
 
 STANDARD_LIBRARY = os.path.dirname(os.__file__)
 
@@ -34,6 +35,13 @@ def refusal(text: str, line: str = "") -> Error:
     error = Error(f"{line or script_line()}: {text}")
     error.final = True
     return error
+
+
+def whole_number(value: Any, least: int, name: str, example: str) -> int:
+    """Returns an argument of the script, or refuses it."""
+    if not hasattr(value, "__index__") or value < least:
+        raise refusal(f"{name} is {value!r:.40}, expected an integer of at least {least}, as in {example}")
+    return int(value)
 
 
 def note(text: str) -> None:

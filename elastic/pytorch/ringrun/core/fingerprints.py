@@ -55,6 +55,19 @@ def of_loader(loader: DataLoader, turns: str = "") -> tuple[Fingerprint, list[st
     return Fingerprint(fields, script_line(), turns), used
 
 
+def of_samples(samples: list[Any]) -> Fingerprint:
+    """Returns the fingerprint of the first samples of a stream."""
+    return Fingerprint(_summaries(samples[:PROBED]), script_line(), "")
+
+
+def _summaries(samples: Iterable[Any]) -> dict[str, list[list[float]]]:
+    fields: dict[str, list[list[float]]] = {}
+    for sample in samples:
+        for name, value in fields_of(sample, "sample"):
+            fields.setdefault(name, []).append(summary(value))
+    return fields
+
+
 @dataclasses.dataclass
 class _Probe:
     """A data set whose only item describes some samples of another."""
@@ -80,25 +93,23 @@ class _Probe:
         return json.dumps([{name: numbers for name, numbers in first.items() if second.get(name) == numbers}, sorted(used)])
 
     def _read(self, used: set[str]) -> dict[str, list[list[float]]]:
-        fields: dict[str, list[list[float]]] = {}
         with seeded(0):
             before = {name: generator.digest() for name, generator in generators().items()}
-            for index in self.indices:
-                for name, value in _fields(self.dataset[[index] if self.takes_lists else index], "sample"):
-                    fields.setdefault(name, []).append(summary(value))
+            fields = _summaries(self.dataset[[index] if self.takes_lists else index] for index in self.indices)
             used.update(name for name, generator in generators().items() if generator.digest() != before.get(name))
         return fields
 
 
-def _fields(sample: Any, name: str) -> Iterator[tuple[str, Any]]:
+def fields_of(sample: Any, name: str) -> Iterator[tuple[str, Any]]:
+    """Yields the parts of a sample that can be compared, with their names."""
     if isinstance(sample, Mapping):
         for key, item in sample.items():
-            yield from _fields(item, f"{name}[{key!r}]")
+            yield from fields_of(item, f"{name}[{key!r}]")
     elif isinstance(sample, list) and sample and all(isinstance(item, (int, float)) for item in sample):
         yield name, torch.tensor(sample)
     elif isinstance(sample, (tuple, list)):
         for i, item in enumerate(sample[:16]):
-            yield from _fields(item, f"{name}[{i}]")
+            yield from fields_of(item, f"{name}[{i}]")
     elif isinstance(sample, str) and "/" in sample:  # a path, whose folder may differ between hosts
         yield name, sample.rpartition("/")[2]
     elif is_tensor(sample) or is_numpy(sample) or isinstance(sample, (int, float, str)):

@@ -60,6 +60,7 @@ class Gradients:
             so that references to them do not count as the script's.
         uncleared: The parameters whose gradients the script does not clear after an update.
         zeroed: The parameters whose gradient would be zeros in one process, and is None here.
+        has_strays: Is set when a backward pass outside of collect reaches a trained parameter.
     """
 
     def __init__(self, model: Model) -> None:
@@ -70,6 +71,7 @@ class Gradients:
         self.pending: dict[int, torch.Tensor] = {}
         self.uncleared: set[int] = set()
         self.zeroed: set[int] = set()
+        self.has_strays = False
         self.shown = 0  # the side that has the means
         self.buffers_at = [0, 0]  # the offset of each side
 
@@ -266,6 +268,7 @@ class Gradients:
         """Moves a gradient from autograd to its buffer."""
         target = self._pass
         if target is None:
+            self.has_strays = True
             return
         p = self.parameters[i]
         gradient = p.grad

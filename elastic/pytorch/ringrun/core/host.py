@@ -170,10 +170,12 @@ class Host:
             self._disturb(str(disturbance))
         function(*lists, **options)
 
-    def end_step(self) -> None:
+    def end_step(
+        self, why: str = "the script adds up the gradients of several batches, or updates the weights itself"
+    ) -> None:
         """Is called after a step in which the script got means. Other members may be waiting for its update."""
         if self._hosted is not None and not self._has_updated:
-            self._disturb("the script adds up the gradients of several batches, or updates the weights itself")
+            self._disturb(why)
 
     def _disturb(self, why: str) -> None:
         assert self._hosted is not None

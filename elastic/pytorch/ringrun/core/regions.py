@@ -70,5 +70,11 @@ class Region:
         if self.is_written(pages.count_faults()):
             self.uncover()
 
+    def separate(self) -> None:
+        """Leaves the present values to the peer. A page is copied only if the script writes to it later."""
+        self.stage()
+        if self._cover is None and self.length:
+            pages.map_over(self.address, self.length, self._peer.weights_file, self._offset, private=True)
+
     def _own_pages(self) -> mmap.mmap:
         return mmap.mmap(self._peer.weights_file.fileno(), self.length, offset=self._offset)

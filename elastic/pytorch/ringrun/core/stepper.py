@@ -25,6 +25,7 @@ from .host import Host
 from .link import Link
 from .peer import Answer
 from .same_bits import probe_rounding
+from .sums import Task
 
 
 class Claim(TypedDict, total=False):
@@ -261,3 +262,11 @@ class Stepper:
         if "host" in means:  # the peers of a team have applied a factor already
             factor /= means["host"]["factor"]
         self._gradients.add_means(reduction.side, means, factor, thawed)
+
+    def sum(self, name: str, task: Task) -> Answer:
+        """Commits the open step, and divides a task among the peers. name identifies the call among them."""
+        self.link.task = task
+        try:
+            return self.ask("sum", name=name, samples={"count": task.count, "batch": task.batch, "set": task.set})
+        finally:
+            self.link.task = None

@@ -1,4 +1,4 @@
-"""The results of Ring.sum: numbers, tensors and containers of them, as one vector of float64 and back."""
+"""The results of Replica.sum and Ring.sum: numbers, tensors and containers of them, as one vector of float64 and back."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Result:
 
 @dataclasses.dataclass
 class Task:
-    """One call of Ring.sum."""
+    """One such call."""
 
     function: Callable[[list[int]], Any]
     count: int
@@ -57,7 +57,7 @@ class Task:
         result = Result.of(self.function(list(range(first, end))))
         if self.shape not in ("", result.shape):
             raise refusal(
-                f"ring.sum: the result for the batch that starts at sample {first} has a different shape than earlier "
+                f"sum: the result for the batch at index {first} has a different shape than earlier "
                 "results: return a sum over the samples"
             )
         self.shape = result.shape
@@ -74,6 +74,13 @@ class Task:
         return Result(self.shape, bytes(bytes_of(total)))
 
 
+def add_up(results: list[Result]) -> Result:
+    """Returns the total of the results of several peers."""
+    if len({(each.shape, len(each.numbers)) for each in results}) > 1:
+        raise refusal("sum: the results of the batches have different shapes: return a sum over the samples")
+    return Result(results[0].shape, bytes(bytes_of(sum(each.vector() for each in results))))
+
+
 def _flatten(value: Any, parts: list[torch.Tensor]) -> Any:
     if value is None:
         return None
@@ -88,9 +95,7 @@ def _flatten(value: Any, parts: list[torch.Tensor]) -> Any:
         parts.append(torch.tensor([value, isinstance(value, float)], dtype=torch.float64, device="cpu"))
         return {"number": None}
     if not isinstance(value, torch.Tensor) and not is_numpy(value):
-        raise refusal(
-            f"ring.sum cannot add up a {type(value).__name__}: return numbers or tensors, or a tuple or dict of them"
-        )
+        raise refusal(f"sum cannot add up a {type(value).__name__}: return numbers or tensors, or a tuple or dict of them")
 
     tensor = value.detach() if isinstance(value, torch.Tensor) else torch.tensor(value.tolist(), dtype=torch.float64)
     integral = not tensor.is_floating_point() if isinstance(value, torch.Tensor) else value.dtype.kind != "f"

@@ -14,6 +14,7 @@ import os
 import signal
 import sys
 import time
+import types
 
 import torch
 
@@ -30,14 +31,14 @@ def die():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def announce_admission(arrival):
-    enter = arrival._enter
+def announce_admission(stepper):
+    enter = stepper.enter
 
     def announced(*args):
         open("admitted", "w").close()
-        enter(*args)
+        return enter(*args)
 
-    arrival._enter = announced
+    stepper.enter = announced
 
 
 def hold_for_replacement(loop):
@@ -91,11 +92,26 @@ def backward(*args, **kwargs):
     plain_backward(*args, **kwargs)
 
 
+def strike_replica(module):
+    plain = module.PeerSession.backward
+
+    def replica_backward(session, piece, loss):
+        loop = types.SimpleNamespace(steps=session.progress.steps, size=session._peers)
+        if WORKER < int(PEERS) and loop.steps >= STEP and piece.is_last:
+            strike(loop)
+        return plain(session, piece, loss)
+
+    module.PeerSession.backward = replica_backward
+
+
+if KIND != "none":
+    sys.modules["_ringrun.core.imports"].when_imported("ringrun.core.peer_session", strike_replica)
+
 torch.autograd.backward = backward
 if KIND == "kill" and WORKER >= int(PEERS):
     import atexit
 
-    from ringrun.auto.arrival import Arrival
+    from ringrun.core.stepper import Stepper
 
-    announce_admission(Arrival)
+    announce_admission(Stepper)
     atexit.register(lambda: open("admitted", "w").close())

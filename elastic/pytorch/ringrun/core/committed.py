@@ -1,0 +1,173 @@
+"""The state of a Replica after its last whole update, as the peer reads and replaces it."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+import torch
+
+from . import fingerprints, serial
+from .buffers import Buffers, BufferValues, assign
+from .declared import Declared
+from .fingerprints import Fingerprint
+from .model import is_same
+from .peer import Answer
+from .session import Progress
+
+# The attributes of Progress, by their keys in a checkpoint.
+PROGRESS = {
+    "steps": "steps",
+    "epoch": "epoch",
+    "index": "index",
+    "loss": "loss",
+    "signature": "signature",
+    "unit": "unit",
+    "stopped": "has_stopped",
+}
+
+
+@dataclasses.dataclass
+class Start:
+    """What may change before the update, as it was when the attempt began. Scripts set their learning rates there."""
+
+    buffers: BufferValues
+    groups: list[dict[str, Any]]
+
+
+class Committed:
+    """The link.Holder of a Replica.
+
+    The progress is in the annex, because the peer puts the common part back if an update makes a weight NaN.
+
+    Attributes:
+        data: The fingerprint of this peer's data set. It is set when the peer is about to enter the run.
+        start: Is set during an attempt.
+        final: The common part and the annex, once the script has left its loop and may change anything.
+    """
+
+    def __init__(self, declared: Declared, buffers: Buffers, progress: Progress) -> None:
+        self.data: Fingerprint | None = None
+        self.start: Start | None = None
+        self.final: tuple[serial.Pieces, serial.Pieces] | None = None
+
+        self._declared = declared
+        self._model = declared.model
+        self._buffers = buffers
+        self._progress = progress
+        self._hidden: list[tuple[torch.Tensor, torch.Tensor]] = []  # buffers, with their values after the forward pass
+
+    def begin_attempt(self) -> None:
+        """Notes the Start."""
+        self._buffers.agree()  # the update may have changed some
+        self.start = self._capture()
+
+    def undo_attempt(self) -> None:
+        """Returns to the Start, unless another state was loaded since."""
+        if self.start is not None:
+            self._buffers.restore(self.start.buffers)
+            self._set_groups(self.start.groups)
+        self.start = None
+
+    def make_final(self) -> None:
+        """Keeps the present state for the peer. The caller does that for the parameters."""
+        self.undo_attempt()
+        self._model.stage()
+        self.final = self._declared.dump(copies_objects=True), self.dump_annex()
+        for entry in self._model.matrices:
+            if entry.tensor.is_cpu and id(entry.tensor) not in self._model.aliased:
+                entry.tensor.data = entry.tensor.detach().clone()
+
+    def copy_optimizers(self) -> None:
+        """Completes the final state. That takes much memory, so it waits until the script steps an optimizer again."""
+        if self.final is not None:
+            self.final = [bytes(piece) for piece in self.final[0]], self.final[1]
+
+    def load(self, common: bytes | None, annex: bytes | None) -> None:
+        """Takes the rest of a state whose weights the peer has loaded."""
+        self.start = None
+        if common is not None:
+            self._declared.load(common)
+        if not annex:  # the peer has undone an update
+            return
+
+        saved = serial.loads(annex)
+        for key, attribute in PROGRESS.items():
+            setattr(self._progress, attribute, saved[key])
+        self._buffers.restore(BufferValues(*saved["buffers"]))
+        if not self._progress.steps:
+            return
+
+        self.compare_data(saved["data"], "the run")
+        for p, is_trained in zip(self._model.names, saved["trained"]):
+            p.requires_grad_(is_trained)
+
+        # A script may leave its loop directly after an evaluation, and is then resumed in the modes that it starts with.
+        modules = list(self._model.modules())
+        if not self._progress.has_stopped and len(modules) == len(saved["modes"]):
+            for module, is_training in zip(modules, saved["modes"]):
+                module.training = is_training
+
+    def compare_data(self, fields: dict[str, Any], whose: str) -> None:
+        """Refuses this peer's data set if it differs from the one with these fields of a Fingerprint."""
+        assert self.data is not None
+        fingerprints.compare(self.data, dataclasses.replace(self.data, fields=fields), whose)
+
+    # For the link.
+
+    def show(self) -> bool:
+        if self.final is not None:
+            return False
+
+        for i, value in self.start.buffers.watched.items() if self.start else ():
+            tensor = self._buffers.watched[i].entry.tensor
+            if not is_same(tensor, value):
+                self._hidden.append((tensor, tensor.detach().clone()))
+                assign(tensor, value)
+        self._model.stage()
+        return True
+
+    def dump_common(self) -> serial.Pieces:
+        if self.final is not None:
+            return self.final[0]
+
+        present = [dict(group) for group in self._declared.groups()]
+        self._set_groups(self.start.groups if self.start else present)
+        try:
+            return self._declared.dump()
+        finally:
+            self._set_groups(present)
+
+    def dump_annex(self) -> serial.Pieces:
+        if self.final is not None:
+            return self.final[1]
+
+        values = (self.start or self._capture()).buffers
+        changed = {i: value for i, value in values.watched.items() if self._buffers.watched[i].has_changed}
+        annex = {key: getattr(self._progress, attribute) for key, attribute in PROGRESS.items()}
+        annex["buffers"] = values.vectors, changed
+        annex["data"] = self.data.fields if self.data else {}
+        annex["trained"] = [p.requires_grad for p in self._model.names]
+        annex["modes"] = [module.training for module in self._model.modules()]
+        return [serial.dumps(annex)]
+
+    def before_load(self, common: bytes) -> None:
+        self.start = None
+        self._hidden.clear()
+
+    def resume(self, message: Answer) -> None:
+        if "unstage" in message and self.final is None:
+            self._model.unstage()
+            if self.data is None:
+                self._buffers.take_shared()
+        while self._hidden:
+            assign(*self._hidden.pop())
+
+    def _capture(self) -> Start:
+        self._buffers.give()  # capture alone would miss a write through .data
+        return Start(self._buffers.capture(), [dict(group) for group in self._declared.groups()])
+
+    def _set_groups(self, settings: list[dict[str, Any]]) -> None:
+        for group, saved in zip(self._declared.groups(), settings):
+            group.clear()
+            group.update(saved)

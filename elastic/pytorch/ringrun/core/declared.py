@@ -1,0 +1,169 @@
+"""The state that a script has declared: its optimizers, and the objects that it has named."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from typing import Any, Iterable
+
+import torch
+from torch.optim import Optimizer
+
+from . import optimizers, serial
+from .errors import refusal
+from .model import Model, parameters_of
+from .storable import Decoder, Encoder
+
+VERSION = 1
+SAMPLED = 4096  # elements of a tensor that a digest covers
+PARAMETERS = "the model"  # its name among the digests
+
+SAME_SCRIPT = "start all peers with the same script and options, or use -checkpoint-anew"
+
+
+def check_declaration(name: str, value: Any) -> None:
+    """Refuses an object that cannot be named state."""
+    if isinstance(value, Optimizer):
+        raise refusal(f"{name} is an optimizer: pass all optimizers in one list, as in Replica(model, [first, second])")
+    if not isinstance(value, dict) and not (hasattr(value, "state_dict") and hasattr(value, "load_state_dict")):
+        raise refusal(
+            f"{name} is a {type(value).__name__}, which has no state_dict and load_state_dict: "
+            'keep plain values in a dict, as in Replica(model, optimizer, progress={"best": 0.0})'
+        )
+
+
+class Declared:
+    """That state, and its bytes, which are equal on all peers. The peer holds the model's weights itself."""
+
+    def __init__(self, model: Model, given: list[Optimizer], objects: dict[str, Any]) -> None:
+        self.model = model
+        self.optimizers = given
+        self._objects = dict(sorted(objects.items()))
+        self._optimizers = {f"optimizer {i} ({type(each).__name__})": each for i, each in enumerate(given, 1)}
+
+    def groups(self) -> list[dict[str, Any]]:
+        """Returns the parameter groups of all optimizers."""
+        found = []
+        for optimizer in self.optimizers:
+            found += optimizer.param_groups
+        return found
+
+    def digests(self, with_optimizers: bool = True) -> dict[str, int]:
+        """Returns a hash of the parameters and of each part, or raises an Error if a part cannot be stored."""
+        limited = {module.weight for module in self.model.embeddings() if module.max_norm is not None}
+        found = {PARAMETERS: _digest(p for p in self.model.names if p not in limited)}
+
+        contents = self._contents(self._optimizers if with_optimizers else {})
+        for name, content in self._contents(self._objects).items():
+            if isinstance(self._objects[name], dict):
+                contents.update((f"{name}[{key!r}]", item) for key, item in content.items())
+            else:
+                contents[name] = content
+
+        encoder = Encoder(self.model.weights())
+        for name, content in contents.items():
+            encoder.tensors.clear()
+            text = json.dumps(encoder.encode(content, name))
+            found[name] = zlib.crc32(text.encode(), _digest(encoder.tensors))
+        return found
+
+    def dump(self, copies_objects: bool = False) -> serial.Pieces:
+        """Returns the bytes. They show later changes to tensors; with copies_objects, only to those of optimizers."""
+        encoder = Encoder(self.model.weights())
+        parts = {name: encoder.encode(content, name) for name, content in self._contents(self._objects).items()}
+        if copies_objects:
+            encoder.tensors = [tensor.to("cpu", copy=True) for tensor in encoder.tensors]
+
+        parts.update((name, encoder.encode(content, name)) for name, content in self._contents(self._optimizers).items())
+        return serial.pack({"replica": VERSION, "parts": parts}, encoder.tensors)
+
+    def load(self, packed: bytes) -> None:
+        """Is the reverse of dump. It refuses the state of another script."""
+        head = serial.read_head(packed)
+        self._check(head)
+        tensors = serial.read_tensors(packed, head)
+        copying = Decoder(tensors, self.model.weights(), in_place=False)
+        in_place = Decoder(tensors, self.model.weights(), in_place=True)
+
+        # The optimizers come last, since loading a scheduler may set their learning rates.
+        everything = {**self._objects, **self._optimizers}
+        for name, own in self._contents(everything).items():
+            target = everything[name]
+            content = (in_place if isinstance(target, dict) else copying).decode(head["parts"][name], own)
+            try:
+                _load(target, content)
+            except (KeyError, RuntimeError, ValueError) as error:
+                raise refusal(f"{name} cannot load the state that it has in the run ({error}): {SAME_SCRIPT}") from error
+
+    def _check(self, head: dict[str, Any]) -> None:
+        if "replica" not in head:
+            raise refusal(f"the run trains with ringrun.join, but this script with ringrun.Replica: {SAME_SCRIPT}")
+        if head["replica"] != VERSION:
+            raise refusal(
+                f"the state of the run has format version {head['replica']}, but this ringrun reads {VERSION}: "
+                "upgrade ringrun"
+            )
+
+        own = [*self._objects, *self._optimizers]
+        if list(head["parts"]) != own:
+            raise refusal(
+                f"the run has {', '.join(head['parts'])}, but this script declares {', '.join(own)}: {SAME_SCRIPT}"
+            )
+
+    @staticmethod
+    def _contents(objects: dict[str, Any]) -> dict[str, Any]:
+        return {name: _content(each) for name, each in objects.items()}
+
+
+def differing(first: dict[str, int], second: dict[str, int]) -> list[str]:
+    """Returns the names whose digests differ."""
+    return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
+
+
+def _content(declared: Any) -> Any:
+    if isinstance(declared, dict):
+        return dict(declared)
+
+    # Loading may change the order of the keys, and equal states must have equal bytes.
+    content = declared.state_dict()
+    if isinstance(declared, Optimizer) and "state" in content:
+        content["state"] = _sorted({key: _sorted(state) for key, state in content["state"].items() if state != {}})
+        content["param_groups"] = list(map(_sorted, content["param_groups"]))
+    elif isinstance(getattr(declared, "optimizer", None), Optimizer):  # a scheduler lists its attributes
+        content = _sorted(content)
+    return content
+
+
+def _sorted(value: Any) -> Any:
+    return {key: value[key] for key in sorted(value, key=str)} if type(value) is dict else value
+
+
+def _load(target: Any, content: Any) -> None:
+    if isinstance(target, dict):
+        target.clear()
+        target.update(content)
+    elif isinstance(target, Optimizer) and "state" in content:
+        _load_optimizer(target, content)
+    else:
+        target.load_state_dict(content)
+
+
+def _load_optimizer(optimizer: Optimizer, content: dict[str, Any]) -> None:
+    optimizers.load_in_place(optimizer, content)
+    for group, saved in zip(optimizer.param_groups, content["param_groups"]):
+        group.update((key, value) for key, value in saved.items() if key != "params")
+
+    # Torch casts the state to the type of its parameter. This peer would then round differently than the others.
+    numbers = {p: i for i, p in enumerate(parameters_of(optimizer))}
+    for (p, key), tensor in optimizers.state_tensors(optimizer).items():
+        original = content["state"].get(numbers.get(p), {}).get(key)
+        if serial.is_tensor(original) and original.dtype != tensor.dtype:
+            optimizer.state[p][key] = original.to(tensor.device)
+
+
+def _digest(tensors: Iterable[torch.Tensor]) -> int:
+    total = 0
+    for tensor in tensors:
+        sample = tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED | 1]
+        total = zlib.crc32(serial.bytes_of(sample.cpu().contiguous()), total)
+    return total

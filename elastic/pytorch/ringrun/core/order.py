@@ -1,0 +1,241 @@
+"""The global batches of a DataLoader, which are the same in every process."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import dataclasses
+import operator
+import sys
+from typing import Any, Iterator
+
+import torch
+from torch.utils import data
+from torch.utils.data import DataLoader, IterableDataset
+
+from . import fingerprints
+from .errors import refusal
+from .seeds import Generator, generators, mix
+from .workers import start_loader, worker_options
+
+CHUNK = 8192  # indices that are drawn at once. A sampler may be endless
+ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # the positions of an epoch of unknown length, as in layout.go
+
+SAME_BATCHES = (
+    "use the same data, batch size and seed on all peers and when resuming. "
+    "A sampler or a stream with its own random generator must seed that in set_epoch"
+)
+
+# The epochs of these samplers do not depend on earlier ones, and have the length that they state.
+STATELESS = (
+    data.BatchSampler,
+    data.DistributedSampler,
+    data.RandomSampler,
+    data.SequentialSampler,
+    data.SubsetRandomSampler,
+    data.WeightedRandomSampler,
+    list,
+    range,
+)
+
+
+@dataclasses.dataclass
+class Batch:
+    """The global batch of one update.
+
+    Attributes:
+        index, first: The batches and the rows before it in its epoch.
+        samples: The indices of its rows; of a stream, the rows themselves.
+        signature: Identifies these, by results of fingerprints.summary.
+        previous: The signature of the batch before it in its epoch.
+    """
+
+    epoch: int
+    index: int
+    first: int
+    samples: list[Any]
+    signature: list[list[float]]
+    previous: list[list[float]]
+    ends_epoch: bool = False
+
+    @property
+    def size(self) -> int:
+        return len(self.samples)
+
+    def digest(self) -> int:
+        """Returns a hash that is equal on peers with the same batch, also if their processors round differently."""
+        exact = [number for number, slack in self.signature if slack <= 1e-9 * abs(number)]
+        return mix(self.epoch, self.first, self.size, self.ends_epoch, exact)
+
+    def follows(self, signature: list[list[float]]) -> bool:
+        """Returns whether the batch before this one has a signature, or there is none."""
+        return all(abs(own - other) <= slack for (own, slack), (other, _) in zip(self.previous, signature))
+
+
+class Order:
+    """Draws the batches lazily, with random generators that nothing else draws from.
+
+    Attributes:
+        is_stream: Whether the data set is an IterableDataset. Every peer then reads all of it.
+    """
+
+    def __init__(self, loader: DataLoader, seed: int, sets_epoch: bool = True) -> None:
+        self._samplers = _samplers_of(loader)
+        self.is_stream = isinstance(loader.dataset, IterableDataset)
+        self._is_stateless = all(type(each) in STATELESS for each in self._samplers)
+        self._loader = loader
+        self._seed = seed
+        self._sets_epoch = sets_epoch
+
+        self._epoch = -1
+        self._source: Iterator[Any] | None = None  # until the epoch has ended
+        self._window: collections.deque[Batch] = collections.deque()
+        self._generators = list(generators().values())
+        self._states: list[Any] = []
+        for sampler in self._samplers:
+            own: Any = getattr(sampler, "generator", None)
+            if isinstance(own, torch.Generator):
+                self._generators.append(Generator(own.get_state, own.set_state, own.manual_seed))
+
+    def rows(self) -> int:
+        """Returns a bound for the rows of an epoch."""
+        return len(self._samplers[1]) if self._is_stateless and len(self._samplers) == 2 else ROOM
+
+    def fingerprint(self) -> fingerprints.Fingerprint:
+        """Returns what the peers compare of the data set. It is called before any other batch than the first."""
+        if self.is_stream:
+            return fingerprints.of_samples(self.seek(0, 0).samples)
+        if not hasattr(self._loader.dataset, "__len__"):
+            return fingerprints.of_samples([])
+        return fingerprints.of_loader(self._loader)[0]
+
+    def seek(self, epoch: int, index: int) -> Batch:
+        """Returns a batch, and forgets the earlier ones."""
+        # A sampler of the script may shuffle in place or count its epochs, so it must go through all of them.
+        while self._epoch < epoch and not (self._is_stateless or self.is_stream):
+            while self._source is not None:
+                self._forget(before=sys.maxsize)
+                self._draw()
+            self._start(self._epoch + 1)
+        if epoch != self._epoch or index < self._window[0].index:
+            self._start(epoch)
+
+        while self._source is not None and self._window[-1].index <= index:
+            self._forget(before=index)
+            self._draw()
+        self._forget(before=index)
+
+        if self._window[0].index != index:
+            raise refusal(
+                f"the run is at batch {index + 1} of epoch {epoch}, but the loader has only {self._window[0].index + 1}: "
+                "use the same data and batch size as the run"
+            )
+        return self._window[0]
+
+    def after(self, batch: Batch) -> Iterator[Batch]:
+        """Yields the rest of the epoch. The reader must stay ahead of seek."""
+        while not batch.ends_epoch:
+            while self._source is not None and self._window[-1].index <= batch.index + 1:
+                self._draw()
+            batch = self._window[batch.index + 1 - self._window[0].index]
+            yield batch
+
+    def close(self) -> None:
+        """Ends the workers that read a stream."""
+        self._source = None
+
+    def _forget(self, before: int) -> None:
+        while len(self._window) > 1 and self._window[0].index < before:
+            self._window.popleft()
+
+    def _start(self, epoch: int) -> None:
+        self._epoch = epoch
+        self._window.clear()
+        self._states = []
+        loader = self._loader
+
+        with self._own_generators():
+            for generator in self._generators:
+                generator.seed((self._seed + epoch) % 2**32)
+            for each in (loader.dataset, *self._samplers):
+                if self._sets_epoch and hasattr(each, "set_epoch"):
+                    each.set_epoch(epoch)
+
+            if self.is_stream:
+                options = {"collate_fn": list, "drop_last": loader.drop_last, **worker_options(loader)}
+                self._source = start_loader(DataLoader(loader.dataset, loader.batch_size, **options))
+            else:
+                self._source = iter(loader.batch_sampler)
+        self._draw()
+
+    def _draw(self) -> None:
+        """Adds batches to the window, or finds that its last one ends the epoch."""
+        assert self._source is not None
+        rows = 0
+        with self._own_generators():
+            while (samples := next(self._source, None)) is not None:
+                rows += self._add(list(samples))
+                if self.is_stream or rows >= CHUNK:
+                    return
+
+        self._source = None
+        if not self._window:
+            raise refusal(
+                f"the loader has no batch in epoch {self._epoch}: check its data and drop_last. "
+                "A stream or a sampler must start again each time that it is iterated"
+            )
+        self._window[-1].ends_epoch = True
+
+    def _add(self, samples: list[Any]) -> int:
+        if not samples:
+            raise refusal("the loader's batch sampler yields an empty batch: leave such batches out")
+        if self.is_stream:
+            signature = [fingerprints.summary(value) for _, value in fingerprints.fields_of(samples[0], "sample")]
+        else:
+            with contextlib.suppress(TypeError):  # a data set may have other keys than numbers
+                samples = list(map(operator.index, samples))
+            signature = [[mix(samples), 0]]
+
+        if self._window:
+            last = self._window[-1]
+            self._window.append(
+                Batch(self._epoch, last.index + 1, last.first + last.size, samples, signature, last.signature)
+            )
+        else:
+            self._window.append(Batch(self._epoch, 0, 0, samples, signature, []))
+        return len(samples)
+
+    @contextlib.contextmanager
+    def _own_generators(self) -> Iterator[None]:
+        outer = self._exchange_states(self._states)
+        try:
+            yield
+        finally:
+            self._states = self._exchange_states(outer)
+
+    def _exchange_states(self, states: list[Any]) -> list[Any]:
+        before = [generator.get_state() for generator in self._generators]
+        for generator, state in zip(self._generators, states):
+            generator.set_state(state)
+        return before
+
+
+def _samplers_of(loader: Any) -> list[Any]:
+    """Returns a loader's batch sampler and the samplers that this wraps. It refuses a loader that cannot be divided."""
+    if not isinstance(loader, DataLoader):
+        raise refusal(f"Replica needs a DataLoader, but got a {type(loader).__name__}: wrap replica.batches(loader) instead")
+    if type(loader).__iter__ is not DataLoader.__iter__:
+        raise refusal(
+            f"Replica reads the data set itself, and would bypass {type(loader).__name__}.__iter__: "
+            "pass a plain DataLoader, and do the rest in collate_fn or in the loop"
+        )
+    if loader.batch_sampler is None:
+        raise refusal("Replica needs a DataLoader with batch_size or batch_sampler: let its data set return single samples")
+
+    samplers = [loader.batch_sampler]
+    while getattr(samplers[-1], "sampler", None) is not None:
+        samplers.append(samplers[-1].sampler)
+    for each in samplers:
+        if (getattr(each, "num_replicas", None) or 1) > 1:
+            raise refusal(f"{type(each).__name__} would divide the data a second time: replace it with shuffle=True")
+    return samplers

@@ -1,0 +1,361 @@
+"""The updates of a Replica in a run. If the ballots show that rows are missing, nobody updates, and all try again."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import math
+import sys
+import time
+from typing import Any, Callable
+
+import torch
+
+from . import ballots, buffers
+from .ballots import Ballot, Finding
+from .committed import Committed
+from .declared import PARAMETERS, Declared, differing
+from .errors import Error, note, refusal
+from .evaluation import Evaluation
+from .gradients import Gradients
+from .jobs import Jobs
+from .link import Link
+from .order import SAME_BATCHES, Batch, Order
+from .peer import exit_now
+from .same_bits import SameBits
+from .seeds import mix_numbers
+from .session import INSIDE_IF, Loss, Piece, Session
+from .signals import Signals
+from .stepper import Claim, Division, Reduction, Stepper
+from .sums import Result, Task
+
+NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
+LAPS = 4  # how often a newcomer follows the run to a later batch before it lets the others wait
+
+UNSUPPORTED = {"local": "-local", "secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
+
+COMMON_VALUES = "compute it from values that are equal on all peers, such as replica.steps, replica.loss or replica.sum"
+
+
+class PeerSession(Session):
+    """A Session with a peer. With averages_buffers, a buffer that differs after the forward pass gets the mean."""
+
+    def __init__(self, declared: Declared, program: str, averages_buffers: bool) -> None:
+        super().__init__(declared)
+        self._averages_buffers = averages_buffers
+        self._gradients = Gradients(self.model)
+        self._buffers = buffers.Buffers(self.model)
+        self._committed = Committed(declared, self._buffers, self.progress)
+        self._link = Link(program, self.model, self._committed)
+        self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
+        self._signals = Signals(self._link.peer, lambda _: None)
+        self._same_bits = SameBits()
+        self._peers = 1  # in the update
+        self._noticed_at = 0.0
+        self._earlier_error = getattr(sys, "last_value", None)
+
+        layout = self._stepper.lay_out()
+        atexit.register(self._on_exit)
+        answer = self._link.ask("join", model=layout)
+        self._options = answer["run"]
+        self._is_first = not answer.get("rank")
+        self._jobs = Jobs(self._link)
+        self._signals.catch_sigterm()
+
+    def enter(self, order: Order) -> None:
+        for field, option in UNSUPPORTED.items():
+            if self._options[field]:
+                raise refusal(f"Replica does not support {option}: leave it out, or use ringrun.join")
+
+        self._committed.data = order.fingerprint()
+        samples = {"count": order.rows(), "batch": order.seek(0, 0).size}
+        if self._options["newcomer"]:
+            self._follow(order)
+
+        self._buffers.begin(has_own_data=False)
+        self._gradients.find_staged()
+        self._stepper.enter(samples)
+        self._take_state()
+        self._gradients.hooks.look()
+
+        if self.progress.has_stopped and not self._options["newcomer"]:
+            self.progress.has_stopped = False
+            if self._is_first:
+                note(
+                    f"the script left its loop by break after step {self.progress.steps}; the resumed run goes on from there"
+                )
+
+    def _follow(self, order: Order) -> None:
+        """Moves to the run's batch from outside of the group, so that nobody waits while a stream is read."""
+        reached = (0, 0)
+        for _ in range(LAPS):
+            place = self._link.ask("peek").get("notice", {}).get("place", {})
+            position = tuple(place.get("position", reached))
+            if position <= reached:
+                return
+            order.seek(*position)
+            reached = position
+
+    def _take_state(self) -> None:
+        link = self._link
+        common, annex = link.common, link.annex
+        link.common = link.annex = None
+
+        if self._committed.final is None:
+            self.is_torn = True
+            self._committed.load(common, annex)
+            self.is_torn = False
+        elif annex is not None:
+            self.is_torn = True
+            raise Error("this peer has left its loop with another state than the others, so it has no result to save")
+        elif common is not None:  # the peer has undone the last update
+            self._committed.final = [common], self._committed.final[1]
+
+    # An attempt.
+
+    def _synchronise(self, is_last: bool) -> Division:
+        was_updating, self.is_updating = self.is_updating, False
+        self._same_bits.stop()
+        self._gradients.release_kept()
+        if was_updating:
+            self._stepper.host.end_step("the script skips replica.step, or has a GradScaler")
+            self._publish(is_last)
+
+        ends_epoch = was_updating and (is_last or self.progress.index == 0)
+        division = self._stepper.begin(abandons=self._stepper.is_open and not was_updating, ends_epoch=ends_epoch)
+        if not is_last:
+            self._link.share_frozen()
+            self._committed.begin_attempt()
+        return division
+
+    def _publish(self, is_last: bool) -> None:
+        now = time.monotonic()
+        if is_last or now - self._noticed_at > NOTICE_EVERY:
+            self._noticed_at = now
+            self._signals.claim_ctrl_c()
+            position = (0, 0) if is_last else (self.progress.epoch, self.progress.index)
+            self._link.extra["place"] = {"steps": self.progress.steps, "position": position}
+
+    def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
+        batch = piece.batch
+        expected = batch.size * self.progress.unit
+        weight = loss.amount / expected
+
+        # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
+        run = loss.tensor.backward if weight else lambda: None
+        computed = self._stepper.backward(run, _claim(piece), weight / loss.scale, adds=not piece.is_first)
+        identity = mix_numbers(batch.digest(), *computed.thawed)
+        ballot = Ballot(piece.part.start, piece.rows.stop, self._amount, 0, 0, identity, buffers.digest(computed.changed))
+
+        rates = [float(group.get("lr") or 0) for group in self.declared.groups()]
+        weighted = loss.value * weight if weight else 0.0
+        reduction = self._stepper.reduce(computed, ballot, weighted, expected * loss.scale, rates=rates)
+        if not piece.is_last:
+            return None
+
+        means = reduction.means
+        if means is None or not self._is_whole(reduction, batch, identity) or not self._stepper.exchange_rest(reduction):
+            self._committed.undo_attempt()
+            return None
+        if "rates" in means:
+            raise refusal(f"the learning rate is {rates} here and {means['rates']} on the oldest peer: {COMMON_VALUES}")
+
+        self._begin_update(reduction, means["peers"])
+        if not reduction.amount:
+            return math.nan
+        self.progress.unit = reduction.amount / batch.size
+        return float(means["loss"]) * reduction.factor / loss.scale
+
+    def _is_whole(self, reduction: Reduction, batch: Batch, identity: int) -> bool:
+        """Returns whether the peers have computed every row of the same batch once."""
+        if not self.progress.steps and not self._compare_data():
+            return False
+        if not reduction.ballots:
+            return True
+
+        # A newcomer with other batches must not end the run.
+        finding = ballots.judge(reduction.ballots, batch.size)
+        if finding is Finding.OTHER_BATCHES and (identity != reduction.ballots[0].batch or not self.progress.steps):
+            raise refusal(f"the peers have different batches in step {self.progress.steps + 1}: {SAME_BATCHES}")
+        if finding is not Finding.NONE:
+            return False
+
+        watched = self._buffers.watched
+        names = [watched[i].entry.name for i in reduction.changed if watched[i].limited is None]
+        digests = {ballot.buffers for ballot in reduction.ballots if ballot.high > ballot.low}
+        if names and len(digests) > 1 and not self._averages_buffers:
+            raise refusal(
+                f"the buffer {', '.join(names[:3])} differs between the peers after the forward pass: change it "
+                f"{INSIDE_IF}, or accept the mean of the peers with replica.batches(…, average_buffers=True)"
+            )
+        return True
+
+    def _compare_data(self) -> bool:
+        """Refuses data sets that differ among the first peers. Returns whether the ring has held."""
+        assert self._committed.data is not None
+        everybody = self._jobs.exchange("data", self._committed.data.fields)
+        for rank, fields in enumerate(everybody or ()):
+            self._committed.compare_data(fields, f"rank {rank}")
+        return everybody is not None
+
+    # The update.
+
+    def _begin_update(self, reduction: Reduction, peers: int) -> None:
+        self._peers = peers
+        self._committed.start = None
+        self.is_updating = True  # a hook of the script may step an optimizer
+        self._stepper.accept(reduction, reduction.factor, total=1)
+        self._gradients.has_strays = False
+        if self._stepper.is_mixed:
+            self._same_bits.active = True
+            self._same_bits.start()
+
+    def before_step(self) -> None:
+        super().before_step()
+        if self.has_ended:
+            self._committed.copy_optimizers()
+        elif self._gradients.has_strays:
+            raise refusal(
+                "this step uses gradients from the script's own backward pass, which were not averaged. Replica has one "
+                "backward pass for each micro-batch: add the losses up, or use ringrun.join, as for a GAN"
+            )
+
+    def step(self, optimizer: torch.optim.Optimizer) -> None:
+        self._stepper.host.step(optimizer, optimizer.step, self.progress.steps)
+
+    def _compare(self, digests: dict[str, int]) -> None:
+        names: set[str] = set()
+        for theirs in self._jobs.exchange("state", digests) or ():
+            names.update(differing(digests, theirs))
+
+        # Weights that differ are the peer's matter, which follows -on-divergence. The rest may only be a consequence.
+        if names and PARAMETERS not in names:
+            listed = ", ".join(sorted(names))
+            raise refusal(f"{listed} differs between the peers after step {self.progress.steps}: {COMMON_VALUES}")
+
+    # Sums and saves.
+
+    def sum(self, evaluation: Evaluation) -> Any:
+        if not self._is_with_others():
+            return evaluation.compute_all()
+
+        before = self._buffers.capture()
+
+        def check_buffers() -> None:
+            if not self._buffers.capture().equals(before):
+                raise refusal(
+                    "this evaluation changes the model's buffers, differently on each peer: call model.eval() first"
+                )
+
+        evaluation.after_batch = check_buffers
+        if self.is_updating:
+            return self._jobs.sum(evaluation, self._peers)
+
+        answer = self._stepper.sum(f"sum {evaluation.digest}", evaluation.task)
+        return evaluation.compute_all() if "failed" in answer else Result(answer["shape"], answer["payload"][0]).value()
+
+    def save(self, write: Callable[[], object]) -> None:
+        def write_once(_: list[int]) -> None:
+            write()
+
+        if not self._is_with_others():
+            write()
+        elif self.is_updating:
+            self._jobs.save(write, self.progress.steps)
+            self._noticed_at = 0.0  # a peer that comes late to this save must learn that it is done
+        elif self._stepper.sum("save", Task(write_once, 1, 1)).keys() & {"failed", "writes"}:
+            write()
+
+    def _is_with_others(self) -> bool:
+        """Commits the update before a break. Returns False if this peer is leaving alone, as in a finally clause."""
+        if not self._link.peer.is_open() or self._link.peer.waiting:
+            return False
+        if self.has_ended and (self.is_updating or self.failure) and sys.exc_info()[1] is not None:
+            self.is_torn = self.is_torn or self.is_updating
+            return False
+        if self.has_ended:
+            self._commit_break()
+        return True
+
+    # The end.
+
+    def end(self) -> None:
+        super().end()
+        self._make_final()
+
+    def interrupt(self) -> None:
+        super().interrupt()
+        self._same_bits.stop()
+        if not self._link.peer.is_open() or self._link.peer.waiting:
+            return
+
+        if not self.is_updating and self.failure is None:
+            self.failure = Error(f"the script has left its loop in the middle of a step: break only {INSIDE_IF}")
+        try:
+            self._make_final()
+        except Error as error:  # Python would ignore it here
+            self.failure = error
+
+    def _make_final(self) -> None:
+        """Hides from the peer what the script does from now on, such as loading its best weights."""
+        self._committed.make_final()
+        self._link.trained.separate()
+        self._link.frozen.separate()
+        if not hasattr(torch.optim.Optimizer, "register_step_pre_hook"):  # before torch 2.0
+            self._committed.copy_optimizers()
+
+    def _commit_break(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+        if self.is_torn:
+            raise Error("an exception has interrupted an update, so the state of this peer is incomplete")
+        if self.is_updating:
+            self._synchronise(is_last=True)
+
+    def _on_exit(self) -> None:
+        if not self._link.peer.is_open():
+            return
+        uncaught = getattr(sys, "last_value", None)
+        if uncaught is not None and uncaught is not self._earlier_error:
+            self._fail(uncaught)
+            return
+
+        try:
+            if self._link.peer.waiting:
+                raise Error("the script has ended while it was waiting for the other peers")
+            if not self.has_ended:
+                self.interrupt()
+            self._commit_break()
+            self._link.ask("leave")
+        except SystemExit:
+            pass
+        except Error as error:
+            note(str(error))
+            self._fail(error)
+            exit_now(1)
+
+    def _fail(self, error: BaseException) -> None:
+        peer = self._link.peer
+        reason = f"{type(error).__name__}: {error}"
+        if peer.waiting:
+            peer.abandon(reason)
+            return
+
+        is_intact = not self.is_updating and not self.is_torn
+        is_final = isinstance(error, Error) and error.final
+        with contextlib.suppress(Error, SystemExit):  # the peer repeats the reason
+            self._link.ask("fail", error=reason, final=is_final, intact=is_intact, undone=is_intact)
+
+
+def _claim(piece: Piece) -> Claim:
+    batch = piece.batch
+    return Claim(
+        weight=len(piece.rows) / batch.size,
+        mine=len(piece.part) / batch.size,
+        total=1,
+        more=not piece.is_last,
+        last=batch.ends_epoch,
+        epoch=batch.epoch,
+        first=batch.first,
+        size=batch.size,
+    )
