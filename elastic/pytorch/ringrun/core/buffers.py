@@ -110,13 +110,27 @@ class Buffers:
                 watched.agreed = watched.entry.tensor.detach().clone()
                 watched.has_changed = False
 
+    def is_blank(self, entry: Entry) -> bool:
+        """Returns whether the state has a blank for any buffer or frozen parameter."""
+        return _is_blank(self._withheld[entry][1]) if entry in self._withheld else self._model.is_blank(entry)
+
+    def fill_blank(self, entry: Entry) -> None:
+        """Gives the state this peer's values of a withheld tensor. It is for the time before the first step."""
+        if entry not in self._withheld:
+            self._model.fill_blank(entry)
+            return
+
+        _, shared = self._withheld[entry]
+        if shared.numel() == entry.tensor.numel():
+            shared.copy_(entry.tensor.data.flatten())
+
     def is_copy_of_withheld(self, key: str, value: Any) -> bool:
         """Returns whether a tensor of another module, such as an averaged model, stands for a constant of this site."""
         for entry in self._model.withheld:
             if entry.name.rpartition(".")[2] != key or entry.tensor.shape != getattr(value, "shape", None):
                 continue
             is_changed_buffer = any(each.entry is entry and each.has_changed for each in self.watched)
-            if not is_changed_buffer and not self._model.has_changed(entry):
+            if not is_changed_buffer and not self._model.has_changed(entry) and self.is_blank(entry):
                 return True
         return False
 

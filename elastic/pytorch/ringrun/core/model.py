@@ -47,6 +47,7 @@ class Model:
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
         withheld: The constants that stay at this site while the state has a blank for them; see constants.py.
+        per_site, common: The constants that the script has declared to stay at their site, or to be equal at all.
         baselines: The withheld parameters at the first batch. The state gets one once it differs. The annex does that
             for matrices.
         aliased: The ids of the tensors that stay in their memory because something else refers to it.
@@ -79,6 +80,8 @@ class Model:
         self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
 
         self.withheld: set[Entry] = set()
+        self.per_site: set[Entry] = set()
+        self.common: set[Entry] = set()
         self.baselines: dict[Entry, torch.Tensor] = {}
         self.aliased: set[int] = set()
         self.weights_memory: mmap.mmap | None = None
@@ -168,6 +171,18 @@ class Model:
     def has_changed(self, entry: Entry) -> bool:
         """Returns whether a tensor has a baseline, and differs from it."""
         return entry in self.baselines and not is_same(entry.tensor, self.baselines[entry])
+
+    def is_blank(self, entry: Entry) -> bool:
+        """Returns whether the state has a blank for a matrix or a parameter."""
+        return entry in self.withheld and all(
+            self._is_blank(entry, shared) for each, shared in self._placed if each is entry
+        )
+
+    def fill_blank(self, entry: Entry) -> None:
+        """Gives the state this peer's values of a withheld matrix or parameter."""
+        for each, shared in self._staged():
+            if each is entry:
+                shared.copy_(entry.tensor.data)
 
     def _is_blank(self, entry: Entry, shared: torch.Tensor) -> bool:
         return entry in self.withheld and bool(_bytes_of(shared).min() == BLANK)
