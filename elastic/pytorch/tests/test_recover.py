@@ -228,7 +228,7 @@ OBSTACLES = [
     ("table, which is open for reading and writing", "it = open('table', 'r+')", "it.close()"),
     ("MADV_DONTFORK", "it = mmap.mmap(-1, 1 << 26, mmap.MAP_PRIVATE); it.madvise(mmap.MADV_DONTFORK)", "it.close()"),
     ("timer_create", "it = ctypes.c_void_p(); libc.timer_create(0, None, ctypes.byref(it))", "libc.timer_delete(it)"),
-    ("dump_traceback_later", "faulthandler.dump_traceback_later(999)", "faulthandler.cancel_dump_traceback_later()"),
+    ("dump_traceback_later", "faulthandler.dump_traceback_later(999, True)", "faulthandler.cancel_dump_traceback_later()"),
     ("reads from a pipe", "it = os.pipe(); os.write(it[1], b'x')", "os.close(it[0]); os.close(it[1])"),
     ("a socket", "it = socket.socketpair()", "it[0].close(); it[1].close()"),
     ("eventfd", "it = libc.eventfd(0, 0)", "os.close(it)"),
@@ -255,9 +255,67 @@ def test_obstacles_are_named_when_they_appear(tmp_path):
 
 
 @long
+def test_what_the_script_does_not_need_stops_no_recovery(tmp_path):
+    body = """
+        import _thread, ctypes, fcntl, io, mmap, socket, threading
+        libc = ctypes.CDLL(None)
+        libc.timer_create(0, None, ctypes.byref(ctypes.c_void_p()))
+        libc.timerfd_settime(libc.timerfd_create(1, 0), 0, (ctypes.c_long * 4)(0, 0, 999, 0), None)
+        memory = mmap.mmap(-1, 1 << 26, mmap.MAP_PRIVATE)
+        memory.madvise(mmap.MADV_DONTFORK)
+        open("leased", "w").close()
+        fcntl.fcntl(os.open("leased", os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_RDLCK)
+
+        started = threading.Barrier(3)
+        def monitor():
+            started.wait()
+            threading.Event().wait()
+        _thread.start_new_thread(monitor, ())
+        timer = threading.Timer(0, monitor)
+        timer.daemon = True
+        timer.start()
+        started.wait()
+
+        pipe, pair = os.pipe(), socket.socketpair()
+        os.write(pipe[1], b"unread")
+        raw = io.FileIO("raw", "a")
+        pair[0].send(b"wake up")
+        for step in range(3):
+            os.kill(os.getpid(), 9)
+            dist.barrier()
+            raw.write(b"x")
+        dist.barrier()
+        assert open("raw").read() == "xxx" and os.read(pipe[0], 9) == b"unread"
+    """
+    run = ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends()
+    for name in "timer_create", "timerfd", "MADV_DONTFORK", "the lease", "thread in wait", "thread 'Thread-", "raw without":
+        assert name in run.output.partition("its spare, process")[0], run.output
+
+
+@long
+def test_the_watchdog_of_faulthandler_continues(tmp_path):
+    body = """
+        import faulthandler
+        dump = open("dump", "w")
+        faulthandler.dump_traceback_later(3, file=dump)
+        open("saved", "w").close()
+        os.kill(os.getpid(), 9)
+        while "Timeout" not in open("dump").read():
+            time.sleep(0.05)
+        faulthandler.dump_traceback_later(999)
+        open("saved", "w").close()
+        dist.barrier()
+        os.kill(os.getpid(), 9)
+    """
+    ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
+
+
+@long
 @pytest.mark.parametrize(
     "setup, use, name",
     [
+        ("import io", "io.FileIO('raw', 'a').write(b'x')", "raw without"),
+        ("it, end = os.pipe(); os.write(end, b'ab')", "os.write(end, os.read(it, 1))", "a pipe"),
         ("it = open('times', 'ab')", "numpy.int64([time.time_ns()]).tofile(it)", "times"),
         ("it, end = os.pipe(); os.write(end, b'ab'); os.close(end)", "os.read(it, 1)", "a pipe"),
         (

@@ -22,13 +22,14 @@ class Children:
     def __init__(self) -> None:
         self._next_look = 0.0
         self._zombies: set[int] = set()
+        self._native: set[str] = set()
 
     def expect_more(self) -> None:
         """Is called when the script starts a process."""
         self._next_look = 0.0
 
     def check(self, own: set[int]) -> None:
-        """Raises an Obstacle if a child is running, other than ringrun's own."""
+        """Raises an Obstacle if a child is running, other than ringrun's own. One from native code only gets a note."""
         if any(child.pid not in own for child in multiprocessing.active_children()):
             raise Obstacle("it has child processes from multiprocessing, other than the forked workers of a DataLoader")
         if time.monotonic() < self._next_look:
@@ -43,19 +44,24 @@ class Children:
                 if state == b"Z":
                     zombies.add(int(pid))
                 else:
-                    _check_child(pid)
+                    self._check_child(pid)
 
         if zombies - self._zombies:
             _collect_statuses(zombies - self._zombies)
         self._zombies = zombies
         self._next_look = time.monotonic() + LOOK_EVERY
 
+    def _check_child(self, pid: str) -> None:
+        with open(f"/proc/{pid}/cmdline", errors="replace") as file:
+            command = file.read().replace("\0", " ").strip()
+        if "multiprocessing.resource_tracker" in command or pid in self._native:
+            return
 
-def _check_child(pid: str) -> None:
-    with open(f"/proc/{pid}/cmdline", errors="replace") as file:
-        command = file.read().replace("\0", " ").strip()
-    if "multiprocessing.resource_tracker" not in command:
-        raise Obstacle(f"it has the child process {pid} ({command[:80]}), which a fork does not copy")
+        is_expected = not self._next_look
+        if is_expected:
+            raise Obstacle(f"it has the child process {pid} ({command[:80]}), which a fork does not copy")
+        self._native.add(pid)
+        warn(f"-recover cannot restore the child process {pid} ({command[:80]}): it would not be a child of a spare")
 
 
 def _collect_statuses(zombies: set[int]) -> None:

@@ -7,17 +7,18 @@ If a timer kept its deadline instead, a watchdog that the script has since reset
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import faulthandler
 import functools
-import math
 import os
 import resource
 import signal
+import sys
 import threading
 import time
-from typing import Any, Callable
+from typing import Any, Callable, Iterator
 
-from .notes import Obstacle
+from .notes import warn
 from .patches import wrap_function
 
 TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
@@ -27,7 +28,17 @@ TIMER_START = "_ringrun_started_at"  # an attribute of a threading.Timer
 _nanoseconds: dict[int, int] = {}
 _usage: dict[int, tuple[float, float]] = {}
 
-_watchdog_until = 0.0  # when the thread of faulthandler.dump_traceback_later ends
+
+@dataclasses.dataclass
+class _Watchdog:
+    """A call of faulthandler.dump_traceback_later. start takes the timeout, and period is 0 unless it repeats."""
+
+    start: Callable[[float], None]
+    due_at: float
+    period: float
+
+
+_watchdog: _Watchdog | None = None
 
 
 def install() -> None:
@@ -58,9 +69,9 @@ def save() -> Callable[[], None]:
     """Is called before a fork. Returns the function that restores the clocks and timers in the spare."""
     with contextlib.suppress(FileNotFoundError), open("/proc/self/timers", "rb") as listing:  # not every kernel has it
         if listing.read():
-            raise Obstacle("it has a timer from timer_create, which a fork does not copy: use signal.setitimer")
-    if time.monotonic() < _watchdog_until:
-        raise Obstacle("faulthandler.dump_traceback_later has a thread, which a fork does not copy: use signal.alarm")
+            warn(
+                "-recover cannot restore a timer from timer_create: a spare would continue without it. Use signal.setitimer"
+            )
 
     timers = {timer: signal.getitimer(timer) for timer in TIMERS}
     clocks = {clock: time.clock_gettime_ns(clock) for clock in (time.CLOCK_PROCESS_CPUTIME_ID, time.CLOCK_THREAD_CPUTIME_ID)}
@@ -75,23 +86,51 @@ def save() -> Callable[[], None]:
     return restore
 
 
+@contextlib.contextmanager
+def without_watchdog() -> Iterator[None]:
+    """Ends the thread of faulthandler during a fork. A spare would wait for it at its exit, and starts its own instead."""
+    global _watchdog
+    watchdog = _watchdog
+    if watchdog is None:
+        yield
+        return
+
+    remaining = watchdog.period or watchdog.due_at - time.monotonic()
+    faulthandler.cancel_dump_traceback_later()
+    process = os.getpid()
+    try:
+        yield
+    finally:
+        if os.getpid() != process:
+            watchdog.due_at = time.monotonic() + remaining
+        if remaining > 0:
+            with contextlib.suppress(ValueError):  # the script has closed its file
+                watchdog.start(remaining)
+                _watchdog = watchdog
+
+
 def _reset() -> None:
-    global _watchdog_until
-    _watchdog_until = 0.0
+    global _watchdog
+    _watchdog = None
     _nanoseconds.clear()
     _usage.clear()
 
 
-def _start_watchdog(plain: Callable[..., None], timeout: float, repeat: bool = False, *args: Any, **kwargs: Any) -> None:
-    global _watchdog_until
-    plain(timeout, repeat, *args, **kwargs)
-    _watchdog_until = math.inf if repeat else time.monotonic() + timeout + 1
+def _start_watchdog(
+    plain: Callable[..., None], timeout: float, repeat: bool = False, file: Any = None, exit: bool = False
+) -> None:
+    global _watchdog
+    start = functools.partial(plain, repeat=repeat, file=sys.stderr if file is None else file, exit=exit)
+    start(timeout)
+    if repeat and not exit:
+        warn("with -recover the period of faulthandler.dump_traceback_later begins anew whenever a spare is forked")
+    _watchdog = _Watchdog(start, time.monotonic() + timeout, timeout if repeat and not exit else 0)
 
 
 def _cancel_watchdog(plain: Callable[[], None]) -> None:
-    global _watchdog_until
+    global _watchdog
     plain()
-    _watchdog_until = 0.0
+    _watchdog = None
 
 
 def _used_before(clock: int) -> int:

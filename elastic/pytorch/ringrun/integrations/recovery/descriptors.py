@@ -7,6 +7,7 @@ many idle connections and pipes, so these are named at once, and stop a takeover
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import dataclasses
 import fcntl
 import os
@@ -137,6 +138,8 @@ def watch_unrestorable(descriptors: list[Descriptor]) -> Callable[[], None]:
         name = _name_of(each)
         if _may_change_unseen(each, has_both_ends=each.identity in written):
             raise Obstacle(f"it reads from {name}, and a spare cannot read the same data again: read from a file")
+        if stat.S_ISFIFO(each.info.st_mode) and each.is_readable and _waiting_bytes(each.number):
+            warn(f"if the rank reads from {name} and then dies, all ranks restart: read from a file")
         warn(
             f"-recover cannot restore {name}: a spare would write to it again what the rank has written since the fork, "
             "and would miss what the rank has read"
@@ -165,10 +168,10 @@ def _is_harmless(each: Descriptor) -> bool:
 
 
 def _may_change_unseen(each: Descriptor, has_both_ends: bool) -> bool:
-    """Returns whether this is a pipe that can be read and refilled. Only a named pipe has the time of its last write."""
+    """Returns whether this is an empty pipe that others can fill. Only a named pipe has the time of its last write."""
     if not each.path.startswith("pipe:") or not each.is_readable or _has_no_writer(each.number):
         return False
-    return not has_both_ends or _waiting_bytes(each.number) > 0
+    return not has_both_ends and not _waiting_bytes(each.number)
 
 
 def _name_of(each: Descriptor) -> str:
@@ -191,7 +194,7 @@ def _watch(each: Descriptor) -> Callable[[], bool]:
     traffic = _tcp_traffic(each.number)
     if traffic is None:
         state = _state_of(each)
-        return lambda: _state_of(each) not in (state, None)
+        return lambda: _has_lost(state, _state_of(each))
 
     def has_lost_input() -> bool:
         sent, read = _tcp_traffic(each.number) or traffic
@@ -200,15 +203,46 @@ def _watch(each: Descriptor) -> Callable[[], bool]:
     return has_lost_input
 
 
-def _state_of(each: Descriptor) -> object:
+@dataclasses.dataclass
+class _Input:
+    """What waits to be read from a descriptor. Only pipes and counters show their contents."""
+
+    length: int
+    contents: bytes = b""
+    written_at: int = 0
+
+
+def _state_of(each: Descriptor) -> _Input | None:
     """Returns None if the descriptor has no input, or if a library has closed it in the fork."""
     with contextlib.suppress(OSError):
-        if each.path.startswith("anon_inode:"):
-            return details_of(each.number)
+        if each.path == "anon_inode:[eventfd]":
+            return _Input(0, details_of(each.number).encode())
         if each.is_readable:
             written_at = plain_fstat(each.number).st_mtime_ns if each.path.startswith("/") else 0
-            return written_at, _waiting_bytes(each.number)
+            contents = _peek(each.number) if stat.S_ISFIFO(each.info.st_mode) else b""
+            return _Input(_waiting_bytes(each.number), contents, written_at)
     return None
+
+
+def _has_lost(before: _Input | None, now: _Input | None) -> bool:
+    """Returns whether input was read. Input that has only arrived is still there for the spare."""
+    if before is None or now is None:
+        return False
+    if now.length > before.length and now.contents.startswith(before.contents):
+        return bool(before.length and not before.contents)  # it may have been read and refilled
+    return now != before
+
+
+def _peek(pipe: int) -> bytes:
+    """Returns the first bytes in a pipe, and leaves them there."""
+    splice_nonblock = 2
+    reader, writer = os.pipe()
+    try:
+        count = ctypes.CDLL(None).tee(pipe, writer, ctypes.c_size_t(1 << 16), splice_nonblock)
+        return os.read(reader, count) if count > 0 else b""
+    finally:
+        plain_close(reader)
+        plain_close(writer)
 
 
 def _tcp_traffic(number: int) -> tuple[int, int] | None:

@@ -185,8 +185,7 @@ class Watch:
             return None
 
         if flags & os.O_APPEND and not is_ours(sys._getframe(2)):  # the caller is not the wrapper that adopts the file
-            self._rank.before_command(f"appends to {path} without the function open")
-            return None
+            return _expect_same_size(path)
         if flags & os.O_APPEND:
             stream = self._appends.file(path)
             needs_fork = stream.is_observed or not exists
@@ -256,6 +255,24 @@ def _expect_unchanged(path: str, descriptor: int | None = None) -> Undo:
             raise Obstacle(f"it has changed {path} in place, which cannot be repeated safely")
 
     expected = version()
+    return check
+
+
+def _expect_same_size(path: str) -> Undo:
+    """Is like _expect_unchanged for appends that are not counted. From the next fork on, a draft takes care of them."""
+    warn(
+        f"the script appends to {path} without the function open: if the rank dies after a write to it, and before the "
+        "first collective since it was opened, all ranks restart"
+    )
+
+    def size() -> int:
+        return os.lstat(path).st_size if os.path.lexists(path) else 0
+
+    def check() -> None:
+        if size() != expected:
+            raise Obstacle(f"it has appended to {path} without the function open, which cannot be repeated safely")
+
+    expected = size()
     return check
 
 

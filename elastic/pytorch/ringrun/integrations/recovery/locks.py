@@ -13,7 +13,7 @@ import re
 import struct
 
 from .descriptors import Descriptor, Identity, details_of, identity_of, plain_fstat
-from .notes import Obstacle
+from .notes import Obstacle, warn
 
 LOCK_LINE = re.compile(r"(?m)^lock:\s+\d+: (\w+) +\w+ +(\w+) .* (\d+) (\w+)$")
 RANGE = struct.Struct("hhqqi4x")  # struct flock: type, whence, start, length and process
@@ -62,9 +62,12 @@ class Locks:
         self._held: dict[int, list[Lock]] = {}
         for number, file in self._files.items():
             for lock in locks_of(number):
-                if lock.kind != "FLOCK" and lock.kind not in RANGE_COMMANDS:
-                    raise Obstacle(f"it holds a {lock.kind.lower()} on {file.path}, which a spare cannot take over")
-                self._held.setdefault(number, []).append(lock)
+                if lock.kind == "FLOCK" or lock.kind in RANGE_COMMANDS:
+                    self._held.setdefault(number, []).append(lock)
+                else:
+                    warn(
+                        f"-recover cannot restore the {lock.kind.lower()} on {file.path}: a spare would not get its signals"
+                    )
 
         self._locked = set(self._held)  # the spare's descriptors that were locked at the fork, or after it
 

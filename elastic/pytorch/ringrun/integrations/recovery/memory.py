@@ -12,7 +12,7 @@ import glob
 import os
 import re
 
-from .notes import Obstacle, own_mappings
+from .notes import Obstacle, own_mappings, warn
 
 MOST_COPIED = 16 << 20  # bytes for each fork
 
@@ -93,12 +93,12 @@ def restore(copies: dict[int, bytes]) -> None:
 
 
 def check_inherited(child: int) -> None:
-    """Raises an Obstacle if a fork lacks some mappings. Their flags are slow to list, so the sizes are compared first."""
+    """Warns if a fork lacks some mappings. Their flags are slow to list, so the sizes are compared first."""
     if _mapped_pages(child) >= _mapped_pages(os.getpid()):
         return
     with open("/proc/self/smaps", "rb") as file:
         if re.search(rb"\nVmFlags:.* dc ", file.read()):
-            raise Obstacle("it has memory that is marked with MADV_DONTFORK, which a fork does not copy")
+            warn("-recover cannot restore memory that is marked with MADV_DONTFORK: a spare would continue without it")
 
 
 def _mapped_pages(process: int) -> int:

@@ -231,7 +231,7 @@ class Spares:
             check_input = descriptors.watch_unrestorable(open_now)
             locks = Locks(open_now)
 
-            with workers.spares() as turn_to_spares, threads.paused(), _signals_blocked():
+            with workers.spares() as turn_to_spares, threads.paused(), clocks.without_watchdog(), _signals_blocked():
                 repairs: list[Callable[[], object]] = [
                     check_input,
                     _save_memory(shared),
@@ -252,21 +252,14 @@ class Spares:
                     self._take_over(began, repairs)
                     return True
 
-                self._accept(child)
+                self._replace(child)
                 self._files.locks = locks
+                memory.check_inherited(child)
 
         now = time.monotonic()
         self._forking_time += now - began
         self._due_at = now + max(LEAST_AGE, min(AGE_PART * (now - self._began), MOST_AGE))
         return False
-
-    def _accept(self, spare: int) -> None:
-        try:
-            memory.check_inherited(spare)
-        except (Obstacle, OSError):
-            self._end(spare)
-            raise
-        self._replace(spare)
 
     def _end(self, spare: int) -> None:
         with contextlib.suppress(ProcessLookupError):

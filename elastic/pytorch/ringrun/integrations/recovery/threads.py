@@ -20,6 +20,7 @@ from .notes import Obstacle, note_aside, warn
 
 OUR_THREAD = "ringrun"
 ARROW_TIME = 10.0  # seconds for which a fork waits for native threads
+TIMER_TIME = 1.0  # likewise for the function of a timer, from its start
 
 _waits_for_arrow = True
 
@@ -100,7 +101,8 @@ def check_threads() -> Threads:
         thread = known.get(ident)
         kind = type(thread).__name__
         if thread is None:
-            raise Obstacle(f"it has a thread in the function {frame.f_code.co_name}, and a fork does not copy threads")
+            warn(f"-recover cannot restore the thread in {frame.f_code.co_name}: a spare would continue without it")
+            continue
         if thread in idle or thread.name == OUR_THREAD or kind == "TMonitor":  # that is tqdm's
             continue
         if kind == "_ChildProcessObserver":  # Lightning's; it has nothing to observe, since a child would be an obstacle
@@ -111,7 +113,7 @@ def check_threads() -> Threads:
             found.writers.append(thread)
         elif kind == "_RefreshThread" and hasattr(thread, "live"):
             found.painters.append(thread)
-        elif isinstance(thread, threading.Timer) and type(thread).run is threading.Timer.run:
+        elif isinstance(thread, threading.Timer) and type(thread).run is threading.Timer.run and _await_timer(thread):
             found.timers[thread] = _remaining_time(thread)
         elif isinstance(thread, threading.Timer) or (thread.daemon and is_asleep):
             found.sleepers.append(thread.name)
@@ -123,12 +125,15 @@ def check_threads() -> Threads:
 
 
 def _remaining_time(timer: threading.Timer) -> float:
-    remaining = vars(timer)[TIMER_START] + timer.interval - time.monotonic()
+    return float(vars(timer)[TIMER_START] + timer.interval - time.monotonic())
+
+
+def _await_timer(timer: threading.Timer) -> bool:
+    """Lets the function of a timer end, since most are short. Returns False if it is still running."""
+    remaining = _remaining_time(timer)
     if remaining <= 0:
-        timer.join(0.1)  # most functions of timers are short
-        if not timer.finished.is_set():
-            raise Obstacle(f"its timer {timer.name!r} is running, and a fork does not copy threads")
-    return remaining
+        timer.join(max(TIMER_TIME + remaining, 0))
+    return remaining > 0 or timer.finished.is_set()
 
 
 class _NativeThread(NamedTuple):

@@ -389,7 +389,7 @@ class Inside:
                 message = _receive(self._link)
                 if message != FORK:
                     return message
-                with without_collector():
+                with without_collector(), clocks.without_watchdog():
                     self._fork()
         except (EOFError, ConnectionError):
             self._has_ended = True
