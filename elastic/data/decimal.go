@@ -109,13 +109,17 @@ func (s *scan) followHints(sign byte) error {
 	fractions := s.written.of(sign).open
 	thousands := s.written.of(otherSign(sign)).open
 
+	wasReleased := sign == '.' || s.separator == ';' || s.separator == '\t'
 	if hints.count == 1 && s.isTypingError(hints, sign) {
 		err := fmt.Errorf("only %s has the decimal sign '%c', and the rest of its column has '%c': correct it, or set Options.Decimal", hints.text, sign, otherSign(sign))
-		return s.errorAt(hints.at, err)
+		if !wasReleased {
+			return s.errorAt(hints.at, err)
+		}
+		s.addDoubt(s.errorAt(hints.at, err))
+		return nil
 	}
 
 	isWeak := thousands.count > 0 && (hints.count == 1 || thousands.count > rareHints*hints.count)
-	wasReleased := sign == '.' || s.separator == ';' || s.separator == '\t'
 	switch {
 	case sign == ',' && s.hasDecimalPoints(), isWeak && !wasReleased:
 		return s.askDecimal(thousands)
@@ -180,7 +184,10 @@ func (s *scan) askDecimal(open example) error {
 
 // warnOfDecimal adds the question about an open number to the doubts of the set.
 func (s *scan) warnOfDecimal(open example) {
-	question := s.errorAt(open.at, decimalQuestion(open))
+	s.addDoubt(s.errorAt(open.at, decimalQuestion(open)))
+}
+
+func (s *scan) addDoubt(question error) {
 	s.doubts = append(s.doubts, fmt.Sprintf("%s (%v)", takenDecimal(rune(s.decimal)), question))
 }
 

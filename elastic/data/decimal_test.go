@@ -42,8 +42,7 @@ func TestOpenNumbersWithEverySeparator(t *testing.T) {
 	for values, want := range map[string]string{
 		"1.234 2.345 3.456":           "1.234 in doubt",
 		"1.234 2,345":                 "refused",
-		"1.234 2.345 3.456 1,5":       "refused",
-		"1,234 2,345 3,456 1.5":       "refused",
+		"1,234 2,345 3,456 1.5":       "1234 in doubt",
 		"1.234 2.345 3.456 1.5":       "1.234 in doubt",
 		"1,234 2,345 3,456 1,5":       "1.234 in doubt",
 		"1,234 2,345 3,456 1,234,567": "1234 in doubt",
@@ -70,6 +69,7 @@ func TestOpenNumbersAsReleased(t *testing.T) {
 		{"1.234 999 12.500", ",\t| ", "1.234 in doubt"},
 		{"1,234 999 12,500", ";", "1.234 in doubt"},
 		{"1,234 2,345", ";", "1.234 in doubt"},
+		{"1.234 2.345 3.456 1,5", ";\t", "1234 in doubt"},
 		{"1.234 1.234.567", ";\t", "1234 in doubt"},
 		{strings.Repeat("1.234 ", 50) + "1,5 2,5", ";\t", "1234 in doubt"},
 	} {
