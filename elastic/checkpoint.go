@@ -257,6 +257,11 @@ func (d *disk) save(m *member) error {
 	for _, f := range m.features {
 		f.fillCheckpoint(&h)
 	}
+
+	var err error
+	if h.Catalogs, err = encodeCatalogs(m.replica.state); err != nil {
+		d.Logger.Warn("the checkpoint can be resumed, but lacks the names under which its tensors are exported", zap.Error(err))
+	}
 	return d.Begin(h, m.replica.saveCheckpoint)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
@@ -34,6 +35,8 @@ type Bridge struct {
 	norms   syncNorms
 	running *runningNorms  // by KeepNorms, or nil
 	items   *adapter.Items // by Keep, or nil
+
+	exportOptions []weights.Option // see ExportAs
 }
 
 // group is the part of elastic.Group that a Bridge uses.

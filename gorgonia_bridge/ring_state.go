@@ -64,6 +64,9 @@ type ringHeader struct {
 	Tensors   []string       `json:"tensors"`
 	Solvers   []solverRecord `json:"solvers"`
 	Variables []string       `json:"variables,omitempty"`
+
+	// ColumnMajor has the indices of the tensors in that order, for ringrun model.
+	ColumnMajor []int `json:"column_major,omitempty"`
 }
 
 type solverRecord struct {
@@ -120,6 +123,9 @@ func (s *ringState) Save(w io.Writer) error {
 	for _, t := range s.tensors {
 		header.Tensors = append(header.Tensors, t.name)
 		parts = append(parts, t.saved().Write)
+		if t.isColumnMajor {
+			header.ColumnMajor = append(header.ColumnMajor, t.number)
+		}
 	}
 	for _, solver := range s.solvers {
 		header.Solvers = append(header.Solvers, solverRecord{solver.id, solver.inner.options})

@@ -30,6 +30,8 @@ type knownTensor struct {
 	kind   tensorKind
 	memory array.Array
 
+	isColumnMajor bool
+
 	// node is the last node in which it was seen.
 	node nodeRef
 	// atStart is the value of a constant at the start of the call. The state has this copy, because the tensor may
@@ -88,6 +90,9 @@ func (ts *knownTensors) add(node nodeRef, value gorgonia.Value, name string, kin
 
 	memory, _ := elementsOf(value)
 	t := &knownTensor{number: len(*ts), name: fmt.Sprint(name, " of ", value.Dtype()), kind: kind, memory: memory, node: node}
+	if d, isDense := value.(*tensor.Dense); isDense {
+		t.isColumnMajor = d.DataOrder().IsColMajor()
+	}
 	*ts = append(*ts, t)
 	return t
 }

@@ -52,16 +52,18 @@ func (t *trained) save(s settings, data *text) error {
 	if s.Save == "" {
 		return nil
 	}
+	s.shape = t.model.shape
+	return t.Bridge.WriteSafetensors(s.Save, s.fileOptions(data)...)
+}
+
+// fileOptions returns the names, the form and the metadata of the model file.
+func (s settings) fileOptions(data *text) []weights.Option {
 	numbers := make([]int, len(data.alphabet))
 	for i, c := range data.alphabet {
 		numbers[i] = int(c)
 	}
-	alphabet, err := json.Marshal(numbers)
-	if err != nil {
-		return err
-	}
-	return t.Bridge.WriteSafetensors(s.Save, append(t.model.shape.inFile(), weights.In(s.Form),
-		weights.Note(alphabetKey, string(alphabet)), bridge.Order(s.samples(data)))...)
+	alphabet, _ := json.Marshal(numbers) // integers cannot fail
+	return append(s.shape.inFile(), weights.In(s.Form), weights.Note(alphabetKey, string(alphabet)), bridge.Order(s.samples(data)))
 }
 
 // readModelFile reads a model's shape and alphabet, but not its weights.

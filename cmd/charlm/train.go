@@ -30,6 +30,9 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *text, out io
 	if err != nil {
 		return nil, err
 	}
+	if err := b.ExportAs(s.fileOptions(data)...); err != nil {
+		return nil, err
+	}
 	if s.loaded != nil {
 		if _, err := b.ReadSafetensors(s.Load, s.shape.inFile()...); err != nil {
 			return nil, err

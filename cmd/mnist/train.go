@@ -31,6 +31,9 @@ func train(ctx context.Context, g *elastic.Group, s settings, data *samples, out
 	if err := s.loadLayers(m, b, out); err != nil {
 		return nil, err
 	}
+	if err := b.ExportAs(s.fileOptions(data)...); err != nil {
+		return nil, err
+	}
 	m.Start(b.VM())
 	defer func() { m.VM.Close() }()
 	count, err := s.countAll(ctx, g, data)
@@ -121,10 +124,15 @@ func (t *trained) save(s settings, data *samples) error {
 	if !isSafetensors(s.Save) && !t.Drained {
 		return safetensors.Replace(s.Save, t.Bridge.WriteParams)
 	}
+	return t.Bridge.WriteSafetensors(s.Save, s.fileOptions(data)...)
+}
+
+// fileOptions returns the names, the form and the metadata of the model file.
+func (s settings) fileOptions(data *samples) []weights.Option {
 	layers := s.shape.layers()
 	opts, _ := matching(layers, layers)
 	opts = append(opts, s.preprocessingOptions()...)
-	return t.Bridge.WriteSafetensors(s.Save, append(opts, weights.In(s.Form), bridge.Order(s.samples(data)))...)
+	return append(opts, weights.In(s.Form), bridge.Order(s.samples(data)))
 }
 
 // progress prints the loss, also at the first step of each epoch.

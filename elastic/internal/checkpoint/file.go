@@ -53,6 +53,9 @@ type Header struct {
 	// Tradeoffs describes the options -local and -codec of the run, for messages. Older files lack it.
 	Tradeoffs string `json:",omitempty"`
 
+	// Catalogs describes the tensors in the state: see elastic.Catalog. Older files lack it, and resuming does not read it.
+	Catalogs json.RawMessage `json:",omitempty"`
+
 	head int64 // bytes before the state, in a file that was read
 }
 
@@ -80,6 +83,9 @@ const (
 	maxHeader   = 64 << 20
 	headerUnit  = 512
 )
+
+// MaxCatalogs is the limit for the size of Header.Catalogs. No release could resume from a file with too large a header.
+const MaxCatalogs = maxHeader * 3 / 4
 
 var lineageName = regexp.MustCompile(`^[0-9a-f]{8}$`)
 

@@ -165,21 +165,10 @@ func (p Program) checkHeader(path string) (Header, error) {
 
 // restore loads one file. It reads the file twice, so that nothing changes before all of it is verified.
 func (p Program) restore(path string) (Header, error) {
-	f, err := os.Open(path)
+	f, err := open(path)
 	if err != nil {
 		return Header{}, err
 	}
 	defer f.Close()
-	st, err := f.Stat()
-	if err != nil {
-		return Header{}, err
-	}
-	h, err := verify(bufio.NewReaderSize(f, pieceBytes), st.Size())
-	if err != nil {
-		return Header{}, err
-	}
-	if _, err := f.Seek(h.head, io.SeekStart); err != nil {
-		return Header{}, err
-	}
-	return h, p.Resume(h.Digest, io.LimitReader(bufio.NewReaderSize(f, pieceBytes), h.Bytes))
+	return f.Header, p.Resume(f.Digest, bufio.NewReaderSize(f.Saved, pieceBytes))
 }

@@ -1,0 +1,197 @@
+package saved
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/ringrun/ringrun/elastic/loop/state"
+)
+
+// A value is an array in a saved state.
+type value struct {
+	label       string
+	typeName    string
+	shape       []int
+	columnMajor bool
+	elements    *io.SectionReader
+
+	// isJoined is set if the value has several tensors, which only a catalog tells apart.
+	isJoined bool
+}
+
+var (
+	errState    = errors.New("cannot read the saved state")
+	errOwnState = errors.New("the program has saved its state in a format of its own (elastic.Group.SetState), so only that program can read the weights: " +
+		"resume it, and let it save the model")
+)
+
+// normsItem is the name under which bridge.KeepNorms keeps the statistics.
+const normsItem = "batch norm statistics"
+
+// readModels returns the values of each model in a saved state. It skips the checksums within the state, because the
+// checksum of the file covers it.
+func readModels(saved *io.SectionReader) ([][]value, error) {
+	r := newReader(io.NewSectionReader(saved, 0, saved.Size()))
+	if r.magic() != "RRSN" {
+		values, err := r.model()
+		return [][]value{values}, err
+	}
+
+	// See adapter.Nets.Save.
+	r.Begin("RRSN", 1, "")
+	var models [][]value
+	for left := r.Uint(4); left > 0 && r.Err() == nil; left-- {
+		values, err := newReader(sectionOf(r.Pieces())).model()
+		if err != nil && r.Err() == nil {
+			return nil, err
+		}
+		models = append(models, values)
+	}
+	return models, r.Err()
+}
+
+// A reader is a Decoder that can pass over elements without reading them.
+type reader struct {
+	*state.Decoder
+	saved *io.SectionReader
+}
+
+func newReader(saved *io.SectionReader) reader {
+	return reader{state.NewDecoder(saved, "checkpoint", errState), saved}
+}
+
+func (r reader) position() int64 {
+	at, _ := r.saved.Seek(0, io.SeekCurrent) // it fails only for invalid arguments
+	return at
+}
+
+// magic returns the next four bytes without consuming them.
+func (r reader) magic() string {
+	b := make([]byte, 4)
+	n, _ := r.saved.ReadAt(b, r.position()) // fewer bytes match no format
+	return string(b[:n])
+}
+
+// model reads the state of one model.
+func (r reader) model() (values []value, err error) {
+	switch r.magic() {
+	case "RRST":
+		values = r.parameters()
+	case "RRSI":
+		statistics := r.items()
+		values = append(r.parameters(), statistics...)
+	case "RRSR":
+		values = r.ringTensors()
+	case "RRLO":
+		values = r.localWeights()
+	default:
+		return nil, errOwnState
+	}
+	return values, r.Err()
+}
+
+// parameters reads the format of adapter.Adapter.Save, up to the optimizer.
+func (r reader) parameters() (values []value) {
+	r.Begin("RRST", 1, "")
+	for left := r.Uint(4); left > 0 && r.Err() == nil; left-- {
+		v := value{label: r.Name()}
+		size := int64(r.Uint(1))
+		v.typeName = fmt.Sprint("F", 8*size)
+		v.columnMajor = r.Uint(1) == 1
+		for range r.Uint(1) {
+			v.shape = append(v.shape, int(r.Uint(8)))
+		}
+
+		start := r.position()
+		length, fits := bytesOf(v.shape, size, r.saved.Size()-start)
+		if !fits {
+			r.Fail("it ends within %q, of shape %v", v.label, v.shape)
+		}
+		v.elements = io.NewSectionReader(r.saved, start, length)
+		_, _ = r.saved.Seek(length, io.SeekCurrent) // see position
+		values = append(values, v)
+	}
+	return values
+}
+
+// items reads the format of adapter.Items.Save, up to the model. Of the items only the statistics of batch norm have a
+// known format.
+func (r reader) items() (statistics []value) {
+	r.Begin("RRSI", 1, "")
+	for left := r.Uint(4); left > 0 && r.Err() == nil; left-- {
+		name := r.Name()
+		item := r.Pieces()
+		if name == normsItem {
+			statistics = []value{{label: name, typeName: "F64", shape: []int{len(item) / 8}, elements: sectionOf(item), isJoined: true}}
+		}
+	}
+	r.Uint(4) // the checksum
+	return statistics
+}
+
+// ringTensors reads the state of a bridge.Ring, up to the solvers.
+func (r reader) ringTensors() (values []value) {
+	r.Begin("RRSR", 1, "")
+	var header struct {
+		Tensors     []string `json:"tensors"`
+		ColumnMajor []int    `json:"column_major"`
+	}
+	if err := json.Unmarshal(r.Pieces(), &header); err != nil {
+		r.Fail("its header: %v", err)
+	}
+
+	var labels ringLabels
+	for i, label := range header.Tensors {
+		v, ok := labels.parse(label, sectionOf(r.Pieces()))
+		if !ok {
+			r.Fail("it has a tensor of an unknown kind: %q", label)
+		}
+		v.columnMajor = slices.Contains(header.ColumnMajor, i)
+		values = append(values, v)
+	}
+	return values
+}
+
+// localWeights reads the format of local.Model.Save. Both of its versions end with the weights.
+func (r reader) localWeights() []value {
+	r.Uint(4) // the magic
+	if version := r.Uint(2); version > 2 {
+		r.Fail("it has format version %d, but this build reads up to version 2", version)
+	}
+	r.Uint(2) // padding
+
+	shape := []int{int(r.Uint(8))}
+	length, fits := bytesOf(shape, 4, r.saved.Size()-r.position())
+	if !fits {
+		r.Fail("it is too short for %d weights", shape[0])
+	}
+	elements := io.NewSectionReader(r.saved, r.saved.Size()-length, length)
+	return []value{{label: "weights", typeName: "F32", shape: shape, elements: elements, isJoined: true}}
+}
+
+func sectionOf(b []byte) *io.SectionReader {
+	return io.NewSectionReader(bytes.NewReader(b), 0, int64(len(b)))
+}
+
+// bytesOf returns the size of a tensor whose elements have size bytes, if the shape is valid and the size within limit.
+func bytesOf(shape []int, size, limit int64) (length int64, fits bool) {
+	if slices.ContainsFunc(shape, func(n int) bool { return n < 0 }) {
+		return 0, false
+	}
+	if slices.Contains(shape, 0) {
+		return 0, true
+	}
+
+	length = size
+	for _, n := range shape {
+		if length > limit/int64(n) {
+			return 0, false
+		}
+		length *= int64(n)
+	}
+	return length, length <= limit
+}

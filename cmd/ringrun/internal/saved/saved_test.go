@@ -1,0 +1,115 @@
+package saved
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/elastic/loop/state"
+	"github.com/ringrun/ringrun/elastic/safetensors"
+)
+
+// stateWith returns a saved state in which each label has the float32 numbers from 1 to 6.
+func stateWith(t testing.TB, labels ...string) []byte {
+	var b bytes.Buffer
+	e := state.NewEncoder(&b, "RRST", 1)
+	e.Uint(4, uint64(len(labels)))
+	for _, label := range labels {
+		e.Name(label)
+		adapter.WriteValue(e, []int{6}, false, array.Array{F32: []float32{1, 2, 3, 4, 5, 6}})
+	}
+	if err := e.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return b.Bytes()
+}
+
+// entries are catalog entries for stateWith, and their bytes in hex or a part of their error.
+var entries = map[string]string{
+	`{"type":"F32","view":{"type":"F32","offset":1}}`:                             "00000040",
+	`{"type":"bfloat16","shape":[3,2],"view":{"type":"float32","strides":[1,3]}}`: "803f80400040a0404040c040",
+	`{"type":"float16","shape":[2],"view":{"type":"float32"}}`:                    "003c0040",
+	`{"type":"bool","shape":[3],"data":"AQAB"}`:                                   "010001",
+	`{"type":"int64","data":"AQAB"}`:                                              "does not fit",
+	`{"type":"F32","shape":[4294967296,4294967296],"view":{"type":"F32"}}`:        "does not fit",
+	`{"type":"F32","view":{"type":"F32","offset":-1}}`:                            "does not fit",
+	`{"type":"F32","shape":[2,3],"view":{"type":"F32","strides":[4,1]}}`:          "its strides",
+	`{"type":"F32","view":{"type":"F32","value":1}}`:                              "refers to value 1",
+	`{"type":"I8","view":{"type":"F32"}}`:                                         "cannot be converted",
+}
+
+// readEntry reads a state with a catalog of one entry, or with none if the entry is empty.
+func readEntry(saved []byte, entry string) (*Model, error) {
+	f := &elastic.CheckpointFile{State: sectionOf(saved), Digest: []byte(`{"Rounding":0}`)}
+	if err := json.Unmarshal([]byte(`[{"entries":[`+entry+`]}]`), &f.Catalogs); err != nil {
+		return nil, err
+	}
+	return Read(f, Options{})
+}
+
+func TestEntries(t *testing.T) {
+	for entry, want := range entries {
+		var got bytes.Buffer
+		m, err := readEntry(stateWith(t, "w"), entry)
+		if err == nil {
+			err = m.Parts[0].Write(&got)
+		}
+		if fmt.Sprintf("%x", got.Bytes()) != want && !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %x and %v, want %s", entry, got.Bytes(), err, want)
+		}
+	}
+}
+
+func TestScriptWithoutCatalog(t *testing.T) {
+	m, err := readEntry(stateWith(t, "fc.bias", "mask (3, 7) bool, frozen", "scale () bfloat16, frozen", "z (1,) complex128, frozen", buffersLabel), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const want = `["fc.bias" F32 [6] "mask" BOOL [3 7] "scale" BF16 [] "buffers, such as running statistics" F32 [6]]`
+	if got := fmt.Sprint(m.Parts); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	for _, note := range []string{"channels_last", "without their names", `"z" is left out`} {
+		if !strings.Contains(fmt.Sprint(m.Notes), note) {
+			t.Errorf("no %q in the notes %q", note, m.Notes)
+		}
+	}
+}
+
+func TestStateInTheProgramsOwnFormat(t *testing.T) {
+	if _, err := readEntry([]byte("some weights"), ""); !errors.Is(err, errOwnState) {
+		t.Errorf("got %v, want %v", err, errOwnState)
+	}
+}
+
+// FuzzRead checks that Read does not panic, and that each tensor that it returns can be read.
+func FuzzRead(f *testing.F) {
+	for entry := range entries {
+		f.Add(stateWith(f, "w"), entry)
+	}
+	f.Add(stateWith(f, "m (2, 3) int8, frozen"), "")
+	for _, magic := range []string{"RRSI", "RRSN", "RRSR", "RRLO"} {
+		f.Add([]byte(magic+"\x01\x00\x02\x00\x00\x00{}\x00\x00\x00\x00"), "")
+	}
+
+	f.Fuzz(func(t *testing.T, saved []byte, entry string) {
+		m, err := readEntry(saved, entry)
+		if err != nil {
+			return
+		}
+		for _, part := range m.Parts {
+			part.Name = "valid"
+			if err := safetensors.Write(io.Discard, nil, part); err != nil && part.Len() > 0 {
+				t.Error(err)
+			}
+		}
+	})
+}
