@@ -10,7 +10,6 @@ import (
 // for the figure, and # for any other number.
 var readmeFigures = []struct{ readme, page, home string }{
 	{"You need Go {},", "install.md", "from source with Go {}."},
-	{"exit after {} s", "failures.md", "`-lease` ({} s)"},
 	{"| {} samples/s", "performance.md", "| two Go peers | {} |"},
 	{"samples/s | {} with DDP", "performance.md", "| two DDP processes over gloo | {} |"},
 	{"{} times as fast as PyTorch", "performance.md", "| MLP 784-512-512-10, batch 64 | # ms | {} |"},

@@ -66,7 +66,6 @@ func TestHostsFromBegin(t *testing.T) {
 	s.ringrun("-hosts-from", "echo oh >&2; exit 3", prog).ends(1, `^ringrun: -hosts-from echo oh >&2; exit 3: oh$`)
 	s.ringrun("-hosts-from", "echo", prog).ends(1, `^ringrun: -hosts-from echo: no host is named$`)
 	s.ringrun("-hosts-from", "echo", "-H", "a", prog).ends(2, `-hosts-from cannot be used together with -H or -hostfile`)
-	s.ringrun("-hosts-from", "echo a", "-detach", prog).ends(2, `cannot be used with -detach`)
 	l := s.ringrun("-hosts-from", "echo a; sleep 1000", prog)
 	s.untilRunning("sleep 1000")
 	l.signal(syscall.SIGKILL)

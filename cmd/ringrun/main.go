@@ -1,7 +1,7 @@
 // Ringrun starts the peers of a training run: here, on other hosts over ssh, or
 // as newcomers to a run that is under way.
 //
-// It is a tree of processes, each of which exits when its parent is gone:
+// It is a tree of processes, each of which exits when its parent has ended. An agent outlives a launcher that is only silent.
 //
 //	ringrun              the launcher: decides what to start, when to stop, and the exit status
 //	  |   JSON lines on stdin and stdout, through ssh for another host
@@ -16,8 +16,9 @@
 //
 // This package has the list of commands, the help and the manual page. The commands are in packages under internal:
 //
-//	launcher     runs a job, from start to exit status
+//	launcher     runs a job, from start to exit status; attach
 //	agent        is ringrun on each host, and the launcher's connection to it
+//	jobs, journal    what a host keeps of a job, for launchers that come back
 //	hosts        which hosts, how many workers on each, by which address
 //	remote       ssh and srun, builds and copies for other hosts
 //	slurm        Slurm's commands, and the end of a job that has lost its first node
@@ -117,7 +118,7 @@ func newCommand() *cli.Command {
 	const others = "Other commands"
 	all.Commands = slices.Concat(
 		cmdline.Topic("Commands for a live run (ADDR: a peer or a ticket; default: the only run here)",
-			control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
+			launcher.AttachCommand(), control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
 			runs.TraceCommand(), runs.TicketCommand(), control.StopCommand(), control.DrainCommand(), control.WitnessCommand()),
 		cmdline.Topic("Commands for before and after a run",
 			preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
@@ -126,7 +127,10 @@ func newCommand() *cli.Command {
 			&cli.Command{Name: "help", Usage: "print the help of ringrun, or of a command", ArgsUsage: "[COMMAND]", Action: showHelp}),
 		hiddenCommands())
 	for _, c := range all.Commands {
-		c.OnUsageError, c.Metadata = all.OnUsageError, map[string]any{cmdline.Notes: commandStatus}
+		c.OnUsageError = all.OnUsageError
+		if c.Metadata[cmdline.Notes] == nil {
+			c.Metadata = map[string]any{cmdline.Notes: commandStatus}
+		}
 	}
 	all.ConfigureShellCompletionCommand = func(c *cli.Command) {
 		c.Hidden, c.Category, c.ArgsUsage = false, others, "SHELL"
@@ -143,7 +147,7 @@ func hiddenCommands() []*cli.Command {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()
 		}},
-		python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
+		launcher.BackgroundCommand(), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
@@ -224,6 +228,9 @@ Workers get RANK, WORLD\_SIZE and the other environment variables of torchrun. V
 
 **~/.local/state/ringrun/runs**
 : addresses and secrets of live runs, used tickets and banned guests; readable by this user only
+
+**~/.local/state/ringrun/jobs**
+: the output, audit and outcome of the last runs, for ringrun attach; readable by this user only
 
 **~/.cache/ringrun**
 : programs that were built here, or copied here from another host

@@ -86,7 +86,7 @@ func TestUsage(t *testing.T) {
 		{"-grace 1ms " + prog, 2, `-grace 1ms: expected at least 100ms`},
 		{"-batch-policy half " + prog, 2, `-batch-policy half: expected constant, scale`},
 		{"-on-divergence wait " + prog, 2, `-on-divergence wait: expected heal, stop`},
-		{"-audit a -detach " + prog, 2, `-audit a cannot be used with -detach`},
+		{"-trace a -detach " + prog, 2, `-trace a cannot be used with -detach`},
 		{"-audit /nonexistent/a " + prog, 1, `-audit: open /nonexistent/a`},
 		{"audit", 2, `no FILE`},
 		{"audit /nonexistent", 1, `/nonexistent`},

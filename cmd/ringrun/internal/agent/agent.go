@@ -1,27 +1,36 @@
 // Package agent implements the process that runs on each host of a run, starts the workers there, and
 // forwards their output and exits to the launcher (the ringrun process that the user started). It also has
 // the launcher's end of the connection, Conn, and the JSON messages between the two.
+//
+// An agent does not depend on its launcher:
+//
+//	hub.go, leadership.go       all events go through a journal to any number of launchers, of which one leads
+//	keeper.go, unattended.go    while none leads, the agent replaces its workers itself
+//	prelude.go                  a launcher comes back by starting another process, which relays to the agent
+//	batch.go, detour.go         what a Slurm job needs besides: its output file, and its end
 package agent
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/journal"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
@@ -29,7 +38,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An agent is the state of the hidden command "ringrun _agent", which Dial starts. Run is its event loop.
+// An agent is the state of the hidden command "ringrun _agent", which Dial starts.
 type agent struct {
 	guard *proc.Guard
 	run   string // name of the run, from the first Start
@@ -43,9 +52,21 @@ type agent struct {
 	doctor  doctor.Servant
 	paths   paths.Servant
 
-	batch     *batchJob
-	heartbeat heartbeat
-	detached  bool // the end of stdin no longer ends the agent
+	// These are set when the process becomes the agent of a job.
+	charter jobs.Charter
+	label   string        // of this host in the charter
+	post    *jobs.Post    // nil if the host keeps no files for the job
+	lease   time.Duration // see Open.LeaseOf
+	hub     *hub
+	batch   *batchJob
+
+	keeperMu sync.Mutex
+	keeper   *keeper
+
+	unattended
+	wasUnattended atomic.Bool
+	cred          runs.Credential // from the last Start
+	records       runs.Records
 
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
@@ -57,8 +78,8 @@ type agent struct {
 	pending  map[int]string // by worker; see startAhead
 }
 
-// Run serves the launcher's requests from stdin, and writes events to stdout, until stdin ends, the lease
-// expires or SIGTERM arrives. It must run in the main goroutine; see init in package main.
+// Run serves the launcher's requests from stdin, and writes events to stdout, until the launcher ends, no worker
+// is left to tend without it, or SIGTERM arrives. It must run in the main goroutine; see init in package main.
 func Run() error {
 	// These signals are caught and dropped; if they were ignored, workers would inherit that. The launcher
 	// handles Ctrl-C, and its death closes stdin. Slurm may announce the end of a job by SIGUSR1 or another
@@ -73,50 +94,93 @@ func Run() error {
 		return err
 	}
 	defer g.Close()
-	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}}
+	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}, records: runs.OpenRecords()}
 	a.doctor.Bind = hosts.BindAddress
-	stopWatching := a.watchBatchJob()
-	defer stopWatching()
 	defer a.paths.Close()
+
+	machine, _ := os.Hostname()
+	a.write(Event{Kind: evReady, Text: machine, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
+	requests := readRequests(os.Stdin)
+	o := a.awaitOpen(requests, terminate)
+	if o == nil {
+		a.end(nil) // a check of ringrun doctor may have files to remove
+		return nil
+	}
+	return a.openJob(*o, requests, terminate)
+}
+
+// supervise makes this process the agent of a job. post is nil if the host cannot keep files for it.
+func (a *agent) supervise(o Open, post *jobs.Post, answer Event, requests <-chan Request, terminate <-chan os.Signal) error {
+	a.charter = o.Charter
+	a.label = o.Label
+	a.post = post
+	a.lease = o.LeaseOf(post != nil)
+	a.keeper = newKeeper(o.Charter.Rules, rand.Float64)
+	a.searches = make(chan search, 1)
+
+	dir := ""
+	if post != nil {
+		dir = post.Dir
+		defer post.Release()
+	}
+	a.hub = newHub(journal.Open(dir, journal.DefaultBounds, uint32(time.Now().Unix()), o.After), o.Charter, a.lease > 0)
+	defer a.hub.close()
+	a.send(Event{Kind: EvBegan})
+
+	beat := beatOf(cmp.Or(a.lease, DefaultLease))
+	go a.hub.keepTime(beat)
+	a.hub.open(o, answer, requests, stdio{})
+	if post != nil {
+		go a.hub.accept(post.Listener)
+	}
+
+	stopWatching := a.watchBatchJob(o.Term)
+	defer stopWatching()
+	defer a.unpublish()
 	defer a.joinFile.remove()
 	defer a.removePending()
 	defer a.leaveScript()
 	defer a.end(terminate)
-	a.send(Event{Kind: evReady, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
-	requests, broken := readRequests(heartbeatReader{os.Stdin, a.heartbeat.heard}, a.alive())
-	beat := time.NewTicker(time.Hour)
-	defer beat.Stop()
-	var idle <-chan struct{} // once detached: closed when the last worker has exited
+	defer a.stopListening()
+	return a.loop(beat, terminate)
+}
+
+// loop serves the launchers, and tends the workers without them, until the agent is to exit.
+func (a *agent) loop(beat time.Duration, terminate <-chan os.Signal) error {
+	tick := time.NewTicker(beat)
+	defer tick.Stop()
+
 	for {
 		select {
-		case <-idle:
-			return nil
-		case <-beat.C:
-			if lease := a.heartbeat.lease; lease > 0 && a.heartbeat.beat() >= lease && !a.batch.checkFirstNode() {
-				return fmt.Errorf("no message from the launcher for %v: stopping its workers on this host", lease)
-			}
-		case r, ok := <-requests:
-			if !ok && a.heartbeat.lease > 0 && a.batch.hasLostFirstNode() {
-				requests = nil
+		case o := <-a.hub.orders:
+			if !o.isLast {
+				a.serve(o)
 				continue
 			}
-			if !ok {
-				if !a.detached {
-					return <-broken
+			if a.hub.end(o.from, o.Gone) && !a.charter.Detached {
+				if a.abandon("its launcher was killed, or the connection to it was closed") {
+					a.charter.Mark(jobs.Collected)
 				}
-				requests, idle = nil, a.idle()
-				beat.Stop()
-				continue
+				return nil
 			}
-			if r.Lease > 0 && a.heartbeat.lease != r.Lease {
-				a.heartbeat.lease = r.Lease
-				beat.Reset(beatOf(r.Lease))
-			}
-			a.serve(r)
+			go o.from.to.Close() // it may wait for a write
+		case result := <-a.searches:
+			a.replace(result)
+		case <-tick.C:
 		case <-terminate:
-			a.leave(requests)
+			a.leave()
 			return nil
 		}
+
+		if exits, err := a.tend(time.Now()); exits {
+			return err
+		}
+	}
+}
+
+func (a *agent) stopListening() {
+	if a.post != nil {
+		a.post.StopListening()
 	}
 }
 
@@ -129,53 +193,6 @@ func variables() (names []string) {
 	return names
 }
 
-// alive returns a function that answers a heartbeat of the launcher. It never blocks, so requests are
-// still read and served when the launcher does not read our events.
-func (a *agent) alive() func() {
-	asked := make(chan struct{}, 1)
-	go func() { // until the process ends
-		for range asked {
-			a.send(Event{Kind: evAlive})
-		}
-	}()
-	return func() {
-		select {
-		case asked <- struct{}{}:
-		default: // an answer is already pending
-		}
-	}
-}
-
-// readRequests decodes r into a channel of requests; the second channel gets the final error, nil at EOF.
-// It calls alive for each heartbeat (a request with a Lease), but forwards only those that change the lease.
-func readRequests(r io.Reader, alive func()) (<-chan Request, <-chan error) {
-	// Requests wait here while the agent unpacks a large project, so that the heartbeats behind them are answered.
-	requests := make(chan Request, 2*hosts.MaxWorkers)
-	broken := make(chan error, 1)
-	go func() {
-		defer close(requests)
-		var lease time.Duration
-		for d := json.NewDecoder(r); ; {
-			var q Request
-			if err := d.Decode(&q); err != nil {
-				if err == io.EOF {
-					err = nil
-				}
-				broken <- err
-				return
-			}
-			if q.Lease > 0 {
-				alive()
-			}
-			if q.Lease == 0 || q.Lease != lease {
-				requests <- q
-			}
-			lease = max(lease, q.Lease)
-		}
-	}()
-	return requests, broken
-}
-
 // idle returns a channel that is closed when no worker is left.
 func (a *agent) idle() <-chan struct{} {
 	gone := make(chan struct{})
@@ -186,54 +203,126 @@ func (a *agent) idle() <-chan struct{} {
 	return gone
 }
 
-// serve handles one request of the launcher.
-func (a *agent) serve(r Request) {
-	if r.Detach {
-		a.detach()
-	}
-	if r.Signal != 0 {
-		a.signal(r.Signal, r.Only, "by ringrun")
-	}
-	if r.Doctor != nil {
-		a.workers.Go(func() { // it may hang on a disk, and the agent must still be able to end
-			reply := a.doctor.Serve(context.Background(), *r.Doctor)
-			a.send(Event{Kind: evDoctor, Doctor: &reply})
-		})
-	}
-	if r.Paths != nil && r.Paths.Close {
-		a.paths.Close()
-	} else if r.Paths != nil {
-		reply := a.paths.Serve(context.Background(), *r.Paths) // Serve sets its own deadlines
-		a.send(Event{Kind: evPaths, Paths: &reply})
-	}
-	if r.JoinAddrs != nil {
-		a.joinFile.write(a.run, r.JoinAddrs)
-	}
-	if r.Direct != nil {
-		if err := a.direct(*r.Direct); err != nil {
-			a.send(Event{Kind: EvRefused, Worker: r.Direct.Worker, Text: err.Error()})
+// serve handles one request of a launcher.
+func (a *agent) serve(o order) {
+	switch {
+	case o.Charter != nil:
+		a.updateCharter(*o.Charter)
+	case o.Stop != nil:
+		a.stop(o.Request)
+	case o.Signal != 0:
+		a.signal(o.Signal, o.Only, "by ringrun")
+	case o.Verdict != nil:
+		a.send(Event{Kind: EvVerdict, Status: *o.Verdict})
+		a.charter.Mark(jobs.Collected)
+	case o.Detach:
+		a.charter.Detached = true
+		a.hub.end(o.from, false)
+		go o.from.to.Close()
+
+	case o.JoinAddrs != nil:
+		a.keep(func(k *keeper) { k.learnAddrs(o.JoinAddrs) })
+		a.joinFile.write(a.run, o.JoinAddrs)
+	case o.Direct != nil:
+		a.keep(func(k *keeper) { k.direct(*o.Direct) })
+		if err := a.direct(*o.Direct); err != nil {
+			a.send(o.Direct.refusal(err.Error()))
+		}
+	case o.Start != nil && a.left:
+		a.send(o.Start.refusal("the host's agent has received SIGTERM and is shutting down"))
+	case o.Start != nil:
+		if !a.hub.mayStart(o.from, *o.Start) || !a.start(*o.Start, false) {
+			a.hub.tell(o.from, Event{Kind: EvDeclined, ID: o.Start.id()})
 		}
 	}
-	if r.Start == nil {
-		return
-	}
-	a.run = r.Start.Run
-	a.batch.starts(*r.Start)
-	w, err := startWorker(a, *r.Start)
-	if err != nil {
-		a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: err.Error()})
-		return
-	}
-	a.send(Event{Kind: EvStarted, Worker: w.index, Process: proc.Identify(w.pid)})
-	a.workers.Go(func() { w.run(a) })
 }
 
-// send passes an event on to the launcher.
+// updateCharter keeps a later revision of the charter, and passes it on to the other launchers.
+func (a *agent) updateCharter(c jobs.Charter) {
+	if !a.charter.Update(c) {
+		return
+	}
+	a.hub.setCharter(a.charter)
+	_ = a.charter.Save() // the journal has it too
+
+	c.Private = nil
+	a.send(Event{Kind: EvCharter, Charter: &c})
+	for _, h := range c.Hosts {
+		if h.Label == a.label {
+			a.keep(func(k *keeper) { k.keepOnly(h.Places) })
+		}
+	}
+}
+
+// stop records that the job is being stopped, and signals the workers. They may take a second signal as a request to
+// quit at once, so they do not get one from each launcher.
+func (a *agent) stop(r Request) {
+	if !a.stoppedAt.IsZero() && r.Stop.IsRepeated {
+		return
+	}
+	a.stoppedAt = time.Now()
+	a.keep(func(k *keeper) {
+		if !k.isDone() {
+			a.send(Event{Kind: EvStopped, Signal: r.Stop.Signal, Text: r.Stop.Failure})
+		}
+	})
+	a.signal(r.Signal, nil, "by ringrun")
+}
+
+// start starts a worker, or reports why it cannot. It returns false if the slot is taken, or the workers are ending.
+func (a *agent) start(s Start, byAgent bool) (isAdmitted bool) {
+	a.keep(func(k *keeper) { isAdmitted = a.stoppedAt.IsZero() && k.admit(s, time.Now()) })
+	if !isAdmitted {
+		return false
+	}
+
+	a.run = s.Run
+	a.cred = credentialOf(s.Env)
+	a.batch.starts(s)
+	w, err := startWorker(a, s)
+	if err != nil {
+		a.sendChange(s.refusal(err.Error()))
+		return true
+	}
+
+	a.sendChange(Event{
+		Kind: EvStarted, Worker: w.index, Process: proc.Identify(w.pid),
+		ID: s.id(), Place: s.Place, IsNew: s.Follows, ByAgent: byAgent,
+	})
+	a.workers.Go(func() { w.run(a) })
+	return true
+}
+
+// sendChange is send for the start or the end of a worker. The keeper must know that a slot is free before a launcher does.
+func (a *agent) sendChange(e Event) {
+	a.batch.beforeChange(e)
+	a.keep(func(k *keeper) {
+		k.observe(e, event.Event{}, time.Now())
+		a.send(e)
+	})
+}
+
+// sendReport is send for a worker's report.
+func (a *agent) sendReport(e Event, report event.Event) {
+	a.keep(func(k *keeper) { k.observe(e, report, time.Now()) })
+	if report.Kind == event.Done {
+		a.hub.charter().Mark(jobs.Finished)
+	}
+
+	e.reported = report.Kind
+	a.hub.throttle()
+	a.send(e)
+}
+
+// send passes an event on to the launchers.
 func (a *agent) send(e Event) {
-	if a.batch != nil {
-		a.batch.send(e)
-	} else {
+	switch {
+	case a.hub == nil:
 		a.write(e)
+	case a.batch != nil:
+		a.batch.send(e)
+	default:
+		a.hub.record(e)
 	}
 }
 
@@ -242,20 +331,12 @@ func (a *agent) note(format string, args ...any) {
 	a.send(Event{Kind: EvNote, Text: fmt.Sprintf(format, args...)})
 }
 
-// write writes an event to stdout. Errors are ignored: if the launcher is gone, stdin ends.
-func (a *agent) write(e Event) {
-	a.outMu.Lock()
-	defer a.outMu.Unlock()
-	if a.out == nil {
-		return
-	}
-	_ = a.out.Encode(e)
-}
-
 // signal sends s to the process groups of the workers in only, or of all if it is nil. why is recorded
 // for ringrun autopsy. SIGINT stands for Ctrl-C; see proc.Interrupt. SIGHUP is followed by SIGTERM, since workers
 // without a handler ignore it.
 func (a *agent) signal(s syscall.Signal, only []int, why string) {
+	a.keep(func(k *keeper) { k.signalled(s, only) })
+
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
 
@@ -324,7 +405,7 @@ func (a *agent) end(terminate <-chan os.Signal) {
 			return
 		case <-terminate:
 			if !a.left {
-				a.leave(nil)
+				a.leave()
 			}
 		case <-time.After(proc.OrphanGrace + many):
 		}
@@ -372,12 +453,18 @@ func (a *agent) outputDir(s Start) string {
 //	ssh, guard  ignore it
 //	worker      counts all signals within echoTime as one (elastic.FromEnv)
 
-// leave drains the workers after the agent has received SIGTERM. It returns when they have exited or the
-// grace period has passed, whether or not the launcher is still connected.
-func (a *agent) leave(requests <-chan Request) {
+// leave drains the workers after the agent has received SIGTERM.
+func (a *agent) leave() {
 	a.left = true
 	a.send(Event{Kind: EvLeaving})
-	a.signal(syscall.SIGTERM, nil, "because its host or its job was to end")
+	a.drain("because its host or its job was to end")
+}
+
+// drain returns when the workers have exited or their grace period has passed, whether or not a launcher is connected.
+func (a *agent) drain(why string) {
+	a.stoppedAt = time.Now()
+	a.signal(syscall.SIGTERM, nil, why)
+
 	gone, late := a.idle(), time.After(a.grace())
 	for {
 		select {
@@ -385,15 +472,8 @@ func (a *agent) leave(requests <-chan Request) {
 			return
 		case <-late:
 			return
-		case r, ok := <-requests:
-			switch {
-			case !ok:
-				requests = nil
-			case r.Start != nil:
-				a.send(Event{Kind: EvRefused, Worker: r.Start.Worker, Text: "the host's agent has received SIGTERM and is shutting down"})
-			case r.Signal != 0:
-				a.signal(r.Signal, r.Only, "by ringrun")
-			}
+		case o := <-a.hub.orders:
+			a.serve(o)
 		}
 	}
 }
@@ -407,18 +487,4 @@ func (a *agent) grace() (longest time.Duration) {
 		longest = max(longest, w.gracePeriod())
 	}
 	return cmp.Or(longest, proc.KillGrace)
-}
-
-// detach makes the agent independent of the launcher and of the terminal.
-func (a *agent) detach() {
-	a.outMu.Lock()
-	a.out = nil
-	a.outMu.Unlock()
-	if null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0); err == nil {
-		for fd := range 3 { // ssh ends only when its pipes are closed
-			_ = unix.Dup2(int(null.Fd()), fd)
-		}
-		null.Close()
-	}
-	a.detached = true
 }

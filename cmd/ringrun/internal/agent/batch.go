@@ -20,6 +20,7 @@ import (
 type batchJob struct {
 	job      *slurm.Job
 	agent    *agent
+	term     uint64 // of the launcher that depends on the first node
 	detour   *detour
 	progress *progress
 
@@ -33,12 +34,12 @@ const (
 )
 
 // watchBatchJob sets a.batch if the agent runs in such a job.
-func (a *agent) watchBatchJob() (stop func()) {
+func (a *agent) watchBatchJob(term uint64) (stop func()) {
 	job := slurm.Current()
 	if job == nil {
 		return func() {}
 	}
-	a.batch = &batchJob{job: job, agent: a, detour: newDetour(a.write), progress: newProgress()}
+	a.batch = &batchJob{job: job, agent: a, term: term, detour: newDetour(a.hub.record), progress: newProgress()}
 
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
@@ -49,13 +50,16 @@ func (a *agent) watchBatchJob() (stop func()) {
 	}
 }
 
-// send passes an event on to the launcher, or to the detour.
-func (b *batchJob) send(e Event) {
+// beforeChange is called before the start or the end of a worker is sent.
+func (b *batchJob) beforeChange(e Event) {
 	// A launcher on this node exits after its last worker, and then nothing would be left to end the job.
-	if e.Kind == EvExited && b.progress.isLast(e.Worker) {
+	if b != nil && e.Kind == EvExited && b.progress.isLast(e.Worker) {
 		b.checkFirstNode()
 	}
+}
 
+// send passes an event on to the journal, through the detour.
+func (b *batchJob) send(e Event) {
 	b.detour.send(e)
 	b.progress.observe(e, time.Now())
 }
@@ -74,8 +78,9 @@ func (b *batchJob) checkFirstNode() (isLost bool) {
 	ctx := context.Background() // package slurm has its own timeouts
 	if !b.detour.isOpen() && b.job.FirstNodeIsLost(ctx) {
 		file, _ := b.job.OpenOutput(ctx) // without a file the workers still go on
+		b.agent.hub.bar(b.term)
 		b.detour.open(file)
-		b.note("the first node of the job does not answer. The workers here continue without it, but are no longer replaced if they die")
+		b.note("the first node of the job does not answer. The workers here continue without it")
 	}
 	return b.detour.isOpen()
 }
@@ -113,7 +118,7 @@ func (b *batchJob) carryOn(ctx context.Context) {
 	}
 
 	for !b.job.FirstNodeIsBack(ctx) {
-		if !isIdle {
+		if now, _ := b.progress.outcome(); !isIdle || now != outcome { // a replacement may have started
 			return
 		}
 		b.job.TryToEnd(ctx, outcome, b.note)
@@ -126,6 +131,7 @@ func (b *batchJob) carryOn(ctx context.Context) {
 	b.checking.Lock()
 	defer b.checking.Unlock()
 	b.detour.close()
+	b.agent.hub.bar(0)
 }
 
 // stopWorkers drains the workers, so that they write a last checkpoint, and kills what is left after their grace.

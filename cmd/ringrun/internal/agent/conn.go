@@ -3,6 +3,7 @@ package agent
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
@@ -27,8 +29,9 @@ import (
 )
 
 const (
-	readyWait = 9 * time.Second // from the start of an agent to its first event
-	pathWait  = 8 * time.Second // for one answer about networks
+	readyWait  = 9 * time.Second  // from the start of an agent to its first event
+	pathWait   = 8 * time.Second  // for one answer about networks
+	answerWait = 30 * time.Second // for one answer about files
 )
 
 // A Conn is the launcher's end of the connection to an agent: the agent's stdin and stdout, through ssh or
@@ -51,7 +54,12 @@ type Conn struct {
 	Capacity doctor.Capacity // measured before any worker started there
 	Leaving  bool            // the agent has received SIGTERM; only the job's event loop uses this field
 
+	Machine  string // the name that the host gives itself
+	IsOrigin bool   // the job's first launcher was started on this host
+
+	mourner   *mourner // nil if there is none
 	heartbeat heartbeat
+	silent    atomic.Bool
 	reading   atomic.Bool   // Read is blocked on the agent, not in its callback
 	readDone  chan struct{} // closed when Read has returned
 
@@ -72,10 +80,10 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	if len(paths) > 1 {
 		prog = paths[1]
 	}
-	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog}
+	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog, IsOrigin: h.Local}
 	if !h.Local {
 		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog))
-		c.cmd.Args = outlastLease(c.cmd.Args, lease)
+		c.cmd.Args = outlastLease(c.cmd.Args, cmp.Or(lease, DefaultLease))
 	}
 	proc.InGroup(c.cmd)
 	if err := c.start(in.Out.Note); err != nil {
@@ -143,6 +151,7 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 		return err
 	}
 	c.Env, c.Capacity = e.Env, e.Capacity
+	c.Machine = e.Text
 	if f := strings.Fields(e.SSH); len(f) == 4 {
 		c.client, c.Server = f[0], f[2]
 	}
@@ -174,6 +183,8 @@ func (c *Conn) AskPaths(ctx context.Context, r paths.Request) (paths.Reply, erro
 	switch e, err := c.await(ctx, evPaths); {
 	case err != nil:
 		return paths.Reply{}, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
+	case e.Paths == nil:
+		return paths.Reply{}, fmt.Errorf("the agent on host %s has sent an empty answer", c.Host.Name)
 	case e.Paths.Error != "":
 		return paths.Reply{}, fmt.Errorf("host %s: %s", c.Host.Name, e.Paths.Error)
 	default:
@@ -189,6 +200,58 @@ func (c *Conn) AskDoctor(ctx context.Context, r doctor.Request) (doctor.Reply, e
 		return doctor.Reply{}, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
 	}
 	return *e.Doctor, nil
+}
+
+// Find asks for the jobs that the host knows. Call it before Open.
+func (c *Conn) Find(ctx context.Context, q jobs.Query) ([]jobs.Found, error) {
+	c.Send(Request{Find: &q})
+	e, err := c.awaitAnswer(ctx, evFound)
+	return e.Found, err
+}
+
+// Fetch copies a file of the host. Call it before Open. After any error but a FileError the connection is of no more use.
+func (c *Conn) Fetch(ctx context.Context, path string, to io.Writer) error {
+	c.Send(Request{Fetch: path})
+	for number := uint64(1); ; number++ {
+		e, err := c.awaitAnswer(ctx, evPiece)
+		switch {
+		case err != nil:
+			return err
+		case e.Text != "":
+			return FileError(e.Text)
+		case e.Number != number:
+			return fmt.Errorf("piece %d of %s was damaged on the way from host %s", number, path, c.Host.Name)
+		case len(e.Line) == 0:
+			return nil
+		}
+		if _, err := to.Write(e.Line); err != nil {
+			return err
+		}
+	}
+}
+
+// A FileError reports that a host cannot read one of its files.
+type FileError string
+
+func (e FileError) Error() string { return string(e) }
+
+// awaitAnswer is await with a timeout.
+func (c *Conn) awaitAnswer(ctx context.Context, kind string) (Event, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, answerWait, fmt.Errorf("no answer within %v", answerWait))
+	defer cancel()
+	e, err := c.await(ctx, kind)
+	if err != nil {
+		return e, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
+	}
+	return e, nil
+}
+
+// Open connects to the agent of a job. From then on the caller must Read and Beat.
+func (c *Conn) Open(o Open) {
+	c.Send(Request{Open: &o})
+	if !c.Host.Local {
+		c.mourner = startMourner(c)
+	}
 }
 
 var eventHead = []byte(`{"kind":`)
@@ -226,15 +289,21 @@ func (c *Conn) lastStderr(err error) string {
 // Read calls f for each event until the agent is gone; the last event is EvLost.
 func (c *Conn) Read(f func(Event)) {
 	defer close(c.readDone)
+	var behind int64 // how far the clock of the host is
 	for {
 		c.reading.Store(true)
 		e, err := c.next()
 		c.reading.Store(false)
 		switch {
 		case err != nil:
+			c.in.close() // so that Close cannot send Request.Gone through what is left of the connection
 			f(Event{Kind: EvLost, Text: c.lastStderr(err)})
 			return
+		case e.Kind == EvOpened:
+			behind = time.Now().UnixMilli() - e.Time
+			f(e)
 		case e.Kind != evAlive:
+			e.Time += behind
 			f(e)
 		}
 	}
@@ -242,15 +311,14 @@ func (c *Conn) Read(f func(Event)) {
 
 // Send queues a request without blocking. Write errors are ignored: Read reports a lost agent.
 func (c *Conn) Send(r Request) {
-	line, err := json.Marshal(r)
-	if err != nil {
-		panic(err) // impossible: a Request holds only strings and numbers
-	}
-	c.in.put(append(line, '\n'))
+	c.in.put(append(encode(r), '\n'))
 }
 
-// Close closes the agent's stdin, which stops its workers, and waits for it to exit; a late agent is killed.
+// Close ends the agent with its workers, unless it has another launcher or is detached. It waits for the process at
+// this end of the connection, and kills one that is late.
 func (c *Conn) Close() {
+	c.Send(Request{Gone: true})
+	c.mourner.dismiss()
 	c.in.close()
 	late := time.AfterFunc(c.closeTime(), c.Kill)
 	defer late.Stop()
@@ -262,7 +330,7 @@ func (c *Conn) closeTime() time.Duration {
 	return 2*proc.OrphanGrace + proc.KillWait + 2*proc.CrowdingOn(c.Capacity.Processors, c.Host.Slots)
 }
 
-// Kill ends the agent, or ssh, at once. The agent's guard kills the workers.
+// Kill ends the process at this end of the connection at once. If that is the agent, its guard kills the workers.
 func (c *Conn) Kill() { _ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL) }
 
 func (c *Conn) wait() {
@@ -308,6 +376,7 @@ func (c *Conn) Toward(all []*Conn) []string {
 
 // Leave closes the connection to an agent that has been sent Detach, and leaves the agent running.
 func (c *Conn) Leave() {
+	c.mourner.dismiss()
 	sent := c.in.close()
 	if c.Host.Local {
 		select {

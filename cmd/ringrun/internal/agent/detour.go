@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A detour stands between an agent and its launcher. While it is open, it writes what the user should read to a file,
-// and keeps the other events for the launcher, which may come back.
+// A detour stands between an agent and its journal. While it is open, it writes what the user should read to a file,
+// and passes on only the other events, so that a launcher that comes back does not print the lines again.
 type detour struct {
-	write func(Event) // to the launcher; blocks for ever once the buffers on the way to a dead node are full
+	write func(Event) // to the journal, whose disk may have been on the lost node
 	queue sendQueue   // of the calls of write
 
 	mu      sync.Mutex
@@ -24,7 +24,6 @@ type detour struct {
 	printer *console.Printer // for file
 	format  string           // of -log-format
 	recent  []timedEvent     // passed to write, but perhaps lost
-	held    []Event
 }
 
 type timedEvent struct {
@@ -36,7 +35,6 @@ const (
 	// repeatTime covers the time in which a lost node is noticed. Events of that time are printed when the detour opens.
 	repeatTime = 30 * time.Second
 	mostRecent = 1000
-	mostHeld   = 100_000 // beyond this, the records for -audit are dropped
 )
 
 func newDetour(write func(Event)) *detour {
@@ -50,9 +48,11 @@ func (d *detour) send(e Event) {
 	d.mu.Lock()
 	opened := d.opened
 	var written <-chan struct{}
-	if isClosed(opened) && e.Kind != evAlive {
+	if isClosed(opened) {
 		d.print(e)
-		d.hold(e)
+		if e.Kind != EvOutput && e.Kind != EvNote {
+			d.queue.do(func() { d.write(e) })
+		}
 	} else {
 		d.remember(e)
 		written = d.queue.do(func() { d.write(e) })
@@ -75,20 +75,12 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 func (d *detour) remember(e Event) {
-	if e.Live || e.Kind == evAlive {
+	if e.Live {
 		return
 	}
 	d.recent = append(d.recent, timedEvent{e, time.Now()})
 	if len(d.recent) > mostRecent {
 		d.recent = d.recent[1:]
-	}
-}
-
-func (d *detour) hold(e Event) {
-	isPrinted := e.Kind == EvOutput || e.Kind == EvNote
-	isSurplus := len(d.held) >= mostHeld && parseReport(e).Kind == event.Audit
-	if !isPrinted && !isSurplus {
-		d.held = append(d.held, e)
 	}
 }
 
@@ -129,21 +121,13 @@ func (d *detour) open(file *os.File) {
 	d.recent = nil
 }
 
-// close sends the launcher the events that it has missed, and all later ones.
+// close passes all events on again.
 func (d *detour) close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	held := d.held
-	d.queue.do(func() {
-		for _, e := range held {
-			d.write(e)
-		}
-	})
-
 	d.file.Close() // harmless if there is none
 	d.file = nil
-	d.held = nil
 	d.opened = make(chan struct{})
 }
 
@@ -175,6 +159,8 @@ func describe(e Event) string {
 		return fmt.Sprintf("worker %d was killed by %s", e.Worker, unix.SignalName(e.Signal))
 	case e.Kind == EvExited && e.Status != 0:
 		return fmt.Sprintf("worker %d failed with status %d", e.Worker, e.Status)
+	case e.Kind == EvStarted && e.ByAgent:
+		return fmt.Sprintf("worker %d was started again by its agent", e.Worker)
 	case e.Kind != EvReport:
 		return ""
 	}

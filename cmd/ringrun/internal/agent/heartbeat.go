@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -11,16 +12,13 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
-// Heartbeats between the launcher and the agents on other hosts. They let each side notice that the other
-// is gone although the connection was not closed, as after a power loss or a network cut. The lease is the
-// longest silence that either side tolerates; a beat is the interval between two heartbeats.
+// Heartbeats between the launcher and the agents. They let each side notice that the other is gone although the
+// connection was not closed, as after a power loss or a network cut. A beat is the interval between two heartbeats.
 //
-//	          launcher                         agent
-//	every beat: lease ────────────────────────▶
-//	            ◀───────────────────────── alive
-//	silent for a third of the lease: warns
-//	silent for the lease: drops the host,    silent for the lease: stops its
-//	and counts its workers as lost           workers, and exits
+//	silent for               launcher                               agent
+//	a third of DefaultLease  warns                                  replaces its workers itself
+//	DefaultLease             closes the connection, and dials again
+//	the time of -lease       counts the host's workers as lost      stops its workers, and exits
 //
 // Both sides count beats, not wall time, so a process that was suspended or starved of CPU does not blame
 // the other for the silence.
@@ -64,40 +62,52 @@ func (h heartbeatReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Beat renews the lease of an agent on another host until Read has ended, and kills the connection when
-// the agent is silent for too long. Silence does not count while Read is blocked because the launcher's
-// own output is not read.
+// Beat sends heartbeats until Read has ended, and kills the connection to another host that is silent for too long.
+// lease is the value of -lease, or 0. Silence does not count while Read is blocked because the launcher's own output
+// is not read.
 func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
-	c.heartbeat.lease = lease
-	tick := time.NewTicker(beatOf(lease))
+	patience := cmp.Or(lease, DefaultLease)
+	consequence, option := "", ""
+	if lease > 0 {
+		consequence, option = fmt.Sprintf("; its workers count as lost after %v", lease), " (-lease)"
+	}
+
+	c.heartbeat.lease = patience
+	tick := time.NewTicker(beatOf(patience))
 	defer tick.Stop()
 	told := false
 	for {
-		c.Send(Request{Lease: lease})
+		c.Send(Request{Beat: true, Doubts: told})
 		select {
 		case <-tick.C:
 		case <-c.readDone:
 			return
 		}
-		if !c.reading.Load() {
+		if c.Host.Local || !c.reading.Load() {
 			c.heartbeat.heard()
 		}
-		switch silence := c.heartbeat.beat(); {
+
+		silence := c.heartbeat.beat()
+		c.silent.Store(silence > longestBeat)
+		switch {
 		case silence == 0 && told:
 			told = false
 			note("host %s answers again", c.Host.Name)
-		case silence >= lease:
+		case silence >= patience:
 			c.stderrMu.Lock()
-			c.stderr = fmt.Sprintf("no answer for %v: it is cut off from the network, or has lost power (-lease)", lease)
+			c.stderr = fmt.Sprintf("no answer for %v: it is cut off from the network, or has lost power%s", patience, option)
 			c.stderrMu.Unlock()
 			c.Kill()
 			return
-		case silence >= lease/3 && !told:
+		case silence >= patience/3 && !told:
 			told = true
-			note("host %s has not answered for %v: it is unreachable or overloaded; its workers count as lost after %v", c.Host.Name, console.Round(silence), lease)
+			note("host %s has not answered for %v: it is unreachable or overloaded%s", c.Host.Name, console.Round(silence), consequence)
 		}
 	}
 }
+
+// IsSilent reports whether the last heartbeats had no answer.
+func (c *Conn) IsSilent() bool { return c.silent.Load() }
 
 // outlastLease adds ssh options that make its keep-alive timeout longer than the lease, so that the lease
 // expires first. They also keep ssh from becoming a ControlMaster, which would linger and ignore SIGTERM.

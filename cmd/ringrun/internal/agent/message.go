@@ -1,33 +1,85 @@
 package agent
 
 import (
+	"cmp"
+	"encoding/json"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // The protocol between the launcher and an agent is JSON, one object a line: requests on the agent's stdin,
-// events on its stdout. The end of stdin means that the launcher is gone, and ends the agent with all its
-// workers. Both ends are built from the same source, so the protocol has no versions.
+// events on its stdout. A launcher may attach to the agent of another build, and read its journal: raise jobs.Format
+// with any change that either would misunderstand.
 
 // A Request goes from the launcher to an agent, and asks for one thing.
 type Request struct {
-	Start     *Start         `json:"start,omitempty"`
-	Direct    *Start         `json:"direct,omitempty"` // the addresses for a worker that was started ahead
-	Lease     time.Duration  `json:"lease,omitempty"`  // a heartbeat: the agent exits if it hears nothing for this long
-	Detach    bool           `json:"detach,omitempty"` // keep running without the launcher until the last worker has exited
-	Signal    syscall.Signal `json:"signal,omitempty"` // send this to the process groups of all workers
-	Only      []int          `json:"only,omitempty"`   // limits Signal to these workers
-	JoinAddrs []string       `json:"doors,omitempty"`  // replaces Start.JoinAddrs for all workers that have not joined yet
-
+	// These come before Open.
 	Doctor *doctor.Request `json:"doctor,omitempty"` // answered by evDoctor
 	Paths  *paths.Request  `json:"paths,omitempty"`  // answered by evPaths, unless Paths.Close is set
+	Find   *jobs.Query     `json:"find,omitempty"`   // answered by evFound
+	Fetch  string          `json:"fetch,omitempty"`  // a file; answered by evPiece
+
+	Open *Open `json:"open,omitempty"` // answered by EvOpened, the events that the launcher has missed, and EvRole
+
+	Start     *Start         `json:"start,omitempty"`
+	Direct    *Start         `json:"direct,omitempty"`  // the addresses for a worker that was started ahead
+	Signal    syscall.Signal `json:"signal,omitempty"`  // send this to the process groups of all workers
+	Only      []int          `json:"only,omitempty"`    // limits Signal to these workers
+	Stop      *Stop          `json:"stop,omitempty"`    // Signal ends the whole job
+	JoinAddrs []string       `json:"doors,omitempty"`   // replaces Start.JoinAddrs for all workers that have not joined yet
+	Charter   *jobs.Charter  `json:"charter,omitempty"` // a later revision
+	Verdict   *int           `json:"verdict,omitempty"` // the job's exit status, for later launchers
+
+	Beat   bool `json:"beat,omitempty"`   // a heartbeat
+	Doubts bool `json:"doubts,omitempty"` // with Beat: the last ones had no answer
+	Detach bool `json:"detach,omitempty"` // this launcher leaves, and the workers stay
+	Gone   bool `json:"gone,omitempty"`   // this launcher has ended, or was killed
 }
+
+// An Open connects the launcher to a job's agent on the host, which is started if there is none.
+type Open struct {
+	Charter jobs.Charter `json:"charter"`
+	Label   string       `json:"label"`           // of the host
+	After   uint64       `json:"after,omitempty"` // the last Event.Number that the launcher has seen
+	Term    uint64       `json:"term,omitempty"`  // see leadership
+	IsLocal bool         `json:"is_local,omitempty"`
+}
+
+// LeaseOf returns the silence after which the agent ends its workers, and the launcher counts them as lost, or 0 if
+// they do not. lasts is Event.Lasts: an agent that no launcher could find again must not stay.
+func (o Open) LeaseOf(lasts bool) time.Duration {
+	switch {
+	case o.IsLocal, lasts && o.Charter.Detached:
+		return 0
+	case lasts:
+		return o.Charter.Rules.Lease
+	}
+	return cmp.Or(o.Charter.Rules.Lease, DefaultLease)
+}
+
+// A Stop is why a launcher ends a job.
+type Stop struct {
+	Signal     syscall.Signal `json:"signal,omitempty"` // that it has received
+	Failure    string         `json:"failure,omitempty"`
+	IsRepeated bool           `json:"is_repeated,omitempty"` // the agent may know it already
+}
+
+// A Role is what an agent lets a launcher do; see leadership.
+type Role string
+
+const (
+	Leads   Role = "leads"
+	Follows Role = "follows" // another launcher leads, or this one never does
+	Unheard Role = "unheard" // it was silent, and has a role again with its next request
+)
 
 // A Start asks the agent to start one worker.
 type Start struct {
@@ -41,6 +93,9 @@ type Start struct {
 	Beside int      `json:"beside,omitempty"` // the number of the job's workers on this host, including this one
 	Place  int      `json:"place,omitempty"`  // this worker's index among them
 	Expand bool     `json:"expand,omitempty"` // no shell has seen Args: a ~ at the beginning of one is this host's home folder
+
+	// NextEnv is the Env of a replacement that the agent starts itself, apart from its ID and the addresses to join.
+	NextEnv []string `json:"next_env,omitempty"`
 
 	// Output is the folder for files with what the worker writes; none without.
 	// runs.DefaultOutput leaves the choice to the agent.
@@ -69,7 +124,7 @@ type Start struct {
 	// worker announces to its peers, if it differs.
 	Bind      string `json:"bind,omitempty"`
 	Advertise string `json:"advertise,omitempty"`
-	// Follows lets the agent pick another address if the host has lost Bind since the launcher chose it.
+	// Follows is set for a newcomer. It lets the agent pick another address if the host has lost Bind since the launcher chose it.
 	Follows bool `json:"follows,omitempty"`
 
 	// Without Bind, the agent picks an address at which the host was Reached, or one that routes
@@ -78,22 +133,41 @@ type Start struct {
 	Toward  []string `json:"toward,omitempty"`
 }
 
+func (s Start) id() string { return value(s.Env, "RINGRUN_ID") }
+
+func (s Start) refusal(why string) Event {
+	return Event{Kind: EvRefused, Worker: s.Worker, ID: s.id(), Text: why}
+}
+
 // Kinds of event, with the fields that they have.
 const (
-	evReady   = "ready"   // SSH, Env, Capacity
-	EvStarted = "started" // Worker, Process
-	EvRefused = "refused" // Worker, Text: it could not be started
+	evReady   = "ready"   // SSH, Env, Capacity; Text is the host name
+	EvStarted = "started" // Worker, Process, ID, Place, ByAgent; IsNew for a newcomer
+	EvRefused = "refused" // Worker, ID, Text: it could not be started
 	EvOutput  = "output"  // Worker, Stderr, Line, Live
 	EvReport  = "report"  // Worker, Line: JSON from the worker's RINGRUN_REPORT
 	EvTorch   = "torch"   // Worker, Torch
-	EvExited  = "exited"  // Worker, Status or Signal
+	EvExited  = "exited"  // Worker, Status or Signal, Unattended
 	evAlive   = "alive"   // the reply to a heartbeat
 	EvNote    = "note"    // Text, for the user
 	EvWritten = "written" // Files: what the workers have written on that host
 	EvLeaving = "leaving" // the agent has got SIGTERM, and drains its workers
 	evDoctor  = "doctor"  // Doctor
 	evPaths   = "paths"   // Paths
-	EvLost    = "lost"    // Text; made by Conn.Read when the agent is gone
+	EvLost    = "lost"    // Text; made by Conn.Read when the connection has ended
+	evFound   = "found"   // Found
+	evPiece   = "piece"   // Number, Line: a piece of a file; or Text: an error
+
+	EvBegan     = "began"     // an agent has started, so the workers of earlier ones are dead
+	EvAbandoned = "abandoned" // Text: the agent ends its workers by itself, and exits
+	EvStopped   = "stopped"   // Signal, Text: see Stop
+	EvCharter   = "charter"   // Charter
+	EvVerdict   = "verdict"   // Status
+
+	// These go to one launcher, and are not in the journal.
+	EvOpened   = "opened"   // IsNew for an agent that has just started; Lasts, or Text with the reason against it
+	EvRole     = "role"     // Role; the launcher has all earlier events
+	EvDeclined = "declined" // ID: the slot of that worker is taken, or the launcher does not lead
 )
 
 // An Event goes from an agent to the launcher.
@@ -105,6 +179,22 @@ type Event struct {
 	Line   []byte `json:"line,omitempty"` // not a string: output may be any bytes
 	Text   string `json:"text,omitempty"`
 	Status int    `json:"status,omitempty"`
+
+	Number uint64 `json:"number,omitempty"` // in the journal
+	Time   int64  `json:"time,omitempty"`   // in Unix milliseconds; Conn.Read converts it to the launcher's clock
+
+	ID         string `json:"id,omitempty"`    // with which the worker starts
+	Place      int    `json:"place,omitempty"` // see Start
+	IsNew      bool   `json:"is_new,omitempty"`
+	ByAgent    bool   `json:"by_agent,omitempty"`
+	Unattended bool   `json:"unattended,omitempty"` // no launcher was leading
+	Lasts      bool   `json:"lasts,omitempty"`      // a launcher can connect to this agent again
+	Role       Role   `json:"role,omitempty"`
+
+	Charter *jobs.Charter `json:"charter,omitempty"`
+	Found   []jobs.Found  `json:"found,omitempty"`
+
+	reported event.Kind // of an EvReport, within the agent
 
 	Process  proc.Process    `json:"process,omitzero"`
 	Capacity doctor.Capacity `json:"capacity,omitzero"`
@@ -119,4 +209,13 @@ type Event struct {
 
 	Doctor *doctor.Reply `json:"doctor,omitempty"`
 	Paths  *paths.Reply  `json:"paths,omitempty"`
+}
+
+// encode returns the JSON of a message.
+func encode[M Request | Event](message M) []byte {
+	line, err := json.Marshal(message)
+	if err != nil {
+		panic(err) // impossible: messages hold only strings and numbers
+	}
+	return line
 }

@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -122,9 +121,8 @@ func (k *logWriter) learnAddr(report []byte) {
 
 // pushLoss sends the worker the amount of its lost output whenever that changes, until ctx ends.
 // ringrun status can then get it from the worker, even after the launcher has exited.
-func (k *logWriter) pushLoss(ctx context.Context, hexSecret string) {
-	secret, _ := hex.DecodeString(hexSecret) // the launcher has encoded it
-	client := runs.ClientOf(runs.Credential{Secret: secret}).HTTP
+func (k *logWriter) pushLoss(ctx context.Context, cred runs.Credential) {
+	client := runs.ClientOf(cred).HTTP
 	defer client.CloseIdleConnections()
 	var told elastic.Unkept
 	for range proc.Ticks(ctx, time.Second) {

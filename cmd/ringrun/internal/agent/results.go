@@ -18,12 +18,19 @@ import (
 type Written struct {
 	Path     string    `json:"path"`
 	Modified time.Time `json:"modified"`
+
+	// Name is the path from the workers' folder, or for a file outside of it from the root.
+	Name string `json:"name"`
+	// IsOfRun is set for checkpoints and logs, which ringrun has written.
+	IsOfRun bool `json:"is_of_run,omitempty"`
 }
 
 // results says where to look for them. It is set before the first worker starts.
 type results struct {
-	roots []string
-	since time.Time
+	roots    []string
+	since    time.Time
+	runDirs  []string // of -checkpoint and -output
+	isRemote bool     // this is not the host of the first launcher
 }
 
 const (
@@ -33,7 +40,7 @@ const (
 
 // watchResults notes where a worker that is about to start in dir may write.
 func (a *agent) watchResults(s Start, dir string) {
-	if !s.Remote || a.results.roots != nil {
+	if a.results.roots != nil {
 		return
 	}
 
@@ -50,7 +57,17 @@ func (a *agent) watchResults(s Start, dir string) {
 			roots = append(roots, filepath.Clean(path))
 		}
 	}
-	a.results = results{roots: roots, since: time.Now()}
+	a.results = results{roots: roots, since: time.Now(), isRemote: s.Remote}
+
+	for _, name := range []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR"), s.Output} {
+		path, err := input.Path(name)
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		if name != "" && err == nil {
+			a.results.runDirs = append(a.results.runDirs, filepath.Clean(path))
+		}
+	}
 }
 
 var (
@@ -83,7 +100,10 @@ func (a *agent) reportResults() {
 	a.liveMu.Lock()
 	isIdle := len(a.live) == 0
 	a.liveMu.Unlock()
-	if !isIdle {
+
+	// A launcher on this host has the files already.
+	isWanted := a.results.isRemote || a.wasUnattended.Load() || a.hub.attendance().sessions > 1
+	if !isIdle || !isWanted {
 		return
 	}
 
@@ -109,13 +129,25 @@ func (r results) search(deadline time.Time) (files []Written) {
 		seen[path] = true
 
 		if info.Mode().IsRegular() && info.ModTime().After(r.since) {
-			files = append(files, Written{path, info.ModTime()})
+			files = append(files, r.describe(path, info))
 		}
 		if info.IsDir() {
 			queue = append(queue, someEntries(path)...)
 		}
 	}
 	return files
+}
+
+var runFile = regexp.MustCompile(`\.ckpt$|^worker-\d+.*\.log$`)
+
+func (r results) describe(path string, info os.FileInfo) Written {
+	name, err := filepath.Rel(r.roots[0], path)
+	if err != nil || !filepath.IsLocal(name) {
+		name = strings.TrimPrefix(path, "/")
+	}
+
+	isInRunDir := slices.ContainsFunc(r.runDirs, func(dir string) bool { return strings.HasPrefix(path, dir+"/") })
+	return Written{Path: path, Modified: info.ModTime(), Name: name, IsOfRun: isInRunDir && runFile.MatchString(info.Name())}
 }
 
 // someEntries returns the paths of the first entries of a folder. A data set may have millions.

@@ -145,6 +145,7 @@ func (a *agent) networkEnv(s Start) []string {
 
 // expandPaths replaces ~ by the home folder on this host.
 func (s *Start) expandPaths() (err error) {
+	s.Args = slices.Clone(s.Args) // the keeper has them too
 	for i := 0; s.Expand && i < len(s.Args); i++ {
 		if s.Args[i], err = input.Path(s.Args[i]); err != nil {
 			return err
@@ -202,12 +203,12 @@ func (w *worker) run(a *agent) {
 			if report.Training > 0 {
 				w.exit.rename(report.ID)
 			}
-			a.send(e)
+			a.sendReport(e, report)
 		})
 	})
 	ctx, stopPushing := context.WithCancel(context.Background())
 	if w.log != nil {
-		readers.Go(func() { w.log.pushLoss(ctx, value(w.cmd.Env, "RINGRUN_SECRET")) })
+		readers.Go(func() { w.log.pushLoss(ctx, credentialOf(w.cmd.Env)) })
 	}
 	asked := ""
 	err := proc.Reap(w.cmd, func(by syscall.Signal) {
@@ -237,7 +238,7 @@ func (w *worker) run(a *agent) {
 	e := w.exited(err)
 	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
 	a.reportResults()
-	a.send(e)
+	a.sendChange(e)
 }
 
 // awaitPeer waits, up to the grace period, for the report pipe to close. A signal may have killed only a
@@ -262,6 +263,7 @@ func (w *worker) write(a *agent, line []byte, stderr bool) {
 	if stderr {
 		w.exit.recordStderr(line)
 	}
+	a.hub.throttle()
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line})
 	if w.log != nil {
 		w.log.write(line)
@@ -270,6 +272,7 @@ func (w *worker) write(a *agent, line []byte, stderr bool) {
 
 // draw forwards the current text of a progress bar.
 func (w *worker) draw(a *agent, line []byte, stderr bool) {
+	a.hub.throttle()
 	a.send(Event{Kind: EvOutput, Worker: w.index, Stderr: stderr, Line: line, Live: true})
 	if w.log != nil {
 		w.log.draw(line)

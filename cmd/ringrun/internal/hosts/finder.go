@@ -23,6 +23,7 @@ const (
 // available hosts in the format of a host file. Find, below, reads the fixed lists of -H, -hostfile and Slurm.
 type Finder struct {
 	Script string // a shell command
+	Dir    string // in which it runs; "": the working directory
 	Guard  *proc.Guard
 	Note   func(string, ...any)
 
@@ -34,6 +35,7 @@ func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, FindWait, fmt.Errorf("no answer within %v", FindWait))
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh", "-c", f.Script)
+	cmd.Dir = f.Dir
 	var stdout, stderr limited
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := proc.RunGuarded(cmd, f.Guard); err != nil {
@@ -121,12 +123,27 @@ func Settings(help string) settings.Table {
 // Find returns the hosts that the command line names, or those of the Slurm
 // allocation we are in; none means this one.
 func Find(c *cli.Command, getenv func(string) string) ([]Host, error) {
-	list, file := c.String("H"), c.String("hostfile")
 	switch named := c.IsSet("H") || c.IsSet("hostfile"); {
 	case c.IsSet("hosts-from") && named:
 		return nil, console.Usagef("-hosts-from cannot be used together with -H or -hostfile")
 	case c.IsSet("hosts-from"), c.IsSet("join") && !named:
 		return nil, nil
+	case named:
+		return Named(c)
+	}
+
+	nodes, err := Slurm(getenv)
+	if !c.IsSet("n") && !asksForTasks(getenv) {
+		for i := range nodes {
+			nodes[i].Slots = 1
+		}
+	}
+	return nodes, err
+}
+
+// Named returns the hosts of -H or -hostfile, or none.
+func Named(c *cli.Command) ([]Host, error) {
+	switch list, file := c.String("H"), c.String("hostfile"); {
 	case c.IsSet("H") && c.IsSet("hostfile"):
 		return nil, console.Usagef("-H and -hostfile cannot be used together")
 	case c.IsSet("H") && list == "":
@@ -144,12 +161,5 @@ func Find(c *cli.Command, getenv func(string) string) ([]Host, error) {
 		}
 		return hosts, nil
 	}
-
-	nodes, err := Slurm(getenv)
-	if !c.IsSet("n") && !asksForTasks(getenv) {
-		for i := range nodes {
-			nodes[i].Slots = 1
-		}
-	}
-	return nodes, err
+	return nil, nil
 }

@@ -1,13 +1,16 @@
 package launcher
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"compress/gzip"
 	"context"
 	"encoding/json"
 	"fmt"
+	"hash/maphash"
 	"io"
+	"math"
 	"os"
 	"strings"
 
@@ -23,6 +26,46 @@ import (
 type auditFile struct {
 	file *os.File
 	bad  bool // a write has failed, and the error was returned
+
+	// Each host records every step, so that the audit survives the loss of any. These are the hashes of the last records,
+	// by which most copies are left out. The others do no harm.
+	recent, older map[uint64]bool
+}
+
+// recentRecords is how many hashes each of the two sets holds.
+const recentRecords = 1 << 19
+
+var recordSeed = maphash.MakeSeed()
+
+// isNew notes a record, and reports whether it was not seen before.
+func (a *auditFile) isNew(record []byte) bool {
+	hash := maphash.Bytes(recordSeed, record)
+	if a.recent[hash] || a.older[hash] {
+		return false
+	}
+
+	if a.recent == nil || len(a.recent) == recentRecords {
+		a.recent, a.older = map[uint64]bool{}, a.recent
+	}
+	a.recent[hash] = true
+	return true
+}
+
+// continueAudit is openAudit for a file that may have some of the run's records already.
+func continueAudit(path string) (auditFile, error) {
+	a, err := openAudit(path)
+	if info, _ := os.Stat(path); err != nil || info == nil || !info.Mode().IsRegular() {
+		return a, err
+	}
+
+	file, _ := os.Open(path) // a nil file has no lines
+	defer file.Close()
+	lines := bufio.NewScanner(file)
+	lines.Buffer(nil, math.MaxInt32)
+	for lines.Scan() {
+		a.isNew(lines.Bytes())
+	}
+	return a, nil
 }
 
 func openAudit(path string) (auditFile, error) {
@@ -55,7 +98,7 @@ func endsInLine(path string) bool {
 
 // write appends a record. After the first error it does nothing.
 func (a *auditFile) write(record []byte) error {
-	if a.file == nil || a.bad {
+	if a.file == nil || a.bad || !a.isNew(record) {
 		return nil
 	}
 	_, err := a.file.Write(append(record[:len(record):len(record)], '\n'))

@@ -28,20 +28,60 @@ type dialer struct {
 	conns     []*agent.Conn // one for each of the initial hosts
 }
 
-// connect builds the program and starts an agent on every host. It contacts all hosts before it builds,
-// so that an unreachable one is reported at once.
-func (x *dialer) connect(ctx context.Context) error {
+// connect makes all hosts ready for a new job, unless the command finds an earlier job to follow. That is possible even
+// if some of the hosts are lost.
+func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier bool, err error) {
+	defer func() {
+		if hasEarlier || err != nil {
+			x.close()
+		}
+	}()
+
+	progs, dialErr := x.dialAll(ctx)
+	if dialErr != nil {
+		x.close()
+	}
+	if hasEarlier, err = earlier.findEarlier(ctx, x.opts, x.conns); hasEarlier || err != nil {
+		return hasEarlier, err
+	}
+
+	err = dialErr
+	if err == nil {
+		err = x.checkCapacity()
+	}
+	if err == nil {
+		x.hintEnv(progs)
+		err = x.findPaths(ctx)
+	}
+	if err != nil {
+		return false, pointToDoctor(err, x.opts.hosts)
+	}
+	return false, nil
+}
+
+func (x *dialer) close() {
+	for _, c := range x.conns {
+		if c != nil {
+			c.Close()
+		}
+	}
+	x.conns = nil
+}
+
+// dialAll builds the program and starts an agent on every host. It contacts all hosts before it builds,
+// so that an unreachable one is reported at once. It returns the local path of each host's program.
+func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
 	remotes, err := forAll(ctx, x.opts.hosts, func(ctx context.Context, _ int, h hosts.Host) (*remote.Remote, error) {
 		return x.installer.Reach(ctx, h)
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	progs := make([]string, len(x.opts.hosts))
 	for i, r := range remotes {
 		paths, err := x.installer.Build(ctx, r)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if len(paths) > 1 {
 			progs[i] = paths[1]
@@ -52,19 +92,7 @@ func (x *dialer) connect(ctx context.Context) error {
 	x.conns, err = forAll(ctx, remotes, func(ctx context.Context, _ int, r *remote.Remote) (*agent.Conn, error) {
 		return agent.Dial(ctx, x.installer, r, x.opts.lease)
 	})
-	if err == nil {
-		err = x.checkCapacity()
-	}
-	if err == nil {
-		x.hintEnv(progs)
-		err = x.findPaths(ctx)
-	}
-	for _, c := range x.conns {
-		if c != nil && err != nil {
-			c.Close()
-		}
-	}
-	return err
+	return progs, err
 }
 
 // forAll calls f for all items concurrently, and returns the results. The first error cancels the other calls.

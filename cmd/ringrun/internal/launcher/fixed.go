@@ -21,7 +21,8 @@ import (
 // An attempt is what a job takes over from the one before it. The zero value is that of the first job.
 type attempt struct {
 	restarts int
-	firstRun string // the name of the first job's run
+	firstRun string   // the name of the first job's run
+	pastJobs []string // the IDs of the jobs that this launcher has seen end
 
 	// If the run has several launchers, they meet again in the same way.
 	cred        runs.Credential
@@ -103,7 +104,7 @@ func (j *job) isLostRank(w *worker) bool {
 	if w.state == finished {
 		return !w.joined || w.exitReason >= asked || (w.why != "" && j.opts.hasOtherLaunchers())
 	}
-	return w.state > finished
+	return w.state > finished && !w.isUnknown
 }
 
 // restartAfter returns a restart if a job that has ended with err is to have one, and otherwise err.
@@ -116,6 +117,7 @@ func (j *job) restartAfter(err error) error {
 	}
 
 	next := attempt{restarts: o.restarts + 1, firstRun: cmp.Or(o.firstRun, j.cred.Run())}
+	next.pastJobs = append(o.pastJobs, j.charter.ID)
 	if o.hasOtherLaunchers() {
 		next.cred, next.joinedAt, next.seat = j.cred, o.join, o.seat
 		next.founderPort, next.same = j.workers[0].slot.port, o.worker.Environ()

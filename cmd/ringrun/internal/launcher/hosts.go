@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 )
@@ -20,13 +21,17 @@ import (
 // A hostSlots is a host, with its agent and its slots.
 type hostSlots struct {
 	hosts.Host
-	conn     *agent.Conn  // nil: there is no agent now
-	dialing  bool         // an agent is being started, or a retry is scheduled
-	failures failureScore // of its agents, and of attempts to start one
+	conn     *agent.Conn   // nil: there is no agent now
+	dialing  bool          // an agent is being started, or a retry is scheduled
+	failures backoff.Score // of its agents, and of attempts to start one
 	slots    []*slot
 	gone     bool   // removed from the list of -hosts-from
 	trouble  string // the last connection error that was printed
 	metrics  string // the last metrics address that was printed
+	link
+
+	formerSlots map[int]*slot   // by local rank; see slotAt
+	results     []agent.Written // what its workers have written
 }
 
 // A slot is room on a host for one worker at a time. A replacement inherits the slot.
@@ -35,7 +40,9 @@ type slot struct {
 	local    int  // its index on the host: LOCAL_RANK
 	port     int  // where its worker listens, so that a replacement has the same address; 0: any
 	taken    bool // by a running or scheduled worker, or held empty after many failures
-	failures failureScore
+	failures backoff.Score
+	worker   *worker // the last one, which may only be scheduled; nil: none yet
+	round    int     // is raised to void the timers that would replace that worker
 }
 
 func (h *hostSlots) add() *slot {
@@ -57,7 +64,7 @@ func (h *hostSlots) vacant() int {
 // openHosts adds the hosts that the job begins with, and returns the slots of the first workers.
 func (p *pool) openHosts() []*slot {
 	for i, h := range p.opts.hosts {
-		p.hosts = append(p.hosts, &hostSlots{Host: h, conn: p.conns[i]})
+		p.addHost(h).conn = p.conns[i]
 	}
 	all := make([]*slot, len(p.opts.place))
 	for i, h := range p.opts.place {
@@ -80,7 +87,7 @@ func (p *pool) openHosts() []*slot {
 // find returns a host that is still listed.
 func (p *pool) find(name string) *hostSlots {
 	for _, h := range p.hosts {
-		if h.Name == name && !h.gone {
+		if h.entry.Name == name && !h.gone {
 			return h
 		}
 	}
@@ -91,8 +98,7 @@ func (p *pool) find(name string) *hostSlots {
 func (p *pool) resize(listed hosts.Host) (lost []*slot) {
 	h := p.find(listed.Name)
 	if h == nil {
-		h = &hostSlots{Host: listed}
-		p.hosts = append(p.hosts, h)
+		h = p.addHost(listed)
 	}
 	for h.Slots = listed.Slots; len(h.slots) < h.Slots; {
 		n := p.freeNumber(h)
@@ -128,7 +134,7 @@ func (j *job) updateHosts(all []hosts.Host) {
 		return
 	}
 	for _, h := range j.hosts {
-		if !h.gone && !slices.ContainsFunc(all, func(l hosts.Host) bool { return l.Name == h.Name }) {
+		if !h.gone && !slices.ContainsFunc(all, func(l hosts.Host) bool { return l.Name == h.entry.Name }) {
 			h.gone = true
 			j.drainSlots(h.slots, "host "+h.Name+" is no longer listed by -hosts-from")
 			j.dismiss(h)
@@ -140,6 +146,7 @@ func (j *job) updateHosts(all []hosts.Host) {
 		}
 		j.drainSlots(j.resize(h), "host "+h.Name+" has fewer slots")
 	}
+	j.publishCharter()
 	j.fill()
 }
 
@@ -166,7 +173,7 @@ func (j *job) drainSlots(from []*slot, why string) {
 
 // dismiss closes the agent of a removed host, once its last worker has exited.
 func (p *pool) dismiss(h *hostSlots) {
-	if h.gone && h.conn != nil && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.state == running }) {
+	if h.gone && h.conn != nil && !h.catchingUp && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.state == running }) {
 		p.dropAgent(h.conn)
 		h.conn = nil
 	}
@@ -183,14 +190,25 @@ func (j *job) fill() {
 	if !j.founded || j.stopping() || j.over || j.detached || j.fixed {
 		return
 	}
+	if !j.isSettled() || j.isFollower() || time.Since(j.attachedAt) < attachPause {
+		j.needsFill = true
+		return
+	}
+
 	most := j.opts.n
 	if j.opts.hostsFrom != "" || j.opts.sizes != nil {
 		most = cmp.Or(j.opts.worker.Membership.Limit, hosts.MaxNodes)
 	}
 	room := most - j.count(waiting, due, running)
+	for _, w := range j.workers {
+		if j.isLeftOut(w) {
+			room++
+		}
+	}
+
 	for _, h := range j.hosts {
 		switch {
-		case h.gone || room <= 0:
+		case h.gone, h.away, room <= 0, h.conn != nil && h.follows:
 		case h.conn != nil:
 			room -= j.occupy(h, room)
 		case h.vacant() > 0:
@@ -226,17 +244,19 @@ func (j *job) occupy(h *hostSlots, room int) (n int) {
 // A newHost is the result of an attempt to start an agent.
 type newHost struct {
 	*hostSlots
-	conn *agent.Conn
-	err  error
+	conn  *agent.Conn
+	err   error
+	began time.Time
 }
 
 // dial starts an agent in the background.
 func (j *job) dial(h *hostSlots) {
-	listed := h.Host
+	listed, entry := h.Host, h.entry
+	began := time.Now()
 	j.background.Go(func() {
-		c, err := j.startAgent(j.ctx, listed)
+		c, err := j.startAgent(j.ctx, listed, entry)
 		select {
-		case j.newAgents <- newHost{h, c, err}:
+		case j.newAgents <- newHost{h, c, err, began}:
 		case <-j.quit:
 			if c != nil {
 				c.Close()
@@ -249,6 +269,11 @@ func (j *job) dial(h *hostSlots) {
 func (j *job) agentArrived(a newHost) {
 	h := a.hostSlots
 	h.dialing = false
+	h.redialing = false
+	if a.err != nil && h.away {
+		j.redialFailed(h, a.began, a.err)
+		return
+	}
 	if a.err != nil {
 		wait := j.dialLater(h)
 		if text := a.err.Error(); !h.gone && !j.stopping() && text != h.trouble {
@@ -257,22 +282,15 @@ func (j *job) agentArrived(a newHost) {
 		}
 		return
 	}
-	j.conns = append(j.conns, a.conn)
-	h.conn, h.trouble = a.conn, ""
-	j.listen(a.conn)
-	if j.stopping() {
-		h.gone = true
-	}
-	j.dismiss(h)
-	j.fill()
+	j.connected(h, a.conn)
 }
 
 // dialLater counts a failure of a host and schedules a retry. It returns the delay.
 func (j *job) dialLater(h *hostSlots) time.Duration {
 	now := time.Now()
-	h.failures.add(now)
+	h.failures.Add(now)
 	h.dialing = true
-	wait := randomPause(h.failures.count(now))
+	wait := randomPause(h.failures.Count(now))
 	j.timers.after(wait, func() {
 		h.dialing = false
 		j.fill()
@@ -281,15 +299,17 @@ func (j *job) dialLater(h *hostSlots) time.Duration {
 }
 
 // vacate removes an agent that is lost, and starts another later if its host is still needed.
-func (j *job) vacate(c *agent.Conn) {
-	j.dropAgent(c)
-	for _, h := range j.hosts {
-		if h.conn != c {
-			continue
+func (j *job) vacate(h *hostSlots) {
+	j.dropAgent(h.conn)
+	h.conn = nil
+	h.lasts = false
+	for _, s := range h.slots {
+		if s.awaitsReplacement() && s.worker.mayBeReplaced {
+			s.taken = false
 		}
-		h.conn = nil
-		if j.opts.restart > 0 && !h.gone && !j.stopping() && !j.over && j.founded && h.vacant() > 0 {
-			j.out.Note("host %s: restarting its agent in %v", h.Name, console.Round(j.dialLater(h)))
-		}
+	}
+
+	if j.opts.restart > 0 && !h.gone && !j.stopping() && !j.over && j.founded && h.vacant() > 0 {
+		j.out.Note("host %s: restarting its agent in %v", h.Name, console.Round(j.dialLater(h)))
 	}
 }

@@ -1,9 +1,11 @@
 package launcher
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"golang.org/x/sys/unix"
@@ -50,7 +53,18 @@ type job struct {
 	// newAgents carries the result of each call of startAgent.
 	newAgents chan newHost
 	// startAgent starts an agent on a host that was added, or that has lost its agent.
-	startAgent func(context.Context, hosts.Host) (*agent.Conn, error)
+	startAgent func(context.Context, hosts.Host, jobs.Host) (*agent.Conn, error)
+
+	// Hosts that are away, and other launchers; see links.go, adopt.go and attach.go.
+
+	contacts
+	inherited
+	// attachedAt is when this launcher attached to the job. It is zero if it has started the job.
+	attachedAt time.Time
+	// inBackground is attachment.inBackground.
+	inBackground bool
+	// leavesAtHangUp is set if this launcher has attached to a detached job.
+	leavesAtHangUp bool
 
 	// Starting and replacing workers; see startup.go and restart.go.
 
@@ -88,6 +102,16 @@ type job struct {
 	stopSignalAt time.Time
 	// broken is set when the job as a whole has failed, and the reason has been printed.
 	broken bool
+	// failure is that reason.
+	failure string
+	// wasSignalled is set once this launcher itself has received a signal.
+	wasSignalled bool
+	// isHurried is set by a second one.
+	isHurried bool
+	// stoppedAt is when the shutdown began.
+	stoppedAt time.Time
+	// isOutcomeKnown is set at the end, unless hosts that cannot be reached may still be training.
+	isOutcomeKnown bool
 	// untrained is set if worker 0 has exited with status 0 without calling elastic.Run.
 	untrained bool
 	// announcingEnd is set once announceEnd has begun to notify the workers that the run has ended.
@@ -96,7 +120,9 @@ type job struct {
 
 // A connEvent is an agent's event, with the connection on which it arrived.
 type connEvent struct {
-	conn *agent.Conn
+	host   *hostSlots
+	conn   *agent.Conn
+	worker *worker // see resolve
 	agent.Event
 }
 
@@ -109,7 +135,8 @@ func newJob(o options, cred runs.Credential, recs runs.Records, out *console.Pri
 		driver: o.driver,
 		timers: newTimers(),
 		recs:   recs,
-		addrs:  o.join,
+		addrs:  slices.Concat(o.join, o.addrsThere),
+		term:   uint64(time.Now().UnixNano()),
 	}
 	if p.driver == nil {
 		p.driver = noHooks{}
@@ -119,6 +146,7 @@ func newJob(o options, cred runs.Credential, recs runs.Records, out *console.Pri
 		single:   o.n == 1 && o.hostsFrom == "",
 		index:    map[string]int{},
 		finished: map[string]bool{},
+		former:   map[string]*worker{},
 	}
 
 	j := &job{
@@ -142,23 +170,16 @@ func newJob(o options, cred runs.Credential, recs runs.Records, out *console.Pri
 // run starts the workers, and handles events until no worker is left or the launcher has detached. signals carries
 // the signals that ringrun receives. The result determines ringrun's exit status.
 func (j *job) run(signals <-chan syscall.Signal) error {
-	// Events refer to workers by number, so the workers must be recorded before the first event is read.
-	for _, s := range j.openHosts() {
-		j.add(s)
-	}
-	for _, c := range j.conns {
-		j.listen(c)
-	}
 	defer j.readers.Wait()
 	defer j.end()
-
 	j.notices.hold = time.NewTimer(viewHold)
-	j.startFirstWorkers()
+	j.begin()
+	j.timers.after(linkTick, j.tendLinks)
 
 	// Commands such as ringrun status and ringrun stop find the workers through this list.
 	j.writeList(proc.Identify(os.Getpid()))
 
-	for (j.remaining() > 0 || j.restartPending()) && !j.detached {
+	for !j.detached && j.stage != givenUp && (j.hasWork() || j.awaitsHosts()) {
 		select {
 		case e := <-j.events:
 			j.handle(e)
@@ -176,7 +197,8 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 		case a := <-j.newAgents:
 			j.agentArrived(a)
 		case all := <-j.hostLists:
-			j.updateHosts(all)
+			j.hostList = append([]hosts.Host{}, all...) // an empty list counts too
+			j.settle()
 		case a := <-j.answers:
 			j.answered(a)
 		case n := <-j.opts.sizes: // ringrun chaos changes the number of workers
@@ -188,7 +210,28 @@ func (j *job) run(signals <-chan syscall.Signal) error {
 	j.out.Merger.Flush()
 	j.notices.written.tell(j.out)
 	j.comeback.jobEnds(j)
-	return j.notices.conclude(j.verdict())
+	return j.notices.conclude(j.outcome())
+}
+
+// begin connects to the agents, and unless this launcher attaches starts the first workers.
+func (j *job) begin() {
+	if j.attached {
+		j.founded = true
+		j.followCharter()
+		j.reserve(j.opts.n)
+		return
+	}
+
+	for _, s := range j.openHosts() {
+		j.add(s)
+	}
+	j.reviseCharter()
+	for _, h := range j.hosts {
+		if h.conn != nil {
+			j.listen(h)
+		}
+	}
+	j.startFirstWorkers()
 }
 
 // startFirstWorkers starts the workers that need not wait for another worker.
@@ -198,7 +241,7 @@ func (j *job) startFirstWorkers() {
 	if j.founded {
 		for i, w := range j.workers {
 			w.batch = len(j.workers)
-			j.start(i, j.opts.join)
+			j.start(i, j.firstJoinAddrs())
 		}
 		j.pollRun()
 		return
@@ -212,25 +255,15 @@ func (j *job) startFirstWorkers() {
 	}
 }
 
-// listen starts the goroutines that read an agent's events and, if it is on another host, exchange heartbeats with it.
-func (j *job) listen(c *agent.Conn) {
-	j.readers.Go(func() { c.Read(func(e agent.Event) { j.forward(c, e) }) })
-	if !c.Host.Local {
-		j.readers.Go(func() { c.Beat(j.opts.lease, j.out.Note) })
-	}
-}
-
 // forward prints an event if it is a worker's output, and otherwise sends it to the event loop. It runs in the
-// goroutine that reads the agent's connection c.
-func (j *job) forward(c *agent.Conn, e agent.Event) {
-	j.workersMu.Lock()
-	workers := j.workers
-	j.workersMu.Unlock()
-	if e.Worker < 0 || e.Worker >= len(workers) {
-		panic(fmt.Sprintf("event of worker %d of %d", e.Worker, len(workers)))
-	}
+// goroutine that reads the connection c of a host.
+func (j *job) forward(h *hostSlots, c *agent.Conn, e agent.Event) {
+	w := j.resolve(h, &e)
 
 	switch {
+	case e.Kind == agent.EvOutput && j.inBackground:
+		return // the agents write it to the workers' logs
+
 	case e.Kind == agent.EvOutput && e.Live:
 		// The worker keeps redrawing this line, as it does with a progress bar.
 		j.out.Draw(e.Worker, e.Stderr, e.Line)
@@ -242,67 +275,130 @@ func (j *job) forward(c *agent.Conn, e agent.Event) {
 			j.out.Line(e.Worker, e.Stderr, e.Line)
 		}
 		// If the worker exits without reporting a reason, its stderr has the best explanation.
-		if e.Stderr {
-			workers[e.Worker].stderr.add(string(e.Line))
+		if e.Stderr && w != nil {
+			w.stderr.add(string(e.Line))
 		}
 		return
-
-	case e.Kind == agent.EvLost:
-		// The workers of a lost agent will never complete their progress bars.
-		for i, w := range workers {
-			if w.conn == c {
-				j.out.Undraw(i)
-			}
-		}
 
 	case e.Kind == agent.EvReport:
 		// A reported error must be recorded before this goroutine reads the line in which the worker prints it.
 		j.notices.reasons.record(e.Line)
 	}
 
+	j.post(connEvent{h, c, w, e})
+	if e.Kind == agent.EvStarted {
+		j.post(connEvent{host: h}) // once the loop takes this, it knows the worker
+	}
+}
+
+func (j *job) post(e connEvent) {
 	select {
-	case j.events <- connEvent{c, e}:
+	case j.events <- e:
 	case <-j.quit:
 	}
 }
 
+// resolve advances the host's cursor. If the event is about a worker that has started, it returns that worker, and puts
+// its index in place of the agent's number.
+func (j *job) resolve(h *hostSlots, e *agent.Event) (w *worker) {
+	j.workersMu.Lock()
+	isFirstGap := e.Number > h.cursor+1 && e.Kind != agent.EvBegan && !h.toldGap
+	h.toldGap = h.toldGap || isFirstGap
+	h.cursor = max(h.cursor, e.Number)
+
+	e.Worker = max(e.Worker, 0)
+	if i, isKnown := h.numbers[e.Worker]; isKnown && e.Kind != agent.EvStarted {
+		e.Worker, w = i, j.workers[i]
+	}
+	j.workersMu.Unlock()
+
+	if isFirstGap {
+		j.out.Note("host %s no longer has all that this launcher has missed: its oldest output, or its oldest records for -audit, are left out", h.Name)
+	}
+	return w
+}
+
 // handle acts on one event of an agent. It runs in the event loop.
 func (j *job) handle(e connEvent) {
-	w := j.workers[e.Worker]
+	h := e.host
+	if e.conn == nil || e.conn != h.conn {
+		return // the connection has been dropped
+	}
+
 	switch e.Kind {
 	case agent.EvNote:
 		j.out.Note("%s", e.Text)
 	case agent.EvStarted:
-		w.process = e.Process
-		j.driver.Started(e.Worker, e.Process)
-		j.listWorkers()
+		j.started(h, e.Event)
+	case agent.EvDeclined:
+		j.declined(h, e.ID)
 	case agent.EvRefused:
-		j.startFailed(e)
-	case agent.EvReport:
-		j.report(e.Worker, e.Line)
-	case agent.EvTorch:
-		j.torchSeen(e.Worker, e.Torch)
-	case agent.EvExited:
-		j.exited(e.Worker, e.Event)
+		j.startFailed(h, e.Event)
+	case agent.EvReport, agent.EvTorch, agent.EvExited:
+		j.handleWorker(e)
 	case agent.EvWritten:
-		j.notices.written.add(e.conn.Host.Name, e.Files)
+		j.notices.written.add(h.Name, e.Files)
+		h.results = e.Files
+
+	case agent.EvOpened:
+		j.opened(h, e.Event)
+	case agent.EvRole:
+		j.roleChanged(h, e.Role)
+	case agent.EvBegan:
+		j.agentBegan(h)
+	case agent.EvAbandoned:
+		j.follow(h)
+		j.loseWorkers(h, e.Text, false)
 	case agent.EvLeaving:
-		j.hostLeaves(e.conn)
+		j.hostLeaves(h)
 	case agent.EvLost:
-		j.agentLost(e.conn, e.Text)
+		j.linkLost(h, e.Text)
+
+	case agent.EvStopped:
+		j.stopped(h, e.Event)
+	case agent.EvVerdict:
+		j.recorded = cmp.Or(j.recorded, &e.Status)
+	case agent.EvCharter:
+		if e.Charter != nil && e.Charter.Check() == nil && j.charter.Update(*e.Charter) {
+			j.followCharter()
+		}
+	}
+}
+
+// handleWorker acts on an event about a worker that has started.
+func (j *job) handleWorker(e connEvent) {
+	w := e.worker
+	if w != nil && e.Kind == agent.EvExited {
+		w.exited = true
+	}
+
+	switch {
+	case w == nil, w.state != running:
+		j.strayReport(e.Line)
+	case e.Kind == agent.EvReport:
+		j.report(e.Worker, e.Line)
+	case e.Kind == agent.EvTorch:
+		j.torchSeen(e.Worker, e.Torch)
+	default:
+		j.exited(e.Worker, e.Event)
 	}
 }
 
 // startFailed handles an agent's report that it could not start a worker.
-func (j *job) startFailed(e connEvent) {
-	w := j.workers[e.Worker]
-	why := fmt.Sprintf("worker %d cannot start on host %s: %s", e.Worker, e.conn.Host.Name, e.Text)
+func (j *job) startFailed(h *hostSlots, e agent.Event) {
+	why := fmt.Sprintf("worker %d cannot start on host %s: %s", e.Worker, h.Name, e.Text)
+	i, isKnown := j.views.index[e.ID]
+	if !isKnown || j.workers[i].state != running {
+		j.out.Note("%s", why)
+		return
+	}
+	w := j.workers[i]
 	w.state = failed
 
 	// A run that is under way can continue without a replacement or an added worker.
 	if w.newcomer {
 		j.out.Note("%s", why)
-		j.scheduleRestart(e.Worker, "not started")
+		j.scheduleRestart(i, "not started", time.Now())
 		return
 	}
 	j.fail("%s", why)
@@ -317,7 +413,7 @@ func (j *job) exited(i int, e agent.Event) {
 	// of a worker on another host, and the record of the worker's address.
 	j.listWorkers()
 	if e.End != nil && !w.conn.Host.Local {
-		if dir := runs.BoxesFor(j.cred.Run()); dir != "" {
+		if dir := runs.BoxesFor(j.charter.Run); dir != "" {
 			_ = e.End.Write(dir) // the run does not depend on it
 		}
 	}
@@ -327,6 +423,7 @@ func (j *job) exited(i int, e agent.Event) {
 
 	how := describeExit(e)
 	w.state = j.stateAfter(w, e)
+	w.wasCutOff = w.wasCutOff || e.Unattended || len(j.unreached()) > 0
 	if w.state == finished {
 		j.views.finished[w.id] = true
 	}
@@ -350,7 +447,12 @@ func (j *job) exited(i int, e agent.Event) {
 	// A job with fixed ranks stops when it loses one. Any other job may replace the worker.
 	j.checkRanks()
 	if j.opts.restart > 0 && j.founded && !j.stopping() && w.replaceable(e.Signal) {
-		j.scheduleRestart(i, how)
+		j.scheduleRestart(i, how, time.UnixMilli(e.Time))
+	}
+
+	// A newcomer that may just not have reached the run does not make the job fail.
+	if w.state == failed && w.newcomer && !w.joined && w.wasCutOff {
+		w.state = dropped
 	}
 
 	// Worker 0 may still be waiting for this worker to join. And with -join, this worker may have been the
@@ -436,38 +538,54 @@ func (j *job) endUntrained() {
 	}
 }
 
-// agentLost handles the end of the connection to an agent; why is the reason, for the user. The agent's workers
-// count as killed, because its guard process or the kernel kills them when the agent is gone.
-func (j *job) agentLost(c *agent.Conn, why string) {
-	// Free the slots of the agent's workers, so that they are filled again if the host comes back.
+// agentLost handles the end of a connection with which the agent ends too; why is the reason, for the user.
+func (j *job) agentLost(h *hostSlots, why string) {
+	j.loseWorkers(h, why, true)
+	j.vacate(h)
+}
+
+// agentBegan handles EvBegan. The guard process or the kernel has killed the workers of the host's earlier agents.
+func (j *job) agentBegan(h *hostSlots) {
+	j.loseWorkers(h, cmp.Or(h.lostWhy, "the agent was killed, or its host was restarted"), false)
+	h.conn.Leaving = false
+	for _, w := range j.workers {
+		if w.slot.host == h {
+			w.exited = w.started
+		}
+	}
+}
+
+// loseWorkers counts the workers that a host has started as killed, and with all set also those that it was to start.
+func (j *job) loseWorkers(h *hostSlots, why string, all bool) {
+	// Free their slots, so that they are filled again if the host comes back.
 	var gone []int
 	for i, w := range j.workers {
-		if w.conn != c {
+		if w.slot.host != h {
 			continue
 		}
-		if c.Leaving && w.part == drained {
+		if h.conn != nil && h.conn.Leaving && w.part == drained && w.slot.worker == w {
 			w.slot.taken = false
 		}
-		if w.state == running || w.state == waiting {
+		if (w.state == running || w.state == waiting) && (w.started || all) {
 			w.state = killed
 			w.slot.taken = false
 			gone = append(gone, i)
 		}
 	}
-
-	// In the stage givenUp the launcher has killed the agent itself, which needs no message.
-	if len(gone) > 0 && j.stage != givenUp {
-		j.out.Note("lost the agent on host %s, and with it %s: %s", c.Host.Name, console.Workers(gone), why)
-		j.notices.tellViews(false)
-		if !j.founded && j.workers[0].state == killed {
-			j.fail("worker 0, which starts the run, was lost before other workers could join it")
-		}
+	if len(gone) == 0 {
+		return
 	}
 
-	// A job with fixed ranks stops now. Any other job stops waiting for these workers, and may restart the agent.
+	h.lostWorkers = true
+	j.out.Note("lost the agent on host %s, and with it %s: %s", h.Name, console.Workers(gone), why)
+	j.notices.tellViews(false)
+	if !j.founded && j.workers[0].state == killed {
+		j.fail("worker 0, which starts the run, was lost before other workers could join it")
+	}
+
+	// A job with fixed ranks stops now. Any other job stops waiting for these workers.
 	j.checkRanks()
 	j.lowerExpected()
-	j.vacate(c)
 }
 
 // end stops the background goroutines and, unless the job is detached, closes the agents and removes the

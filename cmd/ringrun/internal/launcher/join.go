@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -16,7 +15,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/membership"
 )
 
 // Joining the run of another launcher (-join). Before workers start, the launcher gets the run's secret from
@@ -86,6 +84,9 @@ func (o *options) fetchOptions(ctx context.Context, cred runs.Credential) error 
 	}
 	for _, p := range there.Peers {
 		o.there = append(o.there, runs.ShortName(p.ID))
+		if dialable(p.Addr) {
+			o.addrsThere = append(o.addrsThere, p.Addr)
+		}
 	}
 	return o.adoptOptions(there.Alike)
 }
@@ -120,16 +121,14 @@ func (o *options) adoptOptions(alike []string) error {
 // mostJoinAddrs is how many addresses a newcomer is given.
 const mostJoinAddrs = 4
 
-// sampleAddrs picks at most mostJoinAddrs addresses at random, to spread newcomers over the peers. It prefers
-// those that can be dialed.
-func sampleAddrs(addrs []string) []string {
-	if len(addrs) > mostJoinAddrs {
-		addrs = slices.Clone(addrs)
-		rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
-		hidden := slices.DeleteFunc(slices.Clone(addrs), dialable)
-		addrs = append(slices.DeleteFunc(addrs, membership.OnlyDialsOut), hidden...)[:mostJoinAddrs]
-	}
-	return addrs
+func sampleAddrs(addrs []string) []string { return runs.SampleAddrs(addrs, mostJoinAddrs) }
+
+// firstJoinAddrs returns the addresses of -join, and some of other peers, in case the peers at those are lost before the
+// workers have started.
+func (p *pool) firstJoinAddrs() []string {
+	o := &p.opts
+	others := slices.DeleteFunc(slices.Clone(o.addrsThere), func(addr string) bool { return slices.Contains(o.join, addr) })
+	return slices.Concat(o.join, runs.SampleAddrs(others, max(mostJoinAddrs-len(o.join), 0)))
 }
 
 // An answer is the status of the joined run, an error, or the news that the run has completed.

@@ -12,9 +12,12 @@
 //	report.go               the events that workers report
 //	notices.go, views.go, repeats.go   the messages about them for the user
 //	hosts.go, restart.go    hosts that are added or removed, and replacements for workers that die
+//	links.go, adopt.go      hosts that are away, and what has happened there without this launcher
+//	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
+//	charter.go, fetch.go    the options and the files that such a launcher gets from the hosts
 //	stderr.go               the line of a worker's output that explains its exit
 //	measured.go             the runs of ringbench report
-//	stop.go                 signals, -detach, and the exit status
+//	stop.go, detach.go      signals and the exit status; -detach
 package launcher
 
 import (
@@ -23,10 +26,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -59,7 +64,11 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.recorded.torn != "" {
 		out.Note("-replay: %s; later steps may not match the recorded run bit for bit", o.recorded.torn)
 	}
-	err := runAttempts(ctx, *o, out)
+	return exitWith(out, runAttempts(ctx, *o, out))
+}
+
+// exitWith prints what has been held back, and returns a launcher's result as that of its command.
+func exitWith(out *console.Printer, err error) error {
 	out.Merger.Flush()
 	out.ReportLost(true)
 	if sig, ok := errors.AsType[proc.Interrupted](err); ok {
@@ -116,17 +125,20 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	o.worker.Trace = o.trace.File != ""
 	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
-	if err := x.connect(ctx); err != nil {
-		return pointToDoctor(err, o.hosts)
+	earlier := &attachment{guard: g, out: out, signals: signals, cache: o.cache, audit: o.audit, hostsFrom: o.hostsFrom, trace: o.trace}
+	hasEarlier, err := x.connect(ctx, earlier)
+	if err != nil {
+		return err
+	}
+	if hasEarlier {
+		return earlier.followEarlier(&o)
 	}
 	found, err := back.find(ctx, &o, &cred, x.conns, out)
 	if err == nil && !found {
 		err = noCred
 	}
 	if err != nil {
-		for _, c := range x.conns {
-			c.Close()
-		}
+		x.close()
 		return err
 	}
 	run := cred.Run()
@@ -134,18 +146,13 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		out.Note("no black boxes will be recorded for ringrun autopsy: %s; if ringrun was once run with sudo, that directory may belong to root: chown it", why)
 	}
 	j := newJob(o, cred, recs, out)
-	j.audit, j.conns, j.startAgent, j.comeback = audit, x.conns, x.lateHost, back
+	j.audit, j.conns, j.comeback = audit, x.conns, back
+	j.charter = o.newCharter(cred)
+	j.startAgent = func(ctx context.Context, h hosts.Host, _ jobs.Host) (*agent.Conn, error) { return x.lateHost(ctx, h) }
 	if script != nil {
 		j.background.Go(func() { script.Watch(j.ctx, o.found, j.hostLists) })
 	}
-	if o.trace.File != "" && (o.step == nil || o.step.Rank == 0) {
-		j.trace, err = runs.NewRecorder(context.Background(), runs.ClientOf(cred), o.trace.File, o.trace.TraceLimits)
-		if err != nil {
-			return fmt.Errorf("-trace: %w", err)
-		}
-		defer endTrace(j.trace, out)
-	}
-	err = j.run(signals)
+	err = j.runWithTrace(signals)
 	dir, noHome := runs.BoxFolder(run)
 	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
 		out.Note("ringrun autopsy %s shows what happened", run)
@@ -162,6 +169,18 @@ func (o *options) ownFiles() (all []string) {
 		}
 	}
 	return all
+}
+
+// runWithTrace is run, and records the timeline of -trace meanwhile.
+func (j *job) runWithTrace(signals <-chan syscall.Signal) (err error) {
+	if o := &j.opts; o.trace.File != "" && (o.step == nil || o.step.Rank == 0) {
+		j.trace, err = runs.NewRecorder(context.Background(), runs.ClientOf(j.cred), o.trace.File, o.trace.TraceLimits)
+		if err != nil {
+			return fmt.Errorf("-trace: %w", err)
+		}
+		defer endTrace(j.trace, j.out)
+	}
+	return j.run(signals)
 }
 
 func endTrace(r *runs.Recorder, out *console.Printer) {

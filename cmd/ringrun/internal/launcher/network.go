@@ -268,7 +268,7 @@ func within(port int, addr string, n int) bool {
 // address sets the addresses that a worker binds and advertises.
 func (o *options) address(w *worker, s *agent.Start) {
 	s.Bind, s.Advertise = w.conn.Bind()
-	if !w.conn.Host.Local {
+	if !w.conn.IsOrigin {
 		return
 	}
 	if o.own.bind != "" {

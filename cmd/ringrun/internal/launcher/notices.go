@@ -200,7 +200,7 @@ const viewHold = 500 * time.Millisecond
 // newView starts the hold for a new view, and the run's clock once the first peers have joined.
 func (n *notices) newView(peers int) {
 	n.hold.Reset(viewHold)
-	if n.end.began.IsZero() && len(n.opts.join) == 0 && peers >= min(n.opts.n, 2) {
+	if n.end.began.IsZero() && !n.attached && len(n.opts.join) == 0 && peers >= min(n.opts.n, 2) {
 		n.end.began = time.Now()
 	}
 }
@@ -232,11 +232,11 @@ func (n *notices) tellNewJoin() {
 
 // nextContact returns a worker to replace n.contact if that has exited; -1 if there is no need, or no candidate.
 func (n *notices) nextContact() int {
-	if !n.founded || n.stopping() || n.fixed || n.trainings.number > 0 || n.workers[n.contact].state == running {
+	if !n.founded || n.opts.prog == "" || n.stopping() || n.fixed || n.trainings.number > 0 || n.workers[n.contact].state == running {
 		return -1
 	}
 	return slices.IndexFunc(n.workers, func(w *worker) bool {
-		return w.state == running && w.addr != "" && !membership.OnlyDialsOut(w.addr) && !n.views.finished[w.id]
+		return w.state == running && !w.isAway() && w.addr != "" && !membership.OnlyDialsOut(w.addr) && !n.views.finished[w.id]
 	})
 }
 

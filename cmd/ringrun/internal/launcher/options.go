@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -63,7 +62,9 @@ type options struct {
 	restart    int           // how many recent failures of a slot are answered by a restart
 	port       int           // of the first worker of each host; 0: any
 	own        ownAddress    // of workers on this host
-	lease      time.Duration
+	lease      time.Duration // 0: workers outlive a silent launcher
+	giveUp     time.Duration
+	dir        string    // see workingDir
 	audit      string    // the file of -audit
 	replay     string    // the audit file of an earlier run
 	recorded   recording // what that holds
@@ -75,6 +76,7 @@ type options struct {
 	ticket     *membership.Ticket // given for -join; nil: none
 	typed      []string           // options that all peers share and that the user has given
 	there      []string           // names of the peers of the run that is joined
+	addrsThere []string           // of those that can be dialed
 	network    paths.Filter
 	cache      string          // folder for copies on other hosts
 	env        []string        // extra environment variables of workers
@@ -117,8 +119,10 @@ func (o *options) settings() settings.Table {
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run or ringrun.join within this `TIME`; 0: no limit"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace a worker that dies, unless its slot has recently lost more than " +
 			"`N` workers; -restart never turns replacement off"},
-		{At: &o.lease, Flag: "lease", Default: agent.DefaultLease.String(), Min: "2s", Help: "stop the workers of a host that has had no contact with " +
-			"the launcher for this `TIME`; does not apply with -detach"},
+		{At: &o.lease, Flag: "lease", Min: "2s", Help: "stop the workers of a host that has had no contact with " +
+			"the launcher for this `TIME`; does not apply with -detach (default: they continue)"},
+		{At: &o.giveUp, Flag: "give-up", Default: defaultGiveUp, Help: "workers that are cut off from the launcher and from most peers stop after this `TIME`, " +
+			"and a launcher that reaches no worker exits; 0: no limit"},
 		{At: &o.detach, Flag: "detach", Help: "exit once the workers have formed a group, and leave them running in the background"},
 		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the other peers", settings.Table{
@@ -302,8 +306,6 @@ func (o *options) validate(c *cli.Command) error {
 	}
 	dealt := sharers(o.worker.Shares)
 	switch {
-	case o.hostsFrom != "" && o.detach:
-		return console.Usagef("-hosts-from %s cannot be used with -detach, because the launcher must stay to run the script", o.hostsFrom)
 	case o.step != nil && o.detach:
 		return console.Usagef("-detach cannot be used under srun, because Slurm kills the processes that a task leaves behind; " +
 			"use sbatch to run the job in the background")
@@ -327,8 +329,6 @@ func (o *options) validate(c *cli.Command) error {
 		return console.Usagef("-checkpoint: the directory name is empty")
 	case o.worker.Checkpoint.Dir == "" && (c.IsSet("checkpoint-every") || c.IsSet("checkpoint-keep") || o.worker.Checkpoint.Anew):
 		return console.Usagef("-checkpoint-every, -checkpoint-keep and -checkpoint-anew need -checkpoint, which is not given")
-	case o.audit != "" && o.detach:
-		return console.Usagef("-audit %s cannot be used with -detach, because the launcher must stay to write the file", o.audit)
 	case o.trace.File == "" && (c.IsSet("trace-steps") || c.IsSet("trace-mb")):
 		return console.Usagef("-trace-steps and -trace-mb need -trace FILE")
 	case o.trace.File != "" && o.detach:

@@ -17,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -38,11 +39,15 @@ type pool struct {
 
 	hosts     []*hostSlots
 	conns     []*agent.Conn // of hosts that have an agent
-	workers   []*worker     // including those that have exited; append only with workersMu held
+	workers   []*worker     // including those that have exited; change only with workersMu held
 	workersMu sync.Mutex
 	views     viewLog
 	trainings trainings
 	fixedRanks
+
+	charter  jobs.Charter
+	term     uint64 // greater than that of the job's earlier launchers; 0 if this one cannot start workers
+	attached bool   // another launcher has started the job
 
 	founded  bool  // the run exists, so workers can join it
 	over     bool  // the run has ended, or at least its first training
@@ -67,7 +72,8 @@ func (p *pool) stopping() bool { return p.stage >= terminating }
 func (p *pool) add(s *slot) int {
 	i := len(p.workers)
 	s.taken = true
-	w := &worker{id: membership.CredentialOf(p.cred.Secret).ID(p.newID(i, s.host.Host)), conn: s.host.conn, slot: s}
+	w := &worker{id: membership.CredentialOf(p.cred.Secret).ID(p.newID(i, s.host.Host)), number: i, conn: s.host.conn, slot: s}
+	s.worker = w
 	p.workersMu.Lock()
 	p.workers = append(p.workers, w)
 	p.workersMu.Unlock()
@@ -93,7 +99,7 @@ func (p *pool) remaining() int { return p.count(waiting, running) }
 func (p *pool) signal(s syscall.Signal, workers ...int) {
 	for _, i := range workers {
 		if w := p.workers[i]; w.state == running {
-			w.conn.Send(agent.Request{Signal: s, Only: []int{i}})
+			w.conn.Send(agent.Request{Signal: s, Only: []int{w.number}})
 		}
 	}
 }
@@ -188,16 +194,27 @@ func (p *pool) env(w *worker) []string {
 	if !o.hasMinSize && c.MinSize == 1 {
 		c.MinSize = 0 // a run with named sets has another default
 	}
+	if c.Audit != "" {
+		c.Audit += "-" + w.slot.host.entry.Label // each host records all steps
+	}
 	c.UI, c.Metrics = p.pages(w.slot)
 	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
 	env = append(env, ranks.GraceEnv+"="+o.rankGrace.String())
 	if o.isMeasured() {
 		env = append(env, "RINGRUN_MEASURED=1")
 	}
-	if !o.detach {
+	if !o.detach && !p.charter.Detached {
 		env = append(env, p.out.Environ()...)
 	}
 	return env
+}
+
+// nextEnv returns agent.Start.NextEnv for a worker.
+func (p *pool) nextEnv(w *worker) []string {
+	if p.opts.restart == 0 {
+		return nil
+	}
+	return p.env(&worker{number: w.number, slot: w.slot, conn: w.conn, newcomer: true, after: w})
 }
 
 // pageServers is how many workers stand by to serve the page of -ui.
@@ -257,7 +274,7 @@ func (p *pool) maxStartupDelay() (late time.Duration) {
 func (p *pool) byAddr() map[string]*worker {
 	at := map[string]*worker{}
 	for _, w := range p.workers {
-		if w.addr != "" {
+		if other := at[w.addr]; w.addr != "" && (other == nil || other.state != running) {
 			at[w.addr] = w
 		}
 	}
@@ -271,7 +288,7 @@ func (p *pool) joinAddrs() []string {
 		open[addr] = true
 	}
 	for addr, w := range p.byAddr() {
-		open[addr] = w.state == running && (w.joined || !w.newcomer) && !p.views.finished[w.id]
+		open[addr] = w.state == running && (w.joined || !w.newcomer) && !p.views.finished[w.id] && !p.isLeftOut(w)
 	}
 	maps.DeleteFunc(open, func(_ string, is bool) bool { return !is })
 	return slices.Sorted(maps.Keys(open))

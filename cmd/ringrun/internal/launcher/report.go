@@ -1,9 +1,11 @@
 package launcher
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -55,11 +57,17 @@ func (j *job) report(i int, line []byte) {
 		if i == 0 && !j.founded && !j.stopping() {
 			j.founderListens(r.Addr)
 		}
+	case event.Paused, event.Resumed:
+		w.paused = r.Kind == event.Paused
 	case event.View:
+		w.called = true // the journal may have dropped its first reports
+		w.paused = false
+		w.wasCutOff = false
 		for _, id := range r.Peers { // a worker that is about to exit may not have reported this view itself
 			if i, ours := j.views.index[id]; ours {
-				j.workers[i].joined = true
-				j.workers[i].lastView = max(j.workers[i].lastView, r.Epoch)
+				member := cmp.Or(j.views.former[id], j.workers[i])
+				member.joined = true
+				member.lastView = max(member.lastView, r.Epoch)
 			}
 		}
 		j.notices.learnAddrs(r.Epoch, r.Addrs)
@@ -69,6 +77,7 @@ func (j *job) report(i int, line []byte) {
 			j.comeback.recordView(j, r)
 			j.listWorkers()
 			j.notices.newView(len(r.Peers))
+			j.needsFill = j.needsFill || (j.opts.restart > 0 && slices.ContainsFunc(j.workers, j.isLeftOut)) // there may be a spare slot
 		}
 		j.notices.tellViews(false)
 	case event.HasState:
@@ -93,12 +102,24 @@ func (j *job) report(i int, line []byte) {
 	case event.Done, event.Drained, event.Over:
 		j.finishes(i, r)
 	case event.Audit:
-		j.notices.compareReplay(r.Record)
-		if err := j.audit.write(r.Record); err != nil {
-			j.out.Note("-audit: %v", err)
-		}
+		j.recordAudit(r.Record)
 	default:
 		j.notices.report(i, r)
+	}
+}
+
+// strayReport handles a report of a worker that was counted as lost. The steps that it has made still count.
+func (j *job) strayReport(line []byte) {
+	var r event.Event
+	if json.Unmarshal(line, &r) == nil && r.Kind == event.Audit {
+		j.recordAudit(r.Record)
+	}
+}
+
+func (j *job) recordAudit(record []byte) {
+	j.notices.compareReplay(record)
+	if err := j.audit.write(record); err != nil {
+		j.out.Note("-audit: %v", err)
 	}
 }
 

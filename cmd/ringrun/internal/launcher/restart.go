@@ -3,13 +3,13 @@ package launcher
 import (
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/membership/input"
 )
@@ -18,22 +18,44 @@ import (
 // and joins the run like any newcomer. Each slot has a failure score that decays with time; when it exceeds
 // -restart, the slot stays empty until the score has decayed.
 
-// scheduleRestart counts the death of worker i, and decides after RestartHold whether to replace it.
-func (j *job) scheduleRestart(i int, how string) {
+// scheduleRestart counts the death of worker i, and has it replaced.
+func (j *job) scheduleRestart(i int, how string, at time.Time) {
 	w := j.workers[i]
-	now := time.Now()
-	w.slot.failures.add(now)
-	w.mayBeReplaced = w.slot.failures.count(now) <= j.opts.restart
+	w.slot.failures.Add(at)
+	w.mayBeReplaced = w.slot.failures.Count(at) <= j.opts.restart
+	w.death = how
+	j.decideRestart(i)
+}
+
+// decideRestart decides after RestartHold whether to replace worker i, if that is this launcher's task.
+func (j *job) decideRestart(i int) {
+	w := j.workers[i]
+	s := w.slot
+	if s.host.follows {
+		return
+	}
+	s.round++
+	round := s.round
 
 	j.undecidedRestarts++
-	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() {
+	var decide func()
+	decide = func() {
+		if len(j.joinAddrs()) == 0 && !j.isSettled() { // another host may know peers
+			j.timers.after(RestartHold, decide)
+			return
+		}
+
 		j.undecidedRestarts--
 		j.tellNoRestart()
-		if !j.stopping() && !j.over && !w.slot.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
-			j.replace(i, how)
+		if s.round == round && !j.stopping() && !j.over && !s.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
+			j.replace(i, w.death)
 		}
-	})
+	}
+	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, decide)
 }
+
+// awaitsReplacement reports whether the worker of a slot has died, and no replacement is scheduled.
+func (s *slot) awaitsReplacement() bool { return s.taken && s.worker != nil && s.worker.death != "" }
 
 // RestartHold is how long the job waits, in restartBeats parts, before it replaces a dead worker:
 // if all die of the same mistake, or the run has just ended, a replacement has no peer to join.
@@ -45,13 +67,14 @@ const (
 // replace schedules a replacement for worker i, or leaves its slot empty for a while.
 func (j *job) replace(i int, how string) {
 	now, s := time.Now(), j.workers[i].slot
-	n := s.failures.count(now)
+	n := s.failures.Count(now)
 	if n > j.opts.restart {
-		rest := s.failures.rest(now)
+		rest := s.failures.Rest(now)
 		j.out.Note("worker %d (%s): its slot on host %s has lost %d workers within %v, and stays empty for %v (-restart %d)",
-			i, how, s.host.Name, n, console.Round(now.Sub(s.failures.first)), rest.Round(time.Minute), j.opts.restart)
+			i, how, s.host.Name, n, console.Round(now.Sub(s.failures.Since)), rest.Round(time.Minute), j.opts.restart)
+		round := s.round
 		j.timers.after(rest, func() {
-			if !j.stopping() && !j.over && !s.host.gone {
+			if s.round == round && !j.stopping() && !j.over && !s.host.gone {
 				j.out.Note("retrying the empty slot of worker %d on host %s: starting worker %d", i, s.host.Name, len(j.workers))
 				j.startReplacement(j.addReplacement(i))
 			}
@@ -117,6 +140,8 @@ func (j *job) startReplacement(i int) {
 	w, addrs, most := j.workers[i], j.joinAddrs(), j.opts.worker.Membership.Limit
 	switch {
 	case w.state != due:
+	case slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp }): // the run may be over
+		j.timers.after(RestartHold, func() { j.startReplacement(i) })
 	case most > 0 && len(addrs) >= most:
 		if !w.toldWaits {
 			j.out.Note("worker %d waits to start: the run already has the %d peers that -max-n allows", i, most)
@@ -135,7 +160,7 @@ func (j *job) startReplacement(i int) {
 // refounds reports whether the founder has died before any worker joined, while others still load. They
 // will ask at its address, so its replacement founds the run again.
 func (p *pool) refounds() bool {
-	return p.opts.n > 1 && len(p.opts.join) == 0 && p.opts.step == nil && p.addrsOf <= 1 && len(p.absent(0)) > 0
+	return p.opts.n > 1 && !p.attached && len(p.opts.join) == 0 && p.opts.step == nil && p.addrsOf <= 1 && len(p.absent(0)) > 0
 }
 
 // restartPending reports whether a replacement is still to be started.
@@ -143,8 +168,11 @@ func (j *job) restartPending() bool {
 	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
 		return false
 	}
-	return j.undecidedRestarts > 0 || j.count(due) > 0 ||
-		slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.dialing && h.vacant() > 0 })
+
+	expectsWorker := func(h *hostSlots) bool {
+		return (h.dialing && h.vacant() > 0) || (h.conn != nil && h.hasRival && slices.ContainsFunc(h.slots, (*slot).awaitsReplacement))
+	}
+	return j.undecidedRestarts > 0 || j.count(due) > 0 || slices.ContainsFunc(j.hosts, expectsWorker)
 }
 
 // restarts is the value of -restart.
@@ -165,52 +193,7 @@ func (r *restarts) Set(text string) error {
 	return nil
 }
 
-const (
-	scoreHalf   = 10 * time.Minute // the half-life of a failureScore
-	FirstPause  = time.Second      // the backoff after the first failure
-	longestRest = time.Minute      // the longest backoff
-	rested      = 0.5              // a lower score counts as no failures
-)
+// FirstPause is the backoff after the first failure.
+const FirstPause = backoff.First
 
-// A failureScore counts the failures of a slot or host, and forgets them with time: it halves every
-// scoreHalf.
-type failureScore struct {
-	score float64
-	at    time.Time // when score was last updated
-	first time.Time // the first failure since the score was last below rested
-}
-
-func (f *failureScore) add(now time.Time) {
-	if f.value(now) < rested {
-		f.first = now
-	}
-	f.score, f.at = f.value(now)+1, now
-}
-
-func (f failureScore) value(now time.Time) float64 {
-	if f.at.IsZero() {
-		return 0
-	}
-	return f.score * math.Exp2(-now.Sub(f.at).Hours()/scoreHalf.Hours())
-}
-
-// count returns the score, rounded to a number of failures.
-func (f failureScore) count(now time.Time) int { return int(math.Round(f.value(now))) }
-
-// rest returns how long the score takes to decay to rested.
-func (f failureScore) rest(now time.Time) time.Duration {
-	v := f.value(now)
-	if v <= rested {
-		return 0
-	}
-	return time.Duration(math.Log2(v/rested) * float64(scoreHalf))
-}
-
-// pause returns the backoff after a number of failures. It doubles with each, and has ±25 % of jitter from
-// chance, in [0, 1), so that workers that fail together do not all restart together.
-func pause(failures int, chance float64) time.Duration {
-	d := FirstPause << min(max(failures-1, 0), 10)
-	return time.Duration(float64(min(d, longestRest)) * (0.75 + chance/2))
-}
-
-func randomPause(failures int) time.Duration { return pause(failures, rand.Float64()) }
+func randomPause(failures int) time.Duration { return backoff.Pause(failures, rand.Float64()) }

@@ -1,7 +1,6 @@
 package launcher
 
 import (
-	"math"
 	"slices"
 	"testing"
 	"time"
@@ -34,51 +33,6 @@ func TestRestarts(t *testing.T) {
 		err := r.Set(s)
 		if (err != nil) != (want < 0) || err == nil && r != want {
 			t.Errorf("-restart %q: %d, %v; want %d", s, r, err, want)
-		}
-	}
-}
-
-func TestFailureScore(t *testing.T) {
-	now := time.Now()
-	var f failureScore
-	if f.count(now) != 0 || f.rest(now) != 0 {
-		t.Errorf("a new place has failed %d times and rests for %v", f.count(now), f.rest(now))
-	}
-	for i := range 4 {
-		f.add(now.Add(time.Duration(i) * time.Second))
-	}
-	now = now.Add(3 * time.Second)
-	if got := f.count(now); got != 4 {
-		t.Errorf("4 failures count as %d", got)
-	}
-	if got := now.Sub(f.first); got != 3*time.Second {
-		t.Errorf("the first was %v ago, want 3s", got)
-	}
-	if got := f.rest(now); (got - 3*scoreHalf).Abs() > time.Minute {
-		t.Errorf("it rests for %v, want about %v", got, 3*scoreHalf)
-	}
-	if got := f.value(now.Add(scoreHalf)); math.Abs(got-2) > 0.01 {
-		t.Errorf("after %v 4 failures are worth %.2f, want 2", scoreHalf, got)
-	}
-	later := now.Add(f.rest(now) + time.Second)
-	f.add(later)
-	if f.count(later) != 1 || !f.first.Equal(later) {
-		t.Errorf("after its rest a failure is number %d, since %v", f.count(later), later.Sub(f.first))
-	}
-}
-
-func TestPause(t *testing.T) {
-	for _, tt := range []struct {
-		failures int
-		chance   float64
-		want     time.Duration
-	}{
-		{1, 0.5, time.Second}, {1, 0, 750 * time.Millisecond}, {1, 1, 1250 * time.Millisecond},
-		{2, 0.5, 2 * time.Second}, {5, 0.5, 16 * time.Second},
-		{7, 0.5, time.Minute}, {1000, 0.5, time.Minute}, {0, 0.5, time.Second},
-	} {
-		if got := pause(tt.failures, tt.chance); got != tt.want {
-			t.Errorf("pause(%d, %v) = %v, want %v", tt.failures, tt.chance, got, tt.want)
 		}
 	}
 }

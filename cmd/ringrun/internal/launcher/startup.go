@@ -1,8 +1,8 @@
 package launcher
 
 import (
+	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -21,7 +21,8 @@ import (
 // start asks the agent to start worker i, which joins the run at some of addrs, or creates it if there are none.
 func (j *job) start(i int, addrs []string) {
 	w := j.workers[i]
-	w.conn, w.state = w.slot.host.conn, running
+	w.conn = cmp.Or(w.slot.host.conn, w.conn) // a host that is away gets the request later
+	w.state = running
 	s := j.describe(i, addrs)
 	if err := j.driver.Starts(&s); err != nil {
 		w.state = failed
@@ -99,13 +100,9 @@ func (j *job) direct(addrs []string) {
 // describe returns what the agent must know to start worker i.
 func (j *job) describe(i int, addrs []string) agent.Start {
 	w := j.workers[i]
-	dir, err := os.Getwd()
-	if err != nil {
-		dir = "/"
-	}
 	s := agent.Start{
-		Worker: i, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: dir, Env: j.env(w),
-		Script: j.opts.script, Remote: !w.conn.Host.Local, Ahead: w.ahead,
+		Worker: w.number, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: j.opts.workingDir(), Env: j.env(w), NextEnv: j.nextEnv(w),
+		Script: j.opts.script, Remote: !w.conn.IsOrigin, Ahead: w.ahead,
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace, RankGrace: j.opts.rankGrace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
@@ -152,7 +149,9 @@ func (j *job) watchStartup(w *worker) {
 		j.timers.after(absentAfter+late, look)
 	}
 	if j.opts.startWait > 0 {
-		j.timers.after(j.opts.startWait+late, func() { j.giveUp(w) })
+		j.timers.after(j.opts.startWait+late, func() {
+			j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() { j.giveUp(w) })
+		})
 	}
 }
 
@@ -160,7 +159,7 @@ func (j *job) watchStartup(w *worker) {
 // called it and cannot find the run reports that itself.
 func (p *pool) absent(since time.Duration) (all []int) {
 	for i, w := range p.workers {
-		if w.state == running && w.addr == "" && !w.called && !w.ahead && time.Since(w.began) >= since-absentAfter/10 {
+		if w.state == running && w.addr == "" && !w.called && !w.ahead && !w.isAway() && time.Since(w.began) >= since-absentAfter/10 {
 			all = append(all, i)
 		}
 	}
@@ -228,6 +227,11 @@ func (o program) progName() string {
 // giveUp acts on -start-timeout. It fails the job if the founder is absent, and kills other absent
 // workers.
 func (j *job) giveUp(w *worker) {
+	if h := w.slot.host; w.state == running && (h.isCutOff() || h.catchingUp) { // it may have called long ago
+		j.timers.after(redialPause, func() { j.giveUp(w) })
+		return
+	}
+
 	all := j.absent(j.opts.startWait)
 	if j.stopping() || !slices.Contains(all, j.number(w)) {
 		return
@@ -252,7 +256,7 @@ const missingPause = 100 * time.Millisecond
 // lowerExpected is called when a worker has exited. The founder (worker 0) waits for all initial workers; if
 // one of them has exited before it joined, the founder is told to expect fewer.
 func (j *job) lowerExpected() {
-	if !j.founded || j.stopping() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
+	if !j.founded || j.attached || j.stopping() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
 		return
 	}
 	expected := 0

@@ -15,7 +15,7 @@ import (
 )
 
 // How a job ends. On a signal or a failure the launcher passes the signal on or sends SIGTERM, sends SIGKILL after
-// the grace period, and at last kills their agents. With -detach it exits once the workers have formed a group.
+// the grace period, and at last kills their agents.
 // verdict derives the exit status from the workers' final states.
 
 // A stage is the progress of the shutdown. Each stage between the first and the last has a deadline.
@@ -33,7 +33,8 @@ const (
 func (j *job) fail(format string, args ...any) {
 	if !j.broken {
 		j.broken = true
-		j.out.Note(format, args...)
+		j.failure = fmt.Sprintf(format, args...)
+		j.out.Note("%s", j.failure)
 	}
 	j.stop(syscall.SIGTERM)
 }
@@ -43,24 +44,38 @@ const echoTime = 3 * time.Second
 
 // interrupt handles a signal. The first, of any kind, drains the workers between two steps; a second kills them.
 func (j *job) interrupt(s syscall.Signal) {
+	// A detached run does not depend on a terminal, nor on the host of its launcher.
+	if j.inBackground || (j.leavesAtHangUp && s == syscall.SIGHUP) {
+		j.detach()
+		return
+	}
+
+	isFirst := !j.wasSignalled
+	j.wasSignalled = true
 	switch {
 	case j.stopSignal == 0:
+	case isFirst && j.isStopInherited:
+		return
 	case s != syscall.SIGINT && j.stopSignal != syscall.SIGINT && time.Since(j.stopSignalAt) < echoTime:
 		if s == syscall.SIGTERM { // of two signals that are pending together, SIGHUP arrives first
 			j.stopSignal = s
 		}
 		return
 	default:
+		j.isHurried = true
 		j.kill()
 		return
 	}
 	j.stopSignal, j.stopSignalAt = s, time.Now()
-	what := unix.SignalName(s)
-	if s == syscall.SIGINT {
-		what = "Ctrl-C"
-	}
-	j.out.Note("%s: %s; a second signal kills this launcher's workers at once", what, j.notices.whatIsKept())
+	j.out.Note("%s: %s; a second signal kills this launcher's workers at once", signalName(s), j.notices.whatIsKept())
 	j.stop(s)
+}
+
+func signalName(s syscall.Signal) string {
+	if s == syscall.SIGINT {
+		return "Ctrl-C"
+	}
+	return unix.SignalName(s)
 }
 
 // stop sends all workers a signal and starts the grace period.
@@ -69,9 +84,23 @@ func (j *job) stop(s syscall.Signal) {
 		s = syscall.SIGKILL // see measured.go
 	}
 	j.dropUnstarted()
-	j.sendAll(agent.Request{Signal: s})
+
+	// A host that is catching up may turn out to have finished long ago; see spreadStop.
+	for _, h := range j.hosts {
+		if h.conn != nil && !h.catchingUp {
+			h.conn.Send(agent.Request{Signal: s, Stop: &agent.Stop{Signal: j.stopSignal, Failure: j.failure}})
+		}
+	}
+	for _, w := range j.workers {
+		if w.conn != nil && !w.slot.host.catchingUp {
+			w.stoppedVia = w.conn
+		}
+	}
+
 	if !j.stopping() {
 		j.stage = terminating
+		j.stoppedAt = time.Now()
+		j.waited = 0
 		j.deadline.Reset(j.grace())
 	}
 }
@@ -79,11 +108,28 @@ func (j *job) stop(s syscall.Signal) {
 // deadlinePassed advances to the next stage.
 func (j *job) deadlinePassed() {
 	switch {
+	case j.stopping() && j.awaitsContact():
+		j.deadline.Reset(linkTick)
 	case j.stopping():
 		j.kill()
 	case j.stage == gathering:
 		j.fail("the workers have not formed a group within %v", console.Round(detachWait+j.maxStartupDelay()))
 	}
+}
+
+// awaitsContact reports whether the shutdown waits only for hosts that have not got its signal, and may yet.
+func (j *job) awaitsContact() bool {
+	isLate := func(w *worker) bool { return w.state == running && w.slot.host.toldStop && !w.slot.host.isCutOff() }
+	isCatchingUp := slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp })
+	unreached := j.unreached()
+	if (len(unreached) == 0 && !isCatchingUp) || j.isHurried || time.Since(j.stoppedAt) > farewellTime || slices.ContainsFunc(j.workers, isLate) {
+		return false
+	}
+
+	if len(unreached) > 0 {
+		j.tellWaits(unreached)
+	}
+	return true
 }
 
 // kill kills the workers. Called again, it kills their agents and gives the workers up.
@@ -98,11 +144,6 @@ func (j *job) kill() {
 	j.stage = givenUp
 	for _, c := range j.conns {
 		c.Kill()
-	}
-	for _, w := range j.workers {
-		if w.state == running {
-			w.state = killed
-		}
 	}
 }
 
@@ -135,7 +176,7 @@ func (j *job) verdict() error {
 
 	// Slurm takes status 0 for a completed job, and starts the jobs that depend on it.
 	switch {
-	case j.detached, j.stopSignal == syscall.SIGTERM && allDrained && !slurm.InJob():
+	case j.stopSignal == syscall.SIGTERM && allDrained && !slurm.InJob():
 		return nil
 	case j.stopSignal != 0:
 		return proc.Interrupted(j.stopSignal)
@@ -171,7 +212,7 @@ func (j *job) leastFinished() int {
 func (j *job) isUnfinished() bool {
 	wasDrained := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.part == drained })
 	hasStopped := j.comeback.ended || (wasDrained && !j.views.others())
-	return hasStopped && !j.isComplete() && !j.detached
+	return hasStopped && !j.isComplete()
 }
 
 // fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished
@@ -180,7 +221,11 @@ func (j *job) isUnfinished() bool {
 func (j *job) fate(w *worker) state {
 	// A launcher whose workers have all ended hears of no further steps, only of the end of the run.
 	outlived := j.views.trained > w.lastView || j.joinedRunDone && w.part == training
-	if w.state == failed && w.mayBeReplaced && outlived {
+	if w.wasCutOff && w.part == training && w.training.number < j.trainings.number {
+		outlived = true // the news of its exit has come after that of the next training
+	}
+
+	if w.state == failed && outlived && (w.mayBeReplaced || w.wasInMinority()) {
 		return killed
 	}
 	return w.state
@@ -188,55 +233,19 @@ func (j *job) fate(w *worker) state {
 
 // hostLeaves handles an agent that has received SIGTERM and is draining its workers. Under Slurm that ends
 // the whole job.
-func (j *job) hostLeaves(c *agent.Conn) {
+func (j *job) hostLeaves(h *hostSlots) {
+	c := h.conn
 	c.Leaving = true
 	switch {
 	case j.stopping():
-	case c.Host.Via == hosts.ViaSlurm:
+	case c.Host.Via == hosts.ViaSlurm && !h.catchingUp:
 		j.interrupt(syscall.SIGTERM)
 	default:
 		j.out.Note("host %s: its agent has received SIGTERM, so its workers leave the run", c.Host.Name)
 	}
 	for _, w := range j.workers {
-		if w.conn == c {
+		if w.conn == c && !w.exited {
 			w.ask(asked)
 		}
 	}
-}
-
-// detachWait is how long -detach waits for the workers to form one view, once all listen; then the job fails.
-const detachWait = 30 * time.Second
-
-// tryDetach detaches when all workers that were started are in one view. The deadline begins only when all
-// listen, because a program may load data for long before that.
-func (j *job) tryDetach() {
-	apart := func(w *worker) bool { return w.state == waiting || w.state == running && !j.views.has(w.id) }
-	switch {
-	case !j.founded:
-	case !slices.ContainsFunc(j.workers, apart):
-		j.detach()
-	case j.stage == going && !slices.ContainsFunc(j.workers, (*worker).silent):
-		j.stage = gathering
-		j.deadline.Reset(detachWait + j.maxStartupDelay())
-	}
-}
-
-// detach leaves the agents and workers running without this launcher.
-func (j *job) detach() {
-	j.removeRecords() // their locks would end with this process
-	for _, w := range j.workers {
-		if w.state == running && w.addr != "" {
-			if err := j.recs.Keep(w.addr, j.cred.Secret); err != nil {
-				j.out.Note("the secret of this run cannot be recorded here, so ringrun status, logs and stop will need it from -secret-file: %v", err)
-			}
-		}
-	}
-	j.writeList(proc.Process{})
-	j.sendAll(agent.Request{Detach: true})
-	j.out.Note("%s %s running without this launcher; see ringrun status %s, and the commands logs, top and stop",
-		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "keeps", "keep"), j.workers[j.notices.contact].addr)
-	for _, c := range j.conns {
-		c.Leave()
-	}
-	j.detached = true
 }

@@ -22,6 +22,10 @@ import (
 func (p *pool) place(w *worker) (rank, size int, ok bool) {
 	o := &p.opts
 	rank, size = p.number(w), o.n
+	if rank < 0 { // see nextEnv
+		rank = o.n + w.number
+	}
+
 	switch {
 	case o.seat.Size > 0 && !w.newcomer:
 		rank, size = o.seat.First+rank, o.seat.Size

@@ -96,7 +96,7 @@ func (j *job) beginTraining(number int) {
 	j.over = true
 	j.announcingEnd = false
 	j.addrsOf = 0
-	j.views = viewLog{founding: j.remaining() > 1 || j.views.others(), single: j.views.single, index: j.views.index, finished: j.views.finished}
+	j.views = viewLog{founding: j.remaining() > 1 || j.views.others(), single: j.views.single, index: j.views.index, finished: j.views.finished, former: j.views.former}
 
 	n.end = lastNotice{}
 	n.stalls = stallLog{}

@@ -22,6 +22,9 @@ type viewLog struct {
 	left     map[string]bool // peers that have asked to leave, or were asked to
 	single   bool            // this launcher has one slot; its worker is left out of the changes
 
+	// former has, by their IDs, the workers whose number has gone to a replacement; see pool.insert.
+	former map[string]*worker
+
 	epoch uint64 // the number of the last view printed
 	peers []string
 	held  []heldView // later views, in order
@@ -218,7 +221,10 @@ func (l *viewLog) own(id string) bool {
 // returned reports whether the worker with this ID is among the peers, perhaps under another ID.
 func (l *viewLog) returned(id string, peers []string) bool {
 	w, mine := l.index[id]
-	return mine && slices.ContainsFunc(peers, func(is string) bool { v, ok := l.index[is]; return ok && v == w })
+	return mine && slices.ContainsFunc(peers, func(is string) bool {
+		v, ok := l.index[is]
+		return ok && v == w && l.former[is] == l.former[id]
+	})
 }
 
 // names returns the display names of peers, each name once. A worker that has rejoined has several IDs, but one name.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic/event"
 )
@@ -23,6 +24,20 @@ type worker struct {
 	conn    *agent.Conn  // of its host
 	process proc.Process // if it runs here
 	began   time.Time
+
+	number  int  // by which its agent knows it; nearly always its index among the workers
+	started bool // the agent has reported that
+	exited  bool // the agent has reported that, or has died
+	paused  bool // it lacks a majority
+
+	// isUnknown marks a placeholder, for a number that may be in use on a host that this launcher has not heard.
+	isUnknown bool
+	// wasCutOff is set if it has lost its launcher since its last view, or has exited while the launcher missed a host.
+	wasCutOff bool
+	// death describes its exit if it is to be replaced, and is otherwise empty.
+	death string
+	// stoppedVia is the connection on which it was sent the signal that ends the job.
+	stoppedVia *agent.Conn
 
 	ahead    bool    // it was started before the founder listened, and waits for its address
 	called   bool    // its program has called elastic.Run
@@ -94,6 +109,22 @@ const (
 // silent reports whether a worker has yet to report where it listens.
 func (w *worker) silent() bool { return w.state == waiting || w.state == running && w.addr == "" }
 
+// isAway reports whether the launcher has no connection to the worker's agent.
+func (w *worker) isAway() bool { return w.slot != nil && w.slot.host != nil && w.slot.host.away }
+
+// withdraw takes back a worker that was never started, and leaves its slot as it was before.
+func (w *worker) withdraw() {
+	w.state = dropped
+	w.replaced = true // so that it does not count
+	if s := w.slot; s.worker == w {
+		s.worker = w.after
+		s.taken = w.after != nil
+		if w.after != nil {
+			w.after.replaced = false
+		}
+	}
+}
+
 // ask records that the worker was asked to end.
 func (w *worker) ask(why exitReason) { w.exitReason = max(w.exitReason, why) }
 
@@ -114,9 +145,12 @@ func (w *worker) fails(r event.Event) {
 // replaceable reports whether a worker that has ended may be replaced. One that ended well or on request
 // is not, nor one that never joined the group: its replacement would fail too.
 func (w *worker) replaceable(s syscall.Signal) bool {
-	return (w.state == failed || w.state == killed) && w.exitReason == none && (w.joined || w.newcomer) &&
-		s != syscall.SIGTERM && s != syscall.SIGINT && s != syscall.SIGHUP
+	hasNoReason := w.exitReason == none || (w.exitReason < asked && w.wasInMinority())
+	return (w.state == failed || w.state == killed) && hasNoReason && (w.joined || w.newcomer) && !backoff.IsRequest(s)
 }
+
+// wasInMinority reports whether a worker has ended on the losing side of a partition. It then counts as lost with its host.
+func (w *worker) wasInMinority() bool { return w.paused && w.wasCutOff }
 
 // counted returns the worker that counts for this one's slot in the verdict. If a replacement came too late or
 // never started, that is the worker before it.

@@ -221,8 +221,14 @@ func IDs(peers []elastic.StatusPeer) (ids []string) {
 // Workers returns the workers in the lists of this run's launchers on this host.
 func (a *Client) Workers() (all []Worker) {
 	for _, c := range a.recs.lists() {
-		if a.isOf(c.Secret) {
-			all = append(all, c.Workers...)
+		if !a.isOf(c.Secret) {
+			continue
+		}
+		for _, w := range c.Workers { // several launchers and an agent may list the same worker
+			isSame := func(other Worker) bool { return other.ID == w.ID || (w.PID != 0 && other.Process == w.Process) }
+			if !slices.ContainsFunc(all, isSame) {
+				all = append(all, w)
+			}
 		}
 	}
 	return all

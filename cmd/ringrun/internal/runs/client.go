@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
@@ -171,6 +172,19 @@ func (a *Client) Known() []string {
 		return nil
 	}
 	return append([]string{a.Addr}, a.others...)
+}
+
+// SampleAddrs picks at most so many addresses at random, to spread newcomers over the peers. It prefers those that can
+// be dialed.
+func SampleAddrs(addrs []string, most int) []string {
+	if len(addrs) <= most {
+		return addrs
+	}
+
+	addrs = slices.Clone(addrs)
+	rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
+	hidden := slices.DeleteFunc(slices.Clone(addrs), func(addr string) bool { return !membership.OnlyDialsOut(addr) })
+	return append(slices.DeleteFunc(addrs, membership.OnlyDialsOut), hidden...)[:most]
 }
 
 // hedge is how long First waits for one peer before it also asks the next.

@@ -117,6 +117,9 @@ func (rec record) write(dir string) (remove func(), err error) {
 		return nil, err
 	}
 
+	if rec.Kept {
+		return nil, f.Close() // the lock would keep it from becoming stale
+	}
 	return func() {
 		removeSame(name, f)
 		f.Close()
@@ -253,6 +256,13 @@ func listens(addr string) bool {
 		c.Close()
 	}
 	return !errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// Sweep removes the stale records.
+func (r Records) Sweep() {
+	for _, dir := range r.Dirs {
+		sweep(dir)
+	}
 }
 
 // sweep removes the records of launchers that were killed.

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -28,7 +29,7 @@ const (
 	home   = "/home/ada"
 )
 
-// binDir has ringrun and the Go program trainer. All hosts see it.
+// binDir has ringrun and the Go programs trainer and adder. All hosts see it.
 var binDir string
 
 func TestMain(m *testing.M) {
@@ -37,17 +38,22 @@ func TestMain(m *testing.M) {
 		if err := buildPrograms(); err != nil {
 			log.Fatal(err)
 		}
-		defer os.RemoveAll(binDir)
 	}
 	m.Run()
+	os.RemoveAll(binDir)
 }
 
-func buildPrograms() (err error) {
+var buildPrograms = sync.OnceValue(func() (err error) {
 	if binDir, err = publicTempDir(); err != nil {
 		return err
 	}
-	return goBuild("CGO_ENABLED=0", binDir, "../..", "../../testdata/trainer")
-}
+
+	setting := "CGO_ENABLED=0"
+	if !*enabled { // the packages that go test has compiled will do
+		setting = "CGO_ENABLED=" + os.Getenv("CGO_ENABLED")
+	}
+	return goBuild(setting, binDir, "../..", "../../testdata/trainer", "./testdata/adder")
+})
 
 func goBuild(setting, dir string, packages ...string) error {
 	cmd := exec.Command("go", append([]string{"build", "-o", dir + "/"}, packages...)...)
@@ -81,7 +87,14 @@ func newCluster(t *testing.T) *cluster {
 	if !*enabled {
 		t.Skip("without -services")
 	}
+	return startCluster(t)
+}
+
+// startCluster is newCluster for a test that also runs without -services.
+func startCluster(t *testing.T) *cluster {
+	t.Helper()
 	t.Parallel()
+	check(t, buildPrograms())
 
 	dir, err := publicTempDir()
 	check(t, err)
@@ -135,6 +148,7 @@ type host struct {
 	*cluster
 	name string
 	addr string
+	mac  string
 	port string // its end of the cable at the switch
 	disk string // its /home, as the test sees it
 	init *exec.Cmd
@@ -187,12 +201,17 @@ func (c *cluster) add(name, disk string) *host {
 	h.addr = fmt.Sprint("192.0.2.", c.hosts)
 	h.port = fmt.Sprint("port", c.hosts)
 	c.append("hosts", h.addr+" "+name+"\n")
-
-	cable := exec.Command("nsenter", "--net", "--target", c.bridge.pid(),
-		"ip", "link", "add", h.port, "up", "master", "br0", "type", "veth", "peer", "name", "eth0", "netns", h.pid())
-	c.start(cable).ends(0)
-	h.root("ip addr add " + h.addr + "/24 dev eth0 && ip link set eth0 up")
+	h.mac = fmt.Sprintf("02:00:00:00:00:%02x", c.hosts)
+	h.plugIn()
 	return h
+}
+
+func (h *host) plugIn() {
+	h.t.Helper()
+	cable := exec.Command("nsenter", "--net", "--target", h.bridge.pid(),
+		"ip", "link", "add", h.port, "up", "master", "br0", "type", "veth", "peer", "name", "eth0", "address", h.mac, "netns", h.pid())
+	h.start(cable).ends(0)
+	h.root("ip addr add " + h.addr + "/24 dev eth0 && ip link set eth0 up")
 }
 
 func (h *host) pid() string { return strconv.Itoa(h.init.Process.Pid) }

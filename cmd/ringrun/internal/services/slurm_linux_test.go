@@ -207,6 +207,28 @@ func TestSlurmFirstNodeLosesPower(t *testing.T) {
 	}
 }
 
+func TestSlurmReplacesWorkersWithoutTheFirstNode(t *testing.T) {
+	notShort(t)
+	for name, recipe := range recipes {
+		t.Run(name, func(t *testing.T) {
+			s := newSlurm(t, 3, quickTimeout)
+			s.run("touch hold")
+			job := s.submit("-N3 --no-kill", fmt.Sprint(recipe, "adder hold ", farmEpochs))
+			await(t, job.output, "among 3")
+
+			s.nodes[0].losePower()
+			await(t, job.output, "node n3: the first node of the job does not answer")
+			await(t, job.output, "among 2")
+			s.nodes[2].replacesWorker()
+			await(t, job.output, `(?s)was started again by its agent.*line 1: step \d+ among 2`)
+
+			s.run("rm hold")
+			await(t, job.state, "^(COMPLETING|CANCELLED)")
+			expect(t, job.output(), "(?s)("+rightResult+".*){2}", "all steps are done")
+		})
+	}
+}
+
 // One of two peers has no majority. It saves its state and frees its node.
 func TestSlurmSurvivorCannotGoOn(t *testing.T) {
 	notShort(t)

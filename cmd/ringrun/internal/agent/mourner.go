@@ -1,0 +1,47 @@
+package agent
+
+import (
+	"io"
+	"os/exec"
+	"sync"
+	"syscall"
+)
+
+// A mourner is a small process that tells an agent on another host when the launcher has been killed.
+//
+// The end of the connection is not enough for that. After a silence, as when the launcher was suspended with Ctrl-Z, the
+// agent must take it for a failure of the network. So the mourner shares the input of ssh, and writes Request.Gone
+// when its own input ends. It then kills ssh, as the guard would have done too early.
+type mourner struct {
+	cmd       *exec.Cmd
+	life      io.Closer // its input
+	dismissed sync.Once
+}
+
+const mournerScript = `trap '' TERM HUP PIPE; read -r line; printf '\n%s\n' "$1" & exec >&-; sleep 1; kill -9 0`
+
+// startMourner returns nil if it cannot start one. ssh then stays in the care of the guard.
+func startMourner(c *Conn) *mourner {
+	cmd := exec.Command("/bin/sh", "-c", mournerScript, "rr-mourner", string(encode(Request{Gone: true})))
+	cmd.Dir = "/"
+	cmd.Stdout = c.in.to
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: c.cmd.Process.Pid}
+	life, err := cmd.StdinPipe()
+	if err != nil || cmd.Start() != nil {
+		return nil
+	}
+
+	c.guard.Release(c.cmd.Process.Pid)
+	return &mourner{cmd: cmd, life: life}
+}
+
+// dismiss ends the mourner without a word, so that the input of ssh can end.
+func (m *mourner) dismiss() {
+	if m == nil {
+		return
+	}
+	m.dismissed.Do(func() {
+		_ = m.cmd.Process.Kill() // it may have been killed with ssh
+		_ = m.cmd.Wait()
+	})
+}

@@ -1,0 +1,276 @@
+package launcher
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+)
+
+// The launcher's side of a jobs.Charter: the options and the hosts, in the form in which another launcher takes them over.
+
+// publicOptions are those that a launcher needs to follow a job and to judge it. They are stored on each host.
+type publicOptions struct {
+	Workers   int           `json:"workers"`
+	MinSize   int           `json:"min_size"`
+	Grace     time.Duration `json:"grace"`
+	RankGrace time.Duration `json:"rank_grace"`
+	LogFormat string        `json:"log_format"`
+	Dir       string        `json:"dir"`
+	Cache     string        `json:"cache"`
+	Audit     string        `json:"audit"`
+	Output    string        `json:"output"`
+	Saves     string        `json:"saves"` // the value of -checkpoint
+	Join      []string      `json:"join"`
+	Seat      ranks.Seat    `json:"seat"`
+}
+
+// privateOptions are those that it needs to start workers. Arguments and variables may hold passwords.
+type privateOptions struct {
+	Secret     []byte         `json:"secret"`
+	Worker     []string       `json:"worker"` // as variables
+	HasMinSize bool           `json:"has_min_size"`
+	Prog       string         `json:"prog"`
+	Args       []string       `json:"args"`
+	InFile     bool           `json:"in_file"`
+	Script     *remote.Script `json:"script"`
+	Env        []string       `json:"env"`
+	HostsFrom  string         `json:"hosts_from"`
+
+	Network   paths.Filter `json:"network"`
+	Port      int          `json:"port"`
+	Bind      string       `json:"bind"`
+	Advertise string       `json:"advertise"`
+	Outside   int          `json:"outside"`
+
+	Recover    bool   `json:"recover"`
+	MasterHost string `json:"master_host"`
+	MasterPort int    `json:"master_port"`
+	RunID      string `json:"run_id"`
+	Role       string `json:"role"`
+}
+
+// newCharter describes a new job, apart from its hosts.
+func (o *options) newCharter(cred runs.Credential) jobs.Charter {
+	c := jobs.Charter{
+		Format: jobs.Format, Run: cred.Run(), Key: jobs.KeyOf(cred.Secret), Began: time.Now(),
+		Rules: jobs.Rules{Restart: o.restart, StartWait: o.startWait, GiveUp: o.giveUp, Lease: o.lease},
+	}
+
+	// These jobs belong to another command, or to one task of srun.
+	if o.driver != nil || o.isMeasured() || o.step != nil {
+		return c
+	}
+	c.ID = c.Run + "-" + runs.RandomHex(4)
+	c.Origin, _ = os.Hostname()
+	if o.detach || o.hostsFrom != "" || slices.ContainsFunc(o.hosts, func(h hosts.Host) bool { return !h.Local }) {
+		c.Checkpoint, c.Command = o.identity()
+	}
+
+	// Neither can fail: the options hold only strings and numbers.
+	c.Options, _ = json.Marshal(publicOptions{
+		Workers: o.n, MinSize: o.worker.MinSize, Grace: o.worker.Grace, RankGrace: o.rankGrace, LogFormat: o.worker.LogFormat,
+		Dir: o.workingDir(), Cache: o.cache, Audit: o.audit, Output: o.output, Saves: o.worker.Checkpoint.Dir, Join: o.join, Seat: o.seat,
+	})
+	c.Private, _ = json.Marshal(privateOptions{
+		Secret: cred.Secret, Worker: o.worker.Environ(), HasMinSize: o.hasMinSize,
+		Prog: o.prog, Args: o.args, InFile: o.inFile, Script: o.script, Env: append([]string{hashSeedEnv()}, o.env...), HostsFrom: o.hostsFrom,
+		Network: o.network, Port: o.port, Bind: o.own.bind, Advertise: o.own.advertise, Outside: o.own.outside,
+		Recover: o.recover, MasterHost: o.masterHost, MasterPort: o.masterPort, RunID: cmp.Or(o.runID, o.firstRun), Role: o.role,
+	})
+	return c
+}
+
+// optionsOf is the inverse of newCharter. The credential is empty unless the charter has come from a live agent.
+func optionsOf(c jobs.Charter) (o options, cred runs.Credential, err error) {
+	if err := c.Check(); err != nil {
+		return o, cred, err
+	}
+
+	var public publicOptions
+	var private privateOptions
+	err = json.Unmarshal(c.Options, &public)
+	if err == nil && c.Private != nil {
+		err = json.Unmarshal(c.Private, &private)
+	}
+	if err == nil && (public.Workers < 1 || public.Workers > hosts.MaxWorkers || c.Rules.Lease < 0) {
+		err = errors.New("a number is out of range")
+	}
+
+	o = options{
+		restart: c.Rules.Restart, startWait: c.Rules.StartWait, giveUp: c.Rules.GiveUp,
+		n: public.Workers, dir: public.Dir, cache: public.Cache, audit: public.Audit, output: public.Output, join: public.Join,
+		hasMinSize: private.HasMinSize, env: private.Env, hostsFrom: private.HostsFrom, network: private.Network, port: private.Port,
+
+		attempt: attempt{seat: public.Seat},
+		own:     ownAddress{bind: private.Bind, advertise: private.Advertise, outside: private.Outside},
+		program: program{prog: private.Prog, args: private.Args, inFile: private.InFile, script: private.Script},
+		torchrunOptions: torchrunOptions{
+			rankGrace: public.RankGrace, recover: private.Recover,
+			masterHost: private.MasterHost, masterPort: private.MasterPort, runID: private.RunID, role: private.Role,
+		},
+	}
+	if !c.Detached && c.Rules.Lease > 0 {
+		o.lease = max(c.Rules.Lease, time.Second)
+	}
+	if err == nil {
+		err = o.readWorker(private.Worker)
+	}
+	if err != nil {
+		return o, cred, fmt.Errorf("the options of run %s are damaged: %w", c.Run, err)
+	}
+
+	o.worker.MinSize = public.MinSize
+	o.worker.Grace = public.Grace
+	o.worker.LogFormat = public.LogFormat
+	o.worker.Checkpoint.Dir = public.Saves
+	return o, runs.Credential{Secret: private.Secret}, nil
+}
+
+// readWorker sets the workers' settings from their variables.
+func (o *options) readWorker(env []string) error {
+	values := map[string]string{}
+	for _, variable := range env {
+		name, value, _ := strings.Cut(variable, "=")
+		values[name] = value
+	}
+	_, err := o.worker.Settings().ReadEnv(func(name string) string { return values[name] })
+	return err
+}
+
+// workingDir returns the folder in which the job's first launcher was started.
+func (o *options) workingDir() string {
+	if o.dir != "" {
+		return o.dir
+	}
+	dir, _ := os.Getwd() // it may have been removed
+	return cmp.Or(dir, "/")
+}
+
+// addHost adds a host without slots.
+func (p *pool) addHost(listed hosts.Host) *hostSlots {
+	// Two launchers that add the same host give it the same label, and so meet at one agent.
+	name := proc.ShellSafe(listed.Name)
+	label := name
+	for n := 2; p.labelled(label) != nil; n++ {
+		label = fmt.Sprint(name, ".", n)
+	}
+
+	h := &hostSlots{Host: listed}
+	h.entry = jobs.Host{Label: label, Name: listed.Name}
+	if listed.Via == hosts.ViaSlurm {
+		h.entry.SlurmJob = os.Getenv("SLURM_JOB_ID")
+	}
+	p.hosts = append(p.hosts, h)
+	return h
+}
+
+func (p *pool) labelled(label string) *hostSlots {
+	for _, h := range p.hosts {
+		if h.entry.Label == label {
+			return h
+		}
+	}
+	return nil
+}
+
+// reviseCharter enters the present hosts into the charter, and reports whether that has changed it.
+func (p *pool) reviseCharter() bool {
+	var all []jobs.Host
+	for _, h := range p.hosts {
+		h.entry.Gone = h.gone
+		h.entry.Places = nil
+		for _, s := range h.slots {
+			if !h.gone {
+				h.entry.Places = append(h.entry.Places, s.local)
+			}
+		}
+
+		if c := h.conn; c != nil {
+			h.entry.Machine = c.Machine
+			h.entry.IsOrigin = c.IsOrigin
+			h.entry.Prog = c.Prog
+			h.entry.At, h.entry.Own = c.At, c.Own
+		}
+		all = append(all, h.entry)
+	}
+
+	isDetached := p.charter.Detached || p.detached
+	if reflect.DeepEqual(all, p.charter.Hosts) && isDetached == p.charter.Detached {
+		return false
+	}
+	p.charter.Hosts = all
+	p.charter.Detached = isDetached
+	p.charter.Revision++
+	_ = p.charter.Save() // without it, ringrun attach needs -H and the secret on this host
+	return true
+}
+
+// publishCharter sends the agents the charter, if it has changed.
+func (p *pool) publishCharter() {
+	if p.reviseCharter() {
+		p.sendAll(agent.Request{Charter: &p.charter})
+	}
+}
+
+// followCharter takes over the hosts of another launcher's charter, and dials those that have had an agent.
+func (j *job) followCharter() {
+	for _, entry := range j.charter.Hosts {
+		h := j.labelled(entry.Label)
+		if h == nil {
+			h = &hostSlots{Host: hostOf(entry, j.charter.Origin)}
+			j.hosts = append(j.hosts, h)
+		}
+		isNew := h.entry.Machine == "" && entry.Machine != ""
+
+		var slots []*slot
+		for _, place := range entry.Places {
+			slots = append(slots, h.slotAt(place))
+		}
+		h.entry = entry
+		h.gone = entry.Gone
+		h.slots, h.Slots = slots, len(slots)
+
+		if isNew && h.conn == nil && !h.dialing {
+			h.away = true
+			h.lasts = true
+			h.follows = true
+			j.redial(h)
+		}
+	}
+}
+
+// hostOf returns how this launcher reaches a host of a charter.
+func hostOf(entry jobs.Host, origin string) hosts.Host {
+	own, _ := os.Hostname()
+	h := hosts.Host{Name: entry.Name, Slots: len(entry.Places)}
+
+	switch {
+	case own == origin:
+		h.Local = entry.IsOrigin || (entry.Machine == "" && hosts.IsLocal(h))
+	case h.Loopback():
+		h.Name = cmp.Or(entry.Machine, h.Name)
+		h.Local = entry.Machine == own
+	default:
+		h.Local = entry.Machine == own || hosts.IsLocal(h)
+	}
+
+	if entry.SlurmJob != "" && entry.SlurmJob == os.Getenv("SLURM_JOB_ID") {
+		h.Via = hosts.ViaSlurm
+	}
+	return h
+}
