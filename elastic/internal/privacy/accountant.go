@@ -11,6 +11,7 @@ package privacy
 import (
 	"math"
 	"slices"
+	"sync"
 )
 
 // A Phase is a number of equal steps.
@@ -60,22 +61,62 @@ func (h History) Epsilon(delta float64) float64 {
 
 // epsilonByRenyi adds up Rényi divergences of whole orders, and converts the best by the bound of Balle et al. (2020).
 func (h History) epsilonByRenyi(delta float64) float64 {
+	moments := make([][]float64, len(h))
+	for k, p := range h {
+		moments[k] = p.logMoments()
+	}
+
 	best := math.Inf(1)
-	for order := 2.0; order <= 1024; order = nextOrder(order) {
+	for i, order := range orders() {
 		divergence := 0.0
-		for _, p := range h {
-			divergence += float64(p.Steps) * p.logMoment(order) / (order - 1)
+		for k, p := range h {
+			divergence += float64(p.Steps) * moments[k][i] / (order - 1)
 		}
 		best = min(best, divergence+math.Log1p(-1/order)-math.Log(delta*order)/(order-1))
 	}
 	return max(best, 0)
 }
 
+var orders = sync.OnceValue(func() (all []float64) {
+	for order := 2.0; order <= 1024; order = nextOrder(order) {
+		all = append(all, order)
+	}
+	return all
+})
+
 func nextOrder(order float64) float64 {
 	if order < 64 {
 		return order + 1
 	}
 	return math.Round(order * 1.25)
+}
+
+// known has recent results of logMoments. Each step asks for its ε, and only the number of steps has changed.
+var known = struct {
+	sync.Mutex
+	moments map[Phase][]float64
+}{moments: map[Phase][]float64{}}
+
+// logMoments returns the logMoment for each of the orders. The caller must not change them.
+func (p Phase) logMoments() []float64 {
+	const mostKnown = 256
+
+	p.Steps = 0
+	known.Lock()
+	defer known.Unlock()
+	if moments, ok := known.moments[p]; ok {
+		return moments
+	}
+
+	var moments []float64
+	for _, order := range orders() {
+		moments = append(moments, p.logMoment(order))
+	}
+	if len(known.moments) >= mostKnown {
+		clear(known.moments)
+	}
+	known.moments[p] = moments
+	return moments
 }
 
 // logMoment returns the logarithm of the binomial sum for one step, from Mironov, Talwar and Zhang (2019), section 3.3.
