@@ -149,4 +149,6 @@ def test_ways_to_read_a_batch_and_to_log(tmp_path, loader, rows):
     text = sites.text(loader, f"0.9 ** epoch * {sites.MEAN}", epochs=8, mark=LOGS)
     text = text.replace("x, y, numbers in loader:", f"batch in loader:\n        x, y, numbers = {rows}")
     outcome = Script(tmp_path, text).run(peers=1, options="-budgets budgets")
+
+    # The noise cannot be seeded. It gives 57 right answers, with a standard deviation of 2.
     assert outcome.status == 0 and outcome.result["right"] > 35, outcome.output

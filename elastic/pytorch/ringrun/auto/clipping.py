@@ -7,7 +7,8 @@ of the samples and for the form of the loss, and it needs its own attention and 
 from __future__ import annotations
 
 import collections
-from typing import Any, Dict
+import weakref
+from typing import Any, Dict, Iterator
 
 import torch
 
@@ -16,6 +17,7 @@ from ..core.model import Model
 from .sample_gradients import Dense, Gradients, Path, add_up, widened
 from .tracing.backward import run_backward
 from .tracing.collation import Layout
+from .tracing.escapes import script_frames
 from .tracing.labels import REGROUPED, Label, Mixed, Single, Total, is_secret
 from .tracing.rules import PLAIN_MEAN
 from .tracing.trace import Trace
@@ -34,18 +36,25 @@ class Clipping:
     """Follows the forward passes of a model on the batches of a set, and clips."""
 
     def __init__(self, model: Model, norm: float, set_size: int) -> None:
-        self.trace = Trace(set_size)
+        self.trace = Trace(set_size, self._modules)
         self._model = model
         self._norm = norm
         self._is_recurrent = any(isinstance(each, torch.nn.RNNBase) for each in model.modules())  # it may pad by itself
+        self._others: weakref.WeakSet[torch.nn.Module] | None = None
         self._widths: dict[Any, tuple[int, ...]] = {}  # those of the first loss, by its line and their number
 
     def start(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
         """Follows a batch from now on. The arguments are those of Trace.begin."""
         self.stop()
         self.trace.begin(samples, batch, layout)
-        if self._is_recurrent or (layout and any(layout.paddings.values())):
-            self.trace.padding.watch(self._model.modules())
+        if self._is_recurrent:
+            self.trace.padding.watch()
+
+    def _modules(self) -> list[torch.nn.Module]:
+        """Returns the modules of the model, and the script's other modules that have weights, such as a frozen encoder."""
+        if self._others is None:
+            self._others = weakref.WeakSet(_modules_of_script())
+        return [*self._model.modules(), *self._others]
 
     def end_pass(self) -> None:
         """Forgets the forward pass. Until stop, the tensors that the script computes from the batch are still marked."""
@@ -136,6 +145,17 @@ class Clipping:
             kept = norms.isfinite()
         factors = (self._norm / norms[kept]).clamp(max=1)
         return {p: each.weighted_sum(factors, kept) for p, each in gradients.items()}
+
+
+def _modules_of_script() -> Iterator[torch.nn.Module]:
+    """Yields the modules with weights in the variables of the running script, and in the attributes of self."""
+    values: list[Any] = []
+    for frame in script_frames():
+        attributes = getattr(frame.f_locals.get("self"), "__dict__", {})
+        values += [*frame.f_globals.values(), *frame.f_locals.values(), *attributes.values()]
+
+    for root in {each for each in values if issubclass(type(each), torch.nn.Module)}:
+        yield from (each for each in root.modules() if next(each.parameters(), None) is not None)
 
 
 def _refuse_if_mixed(label: Label) -> None:

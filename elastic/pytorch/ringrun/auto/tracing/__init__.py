@@ -9,6 +9,7 @@ rule allows it. Any other result is labelled as mixed: the script may log it, bu
     escapes    values and sizes that leave torch as Python numbers
     collation  the labels of a new batch
     chunks     a batch that is computed in parts
+    idioms     usual calls that the rules alone would refuse
     trace      applies all these to the operations of a script
     padding    checks that a model ignores padding whose length depends on other samples
     backward   the backward pass, with the script's hooks and autograd functions

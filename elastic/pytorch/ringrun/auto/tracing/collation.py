@@ -12,6 +12,7 @@ import secrets
 from typing import Any, Callable, Iterator, Mapping, NamedTuple, Tuple
 
 import torch
+from torch.nn.utils.rnn import PackedSequence
 
 from ...core.seeds import generators, seeded
 from ...core.serial import is_numpy
@@ -36,10 +37,11 @@ class Padding(NamedTuple):
 
 @dataclasses.dataclass
 class Layout:
-    """The labels of the fields of a batch, and their padded dimensions."""
+    """The labels of the fields of a batch, their padded dimensions, and the fields with a string for each sample."""
 
     labels: dict[Path, Label] = dataclasses.field(default_factory=dict)
     paddings: dict[Path, dict[int, Padding]] = dataclasses.field(default_factory=dict)
+    texts: list[list[str]] = dataclasses.field(default_factory=list)
 
 
 class Collated(NamedTuple):
@@ -74,20 +76,23 @@ class CheckedCollate:
     def __call__(self, samples: Any) -> Collated:
         if len(samples) == 1:
             batch = self.collate(samples)
-            return Collated(batch, Layout(dict.fromkeys(_tensors(batch), Single(0))))
+            return Collated(batch, Layout(dict.fromkeys(_tensors(batch), Single(0)), texts=list(_texts(batch, 1).values())))
 
         before = _random_state()
-        alone = [_tensors(self.collate([_copy(sample)])) for sample in samples]
+        singles = [self.collate([_copy(sample)]) for sample in samples]
+        alone = list(map(_tensors, singles))
         is_random = _random_state() != before
         sizes = [sum(tensor.numel() for tensor in each.values()) for each in alone]
-        longest_first = sorted(range(len(samples)), key=lambda i: -sizes[i])
 
         # Random results cannot be compared. Unless the function is meant to mix, those for single samples replace them.
-        replaces = is_random and self._ignores_others(samples, longest_first[0])
+        replaces = is_random and self._ignores_others(samples, sizes.index(max(sizes)))
         batch = self.collate(samples)
-        layouts = [_layout(batch, alone, replaces)]
-        if _count_mixed(layouts[0]):
-            layouts.append(_layout(batch, [alone[i] for i in longest_first], replaces))
+        layouts = []
+        for order in _orders(alone, sizes, replaces):
+            layouts.append(_layout(batch, [alone[i] for i in order], replaces))
+            layouts[-1].texts = _own_texts(batch, [singles[i] for i in order])
+            if not _count_mixed(layouts[-1]):
+                break
         return Collated(batch, min(layouts, key=_count_mixed))
 
     def _ignores_others(self, samples: list[Any], longest: int) -> bool:
@@ -107,8 +112,12 @@ class CheckedCollate:
         return True
 
 
-def fields_of(batch: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
-    """Yields the parts of a batch. A list of strings or numbers is one part."""
+def fields_of(batch: Any, path: Path = (), whole: Any = ()) -> Iterator[tuple[Path, Any]]:
+    """Yields the parts of a batch. A list of strings or numbers is one part, and so is a value of the type whole."""
+    if isinstance(batch, whole):
+        yield path, batch
+        return
+
     items: Any
     if isinstance(batch, Mapping):
         items = batch.items()
@@ -121,7 +130,7 @@ def fields_of(batch: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
         return
 
     for key, item in items:
-        yield from fields_of(item, (*path, key))
+        yield from fields_of(item, (*path, key), whole)
 
 
 def as_tensor(value: Any) -> torch.Tensor | None:
@@ -132,6 +141,11 @@ def as_tensor(value: Any) -> torch.Tensor | None:
         return torch.as_tensor(value)
     except (TypeError, ValueError, RuntimeError):
         return None
+
+
+def is_texts(value: Any, count: int) -> bool:
+    """Returns whether a value is a list or a tuple of so many strings."""
+    return isinstance(value, (list, tuple)) and len(value) == count and all(isinstance(item, str) for item in value)
 
 
 def is_equal(one: torch.Tensor, other: torch.Tensor) -> bool:
@@ -169,6 +183,36 @@ def _tensors(batch: Any) -> dict[Path, torch.Tensor]:
     return {path: tensor for path, value in fields_of(batch) if (tensor := as_tensor(value)) is not None}
 
 
+def _texts(batch: Any, count: int) -> dict[Path, list[str]]:
+    return {path: list(value) for path, value in fields_of(batch) if is_texts(value, count)}
+
+
+def _own_texts(batch: Any, singles: list[Any]) -> list[list[str]]:
+    """Returns the fields in which each sample has the same string as when it is alone."""
+    found = []
+    for path, texts in _texts(batch, len(singles)).items():
+        if all(_texts(single, 1).get(path) == [text] for single, text in zip(singles, texts)):
+            found.append(texts)
+    return found
+
+
+def _orders(alone: list[dict[Path, torch.Tensor]], sizes: list[int], replaces: bool) -> Iterator[list[int]]:
+    """Yields the orders that the samples may have: as given, or sorted by their size or by that of one field."""
+    given = list(range(len(alone)))
+    tried = [given, sorted(given, key=lambda i: -sizes[i])]
+    yield from tried
+    if replaces:  # each further attempt would overwrite the batch
+        return
+
+    of_fields = [tuple(each[path].numel() if path in each else 0 for each in alone) for path in alone[0]]
+    for key in dict.fromkeys([tuple(sizes), *of_fields]):
+        rising = sorted(given, key=key.__getitem__)
+        for order in rising, rising[::-1], sorted(given, key=key.__getitem__, reverse=True):
+            if order not in tried:
+                tried.append(order)
+                yield order
+
+
 def _copy(sample: Any) -> Any:
     """Returns a copy that a collate_fn may change. deepcopy alone would copy all the data of which a tensor is a view."""
     clones = {id(value): value.clone() for _, value in fields_of(sample) if isinstance(value, torch.Tensor)}
@@ -195,7 +239,28 @@ def _layout(batch: Any, alone: list[dict[Path, torch.Tensor]], replaces: bool) -
                 continue
             label = _find_rows(whole, parts, replaces, layout.paddings.setdefault(path, {})) or _find_joined(whole, parts)
         layout.labels[path] = label or Mixed(MIXES, "")
+
+    for path, value in fields_of(batch, whole=PackedSequence):
+        if isinstance(value, PackedSequence) and (rows := _find_packed(value, [each.get((*path, 0)) for each in alone])):
+            layout.labels[(*path, 0)] = rows
+            layout.labels[(*path, 1)] = None  # these batch sizes only describe the layout
+            layout.paddings.pop((*path, 0), None)
     return layout
+
+
+def _find_packed(packed: PackedSequence, parts: list[Any]) -> Label:
+    """Returns the label for the data of a PackedSequence, if that has the samples' own parts."""
+    order = list(range(len(parts))) if packed.sorted_indices is None else packed.sorted_indices.tolist()
+    owners: list[int] = []
+    for size in packed.batch_sizes.tolist():
+        owners += order[:size]
+    if len(owners) != len(packed.data) or sorted(order) != list(range(len(parts))):
+        return None
+
+    listed = torch.tensor(owners)
+    if not all(part is not None and is_equal(packed.data[listed == sample], part) for sample, part in enumerate(parts)):
+        return None
+    return Rows(0, 1, tuple(owners))
 
 
 def _find_single(path: Path, fields: dict[Path, torch.Tensor], alone: list[dict[Path, torch.Tensor]]) -> Label:

@@ -259,6 +259,22 @@ class Escapes:
             self._answers[nodes, restores] = origin
         return self._answers[nodes, restores]
 
+    def depends_only_on(self, count: int) -> bool:
+        """Returns whether the batch has no part in the running expression, other than through its first operands."""
+        frames = list(script_frames())
+        nodes = list(map(self._sources.running, frames))
+        if not nodes or nodes[0] is None or None in self.recent:
+            return False
+
+        self._visited.clear()
+        operands = _operands(nodes[0])
+        others = operands[count:] + ([nodes[0].func] if isinstance(nodes[0], ast.Call) else [])
+        origin = self._follow_all(others, None, frames)
+        for depth, node in enumerate(nodes):
+            if node is not None:
+                origin |= self._of_conditions(node, frames[depth:]) | self._of_choices(node, frames[depth:])
+        return not origin and not any(isinstance(each, ast.Starred) for each in operands)
+
     def is_in_loop(self) -> bool:
         """Returns whether the running operation is in a loop within the step."""
         nodes = filter(None, map(self._sources.running, script_frames()))

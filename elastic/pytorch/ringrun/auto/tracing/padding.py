@@ -45,19 +45,24 @@ class PaddingCheck:
         fault: A reason to refuse the step, which the backward pass has found.
     """
 
-    def __init__(self, labels: Labels, paused: Callable[[], ContextManager[bool]]) -> None:
+    def __init__(
+        self, labels: Labels, paused: Callable[[], ContextManager[bool]], modules: Callable[[], Iterable[nn.Module]]
+    ) -> None:
         self.fault: Mixed | None = None
         self._labels = labels
         self._paused = paused
+        self._modules = modules
         self._strides: dict[int, dict[int, Padding]] = {}  # of the padded dimensions, by memory_key
         self._widths: set[int] = set()  # of the padded dimensions in the modules' outputs
         self._own_forwards: dict[nn.Module, Any] = {}
         self._is_in_module = False
         self._inner: set[Padding] = set()  # the padding that the running module has added
 
-    def watch(self, modules: Iterable[nn.Module]) -> None:
-        """Checks the calls of some modules until stop. A forward hook would get no keyword arguments in torch 1.13."""
-        self._own_forwards = {module: vars(module).get("forward") for module in modules if hasattr(module, "forward")}
+    def watch(self) -> None:
+        """Checks the calls of the modules until stop. A forward hook would get no keyword arguments in torch 1.13."""
+        if self._own_forwards:
+            return
+        self._own_forwards = {each: vars(each).get("forward") for each in self._modules() if hasattr(each, "forward")}
         for module in self._own_forwards:
             checked = functools.partial(self._forward, module, module.forward)
             vars(module)["forward"] = functools.update_wrapper(checked, module.forward)
@@ -72,6 +77,7 @@ class PaddingCheck:
 
     def mark(self, tensor: torch.Tensor, dim: int, padding: Padding) -> None:
         """Notes that a dimension of a labelled tensor is padded."""
+        self.watch()
         if self._is_in_module:
             self._inner.add(padding)
         else:

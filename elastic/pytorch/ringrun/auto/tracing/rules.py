@@ -580,7 +580,7 @@ def _puts_selection_back(call: Call) -> bool:
         return False
 
     selected = _select(call, mask)
-    has_shape = values.dim() == target.dim() - mask.dim() + 1
+    has_shape = values.dim() == target.dim() - mask.dim() + 1 or isinstance(selected, Single)  # torch drops a size of 1
     return has_shape and not isinstance(selected, Mixed) and selected == call.label(values)
 
 

@@ -12,17 +12,19 @@ import functools
 import itertools
 import os
 import sys
-from typing import Any, Callable, Dict, Iterator, Sequence, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, Sequence, Tuple
 
 import torch
 from torch.autograd.function import BackwardCFunction
 from torch.utils._python_dispatch import TorchDispatchMode  # documented under this name; tried with 1.13 and 2.16
 
 from ...core.errors import is_ours, is_script_file, script_line
+from ...core.imports import when_imported
 from ...core.modes import Mode
 from . import collation, rules
 from .chunks import Chunks
 from .escapes import Escapes, Origin
+from .idioms import Idioms
 from .labels import (
     KEPT,
     REGROUPED,
@@ -58,6 +60,9 @@ OF_MEAN = (
     "the gradient of a mean depends on the size of the batch: "
     'use only its sign(), or give autograd.grad a loss with reduction="sum"'
 )
+
+# These give no tensor, and no value of a sample. An optimizer calls most of them several times in each step.
+PASSED = {"backward", "_set_grad_enabled", "is_sparse", "requires_grad", "dtype", "device", "data_ptr"}
 
 EXPORTS = {"tolist", "numpy", "__array__", "__dlpack__"}
 NUMBERS = {"item", "__float__", "__int__", "__bool__", "__index__"}
@@ -120,7 +125,7 @@ class Dispatch(TorchDispatchMode):
 
 
 class Trace(Mode):
-    """Follows the samples of one batch after another.
+    """Follows the samples of one batch after another. modules returns those that may be called with a padded batch.
 
     Attributes:
         edges: The labels of the inputs and outputs of the script's own autograd functions.
@@ -129,7 +134,7 @@ class Trace(Mode):
         is_paused: Whether operations pass unseen.
     """
 
-    def __init__(self, set_size: int) -> None:
+    def __init__(self, set_size: int, modules: Callable[[], Iterable[torch.nn.Module]]) -> None:
         super().__init__()
         self.labels = Labels()
         self.uses: list[Use] = []
@@ -137,13 +142,16 @@ class Trace(Mode):
         self.fault: Mixed | None = None
         self.has_hooks = False
         self.is_paused = False
-        self.padding = PaddingCheck(self.labels, self.paused)
+        self.padding = PaddingCheck(self.labels, self.paused, modules)
 
         self._set_size = set_size
+        self._modules = modules
         self._chunks = Chunks()
         self._separate: set[int] = set()  # the memory of the fields that hold one sample each
         self._lists: dict[int, tuple[Any, torch.Tensor]] = {}  # the results of tolist and numpy by id, with labelled copies
         self._escapes = Escapes()
+        self._idioms = Idioms(self.labels, self.padding, self._escapes, self.paused)
+        self._texts: list[list[str]] = []  # the fields of the batch that have a string for each sample
         self._operations: dict[int, Operation] = {}
         self._dispatch: Dispatch | None = None
         self._function = ""  # the running Python function of torch
@@ -169,8 +177,20 @@ class Trace(Mode):
         self._arrays = []
         self._chunks = Chunks()
         self._separate = set()
-        self.padding = PaddingCheck(self.labels, self.paused)
+        self.padding = PaddingCheck(self.labels, self.paused, self._modules)
+        self._idioms = Idioms(self.labels, self.padding, self._escapes, self.paused)
 
+        fields = self._label_fields(batch, layout)
+        self._escapes.begin_batch(fields)
+        self._texts = layout.texts if layout else [list(each) for each in fields if collation.is_texts(each, len(samples))]
+        if self._texts:
+            _watch_tokenizers()
+
+        self._start_dispatch()
+        self.start()
+
+    def _label_fields(self, batch: Any, layout: collation.Layout | None) -> list[Any]:
+        """Labels the tensors of a batch, and returns its other fields."""
         fields = []
         for path, value in collation.fields_of(batch):
             label = layout.labels.get(path) if layout else self._stacked()
@@ -186,12 +206,23 @@ class Trace(Mode):
                 self.labels.set(value, label)
                 for dim, padding in paddings.items():
                     self.padding.mark(value, dim, padding)
-                if isinstance(label, Single) and len(samples) > 1:
+                if isinstance(label, Single) and self.labels.count > 1:
                     self._separate.add(memory_key(value))
-        self._escapes.begin_batch(fields)
+        return fields
 
-        self._start_dispatch()
-        self.start()
+    def tokenize(self, tokenizer: Callable[..., Any], args: Sequence[Any]) -> Any:
+        """Calls a tokenizer. If it gets the texts of the batch, it is checked like a collate_fn."""
+        has_texts = args and all(collation.is_texts(each, self.labels.count) and list(each) in self._texts for each in args)
+        is_in_forward = self._dispatch is not None and not self.is_paused
+        if not (has_texts and is_in_forward and _is_called_by_script() and self._escapes.depends_only_on(len(args))):
+            return tokenizer(*args)
+
+        with self.paused():
+            collate = collation.CheckedCollate(lambda samples: tokenizer(*map(list, zip(*samples))))
+            tokens, layout = collate(list(zip(*args)))
+            if not self._label_fields(tokens, layout):
+                self._escapes.note_tensor()
+        return tokens
 
     def end_forward(self, loss: torch.Tensor) -> None:
         """Completes uses, edges and fault."""
@@ -252,7 +283,7 @@ class Trace(Mode):
 
     def call(self, func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         name = getattr(func.__self__, "__name__", "") if name == "__get__" else name
-        if self.is_paused or name == "backward":
+        if self.is_paused or name in PASSED or (name == "grad" and type(args[0]) is torch.nn.Parameter):
             return func(*args, **kwargs)
         if name in SIZES:
             self._note_size(name, args[0], args[1] if len(args) > 1 else kwargs.get("dim"))
@@ -284,6 +315,9 @@ class Trace(Mode):
         first = args[0]
         if name in RECURRENT:
             return self._call_recurrent(func, list(args), kwargs)
+        if func is torch.autograd.grad and self._weighs_rows_alike(first, kwargs.get("grad_outputs")):
+            args = [(first[0].sum(),), *args[1:]]
+            kwargs = {**kwargs, "grad_outputs": None}
         if func is torch.autograd.grad and self._is_gradient_of_each_sample(args[0], args[1], kwargs):
             return self._call_grad(args[0], args[1], kwargs)
         if name in ("tensor", "as_tensor") and self._lists and not isinstance(first, torch.Tensor):
@@ -312,7 +346,7 @@ class Trace(Mode):
             self.labels.set(lengths, rows)
             self._note_unpacked(padded, int(args[2]), lengths, rows)
             return padded, lengths
-        return func(*args, **kwargs)
+        return self._idioms.call(func, name, args, kwargs)
 
     def _note_unpacked(self, padded: torch.Tensor, dim: int, lengths: torch.Tensor, rows: Rows) -> None:
         """Notes the padding from pad_packed_sequence, unless total_length has fixed it."""
@@ -337,6 +371,17 @@ class Trace(Mode):
 
         self._escapes.note_restoring(False)
         return construct()
+
+    def _weighs_rows_alike(self, outputs: Any, factors: Any) -> bool:
+        """Returns whether the grad_outputs of autograd.grad are all 1, so that it asks for the gradient of a sum."""
+        tensors = tensors_in([outputs, factors])
+        if len(outputs) != 1 or len(tensors) != 2 or tensors[0].shape != tensors[1].shape or not torch.is_grad_enabled():
+            return False
+
+        rows, of_factors = map(self.labels.of, tensors)
+        with self.paused():
+            is_constant = of_factors in (None, rows) and not tensors[1].requires_grad
+            return isinstance(rows, Rows) and is_constant and bool((tensors[1] == 1).all())
 
     def _is_gradient_of_each_sample(self, outputs: Any, inputs: Any, options: dict[str, Any]) -> bool:
         """Returns whether autograd.grad asks how a sum over the samples depends on their rows, by torch's derivatives."""
@@ -483,7 +528,7 @@ class Trace(Mode):
     # ATen operations.
 
     def _run_operation(self, func: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
-        if self.is_paused:
+        if self.is_paused or func.namespace == "profiler":
             return func(*args, **kwargs)
         if id(func) not in self._operations:
             self._operations[id(func)] = Operation(func)
@@ -675,6 +720,25 @@ class Trace(Mode):
         if use is not None and (holder := use.holder()).grad_fn is not None:
             use.edge = holder.grad_fn, holder.output_nr
             self.uses.append(use)
+
+
+@functools.lru_cache(maxsize=None)
+def _watch_tokenizers() -> None:
+    """Sends the tokenizers of transformers through the running Trace. Tried with transformers 5."""
+
+    def patch(module: Any) -> None:
+        plain = module.PreTrainedTokenizerBase.__call__
+
+        @functools.wraps(plain)
+        def call(tokenizer: Any, *args: Any, **kwargs: Any) -> Any:
+            for mode in torch.overrides._get_current_function_mode_stack():
+                if isinstance(mode, Trace):
+                    return mode.tokenize(functools.partial(plain, tokenizer, **kwargs), args)
+            return plain(tokenizer, *args, **kwargs)
+
+        module.PreTrainedTokenizerBase.__call__ = call
+
+    when_imported("transformers.tokenization_utils_base", patch)
 
 
 def _is_called_by_script() -> bool:
