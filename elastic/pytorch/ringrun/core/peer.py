@@ -10,7 +10,6 @@ import mmap
 import os
 import signal
 import socket
-import stat
 import subprocess
 import sys
 import threading
@@ -19,6 +18,7 @@ from typing import IO, Any, Callable, Dict, Iterator, NoReturn, Sequence
 from .environment import take_secrets
 from .errors import Error
 from .pages import has_address_space, memory_file
+from .worker import REPORT_PIPE, open_report_pipe
 
 # A line from the peer. The byte strings that follow it are under "payload".
 Answer = Dict[str, Any]
@@ -170,15 +170,15 @@ def start_peer(
 def _start(program: str, kind: str, descriptors: list[int], inherited: Sequence[int]) -> subprocess.Popen[bytes]:
     command = [program, kind, *map(str, descriptors), *sys.argv[1:]]
     env = {**take_secrets(), **os.environ}
+    env.pop("RINGRUN_REPORT", None)
+    env.pop(REPORT_PIPE, None)
 
-    # The peer reports to the launcher through a pipe, unless a wrapper has closed that.
-    report = env.pop("RINGRUN_REPORT", "")
-    with contextlib.suppress(ValueError, OSError):
-        if stat.S_ISFIFO(os.fstat(int(report)).st_mode):
-            env["RINGRUN_REPORT"] = report
-            descriptors = [*descriptors, int(report)]
-
-    with _coarse_timers():
+    with _coarse_timers(), contextlib.ExitStack() as stack:
+        report = open_report_pipe()
+        if report is not None:
+            stack.callback(os.close, report)
+            env["RINGRUN_REPORT"] = str(report)
+            descriptors = [*descriptors, report]
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[*descriptors, *inherited], env=env)
 
 

@@ -64,6 +64,7 @@ def _is_for_the_run(asked: dict[str, Any]) -> bool:
     if int(os.environ.get("RINGRUN_SECURE") or 0):
         raise refusal("-secure cannot mask the collectives of torch.distributed: use ringrun.join, and set= in ring.loader")
     if run.current() is None and ("RINGRUN_JOINED" in os.environ or "ringrun.core.stepper" in sys.modules):
+        _check_newcomer(asked)
         return False
 
     workers = int(os.environ.get("RINGRUN_EXPECT", 1))
@@ -89,6 +90,16 @@ def _is_for_the_run(asked: dict[str, Any]) -> bool:
             "call the training function directly with the rank from the environment variable RANK"
         )
     return True
+
+
+def _check_newcomer(asked: dict[str, Any]) -> None:
+    """Refuses a group of torch's own on a worker that has started later. It would wait for the other ranks in vain."""
+    is_late = os.environ.get("RINGRUN_EXPECT") == "1" and os.environ.get("HOROVOD_RANK", "0") != "0"
+    if is_late and asked.get("world_size") != 1 and asked.get("backend") != "fake":
+        raise refusal(
+            "a worker that joins a run in progress cannot enter the process group of the first workers: "
+            "remove init_process_group from a script that uses ringrun.Replica or ringrun.join"
+        )
 
 
 def _has_nccl() -> bool:

@@ -10,6 +10,7 @@ import sys
 import types
 from typing import Any
 
+from ...core import worker
 from ...core.imports import when_imported
 from .lifetime import at_exit
 
@@ -38,6 +39,8 @@ PICKLED = "_ringrun.horovod"
 
 def install() -> None:
     """Is called once, before the script."""
+    worker.note_report_pipe()
+    worker.explain_missing_terminal()
     when_imported("torch.distributed.distributed_c10d", _wrap_init)
     sys.meta_path.insert(0, _HorovodImporter())
     atexit.register(lambda: [handler() for handler in at_exit])
