@@ -71,6 +71,8 @@ else:
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
         from .core.replica import Replica
+        from .core.world import watch_world_size as _watch_world_size
 
         _take_secrets()
         _hide_ranks_from_accelerate()
+        _watch_world_size()

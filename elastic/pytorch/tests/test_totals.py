@@ -29,6 +29,9 @@ CASES = [
     ("right += out.argmax(1).eq(y).sum().item()  # wrong", "print(100 * right / len(data))"),
     ("right += out.gather(1, y).sum().item()  # wrong", "return right"),
     ("total += loss.item()\nseen += len(x)  # wrong", "return total / seen"),
+    ("parts.append(loss.item() * len(x))  # wrong", "return sum(parts) / len(data)"),
+    ("seen += len(x)  # wrong\nif seen > budget: break", "pass"),
+    ("parts.append(loss.item() * len(x))\nsizes.append(len(x))", "return sum(parts) / sum(sizes)"),
     ("total += loss.item()", "return total / len(loader)"),
     ("total += loss.sum().item()", "return total / len(data)"),
     ("total += loss.item() * len(x)\nseen += len(x)", "return total / max(seen, 1)"),
@@ -55,6 +58,31 @@ def test_wrong_totals(body, after):
 
     marked = [number for number, line in enumerate(text.splitlines(), 1) if line.endswith("# wrong")]
     assert totals.wrong_totals(scope, loop, source.targets(loop)) == marked
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "print(loss.item() / len(x))  # wrong",
+        "value = loss.item()\nn = x.size(0)\nmeter.update(value / n)  # wrong",
+        "print(f'{loss.item() * len(x)}')  # wrong",
+        "accuracy = (out.argmax(1) == y).sum() / args.batch_size  # wrong",
+        "cost, guess = learn(x, y)\nprint(cost / len(x))  # wrong",
+        "cost, guess = learn(x, y)\nprint((guess == y).sum() / len(x))",
+        "print(loss.item() / len(ring.gather(y)))",
+        "print(loss.item() / args.batch_size, i / len(loader))",
+        "meter.update(loss.item(), len(x))",
+        "total += loss.item() * len(x)\nseen += len(x)\nprint(total / seen)",
+        "loss = criterion(model(x), y)\nloss = loss / len(x)",
+        "second = model(x).sum() / batch_size\nsecond.backward()",
+    ],
+)
+def test_wrong_figures(body):
+    text = FUNCTION.format(body=textwrap.indent(body, " " * 8), after="")
+    loop = source.Scope(ast.parse(text).body[0]).loops[0]
+
+    marked = [number for number, line in enumerate(text.splitlines(), 1) if line.endswith("# wrong")]
+    assert totals.wrong_figures(loop, source.batch_targets(loop), ["learn"]) == marked
 
 
 @pytest.mark.parametrize(

@@ -13,16 +13,19 @@ Following the script:
     watcher, patches              the steps of its optimizers, and other functions of torch that are replaced
     source, place                 the loops that the script is in
     variables, holders, values    what its variables hold
+    opaque, doubts                what cannot be restored, and how the user learns of it
     carried                       which of them hold a peer's own samples
     catchup, repeat, iterators    moving its loop forward to the run, and back by one batch
     arrival, finishing, leaving   how it enters the run, completes a step that was saved early, and leaves
-    output, advice                what it writes, and the remedies that fit the run
+    output, quarantine, overlay   what it writes in passes that do not count
+    advice                        the remedies that fit the run
 
 One step:
 
     reducer, remedies             describing a backward pass to the core, and what to do if it does not cover the batch
     terms, losses, weigher        the weight of each peer's loss
     mixing, totals                statistics and metrics that cover only one peer's samples
+    draws, division               random numbers for each sample, and work that the script divides itself
     private, clipping             differential privacy for each sample
     tracing, sample_gradients     following each sample to the loss, and its gradient
     datacheck                     finding the data that the peers compare

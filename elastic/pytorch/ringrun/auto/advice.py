@@ -39,12 +39,27 @@ class Advice:
             return "use GroupNorm or LayerNorm"
         return "write model = torch.nn.SyncBatchNorm.convert_sync_batchnorm(model) before ringrun.join"
 
+    def for_state(self, name: str) -> str:
+        """Returns how to declare a variable that join cannot restore."""
+        form = f"Make {name} a dict of numbers and tensors, or give it state_dict and load_state_dict, and declare it"
+        if self.has_sets or self.is_confidential or self.is_local:  # Replica has none of these modes
+            return f"{form} with ring.keep({name})"
+        return f"{form}: {replica_lines(f', {name}={name}')}"
+
     def for_pairs(self) -> str:
         """Returns a sentence on mixup and the like."""
         return self.with_gather(
             "To pair them across the whole batch, as a single process does, take the partners from ring.gather",
             "To choose among more partners, draw them from this peer's data set",
         )
+
+
+def replica_lines(state: str = "") -> str:
+    """Returns the loop of a script that declares its state, in one line for a message."""
+    return (
+        f"`replica = ringrun.Replica(model, optimizer{state})`, `for batch in replica.batches(loader, epochs=n):`, "
+        "`if replica.backward(loss): replica.step()`"
+    )
 
 
 advice = Advice()  # of this process's run; Member sets its fields

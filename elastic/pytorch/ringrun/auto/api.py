@@ -9,7 +9,7 @@ from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsInd
 import torch
 from torch.utils.data import DataLoader
 
-from ..core import compatibility, sums
+from ..core import compatibility, sums, world
 from ..core.environment import check_accelerate, find_ringrun
 from ..core.errors import refusal
 from ..core.model import Model
@@ -89,6 +89,8 @@ def _check_join(given: list[Any], models: list[Any], optimizers: list[Any]) -> N
             "ringrun.join is called a second time, but a process can join only one run: "
             "pass all models and optimizers to one call, or start a separate run for each training job"
         )
+    if "RINGRUN_JOINED" in os.environ and world.has_group():
+        raise refusal(f"the script has joined the run already, by torch.distributed.init_process_group: {world.REMEDY}")
     if "RINGRUN_JOINED" in os.environ:
         raise refusal(
             "ringrun.join is called in a child process of a script that has already joined, such as a DataLoader worker: "

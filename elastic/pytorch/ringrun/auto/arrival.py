@@ -109,6 +109,8 @@ class Arrival:
             self._own_weights = None
         self._given_weights = self._fingerprint_weights()
 
+        if self._options["newcomer"] or self._options["resumes"]:
+            self._output.hold_training()
         if self._options["newcomer"]:
             self.is_outside = True
             self.way = CatchUp(None)
@@ -173,8 +175,7 @@ class Arrival:
         """Makes the peers equal before the first step. Each keeps its own variables, but not copies of the weights."""
         state = self._state
         common, packed = self._take_received()
-        self.way = None
-        self._own_weights = None
+        self._end_way()
         if common is not None:
             stored.load_common(state, common)
             state.buffers.take_shared()
@@ -213,6 +214,7 @@ class Arrival:
             self._aim_without_annex(serial.read_head(common))
         else:
             self.way.target = Place(**annex.head["place"])
+            self.way.needs_every_batch |= annex.head.get("every_batch", False)
             self._board.learn(annex.head["notes"]["facts"])
 
     def _is_at(self, annex: stored.Annex | None) -> bool:
@@ -283,6 +285,7 @@ class Arrival:
         """Is called when the script turns to a new batch. If it has arrived, gives it the state and returns its place."""
         while self.way is not None:
             self.way.least_steps = self._board.facts.last_stage
+            self.way.needs_every_batch |= self._board.facts.every_batch
             distance = self.way.distance(here, cursor, place)
             if distance in (Distance.BEHIND, Distance.LOOP_BEHIND):
                 self._go_dry(here, cursor, place, ends_loop=distance == Distance.LOOP_BEHIND)
@@ -310,11 +313,13 @@ class Arrival:
         assert target is not None
         if not self._has_told and target.passes > place.passes and not self._state.has_stepped:
             note(
-                f"the run has done {target.passes} epochs; this script fast-forwards through them without training or "
-                "printing"
+                f"the run has done {target.passes} epochs; this script fast-forwards through them without training, "
+                "printing or changing files"
             )
         self._has_told = True
         self._output.mute(bool(here.site.loops) or not self.has_only_read)
+        if self._loop.has_trained:
+            self._output.hold_all()
         warnings.filterwarnings("ignore", r"Detected call of `lr_scheduler\.step\(\)` before")
         if cursor is not None and ends_loop:
             cursor.stopped = True
@@ -368,6 +373,7 @@ class Arrival:
         return reached
 
     def _end_way(self) -> None:
+        self._output.release()
         self.way = None
         self._annex = None
         self._first_dry = None
@@ -384,7 +390,7 @@ class Arrival:
                 feed.resume = position if cursor is None else None
             elif position is not None:
                 cursor.walk, cursor.position, cursor.index = position
-                cursor.sampler.order.digest(cursor.walk)  # runs a sampler of the script before its variables are set
+                self._loop.draw_ahead(cursor)  # runs a sampler of the script before its variables are set
 
             for batch, span in zip(feed.held, held):
                 if batch.span != span:  # it is a dry batch, and stands for one that other peers compute

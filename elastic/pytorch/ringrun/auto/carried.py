@@ -34,7 +34,7 @@ def added(start: Moment, here: Here) -> dict[str, Any]:
     for name in source.used_later(loop.node):
         value = now.get(name)
         if name in lists and values.is_container(value):
-            found[name] = next(reversed(value), None)
+            found[name] = next(reversed(values.contents(value)), None)
         elif name in before and value is not before[name]:
             found[name] = value
     return found

@@ -2,7 +2,8 @@
 
 The script runs from its first line. Until it is at that place it gets dry batches of two samples, which do not train.
 A loop that only counts with enumerate needs one dry batch for each finished epoch. Any other loop may count in ways that
-cannot be seen, and gets as many as the run has had.
+cannot be seen, and gets as many as the run has had. So do the loops of a framework, and all loops of a script with state
+that cannot be restored.
 
 Places are compared by the counters of the script's own loops, so it may begin at any epoch.
 """
@@ -117,6 +118,7 @@ class CatchUp:
         cycle: For a checkpoint without an annex, what the latter must be on arrival, and the most that it has been.
         skipped_epochs: Whether Ring.epochs has left out any.
         least_steps: The steps that a while loop must make before it jumps to the target.
+        needs_every_batch: Whether the run has changed a value that the script can only reproduce.
     """
 
     def __init__(self, target: Place | None, dry_steps: int = 0) -> None:
@@ -126,6 +128,7 @@ class CatchUp:
         self.cycle = (0, 0)
         self.skipped_epochs = False
         self.least_steps = 0
+        self.needs_every_batch = False
         self._known: dict[str, tuple[bool, list[str]]] = {}
 
     def distance(self, here: Here, cursor: Cursor | None, own: Place) -> Distance:
@@ -178,14 +181,17 @@ class CatchUp:
         assert target is not None
         if own.steps >= target.steps:
             return True
-        if own.steps < self.least_steps:
+        if own.steps < self.least_steps or not self._may_skip_batches(here):
             return False
         if target.held and len(own.loops) > 1 and own.walk == target.walk:  # it can fetch the right batches within an epoch
             return own.index >= target.index
         return self.dry_steps > target.held and not self._inspect(here, cursor)[1]
 
     def _is_movable(self, here: Here, cursor: Cursor | None) -> bool:
-        return here.site.header and self._inspect(here, cursor)[0]
+        return here.site.header and self._may_skip_batches(here) and self._inspect(here, cursor)[0]
+
+    def _may_skip_batches(self, here: Here) -> bool:
+        return not self.needs_every_batch and not here.site.library_loops
 
     def _inspect(self, here: Here, cursor: Cursor | None) -> tuple[bool, list[str]]:
         """Returns whether the loop can be moved, and its foreign iterators."""

@@ -20,6 +20,8 @@ class Facts:
         epochs: The turns of Ring.epochs that cannot be left out, because they create an optimizer or the like.
         last_stage: The steps by which the script had created its last optimizer.
         ends: See Sets.ends.
+        every_batch: See Doubts.need_every_batch.
+        drawn: For each feed, CustomOrder.drawn. It is None in the runs of releases that have listed every sampler.
     """
 
     data: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
@@ -27,6 +29,8 @@ class Facts:
     epochs: list[list[Any]] = dataclasses.field(default_factory=list)
     last_stage: int = 0
     ends: dict[str, int] = dataclasses.field(default_factory=dict)
+    every_batch: bool = False
+    drawn: dict[str, dict[str, int]] | None = None
 
 
 class Board:
@@ -37,7 +41,7 @@ class Board:
     """
 
     def __init__(self, link: Link, sets: Sets) -> None:
-        self.facts = Facts()
+        self.facts = Facts(drawn={})
         self.fingerprints: dict[str, fingerprints.Fingerprint] = {}
         self._link = link
         self._sets = sets

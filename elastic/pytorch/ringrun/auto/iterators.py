@@ -11,10 +11,10 @@ import ctypes
 import dataclasses
 import gc
 import types
-import weakref
 from typing import Any
 
 from . import source
+from .holders import is_iterator
 from .place import Here, Site
 from .samplers import Batches, Feed
 
@@ -125,12 +125,8 @@ def is_cached(cursor: object) -> bool:
 
 def _all_iterators() -> list[Any]:
     objects = gc.get_objects()
-    kinds = {kind for kind in set(map(type, objects)) if _is_iterator(kind)}
+    kinds = {kind for kind in set(map(type, objects)) if is_iterator(kind)}
     return [each for each in objects if type(each) in kinds]
-
-
-def _is_iterator(kind: type) -> bool:
-    return kind not in weakref.ProxyTypes and any("__next__" in vars(base) for base in kind.__mro__)
 
 
 def _sources(iterator: object) -> set[int]:
@@ -143,7 +139,7 @@ def _sources(iterator: object) -> set[int]:
         is_globals = type(each) is dict and "__builtins__" in each
         if type(each) in CONNECTORS and not is_globals:
             held += gc.get_referents(each)[:256]
-    return {id(each) for each in held if _is_iterator(type(each))}
+    return {id(each) for each in held if is_iterator(type(each))}
 
 
 def _users(first: list[Any], everything: list[Any], sources: dict[int, set[int]]) -> list[Any]:

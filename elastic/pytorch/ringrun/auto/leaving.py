@@ -74,6 +74,7 @@ class Leaving:
     def _hand_over(self, op: str, **fields: Any) -> None:
         """Sends the last request, with the Mark at the last whole step."""
         self._output.mute(False)
+        self._output.release()
         undone = False if op == "leave" else self._last_step.undo_partial_step()
         intact = undone is not None and not self.is_torn
         if intact and not undone:

@@ -81,6 +81,7 @@ class LocalLoop(Member):
             self.state.freeze()
         elif self.size > 1:
             self.state.seeds.begin_step(self.steps, self.rank, cursor.index)
+            self.draws.begin_step()
 
     def _ask_for_plans(self, epoch: int) -> None:
         answer = self.stepper.ask("passes", epoch=epoch, **self._report())
@@ -200,6 +201,9 @@ class LocalLoop(Member):
                 f"{name} was frozen at ringrun.join, but is trained now: "
                 "with -local, call ringrun.join first and freeze it afterwards"
             )
+
+        if self.rank and step.start is not None:  # the peers are at different steps, so there can be no probe
+            self.draws.give_up(step.batches[0].rows)
 
         plan = self._plans[0]
         if step.batches[0].cursor.sampler.order.spec.shard:

@@ -189,6 +189,7 @@ class Loop:
         return is_other and not any(module.training for module in self.model.modules())
 
     def _fetch_whole(self, cursor: Cursor) -> list[int] | None:
+        self.draw_ahead(cursor)
         if cursor.at_end():
             cursor.stopped = True
             return None
@@ -245,6 +246,7 @@ class Loop:
         if self.step.passed and cursor.order.own is not cursor.order:
             self._pass_other_sets(cursor)
 
+        self.draw_ahead(cursor)
         if feed.again:
             span = feed.again.pop(0)
         elif cursor.at_end():
@@ -419,6 +421,11 @@ class Loop:
     def shuffle(self, count: int, seed: int, walk: int, first: int, end: int) -> list[int]:
         """Returns the samples between two positions of a shuffled walk."""
         return shuffled(count, seed, walk, first, end)
+
+    def draw_ahead(self, cursor: Cursor) -> None:
+        """Runs a sampler of the script until it is some batches ahead of a loop."""
+        if isinstance(cursor.order, CustomOrder):
+            cursor.order.draw_ahead(cursor.walk, cursor.position, 1)
 
     def inspect_data(self, sampler: Sampler, loader: Any = None) -> None:
         """Is called with a new sampler, and with each DataLoader for it."""

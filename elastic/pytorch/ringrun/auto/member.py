@@ -20,11 +20,12 @@ from ..core.model import BatchNorm, Model, parameters_of
 from ..core.peer import Answer, Peer
 from ..core.seeds import mix
 from ..core.stepper import Stepper
-from . import carried, datacheck, iterators, source, totals
+from . import carried, datacheck, division, iterators, opaque, source, stored, totals
 from .advice import advice
 from .arrival import Arrival
 from .catchup import Place, Visits
 from .constants import Constants
+from .draws import Draws, check_seeding
 from .facts import Board
 from .handover import Handover
 from .leaving import Leaving
@@ -32,7 +33,7 @@ from .loop import Backward, Loop, number
 from .output import Output
 from .place import Here, Site
 from .private import Private, check_opacus
-from .samplers import Batch, Cursor, Feed, Order, Sampler, Span, Spec
+from .samplers import Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec
 from .sets import PooledOrder, Sets
 from .snapshots import Moment
 from .state import Mark, State, Unfinished
@@ -56,9 +57,10 @@ class Member(Loop):
         check_opacus(model, optimizers)
         self.private: Private | None = None
         self.state = State(self, optimizers)
+        self.draws = Draws(self.state)
         self.sets = Sets()
         self.link = Link(program, model, Handover(self.state, self.sets, self.notes))
-        self.output = Output()
+        self.output = Output(self.state.variables.is_weight)
         self.visits = Visits()
         self.board = Board(self.link, self.sets)
         self.arrival = Arrival(self, self.state, self.link, self.board, self.visits, self.output)
@@ -76,9 +78,12 @@ class Member(Loop):
         self._structure: Any = None
         self._used_optimizers: weakref.WeakSet[torch.optim.Optimizer] = weakref.WeakSet(optimizers)
         self._last_epochs = self.visits.epochs
+        self._listed: weakref.WeakKeyDictionary[Cursor, dict[int, int]] = weakref.WeakKeyDictionary()  # digests, by walk
         self._cache_checked: set[Site] = set()
+        self._parts_checked: set[Site] = set()
         self._summed_losses: dict[str, str] = {}  # the variable that adds up the losses of several batches, by site
         self._join()
+        self._has_reported = self.rank != 0  # what the state has; the first peer prints that
 
     @property
     def peer(self) -> Peer:
@@ -102,9 +107,9 @@ class Member(Loop):
         self.is_confidential = self.options["secure"]
         self.withholds_moments = self.is_confidential and self.options["local"]
         self.take_rank(answer)
+        self.output.patch_save()
         self.arrival.after_join(answer)
 
-        self.output.patch_save()
         self.leaving.install()
 
     def enter(self, main: Sampler) -> Answer:
@@ -166,6 +171,22 @@ class Member(Loop):
             self.stepper.ask("set", samples={"set": spec.set, "count": spec.count})
         own = dataclasses.replace(spec, seed=mix(spec.seed, spec.set), drop_last=False, privacy=None)
         return PooledOrder(spec, super().new_order(own, custom, site), self.sets)
+
+    def draw_ahead(self, cursor: Cursor) -> None:
+        order = cursor.order
+        if not isinstance(order, CustomOrder):
+            return
+
+        drawn = self.board.facts.drawn
+        if drawn is None:
+            order.listed = sys.maxsize
+        else:
+            order.drawn = drawn.setdefault(cursor.sampler.feed.name, {})
+        if self.options["local"]:  # the peer deals out all positions of an epoch
+            order.listed = max(order.listed, order.spec.count + 1)
+
+        if order.draw_ahead(cursor.walk, cursor.position, self.batch_scale()):
+            self.board.publish()
 
     def end_streams(self, span: Span) -> None:
         """Notes that all streams end with a batch."""
@@ -234,6 +255,8 @@ class Member(Loop):
         return bool(names)
 
     def backward(self, run: Backward, loss: torch.Tensor | None) -> None:
+        if self.holding and self.arrival.is_behind:
+            self.output.hold_all()
         name = self.step.start and self._summed_losses.get(self.step.start.site.name)
         if name and self.holding:
             self.refuse(
@@ -249,7 +272,10 @@ class Member(Loop):
         # With set= the script knows only its own data set, of which this peer may well compute all.
         batch = self.step.batches[0]
         if self.rank == 0 and self.size > 1 and self.own_set is None and not batch.whole:
-            totals.check(batch.site)
+            if batch.site not in self._parts_checked:
+                self._parts_checked.add(batch.site)
+                check_seeding(batch.site)
+                totals.check(batch.site, Here().site, is_loss_whole=not (advice.is_local or advice.has_shard))
 
         if self.private is None or self.step.muted:
             self.train(run, loss)
@@ -282,6 +308,7 @@ class Member(Loop):
             self.main = sampler
             self.has_fetched = True
             self._settle_mode(sampler.order.spec)
+            division.check(self.has_own_data)
             self.state.begin()
             self.state.look(here, thorough=True)
             with self._constants.watching():
@@ -318,6 +345,13 @@ class Member(Loop):
         place = self.visits.place(here, cursor, self.steps, held)
         if cursor is not None:
             self.arrival.align(cursor, place)
+
+        # The samplers run before the state is captured, since a repeated step does not run them again.
+        for feed in self.feeds.values():
+            if feed.cursor is not None and not (feed.cursor.stopped or feed.cursor.closed):
+                self.draw_ahead(feed.cursor)
+
+        if cursor is not None:
             place.walk = cursor.walk
             place.order = cursor.sampler.order.digest(cursor.walk)
             place.ends = not held and self.is_at_end(cursor)
@@ -333,6 +367,8 @@ class Member(Loop):
         self._place = place = self.place(here, cursor)
 
         if not self.arrival.is_behind:
+            if cursor is not None and cursor.index in (1, 4, 64):
+                self._check_sampler(cursor)
             self._start_step(here, cursor, place)
         while self.arrival.is_behind:
             reached = self.arrival.approach(here, cursor, place)
@@ -345,6 +381,7 @@ class Member(Loop):
 
     def _start_step(self, here: Here, cursor: Cursor | None, place: Place) -> None:
         self.step.start = self.state.capture(here, place)
+        self.state.doubts.begin_step(self.step.start.positions, self.steps)
         if self.state.counted:
             self.state.mark = Mark(self.step.start, fresh=True)
             self.state.counted = False
@@ -357,6 +394,7 @@ class Member(Loop):
         """Is called when the script has caught up with the run, and has loaded its state."""
         self.steps = place.steps
         self.has_trained = True
+        self.draws.look()
         if cursor is not None:
             cursor.visit = ("", 0)
             cursor.trains = True
@@ -387,11 +425,42 @@ class Member(Loop):
         for feed in self.holding:
             state.variables.note_fetch(feed.held[-1].site)
         state.look(here, thorough=turn < 4)
+        self.draws.look()
         if turn > 1:
             state.seeds.look()
         if self.arrival.is_behind:
             state.plans.note([*self.kept, *state.variables.found.objects.values()])
+        else:
+            self._note_doubts(here)
         self._note_structure()
+
+    def _note_doubts(self, here: Here) -> None:
+        state = self.state
+        if state.doubts.need_every_batch and not self.board.facts.every_batch:
+            self.board.facts.every_batch = True
+            self.board.publish()
+        if self.rank or self._place is None or not (state.counted or state.has_stepped):
+            return
+
+        where = here.site.where()
+        if not self._has_reported:
+            self._has_reported = True
+            state.doubts.report(stored.restored_names(state, self._place), where)
+        state.doubts.warn(where)
+
+    def _check_sampler(self, cursor: Cursor) -> None:
+        """Writes a note if the script changes a sampler whose batches have been listed already."""
+        order = cursor.order.own
+        if not isinstance(order, CustomOrder) or order.drawn or self.rank:
+            return
+
+        now = opaque.digest(order.batch_sampler, opaque.DEPTH + 2)
+        if now != self._listed.setdefault(cursor, {}).setdefault(cursor.walk, now):
+            sampler = getattr(order.batch_sampler, "sampler", order.batch_sampler)
+            note_once(
+                f"the {type(sampler).__name__} has changed during the epoch, but ringrun has listed its batches before. "
+                "If it is to react at once, as in a single process, let it yield fewer batches in each epoch"
+            )
 
     def _note_structure(self) -> None:
         state = self.state

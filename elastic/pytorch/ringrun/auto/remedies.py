@@ -3,6 +3,7 @@
     a peer has died                       repeat the step among the others
     some scripts have left the batch out  repeat it with the whole batch on every peer, where they decide as one process
     the weights of the loss are unclear   repeat it with another division
+    a generator may serve each sample     repeat it with another division; see draws.py
     buffers differ                        repeat it whole once, to see whether their mean was right
     the loss or a buffer is indivisible   compute whole batches from now on, and say so
 
@@ -20,6 +21,7 @@ import torch
 from ..core import ballots
 from ..core.ballots import Finding, Flag
 from ..core.errors import note, note_once, refusal
+from . import draws
 from .advice import advice
 from .iterators import Iterators
 from .member import Member
@@ -58,6 +60,7 @@ class Attempt:
         cause: Why the attempt before it has failed.
         probed: For a probe, the backward pass that has asked for it.
         buffers: For a check of buffers, the backward pass after which they differed, and their means.
+        draws: For a probe of generators, the backward pass that has asked for it, and their digests then.
     """
 
     number: int = 1
@@ -65,6 +68,7 @@ class Attempt:
     cause: Finding = Finding.NONE
     probed: str = ""
     buffers: tuple[str, dict[int, torch.Tensor]] | None = None
+    draws: tuple[str, dict[str, int]] | None = None
 
 
 class Remedies:
@@ -88,6 +92,7 @@ class Remedies:
         self._can_roll_back = can_roll_back  # whether the updates of this step can be undone
         self._iterators: Iterators | None = None  # of the current attempt, once they are known
         self.has_trained_on_part = False
+        self._unprobed = 0  # the backward passes whose generators could not be probed
 
     def end_step(self) -> None:
         """Forgets the attempts at the last step."""
@@ -147,6 +152,8 @@ class Remedies:
         action = self._for_finding(finding, reduction)
         if action is Action.ACCEPT and self.attempt.probed == reduction.key:
             action = self._end_check()
+        if action is Action.ACCEPT and (reduction.ballots or self.attempt.draws):
+            action = self._check_draws(reduction)
         if action is Action.REPEAT:
             return action
         if not loop.stepper.exchange_rest(reduction):
@@ -257,6 +264,34 @@ class Remedies:
                 self._where(),
             )
         return Action.PASS if reduction.skipped else Action.DROP
+
+    # Random numbers.
+
+    def _check_draws(self, reduction: Reduction) -> Action:
+        loop = self._loop
+        if self.attempt.draws is not None and self.attempt.draws[0] == reduction.key:
+            opinions = loop.stepper.gather(loop.draws.opinion(self.attempt.draws[1]))
+            if opinions is None:
+                return self.after_break()
+            loop.draws.conclude(opinions)
+            return self._end_check()
+
+        # The first peer takes its generators for shared even if the script has not seeded them.
+        if sum(bool(ballot.flags & draws.FLAG) for ballot in reduction.ballots) < 2:
+            return Action.ACCEPT
+
+        batch = loop.step.batches[0]
+        may_probe = self.attempt.division is Division.SHARES and self.attempt.number < MOST_ATTEMPTS // 2
+        if may_probe and not batch.cursor.sampler.order.spec.shard and not self._obstacle():
+            action = self._repeat(Finding.NONE, Division.PROBE)
+            self.attempt.draws = reduction.key, loop.draws.digests()
+            return action
+
+        # A loop that prefetches can repeat all but its first batch.
+        self._unprobed += 1
+        if self._unprobed > 2:
+            loop.draws.give_up(batch.rows)
+        return Action.ACCEPT
 
     # Losses and buffers.
 

@@ -161,6 +161,8 @@ class Repeat:
             state.seeds.restore(start.seeds)
         restore_variables(start.roots, state.roots(here), here, self._is_restored)
 
+        if not self.is_pass:
+            state.doubts.check_repeat(start.positions, state.roots(here))
         state.gradients.adopt(self._undo.gradients)
         state.loop.steps = start.place.steps + start.passed
         self._iterators.set_counts(self._counts)

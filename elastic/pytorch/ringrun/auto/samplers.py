@@ -8,16 +8,21 @@ from __future__ import annotations
 import bisect
 import dataclasses
 import functools
+import itertools
 import sys
 from typing import Any, Callable, Iterable, List, NamedTuple, Protocol
 
 import torch
 
-from ..core.seeds import mix, seeded
+from ..core.seeds import generators, mix, seeded
 from .place import Site
 from .tracing.collation import Layout
 
 BLOCK = 1 << 14  # positions that are shuffled at once
+
+MOST_LISTED = 1 << 21  # samples of a data set whose custom sampler is listed at the start of a walk
+AHEAD = 64  # batches that any other custom sampler yields at once
+BEHIND = 1024  # and its earlier batches that are remembered
 
 STREAM = -1  # the count of an IterableDataset
 STREAM_ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # its positions in a walk, as in layout.go
@@ -139,13 +144,56 @@ class Order:
         return self._blocks[walk, start]
 
 
-@dataclasses.dataclass
 class Drawn:
-    """One walk of a sampler of the script."""
+    """One walk of a sampler of the script, as far as it has been run.
 
-    samples: list[int]
-    ends: list[int]
-    digest: int
+    Attributes:
+        first: The position of the first of the samples that are remembered.
+        ends: The position after each of their batches.
+        digest: Of the batches that were listed at the start.
+    """
+
+    def __init__(self, batch_sampler: Iterable[Any], seed: int, listed: int) -> None:
+        self.samples: list[Any] = []
+        self.first = 0
+        self.ends: list[int] = []
+        self.is_complete = False
+        self._seed = seed
+        self._random: dict[str, Any] = {}  # the states in which the sampler has left the global generators
+        self._batches = itertools.chain.from_iterable([batch_sampler])  # calls iter only under the seed
+
+        self.extend(listed)
+        self.digest = mix(self.samples, self.ends)
+
+    @property
+    def length(self) -> int:
+        return self.first + len(self.samples)
+
+    def extend(self, length: int) -> None:
+        """Runs the sampler for at least AHEAD more batches, and until the walk has a length."""
+        with seeded(self._seed):
+            for name, state in self._random.items():
+                generators()[name].set_state(state)
+
+            for count, batch in enumerate(self._batches, 1):
+                self.samples += [int(index) if hasattr(index, "__index__") else index for index in batch]
+                self.ends.append(self.length)
+                if count >= AHEAD and self.length >= length:
+                    break
+            else:
+                self.is_complete = True
+            self._random = {name: generator.get_state() for name, generator in generators().items()}
+
+    def pass_to(self, position: int, ahead: int) -> None:
+        """Runs the sampler until so many batches end after a position, and forgets those long before it."""
+        while not self.is_complete and len(self.ends) - bisect.bisect_right(self.ends, position) < ahead:
+            self.extend(0)
+
+            old = bisect.bisect_right(self.ends, position) - BEHIND
+            if old > 0:
+                del self.samples[: self.ends[old - 1] - self.first]
+                self.first = self.ends[old - 1]
+                del self.ends[:old]
 
 
 class CustomOrder(Order):
@@ -153,19 +201,43 @@ class CustomOrder(Order):
 
     Every peer runs that sampler, with the global generators seeded by the walk. One that lasts for the whole run may have
     a generator or a counter of its own, so a newcomer also runs it for the walks that it has missed.
+
+    A walk of about one epoch is listed at its start, so that the peers can compare it. A longer one may be endless. It is
+    run only a little ahead of the loop, and its length grows meanwhile.
+
+    Attributes:
+        listed: The samples that are listed at the start of a walk.
+        drawn: How many samples the run has drawn in each of the longer walks, by its number.
     """
 
     def __init__(self, spec: Spec, shuffle: Shuffle, batch_sampler: Iterable[Any], first_walk: int | None) -> None:
         super().__init__(spec, shuffle)
-        self._batch_sampler: Any = batch_sampler
+        self.batch_sampler: Any = batch_sampler
         self._next_walk = first_walk
-        self._drawn: dict[int, Drawn] = {}
+        self._walks: dict[int, Drawn] = {}
+        self.listed = 2 * spec.count if spec.count <= MOST_LISTED or spec.set else 0
+        self.drawn: dict[str, int] = {}
+
+    def draw_ahead(self, walk: int, position: int, scale: int) -> bool:
+        """Makes the batches after a position known. Returns whether the attribute drawn has changed."""
+        if position < self._walk(walk).first:  # another loop begins the same walk
+            del self._walks[walk]
+        drawn = self._walk(walk)
+        if drawn.is_complete:
+            return False
+
+        drawn.pass_to(position, max(AHEAD, 2 * scale))
+        length = sys.maxsize if drawn.is_complete else drawn.length
+        if length <= self.drawn.get(str(walk), 0):
+            return False
+        self.drawn[str(walk)] = length
+        return True
 
     def batches(self) -> int:
-        return len(self._batch_sampler)
+        return len(self.batch_sampler)
 
     def length(self, walk: int) -> int:
-        return len(self._walk(walk).samples)
+        return self._walk(walk).length
 
     def batch_end(self, walk: int, first: int, scale: int) -> int:
         ends = self._walk(walk).ends
@@ -175,25 +247,19 @@ class CustomOrder(Order):
         return self._walk(walk).digest
 
     def samples(self, walk: int, first: int, end: int, shuffle: bool) -> list[int]:
-        return self._walk(walk).samples[first:end]
+        drawn = self._walk(walk)
+        return drawn.samples[first - drawn.first : end - drawn.first]
 
     def _walk(self, walk: int) -> Drawn:
-        if walk not in self._drawn:
+        if walk not in self._walks:
             first = walk if self._next_walk is None else min(self._next_walk, walk)
             for each in range(first, walk + 1):
-                self._drawn = {number: drawn for number, drawn in self._drawn.items() if number == each - 1}
-                self._drawn[each] = self._draw(each)
+                self._walks = {number: drawn for number, drawn in self._walks.items() if number == each - 1}
+                for number, drawn in self._walks.items():  # a script that catches up has ended that loop early
+                    drawn.pass_to(self.drawn.get(str(number), 0) - 1, 1)
+                self._walks[each] = Drawn(self.batch_sampler, mix(self.spec.seed, each), self.listed)
             self._next_walk = walk + 1
-        return self._drawn[walk]
-
-    def _draw(self, walk: int) -> Drawn:
-        samples: list[Any] = []
-        ends = []
-        with seeded(mix(self.spec.seed, walk)):
-            for batch in self._batch_sampler:
-                samples += [int(index) if hasattr(index, "__index__") else index for index in batch]
-                ends.append(len(samples))
-        return Drawn(samples, ends, mix(samples, ends))
+        return self._walks[walk]
 
 
 @dataclasses.dataclass

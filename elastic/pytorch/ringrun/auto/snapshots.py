@@ -21,7 +21,7 @@ from . import values
 from .catchup import Place
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span
-from .variables import Frame, Roots
+from .variables import Frame, Path, Roots
 
 # Decides from the present value whether a variable or an attribute gets its old one. Only variables have a frame.
 Filter = Callable[["Frame | None", Any, Any], bool]
@@ -53,13 +53,14 @@ class Targets:
             self._add_container(value, cheaply)
 
     def _add_container(self, container: Any, cheaply: bool) -> None:
+        items = values.items_of(container)
         if cheaply and type(container) is list:
             self.growing.append(container)
-        elif not isinstance(container, tuple) and (len(container) <= values.MOST_ITEMS or not cheaply):
+        elif not issubclass(type(container), tuple) and (len(items) <= values.MOST_ITEMS or not cheaply):
             self.containers.append(container)
 
-        if len(container) <= (SHORT if cheaply else values.MOST_ITEMS):
-            for item in container.values() if isinstance(container, dict) else container:
+        if len(items) <= (SHORT if cheaply else values.MOST_ITEMS):
+            for item in items:
                 if type(item) not in values.SCALARS:
                     self.add(item, cheaply)
 
@@ -70,7 +71,7 @@ class Snapshot:
     def __init__(self, targets: Targets) -> None:
         self.targets = targets
         self.mappings = [dict(mapping) for mapping in targets.mappings]
-        self._containers = [copy.copy(container) for container in targets.containers]
+        self._containers = [values.copy_of(container) for container in targets.containers]
         self._tails = [(len(each), each[-SHORT:]) for each in targets.growing]
         self._generators = [values.get_state(generator) for generator in targets.generators]
         self._tensors = [_clone(tensor) for tensor in targets.tensors]
@@ -211,6 +212,7 @@ class Moment:
     Attributes:
         witnesses: For each variable with such tensors, one of them and some of its elements. They show later whether the
             script has updated that variable.
+        positions: The digests of the script's own iterators.
         passed: The batches that the script turns out to have left out before, and that place.steps lacks.
     """
 
@@ -225,4 +227,5 @@ class Moment:
     pending: dict[int, torch.Tensor]
     tracks: dict[str, dict[str, Any]]
     feeds: dict[str, FeedValues]
+    positions: dict[Path, int]
     passed: int = 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import builtins
 import functools
+import itertools
 import linecache
 import sys
 import types
@@ -54,6 +55,11 @@ class Scope:
     def trains(self) -> bool:
         """Whether it calls backward itself."""
         return any(called(node) == "backward" for node in self._nodes)
+
+    @functools.cached_property
+    def sets_globals(self) -> bool:
+        """Whether it has a global statement."""
+        return any(isinstance(node, ast.Global) for node in self._nodes)
 
     @functools.cached_property
     def withholds(self) -> bool:
@@ -124,6 +130,16 @@ class Scope:
                 found.update(each.attr for each in parts if isinstance(each.ctx, ast.Store))
         return found
 
+    def pending_at(self, line: int) -> set[str]:
+        """Returns the variables that a line has read before its call, and then sets, as in `total += learn(next(it))`."""
+        names: set[str] = set()
+        for node in self._nodes:
+            if isinstance(node, (ast.Assign, ast.AugAssign)) and node.lineno <= line <= last_line(node):
+                before = itertools.takewhile(lambda each: not called(each), own_nodes([node.value]))
+                read = {each.id for each in before if isinstance(each, ast.Name)}
+                names |= stored([node]) if isinstance(node, ast.AugAssign) else stored([node]) & read
+        return names
+
     def scratch_at(self, line: int) -> set[str]:
         """Returns the variables of loops whose present value the script cannot read after a line."""
         live: set[str] = set()
@@ -149,6 +165,25 @@ class Scope:
         """The variables that the script only reports, such as the number of samples that this process has seen."""
         used, written = _used(self.node.body)
         return written - used
+
+    @functools.cached_property
+    def own_tallies(self) -> set[str]:
+        """The tallies that describe this process: its clock, and a count or list of all its samples, unless for a mean."""
+        counters: set[str] = set()
+        others: set[str] = set()
+        for loop in self.loops:
+            batch = set(batch_targets(loop))
+            for node in own_nodes(loop.body):
+                receivers, inputs = _flow(node) if isinstance(node, ast.stmt) else (set(), [])
+                read = set().union(*map(loaded, inputs)) - HARMLESS
+                if isinstance(node, ast.Assign):
+                    others |= receivers
+                elif read and read <= batch and not range_arguments(loop) and trains_in(loop):
+                    counters |= receivers
+
+        divisions = [node for node in self._nodes if isinstance(getattr(node, "op", None), ast.Div)]
+        clocks = assigned(node for node in self._nodes if isinstance(node, ast.Assign) and "time" in loaded(node))
+        return self.tallies & (clocks | counters.difference(others, *map(loaded, divisions)))
 
 
 @functools.lru_cache(maxsize=None)
@@ -203,6 +238,12 @@ def counter_of(loop: LoopNode) -> list[str]:
     """Returns the name that would get the count of enumerate in a for statement, if there is one."""
     parts = getattr(getattr(loop, "target", None), "elts", [])
     return [parts[0].id] if len(parts) == 2 and isinstance(parts[0], ast.Name) else []
+
+
+def batch_targets(loop: LoopNode) -> list[str]:
+    """Returns the names that a for statement sets, without the count of enumerate."""
+    counts = isinstance(loop, ast.For) and any(called(node) == "enumerate" for node in ast.walk(loop.iter))
+    return targets(loop)[len(counter_of(loop)) if counts else 0 :]
 
 
 def stored(nodes: Iterable[ast.AST]) -> set[str]:
@@ -268,6 +309,21 @@ def used_later(loop: LoopNode) -> set[str]:
 def trains_in(loop: LoopNode) -> bool:
     """Returns whether the body of a loop computes gradients."""
     return any(called(node) in ("backward", "grad") for node in own_nodes(loop.body))
+
+
+@functools.lru_cache(maxsize=None)
+def training_functions(files: frozenset[str]) -> set[str]:
+    """Returns backward, and the names of the functions in some files that lead to a call of it."""
+    callees: dict[str, set[str]] = {}
+    for file in files:
+        for node in ast.walk(_parse(file)):
+            if isinstance(node, FUNCTIONS):
+                callees.setdefault(node.name, set()).update(map(called, ast.walk(node)))
+
+    found = {"backward"}
+    while more := {name for name, each in callees.items() if each & found} - found:
+        found |= more
+    return found
 
 
 def calls(file: str, function: str) -> bool:

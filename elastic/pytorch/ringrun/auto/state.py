@@ -21,6 +21,7 @@ from ..core.seeds import Seeds
 from ..core.serial import is_numpy
 from . import values
 from .catchup import Place
+from .doubts import Doubts
 from .loop import Loop
 from .place import Here
 from .schedules import SCHEDULERS, Plans, find_schedulers
@@ -88,6 +89,7 @@ class State:
         self.gradients = Gradients(self.model)
         self.buffers = Buffers(self.model)
         self.variables = Variables(self.model, loop.kept)
+        self.doubts = Doubts(self.variables)
         self.seeds = Seeds()
         self.plans = Plans()
         self.mark = Mark(None)
@@ -137,6 +139,7 @@ class State:
         """Finds out what a Moment must copy from now on. thorough includes the attributes that have not changed yet."""
         variables = self.variables
         variables.look(self.roots(here))
+        self.doubts.look()
         self.gradients.find_staged()
         self.gradients.hooks.look()
         self._look_at_frozen()
@@ -229,11 +232,12 @@ class State:
             position = (cursor.walk, cursor.position, cursor.index) if cursor and is_open else feed.resume
             feeds[name] = FeedValues(cursor, position, [batch.span for batch in feed.held])
 
+        roots = self.roots(here)
         return Moment(
             site=here.site,
             place=place,
             loss=self.loop.loss,
-            roots=self.roots(here),
+            roots=roots,
             objects=Snapshot(self._cheap),
             witnesses=[(variable, tensor, values.sample(tensor)) for variable, tensor in self._witnesses],
             buffers=self.buffers.capture(),
@@ -241,6 +245,7 @@ class State:
             pending=self.gradients.pending,
             tracks={kind: dict(vars(track)) for kind, track in self.loop.tracks.items()},
             feeds=feeds,
+            positions=self.doubts.positions(roots),
         )
 
     def note_early_changes(self, start: Moment) -> None:
@@ -337,5 +342,5 @@ def _is_small(value: Any) -> bool:
     if is_numpy(value):
         return bool(value.size <= SMALL)
     if values.is_container(value):
-        return len(value) <= SMALL and sum(tensor.numel() for tensor in values.tensors_in(value)) <= SMALL
+        return len(values.contents(value)) <= SMALL and sum(tensor.numel() for tensor in values.tensors_in(value)) <= SMALL
     return True

@@ -18,13 +18,14 @@ from ..core.aliases import Addresses, extent
 from ..core.buffers import BufferValues
 from ..core.errors import Error, refusal
 from ..core.model import parameters_of
-from . import sharing, values
+from . import opaque, sharing, values
 from .catchup import Place
-from .holders import holder_of
+from .doubts import remedy_for
+from .holders import HIDDEN, hidden_parts, holder_of
 from .place import Here
 from .snapshots import Moment, write_variable
 from .state import State
-from .variables import Frame, Path, describe, is_tally
+from .variables import Frame, Path, Slot, describe, is_tally
 
 VERSION = 1
 
@@ -155,6 +156,7 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
     withheld: set[str] = set()
     present = state.variables.found
     state.variables.look(moment.roots)
+    state.doubts.look()
     head = {
         "version": VERSION,
         "place": vars(moment.place),
@@ -162,6 +164,8 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "origins": state.seeds.origins,
         "rest": serial.encode(rest, tensors),
         "variables": _dump_variables(state, moment.place, tensors, withheld),
+        "opaque": _dump_opaque(state, moment, withheld),
+        "every_batch": state.doubts.need_every_batch,
         "withheld": sorted(withheld),
         "objects": _dump_objects(state, tensors),
     }
@@ -184,7 +188,7 @@ def _dump_variables(state: State, place: Place, tensors: list[torch.Tensor], wit
     for path, slot in variables.found.slots.items():
         if path not in variables.state or (id(slot.owner) in kept and isinstance(slot.value, nn.Parameter)):
             continue
-        if slot.frame is not None and is_tally(slot.frame, str(path[-1]), slot.value):
+        if _is_own_tally(state, path, slot):
             continue
         if state.loop.own_set is not None and not sharing.may_leave_site(state, place, path, slot):
             if sharing.would_be_missed(state, path, slot):
@@ -193,6 +197,48 @@ def _dump_variables(state: State, place: Place, tensors: list[torch.Tensor], wit
             encoded = serial.encode(values.export(slot.value, stand_in), tensors)
             entries.append([path, path in variables.changed, encoded])
     return entries
+
+
+def _is_own_tally(state: State, path: Path, slot: Slot) -> bool:
+    """Returns whether a variable reports what this process or its site has computed, rather than the run."""
+    if slot.frame is None or not is_tally(slot.frame, str(path[-1]), slot.value):
+        return False
+    return state.loop.own_set is not None or path[-1] in slot.frame.scope.own_tallies
+
+
+def _dump_opaque(state: State, moment: Moment, withheld: set[str]) -> list[Any]:
+    """Returns the digests of the changed values that the annex lacks."""
+    variables = state.variables
+    entries = state.doubts.dump(moment.positions, is_within_step=not state.mark.fresh)
+    for path, slot in variables.found.slots.items():
+        if path in variables.changed and variables.found.is_read_again(path) and not values.has_only_words(slot.value):
+            entries.append([path, opaque.Kind.OTHER.value, opaque.digest(slot.value)])
+
+    if state.loop.own_set is None:
+        return entries
+
+    # Even a digest may reveal a site's data.
+    withheld.update(describe(path[:2]) for path, kind, _ in entries if kind != opaque.Kind.OTHER)
+    return []
+
+
+def restored_names(state: State, place: Place) -> list[str]:
+    """Returns what the state has at present, for the user."""
+    variables = state.variables
+    found = variables.found
+    named = {id(each): describe(path) for path, each in found.objects.items() if len(path) == 2 and path[0] != "ringrun"}
+    objects = [*state.model.models, *(each for each in state.loop.kept if sharing.may_keep(state, each))]
+    if not state.loop.withholds_moments:
+        objects += state.all_optimizers()
+    names = [named.get(id(each), f"a {type(each).__name__}") for each in objects]
+
+    for path, slot in found.slots.items():
+        if path not in variables.state or path[0] == "ringrun" or not found.is_read_again(path):
+            continue
+        may_leave = state.loop.own_set is None or sharing.may_leave_site(state, place, path, slot)
+        if may_leave and not _is_own_tally(state, path, slot) and values.has_only_words(slot.value):
+            names.append(describe(path[:2]))
+    return names
 
 
 def _dump_objects(state: State, tensors: list[torch.Tensor]) -> list[Any]:
@@ -242,7 +288,7 @@ class Annex:
         """Makes it that of the script, which is at the same place."""
         state.look(here)
         self._load_objects(state, here)
-        self.load_variables(state, here, only_tensors=False)
+        unplaced = self.load_variables(state, here, only_tensors=False)
         self._reset_others(state, here)
         if self.head.get("withheld"):
             sharing.note_withheld(state, self.head["withheld"])
@@ -255,6 +301,13 @@ class Annex:
         state.by_hand = self.rest["by_hand"]
         state.loop.loss = self.rest["loss"]
         self.load_seeds(state)
+
+        state.look(here)
+        unplaced = list(filter(state.variables.found.is_read_again, unplaced))
+        for level in here.site.levels:  # the interpreter holds the old values of these, out of reach
+            unplaced += [(level.name, name) for name in sorted(level.scope.pending_at(level.line))]
+        has_skipped = state.loop.steps < self.head["place"]["steps"]
+        state.doubts.check(self.head.get("opaque", []), unplaced, has_skipped, here.site.where())
 
     def load_seeds(self, state: State) -> None:
         """Continues the random numbers that the peers share."""
@@ -280,13 +333,14 @@ class Annex:
                 for group, saved in zip(own.param_groups, groups):
                     group.update(saved)
 
-    def load_variables(self, state: State, here: Here, only_tensors: bool) -> None:
-        """Sets the script's variables and attributes."""
+    def load_variables(self, state: State, here: Here, only_tensors: bool) -> list[Path]:
+        """Sets the script's variables and attributes. Returns the changed attributes for which it has no object."""
         variables = state.variables
         roots = _roots_by_name(state, here)
         tensors = self._tensors + state.model.weights()[::-1]
         gradients = Addresses(extent(each) for each in state.gradients.current().values() if not each.is_sparse)
 
+        unplaced = []
         for keys, changed, encoded in self.head["variables"]:
             path = tuple(keys)
             location = _locate(roots, path)
@@ -295,6 +349,8 @@ class Annex:
             if location is None and changed and has_tensors and not only_tensors and path[0] in roots:
                 raise _missing(path, "a tensor", "nothing")
             if location is None or not values.is_data(location.value) or not values.has_only_words(new):
+                if changed and len(path) > 2 and path[0] in roots:
+                    unplaced.append(path)
                 continue
             if only_tensors and (changed or not has_tensors):
                 continue
@@ -310,6 +366,7 @@ class Annex:
             variables.state.add(path)
             if changed:
                 variables.changed.add(path)
+        return unplaced
 
     def _reset_others(self, state: State, here: Here) -> None:
         """Undoes the changes to numbers that the run has never changed."""
@@ -328,7 +385,7 @@ class Annex:
 def _missing(path: Path, theirs: str, own: str) -> Error:
     return refusal(
         f"{describe(path)} is {theirs} in the run, but {own} in this script, which has fast-forwarded through the finished "
-        "batches: create it on all peers, before the loop or under a condition on the epoch"
+        f"batches: create it on all peers, before the loop or under a condition on the epoch. {remedy_for(path)}"
     )
 
 
@@ -346,6 +403,9 @@ def _locate(roots: dict[Any, tuple[Frame, dict[str, Any]]], path: Any) -> Locati
     value = holder.get(path[1])
     for key in path[2:]:
         holder = holder_of(value)
+        if key == HIDDEN and not (type(holder) is dict and key in holder):
+            value = hidden_parts(value)
+            continue
         if holder is None or (isinstance(holder, (list, tuple)) and key not in range(len(holder))):
             return None
         value = holder[key] if isinstance(holder, (list, tuple)) else holder.get(key)

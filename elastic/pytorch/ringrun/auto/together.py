@@ -21,7 +21,7 @@ from ..core.errors import Error, note, refusal
 from ..core.model import Model
 from ..core.peer import Answer
 from ..core.same_bits import SameBits
-from . import carried, source, stored
+from . import carried, draws, source, stored
 from .advice import advice
 from .finishing import Finishing
 from .iterators import Iterators
@@ -115,6 +115,7 @@ class TogetherLoop(Member):
             "buffers_checked": self.remedies.buffers_checked,
             "parts": self.remedies.has_trained_on_part,
             "late": self._late,
+            "draws": [sorted(self.draws.own), self.draws.cleared],
             "private": self.state.mark.moment and carried.hidden_state(self.state.mark.moment, *self._last_part),
         }
 
@@ -130,6 +131,8 @@ class TogetherLoop(Member):
                 f"resumed: {remedy}"
             )
         self._late = notes.get("late", {})
+        own, self.draws.cleared = notes.get("draws", ([], {}))
+        self.draws.own = set(own)
         self.remedies.end_step()
 
         # A script may have been edited since its checkpoint, so a resumed run finds these out again.
@@ -162,6 +165,8 @@ class TogetherLoop(Member):
             self.step.muted = True
             return
 
+        if not self._repeat.is_pass:
+            self.draws.rewind()
         self.step.start = self._repeat.start
         self._repeat = None
         self.output.mute(False)
@@ -204,6 +209,7 @@ class TogetherLoop(Member):
             self.record.arrays = self.state.copy_arrays(everything=self._steps_at.get(self.record.site, 0) < 4)
             passes = self.reducer.passes
             self.state.seeds.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
+            self.draws.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
             if self.record.site not in self._divided_at and self._may_watch(self.step.start.site):
                 self.mixing.start()
         if self.stepper.is_mixed:
@@ -225,6 +231,7 @@ class TogetherLoop(Member):
 
     def _end_loop(self) -> None:
         self.state.seeds.end_loop()
+        self.draws.end_step()
         if self.peers > 1 and not self.stepper.is_open:
             self.state.buffers.level_statistics()
         self.state.freeze()
@@ -417,6 +424,9 @@ class TogetherLoop(Member):
             batch.high = self._passes(batch.cursor, batch.span)[-1][1]
             more = False
 
+        if self.peers > 1 and not batch.whole and self.draws.suspects(batch.rows):
+            self._suspect_draws(batch)
+
         reduction = self.reducer.reduce(run, loss, more)
         record.late += bool(self.step.backwards)
         if more:
@@ -435,6 +445,12 @@ class TogetherLoop(Member):
         if self._act(self.remedies.choose(reduction), reduction.unused if batch.high > batch.low else []):
             record.losses.append(self.reducer.accept(reduction, loss))
             self.loss = record.losses[0]
+
+    def _suspect_draws(self, batch: Batch) -> None:
+        if not self.is_confidential:
+            self.reducer.flags |= draws.FLAG
+        elif self.rank:  # a ballot would tell the other sites about this one's samples
+            self.draws.give_up(batch.rows)
 
     def _begin_reducing(self, batch: Batch) -> None:
         record = self.record
@@ -473,6 +489,7 @@ class TogetherLoop(Member):
         return action is Action.ACCEPT
 
     def _undo(self, here: Here, gradients: dict[int, torch.Tensor]) -> Undo:
+        self.draws.end_step()
         self.state.look(here)
         self.must_look = True
         tensors = self.state.snapshot()
@@ -629,6 +646,7 @@ class TogetherLoop(Member):
             self._same_bits.stop()
             self._same_bits = None
         self.mixing.stop()
+        self.draws.end_step()
         if self.step.backwards and not self.step.muted:
             self.stepper.host.end_step()
         if self._repeat is not None:
@@ -671,6 +689,7 @@ class TogetherLoop(Member):
         """Makes the current step that of the Mark, though the script has not come to its next batch."""
         record = self.record
         start = self.step.start
+        self.draws.end_step()
         self._end_finishing()
         if record.dropped is not None:
             self._undo_dropped(None)
@@ -690,6 +709,7 @@ class TogetherLoop(Member):
 
     def undo_partial_step(self) -> bool | None:
         record = self.record
+        self.draws.end_step()
         if self._repeat is not None:
             self._repeat.undo_tensors()
         if not self.stepper.is_open:

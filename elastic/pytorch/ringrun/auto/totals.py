@@ -6,32 +6,34 @@
     print(total / len(loader.dataset))    # so with n peers the result is n times too low
 
 A value that grows with this peer's number of samples is called partial here. The ratio of two partial values is a correct
-mean. The search reads the source text of the function that has the loop, and does not follow calls.
+mean. After backward the loss is that of the whole batch, so `loss.item() / len(x)` is wrong too. The search reads the
+source text of the function that has the loop, and of the one that calls backward.
 """
 
 from __future__ import annotations
 
 import ast
-import functools
 from typing import Iterable
 
 from ..core.errors import note_once
 from . import source
+from .advice import advice
+from .holders import script_files
 from .place import Site
 
 SUMS = ("sum", "count_nonzero")
+REPORTS = ("print", "format", "info", "add_scalar")
 CONVERSIONS = ("item", "int", "float", "double", "detach", "cpu", "numpy", "to")
 
 
-@functools.lru_cache(maxsize=None)
-def check(fetch: Site) -> None:
-    """Writes a note for each wrong total in the loop that fetches its batches at a site."""
+def check(fetch: Site, backward: Site, is_loss_whole: bool) -> None:
+    """Writes a note for each wrong figure in a loop, given the sites of its fetch and of its backward pass."""
     if not fetch.loops or not fetch.loops[-1].level.is_script:
         return
 
     loop = fetch.loops[-1]
     scope = loop.level.scope
-    batch = source.targets(loop.node) if fetch.fetching else scope.fetched_at(loop.level.line)
+    batch = source.batch_targets(loop.node) if fetch.fetching else scope.fetched_at(loop.level.line)
     for line in wrong_totals(scope, loop.node, batch):
         where = loop.level.where(line)
         note_once(
@@ -41,6 +43,35 @@ def check(fetch: Site) -> None:
             where,
             topic=f"total at {where}",
         )
+    if not is_loss_whole:
+        return
+
+    training = source.training_functions(script_files())
+    places = [loop.level.where(line) for line in wrong_figures(loop.node, batch, training)]
+    for level in backward.levels:
+        if level.is_script and level.depth > loop.level.depth and level.scope.trains:
+            arguments = set(level.code.co_varnames[: level.code.co_argcount]) - {"self"}
+            places += map(level.where, wrong_figures(level.scope.node, arguments, training))
+
+    remedy = advice.with_gather("take the number of samples from len(ring.gather(y))", "use the loader's batch size")
+    for where in places:
+        note_once(
+            "this figure combines one peer's part of the batch with a value of the whole batch, such as the loss after "
+            f"backward, so it differs from that of a single process: {remedy}",
+            where,
+            topic=f"total at {where}",
+        )
+
+
+def wrong_figures(loop: source.LoopNode, batch: Iterable[str], training: Iterable[str] = ()) -> list[int]:
+    """Returns the lines of a loop, or of a function, that mix a partial value of one batch with a whole one.
+
+    Args:
+        loop: The training loop, or the function that makes a step.
+        batch: The names of the variables that receive the batch.
+        training: The names of the functions that call backward.
+    """
+    return sorted(_Body(loop, batch, training).mixed)
 
 
 def wrong_totals(scope: source.Scope, loop: source.LoopNode, batch: Iterable[str]) -> list[int]:
@@ -64,15 +95,24 @@ def wrong_totals(scope: source.Scope, loop: source.LoopNode, batch: Iterable[str
                 lines |= numerator | denominator
         elif isinstance(node, ast.Return) and not body.has_divisor():
             lines |= body.totals_in(node)
+        elif isinstance(node, ast.Compare) and not _is_zero([node]):
+            lines |= body.totals_in(node)
 
         body.forget_overwritten(node)
     return sorted(lines)
 
 
 class _Body:
-    """The partial totals that the body of a training loop adds up."""
+    """The partial totals that the body of a training loop adds up.
 
-    def __init__(self, loop: source.LoopNode, batch: Iterable[str]) -> None:
+    Attributes:
+        mixed: The lines of wrong_figures.
+    """
+
+    def __init__(self, loop: source.LoopNode, batch: Iterable[str], training: Iterable[str] = ()) -> None:
+        self.mixed: set[int] = set()
+        self._training = set(training)
+        self._whole: set[str] = set()  # the variables that hold the loss of the whole batch
         self._loop = loop
         self._from_batch = set(batch)  # the variables that are computed from this peer's samples
         self._partial: set[str] = set()  # the variables that hold a partial value of one batch
@@ -80,6 +120,9 @@ class _Body:
         self._totals: dict[str, set[int]] = {}  # the lines that add to each total, by its _key
 
         for node in source.own_nodes(loop.body):
+            if isinstance(node, (ast.expr, ast.stmt)) and self._whole and self._is_mixed(node):
+                self.mixed.add(node.lineno)
+
             addition = _addition(node)
             if addition:
                 self._add(*addition)
@@ -88,6 +131,8 @@ class _Body:
             elif source.called(node) == "backward":  # afterwards the loss is that of the whole batch
                 self._from_batch -= _losses(node)
                 self._partial -= _losses(node)
+                self._whole |= _losses(node)
+                self.mixed.clear()  # those lines may have computed this loss
 
     def has_divisor(self) -> bool:
         """Returns whether one total may be a count of this peer's samples or tokens, by which a caller can divide."""
@@ -119,7 +164,12 @@ class _Body:
     def _assign(self, statement: ast.Assign) -> None:
         is_partial = self._is_partial(statement.value)
         is_from_batch = self._is_from_batch(statement.value)
+        is_whole = self._is_whole(statement.value)
+
         for name in source.stored(statement.targets):
+            self._whole.discard(name)
+            if is_whole:
+                self._whole.add(name)
             self._partial.discard(name)
             self._from_batch.discard(name)
             if is_partial:
@@ -127,10 +177,34 @@ class _Body:
             if is_from_batch:
                 self._from_batch.add(name)
 
+        # A function that makes the step usually returns its loss first.
+        if source.called(statement.value) in self._training:
+            loss = source.stored(getattr(statement.targets[0], "elts", statement.targets)[:1])
+            self._whole |= loss
+            self._from_batch -= loss
+
         # In `rows, columns = x.shape` the first name gets the number of samples.
         names = getattr(statement.targets[0], "elts", [])
         if names and isinstance(names[0], ast.Name) and self._is_shape(statement.value):
             self._partial.add(names[0].id)
+
+    def _is_whole(self, node: ast.AST) -> bool:
+        return bool(source.loaded(node) & self._whole) and not self._is_from_batch(node)
+
+    def _is_mixed(self, node: ast.AST) -> bool:
+        operands = _division(node)
+        if operands:
+            numerator, denominator = operands
+            is_batch_size = "batch" in _key(denominator).lower() and not self._is_from_batch(denominator)
+            return (
+                self._is_partial(denominator) if self._is_whole(numerator) else is_batch_size and self._is_partial(numerator)
+            )
+
+        # A product is right within a total, and wrong where it is shown.
+        shown = [node.value] if isinstance(node, ast.FormattedValue) else []
+        if isinstance(node, ast.Call) and source.called(node) in REPORTS:
+            shown = node.args
+        return any(self._is_partial(each) and source.loaded(each) & self._whole for each in shown)
 
     def _is_from_batch(self, node: ast.AST) -> bool:
         if isinstance(node, ast.Name):
@@ -170,7 +244,9 @@ def _key(node: ast.AST) -> str:
 
 
 def _addition(node: ast.AST) -> tuple[ast.expr, ast.expr] | None:
-    """Returns a and b of `a += b` or `a = a + b`."""
+    """Returns a and b of `a += b`, `a = a + b` or `a.append(b)`."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "append" and node.args:
+        return node.func.value, node.args[0]
     if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add):
         return node.target, node.value
     if isinstance(node, ast.Assign) and isinstance(node.value, ast.BinOp) and isinstance(node.value.op, ast.Add):

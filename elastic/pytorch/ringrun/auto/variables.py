@@ -3,10 +3,13 @@
 The search begins at the variables of the functions that are running, and follows dicts, lists, modules, closures and the
 attributes of objects. A path names each value alike on all peers. A value is state if training has changed it, or if it
 was made from the weights. Everything else, such as options and data, stays as each start of the script sets it.
+
+What the search can neither enter nor copy is opaque. It is watched, so that no change goes unreported; see doubts.py.
 """
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import types
 from typing import Any, Dict, Iterable, List, Tuple, Union
@@ -17,15 +20,17 @@ from torch import nn
 from ..core.aliases import Addresses, extent
 from ..core.model import Model
 from ..core.serial import is_numpy
-from . import source, values
-from .holders import holder_of
+from . import opaque, source, values
+from .holders import HIDDEN, hidden_parts, holder_of, is_central, is_connected
 from .place import Here, Site, variables_of
 from .schedules import SCHEDULERS
 
 Path = Tuple[Union[str, int], ...]
 
-MOST_KEYS = 256  # of a container that is followed item by item
-DEEPEST = 6  # objects and containers on a path, not counting submodules
+MOST_KEYS = 256  # of a container that is followed item by item in the first round
+MOST_OBJECTS = 1024  # the same in the second round
+ROUND_DEPTH = 6  # objects and containers, not counting submodules, after which the rest is left to the second round
+MOST_VALUES = 5000  # that the second round visits for one variable, not counting modules and tensors
 SMALL_MODULE = 1 << 22  # parameters of a module that is state even if it is constant, since it may be random
 
 MODULE_PARTS = ("_modules", "_parameters", "_buffers")
@@ -67,27 +72,61 @@ class Slot:
     owner: object  # the innermost object that it belongs to
 
 
+@dataclasses.dataclass
+class Opaque:
+    """A place that holds anything else. It does not keep the value alive, since dropping an iterator ends its loop.
+
+    Attributes:
+        depth: For opaque.digest. It is 0 if the search has entered the value, so that only its class and length count.
+    """
+
+    holder: Any
+    kind: opaque.Kind
+    depth: int
+
+
 class Search:
     """One walk through the script's variables.
+
+    A first round takes the short paths through the script's own objects. A second takes the rest, such as the objects of
+    libraries. So a value that both refer to is named as in the script.
 
     Attributes:
         slots: The plain data.
         objects: The modules, optimizers and schedulers, without submodules.
         holders: All mappings on the way.
+        opaque: All else that the script may still read.
+        unsearched: The variables that hold too many objects to visit them all.
     """
 
     def __init__(self, roots: Roots, weights: set[int], leaves: Any) -> None:
         self.slots: dict[Path, Slot] = {}
         self.objects: dict[Path, Any] = {}
         self.holders: dict[Path, Any] = {}
+        self.opaque: dict[Path, Opaque] = {}
+        self.unsearched: set[Path] = set()
+
         self._leaves = leaves  # paths that were plain data before
-        self._seen = set(weights)
+        self._seen: dict[int, object] = dict.fromkeys(weights)  # holding the values keeps their ids from being reused
         self._running = {frame.name for frame, _ in roots}
+        self._dead = {(frame.name, name) for frame, _ in roots for name in frame.scratch}
+        self._later: collections.deque[tuple[Path, Slot]] = collections.deque()
+        self._is_first_round = True
+        self._visited: collections.Counter[Path] = collections.Counter()
 
         for frame, variables in roots:
             for name, value in variables.items():
                 if not name.startswith("__") and name not in frame.own:
-                    self._visit((frame.name, name), Slot(variables, value, frame, None), DEEPEST)
+                    self._visit((frame.name, name), Slot(variables, value, frame, None), ROUND_DEPTH)
+
+        self._is_first_round = False
+        while self._later:
+            self._visit(*self._later.popleft(), ROUND_DEPTH)
+        self._seen.clear()
+
+    def is_read_again(self, path: Path) -> bool:
+        """Returns whether the script may read the variable of a path before it sets it anew."""
+        return path[:2] not in self._dead
 
     def _visit(self, path: Path, slot: Slot, depth: int) -> None:
         value = slot.value
@@ -95,28 +134,80 @@ class Search:
             self.slots[path] = slot
             return
         if id(value) in self._seen or (type(value) is types.ModuleType and value.__name__ in self._running):
+            if not values.is_data(value):  # the script may switch between objects that other variables hold too
+                self._watch(path, slot, 0)
             return
-        self._seen.add(id(value))
 
-        if self._is_leaf(path, slot):
+        is_leaf = self._is_leaf(path, slot)
+        holder = None if is_leaf else holder_of(value)
+        if holder is not None and self._must_wait(path, value, holder, depth):
+            self._defer(path, slot)
+            return
+
+        self._seen[id(value)] = value
+        if is_leaf:
             self.slots[path] = slot
-            return
-        holder = holder_of(value)
-        is_long = holder is value and len(holder) > MOST_KEYS and path[-1] not in MODULE_PARTS
-        if holder is None or is_long or depth == 0:
-            return
+        elif holder is None or not self._may_enter(path, value, holder):
+            self._watch(path, slot, opaque.DEPTH)
+        else:
+            self._watch(path, slot, 0)
+            self._enter(path, slot, holder, depth)
 
+        hidden = hidden_parts(value)
+        for key, item in hidden.items():
+            self._defer((*path, HIDDEN, key), Slot(hidden, item, None, value))
+
+    def _must_wait(self, path: Path, value: Any, holder: Any, depth: int) -> bool:
+        is_long = values.is_container(value) and len(holder) > MOST_KEYS and path[-1] not in MODULE_PARTS
+        return depth == 0 or (self._is_first_round and (is_long or not is_central(value)))
+
+    def _may_enter(self, path: Path, value: Any, holder: Any) -> bool:
+        if self._is_first_round or issubclass(type(value), nn.Module) or path[-1] in MODULE_PARTS:
+            return True
+        if is_connected(value) and not is_central(value):
+            return False
+
+        if len(holder) > MOST_OBJECTS or self._visited[path[:2]] > MOST_VALUES:
+            self.unsearched.add(path[:2])
+            return False
+        self._visited[path[:2]] += len(holder)
+        return True
+
+    def _enter(self, path: Path, slot: Slot, holder: Any, depth: int) -> None:
+        value = slot.value
         is_submodule = path[-2] == "_modules"
         if issubclass(type(value), (nn.Module, torch.optim.Optimizer, *SCHEDULERS)) and not is_submodule:
             self.objects[path] = value
         if not isinstance(holder, (list, tuple)):
             self.holders[path] = holder
 
-        owner = slot.owner if holder is value or is_submodule else value
+        owner = slot.owner if values.is_container(value) or is_submodule else value
         for key, item in _parts(value, holder):
-            self._visit(
-                (*path, key), Slot(holder, item, None, owner), depth if is_submodule or key in MODULE_PARTS else depth - 1
-            )
+            part = Slot(holder, item, None, owner)
+            if issubclass(type(value), torch.utils.data.Dataset):
+                self._visit_in_data_set((*path, key), part)
+            else:
+                is_free = key in MODULE_PARTS or path[-1] in MODULE_PARTS
+                self._visit((*path, key), part, depth if is_free else depth - 1)
+
+    def _visit_in_data_set(self, path: Path, slot: Slot) -> None:
+        """Leaves out the samples and caches. The numbers of a data set without a variable may describe a cache."""
+        is_number = type(slot.value) in values.SCALARS
+        if values.is_generator(slot.value) or (is_number and self._is_first_round):
+            self._visit(path, slot, ROUND_DEPTH)
+        elif is_number:
+            self._watch(path, slot, 0)
+        elif callable(slot.value) or issubclass(type(slot.value), torch.utils.data.Dataset):  # a transform, or a Subset's
+            self._defer(path, slot)
+
+    def _defer(self, path: Path, slot: Slot) -> None:
+        if path[:2] not in self._dead:
+            self._later.append((path, slot))
+
+    def _watch(self, path: Path, slot: Slot, depth: int) -> None:
+        is_structure = path[-1] in MODULE_PARTS or path[-2] == "_modules"
+        if not (is_structure or path[:2] in self._dead or opaque.is_irrelevant(slot.value)):
+            self.opaque[path] = Opaque(slot.holder, opaque.kind_of(slot.value), depth)
 
     def _is_leaf(self, path: Path, slot: Slot) -> bool:
         """Returns whether a value is state as a whole, or not at all. A small dict may mix options with counters."""
@@ -124,8 +215,8 @@ class Search:
         if path[-1] in MODULE_PARTS:
             return False
         replaced = path in self._leaves or (slot.frame is not None and path[-1] in slot.frame.scope.loop_variables)
-        if issubclass(type(value), dict) and not replaced and 0 < len(value) <= MOST_KEYS:
-            if all(type(key) in (str, int) for key in value):
+        if issubclass(type(value), dict) and not replaced and 0 < dict.__len__(value) <= MOST_KEYS:
+            if all(type(key) in (str, int) for key in dict.keys(value)):
                 return False
         return values.is_data(value)
 
@@ -142,8 +233,6 @@ def _parts(value: Any, holder: Any) -> list[tuple[Any, Any]]:
     parts = [(key, item) for key, item in list(holder.items()) if type(key) in (str, int) and not str(key).startswith("__")]
     if issubclass(kind, torch.optim.Optimizer):
         return [(key, item) for key, item in parts if key not in OPTIMIZER_INTERNALS]
-    if issubclass(kind, torch.utils.data.Dataset):  # what else changes there is a cache
-        return [(key, item) for key, item in parts if type(item) in values.SCALARS or values.is_generator(item)]
     return parts
 
 
@@ -195,11 +284,12 @@ class Variables:
         frames: dict[str, Frame] = {}
         innermost = site.loops[-1].level if site.loops else None
         for level in site.levels:
-            if not level.is_script or (looks_ahead and level in site.wrappers):
+            has_state = level.is_script or any(loop.level is level for loop in site.library_loops)
+            if not has_state or (looks_ahead and level in site.wrappers):
                 continue
             scope = level.scope
             top = source.module_scope(level.code.co_filename)
-            if scope is not top and level.module not in frames:
+            if (level.is_script or scope.sets_globals) and scope is not top and level.module not in frames:
                 frames[level.module] = Frame(level.module, level.depth, True, top, set(), set(), top.tallies)
 
             own = self._own.setdefault(scope, set(scope.own_variables))
@@ -236,6 +326,8 @@ class Variables:
         for path in [path for path in found.slots if not self._fetched_attributes.isdisjoint(path[2:])]:
             if any(self.is_fetched(key, found.slots[path].value) for key in path[2:]):
                 del found.slots[path]
+
+        found.opaque = {path: each for path, each in found.opaque.items() if self._fetched_attributes.isdisjoint(path[2:])}
 
         self._weight_numbers = {tensor.data_ptr(): i for i, tensor in enumerate(weights)}
         for each in found.objects.values():
@@ -312,4 +404,4 @@ def is_tally(frame: Frame, name: str, value: Any) -> bool:
 
 def describe(path: Path) -> str:
     """Returns a path as the script would write it."""
-    return ".".join(str(key) for key in path[1:] if key not in MODULE_PARTS)
+    return ".".join(str(key) for key in path[1:] if key not in (*MODULE_PARTS, HIDDEN))

@@ -94,6 +94,11 @@ class Seeds:
                 self._used.add(name)
                 del self._idle[name]
 
+    def shared(self) -> dict[str, Generator]:
+        """Returns the generators that keep their streams within a step."""
+        names = [name for name in self._generators if name != "torch" and self._own[name] == self.origins.get(name)]
+        return {name: self._generators[name] for name in names}
+
     def begin_step(self, *step: int) -> None:
         """Seeds the generators that are this peer's own, with numbers that identify the step and the peer."""
         if self._shared_stream is None:

@@ -1,0 +1,109 @@
+"""A script behaves as it does under python, or ringrun says what differs."""
+
+import os
+
+import pytest
+from harness import assert_refused, assert_same
+
+from ringrun.core import worker
+
+long = pytest.mark.long
+
+GROUP = 'if "RANK" in os.environ: torch.distributed.init_process_group("gloo")'
+
+
+@pytest.fixture(autouse=True)
+def loopback(monkeypatch):
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
+
+
+@pytest.mark.parametrize(
+    "size",
+    [
+        'ranks = int(os.getenv("WORLD_SIZE", 1))',
+        pytest.param(f"{GROUP}\nranks = torch.distributed.get_world_size()", marks=long),
+    ],
+    ids=["variable", "group"],
+)
+def test_a_script_that_divides_its_batches_itself(usual, size):
+    train = usual(
+        before=f"{size}\nbatch = 16 // ranks  # culprit",
+        loader="loader = ring.loader(DataLoader(data, batch, shuffle=True))",
+    )
+    assert_refused(train, train.run(), "WORLD_SIZE")
+
+
+@long
+def test_such_code_that_does_not_run(usual):
+    train = usual(
+        before='ranks = 1\nif sys.argv[1:]:\n    ranks = int(os.environ["WORLD_SIZE"])',
+        loader="loader = ring.loader(DataLoader(data, 16 // ranks, shuffle=True))",
+    )
+    outcome = train.run()
+    assert_same(outcome, train.one_process())
+    assert "WORLD_SIZE" not in outcome.output
+
+
+@long
+def test_a_group_that_divides_nothing(usual):
+    train = usual(
+        before=f'{GROUP}\nwrapped = nn.parallel.DistributedDataParallel(model) if "RANK" in os.environ else model',
+        loss="loss = F.cross_entropy(wrapped(x), y)",
+    )
+    outcome = train.run()
+    assert_same(outcome, train.one_process())
+    assert "has a process group of torch" in outcome.output
+
+
+@long
+def test_a_replacement_does_not_wait_for_such_a_group(usual):
+    train = usual(
+        before=f'import atexit\natexit.register(lambda: open("ended", "w"))\n{GROUP}',
+        last="if epoch and ring.rank: os.kill(os.getpid(), 9)",
+        after='while not os.path.exists("ended"): time.sleep(0.1)',
+    )
+    assert "cannot enter the process group" in train.run().output
+
+
+def test_another_pipe_is_not_taken_for_that_of_the_launcher(monkeypatch, capsys):
+    pipes = [*os.pipe(), *os.pipe()]
+    monkeypatch.setattr(os, "environ", {"RINGRUN_REPORT": str(pipes[1])})
+    pipes.append(worker.open_report_pipe())
+    assert os.path.sameopenfile(pipes[-1], pipes[1])
+
+    os.dup2(pipes[3], pipes[1])
+    assert worker.open_report_pipe() is None
+    assert "launcher cannot see it" in capsys.readouterr().err
+    for descriptor in pipes:
+        os.close(descriptor)
+
+
+@long
+@pytest.mark.cold
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_child_process_joins(usual, method):
+    train = usual()
+    parent = train.folder / "parent.py"
+    parent.write_text(
+        "import multiprocessing, runpy\n"
+        "if __name__ == '__main__':\n"
+        f"    multiprocessing.get_context({method!r}).Process(target=runpy.run_path, args=[{str(train.path)!r}]).start()\n"
+    )
+    outcome = train.run(program=[str(parent)])
+    assert_same(outcome, train.one_process())
+    assert "view 2: 2 peers" in outcome.output and "cannot see" not in outcome.output, outcome.output
+
+
+@pytest.mark.parametrize(
+    "line, is_explained",
+    [
+        ('rows, columns = os.popen("stty size").read().split()', True),
+        pytest.param("os.get_terminal_size()", True, marks=long),
+        pytest.param('input("overwrite? ")', True, marks=long),
+        pytest.param("import sys; int(sys.stdin.readline())", True, marks=long),
+        pytest.param("int(os.sep)", False, marks=long),
+    ],
+)
+def test_the_lack_of_a_terminal(script, line, is_explained):
+    outcome = script(f"import os\n{line}").run(peers=1, options="-restart never")
+    assert outcome.status == 1 and ("uses the terminal" in outcome.output) == is_explained, outcome.output
