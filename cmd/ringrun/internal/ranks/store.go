@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -189,6 +190,7 @@ func (p *peer) askStore(ctx context.Context, c storeCall) (reply storeReply, err
 
 	ctx, cancel := context.WithTimeout(ctx, leastSilence)
 	defer cancel()
+	var cause error
 	for {
 		select {
 		case <-p.left:
@@ -202,9 +204,16 @@ func (p *peer) askStore(ctx context.Context, c storeCall) (reply storeReply, err
 		if err = p.ask(ctx, w, 0, query, &reply); err == nil {
 			return reply, nil
 		}
+		if cause == nil || ctx.Err() == nil { // the deadline would hide why the earlier attempts have failed
+			cause = err
+		}
 		if proc.Sleep(ctx, pause) != nil {
-			// The error's text has the whole query, with the token.
-			return reply, fmt.Errorf("rank 0, which keeps the store, has not answered for %v", leastSilence)
+			return reply, fmt.Errorf("rank 0, which keeps the store, has not answered for %v: %s", leastSilence, withoutQuery(cause, query))
 		}
 	}
+}
+
+// withoutQuery returns the text of an error from ask. That has the whole query, with the token and the values.
+func withoutQuery(err error, query string) string {
+	return strings.ReplaceAll(err.Error(), query, storeQuery)
 }

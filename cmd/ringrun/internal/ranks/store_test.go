@@ -3,8 +3,19 @@ package ranks
 import (
 	"encoding/base64"
 	"encoding/json"
+	"net/url"
+	"strings"
+	"syscall"
 	"testing"
 )
+
+func TestStoreErrorHasTheCauseButNoToken(t *testing.T) {
+	const query = storeQuery + "=c2VjcmV0-_"
+	got := withoutQuery(&url.Error{Op: "Get", URL: "http://127.0.0.1:1/preview?" + query, Err: syscall.ECONNREFUSED}, query)
+	if strings.Contains(got, "c2VjcmV0") || !strings.Contains(got, "connection refused") {
+		t.Errorf("got %q", got)
+	}
+}
 
 func TestStoreTakesEachCallOfARankOnce(t *testing.T) {
 	var p peer
