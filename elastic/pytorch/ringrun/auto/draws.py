@@ -8,6 +8,7 @@ another state. From then on that generator has a seed of the step and the rank w
 from __future__ import annotations
 
 import ast
+import ctypes
 import functools
 import json
 import struct
@@ -53,7 +54,7 @@ class Draws:
         """Is called between two steps, after a search of the script's variables."""
         self.end_step()
         self._at_start = {}
-        self._generators = {GLOBAL_NAMES[name]: each for name, each in self._state.seeds.shared().items()}
+        self._generators = {GLOBAL_NAMES[name]: _with_cache(each) for name, each in self._state.seeds.shared().items()}
         for path, slot in self._state.variables.found.slots.items():
             for i, value in enumerate(values.some_items(slot.value) if values.is_container(slot.value) else [slot.value]):
                 if values.is_generator(value) and not _is_global(value):
@@ -139,6 +140,25 @@ def _is_global(generator: Any) -> bool:
     return any(getattr(function, "__self__", None) is generator for function in functions)
 
 
+def _with_cache(generator: Generator) -> Generator:
+    """Reuses the state of numpy's global generator while its memory is unchanged. get_state would slow down every step."""
+    owner = getattr(generator.get_state, "__self__", None)
+    bits: Any = getattr(owner, "_bit_generator", None)  # in numpy 1 and 2
+    if type(bits).__name__ != "MT19937":
+        return generator
+
+    latest: tuple[bytes, Any] = b"", None
+
+    def get_state() -> Any:
+        nonlocal latest
+        memory = ctypes.string_at(bits.ctypes.state_address, 4 * (TWISTER_WORDS + 1))  # the table and the position
+        if memory != latest[0] or latest[1][3]:  # a spare normal number is kept elsewhere
+            latest = memory, generator.get_state()
+        return latest[1]
+
+    return Generator(get_state, generator.set_state, generator.seed)
+
+
 def _functions_of(generator: Any) -> Generator:
     def seed(number: int) -> None:
         if isinstance(generator, torch.Generator):
@@ -153,6 +173,8 @@ def _functions_of(generator: Any) -> Generator:
 
 def _words_between(before: Any, after: Any) -> int:
     """Returns a lower bound for the words between two states of a generator, up to MANY. Unknown kinds count as MANY."""
+    if before is after:
+        return 0
     if isinstance(before, dict):
         return _words_of_pcg(before, after)
 
