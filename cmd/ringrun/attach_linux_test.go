@@ -90,3 +90,19 @@ func TestNewcomerDoesNotDependOnOnePeer(t *testing.T) {
 	writeFile(t, list, "localhost:2\n", 0o600)
 	second.until(1, `^\[0\] step`)
 }
+
+// TestAttachAfterAKilledLauncher checks that a worker that has left in good order does not make the run a success.
+func TestAttachAfterAKilledLauncher(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	l := s.ringrun("-n", "2", trainerProg(t), "-leave")
+	l.until(1, `^\[1\] step`)
+	leaver := s.pidOf("p1-")
+	kill(t, leaver, syscall.SIGTERM)
+	l.until(1, `1 peer \(p1 has left\)`)
+	s.gone(leaver)
+
+	l.signal(syscall.SIGKILL)
+	s.nothingLeft()
+	s.ringrun("attach").ends(1, `its launcher was killed`, `the job failed`)
+}

@@ -1,7 +1,7 @@
 // Ringrun starts the peers of a training run: here, on other hosts over ssh, or
 // as newcomers to a run that is under way.
 //
-// It is a tree of processes, each of which exits when its parent has ended. An agent outlives a launcher that is only silent.
+// It is a tree of processes, each of which exits when its parent has ended, but not when that is only silent:
 //
 //	ringrun              the launcher: decides what to start, when to stop, and the exit status
 //	  |   JSON lines on stdin and stdout, through ssh for another host
@@ -18,7 +18,8 @@
 //
 //	launcher     runs a job, from start to exit status; attach
 //	agent        is ringrun on each host, and the launcher's connection to it
-//	jobs, journal    what a host keeps of a job, for launchers that come back
+//	jobs         what a host keeps of a job, for launchers that come back
+//	journal      an agent's events, in bounded files
 //	hosts        which hosts, how many workers on each, by which address
 //	remote       ssh and srun, builds and copies for other hosts
 //	slurm        Slurm's commands, and the end of a job that has lost its first node

@@ -223,6 +223,10 @@ func (j *job) outcome() error {
 	}
 
 	err := j.verdict()
+	if err == nil && j.lostLastPeers() {
+		j.out.Note("the job failed: its last peers were lost with their agents")
+		err = console.ExitStatus(1)
+	}
 	if j.recorded != nil && *j.recorded != statusOf(err) {
 		j.out.Note("the launcher that saw the end of the run has exited with status %d, and so does this one", *j.recorded)
 		err = nil
@@ -238,6 +242,17 @@ func (j *job) outcome() error {
 		j.charter.Mark(jobs.Collected)
 	}
 	return err
+}
+
+// lostLastPeers reports whether the run has ended because its agents did, as after a killed launcher. A worker that
+// was drained long before must not make that look like an orderly stop.
+func (j *job) lostLastPeers() bool {
+	isNotLost := func(id string) bool {
+		i, isOurs := j.views.index[id]
+		return !isOurs || j.workers[i].state != killed || !j.workers[i].slot.host.lostWorkers
+	}
+	last := j.views.newest()
+	return !j.isComplete() && len(last) > 0 && !slices.ContainsFunc(last, isNotLost)
 }
 
 // statusOf returns the exit status for a result of verdict.
