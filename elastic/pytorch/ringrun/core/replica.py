@@ -186,7 +186,7 @@ class Replica:
         if max_grad_norm is not None:
             if self._scaling:
                 self._scaling.unscale(self._optimizers)
-            norm = float(torch.nn.utils.clip_grad_norm_(list(session.model.names), max_grad_norm))
+            norm = session.clip(max_grad_norm)
 
         session.is_torn = True
         if self._scaling:

@@ -166,6 +166,13 @@ class Session:
         if not self.is_updating and not self.has_ended:
             raise refusal(f"the optimizer's step belongs {INSIDE_IF}")
 
+    def clip(self, max_norm: float) -> float:
+        """Clips the gradient of all parameters, and returns its 2-norm before that. max_norm may be infinite.
+
+        p.grad need not show the result, so the optimizers must then be stepped through step.
+        """
+        return float(torch.nn.utils.clip_grad_norm_(list(self.model.names), max_norm))
+
     def step(self, optimizer: torch.optim.Optimizer) -> None:
         """Makes the step of an optimizer."""
         optimizer.step()
