@@ -115,11 +115,11 @@ func inSource(t *testing.T, dir string, texts ...string) (found bool) {
 }
 
 // eachCode calls f with every inline code of the manual and every line of its shell blocks, without comments. It
-// skips the pages about Python.
+// skips the page of the examples, which are a module of their own.
 func eachCode(t *testing.T, f func(page, text string)) {
 	inline := regexp.MustCompile("`([^`]+)`")
 	for _, page := range manual(t) {
-		if page == "pytorch.md" || page == "examples/README.md" {
+		if page == "examples/README.md" {
 			continue
 		}
 		for i, part := range strings.Split(readPage(t, page), "```") {

@@ -13,7 +13,7 @@ from digits import Digits, accuracy
 
 
 def block(inputs, outputs):
-    return nn.Sequential(nn.Conv2d(inputs, outputs, 3, padding=1), nn.SyncBatchNorm(outputs), nn.ReLU(), nn.MaxPool2d(2))
+    return nn.Sequential(nn.Conv2d(inputs, outputs, 3, padding=1), nn.BatchNorm2d(outputs), nn.ReLU(), nn.MaxPool2d(2))
 
 
 def main():
@@ -27,23 +27,24 @@ def main():
     optimizer = torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, step_size=2, gamma=0.5)
 
-    ring = ringrun.join(model, optimizer)
-    loader = ring.loader(loader)
     best = {"accuracy": 0, "epoch": 0}
-    for epoch in ring.epochs(args.epochs):  # a newcomer begins at the epoch of the run
-        for x, y in loader:
-            optimizer.zero_grad()
-            nn.functional.cross_entropy(model(x), y).backward()
-            optimizer.step()
-        scheduler.step()
-        now = accuracy(ring, model, test)
-        if ring.rank == 0:
-            print(f"epoch {epoch}: loss {ring.loss:.3f}, accuracy {now:.3f}")
-        if now > best["accuracy"]:
-            best.update(accuracy=now, epoch=epoch)
-            ring.save(lambda: torch.save(model.state_dict(), "conv.pt"))
-        elif epoch - best["epoch"] == 2:
-            break
+    replica = ringrun.Replica(model, optimizer, scheduler=scheduler, best=best)
+
+    # Batch norm and dropout see the same 16 rows for any number of peers.
+    for x, y in replica.batches(loader, epochs=args.epochs, micro_batch_size=16):
+        if replica.backward(nn.functional.cross_entropy(model(x), y)):
+            replica.step()
+            if not replica.ends_epoch:
+                continue
+
+            scheduler.step()
+            now = accuracy(replica, model, test)
+            print(f"epoch {replica.epoch}: loss {replica.loss:.3f}, accuracy {now:.3f}")
+            if now > best["accuracy"]:
+                best.update(accuracy=now, epoch=replica.epoch)
+                replica.save(lambda: torch.save(model.state_dict(), "conv.pt"))
+            elif replica.epoch - best["epoch"] >= 2:
+                break
 
 
 if __name__ == "__main__":

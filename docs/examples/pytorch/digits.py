@@ -29,13 +29,13 @@ class Digits(torch.utils.data.Dataset):
         return picture[None], i % 10
 
 
-def accuracy(ring, model, data):
+def accuracy(replica, model, data):
     """The peers share the work, and all get the same result."""
-    def count_right(indices):
-        x, y = torch.utils.data.default_collate([data[i] for i in indices])
+    def count_right(batch):
+        x, y = batch
         return (model(x).argmax(1) == y).sum().item()
 
     model.eval()
-    right = ring.sum(count_right, len(data), batch=50)
+    right = replica.sum(count_right, torch.utils.data.DataLoader(data, batch_size=50))
     model.train()
     return right / len(data)

@@ -10,12 +10,10 @@ train, test = Digits(4000, seed=1), Digits(500, seed=2)
 model = nn.Sequential(nn.Flatten(), nn.Linear(256, 128), nn.ReLU(), nn.Linear(128, 10))
 optimizer = torch.optim.Adam(model.parameters(), lr=0.005)
 
-ring = ringrun.join(model, optimizer)
-batches = ring.sampler(len(train), batch=64)
-for epoch in range(3):
-    for x, y in DataLoader(train, batch_sampler=batches):
-        optimizer.zero_grad()
-        nn.functional.cross_entropy(model(x), y).backward()
-        optimizer.step()
-    print(f"epoch {epoch}: loss {ring.loss:.3f}, accuracy {accuracy(ring, model, test):.3f}")
-ring.save(lambda: torch.save(model.state_dict(), "mlp.pt"))
+replica = ringrun.Replica(model, optimizer)
+for x, y in replica.batches(DataLoader(train, batch_size=64, shuffle=True), epochs=3):
+    if replica.backward(nn.functional.cross_entropy(model(x), y)):
+        replica.step()
+        if replica.ends_epoch:
+            print(f"epoch {replica.epoch}: loss {replica.loss:.3f}, accuracy {accuracy(replica, model, test):.3f}")
+replica.save(lambda: torch.save(model.state_dict(), "mlp.pt"))

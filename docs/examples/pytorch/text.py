@@ -10,10 +10,11 @@ import pydoc_data.topics
 
 import torch
 from torch import nn
+from torch.utils.data import DataLoader
 
 import ringrun
 
-CONTEXT, WIDTH, ACCUMULATE = 32, 64, 2
+CONTEXT, WIDTH = 32, 64
 
 
 class Transformer(nn.Module):
@@ -34,7 +35,7 @@ class Transformer(nn.Module):
 parser = argparse.ArgumentParser()
 parser.add_argument("--base", help="the model to fine-tune")
 parser.add_argument("--text", type=argparse.FileType("rb"), help="default: the manual")
-parser.add_argument("--steps", type=int, default=600, help="batches")
+parser.add_argument("--steps", type=int, default=300, help="batches")
 parser.add_argument("--amp", action="store_true", help="compute in bfloat16")
 parser.add_argument("--save", default="text.pt")
 args = parser.parse_args()
@@ -52,19 +53,16 @@ if args.base:
 trained = [p for p in model.parameters() if p.requires_grad]
 optimizer = torch.optim.AdamW([{"params": [p for p in trained if p.dim() > 1]},
                                {"params": [p for p in trained if p.dim() == 1], "weight_decay": 0}], lr=0.005)
-scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: min((step + 1) / 10, 1 - step * ACCUMULATE / (args.steps + 1)))
+scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: min((step + 1) / 10, 1 - step / (args.steps + 1)))
 
-ring = ringrun.join(model, optimizer)
-for i, at in enumerate(ring.sampler(len(windows), batch=32, steps=args.steps)):
-    batch = windows[at]
+loader = DataLoader(windows, batch_size=64, shuffle=True)
+replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
+for batch in replica.batches(loader, steps=args.steps, micro_batch_size=16):
     with torch.autocast("cpu", enabled=args.amp):
         loss = nn.functional.cross_entropy(model(batch[:, :-1]).flatten(0, 1), batch[:, 1:].flatten())
-    (loss / ACCUMULATE).backward()
-    if (i + 1) % ACCUMULATE == 0:
-        nn.utils.clip_grad_norm_(trained, 1.0)
-        optimizer.step()
+    if replica.backward(loss):
+        replica.step(max_grad_norm=1.0)
         scheduler.step()
-        optimizer.zero_grad()
-    if ring.rank == 0 and (ring.steps % 100 == 0 or ring.steps == args.steps - 1):
-        print(f"batch {ring.steps}: loss {ring.loss * ACCUMULATE:.2f}")
-ring.save(lambda: torch.save(model.state_dict(), args.save))
+        if replica.steps % 50 == 1 or replica.steps == args.steps:
+            print(f"batch {replica.steps - 1}: loss {replica.loss:.2f}")
+replica.save(lambda: torch.save(model.state_dict(), args.save))

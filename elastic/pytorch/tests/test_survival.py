@@ -78,14 +78,14 @@ def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
         ("README.md", "train.py", r"p1 was lost"),
         ("docs/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare"),
     ],
-    ids=["join", "ddp"],
+    ids=["replica", "ddp"],
 )
 @pytest.mark.parametrize("shortening, loss_ratio", [(10, 0.9), pytest.param(1, 0.01, marks=pytest.mark.long)])
 @pytest.mark.cold
 def test_the_first_script_of_a_page(tmp_path, page, name, survival, shortening, loss_ratio):
     text = (ROOT / page).read_text()
     script = re.search(r"(?s)```python\n(.*?)```", text)[1]
-    script = re.sub(r"range\(([\d_]+)\)", rf"range(\1 // {shortening})", script)
+    script = re.sub(r"(range\(|epochs=)[\d_]+", rf"\g<0> // {shortening}", script)
     command = re.search(rf"(?m)^ringrun (.*?{name})", text)[1]
     (tmp_path / name).write_text('import os; print("rank", os.environ["RANK"], "is process", os.getpid())\n' + script)
 
