@@ -26,7 +26,7 @@ func TestTutorial(t *testing.T) {
 
 	// The page claims that neither the number of peers nor a second host changes the loss. The resumed run must not
 	// print the first epoch at all.
-	losses := regexp.MustCompile(`epoch 1: loss ([\d.]+)`).FindAllStringSubmatch(user.allOutput, -1)
+	losses := regexp.MustCompile(`\[0\] epoch 1: loss ([\d.]+)`).FindAllStringSubmatch(user.allOutput, -1)
 	if len(losses) != 4 {
 		t.Fatalf("%d runs have trained the first epoch, want 4", len(losses))
 	}
@@ -47,7 +47,7 @@ func TestReadmeScripts(t *testing.T) {
 	laptop := newCluster(t).add("laptop", "laptop")
 	for name, path := range map[string]string{"train.py": "/README.md", "ddp.py": "/docs/torchrun.md"} {
 		page := readFile(t, repository+path)
-		shortened := regexp.MustCompile(`range\([\d_]+\)`).ReplaceAllString(codeBlocks(page, "python")[0], "range(2)")
+		shortened := regexp.MustCompile(`(range\(|epochs=)[\d_]+`).ReplaceAllString(codeBlocks(page, "python")[0], "${1}2")
 		laptop.put(name, shortened)
 
 		command := regexp.MustCompile(`(?m)^ringrun .*?` + name).FindString(page)
@@ -135,9 +135,8 @@ func outputPattern(line string) string {
 
 	patterns := make([]string, len(words))
 	for i, word := range words {
-		afterPeers := i > 0 && words[i-1] == "peers:"
 		beforePeers := i+1 < len(words) && words[i+1] == "peers"
-		if strings.ContainsAny(word, "0123456789") && !afterPeers && !beforePeers {
+		if strings.ContainsAny(word, "0123456789") && !beforePeers {
 			patterns[i] = `\S+`
 		} else {
 			patterns[i] = regexp.QuoteMeta(word)
