@@ -29,7 +29,7 @@ type Catalog struct {
 	Metadata map[string]string `json:"metadata,omitempty"`
 }
 
-// CatalogEntry is for adapters: it describes one tensor of a Catalog. Its elements are in View or else in Data.
+// CatalogEntry is for adapters: it describes one tensor of a Catalog. One without elements needs no View.
 type CatalogEntry struct {
 	// Name is the name in a model file.
 	Name string `json:"name"`
@@ -39,8 +39,8 @@ type CatalogEntry struct {
 	Shape []int `json:"shape,omitempty"`
 	// View locates the elements in the saved state.
 	View *CatalogView `json:"view,omitempty"`
-	// Data has the elements of a small tensor, little-endian and in row-major order.
-	Data []byte `json:"data,omitempty"`
+	// Watched is the key under which the annex of a PyTorch script has this buffer, once it has changed.
+	Watched *int `json:"watched,omitempty"`
 	// Omitted, if not empty, is the reason why the tensor cannot be exported.
 	Omitted string `json:"omitted,omitempty"`
 }
@@ -49,12 +49,14 @@ type CatalogEntry struct {
 type CatalogView struct {
 	// Value is the index of the value among those of the model: its parameters, and then its batch norm statistics.
 	Value int `json:"value"`
-	// Type is the type of the stored elements. It is the type of the tensor, or F32 for a tensor of 16-bit floats.
+	// Type is the type of the stored elements. It is the type of the tensor, or a wider float.
 	Type string `json:"type"`
 	// Offset is the index of the first element.
 	Offset int `json:"offset,omitempty"`
 	// Strides are the distances between elements in each dimension. By default the order is row-major.
 	Strides []int `json:"strides,omitempty"`
+	// MayBeBlank is set for a constant that may stay at its site. The state then has only NaNs, or bytes of 0xFF.
+	MayBeBlank bool `json:"may_be_blank,omitempty"`
 }
 
 // CatalogsOf is for adapters: it returns the catalogs of a State, or nil if it is not Cataloged.
@@ -87,12 +89,16 @@ type CheckpointFile struct {
 	Size int64
 	// Steps counts the steps of the optimizer, including local ones.
 	Steps uint64
+	// HasRounds is set if the peers have taken local steps.
+	HasRounds bool
 	// Digest is the argument of Group.SetDigest.
 	Digest []byte
 	// Catalogs describes the models in State. It is empty in files up to version 0.4.0.
 	Catalogs []Catalog
 	// State reads what State.Save has written.
 	State *io.SectionReader
+	// Annex is the result of Annexed.SaveAnnex.
+	Annex []byte
 	// Skipped has an error for each newer file of the directory that is damaged.
 	Skipped []error
 
@@ -129,11 +135,13 @@ func (c *CheckpointFile) read(f *checkpoint.File) error {
 		}
 	}
 
-	p, _, err := readCheckpointHead(f.Saved)
+	p, annex, err := readCheckpointHead(f.Saved)
 	if err != nil {
 		return err
 	}
+	c.Annex = annex
 	if p.Ledger != nil {
+		c.HasRounds = p.Ledger.Own > 0
 		c.Steps += p.Ledger.Own
 	}
 

@@ -28,6 +28,7 @@ type File struct {
 	tensors  []Tensor
 	places   map[string]location
 	closers  []io.Closer
+	parts    map[string]Part // by name, from FromParts
 }
 
 // A location is the file and the byte range of a tensor's elements.
@@ -114,6 +115,23 @@ func New(r io.ReaderAt, size int64, name string) (*File, error) {
 	return f, nil
 }
 
+// FromParts is for tools: it returns the File that Write would write, without writing it. Each call of Reader calls the
+// Write of one part, and holds that tensor in memory. The Size does not count a header.
+func FromParts(name string, metadata map[string]string, parts ...Part) (*File, error) {
+	h, parts, err := arrange(metadata, parts)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+
+	f := &File{name: name, metadata: metadata, places: map[string]location{}, parts: map[string]Part{}}
+	for i, e := range h.entries {
+		f.add(location{Tensor: e.Tensor, file: name, bytes: e.end - e.begin})
+		f.parts[e.Name] = parts[i]
+		f.size = e.end
+	}
+	return f, nil
+}
+
 func parse(r io.ReaderAt, size int64, name string) (*File, error) {
 	n, err := headerLength(r, size)
 	if err != nil {
@@ -169,6 +187,7 @@ var otherFormats = []struct{ pattern, what string }{
 	{`\x89HDF`, "an HDF5 file (.h5), as Keras writes: " + fromNumpy},
 	{`\x93NUMPY`, "an array of numpy (.npy): " + fromNumpy},
 	{`([\x81-\x8f]|\xde..)[\xa1-\xbf\xd9]`, "a msgpack file, as Flax writes: save its flattened parameters with safetensors.flax.save_file"},
+	{`RRCK`, "a checkpoint of ringrun: convert it with ringrun model -export model.safetensors CHECKPOINT"},
 	{`GGUF`, "a GGUF file: get the model that it was converted from"},
 	{`....TFL3`, "a model of TensorFlow Lite: get the model that it was converted from"},
 	// Protocol buffers: field 1 is a small version number, and one with a length follows.
@@ -262,6 +281,14 @@ func (f *File) Reader(name string) (io.Reader, error) {
 	p, ok := f.places[name]
 	if !ok {
 		return nil, fmt.Errorf("%s has no tensor %q", f.name, name)
+	}
+
+	if part, ok := f.parts[name]; ok {
+		elements := bytes.NewBuffer(make([]byte, 0, p.bytes))
+		if err := part.Write(&limitedWriter{w: elements, left: p.bytes}); err != nil {
+			return nil, fmt.Errorf("%s: tensor %q: %w", f.name, name, err)
+		}
+		p.r = bytes.NewReader(elements.Bytes())
 	}
 	return &tensorReader{section: io.NewSectionReader(p.r, p.begin, p.bytes), place: p}, nil
 }

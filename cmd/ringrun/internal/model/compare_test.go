@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
@@ -51,7 +52,7 @@ func writeParts(t *testing.T, dir, name string, all parts) string {
 // reportOfSecond returns the report on b, compared with a.
 func reportOfSecond(t *testing.T, a, b string) Report {
 	t.Helper()
-	reports, err := examine([]string{a, b}, true)
+	reports, err := examine([]string{a, b}, true, saved.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

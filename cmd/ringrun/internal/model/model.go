@@ -1,5 +1,5 @@
-// Package model implements the command ringrun model. It lists the tensors of a safetensors file with their
-// types, shapes and value ranges, or compares several files with the first, element by element.
+// Package model implements the command ringrun model. It lists the tensors of a safetensors file or a checkpoint with
+// their types, shapes and value ranges, compares several files with the first, element by element, and exports checkpoints.
 package model
 
 import (
@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/membership/settings"
@@ -21,25 +22,40 @@ import (
 )
 
 // Command returns ringrun model. This file builds a Report for each file, compare.go compares them, numbers.go reads
-// the elements, and print.go prints the reports.
+// the elements, print.go prints the reports, and checkpoint.go opens and exports checkpoints.
 func Command() *cli.Command {
 	var all, asJSON bool
+	var target string
+	var selection saved.Options
 	return &cli.Command{
-		Name: "model", Usage: "list the tensors in a safetensors file, or compare other files with it", ArgsUsage: "FILE…",
+		Name: "model", Usage: "list, compare or export the tensors in safetensors files and checkpoints", ArgsUsage: "FILE…",
 		Description: "A FILE may come from mnist, charlm, your own program, PyTorch or Hugging Face, " +
 			"or be the index of a sharded model (model.safetensors.index.json). " +
+			"It may also be a checkpoint, or the directory of -checkpoint, which stands for the newest intact one. " +
 			"The TYPE column uses the notation of -form in mnist and charlm: " +
 			"keep=0.25 means that a quarter of the weights remain after pruning. " +
 			"Two runs show the same order if they used the same number of samples with the same seed.",
 		Flags: cmdline.Flags(settings.Table{
 			{At: &all, Flag: "range", Help: "print the value range of each tensor even for files above 256 MB, or when several files are given"},
 			{At: &asJSON, Flag: "json", Help: "print one JSON object for each file"},
+			{At: &target, Flag: "export", Help: "write the weights of a checkpoint to this safetensors `FILE`"},
+			{At: &selection.Prefix, Flag: "prefix", Help: "take only the tensors of a checkpoint whose names begin with this `TEXT`, and remove it from the names"},
+			{At: &selection.Stored, Flag: "stored", Help: "take the tensors of a checkpoint as training stores them, not as a model file has them"},
 		}),
 		Action: func(_ context.Context, c *cli.Command) error {
-			if c.NArg() == 0 {
-				return console.Usagef("no FILE given: name a safetensors file")
+			paths := c.Args().Slice()
+			switch {
+			case target != "" && (len(paths) != 1 || all || asJSON):
+				return console.Usagef("-export needs one checkpoint, and neither -range nor -json, as in: ringrun model -export model.safetensors saved")
+			case target != "":
+				return export(os.Stderr, paths[0], target, selection)
+			case len(paths) == 0:
+				return console.Usagef("no FILE given: name a safetensors file or a checkpoint")
+			case selection != saved.Options{} && !slices.ContainsFunc(paths, isCheckpoint):
+				return console.Usagef("-prefix and -stored apply only to checkpoints, and %s is not a checkpoint", paths[0])
 			}
-			reports, err := examine(c.Args().Slice(), all)
+
+			reports, err := examine(paths, all, selection)
 			if err != nil {
 				return err
 			}
@@ -74,6 +90,9 @@ type Report struct {
 	// Converted lists the weights that have exactly the numbers of the first file, but in another form.
 	Converted []Difference `json:"converted,omitempty"`
 
+	// Notes name what is missing from a checkpoint, or uncertain.
+	Notes []string `json:"notes,omitempty"`
+
 	unread bool // the ranges were not computed
 }
 
@@ -89,14 +108,16 @@ type Tensor struct {
 }
 
 // examine reads all files, and compares the others with the first.
-func examine(paths []string, all bool) (reports []Report, err error) {
+func examine(paths []string, all bool, selection saved.Options) (reports []Report, err error) {
 	var first *safetensors.File
 	for _, path := range paths {
-		f, err := safetensors.Open(path)
+		s, err := open(path, selection)
 		if err != nil {
 			return nil, err
 		}
-		defer f.Close()
+		defer s.Close()
+
+		f := s.file
 		r, err := reportOn(f, all || len(paths) == 1 && f.Size() <= quick)
 		if err == nil && first != nil {
 			r.Differs, r.Converted, err = compare(first, f)
@@ -107,13 +128,16 @@ func examine(paths []string, all bool) (reports []Report, err error) {
 		if first == nil {
 			first = f
 		}
+
+		r.Bytes = s.bytes
+		r.Notes = s.saved.Notes
 		reports = append(reports, r)
 	}
 	return reports, nil
 }
 
 func reportOn(f *safetensors.File, ranges bool) (r Report, err error) {
-	r = Report{File: f.Name(), Bytes: f.Size(), Metadata: f.Metadata(), Types: []string{}, Tensors: []Tensor{}, unread: !ranges}
+	r = Report{File: f.Name(), Metadata: f.Metadata(), Types: []string{}, Tensors: []Tensor{}, unread: !ranges}
 	counts := make(map[string]int) // parameters of each type
 	for _, w := range weights.List(f) {
 		t := Tensor{Name: w.Name, Type: typeOf(w), Shape: w.Shape, Doubt: doubtAbout(w)}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 )
@@ -19,7 +20,7 @@ func told(t *testing.T, dir string, names ...string) string {
 	for _, name := range names {
 		paths = append(paths, filepath.Join(dir, name))
 	}
-	reports, err := examine(paths, false)
+	reports, err := examine(paths, false, saved.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

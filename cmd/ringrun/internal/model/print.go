@@ -57,6 +57,13 @@ func (r Report) printHead(w io.Writer) {
 			fmt.Fprintf(w, "  doubt: %s\n", x.Doubt)
 		}
 	}
+	printNotes(w, r.Notes)
+}
+
+func printNotes(w io.Writer, notes []string) {
+	for _, note := range notes {
+		fmt.Fprintf(w, "  note: %s\n", printable(note))
+	}
 }
 
 func (r Report) printTensors(w io.Writer) error {

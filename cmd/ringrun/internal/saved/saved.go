@@ -3,6 +3,7 @@
 //	saved.go    a Model: the tensors under their names
 //	formats.go  finds the values in the saved states of the adapters
 //	labels.go   recovers names, types and shapes from the labels of values, where there is no elastic.Catalog
+//	annex.go    finds the newest values of the buffers of a PyTorch script
 //	view.go     turns a part of a value into a tensor
 package saved
 
@@ -59,6 +60,10 @@ func (m *Model) read(f *elastic.CheckpointFile, o Options) error {
 			var notes []string
 			catalog, notes = inferCatalog(values, isOfScript(f.Digest))
 			m.Notes = append(m.Notes, notes...)
+		} else if len(f.Annex) > 0 && isOfScript(f.Digest) {
+			if catalog.Entries, values, err = withAnnex(f, catalog.Entries, values); err != nil {
+				return err
+			}
 		}
 
 		number := ""
@@ -103,6 +108,11 @@ func (m *Model) add(entries []elastic.CatalogEntry, values []value, number, pref
 		if err != nil {
 			return fmt.Errorf("tensor %q: %w", name, err)
 		}
+		if e.View != nil && e.View.MayBeBlank && v.isBlank() {
+			m.Notes = append(m.Notes, fmt.Sprintf("%q is left out: it is a constant that each site computes itself", name))
+			continue
+		}
+
 		tensor := safetensors.Tensor{Name: name, Type: t.name, Shape: e.Shape}
 		m.Parts = append(m.Parts, safetensors.Part{Tensor: tensor, Write: v.write})
 	}

@@ -36,13 +36,13 @@ var entries = map[string]string{
 	`{"type":"F32","view":{"type":"F32","offset":1}}`:                             "00000040",
 	`{"type":"bfloat16","shape":[3,2],"view":{"type":"float32","strides":[1,3]}}`: "803f80400040a0404040c040",
 	`{"type":"float16","shape":[2],"view":{"type":"float32"}}`:                    "003c0040",
-	`{"type":"bool","shape":[3],"data":"AQAB"}`:                                   "010001",
-	`{"type":"int64","data":"AQAB"}`:                                              "does not fit",
-	`{"type":"F32","shape":[4294967296,4294967296],"view":{"type":"F32"}}`:        "does not fit",
-	`{"type":"F32","view":{"type":"F32","offset":-1}}`:                            "does not fit",
-	`{"type":"F32","shape":[2,3],"view":{"type":"F32","strides":[4,1]}}`:          "its strides",
-	`{"type":"F32","view":{"type":"F32","value":1}}`:                              "refers to value 1",
-	`{"type":"I8","view":{"type":"F32"}}`:                                         "cannot be converted",
+	`{"type":"int16","shape":[2],"view":{"type":"F32"}}`:                          "01000200",
+	`{"type":"int64"}`: "does not fit",
+	`{"type":"F32","shape":[4294967296,4294967296],"view":{"type":"F32"}}`: "does not fit",
+	`{"type":"F32","view":{"type":"F32","offset":-1}}`:                     "does not fit",
+	`{"type":"F32","shape":[2,3],"view":{"type":"F32","strides":[4,1]}}`:   "its strides",
+	`{"type":"F32","view":{"type":"F32","value":1}}`:                       "refers to value 1",
+	`{"type":"F32","view":{"type":"I8"}}`:                                  "cannot be converted",
 }
 
 // readEntry reads a state with a catalog of one entry, or with none if the entry is empty.
@@ -88,6 +88,49 @@ func TestStateInTheProgramsOwnFormat(t *testing.T) {
 	if _, err := readEntry([]byte("some weights"), ""); !errors.Is(err, errOwnState) {
 		t.Errorf("got %v, want %v", err, errOwnState)
 	}
+}
+
+// annex has the vector [7] and, as the changed buffer 4, the bytes [[1, 2]].
+var annex = fmt.Sprintf("%-255s\n%-16s\x01\x02", `{"rest": {"dict": [["loss", NaN], ["best", -Infinity], `+
+	`["buffers", {"tuple": [{"tensor": 0}, {"dict": [[4, {"tensor": 1}]]}]}]]}, "tensors": [["float32", [1]], ["uint8", [1, 2]]]}`, "\x00\x00\xe0\x40")
+
+// readBuffers returns the bytes of a vector, a changed buffer and an unchanged one, in hex.
+func readBuffers(t testing.TB, annex string, hasRounds bool) (string, error) {
+	f := &elastic.CheckpointFile{State: sectionOf(stateWith(t, "w", buffersLabel)), Digest: []byte(`{"Rounding":0}`), Annex: []byte(annex), HasRounds: hasRounds}
+	f.Catalogs = []elastic.Catalog{{Entries: []elastic.CatalogEntry{
+		{Type: "U8", View: &elastic.CatalogView{Type: "F32", Value: 1}},
+		{Type: "F32", Shape: []int{0}, Watched: new(4)},
+		{Type: "U8", View: &elastic.CatalogView{Type: "F32", Offset: 5, MayBeBlank: true}, Watched: new(3)},
+	}}}
+	m, err := Read(f, Options{})
+	if err != nil {
+		return "", err
+	}
+
+	var all bytes.Buffer
+	for _, part := range m.Parts {
+		if err := part.Write(&all); err != nil && part.Len() > 0 {
+			t.Error(err)
+		}
+	}
+	return fmt.Sprintf("%x", all.Bytes()), nil
+}
+
+func TestBuffersInTheAnnex(t *testing.T) {
+	for hasRounds, want := range map[bool]string{false: "07010206", true: "01010206"} {
+		if got, err := readBuffers(t, annex, hasRounds); got != want {
+			t.Errorf("with rounds %t: got %s and %v, want %s", hasRounds, got, err, want)
+		}
+	}
+	if _, err := readBuffers(t, annex[:len(annex)-1], false); !errors.Is(err, errAnnex) {
+		t.Errorf("got %v, want %v", err, errAnnex)
+	}
+}
+
+// FuzzAnnex is FuzzRead for the annex.
+func FuzzAnnex(f *testing.F) {
+	f.Add(annex)
+	f.Fuzz(func(t *testing.T, annex string) { _, _ = readBuffers(t, annex, false) })
 }
 
 // FuzzRead checks that Read does not panic, and that each tensor that it returns can be read.

@@ -2,6 +2,7 @@ package saved
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -39,24 +40,39 @@ func typeNamed(name string) (_ elementType, ok bool) {
 	return elementType{}, false
 }
 
-// narrowers convert a float32 to the types that are trained as float32.
-var narrowers = map[safetensors.Type]func(float32) uint16{
-	safetensors.F16:  func(x float32) uint16 { return uint16(allreduce.NewF16(x)) },
-	safetensors.BF16: func(x float32) uint16 { return uint16(allreduce.NewBF16(x)) },
+// narrowers return the bits of a float in the types that are stored as wider floats. They round as PyTorch does.
+var narrowers = map[safetensors.Type]func(float64) uint64{
+	"F32":  func(x float64) uint64 { return uint64(math.Float32bits(float32(x))) },
+	"F16":  func(x float64) uint64 { return uint64(allreduce.NewF16(float32(x))) },
+	"BF16": func(x float64) uint64 { return uint64(allreduce.NewBF16(float32(x))) },
+	"I64":  rounded, "I32": rounded, "I16": rounded, "I8": rounded,
+	"U64": rounded, "U32": rounded, "U16": rounded, "U8": rounded, "BOOL": rounded,
+}
+
+func rounded(x float64) uint64 { return uint64(int64(math.RoundToEven(x))) }
+
+// floatOf decodes a float of 4 or 8 bytes.
+func floatOf(element []byte) float64 {
+	if len(element) == 4 {
+		return float64(math.Float32frombits(binary.LittleEndian.Uint32(element)))
+	}
+	return math.Float64frombits(binary.LittleEndian.Uint64(element))
 }
 
 // A view is a catalog entry that has been checked against the stored bytes.
 type view struct {
-	elements *io.SectionReader
-	size     int // bytes of a stored element
-	shape    []int
-	strides  []int
-	narrow   func(float32) uint16 // nil if the elements keep their type
+	elements  *io.SectionReader
+	size      int // bytes of a stored element
+	isFloat64 bool
+	shape     []int
+	strides   []int
+	narrow    func(float64) uint64 // nil if the elements keep their type
+	newSize   int                  // bytes of an element of the tensor
 }
 
 func newView(e elastic.CatalogEntry, to elementType, values []value) (*view, error) {
 	place := elastic.CatalogView{Type: e.Type}
-	source := sectionOf(e.Data)
+	source := sectionOf(nil)
 	if e.View != nil {
 		place = *e.View
 		if place.Value < 0 || place.Value >= len(values) {
@@ -66,10 +82,10 @@ func newView(e elastic.CatalogEntry, to elementType, values []value) (*view, err
 	}
 
 	from, _ := typeNamed(place.Type)
-	v := &view{size: from.size, shape: e.Shape, strides: place.Strides}
+	v := &view{size: from.size, isFloat64: from.name == safetensors.F64, newSize: to.size, shape: e.Shape, strides: place.Strides}
 	if from != to {
 		v.narrow = narrowers[to.name]
-		if from.name != safetensors.F32 || v.narrow == nil {
+		if (from.name != safetensors.F32 && from.name != safetensors.F64) || v.narrow == nil {
 			return nil, fmt.Errorf("it is stored as %s, which cannot be converted to %s", place.Type, e.Type)
 		}
 	}
@@ -105,6 +121,22 @@ func (v *view) staysWithin(count int) bool {
 	return true
 }
 
+// isBlank reports whether the elements are all NaN as float64, or all bytes of 0xFF.
+func (v *view) isBlank() bool {
+	in := bufio.NewReader(io.NewSectionReader(v.elements, 0, v.elements.Size()))
+	element := make([]byte, v.size)
+	for {
+		if _, err := io.ReadFull(in, element); err != nil {
+			return err == io.EOF // write reports other errors
+		}
+
+		isNaN := v.isFloat64 && math.IsNaN(floatOf(element))
+		if !isNaN && bytes.Count(element, []byte{0xFF}) < v.size {
+			return false
+		}
+	}
+}
+
 // write writes the elements in row-major order.
 func (v *view) write(w io.Writer) error {
 	in := io.NewSectionReader(v.elements, 0, v.elements.Size())
@@ -133,8 +165,7 @@ func (v *view) gather(out *bufio.Writer, stored []byte, dimension int) {
 
 	element := stored[:v.size]
 	if v.narrow != nil {
-		x := math.Float32frombits(binary.LittleEndian.Uint32(element))
-		element = binary.LittleEndian.AppendUint16(out.AvailableBuffer(), v.narrow(x))
+		element = binary.LittleEndian.AppendUint64(out.AvailableBuffer(), v.narrow(floatOf(element)))[:v.newSize]
 	}
 	_, _ = out.Write(element) // Flush returns the error
 }
