@@ -11,7 +11,7 @@ from torch.utils.data import DataLoader
 
 from ..core import compatibility, sums, world
 from ..core.environment import check_accelerate, find_ringrun
-from ..core.errors import refusal
+from ..core.errors import refusal, whole_number
 from ..core.model import Model
 from ..core.optimizers import NO_LBFGS
 from . import loaders
@@ -110,7 +110,7 @@ def _start(model: Model, optimizers: list[torch.optim.Optimizer], average_buffer
 
     loop.patch_backward()
     Watcher(loop)
-    loaders.patch_iter(protect_workers=program is not None)
+    loaders.patch_iter()
     patch_sync_batch_norm(loop.sharers)
     return loop
 
@@ -200,7 +200,7 @@ class Ring:
         options["set"] = _name_of_set(options.get("set"))
         for name in ("count", "batch", "seed", "steps", "shard"):
             least = 1 if name == "batch" or (name == "count" and not options["set"]) else 0
-            options[name] = _whole_number(
+            options[name] = whole_number(
                 options.get(name, 0), least, f"ring.sampler: {name}", "ring.sampler(len(data), batch=256)"
             )
         options["shard"] = min(options["shard"], options["batch"])
@@ -330,8 +330,8 @@ class Ring:
         if not callable(function):
             hint = advice.with_gather(". For results of a training batch use ring.gather", "")
             raise refusal(f"ring.sum needs a function that takes sample indices, as in {example}{hint}")
-        count = _whole_number(count, 1 if set is None else 0, "ring.sum: count", example)
-        batch = _whole_number(batch, 1, "ring.sum: batch", example)
+        count = whole_number(count, 1 if set is None else 0, "ring.sum: count", example)
+        batch = whole_number(batch, 1, "ring.sum: batch", example)
 
         with torch.no_grad():
             return self._loop.sum(sums.Task(function, count, batch, _name_of_set(set))).value()
@@ -374,16 +374,10 @@ def _take_privacy(options: dict[str, Any], custom: Any) -> Privacy | None:
         )
 
     options["drop_last"] = False  # all batches have the same expected size
-    return Privacy(float(epsilon), float(delta), float(clip), _whole_number(epochs or 0, 0, "epochs", "epochs=10"))
+    return Privacy(float(epsilon), float(delta), float(clip), whole_number(epochs or 0, 0, "epochs", "epochs=10"))
 
 
 def _name_of_set(name: Any) -> str:
     if name is not None and not (isinstance(name, str) and name):
         raise refusal(f'set is {name!r:.40}, expected a name for this peer\'s data, as in set="north"')
     return name or ""
-
-
-def _whole_number(value: Any, least: int, name: str, example: str) -> int:
-    if not hasattr(value, "__index__") or value < least:
-        raise refusal(f"{name} is {value!r:.40}, expected an integer of at least {least}, as in {example}")
-    return int(value)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import copy
 import functools
-import multiprocessing
 from typing import Any, Callable, Iterator, List
 
 import torch
@@ -14,7 +12,7 @@ from torch.utils.data import BatchSampler, DataLoader, IterableDataset, RandomSa
 
 from ..core.errors import refusal
 from ..core.seeds import generators, mix, seeded
-from ..core.signals import WorkerInit, sigterm_blocked
+from ..core.workers import start_loader
 from .samplers import Batches, Sampler
 from .streams import Window
 from .tracing.collation import CheckedCollate, CheckedDataset, Collated
@@ -108,20 +106,10 @@ def like(loader: DataLoader, sampler: Sampler, custom: Any) -> DataLoader:
     return result
 
 
-def patch_iter(protect_workers: bool) -> None:
+def patch_iter() -> None:
     """Wraps DataLoader.__iter__. Its workers would otherwise fetch from the sampler long before the script does."""
     plain = DataLoader.__iter__
-
-    def start(loader: DataLoader) -> Any:
-        if not loader.num_workers or not protect_workers:
-            return plain(loader)
-        if not isinstance(loader.worker_init_fn, WorkerInit):
-            loader.worker_init_fn = WorkerInit(loader.worker_init_fn)
-
-        # A fork server would hand the blocked signal to all its later children.
-        method = (loader.multiprocessing_context or multiprocessing).get_start_method()
-        with contextlib.nullcontext() if method == "forkserver" else sigterm_blocked():
-            return plain(loader)
+    start = functools.partial(start_loader, iterate=plain)
 
     @functools.wraps(plain)
     def iterate(loader: DataLoader) -> Any:

@@ -653,11 +653,7 @@ class Member(Loop):
             return None
         self.settle()
 
-        self.link.task = task
-        try:
-            answer = self.stepper.ask("sum", name=name, samples={"count": task.count, "batch": task.batch, "set": task.set})
-        finally:
-            self.link.task = None
+        answer = self.stepper.sum(name, task)
         if "failed" in answer:
             self.arrival.refresh()
             return None

@@ -25,7 +25,7 @@ AHEAD = 64  # batches that any other custom sampler yields at once
 BEHIND = 1024  # and its earlier batches that are remembered
 
 STREAM = -1  # the count of an IterableDataset
-STREAM_ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # its positions in a walk, as in layout.go
+
 
 # Returns the samples of a data set, a seed and a walk, between two positions.
 Shuffle = Callable[[int, int, int, int, int], List[int]]

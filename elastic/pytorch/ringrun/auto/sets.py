@@ -11,7 +11,8 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from .samplers import STREAM, STREAM_ROOM, Order, Span, Spec
+from ..core.order import ROOM
+from .samplers import STREAM, Order, Span, Spec
 
 
 @dataclasses.dataclass
@@ -39,7 +40,7 @@ class Sets:
     def sizes(self, walk: int) -> dict[str, int]:
         """Returns the number of positions of each set that takes part in a walk."""
         taking_part = [each for each in self.all if each.get("from", 0) <= walk]
-        return {each["name"]: STREAM_ROOM if each["count"] == STREAM else each["count"] for each in taking_part}
+        return {each["name"]: ROOM if each["count"] == STREAM else each["count"] for each in taking_part}
 
     def taken(self, walk: int, progress: int, name: str) -> tuple[int, int]:
         """Returns how many of the first positions of a walk are of the sets before one, and how many are of that set."""

@@ -16,6 +16,7 @@ from torch import nn
 from ..core import optimizers, serial
 from ..core.aliases import Addresses, extent
 from ..core.buffers import BufferValues
+from ..core.declared import SAME_SCRIPT
 from ..core.errors import Error, refusal
 from ..core.model import parameters_of
 from . import opaque, sharing, values
@@ -28,8 +29,6 @@ from .state import State
 from .variables import Frame, Path, Slot, describe, is_tally
 
 VERSION = 1
-
-SAME_SCRIPT = "start all peers with the same script and options, or use -checkpoint-anew"
 
 
 # The part that is equal on all peers.

@@ -12,8 +12,9 @@ from typing import Any, Iterator
 from torch.utils.data import DataLoader
 
 from ..core.errors import refusal
+from ..core.order import ROOM
 from ..core.seeds import mix, seeded
-from .samplers import STREAM_ROOM, Order, Spec
+from .samplers import Order, Spec
 
 KEPT_BATCHES = 4  # a step can be repeated, or fetched ahead, without reading the stream again
 
@@ -42,7 +43,7 @@ class Window:
                 self._read_beyond(0, 0)
             return self._spare[0]
 
-        walk, position = divmod(index - 1, STREAM_ROOM)
+        walk, position = divmod(index - 1, ROOM)
         if position < self._read - len(self._latest):
             self._walk = -1
         self._read_beyond(walk, position)
@@ -100,13 +101,13 @@ class StreamOrder(Order):
         raise TypeError("a loader of an IterableDataset has no length under ringrun: pass steps= to ring.loader")
 
     def length(self, walk: int) -> int:
-        return self._window.known_length(walk) or STREAM_ROOM
+        return self._window.known_length(walk) or ROOM
 
     def reach(self, walk: int, end: int) -> int:
         return self._window.count_up_to(walk, end)
 
     def samples(self, walk: int, first: int, end: int, shuffle: bool) -> list[int]:
-        return [1 + walk * STREAM_ROOM + position for position in range(first, end)]
+        return [1 + walk * ROOM + position for position in range(first, end)]
 
     def news(self, walk: int) -> dict[str, int]:
         return {"streamLength": self._window.known_length(walk) or 0}
