@@ -8,6 +8,7 @@ import (
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 	"github.com/ringrun/ringrun/elastic/loop/state"
@@ -27,6 +28,8 @@ type layout struct {
 	Interruptible   bool       // the script handles SIGIO; see interrupt
 	Weights, Socket int        // descriptors of the weightsFile
 	Host            *hostNeeds // nil if the model cannot be shared
+
+	Catalog []elastic.CatalogEntry // see catalog.py
 }
 
 // A tensor is a part of the shared memory. A frozen one may have any type; its bytes count as float32.

@@ -84,7 +84,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		p.adapter.Host().Share(leastShared, l.Host.Room)
 	}
 
-	p.state = &scriptState{model: m}
+	p.state = &scriptState{model: m, catalog: elastic.Catalog{Entries: l.Catalog}}
 	g.SetState(p.state)
 	g.SetCheck(elastic.Check{State: p.adapter.Sums, Inexact: inexact}) // a hash of the means would cost each step a pass over them
 	p.digest = digest{p.adapter.Digest(), l.Rounding}

@@ -1,13 +1,21 @@
 package python
 
-import "io"
+import (
+	"io"
+
+	"github.com/ringrun/ringrun/elastic"
+)
 
 // A scriptState is the elastic.Annexed state of a script. Before training it is only the weights: the script may still
 // create schedulers, or load its optimizer.
 type scriptState struct {
 	model    *model
 	training bool
+	catalog  elastic.Catalog
 }
+
+// Catalogs implements elastic.Cataloged.
+func (s *scriptState) Catalogs() ([]elastic.Catalog, error) { return []elastic.Catalog{s.catalog}, nil }
 
 // Save implements elastic.State.
 func (s *scriptState) Save(w io.Writer) error {

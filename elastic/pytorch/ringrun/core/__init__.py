@@ -31,6 +31,7 @@ The peer, and basics:
     signals, environment          what the launcher sends to the script
     executable                    the peer's program, which must have the version of this package
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
+    catalog                       where a checkpoint has each tensor of the state_dict
     aliases                       what else refers to the memory of a tensor
     imports, modes                waiting for the import of a package, and intercepting the operations of torch
     compatibility, errors         the tested versions and the private names that torch must have, and messages

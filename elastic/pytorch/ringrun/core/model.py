@@ -140,6 +140,10 @@ class Model:
             frozen.append({"name": name, "shape": [words], "size": 4, **self._place(entry, tensor.dtype, offset)})
         return {"trained": trained, "frozen": frozen}
 
+    def placed(self) -> list[tuple[Entry, torch.Tensor]]:
+        """Returns the parameters and matrices in the order of the layout, each with its tensor in the shared memory."""
+        return self._placed
+
     def reserve(self, length: int) -> int:
         """Returns the offset of so many unused bytes."""
         offset = self._used

@@ -17,7 +17,7 @@ from typing import Any, Callable, TypedDict
 
 import torch
 
-from . import ballots, serial
+from . import ballots, catalog, serial
 from .ballots import Ballot
 from .buffers import Buffers
 from .gradients import Gradients, Pass
@@ -132,6 +132,7 @@ class Stepper:
         self._gradients.reserve(layout)
         self._buffers.reserve(layout)
 
+        layout["catalog"] = catalog.describe(model, self._buffers)
         layout["free"] = model.reserve(0)
         layout["weights"], layout["socket"] = peer.descriptors
         layout["host"] = self.host.needs()
