@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any
+from typing import Any, Protocol
 
 import torch
 
@@ -35,6 +35,16 @@ class Start:
     groups: list[dict[str, Any]]
 
 
+class LoopState(Protocol):
+    """The state of a loop that drives a Session itself. The peers do not compare it, since it may hold times and paths."""
+
+    def dump(self) -> bytes:
+        """Returns it as it was when the attempt began. The result is not empty."""
+
+    def load(self, packed: bytes) -> None:
+        """Is the reverse of dump."""
+
+
 class Committed:
     """The link.Holder of a Replica.
 
@@ -46,7 +56,7 @@ class Committed:
         final: The common part and the annex, once the script has left its loop and may change anything.
     """
 
-    def __init__(self, declared: Declared, buffers: Buffers, progress: Progress) -> None:
+    def __init__(self, declared: Declared, buffers: Buffers, progress: Progress, loop: LoopState | None) -> None:
         self.data: Fingerprint | None = None
         self.start: Start | None = None
         self.final: tuple[serial.Pieces, serial.Pieces] | None = None
@@ -55,6 +65,7 @@ class Committed:
         self._model = declared.model
         self._buffers = buffers
         self._progress = progress
+        self._loop = loop
         self._hidden: list[tuple[torch.Tensor, torch.Tensor]] = []  # buffers, with their values after the forward pass
 
     def begin_attempt(self) -> None:
@@ -95,6 +106,8 @@ class Committed:
         for key, attribute in PROGRESS.items():
             setattr(self._progress, attribute, saved[key])
         self._buffers.restore(BufferValues(*saved["buffers"]))
+        if self._loop is not None:
+            self._loop.load(bytes(serial.bytes_of(saved["loop"])))
         if not self._progress.steps:
             return
 
@@ -149,6 +162,8 @@ class Committed:
         annex["data"] = self.data.fields if self.data else {}
         annex["trained"] = [p.requires_grad for p in self._model.names]
         annex["modes"] = [module.training for module in self._model.modules()]
+        if self._loop is not None:
+            annex["loop"] = torch.frombuffer(bytearray(self._loop.dump()), dtype=torch.uint8)
         return [serial.dumps(annex)]
 
     def before_load(self, common: bytes) -> None:

@@ -26,23 +26,29 @@ class Jobs:
 
     def __init__(self, link: Link) -> None:
         self._link = link
-        self._rank = 0  # in the last exchange; the group may have changed since the step began
+        self.rank = 0  # in the last exchange; the group may have changed since the step began
         self._writes = False  # likewise
 
-    def exchange(self, topic: str, value: Any) -> list[Any] | None:
-        """Returns the values of all peers, or None if the ring has broken or some peer is at another topic."""
-        answer = self._link.ask("gather", [serial.dumps([topic, value])])
-        entries = [] if "failed" in answer else list(map(serial.loads, answer["payload"]))
-        if "mismatch" in answer or any(theirs != topic for theirs, _ in entries):
+    def gather(self, topic: str, mine: bytes) -> list[bytes] | None:
+        """Returns the bytes of all peers, or None if the ring has broken or some peer is at another topic."""
+        label = topic.encode() + b"\n"
+        answer = self._link.ask("gather", [label, mine])
+        entries = [] if "failed" in answer else list(map(bytes, answer["payload"]))
+        if "mismatch" in answer or not all(each.startswith(label) for each in entries):
             note_once(
-                "the peers do different things in this update, so each does all of this work itself. Decide on replica.sum, "
-                "replica.save and break by values that are equal on all peers, such as replica.steps"
+                "the peers do different things in this update, so each does all of this work itself. Decide on evaluating, "
+                "saving and stopping by values that are equal on all peers, such as the number of steps"
             )
             return None
 
-        self._rank = answer.get("rank", 0)
+        self.rank = answer.get("rank", 0)
         self._writes = bool(answer.get("writes"))
-        return [each for _, each in entries] or None
+        return [each[len(label) :] for each in entries] or None
+
+    def exchange(self, topic: str, value: Any) -> list[Any] | None:
+        """Is like gather, for a value."""
+        entries = self.gather(topic, serial.dumps(value))
+        return None if entries is None else list(map(serial.loads, entries))
 
     def sum(self, evaluation: Evaluation, peers: int) -> Any:
         """Returns the total of an evaluation. Its bits do not depend on whether the ring holds."""
@@ -52,8 +58,8 @@ class Jobs:
 
         if present is not None:
             mine = None
-            if self._rank < count:
-                parts[self._rank] = result = evaluation.compute_part(self._rank, peers)
+            if self.rank < count:
+                parts[self.rank] = result = evaluation.compute_part(self.rank, peers)
                 mine = result.shape, result.vector()
             for rank, (shape, vector) in enumerate((self.exchange("total", mine) or [])[:count]):
                 parts[rank] = Result(shape, bytes(serial.bytes_of(vector)))
@@ -62,23 +68,26 @@ class Jobs:
 
     def save(self, write: Callable[[], object], steps: int) -> None:
         """Returns when a peer has called write in the update with this number."""
-        if self.exchange("save", None) is not None:
-            is_writer = self._writes
-            if is_writer:
-                with _turn(patience=0):
-                    write()
-            if self.exchange("saved", None) is not None or is_writer:
-                return
+        has_held = self.exchange("save", None) is not None
+        self.save_by(self._writes if has_held else None, write, steps)
+
+    def save_by(self, is_writer: bool | None, write: Callable[[], object], steps: int) -> None:
+        """Is like save, when the writers are chosen. is_writer is None if the ring has broken during the choice."""
+        if is_writer:
+            with turn(patience=0):
+                write()
+        if is_writer is not None and (self.exchange("saved", None) is not None or is_writer):
+            return
 
         # A peer that was frozen or cut off must not overwrite what the others have saved since.
-        with _turn(TURN_TIME):
+        with turn(TURN_TIME):
             place = self._link.ask("look").get("notice", {}).get("place", {})
             if place.get("steps", 0) < steps:
                 write()
 
 
 @contextlib.contextmanager
-def _turn(patience: float) -> Iterator[None]:
+def turn(patience: float) -> Iterator[None]:
     """Keeps the peers that share a working directory from writing at once, as far as its file system has locks."""
     deadline = time.monotonic() + patience
     with contextlib.ExitStack() as stack:

@@ -109,6 +109,14 @@ class Order:
             return fingerprints.of_samples([])
         return fingerprints.of_loader(self._loader)[0]
 
+    def first_size(self) -> int:
+        """Returns the rows of the first batch. Like fingerprint, it is called before any other batch."""
+        return self.seek(0, 0).size
+
+    def approach(self, epoch: int, index: int) -> None:
+        """Does the slow part of a later seek in advance."""
+        self.seek(epoch, index)
+
     def seek(self, epoch: int, index: int) -> Batch:
         """Returns a batch, and forgets the earlier ones."""
         # A sampler of the script may shuffle in place or count its epochs, so it must go through all of them.
@@ -152,21 +160,23 @@ class Order:
         self._epoch = epoch
         self._window.clear()
         self._states = []
-        loader = self._loader
-
         with self._own_generators():
-            for generator in self._generators:
-                generator.seed((self._seed + epoch) % 2**32)
-            for each in (loader.dataset, *self._samplers):
-                if self._sets_epoch and hasattr(each, "set_epoch"):
-                    each.set_epoch(epoch)
-
-            if self.is_stream:
-                options = {"collate_fn": list, "drop_last": loader.drop_last, **worker_options(loader)}
-                self._source = start_loader(DataLoader(loader.dataset, loader.batch_size, **options))
-            else:
-                self._source = iter(loader.batch_sampler)
+            self._source = self._open(epoch)
         self._draw()
+
+    def _open(self, epoch: int) -> Iterator[Any]:
+        """Seeds the generators, and returns the samples of each batch of an epoch."""
+        loader = self._loader
+        for generator in self._generators:
+            generator.seed((self._seed + epoch) % 2**32)
+        for each in (loader.dataset, *self._samplers):
+            if self._sets_epoch and hasattr(each, "set_epoch"):
+                each.set_epoch(epoch)
+
+        if not self.is_stream:
+            return iter(loader.batch_sampler)
+        options = {"collate_fn": list, "drop_last": loader.drop_last, **worker_options(loader)}
+        return start_loader(DataLoader(loader.dataset, loader.batch_size, **options))
 
     def _draw(self) -> None:
         """Adds batches to the window, or finds that its last one ends the epoch."""
@@ -226,11 +236,11 @@ def _samplers_of(loader: Any) -> list[Any]:
         raise refusal(f"Replica needs a DataLoader, but got a {type(loader).__name__}: wrap replica.batches(loader) instead")
     if type(loader).__iter__ is not DataLoader.__iter__:
         raise refusal(
-            f"Replica reads the data set itself, and would bypass {type(loader).__name__}.__iter__: "
+            f"ringrun reads the data set itself, and would bypass {type(loader).__name__}.__iter__: "
             "pass a plain DataLoader, and do the rest in collate_fn or in the loop"
         )
     if loader.batch_sampler is None:
-        raise refusal("Replica needs a DataLoader with batch_size or batch_sampler: let its data set return single samples")
+        raise refusal("ringrun needs a DataLoader with batch_size or batch_sampler: let its data set return single samples")
 
     samplers = [loader.batch_sampler]
     while getattr(samplers[-1], "sampler", None) is not None:

@@ -13,7 +13,7 @@ import torch
 
 from . import ballots, buffers
 from .ballots import Ballot, Finding
-from .committed import Committed
+from .committed import Committed, LoopState
 from .declared import PARAMETERS, Declared, differing
 from .errors import Error, note, refusal
 from .evaluation import Evaluation
@@ -38,14 +38,20 @@ COMMON_VALUES = "compute it from values that are equal on all peers, such as rep
 
 
 class PeerSession(Session):
-    """A Session with a peer. With averages_buffers, a buffer that differs after the forward pass gets the mean."""
+    """A Session with a peer. With averages_buffers, a buffer that differs after the forward pass gets the mean.
 
-    def __init__(self, declared: Declared, program: str, averages_buffers: bool) -> None:
+    Attributes:
+        reports: Those in the Losses of this update, by rank.
+        jobs: The collectives of an update.
+    """
+
+    def __init__(self, declared: Declared, program: str, averages_buffers: bool, loop: LoopState | None = None) -> None:
         super().__init__(declared)
+        self.reports: list[bytes] = []
         self._averages_buffers = averages_buffers
         self._gradients = Gradients(self.model)
         self._buffers = buffers.Buffers(self.model)
-        self._committed = Committed(declared, self._buffers, self.progress)
+        self._committed = Committed(declared, self._buffers, self.progress, loop)
         self._link = Link(program, self.model, self._committed)
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
         self._signals = Signals(self._link.peer, lambda _: None)
@@ -59,7 +65,7 @@ class PeerSession(Session):
         answer = self._link.ask("join", model=layout)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
-        self._jobs = Jobs(self._link)
+        self.jobs = Jobs(self._link)
         self._signals.catch_sigterm()
 
     def enter(self, order: Order) -> None:
@@ -68,7 +74,7 @@ class PeerSession(Session):
                 raise refusal(f"Replica does not support {option}: leave it out, or use ringrun.join")
 
         self._committed.data = order.fingerprint()
-        samples = {"count": order.rows(), "batch": order.seek(0, 0).size}
+        samples = {"count": order.rows(), "batch": order.first_size()}
         if self._options["newcomer"]:
             self._follow(order)
 
@@ -93,7 +99,7 @@ class PeerSession(Session):
             position = tuple(place.get("position", reached))
             if position <= reached:
                 return
-            order.seek(*position)
+            order.approach(*position)
             reached = position
 
     def _take_state(self) -> None:
@@ -139,7 +145,7 @@ class PeerSession(Session):
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
         batch = piece.batch
         expected = batch.size * self.progress.unit
-        weight = loss.amount / expected
+        weight = loss.amount * loss.factor / expected
 
         # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
         run = loss.tensor.backward if weight else lambda: None
@@ -154,7 +160,7 @@ class PeerSession(Session):
             return None
 
         means = reduction.means
-        if means is None or not self._is_whole(reduction, batch, identity) or not self._stepper.exchange_rest(reduction):
+        if means is None or not self._is_whole(reduction, batch, identity) or not self._exchange_rest(reduction, loss):
             self._committed.undo_attempt()
             return None
         if "rates" in means:
@@ -190,10 +196,19 @@ class PeerSession(Session):
             )
         return True
 
+    def _exchange_rest(self, reduction: Reduction, loss: Loss) -> bool:
+        """Exchanges what has not travelled with the gradients. Returns whether the ring has held."""
+        if not self._stepper.exchange_rest(reduction):
+            return False
+        if loss.report is None:
+            return True
+        self.reports = self.jobs.gather("report", loss.report) or []
+        return bool(self.reports)
+
     def _compare_data(self) -> bool:
         """Refuses data sets that differ among the first peers. Returns whether the ring has held."""
         assert self._committed.data is not None
-        everybody = self._jobs.exchange("data", self._committed.data.fields)
+        everybody = self.jobs.exchange("data", self._committed.data.fields)
         for rank, fields in enumerate(everybody or ()):
             self._committed.compare_data(fields, f"rank {rank}")
         return everybody is not None
@@ -225,7 +240,7 @@ class PeerSession(Session):
 
     def _compare(self, digests: dict[str, int]) -> None:
         names: set[str] = set()
-        for theirs in self._jobs.exchange("state", digests) or ():
+        for theirs in self.jobs.exchange("state", digests) or ():
             names.update(differing(digests, theirs))
 
         # Weights that differ are the peer's matter, which follows -on-divergence. The rest may only be a consequence.
@@ -249,7 +264,7 @@ class PeerSession(Session):
 
         evaluation.after_batch = check_buffers
         if self.is_updating:
-            return self._jobs.sum(evaluation, self._peers)
+            return self.jobs.sum(evaluation, self._peers)
 
         answer = self._stepper.sum(f"sum {evaluation.digest}", evaluation.task)
         return evaluation.compute_all() if "failed" in answer else Result(answer["shape"], answer["payload"][0]).value()
@@ -261,7 +276,7 @@ class PeerSession(Session):
         if not self._is_with_others():
             write()
         elif self.is_updating:
-            self._jobs.save(write, self.progress.steps)
+            self.jobs.save(write, self.progress.steps)
             self._noticed_at = 0.0  # a peer that comes late to this save must learn that it is done
         elif self._stepper.sum("save", Task(write_once, 1, 1)).keys() & {"failed", "writes"}:
             write()

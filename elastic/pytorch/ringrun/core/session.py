@@ -78,12 +78,16 @@ class Loss:
     Attributes:
         tensor: What the backward pass begins at, which is value times scale.
         amount: The number of items that value is the mean of.
+        factor: For a PeerSession. It multiplies value and its gradient, without changing how the backward pass rounds.
+        report: For a PeerSession. All peers get those of the last pieces before they update. All pass one, or none does.
     """
 
     tensor: torch.Tensor
     value: float
     amount: float
     scale: float
+    factor: float = 1.0
+    report: bytes | None = None
 
 
 class Session:
@@ -94,6 +98,7 @@ class Session:
         has_ended: Whether the script has left its loop.
         is_torn: Whether the state may be other than that of a whole update, so that it must not be saved.
         failure: What has ended the loop too early. A script that catches it must not look finished.
+        where_to_update: Completes the advice "change it only".
     """
 
     def __init__(self, declared: Declared) -> None:
@@ -104,6 +109,7 @@ class Session:
         self.has_ended = False
         self.is_torn = False
         self.failure: Error | None = None
+        self.where_to_update = INSIDE_IF
 
         self._groups = len(declared.groups())
         self._attempts = 0
@@ -134,7 +140,7 @@ class Session:
             self.is_torn = True
             raise refusal(
                 f"{', '.join(names)} has changed outside of an update, in code that runs for every micro-batch and may be "
-                f"repeated: change it only {INSIDE_IF}"
+                f"repeated: change it only {self.where_to_update}"
             )
 
     def backward(self, piece: Piece, loss: Loss) -> bool:
