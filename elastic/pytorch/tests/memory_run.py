@@ -4,6 +4,7 @@ Only one thread runs at a time, with its own states of the global generators. So
 kills, its newcomers, its shares, and the peers that miss the end of an all-reduce.
 """
 
+import io
 import math
 import queue
 import random
@@ -120,7 +121,7 @@ class MemoryPeer(threading.Thread):
 
     def load(self, state):
         self.steps, tensors, common, annex = state
-        self.order("set", payload=[common])
+        self.order("set", payload=[self.read_state(io.BytesIO(common), len(common))])
         for own, theirs in zip(self._tensors(), tensors):
             own.copy_(theirs)
         self.order("set-annex", payload=[annex])

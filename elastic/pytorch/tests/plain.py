@@ -119,7 +119,8 @@ class Replica:
     def step(self, max_grad_norm=None):
         if max_grad_norm:
             torch.nn.utils.clip_grad_norm_(self.model.parameters(), max_grad_norm)
-        self.optimizer.step()
+        for optimizer in self.optimizer if isinstance(self.optimizer, list) else [self.optimizer]:
+            optimizer.step()
 
     @torch.no_grad()
     def sum(self, function, loader):

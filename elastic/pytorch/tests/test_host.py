@@ -6,7 +6,7 @@ import signal
 
 import pytest
 import torch
-from harness import assert_same, wait_for
+from harness import TESTS, assert_same, wait_for
 
 pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
 
@@ -105,6 +105,61 @@ def test_means_from_an_all_reduce(usual, options):
     outcome = train.run(peers=4, options=f"{ALWAYS} {options}")
     assert_same(outcome, want)
     assert shared_updates(outcome) == STEPS, outcome.output
+
+
+HOSTED = (TESTS / "replicas" / "hosted.py").read_text()
+
+
+def tolerance_of(types):
+    """Peers add the gradients of micro-batches in 32 bits. hosting.py checks the updates bit for bit."""
+    return 0.02 if "bfloat16" in types else 1e-9
+
+
+@pytest.mark.parametrize(
+    "types",
+    [
+        pytest.param("bfloat16 float32", marks=pytest.mark.versions),
+        pytest.param("bfloat16 bfloat16", marks=long),
+        pytest.param("float64 float64", marks=long),
+    ],
+)
+def test_replica_shares_with_clipping_and_accumulation(script, types):
+    train = script(HOSTED)
+    want = train.one_process(*types.split())
+
+    outcome = train.run(*types.split(), options=f"{ALWAYS} -checkpoint saved -checkpoint-every 2")
+    assert_same(outcome, want, tolerance_of(types))
+    assert shared_updates(outcome) == 2 * STEPS and not reasons(outcome), outcome.output
+
+
+@long
+@pytest.mark.parametrize("types", ["float64 float64", "bfloat16 float32"])
+@pytest.mark.parametrize("peers, strike, fault", [(3, "kill 10", ""), (2, "kill 10", ""), (2, "none -1", "lose 20")])
+def test_replica_outlives_its_team(script, types, peers, strike, fault):
+    train = script(HOSTED)
+    want = train.one_process(*types.split())
+    train.env["STRIKE"] = strike
+    options = f"{ALWAYS} -restart never -checkpoint saved"
+
+    outcome = train.run(*types.split(), peers=peers, options=options, fault=fault)
+    assert_same(outcome, want, tolerance_of(types))
+    assert "SIGKILL" in outcome.output and not reasons(outcome), outcome.output
+    assert_same(train.run(*types.split(), peers=1, options=options), outcome.result, 0)
+
+
+@long
+def test_a_wrapper_of_the_step_sees_clipped_gradients(script):
+    wrapper = """
+def step(plain=optimizers[1].step):
+    with torch.no_grad():
+        head[2].bias -= 0.1 * head[2].bias.grad
+    plain()
+
+optimizers[1].step = step
+replica = """
+    train = script(HOSTED.replace("replica = ", wrapper).replace("import hosting", "pass"))
+    want = train.one_process("float64", "float64")
+    assert_same(train.run("float64", "float64", options=ALWAYS), want)
 
 
 def between(line):

@@ -1,12 +1,13 @@
 """Values as bytes."""
 
+import io
 import math
 
 import numpy
 import pytest
 import torch
 
-from ringrun.core.serial import dumps, loads
+from ringrun.core.serial import dumps, loads, pieces_of, receive
 
 pytestmark = pytest.mark.versions
 
@@ -24,6 +25,13 @@ def test_round_trip(value):
     again = loads(dumps(value))
     assert repr(again) == repr(value)
     assert dumps(again) == dumps(value)
+
+    packed = dumps(value)
+    stream = io.BytesIO(packed + b"next")
+    assert b"".join(pieces_of(receive(stream, len(packed)))) == packed and stream.read() == b"next"
+    for length in (3, len(packed) - 1):
+        with pytest.raises(EOFError):
+            receive(io.BytesIO(packed[:length]), len(packed))
 
 
 def test_code_does_not_travel():

@@ -42,7 +42,7 @@ var errState = errors.New("the training state does not belong to this script")
 
 const inexact = "All peers had the same gradients, so the scripts apply them differently. Possible causes are different versions of torch, a fused optimizer on " +
 	"different kinds of CPU, or values that differ between peers, such as a local accuracy, the clock or random numbers. " +
-	"Take metrics from ring.sum, which gives all peers the same total"
+	"Take metrics from replica.sum or ring.sum, which gives all peers the same total"
 
 // newPeer connects the model in the script's first request to the group.
 func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer, error) {

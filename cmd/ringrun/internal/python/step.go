@@ -44,7 +44,7 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 		}
 		if mismatches == maxMismatches {
 			return fmt.Errorf("%w in step %d: all peers must skip the same batches, have the same parameter groups, "+
-				"and call ring.sum and ring.save at the same points (%v)", errUnlike, g.Steps()+1, err)
+				"and call sum and save at the same points (%v)", errUnlike, g.Steps()+1, err)
 		}
 		return err
 	}, apply)

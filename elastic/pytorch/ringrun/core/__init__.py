@@ -22,7 +22,7 @@ One step:
 One model on each host:
 
     host, hosted                  when the update is shared, and the tensors in the host's file
-    team, blocks                  dividing the update
+    team, blocks, clipping        dividing the update, and clipping within it
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
 
 The peer, and basics:

@@ -12,6 +12,7 @@ from typing import Any, Callable, Sequence
 import torch
 
 from . import pages
+from .serial import is_tensor
 from .team import BLOCK_BYTES, Block
 
 # Torch computes the last elements of a tensor apart from its vector loop, and may round them in another way. So tensors are
@@ -27,10 +28,14 @@ class Call:
     Attributes:
         states: The lists of the optimizer's tensors that are in use. SGD's has None before a parameter's first step.
         counters: The steps of each parameter so far; SGD has none.
+        factor: What the gradients are yet to be multiplied by; see clipping.py.
     """
 
-    def __init__(self, function: Callable[..., None], lists: Sequence[list[Any]], options: dict[str, Any]) -> None:
+    def __init__(
+        self, function: Callable[..., None], lists: Sequence[list[Any]], options: dict[str, Any], factor: torch.Tensor | None
+    ) -> None:
         self.options = options
+        self.factor = factor
         self.parameters, self.gradients = lists[:2]
         self._function = function
         self._is_sgd = len(lists) == 3
@@ -53,7 +58,11 @@ class Call:
     def apply(self, arrays: list[torch.Tensor], gradient: torch.Tensor, first: int, age: float) -> None:
         """Updates the weights and the state of a block. first is the index of a parameter in it."""
         weights, *state = arrays
-        if self.options.get("nesterov") and self.options.get("foreach"):
+        if gradient.dtype != weights.dtype:  # the means have at least 32 bits
+            gradient = gradient.to(weights.dtype)
+        if self.factor is not None:
+            gradient = gradient * self.factor
+        elif self.options.get("nesterov") and self.options.get("foreach"):
             gradient = gradient.clone()  # torch adds to it
 
         if not self._is_sgd:
@@ -66,21 +75,56 @@ class Call:
         else:
             self._function([weights], [gradient], state or [None], **self.options)
 
+    def apply_alone(self) -> bool:
+        """Updates all parameters by blocks, wherever they lie. If their tensors do not allow that, it only returns False."""
+        rows = list(zip(self.gradients, self.parameters, *self.states))
+        if not all(map(_are_alike, rows)):
+            return False
+
+        for i, tensors in enumerate(rows):
+            parts = [[each] for each in tensors]
+            if all(each.is_contiguous() for each in tensors):
+                parts = [each.detach().view(-1).split(BLOCK_BYTES // each.element_size()) for each in tensors]
+            for gradient, *arrays in zip(*parts):
+                self.apply(arrays, gradient, i, age=1)
+            if self.counters:
+                self.counters[i].add_(1)
+        return True
+
+
+def _are_alike(tensors: Sequence[Any]) -> bool:
+    first = tensors[0]
+    return all(
+        is_tensor(each) and each.is_cpu and (each.dtype, each.shape) == (first.dtype, first.shape) for each in tensors
+    )
+
 
 @dataclasses.dataclass
 class Piece:
-    """Some bytes of the trained weights, whose gradients have the same offset. first is as in Call.apply."""
+    """Some bytes of the trained weights.
+
+    Attributes:
+        first: As in Call.apply.
+        start: The bytes between the beginning of that parameter and the piece.
+    """
 
     offset: int
     length: int
     dtype: torch.dtype
     first: int
+    start: int = 0
     member: int = 0
 
     def within(self, memory: Any, base: int) -> torch.Tensor:
         """Returns the piece in an array that begins at an offset of a mapping."""
         count = self.length // (torch.finfo(self.dtype).bits // 8)
         return torch.frombuffer(memory, dtype=self.dtype, count=count, offset=base + self.offset)
+
+    def mean(self, memory: Any) -> torch.Tensor:
+        """Returns its gradient in a mapping of the means. A parameter begins at the same offset there."""
+        if torch.finfo(self.dtype).bits > 16:
+            return self.within(memory, 0)
+        return torch.frombuffer(memory, dtype=torch.float32, count=self.length // 2, offset=self.offset + self.start)
 
     def block(self, shared: Sequence[int], own: Sequence[int]) -> Block:
         """Returns the piece in arrays that begin at these addresses."""
@@ -114,6 +158,7 @@ def cut(call: Call, offsets: list[int], ages: list[float], members: int) -> list
     for run in runs:
         for start in range(0, run.length, length):
             piece = dataclasses.replace(run, offset=run.offset + start, length=min(length, run.length - start))
+            piece.start = start
             piece.member = (before + piece.length // 2) * members // total
             pieces.append(piece)
             before += piece.length

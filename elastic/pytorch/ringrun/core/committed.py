@@ -94,7 +94,7 @@ class Committed:
         if self.final is not None:
             self.final = [bytes(piece) for piece in self.final[0]], self.final[1]
 
-    def load(self, common: bytes | None, annex: bytes | None) -> None:
+    def load(self, common: serial.Unpacked | None, annex: bytes | None) -> None:
         """Takes the rest of a state whose weights the peer has loaded."""
         self.start = None
         if common is not None:
@@ -166,7 +166,7 @@ class Committed:
             annex["loop"] = torch.frombuffer(bytearray(self._loop.dump()), dtype=torch.uint8)
         return [serial.dumps(annex)]
 
-    def before_load(self, common: bytes) -> None:
+    def before_load(self, common: serial.Unpacked) -> None:
         self.start = None
         self._hidden.clear()
 

@@ -77,11 +77,10 @@ class Declared:
         parts.update((name, encoder.encode(content, name)) for name, content in self._contents(self._optimizers).items())
         return serial.pack({"replica": VERSION, "parts": parts}, encoder.tensors)
 
-    def load(self, packed: bytes) -> None:
+    def load(self, state: serial.Unpacked) -> None:
         """Is the reverse of dump. It refuses the state of another script."""
-        head = serial.read_head(packed)
+        head, tensors = state.head, state.tensors
         self._check(head)
-        tensors = serial.read_tensors(packed, head)
         copying = Decoder(tensors, self.model.weights(), in_place=False)
         in_place = Decoder(tensors, self.model.weights(), in_place=True)
 

@@ -6,7 +6,9 @@ team.py divides it.
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import mmap
 import platform
 import sys
 import weakref
@@ -20,11 +22,12 @@ from .gradients import Gradients
 from .heap import Trimmer
 from .hosted import Disturbance, Hosted, Means
 from .link import Link
-from .model import travels_as
 from .team import Outcome, Team
 
 # The functions of torch.optim that treat each element by itself, each in a module of its name, and how many lists they take.
 FUNCTIONS = {"sgd": 3, "adam": 6, "adamw": 6}
+
+LARGE_BYTES = 4 * team.BLOCK_BYTES  # of a parameter that is worth blocks even outside of a team
 
 
 class Host:
@@ -34,6 +37,7 @@ class Host:
         self._link = link
         self._gradients = gradients
         self._model = gradients.model
+        self._large = {id(p) for p in self._model.trained if p.is_cpu and p.numel() * p.element_size() >= LARGE_BYTES}
         self._hosted: Hosted | None = None
         self._trimmer = Trimmer(0)
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
@@ -53,14 +57,12 @@ class Host:
         objection = ""
         if platform.machine() != "x86_64" or not pages.can_share():
             objection = "scripts can share a model only on x86-64, with /proc/self/pagemap, and without ulimit -v"
-        elif any(p.dtype != travels_as(p) for p in model.trained):
-            objection = "the model has trainable parameters of 16 bits"
         elif any(module.sparse and module.weight.requires_grad for module in model.embeddings()):
             objection = "the model has embeddings with sparse gradients, which are summed and updated by rows"
         elif aliased := [model.names[p] for p in model.trained if id(p) in model.aliased]:
             objection = (
-                f"another tensor or array refers to the memory of {aliased[0]} at ringrun.join, such as a state_dict or "
-                "the result of a forward pass"
+                f"another tensor or array refers to the memory of {aliased[0]} when the script joins the run, such as a "
+                "state_dict or the result of a forward pass"
             )
 
         once = team.ARRAYS * model.trained_bytes + team.room_for(self._most_blocks())
@@ -107,79 +109,118 @@ class Host:
 
     def _close(self) -> None:
         if self._hosted is not None:
-            self._moved.update((id(tensor), tensor) for tensor in self._hosted.states.values())
+            self._moved.update((id(tensor), tensor) for tensor in self._hosted.moved.values())
             self._hosted.team.file.close()
         self._hosted = self._means = None
         self._mapped.pop(None, None)
 
     def _leave(self) -> None:
-        """Gives all tensors memory of their own, so that the files of the teams are freed."""
+        """Gives all tensors memory of their own. The last survivor of a team keeps its file for that."""
         if self._hosted is None:
             return
+        has_file = self._hosted.take_over()
+        if has_file:
+            self._hosted.team.shared.madvise(mmap.MADV_REMOVE, self._team_means_at, self._model.trained_bytes)
         self._close()
         self._mapped.clear()
+        if has_file:
+            return
 
         self._link.trained.uncover()
         for tensor in list(self._moved.values()):
             if Users(tensor).count() == 1:  # a view could not move along
-                tensor.data = tensor.clone()
+                tensor.data = tensor.detach().clone()
         self._moved.clear()
 
-    def step(self, optimizer: torch.optim.Optimizer, plain: Callable[[], object], steps: int) -> None:
-        """Makes the step of an optimizer. Its hooks and its bookkeeping run as ever; only its arithmetic is divided."""
-        if self._hosted is None:
+    def cuts_updates(self) -> bool:
+        """Returns whether step computes by blocks. Outside of a team, several threads do better with whole tensors."""
+        return self._hosted is not None or (bool(self._large) and torch.get_num_threads() == 1)
+
+    def step(
+        self, optimizer: torch.optim.Optimizer, plain: Callable[[], object], steps: int, factor: torch.Tensor | None = None
+    ) -> None:
+        """Makes the step of an optimizer. Its hooks and its bookkeeping run as ever; only its arithmetic is divided.
+
+        factor multiplies the gradients. It needs an optimizer for which clipping.can_defer holds.
+        """
+        if factor is None and not self.cuts_updates():
             plain()
             return
-
-        modules = {name: vars(sys.modules[f"torch.optim.{name}"]) for name in FUNCTIONS}
-        originals = {name: module[name] for name, module in modules.items()}
-        for name, module in modules.items():
-            module[name] = functools.partial(self._update, originals[name], FUNCTIONS[name], steps)
 
         self._has_updated = False
-        try:
+        with contextlib.ExitStack() as stack:
+            for name, count in FUNCTIONS.items():
+                _wrap(stack, sys.modules[f"torch.optim.{name}"], name, functools.partial(self._update, count, steps, factor))
+            if self._hosted is not None and self._large and not vars(optimizer).get("state", True):
+                _wrap(stack, torch, "zeros_like", self._zeros_like)
             plain()
-        finally:
-            for name, module in modules.items():
-                module[name] = originals[name]
 
-        if not self._has_updated:
-            self._disturb(
-                f"the optimizer is {type(optimizer).__name__}, and only the updates of SGD, Adam and AdamW can be divided "
-                "among the peers"
-            )
+        self.end_step(
+            f"the optimizer is {type(optimizer).__name__}, and only the updates of SGD, Adam and AdamW can be divided "
+            "among the peers"
+        )
 
-    def _update(self, function: Callable[..., None], count: int, steps: int, /, *lists: list[Any], **options: Any) -> None:
+    def _zeros_like(self, function: Callable[..., torch.Tensor], /, *args: Any, **options: Any) -> torch.Tensor:
+        """Stands for torch.zeros_like in an optimizer's first step. Its state then takes no memory before it is shared."""
+        p = args[0] if len(args) == 1 else None
+        if p is None or id(p) not in self._large or not p.is_cpu or options != {"memory_format": torch.preserve_format}:
+            return function(*args, **options)
+        return self._model.view(0, p, p.dtype, pages.zeros(p.numel() * p.element_size()))
+
+    def _update(
+        self,
+        count: int,
+        steps: int,
+        factor: torch.Tensor | None,
+        function: Callable[..., None],
+        /,
+        *lists: Any,
+        **options: Any,
+    ) -> None:
         """Stands for one of the FUNCTIONS."""
-        assert self._hosted is not None and self._means is not None
         self._has_updated = True
-        try:
-            if len(lists) != count:
-                raise Disturbance(f"ringrun does not support the internal optimizer interface of torch {torch.__version__}")
-            if torch.is_grad_enabled() or not all(
-                each is None or isinstance(each, (int, float)) for each in options.values()
-            ):
-                raise Disturbance("the optimizer is differentiable, or has an option that is not a plain number")
-            if not lists[0]:
-                return
-            call = blocks.Call(function, lists, options)
-            if self._hosted.update(call, self._means, steps) is Outcome.UNLIKE:
-                self._disturb("the peers' optimizers have different options")
+        if len(lists) != count:
+            self._disturb(f"ringrun does not support the internal optimizer interface of torch {torch.__version__}")
+        elif torch.is_grad_enabled() or not all(each is None or isinstance(each, (int, float)) for each in options.values()):
+            self._disturb("the optimizer is differentiable, or has an option that is not a plain number")
+        elif not lists[0] or self._update_blocks(blocks.Call(function, lists, options, factor), steps):
             return
-        except Disturbance as disturbance:
-            self._disturb(str(disturbance))
+
+        if factor is not None:
+            lists = lists[0], [gradient * factor for gradient in lists[1]], *lists[2:]
         function(*lists, **options)
+
+    def _update_blocks(self, call: blocks.Call, steps: int) -> bool:
+        """Makes a call with the team, or else alone. Returns False if it has changed nothing."""
+        if self._hosted is not None and self._means is not None:
+            try:
+                if self._hosted.update(call, self._means, steps) is Outcome.UNLIKE:
+                    self._disturb("the peers' optimizers have different options")
+                return True
+            except Disturbance as disturbance:
+                self._disturb(str(disturbance))
+
+        is_one_pass = call.options.get("fused") and call.factor is None
+        return not is_one_pass and call.apply_alone()
 
     def end_step(
         self, why: str = "the script adds up the gradients of several batches, or updates the weights itself"
     ) -> None:
         """Is called after a step in which the script got means. Other members may be waiting for its update."""
-        if self._hosted is not None and not self._has_updated:
+        if not self._has_updated:
             self._disturb(why)
 
     def _disturb(self, why: str) -> None:
-        assert self._hosted is not None
+        if self._hosted is None:
+            return
         self._hosted.team.end()
         if why and not self._is_disturbed:
             self._is_disturbed = True
             self._link.extra["disturbance"] = why
+
+
+def _wrap(stack: contextlib.ExitStack, module: object, name: str, wrapper: Callable[..., Any]) -> None:
+    """Replaces a function of a module until a stack is closed. The wrapper gets the function as its first argument."""
+    function = getattr(module, name)
+    stack.callback(setattr, module, name, function)
+    setattr(module, name, functools.partial(wrapper, function))

@@ -9,7 +9,7 @@ from .errors import Error, refusal
 from .model import Model
 from .peer import Answer, Peer
 from .regions import Region
-from .serial import Pieces
+from .serial import Pieces, pieces_of
 
 
 class Holder(Protocol):
@@ -24,7 +24,7 @@ class Holder(Protocol):
     def dump_annex(self) -> Pieces:
         """Returns the part that travels with it, and that the peers do not compare."""
 
-    def before_load(self, common: bytes) -> None:
+    def before_load(self, common: Any) -> None:
         """Is called before the peer replaces the weights."""
 
     def resume(self, message: Answer) -> None:
@@ -46,7 +46,7 @@ class Link:
         self.peer = Peer(program, model.memory_needed(), model.weights_needed(), self._obey)
         self.trained = Region(self.peer, self.ask, 0, model.trained_bytes)
         self.frozen = Region(self.peer, self.ask, model.trained_bytes, model.frozen_bytes)
-        self.common: bytes | None = None
+        self.common: Any = None  # bytes, or the result of Peer.read_state
         self.annex: bytes | None = None
         self.task: sums.Task | None = None
         self.extra: dict[str, Any] = {}
@@ -69,7 +69,7 @@ class Link:
             raise SystemExit(0)
         if self.task is not None and op != "sum":
             raise Error(
-                "the function passed to ring.sum or ring.save tries to communicate with other peers: "
+                "the function passed to sum or save tries to communicate with other peers: "
                 "it runs on one peer only, so it must not train"
             )
 
@@ -113,7 +113,7 @@ class Link:
             self.frozen.uncover()
             self._has_new_frozen = self._has_garbage = True
         elif order["order"] == "get":
-            pieces = self._holder.dump_common() if self.common is None else [self.common]
+            pieces = self._holder.dump_common() if self.common is None else pieces_of(self.common)
         elif order["order"] == "get-annex":
             pieces = self._holder.dump_annex() if self.annex is None else [self.annex]
         elif order["order"] == "set":

@@ -14,6 +14,7 @@ from .errors import refusal
 from .pages import PAGE, are_equal, round_up
 
 ALIGNMENT = 64  # of each tensor
+CONVERTED = 128 << 10  # elements at a time, which stay in the cache
 BLANK = 0xFF  # each byte of a withheld matrix or parameter in the state
 
 # The base of all kinds of batch norm has no public name in torch 1.13 to 2.13.
@@ -194,7 +195,8 @@ class Model:
     def _place(self, entry: Entry, dtype: torch.dtype, offset: int) -> dict[str, Any]:
         tensor = entry.tensor
         is_parameter = entry.module is None
-        shared = self.view(offset, tensor, dtype, self.weights_memory if is_parameter else None)
+        memory = self.weights_memory if is_parameter else None
+        shared = self.view(offset, tensor, dtype, memory)
         self._placed.append((entry, shared))
 
         if entry in self.withheld:
@@ -205,7 +207,7 @@ class Model:
         may_grow = entry.module is not None and tensor.numel() == 1  # as the zero point of a quantizer does
         must_stay = self.staging or may_grow or id(tensor) in self.aliased or entry in self.withheld
         if tensor.is_cpu and tensor.dtype == dtype and not must_stay:
-            tensor.data = shared
+            tensor.data = self.view(offset, tensor, dtype, memory)  # not shared itself, which would count as a view
         elif _is_expanded(tensor):
             tensor.data = tensor.contiguous()
         return {"at": offset, "parameter": is_parameter}
@@ -218,7 +220,9 @@ class Model:
             if tensor.shape == shared.shape:
                 yield entry, shared
             elif entry.module is None:  # a buffer that has changed is in the annex
-                raise refusal(f"{entry.name} has changed its shape since ringrun.join: change the model before you join")
+                raise refusal(
+                    f"{entry.name} has changed its shape since the script joined the run: change the model earlier"
+                )
 
 
 def travels_as(parameter: torch.Tensor) -> torch.dtype:
@@ -247,6 +251,17 @@ def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
     return bool(a.is_floating_point() and a.sum().isnan() and ((a == b) | (a.isnan() & b.isnan())).all())
 
 
+def has_bytes_of(target: torch.Tensor, source: torch.Tensor) -> bool:
+    """Returns whether target.copy_(source) is known to change nothing. One of them must be dense, without gaps."""
+    if not (target.is_cpu and source.is_cpu and (target.shape, target.stride()) == (source.shape, source.stride())):
+        return False
+    if target.dtype == source.dtype:
+        return are_equal(target.data_ptr(), source.data_ptr(), target.numel() * target.element_size())
+
+    parts = [each.as_strided((each.numel(),), (1,)).split(CONVERTED) for each in (target, source)]
+    return all(has_bytes_of(own, other.to(own.dtype)) for own, other in zip(*parts))
+
+
 def _bytes_of(shared: torch.Tensor) -> torch.Tensor:
     return shared.as_strided((shared.numel(),), (1,)).view(torch.uint8)
 
@@ -258,8 +273,7 @@ def _is_expanded(tensor: torch.Tensor) -> bool:
 
 def _update(target: torch.Tensor, source: torch.Tensor) -> None:
     """Copies a tensor, unless the target has its bytes. A write would end the sharing of pages with other scripts."""
-    is_alike = target.is_cpu and source.is_cpu and (target.dtype, target.stride()) == (source.dtype, source.stride())
-    if not (is_alike and are_equal(target.data_ptr(), source.data_ptr(), target.numel() * target.element_size())):
+    if not has_bytes_of(target, source):
         target.copy_(source)
 
 
@@ -288,7 +302,7 @@ def _name_parameters(models: list[nn.Module], optimizers: list[torch.optim.Optim
 
     for p, name in names.items():
         if isinstance(p, nn.parameter.UninitializedParameter):
-            raise refusal(f"{name} has no shape yet: run the model once before ringrun.join")
+            raise refusal(f"{name} has no shape yet: run the model once before ringrun.join or replica.batches")
         if p.layout != torch.strided or (p.requires_grad and not p.is_floating_point()):
             raise refusal(f"{name} is {p.dtype}, {p.layout}: only dense tensors of real numbers can be trained")
     return names

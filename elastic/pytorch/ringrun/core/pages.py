@@ -19,6 +19,8 @@ PAGE = mmap.PAGESIZE
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _MAP_FIXED = 0x10
+_MADV_HUGEPAGE = 14
+_MADV_POPULATE_WRITE = 23  # since Linux 5.14
 _COPY_BYTES = 4 << 20  # that detach holds twice at a time
 
 # The last byte of a word of /proc/self/pagemap says whether the page is in memory, swapped, and of a file.
@@ -42,6 +44,24 @@ def round_up(length: int, unit: int = PAGE) -> int:
 def address_of(memory: mmap.mmap) -> int:
     """Returns where a mapping begins."""
     return ctypes.addressof(ctypes.c_char.from_buffer(memory))
+
+
+def zeros(length: int) -> mmap.mmap:
+    """Returns private memory that costs nothing until it is written, and that returns to the system when it is freed."""
+    memory = mmap.mmap(-1, length, flags=mmap.MAP_PRIVATE)
+    _advise(address_of(memory), length, _MADV_HUGEPAGE)
+    return memory
+
+
+def populate(address: int, length: int) -> None:
+    """Creates the pages of a range at once, which is cheaper than a fault for each."""
+    _advise(address - address % PAGE, length + address % PAGE, _MADV_POPULATE_WRITE)
+
+
+def _advise(address: int, length: int, advice: int) -> None:
+    """Gives the system a hint, which it may reject."""
+    if sys.platform == "linux":
+        _LIBC.madvise(ctypes.c_void_p(address), ctypes.c_size_t(length), advice)
 
 
 def map_over(address: int, length: int, file: IO[bytes], offset: int, private: bool) -> None:

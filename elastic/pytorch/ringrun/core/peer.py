@@ -5,6 +5,7 @@ from __future__ import annotations
 import array
 import contextlib
 import ctypes
+import io
 import json
 import mmap
 import os
@@ -29,6 +30,7 @@ class Peer:
 
     Attributes:
         obey: Carries out an order that the peer gives before it answers, and confirms it.
+        read_state: Reads the payload of the order "set", of so many bytes, if it is not to be a byte string.
         over: Whether the peer has left the run.
         waiting: Whether a request has not been answered. After an exception this means that the socket is of no use.
         memory, weights: What both processes map. The other peers of the host can read the first, which has the gradients.
@@ -39,6 +41,7 @@ class Peer:
 
     def __init__(self, program: str, memory_size: int, weights_size: int, obey: Callable[[Answer], None]) -> None:
         self.obey = obey
+        self.read_state: Callable[[io.BufferedIOBase, int], object] | None = None
         self.over = False
         self.waiting = False
         self._script = os.getpid()
@@ -128,7 +131,12 @@ class Peer:
             exit_now(self.process.wait() or 1)
 
         answer: Answer = self._decode(line.decode())[0]
-        if "sizes" in answer:
+        if self.read_state is not None and answer.get("order") == "set":
+            try:
+                answer["payload"] = [self.read_state(self._lines, sum(answer["sizes"]))]
+            except EOFError:
+                exit_now(self.process.wait() or 1)
+        elif "sizes" in answer:
             sizes = [sum(answer["sizes"])] if "order" in answer else answer["sizes"]
             answer["payload"] = [self._lines.read(size) for size in sizes]
             if list(map(len, answer["payload"])) != sizes:

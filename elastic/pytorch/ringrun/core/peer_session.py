@@ -11,7 +11,7 @@ from typing import Any, Callable
 
 import torch
 
-from . import ballots, buffers
+from . import ballots, buffers, clipping, serial
 from .ballots import Ballot, Finding
 from .committed import Committed, LoopState
 from .declared import PARAMETERS, Declared, differing
@@ -53,10 +53,12 @@ class PeerSession(Session):
         self._buffers = buffers.Buffers(self.model)
         self._committed = Committed(declared, self._buffers, self.progress, loop)
         self._link = Link(program, self.model, self._committed)
+        self._link.peer.read_state = serial.receive
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
         self._peers = 1  # in the update
+        self._factor: torch.Tensor | None = None  # from clip, which p.grad does not show
         self._noticed_at = 0.0
         self._earlier_error = getattr(sys, "last_value", None)
 
@@ -115,7 +117,7 @@ class PeerSession(Session):
             self.is_torn = True
             raise Error("this peer has left its loop with another state than the others, so it has no result to save")
         elif common is not None:  # the peer has undone the last update
-            self._committed.final = [common], self._committed.final[1]
+            self._committed.final = serial.pieces_of(common), self._committed.final[1]
 
     # An attempt.
 
@@ -235,8 +237,25 @@ class PeerSession(Session):
                 "backward pass for each micro-batch: add the losses up, or use ringrun.join, as for a GAN"
             )
 
+    def clip(self, max_norm: float) -> float:
+        gradients = [p.grad for p in self.model.names if p.grad is not None]
+        if self._factor is not None:  # of an earlier call
+            for gradient in gradients:
+                gradient.mul_(self._factor)
+            self._factor = None
+
+        are_dense = bool(gradients) and all(each.is_cpu and not each.is_sparse for each in gradients)
+        if not (are_dense and self._stepper.host.cuts_updates() and all(map(clipping.can_defer, self.declared.optimizers))):
+            return super().clip(max_norm)
+        norm, self._factor = clipping.measure(gradients, max_norm)
+        return norm
+
     def step(self, optimizer: torch.optim.Optimizer) -> None:
-        self._stepper.host.step(optimizer, optimizer.step, self.progress.steps)
+        self._stepper.host.step(optimizer, optimizer.step, self.progress.steps, self._factor)
+
+    def clear_gradients(self) -> None:
+        super().clear_gradients()
+        self._factor = None
 
     def _compare(self, digests: dict[str, int]) -> None:
         names: set[str] = set()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import os
 from typing import IO, Callable
 
 from . import pages
@@ -26,6 +27,7 @@ class Region:
         self._offset = offset
         self._watch = pages.Watch(self.address, length)
         self._cover: mmap.mmap | None = None  # the covering file, as the other scripts see it
+        self._taken: tuple[IO[bytes], int] | None = None  # that file and the offset in it, after take_over
 
     def cover(self, file: IO[bytes], offset: int) -> None:
         """Lets script and peer read the region from a file."""
@@ -33,9 +35,20 @@ class Region:
         self._ask("cover", cover={"at": self._offset, "bytes": self.length, "offset": offset})
 
         self._cover = mmap.mmap(file.fileno(), self.length, flags=mmap.MAP_PRIVATE, offset=offset)
+        self._drop_taken()
         pages.map_over(self.address, self.length, file, offset, private=True)
         with self._own_pages() as own:
             own.madvise(mmap.MADV_REMOVE)
+
+    def take_over(self, file: IO[bytes], offset: int) -> None:
+        """Lets the script write to the covering file, which no other script uses any more. The region must be unwritten."""
+        pages.map_over(self.address, self.length, file, offset, private=False)
+        self._taken = os.fdopen(os.dup(file.fileno()), "r+b"), offset
+
+    def _drop_taken(self) -> None:
+        if self._taken is not None:
+            self._taken[0].close()
+            self._taken = None
 
     def is_written(self, faults: int) -> bool:
         """Returns whether the script has written to the covered region."""
@@ -58,12 +71,14 @@ class Region:
         if self._cover is None:
             return
         with self._own_pages() as own:
+            pages.populate(pages.address_of(own), self.length)
             ctypes.memmove(pages.address_of(own), self.address, self.length)
 
         peer = self._peer
         pages.map_over(self.address, self.length, peer.weights_file, self._offset, private=False)
         peer.uncovered.append({"at": self._offset, "bytes": self.length})
         self._cover = None
+        self._drop_taken()
 
     def stage(self) -> None:
         """Makes the peer see what the script sees."""
@@ -73,7 +88,10 @@ class Region:
     def separate(self) -> None:
         """Leaves the present values to the peer. A page is copied only if the script writes to it later."""
         self.stage()
-        if self._cover is None and self.length:
+        if self._taken is not None:
+            pages.map_over(self.address, self.length, *self._taken, private=True)
+            self._drop_taken()
+        elif self._cover is None and self.length:
             pages.map_over(self.address, self.length, self._peer.weights_file, self._offset, private=True)
 
     def _own_pages(self) -> mmap.mmap:

@@ -183,9 +183,10 @@ class Replica:
         session.before_step()
 
         norm = None
-        if max_grad_norm is not None:
-            if self._scaling:
-                self._scaling.unscale(self._optimizers)
+        if max_grad_norm is not None and self._scaling:  # the scaler steps the optimizers itself
+            self._scaling.unscale(self._optimizers)
+            norm = float(torch.nn.utils.clip_grad_norm_(list(session.model.names), max_grad_norm))
+        elif max_grad_norm is not None:
             norm = session.clip(max_grad_norm)
 
         session.is_torn = True

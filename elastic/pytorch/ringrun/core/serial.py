@@ -8,6 +8,7 @@ from __future__ import annotations
 import collections
 import ctypes
 import dataclasses
+import io
 import json
 from typing import Any, List, Union
 
@@ -23,6 +24,14 @@ class Given:
     """Stands for a tensor that the reader has itself. It appends these to the tensors for decode, the first one last."""
 
     number: int
+
+
+@dataclasses.dataclass
+class Unpacked:
+    """The arguments of pack."""
+
+    head: dict[str, Any]
+    tensors: list[torch.Tensor]
 
 
 def bytes_of(tensor: torch.Tensor) -> memoryview:
@@ -127,6 +136,36 @@ def read_tensors(packed: bytes, head: dict[str, Any]) -> list[torch.Tensor]:
         memory[:] = memoryview(packed)[offset : offset + len(memory)]
         offset += len(memory)
     return tensors
+
+
+def receive(stream: io.BufferedIOBase, length: int) -> Unpacked:
+    """Reads what pack has made directly into tensors, so that a large state is never in memory twice.
+
+    Raises:
+        EOFError: If the stream ends early.
+        ValueError: If the bytes have another format.
+    """
+    line = stream.readline(length)
+    if len(line) < length and not line.endswith(b"\n"):
+        raise EOFError
+    head = json.loads(line)
+    tensors = [torch.empty(shape, dtype=getattr(torch, dtype), device="cpu") for dtype, shape in head["tensors"]]
+
+    parts = [memoryview(bytearray(-len(line) % ALIGNMENT))]
+    for memory in map(bytes_of, tensors):
+        parts += [memory, memoryview(bytearray(-len(memory) % ALIGNMENT))]
+    if len(line) + sum(map(len, parts)) != length:
+        raise ValueError(f"a state of {length} bytes does not match its list of tensors")
+
+    for part in parts:
+        if stream.readinto(part) < len(part):
+            raise EOFError
+    return Unpacked(head, tensors)
+
+
+def pieces_of(state: bytes | Unpacked) -> Pieces:
+    """Returns the bytes that a state was received as."""
+    return pack(state.head, state.tensors) if isinstance(state, Unpacked) else [state]
 
 
 def dumps(value: Any) -> bytes:

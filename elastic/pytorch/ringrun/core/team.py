@@ -11,6 +11,7 @@ import enum
 import fcntl
 import mmap
 import os
+import struct
 import time
 from typing import IO, Callable, Iterator, Sequence
 
@@ -29,6 +30,11 @@ _MEMBER_WORDS = 16
 _CLAIMED, _SAVED, _DONE = 1, 2, 3
 _MEMBER_BITS = 16
 _PHASE_BITS = 2
+
+# Each member locks one byte for reading. Such a lock lasts until the member's last mapping of the file is gone.
+_PRESENCE_BYTE = 1 << 62
+_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
+_FLOCK = struct.Struct("hhqqi4x")
 
 
 class Outcome(enum.Enum):
@@ -71,11 +77,14 @@ class Team:
     """
 
     def __init__(self, file: IO[bytes], member: int, members: int, room_at: int, blocks: int) -> None:
-        self.file = file
+        with file:  # all members have received the same open file, and a lock needs one of its own
+            self.file = open(f"/proc/self/fd/{file.fileno()}", "r+b")
+        self._lock_presence(_F_OFD_SETLK, fcntl.F_RDLCK)
+
         self.member = member
         self.members = members
-        self.shared = mmap.mmap(file.fileno(), 0)
-        self.private = mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE)
+        self.shared = mmap.mmap(self.file.fileno(), 0)
+        self.private = mmap.mmap(self.file.fileno(), 0, flags=mmap.MAP_PRIVATE)
 
         words_at = room_at + members * SLOT_BYTES
         self.arrays_at = words_at + room_for(blocks)
@@ -92,6 +101,17 @@ class Team:
     def end(self) -> None:
         """Tells all members to stop waiting."""
         self._words[_ENDED] = 1
+
+    def is_deserted(self) -> bool:
+        """Returns whether no other member can read or write the file any more. All must have passed a barrier."""
+        return self._lock_presence(_F_OFD_GETLK, fcntl.F_WRLCK) == fcntl.F_UNLCK
+
+    def _lock_presence(self, command: int, kind: int) -> int | None:
+        try:
+            result = fcntl.fcntl(self.file, command, _FLOCK.pack(kind, os.SEEK_SET, _PRESENCE_BYTE, 1, 0))
+        except OSError:  # a sandbox lacks these locks
+            return None
+        return int(_FLOCK.unpack(result)[0])
 
     def barrier(self, signature: int) -> Outcome:
         """Waits for all members, and compares their signatures."""

@@ -11,16 +11,18 @@ import time
 
 import torch
 
-from ringrun.core import blocks, host, team
+from ringrun.core import blocks, host, peer_session, team
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
 IS_VICTIM = os.environ.get("RANK") == "1"
 
-blocks.LEAST_BYTES = blocks.BLOCK_BYTES = 4096  # small models get several blocks
+host.LARGE_BYTES = blocks.LEAST_BYTES = blocks.BLOCK_BYTES = 4096  # small models get several blocks
 plain_step = host.Host.step
+plain_clip = peer_session.PeerSession.clip
 plain_work = team.Team._work
 plain_apply = blocks.Call.apply
 seen = {"shared": 0, "step": 0}
+clipped = {}  # the gradients as torch clips them
 
 
 def tensors_of(optimizer):
@@ -28,14 +30,24 @@ def tensors_of(optimizer):
     return parameters + [each for p in parameters for each in optimizer.state.get(p, {}).values() if each is not None]
 
 
-def step(self, optimizer, plain, steps):
+def clip(self, max_norm):
+    twins = {p: torch.zeros_like(p) for p in self.model.names if p.grad is not None}
+    for p, twin in twins.items():
+        clipped[p] = twin.grad = p.grad.clone()
+
+    norm = plain_clip(self, max_norm)
+    assert norm == float(torch.nn.utils.clip_grad_norm_(list(twins.values()), max_norm))
+    return norm
+
+
+def step(self, optimizer, plain, steps, factor=None):
     seen["step"] = steps
     twin = copy.deepcopy(optimizer)
     for p, its in zip(tensors_of(optimizer), tensors_of(twin)):
-        its.grad = None if p.grad is None else p.grad.clone()
+        its.grad = None if p.grad is None else clipped.pop(p, p.grad).clone()
     type(twin).step(twin)
 
-    plain_step(self, optimizer, plain, steps)
+    plain_step(self, optimizer, plain, steps, factor)
     got, want = tensors_of(optimizer), tensors_of(twin)
     assert len(got) == len(want) and all(map(torch.equal, got, want)), f"other bits in step {seen['step']}"
 
@@ -47,7 +59,7 @@ def work(self, *args):
     plain_work(self, *args)
 
 
-def apply(self, arrays, *args):
+def apply(self, arrays, *args, **options):
     if seen["step"] == int(STEP) and IS_VICTIM and not os.path.exists("struck"):
         halves = [each[: len(each) // 2] for each in arrays]
         torch._foreach_neg_(halves)
@@ -55,10 +67,11 @@ def apply(self, arrays, *args):
         print("struck", os.getpid(), flush=True)
         os.kill(os.getpid(), signal.SIGKILL if KIND == "kill" else signal.SIGSTOP)
         torch._foreach_neg_(halves)
-    plain_apply(self, arrays, *args)
+    plain_apply(self, arrays, *args, **options)
 
 
 host.Host.step = step
+peer_session.PeerSession.clip = clip
 team.Team._work = work
 blocks.Call.apply = apply
 atexit.register(lambda: print(seen["shared"], "shared updates"))
