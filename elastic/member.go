@@ -437,11 +437,18 @@ func (m *member) status(gen *generation) (status, error) {
 		f.fillStatus(gen, &s)
 	}
 
+	s.Anchors = true
+	if len(gen.view.Peers) == 1 && s.WasShared { // the last survivor has no state to compare its own with
+		return s, nil
+	}
+
 	// Hash the state. That can take long, so it counts as computing: waiting peers then report this one as the cause.
 	defer m.setPhase(m.setPhase(Computing))
 	var err error
-	s.Anchors = true
 	s.Sum, s.Bytes, s.ViaRing, err = m.mover.Describe()
+
+	// On one host, several donors would be no faster than one, and each would hold a copy of the state.
+	s.ViaRing = s.ViaRing || gen.comm.SharesMemory()
 	return s, err
 }
 

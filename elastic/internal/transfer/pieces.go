@@ -1,7 +1,6 @@
 package transfer
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -174,10 +173,33 @@ func (p *partial) missingBitmap() []byte {
 
 // reader returns a reader of the complete state. Each piece can be garbage-collected once it is read.
 func (p *partial) reader() io.Reader {
-	rs := make([]io.Reader, len(p.pieces))
-	for i, b := range p.pieces {
-		rs[i] = bytes.NewReader(b)
-	}
+	r := &pieceReader{p.pieces}
 	p.pieces = nil
-	return io.MultiReader(rs...)
+	return r
+}
+
+// A pieceReader reads pieces one after the other.
+type pieceReader struct{ left [][]byte }
+
+func (r *pieceReader) Read(b []byte) (int, error) {
+	if len(r.left) == 0 {
+		return 0, io.EOF
+	}
+	return copy(b, r.Lend(len(b))), nil
+}
+
+// Lend is Read without a copy. A state.Decoder uses it, so that a needer does not hold the state twice.
+func (r *pieceReader) Lend(n int) []byte {
+	if len(r.left) == 0 {
+		return nil
+	}
+
+	piece := r.left[0]
+	if n < len(piece) {
+		r.left[0] = piece[n:]
+		return piece[:n:n]
+	}
+	r.left[0] = nil
+	r.left = r.left[1:]
+	return piece
 }

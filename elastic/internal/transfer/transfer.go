@@ -38,7 +38,7 @@ type Plan struct {
 	Needs   []bool // ranks whose state is not that one
 	Sum     uint64 // hash of the source's state, from Describe
 	Bytes   int64  // its size
-	ViaRing bool   // a direct link has failed somewhere
+	ViaRing bool   // a direct link has failed somewhere, or all peers are on one host
 
 	// OldBuild is set if a peer's build, like 01b817e, knows no anchors, and tells donors nothing before it asks for pieces.
 	OldBuild bool
@@ -275,33 +275,28 @@ const inFlight = 4
 
 // broadcastPieces broadcasts the pieces that any peer lacks round the ring.
 func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manifest, lacks bitmap) error {
-	s := newPieceStore(len(want.hashes), lacks)
+	c := ringTransfer{m: m, g: g, p: p, want: want}
+	var err error
 	if g.Comm.Rank() == p.Source {
-		if _, err := m.scan(s.put); err != nil {
-			return err
-		}
-	}
-	c := ringTransfer{m: m, g: g, p: p, want: want, pieceStore: s}
-	for i := range want.hashes {
-		if lacks.has(i) {
-			if err := c.send(ctx, i); err != nil {
-				c.drain(ctx)
-				return err
+		err = c.sendOwn(ctx, lacks)
+	} else {
+		for i := 0; i < len(want.hashes) && err == nil; i++ {
+			if lacks.has(i) {
+				err = c.send(ctx, i, nil)
 			}
 		}
 	}
-	return c.drain(ctx)
+	return cmp.Or(err, c.drain(ctx))
 }
 
 // A ringTransfer is a pipeline of broadcasts, one for each piece.
 type ringTransfer struct {
-	m          *Mover
-	g          Group
-	p          Plan
-	want       manifest
-	pieceStore *pieceStore // of the source
-	pending    []piece
-	spare      [][]byte // buffers to reuse, on a peer that only forwards
+	m       *Mover
+	g       Group
+	p       Plan
+	want    manifest
+	pending []piece
+	spare   [][]byte // buffers to reuse, on a peer that does not need the state
 }
 
 type piece struct {
@@ -310,26 +305,39 @@ type piece struct {
 	work  *allreduce.Work
 }
 
-// send starts the broadcast of piece i. If the pipeline is full, it first waits for the oldest piece.
-func (c *ringTransfer) send(ctx context.Context, i int) error {
+// sendOwn sends each piece as soon as it is saved, so that the source holds no copy of its state.
+func (c *ringTransfer) sendOwn(ctx context.Context, lacks bitmap) error {
+	var sendErr error
+	saved, err := c.m.scan(func(i int, _ uint64, b []byte) bool {
+		if sendErr == nil && lacks.has(i) && len(b) == c.want.size(i) {
+			sendErr = c.send(ctx, i, b)
+		}
+		return false
+	})
+
+	if err == nil && saved.bytes != c.want.bytes {
+		err = fmt.Errorf("elastic: the state has %d bytes, and had %d when it was described: it changes while it is saved", saved.bytes, c.want.bytes)
+	}
+	return cmp.Or(err, sendErr)
+}
+
+// send starts the broadcast of piece i, whose contents only the source passes. If the pipeline is full, it first waits
+// for the oldest piece.
+func (c *ringTransfer) send(ctx context.Context, i int, contents []byte) error {
 	if len(c.pending) == inFlight {
 		if err := c.receive(ctx); err != nil {
 			return err
 		}
 	}
+
 	body := c.buffer(i)
-	if len(body) != c.want.size(i) {
-		return fmt.Errorf("elastic: piece %d of the state has %d bytes, and had %d when it was described: it changes while it is saved", i, len(body), c.want.size(i))
-	}
+	copy(body, contents)
 	c.pending = append(c.pending, piece{i, body, c.g.Comm.StartBroadcast(allreduce.Of(body), c.p.Source)})
 	return nil
 }
 
-// buffer returns the buffer for piece i. On the source it holds the piece.
+// buffer returns memory for piece i.
 func (c *ringTransfer) buffer(i int) []byte {
-	if c.g.Comm.Rank() == c.p.Source {
-		return c.pieceStore.pieces[i]
-	}
 	if n := len(c.spare); n > 0 {
 		b := c.spare[n-1]
 		c.spare = c.spare[:n-1]

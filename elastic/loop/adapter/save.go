@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"slices"
 
 	"github.com/ringrun/ringrun/elastic"
@@ -126,20 +127,23 @@ func (a *Adapter) LoadParams(r io.Reader) error {
 	return a.setParams(values)
 }
 
-func (a *Adapter) setParams(values []array.Array) error {
+func (a *Adapter) setParams(values []net.Buffers) error {
 	weights, err := a.weights(len(values))
 	for i, w := range weights {
-		w.CopyFrom(values[i])
+		if err := w.Read(&values[i]); err != nil {
+			return err
+		}
 	}
 	return err
 }
 
-func (a *Adapter) readParams(d *state.Decoder) []array.Array {
+// readParams returns the encoded elements of each parameter.
+func (a *Adapter) readParams(d *state.Decoder) []net.Buffers {
 	all := a.all()
 	if n := d.Uint(4); n != uint64(len(all)) {
 		d.Fail("it has %d parameters, but the model has %d", n, len(all))
 	}
-	values := make([]array.Array, len(all))
+	values := make([]net.Buffers, len(all))
 	for i, p := range all {
 		if name := d.Name(); name != p.Name {
 			d.Fail("parameter %d is %q, but in the model it is %q", i, name, p.Name)
@@ -148,10 +152,7 @@ func (a *Adapter) readParams(d *state.Decoder) []array.Array {
 		if d.Err() == nil && (!slices.Equal(shape, p.Shape) || colMajor != p.ColMajor) {
 			d.Fail("parameter %q has the shape %v (column-major: %t), but in the model it has %v (column-major: %t)", p.Name, dims(shape), colMajor, dims(p.Shape), p.ColMajor)
 		}
-		if d.Err() == nil {
-			values[i] = array.New(p.Size, p.Len())
-			d.Fill(values[i])
-		}
+		values[i] = d.Parts(p.Size * p.Len())
 	}
 	return values
 }

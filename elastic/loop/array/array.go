@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"io"
 	"math"
+	"slices"
 	"unsafe"
 )
 
@@ -133,8 +134,23 @@ func clearSome(b []byte) int {
 // pieceBytes is how much of an array is encoded at a time.
 const pieceBytes = 64 << 10
 
+// isLittleEndian is set if elements lie in memory as Write encodes them.
+var isLittleEndian = binary.NativeEndian.Uint16([]byte{1, 0}) == 1
+
 // Write writes the elements to w, little-endian.
 func (a Array) Write(w io.Writer) error {
+	if !isLittleEndian {
+		return a.encode(w)
+	}
+	for piece := range slices.Chunk(a.Bytes(), pieceBytes) {
+		if _, err := w.Write(piece); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a Array) encode(w io.Writer) error {
 	per := pieceBytes / a.Size()
 	buf := make([]byte, 0, a.Size()*min(per, a.Len()))
 	for lo := 0; lo < a.Len(); lo += per {
@@ -155,6 +171,18 @@ func (a Array) Write(w io.Writer) error {
 
 // Read fills the array with what Write wrote.
 func (a Array) Read(r io.Reader) error {
+	if !isLittleEndian {
+		return a.decode(r)
+	}
+	for piece := range slices.Chunk(a.Bytes(), pieceBytes) {
+		if _, err := io.ReadFull(r, piece); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a Array) decode(r io.Reader) error {
 	per := pieceBytes / a.Size()
 	buf := make([]byte, a.Size()*min(per, a.Len()))
 	for lo := 0; lo < a.Len(); lo += per {

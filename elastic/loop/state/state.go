@@ -112,12 +112,22 @@ type Decoder struct {
 	who string
 	bad error
 	err error
+
+	lender lender // the source of r, or nil if that cannot lend
+}
+
+// A lender is a reader whose contents are in memory already, as after a transfer from other peers.
+type lender interface {
+	// Lend consumes up to n bytes, and returns their memory, which the caller may keep. It is empty at the end.
+	Lend(n int) []byte
 }
 
 // NewDecoder returns a Decoder of r. Errors about the content wrap bad; errors of r begin with who.
 func NewDecoder(r io.Reader, who string, bad error) *Decoder {
 	sum := crc32.New(castagnoli)
-	return &Decoder{r: io.TeeReader(r, sum), sum: sum, who: who, bad: bad}
+	d := &Decoder{r: io.TeeReader(r, sum), sum: sum, who: who, bad: bad}
+	d.lender, _ = r.(lender)
+	return d
 }
 
 // Begin reads the magic string and the version, and fails if they differ from the arguments. hint is
@@ -232,9 +242,27 @@ func (d *Decoder) EachPiece() (out [][]byte) {
 		if n == 0 || d.err != nil {
 			return out
 		}
-		out = append(out, make([]byte, n))
-		d.Bytes(out[len(out)-1])
+		out = append(out, d.Parts(n)...)
 	}
+}
+
+// Parts reads n bytes, and returns them in several slices. A state that has come from other peers is not copied.
+func (d *Decoder) Parts(n int) (parts [][]byte) {
+	for n > 0 && d.err == nil {
+		var part []byte
+		if d.lender != nil {
+			part = d.lender.Lend(n)
+			d.sum.Write(part)
+		}
+		if len(part) == 0 {
+			part = make([]byte, min(n, maxPiece))
+			d.Bytes(part)
+		}
+
+		parts = append(parts, part)
+		n -= len(part)
+	}
+	return parts
 }
 
 // Close compares the checksum, and returns the first error.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime/debug"
 )
 
 // A script is the peer's end of the socket.
@@ -51,7 +52,8 @@ func (s *script) payload(r *request) ([]byte, error) {
 	return b, nil
 }
 
-// write writes a line, and the byte strings that follow it.
+// write writes a line, and the byte strings that follow it. It sets the elements of payload to nil, so that the memory of
+// a large state returns to the system while the script's copy grows.
 func (s *script) write(a answer, payload ...[]byte) error {
 	for _, piece := range payload {
 		a.Sizes = append(a.Sizes, len(piece))
@@ -64,13 +66,25 @@ func (s *script) write(a answer, payload ...[]byte) error {
 	if _, err := s.out.Write(append(line, '\n')); err != nil {
 		return errGone
 	}
-	for _, piece := range payload {
+
+	garbage := 0
+	for i, piece := range payload {
 		if _, err := s.out.Write(piece); err != nil {
 			return errGone
+		}
+
+		payload[i] = nil
+		garbage += len(piece)
+		if garbage >= mostGarbage {
+			debug.FreeOSMemory()
+			garbage = 0
 		}
 	}
 	return nil
 }
+
+// mostGarbage is the number of written bytes that are worth a garbage collection.
+const mostGarbage = 128 << 20
 
 // order makes the waiting script do something, and returns its confirmation. The caller reads the bytes after that.
 func (s *script) order(what answer, payload ...[]byte) (done request, err error) {
