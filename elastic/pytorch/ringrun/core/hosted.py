@@ -2,8 +2,8 @@
 
 The file has an array for the weights, and one for each kind of state. A parameter has the same offset in all of them.
 
-The first array usually covers the memory in which the peer reads the weights. The peer needs at least 32 bits, so if the model
-has parameters of 16 bits, all parameters move into that array as the state does, and are staged for the peer.
+The first array usually covers the memory in which the peer reads the weights. The peer needs at least 32 bits, so if the
+model has parameters of 16 bits, all parameters move into that array as the state does, and are staged for the peer.
 """
 
 from __future__ import annotations
