@@ -228,6 +228,8 @@ type hooks struct {
 	uiToken      string         // "auto"; see -ui-token
 	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
 	hostModel    string         // "auto"; see -host-model
+	results      string         // none; the JSON of Results
+	noBackup     bool           // see -no-backup
 	minSets      int            // MinSize, if the user has set it
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
@@ -292,6 +294,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Budgets, Flag: "budgets", Env: "RINGRUN_BUDGETS", Path: true,
 			Help: "record in this `DIR` how much of its privacy budget each data set has spent (default: ~/.local/state/ringrun/budgets)"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
+		{At: &c.noBackup, Flag: "no-backup", Env: "RINGRUN_NO_BACKUP", Help: "do not copy the files that the program saves to a second host"},
+		{At: &c.results, Env: "RINGRUN_RESULTS", Help: "where to look for saved files and to keep copies of them, as `JSON`; ringrun sets it"},
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
 			Help: "version of the rules by which package data parses tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
 	}), settings.About("Watching a run", settings.Table{

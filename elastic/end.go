@@ -197,7 +197,8 @@ func (m *member) exchangeLastReports(ctx context.Context, gen *generation) (bool
 // Save lets one peer write the result when all steps are done. All peers call it after their loop: rank 0
 // calls write, and the others wait for that. If rank 0 dies first or cannot write, the next peer writes, so
 // the result is saved as long as any peer lives. The owner's peers come before those of guests. With named sets, one peer
-// of each guest writes as well, so that every site has the result.
+// of each guest writes as well, so that every site has the result. Otherwise, under ringrun, the files that write
+// has written are copied to a second host before Save returns.
 //
 // If peers lose contact at that moment, two of them may write the same result. So write should create a
 // temporary file and rename it, as safetensors.Replace does. On a peer that is not Complete, such as a
@@ -229,6 +230,10 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 			return nil
 		}
 		return write()
+	}
+
+	for _, f := range g.features {
+		write = f.wrapSave(write)
 	}
 
 	// Keep a ring open until one peer has written the result.

@@ -3,6 +3,7 @@ package elastic
 import (
 	"context"
 	"errors"
+	"net/http"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -36,9 +37,13 @@ type sideFeatures struct {
 	ownBatches ownBatches     // ownbatches.go: loops that cut their own batches
 	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails
 	tradeoffs  tradeoffs      // tradeoffs.go: warnings that name -local and -codec
+	backups    backups        // backups.go: a copy of the saved model on another host
 
 	subgroups subgroups
 	bounds    boundTables
+
+	// routes has the handlers that features add to the control port, below /feature/.
+	routes http.ServeMux
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
@@ -68,6 +73,7 @@ func (m *member) switchOn() {
 		m.summing.attach(m),
 		m.hostModel.attach(m),
 		m.latecomers.attach(m),
+		m.backups.attach(m),
 		m.passes.attach(m),
 	}
 }
@@ -106,6 +112,7 @@ type feature interface {
 
 	// At the end (end.go).
 	fillLastReport(r *report) error
+	wrapSave(write func() error) func() error // surrounds the function of Group.Save
 	close(othersGoOn bool)
 	afterFinish() // the run has ended with its result, and this peer is about to leave
 }
@@ -134,6 +141,7 @@ func (noHooks) afterCompare(*generation, report, reports)                       
 func (noHooks) fillCheckpoint(*checkpoint.Header)                                {}
 func (noHooks) readCheckpoint(checkpoint.Header)                                 {}
 func (noHooks) fillLastReport(*report) error                                     { return nil }
+func (noHooks) wrapSave(write func() error) func() error                         { return write }
 func (noHooks) afterFinish()                                                     {}
 func (noHooks) close(bool)                                                       {}
 func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {

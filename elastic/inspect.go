@@ -52,6 +52,7 @@ type Boxes recorder.Boxes
 //	GET /common          the options and digests that a newcomer must match; see admission.go
 //	GET /blackbox        its black box, and its copies of others; see Boxes
 //	POST /blackbox       updates the copy of a neighbour's black box
+//	/feature/…           requests between the peers of a feature; see features.go
 //	GET /debug/pprof/…   Go's profiles
 type inspector struct {
 	monitor *monitor
@@ -100,6 +101,7 @@ func newInspector(w *monitor) *inspector {
 	in.mux.HandleFunc("POST /expect", in.joined(in.expect))
 	in.mux.HandleFunc("GET /common", in.joined(serveCommon))
 	in.mux.HandleFunc("GET /preview", in.joined(servePreview))
+	in.mux.HandleFunc("/feature/", in.joined(func(g *Group, w http.ResponseWriter, r *http.Request) { g.routes.ServeHTTP(w, r) }))
 	in.mux.HandleFunc("GET /clock", func(to http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(to, w.Trace.Stamp(time.Now())) // in nanoseconds since 1970: by the clock of spans
 	})

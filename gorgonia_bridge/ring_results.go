@@ -50,6 +50,10 @@ func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) {
 //
 // Inside a loop over Batches, the peer that has the batch writes. In the runs of ringbench report, no trained model is written.
 func (r *Ring) Save(write func() error) {
+	if r.hasPeers() {
+		write = elastic.WithBackup(r.group, write)
+	}
+
 	switch {
 	case !r.Current(), r.admission.hasEntered && r.guide.Measured():
 	case r.isAlone, r.call != nil:

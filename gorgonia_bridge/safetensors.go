@@ -34,9 +34,13 @@ import (
 // since its parameters are not the final ones.
 func (b *Bridge) WriteSafetensors(path string, opts ...weights.Option) error {
 	write := func() error { return b.writeSafetensors(path, opts) }
-	switch g := coreOf(b.group); {
-	case g == nil:
+	g := coreOf(b.group)
+	if g == nil {
 		return write()
+	}
+
+	write = elastic.WithBackup(g, write, path)
+	switch {
 	case g.Complete() || g.Drained():
 		return g.Save(context.Background(), write) // returns when the run ends
 	case g.Rank() > 0:

@@ -76,6 +76,8 @@ type agent struct {
 	ooms     oomWatcher
 	joinFile joinFile
 	pending  map[int]string // by worker; see startAhead
+
+	checkpoints string // the folder of a relative -checkpoint, once known
 }
 
 // Run serves the launcher's requests from stdin, and writes events to stdout, until the launcher ends, no worker

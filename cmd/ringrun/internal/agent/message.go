@@ -106,6 +106,9 @@ type Start struct {
 	// host sees the project itself.
 	Script *remote.Script `json:"script,omitempty"`
 
+	// LauncherFiles are the absolute paths of the audit and the like, which are not results of the program.
+	LauncherFiles []string `json:"launcher_files,omitempty"`
+
 	// Remote is set unless the host is the launcher's.
 	Remote bool `json:"remote,omitempty"`
 

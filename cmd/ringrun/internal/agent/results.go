@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
@@ -23,24 +25,27 @@ type Written struct {
 	Name string `json:"name"`
 	// IsOfRun is set for checkpoints and logs, which ringrun has written.
 	IsOfRun bool `json:"is_of_run,omitempty"`
+	// IsBackup is set for the copy of a file that another host has saved. Name and Modified are those of the original.
+	IsBackup bool `json:"is_backup,omitempty"`
 }
 
 // results says where to look for them. It is set before the first worker starts.
 type results struct {
-	roots    []string
+	elastic.Results
 	since    time.Time
-	runDirs  []string // of -checkpoint and -output
-	isRemote bool     // this is not the host of the first launcher
+	isRemote bool // this is not the host of the first launcher
 }
 
 const (
 	searchTime  = 500 * time.Millisecond // within the time that the launcher gives a killed worker
 	mostWritten = 1000
+
+	longestVariable = 32 << 10 // bytes
 )
 
 // watchResults notes where a worker that is about to start in dir may write.
 func (a *agent) watchResults(s Start, dir string) {
-	if a.results.roots != nil {
+	if a.results.Roots != nil {
 		return
 	}
 
@@ -48,7 +53,7 @@ func (a *agent) watchResults(s Start, dir string) {
 	if a.script != nil {
 		roots = append(roots, a.script.place.Results...)
 	}
-	for _, arg := range slices.Concat(s.Args, pathsInScript(s), []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}) {
+	for _, arg := range slices.Concat(s.Args, pathsInScript(s), []string{value(s.Env, checkpointVariable)}) {
 		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
 		if strings.HasPrefix(path, "../") {
 			path = filepath.Join(dir, path)
@@ -57,16 +62,11 @@ func (a *agent) watchResults(s Start, dir string) {
 			roots = append(roots, filepath.Clean(path))
 		}
 	}
-	a.results = results{roots: roots, since: time.Now(), isRemote: s.Remote}
 
-	for _, name := range []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR"), s.Output} {
-		path, err := input.Path(name)
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(dir, path)
-		}
-		if name != "" && err == nil {
-			a.results.runDirs = append(a.results.runDirs, filepath.Clean(path))
-		}
+	a.results = results{Results: elastic.Results{Roots: roots}, since: time.Now(), isRemote: s.Remote}
+	a.results.LauncherFiles = s.LauncherFiles
+	if a.post != nil {
+		a.results.Backup = filepath.Join(a.post.Dir, "backup")
 	}
 }
 
@@ -101,68 +101,52 @@ func (a *agent) reportResults() {
 	isIdle := len(a.live) == 0
 	a.liveMu.Unlock()
 
-	// A launcher on this host has the files already.
-	isWanted := a.results.isRemote || a.wasUnattended.Load() || a.hub.attendance().sessions > 1
-	if !isIdle || !isWanted {
+	if !isIdle {
 		return
 	}
 
-	if files := a.results.search(time.Now().Add(searchTime)); len(files) > 0 {
+	// A launcher on this host has the workers' own files already.
+	deadline := time.Now().Add(searchTime)
+	files := a.results.backups(deadline)
+	if a.results.isRemote || a.wasUnattended.Load() || a.hub.attendance().sessions > 1 {
+		files = append(files, a.results.search(deadline)...)
+	}
+	if len(files) > 0 {
 		a.send(Event{Kind: EvWritten, Files: files})
 	}
 }
 
-// search returns the new files, the nearest first, as far as it gets by the deadline. It skips hidden ones.
+// search returns the new files, the nearest first, as far as it gets by the deadline.
 func (r results) search(deadline time.Time) (files []Written) {
-	seen := map[string]bool{}
-	queue := slices.Clone(r.roots)
-	for i := 0; i < len(queue) && len(files) < mostWritten && time.Now().Before(deadline); i++ {
-		path := queue[i]
-		stat := os.Lstat
-		if i < len(r.roots) {
-			stat = os.Stat
+	for path, info := range r.Files(deadline) {
+		if info.ModTime().After(r.since) {
+			files = append(files, Written{Path: path, Modified: info.ModTime(), Name: r.Name(path), IsOfRun: r.IsOfRun(path)})
 		}
-		info, err := stat(path)
-		if err != nil || seen[path] {
-			continue
-		}
-		seen[path] = true
-
-		if info.Mode().IsRegular() && info.ModTime().After(r.since) {
-			files = append(files, r.describe(path, info))
-		}
-		if info.IsDir() {
-			queue = append(queue, someEntries(path)...)
+		if len(files) == mostWritten {
+			break
 		}
 	}
 	return files
 }
 
-var runFile = regexp.MustCompile(`\.ckpt$|^worker-\d+.*\.log$`)
-
-func (r results) describe(path string, info os.FileInfo) Written {
-	name, err := filepath.Rel(r.roots[0], path)
-	if err != nil || !filepath.IsLocal(name) {
-		name = strings.TrimPrefix(path, "/")
+// backups returns the copies that peers on other hosts have sent.
+func (r results) backups(deadline time.Time) []Written {
+	files := results{Results: elastic.Results{Roots: []string{r.Backup}}}.search(deadline)
+	for i := range files {
+		files[i].IsBackup = true
 	}
-
-	isInRunDir := slices.ContainsFunc(r.runDirs, func(dir string) bool { return strings.HasPrefix(path, dir+"/") })
-	return Written{Path: path, Modified: info.ModTime(), Name: name, IsOfRun: isInRunDir && runFile.MatchString(info.Name())}
+	return files
 }
 
-// someEntries returns the paths of the first entries of a folder. A data set may have millions.
-func someEntries(dir string) (paths []string) {
-	f, err := os.Open(dir)
-	if err != nil {
-		return nil
-	}
-	defer f.Close()
+// variable returns the environment variable from which a worker learns these places.
+func (r results) variable() string {
+	text, _ := json.Marshal(r.Results) // it has only strings
 
-	names, _ := f.Readdirnames(2 * mostWritten) // those before an error will do
-	for _, name := range names {
-		if !strings.HasPrefix(name, ".") && name != "__pycache__" {
-			paths = append(paths, filepath.Join(dir, name))
-		}
+	// A command line may list a whole data set. Its options are then before or after that list.
+	for len(text) > longestVariable && len(r.Roots) > 1 {
+		quarter := len(r.Roots) / 4
+		r.Roots = slices.Concat(r.Roots[:quarter+1], r.Roots[len(r.Roots)-quarter:])
+		text, _ = json.Marshal(r.Results)
 	}
-	return paths
+	return "RINGRUN_RESULTS=" + string(text)
 }

@@ -40,7 +40,7 @@ func (a *agent) prepareScript(s Start) (err error) {
 	host, _ := os.Hostname()
 
 	if s.Path != "" {
-		runDirs := []string{value(s.Env, "RINGRUN_CHECKPOINT_DIR")}
+		runDirs := []string{value(s.Env, checkpointVariable)}
 		if s.Output != runs.DefaultOutput {
 			runDirs = append(runDirs, s.Output)
 		}

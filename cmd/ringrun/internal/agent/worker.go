@@ -62,6 +62,8 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
+	a.placeCheckpoints(&s)
+
 	w := &worker{
 		index: s.Worker, grace: s.Grace, rankGrace: s.RankGrace, isFirst: s.Place == 0, isScript: s.Script != nil,
 		exit: newExitRecorder(&a.ooms, s.Worker, s.Env),
@@ -94,6 +96,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	}
 
 	a.watchResults(s, w.cmd.Dir)
+	w.cmd.Env = append(w.cmd.Env, a.results.variable())
 	theirs, err := w.openPipes()
 	if err != nil {
 		return nil, err

@@ -19,13 +19,18 @@ import (
 // The files that a launcher copies from the hosts of a job to which it has attached: the results, and the program.
 
 // fetchResults copies the files that workers have written on other hosts into dir, with a subfolder for each host.
-// Checkpoints and logs stay where they are.
+// Checkpoints and logs stay where they are, and so do backups unless their originals are out of reach.
 func (a *attachment) fetchResults(ctx context.Context, j *job, dir string) error {
 	installer := a.installer(remote.Program{})
 	var errs []error
 	for _, h := range j.hosts {
-		files := slices.DeleteFunc(h.results, func(f agent.Written) bool { return f.IsOfRun || isShared(f) })
-		if len(files) == 0 || h.Local {
+		files := slices.DeleteFunc(slices.Clone(h.results), func(f agent.Written) bool {
+			if f.IsBackup {
+				return j.hasOriginal(f)
+			}
+			return f.IsOfRun || h.Local || isShared(f)
+		})
+		if len(files) == 0 {
 			continue
 		}
 
@@ -39,6 +44,14 @@ func (a *attachment) fetchResults(ctx context.Context, j *job, dir string) error
 	return errors.Join(errs...)
 }
 
+// hasOriginal reports whether a host that answers has the file of which this is a backup, by its name and its time.
+func (j *job) hasOriginal(backup agent.Written) bool {
+	isOriginal := func(f agent.Written) bool {
+		return !f.IsBackup && f.Name == backup.Name && f.Modified.Equal(backup.Modified)
+	}
+	return slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return !h.away && slices.ContainsFunc(h.results, isOriginal) })
+}
+
 // isShared reports whether this host sees the very same file.
 func isShared(file agent.Written) bool {
 	info, err := os.Stat(file.Path)
@@ -50,6 +63,9 @@ func (a *attachment) fetchFiles(ctx context.Context, c *agent.Conn, files []agen
 	for _, file := range files {
 		if !filepath.IsLocal(file.Name) {
 			return fmt.Errorf("the name %q leads out of %s", file.Name, dir)
+		}
+		if file.IsBackup {
+			file.Name = filepath.Join("backup", file.Name)
 		}
 
 		err := fetchFile(ctx, c, file.Path, filepath.Join(dir, file.Name), 0o600)

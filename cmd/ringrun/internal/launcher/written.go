@@ -2,9 +2,11 @@ package launcher
 
 import (
 	"cmp"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -14,15 +16,23 @@ import (
 type writtenFiles struct {
 	folders []string            // as host:path, in the order of their arrival
 	names   map[string][]string // by folder
+	backups map[string][]string // by host:path of the backup
 }
 
 // add records the files that workers have written on a host, unless this host sees them too.
 func (w *writtenFiles) add(host string, files []agent.Written) {
 	if w.names == nil {
 		w.names = map[string][]string{}
+		w.backups = map[string][]string{}
 	}
 
 	for _, file := range files {
+		if file.IsBackup {
+			folder := host + ":" + strings.TrimSuffix(file.Path, "/"+file.Name)
+			w.backups[folder] = append(w.backups[folder], file.Name)
+			continue
+		}
+
 		// A file that is newer here is probably still being written on a shared disk, as the output of a Slurm job is.
 		if info, err := os.Stat(file.Path); err == nil && !info.ModTime().Before(file.Modified) {
 			continue
@@ -60,5 +70,10 @@ func (w *writtenFiles) tell(out *console.Printer) {
 	}
 	if more := len(w.folders) - mostFolders; more > 0 {
 		out.Note("files were written in %d more %s on other hosts", more, console.Either(more, "directory", "directories"))
+	}
+
+	for _, folder := range slices.Sorted(maps.Keys(w.backups)) {
+		slices.Sort(w.backups[folder])
+		out.Note("a backup of the saved files is in %s: %s", folder, console.Few(slices.Compact(w.backups[folder])))
 	}
 }
