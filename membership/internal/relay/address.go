@@ -243,7 +243,7 @@ func (n *Network) askMember(ctx context.Context, at string) (a reachAnswer, err 
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	c, err := n.pool.connect(ctx, "", []route{{at: at, proof: true}})
-	if err != nil {
+	if err != nil && !errors.Is(err, errCrossed) { // the member's own connection serves as well
 		return a, err
 	}
 	question, err := json.Marshal(reachQuestion{At: n.Listens})

@@ -213,3 +213,20 @@ func TestReachedNoMore(t *testing.T) {
 		}
 	})
 }
+
+// A member that has moved calls at the port of a former peer, where a newcomer listens by now. Its connection has
+// precedence over the one that the newcomer opens for its check.
+func TestCheckByTheMembersConnection(t *testing.T) {
+	inMemory(t, func(g *group) {
+		member := g.join("a", "203.0.113.1", "")
+		newcomer := g.start("b", "203.0.113.2", "")
+		if _, err := member.pool.connect(g.Context(), "", []route{{at: newcomer.Listens.String()}}); err != nil {
+			g.Fatal(err)
+		}
+		synctest.Wait()
+
+		if err := newcomer.Locate(g.Context(), member.Addr().String()); err != nil || newcomer.Addr() != newcomer.Listens {
+			g.Errorf("the newcomer has the address %v and the error %v, want %v", newcomer.Addr(), err, newcomer.Listens)
+		}
+	})
+}

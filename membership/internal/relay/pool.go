@@ -62,9 +62,8 @@ func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, e
 	}
 	if err != nil {
 		s.Close()
-		return nil, err
 	}
-	return c, nil
+	return c, err
 }
 
 // secure runs the TLS handshake on a stream, and adds the connection to the pool.
@@ -87,6 +86,7 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	return k.keep(id, ours, over)
 }
 
+// errCrossed is returned together with the other end's connection, which stays.
 var errCrossed = errors.New("the other end has opened a connection as well")
 
 // keep adds an authenticated connection to the pool, replacing an older one with the same peer; ours
@@ -98,7 +98,7 @@ func (k *pool) keep(id string, ours bool, over net.Conn) (*conn, error) {
 	if old := k.conns[id]; old != nil {
 		// Two neighbours may have dialed each other: both keep the connection that the lower ID opened.
 		if old.ours != ours && ours != (k.net.Self.ID < id) {
-			return nil, errCrossed
+			return old, errCrossed
 		}
 		old.close()
 	}
