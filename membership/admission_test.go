@@ -422,3 +422,22 @@ func TestRejoinedPeerIsNotMissing(t *testing.T) {
 		}
 	})
 }
+
+// The only peer whose address a newcomer was given loses power while that newcomer still loads its data.
+func TestNewcomerOutlivesItsContact(t *testing.T) {
+	inMemory(t, func(w *world) {
+		var c cable
+		nodes := w.cutGroup(&c, Config{}, 0, 1, 1)
+		newcomer := w.start(Config{ID: "d", Held: true, Reach: c.end(1)}, nodes[0])
+		c.put(newcomer.Addr(), 1)
+		c.set(true)
+		for _, n := range nodes[1:] {
+			n.Renew(2) // as when its ring breaks
+		}
+		w.see(2, nodes[1:]...)
+
+		time.Sleep(time.Minute) // of virtual time, and longer than JoinTimeout
+		newcomer.Enter()
+		w.see(3, nodes[1], nodes[2], newcomer)
+	})
+}
