@@ -54,7 +54,7 @@ func (j *job) measuredReport(w *worker, r event.Event) {
 			j.fail("pass the measurements to ringbench: %v", err)
 		}
 	case event.Fixed, event.Resizable:
-		j.fail("ringbench report cannot count the steps of a script for torchrun or Horovod: use ringrun.join, or time the script itself")
+		j.fail("ringbench report cannot count the steps of a script for torchrun or Horovod: use ringrun.Replica or ringrun.join, or time the script itself")
 	}
 }
 

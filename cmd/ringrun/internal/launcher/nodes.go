@@ -82,7 +82,7 @@ func parseNodes(text string) (int, error) {
 	case err != nil || n < 1 || n > hosts.MaxWorkers:
 		return 0, fmt.Errorf("expected 1 to %d", hosts.MaxWorkers)
 	case isRange && least != most:
-		return 0, errors.New("expected one number, not a range, because ranks are fixed; hosts can join and leave only if the script uses ringrun.join or hvd.elastic")
+		return 0, errors.New("expected one number, not a range, because ranks are fixed; hosts can join and leave only if the script uses ringrun.Replica, ringrun.join or hvd.elastic")
 	}
 	return n, nil
 }

@@ -203,9 +203,9 @@ func (o program) entry() string {
 	case o.script == nil:
 		return "elastic.Run"
 	case o.script.ImportsRingrun():
-		return "ringrun.join"
+		return "Replica.batches or ringrun.join"
 	}
-	return "ringrun.join, init_process_group or hvd.init"
+	return "Replica.batches, ringrun.join, init_process_group or hvd.init"
 }
 
 // unfinished says how a program may have exited without leaving the run.
