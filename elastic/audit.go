@@ -68,8 +68,8 @@ type Share struct {
 
 // auditing writes the records. Of the peers with the same Config.Audit the lowest rank is the writer. The
 // others keep the records that it may not have written yet, and write these when the generation ends, in case
-// the writer has died. What it wrote before is safe in its launcher's pipe. So every committed step is recorded as
-// long as the launcher and one of its workers live.
+// the writer has died. What it wrote before is safe in its agent's pipe. The launcher gives each host its own
+// Config.Audit, so every committed step is recorded as long as one worker lives.
 type auditing struct {
 	noHooks
 	m           *member
