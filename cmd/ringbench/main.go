@@ -9,6 +9,8 @@
 //	ringbench scale -n 1,2,4 -model resnet50,vgg16 -plot scale.svg
 //	ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512
 //	ringbench rows -n 4 -touched 1%,10%
+//	ringbench versus-ddp -works gpt2,lora
+//	ringbench versus-failures -plot failures.svg
 //	ringbench kernels
 //	ringbench methods -n 8 -rate 1Gbit -plot methods.svg
 //	ringbench simulate -scenario spot -n 10,100,1000
@@ -115,7 +117,7 @@ func (p *program) command() *cli.Command {
 			cmdline.Topic("Collectives", p.sweepCommands()...),
 			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
 			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand()),
-			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.torchCommand()),
+			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.torchCommand(), p.ddpCommand(), p.failuresCommand()),
 			cmdline.Topic("Simulations", methodsCommand(p), simulateCommand(p), p.crowdCommand(), p.natCommand())),
 		Version:        cmdline.Version(),
 		Writer:         p.stdout,

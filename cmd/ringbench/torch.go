@@ -411,11 +411,11 @@ func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
 			continue
 		}
 		fmt.Fprintf(w, " %27s %6d %8.3f %8.3f %10.3f %8.3f %12.0f %10.5f\n", racer.name, racer.peers,
-			r.median(i, func(t bench.TrainResult) float64 { return t.PassMS }),
-			r.median(i, func(t bench.TrainResult) float64 { return t.PassP90 }),
-			r.median(i, func(t bench.TrainResult) float64 { return t.MedianMS }),
-			r.median(i, func(t bench.TrainResult) float64 { return t.P90MS }),
-			r.median(i, func(t bench.TrainResult) float64 { return t.Rate }), r.turns[i][0].Loss)
+			medianOf(r.turns[i], func(t bench.TrainResult) float64 { return t.PassMS }),
+			medianOf(r.turns[i], func(t bench.TrainResult) float64 { return t.PassP90 }),
+			medianOf(r.turns[i], func(t bench.TrainResult) float64 { return t.MedianMS }),
+			medianOf(r.turns[i], func(t bench.TrainResult) float64 { return t.P90MS }),
+			medianOf(r.turns[i], func(t bench.TrainResult) float64 { return t.Rate }), r.turns[i][0].Loss)
 	}
 	for _, pair := range r.ratios {
 		if r.commonTurns(pair[0], pair[1]) == 0 {
@@ -428,15 +428,6 @@ func (r raceResults) write(w io.Writer, asJSON bool, torch string) error {
 	return nil
 }
 
-func (r raceResults) median(i int, of func(bench.TrainResult) float64) float64 {
-	var v []float64
-	for _, t := range r.turns[i] {
-		v = append(v, of(t))
-	}
-	_, mid, _ := middle(v)
-	return mid
-}
-
 // commonTurns returns how many turns both racers have completed.
 func (r raceResults) commonTurns(a, b int) int { return min(len(r.turns[a]), len(r.turns[b])) }
 
@@ -447,6 +438,30 @@ func (r raceResults) ratio(a, b int) (lo, mid, hi float64) {
 		v = append(v, r.turns[a][i].Rate/r.turns[b][i].Rate)
 	}
 	return middle(v)
+}
+
+// medianOf returns the median of a figure over at least one turn.
+func medianOf[T any](turns []T, figure func(T) float64) float64 {
+	var values []float64
+	for _, turn := range turns {
+		values = append(values, figure(turn))
+	}
+	_, mid, _ := middle(values)
+	return mid
+}
+
+// speedup formats how many times as fast racer a is as racer b, with the range if there are several turns.
+func (r raceResults) speedup(a, b int) string {
+	turns := r.commonTurns(a, b)
+	if turns == 0 {
+		return "-"
+	}
+
+	lo, mid, hi := r.ratio(a, b)
+	if turns == 1 || a == b {
+		return fmt.Sprintf("%.2f", mid)
+	}
+	return fmt.Sprintf("%.2f (%.2f to %.2f)", mid, lo, hi)
 }
 
 // middle returns the least, the median and the greatest of at least one value.

@@ -1,0 +1,193 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/ringrun/ringrun/bench"
+	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/finetune"
+	"github.com/ringrun/ringrun/membership/settings"
+	"github.com/urfave/cli/v3"
+)
+
+// ddpFlags are the flags of versus-ddp.
+type ddpFlags struct {
+	finetuneFlags
+	works []finetune.Work
+	steps int
+	other string
+}
+
+func (p *program) ddpCommand() *cli.Command {
+	f := new(ddpFlags)
+	return &cli.Command{
+		Name:  "versus-ddp",
+		Usage: "compare the step time and memory of real PyTorch models with DDP",
+		Description: "Workers of one thread each train with AdamW, a schedule and gradient clipping.\n" + describeWorks() +
+			"Only the work trainer uses -model. It has the way elastic in place of replica and\n" +
+			"join. In tuned and limit, the allocator keeps the memory that torch frees.\n" +
+			"Speeds are compared within each turn, and printed as median and range. Memory is\n" +
+			"the peak proportional set size of all processes, including the launcher.\n" + isolationHelp,
+		Flags: cmdline.Flags(append(settings.Table{
+			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works), Help: "the works to train, separated by commas, or all"},
+			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
+			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
+		}, f.table(finetune.StepWays)...)),
+		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusDDP(ctx, f) },
+	}
+}
+
+func describeWorks() string {
+	var b strings.Builder
+	b.WriteString("The works are\n")
+	for _, work := range finetune.Works {
+		fmt.Fprintf(&b, "  %-10s %s\n", work.Name, work.Title)
+	}
+
+	b.WriteString("The ways are\n")
+	for _, way := range finetune.StepWays {
+		fmt.Fprintf(&b, "  %-10s %s\n", way.Name, way.Title)
+	}
+	return b.String()
+}
+
+func (p *program) versusDDP(ctx context.Context, f *ddpFlags) error {
+	if err := f.addOther(); err != nil {
+		return fmt.Errorf("-other: %w", err)
+	}
+	jobs, err := f.jobs()
+	if err != nil {
+		return err
+	}
+
+	dir, err := os.MkdirTemp("", "ringbench-ddp-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	tools, err := p.findTools(ctx, dir, &f.finetuneFlags, jobs...)
+	if err != nil {
+		return err
+	}
+	tools.OtherRingrun = f.other
+
+	for _, job := range jobs {
+		if err := p.raceSteps(ctx, &f.finetuneFlags, tools, job); err != nil {
+			return fmt.Errorf("%s: %w", job.Name, err)
+		}
+	}
+	return nil
+}
+
+// addOther adds the way that -other asks for, and makes the path of its program absolute.
+func (f *ddpFlags) addOther() error {
+	if f.other == "" {
+		return nil
+	}
+	path, err := exec.LookPath(f.other)
+	if err != nil {
+		return err
+	}
+
+	f.ways = append(f.ways, finetune.OtherJoin)
+	f.other, err = filepath.Abs(path)
+	return err
+}
+
+func (f *ddpFlags) jobs() (jobs []finetune.Job, err error) {
+	for _, work := range f.works {
+		if len(work.Among(f.ways)) == 0 {
+			return nil, fmt.Errorf("-ways: the work %s has only the ways %v", work, work.Among(finetune.StepWays))
+		}
+		work.Timed = cmp.Or(f.steps, work.Timed)
+		jobs = append(jobs, finetune.Job{Work: work, Model: f.model, Workers: f.workers, Updates: work.WarmUp + work.Timed})
+	}
+	return jobs, nil
+}
+
+// A speedRow is one run of versus-ddp.
+type speedRow struct {
+	runLabel
+	finetune.Speed
+}
+
+// raceSteps runs one job in all ways, in turns, and prints its table.
+func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job) error {
+	ways := job.Among(f.ways)
+	rows := make([][]speedRow, len(ways))
+	var c contest
+	for i, way := range ways {
+		run := func(ctx context.Context, _ int) (bench.TrainResult, error) {
+			row, err := p.measureSpeed(ctx, f, tools, job, way)
+			if err != nil {
+				return bench.TrainResult{}, fmt.Errorf("%s: %w", way.Title, err)
+			}
+			rows[i] = append(rows[i], row)
+			return bench.TrainResult{Rate: 1000 * float64(job.Batch()) / row.MedianMS}, nil
+		}
+		c.racers = append(c.racers, racer{name: way.Title, peers: job.Workers, run: run})
+	}
+
+	results, err := p.race(ctx, c, f.turns)
+	if err != nil || f.json {
+		return err
+	}
+	p.line.clear()
+	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s; medians of %d turns of %d steps\n",
+		job, job.Workers, job.Batch(), tools.Python.Versions, f.turns, job.Timed)
+	return writeSpeeds(p.stdout, ways, rows, results)
+}
+
+// measureSpeed runs a job once, and prints the result.
+func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, way finetune.Way) (speedRow, error) {
+	run, err := tools.Run(ctx, job, way, p.workersLog(f))
+	if err != nil {
+		return speedRow{}, err
+	}
+	speed, err := run.Speed()
+	if err != nil {
+		return speedRow{}, err
+	}
+
+	row := speedRow{labelOf(tools, job, way), speed}
+	p.row(f.json, row, func(w io.Writer) {
+		fmt.Fprintf(w, "# %s, %s: %.1f ms, at most %.1f; %.0f MB\n", job.Name, way, speed.MedianMS, speed.LongestMS, speed.PeakMB)
+	})
+	return row, nil
+}
+
+// writeSpeeds prints a line for each way, with its ratios to the ways of torchrun and of the other ringrun.
+func writeSpeeds(w io.Writer, ways []finetune.Way, rows [][]speedRow, results raceResults) error {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprint(table, "\tms/step\tpeak MB\t")
+	var bases []int
+	for i, way := range ways {
+		isBase := way.Launcher == finetune.Torchrun || way.Launcher == finetune.OtherRingrun
+		if isBase && len(rows[i]) > 0 {
+			bases = append(bases, i)
+			fmt.Fprintf(table, "speed/%s\tMB/%[1]s\t", way)
+		}
+	}
+	fmt.Fprintln(table)
+
+	peak := func(i int) float64 { return medianOf(rows[i], func(r speedRow) float64 { return r.PeakMB }) }
+	for i, way := range ways {
+		if len(rows[i]) == 0 {
+			continue // race has reported that it stalled
+		}
+		fmt.Fprintf(table, "%s\t%.1f\t%.0f\t", way.Title, medianOf(rows[i], func(r speedRow) float64 { return r.MedianMS }), peak(i))
+		for _, base := range bases {
+			fmt.Fprintf(table, "%s\t%.2f\t", results.speedup(i, base), peak(i)/peak(base))
+		}
+		fmt.Fprintln(table)
+	}
+	return table.Flush()
+}

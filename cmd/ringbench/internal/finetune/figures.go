@@ -1,0 +1,138 @@
+package finetune
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+)
+
+// Speed has the figures of a run without failures.
+type Speed struct {
+	MedianMS  float64 `json:"median_ms"` // of the timed updates of all workers
+	LongestMS float64 `json:"longest_ms"`
+	PeakMB    float64 `json:"peak_mb"`
+	Distance  float64 `json:"distance"` // how far training has moved some of the weights
+}
+
+// Speed evaluates a run of one of Works. It returns an error if the workers have not done the job.
+func (r *Run) Speed() (Speed, error) {
+	ends := r.events("end")
+	if len(ends) != r.job.Workers {
+		return Speed{}, fmt.Errorf("%d of %d workers have finished", len(ends), r.job.Workers)
+	}
+
+	times := map[int][]float64{}
+	for _, update := range r.events("update") {
+		times[update.Worker] = append(times[update.Worker], update.Time)
+	}
+
+	// Independent workers have equal data and seeds, so their weights must agree too.
+	distance := ends[0].Distance
+	var durations []float64
+	for _, end := range ends {
+		if distance == 0 || math.Abs(end.Distance-distance) > 1e-6*distance {
+			return Speed{}, fmt.Errorf("the workers have not trained one model: weights have moved by %v and %v", distance, end.Distance)
+		}
+		if got := len(times[end.Worker]); got != r.job.Updates {
+			return Speed{}, fmt.Errorf("a worker has made %d updates in the epoch, expected %d", got, r.job.Updates)
+		}
+		durations = append(durations, gaps(times[end.Worker][r.job.WarmUp-1:])...)
+	}
+
+	longest := slices.Max(durations)
+	return Speed{MedianMS: 1000 * median(durations), LongestMS: 1000 * longest, PeakMB: r.peakMB(), Distance: distance}, nil
+}
+
+// Progress has the figures of a run with failures. Times are in seconds, and count from the start of the launcher.
+type Progress struct {
+	Total        float64 `json:"total_s"`         // until the last update
+	First        float64 `json:"first_s"`         // until the first update
+	Usual        float64 `json:"usual_s"`         // the median time between two updates, before the first kill
+	LongestPause float64 `json:"longest_pause_s"` // the longest time between two updates
+	PeakMB       float64 `json:"peak_mb"`
+
+	Lost     int `json:"lost"`     // samples that the final model was not trained on
+	Repeated int `json:"repeated"` // uses of samples in the final model, beyond the first of each
+	Undone   int `json:"undone"`   // samples in updates that were rolled back
+
+	Kills   []float64 `json:"kills_s"`
+	Updates []Update  `json:"updates"`
+}
+
+// An Update is the state of the model at the time when the first worker had finished an update.
+type Update struct {
+	Time    float64 `json:"s"`
+	Trained int     `json:"samples"`
+}
+
+// Progress evaluates a run of Failures. It returns an error if the job is unfinished, or was spared a kill.
+func (r *Run) Progress() (Progress, error) {
+	updates, undone, err := r.history()
+	if err != nil {
+		return Progress{}, err
+	}
+	if len(updates) < 2 {
+		return Progress{}, errors.New("the workers have ended without training")
+	}
+	last := updates[len(updates)-1]
+	if last.Step < r.job.Updates {
+		return Progress{}, fmt.Errorf("the workers have ended after %d of %d updates", last.Step, r.job.Updates)
+	}
+
+	p := Progress{Lost: r.job.Samples() - last.Distinct, Repeated: last.Trained - last.Distinct, Undone: undone, PeakMB: r.peakMB()}
+	start := float64(r.start.UnixMicro()) / 1e6
+	for _, kill := range r.events("kill") {
+		p.Kills = append(p.Kills, kill.Time-start)
+	}
+	if len(p.Kills) != r.job.Kills() {
+		return Progress{}, fmt.Errorf("only %d of %d kills took place, because a replacement had not joined in time: raise -kill-every",
+			len(p.Kills), r.job.Kills())
+	}
+
+	var times []float64
+	for _, update := range updates {
+		times = append(times, update.Time-start)
+		p.Updates = append(p.Updates, Update{update.Time - start, update.Trained})
+	}
+	p.First, p.Total = times[0], times[len(times)-1]
+	p.LongestPause = slices.Max(gaps(times))
+	p.Usual = median(gaps(times[:min(r.job.KillEvery, len(times))]))
+	return p, nil
+}
+
+// history returns the first record of each update, including updates that were rolled back, and the samples in the latter.
+func (r *Run) history() (updates []record, undone int, err error) {
+	byStep := map[int]record{}
+	var last record
+	for _, next := range r.events("update") {
+		// An update needs all its workers. One that began the step after the update was over has made it again.
+		if first, ok := byStep[next.Step]; ok && next.Began < first.Time {
+			if next.Trained != first.Trained || next.Distinct != first.Distinct {
+				return nil, 0, fmt.Errorf("the models of two workers contain different samples after update %d", next.Step)
+			}
+			continue
+		}
+
+		undone += last.Trained - byStep[next.Step-1].Trained
+		byStep[next.Step] = next
+		last = next
+		updates = append(updates, next)
+	}
+	return updates, undone, nil
+}
+
+func (r *Run) peakMB() float64 { return float64(r.peakBytes >> 20) }
+
+// gaps returns the differences between successive times.
+func gaps(times []float64) (between []float64) {
+	for i := 1; i < len(times); i++ {
+		between = append(between, times[i]-times[i-1])
+	}
+	return between
+}
+
+func median(values []float64) float64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}

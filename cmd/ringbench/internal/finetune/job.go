@@ -1,0 +1,166 @@
+// Package finetune trains PyTorch models of real size under ringrun and its rivals, for the commands versus-ddp and
+// versus-failures of ringbench. A Job says what is trained, and a Way how it is distributed. The workers are the embedded
+// scripts. They record their updates, and every time and count is computed from these records.
+package finetune
+
+import (
+	"slices"
+	"strconv"
+)
+
+// Tiny is the name of a language model that needs no download, for trying the benchmarks out.
+const Tiny = "tiny"
+
+// namedNet is the Net of the works that train Job.Model.
+const namedNet = "named"
+
+// A Work is a model with its batch size and training script.
+type Work struct {
+	Name  string `json:"-"`
+	Title string `json:"-"`
+
+	Net        string `json:"net"`        // see scripts/nets.py
+	Fused      bool   `json:"fused"`      // AdamW has fused=True
+	Rows       int    `json:"rows"`       // samples in a forward pass of one worker
+	Accumulate int    `json:"accumulate"` // forward passes of one worker in an update
+
+	// WarmUp updates come before the Timed ones. DDP rebuilds its buckets in the second update.
+	WarmUp, Timed int `json:"-"`
+
+	script   string
+	packages []string // that it imports, besides torch
+}
+
+func (w Work) String() string { return w.Name }
+
+// Works are the works of versus-ddp.
+var Works = []Work{
+	{Name: "gpt2", Title: "GPT-2 of 312 MB",
+		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
+	{Name: "fused", Title: "GPT-2 of 312 MB, with fused AdamW", Fused: true,
+		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
+	{Name: "bert", Title: "DistilBERT, accumulating 4 batches",
+		Net: "bert", Rows: 4, Accumulate: 4, WarmUp: 2, Timed: 3, script: "step.py", packages: []string{"transformers"}},
+	{Name: "lora", Title: "LoRA on GPT-2 of 312 MB",
+		Net: "lora", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 7, script: "step.py", packages: []string{"transformers", "peft"}},
+	{Name: "resnet", Title: "ResNet-18",
+		Net: "resnet", Rows: 8, Accumulate: 1, WarmUp: 2, Timed: 9, script: "step.py", packages: []string{"torchvision"}},
+	{Name: "mlp", Title: "MLP 784-512-512-10",
+		Net: "mlp", Rows: 64, Accumulate: 1, WarmUp: 30, Timed: 150, script: "step.py"},
+	{Name: "trainer", Title: "the Trainer of transformers",
+		Net: namedNet, Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "trainer.py", packages: []string{"transformers", "accelerate"}},
+}
+
+// Failures is the work of versus-failures.
+var Failures = Work{Title: "fine-tuning", Fused: true,
+	Net: namedNet, Rows: 2, Accumulate: 1, script: "failures.py", packages: []string{"transformers"}}
+
+// A Job is one epoch of a Work.
+type Job struct {
+	Work
+	Model   string `json:"model"` // a name on Hugging Face, an absolute path, or Tiny
+	Workers int    `json:"workers"`
+	Updates int    `json:"updates"` // including the warm-up
+
+	// KillEvery is the number of global batches between two kills, in Failures.
+	KillEvery int `json:"kill_every"`
+
+	// SaveEvery is the number of updates between two checkpoints under torchrun, in Failures.
+	SaveEvery int `json:"save_every"`
+}
+
+func (j Job) String() string {
+	if j.Net == namedNet {
+		return j.Title + " with " + j.Model
+	}
+	return j.Title
+}
+
+// Batch returns the number of samples in an update of all workers.
+func (j Job) Batch() int { return j.Rows * j.Accumulate * j.Workers }
+
+// Samples returns the size of the data set.
+func (j Job) Samples() int { return j.Batch() * j.Updates }
+
+// Kills returns how many workers are to be killed.
+func (j Job) Kills() int {
+	if j.KillEvery == 0 {
+		return 0
+	}
+	return (j.Updates - 1) / j.KillEvery
+}
+
+// A Launcher is a program that starts workers.
+type Launcher int
+
+const (
+	Ringrun      Launcher = iota
+	OtherRingrun          // another build, such as an earlier release
+	Torchrun
+	Plain // scripts/launch.py
+)
+
+// A Way is a launcher with the library that the script uses.
+type Way struct {
+	Name, Title string
+	Launcher    Launcher
+
+	library string
+	script  string // if set, only this script can use the library
+	tuned   bool   // with tunedAllocator
+}
+
+func (w Way) String() string { return w.Name }
+
+// StepWays are the ways of versus-ddp.
+var StepWays = []Way{
+	{Name: "replica", Title: "ringrun.Replica", Launcher: Ringrun, library: "replica", script: "step.py"},
+	{Name: "elastic", Title: "ringrun -elastic", Launcher: Ringrun, library: "elastic", script: "trainer.py"},
+	{Name: "join", Title: "ringrun.join", Launcher: Ringrun, library: "join", script: "step.py"},
+	{Name: "unchanged", Title: "DDP under ringrun", Launcher: Ringrun, library: "ddp"},
+	{Name: "ddp", Title: "DDP under torchrun", Launcher: Torchrun, library: "ddp"},
+	{Name: "tuned", Title: "tuned DDP", Launcher: Torchrun, library: "ddp", tuned: true},
+	{Name: "limit", Title: "independent processes", Launcher: Plain, library: "none", tuned: true},
+}
+
+// OtherJoin is a further way of versus-ddp, for comparing two builds.
+var OtherJoin = Way{Name: "other", Title: "join of the other ringrun", Launcher: OtherRingrun, library: "join", script: "step.py"}
+
+// FailureWays are the ways of versus-failures.
+var FailureWays = []Way{
+	{Name: "ringrun", Title: "ringrun", Launcher: Ringrun, library: "replica"},
+	{Name: "torchrun", Title: "torchrun", Launcher: Torchrun, library: "ddp", tuned: true},
+	{Name: "torchft", Title: "torchft", Launcher: Plain, library: "torchft", tuned: true},
+}
+
+// tunedAllocator makes glibc keep the memory that torch frees, so that it is not faulted in again in every step.
+var tunedAllocator = []string{"MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=17179869184"}
+
+// Among returns the ways that can train this work.
+func (w Work) Among(ways []Way) []Way {
+	return slices.DeleteFunc(slices.Clone(ways), func(way Way) bool { return way.script != "" && way.script != w.script })
+}
+
+// launch returns the words of the command that come before the script.
+func (w Way) launch(tools Tools, job Job) []string {
+	workers, restarts := strconv.Itoa(job.Workers), strconv.Itoa(job.Kills())
+	switch w.Launcher {
+	case Plain:
+		return []string{tools.Python.Path, "launch.py"}
+	case Torchrun:
+		return []string{tools.Python.Path, "-m", "torch.distributed.run", "--master_addr", "127.0.0.1", "--master_port", "29500",
+			"--nproc_per_node", workers, "--max_restarts", restarts}
+	}
+
+	words := []string{tools.Ringrun, "-n", workers}
+	if w.Launcher == OtherRingrun {
+		words[0] = tools.OtherRingrun
+	}
+	if w.library == "elastic" {
+		words = append(words, "-elastic")
+	}
+	if job.Kills() > 0 {
+		words = append(words, "-restart", restarts)
+	}
+	return append(words, tools.Python.Path)
+}

@@ -1,0 +1,47 @@
+"""The job that ringbench passes to a script as its only argument, and the records that it gets back."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import sys
+import time
+
+
+@dataclasses.dataclass(frozen=True)
+class Job:
+    """See Job in job.go for the meaning of the fields."""
+
+    net: str
+    model: str
+    fused: bool
+    rows: int
+    accumulate: int
+    workers: int
+    updates: int
+    kill_every: int
+    save_every: int
+    library: str
+
+    @property
+    def batch(self) -> int:
+        """The number of samples in one update of all workers."""
+        return self.rows * self.accumulate * self.workers
+
+    @property
+    def samples(self) -> int:
+        """The size of the data set. A job is one epoch."""
+        return self.batch * self.updates
+
+
+def read_job() -> Job:
+    job = Job(**json.loads(sys.argv[1]))
+    return dataclasses.replace(job, workers=1) if job.library == "none" else job
+
+
+def record(event: str, **fields: float) -> None:
+    """Appends a line to the file that all workers share. It is a single write, so lines do not mix."""
+    line = json.dumps({"event": event, "worker": os.getpid(), "time": time.time(), **fields})
+    with open("records.jsonl", "a") as file:
+        file.write(line + "\n")
