@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -97,7 +98,16 @@ func (p *peer) compute(from, to int) (elastic.Summand, error) {
 	if err != nil {
 		return elastic.Summand{}, err
 	}
+	p.noteSaves(&done)
+
 	part := elastic.Summand{Sums: make([]float64, len(raw)/8), Shape: done.Shape}
 	_, err = binary.Decode(raw, binary.NativeEndian, part.Sums)
 	return part, err
+}
+
+// noteSaves has the files that the script has saved copied to another host.
+func (p *peer) noteSaves(r *request) {
+	for _, save := range r.Saves {
+		elastic.NoteSave(p.group.Group, time.Unix(0, save[0]), time.Unix(0, save[1]))
+	}
 }

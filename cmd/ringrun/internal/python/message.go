@@ -68,6 +68,9 @@ type request struct {
 	Uncovered   []region // with any line
 	Disturbance string   // with any request: why the script has ended its team
 
+	// Saves has the beginning and the end of each save since the last request or compute, in Unix nanoseconds.
+	Saves [][2]int64
+
 	Error  string // fail; done, after compute
 	Intact bool   // fail: the state is that of a whole step
 	Final  bool   // fail: a replacement would fail in the same way

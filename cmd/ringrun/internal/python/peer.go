@@ -189,6 +189,7 @@ func (p *peer) receive() error {
 		}
 
 		p.publish(r)
+		p.noteSaves(r)
 		if r.Disturbance != "" {
 			p.adapter.Host().Disturb(r.Disturbance)
 		}

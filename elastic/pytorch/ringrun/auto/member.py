@@ -623,6 +623,8 @@ class Member(Loop):
         return result and sums.Result.of(total)
 
     def save(self, write: Callable[[], object]) -> None:
+        write = self.link.saving(write)
+
         def write_once(_: list[int]) -> None:
             write()
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol, Sequence
+import time
+from typing import Any, Callable, Protocol, Sequence
 
 from . import frozen, pages, sums
 from .errors import Error, refusal
@@ -87,6 +88,16 @@ class Link:
             raise SystemExit(0)
         return answer
 
+    def saving(self, write: Callable[[], object]) -> Callable[[], None]:
+        """Returns a function that calls write, and lets the peer copy the new files to another host."""
+
+        def write_and_report() -> None:
+            began = time.time_ns()
+            write()
+            self.extra.setdefault("saves", []).append([began, time.time_ns()])
+
+        return write_and_report
+
     def share_frozen(self, trims: bool = True) -> None:
         """Shares the frozen parameters with the other scripts of the host, once after each load.
 
@@ -135,5 +146,6 @@ class Link:
             self._failure = error
             done.update(error=f"{type(error).__name__}: {error}", final=isinstance(error, Error) and error.final)
             return []
+        done["saves"] = self.extra.pop("saves", [])
         done["shape"] = result.shape
         return [result.numbers]

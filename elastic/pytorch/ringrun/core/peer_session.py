@@ -289,6 +289,8 @@ class PeerSession(Session):
         return evaluation.compute_all() if "failed" in answer else Result(answer["shape"], answer["payload"][0]).value()
 
     def save(self, write: Callable[[], object]) -> None:
+        write = self._link.saving(write)
+
         def write_once(_: list[int]) -> None:
             write()
 
