@@ -146,6 +146,11 @@ stage_install() {
 			keep "python-$version" from_conda "python=$version"
 			keep "torch-$version" torch_environment "$tools/python-$version/bin/python" "$pins" torch numpy pytest-xdist
 		done
+
+		# torchft cannot be imported with a later OpenTelemetry, and this one needs older versions of two pinned packages.
+		keep torchft torch_environment $debian_python "$(grep -vE '^(protobuf|importlib-metadata)==' <<<"$pins")" \
+			torch transformers torchft==0.2.0 opentelemetry-{sdk,exporter-otlp-proto-http}==1.39.1 \
+			protobuf==6.33.6 importlib-metadata==8.7.1 googleapis-common-protos==1.76.0
 	fi
 
 	trap - EXIT

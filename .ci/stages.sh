@@ -31,6 +31,7 @@ py_test() {
 use_current_torch() {
 	export PATH=$tools/torch/bin:$PATH
 	export TEST_HOROVOD=$tools/horovod/bin/python
+	export TEST_TORCHFT=$tools/torchft/bin/python
 }
 
 # leave_out names tests for the summary, which a stage does not even start.
@@ -72,7 +73,7 @@ stage_lint() {
 
 	files=$(added_since 01b817e '*.py')
 	ruff check --no-cache $files
-	ruff format --no-cache --check $package .ci
+	ruff format --no-cache --check $package .ci cmd/ringbench
 	cd $package
 	mypy --no-site-packages --cache-dir "$tools/mypy-cache"
 }
