@@ -152,6 +152,46 @@ def test_a_buffer_that_the_forward_pass_replaces(usual, fault):
     assert_same(train.survive(fault), train.one_process())
 
 
+BUFFER_UPDATES = dict(
+    before="""
+        model.register_buffer("count", torch.tensor(0))
+        model.register_buffer("scale", torch.ones(6))
+        model.register_buffer("average", torch.zeros(8, 6))
+        model.register_buffer("previous", torch.zeros(8, 6))
+    """,
+    first="x = x * model.scale",
+    update="""
+        optimizer.zero_grad()
+        loss.backward()
+        model.previous.copy_(model[0].weight.detach())
+        optimizer.step()
+        model.count += 1
+        model.scale = 0.99 * model.scale
+        model.average.lerp_(model.previous, 0.1)
+        optimizer.param_groups[0]["lr"] = 0.1 * model.scale[0].item()
+    """,
+)
+
+
+@long
+@pytest.mark.parametrize("steps", ["1", "10"])
+def test_buffers_that_were_updated_before_a_break(usual, steps):
+    stop = "if model.count == int(sys.argv[1]): break"
+    train = usual(**BUFFER_UPDATES, epochs="for epoch in ring.epochs(4):", last=stop, evaluate=stop)
+    want = train.one_process("12")
+    for _ in range(2):
+        outcome = train.run(steps, options=CHECKPOINT)
+        assert outcome.result.get("count") == int(steps), outcome.output
+    assert_same(train.run("12", options=CHECKPOINT), want)
+
+
+@long
+@pytest.mark.parametrize("fault, last", [("late 9", ""), ("kill 9", "ring.sum(len, 10)")])
+def test_buffers_in_a_step_that_was_saved_early(usual, fault, last):
+    train = usual(**BUFFER_UPDATES, last=last)
+    assert_same(train.survive(fault), train.one_process())
+
+
 @long
 def test_an_exception_in_the_step_after_a_first_batch_that_is_left_out(usual):
     train = usual(first="if i == 0:\n    continue")

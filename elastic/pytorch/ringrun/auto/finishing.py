@@ -12,6 +12,8 @@ from typing import Any, Sequence
 
 import torch
 
+from ..core.buffers import BufferValues, assign
+from ..core.model import is_same
 from ..core.modes import Mode
 from . import values
 from .loop import Backward
@@ -61,6 +63,7 @@ class Finishing:
         made = state.loop.step.backwards
         state.gradients.discard(run)
         state.buffers.restore(self._buffers)
+        state.buffers.restore(BufferValues(None, self._unfinished.buffers))  # the script is about to change them again
 
         if made < len(losses):
             state.loop.loss = losses[0]
@@ -78,7 +81,10 @@ class Finishing:
 
     def may_update(self) -> bool:
         """Returns whether the step of an optimizer that the script calls now is missing."""
-        return self._state.loop.step.updates > self._unfinished.updates
+        updates = self._state.loop.step.updates
+        if updates == self._unfinished.updates:
+            self._restore_buffers()
+        return updates > self._unfinished.updates
 
     def gather(self, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
         """Stands for Ring.gather."""
@@ -88,3 +94,11 @@ class Finishing:
         """Undoes what the script has done a second time to its own tensors, such as a moving average."""
         self._guard.stop()
         self._updated.restore()
+        self._restore_buffers(untouched_too=True)
+
+    def _restore_buffers(self, untouched_too: bool = False) -> None:
+        """Gives the buffers that were changed again their first results. The script may have read updated weights."""
+        for i, before in self._unfinished.buffers.items():
+            buffer = self._state.buffers.watched[i].entry.tensor
+            if untouched_too or not is_same(buffer, before):
+                assign(buffer, self._buffers.watched[i])

@@ -47,12 +47,14 @@ class Unfinished:
     Attributes:
         updated: The variables whose tensors the script had updated, as the first two keys of their paths.
         losses, gathered: The results of the step's backward passes, and of its calls of Ring.gather.
+        buffers: The watched buffers that the script had changed since the last of those passes, as they were then.
     """
 
     updates: int
     updated: list[Path]
     losses: list[float]
     gathered: list[list[torch.Tensor]]
+    buffers: dict[int, torch.Tensor] = dataclasses.field(default_factory=dict)
 
 
 @dataclasses.dataclass
@@ -305,6 +307,9 @@ class State:
         unfinished.updated = [variable for variable, tensor, was in start.witnesses if values.sample(tensor) != was]
         if not self.by_hand and WEIGHTS in unfinished.updated:
             unfinished.updated.remove(WEIGHTS)
+        if not self.loop.is_confidential:
+            watched = self.buffers.watched
+            unfinished.buffers = {i: watched[i].agreed for i in self.buffers.changed() if watched[i].limited is None}
         self.gradients.carry()
 
         # The updates that were made are not made again, so what they have counted in the optimizer stays.
