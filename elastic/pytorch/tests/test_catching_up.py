@@ -81,6 +81,30 @@ def test_the_files_are_those_of_an_uninterrupted_run(usual):
 
 
 @long
+def test_pruned_snapshots_and_files_that_stay_open(usual):
+    train = usual(
+        setup="import glob",
+        batches="""
+            log = os.fdopen(os.open(f"log {epoch}", os.O_WRONLY | os.O_CREAT), "w", buffering=1)
+            draft = open(f"draft {epoch}", "w", buffering=1)
+            for i, (x, y) in enumerate(loader):
+        """,
+        last="print(i, file=log)\nprint(i, file=draft)",
+        evaluate="""
+            os.replace(draft.name, f"steps {epoch}")
+            while len(glob.glob("snapshot *")) >= 2:
+                os.remove(min(glob.glob("snapshot *")))
+            torch.save(epoch, f"snapshot {epoch}")
+        """,
+    )
+    want = train.run(peers=1).result
+    files = files_of(train)
+    assert_same(train.survive("raise 17", peers=1, then=1), want)
+    assert files_of(train).keys() == files.keys()
+    assert (train.work / "log 2").read_bytes() == (train.work / "steps 2").read_bytes() == files["log 2"]
+
+
+@long
 def test_a_replacement_leaves_the_files_of_the_run(usual):
     train = usual(evaluate='with open(f"epoch {epoch}", "w") as file: file.write(f"{model(X).sum():.6f}")')
     want = train.run().result

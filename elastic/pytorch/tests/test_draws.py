@@ -1,7 +1,11 @@
 """Different samples get different random numbers, and a draw for the whole batch is the same on all peers."""
 
+import numpy
 import pytest
 from harness import assert_same
+
+from ringrun.auto.draws import _with_cache
+from ringrun.core.seeds import generators
 
 long = pytest.mark.long
 
@@ -35,6 +39,20 @@ def noisy(condition="True"):
 def test_noise_for_each_sample(usual, condition):
     outcome = usual(**noisy(condition)).run(options="-shares even")
     assert outcome.status == 0 and "single process" not in outcome.output, outcome.output
+
+
+def test_each_repetition_gets_the_spare_normal_number():
+    generator = _with_cache(generators()["numpy"])
+    numpy.random.seed(0)
+    numpy.random.normal()
+
+    drawn = set()
+    for _ in range(3):
+        start = generator.get_state()
+        drawn.add(numpy.random.normal())
+        generator.get_state()
+        generator.set_state(start)
+    assert len(drawn) == 1
 
 
 @long

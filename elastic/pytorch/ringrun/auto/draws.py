@@ -147,14 +147,18 @@ def _with_cache(generator: Generator) -> Generator:
     if type(bits).__name__ != "MT19937":
         return generator
 
-    latest: tuple[bytes, Any] = b"", None
+    known = b""
+    state: Any = None
+    had_spare = False  # a spare normal number is kept elsewhere, and a repeated step gets it back
 
     def get_state() -> Any:
-        nonlocal latest
+        nonlocal known, state, had_spare
         memory = ctypes.string_at(bits.ctypes.state_address, 4 * (TWISTER_WORDS + 1))  # the table and the position
-        if memory != latest[0] or latest[1][3]:  # a spare normal number is kept elsewhere
-            latest = memory, generator.get_state()
-        return latest[1]
+        if memory != known:
+            known = memory
+            state = generator.get_state()
+            had_spare = bool(state[3])
+        return generator.get_state() if had_spare else state
 
     return Generator(get_state, generator.set_state, generator.seed)
 

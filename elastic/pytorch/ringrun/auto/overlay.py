@@ -55,6 +55,14 @@ class Overlay:
         self._recent.append(path)
         return copy
 
+    def path_behind(self, descriptor: int) -> str:
+        """Returns the real path of an open copy, or nothing for another file."""
+        for path, copy in self.copies.items():
+            with contextlib.suppress(OSError):
+                if os.path.samestat(os.fstat(descriptor), os.stat(copy)):
+                    return path
+        return ""
+
     def _new_path(self, name: str) -> str:
         if not self._folder:
             self._folder = tempfile.mkdtemp(prefix="ringrun-")

@@ -15,6 +15,7 @@ The functions that do these things are replaced. An audit hook sees the calls th
 from __future__ import annotations
 
 import atexit
+import collections
 import contextlib
 import fcntl
 import functools
@@ -84,6 +85,8 @@ ESCAPES = {
 }
 EVENTS = frozenset(("open", "os.remove", "os.rename", "shutil.copyfile", *ESCAPES))
 
+MOST_REMOVALS = 100  # of one file between two batches, after which the script is taken to wait for it to vanish
+
 WRITING = os.O_WRONLY | os.O_RDWR
 REMEDY = f"Do that within ring.save, or use a loop that never fast-forwards: {replica_lines()}"
 
@@ -96,6 +99,25 @@ class _Function:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self._call(*args, **kwargs)
+
+
+class _Listing:
+    """Stands for the result of os.scandir."""
+
+    def __init__(self, entries: list[Any]) -> None:
+        self._entries = iter(entries)
+
+    def __iter__(self) -> _Listing:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self._entries)
+
+    def close(self, *_: object) -> None:
+        self._entries = iter(())
+
+    __enter__ = __iter__
+    __exit__ = close
 
 
 class Quarantine:
@@ -113,6 +135,7 @@ class Quarantine:
         self._opened: weakref.WeakKeyDictionary[Any, str] = weakref.WeakKeyDictionary()  # copies, with their real paths
         self._diverted: weakref.WeakSet[Any] = weakref.WeakSet()
         self._folders: set[str] = set()  # that the script has created
+        self._removals: collections.Counter[str] = collections.Counter()  # of real files, since the last batch
 
         self._replace_functions()
         for file in _open_files():
@@ -121,7 +144,8 @@ class Quarantine:
         atexit.register(self._clear)
 
     def extend(self) -> None:
-        """Holds back all calls from now on."""
+        """Holds back all calls from now on. It is called for each batch."""
+        self._removals.clear()
         if self._is_extended:
             return
 
@@ -180,6 +204,8 @@ class Quarantine:
             "io:open": self._open,
             "os:open": self._open_descriptor,
             "os:mkdir": self._make_folder,
+            "os:listdir": self._list,
+            "os:scandir": self._scan,
             "builtins:print": self._print,
             "logging:Logger.callHandlers": _log,
             "sqlite3:connect": lambda plain, *args, **kwargs: self._guard_database(plain(*args, **kwargs)),
@@ -227,14 +253,21 @@ class Quarantine:
 
     def _open(self, plain: Function, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
         path = path_of(file)
-        if kwargs.get("opener") is not None:  # which calls os.open
+        if kwargs.get("opener") is not None or isinstance(file, int):  # both come through os.open
             self._busy.discard(threading.get_ident())
-            return plain(file, mode, *args, **kwargs)
+            opened = plain(file, mode, *args, **kwargs)
+            if opened.writable() and (real := self._overlay.path_behind(opened.fileno())):
+                self._opened[opened] = real
+            return opened
         if set(mode).isdisjoint("wax+") or not self._overlay.protects(path):
             return plain(self._overlay.copies.get(path, file), mode, *args, **kwargs)
 
         opened = plain(self._overlay.for_writing(path, set(mode).isdisjoint("wx")), mode, *args, **kwargs)
         self._opened[opened] = path
+
+        # The script may use the name when the copy is gone.
+        buffer = getattr(opened, "buffer", opened)
+        getattr(buffer, "raw", buffer).name = os.fspath(file)
         return opened
 
     def _open_descriptor(self, plain: Function, path: Any, flags: int, *args: Any, **kwargs: Any) -> Any:
@@ -279,6 +312,9 @@ class Quarantine:
         if self._overlay.protects(old) or self._overlay.protects(new):
             self._overlay.rename(old, new)
             self._remove_own_folders(old)
+            self._count_removal(old)
+            for file, path in self._opened_within(old):
+                self._opened[file] = new + path[len(old) :]
         else:
             plain(src, dst, **kwargs)
 
@@ -286,8 +322,32 @@ class Quarantine:
         if self._overlay.protects(path_of(path)):
             self._overlay.remove(path_of(path))
             self._remove_own_folders(path_of(path))
+            self._count_removal(path_of(path))
+            for file, _ in self._opened_within(path_of(path)):
+                del self._opened[file]
         else:
             plain(path, *args, **kwargs)
+
+    def _opened_within(self, outer: str) -> list[tuple[Any, str]]:
+        return [(file, path) for file, path in self._opened.items() if f"{path}/".startswith(f"{outer}/")]
+
+    def _count_removal(self, path: str) -> None:
+        self._removals[path] += os.path.lexists(path)
+        if self._removals[path] > MOST_REMOVALS:
+            raise refusal(
+                f"the script waits for {path} to be removed while it fast-forwards through finished batches. {REMEDY}"
+            )
+
+    def _is_listed(self, folder: Any, name: Any) -> bool:
+        """Hides a file that the script has removed twice. It would go on until the folder has few enough snapshots."""
+        return self._removals[os.path.join(path_of(folder), os.fsdecode(name))] < 2
+
+    def _list(self, plain: Function, path: Any = ".") -> list[Any]:
+        return [name for name in plain(path) if self._is_listed(path, name)]
+
+    def _scan(self, plain: Function, path: Any = ".") -> _Listing:
+        with plain(path) as entries:
+            return _Listing([entry for entry in entries if self._is_listed(path, entry.name)])
 
     def _remove_own_folders(self, path: str) -> None:
         for folder in sorted(self._folders, reverse=True):
