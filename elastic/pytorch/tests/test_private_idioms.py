@@ -10,6 +10,7 @@ from test_tracing import draw, losses, mean_loss, padded, seed, sentences  # noq
 from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.utils.rnn import pack_sequence, pad_packed_sequence, pad_sequence
+from torch.utils.checkpoint import checkpoint
 
 from ringrun.auto.tracing.trace import SEES_INDEXING
 from ringrun.core.errors import Error
@@ -61,6 +62,7 @@ ACCEPTED = {
     "packed": (last_state, plain, packs),
     "sorted and packed": (last_state, plain, lambda samples: packs(by_length(samples)[::-1], True)),
     "shortest first": (adds, plain, lambda samples: padded(by_length(samples))),
+    "sorted by content": (adds, plain, lambda samples: padded(sorted(samples, key=lambda each: int(each[0][0])))),
     "frozen encoder": (None, lambda m, x, n, y: mean_loss(m.head, FROZEN(x).sum(1), y), padded),
 }
 if SEES_INDEXING:
@@ -81,6 +83,7 @@ REFUSED = {
     "cut on a condition": (adds, lambda m, x, n, y: mean_loss(m, x[:, : n.max()] if y.sum() > 1 else 0 * x, y), fixed),
     "packed and scaled": (last_state, plain, lambda samples: packs(samples, scale=len(samples))),
     "packed in another order": (last_state, plain, lambda samples: (packs(by_length(samples))[0], *padded(samples)[1:])),
+    "only the texts sorted": (adds, plain, lambda samples: (padded(by_length(samples))[0], *padded(samples)[1:])),
     "mean of a frozen encoder": (None, lambda m, x, n, y: mean_loss(m.head, FROZEN(x).mean(1), y), padded),
 }
 
@@ -116,6 +119,36 @@ def test_routing_by_indices():
         clipped_sum(model, lambda m, x, y: cross_entropy(m(x, 2), y), draw(count=9), 1)
 
 
+def test_routing_of_tokens_to_two_experts():
+    def routes(net, x, capacity=None):
+        tokens = x.flatten(0, 1)
+        gates = net.gate(tokens).softmax(1)
+        out = torch.zeros_like(tokens)
+        for number, expert in enumerate(net.experts):
+            rows = torch.where((gates.topk(2).indices == number).any(1))[0][:capacity]
+            out.index_add_(0, rows, expert(tokens[rows]) * gates[rows, number, None])
+        return out.view_as(x).mean(1)
+
+    model = Net(routes, gate=nn.Linear(6, 4), experts=nn.ModuleList(nn.Linear(6, 6) for _ in range(4)))
+    for count in (1, 2, 3, 9) if SEES_INDEXING else [1]:
+        assert_clips_each_sample(model, mean_loss, draw(count=count))
+    with pytest.raises(Error, match="nonzero"):
+        clipped_sum(model, lambda m, x, y: cross_entropy(m(x, 2), y), draw(count=9), 1)
+
+
+def test_a_reentrant_checkpoint():
+    def loss_of(model, x, y):
+        return cross_entropy(checkpoint(model[1], model[0](x), use_reentrant=True), y)
+
+    model = nn.Sequential(nn.Linear(6, 6), mlp())
+    for samples in draw(), draw(count=1):
+        assert torch.allclose(clipped_sum(model, loss_of, samples, 0.1), clipped_sum(model, mean_loss, samples, 0.1))
+
+    model[1] = Net(lambda net, x: net.inner(x - x.mean(0)), inner=mlp())
+    with pytest.raises(Error, match="other samples"):
+        clipped_sum(model, loss_of, draw(), 1)
+
+
 def test_concatenated_targets():
     def collate(samples):
         sounds, texts = zip(*samples)
@@ -142,6 +175,7 @@ def test_gradient_of_each_loss():
 
     for count in 1, 2, 6:
         assert_clips_each_sample(mlp(), loss_of, draw(count=count))
+        assert_clips_each_sample(mlp(), lambda *batch: loss_of(*batch, torch.tanh), draw(count=count))
     with pytest.raises(Error, match="samples"):
         clipped_sum(mlp(), lambda *batch: loss_of(*batch, lambda each: each.softmax(0)), draw(), 1)
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 import copy
 import dataclasses
 import secrets
+import zlib
 from typing import Any, Callable, Iterator, Mapping, NamedTuple, Tuple
 
 import torch
 from torch.nn.utils.rnn import PackedSequence
 
 from ...core.seeds import generators, seeded
-from ...core.serial import is_numpy
+from ...core.serial import bytes_of, is_numpy
 from .escapes import script_frames
 from .labels import Label, Mixed, Rows, Single
 
@@ -88,7 +89,7 @@ class CheckedCollate:
         replaces = is_random and self._ignores_others(samples, sizes.index(max(sizes)))
         batch = self.collate(samples)
         layouts = []
-        for order in _orders(alone, sizes, replaces):
+        for order in _orders(batch, alone, sizes, replaces):
             layouts.append(_layout(batch, [alone[i] for i in order], replaces))
             layouts[-1].texts = _own_texts(batch, [singles[i] for i in order])
             if not _count_mixed(layouts[-1]):
@@ -196,8 +197,8 @@ def _own_texts(batch: Any, singles: list[Any]) -> list[list[str]]:
     return found
 
 
-def _orders(alone: list[dict[Path, torch.Tensor]], sizes: list[int], replaces: bool) -> Iterator[list[int]]:
-    """Yields the orders that the samples may have: as given, or sorted by their size or by that of one field."""
+def _orders(batch: Any, alone: list[dict[Path, torch.Tensor]], sizes: list[int], replaces: bool) -> Iterator[list[int]]:
+    """Yields the orders that the samples may have: as given, sorted by a size, or as the values of the batch suggest."""
     given = list(range(len(alone)))
     tried = [given, sorted(given, key=lambda i: -sizes[i])]
     yield from tried
@@ -211,6 +212,21 @@ def _orders(alone: list[dict[Path, torch.Tensor]], sizes: list[int], replaces: b
             if order not in tried:
                 tried.append(order)
                 yield order
+    yield _order_of_values(_tensors(batch), alone)
+
+
+def _order_of_values(fields: dict[Path, torch.Tensor], alone: list[dict[Path, torch.Tensor]]) -> list[int]:
+    """Pairs the rows of a batch with the samples, by their elements other than 0."""
+    given = range(len(alone))
+    paths = [path for path, whole in fields.items() if whole.shape[:1] == (len(alone),) and whole.layout == torch.strided]
+    paths = [path for path in paths if all(path in each for each in alone)]
+
+    def signature(parts: list[torch.Tensor]) -> list[int]:
+        return [zlib.crc32(bytes_of(part.detach()[part != 0].cpu())) for part in parts]
+
+    rows = sorted(given, key=lambda i: signature([fields[path][i] for path in paths]))
+    samples = sorted(given, key=lambda i: signature([alone[i][path] for path in paths]))
+    return [sample for _, sample in sorted(zip(rows, samples))]
 
 
 def _copy(sample: Any) -> Any:

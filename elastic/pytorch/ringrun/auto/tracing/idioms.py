@@ -18,6 +18,8 @@ from .padding import PaddingCheck
 
 Function = Callable[..., Any]
 
+BASIC_INDICES = (int, slice, type(None), type(...))
+
 
 class Idioms:
     """Recognises them in one batch."""
@@ -111,6 +113,9 @@ class Idioms:
 
     def _as_mask(self, index: Any, tensor: torch.Tensor) -> Any:
         """Returns the mask that selects the same rows of a tensor as an index, or else that index."""
+        if isinstance(index, tuple) and index and all(isinstance(item, BASIC_INDICES) for item in index[1:]):
+            return self._as_mask(index[0], tensor), *index[1:]
+
         mask = self._masks.get(memory_key(index)) if self._masks and isinstance(index, torch.Tensor) else None
         if mask is None or mask.shape != tensor.shape[:1] or self._labels.is_pinned(index):
             return index
@@ -123,6 +128,15 @@ class Idioms:
 
     def _set_item(self, func: Function, tensor: torch.Tensor, index: Any, value: Any) -> Any:
         return func(tensor, self._as_mask(index, tensor), value)
+
+    def _index_add(self, func: Function, tensor: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
+        """Writes out.index_add_(0, rows, values) as out[mask] += values."""
+        if kwargs or len(args) != 3 or args[0] != 0 or (mask := self._as_mask(args[1], tensor)) is args[1]:
+            return func(tensor, *args, **kwargs)
+
+        result = tensor if func.__name__.endswith("_") else tensor.clone()
+        result[mask] = result[mask] + args[2]
+        return result
 
     # Targets that follow each other.
 
@@ -148,5 +162,7 @@ class Idioms:
         "where": _nonzero,
         "__getitem__": _get_item,
         "__setitem__": _set_item,
+        "index_add": _index_add,
+        "index_add_": _index_add,
         "ctc_loss": _ctc_loss,
     }

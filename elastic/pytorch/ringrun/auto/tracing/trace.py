@@ -160,6 +160,7 @@ class Trace(Mode):
         self._exports: list[tuple[torch.Tensor, torch.Tensor, int, str]] = []
         self._last_use: Use | None = None  # until autograd has given its result a node
         os.register_at_fork(after_in_child=self.stop)
+        _watch_checkpoints()
 
     def begin(self, samples: list[int], batch: Any, layout: collation.Layout | None = None) -> None:
         """Starts to follow a batch.
@@ -315,8 +316,9 @@ class Trace(Mode):
         first = args[0]
         if name in RECURRENT:
             return self._call_recurrent(func, list(args), kwargs)
-        if func is torch.autograd.grad and self._weighs_rows_alike(first, kwargs.get("grad_outputs")):
-            args = [(first[0].sum(),), *args[1:]]
+        if func is torch.autograd.grad and self._weighs_rows(first, kwargs):
+            (factors,) = tensors_in([kwargs["grad_outputs"]])
+            args = [((first[0] * factors.detach()).sum(),), *args[1:]]
             kwargs = {**kwargs, "grad_outputs": None}
         if func is torch.autograd.grad and self._is_gradient_of_each_sample(args[0], args[1], kwargs):
             return self._call_grad(args[0], args[1], kwargs)
@@ -372,16 +374,14 @@ class Trace(Mode):
         self._escapes.note_restoring(False)
         return construct()
 
-    def _weighs_rows_alike(self, outputs: Any, factors: Any) -> bool:
-        """Returns whether the grad_outputs of autograd.grad are all 1, so that it asks for the gradient of a sum."""
-        tensors = tensors_in([outputs, factors])
-        if len(outputs) != 1 or len(tensors) != 2 or tensors[0].shape != tensors[1].shape or not torch.is_grad_enabled():
+    def _weighs_rows(self, outputs: Any, options: dict[str, Any]) -> bool:
+        """Returns whether autograd.grad with grad_outputs asks for the gradient of a weighted sum of rows."""
+        tensors = tensors_in([outputs, options.get("grad_outputs")])
+        if len(outputs) != 1 or len(tensors) != 2 or options.get("create_graph") or not torch.is_grad_enabled():
             return False
 
-        rows, of_factors = map(self.labels.of, tensors)
-        with self.paused():
-            is_constant = of_factors in (None, rows) and not tensors[1].requires_grad
-            return isinstance(rows, Rows) and is_constant and bool((tensors[1] == 1).all())
+        rows, factors = tensors
+        return rows.shape == factors.shape and not rows.is_complex() and isinstance(self.labels.of(rows), Rows)
 
     def _is_gradient_of_each_sample(self, outputs: Any, inputs: Any, options: dict[str, Any]) -> bool:
         """Returns whether autograd.grad asks how a sum over the samples depends on their rows, by torch's derivatives."""
@@ -731,14 +731,35 @@ def _watch_tokenizers() -> None:
 
         @functools.wraps(plain)
         def call(tokenizer: Any, *args: Any, **kwargs: Any) -> Any:
-            for mode in torch.overrides._get_current_function_mode_stack():
-                if isinstance(mode, Trace):
-                    return mode.tokenize(functools.partial(plain, tokenizer, **kwargs), args)
+            if trace := _running_trace():
+                return trace.tokenize(functools.partial(plain, tokenizer, **kwargs), args)
             return plain(tokenizer, *args, **kwargs)
 
         module.PreTrainedTokenizerBase.__call__ = call
 
     when_imported("transformers.tokenization_utils_base", patch)
+
+
+@functools.lru_cache(maxsize=None)
+def _watch_checkpoints() -> None:
+    """Replaces the reentrant form of checkpoint, whose inner backward pass cannot be followed. Tried with 1.13 and 2.16."""
+
+    def patch(module: Any) -> None:
+        plain = module.CheckpointFunction.apply
+
+        def apply(function: Any, preserves_rng: bool, *args: Any) -> Any:
+            # Unless an input needs a gradient, the reentrant form gives the weights none.
+            if _running_trace() and any(isinstance(each, torch.Tensor) and each.requires_grad for each in args):
+                return module.checkpoint(function, *args, use_reentrant=False, preserve_rng_state=preserves_rng)
+            return plain(function, preserves_rng, *args)
+
+        module.CheckpointFunction.apply = staticmethod(apply)
+
+    when_imported("torch.utils.checkpoint", patch)
+
+
+def _running_trace() -> Trace | None:
+    return next((mode for mode in torch.overrides._get_current_function_mode_stack() if isinstance(mode, Trace)), None)
 
 
 def _is_called_by_script() -> bool:
