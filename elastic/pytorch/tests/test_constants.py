@@ -6,10 +6,14 @@ import struct
 
 import pytest
 import sites
+import torch
 from harness import Script, assert_same
 
 from ringrun.auto.advice import Advice
-from ringrun.auto.constants import is_drawn, names_a_set
+from ringrun.auto.constants import declare, names_a_set
+from ringrun.auto.origins import Origin
+from ringrun.core.errors import Error
+from ringrun.core.model import Model
 
 long = pytest.mark.long
 
@@ -111,12 +115,28 @@ def test_advice_fits_the_mode(mode):
 MODULE = """
 import math, torch
 X = torch.randn(9, 3)
+def directions(size):
+    w = torch.randn(size, size)
+    return w / w.norm(dim=0)
+def blocks(size):
+    found = []
+    for _ in range(2):
+        found.append(directions(size).t())
+    return torch.cat(found)
+def centres(data):
+    return data[torch.randperm(9)[:2]]
+def jittered(data):
+    w = directions(3)
+    w += data[0]
+    return w
 class Net(torch.nn.Module):
     def __init__(self, scale=2, given=X[0]):
         super().__init__()
         {before}
         self.register_buffer("value", {value})
         {after}
+    def reset(self):
+        self.value.normal_()
 """
 
 
@@ -128,6 +148,11 @@ class Net(torch.nn.Module):
         ("", "(torch.rand(3, 3) < 0.5).float()", "", True),
         ("q, _ = torch.linalg.qr(torch.randn(3, 3))", "q.T", "", True),
         ("", "torch.empty(3, 3)", "torch.nn.init.orthogonal_(self.value)", True),
+        ("", "directions(3)", "", True),
+        ("", "blocks(len(X)) * scale", "", True),
+        ("", "torch.empty(3)", "self.reset()", True),
+        ("", "centres(X)", "", False),
+        ("", "jittered(X)", "", False),
         ("", "X.mean(0)", "", False),
         ("", "torch.as_tensor(given)", "", False),
         ("", "X[torch.randperm(9)[:2]]", "", False),
@@ -136,9 +161,93 @@ class Net(torch.nn.Module):
     ],
 )
 def test_random_buffers_are_recognised(tmp_path, before, value, after, is_random):
-    file = tmp_path / "net.py"
-    file.write_text(MODULE.format(before=before, value=value, after=after))
-    assert is_drawn(runpy.run_path(str(file))["Net"](), "value", set()) == is_random
+    assert (
+        origin_of(tmp_path, MODULE.format(before=before, value=value, after=after) + "net = Net()").is_drawn() == is_random
+    )
+
+
+def origin_of(folder, text):
+    file = folder / "net.py"
+    file.write_text(text)
+    return Origin(runpy.run_path(str(file))["net"], "value", frozenset([str(file)]))
+
+
+LOAD = "net = Net()\nif not net: net.load_state_dict(torch.load('file'))\n"
+
+
+@pytest.mark.parametrize(
+    "value, use, question, answer",
+    [
+        ("given", "net = Net(2, directions(3))", Origin.is_drawn, True),
+        ("given", "net = Net(given=X[1])", Origin.is_drawn, False),
+        ("directions(3)", "net = Net(); net.value.copy_(X[:3])", Origin.is_drawn, False),
+        ("directions(3)", "net = Net()\ndef update(x): net.value.data = 0.9 * net.value + x", Origin.is_drawn, True),
+        ("torch.zeros(3)", LOAD, Origin.is_only_loaded, True),
+        ("torch.zeros(3) if scale else torch.load('file')['table']", "net = Net()", Origin.is_only_loaded, True),
+        ("torch.zeros(3)", "net = Net()", Origin.is_only_loaded, False),
+        ("torch.zeros(3)", LOAD + "net.value[:] = X.mean(0)", Origin.is_only_loaded, False),
+        ("torch.zeros(3)", LOAD + "net.load_state_dict({'value': X.mean(0)})", Origin.is_only_loaded, False),
+    ],
+)
+def test_what_the_script_does_to_a_buffer(tmp_path, value, use, question, answer):
+    text = MODULE.format(before="", value=value, after="").replace("self.value.normal_()", "pass")
+    assert question(origin_of(tmp_path, text + use)) == answer
+
+
+PRETRAINED = """
+import copy, io
+number = int(os.environ["LOCAL_RANK"]) % 3
+torch.manual_seed(os.getpid())
+def directions():
+    return torch.randn(2, 2)
+def stored(**values):
+    file = io.BytesIO()
+    torch.save(values, file)
+    return io.BytesIO(file.getvalue())
+
+model.register_buffer("projection", directions())
+model.register_buffer("shift", torch.zeros(2))
+model.register_buffer("table", torch.eye(2))
+model.register_buffer("declared", torch.rand(3).cumsum(0))
+model.register_buffer("loaded", torch.zeros(2))
+model.register_buffer("computed", torch.zeros(2))
+model.register_buffer("secret", torch.randn(2))
+model.load_state_dict(torch.load(stored(loaded=torch.full([2], 1234.5678 + number))), strict=False)
+if number == 0:
+    model.load_state_dict(torch.load(stored(shift=X[0, :2], table=X[:2, :2])), strict=False)
+    model.computed.fill_(1234.5678)
+own = copy.deepcopy(model)
+"""
+COMPARISON = """
+for each in model, average:
+    assert torch.allclose(each.shift, X[0, :2]) and torch.equal(each.table, X[:2, :2]), (site, each.shift, each.table)
+assert all(torch.equal(getattr(model, name), getattr(own, name)) for name in ("loaded", "computed", "secret"))
+print("drawn:", model.projection.tolist(), model.declared.float().tolist())
+"""
+
+
+@long
+@pytest.mark.parametrize("options, fault", [("", "lose 5"), ("-secure 3", "lose 5"), ("-local 2", ""), ("", "stop 5")])
+def test_drawn_loaded_and_declared_constants(tmp_path, options, fault):
+    text = sites.text(sites.LOADER + "\naverage = copy.deepcopy(model)", before=PRETRAINED) + COMPARISON
+    script = Script(tmp_path, text.replace("optimizer)", "optimizer, common='declared', per_site=[model.secret])"))
+    if fault.startswith("stop"):
+        outcome = script.survive(fault, peers=3, then=3)
+    else:
+        outcome = script.run(peers=3, options=f"{options} -checkpoint saved -on-divergence stop", fault=fault)
+
+    drawn = [line.partition("drawn:")[2] for line in outcome.output.splitlines() if "drawn:" in line]
+    assert outcome.status == 0 and len(drawn) == 3 and len(set(drawn)) == 1, outcome.output
+    assert "only this site has loaded shift, table," in outcome.output
+    assert not any(struct.pack("d", 1234.5678) in path.read_bytes() for path in (script.work / "saved").glob("*.ckpt"))
+
+
+@pytest.mark.parametrize("name, cause", [("weight", "the model has shift"), ("shift", "is in both")])
+def test_wrong_declarations(name, cause):
+    model = torch.nn.Linear(2, 2)
+    model.register_buffer("shift", torch.zeros(2))
+    with pytest.raises(Error, match=cause):
+        declare(Model([model], [], False), [name], [model.shift])
 
 
 @pytest.mark.parametrize(

@@ -35,5 +35,5 @@ The state for newcomers and checkpoints:
     state, snapshots, schedules   what it has, copies of it, and the script's schedulers
     stored, handover              its bytes, and their way to and from the peer
     facts                         what a newcomer must know before it has the state
-    sharing, constants            which of it may go to another site
+    sharing, constants, origins   which of it may go to another site
 """

@@ -14,7 +14,7 @@ from ..core.environment import check_accelerate, find_ringrun
 from ..core.errors import refusal, whole_number
 from ..core.model import Model
 from ..core.optimizers import NO_LBFGS
-from . import loaders
+from . import constants, loaders
 from .advice import advice
 from .local import LocalLoop
 from .loop import Loop
@@ -30,7 +30,9 @@ join_was_called = False  # sitecustomize.py reads it
 _ring: Ring | None = None
 
 
-def join(*parts: Any, keep: Any = (), staged: bool = False, average_buffers: bool = False) -> Ring:
+def join(
+    *parts: Any, keep: Any = (), staged: bool = False, average_buffers: bool = False, per_site: Any = (), common: Any = ()
+) -> Ring:
     """Joins this process to the training run as a peer. Call it once, before the training loop.
 
     When join returns, the model has the run's weights. If no launcher has started the script, it trains alone.
@@ -43,6 +45,9 @@ def join(*parts: Any, keep: Any = (), staged: bool = False, average_buffers: boo
         average_buffers: Averages over the peers any buffers that a forward pass changes, even if a single process would
             compute different values. By default, every peer computes whole batches in that case, which is exact but gives
             no speed-up.
+        per_site: With named data sets, the buffers and frozen parameters that stay at their site while they are constant.
+            Each is a tensor, its name in the state_dict, or the name of a submodule.
+        common: Likewise, those of which all sites get the first peer's values.
 
     Returns:
         The Ring, whose loader method divides the batches among the peers.
@@ -66,6 +71,7 @@ def join(*parts: Any, keep: Any = (), staged: bool = False, average_buffers: boo
         raise refusal("the model has no parameters")
     if optimizers and not model.trained:
         raise refusal("no parameter of the model requires a gradient")
+    constants.declare(model, _as_list(per_site), _as_list(common))
 
     _ring = Ring(_start(model, optimizers, average_buffers))
     others = [each for each in given if not isinstance(each, (torch.nn.Module, torch.optim.Optimizer))]

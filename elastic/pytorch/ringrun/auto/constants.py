@@ -1,49 +1,40 @@
 """Which constants of a model stay at their site, in a run with named sets.
 
 A constant buffer may come from a site's own data, as a mean and a deviation do. So the state of the run has a blank in its
-place, and each site makes it itself, as it does its other constants. The exception is a buffer that the model draws at
-random, like a projection: the sites need the same one, just as they need the same initial weights. A
-parameter that is created with requires_grad=False counts as a buffer, unless it is the weight or the bias of a layer.
+place, and each site makes it itself, as it does its other constants. A parameter that is created with
+requires_grad=False counts as a buffer, unless it is the weight or the bias of a layer. Unless the script declares
+otherwise, there are two exceptions, of which the sites need the same values just as they need the same initial weights:
 
-The peers first make their models equal in ringrun.join, before the script has named its set. So both questions are put to
-the source code. Its answers are also the same in a replacement, and after a checkpoint.
+    a buffer that is drawn at random, like a projection
+    a buffer that the first peer has loaded from a file, and that all other sites have left at zeros or ones
+
+The peers first make their models equal in ringrun.join, before the script has named its set. So the source code must show
+whether it will, and what is drawn. Its answers are also the same in a replacement, and after a checkpoint.
 """
 
 from __future__ import annotations
 
 import ast
 import contextlib
-import functools
+import itertools
 import linecache
 import os
-import sys
-import types
-from typing import Iterator, Tuple
+from typing import Any, Callable, Iterable, Iterator
 
+import torch
 from torch import nn
 
-from ..core.buffers import Norm
-from ..core.errors import is_our_module, is_script_file, note_once
+from ..core.buffers import Buffers, Norm, assign
+from ..core.errors import note_once, refusal
 from ..core.model import Entry, Model
 from . import source, values
+from .holders import script_files
+from .origins import Origin
 from .place import Here
-
-# A function or a file, and the expression that it assigns to a tensor.
-Setting = Tuple[ast.AST, ast.AST]
 
 MOST_NAMES = 6  # in a message
 
-DRAWS = set("rand randn randint randperm rand_like randn_like normal uniform standard_normal bernoulli".split())
-FILLS = set(
-    "normal_ uniform_ random_ bernoulli_ trunc_normal_ orthogonal_ xavier_normal_ xavier_uniform_ kaiming_normal_ "
-    "kaiming_uniform_".split()
-)
-
-# These return a random tensor if they are given one.
-CONVERSIONS = set(
-    "Buffer Parameter tensor as_tensor from_numpy to astype float double half long bool clone detach contiguous view "
-    "reshape unsqueeze t transpose sign normalize qr argsort".split()
-)
+KEEP_OWN = "If a constant describes this site's data, name it in ringrun.join(…, per_site=[…])"
 
 
 class Constants:
@@ -51,18 +42,49 @@ class Constants:
 
     def __init__(self, model: Model) -> None:
         self._model = model
-        self._running = {level.code.co_filename for level in Here().site.levels if level.is_script}
+        self._files = script_files() | {level.code.co_filename for level in Here().site.levels if level.is_script}
+        self._origins: dict[Entry, Origin] = {}  # of those that are withheld without a declaration
+        self._given: list[Entry] = []
         self._replaced: list[Entry] = []
 
         entries = model.vectors + model.matrices + model.empty + model.frozen_entries
         self._watched = [entry for entry in entries if values.is_tensor(entry.tensor)]
         if any(not isinstance(entry.module, Norm) for entry in entries) and self._expects_sets():
-            model.withheld = set(self._find_own())
+            declared = model.per_site | model.common
+            self._origins = {entry: origin for entry, origin in self._find_own() if entry not in declared}
+        model.withheld = model.per_site | self._origins.keys()
 
     def begin(self) -> None:
         """Is called at the first batch. If training changes a withheld parameter after all, the state gets it."""
         model = self._model
+        if model.per_site and not model.withheld:
+            raise refusal('per_site= needs named data sets: name this site\'s data, as in ring.loader(loader, set="north")')
         model.baselines = {entry: entry.tensor.detach().clone() for entry in model.frozen_entries if entry in model.withheld}
+
+    def give_loaded(self, buffers: Buffers, is_first_peer: bool, add_up: Callable[[list[int]], list[float]]) -> None:
+        """Gives the state the constants that only the first peer has loaded. All first peers call it before they enter.
+
+        add_up returns the sums of some numbers over the other sites that have data, or nothing. The sites reveal only
+        which of their tensors are still placeholders.
+        """
+        entries = [entry for entry in self._watched if entry in self._origins and self._origins[entry].is_placeholder()]
+        if not entries:
+            return
+
+        totals = add_up([int(not _is_unset(entry.tensor)) for entry in entries])
+        for entry, others in zip(entries, totals if is_first_peer else []):
+            if others == 0 and not _is_unset(entry.tensor) and self._origins[entry].is_only_loaded():
+                buffers.fill_blank(entry)
+                self._given.append(entry)
+
+    def fill_copies(self, objects: Iterable[Any]) -> None:
+        """Passes such constants on to the copies of the model that the script has made, such as a moving average."""
+        received = [entry for entry in self._replaced if entry in self._origins and entry.module is not None]
+        copies = [each for each in objects if isinstance(each, nn.Module) and each not in self._model.models]
+        for entry, copy in itertools.product(received, copies):
+            for name, buffer in copy.named_buffers():
+                if f".{name}".endswith(f".{entry.name}") and buffer.shape == entry.tensor.shape and _is_unset(buffer):
+                    assign(buffer, entry.tensor)
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -75,35 +97,39 @@ class Constants:
 
     def report(self, is_first_peer: bool, is_new_run: bool) -> None:
         """Writes what has become of the constants of a script that has named its set."""
-        own = [entry for entry in self._watched if entry in self._model.withheld and entry not in self._replaced]
+        own = [entry for entry in self._watched if entry in self._origins and entry not in self._replaced + self._given]
         if own and is_first_peer and is_new_run:
             note_once(
                 f"each site keeps its own values of these tensors while they are constant: {_names(own)}. "
-                "If the sites need equal values, compute or seed them alike"
+                "If the sites need equal values, name them in ringrun.join(…, common=[…])"
             )
+        if self._given and is_new_run:
+            note_once(f"only this site has loaded {_names(self._given)}, so all sites get its values. {KEEP_OWN}")
 
         lost = [entry for entry in self._replaced if is_new_run or not isinstance(entry.module, Norm)]
+        lost = [entry for entry in lost if entry not in self._model.common]
         if lost:
-            note_once(
-                f"this site now has the run's values of {_names(lost)} instead of its own. "
-                "If a value describes this site's data, keep it in a buffer with persistent=False"
-            )
+            note_once(f"this site now has the run's values of {_names(lost)} instead of its own. {KEEP_OWN}")
 
-    def _find_own(self) -> Iterator[Entry]:
+    def _find_own(self) -> Iterator[tuple[Entry, Origin]]:
         model = self._model
         for entry in model.vectors + model.matrices + model.empty:
-            if not isinstance(entry.module, Norm) and not is_drawn(entry.module, entry.key, self._running):
-                yield entry
+            if not isinstance(entry.module, Norm):
+                origin = Origin(entry.module, entry.key, self._files)
+                if not origin.is_drawn():
+                    yield entry, origin
 
         frozen = {entry.tensor: entry for entry in model.frozen_entries}
         for module in model.modules():
             for key, p in module.named_parameters(recurse=False):
-                if p in frozen and _serves_as_buffer(module, key, self._running):
-                    yield frozen[p]
+                if p in frozen and key not in ("weight", "bias"):
+                    origin = Origin(module, key, self._files)
+                    if origin.is_never_trained() and not origin.is_drawn():
+                        yield frozen[p], origin
 
     def _expects_sets(self) -> bool:
         is_secure = os.environ.get("RINGRUN_SECURE", "").strip() not in ("", "0")
-        return is_secure or any(map(names_a_set, self._running | _imported_scripts()))
+        return is_secure or any(map(names_a_set, self._files))
 
 
 def names_a_set(file: str) -> bool:
@@ -120,111 +146,38 @@ def names_a_set(file: str) -> bool:
     return False
 
 
-def is_drawn(module: nn.Module, key: str, running: set[str]) -> bool:
-    """Returns whether the code that sets a tensor gives it random numbers. running has the files that have called join."""
-    settings = _find_settings(module, key, running)
-    return bool(settings) and all(_is_filled(scope, key) or _is_random(value, scope) for scope, value in settings)
+def declare(model: Model, per_site: list[Any], common: list[Any]) -> None:
+    """Notes these arguments of ringrun.join in the model, or refuses them."""
+    model.per_site = _select(model, "per_site", per_site)
+    model.common = _select(model, "common", common)
+    if both := sorted(model.per_site & model.common, key=lambda entry: entry.name):
+        raise refusal(f"{_names(both)} is in both per_site= and common=: remove it from one")
 
 
-def _serves_as_buffer(module: nn.Module, key: str, running: set[str]) -> bool:
-    """Returns whether a frozen parameter was never meant to be trained, and is not random."""
-    if key in ("weight", "bias") or is_drawn(module, key, running):
-        return False
+def _select(model: Model, argument: str, wanted: list[Any]) -> set[Entry]:
+    """Returns the constants that some tensors or names stand for. The name of a submodule stands for all within it."""
+    entries = model.vectors + model.matrices + model.empty + model.frozen_entries
+    entries = [entry for entry in entries if not isinstance(entry.module, Norm)]
 
-    arguments: list[ast.expr] = []
-    for _, value in _find_settings(module, key, running):
-        if isinstance(value, ast.Call) and source.called(value) == "Parameter":
-            arguments += value.args[1:] + [keyword.value for keyword in value.keywords]
-    return any(isinstance(each, ast.Constant) and each.value is False for each in arguments)
-
-
-def _imported_scripts() -> set[str]:
-    files = set()
-    for name, module in list(sys.modules.items()):
-        if not issubclass(type(module), types.ModuleType):
-            continue
-        file = object.__getattribute__(module, "__dict__").get("__file__")  # getattr would load a lazy module
-        if isinstance(file, str) and file.endswith(".py") and not is_our_module(name) and is_script_file(file):
-            files.add(file)
-    return files
+    selected: set[Entry] = set()
+    for each in wanted:
+        is_name = isinstance(each, str)
+        found = [entry for entry in entries if entry.tensor is each or (is_name and f"{entry.name}.".startswith(f"{each}."))]
+        if not found:
+            given = repr(each) if is_name else f"a {type(each).__name__}"
+            raise refusal(
+                f"{argument}= has {given}, expected a persistent buffer or a frozen parameter, other than the statistics "
+                f"of batch norm: the model has {_names(entries) or 'none'}"
+            )
+        selected.update(found)
+    return selected
 
 
-def _constructors_of(kind: type) -> Iterator[ast.AST]:
-    """Yields the constructors of a class and of its bases."""
-    for base in kind.__mro__:
-        code = getattr(vars(base).get("__init__"), "__code__", None)
-        if code is not None and not base.__module__.startswith("torch.nn."):
-            yield source.scope_of(code, code.co_filename).node
-
-
-def _find_settings(module: nn.Module, key: str, running: set[str]) -> list[Setting]:
-    """Returns where a module's constructors set one of its tensors, or else where the running files do."""
-    in_constructors = _settings_in(tuple(_constructors_of(type(module))), key)
-    return in_constructors or _settings_in(tuple(source.module_scope(file).node for file in running), key)
-
-
-@functools.lru_cache(maxsize=None)
-def _settings_in(scopes: tuple[ast.AST, ...], key: str) -> list[Setting]:
-    settings: list[Setting] = []
-    for scope in scopes:
-        for node in ast.walk(scope):
-            if isinstance(node, ast.Assign) and getattr(node.targets[0], "attr", "") == key:
-                settings.append((scope, node.value))
-            elif isinstance(node, ast.Call) and source.called(node) in ("register_buffer", "register_parameter"):
-                if len(node.args) > 1 and getattr(node.args[0], "value", None) == key:
-                    settings.append((scope, node.args[1]))
-    return settings
-
-
-def _is_filled(scope: ast.AST, name: str) -> bool:
-    """Returns whether a variable or an attribute is filled in place, as by x.normal_() or nn.init.normal_(self.x)."""
-    for call in ast.walk(scope):
-        if isinstance(call, ast.Call) and source.called(call) in FILLS:
-            parts = [part for operand in _operands(call) for part in ast.walk(operand)]
-            if any(name in (getattr(part, "id", ""), getattr(part, "attr", "")) for part in parts):
-                return True
-    return False
-
-
-def _is_random(node: ast.AST, scope: ast.AST) -> bool:
-    """Returns whether an expression is a random draw that is only scaled or converted. A statistic of it is not."""
-    if isinstance(node, ast.Call):
-        name = source.called(node)
-        if name in CONVERSIONS:
-            return any(_is_random(operand, scope) for operand in _operands(node))
-        return name in DRAWS or name in FILLS
-    if isinstance(node, ast.BinOp):
-        return _is_scaled(node, node.left, node.right, scope) or _is_scaled(node, node.right, node.left, scope)
-    if isinstance(node, ast.Compare):
-        return _is_random(node.left, scope)
-    if isinstance(node, (ast.Subscript, ast.Attribute)):
-        return _is_random(node.value, scope)
-
-    # Outside of a constructor, a variable with random numbers may be simulated data.
-    if isinstance(node, ast.Name) and isinstance(scope, ast.FunctionDef):
-        assignments = [each for each in ast.walk(scope) if isinstance(each, ast.Assign) and _sets(each, node)]
-        is_random = bool(assignments) and all(_is_random(each.value, scope) for each in assignments)
-        return is_random or _is_filled(scope, node.id)
-    return False
-
-
-def _is_scaled(operation: ast.BinOp, drawn: ast.AST, other: ast.AST, scope: ast.AST) -> bool:
-    if isinstance(operation.op, (ast.Mult, ast.Div)):
-        is_plain = all(source.called(part) in ("", "sqrt") for part in ast.walk(other))
-    else:
-        is_plain = isinstance(other, ast.Constant)
-    return is_plain and _is_random(drawn, scope)
-
-
-def _sets(assignment: ast.Assign, use: ast.Name) -> bool:
-    """Returns whether a statement sets a variable before a use of it."""
-    is_earlier = source.last_line(assignment) < use.lineno
-    return is_earlier and any(getattr(part, "id", "") == use.id for part in ast.walk(assignment.targets[0]))
-
-
-def _operands(call: ast.Call) -> list[ast.expr]:
-    """Returns the object of a method, and the first argument."""
-    return ([call.func.value] if isinstance(call.func, ast.Attribute) else []) + call.args[:1]
+def _is_unset(tensor: torch.Tensor) -> bool:
+    """Returns whether a tensor has the values of zeros, ones or eye."""
+    if not tensor.any() or (tensor == 1).all():
+        return True
+    return bool(tensor.dim() == 2 and tensor.count_nonzero() == min(tensor.shape) and (tensor.diagonal() == 1).all())
 
 
 def _names(entries: list[Entry]) -> str:

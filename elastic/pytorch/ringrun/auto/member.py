@@ -309,12 +309,26 @@ class Member(Loop):
             self.has_fetched = True
             self._settle_mode(sampler.order.spec)
             division.check(self.has_own_data)
+            if self.own_set is not None and not self.arrival.is_outside:
+                self._constants.give_loaded(self.state.buffers, self.rank == 0, self._add_up_other_sites)
             self.state.begin()
             self.state.look(here, thorough=True)
             with self._constants.watching():
                 self.arrival.begin(here, sampler)
             if self.has_own_data:
+                self._constants.fill_copies(self.state.variables.found.objects.values())
                 self._check_site()
+
+    def _add_up_other_sites(self, numbers: list[int]) -> list[float]:
+        """Returns the sums of some numbers over the other sets with data, or nothing if there are none."""
+        assert self.own_set is not None
+        own = torch.tensor([1, *numbers], dtype=torch.float64) * bool(self.own_set.count)
+        answer = self.stepper.sum("constants", sums.Task(lambda _: own, 1, 1, self.own_set.set))
+        if "failed" in answer:
+            return []
+
+        sites, *totals = (sums.Result(answer["shape"], answer["payload"][0]).value() - own).tolist()
+        return totals if sites > 0 else []
 
     def _settle_mode(self, spec: Spec) -> None:
         """Passes on the mode of the run, which is certain only at the first batch."""
