@@ -176,8 +176,8 @@ BUFFER_UPDATES = dict(
 @long
 @pytest.mark.parametrize("steps", ["1", "10"])
 def test_buffers_that_were_updated_before_a_break(usual, steps):
-    stop = "if model.count == int(sys.argv[1]): break"
-    train = usual(**BUFFER_UPDATES, epochs="for epoch in ring.epochs(4):", last=stop, evaluate=stop)
+    stop = "if done == int(sys.argv[1]): break"
+    train = usual(**BUFFER_UPDATES, setup="done = 0", last=f"done += 1\n{stop}", evaluate=stop)
     want = train.one_process("12")
     for _ in range(2):
         outcome = train.run(steps, options=CHECKPOINT)

@@ -266,7 +266,7 @@ class Quarantine:
         self._opened[opened] = path
 
         # The script may use the name when the copy is gone.
-        buffer = getattr(opened, "buffer", opened)
+        buffer: Any = getattr(opened, "buffer", opened)
         getattr(buffer, "raw", buffer).name = os.fspath(file)
         return opened
 
