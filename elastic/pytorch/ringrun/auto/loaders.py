@@ -8,7 +8,15 @@ import functools
 from typing import Any, Callable, Iterator, List
 
 import torch
-from torch.utils.data import BatchSampler, DataLoader, IterableDataset, RandomSampler, SequentialSampler, default_collate
+from torch.utils.data import (
+    BatchSampler,
+    DataLoader,
+    IterableDataset,
+    RandomSampler,
+    SequentialSampler,
+    TensorDataset,
+    default_collate,
+)
 
 from ..core.errors import refusal
 from ..core.seeds import generators, mix, seeded
@@ -127,6 +135,17 @@ def patch_iter() -> None:
     DataLoader.__iter__ = iterate
 
 
+def _only_stacks_rows(loader: DataLoader) -> bool:
+    """Returns whether one index for each tensor gives a loader's batch. That is much faster than one for each sample."""
+    if type(loader.dataset) is not TensorDataset or loader.collate_fn is not default_collate:
+        return False
+    is_plain = all(
+        type(each) is torch.Tensor and each.layout == torch.strided and each.is_contiguous()
+        for each in loader.dataset.tensors
+    )
+    return is_plain and not loader.num_workers and not loader.pin_memory
+
+
 def _checked_collation(loader: DataLoader) -> dict[str, Any]:
     """Returns the attributes with which a private loader checks the code of the script that sees a whole batch."""
     if loader.batch_sampler is None:
@@ -212,6 +231,10 @@ class LoaderBatches(Batches):
         return batch
 
     def _read(self, indices: list[int]) -> Any:
+        if self.private is not None and _only_stacks_rows(self._loader):
+            rows = torch.tensor(indices, device="cpu")
+            return [tensor[rows] for tensor in self._loader.dataset.tensors]
+
         sampler = self.cursor.sampler
         seed = None if self.cursor.reads else sampler.loop.sample_seed()
         if self._depth:

@@ -86,10 +86,14 @@ class Private:
             self._awaits_batch = False
             self._clipping.start(samples, batch, layout)
 
-    def end_step(self) -> None:
-        """Stops watching the script, and checks what it has done to the model since its backward pass."""
+    def stop_following(self) -> None:
+        """Stops watching the script."""
         self._awaits_batch = False
         self._clipping.stop()
+
+    def end_step(self) -> None:
+        """Stops watching the script, and checks what it has done to the model since its backward pass."""
+        self.stop_following()
         if self._has_clipped:
             self._has_clipped = False
             self._clipping.check_parameters()

@@ -37,7 +37,8 @@ class Dense:
         return _norms(rows)
 
     def weighted_sum(self, factors: torch.Tensor, kept: Any) -> torch.Tensor:
-        return torch.tensordot(factors.to(self.values), self.values[kept], 1)
+        values = self.values[kept]
+        return factors.to(values) @ values if values.dim() == 2 else torch.tensordot(factors.to(values), values, 1)
 
 
 @dataclasses.dataclass

@@ -642,6 +642,8 @@ class TogetherLoop(Member):
 
     def end_step(self) -> None:
         record = self.record
+        if self.private is not None:  # its trace would follow all that this method does
+            self.private.stop_following()
         if self._same_bits is not None:
             self._same_bits.stop()
             self._same_bits = None

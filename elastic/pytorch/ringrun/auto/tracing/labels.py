@@ -177,6 +177,13 @@ class Labels:
     def _of_view(self, tensor: torch.Tensor, memory: Rows) -> Label:
         if not tensor.numel():
             return None
+
+        # Most tensors are a whole batch with the samples in front.
+        if memory.owners is self.batch.owners and self.count > 1 and tensor.shape[:1] == (self.count,):
+            is_whole = tensor.is_contiguous() and not tensor.storage_offset()
+            if is_whole and tensor.stride(0) * tensor.element_size() == memory.run:
+                return self.batch
+
         run, rest = divmod(memory.run, tensor.element_size())
         if rest:
             return Mixed(REGROUPED)

@@ -101,8 +101,8 @@ class Call:
 
     def numbers(self) -> list[float]:
         """Returns the Python numbers with which the call computes."""
-        names = [name for name in self.operation.operands if isinstance(self[name], (int, float))]
-        return [self[name] for name in names if self[name] != self.operation.defaults[name]]
+        operands = [(self[name], self.operation.defaults[name]) for name in self.operation.operands]
+        return [value for value, default in operands if isinstance(value, (int, float)) and value != default]
 
     def weights(self) -> list[torch.Tensor]:
         """Returns the arguments that need a gradient and do not depend on samples."""
@@ -274,9 +274,10 @@ def _mean(call: Call, rows: Rows, terms: int) -> Label:
     if is_chunk(rows):
         return Mixed("this line takes the mean of a part of the batch: add up the sums of all parts, and divide by len(x)")
 
-    counts = collections.Counter(rows.owners)
-    if len(counts) < call.labels.count or len(set(counts.values())) > 1:
-        return Mixed(PLAIN_MEAN, "")
+    if rows.owners != call.labels.batch.owners:
+        counts = collections.Counter(rows.owners)
+        if len(counts) < call.labels.count or len(set(counts.values())) > 1:
+            return Mixed(PLAIN_MEAN, "")
     return Total(MEAN, script_line(), (terms // call.labels.count,))
 
 

@@ -63,6 +63,7 @@ OF_MEAN = (
 
 # These give no tensor, and no value of a sample. An optimizer calls most of them several times in each step.
 PASSED = {"backward", "_set_grad_enabled", "is_sparse", "requires_grad", "dtype", "device", "data_ptr"}
+PASSED |= {"_record_function_enter_new", "_record_function_exit._RecordFunction", "dim", "is_complex", "is_floating_point"}
 
 EXPORTS = {"tolist", "numpy", "__array__", "__dlpack__"}
 NUMBERS = {"item", "__float__", "__int__", "__bool__", "__index__"}
@@ -286,6 +287,8 @@ class Trace(Mode):
         name = getattr(func.__self__, "__name__", "") if name == "__get__" else name
         if self.is_paused or name in PASSED or (name == "grad" and type(args[0]) is torch.nn.Parameter):
             return func(*args, **kwargs)
+        if name == "__set__" and args[1] is None:  # as in zero_grad
+            return func(*args)
         if name in SIZES:
             self._note_size(name, args[0], args[1] if len(args) > 1 else kwargs.get("dim"))
             return func(*args, **kwargs)
