@@ -65,6 +65,42 @@ def test_a_replacement_does_not_wait_for_such_a_group(usual):
     assert "cannot enter the process group" in train.run().output
 
 
+@long
+@pytest.mark.parametrize(
+    "before, status, text", [(GROUP, 1, "init_process_group"), ('os.getenv("WORLD_SIZE")', 0, "reads WORLD")]
+)
+def test_a_replica_beside_other_ranks(usual, before, status, text):
+    loop = """
+        for x, y in replica.batches(DataLoader(data, 16), steps=2):
+            if replica.backward(F.cross_entropy(model(x), y)):
+                replica.step()
+    """
+    outcome = usual(before=before, join="replica = ringrun.Replica(model, optimizer)", loader="", loop=loop, save="").run()
+    assert outcome.status == status and text in outcome.output, outcome.output
+
+
+LATE = """
+    import atexit
+    def await_file(name):
+        while not os.path.exists(name): time.sleep(0.05)
+    if os.environ["RANK"] == "0":
+        atexit.register(lambda: (open("ended", "w"), await_file("failed")))
+    if os.environ["RANK"] == "2":
+        atexit.register(open, "failed", "w")
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        open("started", "w")
+        await_file("ended")
+"""
+
+
+@long
+@pytest.mark.cold
+def test_a_replacement_that_comes_after_the_end(usual):
+    train = usual(before=LATE, last='if ring.rank: os.kill(os.getpid(), 9)\nif epoch: await_file("started")')
+    outcome = train.run()
+    assert outcome.status == 0 and "Traceback" not in outcome.output, outcome.output
+
+
 def test_another_pipe_is_not_taken_for_that_of_the_launcher(monkeypatch, capsys):
     pipes = [*os.pipe(), *os.pipe()]
     monkeypatch.setattr(os, "environ", {"RINGRUN_REPORT": str(pipes[1])})

@@ -275,6 +275,8 @@ func (o *options) joinCommand(addr string) string {
 func (n *notices) exited(i int, e agent.Event, how string) {
 	switch w := n.workers[i]; {
 	case w.training.skips: // see excuseSkips
+	case w.state == dropped && w.newcomer && n.over && e.Status != 0 && e.Signal == 0:
+		n.out.Note("worker %d is not needed: the run ended before it could join", i)
 	case w.state == killed && e.Signal == 0 && w.exitReason == late:
 		n.out.Note("worker %d was excluded from the group and came back too late: %s", i, w.why)
 	case w.state == killed && e.Signal == 0:

@@ -24,10 +24,12 @@ class Error(RuntimeError):
 
     Attributes:
         final: Whether a replacement of this worker would fail in the same way.
+        is_from_joining: Whether the peer could not get into the run. The script's traceback then explains nothing.
     """
 
     __module__ = "ringrun"
     final = False
+    is_from_joining = False
 
 
 def refusal(text: str, line: str = "") -> Error:

@@ -82,7 +82,9 @@ class Link:
         if self._failure is not None:
             raise self._failure
         if "error" in answer:
-            raise refusal(answer["error"]) if "refused" in answer else Error(answer["error"])
+            error = refusal(answer["error"]) if "refused" in answer else Error(answer["error"])
+            error.is_from_joining = op in ("join", "enter") and not error.final
+            raise error
         if "over" in answer and op != "leave":
             self.drained = True
             raise SystemExit(0)

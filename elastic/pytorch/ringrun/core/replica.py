@@ -11,7 +11,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from . import compatibility
+from . import compatibility, world
 from .declared import Declared, check_declaration
 from .environment import check_accelerate, find_ringrun
 from .errors import Error, refusal, whole_number
@@ -243,6 +243,7 @@ class Replica:
         declared = Declared(model, self._optimizers, self._state)
 
         compatibility.note_untested_versions()
+        world.refuse_other_ranks()
         if "RINGRUN_JOINED" in os.environ:
             raise refusal(
                 "this process or its parent has joined the run already: start a separate run for each training, "

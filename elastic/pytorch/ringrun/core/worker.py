@@ -55,8 +55,8 @@ def open_report_pipe() -> int | None:
     return None
 
 
-def explain_missing_terminal() -> None:
-    """Adds the cause to an uncaught exception that may come from the lack of a terminal."""
+def explain_exceptions() -> None:
+    """Adds the cause to an uncaught exception that may come from the lack of a terminal, and drops needless frames."""
     plain = sys.excepthook
 
     def hook(kind: type[BaseException], error: BaseException, traceback: types.TracebackType | None) -> None:
@@ -65,6 +65,9 @@ def explain_missing_terminal() -> None:
                 "the script uses the terminal or its standard input, but a worker has neither, which may be the cause of "
                 "this error: take sizes from shutil.get_terminal_size(), and answers from options or files"
             )
+        if getattr(error, "is_from_joining", False):  # as for a replacement that comes after the end of the run
+            error = error.with_traceback(None)
+            traceback = None
         plain(kind, error, traceback)
 
     sys.excepthook = hook

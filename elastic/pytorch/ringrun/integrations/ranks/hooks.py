@@ -40,7 +40,7 @@ PICKLED = "_ringrun.horovod"
 def install() -> None:
     """Is called once, before the script."""
     worker.note_report_pipe()
-    worker.explain_missing_terminal()
+    worker.explain_exceptions()
     when_imported("torch.distributed.distributed_c10d", _wrap_init)
     sys.meta_path.insert(0, _HorovodImporter())
     atexit.register(lambda: [handler() for handler in at_exit])
