@@ -331,6 +331,30 @@ def test_save_writes_once():
 WRITERS = []
 
 
+def test_a_save_that_one_peer_decides_on_is_not_lost():
+    inside = "if (number, replica.steps) == (1, 3): replica.save(lambda: LONE_WRITERS.append(number))"
+    assert not Run(functools.partial(loop, inside=inside, steps=5)).errors and LONE_WRITERS == [1]
+
+
+LONE_WRITERS = []
+
+
+@pytest.mark.parametrize("at, when", [(0, "before the first step"), (3, "after step 3")])
+def test_the_state_is_compared_at_the_start_and_at_a_break(at, when):
+    def script(number):
+        model, optimizer, _, _ = parts()
+        state = {"own": 0 if at else number}
+        replica = ringrun.Replica(model, optimizer, state=state)
+        for x, y in replica.batches(shuffled(), steps=9):
+            if replica.backward(loss_of(model, x, y)) and replica.steps == at:
+                state["own"] = number
+                break
+        replica.save(lambda: None)
+
+    errors = Run(script).errors
+    assert len(errors) == 2 and all(f"state['own'] differs between the peers {when}" in str(each) for each in errors)
+
+
 class Maximum(nn.Module):
     def __init__(self):
         super().__init__()

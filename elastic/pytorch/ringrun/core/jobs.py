@@ -66,13 +66,12 @@ class Jobs:
 
         return add_up([parts.get(rank) or evaluation.compute_part(rank, peers) for rank in range(min(peers, count))]).value()
 
-    def save(self, write: Callable[[], object], steps: int) -> None:
-        """Returns when a peer has called write in the update with this number."""
-        has_held = self.exchange("save", None) is not None
-        self.save_by(self._writes if has_held else None, write, steps)
+    def is_writer(self) -> bool | None:
+        """Returns whether this peer writes the results of the run, or None if the ring has broken."""
+        return None if self.exchange("save", None) is None else self._writes
 
-    def save_by(self, is_writer: bool | None, write: Callable[[], object], steps: int) -> None:
-        """Is like save, when the writers are chosen. is_writer is None if the ring has broken during the choice."""
+    def save(self, is_writer: bool | None, write: Callable[[], object], steps: int) -> None:
+        """Returns when the writers have called write in the update with this number. With None, none could be chosen."""
         if is_writer:
             with turn(patience=0):
                 write()
@@ -82,7 +81,7 @@ class Jobs:
         # A peer that was frozen or cut off must not overwrite what the others have saved since.
         with turn(TURN_TIME):
             place = self._link.ask("look").get("notice", {}).get("place", {})
-            if place.get("steps", 0) < steps:
+            if place.get("saved", 0) < steps:
                 write()
 
 

@@ -60,6 +60,9 @@ class PeerSession(Session):
         self._peers = 1  # in the update
         self._factor: torch.Tensor | None = None  # from clip, which p.grad does not show
         self._noticed_at = 0.0
+        self._saved_in = 0  # the last update in which the run has saved, or may have
+        self._first_digests = declared.digests()
+        self._last_digests: dict[str, int] = {}  # at a break
         self._earlier_error = getattr(sys, "last_value", None)
 
         layout = self._stepper.lay_out()
@@ -73,7 +76,7 @@ class PeerSession(Session):
     def enter(self, order: Order) -> None:
         for field, option in UNSUPPORTED.items():
             if self._options[field]:
-                raise refusal(f"Replica does not support {option}: leave it out, or use ringrun.join")
+                raise refusal(f"Replica does not support {option}, nor does -elastic: leave it out, or use ringrun.join")
 
         self._committed.data = order.fingerprint()
         samples = {"count": order.rows(), "batch": order.first_size()}
@@ -113,6 +116,7 @@ class PeerSession(Session):
             self.is_torn = True
             self._committed.load(common, annex)
             self.is_torn = False
+            self._saved_in = self.progress.steps
         elif annex is not None:
             self.is_torn = True
             raise Error("this peer has left its loop with another state than the others, so it has no result to save")
@@ -142,7 +146,7 @@ class PeerSession(Session):
             self._noticed_at = now
             self._signals.claim_ctrl_c()
             position = (0, 0) if is_last else (self.progress.epoch, self.progress.index)
-            self._link.extra["place"] = {"steps": self.progress.steps, "position": position}
+            self._link.extra["place"] = {"steps": self.progress.steps, "position": position, "saved": self._saved_in}
 
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
         batch = piece.batch
@@ -176,7 +180,7 @@ class PeerSession(Session):
 
     def _is_whole(self, reduction: Reduction, batch: Batch, identity: int) -> bool:
         """Returns whether the peers have computed every row of the same batch once."""
-        if not self.progress.steps and not self._compare_data():
+        if not self.progress.steps and not self._compare_start():
             return False
         if not reduction.ballots:
             return True
@@ -207,12 +211,14 @@ class PeerSession(Session):
         self.reports = self.jobs.gather("report", loss.report) or []
         return bool(self.reports)
 
-    def _compare_data(self) -> bool:
-        """Refuses data sets that differ among the first peers. Returns whether the ring has held."""
+    def _compare_start(self) -> bool:
+        """Refuses data sets and declared states that differ among the first peers. Returns whether the ring has held."""
         assert self._committed.data is not None
         everybody = self.jobs.exchange("data", self._committed.data.fields)
         for rank, fields in enumerate(everybody or ()):
             self._committed.compare_data(fields, f"rank {rank}")
+        if everybody is not None:  # entering has silently given all the state of one
+            self._compare(self._first_digests)
         return everybody is not None
 
     # The update.
@@ -265,7 +271,8 @@ class PeerSession(Session):
         # Weights that differ are the peer's matter, which follows -on-divergence. The rest may only be a consequence.
         if names and PARAMETERS not in names:
             listed = ", ".join(sorted(names))
-            raise refusal(f"{listed} differs between the peers after step {self.progress.steps}: {COMMON_VALUES}")
+            when = f"after step {self.progress.steps}" if self.progress.steps else "before the first step"
+            raise refusal(f"{listed} differs between the peers {when}: {COMMON_VALUES}")
 
     # Sums and saves.
 
@@ -297,10 +304,15 @@ class PeerSession(Session):
         if not self._is_with_others():
             write()
         elif self.is_updating:
-            self.jobs.save(write, self.progress.steps)
-            self._noticed_at = 0.0  # a peer that comes late to this save must learn that it is done
+            self.save_by(self.jobs.is_writer(), write)
         elif self._stepper.sum("save", Task(write_once, 1, 1)).keys() & {"failed", "writes"}:
             write()
+
+    def save_by(self, is_writer: bool | None, write: Callable[[], object]) -> None:
+        """Is like save within an update, for writers that the caller has chosen; see Jobs.save."""
+        self.jobs.save(is_writer, write, self.progress.steps)
+        self._saved_in = self.progress.steps
+        self._noticed_at = 0.0  # a peer that comes late to this save must learn that it is done
 
     def _is_with_others(self) -> bool:
         """Commits the update before a break. Returns False if this peer is leaving alone, as in a finally clause."""
@@ -328,6 +340,7 @@ class PeerSession(Session):
         if not self.is_updating and self.failure is None:
             self.failure = Error(f"the script has left its loop in the middle of a step: break only {INSIDE_IF}")
         try:
+            self._last_digests = self.declared.digests()
             self._make_final()
         except Error as error:  # Python would ignore it here
             self.failure = error
@@ -346,6 +359,7 @@ class PeerSession(Session):
         if self.is_torn:
             raise Error("an exception has interrupted an update, so the state of this peer is incomplete")
         if self.is_updating:
+            self._compare(self._last_digests)
             self._synchronise(is_last=True)
 
     def _on_exit(self) -> None:
