@@ -20,6 +20,8 @@ REMEDY = (
     "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop, or use ringrun.Replica"
 )
 OTHER_REMEDIES = {
+    "transformers.trainer": "A Trainer needs no change with ringrun -elastic",
+    "lightning.pytorch": "Lightning needs no change with ringrun -elastic",
     "accelerate": "Accelerate and Trainer are distributed on CPUs only with cpu=True, use_cpu=True or ACCELERATE_USE_CPU=1",
     "lightning": 'Lightning is distributed only with strategy="ddp", and devices= set to the number of workers per host',
 }
@@ -27,13 +29,14 @@ JOINS = r"ringrun\.(?:join|Replica)|from ringrun import|import ringrun as|init_p
 
 # Only the process that the launcher has started is stopped. Its children may train something else.
 IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and os.environ.get("WORLD_SIZE") != "1"
+IS_ELASTIC = "RINGRUN_ELASTIC" in os.environ
 
 
 def has_joined() -> bool:
     return getattr(sys.modules.get("ringrun.auto.api"), "join_was_called", False) or "RINGRUN_JOINED" in os.environ
 
 
-def may_join_later(frames: "list[types.FrameType]") -> bool:
+def may_join_later(frames: "list[types.FrameType]", joins: str) -> bool:
     """Returns whether any of the loaded source files joins the run."""
     files = {frame.f_code.co_filename for frame in frames}
     for module in list(sys.modules.values()):
@@ -46,7 +49,7 @@ def may_join_later(frames: "list[types.FrameType]") -> bool:
         if os.path.isfile(file):
             with open(file, errors="replace") as source:
                 texts.append(source.read())
-    return any(re.search(rf"(?m)^[^#\n]*({JOINS})", text) for text in texts)
+    return any(re.search(rf"(?m)^[^#\n]*({joins})", text) for text in texts)
 
 
 def report(text: str, fails: bool) -> None:
@@ -68,7 +71,13 @@ def on_first_backward() -> None:
     text = f"{place}: the script trains but has not called ringrun.join, so it would train alone. {REMEDY}"
     text += "".join(f". {remedy}" for library, remedy in OTHER_REMEDIES.items() if library in sys.modules)
 
-    if not may_join_later(frames):
+    joins = JOINS
+    if IS_ELASTIC:
+        trainers = sys.modules["_ringrun.integrations.trainers.startup"]
+        text = f"{place}: {trainers.advice_for_own_loop()}"
+        joins = r"Trainer\(|LightningCLI\(|ringrun\.(?:join|Replica)"
+
+    if not may_join_later(frames, joins):
         report(text, fails=True)
         return
 
@@ -116,6 +125,8 @@ sys.modules["_ringrun"] = importlib.util.module_from_spec(_package)
 importlib.import_module("_ringrun.integrations.recovery.keeper").start()
 WORKER = os.getpid()
 importlib.import_module("_ringrun.integrations.ranks.hooks").install()
+if IS_ELASTIC:
+    importlib.import_module("_ringrun.integrations.trainers.startup").install()
 importlib.import_module("_ringrun.core.imports").when_imported("torch.autograd", watch_backward)
 
 # This file hides the sitecustomize that the installation may have.

@@ -252,7 +252,7 @@ func (n *notices) tellJoin(addr, prefix string) {
 // joinCommand returns the command line that adds a peer to this run. It has the options that all peers share,
 // and those for checkpoints and audit, which must continue after the workers here have left.
 func (o *options) joinCommand(addr string) string {
-	words := []string{"ringrun", "-join", addr}
+	words := append([]string{"ringrun", "-join", addr}, o.elasticFlags()...)
 	for _, s := range append(elastic.Alike(&o.worker), o.worker.Settings().Only("secure", "budgets", "checkpoint", "checkpoint-every", "checkpoint-keep")...) {
 		if v := s.String(); v != s.Default && v != "" && v != "0" {
 			words = append(words, "-"+s.Flag, proc.ShellWord(v))

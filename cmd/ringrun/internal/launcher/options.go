@@ -84,6 +84,7 @@ type options struct {
 	totals     *os.File        // see measured.go; nil in an ordinary run
 	perNode    perNode
 	program
+	frameworkOptions
 	torchrunOptions
 	attempt
 
@@ -144,7 +145,7 @@ func (o *options) settings() settings.Table {
 		{At: &o.output, Flag: "output", Help: "save each worker's output in this `DIR` on its host"},
 		{At: &o.audit, Flag: "audit", Path: true, Help: "record the samples of each step in this `FILE`, for ringrun audit"},
 		{At: &o.replay, Flag: "replay", Path: true, Help: "split each batch among the peers as recorded in this -audit `FILE`, to reproduce that run bit for bit"},
-	}, o.trace.Settings())), o.torchrunOptions.settings())
+	}, o.trace.Settings())), o.frameworkOptions.settings(), o.torchrunOptions.settings())
 	return all.ByTopic()
 }
 
@@ -196,6 +197,9 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	}
 	if !c.IsSet("grace") {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
+	}
+	if err := o.parseFrameworks(c); err != nil {
+		return err
 	}
 	if o.replay != "" {
 		if err := o.readReplay(); err != nil {

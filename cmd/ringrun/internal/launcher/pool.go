@@ -198,7 +198,7 @@ func (p *pool) env(w *worker) []string {
 		c.Audit += "-" + w.slot.host.entry.Label // each host records all steps
 	}
 	c.UI, c.Metrics = p.pages(w.slot)
-	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.torchrunEnv(w), o.recoverEnv(), c.Environ())
+	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.placeEnv(w), o.recoverEnv(), c.Environ())
 	env = append(env, ranks.GraceEnv+"="+o.rankGrace.String())
 	if o.isMeasured() {
 		env = append(env, "RINGRUN_MEASURED=1")

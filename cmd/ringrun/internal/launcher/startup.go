@@ -198,8 +198,10 @@ func (o *options) notCome(all []int, d time.Duration) string {
 }
 
 // entry names the function with which the program joins the run.
-func (o program) entry() string {
+func (o *options) entry() string {
 	switch {
+	case o.isElastic():
+		return "Trainer.train or Trainer.fit"
 	case o.script == nil:
 		return "elastic.Run"
 	case o.script.ImportsRingrun():

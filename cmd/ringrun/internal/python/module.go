@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -43,10 +44,12 @@ func packageFiles() (names []string) {
 	return names
 }
 
-// modules returns the paths of the files that a script needs which imports ringrun. The integrations serve only scripts
-// under the launcher.
+// modules returns the paths of the files that a script needs which imports ringrun. The other integrations serve only
+// scripts under the launcher.
 func modules() []string {
-	return slices.DeleteFunc(packageFiles(), func(name string) bool { return strings.HasPrefix(name, "ringrun/integrations/") })
+	return slices.DeleteFunc(packageFiles(), func(name string) bool {
+		return strings.HasPrefix(path.Dir(name), "ringrun/integrations/") && path.Dir(name) != "ringrun/integrations/trainers"
+	})
 }
 
 // Env writes the package into the cache folder, and returns the variables with which a script finds it, and

@@ -39,7 +39,7 @@ type Script struct {
 var (
 	pythonName     = regexp.MustCompile(`^(python|pypy)[0-9.]*t?$`)
 	importsRingrun = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\bringrun\b`)
-	importsTorch   = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\b(torch|horovod|transformers|accelerate|(pytorch_)?lightning)\b`)
+	importsTorch   = regexp.MustCompile(`(?m)^\s*(import|from)\b[^#\n]*\b(torch|horovod|transformers|trl|accelerate|(pytorch_)?lightning)\b`)
 	runsPrograms   = regexp.MustCompile(`\bsubprocess\b|\bos\.(exec|spawn|system)`)
 )
 

@@ -74,38 +74,41 @@ def note_untested_versions() -> None:
 
 def check_join() -> None:
     """Raises an Error if torch lacks a name that ringrun.join needs."""
-    missing = _missing(torch, "torch", COMMON_NAMES + JOIN_NAMES)
-    missing += _missing(torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters"))
-    missing += _missing(torch.nn.Module(), "Module", ["_backward_hooks"])
+    missing = missing_names(torch, "torch", COMMON_NAMES + JOIN_NAMES)
+    missing += missing_names(
+        torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters")
+    )
+    missing += missing_names(torch.nn.Module(), "Module", ["_backward_hooks"])
     if hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
-        missing += _missing(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
+        missing += missing_names(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
     missing += _missing_in_graph()
     _refuse_if_any(missing, "ringrun.join")
 
 
 def check_distributed() -> None:
     """Raises an Error if torch lacks a name that the backend for torch.distributed needs."""
-    _refuse_if_any(_missing(torch, "torch", COMMON_NAMES + DISTRIBUTED_NAMES), "torch.distributed")
+    _refuse_if_any(missing_names(torch, "torch", COMMON_NAMES + DISTRIBUTED_NAMES), "torch.distributed")
 
 
 def check_horovod() -> None:
     """Raises an Error if torch lacks a name that horovod.torch needs."""
-    _refuse_if_any(_missing(torch, "torch", COMMON_NAMES), "horovod.torch")
+    _refuse_if_any(missing_names(torch, "torch", COMMON_NAMES), "horovod.torch")
 
 
 def check_recovery() -> None:
     """Raises an Error if torch lacks a name that -recover needs."""
-    missing = _missing(torch, "torch", RECOVERY_NAMES)
-    missing += _missing(torch.utils.data.DataLoader([]), "DataLoader", ["_DataLoader__multiprocessing_context"])
+    missing = missing_names(torch, "torch", RECOVERY_NAMES)
+    missing += missing_names(torch.utils.data.DataLoader([]), "DataLoader", ["_DataLoader__multiprocessing_context"])
     _refuse_if_any(missing, "-recover")
 
 
 def check_zero_redundancy(module: object) -> None:
     """Raises an Error if this module of torch lacks the function that must not load a guest's pickles."""
-    _refuse_if_any(_missing(module, "zero_redundancy_optimizer", ["_broadcast_object"]), "a run with guests")
+    _refuse_if_any(missing_names(module, "zero_redundancy_optimizer", ["_broadcast_object"]), "a run with guests")
 
 
-def _missing(owner: object, owner_name: str, names: Iterable[str]) -> list[str]:
+def missing_names(owner: object, owner_name: str, names: Iterable[str]) -> list[str]:
+    """Returns those of some dotted names that an object lacks."""
     missing = []
     for name in names:
         try:
@@ -129,9 +132,9 @@ def _missing_in_graph() -> Iterator[str]:
         mean = x.mean().grad_fn
 
     for result, names in results:
-        yield from _missing(result.grad_fn, type(result.grad_fn).__name__, names)
+        yield from missing_names(result.grad_fn, type(result.grad_fn).__name__, names)
     if not hasattr(mean, "_saved_self_sizes"):  # the earlier name
-        yield from _missing(mean, type(mean).__name__, ["_saved_self_sym_sizes"])
+        yield from missing_names(mean, type(mean).__name__, ["_saved_self_sym_sizes"])
 
 
 def _refuse_if_any(missing: list[str], feature: str) -> None:

@@ -24,15 +24,15 @@ from pathlib import Path
 is_wanted = True  # false during a test that is marked cold
 
 
-def python():
-    """Returns the path of the Python with which a test runs its scripts."""
+def python(*modules):
+    """Returns the path of the Python with which a test runs its scripts. It has imported these modules too."""
     if not is_wanted or os.environ.get("TEST_COLD") or sys.platform != "linux":
         return sys.executable
-    return _start_server()
+    return _start_server(modules)
 
 
 @functools.lru_cache(maxsize=None)
-def _start_server():
+def _start_server(modules):
     """Starts the server, and returns the path of a program that runs its client."""
     folder = Path(tempfile.mkdtemp(prefix="preloaded"))
     atexit.register(shutil.rmtree, folder)
@@ -42,8 +42,8 @@ def _start_server():
     address = str(folder / "socket")
     with socket.create_server(address, family=socket.AF_UNIX) as listener:
         server = subprocess.Popen(
-            [sys.executable, "-u", installed / "server.py", str(listener.fileno())],
-            env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": "", "PYTHONHASHSEED": "0"},
+            [sys.executable, "-u", installed / "server.py", str(listener.fileno()), *modules],
+            env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": "", "PYTHONHASHSEED": "0", "HF_HUB_OFFLINE": "1"},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

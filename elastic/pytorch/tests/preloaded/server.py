@@ -1,4 +1,4 @@
-"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENING_DESCRIPTOR"""
+"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENER MODULE..."""
 
 import array
 import builtins
@@ -25,6 +25,8 @@ def preload():
     # Torch 2 imports its compiler for the first optimizer. Triton is for GPUs, and would report frozen objects as leaks.
     sys.modules["triton"] = None
     torch.optim.SGD([torch.zeros(1)], lr=1)
+    for name in sys.argv[2:]:
+        importlib.import_module(name)
     del sys.modules["triton"]
 
     # Otherwise each fork would copy all these objects when it collects garbage.

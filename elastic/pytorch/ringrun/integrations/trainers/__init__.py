@@ -1,0 +1,22 @@
+"""-elastic: frameworks that own the training loop. Every Python of a run loads this file, so it imports no torch.
+
+On each peer the framework believes that it is alone, and goes through every batch. But when an update begins, the peers
+divide its batches, compute them ahead of the framework, and exchange a record of what each step has returned and logged.
+The framework then gets these records in place of its steps. An evaluation is divided in the same way.
+
+For all frameworks:
+
+    startup, wrapping     finding the framework, and standing in for its methods
+    run                   a peer's part in the run, which the framework's driver calls
+    feed                  the batches, in the order of one process
+    division, evaluation  dividing an update, and an evaluation
+    rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
+    records, attributes   what a step does besides its gradient, and the changes to the script's objects
+    files, ending         folders that only some peers share, and the rest of the script
+    values                nested values as bytes, and their rows
+
+The drivers:
+
+    hugging_face, hugging_face_callbacks
+    lightning_strategy, lightning_fit, lightning_state, lightning_logs
+"""

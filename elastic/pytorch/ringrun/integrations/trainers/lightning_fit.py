@@ -1,0 +1,455 @@
+"""Drives one call of Lightning's fit. A strategy cannot move the loop or read ahead of it, so this wraps the loops too."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import os
+import time
+from typing import Any, Callable, Iterator, Mapping
+
+import torch
+
+from ...core.errors import refusal
+from ...core.jobs import turn
+from ...core.model import is_same, parameters_of
+from ...core.reader import reseed
+from ...core.seeds import seeded
+from . import attributes, lightning_checks, run, values
+from .attributes import Root
+from .division import Work
+from .evaluation import Evaluation
+from .feed import Feed, Reading, Update, draw_as_iterator
+from .lightning_logs import Logs
+from .lightning_state import State
+from .run import Replaced, Run, Setup
+from .wrapping import Wrappers
+
+TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+
+
+class Fit:
+    """The run.Driver of that call. It calls on_close when the Trainer is alone again."""
+
+    _run: Run
+    _fetcher: _Fetcher
+
+    def __init__(self, package: Any, trainer: Any, on_close: Callable[[], None]) -> None:
+        lightning_checks.check(package, trainer)
+        trainer.accumulate_grad_batches *= run.accumulation_factor()
+
+        self._package = package
+        self._trainer = trainer
+        self._module = trainer.lightning_module
+        self._loop = trainer.fit_loop
+        self._on_close = on_close
+        self._wrappers = wrappers = Wrappers()
+        self.logs = Logs(package, trainer, wrappers, run.is_founder())
+        self._state = State(package, trainer, self.logs)
+
+        self._loader: Any = None
+        self._has_entered = False
+        self._evaluation: Evaluation | None = None
+        self._unplayed: int | None = None  # the batch of the update whose training_step comes next
+        self._computed_at = math.inf
+        self._plain_step = trainer.strategy.training_step
+        self._plain_validation = trainer.strategy.validation_step
+
+        wrappers.wrap(trainer._data_connector, "prepare_data", _in_turn)
+        wrappers.wrap(self._loop, "setup_data", self._setup_data)
+        wrappers.wrap(self._loop, "run", self._run_loop)
+        if run.is_newcomer():  # it gets its state from the run
+            wrappers.wrap(trainer._checkpoint_connector, "_restore_modules_and_callbacks", lambda plain, *_: plain(None))
+
+    # The start and the end.
+
+    def _setup_data(self, plain: Callable[[], None]) -> None:
+        """Lets Lightning ask for the loader, but not read from it."""
+        loaders = []
+
+        def withhold(loader: Any) -> _Unread:
+            loaders.append(loader)
+            return _Unread(loader)
+
+        with contextlib.closing(Wrappers()) as wrappers:
+            wrappers.replace(self._trainer.strategy, "process_dataloader", withhold)
+            plain()
+        if not loaders:
+            return
+
+        combined = self._loop._combined_loader
+        combined.flattened = loaders
+        if not isinstance(combined.iterables, torch.utils.data.DataLoader):
+            kind = type(combined.iterables).__name__
+            raise refusal(f"-elastic needs one DataLoader for training, but got a {kind}: join the data in one Dataset")
+
+        self._loader = loaders[0]
+        draw_as_iterator(self._loader)
+        if self._has_entered:
+            self._run.feed.close()
+            self._run.feed = self._new_feed(self._trainer.current_epoch)
+
+    def _new_feed(self, first_epoch: int) -> Feed:
+        trainer, loader = self._trainer, self._loader
+
+        def set_epoch(epoch: int) -> None:
+            for sampler in (loader.sampler, getattr(loader.batch_sampler, "sampler", None)):
+                if hasattr(sampler, "set_epoch"):
+                    sampler.set_epoch(epoch)
+
+        reading = Reading(trainer.accumulate_grad_batches, int(os.environ.get("PL_GLOBAL_SEED", 0)), set_epoch)
+        reading.limit = self._loop._combined_loader.limits[0]
+        reading.may_change = bool(trainer.reload_dataloaders_every_n_epochs)
+        return Feed(loader, reading, first_epoch)
+
+    def _run_loop(self, plain: Callable[[], None]) -> None:
+        self._wrappers.wrap(self._loop, "on_run_start", self._on_run_start)
+        self._wrappers.wrap(self._loop, "on_run_end", self._on_run_end)
+        plain()
+
+        if not self._has_entered:  # Lightning's own checkpoint was of the last step
+            self._enter()
+            self._finish()
+
+    def _on_run_start(self, plain: Callable[[], None]) -> None:
+        plain()
+        self._enter()
+
+    def _on_run_end(self, plain: Callable[[], None]) -> None:
+        self._finish()
+        plain()
+
+    def _enter(self) -> None:
+        trainer, strategy = self._trainer, self._trainer.strategy
+        epoch_loop = self._loop.epoch_loop
+        trainer._signal_connector.teardown()  # on SIGTERM the peer leaves after its step
+
+        wrappers = self._wrappers
+        wrappers.wrap(self._loop, "advance", self._run_epoch)
+        wrappers.wrap(epoch_loop, "on_run_start", self._on_epoch_start)
+        wrappers.wrap(epoch_loop, "on_advance_end", self._after_batch)
+        wrappers.wrap(epoch_loop.automatic_optimization, "run", self._optimize)
+        wrappers.wrap(epoch_loop.automatic_optimization, "_optimizer_zero_grad", self._keep_gradients)
+        wrappers.wrap(epoch_loop.val_loop, "on_run_start", self._begin_validation)
+        wrappers.wrap(self._loop, "on_advance_end", self._after_epoch)
+        wrappers.wrap(strategy, "training_step", self._training_step)
+        wrappers.wrap(strategy, "backward", self._backward)
+        wrappers.wrap(strategy, "optimizer_step", self._optimizer_step)
+        wrappers.wrap(strategy, "validation_step", self._validation_step)
+        for saver in self._state.savers:
+            wrappers.replace(saver, "file_exists", functools.partial(self._file_exists, saver))
+
+        self._run = Run(self, self._setup(), self._new_feed(0))
+        self._has_entered = True
+        self._fetcher = _Fetcher(self._run, trainer)
+        self._run.enter()
+        if self._run.target is None:
+            self._state.adopt_versions(self._run.agree("versions", self.logs.versions()))
+        else:
+            self._move_to_target()
+
+    def _setup(self) -> Setup:
+        trainer = self._trainer
+        declared = {f"scheduler {i}": config.scheduler for i, config in enumerate(trainer.lr_scheduler_configs, 1)}
+        if self._scaler is not None:
+            declared["scaler"] = self._scaler
+
+        internal = vars(self._package.LightningModule()).keys() | {"_hparams_initial"}
+        callbacks = self._package.callbacks
+        has_own_state = (callbacks.ModelCheckpoint, callbacks.EarlyStopping, callbacks.Timer, callbacks.ProgressBar)
+        helpers = [each for each in [*trainer.callbacks, trainer.datamodule] if each and not isinstance(each, has_own_state)]
+        return Setup(
+            name="the Trainer of Lightning",
+            accumulation="accumulate_grad_batches",
+            model=self._module,
+            optimizer=trainer.optimizers[0],
+            declared=declared,
+            owner=self._module,
+            root=Root.without(self._module, internal),
+            helpers=attributes.by_class(helpers),
+            loggers=[(self._module, "log"), *((logger, "log_metrics") for logger in trainer.loggers)],
+        )
+
+    def _finish(self) -> None:
+        self._run.finish(self._trainer.default_root_dir)
+        self._close()
+        self.logs.close()
+
+    def abort(self, error: BaseException) -> None:
+        """Is called when an exception ends the call."""
+        if self._has_entered:
+            self._run.abort(error)
+        self._close()
+
+    def _close(self) -> None:
+        self._wrappers.close()
+        self._on_close()
+
+    # Epochs.
+
+    def _run_epoch(self, _: Any) -> None:
+        while True:
+            with contextlib.suppress(Replaced):
+                self._loop.epoch_loop.run(self._fetcher)
+                return
+
+            self._move_to_target()
+            if self._loop.done:
+                raise StopIteration  # which is how Lightning leaves its loop
+            self._loop.on_advance_start()
+
+    def _move_to_target(self) -> None:
+        """Goes back into an epoch that max_steps has cut short, if the resumed script has more steps."""
+        assert self._run.target is not None
+        epoch, index = self._run.target
+        if self._run.has_ended and index and not self._loop.done:
+            self._loop.epoch_progress.increment_by(epoch - self._trainer.current_epoch)
+
+    def _on_epoch_start(self, plain: Callable[[Any], None], fetcher: _Fetcher) -> None:
+        if self._run.target is not None:
+            self._loop.epoch_loop.batch_progress.current.increment_by(self._run.target[1])
+        fetcher.reset()
+        plain(fetcher)
+
+    def _after_batch(self, plain: Callable[[Any], None], fetcher: _Fetcher) -> None:
+        if self._script_handles("on_train_batch_end"):
+            self._agree_on_stopping()
+        plain(fetcher)
+
+        if self._evaluation is not None:
+            self._evaluation = None
+            self._agree_on_stopping()
+
+    def _after_epoch(self, plain: Callable[[], None]) -> None:
+        plain()
+        self._agree_on_stopping()
+
+    def _agree_on_stopping(self) -> None:
+        """A hook may decide that by the clock."""
+        self._trainer.should_stop = self.agree(bool(self._trainer.should_stop))
+
+    # Updates.
+
+    def _optimize(self, plain: Callable[..., Any], optimizer: Any, index: int, arguments: dict[str, Any]) -> Any:
+        update = self._fetcher.update
+        assert update is not None
+        self._unplayed = index - update.index
+        if index > update.index:
+            return plain(optimizer, index, arguments)
+
+        def step(batch: int, data: Any) -> tuple[Any, Any]:
+            with self._in_hook("training_step"):
+                result = self._plain_step(*[data, index + batch][: len(arguments)])
+            return result.get("loss") if isinstance(result, Mapping) else result, result
+
+        later = [self._transfer(data, 0, position) for position, data in enumerate(update.data[1:], index + 1)]
+        update.data = [arguments["batch"], *later]
+        self._run.compute(Work(update, step, 1 / self._trainer.accumulate_grad_batches, self._scaler))
+        self._computed_at = time.time()
+        return plain(optimizer, index, arguments)
+
+    def _training_step(self, _: Any, data: Any, *__: Any) -> Any:
+        batch, self._unplayed = self._unplayed, None
+        update = self._fetcher.update
+        if batch is None or update is None:
+            raise refusal("-elastic does not support an optimizer that calls its closure twice: use another")
+
+        # The hooks of the transfer have seen the computed batch too, but perhaps with other random numbers.
+        may_differ = self._script_handles("on_train_batch_start") and not any(map(self._script_handles, TRANSFER_HOOKS))
+        return self._run.replay(batch, data if batch and may_differ and _differ(data, update.data[batch]) else None)
+
+    def _keep_gradients(self, plain: Callable[..., None], *arguments: Any) -> None:
+        """Lightning clears the gradients after the first forward pass of an update, when they are complete here."""
+        session = self._run.session
+        gradients = [p.grad for p in session.model.names]
+        for p in session.model.names:
+            p.grad = None
+        plain(*arguments)
+        for p, gradient in zip(session.model.names, gradients):
+            p.grad = gradient
+
+    def _backward(self, _: Any, loss: torch.Tensor, *__: Any) -> torch.Tensor:
+        """Calls the hooks of a backward pass."""
+        precision = self._trainer.precision_plugin
+        is_watched = self._loop._should_accumulate() and self._script_handles("on_after_backward")
+        before = self._gradient_norms() if is_watched else None
+
+        loss = precision.post_backward(precision.pre_backward(loss, self._module), self._module)
+        if is_watched and not is_same(before, self._gradient_norms()):
+            raise refusal("with -elastic and accumulation, change the gradients in on_before_optimizer_step")
+        return loss
+
+    def _gradient_norms(self) -> torch.Tensor:
+        return torch.tensor([p.grad.norm() for p in self._run.session.model.names if p.grad is not None])
+
+    def _optimizer_step(self, plain: Callable[..., Any], optimizer: Any, closure: Any, *rest: Any, **options: Any) -> Any:
+        """Leaves clipping and the step to the session, which divides them among the peers of a host."""
+        session, precision = self._run.session, self._trainer.precision_plugin
+        is_of_torch = type(optimizer).__module__.startswith("torch.optim.")
+        has_all = set(parameters_of(optimizer)).issuperset(p for p in session.model.names if p.requires_grad)
+        is_usual = is_of_torch and has_all and not self._script_handles("configure_gradient_clipping")
+        if not is_usual or options or self._scaler is not None:
+            return plain(optimizer, closure, *rest, **options)
+
+        loss = closure()
+        with contextlib.closing(Wrappers()) as wrappers:
+            if not any(map(self._script_handles, ("optimizer_step", "on_train_batch_end"))):  # they may read p.grad
+                wrappers.replace(precision, "clip_grad_by_norm", lambda _, most: session.clip(most))
+            precision._after_closure(self._module, optimizer)
+        session.step(optimizer)
+        return loss
+
+    # Validation.
+
+    def _begin_validation(self, plain: Callable[[], None]) -> None:
+        plain()
+        loop = self._loop.epoch_loop.val_loop
+        if not self._run.session.is_updating:
+            return
+        if self._script_handles("on_validation_batch_start"):
+            self._run.tell("each peer validates everything, because on_validation_batch_start must run before each step")
+            return
+
+        def step(fetched: tuple[Any, int, int]) -> Any:
+            data, index, loader = fetched
+            has_several = loop._is_sequential and loop.num_dataloaders > 1
+            named = loop._build_kwargs(self._transfer(data, loader, index), index, loader if has_several else None)
+            with self._in_hook("validation_step"):
+                return self._plain_validation(*loop._build_step_args_from_hook_kwargs(named, "validation_step"))
+
+        fetcher = loop._data_fetcher
+        loop._data_fetcher = self._evaluation = Evaluation(self._run, fetcher, iter(fetcher.__next__, None), "done", step)
+
+    def _validation_step(self, plain: Callable[..., Any], *arguments: Any) -> Any:
+        return plain(*arguments) if self._evaluation is None else self._evaluation.result(lambda: plain(*arguments))
+
+    # For the strategy.
+
+    def agree(self, decision: bool) -> bool:
+        """Returns the decision of the oldest peer."""
+        return bool(self._run.agree("decision", decision)) if self._is_updating else decision
+
+    def write(self, path: str, write: Callable[[], object]) -> None:
+        """Writes or removes a file, once in each folder."""
+        if self._has_entered:
+            self._run.save(os.path.dirname(path), write)
+        elif not run.is_newcomer():
+            _in_turn(write)
+
+    def _file_exists(self, saver: Any, path: str, _: Any) -> bool:
+        """Returns whether the name for a checkpoint is taken in the folder of any peer."""
+        exists = saver._fs.exists(path)
+        everybody = self._run.exchange("name", exists)
+        if everybody is not None:
+            return any(everybody)
+
+        # Without the ring, another peer may have written this very checkpoint already.
+        with contextlib.suppress(OSError):
+            return os.path.getmtime(path) < self._computed_at
+        return bool(exists)
+
+    # For the Run.
+
+    def state_dict(self) -> dict[str, Any]:
+        return self._state.dump()
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        self._state.load(saved)
+
+    def set_reporter(self, reports: bool) -> None:
+        self.logs.set_reporter(reports)
+
+    def kept_files(self) -> list[str]:
+        return self._state.checkpoints()
+
+    # Helpers.
+
+    @property
+    def _scaler(self) -> Any:
+        return getattr(self._trainer.precision_plugin, "scaler", None)
+
+    @property
+    def _is_updating(self) -> bool:
+        return self._has_entered and self._run.session.is_updating
+
+    def _script_handles(self, hook: str) -> bool:
+        """Returns whether the module, the data module or a callback has a hook that Lightning does not define."""
+        for owner in (self._module, self._trainer.datamodule, *self._trainer.callbacks):
+            method = getattr(owner, hook, None)
+            if method is not None and not getattr(method, "__module__", "").startswith(self._package.__name__ + "."):
+                return True
+        return False
+
+    def _transfer(self, data: Any, loader: int, index: int) -> Any:
+        """Returns a copy of a batch as Lightning will pass it to the step."""
+        with seeded(0):
+            reseed(self._run.seed, self._trainer.current_epoch, "transfer", index)
+            data = self._trainer.precision_plugin.convert_input(values.copied(data))
+            data = self._module._on_before_batch_transfer(data, dataloader_idx=loader)
+            return self._trainer.strategy.batch_to_device(data, dataloader_idx=loader)
+
+    @contextlib.contextmanager
+    def _in_hook(self, name: str) -> Iterator[None]:
+        with contextlib.closing(Wrappers()) as wrappers:
+            wrappers.replace(self._module, "_current_fx_name", name)
+            yield
+
+
+class _Unread:
+    """A loader with its length, but without batches."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __len__(self) -> int:
+        return len(self._loader)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(())
+
+
+class _Fetcher:
+    """Stands for Lightning's fetcher of training batches, and has its attributes fetched and done."""
+
+    def __init__(self, joined: Run, trainer: Any) -> None:
+        self._run = joined
+        self._trainer = trainer
+        self.update: Update | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        """Is called when an epoch begins."""
+        self.fetched = 0
+        self.done = False
+        self._waiting: list[Any] = []
+
+    def __iter__(self) -> _Fetcher:
+        loader = self._trainer.train_dataloader
+        if not loader.persistent_workers:
+            draw_as_iterator(loader)
+        return self
+
+    def __next__(self) -> tuple[Any, int, int]:
+        if self.done or self.fetched >= self._trainer.num_training_batches:
+            raise StopIteration
+        if self.update is None or not self._waiting:
+            accumulation = self._trainer.accumulate_grad_batches
+            self.update = self._run.fetch(
+                self._trainer.current_epoch, self.fetched, accumulation - self.fetched % accumulation
+            )
+            self._waiting = list(self.update.data)
+
+        self.fetched += 1
+        self.done = self.update.whole.ends_epoch and len(self._waiting) == 1
+        return self._waiting.pop(0), self.fetched - 1, 0
+
+
+def _in_turn(write: Callable[[], object]) -> None:
+    with turn(patience=math.inf):
+        write()
+
+
+def _differ(first: Any, second: Any) -> bool:
+    tensors = [list(filter(torch.is_tensor, values.leaves(batch))) for batch in (first, second)]
+    return len(tensors[0]) != len(tensors[1]) or not all(map(is_same, *tensors))

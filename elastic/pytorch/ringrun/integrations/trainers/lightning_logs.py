@@ -1,0 +1,115 @@
+"""Lightning's loggers and progress bar, which run on one peer. All peers keep the logs, so that any can take over."""
+
+from __future__ import annotations
+
+import functools
+import warnings
+from typing import Any, Callable
+
+from .attributes import is_script_class
+from .wrapping import Wrappers
+
+
+class Logs:
+    """Those of one Trainer.
+
+    Attributes:
+        reports: Whether this peer runs them.
+        history: For each logger, the metrics and the step of each call.
+    """
+
+    def __init__(self, package: Any, trainer: Any, wrappers: Wrappers, reports: bool) -> None:
+        self.reports = reports
+        self.history: list[list[Any]] = [[] for _ in trainer.loggers]
+        self._package = package
+        self._trainer = trainer
+        self._loggers = list(trainer.loggers)
+        self._log_metrics = [logger.log_metrics for logger in self._loggers]
+        self._delivered = [0] * len(self._loggers)
+        self._has_begun = reports
+
+        for i, logger in enumerate(self._loggers):
+            wrappers.wrap(logger, "log_metrics", functools.partial(self._log, i))
+            for name in ("log_hyperparams", "save"):
+                wrappers.wrap(logger, name, self._if_reporter)
+
+        bar = trainer.progress_bar_callback
+        self._bar = bar if getattr(bar, "is_enabled", False) else None
+        self._set_rank(reports)
+
+    def set_reporter(self, reports: bool) -> None:
+        """Turns them on or off."""
+        self._set_rank(reports)
+        if not reports:
+            return
+
+        self._catch_up()
+        if self._bar is not None:
+            self._bar.on_train_start(self._trainer, self._trainer.lightning_module)
+            self._bar.on_train_epoch_start(self._trainer, self._trainer.lightning_module)
+
+    def close(self) -> None:
+        """Completes the logs in this worker's folder. Only the reporter keeps the loggers that send them to a service."""
+        if not self.reports:
+            self._trainer.loggers = [each for each in self._loggers if not self._is_service(each)]
+        self.reports = True
+        self._package.utilities.rank_zero_only.rank = 0
+        self._catch_up()
+
+    def versions(self) -> list[Any]:
+        """Returns the versions of the loggers that number their folders."""
+        return [logger.version if self._has_files(logger) else None for logger in self._loggers]
+
+    def adopt_versions(self, versions: list[Any]) -> None:
+        """Makes these loggers write to the folders of the run, where each process would choose a new one."""
+        for i, (logger, version) in enumerate(zip(self._loggers, versions)):
+            if self._has_files(logger) and version is not None and logger.version != version:
+                logger.finalize("success")
+                logger._version = version
+                self._reopen(i)
+
+    def _set_rank(self, reports: bool) -> None:
+        self.reports = reports
+        self._package.utilities.rank_zero_only.rank = 0 if reports else 1
+        if self._bar is not None and reports:
+            self._bar.enable()
+        elif self._bar is not None:
+            self._bar.disable()
+
+    def _if_reporter(self, plain: Callable[..., None], *arguments: Any, **options: Any) -> None:
+        if self.reports:
+            plain(*arguments, **options)
+
+    def _log(self, i: int, _: Any, metrics: dict[str, Any], step: int | None = None) -> None:
+        self.history[i].append((dict(metrics), step))
+        if self.reports:
+            self._deliver(i)
+
+    def _deliver(self, i: int) -> None:
+        for metrics, step in self.history[i][self._delivered[i] :]:
+            self._log_metrics[i](dict(metrics), step)
+        self._delivered[i] = len(self.history[i])
+
+    def _catch_up(self) -> None:
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "Experiment logs directory")
+            for i, logger in enumerate(self._loggers):
+                if isinstance(logger, self._package.loggers.CSVLogger):  # another peer may have written the file since
+                    self._reopen(i)
+                if logger in self._trainer.loggers:
+                    self._deliver(i)
+                    logger.save()
+
+            if not self._has_begun and getattr(self._trainer, "enable_autolog_hparams", True):
+                self._package.loggers.utilities._log_hyperparams(self._trainer)
+        self._has_begun = True
+
+    def _reopen(self, i: int) -> None:
+        self._loggers[i]._experiment = None
+        self._delivered[i] = 0
+
+    def _has_files(self, logger: Any) -> bool:
+        return isinstance(logger, (self._package.loggers.CSVLogger, self._package.loggers.TensorBoardLogger))
+
+    def _is_service(self, logger: Any) -> bool:
+        return not self._has_files(logger) and not is_script_class(type(logger))

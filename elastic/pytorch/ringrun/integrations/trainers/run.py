@@ -1,0 +1,451 @@
+"""A peer's part in the run of a framework.
+
+    enter ─▶ fetch ─▶ the framework's hooks ─▶ compute ─▶ replay for each batch ─▶ its update, logs, evaluation ─┬─▶ finish
+               ▲                                  │                                                              │
+               ├─────────── Replaced ─────────────┘                                                              │
+               └─────────────────────────────────────────────────────────────────────────────────────────────────┘
+
+An update is committed when compute begins the next, so the state includes all that the framework has concluded from it. A
+peer that gets such a state leads its framework to that update, and loads the state again there, since hooks have run twice.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import math
+import os
+import secrets
+from typing import Any, Callable, Protocol
+
+import torch
+
+from ...core import compatibility
+from ...core.declared import PARAMETERS, Declared
+from ...core.environment import find_ringrun
+from ...core.errors import Error, note, refusal
+from ...core.model import Model
+from ...core.optimizers import NO_LBFGS, settings_of
+from ...core.peer_session import PeerSession
+from ...core.reader import reseed
+from ...core.seeds import seeded
+from . import attributes, merging, values
+from .attributes import Root, Roots, Snapshot
+from .carried import Carried
+from .division import Attempt, Work, value_of
+from .ending import Ending
+from .feed import Feed, Update
+from .files import Folders
+from .merging import Part
+from .records import Recorder, metrics_of
+from .rows import Verdict
+
+VERSION = 1
+FEW_ROWS = 4  # with fewer for each peer, more peers hardly help
+
+
+class Replaced(Exception):
+    """Leaves the framework's epoch, because this peer has got the state of another update."""
+
+
+class Driver(Protocol):
+    """What a Run needs of a framework."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns the framework's counters, logs and callbacks."""
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        """Is the reverse of state_dict."""
+
+    def set_reporter(self, reports: bool) -> None:
+        """Turns the framework's progress bar and loggers on or off."""
+
+    def kept_files(self) -> list[str]:
+        """Returns the files and folders that the script may read later, such as its best checkpoint."""
+
+
+@dataclasses.dataclass
+class Setup:
+    """What a framework trains.
+
+    Attributes:
+        name: That of the framework, for checkpoints.
+        accumulation: The name of its setting for that.
+        declared: Its schedulers and its scaler.
+        owner: The object that has the script's step, and root the script's attributes of it.
+        helpers: The script's callbacks and the like, by name.
+        loggers: See Recorder.
+    """
+
+    name: str
+    accumulation: str
+    model: torch.nn.Module
+    optimizer: torch.optim.Optimizer
+    declared: dict[str, Any]
+    owner: Any
+    root: Root
+    helpers: dict[str, Any]
+    loggers: list[tuple[Any, str]]
+
+
+def can_join() -> bool:
+    """Returns whether a training that begins now is that of the run."""
+    if "RINGRUN_JOINED" in os.environ:
+        note("only the first training of a script is elastic; this one runs in a single process")
+        return False
+    return find_ringrun() is not None
+
+
+def is_founder() -> bool:
+    """Returns whether this worker reports until the first update."""
+    return "RINGRUN_FOUND" in os.environ or os.environ.get("RANK") == "0"
+
+
+def is_newcomer() -> bool:
+    """Returns whether the launcher has started this worker for a run that is under way."""
+    return "RINGRUN_NEWCOMER" in os.environ
+
+
+def accumulation_factor() -> int:
+    """Returns the value of -accumulate."""
+    return int(os.environ.get("RINGRUN_ELASTIC", 1))
+
+
+class Run:
+    """That part.
+
+    Attributes:
+        rank, peers: Those of the present update.
+        target: The epoch and the batch of a state that has been loaded, until the framework has reached them.
+        has_ended: Whether that state is of a training that had ended.
+    """
+
+    def __init__(self, driver: Driver, setup: Setup, feed: Feed) -> None:
+        if isinstance(setup.optimizer, torch.optim.LBFGS):
+            raise refusal(NO_LBFGS)
+        model = Model([setup.model], [setup.optimizer], staging=False)
+        if not model.trained:
+            raise refusal("no parameter of the model requires a gradient")
+        if is_founder():
+            compatibility.note_untested_versions()
+
+        self.feed = feed
+        self.rank, self.peers = 0, 1
+        self.is_reporter = is_founder()
+        self.seed = torch.initial_seed()
+        self.target: tuple[int, int] | None = None
+        self.has_ended = False
+
+        self._driver = driver
+        self._setup = setup
+        self._device = model.trained[0].device
+        self._verdict = Verdict()
+        self._own_token = self._token = secrets.randbits(62)  # the latter is the same on all peers
+        self._has_files = False
+        self._told: list[str] = []
+
+        self._work: Work | None = None
+        self._parts: list[list[Part]] = []  # by batch
+        self._at_compute: Snapshot | None = None
+        self._random_states: list[Any] = []  # at the last commit
+        self._loaded: bytes | None = None  # a state that the framework has not reached
+        self._is_fresh = False  # nor has it been told of it
+        self._settings: Any = None  # of the optimizer, when that state was loaded
+
+        changed_by_steps, everything = _roots_of(setup)
+        self.recorder = Recorder(setup.model, changed_by_steps, setup.loggers)
+        self._carried = Carried(everything, [*setup.model.modules(), *setup.declared.values(), *setup.helpers.values()])
+        values.dumps(driver.state_dict())  # refuses now what could not be stored later
+
+        # The name makes the session refuse the checkpoint of another kind of script.
+        declared = Declared(model, [setup.optimizer], {**setup.declared, setup.name: {}})
+        self.session = PeerSession(declared, str(find_ringrun()), averages_buffers=False, loop=self)
+        self.session.where_to_update = "in a hook after the optimizer's step"
+        self.folders = Folders(self.session.jobs)
+
+    def enter(self) -> None:
+        """Joins the run. If that has begun, target is set."""
+        self.session.enter(self.feed)
+        if self._is_fresh:
+            self._take_state()
+
+    # Updates.
+
+    def fetch(self, epoch: int, index: int, count: int) -> Update:
+        """Loads the batches of the next update."""
+        if self.target is not None and self._loaded is not None:
+            origin = values.loads(self._loaded, self._device)["origin"]
+            if origin[0] == epoch:
+                self.feed.shuffle(*origin)
+
+        # The script may be unseeded, and a peer may have drawn numbers that the others have not.
+        if self.feed.origin[0] != epoch:
+            seed, states = self.agree(f"epoch {epoch}", (self.seed, self.feed.random_states()))
+            self.seed = seed
+            self.feed.shuffle(epoch, states)
+        return self.feed.load(epoch, index, count, self.seed)
+
+    def compute(self, work: Work) -> None:
+        """Commits the last update, and leaves the gradient of this one in p.grad.
+
+        Raises:
+            Replaced: If target has been set.
+        """
+        session = self.session
+        self._work = work
+        if self.target is not None:
+            self._arrive(work.update)
+        self._random_states = self.feed.random_states()
+        session.progress.epoch, session.progress.index = work.update.whole.epoch, work.update.index
+
+        is_complete = False
+        while not is_complete:
+            division = session.begin()
+            if self._is_fresh:
+                self._take_state()
+                raise Replaced
+            report = {"token": self._own_token, "has_files": self._has_files}
+            is_complete = Attempt(session, self.recorder, work, self.seed, report).run(division, self._verdict)
+
+        reseed(self.seed, session.progress.steps)  # for the generator of a device, which is not among the states
+        self.feed.set_random_states(self._random_states)
+        self._read_reports(work.update, [values.loads(each, self._device) for each in session.reports])
+        self._at_compute = Snapshot(self.recorder.inputs) if len(work.update.data) > 1 else None
+
+    def replay(self, batch: int, changed: Any = None) -> Any:
+        """Has the effects of a batch's step, and returns its result. changed is that batch, if a hook has changed it."""
+        work = self._work
+        assert work is not None
+        parts = self._parts[batch]
+        if batch:
+            self._check_independent(work, batch, changed)
+
+        record = merging.merge(parts, self._verdict.rules, self._verdict.tolerance)
+        if record is not None:
+            return self.recorder.replay(record)
+
+        if all(part.record is not None for part in parts):
+            self._verdict.hasten(self.session.progress.steps)
+            self.tell(
+                "where the values that a step logs do not follow from a batch's parts, each peer repeats the forward pass"
+            )
+        with seeded(0):
+            return work.run(self.seed, batch, range(parts[-1].rows.stop))[1]
+
+    def _read_reports(self, update: Update, reports: list[dict[str, Any]]) -> None:
+        self.rank, self.peers = self.session.jobs.rank, len(reports)
+        self._token = reports[0]["token"]
+        self._set_reporter(self.rank == 0)
+
+        self._parts = [[] for _ in update.data]
+        for report in reports:
+            for fields in report["parts"]:
+                self._parts[fields["batch"]].append(Part(**fields))
+            if "verdict" in report:
+                self._verdict = Verdict(**report["verdict"])
+            if "wants_probe" in report:
+                self._verdict.hasten(self.session.progress.steps)
+            if "obstacle" in report:
+                self.tell(f"each peer repeats the forward pass of a step that {report['obstacle']}", "obstacle")
+
+        self._advise(update)
+        if not all(report["has_files"] for report in reports):
+            self._copy_files()
+
+    def _advise(self, update: Update) -> None:
+        size, count = update.whole.size, len(update.data)
+        self.tell(f"each update has {size} rows ({count} × {len(update.spans[0])}), however many peers there are", "batch")
+        if update.whole.ends_epoch:  # it may be smaller than the others
+            return
+
+        remedy = f"To use more peers, raise {self._setup.accumulation} or pass -accumulate N"
+        if self._verdict.objection and count < self.peers:
+            self.tell(f"only {count} of {self.peers} peers can work, because {self._verdict.objection}. {remedy}", "rows")
+        elif self.peers > 1 and size < FEW_ROWS * self.peers:
+            self.tell(f"with fewer than {FEW_ROWS} rows for each peer, further peers help little. {remedy}")
+
+    def _check_independent(self, work: Work, batch: int, changed: Any) -> None:
+        """Refuses a loss that depends on what has happened since it was computed, at the beginning of the update."""
+        assert self._at_compute is not None
+        causes = [place.name for place in self._at_compute.changes() if place.appended() is None]
+        if changed is not None:
+            work.update.data[batch] = changed
+            causes.insert(0, "the batch")
+        if not causes:
+            return
+
+        part = self._parts[batch][0]
+        with seeded(0):
+            loss, _ = self.recorder.record(lambda: work.run(self.seed, batch, part.rows))
+        if math.isfinite(part.loss) and not math.isclose(value_of(loss), part.loss, rel_tol=self._verdict.tolerance):
+            raise refusal(
+                f"the loss depends on {' or '.join(causes[:3])}, which changes between the batches of one update, but peers "
+                f"compute these at the same time: change it once for each update, or set {self._setup.accumulation}=1"
+            )
+
+    # What the peers do together within an update.
+
+    def exchange(self, topic: str, value: Any) -> list[Any] | None:
+        """Returns the values of all peers, or None if they cannot be reached."""
+        if self.target is not None or self.session.has_ended:
+            return None
+        entries = self.session.jobs.gather(topic, values.dumps(value, topic))
+        return None if entries is None else [values.loads(each, self._device) for each in entries]
+
+    def agree(self, topic: str, value: Any) -> Any:
+        """Returns the value of the oldest peer."""
+        return (self.exchange(topic, value) or [value])[0]
+
+    def save(self, folder: str, write: Callable[[], object]) -> None:
+        """Returns when one of the peers that share this one's folder has called write."""
+        if self.target is None:  # otherwise the run has been here already
+            self.session.save_by(self.folders.is_first(folder), write)
+
+    def tell(self, text: str, topic: str = "") -> None:
+        """Writes a note once in the run."""
+        if (topic or text) not in self._told:
+            self._told.append(topic or text)
+            if self.is_reporter:
+                note(text)
+
+    def _set_reporter(self, reports: bool) -> None:
+        if reports != self.is_reporter:
+            self.is_reporter = reports
+            with seeded(self._own_token):
+                self._driver.set_reporter(reports)
+
+    def _copy_files(self) -> None:
+        if all(self.folders.copy(path, self._has_files) for path in self._driver.kept_files()):
+            self._has_files = True
+
+    # The end.
+
+    def finish(self, folder: str) -> None:
+        """Commits the last update. It returns only on a worker that is to run the rest of the script."""
+        ending = Ending([".", folder], self._token)
+        if self.is_reporter:
+            ending.reserve()
+        if self.session.is_updating:
+            self._copy_files()
+            self.exchange("end", None)
+
+        self._work = None
+        self._random_states = self.feed.random_states()
+        self.session.end()
+        self.feed.close()
+        if self._is_fresh:
+            self._take_state()
+            if not self.has_ended:
+                raise Error("this peer has stopped training while the others go on, so it has no result to save")
+        ending.await_turn()
+
+    def abort(self, error: BaseException) -> None:
+        """Is called when an exception ends the training. A script that catches it must not look finished."""
+        if not self.session.has_ended:
+            failure = error if isinstance(error, Error) else Error(f"training was ended by {error!r}")
+            self.session.failure = failure
+            self.session.interrupt()
+        self.feed.close()
+
+    # The state.
+
+    def dump(self) -> bytes:
+        """Is for the session."""
+        if self._loaded is not None:
+            return self._loaded
+        if not self._random_states:
+            return values.dumps(None)
+
+        state = {
+            "version": VERSION,
+            "framework": self._driver.state_dict(),
+            "attributes": self._carried.state_dict(),
+            "batch": self._work.update.whole.digest() if self._work else None,
+            "factor": accumulation_factor(),
+            "seed": self.seed,
+            "origin": self.feed.origin,
+            "random": self._random_states,
+            "verdict": vars(self._verdict),
+            "token": self._token,
+        }
+        return values.dumps(state)
+
+    def load(self, packed: bytes) -> None:
+        """Is for the session."""
+        if values.loads(packed, self._device) is not None:
+            self._loaded = packed
+            self._is_fresh = True
+
+    def _take_state(self) -> None:
+        progress = self.session.progress
+        self.target = progress.epoch, progress.index
+        self._is_fresh = False
+        self._has_files = False
+        self.has_ended = self._restore()["batch"] is None
+
+        states = {name: each.state_dict() for name, each in self._setup.declared.items()}
+        self._settings = copy.deepcopy((settings_of(self._setup.optimizer), states, self._digest_of_weights()))
+
+    def _restore(self) -> dict[str, Any]:
+        assert self._loaded is not None
+        saved: dict[str, Any] = values.loads(self._loaded, self._device)
+        if saved["version"] != VERSION:
+            raise refusal(
+                f"the run's state has format version {saved['version']}, but this ringrun reads {VERSION}: upgrade"
+            )
+        if saved["factor"] != accumulation_factor():
+            raise refusal(f"the run trains with -accumulate {saved['factor']}: pass that value, or use -checkpoint-anew")
+
+        self.seed, self._token = saved["seed"], saved["token"]
+        self._verdict = Verdict(**saved["verdict"])
+        self._carried.load_state_dict(saved["attributes"])
+        self._driver.load_state_dict(saved["framework"])
+        self.feed.set_random_states(saved["random"])
+        return saved
+
+    def _arrive(self, update: Update) -> None:
+        """Undoes what the hooks have done on the way to the target, since the state includes that."""
+        if not self.has_ended:
+            settings, states, weights = self._settings
+            if weights != self._digest_of_weights():
+                self.session.is_torn = True
+                raise refusal(
+                    "a hook changes the weights when an epoch or a batch begins: move that to the hook for its end"
+                )
+            if self._restore()["batch"] != update.whole.digest():
+                raise refusal(
+                    "this script loads other batches than the run: use the same data, batch size, accumulation and seed. "
+                    "A data set or a collator may draw only from the global random generators"
+                )
+
+            for name, state in states.items():
+                self._setup.declared[name].load_state_dict(state)
+            for group, saved in zip(self._setup.optimizer.param_groups, settings):
+                group.update(saved)
+
+        self.target = self._loaded = None
+        self.has_ended = False
+
+    def _digest_of_weights(self) -> int:
+        return self.session.declared.digests(with_optimizers=False)[PARAMETERS]
+
+
+def _roots_of(setup: Setup) -> tuple[Roots, Roots]:
+    """Returns the attributes that a step may change, and those that any hook may."""
+    internal = vars(torch.nn.Module())
+    metrics = set(map(id, metrics_of(setup.model).values()))
+    of_steps = {type(setup.owner).__name__: setup.root}
+    others = {name: Root(vars(helper)) for name, helper in setup.helpers.items()}
+
+    for name, module in setup.model.named_modules(prefix="model"):
+        if module is setup.owner or id(module) in metrics:
+            continue
+        if attributes.is_script_class(type(module)):
+            of_steps[name] = Root.without(module, internal)
+        else:  # its settings, such as the rate of a dropout
+            numbers = {key for key, value in vars(module).items() if type(value) in (int, float, bool)} - internal.keys()
+            others[name] = Root(vars(module), numbers.__contains__)
+
+    owners = [setup.owner, *setup.model.modules()]
+    everything = {**of_steps, **others, **attributes.globals_of([*owners, *setup.helpers.values()])}
+    return {**of_steps, **attributes.globals_of(owners)}, everything

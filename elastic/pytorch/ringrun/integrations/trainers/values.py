@@ -1,0 +1,128 @@
+"""Nested values, such as batches and what a step returns: their bytes, their leaves and their rows."""
+
+from __future__ import annotations
+
+import copy
+import zlib
+from typing import Any, Callable, MutableMapping
+
+import torch
+
+from ...core import serial
+from ...core.errors import Error, refusal
+from ...core.storable import Decoder, Encoder
+
+
+class NoRows(Exception):
+    """A batch has a part that is not laid out by rows."""
+
+
+class _DataEncoder(Encoder):
+    """Also refuses functions and types, since the reader has nothing to put in their place."""
+
+    def encode(self, value: Any, name: str) -> Any:
+        try:
+            encoded = super().encode(value, name)
+        except RecursionError:
+            raise refusal(f"{name} contains itself, and cannot be stored") from None
+        if isinstance(encoded, dict) and "own" in encoded:
+            raise refusal(f"{name} is a function or a type, which cannot be stored: keep it out of the state")
+        return encoded
+
+
+def dumps(value: Any, name: str = "state") -> bytes:
+    """Returns a value as bytes, or raises an Error that names the part that cannot be stored."""
+    encoder = _DataEncoder([])
+    head = {"value": encoder.encode(value, name)}
+    head["on_device"] = [i for i, tensor in enumerate(encoder.tensors) if not tensor.is_cpu]
+    return b"".join(serial.pack(head, encoder.tensors))
+
+
+def loads(packed: bytes, device: torch.device) -> Any:
+    """Is the reverse of dumps. The tensors that were not on the CPU go to the device."""
+    head = serial.read_head(packed)
+    tensors = serial.read_tensors(packed, head)
+    for i in head["on_device"]:
+        tensors[i] = tensors[i].to(device)
+    return Decoder(tensors, [], in_place=False).decode(head["value"])
+
+
+def stored_size(value: Any) -> int | None:
+    """Returns the bytes of a value's tensors, or None if it cannot be stored."""
+    encoder = _DataEncoder([])
+    try:
+        encoder.encode(value, "")
+    except Error:
+        return None
+    return sum(tensor.numel() * tensor.element_size() for tensor in encoder.tensors)
+
+
+def map_leaves(value: Any, change: Callable[[Any], Any], is_leaf: Callable[[Any], bool] = lambda _: False) -> Any:
+    """Returns a copy of nested mappings, lists and tuples in which everything else has been changed."""
+    if is_leaf(value) or not isinstance(value, (MutableMapping, list, tuple)):
+        return change(value)
+
+    if isinstance(value, MutableMapping):
+        result = copy.copy(value)
+        for key, item in value.items():
+            result[key] = map_leaves(item, change, is_leaf)
+        return result
+
+    items = [map_leaves(item, change, is_leaf) for item in value]
+    kind: Any = type(value)
+    return kind._make(items) if hasattr(value, "_fields") else kind(items)
+
+
+def leaves(value: Any) -> list[Any]:
+    """Returns what map_leaves would change, in its order."""
+    if not isinstance(value, (MutableMapping, list, tuple)):
+        return [value]
+
+    found = []
+    for item in value.values() if isinstance(value, MutableMapping) else value:
+        found += leaves(item)
+    return found
+
+
+def detached(value: Any) -> Any:
+    """Returns a value whose tensors are copies without a graph."""
+    return map_leaves(value, lambda leaf: leaf.detach().clone() if torch.is_tensor(leaf) else leaf)
+
+
+def copied(batch: Any) -> Any:
+    """Returns a copy of a batch."""
+    return map_leaves(batch, lambda leaf: leaf.clone() if torch.is_tensor(leaf) else copy.deepcopy(leaf))
+
+
+def take_rows(batch: Any, size: int, rows: range) -> Any:
+    """Returns a copy of some rows of a batch, which a step may change.
+
+    Raises:
+        NoRows: If these are not all rows, and the batch has anything but tensors and texts for each row, and settings.
+    """
+    if len(rows) == size:
+        return copied(batch)
+
+    def is_texts(value: Any) -> bool:
+        return type(value) in (list, tuple) and len(value) == size and all(isinstance(item, str) for item in value)
+
+    def take(leaf: Any) -> Any:
+        if serial.is_tensor(leaf) and leaf.shape[:1] == (size,):
+            return leaf[rows.start : rows.stop].clone()
+        if is_texts(leaf):
+            return leaf[rows.start : rows.stop]
+        if leaf is None or isinstance(leaf, (bool, str)):
+            return leaf
+        what = f"tensor of the shape {tuple(leaf.shape)}" if serial.is_tensor(leaf) else type(leaf).__name__
+        raise NoRows(f"a batch of {size} rows has a {what}")
+
+    return map_leaves(batch, take, is_texts)
+
+
+def digest(batches: Any) -> int:
+    """Returns a hash of the integer tensors. Other processors may round floats and decode images differently."""
+    total = 0
+    for leaf in leaves(batches):
+        if serial.is_tensor(leaf) and leaf.dtype in (torch.int32, torch.int64):
+            total += zlib.crc32(serial.bytes_of(leaf.cpu().contiguous()))  # the keys may come in any order
+    return total % 2**32

@@ -1,0 +1,200 @@
+"""-elastic with the real frameworks and real peers, against plain python. The scripts are in the folder trainers."""
+
+import collections
+import functools
+import importlib.util
+import re
+import tempfile
+from pathlib import Path
+
+import preloaded
+import pytest
+import torch
+from harness import TESTS, distance
+from launching import Launch, ringrun
+
+long = pytest.mark.long
+pytestmark = pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")
+
+SCRIPTS = TESTS / "trainers"
+LIBRARIES = ("trl.trainer.sft_trainer", "transformers.models.gpt2.modeling_gpt2", "lightning")
+SEARCH_PATH = f"{SCRIPTS}:{TESTS.parent}"
+ALL_REPLACED = "9:0:backward 15:1:evaluation 21:2:_forward"
+
+
+def command(line):
+    name, *arguments = line.split()
+    return [preloaded.python(*LIBRARIES), SCRIPTS / name, *arguments]
+
+
+@functools.lru_cache(maxsize=None)
+def plain(line):
+    with tempfile.TemporaryDirectory() as folder:
+        Launch(folder, *command(line), PYTHONPATH=SEARCH_PATH).ends()
+        return torch.load(Path(folder, "result.pt"))
+
+
+def elastic(folder, line, options="", peers=3, **variables):
+    options = f"-n {peers} -elastic -grace 60s {options}" + " -silence 60s" * ("-silence" not in options)
+    return ringrun(folder, options, *command(line), **{"PYTHONPATH": SEARCH_PATH, "PEERS": str(peers), **variables})
+
+
+def assert_as_plain(run, line, folders=1):
+    want = plain(line)
+    run.ends()
+    print(run.output)
+    assert not re.search("diverged|different things|Traceback|cannot be restored", run.output)
+
+    files = list(run.folder.rglob("result.pt"))
+    assert len(files) == run.output.count("the script has ended") == folders
+    for got in map(torch.load, files):
+        assert got.keys() == want.keys()
+        assert not {key: (got[key], want[key]) for key in want if distance({0: got[key]}, {0: want[key]}) > 1e-4}
+
+
+def work_of(run, what):
+    """Returns the rows or batches that each worker has computed."""
+    counts = collections.Counter()
+    for kind, pid, count in map(str.split, (run.folder / "work").read_text().splitlines()):
+        counts[pid] += int(count) * (kind == what)
+    return list(counts.values())
+
+
+FRAMEWORKS = ["tune.py full", "tune.py lora", "tune.py sft", "lit.py usual"]
+
+
+@long
+@pytest.mark.parametrize("line", [*FRAMEWORKS, "tune.py seq2seq", "tune.py classifier"])
+def test_the_work_is_divided(tmp_path, line):
+    run = elastic(tmp_path, line, "-audit audit.jsonl -shares 1,1,1")
+    assert_as_plain(run, line)
+    ringrun(tmp_path, "audit", "audit.jsonl").ends()
+
+    assert all(100 < rows < 200 for rows in work_of(run, "train")) and len(work_of(run, "train")) == 3
+    assert sum(work_of(run, "evaluate")) == (4 * 7 if line.startswith("lit") else 9 * 6)
+    assert run.output.count("'grad_norm'") == sum("grad_norm" in key for key in plain(line))
+    assert not list(tmp_path.rglob("_ringrun*"))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "tune.py classifier num_train_epochs=9 gradient_accumulation_steps=1",
+        "lit.py usual",
+        *(pytest.param(line, marks=long) for line in FRAMEWORKS[:3]),
+    ],
+)
+def test_all_first_hosts_are_replaced(tmp_path, line):
+    run = elastic(tmp_path, line, "-audit audit.jsonl", FAULTS=ALL_REPLACED, HOSTS="1")
+    assert_as_plain(run, line, folders=3)
+    ringrun(tmp_path, "audit", "audit.jsonl").ends()
+    assert len(list(tmp_path.glob("host*"))) == 6
+
+
+@long
+@pytest.mark.parametrize("line", FRAMEWORKS)
+def test_the_writer_is_lost_for_good(tmp_path, line):
+    run = elastic(tmp_path, line, "-restart never -transport tcp", FAULTS="7:0:save_by", PEERS="0")
+    assert_as_plain(run, line)
+    assert "SIGKILL" in run.output
+
+
+@long
+@pytest.mark.parametrize("line", FRAMEWORKS)
+def test_resuming_with_two(tmp_path, line):
+    first = elastic(tmp_path, line, "-checkpoint saved", FAULTS="13:all:stop")
+    first.wait()
+    assert "the script has ended" not in first.output
+
+    for _ in range(2):  # the second time nothing is left to train
+        run = elastic(tmp_path, line, "-checkpoint saved", peers=2)
+        assert_as_plain(run, line)
+        assert "goes on from step" in run.output
+
+
+@long
+@pytest.mark.parametrize(
+    "line",
+    [
+        "tune.py stream max_steps=30",
+        "tune.py full train_sampling_strategy='group_by_length' eval_strategy='epoch' save_strategy='epoch'",
+        "tune.py seq2seq disable_tqdm=False report_to='tensorboard' dataloader_num_workers=1 save_total_limit=1",
+        "lit.py norm,plateau,generator max_epochs=9",
+        "lit.py contrast,average,workers limit_train_batches=15",
+        "lit.py counter max_steps=31 val_check_interval=11",
+        "lit.py counter,annealing accumulate_grad_batches=1 reload_dataloaders_every_n_epochs=1 max_epochs=2",
+    ],
+)
+def test_a_newcomer_finishes(tmp_path, line):
+    run = elastic(tmp_path, line, "-host-model always", peers=2, FAULTS="10:0:backward 17:1:backward")
+    assert_as_plain(run, line)
+    assert run.output.count("was killed by SIGKILL") >= 2
+
+
+@long
+@pytest.mark.parametrize("line", ["tune.py full", "lit.py usual"])
+def test_a_frozen_reporter_returns(tmp_path, line):
+    assert_as_plain(elastic(tmp_path, line, "-silence 3s", FAULTS="7:0:freeze"), line)
+    assert (tmp_path / "missed").exists()
+
+
+@long
+def test_another_worker_takes_over_the_rest_of_the_script(tmp_path):
+    run = elastic(tmp_path, "tune.py full", FAULTS="0:0:rest")
+    assert_as_plain(run, "tune.py full")
+    assert "SIGKILL" in run.output
+
+
+@long
+def test_a_run_without_the_rest_of_its_script_has_failed(tmp_path):
+    assert elastic(tmp_path, "tune.py full", "-restart never", FAULTS="0:all:rest").wait() != 0
+
+
+@long
+@pytest.mark.parametrize("line", ["tune.py full gradient_accumulation_steps=1", "lit.py usual accumulate_grad_batches=1"])
+def test_accumulate(tmp_path, line):
+    assert_as_plain(elastic(tmp_path, line, "-accumulate 2 -checkpoint saved", peers=2), line.rpartition(" ")[0])
+    assert "-accumulate 2: pass that value" in elastic(tmp_path, line, "-checkpoint saved", peers=1).ends(1).output
+
+
+@long
+def test_a_checkpoint_of_trainer_itself(tmp_path):
+    Launch(tmp_path / "first", *command("tune.py full save_total_limit=None")).ends()
+    line = f"tune.py full resume_from_checkpoint='{tmp_path}/first/out/checkpoint-12'"
+    assert_as_plain(elastic(tmp_path / "second", line, FAULTS="3:0:backward"), line)
+
+
+@long
+def test_a_script_names_the_integration(tmp_path):
+    text = (SCRIPTS / "tune.py").read_text().replace("trainer.train(", "elastic(trainer).train(")
+    (tmp_path / "named.py").write_text("from ringrun.transformers import elastic\n" + text)
+    for i, line in enumerate([f"{tmp_path}/named.py full", "lit.py named strategy='ringrun'"]):
+        assert_as_plain(ringrun(tmp_path / str(i), "-n 2", *command(line)), line)
+
+
+LOOP = "import torch, accelerate\nloss = torch.ones(1, requires_grad=True).sum()\n"
+
+
+@long
+@pytest.mark.parametrize(
+    "line, cause",
+    [
+        ("tune.py full deepspeed='zero.json'", "does not support DeepSpeed"),
+        ("tune.py full fsdp=True", "does not support FSDP"),
+        ("tune.py full auto_find_batch_size=True", "a batch size that fits"),
+        ("lit.py manual gradient_clip_val=None accumulate_grad_batches=1", "manual optimization"),
+        ("lit.py usual strategy='deepspeed_stage_2'", "strategy=deepspeed_stage_2"),
+        ("lit.py usual strategy='ddp' devices=2", "-accumulate 2"),
+        ("lit.py counter,annealing", "the loss depends on Classifier.seen"),
+        (LOOP + "loss.backward()", "a loop of its own"),
+        (LOOP + "accelerate.Accelerator().backward(loss)", "in place of accelerator.backward"),
+        (LOOP + "torch.distributed.init_process_group('gloo')", "remove init_process_group"),
+        ("from transformers import Trainer\ndel Trainer._run_epoch\nTrainer.__new__(Trainer).train()", "'transformers==5."),
+    ],
+)
+def test_refusals(tmp_path, line, cause):
+    if "\n" in line:
+        (tmp_path / "own.py").write_text(line)
+        line = f"{tmp_path}/own.py"
+    output = elastic(tmp_path, line, peers=2).ends(1).output
+    assert cause in output and "the script has ended" not in output, output
