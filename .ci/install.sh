@@ -16,7 +16,7 @@ merge_packages=(
 	coturn openmpi-bin
 )
 full_packages=(
-	munge slurmctld slurmd slurm-client openssl
+	munge slurmctld slurmd slurm-client openssl curl
 	g++ libgloo-dev # a rival in the benchmarks
 	qemu-user man-db zsh fish
 )

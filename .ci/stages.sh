@@ -155,6 +155,7 @@ stage_newer_pythons() {
 # These servers have timeouts of their own, so they do not run beside the other Go tests.
 stage_services() {
 	PATH=$PATH:$tools/kubernetes/bin:$tools/prometheus/usr/bin
+	export TEST_TRANSFORMERS=$tools/torch
 	go_test -parallel 4 $services -services
 }
 

@@ -6,8 +6,9 @@ The framework then gets these records in place of its steps. An evaluation is di
 
 For all frameworks:
 
-    startup, wrapping     finding the framework, and standing in for its methods
-    run                   a peer's part in the run, which the framework's driver calls
+    startup, launch       finding the framework, and how this worker was started
+    driver, wrapping      what a framework's driver provides, and standing in for its methods
+    run, carried          a peer's part in the run, and the script's attributes for a newcomer
     feed                  the batches, in the order of one process
     division, evaluation  dividing an update, and an evaluation
     rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
@@ -18,5 +19,5 @@ For all frameworks:
 The drivers:
 
     hugging_face, hugging_face_callbacks
-    lightning_strategy, lightning_fit, lightning_state, lightning_logs
+    lightning_strategy, lightning_checks, lightning_fit, lightning_data, lightning_state, lightning_logs
 """

@@ -5,7 +5,6 @@ from __future__ import annotations
 import collections
 import copy
 import dataclasses
-import functools
 import inspect
 import operator
 import sys
@@ -195,7 +194,6 @@ def assign(roots: Roots, path: Path, value: Any) -> None:
         holder[path[-1]] = value
 
 
-@functools.lru_cache(maxsize=None)
 def is_script_class(kind: Any) -> bool:
     """Returns whether the user has written a class."""
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)

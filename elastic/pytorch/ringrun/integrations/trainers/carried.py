@@ -61,7 +61,7 @@ class Carried:
         if lost:
             note_once(
                 f"{', '.join(lost[:5])} has changed during training, but cannot be restored, and starts afresh here. If the "
-                "result depends on it, keep numbers, strings and tensors, or create an object with state_dict before training"
+                "result depends on it, keep plain values, or create an object with state_dict before training"
             )
 
 

@@ -171,7 +171,7 @@ def _longest(parts: list[range], division: Division) -> float:
 
 def _weigh(entries: Iterable[Any], verdict: Verdict) -> dict[tuple[int, int], float] | None:
     """Returns the weight of each part by its batch and first row, or None if a loss is unlike those that were probed."""
-    found = {}
+    found: dict[tuple[int, int], float] = {}
     for batch, group in itertools.groupby(entries, key=lambda entry: entry[0]):
         parts = {(batch, start): terms.Terms(**fields) for _, start, fields in group}
         weights = terms.weights_of(list(parts.values()), verdict.kind, verdict.tolerance)

@@ -19,14 +19,15 @@ from transformers.trainer import Trainer
 from ...core.environment import check_accelerate
 from ...core.errors import Error, refusal
 from ...core.modes import Mode
-from . import run, wrapping
+from . import launch, wrapping
 from .attributes import Root
 from .division import Work
+from .driver import Setup
 from .evaluation import Evaluation
 from .feed import Feed, Reading, Update, draw_as_iterator
 from .files import within
 from .hugging_face_callbacks import Callbacks
-from .run import Replaced, Run, Setup
+from .run import Replaced, Run
 
 # The private names in use. The counters exist once training has begun.
 METHODS = (
@@ -71,13 +72,13 @@ def drive(trainer: Any) -> None:
 
 
 def _train(trainer: Any, plain: Callable[..., Any], resume_from_checkpoint: Any = None, *rest: Any, **options: Any) -> Any:
-    if not run.can_join():
+    if not launch.can_join():
         return plain(resume_from_checkpoint, *rest, **options)
     _check(trainer)
 
     # A newcomer gets its state from the run, whose newest checkpoint may be half written.
     with _Driver(trainer).driving():
-        return plain(None if run.is_newcomer() else resume_from_checkpoint, *rest, **options)
+        return plain(None if launch.is_newcomer() else resume_from_checkpoint, *rest, **options)
 
 
 def _check(trainer: Any) -> None:
@@ -105,13 +106,13 @@ def _check(trainer: Any) -> None:
 
 
 class _Driver:
-    """The run.Driver of one call of train."""
+    """The Driver of one call of train."""
 
     _run: Run
 
     def __init__(self, trainer: Any) -> None:
         self._trainer = trainer
-        self._callbacks = Callbacks(trainer, run.is_founder())
+        self._callbacks = Callbacks(trainer, launch.is_founder())
         self._wrappers = wrapping.Wrappers()
         self._has_entered = False
         self._has_stopped_early = False
@@ -125,7 +126,7 @@ class _Driver:
     def driving(self) -> Iterator[None]:
         """Surrounds the call."""
         trainer = self._trainer
-        trainer.args.gradient_accumulation_steps *= run.accumulation_factor()
+        trainer.args.gradient_accumulation_steps *= launch.accumulation_factor()
         self._wrappers.wrap(trainer, "_run_epoch", self._run_epoch)
         self._wrappers.wrap(trainer, "_finalize_training", self._finalize)
         self._wrappers.wrap(trainer.callback_handler, "call_event", self._call_event)
@@ -141,7 +142,7 @@ class _Driver:
     def _enter(self, loader: Any) -> None:
         trainer = self._trainer
         wrapping.require("transformers", trainer, COUNTERS)
-        if run.is_founder():
+        if launch.is_founder():
             wrapping.note_untested("transformers")
 
         wrappers: dict[str, Callable[..., Any]] = {

@@ -6,7 +6,7 @@ import inspect
 from typing import Any
 
 from ...core.errors import refusal
-from . import run, wrapping
+from . import launch, wrapping
 from .lightning_state import CONNECTOR
 
 PRIVATE_NAMES = (
@@ -59,7 +59,7 @@ def check(package: Any, trainer: Any) -> None:
     """Refuses what cannot be driven."""
     name = package.__name__.partition(".")[0]
     wrapping.require(name, trainer, PRIVATE_NAMES)
-    if run.is_founder():
+    if launch.is_founder():
         wrapping.note_untested(name)
 
     module = trainer.lightning_module
@@ -79,7 +79,7 @@ def check(package: Any, trainer: Any) -> None:
         for base in type(callback).__mro__:
             if base.__module__.startswith(f"{name}.") and base.__name__ not in CALLBACKS:
                 _refuse(f"the callback {base.__name__}", f"remove it, or {FIXED_RANKS}")
-            if base.__name__ == "GradientAccumulationScheduler" and run.accumulation_factor() > 1:
+            if base.__name__ == "GradientAccumulationScheduler" and launch.accumulation_factor() > 1:
                 _refuse("-accumulate with a GradientAccumulationScheduler", "multiply its values instead")
 
 

@@ -16,28 +16,30 @@ from ...core.jobs import turn
 from ...core.model import is_same, parameters_of
 from ...core.reader import reseed
 from ...core.seeds import seeded
-from . import attributes, lightning_checks, run, values
+from . import attributes, launch, lightning_checks, values
 from .attributes import Root
 from .division import Work
+from .driver import Setup
 from .evaluation import Evaluation
-from .feed import Feed, Reading, Update, draw_as_iterator
+from .feed import Feed, Reading, draw_as_iterator
+from .lightning_data import Fetcher, Unread
 from .lightning_logs import Logs
 from .lightning_state import State
-from .run import Replaced, Run, Setup
+from .run import Replaced, Run
 from .wrapping import Wrappers
 
 TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 
 
 class Fit:
-    """The run.Driver of that call. It calls on_close when the Trainer is alone again."""
+    """The Driver of that call. It calls on_close when the Trainer is alone again."""
 
     _run: Run
-    _fetcher: _Fetcher
+    _fetcher: Fetcher
 
     def __init__(self, package: Any, trainer: Any, on_close: Callable[[], None]) -> None:
         lightning_checks.check(package, trainer)
-        trainer.accumulate_grad_batches *= run.accumulation_factor()
+        trainer.accumulate_grad_batches *= launch.accumulation_factor()
 
         self._package = package
         self._trainer = trainer
@@ -45,7 +47,7 @@ class Fit:
         self._loop = trainer.fit_loop
         self._on_close = on_close
         self._wrappers = wrappers = Wrappers()
-        self.logs = Logs(package, trainer, wrappers, run.is_founder())
+        self.logs = Logs(package, trainer, wrappers, launch.is_founder())
         self._state = State(package, trainer, self.logs)
 
         self._loader: Any = None
@@ -59,7 +61,7 @@ class Fit:
         wrappers.wrap(trainer._data_connector, "prepare_data", _in_turn)
         wrappers.wrap(self._loop, "setup_data", self._setup_data)
         wrappers.wrap(self._loop, "run", self._run_loop)
-        if run.is_newcomer():  # it gets its state from the run
+        if launch.is_newcomer():  # it gets its state from the run
             wrappers.wrap(trainer._checkpoint_connector, "_restore_modules_and_callbacks", lambda plain, *_: plain(None))
 
     # The start and the end.
@@ -68,9 +70,9 @@ class Fit:
         """Lets Lightning ask for the loader, but not read from it."""
         loaders = []
 
-        def withhold(loader: Any) -> _Unread:
+        def withhold(loader: Any) -> Unread:
             loaders.append(loader)
-            return _Unread(loader)
+            return Unread(loader)
 
         with contextlib.closing(Wrappers()) as wrappers:
             wrappers.replace(self._trainer.strategy, "process_dataloader", withhold)
@@ -95,7 +97,7 @@ class Fit:
 
         def set_epoch(epoch: int) -> None:
             for sampler in (loader.sampler, getattr(loader.batch_sampler, "sampler", None)):
-                if hasattr(sampler, "set_epoch"):
+                if sampler is not None and hasattr(sampler, "set_epoch"):
                     sampler.set_epoch(epoch)
 
         reading = Reading(trainer.accumulate_grad_batches, int(os.environ.get("PL_GLOBAL_SEED", 0)), set_epoch)
@@ -142,7 +144,7 @@ class Fit:
 
         self._run = Run(self, self._setup(), self._new_feed(0))
         self._has_entered = True
-        self._fetcher = _Fetcher(self._run, trainer)
+        self._fetcher = Fetcher(self._run, trainer)
         self._run.enter()
         if self._run.target is None:
             self._state.adopt_versions(self._run.agree("versions", self.logs.versions()))
@@ -206,13 +208,13 @@ class Fit:
         if self._run.has_ended and index and not self._loop.done:
             self._loop.epoch_progress.increment_by(epoch - self._trainer.current_epoch)
 
-    def _on_epoch_start(self, plain: Callable[[Any], None], fetcher: _Fetcher) -> None:
+    def _on_epoch_start(self, plain: Callable[[Any], None], fetcher: Fetcher) -> None:
         if self._run.target is not None:
             self._loop.epoch_loop.batch_progress.current.increment_by(self._run.target[1])
         fetcher.reset()
         plain(fetcher)
 
-    def _after_batch(self, plain: Callable[[Any], None], fetcher: _Fetcher) -> None:
+    def _after_batch(self, plain: Callable[[Any], None], fetcher: Fetcher) -> None:
         if self._script_handles("on_train_batch_end"):
             self._agree_on_stopping()
         plain(fetcher)
@@ -334,7 +336,7 @@ class Fit:
         """Writes or removes a file, once in each folder."""
         if self._has_entered:
             self._run.save(os.path.dirname(path), write)
-        elif not run.is_newcomer():
+        elif not launch.is_newcomer():
             _in_turn(write)
 
     def _file_exists(self, saver: Any, path: str, _: Any) -> bool:
@@ -394,55 +396,6 @@ class Fit:
         with contextlib.closing(Wrappers()) as wrappers:
             wrappers.replace(self._module, "_current_fx_name", name)
             yield
-
-
-class _Unread:
-    """A loader with its length, but without batches."""
-
-    def __init__(self, loader: Any) -> None:
-        self._loader = loader
-
-    def __len__(self) -> int:
-        return len(self._loader)
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(())
-
-
-class _Fetcher:
-    """Stands for Lightning's fetcher of training batches, and has its attributes fetched and done."""
-
-    def __init__(self, joined: Run, trainer: Any) -> None:
-        self._run = joined
-        self._trainer = trainer
-        self.update: Update | None = None
-        self.reset()
-
-    def reset(self) -> None:
-        """Is called when an epoch begins."""
-        self.fetched = 0
-        self.done = False
-        self._waiting: list[Any] = []
-
-    def __iter__(self) -> _Fetcher:
-        loader = self._trainer.train_dataloader
-        if not loader.persistent_workers:
-            draw_as_iterator(loader)
-        return self
-
-    def __next__(self) -> tuple[Any, int, int]:
-        if self.done or self.fetched >= self._trainer.num_training_batches:
-            raise StopIteration
-        if self.update is None or not self._waiting:
-            accumulation = self._trainer.accumulate_grad_batches
-            self.update = self._run.fetch(
-                self._trainer.current_epoch, self.fetched, accumulation - self.fetched % accumulation
-            )
-            self._waiting = list(self.update.data)
-
-        self.fetched += 1
-        self.done = self.update.whole.ends_epoch and len(self._waiting) == 1
-        return self._waiting.pop(0), self.fetched - 1, 0
 
 
 def _in_turn(write: Callable[[], object]) -> None:

@@ -7,7 +7,7 @@ import importlib
 from typing import Any, Callable
 
 from ...core.errors import refusal
-from . import run
+from . import launch
 from .lightning_fit import Fit
 
 NAME = "ringrun"
@@ -76,7 +76,7 @@ def strategy_class(package: Any) -> Any:
         def setup_environment(self) -> None:
             super().setup_environment()
             trainer = self.lightning_module.trainer
-            if trainer.state.fn == "fit" and run.can_join():
+            if trainer.state.fn == "fit" and launch.can_join():
                 self._fit = Fit(package, trainer, self._forget_fit)
 
         def _forget_fit(self) -> None:

@@ -12,11 +12,9 @@ peer that gets such a state leads its framework to that update, and loads the st
 from __future__ import annotations
 
 import copy
-import dataclasses
 import math
-import os
 import secrets
-from typing import Any, Callable, Protocol
+from typing import Any, Callable
 
 import torch
 
@@ -29,15 +27,17 @@ from ...core.optimizers import NO_LBFGS, settings_of
 from ...core.peer_session import PeerSession
 from ...core.reader import reseed
 from ...core.seeds import seeded
-from . import attributes, merging, values
-from .attributes import Root, Roots, Snapshot
+from . import merging, values
+from .attributes import Snapshot
 from .carried import Carried
 from .division import Attempt, Work, value_of
+from .driver import Driver, Setup, roots_of
 from .ending import Ending
 from .feed import Feed, Update
 from .files import Folders
+from .launch import accumulation_factor, is_founder
 from .merging import Part
-from .records import Recorder, metrics_of
+from .records import Recorder
 from .rows import Verdict
 
 VERSION = 1
@@ -46,69 +46,6 @@ FEW_ROWS = 4  # with fewer for each peer, more peers hardly help
 
 class Replaced(Exception):
     """Leaves the framework's epoch, because this peer has got the state of another update."""
-
-
-class Driver(Protocol):
-    """What a Run needs of a framework."""
-
-    def state_dict(self) -> dict[str, Any]:
-        """Returns the framework's counters, logs and callbacks."""
-
-    def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Is the reverse of state_dict."""
-
-    def set_reporter(self, reports: bool) -> None:
-        """Turns the framework's progress bar and loggers on or off."""
-
-    def kept_files(self) -> list[str]:
-        """Returns the files and folders that the script may read later, such as its best checkpoint."""
-
-
-@dataclasses.dataclass
-class Setup:
-    """What a framework trains.
-
-    Attributes:
-        name: That of the framework, for checkpoints.
-        accumulation: The name of its setting for that.
-        declared: Its schedulers and its scaler.
-        owner: The object that has the script's step, and root the script's attributes of it.
-        helpers: The script's callbacks and the like, by name.
-        loggers: See Recorder.
-    """
-
-    name: str
-    accumulation: str
-    model: torch.nn.Module
-    optimizer: torch.optim.Optimizer
-    declared: dict[str, Any]
-    owner: Any
-    root: Root
-    helpers: dict[str, Any]
-    loggers: list[tuple[Any, str]]
-
-
-def can_join() -> bool:
-    """Returns whether a training that begins now is that of the run."""
-    if "RINGRUN_JOINED" in os.environ:
-        note("only the first training of a script is elastic; this one runs in a single process")
-        return False
-    return find_ringrun() is not None
-
-
-def is_founder() -> bool:
-    """Returns whether this worker reports until the first update."""
-    return "RINGRUN_FOUND" in os.environ or os.environ.get("RANK") == "0"
-
-
-def is_newcomer() -> bool:
-    """Returns whether the launcher has started this worker for a run that is under way."""
-    return "RINGRUN_NEWCOMER" in os.environ
-
-
-def accumulation_factor() -> int:
-    """Returns the value of -accumulate."""
-    return int(os.environ.get("RINGRUN_ELASTIC", 1))
 
 
 class Run:
@@ -152,7 +89,7 @@ class Run:
         self._is_fresh = False  # nor has it been told of it
         self._settings: Any = None  # of the optimizer, when that state was loaded
 
-        changed_by_steps, everything = _roots_of(setup)
+        changed_by_steps, everything = roots_of(setup)
         self.recorder = Recorder(setup.model, changed_by_steps, setup.loggers)
         self._carried = Carried(everything, [*setup.model.modules(), *setup.declared.values(), *setup.helpers.values()])
         values.dumps(driver.state_dict())  # refuses now what could not be stored later
@@ -428,24 +365,3 @@ class Run:
 
     def _digest_of_weights(self) -> int:
         return self.session.declared.digests(with_optimizers=False)[PARAMETERS]
-
-
-def _roots_of(setup: Setup) -> tuple[Roots, Roots]:
-    """Returns the attributes that a step may change, and those that any hook may."""
-    internal = vars(torch.nn.Module())
-    metrics = set(map(id, metrics_of(setup.model).values()))
-    of_steps = {type(setup.owner).__name__: setup.root}
-    others = {name: Root(vars(helper)) for name, helper in setup.helpers.items()}
-
-    for name, module in setup.model.named_modules(prefix="model"):
-        if module is setup.owner or id(module) in metrics:
-            continue
-        if attributes.is_script_class(type(module)):
-            of_steps[name] = Root.without(module, internal)
-        else:  # its settings, such as the rate of a dropout
-            numbers = {key for key, value in vars(module).items() if type(value) in (int, float, bool)} - internal.keys()
-            others[name] = Root(vars(module), numbers.__contains__)
-
-    owners = [setup.owner, *setup.model.modules()]
-    everything = {**of_steps, **others, **attributes.globals_of([*owners, *setup.helpers.values()])}
-    return {**of_steps, **attributes.globals_of(owners)}, everything

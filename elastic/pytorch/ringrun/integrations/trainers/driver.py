@@ -1,0 +1,73 @@
+"""What a driver tells a Run about its framework."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any, Protocol
+
+import torch
+
+from . import attributes
+from .attributes import Root, Roots
+from .records import metrics_of
+
+
+class Driver(Protocol):
+    """What a Run needs of a framework."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Returns the framework's counters, logs and callbacks."""
+
+    def load_state_dict(self, saved: dict[str, Any]) -> None:
+        """Is the reverse of state_dict."""
+
+    def set_reporter(self, reports: bool) -> None:
+        """Turns the framework's progress bar and loggers on or off."""
+
+    def kept_files(self) -> list[str]:
+        """Returns the files and folders that the script may read later, such as its best checkpoint."""
+
+
+@dataclasses.dataclass
+class Setup:
+    """What a framework trains.
+
+    Attributes:
+        name: That of the framework, for checkpoints.
+        accumulation: The name of its setting for that.
+        declared: Its schedulers and its scaler.
+        owner: The object that has the script's step, and root the script's attributes of it.
+        helpers: The script's callbacks and the like, by name.
+        loggers: See Recorder.
+    """
+
+    name: str
+    accumulation: str
+    model: torch.nn.Module
+    optimizer: torch.optim.Optimizer
+    declared: dict[str, Any]
+    owner: Any
+    root: Root
+    helpers: dict[str, Any]
+    loggers: list[tuple[Any, str]]
+
+
+def roots_of(setup: Setup) -> tuple[Roots, Roots]:
+    """Returns the attributes that a step may change, and those that any hook may."""
+    internal = vars(torch.nn.Module())
+    metrics = set(map(id, metrics_of(setup.model).values()))
+    of_steps = {type(setup.owner).__name__: setup.root}
+    others = {name: Root(vars(helper)) for name, helper in setup.helpers.items()}
+
+    for name, module in setup.model.named_modules(prefix="model"):
+        if module is setup.owner or id(module) in metrics:
+            continue
+        if attributes.is_script_class(type(module)):
+            of_steps[name] = Root.without(module, internal)
+        else:  # its settings, such as the rate of a dropout
+            numbers = {key for key, value in vars(module).items() if type(value) in (int, float, bool)} - internal.keys()
+            others[name] = Root(vars(module), numbers.__contains__)
+
+    owners = [setup.owner, *setup.model.modules()]
+    everything = {**of_steps, **others, **attributes.globals_of([*owners, *setup.helpers.values()])}
+    return {**of_steps, **attributes.globals_of(owners)}, everything
