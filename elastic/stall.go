@@ -18,11 +18,12 @@ import (
 // names those that are not waiting themselves.
 
 const (
-	stallTime     = time.Second // a wait this long is a stall
+	stallTime     = time.Second // no shorter wait is a stall
 	stallCheck    = stallTime / 5
 	statusTimeout = 2 * stallTime / 5 // timeout for a peer's Status
 	silentTime    = 2 * stallTime     // after this wait, peers that do not answer are named too
-	stallFactor   = 1.5               // a stall also lasts at least this multiple of the usual time of an all-reduce
+	stallFactor   = 1.5               // a stall also lasts at least this multiple of the usual time of a step
+	longestGuess  = 20 * time.Second  // for the time of a step, before one was timed
 
 	smallView = 8 // in a view of at most this many peers, each asks all others
 	maxAskers = 3 // in a larger view only this many ranks ask, after staggered delays
@@ -52,14 +53,14 @@ func (g *Group) watchStalls(ctx context.Context) {
 			return
 		}
 		r := g.monitor.Read()
-		patience, asks := g.stallPatience(r.ReduceTime)
+		patience, asks := g.stallPatience(r)
 		if !asks {
 			late.Reset(smallView * patience)
 			continue
 		}
 		if left := untilStalled(r, patience); left > 0 {
 			told, seen = nil, nil
-			late.Reset(left)
+			late.Reset(min(left, stallTime)) // the patience may shrink meanwhile
 			continue
 		}
 
@@ -118,8 +119,8 @@ func dropUnreached(all []blocker) []blocker {
 
 // stallPatience returns how long this peer waits before it asks the others, and whether it is one that asks.
 // Asking many peers takes processor time, which may be just what they lack.
-func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool) {
-	patience = max(stallTime, time.Duration(stallFactor*usual*float64(time.Second)))
+func (g *Group) stallPatience(r stats.Reading) (patience time.Duration, asks bool) {
+	patience = shortestStall(r)
 	gen := g.current()
 	if gen == nil || len(gen.view.Peers) <= smallView {
 		return patience, true
@@ -128,6 +129,16 @@ func (g *Group) stallPatience(usual float64) (patience time.Duration, asks bool)
 		return patience, false
 	}
 	return patience * time.Duration((1+gen.rank)*(1+len(gen.view.Peers)/smallView)), gen.rank < maxAskers
+}
+
+// shortestStall returns the wait that is unusual for this run. Until this peer has timed a step, the time that it has
+// worked so far stands for one, since the others have as much to do.
+func shortestStall(r stats.Reading) time.Duration {
+	step := time.Duration(r.StepTime * float64(time.Second))
+	if step == 0 {
+		step = min(r.Spent[stats.Computing]+r.Spent[stats.Applying], longestGuess)
+	}
+	return max(stallTime, time.Duration(stallFactor*float64(step)))
 }
 
 // untilStalled returns how much longer this peer must wait, at least, until it counts as stalled; 0: it is stalled.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/stats"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -76,6 +77,26 @@ func testStall(t *testing.T, n int) {
 		<-p.done
 		if p.err != nil {
 			t.Errorf("%s: %v", p.id, p.err)
+		}
+	}
+}
+
+// A wait is judged by the run's own steps.
+func TestStallFollowsTheSteps(t *testing.T) {
+	worked := func(d time.Duration) map[stats.Phase]time.Duration {
+		return map[stats.Phase]time.Duration{stats.Computing: d, stats.Waiting: time.Hour}
+	}
+	for name, tt := range map[string]struct {
+		reading stats.Reading
+		want    time.Duration
+	}{
+		"short steps":       {stats.Reading{StepTime: 0.01, Spent: worked(time.Hour)}, time.Second},
+		"long steps":        {stats.Reading{StepTime: 4}, 6 * time.Second},
+		"a long first step": {stats.Reading{Spent: worked(8 * time.Second)}, 12 * time.Second},
+		"a slow start":      {stats.Reading{Spent: worked(time.Hour)}, 30 * time.Second},
+	} {
+		if got := shortestStall(tt.reading); got != tt.want {
+			t.Errorf("%s: a stall lasts %v, want %v", name, got, tt.want)
 		}
 	}
 }

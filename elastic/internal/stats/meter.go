@@ -39,12 +39,10 @@ type Meter struct {
 	part        float64       // this peer's fraction of the last step's samples
 	gain        float64       // see event.Commit
 
-	box        *recorder.Recorder
-	computed   time.Duration   // spent[Computing] when the last step was committed
-	passes     []time.Duration // time per pass in the last steps, newest last
-	reduced    time.Duration   // spent[Reducing] when the last step was committed
-	reduceTime float64         // seconds of Reducing per step, a moving average
-	counted    counted
+	box      *recorder.Recorder
+	computed time.Duration   // spent[Computing] when the last step was committed
+	passes   []time.Duration // time per pass in the last steps, newest last
+	counted  counted
 }
 
 // A Phase is the part of a step that a peer is in.
@@ -134,13 +132,12 @@ func (m *Meter) committed(e *event.Event) (now time.Time, took float64) {
 			m.stepTime = took
 		}
 		m.stepTime += paceWeight * (took - m.stepTime)
-		m.reduceTime += paceWeight * ((m.spent[Reducing] - m.reduced).Seconds() - m.reduceTime)
 	}
 	if m.steps > 0 && steps == m.steps+1 {
 		m.addPasses(passes)
 	}
 	m.part, m.gain = e.Part, e.Gain
-	m.computed, m.reduced = m.spent[Computing], m.spent[Reducing]
+	m.computed = m.spent[Computing]
 	m.steps, m.last = steps, m.since
 	return m.since, took
 }
@@ -306,12 +303,11 @@ func (m *Meter) activity() Activity {
 // A Reading is a snapshot of a Meter.
 type Reading struct {
 	Activity
-	Since      time.Time
-	Spent      map[Phase]time.Duration // total time in each phase
-	StepTime   float64                 // seconds per step
-	ReduceTime float64                 // seconds of Reducing per step
-	Part       float64                 // this peer's fraction of the last step's samples
-	Gain       float64                 // see event.Commit
+	Since    time.Time
+	Spent    map[Phase]time.Duration // total time in each phase
+	StepTime float64                 // seconds per step
+	Part     float64                 // this peer's fraction of the last step's samples
+	Gain     float64                 // see event.Commit
 }
 
 // Read returns a snapshot of the meter.
@@ -319,7 +315,7 @@ func (m *Meter) Read() Reading {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	r := Reading{Activity: m.activity(), Since: m.since, Spent: maps.Clone(m.spent), StepTime: m.stepTime, ReduceTime: m.reduceTime, Part: m.part, Gain: m.gain}
+	r := Reading{Activity: m.activity(), Since: m.since, Spent: maps.Clone(m.spent), StepTime: m.stepTime, Part: m.part, Gain: m.gain}
 	r.Spent[m.now] += now.Sub(m.since)
 	return r
 }
