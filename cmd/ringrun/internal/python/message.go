@@ -47,6 +47,8 @@ type request struct {
 	Ends    bool    // next: the script is at the end of an epoch
 	Took    bool    // the script has taken all local steps of the last answer
 
+	EntersAtOnce bool   // join: the script computes nothing before enter, so a newcomer needs no trained weights yet
+	StateBytes   int64  // enter: the likely size of the state that a newcomer will receive; 0 if unknown
 	Digest       string // enter: of the samples of a named set
 	StreamLength int    // step, passes: the samples that the script's stream has in this epoch, once it has ended
 

@@ -4,7 +4,7 @@
 // of all workers. That package starts ringrun again, as its child: the peer. The script computes, and the peer does
 // everything that needs a network. They talk over a socket, and both map the memory that holds weights and gradients.
 //
-//	module.go       the package's way to the script
+//	module.go       the package's way to the script; allocator.go configures its malloc
 //	python.go       the process of the peer
 //	message.go      what script and peer send each other; script.go is the socket
 //	peer.go         the loop that serves the script's requests

@@ -27,7 +27,7 @@ type preview struct {
 	Notice notice
 	Model  *adapter.Digest `json:",omitempty"`
 
-	Equal map[int]bool `json:",omitempty"` // the tensors that the newcomer has, and that are left out
+	Equal map[int]bool `json:",omitempty"` // the tensors that the newcomer has or does not want, and that are left out
 }
 
 // maxPreview bounds the length of that line.
@@ -82,6 +82,9 @@ func (p *peer) lookAtRun(ctx context.Context, weights bool) (found *notice, misf
 	query := ""
 	if weights {
 		query = "weights&frozen=" + p.model.hashFrozen()
+	}
+	if weights && p.script.request.EntersAtOnce {
+		query += "&untrained"
 	}
 
 	_ = elastic.PreviewPeer(ctx, p.group.Group, query, func(body io.Reader) error {
@@ -145,6 +148,11 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 		mine.Model = &p.digest.Digest
 		mine.Equal = p.model.equalTensors(r.URL.Query().Get("frozen"))
 	}
+	if mine.Equal != nil && r.URL.Query().Has("untrained") {
+		for i := range p.adapter.Params {
+			mine.Equal[i] = true
+		}
+	}
 
 	if json.NewEncoder(w).Encode(mine) == nil && mine.Model != nil {
 		_ = p.model.writeWeights(w, mine.Equal) // the newcomer notices, and asks another peer
@@ -159,7 +167,11 @@ func (p *peer) enter(ctx context.Context) error {
 	if digest := p.script.request.Digest; digest != "" {
 		p.group.SetDataDigest([]byte(digest), nil)
 	}
-	if err := p.guide.Enter(ctx, p.samples); err != nil {
+
+	release := p.prepareMemory(p.script.request.StateBytes)
+	err := p.guide.Enter(ctx, p.samples)
+	release()
+	if err != nil {
 		return err
 	}
 	p.admit()
@@ -171,4 +183,17 @@ func (p *peer) enter(ctx context.Context) error {
 		a.Homes = p.model.homes()
 	}
 	return p.reply(ctx, a)
+}
+
+// prepareMemory gives a newcomer the pages for the state and for its first gradients, while no peer waits for it.
+func (p *peer) prepareMemory(stateBytes int64) (release func()) {
+	if stateBytes == 0 {
+		return func() {}
+	}
+	for i := range p.adapter.Params {
+		if !p.model.TakesRows(i) {
+			p.adapter.Homes(i)[p.adapter.Side()].Zero()
+		}
+	}
+	return elastic.ExpectState(p.group.Group, stateBytes)
 }

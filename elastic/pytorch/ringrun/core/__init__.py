@@ -24,6 +24,7 @@ One model on each host:
     host, hosted                  when the update is shared, and the tensors in the host's file
     team, blocks, clipping        dividing the update, and clipping within it
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
+    capacity                      whether the host has enough of it
 
 The peer, and basics:
 

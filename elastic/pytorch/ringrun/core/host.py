@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import mmap
+import os
 import platform
 import sys
 import weakref
@@ -19,7 +20,7 @@ import torch
 from . import blocks, pages, team
 from .aliases import Users
 from .gradients import Gradients
-from .heap import Trimmer
+from .heap import Heap
 from .hosted import Disturbance, Hosted, Means
 from .link import Link
 from .team import Outcome, Team
@@ -28,6 +29,7 @@ from .team import Outcome, Team
 FUNCTIONS = {"sgd": 3, "adam": 6, "adamw": 6}
 
 LARGE_BYTES = 4 * team.BLOCK_BYTES  # of a parameter that is worth blocks even outside of a team
+TRIM_BYTES = 32 << 20  # of tensors that have moved into a file, after which the heap is trimmed
 
 
 class Host:
@@ -39,7 +41,9 @@ class Host:
         self._model = gradients.model
         self._large = {id(p) for p in self._model.trained if p.is_cpu and p.numel() * p.element_size() >= LARGE_BYTES}
         self._hosted: Hosted | None = None
-        self._trimmer = Trimmer(0)
+        self.heap = Heap(sum(p.numel() * p.element_size() for p in self._model.names if p.is_cpu))
+        self._taken: Callable[[], mmap.mmap | None] = lambda: None  # the file of a team that this script has outlived
+        self._freed = 0  # bytes, since the heap was last trimmed for that
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
 
         self._means: Means | None = None  # of this step
@@ -68,11 +72,17 @@ class Host:
         once = team.ARRAYS * model.trained_bytes + team.room_for(self._most_blocks())
         return {"room": {"once": once, "eachPeer": team.SLOT_BYTES}, "objection": objection}
 
+    def may_share(self) -> bool:
+        """Returns False if it is known before the first step that each script keeps its own model."""
+        needs = self.needs()
+        return needs is not None and not needs["objection"] and os.environ.get("RINGRUN_HOST_MODEL") != "off"
+
     def _most_blocks(self) -> int:
         return blocks.most_pieces(len(self._model.trained), self._model.trained_bytes)
 
     def begin_update(self, told: dict[str, Any] | None, side: int) -> Means | None:
         """Takes what the peer says about the team of a step, and returns the means, unless the script is in no team."""
+        self.heap.step()
         if told is None:
             self._leave()
             return None
@@ -80,8 +90,6 @@ class Host:
             self._enter(told["team"])
 
         self._has_updated = False
-        self._trimmer.step()
-
         self._means = means = self._map(None if "means" in told and self._hosted else side)
         if means.watch.is_written(pages.count_faults()):
             means.watch.forget_writes()
@@ -102,10 +110,21 @@ class Host:
     def _enter(self, told: dict[str, int]) -> None:
         self._close()
         joined = Team(self._link.peer.receive_file(), told["member"], told["members"], told["room"], self._most_blocks())
-        self._hosted = Hosted(self._model, self._link.trained, joined)
+        self._hosted = Hosted(self._model, self._link.trained, joined, self._free)
         self._team_means_at = told["means"]
-        self._trimmer = Trimmer(self._model.trained_bytes)
         self._is_disturbed = False
+
+    def _free(self, address: int, length: int) -> None:
+        """Returns the memory that a tensor has left, so that the host does not hold the state twice while it moves."""
+        taken = self._taken()
+        if taken is not None and 0 <= address - pages.address_of(taken) < len(taken):
+            pages.remove(address, length)
+            return
+
+        self._freed += length
+        if self._freed >= TRIM_BYTES:
+            self.heap.trim()
+            self._freed = 0
 
     def _close(self) -> None:
         if self._hosted is not None:
@@ -120,6 +139,7 @@ class Host:
             return
         has_file = self._hosted.take_over()
         if has_file:
+            self._taken = weakref.ref(self._hosted.team.private)
             self._hosted.team.shared.madvise(mmap.MADV_REMOVE, self._team_means_at, self._model.trained_bytes)
         self._close()
         self._mapped.clear()

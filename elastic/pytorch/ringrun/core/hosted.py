@@ -14,7 +14,7 @@ import dataclasses
 import mmap
 import struct
 import zlib
-from typing import IO, Any
+from typing import IO, Any, Callable
 
 import torch
 
@@ -78,12 +78,14 @@ class Hosted:
         moved: The tensors that lie in Team.private, by their array and the id of their parameter.
     """
 
-    def __init__(self, model: Model, weights: Region, team: Team) -> None:
+    def __init__(self, model: Model, weights: Region, team: Team, free: Callable[[int, int], None]) -> None:
+        """free is called with the address and the length of the memory that a tensor has left."""
         self.team = team
         self.moved: dict[tuple[int, int], torch.Tensor] = {}
 
         self._model = model
         self._weights = weights
+        self._free = free
         self._covers = all(p.dtype == travels_as(p) for p in model.trained)
         self._has_weights = False
         self._bases = [team.arrays_at + array * weights.length for array in range(ARRAYS)]
@@ -217,8 +219,10 @@ class Hosted:
         else:
             is_laid_out = tensor.is_cpu and tensor.stride() == view.stride()
             source = tensor if is_laid_out else torch.empty_like(view).copy_(tensor)
-            self._fill(offset, source.data_ptr(), p.numel() * p.element_size())
+            address, length = source.data_ptr(), p.numel() * p.element_size()
+            self._fill(offset, address, length)
             tensor.data = view
+            self._free(address, length)
 
         self.moved[array, id(p)] = tensor
         return tensor

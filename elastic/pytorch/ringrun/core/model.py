@@ -58,6 +58,7 @@ class Model:
 
     def __init__(self, models: list[nn.Module], optimizers: list[torch.optim.Optimizer], staging: bool) -> None:
         self.models = models
+        self.optimizers = optimizers
         self.staging = staging
         self.names = _name_parameters(models, optimizers)
         self.trained = [p for p in self.names if p.requires_grad and p.numel()]

@@ -58,6 +58,12 @@ def populate(address: int, length: int) -> None:
     _advise(address - address % PAGE, length + address % PAGE, _MADV_POPULATE_WRITE)
 
 
+def remove(address: int, length: int) -> None:
+    """Frees the whole pages within a range of a shared mapping of a memory file."""
+    start = round_up(address)
+    _advise(start, max(address + length - start, 0) // PAGE * PAGE, mmap.MADV_REMOVE)
+
+
 def _advise(address: int, length: int, advice: int) -> None:
     """Gives the system a hint, which it may reject."""
     if sys.platform == "linux":
@@ -104,6 +110,13 @@ def are_equal(first: int, second: int, length: int) -> bool:
 def trim_heap() -> None:
     """Returns freed memory to the system."""
     getattr(_LIBC, "malloc_trim", lambda _: None)(0)
+
+
+def private_bytes() -> int:
+    """Returns the memory of this process that belongs to no file. It needs Linux."""
+    with open("/proc/self/statm", "rb") as file:
+        resident, shared = map(int, file.read().split()[1:3])
+    return (resident - shared) * PAGE
 
 
 def has_address_space() -> bool:

@@ -67,7 +67,7 @@ class PeerSession(Session):
 
         layout = self._stepper.lay_out()
         atexit.register(self._on_exit)
-        answer = self._link.ask("join", model=layout)
+        answer = self._link.ask("join", model=layout, entersAtOnce=True)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
         self.jobs = Jobs(self._link)
@@ -82,6 +82,7 @@ class PeerSession(Session):
         samples = {"count": order.rows(), "batch": order.first_size()}
         if self._options["newcomer"]:
             self._follow(order)
+            self._stepper.expect_state()
 
         self._buffers.begin(has_own_data=False)
         self._gradients.find_staged()
@@ -136,7 +137,7 @@ class PeerSession(Session):
         ends_epoch = was_updating and (is_last or self.progress.index == 0)
         division = self._stepper.begin(abandons=self._stepper.is_open and not was_updating, ends_epoch=ends_epoch)
         if not is_last:
-            self._link.share_frozen()
+            self._link.share_frozen(trims=not self._options["newcomer"])  # see expect_state
             self._committed.begin_attempt()
         return division
 

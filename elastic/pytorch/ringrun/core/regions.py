@@ -35,10 +35,14 @@ class Region:
         self._ask("cover", cover={"at": self._offset, "bytes": self.length, "offset": offset})
 
         self._cover = mmap.mmap(file.fileno(), self.length, flags=mmap.MAP_PRIVATE, offset=offset)
-        self._drop_taken()
         pages.map_over(self.address, self.length, file, offset, private=True)
         with self._own_pages() as own:
             own.madvise(mmap.MADV_REMOVE)
+
+        if self._taken is not None:
+            with mmap.mmap(self._taken[0].fileno(), self.length, offset=self._taken[1]) as old:
+                old.madvise(mmap.MADV_REMOVE)
+            self._drop_taken()
 
     def take_over(self, file: IO[bytes], offset: int) -> None:
         """Lets the script write to the covering file, which no other script uses any more. The region must be unwritten."""

@@ -17,7 +17,7 @@ from typing import Any, Callable, TypedDict
 
 import torch
 
-from . import ballots, catalog, serial
+from . import ballots, capacity, catalog, serial
 from .ballots import Ballot
 from .buffers import Buffers
 from .gradients import Gradients, Pass
@@ -128,6 +128,7 @@ class Stepper:
         """Moves the model into the shared memory, and returns the layout for the request to join; see model.go."""
         model = self._gradients.model
         peer = self.link.peer
+        capacity.check(model, self.host.may_share())
         layout = model.move_to(peer.memory, peer.weights)
         self._gradients.reserve(layout)
         self._buffers.reserve(layout)
@@ -139,6 +140,13 @@ class Stepper:
         layout["rounding"] = probe_rounding(next(iter(model.names)).device)
         layout["interruptible"] = interruptible
         return layout
+
+    def expect_state(self) -> None:
+        """Lets a newcomer take memory for the state and for a backward pass before enter, while no peer waits for it."""
+        model = self._gradients.model
+        length = model.trained_bytes + capacity.state_bytes(model)
+        self.host.heap.reserve(length)
+        self.link.extra["stateBytes"] = length
 
     def enter(self, samples: dict[str, Any], digest: str = "") -> Answer:
         """Resumes from a checkpoint, or has this peer admitted. A state that was loaded is left in the link."""
