@@ -222,6 +222,8 @@ class Run:
             division = {} if self._members("step") else {"shares": shares, "early": True}
             for rank, peer in enumerate(beginning):
                 peer.loss = 0.0
+                for i in range(len(peer.layout["trained"])) if peer.op == "abandon" else ():
+                    peer.gradient(i, 0).zero_()
                 peer.answer({"rank": rank, "unstage": True, **division})
         elif self._members("step"):
             self._reduce(self._members("step"))
@@ -271,10 +273,11 @@ class Run:
 
     def _reduce(self, peers):
         unused = set.intersection(*(set(peer.request.get("unused", ())) for peer in peers))
+        side = int(len(peers) > 1)  # a single peer has nothing to add up
         for i in set(range(len(peers[0].layout["trained"]))) - unused:
             total = sum(peer.gradient(i, 0) for peer in peers if i not in peer.request.get("unused", ()))
             for peer in peers:
-                peer.gradient(i, 1).copy_(total)
+                peer.gradient(i, side).copy_(total)
 
         own = peers[0].layout.get("own")
         if own and (weight := sum(peer.claim["mine"] for peer in peers)):
@@ -294,7 +297,7 @@ class Run:
         for peer in peers:
             if peer is not late:
                 peer.batch = peer.claim["epoch"], [peer.claim["first"] + row for row in rows]
-                peer.answer({"means": means, "side": 1, "unstage": True})
+                peer.answer({"means": means, "side": side, "unstage": True})
 
     def _sum(self, asker):
         if asker.sums == len(self._totals):

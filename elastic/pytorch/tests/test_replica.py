@@ -13,7 +13,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 from harness import distance
-from memory_run import Run
+from memory_run import Killed, Run
 from torch import nn
 from torch.utils.data import BatchSampler, DataLoader, DistributedSampler, IterableDataset, RandomSampler, TensorDataset
 
@@ -134,6 +134,25 @@ def test_faults_change_nothing(seeds):
         assert taken == list(itertools.product(range(3), range(ROWS)))
         events |= run.events
     assert events >= {"kill in next", "kill in step", "kill in gather", "newcomer", "overtaken"}
+
+
+@pytest.mark.parametrize("micro_batch_size", [None, 3])
+@pytest.mark.parametrize("victim", [0, 1])
+def test_the_last_survivor_computes_no_row_twice(victim, micro_batch_size):
+    rows = []
+
+    def script(number):
+        def count(_, inputs):
+            if number == victim:
+                raise Killed
+            rows.append(len(inputs[0]) * torch.is_grad_enabled())
+
+        layer = nn.Identity()
+        layer.register_forward_pre_hook(count)
+        return train(layers=lambda: [layer], micro_batch_size=micro_batch_size)
+
+    assert_trained(Run(script), plain())
+    assert sum(rows[:-1]) == 3 * ROWS  # the last pass follows the loop
 
 
 def test_resumes_from_every_step():

@@ -8,6 +8,7 @@ Replica:
     pieces, order                 its micro-batches, and the global batches that they are cut from
     reader, workers               loading their rows
     session, peer_session         its updates, alone and in a run
+    salvage                       what the last survivor keeps of an interrupted one
     evaluation, jobs              its sums, and dividing sums and saves within an update
     declared, storable, committed its state, the values in that, and what the peer sees of it
 

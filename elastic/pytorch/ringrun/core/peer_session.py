@@ -11,7 +11,7 @@ from typing import Any, Callable
 
 import torch
 
-from . import ballots, buffers, clipping, serial
+from . import ballots, buffers, clipping, salvage, serial
 from .ballots import Ballot, Finding
 from .committed import Committed, LoopState
 from .declared import PARAMETERS, Declared, differing
@@ -57,6 +57,10 @@ class PeerSession(Session):
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
+        self._may_salvage = loop is None  # the loop of a framework needs a report for every part
+        self._salvage: salvage.Salvage | None = None  # of the last attempt
+        self._division = Division()  # of this attempt, as the peer has made it
+        self._loss = 0.0  # of its pieces so far, weighted
         self._peers = 1  # in the update
         self._factor: torch.Tensor | None = None  # from clip, which p.grad does not show
         self._noticed_at = 0.0
@@ -112,6 +116,7 @@ class PeerSession(Session):
         link = self._link
         common, annex = link.common, link.annex
         link.common = link.annex = None
+        self._salvage = None
 
         if self._committed.final is None:
             self.is_torn = True
@@ -139,7 +144,14 @@ class PeerSession(Session):
         if not is_last:
             self._link.share_frozen(trims=not self._options["newcomer"])  # see expect_state
             self._committed.begin_attempt()
-        return division
+
+        self._division = division
+        self._loss = 0.0
+        if self._salvage is None or len(division.shares) != 1:
+            self._salvage = None
+            return division
+        self._stepper.restore(self._salvage.gradients)
+        return self._salvage.rest
 
     def _publish(self, is_last: bool) -> None:
         now = time.monotonic()
@@ -153,19 +165,28 @@ class PeerSession(Session):
         batch = piece.batch
         expected = batch.size * self.progress.unit
         weight = loss.amount * loss.factor / expected
+        weighted = loss.value * weight if weight else 0.0
+
+        salvaged = self._salvage
+        part = range(batch.size) if salvaged else piece.part
+        if salvaged and piece.is_first:
+            self._amount += salvaged.amount
+            weighted += salvaged.loss
+        self._loss += weighted
 
         # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
         run = loss.tensor.backward if weight else lambda: None
-        computed = self._stepper.backward(run, _claim(piece), weight / loss.scale, adds=not piece.is_first)
+        adds = salvaged is not None or not piece.is_first
+        computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds)
         identity = mix_numbers(batch.digest(), *computed.thawed)
-        ballot = Ballot(piece.part.start, piece.rows.stop, self._amount, 0, 0, identity, buffers.digest(computed.changed))
+        ballot = Ballot(part.start, part.stop, self._amount, 0, 0, identity, buffers.digest(computed.changed))
 
         rates = [float(group.get("lr") or 0) for group in self.declared.groups()]
-        weighted = loss.value * weight if weight else 0.0
         reduction = self._stepper.reduce(computed, ballot, weighted, expected * loss.scale, rates=rates)
         if not piece.is_last:
             return None
 
+        self._salvage = self._salvage_of(piece, reduction)
         means = reduction.means
         if means is None or not self._is_whole(reduction, batch, identity) or not self._exchange_rest(reduction, loss):
             self._committed.undo_attempt()
@@ -178,6 +199,13 @@ class PeerSession(Session):
             return math.nan
         self.progress.unit = reduction.amount / batch.size
         return float(means["loss"]) * reduction.factor / loss.scale
+
+    def _salvage_of(self, piece: Piece, reduction: Reduction) -> salvage.Salvage | None:
+        division = self._division
+        if not self._may_salvage or not salvage.is_possible(division, piece, reduction, self.model):
+            return None
+        rest = Division(1 - division.rank, division.shares)
+        return salvage.Salvage(rest, self._amount, self._loss, self._gradients.copy_collected(reduction.side))
 
     def _is_whole(self, reduction: Reduction, batch: Batch, identity: int) -> bool:
         """Returns whether the peers have computed every row of the same batch once."""
@@ -398,11 +426,11 @@ class PeerSession(Session):
             self._link.ask("fail", error=reason, final=is_final, intact=is_intact, undone=is_intact)
 
 
-def _claim(piece: Piece) -> Claim:
+def _claim(piece: Piece, part: range) -> Claim:
     batch = piece.batch
     return Claim(
         weight=len(piece.rows) / batch.size,
-        mine=len(piece.part) / batch.size,
+        mine=len(part) / batch.size,
         total=1,
         more=not piece.is_last,
         last=batch.ends_epoch,
