@@ -37,7 +37,11 @@ def preload():
 def accept(listener):
     """Returns once for each client, in a new process."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
+    events = select.poll()  # select would fail for a descriptor above 1023, which earlier tests can cause
+    for each in (listener, sys.stdin):
+        events.register(each, select.POLLIN)
+
+    while sys.stdin.fileno() not in dict(events.poll()):
         client, _ = listener.accept()
         if os.fork() == 0:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
