@@ -88,6 +88,7 @@ func (a *agent) pythonEnv(s Start, env []string) []string {
 	}
 	if s.Script != nil {
 		added = append(added, "RINGRUN_SCRIPT=1") // see sitecustomize.py
+		added = append(added, python.AllocatorEnv(value(env, "GLIBC_TUNABLES"))...)
 	}
 	return added
 }
