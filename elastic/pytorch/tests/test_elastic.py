@@ -35,7 +35,8 @@ def plain(line):
 
 
 def elastic(folder, line, options="", peers=3, **variables):
-    options = f"-n {peers} -elastic -grace 60s {options}" + " -silence 60s" * ("-silence" not in options)
+    options = f"-n {peers} -elastic {options}"
+    options += "".join(f" {name} 60s" for name in ("-grace", "-silence") if name not in options)
     return ringrun(folder, options, *command(line), **{"PYTHONPATH": SEARCH_PATH, "PEERS": str(peers), **variables})
 
 
@@ -119,6 +120,10 @@ def test_resuming_with_two(tmp_path, line):
         "tune.py stream max_steps=30",
         "tune.py full train_sampling_strategy='group_by_length' eval_strategy='epoch' save_strategy='epoch'",
         "tune.py seq2seq disable_tqdm=False report_to='tensorboard' dataloader_num_workers=1 save_total_limit=1",
+        "tune.py custom gradient_accumulation_steps=1 num_train_epochs=3 eval_on_start=True",
+        "lit_text.py usual",
+        "lit_text.py stream accumulate_grad_batches=3",
+        "lit_text.py scaler accumulate_grad_batches=2",
         "lit.py norm,plateau,generator max_epochs=9",
         "lit.py contrast,average,workers limit_train_batches=15",
         "lit.py counter max_steps=31 val_check_interval=11",
@@ -136,6 +141,15 @@ def test_a_newcomer_finishes(tmp_path, line):
 def test_a_frozen_reporter_returns(tmp_path, line):
     assert_as_plain(elastic(tmp_path, line, "-silence 3s", FAULTS="7:0:freeze"), line)
     assert (tmp_path / "missed").exists()
+
+
+@long
+@pytest.mark.parametrize("hosts", ["", "1"])
+@pytest.mark.parametrize("line", ["tune.py full num_train_epochs=6", "lit.py usual max_epochs=5"])
+def test_kills_at_random_moments(tmp_path, line, hosts):
+    run = elastic(tmp_path, line, "-audit audit.jsonl", FAULTS="8:0:soon 17:1:soon 26:2:soon", HOSTS=hosts)
+    assert_as_plain(run, line, folders=3 if hosts else 1)
+    ringrun(tmp_path, "audit", "audit.jsonl").ends()
 
 
 @long
@@ -162,6 +176,40 @@ def test_a_checkpoint_of_trainer_itself(tmp_path):
     Launch(tmp_path / "first", *command("tune.py full save_total_limit=None")).ends()
     line = f"tune.py full resume_from_checkpoint='{tmp_path}/first/out/checkpoint-12'"
     assert_as_plain(elastic(tmp_path / "second", line, FAULTS="3:0:backward"), line)
+
+
+@long
+def test_a_checkpoint_of_lightning_itself(tmp_path):
+    Launch(tmp_path / "first", *command("lit_text.py usual")).ends()
+    line = f"lit_text.py usual ckpt_path='{tmp_path}/first/kept/step=12.ckpt'"
+    assert_as_plain(elastic(tmp_path / "second", line, peers=2, FAULTS="3:0:backward"), line)
+
+
+@long
+def test_a_finished_run_gets_more_steps(tmp_path):
+    elastic(tmp_path, "lit_text.py usual max_steps=15", "-checkpoint saved", peers=2).ends()
+    assert_as_plain(elastic(tmp_path, "lit_text.py usual", "-checkpoint saved", peers=2), "lit_text.py usual")
+
+
+@long
+def test_an_evaluation_outlasts_the_grace_period(tmp_path):
+    options = "-checkpoint saved -checkpoint-every 3"
+    first = elastic(tmp_path, "tune.py full", options + " -grace 1s", FAULTS="16:1:linger")
+    first.until("this evaluation does not end")
+    first.process.terminate()
+    assert first.wait() != 0
+
+    second = elastic(tmp_path, "tune.py full", options, peers=2)
+    assert_as_plain(second, "tune.py full")
+    assert "goes on from step" in second.output
+
+
+@long
+@pytest.mark.cold
+def test_an_unseeded_script(tmp_path):
+    run = elastic(tmp_path, "lit_text.py unseeded precision='bf16-mixed'", "-audit audit.jsonl -shares 1,1", peers=2).ends()
+    ringrun(tmp_path, "audit", "audit.jsonl").ends()
+    assert "diverged" not in run.output and min(work_of(run, "train")) > 60 and len(work_of(run, "train")) == 2
 
 
 @long

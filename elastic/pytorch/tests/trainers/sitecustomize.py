@@ -1,7 +1,7 @@
 """Strikes the workers of a run with -elastic, without a change to the script.
 
 FAULTS has entries STEP:SLOT:KIND. The first worker of that slot, or of each for "all", is struck in the first update from
-that step on in which no peer is missing. KIND is stop for SIGTERM, freeze, or the function in which it is killed.
+that step on in which no peer is missing. KIND is stop for SIGTERM, freeze, linger, soon, or where it is killed.
 With HOSTS each worker has a working directory of its own. The file "work" gets a line for each forward pass.
 """
 
@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from pathlib import Path
 
@@ -44,9 +45,13 @@ def is_due(kind):
     return False
 
 
+def die():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
 def die_in(kind):
     if is_due(kind):
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
 
 
 def on_enter(run):
@@ -58,6 +63,9 @@ def on_compute(run, _):
     if is_due("stop"):
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(0.2)
+    if is_due("soon"):  # at a random one of the next requests to the peer
+        countdown = iter(range(int.from_bytes(os.urandom(1), "big") % 40))
+        before(run.session._link, "ask", lambda *_: next(countdown, None) is None and die())
     if is_due("freeze"):
         pids = f"{os.getpid()} {run.session._link.peer.process.pid}"
         until_left_out = f"until [ -e {SHARED}/missed ]; do sleep 0.1; done"
@@ -90,8 +98,16 @@ def watch_run(module):
     module.Ending.await_turn = lambda ending: (await_turn(ending), die_in("rest"))
 
 
+def on_evaluation(*_):
+    count("evaluate")
+    die_in("evaluation")
+    if is_due("linger"):
+        print("this evaluation does not end", flush=True)
+        threading.Event().wait()
+
+
 def watch_evaluation(module):
-    before(module.Evaluation, "_seeded", lambda *_: (die_in("evaluation"), count("evaluate")))
+    before(module.Evaluation, "_seeded", on_evaluation)
 
 
 if "RINGRUN_ELASTIC" in os.environ:

@@ -1,6 +1,7 @@
-"""Fine-tunes a tiny model with Trainer: tune.py full|lora|sft|seq2seq|classifier|stream [ARGUMENT=VALUE ...]"""
+"""Fine-tunes a tiny model with Trainer: tune.py full|lora|sft|seq2seq|classifier|custom|stream [ARGUMENT=VALUE ...]"""
 
 import ast
+import copy
 import random
 import sys
 
@@ -68,6 +69,40 @@ else:
         extras["data_collator"] = hf.DataCollatorForLanguageModeling(tokenizer, mlm=False)
     if kind == "lora":
         model = peft.get_peft_model(model, peft.LoraConfig(task_type="CAUSAL_LM", r=2, fan_in_fan_out=True))
+
+
+class Distiller(hf.Trainer):
+    def compute_loss(self, model, inputs, return_outputs=False, num_items_in_batch=None):
+        outputs = model(**inputs, num_items_in_batch=num_items_in_batch)
+        with torch.no_grad():
+            wanted = teacher(inputs["input_ids"]).logits
+        distance = (outputs.logits - wanted).square().mean()
+        if model.training and self.state.global_step % 5 == 0:
+            self.log({"distance": distance.item()})
+
+        loss = outputs.loss + (self.state.global_step > 5) * distance  # from then on, it does not add up over rows
+        return (loss, outputs) if return_outputs else loss
+
+
+class Follower(hf.TrainerCallback):
+    epochs = 0
+
+    def on_epoch_begin(self, args, state, control, **_):
+        self.epochs += 1
+
+    def on_step_end(self, args, state, control, model, **_):
+        for average, p in zip(teacher.parameters(), model.parameters()):
+            average.data.lerp_(p.data, 0.1 * self.epochs)
+        control.should_epoch_stop = state.global_step == 6
+
+    def on_epoch_end(self, args, state, control, **_):
+        trainer.log({"on train": trainer.predict(train.select(range(9))).metrics["test_loss"]})
+
+
+if kind == "custom":
+    teacher = copy.deepcopy(model)
+    trainer_class = Distiller
+    extras["callbacks"] = [Follower()]
 
 train, held_out = datasets.Dataset.from_list(rows[:100]), datasets.Dataset.from_list(rows[100:])
 if kind == "stream":

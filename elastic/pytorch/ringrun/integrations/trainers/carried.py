@@ -24,6 +24,7 @@ class Carried:
             if _is_stateful(place.value) and id(place.value) not in excluded:
                 excluded.add(id(place.value))
                 self._stateful[place.name] = place.value
+        self._first_sums = {name: _sums(each) for name, each in self._stateful.items() if isinstance(each, torch.nn.Module)}
 
     def state_dict(self) -> dict[str, Any]:
         """Returns the changes."""
@@ -39,7 +40,9 @@ class Carried:
             else:
                 changed[place.path] = value
 
-        states = {name: each.state_dict() for name, each in self._stateful.items()}
+        # A teacher model is large, and usually stays as every process has loaded it.
+        constant = [name for name, sums in self._first_sums.items() if sums == _sums(self._stateful[name])]
+        states = {name: each.state_dict() for name, each in self._stateful.items() if name not in constant}
         lost += [name for name, state in states.items() if values.stored_size(state) is None]
         return {"changed": changed, "states": {name: states[name] for name in states if name not in lost}, "lost": lost}
 
@@ -63,6 +66,10 @@ class Carried:
                 f"{', '.join(lost[:5])} has changed during training, but cannot be restored, and starts afresh here. If the "
                 "result depends on it, keep plain values, or create an object with state_dict before training"
             )
+
+
+def _sums(module: torch.nn.Module) -> list[Any]:
+    return [each.sum().item() for each in module.state_dict().values() if torch.is_tensor(each)]
 
 
 def _is_stateful(value: Any) -> bool:

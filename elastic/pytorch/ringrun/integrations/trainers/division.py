@@ -97,7 +97,8 @@ class Attempt:
         try:
             computed = list(itertools.starmap(self._forward, cut))
             found = [(part.batch, part.rows.start, vars(terms.terms_of(loss))) for loss, part in computed]
-        except (values.NoRows, terms.Unknown):
+        except (values.NoRows, terms.Unknown) as objection:
+            self._report["verdict"] = vars(Verdict(objection=str(objection)))
             found = None
         everybody = self._session.jobs.exchange("terms", found)
         if everybody is None:

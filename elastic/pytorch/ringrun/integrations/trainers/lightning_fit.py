@@ -157,6 +157,10 @@ class Fit:
         if self._scaler is not None:
             declared["scaler"] = self._scaler
 
+        # Reading hparams may create them, which must not count as a change by training.
+        for owner in (self._module, trainer.datamodule):
+            getattr(owner, "hparams", None)
+
         internal = vars(self._package.LightningModule()).keys() | {"_hparams_initial"}
         callbacks = self._package.callbacks
         has_own_state = (callbacks.ModelCheckpoint, callbacks.EarlyStopping, callbacks.Timer, callbacks.ProgressBar)

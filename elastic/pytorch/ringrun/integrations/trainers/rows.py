@@ -117,10 +117,8 @@ def _try(model: Model, compute: Callable[[range], tuple[Any, Part]], rows: range
         gradients = () if found.is_empty else torch.autograd.grad(loss, parameters, materialize_grads=True)
     except (Error, Indivisible):
         raise
-    except NoRows as error:
+    except (NoRows, terms.Unknown) as error:
         raise Indivisible(str(error)) from error
-    except terms.Unknown as error:
-        raise Indivisible(f"the loss may not add up over rows: {error}") from error
     except Exception as error:  # if the whole batch fails too, the update reports that
         raise Indivisible(f"a trial with {len(rows)} of the rows has failed ({error!r:.200})") from error
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import copy
 import math
+import os
 import secrets
 from typing import Any, Callable
 
@@ -35,7 +36,7 @@ from .driver import Driver, Setup, roots_of
 from .ending import Ending
 from .feed import Feed, Update
 from .files import Folders
-from .launch import accumulation_factor, is_founder
+from .launch import accumulation_factor, is_founder, is_newcomer
 from .merging import Part
 from .records import Recorder
 from .rows import Verdict
@@ -259,6 +260,11 @@ class Run:
 
     def finish(self, folder: str) -> None:
         """Commits the last update. It returns only on a worker that is to run the rest of the script."""
+        if is_newcomer() and not self._parts and not all(map(os.path.exists, self._driver.kept_files())):
+            note("this worker has joined after the last update, so the results are on the other hosts")
+            self.session.end()
+            raise SystemExit(0)
+
         ending = Ending([".", folder], self._token)
         if self.is_reporter:
             ending.reserve()

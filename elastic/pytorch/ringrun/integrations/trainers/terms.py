@@ -58,7 +58,7 @@ def terms_of(loss: torch.Tensor | None) -> Terms:
         elements = [math.prod(_input_shape(node)) for node in nodes]
         counts = list(map(_divisor, nodes, elements))
     except AttributeError as error:
-        raise Unknown(f"torch {torch.__version__} does not show its terms") from error
+        raise Unknown(f"torch {torch.__version__} does not show the terms of the loss") from error
 
     slopes = torch.autograd.grad(loss, edges, retain_graph=True)
     factors = [slope.item() / count for slope, count in zip(slopes, counts)]
@@ -97,7 +97,7 @@ def _reductions(node: Any) -> list[Any]:
     is_quotient = name.startswith("DivBackward") and inputs == [node.next_functions[0][0]]
     if not (LINEAR.fullmatch(name) or is_product or is_quotient):
         operation = re.sub(r"Backward\d*$", "", name)
-        raise Unknown(f"it ends in the operation {operation}, and not in sums or means")
+        raise Unknown(f"the loss ends in the operation {operation}, and not in sums or means")
 
     found = []
     for each in inputs:
