@@ -134,7 +134,8 @@ var FailureWays = []Way{
 }
 
 // tunedAllocator makes glibc keep the memory that torch frees, so that it is not faulted in again in every step.
-var tunedAllocator = []string{"MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=17179869184"}
+// It also asks for huge pages, as ringrun does for its workers.
+var tunedAllocator = []string{"MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=17179869184", "GLIBC_TUNABLES=glibc.malloc.hugetlb=1"}
 
 // Among returns the ways that can train this work.
 func (w Work) Among(ways []Way) []Way {
