@@ -114,6 +114,11 @@ func (r *Run) history() (updates []record, undone int, err error) {
 			continue
 		}
 
+		// A replacement of torchft that comes after the end finds no peer, and starts over until it is stopped.
+		if last.Step >= r.job.Updates && last.Trained >= r.job.Samples() {
+			break
+		}
+
 		undone += last.Trained - byStep[next.Step-1].Trained
 		byStep[next.Step] = next
 		last = next

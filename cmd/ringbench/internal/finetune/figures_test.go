@@ -54,6 +54,17 @@ func TestProgressWithLostSamples(t *testing.T) {
 	}
 }
 
+func TestProgressEndsWithTheJob(t *testing.T) {
+	r := newRun(2, 20)
+	r.update(10, 1, 4, 4)
+	r.update(12, 2, 8, 8)
+	r.update(20, 1, 2, 2)
+
+	if got, err := r.Progress(); err != nil || got.Total != 12 || got.Undone != 0 {
+		t.Errorf("got %+v, %v; want 12 s and nothing undone", got, err)
+	}
+}
+
 func TestProgressOfWrongRuns(t *testing.T) {
 	for want, spoil := range map[string]func(*Run){
 		"without training":     func(r *Run) { r.records = nil },

@@ -14,6 +14,10 @@ class Recorder(TrainerCallback):
     def on_step_end(self, args: TrainingArguments, state: TrainerState, *_: Any, **__: Any) -> None:
         record("update", step=state.global_step)
 
+    # With -elastic, only one worker runs the code after train.
+    def on_train_end(self, *_: Any, **arguments: Any) -> None:
+        record("end", distance=nets.some_weights(arguments["model"]).dist(first_weights).item())
+
 
 job = read_job()
 model, tokens, _ = nets.build(job)
@@ -34,4 +38,3 @@ arguments = TrainingArguments(
 )
 data = [{"input_ids": row, "labels": row} for row in tokens]
 Trainer(model, arguments, train_dataset=data, callbacks=[Recorder()]).train()
-record("end", distance=nets.some_weights(model).dist(first_weights).item())
