@@ -50,7 +50,8 @@ def assert_as_plain(run, line, folders=1):
     assert len(files) == run.output.count("the script has ended") == folders
     for got in map(torch.load, files):
         assert got.keys() == want.keys()
-        assert not {key: (got[key], want[key]) for key in want if distance({0: got[key]}, {0: want[key]}) > 1e-4}
+        apart, key = max((distance({key: got[key]}, {key: want[key]}), key) for key in want)
+        assert apart <= 1e-4, key
 
 
 def work_of(run, what):

@@ -91,6 +91,6 @@ trainer.fit(model, datamodule=Texts(), ckpt_path=checkpoint)
 
 result = {**model.state_dict(), **trainer.callback_metrics, "history": history.numbers}
 if not checkpoint:  # a newcomer would also have a copy of that
-    result.update(dict.fromkeys(os.listdir("kept") + os.listdir("lightning_logs"), 0))
+    result.update(dict.fromkeys([*os.listdir("kept"), os.path.relpath(trainer.log_dir)], 0))
 torch.save(result, "result.pt")
 print("the script has ended")

@@ -144,11 +144,11 @@ class Attempt:
             piece = Piece(whole, range(start, start + len(part.rows)), mine)
             start = piece.rows.stop
 
-            # The session takes a mean over rows, but the framework has weighted its losses already.
-            factor = part.weight * whole.size / len(part.rows)
-            tensor = nothing if loss is None else loss * (self._work.factor * scale)
+            weight = part.weight * self._work.factor
+            tensor = nothing if loss is None else loss * (weight * scale)
+            value = part.loss * weight
+            factor = whole.size / len(part.rows)  # undoes the session's own mean over rows
             report = self._dump_report() if piece.is_last else None
-            value = part.loss * self._work.factor
             if self._session.backward(piece, Loss(tensor, value, len(part.rows), scale, factor, report)):
                 return True
         return False
