@@ -18,7 +18,6 @@ import torch
 from . import pages
 
 LEAST_BYTES = 32 << 20  # of a model for which that matters
-FIRST_TRIM = 3  # steps, after which the copies that a loop makes at its start have been freed
 WASTE = 1 / 16  # of the model, by which the heap may grow
 
 # The options of mallopt. Setting one ends malloc's own adaptation, so _USUAL has the values that this would reach.
@@ -30,9 +29,14 @@ _USERS_CHOICE = re.compile(r"malloc[._](mmap_|trim_|top_pad|mxfast)", re.IGNOREC
 
 
 class Heap:
-    """Returns freed memory to the system, but so rarely that steps do not spend their time in getting it back."""
+    """Returns freed memory to the system, but so rarely that steps do not spend their time in getting it back.
+
+    Attributes:
+        first_trim: The step by which the copies that a loop makes at its start have been freed.
+    """
 
     def __init__(self, model_bytes: int) -> None:
+        self.first_trim = 3
         self._model_bytes = model_bytes
         self._is_managed = model_bytes >= LEAST_BYTES and platform.libc_ver()[0] == "glibc"
         self._steps = 0
@@ -45,7 +49,7 @@ class Heap:
             return
         _keep_pages()
         self._steps += 1
-        if self._steps < FIRST_TRIM:
+        if self._steps < self.first_trim:
             return
 
         used = pages.private_bytes()
@@ -66,7 +70,7 @@ class Heap:
         """Returns all freed memory now."""
         if self._is_managed:
             pages.trim_heap()
-            self._trimmed_to = pages.private_bytes() if self._steps >= FIRST_TRIM else 0
+            self._trimmed_to = pages.private_bytes() if self._steps >= self.first_trim else 0
 
 
 @functools.lru_cache(maxsize=None)

@@ -55,6 +55,7 @@ class PeerSession(Session):
         self._link = Link(program, self.model, self._committed)
         self._link.peer.read_state = serial.receive
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
+        self._stepper.host.heap.first_trim = 1  # this loop takes no snapshots
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
         self._may_salvage = loop is None  # the loop of a framework needs a report for every part
