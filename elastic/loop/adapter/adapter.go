@@ -247,13 +247,20 @@ func (a *Adapter) closePass(morePasses bool) error {
 	return nil
 }
 
+// A gradientKeeper is a Framework that may go on with the gradients of a step that was not committed.
+type gradientKeeper interface {
+	// KeepsGradients is asked at the end of each step. If it returns true, the buffers of Homes are not zeroed.
+	KeepsGradients() bool
+}
+
 // step commits a step: it averages the gradients over all peers, and calls update to apply the means. The
-// gradients are zero afterwards, whether or not the step was committed.
+// gradients are zero afterwards, whether or not the step was committed; but see gradientKeeper.
 func (a *Adapter) step(updateZeroes bool, update func() error) error {
 	r := a.reducer
 	updated := false
 	defer func() {
-		r.finish(updated && updateZeroes)
+		f, ok := a.framework.(gradientKeeper)
+		r.finish((updated && updateZeroes) || (ok && f.KeepsGradients()))
 		r.endPass()
 	}()
 

@@ -222,8 +222,9 @@ class Run:
             division = {} if self._members("step") else {"shares": shares, "early": True}
             for rank, peer in enumerate(beginning):
                 peer.loss = 0.0
-                for i in range(len(peer.layout["trained"])) if peer.op == "abandon" else ():
-                    peer.gradient(i, 0).zero_()
+                if peer.op == "abandon" and "keeps" not in peer.request:
+                    for i in range(len(peer.layout["trained"])):
+                        peer.gradient(i, 0).zero_()
                 peer.answer({"rank": rank, "unstage": True, **division})
         elif self._members("step"):
             self._reduce(self._members("step"))

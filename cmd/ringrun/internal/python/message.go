@@ -45,6 +45,7 @@ type request struct {
 	To      int     // shuffle
 	Count   int     // ahead: how many samples to predict
 	Ends    bool    // next: the script is at the end of an epoch
+	Keeps   bool    // abandon: the next attempt may add to the gradients of this one
 	Took    bool    // the script has taken all local steps of the last answer
 
 	EntersAtOnce bool   // join: the script computes nothing before enter, so a newcomer needs no trained weights yet

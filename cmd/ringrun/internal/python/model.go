@@ -185,6 +185,9 @@ func (m *model) Gradient(i int) (a array.Array, home bool, err error) {
 	return m.adapter.Home(i), true, nil
 }
 
+// KeepsGradients reports whether the script wants the gradients of the step that it has abandoned; see salvage.py.
+func (m *model) KeepsGradients() bool { return m.script.request.Keeps }
+
 // Show notes where the means are.
 func (m *model) Show(_, side int) { m.side = side }
 

@@ -226,16 +226,6 @@ class Gradients:
                 self.parameters[i].grad = gradient
         return [i for i in range(len(self.model.trained)) if i not in self._filled]
 
-    def copy_collected(self, side: int) -> dict[int, torch.Tensor]:
-        """Returns copies of what the passes of this step have written to a buffer."""
-        return {i: self._buffers[side].tensors[i].clone() for i in self._filled}
-
-    def restore_collected(self, side: int, copies: dict[int, torch.Tensor]) -> None:
-        """Moves such copies into a buffer, for further passes to add to."""
-        self._filled = set(copies)
-        for i in self._filled:
-            self._buffers[side].tensors[i].copy_(copies.pop(i))
-
     def claim(self) -> Callable[[], None]:
         """Returns a backward pass that yields the gradients which the script has put into p.grad itself."""
         gradients = self.current()

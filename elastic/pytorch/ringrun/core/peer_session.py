@@ -140,6 +140,8 @@ class PeerSession(Session):
             self._stepper.host.end_step("the script skips replica.step, or has a GradScaler")
             self._publish(is_last)
 
+        if self._salvage is not None:
+            self._link.extra["keeps"] = True
         ends_epoch = was_updating and (is_last or self.progress.index == 0)
         division = self._stepper.begin(abandons=self._stepper.is_open and not was_updating, ends_epoch=ends_epoch)
         if not is_last:
@@ -151,7 +153,6 @@ class PeerSession(Session):
         if self._salvage is None or len(division.shares) != 1:
             self._salvage = None
             return division
-        self._stepper.restore(self._salvage.gradients)
         return self._salvage.rest
 
     def _publish(self, is_last: bool) -> None:
@@ -206,7 +207,7 @@ class PeerSession(Session):
         if not self._may_salvage or not salvage.is_possible(division, piece, reduction, self.model):
             return None
         rest = Division(1 - division.rank, division.shares)
-        return salvage.Salvage(rest, self._amount, self._loss, self._gradients.copy_collected(reduction.side))
+        return salvage.Salvage(rest, self._amount, self._loss)
 
     def _is_whole(self, reduction: Reduction, batch: Batch, identity: int) -> bool:
         """Returns whether the peers have computed every row of the same batch once."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 
-import torch
-
 from .model import Model
 from .session import Piece
 from .stepper import Division, Reduction
@@ -17,18 +15,16 @@ from .stepper import Division, Reduction
 
 @dataclasses.dataclass
 class Salvage:
-    """This peer's part of an incomplete attempt.
+    """This peer's part of an incomplete attempt. Its gradients stay in their buffer.
 
     Attributes:
         rest: The division that gives this peer the missing rows.
         amount, loss: The sums over its pieces, as they were sent to the peer.
-        gradients: Copies, until they are back in a buffer.
     """
 
     rest: Division
     amount: float
     loss: float
-    gradients: dict[int, torch.Tensor]
 
 
 def is_possible(division: Division, piece: Piece, reduction: Reduction, model: Model) -> bool:

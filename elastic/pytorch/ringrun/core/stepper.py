@@ -174,10 +174,6 @@ class Stepper:
         self.is_mixed = "mixed" in answer
         return Division(answer.get("rank", 0), tuple(answer.get("shares", ())))
 
-    def restore(self, copies: dict[int, torch.Tensor]) -> None:
-        """Lets the step that has just begun start from the result of Gradients.copy_collected."""
-        self._gradients.restore_collected(self._side, copies)
-
     def backward(self, run: Callable[[], None], claim: Claim, weight: float, adds: bool, overlaps: bool = True) -> Computed:
         """Runs a backward pass. Its gradients do not reach p.grad before accept.
 
