@@ -76,8 +76,18 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	for _, r := range remarks(answers) {
+	for _, r := range slices.Concat(remarks(answers), latestLoss(answers)) {
 		fmt.Fprintln(w, r)
+	}
+	return nil
+}
+
+// latestLoss returns a line with the loss of the first peer that reports one.
+func latestLoss(answers []runs.Answer) []string {
+	for _, a := range answers {
+		if loss, ok := a.Observed["loss"]; ok && a.Err == nil {
+			return []string{fmt.Sprintf("loss %.4g at step %d", float64(loss), a.Steps)}
+		}
 	}
 	return nil
 }

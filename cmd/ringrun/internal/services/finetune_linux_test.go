@@ -52,7 +52,7 @@ func TestFineTune(t *testing.T) {
 			run := f.laptop.login(fmt.Sprintf("cd project && %s ringrun -env HF_HUB_OFFLINE,HF_HUB_CACHE,OMP_NUM_THREADS -hosts-from 'cat %s' "+
 				"-elastic -min-n 3 -elastic-timeout 10m -silence 20s -audit audit /run/env/bin/python %s", offline, f.path("list"), script))
 			await(t, run.output, "eval_loss")
-			expect(t, f.laptop.run("ringrun status"), `step [1-9]`, `loss \d`)
+			expect(t, f.laptop.run("ringrun status"), `^loss [\d.]+ at step [1-9]`)
 			f.laptop.login("ringrun ui -listen 127.0.0.1:8123 -ui-token never")
 			live := "curl -sN --retry 30 --retry-connrefused --retry-delay 1 http://127.0.0.1:8123/live"
 			await(t, f.laptop.login(live).output, `"loss"`)
