@@ -141,6 +141,18 @@ def test_local_steps(script):
 
 
 @long
+def test_constants_of_a_site_are_left_out(script):
+    script = script(MODEL + ONLY_AT_THE_END.replace("loader(loader)", 'loader(loader, set="north")'))
+    want = train(script)
+    got, _, messages = export(script, "saved")
+
+    assert_equal(got, {name: want[name] for name in got})
+    assert "ids" not in got and "flag" not in got
+    for name in want.keys() - got.keys():
+        assert f'"{name}" is left out' in messages
+
+
+@long
 def test_several_models_and_what_is_left_out(script):
     other = """
 class Other(nn.Linear):
