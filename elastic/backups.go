@@ -27,7 +27,8 @@ type Results struct {
 	Roots []string `json:"roots"`
 	// LauncherFiles are files that the launcher writes, such as the audit.
 	LauncherFiles []string `json:"launcher_files,omitempty"`
-	// Backup is the directory for copies of what other hosts have saved. If it is empty, this host keeps none.
+	// Backup is the directory for copies of what other hosts have saved. If it is empty, this host neither keeps
+	// nor sends any.
 	Backup string `json:"backup,omitempty"`
 }
 
@@ -67,7 +68,7 @@ type backups struct {
 	sender backup.Sender
 
 	isSaving  bool
-	isOwed    bool   // no attempt has followed the last save
+	hasSaved  bool
 	holder    string // the host that has the copies
 	hasWarned bool
 
@@ -99,8 +100,8 @@ func (b *backups) attach(m *member) feature {
 		m.cfg.Logger.Warn("saved files get no backup, because RINGRUN_RESULTS is not what ringrun has set", zap.Error(err))
 		return b
 	}
-	b.sender = backup.Sender{Roots: results.Roots, Ignores: results.IsOfRun}
 	if results.Backup != "" {
+		b.sender = backup.Sender{Roots: results.Roots, Ignores: results.IsOfRun}
 		m.routes.Handle(backupRoute, backup.Store(results.Backup))
 	}
 	return b
@@ -146,15 +147,16 @@ func (b *backups) saved(began, ended time.Time) {
 	}
 
 	b.sender.Saved(began, ended)
-	b.isOwed = true
+	b.hasSaved = true
 	if b.spent < freeBackupTime+time.Since(b.began)/backupShare {
 		b.send()
 	}
 }
 
-// fillLastReport makes the copies that are owed, or were lost with their host. The other peers wait for this report.
+// fillLastReport makes the copies that were put off, have failed, or were lost with their host. The other peers wait
+// for this report.
 func (b *backups) fillLastReport(*report) error {
-	if b.isOwed || b.holder != "" {
+	if b.hasSaved {
 		b.send()
 	}
 	return nil
@@ -164,7 +166,6 @@ func (b *backups) fillLastReport(*report) error {
 func (b *backups) send() {
 	began := time.Now()
 	defer func() { b.spent += time.Since(began) }()
-	b.isOwed = false
 
 	var failure error
 	for _, peer := range b.otherHosts() {
@@ -180,7 +181,6 @@ func (b *backups) send() {
 		failure = cmp.Or(failure, err)
 	}
 
-	b.holder = ""
 	if failure != nil && !b.hasWarned && b.m.drained.Err() == nil {
 		b.hasWarned = true
 		b.m.cfg.Logger.Warn("the saved files have no current backup on another host: copy them yourself", zap.Error(failure))
