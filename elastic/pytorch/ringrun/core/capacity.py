@@ -33,7 +33,8 @@ def shortage(model: Model, workers: int, may_share: bool, available: int) -> str
 
     is_shared = may_share and all(isinstance(each, (SGD, Adam, AdamW)) for each in model.optimizers)
     copies = 1 if is_shared else workers
-    gradients = (workers + (copies if workers > 1 else 0)) * model.trained_bytes
+    sparse = _bytes_of({each.weight for each in model.embeddings() if each.sparse and each.weight.requires_grad})
+    gradients = (workers + (copies if workers > 1 else 0)) * (model.trained_bytes - sparse)
     all_weights = copies * weights + workers * staged + frozen
     needed = all_weights + gradients + copies * state
     if needed <= available:
