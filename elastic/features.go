@@ -3,7 +3,6 @@ package elastic
 import (
 	"context"
 	"errors"
-	"net/http"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -41,9 +40,6 @@ type sideFeatures struct {
 
 	subgroups subgroups
 	bounds    boundTables
-
-	// routes has the handlers that features add to the control port, below /feature/.
-	routes http.ServeMux
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and

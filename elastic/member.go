@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"runtime"
 	"time"
 
@@ -44,6 +45,9 @@ type member struct {
 	// features are the hooks of the optional features, in calling order; see features.go.
 	features []feature
 	sideFeatures
+
+	// routes has the handlers that features add to the control port, below /feature/.
+	routes http.ServeMux
 
 	// syncedID is the ID that this peer had at its last syncState, or "" before the first. An excluded peer rejoins
 	// under a new ID, so its old state then no longer counts as the group's.
