@@ -11,12 +11,12 @@ from job import read_job, record
 
 
 class Recorder(TrainerCallback):
-    def on_step_end(self, args: TrainingArguments, state: TrainerState, *_: Any, **__: Any) -> None:
+    def on_step_end(self, args: TrainingArguments, state: TrainerState, *_: Any, **arguments: Any) -> None:
         record("update", step=state.global_step)
 
-    # With -elastic, only one worker runs the code after train.
-    def on_train_end(self, *_: Any, **arguments: Any) -> None:
-        record("end", distance=nets.some_weights(arguments["model"]).dist(first_weights).item())
+        # With -elastic, only one worker reaches on_train_end and the code after train.
+        if state.global_step == state.max_steps:
+            record("end", distance=nets.some_weights(arguments["model"]).dist(first_weights).item())
 
 
 job = read_job()
