@@ -196,7 +196,7 @@ func (j *job) roleChanged(h *hostSlots, role agent.Role) {
 	}
 
 	switch {
-	case hasCaughtUp && h.isNewAgent && h.lostWorkers && !j.attached:
+	case hasCaughtUp && h.isNewAgent && h.lostWorkers && !j.attached && !j.isFollower():
 		j.vacate(h) // an agent that keeps dying is restarted with backoff
 	case role != agent.Leads:
 		j.follow(h)
