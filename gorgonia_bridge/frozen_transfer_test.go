@@ -57,7 +57,7 @@ func TestFrozenParametersAreNotFetched(t *testing.T) {
 	}
 
 	fetched := int64(0)
-	for _, entry := range logs.FilterMessage("fetched").All() {
+	for _, entry := range append(logs.FilterMessage("fetched").All(), logs.FilterMessage("received round the ring").All()...) {
 		fetched += entry.ContextMap()["pieces"].(int64)
 	}
 	if fetched != 1 || len(histories[2]) != 3 {

@@ -312,7 +312,12 @@ func (m *Mover) broadcastPieces(ctx context.Context, g Group, p Plan, want manif
 			}
 		}
 	}
-	return cmp.Or(err, c.drain(ctx))
+	err = cmp.Or(err, c.drain(ctx))
+
+	if p.Needs[g.Comm.Rank()] {
+		m.Logger.Debug("received round the ring", zap.Int("pieces", c.received))
+	}
+	return err
 }
 
 // A ringTransfer is a pipeline of broadcasts, one for each piece.
@@ -323,6 +328,8 @@ type ringTransfer struct {
 	want    manifest
 	pending []piece
 	spare   [][]byte // buffers to reuse, on a peer that does not need the state
+
+	received int // pieces, on a peer that does
 }
 
 type piece struct {
@@ -383,6 +390,7 @@ func (c *ringTransfer) receive(ctx context.Context) error {
 		c.spare = append(c.spare, p.body)
 		return nil
 	}
+	c.received++
 	return c.m.partial.accept(p.index, p.body)
 }
 
