@@ -120,9 +120,8 @@ stage_race() {
 
 	if [[ $TEST_TIER == merge ]]; then
 		sums='Loss|Exact|TypesAndOps|TestRest$|TwoLevels$' # many sums by the same few goroutines
-		leave_out "the tests beyond the quick tier, the packages outside the data path and the launcher, and $sums"
-		TEST_TIER=quick go_test "${race[@]}" -skip "TestChurn|$sums" ./allreduce ./elastic ./ring ./ring/{rtc,shm,tcp} \
-			./elastic/internal/{checkpoint,session,transfer} ./cmd/ringrun/internal/{agent,launcher,python,ranks}
+		leave_out "the tests beyond the quick tier, the packages outside the collectives and the transports shm and tcp, and $sums"
+		TEST_TIER=quick go_test "${race[@]}" -skip "TestChurn|$sums" ./allreduce ./ring ./ring/{shm,tcp}
 		return
 	fi
 

@@ -16,7 +16,7 @@ import (
 // Some peers end their loop in the middle of the run. They leave, as if they were
 // drained, and the others go on without losing a sample. When all do, that is the end.
 func TestLoopsThatStopEarly(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	for _, transport := range []string{"shm", "tcp"} {
 		for _, who := range [][]int{{0}, {1}, {0, 2}, {0, 1, 2}} {

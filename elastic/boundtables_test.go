@@ -90,7 +90,7 @@ func trainSpiky(t *testing.T, dirs []string, until uint64) (learned float32, sca
 //
 // Promise: resumption.
 func TestBoundResumes(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	const steps = 400
 	want, scaledLate := trainSpiky(t, make([]string, 4), steps)

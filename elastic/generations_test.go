@@ -210,7 +210,7 @@ var errGaveUp = errors.New("gave up")
 // One of three peers is asked to end, or its training fails, wherever it is: it
 // ends soon, and the others go on.
 func TestOneGivesUp(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	for _, point := range []string{"view", "save", "pass", "reduce", "apply"} {
 		for _, victim := range []string{"p0-0", "p2-0"} {
@@ -294,7 +294,7 @@ func TestCanceledIsNotBroken(t *testing.T) {
 // A generation leaves nothing behind: after many of them there are as many
 // goroutines, and as much memory is in use, as after a few.
 func TestManyGenerations(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	const few, many = 40, 200
 	c := newCluster(t, Samples{Count: 6 * many, Batch: 6, Shard: 2, Epochs: 1, Seed: 1})
 	views := make(chan uint64, 10*many)

@@ -106,7 +106,7 @@ func (c *centring) run(peers int) (loss float64, bounded uint64) {
 
 // One of eight peers whose gradients are 100 times too large costs less than 2 % of the loss.
 func TestBoundOfMean(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	for _, tt := range []struct {
 		robust      string
@@ -163,7 +163,7 @@ func TestDefaultOnlyWarns(t *testing.T) {
 
 // What was summed before the verdict leaves no trace in a residual, and does not turn the guard against the codec.
 func TestBoundWithCodecs(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
+	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
 	for _, codec := range []string{"half", "int8", "topk:0.5,warmup=0", "powersgd:4", "int4"} {
 		c := newCentring(t, 1024, timesOn(3, 0, 1e30))

@@ -63,6 +63,12 @@ def test_every_private_attribute_is_checked():
     optional |= {"_register_builtin_comm_hook", "_set_default_backend", "_set_forward_pass_work_handle"}
     optional |= {"_set_group_desc", "_set_group_name"}
 
+    # -elastic checks the names of Lightning itself. These others are of objects that a script may lack.
+    checks = TESTS.parent / "ringrun" / "integrations" / "trainers" / "lightning_checks.py"
+    checked |= set(re.findall(r"\w+", checks.read_text()))
+    of_other_libraries |= {"_experiment", "_fs", "_log_hyperparams", "_make", "_total_train_tokens", "_update_count"}
+    optional |= {"_input_metadata", "_opt_called"}
+
     used = set()
     own = set()
     for file in (TESTS.parent / "ringrun").rglob("*.py"):

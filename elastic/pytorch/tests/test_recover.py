@@ -23,10 +23,8 @@ def with_deaths(tmp_path, name, **conditions):
     return tmp_path / name
 
 
-@pytest.mark.parametrize(
-    "options, workers",
-    [("-n 2", 2), pytest.param("-n 2", 0, marks=long), pytest.param("-n 3 -transport tcp -codec int4", 1, marks=long)],
-)
+@long
+@pytest.mark.parametrize("options, workers", [("-n 2", 2), ("-n 2", 0), ("-n 3 -transport tcp -codec int4", 1)])
 def test_deaths_all_over_a_script(tmp_path, options, workers):
     deaths = {
         "model = nn.parallel": "rank == 1",

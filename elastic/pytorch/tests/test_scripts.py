@@ -9,7 +9,7 @@ from harness import TESTS, assert_same
 
 FAULTS = ["", "kill 13", "stop 13", "crash 22", "raise 20", "late 17"]
 
-# Each script with the fault that is always tried, and the library that it needs.
+# Each script with the fault that suits it best, and the library that it needs.
 SCRIPTS = {
     "classifier": ("kill 13", "torch"),
     "lstm": ("kill 13", "torch"),
@@ -29,7 +29,8 @@ def text_of(name):
 def trials():
     for name, (always, _) in SCRIPTS.items():
         for fault in dict.fromkeys([*FAULTS, always or ""]):
-            yield pytest.param(name, fault, marks=pytest.mark.versions if fault == always else pytest.mark.long)
+            is_short = fault == always and name in ("classifier", "gpt", "tagger")
+            yield pytest.param(name, fault, marks=pytest.mark.versions if is_short else pytest.mark.long)
 
 
 @pytest.mark.parametrize("name", SCRIPTS)

@@ -50,10 +50,10 @@ def with_prelude(folder, prelude, name):
     [
         pytest.param("torch", "resumable.py", ["ddp"], 20, id="ddp", marks=pytest.mark.versions),
         pytest.param("torch", "resumable.py", ["horovod"], 20, id="horovod"),
-        pytest.param("transformers", "trainer.py", [], 30, id="trainer"),
+        pytest.param("transformers", "trainer.py", [], 30, id="trainer", marks=pytest.mark.long),
         pytest.param("accelerate", "accelerated.py", [], 63, id="accelerate"),
         # When Lightning resumes, the workers of a loader begin before it has told the sampler the epoch.
-        pytest.param("lightning", "lit.py", ["--workers=0"], 60, id="lightning"),
+        pytest.param("lightning", "lit.py", ["--workers=0"], 60, id="lightning", marks=pytest.mark.long),
     ],
 )
 def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
@@ -76,7 +76,7 @@ def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
     "page, name, survival",
     [
         ("README.md", "train.py", r"p1 was lost"),
-        ("docs/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare"),
+        pytest.param("docs/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare", marks=pytest.mark.long),
     ],
     ids=["replica", "ddp"],
 )

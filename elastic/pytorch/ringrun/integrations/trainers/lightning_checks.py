@@ -14,6 +14,7 @@ PRIVATE_NAMES = (
     "_data_connector.prepare_data",
     "_signal_connector.teardown",
     "fit_loop._combined_loader",
+    "fit_loop._should_accumulate",
     "fit_loop.is_resuming",
     "fit_loop.on_iteration_done",
     "fit_loop.epoch_progress.increment_by",
