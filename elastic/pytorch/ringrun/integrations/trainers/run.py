@@ -280,6 +280,9 @@ class Run:
             self._take_state()
             if not self.has_ended:
                 raise Error("this peer has stopped training while the others go on, so it has no result to save")
+
+        # A second training must not change the state that goes into the last checkpoint.
+        self._setup.optimizer.register_step_pre_hook(lambda *_: self.session.before_step())
         ending.await_turn()
 
     def abort(self, error: BaseException) -> None:
