@@ -46,11 +46,12 @@ func TestFineTune(t *testing.T) {
 				h.root(fmt.Sprintf("mkdir /run/env && mount --bind %s /run/env && chmod -R a+rX %s", environment, f.path("models")))
 			}
 
-			// With -min-n the run cannot end before the new host has joined.
+			// With -min-n the run cannot end before the new host has joined. With even shares no batch is cut, so
+			// dropout draws the same numbers every time.
 			offline := "HF_HUB_OFFLINE=1 HF_HUB_CACHE=" + f.path("models")
 			f.append("list", "a\nb\nc\n")
 			run := f.laptop.login(fmt.Sprintf("cd project && %s ringrun -env HF_HUB_OFFLINE,HF_HUB_CACHE,OMP_NUM_THREADS -hosts-from 'cat %s' "+
-				"-elastic -min-n 3 -elastic-timeout 10m -silence 20s -audit audit /run/env/bin/python %s", offline, f.path("list"), script))
+				"-elastic -shares even -min-n 3 -elastic-timeout 10m -silence 20s -audit audit /run/env/bin/python %s", offline, f.path("list"), script))
 			await(t, run.output, "eval_loss")
 			expect(t, f.laptop.run("ringrun status"), `^loss [\d.]+ at step [1-9]`)
 			f.laptop.login("ringrun ui -listen 127.0.0.1:8123 -ui-token never")
