@@ -105,8 +105,8 @@ type Way struct {
 	Name, Title string
 	Launcher    Launcher
 
-	library string
-	script  string // if set, only this script can use the library
+	backend string
+	script  string // if set, only this script can use the backend
 	tuned   bool   // with tunedAllocator
 }
 
@@ -114,23 +114,23 @@ func (w Way) String() string { return w.Name }
 
 // StepWays are the ways of versus-ddp.
 var StepWays = []Way{
-	{Name: "replica", Title: "ringrun.Replica", Launcher: Ringrun, library: "replica", script: "step.py"},
-	{Name: "elastic", Title: "ringrun -elastic", Launcher: Ringrun, library: "elastic", script: "trainer.py"},
-	{Name: "join", Title: "ringrun.join", Launcher: Ringrun, library: "join", script: "step.py"},
-	{Name: "unchanged", Title: "DDP under ringrun", Launcher: Ringrun, library: "ddp"},
-	{Name: "ddp", Title: "DDP under torchrun", Launcher: Torchrun, library: "ddp"},
-	{Name: "tuned", Title: "tuned DDP", Launcher: Torchrun, library: "ddp", tuned: true},
-	{Name: "limit", Title: "independent processes", Launcher: Plain, library: "none", tuned: true},
+	{Name: "replica", Title: "ringrun.Replica", Launcher: Ringrun, backend: "replica", script: "step.py"},
+	{Name: "elastic", Title: "ringrun -elastic", Launcher: Ringrun, backend: "elastic", script: "trainer.py"},
+	{Name: "join", Title: "ringrun.join", Launcher: Ringrun, backend: "join", script: "step.py"},
+	{Name: "unchanged", Title: "DDP under ringrun", Launcher: Ringrun, backend: "ddp"},
+	{Name: "ddp", Title: "DDP under torchrun", Launcher: Torchrun, backend: "ddp"},
+	{Name: "tuned", Title: "tuned DDP", Launcher: Torchrun, backend: "ddp", tuned: true},
+	{Name: "limit", Title: "independent processes", Launcher: Plain, backend: "none", tuned: true},
 }
 
 // OtherJoin is a further way of versus-ddp, for comparing two builds.
-var OtherJoin = Way{Name: "other", Title: "join of the other ringrun", Launcher: OtherRingrun, library: "join", script: "step.py"}
+var OtherJoin = Way{Name: "other", Title: "join of the other ringrun", Launcher: OtherRingrun, backend: "join", script: "step.py"}
 
 // FailureWays are the ways of versus-failures.
 var FailureWays = []Way{
-	{Name: "ringrun", Title: "ringrun", Launcher: Ringrun, library: "replica"},
-	{Name: "torchrun", Title: "torchrun", Launcher: Torchrun, library: "ddp", tuned: true},
-	{Name: "torchft", Title: "torchft", Launcher: Plain, library: "torchft", tuned: true},
+	{Name: "ringrun", Title: "ringrun", Launcher: Ringrun, backend: "replica"},
+	{Name: "torchrun", Title: "torchrun", Launcher: Torchrun, backend: "ddp", tuned: true},
+	{Name: "torchft", Title: "torchft", Launcher: Plain, backend: "torchft", tuned: true},
 }
 
 // tunedAllocator makes glibc keep the memory that torch frees, so that it is not faulted in again in every step.
@@ -157,7 +157,7 @@ func (w Way) launch(tools Tools, job Job) []string {
 	if w.Launcher == OtherRingrun {
 		words[0] = tools.OtherRingrun
 	}
-	if w.library == "elastic" {
+	if w.backend == "elastic" {
 		words = append(words, "-elastic")
 	}
 	if job.Kills() > 0 {

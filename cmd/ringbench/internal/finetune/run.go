@@ -82,8 +82,8 @@ func (t Tools) command(ctx context.Context, dir string, job Job, way Way) (*exec
 	}
 	argument, err := json.Marshal(struct {
 		Job
-		Library string `json:"library"`
-	}{job, way.library})
+		Backend string `json:"backend"`
+	}{job, way.backend})
 	if err != nil {
 		return nil, err
 	}

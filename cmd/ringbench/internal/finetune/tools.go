@@ -69,7 +69,7 @@ func needs(jobs []Job, ways []Way) (model string, packages []string) {
 			model = job.Model
 		}
 	}
-	if slices.ContainsFunc(ways, func(way Way) bool { return way.library == "torchft" }) {
+	if slices.ContainsFunc(ways, func(way Way) bool { return way.backend == "torchft" }) {
 		packages = append(packages, "torchft")
 	}
 

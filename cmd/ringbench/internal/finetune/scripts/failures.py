@@ -115,7 +115,7 @@ def endless_batches(job: Job, sampler: DistributedSampler) -> Iterator[torch.Ten
 
 def main() -> None:
     job = read_job()
-    train = {"replica": with_replica, "ddp": with_checkpoints, "torchft": with_torchft}[job.library]
+    train = {"replica": with_replica, "ddp": with_checkpoints, "torchft": with_torchft}[job.backend]
     train(job, Training(job))
 
 

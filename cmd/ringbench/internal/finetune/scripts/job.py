@@ -22,7 +22,7 @@ class Job:
     updates: int
     kill_every: int
     save_every: int
-    library: str
+    backend: str
 
     @property
     def batch(self) -> int:
@@ -37,7 +37,7 @@ class Job:
 
 def read_job() -> Job:
     job = Job(**json.loads(sys.argv[1]))
-    return dataclasses.replace(job, workers=1) if job.library == "none" else job
+    return dataclasses.replace(job, workers=1) if job.backend == "none" else job
 
 
 def record(event: str, **fields: float) -> None:

@@ -46,7 +46,7 @@ def supervise_torchft(slots: dict[int, int]) -> int:
 def main() -> None:
     job = json.loads(sys.argv[2])
     slots = {start(slot): slot for slot in range(job["workers"])}
-    if job["library"] == "torchft":
+    if job["backend"] == "torchft":
         sys.exit(supervise_torchft(slots))
 
     for _ in slots:

@@ -51,7 +51,7 @@ def alone() -> None:
 def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
     for i, (x, y) in enumerate(loader):
         is_update = (i + 1) % job.accumulate == 0
-        with module.no_sync() if job.library == "ddp" and not is_update else contextlib.nullcontext():
+        with module.no_sync() if job.backend == "ddp" and not is_update else contextlib.nullcontext():
             loss = nets.loss(job, module, x, y) / job.accumulate
             loss.backward()
 
@@ -64,6 +64,6 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
 
 
 first_weights = nets.some_weights(model)
-train = {"replica": with_replica, "join": with_join, "ddp": with_ddp, "none": alone}[job.library]
+train = {"replica": with_replica, "join": with_join, "ddp": with_ddp, "none": alone}[job.backend]
 train()
 record("end", distance=nets.some_weights(model).dist(first_weights).item())

@@ -24,7 +24,7 @@ model, tokens, _ = nets.build(job)
 first_weights = nets.some_weights(model)
 
 # DDP multiplies the batch by the number of processes. With -elastic the arguments describe the global batch.
-accumulate = job.accumulate * job.workers if job.library == "elastic" else job.accumulate
+accumulate = job.accumulate * job.workers if job.backend == "elastic" else job.accumulate
 arguments = TrainingArguments(
     output_dir="output",
     per_device_train_batch_size=job.rows,
