@@ -242,9 +242,9 @@ func Compare(ours string, turns [][]SizeResult) []Comparison {
 	slices.Sort(sizes)
 	var out []Comparison
 	for _, size := range sizes {
-		c := Comparison{Size: peers, Bytes: size, Ours: ours, OursUS: median(times[size][ours]), Turns: len(times[size][ours])}
+		c := Comparison{Size: peers, Bytes: size, Ours: ours, OursUS: Median(times[size][ours]), Turns: len(times[size][ours])}
 		for peer, v := range times[size] {
-			if m := median(v); peer != ours && (c.Best == "" || m < c.BestUS || m == c.BestUS && peer < c.Best) {
+			if m := Median(v); peer != ours && (c.Best == "" || m < c.BestUS || m == c.BestUS && peer < c.Best) {
 				c.Best, c.BestUS = peer, m
 			}
 		}
@@ -258,7 +258,8 @@ func Compare(ours string, turns [][]SizeResult) []Comparison {
 	return out
 }
 
-func median(v []float64) float64 {
+// Median returns the median of the values, or 0 if there are none.
+func Median(v []float64) float64 {
 	if len(v) == 0 {
 		return 0
 	}

@@ -34,10 +34,12 @@ func (p *program) ddpCommand() *cli.Command {
 		Description: "Workers of one thread each train with AdamW, a schedule and gradient clipping.\n" + describeWorks() +
 			"Only the work trainer uses -model. It has the way elastic in place of replica and\n" +
 			"join. In tuned and limit, the allocator keeps the memory that torch frees.\n" +
+			"The way local is timed in whole rounds, and compared by its mean step time.\n" +
 			"Speeds are compared within each turn, and printed as median and range. Memory is\n" +
 			"the peak proportional set size of all processes, including the launcher.\n" + isolationHelp,
 		Flags: cmdline.Flags(append(settings.Table{
-			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works), Help: "the works to train, separated by commas, or all"},
+			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works, finetune.Large),
+				Help: "the works to train, separated by commas, or all"},
 			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
 			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
 		}, f.table(finetune.StepWays)...)),
@@ -51,6 +53,7 @@ func describeWorks() string {
 	for _, work := range finetune.Works {
 		fmt.Fprintf(&b, "  %-10s %s\n", work.Name, work.Title)
 	}
+	fmt.Fprintf(&b, "  %-10s %s; not part of all\n", finetune.Large.Name, finetune.Large.Title)
 
 	b.WriteString("The ways are\n")
 	for _, way := range finetune.StepWays {
@@ -131,7 +134,7 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 				return bench.TrainResult{}, fmt.Errorf("%s: %w", way.Title, err)
 			}
 			rows[i] = append(rows[i], row)
-			return bench.TrainResult{Rate: 1000 * float64(job.Batch()) / row.MedianMS}, nil
+			return bench.TrainResult{Rate: 1000 * float64(job.Batch()) / row.StepMS(way)}, nil
 		}
 		c.racers = append(c.racers, racer{name: way.Title, peers: job.Workers, run: run})
 	}
@@ -159,7 +162,8 @@ func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools fine
 
 	row := speedRow{labelOf(tools, job, way), speed}
 	p.row(f.json, row, func(w io.Writer) {
-		fmt.Fprintf(w, "# %s, %s: %.1f ms, at most %.1f; %.0f MB\n", job.Name, way, speed.MedianMS, speed.LongestMS, speed.PeakMB)
+		fmt.Fprintf(w, "# %s, %s: %.1f ms, mean %.1f, at most %.1f; %.0f MB\n",
+			job.Name, way, speed.MedianMS, speed.MeanMS, speed.LongestMS, speed.PeakMB)
 	})
 	return row, nil
 }
@@ -167,7 +171,7 @@ func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools fine
 // writeSpeeds prints a line for each way, with its ratios to the ways of torchrun and of the other ringrun.
 func writeSpeeds(w io.Writer, ways []finetune.Way, rows [][]speedRow, results raceResults) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprint(table, "\tms/step\tpeak MB\t")
+	fmt.Fprint(table, "\tms/step\tmean\tpeak MB\t")
 	var bases []int
 	for i, way := range ways {
 		isBase := way.Launcher == finetune.Torchrun || way.Launcher == finetune.OtherRingrun
@@ -183,7 +187,9 @@ func writeSpeeds(w io.Writer, ways []finetune.Way, rows [][]speedRow, results ra
 		if len(rows[i]) == 0 {
 			continue // race has reported that it stalled
 		}
-		fmt.Fprintf(table, "%s\t%.1f\t%.0f\t", way.Title, medianOf(rows[i], func(r speedRow) float64 { return r.MedianMS }), peak(i))
+		median := medianOf(rows[i], func(r speedRow) float64 { return r.MedianMS })
+		mean := medianOf(rows[i], func(r speedRow) float64 { return r.MeanMS })
+		fmt.Fprintf(table, "%s\t%.1f\t%.1f\t%.0f\t", way.Title, median, mean, peak(i))
 		for _, base := range bases {
 			fmt.Fprintf(table, "%s\t%.2f\t", results.speedup(i, base), peak(i)/peak(base))
 		}

@@ -43,7 +43,8 @@ func (f *finetuneFlags) table(ways []finetune.Way) settings.Table {
 }
 
 // someOf returns a Setting.Read function that parses "all", or a list of values of all, in which none may occur twice.
-func someOf[T fmt.Stringer](to *[]T, all []T) func(string) (string, error) {
+// A list may also have the further values.
+func someOf[T fmt.Stringer](to *[]T, all []T, further ...T) func(string) (string, error) {
 	return func(text string) (string, error) {
 		if text == "all" {
 			*to = slices.Clone(all)
@@ -56,7 +57,7 @@ func someOf[T fmt.Stringer](to *[]T, all []T) func(string) (string, error) {
 				return none, fmt.Errorf("%q is listed twice", name)
 			}
 			seen[name] = true
-			return oneOf(all...)(name)
+			return oneOf(slices.Concat(all, further)...)(name)
 		})(text)
 	}
 }

@@ -37,13 +37,15 @@ func TestFinetuneFlags(t *testing.T) {
 
 func TestSpeedTable(t *testing.T) {
 	ways := []finetune.Way{{Title: "ours"}, {Name: "ddp", Title: "theirs", Launcher: finetune.Torchrun}}
-	row := func(ms, mb float64) speedRow { return speedRow{Speed: finetune.Speed{MedianMS: ms, PeakMB: mb}} }
+	row := func(ms, mb float64) speedRow {
+		return speedRow{Speed: finetune.Speed{MedianMS: ms, MeanMS: ms + 1, PeakMB: mb}}
+	}
 	rows := [][]speedRow{{row(10, 70), row(20, 90)}, {row(40, 100), row(40, 100)}}
 	results := raceResults{turns: [][]bench.TrainResult{{{Rate: 100}, {Rate: 50}}, {{Rate: 25}, {Rate: 25}}}}
 
 	var out bytes.Buffer
 	err := writeSpeeds(&out, ways, rows, results)
-	const want = "ms/step peak MB speed/ddp MB/ddp ours 15.0 80 3.00 (2.00 to 4.00) 0.80 theirs 40.0 100 1.00 1.00"
+	const want = "ms/step mean peak MB speed/ddp MB/ddp ours 15.0 16.0 80 3.00 (2.00 to 4.00) 0.80 theirs 40.0 41.0 100 1.00 1.00"
 	if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
 		t.Errorf("got %q, %v\nwant %q", got, err, want)
 	}
@@ -74,12 +76,13 @@ func oneTurn[Row any](t *testing.T, expected int, args ...string) (rows []Row) {
 	return rows
 }
 
-// The MLP has no dropout, so all ways that communicate must learn the same weights.
+// The MLP has no dropout, so all ways that communicate in every step must learn the same weights.
 func TestVersusDDPWaysAgree(t *testing.T) {
-	rows := oneTurn[speedRow](t, 6, "versus-ddp", "-works", "mlp", "-steps", "3")
+	rows := oneTurn[speedRow](t, 8, "versus-ddp", "-works", "mlp", "-steps", "3")
 	for _, row := range rows {
+		t.Logf("%+v", row)
 		agrees := math.Abs(row.Distance/rows[0].Distance-1) < 1e-3
-		if agrees == (row.Way == "limit") {
+		if agrees == (row.Way == "limit" || row.Way == "local") {
 			t.Errorf("the weights have moved by %v with %s, and by %v with %s", row.Distance, row.Way, rows[0].Distance, rows[0].Way)
 		}
 	}

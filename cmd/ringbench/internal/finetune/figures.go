@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"math"
 	"slices"
+
+	"github.com/ringrun/ringrun/bench"
 )
 
 // Speed has the figures of a run without failures.
 type Speed struct {
 	MedianMS  float64 `json:"median_ms"` // of the timed updates of all workers
+	MeanMS    float64 `json:"mean_ms"`
 	LongestMS float64 `json:"longest_ms"`
 	PeakMB    float64 `json:"peak_mb"`
 	Distance  float64 `json:"distance"` // how far training has moved some of the weights
@@ -40,8 +43,25 @@ func (r *Run) Speed() (Speed, error) {
 		durations = append(durations, gaps(times[end.Worker][r.job.WarmUp-1:])...)
 	}
 
-	longest := slices.Max(durations)
-	return Speed{MedianMS: 1000 * median(durations), LongestMS: 1000 * longest, PeakMB: r.peakMB(), Distance: distance}, nil
+	var total float64
+	for _, duration := range durations {
+		total += duration
+	}
+	return Speed{
+		MedianMS:  1000 * bench.Median(durations),
+		MeanMS:    1000 * total / float64(len(durations)),
+		LongestMS: 1000 * slices.Max(durations),
+		PeakMB:    r.peakMB(),
+		Distance:  distance,
+	}, nil
+}
+
+// StepMS returns the time by which a way is compared. With local steps the median would leave out all communication.
+func (s Speed) StepMS(way Way) float64 {
+	if way.round > 0 {
+		return s.MeanMS
+	}
+	return s.MedianMS
 }
 
 // Progress has the figures of a run with failures. Times are in seconds, and count from the start of the launcher.
@@ -97,7 +117,7 @@ func (r *Run) Progress() (Progress, error) {
 	}
 	p.First, p.Total = times[0], times[len(times)-1]
 	p.LongestPause = slices.Max(gaps(times))
-	p.Usual = median(gaps(times[:min(r.job.KillEvery, len(times))]))
+	p.Usual = bench.Median(gaps(times[:min(r.job.KillEvery, len(times))]))
 	return p, nil
 }
 
@@ -135,9 +155,4 @@ func gaps(times []float64) (between []float64) {
 		between = append(between, times[i]-times[i-1])
 	}
 	return between
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }

@@ -86,16 +86,23 @@ func TestProgressOfWrongRuns(t *testing.T) {
 func healthyRun() *Run {
 	r := newRun(5, 0)
 	r.records = []record{{Event: "end", Worker: 0, Distance: 1}, {Event: "end", Worker: 1, Distance: 1}}
-	for i, at := range []float64{10, 50, 51, 53, 60} {
+	for i, at := range []float64{10, 50, 51, 53, 59} {
 		r.update(at, i+1, 0, 0)
 	}
 	return r
 }
 
 func TestSpeedLeavesOutWarmUp(t *testing.T) {
-	want := Speed{MedianMS: 2000, LongestMS: 7000, Distance: 1}
+	want := Speed{MedianMS: 2000, MeanMS: 3000, LongestMS: 6000, Distance: 1}
 	if got, err := healthyRun().Speed(); err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+}
+
+func TestLocalStepsAreTimedInWholeRounds(t *testing.T) {
+	job := Job{Work: Work{WarmUp: 2, Timed: 5}, Updates: 7}.inRoundsOf(4)
+	if job.WarmUp != 4 || job.Updates != 12 {
+		t.Errorf("%d of %d updates are the warm-up, want 4 of 12", job.WarmUp, job.Updates)
 	}
 }
 

@@ -51,6 +51,10 @@ var Works = []Work{
 		Net: namedNet, Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "trainer.py", packages: []string{"transformers", "accelerate"}},
 }
 
+// Large is a further work of versus-ddp. It runs only if it is named, because few machines have the memory for all its ways.
+var Large = Work{Name: "large", Title: "GPT-2 of 2 GB",
+	Net: "large", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 2, script: "step.py", packages: []string{"transformers"}}
+
 // Failures is the work of versus-failures.
 var Failures = Work{Title: "fine-tuning", Fused: true,
 	Net: namedNet, Rows: 2, Accumulate: 1, script: "failures.py", packages: []string{"transformers"}}
@@ -90,6 +94,14 @@ func (j Job) Kills() int {
 	return (j.Updates - 1) / j.KillEvery
 }
 
+// inRoundsOf lengthens the warm-up and the timed updates to whole rounds of local steps.
+func (j Job) inRoundsOf(steps int) Job {
+	j.WarmUp = (j.WarmUp + steps - 1) / steps * steps
+	j.Timed = (j.Timed + steps - 1) / steps * steps
+	j.Updates = j.WarmUp + j.Timed
+	return j
+}
+
 // A Launcher is a program that starts workers.
 type Launcher int
 
@@ -106,8 +118,10 @@ type Way struct {
 	Launcher    Launcher
 
 	backend string
-	script  string // if set, only this script can use the backend
-	tuned   bool   // with tunedAllocator
+	script  string   // if set, only this script can use the backend
+	tuned   bool     // with tunedAllocator
+	options []string // of ringrun
+	round   int      // the number of local steps in a round, if it has any
 }
 
 func (w Way) String() string { return w.Name }
@@ -115,9 +129,11 @@ func (w Way) String() string { return w.Name }
 // StepWays are the ways of versus-ddp.
 var StepWays = []Way{
 	{Name: "replica", Title: "ringrun.Replica", Launcher: Ringrun, backend: "replica", script: "step.py"},
-	{Name: "elastic", Title: "ringrun -elastic", Launcher: Ringrun, backend: "elastic", script: "trainer.py"},
+	{Name: "elastic", Title: "ringrun -elastic", Launcher: Ringrun, backend: "elastic", script: "trainer.py", options: []string{"-elastic"}},
 	{Name: "join", Title: "ringrun.join", Launcher: Ringrun, backend: "join", script: "step.py"},
+	{Name: "local", Title: "ringrun.join with -local 4", Launcher: Ringrun, backend: "join", script: "step.py", round: 4},
 	{Name: "unchanged", Title: "DDP under ringrun", Launcher: Ringrun, backend: "ddp"},
+	{Name: "recover", Title: "DDP under ringrun -recover", Launcher: Ringrun, backend: "ddp", options: []string{"-recover"}},
 	{Name: "ddp", Title: "DDP under torchrun", Launcher: Torchrun, backend: "ddp"},
 	{Name: "tuned", Title: "tuned DDP", Launcher: Torchrun, backend: "ddp", tuned: true},
 	{Name: "limit", Title: "independent processes", Launcher: Plain, backend: "none", tuned: true},
@@ -153,12 +169,13 @@ func (w Way) launch(tools Tools, job Job) []string {
 			"--nproc_per_node", workers, "--max_restarts", restarts}
 	}
 
-	words := []string{tools.Ringrun, "-n", workers}
+	words := append([]string{tools.Ringrun, "-n", workers}, w.options...)
 	if w.Launcher == OtherRingrun {
 		words[0] = tools.OtherRingrun
 	}
-	if w.backend == "elastic" {
-		words = append(words, "-elastic")
+	if w.round > 0 {
+		// With other shares, the faster worker would make more of the steps.
+		words = append(words, "-local", strconv.Itoa(w.round), "-shares", "even")
 	}
 	if job.Kills() > 0 {
 		words = append(words, "-restart", restarts)

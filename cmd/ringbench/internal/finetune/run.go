@@ -49,6 +49,10 @@ type record struct {
 // Run runs a job in a temporary folder, and copies the output of its processes to log. None of them outlives the call.
 // If the job stalls, the error wraps bench.ErrDeadline.
 func (t Tools) Run(ctx context.Context, job Job, way Way, log io.Writer) (*Run, error) {
+	if way.round > 0 {
+		job = job.inRoundsOf(way.round)
+	}
+
 	dir, err := os.MkdirTemp("", "ringbench-")
 	if err != nil {
 		return nil, err

@@ -37,6 +37,8 @@ def _transformer(job: Job) -> nn.Module:
 
     if job.net == "bert":
         return transformers.DistilBertForSequenceClassification(transformers.DistilBertConfig())
+    if job.net == "large":
+        return transformers.GPT2LMHeadModel(transformers.GPT2Config(n_layer=24, n_head=20, n_embd=1280))
     if job.net == "named" and job.model == "tiny":
         config = transformers.GPT2Config(n_layer=1, n_head=2, n_embd=32, vocab_size=256, bos_token_id=0, eos_token_id=0)
         return transformers.GPT2LMHeadModel(config)
