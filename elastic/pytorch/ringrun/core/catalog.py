@@ -108,4 +108,4 @@ def _item(name: str, tensor: torch.Tensor) -> Item:
 
 
 def _type_of(tensor: torch.Tensor) -> str:
-    return str(tensor.dtype).removeprefix("torch.")
+    return str(tensor.dtype)[len("torch.") :]
