@@ -8,6 +8,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
+	"github.com/ringrun/ringrun/elastic/internal/transfer"
 )
 
 // This file lists the optional features of training and defines the hooks through which the core (commit.go,
@@ -28,6 +29,7 @@ type sideFeatures struct {
 	annexing   annexing       // annex.go: a part of the state that may differ between peers
 	summing    summing        // sum.go: evaluation over the ring
 	hostModel  hostModel      // hostmodel.go: the peers of a host keep one model
+	loans      loans          // loans.go: a newcomer maps the state of its host
 	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
 	namedSets  namedSets      // sets.go: peers that hold different data
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
@@ -68,6 +70,7 @@ func (m *member) switchOn() {
 		m.annexing.attach(m),
 		m.summing.attach(m),
 		m.hostModel.attach(m),
+		m.loans.attach(m),
 		m.latecomers.attach(m),
 		m.backups.attach(m),
 		m.passes.attach(m),
@@ -78,13 +81,14 @@ func (m *member) switchOn() {
 // A feature embeds noHooks and defines only those that it needs.
 type feature interface {
 	// When the peers make their states equal (member.syncState).
-	fillStatus(gen *generation, s *status)                                           // adds what the other peers must know
-	beforePlan(gen *generation, all []status) error                                  // may end this peer's loop, or the generation
-	readStatuses(gen *generation, all []status, p plan) error                        // sees all statuses, before the state is transferred
-	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error  // all peers have the state
-	afterSync(ctx context.Context, gen *generation, all []status, loaded bool) error // loaded: this peer got the state of another
-	attend(ctx context.Context, gen *generation, all []status) error                 // joins what other peers are doing, also in the prelude
-	afterCatchUp(gen *generation)                                                    // a skipped peer gets the state, without syncState
+	fillStatus(gen *generation, s *status)                                                     // adds what the other peers must know
+	beforePlan(gen *generation, all []status) error                                            // may end this peer's loop, or the generation
+	readStatuses(gen *generation, all []status, p plan) error                                  // sees all statuses, before the state is transferred
+	beforeTransfer(ctx context.Context, gen *generation, all []status, p *transfer.Plan) error // may give peers the state, and clear their Needs
+	afterTransfer(ctx context.Context, gen *generation, all []status, p plan) error            // all peers have the state
+	afterSync(ctx context.Context, gen *generation, all []status, loaded bool) error           // loaded: this peer got the state of another
+	attend(ctx context.Context, gen *generation, all []status) error                           // joins what other peers are doing, also in the prelude
+	afterCatchUp(gen *generation)                                                              // a skipped peer gets the state, without syncState
 
 	// In a step (shards.go, commit.go).
 	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
@@ -140,6 +144,9 @@ func (noHooks) fillLastReport(*report) error                                    
 func (noHooks) wrapSave(write func() error) func() error                         { return write }
 func (noHooks) afterFinish()                                                     {}
 func (noHooks) close(bool)                                                       {}
+func (noHooks) beforeTransfer(context.Context, *generation, []status, *transfer.Plan) error {
+	return nil
+}
 func (noHooks) readReports(_ context.Context, _ *generation, words []uint64) ([]uint64, error) {
 	return words, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -350,7 +351,7 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 		return err
 	}
 	if p.anyNeeds() {
-		if err := m.transfer(ctx, gen, p); err != nil {
+		if err := m.transfer(ctx, gen, all, p); err != nil {
 			return err
 		}
 	}
@@ -494,12 +495,22 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 }
 
 // transfer sends the group's state to the peers that lack it.
-func (m *member) transfer(ctx context.Context, gen *generation, p plan) error {
+func (m *member) transfer(ctx context.Context, gen *generation, all []status, p plan) error {
 	defer m.monitor.Inside("state transfer", time.Now())
 
-	all := transfer.Group{Comm: gen.comm, Links: gen.links, Peers: ids(gen.view), View: gen.view.Epoch}
-	if err := m.mover.Move(ctx, all, p.Plan); err != nil {
-		return err
+	rest := p
+	rest.Needs = slices.Clone(p.Needs)
+	for _, f := range m.features {
+		if err := f.beforeTransfer(ctx, gen, all, &rest.Plan); err != nil {
+			return err
+		}
+	}
+
+	if rest.anyNeeds() {
+		group := transfer.Group{Comm: gen.comm, Links: gen.links, Peers: ids(gen.view), View: gen.view.Epoch}
+		if err := m.mover.Move(ctx, group, rest.Plan); err != nil {
+			return err
+		}
 	}
 
 	if p.Needs[gen.rank] {

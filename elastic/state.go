@@ -168,13 +168,6 @@ func (r *replica) saveWith(w io.Writer, annex []byte) error {
 // that it has, whatever was written before them. It writes nothing.
 func AnchorParams(w io.Writer) { transfer.Anchor(w) }
 
-// ExpectState is for adapters. A newcomer calls it before it joins, with the size that the run's state is likely to have,
-// so that the other peers wait less for the transfer. It calls release when it has joined.
-func ExpectState(g *Group, bytes int64) (release func()) {
-	g.mover.Prepare(bytes)
-	return func() { g.mover.Prepare(0) }
-}
-
 // load loads a state that another peer has saved.
 func (r *replica) load(from io.Reader) error {
 	p, err := readProgress(from)

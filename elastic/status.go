@@ -129,6 +129,7 @@ type resumeInfo struct {
 	Anchors   bool     `json:",omitempty"` // its build has transfer.Anchor
 	KeepsStep bool     `json:",omitempty"` // its build can send the audit record of its last step
 	HostModel bool     `json:",omitempty"` // it wants to keep one model with the peers of its host
+	Lends     bool     `json:",omitempty"` // its state may pass to a newcomer of its host by reference
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
 	Guided     bool `json:",omitempty"` // its program uses a Guide

@@ -31,7 +31,6 @@ var errNoDonor = errors.New("elastic: no peer that has the state could be reache
 // one slow donor does not delay the transfer.
 type fetch struct {
 	g           Group
-	memory      func(size int) []byte
 	dialTimeout time.Duration
 	idleTimeout time.Duration
 
@@ -44,7 +43,7 @@ type fetch struct {
 
 // fetch gets the missing pieces from a few donors in parallel.
 func (m *Mover) fetch(ctx context.Context, g Group, p Plan) error {
-	f := &fetch{g: g, memory: m.memory, have: m.partial, asks: make([]int, len(m.partial.pieces)), got: make(chan struct{})}
+	f := &fetch{g: g, have: m.partial, asks: make([]int, len(m.partial.pieces)), got: make(chan struct{})}
 	f.dialTimeout, f.idleTimeout = max(fetchOpen, m.Silence), max(fetchSilent, m.Silence)
 	began, lacked := time.Now(), f.have.missing
 	if lacked == 0 {
@@ -181,7 +180,7 @@ func (f *fetch) choose(mine []int) (int, bool) {
 
 // receive reads and verifies one piece. The size of the buffer comes from the manifest, not from the donor.
 func (f *fetch) receive(l ring.Link, i int, alive *time.Timer) error {
-	body := f.memory(f.have.size(i))
+	body := make([]byte, f.have.size(i))
 	for at := 0; at < len(body); {
 		h, err := nextMessage(l, func() { alive.Reset(f.idleTimeout) })
 		if err != nil {

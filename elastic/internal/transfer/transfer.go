@@ -16,7 +16,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"time"
 
@@ -57,31 +56,6 @@ type Mover struct {
 	own     manifest // of this peer's state, when it was described
 	partial *partial // the group's state, as far as it has arrived; may be nil
 	noLinks bool     // a direct link has failed
-
-	prepared chan []byte // see Prepare
-}
-
-// Prepare takes memory for a state of about this size from the system, or with 0 drops what is left of it. New pages cost
-// more than the transfer within a host, and a newcomer can get them before any peer waits for it.
-func (m *Mover) Prepare(bytes int64) {
-	m.prepared = make(chan []byte, piecesIn(bytes))
-	for range cap(m.prepared) {
-		b := make([]byte, PieceBytes)
-		for at := 0; at < len(b); at += os.Getpagesize() {
-			b[at] = 1
-		}
-		m.prepared <- b
-	}
-}
-
-// memory returns a buffer for a piece that is to arrive. Several goroutines may call it.
-func (m *Mover) memory(size int) []byte {
-	select {
-	case b := <-m.prepared:
-		return b[:size]
-	default:
-		return make([]byte, size)
-	}
 }
 
 // Describe returns the hash and the size of this peer's state. viaRing is true if this peer has failed to get a
@@ -376,7 +350,7 @@ func (c *ringTransfer) buffer(i int) []byte {
 		c.spare = c.spare[:n-1]
 		return b[:c.want.size(i)] // earlier pieces are never shorter
 	}
-	return c.m.memory(c.want.size(i))
+	return make([]byte, c.want.size(i))
 }
 
 // receive waits for the oldest piece.

@@ -54,6 +54,10 @@ def test_every_private_attribute_is_checked():
     optional = {"_LRScheduler", "_storage_Use_Count", "_swap_data_ptr_"}
     checked = set(re.findall(r"\w+", (TESTS.parent / "ringrun" / "core" / "compatibility.py").read_text()))
 
+    # Without these, a step only takes longer.
+    optional |= {"_clip_grads_with_norm_", "_raw_saved_indices", "_saved_indices", "_saved_padding_idx"}
+    optional |= {"_saved_scale_grad_by_freq", "_saved_sparse"}
+
     # -recover uses these of Python's standard library.
     of_other_libraries |= {"_at_fork_reinit_lock_weakset", "_create_worker_context", "_fd", "_idle_semaphore"}
     of_other_libraries |= {"_initializer", "_lastpid", "_parent_pid", "_pid", "_resource_tracker", "_work_queue"}

@@ -8,6 +8,9 @@ import pytest
 import torch
 from harness import TESTS, assert_same, wait_for
 
+from ringrun.core import pages
+from ringrun.core.store import Store
+
 pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
 
 ALWAYS = "-host-model always -on-divergence stop"
@@ -23,6 +26,10 @@ PARTS = {
 
 def shared_updates(outcome):
     return max(map(int, re.findall(r"(\d+) shared updates", outcome.output)))
+
+
+def steps_with_copies(outcome):
+    return set(re.findall(r"copied in step (\d+)", outcome.output))
 
 
 def reasons(outcome):
@@ -147,6 +154,62 @@ def test_replica_outlives_its_team(script, types, peers, strike, fault):
     assert_same(train.run(*types.split(), peers=1, options=options), outcome.result, 0)
 
 
+@pytest.mark.parametrize(
+    "types, peers",
+    [
+        ("float64 float64", 2),
+        pytest.param("float64 float64", 3, marks=long),
+        pytest.param("bfloat16 float32", 2, marks=long),
+    ],
+)
+def test_a_replacement_maps_the_model(script, types, peers):
+    """The replacement outlives the peers from which it has borrowed, and finishes the run."""
+    train = script(HOSTED)
+    want = train.one_process(*types.split())
+
+    outcome = train.run(*types.split(), peers=peers, options=f"{ALWAYS} -log info", fault="kill 4")
+    assert_same(outcome, want, tolerance_of(types))
+    assert "mapped the state of this host" in outcome.output, outcome.output
+    if torch.__version__ >= "2.1" and peers == 2:  # an earlier optimizer copies the state that it loads
+        assert steps_with_copies(outcome) == {"1"}, outcome.output
+
+
+@long
+def test_a_replacement_gets_the_state_beside_the_model(script):
+    """Frozen weights, the statistics of batch norm and a declared average are not in the host's file."""
+    text = HOSTED.replace("nn.Linear(6, 64),", "nn.Linear(6, 64).requires_grad_(False), nn.BatchNorm1d(64),")
+    text = text.replace("replica = ", "average = torch.optim.swa_utils.AveragedModel(head)\nreplica = ")
+    text = text.replace("schedule=schedule", "schedule=schedule, average=average")
+    text = text.replace("schedule.step()", "schedule.step(); average.update_parameters(head)")
+    train = script(text.replace("model.state_dict()", "average.state_dict()"))
+    want = train.one_process("float64", "float64")
+
+    outcome = train.run("float64", "float64", options=f"{ALWAYS} -log info", fault="kill 4")
+    assert_same(outcome, want)
+    assert "mapped the state of this host" in outcome.output, outcome.output
+
+
+def test_a_store_knows_who_else_maps_it():
+    with pages.memory_file() as file:
+        file.truncate(pages.PAGE)
+        first, second, suspended = (Store(f"/proc/self/fd/{file.fileno()}", 0) for _ in range(3))
+    first.enlist(7)
+    second.enlist(7)
+    assert not first.has_only_team()
+    for team in (6, 8):
+        suspended.enlist(team)
+        assert not first.has_only_team()
+
+    suspended.file.close()
+    assert not first.has_only_team()
+    del suspended
+    assert first.has_only_team() and not first.is_deserted()
+
+    second.file.close()
+    del second
+    assert first.is_deserted()
+
+
 @long
 def test_a_wrapper_of_the_step_sees_clipped_gradients(script):
     wrapper = """
@@ -166,9 +229,24 @@ def between(line):
     return {"update": f"optimizer.zero_grad()\nloss.backward()\n{line}\noptimizer.step()"}
 
 
+@pytest.mark.parametrize("options", ["", pytest.param("-codec zstd", marks=long)])
+def test_join_shares_with_clipping(usual, options):
+    lines = """
+want = [p.grad.clone() for p in model.parameters()]
+norm = nn.utils.clip_grad_norm_(model.parameters(), 0.1)
+assert all(torch.equal(p.grad, each * (0.1 / (norm + 1e-6)).clamp(max=1)) for p, each in zip(model.parameters(), want))"""
+    train = usual(**PARTS, **between(lines))
+    want = train.one_process()
+
+    outcome = train.run(options=f"{ALWAYS} {options}")
+    assert_same(outcome, want)
+    assert bool(reasons(outcome)) == (torch.__version__ < "2.6"), outcome.output
+    assert reasons(outcome) or shared_updates(outcome) >= STEPS, outcome.output
+
+
 HABITS = [
     pytest.param({"last": "model[2].weight.detach().numpy()[30] *= 0.9"}, "changes weights"),
-    pytest.param(between("nn.utils.clip_grad_norm_(model.parameters(), 0.1)"), "changes the mean gradients"),
+    pytest.param(between("nn.utils.clip_grad_value_(model.parameters(), 0.01)"), "changes the mean gradients"),
     pytest.param(between("model[2].weight.grad = model[2].weight.grad * 2"), "replaces the mean", marks=long),
     pytest.param({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight", marks=long),
     pytest.param({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state", marks=long),

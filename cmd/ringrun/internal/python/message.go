@@ -26,11 +26,11 @@ import (
 //	sum                    ──▶    evaluates over the ring
 //	stop, leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, cover
+// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap
 // and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
 //
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
-// set-annex and compute.
+// set-annex, lend, borrow and compute.
 
 // A request is a line from the script.
 type request struct {
@@ -49,7 +49,8 @@ type request struct {
 	Took    bool    // the script has taken all local steps of the last answer
 
 	EntersAtOnce bool   // join: the script computes nothing before enter, so a newcomer needs no trained weights yet
-	StateBytes   int64  // enter: the likely size of the state that a newcomer will receive; 0 if unknown
+	Lends        bool   // join: the script obeys the orders lend and borrow
+	Prepares     bool   // enter: see prepareGradients
 	Digest       string // enter: of the samples of a named set
 	StreamLength int    // step, passes: the samples that the script's stream has in this epoch, once it has ended
 
@@ -67,8 +68,7 @@ type request struct {
 	Loss     number      // step, again, and with Took: times the weights of the passes
 	Regions  []tensor    // add
 
-	Cover       region   // cover
-	Uncovered   []region // with any line
+	Remapped    []region // with any line
 	Disturbance string   // with any request: why the script has ended its team
 
 	// Saves has the beginning and the end of each save since the last request or compute, in Unix nanoseconds.
@@ -79,6 +79,8 @@ type request struct {
 	Final  bool   // fail: a replacement would fail in the same way
 	Undone bool   // fail, stop, leave: the script has undone the step in progress
 	Shape  string // done, after compute
+
+	Declined bool // done, after lend and borrow
 }
 
 // A spec is what the script has asked of a sampler.

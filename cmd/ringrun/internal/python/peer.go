@@ -84,7 +84,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		p.adapter.Host().Share(leastShared, l.Host.Room)
 	}
 
-	p.state = &scriptState{model: m, catalog: elastic.Catalog{Entries: l.Catalog}}
+	p.state = &scriptState{model: m, lends: s.request.Lends, catalog: elastic.Catalog{Entries: l.Catalog}}
 	g.SetState(p.state)
 	g.SetCheck(elastic.Check{State: p.adapter.Sums, Inexact: inexact}) // a hash of the means would cost each step a pass over them
 	p.digest = digest{p.adapter.Digest(), l.Rounding}
@@ -165,8 +165,7 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
 		case "look":
 			a.Notice, err = p.lookAtRun(ctx, false)
-		case "cover":
-			err = p.script.weights.cover(r.Cover)
+		case "remap": // reading the line has done that
 		case "gather":
 			a, payload, err = p.gather(ctx)
 		case "add":

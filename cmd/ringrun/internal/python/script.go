@@ -35,8 +35,8 @@ func (s *script) read(r *request) error {
 		return fmt.Errorf("a message from the script: %w", err)
 	}
 
-	for _, region := range r.Uncovered {
-		if err := s.weights.uncover(region); err != nil {
+	for _, region := range r.Remapped {
+		if err := s.weights.remap(region); err != nil {
 			return err
 		}
 	}

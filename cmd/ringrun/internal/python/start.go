@@ -168,10 +168,10 @@ func (p *peer) enter(ctx context.Context) error {
 		p.group.SetDataDigest([]byte(digest), nil)
 	}
 
-	release := p.prepareMemory(p.script.request.StateBytes)
-	err := p.guide.Enter(ctx, p.samples)
-	release()
-	if err != nil {
+	if p.script.request.Prepares {
+		p.prepareGradients()
+	}
+	if err := p.guide.Enter(ctx, p.samples); err != nil {
 		return err
 	}
 	p.admit()
@@ -185,15 +185,11 @@ func (p *peer) enter(ctx context.Context) error {
 	return p.reply(ctx, a)
 }
 
-// prepareMemory gives a newcomer the pages for the state and for its first gradients, while no peer waits for it.
-func (p *peer) prepareMemory(stateBytes int64) (release func()) {
-	if stateBytes == 0 {
-		return func() {}
-	}
+// prepareGradients gives a newcomer the pages for its first gradients, while no peer waits for it.
+func (p *peer) prepareGradients() {
 	for i := range p.adapter.Params {
 		if !p.model.TakesRows(i) {
 			p.adapter.Homes(i)[p.adapter.Side()].Zero()
 		}
 	}
-	return elastic.ExpectState(p.group.Group, stateBytes)
 }

@@ -11,6 +11,7 @@ import (
 type scriptState struct {
 	model    *model
 	training bool
+	lends    bool
 	catalog  elastic.Catalog
 }
 

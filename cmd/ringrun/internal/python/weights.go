@@ -19,7 +19,16 @@ type weightsFile struct {
 // A region is whole pages of the weightsFile.
 type region struct {
 	At, Bytes int
+	IsCovered bool
 	Offset    int64 // in the covering file
+}
+
+// remap follows a change that the script has made to its own mapping.
+func (w *weightsFile) remap(r region) error {
+	if r.IsCovered {
+		return w.cover(r)
+	}
+	return w.uncover(r)
 }
 
 // cover maps the file that the script has sent. Addresses stay the same, since other goroutines read weights for newcomers.

@@ -15,6 +15,7 @@ from torch.optim import Optimizer
 
 from ..core.batchnorm import Peers, normalise
 from ..core.hooks import Hooks
+from ..core.host import Host
 from ..core.model import BatchNorm, parameters_of
 from ..core.modes import uncompiled
 
@@ -36,6 +37,23 @@ def watch_zero_grad(before: Callable[[Iterable[torch.Tensor]], None]) -> None:
 
     wrap(Optimizer, parameters_of)
     wrap(torch.nn.Module, torch.nn.Module.parameters)
+
+
+def share_clipping(host: Host) -> None:
+    """Lets clip_grad_norm_ scale the mean gradients of the host. Torch has a function for that half of it since 2.6."""
+    module = nn.utils.clip_grad
+    plain = getattr(module, "_clip_grads_with_norm_", None)
+    if plain is None:
+        return
+
+    @functools.wraps(plain)
+    def clip(parameters: Any, max_norm: float, total_norm: torch.Tensor, *args: Any, **kwargs: Any) -> None:
+        if isinstance(parameters, list) and total_norm.is_cpu:
+            if host.clip([p for p in parameters if p.grad is not None], max_norm, total_norm):
+                return
+        plain(parameters, max_norm, total_norm, *args, **kwargs)
+
+    module._clip_grads_with_norm_ = uncompiled(clip)
 
 
 def patch_sync_batch_norm(current: Callable[[], Peers | None]) -> None:

@@ -127,8 +127,10 @@ class Reducer:
 
         claim = self._claim(batch, passes, more)
         self._weight = weight / self._scale_for_hooks(loss, weighing, weighing.amount / unit / batch.span.size)
+        adds = passes.low < batch.low
+        plain_loss = loss if self._loop.private is None else None
         try:
-            computed = self._stepper.backward(run, claim, self._weight, passes.low < batch.low, overlaps=not self._syncs)
+            computed = self._stepper.backward(run, claim, self._weight, adds, overlaps=not self._syncs, loss=plain_loss)
         finally:
             self._weight = None
             for hook in weighing.hooks:

@@ -28,7 +28,7 @@ from .iterators import Iterators
 from .loop import Backward
 from .member import Member
 from .mixing import MixingWatch
-from .patches import watch_activations, watch_zero_grad
+from .patches import share_clipping, watch_activations, watch_zero_grad
 from .place import Here, Site
 from .private import SKIPS_PRIVATE
 from .reducer import Reducer, Reduction
@@ -99,6 +99,7 @@ class TogetherLoop(Member):
         self._pass_loop: tuple[Cursor, Iterators] | None = None
         self._last_part = (0, 0)  # the rows of this peer and of all in the last step
         watch_zero_grad(self._before_zeroing)
+        share_clipping(self.stepper.host)
         watch_activations(self.state.gradients.hooks)
 
     @property

@@ -84,7 +84,7 @@ class Committed:
         """Keeps the present state for the peer. The caller does that for the parameters."""
         self.undo_attempt()
         self._model.stage()
-        self.final = self._declared.dump(copies_objects=True), self.dump_annex()
+        self.final = serial.pieces_of(self._declared.dump(copies_objects=True)), self.dump_annex()
         for entry in self._model.matrices:
             if entry.tensor.is_cpu and id(entry.tensor) not in self._model.aliased:
                 entry.tensor.data = entry.tensor.detach().clone()
@@ -121,6 +121,15 @@ class Committed:
             for module, is_training in zip(modules, saved["modes"]):
                 module.training = is_training
 
+    def common(self) -> serial.Unpacked:
+        """Returns the declared state, as of the Start. The script must still be in its loop."""
+        present = [dict(group) for group in self._declared.groups()]
+        self._set_groups(self.start.groups if self.start else present)
+        try:
+            return self._declared.dump()
+        finally:
+            self._set_groups(present)
+
     def compare_data(self, fields: dict[str, Any], whose: str) -> None:
         """Refuses this peer's data set if it differs from the one with these fields of a Fingerprint."""
         assert self.data is not None
@@ -141,15 +150,7 @@ class Committed:
         return True
 
     def dump_common(self) -> serial.Pieces:
-        if self.final is not None:
-            return self.final[0]
-
-        present = [dict(group) for group in self._declared.groups()]
-        self._set_groups(self.start.groups if self.start else present)
-        try:
-            return self._declared.dump()
-        finally:
-            self._set_groups(present)
+        return serial.pieces_of(self.common()) if self.final is None else self.final[0]
 
     def dump_annex(self) -> serial.Pieces:
         if self.final is not None:

@@ -67,15 +67,15 @@ class Declared:
             found[name] = zlib.crc32(text.encode(), _digest(encoder.tensors))
         return found
 
-    def dump(self, copies_objects: bool = False) -> serial.Pieces:
-        """Returns the bytes. They show later changes to tensors; with copies_objects, only to those of optimizers."""
+    def dump(self, copies_objects: bool = False) -> serial.Unpacked:
+        """Returns the state. It shows later changes to tensors; with copies_objects, only to those of optimizers."""
         encoder = Encoder(self.model.weights())
         parts = {name: encoder.encode(content, name) for name, content in self._contents(self._objects).items()}
         if copies_objects:
             encoder.tensors = [tensor.to("cpu", copy=True) for tensor in encoder.tensors]
 
         parts.update((name, encoder.encode(content, name)) for name, content in self._contents(self._optimizers).items())
-        return serial.pack({"replica": VERSION, "parts": parts}, encoder.tensors)
+        return serial.Unpacked({"replica": VERSION, "parts": parts}, encoder.tensors)
 
     def load(self, state: serial.Unpacked) -> None:
         """Is the reverse of dump. It refuses the state of another script."""

@@ -11,7 +11,6 @@ import contextlib
 import ctypes
 import errno
 import fcntl
-import glob
 import mmap
 import os
 import socket
@@ -123,18 +122,8 @@ def _lock(name: str) -> Iterator[None]:
         yield
 
 
-def _paths_of(name: str) -> list[str]:
-    """Returns a path for each of this user's memory files with a name."""
-    paths = {}
-    for path in glob.iglob("/proc/[0-9]*/fd/*"):
-        with contextlib.suppress(OSError):
-            if os.readlink(path) == f"/memfd:{name} (deleted)" and (status := os.stat(path)).st_uid == os.getuid():
-                paths[status.st_ino] = path
-    return list(paths.values())
-
-
 def _find(name: str, parts: list[Part], size: int) -> IO[bytes] | None:
-    for path in _paths_of(name):
+    for path in pages.find_memory_files(name):
         with contextlib.suppress(OSError), open(path, "rb") as file:
             if _holds(file, parts, size):
                 return os.fdopen(os.dup(file.fileno()), "rb")

@@ -23,6 +23,7 @@ import torch
 from .aliases import Users
 from .hooks import Hooks
 from .lending import GradientBuffer, references_to_unkept
+from .lookups import Lookups, Rows
 from .model import Model, size_of, travels_as
 
 EARLY_BYTES = 256 << 10  # of gradients, that are worth waking the peer
@@ -77,6 +78,7 @@ class Gradients:
 
         sparse = {id(module.weight) for module in model.embeddings() if module.sparse}
         self._sparse = {i for i, p in enumerate(self.parameters) if id(p) in sparse}
+        self._lookups = Lookups(model)
         self._types = list(map(travels_as, self.parameters))
         self._staged: set[int] = set()
         self._lends = False  # p.grad may lie in a buffer; a script that has once kept a gradient gets copies
@@ -202,11 +204,16 @@ class Gradients:
         return self.current()
 
     def collect(
-        self, run: Callable[[], None], target: Pass, before: dict[int, torch.Tensor], thawed: list[int]
+        self,
+        run: Callable[[], None],
+        target: Pass,
+        before: dict[int, torch.Tensor],
+        thawed: list[int],
+        loss: torch.Tensor | None = None,
     ) -> list[int]:
         """Runs a backward pass whose gradients go to the buffers, and returns the trained parameters that got none.
 
-        before is what p.grad holds now, and afterwards.
+        before is what p.grad holds now, and afterwards. loss is the tensor of which run is the plain backward pass.
         """
         for i in before:
             self.parameters[i].grad = None
@@ -216,7 +223,7 @@ class Gradients:
         self._pass = target
         self._order = []
         try:
-            with self.hooks.suspended():
+            with self.hooks.suspended(), self._lookups.diverted(loss if target.weight else None, self._complete_lookups):
                 run()
             for i in thawed:
                 self._collect_thawed(i, target)
@@ -277,6 +284,7 @@ class Gradients:
         if gradient is None or not target.weight:
             return
 
+        gradient = self._lookups.complete(i, gradient)
         home = self._buffers[target.side].tensors[i]
         is_table = target.by_rows and i in self._tables
         if not (is_table and self._write_rows(i, gradient, target)):
@@ -295,6 +303,20 @@ class Gradients:
                 target.send_ready(target.ready)
                 target.ready = []
                 target.ready_bytes = 0
+
+    def _complete_lookups(self, i: int, rows: Rows) -> None:
+        """Is _complete for a table that has no other gradient."""
+        target = self._pass
+        assert target is not None
+        home = self._buffers[target.side].tensors[i]
+        if i not in self._filled:
+            home.zero_()
+        rows.add_to(home, target.weight)
+        self._filled.add(i)
+        self._order.append(i)
+
+        if target.send_ready:
+            target.send_ready([i])
 
     def _write_rows(self, i: int, gradient: torch.Tensor, target: Pass) -> bool:
         numbers, rows = self._tables[i]

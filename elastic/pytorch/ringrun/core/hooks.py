@@ -57,7 +57,7 @@ class Hooks:
 
         self._node_tables = {}
         for i, p in enumerate(self._parameters):
-            tables = _tables_of(_accumulator(p)) if p.requires_grad else []
+            tables = tables_of(_accumulator(p)) if p.requires_grad else []
             if any(tables):
                 self._node_tables[i] = tables
 
@@ -112,7 +112,7 @@ def _accumulator(p: torch.Tensor) -> Any:
         return p.expand_as(p).grad_fn.next_functions[0][0]
 
 
-def _tables_of(node: Any) -> list[Table]:
+def tables_of(node: Any) -> list[Table]:
     """Returns the hooks that run before and after a node. Only the handle of a new hook leads to them."""
     tables = []
     for register in (node.register_prehook, node.register_hook):

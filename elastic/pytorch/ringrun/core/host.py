@@ -1,7 +1,7 @@
 """One model for the scripts of a host: when a script shares its update, and when it makes its own.
 
-The peers form the teams; see Go's package host. hosted.py puts a model into a team's file, blocks.py cuts an update, and
-team.py divides it.
+The peers form the teams; see Go's package host. hosted.py puts a model into the file of store.py, blocks.py cuts an update,
+and team.py divides it. loans.py hands the file to a newcomer.
 """
 
 from __future__ import annotations
@@ -13,16 +13,18 @@ import os
 import platform
 import sys
 import weakref
-from typing import Any, Callable
+from typing import IO, Any, Callable
 
 import torch
 
-from . import blocks, pages, team
+from . import blocks, clipping, loans, pages, serial, team
 from .aliases import Users
 from .gradients import Gradients
 from .heap import Heap
-from .hosted import Disturbance, Hosted, Means
+from .hosted import NO_STORE, Disturbance, Hosted
 from .link import Link
+from .means import Means
+from .store import Store
 from .team import Outcome, Team
 
 # The functions of torch.optim that treat each element by itself, each in a module of its name, and how many lists they take.
@@ -40,9 +42,11 @@ class Host:
         self._gradients = gradients
         self._model = gradients.model
         self._large = {id(p) for p in self._model.trained if p.is_cpu and p.numel() * p.element_size() >= LARGE_BYTES}
-        self._hosted: Hosted | None = None
+        self._team: Team | None = None
+        self._hosted: Hosted | None = None  # also before a newcomer's first team, and after a survivor's last
+        self._loan: IO[bytes] | None = None
         self.heap = Heap(sum(p.numel() * p.element_size() for p in self._model.names if p.is_cpu))
-        self._taken: Callable[[], mmap.mmap | None] = lambda: None  # the file of a team that this script has outlived
+        self._taken: Callable[[], mmap.mmap | None] = lambda: None  # an earlier file that only this script has used
         self._freed = 0  # bytes, since the heap was last trimmed for that
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
 
@@ -83,6 +87,7 @@ class Host:
     def begin_update(self, told: dict[str, Any] | None, side: int) -> Means | None:
         """Takes what the peer says about the team of a step, and returns the means, unless the script is in no team."""
         self.heap.step()
+        self._end_loan()
         if told is None:
             self._leave()
             return None
@@ -90,7 +95,7 @@ class Host:
             self._enter(told["team"])
 
         self._has_updated = False
-        self._means = means = self._map(None if "means" in told and self._hosted else side)
+        self._means = means = self._map(None if "means" in told and self._team else side)
         if means.watch.is_written(pages.count_faults()):
             means.watch.forget_writes()
         return means
@@ -100,19 +105,53 @@ class Host:
         if side in self._mapped and not self._mapped[side].is_given_away:
             return self._mapped[side]
 
+        peer = self._link.peer
         if side is None:
-            assert self._hosted is not None
-            self._mapped[side] = Means(self._model, self._hosted.team.file, self._team_means_at)
+            assert self._team is not None
+            self._mapped[side] = Means(self._model, self._team.file, self._team.shared, self._team_means_at)
         else:
-            self._mapped[side] = Means(self._model, self._link.peer.memory_file, self._gradients.buffers_at[side])
+            self._mapped[side] = Means(self._model, peer.memory_file, peer.memory, self._gradients.buffers_at[side])
         return self._mapped[side]
 
     def _enter(self, told: dict[str, int]) -> None:
-        self._close()
-        joined = Team(self._link.peer.receive_file(), told["member"], told["members"], told["room"], self._most_blocks())
-        self._hosted = Hosted(self._model, self._link.trained, joined, self._free)
+        self._close_team()
+        file = self._link.peer.receive_file()
+        self._team = joined = Team(file, told["member"], told["members"], told["room"], self._most_blocks())
         self._team_means_at = told["means"]
         self._is_disturbed = False
+
+        if self._hosted is None:
+            joined.compare(NO_STORE)
+        elif self._hosted.continue_with(joined):
+            return
+        self._change_store(Store(f"/proc/self/fd/{file.fileno()}", joined.arrays_at))
+
+    def _change_store(self, store: Store) -> Hosted:
+        self._close_store()
+        self._hosted = Hosted(self._model, self._link.trained, store, self._free)
+        return self._hosted
+
+    def lend(self, state: serial.Unpacked) -> bytes | None:
+        """Returns the token by which a newcomer maps the weights and a state, or None if it needs a copy."""
+        self._end_loan()
+        if self._hosted is None or not self._hosted.lend():
+            return None
+        token, self._loan = loans.write(state, self._hosted.store)
+        return token
+
+    def borrow(self, token: bytes) -> serial.Unpacked | None:
+        """Maps the weights of a loan, and returns the rest of its state. With None, nothing has changed."""
+        loan = loans.read(token) if self._hosted is None and self.may_share() else None
+        if loan is None:
+            return None
+        state, store = loan
+        self._change_store(store).borrow()
+        return state
+
+    def _end_loan(self) -> None:
+        if self._loan is not None:
+            loans.end(self._loan)
+            self._loan = None
 
     def _free(self, address: int, length: int) -> None:
         """Returns the memory that a tensor has left, so that the host does not hold the state twice while it moves."""
@@ -126,26 +165,31 @@ class Host:
             self.heap.trim()
             self._freed = 0
 
-    def _close(self) -> None:
-        if self._hosted is not None:
-            self._moved.update((id(tensor), tensor) for tensor in self._hosted.moved.values())
-            self._hosted.team.file.close()
-        self._hosted = self._means = None
+    def _close_team(self) -> None:
+        if self._team is not None:
+            self._team.file.close()
+        self._team = self._means = None
         self._mapped.pop(None, None)
 
-    def _leave(self) -> None:
-        """Gives all tensors memory of their own. The last survivor of a team keeps its file for that."""
-        if self._hosted is None:
+    def _close_store(self) -> None:
+        hosted, self._hosted = self._hosted, None
+        if hosted is None:
             return
-        has_file = self._hosted.take_over()
-        if has_file:
-            self._taken = weakref.ref(self._hosted.team.private)
-            self._hosted.team.shared.madvise(mmap.MADV_REMOVE, self._team_means_at, self._model.trained_bytes)
-        self._close()
+        if hosted.is_own:
+            self._taken = weakref.ref(hosted.store.private)
+        self._moved.update((id(tensor), tensor) for tensor in hosted.tensors())
+        hosted.store.file.close()
+
+    def _leave(self) -> None:
+        """Gives all tensors memory of their own. The last survivor of a team keeps the Store for that."""
+        if self._hosted is None or self._hosted.is_own:
+            return
+        self._close_team()
         self._mapped.clear()
-        if has_file:
+        if self._hosted.take_over():
             return
 
+        self._close_store()
         self._link.trained.uncover()
         for tensor in list(self._moved.values()):
             if Users(tensor).count() == 1:  # a view could not move along
@@ -154,7 +198,16 @@ class Host:
 
     def cuts_updates(self) -> bool:
         """Returns whether step computes by blocks. Outside of a team, several threads do better with whole tensors."""
-        return self._hosted is not None or (bool(self._large) and torch.get_num_threads() == 1)
+        return self._team is not None or (bool(self._large) and torch.get_num_threads() == 1)
+
+    def clip(self, parameters: list[torch.Tensor], max_norm: float, norm: torch.Tensor) -> bool:
+        """Clips p.grad so that the model stays shared. Returns False if the caller must clip, as outside of a team."""
+        if self._team is None or self._means is None or self._team.has_ended or not self._means.are_shown_by(parameters):
+            return False
+        factor = clipping.factor_for(norm, max_norm)
+        if factor is not None:
+            self._means.scale(parameters, factor, self._team)
+        return True
 
     def step(
         self, optimizer: torch.optim.Optimizer, plain: Callable[[], object], steps: int, factor: torch.Tensor | None = None
@@ -171,7 +224,7 @@ class Host:
         with contextlib.ExitStack() as stack:
             for name, count in FUNCTIONS.items():
                 _wrap(stack, sys.modules[f"torch.optim.{name}"], name, functools.partial(self._update, count, steps, factor))
-            if self._hosted is not None and self._large and not vars(optimizer).get("state", True):
+            if self._team is not None and self._large and not vars(optimizer).get("state", True):
                 _wrap(stack, torch, "zeros_like", self._zeros_like)
             plain()
 
@@ -212,9 +265,9 @@ class Host:
 
     def _update_blocks(self, call: blocks.Call, steps: int) -> bool:
         """Makes a call with the team, or else alone. Returns False if it has changed nothing."""
-        if self._hosted is not None and self._means is not None:
+        if self._team is not None and self._hosted is not None and self._means is not None:
             try:
-                if self._hosted.update(call, self._means, steps) is Outcome.UNLIKE:
+                if self._hosted.update(self._team, call, self._means, steps) is Outcome.UNLIKE:
                     self._disturb("the peers' optimizers have different options")
                 return True
             except Disturbance as disturbance:
@@ -231,9 +284,9 @@ class Host:
             self._disturb(why)
 
     def _disturb(self, why: str) -> None:
-        if self._hosted is None:
+        if self._team is None:
             return
-        self._hosted.team.end()
+        self._team.end()
         if why and not self._is_disturbed:
             self._is_disturbed = True
             self._link.extra["disturbance"] = why

@@ -1,4 +1,4 @@
-"""The trained weights and the optimizers' state in the file of one team.
+"""The trained weights and the optimizers' state in the Store of a host.
 
 The file has an array for the weights, and one for each kind of state. A parameter has the same offset in all of them.
 
@@ -11,45 +11,28 @@ from __future__ import annotations
 import copy
 import ctypes
 import dataclasses
-import mmap
 import struct
 import zlib
-from typing import IO, Any, Callable
+from typing import Any, Callable
 
 import torch
 
 from . import blocks, pages
 from .aliases import Users
 from .blocks import Call, Piece
-from .lending import GradientBuffer
-from .model import Model, has_bytes_of, travels_as
+from .means import Means
+from .model import Model, travels_as
+from .optimizers import state_tensors
 from .regions import Region
+from .store import Store
 from .team import ARRAYS, Block, Outcome, Team
 
 FORGIVE_EVERY = 4  # updates; a script that writes to its weights more often would pay a page fault for each page
+NO_STORE = 0  # as a signature
 
 
 class Disturbance(Exception):
     """The script must make this update by itself. The text says why; it is empty if another member has ended the team."""
-
-
-class Means(GradientBuffer):
-    """The mean gradients as the script sees them: in a private mapping, so that a change is noticed."""
-
-    def __init__(self, model: Model, file: IO[bytes], base: int) -> None:
-        memory = mmap.mmap(file.fileno(), model.trained_bytes, flags=mmap.MAP_PRIVATE, offset=base)
-        super().__init__(model, memory, [model.offsets[id(p)] for p in model.trained])
-        self.by_parameter = dict(zip(map(id, model.trained), self.tensors))
-        self.watch = pages.Watch(pages.address_of(self.memory), model.trained_bytes)
-
-    def original(self, p: torch.Tensor, gradient: torch.Tensor) -> torch.Tensor:
-        """Returns the mean of a parameter if the gradient is an alias or a copy of it, and otherwise the gradient."""
-        mean = self.by_parameter.get(id(p))
-        if mean is None or gradient.is_sparse or not gradient.is_cpu or gradient.dtype != p.dtype:
-            return gradient
-        if gradient.dtype != mean.dtype:
-            return mean if travels_as(p) == mean.dtype and has_bytes_of(gradient, mean) else gradient
-        return mean if gradient.is_set_to(mean) or torch.equal(gradient, mean) else gradient
 
 
 @dataclasses.dataclass
@@ -72,15 +55,17 @@ class Plan:
 
 
 class Hosted:
-    """A model in the file of a team. Tensors move there at their first update.
+    """A model in a Store. Tensors move there at their first update.
 
     Attributes:
-        moved: The tensors that lie in Team.private, by their array and the id of their parameter.
+        moved: The tensors that lie in Store.private, by their array and the id of their parameter.
+        is_own: Whether this script is the last user of the file, and writes to it directly.
     """
 
-    def __init__(self, model: Model, weights: Region, team: Team, free: Callable[[int, int], None]) -> None:
+    def __init__(self, model: Model, weights: Region, store: Store, free: Callable[[int, int], None]) -> None:
         """free is called with the address and the length of the memory that a tensor has left."""
-        self.team = team
+        self.store = store
+        self.is_own = False
         self.moved: dict[tuple[int, int], torch.Tensor] = {}
 
         self._model = model
@@ -88,9 +73,9 @@ class Hosted:
         self._free = free
         self._covers = all(p.dtype == travels_as(p) for p in model.trained)
         self._has_weights = False
-        self._bases = [team.arrays_at + array * weights.length for array in range(ARRAYS)]
-        self._shared = [pages.address_of(team.shared) + base for base in self._bases]
-        self._own = [pages.address_of(team.private) + base for base in self._bases]
+        self._bases = [store.arrays_at + array * weights.length for array in range(ARRAYS)]
+        self._shared = [pages.address_of(store.shared) + base for base in self._bases]
+        self._own = [pages.address_of(store.private) + base for base in self._bases]
         if self._covers:
             self._own[0] = weights.address
         self._weights_watch = pages.Watch(self._own[0], weights.length)
@@ -98,13 +83,13 @@ class Hosted:
         self._plans: dict[tuple[int, int], Plan] = {}  # by the ids of the means and of the first parameter
         self._forgiven_at = -FORGIVE_EVERY
 
-    def update(self, call: Call, means: Means, step: int) -> Outcome:
+    def update(self, team: Team, call: Call, means: Means, step: int) -> Outcome:
         """Makes a call together with the other members.
 
         Raises:
             Disturbance: If it has changed no value.
         """
-        self._check_writes(means, step)
+        self._check_writes(team, means, step)
         call = copy.copy(call)
         call.gradients = list(map(means.original, call.parameters, call.gradients))
         ages = call.ages()
@@ -112,8 +97,8 @@ class Hosted:
         plan = self._plans.get(key)
         if plan is None or plan.tensors != _describe(call, ages):
             self._check_tensors(call, means)
-            self._adopt(call)
-            plan = self._plans[key] = self._plan(call, ages, means)
+            self._adopt(team, call)
+            plan = self._plans[key] = self._plan(call, ages, means, team.members)
 
         def apply(i: int, in_file: bool) -> None:
             piece = plan.pieces[i]
@@ -127,7 +112,7 @@ class Hosted:
             *(each or 0 for each in call.options.values()),
         ]
         signature = zlib.crc32(struct.pack(f"{len(numbers)}d", *numbers), plan.signature)
-        outcome = self.team.update(plan.blocks, signature, apply)
+        outcome = team.update(plan.blocks, signature, apply)
 
         if call.counters:
             torch._foreach_add_(call.counters, 1)
@@ -135,25 +120,112 @@ class Hosted:
             empty.zero_()
         return outcome
 
+    # When the members change.
+
+    def continue_with(self, team: Team) -> bool:
+        """Returns whether a new team keeps this Store. All members must have the same tensors in it, and no other script.
+
+        A member without a Store calls team.compare(NO_STORE) instead.
+        """
+        self._plans.clear()
+        if self.is_own or not self._is_unwritten():
+            team.compare(NO_STORE)
+            return False
+
+        self._find_borrowed()
+        contents = sorted((array, self._model.offsets[p]) for array, p in self.moved)
+        self.store.enlist(team.number)
+        outcome = team.compare(1 + zlib.crc32(repr((self.store.inode, contents)).encode()))
+        if outcome is not Outcome.PASSED:
+            return outcome is Outcome.ENDED  # then the team writes nothing
+
+        is_safe = self.store.has_only_team()
+        outcome = team.compare(is_safe)
+        if outcome is Outcome.PASSED and is_safe:
+            self.store.drop_first_team()
+            self._prefault(self._shared)
+            return True
+        return outcome is Outcome.ENDED
+
     def take_over(self) -> bool:
         """Makes the file this script's own memory if all other members have died, and returns whether it did."""
-        faults = pages.count_faults()
-        if not self._has_weights or (self._covers and not self._weights.is_covered) or not self.team.is_deserted():
-            return False
-        if self._weights_watch.is_written(faults) or self._state_watch.is_written(faults):
+        if not self._is_in_file() or not self.store.is_deserted():
             return False
 
-        team = self.team
-        pages.map_over(pages.address_of(team.private), len(team.private), team.file, 0, private=False)
+        # An update that the last death has interrupted was finished in private pages.
+        self._weights_watch.write_back(self._shared[0])
+        self._state_watch.write_back(self._shared[1])
+        self.store.write_through(True)
         if self._covers:
-            self._weights.take_over(team.file, self._bases[0])
+            self._weights.take_over(self.store.file, self._bases[0])
+        self.is_own = True
+
+        self._plans.clear()
+        self.store.drop_first_team()
+        self._prefault(self._own)
         return True
 
-    def _check_writes(self, means: Means, step: int) -> None:
+    def lend(self) -> bool:
+        """Prepares the file for a newcomer. Returns False if the file lacks some of the present weights or state."""
+        if not self._is_unwritten():
+            return False
+        if any(p.data_ptr() != self._own[0] + self._model.offsets[id(p)] for p in self._model.trained):
+            return False
+
+        if self.is_own:
+            self.store.write_through(False)
+            if self._covers:
+                self._weights.give_back()
+            self.is_own = False
+        return True
+
+    def borrow(self) -> None:
+        """Gives the model the weights that another script has lent."""
+        self._has_weights = True
+        if self._covers:
+            self._weights.cover(self.store.file, self._bases[0])
+            return
+
+        for p in self._model.trained:
+            p.data = self._model.view(self._bases[0] + self._model.offsets[id(p)], p, p.dtype, self.store.private)
+            self.moved[0, id(p)] = p
+        self._model.stage()
+
+    def tensors(self) -> list[torch.Tensor]:
+        """Returns the tensors that were moved into Store.private, or borrowed."""
+        self._find_borrowed()
+        return list(self.moved.values())
+
+    def _find_borrowed(self) -> None:
+        """Adds the state that the optimizers have loaded from a loan to moved."""
+        for optimizer in self._model.optimizers:
+            for (p, _), tensor in state_tensors(optimizer).items():
+                if id(p) in self._model.offsets and tensor.is_cpu:
+                    base = tensor.data_ptr() - self._model.offsets[id(p)]
+                    if base in self._own[1:]:
+                        self.moved.setdefault((self._own.index(base), id(p)), tensor)
+
+    def _is_in_file(self) -> bool:
+        return self._has_weights and (self._weights.is_covered or not self._covers)
+
+    def _is_unwritten(self) -> bool:
+        faults = pages.count_faults()
+        return self._is_in_file() and not self._weights_watch.is_written(faults) and not self._state_watch.is_written(faults)
+
+    def _prefault(self, arrays: list[int]) -> None:
+        """Maps the tensors in the arrays with these addresses. The gaps between them must stay without pages."""
+        if self._covers:
+            pages.prefault(arrays[0], self._weights.length)
+        for (array, p), tensor in self.moved.items():
+            pages.prefault(arrays[array] + self._model.offsets[p], tensor.numel() * tensor.element_size())
+
+    # The parts of an update.
+
+    def _check_writes(self, team: Team, means: Means, step: int) -> None:
         faults = pages.count_faults()
         if means.watch.is_written(faults):
-            raise Disturbance("the script changes the mean gradients, as clipping outside of replica.step does")
-        if self.team.has_ended:
+            raise Disturbance("the script changes the mean gradients itself")
+        if team.has_ended:
             raise Disturbance
         if not self._has_weights:
             return
@@ -187,7 +259,7 @@ class Hosted:
                     f"the optimizer's state of {self._model.names[p]} differs from that parameter in dtype or shape"
                 )
 
-    def _adopt(self, call: Call) -> None:
+    def _adopt(self, team: Team, call: Call) -> None:
         """Moves the weights and the state of a call into the file. Each tensor is freed before the next is copied."""
         arrays = [[] if self._covers else call.parameters, *call.states]
         moving = []
@@ -202,35 +274,34 @@ class Hosted:
                     raise Disturbance("the script replaces the optimizer's state")
 
         if self._covers and not self._has_weights:
-            self._fill(self._bases[0], self._weights.address, self._weights.length)
-            self._weights.cover(self.team.file, self._bases[0])
+            self._fill(team, self._bases[0], self._weights.address, self._weights.length)
+            self._weights.cover(self.store.file, self._bases[0])
             self._has_weights = True
 
         # SGD knows its first step by a missing state, so that is created only when nothing can fail any more.
         for array, i in sorted(moving, key=lambda place: arrays[place[0]][place[1]] is None):
-            arrays[array][i] = self._move(arrays[array][i], call.parameters[i], array)
+            arrays[array][i] = self._move(team, arrays[array][i], call.parameters[i], array)
             self._has_weights = True
 
-    def _move(self, tensor: torch.Tensor | None, p: torch.Tensor, array: int) -> torch.Tensor:
+    def _move(self, team: Team, tensor: torch.Tensor | None, p: torch.Tensor, array: int) -> torch.Tensor:
         offset = self._bases[array] + self._model.offsets[id(p)]
-        view = self._model.view(offset, p, p.dtype, self.team.private)
+        view = self._model.view(offset, p, p.dtype, self.store.private)
         if tensor is None:
             tensor = view
         else:
             is_laid_out = tensor.is_cpu and tensor.stride() == view.stride()
             source = tensor if is_laid_out else torch.empty_like(view).copy_(tensor)
             address, length = source.data_ptr(), p.numel() * p.element_size()
-            self._fill(offset, address, length)
+            self._fill(team, offset, address, length)
             tensor.data = view
             self._free(address, length)
 
         self.moved[array, id(p)] = tensor
         return tensor
 
-    def _fill(self, offset: int, source: int, length: int) -> None:
+    def _fill(self, team: Team, offset: int, source: int, length: int) -> None:
         """Copies bytes from an address into the file. Each member writes a part of them, and compares the rest."""
-        team = self.team
-        target = pages.address_of(team.shared) + offset
+        target = pages.address_of(self.store.shared) + offset
         low, high = (length * member // team.members for member in (team.member, team.member + 1))
         pages.populate(target + low, high - low)
         ctypes.memmove(target + low, source + low, high - low)
@@ -242,22 +313,22 @@ class Hosted:
         if outcome is Outcome.UNLIKE or not is_equal:
             raise Disturbance("the peers have different weights, or different states of their optimizers")
 
-    def _plan(self, call: Call, ages: list[float], means: Means) -> Plan:
+    def _plan(self, call: Call, ages: list[float], means: Means, members: int) -> Plan:
         offsets = [self._model.offsets[id(p)] for p in call.parameters]
-        pieces = blocks.cut(call, offsets, ages, self.team.members)
+        pieces = blocks.cut(call, offsets, ages, members)
         used = 1 + len(call.states)
         return Plan(
             tensors=_describe(call, ages),
             signature=zlib.crc32(repr((pieces, used, [age - ages[0] for age in ages])).encode()),
             pieces=pieces,
             blocks=[piece.block(self._shared[:used], self._own[:used]) for piece in pieces],
-            arrays=[[piece.within(self.team.shared, base) for base in self._bases[:used]] for piece in pieces],
+            arrays=[[piece.within(self.store.shared, base) for base in self._bases[:used]] for piece in pieces],
             gradients=[piece.mean(means.memory) for piece in pieces],
             versions=list(map(_empty_view, call.parameters)),
         )
 
     def _own_arrays(self, piece: Piece, states: int) -> list[torch.Tensor]:
-        arrays = [piece.within(self.team.private, base) for base in self._bases[: 1 + states]]
+        arrays = [piece.within(self.store.private, base) for base in self._bases[: 1 + states]]
         if self._covers:
             arrays[0] = piece.within(self._model.weights_memory, 0)
         return arrays

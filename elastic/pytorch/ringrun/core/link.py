@@ -10,7 +10,7 @@ from .errors import Error, refusal
 from .model import Model
 from .peer import Answer, Peer
 from .regions import Region
-from .serial import Pieces, pieces_of
+from .serial import Pieces, Unpacked, pieces_of
 
 
 class Holder(Protocol):
@@ -41,6 +41,7 @@ class Link:
         task: The sum that is in progress.
         extra: Fields that go along with the next request.
         drained: Whether the peer has left the run early.
+        lend, borrow: Carry out the orders of these names, or return None; see loans.py.
     """
 
     def __init__(self, program: str, model: Model, holder: Holder) -> None:
@@ -52,6 +53,8 @@ class Link:
         self.task: sums.Task | None = None
         self.extra: dict[str, Any] = {}
         self.drained = False
+        self.lend: Callable[[], bytes | None] = lambda: None
+        self.borrow: Callable[[bytes], Unpacked | None] = lambda _: None
 
         self._model = model
         self._holder = holder
@@ -135,6 +138,16 @@ class Link:
             self.common = order["payload"][0]
         elif order["order"] == "set-annex":
             self.annex = order["payload"][0]
+        elif order["order"] == "lend":
+            token = self.lend() if self.common is None else None
+            done["declined"] = token is None
+            pieces = [] if token is None else [token]
+        elif order["order"] == "borrow":
+            state = self.borrow(order["payload"][0])
+            done["declined"] = state is None
+            if state is not None:
+                self._holder.before_load(state)
+                self.common = state
         else:
             self._holder.resume(order)
             pieces = self._compute(order["range"], done)

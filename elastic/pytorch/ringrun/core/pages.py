@@ -6,10 +6,13 @@ read one model without being able to harm each other.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import functools
+import glob
 import mmap
 import os
+import re
 import resource
 import sys
 import tempfile
@@ -20,11 +23,11 @@ PAGE = mmap.PAGESIZE
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _MAP_FIXED = 0x10
 _MADV_HUGEPAGE = 14
-_MADV_POPULATE_WRITE = 23  # since Linux 5.14
+_MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23  # since Linux 5.14
 _COPY_BYTES = 4 << 20  # that detach holds twice at a time
 
 # The last byte of a word of /proc/self/pagemap says whether the page is in memory, swapped, and of a file.
-_NOT_OWN = bytes(byte for byte in range(256) if not byte & 0xC0 or byte & 0x20)
+_IS_OWN = bytes(bool(byte & 0xC0) and not byte & 0x20 for byte in range(256))
 
 
 def memory_file(name: str = "ringrun") -> IO[bytes]:
@@ -34,6 +37,16 @@ def memory_file(name: str = "ringrun") -> IO[bytes]:
     create = getattr(_LIBC, "memfd_create", None)
     descriptor = create(name.encode(), close_on_exec | allow_sealing) if create else -1
     return os.fdopen(descriptor, "r+b") if descriptor >= 0 else tempfile.TemporaryFile()
+
+
+def find_memory_files(name: str) -> list[str]:
+    """Returns a path for each of this user's memory files with a name."""
+    paths = {}
+    for path in glob.iglob("/proc/[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):
+            if os.readlink(path) == f"/memfd:{name} (deleted)" and (status := os.stat(path)).st_uid == os.getuid():
+                paths[status.st_ino] = path
+    return list(paths.values())
 
 
 def round_up(length: int, unit: int = PAGE) -> int:
@@ -56,6 +69,11 @@ def zeros(length: int) -> mmap.mmap:
 def populate(address: int, length: int) -> None:
     """Creates the pages of a range at once, which is cheaper than a fault for each."""
     _advise(address - address % PAGE, length + address % PAGE, _MADV_POPULATE_WRITE)
+
+
+def prefault(address: int, length: int) -> None:
+    """Maps the existing pages of a memory file at once, without making them private."""
+    _advise(address - address % PAGE, length + address % PAGE, _MADV_POPULATE_READ)
 
 
 def remove(address: int, length: int) -> None:
@@ -143,12 +161,22 @@ class Watch:
         if faults == self._faults:
             return False
 
-        with open("/proc/self/pagemap", "rb", buffering=0) as table:  # an open one would be of no use to a fork
-            words = os.pread(table.fileno(), self.length // PAGE * 8, self.address // PAGE * 8)
-        if words[7::8].translate(None, _NOT_OWN):
+        if 1 in self._own_pages():
             return True
         self._faults = faults
         return False
+
+    def write_back(self, target: int) -> None:
+        """Copies the written pages to the same places in another range, such as a shared mapping of the file."""
+        for run in re.finditer(b"\1+", self._own_pages()):
+            offset = run.start() * PAGE
+            ctypes.memmove(target + offset, self.address + offset, len(run[0]) * PAGE)
+
+    def _own_pages(self) -> bytes:
+        """Returns a 1 for each page that was written, and a 0 for each other page."""
+        with open("/proc/self/pagemap", "rb", buffering=0) as table:  # an open one would be of no use to a fork
+            words = os.pread(table.fileno(), self.length // PAGE * 8, self.address // PAGE * 8)
+        return words[7::8].translate(_IS_OWN)
 
     def forget_writes(self) -> None:
         """Makes the range show its file again."""

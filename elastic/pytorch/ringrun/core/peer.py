@@ -35,7 +35,7 @@ class Peer:
         waiting: Whether a request has not been answered. After an exception this means that the socket is of no use.
         memory, weights: What both processes map. The other peers of the host can read the first, which has the gradients.
         lendable: A second mapping of memory, for lending.py; None if the address space is limited.
-        uncovered: The regions of the weights that have their own pages again, for the next message.
+        remapped: The regions of the weights that were covered or uncovered, for the next message.
         descriptors: Of the weights and of the socket for files, in the peer.
     """
 
@@ -51,7 +51,7 @@ class Peer:
 
         self.memory_file, self.memory = map_new_file(memory_size)
         self.weights_file, self.weights = map_new_file(weights_size)
-        self.uncovered: list[dict[str, int]] = []
+        self.remapped: list[dict[str, int]] = []
 
         # The peer seals the file against further writable mappings, so this one cannot wait until it is needed.
         self.lendable = mmap.mmap(self.memory_file.fileno(), memory_size) if has_address_space() else None
@@ -70,8 +70,8 @@ class Peer:
         """Sends a line, and the bytes that follow it."""
         if pieces:
             message["bytes"] = sum(map(len, pieces))
-        if self.uncovered:
-            message["uncovered"], self.uncovered = self.uncovered, []
+        if self.remapped:
+            message["remapped"], self.remapped = self.remapped, []
         text = f'{{"op":"{message["op"]}"}}' if len(message) == 1 else self._encode(message)
         line = text.encode() + b"\n"
 

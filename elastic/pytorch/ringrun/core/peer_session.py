@@ -56,6 +56,8 @@ class PeerSession(Session):
         self._link.peer.read_state = serial.receive
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
         self._stepper.host.heap.first_trim = 1  # this loop takes no snapshots
+        self._link.lend = self._lend
+        self._link.borrow = self._stepper.host.borrow
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
         self._may_salvage = loop is None  # the loop of a framework needs a report for every part
@@ -72,7 +74,7 @@ class PeerSession(Session):
 
         layout = self._stepper.lay_out()
         atexit.register(self._on_exit)
-        answer = self._link.ask("join", model=layout, entersAtOnce=True)
+        answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
         self.jobs = Jobs(self._link)
@@ -87,7 +89,7 @@ class PeerSession(Session):
         samples = {"count": order.rows(), "batch": order.first_size()}
         if self._options["newcomer"]:
             self._follow(order)
-            self._stepper.expect_state()
+            self._stepper.prepare_pass()
 
         self._buffers.begin(has_own_data=False)
         self._gradients.find_staged()
@@ -112,6 +114,9 @@ class PeerSession(Session):
                 return
             order.approach(*position)
             reached = position
+
+    def _lend(self) -> bytes | None:
+        return self._stepper.host.lend(self._committed.common()) if self._committed.final is None else None
 
     def _take_state(self) -> None:
         link = self._link
@@ -145,7 +150,7 @@ class PeerSession(Session):
         ends_epoch = was_updating and (is_last or self.progress.index == 0)
         division = self._stepper.begin(abandons=self._stepper.is_open and not was_updating, ends_epoch=ends_epoch)
         if not is_last:
-            self._link.share_frozen(trims=not self._options["newcomer"])  # see expect_state
+            self._link.share_frozen(trims=not self._options["newcomer"])  # see prepare_pass
             self._committed.begin_attempt()
 
         self._division = division
@@ -179,7 +184,7 @@ class PeerSession(Session):
         # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
         run = loss.tensor.backward if weight else lambda: None
         adds = salvaged is not None or not piece.is_first
-        computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds)
+        computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds, loss=loss.tensor)
         identity = mix_numbers(batch.digest(), *computed.thawed)
         ballot = Ballot(part.start, part.stop, self._amount, 0, 0, identity, buffers.digest(computed.changed))
 

@@ -32,7 +32,11 @@ class Region:
     def cover(self, file: IO[bytes], offset: int) -> None:
         """Lets script and peer read the region from a file."""
         self._peer.send_file(file)
-        self._ask("cover", cover={"at": self._offset, "bytes": self.length, "offset": offset})
+        self._peer.remapped.append({"at": self._offset, "bytes": self.length, "isCovered": True, "offset": offset})
+
+        # The peer may be sending the old pages to a newcomer. During an order it is a newcomer itself.
+        if not self._peer.waiting:
+            self._ask("remap")
 
         self._cover = mmap.mmap(file.fileno(), self.length, flags=mmap.MAP_PRIVATE, offset=offset)
         pages.map_over(self.address, self.length, file, offset, private=True)
@@ -45,9 +49,15 @@ class Region:
             self._drop_taken()
 
     def take_over(self, file: IO[bytes], offset: int) -> None:
-        """Lets the script write to the covering file, which no other script uses any more. The region must be unwritten."""
+        """Lets the script write to the covering file, which no other script uses any more. Private pages are lost."""
         pages.map_over(self.address, self.length, file, offset, private=False)
         self._taken = os.fdopen(os.dup(file.fileno()), "r+b"), offset
+
+    def give_back(self) -> None:
+        """Is the reverse of take_over."""
+        assert self._taken is not None
+        pages.map_over(self.address, self.length, *self._taken, private=True)
+        self._drop_taken()
 
     def _drop_taken(self) -> None:
         if self._taken is not None:
@@ -80,7 +90,7 @@ class Region:
 
         peer = self._peer
         pages.map_over(self.address, self.length, peer.weights_file, self._offset, private=False)
-        peer.uncovered.append({"at": self._offset, "bytes": self.length})
+        peer.remapped.append({"at": self._offset, "bytes": self.length})
         self._cover = None
         self._drop_taken()
 
@@ -93,8 +103,7 @@ class Region:
         """Leaves the present values to the peer. A page is copied only if the script writes to it later."""
         self.stage()
         if self._taken is not None:
-            pages.map_over(self.address, self.length, *self._taken, private=True)
-            self._drop_taken()
+            self.give_back()
         elif self._cover is None and self.length:
             pages.map_over(self.address, self.length, self._peer.weights_file, self._offset, private=True)
 

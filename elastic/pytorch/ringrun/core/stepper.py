@@ -141,12 +141,10 @@ class Stepper:
         layout["interruptible"] = interruptible
         return layout
 
-    def expect_state(self) -> None:
-        """Lets a newcomer take memory for the state and for a backward pass before enter, while no peer waits for it."""
-        model = self._gradients.model
-        length = model.trained_bytes + capacity.state_bytes(model)
-        self.host.heap.reserve(length)
-        self.link.extra["stateBytes"] = length
+    def prepare_pass(self) -> None:
+        """Lets a newcomer take memory for its first backward pass before enter, while no peer waits for it."""
+        self.host.heap.reserve(self._gradients.model.trained_bytes)
+        self.link.extra["prepares"] = True
 
     def enter(self, samples: dict[str, Any], digest: str = "") -> Answer:
         """Resumes from a checkpoint, or has this peer admitted. A state that was loaded is left in the link."""
@@ -174,7 +172,15 @@ class Stepper:
         self.is_mixed = "mixed" in answer
         return Division(answer.get("rank", 0), tuple(answer.get("shares", ())))
 
-    def backward(self, run: Callable[[], None], claim: Claim, weight: float, adds: bool, overlaps: bool = True) -> Computed:
+    def backward(
+        self,
+        run: Callable[[], None],
+        claim: Claim,
+        weight: float,
+        adds: bool,
+        overlaps: bool = True,
+        loss: torch.Tensor | None = None,
+    ) -> Computed:
         """Runs a backward pass. Its gradients do not reach p.grad before accept.
 
         Args:
@@ -183,6 +189,7 @@ class Stepper:
             weight: The factor for its gradients.
             adds: Whether this peer has made an earlier pass for the same loss.
             overlaps: Whether gradients may be sent during the pass, which must then have no collectives of its own.
+            loss: The tensor of which run is the plain backward pass, if there is one.
         """
         gradients = self._gradients
         is_last = not claim.get("more")
@@ -195,7 +202,7 @@ class Stepper:
                 target.send_ready = self._send_ready
 
         thawed = gradients.thawed()
-        unused = gradients.collect(run, target, gradients.current(), thawed)
+        unused = gradients.collect(run, target, gradients.current(), thawed, loss)
         self._buffers.give()
         return Computed(target, unused, thawed, self._buffers.changed() if is_last else {})
 

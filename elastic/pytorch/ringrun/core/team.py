@@ -11,7 +11,6 @@ import enum
 import fcntl
 import mmap
 import os
-import struct
 import time
 from typing import IO, Callable, Iterator, Sequence
 
@@ -30,11 +29,6 @@ _MEMBER_WORDS = 16
 _CLAIMED, _SAVED, _DONE = 1, 2, 3
 _MEMBER_BITS = 16
 _PHASE_BITS = 2
-
-# Each member locks one byte for reading. Such a lock lasts until the member's last mapping of the file is gone.
-_PRESENCE_BYTE = 1 << 62
-_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
-_FLOCK = struct.Struct("hhqqi4x")
 
 
 class Outcome(enum.Enum):
@@ -73,18 +67,17 @@ class Team:
     """One member's handle on the file. Its room has a slot for each member, a word for each block, and then the arrays.
 
     Attributes:
-        shared, private: Two mappings of the file: for the update, and for the script.
+        number: Tells this team from the earlier ones of the host.
+        shared: A mapping of the file.
+        arrays_at: Where the model lies, unless the team continues with an earlier Store.
     """
 
     def __init__(self, file: IO[bytes], member: int, members: int, room_at: int, blocks: int) -> None:
-        with file:  # all members have received the same open file, and a lock needs one of its own
-            self.file = open(f"/proc/self/fd/{file.fileno()}", "r+b")
-        self._lock_presence(_F_OFD_SETLK, fcntl.F_RDLCK)
-
+        self.file = file
+        self.number = os.fstat(file.fileno()).st_ino
         self.member = member
         self.members = members
-        self.shared = mmap.mmap(self.file.fileno(), 0)
-        self.private = mmap.mmap(self.file.fileno(), 0, flags=mmap.MAP_PRIVATE)
+        self.shared = mmap.mmap(file.fileno(), 0)
 
         words_at = room_at + members * SLOT_BYTES
         self.arrays_at = words_at + room_for(blocks)
@@ -102,18 +95,14 @@ class Team:
         """Tells all members to stop waiting."""
         self._words[_ENDED] = 1
 
-    def is_deserted(self) -> bool:
-        """Returns whether no other member can read or write the file any more. All must have passed a barrier."""
-        return self._lock_presence(_F_OFD_GETLK, fcntl.F_WRLCK) == fcntl.F_UNLCK
-
-    def _lock_presence(self, command: int, kind: int) -> int | None:
-        try:
-            result = fcntl.fcntl(self.file, command, _FLOCK.pack(kind, os.SEEK_SET, _PRESENCE_BYTE, 1, 0))
-        except OSError:  # a sandbox lacks these locks
-            return None
-        return int(_FLOCK.unpack(result)[0])
-
     def barrier(self, signature: int) -> Outcome:
+        """Waits for all members, and ends the team if their signatures differ."""
+        outcome = self.compare(signature)
+        if outcome is Outcome.UNLIKE:
+            self.end()
+        return outcome
+
+    def compare(self, signature: int) -> Outcome:
         """Waits for all members, and compares their signatures."""
         words = self._words
         self._barriers += 1
@@ -122,14 +111,14 @@ class Team:
         words[mine + place] = signature
         words[mine] = self._barriers
 
+        outcome = Outcome.PASSED
         for member in range(self.members):
             theirs = _MEMBER_WORDS * (1 + member)
             if not self._await(words, theirs, self._barriers):
-                return Outcome.ENDED
+                return Outcome.ENDED if outcome is Outcome.PASSED else outcome
             if words[theirs + place] != signature:
-                self.end()
-                return Outcome.UNLIKE
-        return Outcome.PASSED
+                outcome = Outcome.UNLIKE
+        return outcome
 
     def update(self, blocks: Sequence[Block], signature: int, apply: Apply) -> Outcome:
         """Returns when the script sees all blocks updated. Unless the outcome is PASSED, some are in private pages."""

@@ -11,7 +11,7 @@ import time
 
 import torch
 
-from ringrun.core import blocks, host, peer_session, team
+from ringrun.core import blocks, host, hosted, peer_session, team
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
 IS_VICTIM = os.environ.get("RANK") == "1"
@@ -21,6 +21,7 @@ plain_step = host.Host.step
 plain_clip = peer_session.PeerSession.clip
 plain_work = team.Team._work
 plain_apply = blocks.Call.apply
+plain_fill = hosted.Hosted._fill
 seen = {"shared": 0, "step": 0}
 clipped = {}  # the gradients as torch clips them
 
@@ -70,6 +71,12 @@ def apply(self, arrays, *args, **options):
     plain_apply(self, arrays, *args, **options)
 
 
+def fill(*args):
+    print("copied in step", seen["step"], flush=True)
+    plain_fill(*args)
+
+
+hosted.Hosted._fill = fill
 host.Host.step = step
 peer_session.PeerSession.clip = clip
 team.Team._work = work
