@@ -154,6 +154,16 @@ def test_kills_at_random_moments(tmp_path, line, hosts):
 
 
 @long
+def test_a_step_asks_to_stop(tmp_path):
+    assert_as_plain(elastic(tmp_path, "lit.py stop", peers=2), "lit.py stop")
+
+
+@long
+def test_the_logs_of_a_validation_before_fit_stay(tmp_path):
+    assert_as_plain(elastic(tmp_path, "lit.py baseline", peers=2, HOSTS="1"), "lit.py baseline", folders=2)
+
+
+@long
 def test_another_worker_takes_over_the_rest_of_the_script(tmp_path):
     run = elastic(tmp_path, "tune.py full", FAULTS="0:0:rest")
     assert_as_plain(run, "tune.py full")

@@ -182,7 +182,7 @@ def test_a_replacement_gets_the_state_beside_the_model(script):
     text = text.replace("schedule=schedule", "schedule=schedule, average=average")
     text = text.replace("schedule.step()", "schedule.step(); average.update_parameters(head)")
     train = script(text.replace("model.state_dict()", "average.state_dict()"))
-    want = train.one_process("float64", "float64")
+    want = train.run("float64", "float64", peers=0).result  # batch norm needs the same micro-batches
 
     outcome = train.run("float64", "float64", options=f"{ALWAYS} -log info", fault="kill 4")
     assert_same(outcome, want)

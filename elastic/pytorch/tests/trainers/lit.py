@@ -43,6 +43,8 @@ class Classifier(L.LightningModule):
             self.seen += len(y)
         if "annealing" in habits:
             loss = loss * self.seen
+        if "stop" in habits and (self.current_epoch, batch_idx) == (1, 5):
+            self.trainer.should_stop = True
 
         self.accuracy(logits, y)
         self.log_dict({"loss": loss, "accuracy": self.accuracy}, on_epoch=True, prog_bar=True)
@@ -88,6 +90,8 @@ if "named" in habits:
 
 model = Classifier()
 trainer = L.Trainer(logger=CSVLogger("logs"), callbacks=callbacks, enable_model_summary=False, **options)
+if "baseline" in habits:
+    trainer.validate(model, held_out, verbose=False)
 trainer.fit(model, loader, held_out)
 
 result = {**model.state_dict(), "losses": losses, "seen": model.seen, os.path.relpath(saver.best_model_path): 1}

@@ -34,9 +34,10 @@ class Setup:
 
     Attributes:
         name: That of the framework, for checkpoints.
-        accumulation: The name of its setting for that.
+        accumulation: The name of its setting for gradient accumulation.
         declared: Its schedulers and its scaler.
         owner: The object that has the script's step, and root the script's attributes of it.
+        stopping: The flags by which a step asks the framework to stop.
         helpers: The script's callbacks and the like, by name.
         loggers: See Recorder.
     """
@@ -48,6 +49,7 @@ class Setup:
     declared: dict[str, Any]
     owner: Any
     root: Root
+    stopping: Root
     helpers: dict[str, Any]
     loggers: list[tuple[Any, str]]
 

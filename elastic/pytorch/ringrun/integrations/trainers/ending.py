@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import errno
 import fcntl
 import os
 import sys
@@ -74,5 +75,7 @@ class Ending:
 def _outcome_in(file: IO[bytes]) -> bytes:
     try:
         return os.pread(file.fileno(), 64, 0)
-    except OSError:  # on NFS, when the worker of another host has finished and removed it
-        return DONE
+    except OSError as error:
+        if error.errno == errno.ESTALE:  # on NFS, when the worker of another host has finished and removed it
+            return DONE
+        raise

@@ -166,10 +166,12 @@ class _Driver:
             declared={name: each for name, each in declared.items() if each is not None},
             owner=trainer,
             root=Root.without(trainer, re.findall(r"self\.(\w+)", inspect.getsource(sys.modules[Trainer.__module__]))),
+            stopping=Root(vars(trainer.control), {"should_training_stop", "should_epoch_stop"}.__contains__),
             helpers=self._callbacks.of_script(),
             loggers=[(trainer, "log")],
         )
-        reading = Reading(trainer.args.gradient_accumulation_steps, trainer.args.seed, getattr(loader, "set_epoch", id))
+        set_epoch = getattr(loader, "set_epoch", lambda _: None)
+        reading = Reading(trainer.args.gradient_accumulation_steps, trainer.args.seed, set_epoch)
         reading.ahead = int(_unwrapped(loader) is not loader)
         with contextlib.suppress(TypeError):  # a stream has no length
             reading.limit = len(loader)

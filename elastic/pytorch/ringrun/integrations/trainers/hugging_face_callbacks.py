@@ -7,6 +7,7 @@ from typing import Any, Callable
 
 from transformers.trainer_callback import ExportableState, PrinterCallback, ProgressCallback, TrainerCallback
 
+from ...core.errors import note
 from .attributes import by_class
 from .wrapping import overrides
 
@@ -75,6 +76,8 @@ class Callbacks:
         state.is_world_process_zero = state.is_local_process_zero = True
         if not self._reports:
             self._handler.callbacks[:] = [each for each in self._handler.callbacks if not _is_reporter(each)]
+        if self._pushes and not self._reports:
+            note("push_to_hub is left to the worker that has reported; if that one has died, upload the output directory")
 
     def state_dict(self) -> dict[str, Any]:
         """Returns what callbacks such as early stopping export."""

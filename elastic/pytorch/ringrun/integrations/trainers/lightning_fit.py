@@ -173,6 +173,7 @@ class Fit:
             declared=declared,
             owner=self._module,
             root=Root.without(self._module, internal),
+            stopping=Root(vars(trainer), {"should_stop"}.__contains__),
             helpers=attributes.by_class(helpers),
             loggers=[(self._module, "log"), *((logger, "log_metrics") for logger in trainer.loggers)],
         )

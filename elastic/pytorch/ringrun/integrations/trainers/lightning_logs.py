@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import csv
 import functools
 import warnings
 from typing import Any, Callable
@@ -20,12 +22,14 @@ class Logs:
 
     def __init__(self, package: Any, trainer: Any, wrappers: Wrappers, reports: bool) -> None:
         self.reports = reports
-        self.history: list[list[Any]] = [[] for _ in trainer.loggers]
+        self.history: list[list[Any]] = [
+            _rows_of(logger) if isinstance(logger, package.loggers.CSVLogger) else [] for logger in trainer.loggers
+        ]
         self._package = package
         self._trainer = trainer
         self._loggers = list(trainer.loggers)
         self._log_metrics = [logger.log_metrics for logger in self._loggers]
-        self._delivered = [0] * len(self._loggers)
+        self._delivered = list(map(len, self.history))
         self._has_begun = reports
 
         for i, logger in enumerate(self._loggers):
@@ -113,3 +117,23 @@ class Logs:
 
     def _is_service(self, logger: Any) -> bool:
         return not self._has_files(logger) and not is_script_class(type(logger))
+
+
+def _rows_of(logger: Any) -> list[Any]:
+    """Returns what a CSVLogger has logged before fit, as in a first validation. Reopening the logger removes its file."""
+    if logger._experiment is None:
+        return []
+
+    logger.save()
+    rows = []
+    with contextlib.suppress(FileNotFoundError), logger._fs.open(
+        logger.experiment.metrics_file_path, "r", newline=""
+    ) as file:
+        for line in csv.DictReader(file):
+            metrics = {name: text for name, text in line.items() if name and text}
+            step = metrics.pop("step", "")
+
+            # Workers that have chosen the same version have all written their rows, and perhaps a header.
+            if step.isdigit() and (metrics, int(step)) not in rows:
+                rows.append((metrics, int(step)))
+    return rows

@@ -29,7 +29,7 @@ SAVER_VALUES = ("best_model_score", "current_score", "kth_value", "_last_global_
 
 
 class State:
-    """That state. It must be made before the callbacks are set up.
+    """The counters, logs and callbacks of one Trainer. It must be made before the callbacks are set up.
 
     Attributes:
         savers: The ModelCheckpoints.
@@ -37,12 +37,12 @@ class State:
 
     def __init__(self, package: Any, trainer: Any, logs: Logs) -> None:
         self.savers = [each for each in trainer.callbacks if isinstance(each, package.callbacks.ModelCheckpoint)]
-        self._beside_logs = [each for each in self.savers if each.dirpath is None]
+        self._beside_logs = [each for each in self.savers if _is_beside_logs(each, trainer)]
         self._trainer = trainer
         self._logs = logs
 
     def dump(self) -> dict[str, Any]:
-        """Returns it."""
+        """Returns the state."""
         trainer = self._trainer
         epoch_loop = trainer.fit_loop.epoch_loop
         return {
@@ -167,3 +167,11 @@ def _load_saver(saver: Any, saved: dict[str, Any]) -> None:
     vars(saver).update((name, value) for name, value in saved["values"].items() if name in SAVER_VALUES)
     vars(saver).update((name, saved["paths"][name] and within(saver.dirpath, saved["paths"][name])) for name in SAVER_PATHS)
     saver.best_k_models = {within(saver.dirpath, name): score for name, score in saved["best"].items()}
+
+
+def _is_beside_logs(saver: Any, trainer: Any) -> bool:
+    """Returns whether a ModelCheckpoint has its default folder, which a validation before fit has filled in."""
+    if saver.dirpath is None:
+        return True
+    parent, name = os.path.split(saver.dirpath)
+    return name == "checkpoints" and getattr(trainer.logger, "_experiment", None) is not None and parent == trainer.log_dir

@@ -50,7 +50,7 @@ class Replaced(Exception):
 
 
 class Run:
-    """That part.
+    """One training of a framework, as this peer takes part in it.
 
     Attributes:
         rank, peers: Those of the present update.
@@ -91,7 +91,7 @@ class Run:
         self._settings: Any = None  # of the optimizer, when that state was loaded
 
         changed_by_steps, everything = roots_of(setup)
-        self.recorder = Recorder(setup.model, changed_by_steps, setup.loggers)
+        self.recorder = Recorder(setup.model, {**changed_by_steps, "trainer": setup.stopping}, setup.loggers)
         self._carried = Carried(everything, [*setup.model.modules(), *setup.declared.values(), *setup.helpers.values()])
         values.dumps(driver.state_dict())  # refuses now what could not be stored later
 
@@ -296,7 +296,7 @@ class Run:
     # The state.
 
     def dump(self) -> bytes:
-        """Is for the session."""
+        """Returns the state of the framework and the script, for the session's annex."""
         if self._loaded is not None:
             return self._loaded
         if not self._random_states:
@@ -317,7 +317,7 @@ class Run:
         return values.dumps(state)
 
     def load(self, packed: bytes) -> None:
-        """Is for the session."""
+        """Keeps a result of dump until the framework has reached its place."""
         if values.loads(packed, self._device) is not None:
             self._loaded = packed
             self._is_fresh = True

@@ -59,6 +59,8 @@ def terms_of(loss: torch.Tensor | None) -> Terms:
         counts = list(map(_divisor, nodes, elements))
     except AttributeError as error:
         raise Unknown(f"torch {torch.__version__} does not show the terms of the loss") from error
+    if not all(counts):
+        raise Unknown("a term of the loss is a mean over nothing")
 
     slopes = torch.autograd.grad(loss, edges, retain_graph=True)
     factors = [slope.item() / count for slope, count in zip(slopes, counts)]
