@@ -26,7 +26,7 @@ import importlib.util as _importlib_util
 import os as _os
 import sys as _sys
 
-__all__ = ["Error", "Replica", "Ring", "Sampler", "join"]
+__all__ = ["Error", "Replica", "Ring", "Sampler", "device", "join"]
 
 
 def _is_command() -> bool:
@@ -68,6 +68,7 @@ else:
         from .auto.api import Ring, join
         from .auto.samplers import Sampler
         from .auto.samplers import shuffled as _shuffled  # noqa: F401
+        from .core.devices import own_device as device
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
         from .core.replica import Replica

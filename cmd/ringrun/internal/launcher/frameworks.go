@@ -65,7 +65,7 @@ func (o *options) isElastic() bool { return o.elasticFlags() != nil }
 // placeEnv returns the variables that tell a worker its place in the run. With -elastic it has no rank, by which the script
 // or its framework would divide the work a second time.
 func (p *pool) placeEnv(w *worker) []string {
-	var env []string
+	env := []string{"RINGRUN_SLOTS=" + strconv.Itoa(p.workersBeside(w))}
 	if _, _, hasRank := p.place(w); w.newcomer || !hasRank {
 		env = append(env, "RINGRUN_NEWCOMER=1")
 	}

@@ -42,9 +42,6 @@ func (p *pool) place(w *worker) (rank, size int, ok bool) {
 // torchrunEnv returns those variables for a worker.
 func (p *pool) torchrunEnv(w *worker) []string {
 	rank, size, ok := p.place(w)
-	if !ok && !w.newcomer {
-		return nil
-	}
 	env := []string{"LOCAL_RANK=" + strconv.Itoa(w.slot.local)}
 	if !ok {
 		return env
@@ -54,13 +51,13 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	for before := w.after; before != nil; before = before.after {
 		restarts++
 	}
-	host, hosts, beside := slices.Index(p.hosts, w.slot.host), len(p.hosts), len(w.slot.host.slots)
+	beside := p.workersBeside(w)
+	host, hosts := slices.Index(p.hosts, w.slot.host), len(p.hosts)
 	if seat := p.opts.seat; seat.Size > 0 {
 		host, hosts = seat.Node, seat.Nodes
 	} else if step := p.opts.step; step != nil {
 		host, _ = strconv.Atoi(os.Getenv("SLURM_NODEID"))
 		hosts = max(len(step.Nodes()), 1)
-		beside = max(step.Size/hosts, w.slot.local+1)
 	}
 
 	env = append(env, "RANK="+strconv.Itoa(rank), "WORLD_SIZE="+strconv.Itoa(size))
@@ -91,6 +88,14 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	set("HOROVOD_CROSS_SIZE", hosts)
 	set("HOROVOD_HOSTNAME", w.slot.host.Name)
 	return env
+}
+
+// workersBeside returns the number of workers on a worker's host, including that worker.
+func (p *pool) workersBeside(w *worker) int {
+	if step := p.opts.step; step != nil && p.opts.seat.Size == 0 { // the other tasks have launchers of their own
+		return max(step.Size/max(len(step.Nodes()), 1), w.slot.local+1)
+	}
+	return len(w.slot.host.slots)
 }
 
 // restartLimit returns how often a worker may start again: with all ranks in a script for torchrun, and otherwise alone.

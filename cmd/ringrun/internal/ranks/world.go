@@ -26,6 +26,9 @@ type member struct {
 	Rank, Size int
 	Beside     int    // the workers of its launcher
 	Host       string // for the local ranks of Horovod
+	Slot       int    // its worker's index on the host, which a replacement inherits
+	Devices    int    // the accelerators that it can see
+	NCCL       bool   // it can use that backend of torch
 	Newcomer   bool   // it was started for a run that goes on, so Rank and Size mean nothing
 	Resizes    bool   // it takes any rank, among any number
 
@@ -44,6 +47,7 @@ type place struct {
 	Even      bool `json:"is_even"`       // all hosts have as many ranks
 	Shared    bool `json:"shares_memory"` // with all ranks
 	Codec     bool `json:"has_codec"`
+	NCCL      bool `json:"has_nccl"`   // on all ranks
 	Guests    bool `json:"has_guests"` // some rank is a guest, and not of the same guest as this one
 }
 
@@ -163,7 +167,9 @@ func assignRanks(blobs [][]byte) (members []member, positions []int, err error) 
 			return nil, nil, fmt.Errorf("no worker has rank %d, or two have rank %d: give each launcher its own -node-rank, and let "+
 				"the script take its rank from RANK", rank, m.Rank)
 		}
-		members = append(members, member{Rank: rank, Size: len(said), Host: m.Host, StoreToken: m.StoreToken})
+		m.Rank, m.Size = rank, len(said)
+		m.Newcomer, m.Resizes = false, false
+		members = append(members, m)
 	}
 	return members, positions, nil
 }
@@ -175,12 +181,9 @@ func (w *world) place() place {
 	at := place{Rank: w.rank, Size: len(w.members), Even: true}
 	at.Shared = at.Size == 1 || slices.Contains(w.all.comm.Algorithms(), allreduce.Shared)
 
-	onHost := map[string]int{}
-	localRanks := make([]int, at.Size)
-	for rank, m := range w.members {
-		localRanks[rank] = onHost[m.Host]
-		onHost[m.Host]++
-	}
+	at.NCCL = !slices.ContainsFunc(w.members, func(m member) bool { return !m.NCCL })
+
+	localRanks, onHost := assignLocalRanks(w.members)
 	at.LocalRank = localRanks[w.rank]
 	at.LocalSize = onHost[w.members[w.rank].Host]
 
@@ -198,6 +201,34 @@ func (w *world) place() place {
 		at.Guests = at.Guests || (guest != "" && guest != own)
 	}
 	return at
+}
+
+// assignLocalRanks returns the local rank of each member, and the number of members on each host.
+//
+// Scripts choose their device by the local rank, so it is the worker's slot: a replacement then gets the device that has
+// become free. The members of a host are numbered in order instead if several launchers have given out the same slots, or
+// if there is a gap and no device to choose.
+func assignLocalRanks(members []member) (localRanks []int, onHost map[string]int) {
+	onHost = map[string]int{}
+	for _, m := range members {
+		localRanks = append(localRanks, onHost[m.Host])
+		onHost[m.Host]++
+	}
+
+	slots := map[string][]int{}
+	for _, m := range members {
+		isUsable := m.Devices > 1 || m.Slot < onHost[m.Host]
+		if isUsable && !slices.Contains(slots[m.Host], m.Slot) {
+			slots[m.Host] = append(slots[m.Host], m.Slot)
+		}
+	}
+
+	for rank, m := range members {
+		if len(slots[m.Host]) == onHost[m.Host] {
+			localRanks[rank] = m.Slot
+		}
+	}
+	return localRanks, onHost
 }
 
 func (w *world) group(number int) *group {

@@ -24,6 +24,7 @@ One step:
 
     reducer, remedies             describing a backward pass to the core, and what to do if it does not cover the batch
     terms, losses, weigher        the weight of each peer's loss
+    scalers                       the loss behind a scaled one, and the state of a GradScaler
     mixing, totals                statistics and metrics that cover only one peer's samples
     draws, division               random numbers for each sample, and work that the script divides itself
     private, clipping             differential privacy for each sample

@@ -9,7 +9,7 @@ from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsInd
 import torch
 from torch.utils.data import DataLoader
 
-from ..core import compatibility, sums, world
+from ..core import compatibility, devices, sums, world
 from ..core.environment import check_accelerate, find_ringrun
 from ..core.errors import refusal, whole_number
 from ..core.model import Model
@@ -139,6 +139,11 @@ class Ring:
     def size(self) -> int:
         """The current number of peers. It changes when peers join or leave."""
         return self._loop.size
+
+    @property
+    def device(self) -> torch.device:
+        """The accelerator that the model is on. While it is on none, this worker's own; see ringrun.device."""
+        return devices.device_of(self._loop.model.names)
 
     @property
     def steps(self) -> int:

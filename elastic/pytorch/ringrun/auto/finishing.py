@@ -7,6 +7,7 @@ step has had, and makes only the updates that were missing.
 
 from __future__ import annotations
 
+import math
 import warnings
 from typing import Any, Sequence
 
@@ -18,7 +19,7 @@ from ..core.modes import Mode
 from . import values
 from .loop import Backward
 from .reducer import set_loss
-from .snapshots import Snapshot, Targets
+from .snapshots import Snapshot, Targets, copies_by_number
 from .state import WEIGHTS, State, Unfinished
 
 IN_PLACE = set("add_ sub_ mul_ div_ lerp_ addcmul_ addcdiv_ __iadd__ __isub__ __imul__ __idiv__ __itruediv__".split())
@@ -43,7 +44,9 @@ class Finishing:
     def __init__(self, state: State, unfinished: Unfinished) -> None:
         self._state = state
         self._unfinished = unfinished
-        self._gradients = {i: gradient.clone() for i, gradient in state.gradients.pending.items()}
+        self._gradients = copies_by_number(state.gradients.pending)
+        for i in unfinished.unscaled.keys() & self._gradients.keys():
+            self._gradients[i].mul_(unfinished.unscaled[i])
         self._buffers = state.buffers.capture()
         self._gathered = iter(unfinished.gathered)
 
@@ -73,6 +76,10 @@ class Finishing:
             zeros = state.gradients.current()
             state.gradients.adopt(self._gradients)
             state.gradients.show({**zeros, **state.gradients.current()})
+
+        if self._unfinished.overflowed:  # the scaler must skip the update again
+            for gradient in state.gradients.current().values():
+                gradient.mul_(math.nan)
 
     def is_due(self) -> bool:
         """Returns whether the script has come to the batch of that step. It may first leave others out, as it did then."""

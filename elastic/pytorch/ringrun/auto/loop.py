@@ -21,12 +21,13 @@ import torch
 
 from ..core import sums
 from ..core.batchnorm import Peers
-from ..core.errors import refusal
+from ..core.errors import note_once, refusal
 from ..core.model import Model
 from ..core.modes import is_compiling, uncompiled
 from . import source
 from .place import Here, Site
 from .samplers import STREAM, Batch, Cursor, CustomOrder, Feed, Order, Sampler, Span, Spec, Track, shuffled
+from .scalers import ScaledLoss, watch_scaling
 from .snapshots import Moment
 from .streams import StreamOrder, Window
 
@@ -70,6 +71,8 @@ class Loop:
         holding: The feeds from which the script holds batches, in the order of fetching.
         own_gradients: Whether p.grad comes from a backward pass outside of any batch.
         retains_graph: Whether the last backward pass has kept its graph for another.
+        scaled_losses: The calls of GradScaler.scale in this step.
+        loss_scale: The factor by which a GradScaler has multiplied the loss of the backward pass in progress.
         own_set: The arguments of the sampler with set=, on a peer.
         is_confidential: Whether other peers may learn of this one's samples only through sums.
         withholds_moments: Whether its optimizers learn from these samples alone, so that their state must stay here.
@@ -87,6 +90,8 @@ class Loop:
         self.has_trained = False
         self.own_gradients = False
         self.retains_graph = False
+        self.scaled_losses: collections.deque[ScaledLoss] = collections.deque()
+        self.loss_scale = 1.0
 
         self.is_confidential = False
         self.withholds_moments = False
@@ -105,14 +110,38 @@ class Loop:
     def patch_backward(self) -> None:
         """Wraps torch.autograd.backward, which Tensor.backward calls in torch 1.13 to 2.13."""
         plain = torch.autograd.backward
+        self.scaled_losses = watch_scaling()
 
         @functools.wraps(plain)
         def backward(tensors: Any, grad_tensors: Any = None, *args: Any, **kwargs: Any) -> None:
             is_loss = grad_tensors is None and isinstance(tensors, torch.Tensor) and tensors.numel() == 1
             self.retains_graph = any(args[:2]) or bool(kwargs.get("retain_graph") or kwargs.get("create_graph"))
-            self.backward(lambda: plain(tensors, grad_tensors, *args, **kwargs), tensors if is_loss else None)
+            run = functools.partial(plain, tensors, grad_tensors, *args, **kwargs)
+            if is_loss and self.scaled_losses and not self._in_backward:
+                self._backward_scaled(run, tensors)
+            else:
+                self.backward(run, tensors if is_loss else None)
 
         torch.autograd.backward = uncompiled(backward)
+
+    def _backward_scaled(self, run: Backward, loss: torch.Tensor) -> None:
+        """Lets the loss that a GradScaler was given stand for the one that it has returned."""
+        call = next((each for each in self.scaled_losses if each.scaled is loss), None)
+        if call is None:
+            if self.size > 1:
+                note_once(
+                    "this loss is not the result of scaler.scale, so ring.loss may include the scale, and the unscaled loss "
+                    "covers only this peer's samples: scale last, as in scaler.scale(loss / n).backward()"
+                )
+            self.backward(run, loss)
+            return
+
+        self.loss_scale = call.scaler.get_scale() or 1.0  # endless overflows lead to 0
+        try:
+            self.backward(run, call.plain)
+            loss.data = call.plain.detach().to(loss) * self.loss_scale  # it may cover the whole batch now
+        finally:
+            self.loss_scale = 1.0
 
     def new_sampler(self, spec: Spec, custom: Iterable[Any] | Window | None = None) -> Sampler:
         """Returns a sampler, whose batches are those of a sampler or a stream of the script if that is given."""
@@ -336,6 +365,7 @@ class Loop:
         if self.step.batches:
             self.steps += self.step.passed + 1
         self.step = Step()
+        self.scaled_losses.clear()
         if self._forward_hook is not None:
             self._forward_hook.remove()
             self._forward_hook = None

@@ -76,7 +76,7 @@ class Private:
         """Is called with the samples of a step. Returns what the script computes, which is never nothing."""
         self.end_step()
         self._rows = len(samples)
-        torch.default_generator.manual_seed(secrets.randbits(63))  # other sites know the seeds of the run
+        self._state.seeds.seed_torch(secrets.randbits(63))  # other sites know the seeds of the run
         self._awaits_batch = True
         return samples or [0]
 
@@ -123,6 +123,11 @@ class Private:
 
     def _check_step(self) -> None:
         loop = self._state.loop
+        if loop.scaled_losses:
+            raise refusal(
+                "epsilon= does not work with a GradScaler, whose scale would be clipped away: "
+                "remove the scaler, and use autocast with bfloat16"
+            )
         if loop.step.backwards:
             raise refusal("with epsilon= a batch can have only one backward pass: add the losses up")
         if loop.holding or loop.step.passed or len(loop.step.batches) > 1:

@@ -130,7 +130,9 @@ class Reducer:
         adds = passes.low < batch.low
         plain_loss = loss if self._loop.private is None else None
         try:
-            computed = self._stepper.backward(run, claim, self._weight, adds, overlaps=not self._syncs, loss=plain_loss)
+            # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
+            unscaled = self._weight / self._loop.loss_scale
+            computed = self._stepper.backward(run, claim, unscaled, adds, overlaps=not self._syncs, loss=plain_loss)
         finally:
             self._weight = None
             for hook in weighing.hooks:
@@ -271,7 +273,7 @@ class Reducer:
             set_loss(loss, total, self._loop.retains_graph)
 
         # This comes last, since it runs the script's hooks, which may even make the update.
-        self._stepper.accept(reduction, factor, batch.span.size / (spec.shard or spec.batch))
+        self._stepper.accept(reduction, factor * self._loop.loss_scale, batch.span.size / (spec.shard or spec.batch))
         return total
 
     def _take_rates(self, rates: list[float]) -> None:

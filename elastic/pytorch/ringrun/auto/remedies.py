@@ -387,10 +387,9 @@ class Remedies:
 def _are_close(whole: dict[int, torch.Tensor], means: dict[int, torch.Tensor]) -> bool:
     if whole.keys() != means.keys():
         return False
-    for i, tensor in whole.items():
-        slack = 1e-6 * float(tensor.double().nan_to_num(0, 0, 0).abs().max())
-        if tensor.shape != means[i].shape or not torch.allclose(
-            tensor.double(), means[i].double(), 1e-5, slack, equal_nan=True
-        ):
+    for i in whole:
+        exact, mean = whole[i].cpu().double(), means[i].cpu().double()
+        slack = 1e-6 * float(exact.nan_to_num(0, 0, 0).abs().max())
+        if exact.shape != mean.shape or not torch.allclose(exact, mean, 1e-5, slack, equal_nan=True):
             return False
     return True

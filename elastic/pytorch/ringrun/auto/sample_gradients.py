@@ -13,6 +13,7 @@ from typing import Any, Callable, Iterable, Iterator, Union
 import torch
 import torch.nn.functional as F
 
+from ..core.devices import for_float64
 from ..core.errors import refusal
 from .tracing.labels import Rows, Single, nodes_below
 from .tracing.trace import Use
@@ -62,7 +63,7 @@ class Products:
             return _norms(self.left[:, 0]) * _norms(self.right[:, 0])
 
         # If large terms cancel, the rounding error of weighted_sum is what remains of them, so it counts too.
-        left, right = self.left.double(), self.right.double()
+        left, right = for_float64(self.left).double(), for_float64(self.right).double()
         pairs = (left @ left.mT) * (right @ right.mT)
         rounding = torch.finfo(self.left.dtype).eps * pairs.diagonal(0, 1, 2).sqrt().sum(1)
         return pairs.sum((1, 2)).clamp(min=0).sqrt() + rounding
@@ -86,7 +87,7 @@ class Lookups:
 
     def norms(self) -> torch.Tensor:
         squares = _norms(self.values).square()
-        return squares.new_zeros(self.shape[0]).index_add_(0, self.samples, squares).sqrt()
+        return squares.new_zeros(self.shape[0]).index_add_(0, self.samples.to(squares.device), squares).sqrt()
 
     def weighted_sum(self, factors: torch.Tensor, kept: Any) -> torch.Tensor:
         of_all = self.values.new_zeros(self.shape[0])
@@ -195,7 +196,7 @@ def add_up(parts: list[Gradients]) -> Gradients:
 
 
 def _norms(rows: torch.Tensor) -> torch.Tensor:
-    return torch.linalg.vector_norm(rows, dim=1, dtype=torch.complex128 if rows.is_complex() else torch.float64)
+    return torch.linalg.vector_norm(for_float64(rows), dim=1, dtype=torch.complex128 if rows.is_complex() else torch.float64)
 
 
 def widened(tensor: torch.Tensor) -> torch.Tensor:

@@ -12,6 +12,7 @@ from typing import Any, Iterable
 import torch
 from torch.optim import lr_scheduler
 
+from ..core.devices import GradScaler
 from ..core.errors import note, refusal
 from ..core.serial import encode
 
@@ -24,16 +25,15 @@ LENGTHS = ("total_steps", "T_max", "T_0", "total_iters", "milestones", "_milesto
 
 def find_schedulers(optimizers: list[torch.optim.Optimizer]) -> list[Any]:
     """Returns the schedulers of some optimizers, and any GradScaler, in the same order on all peers."""
-    scaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
     gc.collect()
     everything = gc.get_objects()
-    kinds = {kind for kind in set(map(type, everything)) if issubclass(kind, (scaler, *SCHEDULERS))}
+    kinds = {kind for kind in set(map(type, everything)) if issubclass(kind, (GradScaler, *SCHEDULERS))}
 
     found = []
     for each in everything:
         if type(each) not in kinds:
             continue
-        if each.is_enabled() if isinstance(each, scaler) else getattr(each, "optimizer", None) in optimizers:
+        if each.is_enabled() if isinstance(each, GradScaler) else getattr(each, "optimizer", None) in optimizers:
             found.append(each)
     return sorted(found, key=lambda each: (type(each).__name__, json.dumps(encode(each.state_dict(), []))))
 

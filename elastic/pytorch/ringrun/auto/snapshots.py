@@ -2,6 +2,8 @@
 
 A Moment is taken at the start of every step, so it has only what is cheap: numbers and references. A Snapshot has
 tensors too. It is taken when the script is about to change them in a way that must not count.
+
+The copies lie on the host, since a model may nearly fill its accelerator.
 """
 
 from __future__ import annotations
@@ -9,15 +11,16 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-from typing import Any, Callable, Iterator
+from typing import Any, Callable, Container, Iterator
 
 import torch
 
+from ..core import devices, transfers
 from ..core.buffers import BufferValues, assign
 from ..core.model import Model, is_same
 from ..core.optimizers import inner_optimizers, state_tensors
 from ..core.serial import is_numpy
-from . import values
+from . import scalers, values
 from .catchup import Place
 from .place import Here, Site, set_variable
 from .samplers import Cursor, Span
@@ -37,6 +40,7 @@ class Targets:
     containers: list[Any] = dataclasses.field(default_factory=list)
     growing: list[list[Any]] = dataclasses.field(default_factory=list)
     generators: list[Any] = dataclasses.field(default_factory=list)
+    scalers: list[Any] = dataclasses.field(default_factory=list)
     tensors: list[Any] = dataclasses.field(default_factory=list)
 
     def add(self, value: Any, cheaply: bool) -> None:
@@ -74,7 +78,8 @@ class Snapshot:
         self._containers = [values.copy_of(container) for container in targets.containers]
         self._tails = [(len(each), each[-SHORT:]) for each in targets.growing]
         self._generators = [values.get_state(generator) for generator in targets.generators]
-        self._tensors = [_clone(tensor) for tensor in targets.tensors]
+        self.scalers = list(map(scalers.copy_state, targets.scalers))
+        self._tensors = copies_of(targets.tensors)
         self._optimizers: dict[torch.optim.Optimizer, dict[Any, Any]] = {}
         self._moments: list[tuple[torch.Tensor, torch.Tensor]] = []  # the tensors of these optimizers, and their values
 
@@ -89,12 +94,10 @@ class Snapshot:
     def add_optimizer(self, optimizer: torch.optim.Optimizer) -> None:
         """Copies the state of an optimizer too, unless that was done."""
         if optimizer not in self._optimizers and "state" in vars(optimizer):
-            states = self._optimizers[optimizer] = {key: _clone(state) for key, state in optimizer.state.items()}
-
             # The values go back into the same tensors, since the script may have views of them.
-            for (key, name), tensor in state_tensors(optimizer).items():
-                self._moments.append((tensor, states[key][name]))
-                states[key][name] = tensor
+            tensors = list(state_tensors(optimizer).values())
+            self._moments += zip(tensors, copies_of(tensors))
+            self._optimizers[optimizer] = _clone(optimizer.state, kept=set(map(id, tensors)))
         for inner in inner_optimizers(optimizer):
             self.add_optimizer(inner)
 
@@ -103,7 +106,7 @@ class Snapshot:
         targets = self.targets
         now = Snapshot(dataclasses.replace(targets, containers=targets.containers + targets.growing, growing=[]))
         now._optimizers = {optimizer: dict(optimizer.state) for optimizer in self._optimizers}
-        now._moments = [(tensor, old if is_same(tensor, old) else _clone(tensor)) for tensor, old in self._moments]
+        now._moments = [(tensor, old if is_same(tensor, old) else copies_of([tensor])[0]) for tensor, old in self._moments]
         return now
 
     @contextlib.contextmanager
@@ -126,6 +129,8 @@ class Snapshot:
             growing[length - len(tail) :] = tail
         for generator, state in zip(targets.generators, self._generators):
             values.set_state(generator, state)
+        for scaler, state in zip(targets.scalers, self.scalers):
+            scalers.restore_state(scaler, state)
 
         for tensor, value in zip(targets.tensors, self._tensors):
             if is_numpy(tensor):
@@ -164,12 +169,26 @@ class ModelSnapshot(Snapshot):
         super().restore(accept)
 
 
-def _clone(value: Any) -> Any:
+def copies_of(arrays: list[Any]) -> list[Any]:
+    """Returns copies of tensors and arrays. A single number stays on its device, so that no step waits for it."""
+    if not devices.in_use:
+        return list(map(_clone, arrays))
+    moved = transfers.on_host(each if devices.holds(each) and each.numel() > 1 else None for each in arrays)
+    return [_clone(each) if on_host is None else on_host for each, on_host in zip(arrays, moved)]
+
+
+def copies_by_number(gradients: dict[int, torch.Tensor]) -> dict[int, torch.Tensor]:
+    """Is copies_of for the values of a dict."""
+    return dict(zip(gradients, copies_of(list(gradients.values()))))
+
+
+def _clone(value: Any, kept: Container[int] = ()) -> Any:
+    """Returns a deep copy, in which the tensors with the ids in kept are the originals."""
     if isinstance(value, torch.Tensor):
-        return value.detach().clone()
+        return value if id(value) in kept else value.detach().clone()
     if isinstance(value, dict):
-        return {key: _clone(item) for key, item in value.items()}
-    return [_clone(item) for item in value] if isinstance(value, list) else copy.copy(value)
+        return {key: _clone(item, kept) for key, item in value.items()}
+    return [_clone(item, kept) for item in value] if isinstance(value, list) else copy.copy(value)
 
 
 def only_data(frame: Frame | None, key: Any, value: Any) -> bool:

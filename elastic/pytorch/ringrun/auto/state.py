@@ -17,9 +17,10 @@ from torch import nn
 from ..core.buffers import Buffers
 from ..core.errors import refusal
 from ..core.gradients import Gradients
+from ..core.model import parameters_of
 from ..core.seeds import Seeds
 from ..core.serial import is_numpy
-from . import values
+from . import scalers, values
 from .catchup import Place
 from .doubts import Doubts
 from .loop import Loop
@@ -48,6 +49,8 @@ class Unfinished:
         updated: The variables whose tensors the script had updated, as the first two keys of their paths.
         losses, gathered: The results of the step's backward passes, and of its calls of Ring.gather.
         buffers: The watched buffers that the script had changed since the last of those passes, as they were then.
+        overflowed: Whether a GradScaler had skipped an update, and lowered its scale.
+        unscaled: The gradients that a GradScaler had prepared for a missing update, each with its former scale.
     """
 
     updates: int
@@ -55,6 +58,8 @@ class Unfinished:
     losses: list[float]
     gathered: list[list[torch.Tensor]]
     buffers: dict[int, torch.Tensor] = dataclasses.field(default_factory=dict)
+    overflowed: bool = False
+    unscaled: dict[int, float] = dataclasses.field(default_factory=dict)
 
 
 @dataclasses.dataclass
@@ -166,7 +171,8 @@ class State:
         for path in arrays[:MOST_ARRAYS]:
             self._arrays.add(slots[path].value, cheaply=False)
 
-        mappings += [vars(each) for each in self.loop.kept if hasattr(each, "get_scale")]  # a GradScaler
+        candidates = [*self.loop.kept, *(slot.value for slot in slots.values())]
+        cheap.scalers = list(dict.fromkeys(filter(scalers.is_scaler, candidates)))
         cheap.mappings = list({id(each): each for each in mappings if not isinstance(each, (list, tuple))}.values())
         cheap.tensors = [tensor for tensor in cheap.tensors if not variables.is_weight(tensor)]
         self._cheap = cheap
@@ -290,6 +296,7 @@ class State:
             if constants or slot.frame is None or not is_tally(slot.frame, str(path[-1]), value):
                 targets.add(value, cheaply=False)
 
+        targets.scalers = self._cheap.scalers
         targets.tensors = [each for each in targets.tensors if not variables.is_weight(each)]
         targets.tensors += [gradient for gradient in self.gradients.pending.values() if not gradient.is_sparse]
         targets.tensors += self._frozen_by_hand(constants)
@@ -310,6 +317,7 @@ class State:
         if not self.loop.is_confidential:
             watched = self.buffers.watched
             unfinished.buffers = {i: watched[i].agreed for i in self.buffers.changed() if watched[i].limited is None}
+        self._note_scalers(start, unfinished)
         self.gradients.carry()
 
         # The updates that were made are not made again, so what they have counted in the optimizer stays.
@@ -320,6 +328,14 @@ class State:
 
         moment = dataclasses.replace(start, buffers=self.buffers.capture(), pending=self.gradients.pending)
         self.mark = Mark(moment, self.snapshot(), unfinished)
+
+    def _note_scalers(self, start: Moment, unfinished: Unfinished) -> None:
+        numbers = self.gradients.numbers
+        for scaler, earlier in zip(start.objects.targets.scalers, start.objects.scalers):
+            unfinished.overflowed |= scalers.has_backed_off(scaler, earlier)
+            for optimizer in scalers.unscaled_by(scaler, self.all_optimizers()):
+                joined = [numbers[id(p)] for p in parameters_of(optimizer) if id(p) in numbers]
+                unfinished.unscaled.update(dict.fromkeys(joined, scaler.get_scale()))
 
     @contextlib.contextmanager
     def mark_in_place(self) -> Iterator[None]:

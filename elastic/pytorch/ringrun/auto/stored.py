@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from ..core import optimizers, serial
+from ..core import devices, optimizers, serial
 from ..core.aliases import Addresses, extent
 from ..core.buffers import BufferValues
 from ..core.declared import SAME_SCRIPT
@@ -168,6 +168,8 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "withheld": sorted(withheld),
         "objects": _dump_objects(state, tensors),
     }
+    if devices.in_use:
+        head["on_device"] = serial.numbers_on_device(tensors)
     state.variables.found = present
     return serial.pack(head, tensors)
 
@@ -343,7 +345,7 @@ class Annex:
         for keys, changed, encoded in self.head["variables"]:
             path = tuple(keys)
             location = _locate(roots, path)
-            new = serial.decode(encoded, tensors, location and location.value)
+            new = serial.decode(encoded, tensors, location and location.value, self.head.get("on_device"))
             has_tensors = any(tensor.dim() and not variables.is_weight(tensor) for tensor in values.tensors_in(new))
             if location is None and changed and has_tensors and not only_tensors and path[0] in roots:
                 raise _missing(path, "a tensor", "nothing")

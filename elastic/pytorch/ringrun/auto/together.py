@@ -35,7 +35,7 @@ from .reducer import Reducer, Reduction
 from .remedies import Action, Division, Remedies
 from .repeat import Repeat, Undo, inspect_loop
 from .samplers import Batch, Cursor, Span
-from .snapshots import Snapshot, only_data, restore_variables
+from .snapshots import Snapshot, copies_by_number, only_data, restore_variables
 from .state import Mark, Unfinished
 from .variables import Roots
 from .weigher import Agreement, Weigher
@@ -467,9 +467,7 @@ class TogetherLoop(Member):
         if made == 0:
             self.check_batch_norm()
         if self._late.get(record.site) or (made < 2 and sum(p.numel() for p in self.model.trained) < CHEAP_TO_COPY):
-            record.rollback = Undo(
-                self.state.snapshot(constants=made < 2), {i: each.clone() for i, each in record.before.items()}
-            )
+            record.rollback = Undo(self.state.snapshot(constants=made < 2), copies_by_number(record.before))
 
     def _expect_late(self) -> None:
         record = self.record
@@ -496,7 +494,7 @@ class TogetherLoop(Member):
         tensors = self.state.snapshot()
         for optimizer in self.state.all_optimizers():
             tensors.add_optimizer(optimizer)
-        return Undo(tensors, {i: gradient.clone() for i, gradient in gradients.items()})
+        return Undo(tensors, copies_by_number(gradients))
 
     def _mute(self, unused: list[int], quietly: bool = True) -> None:
         self.step.muted = True

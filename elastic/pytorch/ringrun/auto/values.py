@@ -1,4 +1,4 @@
-"""Plain data in the script's variables: numbers, tensors, arrays, random generators, and containers of these."""
+"""Plain data in the script's variables: numbers, tensors, arrays, random generators, GradScalers, and their containers."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from typing import Any, Callable, Iterator
 import torch
 
 from ..core.serial import bytes_of, is_numpy, is_tensor
+from .scalers import is_scaler
 
 SCALARS = (type(None), bool, int, float, str)
 SEQUENCES = (list, tuple, collections.deque, set)
@@ -104,7 +105,7 @@ def is_scalar(value: Any) -> bool:
 
 def is_data(value: Any, depth: int = 8) -> bool:
     """Returns whether a value is plain data, judging a long container by some of its items."""
-    if type(value) in SCALARS or is_tensor(value) or is_numpy(value) or is_generator(value):
+    if type(value) in SCALARS or is_tensor(value) or is_numpy(value) or is_generator(value) or is_scaler(value):
         return True
     return depth > 0 and is_container(value) and all(is_data(item, depth - 1) for item in some_items(value))
 
@@ -153,6 +154,8 @@ def fingerprint(value: Any) -> Any:
         return value.shape, zlib.crc32(elements.tobytes())
     if is_generator(value):
         return fingerprint(get_state(value))
+    if is_scaler(value):
+        return fingerprint(value.state_dict())
     if not is_container(value):
         return ()
 
@@ -179,6 +182,8 @@ def export(value: Any, stand_in: Callable[[Any], Any]) -> Any:
     """Returns plain data in the types that serial.py knows, with what stand_in returns for each tensor and array."""
     if is_generator(value):
         return get_state(value)
+    if is_scaler(value):
+        return value.state_dict()
     if issubclass(type(value), torch.Tensor) or is_numpy(value):
         return stand_in(value)
     if not is_container(value):
@@ -201,7 +206,11 @@ def adopt(own: Any, new: Any, may_overwrite: Callable[[torch.Tensor], bool]) -> 
     if is_generator(own):
         set_state(own, new)
         return own
-    if is_tensor(own) and is_tensor(new) and own.shape == new.shape and may_overwrite(own):
+    if is_scaler(own):
+        if new:  # a scaler for a GPU is disabled on a host without one
+            own.load_state_dict(new)
+        return own
+    if is_tensor(own) and is_tensor(new) and (own.shape, own.device) == (new.shape, new.device) and may_overwrite(own):
         own.data.copy_(new)
         return own
     if is_numpy(own) and is_numpy(new) and own.shape == new.shape != () and own.base is None and own.flags.writeable:

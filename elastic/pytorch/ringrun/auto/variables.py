@@ -23,6 +23,7 @@ from ..core.serial import is_numpy
 from . import opaque, source, values
 from .holders import HIDDEN, hidden_parts, holder_of, is_central, is_connected
 from .place import Here, Site, variables_of
+from .scalers import is_scaler
 from .schedules import SCHEDULERS
 
 Path = Tuple[Union[str, int], ...]
@@ -385,7 +386,7 @@ class Variables:
     def _is_derived(self, slot: Slot, small: dict[int, bool]) -> bool:
         """Returns whether a value may differ in a later start of the script, though it has not changed."""
         owner = slot.owner
-        if isinstance(owner, SCHEDULERS):
+        if isinstance(owner, SCHEDULERS) or is_scaler(slot.value):
             return True
         if isinstance(owner, nn.Module) and isinstance(slot.value, nn.Parameter):
             if id(owner) not in small:

@@ -20,6 +20,11 @@ One step:
     batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
 
+Accelerators:
+
+    devices                       this worker's device, its generator, its precision and its streams
+    transfers, offloading         copies in flat buckets, and those of the gradients
+
 One model on each host:
 
     host, hosted                  when the update is shared, and the tensors in the host's file

@@ -10,6 +10,8 @@ from typing import Any, Protocol
 import torch
 from torch import nn
 
+from . import devices
+
 
 class Peers(Protocol):
     """What the layer needs of the step in progress."""
@@ -32,10 +34,48 @@ class _SumOverPeers(torch.autograd.Function):
 
     @staticmethod
     def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, None]:
-        # The loss of every peer depends on this peer's term. What flows on from here is multiplied by this peer's weight.
-        weight = context.peers.gradient_weight()
-        total = _SumOverPeers.apply(gradient * weight if weight else gradient.nan_to_num() * 0, context.peers)
-        return total / weight if weight else total * 0, None
+        return _gradient_of_term(gradient, context.peers), None
+
+
+def _gradient_of_term(gradient: torch.Tensor, peers: Peers) -> torch.Tensor:
+    # The loss of every peer depends on this peer's term. What flows on from here is multiplied by this peer's weight.
+    weight = peers.gradient_weight()
+    total = _SumOverPeers.apply(gradient * weight if weight else gradient.nan_to_num() * 0, peers)
+    return total / weight if weight else total * 0
+
+
+def _pool(own_mean: torch.Tensor, own_variance: torch.Tensor, own_count: float, peers: Peers) -> tuple[torch.Tensor, ...]:
+    """Returns the count, the mean and the variance over all peers. It needs float64, since it subtracts squares."""
+    moments = torch.stack([torch.ones_like(own_mean), own_mean, own_variance + own_mean.square()])
+    count, total, squares = _SumOverPeers.apply(moments * own_count, peers)
+    count = count.detach().clamp(min=1)
+    mean = total / count
+    return count, mean, (squares / count - mean.square()).clamp(min=0)
+
+
+class _PoolOnHost(torch.autograd.Function):
+    """Is _pool for a device without float64, with stacked tensors.
+
+    Autograd must not see the host's part. It would run that in a second thread, and the sums of parallel layers would
+    come in different orders on different peers.
+    """
+
+    @staticmethod
+    def forward(context: Any, own: torch.Tensor, own_count: float, peers: Peers) -> torch.Tensor:
+        own_mean, own_variance = own.cpu().double()
+        count, mean, variance = _pool(own_mean, own_variance, own_count, peers)
+        context.inputs = own_mean, own_count, count, mean, peers
+        return devices.convert_like(torch.stack([count, mean, variance]), own)
+
+    @staticmethod
+    @torch.autograd.function.once_differentiable
+    def backward(context: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, None, None]:
+        own_mean, own_count, count, mean, peers = context.inputs
+        _, by_mean, by_variance = gradient.cpu().double()
+
+        by_sums = torch.stack([torch.zeros_like(mean), by_mean - 2 * mean * by_variance, by_variance]) / count
+        _, by_total, by_squares = _gradient_of_term(by_sums, peers) * own_count
+        return devices.convert_like(torch.stack([by_total + 2 * own_mean * by_squares, by_squares]), gradient), None, None
 
 
 def normalise(layer: nn.SyncBatchNorm, x: torch.Tensor, peers: Peers) -> torch.Tensor:
@@ -44,12 +84,12 @@ def normalise(layer: nn.SyncBatchNorm, x: torch.Tensor, peers: Peers) -> torch.T
     shape = [1, -1, *[1] * (x.dim() - 2)]
     precise = x if x.dtype == torch.float64 else x.float()
 
-    own_variance, own_mean = (each.double() for each in torch.var_mean(precise, others, unbiased=False))
-    moments = torch.stack([torch.ones_like(own_mean), own_mean, own_variance + own_mean.square()])
-    count, total, squares = _SumOverPeers.apply(moments * (peers.row_weight() * x.numel() / x.shape[1]), peers)
-    count = count.detach().clamp(min=1)
-    mean = total / count
-    variance = (squares / count - mean.square()).clamp(min=0)
+    own_variance, own_mean = torch.var_mean(precise, others, unbiased=False)
+    own_count = peers.row_weight() * x.numel() / x.shape[1]
+    if devices.has_float64(x.device):
+        count, mean, variance = _pool(own_mean.double(), own_variance.double(), own_count, peers)
+    else:
+        count, mean, variance = _PoolOnHost.apply(torch.stack([own_mean, own_variance]), own_count, peers)
 
     if layer.training and layer.track_running_stats:
         with torch.no_grad():

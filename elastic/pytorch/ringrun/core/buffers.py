@@ -12,11 +12,12 @@ from __future__ import annotations
 import dataclasses
 import math
 import zlib
-from typing import Any
+from typing import Any, Iterator
 
 import torch
 from torch import nn
 
+from . import transfers
 from .model import Entry, Model, is_same
 from .serial import bytes_of
 
@@ -122,7 +123,7 @@ class Buffers:
 
         _, shared = self._withheld[entry]
         if shared.numel() == entry.tensor.numel():
-            shared.copy_(entry.tensor.data.flatten())
+            shared.copy_(entry.tensor.data.flatten().cpu())
 
     def is_copy_of_withheld(self, key: str, value: Any) -> bool:
         """Returns whether a tensor of another module, such as an averaged model, stands for a constant of this site."""
@@ -145,22 +146,38 @@ class Buffers:
     def give(self) -> None:
         """Puts the vectors where the peer reads them."""
         self._stamp = None
+        remote = []
         for entry, view in self._views:
             buffer = entry.owner[entry.key]
             if entry in self._withheld and self._stays_blank(entry):
                 view.fill_(math.nan)
-            elif buffer.shape == view.shape:
+            elif buffer.shape != view.shape:
+                continue
+            elif buffer.is_cpu:
                 view.copy_(buffer.data)
+            else:
+                remote.append((view, buffer.data))
+        if remote:
+            transfers.read(remote)
 
     def take(self) -> None:
         """Takes the vectors from that place, where the peer has left the means."""
-        for entry, view in self._views:
-            buffer = entry.owner[entry.key]
-            if entry in self._withheld and _is_blank(view):
-                continue
-            if buffer.shape == view.shape:
-                buffer.data.copy_(view if buffer.is_floating_point() else view.round())
+        self._take(self._views)
         self._stamp = self._versions()
+
+    def _take(self, views: list[tuple[Entry, torch.Tensor]]) -> None:
+        remote = []
+        for entry, view in views:
+            buffer = entry.owner[entry.key]
+            if buffer.shape != view.shape or (entry in self._withheld and _is_blank(view)):
+                continue
+            values = view if buffer.is_floating_point() else view.round()
+            if buffer.is_cpu:
+                buffer.data.copy_(values)
+            else:
+                remote.append((buffer.data, values))
+        if remote:
+            transfers.write(remote)
 
     def share(self) -> None:
         """Makes this peer's vectors those of the state. It is for the time before the first step."""
@@ -183,9 +200,8 @@ class Buffers:
         if self._own is not None:
             self._own.copy_(self._shared)
             self._stamp = None
-        for entry, view in self._views:
-            if isinstance(entry.module, Norm) and not isinstance(entry.module, nn.SyncBatchNorm):
-                entry.tensor.data.copy_(view if entry.tensor.is_floating_point() else view.round())
+        norms = [(entry, view) for entry, view in self._views if isinstance(entry.module, Norm)]
+        self._take([(entry, view) for entry, view in norms if not isinstance(entry.module, nn.SyncBatchNorm)])
 
     def _versions(self) -> int:
         # Tensor._version counts the changes in place. Tried with torch 1.13 and 2.13.
@@ -198,15 +214,21 @@ class Buffers:
         self._comparisons += 1
         thorough = self._comparisons < 16 or self._comparisons % 128 < 3
 
-        found = {}
+        suspects = {}
         for i, watched in enumerate(self.watched):
             tensor = watched.entry.tensor
             stamp = (tensor._version, tensor.data_ptr())
             suspect = thorough or watched.has_changed or stamp != watched.stamp or tensor.numel() <= ALWAYS_COMPARED
             watched.stamp = stamp
-            if suspect and not is_same(tensor, watched.agreed):
-                watched.has_changed = True
-                found[i] = tensor.detach()
+            if not tensor.is_cpu:  # the script may have moved its model since it joined
+                watched.agreed = watched.agreed.to(tensor.device)
+            if suspect:
+                suspects[i] = tensor, watched.agreed
+
+        found = {}
+        for i in _differing(suspects) if suspects else ():
+            self.watched[i].has_changed = True
+            found[i] = self.watched[i].entry.tensor.detach()
         return found
 
     def agree(self) -> None:
@@ -241,8 +263,8 @@ class Buffers:
 
     # Copies.
 
-    def capture(self) -> BufferValues:
-        """Returns the present values."""
+    def capture(self, thorough: bool = False) -> BufferValues:
+        """Returns the present values. Unless it is thorough, it may miss a write to a vector through .data."""
         watched = {}
         if self.watched:
             watched = {i: each.agreed for i, each in enumerate(self.watched)}
@@ -250,7 +272,7 @@ class Buffers:
         if self._own is None:
             return BufferValues(None, watched)
 
-        if self._stamp != self._versions():
+        if thorough or self._stamp != self._versions():
             self.give()
         return BufferValues(self._own.clone(), watched)
 
@@ -272,8 +294,8 @@ class Buffers:
 def digest(changed: dict[int, torch.Tensor]) -> int:
     """Returns a number that is equal on peers with the same changes."""
     total = 0
-    for i, tensor in changed.items():
-        total = zlib.crc32(bytes_of(tensor.cpu().contiguous()), total + i + 1)
+    for i, tensor in zip(changed, transfers.on_host(changed.values())):
+        total = zlib.crc32(bytes_of(tensor.contiguous()), total + i + 1)
     return total
 
 
@@ -283,6 +305,17 @@ def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
         tensor.data = value.to(tensor, copy=True)
     elif not is_same(tensor, value):
         tensor.data.copy_(value)
+
+
+def _differing(pairs: dict[int, tuple[torch.Tensor, torch.Tensor]]) -> Iterator[int]:
+    """Yields the keys of the pairs for which is_same is false. It waits for a device once, and not for each pair."""
+    verdicts = []
+    for a, b in pairs.values():
+        if a.is_cpu or (a.device, a.dtype, a.shape) != (b.device, b.dtype, b.shape):
+            verdicts.append(is_same(a, b))
+        else:
+            verdicts.append(((a == b) | (a.isnan() & b.isnan())).all())
+    return (i for i, is_equal in zip(pairs, transfers.on_host(verdicts)) if not is_equal)
 
 
 def _is_blank(vector: torch.Tensor) -> bool:

@@ -11,16 +11,16 @@ from typing import Iterable
 import torch
 from torch.optim import SGD, Adam, AdamW, Optimizer
 
+from . import worker
 from .errors import note
 from .model import Model, travels_as
 
 
 def check(model: Model, may_share: bool) -> None:
     """Writes a note, from one worker of each host, if the least that its workers need is more than it has."""
-    if sys.platform != "linux" or os.environ.get("LOCAL_RANK", "0") != "0":
+    if sys.platform != "linux" or worker.slot():
         return
-    workers = os.environ.get("LOCAL_WORLD_SIZE", "")
-    if text := shortage(model, int(workers) if workers.isdigit() else 1, may_share, host_bytes()):
+    if text := shortage(model, worker.slots(), may_share, host_bytes()):
         note(text)
 
 

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 import torch
 
-from . import fingerprints, serial
+from . import devices, fingerprints, serial
 from .buffers import Buffers, BufferValues, assign
 from .declared import Declared
 from .fingerprints import Fingerprint
@@ -97,12 +97,12 @@ class Committed:
     def load(self, common: serial.Unpacked | None, annex: bytes | None) -> None:
         """Takes the rest of a state whose weights the peer has loaded."""
         self.start = None
+        saved = serial.loads(annex) if annex else {}
         if common is not None:
-            self._declared.load(common)
+            self._declared.load(common, saved.get("on_device"))
         if not annex:  # the peer has undone an update
             return
 
-        saved = serial.loads(annex)
         for key, attribute in PROGRESS.items():
             setattr(self._progress, attribute, saved[key])
         self._buffers.restore(BufferValues(*saved["buffers"]))
@@ -163,6 +163,8 @@ class Committed:
         annex["data"] = self.data.fields if self.data else {}
         annex["trained"] = [p.requires_grad for p in self._model.names]
         annex["modes"] = [module.training for module in self._model.modules()]
+        if devices.in_use:  # the common part must equal that of a peer without a device
+            annex["on_device"] = serial.numbers_on_device(self._declared.dump().tensors)
         if self._loop is not None:
             annex["loop"] = torch.frombuffer(bytearray(self._loop.dump()), dtype=torch.uint8)
         return [serial.dumps(annex)]
@@ -180,8 +182,7 @@ class Committed:
             assign(*self._hidden.pop())
 
     def _capture(self) -> Start:
-        self._buffers.give()  # capture alone would miss a write through .data
-        return Start(self._buffers.capture(), [dict(group) for group in self._declared.groups()])
+        return Start(self._buffers.capture(thorough=True), [dict(group) for group in self._declared.groups()])
 
     def _set_groups(self, settings: list[dict[str, Any]]) -> None:
         for group, saved in zip(self._declared.groups(), settings):

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import functools
 import operator
-import os
 import sys
 from typing import Iterable, Iterator
 
 import torch
 
 from ..version import __version__
+from . import worker
 from .errors import note, refusal
 
 # A test compares these with docs/install.md, and with what CI installs.
@@ -63,7 +63,7 @@ RECOVERY_NAMES = (
 @functools.lru_cache(maxsize=None)
 def note_untested_versions() -> None:
     """Writes a note, from one worker of each host, if torch or Python is not of a tested version."""
-    if os.environ.get("LOCAL_RANK", "0") != "0":
+    if worker.slot():
         return
 
     python = f"{sys.version_info[0]}.{sys.version_info[1]}"

@@ -9,7 +9,8 @@ from typing import Any, Iterable
 import torch
 from torch.optim import Optimizer
 
-from . import optimizers, serial
+from . import optimizers, serial, transfers
+from .devices import GradScaler
 from .errors import refusal
 from .model import Model, parameters_of
 from .storable import Decoder, Encoder
@@ -40,6 +41,11 @@ class Declared:
         self.optimizers = given
         self._objects = dict(sorted(objects.items()))
         self._optimizers = {f"optimizer {i} ({type(each).__name__})": each for i, each in enumerate(given, 1)}
+
+        # A scaler creates its state for its first loss, and rounds its scale then. That must not count as a change.
+        for each in objects.values():
+            if isinstance(each, GradScaler):
+                each.scale(model.trained[0].new_zeros(()))
 
     def groups(self) -> list[dict[str, Any]]:
         """Returns the parameter groups of all optimizers."""
@@ -77,17 +83,18 @@ class Declared:
         parts.update((name, encoder.encode(content, name)) for name, content in self._contents(self._optimizers).items())
         return serial.Unpacked({"replica": VERSION, "parts": parts}, encoder.tensors)
 
-    def load(self, state: serial.Unpacked) -> None:
-        """Is the reverse of dump. It refuses the state of another script."""
+    def load(self, state: serial.Unpacked, on_device: list[int] | None = None) -> None:
+        """Is the reverse of dump. It refuses the state of another script. on_device is as for a Decoder."""
         head, tensors = state.head, state.tensors
         self._check(head)
-        copying = Decoder(tensors, self.model.weights(), in_place=False)
-        in_place = Decoder(tensors, self.model.weights(), in_place=True)
+        copying = Decoder(tensors, self.model.weights(), in_place=False, on_device=on_device)
+        in_place = Decoder(tensors, self.model.weights(), in_place=True, on_device=on_device)
 
         # The optimizers come last, since loading a scheduler may set their learning rates.
         everything = {**self._objects, **self._optimizers}
         for name, own in self._contents(everything).items():
             target = everything[name]
+            copying.reuses_devices = isinstance(target, (Optimizer, torch.nn.Module))
             content = (in_place if isinstance(target, dict) else copying).decode(head["parts"][name], own)
             try:
                 _load(target, content)
@@ -160,9 +167,12 @@ def _load_optimizer(optimizer: Optimizer, content: dict[str, Any]) -> None:
             optimizer.state[p][key] = original.to(tensor.device)
 
 
+def _sample(tensor: torch.Tensor) -> torch.Tensor:
+    return tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED | 1].contiguous()
+
+
 def _digest(tensors: Iterable[torch.Tensor]) -> int:
     total = 0
-    for tensor in tensors:
-        sample = tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED | 1]
-        total = zlib.crc32(serial.bytes_of(sample.cpu().contiguous()), total)
+    for sample in transfers.on_host(map(_sample, tensors)):
+        total = zlib.crc32(serial.bytes_of(sample), total)
     return total

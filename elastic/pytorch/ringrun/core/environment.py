@@ -59,7 +59,7 @@ def _is_one_of_several(env: dict[str, str]) -> bool:
 
 
 def hide_ranks_from_accelerate() -> None:
-    """Makes Accelerate, and so the Trainer of transformers, act as in one process.
+    """Makes Accelerate, and so the Trainer of transformers, act as in one process, on this worker's device.
 
     It would otherwise open a process group of fixed size, and divide the batches a second time. Tried with
     Accelerate 1.13.
@@ -69,18 +69,35 @@ def hide_ranks_from_accelerate() -> None:
         plain = module.PartialState.__init__
 
         @functools.wraps(plain)
-        def init(*args: Any, **kwargs: Any) -> None:
+        def init(state: Any, *args: Any, **kwargs: Any) -> None:
+            from . import devices  # it imports torch, as Accelerate has by now
+
+            is_new = not state.initialized
             names = ("LOCAL_RANK", "MV2_COMM_WORLD_SIZE", *WORLD_SIZES)
             hidden = {name: os.environ.pop(name) for name in names if name in os.environ}
             try:
-                plain(*args, **kwargs)
+                plain(state, *args, **kwargs)
             finally:
                 os.environ.update(hidden)
+
+            if is_new:
+                state.device = devices.instead_of_first(state.device)
 
         module.PartialState.__init__ = init
 
     if "RINGRUN_EXE" in os.environ or take_secrets():
         when_imported("accelerate.state", patch)
+        when_imported("transformers.training_args", _give_trainer_one_device)
+
+
+def _give_trainer_one_device(module: Any) -> None:
+    """A Trainer that believes it is alone would use all GPUs, beginning with the first. Tried with transformers 5.27."""
+    from . import devices
+
+    arguments = module.TrainingArguments
+    plain_device, plain_count = arguments.device.fget, arguments.n_gpu.fget
+    arguments.device = property(lambda self: devices.instead_of_first(plain_device(self)))
+    arguments.n_gpu = property(lambda self: min(plain_count(self), 1))
 
 
 def check_accelerate() -> None:

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 from ..version import __version__
+from . import worker
 from .errors import PACKAGE, note, refusal
 
 
@@ -58,7 +59,7 @@ def _wheel_executable() -> str | None:
 
 def _note_unused_wheel(launcher: str) -> None:
     """Writes a note, once on each host, if the launcher's package hides an installed one of another version."""
-    if os.environ.get("LOCAL_RANK", "0") != "0":
+    if worker.slot():
         return
 
     import importlib.metadata  # slow to import, and python -m ringrun does not need it

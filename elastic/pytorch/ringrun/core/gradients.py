@@ -20,11 +20,13 @@ from typing import Any, Callable, Iterable
 
 import torch
 
+from . import devices, transfers
 from .aliases import Users
 from .hooks import Hooks
 from .lending import GradientBuffer, references_to_unkept
 from .lookups import Lookups, Rows
 from .model import Model, size_of, travels_as
+from .offloading import Offloader
 
 EARLY_BYTES = 256 << 10  # of gradients, that are worth waking the peer
 
@@ -37,6 +39,7 @@ class Pass:
         side: Which of the two buffers gets them.
         weight: The factor for this peer's gradients.
         adds: Whether an earlier pass of the step has written to the buffers.
+        is_last: Whether the peer reads the buffers after this pass.
         by_rows: Whether sparse gradients go to their tables.
         send_ready: Announces complete gradients during the pass, if the peer can use them so early.
     """
@@ -44,6 +47,7 @@ class Pass:
     side: int
     weight: float
     adds: bool = False
+    is_last: bool = True
     by_rows: bool = True
     send_ready: Callable[[list[int]], None] | None = None
 
@@ -81,6 +85,8 @@ class Gradients:
         self._lookups = Lookups(model)
         self._types = list(map(travels_as, self.parameters))
         self._staged: set[int] = set()
+        self._offloaded: set[int] = set()  # those of them with dense gradients on an accelerator
+        self._offloader = Offloader(model.trained_bytes, self._store)
         self._lends = False  # p.grad may lie in a buffer; a script that has once kept a gradient gets copies
         self._buffers: list[GradientBuffer] = []  # by side
         self._unlent: list[GradientBuffer] = []  # the same, in the mapping that is never given away
@@ -124,6 +130,9 @@ class Gradients:
         """Notes the parameters whose gradients cannot lie in the buffers. A script may move its model between two loops."""
         pairs = enumerate(zip(self.parameters, self._types))
         self._staged = {i for i, (p, dtype) in pairs if self.model.staging or p.dtype != dtype or not p.is_cpu}
+        self._offloaded = {i for i in self._staged - self._sparse if not self.parameters[i].is_cpu}
+        devices.follow(self.parameters)
+        devices.note_crowding(self.parameters)
 
     def current(self) -> dict[int, torch.Tensor]:
         """Returns the gradients that exist. They count as kept for as long as the result lives."""
@@ -222,16 +231,19 @@ class Gradients:
 
         self._pass = target
         self._order = []
+        if self._offloaded:
+            self._offloader.begin_pass(target.adds, target.is_last)
         try:
             with self.hooks.suspended(), self._lookups.diverted(loss if target.weight else None, self._complete_lookups):
                 run()
-            for i in thawed:
-                self._collect_thawed(i, target)
+            self._offloader.end_pass()
+            if thawed:
+                self._collect_thawed(thawed, target)
         finally:
             self._pass = None
             for i, gradient in before.items():
                 self.parameters[i].grad = gradient
-        return [i for i in range(len(self.model.trained)) if i not in self._filled]
+        return [i for i in range(len(self.model.trained)) if i not in self._filled and i not in self._offloader.sums]
 
     def claim(self) -> Callable[[], None]:
         """Returns a backward pass that yields the gradients which the script has put into p.grad itself."""
@@ -250,8 +262,11 @@ class Gradients:
         kept = self._zero_kept()
         self.show({})
         run()
-        zeros = {i: torch.zeros_like(gradient) for i, gradient in self.current().items()}
-        self.show({**zeros, **kept})
+        for i, p in enumerate(self.parameters):
+            if i in kept:
+                p.grad = kept[i]
+            elif p.grad is not None:
+                p.grad = torch.zeros_like(p.grad)
 
     def show_zeros(self, unused: Iterable[int] = ()) -> None:
         """Does the same after collect. The hooks get zeros too, since the script may read what they record."""
@@ -285,15 +300,27 @@ class Gradients:
             return
 
         gradient = self._lookups.complete(i, gradient)
+        if not self._offloaded:
+            self._store(i, gradient, target.weight)
+            return
+        with self._offloader.lock:
+            if i in self._offloaded:
+                self._offloader.add(i, gradient.detach().to_dense(), target.weight)
+            else:
+                self._store(i, gradient, target.weight)
+
+    def _store(self, i: int, gradient: torch.Tensor, weight: float) -> None:
+        target = self._pass
+        assert target is not None
         home = self._buffers[target.side].tensors[i]
         is_table = target.by_rows and i in self._tables
         if not (is_table and self._write_rows(i, gradient, target)):
             if gradient.requires_grad or gradient.is_sparse or i in self._staged:
-                gradient = gradient.detach().to(home, copy=True).to_dense()
+                gradient = gradient.detach().to(home).to_dense()
             if i in self._filled:
-                home.add_(gradient, alpha=target.weight)
+                home.add_(gradient, alpha=weight)
             else:
-                torch.mul(gradient, _as_tensor(target.weight, home.dtype), out=home)
+                torch.mul(gradient, _as_tensor(weight, home.dtype), out=home)
         self._filled.add(i)
 
         if target.send_ready and not is_table:  # the peer adds rows after the pass
@@ -329,15 +356,23 @@ class Gradients:
         torch.mul(gradient.detach()._values().to(rows), target.weight, out=rows[:count])
         return True
 
-    def _collect_thawed(self, i: int, target: Pass) -> None:
-        p = self.parameters[i]
-        region = self._region(i)
-        if not target.adds:
-            region.zero_()
-        if p.grad is not None and target.weight:
-            region[:-1].add_(p.grad.detach().to_dense().flatten().to(region), alpha=target.weight)
+    def _collect_thawed(self, thawed: list[int], target: Pass) -> None:
+        def add(region: torch.Tensor, gradient: torch.Tensor) -> None:
+            region[:-1].add_(gradient.to_dense().flatten().to(region), alpha=target.weight)
             region[-1] = 1
-        p.grad = None
+
+        download = transfers.Download(self.model.frozen_bytes)
+        for i in thawed:
+            p = self.parameters[i]
+            region = self._region(i)
+            if not target.adds:
+                region.zero_()
+            if p.grad is not None and target.weight:
+                download.add(p.grad, functools.partial(add, region))
+        download.finish()
+
+        for i in thawed:
+            self.parameters[i].grad = None
 
     def regions(self, thawed: list[int]) -> list[dict[str, Any]]:
         """Returns the parts of the shared memory that the peers must add up for these parameters."""
@@ -372,10 +407,29 @@ class Gradients:
             else:
                 if factor != 1:
                     mean.mul_(_as_tensor(factor, mean.dtype))
-                gradients[i] = self._as_gradient(i, self._lend(i, mean, p.grad is not None))
+                if i in self._offloaded:
+                    gradients[i] = mean
+                else:
+                    gradients[i] = self._as_gradient(i, self._lend(i, mean, p.grad is not None))
 
         self._fresh.update(gradients)
+        if self._offloaded:
+            self._upload(gradients)
         self._add(gradients)
+
+    def _upload(self, gradients: dict[int, torch.Tensor]) -> None:
+        """Moves means to their devices. One that is only added to p.grad is added at once, to save memory."""
+        numbers = sorted(self._offloaded & gradients.keys())
+
+        def receive(k: int, mean: torch.Tensor) -> None:
+            i = numbers[k]
+            p = self.parameters[i]
+            if p.grad is None or i in self.hooks.hooked:
+                gradients[i] = torch.empty_like(p).copy_(mean)
+            else:
+                p.grad.add_(mean)
+
+        transfers.upload([(self.parameters[i], gradients.pop(i)) for i in numbers], receive)
 
     def thawed_means(self, thawed: list[int], factor: float) -> dict[int, torch.Tensor]:
         """Returns the sums in the regions, times a factor."""
@@ -384,8 +438,8 @@ class Gradients:
             p = self.parameters[i]
             region = self._region(i)
             if region[-1]:
-                mean = torch.empty_like(p).copy_(region[:-1].mul_(factor).view(p.shape))
-                gradients[i] = self._as_gradient(i, mean)
+                mean = region[:-1].mul_(factor).view(p.shape)
+                gradients[i] = mean if i in self._offloaded else self._as_gradient(i, torch.empty_like(p).copy_(mean))
         return gradients
 
     def _lend(self, i: int, mean: torch.Tensor, is_added: bool) -> torch.Tensor:
@@ -467,7 +521,7 @@ class Gradients:
         for i, gradient in pending.items():
             p = self.parameters[i]
             if gradient.is_sparse:
-                p.grad = gradient.clone()
+                p.grad = gradient.to(p.device, copy=True)
             elif p.grad is None:
                 p.grad = self._as_gradient(i, torch.empty_like(p).copy_(gradient))
             else:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import mmap
-from typing import Any, Iterator
+from typing import Any, Callable, Iterator
 
 import torch
 from torch import nn
 
+from . import devices, transfers
 from .aliases import find_aliased
 from .errors import refusal
 from .pages import PAGE, are_equal, round_up
@@ -63,6 +64,7 @@ class Model:
         self.names = _name_parameters(models, optimizers)
         self.trained = [p for p in self.names if p.requires_grad and p.numel()]
         self.frozen = [p for p in self.names if not p.requires_grad and p.numel()]
+        devices.follow(self.names)
 
         self.frozen_entries = [Entry(self.names[p], {"": p}, "") for p in self.frozen]
         self.vectors: list[Entry] = []
@@ -164,15 +166,16 @@ class Model:
 
     def stage(self) -> None:
         """Copies the tensors that lie elsewhere into the shared memory."""
+        pairs = []
         for entry, shared in self._staged():
             if not self._is_blank(entry, shared) or self.has_changed(entry):
-                _update(shared, entry.tensor.data)
+                pairs.append((shared, entry.tensor.data))
+        _update(pairs, transfers.read)
 
     def unstage(self) -> None:
         """Copies them back."""
-        for entry, shared in self._staged():
-            if not self._is_blank(entry, shared):
-                _update(entry.tensor.data, shared)
+        pairs = [(entry.tensor.data, shared) for entry, shared in self._staged() if not self._is_blank(entry, shared)]
+        _update(pairs, transfers.write)
 
     def has_changed(self, entry: Entry) -> bool:
         """Returns whether a tensor has a baseline, and differs from it."""
@@ -246,7 +249,8 @@ def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
     """Returns whether two tensors have the same type and elements. NaN counts as equal to NaN."""
     if a.dtype != b.dtype or a.shape != b.shape:
         return False
-    b = b.to(a.device)
+    if a.device != b.device:
+        a, b = a.cpu(), b.cpu()
     if torch.equal(a, b):
         return True
     return bool(a.is_floating_point() and a.sum().isnan() and ((a == b) | (a.isnan() & b.isnan())).all())
@@ -272,10 +276,15 @@ def _is_expanded(tensor: torch.Tensor) -> bool:
     return any(length > 1 and not stride for length, stride in zip(tensor.shape, tensor.stride()))
 
 
-def _update(target: torch.Tensor, source: torch.Tensor) -> None:
-    """Copies a tensor, unless the target has its bytes. A write would end the sharing of pages with other scripts."""
-    if not has_bytes_of(target, source):
-        target.copy_(source)
+def _update(pairs: transfers.Pairs, transfer: Callable[[transfers.Pairs], None]) -> None:
+    """Copies tensors, unless the target has their bytes. A write would end the sharing of pages with other scripts."""
+    remote = []
+    for target, source in pairs:
+        if not (target.is_cpu and source.is_cpu):
+            remote.append((target, source))
+        elif not has_bytes_of(target, source):
+            target.copy_(source)
+    transfer(remote)
 
 
 def _lay_out(tensors: list[tuple[torch.Tensor, torch.dtype]]) -> tuple[dict[int, int], int]:

@@ -9,6 +9,7 @@ from typing import Any, Iterator
 import torch
 from torch.optim import Optimizer
 
+from . import transfers
 from .model import parameters_of
 from .serial import is_tensor
 
@@ -37,24 +38,41 @@ def state_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
 @contextlib.contextmanager
 def keeping_tensors(optimizer: Optimizer) -> Iterator[None]:
     """Moves a state that is loaded meanwhile into the optimizer's present tensors, to which the script may refer."""
-    before = state_tensors(optimizer)
+    before = _writable_tensors(optimizer)
     yield
 
-    # An optimizer that replaces its tensors in each step may begin with one tensor in several places.
-    uses = collections.Counter(tensor.data_ptr() for tensor in [*before.values(), *parameters_of(optimizer)])
     for (key, name), new in state_tensors(optimizer).items():
         old = before.get((key, name))
-        if old is None or uses[old.data_ptr()] > 1:
-            continue
-        if (old.shape, old.dtype, old.device) == (new.shape, new.dtype, new.device) and 0 not in old.stride():
+        if old is not None and (old.shape, old.dtype, old.device) == (new.shape, new.dtype, new.device):
             old.data.copy_(new)
             optimizer.state[key][name] = old
+
+
+def _writable_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
+    # An optimizer that replaces its tensors in each step may begin with one tensor in several places.
+    found = state_tensors(optimizer)
+    uses = collections.Counter(tensor.data_ptr() for tensor in [*found.values(), *parameters_of(optimizer)])
+    return {key: tensor for key, tensor in found.items() if uses[tensor.data_ptr()] == 1 and 0 not in tensor.stride()}
+
+
+def _reuse_devices(optimizer: Optimizer, states: dict[Any, Any]) -> None:
+    """Moves loaded states into the optimizer's tensors on accelerators, which would otherwise hold the state twice."""
+    numbers = {id(p): i for i, p in enumerate(parameters_of(optimizer))}
+    pairs = []
+    for (p, name), old in _writable_tensors(optimizer).items():
+        state = states.get(numbers.get(id(p)), {})
+        new = state.get(name)
+        if not old.is_cpu and is_tensor(new) and new.is_cpu and (old.shape, old.dtype) == (new.shape, new.dtype):
+            pairs.append((old.data, new))
+            state[name] = old
+    transfers.write(pairs)
 
 
 def load_in_place(optimizer: Optimizer, state_dict: dict[str, Any]) -> None:
     """Calls load_state_dict, but keeps the tensors and the groups, to which scripts and schedulers hold on."""
     groups = optimizer.param_groups
     sharers = [each for each in inner_optimizers(optimizer) if each.param_groups is groups]
+    _reuse_devices(optimizer, state_dict["state"])
     with keeping_tensors(optimizer):
         optimizer.load_state_dict(state_dict)
     for each in (optimizer, *sharers):
@@ -70,6 +88,7 @@ def export_state(optimizer: Optimizer) -> dict[Any, Any]:
 def import_state(optimizer: Optimizer, states: dict[Any, Any]) -> None:
     """Is the reverse of export_state."""
     parameters = list(parameters_of(optimizer))
+    _reuse_devices(optimizer, states)
     optimizer.state.clear()
     for key, state in states.items():
         if not isinstance(key, int):

@@ -15,7 +15,7 @@ from torch.utils.data import DataLoader, IterableDataset
 
 from . import fingerprints
 from .errors import refusal
-from .seeds import Generator, generators, mix
+from .seeds import DEVICE_GENERATOR, Generator, host_generators, mix
 from .workers import start_loader, worker_options
 
 CHUNK = 8192  # indices that are drawn at once. A sampler may be endless
@@ -90,12 +90,13 @@ class Order:
         self._epoch = -1
         self._source: Iterator[Any] | None = None  # until the epoch has ended
         self._window: collections.deque[Batch] = collections.deque()
-        self._generators = list(generators().values())
+        self._generators = list(host_generators().values())
         self._states: list[Any] = []
         for sampler in self._samplers:
             own: Any = getattr(sampler, "generator", None)
             if isinstance(own, torch.Generator):
                 self._generators.append(Generator(own.get_state, own.set_state, own.manual_seed))
+        self._generators.append(DEVICE_GENERATOR)  # the last, since a stored list of states may lack it
 
     def rows(self) -> int:
         """Returns a bound for the rows of an epoch."""

@@ -15,8 +15,9 @@ from typing import Any, Iterable, Iterator
 import torch
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate, get_worker_info
 
+from . import devices
 from .order import Batch
-from .seeds import mix
+from .seeds import DEVICE_GENERATOR, mix
 from .workers import start_loader, worker_options
 
 
@@ -153,8 +154,7 @@ def reseed(*place: object) -> None:
     """Seeds the global generators by a place in the run, so that random numbers are not state."""
     seed = mix(*place)
     torch.default_generator.manual_seed(seed)
-    if torch.cuda.is_initialized():
-        torch.cuda.manual_seed_all(seed)
+    devices.seed(seed)
 
     # All three are Mersenne Twisters, which would repeat each other's numbers.
     random.seed(seed ^ 1)
@@ -167,6 +167,8 @@ def _draw() -> list[float]:
     numbers = [torch.rand((), dtype=torch.float64, device="cpu").item(), random.random()]
     if "numpy" in sys.modules:
         numbers.append(sys.modules["numpy"].random.random())
+    if devices.in_use:
+        numbers.append(DEVICE_GENERATOR.digest())
     return numbers
 
 

@@ -11,7 +11,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from . import compatibility, world
+from . import compatibility, devices, world
 from .declared import Declared, check_declaration
 from .environment import check_accelerate, find_ringrun
 from .errors import Error, refusal, whole_number
@@ -67,6 +67,11 @@ class Replica:
         self._piece: Piece | None = None
         self._awaits_backward = False
         self._is_in_job = False  # of sum or save
+
+    @property
+    def device(self) -> torch.device:
+        """The accelerator that the model is on. While it is on none, this worker's own; see ringrun.device."""
+        return devices.device_of(self._model.parameters())
 
     @property
     def steps(self) -> int:

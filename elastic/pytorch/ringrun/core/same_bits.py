@@ -11,6 +11,7 @@ from typing import Any, Callable, Sequence
 
 import torch
 
+from . import devices
 from .modes import Mode
 from .serial import bytes_of
 
@@ -31,11 +32,14 @@ FOREACH = "_foreach_"
 
 def probe_rounding(device: torch.device) -> int:
     """Returns a number that is equal on peers that round alike."""
-    a, b, c = ((torch.arange(1, 100001) * k % 10007 + 1).float().div(4099).to(device) for k in (7919, 613, 3571))
+    count = 100_000 if device.type == "cpu" else 4096  # how a GPU divides a long sum follows from its model
+    a, b, c = ((torch.arange(1, count + 1) * k % 10007 + 1).float().div(4099).to(device) for k in (7919, 613, 3571))
     results = [a.add(b, alpha=0.3), a.addcmul(b, c, value=0.3), a.addcdiv(b, c, value=0.3), a.lerp(b, 0.3), a.sqrt()]
     for vector in (a, b, c):
-        results += [vector[:length].norm().reshape(1) for length in (100, 1000, 100000)]
-    return zlib.crc32(bytes_of(torch.cat(results).cpu()), zlib.crc32(torch.__version__.encode()))
+        results += [vector[:length].norm().reshape(1) for length in (100, 1000, count)]
+
+    packed = bytes_of(torch.cat([result.cpu() for result in results]))
+    return zlib.crc32(packed, zlib.crc32(f"{torch.__version__}{devices.model_name(device)}".encode()))
 
 
 class SameBits(Mode):
@@ -70,7 +74,7 @@ def _compute(func: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any]) 
 
     first = args[0]
     if operation in WIDE:
-        result = func(first.double(), *args[1:], **kwargs).to(first.dtype)
+        result = devices.convert_like(func(devices.for_float64(first).double(), *args[1:], **kwargs), first)
         return first.copy_(result) if in_place else result
 
     term = TERMS[operation](*args, **kwargs)

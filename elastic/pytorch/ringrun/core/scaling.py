@@ -6,11 +6,9 @@ from typing import Any, Iterable
 
 import torch
 
+from .devices import GradScaler
 from .errors import refusal
 from .model import parameters_of
-
-# Before torch 2.3 there is only the one for CUDA.
-GradScaler = getattr(torch.amp, "GradScaler", None) or torch.cuda.amp.GradScaler
 
 
 class Scaling:

@@ -1,8 +1,8 @@
 """Random numbers that differ between peers where they should, and that a resumed run draws again.
 
-Within a step torch has a seed of the step and the rank, for dropout and noise. Between the loops it continues one
-stream that all peers share, so that they shuffle and initialise alike. random and numpy keep their streams if the
-script has seeded them alike on all peers, and otherwise get a seed for each step too.
+Within a step torch has a seed of the step and the rank, for dropout and noise, on the CPU and on the model's device.
+Between the loops it continues streams that all peers share, so that they shuffle and initialise alike. random and numpy
+keep their streams if the script has seeded them alike on all peers, and otherwise get a seed for each step too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any, Callable, Iterable, Iterator
 
 import torch
 
+from . import devices
 from .serial import dumps
 
 
@@ -32,7 +33,18 @@ class Generator:
         return zlib.crc32(dumps(self.get_state()))
 
 
+DEVICE_GENERATOR = Generator(devices.random_states, devices.set_random_states, devices.seed)
+
+
 def generators() -> dict[str, Generator]:
+    """Returns the host's global generators and, if the script uses an accelerator, that of its devices."""
+    found = host_generators()
+    if devices.in_use:
+        found["device"] = DEVICE_GENERATOR
+    return found
+
+
+def host_generators() -> dict[str, Generator]:
     """Returns the global generators of torch, of Python and, if the script has imported it, of numpy."""
     found = {
         "torch": Generator(torch.get_rng_state, torch.set_rng_state, torch.default_generator.manual_seed),
@@ -76,10 +88,10 @@ class Seeds:
     """
 
     def __init__(self) -> None:
-        self._generators = generators()
+        self._generators = host_generators()
         self._own = {name: generator.digest() for name, generator in self._generators.items()}
         self.origins = dict(self._own)
-        self._shared_stream: torch.Tensor | None = None  # torch's state, while that has the seed of a step
+        self._shared_streams: dict[str, Any] | None = None  # torch's states, while it has the seed of a step
 
         # A generator that the script has not drawn from costs no time in a step. These are its name and its last state.
         self._idle = {name: generator.get_state() for name, generator in self._generators.items() if name != "torch"}
@@ -101,29 +113,28 @@ class Seeds:
 
     def begin_step(self, *step: int) -> None:
         """Seeds the generators that are this peer's own, with numbers that identify the step and the peer."""
-        if self._shared_stream is None:
-            self._shared_stream = torch.get_rng_state()
-
-        seed = mix(self.origins["torch"], step)
-        torch.default_generator.manual_seed(seed)
-        if torch.cuda.is_initialized():
-            torch.cuda.manual_seed_all(seed)
-
+        self.seed_torch(mix(self.origins["torch"], step))
         for name in self._used:
             if self._own[name] != self.origins.get(name):
                 self._generators[name].seed(mix(self._own[name], step))
                 if name in self._idle:
                     self._idle[name] = self._generators[name].get_state()
 
+    def seed_torch(self, seed: int) -> None:
+        """Leaves the streams of torch that all peers share."""
+        if self._shared_streams is None:
+            self._shared_streams = _torch_states()
+        torch.default_generator.manual_seed(seed)
+        devices.seed(seed)
+
     def end_loop(self) -> None:
-        """Returns to the stream of torch that all peers share."""
-        if self._shared_stream is not None:
-            torch.set_rng_state(self._shared_stream)
-            self._shared_stream = None
+        """Returns to those streams."""
+        if self._shared_streams is not None:
+            self.restore(self._shared_streams)
 
     def capture(self, everything: bool = False) -> dict[str, Any]:
         """Returns the states of the streams that the peers share."""
-        states = {"torch": torch.get_rng_state() if self._shared_stream is None else self._shared_stream}
+        states = dict(self._shared_streams or _torch_states())
         for name in self._generators if everything else self._used:
             if name != "torch" and self._own[name] == self.origins.get(name):
                 states[name] = self._generators[name].get_state()
@@ -131,10 +142,19 @@ class Seeds:
 
     def restore(self, states: dict[str, Any]) -> None:
         """Is the reverse of capture, also for the states of another peer."""
-        self._shared_stream = None
+        self._shared_streams = None
         for name, state in states.items():
-            if name == "torch" or self._own.get(name) == self.origins.get(name):
+            if name == "device":
+                devices.set_random_states(state)
+            elif name == "torch" or self._own.get(name) == self.origins.get(name):
                 self._generators[name].set_state(state)
+
+
+def _torch_states() -> dict[str, Any]:
+    states = {"torch": torch.get_rng_state()}
+    if devices.in_use:
+        states["device"] = devices.random_states()
+    return states
 
 
 def _same_state(a: Any, b: Any) -> bool:

@@ -10,9 +10,11 @@ import ctypes
 import dataclasses
 import io
 import json
-from typing import Any, List, Union
+from typing import Any, Container, List, Union
 
 import torch
+
+from . import devices, transfers
 
 Pieces = List[Union[bytes, memoryview]]
 
@@ -79,16 +81,23 @@ def encode(value: Any, tensors: list[torch.Tensor]) -> Any:
     return {"own": None}
 
 
-def decode(encoded: Any, tensors: list[torch.Tensor], own: Any = None) -> Any:
-    """Is the reverse of encode. own is what this peer has in the same place."""
+def numbers_on_device(tensors: list[torch.Tensor]) -> list[int]:
+    """Returns the numbers of the tensors that lie on an accelerator."""
+    return [i for i, tensor in enumerate(tensors) if not tensor.is_cpu]
+
+
+def decode(encoded: Any, tensors: list[torch.Tensor], own: Any = None, on_device: Container[int] | None = None) -> Any:
+    """Is the reverse of encode. own is what this peer has in the same place, and on_device is from numbers_on_device."""
     if not isinstance(encoded, dict):
         return encoded
 
     ((kind, items),) = encoded.items()
     if kind == "own":
         return own
+    if kind == "tensor" and items < 0:  # see Given
+        return tensors[items]
     if kind == "tensor":
-        return tensors[items].to(own.device) if isinstance(own, torch.Tensor) else tensors[items]
+        return tensors[items].to(devices.destination(own, None if on_device is None else items in on_device))
     if kind == "numpy":
         return decode(items, tensors).numpy()
 
@@ -97,19 +106,19 @@ def decode(encoded: Any, tensors: list[torch.Tensor], own: Any = None) -> Any:
         mapping = type(own)() if type(own) in (collections.Counter, collections.OrderedDict) else {}
         for encoded_key, item in items:
             key = decode(encoded_key, tensors)
-            mapping[key] = decode(item, tensors, own.get(key))
+            mapping[key] = decode(item, tensors, own.get(key), on_device)
         return mapping
 
     if isinstance(own, dict):  # one with tensors as keys travels as a list
         own = list(own.values())
     own = own if isinstance(own, (list, tuple)) else ()
-    sequence = [decode(item, tensors, own[i] if i < len(own) else None) for i, item in enumerate(items)]
+    sequence = [decode(item, tensors, own[i] if i < len(own) else None, on_device) for i, item in enumerate(items)]
     return sequence if kind == "list" else tuple(sequence)
 
 
 def pack(head: dict[str, Any], tensors: list[torch.Tensor]) -> Pieces:
     """Returns the bytes of a line and its tensors. They are not copied, so they must not change until they are sent."""
-    tensors = [tensor.to_dense().cpu().contiguous() for tensor in tensors]
+    tensors = [tensor.to_dense().contiguous() for tensor in transfers.on_host(tensors)]
     shapes = [[str(tensor.dtype)[len("torch.") :], list(tensor.shape)] for tensor in tensors]
     parts: Pieces = [json.dumps({**head, "tensors": shapes}).encode() + b"\n", *map(bytes_of, tensors)]
 

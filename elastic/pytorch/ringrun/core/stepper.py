@@ -196,7 +196,7 @@ class Stepper:
         if self.is_open:
             target = Pass(1 - gradients.shown, weight, adds, by_rows=False)
         else:
-            target = Pass(self._side, weight, adds)
+            target = Pass(self._side, weight, adds, is_last)
             self._claim = claim
             if self._sends_early and is_last and overlaps:
                 target.send_ready = self._send_ready

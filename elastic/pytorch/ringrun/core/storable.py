@@ -14,7 +14,7 @@ from typing import Any
 
 import torch
 
-from . import serial
+from . import devices, serial
 from .errors import refusal
 
 SCALARS = (type(None), bool, int, float, str)
@@ -96,9 +96,17 @@ class Decoder:
     """Is the reverse of Encoder.
 
     With in_place, this process's containers and tensors get the values, since the script may have other names for them.
+    on_device has the numbers of the tensors that were on an accelerator, if the writer had one.
+
+    Attributes:
+        reuses_devices: Whether tensors on an accelerator get the values in any case, so that it never has them twice.
     """
 
-    def __init__(self, tensors: list[torch.Tensor], weights: list[torch.Tensor], in_place: bool) -> None:
+    def __init__(
+        self, tensors: list[torch.Tensor], weights: list[torch.Tensor], in_place: bool, on_device: list[int] | None = None
+    ) -> None:
+        self.reuses_devices = False
+        self._on_device = None if on_device is None else set(on_device)
         self._tensors = tensors
         self._weights = weights
         self._in_place = in_place
@@ -111,7 +119,7 @@ class Decoder:
 
         ((kind, content),) = encoded.items()
         if kind == "tensor":
-            return self._tensor(self._tensors[content], own)
+            return self._tensor(content, own)
         if kind == "weight":
             return own if own is self._weights[content] else self._weights[content].detach()
         if kind == "sparse":
@@ -152,11 +160,14 @@ class Decoder:
         places = dict(enumerate(own)) if isinstance(own, (list, tuple, collections.deque)) else {}
         return [self.decode(item, places.get(i)) for i, item in enumerate(items)]
 
-    def _tensor(self, new: torch.Tensor, own: Any) -> torch.Tensor:
-        if not serial.is_tensor(own):
-            return new
-        if (own.shape, own.dtype) != (new.shape, new.dtype) or 0 in own.stride() or not self._take(own.data_ptr()):
-            return new.to(own.device)
+    def _tensor(self, number: int, own: Any) -> torch.Tensor:
+        new = self._tensors[number]
+        was_on_device = None if self._on_device is None else number in self._on_device
+        device = devices.destination(own, was_on_device)
+
+        is_alike = serial.is_tensor(own) and (own.shape, own.dtype, own.device) == (new.shape, new.dtype, device)
+        if not is_alike or 0 in own.stride() or not self._take(own.data_ptr(), self.reuses_devices and not own.is_cpu):
+            return new.to(device)
         own.data.copy_(new)
         return own
 
@@ -184,9 +195,9 @@ class Decoder:
             own.extend(new)
         return own
 
-    def _take(self, address: int) -> bool:
+    def _take(self, address: int, is_reused: bool = False) -> bool:
         """Returns whether an object may get a new value. One that stands in two places at first gets only one."""
-        is_free = self._in_place and address not in self._taken
+        is_free = (self._in_place or is_reused) and address not in self._taken
         self._taken.add(address)
         return is_free
 

@@ -1,6 +1,6 @@
 """How a worker differs from a process that a shell has started. Every Python of a run loads this file.
 
-It has a pipe for reports to the launcher. It has no terminal, and its standard input is empty.
+It has a slot on its host, and a pipe for reports to the launcher. It has no terminal, and its standard input is empty.
 """
 
 from __future__ import annotations
@@ -21,6 +21,25 @@ from .errors import is_script_file, note, note_once
 REPORT_PIPE = "RINGRUN_REPORT_PIPE"
 
 TERMINAL_COMMAND = r"(stty|tput)\b|/dev/(tty|stdin)$"
+
+# The variables with a worker's index on its host, under -elastic, torchrun, Open MPI, MPICH and Slurm, and with the count.
+SLOT = ("RINGRUN_SLOT", "LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "SLURM_LOCALID")
+SLOTS = ("RINGRUN_SLOTS", "LOCAL_WORLD_SIZE", "OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS")
+
+
+def slot() -> int:
+    """Returns this worker's index on its host. A replacement inherits it."""
+    return _first_number(SLOT, 0)
+
+
+def slots() -> int:
+    """Returns the number of workers on this host."""
+    return _first_number(SLOTS, 1)
+
+
+def _first_number(variables: tuple[str, ...], default: int) -> int:
+    texts = [os.environ.get(name, "") for name in variables]
+    return next((int(text) for text in texts if text.isdecimal()), default)
 
 
 def note_report_pipe() -> None:

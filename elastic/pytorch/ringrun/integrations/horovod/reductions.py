@@ -7,6 +7,7 @@ from typing import Any
 
 import torch
 
+from ...core.devices import for_float64
 from ..ranks.collectives import Group, Operation, assign
 
 Average, Sum, Adasum, Min, Max, Product = range(6)
@@ -63,15 +64,15 @@ def _scale(tensors: list[torch.Tensor], factor: float, divisor: int) -> None:
             with torch.inference_mode(tensor.is_inference()):
                 tensor.data.mul_(factor / divisor)
         else:
-            assign(tensor, tensor.double() * factor / divisor)
+            assign(tensor, (for_float64(tensor).double() * factor / divisor).to(tensor.dtype))
 
 
 def _adasum(result: torch.Tensor, terms: list[torch.Tensor]) -> None:
     """Adds orthogonal vectors and averages parallel ones, pair by pair (Maleki et al., 2020)."""
-    vectors = [term.double().reshape(-1) for term in terms]
+    vectors = [for_float64(term).double().reshape(-1) for term in terms]
     while len(vectors) > 1:
         vectors = [_shorten(a, b) + _shorten(b, a) for a, b in zip(vectors[::2], vectors[1::2])]
-    assign(result, vectors[0])
+    assign(result, vectors[0].to(result.dtype))
 
 
 def _shorten(vector: torch.Tensor, other: torch.Tensor) -> torch.Tensor:

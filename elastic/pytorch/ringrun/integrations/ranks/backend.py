@@ -18,6 +18,7 @@ from typing import Any, Callable, NoReturn, Sequence
 import torch
 import torch.distributed as dist
 
+from ...core.devices import GLOO_KINDS
 from ...core.errors import Error, refusal
 from ...core.modes import uncompiled
 from .arguments import FULL_FORMS, in_full_form
@@ -26,8 +27,6 @@ from .methods import Methods
 from .work import CPP_CALLS_PYTHON, ENDED, complete, ended_work, seconds
 
 _c10d = torch._C._distributed_c10d
-
-_DEVICES = ("cpu", "cuda")  # as with gloo
 
 # Other names of collectives: those of earlier versions of torch, and those for which its C++ looks.
 _ALIASES = {
@@ -142,7 +141,7 @@ class ProcessGroup(_Shared, dist.ProcessGroup):
     def set_up(self, store: dist.Store) -> None:
         """Is called when torch has made the group."""
         self._store = store
-        self._device_types = [torch.device(device) for device in _DEVICES]
+        self._device_types = [torch.device(device) for device in GLOO_KINDS]
         if not CPP_CALLS_PYTHON:
             return
 
@@ -236,7 +235,7 @@ def _can_dispatch(value: object) -> bool:
     """Returns whether the Backend is registered for the devices of all tensors in some nested lists."""
     if isinstance(value, (list, tuple)):
         return all(map(_can_dispatch, value))
-    return not isinstance(value, torch.Tensor) or value.device.type in _DEVICES
+    return not isinstance(value, torch.Tensor) or value.device.type in GLOO_KINDS
 
 
 def _collective(name: str) -> Any:

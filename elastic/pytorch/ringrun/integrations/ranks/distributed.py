@@ -18,7 +18,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
-from ...core import compatibility, frozen
+from ...core import compatibility, devices, frozen
 from ...core.errors import note_once, refusal
 from ...core.imports import when_imported
 from . import pickles, run, work
@@ -26,6 +26,16 @@ from .backend import ProcessGroup
 from .store import Store
 
 NAME = "ringrun"
+
+# The options that act only on ringrun's backend, with their variables and the values that ask for nothing.
+BACKEND_OPTIONS = {
+    "-codec": ("RINGRUN_CODEC", ["raw"]),
+    "-link": ("RINGRUN_LINK", []),
+    "-order": ("RINGRUN_ORDER", ["hosts"]),
+    "-recover": ("RINGRUN_RECOVER", []),
+    "-tls": ("RINGRUN_TLS", ["auto", "never"]),
+    "-transport": ("RINGRUN_TRANSPORT", ["auto"]),
+}
 
 _is_active = False  # whether the default group is that of the run
 _wants_nccl = False  # whether the script has asked for nccl as its backend
@@ -45,11 +55,13 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
         return
 
     rank = asked.get("rank", -1)
-    place = run.join(None if rank == -1 else rank).place
+    place = run.join(None if rank == -1 else rank, devices.has_nccl()).place
     _patch_torch()
     _wants_nccl = str(asked.get("backend")).lower() == "nccl"
     if _is_replaced(asked.get("backend")):
         asked.update(backend="gloo", pg_options=None)
+    else:
+        _refuse_idle_options(asked.get("backend"))
 
     # Only nccl needs torch's own store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
     if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
@@ -102,8 +114,29 @@ def _check_newcomer(asked: dict[str, Any]) -> None:
         )
 
 
+def _refuse_idle_options(backend: str | None) -> None:
+    """Refuses the options that would have no effect, because the default group has another backend."""
+    given = [option for option, (name, neutral) in BACKEND_OPTIONS.items() if os.environ.get(name, "") not in ("", *neutral)]
+    if given:
+        raise refusal(
+            f"{' and '.join(given)} would have no effect, because {backend or 'nccl'} bypasses ringrun: "
+            'leave that out, or pass "gloo" to init_process_group, which gives ringrun\'s backend also for GPUs'
+        )
+
+
+def _note_bypass(backend: str) -> None:
+    """Is called for each group that keeps a backend of torch."""
+    run.join().is_bypassed = True
+    if run.join().place.rank == 0:
+        note_once(
+            f"this group uses {'nccl' if backend == 'undefined' else backend}, so its collectives bypass ringrun: they have "
+            "no encryption, codec, NAT traversal, -recover or check for deadlocks, and ringrun status does not show their "
+            'traffic. The backend "gloo" gives ringrun\'s own'
+        )
+
+
 def _has_nccl() -> bool:
-    return bool(dist.is_nccl_available() and torch.cuda.is_available())
+    return run.join().has_nccl
 
 
 def _is_replaced(backend: str | None) -> bool:
@@ -111,7 +144,7 @@ def _is_replaced(backend: str | None) -> bool:
     if names & {"nccl", "undefined"} and _has_nccl():
         return False
     if names == {"nccl"}:
-        note_once("nccl or a GPU is not available here, so the collectives use ringrun's backend")
+        note_once("nccl or a GPU is not available on every rank, so the collectives use ringrun's backend")
     return names <= {"gloo", "mpi", "nccl", "undefined", NAME}
 
 
@@ -126,6 +159,8 @@ def _patch_torch() -> None:
     @functools.wraps(plain_helper)
     def helper(size: int, rank: int, ranks: list[int], backend: str, *args: Any, **kwargs: Any) -> Any:
         if not _is_active or not _is_replaced(backend):
+            if _is_active and backend != "fake":
+                _note_bypass(backend)
             return plain_helper(size, rank, ranks, backend, *args, **kwargs)
         if sys._getframe(1).f_locals.get("use_local_synchronization") and size < run.join().place.size:
             raise refusal(
@@ -136,11 +171,14 @@ def _patch_torch() -> None:
         group = run.join().group(None if is_default else list(ranks), kwargs["timeout"].total_seconds())
         ours = ProcessGroup(group, _wants_nccl or backend == "nccl") if group else None
         made[:] = [ours] if ours else []
+        device = kwargs.pop("device_id", None)  # torch would ask the backend to connect to it
         result = plain_helper(size, rank, ranks, dist.Backend(NAME), *args, **kwargs)
 
         if ours is not None and ours in c10d._pg_map:
             _, store = c10d._pg_map[ours]
             ours.set_up(store)
+            if device is not None:
+                ours.bound_device_id = device
             c10d._pg_map[ours] = (dist.Backend.GLOO, store)
             if hasattr(c10d, "_pg_backend_config"):
                 c10d._pg_backend_config[ours] = str(c10d.BackendConfig(dist.Backend.GLOO))

@@ -12,7 +12,7 @@ from typing import Any
 
 import torch
 
-from ...core import compatibility
+from ...core import compatibility, devices, worker
 from ...core.errors import Error, note, refusal, script_line
 from ..recovery import keeper
 from . import lifetime
@@ -27,7 +27,7 @@ def current() -> Run | None:
     return _run if _run is not None and _run.channel.owner == os.getpid() else None
 
 
-def join(rank: int | None = None) -> Run:
+def join(rank: int | None = None, has_nccl: bool = False) -> Run:
     """Returns the Run when all ranks have called this. The rank is that of the launcher, unless one is given."""
     global _run
     if _run is None:
@@ -36,14 +36,22 @@ def join(rank: int | None = None) -> Run:
                 "this worker has already joined the run, through ringrun.join or in its parent process: join only once"
             )
         compatibility.note_untested_versions()
-        _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank)
+        _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank, has_nccl)
     return _run
 
 
 class Run:
-    """The peer of this process, and its groups."""
+    """The peer of this process, and its groups.
 
-    def __init__(self, rank: int) -> None:
+    Attributes:
+        has_nccl: Whether all ranks can use nccl.
+        is_bypassed: Whether a group has a backend of torch, whose collectives the peer does not see.
+    """
+
+    def __init__(self, rank: int, has_nccl: bool) -> None:
+        self.has_nccl = False
+        self.is_bypassed = False
+        self._updated: set[object] = set()  # identifies the optimizers of the last step, if is_bypassed
         self.channel = Channel(os.environ["RINGRUN_EXE"])
         self._counted_at = 0  # Channel.sent at the last step
         self._exit = (0, "")  # Channel.sent at the last sys.exit, and that call if it was a failure
@@ -53,6 +61,9 @@ class Run:
             "size": int(os.environ.get("WORLD_SIZE", 1)),
             "beside": int(os.environ.get("LOCAL_WORLD_SIZE", 1)),
             "host": f"{socket.gethostname()} {os.environ.get('HOROVOD_HOSTNAME', 'localhost')}",
+            "slot": worker.slot(),
+            "devices": devices.count(),
+            "nccl": has_nccl,
             "process": os.getpid(),
         }
         self.place = self._meet(Kind.JOIN, json.dumps(hello).encode())
@@ -64,9 +75,12 @@ class Run:
 
     def _meet(self, kind: Kind, hello: bytes = b"") -> Place:
         try:
-            return Place(**json.loads(self.channel.ask(Call(kind), hello)))
+            fields = json.loads(self.channel.ask(Call(kind), hello))
         except Over:
             sys.exit(0)  # the launcher says that this worker came too late
+
+        self.has_nccl = fields.pop("has_nccl")
+        return Place(**fields)
 
     def regroup(self) -> None:
         """Changes to the workers that the run has now. All groups are void then."""
@@ -83,14 +97,16 @@ class Run:
     def _count_steps(self) -> None:
         """Counts the first update of an optimizer after a collective as a step."""
 
-        def count(*_: Any) -> None:
-            if self._counted_at != self.channel.sent or self.place.size == 1:
+        def count(optimizer: object) -> None:
+            if self.is_bypassed:
+                self._count_unseen_step(optimizer)
+            elif self._counted_at != self.channel.sent or self.place.size == 1:
                 self._counted_at = self.channel.sent
                 self.channel.steps += 1
 
         module = sys.modules["torch.optim.optimizer"]
         if hasattr(module, "register_optimizer_step_post_hook"):
-            module.register_optimizer_step_post_hook(count)
+            module.register_optimizer_step_post_hook(lambda optimizer, *_: count(id(optimizer)))
             return
 
         # Torch 1.13 has no such hook, but names each update for its profiler.
@@ -100,10 +116,19 @@ class Run:
         @functools.wraps(plain_exit)
         def exit_and_count(span: Any, *exception: Any) -> Any:
             if span.name.startswith("Optimizer.step#"):
-                count()
+                count(span.name)
             return plain_exit(span, *exception)
 
         record.__exit__ = exit_and_count
+
+    def _count_unseen_step(self, optimizer: object) -> None:
+        """Without collectives, a step begins when an optimizer updates again."""
+        if not self._updated or optimizer in self._updated:
+            self._updated.clear()
+            self.channel.steps += 1
+            if current() is self:
+                self.channel.write(Call(Kind.BLOCKED))  # every message has the count, and this one names no request
+        self._updated.add(optimizer)
 
     def _watch_exit(self) -> None:
         """Notes the status of sys.exit, which Python does not tell its exit handlers."""

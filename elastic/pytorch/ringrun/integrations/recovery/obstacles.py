@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from ...core import devices
 from ...core.errors import note
 from .memory import mappings
 from .notes import Obstacle
@@ -45,7 +46,7 @@ class Obstacles:
 
     def check(self) -> Threads:
         """Raises an Obstacle, or makes the process ready for a fork."""
-        if torch.cuda.is_initialized():
+        if devices.is_started():
             raise Obstacle("it uses a GPU, and a fork does not copy GPU memory")
         if self._has_old_openmp and torch.get_num_threads() > 1:
             raise Obstacle("its OpenMP library is too old to survive a fork: remove the call of torch.set_num_threads")
@@ -63,9 +64,9 @@ class Obstacles:
 def _start_autograd() -> None:
     """Makes the first backward pass, in which autograd starts a thread for each GPU, while it sees that there is none.
 
-    Once torch.compile has run, torch 2.16 for CUDA pretends to have GPUs, and autograd with threads fails in a fork.
+    Once torch.compile has run, torch 2.16 from PyPI pretends to have GPUs, and autograd with threads fails in a fork.
     """
-    if torch.cuda.is_available():
+    if devices.is_available():
         return
     with torch.inference_mode(False), torch.enable_grad():
         x = torch.ones(1, device="cpu", requires_grad=True)

@@ -131,8 +131,6 @@ class Attempt:
         whole = self._work.update.whole
         nothing = torch.zeros((), requires_grad=True)
         scaler = self._work.scaler
-        if scaler is not None:
-            scaler.scale(nothing.to(self._session.model.trained[0].device))  # only this creates its state
         scale = 1.0 if scaler is None else scaler.get_scale()
 
         if not mine:

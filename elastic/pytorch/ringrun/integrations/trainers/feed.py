@@ -81,7 +81,7 @@ class Feed(Order):
         self._is_stateless = all(type(each).__name__ == "SeedableRandomSampler" for each in stateful)  # of Accelerate
         if loader.generator is not None:
             own = loader.generator
-            self._generators.append(Generator(own.get_state, own.set_state, own.manual_seed))
+            self._generators.insert(-1, Generator(own.get_state, own.set_state, own.manual_seed))
 
     def random_states(self) -> list[Any]:
         """Returns the states of the global generators, and of the loader's."""

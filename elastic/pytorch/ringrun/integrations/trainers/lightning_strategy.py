@@ -6,6 +6,7 @@ import functools
 import importlib
 from typing import Any, Callable
 
+from ...core import devices
 from ...core.errors import refusal
 from . import launch
 from .lightning_fit import Fit
@@ -59,7 +60,7 @@ def strategy_class(package: Any) -> Any:
 
         @property
         def root_device(self) -> Any:
-            return self.parallel_devices[0] if self.parallel_devices else super().root_device
+            return devices.instead_of_first(self.parallel_devices[0]) if self.parallel_devices else super().root_device
 
         @property
         def is_global_zero(self) -> bool:

@@ -11,7 +11,7 @@ from typing import Any, List, Mapping
 
 import torch
 
-from ...core import serial
+from ...core import devices, serial
 from . import values
 from .records import Record
 
@@ -130,7 +130,7 @@ def _as_tensor(number: Any) -> torch.Tensor:
 
 def _like(result: torch.Tensor, example: Any) -> Any:
     if torch.is_tensor(example):
-        return result.to(example)
+        return devices.convert_like(result, example)
     return result.numpy().astype(example.dtype)[()] if serial.is_numpy(example) else result.item()
 
 

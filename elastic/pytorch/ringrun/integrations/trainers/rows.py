@@ -19,6 +19,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from ...core.errors import Error
 from ...core.model import BatchNorm, Model
 from ...core.seeds import generators
+from ...core.transfers import on_host
 from . import merging, terms
 from .merging import Part, Rules
 from .terms import Terms
@@ -122,8 +123,8 @@ def _try(model: Model, compute: Callable[[range], tuple[Any, Part]], rows: range
     except Exception as error:  # if the whole batch fails too, the update reports that
         raise Indivisible(f"a trial with {len(rows)} of the rows has failed ({error!r:.200})") from error
 
-    samples = [each.to_dense().reshape(-1)[:: each.numel() // SAMPLED | 1].cpu().double() for each in gradients]
-    return _Trial(part, found, samples)
+    samples = on_host(each.to_dense().reshape(-1)[:: each.numel() // SAMPLED | 1] for each in gradients)
+    return _Trial(part, found, [each.double() for each in samples])
 
 
 def _find_kind(whole: _Trial, parts: list[_Trial], tolerance: float) -> str:

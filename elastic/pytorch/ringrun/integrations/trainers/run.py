@@ -26,7 +26,6 @@ from ...core.errors import Error, note, refusal
 from ...core.model import Model
 from ...core.optimizers import NO_LBFGS, settings_of
 from ...core.peer_session import PeerSession
-from ...core.reader import reseed
 from ...core.seeds import seeded
 from . import merging, values
 from .attributes import Snapshot
@@ -76,7 +75,6 @@ class Run:
 
         self._driver = driver
         self._setup = setup
-        self._device = model.trained[0].device
         self._verdict = Verdict()
         self._own_token = self._token = secrets.randbits(62)  # the latter is the same on all peers
         self._has_files = False
@@ -112,7 +110,7 @@ class Run:
     def fetch(self, epoch: int, index: int, count: int) -> Update:
         """Loads the batches of the next update."""
         if self.target is not None and self._loaded is not None:
-            origin = values.loads(self._loaded, self._device)["origin"]
+            origin = values.loads(self._loaded)["origin"]
             if origin[0] == epoch:
                 self.feed.shuffle(*origin)
 
@@ -145,9 +143,8 @@ class Run:
             report = {"token": self._own_token, "has_files": self._has_files}
             is_complete = Attempt(session, self.recorder, work, self.seed, report).run(division, self._verdict)
 
-        reseed(self.seed, session.progress.steps)  # for the generator of a device, which is not among the states
         self.feed.set_random_states(self._random_states)
-        self._read_reports(work.update, [values.loads(each, self._device) for each in session.reports])
+        self._read_reports(work.update, [values.loads(each) for each in session.reports])
         self._at_compute = Snapshot(self.recorder.inputs) if len(work.update.data) > 1 else None
 
     def replay(self, batch: int, changed: Any = None) -> Any:
@@ -228,7 +225,7 @@ class Run:
         if self.target is not None or self.session.has_ended:
             return None
         entries = self.session.jobs.gather(topic, values.dumps(value, topic))
-        return None if entries is None else [values.loads(each, self._device) for each in entries]
+        return None if entries is None else [values.loads(each) for each in entries]
 
     def agree(self, topic: str, value: Any) -> Any:
         """Returns the value of the oldest peer."""
@@ -318,7 +315,7 @@ class Run:
 
     def load(self, packed: bytes) -> None:
         """Keeps a result of dump until the framework has reached its place."""
-        if values.loads(packed, self._device) is not None:
+        if values.loads(packed) is not None:
             self._loaded = packed
             self._is_fresh = True
 
@@ -334,7 +331,7 @@ class Run:
 
     def _restore(self) -> dict[str, Any]:
         assert self._loaded is not None
-        saved: dict[str, Any] = values.loads(self._loaded, self._device)
+        saved: dict[str, Any] = values.loads(self._loaded)
         if saved["version"] != VERSION:
             raise refusal(
                 f"the run's state has format version {saved['version']}, but this ringrun reads {VERSION}: upgrade"

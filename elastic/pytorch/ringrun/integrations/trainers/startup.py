@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import sys
 from typing import Any, NoReturn
 
@@ -55,13 +54,11 @@ def _drive_lightning(package: Any) -> None:
     lightning_strategy.drive_all(package)
 
 
-def _choose_device(torch: Any) -> None:
-    """Shows each worker one GPU. A framework that believes it is alone would take the first, or all."""
-    count = torch.cuda.device_count()
-    if count > 1:
-        visible = os.environ.get("CUDA_VISIBLE_DEVICES")
-        names = visible.split(",") if visible else list(map(str, range(count)))
-        os.environ["CUDA_VISIBLE_DEVICES"] = names[int(os.environ["RINGRUN_SLOT"]) % count]
+def _choose_device(_: Any) -> None:
+    """A script that was written for one process would take the first GPU, or all."""
+    from ...core import devices
+
+    devices.hide_other_devices()
 
 
 def _refuse_process_groups(c10d: Any) -> None:

@@ -34,17 +34,15 @@ def dumps(value: Any, name: str = "state") -> bytes:
     """Returns a value as bytes, or raises an Error that names the part that cannot be stored."""
     encoder = _DataEncoder([])
     head = {"value": encoder.encode(value, name)}
-    head["on_device"] = [i for i, tensor in enumerate(encoder.tensors) if not tensor.is_cpu]
+    head["on_device"] = serial.numbers_on_device(encoder.tensors)
     return b"".join(serial.pack(head, encoder.tensors))
 
 
-def loads(packed: bytes, device: torch.device) -> Any:
-    """Is the reverse of dumps. The tensors that were not on the CPU go to the device."""
+def loads(packed: bytes) -> Any:
+    """Is the reverse of dumps. The tensors that were not on the CPU go to this worker's device."""
     head = serial.read_head(packed)
     tensors = serial.read_tensors(packed, head)
-    for i in head["on_device"]:
-        tensors[i] = tensors[i].to(device)
-    return Decoder(tensors, [], in_place=False).decode(head["value"])
+    return Decoder(tensors, [], in_place=False, on_device=head["on_device"]).decode(head["value"])
 
 
 def stored_size(value: Any) -> int | None:
