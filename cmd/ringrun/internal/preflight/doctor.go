@@ -3,6 +3,7 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -41,6 +42,8 @@ would not work. It examines:
   clocks       the offset from this host's; tickets depend on both sides' clocks
   host         shared memory, cores and quota, load, AVX2, FMA, AVX-512, memory,
                open files, disk, noexec, the versions of kernel and Go
+  devices      with -devices: the copy rates of this host's GPUs, and whether a
+               run on them that loses a worker learns what one process does
 
 The size of /dev/shm does not matter: shared memory has no file. Without -port, the probes use the system's
 ephemeral ports.`
@@ -61,6 +64,8 @@ func DoctorCommand() *cli.Command {
 			{At: &x.dirs, Flag: "checkpoint", Help: "check that checkpoints can be written to this `DIR`"},
 			{At: new(string), Flag: "params", Read: cmdline.As(&x.model.params, input.Count), Help: "also recommend options for a model of `N` parameters, such as 25M"},
 			{At: &x.model.compute, Flag: "compute", Help: "the `TIME` that one peer needs for a forward and backward pass of the model of -params"},
+			{At: &x.devices, Flag: "devices", Help: "also train a small PyTorch model on this host's GPUs, kill a worker, and compare with one process"},
+			{At: &x.python, Flag: "python", Default: "python3", Help: "the Python `PROGRAM` for -devices"},
 			{At: asJSON, Flag: "json", Help: "print one JSON object"},
 		}...)),
 		Action: func(ctx context.Context, c *cli.Command) error {
@@ -70,6 +75,12 @@ func DoctorCommand() *cli.Command {
 			}
 			if len(all) == 0 {
 				all = []hosts.Host{{Name: "localhost", Slots: 1, Local: true}}
+			}
+			if c.IsSet("python") && !x.devices {
+				return console.Usagef("-python needs -devices, which is not given")
+			}
+			if x.devices && !slices.ContainsFunc(all, func(h hosts.Host) bool { return h.Local }) {
+				return console.Usagef("-devices checks only this host, which is not among the hosts: run ringrun doctor -devices on each of them")
 			}
 			ctx, _ = proc.Signals(ctx)
 			x.begin(all, console.NewPrinter(os.Stdout, os.Stderr))
@@ -85,6 +96,8 @@ type checkup struct {
 	cache   string       // folder for copies on the hosts
 	network paths.Filter // that a run is to use
 	model   model
+	devices bool
+	python  string
 
 	out   *console.Printer
 	token doctor.Token
@@ -145,10 +158,20 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out})
 	x.askFacts(ctx)
 	x.probeAll(ctx)
+
+	var ofDevices []doctor.Finding
+	if x.devices {
+		local := slices.IndexFunc(x.hosts, func(h *host) bool { return h.Local })
+		x.out.Note("training on the devices of this host, which may take a minute")
+		if ofDevices, err = tryDevices(ctx, g, x.hosts[local].Name, cmp.Or(x.python, "python3")); err != nil {
+			return nil, err
+		}
+	}
+
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	return append(x.judge(), x.advise()...), nil
+	return slices.Concat(x.judge(), x.advise(), ofDevices), nil
 }
 
 // each calls f concurrently for all hosts that have an agent, and records errors as findings.

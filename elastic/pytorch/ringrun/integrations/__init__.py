@@ -4,4 +4,5 @@ trainers   -elastic: the Trainers of transformers and Lightning
 ranks      torch.distributed, as under torchrun
 horovod    horovod.torch
 recovery   -recover: a spare copy of the process of each rank
+checkup    the training of ringrun doctor -devices
 """
