@@ -50,6 +50,7 @@ class Script:
         self.path.write_text(textwrap.dedent(text))
         self.work = self.folder / "work"
         self.env = {}
+        self.search_path = []
         self.clean()
 
     def clean(self):
@@ -87,7 +88,7 @@ class Script:
         """Starts the script under ringrun, or alone if there are no peers."""
         env = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
         env.update(HOME=_scratch.name, OMP_NUM_THREADS="1", HF_HUB_OFFLINE="1", **self.env)
-        env["PYTHONPATH"] = os.pathsep.join(map(str, [TESTS / "faults", TESTS.parent, self.folder]))
+        env["PYTHONPATH"] = os.pathsep.join(map(str, [TESTS / "faults", TESTS.parent, self.folder, *self.search_path]))
         if fault:
             env["FAULT"] = f"{fault} {peers}"
 

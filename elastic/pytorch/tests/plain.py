@@ -6,6 +6,7 @@ import torch
 from torch.utils.data import BatchSampler, DataLoader, RandomSampler, SequentialSampler
 
 from ringrun.auto.samplers import shuffled
+from ringrun.core.devices import own_device as device  # noqa: F401
 from ringrun.core.seeds import mix, seeded
 
 next_walks = {}
