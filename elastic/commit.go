@@ -136,8 +136,11 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 	if err != nil {
 		return err
 	}
-	if gen.writesCheckpoints && m.disk.Due(m.sampler.Steps) && m.sampler.Settled() {
-		m.checkpoint()
+	if gen.writesCheckpoints && m.sampler.Settled() {
+		if m.disk.Due(m.sampler.Steps) {
+			m.checkpoint()
+		}
+		m.disk.Reserve(m.mover.DescribedBytes(), m.replica.save)
 	}
 	m.monitor.Count(gen.view.Epoch, gen.comm.Stats())
 	if err := m.exchangeReports(ctx, gen); err != nil {

@@ -52,6 +52,9 @@ type Writer struct {
 	bytes int64         // in its state
 	busy  chan struct{} // closed when the write under way has ended
 	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
+
+	hasMemory bool         // a copy was made, or Reserve has acted
+	reserving *reservation // may be nil
 }
 
 // NewWriter returns a Writer that calls wrote after each write, whether it succeeded or not.
@@ -119,6 +122,8 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 	began, steps := time.Now(), h.Steps
 	k.last, k.at = steps, began
 	h.Told = k.Told
+	k.takeReserved()
+	k.hasMemory = true
 	c := &Copy{header: h, spare: k.spare}
 	if err := save(c); err != nil {
 		return err
@@ -145,6 +150,7 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 
 // Wait waits for the write under way.
 func (k *Writer) Wait() error {
+	k.takeReserved()
 	select {
 	case <-k.busy:
 		return nil

@@ -65,6 +65,9 @@ func (m *Mover) Describe() (sum uint64, bytes int64, viaRing bool, err error) {
 	return m.own.sum(), m.own.bytes, m.noLinks, err
 }
 
+// DescribedBytes returns the size from the last call of Describe.
+func (m *Mover) DescribedBytes() int64 { return m.own.bytes }
+
 // scan saves this peer's state, hands each piece to take, and returns the manifest.
 func (m *Mover) scan(take receiver) (manifest, error) {
 	c := cutter{take: take}
