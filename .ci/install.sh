@@ -151,6 +151,7 @@ stage_install() {
 		keep torchft torch_environment $debian_python "$(grep -vE '^(protobuf|importlib-metadata)==' <<<"$pins")" \
 			torch transformers torchft==0.2.0 opentelemetry-{sdk,exporter-otlp-proto-http}==1.39.1 \
 			protobuf==6.33.6 importlib-metadata==8.7.1 googleapis-common-protos==1.76.0
+		keep hivemind torch_environment $debian_python "$pins" torch hivemind==1.1.12
 	fi
 
 	trap - EXIT

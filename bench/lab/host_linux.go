@@ -84,8 +84,11 @@ func (h *Host) Do(f func() error) error {
 
 // Command returns a command line that runs args on the host, through nsenter. Other processes can run it too.
 func (h *Host) Command(args ...string) []string {
-	return append([]string{"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), h.space.Fd()), "--"}, args...)
+	return append([]string{"nsenter", "--net=" + h.spacePath(), "--"}, args...)
 }
+
+// spacePath returns the path by which other processes can open the host's namespace.
+func (h *Host) spacePath() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), h.space.Fd()) }
 
 // openTUN creates the TUN interface eth0, and returns the file that reads and writes its packets.
 func openTUN() (*os.File, error) {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"net/netip"
 	"sync"
+
+	"github.com/ringrun/ringrun/ring/slow"
 )
 
 // A Host is a simulated machine. Hosts need Linux network namespaces, so on this platform none can be created.
@@ -17,6 +19,8 @@ type Host struct {
 }
 
 func (s *Site) Host() (*Host, error) { return nil, Possible() }
+
+func (n *Net) Pair(slow.Line) ([]*Host, error) { return nil, Possible() }
 
 func (h *Host) Do(func() error) error { return Possible() }
 

@@ -3,6 +3,8 @@ package lab_test
 import (
 	"io"
 	"net"
+	"os/exec"
+	"strings"
 	"testing"
 	"time"
 
@@ -34,6 +36,24 @@ func connect(t testing.TB, a, b *lab.Host) (from, to net.Conn) {
 	}
 	t.Cleanup(func() { from.Close(); to.Close() })
 	return from, to
+}
+
+func TestPairReachesOnlyItself(t *testing.T) {
+	for _, line := range []slow.Line{{Rate: 1e9}, {Rate: 1e7, RTT: time.Millisecond}} {
+		pair, err := newNet(t).Pair(line)
+		if err != nil {
+			t.Fatal(err)
+		}
+		connect(t, pair[0], pair[1])
+
+		for i, h := range pair {
+			words := h.Command("ip", "route")
+			routes, err := exec.Command(words[0], words[1:]...).Output()
+			if want := pair[1-i].Addr.String() + " dev eth0 scope link"; err != nil || strings.TrimSpace(string(routes)) != want {
+				t.Errorf("%+v: the routes are %q, %v; want %q", line, routes, err, want)
+			}
+		}
+	}
 }
 
 func BenchmarkTCP(b *testing.B) {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -24,6 +25,7 @@ type ddpFlags struct {
 	works []finetune.Work
 	steps int
 	other string
+	codec finetune.Codec
 }
 
 func (p *program) ddpCommand() *cli.Command {
@@ -42,9 +44,17 @@ func (p *program) ddpCommand() *cli.Command {
 				Help: "the works to train, separated by commas, or all"},
 			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
 			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
-		}, f.table(finetune.StepWays)...)),
+			{At: &f.link, Flag: "link", Read: f.parseLink,
+				Help: "train on two hosts of one processor each, with an emulated `LINK` such as rate=100mbit,rtt=50ms"},
+			{At: new(string), Flag: "codec", Default: "raw", Read: f.readCodec, Help: "the `CODEC` with which all ways send gradients: raw or half"},
+		}, f.table(finetune.StepWays, finetune.Hivemind)...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusDDP(ctx, f) },
 	}
+}
+
+func (f *ddpFlags) readCodec(name string) (_ string, err error) {
+	f.codec, err = oneOf(finetune.Raw, finetune.Half)(name)
+	return name, err
 }
 
 func describeWorks() string {
@@ -59,6 +69,7 @@ func describeWorks() string {
 	for _, way := range finetune.StepWays {
 		fmt.Fprintf(&b, "  %-10s %s\n", way.Name, way.Title)
 	}
+	fmt.Fprintf(&b, "  %-10s %s, with -link; not part of all\n", finetune.Hivemind.Name, finetune.Hivemind.Title)
 	return b.String()
 }
 
@@ -107,11 +118,12 @@ func (f *ddpFlags) addOther() error {
 
 func (f *ddpFlags) jobs() (jobs []finetune.Job, err error) {
 	for _, work := range f.works {
-		if len(work.Among(f.ways)) == 0 {
-			return nil, fmt.Errorf("-ways: the work %s has only the ways %v", work, work.Among(finetune.StepWays))
-		}
 		work.Timed = cmp.Or(f.steps, work.Timed)
-		jobs = append(jobs, finetune.Job{Work: work, Model: f.model, Workers: f.workers, Updates: work.WarmUp + work.Timed})
+		job := finetune.Job{Work: work, Model: f.model, Workers: f.workers, Updates: work.WarmUp + work.Timed, Link: f.line, Codec: f.codec}
+		if err := job.Check(f.ways); err != nil {
+			return nil, err
+		}
+		jobs = append(jobs, job)
 	}
 	return jobs, nil
 }
@@ -119,6 +131,8 @@ func (f *ddpFlags) jobs() (jobs []finetune.Job, err error) {
 // A speedRow is one run of versus-ddp.
 type speedRow struct {
 	runLabel
+	Link  string         `json:"link,omitempty"`
+	Codec finetune.Codec `json:"codec"`
 	finetune.Speed
 }
 
@@ -146,7 +160,18 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 	p.line.clear()
 	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s; medians of %d turns of %d steps\n",
 		job, job.Workers, job.Batch(), tools.Python.Versions, f.turns, job.Timed)
+	writeLinkLimit(p.stdout, slices.Concat(rows...))
 	return writeSpeeds(p.stdout, ways, rows, results)
+}
+
+// writeLinkLimit prints the shortest step that the link allows, if some run had one.
+func writeLinkLimit(w io.Writer, rows []speedRow) {
+	for _, row := range rows {
+		if row.LinkMS > 0 {
+			fmt.Fprintf(w, "# the link's limit: at %s the %s gradients alone take %.1f ms\n", row.Link, row.Codec, row.LinkMS)
+			return
+		}
+	}
 }
 
 // measureSpeed runs a job once, and prints the result.
@@ -160,22 +185,25 @@ func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools fine
 		return speedRow{}, err
 	}
 
-	row := speedRow{labelOf(tools, job, way), speed}
+	row := speedRow{labelOf(tools, job, way), f.link, job.Codec, speed}
 	p.row(f.json, row, func(w io.Writer) {
-		fmt.Fprintf(w, "# %s, %s: %.1f ms, mean %.1f, at most %.1f; %.0f MB\n",
+		fmt.Fprintf(w, "# %s, %s: %.1f ms, mean %.1f, at most %.1f; %.0f MB",
 			job.Name, way, speed.MedianMS, speed.MeanMS, speed.LongestMS, speed.PeakMB)
+		if job.HasLink() {
+			fmt.Fprintf(w, "; a host sends %.1f MB in a step", speed.SentMB)
+		}
+		fmt.Fprintln(w)
 	})
 	return row, nil
 }
 
-// writeSpeeds prints a line for each way, with its ratios to the ways of torchrun and of the other ringrun.
+// writeSpeeds prints a line for each way, with its ratios to the rivals.
 func writeSpeeds(w io.Writer, ways []finetune.Way, rows [][]speedRow, results raceResults) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(table, "\tms/step\tmean\tpeak MB\t")
 	var bases []int
 	for i, way := range ways {
-		isBase := way.Launcher == finetune.Torchrun || way.Launcher == finetune.OtherRingrun
-		if isBase && len(rows[i]) > 0 {
+		if way.IsRival() && len(rows[i]) > 0 {
 			bases = append(bases, i)
 			fmt.Fprintf(table, "speed/%s\tMB/%[1]s\t", way)
 		}

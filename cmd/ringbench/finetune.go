@@ -16,8 +16,8 @@ import (
 
 // This file has what versus-ddp and versus-failures share. Both race the ways of package finetune against each other.
 
-const isolationHelp = "Each run has a network of its own, with only loopback. That needs Linux with the\n" +
-	"programs unshare and ip, and root or user namespaces."
+const isolationHelp = "Each run has a network of its own, which reaches nothing else. That needs Linux\n" +
+	"with the programs unshare and ip, and root or user namespaces."
 
 type finetuneFlags struct {
 	common
@@ -28,10 +28,10 @@ type finetuneFlags struct {
 	verbose bool
 }
 
-// table returns the shared flags. -ways chooses among the given ways.
-func (f *finetuneFlags) table(ways []finetune.Way) settings.Table {
+// table returns the shared flags. -ways chooses among the given ways, and "all" leaves out the further ones.
+func (f *finetuneFlags) table(ways []finetune.Way, further ...finetune.Way) settings.Table {
 	return settings.Table{
-		{At: new(string), Flag: "ways", Default: "all", Read: someOf(&f.ways, ways), Help: "the ways to compare, separated by commas"},
+		{At: new(string), Flag: "ways", Default: "all", Read: someOf(&f.ways, ways, further...), Help: "the ways to compare, separated by commas"},
 		{At: &f.workers, Flag: "n", Default: "2", Min: "2", Max: fmt.Sprint(maxPeers), Help: "number of workers"},
 		{At: &f.model, Flag: "model", Default: "distilbert/distilgpt2", Read: readModel,
 			Help: "the pretrained causal language `MODEL`: a name on Hugging Face, a folder, or tiny for a trial whose times mean nothing"},

@@ -17,17 +17,22 @@ import (
 
 func TestFinetuneFlags(t *testing.T) {
 	for args, want := range map[string]string{
-		"versus-ddp -works gpt3":               `"gpt3", expected one of gpt2,`,
-		"versus-ddp -ways ddp,ddp":             `"ddp" is listed twice`,
-		"versus-ddp -works trainer -ways join": "trainer has only the ways [elastic ",
-		"versus-ddp -other ./absent":           "-other: ",
-		"versus-ddp -python ./absent":          "-python ./absent: ",
-		"versus-ddp -python true":              "not a Python interpreter",
-		"versus-ddp -steps 0":                  `-steps: "0"`,
-		"versus-failures -n 1":                 `-n: "1"`,
-		"versus-failures -kill-every 0":        `-kill-every: "0"`,
-		"versus-failures -ways ddp":            "one of ringrun, torchrun, torchft",
-		"versus-failures -plot absent/a.svg":   "-plot: ",
+		"versus-ddp -works gpt3":                `"gpt3", expected one of gpt2,`,
+		"versus-ddp -ways ddp,ddp":              `"ddp" is listed twice`,
+		"versus-ddp -works trainer -ways join":  "trainer has only the ways [elastic ",
+		"versus-ddp -other ./absent":            "-other: ",
+		"versus-ddp -python ./absent":           "-python ./absent: ",
+		"versus-ddp -python true":               "not a Python interpreter",
+		"versus-ddp -steps 0":                   `-steps: "0"`,
+		"versus-ddp -link rate=1gbit -n 4":      "leave out -n",
+		"versus-ddp -link fast":                 "expected rate=",
+		"versus-ddp -codec int8":                "one of raw, half",
+		"versus-ddp -codec half -works trainer": "cannot compress under DDP",
+		"versus-ddp -ways hivemind":             "add -link",
+		"versus-failures -n 1":                  `-n: "1"`,
+		"versus-failures -kill-every 0":         `-kill-every: "0"`,
+		"versus-failures -ways ddp":             "one of ringrun, torchrun, torchft",
+		"versus-failures -plot absent/a.svg":    "-plot: ",
 	} {
 		if _, stderr, status := ringbench(t, strings.Fields(args)...); status != 1 || !strings.Contains(stderr, want) {
 			t.Errorf("%s: status %d, %q; want %q", args, status, stderr, want)
@@ -80,10 +85,23 @@ func oneTurn[Row any](t *testing.T, expected int, args ...string) (rows []Row) {
 func TestVersusDDPWaysAgree(t *testing.T) {
 	rows := oneTurn[speedRow](t, 8, "versus-ddp", "-works", "mlp", "-steps", "3")
 	for _, row := range rows {
-		t.Logf("%+v", row)
 		agrees := math.Abs(row.Distance/rows[0].Distance-1) < 1e-3
 		if agrees == (row.Way == "limit" || row.Way == "local") {
 			t.Errorf("the weights have moved by %v with %s, and by %v with %s", row.Distance, row.Way, rows[0].Distance, rows[0].Way)
+		}
+	}
+}
+
+// All libraries must learn the same, and send two bytes for each weight over the link. TEST_HIVEMIND names a Python that has Hivemind.
+func TestVersusDDPOverLink(t *testing.T) {
+	python := cmp.Or(os.Getenv("TEST_HIVEMIND"), "python3")
+	rows := oneTurn[speedRow](t, 4, "versus-ddp", "-works", "mlp", "-steps", "10", "-ways", "ddp,replica,unchanged,hivemind",
+		"-link", "rate=1gbit", "-codec", "half", "-python", python)
+
+	const gradientsMB = 2 * 669_706.0 / (1 << 20)
+	for _, row := range rows {
+		if math.Abs(row.Distance/rows[0].Distance-1) > 1e-2 || math.Abs(row.SentMB/gradientsMB-1) > 0.2 {
+			t.Errorf("%+v\nwant a distance of %v, and %.2f MB sent", row, rows[0].Distance, gradientsMB)
 		}
 	}
 }

@@ -16,6 +16,11 @@ type Speed struct {
 	LongestMS float64 `json:"longest_ms"`
 	PeakMB    float64 `json:"peak_mb"`
 	Distance  float64 `json:"distance"` // how far training has moved some of the weights
+
+	// SentMB is what a host has sent over the link in a timed update, on average.
+	SentMB float64 `json:"sent_mb,omitempty"`
+	// LinkMS is the time that the link needs for the gradients of an update, without any headers.
+	LinkMS float64 `json:"link_ms,omitempty"`
 }
 
 // Speed evaluates a run of one of Works. It returns an error if the workers have not done the job.
@@ -25,22 +30,29 @@ func (r *Run) Speed() (Speed, error) {
 		return Speed{}, fmt.Errorf("%d of %d workers have finished", len(ends), r.job.Workers)
 	}
 
-	times := map[int][]float64{}
-	for _, update := range r.events("update") {
-		times[update.Worker] = append(times[update.Worker], update.Time)
+	// Hivemind sends each worker the rounded difference from its own gradient, so their weights drift apart.
+	tolerance := 1e-6
+	if r.way.isHivemind() {
+		tolerance = 1e-2
 	}
 
 	// Independent workers have equal data and seeds, so their weights must agree too.
 	distance := ends[0].Distance
 	var durations []float64
+	var sent int64
 	for _, end := range ends {
-		if distance == 0 || math.Abs(end.Distance-distance) > 1e-6*distance {
+		if distance == 0 || math.Abs(end.Distance-distance) > tolerance*distance {
 			return Speed{}, fmt.Errorf("the workers have not trained one model: weights have moved by %v and %v", distance, end.Distance)
 		}
-		if got := len(times[end.Worker]); got != r.job.Updates {
-			return Speed{}, fmt.Errorf("a worker has made %d updates in the epoch, expected %d", got, r.job.Updates)
+		updates := slices.DeleteFunc(r.events("update"), func(u record) bool { return u.Host != end.Host || u.Worker != end.Worker })
+		if len(updates) != r.job.Updates {
+			return Speed{}, fmt.Errorf("a worker has made %d updates in the epoch, expected %d", len(updates), r.job.Updates)
 		}
-		durations = append(durations, gaps(times[end.Worker][r.job.WarmUp-1:])...)
+
+		for i := r.job.WarmUp; i < len(updates); i++ {
+			durations = append(durations, updates[i].Time-updates[i-1].Time)
+			sent += updates[i].Sent - updates[i-1].Sent
+		}
 	}
 
 	var total float64
@@ -53,7 +65,19 @@ func (r *Run) Speed() (Speed, error) {
 		LongestMS: 1000 * slices.Max(durations),
 		PeakMB:    r.peakMB(),
 		Distance:  distance,
+		SentMB:    float64(sent) / (1 << 20) / float64(len(durations)),
+		LinkMS:    1000 * r.linkSeconds(ends[0].Weights),
 	}, nil
+}
+
+// linkSeconds returns the least time in which two hosts can exchange the gradients of so many weights.
+func (r *Run) linkSeconds(weights int) float64 {
+	link := r.job.Link
+	seconds := link.RTT.Seconds() / 2
+	if link.Rate > 0 {
+		seconds += float64(weights*r.job.Codec.bytesPerWeight()) / link.Rate
+	}
+	return seconds
 }
 
 // StepMS returns the time by which a way is compared. With local steps the median would leave out all communication.
@@ -147,7 +171,7 @@ func (r *Run) history() (updates []record, undone int, err error) {
 	return updates, undone, nil
 }
 
-func (r *Run) peakMB() float64 { return float64(r.peakBytes >> 20) }
+func (r *Run) peakMB() float64 { return float64(r.memory.peak >> 20) }
 
 // gaps returns the differences between successive times.
 func gaps(times []float64) (between []float64) {

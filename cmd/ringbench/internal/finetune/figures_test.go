@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/ring/slow"
 )
 
 // newRun returns a run of two workers, in which a global batch has 4 samples.
@@ -96,6 +98,23 @@ func TestSpeedLeavesOutWarmUp(t *testing.T) {
 	want := Speed{MedianMS: 2000, MeanMS: 3000, LongestMS: 6000, Distance: 1}
 	if got, err := healthyRun().Speed(); err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+}
+
+// The workers of two hosts can have the same process ID.
+func TestSpeedOverLink(t *testing.T) {
+	r := healthyRun()
+	r.job.Link = slow.Line{Rate: 1000, RTT: time.Second}
+	r.job.Codec = Half
+	for i := range r.records {
+		each := &r.records[i]
+		each.Host, each.Worker = each.Worker, 7
+		each.Sent = int64(3*each.Step) << 20
+		each.Weights = 1000
+	}
+
+	if got, err := r.Speed(); err != nil || got.SentMB != 3 || got.LinkMS != 2500 {
+		t.Errorf("got %+v, %v; want 3 MB sent, and 2500 ms for the link", got, err)
 	}
 }
 

@@ -4,8 +4,12 @@
 package finetune
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"strconv"
+
+	"github.com/ringrun/ringrun/ring/slow"
 )
 
 // Tiny is the name of a language model that needs no download, for trying the benchmarks out.
@@ -59,12 +63,35 @@ var Large = Work{Name: "large", Title: "GPT-2 of 2 GB",
 var Failures = Work{Title: "fine-tuning", Fused: true,
 	Net: namedNet, Rows: 2, Accumulate: 1, script: "failures.py", packages: []string{"transformers"}}
 
+// A Codec is a form of gradients that all the libraries can send, under its name in ringrun.
+type Codec string
+
+const (
+	Raw  Codec = "raw"
+	Half Codec = "half"
+)
+
+func (c Codec) String() string { return string(c) }
+
+func (c Codec) bytesPerWeight() int {
+	if c == Half {
+		return 2
+	}
+	return 4
+}
+
 // A Job is one epoch of a Work.
 type Job struct {
 	Work
 	Model   string `json:"model"` // a name on Hugging Face, an absolute path, or Tiny
 	Workers int    `json:"workers"`
 	Updates int    `json:"updates"` // including the warm-up
+
+	// Link connects two hosts with one worker each. If it is zero, all workers are on one host.
+	Link slow.Line `json:"-"`
+
+	// Codec is Raw or Half. Each library uses its own implementation.
+	Codec Codec `json:"codec"`
 
 	// KillEvery is the number of global batches between two kills, in Failures.
 	KillEvery int `json:"kill_every"`
@@ -78,6 +105,24 @@ func (j Job) String() string {
 		return j.Title + " with " + j.Model
 	}
 	return j.Title
+}
+
+// HasLink reports whether the job runs on two hosts.
+func (j Job) HasLink() bool { return j.Link != slow.Line{} }
+
+// Check returns an error if the job cannot be compared in these ways.
+func (j Job) Check(ways []Way) error {
+	switch {
+	case len(j.Among(ways)) == 0:
+		return fmt.Errorf("-ways: the work %s has only the ways %v", j.Work, j.Among(StepWays))
+	case j.HasLink() && j.Workers != 2:
+		return errors.New("-link connects two hosts with one worker each: leave out -n")
+	case j.Codec == Half && j.script != "step.py":
+		return fmt.Errorf("-codec: the work %s cannot compress under DDP: leave out one of the two", j.Work)
+	case !j.HasLink() && slices.ContainsFunc(ways, Way.isHivemind):
+		return errors.New("-ways: hivemind runs only between two hosts: add -link")
+	}
+	return nil
 }
 
 // Batch returns the number of samples in an update of all workers.
@@ -109,7 +154,8 @@ const (
 	Ringrun      Launcher = iota
 	OtherRingrun          // another build, such as an earlier release
 	Torchrun
-	Plain // scripts/launch.py
+	Plain      // scripts/launch.py
+	NoLauncher // each host runs the script once
 )
 
 // A Way is a launcher with the library that the script uses.
@@ -117,14 +163,33 @@ type Way struct {
 	Name, Title string
 	Launcher    Launcher
 
-	backend string
-	script  string   // if set, only this script can use the backend
-	tuned   bool     // with tunedAllocator
-	options []string // of ringrun
-	round   int      // the number of local steps in a round, if it has any
+	backend  string
+	script   string   // if set, only this script can use the backend
+	tuned    bool     // with tunedAllocator
+	options  []string // of ringrun
+	packages []string // that the backend imports
+	round    int      // the number of local steps in a round, if it has any
 }
 
 func (w Way) String() string { return w.Name }
+
+// IsRival reports whether the other ways of versus-ddp are compared with this one.
+func (w Way) IsRival() bool {
+	return w.Launcher == Torchrun || w.Launcher == OtherRingrun || w.isHivemind()
+}
+
+func (w Way) isHivemind() bool { return w.backend == "hivemind" }
+
+// adapt returns the job as this way runs it.
+func (w Way) adapt(job Job) Job {
+	if w.round > 0 {
+		job = job.inRoundsOf(w.round)
+	}
+	if w.backend == "none" {
+		job.Link = slow.Line{}
+	}
+	return job
+}
 
 // StepWays are the ways of versus-ddp.
 var StepWays = []Way{
@@ -142,11 +207,15 @@ var StepWays = []Way{
 // OtherJoin is a further way of versus-ddp, for comparing two builds.
 var OtherJoin = Way{Name: "other", Title: "join of the other ringrun", Launcher: OtherRingrun, backend: "join", script: "step.py"}
 
+// Hivemind is a further way of versus-ddp. It runs only if it is named.
+var Hivemind = Way{Name: "hivemind", Title: "Hivemind", Launcher: NoLauncher, backend: "hivemind", script: "step.py",
+	tuned: true, packages: []string{"hivemind"}}
+
 // FailureWays are the ways of versus-failures.
 var FailureWays = []Way{
 	{Name: "ringrun", Title: "ringrun", Launcher: Ringrun, backend: "replica"},
 	{Name: "torchrun", Title: "torchrun", Launcher: Torchrun, backend: "ddp", tuned: true},
-	{Name: "torchft", Title: "torchft", Launcher: Plain, backend: "torchft", tuned: true},
+	{Name: "torchft", Title: "torchft", Launcher: Plain, backend: "torchft", tuned: true, packages: []string{"torchft"}},
 }
 
 // tunedAllocator makes glibc keep the memory that torch frees, so that it is not faulted in again in every step.
@@ -158,18 +227,31 @@ func (w Work) Among(ways []Way) []Way {
 	return slices.DeleteFunc(slices.Clone(ways), func(way Way) bool { return way.script != "" && way.script != w.script })
 }
 
-// launch returns the words of the command that come before the script.
-func (w Way) launch(tools Tools, job Job) []string {
-	workers, restarts := strconv.Itoa(job.Workers), strconv.Itoa(job.Kills())
+// launch returns the words of a host's command that come before the script.
+func (w Way) launch(tools Tools, job Job, h host) []string {
+	workers := strconv.Itoa(job.Workers)
+	torchrun := []string{"--nproc_per_node", workers, "--master_addr", "127.0.0.1", "--master_port", "29500"}
+	ringrun := []string{"-n", workers}
+	if job.HasLink() {
+		torchrun = []string{"--nproc_per_node", "1", "--nnodes", "2", "--node_rank", strconv.Itoa(h.index),
+			"--master_addr", h.first.Addr.String(), "--master_port", "29500"}
+		ringrun = append([]string{"-secret-file", secretFile}, torchrun...)
+	}
+
+	restarts := strconv.Itoa(job.Kills())
 	switch w.Launcher {
+	case NoLauncher:
+		return []string{tools.Python.Path}
 	case Plain:
 		return []string{tools.Python.Path, "launch.py"}
 	case Torchrun:
-		return []string{tools.Python.Path, "-m", "torch.distributed.run", "--master_addr", "127.0.0.1", "--master_port", "29500",
-			"--nproc_per_node", workers, "--max_restarts", restarts}
+		return append([]string{tools.Python.Path, "-m", "torch.distributed.run", "--max_restarts", restarts}, torchrun...)
 	}
 
-	words := append([]string{tools.Ringrun, "-n", workers}, w.options...)
+	words := slices.Concat([]string{tools.Ringrun}, ringrun, w.options)
+	if job.Codec == Half {
+		words = append(words, "-codec", job.Codec.String())
+	}
 	if w.Launcher == OtherRingrun {
 		words[0] = tools.OtherRingrun
 	}

@@ -1,15 +1,16 @@
 package finetune
 
 import (
+	"slices"
 	"time"
 
 	"github.com/prometheus/procfs"
 )
 
-// A memoryMeter finds the peak memory of a process and its descendants.
+// A memoryMeter finds the peak memory of some processes and their descendants.
 type memoryMeter struct {
-	root int
-	peak uint64
+	roots []int
+	peak  uint64
 
 	last time.Time     // when the last sample was complete
 	cost time.Duration // how long it took
@@ -27,19 +28,19 @@ func (m *memoryMeter) sampleIfDue(isTimed bool) {
 	}
 
 	began := time.Now()
-	m.peak = max(m.peak, treeBytes(m.root))
+	m.peak = max(m.peak, treeBytes(m.roots...))
 	m.last = time.Now()
 	m.cost = m.last.Sub(began)
 }
 
-// treeBytes sums the proportional set sizes of a process and its descendants, so that a page they share counts once.
+// treeBytes sums the proportional set sizes of some processes and their descendants, so that a page they share counts once.
 // Processes that end meanwhile are left out.
-func treeBytes(root int) (total uint64) {
+func treeBytes(roots ...int) (total uint64) {
 	all, _ := procfs.AllProcs()
 	children := map[int][]procfs.Proc{}
 	var tree []procfs.Proc
 	for _, process := range all {
-		if process.PID == root {
+		if slices.Contains(roots, process.PID) {
 			tree = append(tree, process)
 		} else if stat, err := process.Stat(); err == nil {
 			children[stat.PPID] = append(children[stat.PPID], process)

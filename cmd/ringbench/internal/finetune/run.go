@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"embed"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,9 +16,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/bench"
+	"github.com/ringrun/ringrun/bench/lab"
 )
 
 //go:embed scripts/*.py
@@ -27,16 +31,19 @@ const patience = 10 * time.Minute
 
 // A Run is what a finished job has left.
 type Run struct {
-	job       Job
-	start     time.Time
-	records   []record
-	peakBytes uint64
+	job     Job
+	way     Way
+	start   time.Time
+	records []record
+	memory  memoryMeter
 }
 
 // A record is a line that a worker has written with the function of that name in scripts/job.py.
 type record struct {
 	Event  string // "update", "kill" or "end"
-	Worker int
+	Host   int
+	Worker int     // its process ID on the host
+	Sent   int64   // bytes that the host has sent over the link
 	Time   float64 // in seconds since 1970
 
 	Step     int     // the number of the update, from 1
@@ -44,61 +51,113 @@ type record struct {
 	Trained  int     // the samples in the model, each as often as it was used
 	Distinct int     // the same, each once
 	Distance float64 // at the end: how far training has moved some of the weights
+	Weights  int     // at the end: how many were trained
 }
 
 // Run runs a job in a temporary folder, and copies the output of its processes to log. None of them outlives the call.
 // If the job stalls, the error wraps bench.ErrDeadline.
 func (t Tools) Run(ctx context.Context, job Job, way Way, log io.Writer) (*Run, error) {
-	if way.round > 0 {
-		job = job.inRoundsOf(way.round)
-	}
-
+	job = way.adapt(job)
 	dir, err := os.MkdirTemp("", "ringbench-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
+	if err := writeFiles(dir); err != nil {
+		return nil, err
+	}
 
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	cmd, err := t.command(ctx, dir, job, way)
+	world := lab.New()
+	defer world.Close()
+	hosts, err := hostsOf(job, world)
 	if err != nil {
 		return nil, err
 	}
-	var output bytes.Buffer
-	cmd.Stdout = io.MultiWriter(&output, log)
-	cmd.Stderr = cmd.Stdout
 
-	run := &Run{job: job, start: time.Now()}
-	if err := cmd.Start(); err != nil {
-		return nil, err
+	// The first failure ends the launchers of all hosts.
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	var launchers sync.WaitGroup
+	output := &transcript{log: log}
+	run := &Run{job: job, way: way, start: time.Now()}
+	for _, h := range hosts {
+		cmd, err := t.command(ctx, dir, job, way, h)
+		if err != nil {
+			stop(err)
+			break
+		}
+		cmd.Stdout, cmd.Stderr = output, output
+		release, err := h.start(cmd)
+		if err != nil {
+			stop(err)
+			break
+		}
+
+		run.memory.roots = append(run.memory.roots, cmd.Process.Pid)
+		launchers.Go(func() {
+			defer release()
+			if err := cmd.Wait(); err != nil {
+				stop(err)
+			}
+		})
 	}
-	if err := run.watch(cmd, stop); err != nil {
-		return nil, fmt.Errorf("%w; its last output:\n%s", cmp.Or(context.Cause(ctx), err), lastLines(output.String(), 50))
+
+	run.watch(filepath.Join(dir, "scripts", "records.jsonl"), &launchers, stop)
+	if err := context.Cause(ctx); err != nil {
+		return nil, fmt.Errorf("%w; its last output:\n%s", err, lastLines(output.text.String(), 50))
 	}
 	return run, nil
 }
 
-// command writes the scripts into dir, and returns the command that runs the job there.
-func (t Tools) command(ctx context.Context, dir string, job Job, way Way) (*exec.Cmd, error) {
+// A transcript keeps the output of all hosts, and copies it to log.
+type transcript struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+	log  io.Writer
+}
+
+func (t *transcript) Write(p []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text.Write(p)
+	return t.log.Write(p)
+}
+
+// secretFile holds the secret that the launchers of ringrun share.
+const secretFile = "secret"
+
+// writeFiles makes the workers' folder in dir.
+func writeFiles(dir string) error {
 	if err := os.CopyFS(dir, scripts); err != nil {
+		return err
+	}
+	secret := make([]byte, 32)
+	rand.Read(secret)
+	return os.WriteFile(filepath.Join(dir, "scripts", secretFile), hex.AppendEncode(nil, secret), 0o600)
+}
+
+// command returns the command that runs a host's part of the job in dir.
+func (t Tools) command(ctx context.Context, dir string, job Job, way Way, h host) (*exec.Cmd, error) {
+	own := filepath.Join(dir, h.name())
+	if err := os.Mkdir(own, 0o700); err != nil {
 		return nil, err
 	}
 	argument, err := json.Marshal(struct {
 		Job
-		Backend string `json:"backend"`
-	}{job, way.backend})
+		Backend       string `json:"backend"`
+		UnderTorchrun bool   `json:"under_torchrun"`
+	}{job, way.backend, way.Launcher == Torchrun})
 	if err != nil {
 		return nil, err
 	}
 
-	cmd := isolated(ctx, append(way.launch(t, job), job.script, string(argument))...)
+	cmd := h.command(ctx, append(way.launch(t, job, h), job.script, string(argument))...)
 	cmd.Dir = filepath.Join(dir, "scripts")
 	cmd.WaitDelay = 10 * time.Second
-	cmd.Env = slices.Concat(cmd.Environ(), noTelemetry, []string{
+	cmd.Env = slices.Concat(cmd.Env, noTelemetry, []string{
 		"OMP_NUM_THREADS=1", "OPENBLAS_NUM_THREADS=1", "MKL_NUM_THREADS=1", "CUDA_VISIBLE_DEVICES=",
-		"GLOO_SOCKET_IFNAME=lo", "HF_HUB_OFFLINE=1", "HF_HUB_DISABLE_PROGRESS_BARS=1",
-		"TMPDIR=" + dir, "XDG_STATE_HOME=" + dir, "XDG_RUNTIME_DIR=" + dir,
+		"HF_HUB_OFFLINE=1", "HF_HUB_DISABLE_PROGRESS_BARS=1",
+		"PWD=" + cmd.Dir, "TMPDIR=" + own, "XDG_STATE_HOME=" + own, "XDG_RUNTIME_DIR=" + own,
 	})
 	if way.tuned {
 		cmd.Env = append(cmd.Env, tunedAllocator...)
@@ -106,21 +165,21 @@ func (t Tools) command(ctx context.Context, dir string, job Job, way Way) (*exec
 	return cmd, nil
 }
 
-// watch collects records and samples memory until the command has ended. stop kills the command.
-func (r *Run) watch(cmd *exec.Cmd, stop context.CancelCauseFunc) error {
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
+// watch collects the records of a file and samples memory until the launchers have ended. stop kills them.
+func (r *Run) watch(file string, launchers *sync.WaitGroup, stop context.CancelCauseFunc) {
+	ended := make(chan struct{})
+	go func() {
+		launchers.Wait()
+		close(ended)
+	}()
 
 	stalled := time.AfterFunc(patience, func() { stop(fmt.Errorf("%w: no update for %v", bench.ErrDeadline, patience)) })
 	defer stalled.Stop()
 
-	file := filepath.Join(cmd.Dir, "records.jsonl")
-	memory := memoryMeter{root: cmd.Process.Pid}
-	for {
+	for running := true; running; {
 		select {
-		case err := <-ended:
-			r.peakBytes = memory.peak
-			return cmp.Or(err, r.read(file))
+		case <-ended:
+			running = false
 		case <-time.After(100 * time.Millisecond):
 		}
 
@@ -133,7 +192,7 @@ func (r *Run) watch(cmd *exec.Cmd, stop context.CancelCauseFunc) error {
 		}
 
 		isTimed := len(r.records) >= r.job.WarmUp*r.job.Workers
-		memory.sampleIfDue(isTimed)
+		r.memory.sampleIfDue(isTimed)
 	}
 }
 

@@ -53,7 +53,7 @@ func Prepare(ctx context.Context, program string, jobs []Job, ways []Way) (Pytho
 		return Python{}, fmt.Errorf("-python: %s is not a Python interpreter", program)
 	}
 
-	if out, err := isolated(ctx, "true").CombinedOutput(); err != nil {
+	if out, err := (host{}).command(ctx, "true").CombinedOutput(); err != nil {
 		return Python{}, fmt.Errorf("this command needs Linux with the programs unshare and ip, and root or user namespaces: %w: %s",
 			err, bytes.TrimSpace(out))
 	}
@@ -69,27 +69,12 @@ func needs(jobs []Job, ways []Way) (model string, packages []string) {
 			model = job.Model
 		}
 	}
-	if slices.ContainsFunc(ways, func(way Way) bool { return way.backend == "torchft" }) {
-		packages = append(packages, "torchft")
+	for _, way := range ways {
+		packages = append(packages, way.packages...)
 	}
 
 	slices.Sort(packages)
 	return model, slices.Compact(packages)
-}
-
-// isolated returns a command whose network has only loopback, because torchrun and torchft listen on every address.
-// It also has its own process IDs, so that all its processes end with it.
-//
-// A host of package lab does not fit: it drops the name lookups of torch's store, which would wait for their timeouts.
-func isolated(ctx context.Context, words ...string) *exec.Cmd {
-	options := []string{"--net", "--pid", "--mount-proc", "--kill-child"}
-	if os.Geteuid() != 0 {
-		options = append(options, "--map-root-user")
-	}
-
-	// The exit keeps the shell as process 1, which reaps orphans.
-	shell := []string{"sh", "-c", `PATH=$PATH:/sbin ip link set lo up && "$@"; exit $?`, "sh"}
-	return exec.CommandContext(ctx, "unshare", slices.Concat(options, shell, words)...)
 }
 
 func lastLines(text string, n int) string {

@@ -28,11 +28,11 @@ func TestPrepareNamesMissingRival(t *testing.T) {
 // TestIsolated checks that a run has only loopback, and that even its detached processes are measured, and end with it.
 func TestIsolated(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	if err := isolated(t.Context(), "python3", "-V").Run(); err != nil {
+	if err := (host{}).command(t.Context(), "python3", "-V").Run(); err != nil {
 		t.Skip("needs namespaces and python3:", err)
 	}
 
-	links, err := isolated(t.Context(), "ip", "-o", "link", "show", "up").Output()
+	links, err := (host{}).command(t.Context(), "ip", "-o", "link", "show", "up").Output()
 	if err != nil || strings.Count(string(links), "\n") != 1 || !strings.Contains(string(links), "LOOPBACK") {
 		t.Errorf("the interfaces are %q, %v", links, err)
 	}
@@ -40,7 +40,7 @@ func TestIsolated(t *testing.T) {
 	const orphan = `import time; held = b"x" * (64 << 20); print(flush=True); time.sleep(60); print("survived")`
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	cmd := isolated(ctx, "sh", "-c", `setsid --fork python3 -c "$0"; sleep 60`, orphan)
+	cmd := (host{}).command(ctx, "sh", "-c", `setsid --fork python3 -c "$0"; sleep 60`, orphan)
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,9 @@ import os
 import sys
 import time
 
+HOST = int(os.environ["RINGBENCH_HOST"])  # 0, or 1 at the other end of a link
+ADDRESS = os.environ["RINGBENCH_ADDRESS"]  # of this host on the link, if there is one
+
 
 @dataclasses.dataclass(frozen=True)
 class Job:
@@ -22,7 +25,9 @@ class Job:
     updates: int
     kill_every: int
     save_every: int
+    codec: str
     backend: str
+    under_torchrun: bool
 
     @property
     def batch(self) -> int:
@@ -42,6 +47,18 @@ def read_job() -> Job:
 
 def record(event: str, **fields: float) -> None:
     """Appends a line to the file that all workers share. It is a single write, so lines do not mix."""
-    line = json.dumps({"event": event, "worker": os.getpid(), "time": time.time(), **fields})
+    line = json.dumps(
+        {"event": event, "host": HOST, "worker": os.getpid(), "time": time.time(), "sent": _bytes_sent(), **fields}
+    )
     with open("records.jsonl", "a") as file:
         file.write(line + "\n")
+
+
+def _bytes_sent() -> int:
+    """Returns the kernel's count of the bytes that this host has sent over its link."""
+    if not ADDRESS:
+        return 0
+
+    with open("/proc/net/dev") as file:
+        counters = file.read().partition("eth0:")[2].split()
+    return int(counters[8])

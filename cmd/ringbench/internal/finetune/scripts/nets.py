@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from job import Job
+from job import Job, record
 
 TOKENS = 64  # in a sample
 LEARNING_RATE = 5e-5
@@ -71,3 +71,8 @@ def adamw(job: Job, parameters: list[Any]) -> torch.optim.AdamW:
 def some_weights(model: nn.Module) -> Tensor:
     """Returns a copy of a few weights of each trained parameter, which adds nothing to the peak of memory."""
     return torch.cat([parameter.detach().flatten()[:64] for parameter in trained(model)])
+
+
+def record_end(model: nn.Module, first_weights: Tensor) -> None:
+    distance = some_weights(model).dist(first_weights).item()
+    record("end", distance=distance, weights=sum(parameter.numel() for parameter in trained(model)))

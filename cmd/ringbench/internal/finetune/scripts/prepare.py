@@ -12,7 +12,10 @@ import json
 import sys
 
 # torchft 0.2.0 accepts later versions of OpenTelemetry, with which it cannot be imported.
-REQUIREMENTS = {"torchft": "torchft==0.2.0 opentelemetry-sdk==1.39.1 opentelemetry-exporter-otlp-proto-http==1.39.1"}
+REQUIREMENTS = {
+    "torchft": "torchft==0.2.0 opentelemetry-sdk==1.39.1 opentelemetry-exporter-otlp-proto-http==1.39.1",
+    "hivemind": "hivemind==1.1.12",
+}
 
 
 def remedy(packages: list[str]) -> str:
@@ -27,6 +30,8 @@ def check(packages: list[str]) -> None:
 
     # Importing also reads the files into the page cache, so that the first run starts no slower than the others.
     for name in packages:
+        if name == "hivemind":
+            continue  # only swarm.py can import it with every torch
         try:
             importlib.import_module(name)
         except Exception as error:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 
 import torch
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
 
 import nets
-from job import read_job, record
+from job import HOST, read_job, record
 
 job = read_job()
 model, inputs, labels = nets.build(job)
@@ -39,9 +40,33 @@ def with_join() -> None:
 def with_ddp() -> None:
     torch.distributed.init_process_group("gloo")
     wrapped = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
+    if job.codec == "half" and job.under_torchrun:  # ringrun has -codec
+        from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
+
+        wrapped.register_comm_hook(None, fp16_compress_hook)
+
     plain_loop(wrapped, DataLoader(data, job.rows, sampler=DistributedSampler(data, shuffle=False)))
     torch.distributed.barrier()
     torch.distributed.destroy_process_group()
+
+
+def with_hivemind() -> None:
+    from swarm import Swarm
+
+    swarm = Swarm(job, parameters)
+    batches = iter(DataLoader(data, job.rows, sampler=DistributedSampler(data, job.workers, HOST, shuffle=False)))
+    for step in range(1, job.updates + 1):
+        control = swarm.schedule()
+        for x, y in itertools.islice(batches, job.accumulate):
+            loss = nets.loss(job, model, x, y) / job.accumulate
+            loss.backward()
+
+        with swarm.averaged_gradients(control):
+            torch.nn.utils.clip_grad_norm_(parameters, nets.MAX_GRAD_NORM)
+            optimizer.step()
+        scheduler.step()
+        record("update", step=step)
+    swarm.leave()
 
 
 def alone() -> None:
@@ -64,6 +89,6 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
 
 
 first_weights = nets.some_weights(model)
-train = {"replica": with_replica, "join": with_join, "ddp": with_ddp, "none": alone}[job.backend]
+train = {"replica": with_replica, "join": with_join, "ddp": with_ddp, "hivemind": with_hivemind, "none": alone}[job.backend]
 train()
-record("end", distance=nets.some_weights(model).dist(first_weights).item())
+nets.record_end(model, first_weights)

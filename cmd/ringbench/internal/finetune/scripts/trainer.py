@@ -16,7 +16,7 @@ class Recorder(TrainerCallback):
 
         # With -elastic, only one worker reaches on_train_end and the code after train.
         if state.global_step == state.max_steps:
-            record("end", distance=nets.some_weights(arguments["model"]).dist(first_weights).item())
+            nets.record_end(arguments["model"], first_weights)
 
 
 job = read_job()
