@@ -40,6 +40,7 @@ type rawLink struct {
 	room     [readBytes]byte
 	ahead    atomic.Bool // buf or TLS may hold data that the socket no longer signals
 	readable *pollGate
+	short    int // short Data frames received
 
 	local   bool       // the connection stays on this host
 	gauging sync.Mutex // held during Gauge, so that release does not close the descriptor under it
@@ -201,7 +202,20 @@ func (l *rawLink) Poll() (h ring.Header, ok bool, err error) {
 		return h, false, l.explain(err)
 	}
 	l.buf, l.rest = l.buf[ring.HeaderBytes:], int(h.Length)
+	if h.Kind == ring.Data && h.Length <= copyBytes {
+		l.delayAcks()
+	}
 	return h, true, nil
+}
+
+// delayAcks is called for each short frame. If a connection carries data in one direction only, Linux acknowledges
+// every short packet, which costs nearly as much as sending it. This asks for fewer acknowledgements, again and again,
+// because the kernel forgets the request after a pause.
+func (l *rawLink) delayAcks() {
+	const every = 32
+	if l.short++; l.short%every == 0 {
+		_ = syscall.SetsockoptInt(l.fd, syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 0) // a failure costs only speed
+	}
 }
 
 func (l *rawLink) Read(p []byte) (int, error) {
