@@ -61,7 +61,8 @@
 // algorithm.go chooses between the ring algorithm and those in the files algorithm_…, and order.go says
 // in which order they add.
 // board.go replaces the lanes when peers share memory, and poll.go replaces the lanes' goroutines when links
-// can be polled. group.go creates subgroups of peers, and mismatch.go reports ErrMismatch.
+// can be polled. swap.go is a shortcut for short vectors between two peers.
+// group.go creates subgroups of peers, and mismatch.go reports ErrMismatch.
 package allreduce
 
 import (
@@ -159,8 +160,13 @@ func (c *Comm) AllReduce(ctx context.Context, x Vector, op Op) error {
 	if err := checkOp("all-reduce", x, op); err != nil {
 		return err
 	}
-	if c.sharesMemory(c.codecFor(x.typ)) {
+	switch codec := c.codecFor(x.typ); {
+	case c.sharesMemory(codec):
 		if ok, err := c.boardQueue.allReduce(ctx, x, op); ok {
+			return err
+		}
+	case codec == nil:
+		if ok, err := c.trySwap(ctx, x, op); ok {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringrun/ringrun/allreduce/internal/pool"
 	"github.com/ringrun/ringrun/ring"
@@ -47,6 +48,8 @@ type engine struct {
 	trace *Trace
 	// delegate runs the works in place of this engine. It is nil unless Delegate created the Comm.
 	delegate *delegate
+	// spareSwap saves the next swap its allocations. It may be nil.
+	spareSwap atomic.Pointer[swap]
 
 	// running counts the goroutines that may read or write the callers' vectors.
 	running sync.WaitGroup

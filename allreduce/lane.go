@@ -6,6 +6,7 @@ import (
 	"io"
 	"runtime"
 	"sync"
+	"sync/atomic"
 
 	"github.com/ringrun/ringrun/ring"
 )
@@ -22,6 +23,9 @@ type lane struct {
 	link   *ring.Lane
 	out    sendQueue
 	body   stream // of the frame being received
+
+	// completed is 1 plus the number of the collective whose last frame was the latest to arrive.
+	completed atomic.Uint32
 
 	// Guarded by e.mu.
 	entries map[uint32]*entry // by sequence number: collectives whose frames have arrived or are expected
@@ -233,12 +237,16 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 	}
 	if last {
 		e.complete = true
+		l.completed.Store(w.head.Seq + 1)
 		l.e.mu.Lock()
 		delete(l.entries, w.head.Seq)
 		l.e.mu.Unlock()
 		l.e.finished(w)
-		if w.algorithm.sendsWhole() && !l.polling() {
-			runtime.Gosched() // run the waiting goroutine here rather than wake a thread
+
+		// Run the waiting goroutine here rather than wake a thread. On a polled lane it would find the lane still
+		// held, and could not poll its next collective, which would then end here again.
+		if w.algorithm.sendsWhole() && !l.link.Pollable() {
+			runtime.Gosched()
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce/internal/spin"
+	"github.com/ringrun/ringrun/ring"
 )
 
 // A poller lets the goroutine that waits for a work (in Work.Wait or engine.run) do the I/O itself,
@@ -25,6 +26,10 @@ type poller struct {
 	ctx   context.Context // ends with the call that polls
 	lanes []*polled       // the lanes that it holds; nil: it is not polling
 	room  [2]*polled      // backs lanes, to save an allocation
+
+	// inOrder is set if nothing is in progress but an all-reduce by Dissemination. Its steps
+	// depend on each other, so only the lane of the next step is worth a system call.
+	inOrder bool
 }
 
 // polled is the mover (the I/O implementation) of a lane whose link can be polled.
@@ -75,6 +80,8 @@ func (d *poller) tryPoll(ctx context.Context, w *Work) bool {
 		return false
 	}
 	d.w, d.ctx, d.lanes = w, ctx, mine
+	_, isAllReduce := w.collective.(*allReduce)
+	d.inOrder = isAllReduce && w.algorithm == Dissemination && e.isIdle()
 	e.running.Add(1)
 	return true
 }
@@ -94,7 +101,7 @@ func (d *poller) poll(ctx context.Context) {
 			some = some || got
 		}
 		switch {
-		case some:
+		case some || d.w.isDone():
 			idle.Reset()
 		case idle.Again():
 		case d.sleep():
@@ -103,6 +110,18 @@ func (d *poller) poll(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// awaits reports whether the poller should look for a frame on one of its lanes.
+func (d *poller) awaits(p *polled) bool {
+	if d.inOrder {
+		for _, next := range d.lanes {
+			if next.l.completed.Load() != d.w.head.Seq+1 {
+				return next == p
+			}
+		}
+	}
+	return !d.w.isDone()
 }
 
 // sleep blocks on the link, provided that the poller holds only one lane and the work
@@ -168,6 +187,10 @@ func (p *polled) step() (got, ok bool) {
 	if !p.pump() {
 		return false, false
 	}
+	if !p.poller.awaits(p) {
+		return false, true
+	}
+
 	h, got, err := p.l.link.Poll()
 	switch {
 	case err != nil:
@@ -177,14 +200,19 @@ func (p *polled) step() (got, ok bool) {
 	case !got:
 		return false, true
 	}
+	return true, p.accept(h)
+}
+
+// accept processes a frame for the poller. It returns false if polling must stop.
+func (p *polled) accept(h ring.Header) bool {
 	if err := p.l.accept(h); err != nil {
 		if p.poller != nil { // else Read has ended it
 			p.poller.retire()
 		}
 		p.l.fault(h, err)
-		return true, false
+		return false
 	}
-	return true, p.poller != nil // Read ends it when sending fails, even if the frame is complete
+	return p.poller != nil // Read ends it when sending fails, even if the frame is complete
 }
 
 // pump calls send, and on an error breaks the ring and returns false.
@@ -215,12 +243,17 @@ func (p *polled) send() error {
 		}
 		return err
 	}
+	p.frameSent()
+	return nil
+}
+
+// frameSent is called when the link has taken all of p.unsent.
+func (p *polled) frameSent() {
 	p.unsent = nil
-	p.l.out.sent(o)
+	p.l.out.sent(&p.frame)
 	p.l.e.mu.Lock()
 	p.l.out.sending = false
 	p.l.e.mu.Unlock()
-	return nil
 }
 
 // nextFrame takes the next frame from the queue into p.unsent.

@@ -43,6 +43,9 @@ const (
 // Reset begins a new wait.
 func (s *Spin) Reset() { s.polls = 0 }
 
+// IsCrowded reports whether another thread has recently needed this processor.
+func (s *Spin) IsCrowded() bool { return s.crowd > 0 }
+
 // Arrived is Reset after n bytes of a long body have arrived. If they came at a low rate
 // the link is slow, and the next waits sleep at once: polling for every packet would
 // keep a processor busy for the whole transfer.
