@@ -35,6 +35,8 @@ type Rival struct {
 	env      []string
 }
 
+func (r Rival) String() string { return r.Name }
+
 //go:embed versus
 var rivalSources embed.FS
 

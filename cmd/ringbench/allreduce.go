@@ -28,7 +28,6 @@ func (p *program) sweepCommands() (all []*cli.Command) {
 
 func (p *program) sweepCommand(name string) *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: name}}
-	algorithm := oneOf(allreduce.Auto, allreduce.Ring, allreduce.Exchange, allreduce.Dissemination, allreduce.Shared, allreduce.TwoLevel, allreduce.Direct)
 	return &cli.Command{
 		Name:  name,
 		Usage: "time " + name + " over a list of sizes",
@@ -37,12 +36,15 @@ func (p *program) sweepCommand(name string) *cli.Command {
 			"over the rounds, and cpu is the CPU time of all peers per GB of vector. A size\n" +
 			"refers to the whole vector: a peer's output of allreduce, allgather and broadcast,\n" +
 			"or its input to reducescatter and alltoall.",
-		Flags: cmdline.Flags(append(s.settings(),
-			settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
-				Help: "the algorithm of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct"},
-			s.plotFlag())),
+		Flags:  cmdline.Flags(append(s.settings(), s.algorithmFlag(), s.plotFlag())),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
 	}
+}
+
+func (s *sweep) algorithmFlag() settings.Setting {
+	algorithm := oneOf(allreduce.Auto, allreduce.Ring, allreduce.Exchange, allreduce.Dissemination, allreduce.Shared, allreduce.TwoLevel, allreduce.Direct)
+	return settings.Setting{At: new(string), Flag: "algorithm", Default: "auto", Read: cmdline.As(&s.Algorithm, algorithm),
+		Help: "the algorithm of allreduce: auto, ring, exchange, dissemination, shared, two-level or direct"}
 }
 
 // A sweep holds the flags of a command that times a collective.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
@@ -18,6 +19,7 @@ import (
 
 func (p *program) versusCommand() *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: "allreduce"}}
+	var chosen []bench.Rival
 	return &cli.Command{
 		Name:  "versus",
 		Usage: "time the all-reduce in turns with Open MPI, MPICH and gloo",
@@ -29,8 +31,11 @@ func (p *program) versusCommand() *cli.Command {
 			settings.Setting{Flag: "type", Help: "only float32, which all the libraries support"},
 			settings.Setting{Flag: "op", Help: "only sum"},
 			settings.Setting{Flag: "min-time", Default: "300ms"},
-		), s.turnsFlag())),
-		Action: func(ctx context.Context, _ *cli.Command) error { return p.versus(ctx, s) },
+		), s.turnsFlag(), s.algorithmFlag(), settings.Setting{
+			At: new(string), Flag: "rivals", Default: "all", Read: someOf(&chosen, bench.Rivals()),
+			Help: "the libraries to compare with, such as openmpi-tcp,gloo-ring",
+		})),
+		Action: func(ctx context.Context, _ *cli.Command) error { return p.versus(ctx, s, chosen) },
 	}
 }
 
@@ -40,7 +45,7 @@ type contestant struct {
 	program string
 }
 
-func (p *program) versus(ctx context.Context, s *sweep) error {
+func (p *program) versus(ctx context.Context, s *sweep, chosen []bench.Rival) error {
 	if err := s.check(); err != nil {
 		return err
 	}
@@ -57,7 +62,7 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	rivals, err := p.rivals(ctx, dir, s.Transport)
+	rivals, err := p.rivals(ctx, dir, s.Transport, chosen)
 	if err != nil {
 		return err
 	}
@@ -79,14 +84,18 @@ func (p *program) versus(ctx context.Context, s *sweep) error {
 	return nil
 }
 
-// rivals builds the rivals that are comparable with the transport, and skips those that are not installed.
-func (p *program) rivals(ctx context.Context, dir, transport string) ([]contestant, error) {
+// rivals builds the chosen rivals that are comparable with the transport, and skips those that are not installed.
+func (p *program) rivals(ctx context.Context, dir, transport string, chosen []bench.Rival) ([]contestant, error) {
 	kind := "tcp"
 	if transport == "shm" || transport == "auto" {
 		kind = "shm"
 	}
+	if !slices.ContainsFunc(chosen, func(r bench.Rival) bool { return r.Transport == kind }) {
+		return nil, fmt.Errorf("-rivals: none of %v uses %s: choose others, or another -transport", chosen, kind)
+	}
+
 	var out []contestant
-	for _, r := range bench.Rivals() {
+	for _, r := range chosen {
 		if r.Transport != kind {
 			continue
 		}
