@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
 // A Model trains weights in plain slices by local steps: the loop updates them as if it were alone,
@@ -181,14 +182,24 @@ type globalWeights interface {
 	step(r *rule, short bool, weights allreduce.Vector, lo, hi int, velocity, sum, sent []float32)
 }
 
-func newGlobalWeights(weights allreduce.Vector) globalWeights {
+func newGlobalWeights(weights allreduce.Vector) (global globalWeights) {
 	switch weights.Type() {
 	case allreduce.Float32:
-		return append(numbers[float32](nil), allreduce.Elements[float32](weights)...)
+		global = make(numbers[float32], weights.Len())
 	case allreduce.Float64:
-		return append(numbers[float64](nil), allreduce.Elements[float64](weights)...)
+		global = make(numbers[float64], weights.Len())
+	default:
+		return nil
 	}
-	return nil
+	copyWeights(global.vector(), weights)
+	return global
+}
+
+// copyWeights is copy, except that the peer keeps sending heartbeats during a long one.
+func copyWeights(to, from allreduce.Vector) {
+	if size := from.Type().Size(); from.Len() > 0 {
+		array.Over(to.Bytes(), size).CopyFrom(array.Over(from.Bytes(), size))
+	}
 }
 
 type numbers[T float32 | float64] []T

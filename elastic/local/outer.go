@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/internal/stability"
+	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
 // An Outer is the outer optimizer of DiLoCo, for adapters; training programs use [Model]. It holds the
@@ -204,7 +205,7 @@ func (o *Outer) differences() []float32 {
 func (o *Outer) differ(p part) {
 	to := o.differences()
 	if o.inFlight.idle && o.sent == nil {
-		clear(to[p.lo:p.hi])
+		array.Array{F32: to[p.lo:p.hi]}.Zero()
 		return
 	}
 	o.each(p.lo, p.hi, func(t *tensor, lo, hi int) { t.global.difference(t.Weights(), lo, hi, to[t.at+lo:t.at+hi]) })
@@ -231,7 +232,7 @@ func (o *Outer) measure() (by float64) {
 func (o *Outer) weigh(p part, by float64) {
 	to, from := o.sum[p.lo:p.hi], o.differences()[p.lo:p.hi]
 	if by == 0 {
-		clear(to)
+		array.Array{F32: to}.Zero()
 		return
 	}
 	allreduce.Combine([]allreduce.Vector{allreduce.Of(to)}, []allreduce.Vector{allreduce.Of(from)}, by)
@@ -299,7 +300,7 @@ func (o *Outer) Reset() {
 	_ = o.inFlight.wait(context.Background())
 	o.inFlight.end()
 	for _, t := range o.tensors {
-		copy(t.Weights().Bytes(), t.global.vector().Bytes())
+		copyWeights(t.Weights(), t.global.vector())
 	}
 }
 
@@ -444,7 +445,7 @@ func (o *Outer) Load(r io.Reader, weights func() error) error {
 		return err
 	}
 	for _, t := range o.tensors {
-		copy(t.global.vector().Bytes(), t.Weights().Bytes())
+		copyWeights(t.global.vector(), t.Weights())
 	}
 	o.velocity, o.rounds, o.share = s.velocity, s.Rounds, 0
 

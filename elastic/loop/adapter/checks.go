@@ -1,6 +1,7 @@
 package adapter
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math"
@@ -112,8 +113,8 @@ func (a *Adapter) guardedUpdate(update func() error) error {
 		a.nonFinite.undone = 0
 		return update()
 	}
-	kept, err := a.saveOptimizer()
-	if err != nil {
+	var kept bytes.Buffer
+	if err := a.saveOptimizer(&kept); err != nil {
 		return err
 	}
 	before, err := a.weights(len(a.Params))
@@ -134,7 +135,7 @@ func (a *Adapter) guardedUpdate(update func() error) error {
 		a.nonFinite.undone = 0
 		return elastic.Spoiled(a.Of, a.nonFinite.why, 0)
 	}
-	if err := a.loadOptimizer(kept); err != nil {
+	if err := a.loadOptimizer(&kept); err != nil {
 		return err
 	}
 	for i, w := range after {

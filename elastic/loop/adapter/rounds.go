@@ -11,6 +11,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/local"
 	"github.com/ringrun/ringrun/elastic/loop/array"
+	"github.com/ringrun/ringrun/elastic/loop/state"
 )
 
 // rounds implements Adapter.Pass for local steps (local SGD). Each peer updates its weights with its own
@@ -25,8 +26,8 @@ type rounds struct {
 
 	outer         *local.Outer // nil until the first local step
 	own           int          // local steps of this peer in this round
-	optimizer     []byte       // the optimizer state of rank 0 after the last whole round, for Save
-	nextOptimizer []byte       // the same for the round that is being committed
+	optimizer     spool        // the optimizer state of rank 0 after the last whole round, for Save
+	nextOptimizer spool        // the same for the round that is being committed; empty unless it is whole
 	sums          []float64    // of each metric, over the passes of this peer in this round
 	means         []float64    // of each metric, over the passes of all peers
 
@@ -115,11 +116,29 @@ func (a *Adapter) Kept() error {
 	return a.rounds.snapshotOptimizer()
 }
 
-func (l *rounds) snapshotOptimizer() (err error) {
-	if l.outer != nil {
-		l.optimizer, err = l.adapter.saveOptimizer()
+func (l *rounds) snapshotOptimizer() error {
+	if l.outer == nil {
+		return nil
 	}
-	return err
+	l.optimizer.reset()
+	return l.adapter.saveOptimizer(&l.optimizer)
+}
+
+// keep writes what Framework.Keep wrote after the last whole round.
+func (l *rounds) keep(e *state.Encoder) error {
+	in := l.optimizer.reader()
+	_, err := io.CopyN(io.Discard, in, keptHead)
+
+	buffer := make([]byte, 64<<10)
+	for left := l.optimizer.length - keptHead - keptSum; left > 0 && err == nil; left -= int64(len(buffer)) {
+		buffer = buffer[:min(left, int64(len(buffer)))]
+		_, err = io.ReadFull(in, buffer)
+		e.Bytes(buffer...)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: read the saved state of the optimizer: %w", l.adapter.Who, err)
+	}
+	return nil
 }
 
 // global returns the global weights of a parameter.
@@ -216,7 +235,7 @@ func (l *rounds) undoNotFinite() error {
 		return err
 	}
 	l.outer.Reset()
-	if err := a.loadOptimizer(l.optimizer); err != nil {
+	if err := a.loadOptimizer(l.optimizer.reader()); err != nil {
 		return err
 	}
 	a.nonFinite.undone++
@@ -311,7 +330,7 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 		}
 	}
 
-	l.nextOptimizer = nil
+	l.nextOptimizer.reset()
 	l.isOptimizerOwn = c.Delegates() && !a.WithholdsMoments
 	if !w.Whole || l.isOptimizerOwn {
 		return nil
@@ -327,18 +346,11 @@ func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) error {
 		return err
 	}
 	if c.Rank() == root {
-		if l.nextOptimizer, err = l.adapter.saveOptimizer(); err != nil {
+		if err := l.adapter.saveOptimizer(&l.nextOptimizer); err != nil {
 			return err
 		}
 	}
-	length := []uint64{uint64(len(l.nextOptimizer))}
-	if err := c.Broadcast(ctx, allreduce.Of(length), root); err != nil {
-		return err
-	}
-	if c.Rank() != root {
-		l.nextOptimizer = make([]byte, length[0])
-	}
-	return c.Broadcast(ctx, allreduce.Of(l.nextOptimizer), root)
+	return l.nextOptimizer.broadcast(ctx, c, root)
 }
 
 // apply updates the weights with the result of the round.
@@ -354,9 +366,9 @@ func (l *rounds) apply() error {
 	if a.rider != nil {
 		a.rider.Commit()
 	}
-	if l.nextOptimizer == nil {
+	if l.nextOptimizer.length == 0 {
 		return nil
 	}
-	l.optimizer = l.nextOptimizer
-	return a.loadOptimizer(l.optimizer)
+	l.optimizer.replace(&l.nextOptimizer)
+	return a.loadOptimizer(l.optimizer.reader())
 }

@@ -64,8 +64,11 @@ func (a *Adapter) Save(w io.Writer) error {
 		WriteValue(e, p.Shape, p.ColMajor, values[i])
 	}
 	if l != nil {
-		e.Bytes(l.optimizer[keptHead : len(l.optimizer)-keptSum]...)
-	} else if err := a.framework.Keep(e); err != nil {
+		err = l.keep(e)
+	} else {
+		err = a.framework.Keep(e)
+	}
+	if err != nil {
 		return err
 	}
 	if err := e.Close(); err != nil {
@@ -183,23 +186,21 @@ func (p Param) ReadShape(d *state.Decoder, what string) (shape []int, colMajor b
 	return shape, order == 1
 }
 
-// saveOptimizer returns the state of the optimizer, between a version and a checksum.
-func (a *Adapter) saveOptimizer() ([]byte, error) {
-	var b bytes.Buffer
-	e := state.NewEncoder(&b, "", 0)
+// saveOptimizer writes the state of the optimizer, between a version and a checksum.
+func (a *Adapter) saveOptimizer(w io.Writer) error {
+	e := state.NewEncoder(w, "", 0)
 	if err := a.framework.Keep(e); err != nil {
-		return nil, err
+		return err
 	}
-	err := e.Close()
-	return b.Bytes(), err
+	return e.Close()
 }
 
 // The sizes in bytes of that version and checksum.
 const keptHead, keptSum = 2, 4
 
 // loadOptimizer is the reverse of saveOptimizer.
-func (a *Adapter) loadOptimizer(kept []byte) error {
-	d := state.NewDecoder(bytes.NewReader(kept), a.Who, a.Bad)
+func (a *Adapter) loadOptimizer(kept io.Reader) error {
+	d := state.NewDecoder(kept, a.Who, a.Bad)
 	d.Begin("", 0, "")
 	take := a.framework.Take(d)
 	err := d.Close()

@@ -84,6 +84,9 @@ class LocalLoop(Member):
             self.draws.begin_step()
 
     def _ask_for_plans(self, epoch: int) -> None:
+        if self._ends_round:  # the peer may need as much memory as a step, to give all scripts one optimizer state
+            self.stepper.host.heap.trim()
+
         answer = self.stepper.ask("passes", epoch=epoch, **self._report())
         self._plans.extend(answer.get("passes", ()))
         self._side = answer.get("side", 0)
@@ -92,6 +95,7 @@ class LocalLoop(Member):
         self.steps = answer.get("steps", 0)
         if self._ends_round:
             self.state.buffers.take_shared()
+            self.stepper.host.heap.trim()
             self._ends_round = False
 
     def _trim_plan(self, cursor: Cursor) -> None:
@@ -205,6 +209,7 @@ class LocalLoop(Member):
         if self.rank and step.start is not None:  # the peers are at different steps, so there can be no probe
             self.draws.give_up(step.batches[0].rows)
 
+        self._drop_copies()
         plan = self._plans[0]
         if step.batches[0].cursor.sampler.order.spec.shard:
             self._add_pass(run, loss, plan)
@@ -214,6 +219,13 @@ class LocalLoop(Member):
         else:
             self._idle(gradients.current())
             gradients.discard(run)
+
+    def _drop_copies(self) -> None:
+        """Frees the copies from the end of the last epoch. Once a round has a step, the peer reads the present weights."""
+        mark = self.state.mark
+        if mark.tensors is not None and mark.stored is None:
+            mark.tensors = None
+            self.stepper.host.heap.trim()
 
     def _add_pass(self, run: Backward, loss: torch.Tensor | None, plan: dict[str, Any]) -> None:
         if self.step.backwards:
@@ -257,6 +269,7 @@ class LocalLoop(Member):
         self._is_idle = False
 
         if has_plan:
+            self.stepper.host.heap.step()
             self._ends_round = "last" in self._plans.popleft()
             self.state.counted = not self.arrival.is_behind
             if self._ends_round:
