@@ -6,7 +6,7 @@ import sys
 import pytest
 import torch
 from harness import TESTS, launcher
-from launching import UNCHANGED, Launch, differences, ringrun, write_script
+from launching import UNCHANGED, Launch, differences, ringrun, torchrun, write_script
 
 long = pytest.mark.long
 
@@ -91,6 +91,58 @@ def test_open_requests_shared_logs_and_files_that_are_read(tmp_path):
     ringrun(tmp_path, f"-n 2 {RECOVER}", script).ends().until("different numbers to all_reduce of 1 float64")
     for rank in range(2):
         assert "".join(re.findall(rf"\d {rank} (.)\n", (tmp_path / "all.log").read_text())) == script.read_text()[:12]
+
+
+@long
+def test_a_large_model_has_the_bits_of_gloo(tmp_path):
+    """Its spares are forked after updates, and the rank then copies its pages."""
+    body = """
+        torch.manual_seed(rank)
+        layers = torch.nn.Linear(3001, 3001), torch.nn.Linear(3001, 701)
+        model = torch.nn.parallel.DistributedDataParallel(torch.nn.Sequential(*layers))
+        optimizers = torch.optim.AdamW(layers[0].parameters()), torch.optim.SGD(layers[1].parameters(), 0.01, 0.9)
+        for step in range(12):
+            model(torch.randn(2, 3001)).square().mean().backward()
+            for optimizer in optimizers:
+                optimizer.step()
+                optimizer.zero_grad()
+            if "dies" in sys.argv and step == 2 + 8 * rank:
+                os.kill(os.getpid(), 9)
+        torch.save(model.state_dict(), f"model-{rank}.pt")
+        dist.destroy_process_group()
+    """
+    script = write_script(tmp_path, body)
+    want = torchrun(tmp_path / "want", 2, script).ends()
+    got = ringrun(tmp_path / "got", f"-n 2 {RECOVER}", script, "dies").ends()
+
+    got.until("rank 1 was killed .* continues from step [1-9]")
+    assert not differences(got.files(), want.files())
+
+
+@long
+def test_a_spare_leaves_running_collectives_alone(tmp_path):
+    """The second sum has the region of the first one, and ends when the spare has repeated only the first."""
+    body = """
+        time.monotonic = lambda: 0
+        first_process = os.getpid()
+        open(f"renews-{rank}", "w").close()
+        dist.all_reduce(torch.ones(10000))
+        if os.getpid() != first_process:
+            open("repeated", "w").close()
+            while not os.path.exists("summed"):
+                time.sleep(0.01)
+        while rank == 1 and not os.path.exists("repeated"):
+            time.sleep(0.01)
+
+        x = torch.full([10000], 5.0)
+        work = dist.all_reduce(x, async_op=True)
+        if rank == 0 and os.getpid() == first_process:
+            os.kill(first_process, 9)
+        work.wait()
+        assert (x == 10).all()
+        open("summed", "w").close()
+    """
+    ringrun(tmp_path, f"-n 2 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
 
 
 @long

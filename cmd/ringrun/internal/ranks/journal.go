@@ -16,17 +16,19 @@ import (
 type journal struct {
 	entries map[uint64]*entry
 	unused  map[int][][]byte // the memory of forgotten entries, by size
+	garbage int              // the bytes that were dropped since the last collection
 }
 
 // An entry is a request and its result.
 type entry struct {
 	request *request
-	memory  []byte
+	memory  []byte // its region, until it is done
 	result  result
-	done    chan struct{} // closed when result is set
+	done    chan struct{} // closed when result and output are set
 
-	journaled bool   // memory is the journal's, so that the request can go on while a spare uses its region
-	hash      uint64 // of the input
+	// These are set only in a journal.
+	output []byte // as long as the region
+	hash   uint64 // of the input
 }
 
 // A divergedError reports that a spare does not repeat what its predecessor did.
@@ -36,22 +38,41 @@ func newJournal() *journal {
 	return &journal{entries: map[uint64]*entry{}, unused: map[int][][]byte{}}
 }
 
-// add moves an entry from its region into the journal.
+// add records a request that is about to run.
 func (j *journal) add(e *entry) {
-	input := e.memory[:e.request.input]
-	e.memory = j.allocate(len(e.memory))
-	copy(e.memory, input)
-
-	e.journaled = true
-	e.hash = allreduce.Of(input).Hash()
+	e.output = j.allocate(len(e.memory))
+	e.hash = allreduce.Of(e.memory[:e.request.input]).Hash()
 	j.entries[e.request.number] = e
+}
+
+// finish ends an entry, which then no longer uses its region.
+func (e *entry) finish(res result) {
+	e.result = res
+	if res.err == nil {
+		copy(e.output, e.memory[:res.length])
+	}
+	close(e.done)
+}
+
+// unfinished returns the requests that still use their regions.
+func (j *journal) unfinished() (all []*request) {
+	if j == nil {
+		return nil
+	}
+	for _, e := range j.entries {
+		select {
+		case <-e.done:
+		default:
+			all = append(all, e.request)
+		}
+	}
+	return all
 }
 
 func (j *journal) allocate(size int) []byte {
 	free := j.unused[size]
 	if len(free) == 0 {
-		aligned := make([]uint64, (size+7)/8)
-		return allreduce.Of(aligned).Bytes()[:size]
+		return make([]byte, size)
 	}
 	j.unused[size] = free[:len(free)-1]
 	return free[len(free)-1]
@@ -64,7 +85,7 @@ func (j *journal) forget(next uint64, open string) {
 	for number, e := range j.entries {
 		if number < next && !slices.Contains(kept, strconv.FormatUint(number, 10)) {
 			delete(j.entries, number)
-			j.unused[len(e.memory)] = append(j.unused[len(e.memory)], e.memory)
+			j.unused[len(e.output)] = append(j.unused[len(e.output)], e.output)
 		}
 	}
 }
@@ -73,17 +94,17 @@ func (j *journal) forget(next uint64, open string) {
 // goes back to the system at once: steps allocate so little that the next collection would be minutes away.
 func (j *journal) dropUnused() {
 	const much = 32 << 20
-	dropped := 0
 	for size, free := range j.unused {
-		dropped += size * len(free)
+		j.garbage += size * len(free)
 	}
 	clear(j.unused)
 
 	inUse := 0
 	for _, e := range j.entries {
-		inUse += len(e.memory)
+		inUse += len(e.output)
 	}
-	if dropped > max(much, inUse) {
+	if j.garbage > max(much, inUse/2) {
+		j.garbage = 0
 		go debug.FreeOSMemory()
 	}
 }

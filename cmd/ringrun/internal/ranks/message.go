@@ -116,6 +116,8 @@ const (
 	statusLost     // the ring has broken
 	statusOver     // the run has ended without this rank
 	statusDiverged // a spare does not repeat what its predecessor did
+
+	statusBusy // see encodeBusy; it has no region
 )
 
 // leastRegion is the room that every region has for an error.
@@ -137,9 +139,19 @@ func statusOf(err error) uint32 {
 
 // encode returns the answer to the request with a number.
 func (r result) encode(number uint64) []byte {
+	return encodeAnswer(number, r.length, statusOf(r.err), r.source)
+}
+
+// encodeBusy returns a message that precedes the answer to kindResume: a request of the dead process is still running,
+// so the spare must not use its region. The length is the start of the region, and the number is its end.
+func encodeBusy(r *request) []byte {
+	return encodeAnswer(uint64(r.at+max(r.size, leastRegion)), r.at, statusBusy, 0)
+}
+
+func encodeAnswer(number uint64, length int, status uint32, source int) []byte {
 	order := binary.NativeEndian
 	b := order.AppendUint64(make([]byte, 0, 24), number)
-	b = order.AppendUint64(b, uint64(r.length))
-	b = order.AppendUint32(b, statusOf(r.err))
-	return order.AppendUint32(b, uint32(r.source))
+	b = order.AppendUint64(b, uint64(length))
+	b = order.AppendUint32(b, status)
+	return order.AppendUint32(b, uint32(source))
 }

@@ -81,9 +81,9 @@ func (s *server) start(ctx context.Context, r *request) {
 
 	deaths := s.deaths
 	go func() {
-		e.result = run()
+		res := run()
 		s.setRunning(r.number, nil)
-		close(e.done)
+		e.finish(res)
 		s.answer(r, e, deaths)
 	}()
 }
@@ -157,8 +157,8 @@ func (s *server) answer(r *request, e *entry, deaths int) {
 	switch {
 	case res.err != nil:
 		res.length = copy(s.memory[r.at:r.at+leastRegion], res.err.Error())
-	case e.journaled:
-		copy(s.region(r), e.memory[:res.length])
+	case r != e.request: // a spare repeats it
+		copy(s.region(r), e.output[:res.length])
 	}
 	_, _ = s.conn.Write(res.encode(r.number)) // serve notices a script that is gone
 }
@@ -200,6 +200,9 @@ func (s *server) resume(r *request) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	s.deaths++
+	for _, busy := range s.journal.unfinished() {
+		_, _ = s.conn.Write(encodeBusy(busy)) // as in answer
+	}
 	_, _ = s.conn.Write(result{length: int(s.last)}.encode(0)) // as in answer
 }
 

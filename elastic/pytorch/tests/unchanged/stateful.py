@@ -27,7 +27,7 @@ import torch.distributed as dist
 from torch.utils.data import DataLoader, Dataset
 
 dist.init_process_group("gloo")
-vars(sys.modules["_ringrun.integrations.recovery.spare"])["LEAST_AGE"] = 1e6
+vars(sys.modules["_ringrun.integrations.recovery.pacing"])["LEAST_AGE"] = 1e6
 
 libc = ctypes.CDLL(None)
 checks = {}

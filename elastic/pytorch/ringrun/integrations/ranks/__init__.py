@@ -14,6 +14,7 @@ applies to such a script.
     collectives   the collectives on tensors, for methods and for the folder horovod
     pickles       objects from a guest
     run           this process as a rank
+    updates       the heap and the optimizers of a large model
     lifetime      its exit handlers, and whether it has a spare
     channel       requests to the peer
 """

@@ -22,6 +22,7 @@ import weakref
 from typing import Any, Callable, NamedTuple, Sequence, Tuple
 
 from ...core.errors import Error, is_ours, is_script_file
+from ...core.pages import round_up
 from ...core.peer import map_new_file, start_peer
 from . import lifetime
 
@@ -73,6 +74,7 @@ class Over(Error):
 
 ERRORS = {1: Error, 2: Lost, 3: Over}
 DIVERGED = 4
+BUSY = 5
 
 
 class Call(NamedTuple):
@@ -112,7 +114,9 @@ class Request:
 class Regions:
     """Divides the shared memory. Sizes are powers of two, since pages that are never touched cost nothing."""
 
-    def __init__(self, total: int) -> None:
+    def __init__(self, total: int, busy: Sequence[range] = ()) -> None:
+        """busy has the offsets that must not be used."""
+        self._busy = sorted(busy, key=lambda offsets: offsets.start)
         self._total = total
         self._top = 0
         self._free: dict[int, list[int]] = {}
@@ -124,6 +128,8 @@ class Regions:
         if free:
             return free.pop()
 
+        while self._busy and self._busy[0].start < self._top + size:
+            self._top = max(self._top, round_up(self._busy.pop(0).stop, LEAST_REGION))
         if self._top + size > self._total:
             raise Error(
                 f"the collectives in progress need more than {self._total >> 20} MiB: "
@@ -158,6 +164,7 @@ class Channel:
         open: The requests without an answer, by number.
         sent: The number of the last request.
         traffic: The bytes of all regions so far.
+        gradients: The memory of each large bucket that was reduced, by its number.
         steps: The updates that the script has made.
         owner: The process that is the rank. Its children are not.
         subgroups: How many groups were made of the ranks of each group, by its number.
@@ -177,6 +184,7 @@ class Channel:
         self.open: dict[int, Request] = {}
         self.sent = 0
         self.traffic = 0
+        self.gradients: dict[int, list[Span]] = {}
         self.steps = 0
         self.owner = os.getpid()
         self.subgroups: collections.Counter[int] = collections.Counter()
@@ -187,6 +195,7 @@ class Channel:
 
         self._regions = Regions(len(self._memory))
         self._lent: dict[int, int] = {}  # sizes by address
+        self._copying = 0  # calls that are filling or reading a region
         self._threads: set[int] = set()
         self._writing = threading.RLock()  # a handler of a signal may call collectives too
         self._reading = threading.RLock()
@@ -202,12 +211,16 @@ class Channel:
         """Copies the inputs into a region of so many bytes, and sends a request."""
         self._prepare()
         with self._writing:
-            at = self._regions.allocate(size)
-            filled = 0
-            for address, length in inputs:
-                ctypes.memmove(self.address + at + filled, address, length)
-                filled += length
-            return self._send(Request(call, self.sent + 1, at, size, take), filled)
+            self._copying += 1
+            try:
+                at = self._regions.allocate(size)
+                filled = 0
+                for address, length in inputs:
+                    ctypes.memmove(self.address + at + filled, address, length)
+                    filled += length
+                return self._send(Request(call, self.sent + 1, at, size, take), filled)
+            finally:
+                self._copying -= 1
 
     def post_in_place(self, call: Call, span: Span) -> Request:
         """Sends a request whose region is a part of what allocate has returned."""
@@ -352,18 +365,25 @@ class Channel:
         return data
 
     def _read(self, flags: int) -> None:
-        for number, length, status, source in ANSWER.iter_unpack(self._receive(16, flags)):
-            request = self.open.pop(number)
-            request.source = source
-            try:
-                self._take(request, length, status)
-            except Exception as error:
-                request.error = error
+        answers = self._receive(16, flags)
+        self._copying += 1
+        try:
+            for number, length, status, source in ANSWER.iter_unpack(answers):
+                self._finish(self.open.pop(number), length, status, source)
+        finally:
+            self._copying -= 1
 
-            request.take = None
-            request.is_done = True
-            if request.owns_region:
-                self._regions.release(request.at, request.size)
+    def _finish(self, request: Request, length: int, status: int, source: int) -> None:
+        request.source = source
+        try:
+            self._take(request, length, status)
+        except Exception as error:
+            request.error = error
+
+        request.take = None
+        request.is_done = True
+        if request.owns_region:
+            self._regions.release(request.at, request.size)
 
     def _take(self, request: Request, length: int, status: int) -> None:
         if status:
@@ -378,16 +398,23 @@ class Channel:
     def resume(self, news: str) -> int:
         """Makes this process the rank, in place of one that has died. Returns the number of that one's last request."""
         self.owner = os.getpid()
+        if self._copying:
+            raise Error("its spare was forked in a signal handler that had interrupted a collective")
         self.write(Call(Kind.RESUME, news, other=self.owner))
 
-        number = last = -1
-        while number != 0:  # the answers before it were for the dead
+        busy = []
+        number = length = -1
+        while number != 0:  # the other answers before it were for the dead
             with contextlib.suppress(struct.error):
-                number, last, _, _ = ANSWER.unpack(self._receive(1, 0))
+                number, length, status, _ = ANSWER.unpack(self._receive(1, 0))
+                if status == BUSY:
+                    busy.append(range(length, number))
 
+        self._regions = Regions(len(self._memory), busy)
         for request in self.open.values():
+            request.at = self._regions.allocate(request.size)
             self.write(Call(Kind.AGAIN, request.call.text), request.number, request.at, request.size)
-        return last
+        return length
 
 
 def _any_done(requests: list[Request]) -> bool:

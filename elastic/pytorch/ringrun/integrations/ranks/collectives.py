@@ -262,6 +262,8 @@ class Group:
             return self._reduce_here(name, tensors, op)
 
         memory = Memory(tensors)
+        if bucket > 0 and memory.size >= SHARED_PIECE:
+            self.channel.gradients[bucket] = memory.spans
         text = _text(name, memory.size // tensors[0].element_size(), dtype)
         call = Call(Kind.REDUCE, text, self._number, 0, bucket, ELEMENTS[dtype], OPS[op])
         is_whole = self.place.has_codec or memory.size < 2 * self._piece  # a codec has one set of residuals for a bucket

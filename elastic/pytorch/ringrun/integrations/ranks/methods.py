@@ -8,6 +8,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from ...core import pages
 from ...core.errors import Error, script_line
 from .collectives import FUNCTIONS, NEW_BUCKET, Group, Operation, assign, bucket_numbers, sparse_tensor
 from .work import ENDED, Caller, OpType, Tensors, Work, complete, ended_work, is_within_pass, work_of_this_pass
@@ -130,6 +131,8 @@ class Methods:
 
         home = self._group.new_vector(len(bucket), bucket.dtype)
         if home is not None:
+            pages.trim_heap()  # it would keep the old memory of all buckets
+            pages.populate(home.data_ptr(), home.nbytes)
             bucket.untyped_storage()._swap_data_ptr_(home.copy_(bucket).untyped_storage())
 
     def reduce(self, tensors: Tensors, opts: Any) -> Any:

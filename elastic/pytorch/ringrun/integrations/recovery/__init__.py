@@ -5,7 +5,8 @@ collectives from a journal, so the other ranks only wait. A fork has every varia
 script, so nothing needs to be known about it.
 
     keeper       the process that wakes the spare
-    spare        when one is forked, and how it takes over
+    spare        when one is forked, and how it takes over; pacing has the limits on its age and its journal
+    unsharing    the pages that a rank changes after a fork
     workers      the workers of DataLoaders, which keep spares too
     notes        how the user learns of an obstacle
     patches      how calls of the script are intercepted

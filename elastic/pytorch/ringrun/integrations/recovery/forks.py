@@ -42,10 +42,11 @@ def install() -> None:
         caller = sys._getframe(1)
         file = caller.f_code.co_filename
         is_filelock = _is_filelock(caller)
-        is_ringrun = is_ours(caller)
+        is_heap = str(caller.f_globals.get("__name__")).endswith("ringrun.core.heap")  # a spare needs the rank's options
+        is_ringrun = is_ours(caller) and not is_heap
 
         def call(handler: Callable[[], object]) -> None:
-            is_hidden = _is_forking_spare and (is_filelock or is_script_file(file))
+            is_hidden = _is_forking_spare and (is_filelock or is_heap or is_script_file(file))
             if is_ringrun or not is_hidden:
                 handler()
 

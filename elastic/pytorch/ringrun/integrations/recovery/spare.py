@@ -6,29 +6,26 @@ import contextlib
 import ctypes
 import json
 import os
-import resource
 import signal
 import sys
 import threading
 import time
 from typing import Callable, Iterator, NoReturn
 
+from torch.optim import Optimizer
+
+from ...core import pages
 from ...core.errors import Error
 from ..ranks import lifetime
 from ..ranks.channel import Call, Channel, Kind
-from . import children, clocks, descriptors, files, forks, memory, signals, workers
+from ..ranks.updates import updates
+from . import children, clocks, descriptors, files, forks, memory, pacing, signals, unsharing, workers
 from .appends import Appends
 from .locks import Locks
 from .notes import Obstacle, note_aside, own_mappings, warn
 from .obstacles import Obstacles
 from .threads import OUR_THREAD
 
-# A spare is renewed when its age exceeds this part of the time trained. Catching up takes about as long as that age.
-AGE_PART = 0.04
-LEAST_AGE = 0.5  # seconds
-MOST_AGE = 60.0
-
-LEAST_JOURNAL = 256 << 20  # bytes; a larger process may have a journal of half its size
 MOST_OPEN = 100  # requests in progress, whose numbers must fit into a message
 MOST_DEATHS = 3  # at one place
 TELL_AFTER = 5.0  # seconds of forking until the user is told of their cost
@@ -36,7 +33,11 @@ IDLE_TIME = 30.0  # seconds in which a spare that has taken over must compute so
 
 
 class Spares:
-    """The spares of one rank, of which there is one at a time. It is the Rank of appends.py and of workers.py."""
+    """The spares of one rank, of which there is one at a time. It is the Rank of appends.py and of workers.py.
+
+    With a large model it is also an Observer of updates.py, and prefers to fork after an update. No activations exist then,
+    which the spare would keep, and the rank would have to copy.
+    """
 
     def __init__(self, channel: Channel, rank: int, will: int) -> None:
         self._channel = channel
@@ -56,9 +57,8 @@ class Spares:
         self._is_busy = False
         self._lock = threading.RLock()
 
-        self._began = time.monotonic()
-        self._due_at = 0.0
-        self._due_traffic = 0
+        self._pacing = pacing.Pacing(channel)
+        self._unshared: set[int] = set()  # the IDs of the optimizers whose tensors were copied since the fork
         self._is_outdated = False  # the script has changed a file since the fork
         self._forking_time = 0.0
 
@@ -80,6 +80,7 @@ class Spares:
         self._files.install()
         self._signals.install()
         workers.install(self)
+        updates.observers.append(self)
         self._channel.lends_memory = False  # a fork has no copy of it
         self._channel.before_request = self._before_request
         self._channel.on_divergence = self.give_up
@@ -137,9 +138,28 @@ class Spares:
         if self._files.locks.is_any_released():
             self._is_outdated = True
 
-        is_old = self._channel.traffic > self._due_traffic or time.monotonic() > self._due_at
-        if self._is_outdated or is_old or self._has_something_new():
+        if self._is_outdated or self._pacing.is_due() or self._has_something_new():
             self._renew()
+
+    def before_update(self, optimizer: Optimizer) -> None:
+        if self.is_watching() and _is_main_thread():
+            self._unshare(optimizer)
+
+    def after_update(self, optimizer: Optimizer) -> None:
+        if self.is_watching() and _is_main_thread() and self._pacing.is_due_after_update():
+            self._renew()
+            self._unshare(optimizer)
+
+    def _unshare(self, optimizer: Optimizer) -> None:
+        if not self._spare or id(optimizer) in self._unshared:
+            return
+        self._unshared.add(id(optimizer))
+        self._ended = forks.reap(self._ended, waits=True)  # the copies take the memory of the old spare
+
+        spans = unsharing.written_by(optimizer)
+        while self._channel.gradients:
+            spans += self._channel.gradients.popitem()[1]
+        unsharing.unshare(spans)
 
     def _has_something_new(self) -> bool:
         """Notices more threads than ever, and descriptors that native code has opened. It runs before each collective."""
@@ -157,9 +177,9 @@ class Spares:
 
     def _on_signal(self, number: int) -> None:
         """Renews the spare before other ranks see the effects of a handler, except after signals that come all the time."""
-        is_ticking = 0 < signal.getitimer(signal.ITIMER_REAL)[1] < LEAST_AGE
+        is_ticking = 0 < signal.getitimer(signal.ITIMER_REAL)[1] < pacing.LEAST_AGE
         if number not in signals.REPEATED or (number == signal.SIGALRM and not is_ticking):
-            self._due_at = 0.0
+            self._pacing.due_at = 0.0
 
     def before_change(self, undo: Callable[[], None]) -> None:
         """Forks before a change to a file, and again before the next collective.
@@ -171,7 +191,7 @@ class Spares:
         self._renew(undo)
         self._is_outdated = True
 
-        if self._forking_time > max(TELL_AFTER, (time.monotonic() - self._began) / 4):
+        if self._forking_time > max(TELL_AFTER, (time.monotonic() - self._pacing.began) / 4):
             warn(
                 "with -recover each change to a file costs a fork, and this script makes many changes: "
                 "append to the file, or keep it open"
@@ -206,9 +226,9 @@ class Spares:
 
     def _do_without(self, obstacle: str) -> None:
         """Keeps the present spare as long as it is of use."""
-        if self._is_outdated or self._channel.traffic > self._due_traffic or not self._spare:
+        if self._is_outdated or self._pacing.is_journal_full() or not self._spare:
             self._replace(0, obstacle)
-        self._due_at = time.monotonic() + LEAST_AGE
+        self._pacing.due_at = time.monotonic() + pacing.LEAST_AGE
 
         if self._spare:
             state = "can fork no spare process for now, so its death may restart all ranks"
@@ -256,9 +276,9 @@ class Spares:
                 self._files.locks = locks
                 memory.check_inherited(child)
 
-        now = time.monotonic()
-        self._forking_time += now - began
-        self._due_at = now + max(LEAST_AGE, min(AGE_PART * (now - self._began), MOST_AGE))
+        self._forking_time += time.monotonic() - began
+        self._unshared.clear()
+        self._pacing.note_fork()
         return False
 
     def _end(self, spare: int) -> None:
@@ -284,8 +304,7 @@ class Spares:
 
             oldest = min(channel.open, default=channel.sent + 1) if len(channel.open) > MOST_OPEN else channel.sent + 1
             channel.write(Call(Kind.FORGET, " ".join(map(str, list(channel.open))), tag=bool(spare)), oldest)
-            process_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
-            self._due_traffic = channel.traffic + max(LEAST_JOURNAL, process_bytes // 2)
+            self._pacing.note_empty_journal()
             self._is_outdated = False
 
     def _write_will(self, spare: int, obstacle: str) -> None:
@@ -297,6 +316,8 @@ class Spares:
     def _sleep(self) -> None:
         """Returns when the keeper calls. The signals that come before that were meant for the script."""
         restore_title = _set_title(f"ringrun: spare of rank {self._rank}")
+        if updates.model_bytes:
+            pages.trim_heap()  # the rank can then reuse its free pages without a copy
         while True:
             received = signal.sigwaitinfo(signal.valid_signals())
             if received.si_signo == signal.SIGUSR1 and received.si_pid == self._keeper:
@@ -306,7 +327,7 @@ class Spares:
     def _take_over(self, forked_at: float, repairs: list[Callable[[], object]]) -> None:
         self._spare = 0
         self._ended = []
-        self._due_at = 0.0
+        self._pacing.due_at = 0.0
         children.adopt_objects()
 
         cause = os.pread(self._will, 32, 0).partition(b"\n")[0].decode()
