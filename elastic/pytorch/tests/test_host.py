@@ -8,7 +8,7 @@ import pytest
 import torch
 from harness import TESTS, assert_same, wait_for
 
-from ringrun.core import pages
+from ringrun.core import huge, pages
 from ringrun.core.store import Store
 
 pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
@@ -187,6 +187,23 @@ def test_a_replacement_gets_the_state_beside_the_model(script):
     outcome = train.run("float64", "float64", options=f"{ALWAYS} -log info", fault="kill 4")
     assert_same(outcome, want)
     assert "mapped the state of this host" in outcome.output, outcome.output
+
+
+def test_a_write_to_a_huge_page_copies_only_a_small_one():
+    with pages.memory_file() as file:
+        file.truncate(2 * huge.BYTES)
+        huge.allocate(file, 0, 2 * huge.BYTES)
+        shared, private = (huge.map_file(file, 2 * huge.BYTES) for _ in range(2))
+        pages.map_over(pages.address_of(private), len(private), file, 0, private=True)
+    watch = pages.Watch(pages.address_of(private), len(private))
+    assert private[0] == 0 and not watch.is_written(pages.count_faults())
+
+    private[0] = 1
+    shared[pages.PAGE] = 2
+    assert (shared[0], private[pages.PAGE]) == (0, 2) and watch.is_written(pages.count_faults())
+
+    watch.write_back(pages.address_of(shared))
+    assert shared[:] == private[:]
 
 
 def test_a_store_knows_who_else_maps_it():

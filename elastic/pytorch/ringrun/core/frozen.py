@@ -20,7 +20,7 @@ from typing import IO, Iterable, Iterator, NamedTuple
 
 import torch
 
-from . import pages
+from . import huge, pages
 from .aliases import find_aliased
 from .errors import note_once
 from .model import ALIGNMENT
@@ -44,10 +44,11 @@ class Part(NamedTuple):
 
 def share_region(region: Region) -> None:
     """Shares the frozen parameters of a script that has joined."""
-    with _file_with([Part(region.address, region.length, 0)], region.length) as file:
+    offset = region.offset % huge.BYTES if region.length >= LEAST_BYTES else 0  # so that huge pages can be mapped
+    with _file_with([Part(region.address, region.length, offset)], offset + region.length) as file:
         if file is None:
             return
-        region.cover(file, 0)
+        region.cover(file, offset)
     pages.trim_heap()
 
 
@@ -141,6 +142,7 @@ def _holds(file: IO[bytes], parts: list[Part], size: int) -> bool:
 def _create(name: str, parts: list[Part], size: int) -> IO[bytes]:
     with pages.memory_file(name) as file:
         file.truncate(size)
+        huge.allocate(file, 0, size)
         for part in parts:
             file.seek(part.offset)
             file.write((ctypes.c_char * part.length).from_address(part.address))

@@ -17,7 +17,7 @@ from typing import Any, Callable
 
 import torch
 
-from . import blocks, pages
+from . import blocks, huge, pages
 from .aliases import Users
 from .blocks import Call, Piece
 from .means import Means
@@ -303,6 +303,8 @@ class Hosted:
         """Copies bytes from an address into the file. Each member writes a part of them, and compares the rest."""
         target = pages.address_of(self.store.shared) + offset
         low, high = (length * member // team.members for member in (team.member, team.member + 1))
+        if offset < self._bases[1] and self._covers:
+            huge.allocate(self.store.file, offset + low, offset + high)
         pages.populate(target + low, high - low)
         ctypes.memmove(target + low, source + low, high - low)
 

@@ -16,6 +16,7 @@ import sys
 import threading
 from typing import IO, Any, Callable, Dict, Iterator, NoReturn, Sequence
 
+from . import huge
 from .environment import take_secrets
 from .errors import Error
 from .pages import has_address_space, memory_file
@@ -50,7 +51,9 @@ class Peer:
         self._decode = json.JSONDecoder().raw_decode
 
         self.memory_file, self.memory = map_new_file(memory_size)
-        self.weights_file, self.weights = map_new_file(weights_size)
+        self.weights_file = memory_file()
+        self.weights_file.truncate(weights_size)
+        self.weights = huge.map_file(self.weights_file, weights_size)
         self.remapped: list[dict[str, int]] = []
 
         # The peer seals the file against further writable mappings, so this one cannot wait until it is needed.

@@ -20,11 +20,11 @@ class Region:
 
     def __init__(self, peer: Peer, ask: Callable[..., Answer], offset: int, length: int) -> None:
         self.address = pages.address_of(peer.weights) + offset
+        self.offset = offset
         self.length = length
 
         self._peer = peer
         self._ask = ask
-        self._offset = offset
         self._watch = pages.Watch(self.address, length)
         self._cover: mmap.mmap | None = None  # the covering file, as the other scripts see it
         self._taken: tuple[IO[bytes], int] | None = None  # that file and the offset in it, after take_over
@@ -32,7 +32,7 @@ class Region:
     def cover(self, file: IO[bytes], offset: int) -> None:
         """Lets script and peer read the region from a file."""
         self._peer.send_file(file)
-        self._peer.remapped.append({"at": self._offset, "bytes": self.length, "isCovered": True, "offset": offset})
+        self._peer.remapped.append({"at": self.offset, "bytes": self.length, "isCovered": True, "offset": offset})
 
         # The peer may be sending the old pages to a newcomer. During an order it is a newcomer itself.
         if not self._peer.waiting:
@@ -89,8 +89,8 @@ class Region:
             ctypes.memmove(pages.address_of(own), self.address, self.length)
 
         peer = self._peer
-        pages.map_over(self.address, self.length, peer.weights_file, self._offset, private=False)
-        peer.remapped.append({"at": self._offset, "bytes": self.length})
+        pages.map_over(self.address, self.length, peer.weights_file, self.offset, private=False)
+        peer.remapped.append({"at": self.offset, "bytes": self.length})
         self._cover = None
         self._drop_taken()
 
@@ -105,7 +105,7 @@ class Region:
         if self._taken is not None:
             self.give_back()
         elif self._cover is None and self.length:
-            pages.map_over(self.address, self.length, self._peer.weights_file, self._offset, private=True)
+            pages.map_over(self.address, self.length, self._peer.weights_file, self.offset, private=True)
 
     def _own_pages(self) -> mmap.mmap:
-        return mmap.mmap(self._peer.weights_file.fileno(), self.length, offset=self._offset)
+        return mmap.mmap(self._peer.weights_file.fileno(), self.length, offset=self.offset)

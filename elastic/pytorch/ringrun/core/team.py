@@ -14,7 +14,7 @@ import os
 import time
 from typing import IO, Callable, Iterator, Sequence
 
-from . import pages
+from . import huge, pages
 
 ARRAYS = 4  # of a parameter at most: its weights, and three of the optimizer
 BLOCK_BYTES = 512 << 10  # of each array at most; every block costs a call of the optimizer
@@ -59,8 +59,8 @@ Apply = Callable[[int, bool], None]
 
 
 def room_for(blocks: int) -> int:
-    """Returns the bytes that a team needs for its words."""
-    return pages.round_up(8 * blocks)
+    """Returns the bytes that a team needs for its words, and to align the arrays after them."""
+    return pages.round_up(8 * blocks) + huge.BYTES
 
 
 class Team:
@@ -80,7 +80,7 @@ class Team:
         self.shared = mmap.mmap(file.fileno(), 0)
 
         words_at = room_at + members * SLOT_BYTES
-        self.arrays_at = words_at + room_for(blocks)
+        self.arrays_at = (words_at + room_for(blocks)) // huge.BYTES * huge.BYTES
         self._words = memoryview(self.shared).cast("Q")
         self._progress = self._words[words_at // 8 :]
         self._slots = pages.address_of(self.shared) + room_at
