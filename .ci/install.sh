@@ -10,6 +10,7 @@ generator=allreduce/internal/simd/gen # a Go module of its own
 
 merge_packages=(
 	gcc libc6-dev # the race detector
+	g++           # the simulated accelerator
 	chromium      # the page of ringrun ui
 	iproute2 nftables openssh-server procps
 	python3-torch libopenblas0-pthread python3-venv
@@ -17,7 +18,7 @@ merge_packages=(
 )
 full_packages=(
 	munge slurmctld slurmd slurm-client openssl curl
-	g++ libgloo-dev # a rival in the benchmarks
+	libgloo-dev # a rival in the benchmarks
 	qemu-user man-db zsh fish
 )
 

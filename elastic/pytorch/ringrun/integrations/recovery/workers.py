@@ -30,6 +30,7 @@ from typing import Any, Callable, Iterator, Protocol
 import torch
 from torch.utils.data import _utils, dataloader
 
+from ...core import devices
 from ...core.pages import memory_file
 from . import clocks, descriptors
 from .files import plain_kill
@@ -84,7 +85,7 @@ def install(rank: Rank) -> None:
     @functools.wraps(plain_init)
     def init(iterator: Any, loader: Any) -> None:
         given = loader.multiprocessing_context
-        if (given or multiprocessing).get_start_method() != "spawn" and not torch.cuda.is_available():
+        if (given or multiprocessing).get_start_method() != "spawn" and not devices.is_available():
             vars(loader)[attribute] = Context(rank)
         try:
             plain_init(iterator, loader)
