@@ -32,6 +32,7 @@ use_current_torch() {
 	export PATH=$tools/torch/bin:$PATH
 	export TEST_HOROVOD=$tools/horovod/bin/python
 	export TEST_TORCHFT=$tools/torchft/bin/python
+	export TEST_HIVEMIND=$tools/hivemind/bin/python
 }
 
 # leave_out names tests for the summary, which a stage does not even start.
