@@ -75,7 +75,7 @@ def check_common(state: State, packed: bytes) -> None:
 def load_common(state: State, packed: bytes, settings: bool = True) -> dict[int, torch.Tensor]:
     """Loads the state of the optimizers and, unless settings is False, all else. Returns the accumulated gradients."""
     head = serial.read_head(packed)
-    tensors = serial.read_tensors(packed, head)
+    tensors = serial.read_tensors(packed, head, _homes_of_moments(state, head))
     if settings:
         _load_settings(state, head["settings"], tensors)
 
@@ -85,6 +85,22 @@ def load_common(state: State, packed: bytes, settings: bool = True) -> dict[int,
         if "state" in own:
             optimizers.load_in_place(optimizer, {**own, "state": saved})
     return dict(pending)
+
+
+def _homes_of_moments(state: State, head: dict[str, Any]) -> dict[int, torch.Tensor]:
+    """Returns the tensors of the optimizers that will get the saved ones. Reading into them saves a copy of the state."""
+    markers = [torch.empty(0, device="cpu") for _ in head["tensors"]]
+    numbers = {id(marker): i for i, marker in enumerate(markers)}
+    moments, _ = serial.decode(head["moments"], markers)
+
+    homes = {}
+    for optimizer, saved in zip(state.optimizers, moments):
+        writable = set(map(id, optimizers.writable_tensors(optimizer).values()))
+        for key, own in _moments(optimizer).items():
+            for name, marker in saved.get(key, {}).items():
+                if id(marker) in numbers and id(own.get(name)) in writable:
+                    homes[numbers[id(marker)]] = own[name]
+    return homes
 
 
 def _moments(optimizer: torch.optim.Optimizer) -> dict[Any, Any]:

@@ -38,7 +38,7 @@ def state_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
 @contextlib.contextmanager
 def keeping_tensors(optimizer: Optimizer) -> Iterator[None]:
     """Moves a state that is loaded meanwhile into the optimizer's present tensors, to which the script may refer."""
-    before = _writable_tensors(optimizer)
+    before = writable_tensors(optimizer)
     yield
 
     for (key, name), new in state_tensors(optimizer).items():
@@ -48,7 +48,8 @@ def keeping_tensors(optimizer: Optimizer) -> Iterator[None]:
             optimizer.state[key][name] = old
 
 
-def _writable_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
+def writable_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:
+    """Returns the state_tensors into which a loaded state can be copied."""
     # An optimizer that replaces its tensors in each step may begin with one tensor in several places.
     found = state_tensors(optimizer)
     uses = collections.Counter(tensor.data_ptr() for tensor in [*found.values(), *parameters_of(optimizer)])
@@ -59,7 +60,7 @@ def _reuse_devices(optimizer: Optimizer, states: dict[Any, Any]) -> None:
     """Moves loaded states into the optimizer's tensors on accelerators, which would otherwise hold the state twice."""
     numbers = {id(p): i for i, p in enumerate(parameters_of(optimizer))}
     pairs = []
-    for (p, name), old in _writable_tensors(optimizer).items():
+    for (p, name), old in writable_tensors(optimizer).items():
         state = states.get(numbers.get(id(p)), {})
         new = state.get(name)
         if not old.is_cpu and is_tensor(new) and new.is_cpu and (old.shape, old.dtype) == (new.shape, new.dtype):

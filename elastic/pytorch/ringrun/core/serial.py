@@ -134,13 +134,17 @@ def read_head(packed: bytes) -> dict[str, Any]:
     return head
 
 
-def read_tensors(packed: bytes, head: dict[str, Any]) -> list[torch.Tensor]:
-    """Returns copies of the tensors that follow that line."""
+def read_tensors(packed: bytes, head: dict[str, Any], homes: dict[int, torch.Tensor] | None = None) -> list[torch.Tensor]:
+    """Returns copies of the tensors that follow that line. homes has tensors to overwrite if they fit, by their number."""
     tensors = []
     offset = packed.index(b"\n") + 1
-    for dtype, shape in head["tensors"]:
+    for i, (name, shape) in enumerate(head["tensors"]):
         offset += -offset % ALIGNMENT
-        tensors.append(torch.empty(shape, dtype=getattr(torch, dtype), device="cpu"))
+        dtype = getattr(torch, name)
+        home = homes.get(i) if homes else None
+        if home is None or not (home.is_cpu and home.is_contiguous() and (home.dtype, list(home.shape)) == (dtype, shape)):
+            home = torch.empty(shape, dtype=dtype, device="cpu")
+        tensors.append(home)
         memory = bytes_of(tensors[-1])
         memory[:] = memoryview(packed)[offset : offset + len(memory)]
         offset += len(memory)

@@ -16,6 +16,7 @@ import torch
 from ...core import frozen
 from ..ranks import lifetime
 from ..ranks.collectives import Group, bucket_numbers
+from ..ranks.updates import updates
 from .basics import ProcessSet, engine, global_process_set, place, size, team_of
 from .blocking import grouped_allreduce
 from .compression import Compression
@@ -87,6 +88,7 @@ class Gradients:
         self._buckets = _divide(names)
         self._nodes = []  # autograd drops a node, with its hooks, when nobody has it
         _all_gradients.add(self)
+        updates.add_model(names)
 
         for bucket in self._buckets:
             for p in bucket.parameters:

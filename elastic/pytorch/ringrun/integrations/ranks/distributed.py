@@ -24,6 +24,7 @@ from ...core.imports import when_imported
 from . import pickles, run, work
 from .backend import ProcessGroup
 from .store import Store
+from .updates import updates
 
 NAME = "ringrun"
 
@@ -188,7 +189,7 @@ def _patch_torch() -> None:
         if not _is_active or _has_nccl():  # otherwise the ranks have met already
             plain_barrier(*args, **kwargs)
 
-    _share_frozen_parameters(torch.nn.parallel.DistributedDataParallel)
+    _watch_models(torch.nn.parallel.DistributedDataParallel)
     _replace_builtin_hook(torch.nn.parallel.DistributedDataParallel)
     work.convert_for_reducer()
     c10d._new_process_group_helper = helper
@@ -199,14 +200,15 @@ def _patch_torch() -> None:
         when_imported("torch.distributed.optim.zero_redundancy_optimizer", _refuse_loading)
 
 
-def _share_frozen_parameters(ddp: Any) -> None:
-    """Makes DistributedDataParallel do that when it has given all ranks the same ones."""
+def _watch_models(ddp: Any) -> None:
+    """Looks at each model when DistributedDataParallel has given all ranks the same parameters."""
     plain = ddp.__init__
 
     @functools.wraps(plain)
     def init(self: Any, *args: Any, **kwargs: Any) -> None:
         plain(self, *args, **kwargs)
         frozen.share_parameters(self.parameters())
+        updates.add_model(self.parameters())
 
     ddp.__init__ = init
 
