@@ -267,28 +267,31 @@ def test_a_fault_takes_little_memory(on_device, changes):
     train = on_device(
         **changes,
         model="model = nn.Sequential(nn.Linear(6, 256), *(nn.Linear(256, 256) for _ in range(8))).to(device)",
-        optimizer="optimizer = torch.optim.Adam(model.parameters(), fused=True)",
+        optimizer="optimizer = torch.optim.Adam(model.parameters(), eps=1e-3, fused=True)",
         first="print('peak', chosen.peak_bytes() / sum(p.nbytes for p in model.parameters()))",
     )
-    alone = max(figures(plain(train).output, "peak"))
-    outcome = train.survive("kill 9", options="-checkpoint saved -checkpoint-every 5")
-    print("peak", alone, max(figures(outcome.output, "peak")))
-    assert outcome.status == 0 and max(figures(outcome.output, "peak")) <= alone + 1
+    alone = plain(train)
+    outcome = train.survive("kill 9", options="-transport tcp -checkpoint saved -checkpoint-every 5")
+    assert_same(outcome, alone.result, 1e-4)
+
+    peaks = [max(figures(each.output, "peak")) for each in (alone, outcome)]
+    print("peak", *peaks)
+    assert peaks[1] <= peaks[0] + 1
 
 
 @long
 @simulated
-def test_resnet(tmp_path):
-    command = [preloaded.python("torchvision"), SCRIPTS / "resnet.py"]
-    alone = Launch(tmp_path, *command, "join", **ENV, PYTHONPATH=SEARCH_PATH, PLAIN="1").ends().output
-    print(alone)
-    for loop in ("replica", "join"):
-        output = (
-            ringrun(tmp_path, "-n 2 -silence 60s -shares even", *command, loop, **ENV, PYTHONPATH=SEARCH_PATH).ends().output
-        )
-        print(output)
-        assert max(figures(output, "stalls")) <= 8
-        assert max(figures(output, "peak")) <= figures(alone, "peak")[0] + 1
+@pytest.mark.parametrize("loop", ["lightning", "ddp", "horovod", "join", "replica"])
+def test_resnet(tmp_path, loop):
+    options = "-n 2 -silence 60s -shares even" + " -elastic" * (loop == "lightning")
+    command = [preloaded.python(*LIBRARIES), SCRIPTS / "resnet.py", loop]
+    output = ringrun(tmp_path, options, *command, **ENV, PYTHONPATH=SEARCH_PATH).ends().output
+    print(output)
+
+    # One process needs the weights, their gradients and Adam's two moments. DDP adds its own buckets.
+    least = 5 if loop == "ddp" else 4
+    assert max(figures(output, "stalls")) <= 8
+    assert max(figures(output, "peak")) <= least + 1
 
 
 @long

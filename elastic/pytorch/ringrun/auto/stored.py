@@ -24,6 +24,7 @@ from .catchup import Place
 from .doubts import remedy_for
 from .holders import HIDDEN, hidden_parts, holder_of
 from .place import Here
+from .scalers import is_scaler
 from .snapshots import Moment, write_variable
 from .state import State
 from .variables import Frame, Path, Slot, describe, is_tally
@@ -244,6 +245,8 @@ def restored_names(state: State, place: Place) -> list[str]:
     variables = state.variables
     found = variables.found
     named = {id(each): describe(path) for path, each in found.objects.items() if len(path) == 2 and path[0] != "ringrun"}
+    scalers = {path: slot.value for path, slot in found.slots.items() if is_scaler(slot.value)}
+    named.update((id(each), describe(path[:2])) for path, each in scalers.items() if path[0] != "ringrun")
     objects = [*state.model.models, *(each for each in state.loop.kept if sharing.may_keep(state, each))]
     if not state.loop.withholds_moments:
         objects += state.all_optimizers()

@@ -12,13 +12,13 @@ from __future__ import annotations
 import dataclasses
 import math
 import zlib
-from typing import Any, Iterator
+from typing import Any
 
 import torch
 from torch import nn
 
 from . import transfers
-from .model import Entry, Model, is_same
+from .model import Entry, Model, is_same, unequal_pairs
 from .serial import bytes_of
 
 # A larger buffer is compared only now and then, unless torch has counted a change. Writes through .data are not counted.
@@ -226,7 +226,7 @@ class Buffers:
                 suspects[i] = tensor, watched.agreed
 
         found = {}
-        for i in _differing(suspects) if suspects else ():
+        for i in unequal_pairs(suspects) if suspects else ():
             self.watched[i].has_changed = True
             found[i] = self.watched[i].entry.tensor.detach()
         return found
@@ -305,17 +305,6 @@ def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
         tensor.data = value.to(tensor, copy=True)
     elif not is_same(tensor, value):
         tensor.data.copy_(value)
-
-
-def _differing(pairs: dict[int, tuple[torch.Tensor, torch.Tensor]]) -> Iterator[int]:
-    """Yields the keys of the pairs for which is_same is false. It waits for a device once, and not for each pair."""
-    verdicts = []
-    for a, b in pairs.values():
-        if a.is_cpu or (a.device, a.dtype, a.shape) != (b.device, b.dtype, b.shape):
-            verdicts.append(is_same(a, b))
-        else:
-            verdicts.append(((a == b) | (a.isnan() & b.isnan())).all())
-    return (i for i, is_equal in zip(pairs, transfers.on_host(verdicts)) if not is_equal)
 
 
 def _is_blank(vector: torch.Tensor) -> bool:

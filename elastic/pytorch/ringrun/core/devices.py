@@ -50,7 +50,7 @@ def is_available() -> bool:
 def is_started() -> bool:
     """Returns whether this process may have state on a device, which a fork would lack."""
     module = _module(kind())
-    return bool(module.is_initialized() if hasattr(module, "is_initialized") else module.is_available())
+    return bool(module.is_initialized() if hasattr(module, "is_initialized") else in_use)
 
 
 def model_name(device: torch.device) -> str:
@@ -204,7 +204,14 @@ def convert_like(tensor: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
     return tensor.to(like.dtype).to(like.device)
 
 
-# Streams.
+# Streams and pinned memory.
+
+
+def clone_pinned(tensor: torch.Tensor) -> torch.Tensor:
+    """Is tensor.clone(), but the copy of a pinned tensor is pinned too, so that it can go to a device without blocking."""
+    if in_use and tensor.is_cpu and tensor.layout == torch.strided and tensor.is_pinned():
+        return torch.empty_like(tensor, pin_memory=True).copy_(tensor)
+    return tensor.clone()
 
 
 @functools.lru_cache(maxsize=None)

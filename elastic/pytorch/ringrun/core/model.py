@@ -256,6 +256,17 @@ def is_same(a: torch.Tensor, b: torch.Tensor) -> bool:
     return bool(a.is_floating_point() and a.sum().isnan() and ((a == b) | (a.isnan() & b.isnan())).all())
 
 
+def unequal_pairs(pairs: dict[int, tuple[torch.Tensor, torch.Tensor]]) -> Iterator[int]:
+    """Yields the keys of the pairs for which is_same is false. It waits for a device once, and not for each pair."""
+    verdicts = []
+    for a, b in pairs.values():
+        if a.is_cpu or (a.device, a.dtype, a.shape) != (b.device, b.dtype, b.shape):
+            verdicts.append(is_same(a, b))
+        else:
+            verdicts.append(((a == b) | (a.isnan() & b.isnan())).all())
+    return (i for i, is_equal in zip(pairs, transfers.on_host(verdicts)) if not is_equal)
+
+
 def has_bytes_of(target: torch.Tensor, source: torch.Tensor) -> bool:
     """Returns whether target.copy_(source) is known to change nothing. One of them must be dense, without gaps."""
     if not (target.is_cpu and source.is_cpu and (target.shape, target.stride()) == (source.shape, source.stride())):

@@ -24,3 +24,18 @@ def report(model):
     """Prints which device this worker has."""
     slot = os.environ.get("RINGRUN_SLOT") or os.environ.get("LOCAL_RANK", 0)
     print(f"slot {slot} of {torch.accelerator.device_count()} uses {next(model.parameters()).device}", file=sys.__stderr__)
+
+
+def for_lightning():
+    """Returns the accelerator as Lightning needs it."""
+    import lightning
+
+    class AnyAccelerator(lightning.pytorch.accelerators.CPUAccelerator):
+        def setup_device(self, device):
+            torch.accelerator.set_device_index(device)
+
+        @staticmethod
+        def get_parallel_devices(devices):
+            return [torch.device(KIND, 0)]
+
+    return AnyAccelerator()

@@ -35,18 +35,10 @@ class Writer(lightning.LightningModule):
         return make_optimizer()
 
 
-class AnyAccelerator(lightning.pytorch.accelerators.CPUAccelerator):
-    def setup_device(self, device):
-        torch.accelerator.set_device_index(device)
-
-    @staticmethod
-    def get_parallel_devices(devices):
-        return [torch.device(chosen.KIND, 0)]
-
-
 if sys.argv[1] == "trainer":
     os.environ["ACCELERATE_TORCH_DEVICE"] = chosen.KIND
     options = {"per_device_train_batch_size": 3, "gradient_accumulation_steps": 2, "disable_tqdm": True, "logging_steps": 5}
+    options["dataloader_pin_memory"] = "pinned_memory" not in os.environ["SIMULATED_LACKS"]
     trainer = transformers.Trainer(gpt, transformers.TrainingArguments("out", **options), train_dataset=rows)
     trainer.optimizer = make_optimizer()
     if is_half:  # Accelerate accepts fp16=True only on the devices that it knows
@@ -55,7 +47,7 @@ if sys.argv[1] == "trainer":
         trainer.accelerator.state._mixed_precision = "fp16"
     trainer.train()
 else:
-    options = {"accelerator": AnyAccelerator(), "max_epochs": 3, "enable_progress_bar": False, "logger": False}
+    options = {"accelerator": chosen.for_lightning(), "max_epochs": 3, "enable_progress_bar": False, "logger": False}
     if is_half:
         options["plugins"] = lightning.pytorch.plugins.MixedPrecision("16-mixed", chosen.KIND, scaler)
     if "RINGRUN_ELASTIC" not in os.environ:  # Lightning would take the CPU for an accelerator that it does not know

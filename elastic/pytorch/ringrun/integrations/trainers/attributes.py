@@ -14,9 +14,9 @@ from typing import Any, Callable, Dict, Iterable, Iterator, Tuple
 import torch
 from torch.utils.data import Dataset
 
-from ...core import serial
+from ...core import devices, serial
 from ...core.errors import is_our_module, is_script_file, refusal
-from ...core.model import is_same
+from ...core.model import is_same, unequal_pairs
 from ...core.storable import SCALARS
 
 DEPTH = 6
@@ -66,6 +66,10 @@ class Place:
         exists = key in self.holder if isinstance(self.holder, dict) else key < len(self.holder)
         return self.holder[key] if exists else ABSENT
 
+    def is_on_device(self) -> bool:
+        """Returns whether it has the same tensor as before, whose comparison would wait for an accelerator."""
+        return devices.holds(self.contents) and self.present() is self.value
+
     def has_changed(self) -> bool:
         """Returns whether it has another value. A change within one of the value's own Places does not count."""
         value = self.present()
@@ -103,7 +107,7 @@ class Place:
         return not isinstance(self.contents, int) or self.present() is not self.value or self.appended() is not None
 
     def undo(self) -> None:
-        """Returns to the earlier value."""
+        """Returns to the earlier value, after a change."""
         key, value = self.path[-1], self.value
         if value is ABSENT:
             self.holder.pop(key, None)
@@ -111,8 +115,9 @@ class Place:
         if not self.can_undo():
             raise refusal(f"a step changes {self.name}, which is too large to be undone: change it in a hook after the step")
 
+        was_replaced = self.present() is not value
         self.holder[key] = value
-        if not self.has_changed():
+        if was_replaced and not self.has_changed():
             return
         if isinstance(self.contents, int):
             for _ in self.appended() or ():
@@ -135,7 +140,12 @@ class Snapshot:
 
     def changes(self) -> list[Place]:
         """Returns the places that have changed since, the outer ones first."""
-        found = [place for place in self.places if place.has_changed()]
+        remote = {}
+        if devices.in_use:
+            remote = {i: (each.value.detach(), each.contents) for i, each in enumerate(self.places) if each.is_on_device()}
+        unequal = set(unequal_pairs(remote))
+
+        found = [place for i, place in enumerate(self.places) if (i in unequal if i in remote else place.has_changed())]
         for path, root, keys in self._keys:
             added = [key for key in root.entries if key not in keys and root.includes(key)]
             found += [Place((*path, key), root.entries, ABSENT) for key in added]

@@ -16,6 +16,7 @@ from ...core.jobs import turn
 from ...core.model import is_same, parameters_of
 from ...core.reader import reseed
 from ...core.seeds import seeded
+from ...core.transfers import on_host
 from . import attributes, launch, lightning_checks, values
 from .attributes import Root
 from .division import Work
@@ -288,7 +289,7 @@ class Fit:
         return loss
 
     def _gradient_norms(self) -> torch.Tensor:
-        return torch.tensor([p.grad.norm() for p in self._run.session.model.names if p.grad is not None])
+        return torch.tensor(on_host(p.grad.norm() for p in self._run.session.model.names if p.grad is not None))
 
     def _optimizer_step(self, plain: Callable[..., Any], optimizer: Any, closure: Any, *rest: Any, **options: Any) -> Any:
         """Leaves clipping and the step to the session, which divides them among the peers of a host."""

@@ -31,6 +31,11 @@ def metrics_of(model: torch.nn.Module) -> dict[str, Any]:
     return {name: module for name, module in model.named_modules() if isinstance(module, kinds)}
 
 
+def _count(number: torch.Tensor) -> Any:
+    """Returns a tensor of one integer as an int, unless that would wait for an accelerator."""
+    return int(number) if number.is_cpu else number
+
+
 class Recorder:
     """Runs steps without their effects. loggers has the methods whose calls are recorded, each as its owner and name.
 
@@ -65,14 +70,16 @@ class Recorder:
         """Runs a step, which returns its loss and its result. Returns that loss, and the record."""
         self._calls = []
         before = Snapshot(self._roots)
+        changes = None
         try:
             with contextlib.closing(self._wrappers):
                 self._intercept()
                 loss, result = step()
-            return loss, self._describe(result, before.changes())
+            changes = before.changes()
+            return loss, self._describe(result, changes)
         finally:
             self._scratch.clear()
-            for place in before.changes():
+            for place in before.changes() if changes is None else changes:
                 place.undo()
 
     def replay(self, record: dict[str, Any]) -> Any:
@@ -89,7 +96,7 @@ class Recorder:
     def _describe(self, result: Any, changes: list[Place]) -> Record:
         record = {"result": result, "calls": self._calls, "appended": {}, "statistics": {}}
         passes = {
-            place.path[0]: int(place.present() - place.contents)
+            place.path[0]: _count(place.present() - place.contents)
             for place in changes
             if place.path[0] in self._norms and place.path[1] == "num_batches_tracked"
         }

@@ -8,7 +8,7 @@ from typing import Any, Callable, MutableMapping
 
 import torch
 
-from ...core import serial
+from ...core import devices, serial, transfers
 from ...core.errors import Error, refusal
 from ...core.storable import Decoder, Encoder
 
@@ -42,6 +42,13 @@ def loads(packed: bytes) -> Any:
     """Is the reverse of dumps. The tensors that were not on the CPU go to this worker's device."""
     head = serial.read_head(packed)
     tensors = serial.read_tensors(packed, head)
+
+    pairs = []
+    for i in head["on_device"] if devices.in_use else ():
+        loaded = tensors[i]
+        tensors[i] = torch.empty_like(loaded, device=devices.in_use[0])
+        pairs.append((tensors[i], loaded))
+    transfers.write(pairs)
     return Decoder(tensors, [], in_place=False, on_device=head["on_device"]).decode(head["value"])
 
 
@@ -89,7 +96,7 @@ def detached(value: Any) -> Any:
 
 def copied(batch: Any) -> Any:
     """Returns a copy of a batch."""
-    return map_leaves(batch, lambda leaf: leaf.clone() if torch.is_tensor(leaf) else copy.deepcopy(leaf))
+    return map_leaves(batch, lambda leaf: devices.clone_pinned(leaf) if torch.is_tensor(leaf) else copy.deepcopy(leaf))
 
 
 def take_rows(batch: Any, size: int, rows: range) -> Any:
@@ -106,7 +113,7 @@ def take_rows(batch: Any, size: int, rows: range) -> Any:
 
     def take(leaf: Any) -> Any:
         if serial.is_tensor(leaf) and leaf.shape[:1] == (size,):
-            return leaf[rows.start : rows.stop].clone()
+            return devices.clone_pinned(leaf[rows.start : rows.stop])
         if is_texts(leaf):
             return leaf[rows.start : rows.stop]
         if leaf is None or isinstance(leaf, (bool, str)):
