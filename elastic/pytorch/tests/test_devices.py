@@ -228,7 +228,8 @@ def test_overflows_leave_no_trace(on_device, options):
 @long
 def test_peers_draw_different_noise_and_the_same_order(on_device):
     noise = "print('noise', torch.rand((), device=device).item())"
-    outcome = on_device(first=noise, evaluate=noise.replace("noise", "order")).run()
+    held = "generators = getattr(torch.get_device_module(device), 'default_generators', ())"
+    outcome = on_device(before=held, first=noise, evaluate=noise.replace("noise", "order")).run()
     assert len(set(figures(outcome.output, "noise"))) == 2 * 28
     assert len(set(figures(outcome.output, "order"))) == 4
 

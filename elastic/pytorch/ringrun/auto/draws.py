@@ -16,6 +16,7 @@ from typing import Any, Iterable
 
 import torch
 
+from ..core.devices import is_default_generator
 from ..core.errors import note_once
 from ..core.seeds import Generator, generators, mix
 from ..core.serial import bytes_of
@@ -136,6 +137,8 @@ def check_seeding(site: Site) -> None:
 
 def _is_global(generator: Any) -> bool:
     """Returns whether a generator is a global one, which `from random import gauss` puts within reach."""
+    if is_default_generator(generator):
+        return True
     functions = [each.seed for each in generators().values()] + [each.get_state for each in generators().values()]
     return any(getattr(function, "__self__", None) is generator for function in functions)
 

@@ -78,7 +78,7 @@ def device(which):
 
 def generator_of(which):
     index = torch.device(which).index
-    return torch._C._accelerator_getDefaultGenerator(current_device() if index is None else index)
+    return default_generators[current_device() if index is None else index]
 
 
 def get_rng_state(device=NAME):
@@ -90,8 +90,8 @@ def set_rng_state(new_state, device=NAME):
 
 
 def manual_seed_all(seed):
-    for index in range(device_count()):
-        generator_of(index).manual_seed(seed)
+    for generator in default_generators:
+        generator.manual_seed(seed)
 
 
 def get_amp_supported_dtype():
@@ -113,6 +113,7 @@ library.install()
 
 torch.utils.rename_privateuse1_backend(NAME)
 torch._register_device_module(NAME, sys.modules[__name__])
+default_generators = tuple(map(torch._C._accelerator_getDefaultGenerator, range(device_count())))
 
 other_operators = torch.library.Library("_", "IMPL")
 other_operators.fallback(torch.library.fallthrough_kernel, "AutocastPrivateUse1")
