@@ -116,6 +116,14 @@ func (r *Reader) number() uint64 {
 	if r.err != nil {
 		return 0
 	}
+
+	buffered, _ := r.r.Peek(r.r.Buffered())
+	if n, size := binary.Uvarint(buffered); size > 0 {
+		_, _ = r.r.Discard(size) // of buffered bytes, which cannot fail
+		return n
+	}
+
+	// The number is malformed, or its end has not arrived yet.
 	var b [binary.MaxVarintLen64]byte
 	for i := range b {
 		if b[i], r.err = r.r.ReadByte(); r.err != nil {

@@ -4,9 +4,9 @@ package trace
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,14 +38,9 @@ type Tracer struct {
 
 // A watcher buffers the spans that one reader has not been sent yet.
 type watcher struct {
-	spans []bufferedSpan
-	lost  uint64
-}
-
-// A bufferedSpan is a span in a watcher. A bucket's name is formatted only when it is sent, off the hot path.
-type bufferedSpan struct {
-	Span
-	bucket int // from 1; 0: not a bucket
+	encoded []byte
+	spans   int // in encoded
+	lost    uint64
 }
 
 // New returns a Tracer without readers.
@@ -103,9 +98,7 @@ func (t *Tracer) Buckets() (begun, last int) { return int(t.begun.Load()), int(t
 func (t *Tracer) Stamp(at time.Time) int64 { return t.base.UnixNano() + int64(at.Sub(t.base)) }
 
 // Tell adds a span to each reader's buffer. It never waits for a reader: a full buffer drops the span.
-func (t *Tracer) Tell(s Span, begin, end time.Time) { t.tellOf(0, s, begin, end) }
-
-func (t *Tracer) tellOf(bucket int, s Span, begin, end time.Time) {
+func (t *Tracer) Tell(s Span, begin, end time.Time) {
 	if !t.on.Load() {
 		return
 	}
@@ -113,12 +106,13 @@ func (t *Tracer) tellOf(bucket int, s Span, begin, end time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, w := range t.watchers {
-		if len(w.spans) >= watcherSpans {
+		if w.spans >= watcherSpans {
 			w.lost++
 			continue
 		}
 		s.Lost, w.lost = w.lost, 0
-		w.spans = append(w.spans, bufferedSpan{s, bucket})
+		w.encoded = s.AppendTo(w.encoded)
+		w.spans++
 	}
 }
 
@@ -136,8 +130,12 @@ func (t *Tracer) Of(epoch uint64, step func() uint64) *allreduce.Trace {
 			return tag | 1
 		},
 		Done: func(tag uint64, e allreduce.Event) {
-			t.tellOf(int(tag>>1), Span{
-				Track: Collectives, Name: e.Kind, Step: step(), Epoch: epoch,
+			name := e.Kind
+			if bucket := tag >> 1; bucket > 0 {
+				name = "bucket " + strconv.FormatUint(bucket-1, 10)
+			}
+			t.Tell(Span{
+				Track: Collectives, Name: name, Step: step(), Epoch: epoch,
 				Seq: uint64(e.Seq), Bytes: uint64(e.Bytes), Algorithm: e.Algorithm.String(), Failed: e.Err != nil,
 			}, e.Began, e.Ended)
 		},
@@ -207,19 +205,13 @@ func (t *Tracer) Serve(ctx context.Context, to http.ResponseWriter) bool {
 	flow := http.NewResponseController(to)
 	tick := time.NewTicker(flushTime)
 	defer tick.Stop()
-	var spans []bufferedSpan
 	var b []byte
 	for last := false; ; {
 		t.mu.Lock()
-		spans, w.spans = w.spans, spans[:0] // swap the two buffers
+		b, w.encoded = w.encoded, b[:0] // swap the two buffers
+		w.spans = 0
 		t.mu.Unlock()
-		b = b[:0]
-		for _, m := range spans {
-			if m.bucket > 0 {
-				m.Name = fmt.Sprintf("bucket %d", m.bucket-1)
-			}
-			b = m.AppendTo(b)
-		}
+
 		if _, err := to.Write(b); err != nil || flow.Flush() != nil || last {
 			return true
 		}

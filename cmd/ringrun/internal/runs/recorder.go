@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"os"
 	"slices"
@@ -30,6 +31,8 @@ type Recorder struct {
 	steps uint64 // number of steps to record; 0: all
 	ctx   context.Context
 	stop  context.CancelFunc
+
+	epoch atomic.Uint64 // of the view in which the last collective was traced
 
 	readers sync.WaitGroup
 	writers sync.WaitGroup
@@ -104,14 +107,21 @@ func (r *Recorder) reading() int {
 	return r.live
 }
 
-// discover periodically adds the peers in the view of the first known peer that answers.
+// discover periodically adds the peers in the view of the first known peer that answers. A status costs that
+// peer milliseconds, so discover does not ask while the spans show that the view is the same.
 func (r *Recorder) discover() {
+	var known uint64
 	for range proc.Ticks(r.ctx, discoverEvery) {
+		if known > 0 && known == r.epoch.Load() && r.reading() > 0 {
+			continue
+		}
+
 		for _, p := range r.peers() {
 			if s, err := r.ask.Status(r.ctx, p.Addr); err == nil {
 				for _, q := range s.Peers {
 					r.Add(q)
 				}
+				known = s.Epoch
 				break
 			}
 		}
@@ -184,6 +194,10 @@ func (r *Recorder) spans(p elastic.StatusPeer, in *elastic.SpanReader, ahead *at
 		case r.steps > 0 && s.Step >= r.steps:
 			return nil
 		}
+		if s.Track == elastic.Collectives && s.Epoch != r.epoch.Load() {
+			r.epoch.Store(s.Epoch)
+		}
+
 		s.Begin -= off
 		s.End -= off
 		r.t.add(to, s, time.Now())
@@ -276,12 +290,16 @@ func traceRun(ctx context.Context, a *Client, file string, out *console.Printer)
 	return r.Close(out)
 }
 
-// clockSamples is how often ClockOf reads a peer's clock. It uses the sample with the shortest round trip.
+// clockSamples is how often ClockOf reads a peer's clock.
 const clockSamples = 8
 
 // ClockOf returns by how many nanoseconds the clock of a peer is ahead of ours.
+//
+// The peer reads its clock between the request and the answer, so each sample bounds the offset from both sides. The
+// result is 0 if the bounds allow that: a peer that computes notices a request late, so their middle would be
+// milliseconds off even on this host.
 func (a *Client) ClockOf(ctx context.Context, addr string) (ahead int64, err error) {
-	best := time.Duration(1 << 62)
+	least, most := int64(math.MinInt64), int64(math.MaxInt64)
 	for range clockSamples {
 		var b strings.Builder
 		began := time.Now()
@@ -293,9 +311,12 @@ func (a *Client) ClockOf(ctx context.Context, addr string) (ahead int64, err err
 		if err != nil {
 			return 0, fmt.Errorf("peer at %s: invalid clock reading %q", addr, b.String())
 		}
-		if took < best {
-			best, ahead = took, there-began.Add(took/2).UnixNano()
-		}
+		least = max(least, there-began.Add(took).UnixNano())
+		most = min(most, there-began.UnixNano())
 	}
-	return ahead, nil
+
+	if least <= 0 && most >= 0 {
+		return 0, nil
+	}
+	return least + (most-least)/2, nil
 }

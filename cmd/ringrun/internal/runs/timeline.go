@@ -2,7 +2,6 @@ package runs
 
 import (
 	"bufio"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -29,12 +28,13 @@ type timeline struct {
 	w       *bufio.Writer
 	size    int64
 	err     error // the first write error
-	line    []byte
+	line    eventLine
 	peers   []*tracedPeer
 	spans   int
 	lost    uint64
 	pending map[collective][]part
 	order   []collective // keys of pending, oldest first
+	spare   [][]part     // emptied values of pending, for reuse
 }
 
 // The threads of a peer.
@@ -97,7 +97,7 @@ func (t *timeline) writeNames(p *tracedPeer) {
 
 func (t *timeline) meta(what string, pid, tid int, name string) {
 	t.begin(what, "M", pid, tid)
-	t.line = fmt.Appendf(t.line, `,"args":{"name":%s`, quoted(name))
+	t.line.quoted(`,"args":{"name":`, name)
 	t.write("}}")
 }
 
@@ -118,7 +118,9 @@ func (t *timeline) add(p *tracedPeer, s elastic.Span, now time.Time) {
 		t.write("}}")
 	case elastic.Counts:
 		t.begin("bytes per step", "C", p.pid, 0)
-		t.line = fmt.Appendf(t.line, `,"ts":%v,"args":{"sent":%d,"received":%d`, micros(s.End), s.Sent, s.Received)
+		t.line.micros(`,"ts":`, s.End)
+		t.line.number(`,"args":{"sent":`, s.Sent)
+		t.line.number(`,"received":`, s.Received)
 		t.write("}}")
 	case elastic.Collectives:
 		t.hold(p, s, now)
@@ -141,10 +143,15 @@ func (t *timeline) hold(p *tracedPeer, s elastic.Span, now time.Time) {
 	parts, known := t.pending[key]
 	if !known {
 		t.order = append(t.order, key)
+		if last := len(t.spare) - 1; last >= 0 {
+			parts = t.spare[last]
+			t.spare = t.spare[:last]
+		}
 	}
 	t.pending[key] = append(parts, part{p, s, now})
 	if len(t.order) > maxPending {
 		t.release(t.order[0])
+		t.order = t.order[1:]
 	}
 }
 
@@ -158,30 +165,39 @@ const (
 func (t *timeline) flush(peers int, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, key := range slices.Clone(t.order) {
+
+	waiting := t.order[:0]
+	for _, key := range t.order {
 		if parts := t.pending[key]; len(parts) >= peers || now.Sub(parts[0].came) > pendingTime {
 			t.release(key)
+		} else {
+			waiting = append(waiting, key)
 		}
 	}
+	t.order = waiting
+
 	t.keepError(t.w.Flush())
 }
 
-// release writes a collective, noting that the other peers waited for the one that began it last.
+// release writes a collective, noting that the other peers waited for the one that began it last. The caller
+// removes it from order.
 func (t *timeline) release(key collective) {
 	parts := t.pending[key]
 	delete(t.pending, key)
-	if i := slices.Index(t.order, key); i >= 0 {
-		t.order = slices.Delete(t.order, i, i+1)
-	}
+	t.spare = append(t.spare, parts[:0])
+
 	last := slices.MaxFunc(parts, func(a, b part) int { return int(a.span.Begin - b.span.Begin) })
 	for _, p := range parts {
 		t.event(p.peer, p.peer.freeThread(t, p.span), "collective", p.span)
-		t.line = fmt.Appendf(t.line, `,"bytes":%d,"algorithm":%s,"collective":%d`, p.span.Bytes, quoted(p.span.Algorithm), p.span.Seq)
+		t.line.number(`,"bytes":`, p.span.Bytes)
+		t.line.quoted(`,"algorithm":`, p.span.Algorithm)
+		t.line.number(`,"collective":`, p.span.Seq)
 		if late := last.span.Begin - p.span.Begin; late > 0 {
-			t.line = fmt.Appendf(t.line, `,"waited for":%s,"for µs":%v`, quoted(last.peer.id), micros(late))
+			t.line.quoted(`,"waited for":`, last.peer.id)
+			t.line.micros(`,"for µs":`, late)
 		}
 		if p.span.Failed {
-			t.line = append(t.line, `,"failed":true`...)
+			t.line.literal(`,"failed":true`)
 		}
 		t.write("}}")
 	}
@@ -204,19 +220,26 @@ func (p *tracedPeer) freeThread(t *timeline, s elastic.Span) int {
 // event starts the line of a span, leaving its "args" object open.
 func (t *timeline) event(p *tracedPeer, tid int, cat string, s elastic.Span) {
 	t.begin(s.Name, "X", p.pid, tid)
-	t.line = fmt.Appendf(t.line, `,"cat":%s,"ts":%v,"dur":%v,"args":{"step":%d`, quoted(cat), micros(s.Begin), micros(s.End-s.Begin), s.Step)
+	t.line.quoted(`,"cat":`, cat)
+	t.line.micros(`,"ts":`, s.Begin)
+	t.line.micros(`,"dur":`, s.End-s.Begin)
+	t.line.number(`,"args":{"step":`, s.Step)
 	if s.Epoch > 0 {
-		t.line = fmt.Appendf(t.line, `,"epoch":%d`, s.Epoch)
+		t.line.number(`,"epoch":`, s.Epoch)
 	}
 }
 
 func (t *timeline) begin(name, ph string, pid, tid int) {
-	t.line = fmt.Appendf(t.line[:0], `{"name":%s,"ph":"%s","pid":%d,"tid":%d`, quoted(name), ph, pid, tid)
+	t.line = t.line[:0]
+	t.line.quoted(`{"name":`, name)
+	t.line.quoted(`,"ph":`, ph)
+	t.line.number(`,"pid":`, uint64(pid))
+	t.line.number(`,"tid":`, uint64(tid))
 }
 
 // write appends end to the current line and writes the line.
 func (t *timeline) write(end string) {
-	t.line = append(t.line, end...)
+	t.line.literal(end)
 	sep := ",\n"
 	if t.size == 0 {
 		sep = "[\n"
@@ -271,9 +294,10 @@ func (t *timeline) finish() {
 func (t *timeline) close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for len(t.order) > 0 {
-		t.release(t.order[0])
+	for _, key := range t.order {
+		t.release(key)
 	}
+	t.order = nil
 	t.finish()
 	if t.err != nil {
 		return fmt.Errorf("%s: %w", t.name, t.err)
@@ -285,15 +309,4 @@ func (t *timeline) keepError(err error) {
 	if err != nil && t.err == nil && !errors.Is(err, os.ErrClosed) {
 		t.err = err
 	}
-}
-
-// micros are nanoseconds that print as microseconds.
-type micros int64
-
-func (ns micros) String() string { return fmt.Sprintf("%d.%03d", int64(ns)/1000, int64(ns)%1000) }
-
-// quoted returns a JSON string.
-func quoted(s string) []byte {
-	b, _ := json.Marshal(s) // of a string, which cannot fail
-	return b
 }
