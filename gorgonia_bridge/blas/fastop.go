@@ -60,6 +60,9 @@ func (s *fastOp) output() *tensor.Dense {
 	}
 	if s.home != nil {
 		if d := s.home(); d != nil && s.fits(d) {
+			if s.reuse.passes < checkedPasses { // the home may not have existed in the first pass
+				s.kept = nil
+			}
 			return d
 		}
 	}

@@ -11,7 +11,7 @@ type kernel struct {
 	left, right packer                       // copy A and B into strips: the layout that tiles read
 	dot         func(x, y []float32) float32 // of equal length
 	unpacked    int                          // if A has at most this many rows, B is not packed
-	colliding   int                          // the same if the rows of B collide in the caches; 0: they need no other limit
+	colliding   int                          // the same if the rows of B collide in the caches
 	latency     int                          // a tile of fewer rows takes as long as one of this many
 
 	// For the engine.

@@ -35,7 +35,6 @@ var avx2 = &kernel{
 var avx512 = func() *kernel {
 	k := *avx2
 	k.name, k.tiles, k.unpacked = "avx512", tilesAVX512, 12*14
-	k.colliding = 0
 	k.left = packer{14, copy14, interleaving(8, 6)}
 	k.right = packer{32, copy32, interleaving(8, 8, 8, 8)}
 	return &k
@@ -72,6 +71,10 @@ func interleaving(pieces ...int) func(k, cols int, src []float32, ld int, dst []
 				interleave6(whole/8, src[at*ld:], ld, dst[at:], width, scale)
 			}
 			at += w
+		}
+		if 8 <= at && at < cols { // packing some columns twice is faster than the loop below
+			interleave8(whole/8, src[(cols-8)*ld:], ld, dst[cols-8:], width, scale)
+			at = cols
 		}
 		for j := range cols {
 			from := whole

@@ -123,6 +123,18 @@ const (
 	blockM = 168 // a multiple of every kernel's rows
 )
 
+// These limits only choose the order of the tiles, so they change no result. Both orders suit a layer whose weights
+// outnumber its batch, and do not fit into the cache of one core.
+const (
+	// A product with few rows packs only narrowN columns of B at a time, which then stay in the cache until they are used.
+	narrowN = 128
+
+	// A product of at most shallowK terms spends its time on storing C. It fills shallowN columns of a row of tiles at
+	// a time, so that the processor can prefetch them.
+	shallowK = 128
+	shallowN = 512
+)
+
 // orient transposes the product into Cᵀ = Bᵀ·Aᵀ if that is cheaper: tiles have a fixed width, so
 // few rows save work while few columns do not. The choice must not depend on the number of threads.
 // It changes no bit of the result, except for dots, whose choice does not depend on the kernel.
@@ -172,6 +184,11 @@ func (p *product) compute(w *workspace) {
 		n := min(blockN, p.n-j)
 		for l := 0; l < p.k; l += deep {
 			k := min(deep, p.k-l)
+			if p.m <= blockM && k > shallowK {
+				p.fewRows(w, l, j, k, n)
+				continue
+			}
+
 			b := p.panel(w, l, j, k, n)
 			for i := 0; i < p.m; i += blockM {
 				m := min(blockM, p.m-i)
@@ -179,6 +196,15 @@ func (p *product) compute(w *workspace) {
 				p.block(w, b, i, j, m, n, k, l > 0 || p.beta != 0)
 			}
 		}
+	}
+}
+
+// fewRows multiplies a block of B by an A that is only one block high.
+func (p *product) fewRows(w *workspace, l, j, k, n int) {
+	p.kern.left.pack(w.a[:], p.a.from(0, l).transposed(), k, p.m, p.kern.height(p.m), p.scaleA)
+	for end := j + n; j < end; j += narrowN {
+		cols := min(narrowN, end-j)
+		p.block(w, p.panel(w, l, j, k, cols), 0, j, p.m, cols, k, l > 0 || p.beta != 0)
 	}
 }
 
@@ -202,7 +228,7 @@ const collidingRow = 512
 func (p *product) panel(w *workspace, l, j, k, n int) panel {
 	b := p.b.from(l, j)
 	kern := p.kern
-	collides := kern.colliding > 0 && p.m > kern.colliding && p.b.row%collidingRow == 0
+	collides := p.m > kern.colliding && p.b.row%collidingRow == 0
 	if p.b.col != 1 || p.scaleB != 1 || p.m > kern.unpacked || collides {
 		kern.right.pack(w.b[:], b, k, n, kern.right.width, p.scaleB)
 		return panel{packed: w.b[:]}
@@ -214,7 +240,7 @@ func (p *product) panel(w *workspace, l, j, k, n int) panel {
 }
 
 // strip returns the columns from j on, with the distance between its rows.
-func (b panel) strip(j, n, k, width int) ([]float32, int) {
+func (b *panel) strip(j, n, k, width int) ([]float32, int) {
 	if b.direct.data != nil && n-j >= width {
 		return b.direct.data[j:], b.direct.row
 	}
@@ -224,18 +250,25 @@ func (b panel) strip(j, n, k, width int) ([]float32, int) {
 // block multiplies a packed block of A by a block of B.
 func (p *product) block(w *workspace, b panel, i, j, m, n, k int, add bool) {
 	high, wide := p.kern.height(m), p.kern.right.width
-	for jj := 0; jj < n; jj += wide {
-		strip, step := b.strip(jj, n, k, wide)
-		cols := min(wide, n-jj)
+	across := wide
+	if k <= shallowK && b.direct.data == nil {
+		across = shallowN
+	}
+
+	for first := 0; first < n; first += across {
 		a := w.a[:]
 		for ii := 0; ii < m; ii += high {
 			rows := min(high, m-ii)
 			tile := p.kern.tiles[rows]
-			if cols == wide && p.c.col == 1 { // a copy of the struct would wait for the stores of the last tile
-				tile(k, a, strip, step, p.c.data[(i+ii)*p.c.row+j+jj:], p.c.row, add)
-			} else {
-				tile(k, a, strip, step, w.tile[:], wide, false)
-				p.c.from(i+ii, j+jj).put(w.tile[:], wide, rows, cols, add)
+			for jj := first; jj < min(first+across, n); jj += wide {
+				strip, step := b.strip(jj, n, k, wide)
+				cols := min(wide, n-jj)
+				if cols == wide && p.c.col == 1 { // a copy of the struct would wait for the stores of the last tile
+					tile(k, a, strip, step, p.c.data[(i+ii)*p.c.row+j+jj:], p.c.row, add)
+				} else {
+					tile(k, a, strip, step, w.tile[:], wide, false)
+					p.c.from(i+ii, j+jj).put(w.tile[:], wide, rows, cols, add)
+				}
 			}
 			a = a[p.kern.left.width*k:]
 		}
@@ -301,6 +334,13 @@ type packer struct {
 // pack packs k lines of n elements, scaled, in strips that begin step elements
 // apart. The unused part of the last strip keeps old data, whose products are never stored.
 func (p *packer) pack(dst []float32, src matrix, k, n, step int, scale float32) {
+	if whole := n - n%step; src.col == 1 && step == p.width && src.row%collidingRow == 0 && whole > 0 {
+		p.packBands(dst, src, k, whole, scale)
+		dst = dst[whole*k:]
+		src = src.from(0, whole)
+		n -= whole
+	}
+
 	for j := 0; j < n; j += step {
 		to, from, cols := dst[:p.width*k], src.from(0, j), min(p.width, n-j)
 		dst = dst[p.width*k:]
@@ -316,6 +356,17 @@ func (p *packer) pack(dst []float32, src matrix, k, n, step int, scale float32) 
 					line[l] = scale * v
 				}
 			}
+		}
+	}
+}
+
+// packBands packs whole strips, a few lines of all of them at a time. Lines that collide in the caches would be evicted
+// between one strip and the next.
+func (p *packer) packBands(dst []float32, src matrix, k, n int, scale float32) {
+	const band = 8 // the assembly prefetches so many lines ahead
+	for l := 0; l < k; l += band {
+		for j := 0; j < n; j += p.width {
+			p.copy(min(band, k-l), src.data[l*src.row+j:], src.row, dst[j*k+l*p.width:], scale)
 		}
 	}
 }

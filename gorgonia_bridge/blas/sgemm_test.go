@@ -144,6 +144,20 @@ func TestSgemm(t *testing.T) {
 	}
 }
 
+// Rows that collide in the caches are packed in another order.
+func TestCollidingRows(t *testing.T) {
+	r := rand.New(rand.NewPCG(20, 21))
+	for _, s := range [][3]int{{56, 160, 131}, {50, 150, 270}, {170, 530, 11}, {84, 32, 5}} {
+		x := draw(r, s[0], s[1], s[2])
+		x.tA, x.tB = blas.Trans, blas.NoTrans
+		x.lda, x.ldb = collidingRow, 2*collidingRow
+		x.alpha = 0.5
+		x.a, _ = drawMatrix(r, 1, (x.k-1)*x.lda+x.m)
+		x.b, _ = drawMatrix(r, 1, (x.k-1)*x.ldb+x.n)
+		x.compare(t, nil)
+	}
+}
+
 // TestSameBits: neither the number of threads nor the processor's vectors change
 // the result.
 func TestSameBits(t *testing.T) {

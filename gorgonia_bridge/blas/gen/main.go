@@ -201,6 +201,9 @@ func (s *source) copyStrip(width int) {
 	s.op("VBROADCASTSS scale+64(FP), Y15")
 	s.op("SHLQ $2, R8")
 	s.label("loop")
+	for at := 0; at < 4*width; at += 64 {
+		s.op("PREFETCHT1 %d(SI)(R8*8)", at)
+	}
 	for at, r := 0, 0; at < width; r++ {
 		lanes := 8
 		for lanes > width-at {
