@@ -1,6 +1,7 @@
 //go:build !noasm
 
 #include "textflag.h"
+#include "ahead_amd64.h"
 #include "alive_amd64.h"
 
 // Each function does n elements, a multiple of 8, as the function of the same name in kernel.go
@@ -66,6 +67,8 @@ TEXT ·sgdAVX2(SB), NOSPLIT, $0-32
 	COMMON
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
 	GRADIENT
 	VMULPS Y4, Y11, Y13
 	MOVE
@@ -86,6 +89,9 @@ TEXT ·momentumAVX2(SB), NOSPLIT, $0-40
 	VBROADCASTSS 20(AX), Y6 // beta1
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R8)
 	GRADIENT
 	VMULPS  (R8)(DX*1), Y6, Y13
 	VADDPS  Y11, Y13, Y13
@@ -110,6 +116,9 @@ TEXT ·nesterovAVX2(SB), NOSPLIT, $0-40
 	VBROADCASTSS 20(AX), Y6 // beta1
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R8)
 	GRADIENT
 	VMULPS  (R8)(DX*1), Y6, Y13
 	VADDPS  Y11, Y13, Y13
@@ -138,6 +147,9 @@ TEXT ·rmspropAVX2(SB), NOSPLIT, $0-40
 	VBROADCASTSS 36(AX), Y10 // eps
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R9)
 	GRADIENT
 	SQUARE
 	VADDPS  Y10, Y15, Y15
@@ -167,6 +179,10 @@ TEXT ·adamAVX2(SB), NOSPLIT, $0-48
 	VBROADCASTSS 36(AX), Y10 // eps
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R8)
+	AHEAD(R9)
 	GRADIENT
 	SQUARE
 	MEAN

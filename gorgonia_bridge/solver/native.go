@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/native"
@@ -153,14 +154,27 @@ func stateOf(pairs *[]*[2]gorgonia.Value, i, of int, value, grad gorgonia.Value)
 	}
 	p := new([2]gorgonia.Value)
 	for k, v := range []gorgonia.Value{value, grad} {
-		own, err := gorgonia.CloneValue(v)
-		if err != nil {
+		var err error
+		if p[k], err = zerosLike(v); err != nil {
 			return nil, err
 		}
-		p[k] = gorgonia.ZeroValue(own)
 	}
 	(*pairs)[i] = p
 	return p, nil
+}
+
+// zerosLike returns zeros with the type and layout of v. It does not write to an ordinary tensor, which therefore
+// takes no memory if the solver never uses it, or if the peers of the host share it.
+func zerosLike(v gorgonia.Value) (gorgonia.Value, error) {
+	if d, ok := v.(*tensor.Dense); ok && d.Size() > 1 && !colMajor(d) && !d.RequiresIterator() {
+		return tensor.New(tensor.Of(d.Dtype()), tensor.WithShape(d.Shape().Clone()...), tensor.WithEngine(d.Engine())), nil
+	}
+
+	clone, err := gorgonia.CloneValue(v)
+	if err != nil {
+		return nil, err
+	}
+	return gorgonia.ZeroValue(clone), nil
 }
 
 func (s *adapter) update(it *item, lo, hi int) {

@@ -1,6 +1,7 @@
 //go:build !noasm
 
 #include "textflag.h"
+#include "ahead_amd64.h"
 #include "alive_amd64.h"
 
 // Each function does n elements, a multiple of 8, as the function of
@@ -51,6 +52,8 @@ TEXT ·nativeSGDAVX2(SB), NOSPLIT, $0-32
 	COMMON
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
 	VMOVUPS (SI)(DX*1), Y11
 	VMOVUPS (DI)(DX*1), Y12
 	TESTL   BX, BX
@@ -79,6 +82,9 @@ TEXT ·nativeMomentumAVX2(SB), NOSPLIT, $0-40
 	VBROADCASTSS 20(AX), Y5 // beta1
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R8)
 	VMOVUPS (SI)(DX*1), Y11
 	VMOVUPS (R8)(DX*1), Y15
 	TESTL   BX, BX
@@ -114,6 +120,9 @@ TEXT ·nativeRMSPropAVX2(SB), NOSPLIT, $0-40
 	VXORPS       Y3, Y3, Y3  // what decays
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R9)
 	VMOVUPS      (SI)(DX*1), Y11
 	VMOVUPS      (DI)(DX*1), Y12
 	ROOTED(Y11, Y13)
@@ -162,6 +171,10 @@ TEXT ·nativeAdamAVX2(SB), NOSPLIT, $0-48
 	VBROADCASTSS 44(AX), Y10 // eps
 
 loop:
+	AHEAD(DI)
+	AHEAD(SI)
+	AHEAD(R8)
+	AHEAD(R9)
 	VMOVUPS (SI)(DX*1), Y11
 	VMOVUPS (DI)(DX*1), Y12
 	TESTL   BX, BX
