@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 	"github.com/ringrun/ringrun/elastic/loop/state"
+	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
 // A turn is one of the calls of Step in the body of a loop. It is the adapter.Framework of its own Adapter. The gradients
@@ -21,6 +22,7 @@ type turn struct {
 	ring    *Ring
 	adapter *adapter.Adapter
 	reset   resetCheck
+	zeroed  bool // the solver has just zeroed the gradients
 }
 
 func newTurn(r *Ring, probed probedTurn) *turn {
@@ -75,7 +77,19 @@ func (t *turn) update(factor float64) error {
 			scaled = append(scaled, gradient)
 		}
 	}
-	return t.solver.inner.stepper.Step(gorgonia.NodesToValueGrads(nodesOf(t.params)))
+
+	inner := &t.solver.inner
+	err := inner.stepper.Step(gorgonia.NodesToValueGrads(nodesOf(t.params)))
+	_, isStepper := inner.stepper.(ours.Stepper)
+	t.zeroed = err == nil && isStepper && inner.zeroes
+	return err
+}
+
+// ZeroedGradients saves the Adapter from zeroing them again.
+func (t *turn) ZeroedGradients() bool {
+	zeroed := t.zeroed
+	t.zeroed = false
+	return zeroed
 }
 
 func (t *turn) hasGradient() bool { return anyGradient(t.params) }

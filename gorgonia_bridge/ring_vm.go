@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"bytes"
 	"slices"
 	"sync/atomic"
 
@@ -19,7 +20,7 @@ func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 			return
 		}
 
-		e := &ringEngine{ring: r}
+		e := &ringEngine{ring: r, params: slices.Clone(params)}
 		gorgonia.WithEngine(e)(m)
 		if len(params) > 0 {
 			gorgonia.BindDualValues(params...)(m)
@@ -32,20 +33,65 @@ func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 type ringEngine struct {
 	blas.Engine
 	ring     *Ring
+	params   gorgonia.Nodes
 	unfitted atomic.Pointer[gorgonia.VM]
+
+	// placed is the last tensor of placeOf, until the machine asks to add it to the gradient whose memory it shares.
+	placed atomic.Pointer[tensor.Dense]
 }
 
 // AllocAccessible is first called when the machine has compiled its program.
 func (e *ringEngine) AllocAccessible() bool {
 	if e.unfitted.Load() != nil {
 		if m := e.unfitted.Swap(nil); m != nil {
-			_ = blas.Refit(*m, nil) // a machine that cannot be refitted works as before
+			_ = blas.Refit(*m, e.placeOf) // a machine that cannot be refitted works as before
 		}
 	}
 	return e.Engine.AllocAccessible()
 }
 
+// placeOf lets the machine write n directly to the gradient of a weight, in the passes in which that is still zero.
+// This saves an addition, and a tensor of the weight's size.
+func (e *ringEngine) placeOf(n *gorgonia.Node) func() *tensor.Dense {
+	of := n.DerivOf()
+	if len(of) != 1 || !slices.Contains(e.params, of[0]) || n.Shape().TotalSize() < 2 {
+		return nil
+	}
+
+	return func() *tensor.Dense {
+		gradient, _ := of[0].Grad()
+		d, isDense := gradient.(*tensor.Dense)
+		if !isDense || !accumulates(of[0]) || d.Engine() != tensor.Engine(e) { // another engine would add it to itself
+			return nil
+		}
+		elements, err := elementsOf(d)
+		if err != nil || d.DataOrder().IsColMajor() || d.RequiresIterator() || !isCleared(elements.Bytes()) {
+			return nil
+		}
+
+		// It is another tensor than d, because accumulates compares the two.
+		placed := tensor.New(tensor.WithShape(d.Shape()...), tensor.WithBacking(elements.Backing()))
+		e.placed.Store(placed)
+		return placed
+	}
+}
+
+// isCleared reports whether all bytes are 0. It is much faster than isZero, which also accepts -0.
+func isCleared(memory []byte) bool {
+	for part := range slices.Chunk(memory, 16<<10) {
+		if bytes.Count(part, []byte{0}) < len(part) {
+			return false
+		}
+	}
+	return true
+}
+
 func (e *ringEngine) Add(x, y tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+	if d, isDense := y.(*tensor.Dense); isDense && e.placed.CompareAndSwap(d, nil) {
+		e.markReady(x)
+		return x, nil
+	}
+
 	sum, err := e.Engine.Add(x, y, opts...)
 	e.markReady(sum)
 	return sum, err
