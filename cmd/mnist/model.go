@@ -105,11 +105,11 @@ func (m *model) convolution(x *gorgonia.Node, name string, filters int) (*gorgon
 // accuracy returns the share of the samples that a model with these parameters
 // gets right. The peers of g, if it is not nil, divide the work.
 func accuracy(ctx context.Context, g *elastic.Group, params gorgonia.Nodes, sh shape, s *samples, set string) (float64, error) {
-	m, err := newModel(min(s.count(), evaluatedRows), sh, 0, false)
-	if err != nil {
+	m := &model{shape: sh}
+	if err := m.BuildEvaluation(min(s.count(), evaluatedRows), params, m.layers); err != nil {
 		return 0, err
 	}
-	m.StartWith(params)
+	m.Start(gorgonia.WithEngine(blas.Engine{}))
 	defer m.VM.Close()
 
 	return example.MeanScore(ctx, g, elastic.Samples{Count: s.count(), Batch: m.Rows, Set: set}, func(numbers []int) (float64, error) {

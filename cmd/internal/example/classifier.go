@@ -47,6 +47,17 @@ func (c *Classifier) BuildPart(whole *Classifier, layers func() (logits, labels 
 	return c.Resize(whole.shard)
 }
 
+// BuildEvaluation is Build for a graph without gradients, which shares the parameters of another graph.
+func (c *Classifier) BuildEvaluation(rows int, params gorgonia.Nodes, layers func() (logits, labels *gorgonia.Node, err error)) error {
+	c.layers = layers
+	c.shard = rows
+	c.weights = map[string][]float32{}
+	for _, p := range params {
+		c.weights[p.Name()] = p.Value().Data().([]float32)
+	}
+	return c.Resize(rows)
+}
+
 // Resize builds the graph again, for another number of rows, with the same weights.
 func (c *Classifier) Resize(rows int) error {
 	building.Lock()
