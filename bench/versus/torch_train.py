@@ -194,14 +194,14 @@ def main():
 
 def by_itself(a, step):
     """Returns the loss after the warm-up, and how many of the last steps count."""
+    shortest = float("inf")
     for _ in range(a.warmup):
+        began = time.perf_counter()
         loss = step()
+        shortest = min(shortest, time.perf_counter() - began)
     mean = loss.detach().clone()
     # All ranks do the same number of steps, as many as rank 0 thinks it has time for.
-    began = time.perf_counter()
-    for _ in range(5):
-        step()
-    steps = torch.tensor([max(10, int(5 * a.seconds / (time.perf_counter() - began)))])
+    steps = torch.tensor([max(3, int(a.seconds / shortest))])
     if a.horovod:
         import horovod.torch as hvd
         mean, steps = hvd.allreduce(mean), hvd.broadcast(steps, 0)
@@ -215,10 +215,11 @@ def by_itself(a, step):
 
 
 def on_ring(a, model, optimizer, step):
-    """The same on ringrun, whose sampler needs the number of steps beforehand: 200 for each second, 10 of a transformer."""
+    """The same on ringrun, whose sampler needs the number of steps beforehand: 200 for each second, 10 of a large net."""
     import ringrun
     ring = ringrun.join(model, optimizer)
-    steps, batch = max(10, int((10 if a.layers else 200) * a.seconds)), a.batch * a.world
+    is_large = sum(p.numel() for p in model.parameters()) > 1_300_000 and not a.batches
+    steps, batch = max(10, int((10 if is_large else 200) * a.seconds)), a.batch * a.world
     for i, _ in enumerate(ring.sampler(batch * (a.warmup + steps), batch=batch)):
         step()
         if i + 1 == a.warmup:

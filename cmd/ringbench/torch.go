@@ -36,6 +36,7 @@ func (p *program) torchCommand() *cli.Command {
 			"  ddp       one peer and several, against DistributedDataParallel over gloo, and\n" +
 			"            as many independent ones (\"no talk\"), which show what is lost by\n" +
 			"            sharing the machine\n" +
+			"  peers     only those peers against the independent ones; needs no torch\n" +
 			"  script    the same PyTorch script on ringrun, also with -local 50, against\n" +
 			"            DistributedDataParallel, one process, and independent processes;\n" +
 			"            also Adam with fused=True, and Horovod, if that Python has them\n" +
@@ -45,11 +46,11 @@ func (p *program) torchCommand() *cli.Command {
 			"backward pass. The command needs a Python with torch, such as Debian's\n" +
 			"python3-torch.",
 		Flags: cmdline.Flags(append(f.peer.Settings().Only("transport"), settings.Table{
-			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "script")), Help: "the contests to run: any of step, gorgonia, ddp and script"},
+			{At: new(string), Flag: "contest", Default: "step,gorgonia,ddp", Read: list(&f.contests, oneOf("step", "gorgonia", "ddp", "peers", "script")), Help: "the contests to run: any of step, gorgonia, ddp, peers and script"},
 			{At: new(string), Flag: "net", Read: list(&f.nets, oneOf(netNames()...)), Help: "the nets to train, or all (default: deep for step and gorgonia, else mlp)"},
 			{At: new(string), Flag: "solver", Default: "sgd", Read: list(&f.solvers, oneOf(bench.Solvers()...)),
-				Help: strings.Join(bench.Solvers(), ", ") + ", or a list of these optimizers; rmsprop works only with -contest gorgonia"},
-			f.peersFlag("2", "numbers of peers in ddp and script"),
+				Help: strings.Join(bench.Solvers(), ", ") + ", or a list of these optimizers; rmsprop works only with -contest gorgonia and peers"},
+			f.peersFlag("2", "numbers of peers in ddp, peers and script"),
 			f.turnsFlag(),
 			turnTimeFlag(&f.time),
 			pythonFlag(&f.python),
@@ -69,7 +70,7 @@ func pythonFlag(at *string) settings.Setting {
 
 func (p *program) versusTorch(ctx context.Context, f *torchFlags) error {
 	if slices.Contains(f.solvers, "rmsprop") && f.needTorch() {
-		return errors.New("-solver: PyTorch's rmsprop differs from ringrun's, so only -contest gorgonia supports it")
+		return errors.New("-solver: PyTorch's rmsprop differs from ringrun's, so only -contest gorgonia and peers support it")
 	}
 	if slices.Contains(f.nets, transformer.name) && !slices.Equal(f.contests, []string{"script"}) {
 		return errors.New("-net: only -contest script has the transformer")
@@ -114,10 +115,15 @@ type netSpec struct {
 	task        bench.Perceptron
 }
 
+// largeWarmup is the number of steps after which a large net has allocated and touched all its memory.
+const largeWarmup = 3
+
 var nets = []netSpec{
 	{"mlp", "MLP 784-512-512-10, batch 64", bench.Perceptron{Widths: []int{784, 512, 512, 10}, Batch: 64}},
 	{"deep", "MLP 784-512-512-512-512-10, batch 128", bench.Perceptron{Widths: []int{784, 512, 512, 512, 512, 10}, Batch: 128}},
 	{"conv", "conv net of cmd/mnist, batch 128", bench.Perceptron{Widths: []int{784, 128, 10}, Filters: []int{8, 16}, Batch: 128}},
+	{"bigconv", "conv net of 64, 128 and 256 filters, 6 MB, batch 32", bench.Perceptron{Widths: []int{1024, 256, 10}, Filters: []int{64, 128, 256}, Batch: 32, Warmup: largeWarmup}},
+	{"wide", "MLP 784-4608-4608-10, 100 MB, batch 128", bench.Perceptron{Widths: []int{784, 4608, 4608, 10}, Batch: 128, Warmup: largeWarmup}},
 	{"text", "language model of cmd/charlm, batch 128", bench.Perceptron{Widths: []int{8, 256, 142}, Embedding: 16, Batch: 128}},
 }
 
@@ -151,7 +157,7 @@ type torchFlags struct {
 }
 
 func (f torchFlags) needTorch() bool {
-	return slices.ContainsFunc(f.contests, func(name string) bool { return name != "gorgonia" })
+	return slices.ContainsFunc(f.contests, func(name string) bool { return name != "gorgonia" && name != "peers" })
 }
 
 // netsOf returns the nets of a contest.
@@ -159,7 +165,7 @@ func (f torchFlags) netsOf(contest string) (out []netSpec) {
 	names := f.nets
 	if len(names) == 0 || names[0] == "" {
 		names = []string{"deep"}
-		if contest == "ddp" || contest == "script" {
+		if contest != "step" && contest != "gorgonia" {
 			names = []string{"mlp"}
 		}
 	}
@@ -188,7 +194,7 @@ func (p *program) contests(f torchFlags, torch *bench.Torch) (all []contest) {
 	return all
 }
 
-// fill adds the racers of the named contest to c. For "ddp" and "script" it returns one contest per number of peers.
+// fill adds the racers of the named contest to c. A distributed contest is returned once per number of peers.
 func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch) (all []contest) {
 	ours := func(task bench.Perceptron) runner {
 		return func(ctx context.Context, peers int) (bench.TrainResult, error) {
@@ -210,10 +216,13 @@ func (p *program) fill(c contest, name string, f torchFlags, torch *bench.Torch)
 		}
 	}
 	for _, peers := range f.peers {
-		if name == "script" {
+		switch name {
+		case "script":
 			script := c.script(onRing(), onRing("-local", "50"), theirs, p.apart(theirs), peers, f.peer.Transport)
 			all = append(all, script.withRivalsOf(torch, f))
-		} else {
+		case "peers":
+			all = append(all, c.peers(ours(c.task), p.apart(ours(c.task)), peers, f.peer.Transport))
+		default:
 			all = append(all, c.ddp(ours(c.task), theirs, p.apart(ours(c.task)), peers, f.peer.Transport))
 		}
 	}
@@ -274,7 +283,15 @@ func (c contest) ddp(ours, theirs, apart runner, peers int, transport string) co
 		{"ringrun", peers, false, ours}, {"ringrun", 1, false, ours}, {"ringrun, no talk", peers, true, apart},
 		{"torch DDP, gloo", peers, false, theirs}, {"torch", 1, false, theirs},
 	}
-	c.ratios = [][2]int{{0, 3}, {0, 1}, {2, 1}, {0, 2}, {3, 4}}
+	c.ratios = [][2]int{{0, 3}, {0, 1}, {2, 1}, {0, 2}, {3, 4}, {1, 4}}
+	return c
+}
+
+// peers compares several ringrun peers with as many independent processes.
+func (c contest) peers(ours, apart runner, peers int, transport string) contest {
+	c.title += " in each process, " + transport
+	c.racers = []racer{{"ringrun", peers, false, ours}, {"ringrun, no talk", peers, true, apart}}
+	c.ratios = [][2]int{{0, 1}}
 	return c
 }
 

@@ -144,4 +144,9 @@ func TestContests(t *testing.T) {
 	if all := new(program).contests(f, nil); len(all) != 6 || len(all[0].task.Widths) != 6 || len(all[2].task.Widths) != 4 {
 		t.Errorf("without -net: %+v", all)
 	}
+
+	f.contests = []string{"peers"}
+	if all := new(program).contests(f, nil); len(all) != 4 || !all[0].racers[1].apart || f.needTorch() {
+		t.Errorf("-contest peers: %+v, needs torch: %v", all, f.needTorch())
+	}
 }
