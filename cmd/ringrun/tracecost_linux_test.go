@@ -23,7 +23,7 @@ var costPairs = flag.Int("cost.pairs", 5, "how often TestTracingCost traces each
 // TestTracingCost measures how much longer a step takes while "ringrun trace" records it.
 //
 // The speed of a virtual machine changes from second to second, by far more than tracing costs. So two equal runs take
-// short turns on the processors, while first one and then the other is traced. That overstates the cost a little,
+// short turns on the processors, while first one and then the other is traced. That overstates the cost,
 // because the timers of tracing do not stop between the turns.
 //
 //	TEST_TIER=soak go test ./cmd/ringrun -run TestTracingCost -v
