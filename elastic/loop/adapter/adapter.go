@@ -351,6 +351,9 @@ func (a *Adapter) applyStep(peers int, update func() error) error {
 	// means are in memory that the peers of the host share.
 	if peers > 1 && !r.host.HasMeans() {
 		a.gradients.swap()
+		if a.nonFinite.is {
+			a.gradients.own().clearPadding(a.gradients.slots)
+		}
 	}
 	return err
 }

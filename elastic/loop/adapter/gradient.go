@@ -364,6 +364,15 @@ func (a arena) bucket(b bucket) array.Array {
 	return a.array(b.size, off, n)
 }
 
+// clearPadding zeroes the bytes between the slots. A codec with blocks spreads a NaN into them, from where it would spoil
+// every later step.
+func (a arena) clearPadding(slots []slot) {
+	for _, s := range slots {
+		end := s.off + s.bytes()
+		clear(a[end : (end+alignment-1)/alignment*alignment])
+	}
+}
+
 // Every slot is aligned to this many bytes. The padding between slots is zero, and is reduced with them.
 const alignment = 64
 
