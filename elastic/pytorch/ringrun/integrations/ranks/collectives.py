@@ -11,11 +11,13 @@ import struct
 import threading
 import warnings
 import zlib
-from typing import Callable, Optional, Sequence
+from typing import Any, Callable, Optional, Sequence
 
 import torch
 
+from ...core import devices, transfers
 from ...core.errors import Error, script_line
+from ...core.serial import is_tensor
 from .channel import Call, Channel, Kind, Request, Span, span_of
 
 # In the order of allreduce.Type, from 1 on.
@@ -109,21 +111,50 @@ class Operation:
 
 
 class Memory:
-    """The bytes of some tensors, one after another. A tensor that is not contiguous on the CPU gets a copy that is."""
+    """The bytes of some tensors, one after another. A tensor that is not contiguous on the CPU gets a copy that is.
 
-    def __init__(self, tensors: Blocks) -> None:
+    Args:
+        tensors: The tensors.
+        is_input: Whether their present values are needed.
+        are_gradients: Whether autograd orders their later use after the present stream.
+    """
+
+    def __init__(self, tensors: Blocks, is_input: bool = True, are_gradients: bool = False) -> None:
         self.spans: list[Span] = []
         self.size = 0
         self._tensors = list(tensors)  # keeps the spans valid
         self._copies: list[tuple[torch.Tensor, torch.Tensor]] = []
         self._filled = 0
+        self._remote: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}  # like _copies, for accelerators, by id
+        self._stream: object = None  # on which write_back need not wait for its copies
 
         for tensor in tensors:
+            if tensor is not None and not tensor.is_cpu and not self._remote:
+                self._download(is_input, are_gradients)
             span = (0, 0) if tensor is None else self._span_of(tensor)
             self.spans.append(span)
             self.size += span[1]
 
+    def _download(self, is_input: bool, are_gradients: bool) -> None:
+        remote: list[Any] = [each for each in self._tensors if is_tensor(each) and devices.holds(each)]
+        self._remote = {id(each): (each, torch.empty(each.shape, dtype=each.dtype, device="cpu")) for each in remote}
+        if is_input:
+            transfers.read([(dense, tensor) for tensor, dense in self._remote.values()])
+        if are_gradients and remote:
+            self._stream = devices.current_stream(remote[0].device)
+
+    def _upload(self) -> None:
+        pairs = list(self._remote.values())
+        transfers.upload(pairs, lambda i, values: assign(pairs[i][0], values))
+
+        # The script may use the results on any stream.
+        for stream in map(devices.current_stream, {tensor.device for tensor, _ in pairs}):
+            if stream is not None and (self._stream is None or stream != self._stream):
+                stream.synchronize()
+
     def _span_of(self, tensor: torch.Tensor) -> Span:
+        if self._remote and id(tensor) in self._remote:
+            _, tensor = self._remote[id(tensor)]
         if type(tensor).__name__ == "AsyncCollectiveTensor":  # the result of a functional collective wraps its tensor
             tensor = tensor.wait()
         if tensor.layout != torch.strided:
@@ -170,6 +201,8 @@ class Memory:
         """Brings the tensors up to date with their copies."""
         for tensor, dense in self._copies:
             assign(tensor, dense)
+        if self._remote:
+            self._upload()
 
 
 def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
@@ -261,7 +294,7 @@ class Group:
         if dtype not in ELEMENTS or op not in OPS:
             return self._reduce_here(name, tensors, op)
 
-        memory = Memory(tensors)
+        memory = Memory(tensors, are_gradients=bool(bucket))
         if bucket > 0 and memory.size >= SHARED_PIECE:
             self.channel.gradients[bucket] = memory.spans
         text = _text(name, memory.size // tensors[0].element_size(), dtype)
@@ -303,7 +336,9 @@ class Group:
         text = _text(f"{name} from rank {root}", tensor.numel(), tensor.dtype)
         call = Call(Kind.BROADCAST, text, self._number, root)
         is_root = root == self.rank
-        return self._in_pieces(call, Memory([tensor]), self._piece, sends=is_root, receives=not is_root, waits=waits)
+        return self._in_pieces(
+            call, Memory([tensor], is_root), self._piece, sends=is_root, receives=not is_root, waits=waits
+        )
 
     def gather(self, name: str, outputs: Sequence[torch.Tensor], tensor: torch.Tensor) -> Operation:
         """Fills a tensor for each rank, or one for all, with the tensors of the ranks."""
