@@ -17,6 +17,7 @@ One step:
     stepper, ballots              averaging a backward pass, and checking that it covers the batch
     gradients, buffers            p.grad, and what the forward pass changes
     lending, hooks                gradients that the script keeps, and its hooks on them
+    lookups                       the gradient of a large embedding, as rows
     batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
 
@@ -28,9 +29,12 @@ Accelerators:
 One model on each host:
 
     host, hosted                  when the update is shared, and the tensors in the host's file
+    store, loans                  that file, which outlasts a team, and how a newcomer maps it
+    means                         the mean gradients, as the script sees them
     team, blocks, clipping        dividing the update, and clipping within it
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
-    capacity                      whether the host has enough of it
+    huge                          huge pages for the weights
+    capacity                      whether the host has enough memory
 
 The peer, and basics:
 
