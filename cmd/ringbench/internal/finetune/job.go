@@ -28,7 +28,8 @@ type Work struct {
 	Rows       int    `json:"rows"`       // samples in a forward pass of one worker
 	Accumulate int    `json:"accumulate"` // forward passes of one worker in an update
 
-	// WarmUp updates come before the Timed ones. DDP rebuilds its buckets in the second update.
+	// WarmUp updates come before the Timed ones. DDP rebuilds its buckets in the second update, and the heap of an
+	// unchanged script takes new pages until the fourth.
 	WarmUp, Timed int `json:"-"`
 
 	script   string
@@ -40,7 +41,7 @@ func (w Work) String() string { return w.Name }
 // Works are the works of versus-ddp.
 var Works = []Work{
 	{Name: "gpt2", Title: "GPT-2 of 312 MB",
-		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
+		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 6, script: "step.py", packages: []string{"transformers"}},
 	{Name: "fused", Title: "GPT-2 of 312 MB, with fused AdamW", Fused: true,
 		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
 	{Name: "bert", Title: "DistilBERT, accumulating 4 batches",
