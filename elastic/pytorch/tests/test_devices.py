@@ -173,8 +173,7 @@ def test_copies_and_their_waits(tmp_path, lacks):
     "habit, fault, lacks",
     [
         ("replica", "kill 9", ""),
-        ("scaler", "kill 9", ""),
-        *(pytest.param(habit, "kill 9", "", marks=long) for habit in HABITS if habit not in ("replica", "scaler")),
+        *(pytest.param(habit, "kill 9", "", marks=long) for habit in HABITS if habit != "replica"),
         *(pytest.param(habit, "kill 9", LIKE_APPLE, marks=long) for habit in ("replica", "synchronised")),
         *(pytest.param(habit, "crash 11", "", marks=long) for habit in ("scaler", "shuffled on the device")),
     ],
