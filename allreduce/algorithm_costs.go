@@ -98,11 +98,20 @@ func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 		if a.sendsWhole() && n*bytes > wholeBytes || k.of(a).Step == 0 {
 			continue
 		}
+		if a == Exchange && slices.Contains(among, Dissemination) && k.prefersChords(n, bytes) {
+			continue
+		}
 		if k.penalized(a, n, bytes) <= k.penalized(best, n, bytes) {
 			best = a
 		}
 	}
 	return best
+}
+
+// prefersChords reports whether Dissemination rules out Exchange. Among more than three peers it sends the same bytes in
+// fewer steps, so a measurement that favours Exchange is noise, unless the chords are much slower than the other links.
+func (k *Costs) prefersChords(n, bytes int) bool {
+	return n > 3 && k.Time(Dissemination, n, bytes) < 2*k.Time(Exchange, n, bytes)
 }
 
 // penalized is Time plus penalties for algorithms that send vectors whole. Beyond the largest probe

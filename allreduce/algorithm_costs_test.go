@@ -76,6 +76,22 @@ func TestSameChoice(t *testing.T) {
 	}
 }
 
+func TestOnlySlowChordsAreAvoided(t *testing.T) {
+	g := openChords(t, 4, ringtest.Options{}, allreduce.Config{})
+	for slower, want := range map[float64]allreduce.Algorithm{2: allreduce.Dissemination, 5: allreduce.Exchange} {
+		k := *gigabit
+		k[allreduce.Dissemination-allreduce.Ring].Step *= slower
+		g.must(func(ctx context.Context, c *allreduce.Comm) error {
+			_, err := c.Tune(ctx, &k)
+			return err
+		})
+
+		if got := g.comms[0].Choice(ofSize(4)); got != want {
+			t.Errorf("with chords %v times as slow: got %v, want %v", slower, got, want)
+		}
+	}
+}
+
 // TestGuess: where whole vectors were as fast as the ring at the largest size that
 // was measured, larger ones go round the ring.
 func TestGuess(t *testing.T) {
