@@ -140,7 +140,7 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 		if m.disk.Due(m.sampler.Steps) {
 			m.checkpoint()
 		}
-		m.disk.Reserve(m.mover.DescribedBytes(), m.replica.save)
+		m.disk.Preallocate(m.mover.DescribedBytes(), m.replica.save)
 	}
 	m.monitor.Count(gen.view.Epoch, gen.comm.Stats())
 	if err := m.exchangeReports(ctx, gen); err != nil {

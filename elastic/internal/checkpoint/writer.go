@@ -53,7 +53,7 @@ type Writer struct {
 	busy  chan struct{} // closed when the write under way has ended
 	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
 
-	hasMemory bool         // a copy was made, or Reserve has acted
+	hasMemory bool         // a copy was made, or Preallocate has acted
 	reserving *reservation // may be nil
 }
 

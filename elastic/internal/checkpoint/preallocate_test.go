@@ -27,9 +27,9 @@ func TestFirstCopyUsesReservedMemory(t *testing.T) {
 		}
 
 		for i, initialBytes := range []int64{leastReserved - 1, leastReserved, leastReserved} {
-			k.Reserve(initialBytes, save)
+			k.Preallocate(initialBytes, save)
 			if saves != min(i, 1) {
-				t.Fatalf("after %d calls of Reserve the state was saved %d times", i+1, saves)
+				t.Fatalf("after %d calls of Preallocate the state was saved %d times", i+1, saves)
 			}
 		}
 		synctest.Wait()

@@ -17,9 +17,9 @@ type reservation struct {
 	pieces chan [][]byte // gets its result
 }
 
-// Reserve is called between two steps, and acts once. initialBytes is the size of the state before training. An optimizer
+// Preallocate is called between two steps, and acts once. initialBytes is the size of the state before training. An optimizer
 // has added to that since, so save is called to count the bytes.
-func (k *Writer) Reserve(initialBytes int64, save func(io.Writer) error) {
+func (k *Writer) Preallocate(initialBytes int64, save func(io.Writer) error) {
 	if k.Dir == "" || k.hasMemory || initialBytes < leastReserved {
 		return
 	}
