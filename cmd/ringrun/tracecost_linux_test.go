@@ -18,7 +18,10 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-var costPairs = flag.Int("cost.pairs", 5, "how often TestTracingCost traces each of its two runs")
+var (
+	costPairs   = flag.Int("cost.pairs", 5, "how often TestTracingCost traces each of its two runs")
+	costOptions = flag.String("cost.options", "-batch 64", "the options of mnist in TestTracingCost")
+)
 
 // TestTracingCost measures how much longer a step takes while "ringrun trace" records it.
 //
@@ -66,7 +69,8 @@ func startTimedRun(t *testing.T, prog string) *timedRun {
 	r := &timedRun{stage: newStage(t)}
 	secret := strings.Repeat("5e", 32)
 	r.env = append(r.env, "RINGRUN_SECRET="+secret, "GOGC=100")
-	r.launcher = r.ringrun("-n", "2", "-shares", "even", prog, "-epochs", "1000000", "-batch", "64")
+	words := []string{"-n", "2", "-shares", "even", prog, "-epochs", "1000000"}
+	r.launcher = r.ringrun(append(words, strings.Fields(*costOptions)...)...)
 	addr := r.launcher.until(1, `-join (\S+)`)[0][1]
 	r.launcher.until(1, `step \d+`)
 
