@@ -47,8 +47,8 @@ func TestTracingCost(t *testing.T) {
 
 	slices.Sort(percents)
 	t.Logf("a step takes %.1f %% longer while it is traced: the median of %.1f", percents[len(percents)/2], percents)
-	if percents[len(percents)/4] > 3 {
-		t.Error("want a lower quartile of at most 3 %")
+	if percents[len(percents)/4] > 2 {
+		t.Error("want a lower quartile of at most 2 %")
 	}
 
 	for _, r := range []*timedRun{a, b} {
