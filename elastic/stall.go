@@ -229,8 +229,9 @@ func (g *Group) blockers(ctx context.Context, steps uint64) (all []blocker, runS
 		}
 	}
 
-	// A newcomer gets the state when the others have finished their step. That wait does not hold up the run.
-	if steps == 0 && runSteps > 0 {
+	// A newcomer gets the state when the others have finished their step. That wait does not hold up the run, nor does
+	// that of a peer which was cut off and has returned.
+	if runSteps > steps && (steps == 0 || g.excluded.Load()) {
 		all = slices.DeleteFunc(all, func(b blocker) bool { return !b.silent })
 	}
 	return all, runSteps
