@@ -94,8 +94,9 @@ stage_python() {
 
 stage_oldest_torch() {
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "the Python tests that are not marked versions"
-		py_test "$tools/oldest-torch/bin/python" $package/tests -m 'versions and not long'
+		leave_out "all but the private names, and a kill with Replica, join and DDP"
+		py_test "$tools/oldest-torch/bin/python" $package/tests/test_{compatibility,replica_runs,scripts,survival}.py \
+			-m 'versions and not long' -k 'missing_name or (kill and (gpt or ddp))'
 	else
 		leave_out "the Python tests that are marked long"
 		py_test "$tools/oldest-torch/bin/python" $package/tests -m 'not long'
@@ -107,8 +108,8 @@ stage_distribution() {
 
 	# The tests of one file share what they build.
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "test_release.py, test_source.py, and the tests of versions in test_wheel.py"
-		py_test python3 --dist loadfile $package/distribution/tests/test_wheel.py -k 'not _version'
+		leave_out "test_release.py, test_source.py, and in test_wheel.py the tests of versions, of other launchers, and of an inactive environment"
+		py_test python3 --dist loadfile $package/distribution/tests/test_wheel.py -k 'not (_version or torchrun or mpirun or not_activated)'
 	else
 		py_test python3 --dist loadfile $package/distribution/tests
 	fi
