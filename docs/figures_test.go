@@ -22,6 +22,7 @@ var readmeFigures = []struct{ readme, page, home string }{
 	{"one turn | # s | {} MB", "performance.md", "| `gpt2` | `limit` | # | {} |"},
 	{"train GPT-{} with", "performance.md", "| `gpt2` | GPT-{} with"},
 	{"| LoRA | {} |", "performance.md", "| `lora` | `replica` | # | # | {} ("},
+	{"with accumulation | {} |", "performance.md", "| `bert` | `replica` | # | # | {} ("},
 	{"| ResNet-18 | {} |", "performance.md", "| `resnet` | `replica` | # | # | {} ("},
 	{"GPT-2 over an emulated link of 1 Gbit/s | {} |", "performance.md", "| 1 Gbit/s | `raw` | # | DDP: # | {} |"},
 	{"at 100 Mbit/s | {} |", "performance.md", "Hivemind: # | {} |"},
