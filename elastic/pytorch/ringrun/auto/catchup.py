@@ -191,7 +191,7 @@ class CatchUp:
         return here.site.header and self._may_skip_batches(here) and self._inspect(here, cursor)[0]
 
     def _may_skip_batches(self, here: Here) -> bool:
-        return not self.needs_every_batch and not here.site.library_loops
+        return not self.needs_every_batch and not here.site.framework_loops
 
     def _inspect(self, here: Here, cursor: Cursor | None) -> tuple[bool, list[str]]:
         """Returns whether the loop can be moved, and its foreign iterators."""

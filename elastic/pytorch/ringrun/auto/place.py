@@ -71,7 +71,7 @@ class Site:
         order: Sorts the sites within one turn of a loop by time.
         wrappers: The levels through which a batch is passed on.
         loops: The enclosing loops outside of these, the outermost first.
-        library_loops: Those of them that belong to a framework, and are within the script's own code.
+        framework_loops: Those of them that belong to a framework, and are within the script's own code.
         header: Whether a for statement is fetching, as in `for x in loader`, and not its body, as in `next(batches)`.
         direct: Whether each batch goes straight to that for statement.
     """
@@ -98,7 +98,7 @@ class Site:
                 counters = [name for name in source.targets(node) if name not in source.stored(node.body)]
                 self.loops.append(Enclosing(level, node, f"{level.name} {level.scope.loop_name(node)}", counters))
         script = next((level.depth for level in self.levels if level.is_script), 0)
-        self.library_loops = [loop for loop in self.loops if not loop.level.is_script and loop.level.depth > script]
+        self.framework_loops = [loop for loop in self.loops if not loop.level.is_script and loop.level.depth > script]
         self.loop_names = [loop.name for loop in self.loops]
         self.name = "; ".join(self.loop_names)
         self.in_while = any(isinstance(loop.node, ast.While) for loop in self.loops)

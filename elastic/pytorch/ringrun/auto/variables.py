@@ -285,7 +285,7 @@ class Variables:
         frames: dict[str, Frame] = {}
         innermost = site.loops[-1].level if site.loops else None
         for level in site.levels:
-            has_state = level.is_script or any(loop.level is level for loop in site.library_loops)
+            has_state = level.is_script or any(loop.level is level for loop in site.framework_loops)
             if not has_state or (looks_ahead and level in site.wrappers):
                 continue
             scope = level.scope
