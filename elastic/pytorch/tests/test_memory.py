@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import torch
-from harness import TESTS
+from harness import HANG_TIME, TESTS
 from torch import nn
 
 from ringrun.core import capacity
@@ -56,3 +56,35 @@ print(pages.private_bytes() - before >> 20)
 def test_the_heap_keeps_what_steps_need_unless_the_user_has_configured_it(env, kept):
     output = subprocess.check_output([sys.executable, "-c", STEPS], cwd=TESTS.parent, env={**os.environ, **env})
     assert int(output) in kept
+
+
+EVALUATION = """
+import time, torch
+from ringrun.core import heap, pages
+
+def evaluate():
+    kept = []
+    for _ in range(40):
+        kept.append(torch.ones(320, 32000).argmax(1))
+        while pages.private_bytes() - before > 400 << 20:  # the watching thread may be late
+            time.sleep(0.01)
+
+managed = heap.Heap(heap.LEAST_BYTES)
+before = pages.private_bytes()
+for _ in range(6):
+    managed.step()
+    evaluate()
+
+# The steps that follow keep their pages again.
+for _ in range(4):
+    managed.step()
+    torch.ones(64 << 18)
+kept = pages.private_bytes()
+pages.trim_heap()
+assert kept - pages.private_bytes() > 60 << 20
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="not shared here")
+def test_the_heap_is_bounded_between_steps():
+    subprocess.run([sys.executable, "-c", EVALUATION], cwd=TESTS.parent, check=True, timeout=HANG_TIME)

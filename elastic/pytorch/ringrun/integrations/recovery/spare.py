@@ -14,7 +14,7 @@ from typing import Callable, Iterator, NoReturn
 
 from torch.optim import Optimizer
 
-from ...core import pages
+from ...core import heap, pages
 from ...core.errors import Error
 from ..ranks import lifetime
 from ..ranks.channel import Call, Channel, Kind
@@ -244,7 +244,7 @@ class Spares:
         threads = self._obstacles.check()
         self._children.check({self._channel.peer.pid, self._spare, *self._ended, *workers.processes()})
 
-        with forks.without_collector():
+        with forks.without_collector(), heap.ceiling.lock:
             shared = memory.find_shared()
             open_now = self._list_descriptors()
             self._effects = descriptors.with_effects(open_now)
@@ -263,6 +263,7 @@ class Spares:
                     clocks.save(),
                     signals.save_pending(),
                     threads.restart,
+                    heap.ceiling.restart,
                 ]
                 child = forks.fork()
                 if not child:
