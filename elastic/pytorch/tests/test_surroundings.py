@@ -33,6 +33,35 @@ def test_a_script_that_divides_its_batches_itself(usual, size):
     assert_refused(train, train.run(), "WORLD_SIZE")
 
 
+UPDATES = """
+    batches = iter(ring.sampler(100, {batch}, steps=200))
+    for step in range({steps}):
+        optimizer.zero_grad()
+        for _ in range(parts):
+            rows = next(batches)
+            F.cross_entropy(model(X[rows]), Y[rows]).backward()
+        optimizer.step()
+"""
+
+
+@pytest.mark.parametrize(
+    "sizes, batch, steps",
+    [
+        ("parts = 1", "16", "20 // ranks"),
+        ("parts = 1; own = 16 // ranks", "own * ranks", "5"),
+        ("parts = 32 // (8 * ranks); batch = 8; batch *= ranks", "batch", "5"),
+        ("parts = 32 // (8 * ranks)  # culprit", "8", "5"),
+    ],
+)
+def test_only_work_that_is_divided_twice_is_refused(usual, sizes, batch, steps):
+    before = f'ranks = int(os.getenv("WORLD_SIZE", 2))\n{sizes}'
+    train = usual(before=before, loader="", loop=UPDATES.format(batch=batch, steps=steps))
+    if "culprit" in sizes:
+        assert_refused(train, train.run(), "WORLD_SIZE")
+    else:
+        assert_same(train.run(), train.one_process())
+
+
 @long
 def test_such_code_that_does_not_run(usual):
     train = usual(

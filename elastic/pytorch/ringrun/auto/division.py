@@ -4,13 +4,15 @@ Many scripts for one process do that when they find the variables of torchrun, w
 
     if "RANK" in os.environ:
         accumulation //= int(os.environ["WORLD_SIZE"])
+
+Any other use of that number, such as for the length of the training, only gets a note.
 """
 
 from __future__ import annotations
 
 import ast
 import os
-from typing import Iterable
+from typing import Iterable, Iterator
 
 from ..core import world
 from ..core.errors import refusal
@@ -26,46 +28,83 @@ def check(has_own_data: bool) -> None:
 
 
 def _refuse_division() -> None:
-    """Refuses a script whose batch size or number of batches is divided by the number of ranks that it has read."""
+    """Refuses a script whose batch size or accumulation is divided by the number of ranks that it has read."""
     files = sorted(script_files())
     nodes = []
     for file in files:
         nodes += [(file, node) for node in ast.walk(source.module_scope(file).node)]
 
-    training = source.training_functions(frozenset(files))
     sizes: set[str] = set()
+    batches = []
     amounts = []
     for file, node in nodes:
-        amounts += _amounts(node, training)
+        batches += _batch_sizes(node)
+        amounts += _accumulations(node)
+        if not _may_evaluate(node):
+            amounts += _batch_sizes(node)
         if isinstance(node, ast.Assign) and _reads_size(file, node) and not any(map(_divisor, ast.walk(node))):
             sizes |= _written(node)
 
+    def is_size(file: str, node: ast.expr) -> bool:
+        return _reads_size(file, node) or bool(_read([node]) & sizes)
+
+    # A script that multiplies its batch size by the ranks has been converted to global batches.
+    for file, node in _computing(batches, nodes):
+        if any(is_size(file, factor) for factor in _factors(node)):
+            return
+
+    for file, node in _computing(amounts, nodes):
+        divisor = _divisor(node)
+        if divisor is not None and is_size(file, divisor):
+            raise refusal(
+                "the script divides its work by WORLD_SIZE, as for torch.distributed, and ringrun would divide each "
+                f"batch a second time: {world.REMEDY}, or remove ringrun.join and run the script unchanged",
+                f"{os.path.basename(file)}:{divisor.lineno}",
+            )
+
+
+def _computing(amounts: list[ast.expr], nodes: list[tuple[str, ast.AST]]) -> Iterator[tuple[str, ast.AST]]:
+    """Yields the nodes of some expressions and of the assignments to their variables, apart from those within a divisor."""
     names = _read(amounts)
-    for file, statement in nodes:
-        is_amount = statement in amounts or bool(_written(statement) & names)
-        for node in ast.walk(statement) if is_amount else ():
-            divisor = _divisor(node)
-            if divisor is not None and (_reads_size(file, divisor) or _read([divisor]) & sizes):
-                raise refusal(
-                    "the script divides its work by WORLD_SIZE, as for torch.distributed, and ringrun would divide each "
-                    f"batch a second time: {world.REMEDY}, or remove ringrun.join and run the script unchanged",
-                    f"{os.path.basename(file)}:{divisor.lineno}",
-                )
+    stack = [(file, node) for file, node in nodes if node in amounts or _written(node) & names]
+    while stack:
+        file, node = stack.pop(0)
+        yield file, node
+        stack += [(file, child) for child in ast.iter_child_nodes(node) if child is not _divisor(node)]
 
 
-def _amounts(node: ast.AST, training: set[str]) -> list[ast.expr]:
-    """Returns the expressions with which a node sets the size of a training batch, or the batches of an update."""
-    if isinstance(node, ast.For) and any(source.called(each) in training for each in source.own_nodes(node.body)):
-        return source.range_arguments(node)
-    if isinstance(node, ast.If) and any(source.called(each) == "step" for each in source.own_nodes(node.body)):
+def _accumulations(node: ast.AST) -> list[ast.expr]:
+    """Returns the expressions with which a statement sets the number of batches in an update."""
+    if isinstance(node, ast.If) and {"step", "zero_grad"} <= _calls(node.body):
         return [each.right for each in ast.walk(node.test) if isinstance(each, ast.BinOp) and isinstance(each.op, ast.Mod)]
+    if not isinstance(node, (ast.For, ast.While, ast.FunctionDef)) or not {"step", "zero_grad"} <= _calls(node.body):
+        return []
+
+    amounts = []
+    for inner in node.body:
+        if isinstance(inner, ast.For) and _calls(inner.body) & {"backward", "step", "zero_grad"} == {"backward"}:
+            amounts += source.range_arguments(inner)
+    return amounts
+
+
+def _calls(block: list[ast.stmt]) -> set[str]:
+    return set(map(source.called, source.own_nodes(block)))
+
+
+def _batch_sizes(node: ast.AST) -> list[ast.expr]:
+    """Returns the expressions with which a call sets the size of a batch."""
     if not isinstance(node, ast.Call) or source.called(node) not in ("sampler", "DataLoader"):
         return []
 
     options = {keyword.arg: keyword.value for keyword in node.keywords}
-    if source.called(node) == "DataLoader" and not getattr(options.get("shuffle"), "value", False):
-        return []  # the batch size of an evaluation does no harm
     return [*node.args[1:2], *(options[name] for name in ("batch", "batch_size") if name in options)]
+
+
+def _may_evaluate(node: ast.AST) -> bool:
+    """Returns whether a node is a DataLoader that does not shuffle. The batch size of an evaluation does no harm."""
+    if not isinstance(node, ast.Call) or source.called(node) != "DataLoader":
+        return False
+    return not any(each.arg == "shuffle" and getattr(each.value, "value", False) for each in node.keywords)
 
 
 def _reads_size(file: str, node: ast.stmt | ast.expr) -> bool:
@@ -78,6 +117,12 @@ def _divisor(node: ast.AST) -> ast.expr | None:
     if not isinstance(node, (ast.BinOp, ast.AugAssign)) or not isinstance(node.op, (ast.Div, ast.FloorDiv)):
         return None
     return node.right if isinstance(node, ast.BinOp) else node.value
+
+
+def _factors(node: ast.AST) -> list[ast.expr]:
+    if not isinstance(node, (ast.BinOp, ast.AugAssign)) or not isinstance(node.op, ast.Mult):
+        return []
+    return [node.left, node.right] if isinstance(node, ast.BinOp) else [node.value]
 
 
 def _written(node: ast.AST) -> set[str]:
