@@ -152,3 +152,62 @@ def test_what_cannot_be_held_back_is_named(usual):
     assert_refused(train, outcome, "ringrun.Replica")
     assert "runs a command while it fast-forwards" in outcome.output
     assert (train.work / "raw").read_text() == "1"
+
+
+SAMPLES = """
+    import glob, pathlib, shutil, subprocess
+
+    class Files(list):
+        def __getitem__(self, i):
+            return open(super().__getitem__(i)).read()
+
+    def score(epoch, read):
+        os.makedirs("draft/digits")
+        for i in range(20):
+            pathlib.Path(f"draft/digits/{i}.txt").write_text(str(epoch))
+        os.rename("draft", "samples")
+        assert "".join(read()) == str(epoch) * 20
+        shutil.rmtree("samples")
+"""
+READERS = {
+    "glob": '[open(name).read() for name in glob.glob("samples/*/*.txt")]',
+    "pathlib": '[path.read_text() for path in pathlib.Path("samples").rglob("*.txt")]',
+    "listdir": '[open(f"samples/digits/{name}").read() for name in os.listdir("samples/digits")]',
+    "scandir": '[open(each).read() for each in os.scandir("samples/digits") if each.stat().st_size]',
+    "workers": 'DataLoader(Files(glob.glob("samples/*/*")), None, num_workers=1)',
+    "command": 'subprocess.check_output("cat samples/*/*", shell=True, text=True)',
+}
+
+
+def test_a_script_finds_the_files_that_it_has_written(usual):
+    train = usual(setup=SAMPLES, evaluate="\n".join(f"score(epoch, lambda: {each})" for each in READERS.values()))
+    want = train.one_process()
+    assert_same(train.survive("raise 17", peers=1, then=1), want)
+    assert files_of(train) == {}
+
+
+def test_a_script_that_deletes_from_its_database(usual):
+    train = usual(
+        setup="""
+            import sqlite3
+            database = sqlite3.connect("figures.db")
+            database.executescript("create table if not exists scores (epoch); create table if not exists scratch (x)")
+            memory = sqlite3.connect(":memory:")
+            memory.execute("create table scratch (x)")
+        """,
+        evaluate="""
+            for each in database, memory:
+                each.execute("insert into scratch values (?)", [epoch])
+                assert each.execute("select sum(x) from scratch").fetchall() == [(epoch,)]
+                each.execute("delete from scratch")
+            database.execute("delete from scores where epoch >= ?", [epoch])
+            database.execute("insert into scores values (?)", [epoch])
+            database.commit()
+            unread = database.execute("select * from scores")
+        """,
+        after='database.execute("insert into scratch values (7)")\ndatabase.commit()',
+    )
+    want = train.one_process()
+    assert_same(train.survive("raise 17", peers=1, then=1), want)
+    assert files_of(train) == {"figures.db": [(0,), (1,), (2,), (3,)]}
+    assert sqlite3.connect(train.work / "figures.db").execute("select * from scratch").fetchall() == [(7,)]

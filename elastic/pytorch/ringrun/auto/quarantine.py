@@ -6,6 +6,7 @@ write the same files meanwhile.
 
     files that it opens, renames or removes   go to an Overlay
     files that are open already               lead to scratch files for that time
+    SQLite databases                          get a DatabaseGuard
     logging, TensorBoard and the like         get no records
     programs and connections                  cannot be held back, and are named
 
@@ -35,6 +36,7 @@ from typing import Any, Callable, Iterator
 from ..core.errors import is_our_module, is_script_file, note_once, refusal
 from ..core.imports import when_imported
 from .advice import replica_lines
+from .databases import DatabaseGuard
 from .holders import attributes_of
 from .overlay import Overlay, path_of
 
@@ -60,6 +62,10 @@ READERS = {
     "torch:load": (0, "f"),
     "torch.jit:load": (0, "f"),
     "safetensors.torch:load_file": (0, "filename"),
+    "safetensors:safe_open": (0, "filename"),
+    "cv2:imread": (0, "filename"),
+    "torchvision.io.image:read_file": (0, "path"),
+    "os:access": (0, "path"),
     "os:stat": (0, "path"),
     "os:lstat": (0, "path"),
 }
@@ -77,9 +83,10 @@ REPORTERS = (
 # Functions that only change the file which is their argument at a position.
 CHANGERS = {"os:chmod": 0, "os:utime": 0, "os:truncate": 0, "os:link": 1, "os:symlink": 1, "shutil:copystat": 1}
 
+COMMAND = "runs a command"
 ESCAPES = {
-    "os.system": "runs a command",
-    "subprocess.Popen": "runs a command",
+    "os.system": COMMAND,
+    "subprocess.Popen": COMMAND,
     "socket.connect": "opens a connection",
     "http.client.send": "sends a request",
 }
@@ -135,6 +142,7 @@ class Quarantine:
         self._opened: weakref.WeakKeyDictionary[Any, str] = weakref.WeakKeyDictionary()  # copies, with their real paths
         self._diverted: weakref.WeakSet[Any] = weakref.WeakSet()
         self._folders: set[str] = set()  # that the script has created
+        self._renamed_folders: list[str] = []  # those of them that exist only so that their copies can be listed
         self._removals: collections.Counter[str] = collections.Counter()  # of real files, since the last batch
 
         self._replace_functions()
@@ -146,6 +154,8 @@ class Quarantine:
     def extend(self) -> None:
         """Holds back all calls from now on. It is called for each batch."""
         self._removals.clear()
+        with self._working():
+            self._overlay.withdraw()
         if self._is_extended:
             return
 
@@ -164,6 +174,7 @@ class Quarantine:
         """Lets the script write again. A file that it has opened meanwhile continues at the end of the real one."""
         _flush([*self._diverted, *self._opened])
         self._has_ended = True
+        self._overlay.withdraw()
         self._undo.close()
         _rebind({id(each): each.__wrapped__ for each in self._stand_ins.values()})
 
@@ -175,13 +186,16 @@ class Quarantine:
                     fcntl.fcntl(real, fcntl.F_SETFL, fcntl.fcntl(file, fcntl.F_GETFL))
                     os.dup2(real.fileno(), file.fileno(), inheritable=False)
 
+        for folder in self._renamed_folders:
+            self._remove_own_folders(folder)
         self._overlay.trim(0)
         if not self._overlay.copies:
             self._clear()
 
     def _clear(self) -> None:
         if os.getpid() == self._process:
-            self._overlay.clear()
+            with self._working():
+                self._overlay.clear()
 
     # Which calls are held back.
 
@@ -190,6 +204,12 @@ class Quarantine:
             return False
         with self._working():
             return _is_from_script() and (self._is_extended or self._applies())
+
+    def _concerns_copies(self, function: str, args: tuple[Any, ...]) -> bool:
+        """Returns whether a call is about files that the script has written. Libraries and forks must see those too."""
+        if self._has_ended or not self._overlay.copies or not args or threading.get_ident() in self._busy:
+            return False
+        return function in ("listdir", "scandir") or path_of(args[0]) in self._overlay.copies
 
     @contextlib.contextmanager
     def _working(self) -> Iterator[None]:
@@ -230,7 +250,7 @@ class Quarantine:
             return
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            if not self._holds():
+            if not self._holds() and not self._concerns_copies(name, args):
                 return self._gate(plain(*args, **kwargs))
             with self._working():
                 return handler(plain, *args, **kwargs)
@@ -295,7 +315,10 @@ class Quarantine:
         return plain(*args, **kwargs)
 
     def _change(self, position: int, plain: Function, *args: Any, **kwargs: Any) -> None:
-        if position < len(args) and not self._overlay.protects(path_of(args[position])):
+        path = path_of(args[position]) if position < len(args) else None
+        if position == 0 and path in self._overlay.copies:
+            plain(self._overlay.copies[path], *args[1:], **kwargs)
+        elif path is not None and not self._overlay.protects(path):
             plain(*args, **kwargs)
 
     def _make_folder(self, plain: Function, path: Any, *args: Any, **kwargs: Any) -> None:
@@ -311,12 +334,20 @@ class Quarantine:
         old, new = path_of(src), path_of(dst)
         if self._overlay.protects(old) or self._overlay.protects(new):
             self._overlay.rename(old, new)
+            self._mirror_folders(old, new)
             self._remove_own_folders(old)
             self._count_removal(old)
             for file, path in self._opened_within(old):
                 self._opened[file] = new + path[len(old) :]
         else:
             plain(src, dst, **kwargs)
+
+    def _mirror_folders(self, old: str, new: str) -> None:
+        if not os.path.isdir(old) or os.path.exists(new):
+            return
+        self._renamed_folders.append(new)
+        for folder, _, _ in os.walk(old):
+            self._make_folder(os.mkdir, new + folder[len(old) :])
 
     def _remove(self, plain: Function, path: Any, *args: Any, **kwargs: Any) -> None:
         if self._overlay.protects(path_of(path)):
@@ -343,11 +374,15 @@ class Quarantine:
         return self._removals[os.path.join(path_of(folder), os.fsdecode(name))] < 2
 
     def _list(self, plain: Function, path: Any = ".") -> list[Any]:
-        return [name for name in plain(path) if self._is_listed(path, name)]
+        names = dict.fromkeys(name for name in plain(path) if self._is_listed(path, name))
+        names.update(dict.fromkeys(entry.name for entry in self._overlay.entries_in(path)))
+        return list(names)
 
     def _scan(self, plain: Function, path: Any = ".") -> _Listing:
-        with plain(path) as entries:
-            return _Listing([entry for entry in entries if self._is_listed(path, entry.name)])
+        with plain(path) as real:
+            entries = {entry.name: entry for entry in real if self._is_listed(path, entry.name)}
+        entries.update((entry.name, entry) for entry in self._overlay.entries_in(path))
+        return _Listing(list(entries.values()))
 
     def _remove_own_folders(self, path: str) -> None:
         for folder in sorted(self._folders, reverse=True):
@@ -398,24 +433,9 @@ class Quarantine:
         self._undo.callback(restore)
 
     def _guard_database(self, connection: Any) -> Any:
-        """Makes SQLite leave out insertions and updates. It cannot leave out a deletion, which therefore fails."""
-        sqlite = sys.modules["sqlite3"]
-
-        def authorize(action: int, table: str | None, *_: object) -> int:
-            is_change = action in (sqlite.SQLITE_INSERT, sqlite.SQLITE_UPDATE, sqlite.SQLITE_DELETE)
-            if self._has_ended or not is_change or str(table).startswith("sqlite_"):
-                return int(sqlite.SQLITE_OK)
-            if action != sqlite.SQLITE_DELETE:
-                return int(sqlite.SQLITE_IGNORE)
-            note_once(f"the script must not delete from the table {table} while it fast-forwards. {REMEDY}")
-            return int(sqlite.SQLITE_DENY)
-
-        def install() -> None:  # this also makes SQLite prepare its statements again
-            with contextlib.suppress(sqlite.Error):  # it is closed, or belongs to another thread
-                connection.set_authorizer(authorize)
-
-        install()
-        self._undo.callback(install)
+        guard = DatabaseGuard(connection, self._overlay.protects)
+        guard.start()
+        self._undo.callback(guard.end)
         return connection
 
     # The calls that get past all this.
@@ -428,6 +448,9 @@ class Quarantine:
                 self._supply(event, args)
         elif event in ESCAPES:
             if self._holds():
+                if ESCAPES[event] == COMMAND:
+                    with self._working():
+                        self._overlay.lend()
                 note_once(
                     f"the script {ESCAPES[event]} while it fast-forwards, which ringrun cannot hold back. Its figures and "
                     f"weights are not those of this epoch. {REMEDY}"
