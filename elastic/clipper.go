@@ -26,6 +26,8 @@ type Clipper struct {
 	hasGradient bool // Add has been called in this pass
 	isRepeated  bool // Add was called twice in some pass, so no further step is sent
 
+	isUnverified bool // a peer of this set has called MarkUnverified in this run
+
 	sum       []float64 // of the clipped gradients of this step
 	noisy     []int32
 	unit      float64 // of noisy, in the mean
@@ -89,6 +91,10 @@ func (c *Clipper) Add(gradient []allreduce.Vector) {
 		sum = sum[x.Len():]
 	}
 }
+
+// MarkUnverified declares that the adapter could not check that the samples of this step do not affect each other. The
+// budget records that with the step, and the set's PrivacySpent is Unverified from then on.
+func (c *Clipper) MarkUnverified() { c.isUnverified = true }
 
 // Reduce records the step in the budget, adds this peer's noise, and sums over all peers.
 //

@@ -112,6 +112,9 @@ func (p *privateSteps) beforePass(*generation) {
 // fillStatus has a round dropped whose local steps were charged: the budget has no room for taking them again.
 func (p *privateSteps) fillStatus(_ *generation, s *status) {
 	s.SpentStep = max(s.SpentStep, p.chargedStep)
+	if p.budget != nil && p.budget.IsUnverified() {
+		s.UnverifiedSet = p.m.sampler.Local.Name
+	}
 }
 
 // readStatuses discards all gradients. In another view the peers of a set draw from other parts of it, so a sample could
@@ -124,11 +127,12 @@ func (p *privateSteps) readStatuses(_ *generation, _ []status, plan plan) error 
 }
 
 // attend agrees on the noise.
-func (p *privateSteps) attend(ctx context.Context, gen *generation, _ []status) error {
+func (p *privateSteps) attend(ctx context.Context, gen *generation, all []status) error {
 	c := p.m.clipper
 	if c == nil {
 		return nil
 	}
+	p.adoptUnverified(all)
 	if err := p.shareHistory(ctx, gen); err != nil {
 		return err
 	}
@@ -157,6 +161,15 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, _ []status) 
 	return nil
 }
 
+// adoptUnverified takes the mark of this set from its peers on other hosts, which have budget files of their own.
+func (p *privateSteps) adoptUnverified(all []status) {
+	for _, s := range all {
+		if s.UnverifiedSet == p.m.sampler.Local.Name {
+			p.m.clipper.MarkUnverified()
+		}
+	}
+}
+
 // shareHistory adopts the longest history of this run that any peer has. So the budget of a replacement is complete,
 // also on another host.
 func (p *privateSteps) shareHistory(ctx context.Context, gen *generation) error {
@@ -179,7 +192,7 @@ func (p *privateSteps) shareHistory(ctx context.Context, gen *generation) error 
 		return nil
 	}
 	if p.history.Steps() > p.budget.Of(p.run).Steps() {
-		err = p.budget.Record(p.run, p.history)
+		err = p.budget.Record(p.run, p.history, p.m.clipper.isUnverified)
 	}
 	p.publish()
 	return err
@@ -246,7 +259,7 @@ func (p *privateSteps) charge() error {
 	next := p.history.With(privacy.Phase{Rate: s.Rate(), Noise: p.m.clipper.noise, Steps: 1})
 
 	if p.budget.SpentWith(p.run, next).Epsilon(want.Delta) <= want.Epsilon {
-		if err := p.budget.Record(p.run, next); err != nil {
+		if err := p.budget.Record(p.run, next, p.m.clipper.isUnverified); err != nil {
 			return fmt.Errorf("elastic: the step was not sent, because it could not be recorded in the privacy budget: %w", err)
 		}
 		p.history = next
@@ -269,9 +282,9 @@ func (p *privateSteps) exhausted(why string) error {
 // publish hands the ε that is spent to ringrun status and to the launcher, and returns it.
 func (p *privateSteps) publish() float64 {
 	want := p.m.sampler.State.Samples.Private
-	spent := &PrivacySpent{Epsilon: p.budget.Spent().Epsilon(want.Delta), Budget: want.Epsilon, Delta: want.Delta}
+	spent := &PrivacySpent{Epsilon: p.budget.Spent().Epsilon(want.Delta), Budget: want.Epsilon, Delta: want.Delta, Unverified: p.budget.IsUnverified()}
 	p.m.monitor.privacy.Store(spent)
-	p.m.emit(event.Event{Kind: event.Spent, Epsilon: spent.Epsilon, For: spent.String()})
+	p.m.emit(event.Event{Kind: event.Spent, Epsilon: spent.Epsilon, Unverified: spent.Unverified, For: spent.String()})
 	return spent.Epsilon
 }
 

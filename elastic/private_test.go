@@ -234,3 +234,27 @@ func TestPrivateRefusals(t *testing.T) {
 		}
 	}
 }
+
+// One unverified step marks the ε of its set, also in later runs, and no other set.
+func TestUnverifiedEpsilon(t *testing.T) {
+	t.Parallel()
+	budgets := t.TempDir()
+	for run, epsilon := range []float64{1, 100} {
+		r := newPrivateRun(t, 0, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
+		r.at = func(p *peer, shard Shard) error {
+			if run == 0 && p.samples.Set == "north" && shard.Step == 1 {
+				ClipperOf(p.g).MarkUnverified()
+			}
+			return nil
+		}
+		r.found("north", "south")
+		r.succeed()
+
+		for _, p := range r.peers {
+			spent, want := p.g.inspect().Privacy, p.samples.Set == "north"
+			if spent.Unverified != want || strings.Contains(spent.String(), "not verified") != want {
+				t.Errorf("run %d: set %s has spent %v", run, p.samples.Set, spent)
+			}
+		}
+	}
+}

@@ -90,11 +90,18 @@ type PrivacySpent struct {
 	Budget float64 `json:"budget"`
 	// Delta is the δ at which Epsilon holds.
 	Delta float64 `json:"delta"`
+	// Unverified is set if, in any run on the set, a script's samples could not be followed to its loss. Epsilon then
+	// holds only if that script has kept the samples apart.
+	Unverified bool `json:"unverified,omitempty"`
 }
 
 // String formats p with Epsilon rounded up, as in "ε = 0.731 of 1 at δ = 1e-05".
 func (p PrivacySpent) String() string {
-	return fmt.Sprintf("ε = %.3f of %v at δ = %v", math.Ceil(1000*p.Epsilon)/1000, p.Budget, p.Delta)
+	text := fmt.Sprintf("ε = %.3f of %v at δ = %v", math.Ceil(1000*p.Epsilon)/1000, p.Budget, p.Delta)
+	if p.Unverified {
+		text += " (not verified)"
+	}
+	return text
 }
 
 // AutoLocal, as Samples.Local, lets the peers choose the number of local steps from round to round: the

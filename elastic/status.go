@@ -140,6 +140,8 @@ type resumeInfo struct {
 
 	Holding   *holding `json:",omitempty"` // nil without Samples.Set
 	SpentStep uint64   `json:",omitempty"` // see member.spentStep
+
+	UnverifiedSet string `json:",omitempty"` // the name of its set, if the privacy budget has that mark
 }
 
 // A holding describes the named set of a peer, and the sets that it waits for.

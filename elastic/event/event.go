@@ -50,6 +50,8 @@ type Event struct {
 	Epsilon float64         `json:"epsilon,omitempty"`
 	Totals  *Totals         `json:"totals,omitempty"`
 	PID     int             `json:"pid,omitempty"`
+	// Unverified is set on Spent if Epsilon is not verified; see elastic.PrivacySpent.
+	Unverified bool `json:"unverified,omitempty"`
 	// Training is set on Joining by a process that calls elastic.Run again: 2 for its second training, and so on.
 	Training int `json:"training,omitempty"`
 	Commit

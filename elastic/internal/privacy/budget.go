@@ -23,6 +23,8 @@ type Budget struct {
 	file *os.File
 	read int64 // bytes
 	runs map[string]History
+
+	isUnverified bool // some line has that mark
 }
 
 // An entry is a line of the file.
@@ -30,6 +32,9 @@ type entry struct {
 	Version int     `json:"version"`
 	Run     string  `json:"run"`
 	History History `json:"history"`
+
+	// Unverified marks a run with a step whose samples may have affected each other.
+	Unverified bool `json:"unverified,omitempty"`
 }
 
 const budgetVersion = 1
@@ -98,6 +103,9 @@ func (b *Budget) Close() error { return b.file.Close() }
 // Of returns the History of one run.
 func (b *Budget) Of(run string) History { return b.runs[run] }
 
+// IsUnverified reports whether any run was recorded as unverified.
+func (b *Budget) IsUnverified() bool { return b.isUnverified }
+
 // Spent returns the History of all runs.
 func (b *Budget) Spent() (all History) {
 	for _, run := range slices.Sorted(maps.Keys(b.runs)) {
@@ -117,8 +125,8 @@ func (b *Budget) SpentWith(run string, h History) History {
 }
 
 // Record returns when the History of a run is on the disk. It also reads what other processes have recorded before.
-func (b *Budget) Record(run string, h History) error {
-	line, err := json.Marshal(entry{budgetVersion, run, h})
+func (b *Budget) Record(run string, h History, isUnverified bool) error {
+	line, err := json.Marshal(entry{budgetVersion, run, h, isUnverified})
 	if err != nil {
 		return err
 	}
@@ -165,6 +173,7 @@ func (b *Budget) take(line []byte) bool {
 		return false
 	}
 
+	b.isUnverified = b.isUnverified || e.Unverified
 	if e.History.Steps() > b.runs[e.Run].Steps() {
 		b.runs[e.Run] = e.History
 	}

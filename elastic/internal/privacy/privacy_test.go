@@ -104,7 +104,7 @@ func openBudget(t *testing.T, dir string) *Budget {
 }
 
 func record(t *testing.T, b *Budget, run string, steps int64) {
-	if err := b.Record(run, History{{0.1, 2, steps}}); err != nil {
+	if err := b.Record(run, History{{0.1, 2, steps}}, false); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -13,9 +13,13 @@ func namedSets(answers []runs.Answer) (lines []string) {
 	var furthest runs.Answer
 	holders := map[string][]string{}
 	spent := map[string]*elastic.PrivacySpent{}
+	isUnverified := map[string]bool{}
 	for _, a := range answers {
 		if most := spent[a.Set]; most == nil || (a.Privacy != nil && a.Privacy.Epsilon > most.Epsilon) {
 			spent[a.Set] = a.Privacy
+		}
+		if a.Privacy != nil && a.Privacy.Unverified {
+			isUnverified[a.Set] = true
 		}
 		holders[a.Set] = append(holders[a.Set], a.ID)
 		if a.Sets != nil && a.Steps >= furthest.Steps {
@@ -29,7 +33,9 @@ func namedSets(answers []runs.Answer) (lines []string) {
 			line = fmt.Sprintf("set %v is on %s", set, console.Few(peers))
 		}
 		if spent[set.Name] != nil {
-			line += fmt.Sprintf(", and has spent %v", spent[set.Name])
+			most := *spent[set.Name]
+			most.Unverified = isUnverified[set.Name]
+			line += fmt.Sprintf(", and has spent %v", most)
 		}
 		lines = append(lines, line)
 	}

@@ -70,10 +70,7 @@ func (n *notices) report(i int, r event.Event) {
 	case event.Sets:
 		n.end.sets = r.For
 	case event.Spent:
-		if r.Epsilon >= n.end.epsilon {
-			n.end.epsilon = r.Epsilon
-			n.end.spent = "; " + r.For + " is spent"
-		}
+		n.end.privacy.add(r)
 	case event.Absent:
 		if !n.stopping() {
 			n.tellViews(true)
@@ -349,8 +346,32 @@ type lastNotice struct {
 	some  string // how many workers finished, if not all did
 	sets  string // the named sets, and what they have missed
 
-	epsilon float64 // the most that a set of this launcher has spent
-	spent   string  // the same, as the end of the line
+	privacy privacySpent
+}
+
+// privacySpent sums up the Spent events of all sets of this launcher.
+type privacySpent struct {
+	most          event.Event
+	hasUnverified bool
+}
+
+func (p *privacySpent) add(r event.Event) {
+	if r.Epsilon >= p.most.Epsilon {
+		p.most = r
+	}
+	p.hasUnverified = p.hasUnverified || r.Unverified
+}
+
+// clause returns the end of the run's last line.
+func (p *privacySpent) clause() string {
+	switch {
+	case p.most.For == "":
+		return ""
+	case p.hasUnverified && !p.most.Unverified:
+		return "; " + p.most.For + " (not verified for every set) is spent"
+	default:
+		return "; " + p.most.For + " is spent"
+	}
 }
 
 // restored records that a worker has found a checkpoint. The run resumes from the newest.
@@ -389,9 +410,9 @@ func (n *notices) conclude(err error) error {
 	n.tellRestored()
 	switch {
 	case n.end.sets != "" && err == nil && n.end.peers > 0:
-		n.out.Note("done: %s; %s", n.end.sentence(n.out.Outcome()), n.end.sets+n.end.spent)
+		n.out.Note("done: %s; %s", n.end.sentence(n.out.Outcome()), n.end.sets+n.end.privacy.clause())
 	case n.end.sets != "":
-		n.out.Note("so far: %s", n.end.sets+n.end.spent)
+		n.out.Note("so far: %s", n.end.sets+n.end.privacy.clause())
 	case err == nil && n.end.peers > 0 && n.out.ForPeople():
 		n.out.Note("done: %s", n.end.sentence(n.out.Outcome()))
 	case err == nil && n.end.some != "":

@@ -26,8 +26,8 @@ import (
 //	sum                    ──▶    evaluates over the ring
 //	stop, leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap
-// and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
+// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap,
+// unverified and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
 //
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
 // set-annex, lend, borrow and compute.

@@ -161,6 +161,8 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			payload = [][]byte{asInt64s(p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To))}
 		case "draw":
 			payload = [][]byte{asInt64s(p.guide.Draw())}
+		case "unverified":
+			elastic.ClipperOf(p.group.Group).MarkUnverified()
 		case "ahead":
 			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
 		case "look":
