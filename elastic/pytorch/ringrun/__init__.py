@@ -66,6 +66,7 @@ else:
         from . import api as api
         from . import samplers as samplers
         from .auto.api import Ring, join
+        from .auto.constants import watch_draws as _watch_draws
         from .auto.samplers import Sampler
         from .auto.samplers import shuffled as _shuffled  # noqa: F401
         from .core.devices import own_device as device
@@ -77,3 +78,4 @@ else:
         _take_secrets()
         _hide_ranks_from_accelerate()
         _watch_world_size()
+        _watch_draws()

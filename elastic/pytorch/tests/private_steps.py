@@ -32,9 +32,9 @@ def flat(model, gradients):
     )
 
 
-def clipped_sum(model, loss_of, samples, norm, collate=None, steps=1, after=None):
+def clipped_sum(model, loss_of, samples, norm, collate=None, steps=1, after=None, verify=True):
     """Returns the clipped sum of the last step. loss_of, and after it the function after, get the model and the batch."""
-    clipping = Clipping(Model([model], [], False), norm, len(samples))
+    clipping = Clipping(Model([model], [], False), norm, len(samples), verify)
     for _ in range(steps):
         batch, layout = CheckedCollate(collate)(list(samples)) if collate else (default_collate(samples), None)
         clipping.start(list(range(len(samples))), batch, layout)

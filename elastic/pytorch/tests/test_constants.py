@@ -1,5 +1,6 @@
 """A site's own statistics stay at that site, and messages advise only what the run allows."""
 
+import copy
 import dataclasses
 import runpy
 import struct
@@ -11,6 +12,7 @@ from harness import Script, assert_same
 
 from ringrun.auto.advice import Advice
 from ringrun.auto.constants import declare, names_a_set
+from ringrun.auto.drawn import DrawWatch
 from ringrun.auto.origins import Origin
 from ringrun.core.errors import Error
 from ringrun.core.model import Model
@@ -148,6 +150,7 @@ class Net(torch.nn.Module):
         ("", "(torch.rand(3, 3) < 0.5).float()", "", True),
         ("q, _ = torch.linalg.qr(torch.randn(3, 3))", "q.T", "", True),
         ("", "torch.empty(3, 3)", "torch.nn.init.orthogonal_(self.value)", True),
+        ("import numpy", "torch.Tensor(numpy.random.default_rng().laplace(size=3))", "", True),
         ("", "directions(3)", "", True),
         ("", "blocks(len(X)) * scale", "", True),
         ("", "torch.empty(3)", "self.reset()", True),
@@ -164,6 +167,72 @@ def test_random_buffers_are_recognised(tmp_path, before, value, after, is_random
     assert (
         origin_of(tmp_path, MODULE.format(before=before, value=value, after=after) + "net = Net()").is_drawn() == is_random
     )
+
+
+DATA = torch.randn(9, 3)
+
+DRAWN = {
+    "distribution": lambda: torch.distributions.Cauchy(0, 1).sample((3, 3)) / 4,
+    "own generator": lambda: torch.empty(3).exponential_(generator=torch.Generator()),
+    "weights of a layer": lambda: copy.deepcopy(torch.nn.Linear(3, 3)).double().weight.detach(),
+    "function of a draw": lambda: torch.matrix_exp(torch.randn(3, 3).triu() + torch.eye(3)),
+    "shape of data": lambda: torch.rand_like(DATA[0]),
+}
+NOT_DRAWN = {
+    "constant": lambda: torch.full([3], 2.5),
+    "statistic of simulated data": lambda: torch.randn(9, 3).mean(0),
+    "simulated samples": lambda: torch.randn(9, 3)[:2],
+    "shuffled data": lambda: DATA[torch.randperm(9)],
+    "noisy statistic": lambda: torch.normal(DATA.mean(0), 1),
+    "noisy list": lambda: torch.tensor(DATA[0].tolist()) + torch.randn(3),
+    "overwritten": lambda: torch.randn(3).copy_(DATA[0]),
+    "overwritten through a view": lambda: torch.randn(3, 3)[0].copy_(DATA[0])._base,
+    "filled": lambda: torch.randn(3).fill_(DATA.mean().item()),
+    "shape of a draw": lambda: torch.full_like(torch.randn(3), DATA.mean().item()),
+}
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("name", [*DRAWN, *NOT_DRAWN])
+def test_draws_are_observed(name):
+    watch = DrawWatch()
+    watch.start()
+    try:
+        tensor = {**DRAWN, **NOT_DRAWN}[name]()
+    finally:
+        watch.stop()
+    assert watch.is_drawn(tensor) == (name in DRAWN)
+
+
+OBSERVED = """
+torch.manual_seed(os.getpid())
+for name, shape in {"matrix": (2, 2), "vector": (2,), "own_matrix": (2, 2), "own_vector": (2,)}.items():
+    model.register_buffer(name, torch.distributions.Laplace(0, 1).sample(shape))
+"""
+OVERWRITTEN = """
+joined = model.matrix.tolist(), model.vector.tolist()
+own = 1234.5678 + len(data)
+model.own_matrix.fill_(own), model.own_vector.fill_(own)
+"""
+KEPT = """
+assert (model.own_matrix == own).all() and (model.own_vector == own).all()
+assert joined == (model.matrix.tolist(), model.vector.tolist())
+print("drawn:", joined)
+"""
+
+
+@pytest.mark.parametrize("fault", ["lose 5", "stop 5"])
+def test_observed_draws_are_common_unless_they_are_overwritten(tmp_path, fault):
+    script = Script(tmp_path, sites.text(sites.LOADER + OVERWRITTEN, before=OBSERVED) + KEPT)
+    if fault.startswith("stop"):
+        outcome = script.survive(fault, peers=3, then=3)
+    else:
+        outcome = script.run(peers=3, options="-checkpoint saved -on-divergence stop", fault=fault)
+
+    drawn = [line.partition("drawn:")[2] for line in outcome.output.splitlines() if "drawn:" in line]
+    assert outcome.status == 0 and len(drawn) == 3 and len(set(drawn)) == 1, outcome.output
+    saved = b"".join(path.read_bytes() for path in (script.work / "saved").glob("*.ckpt"))
+    assert saved and not any(struct.pack("d", 1234.5678 + size) in saved for size in sites.SIZES.values())
 
 
 def origin_of(folder, text):
@@ -208,7 +277,7 @@ def stored(**values):
 model.register_buffer("projection", directions())
 model.register_buffer("shift", torch.zeros(2))
 model.register_buffer("table", torch.eye(2))
-model.register_buffer("declared", torch.rand(3).cumsum(0))
+model.register_buffer("declared", torch.full([3], os.getpid() / 1))
 model.register_buffer("loaded", torch.zeros(2))
 model.register_buffer("computed", torch.zeros(2))
 model.register_buffer("secret", torch.randn(2))

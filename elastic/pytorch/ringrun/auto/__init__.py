@@ -18,6 +18,7 @@ Following the script:
     catchup, repeat, iterators    moving its loop forward to the run, and back by one batch
     arrival, finishing, leaving   how it enters the run, completes a step that was saved early, and leaves
     output, quarantine, overlay   what it writes in passes that do not count
+    databases                     the same for SQLite
     advice                        the remedies that fit the run
 
 One step:
@@ -29,6 +30,7 @@ One step:
     draws, division               random numbers for each sample, and work that the script divides itself
     private, clipping             differential privacy for each sample
     tracing, sample_gradients     following each sample to the loss, and its gradient
+    unverified                    the gradients of samples that cannot be followed
     datacheck                     finding the data that the peers compare
 
 The state for newcomers and checkpoints:
@@ -36,5 +38,6 @@ The state for newcomers and checkpoints:
     state, snapshots, schedules   what it has, copies of it, and the script's schedulers
     stored, handover              its bytes, and their way to and from the peer
     facts                         what a newcomer must know before it has the state
-    sharing, constants, origins   which of it may go to another site
+    sharing, constants            which of it may go to another site
+    origins, drawn                where the constants of a model come from
 """

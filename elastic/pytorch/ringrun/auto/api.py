@@ -14,7 +14,7 @@ from ..core.environment import check_accelerate, find_ringrun
 from ..core.errors import refusal, whole_number
 from ..core.model import Model
 from ..core.optimizers import NO_LBFGS
-from . import constants, loaders
+from . import constants, drawn, loaders
 from .advice import advice
 from .local import LocalLoop
 from .loop import Loop
@@ -57,6 +57,7 @@ def join(
     """
     global join_was_called, _ring
     join_was_called = True
+    drawn.watch.stop()
 
     given = []
     for part in parts:
@@ -174,6 +175,7 @@ class Ring:
         clip: float | None = None,
         delta: float | None = None,
         epochs: int | None = None,
+        verify: bool = False,
     ) -> Sampler:
         """Returns a Sampler that yields this peer's part of each batch, as a list of sample indices.
 
@@ -197,12 +199,14 @@ class Ring:
             delta: With epsilon, the delta of the (epsilon, delta) guarantee. The default is 1e-5.
             epochs: With epsilon, the number of epochs over which the budget is spread. A script that loops over
                 Ring.epochs does not need it.
+            verify: With epsilon, refuses a step in which ringrun cannot follow each sample to the loss. By default such a
+                step trains with a warning, and epsilon is marked as not verified.
 
         Raises:
             Error: If a number is out of range.
         """
         options = {"count": count, "batch": batch, "seed": seed, "steps": steps, "shard": shard}
-        privacy = {"epsilon": epsilon, "clip": clip, "delta": delta, "epochs": epochs}
+        privacy = {"epsilon": epsilon, "clip": clip, "delta": delta, "epochs": epochs, "verify": verify}
         sampler = self._sampler({**options, **privacy, "shuffle": shuffle, "drop_last": drop_last, "set": set})
         self._loop.inspect_data(sampler)
         return sampler
@@ -367,8 +371,8 @@ class Ring:
 
 def _take_privacy(options: dict[str, Any], custom: Any) -> Privacy | None:
     """Removes the arguments for private training from those of Ring.sampler, and checks them."""
-    epsilon, delta, clip, epochs = (options.pop(name, None) for name in Privacy._fields)
-    if (epsilon, delta, clip, epochs) == (None,) * 4:
+    epsilon, delta, clip, epochs, verify = (options.pop(name, None) for name in Privacy._fields)
+    if (epsilon, delta, clip, epochs) == (None,) * 4 and not verify:
         return None
 
     example = 'ring.loader(loader, set="north", epsilon=3, clip=1)'
@@ -385,7 +389,9 @@ def _take_privacy(options: dict[str, Any], custom: Any) -> Privacy | None:
         )
 
     options["drop_last"] = False  # all batches have the same expected size
-    return Privacy(float(epsilon), float(delta), float(clip), whole_number(epochs or 0, 0, "epochs", "epochs=10"))
+    return Privacy(
+        float(epsilon), float(delta), float(clip), whole_number(epochs or 0, 0, "epochs", "epochs=10"), bool(verify)
+    )
 
 
 def _name_of_set(name: Any) -> str:

@@ -8,21 +8,20 @@ from __future__ import annotations
 
 import collections
 import weakref
-from typing import Any, Dict, Iterator
+from typing import Any, Iterator
 
 import torch
 
-from ..core.errors import note_once, refusal, script_line
+from ..core.errors import refusal, script_line
 from ..core.model import Model
-from .sample_gradients import Dense, Gradients, Path, add_up, widened
+from .sample_gradients import Dense, Gradients, InputChanged, Path, Sums, add_up, clipping_factors, widened
 from .tracing.backward import run_backward
 from .tracing.collation import Layout
 from .tracing.escapes import script_frames
-from .tracing.labels import REGROUPED, Label, Mixed, Single, Total, is_secret
+from .tracing.labels import REGROUPED, Label, Mixed, Single, Total, gravest, is_secret, is_unfollowed, unfollowed
 from .tracing.rules import PLAIN_MEAN
 from .tracing.trace import Trace
-
-Sums = Dict[torch.Tensor, torch.Tensor]  # by parameter
+from .unverified import UnverifiedClipping
 
 MOST_ELEMENTS = 1 << 25  # of the dense gradients that exist at one time, unless a single sample has more
 
@@ -30,13 +29,25 @@ UNTRACED = (
     "ringrun must follow each sample to the loss, and this loss does not come from the tensors of the batch: "
     "prepare the samples in the data set, and take them from ring.loader"
 )
+NO_ROWS = (
+    "Otherwise the loss must depend on the weights only through the model's output, which must have a row for each sample: "
+    "call the model itself, and replace any weight penalty with the optimizer's weight_decay"
+)
 
 
 class Clipping:
-    """Follows the forward passes of a model on the batches of a set, and clips."""
+    """Follows the forward passes of a model on the batches of a set, and clips.
 
-    def __init__(self, model: Model, norm: float, set_size: int) -> None:
+    With verify, a step whose samples cannot be followed is refused.
+
+    Attributes:
+        doubt: Why the first such step could not be followed, once there has been one.
+    """
+
+    def __init__(self, model: Model, norm: float, set_size: int, verify: bool = True) -> None:
         self.trace = Trace(set_size, self._modules)
+        self.doubt: Mixed | None = None
+        self._unverified = None if verify else UnverifiedClipping(model, norm, self.trace.paused)
         self._model = model
         self._norm = norm
         self._is_recurrent = any(isinstance(each, torch.nn.RNNBase) for each in model.modules())  # it may pad by itself
@@ -46,6 +57,8 @@ class Clipping:
     def start(self, samples: list[int], batch: Any, layout: Layout | None = None) -> None:
         """Follows a batch from now on. The arguments are those of Trace.begin."""
         self.stop()
+        if self._unverified is not None:  # it starts first, so that the trace does not see what it computes
+            self._unverified.start(len(samples))
         self.trace.begin(samples, batch, layout)
         if self._is_recurrent:
             self.trace.padding.watch()
@@ -60,18 +73,23 @@ class Clipping:
         """Forgets the forward pass. Until stop, the tensors that the script computes from the batch are still marked."""
         self.trace.forget_graph()
         self.trace.padding.stop()
+        if self._unverified is not None:
+            self._unverified.forget_calls()
 
     def stop(self) -> None:
         """Stops following the script."""
         self.end_pass()
         self.trace.stop()
+        if self._unverified is not None:
+            self._unverified.stop()
 
     def check_parameters(self) -> None:
         """Refuses parameters into which the script has written anything that depends on samples."""
         for p, name in self._model.names.items():
             if is_secret(label := self.trace.labels.of_memory(p)):
                 cause = f"the samples must not change {name} without noise, as max_norm does: leave that to the optimizer"
-                _refuse_if_mixed(Mixed(cause, label.line if isinstance(label, Mixed) else ""))
+                line = label.line if isinstance(label, Mixed) else ""
+                self._judge([Mixed(cause, line, is_shown=not is_unfollowed(label))])
 
     def clipped_sum(self, loss: torch.Tensor) -> Sums:
         """Returns the sum of the clipped gradients, or refuses a loss that is not a mean of separate samples' losses."""
@@ -80,27 +98,65 @@ class Clipping:
         with trace.paused(), torch.no_grad(), torch.autocast(loss.device.type, enabled=False):
             trace.end_forward(loss)
             self.check_parameters()
-            self._check_loss(trace.labels.of(loss))
 
-            if trace.labels.count == 1:
-                found = torch.autograd.grad(loss, parameters, allow_unused=True)
-                _refuse_if_mixed(trace.fault)
-                pairs = [(p, each) for p, each in zip(parameters, found) if each is not None]
-                sums = self._clip({p: Dense(widened(each.to_dense())[None]) for p, each in pairs})
-            else:
-                run_backward(trace, loss, parameters)
-                _refuse_if_mixed(trace.fault or trace.padding.fault)
-                sums = self._clip_paths(self._paths(set(parameters)))
+            label = trace.labels.of(loss)
+            if not is_secret(label):
+                label = unfollowed(UNTRACED)
+
+            sums: Sums = {}
+            if not isinstance(label, Mixed):
+                self._check_loss(label)
+                sums = self._followed_sum(loss, parameters)
+
+            if doubt := self._judge([label, *trace.faults, trace.padding.fault]):
+                sums = self._unverified_sum(loss, doubt, is_known_mean=not isinstance(label, Mixed))
             return {p: each.to(p) for p, each in sums.items()}
 
+    def _followed_sum(self, loss: torch.Tensor, parameters: list[torch.Tensor]) -> Sums:
+        """Returns the clipped sum, which counts only if the trace has no faults afterwards."""
+        trace = self.trace
+        if trace.labels.count == 1:
+            found = torch.autograd.grad(loss, parameters, retain_graph=True, allow_unused=True)
+            pairs = [(p, each) for p, each in zip(parameters, found) if each is not None]
+            return self._clip({p: Dense(widened(each.to_dense())[None]) for p, each in pairs})
+
+        run_backward(trace, loss, parameters)
+        try:
+            return {} if trace.faults else self._clip_paths(self._paths(set(parameters)))
+        except InputChanged as error:
+            trace.faults.append(unfollowed(str(error)))
+            return {}
+
+    def _unverified_sum(self, loss: torch.Tensor, doubt: Mixed, is_known_mean: bool) -> Sums:
+        assert self._unverified is not None
+        self.trace.stop_dispatch()
+        if not is_known_mean:
+            self._unverified.check_loss(loss)
+
+        sums = self._unverified.clipped_sum(loss)
+        self._judge([self.trace.padding.fault])  # a backward pass finds it
+        if sums is None:
+            raise refusal(f"with epsilon= {doubt.cause}. {NO_ROWS}", doubt.line)
+        return sums
+
+    def _judge(self, labels: list[Label]) -> Mixed | None:
+        """Refuses the step if some labels demand that. Otherwise returns the reason to doubt it, if they have one."""
+        mixed = gravest(labels)
+        if mixed is None:
+            return None
+        if mixed.is_shown:
+            raise refusal(f"with epsilon= {mixed.cause}", mixed.line)
+        if self._unverified is None:
+            raise refusal(f"verify=True is given, but ε cannot be verified, because {mixed.cause}", mixed.line)
+
+        self.doubt = self.doubt or mixed
+        return mixed
+
     def _check_loss(self, label: Label) -> None:
-        _refuse_if_mixed(label)
-        if not is_secret(label):
-            _refuse_if_mixed(Mixed(UNTRACED))
         if isinstance(label, Single) and self.trace.labels.count == 1:
             return
         if isinstance(label, Total) and label.part:
-            _refuse_if_mixed(Mixed(REGROUPED, label.line))
+            raise refusal(f"with epsilon= {REGROUPED}", label.line)
         if not isinstance(label, Total) or 1 not in label.divisions:
             raise refusal(f"with epsilon= {PLAIN_MEAN}")
 
@@ -139,11 +195,8 @@ class Clipping:
             return {}
         norms = torch.linalg.vector_norm(torch.stack([each.norms().cpu() for each in gradients.values()]), dim=0)
 
-        kept: Any = slice(None)
-        if not norms.isfinite().all():
-            note_once("the gradient of a sample is not finite, so it is treated as zero")
-            kept = norms.isfinite()
-        factors = (self._norm / norms[kept]).clamp(max=1)
+        kept: Any = slice(None) if norms.isfinite().all() else norms.isfinite()
+        factors = clipping_factors(norms, self._norm)[kept]
         return {p: each.weighted_sum(factors, kept) for p, each in gradients.items()}
 
 
@@ -156,8 +209,3 @@ def _modules_of_script() -> Iterator[torch.nn.Module]:
 
     for root in {each for each in values if issubclass(type(each), torch.nn.Module)}:
         yield from (each for each in root.modules() if next(each.parameters(), None) is not None)
-
-
-def _refuse_if_mixed(label: Label) -> None:
-    if isinstance(label, Mixed):
-        raise refusal(f"with epsilon= {label.cause}", label.line)

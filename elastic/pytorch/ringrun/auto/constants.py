@@ -9,7 +9,8 @@ otherwise, there are two exceptions, of which the sites need the same values jus
     a buffer that the first peer has loaded from a file, and that all other sites have left at zeros or ones
 
 The peers first make their models equal in ringrun.join, before the script has named its set. So the source code must show
-whether it will, and what is drawn. Its answers are also the same in a replacement, and after a checkpoint.
+whether it will, and what is drawn. Its answers are also the same in a replacement, and after a checkpoint. Draws that it
+does not show are observed; see drawn.py.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ import torch
 from torch import nn
 
 from ..core.buffers import Buffers, Norm, assign
+from ..core.environment import is_peer
 from ..core.errors import note_once, refusal
-from ..core.model import Entry, Model
-from . import source, values
+from ..core.model import Entry, Model, is_same
+from . import drawn, source, values
 from .holders import script_files
 from .origins import Origin
 from .place import Here
@@ -45,14 +47,35 @@ class Constants:
         self._files = script_files() | {level.code.co_filename for level in Here().site.levels if level.is_script}
         self._origins: dict[Entry, Origin] = {}  # of those that are withheld without a declaration
         self._given: list[Entry] = []
+        self._drawn: dict[Entry, torch.Tensor] = {}  # those that were seen being drawn, with their values after joining
         self._replaced: list[Entry] = []
 
         entries = model.vectors + model.matrices + model.empty + model.frozen_entries
         self._watched = [entry for entry in entries if values.is_tensor(entry.tensor)]
-        if any(not isinstance(entry.module, Norm) for entry in entries) and self._expects_sets():
+        if any(not isinstance(entry.module, Norm) for entry in entries) and _expects_sets(self._files):
             declared = model.per_site | model.common
             self._origins = {entry: origin for entry, origin in self._find_own() if entry not in declared}
         model.withheld = model.per_site | self._origins.keys()
+
+    @contextlib.contextmanager
+    def sharing_draws(self, buffers: Buffers) -> Iterator[None]:
+        """Gives the state the constants that were seen being drawn, for a block in which the peers meet.
+
+        They still count as withheld, since a checkpoint or another site may have a blank for them.
+        """
+        entries = [entry for entry in self._origins if drawn.watch.is_drawn(entry.tensor)]
+        for entry in entries:
+            buffers.fill_blank(entry)
+        yield
+        self._drawn = {entry: entry.tensor.detach().clone() for entry in entries if not buffers.is_blank(entry)}
+
+    def withhold_overwritten(self, buffers: Buffers) -> None:
+        """Takes back the draws that the script has since replaced, perhaps with statistics of its data."""
+        for entry, joined in list(self._drawn.items()):
+            if not is_same(entry.tensor, joined):
+                buffers.make_blank(entry)
+                del self._drawn[entry]
+                self._replaced = [each for each in self._replaced if each is not entry]
 
     def begin(self) -> None:
         """Is called at the first batch. If training changes a withheld parameter after all, the state gets it."""
@@ -97,7 +120,8 @@ class Constants:
 
     def report(self, is_first_peer: bool, is_new_run: bool) -> None:
         """Writes what has become of the constants of a script that has named its set."""
-        own = [entry for entry in self._watched if entry in self._origins and entry not in self._replaced + self._given]
+        common = {*self._replaced, *self._given, *self._drawn}
+        own = [entry for entry in self._watched if entry in self._origins and entry not in common]
         if own and is_first_peer and is_new_run:
             note_once(
                 f"each site keeps its own values of these tensors while they are constant: {_names(own)}. "
@@ -127,9 +151,16 @@ class Constants:
                     if origin.is_never_trained() and not origin.is_drawn():
                         yield frozen[p], origin
 
-    def _expects_sets(self) -> bool:
-        is_secure = os.environ.get("RINGRUN_SECURE", "").strip() not in ("", "0")
-        return is_secure or any(map(names_a_set, self._files))
+
+def watch_draws() -> None:
+    """Is called when a script imports the package. ringrun.join ends the watch."""
+    if is_peer() and _expects_sets(script_files()):
+        drawn.watch.start()
+
+
+def _expects_sets(files: Iterable[str]) -> bool:
+    is_secure = os.environ.get("RINGRUN_SECURE", "").strip() not in ("", "0")
+    return is_secure or any(map(names_a_set, files))
 
 
 def names_a_set(file: str) -> bool:

@@ -101,7 +101,7 @@ class Member(Loop):
 
         state.variables.note_join(Here())
         self.arrival.before_join()
-        with self._constants.watching():
+        with self._constants.watching(), self._constants.sharing_draws(state.buffers):
             answer = self.link.ask("join", model=layout)
         self.options = answer["run"]
         self.is_confidential = self.options["secure"]
@@ -336,6 +336,8 @@ class Member(Loop):
         advice.is_confidential = self.is_confidential
         advice.is_local = self.options["local"]
         advice.has_shard = bool(spec.shard)
+        if self.has_own_data:
+            self._constants.withhold_overwritten(self.state.buffers)
         self.state.buffers.begin(self.has_own_data)
         self._constants.begin()
 

@@ -21,6 +21,7 @@ SPREADS = {"std", "var", "std_mean", "var_mean", "median", "max", "min", "amax",
 ACROSS = {"softmax", "log_softmax", "logsumexp", "cumsum", "logcumsumexp"}  # these always name their dimension
 CURVES = {"pow", "square", "sqrt", "log", "exp", "abs", "mse_loss", "l1_loss", "kl_div"}
 COMBINES = {"sub", "rsub", "mul", "rmul", "div", "rdiv", "truediv", "gt", "ge", "lt", "le"}
+BLENDS = {"add", "iadd", "sub", "lerp", "where"}
 
 # The result of these does not depend on the values of their tensors, or of any but the first.
 OF_NONE = {"grad", "zeros_like", "ones_like", "empty_like", "full_like", "rand_like", "randn_like", "new_zeros", "new_ones"}
@@ -33,18 +34,24 @@ class Trace(NamedTuple):
     Attributes:
         is_mixed: Whether that statistic is more than a term of a sum, or the divisor of one.
         line: Where it was computed.
+        is_reordered: Whether it has the samples in another order instead.
     """
 
     is_mixed: bool
     line: str
+    is_reordered: bool = False
 
 
 class MixingWatch(Mode):
-    """Follows statistics over the first dimension, from start to stop. rows returns the number of this peer's samples."""
+    """Follows statistics over the first dimension, from start to stop. rows returns the number of this peer's samples.
 
-    def __init__(self, rows: Callable[[], int]) -> None:
+    With follows_pairs, mixup and the like count as mixing too.
+    """
+
+    def __init__(self, rows: Callable[[], int], follows_pairs: bool = False) -> None:
         super().__init__()
         self._rows = rows
+        self._follows_pairs = follows_pairs
         self._traces: dict[int, tuple[weakref.ref[torch.Tensor], Trace]] = {}
         os.register_at_fork(after_in_child=self.stop)
 
@@ -77,17 +84,17 @@ class MixingWatch(Mode):
 
         vectors = sum(tensor.numel() > 1 and not self._has_samples(tensor) for tensor, _ in traced)
         is_curved = (name in CURVES and vectors > 0) or (name == "mul" and vectors > 1)
-        meets_samples = name in COMBINES and any(self._has_samples(each) and not self._trace_of(each) for each in tensors)
+        has_others = any(self._has_samples(each) and not self._trace_of(each) for each in tensors)
         gravest = max(trace for _, trace in traced)
-        return Trace(gravest.is_mixed or is_curved or meets_samples, gravest.line)
+        mixes = (name in BLENDS and has_others) if gravest.is_reordered else (is_curved or (name in COMBINES and has_others))
+        return gravest._replace(is_mixed=gravest.is_mixed or mixes)
 
     def _origin(self, name: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Trace | None:
         """Returns a Trace if an operation computes a statistic over the samples."""
         first = args[0]
         dims = kwargs.get("dim", kwargs.get("axis", args[1] if len(args) > 1 else None))
         if name in ("flip", "roll", "randperm"):
-            self._check_pairs(name, first, kwargs.get("dims", args[-1]))
-            return None
+            return self._check_pairs(name, first, kwargs.get("dims", args[-1]))
 
         is_statistic = name in MEANS or name in SPREADS or (name in ACROSS and dims is not None)
         if not is_statistic or not self._has_samples(first) or not _includes_first(dims, first):
@@ -98,11 +105,16 @@ class MixingWatch(Mode):
         # A whole number, such as the greatest length, usually serves as a shape.
         return Trace(True, script_line()) if first.is_floating_point() else None
 
-    def _check_pairs(self, name: str, first: Any, dims: Any) -> None:
+    def _check_pairs(self, name: str, first: Any, dims: Any) -> Trace | None:
         """Notes mixup and the like. Any other sample serves these as a partner, so whole batches would be a waste."""
         permutes = name == "randperm" and isinstance(first, int) and first == self._rows() > 1
-        if permutes or (self._has_samples(first) and _includes_first(dims, first)):
-            note_once(f"{name} pairs the samples only within each peer's part of a batch. {advice.for_pairs()}")
+        if not permutes and not (self._has_samples(first) and _includes_first(dims, first)):
+            return None
+        if self._follows_pairs:
+            return Trace(False, script_line(), is_reordered=True)
+
+        note_once(f"{name} pairs the samples only within each peer's part of a batch. {advice.for_pairs()}")
+        return None
 
     def _has_samples(self, value: Any) -> bool:
         if not isinstance(value, torch.Tensor) or isinstance(value, torch.nn.Parameter) or value.is_nested:

@@ -22,6 +22,12 @@ PLACEHOLDERS = {"zeros", "ones", "eye", "zeros_like", "ones_like"}
 NUMBERS = {"", "sqrt", "len", "int", "float", "size"}  # the calls in a size or a factor
 
 DRAWS = set("rand randn randint randperm rand_like randn_like normal uniform standard_normal bernoulli permutation".split())
+
+# The draws of numpy, scipy and the module random, which drawn.py cannot observe. Those that choose among data are missing.
+OTHER_DRAWS = set(
+    "random random_sample integers gauss normalvariate rvs binomial chisquare dirichlet exponential gumbel laplace "
+    "lognormal multivariate_normal poisson standard_cauchy standard_exponential standard_gamma standard_t".split()
+)
 FILLS = set(
     "normal_ uniform_ random_ bernoulli_ trunc_normal_ orthogonal_ xavier_normal_ xavier_uniform_ kaiming_normal_ "
     "kaiming_uniform_".split()
@@ -29,8 +35,8 @@ FILLS = set(
 
 # These return a random tensor if they are given one.
 CONVERSIONS = set(
-    "Buffer Parameter tensor as_tensor from_numpy to astype float double half long bool clone detach contiguous view "
-    "reshape unsqueeze t transpose sign normalize qr svd argsort cat stack vstack diag".split()
+    "Buffer Parameter Tensor FloatTensor array tensor as_tensor from_numpy to astype float double half long bool "
+    "clone detach contiguous view reshape unsqueeze t transpose sign normalize qr svd argsort cat stack vstack diag".split()
 )
 
 # A random tensor stays one if it is scaled by these measures of random numbers.
@@ -85,6 +91,8 @@ class Origin:
             name = source.called(node)
             if name in CONVERSIONS:
                 return any(self._is_random(operand, scope) for operand in _operands(node))
+            if name in OTHER_DRAWS and all(map(_is_number, _arguments(node))):
+                return True
             return name in DRAWS or name in FILLS or self._returns_random(node)
         if isinstance(node, ast.BinOp):
             pairs = (node.left, node.right), (node.right, node.left)

@@ -7,7 +7,7 @@ from typing import Any, Iterable
 
 import torch
 
-from ..core.errors import refusal
+from ..core.errors import note_once, refusal
 from ..core.link import Link
 from ..core.model import Model
 from .clipping import Clipping
@@ -41,9 +41,10 @@ class Private:
         self._state = state
         self._link = link
         self._privacy = privacy
-        self._clipping = Clipping(state.model, privacy.clip, count)
+        self._clipping = Clipping(state.model, privacy.clip, count, privacy.verify)
         self._awaits_batch = False  # the step has begun, and its samples are being read
         self._has_clipped = False
+        self._has_reported_doubt = False
         self._rows = 0  # the samples that were drawn for this step
         self._drawn: dict[Any, list[int]] = {}  # for later steps, which a DataLoader reads ahead
 
@@ -58,7 +59,7 @@ class Private:
                 "loop over ring.epochs(n), or also pass epochs=n"
             )
         length = {"epochs": 0, "steps": steps * max(self.loops, 1)} if steps else {"epochs": self.loops}
-        return {**self._privacy._asdict(), **length}
+        return {"epsilon": self._privacy.epsilon, "delta": self._privacy.delta, "clip": self._privacy.clip, **length}
 
     def predict(self, span: Span, division: Any) -> list[int]:
         """Returns the samples that draw will return for a batch, if the peers of the set stay the same."""
@@ -109,6 +110,7 @@ class Private:
         finally:
             self._clipping.end_pass()
         self._has_clipped = True
+        self._report_doubt()
 
         # Which parameters a batch has used is secret too.
         gradients = self._state.gradients
@@ -120,6 +122,20 @@ class Private:
         run = gradients.claim()
         gradients.show(before)
         return run
+
+    def _report_doubt(self) -> None:
+        """Has the budget marked before the first step is sent that could not be verified."""
+        doubt = self._clipping.doubt
+        if doubt is None or self._has_reported_doubt:
+            return
+
+        self._has_reported_doubt = True
+        self._link.ask("unverified")
+        note_once(
+            f"warning: ε is not verified, because {doubt.cause}. Training continues, but ε holds only if no sample affects "
+            "another. To refuse such a step, pass verify=True beside epsilon=",
+            doubt.line,
+        )
 
     def _check_step(self) -> None:
         loop = self._state.loop

@@ -8,18 +8,24 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from typing import Any, Callable, Iterable, Iterator, Union
+from typing import Any, Callable, Dict, Iterable, Iterator, Union
 
 import torch
 import torch.nn.functional as F
 
 from ..core.devices import for_float64
-from ..core.errors import refusal
+from ..core.errors import note_once
 from .tracing.labels import Rows, Single, nodes_below
 from .tracing.trace import Use
 
 MEAN_OF_BAG, MAX_OF_BAG = 1, 2  # the argument mode of embedding_bag
 WEIGHT_ONLY = [False, True, False]  # asks a backward operation for neither the input's gradient nor the bias's
+
+Sums = Dict[torch.Tensor, torch.Tensor]  # by parameter
+
+
+class InputChanged(Exception):
+    """The script has overwritten a tensor from which the gradients of its samples would be computed."""
 
 
 @dataclasses.dataclass
@@ -195,6 +201,13 @@ def add_up(parts: list[Gradients]) -> Gradients:
     return Dense(functools.reduce(torch.add, (part.dense() for part in parts)))
 
 
+def clipping_factors(norms: torch.Tensor, most: float) -> torch.Tensor:
+    """Returns the factors that scale gradients with these norms down to at most a norm. They are 0 for those not finite."""
+    if not norms.isfinite().all():
+        note_once("the gradient of a sample is not finite, so it is treated as zero")
+    return (most / norms).clamp(max=1).nan_to_num(0)
+
+
 def _norms(rows: torch.Tensor) -> torch.Tensor:
     return torch.linalg.vector_norm(for_float64(rows), dim=1, dtype=torch.complex128 if rows.is_complex() else torch.float64)
 
@@ -221,7 +234,9 @@ def _value_at_call(use: Use, tensor: torch.Tensor) -> torch.Tensor:
 
     is_changed = any(each is tensor and each._version != version for each, version in zip(call.tensors, use.versions))
     if is_changed and call.operation.name not in ("add", "sub", "cat", "stack", "copy"):
-        raise refusal(f"an input of {call.function} was changed in place before backward, which needs it: change a clone")
+        raise InputChanged(
+            f"an input of {call.function} was changed in place before backward, which needs it: change a clone"
+        )
     return tensor
 
 

@@ -38,6 +38,7 @@ class Privacy(NamedTuple):
     delta: float
     clip: float
     epochs: int
+    verify: bool
 
 
 @dataclasses.dataclass(frozen=True)

@@ -125,6 +125,14 @@ class Buffers:
         if shared.numel() == entry.tensor.numel():
             shared.copy_(entry.tensor.data.flatten().cpu())
 
+    def make_blank(self, entry: Entry) -> None:
+        """Undoes fill_blank."""
+        if entry in self._withheld:
+            self._withheld[entry][1].fill_(math.nan)
+            self._stamp = None
+        else:
+            self._model.make_blank(entry)
+
     def is_copy_of_withheld(self, key: str, value: Any) -> bool:
         """Returns whether a tensor of another module, such as an averaged model, stands for a constant of this site."""
         for entry in self._model.withheld:

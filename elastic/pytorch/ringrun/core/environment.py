@@ -35,10 +35,15 @@ def take_secrets() -> dict[str, str]:
     return taken
 
 
+def is_peer() -> bool:
+    """Returns whether a launcher has started this script, or its variables name a run."""
+    env = {**take_secrets(), **os.environ}
+    return any(name in env for name in PEER_OPTIONS) or _is_one_of_several(env)
+
+
 def find_ringrun() -> str | None:
     """Returns the program that is to be the peer, or None if this script is alone."""
-    env = {**take_secrets(), **os.environ}
-    if not any(name in env for name in PEER_OPTIONS) and not _is_one_of_several(env):
+    if not is_peer():
         return None
 
     program = find_executable()

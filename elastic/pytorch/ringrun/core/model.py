@@ -193,6 +193,12 @@ class Model:
             if each is entry:
                 shared.copy_(entry.tensor.data)
 
+    def make_blank(self, entry: Entry) -> None:
+        """Undoes fill_blank."""
+        for each, shared in self._staged():
+            if each is entry:
+                _bytes_of(shared).fill_(BLANK)
+
     def _is_blank(self, entry: Entry, shared: torch.Tensor) -> bool:
         return entry in self.withheld and bool(_bytes_of(shared).min() == BLANK)
 

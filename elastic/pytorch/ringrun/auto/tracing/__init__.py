@@ -2,7 +2,8 @@
 
 Clipping bounds the effect of a sample only if the gradients of the other samples do not depend on it. So every tensor that
 comes from the batch has a label, which says which sample each element belongs to. An operation keeps that label only if a
-rule allows it. Any other result is labelled as mixed: the script may log it, but a loss that depends on it is refused.
+rule allows it. Any other result is labelled as mixed: the script may log it, but a loss that depends on it is not verified.
+If the samples were seen to affect each other, that loss is refused.
 
     labels     the labels, and where they are kept
     rules      the allowed operations

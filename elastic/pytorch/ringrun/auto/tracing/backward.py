@@ -12,12 +12,12 @@ from typing import Any
 import torch
 from torch.autograd.function import BackwardCFunction
 
-from .labels import Label, Mixed, is_rows, is_secret, nodes_below
+from .labels import Label, Mixed, is_rows, is_secret, is_shown_mixed, nodes_below, unfollowed
 from .trace import Trace, Use
 
 
 def run_backward(trace: Trace, loss: torch.Tensor, parameters: list[torch.Tensor]) -> None:
-    """Sets the gradients of a paused trace's uses, for the sum of the samples' losses. It may set trace.fault."""
+    """Sets the gradients of a paused trace's uses, for the sum of the samples' losses. It may add to trace.faults."""
     functions = [node for node in nodes_below(loss.grad_fn) if isinstance(node, BackwardCFunction)]
     handles = []
     for node in functions:
@@ -63,7 +63,7 @@ def _watch_function(trace: Trace, node: Any, parameters: list[torch.Tensor]) -> 
         return []
 
     name = type(node).__name__[: -len("Backward")]
-    unknown = Mixed(
+    unknown = unfollowed(
         f"the backward pass of {name} is not known to keep a sample apart from the other samples: use torch's own "
         "operations, at least for all that involves weights or the whole batch"
     )
@@ -73,7 +73,7 @@ def _watch_function(trace: Trace, node: Any, parameters: list[torch.Tensor]) -> 
         is_parameter = any(getattr(edge[0], "variable", None) is p for p in parameters)
         expected.append([trace.edges[edge]] if edge in trace.edges else list(outputs.values()))
         if is_parameter or not all(map(is_rows, [*expected[-1], *outputs.values()])):
-            trace.fault = unknown
+            trace.faults.append(unknown)
 
     def before(gradients: tuple[Any, ...]) -> tuple[Any, ...]:
         trace.is_paused = False
@@ -82,7 +82,9 @@ def _watch_function(trace: Trace, node: Any, parameters: list[torch.Tensor]) -> 
 
     def after(gradients: tuple[Any, ...], _: object) -> None:
         trace.is_paused = True
-        if any(each is not None and trace.labels.of(each) not in labels for each, labels in zip(gradients, expected)):
-            trace.fault = unknown
+        for gradient, labels in zip(gradients, expected):
+            if gradient is not None and (label := trace.labels.of(gradient)) not in labels:
+                is_shown = is_shown_mixed(label) and unknown not in trace.faults
+                trace.faults.append(Mixed(unknown.cause, unknown.line, is_shown=is_shown))
 
     return [node.register_prehook(before), node.register_hook(after)]

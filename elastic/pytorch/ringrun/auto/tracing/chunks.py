@@ -14,7 +14,19 @@ import torch
 
 from ...core.errors import script_line
 from .escapes import script_frames
-from .labels import REGROUPED, Label, Mixed, Rows, Single, Total, is_chunk, is_secret, memory_key, nodes_below
+from .labels import (
+    REGROUPED,
+    Label,
+    Mixed,
+    Rows,
+    Single,
+    Total,
+    is_chunk,
+    is_secret,
+    memory_key,
+    nodes_below,
+    unfollowed,
+)
 from .rules import SUM, Call
 
 UNLIKE = "the parts of the batch that this line joins were computed in different ways: treat all samples in the same way"
@@ -39,14 +51,14 @@ class Chunks:
 
         groups = set(map(samples_of_part, labels))
         if name == "add" and len(groups) > 1 and call["alpha"] == 1 and all(each.numel() == 1 for each in parts):
-            return _add(call, labels) if len(histories) == 1 else Mixed(UNLIKE)
+            return _add(call, labels) if len(histories) == 1 else unfollowed(UNLIKE)
         if isinstance(label, Total):
-            return dataclasses.replace(label, part=groups.pop()) if len(groups) == 1 else Mixed(REGROUPED)
+            return dataclasses.replace(label, part=groups.pop()) if len(groups) == 1 else unfollowed(REGROUPED)
         if isinstance(label, Mixed) or is_chunk(label) or not any(map(is_chunk, labels)):
             return label
         if name == "cat":
-            return label if len(histories) == 1 else Mixed(UNLIKE)
-        return Mixed(REGROUPED)
+            return label if len(histories) == 1 else unfollowed(UNLIKE)
+        return unfollowed(REGROUPED)
 
     def _history(self, call: Call, tensor: torch.Tensor) -> frozenset[Any]:
         memory = call.labels.of_memory(tensor)

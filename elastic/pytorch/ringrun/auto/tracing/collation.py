@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import itertools
 import secrets
 import zlib
 from typing import Any, Callable, Iterator, Mapping, NamedTuple, Tuple
@@ -18,10 +19,14 @@ from torch.nn.utils.rnn import PackedSequence
 from ...core.seeds import generators, seeded
 from ...core.serial import bytes_of, is_numpy
 from .escapes import script_frames
-from .labels import Label, Mixed, Rows, Single
+from .labels import Label, Mixed, Rows, Single, unfollowed
 
 MIXES = (
     "the loader's collate_fn gives a sample values that depend on the other samples of its batch: "
+    "let it only stack and pad, and move the rest into the data set's __getitem__"
+)
+REARRANGES = (
+    "the loader's collate_fn returns a field in which a sample cannot be told from the other samples: "
     "let it only stack and pad, and move the rest into the data set's __getitem__"
 )
 
@@ -86,18 +91,39 @@ class CheckedCollate:
         sizes = [sum(tensor.numel() for tensor in each.values()) for each in alone]
 
         # Random results cannot be compared. Unless the function is meant to mix, those for single samples replace them.
-        replaces = is_random and self._ignores_others(samples, sizes.index(max(sizes)))
+        replaces = is_random and self._ignores_others(samples, sizes.index(max(sizes)), places=1)
+        if replaces:
+            for order in _usual_orders(sizes):
+                batch = self.collate(list(map(_copy, samples)))
+                layout = _layout(batch, [alone[i] for i in order], replaces)
+                layout.texts = _own_texts(batch, [singles[i] for i in order])
+
+                # A field that is not replaced could have another order than the others.
+                if not _count_mixed(layout):
+                    return Collated(batch, layout)
+
+        mixes = is_random and not replaces and not self._ignores_others(samples, sizes.index(max(sizes)), len(samples))
         batch = self.collate(samples)
         layouts = []
-        for order in _orders(batch, alone, sizes, replaces):
-            layouts.append(_layout(batch, [alone[i] for i in order], replaces))
+        for order in _orders(batch, alone, sizes):
+            layouts.append(_layout(batch, [alone[i] for i in order], replaces=False))
             layouts[-1].texts = _own_texts(batch, [singles[i] for i in order])
             if not _count_mixed(layouts[-1]):
                 break
-        return Collated(batch, min(layouts, key=_count_mixed))
 
-    def _ignores_others(self, samples: list[Any], longest: int) -> bool:
-        """Returns whether, with the same random numbers, the longest sample stays the same when the others change."""
+        layout = min(layouts, key=_count_mixed)
+        for path, whole in _tensors(batch).items():
+            if isinstance(layout.labels[path], Mixed):
+                parts = [each[path] for each in alone if path in each]
+                if mixes or (not is_random and _has_new_values(whole, parts)):
+                    layout.labels[path] = Mixed(MIXES, "")
+        return Collated(batch, layout)
+
+    def _ignores_others(self, samples: list[Any], longest: int, places: int) -> bool:
+        """Returns whether, with the same random numbers, the longest sample stays the same when the others change.
+
+        It is given first, and is looked for in so many places, since the function may sort the batch.
+        """
         first = samples[longest]
         others = samples[:longest] + samples[longest + 1 :]
         seed = secrets.randbits(63)
@@ -108,7 +134,8 @@ class CheckedCollate:
 
         for one, other in zip(results[0].values(), results[1].values()):
             dims = [dim for dim, size in enumerate(one.shape) if size == len(samples)]
-            if dims and not any(is_equal(one.select(dim, 0), other.select(dim, 0)) for dim in dims):
+            rows = itertools.product(dims, range(places), range(places))
+            if dims and not any(is_equal(one.select(dim, i), other.select(dim, j)) for dim, i, j in rows):
                 return False
         return True
 
@@ -197,13 +224,17 @@ def _own_texts(batch: Any, singles: list[Any]) -> list[list[str]]:
     return found
 
 
-def _orders(batch: Any, alone: list[dict[Path, torch.Tensor]], sizes: list[int], replaces: bool) -> Iterator[list[int]]:
+def _usual_orders(sizes: list[int]) -> list[list[int]]:
+    """Returns the samples as given, and with the longest first."""
+    given = list(range(len(sizes)))
+    return [given, sorted(given, key=lambda i: -sizes[i])]
+
+
+def _orders(batch: Any, alone: list[dict[Path, torch.Tensor]], sizes: list[int]) -> Iterator[list[int]]:
     """Yields the orders that the samples may have: as given, sorted by a size, or as the values of the batch suggest."""
     given = list(range(len(alone)))
-    tried = [given, sorted(given, key=lambda i: -sizes[i])]
+    tried = _usual_orders(sizes)
     yield from tried
-    if replaces:  # each further attempt would overwrite the batch
-        return
 
     of_fields = [tuple(each[path].numel() if path in each else 0 for each in alone) for path in alone[0]]
     for key in dict.fromkeys([tuple(sizes), *of_fields]):
@@ -239,6 +270,18 @@ def _random_state() -> list[Any]:
     return [generator.digest() for generator in generators().values()]
 
 
+def _has_new_values(whole: torch.Tensor, parts: list[torch.Tensor]) -> bool:
+    """Returns whether a field has real numbers, besides one for padding, that no sample has by itself.
+
+    New integers show nothing, since they may be indices into the batch.
+    """
+    if not parts or not whole.is_floating_point() or whole.layout != torch.strided:
+        return False
+    own = torch.cat([part.flatten() for part in parts]).double().nan_to_num()
+    values = whole.double().nan_to_num().unique()
+    return int(torch.isin(values, own, invert=True).sum()) > 1
+
+
 def _count_mixed(layout: Layout) -> int:
     return sum(isinstance(label, Mixed) for label in layout.labels.values())
 
@@ -254,7 +297,7 @@ def _layout(batch: Any, alone: list[dict[Path, torch.Tensor]], replaces: bool) -
                 layout.labels[path] = None
                 continue
             label = _find_rows(whole, parts, replaces, layout.paddings.setdefault(path, {})) or _find_joined(whole, parts)
-        layout.labels[path] = label or Mixed(MIXES, "")
+        layout.labels[path] = label or unfollowed(REARRANGES, "")
 
     for path, value in fields_of(batch, whole=PackedSequence):
         if isinstance(value, PackedSequence) and (rows := _find_packed(value, [each.get((*path, 0)) for each in alone])):

@@ -32,6 +32,8 @@ class Origin(enum.Flag):
 
     NOTHING = 0
     VALUES = enum.auto()  # the elements of a tensor that depends on samples
+    STATISTIC = enum.auto()  # beside VALUES: elements that depend on several samples each
+    MIXTURE = enum.auto()  # beside STATISTIC: they are real numbers, and so no lengths or indices
     SIZE = enum.auto()  # the number of samples
     FIELD = enum.auto()  # a part of the batch that is not a tensor
     WIDTH = enum.auto()  # the size of a padded dimension
@@ -222,7 +224,7 @@ class Escapes:
     def note(self, origin: Origin, indices: tuple[int | None, ...] = (None,)) -> None:
         """Notes the origin of the running expression, or of its items with some indices."""
         nodes = tuple(map(self._sources.running, script_frames())) or (None,)
-        if origin is Origin.VALUES:
+        if Origin.VALUES in origin:
             self.recent.add(nodes[0])
         if nodes[0] is None or (nodes, origin, indices) in self._noted:
             return
@@ -244,7 +246,9 @@ class Escapes:
         if not nodes or nodes[0] is None or None in self.recent:
             return None
         if nodes[0] in self.recent:
-            return Origin.VALUES
+            return Origin.VALUES | (
+                self._origins.get((nodes[0], None), Origin.NOTHING) & (Origin.STATISTIC | Origin.MIXTURE)
+            )
 
         restores = nodes[0] in self._restoring
         if (nodes, restores) not in self._answers:
@@ -302,7 +306,7 @@ class Escapes:
             sources = [node.body, node.orelse]
         elif isinstance(node, ast.Call):
             if getattr(node.func, "id", "") in AGGREGATES:
-                return self._origins.get((node, None)) is Origin.VALUES
+                return Origin.VALUES in self._origins.get((node, None), Origin.NOTHING)
             for callee in self._callees.get(node, ()):
                 sources += self._sources.returns[callee]
 

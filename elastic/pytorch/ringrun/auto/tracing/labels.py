@@ -76,11 +76,22 @@ class Mixed:
     Attributes:
         signs: The label that the memory would have if it held only the signs, where the other samples contribute
             just a positive factor.
+        is_shown: Whether the samples were seen to affect each other. Otherwise they could only not be followed.
     """
 
     cause: str
     line: str = dataclasses.field(default_factory=script_line)
     signs: Rows | None = None
+    is_shown: bool = True
+
+    def without_signs(self) -> Mixed:
+        """Returns the label of what is computed from a tensor with this one."""
+        return dataclasses.replace(self, signs=None)
+
+
+def unfollowed(cause: str, line: str | None = None) -> Mixed:
+    """Returns the label for the result of code that may well keep the samples apart."""
+    return Mixed(cause, script_line() if line is None else line, is_shown=False)
 
 
 Label = Union[Rows, Single, Total, Noise, Mixed, None]
@@ -104,7 +115,7 @@ class Labels:
 
         # The keys are the addresses of storages. The weak references keep torch from reusing those addresses.
         self._current: dict[int, tuple[StorageWeakRef, Label]] = {}
-        self._earlier: dict[int, StorageWeakRef] = {}
+        self._earlier: dict[int, tuple[StorageWeakRef, bool]] = {}  # with Mixed.is_shown
         self._prune_at = 0
         self._pinned: dict[int, tuple[torch.Tensor, Label]] = {}
 
@@ -116,11 +127,11 @@ class Labels:
 
         for key, (storage, label) in self._current.items():
             if is_secret(label) and not storage.expired():
-                self._earlier[key] = storage
+                self._earlier[key] = storage, not is_unfollowed(label)
         self._current.clear()
 
         if len(self._earlier) > self._prune_at:
-            self._earlier = {key: storage for key, storage in self._earlier.items() if not storage.expired()}
+            self._earlier = {key: kept for key, kept in self._earlier.items() if not kept[0].expired()}
             self._prune_at = 2 * len(self._earlier)
 
     def of(self, tensor: torch.Tensor) -> Label:
@@ -144,12 +155,12 @@ class Labels:
 
         if key in self._current:
             return self._current[key][1]
-        return Mixed(KEPT) if key in self._earlier else None
+        return Mixed(KEPT, is_shown=self._earlier[key][1]) if key in self._earlier else None
 
     def set(self, tensor: torch.Tensor, label: Label) -> None:
         """Labels a tensor, and with it its whole storage."""
         if tensor.layout != torch.strided or tensor.is_nested:
-            self.pin(tensor, Mixed("this line puts samples into a sparse or nested tensor: use a dense one"))
+            self.pin(tensor, unfollowed("this line puts samples into a sparse or nested tensor: use a dense one"))
             return
 
         if isinstance(label, Rows):
@@ -186,7 +197,7 @@ class Labels:
 
         run, rest = divmod(memory.run, tensor.element_size())
         if rest:
-            return Mixed(REGROUPED)
+            return unfollowed(REGROUPED)
         period = run * len(memory.owners)
         first, reach = divmod(tensor.storage_offset() % period, run)
 
@@ -209,7 +220,7 @@ class Labels:
                 reach += run - stride
             else:
                 reach += (size - 1) * stride
-        return found if reach < run else Mixed(REGROUPED)
+        return found if reach < run else unfollowed(REGROUPED)
 
     def _chunk(self, memory: Rows, first: int, count: float) -> Chunk | None:
         if count < 2 or count % 1 or first + count > self.count or memory.owners != self.batch.owners:
@@ -220,6 +231,21 @@ class Labels:
 def is_secret(label: Label) -> bool:
     """Returns whether a tensor with this label depends on any sample."""
     return label is not None and not isinstance(label, Noise)
+
+
+def is_shown_mixed(label: Label) -> bool:
+    """Returns whether an element of a tensor with this label was seen to depend on several samples."""
+    return isinstance(label, Mixed) and label.is_shown
+
+
+def is_unfollowed(label: Label) -> bool:
+    """Returns whether it is unknown how a tensor with this label depends on the samples."""
+    return isinstance(label, Mixed) and not label.is_shown
+
+
+def gravest(labels: Iterable[Label]) -> Mixed | None:
+    """Returns the first label that shows mixed samples, or else the first unfollowed one."""
+    return max((label for label in labels if isinstance(label, Mixed)), key=is_shown_mixed, default=None)
 
 
 def is_rows(label: Label) -> bool:

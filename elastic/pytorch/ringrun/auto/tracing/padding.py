@@ -21,7 +21,17 @@ from ...core.seeds import seeded
 from ...core.serial import is_numpy
 from . import rules
 from .collation import Padding, fields_of
-from .labels import Label, Labels, Mixed, Rows, Single, Total, memory_key, tensors_in
+from .labels import (
+    Label,
+    Labels,
+    Mixed,
+    Rows,
+    Single,
+    Total,
+    memory_key,
+    tensors_in,
+    unfollowed,
+)
 from .rules import Call
 
 PADDED = (
@@ -105,7 +115,7 @@ class PaddingCheck:
         is_known = call.operation.is_elementwise or name in KEEP_POSITIONS or name in ALONG_NAMED_DIMS
         comes_from_module = any(each.requires_grad and call.label(each) for each in call.tensors)
         if not comes_from_module and (call.weights() or not is_known) and any(map(self._spans_padding, padded)):
-            return Mixed(UNCHECKED)
+            return unfollowed(UNCHECKED)
         if isinstance(label, Total):
             return label
 
@@ -168,7 +178,7 @@ class PaddingCheck:
             if cause or not self._compare(trial, output):
                 for tensor in _tensors(output).values():
                     if not isinstance(self._labels.of(tensor), (Mixed, type(None))):
-                        self._labels.set(tensor, Mixed(cause or UNCHECKED))
+                        self._labels.set(tensor, Mixed(cause or UNCHECKED, is_shown=cause == PADDED))
         return output
 
     @contextlib.contextmanager
@@ -195,13 +205,13 @@ class PaddingCheck:
                 if label is None or isinstance(label, Mixed):
                     continue
                 if path not in plain:
-                    self._labels.set(tensor, Mixed(UNCHECKED))
+                    self._labels.set(tensor, unfollowed(UNCHECKED))
                 elif isinstance(label, Rows):
                     place = company.index(sample)
                     own = _take(padded[path], Rows(label.dim, label.run, tuple(range(len(company)))), [place, place])
                     self._compare_rows(tensor, label, sample, own, plain[path], trial)
                 elif not isinstance(label, Total):
-                    self._labels.set(tensor, Mixed(UNCHECKED))
+                    self._labels.set(tensor, unfollowed(UNCHECKED))
                 elif not self._adds_up(trial, company, path, label, padded[path]):
                     self._labels.set(tensor, Mixed(PADDED))
         return True
@@ -225,7 +235,7 @@ class PaddingCheck:
         fault = Mixed(PADDED)
         is_in_front = any(each.is_in_front for each in trial.paddings)
         if _take(output, rows, [sample, sample]).shape != padded.shape:
-            self._labels.set(output, Mixed(UNCHECKED))
+            self._labels.set(output, unfollowed(UNCHECKED))
             return
 
         # The positions may share the dimension of the samples, as after view(-1, classes).
@@ -247,7 +257,7 @@ class PaddingCheck:
         elif int(changed.sum()) > padded.numel() - plain.numel():
             self._labels.set(output, fault)
         elif changed.any() and not self.dims_of(output):
-            self._labels.set(output, Mixed(UNCHECKED))
+            self._labels.set(output, unfollowed(UNCHECKED))
 
 
 class Trial:

@@ -1,4 +1,4 @@
-"""The operations that keep samples apart. An operation that is not listed here mixes them.
+"""The operations that keep samples apart. An operation that is not listed here cannot be followed.
 
 The names are those of ATen, the few hundred operations to which torch reduces all layers and functions. Most rules only say
 which dimension of the result each dimension of an argument becomes. The tests check them against real gradients.
@@ -16,7 +16,22 @@ from typing import Any, Callable, Iterable, Optional, Sequence
 import torch
 
 from ...core.errors import script_line
-from .labels import REGROUPED, Label, Labels, Mixed, Rows, Single, Total, is_chunk, is_rows, is_secret, tensors_in
+from .labels import (
+    REGROUPED,
+    Label,
+    Labels,
+    Mixed,
+    Rows,
+    Single,
+    Total,
+    gravest,
+    is_chunk,
+    is_rows,
+    is_secret,
+    is_shown_mixed,
+    tensors_in,
+    unfollowed,
+)
 
 PLAIN_MEAN = (
     "the loss must be the plain mean of the per-sample losses, so that no sample changes the weight of another: "
@@ -112,21 +127,35 @@ class Call:
 
 def result_of(call: Call) -> Label:
     """Returns the label for the result of a call, of whose arguments at least one depends on samples."""
+    label = _apply_rules(call)
+    if not isinstance(label, Mixed) or call.operation.name not in TAKE_INDICES:
+        return label
+
+    # Indices into the whole batch, as in batched graphs, depend on the other samples. What they select need not.
+    indices = set(map(id, tensors_in(call[name] for name in ("index", "indices", "offsets"))))
+    of_values = [each for key, each in call.inputs.items() if key not in indices]
+    has_statistic = any(is_shown_mixed(each) or isinstance(each, Total) for each in of_values)
+    return label if has_statistic or call["scale_grad_by_freq"] else unfollowed(label.cause, label.line)
+
+
+def _apply_rules(call: Call) -> Label:
     name = call.operation.name
     labels = [label for label in call.inputs.values() if is_secret(label)]
     kinds = set(map(type, labels))
     if name in SHAPED_BY_ARGUMENTS or (kinds == {Single} and name in ("zeros_like", "ones_like", "full_like")):
         return None
 
+    if name == "repeat_interleave":  # it only computes indices
+        return unfollowed(REGROUPED)
+
     # The order of the samples has no effect on the sum of their gradients, so it may depend on all of them.
     if name in ("index", "index_select") and (reordered := _reorder(call)):
         return reordered
     if name in BAGS and (bags := _ragged_bags(call)):
         return bags
-    if Mixed in kinds:
+    if mixed := gravest(labels):
         found = call.labels.of_signs(call["self"]) if name in ("sign", "sgn") else None
-        mixed = next(label for label in labels if isinstance(label, Mixed))
-        return found if isinstance(found, Rows) and not is_chunk(found) else Mixed(mixed.cause, mixed.line)
+        return found if isinstance(found, Rows) and not is_chunk(found) else mixed.without_signs()
     if Total in kinds:
         return _of_totals(call, labels)
     if name == "index_put" and _puts_selection_back(call):
@@ -135,7 +164,7 @@ def result_of(call: Call) -> Label:
         return _of_singles(call, labels)
 
     if call.operation.rule is None:
-        return Mixed(
+        return unfollowed(
             f"the operation {name} is not known to keep a sample apart from the other samples: "
             "use other operations, or apply it in the data set's __getitem__"
         )
@@ -240,7 +269,7 @@ def _align(call: Call, arguments: Iterable[tuple[Any, Dims]], rows: Rows | None 
         if rows.dim in dims and tensor.shape[dims.index(rows.dim)] > 1:
             axis = call.axes[id(tensor)] = dims.index(rows.dim)
             if call.label(tensor) is None and (tensor.is_sparse or not is_alike(tensor, rows.along(axis))):
-                return Mixed(BY_POSITION)
+                return unfollowed(BY_POSITION)
     return Total(SUM, script_line()) if rows.dim == SUMMED else rows
 
 
@@ -289,7 +318,7 @@ def _along_dims(call: Call) -> Label:
     """The rule for an operation that mixes only along the dimensions that it names, such as softmax."""
     label = _align(call, _broadcast(call.tensors, _without(call.results[0].dim(), named_dims(call))))
     if isinstance(label, Rows) and len({each.shape[label.dim] for each in call.tensors if each.dim() > label.dim}) > 1:
-        return Mixed(REGROUPED)  # gather and scatter accept an index for only the first rows
+        return unfollowed(REGROUPED)  # gather and scatter accept an index for only the first rows
     return label
 
 
@@ -353,7 +382,7 @@ def _nll_loss(call: Call) -> Label:
 def _ctc_loss(call: Call) -> Label:
     scores, targets, *lengths = call.args[:4]
     if targets.dim() != 2 or len(tensors_in(lengths)) != 2:
-        return Mixed("ctc_loss needs a row of targets for each sample, and tensors as lengths: pad the targets")
+        return unfollowed("ctc_loss needs a row of targets for each sample, and tensors as lengths: pad the targets")
     return _align(call, [(scores, [None, 0, None]), (targets, [0, None]), *_broadcast(lengths, [0])])
 
 
@@ -457,10 +486,10 @@ def _join_samples(call: Call) -> Label:
         elif isinstance(label, Rows) and is_cat and label.dim == dim:
             owners += label.listed(tensor.shape[dim])
         else:
-            return Mixed(REGROUPED)
+            return unfollowed(REGROUPED)
 
     rows = call.labels.rows(dim, owners)
-    return rows if rows.owners == call.labels.batch.owners or call.labels.allows_parts else Mixed(REGROUPED)
+    return rows if rows.owners == call.labels.batch.owners or call.labels.allows_parts else unfollowed(REGROUPED)
 
 
 def _sort(call: Call) -> Label:
@@ -670,6 +699,17 @@ def _take(call: Call) -> Label:
 
 FRESH = "lift_fresh"  # torch calls it on a tensor that it has made from Python numbers or from an array
 BAGS = {"embedding_bag", "embedding_bag_forward_only"}
+TAKE_INDICES = {"index", "index_select", "unsafe_index", "index_put", "index_add", "index_copy", "index_fill", "take"}
+TAKE_INDICES |= {
+    "index_reduce",
+    "gather",
+    "scatter",
+    "scatter_add",
+    "scatter_reduce",
+    "masked_scatter",
+    "masked_select",
+    *BAGS,
+}
 UNDECLARED_VIEWS = {"unsafe_view", "unsafe_split", "unsafe_split_with_sizes"}
 SHAPED_BY_ARGUMENTS = {"new_empty", "new_empty_strided", "new_full", "new_ones", "new_zeros"}
 LINEAR = {"add", "sub", "rsub", "neg", "sum", "mean", "stack", "cat", "clone", "copy", "to_copy"}

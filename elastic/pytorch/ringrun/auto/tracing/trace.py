@@ -35,13 +35,16 @@ from .labels import (
     Rows,
     Single,
     Total,
+    gravest,
     is_chunk,
     is_rows,
     is_secret,
+    is_shown_mixed,
     memory_key,
     nodes_below,
     storage_of,
     tensors_in,
+    unfollowed,
 )
 from .padding import PADDED, PaddingCheck
 from .rules import Call, Operation
@@ -55,7 +58,12 @@ COUNTED = (
     "use len(x) only for shapes, and to divide the sum of the per-sample losses"
 )
 IN_PLACE = "this line writes samples into a tensor that was computed from weights: use torch.cat or torch.where instead"
+IN_BUFFER = "this line writes samples into a part of a tensor that holds other samples: use torch.cat or torch.stack"
 HOOKED = "this hook gives a sample a gradient that may depend on other samples: remove it"
+OWN_GRADIENT = (
+    "this gradient is not known to keep a sample apart from the other samples: "
+    "give autograd.grad a sum of losses and the inputs, without create_graph, hooks or autograd functions"
+)
 OF_MEAN = (
     "the gradient of a mean depends on the size of the batch: "
     'use only its sign(), or give autograd.grad a loss with reduction="sum"'
@@ -71,6 +79,7 @@ SIZES = {"shape", "size", "__len__", "numel", "nelement"}
 CONSTRUCTORS = {"tensor", "as_tensor", "new_tensor"}
 RECURRENT = {"lstm", "gru", "rnn_tanh", "rnn_relu", "lstm_cell", "gru_cell", "rnn_tanh_cell", "rnn_relu_cell"}
 ARITHMETIC_IN_PLACE = {"add_": torch.add, "sub_": torch.sub, "mul_": torch.mul, "div_": torch.div}
+ARITHMETIC = {"add", "sub", "rsub", "mul", "div", "pow", "clamp", "clamp_min", "clamp_max", "lerp", "gt", "ge", "lt", "le"}
 UNINITIALISED = {"empty", "new_empty"}
 FACTORIES = {"empty", "ones", "zeros", "rand", "randn"}
 OVERWRITES = {"copy", "fill", "zero", "normal", "uniform"}
@@ -130,7 +139,7 @@ class Trace(Mode):
 
     Attributes:
         edges: The labels of the inputs and outputs of the script's own autograd functions.
-        fault: A reason to refuse the step that the label of the loss does not show.
+        faults: The reasons to refuse or to doubt the step that the label of the loss does not show.
         has_hooks: Whether the script has registered a hook on a tensor of this batch.
         is_paused: Whether operations pass unseen.
     """
@@ -140,7 +149,7 @@ class Trace(Mode):
         self.labels = Labels()
         self.uses: list[Use] = []
         self.edges: dict[Edge, Label] = {}
-        self.fault: Mixed | None = None
+        self.faults: list[Mixed] = []
         self.has_hooks = False
         self.is_paused = False
         self.padding = PaddingCheck(self.labels, self.paused, modules)
@@ -173,7 +182,7 @@ class Trace(Mode):
         """
         self.stop()
         self.labels.begin_batch(len(samples))
-        self.fault = None
+        self.faults = []
         self.has_hooks = False
         self._indices = list(samples) if batch is samples else []
         self._arrays = []
@@ -227,14 +236,14 @@ class Trace(Mode):
         return tokens
 
     def end_forward(self, loss: torch.Tensor) -> None:
-        """Completes uses, edges and fault."""
+        """Completes uses, edges and faults."""
         self._attach_last_use()
         self._note_edges([loss])
         if self._escapes.is_chosen():
-            self.fault = Mixed(ESCAPED)
+            self.faults.append(unfollowed(ESCAPED))
         for tensor, copy, version, line in self._exports:
             if tensor._version == version and not collation.is_equal(tensor, copy):  # it was changed through the array
-                self.fault = Mixed(ESCAPED, line)
+                self.faults.append(unfollowed(ESCAPED, line))
 
     def stop_dispatch(self) -> None:
         """Stops applying the rules. From now on, whatever the script computes from the batch is only marked as secret."""
@@ -325,6 +334,8 @@ class Trace(Mode):
             kwargs = {**kwargs, "grad_outputs": None}
         if func is torch.autograd.grad and self._is_gradient_of_each_sample(args[0], args[1], kwargs):
             return self._call_grad(args[0], args[1], kwargs)
+        if func is torch.autograd.grad:
+            return self._call_other_grad(args[0], args[1], kwargs)
         if name in ("tensor", "as_tensor") and self._lists and not isinstance(first, torch.Tensor):
             return self._call_constructor(functools.partial(func, *args, **kwargs), first)
         if name == "__getitem__" and (own := self._owner_of_index(args[1])):
@@ -332,7 +343,7 @@ class Trace(Mode):
             result = func(*args)
             if self.labels.of(result) != own:
                 self.labels.pin(
-                    result, own if self.labels.of(result) is None and not result.requires_grad else Mixed(ESCAPED)
+                    result, own if self.labels.of(result) is None and not result.requires_grad else unfollowed(ESCAPED)
                 )
             return result
         if name == "register_hook" and is_secret(label := self.labels.of(first)):
@@ -413,8 +424,21 @@ class Trace(Mode):
             for dim, padding in self.padding.dims_of(source).items():
                 self.padding.mark(gradients[i], dim, padding)
             if 0 not in total.divisions and isinstance(memory := self.labels.of_memory(gradients[i]), Rows):
-                self.labels.set(gradients[i], Mixed(OF_MEAN, signs=memory))
+                self.labels.set(gradients[i], Mixed(OF_MEAN, signs=memory, is_shown=False))
         return tuple(gradients)
+
+    def _call_other_grad(self, outputs: Any, inputs: Any, options: dict[str, Any]) -> tuple[Any, ...]:
+        """Runs autograd.grad under the rules. These take the derivative of a sum for a statistic, which shows nothing."""
+        gradients: tuple[Any, ...] = torch.autograd.grad(outputs, inputs, **options)
+        sources = tensors_in([outputs, options.get("grad_outputs")])
+        if any(is_shown_mixed(self.labels.of(each)) for each in sources):
+            return gradients
+
+        for source, gradient in zip(inputs, gradients):
+            is_of_weight = isinstance(source, torch.nn.Parameter)
+            if gradient is not None and not is_of_weight and isinstance(self.labels.of(gradient), (Mixed, Total)):
+                self.labels.set(gradient, unfollowed(OWN_GRADIENT))
+        return gradients
 
     def _owner_of_index(self, index: Any) -> Single | None:
         """Returns the label of an index whose numbers come from one sample, as in states[i, : lengths[i]]."""
@@ -465,7 +489,7 @@ class Trace(Mode):
         is_in_place = name == "__setitem__" or (name.endswith("_") and not name.endswith("__"))
         if self._has_secrets(tensors):
             if name in EXPORTS or name in NUMBERS:
-                self._escapes.note(Origin.VALUES)
+                self._note_values(tensors)
         elif not (changed and self._escapes.recent and _is_called_by_script()):
             return result
         elif Origin.VALUES not in (self._escapes.of_operation() or Origin.NOTHING):
@@ -482,6 +506,15 @@ class Trace(Mode):
     def _has_secrets(self, tensors: list[torch.Tensor]) -> bool:
         return any(is_secret(self.labels.of_memory(tensor)) for tensor in tensors)
 
+    def _note_values(self, tensors: list[torch.Tensor]) -> None:
+        """Notes that the elements of some tensors leave torch."""
+        origin = Origin.VALUES
+        for tensor in tensors:
+            label = self.labels.of(tensor)
+            if is_shown_mixed(label) or isinstance(label, Total):
+                origin |= Origin.STATISTIC | Origin.MIXTURE if tensor.is_floating_point() else Origin.STATISTIC
+        self._escapes.note(origin)
+
     def _note_size(self, name: str, tensor: torch.Tensor, dim: int | None) -> None:
         rows = self.labels.of(tensor)
         if rows is None or not _is_called_by_script():
@@ -493,7 +526,8 @@ class Trace(Mode):
             self._escapes.note(Origin.LENGTH)
         elif isinstance(rows, Rows):
             origins = dict.fromkeys(self.padding.dims_of(tensor), Origin.WIDTH)
-            origins[rows.dim] = Origin.SIZE if len(rows.owners) == self.labels.count or is_chunk(rows) else Origin.VALUES
+            is_selection = len(rows.owners) != self.labels.count and not is_chunk(rows)
+            origins[rows.dim] = Origin.VALUES | Origin.STATISTIC if is_selection else Origin.SIZE
             for each, origin in origins.items():
                 dims = each, each - tensor.dim()
                 if name in ("shape", "size") and dim is None:
@@ -503,9 +537,9 @@ class Trace(Mode):
 
     def _note_exports(self, name: str, args: Sequence[Any]) -> None:
         if name in CONSTRUCTORS and isinstance(args[-1], (list, tuple)) and self._has_secrets(tensors_in(args[-1])):
-            self._escapes.note(Origin.VALUES)
+            self._note_values(tensors_in(args[-1]))
         elif name in EXPORTS and self._has_secrets([args[0]]):
-            self._escapes.note(Origin.VALUES)
+            self._note_values([args[0]])
             tensor = args[0].detach()
             self._exports.append((tensor, self.labelled_copy(tensor, None), tensor._version, script_line()))
 
@@ -517,7 +551,7 @@ class Trace(Mode):
                 self.edges[node, tensor.output_nr] = self.labels.of(tensor)
 
     def _run_hook(self, hook: Callable[[Any], Any], label: Label, line: str, gradient: Any) -> Any:
-        if gradient is None:
+        if gradient is None or self._dispatch is None:
             return hook(gradient)
 
         gradient = self.labelled_copy(gradient, label)
@@ -525,7 +559,7 @@ class Trace(Mode):
             result = hook(gradient)
         result = gradient if result is None else result
         if self.labels.of(result) != label or is_chunk(label):
-            self.fault = Mixed(HOOKED, line)
+            self.faults.append(Mixed(HOOKED, line, is_shown=is_shown_mixed(self.labels.of(result))))
         return result
 
     # ATen operations.
@@ -553,7 +587,7 @@ class Trace(Mode):
             label = self.labels.of(source)
             for view in tensors_in([result]):
                 is_mixed = isinstance(label, Mixed) and not label.signs
-                self.labels.pin(view, label if is_mixed or not is_chosen else Mixed(ESCAPED))
+                self.labels.pin(view, label if is_mixed or not is_chosen else unfollowed(ESCAPED))
         return result
 
     def _compute(self, operation: Operation, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
@@ -578,7 +612,7 @@ class Trace(Mode):
             self._label_results(call, label)
 
         if has_secrets and isinstance(result, (int, float, complex)):
-            self._note_number(result)
+            self._note_number(result, tensors)
         if weights and isinstance(label, (Rows, Single)) and self.labels.count > 1:
             self._last_use = Use(call, weights, label, before, [tensor._version for tensor in tensors])
         return result
@@ -591,11 +625,24 @@ class Trace(Mode):
         is_out = call.operation.written != ["self"]
         result = call.operation.func(*call.args, **call.kwargs) if is_out else None
         call.results = tensors_in([result]) or list(written)
-        label = self._label(call)
+        label = unfollowed(IN_BUFFER) if self._fills_buffer(call, written[0]) else self._label(call)
         for tensor in {id(each): each for each in written + call.results}.values():
             self._label_written(call, tensor, label)
 
         return result if is_out else call.operation.func(*call.args, **call.kwargs), label, before
+
+    def _fills_buffer(self, call: Call, part: torch.Tensor) -> bool:
+        """Returns whether a call writes samples into memory that has its label from other parts, as in out[i] = y."""
+        if part.layout != torch.strided or part.numel() * part.element_size() == storage_of(part).nbytes():
+            return False
+
+        memory = self.labels.of_memory(part)
+        sources = [label for key, label in call.inputs.items() if key != id(part) and is_secret(label)]
+        if not sources or any(is_shown_mixed(label) or isinstance(label, Total) for label in sources):
+            return False
+        if isinstance(memory, Mixed):
+            return memory.cause == KEPT and call.operation.name in OVERWRITES
+        return isinstance(memory, Single) and memory not in sources
 
     def _label(self, call: Call) -> Label:
         name = call.operation.name
@@ -610,8 +657,9 @@ class Trace(Mode):
             return known
 
         # What arange yields is checked where it meets the samples.
-        if not isinstance(label, Mixed) and name != "arange":
-            label = self._check_numbers(call, label)
+        if not is_shown_mixed(label) and name != "arange":
+            checked = self._check_numbers(call, label)
+            label = gravest([label, checked]) or checked
 
         revised = self._chunks.revise(call, label)
         if isinstance(label, Mixed) and isinstance(revised, Total):  # two parts were added up
@@ -630,15 +678,20 @@ class Trace(Mode):
             scaled = rules.scaled_by_count(call) if isinstance(label, Total) else None
             if scaled:
                 return scaled if scaled.divisions == rules.SUM else label
-            return Mixed(ESCAPED) if has_numbers and self._escapes.recent else label
+            return unfollowed(ESCAPED) if has_numbers and self._escapes.recent else label
 
+        # A number from other samples may also serve as a length or to skip needless work, which changes no result.
+        is_arithmetic = has_numbers and call.operation.name in ARITHMETIC and call.tensors[0].is_floating_point()
         if Origin.VALUES in origin or (has_numbers and Origin.FIELD in origin):
-            return Mixed(ESCAPED)
+            is_shown = (is_arithmetic and Origin.STATISTIC in origin) or (is_fresh and Origin.MIXTURE in origin)
+            return Mixed(ESCAPED, is_shown=is_shown)
+        if isinstance(label, Mixed):  # it may be the sum of the losses, which is rightly divided by the size
+            return label
         if has_numbers and Origin.WIDTH in origin and is_secret(label) and call.operation.is_elementwise:
-            return Mixed(PADDED)
+            return Mixed(PADDED, is_shown=is_arithmetic)
         is_shape = is_fresh and self.labels.count in call.results[0].shape  # as in range(len(x))
         if has_numbers and Origin.SIZE in origin and not is_shape and self.labels.count > 1:
-            return rules.scaled_by_count(call) or Mixed(COUNTED)
+            return rules.scaled_by_count(call) or Mixed(COUNTED, is_shown=is_arithmetic)
         return label
 
     def _rows_of_new(self, tensor: torch.Tensor) -> Label:
@@ -668,7 +721,7 @@ class Trace(Mode):
         for result in call.results:
             # Some operations also return workspace for their backward pass.
             fits = not isinstance(label, Rows) or result.shape[: label.dim + 1] == call.results[0].shape[: label.dim + 1]
-            self.labels.set(result, label if fits else Mixed(REGROUPED, ""))
+            self.labels.set(result, label if fits else unfollowed(REGROUPED, ""))
 
     def _label_written(self, call: Call, tensor: torch.Tensor, label: Label) -> None:
         """Labels the memory of a tensor that a call changes. The rest of that memory must fit the new label."""
@@ -684,7 +737,7 @@ class Trace(Mode):
         is_whole = tensor.numel() == length
         loses_weights = tensor.requires_grad and not is_secret(old) and not (is_whole and call.operation.name == "copy")
         if loses_weights and is_rows(label) and labels.count > 1:
-            labels.set(tensor, Mixed(IN_PLACE))
+            labels.set(tensor, unfollowed(IN_PLACE))
         elif is_whole or isinstance(label, Mixed):
             labels.set(tensor, label)
         elif is_secret(old):
@@ -695,26 +748,26 @@ class Trace(Mode):
             memory = labels.of(vector)
             fits = isinstance(memory, Rows) and labels.of(tensor) == label and (old or rules.is_alike(vector, memory))
             if isinstance(label, Rows) and (is_chunk(label) or not fits):
-                labels.set(tensor, Mixed(rules.BY_POSITION))
+                labels.set(tensor, unfollowed(rules.BY_POSITION))
 
     def _write_among_samples(self, part: torch.Tensor, label: Label) -> None:
         """Is _label_written for a part of memory that already depends on samples."""
         labels = self.labels
         own = labels.of(part)
         if isinstance(own, Mixed):
-            labels.set(part, Mixed(own.cause, own.line))
+            labels.set(part, own.without_signs())
         elif is_chunk(own) and not is_chunk(labels.of_memory(part)):
-            labels.set(part, Mixed(REGROUPED))
+            labels.set(part, unfollowed(REGROUPED))
         elif is_secret(label) and label != own:
             labels.set(part, Mixed(rules.PAIRED))
         elif isinstance(own, Single) and own != labels.of_memory(part) and not self._escapes.is_in_loop():
-            labels.set(part, Mixed(REGROUPED))
+            labels.set(part, unfollowed(REGROUPED))
 
-    def _note_number(self, number: Any) -> None:
+    def _note_number(self, number: Any, sources: list[torch.Tensor]) -> None:
         """Notes that an operation has returned a number. Libraries use truth values for checks and for shortcuts."""
         is_harmless = isinstance(number, bool) or self.labels.count == 1
         if self._function not in KEEP_NUMBERS and (not is_harmless or _is_called_by_script()):
-            self._escapes.note(Origin.VALUES)
+            self._note_values(sources)
 
     def _attach_last_use(self) -> None:
         """Notes the node of the last Use, before an operation in place can replace it."""
