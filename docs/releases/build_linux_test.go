@@ -1,12 +1,15 @@
 package releases
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -24,7 +27,7 @@ type release struct {
 	commit string
 
 	// What it has besides checkpoints, audits and black boxes.
-	modelFiles, tables, python bool
+	modelFiles, tables, python, catalogs bool
 }
 
 // releases lists all of them, the oldest first. A new release needs a row here, and its names in testdata/api.txt of
@@ -34,6 +37,7 @@ var releases = []release{
 	{commit: "8faea9a", modelFiles: true, tables: true},
 	{commit: "01b817e", modelFiles: true, tables: true, python: true},
 	{commit: "dd65944", modelFiles: true, tables: true, python: true},
+	{commit: "61ee11f", modelFiles: true, tables: true, python: true, catalogs: true},
 }
 
 // buildDir holds all sources and executables until the tests have ended.
@@ -144,8 +148,38 @@ func (r release) source(t *testing.T) string {
 // built returns a program as the release builds it.
 func (r release) built(t *testing.T, pkg string) string {
 	t.Helper()
-	source := r.source(t)
-	return once(t, r.commit+"/built/"+filepath.Base(pkg), func(exe string) error { return goBuild(source, "./"+pkg, exe) })
+	source, kept := r.source(t), r.keptPath(t, pkg)
+	if _, err := os.Stat(kept); err == nil {
+		return kept
+	}
+
+	// Another run of the tests may look for the file meanwhile, so it appears at once.
+	unfinished := fmt.Sprint(kept, ".", os.Getpid())
+	once(t, r.commit+"/built/"+filepath.Base(pkg), func(string) error {
+		if err := goBuild(source, "./"+pkg, unfinished); err != nil {
+			return err
+		}
+		return os.Rename(unfinished, kept)
+	})
+	return kept
+}
+
+// keptPath returns the path for an executable of the release. With TEST_TOOLS, which .ci/run sets, later runs find it there.
+func (r release) keptPath(t *testing.T, pkg string) string {
+	t.Helper()
+	recipe := sha256.New()
+	fmt.Fprintln(recipe, runtime.Version(), runtime.GOARCH, os.Getenv("CGO_ENABLED"))
+
+	if pkg == tablesProgram { // its source is today's
+		text, err := os.ReadFile("testdata/tables/main.go")
+		if err != nil {
+			t.Fatal(err)
+		}
+		recipe.Write(text)
+	}
+
+	tools := cmp.Or(os.Getenv("TEST_TOOLS"), buildDir)
+	return filepath.Join(tools, "releases", fmt.Sprintf("%s-%.4x", r.commit, recipe.Sum(nil)), filepath.Base(pkg))
 }
 
 // rebuilt returns an example program of the release, such as cmd/mnist, built with today's code. It is a module of its

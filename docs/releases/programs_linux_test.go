@@ -150,10 +150,10 @@ func TestPassphrase(t *testing.T) {
 	})
 }
 
-// TestMixedBuilds checks that a peer of today's build trains together with one of 01b817e or dd65944, which have the same
-// version of gossip. If that is no longer so, raise the version: then the newcomer is refused, and harms nobody.
+// TestMixedBuilds checks that a peer of today's build trains together with one of each release from 01b817e on, which have the
+// same version of gossip. If that is no longer so, raise the version: then the newcomer is refused, and harms nobody.
 func TestMixedBuilds(t *testing.T) {
-	forEach(t, func(r release) bool { return r.commit == "01b817e" || r.commit == "dd65944" }, func(t *testing.T, r release) {
+	forEach(t, func(r release) bool { return r.commit != "ee8ae12" && r.commit != "8faea9a" }, func(t *testing.T, r release) {
 		u := newUser(t)
 		ringrun := today(t, "cmd/ringrun")
 		const options, training = "-robust bound -grace 1m -silence 20s", "-hidden 8 -epochs 100000"

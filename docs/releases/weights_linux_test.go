@@ -72,7 +72,13 @@ func TestStoredWeightsOfScript(t *testing.T) {
 		u.run(r.built(t, "cmd/ringrun"), "-n 1 -checkpoint saved", findTorch(t), "known.py")
 
 		report := strings.Join(strings.Fields(u.run(today(t, "cmd/ringrun"), "model saved")), " ")
-		for _, want := range []string{"weight f32 [3 2] 0 5", "bias f32 [3] 7 7", "f64 [2] 8 9", "0.4.0 or earlier"} {
+		wanted := []string{"weight f32 [3 2] 0 5", "bias f32 [3] 7 7"}
+		if r.catalogs {
+			wanted = append(wanted, "scale f32 [2] 8 9")
+		} else {
+			wanted = append(wanted, "f64 [2] 8 9", "0.4.0 or earlier")
+		}
+		for _, want := range wanted {
 			if !strings.Contains(report, want) {
 				t.Errorf("no %q in: %s", want, report)
 			}

@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"regexp"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -293,11 +294,35 @@ func Version() string {
 }
 
 // ReleaseVersion is like Version, but begins with a version number. All commits between two releases have the same
-// number, so the module's version follows if the build has recorded it.
+// number, so the commit and the module's version follow if the build has recorded them.
 func ReleaseVersion(number string) string {
 	build := fmt.Sprintf("%s, %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)
 	if module := membership.Version(); module != "(devel)" {
 		build += ", module " + module
 	}
+	if info, ok := debug.ReadBuildInfo(); ok && commitOf(info) != "" {
+		build += ", commit " + commitOf(info)
+	}
 	return fmt.Sprintf("%s (%s)", number, build)
+}
+
+// pseudoVersion matches the end of the version that Go gives a commit without a tag.
+var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})$`)
+
+// commitOf returns the commit of a build, with +dirty for uncommitted changes, or "" if it is not known.
+func commitOf(info *debug.BuildInfo) string {
+	var commit, dirty string
+	if match := pseudoVersion.FindStringSubmatch(info.Main.Version); match != nil { // go install records only this
+		commit = match[1]
+	}
+
+	for _, setting := range info.Settings {
+		switch {
+		case setting.Key == "vcs.revision":
+			commit = fmt.Sprintf("%.12s", setting.Value)
+		case setting.Key == "vcs.modified" && setting.Value == "true":
+			dirty = "+dirty"
+		}
+	}
+	return commit + dirty
 }
