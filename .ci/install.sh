@@ -1,6 +1,6 @@
 # Installs what the tests need, on Debian 12. All but Debian's packages go into one folder, which is kept between runs.
 
-tools=${TEST_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/ringrun-ci}
+tools=$(realpath -m "${TEST_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/ringrun-ci}")
 
 # Debian's Python has the oldest supported torch. It is also the base of the environment with the current one.
 debian_python=/usr/bin/python3

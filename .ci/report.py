@@ -1,7 +1,8 @@
 """Reports the results of .ci/run.
 
 report.py go RECORD                       prints the input from go test -json as go test would, and appends it to RECORD
-report.py summary TIER FOLDER STAGE...    sums up the records in FOLDER, and names each STAGE that has not run
+report.py check TIER STAGE FOLDER         fails if a test of the job in FOLDER has failed, or has skipped itself wrongly
+report.py summary TIER FOLDER STAGE...    sums up the run in FOLDER, and names each STAGE that has not run
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from xml.etree import ElementTree
 
 MODULE = "github.com/ringrun/ringrun/"
 VERDICTS = ("pass", "fail", "skip")
+PASSED, FAILED, UNFINISHED = 0, 1, 3  # exit statuses
 
 
 @dataclasses.dataclass
@@ -29,6 +31,18 @@ class Result:
     name: str
     verdict: str
     reason: str  # why it was skipped
+
+
+@dataclasses.dataclass
+class Job:
+    """A line of the file jobs; see jobs.sh. verdict is empty unless the job has ended."""
+
+    source: str
+    stage: str
+    name: str
+    folder: Path
+    verdict: str = ""
+    seconds: int = 0
 
 
 def print_go_output(lines: Iterable[str], record: TextIO) -> None:
@@ -71,9 +85,6 @@ def go_results(stage: str, record: Path) -> Iterator[Result]:
 
 
 def python_results(stage: str, record: Path) -> Iterator[Result]:
-    if record.stat().st_size == 0:  # pytest has crashed, which has failed the stage
-        return
-
     for case in ElementTree.parse(record).iter("testcase"):
         test = (case.get("classname", ""), case.get("name", ""))
         skipped = case.find("skipped")
@@ -84,10 +95,30 @@ def python_results(stage: str, record: Path) -> Iterator[Result]:
             yield Result(stage, *test, "fail" if has_failed else "pass", "")
 
 
-def read_results(folder: Path) -> Iterator[Result]:
-    for pattern, read in (("*.json", go_results), ("*.xml", python_results)):
-        for record in sorted(folder.glob(pattern)):
-            yield from read(record.name.partition(".")[0], record)
+def read_results(stage: str, folder: Path) -> Iterator[Result]:
+    for name, read in (("go.json", go_results), ("python.xml", python_results)):
+        if (folder / name).exists():
+            yield from read(stage, folder / name)
+
+
+def read_jobs(listing: Path) -> Iterator[Job]:
+    for line in listing.read_text().splitlines():
+        source, stage, name, folder = line.split("\t")
+        job = Job(source, stage, name, Path(folder))
+        if (job.folder / "verdict").exists():
+            job.verdict, seconds = (job.folder / "verdict").read_text().split()
+            job.seconds = int(seconds)
+        yield job
+
+
+def failures_of(tier: str, results: Iterable[Result]) -> list[str]:
+    failures = []
+    for each in results:
+        if each.verdict == "fail":
+            failures.append(f"{each.stage}: {each.place} {each.name}")
+        elif each.verdict == "skip" and tier != "quick" and not may_skip(each):
+            failures.append(f"{each.stage}: {each.place} {each.name} skips for a reason not in .ci/skips.txt: {each.reason}")
+    return failures
 
 
 def may_skip(result: Result) -> bool:
@@ -121,13 +152,26 @@ def print_skipped(skipped: list[Result]) -> None:
         print(textwrap.fill(f"{place} ({reason}): {', '.join(names)}", 140, subsequent_indent="    "))
 
 
-def summarize(tier: str, folder: Path, all_stages: list[str]) -> bool:
-    """Prints the times, what was left out, and what has failed. Returns whether the run has passed."""
+def print_jobs(jobs: list[Job]) -> None:
+    print("== jobs")
+    for job in jobs:
+        earlier = ", in an earlier run" if job.source == "recorded" else ""
+        outcome = f"{job.verdict}{job.seconds:6} s" if job.verdict else "not finished"
+        print(f"{outcome}  {job.stage}: {job.name}{earlier}")
+
+
+def summarize(tier: str, folder: Path, all_stages: list[str]) -> int:
+    """Prints the times, what was left out, and what has failed. Returns the exit status of the run."""
     stages = [line.split() for line in (folder / "stages").read_text().splitlines()]
-    results = list(read_results(folder))
+    jobs = list(read_jobs(folder / "jobs"))
+    results: list[Result] = []
+    for job in jobs:
+        if job.verdict:
+            results += read_results(job.stage, job.folder)
     skipped = left_out(results)
 
-    print(f"== times; the record of each test is in {folder}")
+    print_jobs(jobs)
+    print(f"== times; the record of each test is in {jobs[0].folder.parents[1] if jobs else folder}")
     for name, _, seconds in stages:
         print(f"{name:20}{seconds:>6} s")
     print(f"{'in all':20}{sum(int(seconds) for _, _, seconds in stages):6} s")
@@ -139,29 +183,37 @@ def summarize(tier: str, folder: Path, all_stages: list[str]) -> bool:
     started = [name for name, _, _ in stages]
     print("whole stages:", ", ".join(name for name in dict.fromkeys(all_stages) if name not in started))
 
-    failures = []
-    for each in results:
-        if each.verdict == "fail":
-            failures.append(f"{each.stage}: {each.place} {each.name}")
-        elif each.verdict == "skip" and tier != "quick" and not may_skip(each):
-            failures.append(f"{each.stage}: {each.place} {each.name} skips for a reason not in .ci/skips.txt: {each.reason}")
-    failures += [f"the stage {name}, with status {status}; see its output" for name, status, _ in stages if status != "0"]
+    failures = failures_of(tier, results)
+    failed_jobs = [job for job in jobs if job.verdict == "fail"]
+    failures += [f"{job.stage}: the job {job.name}; its output is in {job.folder}" for job in failed_jobs]
+    for name, status, _ in stages:
+        if status != "0" and not any(job.stage == name for job in failed_jobs):
+            failures.append(f"the stage {name}, with status {status}; see its output")
 
     print("== result")
     for failure in failures:
         print("FAILED", failure)
     passed = sum(each.verdict == "pass" for each in results)
     print(f"{tier}: {passed} passed, {len(failures)} failed, {len(skipped)} skipped")
-    return not failures
+
+    unfinished = sum(not job.verdict for job in jobs)
+    if unfinished:
+        print(f"NOT FINISHED: {unfinished} of {len(jobs)} jobs remain. The same command continues, without --again")
+    if failures:
+        return FAILED
+    return UNFINISHED if unfinished else PASSED
 
 
 def main(command: str, *arguments: str) -> None:
     if command == "go":
         with open(arguments[0], "a") as record:
             print_go_output(sys.stdin, record)
+    elif command == "check":
+        tier, stage, folder = arguments
+        sys.exit(FAILED if failures_of(tier, read_results(stage, Path(folder))) else PASSED)
     else:
         tier, folder, *all_stages = arguments
-        sys.exit(0 if summarize(tier, Path(folder), all_stages) else 1)
+        sys.exit(summarize(tier, Path(folder), all_stages))
 
 
 if __name__ == "__main__":

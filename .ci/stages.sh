@@ -1,5 +1,5 @@
 # The stages of .ci/run. Each runs in a shell of its own, and ends at its first failing command.
-# Within a stage, TEST_TIER selects the tests.
+# Within a stage, TEST_TIER selects the tests. All work is done in jobs; see jobs.sh.
 
 merge_stages=(lint go python oldest_torch distribution race readme)
 full_stages=("${merge_stages[@]}" newer_pythons services platforms)
@@ -18,14 +18,46 @@ esac
 # go_test prints what go test does, and records each test for the summary.
 go_test() {
 	# The stage lint runs vet. Many tests wait for other processes, so three packages run at once.
-	go test -json -count=1 -vet=off -p=3 -timeout=$go_timeout "$@" | python3 .ci/report.py go "$results/$stage.json"
+	go test -json -count=1 -vet=off -p=3 -timeout=$go_timeout "$@" | python3 .ci/report.py go "$job_folder/go.json"
 }
 
-# py_test PYTHON ARGUMENT... is the same for pytest.
+# go_packages PACKAGES OPTION... tests some packages. In the long tiers each is a job.
+go_packages() {
+	local packages each
+	if ! is_long_tier; then
+		job "go test" go_test "${@:2}" $1
+		return
+	fi
+
+	packages=$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' $1)
+	for each in $packages; do
+		job "${each#github.com/ringrun/ringrun/}" go_test "${@:2}" "$each"
+	done
+}
+
+# use_ringrun builds the executable for all Python tests of this run.
+use_ringrun() {
+	export TEST_RINGRUN=$results/ringrun
+	[[ -f $TEST_RINGRUN ]] || go build -o "$TEST_RINGRUN" ./cmd/ringrun
+}
+
+# py_test PYTHON ARGUMENT... is go_test for pytest.
 py_test() {
-	go build -o "$results/ringrun" ./cmd/ringrun
-	trap 'rm -f "$results/ringrun"' EXIT
-	TEST_RINGRUN=$results/ringrun "$1" -m pytest -v -n 3 --dist worksteal --junitxml "$(mktemp "$results/$stage.XXXX.xml")" "${@:2}"
+	"$1" -m pytest -v --junitxml "$job_folder/python.xml" "${@:2}"
+}
+
+# py_files PYTHON FILES OPTION... is go_packages for pytest. A test mostly waits for its workers, so three run at once.
+py_files() {
+	local file
+	use_ringrun
+	if ! is_long_tier; then
+		job pytest py_test "$1" -n 3 --dist worksteal "${@:3}" $2
+		return
+	fi
+
+	for file in $2; do
+		job "${file##*/}" py_test "$1" "${@:3}" "$file"
+	done
 }
 
 use_current_torch() {
@@ -62,6 +94,10 @@ staticcheck_module() (
 # The merge tier
 
 stage_lint() {
+	job linters run_linters
+}
+
+run_linters() {
 	use_current_torch
 	export GOGC=400 # compiling and analysing are faster with fewer garbage collections
 
@@ -84,22 +120,24 @@ stage_go() {
 	use_current_torch
 	PATH=$tools/nginx/bin:$PATH
 	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
-	go_test ./...
+	at_once=3
+	go_packages ./...
 }
 
 stage_python() {
 	use_current_torch
-	py_test python3 $package/tests .ci/test_run.py -c $package/pyproject.toml
+	at_once=3
+	py_files python3 "$package/tests/test_*.py .ci/test_run.py" -c $package/pyproject.toml
 }
 
 stage_oldest_torch() {
+	python=$tools/oldest-torch/bin/python
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "all but the private names, and a kill with Replica, join and DDP"
-		py_test "$tools/oldest-torch/bin/python" $package/tests/test_{compatibility,replica_runs,scripts,survival}.py \
-			-m 'versions and not long' -k 'missing_name or (kill and (gpt or ddp))'
+		leave_out "the Python tests that are not marked versions"
+		py_files "$python" $package/tests -m 'versions and not long'
 	else
-		leave_out "the Python tests that are marked long"
-		py_test "$tools/oldest-torch/bin/python" $package/tests -m 'not long'
+		at_once=3
+		TEST_TIER=merge py_files "$python" "$package/tests/test_*.py"
 	fi
 }
 
@@ -108,10 +146,10 @@ stage_distribution() {
 
 	# The tests of one file share what they build.
 	if [[ $TEST_TIER == merge ]]; then
-		leave_out "test_release.py, test_source.py, and in test_wheel.py the tests of versions, of other launchers, and of an inactive environment"
-		py_test python3 --dist loadfile $package/distribution/tests/test_wheel.py -k 'not (_version or torchrun or mpirun or not_activated)'
+		leave_out "test_release.py and test_source.py"
+		py_files python3 $package/distribution/tests/test_wheel.py -n 0
 	else
-		py_test python3 --dist loadfile $package/distribution/tests
+		py_files python3 "$package/distribution/tests/test_*.py"
 	fi
 }
 
@@ -123,33 +161,35 @@ stage_race() {
 	if [[ $TEST_TIER == merge ]]; then
 		sums='Loss|Exact|TypesAndOps|TestRest$|TwoLevels$' # many sums by the same few goroutines
 		leave_out "the tests beyond the quick tier, the packages outside the collectives and the transports shm and tcp, and $sums"
-		TEST_TIER=quick go_test "${race[@]}" -skip "TestChurn|$sums" ./allreduce ./ring ./ring/{shm,tcp}
+		TEST_TIER=quick go_packages "./allreduce ./ring ./ring/shm ./ring/tcp" "${race[@]}" -skip "TestChurn|$sums"
 		return
 	fi
 
 	# The tests of the merge tier compute so much that the detector needs over half an hour for them.
 	tests=quick
+	at_once=2
 	if [[ $TEST_TIER == soak ]]; then
 		tests=merge
-		race+=(-p=1)
+		at_once=1
 	fi
 	leave_out "the tests beyond the $tests tier"
-	TEST_TIER=$tests go_test "${race[@]}" -skip TestChurn $(go list ./... | grep -v /membership)
+	TEST_TIER=$tests go_packages "$(go list ./... | grep -v /membership)" "${race[@]}" -skip TestChurn
 
 	# On several processors the detector itself can crash when timers of virtual time fire at once: go.dev/issue/78156.
-	TEST_TIER=merge go_test "${race[@]}" -cpu 1 ./membership/...
+	TEST_TIER=merge go_packages ./membership/... "${race[@]}" -cpu 1
 }
 
 stage_readme() {
-	go run ./cmd/ringrun -n 4 ./cmd/mnist -steps 30
+	job mnist go run ./cmd/ringrun -n 4 ./cmd/mnist -steps 30
 }
 
 # The full tier
 
 stage_newer_pythons() {
 	leave_out "the Python tests that are not marked versions"
+	use_ringrun
 	for version in "${newer_pythons[@]}"; do
-		py_test "$tools/torch-$version/bin/python" $package/tests -m 'versions and not long'
+		job "$version" py_test "$tools/torch-$version/bin/python" -n 3 $package/tests -m 'versions and not long'
 	done
 }
 
@@ -157,53 +197,74 @@ stage_newer_pythons() {
 stage_services() {
 	PATH=$PATH:$tools/kubernetes/bin:$tools/prometheus/usr/bin
 	export TEST_TRANSFORMERS=$tools/torch
-	go_test -parallel 4 $services -services
+	job services go_test -parallel 4 $services -services
 }
 
 stage_platforms() {
 	TEST_TIER=merge
-	go_test -short -tags noasm ./allreduce/{codec,kernels,internal/simd,sparse/rowset} ./gorgonia_bridge/{blas,solver}
-	go_test -tags noasm -run 'TypesAndOps|Collectives' ./allreduce
-	GOARCH=arm64 go_test -short -exec qemu-aarch64 ./allreduce/{codec,kernels,internal/simd} ./ring
+	job "kernels without assembly" go_test -short -tags noasm ./allreduce/{codec,kernels,internal/simd,sparse/rowset} ./gorgonia_bridge/{blas,solver}
+	job "collectives without assembly" go_test -tags noasm -run 'TypesAndOps|Collectives' ./allreduce
+	GOARCH=arm64 job arm64 go_test -short -exec qemu-aarch64 ./allreduce/{codec,kernels,internal/simd} ./ring
 }
 
 # The soak tier
 
+# amount WHOLE SHORT prints the first, or with --short the second.
+amount() {
+	[[ $short ]] && echo "$2" || echo "$1"
+}
+
 # In this tier the tests of these packages run one at a time, and check how long things take.
 stage_timed() {
 	use_current_torch
-	go_test -p=1 ./cmd/mnist ./cmd/ringrun ./elastic/web
+	PATH=$tools/nginx/bin:$PATH
+	go_packages "./cmd/mnist ./cmd/ringrun ./elastic/web"
 }
 
 stage_seeds() {
-	go_test ./elastic -run TestChaos -seeds 200
-	go_test ./membership/internal/consensus -run TestSimulation -seeds 20000
-	go_test ./bench/methods
-	go_test ./gorgonia_bridge -run TestRingSurvives -seeds 500
+	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
+	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
+	job methods go_test ./bench/methods
+	job bridge go_test ./gorgonia_bridge -run TestRingSurvives -seeds "$(amount 500 50)"
 }
 
 stage_strikes() {
-	go_test ./cmd/mnist -run TestStrikesInTheUpdate -strikes 1000
+	job strikes go_test ./cmd/mnist -run TestStrikesInTheUpdate -strikes "$(amount 1000 50)"
 }
 
 stage_cold_python() {
 	use_current_torch
-	TEST_COLD=1 py_test python3 -n 0 $package/tests
+	export TEST_COLD=1
+	if [[ $short ]]; then
+		leave_out "the Python tests that are not marked versions"
+		use_ringrun
+		job versions py_test python3 $package/tests -m 'versions and not long'
+	else
+		py_files python3 "$package/tests/test_*.py"
+	fi
 }
 
 stage_generated_scripts() {
 	use_current_torch
-	python3 $package/tests/soak.py 0 300 --keep "$results/scripts"
+	use_ringrun
+	for ((first = 0; first < $(amount 300 50); first += 25)); do
+		job "25 seeds from $first" try_scripts $first 25
+	done
+}
+
+try_scripts() {
+	python3 $package/tests/soak.py "$@" --keep "$job_folder/scripts"
 }
 
 stage_kills() {
 	use_current_torch
+	use_ringrun
 	for script in ddp horovod_train trainer accelerated lit; do
-		python3 $package/tests/kills.py $package/tests/unchanged/$script.py
+		job $script python3 $package/tests/kills.py --times "$(amount 20 3)" $package/tests/unchanged/$script.py
 	done
 }
 
 stage_benchmarks() {
-	go_test ./elastic -run 'TestStops$' -stop 300ms
-	go test -p=1 -timeout=4h -run '^$' -bench . -benchtime 1x ./...
+	job stops go_test ./elastic -run 'TestStops$' -stop 300ms
+	job benchmarks go test -p=1 -timeout=4h -run '^$' -bench . -benchtime 1x ./...
 }

@@ -1,7 +1,11 @@
-""".ci/run fails, and says why, if a download, a linter or a test fails, or a test lacks what it needs."""
+""".ci/run fails, and says why, if a download, a linter or a test fails, or a test lacks what it needs.
+
+Its long tiers continue where an earlier run on the same tree has ended.
+"""
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +16,9 @@ import pytest
 @pytest.fixture
 def run(tmp_path):
     """Returns a function that runs a copy of .ci/run in a module with one Go test, with some shell functions replaced."""
+
+    subprocess.run(["git", "init", "-q", tmp_path], check=True)
+    (tmp_path / ".gitignore").write_text(".ci\ntools\ncalls\n")
 
     def run(arguments, functions="", go_test="t.Log()"):
         shutil.copytree(Path(__file__).parent, tmp_path / ".ci", dirs_exist_ok=True)
@@ -52,7 +59,7 @@ def test_go_results(run, go_test, status, message):
 
 def test_a_missing_python_library(run, tmp_path):
     (tmp_path / "test_a.py").write_text("import pytest\ndef test_a(): pytest.importorskip('absent')")
-    status, output = run("merge python", f"go() {{ :; }}; stage_python() {{ py_test {sys.executable} -n 0 test_a.py; }}")
+    status, output = run("merge python", f"go() {{ :; }}; stage_python() {{ py_files {sys.executable} test_a.py -n 0; }}")
     assert status == 1 and "test_a skips for a reason not in .ci/skips.txt: could not import 'absent'" in output, output
 
 
@@ -86,3 +93,63 @@ def test_a_download_is_retried_and_kept(run, tmp_path):
         status, output = run("merge readme", functions.replace("VERSION", version))
         assert status == 0, output
     assert (tmp_path / "calls").read_text().split() == ["1", "1", "2"]
+
+
+@pytest.fixture(params=[1, 2], ids=["in turn", "at once"])
+def run_jobs(run, tmp_path, request):
+    """Returns a function that runs the jobs a, b and c, and returns the exit status and those that have run."""
+
+    def run_jobs(arguments, command="true"):
+        (tmp_path / "calls").write_text("")
+        work = f"work() {{ echo $1 >>calls; echo output of $1; {command}; true; }}"
+        stage = f"stage_readme() {{ at_once={request.param}; for name in a b c; do job $name work $name; done; }}"
+        status, output = run(f"{arguments} readme", f"{work}; {stage}")
+        print(output)
+        return status, "".join(sorted((tmp_path / "calls").read_text().split()))
+
+    return run_jobs
+
+
+def test_a_long_tier_continues_on_the_same_tree(run_jobs, tmp_path):
+    assert run_jobs("full --minutes 0") == (3, "a")
+    assert run_jobs("full") == (0, "bc")
+    assert run_jobs("full") == (0, "")
+    assert run_jobs("full --again --minutes 0") == (3, "a")
+    assert run_jobs("full") == (0, "bc")
+
+    (tmp_path / "uncommitted").touch()
+    assert run_jobs("full") == (0, "abc")
+
+
+def test_the_merge_tier_trusts_no_record(run_jobs):
+    for tier in "full", "merge", "merge":
+        assert run_jobs(tier) == (0, "abc")
+    assert run_jobs("merge --minutes 1") == (2, "")
+
+
+def test_a_failed_job_waits_for_the_others_and_keeps_its_output(run_jobs, tmp_path):
+    assert run_jobs("full --minutes 0", "false") == (1, "a")
+    assert run_jobs("full") == (1, "bc")
+    assert run_jobs("full") == (0, "a")
+    assert [path.read_text() for path in tmp_path.glob("tools/records/*/earlier/*/output")] == ["output of a\n"]
+
+
+def test_no_verdict_is_recorded_for_a_tree_that_changes(run_jobs, tmp_path):
+    assert run_jobs("full", "touch edited") == (3, "abc")
+    (tmp_path / "edited").unlink()
+    assert run_jobs("full") == (0, "abc")
+
+
+def test_jobs_can_be_interrupted(run_jobs):
+    check = "import signal; assert signal.getsignal(signal.SIGINT) != signal.SIG_IGN"
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert run_jobs("full", f"{sys.executable} -c '{check}'") == (0, "abc")
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def test_a_wrong_skip_is_not_recorded_as_a_pass(run):
+    for _ in range(2):
+        status, output = run("full go", go_test='t.Skip("no torch")')
+        assert status == 1 and "in an earlier run" not in output, output

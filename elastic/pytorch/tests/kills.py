@@ -63,7 +63,7 @@ def main():
             kills += 1
             wrong = differences(run.files(), want)
             pause = "".join(re.findall(r"caught up in (\S+)", run.output)) or "none"
-            verdict = f"status {status}, other files: {wrong}\n{run.output[-3000:]}" if status or wrong else "the same files"
+            verdict = f"status {status}, other files: {wrong}\n{run.output}" if status or wrong else "the same files"
             failures += bool(status or wrong)
             print(
                 f"rank {rank} killed at {delay:.1f}s of {time.monotonic() - began:.1f}s, pause {pause}: {verdict}",
