@@ -21,7 +21,6 @@ import sys
 from pathlib import Path
 
 import torch
-from torch import library
 
 NAME = "simulated"
 
@@ -116,8 +115,8 @@ torch.utils.rename_privateuse1_backend(NAME)
 torch._register_device_module(NAME, sys.modules[__name__])
 default_generators = tuple(map(torch._C._accelerator_getDefaultGenerator, range(device_count())))
 
-other_operators = library.Library("_", "IMPL")
-other_operators.fallback(library.fallthrough_kernel, "AutocastPrivateUse1")
-cast_operators = library.Library("aten", "IMPL")
+other_operators = torch.library.Library("_", "IMPL")
+other_operators.fallback(torch.library.fallthrough_kernel, "AutocastPrivateUse1")
+cast_operators = torch.library.Library("aten", "IMPL")
 for operator in NARROWED + WIDENED:
     cast_operators.impl(operator, functools.partial(call_with_autocast, operator), "AutocastPrivateUse1")
