@@ -29,6 +29,7 @@ type notations struct {
 type signUse struct {
 	hints, open example
 	isPadded    bool // an open number ends in 0
+	isGrouped   bool // a hint has the other sign between thousands
 }
 
 func otherSign(sign byte) byte { return '.' + ',' - sign }
@@ -47,6 +48,7 @@ func (w *notations) add(n number, text string, at int64) {
 		w.hasWhole = w.hasWhole || n.x != 0
 	case !n.doubt:
 		use.hints.add(text, at)
+		use.isGrouped = use.isGrouped || strings.IndexByte(text, otherSign(n.sign)) >= 0
 	default:
 		use.open.add(text, at)
 		use.isPadded = use.isPadded || strings.HasSuffix(input.Trim(text), "0")
@@ -113,7 +115,7 @@ func (s *scan) followHints(sign byte) error {
 	if hints.count == 1 && s.isTypingError(hints, sign) {
 		err := fmt.Errorf("only %s has the decimal sign '%c', and the rest of its column has '%c': correct it, or set Options.Decimal", hints.text, sign, otherSign(sign))
 		if !wasReleased {
-			return s.errorAt(hints.at, err)
+			return s.errorAt(hints.at, s.asDoubt(thousands, err))
 		}
 		s.addDoubt(s.errorAt(hints.at, err))
 		return nil
@@ -125,10 +127,27 @@ func (s *scan) followHints(sign byte) error {
 		return s.askDecimal(thousands)
 	case isWeak:
 		s.warnOfDecimal(thousands)
+	case thousands.count > 0 && !wasReleased && !s.showsThousands():
+		s.warnOfDecimal(thousands)
+		if !s.written.comma.isGrouped {
+			s.contested = s.askDecimal(cmp.Or(fractions, thousands))
+		}
 	case hints.count == 1 && fractions.count >= leastRun && !s.hasDecimalPoints():
 		s.warnOfDecimal(fractions)
 	}
 	return nil
+}
+
+// showsThousands reports whether the training set, or a column that has numbers like 1.234, shows that their point stands
+// between thousands. Hints in other columns do not, since these may come from another source.
+func (s *scan) showsThousands() bool {
+	for _, c := range s.counts {
+		w := c.written
+		if (w.point.open.count > 0 && w.comma.hints.count > 0) || (w.point.isPadded && w.hasWhole) {
+			return true
+		}
+	}
+	return s.options.Like != nil && s.options.Like.decimal == ','
 }
 
 // hasDecimalPoints reports whether the format prescribes them, as JSON and ARFF do.
@@ -160,7 +179,7 @@ func (s *scan) assumeDecimal(sign byte) error {
 	wasReleased := sign == ',' || s.separator != ';'
 	for _, c := range s.counts {
 		if c.written.hasWhole && c.written.of(sign).isPadded && !wasReleased {
-			return s.errorAt(open.at, decimalQuestion(open))
+			return s.askDecimal(open)
 		}
 	}
 
@@ -173,13 +192,18 @@ func (s *scan) askDecimal(open example) error {
 	if open.count == 0 {
 		return nil
 	}
+	return s.errorAt(open.at, s.asDoubt(open, decimalQuestion(open)))
+}
 
-	// The first rules take a number with a unit for a text, and so know nothing of its sign.
-	question := decimalQuestion(open)
-	if n, _ := parseNumber(open.text, 0); n.unit == "" {
-		question = doubtOfDecimal(question)
+// asDoubt lets the first rules answer a question about an open number, if they have read that number or one like 1,234.
+// They take a number with a unit for a text, and so know nothing of its sign.
+func (s *scan) asDoubt(open example, question error) error {
+	for _, e := range []example{open, s.written.comma.open} {
+		if n, err := parseNumber(e.text, 0); err == nil && n.unit == "" {
+			return doubtOfDecimal(question)
+		}
 	}
-	return s.errorAt(open.at, question)
+	return question
 }
 
 // warnOfDecimal adds the question about an open number to the doubts of the set.

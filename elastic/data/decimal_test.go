@@ -86,6 +86,29 @@ func TestOpenNumbersAsReleased(t *testing.T) {
 	}
 }
 
+// Each of these tables has two columns, which are written in different ways.
+func TestHintsOfOtherColumns(t *testing.T) {
+	for rows, want := range map[string]float32{
+		"1.234|1,25kg 2.345|0,5kg":                          1.234,
+		"1.234|1.234.567 2.345|2.345.678":                   1234,
+		"1.234|1,25 2.345|0,5":                              1234,
+		"1.234|1,25kg 999|0,5kg 12.500|1kg":                 1234,
+		"1.234|1 1.234.567|2 2.345.678|3":                   1234,
+		"1.234kg|1,5 12.500kg|1,234":                        1234,
+		"1.234|1.234kg 2.345|2.345kg 3.456|3.456kg 4|1,5kg": 1.234,
+	} {
+		text := "a|b|label\n" + strings.ReplaceAll(rows+" ", " ", "|x\n")
+		s, err := open(t, "table", text, Options{})
+		x := make([]float32, 2)
+		if err == nil {
+			err = s.Read(0, x, make([]float32, s.Outputs()))
+		}
+		if err != nil || x[0] != want {
+			t.Errorf("%q: got %v, error %v; want %v", text, x[0], err, want)
+		}
+	}
+}
+
 func TestNumbersOfJSONAreNotOpen(t *testing.T) {
 	const text = `[{"size": 12.500, "label": "x"}, {"size": 999, "label": "x"}]`
 	if got := treatment(t, text, Options{}); got != "12.5" {

@@ -27,9 +27,21 @@ func (d *doubt) Unwrap() error { return d.error }
 // openTable reads a table by today's rules, and settles their doubts by the first rules.
 func openTable(name string, o Options) (source, schema, error) {
 	t, question := readTable(name, o)
-	if question == nil {
-		return t, t.schema, nil
+	if question != nil {
+		return askFirstRules(name, o, question)
 	}
+
+	if t.contested != nil {
+		if settled, described, err := askFirstRules(name, o, t.contested); err == nil {
+			t.Close()
+			return settled, described, nil
+		}
+	}
+	return t, t.schema, nil
+}
+
+// askFirstRules reads a table with the answer of the first rules. If they have none, it returns the question.
+func askFirstRules(name string, o Options, question error) (source, schema, error) {
 	if !errors.As(question, new(*doubt)) {
 		return nil, schema{}, question
 	}
@@ -68,6 +80,10 @@ func settle(name string, o Options, question error, first *firstTable) (source, 
 		doubts = append(doubts, said)
 
 		t, err := readTable(name, o)
+		if err == nil && errors.As(t.contested, new(*doubt)) {
+			t.Close()
+			err = t.contested
+		}
 		if err == nil && t.count == first.Len() && (t.separator == 0 || rune(t.separator) == first.Comma) {
 			t.doubts = append(doubts, t.doubts...)
 			return t, t.schema, nil

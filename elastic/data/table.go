@@ -27,6 +27,9 @@ type table struct {
 	index      index
 	sums       *Digest
 	said       []string // what was understood, for Set.String
+
+	// contested is a question that today's rules have answered, but on which the first rules have the last word.
+	contested error
 }
 
 func (t *table) say(format string, args ...any) {
