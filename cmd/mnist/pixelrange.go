@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 )
@@ -17,25 +18,31 @@ func exceedsOne(v float32) bool { return v > 1+pixelTolerance }
 // isBlank reports whether an image has one colour. Such an image may pad a batch in any format.
 func isBlank(image []float32) bool { return slices.Max(image) == slices.Min(image) }
 
-// pixelBytes converts images whose pixels range from 0 to 255, or from 0 to 1. Every image must agree with the range,
-// so that a stray value cannot turn the others black.
-func pixelBytes(pixels []float32) ([]byte, error) {
+// pixelBytes converts images whose pixels range from 0 to 255, or from 0 to 1. It fails if only stray values exceed 1, which
+// would turn all images black. An image that is merely far fainter than the others is named in doubt.
+func pixelBytes(pixels []float32) (converted []byte, doubt string, err error) {
 	scale := float32(255)
 	if large := slices.IndexFunc(pixels, exceedsOne); large >= 0 {
 		scale = 1
-		for i := range len(pixels) / imageBytes {
-			if hasUnitRange(pixels[i*imageBytes:][:imageBytes]) {
-				return nil, fmt.Errorf("the pixel range is ambiguous, since image %d seems to range from 0 to 1, but pixel %d of image %d is %v",
-					i+1, large%imageBytes+1, large/imageBytes+1, pixels[large])
+		images := slices.Collect(slices.Chunk(pixels, imageBytes))
+		if faint := slices.IndexFunc(images, hasUnitRange); faint >= 0 {
+			doubt = fmt.Sprintf("the pixel range is ambiguous, since image %d seems to range from 0 to 1, but pixel %d of image %d is %v",
+				faint+1, large%imageBytes+1, large/imageBytes+1, pixels[large])
+			if !slices.ContainsFunc(images, hasByteRange) {
+				return nil, "", errors.New(doubt)
 			}
 		}
 	}
 
-	converted := make([]byte, len(pixels))
+	converted = make([]byte, len(pixels))
 	for i, v := range pixels {
 		converted[i] = byte(v*scale + .5)
 	}
-	return converted, nil
+	return converted, doubt, nil
+}
+
+func hasByteRange(image []float32) bool {
+	return slices.ContainsFunc(image, exceedsOne) && !hasUnitRange(image)
 }
 
 // hasUnitRange reports whether an image is drawn with values up to 1, apart from an overshoot or some stray pixels.

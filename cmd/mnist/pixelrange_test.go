@@ -50,10 +50,18 @@ func TestOnePixelDoesNotDecideTheRange(t *testing.T) {
 				t.Errorf("the error does not name image %d: %v", images, err)
 			}
 
-			err = normalizePixels(request)
+			_, err = normalizePixels(request)
 			if (err != nil) != tt.isRefused || err == nil && request[inked] != 1 {
 				t.Errorf("a request of %d images with %+v is misread: error %v", images, tt, err)
 			}
 		}
+	}
+}
+
+func TestFaintImageInTable(t *testing.T) {
+	table, _, err := readTable(writePixels(t, slices.Concat(strokes(2, 200, 255), strokes(1, 1, 1))), byDefault)
+	must(t, err)
+	if ink := table.pixels[4*side+14]; ink != 200 || !strings.Contains(table.table, "image 3 seems") {
+		t.Errorf("the ink is %d, want 200 and a doubt: %s", ink, table.table)
 	}
 }

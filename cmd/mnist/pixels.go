@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
@@ -106,33 +108,46 @@ func (s settings) servedPreprocessing(metadata map[string]string) (*weights.Prep
 	return digitPreprocessing(s.pixels), nil
 }
 
+// guessPixels returns a serve.Model.Prepare that calls normalizePixels, and reports its first doubt.
+func guessPixels(stderr io.Writer) func(inputs [][]float32) error {
+	var warning sync.Once
+	return func(inputs [][]float32) error {
+		doubt, err := normalizePixels(inputs[0])
+		if doubt != "" {
+			warning.Do(func() { fmt.Fprintf(stderr, "mnist: a request may have been misread: %s: %s\n", doubt, declarePixels) })
+		}
+		return err
+	}
+}
+
 // normalizePixels converts the images of a request to the model's input if no format is declared. Clients of version
 // 0.4.0 rely on this rule: pixels range from 0 to 255, or from 0 to 1 if none exceeds 1, and are inverted if most are
-// light. A request is refused if one of its images contradicts the result.
-func normalizePixels(pixels []float32) error {
+// light. If an image contradicts the result, doubt names it.
+func normalizePixels(pixels []float32) (doubt string, err error) {
 	for i, v := range pixels {
 		if !isPixel(v) {
-			return fmt.Errorf("image %d: pixel %d is %v, expected 0 to 255, or 0 to 1", i/imageBytes+1, i%imageBytes+1, v)
+			return "", fmt.Errorf("image %d: pixel %d is %v, expected 0 to 255, or 0 to 1", i/imageBytes+1, i%imageBytes+1, v)
 		}
 	}
 
-	converted, err := pixelBytes(pixels)
+	converted, doubt, err := pixelBytes(pixels)
 	if err != nil {
-		return fmt.Errorf("%w: %s", err, declarePixels)
+		return "", fmt.Errorf("%w: %s", err, declarePixels)
 	}
 	images := samples{pixels: converted}
 	images.invert()
 
 	for i := range len(pixels) / imageBytes {
 		if !isBlank(pixels[i*imageBytes:][:imageBytes]) && hasLightBorder(images.pixels[i*imageBytes:]) {
-			return fmt.Errorf("image %d: the background is ambiguous, since the border differs from most pixels of the request: %s", i+1, declarePixels)
+			doubt = fmt.Sprintf("image %d: the background is ambiguous, since the border differs from most pixels of the request", i+1)
+			break
 		}
 	}
 
 	for i, p := range images.pixels {
 		pixels[i] = brightness[p]
 	}
-	return nil
+	return doubt, nil
 }
 
 // hasLightBorder reports whether the edges of an image have more than three quarters of the full brightness.

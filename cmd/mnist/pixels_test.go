@@ -71,13 +71,20 @@ func TestPixelsWithoutDeclaration(t *testing.T) {
 	}
 
 	for i, x := range [][]float32{dot(0, 1.0000001), dot(0, 255), dot(255, 0), slices.Concat(dot(0, 255), dot(0, 0))} {
-		if err := normalizePixels(x); err != nil || !slices.Equal(x[:imageBytes], dot(0, 1)) {
+		if doubt, err := normalizePixels(x); err != nil || doubt != "" || !slices.Equal(x[:imageBytes], dot(0, 1)) {
 			t.Errorf("request %d: background %v, ink %v, error %v", i, x[0], x[400], err)
 		}
 	}
-	for i, x := range [][]float32{dot(0, 1.2), slices.Concat(dot(0, 255), dot(0, 1)), slices.Concat(dot(0, 255), dot(255, 0))} {
-		if err := normalizePixels(x); err == nil || !strings.Contains(err.Error(), "-pixels") {
-			t.Errorf("ambiguous request %d: error %v", i, err)
+	if _, err := normalizePixels(dot(0, 1.2)); err == nil || !strings.Contains(err.Error(), "-pixels") {
+		t.Errorf("a pixel of 1.2: error %v", err)
+	}
+
+	for i, odd := range [][]float32{dot(0, 1), dot(255, 0)} {
+		var stderr strings.Builder
+		x := slices.Concat(dot(0, 255), odd)
+		err := guessPixels(&stderr)([][]float32{x})
+		if err != nil || !slices.Equal(x[:imageBytes], dot(0, 1)) || !strings.Contains(stderr.String(), "image 2") {
+			t.Errorf("ambiguous request %d: ink %v, error %v, warning %q", i, x[400], err, &stderr)
 		}
 	}
 }

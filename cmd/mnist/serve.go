@@ -108,8 +108,8 @@ func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
 
 		m.Preprocessing, err = s.servedPreprocessing(f.Metadata())
 		if err == nil && m.Preprocessing == nil {
-			fmt.Fprintf(stderr, "mnist: no pixel range is declared, so ambiguous requests are refused: %s\n", declarePixels)
-			m.Prepare = func(inputs [][]float32) error { return normalizePixels(inputs[0]) }
+			fmt.Fprintf(stderr, "mnist: no pixel range is declared, so it is guessed for each request: %s\n", declarePixels)
+			m.Prepare = guessPixels(stderr)
 		}
 		return m, err
 	}

@@ -133,7 +133,7 @@ func TestServeRefuses(t *testing.T) {
 		}
 	}
 
-	if normalizePixels([]float32{0, 256}) == nil {
+	if _, err := normalizePixels([]float32{0, 256}); err == nil {
 		t.Error("a pixel of 256 is accepted")
 	}
 }

@@ -53,7 +53,7 @@ func readTable(path string, o data.Options) (s *samples, digit string, err error
 		return nil, "", err
 	}
 	s.digest.Note("the digits in " + digit)
-	s.table = set.String()
+	s.table = set.String() + s.table
 	return s, digit, nil
 }
 
@@ -181,11 +181,16 @@ func (t *table) samples(digit int) (*samples, error) {
 		images = append(images, image...)
 	}
 
-	pixels, err := pixelBytes(images)
+	const remedy = "write all pixels from 0 to 255, or all from 0 to 1"
+	pixels, doubt, err := pixelBytes(images)
 	if err != nil {
-		return nil, fmt.Errorf("%w: write all pixels from 0 to 255, or all from 0 to 1", err)
+		return nil, fmt.Errorf("%w: %s", err, remedy)
 	}
+
 	s := &samples{pixels: pixels, labels: labels}
+	if doubt != "" {
+		s.table = fmt.Sprintf("; in doubt: pixels are taken to range from 0 to 255 (%s: %s)", doubt, remedy)
+	}
 	s.invert()
 	return s, nil
 }
