@@ -1,6 +1,8 @@
 package bridge
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -13,13 +15,17 @@ import (
 
 // mistakes detects what a loop around a Bridge can get wrong without noticing.
 type mistakes struct {
-	// failed is the first error of a Step that the program has not answered with Forget.
-	failed error
-	// isHandled is set if that error is the program's own, and the loop has ended with it. It may mean "stop early".
-	isHandled bool
-	isLogged  bool
+	// misuse is the first error in the solver or the arguments of a Step. Forget clears it.
+	misuse error
+	// failed is the first error since the last Step that succeeded, or since Forget, and failures counts these errors.
+	failed   error
+	failures int
 
-	reset resetCheck
+	hasSucceeded bool
+	isLogged     bool
+
+	reset         resetCheck
+	warnedOfReset bool
 	// discarded are the indices of the parameters whose gradients the last Step on a selection has discarded.
 	discarded []int
 	// paddedPasses counts the passes whose padding was checked.
@@ -30,29 +36,60 @@ type mistakes struct {
 // maxPaddedPasses limits that check. The first passes may not show padding: rows of zeros cause no error without a bias.
 const maxPaddedPasses = 8
 
-// noteResult records the result of a Step, and returns it. own is the error that a function of the program has returned.
+// noteResult records the result of a Step, and returns it. own is the error that a function of the program has returned,
+// which may mean "skip this step" or "stop early".
 func (b *Bridge) noteResult(err, own error) error {
 	m := &b.mistakes
+	b.warnOfIgnored()
+
 	switch {
-	case m.failed != nil:
-		m.isHandled = false
-		if !m.isLogged {
-			m.isLogged = true
-			b.group.Warn(b.ignoredError().Error())
-		}
-	case err != nil && !errors.Is(err, elastic.ErrDrained) && !errors.Is(err, elastic.ErrOver):
-		m.failed = err
-		m.isHandled = own != nil
+	case err == nil || own != nil:
+		m.hasSucceeded = true
+		m.failed, m.failures = nil, 0
+	case !isStop(err):
+		m.failed = cmp.Or(m.failed, err)
+		m.failures++
 	}
 	return err
 }
 
-// ignoredError returns the error with which the run must end, although the program has reported none.
-func (b *Bridge) ignoredError() error {
-	if m := &b.mistakes; m.failed != nil && !m.isHandled {
-		return fmt.Errorf("bridge: the program has ignored an error of Step (to continue after one on purpose, call Forget): %w", m.failed)
+// noteMisuse records an error that later Steps cannot make up for, and returns it.
+func (m *mistakes) noteMisuse(err error) error {
+	if m.misuse == nil && !isStop(err) {
+		m.misuse = err
 	}
+	return err
+}
+
+// isStop reports whether an error only asks the loop to end.
+func isStop(err error) bool {
+	return errors.Is(err, elastic.ErrDrained) || errors.Is(err, elastic.ErrOver) ||
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// ignoredError returns the error with which the run must end, although the program has reported none. A loop that has
+// trained on after an error, or has stopped at it, may have handled it, and gets only a warning.
+func (b *Bridge) ignoredError() error {
+	switch m := &b.mistakes; {
+	case m.misuse != nil:
+		return ignored(m.misuse)
+	case m.failures > 1, m.failures == 1 && !m.hasSucceeded:
+		return ignored(m.failed)
+	}
+
+	b.warnOfIgnored()
 	return nil
+}
+
+func (b *Bridge) warnOfIgnored() {
+	if m := &b.mistakes; m.failed != nil && !m.isLogged {
+		m.isLogged = true
+		b.group.Warn(ignored(m.failed).Error())
+	}
+}
+
+func ignored(err error) error {
+	return fmt.Errorf("bridge: the program has ignored an error of Step (to continue after one on purpose, call Forget): %w", err)
 }
 
 // checkDiscarded detects a second Step after one pass, which would find only zeros.
@@ -90,7 +127,7 @@ func (b *Bridge) checkSeed() {
 }
 
 // checkInputs is called after each pass.
-func (b *Bridge) checkInputs() error {
+func (b *Bridge) checkInputs() {
 	m := &b.mistakes
 	g := coreOf(b.group)
 	if !m.hasPassed && g != nil && elastic.ExpectsPeers(g) {
@@ -100,7 +137,7 @@ func (b *Bridge) checkInputs() error {
 	m.hasPassed = true
 
 	if !b.hasSamples() {
-		return nil
+		return
 	}
 	if g != nil {
 		if shard, ok := elastic.CurrentShard(g); ok {
@@ -109,10 +146,15 @@ func (b *Bridge) checkInputs() error {
 		}
 	}
 
-	if b.gradients.watched() {
-		return nil
+	if b.gradients.watched() || m.warnedOfReset {
+		return
 	}
-	return m.reset.check(b.model.params, b.group.Warn)
+
+	// This is only a warning, since a peer that has run out of batches may contribute zeros on purpose.
+	if err := m.reset.check(b.model.params, b.group.Warn); err != nil {
+		m.warnedOfReset = true
+		b.group.Warn(err.Error())
+	}
 }
 
 // checkPadding warns if the rows after the samples of a short shard have a gradient in the model's last layer.

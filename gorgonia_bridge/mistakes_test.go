@@ -126,6 +126,9 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 		},
 	} {
 		for _, result := range newRingRun(t, nil).joinedPair(func(_ int, b *Bridge, m *mlp) error {
+			if want == "was it Reset" {
+				m.useVM(b)
+			}
 			s := b.Solver(adam())
 			m.pass(0)
 			for range 4 {
@@ -140,6 +143,30 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 	}
 }
 
+// TestStepsWithoutPassOnlyWarn has a loop that calls Step also when it has no batch. With the option VM such a Step fails,
+// and otherwise it contributes zeros.
+func TestStepsWithoutPassOnlyWarn(t *testing.T) {
+	for withVM, steps := range map[bool]uint64{false: 5, true: 2} {
+		run := newRingRun(t, nil)
+		result := run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
+			if withVM {
+				m.useVM(b)
+			}
+			s := b.Solver(adam())
+			for _, hasBatch := range []bool{true, false, false, true, false} {
+				if hasBatch {
+					m.pass(0)
+				}
+				stepOn(s, m.weights...)
+			}
+			return nil
+		})
+		if result.err != nil || result.steps != steps || run.logs.FilterMessageSnippet("was it Reset").Len() != 1 {
+			t.Errorf("VM %t: %d steps, error %v, warnings %v", withVM, result.steps, result.err, run.logs.All())
+		}
+	}
+}
+
 func TestZeroGradientsAndOwnErrorsAreNoMistake(t *testing.T) {
 	result := newRingRun(t, nil).joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
 		m.xs.Zero()
@@ -149,9 +176,11 @@ func TestZeroGradientsAndOwnErrorsAreNoMistake(t *testing.T) {
 			stepOn(s, m.weights...)
 		}
 
-		b.Adjust(func() error { return errors.New("good enough") })
-		m.pass(0)
-		stepOn(s, m.weights...)
+		b.Adjust(func() error { return errors.New("skip this batch") })
+		for range 2 {
+			m.pass(0)
+			stepOn(s, m.weights...)
+		}
 		return nil
 	})
 	if result.err != nil || result.steps != 4 {

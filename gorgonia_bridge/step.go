@@ -15,8 +15,8 @@ import (
 // Solver wraps a Gorgonia solver, and returns the solver that the training loop must use. After the last
 // pass of a step, its Step averages the gradients of all peers and then calls s.Step. After earlier passes
 // it only accumulates them. Step may be given some of the attached parameters, in any order, or nodes of
-// another graph that share their tensors; all peers must give it the same. If the program ignores an error of Step,
-// the run fails at its end.
+// another graph that share their tensors; all peers must give it the same. If the program ignores an error in
+// these arguments, or a Step that keeps failing, the run fails at its end.
 //
 // A program may wrap further solvers, in the same order on all peers. A pass ends with the Step of one of them.
 //
@@ -66,11 +66,11 @@ type solver struct {
 func (s *solver) Step(model []gorgonia.ValueGrad) error {
 	b := s.bridge
 	if s.err != nil {
-		return b.noteResult(s.err, nil)
+		return b.noteResult(b.mistakes.noteMisuse(s.err), nil)
 	}
 	selected, err := b.model.selectionOf(model)
 	if err != nil {
-		return b.noteResult(err, nil)
+		return b.noteResult(b.mistakes.noteMisuse(err), nil)
 	}
 
 	// The function given to Adjust may write to any row, so the nonzero rows must be found again.
@@ -100,7 +100,7 @@ func (s *solver) stepOnSome(selected *selection, adjust func() error) error {
 		return err
 	}
 	if err := b.checkDiscarded(selected); err != nil {
-		return err
+		return b.mistakes.noteMisuse(err)
 	}
 
 	return b.pass(false, func() error {
@@ -203,7 +203,8 @@ func (b *Bridge) checkPass() error {
 	if err := b.gradients.check(); err != nil {
 		return err
 	}
-	return b.checkInputs()
+	b.checkInputs()
+	return nil
 }
 
 // NoSync calls run, which makes one pass, and sends nothing, like PyTorch's no_sync. The gradients
@@ -246,7 +247,8 @@ func (b *Bridge) checkLocal() error {
 // Forget discards the gradients accumulated since the last Step. It is for loops
 // that continue after an error of RunAll or Step; the machine must be Reset, too.
 func (b *Bridge) Forget() {
-	b.mistakes.failed = nil
+	b.mistakes.misuse = nil
+	b.mistakes.failed, b.mistakes.failures = nil, 0
 	b.dropGradients()
 }
 
