@@ -83,11 +83,28 @@ func DealtShares(files ...io.Reader) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if len(trainings) > 1 {
-		return "", fmt.Errorf("elastic: the audit has %d trainings, but only one can be repeated: use -shares even for a repeatable run", len(trainings))
+
+	dealt, err := trainings[0].dealtShares()
+	if err != nil {
+		return "", err
 	}
 
-	a := trainings[0]
+	// One value serves all trainings. They may begin at different steps, since one can resume from another's checkpoint.
+	_, division, _ := strings.Cut(dealt, ":")
+	for _, later := range trainings[1:] {
+		other, err := later.dealtShares()
+		if err != nil {
+			return "", err
+		}
+		if _, otherDivision, _ := strings.Cut(other, ":"); otherDivision != division {
+			return "", fmt.Errorf("elastic: training %d was divided differently than the first, and only one division can be repeated: use -shares even for a repeatable run", later.Training)
+		}
+	}
+	return dealt, nil
+}
+
+// dealtShares is DealtShares for one training.
+func (a *auditChecker) dealtShares() (string, error) {
 	var all []string
 	last, peers := "", 0
 	for _, n := range slices.Sorted(maps.Keys(a.steps)) {

@@ -47,7 +47,8 @@ type State interface {
 //
 // A worker may call Run again after it has returned, and then trains with the peers that completed the previous
 // training. On a peer that was drained or came too late, that call fails with ErrDrained, ErrOver or
-// membership.ErrOtherTraining.
+// membership.ErrOtherTraining. A launcher's only worker gets a drained Group instead, unless it has set
+// Config.CheckpointPerTraining.
 func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Group) error) error {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {

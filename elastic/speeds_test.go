@@ -162,6 +162,20 @@ func TestNobodyIsIdle(t *testing.T) {
 	}
 }
 
+func TestDealtSharesOfSeveralTrainings(t *testing.T) {
+	audit := `{"kind":"step","run":"a","epoch":1,"step":1,"took":[{"peer":"a"}]}
+{"kind":"step","run":"b","training":2,"epoch":1,"step":2,"took":[{"peer":"b"}]}
+`
+	if got, err := DealtShares(strings.NewReader(audit)); got != "0:1" {
+		t.Errorf("%q, %v; want 0:1", got, err)
+	}
+
+	audit += `{"kind":"step","run":"c","training":3,"epoch":2,"step":1,"took":[{"peer":"c"},{"peer":"d"}]}`
+	if got, err := DealtShares(strings.NewReader(audit)); err == nil || !strings.Contains(err.Error(), "training 3") {
+		t.Errorf("%q, %v; want an error that names training 3", got, err)
+	}
+}
+
 func TestDealtSharesOfChangingPeers(t *testing.T) {
 	audit := `{"kind":"step","run":"a","epoch":2,"step":1,"took":[{"peer":"a"},{"peer":"b"}]}
 {"kind":"step","run":"a","epoch":3,"step":2,"took":[{"peer":"a"}]}`

@@ -63,10 +63,19 @@ func beginTraining(cfg *Config) (*training, error) {
 	}
 	h.mu.Lock()
 	t, err := h.begin(cfg)
+	runsDrained := err == errNoMoreTraining && !h.keepsApart(*cfg, h.completed+1)
 	h.mu.Unlock()
 
 	if err != nil {
 		_ = json.NewEncoder(cfg.Report).Encode(notJoined(err, true)) // the launcher may be gone
+	}
+
+	// The program of an only worker may need further calls to reach its end, as it does without a launcher.
+	if runsDrained {
+		drained := make(chan struct{})
+		close(drained)
+		cfg.Drain = drained
+		return new(training), nil
 	}
 	return t, err
 }
@@ -123,13 +132,7 @@ func (h *history) checkpointDir(cfg Config, number int) string {
 		return dir
 	}
 
-	// A run that has had several workers keeps its subdirectories when one worker resumes it.
-	separate := cfg.launched || cfg.CheckpointPerTraining
-	for n := 2; n <= number && !separate; n++ {
-		_, err := os.Stat(trainingDir(dir, begun, n))
-		separate = err == nil
-	}
-	if separate {
+	if h.keepsApart(cfg, number) {
 		return trainingDir(dir, begun, number)
 	}
 
@@ -137,6 +140,18 @@ func (h *history) checkpointDir(cfg Config, number int) string {
 	cfg.Logger.Warn(fmt.Sprintf("training %d shares %s with an earlier training, and resumes from its checkpoint if model, data and seed are the same: "+
 		"to keep them apart, set Config.CheckpointPerTraining, or use bridge.MustJoin or several workers", number, dir))
 	return dir
+}
+
+// keepsApart reports whether a training is separate from the earlier ones. It is false only for a launcher's only worker.
+func (h *history) keepsApart(cfg Config, number int) bool {
+	// A run that has had several workers keeps its subdirectories when one worker resumes it.
+	dir := cfg.Checkpoint.Dir
+	for n := 2; n <= number && dir != ""; n++ {
+		if _, err := os.Stat(trainingDir(dir, h.begun[dir], n)); err == nil {
+			return true
+		}
+	}
+	return cfg.launched || cfg.CheckpointPerTraining
 }
 
 // trainingDir returns the subdirectory of a training. Its name changes with each start from scratch, so that a resumed

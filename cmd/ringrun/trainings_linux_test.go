@@ -123,6 +123,17 @@ func TestTrainingsOfOnlyWorker(t *testing.T) {
 	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "shared")).ends(0, `training 2 shares .*PerTraining`, `fold 2: 1 for each step`)
 }
 
+// TestTrainingsOfStoppedOnlyWorker checks that the program reaches its end, and trains no further.
+func TestTrainingsOfStoppedOnlyWorker(t *testing.T) {
+	s := newFoldsStage(t, "slow-1")
+	l := s.launch("-n", "1")
+	pidAt(l, 0, "in fold 1")
+	l.signal(syscall.SIGTERM)
+	if output := l.ends(0, `before fold 3`, `stopped unfinished`); strings.Contains(output, "in fold 2") {
+		t.Errorf("the worker has trained on; ringrun said:\n%s", output)
+	}
+}
+
 // TestTrainingsStopInBetween stops a run while one worker waits for the other.
 func TestTrainingsStopInBetween(t *testing.T) {
 	s := newFoldsStage(t, "hold-p0-2")
