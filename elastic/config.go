@@ -311,7 +311,7 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Trace, Env: "RINGRUN_TRACE", Internal: true, Help: "buffer the trace from the first step, for -trace"},
 		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same value of this variable reports which samples each step used, for -audit"},
 		{At: (*reporter)(c), Env: "RINGRUN_REPORT", Internal: true, Help: "report events to the launcher as JSON, on this file `DESCRIPTOR`"},
-		{At: &c.measured, Env: "RINGRUN_MEASURED", Internal: true, Help: "report counters to the launcher and use no checkpoints, for ringbench report"},
+		{At: &c.measured, Env: "RINGRUN_MEASURED", Internal: true, Help: "report counters to the launcher and leave earlier checkpoints alone, for ringbench report"},
 		{At: &c.ReportSteps, Env: "RINGRUN_REPORT_STEPS", Internal: true, Help: "also report every step to the launcher, with a hash of the state"},
 	}))
 }

@@ -303,6 +303,9 @@ func (d *assignment) shares() map[string]float64 {
 	return all
 }
 
+// scratchPrefix begins the name of the directory that the launcher makes for the checkpoints of a measured run.
+const scratchPrefix = ".ringbench-"
+
 // newMonitor starts the monitor. It changes cfg so that log lines and notices of the node also reach the
 // black box, and so that a measured run neither resumes nor replaces the checkpoints of a real one.
 func newMonitor(cfg *Config) *monitor {
@@ -324,7 +327,9 @@ func newMonitor(cfg *Config) *monitor {
 		w.Trace.Record()
 	}
 	if cfg.measured {
-		cfg.Checkpoint.Dir = ""
+		if !strings.Contains(cfg.Checkpoint.Dir, scratchPrefix) { // the program or its wrapper has chosen it
+			cfg.Checkpoint.Dir = ""
+		}
 		w.Emit(event.Event{Kind: event.Measured, Totals: new(event.Totals)})
 	}
 

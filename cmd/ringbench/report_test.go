@@ -5,6 +5,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -41,6 +42,24 @@ func TestStudy(t *testing.T) {
 		}
 	})
 
+	t.Run("checkpoints", func(t *testing.T) {
+		t.Chdir(t.TempDir())
+		writeScript(t, "sleeper.sh", `sleeper -steps 8 && echo "$RINGRUN_CHECKPOINT_DIR"/* >written`)
+		says(t, "report -n 1 -turns 1 -time 1ms -- -checkpoint saved ./sleeper.sh", `batches/s`)
+		checkFile(t, "written", ".ckpt", true)
+		if left, _ := filepath.Glob(".ringbench-*"); left != nil {
+			t.Errorf("the study has left %v behind", left)
+		}
+	})
+
+	t.Run("older launcher", func(t *testing.T) {
+		older := t.TempDir()
+		writeScript(t, filepath.Join(older, "ringrun"), `RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
+		t.Setenv("PATH", older+":"+bin)
+		t.Chdir(older)
+		says(t, study+"-- -silence 30s sleeper -loop shards", `Strong scaling: .*fastest`, `Weak scaling: .*fastest`, `older than ringbench`)
+	})
+
 	t.Run("interrupted", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -71,6 +90,13 @@ func TestStudy(t *testing.T) {
 			}
 		}
 	})
+}
+
+func writeScript(t *testing.T, file, command string) {
+	t.Helper()
+	if err := os.WriteFile(file, []byte("#!/bin/sh\n"+command+"\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // An interrupter is a standard output that interrupts the study at its first result.

@@ -1,6 +1,7 @@
 // Package report makes the scaling study of ringbench report, and compares two results for ringbench compare.
 //
 //	measure.go  runs a program under ringrun, and reads the counters that its peers report
+//	status.go   reads them from ringrun status, if the launcher is older
 //	window.go   chooses the steps that count, and makes a measurement of them
 //	study.go    sorts the measurements into strong and weak scaling, and prints them
 //	backup.go   keeps the files that the program overwrites
@@ -13,11 +14,11 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -48,7 +49,7 @@ type Measurement struct {
 	Link *elastic.StatusLink `json:"link,omitempty"`
 
 	// PerStep is the mean work of all peers in a step, and Batch the largest global batch. Both are in Unit, which is
-	// "samples" or "batches".
+	// "samples", "batches" or assumedUnit.
 	PerStep float64 `json:"per_step"`
 	Batch   float64 `json:"batch"`
 	Unit    string  `json:"unit"`
@@ -90,6 +91,7 @@ func (r Run) Measure(ctx context.Context, scaling string, peers int, progress fu
 	defer stop()
 
 	launcher := r.command(running, scaling, peers, totals.Name())
+	w.askStatus = func(addr string) []event.Totals { return askStatus(running, launcher, addr, scaling) }
 	launcher.Stdout, launcher.Stderr = &w.output, &w.output
 	if err := launcher.Start(); err != nil {
 		return Measurement{}, err
@@ -133,8 +135,9 @@ type watcher struct {
 	// totals is the file to which the launcher appends. partial is its last line, while that is incomplete.
 	totals  io.Reader
 	partial []byte
-	// supported is set once the launcher has written a line.
+	// supported is set once the launcher has written a line. Until then askStatus supplies the totals.
 	supported bool
+	askStatus func(addr string) []event.Totals
 }
 
 // watch returns when the run is measured, or has ended. exited carries the result of the launcher.
@@ -150,15 +153,18 @@ func (w *watcher) watch(exited <-chan error) (Measurement, error) {
 		case <-time.After(pollTime):
 		}
 
-		listening := w.output.isListening()
+		addr, listening := w.output.address()
 		before := w.steps
 		if err := w.readTotals(); err != nil {
 			return Measurement{}, err
 		}
+		if addr != "" && !w.supported {
+			if err := w.readStatus(addr); err != nil {
+				return Measurement{}, err
+			}
+		}
 
 		switch {
-		case listening && !w.supported:
-			return Measurement{}, errors.New("this ringrun is older than ringbench: install both from one clone, with go install ./cmd/ringrun ./cmd/ringbench")
 		case w.steps > before:
 			lastStepAt = time.Now()
 			w.progress(fmt.Sprintf("step %d", w.steps))
@@ -196,12 +202,28 @@ func (w *watcher) readTotals() error {
 	return nil
 }
 
+// readStatus adds the totals of the peers that have made a step since the last call.
+func (w *watcher) readStatus(addr string) error {
+	for _, t := range w.askStatus(addr) {
+		if earlier := w.byPeer[t.ID]; len(earlier) > 0 && earlier[len(earlier)-1].Steps == t.Steps {
+			continue
+		}
+		if err := w.add(t); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // A log keeps the end of what a launcher prints.
 type log struct {
-	mu        sync.Mutex // guards both
+	mu        sync.Mutex // guards the other fields
 	tail      []byte
 	listening bool
+	addr      string
 }
+
+var joinAddress = regexp.MustCompile(`listening; .*? -join (\S+) `)
 
 // An error quotes at most so much of the launcher's output.
 const (
@@ -214,14 +236,17 @@ func (l *log) Write(b []byte) (int, error) {
 	defer l.mu.Unlock()
 	l.tail = append(l.tail[max(0, len(l.tail)-tailBytes):], b...)
 	l.listening = l.listening || bytes.Contains(l.tail, []byte("listening; "))
+	if found := joinAddress.FindSubmatch(l.tail); found != nil && l.addr == "" {
+		l.addr = string(found[1])
+	}
 	return len(b), nil
 }
 
-// isListening reports whether the first worker has started the run.
-func (l *log) isListening() bool {
+// address reports whether the first worker has started the run, and returns its address if the launcher has printed one.
+func (l *log) address() (addr string, listening bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.listening
+	return l.addr, l.listening
 }
 
 func (l *log) lastLines() string {

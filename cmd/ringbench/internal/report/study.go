@@ -94,6 +94,9 @@ func (s *Study) notes() (notes []string) {
 	if s.All[0].Unit == event.Batches {
 		notes = append(notes, "The program cuts its own batches. The speedup holds if their size does not depend on the number of peers.")
 	}
+	if s.All[0].Unit == assumedUnit {
+		notes = append(notes, "This ringrun is older than ringbench, and counts no samples. The speedup holds if the program follows -batch-policy.")
+	}
 	if slices.ContainsFunc(s.All, func(m Measurement) bool { return m.Short }) {
 		notes = append(notes, "The program ended before a full measurement. Let it train longer for steadier results.")
 	}

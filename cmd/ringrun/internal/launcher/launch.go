@@ -50,6 +50,10 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 		return err
 	}
 	defer o.totals.Close() // harmless if there is none
+	if o.isMeasured() {
+		scratch := o.divertCheckpoints()
+		defer os.RemoveAll(scratch)
+	}
 
 	out := o.printer()
 	if o.misplaced != "" {

@@ -6,17 +6,21 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // A measured run is one that ringbench report starts only to time it. The launcher passes the counters of its peers on
-// through a file. The run has no checkpoints, ends with the first worker that fails, and is stopped by killing the
-// workers, which therefore cannot save a half-trained model.
+// through a file. The run leaves earlier checkpoints alone, ends with the first worker that fails, and is stopped by
+// killing the workers, which therefore cannot save a half-trained model.
 
 // openTotals makes this a measured run if the environment asks for one.
 func (o *options) openTotals() error {
@@ -33,10 +37,32 @@ func (o *options) openTotals() error {
 		return fmt.Errorf("%s: %w", event.TotalsFileEnv, err)
 	}
 	o.totals = file
-	o.worker.Checkpoint = elastic.Checkpoint{}
 
 	// A first line shows ringbench that this launcher supports measured runs.
 	return json.NewEncoder(file).Encode(event.Totals{})
+}
+
+// divertCheckpoints gives a measured run an empty directory on the disk of -checkpoint, so that writing checkpoints counts
+// in its time. It returns that directory, which the caller must remove, or "". A run with other hosts writes no
+// checkpoints, because nothing would remove them there.
+func (o *options) divertCheckpoints() string {
+	asked := o.worker.Checkpoint
+	o.worker.Checkpoint = elastic.Checkpoint{}
+	if asked.Dir == "" || o.hostsFrom != "" || slices.ContainsFunc(o.hosts, func(h hosts.Host) bool { return !h.Local }) {
+		return ""
+	}
+
+	parent, err := input.Path(asked.Dir)
+	if err != nil {
+		return ""
+	}
+	for !runs.IsFolder(parent) && parent != filepath.Dir(parent) {
+		parent = filepath.Dir(parent)
+	}
+	if asked.Dir, err = os.MkdirTemp(parent, ".ringbench-"); err == nil { // as scratchPrefix in package elastic
+		o.worker.Checkpoint = asked
+	}
+	return asked.Dir
 }
 
 func (o *options) isMeasured() bool { return o.totals != nil }
@@ -45,7 +71,7 @@ func (o *options) isMeasured() bool { return o.totals != nil }
 func (j *job) measuredReport(w *worker, r event.Event) {
 	switch r.Kind {
 	case event.Listening:
-		if !w.sendsTotals {
+		if !w.sendsTotals || j.fixed || j.resizes {
 			j.background.Go(func() { j.pollTotals(r.Addr) })
 		}
 	case event.Measured:
@@ -53,8 +79,6 @@ func (j *job) measuredReport(w *worker, r event.Event) {
 		if err := json.NewEncoder(j.opts.totals).Encode(r.Totals); err != nil {
 			j.fail("pass the measurements to ringbench: %v", err)
 		}
-	case event.Fixed, event.Resizable:
-		j.fail("ringbench report cannot count the steps of a script for torchrun or Horovod: use ringrun.Replica or ringrun.join, or time the script itself")
 	}
 }
 
@@ -79,7 +103,7 @@ const pollTotalsEvery = 100 * time.Millisecond
 const usualPollFailures = 100
 
 // pollTotals asks the peer at addr for its counters until the job ends. It serves programs that were built with a
-// release whose peers do not report them.
+// release whose peers do not report them, and scripts for torchrun or Horovod, whose peers commit no steps.
 func (j *job) pollTotals(addr string) {
 	client := runs.ClientOf(j.cred)
 	var steps uint64
