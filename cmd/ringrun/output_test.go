@@ -100,3 +100,19 @@ func TestOutputLost(t *testing.T) {
 	l.signal(syscall.SIGTERM)
 	l.ends(128+int(syscall.SIGTERM), `^ringrun: \d+ bytes that worker 1 printed are missing in \S+: no space left on device$`)
 }
+
+// TestDetachedRunsShareCheckpoints checks that only a run on the same data is kept out of a directory in use.
+func TestDetachedRunsShareCheckpoints(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	s.env = append(s.env, "XDG_STATE_HOME="+t.TempDir())
+	launch := func(option string, args ...string) *command {
+		return s.ringrun(append([]string{option, "-checkpoint", filepath.Join(s.dir, "saved"), trainerProg(t)}, args...)...)
+	}
+
+	launch("-detach", "-data", "1000").ends(0)
+	defer func() { s.ringrun("stop").ends(0) }()
+
+	launch("-checkpoint-anew", "-data", "1000").ends(1, `in use|another run`)
+	launch("-checkpoint-anew", "-steps", "3").ends(0, `which another command has started`)
+}

@@ -248,6 +248,9 @@ func (k *keeper) hopeless(now time.Time) string {
 	if failed := k.filter(func(s *slot) bool { return s.failed }); k.fixed && len(failed) > 0 {
 		return fmt.Sprintf("worker %d has ended, and the ranks are fixed", failed[0].start.Worker)
 	}
+	if k.rules.AwaitsMajority {
+		return ""
+	}
 
 	// A newcomer cannot help workers that lack a majority.
 	hasWaited := func(s *slot) bool { return !s.waits.IsZero() && k.exceedsPatience(now.Sub(s.waits)) }

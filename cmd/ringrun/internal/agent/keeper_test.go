@@ -206,6 +206,10 @@ func TestAgentGivesUp(t *testing.T) {
 	if early, late := k.hopeless(now.Add(testRules.GiveUp-1)), k.hopeless(now.Add(testRules.GiveUp)); early != "" || late == "" {
 		t.Errorf("before and after -give-up: %q and %q", early, late)
 	}
+	k.rules.AwaitsMajority = true
+	if why := k.hopeless(now.Add(testRules.GiveUp)); why != "" {
+		t.Errorf("with -detach and without -give-up: %q", why)
+	}
 
 	for want, result := range map[time.Duration]search{0: {refused: 2}, refusedTime: {refused: 1, silent: 1}, testRules.GiveUp: {silent: 2}} {
 		k := keeperAfter(now, event.Event{Kind: event.View})

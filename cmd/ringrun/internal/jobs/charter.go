@@ -64,6 +64,9 @@ type Rules struct {
 	StartWait time.Duration `json:"start_wait"`
 	GiveUp    time.Duration `json:"give_up"`
 	Lease     time.Duration `json:"lease"` // 0: silence does not end the workers
+
+	// AwaitsMajority exempts workers that lack a majority from GiveUp.
+	AwaitsMajority bool `json:"awaits_majority,omitempty"`
 }
 
 // A Host is one host of a job.

@@ -41,6 +41,14 @@ func (a *attachment) findEarlier(ctx context.Context, o *options, conns []*agent
 		return false, nil
 	}
 	all, err := a.askForEarlier(ctx, o, conns, jobs.Query{Checkpoint: checkpoint})
+
+	// Runs on different data may share the folder. The workers' lock keeps out a second run on the same data.
+	isOfOtherCommand := func(f jobs.Found) bool { return f.Live && f.Command != command }
+	if i := slices.IndexFunc(all, isOfOtherCommand); i >= 0 {
+		a.out.Note("run %s, which another command has started, is still using -checkpoint %s: "+
+			"follow it with ringrun attach %[1]s, where Ctrl-C stops it", all[i].Run, o.worker.Checkpoint.Dir)
+	}
+	all = slices.DeleteFunc(all, isOfOtherCommand)
 	if err != nil || len(all) == 0 {
 		return false, err
 	}
@@ -52,9 +60,6 @@ func (a *attachment) findEarlier(ctx context.Context, o *options, conns []*agent
 	a.found = all[max(slices.IndexFunc(all, func(f jobs.Found) bool { return f.Live }), 0)]
 
 	switch f := a.found; {
-	case f.Live && f.Command != command:
-		return false, fmt.Errorf("run %s, which another command has started, is still using -checkpoint %s: "+
-			"follow it with ringrun attach %[1]s, where Ctrl-C stops it, or choose another directory", f.Run, o.worker.Checkpoint.Dir)
 	case f.Live:
 		return true, nil
 	case f.Collected, f.Command != command, f.Format != jobs.Format, o.detach:

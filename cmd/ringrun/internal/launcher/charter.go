@@ -68,7 +68,7 @@ type privateOptions struct {
 func (o *options) newCharter(cred runs.Credential) jobs.Charter {
 	c := jobs.Charter{
 		Format: jobs.Format, Run: cred.Run(), Key: jobs.KeyOf(cred.Secret), Began: time.Now(),
-		Rules: jobs.Rules{Restart: o.restart, StartWait: o.startWait, GiveUp: o.giveUp, Lease: o.lease},
+		Rules: jobs.Rules{Restart: o.restart, StartWait: o.startWait, GiveUp: o.giveUp, Lease: o.lease, AwaitsMajority: o.detach && !o.hasGiveUp},
 	}
 
 	// These jobs belong to another command, or to one task of srun.

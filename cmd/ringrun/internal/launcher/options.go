@@ -64,6 +64,7 @@ type options struct {
 	own        ownAddress    // of workers on this host
 	lease      time.Duration // 0: workers outlive a silent launcher
 	giveUp     time.Duration
+	hasGiveUp  bool      // the user has given -give-up
 	dir        string    // see workingDir
 	audit      string    // the file of -audit
 	replay     string    // the audit file of an earlier run
@@ -122,7 +123,7 @@ func (o *options) settings() settings.Table {
 			"`N` workers; -restart never turns replacement off"},
 		{At: &o.lease, Flag: "lease", Min: "2s", Help: "stop the workers of a host that has had no contact with " +
 			"the launcher for this `TIME`; does not apply with -detach (default: they continue)"},
-		{At: &o.giveUp, Flag: "give-up", Default: defaultGiveUp, Help: "workers that are cut off from the launcher and from most peers stop after this `TIME`, " +
+		{At: &o.giveUp, Flag: "give-up", Default: defaultGiveUp, Help: "workers that are cut off from the launcher and from most peers stop after this `TIME` (with -detach only if it is given), " +
 			"and a launcher that reaches no worker exits; 0: no limit"},
 		{At: &o.detach, Flag: "detach", Help: "exit once the workers have formed a group, and leave them running in the background"},
 		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
@@ -195,6 +196,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	if !c.IsSet("elastic-timeout") {
 		o.worker.SetWait = elastic.DefaultSetWait
 	}
+	o.hasGiveUp = c.IsSet("give-up")
 	if !c.IsSet("grace") {
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}

@@ -151,7 +151,6 @@ func TestSameCommandAgain(t *testing.T) {
 			switch when {
 			case "after a reboot":
 				f.reboot(a)
-				f.train(a, "-restart 2 "+options).ends(1, "which another command has started, is still using -checkpoint saved")
 				again = f.train(a, options)
 				f.awaitGroup(f.servers...)
 				f.release()
