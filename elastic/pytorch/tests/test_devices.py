@@ -343,9 +343,8 @@ def test_a_backend_that_bypasses_ringrun(tmp_path):
             time.sleep(0.01)
     """
     script = write_script(tmp_path, body, start)
-    ringrun(tmp_path, "-n 2 -codec int8 -tls always", script).ends(1).until("-codec and -tls would have no effect")
-
-    run = ringrun(tmp_path, "-n 2", script)
+    run = ringrun(tmp_path, "-n 2 -codec int8 -tls always", script)
+    run.until("-codec and -tls will have no effect")
     run.until("trained")
     status = ringrun(tmp_path, "status -json").ends().output
     (tmp_path / "seen").touch()

@@ -94,9 +94,13 @@ def write_wrapper(folder, text):
     ],
 )
 def test_a_python_without_the_hook_is_named(tmp_path, command, cause):
-    write_script(tmp_path, "")
+    start = 'dist.init_process_group("gloo", rank=0, world_size=1)'
+    write_script(tmp_path, "while not os.path.exists('seen'): time.sleep(0.05)\nprint('has prepared')", start)
     run = ringrun(tmp_path, f"-n 2 --master-port {free_port()}", write_wrapper(tmp_path, command))
-    run.ends(1).until(f"worker 0 cannot join the run, because {cause}")
+    run.until(f"worker 0 cannot join the run, because {cause}")
+    (tmp_path / "seen").touch()
+    run.until("has prepared")
+    run.wait()
 
 
 @long
@@ -108,3 +112,36 @@ dist.init_process_group("gloo", store=store, rank=rank, world_size=2)"""
     write_script(tmp_path, "dist.barrier(); print('has met')", start)
     wrapper = write_wrapper(tmp_path, "PYTHONPATH=src python3 -c 'import time, torch; time.sleep(2)'\npython3 train.py")
     assert ringrun(tmp_path, f"-n 2 --master-port {free_port()}", wrapper).ends().output.count("has met") == 2
+
+
+def test_lists_of_unlike_tensors(tmp_path):
+    """Gloo refuses these calls, but version 0.4.0 has not."""
+    body = """
+        tensors = [torch.ones(1), torch.ones(2)]
+        dist.group.WORLD.allreduce(tensors).wait()
+        outputs = [[torch.zeros_like(tensor) for _ in range(2)] for tensor in tensors]
+        dist.group.WORLD.allgather(outputs, tensors).wait()
+        assert torch.cat(outputs[0] + outputs[1]).tolist() == [2] * 6
+    """
+    ringrun(tmp_path, "-n 2", write_script(tmp_path, body)).ends()
+
+
+def test_a_late_worker_makes_a_group_of_its_own(tmp_path):
+    body = """
+        os.environ.update(RINGRUN_JOINED="1", RINGRUN_EXPECT="1", HOROVOD_RANK="2")  # as in a replacement
+        os.environ.update(RANK="0", WORLD_SIZE="1")
+        dist.init_process_group("gloo")
+    """
+    ringrun(tmp_path, f"-n 1 --master-port {free_port()}", write_script(tmp_path, body, "")).ends()
+
+
+def test_the_steps_are_counted_for_ringbench(tmp_path):
+    body = """
+        optimizer = torch.optim.SGD([torch.zeros(1)], 1)
+        while '"unit":"batches"' not in open("totals").read():
+            optimizer.step()
+            dist.barrier()
+            time.sleep(0.01)
+    """
+    (tmp_path / "totals").touch()
+    ringrun(tmp_path, "-n 1", write_script(tmp_path, body), RINGRUN_TOTALS_FILE="totals").ends()

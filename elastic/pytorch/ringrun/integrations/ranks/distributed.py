@@ -61,8 +61,8 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
     _wants_nccl = str(asked.get("backend")).lower() == "nccl"
     if _is_replaced(asked.get("backend")):
         asked.update(backend="gloo", pg_options=None)
-    else:
-        _refuse_idle_options(asked.get("backend"))
+    elif place.rank == 0:
+        _note_idle_options(asked.get("backend"))
 
     # Only nccl needs torch's own store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
     if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
@@ -106,21 +106,26 @@ def _is_for_the_run(asked: dict[str, Any]) -> bool:
 
 
 def _check_newcomer(asked: dict[str, Any]) -> None:
-    """Refuses a group of torch's own on a worker that has started later. It would wait for the other ranks in vain."""
-    is_late = os.environ.get("RINGRUN_EXPECT") == "1" and os.environ.get("HOROVOD_RANK", "0") != "0"
-    if is_late and asked.get("world_size") != 1 and asked.get("backend") != "fake":
+    """Refuses the first workers' group on a worker that has started later. It would wait for the other ranks in vain."""
+    worker = int(os.environ.get("HOROVOD_RANK", 0))
+    is_late = os.environ.get("RINGRUN_EXPECT") == "1" and worker != 0
+
+    # With another rank than the launcher's, the script arranges a group of its own.
+    rank = asked.get("rank", -1)
+    rank = int(os.environ.get("RANK", worker)) if rank == -1 else rank
+    if is_late and rank == worker and asked.get("world_size") != 1 and asked.get("backend") != "fake":
         raise refusal(
             "a worker that joins a run in progress cannot enter the process group of the first workers: "
             "remove init_process_group from a script that uses ringrun.Replica or ringrun.join"
         )
 
 
-def _refuse_idle_options(backend: str | None) -> None:
-    """Refuses the options that would have no effect, because the default group has another backend."""
+def _note_idle_options(backend: str | None) -> None:
+    """Names the options that have no effect, because the default group has another backend."""
     given = [option for option, (name, neutral) in BACKEND_OPTIONS.items() if os.environ.get(name, "") not in ("", *neutral)]
     if given:
-        raise refusal(
-            f"{' and '.join(given)} would have no effect, because {backend or 'nccl'} bypasses ringrun: "
+        note_once(
+            f"{' and '.join(given)} will have no effect, because {backend or 'nccl'} bypasses ringrun: "
             'leave that out, or pass "gloo" to init_process_group, which gives ringrun\'s backend also for GPUs'
         )
 
