@@ -127,7 +127,7 @@ func (b *Bridge) checkSeed() {
 }
 
 // checkInputs is called after each pass.
-func (b *Bridge) checkInputs() {
+func (b *Bridge) checkInputs() error {
 	m := &b.mistakes
 	g := coreOf(b.group)
 	if !m.hasPassed && g != nil && elastic.ExpectsPeers(g) {
@@ -137,7 +137,7 @@ func (b *Bridge) checkInputs() {
 	m.hasPassed = true
 
 	if !b.hasSamples() {
-		return
+		return nil
 	}
 	if g != nil {
 		if shard, ok := elastic.CurrentShard(g); ok {
@@ -147,14 +147,17 @@ func (b *Bridge) checkInputs() {
 	}
 
 	if b.gradients.watched() || m.warnedOfReset {
-		return
+		return nil
+	}
+	err := m.reset.check(b.model.params, b.group.Warn)
+	if err == nil || m.reset.gradientPasses < 2 {
+		return err
 	}
 
-	// This is only a warning, since a peer that has run out of batches may contribute zeros on purpose.
-	if err := m.reset.check(b.model.params, b.group.Warn); err != nil {
-		m.warnedOfReset = true
-		b.group.Warn(err.Error())
-	}
+	// This loop does Reset its machine. A peer that has run out of batches may contribute zeros on purpose.
+	m.warnedOfReset = true
+	b.group.Warn(err.Error())
+	return nil
 }
 
 // checkPadding warns if the rows after the samples of a short shard have a gradient in the model's last layer.

@@ -126,9 +126,6 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 		},
 	} {
 		for _, result := range newRingRun(t, nil).joinedPair(func(_ int, b *Bridge, m *mlp) error {
-			if want == "was it Reset" {
-				m.useVM(b)
-			}
 			s := b.Solver(adam())
 			m.pass(0)
 			for range 4 {
@@ -146,14 +143,14 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 // TestStepsWithoutPassOnlyWarn has a loop that calls Step also when it has no batch. With the option VM such a Step fails,
 // and otherwise it contributes zeros.
 func TestStepsWithoutPassOnlyWarn(t *testing.T) {
-	for withVM, steps := range map[bool]uint64{false: 5, true: 2} {
+	for withVM, steps := range map[bool]uint64{false: 6, true: 3} {
 		run := newRingRun(t, nil)
 		result := run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
 			if withVM {
 				m.useVM(b)
 			}
 			s := b.Solver(adam())
-			for _, hasBatch := range []bool{true, false, false, true, false} {
+			for _, hasBatch := range []bool{true, true, false, false, true, false} {
 				if hasBatch {
 					m.pass(0)
 				}

@@ -13,6 +13,9 @@ import (
 type resetCheck struct {
 	marks      []gorgonia.Value
 	zeroPasses int
+
+	// gradientPasses counts the passes that have had a gradient. A machine that is never Reset has only one.
+	gradientPasses int
 }
 
 // maxZeroPasses is the number of passes without a gradient that cause a warning, if there are no gradient nodes to mark,
@@ -24,6 +27,7 @@ func (r *resetCheck) check(params []param, warn func(string)) error {
 	if anyGradient(params) {
 		r.marks = nil
 		r.zeroPasses = 0
+		r.gradientPasses++
 		return nil
 	}
 

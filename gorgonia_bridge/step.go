@@ -203,8 +203,7 @@ func (b *Bridge) checkPass() error {
 	if err := b.gradients.check(); err != nil {
 		return err
 	}
-	b.checkInputs()
-	return nil
+	return b.checkInputs()
 }
 
 // NoSync calls run, which makes one pass, and sends nothing, like PyTorch's no_sync. The gradients

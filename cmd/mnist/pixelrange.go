@@ -19,7 +19,7 @@ func exceedsOne(v float32) bool { return v > 1+pixelTolerance }
 func isBlank(image []float32) bool { return slices.Max(image) == slices.Min(image) }
 
 // pixelBytes converts images whose pixels range from 0 to 255, or from 0 to 1. It fails if only stray values exceed 1, which
-// would turn all images black. An image that is merely far fainter than the others is named in doubt.
+// would turn all images black, or if the images have both ranges. One that has only the values 0 and 1 is named in doubt.
 func pixelBytes(pixels []float32) (converted []byte, doubt string, err error) {
 	scale := float32(255)
 	if large := slices.IndexFunc(pixels, exceedsOne); large >= 0 {
@@ -28,7 +28,7 @@ func pixelBytes(pixels []float32) (converted []byte, doubt string, err error) {
 		if faint := slices.IndexFunc(images, hasUnitRange); faint >= 0 {
 			doubt = fmt.Sprintf("the pixel range is ambiguous, since image %d seems to range from 0 to 1, but pixel %d of image %d is %v",
 				faint+1, large%imageBytes+1, large/imageBytes+1, pixels[large])
-			if !slices.ContainsFunc(images, hasByteRange) {
+			if !slices.ContainsFunc(images, hasByteRange) || slices.ContainsFunc(images[faint], isFraction) {
 				return nil, "", errors.New(doubt)
 			}
 		}
@@ -40,6 +40,8 @@ func pixelBytes(pixels []float32) (converted []byte, doubt string, err error) {
 	}
 	return converted, doubt, nil
 }
+
+func isFraction(v float32) bool { return v > pixelTolerance && v < 1-pixelTolerance }
 
 func hasByteRange(image []float32) bool {
 	return slices.ContainsFunc(image, exceedsOne) && !hasUnitRange(image)

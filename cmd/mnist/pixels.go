@@ -122,7 +122,7 @@ func guessPixels(stderr io.Writer) func(inputs [][]float32) error {
 
 // normalizePixels converts the images of a request to the model's input if no format is declared. Clients of version
 // 0.4.0 rely on this rule: pixels range from 0 to 255, or from 0 to 1 if none exceeds 1, and are inverted if most are
-// light. If an image contradicts the result, doubt names it.
+// light. A request is refused if an image contradicts the result. doubt names one that is only faint or framed.
 func normalizePixels(pixels []float32) (doubt string, err error) {
 	for i, v := range pixels {
 		if !isPixel(v) {
@@ -138,9 +138,14 @@ func normalizePixels(pixels []float32) (doubt string, err error) {
 	images.invert()
 
 	for i := range len(pixels) / imageBytes {
-		if !isBlank(pixels[i*imageBytes:][:imageBytes]) && hasLightBorder(images.pixels[i*imageBytes:]) {
-			doubt = fmt.Sprintf("image %d: the background is ambiguous, since the border differs from most pixels of the request", i+1)
-			break
+		image := images.pixels[i*imageBytes:][:imageBytes]
+		if isBlank(pixels[i*imageBytes:][:imageBytes]) || !hasLightBorder(image) {
+			continue
+		}
+
+		doubt = fmt.Sprintf("image %d: the background is ambiguous, since the border differs from most pixels of the request", i+1)
+		if median := slices.Sorted(slices.Values(image))[imageBytes/2]; brightness[median] > 0.5 { // it is more than a frame
+			return "", fmt.Errorf("%s: %s", doubt, declarePixels)
 		}
 	}
 

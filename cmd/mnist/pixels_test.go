@@ -75,11 +75,17 @@ func TestPixelsWithoutDeclaration(t *testing.T) {
 			t.Errorf("request %d: background %v, ink %v, error %v", i, x[0], x[400], err)
 		}
 	}
-	if _, err := normalizePixels(dot(0, 1.2)); err == nil || !strings.Contains(err.Error(), "-pixels") {
-		t.Errorf("a pixel of 1.2: error %v", err)
+	for i, x := range [][]float32{dot(0, 1.2), slices.Concat(dot(0, 255), dot(0, 0.8)), slices.Concat(dot(0, 255), dot(255, 0))} {
+		if _, err := normalizePixels(x); err == nil || !strings.Contains(err.Error(), "-pixels") {
+			t.Errorf("contradictory request %d: error %v", i, err)
+		}
 	}
 
-	for i, odd := range [][]float32{dot(0, 1), dot(255, 0)} {
+	framed := dot(255, 255)
+	for row := 1; row < side-1; row++ {
+		clear(framed[row*side+1:][:side-2])
+	}
+	for i, odd := range [][]float32{dot(0, 1), framed} {
 		var stderr strings.Builder
 		x := slices.Concat(dot(0, 255), odd)
 		err := guessPixels(&stderr)([][]float32{x})

@@ -343,8 +343,10 @@ def test_a_backend_that_bypasses_ringrun(tmp_path):
             time.sleep(0.01)
     """
     script = write_script(tmp_path, body, start)
-    run = ringrun(tmp_path, "-n 2 -codec int8 -tls always", script)
-    run.until("-codec and -tls will have no effect")
+    ringrun(tmp_path, "-n 2 -codec int8 -tls always", script).ends(1).until("-codec and -tls would have no effect")
+
+    run = ringrun(tmp_path, "-n 2 -codec int8", script)
+    run.until("-codec will have no effect")
     run.until("trained")
     status = ringrun(tmp_path, "status -json").ends().output
     (tmp_path / "seen").touch()

@@ -94,13 +94,9 @@ def write_wrapper(folder, text):
     ],
 )
 def test_a_python_without_the_hook_is_named(tmp_path, command, cause):
-    start = 'dist.init_process_group("gloo", rank=0, world_size=1)'
-    write_script(tmp_path, "while not os.path.exists('seen'): time.sleep(0.05)\nprint('has prepared')", start)
+    write_script(tmp_path, "")
     run = ringrun(tmp_path, f"-n 2 --master-port {free_port()}", write_wrapper(tmp_path, command))
-    run.until(f"worker 0 cannot join the run, because {cause}")
-    (tmp_path / "seen").touch()
-    run.until("has prepared")
-    run.wait()
+    run.ends(1).until(f"worker 0 cannot join the run, because {cause}")
 
 
 @long

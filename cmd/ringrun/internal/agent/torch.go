@@ -23,6 +23,9 @@ type Torch struct {
 	// NoHook is why the process has started without the hook, with the remedy. It is empty if the process has the hook.
 	NoHook string `json:"no_hook,omitempty"`
 
+	// AtMasterPort is set if the process listens at MASTER_PORT, where torch's rank 0 waits for the other ranks.
+	AtMasterPort bool `json:"at_master_port,omitempty"`
+
 	// HasStore is set if the process is known to serve a TCPStore, at any port.
 	HasStore bool `json:"has_store,omitempty"`
 }
@@ -54,7 +57,8 @@ func findTorch(group int) (found Torch) {
 		env, _ := p.Environ()
 		dir, _ := p.Cwd()
 		found.NoHook = whyNoHook(command, env, dir)
-		found.HasStore = listensAt(p, value(env, "MASTER_PORT")) || hasStoreThread(p)
+		found.AtMasterPort = listensAt(p, value(env, "MASTER_PORT"))
+		found.HasStore = found.AtMasterPort || hasStoreThread(p)
 		if found.HasStore {
 			break
 		}

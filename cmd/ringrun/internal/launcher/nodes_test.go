@@ -15,13 +15,12 @@ func TestTorchrunOptions(t *testing.T) {
 		"--nnodes 2 --node_rank 1 --master_addr a":               "1 workers, node 1 of 2 at a:29500, 0 restarts",
 		"--nnodes 4 --rdzv_backend c10d --rdzv_endpoint a":       "1 workers, node -1 of 4 at a:29400, 0 restarts",
 		"--nnodes 2 --rdzv-endpoint [::1]:7 -recover -restart 2": "1 workers, node -1 of 2 at [::1]:7, 2 restarts",
-		"--rdzv-id a --rdzv_id b":                                "1 workers",
-		"--nnodes 1:4":                                           "expected one number",
-		"--nnodes 3 -H a,b":                                      "places workers on 2 hosts",
-		"--nnodes 2 --node-rank 2":                               "must be less than -nnodes",
-		"--nnodes 2 --standalone":                                "this host alone",
-		"--nnodes 2 --rdzv-endpoint a:0":                         "a port from 1 to 65535",
-		"--nproc-per-node gpu":                                   "does not count GPUs",
+		"--nnodes 1:4":                   "expected one number",
+		"--nnodes 3 -H a,b":              "places workers on 2 hosts",
+		"--nnodes 2 --node-rank 2":       "must be less than -nnodes",
+		"--nnodes 2 --standalone":        "this host alone",
+		"--nnodes 2 --rdzv-endpoint a:0": "a port from 1 to 65535",
+		"--nproc-per-node gpu":           "does not count GPUs",
 	} {
 		o, err := readOptions(t, "", append(strings.Fields(args), "true")...)
 		got := fmt.Sprint(err)

@@ -50,8 +50,7 @@ func (j *job) startAhead() {
 
 // torchSeen handles what an agent has found out about a worker that has loaded torch, and is not in the run yet.
 //
-// A missing hook alone is not a failure: the process may only prepare data, even in a process group of its own, or import a
-// ringrun that pip has installed.
+// A missing hook alone is not a failure: the process may only prepare data, or import a ringrun that pip has installed.
 func (j *job) torchSeen(i int, torch agent.Torch) {
 	w := j.workers[i]
 	if j.stopping() || w.called {
@@ -64,6 +63,8 @@ func (j *job) torchSeen(i int, torch agent.Torch) {
 	case torch.NoHook == "" && torch.HasStore && othersWait:
 		j.startAhead() // the script waits for the other ranks before it calls init_process_group
 	case torch.NoHook == "":
+	case torch.AtMasterPort && othersWait:
+		j.fail("%s", j.missingHook(i))
 	case torch.HasStore || w.toldAbsent:
 		j.out.Note("%s", j.missingHook(i))
 	}

@@ -61,8 +61,8 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
     _wants_nccl = str(asked.get("backend")).lower() == "nccl"
     if _is_replaced(asked.get("backend")):
         asked.update(backend="gloo", pg_options=None)
-    elif place.rank == 0:
-        _note_idle_options(asked.get("backend"))
+    else:
+        _check_idle_options(asked.get("backend"), place.rank)
 
     # Only nccl needs torch's own store, so without GPUs rank 0 need not be reachable at MASTER_ADDR.
     if asked.get("backend") == "gloo" and not _has_nccl() and asked.get("store") is None:
@@ -120,14 +120,19 @@ def _check_newcomer(asked: dict[str, Any]) -> None:
         )
 
 
-def _note_idle_options(backend: str | None) -> None:
+def _check_idle_options(backend: str | None, rank: int) -> None:
     """Names the options that have no effect, because the default group has another backend."""
     given = [option for option, (name, neutral) in BACKEND_OPTIONS.items() if os.environ.get(name, "") not in ("", *neutral)]
-    if given:
-        note_once(
-            f"{' and '.join(given)} will have no effect, because {backend or 'nccl'} bypasses ringrun: "
-            'leave that out, or pass "gloo" to init_process_group, which gives ringrun\'s backend also for GPUs'
-        )
+    options = " and ".join(given)
+    cause = (
+        f"because {backend or 'nccl'} bypasses ringrun: "
+        'leave that out, or pass "gloo" to init_process_group, which gives ringrun\'s backend also for GPUs'
+    )
+
+    if "-tls" in given:  # a note would come too late for gradients that must not travel in the open
+        raise refusal(f"{options} would have no effect, {cause}")
+    if given and rank == 0:
+        note_once(f"{options} will have no effect, {cause}")
 
 
 def _note_bypass(backend: str) -> None:
