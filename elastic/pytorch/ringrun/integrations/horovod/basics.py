@@ -7,6 +7,7 @@ import numbers
 import os
 from typing import Any, Iterable, Sequence
 
+from ...core import devices
 from ..ranks import lifetime, run
 from ..ranks.collectives import Operation
 from .engine import Engine, Team, horovod_errors
@@ -58,7 +59,7 @@ def init(comm: Any = None, process_sets: Sequence[ProcessSet] | str | None = Non
     global _is_initialized
     if _is_initialized:
         return
-    joined = run.join()
+    joined = run.join(has_nccl=devices.has_nccl())  # the script may call init_process_group later
     if comm and (not isinstance(comm, Iterable) or list(comm) != list(range(joined.place.size))):
         raise ValueError("hvd.init(comm) needs MPI, which ringrun does not use: make a ProcessSet of these ranks")
 
