@@ -39,13 +39,23 @@ class Launch:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         )
-        self._limit = threading.Timer(HANG_TIME, self.process.kill)
-        self._limit.daemon = True
-        self._limit.start()
 
         self._changed = threading.Condition()
         self._has_ended = False
         threading.Thread(target=self._read, daemon=True).start()
+        threading.Thread(target=self._end_if_it_hangs, daemon=True).start()
+
+    def _end_if_it_hangs(self):
+        """A run that still prints may only be slow, as on a busy machine, and gets four times as long."""
+        with self._changed:
+            for _ in range(4):
+                printed = len(self.output)
+                if self._changed.wait_for(lambda: self._has_ended, HANG_TIME):
+                    return
+                if len(self.output) == printed:
+                    break
+            self.output += "it hangs\n"
+        self.process.kill()
 
     def _read(self):
         while not self._has_ended:
@@ -70,7 +80,6 @@ class Launch:
         """Returns the exit status."""
         with self._changed:
             self._changed.wait_for(lambda: self._has_ended)
-        self._limit.cancel()
         return self.process.wait()
 
     def ends(self, status=0):

@@ -6,8 +6,6 @@ import sqlite3
 import pytest
 from harness import assert_refused, assert_same
 
-long = pytest.mark.long
-
 RECORDS = """
     import csv, gzip, json, logging, pathlib, shutil, sqlite3, tarfile, tempfile, numpy
     from os import replace
@@ -80,7 +78,6 @@ def test_the_files_are_those_of_an_uninterrupted_run(usual):
     assert outcome.output.count("score ") == want.output.count("score ") == 4, outcome.output
 
 
-@long
 def test_pruned_snapshots_and_files_that_stay_open(usual):
     train = usual(
         setup="import glob",
@@ -104,7 +101,6 @@ def test_pruned_snapshots_and_files_that_stay_open(usual):
     assert (train.work / "log 2").read_bytes() == (train.work / "steps 2").read_bytes() == files["log 2"]
 
 
-@long
 def test_a_replacement_leaves_the_files_of_the_run(usual):
     train = usual(evaluate='with open(f"epoch {epoch}", "w") as file: file.write(f"{model(X).sum():.6f}")')
     want = train.run().result
@@ -113,7 +109,6 @@ def test_a_replacement_leaves_the_files_of_the_run(usual):
     assert files_of(train) == {**files, "admitted": b""}
 
 
-@long
 @pytest.mark.skipif(not importlib.util.find_spec("tensorboard"), reason="needs tensorboard")
 def test_writers_of_libraries(usual):
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
@@ -136,7 +131,6 @@ def test_writers_of_libraries(usual):
     assert [event.step for event in EventAccumulator(str(train.work / "board")).Reload().Scalars("loss")] == [0, 1, 2, 3]
 
 
-@long
 def test_a_file_that_this_host_lacks(usual):
     train = usual(evaluate='if epoch == 0: torch.save(7, "early")', after='assert torch.load("early") == 7')
     train.run(peers=1, options=CHECKPOINT, fault="raise 17")
@@ -145,7 +139,6 @@ def test_a_file_that_this_host_lacks(usual):
     assert outcome.status == 0 and "early does not exist on this host" in outcome.output, outcome.output
 
 
-@long
 def test_what_cannot_be_held_back_is_named(usual):
     train = usual(evaluate='import io\nos.system("true")\nio.FileIO("raw", "w").write(b"%d" % epoch)  # culprit')
     outcome = train.survive("raise 17", peers=1, then=1)

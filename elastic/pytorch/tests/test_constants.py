@@ -17,8 +17,6 @@ from ringrun.auto.origins import Origin
 from ringrun.core.errors import Error
 from ringrun.core.model import Model
 
-long = pytest.mark.long
-
 # Each site measures in units of its own, which its buffers undo. So the run learns what the plain script does.
 UNITS = """
 number = int(os.environ["LOCAL_RANK"]) % 3
@@ -53,10 +51,10 @@ def with_units(folder):
     "options, fault",
     [
         ("", "lose 5"),
-        pytest.param("-secure 3", "lose 5", marks=long),
-        pytest.param("-local 2", "lose 7", marks=long),
-        pytest.param("-secure 3 -local 2", "", marks=long),
-        pytest.param("", "stop 5", marks=long),
+        ("-secure 3", "lose 5"),
+        ("-local 2", "lose 7"),
+        ("-secure 3 -local 2", ""),
+        ("", "stop 5"),
     ],
 )
 def test_statistics_stay(tmp_path, options, fault):
@@ -80,7 +78,6 @@ def test_statistics_stay(tmp_path, options, fault):
         assert struct.pack("d", 1234.5678 + number) not in saved and struct.pack("d", 8.7654321 + number) not in saved
 
 
-@long
 @pytest.mark.parametrize("options, fault", [("", "lose 7"), ("-local 2", "")])
 def test_buffers_that_training_changes_are_common(tmp_path, options, fault):
     before = "model.register_buffer('running', torch.zeros(6)); model.register_buffer('turns', torch.zeros(1, 2))\n"
@@ -95,7 +92,6 @@ def test_buffers_that_training_changes_are_common(tmp_path, options, fault):
     assert outcome.result["running"].all() and outcome.result["turns"].min() >= 10
 
 
-@long
 def test_secure_run_with_unlike_numbers(tmp_path):
     text = sites.text(before="model.insert(1, nn.BatchNorm1d(8, track_running_stats=False))\n", epochs=1)
     text = text.replace("batch=8", "batch=10")
@@ -295,7 +291,6 @@ print("drawn:", model.projection.tolist(), model.declared.float().tolist())
 """
 
 
-@long
 @pytest.mark.parametrize("options, fault", [("", "lose 5"), ("-secure 3", "lose 5"), ("-local 2", ""), ("", "stop 5")])
 def test_drawn_loaded_and_declared_constants(tmp_path, options, fault):
     text = sites.text(sites.LOADER + "\naverage = copy.deepcopy(model)", before=PRETRAINED) + COMPARISON

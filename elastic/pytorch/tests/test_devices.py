@@ -173,9 +173,9 @@ def test_copies_and_their_waits(tmp_path, lacks):
     "habit, fault, lacks",
     [
         ("replica", "kill 9", ""),
-        *(pytest.param(habit, "kill 9", "", marks=long) for habit in HABITS if habit != "replica"),
-        *(pytest.param(habit, "kill 9", LIKE_APPLE, marks=long) for habit in ("replica", "synchronised")),
-        *(pytest.param(habit, "crash 11", "", marks=long) for habit in ("scaler", "shuffled on the device")),
+        *((habit, "kill 9", "") for habit in HABITS if habit != "replica"),
+        *((habit, "kill 9", LIKE_APPLE) for habit in ("replica", "synchronised")),
+        *((habit, "crash 11", "") for habit in ("scaler", "shuffled on the device")),
     ],
 )
 def test_the_model_is_that_of_one_process(on_device, habit, fault, lacks):
@@ -186,7 +186,6 @@ def test_the_model_is_that_of_one_process(on_device, habit, fault, lacks):
     assert not re.search("cannot be restored|whole batch", outcome.output), outcome.output
 
 
-@long
 @pytest.mark.parametrize("fault", ["kill 9", "crash 11"])
 def test_a_replica_with_mixed_precision(on_device, fault):
     train = on_device(**{**SCALED, **TRANSFORMER, **replica("scaler=scaler"), "setup": "chosen.report(model)"})
@@ -196,7 +195,6 @@ def test_a_replica_with_mixed_precision(on_device, fault):
     assert_own_devices(outcome.output, 3)
 
 
-@long
 @pytest.mark.parametrize("line, batch", [("optimizer.zero_grad()", 0), ("scaler.unscale_(optimizer)", 2)])
 def test_an_exception_in_the_step_of_a_scaler(on_device, line, batch):
     """The first batch of each epoch overflows."""
@@ -213,7 +211,6 @@ def test_an_exception_in_the_step_of_a_scaler(on_device, line, batch):
     assert "goes on from step" in outcome.output
 
 
-@long
 @pytest.mark.parametrize("options", ["-codec int8", "-codec topk:0.5", "-local 2"])
 def test_overflows_leave_no_trace(on_device, options):
     wide = "model = nn.Sequential(nn.Linear(6, 300), nn.Tanh(), nn.Linear(300, 300), nn.Linear(300, 3)).to(device)"
@@ -224,7 +221,6 @@ def test_overflows_leave_no_trace(on_device, options):
     assert outcome.status == 0 and outcome.result["right"] > 80 and outcome.result["scale"] >= 2**20, outcome.output
 
 
-@long
 def test_peers_draw_different_noise_and_the_same_order(on_device):
     noise = "print('noise', torch.rand((), device=device).item())"
     held = "generators = getattr(torch.get_device_module(device), 'default_generators', ())"
@@ -233,7 +229,6 @@ def test_peers_draw_different_noise_and_the_same_order(on_device):
     assert len(set(figures(outcome.output, "order"))) == 4
 
 
-@long
 @pytest.mark.parametrize("habit", ["accumulation", "replica"])
 def test_a_cpu_trains_beside_a_device(on_device, habit):
     imports = ON_DEVICE["imports"].replace("device()", "device() if os.environ.get('LOCAL_RANK') == '1' else 'cpu'")
@@ -241,7 +236,6 @@ def test_a_cpu_trains_beside_a_device(on_device, habit):
     assert_same(train.run(), plain(train).result, 1e-5)
 
 
-@long
 def test_a_shared_device_is_noted(on_device):
     train = on_device(imports=ON_DEVICE["imports"].replace("ringrun.device()", "chosen.KIND"), setup="chosen.report(model)")
     output = train.run().output
@@ -251,7 +245,6 @@ def test_a_shared_device_is_noted(on_device):
 PRIVATE = "loader = ring.loader(DataLoader(data, batch_size=16), set='north', epsilon=50, clip=1, epochs=4)"
 
 
-@long
 def test_private_training(on_device):
     score = "extra['right'] = (model(X.to(device)).argmax(1).cpu() == Y).sum()"
     outcome = on_device(LIKE_APPLE, loader=PRIVATE, after=score).run(options="-budgets budgets")
@@ -310,7 +303,6 @@ def test_elastic(tmp_path, framework, precision, lacks):
     assert_own_devices(run.output, 4)
 
 
-@long
 def test_ddp_with_a_device_id_and_a_codec(tmp_path):
     body = """
         device = torch.device(chosen.KIND, int(os.environ["LOCAL_RANK"]) % torch.accelerator.device_count())
@@ -328,7 +320,6 @@ def test_ddp_with_a_device_id_and_a_codec(tmp_path):
     ringrun(tmp_path, "-n 2 -transport tcp -codec int8", script, **ENV, PYTHONPATH=SEARCH_PATH).ends()
 
 
-@long
 def test_a_backend_that_bypasses_ringrun(tmp_path):
     """Gloo under another name stands for NCCL."""
     start = 'dist.Backend.register_backend("vendor", dist.ProcessGroupGloo, devices=["cpu"])'
@@ -354,7 +345,6 @@ def test_a_backend_that_bypasses_ringrun(tmp_path):
     assert re.search(r'"steps": ?7\b', status), status
 
 
-@long
 def test_nccl_on_only_one_rank(tmp_path):
     start = 'torch.cuda.is_available = dist.is_nccl_available = lambda: os.environ["RANK"] == "0"'
     body = 'dist.init_process_group("nccl")\nones = torch.ones(1)\ndist.all_reduce(ones)\nassert ones == 2'

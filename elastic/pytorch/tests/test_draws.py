@@ -34,7 +34,7 @@ def noisy(condition="True"):
     )
 
 
-@pytest.mark.parametrize("condition", ["True", pytest.param("ring.steps > 9", marks=long)])
+@pytest.mark.parametrize("condition", ["True", "ring.steps > 9"])
 @pytest.mark.versions
 def test_noise_for_each_sample(usual, condition):
     outcome = usual(**noisy(condition)).run(options="-shares even")
@@ -64,14 +64,13 @@ def test_such_noise_survives(usual):
     assert outcome.status == 0, outcome.output
 
 
-@pytest.mark.parametrize("fault", ["", pytest.param("kill 9", marks=long), pytest.param("crash 17", marks=long)])
+@pytest.mark.parametrize("fault", ["", "kill 9", "crash 17"])
 def test_draws_for_the_whole_batch_are_those_of_one_process(usual, fault):
     train = usual(setup=SEEDED, first="x = x + draw(41)[-1]")
     want = train.one_process()
     assert_same(train.survive(fault), want)
 
 
-@long
 @pytest.mark.parametrize(
     "changes, options, text",
     [

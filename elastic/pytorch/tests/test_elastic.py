@@ -93,7 +93,6 @@ def test_all_first_hosts_are_replaced(tmp_path, line):
     assert len(list(tmp_path.glob("host*"))) == 6
 
 
-@long
 @pytest.mark.parametrize("line", FRAMEWORKS)
 def test_the_writer_is_lost_for_good(tmp_path, line):
     run = elastic(tmp_path, line, "-restart never -transport tcp", FAULTS="7:0:save_by", PEERS="0")
@@ -101,7 +100,6 @@ def test_the_writer_is_lost_for_good(tmp_path, line):
     assert "SIGKILL" in run.output
 
 
-@long
 @pytest.mark.parametrize("line", FRAMEWORKS)
 def test_resuming_with_two(tmp_path, line):
     first = elastic(tmp_path, line, "-checkpoint saved", FAULTS="13:all:stop")
@@ -153,7 +151,6 @@ def test_kills_at_random_moments(tmp_path, line, hosts):
     ringrun(tmp_path, "audit", "audit.jsonl").ends()
 
 
-@long
 def test_a_step_asks_to_stop(tmp_path):
     assert_as_plain(elastic(tmp_path, "lit.py stop", peers=2), "lit.py stop")
 
@@ -163,7 +160,6 @@ def test_the_logs_of_a_validation_before_fit_stay(tmp_path):
     assert_as_plain(elastic(tmp_path, "lit.py baseline", peers=2, HOSTS="1"), "lit.py baseline", folders=2)
 
 
-@long
 def test_another_worker_takes_over_the_rest_of_the_script(tmp_path):
     run = elastic(tmp_path, "tune.py full", FAULTS="0:0:rest")
     assert_as_plain(run, "tune.py full")
@@ -189,20 +185,17 @@ def test_a_checkpoint_of_trainer_itself(tmp_path):
     assert_as_plain(elastic(tmp_path / "second", line, FAULTS="3:0:backward"), line)
 
 
-@long
 def test_a_checkpoint_of_lightning_itself(tmp_path):
     Launch(tmp_path / "first", *command("lit_text.py usual")).ends()
     line = f"lit_text.py usual ckpt_path='{tmp_path}/first/kept/step=12.ckpt'"
     assert_as_plain(elastic(tmp_path / "second", line, peers=2, FAULTS="3:0:backward"), line)
 
 
-@long
 def test_a_finished_run_gets_more_steps(tmp_path):
     elastic(tmp_path, "lit_text.py usual max_steps=15", "-checkpoint saved", peers=2).ends()
     assert_as_plain(elastic(tmp_path, "lit_text.py usual", "-checkpoint saved", peers=2), "lit_text.py usual")
 
 
-@long
 def test_an_evaluation_outlasts_the_grace_period(tmp_path):
     options = "-checkpoint saved -checkpoint-every 3"
     first = elastic(tmp_path, "tune.py full", options + " -grace 1s", FAULTS="16:1:linger")
@@ -234,7 +227,6 @@ def test_a_script_names_the_integration(tmp_path):
 LOOP = "import torch, accelerate\nloss = torch.ones(1, requires_grad=True).sum()\n"
 
 
-@long
 @pytest.mark.parametrize(
     "line, cause",
     [

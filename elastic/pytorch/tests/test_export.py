@@ -117,7 +117,7 @@ def assert_equal(got, want):
     [
         pytest.param(REPLICA, "", id="replica", marks=pytest.mark.versions),
         pytest.param(JOIN, "", id="join"),
-        pytest.param(REPLICA, "-host-model always", id="one model", marks=long),
+        pytest.param(REPLICA, "-host-model always", id="one model"),
     ],
 )
 def test_each_checkpoint_has_its_step(script, loop, options):
@@ -133,14 +133,12 @@ def test_each_checkpoint_has_its_step(script, loop, options):
     assert step == "8"
 
 
-@long
 def test_local_steps(script):
     script = script(MODEL + ONLY_AT_THE_END)
     want = train(script, "-local 2 -outer average")
     assert_equal(export(script, "saved")[0], want)
 
 
-@long
 def test_constants_of_a_site_are_left_out(script):
     script = script(MODEL + ONLY_AT_THE_END.replace("loader(loader)", 'loader(loader, set="north")'))
     want = train(script)
@@ -152,7 +150,6 @@ def test_constants_of_a_site_are_left_out(script):
         assert f'"{name}" is left out' in messages
 
 
-@long
 def test_several_models_and_what_is_left_out(script):
     other = """
 class Other(nn.Linear):

@@ -40,7 +40,7 @@ def files_in(output):
     return re.findall(r"is in file (\d+)", output)
 
 
-@pytest.mark.parametrize("change", ["", pytest.param(TEACHER, marks=long)], ids=["constant", "beside a teacher"])
+@pytest.mark.parametrize("change", ["", TEACHER], ids=["constant", "beside a teacher"])
 def test_a_newcomer_previews_without_them(usual, change):
     tell_reads = """
         if os.environ.get("RANK") == "2":
@@ -58,7 +58,7 @@ def test_a_newcomer_previews_without_them(usual, change):
 
 
 @pytest.mark.parametrize("fault", ["kill 9", pytest.param("stop 9", marks=long), pytest.param("late 9", marks=long)])
-@pytest.mark.parametrize("write", [pytest.param(each, marks=() if each == "teacher" else long) for each in WRITES])
+@pytest.mark.parametrize("write", WRITES)
 def test_a_script_that_changes_them(usual, write, fault):
     train = usual(model=MODEL, **WRITES[write])
     want = train.one_process()
@@ -89,7 +89,6 @@ wrapped = model
 """
 
 
-@long
 @pytest.mark.parametrize("wrap, options", [(DDP, ""), (DDP, "-recover"), (HOROVOD, "")], ids=["ddp", "recover", "horovod"])
 def test_an_unchanged_script(tmp_path, wrap, options):
     start = {"start": "import horovod.torch as hvd\nhvd.init(); rank = hvd.rank()"} if wrap == HOROVOD else {}

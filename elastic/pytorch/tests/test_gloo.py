@@ -72,8 +72,8 @@ def test_every_member(tmp_path):
     "script, options",
     [
         pytest.param("timing.py", "", marks=pytest.mark.versions),
-        pytest.param("timing.py", "-transport tcp", marks=pytest.mark.long),
-        *([] if IS_OLDEST else [pytest.param("libraries.py", "-transport tcp", marks=pytest.mark.long)]),
+        ("timing.py", "-transport tcp"),
+        *([] if IS_OLDEST else [("libraries.py", "-transport tcp")]),
     ],
 )
 def test_the_results_of_gloo(tmp_path, script, options):

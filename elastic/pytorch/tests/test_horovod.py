@@ -23,7 +23,7 @@ def horovod(folder, ranks, *command):
     return Launch(folder, Path(REAL).with_name("mpiexec"), "-hosts", "127.0.0.1", "-n", ranks, REAL, *command)
 
 
-@pytest.mark.parametrize("options", ["-np 2 -H localhost:2 --gloo", pytest.param("-np 3 -transport tcp", marks=long)])
+@pytest.mark.parametrize("options", ["-np 2 -H localhost:2 --gloo", "-np 3 -transport tcp"])
 @pytest.mark.versions
 def test_horovod_calls(tmp_path, options):
     ringrun(tmp_path, options, UNCHANGED / "horovod_calls.py").ends().until("join is right")
@@ -69,14 +69,13 @@ def test_batch_norm_timeline_and_a_second_init(tmp_path):
     assert [event["name"] for event in json.loads((tmp_path / "timeline.json").read_text())].count("ALLREDUCE") == 3
 
 
-@long
 def test_different_calls(tmp_path):
     body = "if rank == 0: hvd.allreduce(torch.ones(1), name='loss')\nhvd.barrier()"
     run = ringrun(tmp_path, "-n 2", write_script(tmp_path, body, START)).ends(1)
     run.until("rank 0 is at allreduce 'loss' at train.py:4, and rank 1 is at barrier at train.py:5")
 
 
-@pytest.mark.parametrize("victim", [0, pytest.param(1, marks=long)])
+@pytest.mark.parametrize("victim", [0, 1])
 def test_elastic_ranks_go_on_and_take_a_newcomer(tmp_path, victim):
     body = f"""
         model = torch.nn.Embedding(48, 1)

@@ -36,7 +36,7 @@ def reasons(outcome):
     return re.findall(r"a model of its own, because (.*)", outcome.output)
 
 
-@pytest.mark.parametrize("dtype", ["float32", pytest.param("float64", marks=long)])
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
 @pytest.mark.versions
 def test_bits_of_torch(usual, dtype):
     fused = "fused=True" if torch.__version__ >= "2.4" else "foreach=True"
@@ -79,7 +79,7 @@ def test_bits_of_torch(usual, dtype):
     assert shared_updates(outcome) == 6 * STEPS and not reasons(outcome), outcome.output
 
 
-@pytest.mark.parametrize("peers", [3, pytest.param(2, marks=long)])
+@pytest.mark.parametrize("peers", [3, 2])
 def test_killed_in_a_block(usual, peers):
     train = usual(**PARTS)
     want = train.one_process()
@@ -103,7 +103,6 @@ def test_stopped_in_a_block(usual):
     assert_same(train.finish(process), want)
 
 
-@long
 @pytest.mark.parametrize("options", ["-codec zstd", "-H 127.0.0.1:2,127.0.0.2:2"])
 def test_means_from_an_all_reduce(usual, options):
     train = usual(**PARTS, loss="loss = F.cross_entropy(model(x), y, ignore_index=0)")
@@ -126,8 +125,8 @@ def tolerance_of(types):
     "types",
     [
         pytest.param("bfloat16 float32", marks=pytest.mark.versions),
-        pytest.param("bfloat16 bfloat16", marks=long),
-        pytest.param("float64 float64", marks=long),
+        "bfloat16 bfloat16",
+        "float64 float64",
     ],
 )
 def test_replica_shares_with_clipping_and_accumulation(script, types):
@@ -139,7 +138,6 @@ def test_replica_shares_with_clipping_and_accumulation(script, types):
     assert shared_updates(outcome) == 2 * STEPS and not reasons(outcome), outcome.output
 
 
-@long
 @pytest.mark.parametrize("types", ["float64 float64", "bfloat16 float32"])
 @pytest.mark.parametrize("peers, strike, fault", [(3, "kill 10", ""), (2, "kill 10", ""), (2, "none -1", "lose 20")])
 def test_replica_outlives_its_team(script, types, peers, strike, fault):
@@ -158,8 +156,8 @@ def test_replica_outlives_its_team(script, types, peers, strike, fault):
     "types, peers",
     [
         ("float64 float64", 2),
-        pytest.param("float64 float64", 3, marks=long),
-        pytest.param("bfloat16 float32", 2, marks=long),
+        ("float64 float64", 3),
+        ("bfloat16 float32", 2),
     ],
 )
 def test_a_replacement_maps_the_model(script, types, peers):
@@ -174,7 +172,6 @@ def test_a_replacement_maps_the_model(script, types, peers):
         assert steps_with_copies(outcome) == {"1"}, outcome.output
 
 
-@long
 def test_a_replacement_gets_the_state_beside_the_model(script):
     """Frozen weights, the statistics of batch norm and a declared average are not in the host's file."""
     text = HOSTED.replace("nn.Linear(6, 64),", "nn.Linear(6, 64).requires_grad_(False), nn.BatchNorm1d(64),")
@@ -227,7 +224,6 @@ def test_a_store_knows_who_else_maps_it():
     assert first.is_deserted()
 
 
-@long
 def test_a_wrapper_of_the_step_sees_clipped_gradients(script):
     wrapper = """
 def step(plain=optimizers[1].step):
@@ -246,7 +242,7 @@ def between(line):
     return {"update": f"optimizer.zero_grad()\nloss.backward()\n{line}\noptimizer.step()"}
 
 
-@pytest.mark.parametrize("options", ["", pytest.param("-codec zstd", marks=long)])
+@pytest.mark.parametrize("options", ["", "-codec zstd"])
 def test_join_shares_with_clipping(usual, options):
     lines = """
 want = [p.grad.clone() for p in model.parameters()]
@@ -264,11 +260,11 @@ assert all(torch.equal(p.grad, each * (0.1 / (norm + 1e-6)).clamp(max=1)) for p,
 HABITS = [
     pytest.param({"last": "model[2].weight.detach().numpy()[30] *= 0.9"}, "changes weights"),
     pytest.param(between("nn.utils.clip_grad_value_(model.parameters(), 0.01)"), "changes the mean gradients"),
-    pytest.param(between("model[2].weight.grad = model[2].weight.grad * 2"), "replaces the mean", marks=long),
-    pytest.param({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight", marks=long),
-    pytest.param({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state", marks=long),
-    pytest.param({"optimizer": "optimizer = torch.optim.Adagrad(model.parameters())"}, "Adagrad", marks=long),
-    pytest.param({"update": "loss.backward()\nif i % 2: optimizer.step(); optimizer.zero_grad()"}, "adds up", marks=long),
+    (between("model[2].weight.grad = model[2].weight.grad * 2"), "replaces the mean"),
+    ({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight"),
+    ({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state"),
+    ({"optimizer": "optimizer = torch.optim.Adagrad(model.parameters())"}, "Adagrad"),
+    ({"update": "loss.backward()\nif i % 2: optimizer.step(); optimizer.zero_grad()"}, "adds up"),
 ]
 
 
@@ -291,7 +287,7 @@ def file_of(tensor):
 """
 
 
-@pytest.mark.parametrize("options", ["", pytest.param("-recover", marks=long)])
+@pytest.mark.parametrize("options", ["", "-recover"])
 def test_frozen_once_under_ddp(script, options):
     train = script(
         FILE_OF

@@ -54,7 +54,7 @@ def test_bits_of_autograd(monkeypatch, dtype, options, forward, is_diverted):
     assert len(delivered) == (is_diverted and hasattr(torch._C._autograd.SavedTensor, "unpack_hook"))
 
 
-@pytest.mark.parametrize("options", ["", pytest.param("-transport tcp", marks=pytest.mark.long)])
+@pytest.mark.parametrize("options", ["", "-transport tcp"])
 def test_tied_and_plain_tables_train_as_in_one_process(script, options):
     train = script("""
         import torch

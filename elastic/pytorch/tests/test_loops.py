@@ -244,7 +244,6 @@ def test_death_in_a_loop_that_cannot_repeat_a_batch(usual):
     assert_same(train.run(options=strict), want)
 
 
-@long
 def test_observers_of_quantization(usual):
     train = usual(
         before="""
@@ -340,9 +339,7 @@ def test_a_repeated_step_that_changes_an_array_before_its_pass(usual, zeros):
     assert_same(train.survive("lose 12"), train.one_process())
 
 
-@pytest.mark.parametrize(
-    "update", ["k.data.lerp_(q.data, 0.2)", pytest.param("k.data = 0.8 * k.data + 0.2 * q.data", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("update", ["k.data.lerp_(q.data, 0.2)", "k.data = 0.8 * k.data + 0.2 * q.data"])
 def test_a_repeated_step_that_updates_a_momentum_encoder_before_its_pass(usual, update):
     train = usual(
         setup="keys = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3)).requires_grad_(False)",

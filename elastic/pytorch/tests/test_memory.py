@@ -50,7 +50,6 @@ print(pages.private_bytes() - before >> 20)
 """
 
 
-@pytest.mark.long
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="not shared here")
 @pytest.mark.parametrize("env, kept", [({}, range(60, 200)), ({"MALLOC_MMAP_THRESHOLD_": "131072"}, range(-30, 30))])
 def test_the_heap_keeps_what_steps_need_unless_the_user_has_configured_it(env, kept):

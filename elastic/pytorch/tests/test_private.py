@@ -12,7 +12,6 @@ from torch.nn.functional import cross_entropy
 
 from ringrun.core.errors import Error
 
-long = pytest.mark.long
 PRIVATE = "ring.loader(DataLoader(data, 30), set=site, epsilon=40, clip=1)"
 KILL = "        if os.environ['RANK'] == '1' and ring.steps == 5: os.kill(os.getpid(), 9)\n"
 CULPRIT = "  # culprit"
@@ -74,9 +73,9 @@ def history(script, name):
     "options, kills, workers",
     [
         ("-secure 3", False, 0),
-        pytest.param("-secure 3", True, 1, marks=long),
-        pytest.param("", True, 0, marks=long),
-        pytest.param("-secure 3 -local 2", False, 0, marks=long),
+        ("-secure 3", True, 1),
+        ("", True, 0),
+        ("-secure 3 -local 2", False, 0),
     ],
 )
 def test_private_script(tmp_path, options, kills, workers):
@@ -105,15 +104,15 @@ def test_private_script(tmp_path, options, kills, workers):
     "changes, remedy",
     [
         ({"loader": f"{sites.LOADER}\n{OPACUS}", "mark": CULPRIT}, "epsilon=3"),
-        pytest.param({"loader": PRIVATE + CULPRIT, "before": "model.append(nn.BatchNorm1d(3))\n"}, "GroupNorm", marks=long),
-        pytest.param({"loader": PRIVATE.replace(", clip=1", "") + CULPRIT}, "clip is None", marks=long),
-        pytest.param({"loader": PRIVATE + "; next(iter(loader))" + CULPRIT}, "epochs=n", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())", "mark": CULPRIT}, "len(x)", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x), y, reduction='sum')", "mark": CULPRIT}, "len(x)", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x - x.mean(0)), y)" + CULPRIT}, "constants", marks=long),
-        pytest.param({"mark": f"; {sites.MEAN}.backward()" + CULPRIT}, "add the losses up", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x / x.max().item()), y)" + CULPRIT}, "only for logging", marks=long),
-        pytest.param({"mark": "; model[0].weight.data += x.mean(0)" + CULPRIT}, "to the optimizer", marks=long),
+        ({"loader": PRIVATE + CULPRIT, "before": "model.append(nn.BatchNorm1d(3))\n"}, "GroupNorm"),
+        ({"loader": PRIVATE.replace(", clip=1", "") + CULPRIT}, "clip is None"),
+        ({"loader": PRIVATE + "; next(iter(loader))" + CULPRIT}, "epochs=n"),
+        ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())", "mark": CULPRIT}, "len(x)"),
+        ({"loss": "cross_entropy(model(x), y, reduction='sum')", "mark": CULPRIT}, "len(x)"),
+        ({"loss": "cross_entropy(model(x - x.mean(0)), y)" + CULPRIT}, "constants"),
+        ({"mark": f"; {sites.MEAN}.backward()" + CULPRIT}, "add the losses up"),
+        ({"loss": "cross_entropy(model(x / x.max().item()), y)" + CULPRIT}, "only for logging"),
+        ({"mark": "; model[0].weight.data += x.mean(0)" + CULPRIT}, "to the optimizer"),
     ],
 )
 def test_refused_with_epsilon(tmp_path, changes, remedy):
@@ -121,7 +120,6 @@ def test_refused_with_epsilon(tmp_path, changes, remedy):
     assert_refused(script, script.run(peers=1, options="-budgets budgets"), remedy)
 
 
-@long
 def test_sum_divided_by_the_samples(tmp_path):
     loss = "cross_entropy(model(x), y, weight=X[0, :3].abs(), reduction='sum') / len(x)"
     outcome = Script(tmp_path, sites.text(PRIVATE, loss)).run(peers=1, options="-budgets budgets")
@@ -136,12 +134,10 @@ LOGS = "; total += loss.item() * len(x); hits += (model(x).argmax(1) == y).sum()
     "loader, rows",
     [
         (SAMPLER, "data[batch]"),
-        pytest.param(SAMPLER, "[torch.from_numpy(array[batch]) for array in arrays]", marks=long),
-        pytest.param(SAMPLER, "torch.utils.data.default_collate([data[i] for i in batch])", marks=long),
-        pytest.param(f"DataLoader(data, None, sampler={SAMPLER})", "batch", marks=long),
-        pytest.param(
-            PRIVATE.replace("30", "30, num_workers=1, collate_fn=list"), "map(torch.stack, zip(*batch))", marks=long
-        ),
+        (SAMPLER, "[torch.from_numpy(array[batch]) for array in arrays]"),
+        (SAMPLER, "torch.utils.data.default_collate([data[i] for i in batch])"),
+        (f"DataLoader(data, None, sampler={SAMPLER})", "batch"),
+        (PRIVATE.replace("30", "30, num_workers=1, collate_fn=list"), "map(torch.stack, zip(*batch))"),
     ],
 )
 def test_ways_to_read_a_batch_and_to_log(tmp_path, loader, rows):

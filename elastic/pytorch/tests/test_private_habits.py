@@ -16,8 +16,6 @@ from torch.nn.utils.rnn import pack_padded_sequence, pad_packed_sequence, pad_se
 from ringrun.auto import clipping
 from ringrun.core.errors import Error
 
-long = pytest.mark.long
-
 
 def sum_loss(model, x, y):
     return cross_entropy(model(x), y, reduction="sum")
@@ -58,14 +56,12 @@ ACCEPTED = {
 }
 
 
-@long
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_accepted(name):
     for count in (1, 2, 3, 6, 7):
         assert_clips_each_sample(mlp(), ACCEPTED[name], draw(count=count), steps=2)
 
 
-@long
 @pytest.mark.parametrize("name", ["convnet", "tied gpt", "encoder", "lstm", "bag", "class token"])
 def test_models_in_chunks(name):
     build, make = MODELS[name]
@@ -259,7 +255,6 @@ IGNORE_PADDING = {
 }
 
 
-@long
 @pytest.mark.parametrize("name", IGNORE_PADDING)
 def test_padding_that_is_ignored(name):
     forward, loss_of, collate = IGNORE_PADDING[name]

@@ -88,7 +88,6 @@ REFUSED = {
 }
 
 
-@long
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_accepted(name):
     forward, loss_of, collate = ACCEPTED[name]

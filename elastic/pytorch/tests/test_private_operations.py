@@ -64,7 +64,6 @@ def loss_of(model, x):
 """
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore::UserWarning")
 @pytest.mark.parametrize("expression", EXPRESSIONS.strip().replace("\n", "; ").split("; "))
 def test_operation(tmp_path, expression):

@@ -119,7 +119,6 @@ def test_a_large_model_has_the_bits_of_gloo(tmp_path):
     assert not differences(got.files(), want.files())
 
 
-@long
 def test_a_spare_leaves_running_collectives_alone(tmp_path):
     """The second sum has the region of the first one, and ends when the spare has repeated only the first."""
     body = """
@@ -145,7 +144,6 @@ def test_a_spare_leaves_running_collectives_alone(tmp_path):
     ringrun(tmp_path, f"-n 2 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
 
 
-@long
 def test_workers_that_stream_a_file(tmp_path):
     body = """
         class Lines(torch.utils.data.IterableDataset):
@@ -169,7 +167,6 @@ def test_workers_that_stream_a_file(tmp_path):
     assert ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().output.count("its spare") == 6
 
 
-@long
 def test_libraries_that_mind_a_fork(tmp_path):
     body = """
         import logging.handlers
@@ -257,7 +254,7 @@ def test_a_compiled_model(tmp_path):
     "checks",
     [
         pytest.param(["native_appends", "sizes", "timers", "shared_memory", "killed_workers"], id="some"),
-        pytest.param([], id="all", marks=long),
+        pytest.param([], id="all"),
     ],
 )
 def test_what_a_fork_drops_or_shares_is_restored(tmp_path, checks):
@@ -287,7 +284,6 @@ OBSTACLES = [
 ]
 
 
-@long
 def test_obstacles_are_named_when_they_appear(tmp_path):
     lines = [
         "import ctypes, faulthandler, io, mmap, numpy, socket, subprocess, threading",
@@ -304,7 +300,6 @@ def test_obstacles_are_named_when_they_appear(tmp_path):
         assert words in notes, run.output
 
 
-@long
 def test_what_the_script_does_not_need_stops_no_recovery(tmp_path):
     body = """
         import _thread, ctypes, fcntl, io, mmap, socket, threading
@@ -342,7 +337,6 @@ def test_what_the_script_does_not_need_stops_no_recovery(tmp_path):
         assert name in run.output.partition("its spare, process")[0], run.output
 
 
-@long
 def test_the_watchdog_of_faulthandler_continues(tmp_path):
     body = """
         import faulthandler
@@ -360,7 +354,6 @@ def test_the_watchdog_of_faulthandler_continues(tmp_path):
     ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
 
 
-@long
 @pytest.mark.parametrize(
     "setup, use, name",
     [
@@ -389,14 +382,12 @@ def test_a_spare_that_would_differ_does_not_continue(tmp_path, setup, use, name)
     run.until(f"(?s)train.py:.*{name}.*cannot be recovered")
 
 
-@long
 def test_a_worker_that_always_crashes_is_named(tmp_path):
     body = "list(torch.utils.data.DataLoader([0], num_workers=1, collate_fn=lambda _: os.abort()))"
     run = ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends(1)
     run.until(r"cannot be recovered: the worker \d+ of its DataLoader was killed by signal 6 .* 4 times")
 
 
-@long
 def test_ranks_that_take_turns_under_a_lock(tmp_path):
     body = """
         import fcntl
@@ -417,7 +408,6 @@ def test_ranks_that_take_turns_under_a_lock(tmp_path):
     ringrun(tmp_path, f"-n 2 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
 
 
-@long
 def test_the_package_filelock(tmp_path):
     pytest.importorskip("filelock")
     body = """

@@ -31,11 +31,11 @@ def assert_audit(script):
     [
         pytest.param("gpt", 2, "kill 7", "-transport tcp", marks=pytest.mark.versions),
         ("gpt", 2, "stop 15", ""),
-        pytest.param("gpt", 4, "crash 17", "", marks=long),
-        pytest.param("gpt", 1, "raise 14", "", marks=long),
-        pytest.param("gpt", 3, "lose 11", "-host-model always", marks=long),
-        pytest.param("vision", 3, "kill 7", "", marks=long),
-        pytest.param("vision", 1, "stop 14", "", marks=long),
+        ("gpt", 4, "crash 17", ""),
+        ("gpt", 1, "raise 14", ""),
+        ("gpt", 3, "lose 11", "-host-model always"),
+        ("vision", 3, "kill 7", ""),
+        ("vision", 1, "stop 14", ""),
         pytest.param("tagger", 2, "kill 12", "", marks=long),
         pytest.param("tagger", 4, "crash 25", "", marks=long),
     ],
@@ -77,7 +77,6 @@ def test_the_last_checkpoint_lacks_what_follows_the_loop(script, options):
         assert_same(script.run("24", options=f"-checkpoint saved {options}"), want)
 
 
-@long
 @pytest.mark.parametrize(
     "statement, options, cause",
     [
@@ -91,7 +90,6 @@ def test_refusals(script, statement, options, cause):
     assert outcome.status == 1 and cause in outcome.output and "starts again" not in outcome.output, outcome.output
 
 
-@long
 def test_an_exception_in_an_update_is_not_saved(script):
     script = script("import os\n" + text_of("gpt").replace("1.0)\n", "1.0); assert str(replica.steps) != os.getenv('AT')\n"))
     want = script.one_process()

@@ -89,7 +89,7 @@ def with_library(train):
     return train
 
 
-@pytest.mark.parametrize("fault", [pytest.param("crash 17", marks=pytest.mark.versions), pytest.param("kill 9", marks=long)])
+@pytest.mark.parametrize("fault", [pytest.param("crash 17", marks=pytest.mark.versions), "kill 9"])
 def test_state_in_hiding_places(usual, fault):
     train = usual(
         before=INSTALLED + "for _ in range(9): model = nn.Sequential(model)",
@@ -112,7 +112,6 @@ def test_state_in_hiding_places(usual, fault):
     assert outcome.output.count("a resumed run gets model, optimizer") == 1 + ("crash" in fault), outcome.output
 
 
-@long
 @pytest.mark.parametrize("fault", ["stop 12", "crash 13"])
 @pytest.mark.parametrize(
     "call", ["kit.fit(learn, ring.sampler(100, 16, steps=99), 20)", "kit.fit_epochs(learn, ring.sampler(100, 16), 3)"]
@@ -140,7 +139,6 @@ def scheduled(iterator):
     )
 
 
-@long
 @pytest.mark.parametrize("iterator", ["itertools.count(1)", "itertools.cycle([1, 2, 3])", "(k for k in range(1, 99))"])
 def test_an_iterator_is_reproduced(usual, iterator):
     train = usual(**scheduled(iterator))
@@ -167,7 +165,6 @@ def test_a_choice_that_cannot_be_reproduced(usual):
     assert_refused(train, train.survive("raise 17", peers=1, then=1), "changed activation")
 
 
-@long
 def test_records_are_named_and_not_refused(usual):
     train = usual(
         setup="import types\nrecords = []\nlatest = ''",
@@ -256,7 +253,6 @@ def test_an_endless_sampler_survives(usual, sampler, fault):
     assert_same(train.survive(fault), want)
 
 
-@long
 def test_a_sampler_that_reacts_within_an_epoch_is_named(usual):
     train = usual(
         before="""

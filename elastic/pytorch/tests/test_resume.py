@@ -127,7 +127,6 @@ def test_sigterm_to_all_processes(usual):
     assert list((train.work / "saved").glob("*.ckpt")), stopped.output
 
 
-@long
 @pytest.mark.parametrize("where, steps", [("first", 7), ("last", 8), ("evaluate", 14)])
 @pytest.mark.parametrize("failure", ["raise OSError('no space')", "sys.exit(3)"])
 def test_failure_on_all_peers(usual, where, steps, failure):
@@ -141,7 +140,6 @@ def test_failure_on_all_peers(usual, where, steps, failure):
     assert re.search(rf"goes on from step {steps}\b", resumed.output), failed.output + resumed.output
 
 
-@long
 @pytest.mark.parametrize("fault", ["kill 1", "kill 8", "crash 9+1"])
 def test_a_buffer_that_the_forward_pass_replaces(usual, fault):
     train = usual(
@@ -185,14 +183,12 @@ def test_buffers_that_were_updated_before_a_break(usual, steps):
     assert_same(train.run("12", options=CHECKPOINT), want)
 
 
-@long
 @pytest.mark.parametrize("fault, last", [("late 9", ""), ("kill 9", "ring.sum(len, 10)")])
 def test_buffers_in_a_step_that_was_saved_early(usual, fault, last):
     train = usual(**BUFFER_UPDATES, last=last)
     assert_same(train.survive(fault), train.one_process())
 
 
-@long
 def test_an_exception_in_the_step_after_a_first_batch_that_is_left_out(usual):
     train = usual(first="if i == 0:\n    continue")
     assert_same(train.survive("late 7"), train.one_process())

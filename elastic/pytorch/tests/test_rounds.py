@@ -2,8 +2,6 @@
 
 import pytest
 
-long = pytest.mark.long
-
 REGRESSION = """
     import ringrun
     import torch
@@ -33,12 +31,12 @@ MOMENTUM = "SGD(parameters, lr=0.02, momentum=0.9)"
     "optimizer, options, switches",
     [
         (MOMENTUM, "-local 2", True),
-        pytest.param(MOMENTUM, "-local 4", True, marks=long),
-        pytest.param("AdamW(parameters, lr=0.01)", "-local 2", True, marks=long),
-        pytest.param("AdamW(parameters, lr=0.05)", "-local 4", True, marks=long),
-        pytest.param(MOMENTUM, "-local 2 -outer average", False, marks=long),
-        pytest.param(MOMENTUM, "-local 10", False, marks=long),
-        pytest.param("SGD(parameters, lr=0.05)", "-local 2", False, marks=long),
+        (MOMENTUM, "-local 4", True),
+        ("AdamW(parameters, lr=0.01)", "-local 2", True),
+        ("AdamW(parameters, lr=0.05)", "-local 4", True),
+        (MOMENTUM, "-local 2 -outer average", False),
+        (MOMENTUM, "-local 10", False),
+        ("SGD(parameters, lr=0.05)", "-local 2", False),
     ],
 )
 def test_regression_settles(script, optimizer, options, switches):

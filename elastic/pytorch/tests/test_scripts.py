@@ -29,8 +29,12 @@ def text_of(name):
 def trials():
     for name, (always, _) in SCRIPTS.items():
         for fault in dict.fromkeys([*FAULTS, always or ""]):
-            is_short = fault == always and name in ("classifier", "gpt", "tagger")
-            yield pytest.param(name, fault, marks=pytest.mark.versions if is_short else pytest.mark.long)
+            if fault == always and name in ("classifier", "gpt", "tagger"):
+                yield pytest.param(name, fault, marks=pytest.mark.versions)
+            elif fault == always or name == "two_stages":  # it is the cheapest
+                yield name, fault
+            else:
+                yield pytest.param(name, fault, marks=pytest.mark.long)
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -57,7 +61,6 @@ def test_as_one_process(script, name, fault):
         assert "goes on from step" in outcome.output
 
 
-@pytest.mark.long
 def test_resuming_by_its_own_code_alone(script):
     train = script(text_of("classifier"))
     want = train.one_process()
@@ -65,13 +68,12 @@ def test_resuming_by_its_own_code_alone(script):
     assert_same(train.run(), want)
 
 
-@pytest.mark.parametrize("seed", [0, pytest.param(11, marks=pytest.mark.long), 18])
+@pytest.mark.parametrize("seed", [0, 11, 18])
 def test_generated(tmp_path, seed):
     verdict, description, output = soak.trial(seed, tmp_path)
     assert verdict == soak.RIGHT, f"{description}\n{output}"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [42, 449])
 def test_generated_loops_that_cannot_repeat_a_batch(tmp_path, seed):
     verdict, description, output = soak.trial(seed, tmp_path)

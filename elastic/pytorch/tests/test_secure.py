@@ -4,11 +4,10 @@ import pytest
 import sites
 from harness import Script, assert_refused, assert_same
 
-long = pytest.mark.long
 WEIGHTED = "cross_entropy(model(x), y, weight=X[0, :3].abs())"
 
 
-@pytest.mark.parametrize("fault", ["lose 5", pytest.param("", marks=long)])
+@pytest.mark.parametrize("fault", ["lose 5", ""])
 def test_secure_sum_learns_as_pooled(tmp_path, fault):
     script = Script(tmp_path, sites.text(loss=WEIGHTED))
     outcome = script.run(peers=3, options="-secure 3", fault=fault)
@@ -19,14 +18,12 @@ def test_secure_sum_learns_as_pooled(tmp_path, fault):
     assert ("south (20 samples, 6 missed)" in outcome.output) == bool(fault), outcome.output
 
 
-@long
 def test_second_backward_pass(tmp_path):
     script = Script(tmp_path, sites.text(mark=f"; {WEIGHTED}.backward()"))
     outcome = script.run(peers=3, options="-secure 3")
     assert_same(outcome, sites.pooled(script, f"{sites.MEAN} + {WEIGHTED}"))
 
 
-@long
 def test_skipped_batch_is_in_no_sum(tmp_path):
     skip = "        if site == 'west' and ring.steps == 2: continue\n        optimizer.zero_grad()"
     script = Script(tmp_path, sites.text().replace("        optimizer.zero_grad()", skip))
@@ -35,7 +32,6 @@ def test_skipped_batch_is_in_no_sum(tmp_path):
     assert "north (70 samples, 21 missed)" in outcome.output, outcome.output
 
 
-@long
 def test_moments_and_numbers_stay(tmp_path):
     before = "model.insert(1, nn.BatchNorm1d(8)); schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.99); own = 0\n"
     text = sites.text(before=before, mark="; schedule.step(); own = max(own, 123456789)")
@@ -48,7 +44,6 @@ def test_moments_and_numbers_stay(tmp_path):
     assert b"last_epoch" in saved and b"momentum_buffer" not in saved and b"123456789" not in saved
 
 
-@long
 @pytest.mark.parametrize(
     "changes, remedy",
     [
@@ -69,14 +64,12 @@ def test_refused_under_secure(tmp_path, changes, remedy):
     assert_refused(script, script.run(peers=3, options="-secure 3"), remedy)
 
 
-@long
 def test_script_for_torchrun_is_refused(tmp_path):
     script = Script(tmp_path, "import torch.distributed as dist\ndist.init_process_group('gloo')\nprint('has begun')")
     outcome = script.run(peers=3, options="-secure 3")
     assert outcome.status == 1 and "cannot mask" in outcome.output and "has begun" not in outcome.output, outcome.output
 
 
-@long
 @pytest.mark.parametrize("privacy", ["", ", epsilon=50, clip=1"])
 def test_peer_without_samples(tmp_path, privacy):
     loader = f"DataLoader(data, batch_sampler=ring.sampler(len(data) * has_data, 30, set=site{privacy}))"

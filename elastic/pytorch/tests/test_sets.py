@@ -6,7 +6,6 @@ import pytest
 import sites
 from harness import Script, assert_refused, assert_same, launcher
 
-long = pytest.mark.long
 ALL_ONCE = [list(range(100))] * 3
 STREAM = "ring.loader(DataLoader(Stream(), 30), set=site)"
 
@@ -19,15 +18,15 @@ def audit(script):
     "changes, peers, fault",
     [
         ({}, 3, "lose 5"),
-        pytest.param({}, 4, "", marks=long),
-        pytest.param({}, 3, "lose 0", marks=long),
-        pytest.param({}, 3, "lose 11", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x), y, reduction='sum') / 50"}, 3, "", marks=long),
-        pytest.param({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())"}, 3, "", marks=long),
-        pytest.param({"loader": "ring.loader(DataLoader(data, 49, num_workers=1), set=site)"}, 3, "", marks=long),
+        ({}, 4, ""),
+        ({}, 3, "lose 0"),
+        ({}, 3, "lose 11"),
+        ({"loss": "cross_entropy(model(x), y, reduction='sum') / 50"}, 3, ""),
+        ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())"}, 3, ""),
+        ({"loader": "ring.loader(DataLoader(data, 49, num_workers=1), set=site)"}, 3, ""),
         ({"loader": STREAM}, 3, ""),
-        pytest.param({"loader": STREAM}, 4, "lose 8", marks=long),
-        pytest.param({"loader": STREAM}, 3, "lose 12", marks=long),
+        ({"loader": STREAM}, 4, "lose 8"),
+        ({"loader": STREAM}, 3, "lose 12"),
     ],
 )
 def test_sets_learn_as_pooled(tmp_path, changes, peers, fault):
@@ -41,7 +40,6 @@ def test_sets_learn_as_pooled(tmp_path, changes, peers, fault):
     assert "ok: every sample" in audit(script)
 
 
-@long
 def test_length_and_reading(tmp_path):
     checks = """
 assert len(loader) == 3
@@ -56,7 +54,6 @@ assert ring.sum(score, len(data), set=site)[1] == 100"""
     assert sites.samples_of_epochs(script) == ALL_ONCE
 
 
-@long
 def test_run_goes_on_without_a_set(tmp_path):
     script = Script(tmp_path, sites.text())
     outcome = script.run(peers=3, options="-audit audit -min-n 2 -restart never", fault="lose 5")
@@ -67,7 +64,6 @@ def test_run_goes_on_without_a_set(tmp_path):
     assert_same(outcome, {**sites.pooled(script), "count": 80, "right": outcome.result["right"]})
 
 
-@long
 @pytest.mark.parametrize("loader", [sites.LOADER, STREAM])
 def test_sets_resume(tmp_path, loader):
     script = Script(tmp_path, sites.text(loader))
@@ -77,7 +73,6 @@ def test_sets_resume(tmp_path, loader):
     assert_same(outcome, sites.pooled(script))
 
 
-@long
 @pytest.mark.parametrize("fault", ["", "lose 7"])
 @pytest.mark.parametrize("loader", [sites.LOADER, STREAM])
 def test_sets_with_local_steps(tmp_path, loader, fault):
@@ -89,7 +84,6 @@ def test_sets_with_local_steps(tmp_path, loader, fault):
     assert fault or sites.samples_of_epochs(script) == ALL_ONCE
 
 
-@long
 def test_samples_stay_out_of_the_state(tmp_path):
     text = sites.text(before="seen = []\n", mark="; seen += [f'record{n}' for n in numbers.tolist()]")
     script = Script(tmp_path, text.replace("model(x), y", "model(x + 0 * len(seen)), y"))  # so training depends on it
@@ -100,7 +94,6 @@ def test_samples_stay_out_of_the_state(tmp_path):
     assert saved and not any(b"record" in each for each in saved)
 
 
-@long
 @pytest.mark.parametrize(
     "changes, remedy",
     [
@@ -114,7 +107,6 @@ def test_refused_with_sets(tmp_path, changes, remedy):
     assert_refused(script, script.run(peers=3), remedy)
 
 
-@long
 def test_one_name_for_different_data(tmp_path):
     script = Script(tmp_path, sites.text("ring.loader(DataLoader(TensorDataset(*data[:10]), 5), set='same')"))
     outcome = script.run(peers=2)

@@ -40,7 +40,6 @@ def test_join_returns_with_the_run(usual):
     assert first == second and first["size"] == 2
 
 
-@long
 def test_a_replacement_does_not_open_the_log(usual):
     train = usual(setup='if ring.rank == 0: print("opened", file=open("log", "a"), flush=True)')
     want = train.one_process()
@@ -48,7 +47,6 @@ def test_a_replacement_does_not_open_the_log(usual):
     assert (train.work / "log").read_text() == "opened\n"
 
 
-@long
 def test_a_process_group_finds_its_address(usual):
     train = usual(before='torch.distributed.init_process_group("gloo"); torch.distributed.barrier()')
     train.env["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
@@ -64,7 +62,6 @@ def test_data_that_differ(usual):
     assert_refused(train, train.run(), "random_split")
 
 
-@long
 def test_tensors_that_differ(usual):
     train = usual(
         before='Y = (Y + int(os.environ["RANK"])) % 3',
@@ -85,14 +82,13 @@ AUGMENTED = """
 """
 
 
-@long
 @pytest.mark.parametrize("noise", ["torch.randn(6) + random.random() + numpy.random.rand()", "self.own.random()"])
 def test_augmentation_is_allowed(usual, noise):
     outcome = usual(before=AUGMENTED.format(noise)).run()
     assert outcome.status == 0 and outcome.result and "differ" not in outcome.output, outcome.output
 
 
-@pytest.mark.parametrize("imports", ["", pytest.param("import ringrun", marks=long)])
+@pytest.mark.parametrize("imports", ["", "import ringrun"])
 @pytest.mark.cold
 def test_never_joins(script, imports):
     train = script(f"""
@@ -105,7 +101,6 @@ def test_never_joins(script, imports):
     assert_refused(train, train.run(), "ringrun.join(model, optimizer)")
 
 
-@long
 def test_joins_and_keeps_its_own_loader(usual):
     train = usual(loader="loader = DataLoader(data, batch_size=16)", update="loss.backward()\noptimizer.step()  # culprit")
     assert_refused(train, train.run(), "ring.loader")
@@ -115,8 +110,8 @@ def test_joins_and_keeps_its_own_loader(usual):
     "variables",
     [
         {"OMPI_COMM_WORLD_SIZE": "2", "OMPI_COMM_WORLD_RANK": "1"},
-        pytest.param({"PMI_SIZE": "2", "PMI_RANK": "0"}, marks=long),
-        pytest.param({"SLURM_NTASKS": "2", "SLURM_PROCID": "0", "SLURM_STEP_ID": "0"}, marks=long),
+        {"PMI_SIZE": "2", "PMI_RANK": "0"},
+        {"SLURM_NTASKS": "2", "SLURM_PROCID": "0", "SLURM_STEP_ID": "0"},
     ],
 )
 def test_another_launcher_without_ringrun(usual, variables):

@@ -7,8 +7,6 @@ from harness import assert_refused, assert_same
 from ringrun import Error
 from ringrun.core.sums import Task
 
-long = pytest.mark.long
-
 SCORE = """
     def score(rows):
         if os.environ.get("RANK") == "1" and {}:
@@ -45,7 +43,7 @@ def test_death_in_an_evaluation(usual):
     assert "worker 1 was killed" in outcome.output
 
 
-@pytest.mark.parametrize("before", ["model.requires_grad_(False)", pytest.param("model.eval()", marks=long)])
+@pytest.mark.parametrize("before", ["model.requires_grad_(False)", "model.eval()"])
 def test_death_in_a_run_that_never_trains(usual, before):
     train = usual(
         before=before,
@@ -61,7 +59,6 @@ def test_death_in_a_run_that_never_trains(usual, before):
     assert "worker 1 was killed" in outcome.output
 
 
-@long
 def test_with_local_steps(usual):
     outcome = usual(setup=SCORE.format("False"), evaluate="total = ring.sum(score, 100, 7)", save=SAVE).run(
         options="-local 2"
@@ -69,7 +66,6 @@ def test_with_local_steps(usual):
     assert outcome.status == 0 and outcome.result["seen"].eq(1).all(), outcome.output
 
 
-@long
 def test_on_one_peer_only(usual):
     evaluate = 'if ring.rank == 0: torch.save(ring.sum(score, 100, 7), "result.pt")'
     train = usual(setup=SCORE.format("False"), evaluate=evaluate, save="")
@@ -77,7 +73,6 @@ def test_on_one_peer_only(usual):
     assert_same(train.run(), want)
 
 
-@long
 def test_predictions_in_place_of_sums(usual):
     train = usual(evaluate="ring.sum(lambda rows: model(X[rows]), 100, 7)  # culprit")
     assert_refused(train, train.run(), "sum over the samples")

@@ -21,7 +21,7 @@ def loopback(monkeypatch):
     "size",
     [
         'ranks = int(os.getenv("WORLD_SIZE", 1))',
-        pytest.param(f"{GROUP}\nranks = torch.distributed.get_world_size()", marks=long),
+        f"{GROUP}\nranks = torch.distributed.get_world_size()",
     ],
     ids=["variable", "group"],
 )
@@ -62,7 +62,6 @@ def test_only_work_that_is_divided_twice_is_refused(usual, sizes, batch, steps):
         assert_same(train.run(), train.one_process())
 
 
-@long
 def test_such_code_that_does_not_run(usual):
     train = usual(
         before='ranks = 1\nif sys.argv[1:]:\n    ranks = int(os.environ["WORLD_SIZE"])',
@@ -73,7 +72,6 @@ def test_such_code_that_does_not_run(usual):
     assert "WORLD_SIZE" not in outcome.output
 
 
-@long
 def test_a_group_that_divides_nothing(usual):
     train = usual(
         before=f'{GROUP}\nwrapped = nn.parallel.DistributedDataParallel(model) if "RANK" in os.environ else model',
@@ -84,7 +82,6 @@ def test_a_group_that_divides_nothing(usual):
     assert "has a process group of torch" in outcome.output
 
 
-@long
 def test_a_replacement_does_not_wait_for_such_a_group(usual):
     train = usual(
         before=f'import atexit\natexit.register(lambda: open("ended", "w"))\n{GROUP}',
@@ -94,7 +91,6 @@ def test_a_replacement_does_not_wait_for_such_a_group(usual):
     assert "cannot enter the process group" in train.run().output
 
 
-@long
 @pytest.mark.parametrize(
     "before, status, text", [(GROUP, 1, "init_process_group"), ('os.getenv("WORLD_SIZE")', 0, "reads WORLD")]
 )
@@ -163,10 +159,10 @@ def test_a_child_process_joins(usual, method):
     "line, is_explained",
     [
         ('rows, columns = os.popen("stty size").read().split()', True),
-        pytest.param("os.get_terminal_size()", True, marks=long),
-        pytest.param('input("overwrite? ")', True, marks=long),
-        pytest.param("import sys; int(sys.stdin.readline())", True, marks=long),
-        pytest.param("int(os.sep)", False, marks=long),
+        ("os.get_terminal_size()", True),
+        ('input("overwrite? ")', True),
+        ("import sys; int(sys.stdin.readline())", True),
+        ("int(os.sep)", False),
     ],
 )
 def test_the_lack_of_a_terminal(script, line, is_explained):

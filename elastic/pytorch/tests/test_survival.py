@@ -51,7 +51,7 @@ def with_prelude(folder, prelude, name):
         pytest.param("torch", "resumable.py", ["ddp"], 20, id="ddp", marks=pytest.mark.versions),
         pytest.param("torch", "resumable.py", ["horovod"], 20, id="horovod"),
         pytest.param("transformers", "trainer.py", [], 30, id="trainer", marks=pytest.mark.long),
-        pytest.param("accelerate", "accelerated.py", [], 63, id="accelerate", marks=pytest.mark.long),
+        pytest.param("accelerate", "accelerated.py", [], 63, id="accelerate"),
         # When Lightning resumes, the workers of a loader begin before it has told the sampler the epoch.
         pytest.param("lightning", "lit.py", ["--workers=0"], 60, id="lightning", marks=pytest.mark.long),
     ],

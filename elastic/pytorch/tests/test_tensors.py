@@ -7,7 +7,6 @@ from harness import assert_same
 
 from ringrun.core.aliases import find_aliased
 
-long = pytest.mark.long
 SHARED = "-host-model always"
 
 # Each script adds up in `seen` what it reads through its references.
@@ -136,11 +135,11 @@ SCRIPTS = {
         "update": "loss.backward()",
     },
 }
-MERGE_TIER = {"views from before join", "kept gradients", "hooks"}
+SHORT_SET = {"views from before join", "kept gradients", "hooks"}
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.versions if name in MERGE_TIER else long) for name in SCRIPTS]
+    "name", [pytest.param(name, marks=pytest.mark.versions if name in SHORT_SET else ()) for name in SCRIPTS]
 )
 def test_as_in_one_process(usual, name):
     train = usual(**SCRIPTS[name], save=SAVE)
@@ -148,7 +147,6 @@ def test_as_in_one_process(usual, name):
     assert_same(train.run(), want)
 
 
-@long
 @pytest.mark.parametrize("fault, options", [("kill 9", SHARED), ("stop 10", "")])
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_through_faults(usual, name, fault, options):
@@ -157,7 +155,6 @@ def test_through_faults(usual, name, fault, options):
     assert_same(train.survive(fault, options=options), want)
 
 
-@long
 @pytest.mark.parametrize("name", ["gradients in one vector", "hooks"])
 def test_with_shards(usual, name):
     loader = "loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True), shard=3)"
@@ -166,7 +163,6 @@ def test_with_shards(usual, name):
     assert_same(train.run(), want)
 
 
-@long
 @pytest.mark.parametrize(
     "changes, reason",
     [
@@ -184,7 +180,7 @@ def test_sharing_ends_only_with_a_reason(usual, changes, reason):
     assert reason in outcome.output and ("a model of its own" in outcome.output) == bool(reason), outcome.output
 
 
-@pytest.mark.parametrize("set_to_none", [False, pytest.param(True, marks=long)])
+@pytest.mark.parametrize("set_to_none", [False, True])
 @pytest.mark.versions
 def test_ordinary_script_needs_no_copies(usual, set_to_none):
     update = f"optimizer.zero_grad(set_to_none={set_to_none}); loss.backward(); optimizer.step()"

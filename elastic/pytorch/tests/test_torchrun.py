@@ -90,7 +90,7 @@ def write_wrapper(folder, text):
     "command, cause",
     [
         ("PYTHONPATH=src python3 train.py", 'PYTHONPATH was changed to "src"'),
-        pytest.param("exec python3 -E train.py", "with the option -E", marks=long),
+        ("exec python3 -E train.py", "with the option -E"),
     ],
 )
 def test_a_python_without_the_hook_is_named(tmp_path, command, cause):

@@ -87,7 +87,7 @@ def test_wrong_figures(body):
 
 @pytest.mark.parametrize(
     ("peers", "options"),
-    [(2, ""), pytest.param(2, "-local 2", marks=pytest.mark.long), pytest.param(1, "", marks=pytest.mark.long)],
+    [(2, ""), (2, "-local 2"), (1, "")],
 )
 def test_the_note_names_the_line_once_if_batches_are_divided(usual, peers, options):
     train = usual(setup="total = 0", last="total += loss.item() * len(x)", save="print(total / len(data))")

@@ -19,7 +19,6 @@ from ringrun.auto import clipping
 from ringrun.auto.tracing.trace import SEES_INDEXING
 from ringrun.core.errors import Error
 
-long = pytest.mark.long
 versions = pytest.mark.versions
 
 WEIGHTS = torch.tensor([0.1, 1.0, 30.0])
@@ -93,7 +92,6 @@ def test_the_gradient_is_that_of_opacus(name):
     assert (clipped_sum(model, mean_loss, samples, norm) / 16 - want).norm() < 1e-5 * min(want.norm(), 1)
 
 
-@long
 @pytest.mark.parametrize("kind", ["bert", "roberta", "gpt2", "llama"])
 def test_models_of_transformers(kind):
     transformers = pytest.importorskip("transformers", reason="needs transformers")
@@ -372,7 +370,6 @@ def test_collate_fn_that_mixes_is_refused(change):
         clipped_sum(mlp(), mean_loss, draw(), 1, collates(change))
 
 
-@long
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 8, 16])
 def test_no_size_of_a_batch_is_mistaken_for_another_number(count):
     for build, make in MODELS.values():

@@ -28,7 +28,7 @@ SCRIPTS = [
 ]
 
 
-@pytest.mark.parametrize("transport", ["auto", "tcp", pytest.param("rtc", marks=long)])
+@pytest.mark.parametrize("transport", ["auto", "tcp", "rtc"])
 @pytest.mark.versions
 def test_collectives(tmp_path, transport):
     run = ringrun(tmp_path, f"-n 3 -transport {transport}", UNCHANGED / "collectives.py").ends()
@@ -56,9 +56,7 @@ def test_three_ranks(tmp_path, name):
     torch.testing.assert_close(got, want, rtol=0, atol=1e-5)
 
 
-@pytest.mark.parametrize(
-    "codec", ["int8", *(pytest.param(each, marks=long) for each in ("zstd", "onebit", "topk:0.1", "powersgd:4"))]
-)
+@pytest.mark.parametrize("codec", ["int8", "zstd", "onebit", "topk:0.1", "powersgd:4"])
 def test_codecs_apply_to_gradients_alone(tmp_path, codec):
     body = """
         model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(100, 100, bias=False))
@@ -96,23 +94,18 @@ def test_codecs_apply_to_gradients_alone(tmp_path, codec):
             "rank 0 is at recv from rank 1.*train.py:5, and rank 1 is at barrier at train.py:6",
         ),
         ("pass", "dist.barrier()", "rank 0 is at the end of the script, and rank 1 at barrier at train.py:6"),
-        pytest.param("dist.all_reduce(x)", "dist.all_reduce(x[1:])", "of 3 float32 at train.py:5.* 2 float32", marks=long),
-        pytest.param("dist.barrier(group)", "dist.barrier()", "wait for each other.*:5.*:6", marks=long),
-        pytest.param("dist.send(x, 1)", "dist.send(x, 0)", "send to rank 1.*:5.*send to rank 0.*:6", marks=long),
-        pytest.param("dist.send(x, 1)", "dist.recv(x[1:], 0)", "train.py:6 has room for 8 bytes", marks=long),
-        pytest.param(
-            "dist.monitored_barrier(timeout=0.1)", "time.sleep(999)", "train.py:5 has timed out.*rank 1", marks=long
-        ),
-        pytest.param(
+        ("dist.all_reduce(x)", "dist.all_reduce(x[1:])", "of 3 float32 at train.py:5.* 2 float32"),
+        ("dist.barrier(group)", "dist.barrier()", "wait for each other.*:5.*:6"),
+        ("dist.send(x, 1)", "dist.send(x, 0)", "send to rank 1.*:5.*send to rank 0.*:6"),
+        ("dist.send(x, 1)", "dist.recv(x[1:], 0)", "train.py:6 has room for 8 bytes"),
+        ("dist.monitored_barrier(timeout=0.1)", "time.sleep(999)", "train.py:5 has timed out.*rank 1"),
+        (
             "import datetime; group.set_timeout(datetime.timedelta(seconds=0.1)); dist.barrier(group)",
             "time.sleep(999)",
             "train.py:5 has timed out",
-            marks=long,
         ),
-        pytest.param("sys.exit(3)", "time.sleep(999)", "status 3: sys.exit.3. at train.py:5", marks=long),
-        pytest.param(
-            "dist.distributed_c10d._get_default_store().set('n', 'x' * 300_000)", "pass", "train.py:5: .*256 KiB", marks=long
-        ),
+        ("sys.exit(3)", "time.sleep(999)", "status 3: sys.exit.3. at train.py:5"),
+        ("dist.distributed_c10d._get_default_store().set('n', 'x' * 300_000)", "pass", "train.py:5: .*256 KiB"),
     ],
 )
 def test_ranks_that_disagree(tmp_path, first, second, error):
@@ -150,7 +143,7 @@ def test_max_restarts_with_a_module(tmp_path):
     "how",
     [
         "--rdzv_backend c10d --rdzv_id 7 --rdzv_endpoint localhost:{port}",
-        pytest.param("--node-rank {node} --master-port {port}", marks=long),
+        "--node-rank {node} --master-port {port}",
     ],
 )
 def test_nodes_meet_and_restart(tmp_path, how):
@@ -183,7 +176,7 @@ def test_the_benchmark(tmp_path):
     run.ends().until(r"all_reduce of 4 bytes( +[\d.]+){5}")
 
 
-@pytest.mark.parametrize("kind", ["", pytest.param("-owner", marks=long)])
+@pytest.mark.parametrize("kind", ["", "-owner"])
 def test_objects_of_a_guest(tmp_path, kind):
     body = """
         class Command:
@@ -238,7 +231,6 @@ def test_status_counts_updates_and_stop_reaches_the_script(tmp_path):
     assert run.ends(1).output.count("saved") == 2 and "unfinished" in run.output and "restart" not in run.output
 
 
-@long
 @pytest.mark.parametrize(
     "options, start, error",
     [
@@ -260,7 +252,7 @@ def test_nccl_stays_where_it_is_available(tmp_path):
     )
 
 
-@pytest.mark.parametrize("option", ["", pytest.param("-recover --max-restarts 0", marks=pytest.mark.long)])
+@pytest.mark.parametrize("option", ["", "-recover --max-restarts 0"])
 def test_the_rank_that_fails_first_is_blamed_even_if_it_exits_last(tmp_path, option):
     body = """
         class SlowToFree:
