@@ -355,6 +355,8 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 		return nil
 	case slices.ContainsFunc(all, func(s status) bool { return s.Summing }): // the others attend that sum
 		return nil
+	case slices.ContainsFunc(all, func(s status) bool { return s.WentAhead }): // it has left the call that did not match
+		return nil
 	case stopped == 0 && all[rank].Guided: // the programs find out in the step how they differ
 		return nil
 	case ownerStopped && !all[rank].Stopped:

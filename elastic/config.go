@@ -221,6 +221,7 @@ type hooks struct {
 	training     int            // 0; see training.number
 	signals      *signalDrain   // nil: signals are not caught
 	linger       time.Duration  // lingerTime
+	measureTime  time.Duration  // measureTimeout
 	lockTimeout  time.Duration  // lockTimeout
 	askTimeout   time.Duration  // commonTimeout
 	load         func() float64 // ring.Load
@@ -330,6 +331,7 @@ func (c Config) withDefaults() Config {
 	}
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
 	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
+	c.measureTime = cmp.Or(c.measureTime, measureTimeout)
 	c.askTimeout = cmp.Or(c.askTimeout, commonTimeout)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	m := &c.Membership

@@ -105,6 +105,9 @@ type views struct {
 	common   atomic.Pointer[common] // what a newcomer must match; nil until this peer has trained
 	mismatch atomic.Pointer[error]  // why the last ring broke, if peers called different collectives
 	excluded atomic.Bool            // the others went on without this peer, and it has not found them again
+
+	// wentAhead is set if this peer has completed a Save or a Sum without a ring, since it last shared the state.
+	wentAhead atomic.Bool
 }
 
 func (v *views) init(s *session.Session) {
@@ -199,6 +202,7 @@ func (v *views) cancelWithoutRing(ctx context.Context, patience time.Duration, c
 			stood = time.Now()
 		}
 	}
+	v.wentAhead.Store(true)
 	cancel()
 }
 

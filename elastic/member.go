@@ -381,6 +381,7 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 	}
 	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.publishedCall(), Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
+	m.wentAhead.Store(false)
 
 	// Divide the next step among the peers of this view.
 	m.sampler.Reassign(p.samplerPeers(all), gen.rank, someLeftOut)
@@ -429,6 +430,7 @@ func (m *member) status(gen *generation) (status, error) {
 			Told:      m.disk.Told,
 			Processor: runtime.GOARCH,
 			Prelude:   m.prelude.active,
+			WentAhead: m.wentAhead.Load(),
 		},
 	}
 

@@ -38,3 +38,28 @@ func TestRingOpensOnBusyMachine(t *testing.T) {
 		t.Errorf("they train in view %d, want 2: the first ring of both opens", v)
 	}
 }
+
+// If measuring a ring takes too long, the peers train on guessed costs.
+func TestMeasuringTimesOut(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	t.Parallel()
+	const measureTime = 4 * time.Second
+
+	c := newCluster(t, someSamples)
+	c.config = func(_ int, cfg *Config) { cfg.measureTime = measureTime }
+
+	// Only the measurement sends such long frames.
+	c.tap = &tap{see: func(_ *peer, _ ring.Edge, _ ring.Header, payload []byte) error {
+		if len(payload) > 16<<10 {
+			time.Sleep(measureTime)
+		}
+		return nil
+	}}
+	for range 3 {
+		c.start(3)
+	}
+	c.check()
+	if v := c.peers[0].g.View(); v < 3 {
+		t.Errorf("they train in view %d, so the first measurement has not timed out", v)
+	}
+}

@@ -98,6 +98,12 @@ func (r *rendezvous) manage(ctx context.Context) {
 
 // run is the event loop. It handles one event at a time, and calls advance after each.
 func (r *rendezvous) run(ctx context.Context) error {
+	if isClosed(r.cfg.Drain) { // otherwise the first view could overtake the request
+		r.views.drain()
+		r.retire()
+		return ErrDrained
+	}
+
 	// These two channels stay closed, so each is set to nil once it has been handled.
 	drained := r.views.drained.Done()
 	ended := r.views.ended.Done()

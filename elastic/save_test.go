@@ -308,3 +308,61 @@ func playKeepTheBest(t *testing.T, victim, frame int) {
 		t.Errorf("written: epochs %v, want all three", written)
 	}
 }
+
+// A gated transport opens no ring after the first of the group until a channel is closed.
+type gated struct {
+	ring.Transport
+	open <-chan struct{}
+}
+
+func (g gated) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	if e.Epoch > 2 {
+		select {
+		case <-g.open:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	return g.Transport.Dial(ctx, e)
+}
+
+// Only the second peer saves after the first epoch, as when the first got its state after that decision. Their ring
+// breaks, and the next one opens only when that peer has written alone. Both must train on.
+func TestSaveOutlastsTheRing(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
+	written := make(chan struct{})
+	c.config = func(_ int, cfg *Config) {
+		cfg.linger = 100 * time.Millisecond
+		cfg.wrap = func(_ string, links ring.Transport) ring.Transport { return gated{links, written} }
+	}
+
+	c.loop = func(ctx context.Context, g *Group, p *peer) error {
+		gradient := make([]float64, c.samples.Count)
+		for epoch := range 2 {
+			for _, err := range g.Shards(ctx, c.samples) {
+				if err == nil {
+					err = Mean(ctx, g, gradient, func([]float64) error { return nil })
+				}
+				if err != nil {
+					return err
+				}
+			}
+			if epoch == 0 && p.index() == 1 {
+				if err := g.Save(ctx, func() error { close(written); return nil }); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	c.start(2)
+	c.start(2)
+	c.wait()
+
+	for _, p := range c.peers {
+		if p.err != nil || !p.g.Complete() || p.g.Steps() != 6 {
+			t.Errorf("%s ends after %d steps with %v", p.id, p.g.Steps(), p.err)
+		}
+	}
+}

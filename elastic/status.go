@@ -135,6 +135,7 @@ type resumeInfo struct {
 	Guided     bool `json:",omitempty"` // its program uses a Guide
 	Unsettled  bool `json:",omitempty"` // its program may have changed the state in its own way; see Guide.EndCall
 	StaleAnnex bool `json:",omitempty"` // it lacks the annex of its state; see Annexed
+	WentAhead  bool `json:",omitempty"` // see views.wentAhead
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
 	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step
 

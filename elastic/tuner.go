@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
@@ -42,7 +43,8 @@ func (r *rendezvous) open(ctx context.Context, gen *generation) error {
 	if gen.extraTime = stop(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.measureTime)
 	defer cancel()
 	gen.urgent = r.urgent(gen.view)
 	cfg := r.commConfig
@@ -55,8 +57,15 @@ func (r *rendezvous) open(ctx context.Context, gen *generation) error {
 	if err == nil {
 		err = r.tune(ctx, gen)
 	}
-	if err != nil {
-		gen.comm.Close()
+	if err == nil {
+		return nil
+	}
+	gen.comm.Close()
+
+	// A slow measurement is no reason to give up the run. The timeout of another peer may have come first.
+	if took := time.Since(began); took > r.cfg.measureTime/2 && !r.tuning.isTooSlow {
+		r.tuning.isTooSlow = true
+		gen.extraTime += took
 	}
 	return err
 }
@@ -90,6 +99,9 @@ func (r *rendezvous) useMesh(gen *generation) bool {
 type tuning struct {
 	routes string
 	costs  *allreduce.Costs
+
+	// isTooSlow is set if measuring has timed out, as on an overloaded host. Later rings guess their costs.
+	isTooSlow bool
 }
 
 // tune gives the communicator the costs by which it chooses algorithms: cached, guessed, or measured now.
@@ -99,13 +111,13 @@ func (r *rendezvous) tune(ctx context.Context, gen *generation) error {
 	if r.tuning.routes != ways {
 		known = nil
 	}
-	guessed := known == nil && gen.urgent
+	guessed := known == nil && (gen.urgent || r.tuning.isTooSlow)
 	if guessed {
 		known = cmp.Or(r.tuning.costs, wideAreaCosts())
 	}
 	costs, err := gen.comm.Tune(ctx, known)
 	if err == nil && costs != nil && !guessed {
-		r.tuning = tuning{ways, costs}
+		r.tuning.routes, r.tuning.costs = ways, costs
 	}
 	return err
 }

@@ -254,7 +254,7 @@ def test_a_compiled_model(tmp_path):
     "checks",
     [
         pytest.param(["native_appends", "sizes", "timers", "shared_memory", "killed_workers"], id="some"),
-        pytest.param([], id="all"),
+        pytest.param([], id="all", marks=long),
     ],
 )
 def test_what_a_fork_drops_or_shares_is_restored(tmp_path, checks):
