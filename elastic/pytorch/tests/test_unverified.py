@@ -44,6 +44,19 @@ def skips_idle_work(net, x):
     return scores
 
 
+def runs_to_the_longest(net, x):
+    lengths = (x[:, :, :1] > 0).sum(1).clamp(min=1)
+    total = 0
+    for t in range(lengths.max().item()):
+        total = total + net.layer(x[:, t]) * 0.9**t * (t < lengths)
+    return total
+
+
+def kernel_for_each_sample(net, x):
+    channels = 6 * len(x)
+    return net.mlp(torch.conv1d(x.view(1, channels, 6), x[..., :1].reshape(channels, 1, 1), groups=channels).view_as(x))
+
+
 def flat_indices(net, x):
     chosen = x[:, 0].argmax(1) + 6 * torch.arange(len(x))
     return net.mlp(x * x.flatten(0, 1)[chosen, None])
@@ -74,6 +87,9 @@ UNFOLLOWED = {
     "no rule": lambda net, x: net.mlp(x * torch.linalg.eigvals(x).abs().amax(1)[:, None, None]),
     "sparse": lambda net, x: net.mlp(x.relu().to_sparse().to_dense()),
     "time first": lambda net, x: net.layer(through_numpy(x).transpose(0, 1)).tanh().sum(0),
+    "blocks": lambda net, x: net.mlp((torch.block_diag(*x) @ x.flatten(0, 1)).view_as(x)),
+    "loop to the longest": runs_to_the_longest,
+    "kernel for each sample": kernel_for_each_sample,
     "class token": class_token,
     "filled rows": fills_rows,
     "idle work": skips_idle_work,

@@ -386,6 +386,8 @@ class Escapes:
 
         origin |= self._follow_all(ast.iter_child_nodes(node), None, frames)
         name = getattr(node.func, "id", None) or getattr(node.func, "attr", "")
+        if name == "range":  # a statistic decides only how far it counts
+            return origin & ~(Origin.STATISTIC | Origin.MIXTURE)
         if Origin.LENGTH in origin and name in AGGREGATES and len(node.args) == 1:
             return Origin.VALUES
         return Origin.SIZE if origin is Origin.FIELD and name == "len" else origin

@@ -145,7 +145,7 @@ def _apply_rules(call: Call) -> Label:
     if name in SHAPED_BY_ARGUMENTS or (kinds == {Single} and name in ("zeros_like", "ones_like", "full_like")):
         return None
 
-    if name == "repeat_interleave":  # it only computes indices
+    if name in ("repeat_interleave", "block_diag") and Mixed not in kinds:  # the former only computes indices
         return unfollowed(REGROUPED)
 
     # The order of the samples has no effect on the sum of their gradients, so it may depend on all of them.
@@ -330,6 +330,12 @@ def _along_last(count: int, call: Call) -> Label:
 def _batch_first(count: int, call: Call) -> Label:
     """The rule for a layer of which so many arguments have a batch in their first dimension."""
     return _align(call, [(each, _without(each.dim(), range(1, each.dim()))) for each in call.args[:count]])
+
+
+def _convolution(call: Call) -> Label:
+    label = _batch_first(1, call)
+    may_group_samples = call["groups"] % call.labels.count == 0 and len(call["input"]) == 1
+    return unfollowed(label.cause) if isinstance(label, Mixed) and may_group_samples else label
 
 
 def _reduction(call: Call) -> Label:
@@ -766,12 +772,13 @@ GROUPS: dict[str, Callable[[Call], Label]] = {
     LOSSES: _elementwise_loss,
     "multi_margin_loss multilabel_margin_loss_forward": _margin_loss,
     "nll_loss_forward nll_loss2d_forward": _nll_loss,
-    "affine_grid_generator channel_shuffle convolution native_group_norm prelu": functools.partial(_batch_first, 1),
+    "affine_grid_generator channel_shuffle native_group_norm prelu": functools.partial(_batch_first, 1),
     "grid_sampler_2d grid_sampler_3d": functools.partial(_batch_first, 2),
     "mm addmm": functools.partial(_product, [0, SUMMED], [SUMMED, 1]),
     "bmm baddbmm": functools.partial(_product, [0, 1, SUMMED], [0, SUMMED, 2]),
     "mv addmv": functools.partial(_product, [0, SUMMED], [SUMMED]),
     "dot": functools.partial(_product, [SUMMED], [SUMMED]),
+    "convolution": _convolution,
     "ctc_loss": _ctc_loss,
     "trilinear": _bilinear,
     "cdist_forward euclidean_dist": _distances,
