@@ -277,7 +277,7 @@ func TestSitesBits(t *testing.T) {
 
 // TestSitesTimes prints how long all-reduces take in networks of several kinds; with -v.
 func TestSitesTimes(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	if !testing.Verbose() {
 		t.Skip("nothing to check")
 	}

@@ -294,7 +294,7 @@ func TestCanceledIsNotBroken(t *testing.T) {
 // A generation leaves nothing behind: after many of them there are as many
 // goroutines, and as much memory is in use, as after a few.
 func TestManyGenerations(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	const few, many = 40, 200
 	c := newCluster(t, Samples{Count: 6 * many, Batch: 6, Shard: 2, Epochs: 1, Seed: 1})
 	views := make(chan uint64, 10*many)

@@ -143,7 +143,7 @@ func TestBarsAgainstOthers(t *testing.T) {
 
 // Sixteen workers learn from the same samples as much as one, at its learning rate.
 func TestAdasum(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	one, many := study(t, 1, perfect, 6000), study(t, 16, perfect, 375)
 	one.batch, one.rate, many.batch, many.rate = 32, 0.02, 32, 0.02

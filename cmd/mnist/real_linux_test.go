@@ -407,7 +407,7 @@ func TestRealStop(t *testing.T) {
 //
 // Promise: one result.
 func TestRealBackInTime(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	j := startJob(t, "-n", "3", "-silence", "1s", "PROG", "-steps", "300")
 	j.until(`step \d+`)
 	j.kill(2, syscall.SIGSTOP)
@@ -424,7 +424,7 @@ func TestRealBackInTime(t *testing.T) {
 //
 // Promise: one result.
 func TestRealTooLate(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	file := filepath.Join(t.TempDir(), "params")
 	j := startJob(t, "-n", "3", "-silence", "3s", "PROG", "-steps", "300", "-save", file)
 	j.until(`step \d+`)

@@ -149,7 +149,7 @@ func TestHomeAlone(t *testing.T) {
 
 // The cloud's launcher has detached before anybody joins. Its command finds the run all the same.
 func TestHomesOfDetachedCloud(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	s := &threesome{internet: newInternet(t)}
 	s.cloud = s.server()
 	args := append([]string{"-detach"}, cloudArgs...)
@@ -172,7 +172,7 @@ func TestHomesOfDetachedCloud(t *testing.T) {
 
 // The last peer that can be dialed is drained. The command says what that means.
 func TestHomesAfterDrain(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	s := newThreesome(t, false, []bool{false})
 	alone := s.atHome[0].trainsAs(1)
 	s.cloud.ringrun("drain", "p0").ends(0, `^ringrun: no peer accepts incoming connections: no new peer can join`)
@@ -259,7 +259,7 @@ func TestHomesNoticeSecondRun(t *testing.T) {
 
 // Two hosts of one subnet have a firewall between them. They train through a third.
 func TestHomeFirewall(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	i := newInternet(t)
 	subnet := i.world.Internet.Site(laboratory.Gate{}, slow.Line{})
 	third, a, b := i.at("public", slow.Line{}), i.in(subnet), i.in(subnet)

@@ -139,7 +139,7 @@ func TestSilentLauncher(t *testing.T) {
 
 // Whoever does not take the output of ringrun for a while does not cut it off.
 func TestOutputIsNotTaken(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	idle(t)
 	s := newStage(t).withHosts()
 	exe, err := os.Executable()

@@ -63,7 +63,7 @@ func TestSecretIsNotShown(t *testing.T) {
 
 // The peer that has made a ticket may be dead when somebody joins with it.
 func TestTicketOutlivesMaker(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	i := newInternet(t)
 	maker, server := i.at("public", slow.Line{}), i.at("public", slow.Line{})
 	first := maker.train("-network", "eth0", "-n", "1")
@@ -83,7 +83,7 @@ func TestTicketOutlivesMaker(t *testing.T) {
 
 // A laptop sleeps until the others have given it up, and is in the run again when it wakes up.
 func TestLid(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	i := newInternet(t)
 	server, home := i.at("public", slow.Line{}), i.at("port", slow.Line{})
 	run := server.train("-network", "eth0", "-n", "1")

@@ -330,7 +330,7 @@ func TestManyNetworks(t *testing.T) {
 
 // Where no way leads, that is said at once, with what was tried.
 func TestNoWay(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	l := newLab(t, "here", "a", "b")
 	l.join(1, true, false)
 	for _, host := range []int{1, 2} {

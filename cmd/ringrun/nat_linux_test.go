@@ -266,7 +266,7 @@ func (tt trouble) check(t *testing.T) {
 
 // A program's own peers live behind NATs, where a newcomer takes the place of one that dies.
 func TestChaosBehindNAT(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	if err := laboratory.Possible(); err != nil {
 		t.Skip(err)
 	}

@@ -236,7 +236,7 @@ func TestCrossBuild(t *testing.T) {
 // A host that is added later listens in the network that the user wants, or not at
 // all.
 func TestNetworkOfLateHost(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	for _, byName := range []bool{false, true} {
 		s := newStage(t).withHosts()
 		address := s.network.Addr.String()

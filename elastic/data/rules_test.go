@@ -335,7 +335,7 @@ func TestFiles(t *testing.T) {
 
 // TestMemory: a further row costs less than 4 bytes, garbage included.
 func TestMemory(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	if testing.Short() {
 		t.Skip("under the race detector, pools drop their buffers at random")
 	}

@@ -123,7 +123,7 @@ func (c centring) run(t *testing.T) (loss float64, all []centred) {
 // A peer whose gradients are far too large costs less than 2 % of the loss, however they travel, and its averages
 // do not count.
 func TestBound(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	for name, c := range map[string]centring{
 		"from the start":  {peers: 8, length: 20, times: 100},
 		"from the middle": {peers: 8, length: 20, times: 100, from: centringSteps / 2, route: "tcp", ready: true},

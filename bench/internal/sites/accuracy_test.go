@@ -66,7 +66,7 @@ func BenchmarkAccuracy(b *testing.B) {
 
 // TestTrials runs each trial briefly, on images that have one pixel for each digit.
 func TestTrials(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	var all []sample
 	for i := range 2500 {
 		all = append(all, sample{make([]float32, 10), i / 7 % 10})

@@ -15,7 +15,7 @@ import (
 // Of comparisons of five noisy measurements, at most a twentieth find a change where there is none, and nearly all
 // find a large one.
 func TestCompareIsHonest(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Full)
+	ringtest.NeedTier(t, ringtest.Merge)
 	rng := rand.New(rand.NewPCG(1, 2))
 	draw := func(samples int, speed float64) Result {
 		r := Result{values: map[string][]float64{}}
