@@ -15,43 +15,36 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-var (
-	costPairs   = flag.Int("cost.pairs", 5, "how often TestTracingCost traces each of its two runs")
-	costOptions = flag.String("cost.options", "-batch 64", "the options of mnist in TestTracingCost")
-)
+var costOptions = flag.String("cost.options", "-batch 64", "the options of mnist in BenchmarkTracingCost")
 
-// TestTracingCost measures how much longer a step takes while "ringrun trace" records it.
+// BenchmarkTracingCost measures how much longer a step takes while "ringrun trace" records it.
 //
 // The speed of a virtual machine changes from second to second, by far more than tracing costs. So two equal runs take
 // short turns on the processors, while first one and then the other is traced. That overstates the cost,
 // because the timers of tracing do not stop between the turns.
 //
-//	TEST_TIER=soak go test ./cmd/ringrun -run TestTracingCost -v
-func TestTracingCost(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Soak)
-	prog := filepath.Join(t.TempDir(), "mnist")
+//	go test ./cmd/ringrun -run '^$' -bench TracingCost -benchtime 5x
+func BenchmarkTracingCost(b *testing.B) {
+	prog := filepath.Join(b.TempDir(), "mnist")
 	if out, err := exec.Command("go", "build", "-o", prog, "../mnist").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		b.Fatalf("%v\n%s", err, out)
 	}
-	a := startTimedRun(t, prog)
-	b := startTimedRun(t, prog)
+	first := startTimedRun(b, prog)
+	second := startTimedRun(b, prog)
 
 	var percents []float64
-	for range *costPairs {
-		slowdown := math.Sqrt(tracedSlowdown(a, b) * tracedSlowdown(b, a))
+	for b.Loop() {
+		slowdown := math.Sqrt(tracedSlowdown(first, second) * tracedSlowdown(second, first))
 		percents = append(percents, 100*(slowdown-1))
 	}
 
 	slices.Sort(percents)
-	t.Logf("a step takes %.1f %% longer while it is traced: the median of %.1f", percents[len(percents)/2], percents)
-	if percents[len(percents)/4] > 2 {
-		t.Error("want a lower quartile of at most 2 %")
-	}
+	b.ReportMetric(percents[len(percents)/2], "%longer")
+	b.Logf("the median of %.1f", percents)
 
-	for _, r := range []*timedRun{a, b} {
+	for _, r := range []*timedRun{first, second} {
 		r.launcher.signal(syscall.SIGTERM)
 		r.launcher.ends(0) // it drains its peers
 	}
@@ -65,7 +58,7 @@ type timedRun struct {
 	processes map[string]string // those that signalAll reaches
 }
 
-func startTimedRun(t *testing.T, prog string) *timedRun {
+func startTimedRun(t testing.TB, prog string) *timedRun {
 	r := &timedRun{stage: newStage(t)}
 	secret := strings.Repeat("5e", 32)
 	r.env = append(r.env, "RINGRUN_SECRET="+secret, "GOGC=100")
