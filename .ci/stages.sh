@@ -165,6 +165,12 @@ stage_race() {
 		return
 	fi
 
+	if [[ $short ]]; then
+		leave_out "the tests beyond the merge tier, and all packages but those of the transports and of sessions"
+		TEST_TIER=merge go_packages "./ring/... ./elastic/internal/session" "${race[@]}" -skip TestChurn
+		return
+	fi
+
 	# The tests of the merge tier compute so much that the detector needs over half an hour for them.
 	tests=quick
 	at_once=2
@@ -218,7 +224,13 @@ amount() {
 stage_timed() {
 	use_current_torch
 	PATH=$tools/nginx/bin:$PATH
-	go_packages "./cmd/mnist ./cmd/ringrun ./elastic/web"
+
+	tests=.
+	if [[ $short ]]; then
+		tests='^Test(RealKill|Silent.*|Lid|HostOutOfReach|StoppedIsNamed|UI|PeerKilled|PeerHangs)$'
+		leave_out "all tests but $tests"
+	fi
+	go_packages "./cmd/mnist ./cmd/ringrun ./elastic/web" -run "$tests"
 }
 
 stage_seeds() {

@@ -15,7 +15,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     env:
       TIER: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && 'full' || 'merge' }}
       TEST_TOOLS: /var/cache/ringrun-ci
@@ -45,6 +45,12 @@ jobs:
           path: ${{ env.TEST_TOOLS }}
           key: tools-${{ hashFiles('.ci/install.sh', '.ci/requirements.txt') }}
       - run: .ci/run "$TIER"
+      - uses: actions/upload-artifact@v4
+        if: failure() && env.TIER == 'full'
+        with:
+          name: records
+          path: ${{ env.TEST_TOOLS }}/records
+          retention-days: 14
 
   release:
     runs-on: ubuntu-24.04
