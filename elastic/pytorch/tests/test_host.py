@@ -224,6 +224,17 @@ def test_a_store_knows_who_else_maps_it():
     assert first.is_deserted()
 
 
+def test_a_survivor_waits_for_the_lock_of_a_dying_script(monkeypatch):
+    with pages.memory_file() as file:
+        file.truncate(pages.PAGE)
+        survivor, *dying = (Store(f"/proc/self/fd/{file.fileno()}", 0) for _ in range(2))
+    assert not survivor.becomes_deserted()
+
+    monkeypatch.setattr("ringrun.core.store.EXIT_TIME", 60)
+    monkeypatch.setattr("time.sleep", lambda _: dying and dying.pop().file.close())
+    assert survivor.becomes_deserted()
+
+
 def test_a_wrapper_of_the_step_sees_clipped_gradients(script):
     wrapper = """
 def step(plain=optimizers[1].step):

@@ -149,7 +149,7 @@ class Hosted:
 
     def take_over(self) -> bool:
         """Makes the file this script's own memory if all other members have died, and returns whether it did."""
-        if not self._is_in_file() or not self.store.is_deserted():
+        if not self._is_in_file() or not self.store.becomes_deserted():
             return False
 
         # An update that the last death has interrupted was finished in private pages.

@@ -12,8 +12,11 @@ import fcntl
 import mmap
 import os
 import struct
+import time
 
 from . import pages
+
+EXIT_TIME = 0.25  # seconds by which the lock of a killed script may outlast its connections
 
 _PRESENCE_AT = 1 << 62  # the first of these bytes
 _TEAMS = 1 << 60
@@ -59,6 +62,13 @@ class Store:
     def is_deserted(self) -> bool:
         """Returns whether no other script maps the file. All members of its first team must have passed a barrier."""
         return self._is_free(_PRESENCE_AT, _TO_THE_END)
+
+    def becomes_deserted(self) -> bool:
+        """Is is_deserted, but gives the system time to remove the mappings of a script that has just died."""
+        deadline = time.monotonic() + EXIT_TIME
+        while not self.is_deserted() and time.monotonic() < deadline:
+            time.sleep(0.002)
+        return self.is_deserted()
 
     def write_through(self, is_on: bool) -> None:
         """Sets whether the script's writes to the private mapping reach the file. Its earlier private pages are dropped."""

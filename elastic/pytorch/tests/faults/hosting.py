@@ -11,10 +11,13 @@ import time
 
 import torch
 
-from ringrun.core import blocks, host, hosted, peer_session, team
+from ringrun.core import blocks, host, hosted, peer_session, store, team
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
 IS_VICTIM = os.environ.get("RANK") == "1"
+
+if os.environ.get("FAULT", "").startswith("kill"):  # on a busy machine, dying takes long
+    store.EXIT_TIME = 5
 
 host.LARGE_BYTES = blocks.LEAST_BYTES = blocks.BLOCK_BYTES = 4096  # small models get several blocks
 plain_step = host.Host.step
