@@ -236,7 +236,7 @@ stage_timed() {
 stage_seeds() {
 	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
-	job methods go_test ./bench/methods
+	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
 	job bridge go_test ./gorgonia_bridge -run TestRingSurvives -seeds "$(amount 500 50)"
 }
 
@@ -272,11 +272,17 @@ stage_kills() {
 	use_current_torch
 	use_ringrun
 	for script in ddp horovod_train trainer accelerated lit; do
-		job $script python3 $package/tests/kills.py --times "$(amount 20 3)" $package/tests/unchanged/$script.py
+		job $script python3 $package/tests/kills.py --times "$(amount 20 2)" $package/tests/unchanged/$script.py
 	done
 }
 
 stage_benchmarks() {
+	packages=./...
+	if [[ $short ]]; then
+		packages="./allreduce/kernels ./ring/shm ./ring/tcp ./elastic/blackbox ./elastic/metrics ./gorgonia_bridge/solver ./cmd/ringrun"
+		leave_out "the benchmarks of all packages but $packages"
+	fi
+
 	job stops go_test ./elastic -run 'TestStops$' -stop 300ms
-	job benchmarks go test -p=1 -timeout=4h -run '^$' -bench . -benchtime 1x ./...
+	job benchmarks go test -p=1 -timeout=4h -run '^$' -bench . -benchtime 1x $packages
 }
