@@ -72,6 +72,7 @@ def test_such_code_that_does_not_run(usual):
     assert "WORLD_SIZE" not in outcome.output
 
 
+@pytest.mark.versions
 def test_a_group_that_divides_nothing(usual):
     train = usual(
         before=f'{GROUP}\nwrapped = nn.parallel.DistributedDataParallel(model) if "RANK" in os.environ else model',

@@ -20,7 +20,7 @@ from typing import Any, Callable, Iterable
 
 import torch
 
-from . import devices, transfers
+from . import devices, transfers, world
 from .aliases import Users
 from .hooks import Hooks
 from .lending import GradientBuffer, references_to_unkept
@@ -236,6 +236,7 @@ class Gradients:
         try:
             with self.hooks.suspended(), self._lookups.diverted(loss if target.weight else None, self._complete_lookups):
                 run()
+            self._drop_foreign_means()
             self._offloader.end_pass()
             if thawed:
                 self._collect_thawed(thawed, target)
@@ -244,6 +245,15 @@ class Gradients:
             for i, gradient in before.items():
                 self.parameters[i].grad = gradient
         return [i for i in range(len(self.model.trained)) if i not in self._filled and i not in self._offloader.sums]
+
+    def _drop_foreign_means(self) -> None:
+        """Removes what DistributedDataParallel leaves in p.grad at the end of a pass.
+
+        Before torch 2.1 it can see each gradient before _complete takes it, so its mean would be added to the peers' mean.
+        """
+        if world.has_group():
+            for i in self._order:
+                self.parameters[i].grad = None
 
     def claim(self) -> Callable[[], None]:
         """Returns a backward pass that yields the gradients which the script has put into p.grad itself."""
