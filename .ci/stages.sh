@@ -234,6 +234,7 @@ stage_timed() {
 }
 
 stage_seeds() {
+	[[ -z $short ]] || leave_out "all tests of bench/methods but TestAdasum"
 	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
 	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"

@@ -64,7 +64,7 @@ class Store:
         return self._is_free(_PRESENCE_AT, _TO_THE_END)
 
     def becomes_deserted(self) -> bool:
-        """Is is_deserted, but gives the system time to remove the mappings of a script that has just died."""
+        """Returns whether no other script maps the file, after waiting up to EXIT_TIME for one that has just died."""
         deadline = time.monotonic() + EXIT_TIME
         while not self.is_deserted() and time.monotonic() < deadline:
             time.sleep(0.002)

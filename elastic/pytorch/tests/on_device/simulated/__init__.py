@@ -21,6 +21,7 @@ import sys
 from pathlib import Path
 
 import torch
+from torch import library as torch_library
 
 NAME = "simulated"
 
@@ -115,8 +116,8 @@ torch.utils.rename_privateuse1_backend(NAME)
 torch._register_device_module(NAME, sys.modules[__name__])
 default_generators = tuple(map(torch._C._accelerator_getDefaultGenerator, range(device_count())))
 
-other_operators = torch.library.Library("_", "IMPL")
-other_operators.fallback(torch.library.fallthrough_kernel, "AutocastPrivateUse1")
-cast_operators = torch.library.Library("aten", "IMPL")
+other_operators = torch_library.Library("_", "IMPL")
+other_operators.fallback(torch_library.fallthrough_kernel, "AutocastPrivateUse1")
+cast_operators = torch_library.Library("aten", "IMPL")
 for operator in NARROWED + WIDENED:
     cast_operators.impl(operator, functools.partial(call_with_autocast, operator), "AutocastPrivateUse1")
