@@ -188,7 +188,7 @@ def test_libraries_that_mind_a_fork(tmp_path):
 
 @long
 def test_tensorboard(tmp_path):
-    events = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator")
+    events = pytest.importorskip("tensorboard.backend.event_processing.event_accumulator", reason="needs tensorboard")
     body = """
         from torch.utils.tensorboard import SummaryWriter
         with SummaryWriter("log") as writer:
@@ -409,7 +409,7 @@ def test_ranks_that_take_turns_under_a_lock(tmp_path):
 
 
 def test_the_package_filelock(tmp_path):
-    pytest.importorskip("filelock")
+    pytest.importorskip("filelock", reason="needs filelock")
     body = """
         import filelock
         lock = filelock.FileLock("guard.lock")

@@ -289,7 +289,7 @@ def test_own_rate_clipping_step_and_hooks():
     assert_survives(script)
 
 
-@pytest.mark.skipif(not hasattr(torch.amp, "GradScaler"), reason="this torch has a GradScaler only for CUDA")
+@pytest.mark.skipif(not hasattr(torch.amp, "GradScaler"), reason="needs torch 2, for a GradScaler without CUDA")
 @pytest.mark.parametrize("by_hand", [False, True])
 def test_grad_scaler_with_an_overflow_on_one_peer(by_hand):
     def script(number):

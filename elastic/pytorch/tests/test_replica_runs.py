@@ -1,6 +1,7 @@
 """Replica with the real launcher and real peers. The scripts are in the folder replicas."""
 
 import contextlib
+import importlib.util
 import os
 import random
 import re
@@ -14,6 +15,7 @@ import pytest
 from harness import HANG_TIME, TESTS, assert_same, distance, launcher
 
 long = pytest.mark.long
+with_timm = pytest.mark.skipif(not importlib.util.find_spec("timm"), reason="needs timm")
 
 
 def text_of(name):
@@ -34,8 +36,8 @@ def assert_audit(script):
         ("gpt", 4, "crash 17", ""),
         ("gpt", 1, "raise 14", ""),
         ("gpt", 3, "lose 11", "-host-model always"),
-        ("vision", 3, "kill 7", ""),
-        ("vision", 1, "stop 14", ""),
+        pytest.param("vision", 3, "kill 7", "", marks=with_timm),
+        pytest.param("vision", 1, "stop 14", "", marks=with_timm),
         pytest.param("tagger", 2, "kill 12", "", marks=long),
         pytest.param("tagger", 4, "crash 25", "", marks=long),
     ],

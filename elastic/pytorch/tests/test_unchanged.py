@@ -17,7 +17,7 @@ long = pytest.mark.long
 
 def needs(library, script):
     missing = importlib.util.find_spec(library) is None
-    return pytest.param(script, marks=[long, pytest.mark.skipif(missing, reason=f"no {library}")])
+    return pytest.param(script, marks=[long, pytest.mark.skipif(missing, reason=f"needs {library}")])
 
 
 SCRIPTS = [

@@ -88,7 +88,7 @@ class Clipping:
         for p, name in self._model.names.items():
             if is_secret(label := self.trace.labels.of_memory(p)):
                 cause = f"the samples must not change {name} without noise, as max_norm does: leave that to the optimizer"
-                line = label.line if isinstance(label, Mixed) else ""
+                line = label.line if isinstance(label, (Mixed, Total)) else ""
                 self._judge([Mixed(cause, line, is_shown=not is_unfollowed(label))])
 
     def clipped_sum(self, loss: torch.Tensor) -> Sums:
