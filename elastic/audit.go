@@ -39,6 +39,8 @@ type Record struct {
 	Walk int `json:"walk,omitempty"`
 	// Samples is the program's argument to Shards. Only view records have it.
 	Samples *Samples `json:"samples,omitempty"`
+	// Unit is "batches" in a view record if the positions are the numbers of batches that the program cuts itself.
+	Unit string `json:"unit,omitempty"`
 	// Peers are the IDs of the peers of a view, in rank order.
 	Peers []string `json:"peers,omitempty"`
 	// Took lists the samples that each peer contributed to a step.
@@ -151,6 +153,9 @@ func (a *auditing) afterCatchUp(gen *generation) {
 	if st := a.m.sampler.State; st != nil {
 		r.Samples = (*Samples)(&st.Samples)
 		r.Sets = setsOf(st.Layout())
+		if a.m.monitor.work.inBatches.Load() {
+			r.Unit = event.Batches
+		}
 	}
 	a.record(r.in(gen))
 }

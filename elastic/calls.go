@@ -19,12 +19,12 @@ import (
 // FollowCalls is called before Enter. position returns the number of the call that the saved State belongs to, and the
 // call in which a newcomer should Enter, which it learns from CurrentCall.
 //
-// The program divides its steps evenly, and all peers restart an interrupted step: Group.Commit returns false.
+// The shares of Begin suit the largest step so far. All peers restart an interrupted step: Group.Commit returns false.
 func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 	d.g.guiding.position = position
 	d.g.guiding.unsettled = true
 	d.g.sampler.Rule.Restart = true
-	d.g.sampler.Parts.EqualPasses()
+	d.g.sampler.Rule.LearnsBatch = true
 }
 
 // BeginCall compares the States of the peers. If they differ, the next Begin makes them equal. A peer that has already

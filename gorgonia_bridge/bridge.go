@@ -143,7 +143,7 @@ func (b *Bridge) Keep(name string, s elastic.State) error {
 	return nil
 }
 
-// KeepValue is Keep for a value without Save and Load: a []float32, []float64 or *int, a pointer to a value that
+// KeepValue is Keep for a value without Save and Load: a []float32, []float64, []int or *int, a pointer to a value that
 // encoding/binary can write, or an encoding.BinaryMarshaler that can also unmarshal.
 func (b *Bridge) KeepValue(name string, what any) error {
 	s, err := adapter.StateOf(what)

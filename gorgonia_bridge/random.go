@@ -71,6 +71,14 @@ func disableSeed() {
 	}
 }
 
+// endSeed is unseed with a warning.
+func (r *Ring) endSeed() {
+	if unseed() {
+		r.warnOfProgram("rand.Seed holds only until the first call of BatchSize, Epochs, Batches or Group, because gossip draws from the same generator. " +
+			"Later numbers differ between peers and between runs: draw them from Ring.Rand, or from rand.New(rand.NewSource(seed))")
+	}
+}
+
 // betweenCalls stands for the batch outside of a loop over Batches.
 const betweenCalls = -1
 

@@ -9,6 +9,7 @@ import (
 	"math/rand"
 	"os"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"gonum.org/v1/gonum/blas/gonum"
@@ -23,15 +24,18 @@ import (
 //
 //	ring := bridge.MustJoin()
 //	defer ring.Close()
+//	size := ring.BatchSize(120) // build the graph for this many rows
+//	vm := gorgonia.NewTapeMachine(g, ring.VM(params...))
 //	solver := ring.Solver(gorgonia.NewAdamSolver())
-//	for epoch := range epochs {
-//		for b := range ring.Batches(n) {
+//	for epoch := range ring.Epochs(10) {
+//		for b := range ring.Batches(rows / size) {
 //			… // fill the inputs with batch b, RunAll, solver.Step, Reset
 //		}
 //	}
 //
-// Without a launcher the program does what it did before. With k peers at the start, a step averages the gradients of
-// k consecutive batches, whichever peers come and go later. The methods of a Ring are for the goroutine that trains.
+// Without a launcher the program does what it did before. With peers, a step averages the gradients of consecutive
+// batches that have 120 rows together, whichever peers come and go. A program that does not call BatchSize has one
+// batch in a step for each initial peer. The methods of a Ring are for the goroutine that trains.
 type Ring struct {
 	ringOptions
 	config elastic.Config
@@ -58,11 +62,23 @@ type Ring struct {
 	source    fastSource
 	warned    map[string]bool
 
+	// outlook is this peer's answer to newcomers, or nil.
+	outlook atomic.Pointer[outlook]
+	// rows is the argument of the first call of BatchSize, or 0.
+	rows int
+	// firstMachines has the arguments of VM until the first call of Batches.
+	firstMachines []gorgonia.Nodes
+
+	// epochLoops counts the loops over Epochs, and epoch belongs to the one in progress.
+	epochLoops int
+	epoch      *epoch
 	// calls counts the calls of Batches, and call is the one in progress.
 	calls int
 	call  *call
 	// isBehind is set while the program runs through calls that the run has finished already.
 	isBehind bool
+	// hasSkippedCall is set after the first of them, and asksIfCurrent by Current and Save.
+	hasSkippedCall, asksIfCurrent bool
 	// batchesAlone counts the batches of a program without a launcher.
 	batchesAlone uint64
 
@@ -82,6 +98,8 @@ type ringOptions struct {
 
 // PerStep sets how many consecutive batches a step averages, with any number of peers and also without a launcher. The
 // default is the number of peers with which the run begins. Peers beyond that number have no batch.
+//
+// With [Ring.BatchSize] it leaves room for peers that join later: the batch is divided as for this many peers.
 func PerStep(batches int) RingOption {
 	return func(o *ringOptions) { o.perStep = &batches }
 }
@@ -111,7 +129,8 @@ func MustJoin(opts ...RingOption) *Ring {
 }
 
 // JoinRing returns a Ring for the run that the launcher describes. It connects to the other peers in the first call of
-// [Ring.Batches]. After an error, Batches yields nothing more, and [Ring.Close] returns that error.
+// [Ring.BatchSize], [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close]
+// returns that error.
 //
 // Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
@@ -133,6 +152,7 @@ func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*Ring, error) {
 	config.CheckpointPerTraining = true
 	r := &Ring{ctx: ctx, config: config, metrics: map[string]*metric{}, warned: map[string]bool{}}
+	r.loops.calls = map[string]int{}
 	for _, opt := range opts {
 		opt(&r.ringOptions)
 	}
@@ -164,8 +184,8 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 // All batches of a call must make the same calls of Step, or none. A break ends the call on all peers, after the
 // current step.
 //
-// On a newcomer, and in a resumed run, the calls that the run has finished consist only of the probe. So the program's
-// own epoch counter, schedules and seeded shuffles catch up; see [Ring.Current].
+// A newcomer or a resumed run that does not use [Ring.Epochs] passes through the calls that the run has finished, which
+// consist only of the probe. So its own epoch counter, schedules and seeded shuffles catch up; see [Ring.Current].
 func (r *Ring) Batches(n int) iter.Seq[int] {
 	_, file, line, _ := runtime.Caller(1)
 
@@ -178,8 +198,11 @@ func (r *Ring) Batches(n int) iter.Seq[int] {
 			r.fail(r.runAlone(n, yield))
 		case r.call != nil:
 			r.fail(errors.New("bridge: Batches was called inside another loop over Batches: use it only for the innermost training loop"))
+		case r.wholeSteps(n) == 0:
+			r.warnOfProgram("Batches(%d) trains nothing, since a step has %d batches: pass the number of rows, divided by the result of BatchSize", n, r.state.PerStep)
 		default:
-			c := &call{ring: r, site: fmt.Sprint(file, ":", line), batches: n, yield: yield}
+			batches := r.wholeSteps(n)
+			c := &call{ring: r, site: fmt.Sprint(file, ":", line), batches: batches, leftOver: n - batches, yield: yield}
 			r.fail(c.run())
 		}
 	}
@@ -189,6 +212,11 @@ func (r *Ring) Batches(n int) iter.Seq[int] {
 // the run had finished before, during a probe, and after an error. Evaluate the model, and decide to stop early, only
 // when it is true.
 func (r *Ring) Current() bool {
+	r.asksIfCurrent = r.asksIfCurrent || r.call == nil
+	return r.isCurrent()
+}
+
+func (r *Ring) isCurrent() bool {
 	isProbing := r.call != nil && r.call.step == nil
 	return r.err == nil && !r.isBehind && !isProbing
 }
@@ -248,6 +276,11 @@ func (r *Ring) connect() error {
 	if r.group != nil {
 		return nil
 	}
+
+	// Such peers may each have their own data, whose weight must not depend on their speed.
+	if r.randomInputs && r.rows == 0 && cmp.Or(r.config.Shares, "auto") == "auto" {
+		r.config.Shares = "even"
+	}
 	ctx, group, leave, err := adapter.Join(r.ctx, r.config)
 	if err != nil {
 		return err
@@ -264,12 +297,20 @@ func (r *Ring) connect() error {
 	r.guide = elastic.GuideOf(group)
 	r.guide.CountBatches()
 	r.guide.FollowCalls(r.state.position)
-	group.SetState(&r.state)
-	group.SetCheck(elastic.Check{Reduced: func() []elastic.Sum { return r.call.step.hashes }})
-
-	unseed()
-	disableSeed()
+	r.offerOutlook()
+	r.endSeed()
 	return nil
+}
+
+// enter joins the group under the identity in r.admission, and gets its state.
+func (r *Ring) enter() error {
+	a := &r.admission
+	r.group.SetState(&r.state)
+	r.group.SetCheck(elastic.Check{Reduced: func() []elastic.Sum { return r.call.step.hashes }})
+	r.group.SetDigest(a.identity.Digest, compareDigests)
+
+	a.hasEntered = true
+	return r.guide.Enter(r.ctx, elastic.Samples{Count: a.identity.Batches, Batch: 1, Shard: 1})
 }
 
 // A refusal is a mistake in the program, which a replacement of this worker would repeat.
@@ -343,5 +384,12 @@ func (r *Ring) warnOnce(format string, args ...any) {
 	if !r.warned[format] {
 		r.warned[format] = true
 		r.group.Warn("bridge: " + fmt.Sprintf(format, args...))
+	}
+}
+
+// warnOfProgram is warnOnce for what all peers find alike. Only the founder logs it.
+func (r *Ring) warnOfProgram(format string, args ...any) {
+	if r.config.Membership.Found {
+		r.warnOnce(format, args...)
 	}
 }

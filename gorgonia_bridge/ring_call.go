@@ -27,8 +27,11 @@ type call struct {
 	site    string
 	batches int
 	yield   func(int) bool
+	// leftOver counts the further batches that the program has named, and that do not fill a step.
+	leftOver int
 
 	loop   *loop
+	first  *probe
 	inputs inputHashes
 
 	// onStep handles the calls of Step in the body that is running, and steps counts them.
@@ -47,11 +50,13 @@ type call struct {
 
 // admission is the progress of this peer into the group.
 type admission struct {
-	// samples describes the batches of the first call, for the audit and for checkpoints.
-	samples elastic.Samples
+	identity runIdentity
 	// admitIn is the call in which a newcomer enters the group. It is 0 on an initial peer.
 	admitIn   int
 	questions int
+
+	// hasLooked and hasMet are set by lookAtRun. hasMet is false on a newcomer.
+	hasLooked, hasMet bool
 
 	hasEntered bool
 	hasStepped bool
@@ -73,9 +78,22 @@ func (c *call) run() error {
 		return err
 	}
 
+	if len(r.loops.all) == 0 {
+		r.firstMachines = nil
+		r.endSeed()
+		disableSeed()
+	}
+	if r.hasSkippedCall {
+		r.checkCatchingUp()
+	}
+	if r.epoch != nil {
+		r.epoch.beginCall()
+	}
+
 	r.calls++
 	r.call = c
 	defer func() {
+		r.hasSkippedCall = r.hasSkippedCall || r.isBehind
 		r.call = nil
 		r.reseed(betweenCalls)
 	}()
@@ -103,7 +121,7 @@ func (c *call) run() error {
 			return c.close()
 		}
 
-		if err := c.takeStep(rank, len(shares)); err != nil {
+		if err := c.takeStep(rank, shares); err != nil {
 			return err
 		}
 	}
@@ -116,7 +134,13 @@ func (c *call) open(variables map[string][]byte) error {
 		return nil
 	}
 
+	if a := &r.admission; a.identity.Digest == nil {
+		model := digest{Digest: adapter.Digest{Params: c.loop.turns[0].adapter.Digest().Params}}
+		a.identity = runIdentity{Batches: c.batches, Digest: adapter.Encode(model)}
+	}
+
 	r.state.begin(c, variables)
+	r.outlook.Store(r.state.outlook())
 	if r.admission.hasEntered {
 		r.state.solvers.retireOld()
 		return r.guide.BeginCall(r.ctx)
@@ -129,21 +153,15 @@ func (c *call) open(variables map[string][]byte) error {
 func (c *call) enter() error {
 	r := c.ring
 	a := &r.admission
-	if a.questions == 0 {
-		a.samples = elastic.Samples{Count: c.batches, Batch: 1, Shard: 1}
-		r.group.SetDigest(adapter.Encode(digest{Digest: adapter.Digest{Params: c.loop.turns[0].adapter.Digest().Params}}), compareDigests)
-	}
 	if r.calls >= a.admitIn && a.questions < maxQuestions {
 		a.admitIn = max(a.admitIn, elastic.CurrentCall(r.ctx, r.group))
 		a.questions++
 	}
-	if r.calls < a.admitIn {
+	if r.calls < a.admitIn && r.epoch == nil {
 		r.isBehind = true
 		return c.leaveIfDrained()
 	}
-
-	a.hasEntered = true
-	return r.guide.Enter(r.ctx, a.samples)
+	return r.enter()
 }
 
 // leaveIfDrained lets a peer leave that is not about to take a step.
@@ -161,7 +179,7 @@ func (c *call) leaveIfDrained() error {
 func (c *call) catchUp() error {
 	r := c.ring
 	saved := r.state.pending
-	r.isBehind = saved != nil && (saved.Loop != c.loop.signature || saved.Ordinal != c.loop.calls)
+	r.isBehind = saved != nil && !c.isAt(saved)
 	if saved == nil {
 		return nil
 	}
@@ -190,10 +208,26 @@ func (c *call) catchUp() error {
 		return err
 	}
 
+	if r.skippedTo() != nil {
+		c.checkSchedule(saved.Epoch)
+		r.epoch.hasSkipped = false
+	}
+
 	// An initial peer may have been started with other options than the run of the checkpoint.
 	isStarting := r.admission.admitIn == 0 && !r.admission.hasStepped
 	return r.state.install(isStarting)
 }
+
+// isAt reports whether a state belongs to this call.
+func (c *call) isAt(saved *savedState) bool {
+	if e := c.ring.epoch; e != nil && saved.Epoch != nil && saved.Epoch.epochID != e.epochID {
+		return false
+	}
+	return saved.Loop == c.loop.signature && saved.Ordinal == c.ordinal()
+}
+
+// ordinal counts the calls of this call's loop, from 1 on.
+func (c *call) ordinal() int { return c.ring.loops.calls[c.loop.signature] }
 
 // checkShape checks that this call has the same steps as the call of the saved state.
 func (c *call) checkShape(saved *savedState) error {
@@ -224,8 +258,12 @@ func (c *call) checkInputs(saved *savedState) error {
 		return nil
 	}
 
+	advice := inputsAdvice
+	if r.skippedTo() != nil {
+		advice = skippedAdvice + advice
+	}
 	c.misfit = refuse("%s is not the same as on another peer or in the checkpoint, for the first batch in call %d of Batches (%s). %s",
-		input, saved.Call, c.site, inputsAdvice)
+		input, saved.Call, c.site, advice)
 	if r.admission.admitIn > 0 { // a newcomer must not end the run
 		return c.misfit
 	}
@@ -233,16 +271,20 @@ func (c *call) checkInputs(saved *savedState) error {
 }
 
 // takeStep makes one attempt at the next step.
-func (c *call) takeStep(rank, peers int) error {
+func (c *call) takeStep(rank int, shares []int) error {
 	r := c.ring
-	if r.perStep == nil && r.group.Steps() == 0 { // other launchers may have added initial peers
+	peers := len(shares)
+	if r.perStep == nil && r.rows == 0 && r.group.Steps() == 0 { // other launchers may have added initial peers
 		r.state.PerStep = max(r.state.PerStep, peers)
 	}
-	if rank >= r.state.PerStep {
-		r.warnOnce("this peer has no batches until another one leaves, since a step has only %d; see PerStep", r.state.PerStep)
+	if c.batches < r.state.PerStep && r.perStep == nil {
+		r.warnOfProgram("the loop over Batches (%s) has fewer batches than peers, %d for %d, so some peers have no work: divide the batch with Ring.BatchSize", c.site, c.batches, r.state.PerStep)
 	}
 
-	c.step = newStep(c, rank, peers)
+	c.step = newStep(c, rank, shares)
+	if len(c.step.mine) == 0 && c.step.batch.Size == r.state.PerStep {
+		r.warnIfIdle(peers)
+	}
 	committed, err := c.step.run()
 	c.step = nil
 	if err != nil || !committed {
@@ -250,7 +292,7 @@ func (c *call) takeStep(rank, peers int) error {
 	}
 
 	if k := r.state.PerStep; !r.admission.hasStepped && r.admission.admitIn == 0 && rank == 0 && k > 1 {
-		fmt.Fprintf(os.Stderr, "bridge: each step averages %d batches, like a batch that is %[1]d times as large\n", k)
+		fmt.Fprintf(os.Stderr, "bridge: %s\n", c.describeSteps())
 	}
 	r.admission.hasStepped = true
 	if r.state.Next == c.batches {

@@ -17,8 +17,14 @@ import (
 // from batch to batch for an input, which must be equal on all peers. Any other is frozen, and all peers get one's value.
 
 const inputsAdvice = "All peers must have the same data in the same order. Sort a vocabulary that comes from a map; " +
-	"shuffle and draw noise with Ring.Rand, since rand.Seed holds only until the first call of Batches; and carry no hidden state from batch to batch. " +
+	"shuffle and draw noise with Ring.Rand, since rand.Seed holds only until the peers connect; and carry no hidden state from batch to batch. " +
 	"If the inputs are meant to differ, join with bridge.RandomInputs()"
+
+const skippedAdvice = "This process has left out the earlier epochs, and so their shuffles in place: take each epoch's order from Ring.Rand().Perm, " +
+	"or give the order to Ring.Keep; or count the epochs without Ring.Epochs, which also resumes this checkpoint. "
+
+// graphInput describes what hashGraphs covers. States have it as a key.
+const graphInput = "the input that is built into the graph, as constants or slices,"
 
 // A variable is a node without an operation, and its value at one moment.
 type variable struct {
@@ -66,13 +72,14 @@ func bytesOf(v gorgonia.Value) []byte {
 
 // hashGraphs hashes the data that a program can build into a graph, as the characters of a sentence: constant tensors,
 // and the bounds of slices.
-func hashGraphs(params []param) uint32 {
+func hashGraphs(params []param) (sum uint32, nodes int) {
 	hash := crc32.NewIEEE()
 	for _, graph := range graphsOf(params) {
 		for _, node := range graph.AllNodes() {
 			if reflect.ValueOf(node).Elem().FieldByName("group").String() == "gradients" {
 				continue
 			}
+			nodes++
 			switch fmt.Sprintf("%T", node.Op()) {
 			case "gorgonia.constantTensor":
 				hash.Write(bytesOf(node.Value()))
@@ -81,14 +88,12 @@ func hashGraphs(params []param) uint32 {
 			}
 		}
 	}
-	return hash.Sum32()
+	return hash.Sum32(), nodes
 }
 
 // findInputs probes a second batch, and divides the variables of a new loop into inputs and frozen tensors.
 func (c *call) findInputs(first *probe) error {
-	if len(first.variables) == 0 {
-		return nil
-	}
+	c.loop.inputs = map[string]bool{}
 	second, err := c.probe(first.batch + 1)
 	if err != nil {
 		return err
@@ -100,8 +105,9 @@ func (c *call) findInputs(first *probe) error {
 	changing := c.ring.loops.changing
 	for _, v := range first.variables {
 		isUnchanged := slices.ContainsFunc(second.variables, func(w variable) bool { return w.value == v.value && w.hash == v.hash })
-		switch {
-		case !isUnchanged:
+		switch saved := c.ring.skippedTo(); {
+		case saved != nil && c.ring.state.tensors.addConstantOf(saved, v):
+		case saved != nil && !changing[v.key] && slices.Contains(saved.Epoch.Inputs, v.key), !isUnchanged:
 			changing[v.key] = true
 		case changing[v.key]:
 			continue // an input of another loop, which still holds this peer's last batch
@@ -110,7 +116,57 @@ func (c *call) findInputs(first *probe) error {
 		}
 		c.loop.inputs[v.key] = true
 	}
+	return c.checkFollowsBatch(first, second)
+}
+
+// checkFollowsBatch checks that the inputs depend on the batch's number, and on nothing else. Comparing the peers does not
+// show that: loaders with a position of their own all begin at the same one.
+func (c *call) checkFollowsBatch(first, second *probe) error {
+	r := c.ring
+	if r.randomInputs || second == first {
+		return nil
+	}
+
+	if first.graphNodes == second.graphNodes && changedInput(first, second) == "" {
+		if k := r.state.PerStep; k > 1 {
+			r.warnOfProgram("the batches %d and %d have the same inputs (%s). If all have, a step averages equal gradients, and the run makes only 1/%d of the plain program's updates: "+
+				"select the rows by the number that Batches yields, with Ring.BatchSize(rows) for steps over all data; or join with bridge.PerStep(1)", first.batch, second.batch, c.site, k)
+		}
+		return nil
+	}
+
+	again, err := c.probe(first.batch)
+	if err != nil {
+		return err
+	}
+	input := changedInput(first, again)
+	if input == "" {
+		return nil
+	}
+
+	const text = "%s has changed when the body ran again for batch %d (%s). With a loader or a generator that keeps its own position, all peers train on the same batches, and leave out the others: " +
+		"select the rows by the number that Batches yields, and draw noise with Ring.Rand. If the inputs are meant to differ, join with bridge.RandomInputs()"
+	if r.rows > 0 || r.epochLoops > 0 {
+		return refuse(text, input, first.batch, c.site)
+	}
+
+	// Programs of release 61ee11f may add noise from an equally seeded generator.
+	r.warnOfProgram(text, input, first.batch, c.site)
 	return nil
+}
+
+// changedInput describes an input that differs between two probes, or returns "".
+func changedInput(a, b *probe) string {
+	// Names do not count, since a graph that is built for each batch may number its nodes.
+	for i, v := range a.variables {
+		if len(a.variables) == len(b.variables) && v.hash != b.variables[i].hash {
+			return "the input " + v.key
+		}
+	}
+	if a.graphNodes == b.graphNodes && a.graphHash != b.graphHash {
+		return graphInput
+	}
+	return ""
 }
 
 // inputHashes has the hash of each input of a probe, by a description for messages.
@@ -121,7 +177,7 @@ func (c *call) hashInputs(p *probe) inputHashes {
 		return nil
 	}
 
-	hashes := inputHashes{"the input that is built into the graph, as constants or slices,": c.ring.loops.graphHash}
+	hashes := inputHashes{graphInput: c.ring.loops.graphHash}
 	for _, v := range p.variables {
 		if c.loop.inputs[v.key] && c.ring.state.tensors.find(nil, v.value) == nil {
 			hashes["the input "+v.key] = v.hash

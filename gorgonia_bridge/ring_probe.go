@@ -20,6 +20,10 @@ type probe struct {
 	variables   []variable
 	weightsHash uint32
 	graphHash   uint32
+	// graphNodes counts the nodes that graphHash covers.
+	graphNodes int
+	// options are those of Gorgonia's solvers, each at its Step.
+	options []string
 }
 
 type probedTurn struct {
@@ -44,14 +48,13 @@ func (t probedTurn) replaceReleased() {
 // A loop is a range statement over Batches together with the weights that it trains. A statement that trains one layer
 // after another is several loops.
 type loop struct {
-	// signature is the same on all peers. With calls, it identifies a call even on a newcomer, which does not notice
+	// signature is the same on all peers. With loops.calls, it identifies a call even on a newcomer, which does not notice
 	// that an earlier loop was stopped early.
 	signature string
-	calls     int
 
 	// turns are the calls of Step in its body.
 	turns []*turn
-	// inputs has the keys of the variables that the peers compare.
+	// inputs has the keys of the variables that the peers compare. It is nil until findInputs.
 	inputs map[string]bool
 	norms  normStatistics
 }
@@ -62,12 +65,17 @@ type loops struct {
 	sites []string
 	all   []*loop
 	last  *loop
+	// calls counts the calls of each loop, by its signature.
+	calls map[string]int
 
 	// changing has the keys of the variables that were seen to change from batch to batch.
 	changing map[string]bool
 	// graphHash is the hash of the data that the first probe of the process has built into its graph.
 	graphHash uint32
 }
+
+// role names a Step of the body.
+func (l *loop) role(turn int) string { return fmt.Sprintf("Step %d of %s", turn+1, l.signature) }
 
 // layout describes the vectors that a step sums.
 func (l *loop) layout() string {
@@ -100,7 +108,8 @@ func (c *call) discover() error {
 		r.warnOnce(leftoverWarning, hadGradients[i].name)
 	}
 
-	if c.loop.calls == 1 {
+	c.first = first
+	if c.loop.inputs == nil {
 		if err := c.findInputs(first); err != nil {
 			return err
 		}
@@ -122,9 +131,7 @@ func (c *call) probe(from int) (*probe, error) {
 	p := new(probe)
 	onStep := func(_ int, s *ringSolver, nodes gorgonia.Nodes) error {
 		err := p.note(tensors, s, nodes)
-		if c.ring.loops.last == nil {
-			p.graphHash = hashGraphs(p.params())
-		}
+		p.graphHash, p.graphNodes = hashGraphs(p.params())
 		return err
 	}
 	for batch := from; batch < c.batches && !c.hasLeft && len(p.turns) == 0; batch++ {
@@ -164,6 +171,9 @@ func (p *probe) note(tensors *knownTensors, s *ringSolver, nodes gorgonia.Nodes)
 
 	zeroGradients(t.params)
 	p.turns = append(p.turns, t)
+	if native := s.inner.native; native != nil {
+		p.options = append(p.options, optionsOf(native.Numbers())...)
+	}
 	p.variables = variablesOf(p.params())
 	for i, v := range p.variables {
 		p.variables[i].hash = crc32.ChecksumIEEE(bytesOf(v.value))
@@ -189,8 +199,14 @@ func (p *probe) weights() (all []*knownTensor) {
 // selectLoop finds the loop that a probe belongs to, and gives it the solvers and nodes of this call.
 func (c *call) selectLoop(p *probe) error {
 	r := c.ring
+	isFirst := len(r.loops.all) == 0
 	c.loop = r.loops.find(c.site, p)
-	c.loop.calls++
+	r.loops.calls[c.loop.signature]++
+
+	// The run's hash is of its first epoch, whose first batch may have been another.
+	if saved := r.skippedTo(); isFirst && saved != nil && saved.Epoch.GraphHash == p.graphHash {
+		r.loops.graphHash = saved.Inputs[graphInput]
+	}
 
 	for i, probed := range p.turns {
 		if i == len(c.loop.turns) {
@@ -198,10 +214,10 @@ func (c *call) selectLoop(p *probe) error {
 		}
 		c.loop.turns[i].probedTurn = probed
 
-		role := fmt.Sprintf("Step %d of %s", i+1, c.loop.signature)
-		if err := r.state.solvers.use(probed, role, c.loop.calls); err != nil {
+		if err := r.state.solvers.use(probed, c.loop.role(i), c.ordinal()); err != nil {
 			return err
 		}
+		r.checkSolverBatch(probed.solver)
 		if err := r.state.tensors.addFrozen(probed.solver.frozen); err != nil {
 			return err
 		}
@@ -237,7 +253,7 @@ func (ls *loops) find(site string, p *probe) *loop {
 	at := slices.IndexFunc(ls.all, func(l *loop) bool { return l.signature == signature })
 	if at < 0 {
 		at = len(ls.all)
-		ls.all = append(ls.all, &loop{signature: signature, inputs: map[string]bool{}})
+		ls.all = append(ls.all, &loop{signature: signature})
 	}
 
 	// The previous loop allocates its gradient buffers again if it comes back.

@@ -28,6 +28,8 @@ type process struct {
 	initial *rand.Rand
 	// onBody is called before each run of a body.
 	onBody func(b int)
+	// usesEpochs selects Ring.Epochs in place of a plain loop.
+	usesEpochs bool
 }
 
 type ringProgram func(p *process) G.Nodes
@@ -46,6 +48,16 @@ func (p *process) solver(s G.Solver) G.Solver {
 }
 
 func (p *process) current() bool { return p.ring == nil || p.ring.Current() }
+
+func (p *process) epochs(n int) iter.Seq[int] {
+	if p.usesEpochs {
+		return p.ring.Epochs(n)
+	}
+	return func(yield func(int) bool) {
+		for epoch := 0; epoch < n && yield(epoch); epoch++ {
+		}
+	}
+}
 
 func (p *process) batches() iter.Seq[int] {
 	return func(yield func(int) bool) {
@@ -149,7 +161,7 @@ func unnamedWithSchedule(p *process) G.Nodes {
 	m := p.mlp(G.BindDualValues)
 	own := adam()
 	s := p.solver(own)
-	for epoch := range programEpochs {
+	for epoch := range p.epochs(programEpochs) {
 		for b := range p.batches() {
 			G.WithLearnRate(1 / float64(20+epoch*programSamples+b*p.rows))(own)
 			m.pass(b)
@@ -176,7 +188,7 @@ func convnetWithVM(p *process) G.Nodes {
 
 	m := &mlp{process: p, x: x, y: y, xs: dataOf(2, 4, 4), ys: dataOf(2), vm: vm}
 	s := p.solver(ours.NewAdam())
-	for range programEpochs {
+	for range p.epochs(programEpochs) {
 		m.epoch(s, weights...)
 	}
 	return weights
@@ -185,7 +197,7 @@ func convnetWithVM(p *process) G.Nodes {
 // headFirst leaves the random first layer alone at first, and has a new solver for each epoch.
 func headFirst(p *process) G.Nodes {
 	m := p.mlp(withoutDualValues)
-	for range 2 + solversPerRole {
+	for range p.epochs(2 + solversPerRole) {
 		m.epoch(p.solver(adam()), m.weights[1])
 	}
 	m.epoch(p.solver(adam()), m.weights...)
@@ -195,7 +207,7 @@ func headFirst(p *process) G.Nodes {
 func twoSolvers(p *process) G.Nodes {
 	m := p.mlp(G.BindDualValues)
 	first, second := p.solver(adam()), p.solver(G.NewMomentum(G.WithLearnRate(0.1)))
-	for range programEpochs {
+	for range p.epochs(programEpochs) {
 		for b := range p.batches() {
 			m.pass(b)
 			stepOn(first, m.weights[0])
@@ -223,7 +235,7 @@ func adversarial(p *process) G.Nodes {
 		must(vm.RunAll())
 	}
 	criticSolver, generatorSolver := p.solver(adam()), p.solver(adam())
-	for range programEpochs {
+	for range p.epochs(programEpochs) {
 		for b := range p.batches() {
 			p.let(noise, dataOf(5), b)
 			p.let(genuine, dataOf(3), b)
@@ -251,7 +263,7 @@ func layerByLayer(p *process) (all G.Nodes) {
 
 		m := &mlp{process: p, x: x, y: x, xs: features, ys: features, vm: vm}
 		s := p.solver(adam())
-		for range 2 {
+		for range p.epochs(2) {
 			m.epoch(s, weights...)
 		}
 
@@ -278,7 +290,7 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 		}
 
 		s := p.solver(G.NewRMSPropSolver(G.WithLearnRate(0.01), G.WithClip(5)))
-		for range programEpochs {
+		for range p.epochs(programEpochs) {
 			for b := range p.batches() {
 				building.Lock()
 				g := G.NewGraph()
@@ -320,7 +332,10 @@ func foldsStopEarly(p *process) (all G.Nodes) {
 			p.ring.Keep("failures", &failures)
 		}
 
-		for epoch := 0; epoch < 10 && failures < 2; epoch++ {
+		for range p.epochs(10) {
+			if failures == 2 {
+				break
+			}
 			m.epoch(s, m.weights...)
 			if !p.current() {
 				continue
@@ -357,7 +372,7 @@ func (m *mlp) evaluate() float64 {
 func skipsAndBreaks(p *process) G.Nodes {
 	m := p.mlp(G.BindDualValues)
 	s := p.solver(adam())
-	for range programEpochs {
+	for range p.epochs(programEpochs) {
 		for b := range p.batches() {
 			if b*p.rows < 12 {
 				continue

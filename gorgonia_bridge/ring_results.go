@@ -17,7 +17,7 @@ func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) {
 	if r.call != nil {
 		r.fail(refuse("Sum was called inside a loop over Batches: call it after that loop"))
 	}
-	if !r.Current() {
+	if !r.isCurrent() {
 		return
 	}
 

@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -22,7 +23,7 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 		return known
 	}
 
-	wrapper := &ringSolver{ring: r}
+	wrapper := &ringSolver{ring: r, createdIn: r.currentEpoch()}
 	for _, opt := range opts {
 		opt(&wrapper.options)
 	}
@@ -49,6 +50,8 @@ type ringSolver struct {
 
 	// role names the Step in which it was first used, and id also the call.
 	role, id string
+	// createdIn is the epoch in which the program has wrapped it.
+	createdIn epochID
 	// params are those of that Step. Gorgonia's solvers keep their state by the positions in this list.
 	params []param
 	// agreed are its float options in the last step. The body may have set others since, differently on each peer.
@@ -130,10 +133,14 @@ func (ss *ringSolvers) use(t probedTurn, role string, call int) error {
 	case at >= 0:
 		*ss = slices.Delete(*ss, at, at+1)
 	case s.id != "":
-		return refuse("a solver is used again after %d others have replaced it in the same Step, so its state is no longer saved: create a new one", solversPerRole)
+		return refuse("a solver is used again after others have replaced it in the same Step, so its state is no longer saved: "+
+			"create a new one, or wrap up to %d before the first epoch", solversPerRole)
 	default:
 		s.role = role
 		s.id = fmt.Sprintf("%s, call %d", role, call)
+		if saved := s.ring.skippedTo(); saved != nil && s.createdIn != s.ring.currentEpoch() {
+			s.id = cmp.Or(saved.Epoch.solverID(role, *ss), s.id)
+		}
 		s.params = slices.Clone(t.params)
 	}
 
@@ -142,12 +149,16 @@ func (ss *ringSolvers) use(t probedTurn, role string, call int) error {
 	return nil
 }
 
-// retireOld removes the solvers that have been replaced too often.
+// retireOld removes the solvers that have been replaced too often. One that an epoch of Epochs has created goes as soon as
+// a later epoch has replaced it, so that a newcomer needs only the last epoch.
 func (ss *ringSolvers) retireOld() {
 	newer := map[string]int{}
 	for i, s := range slices.Backward(*ss) {
 		newer[s.role]++
-		if newer[s.role] > solversPerRole {
+		isSuccessor := func(t *ringSolver) bool {
+			return t.role == s.role && t.createdIn.Loop == s.createdIn.Loop && t.createdIn.Number > s.createdIn.Number
+		}
+		if newer[s.role] > solversPerRole || slices.ContainsFunc((*ss)[i+1:], isSuccessor) {
 			*ss = slices.Delete(*ss, i, i+1)
 		}
 	}

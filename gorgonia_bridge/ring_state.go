@@ -54,6 +54,11 @@ type ringPosition struct {
 	Batches int `json:"batches"`
 	Next    int `json:"next"`
 	PerStep int `json:"per_step"`
+	// Rows is the argument of BatchSize, or 0.
+	Rows int `json:"rows,omitempty"`
+
+	// Epoch is nil outside of a loop over Epochs.
+	Epoch *epochPosition `json:"epoch,omitempty"`
 
 	// Inputs are those of the call's probe.
 	Inputs inputHashes `json:"inputs,omitempty"`
@@ -89,11 +94,18 @@ func (s *ringState) begin(c *call, variables map[string][]byte) {
 		s.AdmitIn = s.Call
 	}
 	s.Loop = c.loop.signature
-	s.Ordinal = c.loop.calls
+	s.Ordinal = c.ordinal()
 	s.Layout = c.loop.layout()
 	s.Batches = c.batches
 	s.Next = 0
 	s.Inputs = c.inputs
+	s.Rows = c.ring.rows
+
+	last := s.Epoch
+	s.Epoch = nil
+	if e := c.ring.epoch; e != nil {
+		s.Epoch = e.position(c, last, variables)
+	}
 
 	s.variables.atStart = variables
 	for _, t := range s.tensors {

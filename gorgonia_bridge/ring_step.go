@@ -62,18 +62,15 @@ func (b ballot) decode(numbers []float64) ballot {
 	return ballot{numbers[0], numbers[1], numbers[2], numbers[3], options, metrics, norms}
 }
 
-func newStep(c *call, rank, peers int) *step {
+func newStep(c *call, rank int, shares []int) *step {
 	r := c.ring
 	batch := elastic.GuidedBatch{
-		Foreign: c.batches > r.admission.samples.Count,
+		Foreign: c.batches > r.admission.identity.Batches,
 		Epoch:   r.calls - 1,
 		First:   r.state.Next,
 		Size:    min(r.state.PerStep, c.batches-r.state.Next),
-		Parts:   make([][]int, peers),
 	}
-	for i := range batch.Size {
-		batch.Parts[i%peers] = append(batch.Parts[i%peers], batch.First+i)
-	}
+	batch.Parts = deal(batch.First, batch.Size, shares)
 	return &step{call: c, turns: c.loop.turns, batch: batch, mine: batch.Parts[rank], restoreNorms: preserve(c.loop.norms)}
 }
 
@@ -290,6 +287,7 @@ func (s *step) update() error {
 
 	for i, m := range t.solver.metrics {
 		m.mean = total.metrics[i] / total.batches
+		s.call.ring.group.Observe(m.name, m.mean)
 	}
 	if s.isLastTurn() {
 		for i := range total.norms {

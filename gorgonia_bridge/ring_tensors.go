@@ -89,7 +89,7 @@ func (ts *knownTensors) add(node nodeRef, value gorgonia.Value, name string, kin
 	}
 
 	memory, _ := elementsOf(value)
-	t := &knownTensor{number: len(*ts), name: fmt.Sprint(name, " of ", value.Dtype()), kind: kind, memory: memory, node: node}
+	t := &knownTensor{number: len(*ts), name: tensorName(name, value), kind: kind, memory: memory, node: node}
 	if d, isDense := value.(*tensor.Dense); isDense {
 		t.isColumnMajor = d.DataOrder().IsColMajor()
 	}
@@ -124,6 +124,33 @@ func (ts *knownTensors) addConstant(v variable) {
 	if a, err := elementsOf(v.value); err == nil && a.Len() > 0 {
 		ts.add(v.node, v.value, "the variable "+v.key, constantTensor)
 	}
+}
+
+// addConstantOf adds a variable if a state has it as the next tensor. The run has decided that in its first epoch, and
+// the probes of a later one may suggest otherwise.
+func (ts *knownTensors) addConstantOf(saved *savedState, v variable) bool {
+	next := len(*ts)
+	if next >= len(saved.Tensors) || saved.Tensors[next] != tensorName("the variable "+v.key, v.value) {
+		return false
+	}
+
+	// The program has given the node another tensor since, which must not get the value of the first.
+	if slices.Contains(saved.Epoch.Inputs, v.key) {
+		clone, err := gorgonia.CloneValue(v.value)
+		if err != nil {
+			return false
+		}
+		v.value = clone
+		if a, err := elementsOf(clone); err == nil {
+			copy(a.Bytes(), saved.tensors[next])
+		}
+	}
+	ts.addConstant(v)
+	return true
+}
+
+func tensorName(name string, value gorgonia.Value) string {
+	return fmt.Sprint(name, " of ", value.Dtype())
 }
 
 // withLeftoverGradients returns the tensors to whose gradient a machine has added since any Step has used it.

@@ -107,9 +107,15 @@ func (run *ringRun) expect(want []float64, results ...ringResult) {
 
 // stopAndResume drains three peers in a step, and continues from their checkpoint with two.
 func stopAndResume(t *testing.T, first, second *ringRun, step uint64) []ringResult {
+	stopIn(t, first, step)
+	second.configure = first.configure
+	return second.all(2)
+}
+
+// stopIn drains three peers in a step, and returns the directory of their checkpoint.
+func stopIn(t *testing.T, first *ringRun, step uint64) string {
 	dir := t.TempDir()
 	first.configure = func(_ int, c *elastic.Config) { c.Checkpoint.Dir = dir }
-	second.configure = first.configure
 	first.onBody = func(_ int, r *Ring, _ func()) {
 		if r.group.Steps() >= step {
 			r.group.Drain()
@@ -122,7 +128,7 @@ func stopAndResume(t *testing.T, first, second *ringRun, step uint64) []ringResu
 			t.Fatalf("the stopped run ends with %v, want %v", result.err, elastic.ErrDrained)
 		}
 	}
-	return second.all(2)
+	return dir
 }
 
 // crashIn cuts off peer 1 in a step.
@@ -137,36 +143,39 @@ func crashIn(step uint64) func(int, *Ring, func()) {
 func TestRingLearnsLikeAThreefoldBatch(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	for name, program := range ringPrograms {
-		t.Run(name, func(t *testing.T) {
-			want := plainWeights(program, 3*programRows)
-			run := newRingRun(t, program)
-			results := run.all(3)
-			run.expect(want, results...)
-			if t.Failed() {
-				return
-			}
-			late := results[0].steps - 6
-
-			t.Run("a death", func(t *testing.T) {
-				run := newRingRun(t, program)
-				run.onBody = crashIn(5)
-				results := run.all(3)
-				run.expect(want, results[0], results[2])
-				if results[1].err == nil {
-					t.Error("the peer that was cut off reports no error")
-				}
-			})
-
-			t.Run("a newcomer", func(t *testing.T) { testNewcomer(t, program, want, late) })
-
-			t.Run("resuming", func(t *testing.T) {
-				for _, step := range []uint64{4, late} {
-					second := newRingRun(t, program)
-					second.expect(want, stopAndResume(t, newRingRun(t, program), second, step)...)
-				}
-			})
-		})
+		want := plainWeights(program, 3*programRows)
+		t.Run(name, func(t *testing.T) { testThroughFaults(t, program, want) })
+		t.Run(name+" with BatchSize and Epochs", func(t *testing.T) { testThroughFaults(t, divided(3*programRows, program), want) })
 	}
+}
+
+func testThroughFaults(t *testing.T, program ringProgram, want []float64) {
+	run := newRingRun(t, program)
+	results := run.all(3)
+	run.expect(want, results...)
+	if t.Failed() {
+		return
+	}
+	late := results[0].steps - 6
+
+	t.Run("a death", func(t *testing.T) {
+		run := newRingRun(t, program)
+		run.onBody = crashIn(5)
+		results := run.all(3)
+		run.expect(want, results[0], results[2])
+		if results[1].err == nil {
+			t.Error("the peer that was cut off reports no error")
+		}
+	})
+
+	t.Run("a newcomer", func(t *testing.T) { testNewcomer(t, program, want, late) })
+
+	t.Run("resuming", func(t *testing.T) {
+		for _, step := range []uint64{4, late} {
+			second := newRingRun(t, program)
+			second.expect(want, stopAndResume(t, newRingRun(t, program), second, step)...)
+		}
+	})
 }
 
 // testNewcomer replaces a peer in a step, for which the others wait.
@@ -193,9 +202,12 @@ func testNewcomer(t *testing.T, program ringProgram, want []float64, step uint64
 func TestRingSurvivesFaultsAtAnyMoment(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	programs := []ringProgram{foldsStopEarly, adversarial, layerByLayer, headFirst}
-	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
+	seeds.Each(t, 16, func(t *testing.T, seed uint64) {
 		random := rand.New(rand.NewSource(int64(seed)))
 		program := programs[seed%4]
+		if seed%8 >= 4 {
+			program = divided(3*programRows, program)
+		}
 		faultStep, joinStep := uint64(1+random.Intn(12)), uint64(1+random.Intn(8))
 		delay := time.Duration(random.Intn(4000)) * time.Microsecond
 		isDrain := random.Intn(3) == 0
@@ -224,7 +236,7 @@ func TestRingSurvivesFaultsAtAnyMoment(t *testing.T) {
 		copy(results[:], run.all(3))
 		newcomer.Wait()
 
-		want := plainWeights(program, 3*programRows)
+		want := plainWeights(programs[seed%4], 3*programRows)
 		run.expect(want, results[0], results[2])
 		if results[3].steps > 0 { // or it came too late
 			run.expect(want, results[3])

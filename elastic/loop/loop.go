@@ -151,7 +151,7 @@ func (t *Trainer) attach(p param) {
 // also change between two calls of Shards, for example to record the best result so far. Such a change
 // must be idempotent, because a peer may receive the changed value and then make the change again.
 //
-// The value is a []float32, []float64 or *int, a pointer to a value that encoding/binary can write, an
+// The value is a []float32, []float64, []int or *int, a pointer to a value that encoding/binary can write, an
 // encoding.BinaryMarshaler that can also unmarshal, such as *rand.PCG, or an [elastic.State].
 func (t *Trainer) Keep(name string, what any) {
 	s, err := adapter.StateOf(what)

@@ -68,20 +68,20 @@ func (k *Writer) Restore(p Program) (h Header, path, refused string, err error) 
 
 // Peek calls p.Resume for the checkpoint that Restore would load if the samples were the same, and reports whether
 // there is one. It leaves all errors to Restore.
-func (k *Writer) Peek(p Program) bool {
+func (k *Writer) Peek(p Program) (h Header, found bool) {
 	all, err := list(k.Dir)
 	if err != nil || k.Anew {
-		return false
+		return Header{}, false
 	}
 
 	p.anySamples = true
 	mine, _ := p.choose(all)
 	for _, s := range mine {
-		if _, err := p.restore(s.path); err == nil {
-			return true
+		if h, err := p.restore(s.path); err == nil {
+			return h, true
 		}
 	}
-	return false
+	return Header{}, false
 }
 
 // Headers returns the readable headers of the checkpoints in a folder, by path. Of trainings that were started with

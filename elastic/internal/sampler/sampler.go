@@ -56,6 +56,7 @@ type Rule struct {
 	Local       bool // the program can take local steps
 	Probe       bool // split the single pass of the first steps in two; see elastic.CutPasses
 	Guided      bool // the program chooses the batch of each step; see guided.go
+	LearnsBatch bool // with Guided: only the steps show the size of a batch; see State.Largest
 	Positions   bool // the program gets positions, and maps them to samples itself
 	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
 
@@ -530,6 +531,9 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	}
 	if st := s.State; s.Rule.Guided {
 		walk = st.follow(s.Next.Guided)
+		if s.Rule.LearnsBatch {
+			st.Largest = max(st.Largest, s.Next.Guided.Size)
+		}
 		st.Shares = s.Parts.Uneven()
 	} else if st != nil {
 		settled, endsEpoch := s.settled()

@@ -2,6 +2,7 @@ package sampler
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 )
@@ -92,6 +93,9 @@ type State struct {
 
 	Shares []int `json:",omitempty"` // of the last step, by rank: see Parts; nil: even
 
+	// Largest is the size of the largest step so far, with Rule.LearnsBatch. It then replaces Samples.Batch.
+	Largest int `json:",omitempty"`
+
 	// Sets are the named sets. With these, Cursor is the progress of their Layout, and Back has positions in it.
 	Sets Layout `json:",omitempty"`
 	// Joined are the sets that have come since the last step. The next step saves them, so that peers which have
@@ -118,6 +122,9 @@ func (st *State) Validate() error {
 	if st.Part < 0 || st.Part > st.Count() {
 		return fmt.Errorf("elastic: the saved progress is invalid: it has %d samples of a step", st.Part)
 	}
+	if st.Largest < 0 || st.Largest > math.MaxInt32 {
+		return fmt.Errorf("elastic: the saved progress is invalid: it has steps of %d batches", st.Largest)
+	}
 	if err := ValidWeights(st.Shares); err != nil {
 		return fmt.Errorf("elastic: the saved progress has invalid values for the peers' shares of a batch: %w", err)
 	}
@@ -139,6 +146,9 @@ func (st *State) Validate() error {
 
 // BatchSize returns the samples of all peers in one step, or in one local step.
 func (st *State) BatchSize() int {
+	if st.Largest > 0 {
+		return st.Largest
+	}
 	if st.Samples.Scale {
 		return st.Samples.Batch * max(st.peers, 1)
 	}

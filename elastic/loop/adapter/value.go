@@ -20,13 +20,15 @@ func StateOf(what any) (elastic.State, error) {
 		return marshaled{x}, nil
 	case *int:
 		return integer{x}, nil
+	case []int:
+		return integers(x), nil
 	case []float32, []float64:
 		return fixed{x}, nil
 	case nil:
 		return nil, errors.New("the value is nil")
 	}
 	if k := reflect.TypeOf(what).Kind(); binary.Size(what) <= 0 || k != reflect.Pointer && k != reflect.Slice {
-		return nil, fmt.Errorf("%T cannot be saved and restored: expected a []float32, []float64 or *int, a pointer to numbers or a struct of them, or a type with the methods Save and Load, or MarshalBinary and UnmarshalBinary", what)
+		return nil, fmt.Errorf("%T cannot be saved and restored: expected a []float32, []float64, []int or *int, a pointer to numbers or a struct of them, or a type with the methods Save and Load, or MarshalBinary and UnmarshalBinary", what)
 	}
 	return fixed{what}, nil
 }
@@ -61,6 +63,28 @@ func (i integer) Load(r io.Reader) error {
 		*i.at = int(x)
 	}
 	return err
+}
+
+// integers is the State of a slice of int, such as the order of the samples.
+type integers []int
+
+func (s integers) Save(w io.Writer) error {
+	wide := make([]int64, len(s))
+	for i, x := range s {
+		wide[i] = int64(x)
+	}
+	return fixed{wide}.Save(w)
+}
+
+func (s integers) Load(r io.Reader) error {
+	wide := make([]int64, len(s))
+	if err := (fixed{wide}).Load(r); err != nil {
+		return err
+	}
+	for i, x := range wide {
+		s[i] = int(x)
+	}
+	return nil
 }
 
 type marshaler interface {

@@ -17,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/urfave/cli/v3"
 )
@@ -130,6 +131,8 @@ type recording struct {
 	text    []byte           // without torn lines
 	torn    string           // tells the user of them; "": there are none
 	samples *elastic.Samples // of the last view; nil if the program chooses its samples itself
+
+	inBatches bool // the positions of some training are batches
 }
 
 // readRecording reads an audit file, which may be gzipped. A launcher that is killed, or a full disk, may tear the last
@@ -153,6 +156,7 @@ func readRecording(path string) (r recording, err error) {
 			lines[i], r.torn = nil, fmt.Sprintf("line %d of %s is cut off, and is ignored", i+1, path)
 		}
 		r.samples = cmp.Or(record.Samples, r.samples)
+		r.inBatches = r.inBatches || record.Unit == event.Batches
 	}
 	r.text = bytes.Join(lines, []byte("\n"))
 	return r, nil
@@ -216,6 +220,7 @@ func changedSamples(then, now elastic.Samples) string {
 
 func checkAudit(w io.Writer, paths []string) error {
 	var files []io.Reader
+	inBatches := false
 	for _, path := range paths {
 		r, err := readRecording(path)
 		if err != nil {
@@ -225,6 +230,7 @@ func checkAudit(w io.Writer, paths []string) error {
 			fmt.Fprintln(w, r.torn)
 		}
 		files = append(files, bytes.NewReader(r.text))
+		inBatches = inBatches || r.inBatches
 	}
 	a, err := elastic.CheckAudit(files...)
 	if err != nil {
@@ -249,6 +255,10 @@ func checkAudit(w io.Writer, paths []string) error {
 		if set.Missed > 0 || set.From > 0 {
 			used = "apart from what the sets have missed, every sample of these walks was used exactly once"
 		}
+	}
+	if inBatches {
+		fmt.Fprintln(w, "the program cuts its own batches: the audit knows their numbers, but not which rows it has read for each")
+		used = "every batch number of these walks was given to one peer in one step"
 	}
 	if a.Private {
 		used = "the samples were drawn in secret, every step is recorded"
