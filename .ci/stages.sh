@@ -186,8 +186,17 @@ stage_race() {
 }
 
 stage_readme() {
+	job lines train_readme_example
 	job mnist go run ./cmd/ringrun -n 4 ./cmd/mnist -steps 30
 }
+
+# The example writes its model into the working directory.
+train_readme_example() (
+	use_ringrun
+	example=$PWD/docs/examples/lines
+	cd "$job_folder"
+	"$TEST_RINGRUN" -n 4 "$example"
+)
 
 # The full tier
 

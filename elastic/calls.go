@@ -1,7 +1,10 @@
 package elastic
 
 import (
+	"cmp"
 	"context"
+	"io"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/ringrun/ringrun/allreduce"
@@ -25,6 +28,51 @@ func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 	d.g.guiding.unsettled = true
 	d.g.sampler.Rule.Restart = true
 	d.g.sampler.Rule.LearnsBatch = true
+}
+
+// MeetAtCheckpoint is Meet for a program that must know where its run begins before it builds its model. Each peer calls
+// summarize with the saved State of its most advanced checkpoint, of any model. A peer without one passes nil, and the
+// number of peers. All get the summary of the peer that is furthest.
+func (d Guide) MeetAtCheckpoint(ctx context.Context, summarize func(state io.Reader, peers int) ([]byte, error)) (summary []byte, met bool, err error) {
+	type offer struct {
+		Begun   string
+		Steps   uint64
+		Summary []byte
+	}
+
+	anyModel := func([]byte) error { return nil }
+	header, found := peekCheckpoint(d.g, anyModel, func(state io.Reader) (err error) {
+		summary, err = summarize(state, 0)
+		return err
+	})
+
+	for {
+		if met, err := d.Meet(ctx); !met {
+			return nil, false, err
+		}
+		comm := d.Comm()
+		if comm == nil {
+			continue
+		}
+
+		if !found {
+			if summary, err = summarize(nil, comm.Size()); err != nil {
+				return nil, false, err
+			}
+		}
+		all, err := gatherJSON(ctx, comm, offer{header.Begun, header.Steps, summary})
+		if err != nil && comm.Err() != nil && ctx.Err() == nil {
+			continue
+		}
+		if err != nil {
+			return nil, false, err
+		}
+
+		furthest := slices.MaxFunc(all, func(a, b offer) int {
+			return cmp.Or(cmp.Compare(a.Begun, b.Begun), cmp.Compare(a.Steps, b.Steps))
+		})
+		return furthest.Summary, true, nil
+	}
 }
 
 // BeginCall compares the States of the peers. If they differ, the next Begin makes them equal. A peer that has already

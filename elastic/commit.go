@@ -41,7 +41,8 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 	if g.sampler.State == nil {
 		next.Taken = true
 	} else if !next.Taken {
-		return false, errors.New("elastic: Commit was called with no step in progress: take a shard from Shards first")
+		return false, errors.New("elastic: Commit was called with no step in progress: take a shard from Shards first, and call Step once for each; " +
+			"models that are updated alternately, as in a GAN, need a call of bridge.Attach each")
 	}
 	defer g.setPhase(Computing)
 	for {

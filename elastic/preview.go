@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
@@ -101,49 +100,4 @@ func peekCheckpoint(g *Group, fits func(digest []byte) error, read func(state io
 		return read(saved)
 	}
 	return g.disk.Peek(checkpoint.Program{Lineage: g.disk.lineage(&g.replica), Fits: fits, Resume: open})
-}
-
-// MeetAtCheckpoint is Meet for a program that must know where its run begins before it builds its model. Each peer calls
-// summarize with the saved State of its most advanced checkpoint, of any model. A peer without one passes nil, and the
-// number of peers. All get the summary of the peer that is furthest.
-func (d Guide) MeetAtCheckpoint(ctx context.Context, summarize func(state io.Reader, peers int) ([]byte, error)) (summary []byte, met bool, err error) {
-	type offer struct {
-		Begun   string
-		Steps   uint64
-		Summary []byte
-	}
-
-	anyModel := func([]byte) error { return nil }
-	header, found := peekCheckpoint(d.g, anyModel, func(state io.Reader) (err error) {
-		summary, err = summarize(state, 0)
-		return err
-	})
-
-	for {
-		if met, err := d.Meet(ctx); !met {
-			return nil, false, err
-		}
-		comm := d.Comm()
-		if comm == nil {
-			continue
-		}
-
-		if !found {
-			if summary, err = summarize(nil, comm.Size()); err != nil {
-				return nil, false, err
-			}
-		}
-		all, err := gatherJSON(ctx, comm, offer{header.Begun, header.Steps, summary})
-		if err != nil && comm.Err() != nil && ctx.Err() == nil {
-			continue
-		}
-		if err != nil {
-			return nil, false, err
-		}
-
-		furthest := slices.MaxFunc(all, func(a, b offer) int {
-			return cmp.Or(cmp.Compare(a.Begun, b.Begun), cmp.Compare(a.Steps, b.Steps))
-		})
-		return furthest.Summary, true, nil
-	}
 }

@@ -1,7 +1,7 @@
 // Package bridge makes a Gorgonia training loop data-parallel.
 //
 // For an existing loop that cuts its own batches, call [MustJoin], and see [Ring]. The rest of this text is about
-// loops that take their samples from the group, whose global batch size does not depend on the number of peers.
+// loops that take their samples from the group.
 //
 // Call [Attach] first, in the function given to [elastic.Run]. Then pass [Bridge.VM] to the tape machine,
 // wrap the solver, and take the samples from the group. Error handling is omitted here:
@@ -60,6 +60,8 @@ package bridge
 // A Ring has an Adapter for each call of Step in the body of a loop:
 //
 //	ring.go          the API; ring_results.go has Sum and Save, and ring_alone.go runs without a launcher
+//	ring_size.go     BatchSize, and the division of a step; ring_outlook.go learns the run's values beforehand
+//	ring_epochs.go   Epochs; ring_epoch_state.go records what it needs to leave epochs out
 //	ring_call.go     one call of Batches: joining, catching up, and taking steps
 //	ring_probe.go    finds the solvers and weights; ring_inputs.go finds and compares the inputs
 //	ring_step.go     one step; ring_turn.go connects it with the Adapters, and ring_vm.go with the tape machine

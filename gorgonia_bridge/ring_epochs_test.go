@@ -9,6 +9,7 @@ import (
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -189,4 +190,28 @@ func TestAProgramThatAsksCurrentIsNotWarned(t *testing.T) {
 	second := newRingRun(t, foldsStopEarly)
 	second.expect(plainWeights(foldsStopEarly, 12), stopAndResume(t, newRingRun(t, foldsStopEarly), second, 10)...)
 	second.expectWarning("")
+}
+
+// A process that begins after the last step of an epoch must decide as the others do.
+func TestMetricAfterResumingAtTheEndOfAnEpoch(t *testing.T) {
+	var losses []float64
+	program := divided(12, func(p *process) G.Nodes {
+		m := p.mlp(G.BindDualValues)
+		s := p.ring.Solver(adam(), Average("loss", &m.cost))
+		for range p.epochs(2) {
+			m.epoch(s, m.weights...)
+			losses = append(losses, p.ring.Metric("loss"))
+		}
+		return nil
+	})
+
+	dir := t.TempDir()
+	for range 2 {
+		run := newRingRun(t, program)
+		run.configure = func(_ int, c *elastic.Config) { c.Checkpoint.Dir = dir }
+		run.expect(nil, run.all(1)...)
+	}
+	if len(losses) != 3 || losses[2] != losses[1] {
+		t.Errorf("losses %v, want those of two epochs, and the second again", losses)
+	}
 }

@@ -91,7 +91,7 @@ type metric struct {
 }
 
 // Metric returns the mean, over the batches of the last step, of a value that was given to [Ring.Solver] with [Average].
-// It is NaN before this peer's first step. It panics if no value has that name.
+// It is the same on all peers, and NaN before the first step. It panics if no value has that name.
 func (r *Ring) Metric(name string) float64 {
 	m := r.metrics[name]
 	if m == nil {

@@ -235,3 +235,49 @@ func TestRingWarnsOfTheGlobalSeed(t *testing.T) {
 	run.expect(plainWeights(twoSolvers, 12), run.all(1)...)
 	run.expectWarning("gossip draws from the same generator")
 }
+
+// BenchmarkRoomToGrow reports how much faster a run with room for four peers gets when two join its first two. Each batch
+// sleeps for 25 ms, so that the peers need no cores of their own. The limit is 2.
+func BenchmarkRoomToGrow(b *testing.B) {
+	stepTimes := map[int][]time.Duration{}
+	for b.Loop() {
+		run := newRingRun(b, divided(12, func(p *process) G.Nodes {
+			m := p.mlp(p.ring.VM)
+			s := p.solver(adam())
+			for range p.epochs(50) {
+				m.epoch(s, m.weights...)
+			}
+			return m.weights
+		}), PerStep(4))
+		run.configure = func(_ int, c *elastic.Config) { c.Shares = "auto" }
+
+		grown := make(chan struct{})
+		began, steps := time.Now(), uint64(0)
+		run.onBody = func(peer int, r *Ring, _ func()) {
+			if peer == 0 && r.group.Steps() > steps {
+				stepTimes[r.group.Size()] = append(stepTimes[r.group.Size()], time.Since(began))
+				began, steps = time.Now(), r.group.Steps()
+				if steps == 60 {
+					close(grown)
+				}
+			}
+			time.Sleep(25 * time.Millisecond)
+		}
+
+		results := make([]ringResult, 4)
+		together(4, func(i int) {
+			if i < 2 {
+				results[i] = run.peer(i, 2)
+			} else if wait(run.ctx, grown) == nil {
+				results[i] = run.peer(i, 1)
+			}
+		})
+		run.expect(results[0].weights, results...)
+	}
+
+	median := func(peers int) float64 {
+		slices.Sort(stepTimes[peers])
+		return stepTimes[peers][len(stepTimes[peers])/2].Seconds()
+	}
+	b.ReportMetric(median(2)/median(4), "x-as-fast")
+}

@@ -81,6 +81,14 @@ func (s *ringSolver) step(model []gorgonia.ValueGrad) error {
 	return c.onStep(c.steps-1, s, nodes)
 }
 
+func (s *ringSolver) record() solverRecord {
+	record := solverRecord{ID: s.id, Options: s.inner.options}
+	for _, m := range s.metrics {
+		record.Means = append(record.Means, math.Float64bits(m.mean))
+	}
+	return record
+}
+
 func (s *ringSolver) save(w io.Writer) error {
 	defer s.inner.tuning.set(s.inner.tuning.values())
 	s.inner.tuning.set(s.agreed)
@@ -176,6 +184,9 @@ func (ss *ringSolvers) load(saved *savedState, keepOptions bool) error {
 		s := (*ss)[at]
 		if err := s.load(saved.solvers[i], record.Options, keepOptions); err != nil {
 			return refusal{err}
+		}
+		for i := range min(len(s.metrics), len(record.Means)) {
+			s.metrics[i].mean = math.Float64frombits(record.Means[i])
 		}
 		loaded = append(loaded, s)
 	}

@@ -77,6 +77,8 @@ type ringHeader struct {
 type solverRecord struct {
 	ID      string   `json:"id"`
 	Options []string `json:"options,omitempty"`
+	// Means has the bits of its metrics, which may be NaN.
+	Means []uint64 `json:"means,omitempty"`
 }
 
 // A savedState is the output of ringState.Save, and its parts.
@@ -140,7 +142,7 @@ func (s *ringState) Save(w io.Writer) error {
 		}
 	}
 	for _, solver := range s.solvers {
-		header.Solvers = append(header.Solvers, solverRecord{solver.id, solver.inner.options})
+		header.Solvers = append(header.Solvers, solver.record())
 		parts = append(parts, solver.save)
 	}
 	for _, name := range header.Variables {

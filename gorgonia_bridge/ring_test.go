@@ -41,7 +41,7 @@ type ringResult struct {
 	err     error
 }
 
-func newRingRun(t *testing.T, program ringProgram, options ...RingOption) *ringRun {
+func newRingRun(t testing.TB, program ringProgram, options ...RingOption) *ringRun {
 	core, logs := observer.New(zap.WarnLevel)
 	run := &ringRun{cluster: newCluster(t), program: program, options: options, logs: logs}
 	run.logger = zap.New(core)

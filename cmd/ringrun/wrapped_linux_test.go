@@ -38,6 +38,21 @@ func TestWrappedLoop(t *testing.T) {
 			s.ringrun("audit", audit).ends(0)
 			return output
 		},
+		"BatchSize and a replacement": func(_ *testing.T, s *stage) string {
+			audit := filepath.Join(s.dir, "audit")
+			l := s.ringrun("-n", "4", "-min-n", "4", "-elastic-timeout", "1m", "-audit", audit, prog, "-divides", "-fault", "die", filepath.Join(s.dir, "died"))
+			output := l.ends(0, "4 batches of 3 rows", "p4 joined", "begins at epoch 2", "gossip draws from the same generator")
+			s.ringrun("audit", audit).ends(0, "not which rows")
+			return output
+		},
+		"BatchSize and resuming": func(_ *testing.T, s *stage) string {
+			saved := filepath.Join(s.dir, "saved")
+			l := s.ringrun("-n", "2", "-checkpoint", saved, prog, "-divides", "-fault", "dawdle")
+			l.until(2, "dawdling")
+			l.signal(syscall.SIGINT)
+			l.ends(130)
+			return s.ringrun("-n", "3", "-checkpoint", saved, prog, "-divides").ends(0, "begins at epoch", "2 batches of 6 rows", "To leave room for 3 peers")
+		},
 		"Ctrl-C": func(t *testing.T, s *stage) string {
 			saved := filepath.Join(s.dir, "saved")
 			l := s.ringrun("-n", "3", "-checkpoint", saved, "-checkpoint-every", "1h", prog, "-fault", "dawdle")

@@ -16,18 +16,26 @@ const goTutorial = repository + "/docs/tutorial-go.md"
 func TestTutorialForGo(t *testing.T) {
 	laptop, _ := newSSHHosts(t)
 	page := readFile(t, goTutorial)
-	diff := codeBlocks(page, "diff")[0]
-	if changed := strings.Count("\n"+diff, "\n+"); changed != 5 {
-		t.Errorf("the page changes %d lines, and promises 5", changed)
-	}
 
 	user := &tutorialUser{host: laptop}
 	user.install(codeBlocks(page, "sh")[0])
-	laptop.put("tutorial/main.go", applyDiff(t, codeBlocks(page, "go")[0], diff))
+	laptop.put("tutorial/main.go", wrappedProgram(t, page))
 	runBesideClone(t, filepath.Join(laptop.disk, "ada", "tutorial"), codeBlocks(page, "sh")[1])
 	for _, transcript := range codeBlocks(page, "console") {
 		user.follow(transcript)
 	}
+}
+
+func TestExampleIsTheTutorialsProgram(t *testing.T) {
+	want := wrappedProgram(t, readFile(t, goTutorial))
+	if got := readFile(t, repository+"/docs/examples/lines/main.go"); !strings.HasSuffix(got, want) {
+		t.Errorf("after its comment, docs/examples/lines/main.go should be:\n%s", want)
+	}
+}
+
+// wrappedProgram returns the page's program with all of its changes.
+func wrappedProgram(t testing.TB, page string) string {
+	return applyDiff(t, codeBlocks(page, "go")[0], strings.Join(codeBlocks(page, "diff"), "…\n"))
 }
 
 // BenchmarkTutorialForGo compares the tutorial's plain program on one core with two peers of the wrapped one. It times
@@ -39,10 +47,10 @@ func BenchmarkTutorialForGo(b *testing.B) {
 	}
 	page := string(text)
 	plain := codeBlocks(page, "go")[0]
-	wrapped := applyDiff(b, plain, codeBlocks(page, "diff")[0])
+	wrapped := wrappedProgram(b, page)
 
 	dir := b.TempDir()
-	for name, source := range map[string]string{"plain": plain, "wrapped": wrapped, "vm": strings.Replace(wrapped, "G.BindDualValues", "ring.VM", 1)} {
+	for name, source := range map[string]string{"plain": plain, "wrapped": strings.Replace(wrapped, "ring.VM", "G.BindDualValues", 1), "vm": wrapped} {
 		if err := os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600); err != nil {
 			b.Fatal(err)
 		}
@@ -59,9 +67,9 @@ func BenchmarkTutorialForGo(b *testing.B) {
 	for b.Loop() {
 		alone := seconds("taskset -c 0 ./plain -epochs 10")
 		for unit, commands := range map[string]string{
-			"x-five-lines": "./ringrun -n 2 ./wrapped -epochs 10",
+			"x-without-VM": "./ringrun -n 2 ./wrapped -epochs 10",
 			"x-with-VM":    "./ringrun -n 2 ./vm -epochs 10",
-			"x-limit":      "taskset -c 0 ./plain -epochs 5 & taskset -c 1 ./plain -epochs 5; wait $!",
+			"x-limit":      "taskset -c 0 ./plain -epochs 5 & mkdir -p other; cd other; taskset -c 1 ../plain -epochs 5; wait $!",
 		} {
 			ratios[unit] = append(ratios[unit], alone/seconds(commands))
 		}

@@ -8,6 +8,7 @@ import (
 	"math/rand"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -17,11 +18,12 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-const samples, width, epochs = 480, 6, 6
+const samples, width = 480, 6
 
 func main() {
 	rows := flag.Int("rows", 4, "of a batch")
 	fault := flag.String("fault", "", "in the third epoch: die, panic or dawdle")
+	divides := flag.Bool("divides", false, "use BatchSize and Epochs")
 	flag.Parse()
 
 	signals := make(chan os.Signal, 1)
@@ -36,9 +38,16 @@ func main() {
 
 	rand.Seed(7)
 	data := random(samples, width)
+	encoder, decoder := random(width, 2), random(2, width)
+	epochs := slices.Values([]int{0, 1, 2, 3, 4, 5})
+	if *divides {
+		*rows = ring.BatchSize(3 * *rows)
+		epochs = ring.Epochs(6)
+	}
+
 	g := G.NewGraph()
 	x := G.NewMatrix(g, G.Float32, G.WithShape(*rows, width))
-	weights := G.Nodes{G.NodeFromAny(g, random(width, 2)), G.NodeFromAny(g, random(2, width))}
+	weights := G.Nodes{G.NodeFromAny(g, encoder), G.NodeFromAny(g, decoder)}
 	output := G.Must(G.Mul(G.Must(G.Tanh(G.Must(G.Mul(x, weights[0])))), weights[1]))
 	G.Grad(G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(output, x)))))), weights...)
 	vm := G.NewTapeMachine(g, G.BindDualValues(weights...))
