@@ -124,6 +124,7 @@ stage_install() {
 	# Installing leaves a processor idle, on which Go compiles meanwhile.
 	download "the Go modules" go mod download
 	download "the Go modules of the generator" go -C $generator mod download
+	download "the Go modules of the README's example" go -C docs/examples list -deps ./lines
 	GOGC=400 go build ./... 9>&- &
 	compiler=$!
 	trap 'kill $compiler 2>/dev/null' EXIT
