@@ -69,6 +69,11 @@ func (m *member) reportTotals(gen *generation) {
 	w.reportedAt = time.Now()
 	w.reportedCommits = w.commits
 
+	callBatches := 0
+	if m.sampler.Rule.LearnsBatch { // only a loop over Ring.Batches has this rule
+		callBatches = m.sampler.State.Samples.Count
+	}
+
 	spent := m.monitor.Read().Spent
 	host, _ := os.Hostname() // it only serves to count the hosts
 	m.emit(event.Event{Kind: event.Measured, Totals: &event.Totals{
@@ -87,5 +92,8 @@ func (m *member) reportTotals(gen *generation) {
 		Applying:  spent[stats.Applying].Seconds(),
 		Sent:      gen.comm.Stats().Sent,
 		Link:      (*event.Link)(m.statusLink(gen)),
+
+		CallBatches: callBatches,
+		Why:         m.monitor.Why(),
 	}})
 }

@@ -4,6 +4,10 @@ package event
 // the file to which the launcher appends the Totals of all peers, one JSON object a line.
 const TotalsFileEnv = "RINGRUN_TOTALS_FILE"
 
+// PlainEnv is the environment variable with which ringbench report asks for the plain program: the only worker of a
+// measured run then trains as if its loop were not wrapped, and reports nothing but Totals.
+const PlainEnv = "RINGRUN_PLAIN"
+
 // These are the units in which the work of steps is counted.
 const (
 	Samples = "samples"
@@ -26,12 +30,16 @@ type Totals struct {
 	Unit    string  `json:"unit"`
 	// Batch is the largest global batch so far, in Unit. With local steps it is the batch of one local step.
 	Batch float64 `json:"batch"`
+	// CallBatches is the number of batches in the first call of Ring.Batches, or 0 for any other kind of loop.
+	CallBatches int `json:"call_batches,omitempty"`
 
 	// Elapsed is the time since the peer started. The other three are the parts of it spent in these phases.
 	Elapsed   float64 `json:"elapsed"`
 	Computing float64 `json:"computing"`
 	Reducing  float64 `json:"reducing"`
 	Applying  float64 `json:"applying"`
+	// Why names a likely cause if something has recently slowed this peer down.
+	Why string `json:"why,omitempty"`
 
 	// Sent is the number of bytes sent in this view.
 	Sent uint64 `json:"sent"`
