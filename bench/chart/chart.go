@@ -142,11 +142,14 @@ func (c *Chart) scale(p *plot.Plot, labels int) {
 		}
 		return
 	}
+
+	// On the left each marker precedes its label, so a viewer with a wider font cannot make them overlap.
+	p.Legend.Left = true
+	p.Legend.XOffs = vg.Points(8)
 	if !c.LogY {
 		p.Y.Min, p.Y.Max = 0, p.Y.Max*(1.1+0.05*float64(labels))
 		return
 	}
-	p.Legend.XOffs = vg.Points(8)
 	p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, plot.LogTicks{Prec: -1}
 	p.Y.Min, p.Y.Max = 1, p.Y.Max*20
 }
