@@ -45,6 +45,8 @@ type Ring struct {
 
 	// isAlone is set without a launcher; see ring_alone.go.
 	isAlone bool
+	// plain is set if ringbench report times the program alone; see ring_plain.go.
+	plain *plainRun
 	// exits is set by MustJoin.
 	exits bool
 
@@ -169,6 +171,7 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 	}
 
 	r.isAlone = r.state.PerStep == 1 && !needsGroup(config)
+	r.becomePlain()
 	r.random = rand.New(&r.source)
 	r.reseed(betweenCalls)
 	return r, nil

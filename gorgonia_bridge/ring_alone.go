@@ -28,6 +28,9 @@ func (r *Ring) runAlone(n int, yield func(int) bool) error {
 		r.reseed(b)
 		more := yield(b)
 		r.batchesAlone++
+		if r.plain != nil {
+			r.plain.count(n)
+		}
 		if err := r.countAlone(); err != nil || !more {
 			return err
 		}

@@ -55,7 +55,7 @@ func (r *Ring) Save(write func() error) {
 	}
 
 	switch {
-	case !r.Current(), r.admission.hasEntered && r.guide.Measured():
+	case !r.Current(), r.admission.hasEntered && r.guide.Measured(), r.plain != nil && r.calls > 0:
 	case r.isAlone, r.call != nil:
 		r.fail(write())
 	case r.hasPeers():

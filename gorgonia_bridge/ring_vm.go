@@ -15,6 +15,10 @@ import (
 // blas and reuses its tensors, as with [Bridge.VM]. If the body of the loop has one Step, each gradient is all-reduced
 // while the machine still computes the next ones.
 func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
+	if r.plain != nil {
+		return plainVM(params)
+	}
+
 	if r.calls == 0 {
 		r.firstMachines = append(r.firstMachines, slices.Clone(params))
 	}
