@@ -51,6 +51,7 @@ func reportCommand(p *program) *cli.Command {
 			"constant global batch size (strong scaling) and with one that grows with the peers\n" +
 			"(weak scaling), as far as the program allows. Each run is measured for at least -time\n" +
 			"and 20 steps, or 3 slow steps, and is then killed. Ctrl-C keeps the results so far.\n" +
+			"A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels.\n" +
 			"The default program is the example mnist.\n" +
 			"  ringbench report -n 1-4 -- . -epochs 100\n" +
 			"  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json",
@@ -152,6 +153,10 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 				return err
 			}
 		}
+
+		if err := s.measurePlain(ctx, p, turn); err != nil {
+			return err
+		}
 	}
 
 	s.results.Unfinished = ""
@@ -171,10 +176,39 @@ func (s *study) measure(ctx context.Context, p *program, turn, peers int, scalin
 	s.results.Unfinished = fmt.Sprintf("the last run measured was -n %d in %s", peers, position)
 	err = s.save()
 
-	p.row(s.json, m, func(w io.Writer) {
-		fmt.Fprintf(w, "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, peers, m.StepMS, m.Rate(), m.Unit, position)
-	})
+	s.printRun(p, m, position)
 	return m, err
+}
+
+// measurePlain is measure for the plain program, if there is one. The study goes on if that fails, as a program may
+// need the kernels or the smaller batches of ringrun.
+func (s *study) measurePlain(ctx context.Context, p *program, turn int) error {
+	if !s.results.WantsPlain() {
+		return nil
+	}
+
+	position := fmt.Sprintf("turn %d of %d", turn, s.turns)
+	m, err := s.Measure(ctx, report.Plain, 1, p.runProgress(position+", plain"))
+	s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
+	if err != nil && ctx.Err() != nil {
+		return err
+	}
+	if err != nil {
+		s.results.PlainFailure = err
+		p.line.clear()
+		fmt.Fprintf(p.stderr, "ringbench: the plain program cannot be measured: %v\n", err)
+		return nil
+	}
+
+	s.printRun(p, s.results.AddPlain(m), position)
+	s.results.Unfinished = "the last run measured was the plain program in " + position
+	return s.save()
+}
+
+func (s *study) printRun(p *program, m report.Measurement, position string) {
+	p.row(s.json, m, func(w io.Writer) {
+		fmt.Fprintf(w, "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, m.Peers, m.StepMS, m.Rate(), m.Unit, position)
+	})
 }
 
 // progressEvery is the time between two lines of progress where there is no terminal.
@@ -214,6 +248,9 @@ func (s *study) save() error {
 // printResults prints the summary of a study, which may be unfinished, and names the files that have changed.
 func (s *study) printResults(p *program) {
 	p.line.clear()
+	if gains := s.results.Gains(); s.json && gains != nil {
+		p.row(true, map[string]any{"gains": gains}, nil)
+	}
 	if s.json && s.results.Unfinished != "" {
 		p.row(true, map[string]string{"unfinished": s.results.Unfinished}, nil)
 	}

@@ -14,17 +14,7 @@ import (
 
 // TestStudy measures the kinds of program that users have, under the real launcher, in a directory with a model.
 func TestStudy(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	bin := t.TempDir()
-	if out, err := exec.Command("go", "build", "-o", bin, "../ringrun", "./testdata/sleeper").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	t.Setenv("PATH", bin)
-	t.Setenv("XDG_STATE_HOME", t.TempDir())
-	t.Chdir(t.TempDir())
-	if err := os.WriteFile("model", []byte("trained"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	bin := prepareStudy(t, "./testdata/sleeper")
 
 	const study = "report -n 1-2 -turns 1 -time 1ms "
 	const sleeper = " -- -silence 30s -checkpoint saved -checkpoint-every 1 sleeper "
@@ -90,6 +80,44 @@ func TestStudy(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestStudyOfALoop checks what the plain program runs with, and that all runs count their work alike.
+func TestStudyOfALoop(t *testing.T) {
+	prepareStudy(t, "./testdata/loop")
+	const study = "report -n 2 -turns 1 -time 1ms "
+	const loop = " -- -silence 30s loop "
+
+	says(t, study+"-json"+loop, `"weak","np":2.*"per_step":2,`, `"plain","np":0.*"per_step":1,`, `"gains".*"kernels"`)
+	checkFile(t, "parts", "gonum.Implementation gorgonia.StandardEngine *gorgonia.VanillaSolver", true)
+
+	says(t, study+"-json"+loop+"-divide", `"strong","np":2.*"per_step":1,`, `"plain","np":0.*"per_step":1,`)
+	says(t, study+"-json"+loop+"-divide -per-step 4", `"np":1.*"per_step":4,`, `"strong","np":2.*"per_step":4,`, `"plain".*"per_step":4,`)
+	says(t, study+loop+"-per-step 4 -epochs 2", `against plain`, `makes 4 updates for each`)
+	checkFile(t, "model", "trained", true)
+
+	out, errs, status := ringbench(t, strings.Fields(study+loop+"-needs-peers")...)
+	if status != 0 || !strings.Contains(out, "plain program has failed") || !strings.Contains(errs, "no peers") {
+		t.Errorf("status %d, want 0 and the failure of the plain program\n%s\n%s", status, out, errs)
+	}
+}
+
+// prepareStudy builds the launcher and a program into bin, which becomes the PATH, and enters a directory with a model.
+func prepareStudy(t *testing.T, program string) (bin string) {
+	t.Helper()
+	ringtest.NeedTier(t, ringtest.Merge)
+	bin = t.TempDir()
+	if out, err := exec.Command("go", "build", "-o", bin, "../ringrun", program).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+
+	t.Setenv("PATH", bin)
+	t.Setenv("XDG_STATE_HOME", t.TempDir())
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("model", []byte("trained"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return bin
 }
 
 func writeScript(t *testing.T, file, command string) {

@@ -4,6 +4,7 @@
 //	status.go   reads them from ringrun status, if the launcher is older
 //	window.go   chooses the steps that count, and makes a measurement of them
 //	study.go    sorts the measurements into strong and weak scaling, and prints them
+//	plain.go    compares them with the plain program
 //	backup.go   keeps the files that the program overwrites
 //	page.go     summarizes the measurements, with the prediction of package plan, in one HTML file
 //	compare.go  says which differences between two sets of measurements are more than chance
@@ -55,6 +56,11 @@ type Measurement struct {
 	Unit    string  `json:"unit"`
 	// Short is set if the program ended before a full measurement.
 	Short bool `json:"short,omitempty"`
+	// Slowed is a peer's own diagnosis of what has slowed it down, such as other load on its host.
+	Slowed string `json:"slowed,omitempty"`
+
+	// callBatches is event.Totals.CallBatches.
+	callBatches int
 }
 
 // Rate returns the samples or batches that all peers train in a second.
@@ -74,6 +80,7 @@ const (
 
 // Measure starts the program on some peers, with the batch policy for a kind of scaling, and stops it once it is
 // measured. Meanwhile it calls progress with the state of the run. The result has no Scaling; see Study.Add.
+// The scaling may also be Plain, with one peer.
 func (r Run) Measure(ctx context.Context, scaling string, peers int, progress func(string)) (Measurement, error) {
 	totals, err := os.CreateTemp("", "ringbench-totals-")
 	if err != nil {
@@ -116,11 +123,14 @@ func (r Run) Measure(ctx context.Context, scaling string, peers int, progress fu
 
 // command returns the launcher of a measured run, which kills its workers when ctx ends.
 func (r Run) command(ctx context.Context, scaling string, peers int, totalsFile string) *exec.Cmd {
-	policy := map[string]string{Strong: "constant", Weak: "scale"}[scaling]
+	policy := map[string]string{Strong: "constant", Weak: "scale", Plain: "constant"}[scaling]
 	args := append([]string{"-n", strconv.Itoa(peers), "-batch-policy", policy, "-restart", "never"}, r.Args...)
 
 	launcher := exec.CommandContext(ctx, r.Ringrun, args...)
 	launcher.Env = append(os.Environ(), fmt.Sprintf("RINGRUN_SECRET=%x", rand.Text()), event.TotalsFileEnv+"="+totalsFile)
+	if scaling == Plain {
+		launcher.Env = append(launcher.Env, event.PlainEnv+"=1")
+	}
 	launcher.Cancel = func() error { return launcher.Process.Signal(syscall.SIGTERM) }
 	launcher.WaitDelay = 30 * time.Second
 	return launcher
@@ -170,7 +180,7 @@ func (w *watcher) watch(exited <-chan error) (Measurement, error) {
 			w.progress(fmt.Sprintf("step %d", w.steps))
 		case time.Since(lastStepAt) > patience:
 			return Measurement{}, fmt.Errorf("no training step with all peers was completed within %v", patience)
-		case !listening:
+		case !listening && w.steps == 0:
 			w.progress("building or starting")
 		case w.steps == 0:
 			w.progress("waiting for the first step")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"html/template"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -24,6 +25,7 @@ type Row struct {
 	LowMS, HighMS       float64 // the fastest and the slowest turn
 	PredictedMS         float64
 	Speedup, Efficiency float64 // of MedianRate, against one peer
+	AgainstPlain        float64 // the speedup against the plain program, if that was measured
 
 	// Turns is the number of measurements. The rates are the median and the extremes of their Rate.
 	Turns                         int
@@ -58,37 +60,43 @@ func Rows(all []Measurement, scaling string) (rows []Row) {
 	turns := map[int][]Measurement{}
 	for _, m := range all {
 		if m.Scaling == scaling || m.Peers == 1 {
-			if turns[m.Peers] = append(turns[m.Peers], m); len(turns[m.Peers]) == 1 {
-				rows = append(rows, Row{Measurement: m})
-			}
+			turns[m.Peers] = append(turns[m.Peers], m)
 		}
 	}
-	slices.SortFunc(rows, func(a, b Row) int { return a.Peers - b.Peers })
-	for i := range rows {
-		r := &rows[i]
-		var times [4][]float64
-		var rates, work []float64
-		for _, m := range turns[r.Peers] {
-			rates = append(rates, m.Rate())
-			work = append(work, m.PerStep)
-			if m.Link != nil && (r.Link == nil || m.Link.Latency < r.Link.Latency) { // the others were disturbed more
-				r.Link = m.Link
-			}
-			for j, ms := range []float64{m.StepMS, m.ComputingMS, m.ReducingMS, m.ApplyingMS} {
-				times[j] = append(times[j], ms)
-			}
-		}
-		r.StepMS, r.ComputingMS, r.ReducingMS, r.ApplyingMS = median(times[0]), median(times[1]), median(times[2]), median(times[3])
-		r.Scaling, r.LowMS, r.HighMS = scaling, slices.Min(times[0]), slices.Max(times[0])
 
-		r.Turns = len(rates)
-		r.PerStep = median(work)
-		r.MedianRate = median(rates)
-		r.LowRate, r.HighRate = slices.Min(rates), slices.Max(rates)
+	for i, peers := range slices.Sorted(maps.Keys(turns)) {
+		rows = append(rows, summarize(turns[peers]))
+		r := &rows[i]
+		r.Scaling = scaling
 		r.Speedup = r.MedianRate / rows[0].MedianRate
 		r.Efficiency, r.PredictedMS = r.Speedup/float64(r.Peers), r.predict(rows[0])
 	}
 	return rows
+}
+
+// summarize returns the row of some turns, without the fields that compare it with other rows.
+func summarize(turns []Measurement) Row {
+	r := Row{Measurement: turns[0], Turns: len(turns)}
+
+	var times [4][]float64
+	var rates, work []float64
+	for _, m := range turns {
+		rates = append(rates, m.Rate())
+		work = append(work, m.PerStep)
+		if m.Link != nil && (r.Link == nil || m.Link.Latency < r.Link.Latency) { // the others were disturbed more
+			r.Link = m.Link
+		}
+		for j, ms := range []float64{m.StepMS, m.ComputingMS, m.ReducingMS, m.ApplyingMS} {
+			times[j] = append(times[j], ms)
+		}
+	}
+
+	r.StepMS, r.ComputingMS, r.ReducingMS, r.ApplyingMS = median(times[0]), median(times[1]), median(times[2]), median(times[3])
+	r.LowMS, r.HighMS = slices.Min(times[0]), slices.Max(times[0])
+	r.PerStep = median(work)
+	r.MedianRate = median(rates)
+	r.LowRate, r.HighRate = slices.Min(rates), slices.Max(rates)
+	return r
 }
 
 // predict returns what ringrun plan says of r, from the times of one peer, and from r's links and bytes.
@@ -114,7 +122,7 @@ func (r Row) predict(one Row) float64 {
 
 // Finding says which number of peers is the fastest, and what holds the largest number back.
 func Finding(rows []Row) string {
-	best, last := slices.MaxFunc(rows, func(a, b Row) int { return cmp.Compare(a.Speedup, b.Speedup) }), rows[len(rows)-1]
+	best, last := fastest(rows), rows[len(rows)-1]
 	text := fmt.Sprintf("%d peers are the fastest, %.2f times as fast as one.", best.Peers, best.Speedup)
 	if best.Peers == 1 {
 		text = "One peer is the fastest."
@@ -131,6 +139,10 @@ func Finding(rows []Row) string {
 		"every peer updates all weights: a larger batch would help",
 		"peers idle or wait outside the all-reduce, as when a host has more peers than CPUs",
 	}[slices.Index(losses, slices.Max(losses))])
+}
+
+func fastest(rows []Row) Row {
+	return slices.MaxFunc(rows, func(a, b Row) int { return cmp.Compare(a.Speedup, b.Speedup) })
 }
 
 var password = regexp.MustCompile(`:[^:@,\s]+@`)
@@ -162,7 +174,7 @@ func (s *Study) WritePage(w io.Writer) error {
 
 	about := strings.Split(password.ReplaceAllString(strings.Join(s.About, "\n"), ":…@"), "\n")
 	return page.Execute(w, map[string]any{
-		"About": about, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All,
+		"About": about, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All, "Plain": s.Plain,
 	})
 }
 
@@ -188,6 +200,13 @@ func (s *Study) charts(sections ...section) []*chart.Chart {
 			onePeer := part.Rows[0].MedianRate
 			r.draw(speedup, part.Name, onePeer)
 			r.draw(efficiency, part.Name, onePeer*float64(r.Peers))
+		}
+	}
+
+	// All sections have the same row for the plain program, whose speed is drawn as a level.
+	if first := sections[0]; first.Plain != nil {
+		for _, r := range first.Rows {
+			speedup.Add("Plain program", chart.Point{X: float64(r.Peers), Y: first.Plain.Speedup}, "")
 		}
 	}
 	return []*chart.Chart{speedup, efficiency}

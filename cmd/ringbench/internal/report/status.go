@@ -55,6 +55,7 @@ func totalsOf(s elastic.Status, scaling string) event.Totals {
 		Reducing:  s.Spent[elastic.Reducing],
 		Applying:  s.Spent[elastic.Applying],
 		Sent:      s.Sent,
+		Why:       s.Why,
 		Link:      (*event.Link)(s.Link),
 	}
 }

@@ -113,6 +113,8 @@ func (h *history) measurement() (Measurement, error) {
 		commits += float64(to.Commits - from.Commits)
 
 		m.Unit = to.Unit
+		m.callBatches = to.CallBatches
+		m.Slowed = cmp.Or(m.Slowed, to.Why)
 		m.Batch = max(m.Batch, to.Batch)
 		m.Link = cmp.Or(m.Link, (*elastic.StatusLink)(to.Link))
 		hosts[to.Host] = true

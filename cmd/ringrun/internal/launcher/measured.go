@@ -67,6 +67,15 @@ func (o *options) divertCheckpoints() string {
 
 func (o *options) isMeasured() bool { return o.totals != nil }
 
+// measuredEnv returns the variables for the workers of a measured run.
+func measuredEnv() []string {
+	env := []string{"RINGRUN_MEASURED=1"}
+	if os.Getenv(event.PlainEnv) != "" {
+		env = append(env, event.PlainEnv+"=1")
+	}
+	return env
+}
+
 // measuredReport handles a worker's event in a measured run.
 func (j *job) measuredReport(w *worker, r event.Event) {
 	switch r.Kind {
@@ -76,6 +85,7 @@ func (j *job) measuredReport(w *worker, r event.Event) {
 		}
 	case event.Measured:
 		w.sendsTotals = true
+		w.called = true // the plain program never joins
 		if err := json.NewEncoder(j.opts.totals).Encode(r.Totals); err != nil {
 			j.fail("pass the measurements to ringbench: %v", err)
 		}
@@ -177,6 +187,7 @@ func totalsOf(s elastic.Status, rates elastic.Point) event.Totals {
 		Reducing:  s.Spent[elastic.Reducing],
 		Applying:  s.Spent[elastic.Applying],
 		Sent:      s.Sent,
+		Why:       s.Why,
 		Link:      (*event.Link)(s.Link),
 	}
 }

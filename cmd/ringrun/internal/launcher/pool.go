@@ -201,7 +201,7 @@ func (p *pool) env(w *worker) []string {
 	env := slices.Concat([]string{hashSeedEnv()}, o.env, p.placeEnv(w), o.recoverEnv(), c.Environ())
 	env = append(env, ranks.GraceEnv+"="+o.rankGrace.String())
 	if o.isMeasured() {
-		env = append(env, "RINGRUN_MEASURED=1")
+		env = append(env, measuredEnv()...)
 	}
 	if !o.detach && !p.charter.Detached {
 		env = append(env, p.out.Environ()...)

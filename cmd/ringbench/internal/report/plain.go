@@ -1,0 +1,88 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Plain stands in place of a kind of scaling for the plain program: a loop over Ring.Batches that runs as it did before it
+// was wrapped, with Gorgonia's own kernels and solver. Its measurements have 0 peers.
+const Plain = "plain"
+
+// A Gain divides the speedup against the plain program into two factors.
+type Gain struct {
+	Scaling string `json:"scaling"`
+	Peers   int    `json:"np"`
+
+	// OfKernels compares one peer with the plain program, and OfPeers all peers with one. Total is their product.
+	OfKernels float64 `json:"kernels"`
+	OfPeers   float64 `json:"peers"`
+	Total     float64 `json:"total"`
+}
+
+// WantsPlain reports whether the plain program can be measured. The first run shows that: older programs and launchers,
+// which would ignore the request, report no CallBatches.
+func (s *Study) WantsPlain() bool {
+	return s.All[0].callBatches > 0 && s.PlainFailure == nil
+}
+
+// AddPlain is Add for a measurement of the plain program.
+func (s *Study) AddPlain(m Measurement) Measurement {
+	m = s.inCommonBatches(m)
+	m.Scaling = Plain
+	m.Peers = 0
+	s.Plain = append(s.Plain, m)
+	return m
+}
+
+// Gains returns the gain of each row, or nil if the plain program was not measured.
+func (s *Study) Gains() (gains []Gain) {
+	if len(s.Plain) == 0 {
+		return nil
+	}
+
+	for _, part := range s.sections() {
+		for _, r := range part.Rows {
+			gains = append(gains, Gain{Scaling: r.Scaling, Peers: r.Peers, OfKernels: part.Rows[0].AgainstPlain, OfPeers: r.Speedup, Total: r.AgainstPlain})
+		}
+	}
+	return gains
+}
+
+// comparePlain adds the plain program to a section, if both were measured.
+func (s *Study) comparePlain(part *section) {
+	if len(s.Plain) == 0 || part.Rows == nil {
+		return
+	}
+
+	plain := summarize(s.Plain)
+	plain.Speedup = plain.MedianRate / part.Rows[0].MedianRate
+	part.Plain = &plain
+	for i, r := range part.Rows {
+		part.Rows[i].AgainstPlain = r.MedianRate / plain.MedianRate
+	}
+
+	kernels := part.Rows[0].AgainstPlain
+	part.Gain = fmt.Sprintf("With ringrun's kernels, one peer is %.2f times as fast as the plain program.", kernels)
+	if best := fastest(part.Rows); best.Peers > 1 {
+		part.Gain = fmt.Sprintf("%d peers are %.2f times as fast as the plain program: %.2f from the kernels, times %.2f from the peers.",
+			best.Peers, best.AgainstPlain, kernels, best.Speedup)
+	}
+}
+
+// plainNotes returns the conditions under which the comparison with the plain program holds.
+func (s *Study) plainNotes() (notes []string) {
+	if s.PlainFailure != nil {
+		cause, _, _ := strings.Cut(s.PlainFailure.Error(), "\n")
+		notes = append(notes, fmt.Sprintf("A run of the plain program has failed (%s).", cause))
+	}
+	if len(s.Plain) == 0 {
+		return notes
+	}
+
+	notes = append(notes, "The plain program is the same loop alone, with Gorgonia's own kernels and solver, on the CPUs that one peer has.")
+	if ratio := s.All[0].Batch / s.Plain[0].Batch; ratio >= grownBatch {
+		notes = append(notes, fmt.Sprintf("It makes %.0f updates for each update of one peer, and that difference counts as a gain of the kernels.", ratio))
+	}
+	return notes
+}

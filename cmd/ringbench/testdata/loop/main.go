@@ -1,0 +1,74 @@
+// Loop is a wrapped Gorgonia loop that overwrites the file "model" after each epoch. It appends to the file "parts" which
+// kernels and which solver it has got.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"log"
+	"os"
+
+	G "gorgonia.org/gorgonia"
+
+	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+)
+
+const samples, width = 480, 64
+
+var (
+	divides    = flag.Bool("divide", false, "use Ring.BatchSize")
+	perStep    = flag.Int("per-step", 0, "the argument of PerStep (default: none)")
+	epochs     = flag.Int("epochs", 1e6, "epochs to train")
+	needsPeers = flag.Bool("needs-peers", false, "fail if the solver is not wrapped")
+)
+
+func main() {
+	flag.Parse()
+	var options []bridge.RingOption
+	if *perStep > 0 {
+		options = append(options, bridge.PerStep(*perStep))
+	}
+	ring := bridge.MustJoin(options...)
+	defer ring.Close()
+
+	rows := 24
+	if *divides {
+		rows = ring.BatchSize(rows)
+	}
+
+	g := G.NewGraph()
+	x := G.NewMatrix(g, G.Float32, G.WithName("x"), G.WithShape(rows, width), G.WithInit(G.Ones()))
+	w := G.NewMatrix(g, G.Float32, G.WithName("w"), G.WithShape(width, width), G.WithInit(G.Ones()))
+	_, err := G.Grad(G.Must(G.Mean(G.Must(G.Mul(x, w)))), w)
+	check(err)
+	vm := G.NewTapeMachine(g, ring.VM(w))
+
+	own := G.NewVanillaSolver()
+	solver := ring.Solver(own)
+	if *needsPeers && solver == G.Solver(own) {
+		log.Fatal("no peers")
+	}
+
+	parts, err := os.OpenFile("parts", os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o666)
+	check(err)
+	fmt.Fprintf(parts, "%T %T %T\n", G.WhichBLAS(), vm.Engine, solver)
+	check(parts.Close())
+
+	for range ring.Epochs(*epochs) {
+		for b := range ring.Batches(samples / rows) {
+			x.Value().Data().([]float32)[0] = float32(b)
+			check(vm.RunAll())
+			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
+			vm.Reset()
+		}
+
+		steps := ring.Group().Steps()
+		ring.Save(func() error { return os.WriteFile("model", fmt.Append(nil, steps), 0o666) })
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
