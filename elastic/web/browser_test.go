@@ -121,7 +121,7 @@ func TestBrowserDetails(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	b := webtest.Open(t)
-	for _, look := range []func(*testing.T, *webtest.Browser){arrows, narrow, namesakes, longSteps} {
+	for _, look := range []func(*testing.T, *webtest.Browser){arrows, narrow, namesakes, longSteps, lossHint} {
 		look(t, b)
 		b.Go("about:blank") // before the server goes
 	}
@@ -218,4 +218,23 @@ func longSteps(t *testing.T, b *webtest.Browser) {
 	// A program that observes what a chart of ours is called hides it not.
 	b.Until(`document.querySelector('.chart[data-name=Throughput] .unit').textContent === 'samples/s'`)
 	b.Until(fmt.Sprintf(count, ".chart[data-name='Throughput (observed)']", 1))
+}
+
+// lossHint checks that the page of a loop over Batches has either a chart of the loss or the way to get one.
+func lossHint(t *testing.T, b *webtest.Browser) {
+	const hasHint = `document.querySelector('#notes').textContent.includes('bridge.Average')`
+	c := newFakeGroup(t, 1)
+	c.unit = event.Batches
+	c.history(10)
+	b.Go(c.serve(""))
+	b.Until(fmt.Sprintf(count, ".chart[data-name=loss]", 1) + " && !" + hasHint)
+
+	c = newFakeGroup(t, 1)
+	c.unit = event.Batches
+	c.history(10)
+	for i := range c.points {
+		c.points[i].Observed = nil
+	}
+	b.Go(c.serve(""))
+	b.Until(hasHint)
 }

@@ -31,6 +31,7 @@ type fakeGroup struct {
 	began  time.Time
 	points []event.Point
 	events []event.Note
+	unit   string
 }
 
 type fakePeer struct {
@@ -138,7 +139,7 @@ func (a *fakePeer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	st := map[string]any{
 		"id": a.id, "host": []string{"alpha", "beta"}[max(rank, 0)*2/max(len(c.peers), 1)%2], "epoch": c.epoch, "rank": rank, "peers": peers,
 		"transport": "auto", "codec": "raw", "steps": c.step, "phase": a.phase, "in_phase": in, "uptime": up, "memory": 90_000_000,
-		"sent": uint64(up * 5e6), "slow": a.slow, "why": "swapping", "shares": shares, "gain": 1.62,
+		"sent": uint64(up * 5e6), "slow": a.slow, "why": "swapping", "shares": shares, "gain": 1.62, "unit": c.unit,
 		"spent": map[string]float64{"computing": up * (.55 + .02*float64(rank%7)), "reducing": up * .2, "applying": up * .08, "waiting": up * (.17 - .02*float64(rank%7))},
 	}
 	if shares[a.id] == 0 && a.stuck.IsZero() {

@@ -173,6 +173,16 @@ function drawFacts(shot) {
   }));
 }
 
+const lossHint = 'For a chart of the loss, call gorgonia.Read(cost, &value) before creating the machine, and ring.Solver(s, bridge.Average("loss", &value)). '
+  + 'Without a Ring, call Group.Observe.';
+
+// lacksLoss reports whether the program cuts its own batches, and reports no value. Scripts for torchrun count batches
+// too, but have no shares.
+function lacksLoss(shot) {
+  const isOwnLoop = shot.nodes.some(n => n.status?.unit === 'batches' && n.status.shares);
+  return isOwnLoop && run.points.length > 0 && run.points.every(p => Object.keys(p.observed || {}).length === 0);
+}
+
 // drawNotes says in sentences what the numbers of the table do not: ringrun status has the same.
 function drawNotes(shot) {
   const notes = [], gain = Math.max(0, ...shot.nodes.map(n => n.status && n.status.gain || 0));
@@ -180,6 +190,7 @@ function drawNotes(shot) {
   for (const n of shot.nodes) {
     if (n.status && n.status.missed) notes.push(`${short(n.id)} was sometimes late: ${plural(n.status.missed, 'step')} completed without it.`);
   }
+  if (lacksLoss(shot)) notes.push(lossHint);
   renew($('notes'), notes.map(text => html(null, 'li', '', text)));
 }
 

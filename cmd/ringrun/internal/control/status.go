@@ -82,15 +82,35 @@ func printStatus(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
-// latestLoss returns a line with the loss of the first peer that reports one.
-func latestLoss(answers []runs.Answer) []string {
+// latestLoss returns a line with the loss of the first peer that reports one. A loop over Ring.Batches chooses the names of
+// its values, so the line has all of them, or lossHint.
+func latestLoss(answers []runs.Answer) (lines []string) {
 	for _, a := range answers {
-		if loss, ok := a.Observed["loss"]; ok && a.Err == nil {
-			return []string{fmt.Sprintf("loss %.4g at step %d", float64(loss), a.Steps)}
+		if a.Err != nil {
+			continue
+		}
+
+		// Scripts for torchrun count batches too, but have no shares.
+		isOwnLoop := a.Unit == event.Batches && len(a.Shares) > 0
+		var values []string
+		for _, name := range slices.Sorted(maps.Keys(a.Observed)) {
+			if isOwnLoop || name == "loss" {
+				values = append(values, fmt.Sprintf("%s %.4g", name, float64(a.Observed[name])))
+			}
+		}
+
+		if len(values) > 0 {
+			return []string{fmt.Sprintf("%s at step %d", strings.Join(values, ", "), a.Steps)}
+		}
+		if isOwnLoop {
+			lines = []string{lossHint}
 		}
 	}
-	return nil
+	return lines
 }
+
+const lossHint = `to see the loss, call gorgonia.Read(cost, &value) before creating the machine, and ring.Solver(s, bridge.Average("loss", &value)); ` +
+	"without a Ring, call Group.Observe"
 
 const noneDialable = "no peer accepts incoming connections: no new peer can join, and losing another peer may stop the run. " +
 	"If the last such peer was started with -port, repeat the same command on its host to bring it back"

@@ -110,3 +110,29 @@ func TestStatusOfABoundedPeer(t *testing.T) {
 		t.Errorf("the remarks are %q", got)
 	}
 }
+
+func TestLatestLoss(t *testing.T) {
+	shares := map[string]float64{"p0": 1}
+	for _, tt := range []struct {
+		unit     string
+		shares   map[string]float64
+		observed map[string]elastic.Number
+		want     string
+	}{
+		{"batches", shares, nil, lossHint},
+		{"batches", shares, map[string]elastic.Number{"generator": 2, "critic": 0.5}, "critic 0.5, generator 2 at step 7"},
+		{"samples", shares, map[string]elastic.Number{"loss": 0.25, "data wait %": 3}, "loss 0.25 at step 7"},
+		{"samples", shares, nil, ""},
+		{"batches", nil, nil, ""},
+	} {
+		silent := runs.Answer{Status: elastic.Status{Steps: 7}}
+		silent.Unit = tt.unit
+		silent.Shares = tt.shares
+		reporting := silent
+		reporting.Observed = tt.observed
+
+		if got := strings.Join(latestLoss([]runs.Answer{silent, reporting}), "\n"); got != tt.want {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}
