@@ -71,11 +71,12 @@ type agent struct {
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
 
-	script   *hostScript // nil until a script has started
-	results  results
-	ooms     oomWatcher
-	joinFile joinFile
-	pending  map[int]string // by worker; see startAhead
+	script     *hostScript // nil until a script has started
+	resultDirs []string    // see remote.Place.Results
+	results    results
+	ooms       oomWatcher
+	joinFile   joinFile
+	pending    map[int]string // by worker; see startAhead
 
 	checkpoints string // the folder of a relative -checkpoint, once known
 }

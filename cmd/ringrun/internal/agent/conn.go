@@ -46,6 +46,9 @@ type Conn struct {
 	errs  io.Closer
 	notes sync.WaitGroup // reads errs
 
+	// Data is what the host has of the program's working directory.
+	Data remote.Delivery
+
 	// The two ends of the ssh connection, from which the workers' bind address is chosen.
 	Server string // of the host, as ssh reached it
 	client string // of this host, as the host saw it
@@ -82,7 +85,8 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	}
 	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog, IsOrigin: h.Local}
 	if !h.Local {
-		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog))
+		c.Data = in.Deliver(ctx, r, self)
+		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog)+" "+proc.Quote(c.Data.Archive))
 		c.cmd.Args = outlastLease(c.cmd.Args, cmp.Or(lease, DefaultLease))
 	}
 	proc.InGroup(c.cmd)

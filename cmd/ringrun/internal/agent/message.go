@@ -106,6 +106,9 @@ type Start struct {
 	// host sees the project itself.
 	Script *remote.Script `json:"script,omitempty"`
 
+	// Data is the tar file of Dir, if the host has received one for a program that is not Python's.
+	Data string `json:"data,omitempty"`
+
 	// LauncherFiles are the absolute paths of the audit and the like, which are not results of the program.
 	LauncherFiles []string `json:"launcher_files,omitempty"`
 

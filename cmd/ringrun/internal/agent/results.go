@@ -49,10 +49,7 @@ func (a *agent) watchResults(s Start, dir string) {
 		return
 	}
 
-	roots := []string{dir}
-	if a.script != nil {
-		roots = append(roots, a.script.place.Results...)
-	}
+	roots := append([]string{dir}, a.resultDirs...)
 	for _, arg := range slices.Concat(s.Args, pathsInScript(s), []string{value(s.Env, checkpointVariable)}) {
 		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
 		if strings.HasPrefix(path, "../") {

@@ -40,15 +40,12 @@ func (a *agent) prepareScript(s Start) (err error) {
 	host, _ := os.Hostname()
 
 	if s.Path != "" {
-		runDirs := []string{value(s.Env, checkpointVariable)}
-		if s.Output != runs.DefaultOutput {
-			runDirs = append(runDirs, s.Output)
-		}
-		script.place, err = s.Script.Settle(s.Path, s.Dir, runDirs)
+		script.place, err = s.Script.Settle(s.Path, s.Dir, s.runDirs())
 		if err != nil {
 			return fmt.Errorf("copy of %s: %w", s.Script.Root, err)
 		}
 		a.dir = script.place.Dir
+		a.resultDirs = script.place.Results
 	}
 
 	if s.Remote || script.python == "" {
@@ -67,6 +64,15 @@ func (a *agent) prepareScript(s Start) (err error) {
 	}
 	a.script = script
 	return nil
+}
+
+// runDirs returns the folders in which ringrun itself writes, as the user has named them.
+func (s *Start) runDirs() []string {
+	dirs := []string{value(s.Env, checkpointVariable)}
+	if s.Output != runs.DefaultOutput {
+		dirs = append(dirs, s.Output)
+	}
+	return dirs
 }
 
 // leaveScript is called after the last worker.

@@ -23,6 +23,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
@@ -62,6 +63,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
+	a.settleData(s)
 	a.placeCheckpoints(&s)
 
 	w := &worker{
@@ -116,6 +118,26 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.exit.started(w.pid)
 	a.add(w)
 	return w, nil
+}
+
+// settleData unpacks Start.Data before the first worker starts. If that fails, the program may still run without the files.
+func (a *agent) settleData(s Start) {
+	if s.Data == "" || a.dir != "" {
+		return
+	}
+
+	host, _ := os.Hostname()
+	place, err := remote.SettleData(s.Data, s.Dir, s.runDirs())
+	if err != nil {
+		a.note("workers on %s get no copy of %s: %v", host, s.Dir, err)
+		return
+	}
+
+	a.dir = place.Dir
+	a.resultDirs = place.Results
+	for _, text := range place.Notes {
+		a.note("workers on %s %s", host, text)
+	}
 }
 
 // networkEnv returns the variables that tell a worker where to listen, and where to find the join addresses.

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
@@ -80,9 +81,10 @@ type Host struct {
 	Places   []int  `json:"places"`              // the local ranks of its slots
 
 	// These are copies from the connection to its last agent; see agent.Conn. Machine is empty if it never had one.
-	Prog string        `json:"prog,omitempty"`
-	At   paths.Address `json:"at,omitzero"`
-	Own  string        `json:"own,omitempty"`
+	Prog string          `json:"prog,omitempty"`
+	Data remote.Delivery `json:"data,omitzero"`
+	At   paths.Address   `json:"at,omitzero"`
+	Own  string          `json:"own,omitempty"`
 }
 
 // KeyOf derives from a run's secret the key with which launchers and agents authenticate each other.

@@ -342,6 +342,7 @@ func (a *attachment) agentStarter(o *options) func(context.Context, hosts.Host, 
 		}
 		prog, err := a.findProgram(ctx, o)
 		if err == nil {
+			prog.Data = a.findData(ctx, o)
 			forNew = &dialer{opts: o, out: a.out, installer: a.installer(prog)}
 		}
 		return err
@@ -351,6 +352,7 @@ func (a *attachment) agentStarter(o *options) func(context.Context, hosts.Host, 
 		if entry.Machine != "" {
 			if c, err = forKnown.lateHost(ctx, h); err == nil {
 				c.Prog = entry.Prog
+				c.Data = entry.Data
 			}
 			return c, err
 		}

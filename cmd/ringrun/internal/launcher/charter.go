@@ -204,6 +204,7 @@ func (p *pool) reviseCharter() bool {
 			h.entry.Machine = c.Machine
 			h.entry.IsOrigin = c.IsOrigin
 			h.entry.Prog = c.Prog
+			h.entry.Data = c.Data
 			h.entry.At, h.entry.Own = c.At, c.Own
 		}
 		all = append(all, h.entry)

@@ -125,3 +125,27 @@ func (a *attachment) findProgram(ctx context.Context, o *options) (remote.Progra
 	}
 	return remote.Program{}, fmt.Errorf("no host of the run supplies a copy of %s: %w", o.progName(), err)
 }
+
+// findData is findProgram for the packed working directory of a Go program. It returns nil if no host supplies one.
+func (a *attachment) findData(ctx context.Context, o *options) *remote.Data {
+	dir, err := a.found.Folder()
+	if err != nil {
+		return nil
+	}
+
+	copied := filepath.Join(dir, "data", "folder.tar")
+	installer := a.installer(remote.Program{})
+	for _, entry := range a.found.Hosts {
+		if entry.Data.Archive == "" {
+			continue
+		}
+		err := visit(ctx, installer, hostOf(entry, a.found.Origin), func(c *agent.Conn) error {
+			return fetchFile(ctx, c, entry.Data.Archive, copied, 0o600)
+		})
+		if err == nil {
+			return remote.PackedData(o.workingDir(), copied)
+		}
+		a.out.Note("host %s does not supply its copy of %s: %v", entry.Name, o.workingDir(), err)
+	}
+	return nil
+}

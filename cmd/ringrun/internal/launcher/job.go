@@ -422,6 +422,7 @@ func (j *job) exited(i int, e agent.Event) {
 	}
 
 	how := describeExit(e)
+	wasStopping := j.stopping()
 	w.state = j.stateAfter(w, e)
 	w.wasCutOff = w.wasCutOff || e.Unattended || len(j.unreached()) > 0
 	if w.state == finished {
@@ -442,6 +443,9 @@ func (j *job) exited(i int, e agent.Event) {
 
 	if j.opts.isMeasured() {
 		j.measuredExit(i, how)
+	}
+	if !wasStopping {
+		j.checkFiles(w)
 	}
 
 	// A job with fixed ranks stops when it loses one. Any other job may replace the worker.

@@ -15,6 +15,7 @@
 //	links.go, adopt.go      hosts that are away, and what has happened there without this launcher
 //	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
 //	charter.go, fetch.go    the options and the files that such a launcher gets from the hosts
+//	data.go                 the files that a Go program reads on other hosts
 //	stderr.go               the line of a worker's output that explains its exit
 //	measured.go             the runs of ringbench report
 //	stop.go, detach.go      signals and the exit status; -detach
@@ -90,6 +91,8 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	o.script = prog.Script
 	if o.script != nil {
 		o.script.Omit = o.ownFiles()
+	} else {
+		prog.Data = o.dataOf(prog)
 	}
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()

@@ -85,6 +85,7 @@ func (j *job) report(i int, line []byte) {
 		j.notices.tellViews(false)
 	case event.AllHaveState:
 		j.views.trained = max(j.views.trained, r.Epoch)
+		j.views.firstTrained = cmp.Or(j.views.firstTrained, r.Epoch)
 		j.notices.tellViews(false)
 	case event.Fixed, event.Resizable:
 		j.ranksReported(r)

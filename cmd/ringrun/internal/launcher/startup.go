@@ -102,7 +102,7 @@ func (j *job) describe(i int, addrs []string) agent.Start {
 	w := j.workers[i]
 	s := agent.Start{
 		Worker: w.number, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: j.opts.workingDir(), Env: j.env(w), NextEnv: j.nextEnv(w),
-		Script: j.opts.script, Remote: !w.conn.IsOrigin, Ahead: w.ahead, LauncherFiles: j.opts.ownFiles(),
+		Script: j.opts.script, Data: w.conn.Data.Archive, Remote: !w.conn.IsOrigin, Ahead: w.ahead, LauncherFiles: j.opts.ownFiles(),
 		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace, RankGrace: j.opts.rankGrace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
 		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already

@@ -32,7 +32,9 @@ type viewLog struct {
 	awaitsState bool            // the workers report who has the state; those of older builds do not
 	hasState    map[string]bool // workers of this launcher that have reported it
 	trained     uint64          // the last view in which all peers have committed a step
-	joining     []arrival       // the peers that were printed as joining
+	// firstTrained is the first view in which a step was made, or 0.
+	firstTrained uint64
+	joining      []arrival // the peers that were printed as joining
 }
 
 // An arrival is a peer that has come into a view.

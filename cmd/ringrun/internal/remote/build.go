@@ -33,6 +33,7 @@ import (
 // A Program is what the workers run: an executable, Go source that is built for each platform, or a script.
 type Program struct {
 	Script *Script // nil unless it is Python's
+	Data   *Data   // set by the launcher, unless it is Python's
 
 	path   string // absolute
 	source bool   // a folder or a .go file
@@ -74,6 +75,17 @@ func FindProgram(name string, args []string) (Program, error) {
 	}
 	p.Script, err = findScript(p, args)
 	return p, err
+}
+
+// project returns the folder that other hosts may need, or nil.
+func (p Program) project() *Project {
+	switch {
+	case p.Script != nil:
+		return &p.Script.Project
+	case p.Data != nil:
+		return &p.Data.Project
+	}
+	return nil
 }
 
 func checkFolder(path, name string) error {

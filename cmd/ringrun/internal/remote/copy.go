@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -17,6 +18,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"golang.org/x/sys/unix"
 )
@@ -51,6 +53,16 @@ func entryAt(path string) entry {
 	}
 	file, _ := NewFile(path) // an unreadable file equals no other
 	return entry{Hash: file.hash}
+}
+
+// openCopy returns this host's copy of the project, which wants the entries of an archive.
+func (s *Project) openCopy(archive string, runDirs []string) (*folderCopy, error) {
+	state, err := xdg.State()
+	if err != nil {
+		return nil, err
+	}
+	c := &folderCopy{top: filepath.Join(state, "ringrun", "scripts", s.name()), archive: archive, runDirs: runDirs}
+	return c, c.readWanted()
 }
 
 // readWanted makes the entries of the archive the wanted ones.
@@ -124,6 +136,14 @@ func anyName(string) bool { return true }
 
 func (c *folderCopy) listFile() string { return c.top + ".files" }
 func (c *folderCopy) asideDir() string { return c.top + ".replaced" }
+
+// asideNotes returns the entry of Place.Notes about the results that update has moved, if there are any.
+func (c *folderCopy) asideNotes() []string {
+	if len(c.setAside) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("no longer see their earlier %s, now in %s", console.Few(c.setAside), c.asideDir())}
+}
 
 // lockWait is how long update waits for that of another agent, which may be stopped.
 const lockWait = time.Minute
@@ -238,6 +258,10 @@ func freePath(dir, name string) string {
 // unpack writes one entry of the archive, unless the copy has it.
 func (c *folderCopy) unpack(h *tar.Header, r io.Reader) error {
 	name := filepath.Join(c.prefix, h.Name)
+	if e, isWanted := c.wanted[name]; !isWanted || e.Link != "" {
+		return nil // see yieldTo
+	}
+
 	path := filepath.Join(c.top, name)
 	mode := h.FileInfo().Mode().Perm()
 	target, _ := os.Readlink(path) // nothing may be written through a link, into the host's own folder

@@ -25,6 +25,25 @@ const (
 	folderBytes = 1e9
 )
 
+// A Project is the folder on the launcher's host of which other hosts get a copy.
+type Project struct {
+	File   string // the absolute path of the script; "": there is none
+	Folder string // the folder of File, or else the working directory; "": the command needs neither
+
+	// Root is the folder that is copied: Folder, or the working directory if that contains it.
+	Root string
+	// Omit has the absolute paths of files that belong to the run, and not to the project.
+	Omit []string
+	// Home is the user's home folder.
+	Home string
+}
+
+// mayBeRoot reports whether a working directory is a project. Folders such as /, /tmp and the home folder are not.
+func (s *Project) mayBeRoot(dir string) bool {
+	info, err := os.Stat(dir)
+	return err == nil && info.Mode()&os.ModeSticky == 0 && !isWithin(s.Home, dir)
+}
+
 // pack writes the tar file of a script's project, and returns its path. Equal projects give equal bytes.
 func (in *Installer) pack(ctx context.Context) (string, error) {
 	s := in.Prog.Script
@@ -32,6 +51,11 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	return in.writeArchive(ctx, &s.Project, names, left)
+}
+
+// writeArchive is pack for the results of Project.files.
+func (in *Installer) writeArchive(ctx context.Context, s *Project, names, left []string) (string, error) {
 	if len(left) > 0 {
 		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
 			"and refer to them by an absolute path",
@@ -62,13 +86,13 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 }
 
 // name tells the project from others of this user.
-func (s *Script) name() string {
+func (s *Project) name() string {
 	return fmt.Sprintf("%s-%.4x", strings.Trim(filepath.Base(s.Root), "./"), sha256.Sum256([]byte(s.Root)))
 }
 
 // files lists the files and folders that come along, and the entries that are too large, relative to Root. The limits
 // apply to each entry of the folders from Folder up to Root.
-func (s *Script) files() (names, left []string, err error) {
+func (s *Project) files() (names, left []string, err error) {
 	if s.Root == "" {
 		return nil, nil, nil
 	}
@@ -108,7 +132,7 @@ func (s *Script) files() (names, left []string, err error) {
 }
 
 // relative returns the name in the project of a path below Root.
-func (s *Script) relative(path string) string {
+func (s *Project) relative(path string) string {
 	name, _ := filepath.Rel(s.Root, path) // both are absolute
 	return name
 }
@@ -116,7 +140,7 @@ func (s *Script) relative(path string) string {
 const pythonCache = "__pycache__"
 
 // isForeign reports whether a path below Root is not a part of the project. Hidden files may hold secrets.
-func (s *Script) isForeign(path string) bool {
+func (s *Project) isForeign(path string) bool {
 	base := filepath.Base(path)
 	switch {
 	case path == s.File:
@@ -134,14 +158,14 @@ func isEnvironment(dir string) bool {
 
 // A walk collects what lies below one entry of a project, until that is too much. It follows links.
 type walk struct {
-	script *Script
-	names  []string
-	files  int
-	bytes  int64
+	project *Project
+	names   []string
+	files   int
+	bytes   int64
 }
 
-func (s *Script) walk(path string) *walk {
-	w := &walk{script: s}
+func (s *Project) walk(path string) *walk {
+	w := &walk{project: s}
 	w.add(path)
 	return w
 }
@@ -152,7 +176,7 @@ func (w *walk) tooLarge() bool {
 }
 
 func (w *walk) add(path string) {
-	if w.tooLarge() || w.script.isForeign(path) {
+	if w.tooLarge() || w.project.isForeign(path) {
 		return
 	}
 
@@ -160,11 +184,11 @@ func (w *walk) add(path string) {
 	switch {
 	case err != nil, unix.Access(path, unix.R_OK) != nil: // the script cannot read it either
 	case info.Mode().IsRegular():
-		w.names = append(w.names, w.script.relative(path))
+		w.names = append(w.names, w.project.relative(path))
 		w.files++
 		w.bytes += info.Size()
 	case info.IsDir():
-		w.names = append(w.names, w.script.relative(path))
+		w.names = append(w.names, w.project.relative(path))
 		entries, _ := os.ReadDir(path)
 		for _, e := range entries {
 			w.add(filepath.Join(path, e.Name()))

@@ -14,7 +14,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"golang.org/x/sys/unix"
 )
 
@@ -31,7 +30,7 @@ import (
 
 // probe returns shell commands that answer "project shared" on a host that sees this very project. Equal files at the same
 // path do not prove that, so the host looks for a new one. s may be nil.
-func (s *Script) probe(h hosts.Host) (commands string, remove func()) {
+func (s *Project) probe(h hosts.Host) (commands string, remove func()) {
 	const answer = ` && echo "` + Marker + `project shared"`
 	if s == nil || s.Root == "" {
 		return "", func() {}
@@ -90,12 +89,8 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 	if s.Root == "" {
 		return Place{}, nil
 	}
-	state, err := xdg.State()
+	c, err := s.openCopy(archive, runDirs)
 	if err != nil {
-		return Place{}, err
-	}
-	c := folderCopy{top: filepath.Join(state, "ringrun", "scripts", s.name()), archive: archive, runDirs: runDirs}
-	if err := c.readWanted(); err != nil {
 		return Place{}, err
 	}
 
@@ -141,9 +136,7 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 	if targets := c.linkTargets(); c.prefix == "" && len(targets) > 0 {
 		p.Notes = append(p.Notes, fmt.Sprintf("also see that host's own %s, which the copy lacks", console.Few(targets)))
 	}
-	if len(c.setAside) > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("no longer see their earlier %s, now in %s", console.Few(c.setAside), c.asideDir()))
-	}
+	p.Notes = append(p.Notes, c.asideNotes()...)
 	return p, nil
 }
 

@@ -188,7 +188,7 @@ func TestRunOfAKilledAgentEnds(t *testing.T) {
 }
 
 func TestOtherEnvironmentIsNamed(t *testing.T) {
-	s := Script{Python: "python3", Found: "/home/a/venv/bin/python3", Home: "/home/a", InEnvironment: true}
+	s := Script{Python: "python3", Found: "/home/a/venv/bin/python3", Project: Project{Home: "/home/a"}, InEnvironment: true}
 	for python, named := range map[string]bool{s.Found: false, "/users/a/venv/bin/python3": false, "/usr/bin/python3": true} {
 		if note := s.NoteOn(python); strings.Contains(note, python) != named {
 			t.Errorf("%s: note %q", python, note)

@@ -1,6 +1,7 @@
 // Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
 // ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
-// into a cache on the host (cache.go). Of a Python program it copies the folder (script.go).
+// into a cache on the host (cache.go). Of a Python program it copies the folder (script.go), and of a Go program
+// the data (data.go).
 package remote
 
 import (
@@ -46,8 +47,10 @@ type Remote struct {
 	libc     libc
 	guard    *proc.Guard
 
-	// SeesProject is set if the host has the very folder of the script, as on a shared disk.
+	// SeesProject is set if the host has the very folder of the project, as on a shared disk.
 	SeesProject bool
+	// hasRoot is set if it has any folder at the path of the program's Data.
+	hasRoot bool
 }
 
 const reachWait = 9 * time.Second // for a host to answer at all
@@ -94,8 +97,11 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 		folder += `
 case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >&2; exit 1 ;; esac`
 	}
-	askProject, removeProbe := in.Prog.Script.probe(h)
+	askProject, removeProbe := in.Prog.project().probe(h)
 	defer removeProbe()
+	if d := in.Prog.Data; d != nil {
+		askProject += fmt.Sprintf("\n(cd %s) 2>/dev/null && echo '%sroot exists'", proc.Quote(d.Root), Marker)
+	}
 	said, err := r.script(ctx, askProject+askLibc()+`
 umask 077
 d=`+folder+`
@@ -111,6 +117,7 @@ echo "`+Marker+`dir $(pwd)"`)
 	r.platform = platform(said["os"])
 	r.libc = parseLibc(said)
 	r.SeesProject = said["project"] == "shared"
+	r.hasRoot = said["root"] == "exists"
 	return r, nil
 }
 

@@ -20,16 +20,10 @@ type Script struct {
 	Python string   // a name in PATH, an absolute path, or one from ~; "": the file is executable
 	Args   []string // all after the interpreter
 	At     int      // the index of the file in Args; -1: there is none, as with -m
-	File   string   // its absolute path
-	Folder string   // the folder of File, or the working directory with -m; "": there is neither
+	Project
 
-	// Root is the project, of which other hosts get a copy: Folder, or the working directory if that contains it.
-	Root string
-	// Omit has the absolute paths of files that belong to the run, and not to the project.
-	Omit []string
-
-	// Found is the path of the interpreter on the launcher's host, and Home is the home folder there.
-	Found, Home string
+	// Found is the path of the interpreter on the launcher's host.
+	Found string
 	// InEnvironment is set if Found belongs to a virtual or conda environment.
 	InEnvironment bool
 	// NeedsTorch is set if the script is sure to fail with an interpreter that lacks torch.
@@ -80,13 +74,10 @@ func findScript(p Program, args []string) (*Script, error) {
 	return s, err
 }
 
-// findRoot returns the value for Root. Folders such as /, /tmp and the home folder are not projects.
+// findRoot returns the value for Root.
 func (s *Script) findRoot() string {
 	dir, err := os.Getwd()
-	if err != nil || !isWithin(s.Folder, dir) || isWithin(s.Home, dir) {
-		return s.Folder
-	}
-	if info, err := os.Stat(dir); err != nil || info.Mode()&os.ModeSticky != 0 {
+	if err != nil || !isWithin(s.Folder, dir) || !s.mayBeRoot(dir) {
 		return s.Folder
 	}
 	return dir

@@ -1,0 +1,57 @@
+package launcher
+
+import (
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
+)
+
+// The files that a program other than a script reads on other hosts, and the hosts that turn out to lack them.
+
+// dataOf describes the working directory of such a program.
+func (o *options) dataOf(prog remote.Program) *remote.Data {
+	data := remote.NewData(prog, o.workingDir(), o.ownFiles())
+	if o.worker.Secure > 0 {
+		data.Withheld = "with -secure each site keeps its data"
+	}
+	return data
+}
+
+// checkFiles prints advice if a worker may have failed because its host lacks a file. If all initial workers of that host
+// have failed so before the first step, replacements would fail too, and the job is stopped at once.
+func (j *job) checkFiles(w *worker) {
+	if !w.mayLackFile() {
+		return
+	}
+
+	host := w.slot.host
+	mayTrain := func(other *worker) bool {
+		return other.slot.host == host && !other.newcomer && !other.mayLackFile()
+	}
+
+	// A run that has trained for long is worth finishing. But the report of the first step may overtake the exit of a peer
+	// for which the others have waited.
+	isAtStart := j.views.firstTrained == 0 || (w.joined && w.lastView < j.views.firstTrained)
+	hasFixedHosts := !j.attached && len(j.opts.join) == 0 && j.opts.hostsFrom == ""
+	mayStop := isAtStart && j.trainings.number == 0 && hasFixedHosts && !w.newcomer && !j.stopping() && !j.over
+
+	switch {
+	case !mayStop:
+		j.notices.once("files on "+host.Name, "%s", w.conn.Data.Advice)
+	case !slices.ContainsFunc(j.workers, mayTrain):
+		j.fail("the run stops, because all workers on host %s have failed before the first step%s", host.Name, w.lastError())
+		j.out.Note("%s", w.conn.Data.Advice)
+		j.kill() // a program that is drained might save its untrained weights
+	}
+}
+
+// mayLackFile reports whether a worker has failed on a host with other files than the launcher's, either in the program's
+// own preparations or with an error about a missing file.
+func (w *worker) mayLackFile() bool {
+	if w.state != failed || w.conn == nil || w.conn.Data.Advice == "" {
+		return false
+	}
+	return (!w.joined && w.why == "") || strings.Contains(w.lastError(), syscall.ENOENT.Error())
+}

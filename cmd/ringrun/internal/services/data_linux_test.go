@@ -1,0 +1,77 @@
+package services
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+// putReader gives a host a project with the program reader and its data.
+func putReader(t *testing.T, h *host) {
+	t.Helper()
+	h.put("project/data/rows", "launcher")
+	check(t, goBuild("CGO_ENABLED=0", filepath.Join(h.disk, "ada", "project"), "-ldflags=-s -w", "./testdata/reader"))
+}
+
+func TestSSHCopiesTheDataOfALoop(t *testing.T) {
+	laptop, server := newSSHHosts(t)
+	putReader(t, laptop)
+	laptop.put("project/.env", "a password")
+	laptop.put("project/main.go", "package main")
+	laptop.run("cd project && truncate -s 200M large && umask 077 && echo " + secret + " >secret")
+
+	const ringrun = "cd project && ringrun -silence 10s -secret-file secret "
+	laptop.login(ringrun+"-H localhost:2,server:2 ./reader data/rows").ends(0, "server reads launcher", "but not of large", ": 4 peers")
+	expectNo(t, server.run("ls -A .local/state/ringrun/scripts/project-*/"), `\.env|main\.go|large|secret|reader`)
+
+	// Data that the user has put on the host comes first.
+	const onServer = ringrun + "-H server ./reader "
+	server.put("other", "only there")
+	laptop.login(onServer+"other").ends(0, "server reads only there", `written on another host, in server:\S+: model`)
+	server.put("data/rows", "home")
+	laptop.login(onServer+"data/rows").ends(0, "server reads home", "own /home/ada/data in place of")
+	server.put("project/data/rows", "checkout")
+	laptop.login(onServer+"data/rows").ends(0, "server reads checkout", "in server:/home/ada/project: model")
+}
+
+func TestSSHHostLacksData(t *testing.T) {
+	notShort(t)
+	laptop, server := newSSHHosts(t)
+	putReader(t, laptop)
+
+	const ringrun = "ringrun -silence 10s -H localhost:2,server:2 "
+	stops := func(command, reason string) {
+		t.Helper()
+		output := laptop.login(command).ends(1, "rows: no such file", "not copied to host server, because "+reason+".* put them at the same paths")
+		expectNo(t, output, "model")
+	}
+	stops("cd project && HOME=$PWD "+ringrun+"./reader data/rows", "it is a home directory")
+	stops("cd project/data && "+ringrun+"../reader rows", "the program is outside")
+	stops("cd project && ringrun -secure 3 -H server:3 ./reader data/rows", "with -secure")
+
+	// This program could have a named set.
+	laptop.login("cd project && cp "+binDir+"/trainer . && ringrun -H server ./trainer -steps 5").ends(0, "workers start in /home/ada there")
+
+	laptop.run("cd project && truncate -s 90M $(seq 11)")
+	stops("cd project && "+ringrun+"./reader data/rows", "it is unreadable, or holds more than")
+	server.put("data/rows", "launcher")
+	laptop.login("cd project && "+ringrun+"./reader data/rows").ends(0, ": 4 peers")
+
+	server.run("mkdir project")
+	stops("cd project && "+ringrun+"./reader data/rows", "that host has its own")
+	stops("cd project && "+ringrun+"./reader -early data/rows", "that host has its own")
+	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")
+}
+
+// TestAttachedLauncherSuppliesData adds a host after the only host with the original data is lost.
+func TestAttachedLauncherSuppliesData(t *testing.T) {
+	notShort(t)
+	f := newFarm(newCluster(t))
+	a := f.servers[0]
+	putReader(t, f.laptop)
+	f.laptop.login("cd project && ringrun -detach -silence 10s -H a ./reader -epochs 100000 data/rows").ends(0)
+	f.laptop.losePower()
+
+	l := f.ringrun(a, "attach -hosts-from 'echo a; echo b'")
+	await(t, l.output, "b reads launcher")
+	await(t, func() string { return a.run("ringrun status") }, "to see the loss")
+}
