@@ -61,7 +61,7 @@ package bridge
 //
 //	ring.go          the API; ring_results.go has Sum and Save, and ring_alone.go runs without a launcher
 //	ring_size.go     BatchSize, and the division of a step; ring_outlook.go learns the run's values beforehand
-//	ring_epochs.go   Epochs; ring_epoch_state.go records what it needs to leave epochs out
+//	ring_epochs.go   Epochs; ring_epoch_state.go and ring_shuffles.go record what it needs to leave epochs out
 //	ring_call.go     one call of Batches: joining, catching up, and taking steps
 //	ring_probe.go    finds the solvers and weights; ring_inputs.go finds and compares the inputs
 //	ring_step.go     one step; ring_turn.go connects it with the Adapters, and ring_vm.go with the tape machine

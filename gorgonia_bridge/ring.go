@@ -172,7 +172,7 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 
 	r.isAlone = r.state.PerStep == 1 && !needsGroup(config)
 	r.becomePlain()
-	r.random = rand.New(&r.source)
+	r.random = rand.New(watchedSource{&r.source, r})
 	r.reseed(betweenCalls)
 	return r, nil
 }

@@ -88,6 +88,7 @@ func (c *call) run() error {
 	}
 	if r.epoch != nil {
 		r.epoch.beginCall()
+		defer r.epoch.endCall()
 	}
 
 	r.calls++

@@ -39,6 +39,8 @@ type epochPosition struct {
 	Needed int `json:"needed"`
 	// HasGap is set if the first epochs were trained without Epochs, so that their uses are not known.
 	HasGap bool `json:"has_gap,omitempty"`
+	// Shuffles is set if all epochs are needed; see ring_shuffles.go.
+	Shuffles bool `json:"shuffles,omitempty"`
 
 	// Inputs has the keys of the variables of this epoch whose values are no tensors of the state.
 	Inputs []string `json:"inputs,omitempty"`
@@ -57,6 +59,9 @@ type solverUse struct {
 func (p *epochPosition) canBeReachedFrom(from epochID) bool {
 	if p == nil || p.Loop != from.Loop || p.Number < from.Number {
 		return false
+	}
+	if p.Shuffles {
+		return from.Number == p.Number
 	}
 	showsAll := !p.HasGap && slices.Equal(p.Shown, p.Uses)
 	return showsAll || from.Number >= min(p.Needed, p.Number)
@@ -84,6 +89,7 @@ func (e *epoch) position(c *call, last *epochPosition, variables map[string][]by
 	p.Ordinals[c.loop.signature] = e.ordinals[c.loop.signature]
 	p.Identity = r.admission.identity
 	p.Options = c.first.options
+	p.Shuffles = p.Shuffles || e.hasLostOrder(variables)
 
 	p.Start = e.start
 	p.Start.Variables = maps.Clone(e.start.Variables)

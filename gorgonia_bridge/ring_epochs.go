@@ -19,7 +19,7 @@ import (
 // [Ring.Current] is false.
 //
 // Only Step shows the weights and solvers. If the run has trained others than in its current epoch, Epochs first yields
-// the epochs that show those, and Current is false there too.
+// the epochs that show those, and Current is false there too. After a Shuffle of Rand whose slice is not kept, it yields all.
 func (r *Ring) Epochs(n int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		if r.epoch != nil || r.call != nil {
@@ -58,6 +58,9 @@ type epoch struct {
 	calls int
 	// hasSkipped is set from leaving out epochs until the run's state is installed.
 	hasSkipped bool
+	// draws and hasShuffled describe the use of Ring.Rand since the last call; see ring_shuffles.go.
+	draws       int
+	hasShuffled bool
 	// restoreWeights undoes lendWeights. It may be nil.
 	restoreWeights func()
 }
@@ -70,6 +73,13 @@ func (e *epoch) begin(epochs int) error {
 	}
 
 	if saved := r.state.pending; saved != nil {
+		// What the last epoch has concluded from the weights of another time must not add up to an early stop.
+		if r.isBehind && saved.Epoch != nil {
+			if err := r.state.variables.restore(e.start.Variables); err != nil {
+				return err
+			}
+		}
+
 		r.isBehind = true
 		if saved.Epoch.canBeReachedFrom(e.epochID) {
 			if saved.Epoch.Number >= epochs {
@@ -122,16 +132,13 @@ func (e *epoch) skipTo(saved *savedState) error {
 		return fmt.Errorf("%w: its random numbers: %v", ErrState, err)
 	}
 
+	variables := map[string][]byte{}
 	for i, name := range saved.Variables {
-		value, hasChanged := run.Start.Variables[name]
-		if !hasChanged {
-			value = saved.variables[i]
-		}
-		if variable := r.state.variables.all[name]; variable != nil { // Keep may come later in the epoch
-			if err := variable.Load(bytes.NewReader(value)); err != nil {
-				return refuse("load the kept variable %q: %w", name, err)
-			}
-		}
+		variables[name] = saved.variables[i]
+	}
+	maps.Copy(variables, run.Start.Variables)
+	if err := r.state.variables.restore(variables); err != nil {
+		return err
 	}
 
 	isSpeaker := r.admission.admitIn > 0 || r.group.Rank() == 0
@@ -179,6 +186,11 @@ func (e *epoch) beginCall() {
 	}
 }
 
+func (e *epoch) endCall() {
+	e.draws = 0
+	e.hasShuffled = false
+}
+
 // currentEpoch returns the zero value outside of a loop over Epochs.
 func (r *Ring) currentEpoch() epochID {
 	if r.epoch == nil {
@@ -215,6 +227,9 @@ func (r *Ring) checkCatchingUp() {
 	remedy := "count the epochs with Ring.Epochs"
 	if r.epochLoops > 0 {
 		remedy = "Epochs cannot leave these calls out, so evaluate only if Ring.Current is true"
+	}
+	if saved := r.state.pending; r.epoch != nil && saved != nil && saved.Epoch != nil && saved.Epoch.Shuffles {
+		remedy = "Epochs leaves these calls out if each epoch's order comes from Ring.Rand().Perm, or if the slice of Shuffle is kept"
 	}
 	r.warnOnce("this process passes through calls of Batches that the run has finished. The code between them sees the weights of another time, "+
 		"and may overwrite a saved model or stop early: %s; give Ring.Keep the variables that you decide by, and write files in Ring.Save", remedy)

@@ -162,9 +162,46 @@ func TestEpochsPassesThroughThoseThatShowSolvers(t *testing.T) {
 	}
 }
 
+func TestEpochsRepeatsShufflesInPlace(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	program := divided(12, func(p *process) G.Nodes {
+		m := p.mlp(withoutDualValues)
+		prepare := shufflesInPlace(false)(m)
+		best, patience := math.Inf(1), 2
+		p.ring.Keep("best", &best)
+		p.ring.Keep("patience", &patience)
+
+		for epoch := range p.epochs(habitEpochs) {
+			m.epoch(prepare(epoch), m.weights...)
+			patience--
+			if loss := m.evaluate(); loss < best {
+				best, patience = loss, 2
+			}
+			if patience == 0 {
+				break
+			}
+		}
+		return m.weights
+	})
+	want := aloneWeights(t, program)
+	testThroughFaults(t, program, want)
+
+	second := newRingRun(t, program)
+	second.expect(want, stopAndResume(t, newRingRun(t, program), second, 18)...)
+	second.expectWarning("if the slice of Shuffle is kept")
+}
+
 func TestEpochsReportsWhatIsNotKept(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	shuffles := shufflesInPlace(false).program(nil)
+	shuffles := habit(func(m *mlp) func(int) G.Solver {
+		s := m.solver(adam())
+		order := m.ring.Rand().Perm(programSamples)
+		return func(int) G.Solver {
+			order = append(order[1:], order[0])
+			m.reorder(order)
+			return s
+		}
+	}).program(nil)
 	expectRefusal(t, "give the order to Ring.Keep", stopAndResume(t, newRingRun(t, shuffles), newRingRun(t, shuffles), 10)[0])
 
 	decays := decaysItsRate(false).program(nil)

@@ -243,14 +243,22 @@ func (k *keptVariables) encode() (map[string][]byte, error) {
 func (k *keptVariables) load(saved *savedState) error {
 	k.atStart = map[string][]byte{}
 	for i, name := range saved.Variables {
-		value := k.all[name]
-		if value == nil {
+		if k.all[name] == nil {
 			return refuse("this program has not called Keep(%q), as has happened %s", name, elsewhere)
 		}
-		if err := value.Load(bytes.NewReader(saved.variables[i])); err != nil {
-			return refuse("load the kept variable %q: %w", name, err)
-		}
 		k.atStart[name] = saved.variables[i]
+	}
+	return k.restore(k.atStart)
+}
+
+// restore sets those of the variables that the program has registered so far.
+func (k *keptVariables) restore(values map[string][]byte) error {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if variable := k.all[name]; variable != nil {
+			if err := variable.Load(bytes.NewReader(values[name])); err != nil {
+				return refuse("load the kept variable %q: %w", name, err)
+			}
+		}
 	}
 	return nil
 }
