@@ -11,7 +11,7 @@ type float interface{ float32 | float64 }
 
 // kernels are the inner loops of the optimizers: each is one pass over a parameter's weights w,
 // gradient g and state m, v. This file has them in Go, together with the gradient checks and norms;
-// for float32, kernel_amd64.go has AVX2 versions with bit-identical results.
+// kernel_amd64.go has AVX2 versions with bit-identical results.
 //
 // Every product is wrapped in a conversion T(…). That forbids the compiler to emit a fused
 // multiply-add (GOAMD64=v3, arm64), with which peers on different processors would drift apart.
@@ -20,15 +20,12 @@ type kernels[T float] struct {
 	momentum, nesterov, rmsprop func(w, g, v []T, c coef[T])
 	adam                        func(w, g, m, v []T, c coef[T])
 	lamb                        func(u, w, g, m, v []T, c coef[T])
-	usable                      func(x []T) bool
 	peak                        func(x []T) uint64
 	lanes                       func(x []T) [lanes]float64
 }
 
-var kernels64 = plain[float64]()
-
 func plain[T float]() kernels[T] {
-	return kernels[T]{sgd[T], momentum[T], nesterov[T], rmsprop[T], adam[T], lamb[T], usable[T], peak[T], laneSquares[T]}
+	return kernels[T]{sgd[T], momentum[T], nesterov[T], rmsprop[T], adam[T], lamb[T], peak[T], laneSquares[T]}
 }
 
 // A coef holds the coefficients for one parameter in one step. The assembly relies on the field order.
@@ -169,20 +166,11 @@ const (
 func usableArray(a array.Array) bool { return kernels32.usable(a.F32) && kernels64.usable(a.F64) }
 
 // usable reports whether no element is NaN or too large.
-func usable[T float](x []T) bool {
-	var bad uint64 // only the highest bit matters
-	for _, v := range x {
-		bad |= tooLargeBits(v)
+func (k *kernels[T]) usable(x []T) bool {
+	if unsafe.Sizeof(T(0)) == 4 {
+		return k.peak(x) < tooLarge32
 	}
-	return bad>>63 == 0
-}
-
-// tooLargeBits returns a number whose highest bit is set if x is NaN or too large.
-func tooLargeBits[T float](x T) uint64 {
-	if unsafe.Sizeof(x) == 4 {
-		return uint64(tooLarge32-1-math.Float32bits(float32(x))&math.MaxInt32) << 32
-	}
-	return tooLarge64 - 1 - math.Float64bits(float64(x))&math.MaxInt64
+	return k.peak(x) < tooLarge64
 }
 
 // Elements is for package gorgonia_bridge: it holds the elements of one parameter, in memory order.

@@ -10,125 +10,145 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
-// AVX2 versions of the float32 optimizer loops of kernel.go, chosen at startup if the CPU has AVX2.
+// AVX2 versions of the optimizer loops of kernel.go, chosen at startup if the CPU has AVX2.
 // The assembly handles the leading multiple of 8 elements, and the Go kernel the rest. Both do the
 // same operations in the same order, so their results are bit-identical.
+//
+// The assembly stands once, in the .h files. float32_amd64.s and float64_amd64.s define its macros for each type.
 
-var kernels32 = fastest32()
-
-func fastest32() kernels[float32] {
-	if !cpu.X86.HasAVX2 {
-		return plain[float32]()
-	}
-	return kernels[float32]{sgd32, momentum32, nesterov32, rmsprop32, adam32, lamb32, usable32, peak32, lanes32}
-}
-
-func sgd32(w, g []float32, c coef[float32]) {
-	n, g := len(w)&^7, g[:len(w)]
-	if n > 0 {
-		sgdAVX2(&w[0], &g[0], n, &c)
-	}
-	sgd(w[n:], g[n:], c)
-}
-
-func momentum32(w, g, v []float32, c coef[float32]) {
-	n, g, v := len(w)&^7, g[:len(w)], v[:len(w)]
-	if n > 0 {
-		momentumAVX2(&w[0], &g[0], &v[0], n, &c)
-	}
-	momentum(w[n:], g[n:], v[n:], c)
-}
-
-func nesterov32(w, g, v []float32, c coef[float32]) {
-	n, g, v := len(w)&^7, g[:len(w)], v[:len(w)]
-	if n > 0 {
-		nesterovAVX2(&w[0], &g[0], &v[0], n, &c)
-	}
-	nesterov(w[n:], g[n:], v[n:], c)
-}
-
-func rmsprop32(w, g, v []float32, c coef[float32]) {
-	n, g, v := len(w)&^7, g[:len(w)], v[:len(w)]
-	if n > 0 {
-		rmspropAVX2(&w[0], &g[0], &v[0], n, &c)
-	}
-	rmsprop(w[n:], g[n:], v[n:], c)
-}
-
-func adam32(w, g, m, v []float32, c coef[float32]) {
-	n, g, m, v := len(w)&^7, g[:len(w)], m[:len(w)], v[:len(w)]
-	if n > 0 {
-		adamAVX2(&w[0], &g[0], &m[0], &v[0], n, &c)
-	}
-	adam(w[n:], g[n:], m[n:], v[n:], c)
-}
-
-func lamb32(u, w, g, m, v []float32, c coef[float32]) {
-	n, u, g, m, v := len(w)&^7, u[:len(w)], g[:len(w)], m[:len(w)], v[:len(w)]
-	if n > 0 {
-		lambAVX2(&u[0], &w[0], &g[0], &m[0], &v[0], n, &c)
-	}
-	lamb(u[n:], w[n:], g[n:], m[n:], v[n:], c)
-}
-
-func usable32(x []float32) bool {
-	n := len(x) &^ 7
-	return (n == 0 || usableAVX2(&x[0], n)) && usable(x[n:])
-}
-
-func peak32(x []float32) uint64 {
-	n := len(x) &^ 7
-	p := peak(x[n:])
-	if n > 0 {
-		p = max(p, uint64(peakAVX2(&x[0], n)))
-	}
-	return p
-}
-
-func lanes32(x []float32) (lane [lanes]float64) {
-	if len(x) > 0 {
-		squaresAVX2(&x[0], len(x), &lane)
-	}
-	return lane
-}
-
-//go:noescape
-func sgdAVX2(w, grad *float32, n int, c *coef[float32])
-
-//go:noescape
-func momentumAVX2(w, grad, v *float32, n int, c *coef[float32])
-
-//go:noescape
-func nesterovAVX2(w, grad, v *float32, n int, c *coef[float32])
-
-//go:noescape
-func rmspropAVX2(w, grad, v *float32, n int, c *coef[float32])
-
-//go:noescape
-func adamAVX2(w, grad, m, v *float32, n int, c *coef[float32])
-
-//go:noescape
-func lambAVX2(u, w, grad, m, v *float32, n int, c *coef[float32])
-
-//go:noescape
-func usableAVX2(x *float32, n int) bool
-
-//go:noescape
-func peakAVX2(x *float32, n int) uint32
-
-//go:noescape
-func squaresAVX2(x *float32, n int, lane *[8]float64)
-
-// Constants of the macros ALIVE and ROOTED.
 var (
-	unsigned   = repeated(math.MaxInt32) // all bits but the sign
-	leasts     = repeated(math.Float32bits(least))
-	leastRoots = repeated(math.Float32bits(leastRoot))
+	kernels32 = fastest(peaksF32, kernels[float32]{
+		sgd: sgdF32, momentum: momentumF32, nesterov: nesterovF32, rmsprop: rmspropF32, adam: adamF32, lamb: lambF32, lanes: squaresF32,
+	})
+	kernels64 = fastest(peaksF64, kernels[float64]{
+		sgd: sgdF64, momentum: momentumF64, nesterov: nesterovF64, rmsprop: rmspropF64, adam: adamF64, lamb: lambF64, lanes: squaresF64,
+	})
 )
 
-func repeated(x uint32) (all [8]uint32) {
-	for i := range all {
-		all[i] = x
+func fastest[T float](peaks func(x []T) [lanes]T, asm kernels[T]) kernels[T] {
+	if !cpu.X86.HasAVX2 {
+		return plain[T]()
 	}
-	return all
+
+	return kernels[T]{
+		sgd: func(w, g []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.sgd(w[:n], g[:n], c)
+			}
+			sgd(w[n:], g[n:], c)
+		},
+		momentum: func(w, g, v []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.momentum(w[:n], g[:n], v[:n], c)
+			}
+			momentum(w[n:], g[n:], v[n:], c)
+		},
+		nesterov: func(w, g, v []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.nesterov(w[:n], g[:n], v[:n], c)
+			}
+			nesterov(w[n:], g[n:], v[n:], c)
+		},
+		rmsprop: func(w, g, v []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.rmsprop(w[:n], g[:n], v[:n], c)
+			}
+			rmsprop(w[n:], g[n:], v[n:], c)
+		},
+		adam: func(w, g, m, v []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.adam(w[:n], g[:n], m[:n], v[:n], c)
+			}
+			adam(w[n:], g[n:], m[n:], v[n:], c)
+		},
+		lamb: func(u, w, g, m, v []T, c coef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.lamb(u[:n], w[:n], g[:n], m[:n], v[:n], c)
+			}
+			lamb(u[n:], w[n:], g[n:], m[n:], v[n:], c)
+		},
+		peak: func(x []T) uint64 {
+			var most [lanes]T
+			n := len(x) &^ 7
+			if n > 0 {
+				most = peaks(x[:n])
+			}
+			return max(peak(most[:]), peak(x[n:]))
+		},
+		lanes: func(x []T) [lanes]float64 {
+			if len(x) == 0 {
+				return [lanes]float64{}
+			}
+			return asm.lanes(x)
+		},
+	}
+}
+
+//go:noescape
+func sgdF32(w, grad []float32, c coef[float32])
+
+//go:noescape
+func sgdF64(w, grad []float64, c coef[float64])
+
+//go:noescape
+func momentumF32(w, grad, v []float32, c coef[float32])
+
+//go:noescape
+func momentumF64(w, grad, v []float64, c coef[float64])
+
+//go:noescape
+func nesterovF32(w, grad, v []float32, c coef[float32])
+
+//go:noescape
+func nesterovF64(w, grad, v []float64, c coef[float64])
+
+//go:noescape
+func rmspropF32(w, grad, v []float32, c coef[float32])
+
+//go:noescape
+func rmspropF64(w, grad, v []float64, c coef[float64])
+
+//go:noescape
+func adamF32(w, grad, m, v []float32, c coef[float32])
+
+//go:noescape
+func adamF64(w, grad, m, v []float64, c coef[float64])
+
+//go:noescape
+func lambF32(u, w, grad, m, v []float32, c coef[float32])
+
+//go:noescape
+func lambF64(u, w, grad, m, v []float64, c coef[float64])
+
+//go:noescape
+func squaresF32(x []float32) [lanes]float64
+
+//go:noescape
+func squaresF64(x []float64) [lanes]float64
+
+//go:noescape
+func peaksF32(x []float32) [lanes]float32
+
+//go:noescape
+func peaksF64(x []float64) [lanes]float64
+
+// The assembly knows these three vectors as LIMITS: all bits but the sign, least, and leastRoot.
+var (
+	limits32 = repeated(math.MaxInt32*inBothHalves, magnitude[float32](least)*inBothHalves, magnitude[float32](leastRoot)*inBothHalves)
+	limits64 = repeated(math.MaxInt64, magnitude[float64](least), magnitude[float64](leastRoot))
+)
+
+const inBothHalves = 1<<32 + 1
+
+func repeated(patterns ...uint64) (vectors [3][4]uint64) {
+	for i, x := range patterns {
+		vectors[i] = [4]uint64{x, x, x, x}
+	}
+	return vectors
 }

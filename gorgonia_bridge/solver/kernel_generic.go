@@ -2,8 +2,10 @@
 
 package solver
 
-// Without assembly, float32 uses the same Go loops as float64; see kernel.go and native.go.
+// Without assembly, both types use the Go loops; see kernel.go and native.go.
 var (
 	kernels32 = plain[float32]()
 	native32  = plainNative[float32]()
+	kernels64 = plain[float64]()
+	native64  = plainNative[float64]()
 )

@@ -18,34 +18,38 @@ import (
 // The kernels that are in use give the bits of the plain ones, at all lengths
 // and offsets, with subnormal numbers and limits that are met exactly.
 func TestKernelsAreTwins(t *testing.T) {
+	testKernelsAreTwins(t, &kernels32)
+	testKernelsAreTwins(t, &kernels64)
+}
+
+func testKernelsAreTwins[T float](t *testing.T, inUse *kernels[T]) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		n, at := rng.IntN(70), rng.IntN(8)
-		in := make([][]float32, 5)
+		in := make([][]T, 5)
 		for i := range in {
-			in[i] = make([]float32, at+n)[at:]
+			in[i] = make([]T, at+n)[at:]
 			for j := range in[i] {
-				in[i][j] = sample(rng)
+				in[i][j] = sample[T](rng)
 			}
 		}
 		for j, x := range in[3] {
-			in[3][j] = float32(math.Abs(float64(x)))
+			in[3][j] = T(math.Abs(float64(x)))
 		}
-		c := coef[float32]{
-			scale: rng.Float32(), clip: 1, l2: 0.1 * rng.Float32(), rate: rng.Float32(), keep: 1 - rng.Float32()/10,
-			beta1: rng.Float32(), new1: rng.Float32(), beta2: rng.Float32(), new2: rng.Float32(), eps: 1e-8,
+		c := coef[T]{
+			scale: T(rng.Float64()), clip: 1, l2: 0.1 * T(rng.Float64()), rate: T(rng.Float64()), keep: 1 - T(rng.Float64())/10,
+			beta1: T(rng.Float64()), new1: T(rng.Float64()), beta2: T(rng.Float64()), new2: T(rng.Float64()), eps: 1e-8,
 		}
 		if seed%3 == 0 {
-			c.scale, c.clip = 1, float32(math.Inf(1))
+			c.scale, c.clip = 1, T(math.Inf(1))
 		}
-		p := plain[float32]()
-		for name, pair := range map[string][2]func(x [][]float32){
-			"sgd":      pairOf(func(k *kernels[float32], x [][]float32) { k.sgd(x[0], x[1], c) }, p),
-			"momentum": pairOf(func(k *kernels[float32], x [][]float32) { k.momentum(x[0], x[1], x[2], c) }, p),
-			"nesterov": pairOf(func(k *kernels[float32], x [][]float32) { k.nesterov(x[0], x[1], x[2], c) }, p),
-			"rmsprop":  pairOf(func(k *kernels[float32], x [][]float32) { k.rmsprop(x[0], x[1], x[3], c) }, p),
-			"adam":     pairOf(func(k *kernels[float32], x [][]float32) { k.adam(x[0], x[1], x[2], x[3], c) }, p),
-			"lamb":     pairOf(func(k *kernels[float32], x [][]float32) { k.lamb(x[4], x[0], x[1], x[2], x[3], c) }, p),
+		for name, pair := range map[string][2]func(x [][]T){
+			"sgd":      pairOf(func(k *kernels[T], x [][]T) { k.sgd(x[0], x[1], c) }, inUse),
+			"momentum": pairOf(func(k *kernels[T], x [][]T) { k.momentum(x[0], x[1], x[2], c) }, inUse),
+			"nesterov": pairOf(func(k *kernels[T], x [][]T) { k.nesterov(x[0], x[1], x[2], c) }, inUse),
+			"rmsprop":  pairOf(func(k *kernels[T], x [][]T) { k.rmsprop(x[0], x[1], x[3], c) }, inUse),
+			"adam":     pairOf(func(k *kernels[T], x [][]T) { k.adam(x[0], x[1], x[2], x[3], c) }, inUse),
+			"lamb":     pairOf(func(k *kernels[T], x [][]T) { k.lamb(x[4], x[0], x[1], x[2], x[3], c) }, inUse),
 		} {
 			got, want := cloneAll(in), cloneAll(in)
 			pair[0](got)
@@ -60,36 +64,38 @@ func TestKernelsAreTwins(t *testing.T) {
 }
 
 // pairOf returns what f does with the kernels in use, and with the plain ones.
-func pairOf(f func(k *kernels[float32], x [][]float32), plain kernels[float32]) [2]func([][]float32) {
-	return [2]func([][]float32){
-		func(x [][]float32) { f(&kernels32, x) },
-		func(x [][]float32) { f(&plain, x) },
+func pairOf[T float](f func(k *kernels[T], x [][]T), inUse *kernels[T]) [2]func([][]T) {
+	return [2]func([][]T){
+		func(x [][]T) { f(inUse, x) },
+		func(x [][]T) { f(new(plain[T]()), x) },
 	}
 }
 
-func sample(rng *rand.Rand) float32 {
+func sample[T float](rng *rand.Rand) T {
 	switch rng.IntN(12) {
 	case 0:
-		return math.SmallestNonzeroFloat32 * float32(rng.IntN(1000))
+		return math.SmallestNonzeroFloat32 * T(rng.IntN(1000))
 	case 1:
-		return float32(math.Copysign(0, rng.Float64()-0.5))
+		return T(math.Copysign(0, rng.Float64()-0.5))
 	case 2:
-		return float32(1 - 2*rng.IntN(2))
+		return T(1 - 2*rng.IntN(2))
 	case 3:
-		return float32(1e18 * rng.NormFloat64())
+		return T(1e18 * rng.NormFloat64())
 	}
-	return float32(rng.NormFloat64())
+	return T(rng.NormFloat64())
 }
 
-func cloneAll(x [][]float32) [][]float32 {
-	out := make([][]float32, len(x))
+func cloneAll[T float](x [][]T) [][]T {
+	out := make([][]T, len(x))
 	for i := range x {
 		out[i] = slices.Clone(x[i])
 	}
 	return out
 }
 
-func sameBits(a, b float32) bool { return math.Float32bits(a) == math.Float32bits(b) }
+func sameBits[T float](a, b T) bool {
+	return magnitude(a) == magnitude(b) && math.Signbit(float64(a)) == math.Signbit(float64(b))
+}
 
 // One element anywhere that is too large, or no number, is found; smaller ones
 // are not.

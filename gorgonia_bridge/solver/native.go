@@ -272,8 +272,6 @@ type nativeKernels[T float] struct {
 	adam              func(w, g, m, v []T, c *nativeCoef[T])
 }
 
-var native64 = plainNative[float64]()
-
 func plainNative[T float]() nativeKernels[T] {
 	return nativeKernels[T]{nativeSGD[T], nativeMomentum[T], nativeRMSProp[T], nativeAdam[T]}
 }

@@ -4,58 +4,71 @@ package solver
 
 import "golang.org/x/sys/cpu"
 
-// AVX2 versions of the float32 loops of native.go, which speed up Gorgonia's own solvers. The
+// AVX2 versions of the loops of native.go, which speed up Gorgonia's own solvers. The
 // assembly handles the leading multiple of 8 elements, and the Go kernel the rest.
 
-var native32 = fastestNative32()
+var (
+	native32 = fastestNative(nativeKernels[float32]{nativeSGDF32, nativeMomentumF32, nativeRMSPropF32, nativeAdamF32})
+	native64 = fastestNative(nativeKernels[float64]{nativeSGDF64, nativeMomentumF64, nativeRMSPropF64, nativeAdamF64})
+)
 
-func fastestNative32() nativeKernels[float32] {
+func fastestNative[T float](asm nativeKernels[T]) nativeKernels[T] {
 	if !cpu.X86.HasAVX2 {
-		return plainNative[float32]()
+		return plainNative[T]()
 	}
-	return nativeKernels[float32]{nativeSGD32, nativeMomentum32, nativeRMSProp32, nativeAdam32}
-}
 
-func nativeSGD32(w, g []float32, c *nativeCoef[float32]) {
-	n, g := len(w)&^7, g[:len(w)]
-	if n > 0 {
-		nativeSGDAVX2(&w[0], &g[0], n, c)
+	return nativeKernels[T]{
+		sgd: func(w, g []T, c *nativeCoef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.sgd(w[:n], g[:n], c)
+			}
+			nativeSGD(w[n:], g[n:], c)
+		},
+		momentum: func(w, g, v []T, c *nativeCoef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.momentum(w[:n], g[:n], v[:n], c)
+			}
+			nativeMomentum(w[n:], g[n:], v[n:], c)
+		},
+		rmsprop: func(w, g, v []T, c *nativeCoef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.rmsprop(w[:n], g[:n], v[:n], c)
+			}
+			nativeRMSProp(w[n:], g[n:], v[n:], c)
+		},
+		adam: func(w, g, m, v []T, c *nativeCoef[T]) {
+			n := len(w) &^ 7
+			if n > 0 {
+				asm.adam(w[:n], g[:n], m[:n], v[:n], c)
+			}
+			nativeAdam(w[n:], g[n:], m[n:], v[n:], c)
+		},
 	}
-	nativeSGD(w[n:], g[n:], c)
-}
-
-func nativeMomentum32(w, g, v []float32, c *nativeCoef[float32]) {
-	n, g, v := len(w)&^7, g[:len(w)], v[:len(w)]
-	if n > 0 {
-		nativeMomentumAVX2(&w[0], &g[0], &v[0], n, c)
-	}
-	nativeMomentum(w[n:], g[n:], v[n:], c)
-}
-
-func nativeRMSProp32(w, g, v []float32, c *nativeCoef[float32]) {
-	n, g, v := len(w)&^7, g[:len(w)], v[:len(w)]
-	if n > 0 {
-		nativeRMSPropAVX2(&w[0], &g[0], &v[0], n, c)
-	}
-	nativeRMSProp(w[n:], g[n:], v[n:], c)
-}
-
-func nativeAdam32(w, g, m, v []float32, c *nativeCoef[float32]) {
-	n, g, m, v := len(w)&^7, g[:len(w)], m[:len(w)], v[:len(w)]
-	if n > 0 {
-		nativeAdamAVX2(&w[0], &g[0], &m[0], &v[0], n, c)
-	}
-	nativeAdam(w[n:], g[n:], m[n:], v[n:], c)
 }
 
 //go:noescape
-func nativeSGDAVX2(w, grad *float32, n int, c *nativeCoef[float32])
+func nativeSGDF32(w, grad []float32, c *nativeCoef[float32])
 
 //go:noescape
-func nativeMomentumAVX2(w, grad, v *float32, n int, c *nativeCoef[float32])
+func nativeSGDF64(w, grad []float64, c *nativeCoef[float64])
 
 //go:noescape
-func nativeRMSPropAVX2(w, grad, v *float32, n int, c *nativeCoef[float32])
+func nativeMomentumF32(w, grad, v []float32, c *nativeCoef[float32])
 
 //go:noescape
-func nativeAdamAVX2(w, grad, m, v *float32, n int, c *nativeCoef[float32])
+func nativeMomentumF64(w, grad, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func nativeRMSPropF32(w, grad, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func nativeRMSPropF64(w, grad, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func nativeAdamF32(w, grad, m, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func nativeAdamF64(w, grad, m, v []float64, c *nativeCoef[float64])
