@@ -227,7 +227,7 @@ func (h *hook) hint() string {
 	switch {
 	case h.machines == 0:
 		return "gorgonia.NewTapeMachine(g, b.VM())"
-	case slow && h.gradients.params[0].dtype == tensor.Float32:
+	case slow:
 		return "gorgonia.Use(blas.Implementation{})"
 	case h.refitErr != nil:
 		return "a standard tape machine of gorgonia v0.9.18: " + h.refitErr.Error()

@@ -29,31 +29,42 @@ const (
 // binaryOp applies an operator to two tensors, or to a tensor and a scalar. same is Gorgonia's
 // retSame: a comparison yields ones and zeros of the operands' type, not bools.
 func (l loops[T]) binaryOp(operator uint64, same bool) compute {
-	var f func(dst, x, y []T)
-	switch operator {
-	case plus:
-		f = l.add
-	case minus:
-		f = plainSub[T]
-	case times:
-		f = l.mul
-	case divide:
-		f = plainDiv[T]
-	}
+	f := l.arithmetic(operator)
+	compare := map[uint64]func(dst, x []T, bound T){less: l.below, greater: l.above, atMost: l.atMost, atLeast: l.atLeast}[operator]
+	repeated := make([]T, chunk)
+
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x, y := elements[T](in[0]), elements[T](in[1])
+		left, isLeftScalar := scalarOf[T](in[0])
+		right, isRightScalar := scalarOf[T](in[1])
+
+		// Gorgonia has two loops that divide by a tensor, and they treat 0 differently. A solver can clip an
+		// infinity but not a NaN, so the choice matters.
+		f := f
+		if operator == divide && !isRightScalar && !s.wasInPlace {
+			f = l.divOrInf
+		}
+
 		switch {
-		case f != nil && x != nil && y != nil && in[0].Shape().Eq(in[1].Shape()):
+		case f != nil && s.matches(len(x)) && y != nil && in[0].Shape().Eq(in[1].Shape()):
 			to := s.output()
 			f(data[T](to), x, y)
 			return to
-		case operator == atLeast && same && x != nil:
-			if bound, ok := in[1].Data().(T); ok {
-				to := s.output()
-				l.atLeast(data[T](to), x, bound)
-				return to
-			}
+		case f != nil && s.matches(len(x)) && isRightScalar:
+			to := s.output()
+			withScalar(f, data[T](to), x, right, repeated)
+			return to
+		case f != nil && isLeftScalar && s.matches(len(y)):
+			to := s.output()
+			swapped := func(dst, a, b []T) { f(dst, b, a) }
+			withScalar(swapped, data[T](to), y, left, repeated)
+			return to
+		case compare != nil && same && s.matches(len(x)) && isRightScalar:
+			to := s.output()
+			compare(data[T](to), x, right)
+			return to
 		}
+
 		if operator > power && !same {
 			return nil // the result is a tensor of bools
 		}
@@ -65,27 +76,36 @@ func (l loops[T]) binaryOp(operator uint64, same bool) compute {
 	}
 }
 
-func plainSub[T float](dst, x, y []T) {
-	dst, y = dst[:len(x)], y[:len(x)]
-	for i, v := range x {
-		dst[i] = v - y[i]
+// arithmetic returns the loop for an operator, or nil.
+func (l loops[T]) arithmetic(operator uint64) func(dst, x, y []T) {
+	return map[uint64]func(dst, x, y []T){plus: l.add, minus: l.sub, times: l.mul, divide: l.div}[operator]
+}
+
+// chunk is the length of a temporary operand, which stays in the L1 cache.
+const chunk = 256
+
+// withScalar applies f to x and a scalar, which it repeats in room.
+func withScalar[T float](f func(dst, x, y []T), dst, x []T, y T, room []T) {
+	fill(room[:min(len(x), len(room))], y)
+	for len(x) > 0 {
+		n := min(len(x), len(room))
+		f(dst[:n], x[:n], room[:n])
+		dst, x = dst[n:], x[n:]
 	}
 }
 
-func plainDiv[T float](dst, x, y []T) {
-	dst, y = dst[:len(x)], y[:len(x)]
-	for i, v := range x {
-		dst[i] = v / y[i]
-	}
-}
-
-func atLeast64(dst, src []float64, bound float64) {
-	dst = dst[:len(src)]
-	for i, v := range src {
-		dst[i] = 0
-		if v >= bound {
-			dst[i] = 1
+// function applies the unary function that Gorgonia knows by this name.
+func (l loops[T]) function(name string) compute {
+	f := l.functions[name]
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		x := elements[T](in[0])
+		if f == nil || !s.matches(len(x)) {
+			return unary(s, in)
 		}
+
+		to := s.output()
+		f(data[T](to), x)
+		return to
 	}
 }
 
@@ -289,22 +309,8 @@ func (l loops[T]) softMaxRowGradient(dx, y, dy, room []T, log bool) {
 	}
 }
 
-// plainExp sets dst[i] to exp(src[i] - less). No exponent may be positive.
-func plainExp(dst, src []float32, less float32) {
-	for i, x := range src {
-		dst[i] = exp32(x - less)
-	}
-}
-
-func exp64(dst, src []float64, less float64) {
-	for i, x := range src {
-		dst[i] = math.Exp(x - less)
-	}
-}
-
 // exp32 returns eˣ for x ≤ 0 to within 2 ulp, as 2ⁿ·eʳ with |r| ≤ ln(2)/2. Subnormal results
-// are flushed to 0. Products are rounded before they are added (no FMA), to match the assembly
-// of exp8.
+// are flushed to 0. Products are rounded before they are added (no FMA), to match the assembly.
 func exp32(x float32) float32 {
 	const (
 		perLn2  = 1 / math.Ln2
@@ -336,25 +342,21 @@ func computeBroadcast(b broadcast, dt tensor.Dtype) compute {
 
 // broadcast adds or multiplies by the smaller operand without expanding it to the full size.
 func (l loops[T]) broadcast(b broadcast) compute {
-	f := map[uint64]func(dst, x, y []T){plus: l.add, times: l.mul}[b.operator]
-	var same [256]T
+	f := l.arithmetic(b.operator)
+	repeated := make([]T, chunk)
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x, y := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
 		to := s.output()
 		dst := data[T](to)
 		for range b.outer {
 			if b.inner == 1 {
-				f(dst[:b.size], x[:b.size], y)
+				f(dst[:b.size], x[:b.size], y[:b.size])
 				dst, x = dst[b.size:], x[b.size:]
 				continue
 			}
 			for _, v := range y {
-				fill(same[:min(b.inner, len(same))], v)
-				for left := b.inner; left > 0; {
-					n := min(left, len(same))
-					f(dst[:n], x[:n], same[:n])
-					dst, x, left = dst[n:], x[n:], left-n
-				}
+				withScalar(f, dst, x[:b.inner], v, repeated)
+				dst, x = dst[b.inner:], x[b.inner:]
 			}
 		}
 		return to

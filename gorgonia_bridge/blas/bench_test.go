@@ -19,13 +19,13 @@ func BenchmarkSgemm(b *testing.B) {
 	const n, t = blas.NoTrans, blas.Trans
 	implementations := []struct {
 		name string
-		f    sgemm
+		f    gemm[float32]
 	}{{"gonum", gonum.Implementation{}.Sgemm}}
-	for _, kern := range kernels() {
+	for _, kern := range kernels32 {
 		implementations = append(implementations, struct {
 			name string
-			f    sgemm
-		}{kern.name, kern.sgemm})
+			f    gemm[float32]
+		}{kern.name, kern.gemm})
 	}
 	for _, s := range []struct {
 		name    string

@@ -2,32 +2,24 @@ package blas
 
 import (
 	"reflect"
+	"slices"
 	"unsafe"
 
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"gonum.org/v1/gonum/blas"
-	"gonum.org/v1/gonum/blas/gonum"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
 // The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
-// repeat, transpose, embedding, dropout); arithmetic.go has the rest. Refit calls computeFor once for each
+// repeat, transpose, embedding); arithmetic.go and dropout.go have the rest. Refit calls computeFor once for each
 // op of a tape machine, and runs the returned compute function in a fastOp in every pass.
 
-// loops are the inner loops for one element type: for float32 those of the best kernel, for float64
-// plain Go. Its methods return compute functions.
+// loops are the inner loops for one element type, those of the best kernel. Its methods return compute functions.
 type loops[T float] struct {
-	add, mul    func(dst, x, y []T)
-	atLeast     func(dst, src []T, bound T)
-	transpose2D func(dst, src []T, rows, cols, ld int)
-	exp         func(dst, src []T, less T) // see plainExp
-	rectify     func(dst, x, bias []T)     // max(x + bias, 0); there is one bias for all elements, or one for each
-	rectifyDiff func(dst, x, bias, dy []T) // dy where x + bias is at least 0, else 0
-	total       func(x []T) T              // the sum of all elements
-	scratch     *scratch[T]
-
-	gemm     gemm[T] // for convolutions
+	*kernel[T]
+	scratch  *scratch[T]
+	ones     []T     // see total
 	usedGemm gemm[T] // of the BLAS that was passed to gorgonia.Use
 }
 
@@ -36,17 +28,24 @@ type float interface{ float32 | float64 }
 type gemm[T float] func(tA, tB blas.Transpose, m, n, k int, alpha T, a []T, lda int, b []T, ldb int, beta T, c []T, ldc int)
 
 var (
-	loops32 = loops[float32]{
-		add: best.add, mul: best.mul, atLeast: best.atLeast, transpose2D: best.transpose2D, exp: best.exp,
-		rectify: best.rectify, rectifyDiff: best.rectifyDiff, total: best.total,
-		scratch: new(scratch[float32]), gemm: best.sgemm, usedGemm: usedSgemm,
-	}
-	loops64 = loops[float64]{
-		add: plainAdd[float64], mul: plainMul[float64], atLeast: atLeast64, transpose2D: transpose2D[float64], exp: exp64,
-		rectify: plainRectify[float64], rectifyDiff: plainRectifyDiff[float64], total: total[float64],
-		scratch: new(scratch[float64]), gemm: gonum.Implementation{}.Dgemm, usedGemm: usedDgemm,
-	}
+	loops32 = newLoops(usedSgemm)
+	loops64 = newLoops(usedDgemm)
 )
+
+func newLoops[T float](used gemm[T]) loops[T] {
+	all := kernels[T]()
+	return loops[T]{kernel: all[len(all)-1], scratch: new(scratch[T]), ones: slices.Repeat([]T{1}, 1024), usedGemm: used}
+}
+
+// ofType returns the argument that has the type V. Generic code finds the variable for its element type with it.
+func ofType[V any](for32, for64 any) V {
+	if v, ok := for32.(V); ok {
+		return v
+	}
+	return for64.(V)
+}
+
+func sizeOf[T float]() int { return int(unsafe.Sizeof(T(0))) }
 
 // computeFor returns the compute function for one of Gorgonia's ops, or nil if the op is left as it
 // is. It reads the op's unexported fields.
@@ -88,7 +87,7 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 			return l.binaryOp(kind.Field(0).Uint(), fields.FieldByName("retSame").Bool())
 		}
 	case "elemUnaryOp":
-		return unary
+		return l.function(op.String())
 	case "transposeOp":
 		return l.transpose(fields.FieldByName("pattern"))
 	case "byIndicesOp":
@@ -97,7 +96,9 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		return l.scatterRows(int(fields.Field(0).Elem().FieldByName("axis").Int()))
 	case "dropoutOp":
 		return l.dropout(fields)
-	case "dropoutDiffOp", "batchnormDiffOp":
+	case "dropoutDiffOp":
+		return l.dropoutGradient(fields.Field(0).Elem().FieldByName("probability").Float())
+	case "batchnormDiffOp":
 		return preallocated
 	case "BatchNormOp": // expects a copy of the operand in its output
 		return overCopy
@@ -261,7 +262,7 @@ func (l loops[T]) transpose(order reflect.Value) compute {
 			strides[i] = from[order.Index(i).Int()]
 		}
 		to := s.output()
-		permute(data[T](to), x, s.shape, strides[:len(from)], l.transpose2D)
+		permute(data[T](to), x, s.shape, strides[:len(from)], l.interleave)
 		return to
 	}
 }
@@ -295,32 +296,4 @@ func rowIndices[T float](v gorgonia.Value, table []T, shape tensor.Shape, axis i
 		}
 	}
 	return numbers, len(table) / shape[0], true
-}
-
-// dropout zeroes elements at random, using the op's own generator, and scales the others up. It
-// reads the op's training flag in every pass, since that may change.
-func (loops[T]) dropout(op reflect.Value) compute {
-	keep := 1 - op.FieldByName("probability").Float()
-	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
-	random := op.FieldByName("rndGen")
-	next := expose(random).Convert(reflect.TypeFor[func() float64]()).Interface().(func() float64)
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x := elements[T](in[0])
-		if x == nil {
-			return nil
-		}
-		to := s.output()
-		y := data[T](to)
-		if !*training || keep == 1 {
-			copy(y, x)
-			return to
-		}
-		for i, v := range x {
-			y[i] = 0
-			if T(next()) < T(keep) {
-				y[i] = v / T(keep)
-			}
-		}
-		return to
-	}
 }

@@ -1,4 +1,4 @@
-// Package blas makes Gorgonia's float32 networks several times as fast on amd64, without cgo.
+// Package blas makes Gorgonia's float32 and float64 networks several times as fast on amd64, without cgo.
 //
 // Install [Implementation] first, for matrix products. Then give [Engine] to the tape machine, for
 // transposes, comparisons and sums:
@@ -21,8 +21,8 @@ package blas
 // The source files:
 //
 //	engine.go   Engine, and the permutation of axes
-//	product.go  Sgemm; threads.go divides it among threads
-//	kernel.go   the innermost loops, in Go and (kernel_amd64.go) in assembly, which gen writes
+//	product.go  Sgemm and Dgemm, with pack.go and dots.go; threads.go divides them among threads
+//	kernel.go   the innermost loops, with elements.go, in Go and (kernel_amd64.go) in assembly, which gen writes
 //	conv.go     Conv2d; pool.go and rectify.go have the other ops
 //	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
-//	            match.go finds convolutions and broadcasts, compute.go and arithmetic.go compute
+//	            match.go finds convolutions and broadcasts, compute.go, arithmetic.go and dropout.go compute

@@ -85,36 +85,52 @@ func permuteInPlace[T float](data []T, shape, strides []int, l *loops[T]) {
 	room := l.scratch.get(len(data))
 	defer l.scratch.pool.Put(room)
 	tmp := (*room)[:len(data)]
-	permute(tmp, data, shape, strides, l.transpose2D)
+	permute(tmp, data, shape, strides, l.interleave)
 	copy(data, tmp)
 }
 
 // GteScalar returns t ≥ s, or s ≥ t, as ones and zeros if so asked by
 // tensor.AsSameType.
 func (e Engine) GteScalar(t tensor.Tensor, s interface{}, leftTensor bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
-	d := plain(t)
-	bound, ok := scalar32(s)
-	if d == nil || !ok || !leftTensor || !contiguous32(d) {
+	var to tensor.Tensor
+	if bound, ok := scalarOf[float32](s); ok && leftTensor {
+		to = loops32.gteScalar(t, bound, opts)
+	} else if bound, ok := scalarOf[float64](s); ok && leftTensor {
+		to = loops64.gteScalar(t, bound, opts)
+	}
+	if to == nil {
 		return e.StandardEngine.GteScalar(t, s, leftTensor, opts...)
 	}
+	return to, nil
+}
+
+// gteScalar does nothing and returns nil in cases that it leaves to the standard engine.
+func (l loops[T]) gteScalar(t tensor.Tensor, bound T, opts []tensor.FuncOpt) tensor.Tensor {
+	x := elements[T](t)
+	if x == nil {
+		return nil
+	}
+
 	o := tensor.ParseFuncOpts(opts...)
-	reuse, incr := o.IncrReuse()
-	to, _ := reuse.(*tensor.Dense)
+	to, incr := o.IncrReuse()
 	switch {
 	case !o.Same() || !o.Safe() || incr:
-		return e.StandardEngine.GteScalar(t, s, leftTensor, opts...)
-	case reuse == nil:
-		to = tensor.NewDense(tensor.Float32, d.Shape().Clone(), tensor.WithEngine(e))
-	case to == nil || plain(to) == nil || !contiguous32(to) || !to.Shape().Eq(d.Shape()):
-		return e.StandardEngine.GteScalar(t, s, leftTensor, opts...)
+		return nil
+	case to == nil:
+		to = tensor.NewDense(t.Dtype(), t.Shape().Clone(), tensor.WithEngine(Engine{}))
+	case elements[T](to) == nil || !to.Shape().Eq(t.Shape()):
+		return nil
 	}
-	best.atLeast(to.Float32s(), d.Float32s(), bound)
-	return to, nil
+	l.atLeast(data[T](plain(to)), x, bound)
+	return to
 }
 
 // Add returns a + b. The tape machine adds up gradients and biases with it.
 func (e Engine) Add(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
-	if to := elementwise(a, b, best.add, opts); to != nil {
+	if to := elementwise(a, b, loops32.add, opts); to != nil {
+		return to, nil
+	}
+	if to := elementwise(a, b, loops64.add, opts); to != nil {
 		return to, nil
 	}
 	return e.StandardEngine.Add(a, b, opts...)
@@ -122,7 +138,10 @@ func (e Engine) Add(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, 
 
 // Mul returns the products of the elements of a and b.
 func (e Engine) Mul(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
-	if to := elementwise(a, b, best.mul, opts); to != nil {
+	if to := elementwise(a, b, loops32.mul, opts); to != nil {
+		return to, nil
+	}
+	if to := elementwise(a, b, loops64.mul, opts); to != nil {
 		return to, nil
 	}
 	return e.StandardEngine.Mul(a, b, opts...)
@@ -130,9 +149,9 @@ func (e Engine) Mul(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, 
 
 // elementwise applies f to a and b, into the destination that the options select. It does
 // nothing and returns nil in cases that it leaves to the standard engine.
-func elementwise(a, b tensor.Tensor, f func(dst, x, y []float32), opts []tensor.FuncOpt) tensor.Tensor {
+func elementwise[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tensor.FuncOpt) tensor.Tensor {
 	x, y := plain(a), plain(b)
-	if x == nil || y == nil || !contiguous32(x) || !contiguous32(y) || !x.Shape().Eq(y.Shape()) {
+	if x == nil || y == nil || elements[T](x) == nil || elements[T](y) == nil || !x.Shape().Eq(y.Shape()) {
 		return nil
 	}
 	o := tensor.ParseFuncOpts(opts...)
@@ -142,26 +161,24 @@ func elementwise(a, b tensor.Tensor, f func(dst, x, y []float32), opts []tensor.
 	case incr:
 		return nil
 	case reuse != nil:
-		if to = plain(reuse); to == nil || !contiguous32(to) || !to.Shape().Eq(x.Shape()) {
+		if to = plain(reuse); to == nil || elements[T](to) == nil || !to.Shape().Eq(x.Shape()) {
 			return nil
 		}
 	case o.Safe():
-		to = tensor.NewDense(tensor.Float32, x.Shape().Clone(), tensor.WithEngine(x.Engine()))
+		to = tensor.NewDense(x.Dtype(), x.Shape().Clone(), tensor.WithEngine(x.Engine()))
 	}
-	f(to.Float32s(), x.Float32s(), y.Float32s())
+	f(data[T](to), data[T](x), data[T](y))
 	return to
 }
 
-// scalar32 is the value of a scalar, or of a tensor that is one.
-func scalar32(s interface{}) (float32, bool) {
-	if d, ok := s.(*tensor.Dense); ok && d.IsScalar() {
-		s = d.ScalarValue()
+// scalarOf returns the value of a number, of one of Gorgonia's scalars, or of a tensor that is a scalar.
+func scalarOf[T float](s any) (T, bool) {
+	if v, ok := s.(gorgonia.Value); ok && v.Shape().IsScalar() {
+		s = v.Data()
 	}
-	v, ok := s.(float32)
+	v, ok := s.(T)
 	return v, ok
 }
-
-func contiguous32(d *tensor.Dense) bool { return d.Dtype() == tensor.Float32 && flat(d) }
 
 // inOrder reports whether the strides are those of a row-major tensor. Those of a
 // slice of a transposed one are not, though it may need no iterator.
@@ -187,16 +204,16 @@ func contiguous[T float](v *tensor.Dense) []T {
 		return data[:shape.TotalSize()]
 	}
 	ordered := make([]T, shape.TotalSize())
-	permute(ordered, data, shape, strides, transpose2D[T])
+	permute(ordered, data, shape, strides, plainInterleave[T])
 	return ordered
 }
 
 // permute copies a strided tensor to dst in row-major order. Element (i, j, …) is at
 // src[i*strides[0] + j*strides[1] + …].
-func permute[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
+func permute[T float](dst, src []T, shape, strides []int, interleave interleaver[T]) {
 	var room [2][8]int
 	shape, strides = mergeDims(shape, strides, room[0][:0], room[1][:0])
-	walk(dst, src, shape, strides, transpose2D)
+	walk(dst, src, shape, strides, interleave)
 }
 
 // mergeDims drops dimensions of size 1, and merges neighbours that are contiguous in memory.
@@ -216,16 +233,16 @@ func mergeDims(shape, strides, newShape, newStrides []int) ([]int, []int) {
 }
 
 // walk is the recursion of permute. It ends in a strided copy or a matrix transpose.
-func walk[T float](dst, src []T, shape, strides []int, transpose2D func(dst, src []T, rows, cols, ld int)) {
+func walk[T float](dst, src []T, shape, strides []int, interleave interleaver[T]) {
 	switch {
 	case len(shape) == 1:
 		gather(dst[:shape[0]], src, strides[0])
 	case len(shape) == 2 && strides[0] == 1:
-		transpose2D(dst, src, shape[0], shape[1], strides[1])
+		interleave(shape[0], shape[1], src, strides[1], dst, shape[1], 1)
 	default:
 		each := len(dst) / shape[0]
 		for i := range shape[0] {
-			walk(dst[i*each:][:each], src[i*strides[0]:], shape[1:], strides[1:], transpose2D)
+			walk(dst[i*each:][:each], src[i*strides[0]:], shape[1:], strides[1:], interleave)
 		}
 	}
 }
@@ -237,12 +254,5 @@ func gather[T float](dst, src []T, stride int) {
 	}
 	for i := range dst {
 		dst[i] = src[i*stride]
-	}
-}
-
-// transpose2D transposes a matrix: row i and column j of dst is element i + j*ld of src.
-func transpose2D[T float](dst, src []T, rows, cols, ld int) {
-	for i := range rows {
-		gather(dst[i*cols:][:cols], src[i:], ld)
 	}
 }

@@ -20,6 +20,7 @@ type fastOp struct {
 	node        *gorgonia.Node
 	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
 	over        int                  // the index of an operand that the result may overwrite, or -1
+	wasInPlace  bool                 // in Gorgonia's program, the result has the register of an operand
 	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
 
 	operand *tensor.Dense      // that operand, in this pass
@@ -76,6 +77,9 @@ func (s *fastOp) output() *tensor.Dense {
 func (s *fastOp) fits(d *tensor.Dense) bool {
 	return d.Dtype() == s.dtype && slices.Equal(d.Shape(), s.shape) && plain(d) != nil && flat(d)
 }
+
+// matches reports whether an operand of this length has one element for each of the result.
+func (s *fastOp) matches(length int) bool { return length > 0 && length == s.shape.TotalSize() }
 
 // A reuseCheck finds the results that the user's code keeps for longer than a pass, whose memory must
 // not be reused. In the first passes every result gets new memory, as in Gorgonia. Then a garbage

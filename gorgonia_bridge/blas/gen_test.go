@@ -13,16 +13,16 @@ func TestGenerated(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles the generator")
 	}
-	gen, err := filepath.Abs("gen/main.go")
-	if err != nil {
-		t.Fatal(err)
+	gen := filepath.Join(t.TempDir(), "gen.exe")
+	if out, err := exec.Command("go", "build", "-o", gen, "./gen").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
 	}
-	cmd := exec.Command("go", "run", gen)
+	cmd := exec.Command(gen)
 	cmd.Dir = t.TempDir()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	for _, name := range []string{"tile_amd64.s", "tile_amd64.go"} {
+	for _, name := range []string{"loops_amd64.s", "loops_amd64.go"} {
 		want, err := os.ReadFile(filepath.Join(cmd.Dir, name))
 		if err != nil {
 			t.Fatal(err)

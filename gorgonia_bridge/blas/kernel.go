@@ -2,90 +2,135 @@ package blas
 
 import "math"
 
-// A kernel is the set of innermost float32 loops for one kind of processor, for the matrix product
-// (product.go) and for elementwise ops. The variable best holds the one for this machine. This file has
-// the kernel in plain Go, whose loops also handle the tails that the assembly leaves.
-type kernel struct {
-	name        string
-	tiles       []tile                       // indexed by the number of rows; all are right.width columns wide
-	left, right packer                       // copy A and B into strips: the layout that tiles read
-	dot         func(x, y []float32) float32 // of equal length
-	unpacked    int                          // if A has at most this many rows, B is not packed
-	colliding   int                          // the same if the rows of B collide in the caches
-	latency     int                          // a tile of fewer rows takes as long as one of this many
+// A kernel is the set of innermost loops for one element type and one kind of processor. The variables
+// loops32 and loops64 hold the best ones for this machine. This file has the kernel in plain Go.
+type kernel[T float] struct {
+	name string
+	elementLoops[T]
 
-	// For the engine.
-	transpose2D func(dst, src []float32, rows, cols, ld int) // see the function
-	atLeast     func(dst, src []float32, bound float32)      // 1 where src ≥ bound, else 0
+	// For the matrix product; see product.go.
+	tiling[T]
+	copyLeft   stripCopier[T] // for strips of A
+	interleave interleaver[T]
+	dot        func(x, y []T) T // of equal length
+	unpacked   int              // if A has at most this many rows, B is not packed
+	panelBytes int              // about the size of a block of B
+	latency    int              // a tile of fewer rows takes as long as one of this many
 
-	add, mul func(dst, x, y []float32)              // element by element; dst may be x or y
-	exp      func(dst, src []float32, less float32) // see plainExp
+	// tall, if not nil, has taller and narrower tiles with the same results. They take the 9 or 10 rows of a 3×3 filter
+	// or of ten classes in one pass over B. They cannot read a packed A.
+	tall *kernel[T]
 
-	rectify     func(dst, x, bias []float32) // see loops
-	rectifyDiff func(dst, x, bias, dy []float32)
+	workspaces freeList[workspace[T]]
+	teams      freeList[team[T]]
 }
 
-// A tile computes one block of C that fits in registers. It multiplies k columns of a packed strip
-// of A by k rows of a strip of B, which are step elements apart. It stores the result in C, whose
-// rows are ldc elements apart, or adds it there.
-type tile func(k int, a, b []float32, step int, c []float32, ldc int, add bool)
+// A tiling has the tiles of one instruction set.
+type tiling[T float] struct {
+	lanes     int            // the elements in a vector register
+	tiles     [][]tile[T]    // by the number of rows, then by that of vectors in a row; index 0 is for one
+	copyRight stripCopier[T] // for strips of B
 
-// cost estimates the multiplications for m×n elements of C, per unit of k, including the
-// waste of partial tiles.
-func (kern *kernel) cost(m, n int) int {
-	wide := kern.right.width
-	return max(m, kern.latency) * ((n + wide - 1) / wide * wide)
+	// dotTile sums the first k terms, a positive multiple of dotTileBytes. It is nil without assembly.
+	dotTile func(k int, a, b []T, t *dotTile[T])
 }
 
-// height returns the tile height that splits m rows most evenly. A short last tile would be
-// limited by the latency of its additions.
-func (kern *kernel) height(m int) int {
-	tiles := (m + kern.left.width - 1) / kern.left.width
-	return (m + tiles - 1) / tiles
+// A tile computes blocks of C that fit in registers, from left to right. It multiplies one strip of A by successive
+// strips of B.
+type tile[T float] func(a, b, c []T, r *tileRow)
+
+// A tileRow describes the work of one call of a tile. Distances are in elements.
+type tileRow struct {
+	count, k     int  // the number of blocks, and of terms in each sum
+	aRow, aCol   int  // the distances between the rows of A, and between its columns
+	bRow, bStrip int  // the distances between the rows of B, and between its strips
+	cRow         int  // the distance between the rows of C
+	lastLanes    int  // how many elements of the last vector in a row of a block belong to C
+	add          bool // whether the product is added to C, or replaces it
+	prefetch     bool // whether B is too large for the L1 cache
 }
 
-// generic is the kernel in Go.
-var generic = &kernel{
-	name:        "generic",
-	tiles:       []tile{1: plainTile(1), 2: plainTile(2), 3: plainTile(3), 4: plainTile(4)},
-	left:        plainPacker(plainRows),
-	right:       plainPacker(plainCols),
-	dot:         plainDot,
-	unpacked:    0, // plainSums requires a packed B
-	latency:     1,
-	transpose2D: transpose2D[float32],
-	atLeast:     plainAtLeast,
-	add:         plainAdd[float32],
-	mul:         plainMul[float32],
-	exp:         plainExp,
+// maxRows and maxCols return the size of the largest tile.
+func (t *tiling[T]) maxRows() int { return len(t.tiles) }
+func (t *tiling[T]) maxCols() int { return len(t.tiles[0]) * t.lanes }
 
-	rectify:     plainRectify[float32],
-	rectifyDiff: plainRectifyDiff[float32],
+// nextRows returns how many of the remaining rows of C come next, in tiles of one height. The last two tiles share their
+// rows evenly, since a short tile would be limited by the latency of its additions.
+func (t *tiling[T]) nextRows(remaining int) (rows, height int) {
+	switch most := t.maxRows(); {
+	case remaining <= most:
+		return remaining, remaining
+	case remaining < 2*most:
+		return remaining / 2, remaining / 2
+	case remaining >= blockM+most:
+		return blockM, most
+	default:
+		return (remaining/most - 1) * most, most
+	}
+}
+
+// ceilDiv avoids a 64-bit division where it can: on some processors these take a tenth of the time of a small product.
+func ceilDiv(n, by int) int {
+	n += by - 1
+	if n <= math.MaxInt32 {
+		return int(uint32(n) / uint32(by))
+	}
+	return n / by
+}
+
+// plainKernel returns the kernel in Go.
+func plainKernel[T float]() *kernel[T] {
+	kern := &kernel[T]{
+		name:         "generic",
+		elementLoops: plainElementLoops[T](),
+		tiling:       tiling[T]{lanes: plainCols, copyRight: plainCopier[T](plainCols)},
+		copyLeft:     plainCopier[T](leftWidth),
+		interleave:   plainInterleave[T],
+		dot:          plainDot[T],
+		unpacked:     0, // plainSums requires a packed B
+		panelBytes:   smallPanel,
+		latency:      1,
+	}
+	for rows := 1; rows <= plainRows; rows++ {
+		kern.tiles = append(kern.tiles, []tile[T]{plainTile[T](rows)})
+	}
+	return kern
 }
 
 // The size of the generic tile: more accumulators would not fit the registers of every processor.
 const plainRows, plainCols = 4, 2
 
-func plainTile(rows int) tile {
-	return func(k int, a, b []float32, _ int, c []float32, ldc int, add bool) {
-		sums := plainSums(a[:plainRows*k], b[:plainCols*k])
-		for i := range rows {
-			to := c[i*ldc:][:plainCols]
-			for j, v := range sums[i] {
-				if add {
-					v += to[j]
+func plainTile[T float](rows int) tile[T] {
+	return func(a, b, c []T, r *tileRow) {
+		var strip [plainRows][]T
+		for i := range strip {
+			strip[i] = a[min(i, rows-1)*r.aRow:][:(r.k-1)*r.aCol+1]
+		}
+
+		for block := range r.count {
+			sums := plainSums(&strip, r.aCol, b[block*r.bStrip:][:plainCols*r.k])
+			for i := range rows {
+				to := c[i*r.cRow+block*plainCols:][:r.lastLanes]
+				for j, v := range sums[i][:len(to)] {
+					if r.add {
+						v += to[j]
+					}
+					to[j] = v
 				}
-				to[j] = v
 			}
 		}
 	}
 }
 
-func plainSums(a, b []float32) [plainRows][plainCols]float32 {
-	var s00, s01, s10, s11, s20, s21, s30, s31 float32
-	for len(a) >= plainRows && len(b) >= plainCols {
-		a0, a1, a2, a3 := a[0], a[1], a[2], a[3]
-		b0, b1 := b[0], b[1]
+// plainSums multiplies rows of equal length, whose elements are step apart, by a packed strip.
+func plainSums[T float](a *[plainRows][]T, step int, b []T) [plainRows][plainCols]T {
+	n := uint(len(a[0]))
+	row0, row1, row2, row3 := a[0][:n], a[1][:n], a[2][:n], a[3][:n]
+
+	var s00, s01, s10, s11, s20, s21, s30, s31 T
+	for i, j := uint(0), 0; i < n && j < len(b)-1; i, j = i+uint(step), j+plainCols {
+		a0, a1, a2, a3 := row0[i], row1[i], row2[i], row3[i]
+		b0, b1 := b[j], b[j+1]
 		s00 += a0 * b0
 		s01 += a0 * b1
 		s10 += a1 * b0
@@ -94,15 +139,14 @@ func plainSums(a, b []float32) [plainRows][plainCols]float32 {
 		s21 += a2 * b1
 		s30 += a3 * b0
 		s31 += a3 * b1
-		a, b = a[plainRows:], b[plainCols:]
 	}
-	return [plainRows][plainCols]float32{{s00, s01}, {s10, s11}, {s20, s21}, {s30, s31}}
+	return [plainRows][plainCols]T{{s00, s01}, {s10, s11}, {s20, s21}, {s30, s31}}
 }
 
 // plainDot uses four accumulators, so that the additions can overlap.
-func plainDot(x, y []float32) float32 {
+func plainDot[T float](x, y []T) T {
 	y = y[:len(x)]
-	var s0, s1, s2, s3 float32
+	var s0, s1, s2, s3 T
 	i := 0
 	for ; i+4 <= len(x); i += 4 {
 		s0 += x[i] * y[i]
@@ -114,51 +158,4 @@ func plainDot(x, y []float32) float32 {
 		s0 += x[i] * y[i]
 	}
 	return (s0 + s1) + (s2 + s3)
-}
-
-func plainPacker(width int) packer {
-	return packer{
-		width: width,
-		copy: func(k int, src []float32, ld int, dst []float32, scale float32) {
-			for i := range k {
-				to := dst[i*width:][:width]
-				for j, v := range src[i*ld:][:width] {
-					to[j] = scale * v
-				}
-			}
-		},
-		interleave: func(k, cols int, src []float32, ld int, dst []float32, scale float32) {
-			for j := range cols {
-				for i, v := range src[j*ld:][:k] {
-					dst[i*width+j] = scale * v
-				}
-			}
-		},
-	}
-}
-
-func plainAdd[T float](dst, x, y []T) {
-	dst, y = dst[:len(x)], y[:len(x)]
-	for i, v := range x {
-		dst[i] = v + y[i]
-	}
-}
-
-func plainMul[T float](dst, x, y []T) {
-	dst, y = dst[:len(x)], y[:len(x)]
-	for i, v := range x {
-		dst[i] = v * y[i]
-	}
-}
-
-// plainAtLeast is branch-free, because the branch would be unpredictable.
-func plainAtLeast(dst, src []float32, bound float32) {
-	dst = dst[:len(src)]
-	for i, v := range src {
-		var one uint32
-		if v >= bound {
-			one = 1
-		}
-		dst[i] = math.Float32frombits(-one & 0x3f800000)
-	}
 }

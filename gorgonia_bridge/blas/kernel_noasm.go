@@ -2,5 +2,5 @@
 
 package blas
 
-// best is the set of inner loops (see kernel.go) that matrix products use: without assembly, those in Go.
-var best = generic
+// kernels returns the sets of inner loops (see kernel.go) that this machine can run: without assembly, those in Go.
+func kernels[T float]() []*kernel[T] { return []*kernel[T]{plainKernel[T]()} }

@@ -136,10 +136,14 @@ func pooling(theirs gorgonia.Op) (poolOp, bool) {
 	}
 	fields := reflect.ValueOf(theirs).Elem()
 	f := func(name string) int { return int(fields.FieldByName(name).Int()) }
-	w, err := newWindow(tensor.Shape{f("h"), f("w")}, []int{f("padNorth"), f("padWest")}, []int{f("strideH"), f("strideW")}, nil)
+
+	// Of four paddings, Gorgonia puts the southern and the eastern one before the image.
+	w, err := newWindow(tensor.Shape{f("h"), f("w")}, []int{f("padSouth"), f("padEast")}, []int{f("strideH"), f("strideW")}, nil)
+	w.padAfter = [2]int{f("padNorth"), f("padWest")}
+
 	images := [4]int{f("unpaddedB"), f("unpaddedC"), f("unpaddedH"), f("unpaddedW")}
-	op := poolOp{window: w, images: images, diff: name == "maxPoolDiffOp"}
-	return op, err == nil && !fields.FieldByName("explicitPadding").Bool() && w.pad[0] < w.kernel[0] && w.pad[1] < w.kernel[1]
+	op := poolOp{window: w, images: images, diff: name == "maxPoolDiffOp", skipsNaN: true}
+	return op, err == nil && max(w.pad[0], w.padAfter[0]) < w.kernel[0] && max(w.pad[1], w.padAfter[1]) < w.kernel[1]
 }
 
 // A broadcast is an elementwise sum or product of a tensor with a smaller one, such as a bias for

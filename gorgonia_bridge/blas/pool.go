@@ -3,6 +3,7 @@ package blas
 import (
 	"fmt"
 	"hash"
+	"math"
 
 	"github.com/chewxy/hm"
 	"gorgonia.org/gorgonia"
@@ -39,6 +40,9 @@ type poolOp struct {
 	window window
 	images [4]int
 	diff   bool
+
+	// skipsNaN selects the behaviour of Gorgonia's op, in which any number is larger than NaN.
+	skipsNaN bool
 }
 
 func (op poolOp) Hashcode() uint32      { return hashOf(op) }
@@ -93,31 +97,82 @@ func (op poolOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Value
 	case err != nil:
 		return nil, err
 	case to.Dtype() == tensor.Float32:
-		pool(op, to.Float32s(), in)
+		pool(op, &loops32, to.Float32s(), in)
 	default:
-		pool(op, to.Float64s(), in)
+		pool(op, &loops64, to.Float64s(), in)
 	}
 	return to, nil
 }
 
 // pool computes max pooling or its gradient, channel by channel.
-func pool[T float](op poolOp, to []T, in [3]*tensor.Dense) {
+func pool[T float](op poolOp, l *loops[T], to []T, in [3]*tensor.Dense) {
 	w, m := op.window, op.window.image(op.images[:])
 	pixels, places := m.h*m.w, m.places()
+	bands := l.bands(w, m)
 	x := contiguous[T](in[0])
+
 	if !op.diff {
 		parallelFor(op.images[0]*m.channels, func(i int) {
-			maxPool(w, m, to[i*places:][:places], x[i*pixels:][:pixels])
+			x, y := x[i*pixels:][:pixels], to[i*places:][:places]
+			if bands == nil {
+				maxPool(w, m, y, x)
+			}
+			for _, at := range bands {
+				l.poolBand(y[at:], x[2*at:], &m)
+			}
+			if op.skipsNaN && isNaN(l.total(y)) {
+				replaceNaN(w, m, y, x)
+			}
 		})
 		return
 	}
+
 	y, dy := contiguous[T](in[1]), contiguous[T](in[2])
 	parallelFor(op.images[0]*m.channels, func(i int) {
-		dx := to[i*pixels:][:pixels]
+		x, dx := x[i*pixels:][:pixels], to[i*pixels:][:pixels]
+		y, dy := y[i*places:][:places], dy[i*places:][:places]
 		clear(dx)
-		poolGradient(w, m, dx, x[i*pixels:][:pixels], y[i*places:][:places], dy[i*places:][:places])
+		if bands == nil {
+			poolGradient(w, m, dx, x, y, dy)
+		}
+		for _, at := range bands {
+			l.poolBandDiff(dx[2*at:], x[2*at:], y[at:], dy[at:], &m)
+		}
 	})
 }
+
+// bandBytes is the width of the result of the kernel's poolBand.
+const bandBytes = 16
+
+// bands returns the first columns of the bands that cover the result, or nil if poolBand does not apply. The last band
+// may overlap the previous one.
+func (l *loops[T]) bands(w window, m image) (columns []int) {
+	width := bandBytes / sizeOf[T]()
+	if l.poolBand == nil || !w.is2x2(m) || m.ow < width {
+		return nil
+	}
+	for at := 0; at < m.ow; at += width {
+		columns = append(columns, min(at, m.ow-width))
+	}
+	return columns
+}
+
+// replaceNaN replaces each NaN in the result of a channel by the largest number in its window, if there is one.
+func replaceNaN[T float](w window, m image, y, x []T) {
+	for place := range y {
+		top, bottom := w.cells(0, place/m.ow, m.h)
+		left, right := w.cells(1, place%m.ow, m.w)
+		for r := top; r < bottom; r++ {
+			for _, v := range x[r*m.w+left : r*m.w+right] {
+				if isNaN(y[place]) || v > y[place] {
+					y[place] = v
+				}
+			}
+		}
+	}
+}
+
+func isNaN[T float](x T) bool { return math.IsNaN(float64(x)) }
 
 // cells returns the range of pixels that the window covers at a place, along an axis of n pixels.
 func (w window) cells(axis, place, n int) (lo, hi int) {
@@ -126,8 +181,8 @@ func (w window) cells(axis, place, n int) (lo, hi int) {
 }
 
 // is2x2 reports whether the window is the usual 2×2 one, which covers each pixel once.
-func (w window) is2x2() bool {
-	return w.kernel == [2]int{2, 2} && w.stride == [2]int{2, 2} && w.pad == [2]int{}
+func (w window) is2x2(m image) bool {
+	return w.kernel == [2]int{2, 2} && w.stride == [2]int{2, 2} && w.pad == [2]int{} && 2*m.oh <= m.h && 2*m.ow <= m.w
 }
 
 // maxPool writes the largest pixel at each place of a channel.
@@ -135,7 +190,7 @@ func maxPool[T float](w window, m image, y, x []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
 		row := y[py*m.ow:][:m.ow]
-		if w.is2x2() {
+		if w.is2x2(m) {
 			a, b := x[top*m.w:][:2*m.ow], x[(top+1)*m.w:][:2*m.ow]
 			for px := range row {
 				row[px] = max(max(a[2*px], a[2*px+1]), max(b[2*px], b[2*px+1]))
@@ -159,7 +214,7 @@ func maxPool[T float](w window, m image, y, x []T) {
 func poolGradient[T float](w window, m image, dx, x, y, dy []T) {
 	for py := range m.oh {
 		top, bottom := w.cells(0, py, m.h)
-		if w.is2x2() {
+		if w.is2x2(m) {
 			at, n := top*m.w, 2*m.ow
 			poolGradient2x2(dx[at:][:n], dx[at+m.w:][:n], x[at:][:n], x[at+m.w:][:n], y[py*m.ow:][:m.ow], dy[py*m.ow:][:m.ow])
 			continue

@@ -121,10 +121,15 @@ func rectify[T float](op rectifyOp, r *loops[T], to []T, in [3]*tensor.Dense) {
 		dy = contiguous[T](in[2])
 	}
 	piece := func(lo, n int, bias []T) {
-		if dy == nil {
-			r.rectify(to[lo:][:n], x[lo:][:n], bias)
-		} else {
-			r.rectifyDiff(to[lo:][:n], x[lo:][:n], bias, dy[lo:][:n])
+		switch to, x := to[lo:][:n], x[lo:][:n]; {
+		case dy == nil && len(bias) == 1:
+			r.rectifyOne(to, x, bias[0])
+		case dy == nil:
+			r.rectifyEach(to, x, bias[:n])
+		case len(bias) == 1:
+			r.rectifyDiffOne(to, x, dy[lo:][:n], bias[0])
+		default:
+			r.rectifyDiffEach(to, x, dy[lo:][:n], bias[:n])
 		}
 	}
 	if op.dims == 2 {
@@ -156,32 +161,11 @@ func (r *loops[T]) biasGradient(op rectifyOp, to, x []T) {
 	}
 }
 
-func plainRectify[T float](dst, x, bias []T) {
-	dst = dst[:len(x)]
-	each := min(len(bias)-1, 1)
-	for i, v := range x {
-		dst[i] = max(v+bias[i*each], 0)
-	}
-}
-
-func plainRectifyDiff[T float](dst, x, bias, dy []T) {
-	dst, dy = dst[:len(x)], dy[:len(x)]
-	each := min(len(bias)-1, 1)
-	for i, v := range x {
-		dst[i] = 0
-		if v+bias[i*each] >= 0 {
-			dst[i] = dy[i]
-		}
-	}
-}
-
-var allOnes = slices.Repeat([]float32{1}, 1024)
-
 // total sums x as a dot product with ones, which uses the kernel's assembly.
-func (kern *kernel) total(x []float32) (sum float32) {
+func (r *loops[T]) total(x []T) (sum T) {
 	for len(x) > 0 {
-		n := min(len(x), len(allOnes))
-		sum += kern.dot(x[:n], allOnes[:n])
+		n := min(len(x), len(r.ones))
+		sum += r.dot(x[:n], r.ones[:n])
 		x = x[n:]
 	}
 	return sum

@@ -2,7 +2,6 @@ package blas
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 
 	"gorgonia.org/gorgonia"
@@ -34,37 +33,6 @@ func TestAddRectify(t *testing.T) {
 				t.Fatalf("%s: Gorgonia: %v", what, err)
 			}
 			checkSame(t, what, got, want, 1e-5)
-		}
-	}
-}
-
-// All kernels agree, where the sum is 0 or no number, too.
-func TestRectifyKernels(t *testing.T) {
-	r := rand.New(rand.NewPCG(30, 31))
-	for n := 1; n < 140; n++ {
-		x, dy := make([]float32, n), make([]float32, n)
-		for i := range x {
-			x[i], dy[i] = float32(r.IntN(5)-2), float32(r.NormFloat64())
-		}
-		x[r.IntN(n)] /= 0
-		for _, biases := range []int{1, n} {
-			bias := make([]float32, biases)
-			for i := range bias {
-				bias[i] = float32(r.IntN(3) - 1)
-			}
-			want, wantDiff := make([]float32, n), make([]float32, n)
-			plainRectify(want, x, bias)
-			plainRectifyDiff(wantDiff, x, bias, dy)
-			for _, kern := range kernels() {
-				got, gotDiff := make([]float32, n), make([]float32, n)
-				kern.rectify(got, x, bias)
-				kern.rectifyDiff(gotDiff, x, bias, dy)
-				for i := range want {
-					if same := got[i] == want[i] || got[i] != got[i] && want[i] != want[i]; !same || gotDiff[i] != wantDiff[i] {
-						t.Fatalf("%s: %v + %v is %v, want %v; gradient %v, want %v", kern.name, x[i], bias[min(i, biases-1)], got[i], want[i], gotDiff[i], wantDiff[i])
-					}
-				}
-			}
 		}
 	}
 }

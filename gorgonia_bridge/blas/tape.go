@@ -103,6 +103,7 @@ func (t *tape) replace() {
 			continue
 		}
 		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
+		in.fast.wasInPlace = in.over >= 0
 		if typeName(in.op) == "repeatOp" {
 			in.reads = in.reads[:1] // the other operand is the count, which the shape implies
 		}

@@ -396,10 +396,10 @@ func TestExp32(t *testing.T) {
 	xs = append(xs, float32(math.Inf(-1)), float32(math.NaN()))
 	for _, less := range []float32{0, 0.3} {
 		got := make([]float32, len(xs))
-		best.exp(got, xs, less)
+		loops32.exp(got, xs, less)
 		for i, x := range xs {
 			if want := exp32(x - less); math.Float32bits(got[i]) != math.Float32bits(want) && want == want {
-				t.Fatalf("%s: exp(%v - %v) = %v, in Go %v", best.name, x, less, got[i], want)
+				t.Fatalf("%s: exp(%v - %v) = %v, in Go %v", loops32.name, x, less, got[i], want)
 			}
 		}
 	}

@@ -9,8 +9,8 @@ import (
 // Multithreading of the matrix product. C is cut into a grid of parts, and each thread computes one part
 // completely, so the result is the same for any number of threads.
 
-// computeParallel computes the product on as many threads as its size justifies; Sgemm calls it.
-func (p *product) computeParallel() {
+// computeParallel computes the product on as many threads as its size justifies; gemm calls it.
+func (p *product[T]) computeParallel() {
 	helpers := 0
 	if more := p.m * p.n * p.k / worthwhile; more > 0 {
 		helpers = reserveHelpers(more)
@@ -20,7 +20,8 @@ func (p *product) computeParallel() {
 		return
 	}
 	defer helping.Add(int64(-helpers))
-	t := teams.Get().(*team)
+	t := p.kern.teams.get()
+	defer p.kern.teams.Put(t)
 	n := t.cut(p, helpers+1)
 	t.waiting.Add(n - 1)
 	for _, part := range t.parts[1:n] {
@@ -54,37 +55,35 @@ func reserveHelpers(n int) int {
 
 // A team is a product cut into parts, one for each thread. It is pooled, so that
 // a product leaves no garbage.
-type team struct {
-	parts   []*part
+type team[T float] struct {
+	parts   []*part[T]
 	waiting sync.WaitGroup
 }
 
-type part struct {
-	product
+type part[T float] struct {
+	product[T]
 	start func() // p.run, bound once to avoid an allocation
-	team  *team
+	team  *team[T]
 }
 
-var teams = sync.Pool{New: func() any { return new(team) }}
-
-func (p *part) run() {
+func (p *part[T]) run() {
 	defer p.team.waiting.Done()
 	p.computeHere()
 }
 
 // cut divides the product into at most threads parts, at tile boundaries. It returns their number.
-func (t *team) cut(p *product, threads int) int {
+func (t *team[T]) cut(p *product[T], threads int) int {
 	down, across := p.grid(threads)
 	n := 0
 	for i := range down {
-		top, bottom := share(p.m, p.kern.left.width, down, i)
+		top, bottom := share(p.m, p.kern.maxRows(), down, i)
 		for j := range across {
-			left, end := share(p.n, p.kern.right.width, across, j)
+			left, end := share(p.n, p.kern.maxCols(), across, j)
 			if top == bottom || left == end {
 				continue
 			}
 			if n == len(t.parts) {
-				part := &part{team: t}
+				part := &part[T]{team: t}
 				part.start = part.run
 				t.parts = append(t.parts, part)
 			}
@@ -99,7 +98,7 @@ func (t *team) cut(p *product, threads int) int {
 }
 
 // grid returns the rows and columns of the grid of parts that minimizes packing.
-func (p *product) grid(threads int) (int, int) {
+func (p *product[T]) grid(threads int) (int, int) {
 	down, least := 1, p.m+p.n/threads
 	for i := 2; i <= threads; i++ {
 		if packed := p.m/i + p.n/(threads/i); threads%i == 0 && packed < least {
@@ -115,12 +114,11 @@ func share(n, unit, parts, i int) (lo, hi int) {
 	return min(units*i/parts*unit, n), min(units*(i+1)/parts*unit, n)
 }
 
-// release clears the references to the matrices, and returns the team to the pool.
-func (t *team) release(n int) {
+// release clears the references to the matrices.
+func (t *team[T]) release(n int) {
 	for _, part := range t.parts[:n] {
-		part.product = product{}
+		part.product = product[T]{}
 	}
-	teams.Put(t)
 }
 
 // parallelFor calls f for 0 to n-1, on up to GOMAXPROCS threads.

@@ -13,6 +13,9 @@ import (
 // A window is the size, padding, stride and dilation of a kernel; index 0 is for rows, 1 for columns.
 type window struct {
 	kernel, pad, stride, dilation [2]int
+
+	// pad lies before the first pixel, and padAfter behind the last.
+	padAfter [2]int
 }
 
 func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error) {
@@ -31,13 +34,13 @@ func newWindow(kernel tensor.Shape, pad, stride, dilation []int) (window, error)
 			return window{}, fmt.Errorf("blas: kernel %v, pad %v, stride %v, dilation %v: %d is too small", kernel, pad, stride, dilation, x)
 		}
 	}
-	return window{[2]int(kernel), [2]int(pad), [2]int(stride), [2]int(dilation)}, nil
+	return window{[2]int(kernel), [2]int(pad), [2]int(stride), [2]int(dilation), [2]int(pad)}, nil
 }
 
 // outputSize returns the number of places along axis 0 or 1 of n pixels, or 0 if the window
 // does not fit.
 func (w window) outputSize(axis, n int) int {
-	free := n + 2*w.pad[axis] - w.dilation[axis]*(w.kernel[axis]-1) - 1
+	free := n + w.pad[axis] + w.padAfter[axis] - w.dilation[axis]*(w.kernel[axis]-1) - 1
 	if free < 0 {
 		return 0
 	}
@@ -153,10 +156,12 @@ func (w window) shifts(m image, f func(k, channel, shift, lo, hi, left, right in
 	for c := range m.channels {
 		for ky := range w.kernel[0] {
 			for kx := range w.kernel[1] {
-				shift := (ky*w.dilation[0]-w.pad[0])*m.w + kx*w.dilation[1] - w.pad[1]
+				across := kx*w.dilation[1] - w.pad[1]
+				shift := (ky*w.dilation[0]-w.pad[0])*m.w + across
 				lo := min(max(0, -shift), places)
 				hi := max(lo, min(places, places-shift))
-				left, right, _ := w.inside(1, kx, m.w, m.ow)
+				left := min(max(0, -across), m.w)
+				right := max(left, min(m.w, m.w-across))
 				if lo == hi {
 					shift = 0 // the range is empty; keep the index in bounds
 				}
@@ -169,15 +174,15 @@ func (w window) shifts(m image, f func(k, channel, shift, lo, hi, left, right in
 
 // clearEdges clears the columns before left and from right on.
 func clearEdges[T float](x []T, width, left, right int) {
-	if left == 0 && right == width {
-		return
+	clearColumn := func(i int) {
+		for ; i < len(x); i += width {
+			x[i] = 0
+		}
 	}
-	for ; len(x) > 0; x = x[width:] {
-		for i := range left {
-			x[i] = 0
-		}
-		for i := right; i < width; i++ {
-			x[i] = 0
-		}
+	for i := range left {
+		clearColumn(i)
+	}
+	for i := right; i < width; i++ {
+		clearColumn(i)
 	}
 }

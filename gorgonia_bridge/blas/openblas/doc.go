@@ -1,4 +1,4 @@
-// Package openblas multiplies matrices with OpenBLAS, through cgo. It is useful for float64, and on CPUs
+// Package openblas multiplies matrices with OpenBLAS, through cgo. It is useful on CPUs
 // for which package blas has no assembly. Install [Implementation] at the start of the program:
 //
 //	gorgonia.Use(openblas.Implementation{})

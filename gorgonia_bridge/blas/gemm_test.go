@@ -12,69 +12,81 @@ import (
 
 	"gonum.org/v1/gonum/blas"
 	"gonum.org/v1/gonum/blas/gonum"
+	"gorgonia.org/gorgonia"
 )
 
-// A call is one set of arguments for Sgemm.
-type call struct {
+// A call is one set of arguments for Sgemm or Dgemm.
+type call[T float] struct {
 	tA, tB      blas.Transpose
 	m, n, k     int
-	alpha, beta float32
-	a, b, c     []float32
+	alpha, beta T
+	a, b, c     []T
 	lda, ldb    int
 	ldc         int
 }
 
-type sgemm func(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int)
+func ourGemm[T float]() gemm[T]   { return gemmOf[T](Implementation{}) }
+func gonumGemm[T float]() gemm[T] { return gemmOf[T](gonum.Implementation{}) }
+
+func gemmOf[T float](b gorgonia.BLAS) gemm[T] {
+	return ofType[gemm[T]](gemm[float32](b.Sgemm), gemm[float64](b.Dgemm))
+}
+
+// The tests share their kernels, because each kernel allocates its own workspaces.
+var kernels32, kernels64 = kernels[float32](), kernels[float64]()
+
+func testedKernels[T float]() []*kernel[T] { return ofType[[]*kernel[T]](kernels32, kernels64) }
 
 // on returns what f makes of a copy of C.
-func (x call) on(f sgemm) []float32 {
+func (x call[T]) on(f gemm[T]) []T {
 	c := slices.Clone(x.c)
 	f(x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.a, x.lda, x.b, x.ldb, x.beta, c, x.ldc)
 	return c
 }
 
-func (x call) String() string {
-	return fmt.Sprintf("Sgemm(%c, %c, %d, %d, %d, alpha %v, lda %d, ldb %d, beta %v, ldc %d)",
+func (x call[T]) String() string {
+	return fmt.Sprintf("gemm(%c, %c, %d, %d, %d, alpha %v, lda %d, ldb %d, beta %v, ldc %d)",
 		x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.lda, x.ldb, x.beta, x.ldc)
 }
 
 var transposes = []blas.Transpose{blas.NoTrans, blas.Trans, blas.ConjTrans}
 
 // A drawn call has matrices that begin anywhere, with gaps between their rows.
-func draw(r *rand.Rand, m, n, k int) call {
-	x := call{
+func draw[T float](r *rand.Rand, m, n, k int) call[T] {
+	x := call[T]{
 		m: m, n: n, k: k,
 		tA: transposes[r.IntN(3)], tB: transposes[r.IntN(3)],
-		alpha: []float32{1, 1, 0.5, -2, 0}[r.IntN(5)],
-		beta:  []float32{0, 0, 1, 0.5, -3}[r.IntN(5)],
+		alpha: []T{1, 1, 0.5, -2, 0}[r.IntN(5)],
+		beta:  []T{0, 0, 1, 0.5, -3}[r.IntN(5)],
 	}
 	rowsA, colsA := stored(x.tA, m, k)
 	rowsB, colsB := stored(x.tB, k, n)
-	x.a, x.lda = drawMatrix(r, rowsA, colsA)
-	x.b, x.ldb = drawMatrix(r, rowsB, colsB)
-	x.c, x.ldc = drawMatrix(r, m, n)
+	x.a, x.lda = drawMatrix[T](r, rowsA, colsA)
+	x.b, x.ldb = drawMatrix[T](r, rowsB, colsB)
+	x.c, x.ldc = drawMatrix[T](r, m, n)
 	return x
 }
 
-func drawMatrix(r *rand.Rand, rows, cols int) ([]float32, int) {
+func drawMatrix[T float](r *rand.Rand, rows, cols int) ([]T, int) {
 	ld := max(1, cols)
 	if r.IntN(2) == 0 {
 		ld += r.IntN(20)
 	}
-	data := make([]float32, r.IntN(5)+rows*ld)
+	data := make([]T, r.IntN(5)+rows*ld)
 	for i := range data {
-		data[i] = float32(r.NormFloat64())
+		data[i] = T(r.NormFloat64())
 	}
 	return data[len(data)-rows*ld:], ld
 }
 
-// exact computes in float64, and how far float32 may be off: half a unit in the
-// last place for each of the k+3 roundings, of the sum of the magnitudes.
-func (x call) exact() (want, bound []float64) {
+// exact computes in float64, and how far T may be off: half a unit in the last place
+// for each of the k+3 roundings in either computation, of the sum of the magnitudes.
+func (x call[T]) exact() (want, bound []float64) {
 	want, bound = make([]float64, len(x.c)), make([]float64, len(x.c))
 	for i, v := range x.c {
 		want[i] = float64(v)
 	}
+	ulp, _ := precisionOf[T]()
 	a, b := operand(x.a, x.lda, x.tA), operand(x.b, x.ldb, x.tB)
 	for i := range x.m {
 		for j := range x.n {
@@ -91,7 +103,7 @@ func (x call) exact() (want, bound []float64) {
 				v := float64(x.alpha) * float64(a.data[i*a.row+l*a.col]) * float64(b.data[l*b.row+j*b.col])
 				sum, size = sum+v, size+math.Abs(v)
 			}
-			want[at], bound[at] = sum, size*float64(x.k+3)*0x1p-24
+			want[at], bound[at] = sum, size*float64(x.k+3)*(ulp/2+0x1p-53)
 		}
 	}
 	return want, bound
@@ -99,12 +111,12 @@ func (x call) exact() (want, bound []float64) {
 
 // compare fails if, by any kernel or one of others, C is not as exact as it should be,
 // or what lies between its rows has changed.
-func (x call) compare(t *testing.T, others map[string]sgemm) {
+func (x call[T]) compare(t *testing.T, others map[string]gemm[T]) {
 	t.Helper()
-	all := make(map[string]sgemm)
+	all := make(map[string]gemm[T])
 	maps.Copy(all, others)
-	for _, kern := range kernels() {
-		all[kern.name] = kern.sgemm
+	for _, kern := range testedKernels[T]() {
+		all[kern.name] = kern.gemm
 	}
 	want, bound := x.exact()
 	for name, f := range all {
@@ -135,25 +147,37 @@ func shapes(r *rand.Rand) [][3]int {
 	return list
 }
 
-// TestSgemm compares all kernels with float64, which gonum must satisfy as well.
-func TestSgemm(t *testing.T) {
+// TestGemm compares all kernels with float64, which gonum must satisfy as well.
+func TestGemm(t *testing.T) {
+	inBothTypes(t, testGemm[float32], testGemm[float64])
+}
+
+func testGemm[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, s := range shapes(r) {
-		x := draw(r, s[0], s[1], s[2])
-		x.compare(t, map[string]sgemm{"gonum": gonum.Implementation{}.Sgemm, "Implementation": Implementation{}.Sgemm})
+		x := draw[T](r, s[0], s[1], s[2])
+		x.compare(t, map[string]gemm[T]{"gonum": gonumGemm[T](), "Implementation": ourGemm[T]()})
 	}
 }
 
 // Rows that collide in the caches are packed in another order.
 func TestCollidingRows(t *testing.T) {
+	inBothTypes(t, testCollidingRows[float32], testCollidingRows[float64])
+}
+
+func testCollidingRows[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(20, 21))
 	for _, s := range [][3]int{{56, 160, 131}, {50, 150, 270}, {170, 530, 11}, {84, 32, 5}} {
-		x := draw(r, s[0], s[1], s[2])
+		x := draw[T](r, s[0], s[1], s[2])
 		x.tA, x.tB = blas.Trans, blas.NoTrans
-		x.lda, x.ldb = collidingRow, 2*collidingRow
+		x.lda, x.ldb = collidingBytes/4, collidingBytes/2
 		x.alpha = 0.5
-		x.a, _ = drawMatrix(r, 1, (x.k-1)*x.lda+x.m)
-		x.b, _ = drawMatrix(r, 1, (x.k-1)*x.ldb+x.n)
+		x.a, _ = drawMatrix[T](r, 1, (x.k-1)*x.lda+x.m)
+		x.b, _ = drawMatrix[T](r, 1, (x.k-1)*x.ldb+x.n)
+		x.compare(t, nil)
+
+		x.tA, x.alpha = blas.NoTrans, 1
+		x.a, _ = drawMatrix[T](r, 1, (x.m-1)*x.lda+x.k)
 		x.compare(t, nil)
 	}
 }
@@ -161,17 +185,21 @@ func TestCollidingRows(t *testing.T) {
 // TestSameBits: neither the number of threads nor the processor's vectors change
 // the result.
 func TestSameBits(t *testing.T) {
+	inBothTypes(t, testSameBits[float32], testSameBits[float64])
+}
+
+func testSameBits[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	for _, s := range [][3]int{{16, 1100, 520}, {300, 200, 100}, {15, 2000, 100}, {2000, 10, 128}, {1, 4000, 300}, {4000, 1, 300}, {171, 101, 401}} {
-		x := draw(r, s[0], s[1], s[2])
+		x := draw[T](r, s[0], s[1], s[2])
 		x.alpha = 0.3
-		want := make(map[bool][]float32) // assembly, or not
-		for _, kern := range kernels() {
+		want := make(map[bool][]T) // assembly, or not
+		for _, kern := range testedKernels[T]() {
 			for _, threads := range []int{1, 2, 3, 4, 7} {
 				runtime.GOMAXPROCS(threads)
-				got := x.on(kern.sgemm)
-				assembly := kern != generic
+				got := x.on(kern.gemm)
+				assembly := kern.name != "generic"
 				if want[assembly] == nil {
 					want[assembly] = got
 				}
@@ -186,18 +214,22 @@ func TestSameBits(t *testing.T) {
 // TestSameBitsOfNarrow: nor for a result of one row or column, which may be made
 // of dot products.
 func TestSameBitsOfNarrow(t *testing.T) {
+	inBothTypes(t, testSameBitsOfNarrow[float32], testSameBitsOfNarrow[float64])
+}
+
+func testSameBitsOfNarrow[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(18, 19))
 	for long := range 80 {
 		for _, k := range []int{5, 15, 31, 40, 70, 300} {
 			for _, s := range [][2]int{{1 + long, 1}, {1, 1 + long}} {
-				x := draw(r, s[0], s[1], k)
+				x := draw[T](r, s[0], s[1], k)
 				x.alpha = 0.3
-				var want []float32
-				for _, kern := range kernels() {
-					if kern == generic {
+				var want []T
+				for _, kern := range testedKernels[T]() {
+					if kern.name == "generic" {
 						continue
 					}
-					got := x.on(kern.sgemm)
+					got := x.on(kern.gemm)
 					if want == nil {
 						want = got
 					}
@@ -212,14 +244,19 @@ func TestSameBitsOfNarrow(t *testing.T) {
 
 // TestOrient: nor does it matter which way round the product is computed.
 func TestOrient(t *testing.T) {
+	inBothTypes(t, testOrient[float32], testOrient[float64])
+}
+
+func testOrient[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(14, 15))
-	for range 50 {
-		x := draw(r, 100+r.IntN(300), 2+r.IntN(12), 20+r.IntN(300))
+	for round := range 20 {
+		x := draw[T](r, 100+r.IntN(300), 2+r.IntN(12), 20+r.IntN(300))
+		if round%5 == 0 { // several blocks of a turned C
+			x = draw[T](r, turnedN+r.IntN(50), turnedN+r.IntN(50), 9)
+		}
 		x.alpha = 0.3
-		for _, kern := range kernels() {
-			kept := *kern
-			kept.latency = 1 << 20 // so that few rows are no advantage
-			want, got := x.on(kept.sgemm), x.on(kern.sgemm)
+		for _, kern := range testedKernels[T]() {
+			want, got := x.oriented(kern, false), x.oriented(kern, true)
 			if i := firstDifference(got, want); i >= 0 {
 				t.Fatalf("%v, %s: element %d is %v if turned, but %v if not", x, kern.name, i, got[i], want[i])
 			}
@@ -227,11 +264,54 @@ func TestOrient(t *testing.T) {
 	}
 }
 
+// oriented computes the product or its transpose, whichever is asked for.
+func (x call[T]) oriented(kern *kernel[T], turned bool) []T {
+	c := slices.Clone(x.c)
+	p := product[T]{
+		kern: kern, m: x.m, n: x.n, k: x.k,
+		a: operand(x.a, x.lda, x.tA), b: operand(x.b, x.ldb, x.tB), c: operand(c, x.ldc, blas.NoTrans),
+		scaleA: x.alpha, scaleB: 1, beta: x.beta,
+	}
+	if turned {
+		p.turn()
+	}
+	p.computeHere()
+	return c
+}
+
+// TestDotTiles checks small results of long sums, also on threads whose parts are less than a tile.
+func TestDotTiles(t *testing.T) { inBothTypes(t, testDotTiles[float32], testDotTiles[float64]) }
+
+func testDotTiles[T float](t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	r := rand.New(rand.NewPCG(22, 23))
+	for _, s := range [][3]int{{32, 9, 784}, {3, 3, 256}, {5, 64, 263}, {33, 10, 300}, {9, 49, 4001}} {
+		x := draw[T](r, s[0], s[1], s[2])
+		x.tA, x.tB = blas.NoTrans, blas.Trans
+		x.alpha = 0.3
+		x.a, x.lda = drawMatrix[T](r, x.m, x.k)
+		x.b, x.ldb = drawMatrix[T](r, x.n, x.k)
+
+		runtime.GOMAXPROCS(1)
+		x.compare(t, nil)
+		want := x.on(ourGemm[T]())
+
+		runtime.GOMAXPROCS(3)
+		for _, kern := range testedKernels[T]()[1:] {
+			checkClose(t, fmt.Sprint(x, " by ", kern.name), x.on(kern.gemm), want, 0)
+		}
+	}
+}
+
 // TestLongRow: one row by columns in one piece, longer than the workspace.
 func TestLongRow(t *testing.T) {
+	inBothTypes(t, testLongRow[float32], testLongRow[float64])
+}
+
+func testLongRow[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(16, 17))
 	for range 10 {
-		x := draw(r, 1, 3, 2*blockM*blockK+r.IntN(40))
+		x := draw[T](r, 1, 3, 2*dotK+r.IntN(40))
 		if x.tB == blas.NoTrans {
 			continue
 		}
@@ -239,9 +319,9 @@ func TestLongRow(t *testing.T) {
 	}
 }
 
-func firstDifference(x, y []float32) int {
+func firstDifference[T float](x, y []T) int {
 	for i := range x {
-		if math.Float32bits(x[i]) != math.Float32bits(y[i]) {
+		if math.Float64bits(float64(x[i])) != math.Float64bits(float64(y[i])) {
 			return i
 		}
 	}
@@ -251,10 +331,14 @@ func firstDifference(x, y []float32) int {
 // TestNotFinite plants a NaN or an infinity, even opposite a zero, and looks for
 // it where IEEE arithmetic would take it.
 func TestNotFinite(t *testing.T) {
+	inBothTypes(t, testNotFinite[float32], testNotFinite[float64])
+}
+
+func testNotFinite[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
-	odd := []float32{float32(math.NaN()), float32(math.Inf(1)), float32(math.Inf(-1))}
+	odd := []T{T(math.NaN()), T(math.Inf(1)), T(math.Inf(-1))}
 	for range 200 {
-		x := draw(r, 1+r.IntN(40), 1+r.IntN(50), 1+r.IntN(30))
+		x := draw[T](r, 1+r.IntN(40), 1+r.IntN(50), 1+r.IntN(30))
 		if x.alpha == 0 {
 			x.alpha = 1
 		}
@@ -269,21 +353,25 @@ func TestNotFinite(t *testing.T) {
 // TestOverwrite: if beta is 0, a NaN in C does not survive; and if alpha is 0,
 // one in A or B is not seen.
 func TestOverwrite(t *testing.T) {
+	inBothTypes(t, testOverwrite[float32], testOverwrite[float64])
+}
+
+func testOverwrite[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(7, 8))
 	for _, s := range [][3]int{{20, 40, 30}, {1, 50, 40}, {50, 1, 40}, {200, 3, 40}, {5, 6, 0}} {
-		for _, alpha := range []float32{0, 1} {
-			x := draw(r, s[0], s[1], s[2])
+		for _, alpha := range []T{0, 1} {
+			x := draw[T](r, s[0], s[1], s[2])
 			x.alpha, x.beta = alpha, 0
 			for i := range x.c {
-				x.c[i] = float32(math.NaN())
+				x.c[i] = T(math.NaN())
 			}
 			if alpha == 0 {
-				x.a[0], x.b[0] = float32(math.NaN()), float32(math.NaN())
+				x.a[0], x.b[0] = T(math.NaN()), T(math.NaN())
 			}
-			for _, kern := range kernels() {
-				got := x.on(kern.sgemm)
+			for _, kern := range testedKernels[T]() {
+				got := x.on(kern.gemm)
 				for i := range x.m {
-					if j := slices.IndexFunc(got[i*x.ldc:][:x.n], func(v float32) bool { return v != v }); j >= 0 {
+					if j := slices.IndexFunc(got[i*x.ldc:][:x.n], func(v T) bool { return v != v }); j >= 0 {
 						t.Fatalf("%s, %v: a NaN in row %d, column %d", kern.name, x, i, j)
 					}
 				}
@@ -294,15 +382,19 @@ func TestOverwrite(t *testing.T) {
 
 // TestPanics: what gonum refuses, we refuse in the same words, and nothing else.
 func TestPanics(t *testing.T) {
+	inBothTypes(t, testPanics[float32], testPanics[float64])
+}
+
+func testPanics[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(9, 10))
 	refused := 0
 	for range 5000 {
-		x := draw(r, r.IntN(4), r.IntN(4), r.IntN(4))
+		x := draw[T](r, r.IntN(4), r.IntN(4), r.IntN(4))
 		x.alpha = 1
 		for range 1 + r.IntN(2) {
 			x.spoil(r)
 		}
-		want, got := x.refusal(gonum.Implementation{}.Sgemm), x.refusal(Implementation{}.Sgemm)
+		want, got := x.refusal(gonumGemm[T]()), x.refusal(ourGemm[T]())
 		if want != got {
 			t.Fatalf("%v with %d, %d, %d elements: %v, want %v", x, len(x.a), len(x.b), len(x.c), got, want)
 		}
@@ -318,17 +410,21 @@ func TestPanics(t *testing.T) {
 // TestPanicsOfDistances: nor do rows that are so far apart that the product of
 // their number and distance is no int pass for a few.
 func TestPanicsOfDistances(t *testing.T) {
+	inBothTypes(t, testPanicsOfDistances[float32], testPanicsOfDistances[float64])
+}
+
+func testPanicsOfDistances[T float](t *testing.T) {
 	for i := range 3 {
-		x := call{tA: blas.NoTrans, tB: blas.NoTrans, m: 84, n: 32, k: 8, alpha: 1, lda: 8, ldb: 32, ldc: 32}
-		x.a, x.b, x.c = make([]float32, 84*8), make([]float32, 8*32), make([]float32, 84*32)
+		x := call[T]{tA: blas.NoTrans, tB: blas.NoTrans, m: 84, n: 32, k: 8, alpha: 1, lda: 8, ldb: 32, ldc: 32}
+		x.a, x.b, x.c = make([]T, 84*8), make([]T, 8*32), make([]T, 84*32)
 		*[]*int{&x.lda, &x.ldb, &x.ldc}[i] = math.MaxInt/2 + 1
-		if got, want := x.refusal(Implementation{}.Sgemm), []string{"blas: insufficient length of a", "blas: insufficient length of b", "blas: insufficient length of c"}[i]; got != want {
+		if got, want := x.refusal(ourGemm[T]()), []string{"blas: insufficient length of a", "blas: insufficient length of b", "blas: insufficient length of c"}[i]; got != want {
 			t.Errorf("%v: %v, want %v", x, got, want)
 		}
 	}
 }
 
-func (x *call) spoil(r *rand.Rand) {
+func (x *call[T]) spoil(r *rand.Rand) {
 	switch r.IntN(9) {
 	case 0:
 		x.tA = 'x'
@@ -347,12 +443,12 @@ func (x *call) spoil(r *rand.Rand) {
 	case 7:
 		x.ldc -= r.IntN(3)
 	case 8:
-		m := []*[]float32{&x.a, &x.b, &x.c}[r.IntN(3)]
+		m := []*[]T{&x.a, &x.b, &x.c}[r.IntN(3)]
 		*m = (*m)[:max(0, len(*m)-1-r.IntN(3))]
 	}
 }
 
-func (x call) refusal(f sgemm) (why any) {
+func (x call[T]) refusal(f gemm[T]) (why any) {
 	defer func() { why = recover() }()
 	x.on(f)
 	return nil
@@ -361,15 +457,19 @@ func (x call) refusal(f sgemm) (why any) {
 // TestConcurrent: many products at once share helpers and memory, and disturb
 // each other in nothing.
 func TestConcurrent(t *testing.T) {
+	inBothTypes(t, testConcurrent[float32], testConcurrent[float64])
+}
+
+func testConcurrent[T float](t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	var all sync.WaitGroup
 	for i := range uint64(8) {
 		all.Go(func() {
 			r := rand.New(rand.NewPCG(i, 11))
-			x := draw(r, 120+r.IntN(20), 150+r.IntN(20), 90)
-			want := x.on(best.sgemm)
+			x := draw[T](r, 120+r.IntN(20), 150+r.IntN(20), 90)
+			want := x.on(ourGemm[T]())
 			for range 20 {
-				if j := firstDifference(x.on(best.sgemm), want); j >= 0 {
+				if j := firstDifference(x.on(ourGemm[T]()), want); j >= 0 {
 					t.Errorf("%v: element %d differs from the first result", x, j)
 				}
 			}
@@ -383,6 +483,10 @@ func TestConcurrent(t *testing.T) {
 
 // TestGarbage: a product leaves none, alone or on several threads.
 func TestGarbage(t *testing.T) {
+	inBothTypes(t, testGarbage[float32], testGarbage[float64])
+}
+
+func testGarbage[T float](t *testing.T) {
 	if raceEnabled {
 		t.Skip("under the race detector, pools drop what they are given")
 	}
@@ -390,10 +494,11 @@ func TestGarbage(t *testing.T) {
 		// Not by testing.AllocsPerRun, which allows one thread. A collection may
 		// empty the pools now and then.
 		before := runtime.GOMAXPROCS(threads)
-		x := draw(rand.New(rand.NewPCG(12, 13)), 64, 128, 72) // worth a second thread
+		x := draw[T](rand.New(rand.NewPCG(12, 13)), 64, 128, 72) // worth a second thread
 		x.alpha = 1
+		multiply := ourGemm[T]()
 		run := func() {
-			Implementation{}.Sgemm(x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.a, x.lda, x.b, x.ldb, x.beta, x.c, x.ldc)
+			multiply(x.tA, x.tB, x.m, x.n, x.k, x.alpha, x.a, x.lda, x.b, x.ldb, x.beta, x.c, x.ldc)
 		}
 		for range 20 {
 			run()

@@ -1,0 +1,80 @@
+package blas
+
+// Products whose rows of A and columns of B are both contiguous, and whose C is so small that transposing an operand for
+// the tiles would take as long as multiplying. The gradient of a first convolution's filters is one.
+
+// computeDots multiplies one row by each column.
+func (p *product[T]) computeDots(w *workspace[T]) {
+	for l := 0; l < p.k; l += dotK {
+		k := min(dotK, p.k-l)
+		x := w.a[:k]
+		a := p.a.data[l*p.a.col:]
+		for i := range x {
+			x[i] = p.scaleA * a[i*p.a.col]
+		}
+		for j := range p.n {
+			sum := p.scaleB * p.kern.dot(x, p.b.data[j*p.b.col+l:][:k])
+			c := &p.c.data[j*p.c.col]
+			switch {
+			case l > 0:
+				sum += *c
+			case p.beta != 0:
+				sum += p.beta * *c
+			}
+			*c = sum
+		}
+	}
+}
+
+// A dotTile has the dot products of four rows of A with three columns of B. The assembly relies on the field order.
+type dotTile[T float] struct {
+	rows [4]int // offsets in A
+	cols [3]int // offsets in B
+	sums [3][4]T
+}
+
+// dotTileBytes is the size of the partial sums of one dot product, in all kernels.
+const dotTileBytes = 64
+
+// suitsDotTiles has the same result for all kernels with assembly, since dot tiles sum in their own order.
+func (p *product[T]) suitsDotTiles() bool {
+	narrow, wide := min(p.m, p.n), max(p.m, p.n)
+	return p.kern.dotTile != nil && p.a.col == 1 && p.b.row == 1 && p.k >= 256 && 3 <= narrow && narrow <= 12 && wide <= 64
+}
+
+// computeDotTiles repeats the last row or column in a tile that reaches beyond C.
+func (p *product[T]) computeDotTiles(t *dotTile[T]) {
+	for i := 0; i < p.m; i += len(t.rows) {
+		for r := range t.rows {
+			t.rows[r] = min(i+r, p.m-1) * p.a.row
+		}
+		for j := 0; j < p.n; j += len(t.cols) {
+			for c := range t.cols {
+				t.cols[c] = min(j+c, p.n-1) * p.b.col
+			}
+			p.computeDotTile(t, i, j)
+		}
+	}
+}
+
+// computeDotTile computes the tile that begins at element (i, j) of C.
+func (p *product[T]) computeDotTile(t *dotTile[T], i, j int) {
+	whole := p.k - p.k%(dotTileBytes/sizeOf[T]())
+	p.kern.dotTile(whole, p.a.data, p.b.data, t)
+
+	for r := range min(len(t.rows), p.m-i) {
+		row := p.c.data[(i+r)*p.c.row+j:][:min(len(t.cols), p.n-j)]
+		for c := range row {
+			sum := t.sums[c][r]
+			for l := whole; l < p.k; l++ {
+				sum += p.a.data[t.rows[r]+l] * p.b.data[t.cols[c]+l]
+			}
+
+			sum *= p.scaleA
+			if p.beta != 0 {
+				sum += p.beta * row[c]
+			}
+			row[c] = sum
+		}
+	}
+}

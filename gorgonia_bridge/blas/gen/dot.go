@@ -1,0 +1,106 @@
+package main
+
+import "fmt"
+
+// dot emits the dot product of n blocks of four vectors, with a partial sum for each element of a block.
+func (s *source) dot() string {
+	name := s.begin("dot", "n int", "x []T", "y []T", "ret T")
+	s.load("n", "CX")
+	s.load("x_base", "SI")
+	s.load("y_base", "DI")
+	for v := range 4 {
+		s.op("VXORPS Y%d, Y%[1]d, Y%[1]d", v)
+	}
+
+	s.label("loop")
+	for v := range 4 {
+		s.op("VMOVUPS %d(SI), Y4", 32*v)
+		s.op("VFMADD231P? %d(DI), Y4, Y%d", 32*v, v)
+	}
+	s.op("ADDQ $128, SI")
+	s.op("ADDQ $128, DI")
+	s.repeat("loop", "CX")
+
+	s.op("VADDP? Y1, Y0, Y0")
+	s.op("VADDP? Y3, Y2, Y2")
+	s.op("VADDP? Y2, Y0, Y0")
+	s.storeTotal(s.arg("ret"))
+	s.end()
+	return name
+}
+
+const dotRows, dotCols = 4, 3
+
+// dotTile emits the field of the same name in package blas. R8 to R14 point to the rows and the columns.
+func (s *source) dotTile(f family) string {
+	name := s.begin("dotTile"+f.name, "k int", "a []T", "b []T", "t *dotTile[T]")
+	s.load("t", "DI")
+	for line := range dotRows + dotCols {
+		pointer := fmt.Sprint("R", 8+line)
+		s.loadBytes(fmt.Sprintf("%d(DI)", 8*line), pointer)
+		if line < dotRows {
+			s.op("ADDQ %s, %s", s.arg("a_base"), pointer)
+		} else {
+			s.op("ADDQ %s, %s", s.arg("b_base"), pointer)
+		}
+	}
+	s.loadBytes(s.arg("k"), "CX")
+
+	// Each product has 64 bytes of partial sums, so AVX2 has registers for only half of the rows.
+	rows := dotRows * f.bytes / 64
+	for first := 0; first < dotRows; first += rows {
+		s.dotPass(f, first, rows)
+	}
+	s.end()
+	return name
+}
+
+// dotPass emits the products of some rows with all columns. The sums are in the registers 4 to 15.
+func (s *source) dotPass(f family, first, rows int) {
+	parts := 64 / f.bytes
+	sum := func(i, j int) int { return 4 + (i*dotCols+j)*parts }
+	for register := 4; register < 16; register++ {
+		s.op("VXORPS Y%d, Y%[1]d, Y%[1]d", register)
+	}
+	s.op("XORQ DX, DX")
+	s.op("PCALIGN $32")
+
+	loop := fmt.Sprint("row", first)
+	s.label(loop)
+	for part := range parts {
+		for j := range dotCols {
+			s.op("VMOVUPS %d(R%d)(DX*1), %s%d", part*f.bytes, 8+dotRows+j, f.reg, j)
+		}
+		for i := range rows {
+			s.op("VMOVUPS %d(R%d)(DX*1), %s3", part*f.bytes, 8+first+i, f.reg)
+			for j := range dotCols {
+				s.op("VFMADD231P? %s%d, %[1]s3, %[1]s%[3]d", f.reg, j, sum(i, j)+part)
+			}
+		}
+	}
+	s.op("ADDQ $64, DX")
+	s.op("CMPQ DX, CX")
+	s.op("JB %s", loop)
+
+	for i := range rows {
+		for j := range dotCols {
+			upper := sum(i, j) + 1
+			if f == avx512 {
+				upper = 0
+				s.op("VEXTRACTF64X4 $1, Z%d, Y0", sum(i, j))
+			}
+			s.op("VADDP? Y%d, Y%d, Y0", upper, sum(i, j))
+			s.storeTotal(fmt.Sprintf("%d(DI)", 8*(dotRows+dotCols)+(j*dotRows+first+i)*s.size))
+		}
+	}
+}
+
+// storeTotal stores the sum of the lanes of Y0. It overwrites Y1.
+func (s *source) storeTotal(to string) {
+	s.op("VEXTRACTF128 $1, Y0, X1")
+	s.op("VADDP? X1, X0, X1")
+	for sums := s.lanes() / 2; sums > 1; sums /= 2 {
+		s.op("VHADDP? X1, X1, X1")
+	}
+	s.op("VMOVS? X1, %s", to)
+}
