@@ -1,0 +1,94 @@
+package main
+
+import (
+	"fmt"
+
+	G "gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// models has the functions that add the layers to a model. Each returns the cost, and a solver for it.
+var models = map[string]func(*model) (*G.Node, G.Solver){
+	"mlp":     (*model).perceptron,
+	"convnet": (*model).convnet,
+	"vae":     (*model).autoencoder,
+}
+
+type model struct {
+	graph          *G.ExprGraph
+	batch          int
+	images, labels *G.Node
+	weights        G.Nodes
+}
+
+func newModel(batch int) *model {
+	g := G.NewGraph()
+	return &model{
+		graph:  g,
+		batch:  batch,
+		images: G.NewMatrix(g, G.Float64, G.WithShape(batch, pixels), G.WithName("images")),
+		labels: G.NewMatrix(g, G.Float64, G.WithShape(batch, classes), G.WithName("labels")),
+	}
+}
+
+func (m *model) perceptron() (*G.Node, G.Solver) {
+	x := G.Must(G.Rectify(m.dense(m.images, 300)))
+	x = G.Must(G.Rectify(m.dense(x, 100)))
+	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
+}
+
+// convnet has the sizes of the one among Gorgonia's examples.
+func (m *model) convnet() (*G.Node, G.Solver) {
+	x := G.Must(G.Reshape(m.images, tensor.Shape{m.batch, 1, side, side}))
+	ones := []int{1, 1}
+	for _, filters := range []int{32, 64, 128} {
+		x = G.Must(G.Conv2d(x, m.weight(filters, x.Shape()[1], 3, 3), tensor.Shape{3, 3}, ones, ones, ones))
+		x = G.Must(G.Rectify(x))
+		x = G.Must(G.MaxPool2D(x, tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
+		x = G.Must(G.Dropout(x, 0.2))
+	}
+
+	x = G.Must(G.Reshape(x, tensor.Shape{m.batch, x.Shape().TotalSize() / m.batch}))
+	x = G.Must(G.Rectify(m.dense(x, 625)))
+	x = G.Must(G.Dropout(x, 0.5))
+	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
+}
+
+// autoencoder is a variational one, whose decoder also gets the label.
+func (m *model) autoencoder() (*G.Node, G.Solver) {
+	const latent = 8
+	x := G.Must(G.Rectify(m.dense(m.images, 256)))
+	x = G.Must(G.Tanh(m.dense(x, 128)))
+	mean, logDeviation := m.dense(x, latent), m.dense(x, latent)
+	deviation := G.Must(G.Exp(logDeviation))
+
+	noise := G.GaussianRandomNode(m.graph, G.Float64, 0, 1, m.batch, latent)
+	x = G.Must(G.Add(mean, G.Must(G.HadamardProd(deviation, noise))))
+	x = G.Must(G.Tanh(G.Must(G.Add(m.dense(x, 128), m.dense(m.labels, 128)))))
+	x = G.Must(G.Rectify(m.dense(x, 256)))
+	x = G.Must(G.Sigmoid(m.dense(x, pixels)))
+
+	misfit := G.Must(G.Square(G.Must(G.Sub(x, m.images))))
+	squares := G.Must(G.Add(G.Must(G.Square(mean)), G.Must(G.Square(deviation))))
+	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, G.NewConstant(0.5))), logDeviation))
+	cost := G.Must(G.Add(G.Must(G.Mean(misfit)), G.Must(G.Mean(divergence))))
+	return cost, G.NewAdamSolver(G.WithBatchSize(stepRows))
+}
+
+// classify adds the last layer, and returns its cross-entropy.
+func (m *model) classify(x *G.Node) *G.Node {
+	logarithms := G.Must(G.Log(G.Must(G.SoftMax(m.dense(x, classes)))))
+	return G.Must(G.Neg(G.Must(G.Mean(G.Must(G.HadamardProd(logarithms, m.labels))))))
+}
+
+func (m *model) dense(x *G.Node, width int) *G.Node {
+	product := G.Must(G.Mul(x, m.weight(x.Shape()[1], width)))
+	return G.Must(G.BroadcastAdd(product, m.weight(1, width), nil, []byte{0}))
+}
+
+func (m *model) weight(shape ...int) *G.Node {
+	name := fmt.Sprint("w", len(m.weights))
+	w := G.NewTensor(m.graph, G.Float64, len(shape), G.WithShape(shape...), G.WithName(name), G.WithInit(G.GlorotN(1)))
+	m.weights = append(m.weights, w)
+	return w
+}

@@ -1,0 +1,57 @@
+package main
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+// BenchmarkFloat64 compares the plain program with one and two peers, which divide its batch and so make the same
+// number of updates. Every process has one thread. It times whole commands, in turns, and reports medians.
+func BenchmarkFloat64(b *testing.B) {
+	dir := b.TempDir()
+	build := exec.CommandContext(b.Context(), "go", "build", "-o", dir, ".", "../../../cmd/ringrun")
+	if output, err := build.CombinedOutput(); err != nil {
+		b.Fatalf("%v: %v\n%s", build, err, output)
+	}
+	program, launcher := filepath.Join(dir, "wrapped"), filepath.Join(dir, "ringrun")
+
+	for _, work := range []struct{ model, rows, epochs string }{{"mlp", "5000", "8"}, {"vae", "5000", "4"}, {"convnet", "2000", "1"}} {
+		b.Run("model="+work.model, func(b *testing.B) {
+			options := []string{"-model", work.model, "-rows", work.rows, "-epochs", work.epochs}
+			results := map[string][]float64{}
+			for b.Loop() {
+				plain := seconds(b, []string{program, "-plain"}, options)
+				results["s-plain"] = append(results["s-plain"], plain)
+
+				for peers := 1; peers <= 2; peers++ {
+					command := []string{launcher, "-n", fmt.Sprint(peers), program, "-batch", fmt.Sprint(stepRows / peers)}
+					unit := fmt.Sprintf("x-%d-peers", peers)
+					results[unit] = append(results[unit], plain/seconds(b, command, options))
+				}
+			}
+
+			b.ReportMetric(0, "ns/op")
+			for unit, all := range results {
+				slices.Sort(all)
+				b.ReportMetric(all[len(all)/2], unit)
+			}
+		})
+	}
+}
+
+func seconds(b *testing.B, command, options []string) float64 {
+	b.Helper()
+	cmd := exec.CommandContext(b.Context(), command[0], slices.Concat(command[1:], options)...)
+	cmd.Dir = b.TempDir()
+	cmd.Env = append(cmd.Environ(), "GOMAXPROCS=1")
+
+	began := time.Now()
+	if output, err := cmd.CombinedOutput(); err != nil {
+		b.Fatalf("%v: %v\n%s", cmd, err, output)
+	}
+	return time.Since(began).Seconds()
+}
