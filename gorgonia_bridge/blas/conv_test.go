@@ -243,3 +243,32 @@ func TestLayersRefuse(t *testing.T) {
 		}
 	}
 }
+
+// TestConvolutionNotFinite checks that NaN and infinite pixels reach the same results as in Gorgonia.
+func TestConvolutionNotFinite(t *testing.T) {
+	inBothTypes(t, testConvolutionNotFinite[float32], testConvolutionNotFinite[float64])
+}
+
+func testConvolutionNotFinite[T float](t *testing.T) {
+	// Sums of small whole numbers are exact in any order.
+	r := rand.New(rand.NewPCG(38, 39))
+	x, filters := make([]T, 2*3*9*11), make([]T, 10*3*3*3)
+	for i := range x {
+		x[i] = T(r.IntN(9))
+	}
+	for i := range filters {
+		filters[i] = T(2*r.IntN(4) - 3)
+	}
+	for _, v := range slices.Repeat(specialNumbers, 3) {
+		x[r.IntN(len(x))] = T(v)
+	}
+
+	// With the last dilation, the outer columns of the window miss the image.
+	for _, w := range []struct{ pad, stride, dilation int }{{1, 1, 1}, {0, 2, 1}, {12, 1, 12}} {
+		convolve := func(x *gorgonia.Node) (*gorgonia.Node, error) {
+			f := inputNode(x.Graph(), "filters", filters, 10, 3, 3, 3)
+			return gorgonia.Conv2d(x, f, tensor.Shape{3, 3}, []int{1, w.pad}, []int{1, w.stride}, []int{1, w.dilation})
+		}
+		checkRefitted(t, fmt.Sprintf("%+v", w), 0, convolve, x, 2, 3, 9, 11)
+	}
+}

@@ -26,11 +26,11 @@ func (p *product[T]) computeDots(w *workspace[T]) {
 	}
 }
 
-// A dotTile has the dot products of four rows of A with three columns of B. The assembly relies on the field order.
+// A dotTile has the dot products of eight rows of A with three columns of B. The assembly relies on the field order.
 type dotTile[T float] struct {
-	rows [4]int // offsets in A
+	rows [8]int // offsets in A
 	cols [3]int // offsets in B
-	sums [3][4]T
+	sums [3][8]T
 }
 
 // dotTileBytes is the size of the partial sums of one dot product, in all kernels.
@@ -38,8 +38,8 @@ const dotTileBytes = 64
 
 // suitsDotTiles has the same result for all kernels with assembly, since dot tiles sum in their own order.
 func (p *product[T]) suitsDotTiles() bool {
-	narrow, wide := min(p.m, p.n), max(p.m, p.n)
-	return p.kern.dotTile != nil && p.a.col == 1 && p.b.row == 1 && p.k >= 256 && 3 <= narrow && narrow <= 12 && wide <= 64
+	isSmall := 8 <= p.m && p.m <= 64 && 3 <= p.n && p.n <= 12
+	return p.kern.dotTile != nil && p.a.col == 1 && p.b.row == 1 && p.k >= 256 && isSmall
 }
 
 // computeDotTiles repeats the last row or column in a tile that reaches beyond C.

@@ -135,6 +135,7 @@ func shapes(r *rand.Rand) [][3]int {
 		{0, 5, 5}, {5, 0, 5}, {5, 5, 0}, {0, 0, 0}, {1, 1, 1}, {1, 1, 4000}, {1, 300, 70}, {300, 1, 70}, {1, 7, 3},
 		{14, 32, 256}, {15, 33, 257}, {28, 64, 8}, {29, 65, 7}, {6, 16, 255}, {168, 40, 20}, {169, 40, 20}, {40, 1025, 9},
 		{128, 10, 512}, {512, 10, 128}, {128, 512, 10}, {128, 512, 130}, {100, 100, 600}, {250, 300, 40}, {10, 1000, 300},
+		{9, 787, 30}, {101, 10, 50}, {32, 9, 261},
 	}
 	most := 400
 	if testing.Short() {
@@ -285,7 +286,7 @@ func TestDotTiles(t *testing.T) { inBothTypes(t, testDotTiles[float32], testDotT
 func testDotTiles[T float](t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	r := rand.New(rand.NewPCG(22, 23))
-	for _, s := range [][3]int{{32, 9, 784}, {3, 3, 256}, {5, 64, 263}, {33, 10, 300}, {9, 49, 4001}} {
+	for _, s := range [][3]int{{32, 9, 784}, {8, 3, 256}, {64, 5, 263}, {33, 10, 300}, {17, 11, 6001}} {
 		x := draw[T](r, s[0], s[1], s[2])
 		x.tA, x.tB = blas.NoTrans, blas.Trans
 		x.alpha = 0.3

@@ -47,7 +47,7 @@ type tileRow struct {
 	cRow         int  // the distance between the rows of C
 	lastLanes    int  // how many elements of the last vector in a row of a block belong to C
 	add          bool // whether the product is added to C, or replaces it
-	prefetch     bool // whether B is too large for the L1 cache
+	prefetch     bool // whether the next rows of B are prefetched
 }
 
 // maxRows and maxCols return the size of the largest tile.

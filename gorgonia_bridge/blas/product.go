@@ -133,6 +133,9 @@ const (
 	smallPanel = 192 << 10
 	largePanel = 384 << 10
 
+	// Tiles prefetch a block of B that has more than cachedPanel bytes.
+	cachedPanel = 64 << 10
+
 	// widestStrip is the most columns of any tile. A block of B is rounded up to whole strips.
 	widestStrip = 48
 
@@ -236,7 +239,7 @@ func (p *product[T]) multiplyBlock(w *workspace[T], l, j, k, n int) {
 
 	whole, rest := &w.whole, &w.rest
 	*whole = tileRow{count: strips, k: k, bRow: b.row, bStrip: b.strip, cRow: p.c.row, lastLanes: kern.lanes, add: l > 0 || p.beta != 0}
-	whole.prefetch = k*n*sizeOf[T]() > 64<<10
+	whole.prefetch = k*n*sizeOf[T]() > cachedPanel
 	*rest = *whole
 	rest.count = 1
 	rest.lastLanes = restCols - (restVectors-1)*kern.lanes

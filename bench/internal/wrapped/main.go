@@ -20,7 +20,6 @@ import (
 var (
 	modelName = flag.String("model", "mlp", "mlp, convnet or vae")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
-	batch     = flag.Int("batch", stepRows, "rows in a pass of this process")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
 	epochs    = flag.Int("epochs", 1, "passes over the data")
 )
@@ -40,7 +39,15 @@ func main() {
 		log.Fatalf("unknown -model %q: use mlp, convnet or vae", *modelName)
 	}
 
-	m := newModel(*batch)
+	var ring *bridge.Ring
+	batch := stepRows
+	if !*isPlain {
+		ring = bridge.MustJoin()
+		defer ring.Close()
+		batch = ring.BatchSize(stepRows)
+	}
+
+	m := newModel(batch)
 	cost, solver := build(m)
 	var loss G.Value
 	G.Read(cost, &loss)
@@ -49,9 +56,7 @@ func main() {
 
 	option := G.BindDualValues(m.weights...)
 	batches := upTo
-	if !*isPlain {
-		ring := bridge.MustJoin()
-		defer ring.Close()
+	if ring != nil {
 		option = ring.VM(m.weights...)
 		solver = ring.Solver(solver)
 		batches = ring.Batches
@@ -61,7 +66,7 @@ func main() {
 
 	images, labels := dataset(*rows)
 	for range *epochs {
-		for b := range batches(*rows / *batch) {
+		for b := range batches(*rows / batch) {
 			feed(m.images, images, b)
 			feed(m.labels, labels, b)
 			check(vm.RunAll())

@@ -28,7 +28,7 @@ func BenchmarkFloat64(b *testing.B) {
 				results["s-plain"] = append(results["s-plain"], plain)
 
 				for peers := 1; peers <= 2; peers++ {
-					command := []string{launcher, "-n", fmt.Sprint(peers), program, "-batch", fmt.Sprint(stepRows / peers)}
+					command := []string{launcher, "-n", fmt.Sprint(peers), program}
 					unit := fmt.Sprintf("x-%d-peers", peers)
 					results[unit] = append(results[unit], plain/seconds(b, command, options))
 				}

@@ -29,14 +29,16 @@ func (s *source) dot() string {
 	return name
 }
 
-const dotRows, dotCols = 4, 3
+const dotRows, dotCols = 8, 3
 
-// dotTile emits the field of the same name in package blas. R8 to R14 point to the rows and the columns.
+// dotLines are the registers that point to the rows, and then to the columns.
+var dotLines = [dotRows + dotCols]string{"R8", "R9", "R10", "R11", "R12", "R13", "R14", "R15", "AX", "BX", "SI"}
+
+// dotTile emits the field of the same name in package blas.
 func (s *source) dotTile(f family) string {
 	name := s.begin("dotTile"+f.name, "k int", "a []T", "b []T", "t *dotTile[T]")
 	s.load("t", "DI")
-	for line := range dotRows + dotCols {
-		pointer := fmt.Sprint("R", 8+line)
+	for line, pointer := range dotLines {
 		s.loadBytes(fmt.Sprintf("%d(DI)", 8*line), pointer)
 		if line < dotRows {
 			s.op("ADDQ %s, %s", s.arg("a_base"), pointer)
@@ -46,8 +48,11 @@ func (s *source) dotTile(f family) string {
 	}
 	s.loadBytes(s.arg("k"), "CX")
 
-	// Each product has 64 bytes of partial sums, so AVX2 has registers for only half of the rows.
-	rows := dotRows * f.bytes / 64
+	// Each product has 64 bytes of partial sums, so AVX2 has registers for only two rows at a time.
+	rows := dotRows
+	if f == avx2 {
+		rows = 2
+	}
 	for first := 0; first < dotRows; first += rows {
 		s.dotPass(f, first, rows)
 	}
@@ -55,12 +60,12 @@ func (s *source) dotTile(f family) string {
 	return name
 }
 
-// dotPass emits the products of some rows with all columns. The sums are in the registers 4 to 15.
+// dotPass emits the products of some rows with all columns. The sums are in the registers from 4 on.
 func (s *source) dotPass(f family, first, rows int) {
 	parts := 64 / f.bytes
 	sum := func(i, j int) int { return 4 + (i*dotCols+j)*parts }
-	for register := 4; register < 16; register++ {
-		s.op("VXORPS Y%d, Y%[1]d, Y%[1]d", register)
+	for register := 4; register < sum(rows, 0); register++ {
+		s.zero(f, fmt.Sprint(f.reg, register))
 	}
 	s.op("XORQ DX, DX")
 	s.op("PCALIGN $32")
@@ -69,10 +74,10 @@ func (s *source) dotPass(f family, first, rows int) {
 	s.label(loop)
 	for part := range parts {
 		for j := range dotCols {
-			s.op("VMOVUPS %d(R%d)(DX*1), %s%d", part*f.bytes, 8+dotRows+j, f.reg, j)
+			s.op("VMOVUPS %d(%s)(DX*1), %s%d", part*f.bytes, dotLines[dotRows+j], f.reg, j)
 		}
 		for i := range rows {
-			s.op("VMOVUPS %d(R%d)(DX*1), %s3", part*f.bytes, 8+first+i, f.reg)
+			s.op("VMOVUPS %d(%s)(DX*1), %s3", part*f.bytes, dotLines[first+i], f.reg)
 			for j := range dotCols {
 				s.op("VFMADD231P? %s%d, %[1]s3, %[1]s%[3]d", f.reg, j, sum(i, j)+part)
 			}
@@ -89,7 +94,7 @@ func (s *source) dotPass(f family, first, rows int) {
 				upper = 0
 				s.op("VEXTRACTF64X4 $1, Z%d, Y0", sum(i, j))
 			}
-			s.op("VADDP? Y%d, Y%d, Y0", upper, sum(i, j))
+			s.op("VADDP? %s%d, %[1]s%[3]d, %[1]s0", f.reg, upper, sum(i, j))
 			s.storeTotal(fmt.Sprintf("%d(DI)", 8*(dotRows+dotCols)+(j*dotRows+first+i)*s.size))
 		}
 	}

@@ -86,7 +86,7 @@ func (t tile) emit() {
 
 	t.label("tile")
 	t.eachSum(func(sum, inC string, _ bool) {
-		t.op("%s %s, %[2]s, %[2]s", map[string]string{"Y": "VPXOR", "Z": "VPXORQ"}[t.family.reg], sum)
+		t.zero(t.family, sum)
 		t.op("PREFETCHT0 %s", inC)
 	})
 	t.multiply()
@@ -242,4 +242,9 @@ func (t tile) ifAdding(emit func(sum, inC string, isLast bool)) {
 	t.op("JEQ store")
 	t.eachSum(emit)
 	t.label("store")
+}
+
+func (s *source) zero(f family, register string) {
+	xor := map[string]string{"Y": "VPXOR", "Z": "VPXORQ"}[f.reg]
+	s.op("%s %s, %[2]s, %[2]s", xor, register)
 }
