@@ -47,7 +47,7 @@ func newHook(gs *gradients) *hook {
 // called. The machine computes with blas.Engine, and reuses its tensors: see blas.Refit.
 //
 // Without it, and with the Lisp machine, gradients are reduced after the pass, with
-// the same results.
+// the same results up to rounding.
 func (b *Bridge) VM() gorgonia.VMOpt {
 	return func(m gorgonia.VM) {
 		if !isTapeMachine(m) {

@@ -55,7 +55,7 @@ func TestProductsGoHome(t *testing.T) {
 func TestRefittingChangesNoBit(t *testing.T) {
 	var hashes []string
 	for _, refitted := range []bool{true, false} {
-		ws := pair(t, netOptions{dtype: tensor.Float32})
+		ws := pair(t, netOptions{dtype: tensor.Float32, sine: true})
 		onBoth(t, ws, func(i int, w *worker) error {
 			if !refitted {
 				w.vm = plainMachine(t, w)
@@ -131,7 +131,7 @@ func TestTwoMachinesDoNotGoHome(t *testing.T) {
 // With another engine, which does not know what is at home, the machine adds
 // gradients up as ever.
 func TestAnotherEngineIsNotRefitted(t *testing.T) {
-	w := pair(t, netOptions{dtype: tensor.Float32})[0]
+	w := pair(t, netOptions{dtype: tensor.Float32, sine: true})[0]
 	want := gradientsAfterPass(t, w)
 	w.bridge.Forget()
 	w.vm.Reset()

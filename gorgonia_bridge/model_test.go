@@ -52,6 +52,9 @@ type netOptions struct {
 	seed     uint64
 	noScalar bool // some solvers cannot train scalars
 	hidden   int  // default 4
+
+	// sine replaces tanh, which a refitted machine rounds differently.
+	sine bool
 }
 
 // building graphs races on nodes that Gorgonia shares between them.
@@ -68,13 +71,17 @@ func newNet(t testing.TB, o netOptions) *net {
 	n.x, n.y = newArray(o.dtype, o.rows*inputs), newArray(o.dtype, o.rows*outputs)
 	rng := rand.New(rand.NewPCG(o.seed, 1))
 	x, y := n.tensor("x", n.x, o.rows, inputs), n.tensor("y", n.y, o.rows, outputs)
+	activation := gorgonia.Tanh
+	if o.sine {
+		activation = gorgonia.Sin
+	}
 	out := x
 	for i, w := range []int{o.hidden, outputs} {
 		in := out.Shape()[1]
 		out = gorgonia.Must(gorgonia.Mul(out, n.param(fmt.Sprint("w", i), rng, in, w)))
 		out = gorgonia.Must(gorgonia.BroadcastAdd(out, n.param(fmt.Sprint("b", i), rng, 1, w), nil, []byte{0}))
 		if i == 0 {
-			out = gorgonia.Must(gorgonia.Tanh(out))
+			out = gorgonia.Must(activation(out))
 		}
 	}
 	if !o.noScalar {
