@@ -1,6 +1,6 @@
 //go:build !noasm
 
-// The loops of the included files, for float32.
+// The loops of the included files, for float32. A final T in an instruction stands for the type.
 
 #define SIZE 4
 #define FIELD(I) (I*SIZE)(AX)

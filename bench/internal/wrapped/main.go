@@ -1,7 +1,7 @@
 // Command wrapped trains float64 models on random images, with the ops and the loop of an ordinary Gorgonia program.
 // Its benchmark compares the plain loop with the wrapped one:
 //
-//	go test ./bench/internal/wrapped -bench . -benchtime 3x
+//	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 30m
 package main
 
 import (
