@@ -10,6 +10,7 @@ import (
 // for the figure, and # for any other number.
 var readmeFigures = []struct{ readme, page, home string }{
 	{"You need Go {},", "install.md", "from source with Go {}."},
+	{"a float64 convnet {} times", "performance.md", "three convolutions, RMSProp | # | # | {} |"},
 	{"| `Replica` | {} s", "performance.md", "| `gpt2` | `replica` | {} |"},
 	{"| `Replica` | # s | {} MB", "performance.md", "| `gpt2` | `replica` | # | {} |"},
 	{"script under ringrun | {} s", "performance.md", "| `gpt2` | `unchanged` | {} |"},
