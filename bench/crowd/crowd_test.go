@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/ringrun/ringrun/ring/ringtest"
@@ -34,9 +35,16 @@ func play(t *testing.T, seed uint64, peers int, played bool) map[string]Cost {
 	return all
 }
 
+// inVirtualTime runs a test that counts messages. In real time, a ring on a busy machine gives up sending its last frames.
+func inVirtualTime(t *testing.T, test func(*testing.T, uint64)) {
+	seeds.Each(t, 1, func(t *testing.T, seed uint64) {
+		synctest.Test(t, func(t *testing.T) { test(t, seed) })
+	})
+}
+
 // TestGrowth lets few peers and many start, do a step, lose one and let one in. What each
 // has to say may grow with the logarithm of their number, and no faster.
-func TestGrowth(t *testing.T) { seeds.Each(t, 1, testGrowth) }
+func TestGrowth(t *testing.T) { inVirtualTime(t, testGrowth) }
 
 func testGrowth(t *testing.T, seed uint64) {
 	few := max(Least, *most/8)
@@ -54,7 +62,7 @@ func testGrowth(t *testing.T, seed uint64) {
 }
 
 // TestSchedule compares what follows from the schedules with what peers do.
-func TestSchedule(t *testing.T) { seeds.Each(t, 1, testSchedule) }
+func TestSchedule(t *testing.T) { inVirtualTime(t, testSchedule) }
 
 func testSchedule(t *testing.T, seed uint64) {
 	for _, n := range []int{Least, 4, 13, 64} {
