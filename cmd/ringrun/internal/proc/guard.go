@@ -27,6 +27,8 @@ type Guard struct {
 
 	mu sync.Mutex
 	in io.WriteCloser
+
+	cleanups sync.Map // its keys point to the functions of Cleanup that are still due
 }
 
 // GuardName is what ps shows for a guard.
@@ -104,8 +106,23 @@ func (g *Guard) send(format string, pgid int) {
 	_, _ = fmt.Fprintf(g.in, format, pgid)
 }
 
+// Cleanup returns a function that calls f. If that has not happened by Close, Close calls f, since the process may then
+// exit without waiting for its goroutines.
+func (g *Guard) Cleanup(f func()) func() {
+	once := sync.OnceFunc(f)
+	g.cleanups.Store(&once, nil)
+	return func() {
+		once()
+		g.cleanups.Delete(&once)
+	}
+}
+
 // Close kills the groups still watched and waits for the guard to end.
 func (g *Guard) Close() {
+	for f := range g.cleanups.Range {
+		(*f.(*func()))()
+	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	_ = g.in.Close()

@@ -98,6 +98,9 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >&2; exit 1 ;; esac`
 	}
 	askProject, removeProbe := in.Prog.project().probe(h)
+	if in.Guard != nil {
+		removeProbe = in.Guard.Cleanup(removeProbe)
+	}
 	defer removeProbe()
 	if d := in.Prog.Data; d != nil {
 		askProject += fmt.Sprintf("\n(cd %s) 2>/dev/null && echo '%sroot exists'", proc.Quote(d.Root), Marker)
