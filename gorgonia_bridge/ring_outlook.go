@@ -136,11 +136,21 @@ func (r *Ring) askForOutlook() {
 		return nil
 	}
 
-	for range outlookAttempts {
-		_ = elastic.PreviewPeer(r.ctx, r.group, "", read) // read has kept the best answer
-		if r.outlook.Load() != nil || r.ctx.Err() != nil {
+	// No event tells a newcomer that a peer has an answer, so it asks again.
+	for attempt := 1; ; attempt++ {
+		err := elastic.PreviewPeer(r.ctx, r.group, "", read)
+		if r.outlook.Load() != nil { // read has kept the best answer
 			return
 		}
-		time.Sleep(outlookPause)
+		if attempt == outlookAttempts {
+			r.warnOnce("no peer has reported the run's batch size and epoch, so this one may be refused; start it again then: %v", err)
+			return
+		}
+
+		select {
+		case <-time.After(outlookPause):
+		case <-r.ctx.Done():
+			return
+		}
 	}
 }
