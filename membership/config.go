@@ -90,6 +90,7 @@ type Config struct {
 
 	// Control serves HTTP requests from tools that know the secret but are not peers; see
 	// ControlClient. On a guest's peer it also serves that guest. Default: such requests are rejected.
+	// The node itself answers POST /dead.
 	Control http.Handler
 	Guests
 

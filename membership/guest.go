@@ -234,7 +234,8 @@ func (n *Node) followLedger() {
 			}
 		}
 		n.call((*loop).evict)
-		if err := saveLedger(n.ledger(), n.cfg.Guests.Ledger); err != nil {
+		save := func() error { return saveLedger(n.ledger(), n.cfg.Guests.Ledger) }
+		if err := slowFileOf(n.cfg.Guests.Ledger).do(ledgerWait, save); err != nil {
 			n.log.Warn("used tickets and forgotten guests are not saved, so a new run with this secret would let them in", zap.Error(err))
 		}
 	}

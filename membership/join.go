@@ -348,7 +348,7 @@ func (c Config) joinAddrs() []string {
 	if c.JoinFile == "" {
 		return all
 	}
-	text, _ := os.ReadFile(c.JoinFile) // the file may not exist yet
+	text := slowFileOf(c.JoinFile).read(joinFileWait)
 	for line := range strings.Lines(string(text)) {
 		if addr := strings.TrimSpace(line); len(all) < len(c.Join)+maxListed && checkHostPort(addr) == nil && !slices.Contains(all, addr) {
 			all = append(all, addr)

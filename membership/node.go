@@ -64,6 +64,9 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		changed:  make(chan struct{}),
 	}
 	n.control = sync.OnceValues(n.newControlClient)
+	if cfg.Control != nil {
+		cfg.Control = n.acceptDeaths(cfg.Control)
+	}
 	var err error
 	if n.gossip, err = startGossip(ctx, cfg, n.deliver); err != nil {
 		return nil, err

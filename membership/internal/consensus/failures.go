@@ -9,7 +9,7 @@ import (
 // Handling of silent and dead members: whom to probe, when to report that a view change is stalled,
 // the last stand (a view decided without a quorum, after most members died), and the rule for
 // members behind a NAT. Silence proves nothing: a peer is proven dead only when a probe by the
-// caller finds that it no longer holds its port.
+// caller finds that it no longer holds its port, or when its host or launcher reports its end.
 
 // Suspects returns the peers whose proven death would unblock a view change. The caller probes them.
 func (a *Agreement) Suspects() []Peer {
@@ -308,6 +308,20 @@ func (a *Agreement) MarkDeadInView(epoch uint64, dead []string) {
 		if epoch == a.view.Epoch && a.view.has(id) && id != a.self.ID {
 			a.stayed[id] = true
 			a.MarkDeadInTime(id)
+		}
+	}
+}
+
+// MarkReportedDead handles a launcher's proof that these peers have died. Unlike a probe, a launcher may reach across
+// a partition, behind which the dead have admitted newcomers. So the proof is ignored until it is too late to start a
+// last stand, and the launcher must repeat it.
+func (a *Agreement) MarkReportedDead(dead []string) {
+	if a.loss.wantedAt < 0 || a.now-a.loss.wantedAt <= maxProofDelay {
+		return
+	}
+	for _, id := range dead {
+		if !a.dead[id] {
+			a.MarkDead(id)
 		}
 	}
 }

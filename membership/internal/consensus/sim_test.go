@@ -150,6 +150,7 @@ type scenario struct {
 	chance   float64 // of an event at each tick
 	outwards float64 // share of the peers that can only dial outwards
 	reports  bool    // the hosts of dead peers report them now and then
+	launcher bool    // a launcher does
 	events   []func()
 }
 
@@ -177,6 +178,7 @@ func simulate(seed uint64, p plant, logf func(string, ...any)) (sum tally, err e
 	}()
 	s := newScenario(w)
 	s.reports = seed%4 == 2
+	s.launcher = seed%5 == 4
 	s.run()
 	sum = tally{Views: len(w.views), Stands: w.stands, Forks: min(w.forks, 1), Stepped: w.stepped}
 	w.settled(&sum)
@@ -239,6 +241,9 @@ func (s *scenario) run() {
 		}
 		if s.reports && s.now%20 == 0 {
 			s.report(s.all[s.now/20%len(s.all)])
+		}
+		if s.launcher && s.now%3 == 0 {
+			s.reportByLauncher(s.all[s.now/3%len(s.all)])
 		}
 		s.step()
 	}
