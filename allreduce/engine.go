@@ -172,6 +172,10 @@ const (
 
 // setErr records why the Comm ends. Only the first error is kept.
 func (e *engine) setErr(err error) {
+	if errors.Is(err, ErrMismatch) {
+		err = &mismatchError{error: err, engine: e}
+	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.err == nil {
@@ -394,6 +398,8 @@ type inFlight struct {
 	bytes int
 	// next is the sequence number that the next new work will get.
 	next uint32
+	// numbered has the headers of the latest works, also of those that began after the ring broke.
+	numbered [numberedWorks]ring.Header
 	// launched is the sequence number of the next work to be launched.
 	launched uint32
 	// waiting holds the works that are numbered but not yet launched, oldest first.
@@ -413,6 +419,7 @@ func newInFlight(limit int) inFlight {
 // number assigns the next sequence number to w.
 func (f *inFlight) number(w *Work) {
 	w.head.Seq = f.next
+	f.numbered[f.next%numberedWorks] = w.head
 	f.next++
 }
 

@@ -36,6 +36,38 @@ type mismatches struct {
 // alike; package elastic therefore compares a digest of the model whenever the group changes.
 var ErrMismatch = errors.New("allreduce: peers disagree")
 
+// A mismatchError is the ErrMismatch with which an engine has ended.
+type mismatchError struct {
+	error
+	engine *engine
+}
+
+func (m *mismatchError) Unwrap() error { return m.error }
+
+const (
+	// disputedWork begins a notice about a collective. The text is all that the ring's abort frame carries.
+	disputedWork = "collective %d of epoch"
+	// numberedWorks is how many collectives are remembered for OwnCall.
+	numberedWorks = 256
+)
+
+// OwnCall describes what this peer has requested as the disputed collective, or returns "" if that is not known. Package
+// elastic compares the calls of all peers.
+func (m *mismatchError) OwnCall() string {
+	var seq uint32
+	if _, err := fmt.Sscanf(m.Error(), ErrMismatch.Error()+": "+disputedWork, &seq); err != nil {
+		return ""
+	}
+
+	e := m.engine
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if age := e.inFlight.next - seq; age == 0 || age > numberedWorks {
+		return ""
+	}
+	return describe(e.numbered[seq%numberedWorks])
+}
+
 func newMismatches(e *engine) mismatches {
 	d := mismatches{engine: e, disputed: make(chan struct{}), lowest: e.size}
 	for i := range d.past {
@@ -69,7 +101,7 @@ func (d *mismatches) disagree(own *ring.Header, h ring.Header, from int) {
 	if from < e.rank {
 		mine, theirs = theirs, mine
 	}
-	d.openDispute(fmt.Sprintf("collective %d of epoch %d: %s, %s", own.Seq, e.Epoch(), mine, theirs))
+	d.openDispute(fmt.Sprintf(disputedWork+" %d: %s, %s", own.Seq, e.Epoch(), mine, theirs))
 }
 
 // pastWorks is how many ended collectives are remembered. A broadcast can end here before
