@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
@@ -204,20 +203,17 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 }
 
 // reference returns the peer with which all are compared. If some peers have trained together it is one of
-// them, the owner's before guests, and split is set if they differ. Otherwise it is the first of the largest set of equal initial peers.
+// them that prevails (see unlike.go), and split is set if none does. Otherwise it is the first of the largest set of equal initial peers.
 func reference(all []status, compare func([]status) error) (model status, split error) {
-	var old []status
-	for _, s := range all {
-		if s.WasShared {
-			old = append(old, s)
+	hasTrained := func(s status) bool { return s.WasShared }
+	if slices.ContainsFunc(all, hasTrained) {
+		alike := func(a, b status) bool { return checkAlike([]status{a, b}, compare) == nil }
+		if v := standingsOf(all, 0).judge(kindsOf(all, hasTrained, alike)); v.prevailing >= 0 {
+			return all[v.prevailing], nil
 		}
+		return status{}, checkAlike(slices.DeleteFunc(slices.Clone(all), func(s status) bool { return !s.WasShared }), compare)
 	}
-	if owners := slices.DeleteFunc(slices.Clone(old), func(s status) bool { return s.guest }); len(owners) > 0 {
-		old = owners
-	}
-	if len(old) > 0 {
-		return old[0], checkAlike(old, compare)
-	}
+
 	var kinds []status // the first peer of each set of equal peers
 	var count []int
 	for _, s := range all {
@@ -323,15 +319,20 @@ func (s Samples) diff(t Samples) string {
 // A peer's loop may end before the others, by early stopping or because it has fewer batches. Then that
 // peer wants to end the run while the others want to reduce, and the communicator breaks with a mismatch. In
 // the next generation the statuses show whose loop has ended. These peers leave, and the others finish the
-// step. If no loop has ended the programs differ, and all fail with the error of the communicator. Guests yield to the
-// owner: they fail first, and they end when the loops of all the owner's peers have.
+// step. If no loop has ended the programs differ, and clashes.go finds the peers that must leave. If it cannot, all fail with
+// the error of the communicator. Guests yield to the owner: they fail first, and they end when the loops of all the owner's
+// peers have.
 
 // errAlone reports that this peer's loop has ended, and the others go on.
 var errAlone = errors.New("elastic: this peer's training loop has ended while the other peers are still training")
 
-// settleMismatch returns this peer's error after a mismatch in the previous generation, or nil. own is the
-// error of this peer's communicator; it is cleared.
-func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
+// settleMismatch returns this peer's error after a mismatch in the previous generation, or nil.
+func (m *member) settleMismatch(all []status, rank int) error {
+	why := m.mismatch.Swap(nil)
+	if err := m.judgeComplaints(all); err != nil {
+		return err
+	}
+
 	mismatch, stopped, saving, calls := "", 0, 0, false
 	for _, s := range all {
 		mismatch = cmp.Or(mismatch, s.Clash)
@@ -346,7 +347,6 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 	if mismatch == "" {
 		return nil
 	}
-	why := own.Swap(nil)
 	guests := slices.ContainsFunc(all, func(s status) bool { return s.guest })
 	ownerGoesOn := slices.ContainsFunc(all, func(s status) bool { return !s.guest && !s.Stopped })
 	ownerStopped := !ownerGoesOn && slices.ContainsFunc(all, func(s status) bool { return !s.guest })
@@ -357,15 +357,23 @@ func settleMismatch(all []status, rank int, own *atomic.Pointer[error]) error {
 		return nil
 	case slices.ContainsFunc(all, func(s status) bool { return s.WentAhead }): // it has left the call that did not match
 		return nil
-	case stopped == 0 && all[rank].Guided: // the programs find out in the step how they differ
-		return nil
+	case stopped == 0:
+		if isSettled, err := m.judgeCalls(all); isSettled {
+			return err
+		}
+	}
+
+	switch {
 	case ownerStopped && !all[rank].Stopped:
 		return incompatible{errors.New("elastic: the owner's loop has ended, but this guest is still training: start the guest with the owner's options")}
 	case guests && !all[rank].guest && (stopped == 0 || ownerStopped):
 		return fmt.Errorf("%w: the program of a guest may differ: %s", ring.ErrBroken, mismatch)
-	case stopped == 0 && why != nil:
-		return *why
 	case stopped == 0:
+		// A state that all peers share is worth a last checkpoint.
+		m.replica.intact = !slices.ContainsFunc(all, func(s status) bool { return s.Sum != all[rank].Sum })
+		if why != nil {
+			return *why
+		}
 		return errors.New(mismatch)
 	case all[rank].Stopped:
 		return errAlone

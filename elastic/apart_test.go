@@ -86,7 +86,7 @@ func TestOneBatchMore(t *testing.T) {
 	}
 }
 
-// Peers whose programs differ fail, and hear what each of them wanted.
+// Peers whose programs differ, and of which none prevails, fail, and hear what each of them wanted.
 func TestProgramsThatDiffer(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, someSamples)
@@ -96,8 +96,8 @@ func TestProgramsThatDiffer(t *testing.T) {
 		}
 		return make([]float64, 500)
 	}
-	for range 3 {
-		c.start(3)
+	for range 2 {
+		c.start(2)
 	}
 	c.wait()
 	for _, p := range c.peers {

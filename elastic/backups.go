@@ -2,12 +2,17 @@ package elastic
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
+	"fmt"
 	"io/fs"
 	"iter"
+	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/internal/backup"
@@ -20,6 +25,9 @@ import (
 // This feature (see features.go) lets the saved model survive the loss of the host that has written it. The writer sends
 // the files to a peer on another host while the other peers still wait for the save, so no launcher is needed. Calling the
 // program's function on two hosts would not do: it may append to a shared file, or upload the model.
+//
+// Each host records the saved files and the copies that it has. When peers come or go, one peer of each host makes sure in
+// the background that another host has them too.
 
 // Results is for launchers: it describes where the results of a worker are. Its JSON is the value of RINGRUN_RESULTS.
 type Results struct {
@@ -30,6 +38,8 @@ type Results struct {
 	// Backup is the directory for copies of what other hosts have saved. If it is empty, this host neither keeps
 	// nor sends any.
 	Backup string `json:"backup,omitempty"`
+	// Evidence tells the files of the run from those of other programs. Its contents are internal to ringrun.
+	Evidence backup.Evidence `json:"evidence,omitzero"`
 }
 
 // Files yields the paths of the files at and below the roots, the nearest first, as far as it gets by the deadline.
@@ -55,25 +65,37 @@ func NoteSave(g *Group, began, ended time.Time) { g.backups.saved(began, ended) 
 // WithBackup is for adapters: it returns a function that calls write, and then NoteSave. paths are files that write is
 // known to write.
 func WithBackup(g *Group, write func() error, paths ...string) func() error {
-	for _, path := range paths {
-		g.backups.addRoot(path)
-	}
-	return g.backups.wrapSave(write)
+	return g.backups.wrapSave(func() error {
+		for _, path := range paths {
+			g.backups.declare(path)
+		}
+		return write()
+	})
 }
 
 // backups is the state of the feature.
 type backups struct {
 	noHooks
-	m      *member
-	sender backup.Sender
+	m       *member
+	results Results
+	record  *backup.Record // nil without a launcher
+	watch   *backup.Watch  // nil until it is needed
+	sender  backup.Sender
 
-	isSaving  bool
-	hasSaved  bool
-	holder    string // the host that has the copies
-	hasWarned bool
+	isSaving       bool
+	isPutOff       bool // a save has not been sent
+	isMarkedAsSite bool
+	holder         string // the host that has the copies
+	hadOtherHost   bool
+	warnings       sync.Map // its keys are the warnings that were logged
 
-	began time.Time
-	spent time.Duration // on copies
+	repairedEpoch uint64
+	cancelRepair  context.CancelFunc
+	repaired      chan struct{} // is closed when the last repair has ended
+
+	began      time.Time
+	lastReport time.Time
+	spent      time.Duration // on copies
 }
 
 // A program may save after every step. Once copies have taken freeBackupTime and 1/backupShare of the run, they wait
@@ -85,42 +107,103 @@ const (
 	// backupAttempts is how many hosts are tried.
 	backupAttempts = 2
 
+	// repairTime is how long the end of a run waits for copies in the background.
+	repairTime = 5 * time.Minute
+
 	backupRoute = "/feature/backup"
 )
+
+const (
+	warnNoCopy  = "the saved files have no current backup on another host: copy them yourself"
+	warnNoFile  = "a save has no backup, because ringrun has not seen it write a file: name its files with ringrun -result-files"
+	warnUnknown = "files that changed during a save have no backup, because ringrun cannot tell who wrote them: " +
+		"if they are results, name them with ringrun -result-files"
+	warnSite = "saved files have no backup, because no file leaves a site: copy them yourself"
+	warnLate = "a save has no backup, because elastic.Run has returned: save within the function that Run calls"
+)
+
+// processWatch is shared by all trainings of a process.
+var processWatch = sync.OnceValue(backup.NewWatch)
+
+// reserveWatch is called before the peer has any socket; see backup.NewWatch.
+func reserveWatch(cfg *Config) {
+	var results Results
+	if json.Unmarshal([]byte(cfg.results), &results) == nil && len(results.Evidence.Program) > 0 {
+		processWatch()
+	}
+}
 
 func (b *backups) attach(m *member) feature {
 	b.m = m
 	b.began = time.Now()
-	if m.cfg.results == "" || m.cfg.noBackup || membership.GuestOf(m.cfg.Membership.ID) != "" {
+	if m.cfg.results == "" {
 		return b
 	}
 
-	var results Results
-	if err := json.Unmarshal([]byte(m.cfg.results), &results); err != nil {
+	if err := json.Unmarshal([]byte(m.cfg.results), &b.results); err != nil || len(b.results.Roots) == 0 {
 		m.cfg.Logger.Warn("saved files get no backup, because RINGRUN_RESULTS is not what ringrun has set", zap.Error(err))
 		return b
 	}
-	if results.Backup != "" {
-		b.sender = backup.Sender{Roots: results.Roots, Ignores: results.IsOfRun}
-		m.routes.Handle(backupRoute, backup.Store(results.Backup))
+	evidence := &b.results.Evidence
+	if len(evidence.Roots) == 0 { // the launcher is older
+		self, _ := os.Executable()
+		*evidence = backup.Evidence{Roots: b.results.Roots, Program: []string{self}}
+	}
+
+	b.record = evidence.Open()
+	b.record.AddPeer()
+	b.sender = backup.Sender{Record: b.record, Ignores: b.results.IsOfRun}
+	if evidence.IsRemote {
+		b.startWatch()
+	}
+	if b.isWanted() {
+		m.routes.Handle(backupRoute, backup.WithWatchdog(http.HandlerFunc(b.serve)))
 	}
 	return b
 }
 
-// isOn is false without a launcher, and where files must not leave their site.
-func (b *backups) isOn() bool {
-	m := b.m
-	isSite := m.replica.keepsData() || m.cfg.Secure > 0
-	return len(b.sender.Roots) > 0 && !isSite && !m.ending.Gone
+// startWatch does nothing for a script, which reports its files itself.
+func (b *backups) startWatch() {
+	if len(b.results.Evidence.Program) > 0 {
+		b.watch = processWatch()
+		b.watch.Start(b.record)
+	}
 }
 
-func (b *backups) addRoot(path string) {
+func (b *backups) serve(w http.ResponseWriter, r *http.Request) {
+	if b.m.drained.Err() != nil {
+		http.Error(w, "the other host is leaving the run", http.StatusServiceUnavailable)
+		return
+	}
+	backup.Store{Dir: b.results.Backup, Record: b.record}.ServeHTTP(w, r)
+}
+
+// isWanted is false without a launcher, with -no-backup, and for a guest.
+func (b *backups) isWanted() bool {
+	cfg := &b.m.cfg
+	return b.record != nil && b.results.Backup != "" && !cfg.noBackup && membership.GuestOf(cfg.Membership.ID) == ""
+}
+
+func (b *backups) isSite() bool {
+	return b.isMarkedAsSite || b.m.replica.keepsData() || b.m.cfg.Secure > 0
+}
+
+// checkSamples lets the agent know of a named set, even if the run never begins.
+func (b *backups) checkSamples(s *Samples) error {
+	if b.record != nil && s.Set != "" && !b.isMarkedAsSite {
+		b.isMarkedAsSite = true
+		b.record.MarkSite()
+	}
+	return nil
+}
+
+func (b *backups) declare(path string) {
 	path, err := input.Path(path)
 	if err == nil {
 		path, err = filepath.Abs(path)
 	}
-	if err == nil && b.isOn() && !slices.Contains(b.sender.Roots, path) {
-		b.sender.Roots = append(b.sender.Roots, path)
+	if err == nil && b.record != nil {
+		b.record.AddFile(path)
 	}
 }
 
@@ -132,34 +215,34 @@ func (b *backups) wrapSave(write func() error) func() error {
 		b.isSaving = true
 		defer func() { b.isSaving = false }()
 
+		b.startWatch()
+		b.watch.Flush()
 		began := time.Now()
 		if err := write(); err != nil {
 			return err
 		}
-		b.saved(began, time.Now())
+		ended := time.Now()
+		b.watch.Flush()
+
+		b.saved(began, ended)
 		return nil
 	}
 }
 
 func (b *backups) saved(began, ended time.Time) {
-	if !b.isOn() || len(b.otherHosts()) == 0 {
-		return
+	switch {
+	case !b.isWanted():
+	case b.isSite():
+		b.warnIfExpected(warnSite)
+	case b.m.ending.Gone:
+		b.warnIfExpected(warnLate)
+	default:
+		b.sender.Saved(began, ended)
+		b.isPutOff = true
+		if b.spent < freeBackupTime+time.Since(b.began)/backupShare {
+			b.send()
+		}
 	}
-
-	b.sender.Saved(began, ended)
-	b.hasSaved = true
-	if b.spent < freeBackupTime+time.Since(b.began)/backupShare {
-		b.send()
-	}
-}
-
-// fillLastReport makes the copies that were put off, have failed, or were lost with their host. The other peers wait
-// for this report.
-func (b *backups) fillLastReport(*report) error {
-	if b.hasSaved {
-		b.send()
-	}
-	return nil
 }
 
 // send only warns if it fails, since the results themselves are written.
@@ -167,29 +250,116 @@ func (b *backups) send() {
 	began := time.Now()
 	defer func() { b.spent += time.Since(began) }()
 
+	// A run on one host records its saves too, for a host that may join.
+	switch gaps := b.sender.Search(b.hadOtherHost); {
+	case len(gaps.Unknown) > 0:
+		b.warnIfExpected(warnUnknown, zap.Int("files", len(gaps.Unknown)), zap.String("first", gaps.Unknown[0]))
+	case gaps.IsEmpty:
+		b.warnIfExpected(warnNoFile)
+	}
+
 	var failure error
-	for _, peer := range b.otherHosts() {
-		client, err := b.m.node().ControlClient()
+	targets := b.otherHosts(b.m.current())
+	for _, target := range targets[:min(len(targets), backupAttempts)] {
+		err := b.sender.Send(b.m.drained, target)
 		if err == nil {
-			err = b.sender.Send(b.m.drained, backup.Target{Host: hostOf(peer), URL: "http://" + peer.Addr + backupRoute, Client: client})
-		}
-		if err == nil {
-			b.holder = hostOf(peer)
-			b.hasWarned = false
+			b.holder = target.Host
+			b.isPutOff = false
+			b.warnings.Delete(warnNoCopy)
 			return
 		}
 		failure = cmp.Or(failure, err)
 	}
 
-	if failure != nil && !b.hasWarned && b.m.drained.Err() == nil {
-		b.hasWarned = true
-		b.m.cfg.Logger.Warn("the saved files have no current backup on another host: copy them yourself", zap.Error(failure))
+	if b.m.drained.Err() == nil {
+		b.warnIfExpected(warnNoCopy, zap.Error(cmp.Or(failure, backup.ErrNoHost)))
 	}
 }
 
-// otherHosts returns one of the owner's peers on each host to try. The holder comes first.
-func (b *backups) otherHosts() (peers []membership.Peer) {
-	gen := b.m.current()
+// afterSync starts a repair for each new view.
+func (b *backups) afterSync(_ context.Context, gen *generation, _ []status, _ bool) error {
+	if !b.isWanted() || gen.view.Epoch == b.repairedEpoch {
+		return nil
+	}
+	b.repairedEpoch = gen.view.Epoch
+
+	targets := b.otherHosts(gen)
+	b.hadOtherHost = b.hadOtherHost || len(targets) > 0
+	own := hostOf(gen.view.Peers[gen.rank])
+	isFirstOfHost := !slices.ContainsFunc(gen.view.Peers[:gen.rank], func(p membership.Peer) bool {
+		return hostOf(p) == own && membership.GuestOf(p.ID) == ""
+	})
+	if b.hadOtherHost && isFirstOfHost && !b.isSite() {
+		b.startRepair(targets)
+	}
+	return nil
+}
+
+// startRepair replaces the repair that may be running, whose targets may be gone.
+func (b *backups) startRepair(targets []backup.Target) {
+	if b.cancelRepair != nil {
+		b.cancelRepair()
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	b.cancelRepair, b.repaired = cancel, done
+
+	go func() {
+		defer close(done)
+		if err := b.record.Repair(ctx, targets); err == nil {
+			b.warnings.Delete(warnNoCopy)
+		} else if ctx.Err() == nil {
+			b.warn(warnNoCopy, zap.Error(err))
+		}
+	}()
+}
+
+// awaitRepair waits for a limited time, since a disk may hang.
+func (b *backups) awaitRepair(ctx context.Context, limit time.Duration) {
+	if b.repaired == nil {
+		return
+	}
+	select {
+	case <-b.repaired:
+	case <-ctx.Done():
+	case <-time.After(limit):
+		b.warn(warnNoCopy, zap.Error(fmt.Errorf("copying them has not ended within %v", limit)))
+	}
+	b.repaired = nil
+}
+
+// fillLastReport completes the copies that were put off, have failed, or were lost with their host. The other peers wait
+// for this report.
+func (b *backups) fillLastReport(*report) error {
+	b.awaitRepair(b.m.drained, repairTime)
+	if b.isPutOff {
+		b.send()
+	}
+	b.lastReport = time.Now()
+	return nil
+}
+
+// close hands the files on if the run continues, since their other host may be leaving at the same time.
+func (b *backups) close(othersGoOn bool) {
+	if othersGoOn && b.hadOtherHost && !b.isSite() {
+		b.sender.Search(false)
+		b.startRepair(b.otherHosts(b.m.current()))
+		b.awaitRepair(context.Background(), b.m.cfg.Grace/2)
+	}
+	if b.cancelRepair != nil {
+		b.cancelRepair()
+	}
+
+	// No peer completes the run before it has the last reports of all.
+	if b.m.ending.Run != nil {
+		b.watch.End(b.lastReport)
+	} else {
+		b.watch.End(time.Now())
+	}
+}
+
+// otherHosts returns one of the owner's peers on each other host. The holder comes first.
+func (b *backups) otherHosts(gen *generation) (targets []backup.Target) {
 	if gen == nil || gen.rank < 0 {
 		return nil
 	}
@@ -202,11 +372,31 @@ func (b *backups) otherHosts() (peers []membership.Peer) {
 		}
 		seen[host] = true
 
+		client, err := b.m.node().ControlClient()
+		if err != nil {
+			b.warn(warnNoCopy, zap.Error(err))
+			return nil
+		}
+		target := backup.Target{Host: host, URL: "http://" + p.Addr + backupRoute, Client: client}
 		if host == b.holder {
-			peers = slices.Insert(peers, 0, p)
+			targets = slices.Insert(targets, 0, target)
 		} else {
-			peers = append(peers, p)
+			targets = append(targets, target)
 		}
 	}
-	return peers[:min(len(peers), backupAttempts)]
+	return targets
+}
+
+// warnIfExpected is silent in a run that has always been on one host, of which nobody expects a backup.
+func (b *backups) warnIfExpected(text string, fields ...zap.Field) {
+	if b.hadOtherHost {
+		b.warn(text, fields...)
+	}
+}
+
+// warn logs each text once. Any goroutine may call it.
+func (b *backups) warn(text string, fields ...zap.Field) {
+	if _, isRepeated := b.warnings.LoadOrStore(text, nil); !isRepeated {
+		b.m.cfg.Logger.Warn(text, fields...)
+	}
 }

@@ -43,6 +43,7 @@ func (b Bare) Open(ctx context.Context, least int) (*allreduce.Comm, membership.
 
 		if gen != nil && gen.comm.Err() == nil && len(gen.view.Peers) >= least {
 			gen.used.Store(true)
+			g.isBare.Store(true)
 			g.excluded.Store(false)
 			g.emit(event.Event{Kind: event.AllHaveState, Epoch: gen.view.Epoch})
 			return gen.comm, gen.view, nil

@@ -81,6 +81,12 @@ func (d Guide) BeginCall(ctx context.Context) error {
 	g := d.g
 	_, g.admitIn = g.guiding.position()
 	publishCall(&g.member)
+	for _, f := range g.features {
+		if err := f.beforeCall(ctx); err != nil {
+			return err
+		}
+	}
+
 	comm := d.Comm()
 	if comm == nil || comm.Size() == 1 {
 		return nil

@@ -67,7 +67,7 @@ func (m *member) sumInputs(ctx context.Context, gen *generation, vectors ...allr
 // publicRequests are those that a confidential peer answers to other sites. They steer the run, or return names, counts
 // and times.
 var publicRequests = []string{
-	"GET /status", "GET /glance", "GET /last", "GET /trace", "GET /clock", "GET /common", "GET /preview",
+	"GET /status", "GET /glance", "GET /last", "GET /trace", "GET /clock", "GET /common", "GET /preview", "GET " + progressRoute,
 	"POST /blackbox", "POST /drain", "POST /forget", "POST /end", "POST /over", "POST /expect",
 }
 

@@ -56,6 +56,11 @@ type Config struct {
 	// second. Flag: -silence.
 	Silence time.Duration
 
+	// StepTimeout is how long the program may keep other peers waiting within one step, or between two. Then this peer
+	// logs the program's stack and kills its own process, so that a launcher or scheduler replaces it. If no other peer
+	// could continue the run, it does so only with Checkpoint.Dir. By default there is no limit. Flag: -step-timeout.
+	StepTimeout time.Duration
+
 	// SetWait replaces MinWait in a run with named sets. The default is MinWait if that is set, and otherwise
 	// DefaultSetWait.
 	SetWait time.Duration
@@ -234,7 +239,9 @@ type hooks struct {
 	minSets      int            // MinSize, if the user has set it
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
+	stackPipes   string         // none; see stacks.OpenScript
 	measured     bool           // ringbench report times this run; see work.go
+	trial        string         // the directory of a run of ringrun check; see trials.go
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
 	wrap    func(self string, links ring.Transport) ring.Transport                               // none
@@ -278,6 +285,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.MinWait, Flag: "elastic-timeout", Env: "RINGRUN_ELASTIC_TIMEOUT", Min: "0", Help: "wait this `TIME` for -min-n peers before failing; for a named data set without a peer the default is 10m"},
 		{At: &c.SetWait, Env: "RINGRUN_SET_WAIT", Internal: true, Min: "0", Help: "wait this `TIME` for a named data set that has no peer"},
 		{At: &c.Silence, Flag: "silence", Env: "RINGRUN_SILENCE", Default: "1s", Min: "10ms", Help: "heartbeat timeout: a peer that sends nothing for this `TIME` counts as lost"},
+		{At: &c.StepTimeout, Flag: "step-timeout", Env: "RINGRUN_STEP_TIMEOUT", Min: "0",
+			Help: "kill and replace a worker that holds up a step for this `TIME`; it must exceed the longest evaluation or save (default: no limit)"},
 		{At: &c.Batch, Flag: "batch-policy", Env: "RINGRUN_BATCH_POLICY", Default: "constant", Words: []string{"constant", "scale"},
 			Help: "`POLICY` when the number of peers changes: constant keeps the global batch size, scale keeps the batch size of each peer"},
 		{At: &c.OnDivergence, Flag: "on-divergence", Env: "RINGRUN_ON_DIVERGENCE", Default: "heal", Words: []string{"heal", "stop"},
@@ -313,6 +322,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Audit, Env: "RINGRUN_AUDIT", Internal: true, Help: "one of the peers with the same value of this variable reports which samples each step used, for -audit"},
 		{At: (*reporter)(c), Env: "RINGRUN_REPORT", Internal: true, Help: "report events to the launcher as JSON, on this file `DESCRIPTOR`"},
 		{At: &c.measured, Env: "RINGRUN_MEASURED", Internal: true, Help: "report counters to the launcher and leave earlier checkpoints alone, for ringbench report"},
+		{At: &c.stackPipes, Env: "RINGRUN_STACKS", Internal: true, Help: "the `PIPES` through which the peer of a script reads its stacks"},
+		{At: &c.trial, Env: "RINGRUN_TRIAL", Internal: true, Help: "show the state after each step to ringrun check, through this `DIR`"},
 		{At: &c.ReportSteps, Env: "RINGRUN_REPORT_STEPS", Internal: true, Help: "also report every step to the launcher, with a hash of the state"},
 	}))
 }

@@ -229,12 +229,10 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 		if gen := g.lastOrCurrent(); !gen.writesResult() && !gen.savesCopy {
 			return nil
 		}
-		return write()
+		return g.withHooks(write)()
 	}
 
-	for _, f := range g.features {
-		write = f.wrapSave(write)
-	}
+	write = g.withHooks(write)
 
 	// Keep a ring open until one peer has written the result.
 	saves.Ask()
@@ -251,6 +249,14 @@ func (g *Group) Save(ctx context.Context, write func() error) error {
 	saves.Writing = true
 	defer func() { saves.Writing = false }()
 	return write()
+}
+
+// withHooks lets the features surround the function of a save.
+func (m *member) withHooks(write func() error) func() error {
+	for _, f := range m.features {
+		write = f.wrapSave(write)
+	}
+	return write
 }
 
 // save lets one peer of the view call write, and the next peer if that one fails. It returns when the result is

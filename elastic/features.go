@@ -39,15 +39,17 @@ type sideFeatures struct {
 	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails
 	tradeoffs  tradeoffs      // tradeoffs.go: warnings that name -local and -codec
 	backups    backups        // backups.go: a copy of the saved model on another host
+	trials     trials         // trials.go: the runs of ringrun check
 
 	subgroups subgroups
 	bounds    boundTables
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
-// audit records a step before checksums spends time on hashing; reserve clears what checksums put into a
-// report; the sets are complete before keys are exchanged, and those before summing uses them; and passes,
-// whose links may fail to open, comes after all others have seen the new generation.
+// audit records a step before checksums spends time on hashing, and trials replaces weights before that;
+// reserve clears what checksums put into a report; the sets are complete before keys are exchanged, and those
+// before summing uses them; and passes, whose links may fail to open, comes after all others have seen the
+// new generation.
 func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
@@ -60,6 +62,7 @@ func (m *member) switchOn() {
 		m.speeds.attach(m),
 		m.straggler.attach(m),
 		m.audit.attach(m),
+		m.trials.attach(m),
 		m.checksums.attach(m),
 		m.reserve.attach(m),
 		m.namedSets.attach(m),
@@ -77,10 +80,17 @@ func (m *member) switchOn() {
 	}
 }
 
+// configure lets the features change the program's Config, before it gets its defaults.
+func configure(cfg *Config) {
+	confineTrial(cfg)
+	reserveWatch(cfg)
+}
+
 // A feature is a set of hooks, which the training goroutine calls in the order in which they are listed.
 // A feature embeds noHooks and defines only those that it needs.
 type feature interface {
 	// When the peers make their states equal (member.syncState).
+	beforeSync(ctx context.Context, gen *generation) (bool, error)                             // false: look for a newer generation first
 	fillStatus(gen *generation, s *status)                                                     // adds what the other peers must know
 	beforePlan(gen *generation, all []status) error                                            // may end this peer's loop, or the generation
 	readStatuses(gen *generation, all []status, p plan) error                                  // sees all statuses, before the state is transferred
@@ -91,7 +101,8 @@ type feature interface {
 	afterCatchUp(gen *generation)                                                              // a skipped peer gets the state, without syncState
 
 	// In a step (shards.go, commit.go).
-	checkSamples(s *Samples) error // at each call of Shards: fails if the feature cannot work with these
+	checkSamples(s *Samples) error        // at each call of Shards: fails if the feature cannot work with these
+	beforeCall(ctx context.Context) error // at Guide.BeginCall, where the program may have changed its State
 	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
@@ -120,6 +131,7 @@ type feature interface {
 // noHooks is a feature that does nothing.
 type noHooks struct{}
 
+func (noHooks) beforeSync(context.Context, *generation) (bool, error)            { return true, nil }
 func (noHooks) fillStatus(*generation, *status)                                  {}
 func (noHooks) beforePlan(*generation, []status) error                           { return nil }
 func (noHooks) readStatuses(*generation, []status, plan) error                   { return nil }
@@ -128,6 +140,7 @@ func (noHooks) afterTransfer(context.Context, *generation, []status, plan) error
 func (noHooks) attend(context.Context, *generation, []status) error              { return nil }
 func (noHooks) afterCatchUp(*generation)                                         {}
 func (noHooks) checkSamples(*Samples) error                                      { return nil }
+func (noHooks) beforeCall(context.Context) error                                 { return nil }
 func (noHooks) beforePass(*generation)                                           {}
 func (noHooks) mayStartEarly(*generation) bool                                   { return true }
 func (noHooks) afterPasses(context.Context) error                                { return nil }

@@ -183,6 +183,7 @@ func (d Guide) Due(b GuidedBatch) (samples int, last bool) {
 func (d Guide) Abandon() {
 	d.g.guiding.interrupted = false
 	d.g.replica.applying = false
+	d.g.clashes.count = 0
 	d.g.sampler.Next = sampler.Step{}
 }
 
@@ -236,6 +237,21 @@ func (d Guide) Failure(err error, intact, final bool) error {
 	}
 	return err
 }
+
+// Judge decides which peers leave the run because their programs differ. All peers call it in the same step, with the same
+// kinds; it sends nothing. kinds has a number for each rank, which is equal for peers that agree, and negative for a peer
+// that has nothing to compare.
+//
+// It returns this peer's rank, the rank of a peer whose kind stays, and a sentence that names the peers that must leave.
+// prevailing is -1 if all must.
+func (d Guide) Judge(kinds []int) (rank, prevailing int, outcome string) {
+	v := d.g.standings.judge(kinds)
+	return d.g.standings.rank, v.prevailing, v.outcome
+}
+
+// Insist reports that a collective has failed with allreduce.ErrMismatch, and that the program cannot do without it. In the
+// next generation either the peers that insist leave the run, or the others; see Judge. complaint is for their error.
+func (d Guide) Insist(complaint string) { d.g.clashes.complaint = complaint }
 
 // Shuffled returns the samples at the positions from lo up to hi in the order of an epoch.
 func (Guide) Shuffled(s Samples, epoch, lo, hi int) []int {

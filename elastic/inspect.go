@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -41,7 +42,7 @@ type Boxes recorder.Boxes
 //	GET /metrics         Prometheus metrics
 //	POST /drain          makes this peer leave between two steps
 //	POST /forget         shuts a guest out for good: ?guest=…
-//	GET /stacks          the stacks of all goroutines, as text
+//	GET /stacks          the stacks of all goroutines, and of a script's threads, as text
 //	GET /output          the recent output of the process; ?follow=1 streams new output too
 //	POST /output         reports how much output the launcher could not log: an Unkept, as JSON
 //	GET /trace           streams every Span that ends; see SpanReader
@@ -65,7 +66,7 @@ type inspector struct {
 
 // guestRequests are those that a guest may make of the peers of others: to see the state of the run, to join it, and to
 // leave a copy of its black box.
-var guestRequests = []string{"GET /status", "GET /glance", "GET /last", "GET /metrics", "GET /trace", "GET /clock", "GET /common", "GET /preview", "POST /blackbox"}
+var guestRequests = []string{"GET /status", "GET /glance", "GET /last", "GET /metrics", "GET /trace", "GET /clock", "GET /common", "GET /preview", "POST /blackbox", "GET " + progressRoute}
 
 func newInspector(w *monitor) *inspector {
 	in := &inspector{monitor: w, mux: http.NewServeMux(), began: time.Now()}
@@ -86,9 +87,7 @@ func newInspector(w *monitor) *inspector {
 		g.Drain()
 	}))
 	in.mux.HandleFunc("POST /forget", in.joined(forget))
-	in.mux.HandleFunc("GET /stacks", func(w http.ResponseWriter, _ *http.Request) {
-		_ = profiles.Lookup("goroutine").WriteTo(w, 2) // fails only if the client has gone
-	})
+	in.mux.HandleFunc("GET /stacks", in.stacks)
 	in.mux.HandleFunc("GET /output", pages.Output)
 	in.mux.HandleFunc("POST /output", in.setUnkept)
 	in.mux.HandleFunc("GET /trace", in.joined(func(_ *Group, to http.ResponseWriter, r *http.Request) {
@@ -130,6 +129,16 @@ func (in *inspector) status(g *Group, w http.ResponseWriter, r *http.Request) {
 		s.Observed = nil
 	}
 	answerJSON(w, s)
+}
+
+// stacks handles GET /stacks. The script comes last, where a terminal still shows it.
+func (in *inspector) stacks(w http.ResponseWriter, _ *http.Request) {
+	_ = profiles.Lookup("goroutine").WriteTo(w, 2) // fails only if the client has gone
+
+	if g := in.group.Load(); g != nil && g.cfg.partner.script != nil {
+		pid := g.cfg.partner.current()
+		fmt.Fprintf(w, "\nPython, process %d:\n\n%s", pid, cmp.Or(g.cfg.partner.script.Dump(pid), "It does not answer.\n"))
+	}
 }
 
 func answerJSON(w http.ResponseWriter, v any) {

@@ -30,6 +30,9 @@ type member struct {
 	monitor *monitor
 	views
 
+	// handle is the Group, by which adapters know this peer.
+	handle *Group
+
 	// sampler counts the steps, and decides which samples each one has.
 	sampler sampler.Sampler
 	// replica is the training state, which is equal on all peers.
@@ -59,6 +62,10 @@ type member struct {
 	tooFewSince time.Time
 	// confirmedAt is the time of the last Node.Confirm, which reports that the ring works.
 	confirmedAt time.Time
+
+	// standings and clashes decide which peers leave if their programs differ.
+	standings standings
+	clashes   clashes
 
 	// retries counts the steps that were reduced again after a ring broke.
 	retries uint64
@@ -125,6 +132,14 @@ func (m *member) awaitGeneration(ctx context.Context) (*generation, error) {
 			continue
 		}
 
+		isReady, err := m.prepareSync(ctx, gen)
+		if err != nil {
+			return nil, err
+		}
+		if !isReady {
+			continue
+		}
+
 		// Once the generation is marked as used, the rendezvous no longer closes it for a newer view.
 		gen.used.Store(true)
 		err = m.syncState(ctx, gen)
@@ -151,6 +166,16 @@ func (m *member) awaitGeneration(ctx context.Context) (*generation, error) {
 			return nil, err
 		}
 	}
+}
+
+// prepareSync reports whether all features are ready for syncState in this generation.
+func (m *member) prepareSync(ctx context.Context, gen *generation) (bool, error) {
+	for _, f := range m.features {
+		if isReady, err := f.beforeSync(ctx, gen); !isReady || err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // Sync waits until the initial peers have joined and all have the same State. It is for loops without Shards
@@ -435,7 +460,7 @@ func (m *member) status(gen *generation) (status, error) {
 	}
 
 	if why := m.mismatch.Load(); why != nil {
-		s.Clash = (*why).Error()
+		m.clashes.describe(*why, &s)
 	}
 	if m.sampler.State != nil {
 		s.AssignedTo = m.sampler.State.AssignedTo()
@@ -463,6 +488,8 @@ func (m *member) status(gen *generation) (status, error) {
 // statuses. An error that wraps ring.ErrBroken means that another peer must fail, and this one continues in the
 // next generation.
 func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
+	m.standings = standingsOf(all, gen.rank)
+
 	// All peers must have the same model, samples and options, and must have called the same collectives.
 	if err = checkFit(all, gen.rank, m.replica.compare); err != nil {
 		if errors.Is(err, ring.ErrBroken) {
@@ -475,7 +502,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 			return p, err
 		}
 	}
-	if err = settleMismatch(all, gen.rank, &m.mismatch); err != nil {
+	if err = m.settleMismatch(all, gen.rank); err != nil {
 		return p, err
 	}
 

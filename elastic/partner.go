@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/elastic/internal/stacks"
 	"github.com/ringrun/ringrun/ring/shm"
 )
 
@@ -16,13 +17,14 @@ import (
 // process then counts as the worker: its ID, its memory and the time that it took to start are this peer's. arena
 // is the memory in which both keep gradients, which Run closes; it may be nil.
 func ComputedBy(c *Config, pid int, arena *shm.Arena) {
-	c.partner = partner{pid, arena, new(atomic.Int64)}
+	c.partner = partner{pid: pid, arena: arena, script: stacks.OpenScript(c.stackPipes), successor: new(atomic.Int64)}
 }
 
 // A partner is the process that computes for this peer. The zero value stands for none.
 type partner struct {
-	pid   int
-	arena *shm.Arena
+	pid    int
+	arena  *shm.Arena
+	script *stacks.Script // nil if the process does not offer its stacks
 
 	successor *atomic.Int64 // the process that has taken the place of pid, or 0
 }
@@ -37,6 +39,14 @@ func (p partner) current() int {
 
 // worker returns the process that the launcher has started.
 func (p partner) worker() int { return cmp.Or(p.current(), os.Getpid()) }
+
+// where returns a few lines about the place at which the program is, in the partner or else in this process.
+func (p partner) where() string {
+	if p.pid == 0 {
+		return stacks.Summary(stacks.Goroutines(Run))
+	}
+	return stacks.Summary(stacks.ParseDump(p.script.Dump(p.current())))
+}
 
 // lead returns how much earlier than this process the partner has started.
 func (p partner) lead() time.Duration {

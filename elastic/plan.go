@@ -48,6 +48,7 @@ func decide(all []status) (plan, error) {
 			source = r
 		}
 	}
+	source = seniorSource(all, source)
 	p := plan{Plan: transfer.Plan{
 		Source: source, Needs: make([]bool, len(all)), Sum: all[source].Sum, Bytes: all[source].Bytes,
 	}, KeepsGradient: make([]bool, len(all))}
@@ -58,6 +59,43 @@ func decide(all []status) (plan, error) {
 		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
 	}
 	return p, nil
+}
+
+// seniorSource corrects a source that has only the most votes. These decide if they are a majority, and the programs were
+// to keep their states equal. Otherwise newcomers that are wrong in the same way would displace the earlier peers.
+func seniorSource(all []status, source int) int {
+	chosen := all[source]
+	isAsFar := func(s status) bool { return s.WasShared && s.compareProgress(&chosen) == 0 }
+	if !chosen.WasShared {
+		return source
+	}
+	if chosen.Unsettled {
+		v := standingsOf(all, 0).judge(kindsOf(all, isAsFar, func(a, b status) bool { return a.Sum == b.Sum }))
+		if slices.Contains(v.leavers, source) {
+			return v.prevailing
+		}
+		return source
+	}
+
+	senior := source
+	lead := 0
+	for rank, s := range all {
+		if !isAsFar(s) {
+			continue
+		}
+		if s.outranks(&all[senior].seniority) {
+			senior = rank
+		}
+		if s.Sum == chosen.Sum {
+			lead++
+		} else {
+			lead--
+		}
+	}
+	if lead > 0 {
+		return source
+	}
+	return senior
 }
 
 // anyNeeds reports whether any peer needs the state.

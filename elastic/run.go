@@ -50,6 +50,7 @@ type State interface {
 // membership.ErrOtherTraining. A launcher's only worker gets a drained Group instead, unless it has set
 // Config.CheckpointPerTraining.
 func Run(ctx context.Context, cfg Config, train func(ctx context.Context, g *Group) error) error {
+	configure(&cfg)
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
 		return err
@@ -130,6 +131,7 @@ func (t *training) run(ctx context.Context, cfg Config, train func(ctx context.C
 	})
 	background.Go(func() { g.watchDrain(ctx, cancel) })
 	background.Go(func() { g.watchStalls(ctx) })
+	background.Go(func() { g.watchHangs(ctx) })
 	stopRecording := record(ctx, &g.member)
 	background.Go(func() { control.servePages(ctx, g) })
 
@@ -212,6 +214,8 @@ type Group struct {
 
 	// preview is the handler that OfferPreview has set.
 	preview atomic.Pointer[http.HandlerFunc]
+	// isBare is set once Bare.Open has returned a ring.
+	isBare atomic.Bool
 }
 
 // newGroup returns the Group of a peer that has just connected, with all features attached. It has no ring yet.
@@ -227,6 +231,7 @@ func newGroup(cfg Config, mon *monitor, sess *session.Session, arena *shm.Arena,
 	}
 	_ = g.sampler.Parts.SetSpec(cfg.Shares) // validated by Run
 	g.views.init(sess)
+	g.handle = g
 
 	g.replica = replica{sampler: &g.sampler, logger: cfg.Logger, choice: choice}
 	g.switchOn()

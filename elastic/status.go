@@ -139,6 +139,10 @@ type resumeInfo struct {
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
 	Summed     int  `json:",omitempty"` // calls of Group.Sum that have returned since its last step
 
+	Clashes   int    `json:",omitempty"` // see clashes
+	Called    string `json:",omitempty"` // its own collective in the Clash, if it had reached that
+	Complaint string `json:",omitempty"` // see Guide.Insist
+
 	Holding   *holding `json:",omitempty"` // nil without Samples.Set
 	SpentStep uint64   `json:",omitempty"` // see member.spentStep
 

@@ -272,6 +272,9 @@ func (s *summing) rounds(ctx context.Context, gen *generation, task *sumTask) er
 		if err != nil {
 			return err
 		}
+		if err := s.m.dismissUnlike(ctx, gen, "Sum: a batch gives", shapesOf(all)); err != nil {
+			return err
+		}
 		todo, more, err := talks.Receive(all, gen.rank, session.FirstOwner(gen.view))
 		if err != nil {
 			return fmt.Errorf("elastic: Sum: %w", err)
@@ -326,6 +329,20 @@ func gatherMessages(ctx context.Context, gen *generation, mine evaluation.Messag
 		}
 	}
 	return all, nil
+}
+
+// shapesOf describes the new results in each peer's message, if all messages are about the same sum.
+func shapesOf(all []evaluation.Message) []string {
+	shapes := make([]string, len(all))
+	for rank, m := range all {
+		if m.About == nil || *m.About != *all[0].About {
+			return nil
+		}
+		if len(m.Own.Batches) > 0 {
+			shapes[rank] = describeShape(len(m.Own.Sums), m.Own.Shape)
+		}
+	}
+	return shapes
 }
 
 // compute computes batches until a period is over, and at least one.

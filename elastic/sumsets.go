@@ -1,11 +1,14 @@
 package elastic
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/allreduce"
 )
@@ -43,7 +46,7 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 	}
 	holders, err := holdersOf(offers, ids(gen.view))
 	if err != nil {
-		return Summand{}, incompatible{err}
+		return Summand{}, cmp.Or[error](dismissUnlikeOffers(ctx, m, gen, offers), incompatible{err})
 	}
 
 	var own Summand
@@ -63,7 +66,7 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 	}
 	total, err := emptyTotal(offers)
 	if err != nil {
-		return Summand{}, incompatible{err}
+		return Summand{}, cmp.Or[error](dismissUnlikeOffers(ctx, m, gen, offers), incompatible{err})
 	}
 
 	warnOfUnevaluated(m, offers)
@@ -106,6 +109,34 @@ func (s *setSum) part(index, peers int) (Summand, error) {
 	s.result = sum
 	s.index, s.peers = index, peers
 	return sum, nil
+}
+
+// dismissUnlikeOffers calls member.dismissUnlike for the samples of each set, and for the shapes of the results.
+func dismissUnlikeOffers(ctx context.Context, m *member, gen *generation, offers []setOffer) error {
+	shapes := make([]string, len(offers))
+	samples := map[string][]string{}
+	for rank, o := range offers {
+		if o.Numbers != 0 {
+			shapes[rank] = describeShape(o.Numbers, o.Shape)
+		}
+		if samples[o.Set] == nil {
+			samples[o.Set] = make([]string, len(offers))
+		}
+		if o.Count > 0 {
+			samples[o.Set][rank] = fmt.Sprintf("%d samples in batches of %d", o.Count, o.Batch)
+		}
+	}
+
+	for _, set := range slices.Sorted(maps.Keys(samples)) {
+		if err := m.dismissUnlike(ctx, gen, fmt.Sprintf("Sum: set %q has", set), samples[set]); err != nil {
+			return err
+		}
+	}
+	return m.dismissUnlike(ctx, gen, "Sum: a batch gives", shapes)
+}
+
+func describeShape(numbers int, shape string) string {
+	return strings.TrimSpace(fmt.Sprintf("%d numbers %s", numbers, shape))
 }
 
 // holdersOf returns the ranks that have samples of each set.

@@ -172,7 +172,8 @@ func (x *analysis) matchEnd(e blackbox.End) {
 	x.run = cmp.Or(x.run, e.Run)
 	for _, p := range x.workers {
 		h := p.box.Header
-		if h.ID == e.ID && (h.PID == e.PID || h.Boot != e.Boot) && (p.end == nil || p.end.Time == e.Time) {
+		isWithin := e.Began > 0 && e.Began <= h.Began && h.Began <= e.Time // a wrapper script has another PID
+		if h.ID == e.ID && (h.PID == e.PID || isWithin || h.Boot != e.Boot) && (p.end == nil || p.end.Time == e.Time) {
 			p.end, p.host = &e, cmp.Or(p.host, e.Host)
 			return
 		}

@@ -5,7 +5,8 @@
 //
 // A [Box] is a circular buffer of events in a memory-mapped file, so SIGKILL loses nothing. It also holds
 // a [Gauge], the peer's current activity. In case a whole host is lost, each peer also keeps a copy of a
-// neighbour's box. [ReadFolder] reads the files, for package autopsy.
+// neighbour's box. [ReadFolder] reads the files, for package autopsy. On a network file system the file is written
+// in the background instead; see mirror.go.
 //
 // Boxes hold names, addresses, numbers and messages of the group; no secrets, and no training data.
 package blackbox
@@ -34,6 +35,7 @@ type Box struct {
 	mu     sync.Mutex // guards all fields below but name
 	data   []byte
 	mapped bool
+	mirror *mirror // nil unless the file is written in the background
 	header Header
 	at     int // offset of the next record
 	seq    uint64
@@ -52,8 +54,10 @@ func New(h Header) *Box {
 }
 
 // Create creates a box in a file in dir, creating dir if necessary. The file is named after the peer
-// and, for a copy, the peer that keeps it.
-func Create(dir string, h Header) (*Box, error) {
+// and, for a copy, the peer that keeps it. Create fails if the file system does not answer for some seconds.
+func Create(dir string, h Header) (*Box, error) { return createInTime(dir, h) }
+
+func create(dir string, h Header) (*Box, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("blackbox: %w", err)
 	}
@@ -76,8 +80,14 @@ func (b *Box) open() error {
 	if err != nil {
 		return err
 	}
+	_, err = f.Write(make([]byte, Size))
+	if err == nil && !isLocal(f) {
+		b.mirrorTo(f)
+		return nil
+	}
+
 	defer f.Close()
-	if _, err = f.Write(make([]byte, Size)); err == nil {
+	if err == nil {
 		b.data, err = mapFile(f)
 	}
 	if err != nil {
@@ -155,6 +165,9 @@ func (b *Box) Pulse(g Gauge) {
 func (b *Box) store(at int, p []byte) {
 	defer b.recoverFault(debug.SetPanicOnFault(true))
 	copy(b.data[at:], p)
+	if b.mirror != nil {
+		b.mirror.mark(at, len(p))
+	}
 }
 
 // recoverFault is deferred around accesses to the mapping. These fault if the file was truncated, which
@@ -209,6 +222,10 @@ func (b *Box) Close() error {
 	if b == nil {
 		return nil
 	}
+	if err := b.closeMirror(); err != nil {
+		return err
+	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.mapped {

@@ -14,68 +14,113 @@ import (
 	"time"
 )
 
-// A pair is a host that saves and one that keeps the copies.
-type pair struct {
+// A host has a working directory and a store.
+type host struct {
 	*testing.T
 	Sender
-	store  string
-	target Target
-	clock  time.Time
+	dir, store string
+	target     Target
 }
 
-func newPair(t *testing.T, sharesDisk bool) *pair {
-	p := &pair{T: t, store: filepath.Join(t.TempDir(), "backup"), clock: time.Unix(1e9, 0)}
-	p.Sender = Sender{Roots: []string{t.TempDir()}, Ignores: func(path string) bool { return filepath.Base(path) == "audit" }}
+func newHost(t *testing.T, sharesDisk bool) *host {
+	h := &host{T: t, dir: t.TempDir(), store: filepath.Join(t.TempDir(), "backup")}
+	evidence := Evidence{Record: h.store + ".record", Roots: []string{h.dir}}
+	h.check(os.WriteFile(evidence.Record, nil, 0o600))
+	h.Sender = Sender{Record: evidence.Open(), Ignores: func(path string) bool { return filepath.Base(path) == "audit" }}
 
+	store := Store{h.store, evidence.Open()}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !sharesDisk {
 			r.URL.RawQuery = "path=&" + r.URL.RawQuery
 		}
-		Store(p.store).ServeHTTP(w, r)
+		store.ServeHTTP(w, r)
 	}))
 	t.Cleanup(server.Close)
-	p.target = Target{Host: "b", URL: server.URL, Client: server.Client()}
-	return p
+	h.target = Target{Host: server.URL, URL: server.URL, Client: server.Client()}
+	return h
 }
 
-func (p *pair) check(err error) {
-	p.Helper()
+func (h *host) check(err error) {
+	h.Helper()
 	if err != nil {
-		p.Fatal(err)
+		h.Fatal(err)
 	}
 }
 
-// write writes some files, a minute after the last ones.
-func (p *pair) write(text string, names ...string) {
-	p.clock = p.clock.Add(time.Minute)
+func (h *host) path(name string) string { return filepath.Join(h.dir, name) }
+
+// tick waits until the clock of the disk has advanced, and returns its time.
+func (h *host) tick() time.Time {
+	for before := time.Now(); ; {
+		h.check(os.WriteFile(h.path(".clock"), []byte("."), 0o600))
+		info, err := os.Stat(h.path(".clock"))
+		h.check(err)
+		if info.ModTime().After(before) {
+			return info.ModTime()
+		}
+	}
+}
+
+// writeUnreported writes some files as another program would.
+func (h *host) writeUnreported(text string, names ...string) {
 	for _, name := range names {
-		path := filepath.Join(p.Roots[0], name)
-		p.check(os.MkdirAll(filepath.Dir(path), 0o700))
-		p.check(os.WriteFile(path, []byte(text), 0o600))
-		p.check(os.Chtimes(path, p.clock, p.clock))
+		h.check(os.MkdirAll(filepath.Dir(h.path(name)), 0o700))
+		h.check(os.WriteFile(h.path(name), []byte(text), 0o600))
 	}
 }
 
-func (p *pair) save(text string, names ...string) {
-	p.write(text, names...)
-	p.Saved(p.clock, p.clock.Add(time.Second))
+func (h *host) write(text string, names ...string) {
+	h.writeUnreported(text, names...)
+	for _, name := range names {
+		h.Record.AddFile(h.path(name))
+	}
 }
 
-// expect sends the files, and checks the names and the contents of all copies.
-func (p *pair) expect(want ...string) {
-	p.Helper()
-	p.check(p.Send(p.Context(), p.target))
+func (h *host) saveBy(write func()) {
+	began := h.tick()
+	write()
+	h.pending = append(h.pending, period{began, time.Now()})
+	h.tick()
+}
 
+func (h *host) save(text string, names ...string) { h.saveBy(func() { h.write(text, names...) }) }
+
+func (h *host) sendTo(other *host) {
+	h.Helper()
+	h.Search(true)
+	h.check(h.Send(h.Context(), other.target))
+}
+
+// holds checks the names and the contents of all copies.
+func (h *host) holds(want ...string) {
+	h.Helper()
 	var got []string
-	for path := range Files([]string{p.store}, time.Now().Add(time.Hour)) {
+	for path := range Files([]string{h.store}, time.Now().Add(time.Hour)) {
 		text, err := os.ReadFile(path)
-		p.check(err)
-		got = append(got, fmt.Sprintf("%s=%s", NameOf(path, p.store), text))
+		h.check(err)
+		got = append(got, fmt.Sprintf("%s=%s", NameOf(path, h.store), text))
 	}
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
-		p.Errorf("the backup has %q, want %q", got, want)
+		h.Errorf("the backup has %q, want %q", got, want)
 	}
+}
+
+// A pair is a host that saves and one that keeps the copies.
+type pair struct {
+	*host
+	other *host
+}
+
+func newPair(t *testing.T, sharesDisk bool) *pair {
+	return &pair{newHost(t, sharesDisk), newHost(t, sharesDisk)}
+}
+
+// expect sends the files, and checks the copies.
+func (p *pair) expect(want ...string) {
+	p.Helper()
+	p.sendTo(p.other)
+	p.other.holds(want...)
 }
 
 func TestBackupFollowsTheSaves(t *testing.T) {
@@ -88,12 +133,11 @@ func TestBackupFollowsTheSaves(t *testing.T) {
 	p.expect("done=", "epoch 1=1", "out/best=1")
 
 	p.save("2", "out/best", "epoch 2")
-	p.check(os.Remove(filepath.Join(p.Roots[0], "epoch 1")))
+	p.check(os.Remove(p.path("epoch 1")))
 	p.expect("done=", "epoch 2=2", "out/best=2")
 
 	// The other host is lost, and a third one takes its place.
-	p.check(os.RemoveAll(p.store))
-	p.target.Host = "c"
+	p.other = newHost(t, false)
 	p.expect("done=", "epoch 2=2", "out/best=2")
 }
 
@@ -108,7 +152,7 @@ func TestOldSavesAreDroppedWhole(t *testing.T) {
 	for i := range 9 {
 		p.save("", fmt.Sprint(i, "/first"), fmt.Sprint(i, "/second"))
 	}
-	p.search()
+	p.Search(false)
 
 	for size, saves := range map[int64]int{1: 9, keptBytes/11 + 1: 6, keptBytes: keptSaves} {
 		for _, f := range p.files {
@@ -125,10 +169,10 @@ func TestFailedUploadKeepsTheEarlierCopy(t *testing.T) {
 	p.save("1", "model")
 	p.expect("model=1")
 
-	if p.target.ask(t.Context(), http.MethodPut, description{name: "model", size: 9}, strings.NewReader("half")) == nil {
+	if p.other.target.ask(t.Context(), http.MethodPut, description{name: "model", size: 9}, strings.NewReader("half")) == nil {
 		t.Error("half a file was accepted")
 	}
-	err := p.target.send(t.Context(), description{name: "model", size: 1 << 61})
+	err := p.other.target.send(t.Context(), description{name: "model", size: 1 << 61})
 	if runtime.GOOS == "linux" && !strings.Contains(fmt.Sprint(err), "MB free") {
 		t.Errorf("a huge file gives %v", err)
 	}

@@ -11,16 +11,16 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
 )
 
-// A Sender follows the saves of one peer. A program saves with a function of its own, so the files of a save are
-// recognised by their modification time.
+// A Sender follows the saves of one peer. The files of a save are those of the run that change during it.
 type Sender struct {
-	// Roots are where to look; the first is the working directory.
-	Roots []string
+	Record *Record
 	// Ignores reports whether a file is not a result, whenever it was written.
 	Ignores func(path string) bool
 
@@ -31,12 +31,19 @@ type Sender struct {
 // A period is the duration of one save.
 type period struct{ began, ended time.Time }
 
+// includes reports whether the time of a file is within the period. Some file systems round it down to a second.
+func (p period) includes(at time.Time) bool {
+	if at.Nanosecond() == 0 {
+		p.began = p.began.Truncate(time.Second)
+	}
+	return !at.Before(p.began) && !at.After(p.ended)
+}
+
 // A file is one that a save has written.
 type file struct {
 	description
-	save      time.Time // when that began
-	holder    string    // the host that has a copy, or sees the file itself
-	isCurrent bool      // that copy is of this version
+	holder    string // the host that has a copy, or sees the file itself
+	isCurrent bool   // that copy is of this version
 }
 
 // A description identifies a version of a file.
@@ -45,6 +52,17 @@ type description struct {
 	name     string // in the backup
 	size     int64
 	modified int64 // in Unix nanoseconds
+	saved    int64 // when its save began, likewise
+
+	// isRepair is set in a request that must not replace the file of a later save.
+	isRepair bool
+}
+
+func (d description) query() url.Values {
+	return url.Values{
+		"path": {d.path}, "name": {d.name}, "size": {fmt.Sprint(d.size)}, "modified": {fmt.Sprint(d.modified)},
+		"saved": {fmt.Sprint(d.saved)}, "repair": {fmt.Sprint(d.isRepair)},
+	}
 }
 
 func (d description) matches(info fs.FileInfo) bool {
@@ -76,15 +94,15 @@ func (s *Sender) Saved(began, ended time.Time) {
 	s.pending = append(s.pending, period{began.Add(-clockTick), ended})
 }
 
-// Send brings the backup at a target up to date.
+// Send brings the backup at a target up to date, as of the last Search.
 func (s *Sender) Send(ctx context.Context, to Target) error {
-	s.search()
 	kept, dropped := s.choose()
 
 	for _, f := range kept {
 		if f.isCurrent && f.holder == to.Host {
 			continue
 		}
+		f.isRepair = f.isCurrent // another peer may have saved that file since
 		if err := to.send(ctx, f.description); err != nil {
 			return fmt.Errorf("%s: %w", f.path, err)
 		}
@@ -94,6 +112,7 @@ func (s *Sender) Send(ctx context.Context, to Target) error {
 
 	for _, f := range dropped {
 		delete(s.files, f.path)
+		s.Record.add(entryDropped, f.path)
 		if f.holder != to.Host {
 			continue
 		}
@@ -104,39 +123,93 @@ func (s *Sender) Send(ctx context.Context, to Target) error {
 	return nil
 }
 
-// search finds the files of the pending saves.
-func (s *Sender) search() {
+// Gaps are what a backup lacks.
+type Gaps struct {
+	// IsEmpty is set if the last save has no file of the run.
+	IsEmpty bool
+	// Unknown are the paths of the files nearby that an unknown writer has changed during a save.
+	Unknown []string
+}
+
+// logName matches the files to which output is usually redirected. They change all the time.
+var logName = regexp.MustCompile(`(^|[./])(log|out|err)$`)
+
+// Search finds the files of the saves since its last call. Only if isThorough does it look for unreported ones.
+func (s *Sender) Search(isThorough bool) (gaps Gaps) {
 	if len(s.pending) == 0 {
-		return
+		return gaps
 	}
 	if s.files == nil {
 		s.files = map[string]*file{}
 	}
 
-	for path, info := range Files(s.Roots, time.Now().Add(searchTime)) {
-		// Saves are noted in the order in which they end.
-		at := info.ModTime()
-		next, _ := slices.BinarySearchFunc(s.pending, at, func(p period, at time.Time) int { return p.ended.Compare(at) })
-		if next == len(s.pending) || at.Before(s.pending[next].began) || s.Ignores(path) {
-			continue
-		}
+	q := s.inquire(isThorough)
+	last := s.pending[len(s.pending)-1]
+	gaps.IsEmpty = true
+	for _, c := range q.own {
+		changed := changeTime(c.Info)
+		save, _ := s.saveAt(changed)
+		gaps.IsEmpty = gaps.IsEmpty && !last.includes(changed)
 
-		f := cmp.Or(s.files[path], new(file))
-		f.description = description{path, NameOf(path, s.Roots[0]), info.Size(), at.UnixNano()}
-		f.save = s.pending[next].began
+		f := cmp.Or(s.files[c.Path], new(file))
+		f.description = description{
+			path: c.Path, name: NameOf(c.Path, q.Roots[0]),
+			size: c.Info.Size(), modified: c.Info.ModTime().UnixNano(), saved: save.began.UnixNano(),
+		}
 		f.isCurrent = false
-		s.files[path] = f
+		s.files[c.Path] = f
+		s.Record.hold(f.description)
+	}
+
+	for _, c := range q.unknown {
+		if !s.Ignores(c.Path) && !logName.MatchString(c.Path) {
+			gaps.Unknown = append(gaps.Unknown, c.Path)
+		}
 	}
 	s.pending = nil
+	return gaps
+}
+
+// inquire sorts the files that have changed during the pending saves.
+func (s *Sender) inquire(isThorough bool) *inquiry {
+	q := s.Record.newInquiry(func(at time.Time) bool {
+		_, isInSave := s.saveAt(at)
+		return isInSave
+	})
+	q.facts.ending = time.Time{} // this process is still there to report
+	q.addReported()
+
+	// An unreported file is most likely beside a reported one.
+	if isThorough {
+		var folders []string
+		for _, c := range q.own {
+			folders = append(folders, filepath.Dir(c.Path))
+		}
+		for path, info := range Files(slices.Concat(q.Roots, slices.Compact(folders)), time.Now().Add(searchTime)) {
+			q.addFound(path, info)
+		}
+	}
+
+	q.own = slices.DeleteFunc(q.own, func(c Change) bool { return s.Ignores(c.Path) })
+	return q
+}
+
+// saveAt returns the pending save during which a file has changed. Saves are noted in the order in which they end.
+func (s *Sender) saveAt(at time.Time) (period, bool) {
+	next, _ := slices.BinarySearchFunc(s.pending, at, func(p period, at time.Time) int { return p.ended.Compare(at) })
+	if next == len(s.pending) {
+		return period{}, false
+	}
+	return s.pending[next], s.pending[next].includes(at)
 }
 
 // choose returns the files to keep, the newest first, and those that are too old or that the program has removed.
 func (s *Sender) choose() (kept, dropped []*file) {
 	var saves int
 	var bytes int64
-	for _, f := range slices.SortedFunc(maps.Values(s.files), func(a, b *file) int { return b.save.Compare(a.save) }) {
+	for _, f := range slices.SortedFunc(maps.Values(s.files), func(a, b *file) int { return cmp.Compare(b.saved, a.saved) }) {
 		_, err := os.Stat(f.path)
-		isOfOtherSave := len(kept) == 0 || !f.save.Equal(kept[len(kept)-1].save)
+		isOfOtherSave := len(kept) == 0 || f.saved != kept[len(kept)-1].saved
 		if err != nil || (isOfOtherSave && saves >= keptSaves && bytes >= keptBytes) {
 			dropped = append(dropped, f)
 			continue
@@ -165,7 +238,24 @@ func (t Target) send(ctx context.Context, d description) error {
 	if info, err := content.Stat(); err != nil || !d.matches(info) {
 		return err
 	}
-	return t.ask(ctx, http.MethodPut, d, content)
+	if err := t.ask(ctx, http.MethodPut, d, steadyFile{content, d}); err != nil && d.isAt(d.path) {
+		return err
+	}
+	return nil
+}
+
+// A steadyFile fails to read once the program writes to it again, so that no copy mixes two versions.
+type steadyFile struct {
+	file    *os.File
+	version description
+}
+
+func (f steadyFile) Read(b []byte) (int, error) {
+	n, err := f.file.Read(b)
+	if info, statErr := f.file.Stat(); statErr != nil || !f.version.matches(info) {
+		return 0, errors.New("the file has changed")
+	}
+	return n, err
 }
 
 // ask sends one request to a Store. content may be nil.
@@ -178,8 +268,7 @@ func (t Target) ask(ctx context.Context, method string, d description, content i
 		content = &upload{io.LimitReader(content, d.size), d.size, timer}
 	}
 
-	query := url.Values{"path": {d.path}, "name": {d.name}, "size": {fmt.Sprint(d.size)}, "modified": {fmt.Sprint(d.modified)}}
-	request, err := http.NewRequestWithContext(ctx, method, t.URL+"?"+query.Encode(), content)
+	request, err := http.NewRequestWithContext(ctx, method, t.URL+"?"+d.query().Encode(), content)
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@ func (s *Sampler) Record(b Batch) {
 func (st *State) follow(b Batch) int {
 	if !b.Foreign {
 		st.Epoch = b.Epoch
-		st.Cursor = b.First + b.Size
+		st.Cursor = min(b.First+b.Size, st.Count()) // a script's later epochs may be longer than its first
 		st.Back = nil
 	}
 	return st.Epoch

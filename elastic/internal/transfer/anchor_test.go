@@ -31,13 +31,13 @@ func TestShiftedParameters(t *testing.T) {
 			if err := needer.resumePartial(donor.own); err != nil {
 				t.Fatal(err)
 			}
-			store := newPieceStore(len(donor.own.hashes), needer.partial.missingBitmap())
-			if _, err := donor.scan(store.put); err != nil {
+			w := newWindow(needer.partial.missingBitmap(), fetchSilent)
+			if _, err := donor.scan(w.receiver(t.Context())); err != nil {
 				t.Fatal(err)
 			}
 
 			for i, piece := range needer.partial.pieces {
-				missing, held := piece == nil, store.pieces[i] != nil
+				missing, held := piece == nil, w.slots[i] != nil
 				if missing != held || (missing && i*PieceBytes >= theirs) {
 					t.Errorf("after %d bytes, and here %d: piece %d is missing %t, and held %t", theirs, mine, i, missing, held)
 				}

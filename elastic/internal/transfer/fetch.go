@@ -243,7 +243,7 @@ func nextMessage(l ring.Link, arriving func()) (ring.Header, error) {
 }
 
 // serve lets every needer fetch pieces until stop is called.
-func serve(ctx context.Context, g Group, p Plan, s *pieceStore) (stop func()) {
+func serve(ctx context.Context, g Group, p Plan, w *window) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	for r, peer := range g.Peers {
@@ -257,7 +257,10 @@ func serve(ctx context.Context, g Group, p Plan, s *pieceStore) (stop func()) {
 			}
 			defer link.Close()
 			defer context.AfterFunc(ctx, func() { link.Close() })()
-			for answer(ctx, link, g, s) == nil {
+
+			c := new(cursor)
+			defer w.release(c)
+			for answer(ctx, link, g, w, c) == nil {
 			}
 		})
 	}
@@ -273,18 +276,27 @@ func (g Group) edge(peer string) ring.Edge {
 }
 
 // answer serves one request.
-func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
+func answer(ctx context.Context, l ring.Link, g Group, w *window, c *cursor) error {
 	h, err := nextMessage(l, func() {})
 	if err != nil {
 		return err
 	}
-	if h.Op != OpAsk || h.Epoch != g.View || int(h.Seq) >= len(s.pieces) || !s.lacks.has(int(h.Seq)) || h.Length > 0 {
-		return fmt.Errorf("elastic: invalid request for state: op %d, epoch %d, piece %d of %d", h.Op, h.Epoch, h.Seq, len(s.pieces))
+	if h.Op != OpAsk || h.Epoch != g.View || h.Seq >= maxPieces || !w.lacks.has(int(h.Seq)) || h.Length > 0 {
+		return fmt.Errorf("elastic: invalid request for state: op %d, epoch %d, piece %d", h.Op, h.Epoch, h.Seq)
 	}
-	body, err := s.get(ctx, int(h.Seq))
-	if err != nil {
-		return err
+
+	// The piece may have to wait for a slower needer, and this one must not take the donor for dead meanwhile.
+	body := w.get(ctx, c, int(h.Seq))
+	for body == nil {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := l.Send(ring.Header{Kind: ring.Alive, Epoch: h.Epoch}, nil); err != nil {
+			return err
+		}
+		body = w.get(ctx, c, int(h.Seq))
 	}
+
 	frame := g.Links.Limits().FrameBytes
 	for at := 0; at < len(body); {
 		part := body[at:min(at+frame, len(body))]
@@ -298,53 +310,4 @@ func answer(ctx context.Context, l ring.Link, g Group, s *pieceStore) error {
 		at += len(part)
 	}
 	return nil
-}
-
-// A pieceStore holds the pieces of a state while other peers fetch them. Each can be fetched as soon as it is
-// saved.
-type pieceStore struct {
-	lacks  bitmap        // the pieces to hold
-	asked  chan struct{} // closed at the first request
-	mu     sync.Mutex    // guards the fields below, and the closing of asked
-	pieces [][]byte
-	more   chan struct{} // closed and replaced when a piece comes
-	wanted bool
-}
-
-func newPieceStore(pieces int, lacks bitmap) *pieceStore {
-	return &pieceStore{lacks: lacks, asked: make(chan struct{}), pieces: make([][]byte, pieces), more: make(chan struct{})}
-}
-
-// put adds a piece. It returns false if the index is out of range, or no peer lacks the piece.
-func (s *pieceStore) put(i int, _ uint64, b []byte) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if i >= len(s.pieces) || !s.lacks.has(i) {
-		return false
-	}
-	s.pieces[i] = b
-	close(s.more)
-	s.more = make(chan struct{})
-	return true
-}
-
-// get waits for a piece.
-func (s *pieceStore) get(ctx context.Context, i int) ([]byte, error) {
-	for {
-		s.mu.Lock()
-		b, more := s.pieces[i], s.more
-		if !s.wanted {
-			s.wanted = true
-			close(s.asked)
-		}
-		s.mu.Unlock()
-		if b != nil {
-			return b, nil
-		}
-		select {
-		case <-more:
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		}
-	}
 }

@@ -77,12 +77,21 @@ func (m *Mover) scan(take receiver) (manifest, error) {
 	return c.close(), nil
 }
 
+// scanAgain is scan for a donor, whose state must still have the size that it has described.
+func (m *Mover) scanAgain(want manifest, take receiver) error {
+	saved, err := m.scan(take)
+	if err == nil && saved.bytes != want.bytes {
+		return fmt.Errorf("elastic: the state has %d bytes, and had %d when it was described: it changes while it is saved", saved.bytes, want.bytes)
+	}
+	return err
+}
+
 // Move sends the state from the donors to the needers, in one of two ways, depending on the plan. A small state,
 // or one that many peers lack, is broadcast round the ring. Otherwise each needer fetches it from a few donors
 // over direct links, with spare donors for those that fail. If no donor can be reached, the next generation
 // broadcasts the state.
 //
-//	donors   serve: save when the first piece is asked for ………… barrier
+//	donors   serve: save as the pieces are asked for ………………………… barrier
 //	needers  reuse what is here ─ fetch from a few at once ─ barrier ─ load
 //
 // No peer's state changes before all peers have all pieces. If the ring breaks meanwhile, a needer keeps the
@@ -237,16 +246,17 @@ func (m *Mover) gatherLacks(ctx context.Context, g Group, p Plan, want manifest)
 		return nil, err
 	}
 
+	existing := slices.Clone(lacks)
 	clear(lacks)
 	for _, theirs := range all {
 		for i := range min(len(lacks), len(theirs)) {
-			lacks[i] |= theirs[i]
+			lacks[i] |= theirs[i] & existing[i]
 		}
 	}
 	return lacks, nil
 }
 
-// moveDirect moves the state over direct links. A donor saves its state only when a needer first asks for a piece.
+// moveDirect moves the state over direct links. A donor saves its state at the pace of the needers; see window.
 func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest, lacks bitmap) error {
 	if p.Needs[g.Comm.Rank()] {
 		if err := m.fetch(ctx, g, p); err != nil {
@@ -254,19 +264,20 @@ func (m *Mover) moveDirect(ctx context.Context, g Group, p Plan, want manifest, 
 		}
 		return g.Comm.Barrier(ctx)
 	}
-	s := newPieceStore(len(want.hashes), lacks)
-	stop := serve(ctx, g, p.servedBy(g.Comm.Rank()), s)
+
+	w := newWindow(lacks, max(fetchSilent, m.Silence))
+	stop := serve(ctx, g, p.servedBy(g.Comm.Rank()), w)
 	defer stop()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	all := make(chan error, 1)
-	go func() { all <- g.Comm.Barrier(ctx) }()
-	select {
-	case <-s.asked:
-	case err := <-all:
-		return err
-	}
-	_, err := m.scan(s.put)
+	go func() {
+		all <- g.Comm.Barrier(ctx)
+		cancel()
+	}()
+
+	err := w.fill(ctx, func(take receiver) error { return m.scanAgain(want, take) })
 	if err != nil {
 		cancel()
 	}
@@ -318,16 +329,12 @@ type piece struct {
 // sendOwn sends each piece as soon as it is saved, so that the source holds no copy of its state.
 func (c *ringTransfer) sendOwn(ctx context.Context, lacks bitmap) error {
 	var sendErr error
-	saved, err := c.m.scan(func(i int, _ uint64, b []byte) bool {
+	err := c.m.scanAgain(c.want, func(i int, _ uint64, b []byte) bool {
 		if sendErr == nil && lacks.has(i) && len(b) == c.want.size(i) {
 			sendErr = c.send(ctx, i, b)
 		}
 		return false
 	})
-
-	if err == nil && saved.bytes != c.want.bytes {
-		err = fmt.Errorf("elastic: the state has %d bytes, and had %d when it was described: it changes while it is saved", saved.bytes, c.want.bytes)
-	}
 	return cmp.Or(err, sendErr)
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/internal/host"
+	"github.com/ringrun/ringrun/elastic/internal/trial"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
@@ -81,6 +82,7 @@ func New(g Group, f Framework, c Config) *Adapter {
 	if c.Of != nil {
 		r.steps = c.Of.Steps
 		r.trailer.tuning.eldest = func() bool { return elastic.Eldest(c.Of) }
+		trial.Offer(c.Of, a.replaceValues)
 	}
 
 	// Local is called for its side effect: the group records that this program can take local steps.

@@ -180,7 +180,7 @@ func CompareAll[D any](who string, ids []string, all [][]byte, compare func(d, e
 			first = d
 		}
 		if err := compare(first, d, ids[0], ids[i]); err != nil {
-			return fmt.Errorf("%s: %w; all peers must train the same model: start them with the same program and options", who, err)
+			return fmt.Errorf("%s: %w; all peers must train the same model: start them with the same program and options, and seed any random choice of hyperparameters", who, err)
 		}
 	}
 	return nil

@@ -140,6 +140,26 @@ func (a *Adapter) setParams(values []net.Buffers) error {
 	return err
 }
 
+// replaceValues is the trial.Model of an Adapter.
+func (a *Adapter) replaceValues(values map[int][]byte) error {
+	// A framework with its own copy of the weights takes them again only after a load.
+	var kept bytes.Buffer
+	if err := a.saveOptimizer(&kept); err != nil {
+		return err
+	}
+	if err := a.loadOptimizer(&kept); err != nil {
+		return err
+	}
+
+	weights, err := a.weights(len(a.all()))
+	for i, w := range weights {
+		if elements, ok := values[i]; ok && err == nil {
+			err = w.Read(bytes.NewReader(elements))
+		}
+	}
+	return err
+}
+
 // readParams returns the encoded elements of each parameter.
 func (a *Adapter) readParams(d *state.Decoder) []net.Buffers {
 	all := a.all()
