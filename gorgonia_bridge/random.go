@@ -84,7 +84,7 @@ const betweenCalls = -1
 
 // reseed starts the numbers of Rand that belong to a batch of the current call.
 func (r *Ring) reseed(batch int) {
-	ofCall := randv2.NewPCG(uint64(r.seed), uint64(r.calls)).Uint64()
+	ofCall := randv2.NewPCG(uint64(r.seed+trialSeed(batch)), uint64(r.calls)).Uint64()
 	r.random.Seed(int64(randv2.NewPCG(ofCall, uint64(batch)).Uint64()))
 }
 

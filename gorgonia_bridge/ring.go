@@ -172,6 +172,7 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 
 	r.isAlone = r.state.PerStep == 1 && !needsGroup(config)
 	r.becomePlain()
+	r.becomeTrialAlone()
 	r.random = rand.New(watchedSource{&r.source, r})
 	r.reseed(betweenCalls)
 	return r, nil
@@ -293,6 +294,7 @@ func (r *Ring) connect() error {
 	r.group = group
 	r.leave = leave
 	if r.isAlone {
+		r.setStateAlone()
 		return r.countAlone()
 	}
 

@@ -17,6 +17,10 @@ func needsGroup(c elastic.Config) bool {
 }
 
 func (r *Ring) runAlone(n int, yield func(int) bool) error {
+	if err := r.showWeightsAlone(); err != nil {
+		return err
+	}
+
 	r.calls++
 	defer r.reseed(betweenCalls)
 

@@ -19,6 +19,9 @@ func (r *Ring) BatchSize(n int) int {
 	if n < 1 {
 		r.fail(refuse("BatchSize(%d): a batch needs at least one row", n))
 	}
+	if r.isAlone {
+		r.state.PerStep = 1 // the batch stays whole, whatever PerStep has asked for
+	}
 	if r.isAlone || r.hasEnded {
 		return n
 	}

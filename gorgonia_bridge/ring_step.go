@@ -1,7 +1,7 @@
 package bridge
 
 import (
-	"cmp"
+	"errors"
 	"slices"
 
 	"gorgonia.org/gorgonia"
@@ -35,6 +35,8 @@ type step struct {
 	own, total ballot
 	// hashes are those of the means so far, for elastic.Check.
 	hashes []elastic.Sum
+	// comm is the communicator of the last all-reduce.
+	comm *allreduce.Comm
 
 	isLost, isCommitted bool
 }
@@ -240,6 +242,7 @@ func (s *step) votes() []float64 {
 func (s *step) finishTurn(reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (applied bool, err error) {
 	r := s.call.ring
 	reduceAndHash := func(c *allreduce.Comm, w elastic.Weights) error {
+		s.comm = c
 		err := reduce(c, w)
 		if err == nil {
 			s.hashes = append(s.hashes, s.turns[s.updates].adapter.Reduced()...)
@@ -249,6 +252,9 @@ func (s *step) finishTurn(reduce func(*allreduce.Comm, elastic.Weights) error, a
 
 	if s.isLastTurn() {
 		s.isCommitted, err = r.group.Commit(r.ctx, reduceAndHash, func() error { return s.commit(apply) })
+		if errors.Is(err, errRepeatStep) {
+			s.isCommitted, err = false, nil
+		}
 		s.isLost = !s.isCommitted
 		return s.isCommitted, err
 	}
@@ -263,6 +269,10 @@ func (s *step) finishTurn(reduce func(*allreduce.Comm, elastic.Weights) error, a
 	}
 	if err == nil {
 		err = apply()
+	}
+	if errors.Is(err, errRepeatStep) {
+		s.isLost = true
+		return false, nil
 	}
 	if err != nil {
 		return false, err
@@ -279,7 +289,7 @@ func (s *step) update() error {
 	t := s.turns[s.updates]
 	total := s.total
 	if total.misfits > 0 {
-		return cmp.Or(s.call.misfit, refuse("the inputs of other peers differ from this peer's, for the first batch in call %d of Batches (%s). %s", s.call.ring.calls, s.call.site, inputsAdvice))
+		return s.settleMisfits()
 	}
 	if total.batches == 0 {
 		return nil
