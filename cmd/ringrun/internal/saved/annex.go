@@ -94,23 +94,23 @@ func parseAnnex(annex []byte) (vectors, changed encoded, tensors []value, err er
 	if err != nil || len(buffers.Tuple) != 2 {
 		return vectors, changed, nil, errors.New("they are not a pair")
 	}
-	return buffers.Tuple[0], buffers.Tuple[1], locateTensors(annex, int64(len(line)+1), head.Tensors), nil
+	return buffers.Tuple[0], buffers.Tuple[1], locateTensors(sectionOf(annex), int64(len(line)+1), head.Tensors), nil
 }
 
 // locateTensors returns the tensors from an offset on, up to the first that it cannot read. The script's variables may
 // have any type, but they come after the buffers.
-func locateTensors(annex []byte, offset int64, typesAndShapes [][2]json.RawMessage) (tensors []value) {
+func locateTensors(packed *io.SectionReader, offset int64, typesAndShapes [][2]json.RawMessage) (tensors []value) {
 	for _, pair := range typesAndShapes {
 		var v value
 		err := errors.Join(json.Unmarshal(pair[0], &v.typeName), json.Unmarshal(pair[1], &v.shape))
 		t, isKnown := typeNamed(v.typeName)
 		offset += -offset & (annexAlignment - 1)
-		length, fits := bytesOf(v.shape, int64(t.size), int64(len(annex))-offset)
+		length, fits := bytesOf(v.shape, int64(t.size), packed.Size()-offset)
 		if err != nil || !isKnown || !fits {
 			break
 		}
 
-		v.elements = io.NewSectionReader(bytes.NewReader(annex), offset, length)
+		v.elements = io.NewSectionReader(packed, offset, length)
 		tensors = append(tensors, v)
 		offset += length
 	}

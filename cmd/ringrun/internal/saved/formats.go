@@ -21,6 +21,8 @@ type value struct {
 
 	// isJoined is set if the value has several tensors, which only a catalog tells apart.
 	isJoined bool
+	// isVariable is set for a tensor of a bridge.Ring that was not trained at first. It may be a setting or an input.
+	isVariable bool
 }
 
 var (
@@ -32,24 +34,31 @@ var (
 // normsItem is the name under which bridge.KeepNorms keeps the statistics.
 const normsItem = "batch norm statistics"
 
-// readModels returns the values of each model in a saved state. It skips the checksums within the state, because the
+// A storedModel is the state of one model.
+type storedModel struct {
+	values []value
+	// others are the solvers and the kept variables. They have only a label and bytes.
+	others []value
+}
+
+// readModels returns the models in a saved state. It skips the checksums within the state, because the
 // checksum of the file covers it.
-func readModels(saved *io.SectionReader) ([][]value, error) {
+func readModels(saved *io.SectionReader) ([]storedModel, error) {
 	r := newReader(io.NewSectionReader(saved, 0, saved.Size()))
 	if r.magic() != "RRSN" {
-		values, err := r.model()
-		return [][]value{values}, err
+		model, err := r.model()
+		return []storedModel{model}, err
 	}
 
 	// See adapter.Nets.Save.
 	r.Begin("RRSN", 1, "")
-	var models [][]value
+	var models []storedModel
 	for left := r.Uint(4); left > 0 && r.Err() == nil; left-- {
-		values, err := newReader(sectionOf(r.Pieces())).model()
+		model, err := newReader(r.pieces()).model()
 		if err != nil && r.Err() == nil {
 			return nil, err
 		}
-		models = append(models, values)
+		models = append(models, model)
 	}
 	return models, r.Err()
 }
@@ -77,21 +86,29 @@ func (r reader) magic() string {
 }
 
 // model reads the state of one model.
-func (r reader) model() (values []value, err error) {
+func (r reader) model() (m storedModel, err error) {
 	switch r.magic() {
 	case "RRST":
-		values = r.parameters()
+		m.values = r.parameters()
+		m.others = []value{r.optimizer()}
 	case "RRSI":
-		statistics := r.items()
-		values = append(r.parameters(), statistics...)
+		statistics, items := r.items()
+		m.values = append(r.parameters(), statistics...)
+		m.others = append(items, r.optimizer())
 	case "RRSR":
-		values = r.ringTensors()
+		m = r.ring()
 	case "RRLO":
-		values = r.localWeights()
+		m.values = r.localWeights()
 	default:
-		return nil, errOwnState
+		return m, errOwnState
 	}
-	return values, r.Err()
+	return m, r.Err()
+}
+
+// optimizer returns all that follows the parameters.
+func (r reader) optimizer() value {
+	start := r.position()
+	return value{label: "the optimizer's state", elements: io.NewSectionReader(r.saved, start, r.saved.Size()-start)}
 }
 
 // parameters reads the format of adapter.Adapter.Save, up to the optimizer.
@@ -120,25 +137,31 @@ func (r reader) parameters() (values []value) {
 
 // items reads the format of adapter.Items.Save, up to the model. Of the items only the statistics of batch norm have a
 // known format.
-func (r reader) items() (statistics []value) {
+func (r reader) items() (statistics, others []value) {
 	r.Begin("RRSI", 1, "")
 	for left := r.Uint(4); left > 0 && r.Err() == nil; left-- {
 		name := r.Name()
 		item := r.Pieces()
 		if name == normsItem {
 			statistics = []value{{label: name, typeName: "F64", shape: []int{len(item) / 8}, elements: sectionOf(item), isJoined: true}}
+		} else {
+			others = append(others, value{label: keptLabel(name), elements: sectionOf(item)})
 		}
 	}
 	r.Uint(4) // the checksum
-	return statistics
+	return statistics, others
 }
 
-// ringTensors reads the state of a bridge.Ring, up to the solvers.
-func (r reader) ringTensors() (values []value) {
+func keptLabel(name string) string { return fmt.Sprintf("the kept variable %q", name) }
+
+// ring reads the state of a bridge.Ring.
+func (r reader) ring() (m storedModel) {
 	r.Begin("RRSR", 1, "")
 	var header struct {
-		Tensors     []string `json:"tensors"`
-		ColumnMajor []int    `json:"column_major"`
+		Tensors     []string   `json:"tensors"`
+		ColumnMajor []int      `json:"column_major"`
+		Solvers     []struct{} `json:"solvers"`
+		Variables   []string   `json:"variables"`
 	}
 	if err := json.Unmarshal(r.Pieces(), &header); err != nil {
 		r.Fail("its header: %v", err)
@@ -146,14 +169,21 @@ func (r reader) ringTensors() (values []value) {
 
 	var labels ringLabels
 	for i, label := range header.Tensors {
-		v, ok := labels.parse(label, sectionOf(r.Pieces()))
+		v, ok := labels.parse(label, r.pieces())
 		if !ok {
 			r.Fail("it has a tensor of an unknown kind: %q", label)
 		}
 		v.columnMajor = slices.Contains(header.ColumnMajor, i)
-		values = append(values, v)
+		m.values = append(m.values, v)
 	}
-	return values
+
+	for i := range header.Solvers {
+		m.others = append(m.others, value{label: fmt.Sprint("solver ", i+1), elements: r.pieces()})
+	}
+	for _, name := range header.Variables {
+		m.others = append(m.others, value{label: keptLabel(name), elements: r.pieces()})
+	}
+	return m
 }
 
 // localWeights reads the format of local.Model.Save. Both of its versions end with the weights.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"regexp"
 	"strconv"
+	"strings"
 
 	"github.com/ringrun/ringrun/elastic"
 )
@@ -88,7 +89,8 @@ func (l *ringLabels) parse(label string, elements *io.SectionReader) (v value, o
 	if err != nil {
 		name = "unnamed"
 	}
-	return value{label: name, typeName: match[3], shape: parseShape(match[2]), elements: elements}, true
+	isVariable := strings.HasPrefix(label, "the variable")
+	return value{label: name, typeName: match[3], shape: parseShape(match[2]), elements: elements, isVariable: isVariable}, true
 }
 
 // parseShape parses a text such as "(2, 3)".

@@ -2,9 +2,12 @@
 //
 //	saved.go    a Model: the tensors under their names
 //	formats.go  finds the values in the saved states of the adapters
+//	pieces.go   reads a part of a state that is stored in pieces
 //	labels.go   recovers names, types and shapes from the labels of values, where there is no elastic.Catalog
 //	annex.go    finds the newest values of the buffers of a PyTorch script
 //	view.go     turns a part of a value into a tensor
+//	state.go    a State: all that the peers have in common, for ringrun check
+//	declared.go names the optimizers and the declared state of a PyTorch script
 package saved
 
 import (
@@ -39,19 +42,20 @@ func Read(f *elastic.CheckpointFile, o Options) (*Model, error) {
 	for _, err := range f.Skipped {
 		m.Notes = append(m.Notes, "skipped "+err.Error())
 	}
-	if err := m.read(f, o); err != nil {
+
+	models, err := readModels(f.State)
+	if err == nil {
+		err = m.read(f, models, o)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.Path, err)
 	}
 	return m, nil
 }
 
-func (m *Model) read(f *elastic.CheckpointFile, o Options) error {
-	models, err := readModels(f.State)
-	if err != nil {
-		return err
-	}
-
-	for i, values := range models {
+func (m *Model) read(f *elastic.CheckpointFile, models []storedModel, o Options) (err error) {
+	for i, model := range models {
+		values := model.values
 		var catalog elastic.Catalog
 		if i < len(f.Catalogs) && !o.Stored {
 			catalog = f.Catalogs[i]

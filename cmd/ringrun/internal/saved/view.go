@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/torchfile/strided"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
@@ -21,23 +21,10 @@ type elementType struct {
 	size      int
 }
 
-var elementTypes = []elementType{
-	{"F64", "float64", 8}, {"F32", "float32", 4}, {"F16", "float16", 2}, {"BF16", "bfloat16", 2},
-	{"I64", "int64", 8}, {"I32", "int32", 4}, {"I16", "int16", 2}, {"I8", "int8", 1},
-	{"U64", "uint64", 8}, {"U32", "uint32", 4}, {"U16", "uint16", 2}, {"U8", "uint8", 1},
-	{"BOOL", "bool", 1}, {"C64", "complex64", 8},
-	{"F8_E4M3", "float8_e4m3fn", 1}, {"F8_E5M2", "float8_e5m2", 1}, {"F8_E8M0", "float8_e8m0fnu", 1},
-	{"F8_E4M3FNUZ", "float8_e4m3fnuz", 1}, {"F8_E5M2FNUZ", "float8_e5m2fnuz", 1},
-}
-
 // typeNamed finds a type by either of its names.
 func typeNamed(name string) (_ elementType, ok bool) {
-	for _, t := range elementTypes {
-		if name == string(t.name) || name == t.torchName {
-			return t, true
-		}
-	}
-	return elementType{}, false
+	t, ok := strided.TypeNamed(name)
+	return elementType{t.Name, t.TorchName, t.Size}, ok
 }
 
 // narrowers return the bits of a float in the types that are stored as wider floats. They round as PyTorch does.
@@ -98,27 +85,15 @@ func newView(e elastic.CatalogEntry, to elementType, values []value) (*view, err
 	v.elements = io.NewSectionReader(source, start, length)
 
 	if len(v.strides) == 0 || length == 0 {
-		v.strides = rowMajorStrides(v.shape)
-	} else if !v.staysWithin(int(length) / v.size) {
+		v.strides = strided.RowMajor(v.shape)
+	} else if !v.layout().Fits(length) {
 		return nil, fmt.Errorf("its strides %v do not fit its shape %v", v.strides, v.shape)
 	}
 	return v, nil
 }
 
-// staysWithin reports whether the strides lead only to the first count elements.
-func (v *view) staysWithin(count int) bool {
-	if len(v.strides) != len(v.shape) {
-		return false
-	}
-
-	room := count - 1
-	for i, n := range v.shape {
-		if n > 1 && (v.strides[i] < 0 || v.strides[i] > room/(n-1)) {
-			return false
-		}
-		room -= (n - 1) * v.strides[i]
-	}
-	return true
+func (v *view) layout() strided.Layout {
+	return strided.Layout{ElementSize: v.size, Shape: v.shape, Strides: v.strides}
 }
 
 // isBlank reports whether the elements are all NaN as float64, or all bytes of 0xFF.
@@ -139,53 +114,12 @@ func (v *view) isBlank() bool {
 
 // write writes the elements in row-major order.
 func (v *view) write(w io.Writer) error {
-	in := io.NewSectionReader(v.elements, 0, v.elements.Size())
-	if in.Size() == 0 || (v.narrow == nil && slices.Equal(v.strides, rowMajorStrides(v.shape))) {
-		_, err := io.Copy(w, in)
-		return err
+	if v.narrow == nil {
+		return v.layout().Write(w, v.elements, nil)
 	}
-
-	stored := make([]byte, in.Size())
-	if _, err := io.ReadFull(in, stored); err != nil {
-		return err
-	}
-	out := bufio.NewWriter(w)
-	v.gather(out, stored, 0)
-	return out.Flush()
+	return v.layout().Write(w, v.elements, func(buffer, element []byte) []byte {
+		return binary.LittleEndian.AppendUint64(buffer, v.narrow(floatOf(element)))[:v.newSize]
+	})
 }
 
-// gather writes the part of the tensor that begins at stored[0], and spans the dimensions from the given one on.
-func (v *view) gather(out *bufio.Writer, stored []byte, dimension int) {
-	if dimension < len(v.shape) {
-		for i := range v.shape[dimension] {
-			v.gather(out, stored[i*v.strides[dimension]*v.size:], dimension+1)
-		}
-		return
-	}
-
-	element := stored[:v.size]
-	if v.narrow != nil {
-		element = binary.LittleEndian.AppendUint64(out.AvailableBuffer(), v.narrow(floatOf(element)))[:v.newSize]
-	}
-	_, _ = out.Write(element) // Flush returns the error
-}
-
-func rowMajorStrides(shape []int) []int {
-	strides := make([]int, len(shape))
-	stride := 1
-	for i, n := range slices.Backward(shape) {
-		strides[i] = stride
-		stride *= n
-	}
-	return strides
-}
-
-func columnMajorStrides(shape []int) []int {
-	strides := make([]int, len(shape))
-	stride := 1
-	for i, n := range shape {
-		strides[i] = stride
-		stride *= n
-	}
-	return strides
-}
+func columnMajorStrides(shape []int) []int { return strided.ColumnMajor(shape) }
