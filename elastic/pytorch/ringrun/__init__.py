@@ -19,12 +19,13 @@ dependency.
 #     auto ──▶ core ◀── integrations
 #
 #     core          Replica, and the step that all peers make together. The caller names the state and the batch.
-#     auto          join, which finds these out from the script, and drives the same step.
+#     auto          join, which finds these out from the script, and drives the same step. _lazy.py loads it on demand.
 #     integrations  Scripts that were written for torchrun or horovodrun.
 
 import importlib.util as _importlib_util
 import os as _os
 import sys as _sys
+import typing as _typing
 
 __all__ = ["Error", "Replica", "Ring", "Sampler", "device", "join"]
 
@@ -60,22 +61,28 @@ else:
     if _importlib_util.find_spec("torch") is None:
         globals()["__getattr__"] = _missing_torch  # hidden from type checkers, which would accept any name
     elif not _is_command():
-        from .core.compatibility import check_join as _check_join
+        from .core.compatibility import check_core as _check_core
 
-        _check_join()  # the next import uses some of the names
-        from . import api as api
-        from . import samplers as samplers
-        from .auto.api import Ring, join
-        from .auto.constants import watch_draws as _watch_draws
-        from .auto.samplers import Sampler
-        from .auto.samplers import shuffled as _shuffled  # noqa: F401
+        _check_core()  # the next imports use some of the names
+        from . import _lazy
         from .core.devices import own_device as device
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
         from .core.replica import Replica
         from .core.world import watch_world_size as _watch_world_size
 
+        if _typing.TYPE_CHECKING:
+            from . import api as api
+            from . import samplers as samplers
+            from .auto.api import Ring, join
+            from .auto.samplers import Sampler
+        else:
+            __getattr__ = _lazy.load
+
+            def __dir__() -> "list[str]":
+                return sorted({*globals(), *_lazy.MODULES, *_lazy.OBJECTS})
+
         _take_secrets()
         _hide_ranks_from_accelerate()
         _watch_world_size()
-        _watch_draws()
+        _lazy.watch_draws()

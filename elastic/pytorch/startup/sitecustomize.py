@@ -27,8 +27,10 @@ OTHER_REMEDIES = {
 }
 JOINS = r"ringrun\.(?:join|Replica)|from ringrun import|import ringrun as|init_process_group|import horovod"
 
+IS_CHECKED = "RINGRUN_TRIAL_SEED" in os.environ
+
 # Only the process that the launcher has started is stopped. Its children may train something else.
-IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and os.environ.get("WORLD_SIZE") != "1"
+IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and (os.environ.get("WORLD_SIZE") != "1" or IS_CHECKED)
 IS_ELASTIC = "RINGRUN_ELASTIC" in os.environ
 
 
@@ -55,8 +57,9 @@ def may_join_later(frames: "list[types.FrameType]", joins: str) -> bool:
 def report(text: str, fails: bool) -> None:
     if has_joined():
         return
-    print("ringrun:", text, file=sys.stderr, flush=True)
-    if fails and IS_WORKER and os.getpid() == WORKER:
+    stops = fails and IS_WORKER and os.getpid() == WORKER
+    print("ringrun.Error:" if stops and IS_ELASTIC else "ringrun:", text, file=sys.stderr, flush=True)
+    if stops:
         sys.stdout.flush()
         os._exit(1)
 
@@ -125,6 +128,9 @@ sys.modules["_ringrun"] = importlib.util.module_from_spec(_package)
 importlib.import_module("_ringrun.integrations.recovery.keeper").start()
 WORKER = os.getpid()
 importlib.import_module("_ringrun.integrations.ranks.hooks").install()
+importlib.import_module("_ringrun.core.sources").install(FOLDER)
+if IS_CHECKED:
+    importlib.import_module("_ringrun.integrations.check").install()
 if IS_ELASTIC:
     importlib.import_module("_ringrun.integrations.trainers.startup").install()
 importlib.import_module("_ringrun.core.imports").when_imported("torch.autograd", watch_backward)

@@ -32,6 +32,7 @@ class MemoryPeer(threading.Thread):
         self.script = script
         self.number = number
         self.steps = -1
+        self.joined = 0  # the steps of the run when this peer came
         self.batch = None  # of the step that it has not committed
         self.sums = 0
         self.result = self.error = self.claim = self.request = None
@@ -130,20 +131,23 @@ class MemoryPeer(threading.Thread):
 class Run:
     """Runs script(number) on some peers. faults is the chance of each kind of fault before each collective.
 
+    A newcomer comes after each of the steps in arrivals.
+
     Attributes:
         results, errors: Of the scripts that were not killed.
         checkpoints: The state after each step; under "last", when the first peer has left.
         audit: The epoch and the positions of each step.
     """
 
-    def __init__(self, script, peers=2, faults=0.0, seed=0, checkpoint=None, **options):
+    def __init__(self, script, peers=2, faults=0.0, seed=0, checkpoint=None, arrivals=(), **options):
         self.checkpoints = {}
         self.audit = {}
         self.events = set()
         self._script = script
         self._faults = faults
         self._random = random.Random(seed)
-        self._options = {"local": False, "secure": False, "scale": False, **options}
+        self._options = {"local": False, "secure": False, "scale": False, "resumes": bool(checkpoint), **options}
+        self._arrivals = list(arrivals)
         self._all = []
         self._place = {}
         self._totals = []
@@ -189,8 +193,22 @@ class Run:
             victim.answer(None)
             self._is_broken = True
         if holders and len(self._members()) < 4 and self._happens("newcomer"):
-            self._all.append(MemoryPeer(self._script, len(self._all)))
-            self._serve_singly()
+            self._add_newcomer(latest)
+        while latest in self._arrivals:
+            self._arrivals.remove(latest)
+            self._add_newcomer(latest)
+
+    def _add_newcomer(self, steps):
+        self._all.append(MemoryPeer(self._script, len(self._all)))
+        self._all[-1].joined = steps
+        self._serve_singly()
+
+    def _judge(self, peer, kinds):
+        voters = [rank for rank, kind in enumerate(kinds) if kind >= 0]
+        earliest = min(self._ring[rank].joined for rank in voters)
+        seniors = {rank: kinds[rank] for rank in voters if self._ring[rank].joined == earliest}
+        majority = [rank for rank, kind in seniors.items() if 2 * list(seniors.values()).count(kind) > len(seniors)]
+        return {"rank": self._ring.index(peer), "prevailing": min(majority, default=-1), "outcome": "The run continues"}
 
     def _serve_singly(self):
         for peer in self._members():
@@ -206,6 +224,8 @@ class Run:
         if peer.op == "join":
             peer.layout = request["model"]
             return {"run": {**self._options, "newcomer": bool(self.checkpoints)}}
+        if peer.op == "judge":
+            return {"verdict": self._judge(peer, request["kinds"])}
         if peer.op in ("peek", "look"):
             return {"notice": {"place": self._place}}
         if peer.op == "step" and peer.claim["more"]:
@@ -291,6 +311,7 @@ class Run:
         means = {"unused": unused, "odd": ballots, "peers": len(peers)}
         means.update(loss=sum(peer.loss for peer in peers), amount=sum(each.amount for each in ballots))
         rows = sorted(row for each in ballots for row in range(each.low, each.high))
+        sums = add_up([Result(numbers=peer.request["bytes"]) for peer in peers]).numbers
 
         self._ring = peers
         self._is_broken = False
@@ -298,7 +319,7 @@ class Run:
         for peer in peers:
             if peer is not late:
                 peer.batch = peer.claim["epoch"], [peer.claim["first"] + row for row in rows]
-                peer.answer({"means": means, "side": side, "unstage": True})
+                peer.answer({"means": means, "side": side, "unstage": True, "payload": [sums]})
 
     def _sum(self, asker):
         if asker.sums == len(self._totals):

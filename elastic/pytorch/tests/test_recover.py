@@ -422,3 +422,30 @@ def test_the_package_filelock(tmp_path):
             assert not lock.is_locked
     """
     ringrun(tmp_path, f"-n 1 {RECOVER}", write_script(tmp_path, body)).ends().until("its spare")
+
+
+@long
+@pytest.mark.parametrize("kind", ["THREAD", "PROCESS"])
+def test_deaths_in_and_after_an_async_save(tmp_path, kind):
+    body = f"""
+        import torch.distributed.checkpoint as dcp
+
+        class Dying(dcp.FileSystemWriter):
+            def write_data(self, plan, planner):
+                written = super().write_data(plan, planner)
+                if rank == 1:
+                    os.kill(os.getpid(), 9)
+                return written
+
+        state = {{f"of {{rank}}": torch.full((3,), rank + 1)}}
+        kind = dcp.state_dict_saver.AsyncCheckpointerType.{kind}
+        saving = dcp.async_save(state, storage_writer=Dying("saved"), async_checkpointer_type=kind)
+        state[f"of {{rank}}"].zero_()
+        if rank == 0:
+            os.kill(os.getpid(), 9)
+        saving.result()
+        dcp.load(state, checkpoint_id="saved")
+        print("has", state[f"of {{rank}}"].tolist())
+    """
+    run = ringrun(tmp_path, f"-n 2 {RECOVER}", write_script(tmp_path, body)).ends()
+    assert run.output.count("its spare") == 2 and "has [1, 1, 1]" in run.output and "has [2, 2, 2]" in run.output, run.output

@@ -86,7 +86,7 @@ def test_the_first_script_of_a_page(tmp_path, page, name, survival, shortening, 
     text = (ROOT / page).read_text()
     script = re.search(r"(?s)```python\n(.*?)```", text)[1]
     script = re.sub(r"(range\(|epochs=)[\d_]+", rf"\g<0> // {shortening}", script)
-    command = re.search(rf"(?m)^ringrun (.*?{name})", text)[1]
+    command = re.search(rf"(?m)^ringrun (-.*?{name})", text)[1]
     (tmp_path / name).write_text('import os; print("rank", os.environ["RANK"], "is process", os.getpid())\n' + script)
 
     run = ringrun(tmp_path, command)

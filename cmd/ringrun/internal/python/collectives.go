@@ -2,7 +2,6 @@ package python
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"time"
 
@@ -94,15 +93,12 @@ func (p *peer) compute(from, to int) (elastic.Summand, error) {
 		return elastic.Summand{}, err
 	}
 
-	raw, err := p.script.payload(&done)
+	sums, err := p.script.numbers(&done)
 	if err != nil {
 		return elastic.Summand{}, err
 	}
 	p.noteSaves(&done)
-
-	part := elastic.Summand{Sums: make([]float64, len(raw)/8), Shape: done.Shape}
-	_, err = binary.Decode(raw, binary.NativeEndian, part.Sums)
-	return part, err
+	return elastic.Summand{Sums: sums, Shape: done.Shape}, nil
 }
 
 // noteSaves has the files that the script has saved copied to another host.

@@ -38,8 +38,9 @@ func (m *model) Objection() string { return m.objection }
 // Factor implements adapter.Rescaler. The gradients were divided by the amount that the script expected; see
 // Stepper.accept in stepper.py.
 func (m *model) Factor(votes []float64) float64 {
+	ballots, _ := m.splitVotes(votes)
 	amount := 0.0
-	for _, b := range readBallots(votes, claim{}) {
+	for _, b := range readBallots(ballots, claim{}) {
 		amount += b[ballotAmount]
 	}
 

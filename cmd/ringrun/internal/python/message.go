@@ -19,7 +19,7 @@ import (
 //	next                   ──▶    waits for the other peers; answers with their shares
 //	   forward, backward
 //	ready: gradients       ──▶    starts their all-reduce; no answer
-//	step: a ballot         ──▶    answers when the means are there
+//	step: a ballot, sums   ──▶    answers when the means and the total of the sums are there
 //	   clip, update
 //	again: a ballot        ──▶    averages the gradients of a further backward pass
 //	abandon                ──▶    forgets the step, which the script will repeat; any other request commits it
@@ -27,7 +27,7 @@ import (
 //	stop, leave, fail
 //
 // Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap,
-// unverified and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
+// judge, unverified and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
 //
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
 // set-annex, lend, borrow and compute.
@@ -67,9 +67,12 @@ type request struct {
 	Expected float64     // step: the sum of the ballots' amounts that the gradients are weighted for
 	Loss     number      // step, again, and with Took: times the weights of the passes
 	Regions  []tensor    // add
+	Kinds    []int       // judge; see elastic.Guide.Judge
 
 	Remapped    []region // with any line
 	Disturbance string   // with any request: why the script has ended its team
+	Complaint   string   // with any request; see elastic.Guide.Insist
+	Unlike      bool     // with any request: the run continues without this peer, whose state must not become a checkpoint
 
 	// Saves has the beginning and the end of each save since the last request or compute, in Unix nanoseconds.
 	Saves [][2]int64
@@ -91,7 +94,7 @@ type spec struct {
 	Private             elastic.Privacy
 }
 
-// An answer is a line from the peer.
+// An answer is a line from the peer. answers.py has the same types.
 type answer struct {
 	Order string `json:"order,omitempty"` // not the answer yet
 	Sizes []int  `json:"sizes,omitempty"` // of the byte strings that follow the line
@@ -103,6 +106,7 @@ type answer struct {
 	Unstage bool   `json:"unstage,omitempty"` // the weights in the shared memory may have changed
 	Over    bool   `json:"over,omitempty"`    // this peer has left
 	Error   string `json:"error,omitempty"`   // with Over
+	Missed  bool   `json:"missed,omitempty"`  // with Over: the run has ended without this peer
 	Refused bool   `json:"refused,omitempty"` // the Error is about the line that the script is at
 
 	// Failed is set if a collective has no result, and Mismatch too if the peers have called different ones.
@@ -124,10 +128,18 @@ type answer struct {
 	Early  bool  `json:"early,omitempty"`  // to next: ready is worth a message
 	Mixed  bool  `json:"mixed,omitempty"`  // to next: the processors of the peers round differently
 
-	Means   *means  `json:"means,omitempty"`   // to step and again; nil: the script must not update
-	Passes  []pass  `json:"passes,omitempty"`  // to passes; none: the epoch has ended
-	Samples [][]int `json:"samples,omitempty"` // to ahead
-	Shape   string  `json:"shape,omitempty"`   // to sum
+	Means   *means   `json:"means,omitempty"`   // to step and again; nil: the script must not update
+	Passes  []pass   `json:"passes,omitempty"`  // to passes; none: the epoch has ended
+	Samples [][]int  `json:"samples,omitempty"` // to ahead
+	Shape   string   `json:"shape,omitempty"`   // to sum
+	Verdict *verdict `json:"verdict,omitempty"` // to judge
+}
+
+// verdict is the result of elastic.Guide.Judge.
+type verdict struct {
+	Rank       int    `json:"rank"`
+	Prevailing int    `json:"prevailing"`
+	Outcome    string `json:"outcome"`
 }
 
 // options is what the script must know about the run.

@@ -25,6 +25,7 @@ type layout struct {
 	Buffers, Own    tensor     // as one vector of float64; no shape if there are none
 	Free            int        // offset
 	Rounding        uint32     // equal on processors that round alike
+	Versions        string     // of torch and Python
 	Interruptible   bool       // the script handles SIGIO; see interrupt
 	Weights, Socket int        // descriptors of the weightsFile
 	Host            *hostNeeds // nil if the model cannot be shared
@@ -57,12 +58,15 @@ type model struct {
 	buffers *buffers      // nil if there are none
 	tables  []table
 
+	isParameter []bool // for each of the weights
+
 	objection string // see hostNeeds
 
 	staged bool      // since its last request the script has put all weights into the shared memory
 	side   int       // the buffer that has the means
 	rates  []float64 // of the eldest peer; nil: those of this one
-	votes  []float64 // see ballot.votes
+	votes  []float64 // see Votes
+	sums   []float64 // what the script adds up over the batch, as it has sent them
 	copied bool      // a state was saved or loaded, and its copies are garbage now
 }
 
@@ -82,6 +86,7 @@ func newModel(s *script, mem []byte, l *layout) (m *model, c adapter.Config, err
 		if len(t.Name) > state.MaxName || len(t.Shape) > adapter.MaxDims {
 			return nil, c, fmt.Errorf("parameter %q: expected a name of at most %d bytes, and at most %d dimensions", t.Name, state.MaxName, adapter.MaxDims)
 		}
+		m.isParameter = append(m.isParameter, t.Parameter)
 		if m.weights = append(m.weights, m.array(t)); i < len(l.Trained) {
 			c.Params = append(c.Params, t.param())
 			m.addTable(i, t)
@@ -227,8 +232,14 @@ func (m *model) Use(rates []float64, mine bool) {
 	}
 }
 
-// Votes returns this peer's ballot.
+// Votes returns the result of ballot.votes, followed by the script's sums.
 func (m *model) Votes() []float64 { return m.votes }
 
-// Counted receives the ballots of all peers.
+// Counted receives the total of the Votes of all peers.
 func (m *model) Counted(sums []float64) { copy(m.votes, sums) }
+
+// splitVotes returns the two parts of Votes, or of their total.
+func (m *model) splitVotes(votes []float64) (ballots, sums []float64) {
+	end := len(votes) - len(m.sums)
+	return votes[:end], votes[end:]
+}

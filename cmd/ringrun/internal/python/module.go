@@ -11,8 +11,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic/pytorch"
@@ -35,6 +37,22 @@ func Version() string {
 	return number
 }
 
+// Build identifies this ringrun by its version and its Python package, which are the same on all platforms.
+func Build() string { return Version() + "+" + packageHash() }
+
+var packageHash = sync.OnceValue(func() string {
+	sum := sha256.New()
+	for _, name := range installedFiles() {
+		sum.Write(source(name))
+	}
+	return fmt.Sprintf("%.6x", sum.Sum(nil))
+})
+
+// installedFiles returns the paths of the files that a worker gets.
+func installedFiles() []string {
+	return append(packageFiles(), "startup/ringrun_redirect.py", "startup/sitecustomize.py")
+}
+
 // packageFiles returns the paths of all files of the package.
 func packageFiles() (names []string) {
 	for _, pattern := range []string{"ringrun/*.py", "ringrun/*/*.py", "ringrun/*/*/*.py"} {
@@ -55,7 +73,7 @@ func modules() []string {
 // Env writes the package into the cache folder, and returns the variables with which a script finds it, and
 // this program. pythonPath is the PYTHONPATH that the script would have otherwise.
 func Env(pythonPath string) ([]string, error) {
-	self, err := os.Executable()
+	self, err := pinned.Executable()
 	if err != nil {
 		return nil, err
 	}
@@ -78,14 +96,8 @@ func install() (dir string, err error) {
 		return "", err
 	}
 
-	names := append(packageFiles(), "startup/ringrun_redirect.py", "startup/sitecustomize.py")
-	sum := sha256.New()
-	for _, name := range names {
-		sum.Write(source(name))
-	}
-	dir = filepath.Join(cache, "ringrun", "python", fmt.Sprintf("%.6x", sum.Sum(nil)))
-
-	for _, name := range names {
+	dir = filepath.Join(cache, "ringrun", "python", packageHash())
+	for _, name := range installedFiles() {
 		file := filepath.Join(dir, strings.TrimPrefix(name, "startup/"))
 		if has, _ := os.ReadFile(file); bytes.Equal(has, source(name)) {
 			continue

@@ -14,15 +14,16 @@ import (
 // A peer serves the requests of a script. Each method that handles one is entered with a request that waits for its
 // answer, and returns with the next request.
 type peer struct {
-	group   *group
-	guide   elastic.Guide
-	script  *script
-	model   *model
-	state   *scriptState
-	adapter *adapter.Adapter
-	digest  digest
-	options options
-	samples elastic.Samples
+	group    *group
+	guide    elastic.Guide
+	script   *script
+	model    *model
+	state    *scriptState
+	adapter  *adapter.Adapter
+	digest   digest
+	versions otherVersions
+	options  options
+	samples  elastic.Samples
 
 	loss     *adapter.Mean
 	amount   *adapter.Mean   // see ownAmount; nil without a secure sum
@@ -30,6 +31,7 @@ type peer struct {
 	claim    claim           // of the current pass
 	updating bool            // the script has the means, and the step is not committed
 	mixed    bool            // see answer.Mixed
+	isUnlike bool            // see request.Unlike
 	rounds   rounds
 	team     adapter.Team // the last one that the script was told of
 	sets     setNews      // likewise
@@ -87,7 +89,8 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	p.state = &scriptState{model: m, lends: s.request.Lends, catalog: elastic.Catalog{Entries: l.Catalog}}
 	g.SetState(p.state)
 	g.SetCheck(elastic.Check{State: p.adapter.Sums, Inexact: inexact}) // a hash of the means would cost each step a pass over them
-	p.digest = digest{p.adapter.Digest(), l.Rounding}
+	p.digest = digest{p.adapter.Digest(), l.Rounding, l.Versions}
+	p.versions.own = l.Versions
 	p.digest.Averages, p.digest.Order = nil, nil // both follow from the parameters
 	g.SetDigest(adapter.Encode(p.digest), p.compare)
 	return p, nil
@@ -97,6 +100,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 type digest struct {
 	adapter.Digest
 	Rounding uint32
+	Versions string `json:",omitempty"`
 }
 
 // compare checks that the peers have the same model, and notes whether they round alike.
@@ -104,6 +108,7 @@ func (p *peer) compare(ids []string, all [][]byte) error {
 	p.mixed = false
 	return adapter.CompareAll("ringrun", ids, all, func(d, e digest, a, b string) error {
 		p.mixed = p.mixed || d.Rounding != e.Rounding
+		p.versions.note(b, e.Versions)
 		return d.Compare(e.Digest, a, b)
 	})
 }
@@ -131,7 +136,7 @@ func (p *peer) serve(ctx context.Context) error {
 		case "stop":
 			p.guide.Withdraw()
 		case "fail":
-			return p.guide.Failure(errors.New(r.Error), r.Intact, r.Final)
+			return p.guide.Failure(errors.New(r.Error), r.Intact && !p.isUnlike, r.Final)
 		case "leave":
 			return nil
 		default:
@@ -168,6 +173,9 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 		case "look":
 			a.Notice, err = p.lookAtRun(ctx, false)
 		case "remap": // reading the line has done that
+		case "judge":
+			a.Verdict = new(verdict)
+			a.Verdict.Rank, a.Verdict.Prevailing, a.Verdict.Outcome = p.guide.Judge(r.Kinds)
 		case "gather":
 			a, payload, err = p.gather(ctx)
 		case "add":
@@ -193,6 +201,10 @@ func (p *peer) receive() error {
 		p.noteSaves(r)
 		if r.Disturbance != "" {
 			p.adapter.Host().Disturb(r.Disturbance)
+		}
+		p.isUnlike = p.isUnlike || r.Unlike
+		if r.Complaint != "" {
+			p.guide.Insist(r.Complaint)
 		}
 		if r.Claim != nil {
 			p.claimStep(*r.Claim)

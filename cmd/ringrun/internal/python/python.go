@@ -110,8 +110,9 @@ func run(ctx context.Context, conn net.Conn, memory Memory) error {
 	if err := s.read(&s.request); err != nil {
 		return err
 	}
-	last := answer{Over: true}
-	if err := train(ctx, s, memory); err != nil {
+	missed, err := train(ctx, s, memory)
+	last := answer{Over: true, Missed: missed}
+	if err != nil {
 		last.Error = err.Error()
 		last.Refused = errors.Is(err, errUnlike)
 	}
@@ -119,14 +120,14 @@ func run(ctx context.Context, conn net.Conn, memory Memory) error {
 	return nil
 }
 
-// train joins the group, and serves the script.
-func train(ctx context.Context, s *script, memory Memory) error {
+// train joins the group, and serves the script. missed reports that the run has ended without this peer.
+func train(ctx context.Context, s *script, memory Memory) (missed bool, err error) {
 	pid := os.Getppid()
 	cfg, err := Configure(pid, memory)
 	if err != nil {
-		return err
+		return false, err
 	}
-	return elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
+	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
 		p, err := newPeer(g, cfg, s, memory.Bytes)
 		if err != nil {
 			return err
@@ -147,8 +148,20 @@ func train(ctx context.Context, s *script, memory Memory) error {
 		if err = p.serve(ctx); errors.Is(err, errGone) {
 			os.Exit(1) // a worker that has died, for the others and for the launcher
 		}
-		return err
+		missed = p.hasLeftUnasked()
+		return p.versions.explain(err)
 	})
+	return missed || errors.Is(err, elastic.ErrLeftOut), err
+}
+
+// hasLeftUnasked reports whether this peer is out of the group without a drain, which only the end of the run causes.
+func (p *peer) hasLeftUnasked() bool {
+	select {
+	case <-p.guide.Draining():
+		return false
+	default:
+		return p.group.Drained()
+	}
 }
 
 // awaitDrain reports whether this peer is asked to leave before ctx ends. The script passes its SIGTERM on as SIGUSR1,

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"runtime/debug"
+
+	"github.com/ringrun/ringrun/allreduce"
 )
 
 // A script is the peer's end of the socket.
@@ -50,6 +52,15 @@ func (s *script) payload(r *request) ([]byte, error) {
 		return nil, errGone
 	}
 	return b, nil
+}
+
+// numbers is like payload, for bytes of float64.
+func (s *script) numbers(r *request) ([]float64, error) {
+	numbers := make([]float64, r.Bytes/8)
+	if _, err := io.ReadFull(s.in, allreduce.Of(numbers).Bytes()); err != nil {
+		return nil, errGone
+	}
+	return numbers, nil
 }
 
 // write writes a line, and the byte strings that follow it. It sets the elements of payload to nil, so that the memory of

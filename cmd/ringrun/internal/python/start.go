@@ -25,7 +25,7 @@ type notice struct {
 // A preview is the first line of the answer to a newcomer. If it has a Model, the bytes of the weights follow.
 type preview struct {
 	Notice notice
-	Model  *adapter.Digest `json:",omitempty"`
+	Model  *digest `json:",omitempty"`
 
 	Equal map[int]bool `json:",omitempty"` // the tensors that the newcomer has or does not want, and that are left out
 }
@@ -145,7 +145,7 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 	mine.Notice.Size = p.group.Size()
 	areOwn := p.options.Local && p.options.Secure // the weights have the local steps of this site alone
 	if r.URL.Query().Has("weights") && !areOwn {
-		mine.Model = &p.digest.Digest
+		mine.Model = &p.digest
 		mine.Equal = p.model.equalTensors(r.URL.Query().Get("frozen"))
 	}
 	if mine.Equal != nil && r.URL.Query().Has("untrained") {
@@ -175,6 +175,9 @@ func (p *peer) enter(ctx context.Context) error {
 		return err
 	}
 	p.admit()
+	if p.versions.difference != "" {
+		p.group.Warn(p.versions.difference + ": different versions may round differently")
+	}
 
 	a := p.place()
 	a.Progress = new(progress)

@@ -40,6 +40,31 @@ func (s *scriptState) Load(r io.Reader) error {
 	return s.model.readWeights(r, nil)
 }
 
+// ReplaceValues overwrites some weights for ringrun check. During training the buffers stay, since the script has its own
+// records of them.
+func (s *scriptState) ReplaceValues(values map[int][]byte, isStart bool) error {
+	m := s.model
+	isUncovered := false
+	for i, elements := range values {
+		if !m.isParameter[i] && !isStart {
+			continue
+		}
+
+		if isFrozen := i >= len(m.adapter.Params); isFrozen && !isUncovered {
+			if _, err := m.script.order(answer{Order: "uncover"}); err != nil {
+				return err
+			}
+			isUncovered = true
+		}
+		weights, err := m.Weights(i)
+		if err != nil {
+			return err
+		}
+		copy(weights.Bytes(), elements)
+	}
+	return nil
+}
+
 // SaveAnnex returns the script's variables and its place in its loops.
 func (s *scriptState) SaveAnnex() ([]byte, error) {
 	done, err := s.model.script.order(answer{Order: "get-annex"})

@@ -36,7 +36,8 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 	mismatches := 0
 	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
 		g.comm = c
-		g.model.votes = g.model.script.request.Ballot.public(c, w.Mine).votes(c.Rank(), c.Size())
+		ballots := g.model.script.request.Ballot.public(c, w.Mine).votes(c.Rank(), c.Size())
+		g.model.votes = append(ballots, g.model.sums...)
 		err := reduce(c, w)
 
 		if errors.Is(err, allreduce.ErrMismatch) {
@@ -78,6 +79,11 @@ func (p *peer) claimStep(c claim) {
 // step ends a pass, and follows the script through the update if that was the last pass.
 func (p *peer) step(ctx context.Context) error {
 	r := &p.script.request
+	var err error
+	if p.model.sums, err = p.script.numbers(r); err != nil {
+		return err
+	}
+
 	p.model.addRows(r)
 	p.model.side, p.model.rates = p.adapter.Side(), nil
 	if !p.claim.More {
@@ -85,7 +91,7 @@ func (p *peer) step(ctx context.Context) error {
 	}
 
 	updated := false
-	err := p.adapter.Pass(true, func() error {
+	err = p.adapter.Pass(true, func() error {
 		updated = true
 		return p.update(ctx)
 	})
@@ -132,8 +138,10 @@ func (p *peer) update(ctx context.Context) error {
 			m.Unused = append(m.Unused, i)
 		}
 	}
+
+	votes, sums := p.model.splitVotes(p.model.votes)
 	if !p.options.Local {
-		ballots := readBallots(p.model.votes, p.claim)
+		ballots := readBallots(votes, p.claim)
 		p.count(m, ballots)
 		if p.amount != nil {
 			m.Amount = number(p.amount.Now() * p.claim.Total)
@@ -149,9 +157,14 @@ func (p *peer) update(ctx context.Context) error {
 		return err
 	}
 
+	var payload [][]byte
+	if len(sums) > 0 {
+		payload = append(payload, allreduce.Of(sums).Bytes())
+	}
+
 	p.updating = true
 	defer func() { p.updating = false }()
-	err = p.reply(ctx, answer{Means: m, Side: p.model.side})
+	err = p.reply(ctx, answer{Means: m, Side: p.model.side}, payload...)
 	if r.Op == "again" {
 		defer p.model.zeroTables()
 	}

@@ -72,6 +72,10 @@ func TestRanksAreNotPositions(t *testing.T) {
 		memory := append(bytes.Repeat(binary.NativeEndian.AppendUint64(nil, 1), 6), own, 10+own, 20+own, 0, 0, 0)
 		check("exchange", do(request{kind: kindExchange}, memory), memory[51:], []byte{10 * own, 10*own + 1, 10*own + 2})
 
+		memory = []byte{own, 1, 10 + own, 2, 20 + own, 3}
+		res := do(request{kind: kindReduceScatter, element: allreduce.Uint8, input: 6}, memory)
+		check("reduce-scatter", res, memory[:res.length], []byte{30*own + 3, 3*own + 3})
+
 		check("group", do(request{kind: kindGroup, tag: 1, input: 5}, []byte("[1,2]")), nil, nil)
 		memory = []byte{own}
 		switch rank {

@@ -23,12 +23,13 @@ type kind uint8
 
 const (
 	// Collectives. Those of one group run in the order of their requests.
-	kindReduce    kind = iota // the input is replaced by its reduction
-	kindBroadcast             // the region receives the input of the rank other
-	kindGather                // the output is the length of each rank's input, in 8 bytes, and then the inputs
-	kindExchange              // see exchange
-	kindGroup                 // the input lists the ranks of a new group within group, in JSON; tag is its number
-	kindEnd                   // the script has ended
+	kindReduce        kind = iota // the input is replaced by its reduction
+	kindReduceScatter             // the input has an equal part for each rank, and the output is the reduction of this rank's
+	kindBroadcast                 // the region receives the input of the rank other
+	kindGather                    // the output is the length of each rank's input, in 8 bytes, and then the inputs
+	kindExchange                  // see exchange
+	kindGroup                     // the input lists the ranks of a new group within group, in JSON; tag is its number
+	kindEnd                       // the script has ended
 
 	kindSend
 	kindReceive // other is -1 for any rank

@@ -57,6 +57,7 @@ def join(
     """
     global join_was_called, _ring
     join_was_called = True
+    compatibility.check_join()
     drawn.watch.stop()
 
     given = []

@@ -15,9 +15,9 @@ from typing import Any, Protocol
 import torch
 
 from ..core import serial
+from ..core.answers import Answer, Options
 from ..core.errors import Error, note, refusal
 from ..core.link import Link
-from ..core.peer import Answer
 from . import stored, values
 from .catchup import CatchUp, Distance, Place, Visits
 from .facts import Board
@@ -73,7 +73,7 @@ class Arrival:
         self._visits = visits
         self._output = output
 
-        self._options: dict[str, bool] = {}  # see options in message.go
+        self._options: Options = {}
         self._main: Sampler | None = None
         self._annex: stored.Annex | None = None  # of the state that waits
         self._laps = 0

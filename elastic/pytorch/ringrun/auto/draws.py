@@ -20,6 +20,7 @@ from ..core.devices import is_default_generator
 from ..core.errors import note_once
 from ..core.seeds import Generator, generators, mix
 from ..core.serial import bytes_of
+from ..core.trials import VARIES_SEEDS
 from . import source, values
 from .place import Site
 from .state import State
@@ -65,6 +66,8 @@ class Draws:
         """Is called with numbers that identify the step and the peer."""
         self.end_step()
         self._at_start = {name: each.get_state() for name, each in self._generators.items()}
+        if VARIES_SEEDS:
+            self.own.update(self._generators)
         for name in self.own & self._generators.keys():
             generator = self._generators[name]
             self._shared[name] = self._at_start.pop(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Callable
 
-from ..core.peer import Answer
+from ..core.answers import Answer
 from ..core.serial import Pieces
 from . import stored
 from .sets import Sets

@@ -13,7 +13,7 @@ from typing import Any, Iterable
 
 import torch
 
-from ..core import ballots
+from ..core import answers, ballots
 from ..core.gradients import Pass
 from ..core.model import Model
 from . import stored
@@ -30,7 +30,7 @@ class LocalLoop(Member):
     """A Member that updates with its own gradients."""
 
     def __init__(self, model: Model, optimizers: list[torch.optim.Optimizer], program: str) -> None:
-        self._plans: collections.deque[dict[str, Any]] = collections.deque()  # see pass in rounds.go
+        self._plans: collections.deque[answers.Pass] = collections.deque()
         self._side = 0
         self._has_ended = False  # the peer is between two epochs, together with the others
         self._ends_round = False  # the last plan was the last of its round
@@ -156,7 +156,7 @@ class LocalLoop(Member):
         self.hold(Span(cursor.walk, 0, len(samples)), cursor, here).rows = len(samples)
         return samples
 
-    def _samples(self, cursor: Cursor, plan: dict[str, Any]) -> list[int]:
+    def _samples(self, cursor: Cursor, plan: answers.Pass) -> list[int]:
         walk = plan["epoch"]
         order = cursor.order.own
         if order.spec.set and "positions" not in plan:
@@ -227,7 +227,7 @@ class LocalLoop(Member):
             mark.tensors = None
             self.stepper.host.heap.trim()
 
-    def _add_pass(self, run: Backward, loss: torch.Tensor | None, plan: dict[str, Any]) -> None:
+    def _add_pass(self, run: Backward, loss: torch.Tensor | None, plan: answers.Pass) -> None:
         if self.step.backwards:
             self.refuse("with shard= a step can have only one backward pass: add the losses up, or remove shard=")
         gradients = self.state.gradients

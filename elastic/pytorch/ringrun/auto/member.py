@@ -14,12 +14,14 @@ from typing import Any, Callable, Iterable, Iterator, Sized
 import torch
 
 from ..core import fingerprints, sums
+from ..core.answers import Answer, Options
 from ..core.errors import note_once, refusal
 from ..core.link import Link
 from ..core.model import BatchNorm, Model, parameters_of
-from ..core.peer import Answer, Peer
+from ..core.peer import Peer
 from ..core.seeds import mix
 from ..core.stepper import Stepper
+from ..core.trials import seed_for_part
 from . import carried, datacheck, division, iterators, opaque, source, stored, totals
 from .advice import advice
 from .arrival import Arrival
@@ -66,7 +68,7 @@ class Member(Loop):
         self.arrival = Arrival(self, self.state, self.link, self.board, self.visits, self.output)
         self.stepper = Stepper(self.link, self.state.gradients, self.state.buffers, self.arrival.receive)
         self.leaving = Leaving(self, self.state, self.link, self.arrival, self.output)
-        self.options: dict[str, bool] = {}
+        self.options: Options = {}
         self.must_look = False
         self.main: Sampler | None = None
 
@@ -233,7 +235,7 @@ class Member(Loop):
         self.board.publish()
 
     def sample_seed(self) -> int | None:
-        return self.state.seeds.origins["torch"] if self.private is None else secrets.randbits(63)
+        return seed_for_part(self.state.seeds.origins["torch"]) if self.private is None else secrets.randbits(63)
 
     def fetch(self, cursor: Cursor) -> list[int] | None:
         self.leaving.check()

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 import torch
 
-from ..core import ballots, buffers, fingerprints, serial, stepper
+from ..core import ballots, buffers, fingerprints, serial, stepper, unlike
 from ..core.ballots import Ballot, Flag
 from ..core.errors import note_once, refusal
 from ..core.seeds import mix_numbers
@@ -141,7 +141,7 @@ class Reducer:
         self._state.check_buffers(computed.changed)
         ballot = self._ballot(passes, weighing, unit, computed.thawed, computed.changed)
         weighted = number(loss) * weight * (weighing.scale or 1) if weight else 0.0
-        news = batch.cursor.order.own.news(batch.span.walk)
+        news: dict[str, Any] = batch.cursor.order.own.news(batch.span.walk)
         result = self._stepper.reduce(computed, ballot, weighted, batch.span.size * unit, rates=self._rates(), **news)
 
         if result.means and "ends" in result.means:
@@ -244,16 +244,27 @@ class Reducer:
             if parts is None or not all(part.startswith(b"[") for part in parts):
                 return None
             answers = [json.loads(part) for part in parts]
-            for rank, (_, theirs) in enumerate(answers):
-                for name in theirs.keys() & data.keys():
-                    fingerprints.compare(
-                        loop.board.fingerprints[name], fingerprints.Fingerprint(**theirs[name]), f"rank {rank}"
-                    )
+            if not self._have_same_data([theirs for _, theirs in answers]):
+                return None
             return [each for each, _ in answers]
 
         return self.weigher.weigh(
             key, loss, batch, None if loop.private else loop.step.stated, consult if may_consult and wants else None
         )
+
+    def _have_same_data(self, everybody: list[dict[str, Any]]) -> bool:
+        """Compares the fingerprints of each rank, by feed. Returns False if other peers leave because theirs differ."""
+        for name in sorted(set().union(*everybody)):
+            own = self._loop.board.fingerprints.get(name)
+            found = [fingerprints.Fingerprint(**each[name]) if name in each else None for each in everybody]
+            is_comparable = len({each.turns for each in found if each}) == 1
+            if is_comparable and unlike.dismiss(self._stepper.link, found, fingerprints.difference, own.line if own else ""):
+                return False
+
+            for rank, theirs in enumerate(found):
+                if own and theirs and not is_comparable:
+                    fingerprints.compare(own, theirs, f"rank {rank}")
+        return True
 
     def accept(self, reduction: Reduction, loss: torch.Tensor | None) -> float:
         """Adds the means to p.grad, and returns the loss of the whole batch. The script's loss gets that value too."""

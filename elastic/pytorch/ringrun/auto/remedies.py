@@ -18,9 +18,9 @@ from typing import Callable
 
 import torch
 
-from ..core import ballots
+from ..core import ballots, unlike
 from ..core.ballots import Finding, Flag
-from ..core.errors import note, note_once, refusal
+from ..core.errors import note, note_once, refusal, script_line
 from . import draws
 from .advice import advice
 from .iterators import Iterators
@@ -141,8 +141,8 @@ class Remedies:
         loop = self._loop
         batch = loop.step.batches[0]
         if reduction.mismatch:
-            raise refusal(
-                "this peer makes an extra backward pass for a batch, but other peers do not: "
+            loop.stepper.link.extra["complaint"] = (
+                f"{script_line()}: a peer makes an extra backward pass for a batch, but other peers do not: "
                 "use a condition that is the same on all peers"
             )
         if reduction.means is None:
@@ -172,7 +172,7 @@ class Remedies:
         if finding is Finding.NONE:
             return Action.ACCEPT
         if finding is Finding.OTHER_BATCHES:
-            return self._for_other_batches()
+            return self._for_other_batches(reduction)
         if finding is Finding.ALL_SKIPPED:
             return self._for_skip_by_all()
         if finding is Finding.SOME_SKIPPED:
@@ -225,15 +225,17 @@ class Remedies:
 
     # Scripts leave batches out.
 
-    def _for_other_batches(self) -> Action:
+    def _for_other_batches(self, reduction: Reduction) -> Action:
         if not self._parts.is_undivided and self._can_repeat_whole(after_skip=True):
             return self._repeat(Finding.OTHER_BATCHES, Division.WHOLE)
-        raise refusal(
+
+        text = (
             "the peers are at different batches or epochs. Base break and continue on values that are the same on all "
             f"peers, such as {advice.common_values()}; seed a sampler's own generator; and let all hosts "
-            "resume from the same snapshot",
-            self._where(),
+            "resume from the same snapshot"
         )
+        unlike.dismiss_unequal(self._loop.stepper.link, [ballot.batch for ballot in reduction.ballots], text, self._where())
+        return self.after_break()
 
     def _for_skip_by_all(self) -> Action:
         """Checks a decision that may be due to the length of a peer's part."""
@@ -334,17 +336,27 @@ class Remedies:
         loop = self._loop
         reason = reduction.weighing.reason or f"the peers' losses do not add up to the loss of the whole batch. {WEIGH}"
         if loop.step.batches[0].cursor.sampler.order.spec.shard or self._obstacle():
-            raise refusal(reason)
+            return self._for_unlike_terms(reduction, reason)
 
         if finding is Finding.UNLIKE_LOSSES and self.attempt.cause is not finding:
             self._weigher.agreements.pop(reduction.key)
             return self._repeat(finding, Division.SHARES)
         if not self._can_repeat_whole():
-            raise refusal(reason)
+            return self._for_unlike_terms(reduction, reason)
 
         if finding is Finding.INDIVISIBLE:
             self._stop_dividing(reason)
         return self._repeat(finding, Division.WHOLE)
+
+    def _for_unlike_terms(self, reduction: Reduction, reason: str) -> Action:
+        """Refuses losses that do not add up. If some peers have another number of terms, only these leave."""
+        stepper = self._loop.stepper
+        counts = None if self._loop.is_confidential else stepper.gather(str(reduction.weighing.terms).encode())
+        if not unlike.dismiss_unequal(stepper.link, [None if each == b"0" else each for each in counts or ()], reason):
+            raise refusal(reason)
+
+        self._weigher.seen.clear()
+        return self.after_break()
 
     def _stop_dividing(self, reason: str) -> None:
         self.is_undivided = True

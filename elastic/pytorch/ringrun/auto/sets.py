@@ -11,6 +11,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from ..core.answers import SetNews
 from ..core.order import ROOM
 from .samplers import STREAM, Order, Span, Spec
 
@@ -31,7 +32,7 @@ class Sets:
     saves_copy: bool = False
     ends: dict[str, int] = dataclasses.field(default_factory=dict)
 
-    def update(self, news: dict[str, Any]) -> None:
+    def update(self, news: SetNews) -> None:
         """Takes what the peer has sent; see sets.go."""
         self.all = news.get("all", [])
         self.holders = news.get("holders", [])

@@ -347,8 +347,7 @@ class State:
 
             if mark.moment is not None and not mark.fresh:
                 stack.enter_context(mark.moment.objects.in_place())  # that may bring back a buffer that was replaced
-                watched = mark.moment.buffers.watched.items()
-                buffers = [(self.buffers.watched[i].entry.tensor, value) for i, value in watched]
+                buffers = self.buffers.earlier(mark.moment.buffers)
                 stack.enter_context(Snapshot.of_values(buffers).in_place())
             yield
 

@@ -15,12 +15,13 @@ from typing import Any, Iterable
 import torch
 
 from ..core import ballots, serial
+from ..core.answers import Answer
 from ..core.ballots import Flag
 from ..core.batchnorm import Peers
 from ..core.errors import Error, note, refusal
 from ..core.model import Model
-from ..core.peer import Answer
 from ..core.same_bits import SameBits
+from ..core.trials import VARIES_SEEDS
 from . import carried, draws, source, stored
 from .advice import advice
 from .finishing import Finishing
@@ -213,6 +214,9 @@ class TogetherLoop(Member):
             self.draws.begin_step(self.steps, self._own_rank, passes.high if passes else 0)
             if self.record.site not in self._divided_at and self._may_watch(self.step.start.site):
                 self.mixing.start()
+        elif VARIES_SEEDS:
+            self.state.seeds.begin_step(self.steps)
+            self.draws.begin_step(self.steps)
         if self.stepper.is_mixed:
             self._same_bits = SameBits()
             self._same_bits.start()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import functools
 import itertools
+import mmap
 import operator
 import random
 import re
@@ -213,7 +214,7 @@ def adopt(own: Any, new: Any, may_overwrite: Callable[[torch.Tensor], bool]) -> 
     if is_tensor(own) and is_tensor(new) and (own.shape, own.device) == (new.shape, new.device) and may_overwrite(own):
         own.data.copy_(new)
         return own
-    if is_numpy(own) and is_numpy(new) and own.shape == new.shape != () and own.base is None and own.flags.writeable:
+    if is_numpy(own) and is_numpy(new) and own.shape == new.shape != () and _is_whole(own) and own.flags.writeable:
         own[...] = new
         return own
     if not is_container(own) or not is_container(new):
@@ -228,6 +229,11 @@ def adopt(own: Any, new: Any, may_overwrite: Callable[[torch.Tensor], bool]) -> 
     if isinstance(own, tuple):
         return getattr(own, "_make", tuple)(items)
     return refill(own, items)
+
+
+def _is_whole(array: Any) -> bool:
+    """Returns whether an array is not a view of another. A memory map must stay, or its file would miss later writes."""
+    return array.base is None or isinstance(array.base, mmap.mmap)
 
 
 def refill(container: Any, items: Any) -> Any:

@@ -1,16 +1,25 @@
 """The step that all peers make together. Every Python of a run loads this file, so it imports no torch.
 
-The core reads neither the source nor the variables of a script, and leaves no function of torch replaced.
+The core reads neither the source nor the variables of a script, and replaces no function of torch for good, except
+for the writers of files in writers.py.
 
 Replica:
 
     replica, scaling              what a script calls, and its GradScaler
     pieces, order                 its micro-batches, and the global batches that they are cut from
     reader, workers               loading their rows
+    streams, samples              the rows of an IterableDataset, and the values in a row that can be compared
+    training_order                how a new process reaches the run's batch
     session, peer_session         its updates, alone and in a run
     salvage                       what the last survivor keeps of an interrupted one
-    evaluation, jobs              its sums, and dividing sums and saves within an update
+    skips                         an update that drops its gradient
+    evaluation, gathering         its evaluations, and their results in order
+    jobs                          dividing evaluations and saves within an update
+    early_saves, writers          saves before the loop, and noticing the files that libraries write
     declared, storable, committed its state, the values in that, and what the peer sees of it
+    supplement, layouts           what travels beside that state, such as strides and ties
+    unlisted, extras, inventory   non-persistent buffers, extra state, and changes of the model's structure
+    outlines                      how the states of two peers differ
 
 One step:
 
@@ -20,6 +29,7 @@ One step:
     lookups                       the gradient of a large embedding, as rows
     batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
+    unlike                        which peers leave when their scripts differ
 
 Accelerators:
 
@@ -34,13 +44,18 @@ One model on each host:
     team, blocks, clipping        dividing the update, and clipping within it
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
     huge                          huge pages for the weights
+    forks                         what a child process sees of that memory
     capacity                      whether the host has enough memory
 
 The peer, and basics:
 
     peer, link                    the child process that does everything that needs a network, and its orders
+    answers                       the types of its messages
     signals, environment          what the launcher sends to the script
+    stacks                        where the script is, for a step that hangs
+    trials                        the seeds in the runs of ringrun check
     executable                    the peer's program, which must have the version of this package
+    sources                       reporting the files of code that a script loads
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
     catalog                       where a checkpoint has each tensor of the state_dict
     aliases                       what else refers to the memory of a tensor

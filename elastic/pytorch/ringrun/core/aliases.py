@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import bisect
 import collections
+import contextlib
 import ctypes
 import functools
 import gc
@@ -17,6 +18,7 @@ import traceback
 from typing import Any, Callable, Iterable, Iterator
 
 import torch
+from torch.multiprocessing.reductions import StorageWeakRef
 
 from . import pages
 
@@ -87,6 +89,39 @@ def find_aliased(tensors: Iterable[torch.Tensor]) -> set[int]:
         aliased += [tensor for tensor in foreign if arrays.overlaps(extent(tensor))]
         aliased += _overlapping(foreign)
     return set(map(id, aliased))
+
+
+def weak_storage(tensor: torch.Tensor) -> StorageWeakRef:
+    """Returns a reference to the storage of a tensor, which does not count as a user."""
+    return StorageWeakRef(_storage_of(tensor))
+
+
+def evict(places: dict[int, torch.Tensor]) -> list[int]:
+    """Moves all tensors of some storages into copies of their memory, in which they stay views of each other.
+
+    Args:
+        places: For the cdata of each weak_storage, a dense tensor of another storage that has the same memory.
+
+    Returns:
+        The storages that a numpy array refers to, which cannot be moved.
+    """
+    users = collections.defaultdict(list)
+    kinds = {id(torch.Tensor), id(torch.nn.Parameter)}
+    for each in [each for each in gc.get_objects() if id(type(each)) in kinds]:
+        with contextlib.suppress(RuntimeError):  # a sparse tensor, or one of torch.func, has no storage
+            storage = _storage_of(each)._cdata
+            if storage in places and each.data_ptr() in extent(places[storage]):
+                users[storage].append(each)
+    if not users:
+        return []
+
+    for storage, tensors in users.items():
+        copy = _storage_of(places[storage].clone())
+        for tensor in tensors:
+            tensor.data = tensor.new_empty(0).set_(copy, tensor.storage_offset(), tensor.shape, tensor.stride())
+
+    arrays = Addresses(map(extent, _live_arrays()))
+    return [storage for storage in users if arrays.overlaps(extent(places[storage]))]
 
 
 def _has_aliases(group: list[torch.Tensor]) -> bool:

@@ -2,7 +2,7 @@
 
 The peers average numbers and vectors in every step; see buffers.go. That is right for the running statistics of batch
 norm. All other buffers are watched: if they come to differ between the peers, the reducer checks whether their mean is
-what one process would have.
+what one process would have. A Replica takes no means of watched buffers, unless the script asks for them.
 
 A vector that stays at its site is blank, which is NaN, wherever the peer reads it. The mean of blanks is a blank.
 """
@@ -24,6 +24,10 @@ from .serial import bytes_of
 # A larger buffer is compared only now and then, unless torch has counted a change. Writes through .data are not counted.
 ALWAYS_COMPARED = 1 << 14
 
+# A Replica compares all buffers in the first steps of its run, and then at this interval.
+THOROUGH_STEPS = 5
+THOROUGH_EVERY = 128
+
 # The base of batch norm and instance norm has no public name in torch 1.13 to 2.13.
 Norm = nn.modules.batchnorm._NormBase
 
@@ -41,10 +45,15 @@ class Watched:
 
 @dataclasses.dataclass
 class BufferValues:
-    """A copy of the vectors, and of the watched tensors by their number."""
+    """A copy of the vectors, and of the watched tensors by their number.
+
+    Attributes:
+        assumed: The stamps of the watched tensors that were not compared, and so may not have had these values.
+    """
 
     vectors: torch.Tensor | None
     watched: dict[int, torch.Tensor]
+    assumed: dict[int, tuple[int, int]] = dataclasses.field(default_factory=dict)
 
     def equals(self, other: BufferValues) -> bool:
         """Returns whether another copy has the same values, in the precision that buffers usually have."""
@@ -66,6 +75,8 @@ class Buffers:
         self._has_begun = False
         self._stamp: int | None = None  # of the vectors, while they equal it
         self._comparisons = 0
+        self._is_thorough: bool | None = None  # in this attempt of a Replica
+        self._assumed: dict[int, tuple[int, int]] = {}  # in the last comparison
 
         custom = [entry for entry in model.vectors + model.matrices + model.empty if not isinstance(entry.module, Norm)]
         self.watched = [Watched(entry, entry.tensor.detach().clone()) for entry in custom]
@@ -170,6 +181,12 @@ class Buffers:
 
     def take(self) -> None:
         """Takes the vectors from that place, where the peer has left the means."""
+        if self._model.averages_buffers:
+            self._take_all()
+        else:  # a mean would round equal values, and hide different ones
+            self._take([(entry, view) for entry, view in self._views if isinstance(entry.module, Norm)])
+
+    def _take_all(self) -> None:
         self._take(self._views)
         self._stamp = self._versions()
 
@@ -197,7 +214,7 @@ class Buffers:
         """Takes the vectors of the state."""
         if self._own is not None:
             self._own.copy_(self._shared)
-            self.take()
+            self._take_all()
 
     def common(self) -> torch.Tensor | None:
         """Returns a copy of the vectors of the state."""
@@ -221,17 +238,22 @@ class Buffers:
         """Returns the watched tensors that differ from their agreed values."""
         self._comparisons += 1
         thorough = self._comparisons < 16 or self._comparisons % 128 < 3
+        if self._is_thorough is not None:
+            thorough = self._is_thorough
 
         suspects = {}
+        self._assumed = {}
         for i, watched in enumerate(self.watched):
             tensor = watched.entry.tensor
-            stamp = (tensor._version, tensor.data_ptr())
+            stamp = _stamp_of(tensor)
             suspect = thorough or watched.has_changed or stamp != watched.stamp or tensor.numel() <= ALWAYS_COMPARED
             watched.stamp = stamp
             if not tensor.is_cpu:  # the script may have moved its model since it joined
                 watched.agreed = watched.agreed.to(tensor.device)
             if suspect:
                 suspects[i] = tensor, watched.agreed
+            else:
+                self._assumed[i] = stamp
 
         found = {}
         for i in unequal_pairs(suspects) if suspects else ():
@@ -243,6 +265,23 @@ class Buffers:
         """Notes that all peers have the present values."""
         for i, tensor in self.changed().items():
             self.watched[i].agreed = tensor.clone()
+
+    def begin_attempt(self, steps: int) -> None:
+        """Agrees on what the last update has changed.
+
+        The steps of the run decide whether this attempt compares the large buffers. So all peers notice a write through
+        .data at the same time, and none takes one from an earlier update for one of the forward pass.
+        """
+        self._is_thorough = steps < THOROUGH_STEPS or steps % THOROUGH_EVERY == 0
+        self.agree()
+
+    def adopt(self, values: BufferValues) -> None:
+        """Takes the buffers of another peer. values has the watched tensors that are known to change there."""
+        self.restore(values)
+        for i, watched in enumerate(self.watched):
+            watched.has_changed = i in values.watched
+            if not is_same(watched.entry.tensor, watched.agreed):
+                watched.agreed = watched.entry.tensor.detach().clone()
 
     def contribution(self, changed: dict[int, torch.Tensor]) -> dict[int, torch.Tensor]:
         """Returns what the other peers need for merge: new values, and for an embedding the numbers of the rows."""
@@ -278,11 +317,11 @@ class Buffers:
             watched = {i: each.agreed for i, each in enumerate(self.watched)}
             watched.update((i, tensor.clone()) for i, tensor in self.changed().items())
         if self._own is None:
-            return BufferValues(None, watched)
+            return BufferValues(None, watched, self._assumed)
 
         if thorough or self._stamp != self._versions():
             self.give()
-        return BufferValues(self._own.clone(), watched)
+        return BufferValues(self._own.clone(), watched, self._assumed)
 
     def begin_step(self, values: BufferValues) -> None:
         """Notes the weights of embeddings, which the last update has changed on all peers alike."""
@@ -294,9 +333,18 @@ class Buffers:
         """Is the reverse of capture."""
         if self._own is not None and values.vectors is not None:
             self._own.copy_(values.vectors)
-            self.take()
+            self._take_all()
+        for tensor, value in self.earlier(values):
+            assign(tensor, value)
+
+    def earlier(self, values: BufferValues) -> list[tuple[torch.Tensor, torch.Tensor]]:
+        """Returns watched tensors with their captured values. An assumed value would undo a write of an earlier step."""
+        pairs = []
         for i, value in values.watched.items():
-            assign(self.watched[i].entry.tensor, value)
+            tensor = self.watched[i].entry.tensor
+            if values.assumed.get(i) != _stamp_of(tensor):
+                pairs.append((tensor, value))
+        return pairs
 
 
 def digest(changed: dict[int, torch.Tensor]) -> int:
@@ -313,6 +361,10 @@ def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
         tensor.data = value.to(tensor, copy=True)
     elif not is_same(tensor, value):
         tensor.data.copy_(value)
+
+
+def _stamp_of(tensor: torch.Tensor) -> tuple[int, int]:
+    return tensor._version, tensor.data_ptr()
 
 
 def _is_blank(vector: torch.Tensor) -> bool:

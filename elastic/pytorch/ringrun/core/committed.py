@@ -8,11 +8,11 @@ from typing import Any, Protocol
 import torch
 
 from . import devices, fingerprints, serial
+from .answers import Answer
 from .buffers import Buffers, BufferValues, assign
 from .declared import Declared
 from .fingerprints import Fingerprint
 from .model import is_same
-from .peer import Answer
 from .session import Progress
 
 # The attributes of Progress, by their keys in a checkpoint.
@@ -66,11 +66,12 @@ class Committed:
         self._buffers = buffers
         self._progress = progress
         self._loop = loop
+        self._first_types = [each.entry.tensor.dtype for each in buffers.watched]
         self._hidden: list[tuple[torch.Tensor, torch.Tensor]] = []  # buffers, with their values after the forward pass
 
     def begin_attempt(self) -> None:
         """Notes the Start."""
-        self._buffers.agree()  # the update may have changed some
+        self._buffers.begin_attempt(self._progress.steps)
         self.start = self._capture()
 
     def undo_attempt(self) -> None:
@@ -88,6 +89,8 @@ class Committed:
         for entry in self._model.matrices:
             if entry.tensor.is_cpu and id(entry.tensor) not in self._model.aliased:
                 entry.tensor.data = entry.tensor.detach().clone()
+        for entry in self._model.vectors + self._model.matrices + self._model.empty:
+            entry.final = entry.tensor
 
     def copy_optimizers(self) -> None:
         """Completes the final state. That takes much memory, so it waits until the script steps an optimizer again."""
@@ -98,14 +101,21 @@ class Committed:
         """Takes the rest of a state whose weights the peer has loaded."""
         self.start = None
         saved = serial.loads(annex) if annex else {}
+        supplement = saved.get("supplement")  # older checkpoints lack it
+        if supplement is not None:
+            self._declared.supplement.before_load(supplement)
         if common is not None:
             self._declared.load(common, saved.get("on_device"))
         if not annex:  # the peer has undone an update
             return
 
+        self._progress.order = saved.get("order", {})  # older checkpoints lack it
         for key, attribute in PROGRESS.items():
             setattr(self._progress, attribute, saved[key])
-        self._buffers.restore(BufferValues(*saved["buffers"]))
+        self._progress.room_for_sums = saved.get("room_for_sums", 0)  # older checkpoints lack it
+        self._load_buffers(BufferValues(*saved["buffers"]), saved.get("retyped", []))
+        if supplement is not None:
+            self._declared.supplement.load(supplement, with_caches=self._loop is not None, has_trained=saved["steps"] > 0)
         if self._loop is not None:
             self._loop.load(bytes(serial.bytes_of(saved["loop"])))
         if not self._progress.steps:
@@ -120,6 +130,12 @@ class Committed:
         if not self._progress.has_stopped and len(modules) == len(saved["modes"]):
             for module, is_training in zip(modules, saved["modes"]):
                 module.training = is_training
+
+    def _load_buffers(self, values: BufferValues, retyped: list[int]) -> None:
+        for i in retyped:  # as after self.count = self.count * 0.9
+            tensor = self._buffers.watched[i].entry.tensor
+            tensor.data = tensor.to(values.watched[i].dtype)
+        self._buffers.adopt(values)
 
     def common(self) -> serial.Unpacked:
         """Returns the declared state, as of the Start. The script must still be in its loop."""
@@ -141,8 +157,7 @@ class Committed:
         if self.final is not None:
             return False
 
-        for i, value in self.start.buffers.watched.items() if self.start else ():
-            tensor = self._buffers.watched[i].entry.tensor
+        for tensor, value in self._buffers.earlier(self.start.buffers) if self.start else ():
             if not is_same(tensor, value):
                 self._hidden.append((tensor, tensor.detach().clone()))
                 assign(tensor, value)
@@ -160,7 +175,11 @@ class Committed:
         changed = {i: value for i, value in values.watched.items() if self._buffers.watched[i].has_changed}
         annex = {key: getattr(self._progress, attribute) for key, attribute in PROGRESS.items()}
         annex["buffers"] = values.vectors, changed
+        annex["room_for_sums"] = self._progress.room_for_sums
+        annex["retyped"] = [i for i, value in changed.items() if value.dtype != self._first_types[i]]
+        annex["supplement"] = self._declared.supplement.dump(with_caches=self._loop is not None)
         annex["data"] = self.data.fields if self.data else {}
+        annex["order"] = self._progress.order
         annex["trained"] = [p.requires_grad for p in self._model.names]
         annex["modes"] = [module.training for module in self._model.modules()]
         if devices.in_use:  # the common part must equal that of a peer without a device

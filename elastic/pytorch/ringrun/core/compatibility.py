@@ -28,7 +28,7 @@ COMMON_NAMES = (
     "UntypedStorage._cdata",
     "nn.modules.batchnorm._BatchNorm",
 )
-JOIN_NAMES = (
+CORE_NAMES = (
     "Tensor._backward_hooks",
     "Tensor._coalesced_",
     "Tensor._nnz",
@@ -36,11 +36,13 @@ JOIN_NAMES = (
     "_foreach_add_",
     "nn.modules.batchnorm._NormBase",
     "ops.aten._sparse_coo_tensor_unsafe",
-    "ops.aten.add.Tensor._schema",
+)
+MODE_NAMES = (
     "overrides._get_current_function_mode_stack",
     "overrides._pop_mode",
     "overrides._push_mode",
 )
+JOIN_NAMES = ("ops.aten.add.Tensor._schema", *MODE_NAMES)
 DISTRIBUTED_NAMES = (
     "_C._distributed_c10d.Work",
     "_C._distributed_c10d._create_work_from_future",
@@ -72,17 +74,27 @@ def note_untested_versions() -> None:
             note(f"version {__version__} was not tested with {software} {version}; the tested ones are {', '.join(tested)}")
 
 
-def check_join() -> None:
-    """Raises an Error if torch lacks a name that ringrun.join needs."""
-    missing = missing_names(torch, "torch", COMMON_NAMES + JOIN_NAMES)
+def check_core() -> None:
+    """Raises an Error if torch lacks a name that both Replica and join need."""
+    missing = missing_names(torch, "torch", COMMON_NAMES + CORE_NAMES)
     missing += missing_names(
         torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters")
     )
     missing += missing_names(torch.nn.Module(), "Module", ["_backward_hooks"])
     if hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
         missing += missing_names(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
-    missing += _missing_in_graph()
-    _refuse_if_any(missing, "ringrun.join")
+    _refuse_if_any(missing, "ringrun.Replica and ringrun.join")
+
+
+@functools.lru_cache(maxsize=None)
+def check_same_bits() -> None:
+    """Raises an Error if torch lacks a name that the core needs only among peers that round differently."""
+    _refuse_if_any(missing_names(torch, "torch", MODE_NAMES), "peers that round differently")
+
+
+def check_join() -> None:
+    """Raises an Error if torch lacks a name that ringrun.join needs beyond those of the core."""
+    _refuse_if_any([*missing_names(torch, "torch", JOIN_NAMES), *_missing_in_graph()], "ringrun.join")
 
 
 def check_distributed() -> None:

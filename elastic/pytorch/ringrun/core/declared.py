@@ -9,15 +9,17 @@ from typing import Any, Iterable
 import torch
 from torch.optim import Optimizer
 
-from . import optimizers, serial, transfers
+from . import optimizers, outlines, serial, transfers
+from .buffers import Norm
 from .devices import GradScaler
 from .errors import refusal
 from .model import Model, parameters_of
 from .storable import Decoder, Encoder
+from .supplement import Supplement
 
 VERSION = 1
-SAMPLED = 4096  # elements of a tensor that a digest covers
 PARAMETERS = "the model"  # its name among the digests
+BUFFERS = "a buffer of the model"  # likewise
 
 SAME_SCRIPT = "start all peers with the same script and options, or use -checkpoint-anew"
 
@@ -34,13 +36,22 @@ def check_declaration(name: str, value: Any) -> None:
 
 
 class Declared:
-    """That state, and its bytes, which are equal on all peers. The peer holds the model's weights itself."""
+    """That state, and its bytes, which are equal on all peers. The peer holds the model's weights itself.
+
+    Attributes:
+        has_entered: Whether this peer has the buffers of the run. Until then they may differ, as without a seed.
+    """
 
     def __init__(self, model: Model, given: list[Optimizer], objects: dict[str, Any]) -> None:
         self.model = model
         self.optimizers = given
         self._objects = dict(sorted(objects.items()))
         self._optimizers = {f"optimizer {i} ({type(each).__name__})": each for i, each in enumerate(given, 1)}
+        self.has_entered = False
+
+        # The supplement finds the tensors of modules itself.
+        others = {name: each for name, each in self._objects.items() if not isinstance(each, torch.nn.Module)}
+        self.supplement = Supplement(model, self._objects, lambda: self._contents({**self._optimizers, **others}))
 
         # A scaler creates its state for its first loss, and rounds its scale then. That must not count as a change.
         for each in objects.values():
@@ -56,22 +67,66 @@ class Declared:
 
     def digests(self, with_optimizers: bool = True) -> dict[str, int]:
         """Returns a hash of the parameters and of each part, or raises an Error if a part cannot be stored."""
-        limited = {module.weight for module in self.model.embeddings() if module.max_norm is not None}
-        found = {PARAMETERS: _digest(p for p in self.model.names if p not in limited)}
+        self.supplement.inventory.check()
+        found = {PARAMETERS: _digest(self._parameters())}
+        if with_optimizers:
+            found[BUFFERS] = _digest(self._buffers().values())
+        return {**found, **self._digests_of_parts(with_optimizers)}
 
+    def fixed_digests(self) -> dict[str, int]:
+        """Returns a hash of each parameter and each part that only an update may change."""
+        parameters = self._parameters()
+        samples = transfers.on_host(map(outlines.sample, parameters))
+        found = {
+            f"the parameter {name}": zlib.crc32(serial.bytes_of(each)) for name, each in zip(parameters.values(), samples)
+        }
+        return {**found, **self._digests_of_parts(with_optimizers=False)}
+
+    def _digests_of_parts(self, with_optimizers: bool) -> dict[str, int]:
+        found = {}
+        encoder = Encoder(self.model.weights())
+        for name, content in self._parts(with_optimizers).items():
+            encoder.tensors.clear()
+            text = json.dumps(encoder.encode(content, name))
+            found[name] = zlib.crc32(text.encode(), _digest(encoder.tensors))
+        return found
+
+    def outline(self, digests: dict[str, int]) -> dict[str, outlines.Outline]:
+        """Returns the outlines of the parts that have these digests."""
+        found = {BUFFERS: outlines.rough_outline_of(self._buffers())} if BUFFERS in digests else {}
+        for name, content in self._parts(with_optimizers=True).items():
+            if name not in digests:
+                continue
+
+            # The form of an optimizer's moments depends on the version of torch. The weights show whether they differ.
+            if name in self._optimizers:
+                content = {key: value for key, value in content.items() if key != "state"}
+            has_options = name in self._optimizers or _is_scheduler(self._objects.get(name))
+            found[name] = outlines.outline_of(content, digests[name], has_options)
+        return found
+
+    def _parameters(self) -> dict[torch.Tensor, str]:
+        """Returns the parameters that only an update may change, with their names."""
+        limited = {module.weight for module in self.model.embeddings() if module.max_norm is not None}
+        return {p: name for p, name in self.model.names.items() if p not in limited}
+
+    def _buffers(self) -> dict[str, torch.Tensor]:
+        """Returns the buffers that must be equal on all peers after an update."""
+        model = self.model
+        if model.averages_buffers or not self.has_entered:
+            return {}
+        entries = model.vectors + model.matrices + model.empty
+        return {entry.name: entry.tensor for entry in entries if not isinstance(entry.module, Norm)}
+
+    def _parts(self, with_optimizers: bool) -> dict[str, Any]:
+        """Returns the contents that are compared, by name. Each item of a dict is a part of its own."""
         contents = self._contents(self._optimizers if with_optimizers else {})
         for name, content in self._contents(self._objects).items():
             if isinstance(self._objects[name], dict):
                 contents.update((f"{name}[{key!r}]", item) for key, item in content.items())
             else:
                 contents[name] = content
-
-        encoder = Encoder(self.model.weights())
-        for name, content in contents.items():
-            encoder.tensors.clear()
-            text = json.dumps(encoder.encode(content, name))
-            found[name] = zlib.crc32(text.encode(), _digest(encoder.tensors))
-        return found
+        return contents
 
     def dump(self, copies_objects: bool = False) -> serial.Unpacked:
         """Returns the state. It shows later changes to tensors; with copies_objects, only to those of optimizers."""
@@ -95,6 +150,7 @@ class Declared:
         for name, own in self._contents(everything).items():
             target = everything[name]
             copying.reuses_devices = isinstance(target, (Optimizer, torch.nn.Module))
+            copying.skips_foreign_code = _is_scheduler(target)
             content = (in_place if isinstance(target, dict) else copying).decode(head["parts"][name], own)
             try:
                 _load(target, content)
@@ -135,9 +191,13 @@ def _content(declared: Any) -> Any:
     if isinstance(declared, Optimizer) and "state" in content:
         content["state"] = _sorted({key: _sorted(state) for key, state in content["state"].items() if state != {}})
         content["param_groups"] = list(map(_sorted, content["param_groups"]))
-    elif isinstance(getattr(declared, "optimizer", None), Optimizer):  # a scheduler lists its attributes
+    elif _is_scheduler(declared):  # it lists its attributes
         content = _sorted(content)
     return content
+
+
+def _is_scheduler(declared: Any) -> bool:
+    return isinstance(getattr(declared, "optimizer", None), Optimizer)
 
 
 def _sorted(value: Any) -> Any:
@@ -167,12 +227,8 @@ def _load_optimizer(optimizer: Optimizer, content: dict[str, Any]) -> None:
             optimizer.state[p][key] = original.to(tensor.device)
 
 
-def _sample(tensor: torch.Tensor) -> torch.Tensor:
-    return tensor.detach().reshape(-1)[:: tensor.numel() // SAMPLED | 1].contiguous()
-
-
 def _digest(tensors: Iterable[torch.Tensor]) -> int:
     total = 0
-    for sample in transfers.on_host(map(_sample, tensors)):
+    for sample in transfers.on_host(map(outlines.sample, tensors)):
         total = zlib.crc32(serial.bytes_of(sample), total)
     return total

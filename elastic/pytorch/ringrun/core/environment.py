@@ -6,6 +6,7 @@ import functools
 import multiprocessing
 import os
 import sys
+from pathlib import Path
 from typing import Any
 
 from .errors import refusal
@@ -20,6 +21,8 @@ WORLD_SIZES = ("WORLD_SIZE", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
 
 # The values of SLURM_STEP_ID in a batch script or an interactive shell, which are not tasks.
 NO_SLURM_STEP = ("", "-5", "-6", "4294967291", "4294967290")
+
+CHECKPOINT_NAME = "[0-9a-f]" * 8 + "-" + "[0-9]" * 12 + ".ckpt"  # see elastic/internal/checkpoint/file.go
 
 
 def take_secrets() -> dict[str, str]:
@@ -39,6 +42,13 @@ def is_peer() -> bool:
     """Returns whether a launcher has started this script, or its variables name a run."""
     env = {**take_secrets(), **os.environ}
     return any(name in env for name in PEER_OPTIONS) or _is_one_of_several(env)
+
+
+def has_checkpoint() -> bool:
+    """Returns whether this host has a checkpoint of ringrun, so that the run will either resume or fail."""
+    folder = os.environ.get("RINGRUN_CHECKPOINT_DIR")
+    starts_anew = os.environ.get("RINGRUN_CHECKPOINT_ANEW", "").lower() not in ("", "0", "f", "false", "no", "off")
+    return bool(folder and not starts_anew and any(Path(folder).glob(CHECKPOINT_NAME)))
 
 
 def find_ringrun() -> str | None:

@@ -39,6 +39,20 @@ def refusal(text: str, line: str = "") -> Error:
     return error
 
 
+@functools.lru_cache(maxsize=None)
+def shorten_refusals() -> None:
+    """Lets an uncaught refusal appear without a traceback. It names the script's line, and the launcher shows it once."""
+    plain = sys.excepthook
+
+    def hook(kind: type[BaseException], error: BaseException, traceback: types.TracebackType | None) -> None:
+        if isinstance(error, Error) and error.final:
+            print(f"ringrun.Error: {error}", file=sys.stderr, flush=True)
+        else:
+            plain(kind, error, traceback)
+
+    sys.excepthook = hook
+
+
 def whole_number(value: Any, least: int, name: str, example: str) -> int:
     """Returns an argument of the script, or refuses it."""
     if not hasattr(value, "__index__") or value < least:

@@ -1,4 +1,4 @@
-"""One call of Replica.sum: a function over the batches of a loader, which peers can compute in any order."""
+"""A call of Replica.sum or Replica.gather: a function over the batches of a loader, which peers compute in any order."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Evaluation:
             self.digest = mix(self.digest, batch.digest())
             if not self._order.is_stream:
                 self._requests.append(Request.of(batch, range(batch.size)))
-        self.task = Task(self._compute, batch.index + 1, 1)
+        self.task = Task(lambda indices: self.compute(*indices), batch.index + 1, 1)
 
     def compute_all(self) -> Any:
         """Returns the total without other peers."""
@@ -47,17 +47,21 @@ class Evaluation:
 
     def compute_part(self, part: int, parts: int) -> Result:
         """Returns the total of every parts-th batch. There must be at least one."""
-        self._stride = parts
-        total = sum(self.task.compute(index, index + 1).vector() for index in range(part, self.task.count, parts))
+        total = sum(self.task.compute(index, index + 1).vector() for index in self.part(part, parts))
         return Result(self.task.shape, bytes(bytes_of(total)))
+
+    def part(self, part: int, parts: int) -> range:
+        """Returns the numbers of every parts-th batch, and lets the loader's workers prefetch these."""
+        self._stride = parts
+        return range(part, self.task.count, parts)
 
     def close(self) -> None:
         """Ends the loader's workers."""
         self._reader.close()
         self._order.close()
 
-    def _compute(self, indices: list[int]) -> Any:
-        (index,) = indices
+    def compute(self, index: int) -> Any:
+        """Returns what the function returns for one batch."""
         if self._requests:
             upcoming = (self._requests[i] for i in range(index + self._stride, len(self._requests), self._stride))
             loaded = self._reader.read(self._requests[index], upcoming)

@@ -6,20 +6,26 @@ differs even so has a generator of its own, and is not compared.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import zlib
-from typing import Any, Iterable, Iterator, Mapping
+from typing import Any, Callable, Iterable
 
 import torch
 from torch.utils.data import DataLoader
 
 from .errors import note_once, refusal, script_line
+from .samples import fields_of, is_array, object_fields_of
 from .seeds import generators, seeded
-from .serial import is_numpy, is_tensor
+from .serial import is_numpy
+from .workers import init_wrapped
 
 PROBED = 32  # samples of a data set
 TOLERANCE = 1e-3  # CPUs and image libraries round differently
+
+# Begins the name of a field within an object. Such a field may be something that training never reads, such as a time.
+IN_OBJECT = "the content of "
 
 
 @dataclasses.dataclass
@@ -39,42 +45,63 @@ class Fingerprint:
 
 def of_loader(loader: DataLoader, turns: str = "") -> tuple[Fingerprint, list[str]]:
     """Returns the fingerprint of a loader's data set, and the global generators that its samples draw from."""
-    count = len(loader.dataset)
-    indices = sorted({(i * count + count * (i * 7 % 11) // 11) // PROBED for i in range(PROBED)})
-    probe = _Probe(loader.dataset, indices, loader.batch_sampler is None)
-
-    # A data set that is meant for workers may open files when it is first read, which a fork must not inherit.
-    with seeded(0):
-        if loader.num_workers:
-            options = {"worker_init_fn": loader.worker_init_fn, "multiprocessing_context": loader.multiprocessing_context}
-            (report,) = DataLoader(probe, batch_size=None, num_workers=1, **options)
-        else:
-            report = probe[0]
-
-    fields, used = json.loads(report)
+    probe = _Probe(loader, spread(len(loader.dataset)))
+    fields, used, _ = _run(probe, loader, loader.worker_init_fn)
     return Fingerprint(fields, script_line(), turns), used
+
+
+def of_keys(loader: DataLoader, keys: list[Any]) -> tuple[Fingerprint, list[str]]:
+    """Returns the fingerprint of some samples as a Reader loads them, and the fields that differ between two readings."""
+    fields, _, unsteady = _run(_ReaderProbe(loader, keys[:PROBED]), loader, init_wrapped)
+    return Fingerprint(fields, script_line(), ""), unsteady
 
 
 def of_samples(samples: list[Any]) -> Fingerprint:
     """Returns the fingerprint of the first samples of a stream."""
-    return Fingerprint(_summaries(samples[:PROBED]), script_line(), "")
+    return Fingerprint(_summaries(samples[:PROBED], "sample"), script_line(), "")
 
 
-def _summaries(samples: Iterable[Any]) -> dict[str, list[list[float]]]:
+def spread(count: int) -> list[int]:
+    """Returns the indices of the samples that are compared."""
+    return sorted({(i * count + count * (i * 7 % 11) // 11) // PROBED for i in range(PROBED)})
+
+
+def signature(row: Any) -> list[list[float]]:
+    """Returns the summaries that identify a row of a stream."""
+    values = [value for _, value in fields_of(row)] or [value for _, value in object_fields_of(row) if is_array(value)]
+    return list(map(summary, values))
+
+
+def _summaries(samples: Iterable[Any], name: str) -> dict[str, list[list[float]]]:
     fields: dict[str, list[list[float]]] = {}
     for sample in samples:
-        for name, value in fields_of(sample, "sample"):
-            fields.setdefault(name, []).append(summary(value))
+        for path, value in fields_of(sample):
+            fields.setdefault(name + path, []).append(summary(value))
+        for path, value in object_fields_of(sample):
+            with contextlib.suppress(OverflowError, RuntimeError, ValueError):  # torch lacks some types of numpy
+                fields.setdefault(IN_OBJECT + name + path, []).append(summary(value))
     return fields
 
 
-@dataclasses.dataclass
+def _run(probe: _Probe, loader: DataLoader, init_worker: Callable[[int], None] | None) -> Any:
+    # A data set that is meant for workers may open files when it is first read, which a fork must not inherit.
+    with seeded(0):
+        if not loader.num_workers:
+            return json.loads(probe[0])
+
+        options = {"worker_init_fn": init_worker, "multiprocessing_context": loader.multiprocessing_context}
+        timeout = loader.timeout * loader.num_workers * (1 + 2 * PROBED / (loader.batch_size or 1))
+        (report,) = DataLoader(probe, batch_size=None, num_workers=1, timeout=timeout, **options)
+        return json.loads(report)
+
+
 class _Probe:
     """A data set whose only item describes some samples of another."""
 
-    dataset: Any
-    indices: list[int]
-    takes_lists: bool
+    def __init__(self, loader: DataLoader, keys: list[Any]) -> None:
+        self.dataset = loader.dataset
+        self._probed_keys = [[key] for key in keys] if loader.batch_sampler is None else keys
+        self._sample_name = "sample"
 
     def __len__(self) -> int:
         return 1
@@ -89,31 +116,44 @@ class _Probe:
         try:
             first, second = self._read(used), self._read(used)
         except Exception:  # the script's own loop reports a sample that cannot be read, if it ever needs it
-            return json.dumps([{}, sorted(generators())])
-        return json.dumps([{name: numbers for name, numbers in first.items() if second.get(name) == numbers}, sorted(used)])
+            return json.dumps([{}, sorted(generators()), []])
+
+        steady = {name: numbers for name, numbers in first.items() if second.get(name) == numbers}
+        return json.dumps([steady, sorted(used), sorted(first.keys() - steady.keys())])
 
     def _read(self, used: set[str]) -> dict[str, list[list[float]]]:
         with seeded(0):
             before = {name: generator.digest() for name, generator in generators().items()}
-            fields = _summaries(self.dataset[[index] if self.takes_lists else index] for index in self.indices)
+            fields = _summaries(map(self._probed_sample, self._probed_keys), self._sample_name)
             used.update(name for name, generator in generators().items() if generator.digest() != before.get(name))
         return fields
 
+    def _probed_sample(self, key: Any) -> Any:
+        return self.dataset[key]
 
-def fields_of(sample: Any, name: str) -> Iterator[tuple[str, Any]]:
-    """Yields the parts of a sample that can be compared, with their names."""
-    if isinstance(sample, Mapping):
-        for key, item in sample.items():
-            yield from fields_of(item, f"{name}[{key!r}]")
-    elif isinstance(sample, list) and sample and all(isinstance(item, (int, float)) for item in sample):
-        yield name, torch.tensor(sample)
-    elif isinstance(sample, (tuple, list)):
-        for i, item in enumerate(sample[:16]):
-            yield from fields_of(item, f"{name}[{i}]")
-    elif isinstance(sample, str) and "/" in sample:  # a path, whose folder may differ between hosts
-        yield name, sample.rpartition("/")[2]
-    elif is_tensor(sample) or is_numpy(sample) or isinstance(sample, (int, float, str)):
-        yield name, sample
+
+class _ReaderProbe(_Probe):
+    """Also reads a data set that worker_init_fn completes, or that has only __getitems__."""
+
+    def __init__(self, loader: DataLoader, keys: list[Any]) -> None:
+        super().__init__(loader, keys)
+        self._init_worker = loader.worker_init_fn
+
+    def init_worker(self, worker: int) -> None:
+        attributes = getattr(self.dataset, "__dict__", {})
+        before = dict(attributes)
+        if self._init_worker is not None:
+            self._init_worker(worker)
+
+        # Under the usual name, older checkpoints describe the samples as they are without these changes.
+        if any(value is not before.get(name) for name, value in attributes.items()):
+            self._sample_name = "a worker's sample"
+
+    def _probed_sample(self, key: Any) -> Any:
+        try:
+            return self.dataset[key]
+        except (NotImplementedError, TypeError):
+            return self.dataset.__getitems__([key])
 
 
 def summary(value: Any) -> list[float]:
@@ -137,25 +177,45 @@ def digest(fingerprints: Iterable[Fingerprint]) -> str:
     """Returns a text that is equal for equal data, also if hosts round differently. It is empty if nothing is known."""
     numbers = []
     for fingerprint in fingerprints:
-        for _, summaries in sorted(fingerprint.fields.items()):
-            numbers += [f"{number:.1e}" for number, _ in summaries]
+        for name, summaries in sorted(fingerprint.fields.items()):
+            if not name.startswith(IN_OBJECT):
+                numbers += [f"{number:.1e}" for number, _ in summaries]
     return " ".join(numbers)
 
 
 def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
     """Refuses data that differ from those of another peer, or of the run."""
-    for name in sorted(own.fields.keys() & other.fields.keys()):
-        pairs = list(zip(own.fields[name], other.fields[name]))
-        differing = sum(abs(a - b) > max(slack_a, slack_b) for (a, slack_a), (b, slack_b) in pairs)
-
-        # An augmentation with its own generator may strike too rarely to be noticed as one.
-        if differing <= len(pairs) // 16:
-            continue
-
-        text = (
-            f"the data differ from those of {whose}, in {name}: all peers need the same samples in the same order. "
-            "Seed any code that shuffles or splits them, such as random_split, and sort lists of files and classes"
-        )
-        if own.turns == other.turns:
-            raise refusal(text, own.line)
+    text = difference(own, other, whose)
+    if text and own.turns == other.turns:
+        raise refusal(text, own.line)
+    if text:
         note_once(f"{text}. Ignore this if the data change from epoch to epoch", own.line)
+
+
+def difference(own: Fingerprint, other: Fingerprint, whose: str = "another peer") -> str:
+    """Returns in which field two data sets differ, with a remedy, or nothing. A doubtful difference only gets a note."""
+    names = sorted(own.fields.keys() & other.fields.keys())
+    differing = [name for name in names if _differ(own.fields[name], other.fields[name])]
+    if not differing:
+        return ""
+
+    # Objects are surely other samples if all fields differ that tell one sample from the next.
+    telling = [name for name in names if len({number for number, _ in own.fields[name]}) > 1]
+    sure = telling if set(telling) <= set(differing) else []
+    sure = [name for name in differing if not name.startswith(IN_OBJECT)] or sure
+    text = (
+        f"the data differ from those of {whose}, in {(sure or differing)[0]}: all peers need the same samples in the same "
+        "order. Seed any code that shuffles or splits them, such as random_split, and sort lists of files and classes"
+    )
+    if sure:
+        return text
+    note_once(f"{text}. Ignore this if training does not depend on that value", own.line)
+    return ""
+
+
+def _differ(own: list[list[float]], other: list[list[float]]) -> bool:
+    pairs = list(zip(own, other))
+    differing = sum(abs(a - b) > max(slack_a, slack_b) for (a, slack_a), (b, slack_b) in pairs)
+
+    # An augmentation with its own generator may strike too rarely to be noticed as one.
+    return differing > len(pairs) // 16

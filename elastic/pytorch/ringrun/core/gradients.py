@@ -20,7 +20,7 @@ from typing import Any, Callable, Iterable
 
 import torch
 
-from . import devices, transfers, world
+from . import answers, devices, transfers, world
 from .aliases import Users
 from .hooks import Hooks
 from .lending import GradientBuffer, references_to_unkept
@@ -400,7 +400,7 @@ class Gradients:
         self._means = of_team or self._buffers[side]
 
     def add_means(
-        self, side: int, means: dict[str, Any], factor: float, thawed: dict[int, torch.Tensor] | None = None
+        self, side: int, means: answers.Means, factor: float, thawed: dict[int, torch.Tensor] | None = None
     ) -> None:
         """Adds the means, times a factor, to p.grad, as a backward pass would. thawed is the result of thawed_means."""
         unused = set(means.get("unused", ()))

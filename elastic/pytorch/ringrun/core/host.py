@@ -17,8 +17,9 @@ from typing import IO, Any, Callable
 
 import torch
 
-from . import blocks, clipping, loans, pages, serial, team
+from . import answers, blocks, clipping, loans, pages, serial, team
 from .aliases import Users
+from .forks import Forks
 from .gradients import Gradients
 from .heap import Heap
 from .hosted import NO_STORE, Disturbance, Hosted
@@ -49,6 +50,7 @@ class Host:
         self._taken: Callable[[], mmap.mmap | None] = lambda: None  # an earlier file that only this script has used
         self._freed = 0  # bytes, since the heap was last trimmed for that
         self._moved: weakref.WeakValueDictionary[int, torch.Tensor] = weakref.WeakValueDictionary()  # to earlier files
+        self._forks = Forks(self._model, link.peer, lambda: [self._hosted.store.file] if self._hosted else [])
 
         self._means: Means | None = None  # of this step
         self._team_means_at = 0
@@ -84,9 +86,10 @@ class Host:
     def _most_blocks(self) -> int:
         return blocks.most_pieces(len(self._model.trained), self._model.trained_bytes)
 
-    def begin_update(self, told: dict[str, Any] | None, side: int) -> Means | None:
+    def begin_update(self, told: answers.OnHost | None, side: int) -> Means | None:
         """Takes what the peer says about the team of a step, and returns the means, unless the script is in no team."""
         self.heap.step()
+        self._forks.drop_snapshot()
         self._end_loan()
         if told is None:
             self._leave()
@@ -113,7 +116,7 @@ class Host:
             self._mapped[side] = Means(self._model, peer.memory_file, peer.memory, self._gradients.buffers_at[side])
         return self._mapped[side]
 
-    def _enter(self, told: dict[str, int]) -> None:
+    def _enter(self, told: answers.Team) -> None:
         self._close_team()
         file = self._link.peer.receive_file()
         self._team = joined = Team(file, told["member"], told["members"], told["room"], self._most_blocks())

@@ -13,7 +13,8 @@ def when_imported(name: str, patch: Callable[[Any], None]) -> None:
         patch(sys.modules[name])
         return
 
-    finder = next((each for each in sys.meta_path if isinstance(each, _Finder) and each.name == name), None)
+    # The package is loaded under two names. They share a finder, since a second one would hide the first.
+    finder: Any = next((each for each in sys.meta_path if getattr(each, "ringrun_awaits", None) == name), None)
     if finder is None:
         finder = _Finder(name)
         sys.meta_path.insert(0, finder)
@@ -22,11 +23,11 @@ def when_imported(name: str, patch: Callable[[Any], None]) -> None:
 
 class _Finder:
     def __init__(self, name: str) -> None:
-        self.name = name
+        self.ringrun_awaits = name
         self.patches: list[Callable[[Any], None]] = []
 
     def find_spec(self, name: str, path: Any, target: Any = None) -> Any:
-        spec: Any = importlib.machinery.PathFinder.find_spec(name, path) if name == self.name else None
+        spec: Any = importlib.machinery.PathFinder.find_spec(name, path) if name == self.ringrun_awaits else None
         if spec is None or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
             return None
 

@@ -6,9 +6,10 @@ import time
 from typing import Any, Callable, Protocol, Sequence
 
 from . import frozen, pages, sums
+from .answers import Answer
 from .errors import Error, refusal
 from .model import Model
-from .peer import Answer, Peer
+from .peer import Peer
 from .regions import Region
 from .serial import Pieces, Unpacked, pieces_of
 
@@ -41,6 +42,7 @@ class Link:
         task: The sum that is in progress.
         extra: Fields that go along with the next request.
         drained: Whether the peer has left the run early.
+        has_missed_end: Whether the run has ended without the peer.
         lend, borrow: Carry out the orders of these names, or return None; see loans.py.
     """
 
@@ -53,6 +55,7 @@ class Link:
         self.task: sums.Task | None = None
         self.extra: dict[str, Any] = {}
         self.drained = False
+        self.has_missed_end = False
         self.lend: Callable[[], bytes | None] = lambda: None
         self.borrow: Callable[[bytes], Unpacked | None] = lambda _: None
 
@@ -81,6 +84,7 @@ class Link:
         self.extra = {}
         answer = self.peer.ask(request, payload)
         self._holder.resume(answer)
+        self.has_missed_end = "missed" in answer
 
         if self._failure is not None:
             raise self._failure

@@ -8,10 +8,12 @@ from typing import Any, Callable, Iterator
 
 import torch
 from torch import nn
+from torch.multiprocessing.reductions import StorageWeakRef
 
 from . import devices, transfers
-from .aliases import find_aliased
+from .aliases import evict, find_aliased, weak_storage
 from .errors import refusal
+from .layouts import has_strides
 from .pages import PAGE, are_equal, round_up
 
 ALIGNMENT = 64  # of each tensor
@@ -30,10 +32,11 @@ class Entry:
     owner: dict[str, Any]
     key: str
     module: nn.Module | None = None
+    final: torch.Tensor | None = None  # at the end of training, after which the script may remove it, as prune.remove does
 
     @property
     def tensor(self) -> torch.Tensor:
-        return self.owner[self.key]
+        return self.owner.get(self.key, self.final)
 
 
 class Model:
@@ -48,6 +51,7 @@ class Model:
         vectors: The buffers that are numbers or vectors. The peers average them in every step.
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
+        averages_buffers: Whether the peers take the means of all vectors, and not only of the statistics of batch norm.
         withheld: The constants that stay at this site while the state has a blank for them; see constants.py.
         per_site, common: The constants that the script has declared to stay at their site, or to be equal at all.
         baselines: The withheld parameters at the first batch. The state gets one once it differs. The annex does that
@@ -79,6 +83,7 @@ class Model:
             else:
                 self.matrices.append(entry)
 
+        self.averages_buffers = True
         self.has_batch_norm = any(isinstance(module, BatchNorm) for module in self.modules())
         self.offsets, self.trained_bytes = _lay_out([(p, travels_as(p)) for p in reversed(self.trained)])
         self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
@@ -92,11 +97,17 @@ class Model:
         self._memory: mmap.mmap | None = None
         self._used = 0
         self._placed: list[tuple[Entry, torch.Tensor]] = []
+        self._storages: dict[Entry, StorageWeakRef] = {}  # by which the script's tensors may refer to their places
 
     def modules(self) -> Iterator[nn.Module]:
         """Yields the models and all their submodules."""
         for model in self.models:
             yield from model.modules()
+
+    def named_modules(self) -> Iterator[tuple[str, nn.Module]]:
+        """Yields the same with their paths."""
+        for prefix, model in _prefixed(self.models):
+            yield from model.named_modules(prefix=prefix.rstrip("."))
 
     def embeddings(self) -> list[nn.Module]:
         """Returns the modules that look up rows."""
@@ -166,15 +177,38 @@ class Model:
 
     def stage(self) -> None:
         """Copies the tensors that lie elsewhere into the shared memory."""
+        staged = list(self._staged())
+        self._vacate(staged)
+
         pairs = []
-        for entry, shared in self._staged():
+        for entry, shared in staged:
             if not self._is_blank(entry, shared) or self.has_changed(entry):
                 pairs.append((shared, entry.tensor.data))
         _update(pairs, transfers.read)
 
+    def _vacate(self, staged: list[tuple[Entry, torch.Tensor]]) -> None:
+        """Frees the places that staging will change. After p.data = other, the script may still hold the earlier tensor."""
+        places = {}
+        names = {}
+        for entry, shared in staged:
+            is_in_use = entry in self._storages and not self._storages[entry].expired()
+            if is_in_use and not has_bytes_of(shared, entry.tensor):
+                storage = self._storages.pop(entry).cdata
+                places[storage] = shared
+                names[storage] = entry.name
+
+        if places and (stuck := evict(places)):
+            raise refusal(
+                f"the script has replaced the memory of {names[stuck[0]]}, but keeps a numpy array of the earlier memory, "
+                "which ringrun needs: keep a copy of the array, or assign the new values with copy_"
+            )
+
     def unstage(self) -> None:
         """Copies them back."""
-        pairs = [(entry.tensor.data, shared) for entry, shared in self._staged() if not self._is_blank(entry, shared)]
+        pairs = []
+        for entry, shared in self._staged():
+            if not self._is_blank(entry, shared) and not _is_rounded(shared, entry.tensor.data):
+                pairs.append((entry.tensor.data, shared))
         _update(pairs, transfers.write)
 
     def has_changed(self, entry: Entry) -> bool:
@@ -218,6 +252,7 @@ class Model:
         must_stay = self.staging or may_grow or id(tensor) in self.aliased or entry in self.withheld
         if tensor.is_cpu and tensor.dtype == dtype and not must_stay:
             tensor.data = self.view(offset, tensor, dtype, memory)  # not shared itself, which would count as a view
+            self._storages[entry] = weak_storage(tensor)
         elif _is_expanded(tensor):
             tensor.data = tensor.contiguous()
         return {"at": offset, "parameter": is_parameter}
@@ -225,7 +260,9 @@ class Model:
     def _staged(self) -> Iterator[tuple[Entry, torch.Tensor]]:
         for entry, shared in self._placed:
             tensor = entry.tensor
-            if tensor.data_ptr() == shared.data_ptr():
+            if tensor.data_ptr() == shared.data_ptr() and (
+                tensor.shape != shared.shape or has_strides(tensor, shared.stride())
+            ):
                 continue
             if tensor.shape == shared.shape:
                 yield entry, shared
@@ -286,6 +323,12 @@ def has_bytes_of(target: torch.Tensor, source: torch.Tensor) -> bool:
 
 def _bytes_of(shared: torch.Tensor) -> torch.Tensor:
     return shared.as_strided((shared.numel(),), (1,)).view(torch.uint8)
+
+
+def _is_rounded(shared: torch.Tensor, tensor: torch.Tensor) -> bool:
+    """Returns whether the script has given a tensor a wider type, and the shared memory has merely its rounded values."""
+    is_exact = shared.dtype == tensor.dtype or (shared.is_floating_point() and shared.element_size() > tensor.element_size())
+    return not is_exact and is_same(shared, tensor.to(shared.dtype))
 
 
 def _is_expanded(tensor: torch.Tensor) -> bool:

@@ -9,7 +9,7 @@ from typing import Any, Iterator
 import torch
 from torch.optim import Optimizer
 
-from . import transfers
+from . import layouts, transfers
 from .model import parameters_of
 from .serial import is_tensor
 
@@ -46,6 +46,18 @@ def keeping_tensors(optimizer: Optimizer) -> Iterator[None]:
         if old is not None and (old.shape, old.dtype, old.device) == (new.shape, new.dtype, new.device):
             old.data.copy_(new)
             optimizer.state[key][name] = old
+    _order_like_parameters(optimizer)
+
+
+def _order_like_parameters(optimizer: Optimizer) -> None:
+    """Gives loaded moments the strides with which torch creates them. Its fused kernels rely on these without a check."""
+    is_of_torch = type(optimizer).__module__.startswith("torch.optim.")
+    if not is_of_torch and not any(group.get("fused") for group in optimizer.param_groups):
+        return
+
+    for (p, _), tensor in state_tensors(optimizer).items():
+        if is_tensor(p) and p.shape == tensor.shape:
+            layouts.reorder(tensor, layouts.dense_strides(p))
 
 
 def writable_tensors(optimizer: Optimizer) -> dict[tuple[Any, Any], torch.Tensor]:

@@ -13,17 +13,22 @@ import torch
 from torch.utils import data
 from torch.utils.data import DataLoader, IterableDataset
 
-from . import fingerprints
+from . import fingerprints, streams
 from .errors import refusal
 from .seeds import DEVICE_GENERATOR, Generator, host_generators, mix
-from .workers import start_loader, worker_options
 
 CHUNK = 8192  # indices that are drawn at once. A sampler may be endless
 ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # the positions of an epoch of unknown length, as in layout.go
 
 SAME_BATCHES = (
     "use the same data, batch size and seed on all peers and when resuming. "
-    "A sampler or a stream with its own random generator must seed that in set_epoch"
+    "A sampler or a stream with its own random generator must seed that in set_epoch. "
+    "Declare any state that steers it, and change that only when an epoch ends"
+)
+
+NOT_COMPARED = (
+    "the peers cannot compare their data, since ringrun could read no numbers, strings or arrays from the samples: "
+    "make sure that all have the same samples in the same order, and seed any code that shuffles or splits them"
 )
 
 # The epochs of these samplers do not depend on earlier ones, and have the length that they state.
@@ -48,6 +53,7 @@ class Batch:
         samples: The indices of its rows; of a stream, the rows themselves.
         signature: Identifies these, by results of fingerprints.summary.
         previous: The signature of the batch before it in its epoch.
+        trail, previous_trail: Of a stream, a hash of all signatures in its epoch so far, with and without its own.
     """
 
     epoch: int
@@ -57,6 +63,8 @@ class Batch:
     signature: list[list[float]]
     previous: list[list[float]]
     ends_epoch: bool = False
+    trail: int = 0
+    previous_trail: int = 0
 
     @property
     def size(self) -> int:
@@ -69,7 +77,7 @@ class Batch:
 
     def follows(self, signature: list[list[float]]) -> bool:
         """Returns whether the batch before this one has a signature, or there is none."""
-        return all(abs(own - other) <= slack for (own, slack), (other, _) in zip(self.previous, signature))
+        return are_alike(self.previous, signature)
 
 
 class Order:
@@ -77,12 +85,14 @@ class Order:
 
     Attributes:
         is_stream: Whether the data set is an IterableDataset. Every peer then reads all of it.
+        warning: Why several peers may not train on the data of one process, if fingerprint has found a reason.
     """
 
     def __init__(self, loader: DataLoader, seed: int, sets_epoch: bool = True) -> None:
         self._samplers = _samplers_of(loader)
         self.is_stream = isinstance(loader.dataset, IterableDataset)
         self._is_stateless = all(type(each) in STATELESS for each in self._samplers)
+        self.warning = ""
         self._loader = loader
         self._seed = seed
         self._sets_epoch = sets_epoch
@@ -103,15 +113,26 @@ class Order:
         return len(self._samplers[1]) if self._is_stateless and len(self._samplers) == 2 else ROOM
 
     def fingerprint(self) -> fingerprints.Fingerprint:
-        """Returns what the peers compare of the data set. It is called before any other batch than the first."""
-        if self.is_stream:
-            return fingerprints.of_samples(self.seek(0, 0).samples)
-        if not hasattr(self._loader.dataset, "__len__"):
-            return fingerprints.of_samples([])
-        return fingerprints.of_loader(self._loader)[0]
+        """Returns what the peers compare of the data set. It is called directly after first_size."""
+        loader = self._loader
+        found = fingerprints.of_samples(self.seek(0, 0).samples if self.is_stream else [])
+        unsteady: list[str] = []
+        if not self.is_stream and hasattr(loader.dataset, "__len__"):
+            found, unsteady = fingerprints.of_keys(loader, fingerprints.spread(len(loader.dataset)))
+        if not (self.is_stream or found.fields or unsteady) and self._window:  # the keys need not be numbers from 0
+            found, unsteady = fingerprints.of_keys(loader, self._window[0].samples)
+
+        if unsteady:
+            self.warning = (
+                f"{unsteady[0]} differs between two readings with the same seeds, so it depends on the peers and is not "
+                "compared: let the data set draw from the global generators of torch, random or numpy, and not from its own"
+            )
+        elif not found.fields:
+            self.warning = NOT_COMPARED
+        return found
 
     def first_size(self) -> int:
-        """Returns the rows of the first batch. Like fingerprint, it is called before any other batch."""
+        """Returns the rows of the first batch. It is called before any other batch."""
         return self.seek(0, 0).size
 
     def approach(self, epoch: int, index: int) -> None:
@@ -120,26 +141,13 @@ class Order:
 
     def seek(self, epoch: int, index: int) -> Batch:
         """Returns a batch, and forgets the earlier ones."""
-        # A sampler of the script may shuffle in place or count its epochs, so it must go through all of them.
-        while self._epoch < epoch and not (self._is_stateless or self.is_stream):
-            while self._source is not None:
-                self._forget(before=sys.maxsize)
-                self._draw()
-            self._start(self._epoch + 1)
-        if epoch != self._epoch or index < self._window[0].index:
-            self._start(epoch)
-
-        while self._source is not None and self._window[-1].index <= index:
-            self._forget(before=index)
-            self._draw()
-        self._forget(before=index)
-
-        if self._window[0].index != index:
+        batch = self._read_to(epoch, index)
+        if batch.index != index:
             raise refusal(
-                f"the run is at batch {index + 1} of epoch {epoch}, but the loader has only {self._window[0].index + 1}: "
+                f"the run is at batch {index + 1} of epoch {epoch}, but the loader has only {batch.index + 1}: "
                 "use the same data and batch size as the run"
             )
-        return self._window[0]
+        return batch
 
     def after(self, batch: Batch) -> Iterator[Batch]:
         """Yields the rest of the epoch. The reader must stay ahead of seek."""
@@ -153,12 +161,38 @@ class Order:
         """Ends the workers that read a stream."""
         self._source = None
 
+    def _read_to(self, epoch: int, index: int) -> Batch:
+        """Is like seek, but returns the last batch of an epoch that is too short."""
+        self._pass_epochs(before=epoch)
+        if epoch != self._epoch or index < self._window[0].index:
+            self._start(epoch)
+
+        while self._source is not None and self._window[-1].index <= index:
+            self._forget(before=index)
+            self._draw()
+        self._forget(before=index)
+        return self._window[0]
+
+    def _last_batch(self, epoch: int) -> Batch:
+        return self._read_to(epoch, sys.maxsize)
+
+    def _pass_epochs(self, before: int) -> None:
+        """Reads a sampler of the script through all earlier epochs, since it may shuffle in place or count them."""
+        while self._epoch < before and not (self._is_stateless or self.is_stream):
+            while self._source is not None:
+                self._forget(before=sys.maxsize)
+                self._draw()
+            if self._epoch + 1 == before:
+                return
+            self._start(self._epoch + 1)
+
     def _forget(self, before: int) -> None:
         while len(self._window) > 1 and self._window[0].index < before:
             self._window.popleft()
 
     def _start(self, epoch: int) -> None:
         self._epoch = epoch
+        self._source = None  # ends its workers before new ones start
         self._window.clear()
         self._states = []
         with self._own_generators():
@@ -174,10 +208,7 @@ class Order:
             if self._sets_epoch and hasattr(each, "set_epoch"):
                 each.set_epoch(epoch)
 
-        if not self.is_stream:
-            return iter(loader.batch_sampler)
-        options = {"collate_fn": list, "drop_last": loader.drop_last, **worker_options(loader)}
-        return start_loader(DataLoader(loader.dataset, loader.batch_size, **options))
+        return streams.read(loader) if self.is_stream else iter(loader.batch_sampler)
 
     def _draw(self) -> None:
         """Adds batches to the window, or finds that its last one ends the epoch."""
@@ -201,7 +232,7 @@ class Order:
         if not samples:
             raise refusal("the loader's batch sampler yields an empty batch: leave such batches out")
         if self.is_stream:
-            signature = [fingerprints.summary(value) for _, value in fingerprints.fields_of(samples[0], "sample")]
+            signature = fingerprints.signature(samples[0])
         else:
             with contextlib.suppress(TypeError):  # a data set may have other keys than numbers
                 samples = list(map(operator.index, samples))
@@ -209,11 +240,13 @@ class Order:
 
         if self._window:
             last = self._window[-1]
-            self._window.append(
-                Batch(self._epoch, last.index + 1, last.first + last.size, samples, signature, last.signature)
-            )
+            batch = Batch(self._epoch, last.index + 1, last.first + last.size, samples, signature, last.signature)
+            batch.previous_trail = last.trail
         else:
-            self._window.append(Batch(self._epoch, 0, 0, samples, signature, []))
+            batch = Batch(self._epoch, 0, 0, samples, signature, [])
+        if self.is_stream:
+            batch.trail = mix(batch.previous_trail, signature)
+        self._window.append(batch)
         return len(samples)
 
     @contextlib.contextmanager
@@ -231,6 +264,11 @@ class Order:
         return before
 
 
+def are_alike(own: list[list[float]], other: list[list[float]]) -> bool:
+    """Returns whether two signatures are equal but for rounding. An empty one is like any other."""
+    return all(abs(a - b) <= slack for (a, slack), (b, _) in zip(own, other))
+
+
 def _samplers_of(loader: Any) -> list[Any]:
     """Returns a loader's batch sampler and the samplers that this wraps. It refuses a loader that cannot be divided."""
     if not isinstance(loader, DataLoader):
@@ -241,7 +279,10 @@ def _samplers_of(loader: Any) -> list[Any]:
             "pass a plain DataLoader, and do the rest in collate_fn or in the loop"
         )
     if loader.batch_sampler is None:
-        raise refusal("ringrun needs a DataLoader with batch_size or batch_sampler: let its data set return single samples")
+        raise refusal(
+            "ringrun needs a DataLoader with batch_size or batch_sampler: let its data set return single samples. "
+            "If its sampler yields lists of indices, pass that as batch_sampler="
+        )
 
     samplers = [loader.batch_sampler]
     while getattr(samplers[-1], "sampler", None) is not None:

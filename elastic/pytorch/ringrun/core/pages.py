@@ -16,7 +16,7 @@ import re
 import resource
 import sys
 import tempfile
-from typing import IO
+from typing import IO, NamedTuple
 
 PAGE = mmap.PAGESIZE
 
@@ -28,6 +28,16 @@ _COPY_BYTES = 4 << 20  # that detach holds twice at a time
 
 # The last byte of a word of /proc/self/pagemap says whether the page is in memory, swapped, and of a file.
 _IS_OWN = bytes(bool(byte & 0xC0) and not byte & 0x20 for byte in range(256))
+
+
+class Mapping(NamedTuple):
+    """A line of /proc/self/maps. The path ends at its first space."""
+
+    addresses: range
+    access: bytes
+    offset: int
+    inode: int
+    path: bytes
 
 
 def memory_file(name: str = "ringrun") -> IO[bytes]:
@@ -111,13 +121,24 @@ def _map_at(address: int, length: int, flags: int, descriptor: int, offset: int)
         raise OSError(ctypes.get_errno(), f"cannot map {length} bytes of weights or gradients")
 
 
-def privately_mapped_files() -> list[range]:
-    """Returns the addresses of the files that this process has mapped privately, as safetensors does. It needs Linux."""
+def mapped_files() -> list[Mapping]:
+    """Returns the mappings of files that this process has. It needs Linux."""
     if not os.path.exists("/proc/self/maps"):
         return []
     with open("/proc/self/maps", "rb") as maps:
         lines = [line.split() for line in maps]
-    return [range(*(int(at, 16) for at in line[0].split(b"-"))) for line in lines if line[1] == b"rw-p" and line[4] != b"0"]
+
+    mappings = []
+    for ends, access, offset, _, inode, *path in lines:
+        if inode != b"0" and path:
+            addresses = range(*(int(at, 16) for at in ends.split(b"-")))
+            mappings.append(Mapping(addresses, access, int(offset, 16), int(inode), path[0]))
+    return mappings
+
+
+def privately_mapped_files() -> list[range]:
+    """Returns the addresses of the files that this process has mapped privately, as safetensors does."""
+    return [each.addresses for each in mapped_files() if each.access == b"rw-p"]
 
 
 def are_equal(first: int, second: int, length: int) -> bool:

@@ -14,16 +14,14 @@ import socket
 import subprocess
 import sys
 import threading
-from typing import IO, Any, Callable, Dict, Iterator, NoReturn, Sequence
+from typing import IO, Any, Callable, Iterator, NoReturn, Sequence
 
-from . import huge
+from . import huge, stacks
+from .answers import Answer
 from .environment import take_secrets
 from .errors import Error
 from .pages import has_address_space, memory_file
 from .worker import REPORT_PIPE, open_report_pipe
-
-# A line from the peer. The byte strings that follow it are under "payload".
-Answer = Dict[str, Any]
 
 
 class Peer:
@@ -190,7 +188,8 @@ def _start(program: str, kind: str, descriptors: list[int], inherited: Sequence[
             stack.callback(os.close, report)
             env["RINGRUN_REPORT"] = str(report)
             descriptors = [*descriptors, report]
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[*descriptors, *inherited], env=env)
+        env[stacks.VARIABLE], pipes = stack.enter_context(stacks.offer())
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[*descriptors, *inherited, *pipes], env=env)
 
 
 @contextlib.contextmanager

@@ -4,37 +4,44 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import dataclasses
 import math
 import sys
 import time
-from typing import Any, Callable
+import zlib
+from typing import Any, Callable, Dict
 
 import torch
 
-from . import ballots, buffers, clipping, salvage, serial
+from . import ballots, buffers, clipping, compatibility, fingerprints, gathering, outlines, salvage, serial, unlike
 from .ballots import Ballot, Finding
 from .committed import Committed, LoopState
 from .declared import PARAMETERS, Declared, differing
 from .errors import Error, note, refusal
 from .evaluation import Evaluation
 from .gradients import Gradients
-from .jobs import Jobs
+from .jobs import Jobs, meeting
 from .link import Link
 from .order import SAME_BATCHES, Batch, Order
 from .peer import exit_now
 from .same_bits import SameBits
 from .seeds import mix_numbers
-from .session import INSIDE_IF, Loss, Piece, Session
+from .session import INSIDE_IF, UNLIKE_SUMS, Loss, Piece, Session
 from .signals import Signals
 from .stepper import Claim, Division, Reduction, Stepper
-from .sums import Result, Task
+from .sums import Result, Task, add_up
 
 NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
 LAPS = 4  # how often a newcomer follows the run to a later batch before it lets the others wait
 
 UNSUPPORTED = {"local": "-local", "secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
 
-COMMON_VALUES = "compute it from values that are equal on all peers, such as replica.steps, replica.loss or replica.sum"
+COMMON_VALUES = (
+    "compute it from values that are equal on all peers, such as replica.steps, replica.loss or replica.sum. "
+    "For statistics of the batch, pass sums= to replica.backward, and read replica.sums"
+)
+
+Outlines = Dict[str, outlines.Outline]
 
 
 class PeerSession(Session):
@@ -43,12 +50,18 @@ class PeerSession(Session):
     Attributes:
         reports: Those in the Losses of this update, by rank.
         jobs: The collectives of an update.
+        accepts_reports: Is called on all peers when reports is set. If it returns False, the attempt is repeated.
+        how_to_agree: The advice for a value that differs between the peers.
+        why_unshared: The likely causes of an update that has not gone through step.
     """
 
     def __init__(self, declared: Declared, program: str, averages_buffers: bool, loop: LoopState | None = None) -> None:
         super().__init__(declared)
         self.reports: list[bytes] = []
-        self._averages_buffers = averages_buffers
+        self.accepts_reports: Callable[[], bool] = lambda: True
+        self.how_to_agree = COMMON_VALUES
+        self.why_unshared = "the script calls optimizer.step() in place of replica.step(), skips it, or has a GradScaler"
+        self.model.averages_buffers = averages_buffers
         self._gradients = Gradients(self.model)
         self._buffers = buffers.Buffers(self.model)
         self._committed = Committed(declared, self._buffers, self.progress, loop)
@@ -68,12 +81,16 @@ class PeerSession(Session):
         self._factor: torch.Tensor | None = None  # from clip, which p.grad does not show
         self._noticed_at = 0.0
         self._saved_in = 0  # the last update in which the run has saved, or may have
+        self._gathers_after_loop = 0
         self._first_digests = declared.digests()
+        self._first_outlines: Outlines | None = declared.outline(self._first_digests)
+        self._first_state: serial.Unpacked | None = None  # from when another peer's replaces it until the first step
         self._last_digests: dict[str, int] = {}  # at a break
+        self._last_outlines: Outlines | None = None  # likewise
         self._earlier_error = getattr(sys, "last_value", None)
 
         layout = self._stepper.lay_out()
-        atexit.register(self._on_exit)
+        atexit.register(self.leave)
         answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
@@ -82,11 +99,11 @@ class PeerSession(Session):
 
     def enter(self, order: Order) -> None:
         for field, option in UNSUPPORTED.items():
-            if self._options[field]:
+            if self._options.get(field):
                 raise refusal(f"Replica does not support {option}, nor does -elastic: leave it out, or use ringrun.join")
 
-        self._committed.data = order.fingerprint()
         samples = {"count": order.rows(), "batch": order.first_size()}
+        self._committed.data = order.fingerprint()
         if self._options["newcomer"]:
             self._follow(order)
             self._stepper.prepare_pass()
@@ -94,6 +111,9 @@ class PeerSession(Session):
         self._buffers.begin(has_own_data=False)
         self._gradients.find_staged()
         self._stepper.enter(samples)
+        if self._link.common is not None and not self._options["newcomer"] and not self._options["resumes"]:
+            own = self.declared.dump()
+            self._first_state = serial.Unpacked(own.head, [tensor.to("cpu", copy=True) for tensor in own.tensors])
         self._take_state()
         self._gradients.hooks.look()
 
@@ -141,8 +161,9 @@ class PeerSession(Session):
         was_updating, self.is_updating = self.is_updating, False
         self._same_bits.stop()
         self._gradients.release_kept()
+        self.jobs.begin_attempt()
         if was_updating:
-            self._stepper.host.end_step("the script skips replica.step, or has a GradScaler")
+            self._stepper.host.end_step(self.why_unshared)
             self._publish(is_last)
 
         if self._salvage is not None:
@@ -178,6 +199,7 @@ class PeerSession(Session):
         part = range(batch.size) if salvaged else piece.part
         if salvaged and piece.is_first:
             self._amount += salvaged.amount
+            self._add_sums(salvaged.sums)
             weighted += salvaged.loss
         self._loss += weighted
 
@@ -185,21 +207,27 @@ class PeerSession(Session):
         run = loss.tensor.backward if weight else lambda: None
         adds = salvaged is not None or not piece.is_first
         computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds, loss=loss.tensor)
-        identity = mix_numbers(batch.digest(), *computed.thawed)
-        ballot = Ballot(part.start, part.stop, self._amount, 0, 0, identity, buffers.digest(computed.changed))
+
+        # The shape of the sums is part of the identity too, since the peer ignores the pattern of a ballot without rows.
+        pattern = zlib.crc32(self.sums.shape.encode()) if self.sums.numbers else 0
+        identity = mix_numbers(batch.digest() ^ pattern, *computed.thawed)
+        ballot = Ballot(part.start, part.stop, self._amount, 0, pattern, identity, buffers.digest(computed.changed))
 
         rates = [float(group.get("lr") or 0) for group in self.declared.groups()]
-        reduction = self._stepper.reduce(computed, ballot, weighted, expected * loss.scale, rates=rates)
+        room = self.progress.room_for_sums if piece.is_last else 0
+        sums = self.sums.numbers[:room].ljust(room, b"\0")
+        reduction = self._stepper.reduce(computed, ballot, weighted, expected * loss.scale, sums, rates=rates)
         if not piece.is_last:
             return None
 
         self._salvage = self._salvage_of(piece, reduction)
         means = reduction.means
-        if means is None or not self._is_whole(reduction, batch, identity) or not self._exchange_rest(reduction, loss):
+        is_whole = means is not None and self._exchange_reports(loss) and self._is_whole(reduction, batch)
+        if means is None or not is_whole or not self._stepper.exchange_rest(reduction) or not self._take_sums(reduction):
             self._committed.undo_attempt()
             return None
         if "rates" in means:
-            raise refusal(f"the learning rate is {rates} here and {means['rates']} on the oldest peer: {COMMON_VALUES}")
+            self._take_rates(rates, means["rates"])
 
         self._begin_update(reduction, means["peers"])
         if not reduction.amount:
@@ -207,65 +235,118 @@ class PeerSession(Session):
         self.progress.unit = reduction.amount / batch.size
         return float(means["loss"]) * reduction.factor / loss.scale
 
+    def _take_rates(self, own: list[float], rates: list[float]) -> None:
+        """Refuses learning rates that differ from the oldest peer's by more than the rounding of another torch."""
+        if not all(math.isclose(a, b, rel_tol=1e-12) for a, b in zip(own, rates)):
+            self._link.extra["unlike"] = True
+            raise refusal(f"the learning rate is {own} here and {rates} on the oldest peer: {self.how_to_agree}")
+        for group, mine, rate in zip(self.declared.groups(), own, rates):
+            if mine != rate:
+                group["lr"] = rate
+
     def _salvage_of(self, piece: Piece, reduction: Reduction) -> salvage.Salvage | None:
         division = self._division
         if not self._may_salvage or not salvage.is_possible(division, piece, reduction, self.model):
             return None
         rest = Division(1 - division.rank, division.shares)
-        return salvage.Salvage(rest, self._amount, self._loss)
+        return salvage.Salvage(rest, self._amount, self._loss, self.sums)
 
-    def _is_whole(self, reduction: Reduction, batch: Batch, identity: int) -> bool:
+    def _is_whole(self, reduction: Reduction, batch: Batch) -> bool:
         """Returns whether the peers have computed every row of the same batch once."""
         if not self.progress.steps and not self._compare_start():
             return False
         if not reduction.ballots:
             return True
 
-        # A newcomer with other batches must not end the run.
-        finding = ballots.judge(reduction.ballots, batch.size)
-        if finding is Finding.OTHER_BATCHES and (identity != reduction.ballots[0].batch or not self.progress.steps):
-            raise refusal(f"the peers have different batches in step {self.progress.steps + 1}: {SAME_BATCHES}")
-        if finding is not Finding.NONE:
+        if unlike.dismiss_unequal(self._link, [ballot.pattern for ballot in reduction.ballots], UNLIKE_SUMS):
             return False
 
+        finding = ballots.judge(reduction.ballots, batch.size)
+        if finding is Finding.OTHER_BATCHES:
+            text = f"the peers have different batches in step {self.progress.steps + 1}: {SAME_BATCHES}"
+            unlike.dismiss_unequal(self._link, [ballot.batch for ballot in reduction.ballots], text)
+        return finding is Finding.NONE and (self.model.averages_buffers or self._have_equal_buffers(reduction))
+
+    def _have_equal_buffers(self, reduction: Reduction) -> bool:
+        """Returns False if other peers leave, because their forward passes have changed a buffer in another way."""
         watched = self._buffers.watched
         names = [watched[i].entry.name for i in reduction.changed if watched[i].limited is None]
-        digests = {ballot.buffers for ballot in reduction.ballots if ballot.high > ballot.low}
-        if names and len(digests) > 1 and not self._averages_buffers:
-            raise refusal(
-                f"the buffer {', '.join(names[:3])} differs between the peers after the forward pass: change it "
-                f"{INSIDE_IF}, or accept the mean of the peers with replica.batches(…, average_buffers=True)"
-            )
-        return True
+        if not names and any(each.limited is not None for each in watched):  # such embeddings are meant to differ
+            return True
 
-    def _exchange_rest(self, reduction: Reduction, loss: Loss) -> bool:
-        """Exchanges what has not travelled with the gradients. Returns whether the ring has held."""
-        if not self._stepper.exchange_rest(reduction):
-            return False
+        subject = f"the buffer {', '.join(names[:3])}" if names else "a buffer"
+        text = f"{subject} differs between the peers after the forward pass: change it {self.where_to_update}"
+        if self.where_to_update == INSIDE_IF:
+            text += " from replica.sums, or accept the mean of the peers with replica.batches(…, average_buffers=True)"
+        digests = [ballot.buffers if ballot.high > ballot.low else None for ballot in reduction.ballots]
+        leavers = unlike.dismiss_unequal(self._link, digests, text)
+        if leavers:  # a script with average_buffers has not compared them
+            self._link.extra["complaint"] = text
+        return not leavers
+
+    def _exchange_reports(self, loss: Loss) -> bool:
+        """Returns whether the ring has held, and the loop accepts the reports."""
         if loss.report is None:
             return True
-        self.reports = self.jobs.gather("report", loss.report) or []
-        return bool(self.reports)
+        self.reports = self.jobs.gather(meeting("report"), loss.report) or []
+        return bool(self.reports) and self.accepts_reports()
+
+    def dismiss(self, values: list[Any], difference: Callable[[Any, Any], str]) -> bool:
+        """Is unlike.dismiss for accepts_reports. Returns whether other peers leave."""
+        leavers = unlike.dismiss(self._link, values, difference)
+        if leavers and not self.progress.steps:
+            self._return_to_own_state()
+        return bool(leavers)
+
+    def _return_to_own_state(self) -> None:
+        """Entering has given all peers the state of one, which may be among those that leave."""
+        if self._first_state is not None:
+            self._committed.undo_attempt()
+            self.declared.load(self._first_state)
+
+    def _take_sums(self, reduction: Reduction) -> bool:
+        """Replaces this peer's sums by those of the batch, and returns whether the ring has held.
+
+        An all-reduce needs a length that all peers know before, so sums that are longer than ever take an exchange.
+        """
+        own = self.sums
+        if len(own.numbers) <= self.progress.room_for_sums:
+            self.sums = Result(own.shape, reduction.sums[: len(own.numbers)])
+            return True
+
+        everybody = self.jobs.gather("sums", own.numbers)
+        if everybody is None:
+            return False
+        self.sums = add_up([Result(own.shape, numbers) for numbers in everybody])
+        return True
 
     def _compare_start(self) -> bool:
-        """Refuses data sets and declared states that differ among the first peers. Returns whether the ring has held."""
-        assert self._committed.data is not None
-        everybody = self.jobs.exchange("data", self._committed.data.fields)
-        for rank, fields in enumerate(everybody or ()):
-            self._committed.compare_data(fields, f"rank {rank}")
-        if everybody is not None:  # entering has silently given all the state of one
-            self._compare(self._first_digests)
-        return everybody is not None
+        """Compares the data sets and the declared states of the first peers. Returns whether all peers are still there."""
+        data = self._committed.data
+        assert data is not None
+        everybody = self.jobs.exchange(meeting("data"), data.fields)
+        if everybody is None:
+            return False
+
+        if self._dismiss_unlike(self._first_digests, self._first_outlines):
+            self._return_to_own_state()
+            return False
+
+        all_data = [dataclasses.replace(data, fields=fields) for fields in everybody]
+        return not unlike.dismiss(self._link, all_data, fingerprints.difference, data.line)
 
     # The update.
 
     def _begin_update(self, reduction: Reduction, peers: int) -> None:
         self._peers = peers
+        self.progress.room_for_sums = max(self.progress.room_for_sums, len(self.sums.numbers))
+        self._first_state = self._first_outlines = None
         self._committed.start = None
         self.is_updating = True  # a hook of the script may step an optimizer
         self._stepper.accept(reduction, reduction.factor, total=1)
         self._gradients.has_strays = False
         if self._stepper.is_mixed:
+            compatibility.check_same_bits()
             self._same_bits.active = True
             self._same_bits.start()
 
@@ -275,8 +356,8 @@ class PeerSession(Session):
             self._committed.copy_optimizers()
         elif self._gradients.has_strays:
             raise refusal(
-                "this step uses gradients from the script's own backward pass, which were not averaged. Replica has one "
-                "backward pass for each micro-batch: add the losses up, or use ringrun.join, as for a GAN"
+                "this step uses gradients from the script's own backward pass, which were not averaged: "
+                + self.how_to_add_losses
             )
 
     def clip(self, max_norm: float) -> float:
@@ -287,7 +368,13 @@ class PeerSession(Session):
             self._factor = None
 
         are_dense = bool(gradients) and all(each.is_cpu and not each.is_sparse for each in gradients)
-        if not (are_dense and self._stepper.host.cuts_updates() and all(map(clipping.can_defer, self.declared.optimizers))):
+        obstacles = [each for each in self.declared.optimizers if not clipping.can_defer(each)]
+        if gradients and obstacles:
+            self._stepper.host.end_step(
+                f"the gradients are clipped for {type(obstacles[0]).__name__}, and only SGD, Adam and AdamW "
+                "without hooks or wrappers can clip within a shared update"
+            )
+        if obstacles or not are_dense or not self._stepper.host.cuts_updates():
             return super().clip(max_norm)
         norm, self._factor = clipping.measure(gradients, max_norm)
         return norm
@@ -300,22 +387,65 @@ class PeerSession(Session):
         self._factor = None
 
     def _compare(self, digests: dict[str, int]) -> None:
+        self._dismiss_unlike(digests)
+
+    def _exchange(self, topic: str, value: Any) -> list[Any] | None:
+        return self.jobs.exchange(topic, value)
+
+    def _dismiss_unlike(self, digests: dict[str, int], earlier: Outlines | None = None) -> bool:
+        """Compares the declared states, and returns whether other peers leave. earlier is for a state that has changed."""
         names: set[str] = set()
-        for theirs in self.jobs.exchange("state", digests) or ():
+        for theirs in self.jobs.exchange(meeting("state"), digests) or ():
             names.update(differing(digests, theirs))
 
         # Weights that differ are the peer's matter, which follows -on-divergence. The rest may only be a consequence.
-        if names and PARAMETERS not in names:
-            listed = ", ".join(sorted(names))
-            when = f"after step {self.progress.steps}" if self.progress.steps else "before the first step"
-            raise refusal(f"{listed} differs between the peers {when}: {COMMON_VALUES}")
+        if not names or PARAMETERS in names:
+            return False
 
-    # Sums and saves.
+        suspects = {name: digest for name, digest in digests.items() if name in names}
+        own = self.declared.outline(suspects) if earlier is None else {name: earlier[name] for name in suspects}
+        everybody = self.jobs.exchange("outlines", own) or []
+        return bool(unlike.dismiss(self._link, everybody, self._describe_difference))
+
+    def _describe_difference(self, first: Outlines, second: Outlines) -> str:
+        details = {}
+        for name in sorted(first.keys() | second.keys()):
+            detail = outlines.difference(first.get(name), second.get(name))
+            if detail is not None:
+                details[name] = detail
+        if not details:
+            return ""
+
+        when = f"after step {self.progress.steps}" if self.progress.steps else "before the first step"
+        example = next(iter(details.values()))
+        return f"{', '.join(details)} differs between the peers {when}{example and f' ({example})'}: {self.how_to_agree}"
+
+    # Evaluations and saves.
 
     def sum(self, evaluation: Evaluation) -> Any:
         if not self._is_with_others():
             return evaluation.compute_all()
 
+        self._watch_buffers(evaluation)
+        if self.is_updating:
+            return self.jobs.sum(evaluation, self._peers)
+
+        answer = self._stepper.sum(f"sum {evaluation.digest}", evaluation.task)
+        return evaluation.compute_all() if "failed" in answer else Result(answer["shape"], answer["payload"][0]).value()
+
+    def gather(self, evaluation: Evaluation) -> list[Any]:
+        if not self._is_with_others():
+            return gathering.alone(evaluation)
+
+        # A peer that arrives after the loop may be some calls behind the others.
+        if self.has_ended:
+            self._gathers_after_loop += 1
+        self._watch_buffers(evaluation)
+        return gathering.together(evaluation, self.jobs, f"gather {self.progress.steps}.{self._gathers_after_loop}")
+
+    def _watch_buffers(self, evaluation: Evaluation) -> None:
+        if not self.has_ended:
+            self.declared.supplement.inventory.check()
         before = self._buffers.capture()
 
         def check_buffers() -> None:
@@ -325,11 +455,6 @@ class PeerSession(Session):
                 )
 
         evaluation.after_batch = check_buffers
-        if self.is_updating:
-            return self.jobs.sum(evaluation, self._peers)
-
-        answer = self._stepper.sum(f"sum {evaluation.digest}", evaluation.task)
-        return evaluation.compute_all() if "failed" in answer else Result(answer["shape"], answer["payload"][0]).value()
 
     def save(self, write: Callable[[], object]) -> None:
         write = self._link.saving(write)
@@ -377,6 +502,7 @@ class PeerSession(Session):
             self.failure = Error(f"the script has left its loop in the middle of a step: break only {INSIDE_IF}")
         try:
             self._last_digests = self.declared.digests()
+            self._last_outlines = self.declared.outline(self._last_digests)
             self._make_final()
         except Error as error:  # Python would ignore it here
             self.failure = error
@@ -395,10 +521,15 @@ class PeerSession(Session):
         if self.is_torn:
             raise Error("an exception has interrupted an update, so the state of this peer is incomplete")
         if self.is_updating:
-            self._compare(self._last_digests)
+            self._dismiss_unlike(self._last_digests, self._last_outlines)
             self._synchronise(is_last=True)
 
-    def _on_exit(self) -> None:
+    def has_missed_end(self) -> bool:
+        """Returns whether the run has ended without this peer."""
+        return self._link.has_missed_end
+
+    def leave(self) -> None:
+        """Leaves the run, when the process is about to exit. After a failure it may exit here."""
         if not self._link.peer.is_open():
             return
         uncaught = getattr(sys, "last_value", None)

@@ -6,11 +6,13 @@ import dataclasses
 from typing import Any, Iterator
 
 from . import ballots
-from .errors import note_once, refusal
-from .order import SAME_BATCHES, Batch, Order
+from .errors import note_once
+from .order import Batch
 from .reader import Reader, Request, reseed
 from .session import Piece, Progress, Session
 from .stepper import Division
+from .training_order import TrainingOrder
+from .trials import seed_for_part
 
 
 @dataclasses.dataclass
@@ -32,7 +34,7 @@ class Schedule:
 class Pieces:
     """Yields each Piece with its data. The caller passes it to Session.backward before it asks for the next."""
 
-    def __init__(self, session: Session, order: Order, reader: Reader, schedule: Schedule) -> None:
+    def __init__(self, session: Session, order: TrainingOrder, reader: Reader, schedule: Schedule) -> None:
         self._session = session
         self._order = order
         self._reader = reader
@@ -40,7 +42,11 @@ class Pieces:
 
     def __iter__(self) -> Iterator[tuple[Piece, Any]]:
         progress = self._session.progress
+        if progress.steps:  # the loader's workers must not get the seeds of the first epoch again
+            reseed(self._schedule.seed, progress.steps, "update")
+
         while self._schedule.has_more(progress):
+            self._order.begin_epoch(self._session)  # a declared sampler may change only before the update is committed
             division = self._session.begin()
             if self._schedule.has_more(progress):  # begin may have loaded a later state
                 yield from self._attempt(division)
@@ -55,11 +61,12 @@ class Pieces:
 
     def _attempt(self, division: Division) -> Iterator[tuple[Piece, Any]]:
         progress = self._session.progress
-        batch = self._order.seek(progress.epoch, progress.index)
-        if not batch.follows(progress.signature):
-            raise refusal(f"the loader yields other batches than the run has trained on: {SAME_BATCHES}")
+        batch = self._order.next_batch(self._session)
 
-        if self._needs_pairs() and len(division.shares) > 1 and division.rank == 0:
+        writes_notes = len(division.shares) > 1 and division.rank == 0
+        if writes_notes and self._order.warning:
+            note_once(self._order.warning)
+        if writes_notes and self._needs_pairs():
             note_once(
                 "batch norm normalises over each peer's part of a batch, so the weights depend on the number of peers: "
                 "pass micro_batch_size= to replica.batches to avoid that"
@@ -68,7 +75,7 @@ class Pieces:
         pieces = self._cut(batch, division)
         for i, piece in enumerate(pieces):
             data = self._reader.read(self._request(piece), self._predict(pieces[i + 1 :], batch, division))
-            reseed(self._schedule.seed, progress.steps, piece.rows.start)
+            reseed(seed_for_part(self._schedule.seed), progress.steps, piece.rows.start)
             yield piece, data
 
     def _needs_pairs(self) -> bool:

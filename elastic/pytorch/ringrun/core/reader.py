@@ -15,10 +15,11 @@ from typing import Any, Iterable, Iterator
 import torch
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate, get_worker_info
 
-from . import devices
+from . import devices, streams
 from .order import Batch
 from .seeds import DEVICE_GENERATOR, mix
-from .workers import start_loader, worker_options
+from .trials import seed_for_part
+from .workers import init_wrapped, start_loader, worker_options
 
 
 @dataclasses.dataclass
@@ -45,6 +46,7 @@ class Reader:
 
     def __init__(self, loader: DataLoader, seed: int) -> None:
         self._rows = _Rows(loader, seed)
+        self._seed = seed
         self._requests = _Requests()
         self._is_persistent = loader.persistent_workers
         self._iterator: Iterator[Any] | None = None
@@ -52,7 +54,8 @@ class Reader:
         options = {} if isinstance(loader.dataset, IterableDataset) else worker_options(loader)
         self._loader = None
         if options or loader.pin_memory:
-            options.update(pin_memory=loader.pin_memory, worker_init_fn=_init_worker, collate_fn=_unchanged)
+            options.update(worker_init_fn=init_wrapped, collate_fn=_unchanged)
+            options.update(pin_memory=loader.pin_memory, pin_memory_device=loader.pin_memory_device)
             self._loader = DataLoader(self._rows, batch_size=None, sampler=self._requests, **options)
 
     def read(self, request: Request, upcoming: Iterable[Request]) -> Any:
@@ -69,6 +72,10 @@ class Reader:
         if request not in requests.sent:
             requests.planned = itertools.chain([request], upcoming)
         if self._iterator is None:
+            # Torch draws the workers' seeds from the global generator, which is in the same state on all peers. The peer
+            # with an epoch's first rows keeps those, so that it has the seeds of a script that trains alone.
+            if request.positions.start:
+                reseed(self._seed, "workers", request.epoch, request.positions.start)
             self._iterator = start_loader(self._loader)
 
         while True:
@@ -106,7 +113,7 @@ class _Rows:
         self._collate = loader.collate_fn
         self._seed = seed
         self._is_random = False
-        self._undisturbed: list[float] = []  # what _draw returns directly after reseed
+        self._undisturbed: dict[tuple[int, ...], list[float]] = {}  # what _draw returns directly after reseed, by place
 
     def __getitem__(self, request: Request | None) -> Any:
         if request is None:
@@ -115,23 +122,27 @@ class _Rows:
             self.dataset.set_epoch(request.epoch)
         self.epoch = request.epoch
 
-        rows = request.samples if isinstance(self.dataset, IterableDataset) else self._load(request)
+        rows = self._load(request)
         if self._collate is not default_collate:
-            reseed(self._seed, "collate", request.epoch, request.positions.start)
+            reseed(seed_for_part(self._seed), "collate", request.epoch, request.positions.start)
         return self._collate(rows)
 
     def _load(self, request: Request) -> Any:
+        if isinstance(self.dataset, IterableDataset):
+            return request.samples if self._collate is default_collate else streams.copy_rows(request.samples)
         if type(self.dataset) is TensorDataset:
             return self._fetch(request.samples)
 
         # Seeding takes longer than loading a small sample, so it begins only when the data set has drawn a number.
-        if not self._undisturbed:
-            reseed()
-            self._undisturbed = _draw()
+        # As in torch, initial_seed() changes with the epoch only in a worker.
+        place = () if get_worker_info() is None else (self._seed, request.epoch)
+        if place not in self._undisturbed:
+            reseed(*place)
+            self._undisturbed = {place: _draw()}
         if not self._is_random:
-            reseed()
+            reseed(*place)
             rows = self._fetch(request.samples)
-            self._is_random = _draw() != self._undisturbed
+            self._is_random = _draw() != self._undisturbed[place]
             if not self._is_random:
                 return rows
 
@@ -170,15 +181,6 @@ def _draw() -> list[float]:
     if devices.in_use:
         numbers.append(DEVICE_GENERATOR.digest())
     return numbers
-
-
-def _init_worker(worker: int) -> None:
-    """Calls the script's worker_init_fn, for which get_worker_info must have the script's own data set."""
-    info = get_worker_info()
-    rows = info.dataset
-    object.__setattr__(info, "dataset", rows.dataset)
-    if rows.init_worker is not None:
-        rows.init_worker(worker)
 
 
 def _unchanged(batch: Any) -> Any:

@@ -12,7 +12,8 @@ import os
 from typing import IO, Callable
 
 from . import pages
-from .peer import Answer, Peer
+from .answers import Answer
+from .peer import Peer
 
 
 class Region:

@@ -11,19 +11,22 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from . import compatibility, devices, world
+from . import compatibility, devices, gathering, world
 from .declared import Declared, check_declaration
+from .early_saves import EarlySaves
 from .environment import check_accelerate, find_ringrun
 from .errors import Error, refusal, whole_number
 from .evaluation import Evaluation
 from .model import Model
 from .optimizers import NO_LBFGS
-from .order import Order
 from .peer_session import PeerSession
 from .pieces import Pieces, Schedule
 from .reader import Reader, reseed
 from .scaling import Scaling
 from .session import INSIDE_IF, LoneSession, Loss, Piece, Progress, Session
+from .skips import Skips
+from .sums import Result
+from .training_order import TrainingOrder
 
 ONE_LOOP = "a Replica has one loop over replica.batches: pass epochs= to it, and test replica.ends_epoch"
 
@@ -66,7 +69,8 @@ class Replica:
         self._progress = Progress()
         self._piece: Piece | None = None
         self._awaits_backward = False
-        self._is_in_job = False  # of sum or save
+        self._is_in_job = False  # of sum, gather or save
+        self._early_saves = EarlySaves()
 
     @property
     def device(self) -> torch.device:
@@ -96,6 +100,14 @@ class Replica:
     def loss(self) -> float:
         """The weighted mean loss of the last global batch, without the scale of a GradScaler."""
         return self._progress.loss
+
+    @property
+    def sums(self) -> Any:
+        """The total of backward's sums= over the global batch, inside the if. Its types are as for replica.sum."""
+        session = self._session
+        if session is None or not session.is_updating or session.has_ended:
+            raise refusal(f"replica.sums belongs {INSIDE_IF}: keep what you need later in a declared dict")
+        return session.sums.value()
 
     def batches(
         self,
@@ -127,25 +139,31 @@ class Replica:
         if self._session is not None:
             raise refusal(ONE_LOOP)
         schedule = _schedule(epochs, steps, micro_batch_size, seed)
-        order = Order(loader, schedule.seed)
+        order = TrainingOrder(loader, schedule.seed, self._state)
 
         self._seed = schedule.seed
         self._session = session = self._open(average_buffers)
         self._progress = session.progress
         session.enter(order)
+        self._early_saves.settle(has_run_begun=self.steps > 0)
 
-        for optimizer in self._optimizers:
-            if hasattr(optimizer, "_optimizer_step_pre_hooks"):  # since torch 2.0; a wrapper may lack it
-                optimizer.register_step_pre_hook(lambda *_: session.before_step())
-        return Batches(self._loop(session, Pieces(session, order, Reader(loader, schedule.seed), schedule)))
+        # Optimizers have hooks since torch 2.0. A wrapper may lack them.
+        hooked = [each for each in self._optimizers if hasattr(each, "_optimizer_step_pre_hooks")]
+        for optimizer in hooked:
+            optimizer.register_step_pre_hook(lambda *_: session.before_step())
 
-    def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None) -> bool:
+        pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
+        return Batches(self._loop(session, pieces, Skips(hooked)))
+
+    def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None) -> bool:
         """Adds the gradient of a micro-batch. Call it once for each; no zero_grad is needed.
 
         Args:
             loss: The mean loss of the micro-batch. A declared GradScaler scales it, unless the script has done so.
             weight: The number of items that loss is the mean of, such as tokens. The default is the number of rows.
-                0 leaves the micro-batch out.
+                0 leaves the micro-batch out of the loss.
+            sums: Sums over the rows of the micro-batch: numbers, tensors or arrays, or a tuple, list or dict of them.
+                They travel with the gradient, and replica.sums has their total. weight does not apply to them.
 
         Returns:
             Whether p.grad is now the gradient of the global batch, so that the script is to update.
@@ -163,7 +181,8 @@ class Replica:
 
         self._awaits_backward = False
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
-        if not self._session.backward(self._piece, Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale)):
+        counted = Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale, sums=Result.of(sums))
+        if not self._session.backward(self._piece, counted):
             return False
         reseed(self._seed, self.steps, "update")
         return True
@@ -224,10 +243,30 @@ class Replica:
             with contextlib.closing(Evaluation(function, loader, self._seed)) as evaluation:
                 return session.sum(evaluation) if session else evaluation.compute_all()
 
+    def gather(self, function: Callable[[Any], Any], loader: DataLoader) -> list[Any]:
+        """Returns [function(batch) for batch in loader], without gradients. The peers divide the batches.
+
+        All peers call it, inside the if or after the loop. Before the loop each peer does all the work.
+
+        Args:
+            function: Returns tensors, arrays, numbers or strings, or tuples, lists and dicts of them, of any sizes.
+            loader: The data. After a failure a batch may be computed again.
+
+        Returns:
+            The whole list, on every peer. Tensors keep their types, and are on the CPU.
+
+        Raises:
+            Error: If it is called elsewhere in the loop, or a result has another type.
+        """
+        with self._job("replica.gather", function) as session:
+            with contextlib.closing(Evaluation(function, loader, self._seed)) as evaluation:
+                return session.gather(evaluation) if session else gathering.alone(evaluation)
+
     def save(self, write: Callable[[], object]) -> None:
         """Returns when one peer has called write. After a failure several may call it.
 
-        All peers call it, inside the if or after the loop. Before the loop each peer writes.
+        All peers call it, inside the if or after the loop. Before the loop each peer writes, but in a process that
+        continues a run, write ends at the first file that it would replace.
 
         Args:
             write: A function without arguments. It must not change the declared state.
@@ -238,6 +277,8 @@ class Replica:
         with self._job("replica.save", write) as session:
             if session:
                 session.save(write)
+            elif self._session is None or not (self._session.is_updating or self._session.has_ended):
+                self._early_saves.save(write)
             else:
                 write()
 
@@ -258,7 +299,7 @@ class Replica:
         program = find_ringrun()
         return LoneSession(declared) if program is None else PeerSession(declared, program, average_buffers)
 
-    def _loop(self, session: Session, pieces: Pieces) -> Generator[Any, None, None]:
+    def _loop(self, session: Session, pieces: Pieces, skips: Skips) -> Generator[Any, None, None]:
         script = os.getpid()
         try:
             for self._piece, data in pieces:
@@ -269,6 +310,8 @@ class Replica:
 
                 if self._awaits_backward:
                     raise refusal("a batch has had no replica.backward: to leave a batch out, pass weight=0")
+                if session.is_updating:
+                    skips.end_update(self.steps)
         except Error as error:
             session.failure = error
             raise
@@ -283,7 +326,7 @@ class Replica:
 
     @contextlib.contextmanager
     def _job(self, name: str, function: object) -> Iterator[Session | None]:
-        """Surrounds a sum or a save. It yields None if this process must do all the work."""
+        """Surrounds an evaluation or a save. It yields None if this process must do all the work."""
         session = self._session
         if not callable(function):
             raise refusal(f"{name} needs a function, but got a {type(function).__name__}: pass a lambda")

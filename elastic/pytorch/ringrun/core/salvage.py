@@ -11,6 +11,7 @@ import dataclasses
 from .model import Model
 from .session import Piece
 from .stepper import Division, Reduction
+from .sums import Result
 
 
 @dataclasses.dataclass
@@ -19,12 +20,13 @@ class Salvage:
 
     Attributes:
         rest: The division that gives this peer the missing rows.
-        amount, loss: The sums over its pieces, as they were sent to the peer.
+        amount, loss, sums: The totals over its pieces, as they were sent to the peer.
     """
 
     rest: Division
     amount: float
     loss: float
+    sums: Result
 
 
 def is_possible(division: Division, piece: Piece, reduction: Reduction, model: Model) -> bool:

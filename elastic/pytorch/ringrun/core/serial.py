@@ -118,7 +118,7 @@ def decode(encoded: Any, tensors: list[torch.Tensor], own: Any = None, on_device
 
 def pack(head: dict[str, Any], tensors: list[torch.Tensor]) -> Pieces:
     """Returns the bytes of a line and its tensors. They are not copied, so they must not change until they are sent."""
-    tensors = [tensor.to_dense().contiguous() for tensor in transfers.on_host(tensors)]
+    tensors = [tensor.to_dense().resolve_conj().resolve_neg().contiguous() for tensor in transfers.on_host(tensors)]
     shapes = [[str(tensor.dtype)[len("torch.") :], list(tensor.shape)] for tensor in tensors]
     parts: Pieces = [json.dumps({**head, "tensors": shapes}).encode() + b"\n", *map(bytes_of, tensors)]
 

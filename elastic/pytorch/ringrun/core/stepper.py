@@ -13,17 +13,18 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import sys
 from typing import Any, Callable, TypedDict
 
 import torch
 
-from . import ballots, capacity, catalog, serial
+from . import answers, ballots, capacity, catalog, serial
+from .answers import Answer
 from .ballots import Ballot
 from .buffers import Buffers
 from .gradients import Gradients, Pass
 from .host import Host
 from .link import Link
-from .peer import Answer
 from .same_bits import probe_rounding
 from .sums import Task
 
@@ -77,13 +78,15 @@ class Reduction(Computed):
         ballots: Those of all peers, unless they were regular.
         mismatch: Whether the peers have called different collectives.
         expected: The sum of the ballots' amounts that the gradients were weighted for.
+        sums: The total of the sums that the peers have passed to reduce.
     """
 
-    means: dict[str, Any] | None
+    means: answers.Means | None
     side: int
     ballots: list[Ballot]
     mismatch: bool
     expected: float
+    sums: bytes
 
     @property
     def excused(self) -> int:
@@ -138,6 +141,7 @@ class Stepper:
         layout["weights"], layout["socket"] = peer.descriptors
         layout["host"] = self.host.needs()
         layout["rounding"] = probe_rounding(next(iter(model.names)).device)
+        layout["versions"] = f"torch {torch.__version__} with Python {sys.version_info.major}.{sys.version_info.minor}"
         layout["interruptible"] = interruptible
         return layout
 
@@ -210,7 +214,9 @@ class Stepper:
         claim, self._claim = self._claim, None
         self.link.peer.send({"op": "ready", "ready": parameters, "claim": claim})
 
-    def reduce(self, computed: Computed, ballot: Ballot, loss: float, expected: float, **fields: Any) -> Reduction:
+    def reduce(
+        self, computed: Computed, ballot: Ballot, loss: float, expected: float, sums: bytes = b"", **fields: Any
+    ) -> Reduction:
         """Ends a backward pass. After this peer's last one it waits for the means.
 
         Args:
@@ -218,6 +224,7 @@ class Stepper:
             ballot: Describes all passes of this peer for the loss.
             loss: The loss of this pass, times its weight.
             expected: See Reduction.
+            sums: Numbers of float64 to add up, with the last pass of a step's first loss. All peers pass equally many.
             **fields: Further fields of the request.
         """
         target = computed.target
@@ -228,6 +235,7 @@ class Stepper:
             "ready": target.ready,
             "rows": target.rows,
             "whole": target.whole,
+            "payload": [sums] if sums else None,
         }
         fields.update((name, value) for name, value in optional.items() if value)
 
@@ -244,7 +252,13 @@ class Stepper:
 
         odd = ballots.read(means["odd"]) if means and "odd" in means else []
         return Reduction(
-            **vars(computed), means=means, side=side, ballots=odd, mismatch="mismatch" in answer, expected=expected
+            **vars(computed),
+            means=means,
+            side=side,
+            ballots=odd,
+            mismatch="mismatch" in answer,
+            expected=expected,
+            sums=b"".join(answer.get("payload", ())),
         )
 
     def gather(self, mine: bytes) -> list[bytes] | None:

@@ -31,10 +31,12 @@ class Encoder:
 
     Attributes:
         tensors: Those that the results refer to.
+        originals: The script's own objects for these, by name.
     """
 
     def __init__(self, weights: list[torch.Tensor]) -> None:
         self.tensors: list[torch.Tensor] = []
+        self.originals: dict[str, torch.Tensor] = {}
         self._weights = {_place_of(weight): number for number, weight in enumerate(weights) if weight.numel()}
 
     def encode(self, value: Any, name: str) -> Any:
@@ -81,6 +83,7 @@ class Encoder:
             return {"weight": self._weights[_place_of(tensor)]}
 
         self.tensors.append(tensor.detach())
+        self.originals[name] = tensor
         return {"tensor": len(self.tensors) - 1}
 
     def _pairs(self, mapping: Any, name: str) -> list[Any]:
@@ -100,12 +103,14 @@ class Decoder:
 
     Attributes:
         reuses_devices: Whether tensors on an accelerator get the values in any case, so that it never has them twice.
+        skips_foreign_code: Whether a function is left out if this process lacks its key, as another torch may.
     """
 
     def __init__(
         self, tensors: list[torch.Tensor], weights: list[torch.Tensor], in_place: bool, on_device: list[int] | None = None
     ) -> None:
         self.reuses_devices = False
+        self.skips_foreign_code = False
         self._on_device = None if on_device is None else set(on_device)
         self._tensors = tensors
         self._weights = weights
@@ -153,6 +158,9 @@ class Decoder:
         mapping = {}
         for encoded_key, item in pairs:
             key = self.decode(encoded_key)
+            is_code = isinstance(item, dict) and "own" in item
+            if is_code and self.skips_foreign_code and isinstance(own, dict) and key not in own:
+                continue
             mapping[key] = self.decode(item, own.get(key) if isinstance(own, dict) else None)
         return mapping
 

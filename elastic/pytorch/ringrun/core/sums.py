@@ -1,8 +1,7 @@
-"""The results of Replica.sum and Ring.sum: numbers, tensors and containers of them, as one vector of float64 and back."""
+"""What a script adds up over batches: numbers, tensors and containers of them, as one vector of float64 and back."""
 
 from __future__ import annotations
 
-import array
 import dataclasses
 import json
 import math
@@ -35,7 +34,13 @@ class Result:
 
     def vector(self) -> torch.Tensor:
         """Returns the numbers."""
-        return torch.tensor(array.array("d", self.numbers), dtype=torch.float64, device="cpu")
+        if not self.numbers:
+            return torch.zeros(0, dtype=torch.float64, device="cpu")
+        return torch.frombuffer(bytearray(self.numbers), dtype=torch.float64)
+
+    def zeros(self) -> Result:
+        """Returns zeros of the same shape."""
+        return Result(self.shape, bytes(len(self.numbers)))
 
     def value(self) -> Any:
         """Is the reverse of of."""
@@ -66,8 +71,7 @@ class Task:
     def compute_all(self) -> Result:
         """Returns the total without other peers."""
         if not self.count:  # a peer without data has a made-up sample, which gives the shape
-            zeros = torch.zeros_like(self.compute(0, 1).vector())
-            return Result(self.shape, bytes(bytes_of(zeros)))
+            return self.compute(0, 1).zeros()
 
         starts = range(0, self.count, self.batch)
         total = sum(self.compute(start, min(start + self.batch, self.count)).vector() for start in starts)

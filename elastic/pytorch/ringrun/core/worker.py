@@ -51,7 +51,7 @@ def note_report_pipe() -> None:
             os.environ.setdefault(REPORT_PIPE, f"{os.getpid()} {status.st_ino}")
 
 
-def open_report_pipe() -> int | None:
+def find_report_pipe() -> int | None:
     """Returns a new descriptor for the launcher's pipe, if there is one. A child that lacks it takes that of its parent."""
     if not os.environ.get("RINGRUN_REPORT"):
         return None
@@ -66,12 +66,19 @@ def open_report_pipe() -> int | None:
         path = f"/proc/{process}/fd/{number}"
         if str(os.stat(path).st_ino) == inode:
             return os.open(path, os.O_WRONLY)
-
-    note_once(
-        f"this process has not inherited file descriptor {number}, so the launcher cannot see it train: "
-        "let the program that starts the script pass that descriptor on, or start the script directly"
-    )
     return None
+
+
+def open_report_pipe() -> int | None:
+    """Is like find_report_pipe, but writes a note if the launcher's pipe is out of reach."""
+    pipe = find_report_pipe()
+    number = os.environ.get("RINGRUN_REPORT")
+    if pipe is None and number:
+        note_once(
+            f"this process has not inherited file descriptor {number}, so the launcher cannot see it train: "
+            "let the program that starts the script pass that descriptor on, or start the script directly"
+        )
+    return pipe
 
 
 def explain_exceptions() -> None:

@@ -7,7 +7,7 @@ import multiprocessing
 import os
 from typing import Any, Callable
 
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, get_worker_info
 
 from .signals import WorkerInit, sigterm_blocked
 
@@ -30,3 +30,12 @@ def start_loader(loader: DataLoader, iterate: Callable[[DataLoader], Any] = iter
     method = (loader.multiprocessing_context or multiprocessing).get_start_method()
     with contextlib.nullcontext() if method == "forkserver" else sigterm_blocked():
         return iterate(loader)
+
+
+def init_wrapped(worker: int) -> None:
+    """Is the worker_init_fn for a wrapper with the attributes dataset and init_worker. It hides that from the script."""
+    info = get_worker_info()
+    wrapper = info.dataset
+    object.__setattr__(info, "dataset", wrapper.dataset)
+    if wrapper.init_worker is not None:
+        wrapper.init_worker(worker)

@@ -4,5 +4,7 @@ trainers   -elastic: the Trainers of transformers and Lightning
 ranks      torch.distributed, as under torchrun
 horovod    horovod.torch
 recovery   -recover: a spare copy of the process of each rank
+written    which files any script writes
+check      what ringrun check changes in torch
 checkup    the training of ringrun doctor -devices
 """

@@ -1,7 +1,7 @@
 """The Python side of ringrun doctor -devices; doctor_devices.go runs it in an empty folder.
 
     python -m ringrun.integrations.checkup alone     measures the copies, and trains with plain torch
-    python -m ringrun.integrations.checkup worker    trains the same model in a run, whose second worker is killed
+    python -m ringrun.integrations.checkup worker    trains the same model in a run, whose first worker is killed
 
 Each writes its findings to a JSON file.
 """
@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
-import signal
 import sys
 import time
 from pathlib import Path
@@ -22,19 +20,12 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from ..core import devices, transfers, worker
-from ..core.errors import refusal
 from ..core.replica import Replica
 
 STEPS = 60
-KILL_STEP = 5
 BATCH_SIZE = 64
-PATIENCE = 120  # seconds for the start of the replacement
 COPIED_TENSORS = 16
 COPIED_ELEMENTS = 1 << 20  # of each
-
-# The workers learn of the replacement through these files.
-ENTERING = Path("entering")
-REPLACED = Path("replaced")
 
 
 def make_training(device: torch.device) -> tuple[nn.Module, torch.optim.Optimizer, DataLoader]:
@@ -92,37 +83,17 @@ def train_alone() -> None:
 
 def train_as_worker() -> None:
     """Reports how far this worker ends from those weights."""
-    is_replacement = "RINGRUN_NEWCOMER" in os.environ
     device = devices.own_device()
     model, optimizer, loader = make_training(device)
     replica = Replica(model, optimizer)
-    if is_replacement:
-        ENTERING.touch()
 
     for inputs, targets in replica.batches(loader, epochs=1):
-        if is_replacement:
-            REPLACED.touch()
-        elif worker.slot() == 1 and replica.steps >= KILL_STEP:
-            os.kill(os.getpid(), signal.SIGKILL)
-        elif replica.steps > KILL_STEP:
-            await_replacement()
         if replica.backward(nn.functional.mse_loss(model(inputs.to(device)), targets.to(device))):
             replica.step()
 
     distance = (weights_of(model) - torch.load("weights.pt")).abs().max().nan_to_num(1e30)
-    result = {"device": str(device), "distance": float(distance), "replaces": is_replacement and REPLACED.exists()}
+    result = {"device": str(device), "distance": float(distance)}
     Path(f"worker-{worker.slot()}.json").write_text(json.dumps(result))
-
-
-def await_replacement() -> None:
-    """Keeps the run from ending without the replacement. That is admitted only between steps, so they must go on."""
-    deadline = time.monotonic() + PATIENCE
-    while not ENTERING.exists():
-        if time.monotonic() > deadline or not Path("weights.pt").exists():  # the doctor has gone, with its folder
-            raise refusal("the replacement of the killed worker has not started")
-        time.sleep(0.05)
-    if not REPLACED.exists():
-        time.sleep(0.5)
 
 
 if __name__ == "__main__":

@@ -48,7 +48,7 @@ def main():
     server = socket.socket(socket.AF_UNIX)
     server.connect(address)
     server.sendmsg([b"!"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))])
-    server.sendall(marshal.dumps((arguments, dict(os.environ), os.getcwd(), descriptors)))
+    server.sendall(marshal.dumps((arguments, dict(os.environ), os.getcwd(), descriptors, os.getpid())))
     for descriptor in descriptors:
         if descriptor != sys.stderr.fileno():
             os.close(descriptor)

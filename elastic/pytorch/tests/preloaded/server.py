@@ -3,6 +3,7 @@
 import array
 import builtins
 import contextlib
+import ctypes
 import fcntl
 import gc
 import importlib.util
@@ -72,7 +73,7 @@ def take_over(client):
     _, [(_, _, rights)], _, _ = client.recvmsg(1, socket.CMSG_SPACE(4 * MAX_DESCRIPTORS))
     received = array.array("i", rights)
     with client.makefile("rb") as request:
-        arguments, variables, folder, descriptors = marshal.load(request)
+        arguments, variables, folder, descriptors, client_pid = marshal.load(request)
 
     pid = os.fork()
     os.setpgid(pid, pid)
@@ -90,11 +91,21 @@ def take_over(client):
         os.dup2(source, target)
         os.close(source)
 
+    enter_namespaces(client_pid)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(variables)
     sys.argv = arguments
     sys.orig_argv = [sys.executable, *arguments]
+
+
+def enter_namespaces(pid):
+    """Lets this process see the scratch folder that ringrun check has mounted for a client."""
+    for kind in ("user", "mnt"):
+        theirs = f"/proc/{pid}/ns/{kind}"
+        if os.readlink(theirs) != os.readlink(f"/proc/self/ns/{kind}"):
+            with open(theirs, "rb") as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, f"cannot enter {theirs}"
 
 
 def start_as_python_does():

@@ -72,7 +72,7 @@ def on_compute(run, _):
         subprocess.run(f"kill -STOP {pids}; {until_left_out}; kill -CONT {pids}; touch {SHARED}/entering", shell=True)
 
     # The run must not end before the missing peer is back. It is admitted only after a step.
-    if run.session.is_updating and run.peers < PEERS:
+    if run.session.is_updating and run.peers < PEERS and not (SHARED / "aborted").exists():
         (SHARED / "missed").touch()
         while not (SHARED / "entering").exists():
             time.sleep(0.01)
@@ -89,6 +89,7 @@ def count(what, rows=1):
 
 def watch_run(module):
     before(module.Run, "enter", on_enter)
+    before(module.Run, "abort", lambda *_: IS_NEWCOMER and (SHARED / "aborted").touch())
     before(module.Run, "compute", on_compute)
     before(module.Work, "run", lambda _, seed, batch, rows, is_probe=False: is_probe or count("train", len(rows)))
     for owner, name in [(module.PeerSession, "backward"), (module.PeerSession, "save_by"), (module.Attempt, "_forward")]:

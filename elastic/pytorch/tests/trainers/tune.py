@@ -1,4 +1,7 @@
-"""Fine-tunes a tiny model with Trainer: tune.py full|lora|sft|seq2seq|classifier|custom|stream [ARGUMENT=VALUE ...]"""
+"""Fine-tunes a tiny model with Trainer: tune.py KIND [ARGUMENT=VALUE ...]
+
+KIND is full, lora, sft, dpo, dpo-lora, reward, seq2seq, classifier, custom or stream.
+"""
 
 import ast
 import copy
@@ -65,9 +68,17 @@ else:
     model = hf.GPT2LMHeadModel(config)
     if kind == "sft":
         trainer_class, arguments_class = trl.SFTTrainer, trl.SFTConfig
+    elif kind == "reward":
+        config.num_labels = 1
+        model = hf.GPT2ForSequenceClassification(config)
+        model.transformer.ln_f.bias.requires_grad_(False)  # it cancels out in a pair, so Adam would follow rounding errors
+        trainer_class, arguments_class = trl.RewardTrainer, trl.RewardConfig
+    elif kind.startswith("dpo"):
+        trainer_class, arguments_class = trl.DPOTrainer, trl.DPOConfig
+        extras["ref_model"] = copy.deepcopy(model) if kind == "dpo" else None
     else:
         extras["data_collator"] = hf.DataCollatorForLanguageModeling(tokenizer, mlm=False)
-    if kind == "lora":
+    if kind.endswith("lora"):
         model = peft.get_peft_model(model, peft.LoraConfig(task_type="CAUSAL_LM", r=2, fan_in_fan_out=True))
 
 
@@ -104,17 +115,23 @@ if kind == "custom":
     trainer_class = Distiller
     extras["callbacks"] = [Follower()]
 
+if kind.startswith(("dpo", "reward")):
+    texts = [" ".join(words[i] for i in row["input_ids"]) for row in rows]
+    rows = [{"prompt": text[0], "chosen": f"{text[1:]} ", "rejected": f" {text[:2:-1]} "} for text in texts]
+
 train, held_out = datasets.Dataset.from_list(rows[:100]), datasets.Dataset.from_list(rows[100:])
 if kind == "stream":
     train = train.to_iterable_dataset(2).shuffle(seed=3, buffer_size=10)
 
 arguments = arguments_class(**options)
-trainer = trainer_class(model, arguments, train_dataset=train, eval_dataset=held_out, processing_class=tokenizer, **extras)
+trainer = trainer_class(
+    model, args=arguments, train_dataset=train, eval_dataset=held_out, processing_class=tokenizer, **extras
+)
 trainer.train(arguments.resume_from_checkpoint)
 trainer.evaluate()
 trainer.save_model("final")
 
-result = dict((model if kind == "lora" else type(model).from_pretrained("final")).state_dict())
+result = dict((model if kind.endswith("lora") else type(model).from_pretrained("final")).state_dict())
 for i, entry in enumerate(trainer.state.log_history):
     result.update((f"log {i} {key}", value) for key, value in entry.items() if not key.endswith(("time", "second")))
 torch.save(result, "result.pt")

@@ -97,6 +97,15 @@ def copies():
         dist.reduce_scatter_tensor(x, whole + RANK, Op.MAX)
         equal(x, want[RANK] + 2)
 
+    # These parts are sent only to their ranks. On one host they need two requests.
+    large = torch.arange(3 * 200_001.0).view(3, -1)
+    strided = torch.zeros(200_001, 2)[:, 0]
+    dist.reduce_scatter(strided, list(large + RANK), Op.MAX, async_op=True).wait()
+    equal(strided, large[RANK] + 2)
+    in_place = large + RANK
+    dist.reduce_scatter_tensor(in_place[RANK], in_place.view(-1), Op.AVG)
+    equal(in_place[RANK], large[RANK] + 1)
+
 
 @check
 def all_to_all():

@@ -21,6 +21,7 @@ import traceback
 import weakref
 from typing import Any, Callable, NamedTuple, Sequence, Tuple
 
+from ...core import stacks
 from ...core.errors import Error, is_ours, is_script_file
 from ...core.pages import round_up
 from ...core.peer import map_new_file, start_peer
@@ -40,6 +41,7 @@ class Kind(enum.IntEnum):
     """What a request asks for."""
 
     REDUCE = 0
+    REDUCE_SCATTER = enum.auto()
     BROADCAST = enum.auto()
     GATHER = enum.auto()
     EXCHANGE = enum.auto()
@@ -318,7 +320,7 @@ class Channel:
         """Returns whether another thread may yet make a request. Those of progress bars and idle pools do not."""
         threads = {thread.ident: thread for thread in threading.enumerate()}
         for ident, top in sys._current_frames().items():
-            is_idle = top.f_globals.get("__name__") == "concurrent.futures.thread"
+            is_idle = top.f_globals.get("__name__") in ("concurrent.futures.thread", stacks.__name__)
             if ident == threading.get_ident() or is_idle:
                 continue
 

@@ -42,6 +42,8 @@ FUNCTIONS = {
 SHARED_PIECE = 2 << 20
 NETWORK_PIECE = 32 << 20
 
+INLINE_BYTES = 2 << 10  # a sum of this size takes only one round; see collectives.go
+
 Blocks = Sequence[Optional[torch.Tensor]]  # one for each rank
 
 bucket_numbers = itertools.count(1)
@@ -223,6 +225,15 @@ def sparse_tensor(places: torch.Tensor, values: torch.Tensor, shape: torch.Size)
         return torch.sparse_coo_tensor(places.t(), values, shape)
 
 
+def can_scatter(output: torch.Tensor, parts: list[torch.Tensor], op: str) -> bool:
+    """Returns whether a reduce_scatter can send half the bytes of an all-reduce, and has enough of them to gain by that."""
+    are_alike = all(
+        (part.numel(), part.dtype, part.layout) == (output.numel(), output.dtype, torch.strided) for part in parts
+    )
+    is_known = output.dtype in ELEMENTS and op in ("SUM", "AVG", "MIN", "MAX", "PRODUCT")
+    return are_alike and is_known and len(parts) * output.numel() * output.element_size() > INLINE_BYTES
+
+
 def _text(name: str, count: object, dtype: torch.dtype) -> str:
     return f"{name} of {count} {str(dtype)[6:]}\n{script_line()}"
 
@@ -302,6 +313,24 @@ class Group:
         is_whole = self.place.has_codec or memory.size < 2 * self._piece  # a codec has one set of residuals for a bucket
         piece = max(memory.size, 1) if is_whole else self._piece
         return self._in_pieces(call, memory, piece, sends=True, receives=True, waits=waits)
+
+    def reduce_scatter(self, name: str, output: torch.Tensor, parts: list[torch.Tensor], op: str, waits: bool) -> Operation:
+        """Fills output with the reduction of the parts that all ranks have for this one. can_scatter must hold."""
+        sources = [Memory([part]) for part in parts]
+        target = Memory([output], is_input=False)
+        text = _text(name if op == "SUM" else f"{name} ({op})", self.size * output.numel(), output.dtype)
+        call = Call(Kind.REDUCE_SCATTER, text, self._number, 0, 0, ELEMENTS[output.dtype], OPS[op])
+
+        # Each request has the same range of every part, so that all links are busy.
+        piece = self._piece // self.size // output.element_size() * output.element_size()
+        requests: list[Request] = []
+        for start in range(0, target.size, piece):
+            length = min(piece, target.size - start)
+            spans = list(itertools.chain.from_iterable(source.part(start, length) for source in sources))
+            if waits and requests:
+                self.channel.wait(requests.pop(), self.timeout)
+            requests.append(self.channel.post(call, spans, self.size * length, functools.partial(target.fill, start)))
+        return Operation(self, requests)
 
     def _in_pieces(self, call: Call, memory: Memory, piece: int, sends: bool, receives: bool, waits: bool) -> Operation:
         requests: list[Request] = []

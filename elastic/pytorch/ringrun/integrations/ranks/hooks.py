@@ -12,6 +12,8 @@ from typing import Any
 
 from ...core import worker
 from ...core.imports import when_imported
+from .. import written
+from . import lone_trainer
 from .lifetime import at_exit
 
 # The modules of Horovod, and those of the folder horovod that have their names.
@@ -41,7 +43,9 @@ def install() -> None:
     """Is called once, before the script."""
     worker.note_report_pipe()
     worker.explain_exceptions()
+    written.install()
     when_imported("torch.distributed.distributed_c10d", _wrap_init)
+    when_imported("transformers.trainer_callback", lone_trainer.watch)
     sys.meta_path.insert(0, _HorovodImporter())
     atexit.register(lambda: [handler() for handler in at_exit])
 

@@ -11,7 +11,7 @@ import torch.distributed as dist
 
 from ...core import pages
 from ...core.errors import Error, script_line
-from .collectives import FUNCTIONS, NEW_BUCKET, Group, Operation, assign, bucket_numbers, sparse_tensor
+from .collectives import FUNCTIONS, NEW_BUCKET, Group, Operation, assign, bucket_numbers, can_scatter, sparse_tensor
 from .work import ENDED, Caller, OpType, Tensors, Work, complete, ended_work, is_within_pass, work_of_this_pass
 
 
@@ -150,11 +150,20 @@ class Methods:
         for output, parts in zip(outputs, inputs):
             if len(parts) != self._group.size or parts[self._group.rank].numel() != output.numel():
                 raise Error(f"{script_line()}: reduce_scatter needs an input of the output's size for each rank")
-
-            totals = [part.detach().clone() for part in parts]
-            operation.merge(self._reduce("reduce_scatter", totals, opts, caller.waits))
-            operation.then(functools.partial(assign, output, totals[self._group.rank]))
+            operation.merge(self._reduce_scatter(output, parts, opts, caller.waits))
         return self._work(OpType.REDUCE_SCATTER, operation, outputs, caller)
+
+    def _reduce_scatter(self, output: torch.Tensor, parts: Tensors, options: Any, waits: bool) -> Operation:
+        group = self._group
+        op = _op_of(options)
+        if not can_scatter(output, parts, op):
+            totals = [part.detach().clone() for part in parts]
+            return self._reduce("reduce_scatter", totals, options, waits).then(lambda: assign(output, totals[group.rank]))
+
+        if op != "AVG":
+            return group.reduce_scatter("reduce_scatter", output, parts, op, waits)
+        summing = group.reduce_scatter("reduce_scatter (AVG)", output, parts, "SUM", waits)
+        return summing.then(lambda: _divide([output], group.size))
 
     def reduce_scatter_single_coalesced(self, outputs: Tensors, inputs: Tensors, opts: Any) -> Any:
         return self.reduce_scatter(outputs, [self._split(each.reshape(-1), []) for each in inputs], opts)

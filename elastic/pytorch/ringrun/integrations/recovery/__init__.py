@@ -8,6 +8,7 @@ script, so nothing needs to be known about it.
     spare        when one is forked, and how it takes over; pacing has the limits on its age and its journal
     unsharing    the pages that a rank changes after a fork
     workers      the workers of DataLoaders, which keep spares too
+    saves        torch's async_save, which is made to block
     notes        how the user learns of an obstacle
     patches      how calls of the script are intercepted
 

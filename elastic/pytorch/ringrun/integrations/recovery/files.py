@@ -25,6 +25,7 @@ import torch
 
 from ...core.errors import is_ours
 from ...core.imports import when_imported
+from ..written import record_path
 from .appends import Appends, Rank, warn_of_worker
 from .descriptors import Descriptor, describe, plain_lseek
 from .locks import Locks
@@ -235,7 +236,7 @@ def _path_of(file: Any, folder: int | None = None) -> str:
 
 
 def _holds_no_result(path: str) -> bool:
-    return "/__pycache__" in path or path.startswith("/proc/") or path.endswith(".lock")
+    return "/__pycache__" in path or path.startswith("/proc/") or path.endswith(".lock") or path == record_path()
 
 
 def _expect_unchanged(path: str, descriptor: int | None = None) -> Undo:

@@ -38,12 +38,15 @@ def start() -> None:
         os.execv(program, [program, "_keeper", str(child), str(_will)])
     _script = os.getpid()
 
-    from . import clocks, descriptors, forks, patches, pools
+    from ...core import stacks
+    from . import clocks, descriptors, forks, patches, pools, saves
 
     patches.install()
     clocks.install()
     forks.install()
     pools.install()
+    saves.install()
+    stacks.do_without_thread()
     descriptors.accept_inherited()
 
 

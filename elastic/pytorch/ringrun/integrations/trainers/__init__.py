@@ -9,15 +9,18 @@ For all frameworks:
     startup, launch       finding the framework, and how this worker was started
     driver, wrapping      what a framework's driver provides, and standing in for its methods
     run, carried          a peer's part in the run, and the script's attributes for a newcomer
+    settings              comparing the arguments of the workers
     feed                  the batches, in the order of one process
     division, evaluation  dividing an update, and an evaluation
     rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
     records, attributes   what a step does besides its gradient, and the changes to the script's objects
+    metrics               the objects of torchmetrics
     files, ending         folders that only some peers share, and the rest of the script
     values                nested values as bytes, and their rows
 
 The drivers:
 
-    hugging_face, hugging_face_callbacks
-    lightning_strategy, lightning_checks, lightning_fit, lightning_data, lightning_state, lightning_logs
+    hugging_face, hugging_face_beginnings, hugging_face_callbacks, hugging_face_gradients, hugging_face_settings
+    lightning_strategy, lightning_checks, lightning_fit, lightning_data, lightning_state, lightning_logs,
+    lightning_broadcasts
 """

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import argparse
 import collections
 import copy
 import dataclasses
+import functools
 import inspect
 import operator
 import sys
@@ -116,9 +118,10 @@ class Place:
             raise refusal(f"a step changes {self.name}, which is too large to be undone: change it in a hook after the step")
 
         was_replaced = self.present() is not value
-        self.holder[key] = value
-        if was_replaced and not self.has_changed():
-            return
+        if was_replaced:
+            self.holder[key] = value
+            if not self.has_changed():
+                return
         if isinstance(self.contents, int):
             for _ in self.appended() or ():
                 value.pop()
@@ -129,7 +132,7 @@ class Place:
 
 
 class Snapshot:
-    """The attributes of some objects at one time. It enters containers, and the objects of the script's own classes."""
+    """The attributes of some objects at one time. It enters containers, meters, and objects of the script's classes."""
 
     def __init__(self, roots: Roots) -> None:
         self.places: list[Place] = []
@@ -177,11 +180,18 @@ class Snapshot:
             place.contents = value.copy()
         elif isinstance(value, SEQUENCES):
             place.contents = list(value)
-            for i, item in enumerate(value):
-                if isinstance(item, list) or _is_plain_object(item):
-                    self._add(Place((*place.path, i), value, item))
+            self._add_items(place)
+        elif isinstance(value, tuple) and len(value) <= MOST_ITEMS:
+            self._add_items(place)
         elif serial.is_tensor(value) and not value.requires_grad and not value.is_inference():
             place.contents = value.clone() if is_buffer or value.numel() <= MOST_ELEMENTS else value._version
+
+    def _add_items(self, place: Place) -> None:
+        for i, item in enumerate(place.value):
+            # Most dicts in a list are the outputs of earlier steps, which would be slow to copy.
+            has_meters = isinstance(item, dict) and _is_plain_object(next(iter(item.values()), None))
+            if has_meters or isinstance(item, list) or _is_plain_object(item):
+                self._add(Place((*place.path, i), place.value, item))
 
 
 def find_holder(roots: Roots, path: Path) -> Any:
@@ -189,7 +199,7 @@ def find_holder(roots: Roots, path: Path) -> Any:
     holder: Any = roots[path[0]].entries
     for key in path[1:-1]:
         holder = holder[key]
-        if not isinstance(holder, (dict, *SEQUENCES)):
+        if not isinstance(holder, (dict, tuple, *SEQUENCES)):
             holder = vars(holder)
     return holder
 
@@ -243,11 +253,21 @@ def _names_in(code: types.CodeType) -> Iterator[str]:
 
 def _is_plain_object(value: Any) -> bool:
     """Returns whether a value is an object such as a meter. What a data set changes in itself is a cache."""
-    kind = type(value)
-    if kind is not types.SimpleNamespace and not is_script_class(kind):
+    kind: type = type(value)
+    if kind not in (types.SimpleNamespace, argparse.Namespace) and not _accumulates(kind) and not is_script_class(kind):
         return False
     others = (dict, set, *SEQUENCES, type, torch.nn.Module, torch.optim.Optimizer, Dataset)
     return hasattr(value, "__dict__") and not isinstance(value, others)
+
+
+@functools.lru_cache(maxsize=None)
+def _accumulates(kind: type) -> bool:
+    """Returns whether a class has the interface of a meter, a metric or an online estimator, and is not a progress bar.
+
+    The other objects of libraries hold caches, connections and paths, which must be neither undone nor sent to a peer.
+    """
+    is_meter = hasattr(kind, "update") and (hasattr(kind, "reset") or hasattr(kind, "compute"))
+    return (is_meter and not hasattr(kind, "refresh")) or hasattr(kind, "partial_fit")
 
 
 def _refill(container: Any, contents: Any) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Iterable
 import torch
 
 from ...core.errors import note_once
-from . import attributes, values
+from . import attributes, metrics, values
 from .attributes import ABSENT, Roots, Snapshot
 
 
@@ -43,8 +43,14 @@ class Carried:
         # A teacher model is large, and usually stays as every process has loaded it.
         constant = [name for name, sums in self._first_sums.items() if sums == _sums(self._stateful[name])]
         states = {name: each.state_dict() for name, each in self._stateful.items() if name not in constant}
-        lost += [name for name, state in states.items() if values.stored_size(state) is None]
-        return {"changed": changed, "states": {name: states[name] for name in states if name not in lost}, "lost": lost}
+        counts = metrics.dump(metrics.metrics_in(self._roots))
+        lost += [name for name, state in {**states, **counts}.items() if values.stored_size(state) is None]
+        return {
+            "changed": changed,
+            "states": {name: states[name] for name in states if name not in lost},
+            "metrics": {name: counts[name] for name in counts if name not in lost},
+            "lost": lost,
+        }
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
         """Replaces this process's changes with those of another."""
@@ -60,6 +66,7 @@ class Carried:
                 lost.append(".".join(map(str, path)))
         for name in saved["states"].keys() & self._stateful.keys():
             self._stateful[name].load_state_dict(saved["states"][name])
+        metrics.load(metrics.metrics_in(self._roots), saved.get("metrics", {}))
 
         if lost:
             note_once(

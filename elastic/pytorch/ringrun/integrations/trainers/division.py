@@ -11,10 +11,12 @@ from typing import Any, Callable, Iterable, Iterator
 import torch
 
 from ...core import ballots
+from ...core.jobs import meeting
 from ...core.peer_session import PeerSession
 from ...core.reader import reseed
 from ...core.session import Loss, Piece
 from ...core.stepper import Division
+from ...core.trials import seed_for_part
 from . import merging, rows, terms, values
 from .feed import Update
 from .merging import Part
@@ -43,7 +45,7 @@ class Work:
         """Calls step for some rows of a batch, with the random numbers of their place in the run."""
         span, whole = self.update.spans[batch], self.update.whole
         data = values.take_rows(self.update.data[batch], len(span), taken)
-        reseed(seed, whole.epoch, whole.first + span.start + taken.start)
+        reseed(seed_for_part(seed), whole.epoch, whole.first + span.start + taken.start)
         with torch.enable_grad():
             return rows.check_no_draws(lambda: self.step(batch, data)) if is_probe else self.step(batch, data)
 
@@ -100,7 +102,7 @@ class Attempt:
         except (values.NoRows, terms.Unknown) as objection:
             self._report["verdict"] = vars(Verdict(objection=str(objection)))
             found = None
-        everybody = self._session.jobs.exchange("terms", found)
+        everybody = self._session.jobs.exchange(meeting("terms"), found)
         if everybody is None:
             return self._send(range(0), [])
 

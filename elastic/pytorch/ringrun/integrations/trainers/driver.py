@@ -9,7 +9,8 @@ import torch
 
 from . import attributes
 from .attributes import Root, Roots
-from .records import metrics_of
+from .metrics import metrics_of
+from .settings import Settings
 
 
 class Driver(Protocol):
@@ -40,6 +41,8 @@ class Setup:
         stopping: The flags by which a step asks the framework to stop.
         helpers: The script's callbacks and the like, by name.
         loggers: See Recorder.
+        settings: The arguments and hyperparameters, which the peers compare.
+        objection: Why batches must stay whole, if that is known without a probe.
     """
 
     name: str
@@ -52,6 +55,8 @@ class Setup:
     stopping: Root
     helpers: dict[str, Any]
     loggers: list[tuple[Any, str]]
+    settings: Settings
+    objection: str = ""
 
 
 def roots_of(setup: Setup) -> tuple[Roots, Roots]:
@@ -71,5 +76,6 @@ def roots_of(setup: Setup) -> tuple[Roots, Roots]:
             others[name] = Root(vars(module), numbers.__contains__)
 
     owners = [setup.owner, *setup.model.modules()]
-    everything = {**of_steps, **others, **attributes.globals_of([*owners, *setup.helpers.values()])}
+    everything = {"the model": Root({"itself": setup.model}), **of_steps, **others}  # the model has metrics
+    everything.update(attributes.globals_of([*owners, *setup.helpers.values()]))
     return {**of_steps, **attributes.globals_of(owners)}, everything

@@ -30,6 +30,7 @@ class Evaluation:
         self._window: list[tuple[Any, bool, Record]] = []  # each batch, whether it is the last, and its record
         self._record: Record = None
         self._index = -1
+        self._has_written = False  # a step of the last window
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._loader, name)
@@ -70,21 +71,26 @@ class Evaluation:
         self._window = list(zip(batches, ends, records or [None] * len(batches)))
 
     def _divide(self, batches: list[Any]) -> list[Record] | None:
-        """Returns a record for each batch, or None if each peer must do the rest itself."""
+        """Returns the records of the batches, or None if each peer must do the rest itself."""
         run = self._run
         record = None
         if run.rank < len(batches):
             step = functools.partial(self._step, batches[run.rank])
             _, record = run.recorder.record(lambda: (None, self._seeded(self._index + run.rank, step)))
 
-        everybody = run.exchange(f"evaluation {self._index} {len(batches)}", (record, run.recorder.obstacle))
+        mine = record, run.recorder.obstacle, run.recorder.only_writes
+        everybody = run.exchange(f"evaluation {self._index} {len(batches)}", mine)
         if everybody is None:
             return None
-        for record, obstacle in everybody[: len(batches)]:
-            if record is None:
+
+        # Many scripts log an example of one batch. All peers then run these few steps, and go on dividing the later ones.
+        lacking = [(obstacle, only_writes) for record, obstacle, only_writes in everybody[: len(batches)] if record is None]
+        for obstacle, only_writes in lacking:
+            if self._has_written or not only_writes:
                 run.tell(f"each peer evaluates everything, because the step of the evaluation {obstacle}", "evaluation")
                 return None
-        return [record for record, _ in everybody]
+        self._has_written = bool(lacking)
+        return [None if lacking else record for record, _, _ in everybody]
 
     def _seeded(self, index: int, step: Callable[[], Any]) -> Any:
         with seeded(0):

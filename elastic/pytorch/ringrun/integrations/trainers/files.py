@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
+import shutil
 import zlib
 from pathlib import Path
 from typing import Any, Iterator
@@ -98,6 +99,18 @@ def within(folder: str, name: str) -> str:
     if Path(name).is_absolute() or ".." in Path(name).parts:
         raise Error(f"another peer has named the file {name!r}, which lies outside of {folder}")
     return os.path.join(folder, name)
+
+
+def copy_folder(source: str, target: str) -> None:
+    """Copies a folder on this host. The target appears only when it is complete; other workers may copy it too."""
+    draft = Path(target).with_name(PREFIX + secrets.token_hex(8))
+    try:
+        shutil.copytree(source, draft)
+        draft.rename(target)
+    except OSError:
+        shutil.rmtree(draft, ignore_errors=True)
+        if not os.path.isdir(target):
+            raise
 
 
 def _listing(path: Path) -> dict[str, Any]:

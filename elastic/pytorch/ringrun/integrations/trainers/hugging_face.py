@@ -1,4 +1,4 @@
-"""Drives Hugging Face's Trainer, and its subclasses such as Seq2SeqTrainer and TRL's SFTTrainer."""
+"""Drives Hugging Face's Trainer, and its subclasses such as Seq2SeqTrainer and some trainers of TRL."""
 
 from __future__ import annotations
 
@@ -16,17 +16,21 @@ import torch
 from torch.utils.data import DataLoader
 from transformers.trainer import Trainer
 
-from ...core.environment import check_accelerate
-from ...core.errors import Error, refusal
+from ...core.environment import check_accelerate, has_checkpoint
+from ...core.errors import refusal
+from ...core.jobs import meeting
 from ...core.modes import Mode
 from . import launch, wrapping
 from .attributes import Root
 from .division import Work
-from .driver import Setup
+from .driver import Setup, roots_of
 from .evaluation import Evaluation
 from .feed import Feed, Reading, Update, draw_as_iterator
-from .files import within
+from .files import copy_folder, within
+from .hugging_face_beginnings import CARRIED_TYPES, Beginning
 from .hugging_face_callbacks import Callbacks
+from .hugging_face_gradients import OuterGradients
+from .hugging_face_settings import settings_of
 from .run import Replaced, Run
 
 # The private names in use. The counters exist once training has begun.
@@ -44,6 +48,9 @@ NEWER_COUNTERS = ("_initial_global_step", "_initial_num_input_tokens_seen")
 # The other fields of TrainerState follow from the arguments, or from the host.
 PROGRESS = ("epoch", "global_step", "num_input_tokens_seen", "total_flos", "log_history", "best_metric", "best_global_step")
 
+# Only the loop causes these events. A script may cause others, such as on_log, on one peer alone.
+LOOP_EVENTS = ("on_epoch_begin", "on_step_begin", "on_step_end", "on_epoch_end")
+
 UNSUPPORTED = {
     "auto_find_batch_size": "set a batch size that fits all hosts",
     "ignore_data_skip": "remove it, since ringrun skips by index",
@@ -51,7 +58,13 @@ UNSUPPORTED = {
     "activation_offloading": "use gradient checkpointing",
     "parallelism_config": "remove it, since each peer must have the whole model",
 }
-TRL_TRAINERS = ("SFTTrainer", "BaseTrainer", "_BaseTrainer")
+BEHIND = "the run is behind the checkpoint of Trainer on this host: remove resume_from_checkpoint"
+FIXED_RANKS = "leave -elastic out to run the script with fixed ranks, and without GPUs also set use_cpu=True"
+
+# The batches of these stay whole. Some of DPO's losses sort the pairs, which no probe shows while the model equals its
+# reference. Their logs do not follow from parts either, so each peer would repeat both forward passes.
+TRAINERS_OF_PAIRS = ("DPOTrainer", "RewardTrainer")
+TRL_TRAINERS = ("SFTTrainer", *TRAINERS_OF_PAIRS, "BaseTrainer", "_BaseTrainer")
 
 
 def drive_all(trainer_class: Any) -> None:
@@ -76,9 +89,10 @@ def _train(trainer: Any, plain: Callable[..., Any], resume_from_checkpoint: Any 
         return plain(resume_from_checkpoint, *rest, **options)
     _check(trainer)
 
-    # A newcomer gets its state from the run, whose newest checkpoint may be half written.
-    with _Driver(trainer).driving():
-        return plain(None if launch.is_newcomer() else resume_from_checkpoint, *rest, **options)
+    # The run's state replaces Trainer's checkpoint, which may be half written, or in an epoch that the run has not reached.
+    is_superseded = bool(resume_from_checkpoint) and (launch.is_newcomer() or has_checkpoint())
+    with _Driver(trainer, needs_state=is_superseded and not launch.is_newcomer()).driving():
+        return plain(None if is_superseded else resume_from_checkpoint, *rest, **options)
 
 
 def _check(trainer: Any) -> None:
@@ -96,26 +110,33 @@ def _check(trainer: Any) -> None:
     }
     for name in ("_inner_training_loop", "_run_epoch"):
         obstacles[f"a Trainer with its own {name}"] = wrapping.overrides(trainer, Trainer, name)
-    for base in type(trainer).__mro__:
-        is_of_trl = base.__module__.startswith("trl.")
-        obstacles[f"TRL's {base.__name__}, only its SFTTrainer"] = is_of_trl and base.__name__ not in TRL_TRAINERS
+    for name in _classes_of_trl(trainer):
+        obstacles[f"TRL's {name}, only its SFTTrainer, DPOTrainer and RewardTrainer"] = name not in TRL_TRAINERS
 
     for name, applies in obstacles.items():
         if applies:
-            raise refusal(f"-elastic does not support {name}: leave -elastic out to run the script with fixed ranks")
+            raise refusal(f"-elastic does not support {name}: {FIXED_RANKS}")
+
+
+def _classes_of_trl(trainer: Any) -> list[str]:
+    return [base.__name__ for base in type(trainer).__mro__ if base.__module__.startswith("trl.")]
 
 
 class _Driver:
-    """The Driver of one call of train."""
+    """The Driver of one call of train. With needs_state, a checkpoint of ringrun stands in for one of Trainer."""
 
     _run: Run
+    _outer: OuterGradients
 
-    def __init__(self, trainer: Any) -> None:
+    def __init__(self, trainer: Any, needs_state: bool) -> None:
         self._trainer = trainer
+        self._needs_state = needs_state
         self._callbacks = Callbacks(trainer, launch.is_founder())
         self._wrappers = wrapping.Wrappers()
         self._has_entered = False
         self._has_stopped_early = False
+        self._beginnings: dict[str, Beginning] = {}  # by event
+        self._earlier_folders: list[str] = []  # where the loaded state has its best checkpoint
 
         self._epoch = 0
         self._index = 0  # of the next batch to fetch
@@ -155,8 +176,26 @@ class _Driver:
         }
         for name, wrapper in wrappers.items():
             self._wrappers.wrap(trainer, name, wrapper)
+        self._outer = OuterGradients(trainer.model, trainer.optimizer.optimizer)
         self._share_update()
 
+        set_epoch = getattr(loader, "set_epoch", lambda _: None)
+        reading = Reading(trainer.args.gradient_accumulation_steps, trainer.args.seed, set_epoch)
+        reading.ahead = int(_unwrapped(loader) is not loader)
+        with contextlib.suppress(TypeError):  # a stream has no length
+            reading.limit = len(loader)
+
+        self._run = Run(self, self._setup(), Feed(_unwrapped(loader), reading))
+        self._has_entered = True
+        self._run.enter()
+
+        if self._needs_state:
+            if self._run.target is None:
+                raise refusal("the folder of -checkpoint has only another run's files: name an empty one")
+            self._run.tell("resume_from_checkpoint is ignored, because the run resumes from -checkpoint")
+
+    def _setup(self) -> Setup:
+        trainer = self._trainer
         declared = {"scheduler": trainer.lr_scheduler, "scaler": trainer.accelerator.scaler}
         setup = Setup(
             name="the Trainer of transformers",
@@ -169,16 +208,11 @@ class _Driver:
             stopping=Root(vars(trainer.control), {"should_training_stop", "should_epoch_stop"}.__contains__),
             helpers=self._callbacks.of_script(),
             loggers=[(trainer, "log")],
+            settings=settings_of(trainer),
         )
-        set_epoch = getattr(loader, "set_epoch", lambda _: None)
-        reading = Reading(trainer.args.gradient_accumulation_steps, trainer.args.seed, set_epoch)
-        reading.ahead = int(_unwrapped(loader) is not loader)
-        with contextlib.suppress(TypeError):  # a stream has no length
-            reading.limit = len(loader)
-
-        self._run = Run(self, setup, Feed(_unwrapped(loader), reading))
-        self._has_entered = True
-        self._run.enter()
+        if set(TRAINERS_OF_PAIRS).intersection(_classes_of_trl(trainer)):
+            setup.objection = "a batch of chosen and rejected texts stays whole"
+        return setup
 
     def _share_update(self) -> None:
         """Leaves clipping and the optimizer's step to the session, which divides them among the peers of a host."""
@@ -186,6 +220,8 @@ class _Driver:
         reads_gradients = any(map(self._callbacks.script_handles, ("on_pre_optimizer_step", "on_optimizer_step")))
         clips_itself = any(wrapping.overrides(trainer, Trainer, name) for name in ("_clip_grad_norm", "_get_grad_norm"))
         if reads_gradients or clips_itself or trainer.accelerator.scaler is not None:
+            return
+        if self._outer.parameters:  # the session would clip these too, and Trainer does not
             return
 
         def get_norm(_: Any, grad_norm: float | None = None) -> float:
@@ -215,13 +251,13 @@ class _Driver:
         while True:
             if self._run.target is not None:
                 epoch, self._index = self._run.target
-                if self._has_stopped_early or trainer.state.global_step >= trainer.state.max_steps:
+                if self._is_finished():
                     trainer.control.should_training_stop = True
                     return
                 if epoch > self._epoch:
                     return
                 if epoch < self._epoch:
-                    raise refusal("the run is behind the checkpoint of Trainer: remove resume_from_checkpoint")
+                    raise refusal(BEHIND)
                 options.update(epochs_trained=epoch, steps_trained_in_current_epoch=self._index)
                 options["resume_from_checkpoint"] = os.devnull
 
@@ -232,7 +268,15 @@ class _Driver:
                 plain(**options)
                 return
 
+    def _is_finished(self) -> bool:
+        state = self._trainer.state
+        return bool(self._has_stopped_early or state.global_step >= state.max_steps)
+
     def _call_event(self, plain: Callable[..., Any], event: str, *arguments: Any, **options: Any) -> Any:
+        if event in CARRIED_TYPES and not self._has_entered:
+            _, roots = roots_of(self._setup())
+            self._beginnings[event] = Beginning(event, roots, is_needed=self._trainer.state.global_step > 0)
+
         target = self._run.target if self._has_entered else None
         if event == "on_epoch_begin" and target is not None and target[0] > self._epoch + 1:
             return self._trainer.control
@@ -241,7 +285,7 @@ class _Driver:
         # A callback may decide by the clock, or by a metric that another processor rounds differently.
         may_differ = event == "on_evaluate" or (event != "on_prediction_step" and self._callbacks.script_handles(event))
         if may_differ and self._has_entered and self._run.session.is_updating:
-            vars(control).update(self._run.agree(event, vars(control)))
+            vars(control).update(self._run.agree(meeting(event) if event in LOOP_EVENTS else event, vars(control)))
         return control
 
     def _get_batch_samples(self, plain: Callable[..., Any], _: Any, count: int, *rest: Any) -> Any:
@@ -269,12 +313,15 @@ class _Driver:
 
         def step(_: int, inputs: Any) -> tuple[Any, Any]:
             counted = _TokenCount(trainer)
-            loss, result = _without_backward(trainer, lambda: plain(model, inputs, items))
-            return loss, (result, counted.take())
+            with self._outer.watching() as cleared:
+                loss, result = _without_backward(trainer, lambda: plain(model, inputs, items))
+            return loss, (result, counted.take(), cleared)
 
         if not self._tokens:
+            self._keep_outer_gradients()
             self._run.compute(Work(self._update, step, 1.0, trainer.accelerator.scaler))
-        result, tokens = self._run.replay(len(self._tokens))
+        result, tokens, cleared = self._run.replay(len(self._tokens))
+        self._outer.add_kept(len(self._tokens), cleared)
 
         # A change between two batches would make the run check whether the loss depends on it.
         self._tokens.append(tokens)
@@ -282,6 +329,10 @@ class _Driver:
             for each in self._tokens:
                 _TokenCount(trainer).add(each, "train")
         return result
+
+    def _keep_outer_gradients(self) -> None:
+        if self._run.target is None:  # otherwise they have come with the state
+            self._outer.keep()
 
     def _evaluation_loop(self, plain: Callable[..., Any], dataloader: Any, *arguments: Any, **options: Any) -> Any:
         trainer = self._trainer
@@ -326,7 +377,10 @@ class _Driver:
         trainer = self._trainer
         if not self._has_entered:  # Trainer's own checkpoint was of the last step
             self._enter(trainer.callback_handler.train_dataloader)
+            if self._run.target is not None and not self._is_finished():
+                raise refusal(BEHIND)
 
+        self._keep_outer_gradients()
         self._has_stopped_early = trainer.state.global_step < trainer.state.max_steps
         self._run.finish(trainer.args.output_dir)
         self._wrappers.close()
@@ -334,7 +388,8 @@ class _Driver:
 
         best = trainer.state.best_model_checkpoint
         if trainer.args.load_best_model_at_end and best and not os.path.isdir(best):
-            raise Error(f"the best checkpoint, {best}, is not on this host: copy it here, and resume with -checkpoint")
+            wanted = os.path.join(self._folders_of_best()[0], os.path.basename(best))
+            raise refusal(f"the best checkpoint is not on this host: copy it to {wanted}, and resume with -checkpoint")
         return plain(*arguments, **options)
 
     # For the Run.
@@ -346,6 +401,9 @@ class _Driver:
             "progress": {name: getattr(trainer.state, name) for name in PROGRESS},
             "counters": {name: getattr(trainer, name) for name in COUNTERS + NEWER_COUNTERS if hasattr(trainer, name)},
             "best": best and os.path.basename(best),
+            "folders of best": self._folders_of_best(),
+            "beginnings": {event: each.state_dict() for event, each in self._beginnings.items()},
+            "outer gradients": self._outer.kept,
             "callbacks": self._callbacks.state_dict(),
             "stopped": self._has_stopped_early,
         }
@@ -356,9 +414,31 @@ class _Driver:
         vars(trainer).update((name, value) for name, value in saved["counters"].items() if name in COUNTERS + NEWER_COUNTERS)
         self._callbacks.load_state_dict(saved["callbacks"])
         self._has_stopped_early = saved["stopped"]
+        for event, beginning in reversed(self._beginnings.items()):  # the later one would undo what the earlier has loaded
+            beginning.load_state_dict(saved.get("beginnings", {}).get(event))
+        self._outer.kept = saved.get("outer gradients", {})
 
         if saved["best"] != os.path.basename(trainer.state.best_model_checkpoint or ""):
             trainer.state.best_model_checkpoint = saved["best"] and within(trainer.args.output_dir, saved["best"])
+        self._earlier_folders = saved.get("folders of best", [])
+        if saved["best"] and not launch.is_newcomer():  # a newcomer gets it from the peers
+            self._fetch_best(trainer.state.best_model_checkpoint)
+
+    def _folders_of_best(self) -> list[str]:
+        """Returns where a resumed run can find the best checkpoint. Its working directory may differ, or have moved."""
+        best = self._trainer.state.best_model_checkpoint
+        if not best:
+            return []
+        if self._earlier_folders and not os.path.isdir(best):
+            return self._earlier_folders
+        return [os.path.dirname(os.path.abspath(best)), os.path.dirname(best)]
+
+    def _fetch_best(self, best: str) -> None:
+        """Copies the best checkpoint from the output folder of an earlier start, whose name may have had the time in it."""
+        for folder in self._earlier_folders:
+            earlier = os.path.join(folder, os.path.basename(best))
+            if not os.path.isdir(best) and os.path.isfile(os.path.join(earlier, "trainer_state.json")):
+                copy_folder(earlier, best)
 
     def set_reporter(self, reports: bool) -> None:
         self._callbacks.set_reporter(reports)
@@ -369,7 +449,7 @@ class _Driver:
 
 
 class _TokenCount:
-    """The running total that SFTTrainer keeps within its steps. A record can carry only what one step adds to it."""
+    """The running total that a trainer of TRL keeps within its steps. A record can carry only what one step adds to it."""
 
     def __init__(self, trainer: Any) -> None:
         self._trainer = trainer

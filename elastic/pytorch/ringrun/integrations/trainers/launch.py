@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from ...core.environment import find_ringrun
-from ...core.errors import note
+from ...core.errors import note, shorten_refusals
 
 
 def can_join() -> bool:
@@ -13,7 +13,11 @@ def can_join() -> bool:
     if "RINGRUN_JOINED" in os.environ:
         note("only the first training of a script is elastic; this one runs in a single process")
         return False
-    return find_ringrun() is not None
+    if find_ringrun() is None:
+        return False
+
+    shorten_refusals()  # for a script that has named the integration itself
+    return True
 
 
 def is_founder() -> bool:

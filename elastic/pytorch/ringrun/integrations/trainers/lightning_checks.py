@@ -53,7 +53,10 @@ CALLBACKS = (
     "WeightAveraging",
 )
 
-FIXED_RANKS = "leave -elastic out to run the script with fixed ranks"
+# A Tuner adds these callbacks itself.
+TUNER_METHODS = {"LearningRateFinder": "Tuner.lr_find", "BatchSizeFinder": "Tuner.scale_batch_size"}
+
+FIXED_RANKS = 'use fixed ranks: leave -elastic out, and set strategy="ddp", and devices= to the number of workers per host'
 
 
 def check(package: Any, trainer: Any) -> None:
@@ -79,6 +82,9 @@ def check(package: Any, trainer: Any) -> None:
     for callback in trainer.callbacks:
         for base in type(callback).__mro__:
             if base.__module__.startswith(f"{name}.") and base.__name__ not in CALLBACKS:
+                if base.__name__ in TUNER_METHODS:
+                    what = f"{TUNER_METHODS[base.__name__]}, or its callback {base.__name__}"
+                    _refuse(what, "run it once with plain python, and put the value that it finds in its place")
                 _refuse(f"the callback {base.__name__}", f"remove it, or {FIXED_RANKS}")
             if base.__name__ == "GradientAccumulationScheduler" and launch.accumulation_factor() > 1:
                 _refuse("-accumulate with a GradientAccumulationScheduler", "multiply its values instead")

@@ -7,12 +7,13 @@ import functools
 import math
 import os
 import time
+import types
 from typing import Any, Callable, Iterator, Mapping
 
 import torch
 
 from ...core.errors import refusal
-from ...core.jobs import turn
+from ...core.jobs import meeting, turn
 from ...core.model import is_same, parameters_of
 from ...core.reader import reseed
 from ...core.seeds import seeded
@@ -27,9 +28,31 @@ from .lightning_data import Fetcher, Unread
 from .lightning_logs import Logs
 from .lightning_state import State
 from .run import Replaced, Run
+from .settings import Settings
 from .wrapping import Wrappers
 
 TRANSFER_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+BATCH_HOOKS = (
+    "on_train_batch_end",
+    "on_train_batch_start",
+    "on_before_backward",
+    "on_after_backward",
+    "on_before_optimizer_step",
+    "on_before_zero_grad",
+)
+
+# The options of Trainer that must be equal on all workers.
+BINDING = (
+    "max_epochs",
+    "max_steps",
+    "accumulate_grad_batches",
+    "gradient_clip_val",
+    "gradient_clip_algorithm",
+    "limit_train_batches",
+    "limit_val_batches",
+    "val_check_interval",
+    "check_val_every_n_epoch",
+)
 
 
 class Fit:
@@ -56,6 +79,9 @@ class Fit:
         self._evaluation: Evaluation | None = None
         self._unplayed: int | None = None  # the batch of the update whose training_step comes next
         self._computed_at = math.inf
+        self._has_batch_hooks = False
+        self._has_repeated_step = False  # on all peers, for the present batch
+        self._has_validated = False  # likewise
         self._plain_step = trainer.strategy.training_step
         self._plain_validation = trainer.strategy.validation_step
 
@@ -113,11 +139,15 @@ class Fit:
 
         if not self._has_entered:  # Lightning's own checkpoint was of the last step
             self._enter()
-            self._finish()
+            if self._run.target is None or self._loop.skip:
+                self._finish()
+            else:  # the checkpoint of the run is an earlier one, and has replaced it
+                plain()
 
     def _on_run_start(self, plain: Callable[[], None]) -> None:
         plain()
-        self._enter()
+        if not self._has_entered:
+            self._enter()
 
     def _on_run_end(self, plain: Callable[[], None]) -> None:
         self._finish()
@@ -143,12 +173,15 @@ class Fit:
         for saver in self._state.savers:
             wrappers.replace(saver, "file_exists", functools.partial(self._file_exists, saver))
 
+        self._state.broadcasts.find_holders()
         self._run = Run(self, self._setup(), self._new_feed(0))
         self._has_entered = True
         self._fetcher = Fetcher(self._run, trainer)
         self._run.enter()
         if self._run.target is None:
-            self._state.adopt_versions(self._run.agree("versions", self.logs.versions()))
+            versions, broadcasts = self._run.agree(meeting("start"), (self.logs.versions(), self._state.broadcasts.dump()))
+            self._state.adopt_versions(versions)
+            self._state.broadcasts.load(broadcasts)
         else:
             self._move_to_target()
 
@@ -177,6 +210,10 @@ class Fit:
             stopping=Root(vars(trainer), {"should_stop"}.__contains__),
             helpers=attributes.by_class(helpers),
             loggers=[(self._module, "log"), *((logger, "log_metrics") for logger in trainer.loggers)],
+            settings=Settings(
+                binding={name: getattr(trainer, name) for name in BINDING},
+                others={"hparams": self._module.hparams, "datamodule.hparams": getattr(trainer.datamodule, "hparams", {})},
+            ),
         )
 
     def _finish(self) -> None:
@@ -217,25 +254,32 @@ class Fit:
     def _on_epoch_start(self, plain: Callable[[Any], None], fetcher: Fetcher) -> None:
         if self._run.target is not None:
             self._loop.epoch_loop.batch_progress.current.increment_by(self._run.target[1])
+        if self._script_handles("on_train_epoch_start"):
+            self._agree_on_stopping("as the epoch begins")
+
+        self._has_batch_hooks = any(map(self._script_handles, BATCH_HOOKS))
         fetcher.reset()
         plain(fetcher)
 
     def _after_batch(self, plain: Callable[[Any], None], fetcher: Fetcher) -> None:
-        if self._script_handles("on_train_batch_end"):
-            self._agree_on_stopping()
+        if self._has_batch_hooks or self._has_repeated_step:
+            self._agree_on_stopping(f"after batch {fetcher.fetched}")
+        self._has_repeated_step = False
         plain(fetcher)
 
-        if self._evaluation is not None:
-            self._evaluation = None
-            self._agree_on_stopping()
+        self._evaluation = None
+        if self._has_validated:
+            self._has_validated = False
+            self._agree_on_stopping(f"after validating at batch {fetcher.fetched}")
 
     def _after_epoch(self, plain: Callable[[], None]) -> None:
         plain()
-        self._agree_on_stopping()
+        self._agree_on_stopping("after the epoch")
 
-    def _agree_on_stopping(self) -> None:
-        """A hook may decide that by the clock."""
-        self._trainer.should_stop = self.agree(bool(self._trainer.should_stop))
+    def _agree_on_stopping(self, moment: str) -> None:
+        """A hook may decide that by the clock, or only on the peer that reports."""
+        if self._run.session.is_updating:
+            self._trainer.should_stop = self._run.agree(meeting(f"stop {moment}"), bool(self._trainer.should_stop))
 
     # Updates.
 
@@ -247,6 +291,7 @@ class Fit:
             return plain(optimizer, index, arguments)
 
         def step(batch: int, data: Any) -> tuple[Any, Any]:
+            self._has_repeated_step = not self._run.recorder.is_recording
             with self._in_hook("training_step"):
                 result = self._plain_step(*[data, index + batch][: len(arguments)])
             return result.get("loss") if isinstance(result, Mapping) else result, result
@@ -315,6 +360,7 @@ class Fit:
         loop = self._loop.epoch_loop.val_loop
         if not self._run.session.is_updating:
             return
+        self._has_validated = True
         if self._script_handles("on_validation_batch_start"):
             self._run.tell("each peer validates everything, because on_validation_batch_start must run before each step")
             return
@@ -334,27 +380,42 @@ class Fit:
 
     # For the strategy.
 
-    def agree(self, decision: bool) -> bool:
-        """Returns the decision of the oldest peer."""
-        return bool(self._run.agree("decision", decision)) if self._is_updating else decision
+    def broadcast(self, value: Any, caller: types.FrameType) -> Any:
+        """Returns the value of the oldest peer, if that can be stored, and the peer can be reached."""
+        # Besides decisions, Lightning itself broadcasts only paths, which may differ between hosts.
+        is_of_lightning = caller.f_globals["__name__"].startswith(self._package.__name__ + ".")
+        if is_of_lightning and not isinstance(value, bool):
+            return value
+        if self._is_recording:  # the other peers are computing other rows
+            return value
+        if not self._has_entered:
+            if launch.is_founder() and not is_of_lightning:
+                self._state.broadcasts.add(value)
+            return value
+
+        mine = [] if values.stored_size(value) is None else [value]
+        oldest = self._run.agree(f"broadcast by {caller.f_code.co_name}", mine)
+        return oldest[0] if oldest and not self.logs.reports else value
 
     def write(self, path: str, write: Callable[[], object]) -> None:
         """Writes or removes a file, once in each folder."""
-        if self._has_entered:
+        if self._is_recording:
+            self._run.recorder.withhold("saves a checkpoint")
+        elif self._has_entered:
             self._run.save(os.path.dirname(path), write)
         elif not launch.is_newcomer():
             _in_turn(write)
 
     def _file_exists(self, saver: Any, path: str, _: Any) -> bool:
         """Returns whether the name for a checkpoint is taken in the folder of any peer."""
-        exists = saver._fs.exists(path)
+        exists = saver._fs.exists(path) and not self._state.is_repeated(path)
         everybody = self._run.exchange("name", exists)
         if everybody is not None:
             return any(everybody)
 
         # Without the ring, another peer may have written this very checkpoint already.
         with contextlib.suppress(OSError):
-            return os.path.getmtime(path) < self._computed_at
+            return bool(exists) and os.path.getmtime(path) < self._computed_at
         return bool(exists)
 
     # For the Run.
@@ -369,7 +430,7 @@ class Fit:
         self.logs.set_reporter(reports)
 
     def kept_files(self) -> list[str]:
-        return self._state.checkpoints()
+        return [*self._state.checkpoints(), *self._state.configurations()]
 
     # Helpers.
 
@@ -378,8 +439,8 @@ class Fit:
         return getattr(self._trainer.precision_plugin, "scaler", None)
 
     @property
-    def _is_updating(self) -> bool:
-        return self._has_entered and self._run.session.is_updating
+    def _is_recording(self) -> bool:
+        return self._has_entered and self._run.recorder.is_recording
 
     def _script_handles(self, hook: str) -> bool:
         """Returns whether the module, the data module or a callback has a hook that Lightning does not define."""
@@ -401,6 +462,8 @@ class Fit:
     def _in_hook(self, name: str) -> Iterator[None]:
         with contextlib.closing(Wrappers()) as wrappers:
             wrappers.replace(self._module, "_current_fx_name", name)
+            if self._is_recording:
+                self.logs.hide_rank(wrappers, self._run.recorder.withhold)
             yield
 
 

@@ -1,14 +1,22 @@
-"""The state of a Lightning Trainer within an epoch. Its own checkpoints lack the running means and the metrics."""
+"""The state of a Lightning Trainer within an epoch. Its own checkpoints lack the running means."""
 
 from __future__ import annotations
 
+import contextlib
+import math
 import os
+import secrets
+import shutil
+import time
 from typing import Any
 
+import torch
+
 from ...core.errors import refusal
-from .files import within
+from . import launch, metrics
+from .files import PREFIX, within
+from .lightning_broadcasts import EarlyBroadcasts, saves_config
 from .lightning_logs import Logs
-from .records import metrics_of
 
 # The private names in use, by their owner.
 CONNECTOR = ("_progress_bar_metrics", "_logged_metrics", "_callback_metrics", "_current_fx", "_first_loop_iter")
@@ -33,6 +41,7 @@ class State:
 
     Attributes:
         savers: The ModelCheckpoints.
+        broadcasts: What the script has broadcast before the peers met.
     """
 
     def __init__(self, package: Any, trainer: Any, logs: Logs) -> None:
@@ -40,6 +49,8 @@ class State:
         self._beside_logs = [each for each in self.savers if _is_beside_logs(each, trainer)]
         self._trainer = trainer
         self._logs = logs
+        self._resumed_from = math.inf  # the time at which the earliest of the loaded states was saved
+        self.broadcasts = EarlyBroadcasts(trainer)
 
     def dump(self) -> dict[str, Any]:
         """Returns the state."""
@@ -52,7 +63,8 @@ class State:
             "accumulation": trainer.accumulate_grad_batches,
             "results": list(map(_dump_result, epoch_loop._results.values())),
             "connector": _some(trainer._logger_connector, CONNECTOR),
-            "metrics": self._dump_metrics(),
+            "broadcasts": self.broadcasts.dump(),
+            "time": min(time.time(), self._resumed_from),
             "callbacks": {name: each.state_dict() for name, each in self._stateful().items()},
             "savers": list(map(_dump_saver, self.savers)),
             "versions": self._logs.versions(),
@@ -76,15 +88,18 @@ class State:
         trainer.should_stop = saved["should_stop"]
         trainer.accumulate_grad_batches = saved["accumulation"]
 
-        self._load_metrics(saved["metrics"])
+        # Only earlier releases have the metrics here; see carried.py.
+        metrics.load(metrics.metrics_of(trainer.lightning_module), saved.get("metrics", {}))
+        self.broadcasts.load(saved.get("broadcasts", {}))
         self._load_results(epoch_loop._results, saved["results"])
         vars(trainer._logger_connector).update(saved["connector"])
         for name, each in self._stateful().items():
             if saved["callbacks"].get(name):
                 each.load_state_dict(saved["callbacks"][name])
 
-        self._logs.history = saved["history"]
         self.adopt_versions(saved["versions"])
+        self._logs.load(saved["history"])
+        self._resumed_from = saved.get("time", math.inf)
         for saver, state in zip(self.savers, saved["savers"]):
             _load_saver(saver, state)
 
@@ -104,25 +119,34 @@ class State:
             paths += [saver.best_model_path, *saver.best_k_models, saver.last_model_path]
         return list(dict.fromkeys(filter(None, paths)))
 
+    def configurations(self) -> list[str]:
+        """Returns the files in which LightningCLI has saved its settings, which it does only on the founder."""
+        paths = []
+        for callback in self._trainer.callbacks:
+            if saves_config(callback) and callback.already_saved and callback.save_to_log_dir:
+                paths.append(os.path.join(self._trainer.log_dir, callback.config_filename))
+        return paths
+
+    def is_repeated(self, path: str) -> bool:
+        """Returns whether a file is the checkpoint of this very step, from before the run went back to an earlier state.
+
+        The weights must show that, since another training may have used the folder meanwhile.
+        """
+        if path in self.checkpoints() or not os.path.isfile(path) or os.path.getmtime(path) < self._resumed_from:
+            return False
+
+        with contextlib.suppress(Exception):  # a file that cannot be read is left alone
+            saved = torch.load(path, map_location="cpu", weights_only=True, mmap=True)
+            own = self._trainer.lightning_module.state_dict()
+            torch.testing.assert_close(saved["state_dict"], own, rtol=1e-3, atol=1e-5, check_device=False)
+            return bool(saved["global_step"] == self._trainer.global_step)
+        return False
+
     def _stateful(self) -> dict[str, Any]:
         found = {each.state_key: each for each in self._trainer.callbacks if each not in self.savers}
         if self._trainer.datamodule is not None:
             found["datamodule"] = self._trainer.datamodule
         return found
-
-    def _dump_metrics(self) -> dict[str, Any]:
-        found = {}
-        for name, metric in metrics_of(self._trainer.lightning_module).items():
-            if hasattr(metric, "_update_count"):
-                found[name] = {**metric.metric_state, "_update_count": metric._update_count}
-            else:  # a collection updates only one of the metrics that have equal states, until it is asked for them
-                metric.values(copy_state=False)
-        return found
-
-    def _load_metrics(self, saved: dict[str, Any]) -> None:
-        for name, metric in metrics_of(self._trainer.lightning_module).items():
-            if name in saved:
-                vars(metric).update(saved[name], _computed=None)
 
     def _load_results(self, results: Any, saved: list[dict[str, Any]]) -> None:
         results.clear()
@@ -157,6 +181,7 @@ def _dump_saver(saver: Any) -> dict[str, Any]:
         return os.path.basename(name) if name.startswith(os.pardir) else name
 
     return {
+        "folder": str(saver.dirpath),
         "values": _some(saver, SAVER_VALUES),
         "paths": {name: relative(getattr(saver, name)) for name in SAVER_PATHS},
         "best": {relative(path): score for path, score in saver.best_k_models.items()},
@@ -167,6 +192,21 @@ def _load_saver(saver: Any, saved: dict[str, Any]) -> None:
     vars(saver).update((name, value) for name, value in saved["values"].items() if name in SAVER_VALUES)
     vars(saver).update((name, saved["paths"][name] and within(saver.dirpath, saved["paths"][name])) for name in SAVER_PATHS)
     saver.best_k_models = {within(saver.dirpath, name): score for name, score in saved["best"].items()}
+
+    # A script that names its folder by the time resumes in a new one. A newcomer gets the files from the other peers.
+    if "folder" in saved and not launch.is_newcomer():
+        for name in {*saved["paths"].values(), *saved["best"]}:
+            if name.endswith(saver.FILE_EXTENSION):
+                _copy_if_missing(within(saved["folder"], name), within(saver.dirpath, name))
+
+
+def _copy_if_missing(source: str, target: str) -> None:
+    if os.path.exists(target) or not os.path.isfile(source):
+        return
+    folder = os.path.dirname(target)
+    os.makedirs(folder, exist_ok=True)
+    draft = os.path.join(folder, PREFIX + secrets.token_hex(8))  # other workers may be copying too
+    os.replace(shutil.copy2(source, draft), target)
 
 
 def _is_beside_logs(saver: Any, trainer: Any) -> bool:

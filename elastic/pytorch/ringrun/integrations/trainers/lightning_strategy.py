@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import sys
 from typing import Any, Callable
 
 from ...core import devices
@@ -64,7 +65,7 @@ def strategy_class(package: Any) -> Any:
 
         @property
         def is_global_zero(self) -> bool:
-            return self._fit is None or self._fit.logs.reports
+            return self._fit is None or self._fit.logs.is_rank_zero()
 
         def set_world_ranks(self) -> None:
             processes = len(self.parallel_devices) * self.num_nodes
@@ -88,11 +89,10 @@ def strategy_class(package: Any) -> Any:
                 self._fit.abort(exception)
 
         def broadcast(self, obj: Any, src: int = 0) -> Any:
-            # Lightning broadcasts decisions by the clock, and paths, which may differ between hosts.
-            return self._fit.agree(obj) if self._fit is not None and isinstance(obj, bool) else obj
+            return obj if self._fit is None else self._fit.broadcast(obj, sys._getframe(1))
 
         def reduce_boolean_decision(self, decision: bool, all: bool = True) -> bool:
-            return bool(self.broadcast(bool(decision)))
+            return bool(decision if self._fit is None else self._fit.broadcast(bool(decision), sys._getframe(1)))
 
         def save_checkpoint(self, checkpoint: dict[str, Any], filepath: Any, storage_options: Any = None) -> None:
             self._write(filepath, lambda: self.checkpoint_io.save_checkpoint(checkpoint, filepath, storage_options))

@@ -76,19 +76,54 @@ def merge(parts: list[Part], known: dict[str, Rules], tolerance: float) -> Recor
     if shape not in known or any(shape_of(part.record) != shape for part in parts):
         return None
 
-    merged = []
-    for numbers, rules in zip(_columns(parts), known[shape]):
-        results = _results(numbers, parts)
-        if not rules or not results.keys() >= set(rules):
-            return None
-        best = results[rules[0]]
-        if not all(_is_close(results[rule], best, max(tolerance, AGREEMENT)) for rule in rules):
-            return None
-        merged.append(_like(best, numbers[0]))
+    merged = [_join(numbers, rules, parts, tolerance) for numbers, rules in zip(_columns(parts), known[shape])]
+    if any(number is None for number in merged):
+        return None
 
     remaining = iter(merged)
     record: Record = values.map_leaves(first, lambda leaf: next(remaining) if _is_number(leaf) else leaf)
     return record
+
+
+def name_unmerged(parts: list[Part], known: dict[str, Rules], tolerance: float) -> str:
+    """Names the value for which merge has found no record, for a note. All parts must have records."""
+    shapes = {shape_of(part.record) for part in parts}
+    rules = known.get(shapes.pop(), []) if len(shapes) == 1 else []
+    for name, numbers, fitting in zip(_names_of_numbers(parts[0].record or {}), _columns(parts), rules):
+        if _join(numbers, fitting, parts, tolerance) is None:
+            return name
+    return "what a step logs or returns"
+
+
+def _join(numbers: list[Any], rules: list[str], parts: list[Part], tolerance: float) -> Any:
+    """Returns one number of the whole batch, or None if the rules do not determine it."""
+    results = _results(numbers, parts)
+    if not rules or not results.keys() >= set(rules):
+        return None
+    best = results[rules[0]]
+    if not all(_is_close(results[rule], best, max(tolerance, AGREEMENT)) for rule in rules):
+        return None
+    return _like(best, numbers[0])
+
+
+def _names_of_numbers(record: dict[str, Any]) -> list[str]:
+    """Returns a name for each number of a record, in their order."""
+    named = [("what the step returns", record["result"])]
+    for method, arguments, options in record["calls"]:
+        first = arguments[0] if arguments else options.get("name")
+        if not method.startswith("logger "):
+            named.append((f"an argument of {method}", [arguments, options]))
+        elif isinstance(first, Mapping):
+            named += [(f"the logged value {key!r}", value) for key, value in first.items()]
+            named.append(("the step of a log", [arguments[1:], options]))
+        else:
+            named.append((f"the logged value {first!r}", [arguments, options]))
+    named += [(f"what the step appends to {path[-1]}", items) for path, items in record["appended"].items()]
+
+    names = []
+    for name, value in named:
+        names += [name] * sum(map(_is_number, values.leaves(value)))
+    return names
 
 
 def _columns(parts: list[Part]) -> list[Any]:

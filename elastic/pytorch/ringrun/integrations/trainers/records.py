@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-import sys
 from typing import Any, Callable, Dict, Optional
 
 import torch
@@ -17,18 +16,23 @@ import torch
 from ...core.model import BatchNorm
 from . import attributes, values
 from .attributes import Place, Root, Roots, Snapshot
+from .metrics import Guard, metrics_of
 from .wrapping import Wrappers
 
 MOST_BYTES = 64 << 20  # of a record
 
+# TensorBoard's writers, and the metrics of Hugging Face's evaluate. What is added to them cannot be undone.
+SINKS = ("SummaryWriter", "EvaluationModule")
+
 Record = Optional[Dict[str, Any]]
 
 
-def metrics_of(model: torch.nn.Module) -> dict[str, Any]:
-    """Returns the submodules that are of torchmetrics."""
-    package = sys.modules.get("torchmetrics")
-    kinds = (package.Metric, package.MetricCollection) if package else ()
-    return {name: module for name, module in model.named_modules() if isinstance(module, kinds)}
+@functools.lru_cache(maxsize=None)
+def _sink_methods(kind: type) -> list[str]:
+    """Returns the methods of a class that pass their arguments on to a file."""
+    if not any(base.__name__ in SINKS for base in kind.__mro__):
+        return []
+    return [name for name in dir(kind) if name.partition("_")[0] == "add"]
 
 
 def _count(number: torch.Tensor) -> Any:
@@ -42,11 +46,15 @@ class Recorder:
     Attributes:
         inputs: The attributes and buffers that a step may change, and on which a loss in training may depend.
         obstacle: Why the last step without a record has none.
+        is_recording: Whether a step is running, which the other peers do not run.
+        only_writes: Whether the last step has had no obstacle but output, on which no later step can depend.
     """
 
     def __init__(self, model: torch.nn.Module, roots: Roots, loggers: list[tuple[Any, str]]) -> None:
         self._roots = dict(roots)
         self.obstacle = ""
+        self.is_recording = False
+        self.only_writes = False
         self._metrics = metrics_of(model)
         self._methods = {f"logger {i}": method for i, method in enumerate(loggers)}
         for name, metric in self._metrics.items():
@@ -65,22 +73,32 @@ class Recorder:
         self._calls: list[Any] = []
         self._scratch: dict[int, Any] = {}  # copies of the metrics that the step has used, by the id of each
         self._wrappers = Wrappers()
+        self._guard = Guard()
+        self._withheld: list[str] = []
 
     def record(self, step: Callable[[], tuple[Any, Any]]) -> tuple[Any, Record]:
         """Runs a step, which returns its loss and its result. Returns that loss, and the record."""
         self._calls = []
+        self._withheld = []
         before = Snapshot(self._roots)
         changes = None
+        self.is_recording = True
         try:
-            with contextlib.closing(self._wrappers):
+            with contextlib.closing(self._wrappers), contextlib.closing(self._mute_sinks(before)), self._guard.watching():
                 self._intercept()
                 loss, result = step()
+                strays = self._guard.changed()
             changes = before.changes()
-            return loss, self._describe(result, changes)
+            return loss, self._describe(result, changes, strays)
         finally:
+            self.is_recording = False
             self._scratch.clear()
             for place in before.changes() if changes is None else changes:
                 place.undo()
+
+    def withhold(self, action: str) -> None:
+        """Notes that the caller has kept the running step from writing something. So the step gets no record."""
+        self._withheld.append(action)
 
     def replay(self, record: dict[str, Any]) -> Any:
         """Has the effects of a step, and returns its result."""
@@ -93,7 +111,7 @@ class Recorder:
             getattr(self._norms[name], key).data.mul_(decay).add_(term)
         return record["result"]
 
-    def _describe(self, result: Any, changes: list[Place]) -> Record:
+    def _describe(self, result: Any, changes: list[Place], strays: list[str]) -> Record:
         record = {"result": result, "calls": self._calls, "appended": {}, "statistics": {}}
         passes = {
             place.path[0]: _count(place.present() - place.contents)
@@ -102,6 +120,7 @@ class Recorder:
         }
 
         obstacles = [f"calls {name}" for name, _, _ in self._calls if name.endswith(".compute")]
+        obstacles += [f"updates a {name} that was not a submodule when training began (use a ModuleDict)" for name in strays]
         for place in changes:
             root = place.path[0]
             if root in passes:  # new = decay * old + term, where the term does not depend on old
@@ -117,10 +136,22 @@ class Recorder:
             obstacles.append("returns or keeps other objects than numbers, strings and tensors")
         elif size > MOST_BYTES:
             obstacles.append(f"returns or keeps {size >> 20} MB")
+
+        self.only_writes = not obstacles
+        obstacles += self._withheld
         if obstacles:
             self.obstacle = obstacles[0]
             return None
         return values.detached(record)
+
+    def _mute_sinks(self, before: Snapshot) -> Wrappers:
+        wrappers = Wrappers()
+        for place in before.places:
+            kind: type = type(place.value)
+            for name in _sink_methods(kind):
+                action = f"calls {place.name}.{name}"
+                wrappers.replace(place.value, name, lambda *_, action=action, **__: self.withhold(action))
+        return wrappers
 
     def _intercept(self) -> None:
         for name, (owner, method) in self._methods.items():
@@ -135,11 +166,15 @@ class Recorder:
             return None
 
         # The step may use what a metric returns, so a copy answers.
-        if id(owner) not in self._scratch:
-            self._wrappers.close()
-            self._scratch[id(owner)] = copy.deepcopy(owner)
-            self._intercept()
-        return getattr(self._scratch[id(owner)], method)(*arguments, **options)
+        self._guard.is_paused = True
+        try:
+            if id(owner) not in self._scratch:
+                self._wrappers.close()
+                self._scratch[id(owner)] = copy.deepcopy(owner)
+                self._intercept()
+            return getattr(self._scratch[id(owner)], method)(*arguments, **options)
+        finally:
+            self._guard.is_paused = False
 
     def _refer(self, argument: Any) -> Any:
         """Returns the name for a metric, which each peer has itself."""

@@ -33,6 +33,10 @@ TOLERANCE = 1e-5
 TOLERANCE_IN_16_BITS = 1e-2
 
 DRAWS = "the step draws random numbers for more than dropout"
+REENTRANT = (
+    "gradient checkpointing with use_reentrant=True keeps batches whole. Pass use_reentrant=False to checkpoint, or in "
+    "Trainer's gradient_checkpointing_kwargs or activation_checkpointing_kwargs"
+)
 
 
 class Indivisible(Exception):
@@ -112,6 +116,7 @@ def check_no_draws(step: Callable[[], Any]) -> Any:
 
 def _try(model: Model, compute: Callable[[range], tuple[Any, Part]], rows: range) -> _Trial:
     parameters = [p for p in model.names if p.requires_grad]
+    loss = None
     try:
         loss, part = compute(rows)
         found = terms.terms_of(loss)
@@ -121,10 +126,23 @@ def _try(model: Model, compute: Callable[[range], tuple[Any, Part]], rows: range
     except (NoRows, terms.Unknown) as error:
         raise Indivisible(str(error)) from error
     except Exception as error:  # if the whole batch fails too, the update reports that
-        raise Indivisible(f"a trial with {len(rows)} of the rows has failed ({error!r:.200})") from error
+        failure = f"a trial with {len(rows)} of the rows has failed ({error!r})"
+        raise Indivisible(REENTRANT if _is_reentrant(loss) else failure) from error
 
     samples = on_host(each.to_dense().reshape(-1)[:: each.numel() // SAMPLED | 1] for each in gradients)
     return _Trial(part, found, [each.double() for each in samples])
+
+
+def _is_reentrant(loss: torch.Tensor | None) -> bool:
+    """Returns whether a loss has passed through the kind of checkpoint that torch.autograd.grad refuses."""
+    pending = [getattr(loss, "grad_fn", None)]
+    seen = set()
+    while pending:
+        node = pending.pop()
+        if node is not None and node not in seen:
+            seen.add(node)
+            pending += [source for source, _ in node.next_functions]
+    return any(node.name() == "CheckpointFunctionBackward" for node in seen)
 
 
 def _find_kind(whole: _Trial, parts: list[_Trial], tolerance: float) -> str:
@@ -158,8 +176,8 @@ def _adds_up(whole: _Trial, parts: list[_Trial], tolerance: float) -> bool:
     return True
 
 
-class _WithoutDropout(TorchDispatchMode):
-    """Turns dropout off. model.eval() would also hide the terms that a loss has only in training.
+class WatchingPrecision(TorchDispatchMode):
+    """Watches the results of all operations.
 
     Attributes:
         is_coarse: Whether anything was computed in less than 32 bits.
@@ -168,6 +186,16 @@ class _WithoutDropout(TorchDispatchMode):
     def __init__(self) -> None:
         super().__init__()
         self.is_coarse = torch.get_float32_matmul_precision() != "highest"
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        result = func(*args, **(kwargs or {}))
+        if torch.is_tensor(result) and result.dtype in (torch.float16, torch.bfloat16):
+            self.is_coarse = True
+        return result
+
+
+class _WithoutDropout(WatchingPrecision):
+    """Turns dropout off. model.eval() would also hide the terms that a loss has only in training."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         kwargs = dict(kwargs or {})
@@ -182,8 +210,4 @@ class _WithoutDropout(TorchDispatchMode):
             raise Indivisible(DRAWS)
         args = [0.0 if name in rates else value for name, value in zip(names, args)]
         kwargs.update(dict.fromkeys(rates & kwargs.keys(), 0.0))
-
-        result = func(*args, **kwargs)
-        if torch.is_tensor(result) and result.dtype in (torch.float16, torch.bfloat16):
-            self.is_coarse = True
-        return result
+        return super().__torch_dispatch__(func, types, args, kwargs)

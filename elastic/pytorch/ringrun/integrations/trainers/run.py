@@ -12,6 +12,7 @@ peer that gets such a state leads its framework to that update, and loads the st
 from __future__ import annotations
 
 import copy
+import functools
 import math
 import os
 import secrets
@@ -23,16 +24,17 @@ from ...core import compatibility
 from ...core.declared import PARAMETERS, Declared
 from ...core.environment import find_ringrun
 from ...core.errors import Error, note, refusal
+from ...core.jobs import meeting
 from ...core.model import Model
 from ...core.optimizers import NO_LBFGS, settings_of
 from ...core.peer_session import PeerSession
 from ...core.seeds import seeded
-from . import merging, values
+from . import merging, settings, values
 from .attributes import Snapshot
 from .carried import Carried
 from .division import Attempt, Work, value_of
 from .driver import Driver, Setup, roots_of
-from .ending import Ending
+from .ending import Ending, joining, skip_rest, skip_rest_after
 from .feed import Feed, Update
 from .files import Folders
 from .launch import accumulation_factor, is_founder, is_newcomer
@@ -75,12 +77,14 @@ class Run:
 
         self._driver = driver
         self._setup = setup
-        self._verdict = Verdict()
+        self._verdict = Verdict(objection=setup.objection)
+        self._is_compared = False  # whether this peer's settings have passed
         self._own_token = self._token = secrets.randbits(62)  # the latter is the same on all peers
         self._has_files = False
         self._told: list[str] = []
 
         self._work: Work | None = None
+        self._reports: list[dict[str, Any]] = []  # by rank
         self._parts: list[list[Part]] = []  # by batch
         self._at_compute: Snapshot | None = None
         self._random_states: list[Any] = []  # at the last commit
@@ -95,13 +99,21 @@ class Run:
 
         # The name makes the session refuse the checkpoint of another kind of script.
         declared = Declared(model, [setup.optimizer], {**setup.declared, setup.name: {}})
-        self.session = PeerSession(declared, str(find_ringrun()), averages_buffers=False, loop=self)
+        with joining():
+            self.session = PeerSession(declared, str(find_ringrun()), averages_buffers=False, loop=self)
         self.session.where_to_update = "in a hook after the optimizer's step"
+        self.session.how_to_add_losses = "return the sum of the losses from the step, and leave backward to the Trainer"
+        self.session.why_unshared = (
+            "a hook reads the gradients, the optimizer has parameters outside the model, or a GradScaler is in use"
+        )
+        self.session.how_to_agree = settings.SAME_VALUES
+        self.session.accepts_reports = self._accepts_reports
         self.folders = Folders(self.session.jobs)
 
     def enter(self) -> None:
         """Joins the run. If that has begun, target is set."""
-        self.session.enter(self.feed)
+        with joining():
+            self.session.enter(self.feed)
         if self._is_fresh:
             self._take_state()
 
@@ -116,7 +128,7 @@ class Run:
 
         # The script may be unseeded, and a peer may have drawn numbers that the others have not.
         if self.feed.origin[0] != epoch:
-            seed, states = self.agree(f"epoch {epoch}", (self.seed, self.feed.random_states()))
+            seed, states = self.agree(meeting(f"epoch {epoch}"), (self.seed, self.feed.random_states()))
             self.seed = seed
             self.feed.shuffle(epoch, states)
         return self.feed.load(epoch, index, count, self.seed)
@@ -140,11 +152,11 @@ class Run:
             if self._is_fresh:
                 self._take_state()
                 raise Replaced
-            report = {"token": self._own_token, "has_files": self._has_files}
+            report = {"token": self._own_token, "has_files": self._has_files, "is_compared": self._is_compared}
             is_complete = Attempt(session, self.recorder, work, self.seed, report).run(division, self._verdict)
 
         self.feed.set_random_states(self._random_states)
-        self._read_reports(work.update, [values.loads(each) for each in session.reports])
+        self._read_reports(work.update, self._reports)
         self._at_compute = Snapshot(self.recorder.inputs) if len(work.update.data) > 1 else None
 
     def replay(self, batch: int, changed: Any = None) -> Any:
@@ -161,11 +173,25 @@ class Run:
 
         if all(part.record is not None for part in parts):
             self._verdict.hasten(self.session.progress.steps)
-            self.tell(
-                "where the values that a step logs do not follow from a batch's parts, each peer repeats the forward pass"
-            )
+            name = merging.name_unmerged(parts, self._verdict.rules, self._verdict.tolerance)
+            self.tell(f"where {name} does not follow from a batch's parts, each peer repeats the forward pass")
         with seeded(0):
             return work.run(self.seed, batch, range(parts[-1].rows.stop))[1]
+
+    def _accepts_reports(self) -> bool:
+        """Compares the settings if a peer is new, before its gradient counts."""
+        self._reports = [values.loads(each) for each in self.session.reports]
+        if all(report["is_compared"] for report in self._reports):
+            return True
+
+        self._is_compared = settings.compare(self.session, self._setup.settings, self._sample, self.tell)
+        return self._is_compared
+
+    def _sample(self) -> settings.Sample | None:
+        work = self._work
+        assert work is not None
+        step = functools.partial(work.run, self.seed, 0, range(len(work.update.spans[0])))
+        return settings.take_sample(work.update.data[0], lambda: value_of(self.recorder.record(step)[0]))
 
     def _read_reports(self, update: Update, reports: list[dict[str, Any]]) -> None:
         self.rank, self.peers = self.session.jobs.rank, len(reports)
@@ -193,7 +219,10 @@ class Run:
         if update.whole.ends_epoch:  # it may be smaller than the others
             return
 
-        remedy = f"To use more peers, raise {self._setup.accumulation} or pass -accumulate N"
+        remedy = (
+            f"More peers can work if you raise {self._setup.accumulation} or pass -accumulate N, but that changes the "
+            "training: it makes fewer and larger updates"
+        )
         if self._verdict.objection and count < self.peers:
             self.tell(f"only {count} of {self.peers} peers can work, because {self._verdict.objection}. {remedy}", "rows")
         elif self.peers > 1 and size < FEW_ROWS * self.peers:
@@ -222,7 +251,7 @@ class Run:
 
     def exchange(self, topic: str, value: Any) -> list[Any] | None:
         """Returns the values of all peers, or None if they cannot be reached."""
-        if self.target is not None or self.session.has_ended:
+        if self.target is not None or self.session.has_ended or self.recorder.is_recording:
             return None
         entries = self.session.jobs.gather(topic, values.dumps(value, topic))
         return None if entries is None else [values.loads(each) for each in entries]
@@ -260,14 +289,21 @@ class Run:
         if is_newcomer() and not self._parts and not all(map(os.path.exists, self._driver.kept_files())):
             note("this worker has joined after the last update, so the results are on the other hosts")
             self.session.end()
-            raise SystemExit(0)
+            self.session.leave()
+            skip_rest(0)
 
-        ending = Ending([".", folder], self._token)
+        ending = Ending(self.session, [".", folder], self._token)
         if self.is_reporter:
             ending.reserve()
+        folders: list[str] = []
         if self.session.is_updating:
             self._copy_files()
-            self.exchange("end", None)
+            folders = self.exchange(meeting("end"), os.path.relpath(folder or os.curdir)) or []
+            if self.session.jobs.is_out_of_step:
+                raise refusal(
+                    f"this peer has stopped training after step {self.session.progress.steps} while others go on: decide on "
+                    "stopping in a hook for the end of a step or an epoch, where all peers follow the one that reports"
+                )
 
         self._work = None
         self._random_states = self.feed.random_states()
@@ -276,11 +312,14 @@ class Run:
         if self._is_fresh:
             self._take_state()
             if not self.has_ended:
-                raise Error("this peer has stopped training while the others go on, so it has no result to save")
+                cause = self._changed_settings()
+                raise Error(f"this peer has stopped training while the others go on{cause}, so it has no result to save")
 
         # A second training must not change the state that goes into the last checkpoint.
         self._setup.optimizer.register_step_pre_hook(lambda *_: self.session.before_step())
         ending.await_turn()
+        if len(set(folders)) > 1:
+            note(f"the workers have named different output folders; the script goes on with {folder}")
 
     def abort(self, error: BaseException) -> None:
         """Is called when an exception ends the training. A script that catches it must not look finished."""
@@ -289,6 +328,8 @@ class Run:
             self.session.failure = failure
             self.session.interrupt()
         self.feed.close()
+        if self.session.has_missed_end():  # the other workers have saved a later model
+            skip_rest_after(error)
 
     # The state.
 
@@ -310,6 +351,7 @@ class Run:
             "random": self._random_states,
             "verdict": vars(self._verdict),
             "token": self._token,
+            "settings": self._setup.settings.binding,
         }
         return values.dumps(state)
 
@@ -349,7 +391,7 @@ class Run:
     def _arrive(self, update: Update) -> None:
         """Undoes what the hooks have done on the way to the target, since the state includes that."""
         if not self.has_ended:
-            settings, states, weights = self._settings
+            groups, states, weights = self._settings
             if weights != self._digest_of_weights():
                 self.session.is_torn = True
                 raise refusal(
@@ -357,17 +399,23 @@ class Run:
                 )
             if self._restore()["batch"] != update.whole.digest():
                 raise refusal(
-                    "this script loads other batches than the run: use the same data, batch size, accumulation and seed. "
-                    "A data set or a collator may draw only from the global random generators"
+                    f"this script loads other batches than the run{self._changed_settings()}: use the same data, batch "
+                    "size, accumulation and seed. A data set or a collator may draw only from the global random generators"
                 )
 
             for name, state in states.items():
                 self._setup.declared[name].load_state_dict(state)
-            for group, saved in zip(self._setup.optimizer.param_groups, settings):
+            for group, saved in zip(self._setup.optimizer.param_groups, groups):
                 group.update(saved)
 
         self.target = self._loaded = None
         self.has_ended = False
+
+    def _changed_settings(self) -> str:
+        """Returns a clause on how this worker's settings differ from those in the loaded state, or nothing."""
+        saved = values.loads(self._loaded).get("settings", {}) if self._loaded else {}
+        text = settings.describe(self._setup.settings.binding, saved)
+        return text and f" ({text})"
 
     def _digest_of_weights(self) -> int:
         return self.session.declared.digests(with_optimizers=False)[PARAMETERS]

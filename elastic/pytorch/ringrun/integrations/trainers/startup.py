@@ -7,7 +7,7 @@ import sys
 from typing import Any, NoReturn
 
 from ...core.environment import hide_ranks_from_accelerate
-from ...core.errors import refusal
+from ...core.errors import refusal, shorten_refusals
 from ...core.imports import when_imported
 
 LIGHTNING_PACKAGES = ("lightning.pytorch", "pytorch_lightning")
@@ -24,6 +24,7 @@ REPLICA_FORM = """Leave -elastic out, and write the loop as:
 
 def install() -> None:
     """Is called once, before a script that was started with -elastic."""
+    shorten_refusals()
     hide_ranks_from_accelerate()  # those of Slurm or MPI; the launcher sets none
     when_imported("torch", _choose_device)
     when_imported("torch.distributed.distributed_c10d", _refuse_process_groups)

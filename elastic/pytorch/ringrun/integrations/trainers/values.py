@@ -119,7 +119,9 @@ def take_rows(batch: Any, size: int, rows: range) -> Any:
         if leaf is None or isinstance(leaf, (bool, str)):
             return leaf
         what = f"tensor of the shape {tuple(leaf.shape)}" if serial.is_tensor(leaf) else type(leaf).__name__
-        raise NoRows(f"a batch of {size} rows has a {what}")
+        raise NoRows(
+            f"packed sequences and other batches that are not laid out by rows stay whole ({size} rows have a {what})"
+        )
 
     return map_leaves(batch, take, is_texts)
 

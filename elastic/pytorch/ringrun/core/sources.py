@@ -1,0 +1,58 @@
+"""Reports the files of the user's code that this process loads. Every Python of a run loads this file.
+
+The agent compares them with those of earlier workers; see code.go in its package.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import os
+import re
+import sys
+from importlib.machinery import SourceFileLoader
+from types import CodeType
+
+from . import worker
+
+# Installed packages, and the modules that torch.compile and transformers keep from run to run.
+LIBRARY = re.compile(r"/(site-packages|dist-packages|torchinductor_[^/]*|transformers_modules)/")
+
+STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
+
+
+def install(own_folder: str) -> None:
+    """Reports the script now, and each module when it is loaded.
+
+    Args:
+        own_folder: The folder with ringrun's package, whose files are left out.
+    """
+    foreign = (STANDARD_LIBRARY, own_folder + os.sep)
+    plain = SourceFileLoader.get_code
+
+    # Unlike a finder, this method also serves python -m and spec_from_file_location.
+    @functools.wraps(plain)
+    def get_code(self: SourceFileLoader, fullname: str) -> CodeType | None:
+        _report(os.fsdecode(self.path), foreign)
+        return plain(self, fullname)
+
+    SourceFileLoader.get_code = get_code  # type: ignore[assignment]
+    for script in getattr(sys, "argv", [])[:1]:
+        _report(script, foreign)
+
+
+def _report(path: str, foreign: tuple[str, ...]) -> None:
+    # A script may come from a pipe, which can be read only once.
+    if path.startswith(foreign) or LIBRARY.search(path) or "\n" in path or not os.path.isfile(path):
+        return
+    pipe = worker.find_report_pipe()
+    if pipe is None:
+        return
+
+    with contextlib.suppress(OSError):  # Python reports a file that it cannot read
+        # The loader reads past the replacements of open that -recover and ringrun.join install.
+        digest = hashlib.sha256(SourceFileLoader("", path).get_data(path)).hexdigest()
+        line = f"\0source {digest} {os.stat(path).st_ctime_ns} {os.path.abspath(path)}\n"
+        os.write(pipe, os.fsencode(line))
+    os.close(pipe)

@@ -1,0 +1,62 @@
+"""Gives libraries that write files in native code an audit event, such as Python's open has. It imports no torch."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from typing import Any, Callable
+
+from .imports import when_imported
+
+# The event comes before the write. Its argument is what the caller has passed as the file, which may be a buffer.
+EVENT = "ringrun.write"
+
+# Functions that open a file in native code, with the position and the name of that argument. A missing one is skipped.
+# The first was tried with torch 1.13 and 2.16.
+NATIVE_WRITERS = {
+    "torch.serialization:_open_zipfile_writer_file.__init__": (1, "name"),
+    "torch.jit._script:RecursiveScriptModule.save": (1, "f"),
+    "torch.jit._script:ScriptFunction.save": (1, "filename"),
+    "safetensors:serialize_file": (1, "filename"),
+    "tokenizers:Tokenizer.save": (1, "path"),
+    "pyarrow.parquet:ParquetWriter.__init__": (1, "where"),
+    "cv2:imwrite": (0, "filename"),
+}
+
+
+def announce() -> None:
+    """Makes those functions raise the EVENT from now on. After a second call they raise it twice."""
+    for name, argument in NATIVE_WRITERS.items():
+        module, _, attribute = name.partition(":")
+        when_imported(module, functools.partial(_wrap_writer, attribute, *argument))
+    when_imported("h5py", _wrap_hdf5)
+
+
+def _wrap_writer(attribute: str, position: int, keyword: str, module: Any) -> None:
+    kind, _, name = attribute.rpartition(".")
+    owner = getattr(module, kind, None) if kind else module
+    plain: Callable[..., Any] | None = getattr(owner, name, None)
+    if plain is None:
+        return
+
+    @functools.wraps(plain)
+    def write(*args: Any, **kwargs: Any) -> Any:
+        sys.audit(EVENT, args[position] if position < len(args) else kwargs.get(keyword))
+        return plain(*args, **kwargs)
+
+    with contextlib.suppress(TypeError):  # a native class may be immutable
+        setattr(owner, name, write)
+
+
+def _wrap_hdf5(h5py: Any) -> None:
+    plain = h5py.File.__init__
+
+    @functools.wraps(plain)
+    def open_file(self: Any, name: Any, *args: Any, **kwargs: Any) -> None:
+        mode = args[0] if args else kwargs.get("mode")
+        if mode not in ("r", None):
+            sys.audit(EVENT, name)
+        plain(self, name, *args, **kwargs)
+
+    h5py.File.__init__ = open_file
