@@ -19,6 +19,7 @@ merge_packages=(
 full_packages=(
 	munge slurmctld slurmd slurm-client openssl curl
 	libgloo-dev # a rival in the benchmarks
+	bindfs      # a folder that hangs
 	qemu-user man-db zsh fish
 )
 

@@ -3,7 +3,7 @@
 
 merge_stages=(lint go python oldest_torch distribution race readme)
 full_stages=("${merge_stages[@]}" newer_pythons services platforms)
-soak_stages=(timed race seeds strikes cold_python generated_scripts kills benchmarks)
+soak_stages=(timed race seeds strikes replacements cold_python generated_scripts kills benchmarks)
 
 package=elastic/pytorch
 services=./cmd/ringrun/internal/services
@@ -121,7 +121,7 @@ stage_go() {
 	PATH=$tools/nginx/bin:$PATH
 	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
 	at_once=3
-	go_packages ./...
+	go_packages "./gorgonia_bridge ./..." # its long tests use one core, and would otherwise run alone at the end
 }
 
 stage_python() {
@@ -246,12 +246,21 @@ stage_seeds() {
 	[[ -z $short ]] || leave_out "all tests of bench/methods but TestAdasum"
 	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
+	job supervisors go_test ./cmd/ringrun/internal/launcher -run TestSimulation -seeds "$(amount 10000 1000)"
 	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
 	job bridge go_test ./gorgonia_bridge -run TestRingSurvives -seeds "$(amount 500 50)"
 }
 
 stage_strikes() {
 	job strikes go_test ./cmd/mnist -run TestStrikesInTheUpdate -strikes "$(amount 1000 50)"
+}
+
+stage_replacements() {
+	use_current_torch
+	steady="-X $(go list ./cmd/ringrun/internal/life).steadyBackoff=yes"
+	for program in Go Replica; do
+		job $program go_test -ldflags "$steady" ./cmd/ringrun -run TestReplacementsLevelOff/$program -replacements "$(amount 200 160)"
+	done
 }
 
 stage_cold_python() {

@@ -19,6 +19,8 @@ def run(tmp_path):
 
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     (tmp_path / ".gitignore").write_text(".ci\ntools\ncalls\n")
+    (tmp_path / "gorgonia_bridge").mkdir()  # the stage go names this package
+    (tmp_path / "gorgonia_bridge" / "empty.go").write_text("package bridge\n")
 
     def run(arguments, functions="", go_test="t.Log()"):
         shutil.copytree(Path(__file__).parent, tmp_path / ".ci", dirs_exist_ok=True)

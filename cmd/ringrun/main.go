@@ -28,6 +28,7 @@
 //	preflight    doctor, plan
 //	python       the module that PyTorch scripts import, and the peer beside each script
 //	ranks        the peer beside a script for torch.distributed or Horovod
+//	check        runs a program through failures in a scratch folder, and compares the results
 //	chaos, kubernetes, model    a command each
 //	console, proc, reach        output, processes, addresses
 package main
@@ -46,6 +47,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/chaos"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/check"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/control"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/kubernetes"
@@ -56,6 +58,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/urfave/cli/v3"
 )
@@ -66,7 +69,7 @@ func init() { runtime.LockOSThread() }
 
 func main() {
 	c := newCommand()
-	allowVersionProgram(c, os.Args[1:])
+	allowNamesakes(c, os.Args[1:])
 	args := append(os.Args[:1:1], cmdline.Respell(c, os.Args[1:])...)
 	err := runs.HideTicket(c, args)
 	if err == nil {
@@ -91,6 +94,7 @@ Examples:
   ringrun -n 4 python3 train.py              the same for a PyTorch script
   ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
   ringrun -join 127.0.0.1:41234 ./cmd/mnist  add a peer to an existing run
+  ringrun check python3 train.py             verify your program
   ringrun status                             show the run on this host`
 
 const notes = `ringrun COMMAND -h explains a command, and ringrun --version prints the version.
@@ -101,7 +105,7 @@ the run: the other workers continue, and -restart sets how often it is replaced.
 
 ` + launcher.ExitStatus
 
-// commandStatus is the exit status of all commands that start no run.
+// commandStatus is the exit status of the commands that state none of their own.
 const commandStatus = "The exit status is 0 on success, 2 for a mistake on the command line, and otherwise 1."
 
 func newCommand() *cli.Command {
@@ -122,7 +126,7 @@ func newCommand() *cli.Command {
 			launcher.AttachCommand(), control.StatusCommand(), control.TopCommand(), control.UICommand(), control.StacksCommand(), control.LogsCommand(),
 			runs.TraceCommand(), runs.TicketCommand(), control.StopCommand(), control.DrainCommand(), control.WitnessCommand()),
 		cmdline.Topic("Commands for before and after a run",
-			preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
+			check.Command(), preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
 			control.AutopsyCommand(), launcher.AuditCommand(), model.Command()),
 		cmdline.Topic(others, python.ModuleCommand(), manual(), versionCommand(),
 			&cli.Command{Name: "help", Usage: "print the help of ringrun, or of a command", ArgsUsage: "[COMMAND]", Action: showHelp}),
@@ -149,6 +153,7 @@ func hiddenCommands() []*cli.Command {
 			return agent.Run()
 		}},
 		launcher.BackgroundCommand(), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
+		check.LaunchCommand(), scratch.EnterCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
@@ -189,6 +194,9 @@ func manualText(p help.Page) string {
 	b.WriteString("# COMMANDS\n\n" + commandStatus + "\n\n")
 	for _, c := range p.Commands {
 		fmt.Fprintf(&b, "## %s\n\n%s: %s\n\n%s", c.Name, c.Synopsis(), c.Summary, paragraphs(c.Description+"\n"))
+		if c.Notes != commandStatus {
+			b.WriteString(paragraphs(c.Notes + "\n"))
+		}
 		writeOptions(&b, c.Options)
 	}
 	b.WriteString("# EXIT STATUS\n\n" + launcher.ExitStatus + "\n" + manualTail)

@@ -116,7 +116,7 @@ func TestReference(t *testing.T) {
 	page := cmdline.Page(all)
 	reference.CheckWidth(t, page)
 	reference.Check(t, "reference.md", "ringrun", topics(launcher.Settings()))
-	reference.Check(t, "reference.md", "commands", "\n"+commandStatus+"\n"+reference.Commands(page.Commands, page.Options))
+	reference.Check(t, "reference.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](check.md).\n"+reference.Commands(page.Commands, page.Options))
 	reference.Check(t, "reference.md", "internal", internal())
 	reference.Check(t, "running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
 }

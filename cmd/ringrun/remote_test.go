@@ -132,20 +132,23 @@ func envOf(s *stage, name string) string {
 }
 
 func TestHostOutOfReach(t *testing.T) {
-	t.Parallel()
-	for hosts, want := range map[string]string{
-		"localhost,a,dead": `^ringrun: host dead: ssh: connect to host dead port 22: Connection refused: .*start sshd`,
-		"silent,a":         `^ringrun: host silent: no answer within 9s: ssh waits for something`,
-	} {
-		t.Run(hosts, func(t *testing.T) {
-			idle(t)
-			s := newStage(t).withHosts()
-			begin := time.Now()
-			s.ringrun("-H", hosts, workerProg(t)).ends(1, want)
-			within(t, time.Since(begin), 11*time.Second)
-			s.nothingLeft()
-		})
-	}
+	idle(t)
+	s := newStage(t).withHosts()
+	begin := time.Now()
+	s.ringrun("-H", "localhost,a,silent,dead", workerProg(t)).ends(1,
+		`^ringrun: host dead: ssh: connect to host dead port 22: Connection refused: .*start sshd`)
+	within(t, time.Since(begin), 11*time.Second)
+	s.nothingLeft()
+}
+
+func TestSlowLoginIsWaitedFor(t *testing.T) {
+	idle(t)
+	s := newStage(t).withHosts()
+	l := s.ringrun("-H", "silent,a", workerProg(t))
+	l.until(1, `^ringrun: host silent: the login takes more than 9s; waiting up to 1m0s`)
+	l.signal(syscall.SIGINT)
+	l.ends(130)
+	s.nothingLeft()
 }
 
 func TestHostIsForeign(t *testing.T) {

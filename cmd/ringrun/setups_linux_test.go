@@ -274,7 +274,7 @@ func (f foundation) stop() {
 }
 
 var brokenHosts = []setup{
-	{name: "login hangs", idle: true, see: "no answer within 9s", do: "ssh -v silent true", begin: onHosts("silent")},
+	{name: "login hangs", idle: true, waits: time.Minute, see: "no answer within 1m0s", do: "ssh -v silent true", begin: onHosts("silent")},
 	{name: "login script starts another shell", see: "does not answer as a POSIX shell does", do: "ssh chatty sh -c true", begin: onHosts("chatty")},
 	{name: "disk full there", see: "are needed: make room there", do: "-cache DIR", begin: onDisk("size=1m")},
 	{name: "folder read-only there", see: "the file system of its cache directory cannot be written", do: "remount,rw", begin: onDisk("ro")},

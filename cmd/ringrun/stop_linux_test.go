@@ -32,6 +32,7 @@ func TestNotice(t *testing.T) {
 		"the launcher": func(l *command) { l.signal(syscall.SIGTERM) },
 		"by Ctrl-C":    func(l *command) { l.signal(syscall.SIGINT) },
 		"all processes, as at shutdown": func(l *command) {
+			l.signal(syscall.SIGTERM) // first, or the run may end before its turn
 			for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 				for pid := range l.left() {
 					_ = syscall.Kill(atoi(t, pid), sig) // gone already: nothing to do
@@ -48,6 +49,9 @@ func TestNotice(t *testing.T) {
 			l.until(2, `^\[\d\] step 11$`)
 			tell(l)
 			status := 0
+			if who == "the agent" {
+				status = 1 // nobody has asked the run to stop
+			}
 			if who == "by Ctrl-C" {
 				status = 128 + int(syscall.SIGINT)
 				l.until(1, `^ringrun: Ctrl-C: the workers finish their step, write a last checkpoint into .*/saved, and exit; a second signal kills`)

@@ -51,6 +51,9 @@ type Facts struct {
 	Compiler string   `json:"compiler,omitempty"`
 	Folders  []Folder `json:"folders"`
 	Homeless string   `json:"homeless,omitempty"` // why there is no cache folder
+
+	// KillsAtLogout is set if systemd-logind kills this user's processes when their login ends.
+	KillsAtLogout bool `json:"kills_at_logout,omitempty"`
 }
 
 // A Query lists the names and folders that Gather checks in addition.
@@ -93,6 +96,7 @@ func Gather(ctx context.Context, q Query) Facts {
 	f.NoShared = tryShared(f.Same)
 	f.Features, f.Lacks = processor()
 	f.Files = FileLimit()
+	f.KillsAtLogout = killsAtLogout(ctx)
 	f.system()
 	f.folders(q)
 	_, err := exec.LookPath("ssh")

@@ -24,6 +24,7 @@ func JudgeHost(host string, f Facts, plan Plan) []Finding {
 	p.files(f, plan)
 	p.folders(f)
 	p.port(f)
+	p.logout(f)
 	return p.findings
 }
 

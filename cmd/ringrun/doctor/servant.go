@@ -92,36 +92,45 @@ func (s *Servant) Close() {
 // An explanation is the cause and remedy for a message of another program.
 type explanation struct {
 	words         string // a part of the message
-	cause, remedy string // HOST stands for the name of the host
+	cause, remedy string // HOST stands for the host as ssh gets it, and NAME for that without a user
 }
 
 // sshWords are matched in order, before hostWords, against the messages of ssh and the remote shell.
 var sshWords = []explanation{
 	{"IDENTIFICATION HAS CHANGED", "the host key has changed: the host was reinstalled, or another host answers at its address",
-		"if that is expected: ssh-keygen -R HOST; ssh HOST"},
+		"if that is expected: ssh-keygen -R NAME; ssh HOST"},
 	{"Host key verification failed", "the host key is not in this user's known_hosts, and ringrun does not prompt to accept it",
-		"ssh HOST once by hand, or ssh-keyscan HOST >>~/.ssh/known_hosts"},
+		"ssh HOST once by hand, or ssh-keyscan NAME >>~/.ssh/known_hosts"},
 	{"host key is known for", "the host key is not in this user's known_hosts, and ringrun does not prompt to accept it",
-		"ssh HOST once by hand, or ssh-keyscan HOST >>~/.ssh/known_hosts"},
+		"ssh HOST once by hand, or ssh-keyscan NAME >>~/.ssh/known_hosts"},
 	{"Too many authentication failures", "ssh-agent offers too many keys before the right one",
-		"in ~/.ssh/config: Host HOST, IdentitiesOnly yes, IdentityFile KEY"},
-	{"UNPROTECTED PRIVATE KEY", "other users can read the private key, so ssh does not use it", "chmod 600 KEY"},
-	{"invalid format", "the private key file is damaged, or is not a key", "check it with ssh-keygen -y -f KEY, or name another IdentityFile"},
-	{"Permission denied (", "the host accepts none of the keys that ssh offers without a password",
-		"ssh-copy-id HOST; ssh-add, if the key has a passphrase; or name another user or key in ~/.ssh/config"},
+		"in ~/.ssh/config: Host NAME, IdentitiesOnly yes, IdentityFile KEY"},
 	{"Could not resolve hostname", "neither /etc/hosts nor DNS nor ~/.ssh/config knows that name",
 		"check the spelling; add it to /etc/hosts, or HostName to ~/.ssh/config; or write its address in -H"},
 	{"Connection refused", "the host is up but no sshd listens at that port, or a firewall rejects it",
 		"start sshd there (systemctl start sshd), or name its Port in ~/.ssh/config"},
 	{"No route to host", "the host does not answer on its network, or a firewall reports it as unreachable",
-		"is it up, and the address right? ip route get HOST; ping HOST"},
+		"is it up, and the address right? ip route get NAME; ping NAME"},
 	{"Network is unreachable", "this host has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
+	{"banner exchange", "sshd has not answered: it is overloaded, another program has its port, a proxy is slow, or the host behind the proxy is down",
+		"in ~/.ssh/config, name its Port or raise ConnectTimeout; see MaxStartups in sshd_config"},
+	{"administratively prohibited", "the jump host does not forward connections to that host", "see AllowTcpForwarding and PermitOpen in its sshd_config"},
 	{"Operation timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"Connection timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
-	{"banner exchange", "something other than sshd listens there, or sshd is overloaded", "name its Port in ~/.ssh/config; see MaxStartups in sshd_config"},
 	{"kex_exchange_identification", "sshd closed the connection at once: too many connections, or it refuses this address", "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"},
 	{"Bad configuration option", "ssh does not understand its own configuration", "correct the line that ssh reports"},
 	{"executable file not found", "there is no ssh client on this host", "install it: openssh-client"},
+	{"Bad owner or permissions", "other users can write to the configuration of ssh", "chmod 600 the file that ssh reports"},
+	{"command-line and remote command", "the configuration of ssh has a RemoteCommand for that host", "add another Host for it to ~/.ssh/config, without that line"},
+	{"unix_listener: ", "ssh cannot create the socket of a shared connection", "correct ControlPath in ~/.ssh/config"},
+
+	// These come last, since ssh also warns about keys when it fails for another reason.
+	{"UNPROTECTED PRIVATE KEY", "other users can read the private key, so ssh does not use it", "chmod 600 KEY"},
+	{"invalid format", "the private key file is damaged, or is not a key", "check it with ssh-keygen -y -f KEY, or name another IdentityFile"},
+	{"Permission denied (keyboard-interactive", "the host asks for a password or a second factor, and ringrun does not prompt for it",
+		"set ControlMaster auto, ControlPath and ControlPersist in ~/.ssh/config, and ssh HOST once by hand"},
+	{"Permission denied (", "the host accepts none of the keys that ssh offers without a password",
+		"ssh-copy-id HOST; ssh-add, if the key has a passphrase; or name another user or key in ~/.ssh/config"},
 }
 
 // srunWords replace sshWords for messages of srun, or about it.
@@ -132,7 +141,8 @@ var srunWords = []explanation{
 
 // hostWords match the messages of the remote shell.
 var hostWords = []explanation{
-	{"account is currently not available", "that user may not run programs there", "name another user: user@HOST"},
+	{"account is currently not available", "that user may not run programs there", "name another user: user@NAME"},
+	{"Password change required", "that user's password has expired", "ssh HOST once by hand, and change it"},
 	{"No space left on device", "the disk of its cache directory is full, or has no inode free", "free some space; or name a directory on a larger disk: -cache DIR"},
 	{"Disk quota exceeded", "this user's quota on the disk of its cache directory is used up", "free some space; or name another directory: -cache DIR"},
 	{"Read-only file system", "the file system of its cache directory cannot be written", "mount -o remount,rw there; or name another directory: -cache DIR"},
@@ -148,17 +158,27 @@ var hostWords = []explanation{
 // Explain returns why a host cannot be used, given the error output of ssh, srun or the remote shell.
 // It returns nil if it does not recognize the output.
 func Explain(host, said string) *Trouble {
-	words := sshWords
-	if strings.Contains(said, "srun: ") || strings.Contains(said, `"srun"`) {
-		words = srunWords
-	}
-	for _, e := range slices.Concat(words, hostWords) {
+	for _, e := range explanationsFor(said) {
 		if strings.Contains(said, e.words) {
-			named := strings.NewReplacer("HOST", host)
+			named := strings.NewReplacer("HOST", host, "NAME", host[strings.LastIndex(host, "@")+1:])
 			return &Trouble{Said: lineWith(said, e.words), Cause: e.cause, Remedy: named.Replace(e.remedy)}
 		}
 	}
 	return nil
+}
+
+// explanationsFor returns those of the program that has failed. If said ends with the exit status, that tells ssh from the
+// remote shell, whose messages have words such as "Permission denied" in common.
+func explanationsFor(said string) []explanation {
+	switch {
+	case strings.Contains(said, "srun: "), strings.Contains(said, `"srun"`):
+		return slices.Concat(srunWords, hostWords)
+	case strings.HasSuffix(said, "\nexit status 255"):
+		return sshWords
+	case strings.Contains(said, "\nexit status "):
+		return hostWords
+	}
+	return slices.Concat(sshWords, hostWords)
 }
 
 // lineWith returns the last line that contains words, or else the last non-empty line.

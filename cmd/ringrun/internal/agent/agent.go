@@ -12,9 +12,11 @@ package agent
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -31,6 +33,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/journal"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
@@ -40,6 +43,9 @@ import (
 
 // An agent is the state of the hidden command "ringrun _agent", which Dial starts.
 type agent struct {
+	system System
+	first  io.WriteCloser // to the launcher that has started it
+
 	guard *proc.Guard
 	run   string // name of the run, from the first Start
 	dir   string // where workers start, once known
@@ -71,11 +77,13 @@ type agent struct {
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
 
+	code       hostCode
 	script     *hostScript // nil until a script has started
 	resultDirs []string    // see remote.Place.Results
 	results    results
 	ooms       oomWatcher
 	joinFile   joinFile
+	folders    ownfiles.Queue // for the folders that the workers use
 	pending    map[int]string // by worker; see startAhead
 
 	checkpoints string // the folder of a relative -checkpoint, once known
@@ -98,11 +106,14 @@ func Run() error {
 	}
 	defer g.Close()
 	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}, records: runs.OpenRecords()}
+	a.system = thisHost{a}
+	a.first = stdio{}
 	a.doctor.Bind = hosts.BindAddress
+	ownfiles.Guard(a.note)
 	defer a.paths.Close()
 
 	machine, _ := os.Hostname()
-	a.write(Event{Kind: evReady, Text: machine, SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
+	a.write(Event{Kind: evReady, Text: machine, ID: jobs.Hardware(), SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
 	requests := readRequests(os.Stdin)
 	o := a.awaitOpen(requests, terminate)
 	if o == nil {
@@ -127,12 +138,17 @@ func (a *agent) supervise(o Open, post *jobs.Post, answer Event, requests <-chan
 		defer post.Release()
 	}
 	a.hub = newHub(journal.Open(dir, journal.DefaultBounds, uint32(time.Now().Unix()), o.After), o.Charter, a.lease > 0)
+	ctx, stopTime := context.WithCancel(context.Background())
+	defer stopTime()
 	defer a.hub.close()
 	a.send(Event{Kind: EvBegan})
+	for _, death := range earlierDeaths(dir) {
+		a.send(death)
+	}
 
 	beat := beatOf(cmp.Or(a.lease, DefaultLease))
-	go a.hub.keepTime(beat)
-	a.hub.open(o, answer, requests, stdio{})
+	go a.hub.keepTime(ctx, beat)
+	a.hub.open(o, answer, requests, a.first)
 	if post != nil {
 		go a.hub.accept(post.Listener)
 	}
@@ -143,6 +159,7 @@ func (a *agent) supervise(o Open, post *jobs.Post, answer Event, requests <-chan
 	defer a.joinFile.remove()
 	defer a.removePending()
 	defer a.leaveScript()
+	defer a.results.close()
 	defer a.end(terminate)
 	defer a.stopListening()
 	return a.loop(beat, terminate)
@@ -156,12 +173,20 @@ func (a *agent) loop(beat time.Duration, terminate <-chan os.Signal) error {
 	for {
 		select {
 		case o := <-a.hub.orders:
+			if o.Evict != "" {
+				a.leave(o.Evict)
+				return nil
+			}
 			if !o.isLast {
 				a.serve(o)
 				continue
 			}
 			if a.hub.end(o.from, o.Gone) && !a.charter.Detached {
-				if a.abandon("its launcher was killed, or the connection to it was closed") {
+				why := "its launcher was killed"
+				if !o.Gone && a.lease > 0 {
+					why += ", or the connection to it was closed"
+				}
+				if a.abandon(why) {
 					a.charter.Mark(jobs.Collected)
 				}
 				return nil
@@ -171,7 +196,7 @@ func (a *agent) loop(beat time.Duration, terminate <-chan os.Signal) error {
 			a.replace(result)
 		case <-tick.C:
 		case <-terminate:
-			a.leave()
+			a.leave("")
 			return nil
 		}
 
@@ -207,7 +232,7 @@ func (a *agent) idle() <-chan struct{} {
 }
 
 // serve handles one request of a launcher.
-func (a *agent) serve(o order) {
+func (a *agent) serve(o *order) {
 	switch {
 	case o.Charter != nil:
 		a.updateCharter(*o.Charter)
@@ -218,8 +243,8 @@ func (a *agent) serve(o order) {
 	case o.Verdict != nil:
 		a.send(Event{Kind: EvVerdict, Status: *o.Verdict})
 		a.charter.Mark(jobs.Collected)
-	case o.Detach:
-		a.charter.Detached = true
+	case o.Detach, o.Withdraw:
+		a.charter.Detached = a.charter.Detached || o.Detach
 		a.hub.end(o.from, false)
 		go o.from.to.Close()
 
@@ -282,18 +307,27 @@ func (a *agent) start(s Start, byAgent bool) (isAdmitted bool) {
 	a.run = s.Run
 	a.cred = credentialOf(s.Env)
 	a.batch.starts(s)
-	w, err := startWorker(a, s)
+	process, follow, err := a.system.Start(s)
 	if err != nil {
 		a.sendChange(s.refusal(err.Error()))
 		return true
 	}
 
 	a.sendChange(Event{
-		Kind: EvStarted, Worker: w.index, Process: proc.Identify(w.pid),
+		Kind: EvStarted, Worker: s.Worker, Process: process,
 		ID: s.id(), Place: s.Place, IsNew: s.Follows, ByAgent: byAgent,
 	})
-	a.workers.Go(func() { w.run(a) })
+	a.workers.Go(func() { follow(a.observe) })
 	return true
+}
+
+// observe takes a report or the exit of a worker.
+func (a *agent) observe(e Event) {
+	if e.Kind == EvReport {
+		a.sendReport(e, parseReport(e))
+	} else {
+		a.sendChange(e)
+	}
 }
 
 // sendChange is send for the start or the end of a worker. The keeper must know that a slot is free before a launcher does.
@@ -310,6 +344,9 @@ func (a *agent) sendReport(e Event, report event.Event) {
 	a.keep(func(k *keeper) { k.observe(e, report, time.Now()) })
 	if report.Kind == event.Done {
 		a.hub.charter().Mark(jobs.Finished)
+	}
+	if report.Kind == event.Complete {
+		a.results.checked.Do(a.noteOldProgram)
 	}
 
 	e.reported = report.Kind
@@ -334,12 +371,15 @@ func (a *agent) note(format string, args ...any) {
 	a.send(Event{Kind: EvNote, Text: fmt.Sprintf(format, args...)})
 }
 
-// signal sends s to the process groups of the workers in only, or of all if it is nil. why is recorded
-// for ringrun autopsy. SIGINT stands for Ctrl-C; see proc.Interrupt. SIGHUP is followed by SIGTERM, since workers
-// without a handler ignore it.
+// signal is System.Signal, and lets the keeper know.
 func (a *agent) signal(s syscall.Signal, only []int, why string) {
 	a.keep(func(k *keeper) { k.signalled(s, only) })
+	a.system.Signal(s, only, why)
+}
 
+// signalProcesses signals the process groups of workers. SIGINT stands for Ctrl-C; see proc.Interrupt. SIGHUP is followed
+// by SIGTERM, since workers without a handler ignore it.
+func (a *agent) signalProcesses(s syscall.Signal, only []int, why string) {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
 
@@ -408,7 +448,7 @@ func (a *agent) end(terminate <-chan os.Signal) {
 			return
 		case <-terminate:
 			if !a.left {
-				a.leave()
+				a.leave("")
 			}
 		case <-time.After(proc.OrphanGrace + many):
 		}
@@ -456,11 +496,11 @@ func (a *agent) outputDir(s Start) string {
 //	ssh, guard  ignore it
 //	worker      counts all signals within echoTime as one (elastic.FromEnv)
 
-// leave drains the workers after the agent has received SIGTERM.
-func (a *agent) leave() {
+// leave drains the workers after the agent has received SIGTERM, or Request.Evict with this reason.
+func (a *agent) leave(reason string) {
 	a.left = true
-	a.send(Event{Kind: EvLeaving})
-	a.drain("because its host or its job was to end")
+	a.send(Event{Kind: EvLeaving, Text: reason})
+	a.drain("because " + cmp.Or(reason, "its host or its job was to end"))
 }
 
 // drain returns when the workers have exited or their grace period has passed, whether or not a launcher is connected.
@@ -468,7 +508,7 @@ func (a *agent) drain(why string) {
 	a.stoppedAt = time.Now()
 	a.signal(syscall.SIGTERM, nil, why)
 
-	gone, late := a.idle(), time.After(a.grace())
+	gone, late := a.idle(), time.After(a.system.Grace())
 	for {
 		select {
 		case <-gone:
@@ -481,8 +521,8 @@ func (a *agent) drain(why string) {
 	}
 }
 
-// grace returns how long the workers have to exit after SIGTERM. One that has just exited needs time to report that.
-func (a *agent) grace() (longest time.Duration) {
+// longestGrace is System.Grace. A worker that has just exited needs time to report that.
+func (a *agent) longestGrace() (longest time.Duration) {
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
 

@@ -1,12 +1,12 @@
 package agent
 
 import (
-	"cmp"
+	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
@@ -19,7 +19,7 @@ func (a *agent) startAhead(s Start) string {
 	if a.pending == nil {
 		a.pending = map[int]string{}
 	}
-	a.pending[s.Worker] = filepath.Join(cmp.Or(runs.BoxesFor(s.Run), os.TempDir()), "start-"+runs.RandomHex(8))
+	a.pending[s.Worker] = filepath.Join(messageFolder(s.Run), "start-"+runs.RandomHex(8))
 	return python.PendingEnv + "=" + a.pending[s.Worker]
 }
 
@@ -34,7 +34,8 @@ func (a *agent) direct(s Start) error {
 	if len(s.JoinAddrs) > 0 {
 		env = append(a.networkEnv(s), "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
 	}
-	if err := runs.WriteFile(file, []byte(strings.Join(env, "\x00"))); err != nil {
+	err := ownfiles.Do(func() error { return runs.WriteFile(file, []byte(strings.Join(env, "\x00"))) })
+	if err != nil && !errors.Is(err, ownfiles.ErrHangs) { // the worker waits for a late file
 		return fmt.Errorf("write the file with the address of worker 0: %w", err)
 	}
 	return nil
@@ -42,6 +43,6 @@ func (a *agent) direct(s Start) error {
 
 func (a *agent) removePending() {
 	for _, file := range a.pending {
-		os.Remove(file)
+		ownfiles.Remove(file)
 	}
 }

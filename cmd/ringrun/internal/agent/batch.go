@@ -53,7 +53,7 @@ func (a *agent) watchBatchJob(term uint64) (stop func()) {
 // beforeChange is called before the start or the end of a worker is sent.
 func (b *batchJob) beforeChange(e Event) {
 	// A launcher on this node exits after its last worker, and then nothing would be left to end the job.
-	if b != nil && e.Kind == EvExited && b.progress.isLast(e.Worker) {
+	if b != nil && e.Kind == EvExited && b.progress.isLast(e) {
 		b.checkFirstNode()
 	}
 }

@@ -40,7 +40,7 @@ type Conn struct {
 	Host  hosts.Host
 	Prog  string      // the program's path on that host; see Start.Script
 	guard *proc.Guard // kills ssh if the launcher dies
-	cmd   *exec.Cmd
+	cmd   *exec.Cmd   // nil after NewConn
 	in    *sendQueue
 	lines *bufio.Reader // of stdout
 	errs  io.Closer
@@ -58,6 +58,7 @@ type Conn struct {
 	Leaving  bool            // the agent has received SIGTERM; only the job's event loop uses this field
 
 	Machine  string // the name that the host gives itself
+	Hardware string // see jobs.Hardware
 	IsOrigin bool   // the job's first launcher was started on this host
 
 	mourner   *mourner // nil if there is none
@@ -99,6 +100,14 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 		return nil, fmt.Errorf("host %s: %w", h.Name, err)
 	}
 	return c, nil
+}
+
+// NewConn returns a connection to an agent that needs no process at this end, such as one of Supervise. Closing events
+// must break the connection.
+func NewConn(h hosts.Host, requests io.WriteCloser, events io.ReadCloser) *Conn {
+	c := &Conn{Host: h, IsOrigin: h.Local, in: &sendQueue{to: requests}, errs: events, readDone: make(chan struct{})}
+	c.lines = bufio.NewReader(heartbeatReader{events, c.heartbeat.heard})
+	return c
 }
 
 func (c *Conn) start(note func(string, ...any)) error {
@@ -156,6 +165,7 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 	}
 	c.Env, c.Capacity = e.Env, e.Capacity
 	c.Machine = e.Text
+	c.Hardware = e.ID
 	if f := strings.Fields(e.SSH); len(f) == 4 {
 		c.client, c.Server = f[0], f[2]
 	}
@@ -253,7 +263,7 @@ func (c *Conn) awaitAnswer(ctx context.Context, kind string) (Event, error) {
 // Open connects to the agent of a job. From then on the caller must Read and Beat.
 func (c *Conn) Open(o Open) {
 	c.Send(Request{Open: &o})
-	if !c.Host.Local {
+	if !c.Host.Local && c.cmd != nil {
 		c.mourner = startMourner(c)
 	}
 }
@@ -335,9 +345,21 @@ func (c *Conn) closeTime() time.Duration {
 }
 
 // Kill ends the process at this end of the connection at once. If that is the agent, its guard kills the workers.
-func (c *Conn) Kill() { _ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL) }
+func (c *Conn) Kill() {
+	if c.cmd == nil {
+		c.errs.Close()
+		return
+	}
+	_ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL)
+}
 
 func (c *Conn) wait() {
+	if c.cmd == nil {
+		<-c.in.close()
+		c.Kill()
+		return
+	}
+
 	_ = c.cmd.Wait() // closes the pipes
 	c.in.close()
 	c.notes.Wait()
@@ -378,7 +400,7 @@ func (c *Conn) Toward(all []*Conn) []string {
 	return addrs
 }
 
-// Leave closes the connection to an agent that has been sent Detach, and leaves the agent running.
+// Leave closes the connection to an agent that has been sent Detach or Withdraw, and leaves the agent running.
 func (c *Conn) Leave() {
 	c.mourner.dismiss()
 	sent := c.in.close()
@@ -387,12 +409,22 @@ func (c *Conn) Leave() {
 		case <-sent:
 		case <-time.After(proc.KillWait): // the agent is not reading; it will exit at the end of its stdin
 		}
-		_ = c.cmd.Process.Release()
 		return
 	}
 	late := time.AfterFunc(c.closeTime(), c.Kill) // ssh, not the agent at its other end
 	defer late.Stop()
 	c.wait()
+}
+
+// ShutDown has the agent drain its workers as after SIGTERM. It waits for that, since the system may kill what the
+// launcher leaves behind. grace is the workers' time to exit.
+func (c *Conn) ShutDown(grace time.Duration) {
+	c.Send(Request{Evict: "the host shuts down"})
+	select {
+	case <-c.readDone:
+	case <-time.After(grace):
+	}
+	c.Close()
 }
 
 // Bind returns the address at which workers on the host listen, and the one that they advertise if it

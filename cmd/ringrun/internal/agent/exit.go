@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -35,7 +36,7 @@ type exitRecorder struct {
 // newExitRecorder returns the recorder for a worker that will be started with env.
 func newExitRecorder(h *oomWatcher, worker int, env []string) *exitRecorder {
 	run := value(env, "RINGRUN_RUN")
-	c := &exitRecorder{dir: runs.BoxesFor(run), ooms: h}
+	c := &exitRecorder{dir: ownfiles.Get(func() string { return runs.BoxesFor(run) }), ooms: h}
 	c.end = blackbox.End{ID: value(env, "RINGRUN_ID"), Run: run, Worker: worker, Boot: blackbox.Boot(), Began: time.Now().UnixNano()}
 	c.end.Host, _ = os.Hostname()
 	return c
@@ -119,7 +120,10 @@ func (c *exitRecorder) finish(e Event, state *os.ProcessState, asked string) *bl
 		end.OOM = c.ooms.grew()
 	}
 	if end.OOM { // a wrapper script may have moved it to a cgroup with a lower limit
-		boxes, _, _, _ := blackbox.ReadFolder(c.dir)
+		boxes := ownfiles.Get(func() []blackbox.Recording {
+			all, _, _, _ := blackbox.ReadFolder(c.dir)
+			return all
+		})
 		for _, r := range boxes {
 			if r.Header.ID == end.ID {
 				end.Memory, end.Limit = max(end.Memory, r.Gauge.Memory), cmp.Or(r.Header.Limit, end.Limit)
@@ -127,7 +131,7 @@ func (c *exitRecorder) finish(e Event, state *os.ProcessState, asked string) *bl
 		}
 	}
 	if c.dir != "" {
-		_ = end.Write(c.dir) // a disk that is full does not stop the run
+		_ = ownfiles.Do(func() error { return end.Write(c.dir) }) // a disk that is full does not stop the run
 	}
 	return &end
 }

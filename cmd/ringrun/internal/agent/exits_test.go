@@ -11,7 +11,7 @@ func TestOneOfTwoExitsIsTheLast(t *testing.T) {
 	p.observe(Event{Kind: EvStarted, Worker: 0}, time.Now())
 	p.observe(Event{Kind: EvStarted, Worker: 1}, time.Now())
 
-	if first, second := p.isLast(0), p.isLast(1); first || !second {
+	if first, second := p.isLast(Event{Worker: 0}), p.isLast(Event{Worker: 1}); first || !second {
 		t.Errorf("isLast says %t and %t, want false and true", first, second)
 	}
 }

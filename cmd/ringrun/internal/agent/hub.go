@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
@@ -12,16 +13,17 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/journal"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // A hub connects an agent to its launchers. Every event goes into the journal, from which each launcher is sent what it
 // has not seen. So a launcher that was there all the time, one that wakes up and one that attaches are served alike.
 //
-// Its goroutines may block on a dead connection, and so are not waited for. They end with the process.
+// Its goroutines may block on a dead connection, and so are not waited for. They end with that connection.
 type hub struct {
 	// orders carries the requests of all launchers to the agent's loop.
-	orders chan order
+	orders chan *order
 
 	mu         sync.Mutex // guards the fields below, and those of the sessions
 	changed    *sync.Cond
@@ -29,6 +31,7 @@ type hub struct {
 	leadership leadership
 	sessions   []*session
 	greeting   jobs.Greeting
+	isClosed   bool
 }
 
 // A session is the agent's end of a connection to one launcher.
@@ -38,11 +41,12 @@ type session struct {
 	reader  *journal.Reader
 	notices []notice
 
-	role      Role // as last sent; "" at first
-	isCurrent bool // it has been sent all that it had missed
-	owesAlive bool
-	isWriting bool
-	isClosed  bool
+	role       Role // as last sent; "" at first
+	hasCompany bool // as last sent
+	isCurrent  bool // it has been sent all that it had missed
+	owesAlive  bool
+	isWriting  bool
+	isClosed   bool
 }
 
 // A notice is an event for one launcher only. It is sent after the journal's record with that number.
@@ -65,7 +69,7 @@ const (
 )
 
 func newHub(j *journal.Journal, charter jobs.Charter, isLeased bool) *hub {
-	h := &hub{orders: make(chan order, queuedRequests), journal: j}
+	h := &hub{orders: make(chan *order, queuedRequests), journal: j}
 	h.changed = sync.NewCond(&h.mu)
 	h.leadership.isLeased = isLeased
 	h.greeting.Charter = charter
@@ -87,9 +91,11 @@ func (h *hub) update(f func()) {
 		case !h.leadership.hears(&s.contact):
 			role = Unheard
 		}
-		if role != s.role {
+		hasCompany := h.leadership.hearsOther(&s.contact)
+		if role != s.role || hasCompany != s.hasCompany {
 			s.role = role
-			s.notices = append(s.notices, notice{h.journal.Last(), Event{Kind: EvRole, Role: role}})
+			s.hasCompany = hasCompany
+			s.notices = append(s.notices, notice{h.journal.Last(), Event{Kind: EvRole, Role: role, HasCompany: hasCompany}})
 		}
 	}
 	h.changed.Broadcast()
@@ -154,7 +160,7 @@ func (h *hub) open(o Open, answer Event, requests <-chan Request, to io.WriteClo
 
 // receive answers the heartbeats of a session, and passes its other requests on.
 func (h *hub) receive(s *session, requests <-chan Request) {
-	last := order{from: s, isLast: true}
+	last := &order{from: s, isLast: true}
 	for r := range requests {
 		if r.Gone {
 			last.Gone = true
@@ -162,11 +168,11 @@ func (h *hub) receive(s *session, requests <-chan Request) {
 		}
 
 		h.update(func() {
-			h.leadership.heard(&s.contact, r.Doubts)
+			h.leadership.heard(&s.contact)
 			s.owesAlive = s.owesAlive || r.Beat
 		})
 		if !r.Beat {
-			h.orders <- order{Request: r, from: s}
+			h.orders <- &order{Request: r, from: s}
 		}
 	}
 	h.orders <- last
@@ -178,7 +184,7 @@ func (h *hub) transmit(s *session) {
 	defer h.mu.Unlock()
 
 	var lines []byte
-	for !s.isClosed {
+	for !s.isClosed && !h.isClosed {
 		lines = h.appendUnsent(lines[:0], s)
 		if len(lines) == 0 {
 			if s.isWriting {
@@ -212,6 +218,10 @@ func (h *hub) appendUnsent(lines []byte, s *session) []byte {
 		if line, ok := s.reader.Next(limit); ok {
 			add(line)
 			continue
+		}
+		if s.reader.IsStuck() { // the next beat tries again
+			s.isCurrent = false
+			break
 		}
 		if len(s.notices) == 0 {
 			s.isCurrent = true
@@ -308,8 +318,8 @@ func (h *hub) bar(term uint64) {
 }
 
 // keepTime counts the beats. It does not depend on the agent's loop, which may be busy for long.
-func (h *hub) keepTime(beat time.Duration) {
-	for range time.Tick(beat) {
+func (h *hub) keepTime(ctx context.Context, beat time.Duration) {
+	for range proc.Ticks(ctx, beat) {
 		h.update(func() { h.leadership.beat(beat) })
 	}
 }
@@ -351,5 +361,7 @@ func (h *hub) close() {
 	for !isLate && slices.ContainsFunc(h.sessions, isBusy) {
 		h.changed.Wait()
 	}
+	h.isClosed = true
+	h.changed.Broadcast()
 	h.journal.Close()
 }

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic/event"
 )
@@ -24,34 +24,40 @@ type keeper struct {
 	addrs []string // of the peers in the newest known view
 	view  uint64
 
-	closed   bool      // no newcomer can join any more: the run has ended, or is being stopped
-	fixed    bool      // the workers have fixed ranks
-	resizes  bool      // they have reported that they can do without
-	searches time.Time // since when no peer has answered a search; zero if one has
+	run        life.Run
+	exitedAt   time.Time // when a worker last exited
+	searchedAt time.Time // when the last search ended
+	searches   time.Time // since when no peer has answered a search; zero if one has
 }
 
 // A slot is room for one worker at a time.
 type slot struct {
+	life.Slot
 	tenant
-	failures backoff.Score
 }
 
 // A tenant is the last worker of a slot.
 type tenant struct {
+	life.Worker
 	start   Start
 	began   time.Time
-	addr    string
 	process proc.Process
-	running bool
-	called  bool // its program has called elastic.Run
-	joined  bool
-	asked   bool // to leave
-	final   bool // a replacement would fail in the same way
-	failed  bool
 
-	waits time.Time // since when it has been waiting for other hosts; zero if it is not
 	due   time.Time // when it is replaced; zero: never
 	rests bool      // the slot has exceeded Rules.Restart, so due is far away
+}
+
+func (t *tenant) runs() bool { return t.State == life.Running }
+
+// waitsSince returns since when the worker has been waiting for other hosts, or zero if it is not.
+func (t *tenant) waitsSince() time.Time {
+	switch {
+	case t.Part != life.Trains:
+		return time.Time{}
+	case t.start.Ahead && !t.Joined:
+		return t.began
+	}
+	return t.PausedAt
 }
 
 const (
@@ -61,7 +67,7 @@ const (
 )
 
 func newKeeper(rules jobs.Rules, chance func() float64) *keeper {
-	return &keeper{rules: rules, chance: chance, slots: map[int]*slot{}}
+	return &keeper{rules: rules, chance: chance, slots: map[int]*slot{}, run: life.Run{Founded: true}}
 }
 
 // admit gives a worker its slot, unless that or the worker's number is in use.
@@ -70,23 +76,20 @@ func (k *keeper) admit(start Start, now time.Time) bool {
 		k.slots[start.Place] = new(slot)
 	}
 	s := k.slots[start.Place]
-	if s.running || k.slotOf(start.Worker) != nil {
+	if s.runs() || k.slotOf(start.Worker) != nil {
 		return false
 	}
 
-	s.tenant = tenant{start: start, began: now, running: true}
-	if start.Ahead {
-		s.waits = now
-	}
+	s.tenant = tenant{Worker: life.Worker{State: life.Running, Newcomer: start.Follows}, start: start, began: now}
 	k.learnAddrs(start.JoinAddrs)
 	return true
 }
 
 // direct notes that a worker which was started ahead has got its addresses.
 func (k *keeper) direct(start Start) {
-	if s := k.slotOf(start.Worker); s != nil && !s.joined {
+	if s := k.slotOf(start.Worker); s != nil && !s.Joined {
 		s.start = start
-		s.waits = time.Time{}
+		s.start.Ahead = false
 	}
 }
 
@@ -97,10 +100,10 @@ func (k *keeper) learnAddrs(addrs []string) {
 
 // signalled notes a signal to some workers, or to all if only is nil.
 func (k *keeper) signalled(signal syscall.Signal, only []int) {
-	k.closed = k.closed || only == nil
+	k.run.Stopping = k.run.Stopping || only == nil
 	for _, worker := range only {
 		if s := k.slotOf(worker); s != nil && signal != syscall.SIGKILL {
-			s.asked = true
+			s.Ask(life.Asked)
 		}
 	}
 }
@@ -129,81 +132,83 @@ func (k *keeper) observe(e Event, report event.Event, now time.Time) {
 }
 
 func (k *keeper) observeReport(s *slot, report event.Event, now time.Time) {
-	switch report.Kind {
-	case event.Joining:
-		s.called = true
-	case event.Listening:
-		s.called = true
-		s.addr = report.Addr
-	case event.View:
-		s.joined = true
-		s.waits = time.Time{}
-		if report.Epoch >= k.view {
-			k.addrs, k.view = report.Addrs, report.Epoch
+	k.run.Report(&s.Worker, report, now)
+	if report.Kind != event.View || s.Training.Number != k.run.Training {
+		return
+	}
+
+	k.compareView(report.Epoch, report.Addrs, now)
+	if report.Epoch >= k.view {
+		k.addrs, k.view = report.Addrs, report.Epoch
+	}
+}
+
+// compareView notes which workers are missing from a view.
+func (k *keeper) compareView(view uint64, addrs []string, now time.Time) {
+	for _, s := range k.running() {
+		if len(addrs) > 0 && !slices.Contains(addrs, s.Addr) {
+			s.MissingFrom(view, now)
 		}
-	case event.Paused:
-		s.waits = now
-	case event.Resumed, event.Complete:
-		s.waits = time.Time{}
-	case event.Fixed, event.Resizable:
-		k.resizes = k.resizes || report.Kind == event.Resizable
-		k.fixed = !k.resizes
-	case event.Failed:
-		s.final = report.Final || report.Late
-	case event.Drained, event.Skips:
-		s.asked = true
-		s.waits = time.Time{}
-	case event.Done, event.Over:
-		s.waits = time.Time{}
-		k.closed = true
-	case event.Ending:
-		k.closed = true
 	}
 }
 
 func (k *keeper) observeExit(s *slot, e Event, now time.Time) {
-	s.running = false
-	s.failed = e.Kind == EvRefused || e.Status != 0 || e.Signal != 0
-
-	couldJoin := s.joined || s.start.Follows
-	if !s.failed || !couldJoin || s.asked || s.final || backoff.IsRequest(e.Signal) || k.rules.Restart == 0 {
-		return
+	if e.Kind == EvRefused {
+		s.Refuse()
+	} else {
+		k.run.Exit(&s.Worker, e.Status, e.Signal)
 	}
+	k.exitedAt = now
+	s.WasCutOff = true // or else the launcher decides
 
-	s.failures.Add(now)
-	failures := s.failures.Count(now)
-	s.due = now.Add(backoff.Pause(failures, k.chance()))
-	s.rests = failures > k.rules.Restart
-	if s.rests {
-		s.due = now.Add(s.failures.Rest(now))
+	if s.Vacate(&s.Worker, k.rules.Restart, now) {
+		delay, rests := s.Delay(k.rules.Restart, now, k.chance())
+		s.due = now.Add(delay)
+		s.rests = rests
+		k.searches = time.Time{}
 	}
-	k.searches = time.Time{}
 }
 
 // due returns the slots whose workers should be replaced now, if a search finds the run.
 func (k *keeper) due(now time.Time) []*slot {
+	if len(k.filter((*slot).HoldsReplacements)) > 0 {
+		return nil
+	}
 	return k.filter(func(s *slot) bool { return k.wants(s) && !s.due.After(now) })
 }
 
 // wants reports whether a slot is to get a replacement at some time.
-func (k *keeper) wants(s *slot) bool { return !s.due.IsZero() && !k.closed && !k.fixed }
+func (k *keeper) wants(s *slot) bool { return !s.due.IsZero() && k.run.TakesNewcomers() }
 
 // peers returns the addresses at which to search for the run.
 func (k *keeper) peers() []string {
 	return slices.DeleteFunc(slices.Clone(k.addrs), func(addr string) bool {
-		return len(k.filter(func(s *slot) bool { return s.addr == addr && !(s.running && s.joined) })) > 0
+		return len(k.filter(func(s *slot) bool { return s.Addr == addr && !(s.runs() && s.Joined) })) > 0
 	})
 }
 
 // A search is the result of asking the peers for their view.
 type search struct {
+	view    uint64
 	addrs   []string // of that view; empty if no peer has answered
 	refused int      // addresses at which no peer listens
 	silent  int
 }
 
+// needsSearch reports whether it is time to ask the peers for their view. A frozen worker cannot report that they have
+// gone on without it.
+func (k *keeper) needsSearch(now time.Time) bool {
+	looksForFrozen := k.rules.StepTimeout > 0 && k.run.TakesNewcomers() && now.Sub(k.searchedAt) >= life.NoticeTime
+	return looksForFrozen || len(k.due(now)) > 0
+}
+
 // searched returns the workers to replace after a search.
 func (k *keeper) searched(result search, now time.Time) (dead []tenant) {
+	k.searchedAt = now
+	if !k.run.Over { // a later training numbers its views anew
+		k.compareView(result.view, result.addrs, now)
+	}
+
 	if len(result.addrs) > 0 {
 		k.addrs = result.addrs
 		k.searches = time.Time{}
@@ -232,7 +237,24 @@ func (k *keeper) searched(result search, now time.Time) (dead []tenant) {
 // absent returns the workers that have exceeded Rules.StartWait.
 func (k *keeper) absent(now time.Time) (workers []int) {
 	for _, s := range k.running() {
-		if !s.called && s.waits.IsZero() && k.rules.StartWait > 0 && now.Sub(s.began) > k.rules.StartWait {
+		if !s.Called && s.waitsSince().IsZero() && k.rules.StartWait > 0 && now.Sub(s.began) > k.rules.StartWait {
+			workers = append(workers, s.start.Worker)
+		}
+	}
+	return workers
+}
+
+// hung returns the workers that have exceeded Rules.StepTimeout, or that alone are left of a run that is complete.
+func (k *keeper) hung(now time.Time) (workers []int) {
+	var all []*life.Worker
+	isEnd := k.run.IsComplete() && now.Sub(k.exitedAt) >= life.NoticeTime
+	for _, s := range k.running() {
+		all = append(all, &s.Worker)
+		isEnd = isEnd && s.IsLeftBehind()
+	}
+
+	for _, s := range k.running() {
+		if isEnd || s.HasHung(all, k.rules.StepTimeout, now) {
 			workers = append(workers, s.start.Worker)
 		}
 	}
@@ -245,16 +267,19 @@ func (k *keeper) hopeless(now time.Time) string {
 	if len(running) == 0 {
 		return ""
 	}
-	if failed := k.filter(func(s *slot) bool { return s.failed }); k.fixed && len(failed) > 0 {
+	if failed := k.filter(func(s *slot) bool { return s.State == life.Failed || s.State == life.Killed }); k.run.Fixed && len(failed) > 0 {
 		return fmt.Sprintf("worker %d has ended, and the ranks are fixed", failed[0].start.Worker)
+	}
+	if slices.ContainsFunc(running, func(s *slot) bool { return s.HasPaused(k.rules.PauseTimeout, now) && !s.IsLeftBehind() }) {
+		return fmt.Sprintf("its workers have lacked a majority for %v (-pause-timeout)", k.rules.PauseTimeout)
 	}
 	if k.rules.AwaitsMajority {
 		return ""
 	}
 
 	// A newcomer cannot help workers that lack a majority.
-	hasWaited := func(s *slot) bool { return !s.waits.IsZero() && k.exceedsPatience(now.Sub(s.waits)) }
-	mayTrain := func(s *slot) bool { return s.joined && !hasWaited(s) }
+	hasWaited := func(s *slot) bool { return !s.waitsSince().IsZero() && k.exceedsPatience(now.Sub(s.waitsSince())) }
+	mayTrain := func(s *slot) bool { return s.Joined && !hasWaited(s) }
 	if slices.ContainsFunc(running, hasWaited) && !slices.ContainsFunc(running, mayTrain) {
 		return fmt.Sprintf("its workers were cut off from the launcher and from most peers for %v (-give-up)", k.rules.GiveUp)
 	}
@@ -264,19 +289,19 @@ func (k *keeper) hopeless(now time.Time) string {
 // isDone reports whether the agent has nothing left to do. It does not stay for a slot that rests, since without a
 // worker it would not learn of the end of the run.
 func (k *keeper) isDone() bool {
-	return len(k.filter(func(s *slot) bool { return s.running || (k.wants(s) && !s.rests) })) == 0
+	return len(k.filter(func(s *slot) bool { return s.runs() || (k.wants(s) && !s.rests) })) == 0
 }
 
 func (k *keeper) exceedsPatience(d time.Duration) bool {
 	return k.rules.GiveUp > 0 && d >= k.rules.GiveUp
 }
 
-func (k *keeper) running() []*slot { return k.filter(func(s *slot) bool { return s.running }) }
+func (k *keeper) running() []*slot { return k.filter(func(s *slot) bool { return s.runs() }) }
 
 // slotOf returns the slot of a running worker, or nil.
 func (k *keeper) slotOf(worker int) *slot {
 	for _, s := range k.slots {
-		if s.running && s.start.Worker == worker {
+		if s.runs() && s.start.Worker == worker {
 			return s
 		}
 	}

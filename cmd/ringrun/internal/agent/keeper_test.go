@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
@@ -28,7 +28,7 @@ type world struct {
 	cutSince   [3]time.Time
 	running    [2]bool
 	vacantFor  [2]time.Duration // without a leader
-	failures   [2]backoff.Score
+	failures   [2]life.Score
 	mayRestart [2]time.Time
 }
 
@@ -80,7 +80,7 @@ func (w *world) disturb() {
 // reconnect delivers a launcher's old heartbeats, and the end of the connection if it has given that up.
 func (w *world) reconnect(i int) {
 	c := w.launchers[i]
-	w.leadership.heard(c, false)
+	w.leadership.heard(c)
 	if w.now.Sub(w.cutSince[i]) >= DefaultLease {
 		w.launchers[i] = nil
 		if w.leadership.leave(c, false) {
@@ -106,7 +106,7 @@ func (w *world) beat() {
 	var want *contact
 	for i, c := range w.launchers {
 		if c != nil && w.cutSince[i].IsZero() {
-			w.leadership.heard(c, false)
+			w.leadership.heard(c)
 		}
 		if c != nil && (w.cutSince[i].IsZero() || w.now.Sub(w.cutSince[i])+time.Second < aloneAfter) {
 			want = c
@@ -135,7 +135,7 @@ func (w *world) tend() {
 		if !isRunning && w.now.After(w.mayRestart[place]) {
 			w.vacantFor[place] += time.Second
 		}
-		if w.vacantFor[place] > backoff.Pause(testRules.Restart, 1) {
+		if w.vacantFor[place] > life.Pause(testRules.Restart, 1) {
 			w.Fatalf("slot %d stays empty", place)
 		}
 	}
@@ -147,13 +147,12 @@ func TestWhichEndsOfAConnectionEndTheRun(t *testing.T) {
 		contact      contact
 		isGone, want bool
 	}{
-		"it was heard":             {want: true},
-		"it was silent":            {contact: contact{doubt: 1}},
-		"it was silent and killed": {contact: contact{doubt: 1}, isGone: true, want: true},
-		"on this host":             {contact: contact{doubt: 1, isLocal: true}, want: true},
-		"with -lease":              {leadership: leadership{isLeased: true}, contact: contact{doubt: 1}, want: true},
-		"another is there":         {leadership: leadership{contacts: []*contact{{term: 2}}}, isGone: true},
-		"its node is lost":         {leadership: leadership{barred: 1, isLeased: true}, contact: contact{term: 1}},
+		"it was only closed": {},
+		"it was killed":      {isGone: true, want: true},
+		"on this host":       {contact: contact{isLocal: true}, want: true},
+		"with -lease":        {leadership: leadership{isLeased: true}, want: true},
+		"another is there":   {leadership: leadership{contacts: []*contact{{term: 2}}}, isGone: true},
+		"its node is lost":   {leadership: leadership{barred: 1, isLeased: true}, contact: contact{term: 1}},
 	} {
 		tt.leadership.join(&tt.contact)
 		if got := tt.leadership.leave(&tt.contact, tt.isGone); got != tt.want {
@@ -224,7 +223,7 @@ func TestAgentGivesUp(t *testing.T) {
 
 // FuzzMessages reads the same bytes as a launcher's requests, and as an agent's events.
 func FuzzMessages(f *testing.F) {
-	f.Add([]byte(`{"open":{"charter":{"private":{}},"after":3}}{"start":{"worker":-1,"place":-1}}{"signal":15,"only":[4]}`))
+	f.Add([]byte(`{"open":{"charter":{"private":{}},"after":3}}` + "\n" + `{"start":{"worker":-1,"place":-1}}` + "\n" + `{"signal":15,"only":[4]}`))
 	f.Add([]byte(`x{"kind":"exited","status":1}` + "\n" + `{"kind":"report","line":"eyJldmVudCI6InZpZXcifQ=="}` + "\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		now := time.Now()

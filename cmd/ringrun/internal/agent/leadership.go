@@ -26,17 +26,10 @@ type contact struct {
 	isLocal bool   // no network lies between
 	fresh   bool   // it was heard since the last beat
 	silence time.Duration
-
-	// doubt is for how much longer the connection must work until its end means that the launcher has ended. When a
-	// network comes back, it delivers old heartbeats, and then the end of a connection that the launcher gave up long ago.
-	doubt time.Duration
 }
 
-const (
-	// aloneAfter is the silence after which a launcher no longer leads.
-	aloneAfter = 5 * time.Second
-	doubtTime  = 10 * time.Second
-)
+// aloneAfter is the silence after which a launcher no longer leads.
+const aloneAfter = 5 * time.Second
 
 // join adds a connection. It returns the same launcher's earlier connection, if that has not ended.
 func (l *leadership) join(c *contact) (earlier *contact) {
@@ -46,18 +39,15 @@ func (l *leadership) join(c *contact) (earlier *contact) {
 		}
 	}
 	l.contacts = append(l.contacts, c)
-	l.heard(c, false)
+	l.heard(c)
 	return earlier
 }
 
-// heard notes a request. doubts is set if the launcher does not hear the agent, and so may give up the connection.
-func (l *leadership) heard(c *contact, doubts bool) {
+// heard notes a request.
+func (l *leadership) heard(c *contact) {
 	c.fresh = true
 	c.silence = 0
 	l.unheard = 0
-	if doubts {
-		c.doubt = doubtTime
-	}
 }
 
 // beat notes that some time has passed in which the agent was running.
@@ -65,21 +55,17 @@ func (l *leadership) beat(d time.Duration) {
 	l.unheard += d
 	for _, c := range l.contacts {
 		if c.fresh {
-			c.doubt = max(c.doubt-d, 0)
 			l.unheard = 0
 		} else {
 			c.silence += d
 		}
 		c.fresh = false
-
-		if c.silence >= aloneAfter {
-			c.doubt = doubtTime
-		}
 	}
 }
 
 // leave removes a connection. It reports whether the last launcher has thereby ended, and not merely lost its network.
-// isGone is set if the launcher has sent Request.Gone.
+// isGone is set if the launcher has sent Request.Gone, or its mourner has. Without that, the connection may have been
+// closed by anything on its way, such as a jump host.
 func (l *leadership) leave(c *contact, isGone bool) (hasEnded bool) {
 	l.contacts = slices.DeleteFunc(l.contacts, func(other *contact) bool { return other == c })
 
@@ -91,7 +77,7 @@ func (l *leadership) leave(c *contact, isGone bool) (hasEnded bool) {
 	case l.isBarred(c):
 		return false
 	}
-	return l.isLeased || c.doubt == 0
+	return l.isLeased
 }
 
 // leader returns the connection of the launcher that leads, or nil.
@@ -102,6 +88,11 @@ func (l *leadership) leader() (leader *contact) {
 		}
 	}
 	return leader
+}
+
+// hearsOther reports whether another launcher than this one is there, and could lead.
+func (l *leadership) hearsOther(c *contact) bool {
+	return slices.ContainsFunc(l.contacts, func(other *contact) bool { return other != c && other.term > 0 && l.hears(other) })
 }
 
 func (l *leadership) hears(c *contact) bool { return c.silence < aloneAfter && !l.isBarred(c) }

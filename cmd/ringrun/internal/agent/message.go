@@ -27,6 +27,8 @@ type Request struct {
 	Find   *jobs.Query     `json:"find,omitempty"`   // answered by evFound
 	Fetch  string          `json:"fetch,omitempty"`  // a file; answered by evPiece
 
+	Attribute *Guessed `json:"attribute,omitempty"` // also before Open; answered by EvWritten
+
 	Open *Open `json:"open,omitempty"` // answered by EvOpened, the events that the launcher has missed, and EvRole
 
 	Start     *Start         `json:"start,omitempty"`
@@ -39,9 +41,12 @@ type Request struct {
 	Verdict   *int           `json:"verdict,omitempty"` // the job's exit status, for later launchers
 
 	Beat   bool `json:"beat,omitempty"`   // a heartbeat
-	Doubts bool `json:"doubts,omitempty"` // with Beat: the last ones had no answer
+	Doubts bool `json:"doubts,omitempty"` // with Beat: the last ones had no answer; for the agents of 61ee11f
 	Detach bool `json:"detach,omitempty"` // this launcher leaves, and the workers stay
 	Gone   bool `json:"gone,omitempty"`   // this launcher has ended, or was killed
+
+	Withdraw bool   `json:"withdraw,omitempty"` // like Detach, but a later launcher that is killed still ends the workers
+	Evict    string `json:"evict,omitempty"`    // the agent is to act as after SIGTERM, for this reason
 }
 
 // An Open connects the launcher to a job's agent on the host, which is started if there is none.
@@ -106,6 +111,9 @@ type Start struct {
 	// host sees the project itself.
 	Script *remote.Script `json:"script,omitempty"`
 
+	// Code lets a new agent compare its files with the run's.
+	Code Code `json:"code,omitzero"`
+
 	// Data is the tar file of Dir, if the host has received one for a program that is not Python's.
 	Data string `json:"data,omitempty"`
 
@@ -147,7 +155,7 @@ func (s Start) refusal(why string) Event {
 
 // Kinds of event, with the fields that they have.
 const (
-	evReady   = "ready"   // SSH, Env, Capacity; Text is the host name
+	evReady   = "ready"   // SSH, Env, Capacity; Text is the host name, and ID its jobs.Hardware
 	EvStarted = "started" // Worker, Process, ID, Place, ByAgent; IsNew for a newcomer
 	EvRefused = "refused" // Worker, ID, Text: it could not be started
 	EvOutput  = "output"  // Worker, Stderr, Line, Live
@@ -157,7 +165,7 @@ const (
 	evAlive   = "alive"   // the reply to a heartbeat
 	EvNote    = "note"    // Text, for the user
 	EvWritten = "written" // Files: what the workers have written on that host
-	EvLeaving = "leaving" // the agent has got SIGTERM, and drains its workers
+	EvLeaving = "leaving" // the agent drains its workers, and exits; Text is Request.Evict, or "" after SIGTERM
 	evDoctor  = "doctor"  // Doctor
 	evPaths   = "paths"   // Paths
 	EvLost    = "lost"    // Text; made by Conn.Read when the connection has ended
@@ -172,7 +180,7 @@ const (
 
 	// These go to one launcher, and are not in the journal.
 	EvOpened   = "opened"   // IsNew for an agent that has just started; Lasts, or Text with the reason against it
-	EvRole     = "role"     // Role; the launcher has all earlier events
+	EvRole     = "role"     // Role, HasCompany; the launcher has all earlier events
 	EvDeclined = "declined" // ID: the slot of that worker is taken, or the launcher does not lead
 )
 
@@ -193,8 +201,9 @@ type Event struct {
 	Place      int    `json:"place,omitempty"` // see Start
 	IsNew      bool   `json:"is_new,omitempty"`
 	ByAgent    bool   `json:"by_agent,omitempty"`
-	Unattended bool   `json:"unattended,omitempty"` // no launcher was leading
-	Lasts      bool   `json:"lasts,omitempty"`      // a launcher can connect to this agent again
+	Unattended bool   `json:"unattended,omitempty"`  // no launcher was leading
+	Lasts      bool   `json:"lasts,omitempty"`       // a launcher can connect to this agent again
+	HasCompany bool   `json:"has_company,omitempty"` // the agent hears another launcher too
 	Role       Role   `json:"role,omitempty"`
 
 	Charter *jobs.Charter `json:"charter,omitempty"`

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -23,17 +24,22 @@ import (
 // are still answered.
 const queuedRequests = 2 * hosts.MaxWorkers
 
-// readRequests decodes r into a channel, which is closed at the first error.
+// readRequests decodes r into a channel, which is closed at the end of r or after Request.Gone. It skips a damaged line: a
+// launcher may be killed while it writes one, and its mourner's request follows.
 func readRequests(r io.Reader) <-chan Request {
 	requests := make(chan Request)
 	go func() {
 		defer close(requests)
-		for d := json.NewDecoder(r); ; {
+		lines := bufio.NewReader(r)
+		for {
+			line, err := lines.ReadBytes('\n')
 			var request Request
-			if d.Decode(&request) != nil {
+			if json.Unmarshal(line, &request) == nil {
+				requests <- request
+			}
+			if err != nil || request.Gone {
 				return
 			}
-			requests <- request
 		}
 	}()
 	return requests
@@ -69,6 +75,8 @@ func (a *agent) answer(r Request) {
 		a.write(Event{Kind: evPaths, Paths: &reply})
 	case r.Find != nil:
 		a.write(Event{Kind: evFound, Found: jobs.Find(ctx, *r.Find)})
+	case r.Attribute != nil:
+		a.write(Event{Kind: EvWritten, Files: r.Attribute.attribute()})
 	case r.Fetch != "":
 		if err := a.sendFile(r.Fetch); err != nil {
 			a.write(Event{Kind: evPiece, Text: err.Error()})

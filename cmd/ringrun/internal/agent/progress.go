@@ -5,33 +5,24 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // progress follows the workers of an agent by their events, for the decisions that a batchJob makes without a launcher.
+// It does not read the keeper's records, whose lock is held while an event waits for the detour.
 type progress struct {
-	mu       sync.Mutex
-	running  map[int]*workerProgress
-	grace    time.Duration
-	alarm    bool // a ring has broken since the last takeAlarm
-	finished bool // a worker has seen the end of the run
-	stopped  bool // the worker that exited last had been asked to
-	gaveUp   bool // the agent itself has asked
-	training int  // the greatest event.Event.Training
+	mu      sync.Mutex
+	run     life.Run
+	running map[int]*tenant
+	grace   time.Duration
+	alarm   bool // a ring has broken since the last takeAlarm
+	stopped bool // the worker that exited last had been asked to
+	gaveUp  bool // the agent itself has asked
 }
 
-type workerProgress struct {
-	started  time.Time
-	paused   time.Time // since when it has lacked a majority; zero if it has one
-	joined   bool
-	complete bool // it has made all steps, and may be evaluating
-	asked    bool // to leave
-	exited   bool // its exit is being passed on
-	training int  // its last event.Event.Training
-}
-
-func newProgress() *progress { return &progress{running: map[int]*workerProgress{}} }
+func newProgress() *progress { return &progress{running: map[int]*tenant{}} }
 
 func (p *progress) observe(e Event, now time.Time) {
 	p.mu.Lock()
@@ -40,15 +31,15 @@ func (p *progress) observe(e Event, now time.Time) {
 	w := p.running[e.Worker]
 	switch {
 	case e.Kind == EvStarted:
-		p.running[e.Worker] = &workerProgress{started: now}
+		p.running[e.Worker] = &tenant{Worker: life.Worker{State: life.Running}, began: now}
 	case w == nil:
 	case e.Kind == EvExited:
-		p.stopped = w.asked
+		p.stopped = w.WasAsked() || w.Part == life.Drained
 		delete(p.running, e.Worker)
 	case e.Kind == EvReport:
 		report := parseReport(e)
-		p.observeTraining(w, report)
-		p.observeReport(w, report.Kind, now)
+		p.run.Report(&w.Worker, report, now)
+		p.alarm = p.alarm || report.Kind == event.Broken || report.Kind == event.Silent || report.Kind == event.Paused
 	}
 }
 
@@ -56,48 +47,6 @@ func (p *progress) observe(e Event, now time.Time) {
 func parseReport(e Event) (report event.Event) {
 	_ = json.Unmarshal(e.Line, &report) // the launcher reports a line that is not JSON
 	return report
-}
-
-// observeTraining takes back the end of the run when the program turns out to have a further training.
-func (p *progress) observeTraining(w *workerProgress, report event.Event) {
-	next := report.Training
-	if report.Kind == event.Skips && !report.Late {
-		w.asked = true
-		if w.complete {
-			next = max(w.training, 1) + 1
-		}
-	}
-
-	if next > w.training {
-		w.training = next
-		w.complete = false
-	}
-	if next > p.training {
-		p.training = next
-		p.finished = false
-	}
-}
-
-func (p *progress) observeReport(w *workerProgress, kind event.Kind, now time.Time) {
-	switch kind {
-	case event.Broken, event.Silent:
-		p.alarm = true
-	case event.Paused:
-		p.alarm = true
-		w.paused = now
-	case event.View, event.Resumed:
-		w.joined = true
-		w.paused = time.Time{}
-	case event.Complete:
-		w.complete = true
-	case event.Again:
-		w.complete = false
-	case event.Done, event.Over:
-		w.complete = true
-		p.finished = p.finished || w.training == p.training
-	case event.Draining, event.Drained, event.Ending:
-		w.asked = true
-	}
 }
 
 // takeAlarm reports whether a worker has lost a peer since the last call.
@@ -112,22 +61,22 @@ func (p *progress) takeAlarm() bool {
 
 // isLast notes that a worker has exited. It reports whether all others have too, unless it was asked to leave: that must
 // not be delayed.
-func (p *progress) isLast(worker int) bool {
+func (p *progress) isLast(exit Event) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	w := p.running[worker]
+	w := p.running[exit.Worker]
 	if w == nil {
 		return false
 	}
-	w.exited = true
+	p.run.Exit(&w.Worker, exit.Status, exit.Signal)
 
 	for _, other := range p.running {
-		if !other.exited {
+		if other.runs() {
 			return false
 		}
 	}
-	return !w.asked
+	return !w.WasAsked()
 }
 
 // stuckFor returns for how long all workers have been waiting for other peers. Without the first node, a worker that
@@ -138,11 +87,11 @@ func (p *progress) stuckFor(now time.Time, firstNodeIsLost bool) time.Duration {
 
 	var latest time.Time
 	for _, w := range p.running {
-		since := w.paused
-		if !w.joined && firstNodeIsLost {
-			since = w.started
+		since := w.PausedAt
+		if !w.Joined && firstNodeIsLost {
+			since = w.began
 		}
-		if since.IsZero() || w.complete {
+		if since.IsZero() || w.Part == life.Complete || w.Part == life.Outlived {
 			return 0
 		}
 		if since.After(latest) {
@@ -179,7 +128,7 @@ func (p *progress) outcome() (o slurm.Outcome, isIdle bool) {
 	switch {
 	case len(p.running) > 0:
 		return "", false
-	case p.finished:
+	case p.run.IsComplete():
 		return slurm.Finished, true
 	case p.stopped && !p.gaveUp:
 		return slurm.Stopped, true

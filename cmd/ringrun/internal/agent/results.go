@@ -2,19 +2,24 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
+	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// Whichever peer has rank 0 at the end saves the model, on its own host. So the agent of another host looks for new files
-// after its last worker: in the workers' folder, and at the paths that their command line or script names.
+// Whichever peer has rank 0 at the end saves the model, on its own host. So the agent of another host lists the new files
+// after its last worker. elastic/internal/backup decides which of them are the run's.
 
 // A Written is a file that has changed while the workers ran.
 type Written struct {
@@ -27,44 +32,100 @@ type Written struct {
 	IsOfRun bool `json:"is_of_run,omitempty"`
 	// IsBackup is set for the copy of a file that another host has saved. Name and Modified are those of the original.
 	IsBackup bool `json:"is_backup,omitempty"`
+	// IsAtSite is set if the run has named sets or -secure.
+	IsAtSite bool `json:"is_at_site,omitempty"`
+	// Writer is empty in the lists of 61ee11f; see Guessed.
+	Writer Writer `json:"writer,omitempty"`
 }
 
-// results says where to look for them. It is set before the first worker starts.
+// A Writer is who has written a file.
+type Writer string
+
+// A file that the user has named counts as the run's.
+const (
+	ByRun     Writer = "run"
+	ByUnknown Writer = "unknown"
+)
+
+// ResultOptions is the part of a charter's options that agents read.
+type ResultOptions struct {
+	// ResultFiles are the patterns of -result-files.
+	ResultFiles []string `json:"result_files,omitempty"`
+}
+
+// results is how the agent finds these files. It is set before the first worker starts.
 type results struct {
 	elastic.Results
-	since    time.Time
-	isRemote bool // this is not the host of the first launcher
+	record      *os.File // nil if it could not be created
+	since       time.Time
+	isRemote    bool // this is not the host of the first launcher
+	isSecure    bool
+	wantsBackup bool
+	checked     sync.Once // for noteOldProgram
 }
 
 const (
 	searchTime  = 500 * time.Millisecond // within the time that the launcher gives a killed worker
 	mostWritten = 1000
 
-	longestVariable = 32 << 10 // bytes
+	// longestList limits each list of paths in the workers' variable, in bytes.
+	longestList = 8 << 10
 )
 
-// watchResults notes where a worker that is about to start in dir may write.
+// watchResults prepares for the files of a worker that is about to start in dir.
 func (a *agent) watchResults(s Start, dir string) {
-	if a.results.Roots != nil {
+	r := &a.results
+	if r.Roots != nil {
 		return
 	}
 
-	roots := append([]string{dir}, a.resultDirs...)
-	for _, arg := range slices.Concat(s.Args, pathsInScript(s), []string{value(s.Env, checkpointVariable)}) {
+	r.since = time.Now()
+	r.isRemote = s.Remote
+	r.isSecure = value(s.Env, "RINGRUN_SECURE") != ""
+	r.LauncherFiles = s.LauncherFiles
+	if a.post != nil {
+		r.Backup = filepath.Join(a.post.Dir, "backup")
+		r.wantsBackup = value(s.Env, "RINGRUN_NO_BACKUP") == "" && !r.isSecure
+	}
+
+	e := &r.Evidence
+	e.Roots = shorten(slices.Concat([]string{dir}, a.resultDirs, outerPaths(s, dir)))
+	e.Private = privateFolders()
+	e.Patterns = a.resultPatterns(dir)
+	e.NewArguments, e.OldArguments = argumentPaths(s.Args, dir)
+	e.IsRemote = s.Remote || a.charter.Detached || len(a.charter.Hosts) > 1
+	if s.Script == nil {
+		e.Program = []string{absolute(s.Path, dir)}
+	}
+
+	// A program that was built with 61ee11f copies whatever changes below Roots during a save, so it gets only named paths.
+	// It derives names from the first root, which is spelled so that it cannot be searched.
+	r.Roots = slices.Concat([]string{dir + "/.ringrun-absent/.."}, e.NewArguments, e.OldArguments, e.Patterns)
+
+	if a.post == nil && !e.IsRemote {
+		return // no file is copied or listed
+	}
+	var err error
+	if r.record, err = createRecord(); err == nil {
+		e.Record = r.record.Name()
+	} else if e.IsRemote {
+		a.note("host %s cannot record which files its workers write: %v: set TMPDIR there, or name the results with -result-files", a.label, err)
+	}
+}
+
+// outerPaths returns the paths outside of dir that a worker's command line, script and variables name.
+func outerPaths(s Start, dir string) (paths []string) {
+	variables := slices.DeleteFunc(slices.Clone(s.Env), func(v string) bool { return strings.HasPrefix(v, "RINGRUN_") })
+	for _, arg := range slices.Concat(s.Args, pathsInScript(s), variables, []string{value(s.Env, checkpointVariable)}) {
 		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
 		if strings.HasPrefix(path, "../") {
 			path = filepath.Join(dir, path)
 		}
 		if err == nil && filepath.IsAbs(path) && !systemPath.MatchString(filepath.Clean(path)) {
-			roots = append(roots, filepath.Clean(path))
+			paths = append(paths, filepath.Clean(path))
 		}
 	}
-
-	a.results = results{Results: elastic.Results{Roots: roots}, since: time.Now(), isRemote: s.Remote}
-	a.results.LauncherFiles = s.LauncherFiles
-	if a.post != nil {
-		a.results.Backup = filepath.Join(a.post.Dir, "backup")
-	}
+	return paths
 }
 
 var (
@@ -92,6 +153,74 @@ func pathsInScript(s Start) (paths []string) {
 	return paths
 }
 
+// shorten cuts the middle out of a long list. A command line may list a whole data set, with its options before or after that.
+func shorten(paths []string) []string {
+	for len(paths) > 1 && len(strings.Join(paths, `","`)) > longestList {
+		quarter := len(paths) / 4
+		paths = slices.Concat(paths[:quarter+1], paths[len(paths)-quarter:])
+	}
+	return paths
+}
+
+func privateFolders() (folders []string) {
+	state, _ := xdg.State()
+	cache, _ := xdg.Cache()
+	for _, dir := range []string{state, cache, xdg.Runtime()} {
+		if filepath.IsAbs(dir) {
+			folders = append(folders, filepath.Join(dir, "ringrun"))
+		}
+	}
+	return folders
+}
+
+// resultPatterns returns those of -result-files as absolute paths on this host.
+func (a *agent) resultPatterns(dir string) (patterns []string) {
+	var options ResultOptions
+	_ = json.Unmarshal(a.charter.Options, &options) // a job without options copies no files
+
+	for _, pattern := range options.ResultFiles {
+		if pattern, err := input.Path(pattern); err == nil {
+			patterns = append(patterns, absolute(pattern, quoteGlob(dir)))
+		}
+	}
+	return patterns
+}
+
+var quoteGlob = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace
+
+func absolute(path, dir string) string {
+	if filepath.IsAbs(path) {
+		return filepath.Clean(path)
+	}
+	return filepath.Join(dir, path)
+}
+
+// argumentPaths reads each argument as a path. It returns those that do not exist, and those of files.
+func argumentPaths(args []string, dir string) (absent, files []string) {
+	for _, arg := range shorten(args) {
+		path, err := input.Path(arg[strings.IndexByte(arg, '=')+1:])
+		if err != nil || strings.HasPrefix(path, "-") {
+			continue
+		}
+
+		path = absolute(path, dir)
+		if info, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+			absent = append(absent, path)
+		} else if err == nil && info.Mode().IsRegular() {
+			files = append(files, path)
+		}
+	}
+	return shorten(absent), shorten(files)
+}
+
+// noteOldProgram warns on behalf of a program that cannot tell that a save has no backup.
+func (a *agent) noteOldProgram() {
+	r := &a.results
+	if r.wantsBackup && r.record != nil && len(a.hub.charter().Hosts) > 1 && !r.Evidence.Open().HasPeer() {
+		a.note("the program on host %s does not report which files it saves, so they may have no backup: build it with this version of ringrun", a.label)
+	}
+}
+
 // reportResults sends EvWritten if no worker is left.
 func (a *agent) reportResults() {
 	a.liveMu.Lock()
@@ -104,7 +233,7 @@ func (a *agent) reportResults() {
 
 	// A launcher on this host has the workers' own files already.
 	deadline := time.Now().Add(searchTime)
-	files := a.results.backups(deadline)
+	files := ownfiles.Get(func() []Written { return a.results.backups(deadline) })
 	if a.results.isRemote || a.wasUnattended.Load() || a.hub.attendance().sessions > 1 {
 		files = append(files, a.results.search(deadline)...)
 	}
@@ -113,11 +242,20 @@ func (a *agent) reportResults() {
 	}
 }
 
-// search returns the new files, the nearest first, as far as it gets by the deadline.
-func (r results) search(deadline time.Time) (files []Written) {
-	for path, info := range r.Files(deadline) {
-		if info.ModTime().After(r.since) {
-			files = append(files, Written{Path: path, Modified: info.ModTime(), Name: r.Name(path), IsOfRun: r.IsOfRun(path)})
+// search returns the new files, with the run's own first.
+func (r *results) search(deadline time.Time) (files []Written) {
+	record := r.Evidence.Open()
+	isSite := r.isSecure || record.IsSite()
+
+	for _, c := range record.Changes(r.since, deadline) {
+		file := Written{Path: c.Path, Modified: c.Info.ModTime(), Name: r.Name(c.Path), IsOfRun: r.IsOfRun(c.Path), IsAtSite: isSite, Writer: ByRun}
+		if !c.IsOwn && !file.IsOfRun {
+			file.Writer = ByUnknown
+		}
+
+		// Not even the name of another program's file leaves a site.
+		if file.Writer == ByRun || !isSite {
+			files = append(files, file)
 		}
 		if len(files) == mostWritten {
 			break
@@ -127,23 +265,27 @@ func (r results) search(deadline time.Time) (files []Written) {
 }
 
 // backups returns the copies that peers on other hosts have sent.
-func (r results) backups(deadline time.Time) []Written {
-	files := results{Results: elastic.Results{Roots: []string{r.Backup}}}.search(deadline)
-	for i := range files {
-		files[i].IsBackup = true
+func (r *results) backups(deadline time.Time) (files []Written) {
+	store := elastic.Results{Roots: []string{r.Backup}}
+	for path, info := range store.Files(deadline) {
+		files = append(files, Written{Path: path, Modified: info.ModTime(), Name: store.Name(path), IsBackup: true, Writer: ByRun})
+		if len(files) == mostWritten {
+			break
+		}
 	}
 	return files
 }
 
-// variable returns the environment variable from which a worker learns these places.
-func (r results) variable() string {
-	text, _ := json.Marshal(r.Results) // it has only strings
-
-	// A command line may list a whole data set. Its options are then before or after that list.
-	for len(text) > longestVariable && len(r.Roots) > 1 {
-		quarter := len(r.Roots) / 4
-		r.Roots = slices.Concat(r.Roots[:quarter+1], r.Roots[len(r.Roots)-quarter:])
-		text, _ = json.Marshal(r.Results)
-	}
+// variable returns the environment variable from which a worker learns all this.
+func (r *results) variable() string {
+	text, _ := json.Marshal(r.Results) // it has only strings and flags
 	return "RINGRUN_RESULTS=" + string(text)
+}
+
+// close is called after the last worker.
+func (r *results) close() {
+	if r.record != nil {
+		_ = os.Remove(r.record.Name())
+		r.record.Close()
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -78,7 +79,10 @@ func (s *Start) runDirs() []string {
 // leaveScript is called after the last worker.
 func (a *agent) leaveScript() {
 	if a.script != nil {
-		a.script.place.Leave()
+		_ = ownfiles.Do(func() error { // as if the agent had died
+			a.script.place.Leave()
+			return nil
+		})
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/membership"
@@ -64,17 +65,18 @@ func (a *agent) tend(now time.Time) (exits bool, err error) {
 	}
 	a.publish()
 
-	var absent []int
+	var absent, hung []int
 	var hopeless string
 	var isDone bool
 	a.keep(func(k *keeper) {
 		absent = k.absent(now)
+		hung = k.hung(now)
 		hopeless = k.hopeless(now)
 		isDone = k.isDone()
-		if len(k.due(now)) > 0 && !a.searching {
+		if k.needsSearch(now) && !a.searching {
 			a.searching = true
 			cred, addrs := a.cred, k.peers()
-			go func() { a.searches <- searchRun(cred, addrs) }()
+			go func() { a.searches <- searchRun(a.system.Peers(cred), addrs) }()
 		}
 	})
 
@@ -82,7 +84,7 @@ func (a *agent) tend(now time.Time) (exits bool, err error) {
 	case isDone:
 		return a.mayExit(launchers), nil
 	case !a.stoppedAt.IsZero():
-		if now.Sub(a.stoppedAt) > a.grace() {
+		if now.Sub(a.stoppedAt) > a.system.Grace() {
 			a.signal(syscall.SIGKILL, nil, "by ringrun")
 		}
 	case hopeless != "" && a.batch.hasLostFirstNode():
@@ -96,6 +98,8 @@ func (a *agent) tend(now time.Time) (exits bool, err error) {
 		return true, nil
 	case len(absent) > 0:
 		a.signal(syscall.SIGKILL, absent, "after -start-timeout")
+	case len(hung) > 0:
+		a.signal(syscall.SIGKILL, hung, "because it neither trained nor exited")
 	}
 	return false, nil
 }
@@ -131,8 +135,7 @@ func (a *agent) abandon(why string) (hasWorkers bool) {
 const mostSearched = 16
 
 // searchRun asks some peers for their view.
-func searchRun(cred runs.Credential, addrs []string) (result search) {
-	client := runs.ClientOf(cred)
+func searchRun(client *runs.Client, addrs []string) (result search) {
 	defer client.HTTP.CloseIdleConnections()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -153,6 +156,7 @@ func searchRun(cred runs.Credential, addrs []string) (result search) {
 			case err != nil, status.Epoch == 0:
 				result.silent++
 			case result.addrs == nil:
+				result.view = status.Epoch
 				for _, p := range status.Peers {
 					result.addrs = append(result.addrs, p.Addr)
 				}
@@ -201,7 +205,7 @@ func (t tenant) replacement(id string, addrs []string) Start {
 	s.Reached, s.Toward = nil, hosts.Of(addrs)
 
 	// The address stays, unless its port is that of a router.
-	_, port, _ := net.SplitHostPort(t.addr)
+	_, port, _ := net.SplitHostPort(t.Addr)
 	_, outside, _ := net.SplitHostPort(s.Advertise)
 	if number, err := strconv.Atoi(port); err == nil && outside == "" {
 		s.Port = number
@@ -215,7 +219,7 @@ func (a *agent) publish() {
 	var workers []runs.Worker
 	a.keep(func(k *keeper) {
 		for _, s := range k.running() {
-			workers = append(workers, runs.Worker{Worker: s.start.Worker, ID: value(s.start.Env, "RINGRUN_ID"), Addr: s.addr, Began: s.began, Process: s.process})
+			workers = append(workers, runs.Worker{Worker: s.start.Worker, ID: value(s.start.Env, "RINGRUN_ID"), Addr: s.Addr, Began: s.began, Process: s.process})
 		}
 	})
 
@@ -242,7 +246,7 @@ func (a *agent) publish() {
 // unpublish removes these files after the last worker, since they hold the secret.
 func (a *agent) unpublish() {
 	if a.listFile != "" {
-		os.Remove(a.listFile)
+		ownfiles.Remove(a.listFile)
 		a.records.Sweep()
 	}
 }

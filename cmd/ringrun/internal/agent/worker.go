@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -22,6 +21,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -46,6 +46,7 @@ type worker struct {
 	isFirst        bool          // among the workers of this host
 	isScript       bool          // it is a Python script
 	exit           *exitRecorder
+	code           *codeWatch
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
 
 	// deferring is the ID of the process that defers signals, or 0.
@@ -63,12 +64,19 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := s.expandPaths(); err != nil {
 		return nil, err
 	}
+	if err := checkFolders(&a.folders, s, a.dir); err != nil {
+		return nil, err
+	}
 	a.settleData(s)
 	a.placeCheckpoints(&s)
+	code, err := a.keepCode(&s)
+	if err != nil {
+		return nil, err
+	}
 
 	w := &worker{
 		index: s.Worker, grace: s.Grace, rankGrace: s.RankGrace, isFirst: s.Place == 0, isScript: s.Script != nil,
-		exit: newExitRecorder(&a.ooms, s.Worker, s.Env),
+		exit: newExitRecorder(&a.ooms, s.Worker, s.Env), code: code,
 	}
 	w.cmd = exec.Command(s.Path, s.Args...)
 	w.cmd.Dir = a.startIn(s.Dir)
@@ -77,7 +85,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.cmd.Env = append(w.cmd.Env, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
 	w.cmd.Env = append(w.cmd.Env, a.pythonEnv(s, w.cmd.Env)...)
 	if membership.GuestOf(value(s.Env, "RINGRUN_ID")) == "" && value(s.Env, "RINGRUN_LEDGER") == "" {
-		w.cmd.Env = append(w.cmd.Env, "RINGRUN_LEDGER="+runs.OpenRecords().Ledger(s.Run))
+		w.cmd.Env = append(w.cmd.Env, "RINGRUN_LEDGER="+ledgerOf(s))
 	}
 	if s.Ahead {
 		w.cmd.Env = append(w.cmd.Env, a.startAhead(s))
@@ -91,7 +99,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 			return nil, err
 		}
 		w.log = &logWriter{
-			to: log, name: name, worker: s.Worker,
+			to: ownfiles.NewWriter(log, name), name: name, worker: s.Worker,
 			notify: func(text string) { a.send(Event{Kind: EvNote, Text: text}) },
 		}
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_OUTPUT="+name)
@@ -199,7 +207,7 @@ func (w *worker) openPipes() (theirs []*os.File, err error) {
 func (w *worker) pipes() []*os.File { return []*os.File{w.stdout, w.stderr, w.report} }
 
 // run forwards the worker's output and reports until it exits, kills its process group, and sends EvExited.
-func (w *worker) run(a *agent) {
+func (w *worker) run(a *agent, observe func(Event)) {
 	var readers sync.WaitGroup
 	readers.Go(func() {
 		console.EachDrawn(w.stdout, func(line []byte) { w.write(a, line, false) }, func(line []byte) { w.draw(a, line, false) })
@@ -215,12 +223,17 @@ func (w *worker) run(a *agent) {
 	readers.Go(func() {
 		defer close(silent)
 		console.EachLine(w.report, func(line []byte) {
+			line, isReport := w.code.filter(line)
+			if !isReport {
+				return
+			}
 			if w.log != nil {
 				w.log.learnAddr(line)
 			}
 			e := Event{Kind: EvReport, Worker: w.index, Line: line}
 			report := parseReport(e)
 			stopWatching()
+			w.code.follow(report, w.pid, &readers)
 			w.followDeferral(report)
 			if report.Kind == event.Fixed || report.Kind == event.Resizable {
 				w.isRank.Store(true)
@@ -228,7 +241,7 @@ func (w *worker) run(a *agent) {
 			if report.Training > 0 {
 				w.exit.rename(report.ID)
 			}
-			a.sendReport(e, report)
+			observe(e)
 		})
 	})
 	ctx, stopPushing := context.WithCancel(context.Background())
@@ -262,8 +275,11 @@ func (w *worker) run(a *agent) {
 	}
 	e := w.exited(err)
 	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
-	a.reportResults()
-	a.sendChange(e)
+	_ = a.folders.Try(w.cmd.Dir, func() error { // the exit is reported even if the folder hangs
+		a.reportResults()
+		return nil
+	})
+	observe(e)
 }
 
 // awaitPeer waits, up to the grace period, for the report pipe to close. A signal may have killed only a
@@ -317,35 +333,6 @@ func (w *worker) exited(err error) Event {
 	}
 	e.Status = w.cmd.ProcessState.ExitCode()
 	return e
-}
-
-// A joinFile lists, in the run's folder, the addresses at which the workers of this host can join, one a
-// line. A program may load for minutes before it joins, and the peers that were there at its start may be
-// gone by then; membership reads the file at each attempt.
-type joinFile struct {
-	name string // "": there is none
-	text string // the current contents
-}
-
-// write replaces the addresses. If that fails, a worker has only those that it was started with.
-func (f *joinFile) write(run string, addrs []string) {
-	text := strings.Join(addrs, "\n") + "\n"
-	if text == f.text {
-		return
-	}
-	name := f.name
-	if name == "" {
-		name = filepath.Join(cmp.Or(runs.BoxesFor(run), os.TempDir()), "join-"+runs.RandomHex(8))
-	}
-	if runs.WriteFile(name, []byte(text)) == nil {
-		f.name, f.text = name, text
-	}
-}
-
-func (f *joinFile) remove() {
-	if f.name != "" {
-		os.Remove(f.name)
-	}
 }
 
 // isFree reports whether a port can be bound for both TCP and UDP.

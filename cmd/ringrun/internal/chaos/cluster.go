@@ -61,9 +61,10 @@ func newCluster(s *scenario, out *console.Printer) *cluster {
 func (cl *cluster) begin(ctx context.Context) error {
 	w := cl.scenario.worker
 	w.ReportSteps = true
+	command := append([]string{cl.scenario.prog}, cl.scenario.args...)
 	go func() {
 		defer close(cl.done)
-		err := launcher.Drive(ctx, cl.out, w, cl.scenario.n, append([]string{cl.scenario.prog}, cl.scenario.args...), cl, cl.sizes)
+		err := launcher.Drive(ctx, cl.out, launcher.Driven{Driver: cl, Command: command, Worker: w, Workers: cl.scenario.n, Sizes: cl.sizes})
 		cl.mu.Lock()
 		defer cl.mu.Unlock()
 		cl.ended, cl.err = true, err

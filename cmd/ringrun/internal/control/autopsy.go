@@ -270,7 +270,8 @@ func (e *evidence) printFooter(w io.Writer, r autopsy.Report, left int) error {
 	}
 	fmt.Fprintln(w)
 	if len(r.Missing) > 0 {
-		fmt.Fprintf(w, "this host has no black box of %s: ringrun autopsy -H a,b fetches black boxes from other hosts\n", strings.Join(r.Missing, ", "))
+		fmt.Fprintf(w, "this host has no black box of %s: ringrun autopsy -H a,b fetches black boxes from other hosts; "+
+			"after many replacements only the first and the newest are kept\n", console.Few(r.Missing))
 	}
 	if len(r.Unaligned) > 0 {
 		fmt.Fprintf(w, "no clock offset was measured for %s, so the times shown may be off\n", strings.Join(r.Unaligned, ", "))

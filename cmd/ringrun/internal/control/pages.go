@@ -154,7 +154,7 @@ func showLogs(ctx context.Context, a *runs.Client, out *console.Printer, follow 
 // StacksCommand returns "ringrun stacks".
 func StacksCommand() *cli.Command {
 	return &cli.Command{
-		Name: "stacks", Usage: "print the stack traces of all goroutines of a peer", ArgsUsage: "PEER [ADDR]",
+		Name: "stacks", Usage: "print the stack traces of a peer's goroutines and Python threads", ArgsUsage: "PEER [ADDR]",
 		Flags: runs.AskFlags(nil),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			if c.Args().Len() < 1 {
@@ -168,7 +168,7 @@ func StacksCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			ctx, cancel := context.WithTimeoutCause(ctx, runs.AskTimeout, runs.ErrMute)
+			ctx, cancel := context.WithTimeoutCause(ctx, 2*runs.AskTimeout, runs.ErrMute) // the peer asks its script in turn
 			defer cancel()
 			return a.Get(ctx, p.Addr, "/stacks", os.Stdout)
 		},

@@ -282,10 +282,13 @@ func Place(hosts []Host, n int) ([]int, error) {
 	return place, nil
 }
 
-// Patience extends a timeout for starting something on the host, if that is done by Slurm.
+// Patience extends a timeout for starting something on the host, if that takes a login or a step of Slurm.
 func (h Host) Patience(d time.Duration) time.Duration {
-	if h.Via == ViaSlurm {
+	switch {
+	case h.Via == ViaSlurm:
 		return max(d, stepWait)
+	case !h.Local:
+		return max(d, LoginWait)
 	}
 	return d
 }
@@ -299,6 +302,8 @@ func (h Host) LoginCommand() string {
 }
 
 const (
+	// LoginWait is the timeout of a login by ssh to a host whose sshd answers.
+	LoginWait = time.Minute
 	// SrunWait is the timeout of the first command on a Slurm node, which may still be booting or running
 	// its site's prolog. If the node fails, Slurm reports that earlier.
 	SrunWait = 30 * time.Minute

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
@@ -42,6 +43,9 @@ type Charter struct {
 	Key    []byte    `json:"key"` // see KeyOf
 	Began  time.Time `json:"began"`
 	Origin string    `json:"origin"` // the host name of the first launcher
+
+	// OriginHardware is the Hardware of that host.
+	OriginHardware string `json:"origin_hardware,omitempty"`
 
 	// Checkpoint is the absolute path of -checkpoint, and Command is a hash of the command line. By these a command
 	// recognises the job that it has started before.
@@ -66,6 +70,10 @@ type Rules struct {
 	GiveUp    time.Duration `json:"give_up"`
 	Lease     time.Duration `json:"lease"` // 0: silence does not end the workers
 
+	// These are the values of -pause-timeout and -step-timeout; 0 is no limit.
+	PauseTimeout time.Duration `json:"pause_timeout,omitempty"`
+	StepTimeout  time.Duration `json:"step_timeout,omitempty"`
+
 	// AwaitsMajority exempts workers that lack a majority from GiveUp.
 	AwaitsMajority bool `json:"awaits_majority,omitempty"`
 }
@@ -75,6 +83,7 @@ type Host struct {
 	Label    string `json:"label"` // unique in the job, also if a host is removed and added again
 	Name     string `json:"name"`  // for ssh
 	Machine  string `json:"machine,omitempty"`
+	Hardware string `json:"hardware,omitempty"`
 	IsOrigin bool   `json:"is_origin,omitempty"`
 	SlurmJob string `json:"slurm_job,omitempty"` // in which srun reaches it
 	Gone     bool   `json:"gone,omitempty"`      // -hosts-from no longer lists it
@@ -118,6 +127,11 @@ const charterFile = "charter.json"
 
 // Save writes the charter into the job's folder on this host, unless that has a later revision.
 func (c Charter) Save() error {
+	c.Hosts = slices.Clone(c.Hosts) // the write may outlast this call
+	return ownfiles.Do(c.save)
+}
+
+func (c Charter) save() error {
 	dir, err := c.Folder()
 	if err != nil {
 		return err
@@ -153,7 +167,8 @@ const (
 // Mark records a fact in the job's folder on this host, if it has one.
 func (c Charter) Mark(m Mark) {
 	if dir, err := c.Folder(); err == nil {
-		_ = os.WriteFile(filepath.Join(dir, string(m)), nil, 0o600) // other hosts have the mark too
+		name := filepath.Join(dir, string(m))
+		_ = ownfiles.Do(func() error { return os.WriteFile(name, nil, 0o600) }) // other hosts have the mark too
 	}
 }
 

@@ -14,9 +14,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/ringrun/ringrun/membership"
 )
 
@@ -38,6 +40,7 @@ const (
 	postPrefix = "host-"
 	lockFile   = "lock"
 	portFile   = "port"
+	bootFile   = "boot" // by which a host that has been renamed knows its own agent
 
 	// CallTimeout bounds the handshake and the greeting.
 	CallTimeout  = 5 * time.Second
@@ -48,11 +51,10 @@ const (
 // Claim takes the post of a host, or else returns a connection to the agent that has it. It waits for an agent that is
 // starting or ending.
 func (c Charter) Claim(ctx context.Context, label string) (*Post, *tls.Conn, error) {
-	folder, err := c.Folder()
+	dir, err := c.postFolder(label)
 	if err != nil {
 		return nil, nil, err
 	}
-	dir := filepath.Join(folder, postPrefix+proc.ShellSafe(label))
 	if err := xdg.Make(dir); err != nil {
 		return nil, nil, err
 	}
@@ -70,6 +72,11 @@ func (c Charter) Claim(ctx context.Context, label string) (*Post, *tls.Conn, err
 			return nil, nil, err
 		}
 	}
+}
+
+func (c Charter) postFolder(label string) (string, error) {
+	folder, err := c.Folder()
+	return filepath.Join(folder, postPrefix+proc.ShellSafe(label)), err
 }
 
 // take locks a post, and opens its port. A file system without locks does not prevent that.
@@ -92,7 +99,7 @@ func (c Charter) take(dir string) (*Post, error) {
 }
 
 func (c Charter) listen(post *Post) error {
-	if err := c.Save(); err != nil {
+	if err := c.save(); err != nil {
 		return err
 	}
 	config, err := membership.TLS(c.Key, c.ID, filepath.Base(post.Dir))
@@ -103,6 +110,7 @@ func (c Charter) listen(post *Post) error {
 		return err
 	}
 
+	_ = os.WriteFile(filepath.Join(post.Dir, bootFile), []byte(blackbox.Boot()), 0o600) // without it the name counts
 	host, _ := os.Hostname()
 	port := post.Listener.Addr().(*net.TCPAddr).Port
 	err = runs.WriteFile(filepath.Join(post.Dir, portFile), fmt.Appendf(nil, "%s %d", host, port))
@@ -114,22 +122,26 @@ func (c Charter) listen(post *Post) error {
 
 // StopListening turns further launchers away. They wait for Release.
 func (p *Post) StopListening() {
-	os.Remove(filepath.Join(p.Dir, portFile))
+	ownfiles.Remove(filepath.Join(p.Dir, portFile))
 	p.Listener.Close()
 }
 
 // Release lets another agent take the post.
 func (p *Post) Release() {
 	p.StopListening()
-	p.lock.Close()
+	_ = ownfiles.Do(p.lock.Close) // the lock also ends with the process
 }
 
 // call connects to the agent that has the post in dir, if that runs on this host.
 func (c Charter) call(ctx context.Context, dir string) (_ *tls.Conn, greeting Greeting, err error) {
 	host, _ := os.Hostname()
 	text, _ := os.ReadFile(filepath.Join(dir, portFile))
-	port, isHere := strings.CutPrefix(string(text), host+" ")
-	if !isHere || !mayBeHeld(dir) {
+	name, port, hasPort := strings.Cut(string(text), " ")
+	isHere := name == host
+	if boot, _ := os.ReadFile(filepath.Join(dir, bootFile)); string(boot) == blackbox.Boot() {
+		isHere = true
+	}
+	if !hasPort || !isHere || !mayBeHeld(dir) {
 		return nil, greeting, errors.New("the post has no agent on this host")
 	}
 

@@ -3,7 +3,7 @@
 //
 // Records are numbered in one sequence, but each Class has its own files and its own bound, so that a flood of output
 // cannot push out the exit of a worker. A file is named CLASS-FIRST, and has a line "NUMBER DATA" for each record.
-// Records that cannot be written, as on a full disk, stay in memory.
+// Records are written in the background. Those that cannot be written, as on a disk that is full or hangs, stay in memory.
 package journal
 
 import (
@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 )
 
 // A Class is a kind of records that share a bound.
@@ -50,16 +52,7 @@ type Journal struct {
 	bounds   Bounds
 	segments [classes][]*segment // the oldest first
 	last     uint64
-}
-
-// A segment is consecutive records of one class.
-type segment struct {
-	first  uint64
-	size   int64
-	name   string   // "": the records are in memory
-	file   *os.File // nil once it is sealed
-	memory []byte
-	sealed bool
+	files    ownfiles.Queue
 }
 
 // Open continues the journal in dir, or keeps one in memory if dir is "". New records get numbers above those in dir and
@@ -76,7 +69,7 @@ func Open(dir string, bounds Bounds, writer uint32, after uint64) *Journal {
 				continue
 			}
 			if info, err := entry.Info(); err == nil {
-				old := &segment{first: first, size: info.Size(), name: filepath.Join(dir, entry.Name()), sealed: true}
+				old := &segment{first: first, size: info.Size(), stored: info.Size(), name: filepath.Join(dir, entry.Name()), sealed: true}
 				j.segments[class] = append(j.segments[class], old)
 				after = max(after, first)
 			}
@@ -96,36 +89,37 @@ func (j *Journal) Append(class Class, data []byte) {
 	line := fmt.Appendf(nil, "%d %s\n", j.last, data)
 
 	s := j.writable(class)
-	if s.file != nil {
-		if _, err := s.file.Write(line); err != nil {
-			s = j.addSegment(class)
-		}
+	if s.append(line) {
+		j.files.Go(j.dir, s.store)
 	}
-	if s.file == nil {
-		s.memory = append(s.memory, line...)
-	}
-	s.size += int64(len(line))
+	s.release(tailBytes)
 }
 
-// IsOnDisk reports whether all records would outlive this process.
+// IsOnDisk reports whether all records would outlive this process, after Close.
 func (j *Journal) IsOnDisk() bool {
 	for _, all := range j.segments {
 		for _, s := range all {
-			if s.name == "" {
+			if !s.reachesDisk() {
 				return false
 			}
 		}
 	}
-	return true
+	return !j.files.Hangs()
 }
 
-// Close closes the files.
+// Close writes the remaining records and closes the files, unless the folder hangs.
 func (j *Journal) Close() {
 	for _, all := range j.segments {
 		for _, s := range all {
-			s.seal()
+			j.seal(s)
 		}
 	}
+	j.flush()
+}
+
+// flush waits for the operations that are queued.
+func (j *Journal) flush() {
+	_ = j.files.Try(j.dir, func() error { return nil }) // the queue reports a hang
 }
 
 // writable returns the segment for the next record of a class.
@@ -136,70 +130,50 @@ func (j *Journal) writable(class Class) *segment {
 		}
 	}
 
-	s := j.addSegment(class)
-	if j.dir == "" {
-		return s
+	j.makeRoom(class)
+	s := &segment{first: j.last}
+	if j.dir != "" {
+		s.name = filepath.Join(j.dir, fmt.Sprintf("%s-%016x", classNames[class], s.first))
 	}
-	name := filepath.Join(j.dir, fmt.Sprintf("%s-%016x", classNames[class], s.first))
-	if file, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
-		s.name, s.file = name, file
-	}
+	j.segments[class] = append(j.segments[class], s)
 	return s
 }
 
-// addSegment begins a segment in memory, and drops as many old ones as it needs room.
-func (j *Journal) addSegment(class Class) *segment {
+// makeRoom seals the segments of a class, and drops as many old ones as a new one needs room.
+func (j *Journal) makeRoom(class Class) {
+	all := j.segments[class]
+	costs := make([]int64, len(all))
 	total := j.bounds[class] / segmentsPerClass
-	for _, s := range j.segments[class] {
-		s.seal()
-		total += s.cost()
+	for i, s := range all {
+		if s.sealed { // readers that keep up have left it
+			s.release(0)
+		}
+		j.seal(s)
+		costs[i] = s.cost()
+		total += costs[i]
 	}
 
 	var kept []*segment
-	for _, s := range j.segments[class] {
+	for i, s := range all {
 		if total <= j.bounds[class] && s.size > 0 {
 			kept = append(kept, s)
 			continue
 		}
-		total -= s.cost()
+
+		total -= costs[i]
+		s.discard()
 		if s.name != "" {
-			os.Remove(s.name)
+			j.files.Go(j.dir, func() { os.Remove(s.name) })
 		}
 	}
-
-	s := &segment{first: j.last}
-	j.segments[class] = append(kept, s)
-	return s
+	j.segments[class] = kept
 }
 
-func (s *segment) cost() int64 {
-	if s.name == "" {
-		return memoryCost * s.size
+func (j *Journal) seal(s *segment) {
+	if !s.sealed && s.name != "" {
+		j.files.Go(j.dir, func() { s.file.Close() }) // harmless if there is none
 	}
-	return s.size
-}
-
-func (s *segment) seal() {
-	s.file.Close() // harmless if there is none
-	s.file = nil
 	s.sealed = true
-}
-
-// read returns some bytes from an offset on, or none if the file has been removed or damaged.
-func (s *segment) read(offset int64) []byte {
-	end := min(s.size, offset+readBytes)
-	if s.name == "" {
-		return s.memory[offset:end]
-	}
-
-	file := s.file
-	if file == nil {
-		file, _ = os.Open(s.name) // a nil file reads nothing
-		defer file.Close()
-	}
-	b := make([]byte, end-offset)
-	n, _ := file.ReadAt(b, offset)
-	return b[:n]
 }
 
 // A Reader returns the records of a journal in order, without those that have been dropped.
@@ -207,6 +181,7 @@ type Reader struct {
 	journal *Journal
 	last    uint64
 	places  [classes]place
+	isStuck bool
 }
 
 // A place is how far a Reader has come in one class.
@@ -231,16 +206,23 @@ func (j *Journal) After(number uint64) *Reader {
 
 // Next returns the next record, if there is one whose number is at most limit.
 func (r *Reader) Next(limit uint64) (data []byte, ok bool) {
+	r.isStuck = false
 	for class := range classes {
 		if number, head, found := r.head(class); found && number <= limit {
 			limit, data, ok = number, head, true
 		}
+	}
+	if r.isStuck {
+		return nil, false
 	}
 	if ok {
 		r.last = limit
 	}
 	return data, ok
 }
+
+// IsStuck reports whether the last call of Next has returned nothing because a file hangs. A later call may succeed.
+func (r *Reader) IsStuck() bool { return r.isStuck }
 
 // Behind returns about how many bytes are left to read.
 func (r *Reader) Behind() (n int64) {
@@ -263,7 +245,7 @@ func (r *Reader) head(class Class) (number uint64, data []byte, ok bool) {
 	for {
 		line, rest, isWhole := bytes.Cut(p.unread, []byte("\n"))
 		if !isWhole {
-			if !p.readMore(r.journal.segments[class]) {
+			if !r.readMore(class) {
 				return 0, nil, false
 			}
 			continue
@@ -279,9 +261,10 @@ func (r *Reader) head(class Class) (number uint64, data []byte, ok bool) {
 	}
 }
 
-// readMore adds to the unread bytes, and reports whether there were any.
-func (p *place) readMore(segments []*segment) bool {
-	for _, s := range segments {
+// readMore advances in a class, and reports whether it could.
+func (r *Reader) readMore(class Class) bool {
+	p := &r.places[class]
+	for _, s := range r.journal.segments[class] {
 		if s.first > p.segment {
 			*p = place{segment: s.first}
 		}
@@ -289,13 +272,16 @@ func (p *place) readMore(segments []*segment) bool {
 			continue
 		}
 
-		b := s.read(p.offset)
-		if len(b) == 0 {
-			p.offset = s.size
-			continue
+		data, next, err := s.read(&r.journal.files, p.offset)
+		if err != nil {
+			r.isStuck = true
+			return false
 		}
-		p.unread = append(p.unread, b...)
-		p.offset += int64(len(b))
+		if len(data) == 0 {
+			p.unread = nil // the rest of its line is lost
+		}
+		p.unread = append(p.unread, data...)
+		p.offset = next
 		return true
 	}
 	return false

@@ -40,6 +40,7 @@ func TestFloodDropsOnlyOutput(t *testing.T) {
 			if got := readAll(live); !slices.Equal(got, []string{text}) || live.Behind() != 0 {
 				t.Fatalf("%s: read %q, want %q", name, got, text)
 			}
+			j.flush() // a segment ends earlier while its records wait in memory
 		}
 
 		late := j.After(0)
@@ -84,8 +85,10 @@ func TestPowerCut(t *testing.T) {
 func TestFailedWriteLosesNothing(t *testing.T) {
 	j := Open(t.TempDir(), smallBounds, 1, 0)
 	j.Append(Audit, []byte("first"))
+	j.flush()
 	j.segments[Audit][0].file.Close()
 	j.Append(Audit, []byte("second"))
+	j.flush()
 
 	if got := readAll(j.After(0)); !slices.Equal(got, []string{"first", "second"}) || j.IsOnDisk() {
 		t.Errorf("read %q; on disk: %t", got, j.IsOnDisk())

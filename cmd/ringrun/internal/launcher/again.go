@@ -99,10 +99,10 @@ func (a *attachment) followEarlier(o *options) error {
 	}
 
 	j, err := a.follow()
-	if j == nil || !j.isOutcomeKnown || j.wasSignalled {
+	if j == nil || !j.judge.isOutcomeKnown || j.shutdown.wasSignalled {
 		return err
 	}
-	if j.wasStopped || (!f.Live && !j.isComplete()) {
+	if j.shutdown.wasStopped || (!f.Live && !j.run.IsComplete()) {
 		a.out.Note("run %s is over, and a new run begins", f.Run)
 		next := o.attempt
 		next.pastJobs = append(next.pastJobs, f.ID)

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -39,6 +39,7 @@ type attachment struct {
 	audit     string // replaces that of the job
 	hostsFrom string // replaces that of the job
 	trace     runs.TraceOptions
+	wanted    patterns // of -result-files
 
 	// inBackground is set for the launcher that -detach leaves behind. No signal to it stops the run.
 	inBackground bool
@@ -61,7 +62,8 @@ reached by ssh. The run may have ended already. Ctrl-C stops it, as with any lau
 			{At: &a.audit, Flag: "audit", Path: true, Help: "complete the run's audit in this `FILE` (default: the run's own file, or on another host one of that name)"},
 			{At: &a.hostsFrom, Flag: "hosts-from", Help: "get the current hosts from this shell `SCRIPT` (default: that of the run)"},
 			{At: new(string), Flag: "results", Path: true, Help: "copy the files that workers have written on other hosts into this `DIR` (default: ringrun-RUN)"},
-			{At: new(bool), Flag: "no-results", Help: "only list these files"},
+			{At: &a.wanted, Flag: "result-files", Help: "also copy the listed files that match these `PATTERNS`, even from a site or if their writer is unknown"},
+			{At: new(bool), Flag: "no-results", Help: "only list the files"},
 		}...)),
 		Action: a.command,
 	}
@@ -112,7 +114,7 @@ func (a *attachment) locate(ctx context.Context, c *cli.Command) error {
 	// A job's folder on this host has its key. Otherwise only the secret gives it.
 	all := jobs.Find(ctx, query)
 	if len(named) > 0 {
-		all = slices.DeleteFunc(all, func(f jobs.Found) bool { return query.Key == nil && !hasOneOf(f.Charter, named) })
+		all = slices.DeleteFunc(all, func(f jobs.Found) bool { return query.Key == nil && !hasOneOf(ctx, f.Charter, named) })
 	}
 	switch {
 	case len(named) > 0 && query.Key != nil:
@@ -171,9 +173,10 @@ func (a *attachment) parseQuery(ctx context.Context, c *cli.Command) (query jobs
 }
 
 // hasOneOf reports whether a job has one of these hosts.
-func hasOneOf(c jobs.Charter, named []hosts.Host) bool {
+func hasOneOf(ctx context.Context, c jobs.Charter, named []hosts.Host) bool {
+	here := c.ThisMachine(ctx)
 	return slices.ContainsFunc(c.Hosts, func(entry jobs.Host) bool {
-		h := hostOf(entry, c.Origin)
+		h := hostOf(entry, c, here)
 		return slices.ContainsFunc(named, func(n hosts.Host) bool {
 			return (n.Local && h.Local) || slices.Contains([]string{h.Address(), entry.Machine, entry.At.IP.String()}, n.Address())
 		})
@@ -212,8 +215,9 @@ func (a attachment) refresh(ctx context.Context, f jobs.Found) jobs.Found {
 	a.cache = cmp.Or(a.cache, o.cache)
 
 	var others []hosts.Host
+	here := f.ThisMachine(ctx)
 	for _, entry := range f.Hosts {
-		if h := hostOf(entry, f.Origin); entry.Machine != "" && !entry.Gone && !h.Local {
+		if h := hostOf(entry, f.Charter, here); entry.Machine != "" && !entry.Gone && !h.Local {
 			others = append(others, h)
 		}
 	}
@@ -264,29 +268,20 @@ func (a *attachment) follow() (*job, error) {
 		return nil, err
 	}
 
-	j := newJob(o, cred, runs.OpenRecords(), a.out)
-	j.charter = charter
-	j.attached = true
-	j.attachedAt = time.Now()
-	j.inBackground = a.inBackground
-	j.leavesAtHangUp = charter.Detached && cred.Secret != nil
-	j.startAgent = a.agentStarter(&o)
+	ownfiles.Guard(a.out.Note)
+	j := a.newJob(o, cred, runs.OpenRecords())
+	j.scheduler.startAgent = a.agentStarter(&o)
 	if j.audit, err = continueAudit(o.audit); err != nil {
 		return nil, err
 	}
 	defer j.audit.file.Close() // harmless if there is none
 	_ = charter.Save()         // so that the next attach here needs no arguments
 
-	// Without a live agent there is no secret, and so nothing to start.
 	if cred.Secret == nil {
-		j.term = 0
-		j.recs = runs.Records{}
-		j.joinedRun = nil
 		a.out.Note("reading what the hosts have kept of run %s", charter.Run)
-		return j, j.run(a.signals)
+		return j, j.loop(a.signals)
 	}
 
-	j.term = max(j.term, a.found.Term+1)
 	a.out.Note("attached to run %s; Ctrl-C stops it", charter.Run)
 	if o.hostsFrom != "" {
 		a.out.Note("taking over -hosts-from %s", o.hostsFrom)
@@ -294,9 +289,28 @@ func (a *attachment) follow() (*job, error) {
 		if a.hostsFrom == "" && runs.IsFolder(o.dir) {
 			finder.Dir = o.dir
 		}
-		j.background.Go(func() { finder.Watch(j.ctx, nil, j.hostLists) })
+		j.background.Go(func() { finder.Watch(j.ctx, nil, j.links.hostLists) })
 	}
 	return j, j.runWithTrace(a.signals)
+}
+
+// newJob returns a job that follows a.found.
+func (a *attachment) newJob(o options, cred runs.Credential, recs runs.Records) *job {
+	j := newJob(o, cred, recs, a.out)
+	j.charter = a.found.Charter
+	j.attached = true
+	j.attachedAt = time.Now()
+	j.inBackground = a.inBackground
+	j.leavesAtHangUp = a.found.Detached && cred.Secret != nil
+	j.term = max(j.term, a.found.Term+1)
+
+	// Without a live agent there is no secret, and so nothing to start.
+	if cred.Secret == nil {
+		j.term = 0
+		j.recs = runs.Records{}
+		j.joined.client = nil
+	}
+	return j
 }
 
 // adapt changes the job's options for this host and this command line.
@@ -324,45 +338,5 @@ func (a *attachment) adapt(o *options) error {
 }
 
 func (a *attachment) isOnOrigin() bool {
-	own, _ := os.Hostname()
-	return own == a.found.Origin
-}
-
-// agentStarter returns job.startAgent. A host that has had an agent has the program already.
-func (a *attachment) agentStarter(o *options) func(context.Context, hosts.Host, jobs.Host) (*agent.Conn, error) {
-	forKnown := &dialer{opts: o, out: a.out, installer: a.installer(remote.Program{})}
-
-	var mu sync.Mutex // guards forNew, and is held while the program is copied
-	var forNew *dialer
-	prepare := func(ctx context.Context) error {
-		mu.Lock()
-		defer mu.Unlock()
-		if forNew != nil {
-			return nil
-		}
-		prog, err := a.findProgram(ctx, o)
-		if err == nil {
-			prog.Data = a.findData(ctx, o)
-			forNew = &dialer{opts: o, out: a.out, installer: a.installer(prog)}
-		}
-		return err
-	}
-
-	return func(ctx context.Context, h hosts.Host, entry jobs.Host) (c *agent.Conn, err error) {
-		if entry.Machine != "" {
-			if c, err = forKnown.lateHost(ctx, h); err == nil {
-				c.Prog = entry.Prog
-				c.Data = entry.Data
-			}
-			return c, err
-		}
-
-		if err := prepare(ctx); err != nil {
-			return nil, fmt.Errorf("host %s: %w", h.Name, err)
-		}
-		if c, err = forNew.lateHost(ctx, h); err == nil {
-			c.IsOrigin = h.Local && a.isOnOrigin()
-		}
-		return c, err
-	}
+	return a.found.ThisMachine(context.Background()).IsOrigin(a.found.Charter) // its calls have their own timeouts
 }

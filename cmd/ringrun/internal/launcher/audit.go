@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/input"
@@ -25,7 +26,7 @@ import (
 // An auditFile is the file of -audit, a log of which samples each step consumed. The job appends the records
 // that workers report (elastic.Record), and ringrun audit checks them later. The zero value discards them.
 type auditFile struct {
-	file *os.File
+	file *ownfiles.Writer
 	bad  bool // a write has failed, and the error was returned
 
 	// Each host records every step, so that the audit survives the loss of any. These are the hashes of the last records,
@@ -77,7 +78,7 @@ func openAudit(path string) (auditFile, error) {
 	if err != nil {
 		return auditFile{}, fmt.Errorf("-audit: %w", err)
 	}
-	a := auditFile{file: f}
+	a := auditFile{file: ownfiles.NewWriter(f, path)}
 	if endsInLine(path) {
 		err = a.write(nil) // or the first record would continue a torn one
 	}

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
@@ -37,6 +38,7 @@ type publicOptions struct {
 	Saves     string        `json:"saves"` // the value of -checkpoint
 	Join      []string      `json:"join"`
 	Seat      ranks.Seat    `json:"seat"`
+	agent.ResultOptions
 }
 
 // privateOptions are those that it needs to start workers. Arguments and variables may hold passwords.
@@ -68,7 +70,10 @@ type privateOptions struct {
 func (o *options) newCharter(cred runs.Credential) jobs.Charter {
 	c := jobs.Charter{
 		Format: jobs.Format, Run: cred.Run(), Key: jobs.KeyOf(cred.Secret), Began: time.Now(),
-		Rules: jobs.Rules{Restart: o.restart, StartWait: o.startWait, GiveUp: o.giveUp, Lease: o.lease, AwaitsMajority: o.detach && !o.hasGiveUp},
+		Rules: jobs.Rules{
+			Restart: o.restart, StartWait: o.startWait, GiveUp: o.giveUp, Lease: o.lease, AwaitsMajority: o.detach && !o.hasGiveUp,
+			PauseTimeout: o.pauseLimit, StepTimeout: o.worker.StepTimeout,
+		},
 	}
 
 	// These jobs belong to another command, or to one task of srun.
@@ -77,6 +82,7 @@ func (o *options) newCharter(cred runs.Credential) jobs.Charter {
 	}
 	c.ID = c.Run + "-" + runs.RandomHex(4)
 	c.Origin, _ = os.Hostname()
+	c.OriginHardware = jobs.Hardware()
 	if o.detach || o.hostsFrom != "" || slices.ContainsFunc(o.hosts, func(h hosts.Host) bool { return !h.Local }) {
 		c.Checkpoint, c.Command = o.identity()
 	}
@@ -85,6 +91,7 @@ func (o *options) newCharter(cred runs.Credential) jobs.Charter {
 	c.Options, _ = json.Marshal(publicOptions{
 		Workers: o.n, MinSize: o.worker.MinSize, Grace: o.worker.Grace, RankGrace: o.rankGrace, LogFormat: o.worker.LogFormat,
 		Dir: o.workingDir(), Cache: o.cache, Audit: o.audit, Output: o.output, Saves: o.worker.Checkpoint.Dir, Join: o.join, Seat: o.seat,
+		ResultOptions: agent.ResultOptions{ResultFiles: o.results},
 	})
 	c.Private, _ = json.Marshal(privateOptions{
 		Secret: cred.Secret, Worker: o.worker.Environ(), HasMinSize: o.hasMinSize,
@@ -116,7 +123,7 @@ func optionsOf(c jobs.Charter) (o options, cred runs.Credential, err error) {
 		n: public.Workers, dir: public.Dir, cache: public.Cache, audit: public.Audit, output: public.Output, join: public.Join,
 		hasMinSize: private.HasMinSize, env: private.Env, hostsFrom: private.HostsFrom, network: private.Network, port: private.Port,
 
-		attempt: attempt{seat: public.Seat},
+		attempt: attempt{seat: public.Seat, code: newRunCode()},
 		own:     ownAddress{bind: private.Bind, advertise: private.Advertise, outside: private.Outside},
 		program: program{prog: private.Prog, args: private.Args, inFile: private.InFile, script: private.Script},
 		torchrunOptions: torchrunOptions{
@@ -202,6 +209,7 @@ func (p *pool) reviseCharter() bool {
 
 		if c := h.conn; c != nil {
 			h.entry.Machine = c.Machine
+			h.entry.Hardware = c.Hardware
 			h.entry.IsOrigin = c.IsOrigin
 			h.entry.Prog = c.Prog
 			h.entry.Data = c.Data
@@ -229,12 +237,13 @@ func (p *pool) publishCharter() {
 }
 
 // followCharter takes over the hosts of another launcher's charter, and dials those that have had an agent.
-func (j *job) followCharter() {
-	for _, entry := range j.charter.Hosts {
-		h := j.labelled(entry.Label)
+func (l *links) followCharter() {
+	here := sync.OnceValue(func() jobs.Machine { return l.system.machine(l.charter, l.ctx) })
+	for _, entry := range l.charter.Hosts {
+		h := l.labelled(entry.Label)
 		if h == nil {
-			h = &hostSlots{Host: hostOf(entry, j.charter.Origin)}
-			j.hosts = append(j.hosts, h)
+			h = &hostSlots{Host: hostOf(entry, l.charter, here())}
+			l.hosts = append(l.hosts, h)
 		}
 		isNew := h.entry.Machine == "" && entry.Machine != ""
 
@@ -250,28 +259,47 @@ func (j *job) followCharter() {
 			h.away = true
 			h.lasts = true
 			h.follows = true
-			j.redial(h)
+			l.redial(h)
 		}
 	}
 }
 
-// hostOf returns how this launcher reaches a host of a charter.
-func hostOf(entry jobs.Host, origin string) hosts.Host {
-	own, _ := os.Hostname()
+// hostOf returns how a launcher on some machine reaches a host of a charter.
+func hostOf(entry jobs.Host, c jobs.Charter, here jobs.Machine) hosts.Host {
 	h := hosts.Host{Name: entry.Name, Slots: len(entry.Places)}
+	isOnOrigin := here.IsOrigin(c)
 
 	switch {
-	case own == origin:
-		h.Local = entry.IsOrigin || (entry.Machine == "" && hosts.IsLocal(h))
-	case h.Loopback():
-		h.Name = cmp.Or(entry.Machine, h.Name)
-		h.Local = entry.Machine == own
+	case entry.Machine == "": // it has never had an agent
+		h.Local = hosts.IsLocal(h) && (isOnOrigin || !h.Loopback())
+	case isOnOrigin:
+		h.Local = entry.IsOrigin
 	default:
-		h.Local = entry.Machine == own || hosts.IsLocal(h)
+		isOwnName := !h.Loopback() && !sharesName(entry, c) && hosts.IsLocal(h)
+		h.Local = isOwnName || here.Is(entry, c)
+		h.Name = nameFromOutside(entry, c, here)
 	}
 
 	if entry.SlurmJob != "" && entry.SlurmJob == os.Getenv("SLURM_JOB_ID") {
 		h.Via = hosts.ViaSlurm
 	}
 	return h
+}
+
+// nameFromOutside returns a name that leads to a host from elsewhere. The first launcher may have used one for its own
+// host that does not, such as localhost.
+func nameFromOutside(entry jobs.Host, c jobs.Charter, here jobs.Machine) string {
+	isAmbiguous := sharesName(entry, c) || entry.Machine == here.Name
+	switch {
+	case entry.IsOrigin && isAmbiguous && entry.At.IP.IsValid():
+		return entry.At.IP.String()
+	case hosts.Host{Name: entry.Name}.Loopback():
+		return entry.Machine
+	}
+	return entry.Name
+}
+
+// sharesName reports whether another host of the job gives itself the same name.
+func sharesName(entry jobs.Host, c jobs.Charter) bool {
+	return slices.ContainsFunc(c.Hosts, func(other jobs.Host) bool { return other.Name != entry.Name && other.Machine == entry.Machine })
 }

@@ -32,7 +32,6 @@ type comeback struct {
 	now    runs.PortRecord // as this job has written it; no Secret: it has none
 	bind   string          // the address of this host at which its first worker listens
 	ours   bool            // the file is about this job's run
-	ended  bool            // ringrun stop has asked the run to end
 }
 
 const (
@@ -170,7 +169,7 @@ func (c *comeback) forget() {
 // if the last peer that can be dialed was here, it says what that means.
 func (c *comeback) jobEnds(j *job) {
 	switch ours := j.byAddr(); {
-	case j.over || c.ended:
+	case j.run.Over || j.wasEnded():
 		c.ours = c.active
 		c.forget()
 	case j.detached:

@@ -137,8 +137,8 @@ func TestProgramArgs(t *testing.T) {
 		{[]string{"p", "--"}, []string{"p"}, []string{"p", "--"}},
 		{[]string{"p", "a", "--", "x"}, []string{"p", "a", "--", "x"}, []string{"p", "a", "--", "x"}},
 	} {
-		if got := programArgs(tt.parsed, tt.raw); !slices.Equal(got, tt.want) {
-			t.Errorf("programArgs(%q, %q) = %q, want %q", tt.parsed, tt.raw, got, tt.want)
+		if got := ProgramArgs(tt.parsed, tt.raw); !slices.Equal(got, tt.want) {
+			t.Errorf("ProgramArgs(%q, %q) = %q, want %q", tt.parsed, tt.raw, got, tt.want)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 )
 
@@ -28,30 +29,30 @@ func (j *job) checkFiles(w *worker) {
 
 	host := w.slot.host
 	mayTrain := func(other *worker) bool {
-		return other.slot.host == host && !other.newcomer && !other.mayLackFile()
+		return other.slot.host == host && !other.Newcomer && !other.mayLackFile()
 	}
 
 	// A run that has trained for long is worth finishing. But the report of the first step may overtake the exit of a peer
 	// for which the others have waited.
-	isAtStart := j.views.firstTrained == 0 || (w.joined && w.lastView < j.views.firstTrained)
+	isAtStart := j.views.firstTrained == 0 || (w.Joined && w.LastView < j.views.firstTrained)
 	hasFixedHosts := !j.attached && len(j.opts.join) == 0 && j.opts.hostsFrom == ""
-	mayStop := isAtStart && j.trainings.number == 0 && hasFixedHosts && !w.newcomer && !j.stopping() && !j.over
+	mayStop := isAtStart && j.run.Training == 0 && hasFixedHosts && !w.Newcomer && !j.stopping() && !j.run.Over
 
 	switch {
 	case !mayStop:
 		j.notices.once("files on "+host.Name, "%s", w.conn.Data.Advice)
 	case !slices.ContainsFunc(j.workers, mayTrain):
-		j.fail("the run stops, because all workers on host %s have failed before the first step%s", host.Name, w.lastError())
+		j.shutdown.fail("the run stops, because all workers on host %s have failed before the first step%s", host.Name, w.lastError())
 		j.out.Note("%s", w.conn.Data.Advice)
-		j.kill() // a program that is drained might save its untrained weights
+		j.shutdown.kill() // a program that is drained might save its untrained weights
 	}
 }
 
 // mayLackFile reports whether a worker has failed on a host with other files than the launcher's, either in the program's
 // own preparations or with an error about a missing file.
 func (w *worker) mayLackFile() bool {
-	if w.state != failed || w.conn == nil || w.conn.Data.Advice == "" {
+	if w.State != life.Failed || w.conn == nil || w.conn.Data.Advice == "" {
 		return false
 	}
-	return (!w.joined && w.why == "") || strings.Contains(w.lastError(), syscall.ENOENT.Error())
+	return (!w.Joined && w.Why == "") || strings.Contains(w.lastError(), syscall.ENOENT.Error())
 }

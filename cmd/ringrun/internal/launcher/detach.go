@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
@@ -23,14 +24,17 @@ const detachWait = 30 * time.Second
 // tryDetach detaches when all workers that were started are in one view. The deadline begins only when all
 // listen, because a program may load data for long before that.
 func (j *job) tryDetach() {
-	apart := func(w *worker) bool { return w.state == waiting || w.state == running && !j.views.has(w.id) }
+	apart := func(w *worker) bool {
+		isLost := j.isLeftOut(w) && j.views.trained > 0
+		return w.State == life.Waiting || (w.State == life.Running && !j.views.has(w.id) && !isLost)
+	}
 	switch {
-	case !j.founded:
+	case !j.run.Founded:
 	case !slices.ContainsFunc(j.workers, apart):
 		j.detach()
-	case j.stage == going && !slices.ContainsFunc(j.workers, (*worker).silent):
-		j.stage = gathering
-		j.deadline.Reset(detachWait + j.maxStartupDelay())
+	case j.shutdown.stage == going && !slices.ContainsFunc(j.workers, (*worker).silent):
+		j.shutdown.stage = gathering
+		j.shutdown.deadline.Reset(detachWait + j.maxStartupDelay())
 	}
 }
 
@@ -38,20 +42,20 @@ func (j *job) tryDetach() {
 func (j *job) detach() {
 	needsLauncher := !j.attached && (j.opts.audit != "" || j.opts.hostsFrom != "")
 	if i := slices.IndexFunc(j.hosts, func(h *hostSlots) bool { return h.noJournal != "" }); needsLauncher && i >= 0 {
-		j.fail("-detach with -audit or -hosts-from needs a writable ~/.local/state on host %s: %s", j.hosts[i].Name, j.hosts[i].noJournal)
+		j.shutdown.fail("-detach with -audit or -hosts-from needs a writable ~/.local/state on host %s: %s", j.hosts[i].Name, j.hosts[i].noJournal)
 		return
 	}
 	if needsLauncher {
 		if err := j.charter.Save(); err != nil {
-			j.fail("-detach with -audit or -hosts-from needs a writable ~/.local/state on this host: %v", err)
+			j.shutdown.fail("-detach with -audit or -hosts-from needs a writable ~/.local/state on this host: %v", err)
 			return
 		}
 	}
 
 	j.removeRecords() // their locks would end with this process
 	for _, w := range j.workers {
-		if w.state == running && w.addr != "" {
-			if err := j.recs.Keep(w.addr, j.cred.Secret); err != nil {
+		if w.State == life.Running && w.Addr != "" {
+			if err := j.recs.Keep(w.Addr, j.cred.Secret); err != nil {
 				j.out.Note("the secret of this run cannot be recorded here, so ringrun status, logs and stop will need it from -secret-file: %v", err)
 			}
 		}
@@ -61,7 +65,7 @@ func (j *job) detach() {
 	j.publishCharter()
 	j.sendAll(agent.Request{Detach: true})
 	j.out.Note("%s %s running without this launcher; see ringrun status %s, and the commands attach, logs, top and stop",
-		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "keeps", "keep"), j.workers[j.notices.contact].addr)
+		console.Count(j.remaining(), "worker"), console.Either(j.remaining(), "keeps", "keep"), j.workers[j.notices.contact].Addr)
 
 	var leaving sync.WaitGroup
 	for _, c := range j.conns {

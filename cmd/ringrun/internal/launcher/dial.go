@@ -28,6 +28,13 @@ type dialer struct {
 	conns     []*agent.Conn // one for each of the initial hosts
 }
 
+// newDialer returns a dialer that installs the run's version of the program.
+func newDialer(o *options, installer *remote.Installer) *dialer {
+	installer.Sources = &o.code.sources
+	installer.ExpectsHosts = o.hostsFrom != ""
+	return &dialer{opts: o, out: installer.Out, installer: installer}
+}
+
 // connect makes all hosts ready for a new job, unless the command finds an earlier job to follow. That is possible even
 // if some of the hosts are lost.
 func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier bool, err error) {
@@ -90,9 +97,18 @@ func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
 		}
 	}
 	x.conns, err = forAll(ctx, remotes, func(ctx context.Context, _ int, r *remote.Remote) (*agent.Conn, error) {
-		return agent.Dial(ctx, x.installer, r, x.opts.lease)
+		return x.dial(ctx, r)
 	})
 	return progs, err
+}
+
+// dial installs the program on a host, and starts an agent there.
+func (x *dialer) dial(ctx context.Context, r *remote.Remote) (*agent.Conn, error) {
+	c, err := agent.Dial(ctx, x.installer, r, x.opts.lease)
+	if err == nil {
+		c.Data.ProgramSum = x.installer.ProgramSum(ctx, r)
+	}
+	return c, err
 }
 
 // forAll calls f for all items concurrently, and returns the results. The first error cancels the other calls.
@@ -114,7 +130,7 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	c, err := agent.Dial(ctx, x.installer, r, x.opts.lease)
+	c, err := x.dial(ctx, r)
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
 // The files that a launcher copies from the hosts of a job to which it has attached: the results, and the program.
@@ -22,6 +21,8 @@ import (
 // Checkpoints and logs stay where they are, and so do backups unless their originals are out of reach.
 func (a *attachment) fetchResults(ctx context.Context, j *job, dir string) error {
 	installer := a.installer(remote.Program{})
+	hasSites := j.notices.end.sets != "" || j.notices.written.hasSite
+
 	var errs []error
 	for _, h := range j.hosts {
 		files := slices.DeleteFunc(slices.Clone(h.results), func(f agent.Written) bool {
@@ -30,11 +31,24 @@ func (a *attachment) fetchResults(ctx context.Context, j *job, dir string) error
 			}
 			return f.IsOfRun || h.Local || isShared(f)
 		})
+
+		// Only its host can judge a list of 61ee11f.
+		asksHost := !hasSites && slices.ContainsFunc(files, func(f agent.Written) bool { return f.Writer == "" })
+		if !asksHost {
+			files = a.choose(h.Name, files, hasSites)
+		}
 		if len(files) == 0 {
 			continue
 		}
 
-		err := visit(ctx, installer, h.Host, func(c *agent.Conn) error {
+		err := visit(ctx, installer, h.Host, func(c *agent.Conn) (err error) {
+			if asksHost {
+				guessed := agent.Guessed{Files: files, Program: a.programOn(h.entry.Label), Dir: j.opts.dir}
+				if files, err = c.Attribute(ctx, guessed); err != nil {
+					return err
+				}
+				files = a.choose(h.Name, files, hasSites)
+			}
 			return a.fetchFiles(ctx, c, files, filepath.Join(dir, proc.ShellSafe(h.Name)))
 		})
 		if err != nil {
@@ -44,10 +58,42 @@ func (a *attachment) fetchResults(ctx context.Context, j *job, dir string) error
 	return errors.Join(errs...)
 }
 
+// choose returns the files of a host that may be copied, and prints how to get the others.
+func (a *attachment) choose(host string, files []agent.Written, isSite bool) (chosen []agent.Written) {
+	var left []string
+	for _, file := range files {
+		if a.wanted.match(file) || (file.Writer == agent.ByRun && !isSite) {
+			chosen = append(chosen, file)
+		} else {
+			left = append(left, file.Name)
+		}
+	}
+
+	why := "ringrun cannot tell whether the run wrote them"
+	if isSite {
+		why = "no file leaves a site unasked"
+	}
+	if len(left) > 0 {
+		a.out.Note("files were left on host %s, because %s: %s. To copy results, name them: ringrun attach -result-files 'NAME,…' %s",
+			host, why, console.Few(left), a.found.ID)
+	}
+	return chosen
+}
+
+// programOn returns the path of the program on a host.
+func (a *attachment) programOn(label string) string {
+	for _, h := range a.found.Hosts {
+		if h.Label == label {
+			return h.Prog
+		}
+	}
+	return ""
+}
+
 // hasOriginal reports whether a host that answers has the file of which this is a backup, by its name and its time.
 func (j *job) hasOriginal(backup agent.Written) bool {
 	isOriginal := func(f agent.Written) bool {
-		return !f.IsBackup && f.Name == backup.Name && f.Modified.Equal(backup.Modified)
+		return !f.IsBackup && f.Writer != agent.ByUnknown && f.Name == backup.Name && f.Modified.Equal(backup.Modified)
 	}
 	return slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return !h.away && slices.ContainsFunc(h.results, isOriginal) })
 }
@@ -92,60 +138,4 @@ func fetchFile(ctx context.Context, c *agent.Conn, from, to string, mode os.File
 	return atomicfile.Replace(to, func(file *os.File) error {
 		return errors.Join(c.Fetch(ctx, from, file), file.Chmod(mode))
 	})
-}
-
-// findProgram returns the program for hosts that are added. That is a copy of the executable, or of the packed project,
-// from a host of the job: the original may have changed, or be lost with its host.
-func (a *attachment) findProgram(ctx context.Context, o *options) (remote.Program, error) {
-	dir, err := a.found.Folder()
-	if err != nil {
-		return remote.Program{}, err
-	}
-
-	installer := a.installer(remote.Program{})
-	for _, entry := range a.found.Hosts {
-		if entry.Prog == "" {
-			continue
-		}
-		copied := filepath.Join(dir, "program", filepath.Base(entry.Prog))
-		err = visit(ctx, installer, hostOf(entry, a.found.Origin), func(c *agent.Conn) error {
-			return fetchFile(ctx, c, entry.Prog, copied, 0o700)
-		})
-		if err == nil {
-			return remote.FindProgram(copied, nil)
-		}
-	}
-
-	// So far no host has needed a copy of the project.
-	if err == nil && o.script != nil && (o.script.Root == "" || runs.IsFolder(o.script.Root)) {
-		return remote.Program{Script: o.script}, nil
-	}
-	if err == nil {
-		err = errors.New("attach from a host that has its files")
-	}
-	return remote.Program{}, fmt.Errorf("no host of the run supplies a copy of %s: %w", o.progName(), err)
-}
-
-// findData is findProgram for the packed working directory of a Go program. It returns nil if no host supplies one.
-func (a *attachment) findData(ctx context.Context, o *options) *remote.Data {
-	dir, err := a.found.Folder()
-	if err != nil {
-		return nil
-	}
-
-	copied := filepath.Join(dir, "data", "folder.tar")
-	installer := a.installer(remote.Program{})
-	for _, entry := range a.found.Hosts {
-		if entry.Data.Archive == "" {
-			continue
-		}
-		err := visit(ctx, installer, hostOf(entry, a.found.Origin), func(c *agent.Conn) error {
-			return fetchFile(ctx, c, entry.Data.Archive, copied, 0o600)
-		})
-		if err == nil {
-			return remote.PackedData(o.workingDir(), copied)
-		}
-		a.out.Note("host %s does not supply its copy of %s: %v", entry.Name, o.workingDir(), err)
-	}
-	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // A script for torch.distributed or Horovod has fixed ranks, which its peers report. No worker of such a job is replaced
@@ -23,6 +23,7 @@ type attempt struct {
 	restarts int
 	firstRun string   // the name of the first job's run
 	pastJobs []string // the IDs of the jobs that this launcher has seen end
+	code     *runCode
 
 	// If the run has several launchers, they meet again in the same way.
 	cred        runs.Credential
@@ -49,74 +50,61 @@ func runAttempts(ctx context.Context, o options, out *console.Printer) error {
 	}
 }
 
-// fixedRanks is the state of a job in this respect.
-type fixedRanks struct {
-	fixed   bool
-	resizes bool // the script uses hvd.elastic, so workers come and go as in any other run
-}
-
-// ranksReported handles the events Fixed and Resizable.
-func (j *job) ranksReported(r event.Event) {
-	j.resizes = j.resizes || r.Kind == event.Resizable
-	j.fixed = !j.resizes
-	j.checkRanks()
-	j.fill() // hosts may have been added meanwhile
-}
-
 // grace returns how long the workers have to exit after a signal.
 func (p *pool) grace() time.Duration {
-	if p.fixed || p.resizes {
+	if p.run.Fixed || p.run.Resizes {
 		return p.opts.rankGrace
 	}
 	return p.opts.worker.Grace
 }
 
 // checkRanks ends a job that has lost a fixed rank.
-func (j *job) checkRanks() {
-	lost := slices.IndexFunc(j.workers, j.isLostRank)
-	if !j.fixed || j.stopping() || lost < 0 {
+func (sd *shutdown) checkRanks() {
+	lost := slices.IndexFunc(sd.workers, sd.isLostRank)
+	if !sd.run.Fixed || sd.stopping() || lost < 0 {
 		return
 	}
 
 	// A rank that fails may take longer to exit than the ranks that notice its failure.
-	w := j.workers[lost]
-	rank, _, _ := j.place(w)
-	if culprit, ok := ranks.LostRank(w.why); ok && w.exitReason < asked {
+	w := sd.workers[lost]
+	rank, _, _ := sd.place(w)
+	if culprit, ok := ranks.LostRank(w.Why); ok && w.Reason < life.Asked {
 		rank = culprit
 	}
 
-	j.out.Merger.Flush()
-	switch o := &j.opts; {
-	case w.exitReason >= asked:
-		j.fail("rank %d was asked to end, so the run stops unfinished", rank)
+	sd.out.Merger.Flush()
+	switch o := &sd.opts; {
+	case w.Reason >= life.Asked:
+		sd.fail("rank %d was asked to end, so the run stops unfinished", rank)
 	case o.recover:
-		j.fail("rank %d has ended, and -recover has no spare copy of its process to take over, so all ranks end", rank)
+		sd.fail("rank %d has ended, and -recover has no spare copy of its process to take over, so all ranks end", rank)
 	case o.mostRestarts > 0:
-		j.fail("rank %d has ended, so all ranks end; with -recover, a killed rank is replaced without restarting the other ranks", rank)
+		sd.fail("rank %d has ended, so all ranks end; with -recover, a killed rank is replaced without restarting the other ranks", rank)
 	default:
-		j.fail("rank %d has ended, so all ranks end, as under torchrun. "+
+		sd.fail("rank %d has ended, so all ranks end, as under torchrun. "+
 			"Use -recover to replace a killed rank while the other ranks keep their state, or -max-restarts N to restart all ranks", rank)
 	}
 }
 
 // isLostRank reports whether a worker has ended before the run, or without seeing the ranks of other launchers end.
-func (j *job) isLostRank(w *worker) bool {
-	if w.state == finished {
-		return !w.joined || w.exitReason >= asked || (w.why != "" && j.opts.hasOtherLaunchers())
+func (sd *shutdown) isLostRank(w *worker) bool {
+	if w.State == life.Finished {
+		return !w.Joined || w.Reason >= life.Asked || (w.Why != "" && sd.opts.hasOtherLaunchers())
 	}
-	return w.state > finished && !w.isUnknown
+	return w.State > life.Finished && !w.isUnknown
 }
 
 // restartAfter returns a restart if a job that has ended with err is to have one, and otherwise err.
 func (j *job) restartAfter(err error) error {
 	o := &j.opts
-	wasAsked := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.exitReason >= asked })
-	hasBegun := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.called })
-	if err == nil || j.stopSignal != 0 || wasAsked || (hasBegun && !j.fixed) || o.restarts >= o.mostRestarts {
+	wasAsked := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.Reason >= life.Asked })
+	hasBegun := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.Called })
+	if err == nil || j.shutdown.stopSignal != 0 || wasAsked || (hasBegun && !j.run.Fixed) || o.restarts >= o.mostRestarts {
 		return err
 	}
 
 	next := attempt{restarts: o.restarts + 1, firstRun: cmp.Or(o.firstRun, j.cred.Run())}
+	next.code = o.code
 	next.pastJobs = append(o.pastJobs, j.charter.ID)
 	if o.hasOtherLaunchers() {
 		next.cred, next.joinedAt, next.seat = j.cred, o.join, o.seat

@@ -66,7 +66,7 @@ func (o *options) isElastic() bool { return o.elasticFlags() != nil }
 // or its framework would divide the work a second time.
 func (p *pool) placeEnv(w *worker) []string {
 	env := []string{"RINGRUN_SLOTS=" + strconv.Itoa(p.workersBeside(w))}
-	if _, _, hasRank := p.place(w); w.newcomer || !hasRank {
+	if _, _, hasRank := p.place(w); w.Newcomer || !hasRank {
 		env = append(env, "RINGRUN_NEWCOMER=1")
 	}
 	if p.opts.isElastic() {

@@ -2,16 +2,18 @@ package launcher
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 )
 
 // The job's hosts and their slots (a slot is room for one worker). The event loop calls fill to start workers
@@ -21,13 +23,13 @@ import (
 // A hostSlots is a host, with its agent and its slots.
 type hostSlots struct {
 	hosts.Host
-	conn     *agent.Conn   // nil: there is no agent now
-	dialing  bool          // an agent is being started, or a retry is scheduled
-	failures backoff.Score // of its agents, and of attempts to start one
+	conn     *agent.Conn // nil: there is no agent now
+	dialing  bool        // an agent is being started, or a retry is scheduled
+	failures life.Score  // of its agents, and of attempts to start one
 	slots    []*slot
-	gone     bool   // removed from the list of -hosts-from
-	trouble  string // the last connection error that was printed
-	metrics  string // the last metrics address that was printed
+	gone     bool     // removed from the list of -hosts-from
+	troubles []string // the connection errors that were printed since it last answered
+	metrics  string   // the last metrics address that was printed
 	link
 
 	formerSlots map[int]*slot   // by local rank; see slotAt
@@ -36,13 +38,25 @@ type hostSlots struct {
 
 // A slot is room on a host for one worker at a time. A replacement inherits the slot.
 type slot struct {
-	host     *hostSlots
-	local    int  // its index on the host: LOCAL_RANK
-	port     int  // where its worker listens, so that a replacement has the same address; 0: any
-	taken    bool // by a running or scheduled worker, or held empty after many failures
-	failures backoff.Score
-	worker   *worker // the last one, which may only be scheduled; nil: none yet
-	round    int     // is raised to void the timers that would replace that worker
+	life.Slot
+	host   *hostSlots
+	local  int     // its index on the host: LOCAL_RANK
+	port   int     // where its worker listens, so that a replacement has the same address; 0: any
+	taken  bool    // by a running or scheduled worker, or held empty after many failures
+	worker *worker // the last one, which may only be scheduled; nil: none yet
+	round  int     // is raised to void the timers that would replace that worker
+}
+
+var numbers = regexp.MustCompile(`\d+`)
+
+// noteTrouble records a connection error, and reports whether it is news. Other ports and times do not make it so.
+func (h *hostSlots) noteTrouble(text string) (isNews bool) {
+	text = numbers.ReplaceAllString(text, "")
+	if slices.Contains(h.troubles, text) {
+		return false
+	}
+	h.troubles = append(h.troubles, text)
+	return true
 }
 
 func (h *hostSlots) add() *slot {
@@ -117,7 +131,7 @@ func (p *pool) freeNumber(h *hostSlots) int {
 		used[s.local] = true
 	}
 	for _, w := range p.workers {
-		if w.slot.host == h && w.state == running {
+		if w.slot.host == h && w.State == life.Running {
 			used[w.slot.local] = true
 		}
 	}
@@ -129,51 +143,51 @@ func (p *pool) freeNumber(h *hostSlots) int {
 }
 
 // updateHosts applies a new list of hosts: new slots are filled, and workers in removed slots are drained.
-func (j *job) updateHosts(all []hosts.Host) {
-	if j.stopping() || j.over {
+func (sc *scheduler) updateHosts(all []hosts.Host) {
+	if sc.stopping() || sc.run.Over {
 		return
 	}
-	for _, h := range j.hosts {
+	for _, h := range sc.hosts {
 		if !h.gone && !slices.ContainsFunc(all, func(l hosts.Host) bool { return l.Name == h.entry.Name }) {
 			h.gone = true
-			j.drainSlots(h.slots, "host "+h.Name+" is no longer listed by -hosts-from")
-			j.dismiss(h)
+			sc.drainSlots(h.slots, "host "+h.Name+" is no longer listed by -hosts-from")
+			sc.dismiss(h)
 		}
 	}
 	for _, h := range all {
-		if j.find(h.Name) == nil {
-			j.out.Note("host %s is now listed by -hosts-from, with %s", h.Name, console.Count(h.Slots, "slot"))
+		if sc.find(h.Name) == nil {
+			sc.out.Note("host %s is now listed by -hosts-from, with %s", h.Name, console.Count(h.Slots, "slot"))
 		}
-		j.drainSlots(j.resize(h), "host "+h.Name+" has fewer slots")
+		sc.drainSlots(sc.resize(h), "host "+h.Name+" has fewer slots")
 	}
-	j.publishCharter()
-	j.fill()
+	sc.publishCharter()
+	sc.fill()
 }
 
 // drainSlots sends SIGTERM to the workers in the slots, and SIGKILL after the grace period.
-func (j *job) drainSlots(from []*slot, why string) {
+func (sc *scheduler) drainSlots(from []*slot, why string) {
 	var leave []int
-	for i, w := range j.workers {
+	for i, w := range sc.workers {
 		switch {
 		case !slices.Contains(from, w.slot):
-		case w.state == due || w.state == waiting:
-			w.state = dropped
-		case w.state == running:
-			w.ask(removed)
+		case w.State == life.Due || w.State == life.Waiting:
+			w.State = life.Dropped
+		case w.State == life.Running:
+			w.Ask(life.Removed)
 			leave = append(leave, i)
 		}
 	}
 	if len(leave) == 0 {
 		return
 	}
-	j.out.Note("%s: %s %s asked to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
-	j.signal(syscall.SIGTERM, leave...)
-	j.timers.after(j.grace(), func() { j.signal(syscall.SIGKILL, leave...) })
+	sc.out.Note("%s: %s %s asked to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
+	sc.signal(syscall.SIGTERM, leave...)
+	sc.timers.after(sc.grace(), func() { sc.signal(syscall.SIGKILL, leave...) })
 }
 
 // dismiss closes the agent of a removed host, once its last worker has exited.
 func (p *pool) dismiss(h *hostSlots) {
-	if h.gone && h.conn != nil && !h.catchingUp && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.state == running }) {
+	if h.gone && h.conn != nil && !h.catchingUp && !slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == h.conn && w.State == life.Running }) {
 		p.dropAgent(h.conn)
 		h.conn = nil
 	}
@@ -186,56 +200,56 @@ func (p *pool) dropAgent(c *agent.Conn) {
 }
 
 // fill starts workers in vacant slots, up to the limit of the run, and agents on hosts that need one.
-func (j *job) fill() {
-	if !j.founded || j.stopping() || j.over || j.detached || j.fixed {
+func (sc *scheduler) fill() {
+	if !sc.run.TakesNewcomers() || sc.detached {
 		return
 	}
-	if !j.isSettled() || j.isFollower() || time.Since(j.attachedAt) < attachPause {
-		j.needsFill = true
+	if !sc.isSettled() || sc.isFollower() || time.Since(sc.attachedAt) < attachPause {
+		sc.needsFill = true
 		return
 	}
 
-	most := j.opts.n
-	if j.opts.hostsFrom != "" || j.opts.sizes != nil {
-		most = cmp.Or(j.opts.worker.Membership.Limit, hosts.MaxNodes)
+	most := sc.opts.n
+	if sc.opts.hostsFrom != "" || sc.opts.sizes != nil {
+		most = cmp.Or(sc.opts.worker.Membership.Limit, hosts.MaxNodes)
 	}
-	room := most - j.count(waiting, due, running)
-	for _, w := range j.workers {
-		if j.isLeftOut(w) {
+	room := most - sc.count(life.Waiting, life.Due, life.Running)
+	for _, w := range sc.workers {
+		if sc.isLeftOut(w) {
 			room++
 		}
 	}
 
-	for _, h := range j.hosts {
+	for _, h := range sc.hosts {
 		switch {
 		case h.gone, h.away, room <= 0, h.conn != nil && h.follows:
 		case h.conn != nil:
-			room -= j.occupy(h, room)
+			room -= sc.occupy(h, room)
 		case h.vacant() > 0:
 			room -= h.vacant()
 			if !h.dialing {
 				h.dialing = true
-				j.dial(h)
+				sc.dial(h)
 			}
 		}
 	}
 }
 
 // occupy starts at most room workers in the vacant slots of a host, and returns how many.
-func (j *job) occupy(h *hostSlots, room int) (n int) {
-	addrs := j.joinAddrs()
+func (sc *scheduler) occupy(h *hostSlots, room int) (n int) {
+	addrs := sc.joinAddrs()
 	for _, s := range h.slots {
 		if s.taken || n >= room || len(addrs) == 0 {
 			continue
 		}
-		for _, w := range j.workers { // lost with an earlier agent
-			if w.slot == s && w.state == killed {
+		for _, w := range sc.workers { // lost with an earlier agent
+			if w.slot == s && w.State == life.Killed {
 				w.replaced = true
 			}
 		}
-		i := j.add(s)
-		j.workers[i].newcomer = true
-		j.start(i, addrs)
+		i := sc.add(s)
+		sc.workers[i].Newcomer = true
+		sc.starter.start(i, addrs)
 		n++
 	}
 	return n
@@ -250,14 +264,14 @@ type newHost struct {
 }
 
 // dial starts an agent in the background.
-func (j *job) dial(h *hostSlots) {
+func (sc *scheduler) dial(h *hostSlots) {
 	listed, entry := h.Host, h.entry
 	began := time.Now()
-	j.background.Go(func() {
-		c, err := j.startAgent(j.ctx, listed, entry)
+	sc.background.Go(func() {
+		c, err := sc.startAgent(sc.ctx, listed, entry)
 		select {
-		case j.newAgents <- newHost{h, c, err, began}:
-		case <-j.quit:
+		case sc.newAgents <- newHost{h, c, err, began}:
+		case <-sc.ctx.Done():
 			if c != nil {
 				c.Close()
 			}
@@ -265,51 +279,98 @@ func (j *job) dial(h *hostSlots) {
 	})
 }
 
-// agentArrived adds a newly started agent to the job, or schedules a retry. A listed host is retried for ever.
-func (j *job) agentArrived(a newHost) {
-	h := a.hostSlots
-	h.dialing = false
-	h.redialing = false
-	if a.err != nil && h.away {
-		j.redialFailed(h, a.began, a.err)
-		return
-	}
-	if a.err != nil {
-		wait := j.dialLater(h)
-		if text := a.err.Error(); !h.gone && !j.stopping() && text != h.trouble {
-			h.trouble = text
-			j.out.Note("%s; retrying in %v, and for as long as the host is listed", text, console.Round(wait))
-		}
-		return
-	}
-	j.connected(h, a.conn)
-}
-
 // dialLater counts a failure of a host and schedules a retry. It returns the delay.
-func (j *job) dialLater(h *hostSlots) time.Duration {
+func (sc *scheduler) dialLater(h *hostSlots) time.Duration {
 	now := time.Now()
 	h.failures.Add(now)
 	h.dialing = true
-	wait := randomPause(h.failures.Count(now))
-	j.timers.after(wait, func() {
+	wait := life.Pause(h.failures.Count(now), rand.Float64())
+	sc.timers.after(wait, func() {
 		h.dialing = false
-		j.fill()
+		sc.followRival()
+		sc.fill()
 	})
 	return wait
 }
 
+// followRival counts the hosts that have lost their agent as away, if another launcher leads. That one starts workers
+// there, of which this one must hear.
+func (sc *scheduler) followRival() {
+	if sc.term == 0 || !sc.isFollower() {
+		return
+	}
+
+	for _, h := range sc.hosts {
+		if h.conn == nil && !h.away && !h.dialing && !h.gone && h.entry.Machine != "" {
+			h.away = true
+			h.lasts = true
+			h.triedAt = time.Time{}
+		}
+	}
+}
+
 // vacate removes an agent that is lost, and starts another later if its host is still needed.
-func (j *job) vacate(h *hostSlots) {
-	j.dropAgent(h.conn)
+func (sc *scheduler) vacate(h *hostSlots) {
+	sc.dropAgent(h.conn)
 	h.conn = nil
 	h.lasts = false
 	for _, s := range h.slots {
-		if s.awaitsReplacement() && s.worker.mayBeReplaced {
+		if s.awaitsReplacement() && s.worker.MayBeReplaced() {
 			s.taken = false
 		}
 	}
 
-	if j.opts.restart > 0 && !h.gone && !j.stopping() && !j.over && j.founded && h.vacant() > 0 {
-		j.out.Note("host %s: restarting its agent in %v", h.Name, console.Round(j.dialLater(h)))
+	if sc.opts.restart > 0 && !h.gone && !sc.stopping() && !sc.run.Over && sc.run.Founded && !sc.hasGivenUp() && h.vacant() > 0 {
+		sc.out.Note("host %s: restarting its agent in %v", h.Name, console.Round(sc.dialLater(h)))
 	}
+}
+
+// agentLost handles the end of a connection with which the agent ends too; why is the reason, for the user.
+func (sc *scheduler) agentLost(h *hostSlots, why string) {
+	sc.loseWorkers(h, why, true)
+	sc.vacate(h)
+}
+
+// agentBegan handles EvBegan. The guard process or the kernel has killed the workers of the host's earlier agents.
+func (sc *scheduler) agentBegan(h *hostSlots) {
+	sc.loseWorkers(h, cmp.Or(h.lostWhy, "the agent was killed, or its host was restarted"), false)
+	h.conn.Leaving = false
+	for _, w := range sc.workers {
+		if w.slot.host == h {
+			w.exited = w.started
+		}
+	}
+}
+
+// loseWorkers counts the workers that a host has started as killed, and with all set also those that it was to start.
+func (sc *scheduler) loseWorkers(h *hostSlots, why string, all bool) {
+	// Free their slots, so that they are filled again if the host comes back.
+	var gone []int
+	for i, w := range sc.workers {
+		if w.slot.host != h {
+			continue
+		}
+		if w.Reason == life.Evicted && w.State > life.Running && w.slot.worker == w {
+			w.slot.taken = false
+		}
+		if (w.State == life.Running || w.State == life.Waiting) && (w.started || all) {
+			w.State = life.Killed
+			w.slot.taken = false
+			gone = append(gone, i)
+		}
+	}
+	if len(gone) == 0 {
+		return
+	}
+
+	h.lostWorkers = true
+	sc.out.Note("lost the agent on host %s, and with it %s: %s", h.Name, console.Workers(gone), why)
+	sc.notices.tellViews(false)
+	if !sc.run.Founded && sc.workers[0].State == life.Killed {
+		sc.shutdown.fail("worker 0, which starts the run, was lost before other workers could join it")
+	}
+
+	// A job with fixed ranks stops now. Any other job stops waiting for these workers.
+	sc.shutdown.checkRanks()
+	sc.starter.lowerExpected()
 }

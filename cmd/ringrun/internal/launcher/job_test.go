@@ -10,12 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // A group that is to be left alone has to come together in time, but only from when
@@ -27,20 +26,20 @@ func TestDetachWaitsForWhoStarts(t *testing.T) {
 	}
 	defer null.Close()
 	j := newJob(options{detach: true, n: 2}, runs.Credential{}, runs.Records{}, console.NewPrinter(null, null))
-	j.workers = []*worker{{id: "p0", addr: "127.0.0.1:1", state: running}, {id: "p1", state: running}}
-	j.founded = true
+	j.workers = []*worker{{Worker: life.Worker{Addr: "127.0.0.1:1", State: life.Running}, id: "p0"}, {Worker: life.Worker{State: life.Running}, id: "p1"}}
+	j.run.Founded = true
 	j.tryDetach()
-	if j.deadlinePassed(); j.broken {
+	if j.shutdown.deadlinePassed(); j.shutdown.broken {
 		t.Fatal("the workers were to end before p1 listened")
 	}
-	j.workers[1].addr = "127.0.0.1:2"
+	j.workers[1].Addr = "127.0.0.1:2"
 	j.tryDetach()
-	j.deadline.Stop()
+	j.shutdown.deadline.Stop()
 	j.tryDetach()
-	if j.deadline.Stop() {
+	if j.shutdown.deadline.Stop() {
 		t.Error("the deadline was set a second time")
 	}
-	if j.deadlinePassed(); !j.broken {
+	if j.shutdown.deadlinePassed(); !j.shutdown.broken {
 		t.Error("all listen, do not come together, and the launcher waits for ever")
 	}
 }
@@ -69,10 +68,10 @@ func TestJoiningCommand(t *testing.T) {
 func TestBestJoinAddrs(t *testing.T) {
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
 	j.workers = []*worker{
-		{id: "p0", addr: "a:1", state: running, joined: true},
-		{id: "p1", addr: "a:2", state: killed, joined: true, replaced: true},
-		{id: "p2", addr: "a:3", state: running}, // it waits to be let in
-		{id: "p3", addr: "a:2", state: running, newcomer: true},
+		{Worker: life.Worker{Addr: "a:1", State: life.Running, Joined: true}, id: "p0"},
+		{Worker: life.Worker{Addr: "a:2", State: life.Killed, Joined: true}, id: "p1", replaced: true},
+		{Worker: life.Worker{Addr: "a:3", State: life.Running}, id: "p2"}, // it waits to be let in
+		{Worker: life.Worker{Addr: "a:2", State: life.Running, Newcomer: true}, id: "p3"},
 	}
 	j.notices.learnAddrs(4, []string{"a:1", "a:2", "b:1"})
 	check := func(want ...string) {
@@ -82,7 +81,7 @@ func TestBestJoinAddrs(t *testing.T) {
 		}
 	}
 	check("a:1", "b:1")
-	j.workers[3].joined = true
+	j.workers[3].Joined = true
 	check("a:1", "a:2", "b:1")
 }
 
@@ -105,7 +104,7 @@ func TestLastOpenPeer(t *testing.T) {
 	}
 	const home, lab, cloud = "[fd72:696e:6772::1]:7", "[fd72:696e:6772::2]:7", "198.51.100.7:7946"
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, console.NewPrinter(write, write))
-	j.workers = []*worker{{state: running}}
+	j.workers = []*worker{{Worker: life.Worker{State: life.Running}}}
 	for epoch, addrs := range [][]string{{cloud}, {cloud, home, lab}, {home, lab}, {lab}, {lab, cloud}} {
 		j.notices.learnAddrs(uint64(epoch+1), addrs)
 	}
@@ -121,10 +120,10 @@ func TestAbsent(t *testing.T) {
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
 	began := time.Now().Add(-time.Minute)
 	for range 3 {
-		j.workers = append(j.workers, &worker{state: running, began: began})
+		j.workers = append(j.workers, &worker{Worker: life.Worker{State: life.Running}, began: began})
 	}
-	j.report(1, []byte(`{"event":"joining"}`))
-	j.workers[2].addr = "127.0.0.1:1"
+	j.report(1, []byte(`{"event":"joining"}`), began)
+	j.workers[2].Addr = "127.0.0.1:1"
 	if got := j.absent(absentAfter); !slices.Equal(got, []int{0}) {
 		t.Errorf("workers %v are missing, want 0", got)
 	}
@@ -146,13 +145,13 @@ func TestLocalNumbers(t *testing.T) {
 	}
 	want(3, 0, 1, 2)
 	for _, sl := range j.find("a").slots {
-		j.workers = append(j.workers, &worker{slot: sl, state: running})
+		j.workers = append(j.workers, &worker{Worker: life.Worker{State: life.Running}, slot: sl})
 	}
 	want(1, 0)
 	want(3, 0, 3, 4)
 	want(1, 0)
 	for _, p := range j.workers[1:] {
-		p.state = finished
+		p.State = life.Finished
 	}
 	want(3, 0, 1, 2)
 }
@@ -160,72 +159,22 @@ func TestLocalNumbers(t *testing.T) {
 // What became of a worker counts until another one has joined the run in its place,
 // however far that has got.
 func TestFate(t *testing.T) {
-	failing := &worker{state: failed, replaced: true, joined: true}
-	second := &worker{state: killed, replaced: true, after: failing}
+	failing := &worker{Worker: life.Worker{State: life.Failed, Joined: true}, replaced: true}
+	second := &worker{Worker: life.Worker{State: life.Killed}, replaced: true, after: failing}
 	for _, tt := range []struct {
 		name string
 		p    *worker
-		want state
+		want life.State
 	}{
-		{"never replaced", &worker{state: failed, joined: true}, failed},
-		{"the next one was not started", &worker{state: dropped, after: failing}, failed},
-		{"the next one came when all was over", &worker{state: missed, after: failing}, failed},
-		{"the next one has finished", &worker{state: finished, joined: true, after: failing}, finished},
-		{"the next one was killed", &worker{state: killed, joined: true, after: failing}, killed},
-		{"the third one was not started", &worker{state: dropped, after: second}, killed},
+		{"never replaced", &worker{Worker: life.Worker{State: life.Failed, Joined: true}}, life.Failed},
+		{"the next one was not started", &worker{Worker: life.Worker{State: life.Dropped}, after: failing}, life.Failed},
+		{"the next one came when all was over", &worker{Worker: life.Worker{State: life.Missed}, after: failing}, life.Failed},
+		{"the next one has finished", &worker{Worker: life.Worker{State: life.Finished, Joined: true}, after: failing}, life.Finished},
+		{"the next one was killed", &worker{Worker: life.Worker{State: life.Killed, Joined: true}, after: failing}, life.Killed},
+		{"the third one was not started", &worker{Worker: life.Worker{State: life.Dropped}, after: second}, life.Killed},
 	} {
-		if got := tt.p.counted().state; got != tt.want {
+		if got := tt.p.counted().State; got != tt.want {
 			t.Errorf("%s: %d, want %d", tt.name, got, tt.want)
-		}
-	}
-}
-
-// What becomes of a worker depends on what it has told, and on who wanted it to end.
-func TestStateAfter(t *testing.T) {
-	term, failure, well := agent.Event{Signal: syscall.SIGTERM}, agent.Event{Status: 1}, agent.Event{}
-	for _, tt := range []struct {
-		name string
-		p    *worker
-		end  agent.Event
-		want state
-	}{
-		{"its script did not wait for a peer that has left", &worker{part: drained}, term, finished},
-		{"killed", &worker{part: complete}, term, killed},
-		{"all steps done", &worker{part: complete}, well, finished},
-		{"os.Exit in the middle", &worker{}, well, deserted},
-		{"os.Exit when it was to leave", &worker{exitReason: asked}, well, finished},
-		{"it came when the run was over, and knows that", &worker{part: outlived}, well, missed},
-		{"it failed", &worker{joined: true}, failure, failed},
-		{"it failed when it was to leave", &worker{exitReason: removed}, failure, killed},
-		{"it was left out and came back too late", &worker{exitReason: late}, failure, killed},
-		{"the next one would fail likewise", &worker{exitReason: final}, failure, failed},
-	} {
-		j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
-		j.founded = true
-		if got := j.stateAfter(tt.p, tt.end); got != tt.want {
-			t.Errorf("%s: %d, want %d", tt.name, got, tt.want)
-		}
-		if j.stage = terminating; tt.want == deserted && j.stateAfter(tt.p, tt.end) != finished {
-			t.Errorf("%s: deserted, though all were to end", tt.name)
-		}
-	}
-}
-
-// Who is asked to end stays so, whatever it says of its failure then.
-func TestExitReason(t *testing.T) {
-	p := new(worker)
-	for _, step := range []struct {
-		do   func()
-		want exitReason
-	}{
-		{func() { p.fails(event.Event{Final: true}) }, final},
-		{func() { p.fails(event.Event{Late: true}) }, late},
-		{func() { p.ask(removed) }, removed},
-		{func() { p.ask(asked) }, removed},
-		{func() { p.fails(event.Event{Error: "no step has ended", Final: true}) }, removed},
-	} {
-		if step.do(); p.exitReason != step.want {
-			t.Errorf("%d, want %d", p.exitReason, step.want)
 		}
 	}
 }
@@ -233,10 +182,10 @@ func TestExitReason(t *testing.T) {
 // A shutdown counts as SIGTERM, in whichever order its two signals arrive.
 func TestSignalsOfAShutdown(t *testing.T) {
 	for first, second := range map[syscall.Signal]syscall.Signal{syscall.SIGTERM: syscall.SIGHUP, syscall.SIGHUP: syscall.SIGTERM} {
-		j := new(job)
-		j.stopSignal, j.stopSignalAt = first, time.Now().Add(time.Hour)
-		if j.interrupt(second); j.stopSignal != syscall.SIGTERM {
-			t.Errorf("%v and then %v count as %v", first, second, j.stopSignal)
+		j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
+		j.shutdown.stopSignal, j.shutdown.stopSignalAt = first, time.Now().Add(time.Hour)
+		if j.shutdown.interrupt(second); j.shutdown.stopSignal != syscall.SIGTERM {
+			t.Errorf("%v and then %v count as %v", first, second, j.shutdown.stopSignal)
 		}
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/elastic"
@@ -131,6 +133,26 @@ func (p *pool) firstJoinAddrs() []string {
 	return slices.Concat(o.join, runs.SampleAddrs(others, max(mostJoinAddrs-len(o.join), 0)))
 }
 
+// A joinedRun follows the run of another launcher.
+type joinedRun struct {
+	*pool
+	notices *notices
+
+	client  *runs.Client    // nil without -join
+	polling bool            // a poll of the run's status is under way or scheduled
+	answers chan answer     // the results of these polls and of awaitEnd
+	awaited map[string]bool // the IDs of the peers to which awaitEnd has sent a request
+	isOver  bool            // the run has ended, or none of its peers is left
+}
+
+func newJoinedRun(p *pool, n *notices) *joinedRun {
+	jr := &joinedRun{pool: p, notices: n, answers: make(chan answer), awaited: map[string]bool{}}
+	if len(p.opts.join) > 0 {
+		jr.client = runs.ClientOf(p.cred)
+	}
+	return jr
+}
+
 // An answer is the status of the joined run, an error, or the news that the run has completed.
 type answer struct {
 	status elastic.Status
@@ -143,87 +165,87 @@ const pollInterval = time.Second
 
 // pollRun asks the joined run for its peers, unless a worker of this launcher is in it and reports them.
 // It also detects the end of that run.
-func (j *job) pollRun() {
-	if j.joinedRun == nil || j.polling || j.joinedRunOver || j.stopping() || j.over || j.takesPart() {
+func (jr *joinedRun) pollRun() {
+	if jr.client == nil || jr.polling || jr.isOver || jr.stopping() || jr.run.Over || jr.takesPart() {
 		return
 	}
-	j.polling = true
-	j.joinedRun.Know(j.joinAddrs())
-	j.background.Go(func() {
-		s, err := j.joinedRun.First(j.ctx)
-		j.answer(answer{status: s, err: err, ended: errors.Is(err, syscall.ECONNREFUSED) && runs.Done(j.cred.Run())})
+	jr.polling = true
+	jr.client.Know(jr.joinAddrs())
+	jr.background.Go(func() {
+		s, err := jr.client.First(jr.ctx)
+		jr.answer(answer{status: s, err: err, ended: errors.Is(err, syscall.ECONNREFUSED) && ownfiles.Get(func() bool { return runs.Done(jr.cred.Run()) })})
 	})
 }
 
-func (j *job) answer(a answer) {
+func (jr *joinedRun) answer(a answer) {
 	select {
-	case j.answers <- a:
-	case <-j.quit:
+	case jr.answers <- a:
+	case <-jr.ctx.Done():
 	}
 }
 
 // takesPart reports whether a running worker of this launcher has joined the run.
 func (p *pool) takesPart() bool {
-	return slices.ContainsFunc(p.workers, func(w *worker) bool { return w.state == running && w.joined })
+	return slices.ContainsFunc(p.workers, func(w *worker) bool { return w.State == life.Running && w.Joined })
 }
 
 // answered handles the result of a poll, and schedules the next. A run that does not answer may do so later;
 // one that refuses connections at all its addresses has ended.
-func (j *job) answered(a answer) {
-	lost := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.joined })
+func (jr *joinedRun) answered(a answer) {
+	lost := slices.ContainsFunc(jr.workers, func(w *worker) bool { return w.Joined })
 	switch {
-	case j.joinedRunOver || j.stopping() || lost && j.takesPart():
-		j.polling = false
+	case jr.isOver || jr.stopping() || lost && jr.takesPart():
+		jr.polling = false
 		return
 	case a.ended && lost:
-		j.joinedRunDone = true
-		j.endOthers("the run has finished successfully, without the worker that this launcher lost")
+		jr.joinedRunDone = true
+		jr.endOthers("the run has finished successfully, without the worker that this launcher lost")
 		return
 	case errors.Is(a.err, syscall.ECONNREFUSED) && lost:
-		j.endOthers("no peer of the run is left at " + strings.Join(sampleAddrs(j.joinAddrs()), ", ") + ": the run has ended, and its outcome is unknown")
+		jr.endOthers("no peer of the run is left at " + strings.Join(sampleAddrs(jr.joinAddrs()), ", ") + ": the run has ended, and its outcome is unknown")
 		return
 	case a.err == nil && !a.ended:
 		var addrs []string
 		for _, p := range a.status.Peers {
 			addrs = append(addrs, p.Addr)
 		}
-		j.notices.learnAddrs(a.status.Epoch, addrs)
-		j.sendJoinAddrs()
+		jr.notices.learnAddrs(a.status.Epoch, addrs)
+		jr.sendJoinAddrs()
 		if lost {
-			j.awaitEnd(a.status.Peers)
+			jr.awaitEnd(a.status.Peers)
 		}
 	}
-	j.timers.after(pollInterval, func() {
-		j.polling = false
-		j.pollRun()
+	jr.timers.after(pollInterval, func() {
+		jr.polling = false
+		jr.pollRun()
 	})
 }
 
 // awaitEnd sends some peers a long-polling request that they answer when the run ends; afterwards no peer
 // would be left to ask.
-func (j *job) awaitEnd(peers []elastic.StatusPeer) {
+func (jr *joinedRun) awaitEnd(peers []elastic.StatusPeer) {
 	for _, p := range peers[:min(len(peers), mostJoinAddrs)] {
-		if j.awaited[p.ID] {
+		if jr.awaited[p.ID] {
 			continue
 		}
-		j.awaited[p.ID] = true
-		j.background.Go(func() {
-			if j.joinedRun.AwaitLast(j.ctx, p.Addr) {
-				j.answer(answer{ended: true})
+		jr.awaited[p.ID] = true
+		jr.background.Go(func() {
+			if jr.client.AwaitLast(jr.ctx, p.Addr) {
+				jr.answer(answer{ended: true})
 			}
 		})
 	}
 }
 
 // endOthers stops this launcher's workers because the joined run no longer exists.
-func (j *job) endOthers(why string) {
-	j.joinedRunOver, j.over = true, true
-	j.out.Note("%s", why)
-	j.dropUnstarted()
-	for i, w := range j.workers {
-		if w.state == running { // it would otherwise keep searching for peers
-			w.ask(asked)
-			j.signal(syscall.SIGTERM, i)
+func (jr *joinedRun) endOthers(why string) {
+	jr.isOver, jr.run.Over = true, true
+	jr.out.Note("%s", why)
+	jr.dropUnstarted()
+	for i, w := range jr.workers {
+		if w.State == life.Running { // it would otherwise keep searching for peers
+			w.Ask(life.Asked)
+			jr.signal(syscall.SIGTERM, i)
 		}
 	}
 }

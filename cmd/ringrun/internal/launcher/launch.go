@@ -6,34 +6,48 @@
 //	launch.go               from the options to a job that runs
 //	dial.go, network.go     an agent on each host, and the address at which others reach the host
 //	job.go, timers.go       the event loop: every event of a run passes job.handle
-//	pool.go, worker.go      the workers: their IDs, environment and state
-//	startup.go, join.go     the start of a new run, and joining that of another launcher
+//	report.go, trainings.go the events that workers report; package life says what they mean for a worker
+//	pool.go, worker.go      the workers: their IDs and environment
 //	comeback.go             finding the run again that has gone on without this host
-//	report.go               the events that workers report
-//	notices.go, views.go, repeats.go   the messages about them for the user
-//	hosts.go, restart.go    hosts that are added or removed, and replacements for workers that die
-//	links.go, adopt.go      hosts that are away, and what has happened there without this launcher
 //	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
-//	charter.go, fetch.go    the options and the files that such a launcher gets from the hosts
+//	charter.go, program.go, fetch.go   the options and the files that such a launcher gets from the hosts
+//	code.go                 the run's code, for agents that start later
+//	deaths.go               proofs of death, for peers that are paused
 //	data.go                 the files that a Go program reads on other hosts
 //	stderr.go               the line of a worker's output that explains its exit
-//	measured.go             the runs of ringbench report
-//	stop.go, detach.go      signals and the exit status; -detach
+//	signals.go, detach.go   leaving a run that goes on
+//
+// Each duty of the event loop has a type of its own:
+//
+//	notices    notices.go, views.go, repeats.go   messages for the user
+//	announcer  announce.go                        news for workers that have no peer to learn it from
+//	joinedRun  join.go                            the run of another launcher
+//	shutdown   stop.go                            ending the workers
+//	measurer   measured.go                        the runs of ringbench report
+//	starter    startup.go                         starting a worker, and a new run
+//	scheduler  restart.go, hosts.go, adopt.go     keeping the slots filled
+//	links      links.go, reading.go               connections to agents, and hosts that are away
+//	watchdog   watchdog.go                        workers that hang, and long pauses
+//	judge      verdict.go                         the exit status
 package launcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"syscall"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
@@ -57,6 +71,7 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	}
 
 	out := o.printer()
+	ownfiles.Guard(out.Note)
 	if o.misplaced != "" {
 		out.Note("starting only one worker: %s comes after %s, so it is passed to that program; put ringrun's options before the program", o.misplaced, o.prog)
 	}
@@ -88,9 +103,11 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if err != nil {
 		return err
 	}
+	o.code = cmp.Or(o.code, newRunCode())
 	o.script = prog.Script
 	if o.script != nil {
 		o.script.Omit = o.ownFiles()
+		o.script.Ringrun = python.Build()
 	} else {
 		prog.Data = o.dataOf(prog)
 	}
@@ -131,7 +148,7 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		o.worker.Audit = runs.RandomHex(4)
 	}
 	o.worker.Trace = o.trace.File != ""
-	x := &dialer{opts: &o, out: out, installer: &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out}}
+	x := newDialer(&o, &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out})
 	earlier := &attachment{guard: g, out: out, signals: signals, cache: o.cache, audit: o.audit, hostsFrom: o.hostsFrom, trace: o.trace}
 	hasEarlier, err := x.connect(ctx, earlier)
 	if err != nil {
@@ -155,13 +172,13 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	j := newJob(o, cred, recs, out)
 	j.audit, j.conns, j.comeback = audit, x.conns, back
 	j.charter = o.newCharter(cred)
-	j.startAgent = func(ctx context.Context, h hosts.Host, _ jobs.Host) (*agent.Conn, error) { return x.lateHost(ctx, h) }
+	j.scheduler.startAgent = func(ctx context.Context, h hosts.Host, _ jobs.Host) (*agent.Conn, error) { return x.lateHost(ctx, h) }
 	if script != nil {
-		j.background.Go(func() { script.Watch(j.ctx, o.found, j.hostLists) })
+		j.background.Go(func() { script.Watch(j.ctx, o.found, j.links.hostLists) })
 	}
 	err = j.runWithTrace(signals)
 	dir, noHome := runs.BoxFolder(run)
-	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && runs.IsFolder(dir) {
+	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && ownfiles.Get(func() bool { return runs.IsFolder(dir) }) {
 		out.Note("ringrun autopsy %s shows what happened", run)
 	}
 	return j.restartAfter(err)
@@ -178,7 +195,7 @@ func (o *options) ownFiles() (all []string) {
 	return all
 }
 
-// runWithTrace is run, and records the timeline of -trace meanwhile.
+// runWithTrace is loop, and records the timeline of -trace meanwhile.
 func (j *job) runWithTrace(signals <-chan syscall.Signal) (err error) {
 	if o := &j.opts; o.trace.File != "" && (o.step == nil || o.step.Rank == 0) {
 		j.trace, err = runs.NewRecorder(context.Background(), runs.ClientOf(j.cred), o.trace.File, o.trace.TraceLimits)
@@ -187,7 +204,7 @@ func (j *job) runWithTrace(signals <-chan syscall.Signal) (err error) {
 		}
 		defer endTrace(j.trace, j.out)
 	}
-	return j.run(signals)
+	return j.loop(signals)
 }
 
 func endTrace(r *runs.Recorder, out *console.Printer) {
@@ -216,16 +233,32 @@ type Driver interface {
 	Ended(worker int, e agent.Event)
 }
 
-// Drive runs a job of n workers on this host, without restarts, and returns when the last one has exited.
-// Each number received from sizes is the new number of slots; workers start in the added ones.
-func Drive(ctx context.Context, out *console.Printer, w elastic.Config, n int, command []string, d Driver, sizes <-chan int) error {
+// A Driven is a job on this host that has a Driver.
+type Driven struct {
+	Driver  Driver
+	Command []string
+	Worker  elastic.Config
+	// Workers and Restarts are the values of -n and -restart.
+	Workers, Restarts int
+	// Accumulate is the value of -accumulate, or 0 without -elastic.
+	Accumulate int
+	// Sizes may send new numbers of slots. Workers start in the added ones.
+	Sizes <-chan int
+}
+
+// Drive runs a job, and returns when its last worker has exited.
+func Drive(ctx context.Context, out *console.Printer, d Driven) error {
+	n := d.Workers
 	o := options{
-		worker: w, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
-		program: program{prog: command[0], args: command[1:]}, driver: d, sizes: sizes,
+		worker: d.Worker, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
+		program: program{prog: d.Command[0], args: d.Command[1:]}, driver: d.Driver, sizes: d.Sizes,
 	}
 	o.settings().Defaults()
-	o.restart = 0
+	o.restart = d.Restarts
 	o.rankGrace = o.worker.Grace
+	if d.Accumulate > 0 {
+		o.env = append(o.env, elasticEnv+strconv.Itoa(d.Accumulate))
+	}
 	return runJob(ctx, o, out)
 }
 

@@ -1,17 +1,19 @@
 package launcher
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 )
 
@@ -21,7 +23,7 @@ import (
 //
 //	current ── connection ends ──▶ away ── dialed ──▶ catching up ── EvRole ──▶ current
 //
-// With -lease, or if the host cannot keep a journal, the workers end with the connection; see job.agentLost.
+// With -lease, or if the host cannot keep a journal, the workers end with the connection; see scheduler.agentLost.
 
 // A link is the state of one host in this respect. Its zero value is that of a current host that this launcher leads.
 type link struct {
@@ -31,6 +33,7 @@ type link struct {
 	catchingUp bool
 	follows    bool // the agent, or another launcher, replaces the workers
 	hasRival   bool // another launcher does
+	hasCompany bool // another launcher is connected to it, in any role
 
 	redialing bool      // an attempt to reconnect is under way
 	dialedAt  time.Time // when the last one began
@@ -50,12 +53,19 @@ type link struct {
 	toldGap bool
 }
 
-// contacts is the state of the job as a whole in this respect.
-type contacts struct {
-	reconnectedAt time.Time     // when a host last came back
-	waited        time.Duration // for how long only hosts that are away have kept the job from ending
-	needsFill     bool          // fill is due once all hosts have been heard
-	hostList      []hosts.Host  // from -hosts-from, and not applied yet
+// links keeps the connections to the agents.
+type links struct {
+	*pool
+	notices   *notices
+	shutdown  *shutdown
+	starter   *starter
+	scheduler *scheduler
+
+	events  chan connEvent // from all agents to the event loop
+	readers sync.WaitGroup // the goroutines that serve the connections
+
+	hostLists chan []hosts.Host // each new list that the script of -hosts-from prints
+	hostList  []hosts.Host      // the last one, if it is not applied yet
 }
 
 const (
@@ -73,95 +83,94 @@ const (
 )
 
 // listen opens the connection to a host's agent, and starts the goroutines that read its events and send heartbeats.
-func (j *job) listen(h *hostSlots) {
+func (l *links) listen(h *hostSlots) {
 	c := h.conn
 	h.lostWorkers = false
-	c.Open(j.opening(h))
-	j.readers.Go(func() { c.Read(func(e agent.Event) { j.forward(h, c, e) }) })
-	j.readers.Go(func() { c.Beat(j.opts.lease, j.out.Note) })
+	c.Open(l.opening(h))
+	l.readers.Go(func() { c.Read(func(e agent.Event) { l.forward(h, c, e) }) })
+	l.readers.Go(func() { c.Beat(l.opts.lease, l.out.Note) })
 }
 
-func (j *job) opening(h *hostSlots) agent.Open {
-	j.workersMu.Lock()
-	defer j.workersMu.Unlock()
-	return agent.Open{Charter: j.charter, Label: h.entry.Label, After: h.cursor, Term: j.term, IsLocal: h.Local}
+func (l *links) opening(h *hostSlots) agent.Open {
+	l.workersMu.Lock()
+	defer l.workersMu.Unlock()
+	return agent.Open{Charter: l.charter, Label: h.entry.Label, After: h.cursor, Term: l.term, IsLocal: h.Local}
 }
 
 // opened handles the first event of a connection.
-func (j *job) opened(h *hostSlots, e agent.Event) {
+func (l *links) opened(h *hostSlots, e agent.Event) {
 	h.isNewAgent = e.IsNew
 	h.noJournal = e.Text
-	h.lasts = e.Lasts && j.opening(h).LeaseOf(e.Lasts) == 0
-	if !e.Lasts && j.charter.ID != "" && !h.Local && j.opts.lease == 0 && !j.opts.detach {
-		j.notices.once("no journal "+h.Name, "host %s cannot keep files for the run, so its workers end if they lose this launcher for %v: %s",
+	h.lasts = e.Lasts && l.opening(h).LeaseOf(e.Lasts) == 0
+	if !e.Lasts && l.charter.ID != "" && !h.Local && l.opts.lease == 0 && !l.opts.detach {
+		l.notices.once("no journal "+h.Name, "host %s cannot keep files for the run, so its workers end if they lose this launcher for %v: %s",
 			h.Name, agent.DefaultLease, e.Text)
 	}
 }
 
 // linkLost handles the end of a host's connection.
-func (j *job) linkLost(h *hostSlots, why string) {
+func (l *links) linkLost(h *hostSlots, why string) {
 	c := h.conn
-	for i, w := range j.workers {
+	for i, w := range l.workers {
 		if w.conn == c {
-			j.out.Undraw(i) // its progress bar may never be completed
-			w.wasCutOff = w.wasCutOff || w.state == running
+			l.out.Undraw(i) // its progress bar may never be completed
+			w.WasCutOff = w.WasCutOff || w.State == life.Running
 		}
 	}
-	j.follow(h)
+	l.scheduler.follow(h)
 
 	// A connection that ends before its first event says nothing about the agent.
 	wasCatchingUp := h.catchingUp
 	h.catchingUp = false
 	if !h.lasts || (c.Leaving && !wasCatchingUp) {
-		j.agentLost(h, why)
+		l.scheduler.agentLost(h, why)
 		return
 	}
 
 	h.away = true
 	h.conn = nil
-	j.dropAgent(c)
+	l.dropAgent(c)
 	if wasCatchingUp {
-		j.redialFailed(h, time.Now(), errors.New(why))
+		l.redialFailed(h, time.Now(), errors.New(why))
 		return
 	}
 
 	h.lostWhy = why
 	h.triedAt = time.Time{}
 	if c.IsSilent() {
-		h.trouble = why
-		j.out.Note("lost the connection to host %s: %s. If its workers live, they continue; ringrun keeps trying to reconnect", h.Name, why)
+		h.noteTrouble(why)
+		l.out.Note("lost the connection to host %s: %s. If its workers live, they continue; ringrun keeps trying to reconnect", h.Name, why)
 	}
-	j.redial(h)
+	l.redial(h)
 }
 
-func (j *job) redial(h *hostSlots) {
+func (l *links) redial(h *hostSlots) {
 	h.redialing = true
 	h.dialedAt = time.Now()
 	h.attempts++
-	j.dial(h)
+	l.scheduler.dial(h)
 }
 
-func (j *job) redialFailed(h *hostSlots, began time.Time, err error) {
+func (l *links) redialFailed(h *hostSlots, began time.Time, err error) {
 	h.triedAt = began
-	if h.trouble == "" && !h.gone {
-		h.trouble = err.Error()
-		j.out.Note("cannot connect to the agent on host %s, and will keep trying: %v", h.Name, err)
+	if !h.gone && h.noteTrouble(err.Error()) {
+		l.out.Note("cannot connect to the agent on host %s, and will keep trying: %v", h.Name, err)
 	}
 
 	// The agent of a removed host gives up by itself, if it lives.
-	if h.gone && !j.mayTrainOn(h) {
+	if h.gone && !l.mayTrainOn(h) {
 		h.away = false
-		j.loseWorkers(h, err.Error(), true)
+		l.scheduler.loseWorkers(h, err.Error(), true)
 	}
 }
 
 // connected makes a new connection that of a host.
-func (j *job) connected(h *hostSlots, c *agent.Conn) {
+func (l *links) connected(h *hostSlots, c *agent.Conn) {
 	if h.away {
-		j.reconnectedAt = time.Now()
-		j.waited = 0
-		if h.trouble != "" {
-			j.out.Note("host %s answers again", h.Name)
+		l.reconnectedAt = time.Now()
+		l.waited = 0
+		if len(h.troubles) > 0 {
+			l.out.Note("host %s answers again", h.Name)
 		}
 	}
 	if h.entry.Machine != "" {
@@ -172,204 +181,183 @@ func (j *job) connected(h *hostSlots, c *agent.Conn) {
 	}
 
 	h.conn = c
-	h.trouble = ""
+	h.troubles = nil
 	h.away = false
 	h.catchingUp = true
 	h.follows = true
-	j.conns = append(j.conns, c)
-	for _, w := range j.workers {
+	l.conns = append(l.conns, c)
+	for _, w := range l.workers {
 		if w.slot.host == h {
 			w.conn = c
 		}
 	}
-	j.listen(h)
+	l.listen(h)
 }
 
 // roleChanged handles EvRole.
-func (j *job) roleChanged(h *hostSlots, role agent.Role) {
+func (l *links) roleChanged(h *hostSlots, role agent.Role) {
 	hasCaughtUp := h.catchingUp
 	h.catchingUp = false
-	h.hasRival = role == agent.Follows && j.term > 0
+	h.hasRival = role == agent.Follows && l.term > 0
 	if hasCaughtUp {
 		h.attempts = 0
-		j.repeatRequests(h)
+		l.repeatRequests(h)
 	}
 
 	switch {
-	case hasCaughtUp && h.isNewAgent && h.lostWorkers && !j.attached && !j.isFollower():
-		j.vacate(h) // an agent that keeps dying is restarted with backoff
+	case hasCaughtUp && h.isNewAgent && h.lostWorkers && !l.attached && !l.isFollower():
+		l.scheduler.vacate(h) // an agent that keeps dying is restarted with backoff
 	case role != agent.Leads:
-		j.follow(h)
+		l.scheduler.follow(h)
 	case h.follows:
-		j.lead(h)
+		l.scheduler.lead(h)
 	}
 	if h.hasRival {
-		j.notices.once("rival", "another launcher has attached to the run, and takes over the replacement of workers; this one still follows the run")
+		l.notices.once("rival", "another launcher has attached to the run, and takes over the replacement of workers; this one still follows the run")
 	}
-	j.dismiss(h)
-	j.settle()
-}
-
-// follow withdraws the replacements that this launcher has planned for a host.
-func (j *job) follow(h *hostSlots) {
-	h.follows = true
-	for _, s := range h.slots {
-		s.round++
-		if s.worker != nil && s.worker.state == due {
-			s.worker.withdraw()
-		}
-	}
-}
-
-// lead takes over the replacement of a host's workers.
-func (j *job) lead(h *hostSlots) {
-	h.follows = false
-	h.conn.Send(agent.Request{Charter: &j.charter})
-	for _, s := range h.slots {
-		if s.awaitsReplacement() {
-			j.decideRestart(j.number(s.worker))
-		}
-	}
-	j.needsFill = j.needsFill || j.opts.restart > 0 || !h.lostWorkers
+	l.dismiss(h)
+	l.settle()
 }
 
 // repeatRequests makes up for the requests that may have been lost with a host's last connection.
-func (j *job) repeatRequests(h *hostSlots) {
-	for i, w := range j.workers {
+func (l *links) repeatRequests(h *hostSlots) {
+	for i, w := range l.workers {
 		switch {
 		case w.slot.host != h:
-		case w.state == killed && w.started && !w.exited:
+		case w.State == life.Killed && w.started && !w.exited:
 			h.conn.Send(agent.Request{Signal: syscall.SIGKILL, Only: []int{w.number}}) // it was counted as lost
-		case w.state != running:
-		case !w.started && (w.newcomer || j.stopping() || j.over):
+		case w.State != life.Running:
+		case !w.started && (w.Newcomer || l.stopping() || l.run.Over):
 			w.withdraw()
-		case !w.started && j.founded:
-			j.start(i, j.bestJoinAddrs())
+		case !w.started && l.run.Founded && len(l.joinAddrs()) == 0:
+			w.withdraw() // without addresses it would found a second run
+			l.scheduler.needsFill = true
+		case !w.started && l.run.Founded:
+			l.starter.start(i, l.bestJoinAddrs())
 		case !w.started:
-			j.start(i, nil)
-		case w.exitReason == removed:
-			j.drainSlots([]*slot{w.slot}, "host "+h.Name+" is back, but no longer has this slot")
+			l.starter.start(i, nil)
+		case w.Reason == life.Removed:
+			l.scheduler.drainSlots([]*slot{w.slot}, "host "+h.Name+" is back, but no longer has this slot")
 		}
 	}
 }
 
 // tendLinks runs at each linkTick.
-func (j *job) tendLinks() {
-	j.timers.after(linkTick, j.tendLinks)
+func (l *links) tendLinks() {
+	l.timers.after(linkTick, l.tendLinks)
+	l.scheduler.followRival()
 
-	for _, h := range j.hosts {
+	for _, h := range l.hosts {
 		switch {
 		case !h.away:
-		case !h.redialing && time.Since(h.dialedAt) > j.pauseFor(h):
-			j.redial(h)
+		case !h.redialing && time.Since(h.dialedAt) > l.pauseFor(h):
+			l.redial(h)
 		case h.redialing && time.Since(h.dialedAt) > slowDial:
 			h.triedAt = time.Now()
 		}
 	}
-	j.checkAbsentRanks()
-	j.settle()
+	l.checkAbsentRanks()
+	l.reportDeaths()
+	l.settle()
 
 	// Ticks are counted, so that the time in which this host sleeps is not.
-	j.waited += linkTick
-	if j.hasWork() {
-		j.waited = 0
+	l.waited += linkTick
+	if l.scheduler.hasWork() {
+		l.waited = 0
 	}
-	if names := j.unreached(); j.waited > 0 && len(names) > 0 && j.isSettled() {
-		j.tellWaits(names)
+	if names := l.unreached(); l.waited > 0 && len(names) > 0 && l.isSettled() {
+		l.notices.tellWaits(names)
 	}
 }
 
 // pauseFor returns the time between two attempts to reach a host. It grows, unless there is a reason to hurry.
-func (j *job) pauseFor(h *hostSlots) time.Duration {
+func (l *links) pauseFor(h *hostSlots) time.Duration {
 	switch {
-	case j.stopping(), h.triedAt.Before(j.reconnectedAt):
+	case l.stopping(), h.triedAt.Before(l.reconnectedAt):
 		return redialPause
 	case h.Via == hosts.ViaSlurm: // each attempt is a request to the controller
-		return backoff.Pause(h.attempts, 0.5)
+		return life.Pause(h.attempts, 0.5)
 	}
 	return min(redialPause+time.Duration(h.attempts)*linkTick, longestRedialPause)
 }
 
 // tellWaits explains why the launcher does not exit yet.
-func (j *job) tellWaits(names []string) {
+func (n *notices) tellWaits(names []string) {
 	limit := ""
-	if patience := j.patience(); patience > 0 {
+	if patience := n.patience(); patience > 0 {
 		limit = fmt.Sprintf(" up to %v", patience)
 	}
-	j.notices.once("waits"+limit, "waiting%s for a connection to %s, where workers may still be running", limit, console.Few(names))
+	n.once("waits"+limit, "waiting%s for a connection to %s, where workers may still be running", limit, console.Few(names))
 }
 
 // settle makes the decisions that need the news of all hosts, if these have arrived.
-func (j *job) settle() {
-	if slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp }) {
+func (l *links) settle() {
+	if slices.ContainsFunc(l.hosts, func(h *hostSlots) bool { return h.catchingUp }) {
 		return
 	}
-	j.spreadStop()
-	if !j.isSettled() || j.isFollower() {
+	l.shutdown.spreadStop()
+	if !l.isSettled() || l.isFollower() {
 		return
 	}
 
-	if list := j.hostList; list != nil {
-		j.hostList = nil
-		j.updateHosts(list)
+	if list := l.hostList; list != nil {
+		l.hostList = nil
+		l.scheduler.updateHosts(list)
 	}
-	if j.needsFill && time.Since(j.attachedAt) > attachPause {
-		j.needsFill = false
-		j.redirect()
-		j.fill()
+	if l.scheduler.needsFill && time.Since(l.attachedAt) > attachPause {
+		l.scheduler.needsFill = false
+		l.starter.redirect()
+		l.scheduler.fill()
 	}
-	j.publishCharter()
+	l.publishCharter()
 }
 
 // isSettled reports whether each host has been heard, or has been tried in vain. When one host comes back, it may be
 // this launcher's network that has, so the others are tried once more.
-func (j *job) isSettled() bool {
-	return !slices.ContainsFunc(j.hosts, func(h *hostSlots) bool {
-		return h.catchingUp || (h.away && !h.triedAt.After(j.reconnectedAt))
+func (p *pool) isSettled() bool {
+	return !slices.ContainsFunc(p.hosts, func(h *hostSlots) bool {
+		return h.catchingUp || (h.away && !h.triedAt.After(p.reconnectedAt))
 	})
 }
 
 // isFollower reports whether this launcher leaves the hosts and their slots to another.
-func (j *job) isFollower() bool {
-	return (j.attached && j.term == 0) || slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.conn != nil && h.hasRival })
-}
-
-// hasWork reports whether the job waits for a worker on a host that it can reach.
-func (j *job) hasWork() bool {
-	return j.restartPending() || slices.ContainsFunc(j.workers, func(w *worker) bool {
-		return (w.state == waiting || w.state == running) && !w.isAway()
-	})
+func (p *pool) isFollower() bool {
+	return (p.attached && p.term == 0) || slices.ContainsFunc(p.hosts, func(h *hostSlots) bool { return h.conn != nil && h.hasRival })
 }
 
 // awaitsHosts reports whether a job without work still waits for news from a host.
-func (j *job) awaitsHosts() bool {
+func (l *links) awaitsHosts() bool {
 	switch {
-	case slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp }):
+	case slices.ContainsFunc(l.hosts, func(h *hostSlots) bool { return h.catchingUp }):
 		return true
-	case len(j.unreached()) == 0:
-		return !j.isSettled() && (!j.stopping() || j.isStopInherited)
+	case len(l.unreached()) == 0:
+		return !l.isSettled() && (!l.stopping() || l.shutdown.isStopInherited)
 	}
-	return j.patience() == 0 || j.waited < j.patience()
+	return l.patience() == 0 || l.waited < l.patience()
 }
 
 // patience returns how long a job without work waits for hosts that may be training; 0 is for ever.
-func (j *job) patience() time.Duration {
-	isEnding := j.stopping() || j.comeback.ended || j.recorded != nil || (j.hasFinished() && len(j.conns) > 0)
+func (p *pool) patience() time.Duration {
+	if p.hasGivenUp() {
+		return linkTick
+	}
+
+	isEnding := p.stopping() || p.wasEnded() || p.recorded != nil || (p.hasFinished() && len(p.conns) > 0)
 	if isEnding || slurm.InJob() { // a Slurm job holds its nodes meanwhile
 		return farewellTime
 	}
-	return j.opts.giveUp
+	return p.opts.giveUp
 }
 
 // hasFinished reports whether a worker has completed the training, and exited.
-func (j *job) hasFinished() bool {
-	return j.isComplete() && slices.ContainsFunc(j.workers, func(w *worker) bool { return w.state == finished && w.part == complete })
+func (p *pool) hasFinished() bool {
+	return p.run.IsComplete() && slices.ContainsFunc(p.workers, func(w *worker) bool { return w.State == life.Finished && w.Part == life.Complete })
 }
 
 // unreached names the hosts that do not answer, and that may be training.
-func (j *job) unreached() (names []string) {
-	for _, h := range j.hosts {
-		if h.isCutOff() && !h.toldStop && j.mayTrainOn(h) {
+func (p *pool) unreached() (names []string) {
+	for _, h := range p.hosts {
+		if h.isCutOff() && !h.toldStop && p.mayTrainOn(h) {
 			names = append(names, h.Name)
 		}
 	}
@@ -380,48 +368,50 @@ func (j *job) unreached() (names []string) {
 func (h *hostSlots) isCutOff() bool { return h.away || (h.lasts && h.conn != nil && h.conn.IsSilent()) }
 
 // mayTrainOn reports whether the newest known view may have a live peer on a host.
-func (j *job) mayTrainOn(h *hostSlots) bool {
-	if j.addrsOf <= 1 {
+func (p *pool) mayTrainOn(h *hostSlots) bool {
+	if p.addrsOf <= 1 {
 		return !h.gone // the group has not formed yet
 	}
-	return slices.ContainsFunc(j.views.newest(), func(id string) bool {
-		i, isKnown := j.views.index[id]
-		return !isKnown || (j.workers[i].slot.host == h && j.workers[i].state == running)
+	return slices.ContainsFunc(p.views.newest(), func(id string) bool {
+		i, isKnown := p.views.index[id]
+		return !isKnown || (p.workers[i].slot.host == h && p.workers[i].State == life.Running)
 	})
 }
 
 // isLeftOut reports whether a worker is away, and the run has gone on without it.
 func (p *pool) isLeftOut(w *worker) bool {
-	return w.state == running && w.isAway() && !p.views.has(w.id)
+	return w.State == life.Running && w.isAway() && !p.views.has(w.id)
 }
 
 // checkAbsentRanks counts fixed ranks as lost when their host is away, and the other ranks miss them too.
-func (j *job) checkAbsentRanks() {
-	if !j.fixed || j.stopping() || !j.isSettled() {
+func (l *links) checkAbsentRanks() {
+	if !l.run.Fixed || l.stopping() || !l.isSettled() {
 		return
 	}
 
-	isPaused := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.state == running && w.paused && !w.isAway() })
-	for _, h := range j.hosts {
-		if h.away && (isPaused || !j.mayTrainOn(h)) {
-			j.loseWorkers(h, h.trouble, true)
+	isPaused := slices.ContainsFunc(l.workers, func(w *worker) bool { return w.State == life.Running && w.IsPaused() && !w.isAway() })
+	for _, h := range l.hosts {
+		if h.away && (isPaused || !l.mayTrainOn(h)) {
+			l.scheduler.loseWorkers(h, cmp.Or(h.lostWhy, "it does not answer"), true)
 		}
 	}
 }
 
-// leaveHosts gives up the hosts that are still away at the end. It returns false if one of them may be training.
-func (j *job) leaveHosts() (hasHeardAll bool) {
-	unreached := j.unreached()
-	for _, w := range j.workers {
-		if w.state == running || w.state == waiting {
-			w.state = killed
+// agentArrived adds a newly started agent to the job, or schedules a retry. A listed host is retried for ever.
+func (l *links) agentArrived(a newHost) {
+	h := a.hostSlots
+	h.dialing = false
+	h.redialing = false
+	if a.err != nil && h.away {
+		l.redialFailed(h, a.began, a.err)
+		return
+	}
+	if a.err != nil {
+		wait := l.scheduler.dialLater(h)
+		if text := a.err.Error(); !h.gone && !l.stopping() && h.noteTrouble(text) {
+			l.out.Note("%s; retrying in %v, and for as long as the host is listed", text, console.Round(wait))
 		}
+		return
 	}
-	if len(unreached) == 0 {
-		return true
-	}
-
-	which := console.Either(len(unreached), "host ", "hosts ") + console.Few(unreached)
-	j.out.Note("%s cannot be reached, and workers there may still be running: ringrun attach %s connects to them again", which, j.charter.Run)
-	return false
+	l.connected(h, a.conn)
 }

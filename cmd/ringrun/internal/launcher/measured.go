@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
@@ -76,34 +77,40 @@ func measuredEnv() []string {
 	return env
 }
 
+// A measurer is the job's part in a measured run.
+type measurer struct {
+	*pool
+	shutdown *shutdown
+}
+
 // measuredReport handles a worker's event in a measured run.
-func (j *job) measuredReport(w *worker, r event.Event) {
+func (m *measurer) measuredReport(w *worker, r event.Event) {
 	switch r.Kind {
 	case event.Listening:
-		if !w.sendsTotals || j.fixed || j.resizes {
-			j.background.Go(func() { j.pollTotals(r.Addr) })
+		if !w.sendsTotals || m.run.Fixed || m.run.Resizes {
+			m.background.Go(func() { m.pollTotals(r.Addr) })
 		}
 	case event.Measured:
 		w.sendsTotals = true
-		w.called = true // the plain program never joins
-		if err := json.NewEncoder(j.opts.totals).Encode(r.Totals); err != nil {
-			j.fail("pass the measurements to ringbench: %v", err)
+		w.Called = true // the plain program never joins
+		if err := json.NewEncoder(m.opts.totals).Encode(r.Totals); err != nil {
+			m.shutdown.fail("pass the measurements to ringbench: %v", err)
 		}
 	}
 }
 
 // measuredExit ends a measured run if worker i has not finished its training.
-func (j *job) measuredExit(i int, how string) {
-	w := j.workers[i]
-	if j.stopping() || w.state == finished {
+func (m *measurer) measuredExit(i int, how string) {
+	w := m.workers[i]
+	if m.stopping() || w.State == life.Finished {
 		return
 	}
 
 	reason := ""
-	if w.state == failed && (w.why != "" || w.stderr.String() != "") {
+	if w.State == life.Failed && (w.Why != "" || w.stderr.String() != "") {
 		reason = w.lastError()
 	}
-	j.fail("the run cannot be measured, because worker %d has ended (%s)%s", i, how, reason)
+	m.shutdown.fail("the run cannot be measured, because worker %d has ended (%s)%s", i, how, reason)
 }
 
 // pollTotalsEvery is the time between two requests of pollTotals.
@@ -114,24 +121,24 @@ const usualPollFailures = 100
 
 // pollTotals asks the peer at addr for its counters until the job ends. It serves programs that were built with a
 // release whose peers do not report them, and scripts for torchrun or Horovod, whose peers commit no steps.
-func (j *job) pollTotals(addr string) {
-	client := runs.ClientOf(j.cred)
+func (m *measurer) pollTotals(addr string) {
+	client := runs.ClientOf(m.cred)
 	var steps uint64
 	var rates elastic.Point
 	failures := 0 // in a row
 
 	for {
 		select {
-		case <-j.ctx.Done():
+		case <-m.ctx.Done():
 			return
 		case <-time.After(pollTotalsEvery):
 		}
 
-		glance, err := askGlance(j.ctx, client.HTTP, addr)
+		glance, err := askGlance(m.ctx, client.HTTP, addr)
 		if err != nil {
 			failures++
 			if failures == usualPollFailures {
-				j.out.Note("cannot read the counters of the peer at %s: %v", addr, err)
+				m.out.Note("cannot read the counters of the peer at %s: %v", addr, err)
 			}
 			continue
 		}
@@ -145,7 +152,7 @@ func (j *job) pollTotals(addr string) {
 
 		if rates.Steps > 0 && glance.Status.Steps > steps {
 			steps = glance.Status.Steps
-			_ = json.NewEncoder(j.opts.totals).Encode(totalsOf(glance.Status, rates)) // ringbench reports missing steps
+			_ = json.NewEncoder(m.opts.totals).Encode(totalsOf(glance.Status, rates)) // ringbench reports missing steps
 		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
@@ -155,7 +157,7 @@ func (n *notices) taken(i int, what, at string) {
 
 // listens records a worker's port in its slot, and warns if it is not the one that -port asked for.
 func (n *notices) listens(w *worker) {
-	_, text, err := net.SplitHostPort(w.addr)
+	_, text, err := net.SplitHostPort(w.Addr)
 	port, err2 := strconv.Atoi(text)
 	if err != nil || err2 != nil || n.opts.own.outside != 0 {
 		return
@@ -172,9 +174,9 @@ func (n *notices) learnAddrs(epoch uint64, addrs []string) {
 	if len(addrs) == 0 || epoch < n.addrsOf {
 		return
 	}
-	stays := slices.ContainsFunc(n.workers, func(w *worker) bool { return w.state == running && w.exitReason < asked })
+	stays := slices.ContainsFunc(n.workers, func(w *worker) bool { return w.State == life.Running && w.Reason < life.Asked })
 	switch was, is := slices.ContainsFunc(n.addrs, dialable), slices.ContainsFunc(addrs, dialable); {
-	case epoch == n.addrsOf || n.stopping() || n.over || !stays:
+	case epoch == n.addrsOf || n.stopping() || n.run.Over || !stays:
 	case was && !is:
 		n.shut = true
 		end := "ringrun stop ends the run cleanly"
@@ -204,7 +206,7 @@ func (n *notices) newView(peers int) {
 
 // tellViews prints the held views whose changes can be explained, or all of them.
 func (n *notices) tellViews(all bool) {
-	for _, line := range n.views.lines(all, func(i int) bool { return n.workers[i].state == running }) {
+	for _, line := range n.views.lines(all, func(i int) bool { return n.workers[i].State == life.Running }) {
 		if !n.stopping() {
 			n.out.Note("%s", line)
 		}
@@ -221,7 +223,7 @@ func (n *notices) tellNewJoin() {
 			n.moves = false
 			if i := n.nextContact(); i >= 0 {
 				n.contact = i
-				n.tellJoin(n.workers[i].addr, "")
+				n.tellJoin(n.workers[i].Addr, "")
 			}
 		})
 	}
@@ -229,11 +231,11 @@ func (n *notices) tellNewJoin() {
 
 // nextContact returns a worker to replace n.contact if that has exited; -1 if there is no need, or no candidate.
 func (n *notices) nextContact() int {
-	if !n.founded || n.opts.prog == "" || n.stopping() || n.fixed || n.trainings.number > 0 || n.workers[n.contact].state == running {
+	if !n.run.TakesNewcomers() || n.opts.prog == "" || n.workers[n.contact].State == life.Running {
 		return -1
 	}
 	return slices.IndexFunc(n.workers, func(w *worker) bool {
-		return w.state == running && !w.isAway() && w.addr != "" && !membership.OnlyDialsOut(w.addr) && !n.views.finished[w.id]
+		return w.State == life.Running && !w.isAway() && w.Addr != "" && !membership.OnlyDialsOut(w.Addr) && !n.views.finished[w.id]
 	})
 }
 
@@ -271,35 +273,35 @@ func (o *options) joinCommand(addr string) string {
 // exited prints how a worker has exited.
 func (n *notices) exited(i int, e agent.Event, how string) {
 	switch w := n.workers[i]; {
-	case w.training.skips: // see excuseSkips
-	case w.state == dropped && w.newcomer && n.over && e.Status != 0 && e.Signal == 0:
+	case w.Training.Skips: // see excuseSkips
+	case w.State == life.Dropped && w.Newcomer && n.run.Over && e.Status != 0 && e.Signal == 0:
 		n.out.Note("worker %d is not needed: the run ended before it could join", i)
-	case w.state == killed && e.Signal == 0 && w.exitReason == late:
-		n.out.Note("worker %d was excluded from the group and came back too late: %s", i, w.why)
-	case w.state == killed && e.Signal == 0:
-		n.out.Note("worker %d failed after it was asked to leave: %s", i, w.why)
-	case w.state == killed && e.End != nil && e.End.OOM:
+	case w.State == life.Killed && e.Signal == 0 && w.Reason == life.Late:
+		n.out.Note("worker %d was excluded from the group and came back too late: %s", i, w.Why)
+	case w.State == life.Killed && e.Signal == 0:
+		n.out.Note("worker %d failed after it was asked to leave: %s", i, w.Why)
+	case w.State == life.Killed && e.End != nil && e.End.OOM:
 		n.out.Note("worker %d was %s: %s", i, how, event.InUse(e.End.Memory, e.End.Limit))
-	case w.state == killed:
+	case w.State == life.Killed:
 		n.out.Of(i, "was "+how, "were "+how)
-	case w.state == deserted && w.why != "":
-		n.out.Note("worker %d has ended with status 0, but has not finished: %s", i, w.why)
-	case w.state == deserted && w.joined:
+	case w.State == life.Deserted && w.Why != "":
+		n.out.Note("worker %d has ended with status 0, but has not finished: %s", i, w.Why)
+	case w.State == life.Deserted && w.Joined:
 		n.out.Note("worker %d has ended with status 0 in the middle of the run: %s", i, n.opts.unfinished())
-	case w.state == deserted:
+	case w.State == life.Deserted:
 		n.out.Note("worker %d has ended with status 0 before it joined the run: it must call %s", i, n.opts.entry())
-	case w.state == failed && w.why == "":
+	case w.State == life.Failed && w.Why == "":
 		n.out.Of(i, "failed "+how, "failed "+how)
-	case w.state == failed && w.why == n.reason:
+	case w.State == life.Failed && w.Why == n.reason:
 		n.out.Of(i, "failed "+how+" for the same reason", "failed "+how+" for the same reason")
-	case w.state == failed:
-		n.reason = w.why
-		if n.reasons.shown(w.why) {
+	case w.State == life.Failed:
+		n.reason = w.Why
+		if n.reasons.shown(w.Why) {
 			n.out.Note("worker %d failed %s", i, how)
 		} else {
-			n.out.Note("worker %d failed %s: %s", i, how, w.why)
+			n.out.Note("worker %d failed %s: %s", i, how, w.Why)
 		}
-		if call := hosts.DoctorCall(n.opts.hosts); call != "" && strings.HasPrefix(w.why, "membership: ") {
+		if call := hosts.DoctorCall(n.opts.hosts); call != "" && strings.HasPrefix(w.Why, "membership: ") {
 			n.once("doctor", "run %s to check the network between the hosts", call)
 		}
 	}
@@ -311,7 +313,7 @@ func (n *notices) whatIsKept() string {
 	switch {
 	case !n.takesPart():
 		return "stopping the workers; none of them has begun to train, so nothing is lost"
-	case n.fixed:
+	case n.run.Fixed:
 		return "stopping the ranks; only what the script itself saves is kept"
 	case n.views.others():
 		return "the workers here finish their step and leave; the other peers continue"
@@ -324,8 +326,9 @@ func (n *notices) whatIsKept() string {
 // whatIsLost describes how many steps are in no checkpoint, judging by the workers' black boxes (flight
 // recorder files) on this host.
 func (n *notices) whatIsLost() string {
-	lost := runs.StepsOf(n.cred.Run())
-	if lost -= min(n.saved, lost); lost == 0 || n.fixed || n.views.others() {
+	run := n.cred.Run()
+	lost := ownfiles.Get(func() uint64 { return runs.StepsOf(run) })
+	if lost -= min(n.saved, lost); lost == 0 || n.run.Fixed || n.views.others() {
 		return ""
 	}
 	since := ""

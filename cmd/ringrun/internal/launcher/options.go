@@ -64,6 +64,7 @@ type options struct {
 	own        ownAddress    // of workers on this host
 	lease      time.Duration // 0: workers outlive a silent launcher
 	giveUp     time.Duration
+	pauseLimit time.Duration
 	hasGiveUp  bool      // the user has given -give-up
 	dir        string    // see workingDir
 	audit      string    // the file of -audit
@@ -84,6 +85,7 @@ type options struct {
 	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
 	totals     *os.File        // see measured.go; nil in an ordinary run
 	perNode    perNode
+	results    patterns // of -result-files
 	program
 	frameworkOptions
 	torchrunOptions
@@ -116,6 +118,8 @@ func (o *options) settings() settings.Table {
 			"which it prints in the format of -hostfile"},
 		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun and PROG into this `DIR` on other hosts (default: ~/.cache/ringrun there)"},
 		{At: new([]string), Flag: "env x", Help: "pass an environment variable to workers on other hosts: `NAME` or NAME=VALUE; may be repeated"},
+		{At: &o.results, Flag: "result-files", Help: "files that match these `PATTERNS`, such as 'out,*.h5', are results whichever process writes them: " +
+			"they get backups, and ringrun attach fetches them"},
 		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
 			"an address that all hosts can reach)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run, Replica.batches or ringrun.join within this `TIME`; 0: no limit"},
@@ -125,6 +129,7 @@ func (o *options) settings() settings.Table {
 			"the launcher for this `TIME`; does not apply with -detach (default: they continue)"},
 		{At: &o.giveUp, Flag: "give-up", Default: defaultGiveUp, Help: "workers that are cut off from the launcher and from most peers stop after this `TIME` (with -detach only if it is given), " +
 			"and a launcher that reaches no worker exits; 0: no limit"},
+		{At: &o.pauseLimit, Flag: "pause-timeout", Min: "0", Help: "stop workers that have lacked a majority for this `TIME`, also under a launcher (default: no limit)"},
 		{At: &o.detach, Flag: "detach", Help: "exit once the workers have formed a group, and leave them running in the background"},
 		{At: new(string), Flag: "config", Path: true, Help: "read options and the program from this YAML `FILE`"},
 	})), settings.About("Finding the other peers", settings.Table{
@@ -164,7 +169,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 			o.typed = append(o.typed, s.Flag)
 		}
 	}
-	args := programArgs(c.Args().Slice(), raw)
+	args := ProgramArgs(c.Args().Slice(), raw)
 	if len(args) == 0 && file.Program != "" {
 		args, o.inFile = append([]string{file.Program}, file.Args...), true
 	}
@@ -388,8 +393,8 @@ func (o *options) metricsFit() bool {
 	return err == nil && n+o.n-1 <= 1<<16-1
 }
 
-// programArgs returns the arguments from PROG on. It restores a "--" after PROG, which the flag parser drops.
-func programArgs(parsed, raw []string) []string {
+// ProgramArgs returns the arguments from PROG on. It restores a "--" after PROG, which the flag parser drops.
+func ProgramArgs(parsed, raw []string) []string {
 	if tail := len(raw) - len(parsed) - 1; len(parsed) > 0 && tail >= 0 &&
 		raw[tail] == parsed[0] && raw[tail+1] == "--" && slices.Equal(raw[tail+2:], parsed[1:]) {
 		return raw[tail:]

@@ -18,6 +18,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -27,9 +28,10 @@ import (
 
 // A pool is the job's bookkeeping of workers and hosts. It derives the workers' IDs and environment, tracks the
 // addresses at which newcomers (workers that start later) can join, and writes the files through which
-// ringrun status, logs and stop find the run. The job makes all decisions, and its event loop owns the pool.
+// ringrun status, logs and stop find the run. The job's other parts make all decisions.
 type pool struct {
 	opts       options
+	system     system
 	cred       runs.Credential
 	out        *console.Printer
 	driver     Driver
@@ -42,17 +44,25 @@ type pool struct {
 	workers   []*worker     // including those that have exited; change only with workersMu held
 	workersMu sync.Mutex
 	views     viewLog
-	trainings trainings
-	fixedRanks
+	run       life.Run
+	deaths    deaths
 
 	charter  jobs.Charter
 	term     uint64 // greater than that of the job's earlier launchers; 0 if this one cannot start workers
 	attached bool   // another launcher has started the job
 
-	founded  bool  // the run exists, so workers can join it
-	over     bool  // the run has ended, or at least its first training
-	detached bool  // the workers keep running without this launcher
-	stage    stage // of the shutdown
+	attachedAt   time.Time // when this launcher attached; zero if it has started the job
+	inBackground bool      // see attachment
+	detached     bool      // the workers keep running without this launcher
+	withdrawal   withdrawal
+
+	givenUpView   uint64        // see hasGivenUp
+	reconnectedAt time.Time     // when a host last came back
+	waited        time.Duration // for how long only hosts that are away have kept the job from ending
+
+	untrained     bool // worker 0 has exited with status 0 without calling elastic.Run
+	joinedRunDone bool // the run of -join has completed all its steps
+	recorded      *int // the exit status of an earlier launcher; nil if none has seen the end
 
 	addrs     []string      // of the peers in the newest view, or those to join
 	addrsOf   uint64        // the number of that view
@@ -66,7 +76,15 @@ type pool struct {
 }
 
 // stopping reports whether the workers have been asked to end.
-func (p *pool) stopping() bool { return p.stage >= terminating }
+func (p *pool) stopping() bool { return p.run.Stopping }
+
+// wasEnded reports whether the peers have been asked to end the run, as by ringrun stop. If only one was asked, and the
+// others have gone on, that no longer counts.
+func (p *pool) wasEnded() bool {
+	return slices.ContainsFunc(p.workers, func(w *worker) bool {
+		return w.Ends && w.Reason == life.Asked && p.views.trained <= w.LastView
+	})
+}
 
 // add creates a worker for a slot, without starting it, and returns its number.
 func (p *pool) add(s *slot) int {
@@ -83,22 +101,31 @@ func (p *pool) add(s *slot) int {
 
 func (p *pool) number(w *worker) int { return slices.Index(p.workers, w) }
 
+// workerOfPeer returns the worker that has or had a peer ID, or nil.
+func (p *pool) workerOfPeer(id string) *worker {
+	i, isOurs := p.views.index[id]
+	if !isOurs {
+		return nil
+	}
+	return cmp.Or(p.views.former[id], p.workers[i])
+}
+
 // count returns how many workers are in one of these states.
-func (p *pool) count(states ...state) (n int) {
+func (p *pool) count(states ...life.State) (n int) {
 	for _, w := range p.workers {
-		if slices.Contains(states, w.state) {
+		if slices.Contains(states, w.State) {
 			n++
 		}
 	}
 	return n
 }
 
-func (p *pool) remaining() int { return p.count(waiting, running) }
+func (p *pool) remaining() int { return p.count(life.Waiting, life.Running) }
 
 // signal sends a signal to those of the given workers that still run.
 func (p *pool) signal(s syscall.Signal, workers ...int) {
 	for _, i := range workers {
-		if w := p.workers[i]; w.state == running {
+		if w := p.workers[i]; w.State == life.Running {
 			w.conn.Send(agent.Request{Signal: s, Only: []int{w.number}})
 		}
 	}
@@ -114,8 +141,8 @@ func (p *pool) sendAll(r agent.Request) {
 // dropUnstarted gives up the workers that have not been started, and returns how many they are.
 func (p *pool) dropUnstarted() (n int) {
 	for _, w := range p.workers {
-		if w.state == waiting || w.state == due {
-			w.state = dropped
+		if w.State == life.Waiting || w.State == life.Due {
+			w.State = life.Dropped
 			n++
 		}
 	}
@@ -171,7 +198,7 @@ func (p *pool) env(w *worker) []string {
 	c := o.worker
 	m := &c.Membership
 	m.ID, m.Run, m.Secret, m.Expect = w.id, p.cred.Run(), p.cred.Secret, 1 // a newcomer waits for no other peer
-	if _, size, ok := p.place(w); ok && !w.newcomer {
+	if _, size, ok := p.place(w); ok && !w.Newcomer {
 		m.Expect = size
 	}
 	if w.batch > 1 {
@@ -214,7 +241,7 @@ func (p *pool) nextEnv(w *worker) []string {
 	if p.opts.restart == 0 {
 		return nil
 	}
-	return p.env(&worker{number: w.number, slot: w.slot, conn: w.conn, newcomer: true, after: w})
+	return p.env(&worker{Worker: life.Worker{Newcomer: true}, number: w.number, slot: w.slot, conn: w.conn, after: w})
 }
 
 // pageServers is how many workers stand by to serve the page of -ui.
@@ -254,7 +281,7 @@ func (p *pool) startupDelay(c *agent.Conn) time.Duration {
 func (p *pool) workersOn(c *agent.Conn) int {
 	n := 0
 	for _, w := range p.workers {
-		if w.conn == c && (w.state == running || w.state == waiting) {
+		if w.conn == c && (w.State == life.Running || w.State == life.Waiting) {
 			n++
 		}
 	}
@@ -274,8 +301,8 @@ func (p *pool) maxStartupDelay() (late time.Duration) {
 func (p *pool) byAddr() map[string]*worker {
 	at := map[string]*worker{}
 	for _, w := range p.workers {
-		if other := at[w.addr]; w.addr != "" && (other == nil || other.state != running) {
-			at[w.addr] = w
+		if other := at[w.Addr]; w.Addr != "" && (other == nil || other.State != life.Running) {
+			at[w.Addr] = w
 		}
 	}
 	return at
@@ -283,12 +310,16 @@ func (p *pool) byAddr() map[string]*worker {
 
 // joinAddrs returns the addresses of the peers that can admit a newcomer, as far as the launcher knows.
 func (p *pool) joinAddrs() []string {
+	if p.hasGivenUp() {
+		return nil
+	}
+
 	open := map[string]bool{}
 	for _, addr := range p.addrs {
 		open[addr] = true
 	}
 	for addr, w := range p.byAddr() {
-		open[addr] = w.state == running && (w.joined || !w.newcomer) && !p.views.finished[w.id] && !p.isLeftOut(w)
+		open[addr] = w.State == life.Running && (w.Joined || !w.Newcomer) && !p.views.finished[w.id] && !p.isLeftOut(w)
 	}
 	maps.DeleteFunc(open, func(_ string, is bool) bool { return !is })
 	return slices.Sorted(maps.Keys(open))
@@ -297,7 +328,7 @@ func (p *pool) joinAddrs() []string {
 // bestJoinAddrs returns those of joinAddrs whose peers are in a view, or all if none of these can be dialed.
 func (p *pool) bestJoinAddrs() []string {
 	all, ours := p.joinAddrs(), p.byAddr()
-	in := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return ours[addr] != nil && !ours[addr].joined })
+	in := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return ours[addr] != nil && !ours[addr].Joined })
 	if !slices.ContainsFunc(in, dialable) {
 		return all
 	}
@@ -313,7 +344,7 @@ func (p *pool) sendJoinAddrs() {
 	}
 	p.toldAddrs = addrs
 	for _, c := range p.conns {
-		if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == c && w.state == running && !w.joined }) {
+		if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.conn == c && w.State == life.Running && !w.Joined }) {
 			c.Send(agent.Request{JoinAddrs: sampleAddrs(addrs)})
 		}
 	}
@@ -343,10 +374,10 @@ func (p *pool) writeList(launcher proc.Process) {
 	host, _ := os.Hostname()
 	list := runs.WorkerList{Secret: p.cred.Secret, Host: host, Boot: blackbox.Boot(), Launcher: launcher}
 	for i, w := range p.workers {
-		if w.state != running {
+		if w.State != life.Running {
 			continue
 		}
-		entry := runs.Worker{Worker: i, ID: w.id, Addr: w.addr, Began: w.began}
+		entry := runs.Worker{Worker: i, ID: w.id, Addr: w.Addr, Began: w.began}
 		if w.conn.Host.Local {
 			entry.Process = w.process
 		} else {
@@ -364,9 +395,9 @@ func (p *pool) writeList(launcher proc.Process) {
 
 // record stores the run's secret under a worker's address, so that this user's other commands can connect.
 func (p *pool) record(w *worker) {
-	remove, err := p.recs.Put(w.addr, p.cred.Secret)
+	remove, err := p.recs.Put(w.Addr, p.cred.Secret)
 	if err != nil {
-		if !p.founded {
+		if !p.run.Founded {
 			p.out.Note("the secret of this run cannot be recorded here, so -join will need it from -secret-file or RINGRUN_SECRET: %v", err)
 		}
 		return

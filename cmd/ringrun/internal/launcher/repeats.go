@@ -11,7 +11,7 @@ import (
 )
 
 // Filters against repeated messages. Every peer reports the same stall, slow peer or failure, often many
-// times. notices asks a stallLog whether a stall or a slow peer is worth a line, and job.forward asks reasons
+// times. notices asks a stallLog whether a stall or a slow peer is worth a line, and links.forward asks reasons
 // whether a line on stderr only repeats another worker's error.
 
 // A stallLog counts, for each peer, how often it has kept the others waiting or become slow.
@@ -90,11 +90,16 @@ func (l *stallLog) paceIsNews(id string, slow bool) bool {
 	return p.told || was
 }
 
+// refusalStart begins a refusal of the Python package; see shorten_refusals in errors.py.
+const refusalStart = "ringrun.Error: "
+
 // reasons holds the errors with which workers have reported failure. Most programs also print theirs, and
 // many workers fail alike, so only the first worker's line is shown.
 type reasons struct {
 	mu    sync.Mutex
 	first map[string]int // the worker that has printed it; -1: none yet
+	// repeating has the workers whose last line was part of a repeated refusal.
+	repeating map[int]bool
 }
 
 // record notes the error in a Failed report, which arrives before the worker prints that error.
@@ -106,13 +111,34 @@ func (r *reasons) record(report []byte) {
 	if json.Unmarshal(report, &e) != nil || e.Kind != event.Failed || e.Error == "" {
 		return
 	}
+	r.add(e.Error)
+}
+
+// recordRefusal notes the error in a line of stderr, if that is a refusal of the Python package. A script prints its
+// refusal before its peer reports it, and may have no peer yet.
+func (r *reasons) recordRefusal(line []byte) {
+	if why := refusalIn(string(line)); why != "" {
+		r.add(why)
+	}
+}
+
+// refusalIn returns the refusal in a line as a peer would report it, or "".
+func refusalIn(line string) string {
+	if _, text, found := strings.Cut(line, refusalStart); found {
+		return "Error: " + text
+	}
+	return ""
+}
+
+func (r *reasons) add(why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.first == nil {
 		r.first = map[string]int{}
+		r.repeating = map[int]bool{}
 	}
-	if _, known := r.first[e.Error]; !known {
-		r.first[e.Error] = -1
+	if _, known := r.first[why]; !known {
+		r.first[why] = -1
 	}
 }
 
@@ -120,12 +146,21 @@ func (r *reasons) record(report []byte) {
 func (r *reasons) repeats(worker int, line []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	// A refusal may go on with an indented example.
+	if r.repeating[worker] && (len(line) == 0 || line[0] == ' ') {
+		return true
+	}
+	delete(r.repeating, worker)
+
 	for why, first := range r.first {
 		if strings.HasSuffix(string(line), why) {
 			if first < 0 {
 				r.first[why] = worker
 			}
-			return first >= 0 && first != worker
+			isRepeat := first >= 0 && first != worker
+			r.repeating[worker] = isRepeat && bytes.Contains(line, []byte(refusalStart))
+			return isRepeat
 		}
 	}
 	return false

@@ -4,12 +4,11 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"net/url"
 	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
@@ -19,7 +18,7 @@ import (
 // descriptor named by RINGRUN_REPORT. Their agents forward the lines, and the job's event loop handles them here.
 
 // report handles one [event.Event] of worker i. Events that do not change the job's state go to notices.report.
-func (j *job) report(i int, line []byte) {
+func (j *job) report(i int, line []byte, at time.Time) {
 	var r event.Event
 	if err := json.Unmarshal(line, &r); err != nil {
 		j.out.Note("worker %d sent a report that is not valid JSON: %q", i, line)
@@ -27,49 +26,43 @@ func (j *job) report(i int, line []byte) {
 	}
 	j.driver.Heard(i, r)
 	if j.opts.isMeasured() {
-		j.measuredReport(j.workers[i], r)
+		j.measurer.measuredReport(j.workers[i], r)
 	}
 	w := j.workers[i]
 	if r.ID != "" { // a peer that rejoins has a new ID
 		w.id = r.ID
 		j.views.index[r.ID] = i
 	}
-	if !j.followTrainings(w, r) {
+
+	if r.Kind == event.Joining && r.Training > j.run.Training {
+		j.beginTraining(r.Training)
+	}
+	j.run.Report(&w.Worker, r, at)
+	if j.isStale(w, r.Kind) {
 		return
 	}
+
 	switch r.Kind {
 	case event.Joining:
-		w.called = true
 		w.masks = r.Count > 0
 	case event.Listening:
 		if j.opts.worker.Secure > 0 && !w.masks {
-			j.fail("-secure: the program would send its gradients unmasked: build it with this version of ringrun, and let it call elastic.FromEnv")
-			j.kill()
+			j.shutdown.fail("-secure: the program would send its gradients unmasked: build it with this version of ringrun, and let it call elastic.FromEnv")
+			j.shutdown.kill()
 		}
-		w.addr = r.Addr
 		j.notices.listens(w)
-		if j.lastListening = time.Now(); j.firstTook == 0 {
+		if j.starter.lastListening = time.Now(); j.firstTook == 0 {
 			j.firstTook = time.Since(w.began)
 		}
 		j.record(w)
 		j.listWorkers()
 		j.trace.Add(elastic.StatusPeer{ID: r.ID, Addr: r.Addr})
-		if i == 0 && !j.founded && !j.stopping() {
-			j.founderListens(r.Addr)
+		if i == 0 && !j.run.Founded && !j.stopping() {
+			j.starter.founderListens(r.Addr)
+			j.scheduler.fill() // hosts may have been added
 		}
-	case event.Paused, event.Resumed:
-		w.paused = r.Kind == event.Paused
 	case event.View:
-		w.called = true // the journal may have dropped its first reports
-		w.paused = false
-		w.wasCutOff = false
-		for _, id := range r.Peers { // a worker that is about to exit may not have reported this view itself
-			if i, ours := j.views.index[id]; ours {
-				member := cmp.Or(j.views.former[id], j.workers[i])
-				member.joined = true
-				member.lastView = max(member.lastView, r.Epoch)
-			}
-		}
+		j.compareView(r, at)
 		j.notices.learnAddrs(r.Epoch, r.Addrs)
 		j.views.leave(r.Left)
 		j.views.awaitsState = r.TellsState
@@ -77,7 +70,7 @@ func (j *job) report(i int, line []byte) {
 			j.comeback.recordView(j, r)
 			j.listWorkers()
 			j.notices.newView(len(r.Peers))
-			j.needsFill = j.needsFill || (j.opts.restart > 0 && slices.ContainsFunc(j.workers, j.isLeftOut)) // there may be a spare slot
+			j.scheduler.needsFill = j.scheduler.needsFill || (j.opts.restart > 0 && slices.ContainsFunc(j.workers, j.isLeftOut)) // there may be a spare slot
 		}
 		j.notices.tellViews(false)
 	case event.HasState:
@@ -88,24 +81,34 @@ func (j *job) report(i int, line []byte) {
 		j.views.firstTrained = cmp.Or(j.views.firstTrained, r.Epoch)
 		j.notices.tellViews(false)
 	case event.Fixed, event.Resizable:
-		j.ranksReported(r)
-	case event.Complete:
-		w.part = complete
-	case event.Again:
-		w.part = training
+		j.shutdown.checkRanks()
+		j.scheduler.fill() // hosts may have been added meanwhile
 	case event.Draining:
 		j.views.leave([]string{r.ID})
-	case event.Ending:
-		w.ask(asked)
-		j.comeback.ended = true
-	case event.Failed:
-		w.fails(r)
 	case event.Done, event.Drained, event.Over:
 		j.finishes(i, r)
 	case event.Audit:
 		j.recordAudit(r.Record)
 	default:
 		j.notices.report(i, r)
+	}
+}
+
+// compareView notes which workers are in a view, and which are missing from it. A worker that is about to exit may not
+// report the view itself.
+func (p *pool) compareView(view event.Event, at time.Time) {
+	for _, id := range view.Peers {
+		if w := p.workerOfPeer(id); w != nil {
+			w.SeenIn(view.Epoch)
+		}
+	}
+
+	// A host that is catching up reports views that are long past.
+	for _, w := range p.workers {
+		w.MissingFrom(view.Epoch, at)
+		if w.State == life.Running && w.LastView < p.addrsOf && !p.views.has(w.id) {
+			w.MissingFrom(p.addrsOf, time.Now())
+		}
 	}
 }
 
@@ -130,11 +133,9 @@ func (j *job) finishes(i int, r event.Event) {
 	j.views.finished[w.id] = true
 	switch r.Kind {
 	case event.Done:
-		w.part, j.over = complete, true
-		j.announceEnd(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
+		j.announcer.announceEnd(membership.End{Group: r.Group, Epoch: r.Epoch, Steps: r.Steps})
 		j.notices.end.done(len(j.views.newest()), max(r.Own, r.Steps))
 	case event.Drained:
-		w.part = drained
 		j.views.leave([]string{w.id})
 		after := fmt.Sprintf("left after step %d", r.Steps)
 		if r.Error != "" {
@@ -142,72 +143,7 @@ func (j *job) finishes(i int, r event.Event) {
 		}
 		j.out.Of(i, "has "+after, "have "+after)
 	case event.Over:
-		w.part, j.over = outlived, true
 		j.out.Note("worker %d connected after the run had ended, so it has nothing left to do; it had completed %s", i, console.Count(int(r.Steps), "step"))
 	}
 	j.notices.tellViews(false)
-}
-
-// announceEvery is the interval between the requests of announceEnd.
-const announceEvery = time.Second
-
-// announceEnd repeatedly notifies the remaining workers that the run has ended. A worker that was paused or
-// cut off during the last step would otherwise find no peer to learn it from.
-func (j *job) announceEnd(e membership.End) {
-	if j.announcingEnd || e.Epoch == 0 {
-		return
-	}
-	j.announcingEnd = true
-	a := runs.ClientOf(j.cred)
-	path := "/over?" + url.Values{"group": {e.Group}, "epoch": {fmt.Sprint(e.Epoch)}, "steps": {fmt.Sprint(e.Steps)}}.Encode()
-	number := j.trainings.number
-	if number > 0 {
-		path += fmt.Sprint("&training=", number)
-	}
-	var again func()
-	again = func() {
-		for _, w := range j.workers {
-			if w.training.number != number {
-				continue
-			}
-			if w.state == running && w.addr != "" && !j.views.finished[w.id] && w.beingTold.CompareAndSwap(false, true) {
-				addr := w.addr
-				j.background.Go(func() {
-					defer w.beingTold.Store(false)
-					_ = a.Post(j.ctx, addr, path) // a failure is retried in the next round
-				})
-			}
-		}
-		j.timers.after(announceEvery, again)
-	}
-	j.timers.after(announceEvery, again)
-}
-
-// founderListens starts the other workers once worker 0, which creates the run, listens at addr.
-func (j *job) founderListens(addr string) {
-	j.founded = true
-	if j.fixed {
-		j.notices.tellRanks(addr)
-	} else {
-		j.notices.tellJoin(addr, "listening; ")
-	}
-	if missing := j.opts.worker.MinSize - max(j.opts.n, j.opts.seat.Size); missing > 0 && j.opts.step == nil {
-		j.out.Note("-min-n is %d: the run begins when other launchers have added %s", j.opts.worker.MinSize, console.Count(missing, "peer"))
-	}
-	if s := j.opts.step; s != nil {
-		remove, err := s.Tell(addr, j.cred.Secret)
-		if err != nil {
-			j.fail("cannot publish the run's address to the other tasks of the Slurm step: %v", err)
-			return
-		}
-		j.unrecord = append(j.unrecord, remove)
-	}
-	for i, w := range j.workers {
-		if w.state == waiting {
-			j.start(i, []string{addr})
-		}
-	}
-	j.direct([]string{addr})
-	j.lowerExpected()
-	j.fill() // hosts may have been added
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/membership"
 )
@@ -41,9 +42,9 @@ func TestAnnounceEnd(t *testing.T) {
 		j.cancel()
 		j.background.Wait()
 	}()
-	gone := &worker{id: "p2", state: killed, addr: "127.0.0.1:1"}
-	j.workers = []*worker{{id: "p0", state: running, addr: "127.0.0.1:1"}, {id: "p1", state: running, addr: n.Addr()}, gone}
-	j.report(0, []byte(`{"event":"done","id":"p0","group":"p0+5","epoch":7,"steps":40}`))
+	gone := &worker{Worker: life.Worker{State: life.Killed, Addr: "127.0.0.1:1"}, id: "p2"}
+	j.workers = []*worker{{Worker: life.Worker{State: life.Running, Addr: "127.0.0.1:1"}, id: "p0"}, {Worker: life.Worker{State: life.Running, Addr: n.Addr()}, id: "p1"}, gone}
+	j.report(0, []byte(`{"event":"done","id":"p0","group":"p0+5","epoch":7,"steps":40}`), time.Now())
 	for range 2 {
 		for heard := false; !heard; {
 			select {

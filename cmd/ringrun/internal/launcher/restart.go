@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -9,27 +10,44 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/backoff"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// Replacement of dead workers (-restart). A new worker takes the dead one's slot after an exponential backoff
-// and joins the run like any newcomer. Each slot has a failure score that decays with time; when it exceeds
-// -restart, the slot stays empty until the score has decayed.
+// A scheduler keeps the slots filled; hosts.go and adopt.go have more of it. Package life decides whether and when a dead
+// worker is replaced. The scheduler adds what only a launcher can do: new numbers, batches across hosts, and waiting for
+// room under -max-n.
+type scheduler struct {
+	*pool
+	notices  *notices
+	shutdown *shutdown
+	starter  *starter
 
-// scheduleRestart counts the death of worker i, and has it replaced.
-func (j *job) scheduleRestart(i int, how string, at time.Time) {
-	w := j.workers[i]
-	w.slot.failures.Add(at)
-	w.mayBeReplaced = w.slot.failures.Count(at) <= j.opts.restart
-	w.death = how
-	j.decideRestart(i)
+	nextBatch         *joinBatch // the replacements that will start together next, or nil
+	undecidedRestarts int        // dead workers whose replacement is not decided yet
+	needsFill         bool       // fill is due once all hosts have been heard
+
+	// startAgent starts an agent on a host that was added, or that has lost its agent. newAgents carries its results.
+	startAgent func(context.Context, hosts.Host, jobs.Host) (*agent.Conn, error)
+	newAgents  chan newHost
+}
+
+// scheduleRestart has worker i replaced, if the way in which it has ended allows that.
+func (sc *scheduler) scheduleRestart(i int, how string, at time.Time) {
+	w := sc.workers[i]
+	if w.slot.Vacate(&w.Worker, sc.opts.restart, at) {
+		w.death = how
+		sc.decideRestart(i)
+	}
 }
 
 // decideRestart decides after RestartHold whether to replace worker i, if that is this launcher's task.
-func (j *job) decideRestart(i int) {
-	w := j.workers[i]
+func (sc *scheduler) decideRestart(i int) {
+	w := sc.workers[i]
 	s := w.slot
 	if s.host.follows {
 		return
@@ -37,21 +55,21 @@ func (j *job) decideRestart(i int) {
 	s.round++
 	round := s.round
 
-	j.undecidedRestarts++
+	sc.undecidedRestarts++
 	var decide func()
 	decide = func() {
-		if len(j.joinAddrs()) == 0 && !j.isSettled() { // another host may know peers
-			j.timers.after(RestartHold, decide)
+		if len(sc.joinAddrs()) == 0 && !sc.isSettled() { // another host may know peers
+			sc.timers.after(RestartHold, decide)
 			return
 		}
 
-		j.undecidedRestarts--
-		j.tellNoRestart()
-		if s.round == round && !j.stopping() && !j.over && !s.host.gone && (len(j.joinAddrs()) > 0 || j.refounds()) {
-			j.replace(i, w.death)
+		sc.undecidedRestarts--
+		sc.notices.tellNoRestart()
+		if s.round == round && sc.run.TakesNewcomers() && !s.host.gone && (len(sc.joinAddrs()) > 0 || sc.refounds()) {
+			sc.replace(i, w.death)
 		}
 	}
-	j.timers.afterBeats(restartBeats, RestartHold/restartBeats, decide)
+	sc.timers.afterBeats(restartBeats, RestartHold/restartBeats, decide)
 }
 
 // awaitsReplacement reports whether the worker of a slot has died, and no replacement is scheduled.
@@ -65,30 +83,30 @@ const (
 )
 
 // replace schedules a replacement for worker i, or leaves its slot empty for a while.
-func (j *job) replace(i int, how string) {
-	now, s := time.Now(), j.workers[i].slot
-	n := s.failures.Count(now)
-	if n > j.opts.restart {
-		rest := s.failures.Rest(now)
-		j.out.Note("worker %d (%s): its slot on host %s has lost %d workers within %v, and stays empty for %v (-restart %d)",
-			i, how, s.host.Name, n, console.Round(now.Sub(s.failures.Since)), rest.Round(time.Minute), j.opts.restart)
+func (sc *scheduler) replace(i int, how string) {
+	now, s := time.Now(), sc.workers[i].slot
+	n := s.Failures.Count(now)
+	delay, rests := s.Delay(sc.opts.restart, now, rand.Float64())
+	if rests {
+		sc.out.Note("worker %d (%s): its slot on host %s has lost %d workers within %v, and stays empty for %v (-restart %d)",
+			i, how, s.host.Name, n, console.Round(now.Sub(s.Failures.Since)), delay.Round(time.Minute), sc.opts.restart)
 		round := s.round
-		j.timers.after(rest, func() {
-			if s.round == round && !j.stopping() && !j.over && !s.host.gone {
-				j.out.Note("retrying the empty slot of worker %d on host %s: starting worker %d", i, s.host.Name, len(j.workers))
-				j.startReplacement(j.addReplacement(i))
+		sc.timers.after(delay, func() {
+			if s.round == round && sc.run.TakesNewcomers() && !s.host.gone {
+				sc.out.Note("retrying the empty slot of worker %d on host %s: starting worker %d", i, s.host.Name, len(sc.workers))
+				sc.startReplacement(sc.addReplacement(i))
 			}
 		})
-		j.fill() // there may be a spare slot
+		sc.fill() // there may be a spare slot
 		return
 	}
-	next := j.addReplacement(i)
-	wait := j.startLater(next, randomPause(n))
+	next := sc.addReplacement(i)
+	wait := sc.startLater(next, delay)
 	again := fmt.Sprintf("(%s): starts again in %v", how, console.Round(wait))
-	j.out.Merger.Say(i, how+" again",
-		func() { j.out.Note("worker %d %s as worker %d, restart %d of %d", i, again, next, n, j.opts.restart) },
+	sc.out.Merger.Say(i, how+" again",
+		func() { sc.out.Note("worker %d %s as worker %d, restart %d of %d", i, again, next, n, sc.opts.restart) },
 		func(all []int) {
-			j.out.Note("%s (%s): these workers will be restarted in about %v", console.Workers(all), how, console.Round(wait))
+			sc.out.Note("%s (%s): these workers will be restarted in about %v", console.Workers(all), how, console.Round(wait))
 		})
 }
 
@@ -97,7 +115,7 @@ func (p *pool) addReplacement(i int) (next int) {
 	last := p.workers[i]
 	next = p.add(last.slot)
 	w := p.workers[next]
-	w.newcomer, w.state, w.after = true, due, last
+	w.Newcomer, w.State, w.after = true, life.Due, last
 	last.replaced = true
 	return next
 }
@@ -110,69 +128,72 @@ type joinBatch struct {
 
 // startLater starts worker i after about wait, in the pending batch if that is due at a similar time.
 // It returns the actual wait.
-func (j *job) startLater(i int, wait time.Duration) time.Duration {
-	if j.nextBatch != nil {
-		if rest := time.Until(j.nextBatch.at); rest > wait/2 && rest < 2*wait {
-			j.nextBatch.workers = append(j.nextBatch.workers, i)
+func (sc *scheduler) startLater(i int, wait time.Duration) time.Duration {
+	if sc.nextBatch != nil {
+		if rest := time.Until(sc.nextBatch.at); rest > wait/2 && rest < 2*wait {
+			sc.nextBatch.workers = append(sc.nextBatch.workers, i)
 			return rest
 		}
 	}
 	b := &joinBatch{time.Now().Add(wait), []int{i}}
-	j.nextBatch = b
-	j.timers.after(wait, func() {
-		if j.nextBatch == b {
-			j.nextBatch = nil
+	sc.nextBatch = b
+	sc.timers.after(wait, func() {
+		if sc.nextBatch == b {
+			sc.nextBatch = nil
 		}
 		together := len(b.workers)
-		if most := j.opts.worker.Membership.Limit; most > 0 {
-			together = min(together, most-len(j.joinAddrs()))
+		if most := sc.opts.worker.Membership.Limit; most > 0 {
+			together = min(together, most-len(sc.joinAddrs()))
 		}
 		for _, i := range b.workers {
-			j.workers[i].batch = together
-			j.startReplacement(i)
+			sc.workers[i].batch = together
+			sc.startReplacement(i)
 		}
 	})
 	return wait
 }
 
 // startReplacement starts a scheduled worker, if there is still a run to join.
-func (j *job) startReplacement(i int) {
-	w, addrs, most := j.workers[i], j.joinAddrs(), j.opts.worker.Membership.Limit
+func (sc *scheduler) startReplacement(i int) {
+	w, addrs, most := sc.workers[i], sc.joinAddrs(), sc.opts.worker.Membership.Limit
 	switch {
-	case w.state != due:
-	case slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp }): // the run may be over
-		j.timers.after(RestartHold, func() { j.startReplacement(i) })
+	case w.State != life.Due:
+	case slices.ContainsFunc(sc.hosts, func(h *hostSlots) bool { return h.catchingUp }), slices.ContainsFunc(sc.workers, (*worker).HoldsReplacements): // the run may be over
+		sc.timers.after(RestartHold, func() { sc.startReplacement(i) })
 	case most > 0 && len(addrs) >= most:
 		if !w.toldWaits {
-			j.out.Note("worker %d waits to start: the run already has the %d peers that -max-n allows", i, most)
+			sc.out.Note("worker %d waits to start: the run already has the %d peers that -max-n allows", i, most)
 		}
 		w.toldWaits = true
-		j.timers.after(FirstPause, func() { j.startReplacement(i) })
-	case j.over || len(addrs) == 0 && !j.refounds():
-		w.state = dropped
+		sc.timers.after(FirstPause, func() { sc.startReplacement(i) })
+	case sc.run.Over || len(addrs) == 0 && !sc.refounds():
+		w.State = life.Dropped
 	case w.slot.host.conn == nil: // it is filled when there is an agent again
-		w.state, w.slot.taken = dropped, false
+		w.State, w.slot.taken = life.Dropped, false
 	default:
-		j.start(i, addrs)
+		sc.starter.start(i, addrs)
 	}
 }
 
 // refounds reports whether the founder has died before any worker joined, while others still load. They
 // will ask at its address, so its replacement founds the run again.
 func (p *pool) refounds() bool {
+	if slices.ContainsFunc(p.hosts, (*hostSlots).isCutOff) {
+		return false // workers there may have joined, and be training
+	}
 	return p.opts.n > 1 && !p.attached && len(p.opts.join) == 0 && p.opts.step == nil && p.addrsOf <= 1 && len(p.absent(0)) > 0
 }
 
 // restartPending reports whether a replacement is still to be started.
-func (j *job) restartPending() bool {
-	if j.over || j.stopping() || len(j.joinAddrs()) == 0 {
+func (sc *scheduler) restartPending() bool {
+	if sc.run.Over || sc.stopping() || len(sc.joinAddrs()) == 0 {
 		return false
 	}
 
 	expectsWorker := func(h *hostSlots) bool {
 		return (h.dialing && h.vacant() > 0) || (h.conn != nil && h.hasRival && slices.ContainsFunc(h.slots, (*slot).awaitsReplacement))
 	}
-	return j.undecidedRestarts > 0 || j.count(due) > 0 || slices.ContainsFunc(j.hosts, expectsWorker)
+	return sc.undecidedRestarts > 0 || sc.count(life.Due) > 0 || slices.ContainsFunc(sc.hosts, expectsWorker)
 }
 
 // restarts is the value of -restart.
@@ -194,6 +215,54 @@ func (r *restarts) Set(text string) error {
 }
 
 // FirstPause is the backoff after the first failure.
-const FirstPause = backoff.First
+const FirstPause = life.First
 
-func randomPause(failures int) time.Duration { return backoff.Pause(failures, rand.Float64()) }
+// startFailed handles an agent's report that it could not start a worker.
+func (sc *scheduler) startFailed(h *hostSlots, e agent.Event) {
+	why := fmt.Sprintf("worker %d cannot start on host %s: %s", e.Worker, h.Name, e.Text)
+	i, isKnown := sc.views.index[e.ID]
+	if !isKnown || sc.workers[i].State != life.Running {
+		sc.out.Note("%s", why)
+		return
+	}
+	w := sc.workers[i]
+	w.Refuse()
+
+	// A run that is under way can continue without a replacement or an added worker.
+	if w.Newcomer {
+		sc.out.Note("%s", why)
+		sc.scheduleRestart(i, "not started", time.Now())
+		return
+	}
+	sc.shutdown.fail("%s", why)
+}
+
+// follow withdraws the replacements that this launcher has planned for a host.
+func (sc *scheduler) follow(h *hostSlots) {
+	h.follows = true
+	for _, s := range h.slots {
+		s.round++
+		if s.worker != nil && s.worker.State == life.Due {
+			s.worker.withdraw()
+		}
+	}
+}
+
+// lead takes over the replacement of a host's workers.
+func (sc *scheduler) lead(h *hostSlots) {
+	h.follows = false
+	h.conn.Send(agent.Request{Charter: &sc.charter})
+	for _, s := range h.slots {
+		if s.awaitsReplacement() {
+			sc.decideRestart(sc.number(s.worker))
+		}
+	}
+	sc.needsFill = sc.needsFill || sc.opts.restart > 0 || !h.lostWorkers
+}
+
+// hasWork reports whether the job waits for a worker on a host that it can reach.
+func (sc *scheduler) hasWork() bool {
+	return sc.restartPending() || slices.ContainsFunc(sc.workers, func(w *worker) bool {
+		return (w.State == life.Waiting || w.State == life.Running) && !w.isAway()
+	})
+}

@@ -12,14 +12,14 @@ import (
 // they are. One whose place has failed before waits longer.
 func TestReplacementsStartTogether(t *testing.T) {
 	j := newJob(options{}, runs.Credential{}, runs.Records{}, nil)
-	first := j.startLater(8, time.Second)
-	batch := j.nextBatch
+	first := j.scheduler.startLater(8, time.Second)
+	batch := j.scheduler.nextBatch
 	for i := 9; i < 12; i++ {
-		if wait := j.startLater(i, first*5/4); wait > first {
+		if wait := j.scheduler.startLater(i, first*5/4); wait > first {
 			t.Errorf("worker %d starts after %v, the first one after %v", i, wait, first)
 		}
 	}
-	if wait := j.startLater(12, 4*time.Second); wait != 4*time.Second {
+	if wait := j.scheduler.startLater(12, 4*time.Second); wait != 4*time.Second {
 		t.Errorf("one that is to wait for 4s starts after %v", wait)
 	}
 	if want := []int{8, 9, 10, 11}; !slices.Equal(batch.workers, want) {

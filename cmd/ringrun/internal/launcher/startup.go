@@ -11,39 +11,50 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// Starting a worker, and watching that its program calls elastic.Run in time. A worker that runs but has not
-// called it is "absent": the launcher warns after absentAfter, and gives up after -start-timeout.
+// A starter starts workers. Worker 0, the founder, starts first and creates the run; the other workers join it. With
+// -join, all workers join the run of another launcher instead.
+//
+// A worker that runs but has not called elastic.Run is "absent": the starter warns after absentAfter, and gives up after
+// -start-timeout.
+type starter struct {
+	*pool
+	notices  *notices
+	shutdown *shutdown
+
+	// lastListening is the most recent time at which a worker began to listen.
+	lastListening time.Time
+}
 
 // start asks the agent to start worker i, which joins the run at some of addrs, or creates it if there are none.
-func (j *job) start(i int, addrs []string) {
-	w := j.workers[i]
+func (st *starter) start(i int, addrs []string) {
+	w := st.workers[i]
 	w.conn = cmp.Or(w.slot.host.conn, w.conn) // a host that is away gets the request later
-	w.state = running
-	s := j.describe(i, addrs)
-	if err := j.driver.Starts(&s); err != nil {
-		w.state = failed
-		j.fail("worker %d: %v", i, err)
+	w.State = life.Running
+	s := st.describe(i, addrs)
+	if err := st.driver.Starts(&s); err != nil {
+		w.State = life.Failed
+		st.shutdown.fail("worker %d: %v", i, err)
 		return
 	}
 	w.conn.Send(agent.Request{Start: &s})
 	if !w.ahead {
-		j.watchStartup(w)
+		st.watchStartup(w)
 	}
 }
 
 // startAhead starts the other workers of a script together with the founder, since a script takes long to load.
-func (j *job) startAhead() {
-	if j.opts.driver != nil {
+func (st *starter) startAhead() {
+	if st.opts.sizes != nil { // ringrun chaos chooses each worker's address as it starts
 		return
 	}
-	for i, w := range j.workers {
-		if w.state == waiting {
+	for i, w := range st.workers {
+		if w.State == life.Waiting {
 			w.ahead = true
-			j.start(i, nil)
+			st.start(i, nil)
 		}
 	}
 }
@@ -51,22 +62,22 @@ func (j *job) startAhead() {
 // torchSeen handles what an agent has found out about a worker that has loaded torch, and is not in the run yet.
 //
 // A missing hook alone is not a failure: the process may only prepare data, or import a ringrun that pip has installed.
-func (j *job) torchSeen(i int, torch agent.Torch) {
-	w := j.workers[i]
-	if j.stopping() || w.called {
+func (st *starter) torchSeen(i int, torch agent.Torch) {
+	w := st.workers[i]
+	if st.stopping() || w.Called {
 		return
 	}
 	w.noHook = torch.NoHook
 
-	othersWait := !j.founded && slices.ContainsFunc(j.workers, func(w *worker) bool { return w.state == waiting })
+	othersWait := !st.run.Founded && slices.ContainsFunc(st.workers, func(w *worker) bool { return w.State == life.Waiting })
 	switch {
 	case torch.NoHook == "" && torch.HasStore && othersWait:
-		j.startAhead() // the script waits for the other ranks before it calls init_process_group
+		st.startAhead() // the script waits for the other ranks before it calls init_process_group
 	case torch.NoHook == "":
 	case torch.AtMasterPort && othersWait:
-		j.fail("%s", j.missingHook(i))
+		st.shutdown.fail("%s", st.missingHook(i))
 	case torch.HasStore || w.toldAbsent:
-		j.out.Note("%s", j.missingHook(i))
+		st.out.Note("%s", st.missingHook(i))
 	}
 }
 
@@ -81,44 +92,45 @@ func (p *pool) missingHook(workers ...int) string {
 }
 
 // direct sends these workers the addresses at which they join; none if there will be no run.
-func (j *job) direct(addrs []string) {
-	for i, w := range j.workers {
+func (st *starter) direct(addrs []string) {
+	for i, w := range st.workers {
 		switch {
 		case !w.ahead:
-		case w.state == running:
-			s := j.describe(i, addrs)
+		case w.State == life.Running:
+			s := st.describe(i, addrs)
 			w.conn.Send(agent.Request{Direct: &s})
-			j.watchStartup(w)
-		case w.state == finished && len(addrs) > 0:
-			w.state = deserted
-			j.notices.exited(i, agent.Event{}, "")
+			st.watchStartup(w)
+		case w.State == life.Finished && len(addrs) > 0:
+			w.State = life.Deserted
+			st.notices.exited(i, agent.Event{}, "")
 		}
 		w.ahead = false
 	}
 }
 
 // describe returns what the agent must know to start worker i.
-func (j *job) describe(i int, addrs []string) agent.Start {
-	w := j.workers[i]
+func (st *starter) describe(i int, addrs []string) agent.Start {
+	w := st.workers[i]
 	s := agent.Start{
-		Worker: w.number, Path: w.conn.Prog, Args: j.opts.args, Expand: j.opts.inFile, Dir: j.opts.workingDir(), Env: j.env(w), NextEnv: j.nextEnv(w),
-		Script: j.opts.script, Data: w.conn.Data.Archive, Remote: !w.conn.IsOrigin, Ahead: w.ahead, LauncherFiles: j.opts.ownFiles(),
-		Output: j.opts.output, Run: j.cred.Run(), Grace: j.opts.worker.Grace, RankGrace: j.opts.rankGrace,
+		Worker: w.number, Path: w.conn.Prog, Args: st.opts.args, Expand: st.opts.inFile, Dir: st.opts.workingDir(), Env: st.env(w), NextEnv: st.nextEnv(w),
+		Script: st.opts.script, Data: w.conn.Data.Archive, Remote: !w.conn.IsOrigin, Ahead: w.ahead, LauncherFiles: st.opts.ownFiles(),
+		Output: st.opts.output, Run: st.cred.Run(), Grace: st.opts.worker.Grace, RankGrace: st.opts.rankGrace,
 		Beside: len(w.slot.host.slots), Place: w.slot.local,
-		Follows: w.newcomer, Port: w.slot.port, Yields: j.founded, // a founder keeps its port: others may know it already
+		Follows: w.Newcomer, Port: w.slot.port, Yields: st.run.Founded, // a founder keeps its port: others may know it already
 	}
 	if len(addrs) > 0 {
 		s.JoinAddrs = sampleAddrs(addrs)
 		s.Toward = hosts.Of(s.JoinAddrs)
 		s.Env = append(s.Env, "RINGRUN_JOIN="+strings.Join(s.JoinAddrs, ","))
 	} else if !w.ahead {
-		s.Reached, s.Toward = w.conn.Reached(j.conns), w.conn.Toward(j.conns)
-		if j.opts.step != nil {
-			s.Toward = j.opts.step.Others()
+		s.Reached, s.Toward = w.conn.Reached(st.conns), w.conn.Toward(st.conns)
+		if st.opts.step != nil {
+			s.Toward = st.opts.step.Others()
 		}
 		s.Env = append(s.Env, "RINGRUN_FOUND=1")
 	}
-	j.opts.address(w, &s)
+	s.Code = st.opts.codeFor(w.conn, s.Follows)
+	st.opts.address(w, &s)
 	return s
 }
 
@@ -131,26 +143,26 @@ const (
 // watchStartup sets two timers for a worker that has just been started: one warns if it is absent, one gives
 // it up. The warning is postponed while other workers still begin to listen, because on a crowded host they
 // start one after the other.
-func (j *job) watchStartup(w *worker) {
+func (st *starter) watchStartup(w *worker) {
 	w.began = time.Now()
-	late := j.startupDelay(w.conn)
+	late := st.startupDelay(w.conn)
 	var look func()
 	look = func() {
 		since := time.Since(w.began)
-		if rest := absentAfter - time.Since(j.lastListening); rest > 0 && w.state == running && w.addr == "" {
-			j.timers.after(rest, look)
-		} else if all := j.absent(min(since, absentAfter)); slices.Contains(all, j.number(w)) {
-			j.notices.tellAbsent(all, since)
+		if rest := absentAfter - time.Since(st.lastListening); rest > 0 && w.State == life.Running && w.Addr == "" {
+			st.timers.after(rest, look)
+		} else if all := st.absent(min(since, absentAfter)); slices.Contains(all, st.number(w)) {
+			st.notices.tellAbsent(all, since)
 		}
 	}
-	if j.opts.script != nil {
-		j.timers.after(absentAfter+importTime+late, look)
+	if st.opts.script != nil {
+		st.timers.after(absentAfter+importTime+late, look)
 	} else {
-		j.timers.after(absentAfter+late, look)
+		st.timers.after(absentAfter+late, look)
 	}
-	if j.opts.startWait > 0 {
-		j.timers.after(j.opts.startWait+late, func() {
-			j.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() { j.giveUp(w) })
+	if st.opts.startWait > 0 {
+		st.timers.after(st.opts.startWait+late, func() {
+			st.timers.afterBeats(restartBeats, RestartHold/restartBeats, func() { st.giveUp(w) })
 		})
 	}
 }
@@ -159,7 +171,7 @@ func (j *job) watchStartup(w *worker) {
 // called it and cannot find the run reports that itself.
 func (p *pool) absent(since time.Duration) (all []int) {
 	for i, w := range p.workers {
-		if w.state == running && w.addr == "" && !w.called && !w.ahead && !w.isAway() && time.Since(w.began) >= since-absentAfter/10 {
+		if w.State == life.Running && w.Addr == "" && !w.Called && !w.ahead && !w.isAway() && time.Since(w.began) >= since-absentAfter/10 {
 			all = append(all, i)
 		}
 	}
@@ -181,7 +193,7 @@ func (n *notices) tellAbsent(all []int, since time.Duration) {
 	}
 	wait := ""
 	switch {
-	case !n.founded:
+	case !n.run.Founded:
 		wait = ", and the other workers are waiting for it"
 	case n.opts.detach:
 		wait = ", and -detach waits for that call"
@@ -228,27 +240,27 @@ func (o program) progName() string {
 
 // giveUp acts on -start-timeout. It fails the job if the founder is absent, and kills other absent
 // workers.
-func (j *job) giveUp(w *worker) {
-	if h := w.slot.host; w.state == running && (h.isCutOff() || h.catchingUp) { // it may have called long ago
-		j.timers.after(redialPause, func() { j.giveUp(w) })
+func (st *starter) giveUp(w *worker) {
+	if h := w.slot.host; w.State == life.Running && (h.isCutOff() || h.catchingUp) { // it may have called long ago
+		st.timers.after(redialPause, func() { st.giveUp(w) })
 		return
 	}
 
-	all := j.absent(j.opts.startWait)
-	if j.stopping() || !slices.Contains(all, j.number(w)) {
+	all := st.absent(st.opts.startWait)
+	if st.stopping() || !slices.Contains(all, st.number(w)) {
 		return
 	}
-	why := fmt.Sprintf("%s (-start-timeout): %s must call it; if the program needs more time before the call, raise the timeout", j.opts.notCome(all, j.opts.startWait), j.opts.progName())
-	if cause := j.missingHook(all...); cause != "" {
-		why = fmt.Sprintf("-start-timeout %v has passed, and %s", j.opts.startWait, cause)
+	why := fmt.Sprintf("%s (-start-timeout): %s must call it; if the program needs more time before the call, raise the timeout", st.opts.notCome(all, st.opts.startWait), st.opts.progName())
+	if cause := st.missingHook(all...); cause != "" {
+		why = fmt.Sprintf("-start-timeout %v has passed, and %s", st.opts.startWait, cause)
 	}
-	if !j.founded {
-		j.fail("%s", why)
+	if !st.run.Founded {
+		st.shutdown.fail("%s", why)
 		return
 	}
-	j.out.Note("%s; it is killed", why)
+	st.out.Note("%s; it is killed", why)
 	for _, i := range all {
-		j.signal(syscall.SIGKILL, i)
+		st.signal(syscall.SIGKILL, i)
 	}
 }
 
@@ -257,25 +269,107 @@ const missingPause = 100 * time.Millisecond
 
 // lowerExpected is called when a worker has exited. The founder (worker 0) waits for all initial workers; if
 // one of them has exited before it joined, the founder is told to expect fewer.
-func (j *job) lowerExpected() {
-	if !j.founded || j.attached || j.stopping() || j.over || len(j.opts.join) > 0 || j.opts.step != nil || j.addrsOf > 1 {
+func (st *starter) lowerExpected() {
+	if !st.run.Founded || st.attached || st.stopping() || st.run.Over || len(st.opts.join) > 0 || st.opts.step != nil || st.addrsOf > 1 {
 		return
 	}
 	expected := 0
-	first := j.workers[:min(j.opts.n, len(j.workers))]
+	first := st.workers[:min(st.opts.n, len(st.workers))]
 	for _, w := range first {
-		if w.joined || w.state == waiting || w.state == running {
+		if w.Joined || w.State == life.Waiting || w.State == life.Running {
 			expected++
 		}
 	}
-	founder := j.workers[0]
-	if expected == len(first) || founder.state != running {
+	founder := st.workers[0]
+	if expected == len(first) || founder.State != life.Running {
 		return
 	}
-	elsewhere := max(j.opts.seat.Size-j.opts.n, j.opts.worker.MinSize-j.opts.n, 0)
-	a, addr, path := runs.ClientOf(j.cred), founder.addr, fmt.Sprintf("/expect?peers=%d", expected+elsewhere)
-	j.background.Go(func() {
-		for a.Post(j.ctx, addr, path) != nil && proc.Sleep(j.ctx, missingPause) == nil {
+	elsewhere := max(st.opts.seat.Size-st.opts.n, st.opts.worker.MinSize-st.opts.n, 0)
+	a, addr, path := st.system.peers(st.cred), founder.Addr, fmt.Sprintf("/expect?peers=%d", expected+elsewhere)
+	st.background.Go(func() {
+		for a.Post(st.ctx, addr, path) != nil && proc.Sleep(st.ctx, missingPause) == nil {
 		}
 	})
+}
+
+// startFirstWorkers starts the workers that need not wait for another worker.
+func (st *starter) startFirstWorkers() {
+	// With -join the run exists already. All workers start at once, as a batch that one view admits.
+	st.run.Founded = len(st.opts.join) > 0
+	if st.run.Founded {
+		for i, w := range st.workers {
+			w.batch = len(st.workers)
+			st.start(i, st.firstJoinAddrs())
+		}
+		return
+	}
+
+	// The other workers need the address of worker 0, so founderListens starts them later. Only Python scripts,
+	// which load slowly, start now and receive the address afterwards.
+	st.start(0, nil)
+	if st.opts.script != nil && st.opts.script.Trains() {
+		st.startAhead()
+	}
+}
+
+// endUntrained ends the job when worker 0 has exited with status 0 without calling elastic.Run, for example
+// after printing its usage.
+func (st *starter) endUntrained() {
+	st.untrained = true
+
+	// Workers that are already running wait for the address of worker 0. An empty list means that there is no run.
+	othersStarted := st.count(life.Running) > 0
+	st.direct(nil)
+	if othersStarted {
+		st.out.Note("worker 0 exited with status 0 without calling %s: there was nothing to train", st.opts.entry())
+	}
+
+	unstarted := st.dropUnstarted()
+	if unstarted > 0 {
+		st.out.Note("worker 0 exited with status 0 without calling %s: there was nothing to train, and %s not started", st.opts.entry(),
+			console.Either(unstarted, "worker 1 was", "the other workers were"))
+	}
+}
+
+// founderListens starts the other workers once worker 0, which creates the run, listens at addr.
+func (st *starter) founderListens(addr string) {
+	st.run.Founded = true
+	if st.run.Fixed {
+		st.notices.tellRanks(addr)
+	} else {
+		st.notices.tellJoin(addr, "listening; ")
+	}
+	if missing := st.opts.worker.MinSize - max(st.opts.n, st.opts.seat.Size); missing > 0 && st.opts.step == nil {
+		st.out.Note("-min-n is %d: the run begins when other launchers have added %s", st.opts.worker.MinSize, console.Count(missing, "peer"))
+	}
+	if s := st.opts.step; s != nil {
+		remove, err := s.Tell(addr, st.cred.Secret)
+		if err != nil {
+			st.shutdown.fail("cannot publish the run's address to the other tasks of the Slurm step: %v", err)
+			return
+		}
+		st.unrecord = append(st.unrecord, remove)
+	}
+	for i, w := range st.workers {
+		if w.State == life.Waiting {
+			st.start(i, []string{addr})
+		}
+	}
+	st.direct([]string{addr})
+	st.lowerExpected()
+}
+
+// redirect sends the join addresses to the workers that may have been started ahead and never got them.
+func (st *starter) redirect() {
+	addrs := st.bestJoinAddrs()
+	if st.opts.script == nil || len(addrs) == 0 {
+		return
+	}
+
+	for i, w := range st.workers {
+		if i > 0 && w.State == life.Running && !w.Newcomer && !w.ahead && !w.Called && w.Addr == "" {
+			s := st.describe(i, addrs)
+			w.conn.Send(agent.Request{Direct: &s})
+		}
+	}
 }

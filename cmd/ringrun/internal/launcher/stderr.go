@@ -41,6 +41,8 @@ func (r *stderrReason) add(line string) {
 	switch {
 	case r.inCrash, strings.TrimSpace(line) == "", helpHint.MatchString(line), goroutineLine.MatchString(line):
 		// These lines explain nothing.
+	case strings.Contains(r.line, refusalStart) && line[0] == ' ':
+		// This is the example in a refusal.
 	case crashStart.MatchString(line):
 		r.line = line
 		r.inCrash = true

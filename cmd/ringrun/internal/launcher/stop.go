@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"syscall"
@@ -9,14 +10,32 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"golang.org/x/sys/unix"
 )
 
-// How a job ends. On a signal or a failure the launcher passes the signal on or sends SIGTERM, sends SIGKILL after
-// the grace period, and at last kills their agents.
-// verdict derives the exit status from the workers' final states.
+// A shutdown ends a job early. On a signal or a failure it passes the signal on or sends SIGTERM, sends SIGKILL after the
+// grace period, and at last kills the agents.
+type shutdown struct {
+	*pool
+	notices *notices
+
+	stage     stage
+	deadline  *time.Timer // fires when the stage has taken too long
+	stoppedAt time.Time   // when the shutdown began
+
+	stopSignal   syscall.Signal // that began it, or 0
+	stopSignalAt time.Time
+	wasSignalled bool // this launcher itself has received a signal
+	isHurried    bool // and a second one
+
+	broken  bool   // the job as a whole has failed
+	failure string // the reason for that, or why stopSignal was no request
+
+	isStopInherited bool // another launcher has begun the shutdown
+	wasStopped      bool // it did so before this launcher came
+}
 
 // A stage is the progress of the shutdown. Each stage between the first and the last has a deadline.
 type stage int
@@ -30,45 +49,39 @@ const (
 )
 
 // fail ends the job as a whole.
-func (j *job) fail(format string, args ...any) {
-	if !j.broken {
-		j.broken = true
-		j.failure = fmt.Sprintf(format, args...)
-		j.out.Note("%s", j.failure)
+func (sd *shutdown) fail(format string, args ...any) {
+	if !sd.broken {
+		sd.broken = true
+		sd.failure = fmt.Sprintf(format, args...)
+		sd.out.Note("%s", sd.failure)
 	}
-	j.stop(syscall.SIGTERM)
+	sd.stop(syscall.SIGTERM)
 }
 
 // echoTime is for how long another SIGTERM or SIGHUP counts as the same signal: a shutdown sends several.
 const echoTime = 3 * time.Second
 
 // interrupt handles a signal. The first, of any kind, drains the workers between two steps; a second kills them.
-func (j *job) interrupt(s syscall.Signal) {
-	// A detached run does not depend on a terminal, nor on the host of its launcher.
-	if j.inBackground || (j.leavesAtHangUp && s == syscall.SIGHUP) {
-		j.detach()
-		return
-	}
-
-	isFirst := !j.wasSignalled
-	j.wasSignalled = true
+func (sd *shutdown) interrupt(s syscall.Signal) {
+	isFirst := !sd.wasSignalled
+	sd.wasSignalled = true
 	switch {
-	case j.stopSignal == 0:
-	case isFirst && j.isStopInherited:
+	case sd.stopSignal == 0:
+	case isFirst && sd.isStopInherited:
 		return
-	case s != syscall.SIGINT && j.stopSignal != syscall.SIGINT && time.Since(j.stopSignalAt) < echoTime:
+	case s != syscall.SIGINT && sd.stopSignal != syscall.SIGINT && time.Since(sd.stopSignalAt) < echoTime:
 		if s == syscall.SIGTERM { // of two signals that are pending together, SIGHUP arrives first
-			j.stopSignal = s
+			sd.stopSignal = s
 		}
 		return
 	default:
-		j.isHurried = true
-		j.kill()
+		sd.isHurried = true
+		sd.kill()
 		return
 	}
-	j.stopSignal, j.stopSignalAt = s, time.Now()
-	j.out.Note("%s: %s; a second signal kills this launcher's workers at once", signalName(s), j.notices.whatIsKept())
-	j.stop(s)
+	sd.stopSignal, sd.stopSignalAt = s, time.Now()
+	sd.out.Note("%s: %s; a second signal kills this launcher's workers at once", signalName(s), sd.notices.whatIsKept())
+	sd.stop(s)
 }
 
 func signalName(s syscall.Signal) string {
@@ -79,173 +92,137 @@ func signalName(s syscall.Signal) string {
 }
 
 // stop sends all workers a signal and starts the grace period.
-func (j *job) stop(s syscall.Signal) {
-	if j.opts.isMeasured() {
+func (sd *shutdown) stop(s syscall.Signal) {
+	if sd.opts.isMeasured() {
 		s = syscall.SIGKILL // see measured.go
 	}
-	j.dropUnstarted()
+	sd.dropUnstarted()
 
 	// A host that is catching up may turn out to have finished long ago; see spreadStop.
-	for _, h := range j.hosts {
+	for _, h := range sd.hosts {
 		if h.conn != nil && !h.catchingUp {
-			h.conn.Send(agent.Request{Signal: s, Stop: &agent.Stop{Signal: j.stopSignal, Failure: j.failure}})
+			h.conn.Send(agent.Request{Signal: s, Stop: &agent.Stop{Signal: sd.stopSignal, Failure: sd.failure}})
 		}
 	}
-	for _, w := range j.workers {
+	for _, w := range sd.workers {
 		if w.conn != nil && !w.slot.host.catchingUp {
 			w.stoppedVia = w.conn
 		}
 	}
 
-	if !j.stopping() {
-		j.stage = terminating
-		j.stoppedAt = time.Now()
-		j.waited = 0
-		j.deadline.Reset(j.grace())
+	if !sd.stopping() {
+		sd.stage = terminating
+		sd.run.Stopping = true
+		sd.stoppedAt = time.Now()
+		sd.waited = 0
+		sd.deadline.Reset(sd.grace())
 	}
 }
 
 // deadlinePassed advances to the next stage.
-func (j *job) deadlinePassed() {
+func (sd *shutdown) deadlinePassed() {
 	switch {
-	case j.stopping() && j.awaitsContact():
-		j.deadline.Reset(linkTick)
-	case j.stopping():
-		j.kill()
-	case j.stage == gathering:
-		j.fail("the workers have not formed a group within %v", console.Round(detachWait+j.maxStartupDelay()))
+	case sd.stopping() && sd.awaitsContact():
+		sd.deadline.Reset(linkTick)
+	case sd.stopping():
+		sd.kill()
+	case sd.stage == gathering && (len(sd.unreached()) > 0 || !sd.isSettled()): // the group may have formed unseen
+		sd.deadline.Reset(detachWait)
+	case sd.stage == gathering:
+		sd.fail("the workers have not formed a group within %v", console.Round(detachWait+sd.maxStartupDelay()))
 	}
 }
 
 // awaitsContact reports whether the shutdown waits only for hosts that have not got its signal, and may yet.
-func (j *job) awaitsContact() bool {
-	isLate := func(w *worker) bool { return w.state == running && w.slot.host.toldStop && !w.slot.host.isCutOff() }
-	isCatchingUp := slices.ContainsFunc(j.hosts, func(h *hostSlots) bool { return h.catchingUp })
-	unreached := j.unreached()
-	if (len(unreached) == 0 && !isCatchingUp) || j.isHurried || time.Since(j.stoppedAt) > farewellTime || slices.ContainsFunc(j.workers, isLate) {
+func (sd *shutdown) awaitsContact() bool {
+	isLate := func(w *worker) bool {
+		return w.State == life.Running && w.slot.host.toldStop && !w.slot.host.isCutOff()
+	}
+	isCatchingUp := slices.ContainsFunc(sd.hosts, func(h *hostSlots) bool { return h.catchingUp })
+	unreached := sd.unreached()
+	if (len(unreached) == 0 && !isCatchingUp) || sd.isHurried || time.Since(sd.stoppedAt) > farewellTime || slices.ContainsFunc(sd.workers, isLate) {
 		return false
 	}
 
 	if len(unreached) > 0 {
-		j.tellWaits(unreached)
+		sd.notices.tellWaits(unreached)
 	}
 	return true
 }
 
 // kill kills the workers. Called again, it kills their agents and gives the workers up.
-func (j *job) kill() {
-	if j.stage < killing {
-		j.stage = killing
-		j.out.Note("killing %s%s", console.Count(j.remaining(), "worker"), j.notices.whatIsLost())
-		j.sendAll(agent.Request{Signal: syscall.SIGKILL})
-		j.deadline.Reset(proc.KillGrace + j.maxStartupDelay())
+func (sd *shutdown) kill() {
+	if sd.stage < killing {
+		sd.stage = killing
+		sd.out.Note("killing %s%s", console.Count(sd.remaining(), "worker"), sd.notices.whatIsLost())
+		sd.sendAll(agent.Request{Signal: syscall.SIGKILL})
+		sd.deadline.Reset(proc.KillGrace + sd.maxStartupDelay())
 		return
 	}
-	j.stage = givenUp
-	for _, c := range j.conns {
+	sd.stage = givenUp
+	for _, c := range sd.conns {
 		c.Kill()
 	}
 }
 
-// ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
-const ExitStatus = "The exit status is 0 if at least -min-n peers have finished and no worker has failed, " +
-	"or if all workers have left in time after SIGTERM. A worker that exits with an error counts as failed, " +
-	"unless -restart allows a replacement and the error came before the end of the last step. " +
-	"A worker that is killed or drained does not count as failed. The status is 2 for a mistake on the command line, " +
-	"128 plus the number of a signal that ended ringrun (130 for Ctrl-C), and 1 in all other cases. In a Slurm job, " +
-	"a run that was stopped before its end never has status 0."
-
-// verdict returns the result of the job, from which its exit status follows.
-func (j *job) verdict() error {
-	j.excuseSkips()
-	n, slots, allDrained := map[state]int{}, 0, true
-	for _, w := range j.workers {
-		if !w.replaced {
-			n[j.fate(w.counted())]++
-			slots++
-			allDrained = allDrained && w.part == drained && w.state == finished
-		}
-	}
-	isUnfinished := j.isUnfinished()
-	if isUnfinished {
-		j.out.Note("the run has stopped unfinished")
-		if j.trainings.skipped {
-			j.notices.end.peers = 0 // the last line must not report the earlier training as the result
-		}
-	}
-
-	// Slurm takes status 0 for a completed job, and starts the jobs that depend on it.
-	switch {
-	case j.stopSignal == syscall.SIGTERM && allDrained && !slurm.InJob():
-		return nil
-	case j.stopSignal != 0:
-		return proc.Interrupted(j.stopSignal)
-	case j.broken, isUnfinished && slurm.InJob():
-		return console.ExitStatus(1)
-	case (j.untrained || j.joinedRunDone) && n[failed] == 0:
-		return nil
-	case n[failed] > 0:
-		j.out.Note("the job failed: %d of %s failed", n[failed], console.Count(slots, "worker"))
-		return console.ExitStatus(1)
-	case j.lostTraining():
-		j.out.Note("the job failed: no worker has finished the last training")
-		return console.ExitStatus(1)
-	case n[finished]+n[missed] < j.leastFinished():
-		j.out.Note("the job failed: %s finished, -min-n is %d", console.Count(n[finished], "worker"), j.opts.worker.MinSize)
-		return console.ExitStatus(1)
-	case n[killed]+n[dropped]+n[missed]+n[deserted] > 0:
-		j.notices.end.some = fmt.Sprintf("%d of %s finished", n[finished], console.Count(slots, "worker"))
-	}
-	return nil
-}
-
-// leastFinished returns how many of this launcher's workers must finish. If -min-n counts sets, or the peers of other
-// launchers too, the peers have enforced it.
-func (j *job) leastFinished() int {
-	if j.opts.worker.MinSize > j.opts.n || j.notices.end.sets != "" {
-		return 1
-	}
-	return j.opts.worker.MinSize
-}
-
-// isUnfinished reports whether the run was stopped before its end, by ringrun stop or by draining its last peers.
-func (j *job) isUnfinished() bool {
-	wasDrained := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.part == drained })
-	hasStopped := j.comeback.ended || (wasDrained && !j.views.others())
-	return hasStopped && !j.isComplete()
-}
-
-// fate returns the state of a worker for the verdict. A worker that failed in a step which the others then finished
-// counts as killed, whether or not the run lasted long enough for its replacement to join. An error after the last
-// step stays a failure: the worker may have been saving the result.
-func (j *job) fate(w *worker) state {
-	// A launcher whose workers have all ended hears of no further steps, only of the end of the run.
-	outlived := j.views.trained > w.lastView || j.joinedRunDone && w.part == training
-	if w.wasCutOff && w.part == training && w.training.number < j.trainings.number {
-		outlived = true // the news of its exit has come after that of the next training
-	}
-
-	if w.state == failed && outlived && (w.mayBeReplaced || w.wasInMinority()) {
-		return killed
-	}
-	return w.state
-}
-
-// hostLeaves handles an agent that has received SIGTERM and is draining its workers. Under Slurm that ends
-// the whole job.
-func (j *job) hostLeaves(h *hostSlots) {
+// hostLeaves handles EvLeaving. Under Slurm, SIGTERM to an agent ends the whole job.
+func (sd *shutdown) hostLeaves(h *hostSlots, e agent.Event) {
 	c := h.conn
 	c.Leaving = true
 	switch {
-	case j.stopping():
-	case c.Host.Via == hosts.ViaSlurm && !h.catchingUp:
-		j.interrupt(syscall.SIGTERM)
+	case sd.stopping():
+	case c.Host.Via == hosts.ViaSlurm && !h.catchingUp && e.Text == "":
+		sd.interrupt(syscall.SIGTERM)
 	default:
-		j.out.Note("host %s: its agent has received SIGTERM, so its workers leave the run", c.Host.Name)
+		sd.out.Note("host %s: %s, so its workers leave the run", c.Host.Name, cmp.Or(e.Text, "its agent has received SIGTERM"))
 	}
-	for _, w := range j.workers {
-		if w.conn == c && !w.exited {
-			w.ask(asked)
+
+	// A worker gets its own SIGTERM from the system, and may have been quicker than its agent.
+	for _, w := range sd.workers {
+		wasQuicker := w.death == "" && time.UnixMilli(e.Time).Sub(w.exitedAt) < time.Second
+		if w.conn == c && (!w.exited || wasQuicker) {
+			w.Ask(life.Evicted)
 		}
+	}
+}
+
+// stopped handles EvStopped, which is news only if another launcher has stopped the job.
+func (sd *shutdown) stopped(h *hostSlots, e agent.Event) {
+	h.toldStop = true
+	if sd.stopping() {
+		return
+	}
+
+	sd.isStopInherited = true
+	sd.wasStopped = h.catchingUp
+	sd.failure = e.Text
+	sd.stage = terminating
+	sd.run.Stopping = true
+	sd.stoppedAt = time.Now()
+	sd.dropUnstarted()
+	if e.Signal != 0 {
+		sd.stopSignal, sd.stopSignalAt = e.Signal, time.Now()
+		sd.out.Note("another launcher has stopped the run after %s", signalName(e.Signal))
+	} else {
+		sd.broken = true
+		sd.out.Note("another launcher has ended the run: %s", e.Text)
+	}
+}
+
+// spreadStop stops the workers of which this launcher has learnt only after the shutdown began.
+func (sd *shutdown) spreadStop() {
+	if !sd.stopping() {
+		return
+	}
+
+	for _, w := range sd.workers {
+		if w.State != life.Running || w.isAway() || w.stoppedVia == w.conn {
+			continue
+		}
+		w.stoppedVia = w.conn
+		why := agent.Stop{Signal: sd.stopSignal, Failure: sd.failure, IsRepeated: true}
+		w.conn.Send(agent.Request{Signal: cmp.Or(sd.stopSignal, syscall.SIGTERM), Stop: &why})
+		sd.stage = terminating
+		sd.deadline.Reset(sd.grace())
 	}
 }

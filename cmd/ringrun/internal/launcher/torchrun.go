@@ -27,11 +27,11 @@ func (p *pool) place(w *worker) (rank, size int, ok bool) {
 	}
 
 	switch {
-	case o.seat.Size > 0 && !w.newcomer:
+	case o.seat.Size > 0 && !w.Newcomer:
 		rank, size = o.seat.First+rank, o.seat.Size
 	case o.seat.Size > 0 && o.script != nil:
 		rank = o.seat.Size + (rank-o.n)*o.seat.Nodes + o.seat.Node
-	case o.step == nil && len(o.join) > 0, w.newcomer && o.script == nil:
+	case o.step == nil && len(o.join) > 0, w.Newcomer && o.script == nil:
 		return 0, 0, false
 	case o.step != nil:
 		rank, size = rank*o.step.Size+o.step.Rank, o.step.Size

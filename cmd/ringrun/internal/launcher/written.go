@@ -17,6 +17,8 @@ type writtenFiles struct {
 	folders []string            // as host:path, in the order of their arrival
 	names   map[string][]string // by folder
 	backups map[string][]string // by host:path of the backup
+	unknown map[string][]string // by host: the paths of files whose writer is unknown
+	hasSite bool
 }
 
 // add records the files that workers have written on a host, unless this host sees them too.
@@ -24,9 +26,12 @@ func (w *writtenFiles) add(host string, files []agent.Written) {
 	if w.names == nil {
 		w.names = map[string][]string{}
 		w.backups = map[string][]string{}
+		w.unknown = map[string][]string{}
 	}
+	delete(w.unknown, host) // a later list is complete
 
 	for _, file := range files {
+		w.hasSite = w.hasSite || file.IsAtSite
 		if file.IsBackup {
 			folder := host + ":" + strings.TrimSuffix(file.Path, "/"+file.Name)
 			w.backups[folder] = append(w.backups[folder], file.Name)
@@ -35,6 +40,11 @@ func (w *writtenFiles) add(host string, files []agent.Written) {
 
 		// A file that is newer here is probably still being written on a shared disk, as the output of a Slurm job is.
 		if info, err := os.Stat(file.Path); err == nil && !info.ModTime().Before(file.Modified) {
+			continue
+		}
+
+		if file.Writer == agent.ByUnknown {
+			w.unknown[host] = append(w.unknown[host], file.Path)
 			continue
 		}
 
@@ -70,6 +80,11 @@ func (w *writtenFiles) tell(out *console.Printer) {
 	}
 	if more := len(w.folders) - mostFolders; more > 0 {
 		out.Note("files were written in %d more %s on other hosts", more, console.Either(more, "directory", "directories"))
+	}
+
+	hosts := slices.Sorted(maps.Keys(w.unknown))
+	for _, host := range hosts[:min(len(hosts), mostFolders)] {
+		out.Note("files changed on host %s, perhaps by other programs: %s", host, console.Few(w.unknown[host]))
 	}
 
 	for _, folder := range slices.Sorted(maps.Keys(w.backups)) {

@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/check"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
@@ -25,6 +25,7 @@ import (
 const (
 	trialModule    = "ringrun.integrations.checkup"
 	trialTimeout   = 4 * time.Minute
+	trialKillStep  = 6
 	trialTolerance = 1e-4 // for any weight
 
 	reportFault = "do not train on this device with ringrun, and report this output together with the version of torch"
@@ -49,7 +50,6 @@ type measuredDevice struct {
 type trialWorker struct {
 	Device   string
 	Distance float64
-	Replaces bool
 }
 
 // tryDevices runs the check with a Python.
@@ -117,19 +117,14 @@ func (t deviceTrial) trainAlone(ctx context.Context) (torch string, devices []me
 }
 
 func (t deviceTrial) trainTogether(ctx context.Context, count int) ([]trialWorker, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	n := strconv.Itoa(count)
-	err = t.execute(ctx, nil, self, "-H", "localhost:"+n, "-silence", "30s", t.python, "-m", trialModule, "worker")
+	files, err := check.RunWithKill(ctx, t.dir, []string{t.python, "-m", trialModule, "worker"}, count, trialKillStep)
 	if err != nil {
 		return nil, err
 	}
 
 	workers := make([]trialWorker, count)
 	for slot := range workers {
-		if err := t.read(fmt.Sprintf("worker-%d.json", slot), &workers[slot]); err != nil {
+		if err := json.Unmarshal(files[fmt.Sprintf("worker-%d.json", slot)], &workers[slot]); err != nil {
 			return nil, fmt.Errorf("worker %d has no result: %w", slot, err)
 		}
 	}
@@ -187,15 +182,11 @@ func (t deviceTrial) judgeTraining(workers []trialWorker) doctor.Finding {
 		distance = max(distance, w.Distance)
 	}
 
-	f := doctor.Finding{Status: doctor.Fail, Host: t.host, Check: "training"}
+	f := doctor.Finding{Status: doctor.OK, Host: t.host, Check: "training"}
 	f.Found = fmt.Sprintf("workers on %s, one of them killed: the weights are within %.1g of one process", strings.Join(devices, ", "), distance)
-	switch {
-	case distance > trialTolerance:
+	if distance > trialTolerance {
+		f.Status = doctor.Fail
 		f.Cause, f.Remedy = fmt.Sprintf("rounding explains at most %g", trialTolerance), reportFault
-	case !slices.ContainsFunc(workers, func(w trialWorker) bool { return w.Replaces }):
-		f.Cause, f.Remedy = "the run has ended before a replacement could train", "repeat the check when the host is less busy"
-	default:
-		f.Status = doctor.OK
 	}
 	return f
 }

@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/gate"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 )
 
 // A Guard is a helper process that kills this process's children when this process dies. The launcher and
@@ -22,8 +23,7 @@ import (
 //
 // It has its own session and process name, so that "killall -9 ringrun" does not kill it.
 type Guard struct {
-	self string // the path of this executable
-	cmd  *exec.Cmd
+	cmd *exec.Cmd
 
 	mu sync.Mutex
 	in io.WriteCloser
@@ -36,11 +36,11 @@ const GuardName = "rr-guard"
 
 // StartGuard starts this program again as a guard; see package gate.
 func StartGuard() (*Guard, error) {
-	self, err := os.Executable()
+	self, err := pinned.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find the ringrun executable: %w", err)
+		return nil, err
 	}
-	g := &Guard{self: self, cmd: exec.Command(self, "_guard")}
+	g := &Guard{cmd: exec.Command(self, "_guard")}
 	g.cmd.Args[0] = GuardName
 	g.cmd.Dir = "/"
 	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -57,6 +57,10 @@ func StartGuard() (*Guard, error) {
 // not run before the guard has registered it: the child starts as ringrun, waits in package gate for a byte
 // on a pipe, and then execs the program.
 func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
+	self, err := pinned.Executable()
+	if err != nil {
+		return err
+	}
 	closed, open, err := os.Pipe()
 	if err != nil {
 		return err
@@ -69,12 +73,12 @@ func (g *Guard) Start(cmd *exec.Cmd, ignored ...syscall.Signal) error {
 	}
 	defer why.Close()
 	fd := 3 + len(cmd.ExtraFiles)
-	gatekeeper := []string{g.self, gate.Command, strconv.Itoa(fd), strconv.Itoa(fd + 1)}
+	gatekeeper := []string{self, gate.Command, strconv.Itoa(fd), strconv.Itoa(fd + 1)}
 	for _, s := range ignored {
 		gatekeeper = append(gatekeeper, strconv.Itoa(int(s)))
 	}
 	cmd.Args = append(append(gatekeeper, "exec", cmd.Path), cmd.Args[1:]...)
-	cmd.Path = g.self
+	cmd.Path = self
 	cmd.ExtraFiles = append(cmd.ExtraFiles, closed, failed)
 	err = cmd.Start()
 	failed.Close()

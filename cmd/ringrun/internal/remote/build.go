@@ -22,6 +22,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/membership/input"
@@ -113,6 +114,14 @@ func checkFile(path, name string) error {
 	return nil
 }
 
+// BuildHere builds a program of Go code for this host, and returns its executable. It returns any other as it was named.
+func (in *Installer) BuildHere(ctx context.Context) (string, error) {
+	if !in.Prog.source {
+		return in.Prog.shown, nil
+	}
+	return in.buildProgram(ctx, ThisPlatform, false)
+}
+
 // programFor returns the path of the program's executable for a host.
 func (in *Installer) programFor(ctx context.Context, r *Remote) (string, error) {
 	exe, err := in.buildProgram(ctx, r.platform, r.platform != ThisPlatform)
@@ -130,19 +139,38 @@ func (in *Installer) programFor(ctx context.Context, r *Remote) (string, error) 
 	return "", fmt.Errorf("host %s cannot start %s, which %s: build it with CGO_ENABLED=0, or on that host", r.Host.Name, in.Prog.shown, lack)
 }
 
+// A buildKind tells the builds of one program apart; see goBuild.
+type buildKind struct {
+	platform string
+	static   bool
+}
+
 // buildProgram returns the path of the program's executable for a platform. The result is cached, so that an
 // unchanged program is not linked again.
 func (in *Installer) buildProgram(ctx context.Context, platform string, static bool) (string, error) {
 	p := in.Prog
 	if !p.source {
-		return p.path, nil
+		return in.pinnedPath(p.path)
 	}
+	if in.builds == nil {
+		in.builds = map[buildKind]string{}
+	}
+	kind := buildKind{platform, static}
+	if exe, isBuilt := in.builds[kind]; isBuilt {
+		return in.pinnedPath(exe)
+	}
+
 	if _, err := exec.LookPath("go"); err != nil {
 		return "", fmt.Errorf("%s is Go code, and there is no go command in PATH to build it", p.shown)
 	}
 	dir, pkg := p.folder(), "."
 	if dir != p.path {
 		pkg = filepath.Base(p.path)
+	}
+	if in.ExpectsHosts {
+		if err := in.checkGoFiles(ctx, dir, pkg); err != nil {
+			return "", fmt.Errorf("build %s for %s: %w", p.shown, platform, err)
+		}
 	}
 	target := ""
 	if static {
@@ -160,6 +188,9 @@ func (in *Installer) buildProgram(ctx context.Context, platform string, static b
 		if static {
 			err = fmt.Errorf("%w (other platforms are built without cgo; an executable that was built there can be given instead)", err)
 		}
+	}
+	if err == nil {
+		in.builds[kind] = exe
 	}
 	return exe, err
 }
@@ -245,7 +276,7 @@ func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
 		return "", cmp.Or(context.Cause(ctx), err)
 	}
-	return exe, nil
+	return in.pinnedPath(exe) // before another launcher can build there
 }
 
 // crossEnv makes the go command build for another platform, and for the oldest processors of that kind,
@@ -257,11 +288,21 @@ func crossEnv(platform string) []string {
 
 const ourModule = "github.com/ringrun/ringrun"
 
+// MayBePeer reports whether a file is a Go executable that was built with ringrun's packages.
+func MayBePeer(path string) bool {
+	info, err := buildinfo.ReadFile(path)
+	return err == nil && strings.Contains(info.String(), ourModule)
+}
+
 // ringrunFor returns the path of a ringrun that a host can start: this executable if possible.
 func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) {
-	self, err := os.Executable()
+	own, err := pinned.Self()
 	if err != nil {
-		return "", fmt.Errorf("find the ringrun executable: %w", err)
+		return "", err
+	}
+	self, err := own.Path()
+	if err != nil {
+		return "", err
 	}
 
 	why := "is " + r.platform
@@ -274,7 +315,7 @@ func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) 
 		in.Out.Note("host %s %s; it needs a ringrun built with CGO_ENABLED=0", r.Host.Name, why)
 	}
 
-	exe, err := in.buildRingrun(ctx, self, r.platform)
+	exe, err := in.buildRingrun(ctx, own.Original(), r.platform)
 	if err != nil {
 		return "", fmt.Errorf("host %s %s: %w", r.Host.Name, why, err)
 	}
@@ -289,7 +330,10 @@ func (in *Installer) ringrunFor(ctx context.Context, r *Remote) (string, error) 
 func (in *Installer) buildRingrun(ctx context.Context, self, on string) (string, error) {
 	beside := filepath.Join(filepath.Dir(self), "ringrun-"+strings.ReplaceAll(on, "/", "-"))
 	if _, err := os.Stat(beside); err == nil {
-		return beside, sameVersion(beside, on)
+		if err := sameVersion(beside, on); err != nil {
+			return "", err
+		}
+		return in.pinnedPath(beside)
 	}
 	if _, err := exec.LookPath("go"); err != nil {
 		return "", fmt.Errorf("no go command in PATH to build ringrun for it: install Go, or put ringrun of that platform and the same version here: %s", beside)

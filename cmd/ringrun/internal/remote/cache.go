@@ -2,6 +2,7 @@ package remote
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"io/fs"
 	"os"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 )
 
 // Eviction from the cache of executables that ship.go copies to a host. Each file has a folder named by its
@@ -25,6 +28,9 @@ func UseCached(files []string) (release func()) {
 		defer close(done)
 		if len(held) > 0 {
 			_ = PruneCache(filepath.Dir(filepath.Dir(held[0].Name())), time.Now(), cacheDays, cacheBytes) // best effort
+		}
+		if copies, err := pinned.Folder(); err == nil {
+			_ = PruneCache(copies, time.Now(), cacheDays, cacheBytes)
 		}
 	}()
 	return func() {
@@ -41,13 +47,18 @@ const (
 	freshTime  = time.Hour           // newer entries always stay: a launcher may be about to start them
 )
 
-// A process that uses a folder holds a shared lock on its file lockName, whose mtime is the time of the last use.
 const (
-	lockName   = ".used"
+	lockName   = pinned.LockName
 	goneSuffix = ".gone" // of a folder that is being removed
 )
 
 var hashName = regexp.MustCompile(`^[0-9a-f]{16}([0-9a-f]{48})?$`)
+
+// IsCached reports whether a file is a copy in a host's cache, where its path stands for its contents.
+func IsCached(file string) bool {
+	folder := filepath.Base(filepath.Dir(file))
+	return len(folder) == 2*sha256.Size && hashName.MatchString(folder)
+}
 
 func holdCached(files []string) (held []*os.File) {
 	for _, name := range files {
@@ -55,14 +66,9 @@ func holdCached(files []string) (held []*os.File) {
 		if !hashName.MatchString(filepath.Base(dir)) {
 			continue
 		}
-		f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_CREATE|os.O_RDWR, 0o600)
-		if err != nil {
-			continue // a cache that cannot be written is not pruned either
+		if f := pinned.Hold(dir); f != nil {
+			held = append(held, f)
 		}
-		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // best effort: the new mtime also protects it
-		now := time.Now()
-		_ = os.Chtimes(f.Name(), now, now)
-		held = append(held, f)
 	}
 	return held
 }

@@ -2,7 +2,6 @@ package remote
 
 import (
 	"archive/tar"
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -33,6 +32,7 @@ type folderCopy struct {
 	wanted  contents
 
 	setAside []string // the results that update has moved to asideDir
+	held     *os.File // see holdVersion
 }
 
 // contents describes the entries of a folder, by their relative paths.
@@ -150,12 +150,8 @@ const lockWait = time.Minute
 
 // update makes the copy have the wanted entries, and no others but the workers' results.
 func (c *folderCopy) update() error {
-	// Other hosts may share the folder. Without locks they still write the same files.
-	ctx, cancel := context.WithTimeout(context.Background(), lockWait)
-	defer cancel()
-	if unlock, err := lockFolder(ctx, filepath.Dir(c.top)); err == nil {
-		defer unlock()
-	}
+	defer c.lock()()
+	c.holdVersion()
 
 	old := c.readList()
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(old))) { // a folder after its entries

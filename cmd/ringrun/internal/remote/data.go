@@ -58,11 +58,13 @@ func PackedData(dir, archive string) *Data {
 	return d
 }
 
-// A Delivery describes what a host has of a program's Data. It is zero if the host sees the launcher's own files.
+// A Delivery describes what a host has of a program and its Data.
 type Delivery struct {
+	// ProgramSum is the checksum, by package pinned, of the host's executable or packed project.
+	ProgramSum string `json:"program_sum,omitempty"`
 	// Archive is the path of the tar file on the host, or "" if it has received none.
 	Archive string `json:"archive,omitempty"`
-	// Advice explains which files the host may lack, and how to supply them.
+	// Advice explains which files the host may lack, and how to supply them. It is "" if the host sees the launcher's own files.
 	Advice string `json:"advice,omitempty"`
 }
 
@@ -106,7 +108,7 @@ func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) Delive
 // packData returns the tar file of the program's Data, or else the value for Data.Withheld.
 func (in *Installer) packData(ctx context.Context, r *Remote) (archive, withheld string) {
 	d := in.Prog.Data
-	if built, err := in.Build(ctx, r); err != nil || !usesRing(built[1]) {
+	if built, err := in.Build(ctx, r); err != nil || !in.usesRing(built[1]) {
 		return "", "only programs that use bridge.MustJoin or JoinRing get a copy"
 	}
 
@@ -130,8 +132,9 @@ func (in *Installer) packData(ctx context.Context, r *Remote) (archive, withheld
 
 // usesRing reports whether an executable contains bridge.JoinRing; Go keeps the names of functions even in a stripped one.
 // All peers of a Ring must read the same data. Any other program may train on a named set, which must not leave its site.
-func usesRing(executable string) bool {
-	contents, _ := os.ReadFile(executable) // it has just been copied
+func (in *Installer) usesRing(executable string) bool {
+	path, _ := in.pinnedPath(executable) // it has just been copied
+	contents, _ := os.ReadFile(path)
 	return bytes.Contains(contents, []byte("/gorgonia_bridge.JoinRing\x00"))
 }
 

@@ -51,6 +51,9 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if err := in.checkPacked(s.Root, names); err != nil {
+		return "", err
+	}
 	return in.writeArchive(ctx, &s.Project, names, left)
 }
 
@@ -74,7 +77,7 @@ func (in *Installer) writeArchive(ctx context.Context, s *Project, names, left [
 	defer unlock()
 
 	file := filepath.Join(dir, "folder.tar")
-	return file, replaceFile(file, 0o600, func(w io.Writer) error {
+	err = replaceFile(file, 0o600, func(w io.Writer) error {
 		archive := tar.NewWriter(w)
 		for _, name := range names {
 			if err := addEntry(archive, s.Root, name); err != nil {
@@ -83,6 +86,10 @@ func (in *Installer) writeArchive(ctx context.Context, s *Project, names, left [
 		}
 		return archive.Close()
 	})
+	if err != nil {
+		return "", err
+	}
+	return in.pinnedPath(file) // before another launcher can pack the project
 }
 
 // name tells the project from others of this user.

@@ -63,6 +63,7 @@ type Place struct {
 	Results []string
 
 	runs *runLog
+	copy *folderCopy
 }
 
 // Command returns the program and the arguments that run the script in dir with an interpreter, which may be "".
@@ -123,6 +124,7 @@ func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
 	if err := c.update(); err != nil {
 		return Place{}, err
 	}
+	p.copy = c
 	p.Copy = filepath.Join(c.top, c.prefix)
 	p.Results = append(p.Results, c.top)
 

@@ -22,6 +22,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/sources"
 )
 
 // An Installer brings ringrun and the program to the hosts of a run. The launcher and ringrun doctor
@@ -32,10 +33,20 @@ type Installer struct {
 	Guard *proc.Guard
 	Out   *console.Printer
 
-	mu      sync.Mutex          // guards the fields below; held while building, so that each is built once
-	built   map[string][]string // by kind of host: the paths of ringrun and of the program
-	archive string              // of a script's project: a host that comes late gets the same files
-	hashed  map[string]File     // by path
+	// Sources has the files that the run's workers have loaded. It may be nil.
+	Sources *sources.Run
+	// ExpectsHosts is set if hosts of other kinds may be added while the run trains.
+	ExpectsHosts bool
+
+	mu      sync.Mutex           // guards the fields below; held while building, so that each is built once
+	built   map[string][]string  // by kind of host: the paths of ringrun and of the program
+	archive string               // of a script's project: a host that comes late gets the same files
+	hashed  map[string]File      // by path
+	builds  map[buildKind]string // the paths of the Go program's executables
+	goFiles map[string]string    // the checksums of its source files, by path
+
+	pins      sync.Map // a *pinned.File for each path
+	slowHosts sync.Map // its keys are the names for which noteSlowLogin was called
 }
 
 // A Remote is a host that Reach has contacted. Unless it is this host, it has a POSIX shell that ssh or srun
@@ -53,7 +64,8 @@ type Remote struct {
 	hasRoot bool
 }
 
-const reachWait = 9 * time.Second // for a host to answer at all
+// slowLogin is when the user is told that a host has not answered yet. By then ssh has reported a dead one.
+const slowLogin = (connectSeconds + 1) * time.Second
 
 // Marker prefixes the output lines of our scripts, to tell them from what a login script prints.
 const Marker = "ringrun-says "
@@ -69,21 +81,19 @@ func ParseCache(dir string) (string, error) {
 	return dir, nil
 }
 
-// Reach contacts a host, creates its cache folder, and detects its platform. If a Slurm node is slow to
+// Reach contacts a host, creates its cache folder, and detects its platform. If the host is slow to
 // answer, it prints a note and keeps waiting.
 func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard, SeesProject: h.Local}
 	if h.Local {
 		return r, nil
 	}
-	wait := reachWait
+	wait := hosts.LoginWait
 	if h.Via == hosts.ViaSlurm {
 		wait = hosts.SrunWait
-		slow := time.AfterFunc(reachWait, func() {
-			in.Out.Note("host %s: srun has not started a task there within %v: the node may be booting or running its prolog; still waiting", h.Name, reachWait)
-		})
-		defer slow.Stop()
 	}
+	slow := time.AfterFunc(slowLogin, func() { in.noteSlowLogin(h) })
+	defer slow.Stop()
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, noAnswer(h, wait))
 	defer cancel()
 	folder := `$(case $XDG_CACHE_HOME in (/*) echo "$XDG_CACHE_HOME" ;; (*) echo "$HOME/.cache" ;; esac)/ringrun
@@ -122,6 +132,18 @@ echo "`+Marker+`dir $(pwd)"`)
 	r.SeesProject = said["project"] == "shared"
 	r.hasRoot = said["root"] == "exists"
 	return r, nil
+}
+
+// noteSlowLogin prints a note, once for each host.
+func (in *Installer) noteSlowLogin(h hosts.Host) {
+	if _, isKnown := in.slowHosts.LoadOrStore(h.Name, nil); isKnown {
+		return
+	}
+	if h.Via == hosts.ViaSlurm {
+		in.Out.Note("host %s: srun has not started a task there within %v: the node may be booting or running its prolog; still waiting", h.Name, slowLogin)
+		return
+	}
+	in.Out.Note("host %s: the login takes more than %v; waiting up to %v for each login (ssh -v %[1]s true shows what is slow)", h.Name, slowLogin, hosts.LoginWait)
 }
 
 // Build finds or builds the executables for the platform of a host, and returns their paths on this
@@ -172,8 +194,11 @@ func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 // it skips even the hashing, which would take longer than the rest of the start.
 func (in *Installer) Install(ctx context.Context, r *Remote) ([]string, error) {
 	paths, err := in.Build(ctx, r)
-	if err != nil || r.Host.Local {
-		return paths, err
+	if err != nil {
+		return nil, err
+	}
+	if r.Host.Local {
+		return in.pinnedPaths(paths)
 	}
 	files, err := in.hash(paths)
 	if err != nil {
@@ -192,7 +217,7 @@ func (in *Installer) hash(paths []string) (files []File, err error) {
 	for _, p := range paths {
 		f, ok := in.hashed[p]
 		if !ok {
-			if f, err = NewFile(p); err != nil {
+			if f, err = in.pinnedFile(p); err != nil {
 				return nil, err
 			}
 		}
@@ -253,10 +278,8 @@ func ShellOn(ctx context.Context, h hosts.Host, script string) *exec.Cmd {
 	if h.Via == hosts.ViaSlurm {
 		return slurm.Srun(ctx, h.Name, script, os.Environ())
 	}
-	return exec.CommandContext(ctx, "ssh", "-T",
-		"-o", "BatchMode=yes", "-o", "ConnectTimeout=8",
-		"-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3",
-		h.Name, forAnyShell(script))
+	options := sshOptions(sshConfig(ctx, h.Name))
+	return exec.CommandContext(ctx, "ssh", append(options, h.Name, forAnyShell(script))...)
 }
 
 // forAnyShell returns a command line that runs a script in sh, whatever the user's login shell is. Bytes
@@ -296,7 +319,7 @@ func noAnswer(h hosts.Host, waited time.Duration) error {
 	}
 	return &doctor.Trouble{
 		Said:   said,
-		Cause:  "ssh waits for something: a firewall that drops packets, a login script, or a home directory on a disk that hangs",
+		Cause:  "ssh waits for something: a login script, a home directory on a disk that hangs, or a ControlMaster whose connection is dead",
 		Remedy: "ssh -v " + h.Name + " true shows where it hangs",
 	}
 }

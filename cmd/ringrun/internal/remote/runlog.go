@@ -59,6 +59,9 @@ func openRunLog(file string) *runLog {
 
 // Leave records that the workers have ended.
 func (p Place) Leave() {
+	if p.copy != nil {
+		p.copy.held.Close() // harmless if there is none
+	}
 	if l := p.runs; l != nil {
 		l.stop()
 		l.endIn(0)

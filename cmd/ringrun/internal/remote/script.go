@@ -28,6 +28,8 @@ type Script struct {
 	InEnvironment bool
 	// NeedsTorch is set if the script is sure to fail with an interpreter that lacks torch.
 	NeedsTorch bool
+	// Ringrun identifies the build of the first launcher, which the script's peers must have. Release 61ee11f leaves it empty.
+	Ringrun string
 }
 
 var (

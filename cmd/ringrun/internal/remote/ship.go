@@ -36,6 +36,8 @@ type File struct {
 
 	// isRebuilt is set if ringrun has built the file, so that a later run may replace it.
 	isRebuilt bool
+	// locate returns a path that still has the hashed contents. If it is nil, that is Path.
+	locate func() (string, error)
 }
 
 // NewFile reads and hashes a file.
@@ -54,6 +56,17 @@ func NewFile(file string) (File, error) {
 }
 
 func (p File) name() string { return filepath.Base(p.Path) }
+
+func (p File) open() (*os.File, error) {
+	if p.locate == nil {
+		return os.Open(p.Path)
+	}
+	present, err := p.locate()
+	if err != nil {
+		return nil, err
+	}
+	return os.Open(present)
+}
 
 // In returns the path of the file in a cache folder.
 func (p File) In(dir string) string { return path.Join(dir, p.hash, proc.ShellSafe(p.name())) }
@@ -164,7 +177,7 @@ func (r *Remote) Put(ctx context.Context, p File, unpack string, out *console.Pr
 // ship is one attempt of Put. The copy has a temporary name until it is whole, because another launcher
 // may do the same. See shipScript.
 func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.Printer) error {
-	f, err := os.Open(p.Path)
+	f, err := p.open()
 	if err != nil {
 		return err
 	}

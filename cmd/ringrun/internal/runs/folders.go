@@ -9,7 +9,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -33,7 +35,10 @@ const BoxesDir = "boxes"
 // keptRuns is the number of recent runs whose boxes are kept. A box takes about 250 KB.
 const keptRuns = 10
 
-// BoxesFor creates the box folder of a run, and removes those of old runs. If it cannot create the
+// prunedAt is the Unix time of the last call of pruneWorkers. Hundreds of workers may start or end in one second.
+var prunedAt atomic.Int64
+
+// BoxesFor creates the box folder of a run, and removes the files of old runs and workers. If it cannot create the
 // folder it returns "", and the boxes stay in memory.
 func BoxesFor(run string) string {
 	dir, err := BoxFolder(run)
@@ -45,6 +50,9 @@ func BoxesFor(run string) string {
 			_ = os.RemoveAll(old)
 			_ = os.Remove(filepath.Dir(old)) // if it holds nothing else
 		}
+	}
+	if now := time.Now().Unix(); prunedAt.Swap(now) != now {
+		pruneWorkers(dir)
 	}
 	return dir
 }

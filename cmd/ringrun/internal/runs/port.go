@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
@@ -54,14 +55,24 @@ func (f PortFile) Read() (rec PortRecord, ok bool) {
 	return PortRecord{}, false
 }
 
-// Write replaces the record, in the first folder that works, and returns when it is on the disk.
+// Write replaces the record, in the first folder that works, and returns when it is on the disk. If the folder hangs,
+// the record is written later.
 func (f PortFile) Write(rec PortRecord) error {
 	rec.Boot = blackbox.Boot()
 	text, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
-	err = errNoFolder
+
+	err = ownfiles.Do(func() error { return f.write(text) })
+	if errors.Is(err, ownfiles.ErrHangs) {
+		return nil
+	}
+	return err
+}
+
+func (f PortFile) write(text []byte) error {
+	err := errNoFolder
 	for _, dir := range f.dirs {
 		if err = privateFolder(dir); err == nil {
 			err = writeFile(filepath.Join(dir, f.name), text, (*os.File).Sync)
@@ -76,9 +87,12 @@ func (f PortFile) Write(rec PortRecord) error {
 // Remove removes the record, if there is one.
 func (f PortFile) Remove() {
 	for _, dir := range f.dirs {
-		if os.Remove(filepath.Join(dir, f.name)) == nil {
-			_ = syncFolder(dir) // at worst the record is back after a power cut
-		}
+		_ = ownfiles.Do(func() error { // at worst the record stays, or is back after a power cut
+			if err := os.Remove(filepath.Join(dir, f.name)); err != nil {
+				return err
+			}
+			return syncFolder(dir)
+		})
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
@@ -73,13 +74,31 @@ func (r Records) Ledger(run string) string {
 
 // Put records one peer, until remove is called or the process ends.
 func (r Records) Put(addr string, secret []byte) (remove func(), err error) {
-	return r.write(record{Addr: addr, Secret: secret})
+	var removeFile func() // only the operations use it, and they run in order
+	err = ownfiles.Do(func() (err error) {
+		removeFile, err = r.write(record{Addr: addr, Secret: secret})
+		return err
+	})
+	if err != nil && !errors.Is(err, ownfiles.ErrHangs) {
+		return nil, err
+	}
+
+	return func() {
+		_ = ownfiles.Do(func() error { // a record that stays becomes stale
+			if removeFile != nil {
+				removeFile()
+			}
+			return nil
+		})
+	}, nil
 }
 
 // Keep records one peer until its address refuses connections.
 func (r Records) Keep(addr string, secret []byte) error {
-	_, err := r.write(record{Addr: addr, Secret: secret, Kept: true})
-	return err
+	return ownfiles.Do(func() error {
+		_, err := r.write(record{Addr: addr, Secret: secret, Kept: true})
+		return err
+	})
 }
 
 var errNoFolder = errors.New("there is neither a home directory nor XDG_RUNTIME_DIR")
@@ -240,7 +259,12 @@ func readRecord(name string) (record, bool) {
 func (rec record) elsewhere() bool {
 	own, _ := os.Hostname()
 	addr, err := netip.ParseAddrPort(rec.Addr)
-	return rec.Host != "" && rec.Host != own && err == nil && addr.Addr().IsLoopback()
+	if rec.Host == "" || rec.Host == own || err != nil || !addr.Addr().IsLoopback() {
+		return false
+	}
+
+	wasRenamed := rec.Boot == blackbox.Boot() && listens(rec.Addr)
+	return !wasRenamed
 }
 
 // rebooted reports whether this host wrote the record and has rebooted since.
@@ -260,9 +284,12 @@ func listens(addr string) bool {
 
 // Sweep removes the stale records.
 func (r Records) Sweep() {
-	for _, dir := range r.Dirs {
-		sweep(dir)
-	}
+	_ = ownfiles.Do(func() error { // the next reader removes them too
+		for _, dir := range r.Dirs {
+			sweep(dir)
+		}
+		return nil
+	})
 }
 
 // sweep removes the records of launchers that were killed.

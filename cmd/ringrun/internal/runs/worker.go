@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -48,6 +49,10 @@ const listSuffix = ".crew"
 
 // ListFile creates an empty file for a list in the first writable folder, and returns its name, or "".
 func (r Records) ListFile(run string) string {
+	return ownfiles.Get(func() string { return r.createList(run) })
+}
+
+func (r Records) createList(run string) string {
 	for _, d := range r.Dirs {
 		if privateFolder(d) == nil {
 			f, err := os.CreateTemp(d, run+"-*"+listSuffix)
@@ -66,7 +71,7 @@ func (c WorkerList) Write(name string) error {
 	if err != nil {
 		return err
 	}
-	return WriteFile(name, text)
+	return ownfiles.Do(func() error { return WriteFile(name, text) })
 }
 
 // lists returns the lists of the live runs started on this host, and removes stale ones.
@@ -77,14 +82,18 @@ func (r Records) lists() (all []WorkerList) {
 		for _, name := range names {
 			var c WorkerList
 			text, err := os.ReadFile(name)
-			if err != nil || len(text) == 0 || json.Unmarshal(text, &c) != nil || c.Host != own {
-				continue // incomplete, or of another host that shares the folder
+			if err != nil || len(text) == 0 || json.Unmarshal(text, &c) != nil {
+				continue // incomplete
 			}
-			if c = c.present(); len(c.Workers) == 0 && !c.Launcher.Lives() {
+
+			// Another name is that of a host that shares the folder, or the one that this host had earlier.
+			c = c.present()
+			isLive := c.Boot == blackbox.Boot() && (len(c.Workers) > 0 || c.Launcher.Lives())
+			if isLive {
+				all = append(all, c)
+			} else if c.Host == own {
 				os.Remove(name)
-				continue
 			}
-			all = append(all, c)
 		}
 	}
 	return all

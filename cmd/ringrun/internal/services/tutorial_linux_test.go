@@ -50,7 +50,7 @@ func TestReadmeScripts(t *testing.T) {
 		shortened := regexp.MustCompile(`(range\(|epochs=)[\d_]+`).ReplaceAllString(codeBlocks(page, "python")[0], "${1}2")
 		laptop.put(name, shortened)
 
-		command := regexp.MustCompile(`(?m)^ringrun .*?` + name).FindString(page)
+		command := regexp.MustCompile(`(?m)^ringrun -.*?` + name).FindString(page)
 		laptop.login(command).ends(0, `^\[0\] \w+ 0: loss \d`, `^\[1\] \w+ 0: loss \d`)
 	}
 	laptop.run("test -s model.pt")

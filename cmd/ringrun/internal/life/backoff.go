@@ -1,9 +1,7 @@
-// Package backoff has the rules of -restart that launchers and agents share.
-package backoff
+package life
 
 import (
 	"math"
-	"syscall"
 	"time"
 )
 
@@ -49,14 +47,15 @@ func (f Score) Rest(now time.Time) time.Duration {
 	return time.Duration(math.Log2(v/rested) * float64(scoreHalf))
 }
 
+// steadyBackoff keeps the backoff from growing if it is not empty. The soak test sets it with the linker's -X.
+var steadyBackoff string
+
 // Pause returns the backoff after a number of failures. It doubles with each, and has ±25 % of jitter from
 // chance, in [0, 1), so that workers that fail together do not all restart together.
 func Pause(failures int, chance float64) time.Duration {
+	if steadyBackoff != "" {
+		failures = 1
+	}
 	d := First << min(max(failures-1, 0), 10)
 	return time.Duration(float64(min(d, longestRest)) * (0.75 + chance/2))
-}
-
-// IsRequest reports whether a worker that a signal has ended was asked to end, and so is not replaced.
-func IsRequest(s syscall.Signal) bool {
-	return s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGHUP
 }

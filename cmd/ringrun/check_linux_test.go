@@ -1,0 +1,145 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
+
+const checkCases = "./internal/check/testdata/"
+
+var buildCheckCases = sync.OnceValues(func() ([]byte, error) {
+	return exec.Command("go", "build", "-ldflags=-s -w", "-o", binDir+"/", checkCases+"batches", checkCases+"shards").CombinedOutput()
+})
+
+// A checkStage has a project folder and a TMPDIR, which a check must leave as they were.
+type checkStage struct {
+	*stage
+	project, temp string
+}
+
+func newCheckStage(t *testing.T) checkStage {
+	s := checkStage{stage: newStage(t), project: t.TempDir()}
+	if output, err := buildCheckCases(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+
+	// The path of t.TempDir is too long for a socket.
+	var err error
+	if s.temp, err = os.MkdirTemp("/tmp", "check"); err != nil {
+		t.Fatal(err)
+	}
+	s.env = append(s.env, "TMPDIR="+s.temp, "PATH="+binDir+":"+os.Getenv("PATH"), "RINGRUN_CHECKPOINT_DIR="+s.temp)
+	model := filepath.Join(s.project, "model.safetensors")
+	writeFile(t, model, "the user's model", 0o644)
+
+	t.Cleanup(func() {
+		defer os.RemoveAll(s.temp)
+		if text, _ := os.ReadFile(model); string(text) != "the user's model" {
+			t.Errorf("the user's file has become %q", text)
+		}
+		for folder, want := range map[string]int{s.project: 1, s.temp: 0, filepath.Join(s.dir, ".local"): 0} {
+			if left, _ := os.ReadDir(folder); len(left) != want {
+				t.Errorf("%s has %v", folder, left)
+			}
+		}
+	})
+	return s
+}
+
+func (s checkStage) check(args ...string) *command {
+	exe, err := os.Executable()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	cmd := exec.Command(exe, append([]string{"check"}, args...)...)
+	cmd.Dir = s.project
+	return s.start(cmd)
+}
+
+// TestCheckCases runs the Go programs of cases.txt. The scripts there have test_check.py.
+func TestCheckCases(t *testing.T) {
+	group(t)
+	text, err := os.ReadFile(checkCases + "cases.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	statuses := map[string]int{"manual": 1, "wrong": 1, "right": 0, "random": 3}
+	inMergeTier := map[string]string{
+		"unseeded-adam-with-best-model": `^Compared all \d+ steps, and best`,
+		"summed-loss":                   `^two peers +DIFFERENT from step 1: the update of \w+ is 50 % off`,
+		"rate-on-wrapper":               `^without the launcher +DIFFERENT from step 11:`,
+		"unkept-best-loss":              `^a stop and a resume +DIFFERENT: in best.safetensors, `,
+		"unkept-momentum":               `^a kill and a newcomer +DIFFERENT from step 30, the newcomer's first`,
+	}
+	for line := range strings.Lines(string(text)) {
+		words := strings.Fields(line)
+		if len(words) != 3 || !slices.Contains([]string{"batches", "shards"}, words[1]) {
+			continue
+		}
+
+		kind, program, name := words[0], words[1], words[2]
+		t.Run(program+"/"+name, func(t *testing.T) {
+			if inMergeTier[name] == "" {
+				ringtest.NeedTier(t, ringtest.Full)
+			}
+			parallel(t)
+			newCheckStage(t).check("-steps", "1000", program, name).ends(statuses[kind], `^a stop and a resume`, inMergeTier[name])
+		})
+	}
+}
+
+func TestCheckSaysWhatItHasNotCovered(t *testing.T) {
+	parallel(t)
+	newCheckStage(t).check("-steps", "4", "shards", "momentum").ends(0,
+		`^Compared the first 4 steps\.$`, `^Not covered: the steps after 4`, `^Not covered: the end of an epoch`, `are not protected`)
+}
+
+func TestCheckWithoutTraining(t *testing.T) {
+	parallel(t)
+	s := newCheckStage(t)
+	s.check().ends(2, "no PROG given")
+	s.check("./missing").ends(2, "no such program")
+	s.check("-steps", "1", "shards").ends(2, "at least 2 steps")
+	s.check("true").ends(3, "cannot tell: .*without a training step")
+	s.check("-json", "shards", "no-such-case").ends(3, `"verdict": "unknown"`, `usage: shards CASE`)
+
+	// A program of an earlier release ignores this variable.
+	s.check("env", "-u", "RINGRUN_TRIAL", "shards", "momentum").ends(3, "another release")
+}
+
+func TestCheckInterrupted(t *testing.T) {
+	parallel(t)
+	s := newCheckStage(t)
+	waiting := filepath.Join(t.TempDir(), "waiting")
+	c := s.check("sh", "-c", `mktemp; echo new >model.safetensors; touch "$0"; sleep 600`, waiting)
+	eventually(t, "the program runs", func() bool {
+		_, err := os.Stat(waiting)
+		return err == nil
+	})
+
+	c.signal(syscall.SIGINT)
+	c.ends(130)
+}
+
+// TestProgramNamedCheck checks command lines that are older than the command.
+func TestProgramNamedCheck(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	writeFile(t, filepath.Join(s.dir, "check"), "#!/bin/sh\necho the program has \"$@\"\n", 0o755)
+	s.env = append(s.env, "PATH="+s.dir+":"+os.Getenv("PATH"))
+
+	for _, args := range [][]string{{"check", "-epochs", "3"}, {"-n", "1", "check", "true"}} {
+		if output := s.ringrun(args...).wait(); !strings.Contains(output, "the program has") {
+			t.Errorf("ringrun %v has not started the program:\n%s", args, output)
+		}
+	}
+}

@@ -1,0 +1,192 @@
+package check
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
+)
+
+// A process is a launcher (see launch.go) as the check sees it, with the connections of its peers.
+type process struct {
+	// news is closed when the launcher has ended.
+	news   chan news
+	visits chan *visit
+
+	cmd      *exec.Cmd
+	input    io.WriteCloser
+	output   lastLines
+	listener net.Listener
+
+	disconnect context.CancelFunc
+	background sync.WaitGroup
+}
+
+// startProcess starts a launcher in the scratch folder. The caller must call end.
+func startProcess(space *scratch.Space, command []string, j job) (p *process, err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	p = &process{news: make(chan news), visits: make(chan *visit)}
+	if p.listener, err = net.Listen("unix", filepath.Join(j.Dir, "socket")); err != nil {
+		return nil, err
+	}
+
+	p.cmd = space.Command(self, append([]string{"_trial"}, command...)...)
+	p.cmd.Env = append(trialEnv(p.cmd.Env, j.Dir), "TMPDIR="+tempOf(space))
+	p.cmd.SysProcAttr.Setpgid = true // Ctrl-C must not let the workers save
+	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
+	p.cmd.WaitDelay = endTime
+	newsPipe, err := p.start()
+	if err != nil {
+		p.listener.Close()
+		return nil, err
+	}
+	_ = json.NewEncoder(p.input).Encode(j) // if the launcher has ended, end returns the error
+
+	ctx, cancel := context.WithCancel(context.Background())
+	p.disconnect = cancel
+	p.background.Go(func() { p.readNews(newsPipe) })
+	p.background.Go(func() { p.accept(ctx) })
+	return p, nil
+}
+
+func (p *process) start() (newsPipe *os.File, err error) {
+	newsPipe, theirs, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer theirs.Close()
+	p.cmd.ExtraFiles = []*os.File{theirs}
+
+	p.input, err = p.cmd.StdinPipe()
+	if err == nil {
+		err = p.cmd.Start()
+	}
+	if err != nil {
+		newsPipe.Close()
+	}
+	return newsPipe, err
+}
+
+// trialEnv removes the user's settings for runs. It keeps the runs of the check out of the user's records, where they
+// would displace real ones.
+func trialEnv(env []string, dir string) []string {
+	env = slices.DeleteFunc(env, func(variable string) bool {
+		return strings.HasPrefix(variable, "RINGRUN_") && !strings.HasPrefix(variable, "RINGRUN_TABLE_RULES=")
+	})
+	return append(env, "XDG_STATE_HOME="+dir, "XDG_RUNTIME_DIR="+dir)
+}
+
+func tempOf(space *scratch.Space) string { return filepath.Join(space.Dir(), "tmp") }
+
+// mirrorTemp creates the TMPDIR of the runs, whose killed workers cannot remove their temporary files. It has links to what
+// the user's has, which may be the data.
+func mirrorTemp(space *scratch.Space) error {
+	original, err := filepath.Abs(os.TempDir())
+	if err != nil {
+		return err
+	}
+	if err := os.Mkdir(tempOf(space), 0o700); err != nil {
+		return err
+	}
+
+	entries, _ := os.ReadDir(original) // without any there is nothing to link
+	for _, e := range entries {
+		if err := os.Symlink(filepath.Join(original, e.Name()), filepath.Join(tempOf(space), e.Name())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *process) readNews(pipe *os.File) {
+	defer close(p.news)
+	defer pipe.Close()
+
+	in := json.NewDecoder(pipe)
+	for {
+		var n news
+		if in.Decode(&n) != nil {
+			return
+		}
+		p.news <- n
+	}
+}
+
+func (p *process) accept(ctx context.Context) {
+	for {
+		socket, err := p.listener.Accept()
+		if err != nil {
+			return
+		}
+		context.AfterFunc(ctx, func() { socket.Close() })
+
+		c := &connection{socket: socket}
+		p.background.Go(func() { c.serve(p.visits, ctx.Done()) })
+	}
+}
+
+// killFirst kills worker 0.
+func (p *process) killFirst() {
+	_ = json.NewEncoder(p.input).Encode(0) // if the launcher has ended, so has the worker
+}
+
+// endTime is how long a launcher may take to end, and its output to close.
+const endTime = 30 * time.Second
+
+// end kills the workers that still run, and returns the result of the launcher.
+func (p *process) end() error {
+	p.input.Close()
+	overdue := time.AfterFunc(endTime, func() { _ = p.cmd.Process.Kill() }) // it may just have ended
+	defer overdue.Stop()
+
+	for range p.news {
+	}
+	err := p.cmd.Wait()
+
+	p.listener.Close()
+	p.disconnect()
+	p.background.Wait()
+	return err
+}
+
+// lastLines keeps the end of a launcher's output.
+type lastLines struct{ text []byte }
+
+const keptLines, keptBytes = 20, 16 << 10
+
+func (l *lastLines) Write(b []byte) (int, error) {
+	l.text = append(l.text, b...)
+	l.text = l.text[max(len(l.text)-keptBytes, 0):]
+	return len(b), nil
+}
+
+// lines returns the last lines of the workers or, if they have printed none, those of the launcher.
+func (l *lastLines) lines() []string {
+	var workers, launcher []string
+	for line := range bytes.Lines(l.text) {
+		text := strings.TrimSpace(string(line))
+		if strings.HasPrefix(text, "[") {
+			workers = append(workers, text)
+		} else if !strings.Contains(text, "ringrun autopsy") && !strings.Contains(text, "ringrun -join") {
+			launcher = append(launcher, text)
+		}
+	}
+
+	if len(workers) == 0 {
+		workers = launcher
+	}
+	return workers[max(len(workers)-keptLines, 0):]
+}

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"log"
+	"math"
+	"os"
+	"time"
+
+	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+	G "gorgonia.org/gorgonia"
+)
+
+func unseededAdamWithBestModel(ring *bridge.Ring) {
+	file, err := os.OpenFile("train.log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	check(err)
+	defer file.Close()
+	logger := log.New(file, "", log.LstdFlags)
+
+	random.Seed(time.Now().UnixNano())
+	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	adam := G.NewAdamSolver()
+	solver := ring.Solver(adam)
+	best := math.Inf(1)
+	ring.Keep("best", &best)
+
+	for epoch := range ring.Epochs(epochs) {
+		setRate(adam, rate/float64(1+epoch))
+		order := ring.Rand().Perm(rows)
+		for b := range ring.Batches(rows / m.size) {
+			m.run(m.batch(b, order))
+			m.step(solver)
+		}
+
+		loss := m.validate()
+		logger.Printf("epoch %d: loss %.4f", epoch, loss)
+		if loss < best {
+			best = loss
+			m.save(ring, "best.safetensors")
+		}
+	}
+}
+
+func twoModelsWithSummedLoss(ring *bridge.Ring) {
+	size := ring.BatchSize(batchSize)
+	for _, name := range []string{"first", "second"} {
+		m := newModel(ring, size, design{prefix: name + ".", loss: sumOfSquares})
+		solver := ring.Solver(sgd(G.WithBatchSize(float64(size))))
+		for range ring.Epochs(3) {
+			for b := range ring.Batches(rows / size) {
+				m.learn(b, solver)
+			}
+		}
+		m.save(ring, name+".safetensors")
+	}
+}
+
+func noise(ring *bridge.Ring) {
+	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	solver := ring.Solver(sgd())
+	for range ring.Epochs(epochs) {
+		for b := range ring.Batches(rows / m.size) {
+			x, y := m.batch(b, nil)
+			generator := ring.Rand()
+			for i := range x {
+				x[i] += 0.3 * float32(generator.NormFloat64())
+			}
+			m.run(x, y)
+			m.step(solver)
+		}
+	}
+}
+
+func dropout(ring *bridge.Ring) {
+	drop := func(h *G.Node) *G.Node { return G.Must(G.Dropout(h, 0.5)) }
+	m := newModel(ring, ring.BatchSize(batchSize), design{layer: drop})
+	m.fit(ring, ring.Solver(sgd()))
+	m.save(ring, "model.safetensors")
+}

@@ -1,0 +1,171 @@
+"""Wrong uses of ringrun.Replica, with one fault each. The argument names a case of cases.txt."""
+
+import json
+import math
+from pathlib import Path
+
+import torch
+from torch import nn
+from torch.nn.functional import cross_entropy
+
+import ringrun
+import toy
+
+# Losses that depend on how a batch is divided
+
+
+def train(loss_of, from_epoch=0):
+    model = toy.mlp()
+    replica = ringrun.Replica(model, toy.sgd(model))
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+        loss = loss_of(model, x, y) if replica.epoch >= from_epoch else cross_entropy(model(x), y)
+        if replica.backward(loss):
+            replica.step()
+
+
+def train_on_sentences(loss_of):
+    model = toy.tagger()
+    replica = ringrun.Replica(model, toy.sgd(model))
+    for words in replica.batches(toy.sentence_loader(), epochs=toy.EPOCHS):
+        if replica.backward(loss_of(model(words), words)):
+            replica.step()
+
+
+def mixup_loss(model, x, y):
+    logits = model(0.7 * x + 0.3 * x.flip(0))
+    return 0.7 * cross_entropy(logits, y) + 0.3 * cross_entropy(logits, y.flip(0))
+
+
+def contrastive():
+    train(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(len(x))))
+
+
+def mixup():
+    train(mixup_loss)
+
+
+def late_mixup():
+    train(mixup_loss, from_epoch=3)
+
+
+def summed_loss():
+    train(lambda model, x, y: cross_entropy(model(x), y, reduction="sum") / toy.BATCH_SIZE)
+
+
+def class_weights():
+    train(lambda model, x, y: cross_entropy(model(x), y, weight=torch.tensor([1.0, 2.0, 8.0])))
+
+
+def slight_class_weights():
+    """The weight of a micro-batch is about 1 % off."""
+    train(lambda model, x, y: cross_entropy(model(x), y, weight=torch.tensor([0.95, 1.0, 1.05])))
+
+
+def unmasked_padding():
+    train_on_sentences(lambda logits, words: cross_entropy(logits.mean(1), words[:, 0] % toy.CLASSES))
+
+
+def token_mean():
+    train_on_sentences(toy.token_loss)
+
+
+# State that is not declared
+
+
+def updates(model, optimizer, **state):
+    """Trains the model, and yields the replica inside the `if` of each update."""
+    replica = ringrun.Replica(model, optimizer, **state)
+    for x, y in replica.batches(toy.loader(), epochs=6):
+        if replica.backward(cross_entropy(model(x), y)):
+            replica.step()
+            yield replica
+
+
+def train_with_warmup(model, bf16=False):
+    """Counts the steps of a warm-up outside the state. The rate stays equal on all peers, so nothing is refused."""
+    replica = ringrun.Replica(model, toy.sgd(model))
+    steps = 0
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+        with torch.autocast("cpu", dtype=torch.bfloat16, enabled=bf16):
+            loss = cross_entropy(model(x), y, label_smoothing=min(steps / 100, 0.4))
+        if replica.backward(loss):
+            replica.step()
+            steps += 1
+
+
+def undeclared_counter():
+    train_with_warmup(toy.mlp())
+
+
+def schedule_with_dropout():
+    train_with_warmup(toy.mlp(nn.Dropout(0.2)))
+
+
+def schedule_with_bf16():
+    train_with_warmup(toy.mlp(), bf16=True)
+
+
+def undeclared_scheduler():
+    model = toy.mlp()
+    optimizer = toy.sgd(model)
+    scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 0.97**step)
+    for _ in updates(model, optimizer):
+        scheduler.step()
+
+
+def undeclared_ema():
+    """Only average.pt is wrong."""
+    model = toy.mlp()
+    average = torch.optim.swa_utils.AveragedModel(model, avg_fn=lambda old, new, _: old.lerp(new, 0.05))
+    for replica in updates(model, toy.sgd(model)):
+        average.update_parameters(model)
+        if replica.ends_epoch:
+            replica.save(lambda: torch.save(average.module.state_dict(), "average.pt"))
+
+
+def undeclared_best_loss():
+    """Only best.pt is wrong."""
+    model = toy.mlp()
+    best = math.inf
+    replica = ringrun.Replica(model, toy.sgd(model))
+
+    def save_if_best():
+        nonlocal best
+        loss = toy.validate(model)
+        if loss < best:
+            best = loss
+            torch.save(model.state_dict(), "best.pt")
+
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+        if replica.backward(cross_entropy(model(x), y)):
+            replica.step()
+            if replica.ends_epoch:
+                replica.save(save_if_best)
+
+
+def undeclared_patience():
+    """A run that resumes after its second epoch stops too late."""
+    model = toy.mlp()
+    best = {"loss": math.inf}
+    bad_epochs = 0
+    for replica in updates(model, toy.sgd(model), best=best):
+        if replica.ends_epoch:
+            loss = toy.validate(model)
+            bad_epochs = 0 if loss < best["loss"] else bad_epochs + 1
+            best["loss"] = min(best["loss"], loss)
+            if bad_epochs == 4:
+                break
+
+
+def json_result():
+    """Only result.json is wrong: its mean lacks the steps before a resume."""
+    model = toy.mlp()
+    losses = []
+    for replica in updates(model, toy.sgd(model)):
+        losses.append(replica.loss)
+    result = {"mean_loss": sum(losses) / len(losses)}
+    replica.save(lambda: Path("result.json").write_text(json.dumps(result)))
+
+
+if __name__ == "__main__":
+    toy.run_case(globals())

@@ -1,0 +1,194 @@
+package check
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+)
+
+// This file has the sentences of the report.
+
+func (e evidence) describe(r *run) string {
+	var parts []string
+	if len(e.gaps) > 0 {
+		first := mostTelling(e.gaps)
+		parts = append(parts, fmt.Sprintf("from step %d%s: %s", first.Step, r.describeStep(first.Step), describeGap(first)))
+		if weights := only(e.gaps, isWeight); len(weights) > 0 && !isWeight(first) {
+			parts = append(parts, fmt.Sprintf("from step %d %s", weights[0].Step, describeGap(mostTelling(weights))))
+		}
+	}
+	if e.ending != "" {
+		parts = append(parts, e.ending)
+	}
+
+	files := e.files
+	if len(parts) == 0 && len(files) > 0 {
+		parts = append(parts, files[0].describe())
+		files = files[1:]
+	}
+	var paths []string
+	for _, f := range files {
+		paths = append(paths, f.path)
+	}
+	if len(paths) > 0 {
+		parts = append(parts, console.Few(paths)+console.Either(len(paths), " differs too", " differ too"))
+	}
+	return strings.Join(parts, "; ")
+}
+
+// mostTelling returns the gap of the first step that the report names.
+func mostTelling(gaps []compare.Gap) compare.Gap {
+	best := gaps[0]
+	for _, g := range only(gaps, func(g compare.Gap) bool { return g.Step == gaps[0].Step }) {
+		if (isWeight(g) && !isWeight(best)) || (isWeight(g) == isWeight(best) && isMoreTelling(g, best)) {
+			best = g
+		}
+	}
+	return best
+}
+
+// describeStep relates a step to the last fault before it.
+func (p plan) describeStep(step int) string {
+	switch {
+	case step == p.kill:
+		return ", the newcomer's first"
+	case p.kill > 0 && step > p.kill:
+		return fmt.Sprintf(", after the kill in step %d", p.kill)
+	}
+
+	for _, stop := range slices.Backward(p.stops) {
+		if step == stop+1 {
+			return ", the first after a resume"
+		}
+		if step > stop {
+			return fmt.Sprintf(", after a resume at step %d", stop+1)
+		}
+	}
+	return ""
+}
+
+func describeGap(g compare.Gap) string {
+	const longest = 40
+	switch {
+	case g.Got == nil:
+		return g.Name + " is missing"
+	case g.Want == nil:
+		return g.Name + " exists only in this run"
+	case g.Kind == compare.Scalar:
+		return fmt.Sprintf("%s is %s instead of %s", g.Name, console.Cut(g.Got.Text, longest), console.Cut(g.Want.Text, longest))
+	case g.Kind != compare.Opaque && !slices.Equal(g.Got.Shape, g.Want.Shape):
+		return fmt.Sprintf("%s has the shape %v instead of %v", g.Name, g.Got.Shape, g.Want.Shape)
+	case math.IsInf(g.Size, 0) || g.Whole == 0:
+		return g.Name + " differs"
+	case isWeight(g):
+		return fmt.Sprintf("the update of %s is %s off", g.Name, percent(g.Size/g.Whole))
+	}
+	return fmt.Sprintf("%s is %s off", g.Name, percent(g.Size/g.Whole))
+}
+
+func (f fileGap) describe() string {
+	if f.gap != nil {
+		return fmt.Sprintf("in %s, %s", f.path, describeGap(*f.gap))
+	}
+	return f.path + " " + f.how
+}
+
+// percent formats a fraction with two significant digits.
+func percent(fraction float64) string {
+	rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.2g", 100*fraction), 64) // it is a number
+	return strconv.FormatFloat(rounded, 'f', -1, 64) + " %"
+}
+
+func describeError(r *run) string {
+	if !errors.As(r.err, new(failure)) {
+		return r.err.Error()
+	}
+	return fmt.Sprintf("a worker fails after %s: %v", console.Count(len(r.Steps), "step"), r.err)
+}
+
+const chanceAdvice = "Random numbers in training, as of dropout, can hide a fault. Switch them off for one check to be sure."
+
+// adviceFor returns the usual causes of a difference in a run.
+func (c *checker) adviceFor(r *run) string {
+	state := c.reference.first.state
+	const (
+		divided    = "Training depends on how a batch is divided. Usual causes: "
+		undeclared = "Training depends on something that a new process does not get. Usual causes: "
+	)
+
+	switch {
+	case r.name == aloneName:
+		return "The program trains differently under the launcher. Usual causes: an option is applied to the result of ring.Solver, " +
+			"the body counts its runs or carries values to the next batch, or PerStep divides a loss that is not a mean. See docs/loops.md."
+	case r.name == twoPeersName && state.IsOfRing:
+		return divided + "no call of ring.BatchSize, a summed loss, WithBatchSize(size), batch norm, " +
+			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/loops.md."
+	case r.name == twoPeersName && !state.IsOfScript:
+		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/training.md."
+	case r.name == twoPeersName:
+		return divided + "a loss that is a sum, or a mean over tokens or class weights; batch norm; a loss that compares rows; " +
+			"unmasked padding; a decision or a count from one peer's rows; data without a seed. See docs/check.md."
+	case state.IsOfScript:
+		return undeclared + "a schedule, a counter, an average, a best loss or a generator that is not declared, " +
+			"or that changes in code which runs twice for a batch. See docs/check.md."
+	}
+	return undeclared + "a learning rate, a counter, a best loss, a shuffle or a generator that was not given to Keep, " +
+		"or that changes in code which runs twice for a batch. See docs/check.md."
+}
+
+// coverage says what has been compared.
+func (c *checker) coverage() string {
+	first := c.reference
+	text := "all " + console.Count(len(first.Steps), "step")
+	if first.isCut {
+		text = "the first " + console.Count(len(first.Steps), "step")
+	}
+	if paths := slices.Sorted(maps.Keys(c.results.stable)); len(paths) > 0 {
+		text += ", and " + console.Few(paths)
+	}
+	return "Compared " + text + "."
+}
+
+// notCovered lists what has not. plain is the run without the launcher, or nil.
+func (c *checker) notCovered(plain *run) (all []string) {
+	first := c.reference
+	add := func(isMissed bool, format string, args ...any) {
+		if isMissed {
+			all = append(all, fmt.Sprintf(format, args...))
+		}
+	}
+	list := func(names []string, format string) {
+		if len(names) > 0 {
+			add(true, format, console.Few(names))
+		}
+	}
+
+	add(first.isCut, "the steps after %d, and the files that the program writes at its end; -steps N runs longer", len(first.Steps))
+	add(first.isCut && (len(first.epochEnds) == 0 || first.epochEnds[0] == len(first.Steps)), "the end of an epoch")
+	add(first.firstTraining() < len(first.Steps), "faults after the first training, which ends with step %d", first.firstTraining())
+	add(!first.sets[""], "the data of other sites")
+	if plain != nil && plain.err == nil {
+		add(plain.isCut && len(plain.Steps) < len(first.Steps), "the program without the launcher from step %d on: "+
+			"that needs all weights in ring.VM before the first batch, and BatchSize if it has PerStep", len(plain.Steps)+1)
+	}
+
+	var plainFiles []string
+	for _, path := range slices.Sorted(maps.Keys(c.results.stable)) {
+		r := c.results.stable[path]
+		list(slices.Sorted(maps.Keys(r.varies)), "what differs from run to run in "+strings.ReplaceAll(path, "%", "%%")+": %s")
+		if r.entries == nil {
+			plainFiles = append(plainFiles, path)
+		}
+	}
+	list(plainFiles, "one peer against two, in files that were compared as bytes: %s")
+	list(slices.Concat(slices.Sorted(maps.Keys(c.varies)), c.results.unstable), "what differs from run to run: %s")
+	list(c.results.logs, "logs: %s")
+	return all
+}
