@@ -41,12 +41,14 @@ func (m *Perceptron) scores(image []float32) mat.Tensor {
 }
 
 // learn makes one step on the mean loss of a batch.
-func (m *Perceptron) learn(solver *optimizers.Optimizer, data digits.Set, batch []int) {
+func (m *Perceptron) learn(solver optimizers.OptimizationStrategy, data digits.Set, batch []int) {
 	share := mat.Scalar(1 / float32(len(batch)))
 	for _, i := range batch {
 		check(ag.Backward(ag.ProdScalar(losses.CrossEntropy(m.scores(data.Images[i]), data.Labels[i]), share)))
 	}
-	check(solver.Optimize())
+
+	// Optimizer.Optimize of spaGO 1.1.0 returns before its updates have ended, so Step would miss some of them.
+	nn.ForEachParam(m, func(p *nn.Param) { check(solver.OptimizeParams(p)) })
 }
 
 func (m *Perceptron) accuracy(data digits.Set) float64 {
@@ -70,7 +72,7 @@ func main() {
 	flag.Parse()
 	train, test := digits.New(1, 4000), digits.New(2, 500)
 	model := newPerceptron(32)
-	solver := optimizers.New(nn.Parameters(model), sgd.New[float32](sgd.NewConfig(0.1, 0, false)))
+	solver := sgd.New[float32](sgd.NewConfig(0.1, 0, false))
 	t, err := loop.Join(context.Background())
 	check(err)
 	nn.ForEachParam(model, func(p *nn.Param) { t.Weights("", func(use func([]float32)) { use(p.Data().F32()) }) })
