@@ -36,7 +36,9 @@ class Entry:
 
     @property
     def tensor(self) -> torch.Tensor:
-        return self.owner.get(self.key, self.final)
+        if self.key in self.owner:  # the buffers of a TorchScript module have no method get
+            return self.owner[self.key]
+        return self.final
 
 
 class Model:
