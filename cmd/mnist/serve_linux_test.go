@@ -18,7 +18,7 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// The tests in this file run mnist -serve as a process, and the examples of docs/serving.md with the real tools.
+// The tests in this file run mnist -serve as a process, and the examples of docs/go/serving.md with the real tools.
 
 // needTool skips the test unless the command succeeds.
 func needTool(t *testing.T, command ...string) {
@@ -29,17 +29,17 @@ func needTool(t *testing.T, command ...string) {
 	}
 }
 
-// manualBlock returns the code block of serving.md that contains the text.
+// manualBlock returns the code block of go/serving.md that contains the text.
 func manualBlock(t *testing.T, text string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/serving.md")
+	page, err := os.ReadFile("../../docs/go/serving.md")
 	must(t, err)
 	for i, block := range strings.Split(string(page), "```") {
 		if _, code, _ := strings.Cut(block, "\n"); i%2 == 1 && strings.Contains(code, text) {
 			return code
 		}
 	}
-	t.Fatalf("serving.md has no code with %q", text)
+	t.Fatalf("go/serving.md has no code with %q", text)
 	return ""
 }
 

@@ -115,10 +115,10 @@ func TestReference(t *testing.T) {
 	}
 	page := cmdline.Page(all)
 	reference.CheckWidth(t, page)
-	reference.Check(t, "reference.md", "ringrun", topics(launcher.Settings()))
-	reference.Check(t, "reference.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](check.md).\n"+reference.Commands(page.Commands, page.Options))
-	reference.Check(t, "reference.md", "internal", internal())
-	reference.Check(t, "running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
+	reference.Check(t, "reference/commands.md", "ringrun", topics(launcher.Settings()))
+	reference.Check(t, "reference/commands.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](../check.md).\n"+reference.Commands(page.Commands, page.Options))
+	reference.Check(t, "reference/commands.md", "internal", internal())
+	reference.Check(t, "run/running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
 }
 
 // Every command explains itself in the manner of ringrun, by each way to ask.

@@ -1,4 +1,4 @@
-// Package help describes a command as a [Page], and formats it for -h. The manual page and docs/reference.md are
+// Package help describes a command as a [Page], and formats it for -h. The manual page and docs/reference/commands.md are
 // made from the same pages, so all three say the same.
 package help
 

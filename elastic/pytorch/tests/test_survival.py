@@ -76,7 +76,7 @@ def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
     "page, name, survival",
     [
         ("README.md", "train.py", r"p1 was lost"),
-        pytest.param("docs/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare", marks=pytest.mark.long),
+        pytest.param("docs/pytorch/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare", marks=pytest.mark.long),
     ],
     ids=["replica", "ddp"],
 )
