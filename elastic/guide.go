@@ -36,6 +36,9 @@ type guiding struct {
 	// ended is set from EndEpoch until the next step.
 	ended bool
 
+	// choosesRounds is set by ChooseRounds.
+	choosesRounds bool
+
 	// position is the argument of FollowCalls, or nil. unsettled is set from EndCall until the next step.
 	position  func() (call, admitIn int)
 	unsettled bool
@@ -84,7 +87,7 @@ func (d Guide) Meet(ctx context.Context) (met bool, err error) {
 // Enter names the samples, resumes from a checkpoint, and gives all peers the same State. A newcomer is admitted here.
 //
 // With local steps the program then takes its samples from Group.Shards, which yields their positions in the order of
-// the epoch. It does not call Begin, Claim, Record or Abandon.
+// the epoch. It does not call Begin, Claim, Record or Abandon, unless it has called ChooseRounds.
 func (d Guide) Enter(ctx context.Context, s Samples) error {
 	g := d.g
 	g.sampler.Rule.Positions = true
@@ -92,7 +95,7 @@ func (d Guide) Enter(ctx context.Context, s Samples) error {
 		return err
 	}
 	g.sampler.Calls = 0
-	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0
+	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0 || g.guiding.choosesRounds
 
 	defer g.setPhase(g.setPhase(Waiting))
 	_, err := g.awaitGeneration(ctx)
@@ -148,6 +151,8 @@ type GuidedBatch struct {
 	Epoch, First, Size int
 	// Parts has the positions that each rank has contributed.
 	Parts [][]int
+	// Steps is the number of local steps, if the batch is that of a whole round; see ChooseRounds.
+	Steps int
 }
 
 // Record notes the batch of the step that is being applied.

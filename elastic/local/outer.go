@@ -1,6 +1,7 @@
 package local
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -301,6 +302,18 @@ func (o *Outer) Reset() {
 	o.inFlight.end()
 	for _, t := range o.tensors {
 		copyWeights(t.Weights(), t.global.vector())
+	}
+}
+
+// Rebase makes this peer's weights the global ones. Call it between rounds, if the program may have changed them. A tensor
+// that has changed loses its velocity, which belongs to the old values.
+func (o *Outer) Rebase() {
+	for _, t := range o.tensors {
+		global := t.global.vector()
+		if !bytes.Equal(global.Bytes(), t.Weights().Bytes()) {
+			copyWeights(global, t.Weights())
+			clear(o.velocity[t.at:][:global.Len()])
+		}
 	}
 }
 
