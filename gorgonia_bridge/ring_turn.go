@@ -26,8 +26,13 @@ type turn struct {
 }
 
 func newTurn(r *Ring, probed probedTurn) *turn {
+	var group adapter.Group = turnGroup{r.group, r}
+	if r.takesLocalSteps() {
+		group = roundGroup{r.group, r}
+	}
+
 	t := &turn{probedTurn: probed, ring: r}
-	t.adapter = adapter.New(turnGroup{r.group, r}, t, adapter.Config{
+	t.adapter = adapter.New(group, t, adapter.Config{
 		Who: "bridge", Bad: ErrState, Params: adapterParams(t.params), Buckets: t.solver.buckets,
 		Changed: changed, Largest: largest, Of: r.group,
 	})
