@@ -128,8 +128,8 @@ func TestHelp(t *testing.T) {
 	for _, args := range []string{"chaos -h", "chaos --help", "help chaos"} {
 		s.ringrun(strings.Fields(args)...).ends(0, `^  ringrun chaos \[options\] PROG`, `^Faults:$`, `^  -script FILE +read the faults`, `^The exit status is 0 on success`)
 	}
-	for _, args := range []string{"-h", "man"} {
-		if text := s.ringrun(args).ends(0); !strings.Contains(strings.Join(strings.Fields(text), " "), launcher.ExitStatus) {
+	for _, args := range []string{"help exit", "help all", "man"} {
+		if text := s.ringrun(strings.Fields(args)...).ends(0); !strings.Contains(strings.Join(strings.Fields(text), " "), launcher.ExitStatus) {
 			t.Errorf("ringrun %s does not explain the exit status:\n%s", args, text)
 		}
 	}
