@@ -117,8 +117,7 @@ func TestReference(t *testing.T) {
 	reference.CheckWidth(t, page)
 	reference.Check(t, "reference/commands.md", "ringrun", topics(launcher.Settings()))
 	reference.Check(t, "reference/commands.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](../check.md).\n"+reference.Commands(page.Commands, page.Options))
-	reference.Check(t, "reference/commands.md", "internal", internal())
-	reference.Check(t, "run/running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
+	reference.Check(t, "run/stopping.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
 }
 
 // Every command explains itself in the manner of ringrun, by each way to ask.
@@ -156,17 +155,6 @@ func topics(t settings.Table) string {
 		fmt.Fprintf(&b, "| %s | %s |\n", strings.Join(names, ", "), reference.Meaning(s))
 	}
 	return b.String()
-}
-
-// internal lists the variables that are for launchers.
-func internal() string {
-	var names []string
-	for _, s := range new(elastic.Config).Settings() {
-		if s.Internal {
-			names = append(names, reference.Code(s.Env))
-		}
-	}
-	return help.Wrap("", "", strings.Join(names, ", ")+".")
 }
 
 // fieldAt returns the name of the field to which at points.
