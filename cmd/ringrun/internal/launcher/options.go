@@ -93,6 +93,9 @@ type options struct {
 
 	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
+
+	roster  *roster       // nil unless this launcher chooses the hosts of each round; see range.go
+	recalls <-chan string // delivers a reason to end the round
 }
 
 // A program is the part of the command line from PROG on.

@@ -87,6 +87,14 @@ type hello struct {
 // leastSilence replaces the default of -silence. The loss of a fixed rank ends the run, so it is worth waiting.
 const leastSilence = time.Minute
 
+// Silence returns the time after which a silent rank counts as lost.
+func Silence(cfg elastic.Config) time.Duration {
+	if silence := cfg.Settings().Only("silence")[0]; cfg.Silence == 0 || silence.String() == silence.Default {
+		return leastSilence
+	}
+	return cfg.Silence
+}
+
 // GraceEnv names the variable that replaces -grace for such a script, which saves its state itself.
 const GraceEnv = "RINGRUN_RANK_GRACE"
 
@@ -138,9 +146,7 @@ func (p *peer) run(ctx context.Context, h *hello, listens chan<- struct{}) error
 		return err
 	}
 
-	if silence := cfg.Settings().Only("silence")[0]; cfg.Silence == 0 || silence.String() == silence.Default {
-		cfg.Silence = leastSilence
-	}
+	cfg.Silence = Silence(cfg)
 	if grace, err := time.ParseDuration(os.Getenv(GraceEnv)); err == nil {
 		cfg.Grace = grace
 	}

@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// oneFineTune keeps the two forms of TestFineTune apart. Each keeps all processors busy.
+// oneFineTune keeps the forms of TestFineTune and the sharded examples apart. Each keeps all processors busy.
 var oneFineTune sync.Mutex
 
 // TestFineTune runs the example of docs/pytorch/trainer.md with a pretrained model, while a host loses power and another joins.
