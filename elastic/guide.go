@@ -102,6 +102,27 @@ func (d Guide) Enter(ctx context.Context, s Samples) error {
 	return err
 }
 
+// ChooseRounds declares that the program chooses its batches also with local steps. Each step of the Guide is then a
+// round, which the program divides and ends itself. Call it before Enter.
+func (d Guide) ChooseRounds() {
+	d.g.guiding.choosesRounds = true
+	d.g.sampler.Rule.Local = true
+}
+
+// RoundLength returns the number of local steps for the round after Begin. planned is the number of local steps in the
+// whole training, or 0 if that is unknown. With AutoLocal it limits the result, so that the training has enough rounds.
+func (d Guide) RoundLength(planned int) int {
+	st := *d.g.sampler.State
+	st.Samples.Steps = uint64(planned)
+	return st.RoundLength()
+}
+
+// ShouldEndRound reports whether the round in progress is lost, or delays a drain or a change of the view. The peers may
+// learn that after different local steps.
+func (d Guide) ShouldEndRound() bool {
+	return d.Comm() == nil || d.g.expectsChange(d.g.current())
+}
+
 // Progress returns the epoch that the run is in, the first position in it that no step has reached, and the earlier
 // positions that no step has consumed.
 func (d Guide) Progress() (epoch, cursor int, left []int) {

@@ -93,18 +93,13 @@ func (l *localRounds) beforePass(gen *generation) {
 	r := l.current(gen)
 	switch asked := r.work != nil; {
 	case s.HasSets() && gen.comm.Err() != nil && l.m.drained.Err() == nil: // the replacement of a lost set will take the whole round
-	case !gen.stateSynced || gen.comm.Err() != nil, !asked && l.expectsChange(gen):
+	case !gen.stateSynced || gen.comm.Err() != nil, !asked && l.m.expectsChange(gen):
 		s.Next.CutShort()
 	case !asked:
 		if left, known := s.Next.Left(); known && left < askTime {
 			r.ask(false)
 		}
 	}
-}
-
-// expectsChange reports whether this peer is to leave, or knows of a later view.
-func (l *localRounds) expectsChange(gen *generation) bool {
-	return l.m.drained.Err() != nil || l.m.hasNext(gen)
 }
 
 // mayStartEarly reports whether all peers are known to complete the round.
@@ -232,27 +227,6 @@ func (g *Group) SetLocal(steps int) {
 	if g.sampler.Rule.Local = true; !g.cfg.rounds() {
 		g.cfg.Local = steps
 	}
-}
-
-// ChooseRounds declares that the program chooses its batches also with local steps. Each step of the Guide is then a
-// round, which the program divides and ends itself. Call it before Enter.
-func (d Guide) ChooseRounds() {
-	d.g.guiding.choosesRounds = true
-	d.g.sampler.Rule.Local = true
-}
-
-// RoundLength returns the number of local steps for the round after Begin. planned is the number of local steps in the
-// whole training, or 0 if that is unknown. With AutoLocal it limits the result, so that the training has enough rounds.
-func (d Guide) RoundLength(planned int) int {
-	st := *d.g.sampler.State
-	st.Samples.Steps = uint64(planned)
-	return st.RoundLength()
-}
-
-// ShouldEndRound reports whether the round in progress is lost, or delays a drain or a change of the view. The peers may
-// learn that after different local steps.
-func (d Guide) ShouldEndRound() bool {
-	return d.Comm() == nil || d.g.local.expectsChange(d.g.current())
 }
 
 // OuterOf is for package local: it returns Config.Outer.
