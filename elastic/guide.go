@@ -153,6 +153,13 @@ func (d Guide) Comm() *allreduce.Comm {
 	return gen.comm
 }
 
+// Waiting makes the time until done is called count as waiting for other peers, and not as computing. It is for the
+// collectives on Comm.
+func (d Guide) Waiting() (done func()) {
+	was := d.g.setPhase(Waiting)
+	return func() { d.g.setPhase(was) }
+}
+
 // Claim sets this peer's weight in the step. All peers pass the same w.Total and w.Whole.
 func (d Guide) Claim(w Weights) {
 	g := d.g

@@ -276,6 +276,16 @@ func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 	}
 }
 
+// Preview replaces Apply in a round that may not count. It sets this peer's weights to the plain mean that Reduce has
+// computed, and leaves the global weights as they are. Reset or Rebase must follow.
+func (o *Outer) Preview() {
+	o.inFlight.end()
+	for _, t := range o.tensors {
+		mean := newGlobalWeights(t.global.vector())
+		mean.step(&rule{rate: 1}, true, t.Weights(), 0, t.Weights().Len(), nil, o.sum[t.at:], nil)
+	}
+}
+
 // Apply ends the round: it updates the global weights with the result of Reduce, and this peer's weights to match.
 func (o *Outer) Apply() {
 	o.checkStability()
