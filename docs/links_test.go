@@ -32,6 +32,16 @@ func TestLinks(t *testing.T) {
 	}
 }
 
+// TestIndex checks that the index lists every page, which is then two links from the README.
+func TestIndex(t *testing.T) {
+	index := readPage(t, "README.md")
+	for _, page := range filesUnder(t, ".", ".md") {
+		if page != "README.md" && !strings.Contains(index, "]("+page+")") {
+			t.Errorf("docs/README.md does not list %s", page)
+		}
+	}
+}
+
 // TestLinksInSource follows every path of a page that a message, a comment or a test contains.
 func TestLinksInSource(t *testing.T) {
 	link := regexp.MustCompile(`\bdocs/([\w/-]+\.md)(?:#([\w-]+))?`)

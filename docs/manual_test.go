@@ -99,14 +99,14 @@ func goBlocks(page string) (blocks []string) {
 	return blocks
 }
 
-// TestLoops holds the loops of go/shards.md to the examples that run, line by line: a
+// TestLoops holds the loops over Shards to the examples that run, line by line: a
 // line of the manual stands in the example, after those before it.
 func TestLoops(t *testing.T) {
-	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
-	blocks := goBlocks(readPage(t, "go/shards.md"))
+	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../cmd/ringrun/testdata/epochs/main.go", "../elastic/loop/example_test.go"}
+	blocks := goBlocks(readPage(t, "go/shards.md") + readPage(t, "go/frameworks.md"))
 	blocks = slices.DeleteFunc(blocks, func(block string) bool { return !strings.Contains(block, ".Shards(") })
 	if len(blocks) != len(examples) {
-		t.Fatalf("go/shards.md has %d loops, want %d", len(blocks), len(examples))
+		t.Fatalf("the pages have %d loops, want %d", len(blocks), len(examples))
 	}
 	for i, example := range examples {
 		rest, lines := readPage(t, example), 0

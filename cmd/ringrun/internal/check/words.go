@@ -126,7 +126,7 @@ func (c *checker) adviceFor(r *run) string {
 	switch {
 	case r.name == aloneName:
 		return "The program trains differently under the launcher. Usual causes: an option is applied to the result of ring.Solver, " +
-			"the body counts its runs or carries values to the next batch, or PerStep divides a loss that is not a mean. See docs/go/loops.md."
+			"the body counts its runs or carries values to the next batch, or PerStep divides a loss that is not a mean. See docs/go/unusual-loops.md."
 	case r.name == twoPeersName && state.IsOfRing:
 		return divided + "no call of ring.BatchSize, a summed loss, WithBatchSize(size), batch norm, " +
 			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/go/loops.md."
