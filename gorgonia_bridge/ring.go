@@ -191,8 +191,8 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 // With ringrun -local K, Step applies the mean gradient of this peer's batches alone, and the peers combine their weights
 // after a round of K steps. The body must then have one Step. Inside it the weights, the solver and the statistics of
 // batch norm are this peer's own, while [Ring.Metric] and [Ring.Save] have the result of the last round. A call ends
-// with a round, so after it all peers have one model and one solver state. A break reaches the other peers at the end of
-// the round, and a round that loses a peer is repeated.
+// with a round, so after it all peers have one model. A break reaches the other peers at the end of the round,
+// and a round that loses a peer is repeated.
 func (r *Ring) Batches(n int) iter.Seq[int] {
 	_, file, line, _ := runtime.Caller(1)
 

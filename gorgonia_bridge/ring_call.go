@@ -221,7 +221,7 @@ func (c *call) catchUp() error {
 
 	// An initial peer may have been started with other options than the run of the checkpoint.
 	isStarting := r.admission.admitIn == 0 && !r.admission.hasStepped
-	if err := r.state.install(isStarting); err != nil || !r.takesLocalSteps() {
+	if err := r.state.install(isStarting); err != nil {
 		return err
 	}
 	return r.state.rounds.install(c.loop.turns[0], saved)
@@ -318,7 +318,9 @@ func (c *call) close() error {
 	if c.misfit != nil {
 		return c.misfit
 	}
-	c.ring.state.rounds.isInCall = false
+	if err := c.ring.state.rounds.endCall(); err != nil {
+		return err
+	}
 	c.ring.guide.EndCall()
 	return c.ring.state.variables.checkUnchanged()
 }

@@ -41,22 +41,23 @@ type round struct {
 type tally struct {
 	// The ballot covers the whole round, but has the options and the running statistics of its end.
 	ballot
-	// stoppers counts the peers that have stopped early.
-	stoppers float64
+	// stoppers counts the peers that have stopped early, and sharers those for which sharesSolver is true.
+	stoppers, sharers float64
 	// These have an element for each rank: its finished batches, its updates, and 1 if its body has left the loop.
 	finished, updates, left []float64
 }
 
 func (t tally) encode() []float64 {
-	return slices.Concat([]float64{t.stoppers}, t.finished, t.updates, t.left, t.ballot.encode())
+	return slices.Concat([]float64{t.stoppers, t.sharers}, t.finished, t.updates, t.left, t.ballot.encode())
 }
 
 // decode returns a tally with the lengths of t.
 func (t tally) decode(numbers []float64) tally {
 	peers := len(t.finished)
-	rest := numbers[1:]
+	rest := numbers[2:]
 	return tally{
 		stoppers: numbers[0],
+		sharers:  numbers[1],
 		finished: rest[:peers],
 		updates:  rest[peers : 2*peers],
 		left:     rest[2*peers : 3*peers],
@@ -241,6 +242,9 @@ func (d *round) count(comm *allreduce.Comm) error {
 	if c.misfit != nil {
 		d.own.misfits = 1
 	}
+	if d.sharesSolver() {
+		d.own.sharers = 1
+	}
 
 	// One peer has the first batch of every step, and so the options that the plain program has.
 	if slices.Contains(d.partsOf(0)[d.rank], d.first) && d.own.batches > 0 {
@@ -258,6 +262,13 @@ func (d *round) count(comm *allreduce.Comm) error {
 	}
 	d.total = d.own.decode(numbers)
 	return nil
+}
+
+// sharesSolver reports whether the call should end with one solver state. Adam's costs as much as eight rounds with int8,
+// so the peers keep their own if the next epoch is likely to go on with this solver.
+func (d *round) sharesSolver() bool {
+	r := d.call.ring
+	return r.epoch == nil || r.epoch.Number == r.epoch.count-1 || r.state.rounds.isSolverNew
 }
 
 // settleLength ends the round with the last step that any peer has reached. It returns the finished batches, or the zero
@@ -289,14 +300,15 @@ func (d *round) settleLength() elastic.GuidedBatch {
 	return batch
 }
 
-// weights returns this peer's weight in the round. The last round of a call is whole, so that the program's own code finds
-// the same solver on all peers. So is one that has ended early, after which the view can then change.
+// weights returns this peer's weight in the round. One that ends early is whole, so that the view can change after it,
+// or the training can end.
 func (d *round) weights(batch elastic.GuidedBatch, isWhole bool) elastic.Weights {
 	endsEarly := d.total.stoppers > 0 || d.total.leavers > 0
+	endsCall := batch.First+batch.Size == d.call.batches
 	return elastic.Weights{
 		Mine:  d.own.batches,
 		Total: max(d.total.batches, 1),
-		Whole: isWhole || endsEarly || batch.First+batch.Size == d.call.batches,
+		Whole: isWhole || endsEarly || (endsCall && d.total.sharers > 0),
 		Short: endsEarly || d.total.batches == 0,
 	}
 }

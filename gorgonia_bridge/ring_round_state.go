@@ -2,6 +2,7 @@ package bridge
 
 import (
 	"bytes"
+	"hash/maphash"
 	"io"
 	"math"
 	"slices"
@@ -14,29 +15,68 @@ import (
 // may fetch the state at any time. So the state has these in their place:
 //
 //	weights, running statistics, schedule   as after the last round
-//	the solver's moments                    as after the last whole round, or at the start of the call
+//	the solver's moments                    as after the last whole round, or when the program last changed them
 //
-// It has its zero value without local steps.
+// Without local steps it has no turn.
 type roundState struct {
-	// turn is that of the last call, and outer belongs to its Adapter.
+	// turn and solver are those of the last call, and outer belongs to the turn's Adapter.
 	turn     *turn
+	solver   *ringSolver
 	outer    *local.Outer
 	schedule schedule
 
-	// isInCall is set while the turn's solver may differ between peers.
-	isInCall bool
+	// solverHash is of this peer's solver at the end of the last call.
+	solverHash uint64
+	// isSolverNew is set if the solver was created, changed or loaded since then.
+	isSolverNew bool
+
 	// agreed has the values that the round in progress has begun with. It is nil between rounds.
 	agreed map[*knownTensor]array.Array
 }
 
-// beginCall starts from the weights and the solver as the program has left them.
+// beginCall starts from the weights and the solver as the program has left them. If it has changed or replaced a solver
+// whose moments were each peer's own, the states now differ, and the start of the call gives all peers that of one.
 func (s *roundState) beginCall(t *turn) error {
 	if t != s.turn { // the state has had no velocity for this loop
 		return s.open(t, nil)
 	}
 	s.outer.Rebase()
-	return s.noteSolver()
+	if t.solver != s.solver {
+		return s.noteSolver()
+	}
+
+	// A new learning rate does not count as a change.
+	next := scheduleOf(s.solver)
+	s.schedule.applyTo(s.solver)
+	hash, err := s.hashSolver()
+	if err != nil {
+		return err
+	}
+	s.schedule = next
+	s.schedule.applyTo(s.solver)
+
+	if hash != s.solverHash {
+		return s.noteSolver()
+	}
+	s.isSolverNew = false
+	return nil
 }
+
+func (s *roundState) endCall() (err error) {
+	if s.solver != nil {
+		s.solverHash, err = s.hashSolver()
+	}
+	return err
+}
+
+func (s *roundState) hashSolver() (uint64, error) {
+	var hash maphash.Hash
+	hash.SetSeed(solverHashSeed)
+	err := s.solver.save(&hash)
+	return hash.Sum64(), err
+}
+
+var solverHashSeed = maphash.MakeSeed()
 
 // open starts from the present weights and solver, and from the saved state of an outer optimizer, which may be empty.
 func (s *roundState) open(t *turn, savedOuter []byte) error {
@@ -53,27 +93,34 @@ func (s *roundState) open(t *turn, savedOuter []byte) error {
 	return s.noteSolver()
 }
 
+// noteSolver puts the turn's solver into the state as it is now.
 func (s *roundState) noteSolver() error {
-	s.isInCall = true
-	s.schedule = scheduleOf(s.turn.solver)
-	s.schedule.applyTo(s.turn.solver) // the probe of another batch may have set other options
+	s.solver = s.turn.solver
+	s.isSolverNew = true
+	s.schedule = scheduleOf(s.solver)
+	s.schedule.applyTo(s.solver) // the probe of another batch may have set other options
 	return s.turn.adapter.Kept()
 }
 
-// install continues from a state whose tensors and solvers are loaded. It may be of a run without local steps.
+// install continues from a state whose tensors and solvers are loaded. Either run may be one without local steps.
 func (s *roundState) install(t *turn, saved *savedState) error {
-	if err := s.open(t, saved.outer); err != nil || saved.Schedule == nil {
-		return err
+	if t.ring.takesLocalSteps() {
+		if err := s.open(t, saved.outer); err != nil {
+			return err
+		}
+	}
+	if saved.Schedule == nil {
+		return nil
 	}
 
 	// A resumed program may have other initial options, which then hold; see ringSolver.load.
 	hasSameOptions := func(record solverRecord) bool {
 		return record.ID == t.solver.id && slices.Equal(record.Options, t.solver.inner.options)
 	}
-	if slices.ContainsFunc(saved.Solvers, hasSameOptions) && len(saved.Schedule.Options) == len(s.schedule.Options) {
-		s.schedule.Options = saved.Schedule.Options
+	s.schedule = *saved.Schedule
+	if !slices.ContainsFunc(saved.Solvers, hasSameOptions) || len(s.schedule.Options) != len(t.solver.agreed) {
+		s.schedule.Options = bitsOfAll(t.solver.agreed)
 	}
-	s.schedule.Steps = saved.Schedule.Steps
 	s.schedule.applyTo(t.solver)
 	return nil
 }
@@ -98,7 +145,7 @@ func (s *roundState) abandonRound() {
 	for t, value := range s.agreed {
 		t.elements().CopyFrom(value)
 	}
-	s.schedule.applyTo(s.turn.solver)
+	s.schedule.applyTo(s.solver)
 	s.agreed = nil
 }
 
@@ -130,7 +177,7 @@ func (s *roundState) tensorWriter(t *knownTensor) func(io.Writer) error {
 
 // solverWriter returns the function that writes a solver into the state.
 func (s *roundState) solverWriter(solver *ringSolver) func(io.Writer) error {
-	if !s.isInCall || solver != s.turn.solver {
+	if solver != s.solver {
 		return solver.save
 	}
 	return func(w io.Writer) error { return encodeAlone(w, s.turn.adapter.KeepShared) }

@@ -74,6 +74,13 @@ func forEpochs(epochs int, newSolver func() G.Solver) ringProgram {
 	}
 }
 
+func withEpochs(program ringProgram) ringProgram {
+	return func(p *process) G.Nodes {
+		p.usesEpochs = true
+		return program(p)
+	}
+}
+
 func plainSGD() G.Solver { return G.NewVanillaSolver(G.WithLearnRate(0.3)) }
 
 // The oracle is DiLoCo, written out for two peers, two epochs and rounds of three steps.
@@ -134,6 +141,7 @@ func TestRingRoundsWithEveryProgram(t *testing.T) {
 	t.Run("batch norm", func(t *testing.T) { test(t, noisyWithBatchNorm) })
 	for name, program := range ringPrograms {
 		if name != "adversarial" && name != "two solvers" {
+			t.Run(name+" with Epochs", func(t *testing.T) { test(t, withEpochs(program)) })
 			t.Run(name, func(t *testing.T) { test(t, program) })
 		}
 	}
@@ -207,6 +215,7 @@ func TestRingRoundEndsEarlyAndResumes(t *testing.T) {
 	}
 }
 
+// The peers of both runs share their solver's state after the first epoch and the last.
 func TestRingRoundsResumeWithBothMomenta(t *testing.T) {
 	dir := t.TempDir()
 	train := func(epochs int, dir string) (*ringRun, []ringResult) {
@@ -215,10 +224,44 @@ func TestRingRoundsResumeWithBothMomenta(t *testing.T) {
 		return run, run.all(2)
 	}
 
-	_, undisturbed := train(4, "")
-	train(2, dir)
-	run, resumed := train(4, dir)
+	_, undisturbed := train(2, "")
+	train(1, dir)
+	run, resumed := train(2, dir)
 	run.expect(undisturbed[0].weights, resumed...)
+}
+
+func TestRingRoundsShareTheSolverOnlyWhereNeeded(t *testing.T) {
+	var hashes [2][]uint64
+	run := newLocalRun(t, func(p *process) G.Nodes {
+		m := p.mlp(G.BindDualValues)
+		own := adam()
+		for epoch := range p.ring.Epochs(8) {
+			G.WithLearnRate(0.01 / float64(1+epoch))(own)
+			switch epoch {
+			case 3:
+				G.WithClip(1)(own)
+			case 5:
+				own = adam()
+			}
+			m.epoch(p.solver(own), m.weights...)
+
+			rank := p.ring.Group().Rank()
+			hashes[rank] = append(hashes[rank], p.ring.state.rounds.solverHash)
+		}
+		return m.weights
+	}, 4, "average")
+
+	results := run.all(2)
+	run.expect(results[0].weights, results...)
+	var shared []int
+	for epoch := range min(len(hashes[0]), len(hashes[1])) {
+		if hashes[0][epoch] == hashes[1][epoch] {
+			shared = append(shared, epoch)
+		}
+	}
+	if want := []int{0, 3, 5, 7}; !slices.Equal(shared, want) {
+		t.Errorf("the solvers are equal after the epochs %v, want %v", shared, want)
+	}
 }
 
 func TestRingRoundsWithOptions(t *testing.T) {
