@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
 // A call is one call of Ring.Batches with peers.
@@ -334,6 +335,7 @@ func (c *call) runBody(batch int, onStep func(int, *ringSolver, gorgonia.Nodes) 
 	c.isBeforeStep = true
 	c.hasLeft = !c.yield(batch)
 	c.isBeforeStep = false
+	netpoll.Stop()
 
 	if c.loop != nil {
 		for _, t := range c.loop.turns {
