@@ -6,6 +6,7 @@
 //	ranks.go        joining and leaving the run
 //	world.go        which peer has which rank, and groups of ranks
 //	collectives.go  the collectives, and the check that all ranks call the same one
+//	pieces.go       all-gather and reduce-scatter, whose pieces overlap
 //	gradients.go    codecs
 //	mail.go         send and receive
 //	store.go        the key-value store
