@@ -52,6 +52,7 @@ type record struct {
 	Distinct int     // the same, each once
 	Distance float64 // at the end: how far training has moved some of the weights
 	Weights  int     // at the end: how many were trained
+	Needed   int64   // at the end of a sharded work: the bytes that the worker has to send in an update
 }
 
 // Run runs a job in a temporary folder, and copies the output of its processes to log. None of them outlives the call.
