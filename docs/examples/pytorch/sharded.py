@@ -1,6 +1,6 @@
 """Trains a model that is sharded over all ranks with FSDP2, and resumes with any number of ranks.
 
-    ringrun -H a,b,c --nnodes 2:3 --max-restarts 3 python3 sharded.py /shared/saved
+    ringrun -H a,b,c --nnodes 2:3 --max-restarts 3 -env MALLOC_MMAP_THRESHOLD_=131072 python3 sharded.py /shared/saved
 
 This is an ordinary script for torchrun. All hosts must see the same folder of checkpoints.
 """
