@@ -238,3 +238,20 @@ def test_peers_that_cut_a_round_anywhere_end_it_together():
         while all(isinstance(call, Call) for call in calls):
             calls = [each.send(calls) for each in peers]
         assert len(set(calls)) == 1 and calls[0] <= max(notices), seed
+
+
+@long
+@pytest.mark.parametrize(
+    "setup, options",
+    [
+        ("model.bfloat16(); data.tensors = [each.bfloat16() for each in data.tensors]", "-local auto"),
+        ("loader = DataLoader(data, 12, shuffle=True, num_workers=1)", "-local 4 -outer nesterov -robust median"),
+    ],
+)
+def test_other_options(script, setup, options):
+    script = script(
+        variant(setup, after="if replica.steps in (10, 32): totals[str(replica.steps)] = replica.sum(score, loader)")
+    )
+    outcome = script.survive("lose 13", 3, options)
+    assert_agreed(script, outcome, 33)
+    assert outcome.result["32"] < 0.8 * outcome.result["10"]
