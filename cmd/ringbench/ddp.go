@@ -169,6 +169,7 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s; medians of %d turns of %d steps\n",
 		job, job.Workers, job.Batch(), tools.Python.Versions, f.turns, job.Timed)
 	writeLinkLimit(p.stdout, slices.Concat(rows...))
+	writeOverlapLimit(p.stdout, rows)
 	return writeSpeeds(p.stdout, ways, rows, results)
 }
 
@@ -178,6 +179,16 @@ func writeLinkLimit(w io.Writer, rows []speedRow) {
 		if row.LinkMS > 0 {
 			fmt.Fprintf(w, "# the link's limit: at %s the %s gradients alone take %.1f ms\n", row.Link, row.Codec, row.LinkMS)
 			return
+		}
+	}
+}
+
+// writeOverlapLimit prints the step with perfect overlap, if a way has recorded when its gradients were ready.
+func writeOverlapLimit(w io.Writer, rows [][]speedRow) {
+	for _, turns := range rows {
+		if len(turns) > 0 && turns[0].OverlapMS > 0 {
+			limit := medianOf(turns, func(r speedRow) float64 { return r.OverlapMS })
+			fmt.Fprintf(w, "# the limit of overlap: %.1f ms, if each gradient is sent when it is ready, at no cost\n", limit)
 		}
 	}
 }

@@ -23,6 +23,8 @@ type Speed struct {
 	NeededMB float64 `json:"needed_mb,omitempty"`
 	// LinkMS is the time that the link needs for the gradients of an update, without any headers.
 	LinkMS float64 `json:"link_ms,omitempty"`
+	// OverlapMS is what an update of independent processes would take with the link; see overlap.go.
+	OverlapMS float64 `json:"overlap_ms,omitempty"`
 }
 
 // Speed evaluates a run of one of Works. It returns an error if the workers have not done the job.
@@ -40,7 +42,7 @@ func (r *Run) Speed() (Speed, error) {
 
 	// Independent workers have equal data and seeds, so their weights must agree too.
 	distance := ends[0].Distance
-	var durations []float64
+	var durations, overlapped []float64
 	var sent, needed int64
 	for _, end := range ends {
 		if distance == 0 || math.Abs(end.Distance-distance) > tolerance*distance {
@@ -53,7 +55,9 @@ func (r *Run) Speed() (Speed, error) {
 
 		needed += end.Needed
 		for i := r.job.WarmUp; i < len(updates); i++ {
-			durations = append(durations, updates[i].Time-updates[i-1].Time)
+			duration := updates[i].Time - updates[i-1].Time
+			durations = append(durations, duration)
+			overlapped = append(overlapped, r.withOverlap(duration, updates[i].Ready))
 			sent += updates[i].Sent - updates[i-1].Sent
 		}
 	}
@@ -71,6 +75,7 @@ func (r *Run) Speed() (Speed, error) {
 		SentMB:    float64(sent) / (1 << 20) / float64(len(durations)),
 		NeededMB:  float64(needed) / (1 << 20) / float64(len(ends)),
 		LinkMS:    1000 * r.linkSeconds(ends[0].Weights),
+		OverlapMS: 1000 * bench.Median(overlapped),
 	}, nil
 }
 
