@@ -22,8 +22,6 @@ func (s *Site) Host() (*Host, error) { return nil, Possible() }
 
 func (n *Net) Pair(slow.Line) ([]*Host, error) { return nil, Possible() }
 
-func (n *Net) Hosts(int, slow.Line) ([]*Host, error) { return nil, Possible() }
-
 func (h *Host) Do(func() error) error { return Possible() }
 
 func (h *Host) Command(args ...string) []string { return args }

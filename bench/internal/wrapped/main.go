@@ -1,7 +1,7 @@
-// Command wrapped trains models on random images or real digits, with the ops and the loop of an ordinary Gorgonia program.
-// Its benchmarks compare the plain loop with the wrapped one, and measure that between hosts:
+// Command wrapped trains float64 models on random images, with the ops and the loop of an ordinary Gorgonia program.
+// Its benchmark compares the plain loop with the wrapped one:
 //
-//	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 1h -args -mnist DIR
+//	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 30m
 package main
 
 import (
@@ -10,8 +10,6 @@ import (
 	"iter"
 	"log"
 	"math/rand/v2"
-	"os"
-	"time"
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -20,14 +18,10 @@ import (
 )
 
 var (
-	modelName = flag.String("model", "mlp", "shallow, mlp, convnet or vae")
+	modelName = flag.String("model", "mlp", "mlp, convnet or vae")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
-	batchRows = flag.Int("batch", stepRows, "rows in a step")
 	epochs    = flag.Int("epochs", 1, "passes over the data")
-	isFloat32 = flag.Bool("float32", false, "compute in float32 instead of float64")
-	mnist     = flag.String("mnist", "", "train on the first test images of MNIST in this `DIR`, and print the accuracy on the rest")
-	dieIn     = flag.Int("die-in", -1, "the second initial peer kills itself in this `EPOCH`")
 )
 
 const (
@@ -42,15 +36,15 @@ func main() {
 	flag.Parse()
 	build, ok := models[*modelName]
 	if !ok {
-		log.Fatalf("unknown -model %q: use shallow, mlp, convnet or vae", *modelName)
+		log.Fatalf("unknown -model %q: use mlp, convnet or vae", *modelName)
 	}
 
 	var ring *bridge.Ring
-	batch := *batchRows
+	batch := stepRows
 	if !*isPlain {
 		ring = bridge.MustJoin()
 		defer ring.Close()
-		batch = ring.BatchSize(batch)
+		batch = ring.BatchSize(stepRows)
 	}
 
 	m := newModel(batch)
@@ -61,26 +55,18 @@ func main() {
 	check(err)
 
 	option := G.BindDualValues(m.weights...)
-	allEpochs, batches := upTo, upTo
+	batches := upTo
 	if ring != nil {
 		option = ring.VM(m.weights...)
 		solver = ring.Solver(solver)
-		allEpochs, batches = ring.Epochs, ring.Batches
+		batches = ring.Batches
 	}
 	vm := G.NewTapeMachine(m.graph, option)
 	defer vm.Close()
 
 	images, labels := dataset(*rows)
-	var began time.Time // at the first step, on a process that has been there
-	for epoch := range allEpochs(*epochs) {
+	for range *epochs {
 		for b := range batches(*rows / batch) {
-			if epoch == 0 && began.IsZero() && (ring == nil || ring.Current()) {
-				began = time.Now()
-			}
-			if epoch == *dieIn && b*batch > *rows/3 && !began.IsZero() && ring != nil && ring.Group().Rank() == 1 {
-				die()
-			}
-
 			feed(m.images, images, b)
 			feed(m.labels, labels, b)
 			check(vm.RunAll())
@@ -88,20 +74,7 @@ func main() {
 			vm.Reset()
 		}
 	}
-
 	fmt.Println("loss of the last batch:", loss)
-	if !began.IsZero() {
-		fmt.Printf("samples/s: %.1f\n", float64(*epochs)*float64(*rows)/time.Since(began).Seconds())
-	}
-	if *mnist != "" && m.scores != nil {
-		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, images, labels))
-	}
-}
-
-func die() {
-	self, err := os.FindProcess(os.Getpid())
-	check(err)
-	check(self.Kill())
 }
 
 func upTo(n int) iter.Seq[int] {
@@ -114,12 +87,8 @@ func upTo(n int) iter.Seq[int] {
 	}
 }
 
-// dataset returns noise in which each class brightens one row of the image, and one-hot labels. With -mnist it returns digits.
+// dataset returns noise in which each class brightens one row of the image, and one-hot labels.
 func dataset(rows int) (images, labels *tensor.Dense) {
-	if *mnist != "" {
-		return readDigits(*mnist)
-	}
-
 	random := rand.New(rand.NewPCG(1, 2))
 	x, y := make([]float64, rows*pixels), make([]float64, rows*classes)
 	for i := range x {
@@ -134,7 +103,9 @@ func dataset(rows int) (images, labels *tensor.Dense) {
 		}
 	}
 
-	return matrixOf(x, pixels), matrixOf(y, classes)
+	images = tensor.New(tensor.WithShape(rows, pixels), tensor.WithBacking(x))
+	labels = tensor.New(tensor.WithShape(rows, classes), tensor.WithBacking(y))
+	return images, labels
 }
 
 // feed gives an input batch b of the data.

@@ -257,7 +257,6 @@ func (l *links) tendLinks() {
 		}
 	}
 	l.checkAbsentRanks()
-	l.abandonHosts()
 	l.reportDeaths()
 	l.settle()
 

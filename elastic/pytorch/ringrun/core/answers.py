@@ -40,10 +40,6 @@ class Answer(TypedDict, total=False):
     early: bool
     mixed: bool
 
-    length: int
-    cuts: bool
-    fate: str
-
     means: Means
     passes: list[Pass]
     samples: list[list[int]]
@@ -60,7 +56,6 @@ class Options(TypedDict, total=False):
     scale: bool
     strict: bool
     secure: bool
-    flushes: bool
 
 
 class Notice(TypedDict, total=False):

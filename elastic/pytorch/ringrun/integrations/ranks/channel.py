@@ -42,7 +42,6 @@ class Kind(enum.IntEnum):
 
     REDUCE = 0
     REDUCE_SCATTER = enum.auto()
-    ALL_GATHER = enum.auto()
     BROADCAST = enum.auto()
     GATHER = enum.auto()
     EXCHANGE = enum.auto()

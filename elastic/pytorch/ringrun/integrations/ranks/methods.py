@@ -47,8 +47,7 @@ def _copy(source: torch.Tensor, targets: Tensors) -> None:
 
 def _divide(tensors: Tensors, count: int) -> None:
     for tensor in tensors:
-        with torch.inference_mode(tensor.is_inference()):  # as in assign
-            tensor.data.div_(count, rounding_mode=None if tensor.is_floating_point() else "trunc")
+        assign(tensor, tensor / count if tensor.is_floating_point() else tensor.div(count, rounding_mode="trunc"))
 
 
 class Methods:
@@ -205,7 +204,7 @@ class Methods:
 
     def all_gather_single(self, output: torch.Tensor, tensor: torch.Tensor, opts: Any) -> Any:
         caller = Caller(opts)
-        operation = self._group.gather("all_gather", [output], tensor, caller.waits)
+        operation = self._group.gather("all_gather", [output], tensor)
         results = [output] if self.replaces_nccl or (caller.is_python and caller.waits) else self._by_rank(output)
         return self._work(OpType.ALLGATHER, operation, results, caller)
 

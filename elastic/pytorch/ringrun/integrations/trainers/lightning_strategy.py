@@ -8,7 +8,7 @@ import sys
 from typing import Any, Callable
 
 from ...core import devices
-from ...core.errors import SHARDING, refusal
+from ...core.errors import refusal
 from . import launch
 from .lightning_fit import Fit
 
@@ -29,7 +29,7 @@ def drive_all(package: Any) -> None:
         if name not in (*REPLACEABLE, "RingrunStrategy", "DDPStrategy"):
             raise refusal(
                 f"-elastic does not support strategy={name}, nor any other with DeepSpeed, FSDP or further processes: "
-                f"remove strategy=, or leave -elastic out. {SHARDING}"
+                "remove strategy=, or leave -elastic out"
             )
 
         # Within a Slurm job, Lightning would take its rank from there.
