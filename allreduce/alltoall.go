@@ -7,16 +7,24 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// All-to-all over a ring. Peers have a link only to their neighbours, so each block is relayed hop by
-// hop to its destination. The flow pairwise does that: open sends this peer's blocks, and take stores
-// or forwards each incoming frame.
+// All-to-all. On the ring each block is relayed hop by hop to its destination. The flow pairwise does
+// that: open sends this peer's blocks, and take stores or forwards each incoming frame.
+//
+// If the sender has a shortcut to the destination, the ring carries only an announcement: a frame with the
+// block's length and no body. The block follows as a message on the shortcut. So each sender chooses its
+// routes alone, and peers that disagree about the collective still find that out on the ring.
+
+// shortcutBlockBytes is the size from which a block is worth the additional round trip of a message.
+const shortcutBlockBytes = 8 << 10
 
 // AllToAll sends src[d] to rank d and fills dst[s] with the block that rank s sends
 // here, for all ranks; dst[rank] gets a copy of src[rank]. All vectors must have the
 // same type. Lengths may differ, but dst[s] must be as long as the block that s sends,
 // or all peers get ErrMismatch. No dst may share memory with a src.
 //
-// Blocks are relayed from peer to peer, the furthest first, in size-1 steps. A block
+// Blocks of 8 KiB or more go directly to their destination, once the first such block has made the
+// two peers open a lane between them, if the network allows one.
+// Other blocks are relayed from peer to peer, the furthest first, in size-1 steps. A block
 // travels size/2 hops on average, so with equal blocks a peer sends (size-1)/2 times the
 // size of src. Relayed blocks are buffered. No codec is used.
 func (c *Comm) AllToAll(ctx context.Context, dst, src []Vector) error {
@@ -64,6 +72,32 @@ func (*allToAll) names() (trace, wants string) { return "all-to-all", "an all-to
 
 func (w *allToAll) flow(l *lane) flow { return &pairwise{w: w, l: l} }
 
+// leave asks for the shortcuts again. The attempts at the launch have failed if the other end was very late, but now all
+// peers are there.
+func (w *allToAll) leave() {
+	w.requestShortcuts()
+	w.Work.leave()
+}
+
+// suitsShortcut reports whether a block should take a shortcut.
+func (w *allToAll) suitsShortcut(block Vector) bool {
+	bytes := len(block.Bytes())
+	return bytes >= shortcutBlockBytes && w.e.shortcuts.suit(bytes)
+}
+
+// requestShortcuts asks for the shortcuts that the blocks could use. The nearest ranks come first, so that both ends
+// choose the same pairs if there are more than maxShortcuts. It is called with the engine's lock held.
+func (w *allToAll) requestShortcuts() {
+	e := w.e
+	for away := 1; away <= e.size/2; away++ {
+		for _, rank := range []int{mod(e.rank+away, e.size), mod(e.rank-away, e.size)} {
+			if w.suitsShortcut(w.src[rank]) || w.suitsShortcut(w.dst[rank]) {
+				e.shortcuts.request(rank)
+			}
+		}
+	}
+}
+
 // pairwise is the flow of an all-to-all, on lane 0. An incoming block is identified by away,
 // the distance back to its origin, and left, its remaining hops including the one to this peer.
 // The previous peer sends its own blocks first, the furthest first, and then relays others in
@@ -85,9 +119,16 @@ func (f *pairwise) number(away, left int) int {
 func (f *pairwise) open() segment {
 	e := f.w.e
 	f.away, f.left = 1, e.size-1
+	f.w.requestShortcuts()
+
 	for left := e.size - 1; ; left-- {
-		b := f.w.src[mod(e.rank+left, e.size)].Bytes()
+		to := mod(e.rank+left, e.size)
+		b := f.w.src[to].Bytes()
 		s := segment{work: &f.w.Work, step: f.number(1, left), body: b, count: len(b), last: e.size == 2}
+		if f.w.suitsShortcut(f.w.src[to]) && e.shortcuts.laneTo(to) != nil {
+			e.beginBlock(&f.w.Work, f.w.src[to], e.rank, to)
+			s.body = b[:0]
+		}
 		s = splitBody(s, 1, f.l.out.push)
 		if left == 1 {
 			return s
@@ -102,10 +143,10 @@ func (f *pairwise) take(h ring.Header, b body) (bool, error) {
 	}
 	size := f.w.e.size
 	step := f.number(f.away, f.left)
-	if h.Step != uint16(step) || h.Offset != uint64(f.done) || uint64(f.done)+uint64(h.Length) > h.Count || h.Length == 0 && h.Count > 0 {
+	if h.Step != uint16(step) || h.Offset != uint64(f.done) || uint64(f.done)+uint64(h.Length) > h.Count || (isAnnouncement(h) && f.done > 0) {
 		return false, fmt.Errorf("received an invalid frame with %d of %d bytes at offset %d, expected step %d at offset %d", h.Length, h.Count, h.Offset, step, f.done)
 	}
-	whole := uint64(f.done)+uint64(h.Length) == h.Count
+	whole := isAnnouncement(h) || uint64(f.done)+uint64(h.Length) == h.Count
 	if f.left > 1 {
 		last := whole && f.away == size-2
 		if err := f.pass(h, b, last); err != nil {
@@ -125,6 +166,9 @@ func (f *pairwise) take(h ring.Header, b body) (bool, error) {
 	}
 	return f.away == size, nil
 }
+
+// isAnnouncement reports whether a frame stands for a block that takes a shortcut.
+func isAnnouncement(h ring.Header) bool { return h.Length == 0 && h.Count > 0 }
 
 // pass forwards a frame to the next peer.
 func (f *pairwise) pass(h ring.Header, b body, last bool) error {
@@ -151,5 +195,20 @@ func (f *pairwise) keep(h ring.Header, b body) error {
 		f.disputed = true
 		return nil
 	}
+	if isAnnouncement(h) {
+		return f.fetch(from)
+	}
 	return b.fill(dst.Bytes()[f.done : f.done+int(h.Length)])
+}
+
+// fetch begins to receive the block that a rank has announced.
+func (f *pairwise) fetch(from int) error {
+	e := f.w.e
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !e.shortcuts.mayBeInUse(from) {
+		return fmt.Errorf("received an invalid frame: %s announces a block on a shortcut, but has none to this peer", e.peers[from])
+	}
+	e.beginBlock(&f.w.Work, f.w.dst[from], from, e.rank)
+	return nil
 }

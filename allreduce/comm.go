@@ -33,10 +33,13 @@
 //	ReduceScatter, AllGather    n-1       (n-1)/n S
 //	Broadcast, Reduce           n-1       S, except for the last peer
 //	Scatter, GatherTo           n-1       (n-1)/n S next to the root, less further on
-//	AllToAll                    n-1       (n-1)/2 S
+//	AllToAll                    n+1       (n-1)/n S; without shortcuts (n-1)/2 S
 //	Gather                      n-1       all blobs but the next peer's
-//	Send, Recv                  n         S, if it lies between sender and receiver
+//	Send, Recv                  2         S; without a shortcut also each peer in between
 //	Barrier                     n-1       empty frames; with chords log2 n
+//
+// A shortcut is a direct lane that two peers open in the background when they first exchange a
+// message or a block of an all-to-all. Where the network allows none, the data takes the ring.
 //
 // If all peers share the memory of one host, AllReduce, ReduceScatter, AllGather,
 // Broadcast, Gather and Barrier send nothing, unless there is a codec.
@@ -61,7 +64,7 @@
 // algorithm.go chooses between the ring algorithm and those in the files algorithm_…, and order.go says
 // in which order they add.
 // board.go replaces the lanes when peers share memory, and poll.go replaces the lanes' goroutines when links
-// can be polled. swap.go is a shortcut for short vectors between two peers.
+// can be polled. swap.go is a fast path for short vectors between two peers. shortcut.go opens shortcuts.
 // group.go creates subgroups of peers, and mismatch.go reports ErrMismatch.
 package allreduce
 
@@ -150,6 +153,10 @@ func (c *Comm) Close() error {
 	c.closeGroups()
 	return err
 }
+
+// Abort breaks the ring, so that all works of all peers fail with the text of cause. After Close, in contrast,
+// only the works that need this peer fail. The Comm must still be closed.
+func (c *Comm) Abort(cause error) { c.fail(codeCanceled, cause) }
 
 // AllReduce replaces x by the reduction, with op, of the x of all peers. If ctx ends
 // first the ring breaks, because a single peer cannot withdraw from a collective.

@@ -64,6 +64,8 @@ type engine struct {
 	stopped bool
 	// conds lists the condition variables whose waiters must wake up when stopped is set.
 	conds []*sync.Cond
+	// shortcuts has the direct lanes that are opened on demand.
+	shortcuts shortcuts
 	inFlight
 	selector
 	mismatches
@@ -82,6 +84,7 @@ func (e *engine) open(r *ring.Ring, cfg Config) {
 	e.selector = newSelector(e, cfg.SmallBytes)
 	e.mismatches = newMismatches(e)
 	e.messages = newMessages(e)
+	e.shortcuts = shortcuts{engine: e, byRank: make(map[int]*shortcut)}
 
 	// The order matters, because the algorithms recognize the kind of a lane by its index.
 	for _, link := range r.Lanes() {

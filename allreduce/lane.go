@@ -172,6 +172,9 @@ func (l *lane) accept(h ring.Header) error {
 	case kindMessage, kindGrant:
 		return l.e.receiveMessage(l, h)
 	}
+	if l.isShortcut() {
+		return errors.New("received a frame of a collective on a shortcut, which carries only messages")
+	}
 	e, live, err := l.find(h)
 	if err != nil || e == nil {
 		return err
@@ -257,7 +260,7 @@ func (l *lane) take(e *entry, h ring.Header, b body) error {
 func (l *lane) end(err error) {
 	l.e.mu.Lock()
 	l.recvErr = err
-	missed := l.e.messages.awaitsFrame()
+	missed := l.e.messages.awaitsFrame(l)
 	for _, e := range l.entries {
 		missed = missed || e.work != nil && !e.draining
 	}

@@ -92,7 +92,7 @@ func TestMessagePastCollective(t *testing.T) {
 // and no more than it is asked for while the receiver takes nothing in.
 func TestMessageNotAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := open(t, 4, ringtest.Options{Delay: time.Millisecond}, allreduce.Config{})
+		g := openBehind(t, 4, ringtest.Options{Delay: time.Millisecond}, drops)
 		x := random(2<<20, 1)
 		y := make([]float32, len(x))
 		w := g.comms[0].StartSend(allreduce.Of(x), 2)

@@ -13,7 +13,7 @@ import (
 // file of this repository, and to a heading in it.
 func TestLinks(t *testing.T) {
 	link, code := regexp.MustCompile(`\]\(([^)]*)\)`), regexp.MustCompile("(?s)```.*?```")
-	for _, page := range manual(t) {
+	for _, page := range append(manual(t), "../.github/SECURITY.md") {
 		for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(readPage(t, page), ""), -1) {
 			name, heading, _ := strings.Cut(m[1], "#")
 			if strings.Contains(name, "://") {
@@ -27,6 +27,36 @@ func TestLinks(t *testing.T) {
 				t.Errorf("%s: %v", page, err)
 			} else if heading != "" && !slices.Contains(headings(readPage(t, file)), heading) {
 				t.Errorf("%s: %s has no heading #%s", page, file, heading)
+			}
+		}
+	}
+}
+
+// TestIndex checks that the index lists every page, which is then two links from the README.
+func TestIndex(t *testing.T) {
+	index := readPage(t, "README.md")
+	for _, page := range filesUnder(t, ".", ".md") {
+		if page != "README.md" && !strings.Contains(index, "]("+page+")") {
+			t.Errorf("docs/README.md does not list %s", page)
+		}
+	}
+}
+
+// TestLinksInSource follows every path of a page that a message, a comment or a test contains.
+func TestLinksInSource(t *testing.T) {
+	link := regexp.MustCompile(`\bdocs/([\w/-]+\.md)(?:#([\w-]+))?`)
+	var files []string
+	for _, folder := range []string{"allreduce", "bench", "cmd", "docs", "elastic", "gorgonia_bridge", "membership", "ring"} {
+		files = append(files, filesUnder(t, "../"+folder, ".go", ".py")...)
+	}
+
+	for _, file := range files {
+		for _, m := range link.FindAllStringSubmatch(readPage(t, file), -1) {
+			page, heading := m[1], m[2]
+			if _, err := os.Stat(page); err != nil {
+				t.Errorf("%s names %s, which does not exist", file, m[0])
+			} else if heading != "" && !slices.Contains(headings(readPage(t, page)), heading) {
+				t.Errorf("%s: docs/%s has no heading #%s", file, page, heading)
 			}
 		}
 	}

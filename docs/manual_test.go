@@ -5,6 +5,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -98,14 +99,14 @@ func goBlocks(page string) (blocks []string) {
 	return blocks
 }
 
-// TestLoops holds the loops of training.md to the examples that run, line by line: a
+// TestLoops holds the loops over Shards to the examples that run, line by line: a
 // line of the manual stands in the example, after those before it.
 func TestLoops(t *testing.T) {
-	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
-	blocks := goBlocks(readPage(t, "training.md"))
+	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../cmd/ringrun/testdata/epochs/main.go", "../elastic/loop/example_test.go"}
+	blocks := goBlocks(readPage(t, "go/shards.md") + readPage(t, "go/frameworks.md"))
 	blocks = slices.DeleteFunc(blocks, func(block string) bool { return !strings.Contains(block, ".Shards(") })
 	if len(blocks) != len(examples) {
-		t.Fatalf("training.md has %d loops, want %d", len(blocks), len(examples))
+		t.Fatalf("the pages have %d loops, want %d", len(blocks), len(examples))
 	}
 	for i, example := range examples {
 		rest, lines := readPage(t, example), 0
@@ -129,11 +130,29 @@ func TestLoops(t *testing.T) {
 // manual returns the names of all pages.
 func manual(t *testing.T) []string {
 	t.Helper()
-	pages, err := filepath.Glob("*.md")
-	if err != nil {
-		t.Fatal(err)
+	return append(filesUnder(t, ".", ".md"), "../README.md")
+}
+
+// filesUnder returns the files in a folder and its subfolders that have one of the extensions. It skips hidden
+// folders, and fails the test if there is no such file.
+func filesUnder(t *testing.T, root string, extensions ...string) []string {
+	t.Helper()
+	var files []string
+	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && path != root && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case entry.Type().IsRegular() && slices.Contains(extensions, filepath.Ext(path)):
+			files = append(files, path)
+		}
+		return nil
+	})
+	if err != nil || len(files) == 0 {
+		t.Fatalf("%s has no files that end in %q: %v", root, extensions, err)
 	}
-	return append(pages, "../README.md", "examples/README.md")
+	return files
 }
 
 func readPage(t *testing.T, name string) string {

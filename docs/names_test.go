@@ -50,7 +50,7 @@ func TestGoNames(t *testing.T) {
 // TestOptionNames checks that the options, commands and variables in the manual are in the reference, which is
 // generated from the programs.
 func TestOptionNames(t *testing.T) {
-	reference := readPage(t, "reference.md")
+	reference := readPage(t, "reference/commands.md")
 	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH) |^--`) // another program's options
 	name := regexp.MustCompile(`(?:^| )(-[a-zA-Z][a-z-]*)|(RINGRUN_[A-Z_]+)|^(ring(?:run|bench) [a-z][a-z-]*)(?: |$)`)
 	eachCode(t, func(page, text string) {
@@ -63,7 +63,7 @@ func TestOptionNames(t *testing.T) {
 			_, command, _ := strings.Cut(m[3], " ")
 			known := regexp.MustCompile("`(" + word + "|" + command + "\\b)[ `]")
 			if word != "-h" && !known.MatchString(reference) {
-				t.Errorf("%s: reference.md does not have %s", page, word)
+				t.Errorf("%s: reference/commands.md does not have %s", page, word)
 			}
 		}
 	})

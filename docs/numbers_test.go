@@ -17,8 +17,8 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// TestNumbers holds the limits, timers and defaults that the pages state to the code. For each page a file in
-// testdata/numbers has lines of two forms:
+// TestNumbers holds the limits, timers and defaults that the pages state to the code. For each page a file with
+// the same path in testdata/numbers has lines of two forms:
 //
 //	folder expression | words of the page with the {number} in braces
 //	-option           | the same, for the default of an option of ringrun
@@ -26,13 +26,10 @@ func TestNumbers(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("some of the constants exist on Linux only")
 	}
-	files, err := filepath.Glob("testdata/numbers/*.txt")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no lists of numbers: %v", err)
-	}
+	const lists = "testdata/numbers/"
 	code := loadModule(t, "..")
-	for _, file := range files {
-		name := strings.TrimSuffix(filepath.Base(file), ".txt") + ".md"
+	for _, file := range filesUnder(t, lists, ".txt") {
+		name := strings.TrimSuffix(strings.TrimPrefix(file, lists), ".txt") + ".md"
 		page := oneLine(readPage(t, name))
 		for i, line := range strings.Split(readPage(t, file), "\n") {
 			if line == "" || line[0] == '#' {
@@ -62,7 +59,7 @@ func checkNumber(t *testing.T, code *loadedModule, page, line string) error {
 	}
 	var want float64
 	if strings.HasPrefix(source, "-") {
-		want, err = defaultOf(readPage(t, "reference.md"), source)
+		want, err = defaultOf(readPage(t, "reference/commands.md"), source)
 	} else {
 		want, err = evaluate(code.source(t, source), expression)
 	}
@@ -97,7 +94,7 @@ func defaultOf(reference, option string) (float64, error) {
 	row := regexp.MustCompile("(?m)^\\| `" + regexp.QuoteMeta(option) + "[ `].*").FindString(reference)
 	m := regexp.MustCompile("default:? `([^`]+)`").FindStringSubmatch(row)
 	if m == nil {
-		return 0, fmt.Errorf("reference.md has no default of %s", option)
+		return 0, fmt.Errorf("reference/commands.md has no default of %s", option)
 	}
 	return quantity(m[1])
 }

@@ -17,20 +17,20 @@ var (
 	testName       = regexp.MustCompile(`^(Test|Fuzz)`)
 )
 
-// TestPromises checks that each promise in the table of failures.md has a test, and that tests name no other
+// TestPromises checks that each promise in the table of reference/promises.md has a test, and that tests name no other
 // promises. A test names a promise in its doc comment, with a line such as "Promise: one group."
 func TestPromises(t *testing.T) {
 	tested := make(map[string]bool)
-	for _, m := range promiseRow.FindAllStringSubmatch(readPage(t, "failures.md"), -1) {
+	for _, m := range promiseRow.FindAllStringSubmatch(readPage(t, "reference/promises.md"), -1) {
 		tested[strings.ToLower(m[1])] = false
 	}
 	if len(tested) == 0 {
-		t.Fatal("failures.md has no table of promises")
+		t.Fatal("reference/promises.md has no table of promises")
 	}
 	for _, fn := range documentedTests(t) {
 		for _, m := range promiseComment.FindAllStringSubmatch(fn.doc, -1) {
 			if _, ok := tested[m[1]]; !ok {
-				t.Errorf("%s names the promise %q, which is not in failures.md", fn.where, m[1])
+				t.Errorf("%s names the promise %q, which is not in reference/promises.md", fn.where, m[1])
 			}
 			tested[m[1]] = true
 		}

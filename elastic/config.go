@@ -30,7 +30,7 @@ import (
 )
 
 // Config specifies which group to join and how its peers communicate. Most programs get it from [FromEnv]. A zero
-// field takes its default. The flags named below are those of the ringrun command; docs/reference.md lists the
+// field takes its default. The flags named below are those of the ringrun command; docs/reference/commands.md lists the
 // matching environment variables.
 type Config struct {
 	// Membership specifies this peer's ID and address, the secret of the run, and how to find the other peers.

@@ -36,6 +36,9 @@ type guiding struct {
 	// ended is set from EndEpoch until the next step.
 	ended bool
 
+	// choosesRounds is set by ChooseRounds.
+	choosesRounds bool
+
 	// position is the argument of FollowCalls, or nil. unsettled is set from EndCall until the next step.
 	position  func() (call, admitIn int)
 	unsettled bool
@@ -84,7 +87,7 @@ func (d Guide) Meet(ctx context.Context) (met bool, err error) {
 // Enter names the samples, resumes from a checkpoint, and gives all peers the same State. A newcomer is admitted here.
 //
 // With local steps the program then takes its samples from Group.Shards, which yields their positions in the order of
-// the epoch. It does not call Begin, Claim, Record or Abandon.
+// the epoch. It does not call Begin, Claim, Record or Abandon, unless it has called ChooseRounds.
 func (d Guide) Enter(ctx context.Context, s Samples) error {
 	g := d.g
 	g.sampler.Rule.Positions = true
@@ -92,11 +95,32 @@ func (d Guide) Enter(ctx context.Context, s Samples) error {
 		return err
 	}
 	g.sampler.Calls = 0
-	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0
+	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0 || g.guiding.choosesRounds
 
 	defer g.setPhase(g.setPhase(Waiting))
 	_, err := g.awaitGeneration(ctx)
 	return err
+}
+
+// ChooseRounds declares that the program chooses its batches also with local steps. Each step of the Guide is then a
+// round, which the program divides and ends itself. Call it before Enter.
+func (d Guide) ChooseRounds() {
+	d.g.guiding.choosesRounds = true
+	d.g.sampler.Rule.Local = true
+}
+
+// RoundLength returns the number of local steps for the round after Begin. planned is the number of local steps in the
+// whole training, or 0 if that is unknown. With AutoLocal it limits the result, so that the training has enough rounds.
+func (d Guide) RoundLength(planned int) int {
+	st := *d.g.sampler.State
+	st.Samples.Steps = uint64(planned)
+	return st.RoundLength()
+}
+
+// ShouldEndRound reports whether the round in progress is lost, or delays a drain or a change of the view. The peers may
+// learn that after different local steps.
+func (d Guide) ShouldEndRound() bool {
+	return d.Comm() == nil || d.g.expectsChange(d.g.current())
 }
 
 // Progress returns the epoch that the run is in, the first position in it that no step has reached, and the earlier
@@ -129,6 +153,13 @@ func (d Guide) Comm() *allreduce.Comm {
 	return gen.comm
 }
 
+// Waiting makes the time until done is called count as waiting for other peers, and not as computing. It is for the
+// collectives on Comm.
+func (d Guide) Waiting() (done func()) {
+	was := d.g.setPhase(Waiting)
+	return func() { d.g.setPhase(was) }
+}
+
 // Claim sets this peer's weight in the step. All peers pass the same w.Total and w.Whole.
 func (d Guide) Claim(w Weights) {
 	g := d.g
@@ -148,6 +179,8 @@ type GuidedBatch struct {
 	Epoch, First, Size int
 	// Parts has the positions that each rank has contributed.
 	Parts [][]int
+	// Steps is the number of local steps, if the batch is that of a whole round; see ChooseRounds.
+	Steps int
 }
 
 // Record notes the batch of the step that is being applied.

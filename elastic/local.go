@@ -93,7 +93,7 @@ func (l *localRounds) beforePass(gen *generation) {
 	r := l.current(gen)
 	switch asked := r.work != nil; {
 	case s.HasSets() && gen.comm.Err() != nil && l.m.drained.Err() == nil: // the replacement of a lost set will take the whole round
-	case !gen.stateSynced || gen.comm.Err() != nil, !asked && (l.m.drained.Err() != nil || l.m.hasNext(gen)):
+	case !gen.stateSynced || gen.comm.Err() != nil, !asked && l.m.expectsChange(gen):
 		s.Next.CutShort()
 	case !asked:
 		if left, known := s.Next.Left(); known && left < askTime {

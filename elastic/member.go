@@ -168,6 +168,11 @@ func (m *member) awaitGeneration(ctx context.Context) (*generation, error) {
 	}
 }
 
+// expectsChange reports whether this peer is to leave, or knows of a later view.
+func (m *member) expectsChange(gen *generation) bool {
+	return m.drained.Err() != nil || m.hasNext(gen)
+}
+
 // prepareSync reports whether all features are ready for syncState in this generation.
 func (m *member) prepareSync(ctx context.Context, gen *generation) (bool, error) {
 	for _, f := range m.features {

@@ -49,7 +49,7 @@ func load(x, y *gorgonia.Node, samples []int) {
 	gorgonia.Let(y, tensor.New(tensor.WithShape(loopRows, 2), tensor.WithBacking(ys)))
 }
 
-// The loop of docs/training.md.
+// The loop of docs/go/shards.md.
 func train(ctx context.Context, group *elastic.Group) error {
 	g, x, y, params, loss := build()
 	b, err := bridge.Attach(group, params, bridge.Average("loss", loss))

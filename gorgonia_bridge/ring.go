@@ -163,11 +163,8 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 	if r.perStep != nil {
 		r.state.PerStep = *r.perStep
 	}
-	switch {
-	case r.state.PerStep < 1:
+	if r.state.PerStep < 1 {
 		return nil, fmt.Errorf("bridge: PerStep(%d): a step needs at least one batch", r.state.PerStep)
-	case config.Local > 1 || config.Local == elastic.AutoLocal:
-		return nil, errors.New("bridge: a loop over Batches takes no local steps: run it without -local, or take the samples from Group.Shards")
 	}
 
 	r.isAlone = r.state.PerStep == 1 && !needsGroup(config)
@@ -190,6 +187,12 @@ func newRing(ctx context.Context, config elastic.Config, opts ...RingOption) (*R
 //
 // A newcomer or a resumed run that does not use [Ring.Epochs] passes through the calls that the run has finished, which
 // consist only of the probe. So its own epoch counter, schedules and seeded shuffles catch up; see [Ring.Current].
+//
+// With ringrun -local K, Step applies the mean gradient of this peer's batches alone, and the peers combine their weights
+// after a round of K steps. The body must then have one Step. Inside it the weights, the solver and the statistics of
+// batch norm are this peer's own, while [Ring.Metric] and [Ring.Save] have the result of the last round. A call ends
+// with a round, so after it all peers have one model. A break reaches the other peers at the end of the round,
+// and a round that loses a peer is repeated.
 func (r *Ring) Batches(n int) iter.Seq[int] {
 	_, file, line, _ := runtime.Caller(1)
 
@@ -214,7 +217,7 @@ func (r *Ring) Batches(n int) iter.Seq[int] {
 
 // Current reports whether the weights belong to this place in the program. It is false after a call of Batches that
 // the run had finished before, during a probe, and after an error. Evaluate the model, and decide to stop early, only
-// when it is true.
+// when it is true. With -local do so between the calls, since inside the loop each peer has its own weights.
 func (r *Ring) Current() bool {
 	r.asksIfCurrent = r.asksIfCurrent || r.call == nil
 	return r.isCurrent()
@@ -243,7 +246,7 @@ func (r *Ring) Keep(name string, what any) {
 
 // Group returns the group of peers, or nil if this peer could not connect. It is for Steps, Rank, Size and Observe,
 // which have their values from the first step on. Do not train or save with it. Call it before Close: without a
-// launcher there is no group until the first call.
+// launcher there is no group until the first call. With -local, Steps counts rounds, and OwnSteps their local steps.
 func (r *Ring) Group() *elastic.Group {
 	if !r.hasEnded {
 		r.fail(r.connect())
@@ -302,9 +305,16 @@ func (r *Ring) connect() error {
 	r.guide = elastic.GuideOf(group)
 	r.guide.CountBatches()
 	r.guide.FollowCalls(r.state.position)
+	if r.takesLocalSteps() {
+		r.guide.ChooseRounds()
+	}
 	r.offerOutlook()
 	r.endSeed()
 	return nil
+}
+
+func (r *Ring) takesLocalSteps() bool {
+	return r.config.Local > 1 || r.config.Local == elastic.AutoLocal
 }
 
 // enter joins the group under the identity in r.admission, and gets its state.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
 // A call is one call of Ring.Batches with peers.
@@ -141,6 +142,11 @@ func (c *call) open(variables map[string][]byte) error {
 	}
 
 	r.state.begin(c, variables)
+	if r.takesLocalSteps() {
+		if err := r.state.rounds.beginCall(c.loop.turns[0]); err != nil {
+			return err
+		}
+	}
 	r.outlook.Store(r.state.outlook())
 	if r.admission.hasEntered {
 		r.state.solvers.retireOld()
@@ -216,7 +222,10 @@ func (c *call) catchUp() error {
 
 	// An initial peer may have been started with other options than the run of the checkpoint.
 	isStarting := r.admission.admitIn == 0 && !r.admission.hasStepped
-	return r.state.install(isStarting)
+	if err := r.state.install(isStarting); err != nil {
+		return err
+	}
+	return r.state.rounds.install(c.loop.turns[0], saved)
 }
 
 // isAt reports whether a state belongs to this call.
@@ -271,7 +280,7 @@ func (c *call) checkInputs(saved *savedState) error {
 	return nil
 }
 
-// takeStep makes one attempt at the next step.
+// takeStep makes one attempt at the next step, or with -local at the next round.
 func (c *call) takeStep(rank int, shares []int) error {
 	r := c.ring
 	peers := len(shares)
@@ -286,7 +295,11 @@ func (c *call) takeStep(rank int, shares []int) error {
 	if len(c.step.mine) == 0 && c.step.batch.Size == r.state.PerStep {
 		r.warnIfIdle(peers)
 	}
-	committed, err := c.step.run()
+	attempt := c.step.run
+	if r.takesLocalSteps() {
+		attempt = newRound(c, rank, shares).run
+	}
+	committed, err := attempt()
 	c.step = nil
 	if err != nil || !committed {
 		return err
@@ -306,6 +319,9 @@ func (c *call) close() error {
 	if c.misfit != nil {
 		return c.misfit
 	}
+	if err := c.ring.state.rounds.endCall(); err != nil {
+		return err
+	}
 	c.ring.guide.EndCall()
 	return c.ring.state.variables.checkUnchanged()
 }
@@ -319,6 +335,7 @@ func (c *call) runBody(batch int, onStep func(int, *ringSolver, gorgonia.Nodes) 
 	c.isBeforeStep = true
 	c.hasLeft = !c.yield(batch)
 	c.isBeforeStep = false
+	netpoll.Stop()
 
 	if c.loop != nil {
 		for _, t := range c.loop.turns {

@@ -31,13 +31,13 @@ func (r *Ring) Epochs(n int) iter.Seq[int] {
 		}
 
 		r.epochLoops++
-		e := &epoch{ring: r, epochID: epochID{Loop: r.epochLoops}}
+		e := &epoch{ring: r, epochID: epochID{Loop: r.epochLoops}, count: n}
 		r.epoch = e
 		defer func() { r.epoch = nil }()
 
 		for ; e.Number < n && !r.hasEnded; e.Number++ {
 			if !r.isAlone {
-				r.fail(e.begin(n))
+				r.fail(e.begin())
 			}
 			if r.hasEnded || !yield(e.Number) {
 				return
@@ -50,6 +50,8 @@ func (r *Ring) Epochs(n int) iter.Seq[int] {
 type epoch struct {
 	ring *Ring
 	epochID
+	// count is the argument of Epochs.
+	count int
 	start epochStart
 	// ordinals has the calls of each loop before this epoch.
 	ordinals map[string]int
@@ -66,7 +68,7 @@ type epoch struct {
 }
 
 // begin moves on to the run's epoch if that is possible, and notes how the epoch starts.
-func (e *epoch) begin(epochs int) error {
+func (e *epoch) begin() error {
 	r := e.ring
 	if err := e.enterEarly(); err != nil {
 		return err
@@ -82,7 +84,7 @@ func (e *epoch) begin(epochs int) error {
 
 		r.isBehind = true
 		if saved.Epoch.canBeReachedFrom(e.epochID) {
-			if saved.Epoch.Number >= epochs {
+			if saved.Epoch.Number >= e.count {
 				return errNeverCurrent
 			}
 			if err := e.skipTo(saved); err != nil {

@@ -229,6 +229,10 @@ func (c *call) selectLoop(p *probe) error {
 		return refuse("SyncBatchNorm needs all peers in every pass, so it does not work with Batches: use gorgonia.BatchNorm, or take the samples from Group.Shards")
 	case r.config.Codec != "" && r.config.Codec != "raw" && (len(r.loops.all) > 1 || len(p.turns) > 1):
 		return refuse("-codec %s needs one loop over Batches with one Step, always on the same weights (%s): run this program without -codec", r.config.Codec, c.site)
+	case r.takesLocalSteps() && len(p.turns) > 1:
+		return refuse("-local needs one Step in the body of the loop over Batches, but this one has %d (%s): give all weights to one solver, or run this program without -local", len(p.turns), c.site)
+	case len(p.turns) == 1:
+		r.group.Local() // from now on the group may suggest -local if the network is slow
 	}
 	return nil
 }

@@ -48,7 +48,8 @@ func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) {
 // Save calls write on one peer, and only if [Ring.Current] is true. All peers call it, before Close. If the writer dies,
 // another peer writes, so write should create a temporary file and rename it. An error of write is an error of the Ring.
 //
-// Inside a loop over Batches, the peer that has the batch writes. In the runs of ringbench report, no trained model is written.
+// Inside a loop over Batches, the peer that has the batch writes. With -local, write then sees the agreed model of the last
+// round, in place of this peer's own. In the runs of ringbench report, no trained model is written.
 func (r *Ring) Save(write func() error) {
 	if r.hasPeers() {
 		write = elastic.WithBackup(r.group, write)
@@ -56,6 +57,9 @@ func (r *Ring) Save(write func() error) {
 
 	switch {
 	case !r.Current(), r.admission.hasEntered && r.guide.Measured(), r.plain != nil && r.calls > 0:
+	case r.call != nil && r.takesLocalSteps():
+		r.warnOnce("with -local, Save inside the loop over Batches writes the model of the last round, while the body computes with this peer's own: evaluate and save after the loop")
+		r.fail(r.state.rounds.withAgreedModel(write))
 	case r.isAlone, r.call != nil:
 		r.fail(write())
 	case r.hasPeers():
@@ -91,7 +95,8 @@ type metric struct {
 }
 
 // Metric returns the mean, over the batches of the last step, of a value that was given to [Ring.Solver] with [Average].
-// It is the same on all peers, and NaN before the first step. It panics if no value has that name.
+// With -local it covers the last round. It is the same on all peers, and NaN before the first step or round.
+// It panics if no value has that name.
 func (r *Ring) Metric(name string) float64 {
 	m := r.metrics[name]
 	if m == nil {

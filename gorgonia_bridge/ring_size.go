@@ -103,6 +103,9 @@ func (r *Ring) wholeSteps(batches int) int {
 func (c *call) describeSteps() string {
 	r := c.ring
 	k := r.state.PerStep
+	if r.rows == 0 && r.takesLocalSteps() {
+		return fmt.Sprintf("the peers divide the %d batches of each step, and each updates its own weights until the round ends", k)
+	}
 	if r.rows == 0 {
 		text := fmt.Sprintf("each step averages %d batches, like a batch that is %[1]d times as large", k)
 		if r.perStep == nil {
@@ -113,6 +116,9 @@ func (c *call) describeSteps() string {
 
 	size := r.rows / k
 	text := fmt.Sprintf("each step averages %d batches of %d rows, like one batch of %d if the loss is a mean; the loop covers %d rows", k, size, r.rows, c.batches*size)
+	if r.takesLocalSteps() {
+		text = fmt.Sprintf("the peers divide the %d rows of each step, and each updates its own weights until the round ends; the loop covers %d rows", r.rows, c.batches*size)
+	}
 	if c.leftOver > 0 {
 		text += fmt.Sprintf(", and leaves out %d that do not fill a step", c.leftOver*size)
 	}

@@ -81,6 +81,14 @@ func (s *ringSolver) step(model []gorgonia.ValueGrad) error {
 	return c.onStep(c.steps-1, s, nodes)
 }
 
+// adoptMetrics sets the metrics to their means in a ballot.
+func (s *ringSolver) adoptMetrics(b ballot) {
+	for i, m := range s.metrics {
+		m.mean = b.metrics[i] / b.batches
+		s.ring.group.Observe(m.name, m.mean)
+	}
+}
+
 func (s *ringSolver) record() solverRecord {
 	record := solverRecord{ID: s.id, Options: s.inner.options}
 	for _, m := range s.metrics {

@@ -19,11 +19,14 @@ import (
 //	+--------+---------+-------------------+-------------+-------------+---------------+---------+
 //	| "RRSR" | version | ringHeader, JSON  | each tensor | each solver | each variable | CRC-32C |
 //	+--------+---------+-------------------+-------------+-------------+---------------+---------+
+//
+// With local steps the header has a schedule, and the state of the outer optimizer follows the variables.
 type ringState struct {
 	ringPosition
 	tensors   knownTensors
 	solvers   ringSolvers
 	variables keptVariables
+	rounds    roundState
 
 	// pending is a state that was loaded and is not installed yet; see call.
 	pending *savedState
@@ -72,6 +75,9 @@ type ringHeader struct {
 
 	// ColumnMajor has the indices of the tensors in that order, for ringrun model.
 	ColumnMajor []int `json:"column_major,omitempty"`
+
+	// Schedule is nil without local steps.
+	Schedule *schedule `json:"schedule,omitempty"`
 }
 
 type solverRecord struct {
@@ -87,6 +93,7 @@ type savedState struct {
 	encoded []byte
 
 	tensors, solvers, variables [][]byte
+	outer                       []byte
 }
 
 // begin moves the state to the start of a call.
@@ -136,17 +143,21 @@ func (s *ringState) Save(w io.Writer) error {
 	var parts []func(io.Writer) error
 	for _, t := range s.tensors {
 		header.Tensors = append(header.Tensors, t.name)
-		parts = append(parts, t.saved().Write)
+		parts = append(parts, s.rounds.tensorWriter(t))
 		if t.isColumnMajor {
 			header.ColumnMajor = append(header.ColumnMajor, t.number)
 		}
 	}
 	for _, solver := range s.solvers {
 		header.Solvers = append(header.Solvers, solver.record())
-		parts = append(parts, solver.save)
+		parts = append(parts, s.rounds.solverWriter(solver))
 	}
 	for _, name := range header.Variables {
 		parts = append(parts, writerOf(s.variables.atStart[name]))
+	}
+	if outer := s.rounds.outer; outer != nil {
+		header.Schedule = &s.rounds.schedule
+		parts = append(parts, outer.Save)
 	}
 
 	e := state.NewEncoder(w, ringMagic, ringVersion)
@@ -187,6 +198,9 @@ func (s *ringState) Load(r io.Reader) error {
 	saved.tensors = readParts(len(saved.Tensors))
 	saved.solvers = readParts(len(saved.Solvers))
 	saved.variables = readParts(len(saved.Variables))
+	if saved.Schedule != nil {
+		saved.outer = d.Pieces()
+	}
 	if err := d.Close(); err != nil {
 		return err
 	}
@@ -270,7 +284,7 @@ func (k *keptVariables) checkUnchanged() error {
 	}
 	for name, then := range k.atStart {
 		if !bytes.Equal(now[name], then) {
-			return refuse("the kept variable %q has changed inside the loop over Batches, where each peer sees other batches: change it between the calls, and take the number of steps from Group().Steps", name)
+			return refuse("the kept variable %q has changed inside the loop over Batches, where each peer sees other batches: change it between the calls, and take the number of steps from Group().OwnSteps", name)
 		}
 	}
 	return nil

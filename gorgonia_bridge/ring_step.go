@@ -16,7 +16,9 @@ import (
 // waits in each Step. A peer with several batches runs all of them once for each turn. In each run it replays the updates
 // so far, so that the body sees what it would see on a peer of its own.
 type step struct {
-	call  *call
+	call *call
+	// round is set if this is a local step, which only collects batches and leaves the rest to the round.
+	round *round
 	turns []*turn
 	batch elastic.GuidedBatch
 	// mine are the batches of this peer.
@@ -65,15 +67,20 @@ func (b ballot) decode(numbers []float64) ballot {
 }
 
 func newStep(c *call, rank int, shares []int) *step {
+	batch := c.nextBatch()
+	batch.Parts = deal(batch.First, batch.Size, shares)
+	return &step{call: c, turns: c.loop.turns, batch: batch, mine: batch.Parts[rank], restoreNorms: preserve(c.loop.norms)}
+}
+
+// nextBatch describes the next step, without its parts.
+func (c *call) nextBatch() elastic.GuidedBatch {
 	r := c.ring
-	batch := elastic.GuidedBatch{
+	return elastic.GuidedBatch{
 		Foreign: c.batches > r.admission.identity.Batches,
 		Epoch:   r.calls - 1,
 		First:   r.state.Next,
 		Size:    min(r.state.PerStep, c.batches-r.state.Next),
 	}
-	batch.Parts = deal(batch.First, batch.Size, shares)
-	return &step{call: c, turns: c.loop.turns, batch: batch, mine: batch.Parts[rank], restoreNorms: preserve(c.loop.norms)}
 }
 
 // run returns false if the ring has broken. The state from before the step, or a newer one, is then installed or pending.
@@ -286,6 +293,10 @@ func (s *step) finishTurn(reduce func(*allreduce.Comm, elastic.Weights) error, a
 
 // update applies the means of the turn in progress.
 func (s *step) update() error {
+	if s.round != nil {
+		return s.round.update(s)
+	}
+
 	t := s.turns[s.updates]
 	total := s.total
 	if total.misfits > 0 {
@@ -295,16 +306,9 @@ func (s *step) update() error {
 		return nil
 	}
 
-	for i, m := range t.solver.metrics {
-		m.mean = total.metrics[i] / total.batches
-		s.call.ring.group.Observe(m.name, m.mean)
-	}
+	t.solver.adoptMetrics(total)
 	if s.isLastTurn() {
-		for i := range total.norms {
-			total.norms[i] /= total.batches
-		}
-		s.call.loop.norms.set(total.norms)
-		s.restoreNorms = preserve(s.call.loop.norms)
+		s.adoptNorms(total)
 	}
 
 	if total.hasOptions == 1 {
@@ -314,6 +318,15 @@ func (s *step) update() error {
 
 	// The Adapter has divided by all batches of the step, also by those that the body has skipped.
 	return t.update(float64(s.batch.Size) / total.batches)
+}
+
+// adoptNorms sets the running statistics to their means in a ballot.
+func (s *step) adoptNorms(b ballot) {
+	for i := range b.norms {
+		b.norms[i] /= b.batches
+	}
+	s.call.loop.norms.set(b.norms)
+	s.restoreNorms = preserve(s.call.loop.norms)
 }
 
 // commit applies the last update, and moves the position.

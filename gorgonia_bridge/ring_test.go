@@ -30,6 +30,8 @@ type ringRun struct {
 	program ringProgram
 	options []RingOption
 	logs    *observer.ObservedLogs
+	// tolerance is the largest difference of a weight that expect accepts.
+	tolerance float64
 
 	// onBody is called before each run of a body that is not a probe. crash cuts the peer off.
 	onBody func(peer int, r *Ring, crash func())
@@ -43,7 +45,7 @@ type ringResult struct {
 
 func newRingRun(t testing.TB, program ringProgram, options ...RingOption) *ringRun {
 	core, logs := observer.New(zap.WarnLevel)
-	run := &ringRun{cluster: newCluster(t), program: program, options: options, logs: logs}
+	run := &ringRun{cluster: newCluster(t), program: program, options: options, logs: logs, tolerance: 1e-9}
 	run.logger = zap.New(core)
 	run.verify = 1
 	return run
@@ -94,7 +96,7 @@ func (run *ringRun) all(size int) []ringResult {
 
 func (run *ringRun) expect(want []float64, results ...ringResult) {
 	run.t.Helper()
-	isClose := func(a, b float64) bool { return math.Abs(a-b) < 1e-9 }
+	isClose := func(a, b float64) bool { return math.Abs(a-b) <= run.tolerance }
 	for i, got := range results {
 		if got.err != nil || !slices.EqualFunc(got.weights, want, isClose) {
 			run.t.Errorf("result %d: error %v, weights\n%.4f, want\n%.4f", i, got.err, got.weights, want)

@@ -12,6 +12,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/array"
 	"github.com/ringrun/ringrun/elastic/loop/state"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
@@ -26,8 +27,13 @@ type turn struct {
 }
 
 func newTurn(r *Ring, probed probedTurn) *turn {
+	var group adapter.Group = turnGroup{r.group, r}
+	if r.takesLocalSteps() {
+		group = roundGroup{r.group, r}
+	}
+
 	t := &turn{probedTurn: probed, ring: r}
-	t.adapter = adapter.New(turnGroup{r.group, r}, t, adapter.Config{
+	t.adapter = adapter.New(group, t, adapter.Config{
 		Who: "bridge", Bad: ErrState, Params: adapterParams(t.params), Buckets: t.solver.buckets,
 		Changed: changed, Largest: largest, Of: r.group,
 	})
@@ -144,6 +150,15 @@ type groupServices interface {
 }
 
 func (g turnGroup) Accumulating() bool { return !g.ring.call.step.isLastBatch }
+
+// Early is called when the first gradient of a pass is ready. The rest of that pass must leave time for sending.
+func (g turnGroup) Early() (*allreduce.Comm, elastic.Weights, bool) {
+	comm, weights, isOpen := g.groupServices.Early()
+	if isOpen && comm.Size() > 1 && !comm.AtOnce() {
+		netpoll.Start()
+	}
+	return comm, weights, isOpen
+}
 
 func (g turnGroup) Commit(_ context.Context, reduce func(*allreduce.Comm, elastic.Weights) error, apply func() error) (bool, error) {
 	return g.ring.call.step.finishTurn(reduce, apply)

@@ -103,8 +103,13 @@ func (in *inner) write(e *state.Encoder, params []param) error {
 
 // saveAlone is write with a checksum of its own.
 func (in *inner) saveAlone(w io.Writer, params []param) error {
+	return encodeAlone(w, func(e *state.Encoder) error { return in.write(e, params) })
+}
+
+// encodeAlone puts the output of write between a version and a checksum.
+func encodeAlone(w io.Writer, write func(*state.Encoder) error) error {
 	e := state.NewEncoder(w, "", 1)
-	if err := in.write(e, params); err != nil {
+	if err := write(e); err != nil {
 		return err
 	}
 	return e.Close()

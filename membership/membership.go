@@ -77,7 +77,7 @@ type View struct {
 	Limit int `json:",omitempty"`
 	// Quarantine is the number of ticks of the consensus, after this view, in which no newcomer is
 	// admitted, because this view or an earlier one excluded the peers in LeftOut, which may be alive.
-	// The quarantine ends early if they are proven dead; see docs/protocol.md.
+	// The quarantine ends early if they are proven dead; see docs/internals/protocol.md.
 	Quarantine int    `json:",omitempty"`
 	LeftOut    []Peer `json:",omitempty"`
 }

@@ -27,6 +27,7 @@ func (r *Ring) Group(ctx context.Context, ranks []int, number int) (*Ring, error
 const (
 	shortLane     = firstChord + 15 // a ring of 2^16 has 15 chords
 	otherLane     = shortLane       // the extra lanes of a mesh; no ring has both these and a short lane
+	shortcutLane  = shortLane - 1   // that of the last chord, which only a ring of more than 2^15 has
 	boardLane     = shortLane + 1
 	lanesPerRing  = boardLane + 1
 	maxLaneNumber = 1 << 16

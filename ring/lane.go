@@ -92,17 +92,29 @@ func newEndpoint(r *Ring, peer string, lane int) *endpoint {
 // open dials or accepts the link with f. Heartbeats begin at once: the peer may
 // have all its links long before we have ours.
 func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context, Edge) (Link, error)) {
-	r := e.ring
-	link, err := f(ctx, Edge{Self: r.peers[r.rank], Peer: e.peer, Epoch: r.epoch, Lane: r.firstLane + e.lane})
+	link, err := f(ctx, e.edge())
 	if err != nil {
-		r.fail(fmt.Errorf("%s %s, lane %d: %w", verb, e.peer, e.lane, err))
+		e.ring.fail(fmt.Errorf("%s %s, lane %d: %w", verb, e.peer, e.lane, err))
 		return
 	}
+	if e.attach(link) == nil && e.dialed {
+		e.startListening()
+	}
+}
+
+func (e *endpoint) edge() Edge {
+	r := e.ring
+	return Edge{Self: r.peers[r.rank], Peer: e.peer, Epoch: r.epoch, Lane: r.firstLane + e.lane}
+}
+
+// attach makes the link a part of the ring. If the ring has ended, it closes the link and returns the reason.
+func (e *endpoint) attach(link Link) error {
+	r := e.ring
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.err != nil {
 		link.Close()
-		return
+		return r.err
 	}
 	e.link = link
 	e.poll, _ = link.(Pollable)
@@ -110,7 +122,15 @@ func (e *endpoint) open(ctx context.Context, verb string, f func(context.Context
 		e.detector.rttTicks = int(2 * far.RTT() / r.tick())
 	}
 	r.endpoints = append(r.endpoints, e)
-	if e.dialed {
+	return nil
+}
+
+// startListening runs listen in a goroutine, unless the ring has ended.
+func (e *endpoint) startListening() {
+	r := e.ring
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err == nil {
 		r.running.Go(e.listen)
 	}
 }

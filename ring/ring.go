@@ -19,6 +19,7 @@
 //
 //	ring.go        Open and Close; chords (lanes across the ring) and the board (shared memory)
 //	group.go       rings of a subset of the peers
+//	shortcut.go    lanes between any two peers, opened on demand
 //	lane.go        sending and receiving frames, blocking or polled
 //	frame.go       the wire format; how a failure reaches all peers
 //	detector.go    heartbeats and timeouts

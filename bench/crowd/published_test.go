@@ -23,9 +23,9 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// The simulator against published results, whose sources are in docs/experiments.md, and against runs on one machine.
+// The simulator against published results, whose sources are in README.md, and against runs on one machine.
 
-var plots = flag.String("plots", "", "draw the pictures of docs/experiments.md in this folder")
+var plots = flag.String("plots", "", "draw the pictures of README.md in this folder")
 
 // One set of parameters for each transport, on hosts of four GPUs with 25 Gbit/s.
 const (
@@ -183,7 +183,7 @@ func TestPublishedIntellect(t *testing.T) {
 }
 
 // Each file has what ringbench scale -json has measured between network namespaces, after this test had printed its
-// predictions; docs/experiments.md has the command. The links' parameters come from all-reduces alone.
+// predictions; README.md has the command. The links' parameters come from all-reduces alone.
 func TestHeldOutRuns(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	var runs []chart.Point

@@ -22,6 +22,8 @@ func (s *Site) Host() (*Host, error) { return nil, Possible() }
 
 func (n *Net) Pair(slow.Line) ([]*Host, error) { return nil, Possible() }
 
+func (n *Net) Hosts(int, slow.Line) ([]*Host, error) { return nil, Possible() }
+
 func (h *Host) Do(func() error) error { return Possible() }
 
 func (h *Host) Command(args ...string) []string { return args }

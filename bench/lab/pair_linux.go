@@ -14,29 +14,37 @@ import (
 //
 // A line that has only a rate is left to the kernel, because this process cannot forward gigabits a second.
 // Cut and Move do not work with the hosts of a pair.
-func (n *Net) Pair(l slow.Line) ([]*Host, error) {
-	a, err := n.Internet.Site(Gate{}, l).Host()
-	if err != nil {
-		return nil, err
-	}
-	b, err := n.Internet.Site(Gate{}, l).Host()
-	if err != nil {
-		return nil, err
+func (n *Net) Pair(l slow.Line) ([]*Host, error) { return n.Hosts(2, l) }
+
+// Hosts is Pair for any number of hosts. Among more than two, this process forwards all packets.
+func (n *Net) Hosts(count int, l slow.Line) ([]*Host, error) {
+	var hosts []*Host
+	for range count {
+		h, err := n.Internet.Site(Gate{}, l).Host()
+		if err != nil {
+			return nil, err
+		}
+		hosts = append(hosts, h)
 	}
 
-	if l.Rate > 0 && l.RTT == 0 && l.Loss == 0 {
-		if err := cable(a, b, l.Rate); err != nil {
+	if count == 2 && l.Rate > 0 && l.RTT == 0 && l.Loss == 0 {
+		if err := cable(hosts[0], hosts[1], l.Rate); err != nil {
 			return nil, err
 		}
 	}
 
-	pair := []*Host{a, b}
-	for i, h := range pair {
-		if err := h.configure("ip route flush dev eth0; ip route add %v dev eth0", pair[1-i].Addr); err != nil {
+	for _, h := range hosts {
+		script := "ip route flush dev eth0"
+		for _, other := range hosts {
+			if other != h {
+				script += fmt.Sprintf("; ip route add %v dev eth0", other.Addr)
+			}
+		}
+		if err := h.configure("%s", script); err != nil {
 			return nil, err
 		}
 	}
-	return pair, nil
+	return hosts, nil
 }
 
 // cable replaces the TUN devices of two hosts by the ends of a veth device, each of which sends so many bytes a second.

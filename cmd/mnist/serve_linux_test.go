@@ -18,7 +18,7 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// The tests in this file run mnist -serve as a process, and the examples of docs/serving.md with the real tools.
+// The tests in this file run mnist -serve as a process, and the manual's examples of serving with the real tools.
 
 // needTool skips the test unless the command succeeds.
 func needTool(t *testing.T, command ...string) {
@@ -29,17 +29,17 @@ func needTool(t *testing.T, command ...string) {
 	}
 }
 
-// manualBlock returns the code block of serving.md that contains the text.
-func manualBlock(t *testing.T, text string) string {
+// manualBlock returns the code block of a page that contains the text.
+func manualBlock(t *testing.T, name, text string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/serving.md")
+	page, err := os.ReadFile("../../docs/" + name)
 	must(t, err)
 	for i, block := range strings.Split(string(page), "```") {
 		if _, code, _ := strings.Cut(block, "\n"); i%2 == 1 && strings.Contains(code, text) {
 			return code
 		}
 	}
-	t.Fatalf("serving.md has no code with %q", text)
+	t.Fatalf("%s has no code with %q", name, text)
 	return ""
 }
 
@@ -112,7 +112,7 @@ func TestManualTritonClient(t *testing.T) {
 		must(t, err)
 		return string(out)
 	}
-	python("-c", strings.ReplaceAll(manualBlock(t, "import tritonclient"), "127.0.0.1:8000", address))
+	python("-c", strings.ReplaceAll(manualBlock(t, "go/serving.md", "import tritonclient"), "127.0.0.1:8000", address))
 	if got, want := python("testdata/triton.py", address, table), mnist(t, "-load", model, "-predict", table); got != want {
 		t.Errorf("tritonclient gets\n%s-predict prints\n%s", got, want)
 	}
@@ -130,7 +130,7 @@ func startNginx(t *testing.T, replicas ...string) string {
 	must(t, err)
 	defer socket.Close()
 
-	config := manualBlock(t, "upstream digits")
+	config := manualBlock(t, "go/proxy.md", "upstream digits")
 	for i, address := range append([]string{listener.Addr().String()}, replicas...) {
 		config = strings.ReplaceAll(config, fmt.Sprint("127.0.0.1:", 8000+i), address)
 	}
@@ -199,14 +199,13 @@ torch.manual_seed(1)
 x, y = torch.rand(64, 784), torch.arange(64) %% 10
 model = torch.nn.Sequential(torch.nn.Linear(784, 16), torch.nn.ReLU(), torch.nn.Dropout(), torch.nn.Linear(16, 10))
 optimizer = torch.optim.SGD(model.parameters(), 0.1)
-ring = ringrun.join(model, optimizer)
-sampler = ring.sampler(64, 16)
-for epoch in range(2):
-    for batch in sampler:
-        optimizer.zero_grad()
-        torch.nn.functional.cross_entropy(model(x[batch]), y[batch]).backward()
-        optimizer.step()
-    %s
+loader = torch.utils.data.DataLoader(range(64), batch_size=16)
+replica = ringrun.Replica(model, optimizer)
+for rows in replica.batches(loader, epochs=2):
+    if replica.backward(torch.nn.functional.cross_entropy(model(x[rows]), y[rows])):
+        replica.step()
+        if replica.ends_epoch:
+            %s
 assert model.training
 images = x.numpy()
 %s
@@ -217,9 +216,9 @@ with torch.no_grad():
 
 func TestManualExport(t *testing.T) {
 	needTool(t, "python3", "-c", "import onnxruntime, onnx, torch")
-	export := strings.ReplaceAll(manualBlock(t, "torch.onnx.export"), "\n", "\n    ")
+	export := strings.ReplaceAll(manualBlock(t, "pytorch/export.md", "torch.onnx.export"), "\n", "\n            ")
 	script := filepath.Join(t.TempDir(), "train.py")
-	must(t, os.WriteFile(script, fmt.Appendf(nil, exportScript, export, manualBlock(t, "import onnxruntime")), 0o600))
+	must(t, os.WriteFile(script, fmt.Appendf(nil, exportScript, export, manualBlock(t, "pytorch/export.md", "import onnxruntime")), 0o600))
 
 	j := startJob(t, "-n", "2", "python3", script)
 	if status := j.wait(); status != 0 {

@@ -28,6 +28,9 @@ type ddpFlags struct {
 	codec finetune.Codec
 }
 
+// furtherWorks run only if they are named.
+var furtherWorks = append([]finetune.Work{finetune.Large}, finetune.Sharded...)
+
 func (p *program) ddpCommand() *cli.Command {
 	f := new(ddpFlags)
 	return &cli.Command{
@@ -36,11 +39,14 @@ func (p *program) ddpCommand() *cli.Command {
 		Description: "Workers of one thread each train with AdamW, a schedule and gradient clipping.\n" + describeWorks() +
 			"Only the work trainer uses -model. It has the way elastic in place of replica and\n" +
 			"join. In tuned and limit, the allocator keeps the memory that torch frees.\n" +
+			"The works fsdp and pipeline use AdamW alone, and torch's sharding in place of DDP.\n" +
+			"With -link they have a host for each of -n workers; among more than two hosts,\n" +
+			"the emulation limits the speed.\n" +
 			"The way local is timed in whole rounds, and compared by its mean step time.\n" +
 			"Speeds are compared within each turn, and printed as median and range. Memory is\n" +
 			"the peak proportional set size of all processes, including the launcher.\n" + isolationHelp,
 		Flags: cmdline.Flags(append(settings.Table{
-			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works, finetune.Large),
+			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works, furtherWorks...),
 				Help: "the works to train, separated by commas, or all"},
 			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
 			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
@@ -63,7 +69,9 @@ func describeWorks() string {
 	for _, work := range finetune.Works {
 		fmt.Fprintf(&b, "  %-10s %s\n", work.Name, work.Title)
 	}
-	fmt.Fprintf(&b, "  %-10s %s; not part of all\n", finetune.Large.Name, finetune.Large.Title)
+	for _, work := range furtherWorks {
+		fmt.Fprintf(&b, "  %-10s %s; not part of all\n", work.Name, work.Title)
+	}
 
 	b.WriteString("The ways are\n")
 	for _, way := range finetune.StepWays {
@@ -161,6 +169,7 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s; medians of %d turns of %d steps\n",
 		job, job.Workers, job.Batch(), tools.Python.Versions, f.turns, job.Timed)
 	writeLinkLimit(p.stdout, slices.Concat(rows...))
+	writeOverlapLimit(p.stdout, rows)
 	return writeSpeeds(p.stdout, ways, rows, results)
 }
 
@@ -170,6 +179,16 @@ func writeLinkLimit(w io.Writer, rows []speedRow) {
 		if row.LinkMS > 0 {
 			fmt.Fprintf(w, "# the link's limit: at %s the %s gradients alone take %.1f ms\n", row.Link, row.Codec, row.LinkMS)
 			return
+		}
+	}
+}
+
+// writeOverlapLimit prints the step with perfect overlap, if a way has recorded when its gradients were ready.
+func writeOverlapLimit(w io.Writer, rows [][]speedRow) {
+	for _, turns := range rows {
+		if len(turns) > 0 && turns[0].OverlapMS > 0 {
+			limit := medianOf(turns, func(r speedRow) float64 { return r.OverlapMS })
+			fmt.Fprintf(w, "# the limit of overlap: %.1f ms, if each gradient is sent when it is ready, at no cost\n", limit)
 		}
 	}
 }
@@ -191,6 +210,9 @@ func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools fine
 			job.Name, way, speed.MedianMS, speed.MeanMS, speed.LongestMS, speed.PeakMB)
 		if job.HasLink() {
 			fmt.Fprintf(w, "; a host sends %.1f MB in a step", speed.SentMB)
+		}
+		if job.HasLink() && speed.NeededMB > 0 {
+			fmt.Fprintf(w, ", %.2f times the need", speed.SentMB/speed.NeededMB)
 		}
 		fmt.Fprintln(w)
 	})

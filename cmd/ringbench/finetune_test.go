@@ -112,6 +112,16 @@ func TestVersusDDPWorks(t *testing.T) {
 	oneTurn[speedRow](t, 4, "versus-ddp", "-works", "fused,bert,lora,resnet", "-ways", "replica", "-steps", "1")
 }
 
+// Activations and their gradients must cross the network once, and FSDP2's reduce-scatter must not be an all-reduce.
+func TestVersusDDPShardedTraffic(t *testing.T) {
+	for work, hosts := range map[string]string{"pipeline": "4", "fsdp": "2"} {
+		row := oneTurn[speedRow](t, 1, "versus-ddp", "-works", work, "-n", hosts, "-steps", "2", "-ways", "unchanged", "-link", "rate=1gbit")[0]
+		if ratio := row.SentMB / row.NeededMB; ratio < 0.95 || ratio > 1.25 {
+			t.Errorf("%s: a host sends %.2f MB in a step, but needs to send %.2f", work, row.SentMB, row.NeededMB)
+		}
+	}
+}
+
 func TestVersusDDPTrainer(t *testing.T) {
 	oneTurn[speedRow](t, 2, "versus-ddp", "-works", "trainer", "-ways", "elastic,ddp", "-steps", "1")
 }

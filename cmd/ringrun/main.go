@@ -78,41 +78,14 @@ func main() {
 	os.Exit(console.ExitCode(err))
 }
 
-const description = `PROG is an executable, python3 followed by a script, or Go code that is built first: a directory with a main
-package, or a .go file. Put ringrun's options before PROG; everything after PROG is passed to it.
-
-Terms:
-  peer    a member of the group that trains the model; each has a copy
-  worker  the process of a peer: PROG, as ringrun has started it
-  host    a machine; it has a slot for each worker
-  view    the numbered list of peers; it changes when a peer joins or leaves
-  step    one update of the model, from the gradients of all peers
-  pass    one peer's forward and backward computation; a step has one or more
-
-Examples:
-  ringrun -n 4 ./cmd/mnist -epochs 3         four peers on this host
-  ringrun -n 4 python3 train.py              the same for a PyTorch script
-  ringrun -H a:2,b:2 ./cmd/mnist             two peers each on the hosts a and b
-  ringrun -join 127.0.0.1:41234 ./cmd/mnist  add a peer to an existing run
-  ringrun check python3 train.py             verify your program
-  ringrun status                             show the run on this host`
-
-const notes = `ringrun COMMAND -h explains a command, and ringrun --version prints the version.
-
-Each line of output begins with the number of its worker, or with "ringrun:". Ctrl-C lets the workers finish their
-step and write a last checkpoint; a second Ctrl-C, or the end of -grace, kills them. A worker that dies does not end
-the run: the other workers continue, and -restart sets how often it is replaced.
-
-` + launcher.ExitStatus
-
 // commandStatus is the exit status of the commands that state none of their own.
 const commandStatus = "The exit status is 0 on success, 2 for a mistake on the command line, and otherwise 1."
 
 func newCommand() *cli.Command {
 	all := launcher.Command()
 	all.Version = cmdline.ReleaseVersion(python.Version())
-	all.Description = description
-	all.Metadata = map[string]any{cmdline.Notes: notes}
+	all.Description = introduction + "\n\n" + terms
+	all.Metadata = map[string]any{cmdline.Notes: ending}
 	all.Before = func(ctx context.Context, c *cli.Command) (context.Context, error) {
 		if sub := c.Command(c.Args().First()); sub != nil && sub.Hidden {
 			return ctx, nil // ringrun's own processes keep the PATH that they are given
@@ -128,8 +101,7 @@ func newCommand() *cli.Command {
 		cmdline.Topic("Commands for before and after a run",
 			check.Command(), preflight.DoctorCommand(), preflight.PlanCommand(), chaos.Command(), kubernetes.Command(),
 			control.AutopsyCommand(), launcher.AuditCommand(), model.Command()),
-		cmdline.Topic(others, python.ModuleCommand(), manual(), versionCommand(),
-			&cli.Command{Name: "help", Usage: "print the help of ringrun, or of a command", ArgsUsage: "[COMMAND]", Action: showHelp}),
+		cmdline.Topic(others, python.ModuleCommand(), manual(), versionCommand(), helpCommand()),
 		hiddenCommands())
 	for _, c := range all.Commands {
 		c.OnUsageError = all.OnUsageError
@@ -159,17 +131,6 @@ func hiddenCommands() []*cli.Command {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
 		}},
 	}
-}
-
-// showHelp does what -h does, for ringrun or the command that is named.
-func showHelp(ctx context.Context, c *cli.Command) error {
-	if name := c.Args().First(); name != "" {
-		if c.Root().Command(name) == nil {
-			return console.Usagef("there is no command %q", name)
-		}
-		return cli.ShowCommandHelp(ctx, c.Root(), name)
-	}
-	return cli.ShowRootCommandHelp(c.Root())
 }
 
 // manual prints the manual page, for man(1).

@@ -115,10 +115,9 @@ func TestReference(t *testing.T) {
 	}
 	page := cmdline.Page(all)
 	reference.CheckWidth(t, page)
-	reference.Check(t, "reference.md", "ringrun", topics(launcher.Settings()))
-	reference.Check(t, "reference.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](check.md).\n"+reference.Commands(page.Commands, page.Options))
-	reference.Check(t, "reference.md", "internal", internal())
-	reference.Check(t, "running.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
+	reference.Check(t, "reference/commands.md", "ringrun", topics(launcher.Settings()))
+	reference.Check(t, "reference/commands.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](../check.md).\n"+reference.Commands(page.Commands, page.Options))
+	reference.Check(t, "run/stopping.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
 }
 
 // Every command explains itself in the manner of ringrun, by each way to ask.
@@ -128,8 +127,8 @@ func TestHelp(t *testing.T) {
 	for _, args := range []string{"chaos -h", "chaos --help", "help chaos"} {
 		s.ringrun(strings.Fields(args)...).ends(0, `^  ringrun chaos \[options\] PROG`, `^Faults:$`, `^  -script FILE +read the faults`, `^The exit status is 0 on success`)
 	}
-	for _, args := range []string{"-h", "man"} {
-		if text := s.ringrun(args).ends(0); !strings.Contains(strings.Join(strings.Fields(text), " "), launcher.ExitStatus) {
+	for _, args := range []string{"help exit", "help all", "man"} {
+		if text := s.ringrun(strings.Fields(args)...).ends(0); !strings.Contains(strings.Join(strings.Fields(text), " "), launcher.ExitStatus) {
 			t.Errorf("ringrun %s does not explain the exit status:\n%s", args, text)
 		}
 	}
@@ -156,17 +155,6 @@ func topics(t settings.Table) string {
 		fmt.Fprintf(&b, "| %s | %s |\n", strings.Join(names, ", "), reference.Meaning(s))
 	}
 	return b.String()
-}
-
-// internal lists the variables that are for launchers.
-func internal() string {
-	var names []string
-	for _, s := range new(elastic.Config).Settings() {
-		if s.Internal {
-			names = append(names, reference.Code(s.Env))
-		}
-	}
-	return help.Wrap("", "", strings.Join(names, ", ")+".")
 }
 
 // fieldAt returns the name of the field to which at points.

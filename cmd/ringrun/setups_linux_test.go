@@ -63,7 +63,7 @@ func (b setup) check(t *testing.T) {
 
 // The messages that the manual explains are those of broken set-ups.
 func TestSetupsAreInTheManual(t *testing.T) {
-	manual, err := os.ReadFile("../../docs/failures.md")
+	manual, err := os.ReadFile("../../docs/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,11 +73,11 @@ func TestSetupsAreInTheManual(t *testing.T) {
 	for _, row := range rows {
 		message, _, _ := strings.Cut(row, "`")
 		if !slices.ContainsFunc(all, func(b setup) bool { return strings.Contains(b.see, message) }) {
-			t.Errorf("docs/failures.md explains %q, which no set-up causes", message)
+			t.Errorf("docs/troubleshooting.md explains %q, which no set-up causes", message)
 		}
 	}
 	if len(rows) == 0 || !strings.Contains(section, fmt.Sprintf("within %d s", setupTime/time.Second)) {
-		t.Errorf("docs/failures.md explains no message, or does not promise one within %v", setupTime)
+		t.Errorf("docs/troubleshooting.md explains no message, or does not promise one within %v", setupTime)
 	}
 	if len(all) < 25 {
 		t.Errorf("%d broken set-ups, want 25 or more", len(all))

@@ -10,7 +10,7 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// TestSitesExample follows docs/sites.md from the tickets to the model, with both guests behind NATs.
+// TestSitesExample follows docs/run/federated.md from the tickets to the model, with both guests behind NATs.
 func TestSitesExample(t *testing.T) {
 	python := newTorchStage(t).python
 	script, err := filepath.Abs("../../docs/examples/pytorch/sites.py")

@@ -78,8 +78,13 @@ func (m *median) reduce(ctx context.Context, c *allreduce.Comm, x []float32, wei
 }
 
 // medians sets each element of to to the median of its column in rows, which are as long as to. That of an even
-// number is the mean of the middle two. A NaN counts as infinite.
+// number is the mean of the middle two. A NaN counts as infinite. Without rows the medians are 0.
 func medians(to, rows []float32) {
+	if len(rows) == 0 {
+		clear(to)
+		return
+	}
+
 	var column []float32
 	for i := range to {
 		column = column[:0]

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -275,6 +276,16 @@ func (o *Outer) each(lo, hi int, f func(t *tensor, from, to int)) {
 	}
 }
 
+// Preview replaces Apply in a round that may not count. It sets this peer's weights to the plain mean that Reduce has
+// computed, and leaves the global weights as they are. Reset or Rebase must follow.
+func (o *Outer) Preview() {
+	o.inFlight.end()
+	for _, t := range o.tensors {
+		mean := newGlobalWeights(t.global.vector())
+		mean.step(&rule{rate: 1}, true, t.Weights(), 0, t.Weights().Len(), nil, o.sum[t.at:], nil)
+	}
+}
+
 // Apply ends the round: it updates the global weights with the result of Reduce, and this peer's weights to match.
 func (o *Outer) Apply() {
 	o.checkStability()
@@ -301,6 +312,18 @@ func (o *Outer) Reset() {
 	o.inFlight.end()
 	for _, t := range o.tensors {
 		copyWeights(t.Weights(), t.global.vector())
+	}
+}
+
+// Rebase makes this peer's weights the global ones. Call it between rounds, if the program may have changed them. A tensor
+// that has changed loses its velocity, which belongs to the old values.
+func (o *Outer) Rebase() {
+	for _, t := range o.tensors {
+		global := t.global.vector()
+		if !bytes.Equal(global.Bytes(), t.Weights().Bytes()) {
+			copyWeights(global, t.Weights())
+			clear(o.velocity[t.at:][:global.Len()])
+		}
 	}
 }
 

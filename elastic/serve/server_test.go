@@ -258,11 +258,11 @@ func TestMetricsAreDocumented(t *testing.T) {
 		t.Errorf("%v, error %v", problems, err)
 	}
 
-	page, err := os.ReadFile("../../docs/serving.md")
+	page, err := os.ReadFile("doc.go")
 	must(t, err)
 	for _, m := range regexp.MustCompile(`TYPE (ringrun_\w+)`).FindAllStringSubmatch(metrics, -1) {
 		if !strings.Contains(string(page), m[1]+" ") {
-			t.Errorf("serving.md lacks %s", m[1])
+			t.Errorf("doc.go lacks %s", m[1])
 		}
 	}
 }

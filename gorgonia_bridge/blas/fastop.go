@@ -8,6 +8,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
 // A fastOp replaces an op of Gorgonia in the program of one tape machine; Refit puts it there. It computes
@@ -36,6 +38,7 @@ type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
 
 // Do implements gorgonia.Op: it runs compute, or else the replaced op.
 func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
+	netpoll.Yield()
 	if s.over >= 0 {
 		s.operand, _ = in[s.over].(*tensor.Dense)
 	}

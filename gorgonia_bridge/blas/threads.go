@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
 // Multithreading of the matrix product. C is cut into a grid of parts, and each thread computes one part
@@ -11,6 +13,7 @@ import (
 
 // computeParallel computes the product on as many threads as its size justifies; gemm calls it.
 func (p *product[T]) computeParallel() {
+	netpoll.Yield()
 	helpers := 0
 	if more := p.m * p.n * p.k / worthwhile; more > 0 {
 		helpers = reserveHelpers(more)
@@ -126,6 +129,7 @@ func parallelFor(n int, f func(i int)) {
 	threads := min(n, runtime.GOMAXPROCS(0))
 	if threads == 1 {
 		for i := range n {
+			netpoll.Yield()
 			f(i)
 		}
 		return

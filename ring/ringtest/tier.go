@@ -10,7 +10,7 @@ import (
 )
 
 // A Tier is a set of ringrun's own tests, and includes the tiers before it. The environment variable TEST_TIER selects
-// one by its name; see docs/contributing.md.
+// one by its name; see docs/internals/contributing.md.
 type Tier int
 
 const (

@@ -1,7 +1,7 @@
-// Command wrapped trains float64 models on random images, with the ops and the loop of an ordinary Gorgonia program.
-// Its benchmark compares the plain loop with the wrapped one:
+// Command wrapped trains models on random images or real digits, with the ops and the loop of an ordinary Gorgonia program.
+// Its benchmarks compare the plain loop with the wrapped one, and measure that between hosts:
 //
-//	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 30m
+//	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 1h -args -mnist DIR
 package main
 
 import (
@@ -10,6 +10,8 @@ import (
 	"iter"
 	"log"
 	"math/rand/v2"
+	"os"
+	"time"
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -18,10 +20,14 @@ import (
 )
 
 var (
-	modelName = flag.String("model", "mlp", "mlp, convnet or vae")
+	modelName = flag.String("model", "mlp", "shallow, mlp, convnet or vae")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
+	batchRows = flag.Int("batch", stepRows, "rows in a step")
 	epochs    = flag.Int("epochs", 1, "passes over the data")
+	isFloat32 = flag.Bool("float32", false, "compute in float32 instead of float64")
+	mnist     = flag.String("mnist", "", "train on the first test images of MNIST in this `DIR`, and print the accuracy on the rest")
+	dieIn     = flag.Int("die-in", -1, "the second initial peer kills itself in this `EPOCH`")
 )
 
 const (
@@ -36,15 +42,15 @@ func main() {
 	flag.Parse()
 	build, ok := models[*modelName]
 	if !ok {
-		log.Fatalf("unknown -model %q: use mlp, convnet or vae", *modelName)
+		log.Fatalf("unknown -model %q: use shallow, mlp, convnet or vae", *modelName)
 	}
 
 	var ring *bridge.Ring
-	batch := stepRows
+	batch := *batchRows
 	if !*isPlain {
 		ring = bridge.MustJoin()
 		defer ring.Close()
-		batch = ring.BatchSize(stepRows)
+		batch = ring.BatchSize(batch)
 	}
 
 	m := newModel(batch)
@@ -55,18 +61,26 @@ func main() {
 	check(err)
 
 	option := G.BindDualValues(m.weights...)
-	batches := upTo
+	allEpochs, batches := upTo, upTo
 	if ring != nil {
 		option = ring.VM(m.weights...)
 		solver = ring.Solver(solver)
-		batches = ring.Batches
+		allEpochs, batches = ring.Epochs, ring.Batches
 	}
 	vm := G.NewTapeMachine(m.graph, option)
 	defer vm.Close()
 
 	images, labels := dataset(*rows)
-	for range *epochs {
+	var began time.Time // at the first step, on a process that has been there
+	for epoch := range allEpochs(*epochs) {
 		for b := range batches(*rows / batch) {
+			if epoch == 0 && began.IsZero() && (ring == nil || ring.Current()) {
+				began = time.Now()
+			}
+			if epoch == *dieIn && b*batch > *rows/3 && !began.IsZero() && ring != nil && ring.Group().Rank() == 1 {
+				die()
+			}
+
 			feed(m.images, images, b)
 			feed(m.labels, labels, b)
 			check(vm.RunAll())
@@ -74,7 +88,20 @@ func main() {
 			vm.Reset()
 		}
 	}
+
 	fmt.Println("loss of the last batch:", loss)
+	if !began.IsZero() {
+		fmt.Printf("samples/s: %.1f\n", float64(*epochs)*float64(*rows)/time.Since(began).Seconds())
+	}
+	if *mnist != "" && m.scores != nil {
+		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, images, labels))
+	}
+}
+
+func die() {
+	self, err := os.FindProcess(os.Getpid())
+	check(err)
+	check(self.Kill())
 }
 
 func upTo(n int) iter.Seq[int] {
@@ -87,8 +114,12 @@ func upTo(n int) iter.Seq[int] {
 	}
 }
 
-// dataset returns noise in which each class brightens one row of the image, and one-hot labels.
+// dataset returns noise in which each class brightens one row of the image, and one-hot labels. With -mnist it returns digits.
 func dataset(rows int) (images, labels *tensor.Dense) {
+	if *mnist != "" {
+		return readDigits(*mnist)
+	}
+
 	random := rand.New(rand.NewPCG(1, 2))
 	x, y := make([]float64, rows*pixels), make([]float64, rows*classes)
 	for i := range x {
@@ -103,9 +134,7 @@ func dataset(rows int) (images, labels *tensor.Dense) {
 		}
 	}
 
-	images = tensor.New(tensor.WithShape(rows, pixels), tensor.WithBacking(x))
-	labels = tensor.New(tensor.WithShape(rows, classes), tensor.WithBacking(y))
-	return images, labels
+	return matrixOf(x, pixels), matrixOf(y, classes)
 }
 
 // feed gives an input batch b of the data.

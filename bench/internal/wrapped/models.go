@@ -9,6 +9,7 @@ import (
 
 // models has the functions that add the layers to a model. Each returns the cost, and a solver for it.
 var models = map[string]func(*model) (*G.Node, G.Solver){
+	"shallow": (*model).shallow,
 	"mlp":     (*model).perceptron,
 	"convnet": (*model).convnet,
 	"vae":     (*model).autoencoder,
@@ -19,6 +20,15 @@ type model struct {
 	batch          int
 	images, labels *G.Node
 	weights        G.Nodes
+	// scores has the output of a classifier in the last pass.
+	scores G.Value
+}
+
+func elementType() tensor.Dtype {
+	if *isFloat32 {
+		return G.Float32
+	}
+	return G.Float64
 }
 
 func newModel(batch int) *model {
@@ -26,9 +36,13 @@ func newModel(batch int) *model {
 	return &model{
 		graph:  g,
 		batch:  batch,
-		images: G.NewMatrix(g, G.Float64, G.WithShape(batch, pixels), G.WithName("images")),
-		labels: G.NewMatrix(g, G.Float64, G.WithShape(batch, classes), G.WithName("labels")),
+		images: G.NewMatrix(g, elementType(), G.WithShape(batch, pixels), G.WithName("images")),
+		labels: G.NewMatrix(g, elementType(), G.WithShape(batch, classes), G.WithName("labels")),
 	}
+}
+
+func (m *model) shallow() (*G.Node, G.Solver) {
+	return m.classify(G.Must(G.Rectify(m.dense(m.images, 128)))), G.NewAdamSolver()
 }
 
 func (m *model) perceptron() (*G.Node, G.Solver) {
@@ -62,15 +76,19 @@ func (m *model) autoencoder() (*G.Node, G.Solver) {
 	mean, logDeviation := m.dense(x, latent), m.dense(x, latent)
 	deviation := G.Must(G.Exp(logDeviation))
 
-	noise := G.GaussianRandomNode(m.graph, G.Float64, 0, 1, m.batch, latent)
+	noise := G.GaussianRandomNode(m.graph, elementType(), 0, 1, m.batch, latent)
 	x = G.Must(G.Add(mean, G.Must(G.HadamardProd(deviation, noise))))
 	x = G.Must(G.Tanh(G.Must(G.Add(m.dense(x, 128), m.dense(m.labels, 128)))))
 	x = G.Must(G.Rectify(m.dense(x, 256)))
 	x = G.Must(G.Sigmoid(m.dense(x, pixels)))
 
+	half := G.NewConstant(0.5)
+	if *isFloat32 {
+		half = G.NewConstant(float32(0.5))
+	}
 	misfit := G.Must(G.Square(G.Must(G.Sub(x, m.images))))
 	squares := G.Must(G.Add(G.Must(G.Square(mean)), G.Must(G.Square(deviation))))
-	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, G.NewConstant(0.5))), logDeviation))
+	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, half)), logDeviation))
 	cost := G.Must(G.Add(G.Must(G.Mean(misfit)), G.Must(G.Mean(divergence))))
 	return cost, G.NewAdamSolver(G.WithBatchSize(stepRows))
 }
@@ -78,6 +96,7 @@ func (m *model) autoencoder() (*G.Node, G.Solver) {
 // classify adds the last layer, and returns its cross-entropy.
 func (m *model) classify(x *G.Node) *G.Node {
 	logarithms := G.Must(G.Log(G.Must(G.SoftMax(m.dense(x, classes)))))
+	G.Read(logarithms, &m.scores)
 	return G.Must(G.Neg(G.Must(G.Mean(G.Must(G.HadamardProd(logarithms, m.labels))))))
 }
 
@@ -88,7 +107,7 @@ func (m *model) dense(x *G.Node, width int) *G.Node {
 
 func (m *model) weight(shape ...int) *G.Node {
 	name := fmt.Sprint("w", len(m.weights))
-	w := G.NewTensor(m.graph, G.Float64, len(shape), G.WithShape(shape...), G.WithName(name), G.WithInit(G.GlorotN(1)))
+	w := G.NewTensor(m.graph, elementType(), len(shape), G.WithShape(shape...), G.WithName(name), G.WithInit(G.GlorotN(1)))
 	m.weights = append(m.weights, w)
 	return w
 }

@@ -12,13 +12,7 @@ import (
 // BenchmarkFloat64 compares the plain program with one and two peers, which divide its batch and so make the same
 // number of updates. Every process has one thread. It times whole commands, in turns, and reports medians.
 func BenchmarkFloat64(b *testing.B) {
-	dir := b.TempDir()
-	build := exec.CommandContext(b.Context(), "go", "build", "-o", dir, ".", "../../../cmd/ringrun")
-	if output, err := build.CombinedOutput(); err != nil {
-		b.Fatalf("%v: %v\n%s", build, err, output)
-	}
-	program, launcher := filepath.Join(dir, "wrapped"), filepath.Join(dir, "ringrun")
-
+	program, launcher := build(b)
 	for _, work := range []struct{ model, rows, epochs string }{{"mlp", "5000", "8"}, {"vae", "5000", "4"}, {"convnet", "2000", "1"}} {
 		b.Run("model="+work.model, func(b *testing.B) {
 			options := []string{"-model", work.model, "-rows", work.rows, "-epochs", work.epochs}
@@ -34,24 +28,46 @@ func BenchmarkFloat64(b *testing.B) {
 				}
 			}
 
-			b.ReportMetric(0, "ns/op")
-			for unit, all := range results {
-				slices.Sort(all)
-				b.ReportMetric(all[len(all)/2], unit)
-			}
+			reportMedians(b, results)
 		})
+	}
+}
+
+func build(b *testing.B) (program, launcher string) {
+	b.Helper()
+	dir := b.TempDir()
+	cmd := exec.CommandContext(b.Context(), "go", "build", "-o", dir, ".", "../../../cmd/ringrun")
+	if output, err := cmd.CombinedOutput(); err != nil {
+		b.Fatalf("%v: %v\n%s", cmd, err, output)
+	}
+	return filepath.Join(dir, "wrapped"), filepath.Join(dir, "ringrun")
+}
+
+func reportMedians(b *testing.B, results map[string][]float64) {
+	b.ReportMetric(0, "ns/op")
+	for unit, all := range results {
+		slices.Sort(all)
+		b.ReportMetric(all[len(all)/2], unit)
 	}
 }
 
 func seconds(b *testing.B, command, options []string) float64 {
 	b.Helper()
-	cmd := exec.CommandContext(b.Context(), command[0], slices.Concat(command[1:], options)...)
+	began := time.Now()
+	run(b, slices.Concat(command, options))
+	return time.Since(began).Seconds()
+}
+
+// run returns the output of a command whose processes have one thread each.
+func run(b *testing.B, command []string) string {
+	b.Helper()
+	cmd := exec.CommandContext(b.Context(), command[0], command[1:]...)
 	cmd.Dir = b.TempDir()
 	cmd.Env = append(cmd.Environ(), "GOMAXPROCS=1")
 
-	began := time.Now()
-	if output, err := cmd.CombinedOutput(); err != nil {
+	output, err := cmd.CombinedOutput()
+	if err != nil {
 		b.Fatalf("%v: %v\n%s", cmd, err, output)
 	}
-	return time.Since(began).Seconds()
+	return string(output)
 }

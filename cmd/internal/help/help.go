@@ -1,4 +1,4 @@
-// Package help describes a command as a [Page], and formats it for -h. The manual page and docs/reference.md are
+// Package help describes a command as a [Page], and formats it for -h. The manual page and docs/reference/commands.md are
 // made from the same pages, so all three say the same.
 package help
 
@@ -41,8 +41,16 @@ func (p Page) Synopsis() string {
 
 // String returns the page as -h prints it: options and commands grouped by topic, in lines of at most Width.
 func (p Page) String() string {
+	head := fill(p.Name + ": " + p.Summary + "\n\n  " + p.Synopsis() + "\n\n" + p.Description)
+	if body := p.Body(); body != "" {
+		return head + "\n" + body
+	}
+	return head
+}
+
+// Body returns the part of String that follows the description: the options, the commands and the notes.
+func (p Page) Body() string {
 	var b strings.Builder
-	b.WriteString(fill(p.Name + ": " + p.Summary + "\n\n  " + p.Synopsis() + "\n\n" + p.Description))
 	options := list{Builder: &b}
 	for _, s := range p.Options.ByTopic() {
 		options.add(cmp.Or(s.Topic, "Options"), Flag(s), Meaning(s, func(word string) string { return word }))
@@ -54,7 +62,7 @@ func (p Page) String() string {
 	if p.Notes != "" {
 		b.WriteString("\n" + fill(p.Notes))
 	}
-	return b.String()
+	return strings.TrimPrefix(b.String(), "\n")
 }
 
 // A list writes terms and their meanings in two columns, with a heading wherever the topic changes.

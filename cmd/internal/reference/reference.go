@@ -76,14 +76,19 @@ func Commands(all []help.Page, ofRingrun settings.Table) string {
 func Summaries(all []help.Page) string {
 	text := "\n| command | purpose | options |\n|---|---|---|\n"
 	for _, c := range merge(all) {
-		var names []string
-		for _, s := range c.Options {
-			names = append(names, Code("-"+strings.Fields(s.Flag)[0]))
-		}
 		command := append([]string{Code(c.Name[strings.LastIndex(c.Name, " ")+1:])}, c.alike...)
-		text += fmt.Sprintf("| %s | %s | %s |\n", strings.Join(command, ", "), c.Summary, strings.Join(names, ", "))
+		text += fmt.Sprintf("| %s | %s | %s |\n", strings.Join(command, ", "), c.Summary, Names(c.Options))
 	}
 	return text
+}
+
+// Names renders the names of options as a list in one line.
+func Names(t settings.Table) string {
+	var names []string
+	for _, s := range t {
+		names = append(names, Code("-"+strings.Fields(s.Flag)[0]))
+	}
+	return strings.Join(names, ", ")
 }
 
 // An entry is a command, with the names of the following ones that have the same options and description.

@@ -1,5 +1,5 @@
 // Lines trains a convolutional network with Gorgonia to tell horizontal from vertical lines, and writes its best weights
-// to best.json. docs/tutorial-go.md explains it.
+// to best.json. docs/go/tutorial.md explains it.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Three sites train one model, and each knows only some of the digits. docs/sites.md has the commands."""
+"""Three sites train one model, and each knows only some of the digits. docs/run/federated.md has the commands."""
 
 import argparse
 

@@ -10,6 +10,7 @@ type Batch struct {
 	Foreign            bool
 	Epoch, First, Size int
 	Parts              [][]int
+	Steps              int
 }
 
 // Shares returns the weights by which the next step is to be divided.

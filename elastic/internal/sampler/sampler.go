@@ -359,9 +359,9 @@ func (n *Step) CutShort() {
 	}
 }
 
-// InRound reports whether the step in progress is a round that can be cut short.
+// InRound reports whether the step in progress is a round that CutShort can end.
 func (s *Sampler) InRound() bool {
-	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.EqualPasses && !s.IsPrivate()
+	return s.State != nil && s.State.RoundLength() > 1 && !s.Rule.Guided && !s.Rule.EqualPasses && !s.IsPrivate()
 }
 
 // Own returns the size of the local step that ends with the last pass, in shards; 0: none ends.
@@ -531,10 +531,13 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 	}
 	if st := s.State; s.Rule.Guided {
 		walk = st.follow(s.Next.Guided)
+		own = max(s.Next.Guided.Steps, 1)
+		st.Own += uint64(own - 1)
 		if s.Rule.LearnsBatch {
-			st.Largest = max(st.Largest, s.Next.Guided.Size)
+			st.Largest = max(st.Largest, roundUp(s.Next.Guided.Size, own)/own)
 		}
 		st.Shares = s.Parts.Uneven()
+		st.Long = cmp.Or(s.Rule.LocalSteps, st.Long)
 	} else if st != nil {
 		settled, endsEpoch := s.settled()
 		steps, _ := st.count(len(settled))

@@ -257,6 +257,11 @@ func (gs *gradients) deliver(b bucket) {
 // deliverOwn is deliver for a peer that has reduced nothing: it divides its own sums by total, the weight of its
 // passes. A gradient that two parameters may share is not divided in place; one with named rows is never shared.
 func (gs *gradients) deliverOwn(total float64) {
+	needsDelivery := func(g gradient) bool { return g.bound || g.passes > 0 || !g.touched.step.Full() }
+	if total == 1 && !slices.ContainsFunc(gs.each, needsDelivery) {
+		return // the framework's own memory has the gradients of the only pass
+	}
+
 	for _, p := range gs.slots {
 		g := &gs.each[p.param]
 		rows := &g.touched.step

@@ -67,6 +67,16 @@ type scheduled interface{ SetSteps(n int) }
 // Own returns how many local steps this peer has made in the current round.
 func (a *Adapter) Own() int { return a.rounds.own }
 
+// Outer returns the outer optimizer, or nil if the peers take no local steps. Like KeepShared, it is for a framework
+// that saves its state without Adapter.Save.
+func (a *Adapter) Outer() (*local.Outer, error) {
+	_, err := a.local()
+	return a.rounds.outer, err
+}
+
+// KeepShared is Framework.Keep for the optimizer state that all peers had after the last whole round, or at Kept.
+func (a *Adapter) KeepShared(e *state.Encoder) error { return a.rounds.keep(e) }
+
 // local returns the state of local steps, starting them on first use, or nil if peers take none. The
 // answer is final from the first Shards on.
 func (a *Adapter) local() (*rounds, error) {
@@ -317,8 +327,10 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 			l.means[i] = sum / w.Total
 		}
 	}
-	if err := c.With(nil).AllReduce(ctx, allreduce.Of(l.means), allreduce.Sum); err != nil {
-		return err
+	if len(l.means) > 0 {
+		if err := c.With(nil).AllReduce(ctx, allreduce.Of(l.means), allreduce.Sum); err != nil {
+			return err
+		}
 	}
 	w, err := a.reducer.withoutBounded(ctx, c, w, func(i int) float64 { return l.sums[i] }, l.means)
 	if err != nil {

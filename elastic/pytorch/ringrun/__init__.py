@@ -8,9 +8,9 @@
     replica.save(lambda: torch.save(model.state_dict(), "m.pt"))      # one peer writes
 
 The loader's batch size is the global batch size, so the learning rate does not depend on the number of peers. Started as
-python3 train.py, the script trains alone on the same batches. docs/pytorch.md is the manual.
+python3 train.py, the script trains alone on the same batches. docs/pytorch/replica.md is the manual.
 
-ringrun.join leaves a loop as it is, and finds out its state instead; see docs/join.md. torch is this package's only
+ringrun.join leaves a loop as it is, and finds out its state instead; see docs/pytorch/join.md. torch is this package's only
 dependency.
 """
 

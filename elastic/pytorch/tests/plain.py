@@ -89,7 +89,7 @@ class Ring:
 
 
 class Replica:
-    """Computes each batch at once, as docs/join.md describes it."""
+    """Computes each batch at once, as docs/pytorch/join.md describes it."""
 
     def __init__(self, model, optimizer, **state):
         self.model = model

@@ -231,7 +231,7 @@ LOOP = "import torch, accelerate\nloss = torch.ones(1, requires_grad=True).sum()
     "line, cause",
     [
         ("tune.py full deepspeed='zero.json'", "does not support DeepSpeed"),
-        ("tune.py full fsdp=True", "does not support FSDP"),
+        ("tune.py full fsdp=True", "docs/pytorch/sharding.md"),
         ("tune.py full auto_find_batch_size=True", "a batch size that fits"),
         ("lit.py manual gradient_clip_val=None accumulate_grad_batches=1", "manual optimization"),
         ("lit.py usual strategy='deepspeed_stage_2'", "strategy=deepspeed_stage_2"),
@@ -249,3 +249,10 @@ def test_refusals(tmp_path, line, cause):
         line = f"{tmp_path}/own.py"
     output = elastic(tmp_path, line, peers=2).ends(1).output
     assert cause in output and "the script has ended" not in output, output
+
+
+@long
+def test_the_advice_in_place_of_local_steps(tmp_path):
+    assert "use -codec int8" in elastic(tmp_path, "tune.py full", "-local 4", peers=2).ends(1).output
+    for i, line in enumerate(["tune.py full gradient_accumulation_steps=6", "lit.py usual accumulate_grad_batches=6"]):
+        assert "diverged" not in elastic(tmp_path / str(i), line, "-transport tcp -codec int8", peers=2).ends().output

@@ -426,7 +426,7 @@ def test_buffers_are_averaged_on_request():
     assert not run.errors and run.results[0] == run.results[1]
 
 
-@pytest.mark.parametrize("option", ["local", "secure", "scale"])
+@pytest.mark.parametrize("option", ["secure", "scale"])
 def test_unsupported_options(option):
     run = Run(loop, **{option: True})
     assert not run.audit and option in str(run.errors[0])

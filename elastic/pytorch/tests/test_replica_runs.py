@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
-from harness import HANG_TIME, TESTS, assert_same, distance, launcher
+from harness import HANG_TIME, TESTS, assert_refused, assert_same, distance, launcher
 
 long = pytest.mark.long
 with_timm = pytest.mark.skipif(not importlib.util.find_spec("timm"), reason="needs timm")
@@ -84,12 +84,27 @@ def test_the_last_checkpoint_lacks_what_follows_the_loop(script, options):
     [
         ("best['pid'] = os.getpid()", "", "best['pid'] differs between the peers after step 1"),
         ("best['file'] = open(os.devnull)", "", "best['file'] has the type TextIOWrapper"),
-        ("pass", "-local 4", "Replica does not support -local"),
+        ("pass", "-batch-policy scale", "Replica does not support -batch-policy scale"),
     ],
 )
 def test_refusals(script, statement, options, cause):
     outcome = script("import os\n" + text_of("gpt").replace("1.0)\n", f"1.0); {statement}\n")).run(options=options)
     assert outcome.status == 1 and cause in outcome.output and "starts again" not in outcome.output, outcome.output
+
+
+@long
+def test_a_sharded_model_is_refused(script):
+    text = """
+        import ringrun
+        import torch
+        from torch.distributed.fsdp import fully_shard
+
+        torch.distributed.init_process_group("gloo")
+        model = fully_shard(torch.nn.Linear(4, 4), mesh=torch.distributed.init_device_mesh("cpu", (2,)))
+        ringrun.Replica(model, torch.optim.SGD(model.parameters()))  # culprit
+    """
+    script = script(text)
+    assert_refused(script, script.run(), "docs/pytorch/sharding.md")
 
 
 def test_an_exception_in_an_update_is_not_saved(script):
@@ -137,7 +152,7 @@ STRIKES = int(os.environ.get("TEST_STRIKES", {"full": 12, "soak": 100}.get(os.en
 
 
 @pytest.mark.parametrize(
-    "options", ["", pytest.param("-transport tcp", marks=long), pytest.param("-host-model always", marks=long)]
+    "options", ["", *(pytest.param(each, marks=long) for each in ("-transport tcp", "-host-model always", "-local 3"))]
 )
 def test_strikes_at_random_moments(script, options):
     script = script(text_of("struck"))
@@ -165,8 +180,10 @@ def test_strikes_at_random_moments(script, options):
 
     steps = outcome.result["steps"]
     assert set(map(int, (script.work / "saves").read_text().split())) == set(range(4, steps + 1, 4))
-    script.clean()
-    assert_same(outcome, script.one_process(str(steps)), 1e-9)
+    assert outcome.result["n_averaged"] == steps and "diverged" not in outcome.output
+    if "-local" not in options:
+        script.clean()
+        assert_same(outcome, script.one_process(str(steps)), 1e-9)
 
 
 def continue_later(pids, seconds):

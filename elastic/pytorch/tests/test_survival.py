@@ -1,4 +1,4 @@
-"""What the README says of unchanged scripts holds for each framework, and the manual's first scripts survive a kill.
+"""What the manual says of unchanged scripts holds for each framework, and the manual's first scripts survive a kill.
 
 For ringrun.join, test_scripts.py has the kills and the resumed runs.
 """
@@ -76,7 +76,9 @@ def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
     "page, name, survival",
     [
         ("README.md", "train.py", r"p1 was lost"),
-        pytest.param("docs/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare", marks=pytest.mark.long),
+        pytest.param(
+            "docs/pytorch/torchrun.md", "ddp.py", r"rank 1 was killed by SIGKILL; its spare", marks=pytest.mark.long
+        ),
     ],
     ids=["replica", "ddp"],
 )

@@ -44,7 +44,7 @@ def test_the_variables(tmp_path, more):
 
 
 def test_every_option_is_accepted_or_has_a_remedy(tmp_path):
-    accepted = ringrun(tmp_path, "-help").ends().output
+    accepted = ringrun(tmp_path, "help all").ends().output
     for action in get_args_parser()._actions:
         name = action.dest.replace("_", "-")
         if action.option_strings and name != "help" and not re.search(rf"-{name}(?![\w-])", accepted):

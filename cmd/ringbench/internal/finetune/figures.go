@@ -19,8 +19,12 @@ type Speed struct {
 
 	// SentMB is what a host has sent over the link in a timed update, on average.
 	SentMB float64 `json:"sent_mb,omitempty"`
+	// NeededMB is the least that SentMB can be in a sharded work.
+	NeededMB float64 `json:"needed_mb,omitempty"`
 	// LinkMS is the time that the link needs for the gradients of an update, without any headers.
 	LinkMS float64 `json:"link_ms,omitempty"`
+	// OverlapMS is what an update of independent processes would take with the link; see overlap.go.
+	OverlapMS float64 `json:"overlap_ms,omitempty"`
 }
 
 // Speed evaluates a run of one of Works. It returns an error if the workers have not done the job.
@@ -38,8 +42,8 @@ func (r *Run) Speed() (Speed, error) {
 
 	// Independent workers have equal data and seeds, so their weights must agree too.
 	distance := ends[0].Distance
-	var durations []float64
-	var sent int64
+	var durations, overlapped []float64
+	var sent, needed int64
 	for _, end := range ends {
 		if distance == 0 || math.Abs(end.Distance-distance) > tolerance*distance {
 			return Speed{}, fmt.Errorf("the workers have not trained one model: weights have moved by %v and %v", distance, end.Distance)
@@ -49,8 +53,11 @@ func (r *Run) Speed() (Speed, error) {
 			return Speed{}, fmt.Errorf("a worker has made %d updates in the epoch, expected %d", len(updates), r.job.Updates)
 		}
 
+		needed += end.Needed
 		for i := r.job.WarmUp; i < len(updates); i++ {
-			durations = append(durations, updates[i].Time-updates[i-1].Time)
+			duration := updates[i].Time - updates[i-1].Time
+			durations = append(durations, duration)
+			overlapped = append(overlapped, r.withOverlap(duration, updates[i].Ready))
 			sent += updates[i].Sent - updates[i-1].Sent
 		}
 	}
@@ -66,12 +73,19 @@ func (r *Run) Speed() (Speed, error) {
 		PeakMB:    r.peakMB(),
 		Distance:  distance,
 		SentMB:    float64(sent) / (1 << 20) / float64(len(durations)),
+		NeededMB:  float64(needed) / (1 << 20) / float64(len(ends)),
 		LinkMS:    1000 * r.linkSeconds(ends[0].Weights),
+		OverlapMS: 1000 * bench.Median(overlapped),
 	}, nil
 }
 
 // linkSeconds returns the least time in which two hosts can exchange the gradients of so many weights.
+// It returns 0 for a sharded work, which sends other data.
 func (r *Run) linkSeconds(weights int) float64 {
+	if r.job.script == shardedScript {
+		return 0
+	}
+
 	link := r.job.Link
 	seconds := link.RTT.Seconds() / 2
 	if link.Rate > 0 {

@@ -25,11 +25,16 @@ func hostsOf(job Job, world *lab.Net) ([]host, error) {
 		return []host{{}}, nil
 	}
 
-	pair, err := world.Pair(job.Link)
+	networks, err := world.Hosts(job.Workers, job.Link)
 	if err != nil {
 		return nil, fmt.Errorf("-link: %w", err)
 	}
-	return []host{{0, pair[0], pair[0]}, {1, pair[1], pair[0]}}, nil
+
+	var hosts []host
+	for i, network := range networks {
+		hosts = append(hosts, host{i, network, networks[0]})
+	}
+	return hosts, nil
 }
 
 func (h host) name() string { return fmt.Sprint("host", h.index) }
@@ -57,7 +62,7 @@ func (h host) command(ctx context.Context, words ...string) *exec.Cmd {
 }
 
 // start starts a command on the host. The caller must call release when it has ended.
-// Each of two hosts gets one processor, because a real host cannot use the other's while that is idle.
+// Each of several hosts gets one processor, because a real host cannot use another's while that is idle.
 func (h host) start(cmd *exec.Cmd) (release func(), err error) {
 	if h.network == nil {
 		return func() {}, cmd.Start()

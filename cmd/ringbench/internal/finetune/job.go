@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/ringrun/ringrun/ring/slow"
 )
@@ -60,6 +61,17 @@ var Works = []Work{
 var Large = Work{Name: "large", Title: "GPT-2 of 2 GB",
 	Net: "large", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 2, script: "step.py", packages: []string{"transformers"}}
 
+// Sharded are further works of versus-ddp, whose model torch divides among the workers. They run only if they are named,
+// because they have only the ways of unchanged scripts.
+var Sharded = []Work{
+	{Name: "fsdp", Title: "transformer of 48 MB under FSDP2",
+		Net: "fsdp", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 4, script: shardedScript},
+	{Name: "pipeline", Title: "1F1B pipeline, a transformer layer a worker",
+		Net: "pipeline", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 4, script: shardedScript},
+}
+
+const shardedScript = "sharded.py"
+
 // Failures is the work of versus-failures.
 var Failures = Work{Title: "fine-tuning", Fused: true,
 	Net: namedNet, Rows: 2, Accumulate: 1, script: "failures.py", packages: []string{"transformers"}}
@@ -88,7 +100,7 @@ type Job struct {
 	Workers int    `json:"workers"`
 	Updates int    `json:"updates"` // including the warm-up
 
-	// Link connects two hosts with one worker each. If it is zero, all workers are on one host.
+	// Link connects hosts with one worker each. If it is zero, all workers are on one host.
 	Link slow.Line `json:"-"`
 
 	// Codec is Raw or Half. Each library uses its own implementation.
@@ -108,7 +120,7 @@ func (j Job) String() string {
 	return j.Title
 }
 
-// HasLink reports whether the job runs on two hosts.
+// HasLink reports whether the job runs on several hosts.
 func (j Job) HasLink() bool { return j.Link != slow.Line{} }
 
 // Check returns an error if the job cannot be compared in these ways.
@@ -116,7 +128,7 @@ func (j Job) Check(ways []Way) error {
 	switch {
 	case len(j.Among(ways)) == 0:
 		return fmt.Errorf("-ways: the work %s has only the ways %v", j.Work, j.Among(StepWays))
-	case j.HasLink() && j.Workers != 2:
+	case j.HasLink() && j.Workers != 2 && j.script != shardedScript:
 		return errors.New("-link connects two hosts with one worker each: leave out -n")
 	case j.Codec == Half && j.script != "step.py":
 		return fmt.Errorf("-codec: the work %s cannot compress under DDP: leave out one of the two", j.Work)
@@ -225,7 +237,21 @@ var tunedAllocator = []string{"MALLOC_MMAP_MAX_=0", "MALLOC_TRIM_THRESHOLD_=1717
 
 // Among returns the ways that can train this work.
 func (w Work) Among(ways []Way) []Way {
+	if w.script == shardedScript {
+		return shardedWays(ways)
+	}
 	return slices.DeleteFunc(slices.Clone(ways), func(way Way) bool { return way.script != "" && way.script != w.script })
+}
+
+// shardedWays returns the ways of unchanged scripts, with titles that do not name DDP.
+func shardedWays(ways []Way) (found []Way) {
+	for _, way := range ways {
+		if way.backend == "ddp" {
+			way.Title = strings.Replace(way.Title, "DDP", "script", 1)
+			found = append(found, way)
+		}
+	}
+	return found
 }
 
 // launch returns the words of a host's command that come before the script.
@@ -234,7 +260,7 @@ func (w Way) launch(tools Tools, job Job, h host) []string {
 	torchrun := []string{"--nproc_per_node", workers, "--master_addr", "127.0.0.1", "--master_port", "29500"}
 	ringrun := []string{"-n", workers}
 	if job.HasLink() {
-		torchrun = []string{"--nproc_per_node", "1", "--nnodes", "2", "--node_rank", strconv.Itoa(h.index),
+		torchrun = []string{"--nproc_per_node", "1", "--nnodes", workers, "--node_rank", strconv.Itoa(h.index),
 			"--master_addr", h.first.Addr.String(), "--master_port", "29500"}
 		ringrun = append([]string{"-secret-file", secretFile}, torchrun...)
 	}

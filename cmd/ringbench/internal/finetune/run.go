@@ -21,6 +21,7 @@ import (
 
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/lab"
+	"github.com/ringrun/ringrun/ring/slow"
 )
 
 //go:embed scripts/*.py
@@ -33,6 +34,7 @@ const patience = 10 * time.Minute
 type Run struct {
 	job     Job
 	way     Way
+	link    slow.Line // that the job has asked for, even if the way uses none
 	start   time.Time
 	records []record
 	memory  memoryMeter
@@ -52,11 +54,15 @@ type record struct {
 	Distinct int     // the same, each once
 	Distance float64 // at the end: how far training has moved some of the weights
 	Weights  int     // at the end: how many were trained
+	Needed   int64   // at the end of a sharded work: the bytes that the worker has to send in an update
+
+	Ready []readyGradient // in an update of independent processes, in the order of time
 }
 
 // Run runs a job in a temporary folder, and copies the output of its processes to log. None of them outlives the call.
 // If the job stalls, the error wraps bench.ErrDeadline.
 func (t Tools) Run(ctx context.Context, job Job, way Way, log io.Writer) (*Run, error) {
+	link := job.Link
 	job = way.adapt(job)
 	dir, err := os.MkdirTemp("", "ringbench-")
 	if err != nil {
@@ -79,7 +85,7 @@ func (t Tools) Run(ctx context.Context, job Job, way Way, log io.Writer) (*Run, 
 	defer stop(nil)
 	var launchers sync.WaitGroup
 	output := &transcript{log: log}
-	run := &Run{job: job, way: way, start: time.Now()}
+	run := &Run{job: job, way: way, link: link, start: time.Now()}
 	for _, h := range hosts {
 		cmd, err := t.command(ctx, dir, job, way, h)
 		if err != nil {

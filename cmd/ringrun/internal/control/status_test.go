@@ -81,16 +81,16 @@ func TestStatusTable(t *testing.T) {
 
 // The manual shows the columns of ringrun status in their order, and explains each.
 func TestColumnsAreInTheManual(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/observing.md")
+	page, err := os.ReadFile("../../../../docs/run/watching.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if heads := strings.Join(statusHeads, " "); !strings.Contains(strings.Join(strings.Fields(string(page)), " "), heads) {
-		t.Errorf("docs/observing.md does not show %s", heads)
+		t.Errorf("docs/run/watching.md does not show %s", heads)
 	}
 	for _, head := range statusHeads {
 		if !strings.Contains(string(page), "`"+head+"` |") && !strings.Contains(string(page), "| `"+head+"`") {
-			t.Errorf("docs/observing.md does not explain the column %s", head)
+			t.Errorf("docs/run/watching.md does not explain the column %s", head)
 		}
 	}
 }

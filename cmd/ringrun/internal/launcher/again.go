@@ -22,7 +22,7 @@ import (
 // Slurm ends the workers with their job, and launchers that join a run share its folder.
 func (o *options) identity() (checkpoint, command string) {
 	checkpoint = o.worker.Checkpoint.Dir
-	if checkpoint == "" || o.driver != nil || len(o.join) > 0 || o.nodes > 1 || slurm.InJob() {
+	if checkpoint == "" || o.driver != nil || len(o.join) > 0 || o.nodes > 1 || o.hostRange != nil || slurm.InJob() {
 		return "", ""
 	}
 

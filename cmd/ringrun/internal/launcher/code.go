@@ -28,14 +28,14 @@ func (r *runCode) learn(host string, e agent.Event) {
 // codeFor returns Start.Code for a worker on the host of a connection.
 func (o *options) codeFor(c *agent.Conn, isNewcomer bool) (code agent.Code) {
 	host := c.Host.Name
-	if o.restarts == 0 {
+	if !o.isRestart() {
 		o.code.sums[host] = c.Data.ProgramSum
 	}
 	if o.script == nil {
 		code.Program = c.Prog
 		code.Sum = cmp.Or(o.code.sums[host], c.Data.ProgramSum)
 	}
-	if isNewcomer || o.restarts > 0 {
+	if isNewcomer || o.isRestart() {
 		code.Sources = o.code.sources.For(host)
 	}
 	return code

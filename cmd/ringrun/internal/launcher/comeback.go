@@ -44,7 +44,7 @@ const (
 )
 
 func newComeback(o *options, recs runs.Records) comeback {
-	if o.port == 0 || o.nodes > 1 || o.restarts > 0 || o.step != nil || len(o.hosts) == 0 || !o.hosts[0].Local {
+	if o.port == 0 || o.nodes > 1 || o.hostRange != nil || o.restarts > 0 || o.step != nil || len(o.hosts) == 0 || !o.hosts[0].Local {
 		return comeback{}
 	}
 	c := comeback{active: true, file: recs.PortFile(o.port, append([]string{o.prog}, o.args...))}

@@ -31,7 +31,7 @@ type dialer struct {
 // newDialer returns a dialer that installs the run's version of the program.
 func newDialer(o *options, installer *remote.Installer) *dialer {
 	installer.Sources = &o.code.sources
-	installer.ExpectsHosts = o.hostsFrom != ""
+	installer.ExpectsHosts = o.hostsFrom != "" || o.roster != nil
 	return &dialer{opts: o, out: installer.Out, installer: installer}
 }
 

@@ -33,6 +33,9 @@ type attempt struct {
 	same        []string // the options that all peers share
 }
 
+// isRestart reports whether this launcher has run the workers before.
+func (a attempt) isRestart() bool { return a.firstRun != "" }
+
 // A restart is the result of a job whose workers are all to start again.
 type restart struct{ next attempt }
 
@@ -40,6 +43,13 @@ func (restart) Error() string { return "the workers start again" }
 
 // runAttempts runs jobs until one needs no restart.
 func runAttempts(ctx context.Context, o options, out *console.Printer) error {
+	switch {
+	case o.hostRange != nil && o.endpoint != "":
+		return runAmongNodes(ctx, o, out)
+	case o.hostRange != nil:
+		return runOnList(ctx, o, out)
+	}
+
 	for {
 		err := runJob(ctx, o, out)
 		again, ok := errors.AsType[restart](err)
@@ -61,7 +71,8 @@ func (p *pool) grace() time.Duration {
 // checkRanks ends a job that has lost a fixed rank.
 func (sd *shutdown) checkRanks() {
 	lost := slices.IndexFunc(sd.workers, sd.isLostRank)
-	if !sd.run.Fixed || sd.stopping() || lost < 0 {
+	isFixed := sd.run.Fixed || (sd.opts.hostRange != nil && !sd.untrained)
+	if !isFixed || sd.stopping() || lost < 0 {
 		return
 	}
 
@@ -74,6 +85,8 @@ func (sd *shutdown) checkRanks() {
 
 	sd.out.Merger.Flush()
 	switch o := &sd.opts; {
+	case o.hostRange != nil && w.Reason != life.Asked:
+		sd.fail("rank %d has ended, so all ranks end", rank)
 	case w.Reason >= life.Asked:
 		sd.fail("rank %d was asked to end, so the run stops unfinished", rank)
 	case o.recover:
@@ -97,21 +110,30 @@ func (sd *shutdown) isLostRank(w *worker) bool {
 // restartAfter returns a restart if a job that has ended with err is to have one, and otherwise err.
 func (j *job) restartAfter(err error) error {
 	o := &j.opts
+	if o.hostRange != nil {
+		return j.endRound(err)
+	}
+
 	wasAsked := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.Reason >= life.Asked })
 	hasBegun := slices.ContainsFunc(j.workers, func(w *worker) bool { return w.Called })
 	if err == nil || j.shutdown.stopSignal != 0 || wasAsked || (hasBegun && !j.run.Fixed) || o.restarts >= o.mostRestarts {
 		return err
 	}
 
-	next := attempt{restarts: o.restarts + 1, firstRun: cmp.Or(o.firstRun, j.cred.Run())}
-	next.code = o.code
-	next.pastJobs = append(o.pastJobs, j.charter.ID)
+	next := j.nextAttempt()
+	next.restarts++
 	if o.hasOtherLaunchers() {
 		next.cred, next.joinedAt, next.seat = j.cred, o.join, o.seat
 		next.founderPort, next.same = j.workers[0].slot.port, o.worker.Environ()
 	}
 	j.out.Note("restart %d of %d: all ranks start again, and keep only what the script itself has saved", next.restarts, o.mostRestarts)
 	return restart{next}
+}
+
+// nextAttempt returns what any job that follows this one takes over.
+func (j *job) nextAttempt() attempt {
+	o := &j.opts
+	return attempt{restarts: o.restarts, firstRun: cmp.Or(o.firstRun, j.cred.Run()), code: o.code, pastJobs: append(o.pastJobs, j.charter.ID)}
 }
 
 // recoverEnv returns the variable that makes Python keep a spare; see sitecustomize.py.
@@ -126,7 +148,7 @@ func (o *options) recoverEnv() []string {
 func (n *notices) tellRanks(addr string) {
 	o := &n.opts
 	missing := o.seat.Size - o.n
-	if missing <= 0 || o.step != nil {
+	if missing <= 0 || o.step != nil || o.hostRange != nil {
 		return
 	}
 

@@ -130,6 +130,8 @@ func (j *job) loop(signals <-chan syscall.Signal) error {
 			j.links.settle()
 		case a := <-j.joined.answers:
 			j.joined.answered(a)
+		case why := <-j.opts.recalls:
+			j.shutdown.recall(why)
 		case n := <-j.opts.sizes: // ringrun chaos changes the number of workers
 			j.scheduler.updateHosts([]hosts.Host{{Name: "localhost", Slots: n, Local: true}})
 		}
@@ -260,6 +262,7 @@ func (j *job) exited(i int, e agent.Event) {
 	how := DescribeExit(e)
 	wasStopping := j.stopping()
 	j.run.Exit(&w.Worker, e.Status, e.Signal)
+	j.excuseUntrained(w)
 	w.WasCutOff = w.WasCutOff || e.Unattended || len(j.unreached()) > 0
 	if w.State == life.Finished {
 		j.views.finished[w.id] = true

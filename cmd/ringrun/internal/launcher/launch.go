@@ -8,6 +8,7 @@
 //	job.go, timers.go       the event loop: every event of a run passes job.handle
 //	report.go, trainings.go the events that workers report; package life says what they mean for a worker
 //	pool.go, worker.go      the workers: their IDs and environment
+//	fixed.go, range.go      starting all ranks of a script for torchrun again, on the same hosts or on others
 //	comeback.go             finding the run again that has gone on without this host
 //	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
 //	charter.go, program.go, fetch.go   the options and the files that such a launcher gets from the hosts
@@ -137,7 +138,6 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 			return err
 		}
 	}
-	out.Merger.Many = o.n > console.MostNamed
 	audit, err := openAudit(o.audit)
 	if err != nil {
 		return err
@@ -149,10 +149,16 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	}
 	o.worker.Trace = o.trace.File != ""
 	x := newDialer(&o, &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out})
+	if o.roster != nil {
+		if err := o.roster.choose(ctx, x); err != nil {
+			return err
+		}
+	}
+	out.Merger.Many = o.n > console.MostNamed
 	earlier := &attachment{guard: g, out: out, signals: signals, cache: o.cache, audit: o.audit, hostsFrom: o.hostsFrom, trace: o.trace}
 	hasEarlier, err := x.connect(ctx, earlier)
 	if err != nil {
-		return err
+		return o.connectFailed(ctx, err, out)
 	}
 	if hasEarlier {
 		return earlier.followEarlier(&o)
@@ -176,9 +182,12 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if script != nil {
 		j.background.Go(func() { script.Watch(j.ctx, o.found, j.links.hostLists) })
 	}
+	if o.roster != nil {
+		j.opts.recalls = o.roster.watch(j, x)
+	}
 	err = j.runWithTrace(signals)
 	dir, noHome := runs.BoxFolder(run)
-	if err != nil && noHome == nil && !errors.As(err, new(proc.Interrupted)) && ownfiles.Get(func() bool { return runs.IsFolder(dir) }) {
+	if err != nil && noHome == nil && !j.shutdown.wasRecalled && !errors.As(err, new(proc.Interrupted)) && ownfiles.Get(func() bool { return runs.IsFolder(dir) }) {
 		out.Note("ringrun autopsy %s shows what happened", run)
 	}
 	return j.restartAfter(err)

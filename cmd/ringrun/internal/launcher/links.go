@@ -257,6 +257,7 @@ func (l *links) tendLinks() {
 		}
 	}
 	l.checkAbsentRanks()
+	l.abandonHosts()
 	l.reportDeaths()
 	l.settle()
 

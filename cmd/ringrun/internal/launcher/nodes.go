@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -35,13 +34,16 @@ type torchrunOptions struct {
 	mostRestarts int
 	module       bool
 	standalone   bool
-	nodes        int
+	nodes        int // with a range, its minimum
+	mostNodes    int
 	node         int    // -1: the founder gives it out
 	endpoint     string // host:port; "": the others come by -join, or by Slurm
 	masterHost   string
 	masterPort   int
 	runID        string
 	role         string
+	rdzvConf     []string
+	hostRange    *hostRange // nil unless -nnodes is a range
 
 	shutdownSeconds int
 	rankGrace       time.Duration // replaces -grace once the workers turn out to be scripts for torchrun or Horovod
@@ -59,7 +61,8 @@ func (t *torchrunOptions) settings() settings.Table {
 		{At: &t.mostRestarts, Flag: "max-restarts", Min: "0", Help: "if a rank is lost, restart all ranks, up to `N` times (default: 0, or -restart with -recover)"},
 		{At: &t.module, Flag: "m module", Help: "run PROG as a Python module, like python3 -m"},
 		{At: &t.standalone, Flag: "standalone", Help: "use only this host, even inside a Slurm job"},
-		{At: new(string), Flag: "nnodes", Read: cmdline.As(&t.nodes, parseNodes), Help: "the run has `N` hosts; unless -H or Slurm provides them, start one launcher on each host"},
+		{At: new(string), Flag: "nnodes", Read: t.readNodes, Help: "the run has `N` hosts; with MIN:MAX, all ranks restart on the hosts that remain or arrive. " +
+			"Unless -H or Slurm provides the hosts, start one launcher on each"},
 		{At: &t.node, Flag: "node-rank", Min: "0", Help: "the `INDEX` of this launcher's host among the hosts of -nnodes (default: assigned in order of arrival)"},
 		{At: &t.endpoint, Flag: "rdzv-endpoint", Read: settings.Trim, Help: "the `HOST:PORT` of node 0, at which the launchers of -nnodes meet"},
 		{At: &t.masterHost, Flag: "master-addr", Read: settings.Trim, Help: "the `HOST` part of -rdzv-endpoint; also sets MASTER_ADDR"},
@@ -69,22 +72,30 @@ func (t *torchrunOptions) settings() settings.Table {
 		{At: &t.shutdownSeconds, Flag: "shutdown-timeout", Min: "0", Max: "1000000", Help: "after a signal a rank has so many `SECONDS` to exit " +
 			"(default: -grace if it is given, else TORCH_ELASTIC_SHUTDOWN_TIMEOUT, else 30)"},
 		{At: new(string), Flag: "rdzv-backend", Words: []string{"static", "c10d"}, Help: "accepted for compatibility and ignored: `WORDS`"},
-		{At: new([]string), Flag: "rdzv-conf monitor-interval start-method", Help: "accepted for compatibility with any `VALUE`, and ignored"},
+		{At: &t.rdzvConf, Flag: "rdzv-conf", Help: "`KEY=VALUE`,… for -nnodes MIN:MAX: the seconds to wait for MIN hosts (join_timeout, 600) " +
+			"and then for more (last_call_timeout, 30), and is_host; other keys are ignored"},
+		{At: new([]string), Flag: "monitor-interval start-method", Help: "accepted for compatibility with any `VALUE`, and ignored"},
 		{At: new(bool), Flag: "no-python gloo mpi verbose", Help: "accepted for compatibility and ignored"},
 	})
 }
 
-// parseNodes reads N, or torchrun's MIN:MAX if both are equal.
-func parseNodes(text string) (int, error) {
-	least, most, isRange := strings.Cut(input.Trim(text), ":")
-	n, err := strconv.Atoi(least)
-	switch {
-	case err != nil || n < 1 || n > hosts.MaxWorkers:
-		return 0, fmt.Errorf("expected 1 to %d", hosts.MaxWorkers)
-	case isRange && least != most:
-		return 0, errors.New("expected one number, not a range, because ranks are fixed; hosts can join and leave only if the script uses ringrun.Replica, ringrun.join or hvd.elastic")
+// readNodes reads the value of -nnodes: N, or MIN:MAX.
+func (t *torchrunOptions) readNodes(text string) (string, error) {
+	first, second, isRange := strings.Cut(input.Trim(text), ":")
+	if !isRange {
+		second = first
 	}
-	return n, nil
+
+	least, leastErr := strconv.Atoi(first)
+	most, mostErr := strconv.Atoi(second)
+	switch {
+	case leastErr != nil || mostErr != nil || least < 1 || most > hosts.MaxWorkers:
+		return "", fmt.Errorf("expected 1 to %d, or a range such as 2:4", hosts.MaxWorkers)
+	case least > most:
+		return "", errors.New("expected MIN:MAX, with the smaller number first")
+	}
+	t.nodes, t.mostNodes = least, most
+	return text, nil
 }
 
 // perNode is the value of -nproc-per-node.
@@ -106,7 +117,7 @@ func (n *perNode) Set(text string) error {
 // isOneNode reports whether this launcher keeps to its own host, whatever hosts a Slurm job has.
 func (o *options) isOneNode(c *cli.Command) bool {
 	named := c.IsSet("H") || c.IsSet("hostfile")
-	return !named && (o.standalone || o.nodes == 1 || c.IsSet("node-rank"))
+	return !named && (o.standalone || o.mostNodes == 1 || c.IsSet("node-rank"))
 }
 
 // chooseRankGrace returns the value for rankGrace.
@@ -142,6 +153,8 @@ func (o *options) parseTorchrun(c *cli.Command) error {
 		return console.Usagef("-recover needs Linux; use -max-restarts N to restart all ranks instead")
 	case o.standalone && (o.nodes > 1 || startsAll):
 		return console.Usagef("-standalone means this host alone, but other options ask for more hosts: leave it out")
+	case o.mostNodes > o.nodes && !o.standalone:
+		return o.parseRange(c, startsAll || c.IsSet("H") || c.IsSet("hostfile"))
 	case o.node >= max(o.nodes, 1):
 		return console.Usagef("-node-rank %d: must be less than -nnodes, which is %d", o.node, max(o.nodes, 1))
 	case o.nodes > 0 && startsAll && o.nodes != len(o.hosts):
@@ -217,12 +230,10 @@ func (o *options) meetNodes(ctx context.Context, recs runs.Records, note func(st
 
 // approachEndpoint prepares node 0 to listen at the endpoint, and lets any other node wait for that.
 func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note func(string, ...any)) error {
-	addrs, err := net.DefaultResolver.LookupHost(ctx, o.masterHost)
+	addrs, own, err := o.resolveEndpoint(ctx)
 	if err != nil {
-		return fmt.Errorf("resolve the host name of node 0: %w", err)
+		return err
 	}
-	slices.SortStableFunc(addrs, func(a, b string) int { return strings.Count(a, ":") - strings.Count(b, ":") }) // IPv4 first
-	own := slices.IndexFunc(addrs, func(addr string) bool { return !hosts.IsForeign(addr) })
 	if o.node < 0 && own >= 0 && claimPort(recs, o.masterPort) {
 		o.node = 0
 	}
@@ -233,6 +244,22 @@ func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note 
 	}
 
 	o.founderPort = o.masterPort
+	o.bindEndpoint(addrs, own)
+	return nil
+}
+
+// resolveEndpoint returns the addresses of the endpoint's host, and the index of one that this host has, or -1.
+func (o *options) resolveEndpoint(ctx context.Context) (addrs []string, own int, err error) {
+	addrs, err = net.DefaultResolver.LookupHost(ctx, o.masterHost)
+	if err != nil {
+		return nil, -1, fmt.Errorf("resolve the host name of node 0: %w", err)
+	}
+	slices.SortStableFunc(addrs, func(a, b string) int { return strings.Count(a, ":") - strings.Count(b, ":") }) // IPv4 first
+	return addrs, slices.IndexFunc(addrs, func(addr string) bool { return !hosts.IsForeign(addr) }), nil
+}
+
+// bindEndpoint makes this host listen where others expect the endpoint, given the results of resolveEndpoint.
+func (o *options) bindEndpoint(addrs []string, own int) {
 	switch {
 	case o.own.bind != "":
 	case own < 0: // a router or a cloud forwards it
@@ -242,7 +269,6 @@ func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note 
 	default:
 		o.own.bind = addrs[own]
 	}
-	return nil
 }
 
 // claimPort reports whether this is the first launcher of this host to ask for a port. The claim ends with the process.
@@ -289,6 +315,10 @@ func (o *options) awaitEndpoint(ctx context.Context, recs runs.Records, note fun
 			return err
 		}
 	}
+	return o.unknownSecret()
+}
+
+func (o *options) unknownSecret() error {
 	return fmt.Errorf("node 0 listens at %s, but its secret is not known here. Unlike torchrun, ringrun requires a shared secret: "+
 		"give all nodes the same RINGRUN_SECRET (openssl rand -hex 32) or -secret-file, or start them from one host with -H", o.endpoint)
 }

@@ -93,6 +93,9 @@ type options struct {
 
 	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
+
+	roster  *roster       // nil unless this launcher chooses the hosts of each round; see range.go
+	recalls <-chan string // delivers a reason to end the round
 }
 
 // A program is the part of the command line from PROG on.
@@ -122,7 +125,7 @@ func (o *options) settings() settings.Table {
 			"they get backups, and ringrun attach fetches them"},
 		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
 			"an address that all hosts can reach)"},
-		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must call elastic.Run, Replica.batches or ringrun.join within this `TIME`; 0: no limit"},
+		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must join the run within this `TIME`, which includes loading its data; 0: no limit"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace a worker that dies, unless its slot has recently lost more than " +
 			"`N` workers; -restart never turns replacement off"},
 		{At: &o.lease, Flag: "lease", Min: "2s", Help: "stop the workers of a host that has had no contact with " +

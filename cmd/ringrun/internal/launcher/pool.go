@@ -169,16 +169,7 @@ func (p *pool) newID(i int, h hosts.Host) string {
 // hostID returns a name based on the host, for a worker that joins another launcher's run: numbers would
 // collide, since each launcher counts from 0. Further workers of that host get a numeric suffix.
 func (p *pool) hostID(h hosts.Host) string {
-	name := h.Address()
-	if h.Local {
-		name, _ = os.Hostname()
-	}
-	if first, _, _ := strings.Cut(name, "."); strings.Trim(first, "0123456789") != "" { // else it is an address
-		name = first
-	}
-	const longest = 32
-	name = proc.ShellSafe(name)
-	name = cmp.Or(strings.Trim(name[:min(len(name), longest)], "-."), "p")
+	name := shortHostName(h)
 	taken := slices.Clone(p.opts.there)
 	for _, w := range p.workers {
 		taken = append(taken, runs.ShortName(w.id))
@@ -188,6 +179,20 @@ func (p *pool) hostID(h hosts.Host) string {
 		unique = fmt.Sprintf("%s.%d", name, n)
 	}
 	return unique
+}
+
+// shortHostName returns the name of a host in a form that fits into an ID.
+func shortHostName(h hosts.Host) string {
+	name := h.Address()
+	if h.Local {
+		name, _ = os.Hostname()
+	}
+	if first, _, _ := strings.Cut(name, "."); strings.Trim(first, "0123456789") != "" { // else it is an address
+		name = first
+	}
+	const longest = 32
+	name = proc.ShellSafe(name)
+	return cmp.Or(strings.Trim(name[:min(len(name), longest)], "-."), "p")
 }
 
 // env returns the variables that a worker reads with elastic.FromEnv, except the bind address, which its agent
@@ -214,7 +219,7 @@ func (p *pool) env(w *worker) []string {
 	if m.StartTimeout = 10000 * time.Hour; o.startWait > 0 {
 		m.StartTimeout = o.startWait + late + time.Minute // so that the launcher's timeout fires first
 	}
-	if o.restarts > 0 && len(o.join) > 0 {
+	if (o.isRestart() || o.hostRange != nil) && len(o.join) > 0 {
 		m.JoinWait = m.StartTimeout // the founder's launcher starts again in its own time
 	}
 	c.Grace -= c.Grace / 10 // so that the worker gives up before it is killed

@@ -50,6 +50,7 @@ func (j *job) report(i int, line []byte, at time.Time) {
 			j.shutdown.fail("-secure: the program would send its gradients unmasked: build it with this version of ringrun, and let it call elastic.FromEnv")
 			j.shutdown.kill()
 		}
+		j.shutdown.checkRange()
 		j.notices.listens(w)
 		if j.starter.lastListening = time.Now(); j.firstTook == 0 {
 			j.firstTook = time.Since(w.began)
@@ -81,6 +82,7 @@ func (j *job) report(i int, line []byte, at time.Time) {
 		j.views.firstTrained = cmp.Or(j.views.firstTrained, r.Epoch)
 		j.notices.tellViews(false)
 	case event.Fixed, event.Resizable:
+		j.shutdown.checkRange()
 		j.shutdown.checkRanks()
 		j.scheduler.fill() // hosts may have been added meanwhile
 	case event.Draining:

@@ -33,6 +33,8 @@ type shutdown struct {
 	broken  bool   // the job as a whole has failed
 	failure string // the reason for that, or why stopSignal was no request
 
+	wasRecalled bool // that reason came from options.recalls
+
 	isStopInherited bool // another launcher has begun the shutdown
 	wasStopped      bool // it did so before this launcher came
 }

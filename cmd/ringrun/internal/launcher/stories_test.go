@@ -11,7 +11,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
-// The rules of docs/running.md, each as one story in a simulated world.
+// The rules of the pages in docs/run, each as one story in a simulated world.
 
 // train starts a job, and waits for its first step.
 func (w *world) train(from *simHost) *simLauncher {

@@ -73,7 +73,7 @@ func (p *pool) torchrunEnv(w *worker) []string {
 	set("ROLE_NAME", cmp.Or(p.opts.role, "default"))
 	set("ROLE_RANK", rank)
 	set("ROLE_WORLD_SIZE", size)
-	set("MASTER_ADDR", cmp.Or(p.opts.masterHost, os.Getenv("MASTER_ADDR"), p.masterAddr()))
+	set("MASTER_ADDR", p.masterAddr())
 	set("MASTER_PORT", p.masterPort())
 	set("TORCHELASTIC_RUN_ID", cmp.Or(p.opts.runID, p.opts.firstRun, p.cred.Run()))
 	set("TORCHELASTIC_RESTART_COUNT", restarts)
@@ -100,7 +100,7 @@ func (p *pool) workersBeside(w *worker) int {
 
 // restartLimit returns how often a worker may start again: with all ranks in a script for torchrun, and otherwise alone.
 func (o *options) restartLimit() int {
-	if o.script != nil && !o.script.ImportsRingrun() {
+	if o.hostRange != nil || (o.script != nil && !o.script.ImportsRingrun()) {
 		return o.mostRestarts
 	}
 	return o.restart
@@ -118,6 +118,11 @@ func torchrunVariables(env []string) (names []string) {
 
 // masterAddr returns the name or the address of the host of rank 0.
 func (p *pool) masterAddr() string {
+	// With a roster, the host that the user has named may be lost.
+	if named := cmp.Or(p.opts.masterHost, os.Getenv("MASTER_ADDR")); named != "" && p.opts.roster == nil {
+		return named
+	}
+
 	if step := p.opts.step; step != nil && len(step.Nodes()) > 0 {
 		return step.Nodes()[0]
 	}

@@ -24,7 +24,7 @@ type judge struct {
 	isOutcomeKnown bool
 }
 
-// ExitStatus tells users what verdict decides. The help, the manual page and docs/running.md all take it from here.
+// ExitStatus tells users what verdict decides. The help, the manual page and docs/run/stopping.md all take it from here.
 const ExitStatus = "The exit status is 0 if at least -min-n peers have finished and no worker has failed, " +
 	"or if all workers have left in time after SIGTERM. A worker that exits with an error counts as failed, " +
 	"unless -restart allows a replacement and the error came before the end of the last step. " +

@@ -41,13 +41,22 @@ func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
 		return answer{Failed: true}, nil, err
 	}
 
-	// A peer whose script has ended also gathers. The empty all-reduce turns that into a mismatch.
-	guard := c.Start(allreduce.Of(make([]int32, 1)), allreduce.Min)
-	all, err := c.Gather(ctx, mine)
-	a, err := outcome(errors.Join(err, guard.Wait(ctx)))
+	if p.lockstep && !p.updating { // the roll call is where fast peers wait for slow ones
+		defer p.guide.Waiting()()
+	}
+
+	all, err := guardedGather(ctx, c, mine)
+	a, err := outcome(err)
 	a.Rank = c.Rank()
 	a.Writes = p.guide.WritesResult() || p.guide.SavesCopy()
 	return a, all, err
+}
+
+// guardedGather is Comm.Gather. A peer whose script has ended also gathers, and an empty all-reduce turns that into a mismatch.
+func guardedGather(ctx context.Context, c *allreduce.Comm, mine []byte) ([][]byte, error) {
+	guard := c.Start(allreduce.Of(make([]int32, 1)), allreduce.Min)
+	all, err := c.Gather(ctx, mine)
+	return all, errors.Join(err, guard.Wait(ctx))
 }
 
 // add sums regions of the shared memory over all peers, in place.

@@ -29,6 +29,13 @@ import (
 // Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap,
 // judge, unverified and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
 //
+// A script that takes its local steps in lockstep sends next once in a round, and then:
+//
+//	poll                   ──▶    answers whether the round is to be cut short
+//	round: its positions   ──▶    averages the weights, and answers with the fate of the round
+//	rebase, moments        ──▶    adopts the script's weights; makes one peer's optimizer state that of the checkpoints
+//	drop                   ──▶    returns to the weights of the last round; next commits this one instead
+//
 // Before it answers, the peer may give orders, each of which the script confirms with done: stage, uncover, get, set, get-annex,
 // set-annex, lend, borrow and compute.
 
@@ -50,6 +57,8 @@ type request struct {
 
 	EntersAtOnce bool   // join: the script computes nothing before enter, so a newcomer needs no trained weights yet
 	Lends        bool   // join: the script obeys the orders lend and borrow
+	Lockstep     bool   // join: see lockstep.go
+	Planned      int    // with any request up to enter: the local steps of the whole run, if they are known
 	Prepares     bool   // enter: see prepareGradients
 	Digest       string // enter: of the samples of a named set
 	StreamLength int    // step, passes: the samples that the script's stream has in this epoch, once it has ended
@@ -67,6 +76,7 @@ type request struct {
 	Expected float64     // step: the sum of the ballots' amounts that the gradients are weighted for
 	Loss     number      // step, again, and with Took: times the weights of the passes
 	Regions  []tensor    // add
+	Round    *round      // round
 	Kinds    []int       // judge; see elastic.Guide.Judge
 
 	Remapped    []region // with any line
@@ -128,6 +138,10 @@ type answer struct {
 	Early  bool  `json:"early,omitempty"`  // to next: ready is worth a message
 	Mixed  bool  `json:"mixed,omitempty"`  // to next: the processors of the peers round differently
 
+	Length int  `json:"length,omitempty"` // to next: the most local steps of the round
+	Cuts   bool `json:"cuts,omitempty"`   // to poll
+	Fate   fate `json:"fate,omitempty"`   // to round and drop
+
 	Means   *means   `json:"means,omitempty"`   // to step and again; nil: the script must not update
 	Passes  []pass   `json:"passes,omitempty"`  // to passes; none: the epoch has ended
 	Samples [][]int  `json:"samples,omitempty"` // to ahead
@@ -146,10 +160,11 @@ type verdict struct {
 type options struct {
 	Newcomer bool `json:"newcomer"`
 	Resumes  bool `json:"resumes"`
-	Local    bool `json:"local"`  // peers take local steps
-	Scale    bool `json:"scale"`  // the batch grows with the number of peers
-	Strict   bool `json:"strict"` // peers that differ end the run
-	Secure   bool `json:"secure"` // sums are masked
+	Local    bool `json:"local"`   // peers take local steps
+	Scale    bool `json:"scale"`   // the batch grows with the number of peers
+	Strict   bool `json:"strict"`  // peers that differ end the run
+	Secure   bool `json:"secure"`  // sums are masked
+	Flushes  bool `json:"flushes"` // the last round must be whole, for a checkpoint or for the residuals of a codec
 }
 
 // progress is the result of elastic.Guide.Progress.

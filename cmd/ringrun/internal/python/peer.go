@@ -33,6 +33,8 @@ type peer struct {
 	mixed    bool            // see answer.Mixed
 	isUnlike bool            // see request.Unlike
 	rounds   rounds
+	lockstep bool         // see request.Lockstep
+	planned  int          // see request.Planned
 	team     adapter.Team // the last one that the script was told of
 	sets     setNews      // likewise
 
@@ -55,6 +57,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	}
 	p := &peer{group: &group{Group: g, model: m}, guide: elastic.GuideOf(g), script: s, model: m}
 	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale", Strict: cfg.OnDivergence == "stop", Secure: cfg.Secure > 0}
+	p.options.Flushes = cfg.Checkpoint.Dir != "" || g.Method() != nil
 
 	p.loss = adapter.NewMean("loss", func() (float64, error) {
 		loss := s.request.Loss
@@ -76,6 +79,11 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		p.amount = adapter.NewMean("amount", p.ownAmount)
 		c.Means = append(c.Means, p.amount)
 		c.WithholdsMoments = true
+	}
+	if s.request.Lockstep {
+		p.lockstep = true
+		p.guide.ChooseRounds()
+		c.Means = nil // the loss travels with the scripts' roll call
 	}
 	p.adapter = adapter.New(p.group, m, c)
 	if m.adapter = p.adapter; m.buffers != nil {
@@ -131,6 +139,10 @@ func (p *peer) serve(ctx context.Context) error {
 			err = p.step(ctx)
 		case "passes":
 			err = p.epoch(ctx)
+		case "round":
+			err = p.endRound(ctx)
+		case "drop":
+			err = p.dropRound(ctx)
 		case "sum":
 			err = p.sum(ctx)
 		case "stop":
@@ -178,6 +190,12 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			a.Verdict.Rank, a.Verdict.Prevailing, a.Verdict.Outcome = p.guide.Judge(r.Kinds)
 		case "gather":
 			a, payload, err = p.gather(ctx)
+		case "poll":
+			a.Cuts = p.guide.ShouldEndRound()
+		case "rebase":
+			err = p.rebase()
+		case "moments":
+			a, err = outcome(p.adapter.GuidedRound().ShareOptimizer(ctx, p.group.comm))
 		case "add":
 			a, err = p.add(ctx)
 		default:
@@ -202,6 +220,7 @@ func (p *peer) receive() error {
 		if r.Disturbance != "" {
 			p.adapter.Host().Disturb(r.Disturbance)
 		}
+		p.planned = max(p.planned, r.Planned)
 		p.isUnlike = p.isUnlike || r.Unlike
 		if r.Complaint != "" {
 			p.guide.Insist(r.Complaint)

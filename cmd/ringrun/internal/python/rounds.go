@@ -8,8 +8,8 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 )
 
-// With local steps the peer deals out the samples. A batch of the script is a pass, and a loop over its sampler is a call
-// of Group.Shards.
+// With local steps the peer deals out the samples, unless the scripts go in lockstep. A batch of the script is a pass, and a
+// loop over its sampler is a call of Group.Shards.
 
 // A pass tells the script what to compute, and what to do with the gradients.
 type pass struct {

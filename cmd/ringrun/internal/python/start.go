@@ -168,7 +168,7 @@ func (p *peer) enter(ctx context.Context) error {
 		p.group.SetDataDigest([]byte(digest), nil)
 	}
 
-	if p.script.request.Prepares {
+	if p.script.request.Prepares && !p.lockstep {
 		p.prepareGradients()
 	}
 	if err := p.guide.Enter(ctx, p.samples); err != nil {

@@ -61,6 +61,9 @@ func (p *peer) next(ctx context.Context) error {
 	}
 
 	a := answer{Rank: rank, Shares: shares, Side: p.adapter.Side(), Mixed: p.mixed}
+	if p.lockstep {
+		a.Length = p.guide.RoundLength(p.planned)
+	}
 	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.options.Secure && !p.isPrivate() {
 		a.Early = c.Size() > 1 && !c.AtOnce() && !p.adapter.Host().Sums(c)
 	}

@@ -85,7 +85,7 @@ func (g *group) agree(ctx context.Context, mine call) ([]call, error) {
 	return calls, nil
 }
 
-// collective runs a collective, and returns the length of its output.
+// collective runs a collective that is not a piece, and returns the length of its output.
 func (p *peer) collective(ctx context.Context, w *world, r *request, memory []byte) (int, error) {
 	g := w.group(r.group)
 	switch {
@@ -93,8 +93,6 @@ func (p *peer) collective(ctx context.Context, w *world, r *request, memory []by
 		return 0, errNoGroup
 	case r.kind == kindReduce:
 		return r.input, p.reduce(ctx, w, g, r, memory[:r.input])
-	case r.kind == kindReduceScatter:
-		return g.reduceScatter(ctx, r, memory[:r.input])
 	case r.kind == kindBroadcast:
 		return len(memory), g.broadcast(ctx, r, memory)
 	case r.kind == kindGather:
@@ -172,27 +170,6 @@ func addData[T allreduce.Number](x allreduce.Vector, calls []call) {
 			sum[i] += term[i]
 		}
 	}
-}
-
-// reduceScatter leaves the reduction of this rank's part at the start of memory, and returns its length.
-func (g *group) reduceScatter(ctx context.Context, r *request, memory []byte) (int, error) {
-	if _, err := g.agree(ctx, call{text: r.text}); err != nil {
-		return 0, err
-	}
-
-	length := len(memory) / len(g.positions)
-	byPosition := memory
-	if !slices.IsSorted(g.positions) {
-		byPosition = make([]byte, len(memory))
-		for rank, position := range g.positions {
-			copy(byPosition[position*length:], memory[rank*length:][:length])
-		}
-	}
-
-	if err := g.comm.ReduceScatter(ctx, allreduce.Over(byPosition, r.element), r.op, nil); err != nil {
-		return 0, err
-	}
-	return copy(memory, byPosition[g.comm.Rank()*length:][:length]), nil
 }
 
 func (g *group) broadcast(ctx context.Context, r *request, memory []byte) error {

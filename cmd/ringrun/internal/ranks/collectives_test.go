@@ -14,8 +14,26 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// onEachRank runs a script on three ranks whose ring has another order than they have.
+// onEachRank is onEachServer for a script that waits for each of its requests.
 func onEachRank(t *testing.T, script func(rank int, do func(r request, memory []byte) result)) {
+	onEachServer(t, func(rank int, s *server) {
+		script(rank, func(r request, memory []byte) result { return begin(t, s, r, memory)() })
+	})
+}
+
+// begin starts a request, and returns the function that waits for its result.
+func begin(t *testing.T, s *server, r request, memory []byte) func() result {
+	e := &entry{request: &r, memory: memory, done: make(chan struct{})}
+	run := s.schedule(t.Context(), e, new(wait))
+	go func() { e.finish(run()) }()
+	return func() result {
+		<-e.done
+		return e.result
+	}
+}
+
+// onEachServer runs a script on three ranks whose ring has another order than they have.
+func onEachServer(t *testing.T, script func(rank int, s *server)) {
 	ids := []string{"a", "b", "c"}
 	net := ringtest.NewNet(ringtest.Options{})
 
@@ -39,12 +57,7 @@ func onEachRank(t *testing.T, script func(rank int, do func(r request, memory []
 			var p peer
 			p.world.Store(w)
 
-			script(rank, func(r request, memory []byte) result {
-				if r.kind.isCollective() {
-					return p.execute(ctx, &r, memory)
-				}
-				return w.post(&r, memory, new(wait))()
-			})
+			script(rank, newServer(nil, nil, &p))
 		})
 	}
 	all.Wait()
@@ -99,6 +112,37 @@ func TestMismatchLeavesTheRingUsable(t *testing.T) {
 		x := []int32{int32(rank)}
 		if res := do(request{kind: kindReduce, element: allreduce.Int32, input: 4}, allreduce.Of(x).Bytes()); res.err != nil || x[0] != 3 {
 			t.Errorf("rank %d: the sum is %v, %v", rank, x, res.err)
+		}
+	})
+}
+
+// TestPieces has all pieces of two collectives in progress at once. The ranks disagree about the first, and have
+// different numbers of pieces for it.
+func TestPieces(t *testing.T) {
+	const pieces, length = 20, 5000
+	part := func(rank, index int) []byte { return bytes.Repeat([]byte{byte(rank*pieces + index)}, length) }
+
+	onEachServer(t, func(rank int, s *server) {
+		var refused, gathered []func() result
+		for i := range 2 + rank {
+			r := request{kind: kindReduceScatter, element: allreduce.Uint8, tag: int64(i), input: 3, text: "abc"[rank:]}
+			refused = append(refused, begin(t, s, r, make([]byte, 3)))
+		}
+		var regions [pieces][3 * length]byte
+		for i := range pieces {
+			r := request{kind: kindAllGather, tag: int64(i), input: copy(regions[i][:], part(rank, i))}
+			gathered = append(gathered, begin(t, s, r, regions[i][:]))
+		}
+
+		for i, await := range refused {
+			if err := await().err; err == nil || !strings.Contains(err.Error(), "different collectives") {
+				t.Errorf("rank %d, piece %d of the disputed collective: %v", rank, i, err)
+			}
+		}
+		for i, await := range gathered {
+			if err := await().err; err != nil || !bytes.Equal(regions[i][:], slices.Concat(part(0, i), part(1, i), part(2, i))) {
+				t.Errorf("rank %d: piece %d is wrong; error: %v", rank, i, err)
+			}
 		}
 	})
 }

@@ -145,13 +145,13 @@ const (
 	slowestLook = 10 * time.Second
 )
 
-// watchDeadlock closes the ring if a wait of this rank turns out to be part of a deadlock.
+// watchDeadlock breaks the ring if a wait of this rank turns out to be part of a deadlock.
 func (p *peer) watchDeadlock(ctx context.Context, w *world, waiting *wait) {
 	for pause := firstLook; proc.Sleep(ctx, pause) == nil && !waiting.over.Load(); pause = min(2*pause, slowestLook) {
 		if all := p.askActivities(ctx, w); deadlocked(all) {
 			err := deadlockError(all)
 			w.verdict.Store(&err)
-			w.all.comm.Close()
+			w.all.comm.Abort(err) // Close would not wake the ranks that wait for others than this one
 			return
 		}
 	}

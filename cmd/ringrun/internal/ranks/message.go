@@ -25,6 +25,7 @@ const (
 	// Collectives. Those of one group run in the order of their requests.
 	kindReduce        kind = iota // the input is replaced by its reduction
 	kindReduceScatter             // the input has an equal part for each rank, and the output is the reduction of this rank's
+	kindAllGather                 // the inputs are equally long, and the output has those of all ranks
 	kindBroadcast                 // the region receives the input of the rank other
 	kindGather                    // the output is the length of each rank's input, in 8 bytes, and then the inputs
 	kindExchange                  // see exchange
@@ -51,6 +52,8 @@ const (
 
 func (k kind) isCollective() bool { return k <= kindEnd }
 
+func (k kind) isPiece() bool { return k == kindReduceScatter || k == kindAllGather }
+
 // A request is a message from the script.
 type request struct {
 	number  uint64 // counts from 1
@@ -58,7 +61,7 @@ type request struct {
 	at      int    // the offset of the region
 	size    int    // its bytes
 	input   int    // bytes
-	tag     int64  // of a message; in kindReduce it marks gradients, and a positive one identifies their bucket
+	tag     int64  // of a message or a piece; in kindReduce it marks gradients, and a positive one identifies their bucket
 	group   int    // 0: all ranks
 	other   int    // a rank of that group
 	kind    kind

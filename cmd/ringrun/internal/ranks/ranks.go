@@ -6,6 +6,7 @@
 //	ranks.go        joining and leaving the run
 //	world.go        which peer has which rank, and groups of ranks
 //	collectives.go  the collectives, and the check that all ranks call the same one
+//	pieces.go       all-gather and reduce-scatter, whose pieces overlap
 //	gradients.go    codecs
 //	mail.go         send and receive
 //	store.go        the key-value store
@@ -87,6 +88,14 @@ type hello struct {
 // leastSilence replaces the default of -silence. The loss of a fixed rank ends the run, so it is worth waiting.
 const leastSilence = time.Minute
 
+// Silence returns the time after which a silent rank counts as lost.
+func Silence(cfg elastic.Config) time.Duration {
+	if silence := cfg.Settings().Only("silence")[0]; cfg.Silence == 0 || silence.String() == silence.Default {
+		return leastSilence
+	}
+	return cfg.Silence
+}
+
 // GraceEnv names the variable that replaces -grace for such a script, which saves its state itself.
 const GraceEnv = "RINGRUN_RANK_GRACE"
 
@@ -138,9 +147,7 @@ func (p *peer) run(ctx context.Context, h *hello, listens chan<- struct{}) error
 		return err
 	}
 
-	if silence := cfg.Settings().Only("silence")[0]; cfg.Silence == 0 || silence.String() == silence.Default {
-		cfg.Silence = leastSilence
-	}
+	cfg.Silence = Silence(cfg)
 	if grace, err := time.ParseDuration(os.Getenv(GraceEnv)); err == nil {
 		cfg.Grace = grace
 	}

@@ -19,6 +19,7 @@ type server struct {
 
 	// These belong to the goroutine that reads.
 	tails   map[int]chan struct{} // by group: closed when its last collective has ended
+	pieces  map[int]*piece        // by group: its last collective, if that is a piece
 	journal *journal              // nil while the script has no spare
 	last    uint64                // the number of the last request
 	steps   uint64
@@ -32,7 +33,7 @@ type server struct {
 }
 
 func newServer(conn io.ReadWriter, memory []byte, p *peer) *server {
-	return &server{conn: conn, memory: memory, peer: p, tails: map[int]chan struct{}{}, running: map[uint64]*wait{}}
+	return &server{conn: conn, memory: memory, peer: p, tails: map[int]chan struct{}{}, pieces: map[int]*piece{}, running: map[uint64]*wait{}}
 }
 
 // serve returns when the script and its spare are gone.
@@ -111,10 +112,15 @@ func (s *server) schedule(ctx context.Context, e *entry, waiting *wait) func() r
 		}
 	}
 
+	if r.kind.isPiece() {
+		return s.schedulePiece(ctx, e, waiting)
+	}
+
 	var before chan struct{}
 	if r.kind.isCollective() {
 		before = s.tails[r.group]
 		s.tails[r.group] = e.done
+		delete(s.pieces, r.group)
 		p.world.Load().countCollective(r.group, waiting)
 	}
 	return func() result {
@@ -122,6 +128,30 @@ func (s *server) schedule(ctx context.Context, e *entry, waiting *wait) func() r
 			<-before
 		}
 		return p.execute(ctx, r, e.memory)
+	}
+}
+
+// schedulePiece is schedule for a piece. The pieces of one collective overlap, but end in their order.
+func (s *server) schedulePiece(ctx context.Context, e *entry, waiting *wait) func() result {
+	r, p, own := e.request, s.peer, newPiece()
+	before, previous := s.tails[r.group], s.pieces[r.group]
+	s.tails[r.group], s.pieces[r.group] = e.done, own
+	if r.tag == 0 {
+		previous = nil
+		p.world.Load().countCollective(r.group, waiting)
+	}
+
+	return func() result {
+		if previous != nil {
+			<-previous.started
+			defer func() { <-before }()
+		} else if before != nil {
+			<-before
+		}
+
+		w := p.world.Load() // only now, since an earlier collective may have switched the ring
+		length, err := own.run(ctx, w.group(r.group), previous, r, e.memory)
+		return result{length: length, err: p.explain(ctx, w, err)}
 	}
 }
 

@@ -61,7 +61,7 @@ type world struct {
 	progress *progress
 
 	pinned  bool                  // it has had messages or subgroups; guarded by peer.switching
-	verdict atomic.Pointer[error] // why this peer has closed the ring
+	verdict atomic.Pointer[error] // why this peer has broken the ring
 
 	mu     sync.Mutex
 	groups map[int]*group

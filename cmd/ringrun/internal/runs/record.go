@@ -63,10 +63,13 @@ func OpenRecords() Records {
 
 // Ledger returns the file in which the owner's peers on this host keep the used tickets and forgotten guests of a
 // run, or "" if there is no folder for it. It exists only if there are any, and outlives the run, since the secret may.
-func (r Records) Ledger(run string) string {
+func (r Records) Ledger(run string) string { return r.PrivateFile(run + ".ledger") }
+
+// PrivateFile returns the path for a file that only this user can read, or "" if there is no folder for it.
+func (r Records) PrivateFile(name string) string {
 	for _, d := range r.Dirs {
 		if privateFolder(d) == nil {
-			return filepath.Join(d, run+".ledger")
+			return filepath.Join(d, name)
 		}
 	}
 	return ""

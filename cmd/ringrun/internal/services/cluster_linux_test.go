@@ -29,7 +29,7 @@ const (
 	home   = "/home/ada"
 )
 
-// binDir has ringrun and the Go programs trainer and adder. All hosts see it.
+// binDir has ringrun and the Go programs trainer, adder and rank. All hosts see it.
 var binDir string
 
 func TestMain(m *testing.M) {
@@ -52,7 +52,7 @@ var buildPrograms = sync.OnceValue(func() (err error) {
 	if !*enabled { // the packages that go test has compiled will do
 		setting = "CGO_ENABLED=" + os.Getenv("CGO_ENABLED")
 	}
-	return goBuild(setting, binDir, "../..", "../../testdata/trainer", "./testdata/adder")
+	return goBuild(setting, binDir, "../..", "../../testdata/trainer", "./testdata/adder", "./testdata/rank")
 })
 
 func goBuild(setting, dir string, packages ...string) error {

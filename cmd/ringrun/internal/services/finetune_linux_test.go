@@ -13,10 +13,10 @@ import (
 	"testing"
 )
 
-// oneFineTune keeps the two forms of TestFineTune apart. Each keeps all processors busy.
+// oneFineTune keeps the forms of TestFineTune and the sharded examples apart. Each keeps all processors busy.
 var oneFineTune sync.Mutex
 
-// TestFineTune runs the example of docs/elastic.md with a pretrained model, while a host loses power and another joins.
+// TestFineTune runs the example of docs/pytorch/trainer.md with a pretrained model, while a host loses power and another joins.
 func TestFineTune(t *testing.T) {
 	notShort(t)
 	for name, option := range map[string]string{"full": "", "lora": "--lora"} {

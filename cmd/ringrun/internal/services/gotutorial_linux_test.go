@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-const goTutorial = repository + "/docs/tutorial-go.md"
+const goTutorial = repository + "/docs/go/tutorial.md"
 
-// TestTutorialForGo is TestTutorial for docs/tutorial-go.md.
+// TestTutorialForGo is TestTutorial for docs/go/tutorial.md.
 func TestTutorialForGo(t *testing.T) {
 	laptop, _ := newSSHHosts(t)
 	page := readFile(t, goTutorial)

@@ -11,11 +11,11 @@ import (
 
 const repository = "../../../.."
 
-// TestTutorial types the commands of docs/tutorial.md on a laptop that reaches a server by ssh, and waits for each line
+// TestTutorial types the commands of docs/pytorch/tutorial.md on a laptop that reaches a server by ssh, and waits for each line
 // of output that the page shows. With -v it prints the complete output, from which the page can be updated.
 func TestTutorial(t *testing.T) {
 	laptop, _ := newSSHHosts(t)
-	page := readFile(t, repository+"/docs/tutorial.md")
+	page := readFile(t, repository+"/docs/pytorch/tutorial.md")
 
 	user := &tutorialUser{host: laptop}
 	user.install(codeBlocks(page, "sh")[0])
@@ -41,11 +41,11 @@ func TestTutorial(t *testing.T) {
 	}
 }
 
-// TestReadmeScripts runs the first Python script of the README and of torchrun.md with that page's command,
+// TestReadmeScripts runs the first Python script of the README and of pytorch/torchrun.md with that page's command,
 // for fewer steps.
 func TestReadmeScripts(t *testing.T) {
 	laptop := newCluster(t).add("laptop", "laptop")
-	for name, path := range map[string]string{"train.py": "/README.md", "ddp.py": "/docs/torchrun.md"} {
+	for name, path := range map[string]string{"train.py": "/README.md", "ddp.py": "/docs/pytorch/torchrun.md"} {
 		page := readFile(t, repository+path)
 		shortened := regexp.MustCompile(`(range\(|epochs=)[\d_]+`).ReplaceAllString(codeBlocks(page, "python")[0], "${1}2")
 		laptop.put(name, shortened)

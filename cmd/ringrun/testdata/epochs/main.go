@@ -1,4 +1,4 @@
-// Epochs is the loop of "What one peer does" in docs/training.md. It evaluates after each epoch, saves the best
+// Epochs is the loop of "Evaluating and stopping early" in docs/go/shards.md. It evaluates after each epoch, saves the best
 // model, and stops early: its validation loss falls until epoch 10, and rises after it.
 package main
 

@@ -9,7 +9,7 @@ from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsInd
 import torch
 from torch.utils.data import DataLoader
 
-from ..core import compatibility, devices, sums, world
+from ..core import compatibility, devices, rounds, sums, world
 from ..core.environment import check_accelerate, find_ringrun
 from ..core.errors import refusal, whole_number
 from ..core.model import Model
@@ -111,7 +111,7 @@ def _start(model: Model, optimizers: list[torch.optim.Optimizer], average_buffer
     program = find_ringrun()
     if program is None:
         loop = Loop(model)
-    elif os.environ.get("RINGRUN_LOCAL", "").strip() not in ("", "1"):
+    elif rounds.are_wanted():
         loop = LocalLoop(model, optimizers, program)
     else:
         loop = TogetherLoop(model, optimizers, program, average_buffers)

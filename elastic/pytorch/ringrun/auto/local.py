@@ -1,12 +1,11 @@
 """The loop of a peer that takes local steps, with -local. That is another training than that of one process, by choice.
 
-The peer deals out the samples of the script's first sampler, a series of steps at a time, and averages the weights after
-each round. The gradients stay with torch, unless a step has several passes.
+It maps the passes of core/rounds.py to the samples of the script's first sampler. The gradients stay with torch, unless a
+step has several passes.
 """
 
 from __future__ import annotations
 
-import collections
 import dataclasses
 import warnings
 from typing import Any, Iterable
@@ -14,8 +13,8 @@ from typing import Any, Iterable
 import torch
 
 from ..core import answers, ballots
-from ..core.gradients import Pass
 from ..core.model import Model
+from ..core.rounds import DealtRounds, thawed_name
 from . import stored
 from .loop import READS_STREAM, Backward, number
 from .member import Member
@@ -30,14 +29,11 @@ class LocalLoop(Member):
     """A Member that updates with its own gradients."""
 
     def __init__(self, model: Model, optimizers: list[torch.optim.Optimizer], program: str) -> None:
-        self._plans: collections.deque[answers.Pass] = collections.deque()
-        self._side = 0
-        self._has_ended = False  # the peer is between two epochs, together with the others
-        self._ends_round = False  # the last plan was the last of its round
-        self._loss_sum = 0.0  # of the steps that the peer has not heard of, weighted
         self._is_idle = False  # the current step has no update, though the script calls for one
         self._gradients: dict[int, torch.Tensor] = {}  # those from before such a step
         super().__init__(model, optimizers, program)
+        self._rounds = DealtRounds(self.stepper, self.state.gradients, self.state.buffers)
+        self._plans = self._rounds.plans
 
     def notes(self) -> dict[str, Any]:
         return {**super().notes(), "local": True}
@@ -75,28 +71,15 @@ class LocalLoop(Member):
             return
 
         if not self._plans:
-            self._ask_for_plans(start.place.passes)
+            answer = self._rounds.fetch(start.place.passes)
+            self.take_rank(answer)
+            self.steps = answer.get("steps", 0)
         if not self._plans:
             self.state.seeds.end_loop()
             self.state.freeze()
         elif self.size > 1:
             self.state.seeds.begin_step(self.steps, self.rank, cursor.index)
             self.draws.begin_step()
-
-    def _ask_for_plans(self, epoch: int) -> None:
-        if self._ends_round:  # the peer may need as much memory as a step, to give all scripts one optimizer state
-            self.stepper.host.heap.trim()
-
-        answer = self.stepper.ask("passes", epoch=epoch, **self._report())
-        self._plans.extend(answer.get("passes", ()))
-        self._side = answer.get("side", 0)
-        self._has_ended = not self._plans and "failed" not in answer
-        self.take_rank(answer)
-        self.steps = answer.get("steps", 0)
-        if self._ends_round:
-            self.state.buffers.take_shared()
-            self.stepper.host.heap.trim()
-            self._ends_round = False
 
     def _trim_plan(self, cursor: Cursor) -> None:
         """Removes the positions beyond the end of a stream from the next plan."""
@@ -112,11 +95,6 @@ class LocalLoop(Member):
             plan["positions"] = existing
             plan["weight"] *= len(existing) / len(planned)
         self.link.extra.update(order.news(plan["epoch"]))
-
-    def _report(self) -> dict[str, Any]:
-        """Returns what the peer must learn of the last series."""
-        loss, self._loss_sum = self._loss_sum, 0.0
-        return {} if self._plans else {"took": True, "loss": repr(loss)}
 
     def reload(self, common: bytes, healed: bool) -> None:
         stored.load_common(self.state, common)
@@ -199,8 +177,7 @@ class LocalLoop(Member):
             self.refuse(
                 "with -local the script must train on its first sampler, and must not prefetch batches: run without -local"
             )
-        if gradients.thawed():
-            name = self.model.names[gradients.parameters[gradients.thawed()[0]]]
+        if name := thawed_name(gradients):
             self.refuse(
                 f"{name} was frozen at ringrun.join, but is trained now: "
                 "with -local, call ringrun.join first and freeze it afterwards"
@@ -212,10 +189,11 @@ class LocalLoop(Member):
         self._drop_copies()
         plan = self._plans[0]
         if step.batches[0].cursor.sampler.order.spec.shard:
-            self._add_pass(run, loss, plan)
+            self._add_pass(run, loss)
         elif "positions" in plan:
             super().train(run, loss)
-            self._loss_sum += 0 if step.backwards else self.loss * plan["weight"]
+            if not step.backwards:
+                self._rounds.count(self.loss)
         else:
             self._idle(gradients.current())
             gradients.discard(run)
@@ -227,22 +205,15 @@ class LocalLoop(Member):
             mark.tensors = None
             self.stepper.host.heap.trim()
 
-    def _add_pass(self, run: Backward, loss: torch.Tensor | None, plan: answers.Pass) -> None:
+    def _add_pass(self, run: Backward, loss: torch.Tensor | None) -> None:
         if self.step.backwards:
             self.refuse("with shard= a step can have only one backward pass: add the losses up, or remove shard=")
         gradients = self.state.gradients
         before = gradients.leave_buffers()
-        target = Pass(self._side, plan["weight"], adds="first" not in plan)
-        unused = gradients.collect(run, target, before, [])
-
-        self.state.buffers.give()
         self.state.mark.fresh = True  # the peer is to read this peer's own weights
-        weighted = number(loss) * plan["weight"] if plan["weight"] else 0.0
-        answer = self.stepper.ask("step", unused=unused, rows=target.rows, whole=target.whole, loss=repr(weighted))
-        if "means" in answer:
-            gradients.find_means(answer.get("side", 0))
-            gradients.add_means(gradients.shown, answer["means"], 1)
-            self.loss = float(answer["means"]["loss"])
+        mean = self._rounds.add_pass(run, number(loss), before)
+        if mean is not None:
+            self.loss = mean
         else:
             self._idle(before)
             gradients.show_zeros()
@@ -257,7 +228,7 @@ class LocalLoop(Member):
         if self.private is not None and not self.step.muted:
             self.refuse(SKIPS_PRIVATE)
         if not self.step.muted and self._plans and self.step.batches[0].cursor.sampler.order.spec.shard:
-            self._add_pass(lambda: None, None, self._plans[0])
+            self._add_pass(lambda: None, None)
 
     def end_step(self) -> None:
         step = self.step
@@ -269,11 +240,8 @@ class LocalLoop(Member):
         self._is_idle = False
 
         if has_plan:
-            self.stepper.host.heap.step()
-            self._ends_round = "last" in self._plans.popleft()
+            self._rounds.end_pass()
             self.state.counted = not self.arrival.is_behind
-            if self._ends_round:
-                self.state.buffers.give()
             if step.batches[0].cursor.sampler.order.spec.shard:
                 self.state.gradients.carry()
         super().end_step()
@@ -284,10 +252,10 @@ class LocalLoop(Member):
         return tensors
 
     def can_sum(self) -> bool:
-        return self._has_ended or self.main is None
+        return self._rounds.has_ended or self.main is None
 
     def settle(self) -> None:
-        if not self._has_ended and self.main is not None:
+        if not self._rounds.has_ended and self.main is not None:
             self.end_step()
             self.state.mark.fresh = True
-            self.link.extra.update(self._report())
+            self.link.extra.update(self._rounds.report())

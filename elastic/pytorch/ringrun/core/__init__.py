@@ -11,6 +11,7 @@ Replica:
     streams, samples              the rows of an IterableDataset, and the values in a row that can be compared
     training_order                how a new process reaches the run's batch
     session, peer_session         its updates, alone and in a run
+    accumulation                  a gradient that stays in this process
     salvage                       what the last survivor keeps of an interrupted one
     skips                         an update that drops its gradient
     evaluation, gathering         its evaluations, and their results in order
@@ -30,6 +31,11 @@ One step:
     batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
     unlike                        which peers leave when their scripts differ
+
+Local steps:
+
+    local_session, roll_call      the rounds of a Replica, and agreeing on their ends
+    rounds                        rounds whose samples the peer deals out
 
 Accelerators:
 

@@ -40,6 +40,10 @@ class Answer(TypedDict, total=False):
     early: bool
     mixed: bool
 
+    length: int
+    cuts: bool
+    fate: str
+
     means: Means
     passes: list[Pass]
     samples: list[list[int]]
@@ -56,6 +60,7 @@ class Options(TypedDict, total=False):
     scale: bool
     strict: bool
     secure: bool
+    flushes: bool
 
 
 class Notice(TypedDict, total=False):

@@ -25,7 +25,7 @@ def check(model: Model, may_share: bool) -> None:
 
 
 def shortage(model: Model, workers: int, may_share: bool, available: int) -> str:
-    """Returns the text of that note, or an empty one. docs/memory.md has the same sums."""
+    """Returns the text of that note, or an empty one. docs/reference/memory.md has the same sums."""
     weights = _bytes_of(model.trained)
     frozen = _bytes_of(model.frozen)
     state = state_bytes(model)

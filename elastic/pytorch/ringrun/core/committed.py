@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 from typing import Any, Protocol
 
 import torch
@@ -109,6 +110,8 @@ class Committed:
         if not annex:  # the peer has undone an update
             return
 
+        if "objects" in saved:  # see CommittedRound
+            self.unpack_objects(serial.bytes_of(saved["objects"]))
         self._progress.order = saved.get("order", {})  # older checkpoints lack it
         for key, attribute in PROGRESS.items():
             setattr(self._progress, attribute, saved[key])
@@ -130,6 +133,10 @@ class Committed:
         if not self._progress.has_stopped and len(modules) == len(saved["modes"]):
             for module, is_training in zip(modules, saved["modes"]):
                 module.training = is_training
+
+    def unpack_objects(self, packed: bytes | memoryview) -> None:
+        """Loads the result of CommittedRound.pack_objects. A run may resume without -local."""
+        self._declared.load_objects(serial.receive(io.BytesIO(packed), len(packed)))
 
     def _load_buffers(self, values: BufferValues, retyped: list[int]) -> None:
         for i in retyped:  # as after self.count = self.count * 0.9
@@ -168,9 +175,9 @@ class Committed:
         return serial.pieces_of(self.common()) if self.final is None else self.final[0]
 
     def dump_annex(self) -> serial.Pieces:
-        if self.final is not None:
-            return self.final[1]
+        return [serial.dumps(self._describe())] if self.final is None else self.final[1]
 
+    def _describe(self) -> dict[str, Any]:
         values = (self.start or self._capture()).buffers
         changed = {i: value for i, value in values.watched.items() if self._buffers.watched[i].has_changed}
         annex = {key: getattr(self._progress, attribute) for key, attribute in PROGRESS.items()}
@@ -186,7 +193,7 @@ class Committed:
             annex["on_device"] = serial.numbers_on_device(self._declared.dump().tensors)
         if self._loop is not None:
             annex["loop"] = torch.frombuffer(bytearray(self._loop.dump()), dtype=torch.uint8)
-        return [serial.dumps(annex)]
+        return annex
 
     def before_load(self, common: serial.Unpacked) -> None:
         self.start = None
@@ -207,3 +214,53 @@ class Committed:
         for group, saved in zip(self._declared.groups(), settings):
             group.clear()
             group.update(saved)
+
+
+class CommittedRound(Committed):
+    """The Committed of local steps, whose attempt is a whole round.
+
+    The peer keeps the agreed weights itself, and the common part as of the last round that has given all peers the same
+    moments. That may be long ago, so the rest of the declared state travels in the annex too.
+
+    Attributes:
+        annex: As it was at the start of the round in progress.
+    """
+
+    def __init__(self, declared: Declared, buffers: Buffers, progress: Progress, loop: LoopState | None) -> None:
+        super().__init__(declared, buffers, progress, loop)
+        self.annex: bytes | None = None
+
+    def begin_attempt(self) -> None:
+        self._buffers.begin_attempt(0)  # rounds are rare enough to compare all buffers in each
+        self.start = self._capture()
+        self.annex = serial.dumps(self._describe())
+
+    def show_start(self) -> None:
+        """Gives the model the buffers that belong to the agreed weights."""
+        if self.start is not None:
+            self._buffers.restore(self.start.buffers)
+
+    def end_round(self) -> None:
+        """Makes the present state the one that the peer sees."""
+        self.start = None
+        self.annex = None
+
+    def load(self, common: serial.Unpacked | None, annex: bytes | None) -> None:
+        self.end_round()
+        super().load(common, annex)
+
+    def pack_objects(self) -> bytes:
+        """Returns a copy of the declared state without the moments."""
+        return b"".join(serial.pieces_of(self._declared.dump_objects()))
+
+    def dump_annex(self) -> serial.Pieces:
+        return super().dump_annex() if self.annex is None else [self.annex]
+
+    def before_load(self, common: serial.Unpacked) -> None:
+        """Keeps the Start, since the peer may load only the moments."""
+
+    def _describe(self) -> dict[str, Any]:
+        annex = super()._describe()
+        annex.pop("on_device", None)  # it would not describe the peer's common part
+        annex["objects"] = torch.frombuffer(bytearray(self.pack_objects()), dtype=torch.uint8)
+        return annex

@@ -68,10 +68,10 @@ class Declared:
     def digests(self, with_optimizers: bool = True) -> dict[str, int]:
         """Returns a hash of the parameters and of each part, or raises an Error if a part cannot be stored."""
         self.supplement.inventory.check()
-        found = {PARAMETERS: _digest(self._parameters())}
+        found = {PARAMETERS: digest_of(self._parameters())}
         if with_optimizers:
-            found[BUFFERS] = _digest(self._buffers().values())
-        return {**found, **self._digests_of_parts(with_optimizers)}
+            found[BUFFERS] = digest_of(self._buffers().values())
+        return {**found, **self.digests_of_parts(with_optimizers)}
 
     def fixed_digests(self) -> dict[str, int]:
         """Returns a hash of each parameter and each part that only an update may change."""
@@ -80,16 +80,30 @@ class Declared:
         found = {
             f"the parameter {name}": zlib.crc32(serial.bytes_of(each)) for name, each in zip(parameters.values(), samples)
         }
-        return {**found, **self._digests_of_parts(with_optimizers=False)}
+        return {**found, **self.digests_of_parts(with_optimizers=False)}
 
-    def _digests_of_parts(self, with_optimizers: bool) -> dict[str, int]:
+    def digests_of_parts(self, with_optimizers: bool) -> dict[str, int]:
+        """Returns a hash of each part."""
         found = {}
         encoder = Encoder(self.model.weights())
         for name, content in self._parts(with_optimizers).items():
             encoder.tensors.clear()
             text = json.dumps(encoder.encode(content, name))
-            found[name] = zlib.crc32(text.encode(), _digest(encoder.tensors))
+            found[name] = zlib.crc32(text.encode(), digest_of(encoder.tensors))
         return found
+
+    def forms(self) -> dict[str, int]:
+        """Returns a hash of what local steps keep equal in each part: all but tensors, moments and a GradScaler."""
+        found = {}
+        encoder = Encoder(self.model.weights())
+        for name, content in {**self._parts(with_optimizers=False), **self._settings()}.items():
+            if not isinstance(self._objects.get(name), GradScaler):
+                encoder.tensors.clear()
+                found[name] = zlib.crc32(json.dumps(encoder.encode(content, name)).encode())
+        return found
+
+    def _settings(self) -> dict[str, Any]:
+        return {name: optimizers.settings_of(each) for name, each in self._optimizers.items()}
 
     def outline(self, digests: dict[str, int]) -> dict[str, outlines.Outline]:
         """Returns the outlines of the parts that have these digests."""
@@ -140,15 +154,42 @@ class Declared:
 
     def load(self, state: serial.Unpacked, on_device: list[int] | None = None) -> None:
         """Is the reverse of dump. It refuses the state of another script. on_device is as for a Decoder."""
+        # The optimizers come last, since loading a scheduler may set their learning rates.
+        self._load_parts(state, {**self._objects, **self._optimizers}, on_device)
+
+    def dump_objects(self) -> serial.Unpacked:
+        """Returns the state without what the optimizers keep for each parameter, which is called moments here."""
+        encoder = Encoder(self.model.weights())
+        contents = {**self._contents(self._objects), **self._settings()}
+        parts = {name: encoder.encode(content, name) for name, content in contents.items()}
+        head = {"replica": VERSION, "parts": parts, "on_device": serial.numbers_on_device(encoder.tensors)}
+        return serial.Unpacked(head, encoder.tensors)
+
+    def load_objects(self, state: serial.Unpacked) -> None:
+        """Is the reverse of dump_objects."""
+        on_device = state.head["on_device"] or None
+        self._load_parts(state, self._objects, on_device)
+
+        decoder = Decoder(state.tensors, self.model.weights(), in_place=False, on_device=on_device)
+        for name, own in self._settings().items():
+            for group, saved in zip(self._optimizers[name].param_groups, decoder.decode(state.head["parts"][name], own)):
+                group.update(saved)
+
+    def load_moments(self, state: serial.Unpacked) -> None:
+        """Loads only the moments from a result of dump."""
+        present = [dict(group) for group in self.groups()]
+        self._load_parts(state, self._optimizers, None)
+        for group, settings in zip(self.groups(), present):
+            group.update(settings)
+
+    def _load_parts(self, state: serial.Unpacked, targets: dict[str, Any], on_device: list[int] | None) -> None:
         head, tensors = state.head, state.tensors
         self._check(head)
         copying = Decoder(tensors, self.model.weights(), in_place=False, on_device=on_device)
         in_place = Decoder(tensors, self.model.weights(), in_place=True, on_device=on_device)
 
-        # The optimizers come last, since loading a scheduler may set their learning rates.
-        everything = {**self._objects, **self._optimizers}
-        for name, own in self._contents(everything).items():
-            target = everything[name]
+        for name, own in self._contents(targets).items():
+            target = targets[name]
             copying.reuses_devices = isinstance(target, (Optimizer, torch.nn.Module))
             copying.skips_foreign_code = _is_scheduler(target)
             content = (in_place if isinstance(target, dict) else copying).decode(head["parts"][name], own)
@@ -227,7 +268,8 @@ def _load_optimizer(optimizer: Optimizer, content: dict[str, Any]) -> None:
             optimizer.state[p][key] = original.to(tensor.device)
 
 
-def _digest(tensors: Iterable[torch.Tensor]) -> int:
+def digest_of(tensors: Iterable[torch.Tensor]) -> int:
+    """Returns a hash of a sample of each tensor's elements."""
     total = 0
     for sample in transfers.on_host(map(outlines.sample, tensors)):
         total = zlib.crc32(serial.bytes_of(sample), total)

@@ -12,6 +12,8 @@ STANDARD_LIBRARY = os.path.dirname(os.__file__)
 
 PACKAGE = __name__.rpartition(".core.")[0]
 
+SHARDING = "A script that shards its model runs unchanged, with ringrun in place of torchrun: see docs/pytorch/sharding.md"
+
 # sitecustomize.py loads the package under a second name.
 _PREFIXES = (f"{PACKAGE}.", "ringrun.", "_ringrun.")
 

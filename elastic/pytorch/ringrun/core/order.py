@@ -86,6 +86,7 @@ class Order:
     Attributes:
         is_stream: Whether the data set is an IterableDataset. Every peer then reads all of it.
         warning: Why several peers may not train on the data of one process, if fingerprint has found a reason.
+        keep_from: The epoch and the index of a batch that may be needed again, with all that follow it.
     """
 
     def __init__(self, loader: DataLoader, seed: int, sets_epoch: bool = True) -> None:
@@ -93,6 +94,7 @@ class Order:
         self.is_stream = isinstance(loader.dataset, IterableDataset)
         self._is_stateless = all(type(each) in STATELESS for each in self._samplers)
         self.warning = ""
+        self.keep_from = -1, 0
         self._loader = loader
         self._seed = seed
         self._sets_epoch = sets_epoch
@@ -111,6 +113,10 @@ class Order:
     def rows(self) -> int:
         """Returns a bound for the rows of an epoch."""
         return len(self._samplers[1]) if self._is_stateless and len(self._samplers) == 2 else ROOM
+
+    def batches(self) -> int:
+        """Returns the batches of an epoch, or 0 if that is not known."""
+        return len(self._samplers[0]) if self._is_stateless else 0
 
     def fingerprint(self) -> fingerprints.Fingerprint:
         """Returns what the peers compare of the data set. It is called directly after first_size."""
@@ -171,7 +177,7 @@ class Order:
             self._forget(before=index)
             self._draw()
         self._forget(before=index)
-        return self._window[0]
+        return self._window[min(index - self._window[0].index, len(self._window) - 1)]
 
     def _last_batch(self, epoch: int) -> Batch:
         return self._read_to(epoch, sys.maxsize)
@@ -187,6 +193,9 @@ class Order:
             self._start(self._epoch + 1)
 
     def _forget(self, before: int) -> None:
+        epoch, index = self.keep_from
+        if epoch == self._epoch:
+            before = min(before, index)
         while len(self._window) > 1 and self._window[0].index < before:
             self._window.popleft()
 

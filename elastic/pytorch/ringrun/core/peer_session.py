@@ -15,7 +15,7 @@ import torch
 
 from . import ballots, buffers, clipping, compatibility, fingerprints, gathering, outlines, salvage, serial, unlike
 from .ballots import Ballot, Finding
-from .committed import Committed, LoopState
+from .committed import Committed, CommittedRound, LoopState
 from .declared import PARAMETERS, Declared, differing
 from .errors import Error, note, refusal
 from .evaluation import Evaluation
@@ -34,7 +34,12 @@ from .sums import Result, Task, add_up
 NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
 LAPS = 4  # how often a newcomer follows the run to a later batch before it lets the others wait
 
-UNSUPPORTED = {"local": "-local", "secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
+UNSUPPORTED = {"secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
+
+NO_LOCAL_STEPS = (
+    "-elastic does not support -local, since a framework's loop cannot repeat a round. To send less, use -codec int8, and "
+    "raise gradient_accumulation_steps or accumulate_grad_batches. For -local, write the loop with ringrun.Replica"
+)
 
 COMMON_VALUES = (
     "compute it from values that are equal on all peers, such as replica.steps, replica.loss or replica.sum. "
@@ -55,6 +60,8 @@ class PeerSession(Session):
         why_unshared: The likely causes of an update that has not gone through step.
     """
 
+    takes_local_steps = False
+
     def __init__(self, declared: Declared, program: str, averages_buffers: bool, loop: LoopState | None = None) -> None:
         super().__init__(declared)
         self.reports: list[bytes] = []
@@ -64,7 +71,8 @@ class PeerSession(Session):
         self.model.averages_buffers = averages_buffers
         self._gradients = Gradients(self.model)
         self._buffers = buffers.Buffers(self.model)
-        self._committed = Committed(declared, self._buffers, self.progress, loop)
+        holder = CommittedRound if self.takes_local_steps else Committed
+        self._committed = holder(declared, self._buffers, self.progress, loop)
         self._link = Link(program, self.model, self._committed)
         self._link.peer.read_state = serial.receive
         self._stepper = Stepper(self._link, self._gradients, self._buffers, self._take_state)
@@ -91,7 +99,7 @@ class PeerSession(Session):
 
         layout = self._stepper.lay_out()
         atexit.register(self.leave)
-        answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True)
+        answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True, lockstep=self.takes_local_steps)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
         self.jobs = Jobs(self._link)
@@ -101,6 +109,8 @@ class PeerSession(Session):
         for field, option in UNSUPPORTED.items():
             if self._options.get(field):
                 raise refusal(f"Replica does not support {option}, nor does -elastic: leave it out, or use ringrun.join")
+        if self._options["local"] != self.takes_local_steps:
+            raise refusal(NO_LOCAL_STEPS)
 
         samples = {"count": order.rows(), "batch": order.first_size()}
         self._committed.data = order.fingerprint()
@@ -265,12 +275,15 @@ class PeerSession(Session):
         if finding is Finding.OTHER_BATCHES:
             text = f"the peers have different batches in step {self.progress.steps + 1}: {SAME_BATCHES}"
             unlike.dismiss_unequal(self._link, [ballot.batch for ballot in reduction.ballots], text)
-        return finding is Finding.NONE and (self.model.averages_buffers or self._have_equal_buffers(reduction))
+        digests = [ballot.buffers if ballot.high > ballot.low else None for ballot in reduction.ballots]
+        return finding is Finding.NONE and (
+            self.model.averages_buffers or self._have_equal_buffers(reduction.changed, digests)
+        )
 
-    def _have_equal_buffers(self, reduction: Reduction) -> bool:
+    def _have_equal_buffers(self, changed: dict[int, torch.Tensor], digests: list[int | None]) -> bool:
         """Returns False if other peers leave, because their forward passes have changed a buffer in another way."""
         watched = self._buffers.watched
-        names = [watched[i].entry.name for i in reduction.changed if watched[i].limited is None]
+        names = [watched[i].entry.name for i in changed if watched[i].limited is None]
         if not names and any(each.limited is not None for each in watched):  # such embeddings are meant to differ
             return True
 
@@ -278,7 +291,6 @@ class PeerSession(Session):
         text = f"{subject} differs between the peers after the forward pass: change it {self.where_to_update}"
         if self.where_to_update == INSIDE_IF:
             text += " from replica.sums, or accept the mean of the peers with replica.batches(…, average_buffers=True)"
-        digests = [ballot.buffers if ballot.high > ballot.low else None for ballot in reduction.ballots]
         leavers = unlike.dismiss_unequal(self._link, digests, text)
         if leavers:  # a script with average_buffers has not compared them
             self._link.extra["complaint"] = text
@@ -521,7 +533,8 @@ class PeerSession(Session):
         if self.is_torn:
             raise Error("an exception has interrupted an update, so the state of this peer is incomplete")
         if self.is_updating:
-            self._dismiss_unlike(self._last_digests, self._last_outlines)
+            if self._last_digests:
+                self._dismiss_unlike(self._last_digests, self._last_outlines)
             self._synchronise(is_last=True)
 
     def has_missed_end(self) -> bool:

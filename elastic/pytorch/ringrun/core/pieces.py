@@ -50,6 +50,7 @@ class Pieces:
             division = self._session.begin()
             if self._schedule.has_more(progress):  # begin may have loaded a later state
                 yield from self._attempt(division)
+                self._session.after_attempt()
 
         self._session.end()
         reseed(self._schedule.seed, "end")  # a peer that has joined after the last update has drawn other numbers

@@ -11,12 +11,13 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from . import compatibility, devices, gathering, world
+from . import compatibility, devices, gathering, rounds, world
 from .declared import Declared, check_declaration
 from .early_saves import EarlySaves
 from .environment import check_accelerate, find_ringrun
 from .errors import Error, refusal, whole_number
 from .evaluation import Evaluation
+from .local_session import LocalSession
 from .model import Model
 from .optimizers import NO_LBFGS
 from .peer_session import PeerSession
@@ -42,6 +43,12 @@ class Replica:
 
     Declare what training changes, and change it only inside the if. The code before the if may be repeated. Without a
     launcher the script trains alone.
+
+    With ringrun -local K, each peer updates with the gradient of its own rows. So inside the if, p.grad, the weights, the
+    statistics of batch norm and the optimizer's moments are this peer's own, while all properties of the Replica stay equal
+    on all peers. A round ends in the step of its K-th update, of an epoch's last and of the loop's last, and at sum, gather,
+    save and break. From there to the next batch, all peers have one model. A round that loses a peer is repeated from its
+    declared state, with the code inside the if. See docs/run/slow-links.md.
 
     Args:
         model: The module to train. Put several into a ModuleList.
@@ -98,7 +105,10 @@ class Replica:
 
     @property
     def loss(self) -> float:
-        """The weighted mean loss of the last global batch, without the scale of a GradScaler."""
+        """The weighted mean loss of the last global batch, without the scale of a GradScaler.
+
+        With -local it is that of the last round that has ended, and until then that of the first batch.
+        """
         return self._progress.loss
 
     @property
@@ -142,18 +152,13 @@ class Replica:
         order = TrainingOrder(loader, schedule.seed, self._state)
 
         self._seed = schedule.seed
-        self._session = session = self._open(average_buffers)
+        self._session = session = self._open(schedule, average_buffers)
         self._progress = session.progress
         session.enter(order)
         self._early_saves.settle(has_run_begun=self.steps > 0)
 
-        # Optimizers have hooks since torch 2.0. A wrapper may lack them.
-        hooked = [each for each in self._optimizers if hasattr(each, "_optimizer_step_pre_hooks")]
-        for optimizer in hooked:
-            optimizer.register_step_pre_hook(lambda *_: session.before_step())
-
         pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
-        return Batches(self._loop(session, pieces, Skips(hooked)))
+        return Batches(self._loop(session, pieces, self._watch_steps(session)))
 
     def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None) -> bool:
         """Adds the gradient of a micro-batch. Call it once for each; no zero_grad is needed.
@@ -164,9 +169,11 @@ class Replica:
                 0 leaves the micro-batch out of the loss.
             sums: Sums over the rows of the micro-batch: numbers, tensors or arrays, or a tuple, list or dict of them.
                 They travel with the gradient, and replica.sums has their total. weight does not apply to them.
+                With -local they cost an exchange in every update.
 
         Returns:
-            Whether p.grad is now the gradient of the global batch, so that the script is to update.
+            Whether p.grad is now the gradient of the global batch, so that the script is to update. With -local it is
+            that of this peer's rows.
 
         Raises:
             Error: If it is called twice for one micro-batch, or the run has failed.
@@ -194,7 +201,7 @@ class Replica:
             max_grad_norm: The norm to which the gradient of all parameters is clipped.
 
         Returns:
-            The norm before clipping, if max_grad_norm is given.
+            The norm before clipping, if max_grad_norm is given. With -local it differs between the peers.
 
         Raises:
             Error: If it is called outside of the if.
@@ -222,12 +229,14 @@ class Replica:
         session.is_torn = False
 
         session.clear_gradients()
+        session.after_step()
         return norm
 
     def sum(self, function: Callable[[Any], Any], loader: DataLoader) -> Any:
         """Adds up function(batch) over a loader, without gradients. The peers divide the batches.
 
-        All peers call it, inside the if or after the loop. Before the loop each peer does all the work.
+        All peers call it, inside the if or after the loop. Before the loop each peer does all the work. With -local it ends
+        the round, so it belongs after the step.
 
         Args:
             function: Returns sums over its batch: numbers, tensors or arrays, or a tuple, list or dict of them.
@@ -246,7 +255,8 @@ class Replica:
     def gather(self, function: Callable[[Any], Any], loader: DataLoader) -> list[Any]:
         """Returns [function(batch) for batch in loader], without gradients. The peers divide the batches.
 
-        All peers call it, inside the if or after the loop. Before the loop each peer does all the work.
+        All peers call it, inside the if or after the loop. Before the loop each peer does all the work. With -local it ends
+        the round, so it belongs after the step.
 
         Args:
             function: Returns tensors, arrays, numbers or strings, or tuples, lists and dicts of them, of any sizes.
@@ -266,7 +276,8 @@ class Replica:
         """Returns when one peer has called write. After a failure several may call it.
 
         All peers call it, inside the if or after the loop. Before the loop each peer writes, but in a process that
-        continues a run, write ends at the first file that it would replace.
+        continues a run, write ends at the first file that it would replace. With -local it ends the round, so it belongs
+        after the step.
 
         Args:
             write: A function without arguments. It must not change the declared state.
@@ -282,7 +293,7 @@ class Replica:
             else:
                 write()
 
-    def _open(self, average_buffers: bool) -> Session:
+    def _open(self, schedule: Schedule, average_buffers: bool) -> Session:
         model = Model([self._model], self._optimizers, staging=False)
         if not model.trained:
             raise refusal("no parameter of the model requires a gradient")
@@ -297,7 +308,29 @@ class Replica:
             )
         check_accelerate()
         program = find_ringrun()
-        return LoneSession(declared) if program is None else PeerSession(declared, program, average_buffers)
+        if program is None:
+            return LoneSession(declared)
+        if rounds.are_wanted():
+            return LocalSession(declared, program, average_buffers, schedule.epochs, schedule.steps)
+        return PeerSession(declared, program, average_buffers)
+
+    def _watch_steps(self, session: Session) -> Skips:
+        """Lets the session follow a script that calls its optimizers itself."""
+        # Optimizers have hooks since torch 2.0. A wrapper may lack them.
+        hooked = [each for each in self._optimizers if hasattr(each, "_optimizer_step_pre_hooks")]
+        for optimizer in hooked:
+            optimizer.register_step_pre_hook(lambda *_: session.before_step())
+        skips = Skips(hooked)
+
+        def after_step(*_: object) -> None:
+            if skips.have_all_stepped() and not session.is_torn:  # replica.step reports its end itself
+                session.after_step()
+
+        # A GradScaler may skip the step on some peers only.
+        if isinstance(session, LocalSession) and hooked == self._optimizers and not self._scaling:
+            for optimizer in hooked:
+                optimizer.register_step_post_hook(after_step)
+        return skips
 
     def _loop(self, session: Session, pieces: Pieces, skips: Skips) -> Generator[Any, None, None]:
         script = os.getpid()
@@ -372,6 +405,7 @@ def _check_parts(model: Any, optimizers: list[Any]) -> None:
         if isinstance(each, torch.optim.LBFGS):
             raise refusal(NO_LBFGS)
 
+    world.refuse_sharded(model)
     for module in model.modules():
         if isinstance(module, torch.nn.parallel.DistributedDataParallel):
             raise refusal("Replica averages the gradients itself: remove DistributedDataParallel")

@@ -17,10 +17,10 @@ from typing import Any, Callable
 import torch
 
 from . import gathering
+from .accumulation import Accumulation
 from .declared import Declared, differing
 from .errors import Error, refusal
 from .evaluation import Evaluation
-from .hooks import Hooks
 from .inventory import listed
 from .order import Batch, Order
 from .stepper import Division
@@ -133,6 +133,7 @@ class Session:
 
         self._groups = len(declared.groups())
         self._attempts = 0
+        self._stops_run = True  # a break belongs to the state, so that it ends the loops of later peers too
         self._unchanged: dict[str, int] | None = None  # the digests that the state must have until the next update
         self._amount = 0.0  # of this peer's pieces so far
         declared.digests()
@@ -212,6 +213,12 @@ class Session:
         """Makes the step of an optimizer."""
         optimizer.step()
 
+    def after_step(self) -> None:
+        """Is called when all optimizers have stepped, if the loop can tell."""
+
+    def after_attempt(self) -> None:
+        """Is called when the script is done with a batch. This may return to an earlier state and progress."""
+
     def clear_gradients(self) -> None:
         """Sets every p.grad to None."""
         for p in self.model.names:
@@ -228,7 +235,7 @@ class Session:
     def interrupt(self) -> None:
         """Is called when the script drops its loop. That looks the same for a break and for an exception."""
         self.has_ended = True
-        self.progress.has_stopped = self.is_updating
+        self.progress.has_stopped = self.is_updating and self._stops_run
 
     def sum(self, evaluation: Evaluation) -> Any:
         """Returns the total of an evaluation."""
@@ -305,46 +312,11 @@ class LoneSession(Session):
 
     def __init__(self, declared: Declared) -> None:
         super().__init__(declared)
-        self._parameters = self.model.trained + self.model.frozen
-        self._hooks = Hooks(self.model)
-        self._sums: dict[int, torch.Tensor] = {}  # kept apart from p.grad, which the script may zero for each piece
-        self._expected = 0.0  # the amount of the global batch, judging by its first piece
-        self._loss = 0.0
+        self._accumulation = Accumulation(self.model)
 
     def _synchronise(self, is_last: bool) -> Division:
         self.is_updating = False
-        self._expected = 0.0
-        self._loss = 0.0
         return Division(0, (1,))
 
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
-        if loss.amount and piece.rows == piece.part:
-            loss.tensor.backward()
-            return loss.value
-
-        if loss.amount:
-            self._expected = self._expected or loss.amount / len(piece.rows) * piece.batch.size
-            self._add(loss.tensor * (loss.amount / self._expected))
-            self._loss += loss.value * loss.amount
-        if not piece.is_last:
-            return None
-        if not self._amount:
-            return math.nan
-
-        sums, self._sums = self._sums, {}
-        for i, gradient in sums.items():
-            gradient.mul_(self._expected / self._amount)
-            if i not in self._hooks.hooked:
-                self._parameters[i].grad = gradient
-        if hooked := sorted(self._hooks.hooked & sums.keys(), reverse=True):
-            self._hooks.feed({i: sums[i] for i in hooked})
-        return self._loss / self._amount
-
-    def _add(self, loss: torch.Tensor) -> None:
-        for i, gradient in self._sums.items():
-            self._parameters[i].grad = gradient
-        with self._hooks.suspended():  # as with peers, they get the gradient of the global batch
-            loss.backward()
-
-        self._sums = {i: p.grad for i, p in enumerate(self._parameters) if p.grad is not None}
-        self.clear_gradients()
+        return self._accumulation.add(loss.tensor, loss.value, loss.amount, piece.rows, piece.part)

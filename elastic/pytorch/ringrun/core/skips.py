@@ -18,9 +18,14 @@ class Skips:
 
     def __init__(self, optimizers: list[Optimizer]) -> None:
         self._optimizers = optimizers
+        self._count = len(optimizers)
         self._stepped: set[int] = set()
         for optimizer in optimizers:
             optimizer.register_step_pre_hook(lambda stepping, *_: self._stepped.add(id(stepping)))
+
+    def have_all_stepped(self) -> bool:
+        """Returns whether each optimizer has begun its step in this update."""
+        return len(self._stepped) == self._count
 
     def end_update(self, steps: int) -> None:
         """Is called before the gradients of the update with this number are cleared."""

@@ -111,6 +111,7 @@ class Stepper:
     Attributes:
         is_open: Whether the peer has averaged a step, and waits to commit it.
         is_mixed: Whether the processors of the peers round differently.
+        round_length: With -local, the most local steps after begin.
     """
 
     def __init__(self, link: Link, gradients: Gradients, buffers: Buffers, take_state: Callable[[], None]) -> None:
@@ -119,6 +120,7 @@ class Stepper:
         self.host = Host(link, gradients)
         self.is_open = False
         self.is_mixed = False
+        self.round_length = 0
 
         self._gradients = gradients
         self._buffers = buffers
@@ -174,6 +176,7 @@ class Stepper:
         self._side = answer.get("side", 0)
         self._sends_early = "early" in answer
         self.is_mixed = "mixed" in answer
+        self.round_length = answer.get("length", 0)
         return Division(answer.get("rank", 0), tuple(answer.get("shares", ())))
 
     def backward(
@@ -268,18 +271,21 @@ class Stepper:
 
     def exchange_rest(self, reduction: Reduction) -> bool:
         """Averages what has not travelled with the gradients, and returns whether the ring has held."""
-        buffers = self._buffers
-        buffers.take()
-
+        self._buffers.take()
         if len({ballot.buffers for ballot in reduction.ballots}) > 1:
-            parts = self.gather(serial.dumps(buffers.contribution(reduction.changed)))
-            if parts is None:
+            if not self.merge_buffers(reduction.changed, [ballot.high - ballot.low for ballot in reduction.ballots]):
                 return False
-            buffers.merge(list(map(serial.loads, parts)), [ballot.high - ballot.low for ballot in reduction.ballots])
 
         if not reduction.thawed:
             return True
         return "failed" not in self.link.ask("add", regions=self._gradients.regions(reduction.thawed))
+
+    def merge_buffers(self, changed: dict[int, torch.Tensor], rows: list[int]) -> bool:
+        """Averages the watched buffers of peers that have had so many rows, and returns whether the ring has held."""
+        parts = self.gather(serial.dumps(self._buffers.contribution(changed)))
+        if parts is not None:
+            self._buffers.merge(list(map(serial.loads, parts)), rows)
+        return parts is not None
 
     def accept(self, reduction: Reduction, factor: float, total: float) -> None:
         """Adds the means, times a factor, to p.grad. This runs the script's hooks. total is that of the Claim."""

@@ -7,11 +7,15 @@ import sys
 import types
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
-from .errors import is_ours, is_script_file, note_once, refusal
+from .errors import SHARDING, is_ours, is_script_file, note_once, refusal
 
 REMEDY = "remove the code that depends on RANK and WORLD_SIZE"
+
+# Importing these classes is slow, and their modules have moved between the versions of torch.
+SHARDED_CLASSES = {"DTensor", "ShardedTensor", "FlatParameter", "FSDPModule", "FullyShardedDataParallel"}
 
 _Environ: Any = type(os.environ)
 _readers: list[tuple[str, int]] = []
@@ -59,9 +63,18 @@ def refuse_other_ranks() -> None:
     if has_group():
         raise refusal(
             "the script has called torch.distributed.init_process_group, but ringrun.Replica divides the batches itself, "
-            f"among peers that come and go: {REMEDY}, and DistributedDataParallel"
+            f"among peers that come and go: {REMEDY}, and DistributedDataParallel. {SHARDING}"
         )
     note_other_ranks()
+
+
+def refuse_sharded(model: torch.nn.Module) -> None:
+    """Refuses a model of which this process has only a part."""
+    for name, each in (*model.named_modules(), *model.named_parameters()):
+        if kinds := SHARDED_CLASSES.intersection(base.__name__ for base in type(each).__mro__):
+            raise refusal(
+                f"{name or 'the model'} is sharded ({min(kinds)}), but a Replica needs the whole model. {SHARDING}"
+            )
 
 
 def _note_reader(frame: types.FrameType) -> None:

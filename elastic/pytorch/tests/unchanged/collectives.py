@@ -108,6 +108,18 @@ def copies():
 
 
 @check
+def all_gather_in_pieces():
+    large = torch.arange(3 * 300_001.0).view(3, -1)
+    strided = list(torch.zeros(300_001, 3).t())
+    dist.all_gather(strided, large[RANK], async_op=True).wait()
+    equal(strided, list(large))
+
+    in_place = large * torch.eye(3)[RANK, :, None]
+    dist.all_gather_into_tensor(in_place.view(-1), in_place[RANK])
+    equal(in_place, large)
+
+
+@check
 def all_to_all():
     parts = [torch.empty(rank + 2 * RANK) for rank in RANKS]
     sent = [of(10 * RANK + rank, RANK + 2 * rank) for rank in RANKS]

@@ -45,7 +45,7 @@ def read_job() -> Job:
     return dataclasses.replace(job, workers=1) if job.backend == "none" else job
 
 
-def record(event: str, **fields: float) -> None:
+def record(event: str, **fields: object) -> None:
     """Appends a line to the file that all workers share. It is a single write, so lines do not mix."""
     line = json.dumps(
         {"event": event, "host": HOST, "worker": os.getpid(), "time": time.time(), "sent": _bytes_sent(), **fields}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import time
 
 import torch
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
@@ -17,6 +18,7 @@ data = TensorDataset(inputs, labels)
 parameters = nets.trained(model)
 optimizer = nets.adamw(job, parameters)
 scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.1, job.updates)
+ready: list[dict[str, float]] = []  # the gradients of the last backward pass, for overlap.go
 
 
 def with_replica() -> None:
@@ -70,11 +72,17 @@ def with_hivemind() -> None:
 
 
 def alone() -> None:
+    def note_ready(gradient: torch.Tensor) -> None:
+        ready.append({"time": time.time(), "weights": gradient.numel()})
+
+    for parameter in parameters:
+        parameter.register_hook(note_ready)
     plain_loop(model, DataLoader(data, job.rows))
 
 
 def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
     for i, (x, y) in enumerate(loader):
+        ready.clear()
         is_update = (i + 1) % job.accumulate == 0
         with module.no_sync() if job.backend == "ddp" and not is_update else contextlib.nullcontext():
             loss = nets.loss(job, module, x, y) / job.accumulate
@@ -85,7 +93,7 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
             optimizer.step()
             optimizer.zero_grad()
             scheduler.step()
-            record("update", step=(i + 1) // job.accumulate)
+            record("update", step=(i + 1) // job.accumulate, ready=ready)
 
 
 first_weights = nets.some_weights(model)

@@ -80,6 +80,10 @@ def train(model, loader):
     ring.save(lambda: torch.save(model.state_dict(), "model.pt"))
 
 
+def plain():
+    train(toy.mlp(), toy.loader())
+
+
 def unseeded_dropout():
     torch.seed()
     train(toy.mlp(nn.Dropout(0.2)), toy.loader())

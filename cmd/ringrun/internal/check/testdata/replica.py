@@ -25,6 +25,11 @@ def train(model, optimizer, loader, dtype=torch.float32, **options):
     replica.save(lambda: torch.save(model.state_dict(), "model.pt"))
 
 
+def plain():
+    model = toy.mlp()
+    train(model, toy.sgd(model), toy.loader())
+
+
 def unseeded_adam_with_logs():
     torch.seed()
     model = toy.mlp()

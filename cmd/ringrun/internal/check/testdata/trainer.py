@@ -67,6 +67,10 @@ def train(data=None, dropout=0.0, callbacks=None, save_strategy="no", **options)
 # Right scripts
 
 
+def plain():
+    train()
+
+
 def checkpoints():
     train(save_strategy="epoch", eval_strategy="epoch", save_total_limit=2, load_best_model_at_end=True)
 

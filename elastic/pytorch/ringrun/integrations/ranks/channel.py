@@ -42,6 +42,7 @@ class Kind(enum.IntEnum):
 
     REDUCE = 0
     REDUCE_SCATTER = enum.auto()
+    ALL_GATHER = enum.auto()
     BROADCAST = enum.auto()
     GATHER = enum.auto()
     EXCHANGE = enum.auto()

@@ -42,6 +42,9 @@ FUNCTIONS = {
 SHARED_PIECE = 2 << 20
 NETWORK_PIECE = 32 << 20
 
+# Between hosts, the pieces of all_gather and reduce_scatter overlap, and have so much of each rank's part; see pieces.go.
+OVERLAPPING_PART = 512 << 10
+
 INLINE_BYTES = 2 << 10  # a sum of this size takes only one round; see collectives.go
 
 Blocks = Sequence[Optional[torch.Tensor]]  # one for each rank
@@ -320,16 +323,28 @@ class Group:
         target = Memory([output], is_input=False)
         text = _text(name if op == "SUM" else f"{name} ({op})", self.size * output.numel(), output.dtype)
         call = Call(Kind.REDUCE_SCATTER, text, self._number, 0, 0, ELEMENTS[output.dtype], OPS[op])
+        return self._in_ranges(call, sources, target.fill, waits)
 
-        # Each request has the same range of every part, so that all links are busy.
-        piece = self._piece // self.size // output.element_size() * output.element_size()
+    def _in_ranges(self, call: Call, sources: list[Memory], take: Callable[[int, int, int], None], waits: bool) -> Operation:
+        """Posts a collective in pieces. Each has the same range of every rank's part, so that all links are busy.
+
+        Args:
+            call: Its tag is replaced by the number of the piece.
+            sources: The parts that this rank contributes.
+            take: Gets the start of a range, and the address and length of its output.
+            waits: Whether the call may block, which bounds the memory of the pieces in progress.
+        """
+        room = self._piece // self.size // 8 * 8  # for each part; no element is cut
+        step = room if self.place.shares_memory else min(room, OVERLAPPING_PART)
+
         requests: list[Request] = []
-        for start in range(0, target.size, piece):
-            length = min(piece, target.size - start)
+        for number, start in enumerate(range(0, sources[0].size, step)):
+            length = min(step, sources[0].size - start)
             spans = list(itertools.chain.from_iterable(source.part(start, length) for source in sources))
-            if waits and requests:
-                self.channel.wait(requests.pop(), self.timeout)
-            requests.append(self.channel.post(call, spans, self.size * length, functools.partial(target.fill, start)))
+            if waits and len(requests) == room // step:
+                self.channel.wait(requests.pop(0), self.timeout)
+            piece = call._replace(tag=number)
+            requests.append(self.channel.post(piece, spans, self.size * length, functools.partial(take, start)))
         return Operation(self, requests)
 
     def _in_pieces(self, call: Call, memory: Memory, piece: int, sends: bool, receives: bool, waits: bool) -> Operation:
@@ -369,7 +384,7 @@ class Group:
             call, Memory([tensor], is_root), self._piece, sends=is_root, receives=not is_root, waits=waits
         )
 
-    def gather(self, name: str, outputs: Sequence[torch.Tensor], tensor: torch.Tensor) -> Operation:
+    def gather(self, name: str, outputs: Sequence[torch.Tensor], tensor: torch.Tensor, waits: bool = False) -> Operation:
         """Fills a tensor for each rank, or one for all, with the tensors of the ranks."""
         counts = [output.numel() for output in outputs]
         if len(outputs) == 1 and counts[0] % self.size == 0:
@@ -382,13 +397,26 @@ class Group:
 
         source = Memory([tensor])
         target = Memory(outputs)
+        are_equal = len(set(counts)) == 1
+        text = _text(name, counts[0] if are_equal else counts, tensor.dtype)
+        if are_equal and source.size > OVERLAPPING_PART and not self.place.shares_memory:
+            return self._gather_in_ranges(text, target, source, waits)
+
         table = 8 * self.size
-        call = Call(Kind.GATHER, _text(name, counts[0] if len(set(counts)) == 1 else counts, tensor.dtype), self._number)
+        call = Call(Kind.GATHER, text, self._number)
 
         def take(address: int, length: int) -> None:
             target.fill(0, address + table, length - table)
 
         return Operation(self, [self.channel.post(call, source.spans, table + target.size, take)])
+
+    def _gather_in_ranges(self, text: str, target: Memory, source: Memory, waits: bool) -> Operation:
+        def take(start: int, address: int, length: int) -> None:
+            each = length // self.size
+            for rank in range(self.size):
+                target.fill(rank * source.size + start, address + rank * each, each)
+
+        return self._in_ranges(Call(Kind.ALL_GATHER, text, self._number), [source], take, waits)
 
     def gather_rows(self, name: str, tensor: torch.Tensor) -> list[torch.Tensor]:
         """Returns the tensors of all ranks, whose first dimensions may differ."""

@@ -47,7 +47,8 @@ def _copy(source: torch.Tensor, targets: Tensors) -> None:
 
 def _divide(tensors: Tensors, count: int) -> None:
     for tensor in tensors:
-        assign(tensor, tensor / count if tensor.is_floating_point() else tensor.div(count, rounding_mode="trunc"))
+        with torch.inference_mode(tensor.is_inference()):  # as in assign
+            tensor.data.div_(count, rounding_mode=None if tensor.is_floating_point() else "trunc")
 
 
 class Methods:
@@ -204,7 +205,7 @@ class Methods:
 
     def all_gather_single(self, output: torch.Tensor, tensor: torch.Tensor, opts: Any) -> Any:
         caller = Caller(opts)
-        operation = self._group.gather("all_gather", [output], tensor)
+        operation = self._group.gather("all_gather", [output], tensor, caller.waits)
         results = [output] if self.replaces_nccl or (caller.is_python and caller.waits) else self._by_rank(output)
         return self._work(OpType.ALLGATHER, operation, results, caller)
 

@@ -25,5 +25,20 @@ These modules go through what fork(2) drops or shares. Each lists what it can re
     files        offsets, and changes to files; rereads has the files that are both read and written
     appends      output and logs, which must not get a line twice; with sizes for tell, and drafts for native code
 
+What a script sees in a spare:
+
+- DataLoader workers continue from their own spares, unless they use the start method spawn. A killed worker is treated
+  like a killed rank.
+- Open files and folders have their offsets and locks. tell, seek and os.stat report the size that a growing file had at
+  that point. Appends by native code reach an open file once, if no other process appends and the bytes are the same.
+- Alarms, interval timers, threading.Timer and CPU clocks continue from their values at the fork, so an alarm rings later
+  by the age of the spare. So does faulthandler.dump_traceback_later; with repeat=True each fork starts its period anew,
+  also in the rank.
+- Blocked signals stay pending. A signal that the rank handled just before its death is raised again.
+- Up to 16 MiB of shared tensors, and of values and locks of multiprocessing, are restored from a copy.
+- The threads of torch, tqdm, rich, TensorBoard, and a ThreadPoolExecutor without an initializer are started again where
+  needed, without their thread-local variables. A fork waits up to a second for the executor's tasks.
+- The handlers that the script has given to os.register_at_fork have not run.
+
 A spare has another process ID, and its pages are not locked by mlock.
 """

@@ -17,7 +17,7 @@ from torch.utils.data import DataLoader
 from transformers.trainer import Trainer
 
 from ...core.environment import check_accelerate, has_checkpoint
-from ...core.errors import refusal
+from ...core.errors import SHARDING, refusal
 from ...core.jobs import meeting
 from ...core.modes import Mode
 from . import launch, wrapping
@@ -102,9 +102,11 @@ def _check(trainer: Any) -> None:
         if getattr(trainer.args, name, None):
             raise refusal(f"-elastic does not support {name}: {remedy}")
 
+    if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
+        name = "FSDP" if trainer.is_fsdp_enabled else "DeepSpeed"
+        raise refusal(f"-elastic does not support {name}: {FIXED_RANKS}. {SHARDING}")
+
     obstacles = {
-        "DeepSpeed": trainer.is_deepspeed_enabled,
-        "FSDP": trainer.is_fsdp_enabled,
         "hyperparameter_search": trainer.hp_search_backend is not None,
         "optimizers that update within the backward pass": re.search("lomo|layerwise", str(trainer.args.optim).lower()),
     }

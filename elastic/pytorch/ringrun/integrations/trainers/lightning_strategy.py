@@ -8,7 +8,7 @@ import sys
 from typing import Any, Callable
 
 from ...core import devices
-from ...core.errors import refusal
+from ...core.errors import SHARDING, refusal
 from . import launch
 from .lightning_fit import Fit
 
@@ -29,7 +29,7 @@ def drive_all(package: Any) -> None:
         if name not in (*REPLACEABLE, "RingrunStrategy", "DDPStrategy"):
             raise refusal(
                 f"-elastic does not support strategy={name}, nor any other with DeepSpeed, FSDP or further processes: "
-                "remove strategy=, or leave -elastic out"
+                f"remove strategy=, or leave -elastic out. {SHARDING}"
             )
 
         # Within a Slurm job, Lightning would take its rank from there.

@@ -7,7 +7,7 @@ import sys
 from typing import Any, NoReturn
 
 from ...core.environment import hide_ranks_from_accelerate
-from ...core.errors import refusal, shorten_refusals
+from ...core.errors import SHARDING, refusal, shorten_refusals
 from ...core.imports import when_imported
 
 LIGHTNING_PACKAGES = ("lightning.pytorch", "pytorch_lightning")
@@ -65,7 +65,9 @@ def _choose_device(_: Any) -> None:
 def _refuse_process_groups(c10d: Any) -> None:
     @functools.wraps(c10d.init_process_group)
     def init_process_group(*_: Any, **__: Any) -> NoReturn:
-        raise refusal("with -elastic a script acts as one process: remove init_process_group, or leave -elastic out")
+        raise refusal(
+            f"with -elastic a script acts as one process: remove init_process_group, or leave -elastic out. {SHARDING}"
+        )
 
     c10d.init_process_group = init_process_group
 
@@ -80,7 +82,7 @@ def _check_arguments(module: Any) -> None:
             if getattr(arguments, name.lower(), None):
                 raise refusal(
                     f"-elastic does not support {name}, since each peer must have the whole model: "
-                    f"remove {name.lower()}=, or leave -elastic out"
+                    f"remove {name.lower()}=, or leave -elastic out. {SHARDING}"
                 )
         plain(arguments)
 

@@ -9,6 +9,7 @@ import (
 )
 
 var cases = map[string]func(){
+	"plain":                         withRing(plain),
 	"unseeded-adam-with-best-model": withRing(unseededAdamWithBestModel),
 	"two-models-with-summed-loss":   withRing(twoModelsWithSummedLoss),
 	"noise":                         withRing(noise),

@@ -10,6 +10,12 @@ import (
 	G "gorgonia.org/gorgonia"
 )
 
+func plain(ring *bridge.Ring) {
+	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	m.fit(ring, ring.Solver(sgd()))
+	m.save(ring, "model.safetensors")
+}
+
 func unseededAdamWithBestModel(ring *bridge.Ring) {
 	file, err := os.OpenFile("train.log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	check(err)
