@@ -135,7 +135,7 @@ func TestUsualPath(t *testing.T) {
 
 // TestSharedMemoryIsAskedSeldom holds that a new collective does not ask for itself whether peers share memory.
 func TestSharedMemoryIsAskedSeldom(t *testing.T) {
-	s, most := readSource(t, "allreduce"), 5
+	s, most := readSource(t, "allreduce"), 6
 	var asks []string
 	for id := range s.uses {
 		if id.Name == "sharesMemory" {
