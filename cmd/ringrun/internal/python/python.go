@@ -29,6 +29,7 @@ import (
 	"sync"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -82,7 +83,18 @@ func mapMemory(descriptor int) (Memory, error) {
 	if err := unix.Fstat(descriptor, &info); err != nil {
 		return Memory{}, err
 	}
-	mapped, err := unix.Mmap(descriptor, 0, int(info.Size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+
+	// A mapping can have huge pages only if it begins at a multiple of their size. The room around it stays unused.
+	const hugePageBytes = 2 << 20
+	size := int(info.Size)
+	room, err := unix.Mmap(-1, 0, size+hugePageBytes, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	if err != nil {
+		return Memory{}, err
+	}
+	start := -uintptr(unsafe.Pointer(&room[0])) % hugePageBytes
+	mapped := room[start:][:size:size]
+
+	_, err = unix.MmapPtr(descriptor, 0, unsafe.Pointer(&room[start]), uintptr(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_FIXED)
 	return Memory{mapped, descriptor}, err
 }
 

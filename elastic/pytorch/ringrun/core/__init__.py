@@ -48,8 +48,9 @@ One model on each host:
     store, loans                  that file, which outlasts a team, and how a newcomer maps it
     means                         the mean gradients, as the script sees them
     team, blocks, clipping        dividing the update, and clipping within it
+    adam                          the operations of Adam on a block
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
-    huge                          huge pages for the weights
+    huge                          huge pages for the weights and gradients
     forks                         what a child process sees of that memory
     capacity                      whether the host has enough memory
 

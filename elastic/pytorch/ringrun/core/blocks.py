@@ -1,4 +1,4 @@
-"""Cuts the update of a parameter group into blocks, and lets torch's own function compute each.
+"""Cuts the update of a parameter group into blocks, and lets torch compute each.
 
 SGD, Adam and AdamW treat each element by itself, so the result has the bits of their plain step. A block stays in the cache
 through all their operations, which a large parameter does not. Tried with torch 1.13 and 2.13.
@@ -11,7 +11,7 @@ from typing import Any, Callable, Sequence
 
 import torch
 
-from . import pages
+from . import adam, pages
 from .serial import is_tensor
 from .team import BLOCK_BYTES, Block
 
@@ -20,6 +20,7 @@ from .team import BLOCK_BYTES, Block
 VECTOR_BYTES = 256
 
 LEAST_BYTES = 64 << 10  # into which a parameter is cut
+FORMULA_WEIGHTS = 1 << 20  # of a call for which it pays to verify a formula; see adam.py
 
 
 class Call:
@@ -47,6 +48,9 @@ class Call:
             self.states = [each for each in lists[2:5] if each]
             self.counters = lists[5]
 
+        self._tries_formula = not self._is_sgd and sum(p.numel() for p in self.parameters) >= FORMULA_WEIGHTS
+        self._formulas: dict[float, adam.Formula | None] = {}  # by the value of a counter
+
     def ages(self) -> list[float]:
         """Returns a number for each parameter. Those with equal ones are updated by the same formula."""
         if self.counters:
@@ -65,7 +69,9 @@ class Call:
         elif self.options.get("nesterov") and self.options.get("foreach"):
             gradient = gradient.clone()  # torch adds to it
 
-        if not self._is_sgd:
+        if formula := self._formula_for(weights, first):
+            formula.apply(weights, gradient, *state)
+        elif not self._is_sgd:
             counter = self.counters[first].clone()
             self._function([weights], [gradient], state[:1], state[1:2], state[2:], [counter], **self.options)
         elif state and not age:
@@ -74,6 +80,16 @@ class Call:
             state[0].copy_(buffers[0])
         else:
             self._function([weights], [gradient], state or [None], **self.options)
+
+    def _formula_for(self, weights: torch.Tensor, first: int) -> adam.Formula | None:
+        if not self._tries_formula or weights.dtype != torch.float32:
+            return None
+
+        counter = self.counters[first]
+        steps = counter.item()
+        if steps not in self._formulas:
+            self._formulas[steps] = adam.verified_formula(self._function, self.options, counter)
+        return self._formulas[steps]
 
     def apply_alone(self) -> bool:
         """Updates all parameters by blocks, wherever they lie. If their tensors do not allow that, it only returns False."""

@@ -17,7 +17,7 @@ from typing import IO, Any, Callable
 
 import torch
 
-from . import answers, blocks, clipping, loans, pages, serial, team
+from . import answers, blocks, clipping, huge, loans, pages, serial, team
 from .aliases import Users
 from .forks import Forks
 from .gradients import Gradients
@@ -33,6 +33,7 @@ FUNCTIONS = {"sgd": 3, "adam": 6, "adamw": 6}
 
 LARGE_BYTES = 4 * team.BLOCK_BYTES  # of a parameter that is worth blocks even outside of a team
 TRIM_BYTES = 32 << 20  # of tensors that have moved into a file, after which the heap is trimmed
+HUGE_BYTES = 32 << 20  # of trained weights that are worth huge pages outside of a team
 
 
 class Host:
@@ -57,6 +58,7 @@ class Host:
         self._mapped: dict[int | None, Means] = {}  # by side; under None, the means in the team's file
         self._has_updated = False
         self._is_disturbed = False
+        self._wants_huge_pages = self._model.trained_bytes >= HUGE_BYTES and not self._model.staging
 
     def needs(self) -> dict[str, Any] | None:
         """Returns what the peer must know to form teams, or None if the model is not in this host's memory."""
@@ -93,6 +95,7 @@ class Host:
         self._end_loan()
         if told is None:
             self._leave()
+            self._use_huge_pages()
             return None
         if "team" in told:
             self._enter(told["team"])
@@ -102,6 +105,18 @@ class Host:
         if means.watch.is_written(pages.count_faults()):
             means.watch.forget_writes()
         return means
+
+    def _use_huge_pages(self) -> None:
+        """Gives them to a model that this script has for itself, once. The file of a team has them already."""
+        if not self._wants_huge_pages or self._link.trained.is_covered:
+            return
+        self._wants_huge_pages = False
+
+        peer = self._link.peer
+        huge.join_used(peer.weights, 0, self._model.trained_bytes)
+        if peer.lendable is not None:
+            for offset in self._gradients.buffers_at:
+                huge.join_used(peer.lendable, offset, self._model.trained_bytes)
 
     def _map(self, side: int | None) -> Means:
         """Returns the means in one of this peer's buffers, or for None those of the team."""

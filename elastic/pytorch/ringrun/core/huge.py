@@ -1,4 +1,4 @@
-"""Huge pages for the weights that a host shares. Products of matrices read them faster.
+"""Huge pages for the weights and gradients in memory files. Products of matrices and updates read them faster.
 
 Linux usually gives a memory file only small pages, but since 6.1 it joins them on request. A mapping then has huge pages if
 its address and its offset in the file are equal modulo their size. Any failure here only costs time.
@@ -20,7 +20,10 @@ _MADV_COLLAPSE = 25
 
 def map_file(file: IO[bytes], size: int) -> mmap.mmap:
     """Returns a shared mapping of a file. Since Linux 6.7 it begins at a multiple of BYTES, as anonymous memory does."""
-    memory = mmap.mmap(-1, pages.round_up(size, BYTES), flags=mmap.MAP_PRIVATE)
+    try:
+        memory = mmap.mmap(-1, pages.round_up(size, BYTES), flags=mmap.MAP_PRIVATE)
+    except OSError:  # a file with holes may be larger than all memory, but anonymous memory may not
+        return mmap.mmap(file.fileno(), size)
     pages.map_over(pages.address_of(memory), size, file, 0, private=False)
     return memory
 
@@ -32,6 +35,13 @@ def allocate(file: IO[bytes], start: int, end: int) -> None:
     if length > 0 and _are_usable():
         with contextlib.suppress(OSError):
             _collapse(file, start, length)
+
+
+def join_used(memory: mmap.mmap, start: int, length: int) -> None:
+    """Gives huge pages to a part of a result of map_file, as far as they fit. A part that was never used gets none."""
+    if _are_usable():
+        with contextlib.suppress(OSError):
+            memory.madvise(_MADV_COLLAPSE, start, length)
 
 
 def _collapse(file: IO[bytes], offset: int, length: int) -> None:

@@ -55,7 +55,7 @@ class Peer:
         self.remapped: list[dict[str, int]] = []
 
         # The peer seals the file against further writable mappings, so this one cannot wait until it is needed.
-        self.lendable = mmap.mmap(self.memory_file.fileno(), memory_size) if has_address_space() else None
+        self.lendable = huge.map_file(self.memory_file, memory_size) if has_address_space() else None
 
         self._files, theirs = socket.socketpair()
         with theirs:
