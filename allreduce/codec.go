@@ -120,6 +120,10 @@ func (w *Work) readCount(x Vector, length int, b body) (int, error) {
 // frameBody returns the bytes to send for a segment of the vector. It scales and encodes them
 // as the segment asks, and stores the codec's residual in w.rest.
 func (w *Work) frameBody(s *segment) []byte {
+	if s.fresh && w.from.len > 0 {
+		return w.from.Slice(s.lo, s.hi).Bytes()
+	}
+
 	x := w.x.Slice(s.lo, s.hi)
 	if s.fresh {
 		w.reduction.Enter(x.Bytes())

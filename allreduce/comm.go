@@ -196,6 +196,7 @@ type Work struct {
 	collective collective  // the collective that embeds this Work
 	head       ring.Header // what all peers must agree on; every frame carries it
 	x          Vector
+	from       Vector           // the input of an all-reduce whose result goes to x; empty: x is both. See newInto
 	codec      Codec            // nil: raw
 	costs      *Costs           // of its links; nil: those of e
 	rest       Vector           // receives the residual of a lossy codec; empty: not wanted

@@ -202,7 +202,12 @@ func (f *ringFlow) takeRaw(h hop, x Vector, length int, b body) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		f.work.reduction.Merge(local[offset:offset+len(incoming)], incoming, h.final)
+
+		mine := local[offset : offset+len(incoming)]
+		if from := f.work.from; from.len > 0 {
+			copy(mine, from.Slice(h.lo+f.received, h.hi).Bytes()[offset:])
+		}
+		f.work.reduction.Merge(mine, incoming, h.final)
 		offset += len(incoming)
 	}
 	return length / elementBytes, nil
@@ -213,9 +218,6 @@ func (f *ringFlow) takeRaw(h hop, x Vector, length int, b body) (int, error) {
 type allReduce struct {
 	ringBased
 
-	// from is the input if the result goes to a different vector; see StartInto. If from is empty, the
-	// work's vector x is both input and result.
-	from Vector
 	// bruck and direct hold the state of the algorithms Dissemination and Direct, if one of them is used.
 	bruck  *bruck
 	direct *direct
@@ -352,6 +354,16 @@ func (r *ringBased) Part(rank int) (lo, hi int) {
 // important than keeping the pieces in the CPU cache.
 const farStep = 5e6
 
+// narrowBandwidth, in bytes per second, is the same limit for the rate of a link. Such a link must be kept busy also
+// while the peer waits for its processor, which the backward pass uses too.
+const narrowBandwidth = 350e6
+
+// isLinkBound reports whether the links limit a ring more than the processors do.
+func (k *Costs) isLinkBound() bool {
+	step, bandwidth := k.Link()
+	return step >= farStep || bandwidth < narrowBandwidth
+}
+
 // laneBytes is the number of bytes per chunk that justifies one more lane.
 const laneBytes = 16 << 10
 
@@ -382,10 +394,9 @@ func (r *ringBased) flow(l *lane) flow {
 		f.waves.Pieces = cut.Pieces(r.bytes/r.e.size/f.laneCount, r.e.ring.FrameBytes())
 	}
 
-	// Links with a high latency need more pieces in flight. All peers have the same costs, so they agree on
-	// the order of the pieces.
+	// All peers have the same costs, so they agree on the order of the pieces.
 	costs := cmp.Or(r.costs, r.e.costs)
-	if costs != nil && costs[0].Step >= farStep {
+	if costs != nil && costs.isLinkBound() {
 		f.waves.Ahead = cut.Far
 	}
 
