@@ -165,7 +165,7 @@ func TestNothingToTrain(t *testing.T) {
 	if text := s.ringrun("echo", "8 (91.6 %)").ends(0, `^\[0\] 8 \(91.6 %\)$`); strings.Contains(text, "ringrun:") {
 		t.Errorf("more is said than the program's own words:\n%s", text)
 	}
-	s.ringrun("-n", "3", workerProg(t), "-early", "0").ends(0, `^ringrun: worker 0 exited with status 0 without calling elastic.Run: .* the other workers were not started$`)
+	s.ringrun("-n", "3", workerProg(t), "-early", "0").ends(0, `^ringrun: worker 0 exited with status 0 without calling elastic.Run or bridge.MustJoin: .* the other workers were not started$`)
 }
 
 func TestPort(t *testing.T) {

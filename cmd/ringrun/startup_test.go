@@ -19,10 +19,10 @@ func TestNeverJoins(t *testing.T) {
 	idle(t)
 	s := newStage(t)
 	s.ringrun("-n", "2", "-start-timeout", "1s", workerProg(t), "-mute").ends(1,
-		`^ringrun: worker 0 runs but has not called elastic.Run within 1s \(-start-timeout\): .*worker must call it; if the program needs more time before the call, raise the timeout$`)
+		`^ringrun: worker 0 runs but has not called elastic.Run or bridge.MustJoin within 1s \(-start-timeout\): .*worker must call it; if the program needs more time before the call, raise the timeout$`)
 	s.nothingLeft()
 	l := s.ringrun("-n", "3", "-start-timeout", "5s", workerProg(t), "-on", "p1,p2", "-mute")
-	l.until(1, `^ringrun: workers? 1(, 2)? runs? but ha(s|ve) not called elastic.Run within 5s .*; it is killed$`)
+	l.until(1, `^ringrun: workers? 1(, 2)? runs? but ha(s|ve) not called elastic.Run or bridge.MustJoin within 5s .*; it is killed$`)
 	for _, i := range []string{"1", "2"} {
 		l.until(1, `^ringrun: worker `+i+` was killed by SIGKILL$`)
 	}

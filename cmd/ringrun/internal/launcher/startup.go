@@ -215,7 +215,7 @@ func (o *options) entry() string {
 	case o.isElastic():
 		return "Trainer.train or Trainer.fit"
 	case o.script == nil:
-		return "elastic.Run"
+		return "elastic.Run or bridge.MustJoin"
 	case o.script.ImportsRingrun():
 		return "Replica.batches or ringrun.join"
 	}
