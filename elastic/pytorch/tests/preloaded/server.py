@@ -1,6 +1,7 @@
 """Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENER MODULE..."""
 
 import array
+import atexit
 import builtins
 import contextlib
 import ctypes
@@ -15,14 +16,16 @@ import socket
 import sys
 import threading
 import types
-
-import numpy
-import torch
+import weakref
 
 MAX_DESCRIPTORS = 64
+KEPT_MODULES = []
 
 
 def preload():
+    atexit.register(hide_kept_modules)  # before the handlers of torch, so that it runs after them
+    import torch
+
     # Torch 2 imports its compiler for the first optimizer. Triton is for GPUs, and would report frozen objects as leaks.
     sys.modules["triton"] = None
     torch.optim.SGD([torch.zeros(1)], lr=1)
@@ -33,6 +36,27 @@ def preload():
     # Otherwise each fork would copy all these objects when it collects garbage.
     gc.collect()
     gc.freeze()
+
+
+def shorten_exit():
+    """Spares each fork the dismantling of torch, which takes longer than most scripts. Its own objects end as usual."""
+    for finalizer in list(weakref.finalize._registry):
+        finalizer.atexit = False
+
+    # Python clears only the modules that it knows of.
+    libraries = {name: module for name, module in sys.modules.items() if "-packages" in str(vars(module).get("__file__"))}
+    del libraries["__main__"]
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(libraries))
+    KEPT_MODULES.extend(libraries)
+
+    # The handlers of C run in reverse order, so this one comes before the destructors of torch's libraries.
+    libc = ctypes.CDLL(None)
+    libc.on_exit(libc._exit, None)
+
+
+def hide_kept_modules():
+    for name in KEPT_MODULES:
+        sys.modules.pop(name, None)
 
 
 def accept(listener):
@@ -109,6 +133,9 @@ def enter_namespaces(pid):
 
 
 def start_as_python_does():
+    import numpy
+    import torch
+
     torch.default_generator.seed()
     numpy.random.seed()
 
@@ -135,6 +162,7 @@ def run_script():
 
 if __name__ == "__main__":
     preload()
+    shorten_exit()
     print("ready")
     take_over(accept(socket.socket(fileno=int(sys.argv[1]))))
     start_as_python_does()
