@@ -109,7 +109,7 @@ def test_resuming_with_two(tmp_path, line):
     for _ in range(2):  # the second time nothing is left to train
         run = elastic(tmp_path, line, "-checkpoint saved", peers=2)
         assert_as_plain(run, line)
-        assert "goes on from step" in run.output
+        assert "goes on from step" in run.output and "the optimizer keeps" not in run.output
 
 
 @long

@@ -185,6 +185,13 @@ def test_harmless_differences_are_only_named(tmp_path):
     assert "model.config.label is" in run.output and "learning_rate is 1.1" in run.output
 
 
+def test_a_resumed_run_names_the_learning_rate_that_it_ignores(tmp_path):
+    elastic(tmp_path, "line.py usual", "-checkpoint saved", peers=1, FAULTS="3:all:stop").wait()
+    run = elastic(tmp_path, "line.py usual learning_rate=0.5", "-checkpoint saved", peers=1)
+    assert_as_plain(run, "line.py usual")
+    assert "param_groups[0].lr is 0.5 instead of 0.1" in run.output
+
+
 @long
 def test_random_data_are_not_blamed_on_a_setting(tmp_path):
     elastic(tmp_path, "line.py noise label=pid max_steps=2", peers=2).ends()

@@ -91,6 +91,7 @@ class Run:
         self._loaded: bytes | None = None  # a state that the framework has not reached
         self._is_fresh = False  # nor has it been told of it
         self._settings: Any = None  # of the optimizer, when that state was loaded
+        self._first_options = settings.optimizer_options(setup.optimizer)  # later, those that the run has begun with
 
         changed_by_steps, everything = roots_of(setup)
         self.recorder = Recorder(setup.model, {**changed_by_steps, "trainer": setup.stopping}, setup.loggers)
@@ -352,6 +353,7 @@ class Run:
             "verdict": vars(self._verdict),
             "token": self._token,
             "settings": self._setup.settings.binding,
+            "optimizer": self._first_options,
         }
         return values.dumps(state)
 
@@ -366,7 +368,16 @@ class Run:
         self.target = progress.epoch, progress.index
         self._is_fresh = False
         self._has_files = False
-        self.has_ended = self._restore()["batch"] is None
+        saved = self._restore()
+        self.has_ended = saved["batch"] is None
+
+        theirs = saved.get("optimizer", {})  # older checkpoints lack them
+        if progress.steps and (text := settings.describe(self._first_options, theirs)):
+            note(
+                f"the optimizer keeps the options of the run, though this script has others: {text}. "
+                "To train with those, let the script load the model, and start a new run"
+            )
+        self._first_options = theirs
 
         states = {name: each.state_dict() for name, each in self._setup.declared.items()}
         self._settings = copy.deepcopy((settings_of(self._setup.optimizer), states, self._digest_of_weights()))
