@@ -3,11 +3,8 @@ package releases
 import (
 	"bufio"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"math"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -150,8 +147,8 @@ func TestPassphrase(t *testing.T) {
 	})
 }
 
-// TestMixedBuilds checks that a peer of today's build trains together with one of each release from 01b817e on, which have the
-// same version of gossip. If that is no longer so, raise the version: then the newcomer is refused, and harms nobody.
+// TestMixedBuilds checks that a peer of today's build is refused by a run with an earlier version of gossip, and that this
+// run goes on. A release that has today's version must instead train together with today's build.
 func TestMixedBuilds(t *testing.T) {
 	forEach(t, func(r release) bool { return r.commit != "ee8ae12" && r.commit != "8faea9a" }, func(t *testing.T, r release) {
 		u := newUser(t)
@@ -161,22 +158,16 @@ func TestMixedBuilds(t *testing.T) {
 		run := u.command(ringrun, options, r.built(t, "cmd/mnist"), training)
 		addr, output := u.startTraining(run)
 		newcomer := u.command(ringrun, options, "-join", addr, today(t, "cmd/mnist"), training)
-		joined := make(chan error, 1)
-		go func() {
-			said, err := newcomer.CombinedOutput()
-			if err != nil {
-				fmt.Fprintf(os.Stderr, "the newcomer: %v\n%s", err, said)
-				run.Process.Signal(os.Interrupt)
-			}
-			joined <- err
-		}()
-
-		for range 3 { // mnist prints a line each second, and the peers exchange their speeds more often
-			u.readUntil(output, "samples/s  2 peers")
+		said, err := newcomer.CombinedOutput()
+		if err == nil || !strings.Contains(string(said), "use one build of ringrun everywhere") {
+			t.Errorf("the newcomer was not refused for its build: %v\n%s", err, said)
 		}
+
+		u.readUntil(output, "refused a connection")
+		u.readUntil(output, "samples/s  1 peer")
 		go io.Copy(io.Discard, output)
 		u.run(ringrun, "stop", addr)
-		if err := errors.Join(run.Wait(), <-joined); err != nil {
+		if err := run.Wait(); err != nil {
 			t.Errorf("the run that was stopped: %v", err)
 		}
 	})
