@@ -13,7 +13,7 @@ import (
 // file of this repository, and to a heading in it.
 func TestLinks(t *testing.T) {
 	link, code := regexp.MustCompile(`\]\(([^)]*)\)`), regexp.MustCompile("(?s)```.*?```")
-	for _, page := range append(manual(t), "../.github/SECURITY.md") {
+	for _, page := range append(manual(t), "../.github/SECURITY.md", "../bench/README.md") {
 		for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(readPage(t, page), ""), -1) {
 			name, heading, _ := strings.Cut(m[1], "#")
 			if strings.Contains(name, "://") {

@@ -13,7 +13,7 @@ var (
 )
 
 // How many steps the peers make while one of them stops now and then: if the others wait for it, and if
-// they need not. It is for docs/bench/results.md.
+// they need not.
 func TestStops(t *testing.T) {
 	if *stopTime == 0 {
 		t.Skip("this measures, with -stop 300ms")

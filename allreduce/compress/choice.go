@@ -48,7 +48,7 @@ func (r route) lossy() bool { return r.method != nil || r.codec.Lossy() }
 var fallbacks = []allreduce.Codec{allreduce.Raw, codec.Half{}, codec.Int8{}}
 
 // autoMethod is the method that Auto tries if even the last of fallbacks is too slow. Of all methods it
-// raises a model's loss the least, also with solvers like Adam (docs/bench/results.md).
+// raises a model's loss the least, also with solvers like Adam (see TestTraining and ringbench codecs).
 const autoMethod = "int4"
 
 // NewChoice returns the Choice for a name: Auto, or one that Choose knows. When it changes the

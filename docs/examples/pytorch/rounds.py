@@ -1,7 +1,7 @@
 """Times training over a slow link. Run it with and without -local, and compare the lines that it prints:
 
     ringrun -n 2 -link rate=20mbit,rtt=80ms -local 20 python3 rounds.py --digits FOLDER --steps 400
-    ringrun -n 2 -link rate=100mbit,rtt=50ms -local 10 -codec int8 python3 rounds.py --steps 40 --every 10
+    ringrun -n 2 -link rate=100mbit,rtt=50ms -local 20 -codec int8 python3 rounds.py --steps 60 --every 20
 
 The first trains a perceptron on 8,000 of MNIST's test images, and holds out the other 2,000. The second fine-tunes a
 pretrained language model on Python's own manual, and needs transformers.
@@ -63,6 +63,7 @@ def main() -> None:
     parser.add_argument("--model", default="distilbert/distilgpt2", help="the language model, without --digits")
     parser.add_argument("--steps", type=int, required=True)
     parser.add_argument("--every", type=int, help="evaluate at this interval of steps, and not only at the end")
+    parser.add_argument("--until", type=float, default=0, help="stop at this held-out loss")
     parser.add_argument("--kill", type=int, help="kill worker 1 in this step")
     parser.add_argument("--seed", type=int, default=0)
     options = parser.parse_args()
@@ -92,6 +93,8 @@ def main() -> None:
             work.model.train()
             seconds = time.monotonic() - began
             print(f"step {replica.steps}: {seconds:.1f} s, held-out loss {loss / count:.4f}, accuracy {right / count:.2%}")
+            if loss / count <= options.until:
+                break
 
 
 if __name__ == "__main__":
