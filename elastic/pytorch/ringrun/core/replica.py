@@ -48,7 +48,7 @@ class Replica:
     statistics of batch norm and the optimizer's moments are this peer's own, while all properties of the Replica stay equal
     on all peers. A round ends in the step of its K-th update, of an epoch's last and of the loop's last, and at sum, gather,
     save and break. From there to the next batch, all peers have one model. A round that loses a peer is repeated from its
-    declared state, with the code inside the if. See docs/run/slow-links.md.
+    declared state, with the code inside the if. See docs/pytorch/local-steps.md.
 
     Args:
         model: The module to train. Put several into a ModuleList.
