@@ -63,9 +63,11 @@ def compare_digits(folder: Path, turns: int) -> None:
     print(f"# {steps} steps with {link}; medians of {turns} turns")
     print(f"{'':12} {'seconds':>8} {'speed':>20} {'accuracy, %':>24}")
     for name, own in reports.items():
-        seconds = median(each.seconds for each in own)
-        speeds = [plain.seconds / each.seconds for plain, each in zip(reports["no option"], own)]
-        print(f"{name:12} {seconds:8.1f} {spread(speeds, 1):>20} {spread([each.accuracy for each in own], 2):>24}")
+        seconds = f"{median(each.seconds for each in own):.1f}"
+        speed = spread([plain.seconds / each.seconds for plain, each in zip(reports["no option"], own)], 1)
+        if name == "with a kill":  # the report may be the replacement's, whose clock has started late
+            seconds = speed = "-"
+        print(f"{name:12} {seconds:>8} {speed:>20} {spread([each.accuracy for each in own], 2):>24}")
 
 
 def compare_text(turns: int) -> None:
