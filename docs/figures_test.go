@@ -2,6 +2,7 @@ package docs
 
 import (
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -10,9 +11,9 @@ import (
 // for the figure, and # for any other number.
 var readmeFigures = []struct{ readme, page, home string }{
 	{"You need Go {},", "install.md", "from source with Go {}."},
-	{"a float64 convnet {} times", "bench/results.md", "three convolutions, RMSProp | # | # | {} |"},
-	{"take {} s for a step of GPT-2", "bench/results.md", "| `gpt2` | `replica` | {} |"},
-	{"tuned, takes {} s", "bench/results.md", "| `gpt2` | `tuned` | {} |"},
+	{"a float64 convnet {} times", "bench/results.md", "convnet: # s-plain, # x-1-peers, {} x-2-peers"},
+	{"take {} ms for a step of GPT-2", "bench/results.md", "steps ms/step mean peak MB speed/tuned MB/tuned ringrun.Replica {} "},
+	{"tuned, takes {} ms", "bench/results.md", "steps ms/step mean peak MB speed/tuned MB/tuned ringrun.Replica # # # # (# to #) # tuned DDP {} "},
 }
 
 const figurePattern = `\d+(?:[.,]\d+)*`
@@ -21,7 +22,7 @@ const figurePattern = `\d+(?:[.,]\d+)*`
 func TestReadmeFigures(t *testing.T) {
 	for _, figure := range readmeFigures {
 		got, want := findFigure(t, "../README.md", figure.readme), findFigure(t, figure.page, figure.home)
-		if got != want {
+		if got != want && got != roundedLike(got, want) {
 			t.Errorf("the README has %s in %q, but %s has %s", got, figure.readme, figure.page, want)
 		}
 	}
@@ -45,6 +46,16 @@ func TestReadmeFiguresAreListed(t *testing.T) {
 	for _, number := range regexp.MustCompile(figurePattern).FindAll(unlisted, -1) {
 		t.Errorf("the README's figure %s has no entry in readmeFigures", number)
 	}
+}
+
+// roundedLike returns a figure with as many decimals as the model has.
+func roundedLike(model, figure string) string {
+	value, err := strconv.ParseFloat(figure, 64)
+	if err != nil {
+		return figure
+	}
+	_, decimals, _ := strings.Cut(model, ".")
+	return strconv.FormatFloat(value, 'f', len(decimals), 64)
 }
 
 // findFigure returns the figure in a phrase, which must occur once on the page.
