@@ -2,7 +2,6 @@ package docs
 
 import (
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 )
@@ -22,7 +21,7 @@ const figurePattern = `\d+(?:[.,]\d+)*`
 func TestReadmeFigures(t *testing.T) {
 	for _, figure := range readmeFigures {
 		got, want := findFigure(t, "../README.md", figure.readme), findFigure(t, figure.page, figure.home)
-		if got != want && got != roundedLike(got, want) {
+		if got != want {
 			t.Errorf("the README has %s in %q, but %s has %s", got, figure.readme, figure.page, want)
 		}
 	}
@@ -46,16 +45,6 @@ func TestReadmeFiguresAreListed(t *testing.T) {
 	for _, number := range regexp.MustCompile(figurePattern).FindAll(unlisted, -1) {
 		t.Errorf("the README's figure %s has no entry in readmeFigures", number)
 	}
-}
-
-// roundedLike returns a figure with as many decimals as the model has.
-func roundedLike(model, figure string) string {
-	value, err := strconv.ParseFloat(figure, 64)
-	if err != nil {
-		return figure
-	}
-	_, decimals, _ := strings.Cut(model, ".")
-	return strconv.FormatFloat(value, 'f', len(decimals), 64)
 }
 
 // findFigure returns the figure in a phrase, which must occur once on the page.
