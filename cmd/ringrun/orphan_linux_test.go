@@ -5,6 +5,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -161,6 +163,34 @@ func TestKilledInEachPhase(t *testing.T) {
 			l.signal(syscall.SIGKILL)
 			s.nothingLeft()
 		})
+	}
+}
+
+// While the launcher reaches a host, the project has a file by which that host would recognize a shared disk.
+func TestKilledLauncherLeavesNoFile(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withHosts()
+	project := filepath.Join(t.TempDir(), `my "new" project`)
+	if err := os.Mkdir(project, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	exe, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	cmd := exec.Command(exe, "-H", "silent", workerProg(t))
+	cmd.Dir = project
+	l := s.start(cmd)
+	asleep(l)
+	if files, err := os.ReadDir(project); len(files) != 1 {
+		t.Fatalf("the project has %v, want one file; error: %v", files, err)
+	}
+
+	l.signal(syscall.SIGKILL)
+	s.nothingLeft()
+	if files, err := os.ReadDir(project); len(files) != 0 || err != nil {
+		t.Errorf("the project still has %v; error: %v", files, err)
 	}
 }
 

@@ -92,20 +92,30 @@ func bindToCPUs() {
 }
 
 // guard reads lines "+PGID" and "-PGID" until its parent closes the pipe or dies, and then kills the
-// process groups that were added and not removed.
+// process groups that were added and not removed. Such a line may have a quoted path instead, of a file to delete.
 func guard() {
 	_ = os.WriteFile("/proc/self/comm", []byte(os.Args[0]), 0) // for ps and killall; only a precaution
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	text, _ := io.ReadAll(os.Stdin)
+
 	groups := map[int]bool{}
-	for line := range strings.FieldsSeq(string(text)) {
+	files := map[string]bool{}
+	for line := range strings.SplitSeq(string(text), "\n") {
 		if pgid, err := strconv.Atoi(line); err == nil {
 			groups[max(pgid, -pgid)] = pgid > 0
+		} else if path, err := strconv.Unquote(strings.TrimLeft(line, "+-")); err == nil {
+			files[path] = line[0] == '+'
 		}
 	}
+
 	for pgid, watched := range groups {
 		if watched {
 			_ = syscall.Kill(-pgid, syscall.SIGKILL) // none left: nothing to do
+		}
+	}
+	for path, watched := range files {
+		if watched {
+			_ = os.Remove(path) // the parent may have died before it created the file
 		}
 	}
 }

@@ -27,8 +27,6 @@ type Guard struct {
 
 	mu sync.Mutex
 	in io.WriteCloser
-
-	cleanups sync.Map // its keys point to the functions of Cleanup that are still due
 }
 
 // GuardName is what ps shows for a guard.
@@ -104,29 +102,34 @@ func (g *Guard) watch(pgid int) { g.send("+%d\n", pgid) }
 func (g *Guard) Release(pgid int) { g.send("-%d\n", pgid) }
 
 // send writes a line to the guard. It ignores errors: if the guard was killed, the run continues without it.
-func (g *Guard) send(format string, pgid int) {
+func (g *Guard) send(format string, groupOrPath any) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	_, _ = fmt.Fprintf(g.in, format, pgid)
+	_, _ = fmt.Fprintf(g.in, format, groupOrPath)
 }
 
-// Cleanup returns a function that calls f. If that has not happened by Close, Close calls f, since the process may then
-// exit without waiting for its goroutines.
-func (g *Guard) Cleanup(f func()) func() {
-	once := sync.OnceFunc(f)
-	g.cleanups.Store(&once, nil)
-	return func() {
-		once()
-		g.cleanups.Delete(&once)
+// CreateEmpty creates an empty file at an absolute path that nobody else uses. Unless remove is called first, the guard
+// removes the file when this process ends, even by SIGKILL.
+func (g *Guard) CreateEmpty(path string) (remove func(), err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	// After Close, the process may exit without waiting for the caller.
+	if _, err := fmt.Fprintf(g.in, "+%q\n", path); errors.Is(err, os.ErrClosed) {
+		return nil, err
 	}
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		return nil, err
+	}
+
+	return func() {
+		os.Remove(path)
+		g.send("-%q\n", path)
+	}, nil
 }
 
 // Close kills the groups still watched and waits for the guard to end.
 func (g *Guard) Close() {
-	for f := range g.cleanups.Range {
-		(*f.(*func()))()
-	}
-
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	_ = g.in.Close()

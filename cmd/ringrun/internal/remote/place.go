@@ -3,6 +3,7 @@ package remote
 import (
 	"archive/tar"
 	"cmp"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"maps"
@@ -30,17 +31,17 @@ import (
 
 // probe returns shell commands that answer "project shared" on a host that sees this very project. Equal files at the same
 // path do not prove that, so the host looks for a new one. s may be nil.
-func (s *Project) probe(h hosts.Host) (commands string, remove func()) {
+func (s *Project) probe(h hosts.Host, guard *proc.Guard) (commands string, remove func()) {
 	const answer = ` && echo "` + Marker + `project shared"`
 	if s == nil || s.Root == "" {
 		return "", func() {}
 	}
 	script := cmp.Or(s.File, s.Root)
 
-	if file, err := os.CreateTemp(s.Root, ".ringrun-probe-"); err == nil {
-		file.Close()
-		commands = fmt.Sprintf(`[ -e %s ] && [ -r %s ]`, proc.Quote(file.Name()), proc.Quote(script))
-		return commands + answer, func() { os.Remove(file.Name()) }
+	file := filepath.Join(s.Root, ".ringrun-probe-"+rand.Text())
+	if remove, err := guard.CreateEmpty(file); err == nil {
+		commands = fmt.Sprintf(`[ -e %s ] && [ -r %s ]`, proc.Quote(file), proc.Quote(script))
+		return commands + answer, remove
 	}
 
 	// The folder is read-only. Shared disks show the same inode everywhere, but so do clones of a virtual machine.

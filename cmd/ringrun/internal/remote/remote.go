@@ -107,10 +107,7 @@ func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
 		folder += `
 case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >&2; exit 1 ;; esac`
 	}
-	askProject, removeProbe := in.Prog.project().probe(h)
-	if in.Guard != nil {
-		removeProbe = in.Guard.Cleanup(removeProbe)
-	}
+	askProject, removeProbe := in.Prog.project().probe(h, in.Guard)
 	defer removeProbe()
 	if d := in.Prog.Data; d != nil {
 		askProject += fmt.Sprintf("\n(cd %s) 2>/dev/null && echo '%sroot exists'", proc.Quote(d.Root), Marker)
