@@ -115,7 +115,7 @@ func guard() {
 	}
 	for path, watched := range files {
 		if watched {
-			_ = os.Remove(path) // the parent may have died before it created the file
+			_ = os.Remove(path) // nobody is left to hear of an error
 		}
 	}
 }

@@ -108,24 +108,14 @@ func (g *Guard) send(format string, groupOrPath any) {
 	_, _ = fmt.Fprintf(g.in, format, groupOrPath)
 }
 
-// CreateEmpty creates an empty file at an absolute path that nobody else uses. Unless remove is called first, the guard
-// removes the file when this process ends, even by SIGKILL.
-func (g *Guard) CreateEmpty(path string) (remove func(), err error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	// After Close, the process may exit without waiting for the caller.
-	if _, err := fmt.Fprintf(g.in, "+%q\n", path); errors.Is(err, os.ErrClosed) {
-		return nil, err
-	}
-	if err := os.WriteFile(path, nil, 0o600); err != nil {
-		return nil, err
-	}
-
+// WatchFile returns a function that removes the file at an absolute path. If that has not been called when this process
+// ends, even by SIGKILL, the guard removes the file.
+func (g *Guard) WatchFile(path string) (remove func()) {
+	g.send("+%q\n", path)
 	return func() {
 		os.Remove(path)
 		g.send("-%q\n", path)
-	}, nil
+	}
 }
 
 // Close kills the groups still watched and waits for the guard to end.

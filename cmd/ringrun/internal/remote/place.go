@@ -3,7 +3,6 @@ package remote
 import (
 	"archive/tar"
 	"cmp"
-	"crypto/rand"
 	"fmt"
 	"io"
 	"maps"
@@ -38,10 +37,10 @@ func (s *Project) probe(h hosts.Host, guard *proc.Guard) (commands string, remov
 	}
 	script := cmp.Or(s.File, s.Root)
 
-	file := filepath.Join(s.Root, ".ringrun-probe-"+rand.Text())
-	if remove, err := guard.CreateEmpty(file); err == nil {
-		commands = fmt.Sprintf(`[ -e %s ] && [ -r %s ]`, proc.Quote(file), proc.Quote(script))
-		return commands + answer, remove
+	if file, err := os.CreateTemp(s.Root, ".ringrun-probe-"); err == nil {
+		file.Close()
+		commands = fmt.Sprintf(`[ -e %s ] && [ -r %s ]`, proc.Quote(file.Name()), proc.Quote(script))
+		return commands + answer, guard.WatchFile(file.Name())
 	}
 
 	// The folder is read-only. Shared disks show the same inode everywhere, but so do clones of a virtual machine.
