@@ -161,23 +161,32 @@ model.register_forward_pre_hook(lambda _, x: [model.training and model.seen.lerp
 optimizer = torch.optim.Adam(model.parameters(), lr=0.02)
 loader = DataLoader(data, 12, shuffle=True, drop_last=True)
 limits["average_buffers"] = True
-state = {"average": torch.optim.swa_utils.AveragedModel(model).eval(), "scaler": torch.amp.GradScaler("cpu")}
+state = {"average": torch.optim.swa_utils.AveragedModel(model).eval()}
 """
+
+# The scaler of torch 1 works only with CUDA.
+HAS_SCALER = not torch.__version__.startswith("1.")
+if HAS_SCALER:
+    SURROUNDINGS += 'state["scaler"] = torch.amp.GradScaler("cpu")\n'
 
 
 @pytest.mark.parametrize("codec", ["int8", pytest.param("topk:0.5,warmup=0", marks=long)])
 def test_buffers_an_average_and_a_scaler(script, codec):
-    before = "if (WORKER, replica.steps) == (0, 2): model[0].weight.grad.fill_(torch.inf)"
+    before = "if 'scaler' in state and (WORKER, replica.steps) == (0, 2): model[0].weight.grad.fill_(torch.inf)"
     after = """state["average"].update_parameters(model)
 if replica.ends_epoch:
-    totals.update(own=state["average"](inputs).sum().item(), scale=state["scaler"].get_scale(), loss=replica.loss)
+    totals.update(own=state["average"](inputs).sum().item(), loss=replica.loss)
+    if "scaler" in state:
+        totals["scale"] = state["scaler"].get_scale()
     assert replica.gather(lambda _: totals["own"], loader) == [totals["own"]] * 10"""
     script = script(variant(SURROUNDINGS, before, after))
     outcome = script.survive("lose 13", 3, f"-local 5 -transport tcp -codec {codec}")
 
     assert_agreed(script, outcome, 30)
-    assert outcome.result["1.num_batches_tracked"] == 30 and outcome.result["scale"] == 2**15
+    assert outcome.result["1.num_batches_tracked"] == 30
     assert outcome.result["loss"] < 0.3
+    if HAS_SCALER:
+        assert outcome.result["scale"] == 2**15
 
 
 @long
