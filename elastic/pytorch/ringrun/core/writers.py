@@ -13,10 +13,14 @@ from .imports import when_imported
 EVENT = "ringrun.write"
 
 # Functions that open a file in native code, with the position and the name of that argument. A missing one is skipped.
-# The first was tried with torch 1.13 and 2.16.
+# The first was tried with torch 1.13 and 2.16, and those of TorchScript with 1.13.
 NATIVE_WRITERS = {
     "torch.serialization:_open_zipfile_writer_file.__init__": (1, "name"),
     "torch.jit._script:RecursiveScriptModule.save": (1, "f"),
+    "torch.jit._script:RecursiveScriptModule._save_for_lite_interpreter": (1, "filename"),
+    # Traced modules use the copies of those two methods that torch makes while it is imported.
+    "torch.jit._script:ScriptModule.save": (1, "f"),
+    "torch.jit._script:ScriptModule._save_for_lite_interpreter": (1, "filename"),
     "torch.jit._script:ScriptFunction.save": (1, "filename"),
     "safetensors:serialize_file": (1, "filename"),
     "tokenizers:Tokenizer.save": (1, "path"),
