@@ -63,7 +63,15 @@ def test_reports_what_it_writes(tmp_path):
     assert unreported_files(tmp_path, SCRIPT) == {"input"}
 
 
-def test_reports_safetensors(tmp_path):
-    pytest.importorskip("safetensors", reason="needs safetensors")
-    script = "import safetensors.torch, torch; safetensors.torch.save_file(dict(w=torch.ones(1)), 'earlier')"
-    assert unreported_files(tmp_path, script) == {"input"}
+NATIVE_WRITES = {
+    "safetensors": "import safetensors.torch, torch; safetensors.torch.save_file(dict(w=torch.ones(1)), 'earlier')",
+    "tokenizers": "import tokenizers; tokenizers.Tokenizer(tokenizers.models.BPE()).save('earlier')",
+    "pyarrow": "import pyarrow.parquet; pyarrow.parquet.write_table(pyarrow.table(dict(x=[1])), 'earlier')",
+    "pandas": "import pandas; pandas.DataFrame(dict(x=[1])).to_parquet('earlier')",
+}
+
+
+@pytest.mark.parametrize("library", NATIVE_WRITES)
+def test_reports_what_a_library_writes(tmp_path, library):
+    pytest.importorskip(library, reason=f"needs {library}")
+    assert unreported_files(tmp_path, NATIVE_WRITES[library]) == {"input"}

@@ -25,6 +25,7 @@ NATIVE_WRITERS = {
     "safetensors:serialize_file": (1, "filename"),
     "tokenizers:Tokenizer.save": (1, "path"),
     "pyarrow.parquet:ParquetWriter.__init__": (1, "where"),
+    "pandas:DataFrame.to_parquet": (1, "path"),  # pandas 3.1 gives ParquetWriter an open file without a name
     "cv2:imwrite": (0, "filename"),
 }
 
