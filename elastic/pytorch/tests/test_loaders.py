@@ -223,15 +223,20 @@ class Tagged(torch.Tensor):
     pass
 
 
-@pytest.mark.versions
-def test_rows_leave_a_worker_as_they_are_but_without_the_rest_of_their_storage():
+def unusual_rows():
+    """Is not local to its test, because Python 3.14 pickles the data set for a worker."""
     large = torch.arange(10_000.0)
     tagged = large[:3].as_subclass(Tagged)
     tagged.tag = "boxes"
     row = [large[5:11].view(2, 3).T, tagged, large[:9:2].bfloat16(), large[1], large[:0], torch.eye(2).to_sparse()]
     row += [torch.tensor([1j]).conj(), torch.ones(1, requires_grad=True), {"a": numpy.eye(2), "b": ("text", None)}]
+    return [row]
 
-    ((got,),) = streams.read(DataLoader(Stream(lambda: [row]), num_workers=1))
+
+@pytest.mark.versions
+def test_rows_leave_a_worker_as_they_are_but_without_the_rest_of_their_storage():
+    (row,) = unusual_rows()
+    ((got,),) = streams.read(DataLoader(Stream(unusual_rows), num_workers=1))
     assert repr(got) == repr(row) and got[0].stride() == (1, 3) and got[1].tag == "boxes"
     assert not got[0].is_shared() and got[0].storage_offset() == 0
 
