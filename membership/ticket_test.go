@@ -3,9 +3,12 @@ package membership
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 func TestTicket(t *testing.T) {
@@ -16,7 +19,8 @@ func TestTicket(t *testing.T) {
 	}
 	defer tr.Shutdown()
 	tr.grouped.Store(true)
-	addr, gone := tr.listener.Addr().String(), onMachine(t).gone()
+	addr := tr.listener.Addr().String()
+	gone := fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1))
 	in := func(d time.Duration) Ticket {
 		return NewTicket(secret, "run", []string{gone, addr}, time.Now().Add(d))
 	}

@@ -1,6 +1,7 @@
 package rtc
 
 import (
+	"fmt"
 	"net"
 	"strings"
 	"testing"
@@ -11,6 +12,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 const (
@@ -160,16 +163,15 @@ func TestUselessServers(t *testing.T) {
 			t.Errorf("%v %v", s.URLs, err)
 		}
 	}
-	nobody := listenTCP(t)
-	nobody.Close()
+	nobody := fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1))
 	for _, tt := range []struct {
 		Server
 		want string
 	}{
 		{wrong, `rejects user "peer" with this password: `},
-		{Server{URLs: []string{"turn:" + nobody.Addr().String() + "?transport=udp"}, Username: "peer", Credential: secret}, "does not answer as a TURN server"},
+		{Server{URLs: []string{"turn:" + nobody + "?transport=udp"}, Username: "peer", Credential: secret}, "does not answer as a TURN server"},
 		{Server{URLs: []string{"turn:no..name:3478?transport=udp"}, Username: "peer", Credential: secret}, "lookup no..name: no such host"},
-		{Server{URLs: []string{"turn:" + nobody.Addr().String() + "?transport=tcp"}, Username: "peer", Credential: secret}, "connection refused"},
+		{Server{URLs: []string{"turn:" + nobody + "?transport=tcp"}, Username: "peer", Credential: secret}, "connection refused"},
 	} {
 		core, said := observer.New(zap.WarnLevel)
 		told := make(chan struct{}, 1)
@@ -188,15 +190,6 @@ func TestUselessServers(t *testing.T) {
 		}
 		tr.Close()
 	}
-}
-
-func listenTCP(t *testing.T) net.Listener {
-	t.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
 }
 
 // TestOddPasswords checks that a password may have the characters that also separate servers and their parts.

@@ -3,12 +3,12 @@ package doctor
 import (
 	"bytes"
 	"encoding/json"
-	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/ringrun/ringrun/bench/lab/labtest"
+	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 // Each two hosts meet once, and nobody is in two pairs of a round.
@@ -235,19 +235,10 @@ func TestProbe(t *testing.T) {
 		t.Errorf("another examination: %+v", w)
 	}
 	wrong = target
-	wrong.Port = closedPort(t)
+	wrong.Port = webtest.FreePorts(t, 1)
 	if w := Probe(t.Context(), wrong)[0]; w.TCP != Refused {
 		t.Errorf("nobody listens: %+v", w)
 	}
-}
-
-func closedPort(t *testing.T) int {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port
 }
 
 func TestLargest(t *testing.T) {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 // A listener says its name to those who know the token, and to nobody else.
@@ -22,11 +24,7 @@ func TestDial(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
+	closed := webtest.FreePorts(t, 1)
 	here := Target{"here", l.Addr().Port, token}
 	c, err := Dial(t.Context(), "127.0.0.1", here, 'x')
 	if err != nil {
@@ -43,7 +41,7 @@ func TestDial(t *testing.T) {
 	}{
 		{"another host", Target{"there", here.Port, token}, Answered},
 		{"another token", Target{"here", here.Port, Token{2}}, Answered},
-		{"nobody", Target{"here", closed.Addr().(*net.TCPAddr).Port, token}, Refused},
+		{"nobody", Target{"here", closed, token}, Refused},
 		{"one that accepts and says nothing", Target{"here", mute.Addr().(*net.TCPAddr).Port, token}, Silent},
 	} {
 		ctx, cancel := t.Context(), context.CancelFunc(func() {})
