@@ -26,7 +26,9 @@ func (p *program) versusCommand() *cli.Command {
 		Description: "ringbench builds a small benchmark for each of these libraries that is installed,\n" +
 			"and measures it in the same way as ringrun, in turns. The ratio is ringrun's speed\n" +
 			"divided by the speed of the fastest other library at that size. The output has the\n" +
-			"medians over the turns, and the range of the single turns.",
+			"medians over the turns, and the range of the single turns.\n\n" +
+			"The libraries inherit the environment. Open MPI can be much faster with huge pages,\n" +
+			"so compare with GLIBC_TUNABLES=glibc.malloc.hugetlb=1 too.",
 		Flags: cmdline.Flags(append(s.settings().With(
 			settings.Setting{Flag: "type", Help: "only float32, which all the libraries support"},
 			settings.Setting{Flag: "op", Help: "only sum"},
