@@ -248,7 +248,7 @@ stage_seeds() {
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
 	job supervisors go_test ./cmd/ringrun/internal/launcher -run TestSimulation -seeds "$(amount 10000 1000)"
 	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
-	job bridge go_test ./gorgonia_bridge -run TestRingSurvives -seeds "$(amount 500 50)"
+	job bridge go_test ./gorgonia_bridge/internal/batches -run TestRingSurvives -seeds "$(amount 500 50)"
 }
 
 stage_strikes() {

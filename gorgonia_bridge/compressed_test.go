@@ -10,6 +10,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -30,9 +31,9 @@ func TestMethodThatSendsAll(t *testing.T) {
 			size  int
 		}{{"raw", 1}, {"topk:1", 1}, {"topk:1", 3}} {
 			ws := make([]*worker, tt.size)
-			c := newCluster(t)
-			c.codec, c.verify = tt.codec, 1
-			errs := c.start(tt.size, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+			c := peertest.New(t)
+			c.Codec, c.Verify = tt.codec, 1
+			errs := c.Start(tt.size, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 				o := netOptions{dtype: of.dtype, kind: of.kind, seed: 1, hidden: wide}
 				if ws[i], err = attached(t, g, o, gorgonia.NewMomentum(gorgonia.WithLearnRate(1e-4))); err != nil {
 					return err

@@ -48,21 +48,12 @@ package bridge
 //	stats.go     statistics about communication
 //	rows.go      the rows of embeddings that a step has touched
 //	host.go      the peers of a host divide the step of the solver
-//	inner.go     that solver, and its learning rate
 //	solvers.go   further solvers
 //	selection.go a Step on some of the parameters
-//	mistakes.go  ignored errors, padding and inputs that differ; reset.go finds a forgotten Reset
+//	mistakes.go  ignored errors, padding and inputs that differ
 //	state.go     the saved state, for joining peers and checkpoints
 //	norms.go     running statistics of batch norm
 //	syncnorm.go  batch norm over the rows of all peers
 //	turns.go     several models that are updated alternately, as in a GAN
 //
-// A Ring has an Adapter for each call of Step in the body of a loop:
-//
-//	ring.go          the API; ring_results.go has Sum and Save, and ring_alone.go runs without a launcher
-//	ring_size.go     BatchSize, and the division of a step; ring_outlook.go learns the run's values beforehand
-//	ring_epochs.go   Epochs; ring_epoch_state.go and ring_shuffles.go record what it needs to leave epochs out
-//	ring_call.go     one call of Batches: joining, catching up, and taking steps
-//	ring_probe.go    finds the solvers and weights; ring_inputs.go finds and compares the inputs
-//	ring_step.go     one step; ring_turn.go connects it with the Adapters, and ring_vm.go with the tape machine
-//	ring_state.go    the saved state, with ring_tensors.go and ring_solver.go
+// Ring forwards to package internal/batches. What it has in common with Bridge is in internal/graph.

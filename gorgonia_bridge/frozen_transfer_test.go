@@ -12,6 +12,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 )
 
 // A growing value is saved with a length that varies.
@@ -28,11 +29,11 @@ func (g *growing) UnmarshalBinary(b []byte) error {
 func TestFrozenParametersAreNotFetched(t *testing.T) {
 	const elements = 4 << 20
 	core, logs := observer.New(zap.DebugLevel)
-	c := newCluster(t)
-	c.logger = zap.New(core)
+	c := peertest.New(t)
+	c.Logger = zap.New(core)
 
 	histories := []growing{{1, 2, 3}, {1, 2, 3}, {}}
-	errs := c.start(len(histories), func(i int, ctx context.Context, g *elastic.Group) (err error) {
+	errs := c.Start(len(histories), func(i int, ctx context.Context, g *elastic.Group) (err error) {
 		values, rng := make([]float32, elements), rand.New(rand.NewPCG(1, 1))
 		for k := range values {
 			values[k] = rng.Float32()

@@ -2,9 +2,7 @@ package bridge
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"math"
 	"strings"
 	"sync"
@@ -15,109 +13,8 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/membership"
-	"go.uber.org/zap"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 )
-
-// An event is what a peer reports to its launcher.
-type event struct {
-	Event string
-	Addr  string
-	Peers []string
-	Error string
-	For   string
-}
-
-type reports func(event)
-
-func (r reports) Write(b []byte) (int, error) {
-	var e event
-	if err := json.Unmarshal(b, &e); err != nil {
-		return 0, err
-	}
-	r(e)
-	return len(b), nil
-}
-
-// A cluster is a group of real peers in this process, over loopback.
-type cluster struct {
-	t       testing.TB
-	ctx     context.Context
-	founded chan struct{} // closed when the first peer listens,
-	addr    string        // here
-	heard   func(e event) // what the first peer reports, if not nil
-	verify  int           // steps from one look at the parameters to the next; see elastic.Config
-	codec   string        // likewise
-	sparse  string        // likewise
-	logger  *zap.Logger   // likewise
-
-	configure func(i int, cfg *elastic.Config) // may be nil
-}
-
-func newCluster(t testing.TB) *cluster {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	t.Cleanup(cancel)
-	return &cluster{t: t, ctx: ctx, founded: make(chan struct{})}
-}
-
-func (c *cluster) report(e event) {
-	if e.Event == "listening" {
-		c.addr = e.Addr
-		close(c.founded)
-	}
-	if c.heard != nil {
-		c.heard(e)
-	}
-}
-
-// run is peer i of a group that begins with size peers.
-func (c *cluster) run(i, size int, train func(i int, ctx context.Context, g *elastic.Group) error) error {
-	cfg, err := c.configOf(i, size)
-	if err != nil {
-		return err
-	}
-	return elastic.Run(c.ctx, cfg, func(ctx context.Context, g *elastic.Group) error { return train(i, ctx, g) })
-}
-
-// configOf returns the configuration of that peer, once it can start.
-func (c *cluster) configOf(i, size int) (elastic.Config, error) {
-	cfg := elastic.Config{
-		Membership: membership.Config{ID: fmt.Sprintf("p%d", i), Run: c.t.Name(), Secret: []byte("a secret of the test")},
-		Size:       size, VerifyEvery: c.verify, Codec: c.codec, Logger: c.logger,
-		Between: elastic.Between{Sparse: c.sparse},
-		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
-		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
-	}
-	if c.configure != nil {
-		c.configure(i, &cfg)
-	}
-	if i == 0 {
-		cfg.Membership.Found = true
-		cfg.Report = reports(c.report)
-	} else {
-		if err := wait(c.ctx, c.founded); err != nil {
-			return cfg, err
-		}
-		cfg.Membership.Join = []string{c.addr}
-	}
-	return cfg, nil
-}
-
-// start runs size peers at once and returns the error of each.
-func (c *cluster) start(size int, train func(i int, ctx context.Context, g *elastic.Group) error) []error {
-	errs := make([]error, size)
-	together(size, func(i int) { errs[i] = c.run(i, size, train) })
-	return errs
-}
-
-func wait(ctx context.Context, c <-chan struct{}) error {
-	select {
-	case <-c:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
 
 var groupSamples = elastic.Samples{Count: 50, Batch: batch, Shard: shard, Epochs: 4, Seed: 3}
 
@@ -179,7 +76,7 @@ func TestGroupTrains(t *testing.T) {
 	var want []float64
 	for _, size := range []int{1, 2, 4} {
 		ws := make([]*worker, size)
-		errs := newCluster(t).start(size, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+		errs := peertest.New(t).Start(size, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 			o := netOptions{dtype: tensor.Float64, kind: tapeVM, seed: uint64(1 + i)}
 			if ws[i], err = attached(t, g, o, gorgonia.NewAdamSolver(gorgonia.WithLearnRate(0.01*float64(1+i)))); err != nil {
 				return err
@@ -214,7 +111,7 @@ func TestGroupTrains(t *testing.T) {
 // A loop without Shards: each peer's own batch counts the same.
 func TestGroupTrainsWithoutShards(t *testing.T) {
 	ws := make([]*worker, 3)
-	errs := newCluster(t).start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+	errs := peertest.New(t).Start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 		o := netOptions{dtype: tensor.Float32, kind: []string{tapeVM, tapeNodes, tapeVM}[i], seed: uint64(1 + i)}
 		if ws[i], err = attached(t, g, o, solvers["Momentum"]()); err != nil {
 			return err
@@ -240,15 +137,15 @@ func TestGroupTrainsWithoutShards(t *testing.T) {
 // in the end all are equal.
 func TestBitFlipIsHealed(t *testing.T) {
 	train := func(flip bool) (said []string) {
-		c := newCluster(t)
-		c.verify = 2
-		c.heard = func(e event) {
+		c := peertest.New(t)
+		c.Verify = 2
+		c.Heard = func(e peertest.Event) {
 			if e.Event == "diverged" {
 				said = append(said, e.Error)
 			}
 		}
 		ws := make([]*worker, 3)
-		errs := c.start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+		errs := c.Start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 			if ws[i], err = attached(t, g, netOptions{dtype: tensor.Float64, kind: tapeVM, seed: 1}, solvers["our Adam"]()); err != nil {
 				return err
 			}
@@ -283,7 +180,7 @@ func TestBitFlipIsHealed(t *testing.T) {
 
 // The same parameters cannot have two solvers.
 func TestAttachTwiceIsRefused(t *testing.T) {
-	err := newCluster(t).run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
+	err := peertest.New(t).Run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
 		n := newNet(t, netOptions{dtype: tensor.Float32, kind: tapeBound, rows: shard, seed: 1})
 		if _, err := Attach(g, n.params); err != nil {
 			return err
@@ -298,7 +195,7 @@ func TestAttachTwiceIsRefused(t *testing.T) {
 
 // One peer has another model: nobody trains, and all say the same.
 func TestDifferentModelsAreNamed(t *testing.T) {
-	errs := newCluster(t).start(3, func(i int, ctx context.Context, g *elastic.Group) error {
+	errs := peertest.New(t).Start(3, func(i int, ctx context.Context, g *elastic.Group) error {
 		o := netOptions{dtype: tensor.Float32, kind: tapeBound, seed: 1}
 		if i == 2 {
 			o.hidden = 6
@@ -343,8 +240,8 @@ func loseAndGain(t *testing.T, newSolver func() gorgonia.Solver, codec string, h
 	errLost := errors.New("lost")
 	const size = 3
 	ws := make([]*worker, size+1)
-	c := newCluster(t)
-	c.codec, c.verify = codec, 1
+	c := peertest.New(t)
+	c.Codec, c.Verify = codec, 1
 	late := make(chan error, 1)
 	lost := make(chan struct{})
 	joined := make(chan struct{})
@@ -367,9 +264,9 @@ func loseAndGain(t *testing.T, newSolver func() gorgonia.Solver, codec string, h
 	}
 	go func() {
 		<-lost
-		late <- c.run(size, size, loop)
+		late <- c.Run(size, size, loop)
 	}()
-	errs := append(c.start(size, loop), <-late)
+	errs := append(c.Start(size, loop), <-late)
 	for i, err := range errs {
 		if i == 1 && !errors.Is(err, errLost) || i != 1 && err != nil {
 			t.Fatalf("peer %d: %v", i, err)

@@ -18,6 +18,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -140,13 +141,13 @@ func (h hostProgram) train(ctx context.Context, p *hostPeer, g *elastic.Group) e
 
 // run returns the peers at the end, and the lines that have said why the model is not shared.
 func (h hostProgram) run(t *testing.T, mode string) (peers []hostPeer, lines []string) {
-	c := newCluster(t)
-	c.heard = func(e event) {
+	c := peertest.New(t)
+	c.Heard = func(e peertest.Event) {
 		if e.Event == "unshared" {
 			lines = append(lines, e.For)
 		}
 	}
-	c.configure = func(i int, cfg *elastic.Config) {
+	c.Configure = func(i int, cfg *elastic.Config) {
 		*cfg.Settings().Only("host-model")[0].At.(*string) = mode
 		cfg.OnDivergence = "stop"
 		if h.config != nil {
@@ -155,7 +156,7 @@ func (h hostProgram) run(t *testing.T, mode string) (peers []hostPeer, lines []s
 	}
 
 	peers = make([]hostPeer, cmp.Or(h.peers, 3))
-	errs := c.start(len(peers), func(i int, ctx context.Context, g *elastic.Group) error {
+	errs := c.Start(len(peers), func(i int, ctx context.Context, g *elastic.Group) error {
 		peers[i].index = i
 		return h.train(ctx, &peers[i], g)
 	})
@@ -234,9 +235,9 @@ func TestHostModel(t *testing.T) {
 // Sharing must not hide that one peer's program does something else.
 func TestHostModelDiverges(t *testing.T) {
 	for name, odd := range map[string]float32{"a weight": 1, "the rate": 0} {
-		c := newCluster(t)
-		c.configure = func(_ int, cfg *elastic.Config) { cfg.OnDivergence = "stop" }
-		errs := c.start(2, func(i int, ctx context.Context, g *elastic.Group) error {
+		c := peertest.New(t)
+		c.Configure = func(_ int, cfg *elastic.Config) { cfg.OnDivergence = "stop" }
+		errs := c.Start(2, func(i int, ctx context.Context, g *elastic.Group) error {
 			times := 1.0
 			h := hostProgram{solver: func() gorgonia.Solver { return ours.NewAdam(ours.WithBatchScale(func() float64 { return times }, 0)) }}
 			h.before = func(p *hostPeer, step uint64) {

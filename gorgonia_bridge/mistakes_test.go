@@ -14,36 +14,8 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 )
-
-// A joinedLoop trains after Join.
-type joinedLoop func(peer int, b *Bridge, m *mlp) error
-
-func newProcess(peer, rows int) *process {
-	return &process{rows: rows, initial: rand.New(rand.NewSource(int64(peer)))}
-}
-
-func (run *ringRun) joinedPeer(i, size int, loop joinedLoop) ringResult {
-	m := newProcess(i, programRows).mlp(G.BindDualValues)
-	b, leave, err := run.join(i, size, m.weights)
-	if err != nil {
-		return ringResult{err: err}
-	}
-	err = leave(loop(i, b, m))
-	return ringResult{valuesIn(m.weights), b.Group().Steps(), err}
-}
-
-func (run *ringRun) joinedPair(loop joinedLoop) []ringResult {
-	results := make([]ringResult, 2)
-	together(2, func(i int) { results[i] = run.joinedPeer(i, 2, loop) })
-	return results
-}
-
-func (m *mlp) useVM(b *Bridge) {
-	building.Lock()
-	defer building.Unlock()
-	m.vm = G.NewTapeMachine(m.x.Graph(), b.VM())
-}
 
 func TestJoinedLoopsLikeGorgonia(t *testing.T) {
 	type wrapper = func(G.Solver) G.Solver
@@ -66,7 +38,7 @@ func TestJoinedLoopsLikeGorgonia(t *testing.T) {
 			}
 		},
 		"twins": func(m *mlp, wrap wrapper, batch func(int) int) {
-			twin := m.mlp(G.BindDualValues)
+			twin := newMLP(0, m.x.Shape()[0])
 			for i, w := range m.weights {
 				must(G.Let(twin.weights[i], w.Value()))
 			}
@@ -80,11 +52,11 @@ func TestJoinedLoopsLikeGorgonia(t *testing.T) {
 	} {
 		for _, withVM := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", VM ", withVM), func(t *testing.T) {
-				plain := newProcess(0, 2*programRows).mlp(G.BindDualValues)
-				loop(plain, plain.solver, func(step int) int { return step })
+				plain := newMLP(0, 2*joinedRows)
+				loop(plain, func(s G.Solver) G.Solver { return s }, func(step int) int { return step })
 
-				run := newRingRun(t, nil)
-				run.expect(valuesIn(plain.weights), run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
+				run := newJoinedRun(t)
+				run.expect(plain.values(), run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
 					if withVM {
 						m.useVM(b)
 					}
@@ -99,7 +71,7 @@ func TestJoinedLoopsLikeGorgonia(t *testing.T) {
 // checkStateTravels checks that a program which has wrapped only the first solver can take the state, and pass it on.
 func checkStateTravels(t *testing.T, from *Bridge) error {
 	var saved, again bytes.Buffer
-	result := newRingRun(t, nil).joinedPeer(0, 1, func(_ int, to *Bridge, _ *mlp) error {
+	result := newJoinedRun(t).joinedPeer(0, 1, func(_ int, to *Bridge, _ *mlp) error {
 		to.Solver(adam())
 		return errors.Join(from.Save(&saved), to.Load(bytes.NewReader(saved.Bytes())), to.Save(&again))
 	})
@@ -125,7 +97,7 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 			stepOn(s, m.weights[1])
 		},
 	} {
-		for _, result := range newRingRun(t, nil).joinedPair(func(_ int, b *Bridge, m *mlp) error {
+		for _, result := range newJoinedRun(t).joinedPair(func(_ int, b *Bridge, m *mlp) error {
 			s := b.Solver(adam())
 			m.pass(0)
 			for range 4 {
@@ -144,7 +116,7 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 // and otherwise it contributes zeros.
 func TestStepsWithoutPassOnlyWarn(t *testing.T) {
 	for withVM, steps := range map[bool]uint64{false: 6, true: 3} {
-		run := newRingRun(t, nil)
+		run := newJoinedRun(t)
 		result := run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
 			if withVM {
 				m.useVM(b)
@@ -165,7 +137,7 @@ func TestStepsWithoutPassOnlyWarn(t *testing.T) {
 }
 
 func TestZeroGradientsAndOwnErrorsAreNoMistake(t *testing.T) {
-	result := newRingRun(t, nil).joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
+	result := newJoinedRun(t).joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
 		m.xs.Zero()
 		s := b.Solver(adam())
 		for range 4 {
@@ -191,11 +163,11 @@ func overShards(t *testing.T, count, epochs int, padding float64, rowOf func(pee
 		m.useVM(b)
 		s := b.Solver(adam())
 		xs, ys := m.xs.Float64s(), m.ys.Float64s()
-		for shard, err := range b.Group().Shards(t.Context(), elastic.Samples{Count: count, Batch: 8, Shard: programRows, Epochs: epochs}) {
+		for shard, err := range b.Group().Shards(t.Context(), elastic.Samples{Count: count, Batch: 8, Shard: joinedRows, Epochs: epochs}) {
 			if err != nil {
 				return err
 			}
-			m.xs, m.ys = tensor.New(tensor.WithShape(4, 5), tensor.Of(tensor.Float64)), dataOf(2)
+			m.xs, m.ys = tensor.New(tensor.WithShape(4, 5), tensor.Of(tensor.Float64)), noiseOf(2, joinedSamples, 2)
 			must(m.ys.Memset(padding))
 			for row, sample := range shard.Samples {
 				copy(m.xs.Float64s()[5*row:], xs[5*rowOf(peer, sample):][:5])
@@ -221,7 +193,7 @@ func TestWarningsAboutShards(t *testing.T) {
 		{"learned padding", overShards(t, 46, 3, 1, sameRow), "padding rows have a gradient"},
 		{"another order on each peer", overShards(t, 48, 3, 0, func(peer, sample int) int { return (sample + peer) % 48 }), `different values of the input "x"`},
 	} {
-		run := newRingRun(t, nil)
+		run := newJoinedRun(t)
 		results := run.joinedPair(tt.loop)
 		run.expect(results[0].weights, results...)
 		if found := run.logs.FilterMessageSnippet(tt.want).Len() > 0; found != (tt.want != "") {
@@ -231,12 +203,12 @@ func TestWarningsAboutShards(t *testing.T) {
 }
 
 func TestJoinThenShardsResumes(t *testing.T) {
-	want := newRingRun(t, nil).joinedPair(overShards(t, 48, 2, 0, sameRow))[0]
+	want := newJoinedRun(t).joinedPair(overShards(t, 48, 2, 0, sameRow))[0]
 
 	dir := t.TempDir()
 	for epochs := 1; epochs <= 2; epochs++ {
-		run := newRingRun(t, nil)
-		run.configure = func(peer int, c *elastic.Config) { c.Checkpoint.Dir = filepath.Join(dir, fmt.Sprint(peer)) }
+		run := newJoinedRun(t)
+		run.Configure = func(peer int, c *elastic.Config) { c.Checkpoint.Dir = filepath.Join(dir, fmt.Sprint(peer)) }
 		results := run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
 			err := overShards(t, 48, epochs, 0, sameRow)(peer, b, m)
 			if b.Stats().Steps != 6 {
@@ -252,8 +224,8 @@ func TestJoinThenShardsResumes(t *testing.T) {
 
 func TestCheckpointComesBeforeTheErrorOfADrain(t *testing.T) {
 	dir := t.TempDir()
-	run := newRingRun(t, nil)
-	run.configure = func(_ int, c *elastic.Config) { c.Checkpoint = elastic.Checkpoint{Dir: dir, Interval: time.Hour} }
+	run := newJoinedRun(t)
+	run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint = elastic.Checkpoint{Dir: dir, Interval: time.Hour} }
 
 	run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) (err error) {
 		s := b.Solver(adam())
@@ -270,8 +242,8 @@ func TestCheckpointComesBeforeTheErrorOfADrain(t *testing.T) {
 }
 
 func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
-	run := newRingRun(t, nil)
-	run.configure = func(_ int, c *elastic.Config) {
+	run := newJoinedRun(t)
+	run.Configure = func(_ int, c *elastic.Config) {
 		c.MinSize = 2
 		c.MinWait = time.Minute
 	}
@@ -289,7 +261,7 @@ func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
 		return nil
 	}
 
-	together(2, func(i int) {
+	peertest.Together(2, func(i int) {
 		result := run.joinedPeer(i, 2, loop)
 		if i == 1 {
 			result = run.joinedPeer(2, 1, loop)

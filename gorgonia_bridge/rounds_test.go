@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/local"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -42,7 +43,7 @@ func TestRoundsOfOnePeer(t *testing.T) {
 			var want []float64
 			for _, every := range []int{1, 3} {
 				var w *worker
-				err := newCluster(t).run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) (err error) {
+				err := peertest.New(t).Run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) (err error) {
 					if w, err = attached(t, g, netOptions{dtype: dtype, kind: tapeVM, seed: 1}, nil); err != nil {
 						return err
 					}
@@ -78,9 +79,9 @@ func TestRoundsTrain(t *testing.T) {
 		name := fmt.Sprint(tt)
 		ws := make([]*worker, 3)
 		seen := make([]float64, 3) // by each peer in the last round
-		c := newCluster(t)
-		c.codec = tt.codec
-		errs := c.start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+		c := peertest.New(t)
+		c.Codec = tt.codec
+		errs := c.Start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 			if ws[i], err = attached(t, g, netOptions{dtype: tensor.Float32, kind: []string{tapeVM, tapeBound, lisp}[i], seed: uint64(1 + i)}, solvers[tt.solver]()); err != nil {
 				return err
 			}
@@ -122,7 +123,7 @@ func TestRoundsTrain(t *testing.T) {
 // The solver counts the steps of the peer, so that schedules do.
 func TestSchedulesCountLocalSteps(t *testing.T) {
 	s := ours.NewSGD()
-	err := newCluster(t).run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
+	err := peertest.New(t).Run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
 		w, err := attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeVM, seed: 1}, s)
 		if err != nil {
 			return err
@@ -138,7 +139,7 @@ func TestSchedulesCountLocalSteps(t *testing.T) {
 func TestRoundsStateFitsBoth(t *testing.T) {
 	var saved [2][]byte
 	for i, local := range []int{0, 3} {
-		err := newCluster(t).run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
+		err := peertest.New(t).Run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
 			w, err := attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeVM, seed: uint64(1 + i)}, solvers["our Adam"]())
 			if err != nil {
 				return err
@@ -179,7 +180,7 @@ func TestRoundsStateFitsBoth(t *testing.T) {
 func TestRoundsWithoutShards(t *testing.T) {
 	ws := make([]*worker, 2)
 	passes := make([]int, 2)
-	errs := newCluster(t).start(2, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+	errs := peertest.New(t).Start(2, func(i int, ctx context.Context, g *elastic.Group) (err error) {
 		if ws[i], err = attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeVM, seed: uint64(1 + i)}, nil); err != nil {
 			return err
 		}
@@ -201,7 +202,7 @@ func TestRoundsWithoutShards(t *testing.T) {
 
 // Batch norm over all peers in every pass, and steps of each peer's own, do not go together.
 func TestRoundsRefuseSyncBatchNorm(t *testing.T) {
-	err := newCluster(t).run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
+	err := peertest.New(t).Run(0, 1, func(_ int, ctx context.Context, g *elastic.Group) error {
 		w, err := attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeVM, seed: 1}, solvers["Adam"]())
 		if err != nil {
 			return err

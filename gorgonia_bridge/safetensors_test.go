@@ -15,6 +15,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -49,7 +50,7 @@ func TestSafetensorsOfAGroup(t *testing.T) {
 			return w.bridge.WriteSafetensors(path(i), Order(groupSamples))
 		}
 	}
-	if err := errors.Join(newCluster(t).start(3, train(""))...); err != nil {
+	if err := errors.Join(peertest.New(t).Start(3, train(""))...); err != nil {
 		t.Fatal(err)
 	}
 	files, err := os.ReadDir(dir)
@@ -68,7 +69,7 @@ func TestSafetensorsOfAGroup(t *testing.T) {
 	if got := fmt.Sprint(f.Tensors()); got != `["w0" F32 [5 4] "b0" F32 [1 4] "w1" F32 [4 3] "b1" F32 [1 3] "s" F32 []]` {
 		t.Errorf("the file has %s", got)
 	}
-	if err := errors.Join(newCluster(t).start(2, train(first))...); err != nil {
+	if err := errors.Join(peertest.New(t).Start(2, train(first))...); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 )
 
 // A counter is an item of a test.
@@ -114,7 +115,7 @@ func TestKeepRefuses(t *testing.T) {
 // Peers that begin with other items get those of one of them.
 func TestGroupSharesItems(t *testing.T) {
 	items, values := make([]*counter, 3), []float64{1, 2, 3}
-	errs := newCluster(t).start(len(items), func(i int, ctx context.Context, g *elastic.Group) error {
+	errs := peertest.New(t).Start(len(items), func(i int, ctx context.Context, g *elastic.Group) error {
 		w, err := attached(t, g, netOptions{dtype: tensor.Float32, kind: tapeBound, seed: uint64(1 + i)}, solvers["SGD"]())
 		if err != nil {
 			return err
@@ -218,7 +219,7 @@ func TestNormsAreAveraged(t *testing.T) {
 					sum[c] += weights[i] / 3 * x
 				}
 			}
-			together(size, func(i int) { errs[i] = ws[i].run(ws[i].solver) })
+			peertest.Together(size, func(i int) { errs[i] = ws[i].run(ws[i].solver) })
 			if err := errors.Join(errs...); err != nil {
 				t.Fatal(err)
 			}

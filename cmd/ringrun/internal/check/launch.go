@@ -10,13 +10,14 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
-	"github.com/urfave/cli/v3"
 )
 
 // The launcher of a run is a process of its own, because it works in the scratch folder. It reads a job from its standard
@@ -32,7 +33,7 @@ type job struct {
 	FirstSeed int
 }
 
-// A variant is how a run differs from an ordinary one; see trials.py and ring_trial.go.
+// A variant is how a run differs from an ordinary one; see trials.py and package batches of the bridge.
 type variant string
 
 const (
