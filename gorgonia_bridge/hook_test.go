@@ -18,7 +18,7 @@ import (
 func aimed(w *worker) []string {
 	var names []string
 	for i, p := range w.params {
-		if d := w.bridge.gradients.homes[i][w.bridge.adapter.Side()]; d != nil && p.Deriv().Value() == gorgonia.Value(d) {
+		if d := w.bridge.gradients.homes.Current(i); d != nil && p.Deriv().Value() == gorgonia.Value(d) {
 			names = append(names, p.Name())
 		}
 	}

@@ -62,8 +62,8 @@ type gradient struct {
 	sent   fingerprint // taken when it was sent early
 }
 
-// placed reports whether the gradient is in its slot of the local arena.
-func (g *gradient) placed() bool { return g.home || g.bound && g.ready > 0 }
+// placed reports whether the sum over the passes is in the gradient's slot of the local arena.
+func (g *gradient) placed() bool { return g.passes == 0 && (g.home || (g.bound && g.ready > 0)) }
 
 // cut makes the buckets of a plan.
 func (gs *gradients) cut(p plan) {
@@ -190,7 +190,8 @@ func (gs *gradients) term(b bucket, w elastic.Weights) array.Array {
 
 // collect fetches the gradients after a pass, and accumulates them if the step has several passes.
 // The framework accumulates gradients at home itself. For other gradients, frameworks and even single
-// ops differ in whether the next pass adds to a gradient or overwrites it.
+// ops differ in whether the next pass adds to a gradient or overwrites it. A framework whose passes must each
+// begin with zeros reports a gradient as at home only in the last one.
 func (gs *gradients) collect(more bool) error {
 	for i := range gs.each {
 		a, home, err := gs.framework.Gradient(i)
@@ -200,7 +201,7 @@ func (gs *gradients) collect(more bool) error {
 		g := &gs.each[i]
 		g.grad, g.home, g.early = a, home, false
 		gs.collectRows(i, more)
-		if !home && (more || g.passes > 0) {
+		if g.passes > 0 || (more && !home) {
 			g.accumulate(a)
 		}
 	}
@@ -274,7 +275,7 @@ func (gs *gradients) deliverOwn(total float64) {
 			scale(to, gs.sumOf(g), 1/total)
 			continue
 		}
-		if !g.home {
+		if !g.placed() {
 			rows.Copy(g.grad.Bytes(), gs.sumOf(g).Bytes())
 		}
 		if total != 1 {

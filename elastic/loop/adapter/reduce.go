@@ -122,8 +122,8 @@ func (r *reducer) ready(g *gradient) {
 		return
 	}
 
-	// A gradient that is not bound to the Adapter's buffers is read from the framework's memory.
-	if !g.bound {
+	// A gradient that is not complete in the Adapter's buffers is read from the framework's memory.
+	if !g.placed() {
 		memory, _, err := r.gradients.framework.Gradient(g.slot.param)
 		if err != nil {
 			return // gradients.collect reports the error at the end of the pass
