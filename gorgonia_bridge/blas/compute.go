@@ -12,7 +12,7 @@ import (
 )
 
 // The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
-// repeat, transpose, embedding); arithmetic.go and dropout.go have the rest. Refit calls computeFor once for each
+// repeat, transpose, embedding); arithmetic.go and random.go have the rest. Refit calls computeFor once for each
 // op of a tape machine, and runs the returned compute function in a fastOp in every pass.
 
 // loops are the inner loops for one element type, those of the best kernel. Its methods return compute functions.
@@ -62,8 +62,11 @@ func computeFor(op gorgonia.Op, n *gorgonia.Node) compute {
 func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 	fields := reflect.Indirect(reflect.ValueOf(op))
 	name := typeName(op)
-	if name == "sumOp" {
+	switch name {
+	case "sumOp":
 		return l.sum(fields.FieldByName("along"))
+	case "randomOp":
+		return l.randomNode(fields)
 	}
 	if n.Shape().Dims() == 0 {
 		return nil

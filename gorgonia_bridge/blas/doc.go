@@ -25,4 +25,4 @@ package blas
 //	kernel.go   the innermost loops, with elements.go, in Go and (kernel_amd64.go) in assembly, which gen writes
 //	conv.go     Conv2d; pool.go and rectify.go have the other ops
 //	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
-//	            match.go finds convolutions and broadcasts, compute.go, arithmetic.go and dropout.go compute
+//	            match.go finds convolutions and broadcasts, compute.go, arithmetic.go and random.go compute

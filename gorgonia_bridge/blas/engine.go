@@ -199,12 +199,12 @@ func inOrder(shape tensor.Shape, strides []int) bool {
 // contiguous returns the elements of v in row-major order, copying them if necessary. It checks
 // the strides itself, because the tensor's own check only detects gaps.
 func contiguous[T float](v *tensor.Dense) []T {
-	data, shape, strides := v.Data().([]T), v.Shape(), v.Strides()
+	memory, shape, strides := data[T](v), v.Shape(), v.Strides()
 	if inOrder(shape, strides) {
-		return data[:shape.TotalSize()]
+		return memory[:shape.TotalSize()]
 	}
 	ordered := make([]T, shape.TotalSize())
-	permute(ordered, data, shape, strides, plainInterleave[T])
+	permute(ordered, memory, shape, strides, plainInterleave[T])
 	return ordered
 }
 

@@ -24,6 +24,7 @@ type fastOp struct {
 	over        int                  // the index of an operand that the result may overwrite, or -1
 	wasInPlace  bool                 // in Gorgonia's program, the result has the register of an operand
 	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
+	nextSeed    func() uint64        // for random ops
 
 	operand *tensor.Dense      // that operand, in this pass
 	kept    *tensor.Dense      // the memory that is reused

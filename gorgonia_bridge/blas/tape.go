@@ -25,6 +25,9 @@ import (
 // home, if not nil, is called once for each gradient node that no other op reads. It may return a
 // function that returns, in each pass, the tensor to write that gradient to, or nil for the default.
 //
+// If the machine's engine has a method NextSeed() uint64, each run of Dropout or of a random node calls it
+// once, and draws its numbers from that seed alone. Otherwise their numbers differ from run to run.
+//
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
 func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) error {
@@ -50,6 +53,8 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	instructions := expose(old.FieldByName("instructions"))
 	t := &tape{graph: expose(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool)}
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
+	engine, _ := machine.FieldByName("Engine").Interface().(tensor.Engine)
+	t.nextSeed = seedsOf(engine)
 	t.read(instructions)
 	t.replace()
 	if rows != nil {
@@ -80,6 +85,7 @@ type tape struct {
 	inner     map[*gorgonia.Node]bool // nodes that are not computed, because one op of ours replaces several
 	batches   bool                    // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
+	nextSeed  func() uint64
 }
 
 // replace gives a fastOp to each instruction whose op we know.
@@ -103,6 +109,7 @@ func (t *tape) replace() {
 			continue
 		}
 		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
+		in.fast.nextSeed = t.nextSeed
 		in.fast.wasInPlace = in.over >= 0
 		if typeName(in.op) == "repeatOp" {
 			in.reads = in.reads[:1] // the other operand is the count, which the shape implies

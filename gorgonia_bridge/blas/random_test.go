@@ -1,0 +1,120 @@
+package blas
+
+import (
+	"math"
+	"slices"
+	"testing"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// A countingEngine gives consecutive seeds.
+type countingEngine struct {
+	Engine
+	seed uint64
+}
+
+func (e *countingEngine) NextSeed() uint64 {
+	e.seed++
+	return e.seed
+}
+
+// sampler returns a function that runs a graph and returns the value of its node. Without an engine, the machine is
+// not refitted.
+func sampler(t *testing.T, n *gorgonia.Node, engine tensor.Engine) func() []float64 {
+	t.Helper()
+	vm := gorgonia.NewTapeMachine(n.Graph())
+	if engine != nil {
+		vm = gorgonia.NewTapeMachine(n.Graph(), gorgonia.WithEngine(engine))
+		if err := Refit(vm, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	return func() []float64 {
+		defer vm.Reset()
+		if err := vm.RunAll(); err != nil {
+			t.Fatal(err)
+		}
+		return floats(n.Value())
+	}
+}
+
+// dropoutOfOnes applies dropout to a matrix of ones, after view has changed its layout.
+func dropoutOfOnes(view func(*tensor.Dense) tensor.Tensor) func(*gorgonia.ExprGraph, tensor.Dtype) *gorgonia.Node {
+	return func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return must(gorgonia.Dropout(gorgonia.NodeFromAny(g, view(tensor.Ones(dt, 101, 99))), 0.3))
+	}
+}
+
+var randomNodes = map[string]func(*gorgonia.ExprGraph, tensor.Dtype) *gorgonia.Node{
+	"gaussian": func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return gorgonia.GaussianRandomNode(g, dt, 3, 2, 101, 99)
+	},
+	"uniform": func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return gorgonia.UniformRandomNode(g, dt, -1, 4, 9999)
+	},
+	"binomial": func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return gorgonia.BinomialRandomNode(g, dt, 7.5, 0.2, 3, 3333)
+	},
+	"binomial of many trials": func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return gorgonia.BinomialRandomNode(g, dt, 1001, 0.2, 1000)
+	},
+	"scalar": func(g *gorgonia.ExprGraph, dt tensor.Dtype) *gorgonia.Node {
+		return gorgonia.GaussianRandomNode(g, dt, 0, 1)
+	},
+	"dropout": dropoutOfOnes(func(d *tensor.Dense) tensor.Tensor { return d }),
+	"dropout of a transposed matrix": dropoutOfOnes(func(d *tensor.Dense) tensor.Tensor {
+		_ = d.T()
+		return d
+	}),
+	"dropout of some columns": dropoutOfOnes(func(d *tensor.Dense) tensor.Tensor {
+		columns, _ := d.Slice(nil, gorgonia.S(3, 50))
+		return columns
+	}),
+}
+
+func TestRandomOpsFollowTheirSeeds(t *testing.T) {
+	for name, build := range randomNodes {
+		for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
+			engine := new(countingEngine)
+			sample := sampler(t, build(gorgonia.NewGraph(), dt), engine)
+			first, second, third := sample(), sample(), sample()
+			if engine.seed != 3 || slices.Equal(first, second) || slices.Equal(second, third) {
+				t.Errorf("%s of %v: three passes took %d seeds, or repeated their numbers", name, dt, engine.seed)
+			}
+
+			another := sampler(t, build(gorgonia.NewGraph(), dt), &countingEngine{seed: 2})
+			if !slices.Equal(another(), third) {
+				t.Errorf("%s of %v: the same seed gave other numbers", name, dt)
+			}
+
+			unseeded := func() []float64 { return sampler(t, build(gorgonia.NewGraph(), dt), Engine{})() }
+			if one, other := unseeded(), unseeded(); slices.Equal(one, other) {
+				t.Errorf("%s of %v: two machines without seeds drew the same numbers", name, dt)
+			}
+		}
+	}
+}
+
+// TestRandomOpsHaveGorgoniasDistributions applies the test of Kolmogorov and Smirnov, with a bound that chance exceeds
+// less than once in a billion times.
+func TestRandomOpsHaveGorgoniasDistributions(t *testing.T) {
+	for _, name := range []string{"gaussian", "uniform", "binomial", "binomial of many trials", "dropout"} {
+		for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
+			got := sampler(t, randomNodes[name](gorgonia.NewGraph(), dt), new(countingEngine))()
+			want := sampler(t, randomNodes[name](gorgonia.NewGraph(), dt), nil)()
+			slices.Sort(got)
+			slices.Sort(want)
+
+			for _, x := range want {
+				ours, _ := slices.BinarySearch(got, x)
+				theirs, _ := slices.BinarySearch(want, x)
+				if math.Abs(float64(ours-theirs)) > 5*math.Sqrt(float64(len(want))) {
+					t.Fatalf("%s of %v: %d numbers are below %v, want about %d", name, dt, ours, x, theirs)
+				}
+			}
+		}
+	}
+}
