@@ -13,6 +13,8 @@ var models = map[string]func(*model) (*G.Node, G.Solver){
 	"mlp":     (*model).perceptron,
 	"convnet": (*model).convnet,
 	"vae":     (*model).autoencoder,
+	"lstm":    (*model).lstm,
+	"table":   (*model).table,
 }
 
 type model struct {
@@ -95,7 +97,11 @@ func (m *model) autoencoder() (*G.Node, G.Solver) {
 
 // classify adds the last layer, and returns its cross-entropy.
 func (m *model) classify(x *G.Node) *G.Node {
-	logarithms := G.Must(G.Log(G.Must(G.SoftMax(m.dense(x, classes)))))
+	return m.crossEntropy(m.dense(x, classes))
+}
+
+func (m *model) crossEntropy(logits *G.Node) *G.Node {
+	logarithms := G.Must(G.Log(G.Must(G.SoftMax(logits))))
 	G.Read(logarithms, &m.scores)
 	return G.Must(G.Neg(G.Must(G.Mean(G.Must(G.HadamardProd(logarithms, m.labels))))))
 }
@@ -105,9 +111,11 @@ func (m *model) dense(x *G.Node, width int) *G.Node {
 	return G.Must(G.BroadcastAdd(product, m.weight(1, width), nil, []byte{0}))
 }
 
-func (m *model) weight(shape ...int) *G.Node {
+func (m *model) weight(shape ...int) *G.Node { return m.initialized(G.GlorotN(1), shape...) }
+
+func (m *model) initialized(init G.InitWFn, shape ...int) *G.Node {
 	name := fmt.Sprint("w", len(m.weights))
-	w := G.NewTensor(m.graph, elementType(), len(shape), G.WithShape(shape...), G.WithName(name), G.WithInit(G.GlorotN(1)))
+	w := G.NewTensor(m.graph, elementType(), len(shape), G.WithShape(shape...), G.WithName(name), G.WithInit(init))
 	m.weights = append(m.weights, w)
 	return w
 }
