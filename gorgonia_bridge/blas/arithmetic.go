@@ -4,12 +4,11 @@ import (
 	"math"
 	"reflect"
 
-	"gonum.org/v1/gonum/blas"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
-// Fast versions of Gorgonia's arithmetic ops: elementwise operators, matrix products, sums and softmax.
+// Fast versions of Gorgonia's arithmetic ops: elementwise operators, sums and softmax.
 // Each method of loops returns a compute function, which Refit installs in a tape machine in place of
 // the op. A compute function returns nil for operands that it cannot handle, and Gorgonia's op runs.
 
@@ -31,7 +30,6 @@ const (
 func (l loops[T]) binaryOp(operator uint64, same bool) compute {
 	f := l.arithmetic(operator)
 	compare := map[uint64]func(dst, x []T, bound T){less: l.below, greater: l.above, atMost: l.atMost, atLeast: l.atLeast}[operator]
-	repeated := make([]T, chunk)
 
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x, y := elements[T](in[0]), elements[T](in[1])
@@ -52,12 +50,12 @@ func (l loops[T]) binaryOp(operator uint64, same bool) compute {
 			return to
 		case f != nil && s.matches(len(x)) && isRightScalar:
 			to := s.output()
-			withScalar(f, data[T](to), x, right, repeated)
+			l.withScalar(f, data[T](to), x, right)
 			return to
 		case f != nil && isLeftScalar && s.matches(len(y)):
 			to := s.output()
 			swapped := func(dst, a, b []T) { f(dst, b, a) }
-			withScalar(swapped, data[T](to), y, left, repeated)
+			l.withScalar(swapped, data[T](to), y, left)
 			return to
 		case compare != nil && same && s.matches(len(x)) && isRightScalar:
 			to := s.output()
@@ -84,14 +82,14 @@ func (l loops[T]) arithmetic(operator uint64) func(dst, x, y []T) {
 // chunk is the length of a temporary operand, which stays in the L1 cache.
 const chunk = 256
 
-// withScalar applies f to x and a scalar, which it repeats in room.
-func withScalar[T float](f func(dst, x, y []T), dst, x []T, y T, room []T) {
-	fill(room[:min(len(x), len(room))], y)
-	for len(x) > 0 {
-		n := min(len(x), len(room))
-		f(dst[:n], x[:n], room[:n])
-		dst, x = dst[n:], x[n:]
-	}
+// withScalar applies f to x and a scalar, which it repeats in a block.
+func (l loops[T]) withScalar(f func(dst, x, y []T), dst, x []T, y T) {
+	room := l.scratch.get(chunk)
+	defer l.scratch.pool.Put(room)
+
+	block := (*room)[:min(len(x), chunk)]
+	fill(block, y)
+	withBlock(f, dst, x, block)
 }
 
 // function applies the unary function that Gorgonia knows by this name.
@@ -105,36 +103,6 @@ func (l loops[T]) function(name string) compute {
 
 		to := s.output()
 		f(data[T](to), x)
-		return to
-	}
-}
-
-// usedSgemm and usedDgemm multiply with the BLAS that was passed to gorgonia.Use.
-func usedSgemm(tA, tB blas.Transpose, m, n, k int, alpha float32, a []float32, lda int, b []float32, ldb int, beta float32, c []float32, ldc int) {
-	gorgonia.WhichBLAS().Sgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
-}
-
-func usedDgemm(tA, tB blas.Transpose, m, n, k int, alpha float64, a []float64, lda int, b []float64, ldb int, beta float64, c []float64, ldc int) {
-	gorgonia.WhichBLAS().Dgemm(tA, tB, m, n, k, alpha, a, lda, b, ldb, beta, c, ldc)
-}
-
-// product multiplies matrices, transposed or not.
-func (l loops[T]) product(transA, transB bool) compute {
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		a, b := elements[T](in[0]), elements[T](in[1])
-		if a == nil || b == nil {
-			return nil
-		}
-		lda, ldb := in[0].Shape()[1], in[1].Shape()[1]
-		tA, tB, k := blas.NoTrans, blas.NoTrans, lda
-		if transA {
-			tA, k = blas.Trans, in[0].Shape()[0]
-		}
-		if transB {
-			tB = blas.Trans
-		}
-		to := s.output()
-		l.usedGemm(tA, tB, s.shape[0], s.shape[1], k, 1, a, lda, b, ldb, 0, data[T](to), s.shape[1])
 		return to
 	}
 }
@@ -204,10 +172,10 @@ func scalar[T float](x T) gorgonia.Value {
 	return gorgonia.NewF64(float64(x))
 }
 
-// lastAxis reports whether an axis of Gorgonia's softmax is the last one of several.
+// lastAxis reports whether an axis of Gorgonia's softmax is the last one.
 func lastAxis(axis int, shape tensor.Shape) bool {
 	last := shape.Dims() - 1
-	return last > 0 && shape[last] > 1 && (axis == -1 || axis == last)
+	return shape[last] > 1 && (axis == -1 || axis == last)
 }
 
 // exponents is how many exponentials are computed at a time, in a separate buffer: the result may
@@ -231,13 +199,19 @@ func (l loops[T]) softMax(axis int, log bool) compute {
 	}
 }
 
-func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
+// largestOf skips a NaN, unless it is the first element.
+func largestOf[T float](x []T) T {
 	largest := x[0]
 	for _, v := range x {
-		if v > largest { // a NaN is skipped here, and makes the sum NaN
+		if v > largest {
 			largest = v
 		}
 	}
+	return largest
+}
+
+func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
+	largest := largestOf(x)
 	var sum T
 	for at := 0; at < len(x); at += len(room) {
 		part := x[at:min(at+len(room), len(x))]
@@ -259,18 +233,6 @@ func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
 	for i := range y {
 		y[i] *= share
 	}
-}
-
-// dot returns the dot product of x and y, with several accumulators as in total.
-func dot[T float](x, y []T) T {
-	var a, b, c, d T
-	for ; len(x) >= 4 && len(y) >= 4; x, y = x[4:], y[4:] {
-		a, b, c, d = a+T(x[0]*y[0]), b+T(x[1]*y[1]), c+T(x[2]*y[2]), d+T(x[3]*y[3])
-	}
-	for i, v := range x {
-		a += T(v * y[i])
-	}
-	return a + b + (c + d)
 }
 
 // softMaxGradient computes the gradient of the operand of softMax from the result
@@ -303,7 +265,7 @@ func (l loops[T]) softMaxRowGradient(dx, y, dy, room []T, log bool) {
 		}
 		return
 	}
-	sum := dot(dy, y)
+	sum := l.dot(dy, y)
 	for i, v := range dy {
 		dx[i] = (v - sum) * y[i]
 	}
@@ -343,22 +305,14 @@ func computeBroadcast(b broadcast, dt tensor.Dtype) compute {
 // broadcast adds or multiplies by the smaller operand without expanding it to the full size.
 func (l loops[T]) broadcast(b broadcast) compute {
 	f := l.arithmetic(b.operator)
-	repeated := make([]T, chunk)
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x, y := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
+		room := l.scratch.get(b.block())
+		defer l.scratch.pool.Put(room)
+		block := (*room)[:b.block()]
+		spread(b.channelLayout, block, contiguous[T](in[1].(*tensor.Dense))[:b.size])
+
 		to := s.output()
-		dst := data[T](to)
-		for range b.outer {
-			if b.inner == 1 {
-				f(dst[:b.size], x[:b.size], y[:b.size])
-				dst, x = dst[b.size:], x[b.size:]
-				continue
-			}
-			for _, v := range y {
-				withScalar(f, dst, x[:b.inner], v, repeated)
-				dst, x = dst[b.inner:], x[b.inner:]
-			}
-		}
+		withBlock(f, data[T](to), contiguous[T](in[0].(*tensor.Dense)), block)
 		return to
 	}
 }

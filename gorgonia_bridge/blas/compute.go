@@ -60,13 +60,17 @@ func computeFor(op gorgonia.Op, n *gorgonia.Node) compute {
 }
 
 func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
-	fields := reflect.Indirect(reflect.ValueOf(op))
+	fields := fieldsOf(op)
 	name := typeName(op)
 	switch name {
 	case "sumOp":
 		return l.sum(fields.FieldByName("along"))
 	case "randomOp":
 		return l.randomNode(fields)
+	case "linAlgBinOp":
+		return l.product(productKindOf(op))
+	case "sliceOp":
+		return l.slice(newSlicer(n))
 	}
 	if n.Shape().Dims() == 0 {
 		return nil
@@ -75,16 +79,12 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 	case "convOp", "poolOp", "rectifyOp":
 		return preallocated
 	case "reshapeOp":
-		return new(view).reshape
+		return l.reshape()
 	case "repeatOp":
 		if from := operandsOf(n)[0].Shape(); from.Dims() != n.Dims() && from.TotalSize() > 1 {
 			return nil
 		}
 		return l.repeat(int(fields.FieldByName("along").Int()))
-	case "linAlgBinOp":
-		if fields.Field(0).Uint() == 0 {
-			return l.product(fields.FieldByName("transA").Bool(), fields.FieldByName("transB").Bool())
-		}
 	case "elemBinOp":
 		if kind := fields.Field(0).Elem(); kind.Type().Name() == "tBinOp" {
 			return l.binaryOp(kind.Field(0).Uint(), fields.FieldByName("retSame").Bool())
@@ -101,10 +101,24 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		return l.dropout(fields)
 	case "dropoutDiffOp":
 		return l.dropoutGradient(fields.Field(0).Elem().FieldByName("probability").Float())
+	case "BatchNormOp":
+		return newBatchNorm(l, fields, n.Shape()).forward
 	case "batchnormDiffOp":
-		return preallocated
-	case "BatchNormOp": // expects a copy of the operand in its output
-		return overCopy
+		return newBatchNorm(l, fields.Field(0).Elem(), n.Shape()).gradient
+	case "sliceIncrOp":
+		return l.sliceGradient(newSlicer(n))
+	case "concatOp":
+		return l.concat(n, int(fields.FieldByName("axis").Int()))
+	case "upsampleOp":
+		return l.upsample(int(fields.FieldByName("stride").Int()) + 1)
+	case "upsampleDiffOp":
+		return l.upsampleGradient(int(fields.FieldByName("stride").Int()) + 1)
+	case "sparsemaxOp":
+		if fields.FieldByName("axis").Int() == -1 {
+			return l.sparseMax
+		}
+	case "sparsemaxDiffOp":
+		return l.sparseMaxGradient
 	case "softmaxOp":
 		return l.softMax(int(fields.FieldByName("axis").Int()), fields.FieldByName("isLog").Bool())
 	case "softmaxDiffOp":
@@ -114,16 +128,18 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 	return nil
 }
 
-// flat reports whether the elements of a tensor lie in row-major order, without
-// gaps.
-func flat(d *tensor.Dense) bool {
-	return !d.IsScalar() && !d.RequiresIterator() && inOrder(d.Shape(), d.Strides()) && d.DataSize() == d.Shape().TotalSize()
+// flat reports whether a tensor is plain, and its elements lie in row-major order, without gaps. It runs for each operand
+// of each op, so it avoids the methods of a tensor that divide by the size of an element.
+func flat(d *tensor.Dense, elementBytes int) bool {
+	shape := d.Shape()
+	isPlain := d.IsNativelyAccessible() && len(d.Mask()) == 0 && d.DataOrder().IsRowMajor()
+	return isPlain && !shape.IsScalar() && len(d.Raw) == shape.TotalSize()*elementBytes && inOrder(shape, d.Strides())
 }
 
 // elements returns the data of a flat tensor, or nil for any other value.
 func elements[T float](v gorgonia.Value) []T {
 	d, ok := v.(*tensor.Dense)
-	if !ok || plain(d) == nil || !flat(d) {
+	if !ok || !flat(d, sizeOf[T]()) {
 		return nil
 	}
 	return data[T](d)
@@ -131,20 +147,14 @@ func elements[T float](v gorgonia.Value) []T {
 
 // data returns the memory of a tensor, or nil if it is of another type.
 func data[T float](d *tensor.Dense) []T {
-	var zero T
-	switch any(zero).(type) {
-	case float32:
-		if d.Dtype() == tensor.Float32 {
-			x := d.Float32s()
-			return *(*[]T)(unsafe.Pointer(&x))
-		}
-	case float64:
-		if d.Dtype() == tensor.Float64 {
-			x := d.Float64s()
-			return *(*[]T)(unsafe.Pointer(&x))
-		}
+	want := &tensor.Float64
+	if sizeOf[T]() == 4 {
+		want = &tensor.Float32
 	}
-	return nil
+	if d.Dtype() != *want {
+		return nil
+	}
+	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(d.Raw))), len(d.Raw)/sizeOf[T]())
 }
 
 // preallocated runs the op itself, but into the reused output of the fastOp.
@@ -159,15 +169,6 @@ func unary(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		return nil
 	}
 	return orNil(s.Op.(gorgonia.UnsafeDoer).UnsafeDo(to))
-}
-
-// overCopy is preallocated for an op that expects a copy of its operand in that memory.
-func overCopy(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	to := s.copyOf(in[0])
-	if to == nil {
-		return nil
-	}
-	return orNil(s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...))
 }
 
 // copyOf copies v to the output tensor and returns that, or nil if v does not fit.
@@ -191,26 +192,38 @@ func orNil(v gorgonia.Value, err error) gorgonia.Value {
 	return v
 }
 
-// A view caches the result of a reshape, which shares the memory of its operand.
-type view struct {
-	of   *tensor.Dense
-	at   uintptr
-	view gorgonia.Value
-}
+// reshape shares the memory of its operand, and caches that result. Like Gorgonia's op, it copies a view or a scalar.
+func (loops[T]) reshape() compute {
+	var of *tensor.Dense
+	var at uintptr
+	var shared gorgonia.Value
 
-func (v *view) reshape(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	d, ok := in[0].(*tensor.Dense)
-	if !ok || plain(d) == nil || !flat(d) || d.IsView() {
-		return nil
-	}
-	if v.of != d || v.at != d.Uintptr() || !v.view.Shape().Eq(s.shape) {
-		made, err := s.Op.Do(d)
-		if err != nil {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		if v, ok := scalarOf[T](in[0]); ok && s.matches(1) {
+			to := s.output()
+			data[T](to)[0] = v
+			return to
+		}
+		x := elements[T](in[0])
+		if !s.matches(len(x)) {
 			return nil
 		}
-		*v = view{d, d.Uintptr(), made}
+
+		d := in[0].(*tensor.Dense)
+		if d.IsView() {
+			to := s.output()
+			copy(data[T](to), x)
+			return to
+		}
+		if of != d || at != d.Uintptr() || !shared.Shape().Eq(s.shape) {
+			made, err := s.Op.Do(d)
+			if err != nil {
+				return nil
+			}
+			of, at, shared = d, d.Uintptr(), made
+		}
+		return shared
 	}
-	return v.view
 }
 
 // repeat repeats each slice of a tensor along an axis; the shape of the result gives the count.
@@ -243,12 +256,6 @@ func (l loops[T]) repeat(axis int) compute {
 			}
 		}
 		return to
-	}
-}
-
-func fill[T float](dst []T, x T) {
-	for i := range dst {
-		dst[i] = x
 	}
 }
 

@@ -3,26 +3,47 @@ package blas
 // Products whose rows of A and columns of B are both contiguous, and whose C is so small that transposing an operand for
 // the tiles would take as long as multiplying. The gradient of a first convolution's filters is one.
 
-// computeDots multiplies one row by each column.
+// computeDots multiplies one row by each column. It repeats the last column to fill a group of four.
 func (p *product[T]) computeDots(w *workspace[T]) {
+	four := &w.dotRow
 	for l := 0; l < p.k; l += dotK {
 		k := min(dotK, p.k-l)
 		x := w.a[:k]
-		a := p.a.data[l*p.a.col:]
-		for i := range x {
-			x[i] = p.scaleA * a[i*p.a.col]
+		gather(x, p.a.data[l*p.a.col:], p.a.col)
+		if p.scaleA != 1 {
+			p.kern.scale(x, x, p.scaleA)
 		}
-		for j := range p.n {
-			sum := p.scaleB * p.kern.dot(x, p.b.data[j*p.b.col+l:][:k])
-			c := &p.c.data[j*p.c.col]
-			switch {
-			case l > 0:
-				sum += *c
-			case p.beta != 0:
-				sum += p.beta * *c
+
+		for j := 0; j < p.n; j += len(four.sums) {
+			for i := range four.starts {
+				four.starts[i] = min(j+i, p.n-1) * p.b.col
 			}
-			*c = sum
+			p.kern.fourDots(x, p.b.data[l:], four)
+
+			for i, sum := range four.sums[:min(len(four.sums), p.n-j)] {
+				sum *= p.scaleB
+				c := &p.c.data[(j+i)*p.c.col]
+				switch {
+				case l > 0:
+					sum += *c
+				case p.beta != 0:
+					sum += p.beta * *c
+				}
+				*c = sum
+			}
 		}
+	}
+}
+
+// A dotRow has the dot products of one row with four columns. The assembly relies on the field order.
+type dotRow[T float] struct {
+	starts [4]int // offsets of the columns
+	sums   [4]T
+}
+
+func plainFourDots[T float](x, b []T, four *dotRow[T]) {
+	for i, start := range four.starts {
+		four.sums[i] = plainDot(x, b[start:])
 	}
 }
 

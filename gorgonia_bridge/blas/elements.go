@@ -8,6 +8,9 @@ type elementLoops[T float] struct {
 	add, sub, mul, div func(dst, x, y []T)
 	scale              func(dst, x []T, by T)
 
+	// mulAdd yields x·y + z, with the product rounded.
+	mulAdd func(dst, x, y, z []T)
+
 	// divOrInf is div, except that it yields +Inf wherever y is 0.
 	divOrInf func(dst, x, y []T)
 
@@ -42,7 +45,7 @@ type function[T float] func(dst, x []T)
 func plainElementLoops[T float]() elementLoops[T] {
 	return elementLoops[T]{
 		add: plainAdd[T], sub: plainSub[T], mul: plainMul[T], div: plainDiv[T],
-		divOrInf: plainDivOrInf[T], scale: plainScale[T], divideWhere: plainDivideWhere[T],
+		mulAdd: plainMulAdd[T], divOrInf: plainDivOrInf[T], scale: plainScale[T], divideWhere: plainDivideWhere[T],
 		below: plainBelow[T], above: plainAbove[T], atMost: plainAtMost[T], atLeast: plainAtLeast[T],
 		rectifyEach: plainRectifyEach[T], rectifyOne: plainRectifyOne[T],
 		rectifyDiffEach: plainRectifyDiffEach[T], rectifyDiffOne: plainRectifyDiffOne[T],
@@ -84,6 +87,13 @@ func plainDiv[T float](dst, x, y []T) {
 	dst, y = dst[:len(x)], y[:len(x)]
 	for i, v := range x {
 		dst[i] = v / y[i]
+	}
+}
+
+func plainMulAdd[T float](dst, x, y, z []T) {
+	dst, y, z = dst[:len(x)], y[:len(x)], z[:len(x)]
+	for i, v := range x {
+		dst[i] = T(v*y[i]) + z[i]
 	}
 }
 

@@ -65,6 +65,7 @@ func (l *elementLoops[T]) calls(dst, x, y, z []T) map[string]func() {
 		"sub":             func() { l.sub(dst, x, y) },
 		"mul":             func() { l.mul(dst, x, y) },
 		"div":             func() { l.div(dst, x, y) },
+		"mulAdd":          func() { l.mulAdd(dst, x, y, z) },
 		"divOrInf":        func() { l.divOrInf(dst, x, y) },
 		"scale":           func() { l.scale(dst, x, z[0]) },
 		"divideWhere":     func() { l.divideWhere(dst, x, y, z[0]) },

@@ -173,8 +173,15 @@ func elementwise[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tens
 
 // scalarOf returns the value of a number, of one of Gorgonia's scalars, or of a tensor that is a scalar.
 func scalarOf[T float](s any) (T, bool) {
-	if v, ok := s.(gorgonia.Value); ok && v.Shape().IsScalar() {
-		s = v.Data()
+	switch v := s.(type) {
+	case *gorgonia.F32:
+		return T(*v), sizeOf[T]() == 4
+	case *gorgonia.F64:
+		return T(*v), sizeOf[T]() == 8
+	case *tensor.Dense:
+		if v.IsScalar() {
+			s = v.Data()
+		}
 	}
 	v, ok := s.(T)
 	return v, ok

@@ -79,7 +79,7 @@ func (s *fastOp) output() *tensor.Dense {
 }
 
 func (s *fastOp) fits(d *tensor.Dense) bool {
-	return d.Dtype() == s.dtype && slices.Equal(d.Shape(), s.shape) && plain(d) != nil && flat(d)
+	return d.Dtype() == s.dtype && slices.Equal(d.Shape(), s.shape) && flat(d, int(s.dtype.Size()))
 }
 
 // matches reports whether an operand of this length has one element for each of the result.

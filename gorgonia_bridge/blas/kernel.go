@@ -13,9 +13,10 @@ type kernel[T float] struct {
 	copyLeft   stripCopier[T] // for strips of A
 	interleave interleaver[T]
 	dot        func(x, y []T) T // of equal length
-	unpacked   int              // if A has at most this many rows, B is not packed
-	panelBytes int              // about the size of a block of B
-	latency    int              // a tile of fewer rows takes as long as one of this many
+	fourDots   func(x, b []T, four *dotRow[T])
+	unpacked   int // if A has at most this many rows, B is not packed
+	panelBytes int // about the size of a block of B
+	latency    int // a tile of fewer rows takes as long as one of this many
 
 	// tall, if not nil, has taller and narrower tiles with the same results. They take the 9 or 10 rows of a 3×3 filter
 	// or of ten classes in one pass over B. They cannot read a packed A.
@@ -87,6 +88,7 @@ func plainKernel[T float]() *kernel[T] {
 		copyLeft:     plainCopier[T](leftWidth),
 		interleave:   plainInterleave[T],
 		dot:          plainDot[T],
+		fourDots:     plainFourDots[T],
 		unpacked:     0, // plainSums requires a packed B
 		panelBytes:   smallPanel,
 		latency:      1,

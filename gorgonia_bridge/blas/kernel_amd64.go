@@ -17,6 +17,7 @@ type assembly[T float] struct {
 	transpose8, transpose2 func(n int, src []T, ld int, dst []T, step int, scale T)
 	// dotBlocks returns the dot product of n blocks of dotBytes.
 	dotBlocks func(n int, x, y []T) T
+	fourDots  func(x, b []T, four *dotRow[T])
 }
 
 const dotBytes = 128
@@ -46,6 +47,7 @@ func (asm *assembly[T]) kernel(name string, tiles tiling[T], panelBytes int) *ke
 		copyLeft:     asm.copyLeft,
 		interleave:   asm.interleave,
 		dot:          asm.dot,
+		fourDots:     asm.fourDots,
 		unpacked:     max(32, 4*tiles.lanes),
 		panelBytes:   panelBytes,
 		latency:      4,

@@ -152,6 +152,9 @@ func transpose2F32(n int, src []float32, ld int, dst []float32, step int, scale 
 func dotF32(n int, x []float32, y []float32) (ret float32)
 
 //go:noescape
+func fourDotsF32(x []float32, b []float32, four *dotRow[float32])
+
+//go:noescape
 func addF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
@@ -162,6 +165,9 @@ func mulF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
 func divF32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func mulAddF32(dst []float32, x []float32, y []float32, z []float32)
 
 //go:noescape
 func divOrInfF32(dst []float32, x []float32, y []float32)
@@ -293,11 +299,13 @@ var assembly32 = assembly[float32]{
 	transpose8: transpose8F32,
 	transpose2: transpose2F32,
 	dotBlocks:  dotF32,
+	fourDots:   fourDotsF32,
 	elementLoops: elementLoops[float32]{
 		add:             addF32,
 		sub:             subF32,
 		mul:             mulF32,
 		div:             divF32,
+		mulAdd:          mulAddF32,
 		divOrInf:        divOrInfF32,
 		scale:           scaleF32,
 		divideWhere:     divideWhereF32,
@@ -478,6 +486,9 @@ func transpose2F64(n int, src []float64, ld int, dst []float64, step int, scale 
 func dotF64(n int, x []float64, y []float64) (ret float64)
 
 //go:noescape
+func fourDotsF64(x []float64, b []float64, four *dotRow[float64])
+
+//go:noescape
 func addF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
@@ -488,6 +499,9 @@ func mulF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
 func divF64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func mulAddF64(dst []float64, x []float64, y []float64, z []float64)
 
 //go:noescape
 func divOrInfF64(dst []float64, x []float64, y []float64)
@@ -619,11 +633,13 @@ var assembly64 = assembly[float64]{
 	transpose8: transpose8F64,
 	transpose2: transpose2F64,
 	dotBlocks:  dotF64,
+	fourDots:   fourDotsF64,
 	elementLoops: elementLoops[float64]{
 		add:             addF64,
 		sub:             subF64,
 		mul:             mulF64,
 		div:             divF64,
+		mulAdd:          mulAddF64,
 		divOrInf:        divOrInfF64,
 		scale:           scaleF64,
 		divideWhere:     divideWhereF64,

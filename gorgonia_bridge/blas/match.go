@@ -74,8 +74,7 @@ func factor(product *gorgonia.Node, i int, transA, transB bool) *gorgonia.Node {
 	if product == nil || typeName(product.Op()) != "linAlgBinOp" {
 		return nil
 	}
-	fields := reflect.Indirect(reflect.ValueOf(product.Op()))
-	if fields.Field(0).Uint() != 0 || fields.FieldByName("transA").Bool() != transA || fields.FieldByName("transB").Bool() != transB {
+	if productKindOf(product.Op()) != (productKind{matrixMatrix, transA, transB}) {
 		return nil
 	}
 	return operandsOf(product)[i]
@@ -91,6 +90,9 @@ func im2colInput(n *gorgonia.Node) *gorgonia.Node {
 func outputGradient(n *gorgonia.Node) *gorgonia.Node {
 	return inputOf(inputOf(n, "reshapeOp"), "transposeOp", 0, 2, 3, 1)
 }
+
+// fieldsOf returns the struct of an op.
+func fieldsOf(op gorgonia.Op) reflect.Value { return reflect.Indirect(reflect.ValueOf(op)) }
 
 func operandsOf(n *gorgonia.Node) gorgonia.Nodes {
 	return expose(reflect.ValueOf(n).Elem().FieldByName("children")).Interface().(gorgonia.Nodes)
@@ -148,23 +150,27 @@ func pooling(theirs gorgonia.Op) (poolOp, bool) {
 
 // A broadcast is an elementwise sum or product of a tensor with a smaller one, such as a bias for
 // each column or channel. Gorgonia first repeats the smaller one to the full size; we do not. The
-// larger one is viewed as outer × size × inner elements, and the smaller one has size elements.
+// smaller one has an element for each channel of the larger one.
 type broadcast struct {
-	operator           uint64
-	outer, size, inner int
+	operator uint64
+	channelLayout
 }
 
 // broadcast matches an instruction that is a broadcast. It returns the registers of the operands, the
 // smaller one last, or nil if there is no match.
 func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
-	if dt := in.node.Dtype(); typeName(in.op) != "elemBinOp" || in.node.Shape().Dims() == 0 || dt != tensor.Float32 && dt != tensor.Float64 {
+	if dt := in.node.Dtype(); in.node.Shape().Dims() == 0 || (dt != tensor.Float32 && dt != tensor.Float64) {
 		return b, nil
 	}
-	kind := reflect.ValueOf(in.op).Field(0).Elem()
-	if kind.Type().Name() != "tBinOp" || kind.Field(0).Uint() != plus && kind.Field(0).Uint() != times {
+	switch {
+	case isTensorOp(in.op, plus):
+		b.operator = plus
+	case isTensorOp(in.op, times):
+		b.operator = times
+	default:
 		return b, nil
 	}
-	b.operator = kind.Field(0).Uint()
+
 	for i, n := range operandsOf(in.node) {
 		larger, from := operandsOf(in.node)[1-i], n
 		var hidden gorgonia.Nodes
@@ -185,6 +191,15 @@ func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
 		return b, []int{t.producers[larger].write, t.producers[from].write}
 	}
 	return b, nil
+}
+
+// isTensorOp reports whether op applies this binary operator to the elements of a tensor.
+func isTensorOp(op gorgonia.Op, operator uint64) bool {
+	if typeName(op) != "elemBinOp" {
+		return false
+	}
+	kind := fieldsOf(op).Field(0).Elem()
+	return kind.Type().Name() == "tBinOp" && kind.Field(0).Uint() == operator
 }
 
 // fits sets the three sizes, and reports whether the shapes have that form.

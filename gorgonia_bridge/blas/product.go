@@ -304,6 +304,7 @@ type workspace[T float] struct {
 	// These are the arguments of tiles, which would otherwise escape to the heap.
 	whole, rest tileRow
 	dotTile     dotTile[T]
+	dotRow      dotRow[T]
 }
 
 // A freeList is a sync.Pool of values of one type.

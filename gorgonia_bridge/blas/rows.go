@@ -1,8 +1,6 @@
 package blas
 
 import (
-	"reflect"
-
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
@@ -44,12 +42,11 @@ func (t *tape) trackRows() {
 
 // sparseCompute returns the compute function of an instruction that can keep track of its rows, or nil.
 func sparseCompute[T float](t *tape, in *instruction, l loops[T]) compute {
-	fields := reflect.Indirect(reflect.ValueOf(in.op))
 	switch typeName(in.op) {
 	case "byIndicesOpDiffOp":
 		return in.fast.compute // scatterRows
 	case "elemBinOp":
-		if kind := fields.Field(0).Elem(); kind.Type().Name() != "tBinOp" || kind.Field(0).Uint() != plus {
+		if !isTensorOp(in.op, plus) {
 			return nil
 		}
 		var terms []*sparseResult

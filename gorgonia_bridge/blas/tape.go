@@ -11,7 +11,8 @@ import (
 
 // Gorgonia compiles a graph into a program, a list of instructions over registers, which its tape machine
 // runs in every pass. Refit parses that program by reflection (read), substitutes fastOps (replace),
-// removes dead instructions (prune), chooses where results go (assignOutputs), and installs it (write).
+// removes dead instructions (prune), merges the additions of gradients (mergeSums), chooses where results go
+// (assignOutputs), joins instructions into sequences (join), and installs the program (write).
 
 // Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
 // then reuses the memory of its results in every pass, and computes with the loops of this package
@@ -52,22 +53,27 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	old := at.Elem()
 	instructions := expose(old.FieldByName("instructions"))
 	t := &tape{graph: expose(old.FieldByName("g")).Interface().(*gorgonia.ExprGraph), reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool)}
+	t.nodes = expose(old.FieldByName("r")).Interface().(map[int64]*gorgonia.Node)
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
-	engine, _ := machine.FieldByName("Engine").Interface().(tensor.Engine)
-	t.nextSeed = seedsOf(engine)
+	t.engine, _ = machine.FieldByName("Engine").Interface().(tensor.Engine)
 	t.read(instructions)
 	t.replace()
 	if rows != nil {
 		t.trackRows()
 	}
 	t.prune()
+	if !t.batches {
+		t.mergeSums()
+	}
 	t.assignOutputs(home, rows)
+	registers := make([]gorgonia.Value, t.registers)
+	t.join(machine, registers)
 
 	program := reflect.New(old.Type())
 	program.Elem().Set(expose(at).Elem())
 	expose(program.Elem().FieldByName("instructions")).Set(t.write(instructions.Type()))
 	expose(at).Set(program)
-	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(make([]gorgonia.Value, t.registers)))
+	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(registers))
 	return nil
 }
 
@@ -82,10 +88,11 @@ type tape struct {
 	registers int
 	producers map[*gorgonia.Node]*instruction // the instruction that computes or loads each node
 	graph     *gorgonia.ExprGraph
-	inner     map[*gorgonia.Node]bool // nodes that are not computed, because one op of ours replaces several
-	batches   bool                    // whether the BLAS defers its work until it is flushed
+	nodes     map[int64]*gorgonia.Node // by their IDs; see isMisplaced
+	inner     map[*gorgonia.Node]bool  // nodes that are not computed, because one op of ours replaces several
+	batches   bool                     // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
-	nextSeed  func() uint64
+	engine    tensor.Engine
 }
 
 // replace gives a fastOp to each instruction whose op we know.
@@ -109,7 +116,7 @@ func (t *tape) replace() {
 			continue
 		}
 		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
-		in.fast.nextSeed = t.nextSeed
+		in.fast.nextSeed = seedsOf(t.engine)
 		in.fast.wasInPlace = in.over >= 0
 		if typeName(in.op) == "repeatOp" {
 			in.reads = in.reads[:1] // the other operand is the count, which the shape implies
@@ -215,10 +222,11 @@ type instruction struct {
 	reads    []int
 	write    int
 	over     int            // the index of the operand that it overwrites, or -1
-	node     *gorgonia.Node // of an op
+	node     *gorgonia.Node // that it computes or loads
 	op       gorgonia.Op
 	of       *instruction // for an alloc: the instruction that gets the tensor
 	fast     *fastOp      // replaces op
+	sequence *sequence    // if not nil, runs this instruction and some before it
 	removed  bool
 }
 
@@ -268,12 +276,17 @@ func (t *tape) findNode(in *instruction) {
 	switch in.kind {
 	case "execOp":
 		in.op = expose(fields.FieldByName("op")).Interface().(gorgonia.Op)
-		in.node = t.graph.Node(fields.FieldByName("id").Int()).(*gorgonia.Node)
+		in.node = t.nodes[fields.FieldByName("id").Int()]
 		t.producers[in.node] = in
 	case "loadArg":
-		t.producers[t.graph.Node(fields.FieldByName("index").Int()).(*gorgonia.Node)] = in
+		in.node = t.nodes[fields.FieldByName("index").Int()]
+		t.producers[in.node] = in
 	}
 }
+
+// isMisplaced reports whether the graph finds another node under the ID of n, as it can after Gorgonia has removed a node,
+// such as the 1-x of log(1-x). The machine then binds the result of n to that other node.
+func (t *tape) isMisplaced(n *gorgonia.Node) bool { return t.graph.Node(n.ID()) != n }
 
 // parse extracts the kind and the registers of one of Gorgonia's instructions.
 func parse(is reflect.Value) instruction {
@@ -312,8 +325,8 @@ func (t *tape) write(fragment reflect.Type) reflect.Value {
 	return all
 }
 
-// written returns a copy of Gorgonia's instruction with our registers, and with the fastOp if it
-// has one.
+// written returns a copy of Gorgonia's instruction with our registers, and with the fastOp or
+// the sequence if it has one.
 func (in instruction) written() reflect.Value {
 	old := reflect.Indirect(in.original.Elem())
 	own := reflect.New(old.Type())
@@ -340,6 +353,9 @@ func (in instruction) written() reflect.Value {
 	if in.fast != nil {
 		expose(fields.FieldByName("op")).Set(reflect.ValueOf(in.fast))
 		expose(fields.FieldByName("preAllocated")).SetBool(false)
+	}
+	if in.sequence != nil {
+		expose(fields.FieldByName("op")).Set(reflect.ValueOf(in.sequence))
 	}
 	if in.original.Elem().Kind() != reflect.Pointer {
 		return fields

@@ -22,6 +22,12 @@ type trial struct {
 	out    *gorgonia.Node
 	read   gorgonia.Value // what the loss was
 	vm     gorgonia.VM
+	passes int
+
+	// The function that builds the graph may set these.
+	beforePass func(pass int)
+	watched    []func() []float64 // each pass also returns their results
+	tolerance  float64            // a multiple of the usual one
 }
 
 // input adds a tensor of numbers around 1, so that they have logarithms.
@@ -47,9 +53,8 @@ func (r *trial) numbers(n int) any {
 	return y
 }
 
-// newTrial builds the graph and differentiates the sum of what it computes.
-func newTrial(t testing.TB, dt tensor.Dtype, build func(r *trial) *gorgonia.Node, refit bool) *trial {
-	t.Helper()
+// buildTrial builds the graph and differentiates the sum of the squares of what it computes.
+func buildTrial(dt tensor.Dtype, build func(r *trial) *gorgonia.Node) (*trial, error) {
 	r := &trial{graph: gorgonia.NewGraph(), dtype: dt, rng: rand.New(rand.NewPCG(1, 2))}
 	r.out = build(r)
 	loss := r.out
@@ -57,7 +62,15 @@ func newTrial(t testing.TB, dt tensor.Dtype, build func(r *trial) *gorgonia.Node
 		loss = must(gorgonia.Sum(must(gorgonia.Square(loss))))
 	}
 	gorgonia.Read(loss, &r.read)
-	if _, err := gorgonia.Grad(loss, r.inputs...); err != nil {
+	_, err := gorgonia.Grad(loss, r.inputs...)
+	return r, err
+}
+
+// newTrial is buildTrial with a machine.
+func newTrial(t testing.TB, dt tensor.Dtype, build func(r *trial) *gorgonia.Node, refit bool) *trial {
+	t.Helper()
+	r, err := buildTrial(dt, build)
+	if err != nil {
 		t.Fatal(err)
 	}
 	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(Engine{}))
@@ -81,10 +94,18 @@ func (r *trial) pass(t testing.TB) []float64 {
 			copy(x, r.numbers(len(x)).([]float64))
 		}
 	}
+	if r.beforePass != nil {
+		r.beforePass(r.passes)
+	}
+	r.passes++
 	if err := r.vm.RunAll(); err != nil {
 		t.Fatal(err)
 	}
+
 	all := floats(r.read)
+	for _, watched := range r.watched {
+		all = append(all, watched()...)
+	}
 	for _, n := range r.inputs {
 		g, err := n.Grad()
 		if err != nil {
@@ -209,37 +230,36 @@ var graphs = map[string]func(r *trial) *gorgonia.Node{
 // A machine that was refitted computes what it did before, in every pass.
 func TestRefit(t *testing.T) {
 	for name, build := range graphs {
-		for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
-			t.Run(fmt.Sprint(name, " of ", dt), func(t *testing.T) {
-				plain, refitted := newTrial(t, dt, build, false), newTrial(t, dt, build, true)
-				near := 2e-5
-				if dt == tensor.Float64 {
-					near = 1e-13
-				}
-				for pass := range 6 {
-					got, want := refitted.pass(t), plain.pass(t)
-					for i, w := range want {
-						if !(math.Abs(got[i]-w) <= near*(1+math.Abs(w))) {
-							t.Fatalf("pass %d: number %d of %d is %v, want %v", pass, i, len(want), got[i], w)
-						}
-					}
-				}
-			})
-		}
+		likeGorgonia(t, name, build)
 	}
+}
+
+// program returns the instructions of the machine.
+func (r *trial) program() reflect.Value {
+	return expose(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
 }
 
 // ops returns how many ops of each type a machine's program has, fastOps by the op that they replace.
 func (r *trial) ops() map[string]int {
 	all := make(map[string]int)
-	program := expose(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
+	var count func(op gorgonia.Op)
+	count = func(op gorgonia.Op) {
+		switch op := op.(type) {
+		case *sequence:
+			for _, s := range op.steps {
+				count(s.op)
+			}
+		case *fastOp:
+			count(op.Op)
+		default:
+			all[typeName(op)]++
+		}
+	}
+
+	program := r.program()
 	for i := range program.Len() {
 		if in := reflect.Indirect(program.Index(i).Elem()); in.Type().Name() == "execOp" {
-			op := expose(in.FieldByName("op")).Interface().(gorgonia.Op)
-			if s, ok := op.(*fastOp); ok {
-				op = s.Op
-			}
-			all[typeName(op)]++
+			count(expose(in.FieldByName("op")).Interface().(gorgonia.Op))
 		}
 	}
 	return all

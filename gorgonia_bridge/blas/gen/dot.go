@@ -29,6 +29,72 @@ func (s *source) dot() string {
 	return name
 }
 
+// fourDots emits the field of the same name in package blas. Column i has two vectors of partial sums, Y(i) and Y(4+i).
+func (s *source) fourDots() string {
+	name := s.begin("fourDots", "x []T", "b []T", "four *dotRow[T]")
+	columns := dotLines[:4]
+	s.load("four", "DI")
+	for i, pointer := range columns {
+		s.loadBytes(fmt.Sprintf("%d(DI)", 8*i), pointer)
+		s.op("ADDQ %s, %s", s.arg("b_base"), pointer)
+	}
+	for v := range 8 {
+		s.op("VXORPS Y%d, Y%[1]d, Y%[1]d", v)
+	}
+
+	// DX counts bytes up to CX, where the pairs of whole vectors end.
+	s.load("x_base", "SI")
+	s.loadBytes(s.arg("x_len"), "BX")
+	s.op("XORQ DX, DX")
+	s.op("MOVQ BX, CX")
+	s.op("ANDQ $-64, CX")
+	s.op("JZ tail")
+	s.op("PCALIGN $32")
+
+	s.label("loop")
+	for half := range 2 {
+		s.op("VMOVUPS %d(SI)(DX*1), Y8", 32*half)
+		for i, pointer := range columns {
+			s.op("VFMADD231P? %d(%s)(DX*1), Y8, Y%d", 32*half, pointer, 4*half+i)
+		}
+	}
+	s.op("ADDQ $64, DX")
+	s.op("CMPQ DX, CX")
+	s.op("JB loop")
+
+	s.label("tail")
+	s.op("SUBQ CX, BX")
+	s.op("JZ done")
+	s.maskOf("BX", "AX")
+	for half := range 2 {
+		s.op("VMOVUPS %d(AX), Y10", 32*half)
+		s.op("VMASKMOVPS %d(SI)(DX*1), Y10, Y8", 32*half)
+		for i, pointer := range columns {
+			s.op("VMASKMOVPS %d(%s)(DX*1), Y10, Y9", 32*half, pointer)
+			s.op("VFMADD231P? Y9, Y8, Y%d", 4*half+i)
+		}
+	}
+
+	s.label("done")
+	for i := range columns {
+		s.op("VADDP? Y%d, Y%d, Y%[2]d", 4+i, i)
+	}
+	s.op("VHADDP? Y1, Y0, Y0")
+	s.op("VHADDP? Y3, Y2, Y2")
+	for _, v := range []int{0, 2} {
+		s.op("VEXTRACTF128 $1, Y%d, X1", v)
+		s.op("VADDP? X1, X%d, X%[1]d", v)
+	}
+	if s.precision == single {
+		s.op("VHADDPS X2, X0, X0")
+	} else {
+		s.op("VMOVUPS X2, 48(DI)")
+	}
+	s.op("VMOVUPS X0, 32(DI)")
+	s.end()
+	return name
+}
+
 const dotRows, dotCols = 8, 3
 
 // dotLines are the registers that point to the rows, and then to the columns.

@@ -29,6 +29,10 @@ func (s *source) elementLoops() string {
 	for _, name := range []string{"add", "sub", "mul", "div"} {
 		field(name, "x []T, y []T", func() { s.op("V%sP? Y1, Y0, Y0", strings.ToUpper(name)) })
 	}
+	field("mulAdd", "x []T, y []T, z []T", func() {
+		s.op("VMULP? Y1, Y0, Y0")
+		s.op("VADDP? Y2, Y0, Y0")
+	})
 	field("divOrInf", "x []T, y []T", func() {
 		s.op("VDIVP? Y1, Y0, Y0")
 		s.setWhere("Y1", equal, 0, s.number(math.Inf(1)))

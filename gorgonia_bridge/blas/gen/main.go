@@ -53,6 +53,7 @@ func main() {
 			"transpose8: " + s.transpose("transpose8", s.eightRows),
 			"transpose2: " + s.transpose("transpose2", s.twoRows),
 			"dotBlocks: " + s.dot(),
+			"fourDots: " + s.fourDots(),
 			"elementLoops: " + s.elementLoops(),
 		})
 		fmt.Fprintf(&s.decl, "\nvar assembly%d = %s\n", 8*s.size, loops)

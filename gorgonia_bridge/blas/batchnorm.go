@@ -1,0 +1,158 @@
+package blas
+
+import (
+	"math"
+	"reflect"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// A batchNorm computes gorgonia.BatchNormOp or its gradient. That op only normalizes: the scale and the bias are other
+// nodes. All state stays in the op, where the user can read and set it.
+type batchNorm[T float] struct {
+	loops[T]
+	layout            channelLayout
+	count             T // of the elements in a channel
+	momentum, epsilon T
+
+	// These point to fields of the op. Of the last batch it keeps the means, and the sums of squared deviations.
+	training                                    *bool
+	runningMean, runningVariance, mean, squares **tensor.Dense
+
+	// These have a number for each channel.
+	scale, slope, offset []T
+}
+
+func newBatchNorm[T float](l loops[T], op reflect.Value, shape tensor.Shape) *batchNorm[T] {
+	field := func(name string) any { return expose(op.FieldByName(name)).Addr().Interface() }
+	layout := channelLayout{shape[0], shape[1], shape[2:].TotalSize()}
+	return &batchNorm[T]{
+		loops:           l,
+		layout:          layout,
+		count:           T(layout.outer * layout.inner),
+		momentum:        T(op.FieldByName("momentum").Float()),
+		epsilon:         T(op.FieldByName("epsilon").Float()),
+		training:        field("training").(*bool),
+		runningMean:     field("runningMean").(**tensor.Dense),
+		runningVariance: field("runningVariance").(**tensor.Dense),
+		mean:            field("saveMean").(**tensor.Dense),
+		squares:         field("saveVariance").(**tensor.Dense),
+		scale:           make([]T, layout.size),
+		slope:           make([]T, layout.size),
+		offset:          make([]T, layout.size),
+	}
+}
+
+func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	x := elements[T](in[0])
+	if !s.matches(len(x)) {
+		return nil
+	}
+
+	room := b.scratch.get(b.layout.block())
+	defer b.scratch.pool.Put(room)
+	block := (*room)[:b.layout.block()]
+	to := s.output()
+	y := data[T](to)
+	mean, squares := data[T](*b.mean), data[T](*b.squares)
+
+	if *b.training {
+		b.sumChannels(mean, x, nil, block)
+		for c := range mean {
+			mean[c] /= b.count
+		}
+		b.apply(b.sub, y, x, mean, block)
+		b.sumChannels(squares, y, y, block)
+		b.updateRunning(mean, squares)
+		b.setScale(squares, b.count)
+	} else {
+		b.apply(b.sub, y, x, data[T](*b.runningMean), block)
+		b.setScale(data[T](*b.runningVariance), 1)
+		if sizeOf[T]() == 8 { // Gorgonia does this only for float64, and the gradient shows it
+			clear(mean)
+			clear(squares)
+		}
+	}
+
+	b.apply(b.mul, y, y, b.scale, block)
+	return to
+}
+
+// updateRunning moves the running statistics. In Gorgonia the momentum is the weight of the new batch.
+func (b *batchNorm[T]) updateRunning(mean, squares []T) {
+	runningMean, runningVariance := data[T](*b.runningMean), data[T](*b.runningVariance)
+	for c := range mean {
+		runningMean[c] = b.momentum*mean[c] + (1-b.momentum)*runningMean[c]
+		runningVariance[c] = b.momentum*(squares[c]/(b.count-1)) + (1-b.momentum)*runningVariance[c]
+	}
+}
+
+// setScale sets the inverse standard deviations, for variances of squares/count.
+func (b *batchNorm[T]) setScale(squares []T, count T) {
+	for c, sum := range squares {
+		b.scale[c] = 1 / T(math.Sqrt(float64(sum/count+b.epsilon)))
+	}
+}
+
+func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	x, dy := elements[T](in[0]), elements[T](in[1])
+	if !s.matches(len(x)) || !s.matches(len(dy)) {
+		return nil
+	}
+
+	room := b.scratch.get(b.layout.block())
+	defer b.scratch.pool.Put(room)
+	block := (*room)[:b.layout.block()]
+	to := s.output()
+	dx := data[T](to)
+
+	// For images, Gorgonia takes the variance of the last batch in both modes.
+	if *b.training || b.layout.inner > 1 {
+		b.setScale(data[T](*b.squares), b.count)
+	} else {
+		b.setScale(data[T](*b.runningVariance), 1)
+	}
+	if !*b.training {
+		b.apply(b.mul, dx, dy, b.scale, block)
+		return to
+	}
+
+	// dx = (dy - offset - slope·(x - mean))·scale, where offset and slope are the regression of dy on x.
+	b.apply(b.sub, dx, x, data[T](*b.mean), block)
+	b.sumChannels(b.offset, dy, nil, block)
+	b.sumChannels(b.slope, dx, dy, block)
+	for c, scale := range b.scale {
+		b.offset[c] /= b.count
+		b.slope[c] *= -scale * scale / b.count
+	}
+
+	spread(b.layout, block, b.slope)
+	for at := 0; at < len(dx); at += len(block) {
+		part := dx[at:min(at+len(block), len(dx))]
+		b.mulAdd(part, part, block, dy[at:])
+	}
+	b.apply(b.sub, dx, dx, b.offset, block)
+	b.apply(b.mul, dx, dx, b.scale, block)
+	return to
+}
+
+// apply applies f to the elements of x and the numbers of their channels. It overwrites block.
+func (b *batchNorm[T]) apply(f func(dst, x, y []T), dst, x, numbers, block []T) {
+	spread(b.layout, block, numbers)
+	withBlock(f, dst, x, block)
+}
+
+// sumChannels sums the elements of each channel of x, or their products with y if that is not nil. It overwrites block.
+func (b *batchNorm[T]) sumChannels(sums, x, y, block []T) {
+	clear(block)
+	for at := 0; at < len(x); at += len(block) {
+		part := x[at:min(at+len(block), len(x))]
+		if y == nil {
+			b.add(block, part, block)
+		} else {
+			b.mulAdd(block, part, y[at:], block)
+		}
+	}
+	b.fold(b.layout, sums, block)
+}

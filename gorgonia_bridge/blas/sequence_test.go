@@ -1,0 +1,54 @@
+package blas
+
+import (
+	"math"
+	"strings"
+	"testing"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+func TestSequencesEndAtGradientsOfWeights(t *testing.T) {
+	r := newTrial(t, tensor.Float32, onVectors, true)
+	if got, most := r.program().Len(), len(r.inputs)+2*(len(r.watched)+1); got > most {
+		t.Errorf("the program has %d instructions, want at most %d", got, most)
+	}
+}
+
+// refitted returns a refitted machine for the square root of the negated input.
+func refitted(t *testing.T, x *gorgonia.Node, options ...gorgonia.VMOpt) gorgonia.VM {
+	t.Helper()
+	must(gorgonia.Sum(must(gorgonia.Sqrt(must(gorgonia.Neg(x))))))
+	vm := gorgonia.NewTapeMachine(x.Graph(), options...)
+	if err := Refit(vm, nil); err != nil {
+		t.Fatal(err)
+	}
+	return vm
+}
+
+func TestInputWithoutAValueIsReported(t *testing.T) {
+	x := gorgonia.NewVector(gorgonia.NewGraph(), tensor.Float64, gorgonia.WithShape(3), gorgonia.WithName("forgotten"))
+	if err := refitted(t, x).RunAll(); err == nil || !strings.Contains(err.Error(), "forgotten") {
+		t.Errorf("got %v, want an error that names the input", err)
+	}
+}
+
+func TestWatchingMachineSeesEachResult(t *testing.T) {
+	for want, option := range map[string]gorgonia.VMOpt{"NaN": gorgonia.WithNaNWatch(), "Inf": gorgonia.WithInfWatch()} {
+		x := gorgonia.NodeFromAny(gorgonia.NewGraph(), tensor.New(tensor.WithBacking([]float64{1, math.Inf(1)})))
+		if err := refitted(t, x, option).RunAll(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error about %s", err, want)
+		}
+	}
+}
+
+// BinaryXent removes a node from the graph, after which the graph confuses the IDs of others.
+func TestGraphFromWhichANodeWasRemoved(t *testing.T) {
+	likeGorgonia(t, "cross-entropy", func(r *trial) *gorgonia.Node {
+		x := must(gorgonia.SoftMax(dense(r, r.input(5, 3), 4)))
+		p := must(gorgonia.Sigmoid(must(gorgonia.Mul(x, r.input(4, 1)))))
+		labels := gorgonia.NodeFromAny(r.graph, tensor.New(tensor.WithShape(5, 1), tensor.WithBacking(r.numbers(5))))
+		return must(gorgonia.Mean(must(gorgonia.BinaryXent(p, labels))))
+	})
+}

@@ -1,0 +1,133 @@
+package blas
+
+import (
+	"slices"
+
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+)
+
+// Slice, its gradient and Concat, which copy ranges of one axis. The gradient of Concat is made of slices.
+
+// A span is a range of one axis of a flat tensor: in each block of stride elements, length elements from start on.
+type span struct{ blocks, stride, start, length int }
+
+// spanOf returns the span of the indices from lo to hi-1 of an axis.
+func spanOf(shape tensor.Shape, axis, lo, hi int) span {
+	inner := shape[axis+1:].TotalSize()
+	return span{shape[:axis].TotalSize(), shape[axis] * inner, lo * inner, (hi - lo) * inner}
+}
+
+func (p span) size() int { return p.blocks * p.length }
+
+// A slicer has what one of Gorgonia's slice ops selects. The range is read in each pass, since gorgonia.UnsafeLet can move it.
+type slicer struct {
+	op          interface{ IsSlice() tensor.Slice }
+	axis        int
+	whole, part tensor.Shape
+}
+
+// newSlicer returns the slicer of a node that is a slice or its gradient.
+func newSlicer(n *gorgonia.Node) *slicer {
+	c := &slicer{
+		op:    n.Op().(interface{ IsSlice() tensor.Slice }),
+		axis:  int(fieldsOf(n.Op()).FieldByName("along").Int()),
+		whole: operandsOf(n)[0].Shape(),
+	}
+	ranges := make([]tensor.Slice, c.axis+1)
+	ranges[c.axis] = c.op.IsSlice()
+	c.part, _ = c.whole.S(ranges...) // the graph was built with the same call
+	return c
+}
+
+// span returns the current range of v. It reports whether that has no gaps, and the shapes are those of the graph.
+func (c *slicer) span(v gorgonia.Value) (span, bool) {
+	if !slices.Equal(v.Shape(), c.whole) {
+		return span{}, false
+	}
+
+	lo, hi, step, err := tensor.SliceDetails(c.op.IsSlice(), c.whole[c.axis])
+	p := spanOf(c.whole, c.axis, lo, hi)
+	return p, err == nil && (step == 0 || step == 1) && p.size() == c.part.TotalSize()
+}
+
+// slice copies a range. Like Gorgonia's op, it yields a scalar for a single element.
+func (loops[T]) slice(c *slicer) compute {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		x := elements[T](in[0])
+		p, ok := c.span(in[0])
+		if x == nil || !ok {
+			return nil
+		}
+		if p.size() == 1 {
+			return scalar(x[p.start])
+		}
+
+		to := s.output()
+		dst := data[T](to)
+		for i := range p.blocks {
+			copy(dst[i*p.length:][:p.length], x[i*p.stride+p.start:])
+		}
+		return to
+	}
+}
+
+// sliceGradient is zero outside of the range.
+func (l loops[T]) sliceGradient(c *slicer) compute {
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		to := s.output()
+		clear(to.Raw)
+		if !l.addSliceGradient(data[T](to), c, in) {
+			return nil
+		}
+		return to
+	}
+}
+
+// addSliceGradient adds the gradient of a slice to its range of dx. It reports whether it could handle the operands.
+func (l loops[T]) addSliceGradient(dx []T, c *slicer, in []gorgonia.Value) bool {
+	p, ok := c.span(in[0])
+	if !ok {
+		return false
+	}
+	if dy, isScalar := scalarOf[T](in[1]); isScalar && p.size() == 1 {
+		dx[p.start] += dy
+		return true
+	}
+
+	dy := elements[T](in[1])
+	if len(dy) < 2 || !in[1].Shape().Eq(c.part) {
+		return false
+	}
+	for i := range p.blocks {
+		row := dx[i*p.stride+p.start:][:p.length]
+		l.add(row, row, dy[i*p.length:])
+	}
+	return true
+}
+
+// concat joins the operands of n along an axis.
+func (loops[T]) concat(n *gorgonia.Node, axis int) compute {
+	var shapes []tensor.Shape
+	for _, operand := range operandsOf(n) {
+		shapes = append(shapes, operand.Shape())
+	}
+
+	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		to := s.output()
+		dst, at := data[T](to), 0
+		for k, shape := range shapes {
+			x := elements[T](in[k])
+			if x == nil || axis < 0 || !slices.Equal(in[k].Shape(), shape) {
+				return nil
+			}
+
+			p := spanOf(s.shape, axis, at, at+shape[axis])
+			for i := range p.blocks {
+				copy(dst[i*p.stride+p.start:][:p.length], x[i*p.length:])
+			}
+			at += shape[axis]
+		}
+		return to
+	}
+}
