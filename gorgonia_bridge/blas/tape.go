@@ -74,6 +74,9 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	expose(program.Elem().FieldByName("instructions")).Set(t.write(instructions.Type()))
 	expose(at).Set(program)
 	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(registers))
+	if !t.batches {
+		keepThread(machine)
+	}
 	return nil
 }
 

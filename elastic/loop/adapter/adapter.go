@@ -3,7 +3,6 @@ package adapter
 import (
 	"context"
 	"errors"
-	"runtime"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
@@ -68,10 +67,6 @@ func New(g Group, f Framework, c Config) *Adapter {
 		changed:   c.Changed,
 		largest:   c.Largest,
 	}
-
-	// If the framework computes passes on a thread of its own, a peer with one CPU updates the weights where the pass
-	// ran, because they are in that CPU's cache.
-	r.followPassThread = c.Apart && runtime.GOMAXPROCS(0) == 1
 
 	a := &Adapter{Config: c, group: g, framework: f, gradients: gs, reducer: r}
 	a.rounds.adapter = a
@@ -171,9 +166,10 @@ func (a *Adapter) Stats() Stats {
 	return s
 }
 
-// NearPass calls f, if possible on the CPU that computed the last pass, whose caches hold the weights and
-// gradients. f may run on another thread.
-func (a *Adapter) NearPass(f func() error) error { return a.reducer.nearPass(f) }
+// NearPass calls f.
+//
+// Deprecated: Call f. The passes of a machine with the option VM run on the caller's thread.
+func (a *Adapter) NearPass(f func() error) error { return f() }
 
 // Pass ends a forward and backward pass. After the last pass of a step it averages the gradients over all
 // peers and calls update, which changes the weights. After earlier passes it only accumulates the

@@ -69,11 +69,8 @@ func (h *Host) updateBlocks(updater BlockUpdater) bool {
 		return false
 	}
 
-	_ = h.adapter.NearPass(func() error {
-		h.peer.Update(tensors, u.Signature(), func(i, offset int, arrays host.Arrays) { u.Apply(i, offset, arrays) })
-		u.End()
-		return nil
-	})
+	h.peer.Update(tensors, u.Signature(), func(i, offset int, arrays host.Arrays) { u.Apply(i, offset, arrays) })
+	u.End()
 	return true
 }
 

@@ -48,7 +48,7 @@ type Config struct {
 	// and chooses the peer whose hyperparameters a Tuned framework gets. If Of is nil, none of that is done.
 	Of *elastic.Group
 
-	// Apart is set if the framework computes passes on a thread other than its caller's.
+	// Deprecated: Apart has no effect.
 	Apart bool
 
 	// Distinct is set if each gradient always has the same memory, which no other gradient shares.

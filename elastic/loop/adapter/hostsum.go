@@ -60,14 +60,10 @@ func (h *Host) sumBlocks(ctx context.Context, c *allreduce.Comm, by float64) (fo
 		sum.factor = f.Factor(r.trailer.ballots())
 	}
 
-	err = r.nearPass(func() (err error) {
-		found, err = c.ReadArenas(ctx, gs.own(), func(terms *allreduce.Arenas) {
-			sum.terms = terms
-			team.Sum(sum.compute)
-		})
-		return err
+	return c.ReadArenas(ctx, gs.own(), func(terms *allreduce.Arenas) {
+		sum.terms = terms
+		team.Sum(sum.compute)
 	})
-	return found, err
 }
 
 // judge reports whether the gradient of any peer must be scaled down.

@@ -3,7 +3,6 @@ package adapter
 import (
 	"cmp"
 	"context"
-	"runtime"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -62,9 +61,6 @@ type reducer struct {
 
 	// noOverlap is set after a step with changedAfterReady. Buckets then never start during a pass.
 	noOverlap bool
-
-	// followPassThread enables nearPass.
-	followPassThread bool
 
 	// stats covers all committed steps, and stepCounts the gradients of the current step.
 	stats      Stats
@@ -359,41 +355,13 @@ func (r *reducer) reduceAtOnce(ctx context.Context) error {
 		withCodec = len(r.inputs)
 	}
 
-	err := r.nearPass(func() error {
-		err := comm.SumEach(ctx, r.inputs[:withCodec])
-		if err == nil && withCodec < len(r.inputs) {
-			err = comm.With(nil).SumEach(ctx, r.inputs[withCodec:])
-		}
-		return err
-	})
+	err := comm.SumEach(ctx, r.inputs[:withCodec])
+	if err == nil && withCodec < len(r.inputs) {
+		err = comm.With(nil).SumEach(ctx, r.inputs[withCodec:])
+	}
 	if err == nil {
 		r.stats.addExposed(time.Since(began))
 	}
-	return err
-}
-
-// nearPass calls f, if possible on the CPU that ran the last pass. f must not be user code, which may
-// depend on its own thread.
-//
-// Gorgonia's RunAll locks its caller's thread and runs the pass on another thread, which the operating
-// system puts on an idle CPU. Weights and gradients are then in that CPU's caches, and writing to them
-// from another CPU is slow. So f is started in the same way as the pass.
-func (r *reducer) nearPass(f func() error) (err error) {
-	// With fewer than two CPUs for each peer, there may be no idle CPU.
-	if !r.followPassThread || r.inFlight.comm == nil || 2*r.inFlight.comm.Size() > runtime.NumCPU() {
-		return f()
-	}
-
-	// Locking this thread forces the new goroutine onto another one.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		err = f()
-	}()
-	<-done
 	return err
 }
 
