@@ -10,8 +10,9 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/ringrun/ringrun/ring"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/ring"
 )
 
 // The board: shared memory through which the peers of one host run collectives without sending frames.
@@ -33,6 +34,7 @@ type board struct {
 	arena    *Arena   // ours
 	spinBudget
 	spins          int     // how often Await spins before it reads the clock
+	hasProcessor   bool    // each peer can have a processor of its own
 	shared         bool    // peers outnumber processors, so spinning delays others
 	oversubscribed bool    // they do so by far: a waiter sleeps at once
 	toAll          *wakeup // rank 0 wakes the others with it; nil up to fewPeers
@@ -57,6 +59,9 @@ const (
 	napTime = 50 * time.Microsecond
 	// longYield is how long a waiter yields if peers outnumber processors.
 	longYield = 300 * time.Microsecond
+	// idleYield is how long a waiter yields after Hold, if no peer needs its processor. Passes differ by that much from
+	// peer to peer, and a doze would delay the slowest one twice: it wakes the others, and then waits for them.
+	idleYield = 2 * time.Millisecond
 	longNap   = 2 * time.Millisecond
 	// Above peersPerProcessor a waiter sleeps at once (see wakeup), and wakes periodically
 	// to call quit.
@@ -78,6 +83,7 @@ func newBoard(rank int, mem [][]byte, arena *Arena) *board {
 		b.spins, b.shared = fewSpins, true
 	}
 	b.arenas[rank] = arena.mem
+	b.hasProcessor = len(mem) <= ring.Processors()
 	b.oversubscribed = len(mem) > peersPerProcessor*ring.Processors()
 	openBoards.Add(1)
 	return b
@@ -85,7 +91,7 @@ func newBoard(rank int, mem [][]byte, arena *Arena) *board {
 
 // Hold implements ring.Holder.
 func (b *board) Hold(nothingElse bool) {
-	b.held = nothingElse && b.oversubscribed && openBoards.Load() == 1
+	b.held = nothingElse && openBoards.Load() == 1
 }
 
 // openWakeups takes over the descriptors of the two wakeups.
@@ -184,6 +190,9 @@ func (b *board) awaitSlowly(rank, at int, value uint64, quit func() error) (uint
 	if b.shared {
 		looks, offers = 0, longYield
 	}
+	if b.held && b.hasProcessor {
+		offers = idleYield
+	}
 	longest := longNap
 	if b.oversubscribed {
 		offers, nap, longest = 0, oversubscribedNap, longOversubscribedNap
@@ -220,7 +229,7 @@ func (b *board) doze(rank, at int, value uint64, d time.Duration) {
 	w := b.word(rank, at)
 	if v := w.Load(); v < value {
 		switch {
-		case b.held && d <= longHold:
+		case b.held && b.oversubscribed && d <= longHold:
 			futexHold(w, v, d)
 		case b.oversubscribed && rank == 0:
 			b.wakeupWait.wait(b.toAll, w, value, d)

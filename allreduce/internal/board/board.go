@@ -69,7 +69,7 @@ func New(mem ring.Board, rank int, peers []string, ended <-chan struct{}, moved 
 // nothing else to do until End, so that waits may spin.
 func (b *Board) Begin(ctx context.Context, alone bool) {
 	b.turn++
-	b.ctx, b.held = ctx, alone && b.leader.oversubscribed && b.holder != nil
+	b.ctx, b.held = ctx, alone && b.holder != nil
 	if b.held {
 		b.holder.Hold(true)
 	}
