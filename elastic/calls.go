@@ -6,7 +6,8 @@ import (
 	"io"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
+	"github.com/zeebo/xxh3"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/internal/ending"
 )
@@ -93,7 +94,7 @@ func (d Guide) BeginCall(ctx context.Context) error {
 	}
 	gen := g.current()
 
-	hash := xxhash.New()
+	hash := xxh3.New()
 	if err := g.replica.save(hash); err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func (t *turn) BeginUpdate(mean func(int) array.Array, sound bool) adapter.Block
 	if s.total.misfits > 0 || s.total.batches == 0 || s.prepareUpdate() != nil {
 		return nil
 	}
-	return t.solver.inner.BeginUpdate(t.adapter.Host(), t.model(), mean, sound)
+	return t.solver.inner.BeginUpdate(t.adapter.Host(), t.spend(), mean, sound)
 }
 
 // model returns the argument of the solver's Step.
