@@ -80,7 +80,11 @@ func summarize(turns []Measurement) Row {
 
 	var times [4][]float64
 	var rates, work []float64
+	var causes []string
 	for _, m := range turns {
+		if m.Slowed != "" {
+			causes = append(causes, m.Slowed)
+		}
 		rates = append(rates, m.Rate())
 		work = append(work, m.PerStep)
 		if m.Link != nil && (r.Link == nil || m.Link.Latency < r.Link.Latency) { // the others were disturbed more
@@ -94,6 +98,13 @@ func summarize(turns []Measurement) Row {
 	r.StepMS, r.ComputingMS, r.ReducingMS, r.ApplyingMS = median(times[0]), median(times[1]), median(times[2]), median(times[3])
 	r.LowMS, r.HighMS = slices.Min(times[0]), slices.Max(times[0])
 	r.PerStep = median(work)
+
+	// A cause explains the medians only if most turns had one.
+	r.Slowed = ""
+	if 2*len(causes) > len(turns) {
+		r.Slowed = causes[0]
+	}
+
 	r.MedianRate = median(rates)
 	r.LowRate, r.HighRate = slices.Min(rates), slices.Max(rates)
 	return r
@@ -132,6 +143,11 @@ func Finding(rows []Row) string {
 	losses := []float64{2 * (last.ComputingMS - ideal), last.ReducingMS, last.ApplyingMS - rows[0].ApplyingMS*ideal/rows[0].ComputingMS, last.OtherMS()}
 	if last.Efficiency >= 0.9 {
 		return text
+	}
+
+	// A slow peer makes the others wait in the all-reduce, which is then not the cause.
+	if last.Slowed != "" {
+		return fmt.Sprintf("%s With %d peers, the main bottleneck is that a peer was slowed down (%s).", text, last.Peers, last.Slowed)
 	}
 	return fmt.Sprintf("%s With %d peers, the main bottleneck is that %s.", text, last.Peers, []string{
 		"passes are slower than their batch size explains: peers compete for CPUs or memory, or their batches are too small",

@@ -83,3 +83,20 @@ func TestRows(t *testing.T) {
 		t.Errorf("weak: %+v. %s", r, Finding(weak))
 	}
 }
+
+func TestFindingNamesASlowedPeer(t *testing.T) {
+	const cause = "other load: 95% of the time it waits for a CPU"
+	for slowedTurns, want := range map[int]string{1: "wait for the all-reduce", 2: cause} {
+		all := []Measurement{{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2}}
+		for turn := range 3 {
+			m := Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: 30, ComputingMS: 4, ReducingMS: 24, ApplyingMS: 2}
+			if turn < slowedTurns {
+				m.Slowed = cause
+			}
+			all = append(all, m)
+		}
+		if got := Finding(Rows(all, Strong)); !strings.Contains(got, want) {
+			t.Errorf("with %d slowed turns of 3: %q, want %q", slowedTurns, got, want)
+		}
+	}
+}
