@@ -15,16 +15,18 @@ import (
 // a type that it does not know, and the wrapper cannot notice the call. So this file looks for the mistake in the
 // program's source, where that is at hand.
 
-// checkedLines has the source lines that were looked at already.
+// checkedLines has the result for each source line that was looked at already.
 var checkedLines sync.Map
 
 // checkLostOption is called by a method Solver. It returns an error if its caller applies an option to the result.
 func checkLostOption() error {
 	_, path, line, _ := runtime.Caller(2)
-	if _, isChecked := checkedLines.LoadOrStore(fmt.Sprint(path, ":", line), nil); isChecked {
-		return nil
-	}
+	check := sync.OnceValue(func() error { return findLostOption(path, line) })
+	first, _ := checkedLines.LoadOrStore(fmt.Sprint(path, ":", line), check)
+	return first.(func() error)()
+}
 
+func findLostOption(path string, line int) error {
 	source, err := os.ReadFile(path)
 	if err != nil {
 		return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batches"
+	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
 // A Ring makes an existing training loop data-parallel. The loop stays where it is, and cuts its own batches:
@@ -56,7 +57,8 @@ func RandomInputs() RingOption {
 	return func(o *ringOptions) { o.RandomInputs = true }
 }
 
-// Seed selects the numbers that [Ring.Rand] generates. It must be the same on all peers. The default is 0.
+// Seed selects the numbers that [Ring.Rand] generates, and those of random operations under [Ring.VM].
+// It must be the same on all peers. The default is 0.
 func Seed(seed int64) RingOption {
 	return func(o *ringOptions) { o.Seed = seed }
 }
@@ -78,7 +80,7 @@ func MustJoin(opts ...RingOption) *Ring {
 // [Ring.BatchSize], [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close]
 // returns that error.
 //
-// Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
+// It replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 	config, err := elastic.FromEnv()
 	if err != nil {
@@ -94,7 +96,7 @@ func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 		return nil, err
 	}
 
-	if _, isDefault := gorgonia.WhichBLAS().(gonum.Implementation); isDefault && !r.loop.IsAlone() {
+	if _, isDefault := gorgonia.WhichBLAS().(gonum.Implementation); isDefault && !r.loop.IsPlain() {
 		gorgonia.Use(blas.Implementation{})
 	}
 	return r, nil
@@ -114,7 +116,10 @@ func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 
 // VM replaces the option gorgonia.BindDualValues(params...) of a tape machine. The machine then computes with package
 // blas and reuses its tensors, as with [Bridge.VM]. If the body of the loop has one Step, each gradient is all-reduced
-// while the machine still computes the next ones.
+// while the machine still computes the next ones. A gradient then has no defined value from Step until the next pass.
+// Without params, it is for a machine that evaluates.
+//
+// The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
 func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt { return r.loop.VM(params...) }
 
 // Solver wraps a solver for use inside loops over [Ring.Batches]. When this peer has given Step the last of its batches
@@ -130,10 +135,17 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 	}
 
 	wrapper := r.loop.Solver(s, o.SolverOptions)
+	lostOption := checkLostOption()
 	if !r.loop.IsAlone() {
-		r.loop.Fail(checkLostOption())
+		r.loop.Fail(lostOption)
+		return wrapper
 	}
-	return wrapper
+
+	// Alone, only s itself would get an option that the program applies to the result.
+	if fast := ours.StepperOf(s); fast != nil && lostOption == nil && !r.loop.IsPlain() {
+		return fast
+	}
+	return s
 }
 
 // Epochs replaces "for epoch := 0; epoch < n; epoch++" around the loops over [Ring.Batches]. On a newcomer and in a
@@ -151,8 +163,8 @@ func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 // make the same calls of Batches, and the body must compute its inputs from b and the program's epoch alone.
 //
 // The body can run more than once for a batch. Each call begins with a probe: a run of the body whose gradients are
-// discarded, and which shows the solvers, weights and inputs. A step that loses a peer is repeated. So totals that the
-// body adds up are only a sample; [Ring.Sum] gives exact ones.
+// discarded, and which shows the solvers, weights and inputs. A step that loses a peer is repeated. So what the
+// body adds up is only a sample, unless the variable was given to [Ring.Total].
 //
 // All batches of a call must make the same calls of Step, or none. A break ends the call on all peers, after the
 // current step.
@@ -190,6 +202,19 @@ func (r *Ring) Keep(name string, what any) { r.loop.Keep(name, what) }
 // All peers call Sum, outside of a loop over Batches. Each batch counts once, whichever peers come and go. If
 // [Ring.Current] is false, Sum leaves zeros.
 func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) { r.loop.Sum(n, sums, add) }
+
+// Total declares a variable to which the body of the loop over [Ring.Batches] adds, such as a sum of losses or a count of
+// right answers. After each later call of Batches it has grown by what all batches have added, on every peer and
+// whichever peers have come and gone. number points to an int, an int64, a float32 or a float64.
+//
+// The body must add to it before its last Step. Inside the body it has the sum of the finished steps, and the additions
+// of this batch. A later Total with the same name replaces the earlier one.
+func (r *Ring) Total(name string, number any) { r.loop.Total(name, number) }
+
+// Once calls f on one peer, and only if [Ring.Current] is true. It is for printing. It waits for no other peer, so a line
+// is missing if its peer dies just then; write files in [Ring.Save]. Inside a loop over Batches, the peer that has the
+// batch calls f.
+func (r *Ring) Once(f func()) { r.loop.Once(f) }
 
 // Metric returns the mean, over the batches of the last step, of a value that was given to [Ring.Solver] with [Average].
 // With -local it covers the last round. It is the same on all peers, and NaN before the first step or round.

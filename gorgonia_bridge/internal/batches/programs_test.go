@@ -32,6 +32,8 @@ type process struct {
 	onBody func(b int)
 	// usesEpochs selects Ring.Epochs in place of a plain loop.
 	usesEpochs bool
+	// hasNoVM makes vm leave the machine as Gorgonia creates it.
+	hasNoVM bool
 }
 
 type ringProgram func(p *process) G.Nodes
@@ -50,6 +52,13 @@ func (p *process) solver(s G.Solver) G.Solver {
 		return s
 	}
 	return p.ring.Solver(s, graph.SolverOptions{})
+}
+
+func (p *process) vm(weights ...*G.Node) G.VMOpt {
+	if p.ring == nil || p.hasNoVM {
+		return G.BindDualValues(weights...)
+	}
+	return p.ring.VM(weights...)
 }
 
 func (p *process) current() bool { return p.ring == nil || p.ring.Current() }

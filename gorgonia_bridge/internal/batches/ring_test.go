@@ -128,12 +128,21 @@ func (run *ringRun) expect(want []float64, results ...ringResult) {
 	isClose := func(a, b float64) bool { return math.Abs(a-b) <= run.tolerance }
 	for i, got := range results {
 		if got.err != nil || !slices.EqualFunc(got.weights, want, isClose) {
-			run.T.Errorf("result %d: error %v, weights\n%.4f, want\n%.4f", i, got.err, got.weights, want)
+			run.T.Errorf("result %d: error %v, %s", i, got.err, firstDifference(got.weights, want, isClose))
 		}
 	}
 	for _, entry := range run.logs.FilterMessageSnippet("diverged").All() {
 		run.T.Error(entry.Message)
 	}
+}
+
+func firstDifference(got, want []float64, isClose func(a, b float64) bool) string {
+	for i := range min(len(got), len(want)) {
+		if !isClose(got[i], want[i]) {
+			return fmt.Sprintf("weight %d is %v, want %v", i, got[i], want[i])
+		}
+	}
+	return fmt.Sprintf("%d weights, want %d", len(got), len(want))
 }
 
 // stopAndResume drains three peers in a step, and continues from their checkpoint with two.
@@ -332,7 +341,7 @@ func noisyWithBatchNorm(p *process) G.Nodes {
 	weights := G.Nodes{p.weight(g, "scale", 1, 2, 1, 1), p.weight(g, "bias", 1, 2, 1, 1)}
 	out, _, _, op, err := G.BatchNorm(x, weights[0], weights[1], 0.9, 1e-5)
 	must(err)
-	m := &mlp{process: p, x: x, y: y, ys: dataOf(2, 2, 2), vm: machineFor(errorOf(out, y), G.BindDualValues, weights...)}
+	m := &mlp{process: p, x: x, y: y, ys: dataOf(2, 2, 2), vm: machineFor(errorOf(out, y), p.vm, weights...)}
 	building.Unlock()
 
 	s := p.solver(adam())
@@ -346,6 +355,11 @@ func noisyWithBatchNorm(p *process) G.Nodes {
 
 	mean, variance := op.Stats()
 	return append(weights, G.NewConstant(mean), G.NewConstant(variance))
+}
+
+func TestProbesLeaveTheRunningStatistics(t *testing.T) {
+	run := newRingRun(t, noisyWithBatchNorm)
+	run.expect(aloneWeights(t, noisyWithBatchNorm), run.all(1)...)
 }
 
 func TestRingDividesByTheBatchesThatStep(t *testing.T) {
@@ -377,7 +391,7 @@ func TestRingOverlapsTheBackwardPass(t *testing.T) {
 }
 
 func TestRingResults(t *testing.T) {
-	var writes atomic.Int32
+	var writes, lines atomic.Int32
 	run := newRingRun(t, func(p *process) G.Nodes {
 		m := p.mlp(withoutDualValues)
 		want := 0.0
@@ -395,12 +409,13 @@ func TestRingResults(t *testing.T) {
 			writes.Add(1)
 			return nil
 		})
+		p.ring.Once(func() { lines.Add(1) })
 		return nil
 	}, perStep(12))
 
 	run.expect(nil, run.all(3)...)
-	if writes.Load() != 1 {
-		t.Errorf("%d peers have saved, want 1", writes.Load())
+	if writes.Load() != 1 || lines.Load() != 1 {
+		t.Errorf("%d peers have saved and %d have printed, want 1", writes.Load(), lines.Load())
 	}
 }
 

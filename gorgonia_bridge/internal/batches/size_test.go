@@ -235,7 +235,7 @@ func TestRingWarnsOfTheGlobalSeed(t *testing.T) {
 		return twoSolvers(p)
 	}))
 	run.expect(plainWeights(twoSolvers, 12), run.all(1)...)
-	run.expectWarning("gossip draws from the same generator")
+	run.expectWarning("rand.Seed holds only until")
 }
 
 // BenchmarkRoomToGrow reports how much faster a run with room for four peers gets when two join its first two. Each batch

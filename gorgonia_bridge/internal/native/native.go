@@ -43,7 +43,8 @@ func Open(s gorgonia.Solver) (*Solver, error) {
 		*gorgonia.RMSPropSolver, *gorgonia.AdaGradSolver, *gorgonia.BarzilaiBorweinSolver:
 		return open(reflect.ValueOf(s))
 	}
-	return nil, fmt.Errorf("%T is not one of Gorgonia's own solvers, and has no Save and Load methods, so its state cannot be sent to peers that join later", s)
+	return nil, fmt.Errorf("%T is not one of Gorgonia's own solvers, and has no Save and Load methods, so its state cannot be sent to peers that join later: "+
+		"if it only embeds one of Gorgonia's solvers, pass that one; otherwise give it the methods of elastic.State", s)
 }
 
 func open(p reflect.Value) (*Solver, error) {
