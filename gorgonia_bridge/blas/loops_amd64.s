@@ -8380,19 +8380,15 @@ loop:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+64(SB), Y0, Y0
 	VMULPS constants<>+352(SB), Y1, Y2
@@ -8426,19 +8422,15 @@ tail:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+64(SB), Y0, Y0
 	VMULPS constants<>+352(SB), Y1, Y2
@@ -8481,19 +8473,15 @@ loop:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+384(SB), Y1, Y1
 	VPSLLD $23, Y1, Y1
@@ -8525,19 +8513,15 @@ tail:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+384(SB), Y1, Y1
 	VPSLLD $23, Y1, Y1
@@ -8569,42 +8553,29 @@ loop:
 	VMOVAPS Y0, Y3
 	VMOVUPS constants<>+640(SB), Y13
 	VMINPS Y0, Y13, Y0
-	VXORPS constants<>+480(SB), Y0, Y0
-	VMOVUPS constants<>+512(SB), Y13
-	VMINPS Y0, Y13, Y0
-	VMOVUPS constants<>+544(SB), Y13
+	VMOVUPS constants<>+672(SB), Y13
 	VMAXPS Y0, Y13, Y0
+	VXORPS constants<>+480(SB), Y0, Y0
 	VMULPS constants<>+96(SB), Y0, Y1
 	VROUNDPS $0, Y1, Y1
 	VMULPS constants<>+128(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
-	VADDPS constants<>+64(SB), Y0, Y0
-	VMULPS constants<>+352(SB), Y1, Y2
-	VROUNDPS $0, Y2, Y2
-	VSUBPS Y2, Y1, Y1
 	VADDPS constants<>+384(SB), Y1, Y1
 	VPSLLD $23, Y1, Y1
-	VMULPS Y1, Y0, Y0
-	VADDPS constants<>+384(SB), Y2, Y2
-	VPSLLD $23, Y2, Y2
-	VMULPS Y2, Y0, Y0
-	VADDPS constants<>+64(SB), Y0, Y0
+	VADDPS constants<>+64(SB), Y1, Y2
+	VFMADD213PS Y2, Y1, Y0
 	VMOVUPS constants<>+64(SB), Y1
 	VDIVPS Y0, Y1, Y0
 	VCMPPS $21, constants<>+672(SB), Y3, Y13
@@ -8626,42 +8597,29 @@ tail:
 	VMOVAPS Y0, Y3
 	VMOVUPS constants<>+640(SB), Y13
 	VMINPS Y0, Y13, Y0
-	VXORPS constants<>+480(SB), Y0, Y0
-	VMOVUPS constants<>+512(SB), Y13
-	VMINPS Y0, Y13, Y0
-	VMOVUPS constants<>+544(SB), Y13
+	VMOVUPS constants<>+672(SB), Y13
 	VMAXPS Y0, Y13, Y0
+	VXORPS constants<>+480(SB), Y0, Y0
 	VMULPS constants<>+96(SB), Y0, Y1
 	VROUNDPS $0, Y1, Y1
 	VMULPS constants<>+128(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
-	VADDPS constants<>+64(SB), Y0, Y0
-	VMULPS constants<>+352(SB), Y1, Y2
-	VROUNDPS $0, Y2, Y2
-	VSUBPS Y2, Y1, Y1
 	VADDPS constants<>+384(SB), Y1, Y1
 	VPSLLD $23, Y1, Y1
-	VMULPS Y1, Y0, Y0
-	VADDPS constants<>+384(SB), Y2, Y2
-	VPSLLD $23, Y2, Y2
-	VMULPS Y2, Y0, Y0
-	VADDPS constants<>+64(SB), Y0, Y0
+	VADDPS constants<>+64(SB), Y1, Y2
+	VFMADD213PS Y2, Y1, Y0
 	VMOVUPS constants<>+64(SB), Y1
 	VDIVPS Y0, Y1, Y0
 	VCMPPS $21, constants<>+672(SB), Y3, Y13
@@ -8704,15 +8662,13 @@ loop:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -8749,15 +8705,13 @@ tail:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -8810,15 +8764,13 @@ loop:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -8864,15 +8816,13 @@ tail:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -8913,19 +8863,15 @@ loop:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+64(SB), Y0, Y0
 	VMULPS constants<>+352(SB), Y1, Y2
@@ -8961,15 +8907,13 @@ loop:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -9006,19 +8950,15 @@ tail:
 	VSUBPS Y2, Y0, Y0
 	VMULPS constants<>+160(SB), Y1, Y2
 	VSUBPS Y2, Y0, Y0
+	VMULPS Y0, Y0, Y10
 	VMOVUPS constants<>+192(SB), Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+224(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+256(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+288(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+320(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+352(SB), Y2, Y2
-	VMULPS Y0, Y2, Y2
-	VADDPS constants<>+64(SB), Y2, Y2
+	VMOVUPS constants<>+224(SB), Y11
+	VFMADD213PS constants<>+256(SB), Y10, Y2
+	VFMADD213PS constants<>+288(SB), Y10, Y11
+	VFMADD213PS constants<>+320(SB), Y10, Y2
+	VFMADD213PS constants<>+352(SB), Y10, Y11
+	VFMADD213PS constants<>+64(SB), Y10, Y2
+	VFMADD231PS Y0, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VADDPS constants<>+64(SB), Y0, Y0
 	VMULPS constants<>+352(SB), Y1, Y2
@@ -9054,15 +8994,13 @@ tail:
 	VSUBPS constants<>+64(SB), Y0, Y0
 	VDIVPS Y2, Y0, Y0
 	VMULPS Y0, Y0, Y3
+	VMULPS Y3, Y3, Y10
 	VMOVUPS constants<>+896(SB), Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+928(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+960(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+992(SB), Y2, Y2
-	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+608(SB), Y2, Y2
+	VMOVUPS constants<>+928(SB), Y11
+	VFMADD213PS constants<>+960(SB), Y10, Y2
+	VFMADD213PS constants<>+992(SB), Y10, Y11
+	VFMADD213PS constants<>+608(SB), Y10, Y2
+	VFMADD231PS Y3, Y11, Y2
 	VMULPS Y2, Y0, Y0
 	VFMADD231PS constants<>+1024(SB), Y1, Y0
 	VCMPPS $17, constants<>+32(SB), Y4, Y13
@@ -17174,19 +17112,21 @@ loop:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -17221,19 +17161,21 @@ tail:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -17521,19 +17463,21 @@ loop:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -17567,19 +17511,21 @@ tail:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -17622,19 +17568,21 @@ loop:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1760(SB), Y1, Y1
 	VPSLLQ $52, Y1, Y1
@@ -17666,19 +17614,21 @@ tail:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1760(SB), Y1, Y1
 	VPSLLQ $52, Y1, Y1
@@ -17710,42 +17660,35 @@ loop:
 	VMOVAPS Y0, Y3
 	VMOVUPS constants<>+1920(SB), Y13
 	VMINPD Y0, Y13, Y0
-	VXORPS constants<>+1824(SB), Y0, Y0
-	VMOVUPS constants<>+1216(SB), Y13
-	VMINPD Y0, Y13, Y0
-	VMOVUPS constants<>+1248(SB), Y13
+	VMOVUPS constants<>+1952(SB), Y13
 	VMAXPD Y0, Y13, Y0
+	VXORPS constants<>+1824(SB), Y0, Y0
 	VMULPD constants<>+1280(SB), Y0, Y1
 	VROUNDPD $0, Y1, Y1
 	VMULPD constants<>+1312(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
-	VADDPD constants<>+1184(SB), Y0, Y0
-	VMULPD constants<>+1728(SB), Y1, Y2
-	VROUNDPD $0, Y2, Y2
-	VSUBPD Y2, Y1, Y1
 	VADDPD constants<>+1760(SB), Y1, Y1
 	VPSLLQ $52, Y1, Y1
-	VMULPD Y1, Y0, Y0
-	VADDPD constants<>+1760(SB), Y2, Y2
-	VPSLLQ $52, Y2, Y2
-	VMULPD Y2, Y0, Y0
-	VADDPD constants<>+1184(SB), Y0, Y0
+	VADDPD constants<>+1184(SB), Y1, Y2
+	VFMADD213PD Y2, Y1, Y0
 	VMOVUPS constants<>+1184(SB), Y1
 	VDIVPD Y0, Y1, Y0
 	VCMPPD $21, constants<>+1952(SB), Y3, Y13
@@ -17767,42 +17710,35 @@ tail:
 	VMOVAPS Y0, Y3
 	VMOVUPS constants<>+1920(SB), Y13
 	VMINPD Y0, Y13, Y0
-	VXORPS constants<>+1824(SB), Y0, Y0
-	VMOVUPS constants<>+1216(SB), Y13
-	VMINPD Y0, Y13, Y0
-	VMOVUPS constants<>+1248(SB), Y13
+	VMOVUPS constants<>+1952(SB), Y13
 	VMAXPD Y0, Y13, Y0
+	VXORPS constants<>+1824(SB), Y0, Y0
 	VMULPD constants<>+1280(SB), Y0, Y1
 	VROUNDPD $0, Y1, Y1
 	VMULPD constants<>+1312(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
-	VADDPD constants<>+1184(SB), Y0, Y0
-	VMULPD constants<>+1728(SB), Y1, Y2
-	VROUNDPD $0, Y2, Y2
-	VSUBPD Y2, Y1, Y1
 	VADDPD constants<>+1760(SB), Y1, Y1
 	VPSLLQ $52, Y1, Y1
-	VMULPD Y1, Y0, Y0
-	VADDPD constants<>+1760(SB), Y2, Y2
-	VPSLLQ $52, Y2, Y2
-	VMULPD Y2, Y0, Y0
-	VADDPD constants<>+1184(SB), Y0, Y0
+	VADDPD constants<>+1184(SB), Y1, Y2
+	VFMADD213PD Y2, Y1, Y0
 	VMOVUPS constants<>+1184(SB), Y1
 	VDIVPD Y0, Y1, Y0
 	VCMPPD $21, constants<>+1952(SB), Y3, Y13
@@ -17845,17 +17781,19 @@ loop:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13
@@ -17892,17 +17830,19 @@ tail:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13
@@ -17955,17 +17895,19 @@ loop:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13
@@ -18011,17 +17953,19 @@ tail:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13
@@ -18062,19 +18006,21 @@ loop:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -18110,17 +18056,19 @@ loop:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13
@@ -18157,19 +18105,21 @@ tail:
 	VSUBPD Y2, Y0, Y0
 	VMULPD constants<>+1344(SB), Y1, Y2
 	VSUBPD Y2, Y0, Y0
+	VMULPD Y0, Y0, Y10
 	VMOVUPS constants<>+1376(SB), Y2
-	VFMADD213PD constants<>+1408(SB), Y0, Y2
-	VFMADD213PD constants<>+1440(SB), Y0, Y2
-	VFMADD213PD constants<>+1472(SB), Y0, Y2
-	VFMADD213PD constants<>+1504(SB), Y0, Y2
-	VFMADD213PD constants<>+1536(SB), Y0, Y2
-	VFMADD213PD constants<>+1568(SB), Y0, Y2
-	VFMADD213PD constants<>+1600(SB), Y0, Y2
-	VFMADD213PD constants<>+1632(SB), Y0, Y2
-	VFMADD213PD constants<>+1664(SB), Y0, Y2
-	VFMADD213PD constants<>+1696(SB), Y0, Y2
-	VFMADD213PD constants<>+1728(SB), Y0, Y2
-	VFMADD213PD constants<>+1184(SB), Y0, Y2
+	VMOVUPS constants<>+1408(SB), Y11
+	VFMADD213PD constants<>+1440(SB), Y10, Y2
+	VFMADD213PD constants<>+1472(SB), Y10, Y11
+	VFMADD213PD constants<>+1504(SB), Y10, Y2
+	VFMADD213PD constants<>+1536(SB), Y10, Y11
+	VFMADD213PD constants<>+1568(SB), Y10, Y2
+	VFMADD213PD constants<>+1600(SB), Y10, Y11
+	VFMADD213PD constants<>+1632(SB), Y10, Y2
+	VFMADD213PD constants<>+1664(SB), Y10, Y11
+	VFMADD213PD constants<>+1696(SB), Y10, Y2
+	VFMADD213PD constants<>+1728(SB), Y10, Y11
+	VFMADD213PD constants<>+1184(SB), Y10, Y2
+	VFMADD231PD Y0, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VADDPD constants<>+1184(SB), Y0, Y0
 	VMULPD constants<>+1728(SB), Y1, Y2
@@ -18205,17 +18155,19 @@ tail:
 	VSUBPD constants<>+1184(SB), Y0, Y0
 	VDIVPD Y2, Y0, Y0
 	VMULPD Y0, Y0, Y3
+	VMULPD Y3, Y3, Y10
 	VMOVUPS constants<>+2176(SB), Y2
-	VFMADD213PD constants<>+2208(SB), Y3, Y2
-	VFMADD213PD constants<>+2240(SB), Y3, Y2
-	VFMADD213PD constants<>+2272(SB), Y3, Y2
-	VFMADD213PD constants<>+2304(SB), Y3, Y2
-	VFMADD213PD constants<>+2336(SB), Y3, Y2
-	VFMADD213PD constants<>+2368(SB), Y3, Y2
-	VFMADD213PD constants<>+2400(SB), Y3, Y2
-	VFMADD213PD constants<>+2432(SB), Y3, Y2
-	VFMADD213PD constants<>+2464(SB), Y3, Y2
-	VFMADD213PD constants<>+1888(SB), Y3, Y2
+	VMOVUPS constants<>+2208(SB), Y11
+	VFMADD213PD constants<>+2240(SB), Y10, Y2
+	VFMADD213PD constants<>+2272(SB), Y10, Y11
+	VFMADD213PD constants<>+2304(SB), Y10, Y2
+	VFMADD213PD constants<>+2336(SB), Y10, Y11
+	VFMADD213PD constants<>+2368(SB), Y10, Y2
+	VFMADD213PD constants<>+2400(SB), Y10, Y11
+	VFMADD213PD constants<>+2432(SB), Y10, Y2
+	VFMADD213PD constants<>+2464(SB), Y10, Y11
+	VFMADD213PD constants<>+1888(SB), Y10, Y2
+	VFMADD231PD Y3, Y11, Y2
 	VMULPD Y2, Y0, Y0
 	VFMADD231PD constants<>+2496(SB), Y1, Y0
 	VCMPPD $17, constants<>+32(SB), Y4, Y13

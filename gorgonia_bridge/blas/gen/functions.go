@@ -52,7 +52,7 @@ func (s *source) invert() {
 func (s *source) exp() {
 	s.limit("VMINP?", s.pick(128, 1024))
 	s.limit("VMAXP?", s.pick(-128, -1024))
-	s.reduceExp()
+	s.reduceExp(s.polynomial)
 	s.op("VADDP? %s, Y0, Y0", s.number(1))
 
 	s.op("VMULP? %s, Y1, Y2", s.number(0.5))
@@ -73,7 +73,7 @@ func (s *source) softMaxExp() {
 	}
 
 	s.op("VMOVAPS Y0, Y3")
-	s.reduceExp()
+	s.reduceExp(s.unfusedPolynomial)
 	s.op("VADDP? %s, Y0, Y0", s.number(1))
 	s.powerOfTwo("Y1")
 	s.op("VMULP? Y1, Y0, Y0")
@@ -81,7 +81,7 @@ func (s *source) softMaxExp() {
 }
 
 // reduceExp splits Y0 into n·ln(2) + r, with a whole n and |r| ≤ ln(2)/2. It leaves eʳ - 1 in Y0, and n in Y1.
-func (s *source) reduceExp() {
+func (s *source) reduceExp(polynomial func(x string, coefficients []float64)) {
 	const ln2High = 0.693359375 // few bits, so that times n it is exact
 	s.op("VMULP? %s, Y0, Y1", s.number(1/math.Ln2))
 	s.op("VROUNDP? $0, Y1, Y1")
@@ -96,21 +96,31 @@ func (s *source) reduceExp() {
 		factorial *= i
 		taylor = append(taylor, 1/factorial)
 	}
-	s.polynomial("Y0", taylor)
+	polynomial("Y0", taylor)
 	s.op("VMULP? Y2, Y0, Y0")
 }
 
-// polynomial evaluates one at x into Y2. The coefficients begin with the constant term.
+// polynomial evaluates one at x into Y2. The coefficients begin with the constant term. It overwrites Y10 and Y11.
+//
+// The even and the odd terms are summed separately, since the loops are limited by the latency of their instructions.
 func (s *source) polynomial(x string, coefficients []float64) {
+	s.op("VMULP? %s, %[1]s, Y10", x)
+	for i, c := range slices.Backward(coefficients) {
+		sum := []string{"Y2", "Y11"}[i%2]
+		if i >= len(coefficients)-2 {
+			s.op("VMOVUPS %s, %s", s.number(c), sum)
+		} else {
+			s.op("VFMADD213P? %s, Y10, %s", s.number(c), sum)
+		}
+	}
+	s.op("VFMADD231P? %s, Y11, Y2", x)
+}
+
+// unfusedPolynomial is polynomial with the roundings of exp32 in package blas. Go has no fused multiply-add for float32.
+func (s *source) unfusedPolynomial(x string, coefficients []float64) {
 	last := len(coefficients) - 1
 	s.op("VMOVUPS %s, Y2", s.number(coefficients[last]))
 	for _, c := range slices.Backward(coefficients[:last]) {
-		if s.precision == double {
-			s.op("VFMADD213PD %s, %s, Y2", s.number(c), x)
-			continue
-		}
-
-		// Go has no fused multiply-add for float32, with which exp32 could give the same bits.
 		s.op("VMULPS %s, Y2, Y2", x)
 		s.op("VADDPS %s, Y2, Y2", s.number(c))
 	}
@@ -132,7 +142,7 @@ func (s *source) tanh() {
 	s.limit("VMINP?", 20) // the result rounds to 1 from here on
 	s.op("VADDP? Y0, Y0, Y0")
 
-	s.reduceExp()
+	s.reduceExp(s.polynomial)
 	s.powerOfTwo("Y1")
 	s.op("VSUBP? %s, Y1, Y2", s.number(1))
 	s.op("VFMADD213P? Y2, Y1, Y0")
@@ -146,10 +156,15 @@ func (s *source) tanh() {
 func (s *source) sigmoid() {
 	lo, hi := s.pick(-88, -709), s.pick(15, 19)
 	s.op("VMOVAPS Y0, Y3")
-	s.limit("VMINP?", hi) // an exponential that underflows is slow
+	s.limit("VMINP?", hi)
+	s.limit("VMAXP?", lo)
 	s.neg()
-	s.exp()
-	s.op("VADDP? %s, Y0, Y0", s.number(1))
+
+	// Within the bounds 2ⁿ is normal. The denominator is 2ⁿ·(eʳ - 1) + (2ⁿ + 1).
+	s.reduceExp(s.polynomial)
+	s.powerOfTwo("Y1")
+	s.op("VADDP? %s, Y1, Y2", s.number(1))
+	s.op("VFMADD213P? Y2, Y1, Y0")
 	s.invert()
 
 	s.keepWhere("Y3", notLess, lo)
