@@ -28,49 +28,53 @@ const (
 // binaryOp applies an operator to two tensors, or to a tensor and a scalar. same is Gorgonia's
 // retSame: a comparison yields ones and zeros of the operands' type, not bools.
 func (l loops[T]) binaryOp(operator uint64, same bool) compute {
-	f := l.arithmetic(operator)
+	arithmetic := l.arithmetic(operator)
 	compare := map[uint64]func(dst, x []T, bound T){less: l.below, greater: l.above, atMost: l.atMost, atLeast: l.atLeast}[operator]
 
+	// The loops read these variables, which each pass sets.
+	var f func(dst, x, y []T)
+	var left, right T
+	swapped := func(dst, x, y []T) { f(dst, y, x) }
+	onTensors := inParts(func(dst, x, y []T) { f(dst, x, y) })
+	withLeft := inParts(func(dst, y, _ []T) { l.withScalar(swapped, dst, y, left) })
+	withRight := inParts(func(dst, x, _ []T) { l.withScalar(f, dst, x, right) })
+	if compare != nil {
+		withRight = inParts(func(dst, x, _ []T) { compare(dst, x, right) })
+	}
+
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		if operator > power && !same {
+			return nil // the result is a tensor of bools
+		}
+
 		x, y := elements[T](in[0]), elements[T](in[1])
-		left, isLeftScalar := scalarOf[T](in[0])
-		right, isRightScalar := scalarOf[T](in[1])
+		var isLeftScalar, isRightScalar bool
+		left, isLeftScalar = scalarOf[T](in[0])
+		right, isRightScalar = scalarOf[T](in[1])
 
 		// Gorgonia has two loops that divide by a tensor, and they treat 0 differently. A solver can clip an
 		// infinity but not a NaN, so the choice matters.
-		f := f
+		f = arithmetic
 		if operator == divide && !isRightScalar && !s.wasInPlace {
 			f = l.divOrInf
 		}
 
-		switch {
-		case f != nil && s.matches(len(x)) && y != nil && in[0].Shape().Eq(in[1].Shape()):
-			to := s.output()
-			f(data[T](to), x, y)
-			return to
-		case f != nil && s.matches(len(x)) && isRightScalar:
-			to := s.output()
-			l.withScalar(f, data[T](to), x, right)
-			return to
-		case f != nil && isLeftScalar && s.matches(len(y)):
-			to := s.output()
-			swapped := func(dst, a, b []T) { f(dst, b, a) }
-			l.withScalar(swapped, data[T](to), y, left)
-			return to
-		case compare != nil && same && s.matches(len(x)) && isRightScalar:
-			to := s.output()
-			compare(data[T](to), x, right)
-			return to
+		to := s.output()
+		switch dst := data[T](to); {
+		case f != nil && len(x) == len(dst) && y != nil && in[0].Shape().Eq(in[1].Shape()):
+			onTensors(dst, x, y)
+		case f != nil && isLeftScalar && len(y) == len(dst):
+			withLeft(dst, y, y)
+		case (f != nil || compare != nil) && len(x) == len(dst) && isRightScalar:
+			withRight(dst, x, x)
+		default:
+			v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...)
+			if err != nil || !s.fits(v.(*tensor.Dense)) {
+				return nil
+			}
+			return v
 		}
-
-		if operator > power && !same {
-			return nil // the result is a tensor of bools
-		}
-		v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...)
-		if err != nil || !s.fits(v.(*tensor.Dense)) {
-			return nil
-		}
-		return v
+		return to
 	}
 }
 
@@ -95,6 +99,8 @@ func (l loops[T]) withScalar(f func(dst, x, y []T), dst, x []T, y T) {
 // function applies the unary function that Gorgonia knows by this name.
 func (l loops[T]) function(name string) compute {
 	f := l.functions[name]
+	apply := inParts(func(dst, x, _ []T) { f(dst, x) })
+
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		if f == nil || !s.matches(len(x)) {
@@ -102,7 +108,7 @@ func (l loops[T]) function(name string) compute {
 		}
 
 		to := s.output()
-		f(data[T](to), x)
+		apply(data[T](to), x, x)
 		return to
 	}
 }

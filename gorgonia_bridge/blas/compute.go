@@ -12,7 +12,7 @@ import (
 )
 
 // The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
-// repeat, transpose, embedding); arithmetic.go and random.go have the rest. Refit calls computeFor once for each
+// repeat, transpose, embedding); doc.go lists the other files. Refit calls computeFor once for each
 // op of a tape machine, and runs the returned compute function in a fastOp in every pass.
 
 // loops are the inner loops for one element type, those of the best kernel. Its methods return compute functions.

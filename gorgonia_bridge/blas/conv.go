@@ -108,39 +108,58 @@ func (op convOp) UsePreallocDo(prealloc gorgonia.Value, inputs ...gorgonia.Value
 	return to, nil
 }
 
-// computeConv computes a convolution or one of its gradients. The gradient of the filters is summed
-// image by image in order, so that the result does not depend on the number of threads.
+// computeConv computes a convolution or one of its gradients.
 func computeConv[T float](op convOp, c *loops[T], to, a, b []T) {
 	m := op.image()
-	places, filters := m.places(), op.filters[0]
+	images, places, filters := op.images[0], m.places(), op.filters[0]
 	depth := m.channels * op.window.kernel[0] * op.window.kernel[1]
 	pixels, results := m.pixels(), filters*places
+	cost := images * depth * places * (filters + elementCost)
 	const n, t = blas.NoTrans, blas.Trans
-	one := func(i int) {
+
+	// one computes image i. Only the gradient of the filters is added to beta times dst.
+	one := func(i int, dst []T, beta T) {
 		room := c.scratch.get(depth * places)
 		defer c.scratch.pool.Put(room)
 		cols := (*room)[:depth*places]
 		switch op.what {
 		case convForward:
 			im2col(op.window, m, cols, a[i*pixels:][:pixels])
-			c.gemm(n, n, filters, places, depth, 1, b, depth, cols, places, 0, to[i*results:][:results], places)
+			c.gemm(n, n, filters, places, depth, 1, b, depth, cols, places, 0, dst[i*results:][:results], places)
 		case convImages:
 			c.gemm(t, n, depth, places, filters, 1, a, depth, b[i*results:][:results], places, 0, cols, places)
-			clear(to[i*pixels:][:pixels])
-			col2im(op.window, m, to[i*pixels:][:pixels], cols, c.add)
+			clear(dst[i*pixels:][:pixels])
+			col2im(op.window, m, dst[i*pixels:][:pixels], cols, c.add)
 		case convFilters:
 			im2col(op.window, m, cols, a[i*pixels:][:pixels])
-			c.gemm(n, t, filters, depth, places, 1, b[i*results:][:results], places, cols, places, T(min(i, 1)), to, depth)
+			c.gemm(n, t, filters, depth, places, 1, b[i*results:][:results], places, cols, places, beta, dst, depth)
 		}
 	}
 	if op.what != convFilters {
-		parallelFor(op.images[0], one)
+		parallelFor(images, cost, func(i int) { one(i, to, 0) })
 		return
 	}
-	for i := range op.images[0] {
-		one(i)
+
+	// Each group of images has its own sum. The groups do not depend on the number of threads, so the result does not either.
+	groups := min(ceilDiv(images, 2), mostGroups)
+	room := c.scratch.get(groups * len(to))
+	defer c.scratch.pool.Put(room)
+	sumOf := func(group int) []T { return (*room)[group*len(to):][:len(to)] }
+
+	parallelFor(groups, cost, func(group int) {
+		lo, hi := share(images, 1, groups, group)
+		for i := lo; i < hi; i++ {
+			one(i, sumOf(group), T(min(i-lo, 1)))
+		}
+	})
+	copy(to, sumOf(0))
+	for group := 1; group < groups; group++ {
+		c.add(to, to, sumOf(group))
 	}
 }
+
+// mostGroups limits the memory for partial sums, and the threads that compute the gradient of the filters.
+const mostGroups = 16
 
 // An op is a Gorgonia op of this package: a convolution, max pooling or AddRectify, or a gradient of one.
 type op interface {

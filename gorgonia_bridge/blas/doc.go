@@ -20,9 +20,13 @@ package blas
 
 // The source files:
 //
-//	engine.go   Engine, and the permutation of axes
-//	product.go  Sgemm and Dgemm, with pack.go and dots.go; threads.go divides them among threads
-//	kernel.go   the innermost loops, with elements.go, in Go and (kernel_amd64.go) in assembly, which gen writes
-//	conv.go     Conv2d; pool.go and rectify.go have the other ops
-//	tape.go     Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
-//	            match.go finds convolutions and broadcasts, compute.go, arithmetic.go and random.go compute
+//	engine.go    Engine, and the permutation of axes
+//	product.go   Sgemm and Dgemm, with pack.go and dots.go
+//	threads.go   the division of products and other loops among threads
+//	kernel.go    the innermost loops, with elements.go, in Go and (kernel_amd64.go) in assembly, which gen writes
+//	conv.go      Conv2d; pool.go and rectify.go have the other ops
+//	tape.go      Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
+//	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients,
+//	             sequence.go and unlock.go cut the machine's own cost
+//	compute.go   the choice of the fast version of an op; these are in arithmetic.go, linear.go, slice.go,
+//	             batchnorm.go (with channels.go), sparsemax.go, upsample.go, random.go and rows.go

@@ -467,7 +467,7 @@ func testConcurrent[T float](t *testing.T) {
 	for i := range uint64(8) {
 		all.Go(func() {
 			r := rand.New(rand.NewPCG(i, 11))
-			x := draw[T](r, 120+r.IntN(20), 150+r.IntN(20), 90)
+			x := draw[T](r, 120+r.IntN(20), 150+r.IntN(20), 180)
 			want := x.on(ourGemm[T]())
 			for range 20 {
 				if j := firstDifference(x.on(ourGemm[T]()), want); j >= 0 {
@@ -477,8 +477,8 @@ func testConcurrent[T float](t *testing.T) {
 		})
 	}
 	all.Wait()
-	if n := helping.Load(); n != 0 {
-		t.Errorf("%d helpers are still engaged", n)
+	if helpers.isTaken.Load() {
+		t.Error("the helpers are still engaged")
 	}
 }
 
@@ -495,7 +495,7 @@ func testGarbage[T float](t *testing.T) {
 		// Not by testing.AllocsPerRun, which allows one thread. A collection may
 		// empty the pools now and then.
 		before := runtime.GOMAXPROCS(threads)
-		x := draw[T](rand.New(rand.NewPCG(12, 13)), 64, 128, 72) // worth a second thread
+		x := draw[T](rand.New(rand.NewPCG(12, 13)), 64, 128, 136) // worth a second thread
 		x.alpha = 1
 		multiply := ourGemm[T]()
 		run := func() {

@@ -23,7 +23,7 @@ type kernel[T float] struct {
 	tall *kernel[T]
 
 	workspaces freeList[workspace[T]]
-	teams      freeList[team[T]]
+	grids      freeList[grid[T]]
 }
 
 // A tiling has the tiles of one instruction set.

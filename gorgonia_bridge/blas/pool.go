@@ -112,7 +112,7 @@ func pool[T float](op poolOp, l *loops[T], to []T, in [3]*tensor.Dense) {
 	x := contiguous[T](in[0])
 
 	if !op.diff {
-		parallelFor(op.images[0]*m.channels, func(i int) {
+		parallelFor(op.images[0]*m.channels, len(x)*elementCost, func(i int) {
 			x, y := x[i*pixels:][:pixels], to[i*places:][:places]
 			if bands == nil {
 				maxPool(w, m, y, x)
@@ -128,7 +128,7 @@ func pool[T float](op poolOp, l *loops[T], to []T, in [3]*tensor.Dense) {
 	}
 
 	y, dy := contiguous[T](in[1]), contiguous[T](in[2])
-	parallelFor(op.images[0]*m.channels, func(i int) {
+	parallelFor(op.images[0]*m.channels, len(x)*elementCost, func(i int) {
 		x, dx := x[i*pixels:][:pixels], to[i*pixels:][:pixels]
 		y, dy := y[i*places:][:places], dy[i*places:][:places]
 		clear(dx)

@@ -26,10 +26,10 @@ func seedsOf(engine tensor.Engine) func() uint64 {
 	return rand.Uint64
 }
 
-// reseed starts a generator from the next seed. The seed is scrambled, since an engine may simply count.
-func (s *fastOp) reseed(random *rand.PCG) {
-	seed := s.nextSeed()
+// seedStream starts one of the streams of numbers of a seed. It scrambles both, since an engine may simply count.
+func seedStream(random *rand.PCG, seed uint64, stream int) {
 	random.Seed(seed, seed)
+	random.Seed(random.Uint64(), random.Uint64()+uint64(stream))
 	random.Seed(random.Uint64(), random.Uint64())
 }
 
@@ -49,7 +49,7 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 	}
 
 	return func(s *fastOp, _ []gorgonia.Value) gorgonia.Value {
-		s.reseed(source)
+		seedStream(source, s.nextSeed(), 0)
 		if s.shape.IsScalar() {
 			return scalar(draw())
 		}
@@ -99,11 +99,9 @@ func distribution[T float](random *rand.Rand, which uint64, a, b float64) func()
 func (l loops[T]) dropout(op reflect.Value) compute {
 	keep := 1 - op.FieldByName("probability").Float()
 	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
-	random := new(rand.PCG)
-	gates := make([]T, chunk)
 
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		s.reseed(random) // in any mode, so that the mode of this op does not change the numbers of others
+		seed := s.nextSeed() // in any mode, so that the mode of this op does not change the numbers of others
 		operand, ok := in[0].(*tensor.Dense)
 		if !ok || !s.matches(operand.Shape().TotalSize()) {
 			return nil
@@ -117,27 +115,36 @@ func (l loops[T]) dropout(op reflect.Value) compute {
 			return to
 		}
 
-		for at := 0; at < len(x); at += chunk {
-			drawGates(gates, random, keep)
-			l.divideWhere(y[at:], x[at:min(at+chunk, len(x))], gates, T(keep))
-		}
+		parallelFor(ceilDiv(len(x), partLength), 4*elementCost*len(x), func(part int) {
+			var random rand.PCG
+			seedStream(&random, seed, part)
+
+			// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
+			for at := part * partLength; at < min((part+1)*partLength, len(x)); at += chunk {
+				end := min(at+chunk, len(x))
+				drawGates(y[at:end], &random, keep)
+				l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
+			}
+		})
 		return to
 	}
 }
 
-// drawGates sets each of an even number of gates to -1 with the probability keep, and else to 0.
+// drawGates sets each gate to -1 with the probability keep, and else to 0.
 // The sign of a difference takes the place of a branch, which would be unpredictable.
 func drawGates[T float](gates []T, random *rand.PCG, keep float64) {
 	bound := int64(keep * (1 << 32))
-	for i := 0; i < len(gates)-1; i += 2 {
+	for i := 0; i < len(gates); i += 2 {
 		bits := random.Uint64()
 		gates[i] = T((int64(bits>>32) - bound) >> 63)
-		gates[i+1] = T((int64(bits&math.MaxUint32) - bound) >> 63)
+		gates[min(i+1, len(gates)-1)] = T((int64(bits&math.MaxUint32) - bound) >> 63)
 	}
 }
 
 // dropoutGradient divides by the probability of dropping, not by that of keeping, because Gorgonia does.
 func (l loops[T]) dropoutGradient(probability float64) compute {
+	apply := inParts(func(dx, dy, y []T) { l.divideWhere(dx, dy, y, T(probability)) })
+
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		y, dy := elements[T](in[1]), elements[T](in[2])
 		if probability == 0 || !s.matches(len(y)) || !s.matches(len(dy)) {
@@ -145,7 +152,7 @@ func (l loops[T]) dropoutGradient(probability float64) compute {
 		}
 
 		to := s.output()
-		l.divideWhere(data[T](to), dy, y, T(probability))
+		apply(data[T](to), dy, y)
 		return to
 	}
 }

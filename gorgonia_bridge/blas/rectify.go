@@ -138,7 +138,7 @@ func rectify[T float](op rectifyOp, r *loops[T], to []T, in [3]*tensor.Dense) {
 		}
 		return
 	}
-	parallelFor(op.rows, func(i int) {
+	parallelFor(op.rows, op.rows*op.width*op.places*elementCost, func(i int) {
 		for c := range op.width {
 			piece((i*op.width+c)*op.places, op.places, bias[c:][:1])
 		}

@@ -17,8 +17,8 @@ import (
 // Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
 // then reuses the memory of its results in every pass, and computes with the loops of this package
 // where there is one for an op. It also skips unused results: gradients without a name, such as that
-// of the first layer's input, and the intermediate nodes of Gorgonia's convolutions and broadcasts.
-// These nodes have no value.
+// of the first layer's input, the terms of the gradient of a shared weight, and the intermediate nodes of
+// Gorgonia's convolutions and broadcasts. These nodes have no value.
 //
 // The next pass overwrites a node's tensor, unless the caller was seen to keep that node's
 // tensors for longer during the first passes. gorgonia.Read still yields a copy.
@@ -74,8 +74,8 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	expose(program.Elem().FieldByName("instructions")).Set(t.write(instructions.Type()))
 	expose(at).Set(program)
 	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(registers))
-	if !t.batches {
-		keepThread(machine)
+	if !t.batches && !gorgonia.CUDA {
+		unlockThread(machine)
 	}
 	return nil
 }

@@ -1,147 +1,241 @@
 package blas
 
 import (
+	"math"
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
-// Multithreading of the matrix product. C is cut into a grid of parts, and each thread computes one part
-// completely, so the result is the same for any number of threads.
+// Work is divided into tasks of which one thread computes each completely, so results are the same for any number of threads.
+
+// Costs are counted in multiplications of a matrix product.
+const (
+	// worthwhile is the cost that justifies one more thread, which has to fetch its operands from another core's cache.
+	worthwhile = 1 << 20
+
+	// elementCost is the cost of one element in an elementwise loop.
+	elementCost = 16
+)
+
+// threadsFor returns the number of threads that a cost justifies.
+func threadsFor(cost int) int {
+	if cost < worthwhile {
+		return 1
+	}
+	return min(1+cost/worthwhile, runtime.GOMAXPROCS(0))
+}
+
+// parallelFor calls f for 0 to n-1, on as many threads as the cost of all calls justifies.
+func parallelFor(n, cost int, f func(i int)) {
+	threads := min(n, threadsFor(cost))
+	if threads > 1 && helpers.isTaken.CompareAndSwap(false, true) {
+		helpers.run(n, threads, f)
+		return
+	}
+
+	for i := range n {
+		netpoll.Yield()
+		f(i)
+	}
+}
+
+// A crew is the goroutines that help with one call of parallelFor at a time. Nested and concurrent calls get no help.
+//
+// The caller starts on the tasks at once, and never waits for a helper to arrive. Waking a thread takes as long as
+// many tasks, so a helper looks for another call for a moment before it ends. Nobody waits for that.
+type crew struct {
+	isTaken atomic.Bool
+	size    atomic.Int32 // the goroutines that exist
+	wanted  atomic.Int32 // how many more may join the call, or dismissed
+
+	// working is read-locked by each helper that joins the call. The fields below change only while there is none.
+	working sync.RWMutex
+	task    func(i int)
+	tasks   int
+	portion int          // the tasks that a thread takes at a time
+	next    atomic.Int64 // the first task that no thread has taken
+}
+
+var helpers crew
+
+// dismissed makes the helpers end at once.
+const dismissed = -1
+
+// dismiss frees the processors of the helpers at the end of a pass, for the all-reduce and the solver.
+func (c *crew) dismiss() { c.wanted.CompareAndSwap(0, dismissed) }
+
+func (c *crew) run(tasks, threads int, task func(i int)) {
+	defer c.release()
+
+	c.task, c.tasks = task, tasks
+	c.portion = ceilDiv(tasks, 16*threads)
+	c.next.Store(0)
+	c.wanted.Store(int32(threads - 1))
+	for int(c.size.Load()) < threads-1 {
+		c.size.Add(1)
+		go help()
+	}
+	c.work()
+}
+
+// work runs tasks until all are taken.
+func (c *crew) work() {
+	for {
+		first := int(c.next.Add(int64(c.portion))) - c.portion
+		if first >= c.tasks {
+			return
+		}
+		for i := first; i < min(first+c.portion, c.tasks); i++ {
+			c.task(i)
+		}
+	}
+}
+
+// release waits for the helpers that have joined, and frees the crew for the next call.
+func (c *crew) release() {
+	c.wanted.Store(0)
+	if !spinUntil(c.working.TryLock) {
+		c.working.Lock()
+	}
+	c.task = nil
+	c.working.Unlock()
+	c.isTaken.Store(false)
+}
+
+// help is the goroutine of a helper.
+func help() {
+	defer helpers.size.Add(-1)
+
+	for {
+		hasJoined := false
+		spinUntil(func() bool {
+			hasJoined = helpers.join()
+			return hasJoined || helpers.wanted.Load() == dismissed
+		})
+		if !hasJoined {
+			return
+		}
+
+		helpers.work()
+		helpers.working.RUnlock()
+	}
+}
+
+// join reports whether a call wants another helper. If so, it has read-locked working.
+func (c *crew) join() bool {
+	wanted := c.wanted.Load()
+	if wanted <= 0 || !c.working.TryRLock() {
+		return false
+	}
+	if !c.wanted.CompareAndSwap(wanted, wanted-1) {
+		c.working.RUnlock()
+		return false
+	}
+	return true
+}
+
+// spinUntil repeats an attempt for a few times as long as it takes to wake a thread, and reports whether it succeeded.
+func spinUntil(attempt func() bool) bool {
+	const patience = 300 * time.Microsecond
+	const mostAttempts = 1 << 14 // the clock stands still under package synctest
+
+	began := time.Now()
+	for i := 0; i < mostAttempts && time.Since(began) < patience; i++ {
+		if attempt() {
+			return true
+		}
+	}
+	return false
+}
+
+// partLength is the number of elements in a task of an elementwise loop.
+const partLength = 1 << 13
+
+// inParts returns a version of an elementwise loop that divides long slices among threads.
+func inParts[T float](f func(dst, x, y []T)) func(dst, x, y []T) {
+	return func(dst, x, y []T) {
+		cost := len(x) * elementCost
+		if threadsFor(cost) == 1 {
+			f(dst, x, y)
+			return
+		}
+
+		parallelFor(ceilDiv(len(x), partLength), cost, func(i int) {
+			lo, hi := i*partLength, min((i+1)*partLength, len(x))
+			f(dst[lo:hi], x[lo:hi], y[lo:hi])
+		})
+	}
+}
 
 // computeParallel computes the product on as many threads as its size justifies; gemm calls it.
 func (p *product[T]) computeParallel() {
 	netpoll.Yield()
-	helpers := 0
-	if more := p.m * p.n * p.k / worthwhile; more > 0 {
-		helpers = reserveHelpers(more)
-	}
-	if helpers == 0 {
+	cost := p.m * p.n * p.k
+	threads := threadsFor(cost)
+	if threads == 1 || helpers.isTaken.Load() {
 		p.computeHere()
 		return
 	}
-	defer helping.Add(int64(-helpers))
-	t := p.kern.teams.get()
-	defer p.kern.teams.Put(t)
-	n := t.cut(p, helpers+1)
-	t.waiting.Add(n - 1)
-	for _, part := range t.parts[1:n] {
-		go part.start()
+
+	g := p.kern.grids.get()
+	defer p.kern.grids.Put(g)
+	if g.task == nil {
+		g.task = g.computePart
 	}
-	t.parts[0].computeHere()
-	t.waiting.Wait()
-	t.release(n)
+
+	g.whole = *p
+	g.down, g.across = p.cut(threads)
+	parallelFor(g.down*g.across, cost, g.task)
+	g.whole = product[T]{} // the pool must not keep the matrices
 }
 
-// worthwhile is the number of multiplications that justify one more thread: several times as many
-// as it could do while it wakes up.
-const worthwhile = 1 << 19
+// A grid is a product whose C is cut into one part for each thread, at tile boundaries. It is pooled, so that a product
+// leaves no garbage.
+type grid[T float] struct {
+	whole        product[T]
+	down, across int
+	task         func(i int) // computePart, bound once to avoid an allocation
+}
 
-// helping counts the goroutines that help with products. All products together keep it below
-// GOMAXPROCS.
-var helping atomic.Int64
-
-// reserveHelpers reserves up to n helpers, and returns how many it got.
-func reserveHelpers(n int) int {
-	free := int64(runtime.GOMAXPROCS(0)) - 1
-	for n > 0 {
-		busy := helping.Load()
-		n = min(n, int(free-busy))
-		if n > 0 && helping.CompareAndSwap(busy, busy+int64(n)) {
-			return n
-		}
+func (g *grid[T]) computePart(i int) {
+	p := g.whole
+	top, bottom := share(p.m, p.kern.maxRows(), g.down, i/g.across)
+	left, end := share(p.n, p.kern.maxCols(), g.across, i%g.across)
+	if top == bottom || left == end {
+		return
 	}
-	return 0
-}
 
-// A team is a product cut into parts, one for each thread. It is pooled, so that
-// a product leaves no garbage.
-type team[T float] struct {
-	parts   []*part[T]
-	waiting sync.WaitGroup
-}
-
-type part[T float] struct {
-	product[T]
-	start func() // p.run, bound once to avoid an allocation
-	team  *team[T]
-}
-
-func (p *part[T]) run() {
-	defer p.team.waiting.Done()
+	p.m, p.n = bottom-top, end-left
+	p.a, p.b, p.c = p.a.from(top, 0), p.b.from(0, left), p.c.from(top, left)
 	p.computeHere()
 }
 
-// cut divides the product into at most threads parts, at tile boundaries. It returns their number.
-func (t *team[T]) cut(p *product[T], threads int) int {
-	down, across := p.grid(threads)
-	n := 0
-	for i := range down {
-		top, bottom := share(p.m, p.kern.maxRows(), down, i)
-		for j := range across {
-			left, end := share(p.n, p.kern.maxCols(), across, j)
-			if top == bottom || left == end {
-				continue
-			}
-			if n == len(t.parts) {
-				part := &part[T]{team: t}
-				part.start = part.run
-				t.parts = append(t.parts, part)
-			}
-			q := &t.parts[n].product
-			*q = *p
-			q.m, q.n = bottom-top, end-left
-			q.a, q.b, q.c = p.a.from(top, 0), p.b.from(0, left), p.c.from(top, left)
-			n++
+// cut returns the rows and columns of the grid whose largest part costs the least, with the packing of its operands.
+func (p *product[T]) cut(threads int) (down, across int) {
+	least := math.MaxInt
+	for i := 1; i <= threads; i++ {
+		m, n := largestShare(p.m, p.kern.maxRows(), i), largestShare(p.n, p.kern.maxCols(), threads/i)
+		if cost := m*n + elementCost*(m+n); cost < least {
+			down, across, least = i, threads/i, cost
 		}
 	}
-	return n
+	return down, across
 }
 
-// grid returns the rows and columns of the grid of parts that minimizes packing.
-func (p *product[T]) grid(threads int) (int, int) {
-	down, least := 1, p.m+p.n/threads
-	for i := 2; i <= threads; i++ {
-		if packed := p.m/i + p.n/(threads/i); threads%i == 0 && packed < least {
-			down, least = i, packed
-		}
+func largestShare(n, unit, parts int) (largest int) {
+	for i := range parts {
+		lo, hi := share(n, unit, parts, i)
+		largest = max(largest, hi-lo)
 	}
-	return down, threads / down
+	return largest
 }
 
 // share returns the bounds of part i of n elements in whole units.
 func share(n, unit, parts, i int) (lo, hi int) {
 	units := (n + unit - 1) / unit
 	return min(units*i/parts*unit, n), min(units*(i+1)/parts*unit, n)
-}
-
-// release clears the references to the matrices.
-func (t *team[T]) release(n int) {
-	for _, part := range t.parts[:n] {
-		part.product = product[T]{}
-	}
-}
-
-// parallelFor calls f for 0 to n-1, on up to GOMAXPROCS threads.
-func parallelFor(n int, f func(i int)) {
-	threads := min(n, runtime.GOMAXPROCS(0))
-	if threads == 1 {
-		for i := range n {
-			netpoll.Yield()
-			f(i)
-		}
-		return
-	}
-	var next atomic.Int64
-	var all sync.WaitGroup
-	for range threads {
-		all.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				f(i)
-			}
-		})
-	}
-	all.Wait()
 }
