@@ -20,11 +20,11 @@ type fastOp struct {
 	shape       tensor.Shape // of the result
 	dtype       tensor.Dtype
 	node        *gorgonia.Node
-	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
-	over        int                  // the index of an operand that the result may overwrite, or -1
-	wasInPlace  bool                 // in Gorgonia's program, the result has the register of an operand
-	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
-	nextSeed    func() uint64        // for random ops
+	home        func() *tensor.Dense           // if not nil, returns the caller's tensor for the result: see Refit
+	over        int                            // the index of an operand that the result may overwrite, or -1
+	wasInPlace  bool                           // in Gorgonia's program, the result has the register of an operand
+	sparse      *sparseResult                  // nil unless it keeps track of the rows of its result
+	nextSeed    func() (seed uint64, part int) // for random ops
 
 	operand *tensor.Dense      // that operand, in this pass
 	kept    *tensor.Dense      // the memory that is reused

@@ -1,7 +1,6 @@
 package blas
 
 import (
-	"math"
 	"math/rand/v2"
 	"reflect"
 
@@ -14,23 +13,37 @@ import (
 
 // A seeder is an engine that makes the random ops of its machine reproducible.
 type seeder interface {
-	// NextSeed is called once in each run of a random op, whose numbers then depend only on the result.
-	NextSeed() uint64
+	// NextSeed is called once in each run of a random op. The seed selects an endless sequence of numbers, which is cut
+	// into parts of the length of the op's result. So the parts of a divided batch get the numbers of the whole one.
+	NextSeed() (seed uint64, part int)
 }
 
 // seedsOf returns the source of seeds for a machine with this engine.
-func seedsOf(engine tensor.Engine) func() uint64 {
+func seedsOf(engine tensor.Engine) func() (seed uint64, part int) {
 	if s, ok := engine.(seeder); ok {
 		return s.NextSeed
 	}
-	return rand.Uint64
+	return func() (uint64, int) { return rand.Uint64(), 0 }
 }
 
-// seedStream starts one of the streams of numbers of a seed. It scrambles both, since an engine may simply count.
-func seedStream(random *rand.PCG, seed uint64, stream int) {
-	random.Seed(seed, seed)
-	random.Seed(random.Uint64(), random.Uint64()+uint64(stream))
-	random.Seed(random.Uint64(), random.Uint64())
+// A splitMix is the generator SplitMix64 of Steele, Lea and Flood, which can begin at any place of its sequence.
+type splitMix uint64
+
+const splitMixStep = 0x9e3779b97f4a7c15
+
+// splitMixAt returns the generator that yields the numbers of a seed from an index on. It scrambles the seed, since an
+// engine may simply count.
+func splitMixAt(seed uint64, index int) splitMix {
+	scrambler := splitMix(seed)
+	return splitMix(scrambler.Uint64() + uint64(index)*splitMixStep)
+}
+
+func (s *splitMix) Uint64() uint64 {
+	*s += splitMixStep
+	x := uint64(*s)
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
 }
 
 // The distributions of a random node, as Gorgonia numbers them.
@@ -42,22 +55,29 @@ const (
 
 // randomNode fills a tensor or a scalar with random numbers. It leaves invalid parameters to Gorgonia, which panics.
 func (loops[T]) randomNode(op reflect.Value) compute {
-	source := new(rand.PCG)
+	source := new(splitMix)
 	draw := distribution[T](rand.New(source), op.FieldByName("which").Uint(), op.FieldByName("a").Float(), op.FieldByName("b").Float())
 	if draw == nil {
 		return nil
 	}
 
 	return func(s *fastOp, _ []gorgonia.Value) gorgonia.Value {
-		seedStream(source, s.nextSeed(), 0)
+		seed, part := s.nextSeed()
+		starts := splitMixAt(seed, part*max(s.shape.TotalSize(), 1))
+
+		// An element takes any number of draws, so each has a generator of its own.
+		next := func() T {
+			*source = splitMix(starts.Uint64())
+			return draw()
+		}
 		if s.shape.IsScalar() {
-			return scalar(draw())
+			return scalar(next())
 		}
 
 		to := s.output()
 		dst := data[T](to)
 		for i := range dst {
-			dst[i] = draw()
+			dst[i] = next()
 		}
 		return to
 	}
@@ -101,7 +121,7 @@ func (l loops[T]) dropout(op reflect.Value) compute {
 	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
 
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		seed := s.nextSeed() // in any mode, so that the mode of this op does not change the numbers of others
+		seed, batchPart := s.nextSeed() // in any mode, so that the mode of this op does not change the numbers of others
 		operand, ok := in[0].(*tensor.Dense)
 		if !ok || !s.matches(operand.Shape().TotalSize()) {
 			return nil
@@ -116,13 +136,10 @@ func (l loops[T]) dropout(op reflect.Value) compute {
 		}
 
 		parallelFor(ceilDiv(len(x), partLength), 4*elementCost*len(x), func(part int) {
-			var random rand.PCG
-			seedStream(&random, seed, part)
-
 			// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
 			for at := part * partLength; at < min((part+1)*partLength, len(x)); at += chunk {
 				end := min(at+chunk, len(x))
-				drawGates(y[at:end], &random, keep)
+				drawGates(y[at:end], seed, batchPart*len(x)+at, keep)
 				l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
 			}
 		})
@@ -130,14 +147,25 @@ func (l loops[T]) dropout(op reflect.Value) compute {
 	}
 }
 
-// drawGates sets each gate to -1 with the probability keep, and else to 0.
-// The sign of a difference takes the place of a branch, which would be unpredictable.
-func drawGates[T float](gates []T, random *rand.PCG, keep float64) {
+// drawGates sets each gate to -1 with the probability keep, and else to 0. They are those of a seed from an index on, and
+// two share a random number.
+func drawGates[T float](gates []T, seed uint64, index int, keep float64) {
+	random := splitMixAt(seed, index/2)
 	bound := int64(keep * (1 << 32))
-	for i := 0; i < len(gates); i += 2 {
+
+	// The sign of a difference takes the place of a branch, which would be unpredictable.
+	gate := func(bits uint32) T { return T((int64(bits) - bound) >> 63) }
+
+	if index%2 == 1 {
+		gates[0] = gate(uint32(random.Uint64()))
+		gates = gates[1:]
+	}
+	for ; len(gates) >= 2; gates = gates[2:] {
 		bits := random.Uint64()
-		gates[i] = T((int64(bits>>32) - bound) >> 63)
-		gates[min(i+1, len(gates)-1)] = T((int64(bits&math.MaxUint32) - bound) >> 63)
+		gates[0], gates[1] = gate(uint32(bits>>32)), gate(uint32(bits))
+	}
+	if len(gates) == 1 {
+		gates[0] = gate(uint32(random.Uint64() >> 32))
 	}
 }
 

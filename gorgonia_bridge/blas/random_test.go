@@ -13,11 +13,12 @@ import (
 type countingEngine struct {
 	Engine
 	seed uint64
+	part int
 }
 
-func (e *countingEngine) NextSeed() uint64 {
+func (e *countingEngine) NextSeed() (uint64, int) {
 	e.seed++
-	return e.seed
+	return e.seed, e.part
 }
 
 // sampler returns a function that runs a graph and returns the value of its node. Without an engine, the machine is
@@ -94,6 +95,25 @@ func TestRandomOpsFollowTheirSeeds(t *testing.T) {
 			if one, other := unseeded(), unseeded(); slices.Equal(one, other) {
 				t.Errorf("%s of %v: two machines without seeds drew the same numbers", name, dt)
 			}
+		}
+	}
+}
+
+func TestPartsHaveTheNumbersOfTheWhole(t *testing.T) {
+	for name, build := range map[string]func(rows int) *gorgonia.Node{
+		"dropout": func(rows int) *gorgonia.Node {
+			return must(gorgonia.Dropout(gorgonia.NodeFromAny(gorgonia.NewGraph(), tensor.Ones(tensor.Float32, rows, 3001)), 0.3))
+		},
+		"gaussian": func(rows int) *gorgonia.Node {
+			return gorgonia.GaussianRandomNode(gorgonia.NewGraph(), tensor.Float64, 0, 1, rows, 7)
+		},
+	} {
+		var parts []float64
+		for part := range 3 {
+			parts = append(parts, sampler(t, build(5), &countingEngine{part: part})()...)
+		}
+		if !slices.Equal(parts, sampler(t, build(15), new(countingEngine))()) {
+			t.Errorf("%s: three parts have other numbers than the whole", name)
 		}
 	}
 }

@@ -26,8 +26,9 @@ import (
 // home, if not nil, is called once for each gradient node that no other op reads. It may return a
 // function that returns, in each pass, the tensor to write that gradient to, or nil for the default.
 //
-// If the machine's engine has a method NextSeed() uint64, each run of Dropout or of a random node calls it
-// once, and draws its numbers from that seed alone. Otherwise their numbers differ from run to run.
+// If the machine's engine has a method NextSeed() (seed uint64, part int), each run of Dropout or of a random
+// node calls it once. A result of n elements then has the numbers of that seed from part·n on. Otherwise the
+// numbers differ from run to run.
 //
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.

@@ -6,7 +6,38 @@ import (
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
+
+// withNoise has dropout and a random node.
+func withNoise(p *process) G.Nodes {
+	building.Lock()
+	g := G.NewGraph()
+	m := &mlp{process: p, x: p.input(g, "x", 5), y: p.input(g, "y", 2), xs: dataOf(5), ys: dataOf(2)}
+	m.weights = G.Nodes{p.weight(g, "in", 5, 3), p.weight(g, "out", 3, 2)}
+	hidden := G.Must(G.Dropout(layerOf(m.x, m.weights[0]), 0.5))
+	hidden = G.Must(G.Add(hidden, G.GaussianRandomNode(g, G.Float64, 0, 0.1, p.rows, 3)))
+	m.vm = machineFor(errorOf(layerOf(hidden, m.weights[1]), m.y), p.vm, m.weights...)
+	building.Unlock()
+
+	s := p.solver(adam())
+	for range p.epochs(programEpochs) {
+		m.epoch(s, m.weights...)
+	}
+	return m.weights
+}
+
+func TestRandomOperationsFollowTheSeedAndTheStep(t *testing.T) {
+	program := divided(12, withNoise)
+	want := aloneWeights(t, program)
+	if slices.Equal(aloneWeights(t, program, withSeed(1)), want) {
+		t.Error("another seed trains the same model")
+	}
+
+	ringtest.NeedTier(t, ringtest.Merge)
+	testThroughFaults(t, program, want)
+}
 
 // The machine of Ring.VM writes a gradient in place while it is zero, and adds to it otherwise.
 func TestRingVMWritesGradientsInPlace(t *testing.T) {

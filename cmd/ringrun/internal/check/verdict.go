@@ -109,6 +109,9 @@ func (c *checker) judgeByChance(t trial, gaps, chance *compare.Comparison) Trial
 	verdict := unknown(t.run, fmt.Sprintf("the updates are %s off, and other random numbers alone make %s",
 		percent(gaps.Typical()), percent(chance.Typical())))
 	verdict.Advice = chanceAdvice
+	if c.reference.first.state.IsOfRing {
+		verdict.Advice = ringChanceAdvice
+	}
 	return verdict
 }
 

@@ -113,7 +113,13 @@ func describeError(r *run) string {
 	return fmt.Sprintf("a worker fails after %s: %v", console.Count(len(r.Steps), "step"), r.err)
 }
 
-const chanceAdvice = "Random numbers in training, as of dropout, can hide a fault. Switch them off for one check to be sure."
+const (
+	chanceAdvice = "Random numbers in training, as of dropout, can hide a fault. Switch them off for one check to be sure."
+
+	// With a probability of 0, Gorgonia's dropout stops the layers before it from learning.
+	ringChanceAdvice = "Random numbers in training can hide a fault. Dropout and random nodes draw the same ones with any number of peers " +
+		"if the machine has the option ring.VM, and their first axis is that of the rows. Leave other noise out for one check to be sure."
+)
 
 // adviceFor returns the usual causes of a difference in a run.
 func (c *checker) adviceFor(r *run) string {
