@@ -41,7 +41,7 @@ func TestWrappedLoop(t *testing.T) {
 		"BatchSize and a replacement": func(_ *testing.T, s *stage) string {
 			audit := filepath.Join(s.dir, "audit")
 			l := s.ringrun("-n", "4", "-min-n", "4", "-elastic-timeout", "1m", "-audit", audit, prog, "-divides", "-fault", "die", filepath.Join(s.dir, "died"))
-			output := l.ends(0, "4 batches of 3 rows", "p4 joined", "begins at epoch 2", "gossip draws from the same generator")
+			output := l.ends(0, "4 batches of 3 rows", "p4 joined", "begins at epoch 2", "rand.Seed holds only until")
 			s.ringrun("audit", audit).ends(0, "not which rows")
 			return output
 		},
@@ -77,6 +77,25 @@ func TestWrappedLoop(t *testing.T) {
 		parallel(t)
 		newStage(t).ringrun("-n", "2", "-restart", "0", prog, "-fault", "panic").ends(1, "on purpose", `main\.suffer`)
 	})
+}
+
+// TestWrappedLoopSharesItsModel kills peers while they sum and update the model of their host. A sum of two batches has
+// the same bits on any peer, so the result must be that of undisturbed peers with a model each.
+func TestWrappedLoopSharesItsModel(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	parallel(t)
+	prog, err := buildProg("shared")
+	if err != nil {
+		t.Fatal(err)
+	}
+	result := regexp.MustCompile(`result: .*`)
+
+	s := newStage(t)
+	want := result.FindString(s.ringrun("-n", "2", "-host-model", "off", prog).ends(0, "result: "))
+	output := s.ringrun("-n", "2", "-min-n", "2", "-restart", "10", "-elastic-timeout", "1m", prog, "-kills", filepath.Join(s.dir, "died")).ends(0, "p4 joined")
+	if got := result.FindString(output); got != want || strings.Contains(output, "a model of its own") {
+		t.Errorf("want the shared model, and %q:\n%s", want, output)
+	}
 }
 
 func wrappedWeights(t *testing.T, output string) (weights []float64) {

@@ -1,0 +1,89 @@
+// Shared trains one large layer on few rows with bridge.MustJoin, so that its peers share the model, and spend most of a
+// step in their sum and their update. It prints a hash of the weights, and the sum of its losses.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"hash/crc32"
+	"log"
+	"math"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+
+	G "gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+
+	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+)
+
+const rows, stepsPerEpoch = 4, 8
+
+func main() {
+	width := flag.Int("width", 1000, "of the layer")
+	epochs := flag.Int("epochs", 6, "passes over the data")
+	kills := flag.Bool("kills", false, "in each epoch a peer dies inside Step, each time later")
+	flag.Parse()
+	runtime.GOMAXPROCS(2) // for the timer of a kill
+
+	ring := bridge.MustJoin()
+	defer ring.Close()
+	size := ring.BatchSize(rows)
+
+	g := G.NewGraph()
+	x := G.NewMatrix(g, G.Float32, G.WithShape(size, *width), G.WithName("x"))
+	weights := waves(*width, *width, 0)
+	w := G.NodeFromAny(g, weights, G.WithName("w"))
+	cost := G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(G.Must(G.Mul(x, w)), x))))))
+	_, err := G.Grad(cost, w)
+	check(err)
+	var loss G.Value
+	G.Read(cost, &loss)
+
+	vm := G.NewTapeMachine(g, ring.VM(w))
+	solver := ring.Solver(G.NewAdamSolver())
+	losses := 0.0
+	ring.Total("losses", &losses)
+	ring.Keep("losses", &losses)
+
+	var stepTime time.Duration
+	for epoch := range ring.Epochs(*epochs) {
+		for b := range ring.Batches(stepsPerEpoch * rows / size) {
+			check(G.Let(x, waves(size, *width, b*size**width)))
+			check(vm.RunAll())
+			losses += float64(loss.Data().(float32))
+
+			isVictim := *kills && ring.Current() && ring.Group().Rank() == 1
+			if isVictim && b*size/rows == stepsPerEpoch/2 && os.Mkdir(fmt.Sprint(flag.Arg(0), epoch), 0o700) == nil {
+				delay := stepTime * time.Duration(epoch+1) / time.Duration(*epochs+1)
+				time.AfterFunc(delay, func() { syscall.Kill(os.Getpid(), syscall.SIGKILL) })
+			}
+
+			began := time.Now()
+			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
+			stepTime = time.Since(began)
+			vm.Reset()
+		}
+	}
+
+	ring.Save(func() error {
+		_, err := fmt.Printf("result: %08x %.6g\n", crc32.ChecksumIEEE(weights.Raw), losses)
+		return err
+	})
+}
+
+func waves(rows, columns, first int) *tensor.Dense {
+	values := make([]float32, rows*columns)
+	for i := range values {
+		values[i] = float32(math.Sin(float64(first+i))) / 10
+	}
+	return tensor.New(tensor.WithShape(rows, columns), tensor.WithBacking(values))
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
