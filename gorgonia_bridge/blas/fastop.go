@@ -34,7 +34,7 @@ type fastOp struct {
 }
 
 // A compute returns the result of an op, usually in the tensor that output gives. It returns nil
-// for operands that it does not handle.
+// for operands that it does not handle, and must then leave no part of a result in that tensor.
 type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
 
 // Do implements gorgonia.Op: it runs compute, or else the replaced op.

@@ -16,6 +16,30 @@ func TestSequencesEndAtGradientsOfWeights(t *testing.T) {
 	}
 }
 
+// A machine can add up the gradients of all nodes, or of none.
+func TestMachinesThatNameNoWeights(t *testing.T) {
+	for _, options := range [][]gorgonia.VMOpt{{gorgonia.BindDualValues()}, nil} {
+		var results [2][]float64
+		for i := range results {
+			r, err := buildTrial(tensor.Float64, func(r *trial) *gorgonia.Node { return must(gorgonia.Mul(r.input(3, 4), r.input(4))) })
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.vm = gorgonia.NewTapeMachine(r.graph, options...)
+			if i == 1 {
+				if err := Refit(r.vm, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			for range 4 {
+				results[i] = append(results[i], r.pass(t)...)
+			}
+		}
+		checkClose(t, "the loss and the gradients", results[1], results[0], 16)
+	}
+}
+
 // refitted returns a refitted machine for the square root of the negated input.
 func refitted(t *testing.T, x *gorgonia.Node, options ...gorgonia.VMOpt) gorgonia.VM {
 	t.Helper()

@@ -108,21 +108,26 @@ func (l loops[T]) addSliceGradient(dx []T, c *slicer, in []gorgonia.Value) bool 
 
 // concat joins the operands of n along an axis.
 func (loops[T]) concat(n *gorgonia.Node, axis int) compute {
+	if axis < 0 {
+		return nil
+	}
 	var shapes []tensor.Shape
 	for _, operand := range operandsOf(n) {
 		shapes = append(shapes, operand.Shape())
 	}
+	isUsual := func(v gorgonia.Value, shape tensor.Shape) bool {
+		return elements[T](v) != nil && slices.Equal(v.Shape(), shape)
+	}
 
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+		if !slices.EqualFunc(in, shapes, isUsual) {
+			return nil
+		}
+
 		to := s.output()
 		dst, at := data[T](to), 0
 		for k, shape := range shapes {
-			x := elements[T](in[k])
-			if x == nil || axis < 0 || !slices.Equal(in[k].Shape(), shape) {
-				return nil
-			}
-
-			p := spanOf(s.shape, axis, at, at+shape[axis])
+			x, p := elements[T](in[k]), spanOf(s.shape, axis, at, at+shape[axis])
 			for i := range p.blocks {
 				copy(dst[i*p.stride+p.start:][:p.length], x[i*p.length:])
 			}

@@ -146,29 +146,11 @@ func (l loops[T]) addTerms(terms []term) compute {
 		stack.a, stack.b, stack.k = stack.a[:0], stack.b[:0], 0
 
 		for i := range terms {
-			t := &terms[i]
 			var own []gorgonia.Value
-			own, in = t.split(in)
-
-			switch {
-			case t.op == nil:
-				x := elements[T](own[0])
-				if len(x) != len(sum) {
-					return nil
-				}
-				l.add(sum, sum, x)
-			case t.slicer != nil:
-				if !l.addSliceGradient(sum, t.slicer, own) {
-					return nil
-				}
-			default:
-				f, ok := factorsOf[T](t.product, own)
-				if !ok || f.m*f.n != len(sum) {
-					return nil
-				}
-				if !stack.push(f) {
-					l.multiply(sum, f, 1)
-				}
+			own, in = terms[i].split(in)
+			if !l.addTerm(sum, &stack, &terms[i], own) {
+				clear(sum) // it may be a home, to which the machine will add the result of the fallback
+				return nil
 			}
 		}
 
@@ -177,6 +159,30 @@ func (l loops[T]) addTerms(terms []term) compute {
 		}
 		return to
 	}
+}
+
+// addTerm adds a term to the sum, or pushes it on the stack. It reports whether it could handle the operands.
+func (l loops[T]) addTerm(sum []T, stack *factors[T], t *term, in []gorgonia.Value) bool {
+	if t.slicer != nil {
+		return l.addSliceGradient(sum, t.slicer, in)
+	}
+	if t.op == nil {
+		x := elements[T](in[0])
+		if len(x) != len(sum) {
+			return false
+		}
+		l.add(sum, sum, x)
+		return true
+	}
+
+	f, ok := factorsOf[T](t.product, in)
+	if !ok || f.m*f.n != len(sum) {
+		return false
+	}
+	if !stack.push(f) {
+		l.multiply(sum, f, 1)
+	}
+	return true
 }
 
 // push appends the rows of f to those of a product Aᵀ·B. It declines if f has another form, or is larger than its result.

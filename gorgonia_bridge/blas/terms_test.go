@@ -2,6 +2,7 @@ package blas
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"gorgonia.org/gorgonia"
@@ -65,6 +66,27 @@ func TestGradientsOfSharedWeightsAreMerged(t *testing.T) {
 	ops := newTrial(t, tensor.Float32, onVectors, true).ops()
 	if ops["sliceIncrOp"] > 0 || ops["linAlgBinOp"] > 15 {
 		t.Errorf("the program has %v, want only the products that yield vectors", ops)
+	}
+}
+
+// The second slice has a step, so the sum falls back to Gorgonia's ops, in whichever order it takes its terms.
+func TestFallbackLeavesTheHomeZero(t *testing.T) {
+	r := newTrial(t, tensor.Float64, func(r *trial) *gorgonia.Node {
+		x := r.input(6, 5)
+		var parts gorgonia.Nodes
+		for _, rows := range []tensor.Slice{gorgonia.S(0, 3), gorgonia.S(0, 6, 2), gorgonia.S(1, 4)} {
+			parts = append(parts, must(gorgonia.Slice(x, rows)))
+		}
+		return must(gorgonia.ReduceAdd(parts))
+	}, false)
+
+	home := tensor.New(tensor.Of(tensor.Float64), tensor.WithShape(6, 5))
+	if err := Refit(r.vm, func(*gorgonia.Node) func() *tensor.Dense { return func() *tensor.Dense { return home } }); err != nil {
+		t.Fatal(err)
+	}
+	r.pass(t)
+	if slices.ContainsFunc(home.Float64s(), func(x float64) bool { return x != 0 }) {
+		t.Errorf("the home has\n%v", home)
 	}
 }
 
