@@ -1,12 +1,18 @@
 package main
 
 import (
+	"log"
+
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
 // lstm reads an image row by row. It is unrolled, and takes one sequence at a time, so its products are of a matrix and a vector.
 func (m *model) lstm() (*G.Node, G.Solver) {
+	if m.batch > 4 {
+		log.Fatal("the graph of lstm grows with the batch, and would take too long to compile: use -batch 1")
+	}
+
 	const width = 100
 	input, forget, output, update := m.newGate(width), m.newGate(width), m.newGate(width), m.newGate(width)
 	firstHidden, firstCell := m.vector(width), m.vector(width)
