@@ -135,18 +135,30 @@ func computeConv[T float](op convOp, c *loops[T], to, a, b []T) {
 			c.gemm(n, t, filters, depth, places, 1, b[i*results:][:results], places, cols, places, beta, dst, depth)
 		}
 	}
+
+	// each leaves the threads to the products if there are too few tasks for them.
+	each := func(tasks int, f func(i int)) {
+		if 2*tasks <= threadsFor(cost) {
+			parallelFor(tasks, 0, f)
+		} else {
+			parallelFor(tasks, cost, f)
+		}
+	}
 	if op.what != convFilters {
-		parallelFor(images, cost, func(i int) { one(i, to, 0) })
+		each(images, func(i int) { one(i, to, 0) })
 		return
 	}
 
 	// Each group of images has its own sum. The groups do not depend on the number of threads, so the result does not either.
 	groups := min(ceilDiv(images, 2), mostGroups)
+	if len(to) > largeFilters {
+		groups = 1
+	}
 	room := c.scratch.get(groups * len(to))
 	defer c.scratch.pool.Put(room)
 	sumOf := func(group int) []T { return (*room)[group*len(to):][:len(to)] }
 
-	parallelFor(groups, cost, func(group int) {
+	each(groups, func(group int) {
 		lo, hi := share(images, 1, groups, group)
 		for i := lo; i < hi; i++ {
 			one(i, sumOf(group), T(min(i-lo, 1)))
@@ -158,8 +170,11 @@ func computeConv[T float](op convOp, c *loops[T], to, a, b []T) {
 	}
 }
 
-// mostGroups limits the memory for partial sums, and the threads that compute the gradient of the filters.
-const mostGroups = 16
+// These limit the memory for partial sums. The products for large filters are worth dividing among threads themselves.
+const (
+	mostGroups   = 16
+	largeFilters = 1 << 17 // elements
+)
 
 // An op is a Gorgonia op of this package: a convolution, max pooling or AddRectify, or a gradient of one.
 type op interface {
