@@ -83,18 +83,24 @@ func TestWrappedLoop(t *testing.T) {
 // the same bits on any peer, so the result must be that of undisturbed peers with a model each.
 func TestWrappedLoopSharesItsModel(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	parallel(t)
+	group(t)
 	prog, err := buildProg("shared")
 	if err != nil {
 		t.Fatal(err)
 	}
 	result := regexp.MustCompile(`result: .*`)
 
-	s := newStage(t)
-	want := result.FindString(s.ringrun("-n", "2", "-host-model", "off", prog).ends(0, "result: "))
-	output := s.ringrun("-n", "2", "-min-n", "2", "-restart", "10", "-elastic-timeout", "1m", prog, "-kills", filepath.Join(s.dir, "died")).ends(0, "p4 joined")
-	if got := result.FindString(output); got != want || strings.Contains(output, "a model of its own") {
-		t.Errorf("want the shared model, and %q:\n%s", want, output)
+	want := result.FindString(newStage(t).ringrun("-n", "2", "-host-model", "off", prog).ends(0, "result: "))
+
+	for _, fraction := range []string{"0.2", "0.55", "0.8"} {
+		t.Run(fraction, func(t *testing.T) {
+			parallel(t)
+			s := newStage(t)
+			l := s.ringrun("-n", "2", "-min-n", "2", "-elastic-timeout", "1m", prog, "-die-after", fraction, filepath.Join(s.dir, "died"))
+			if output := l.ends(0, "p2 joined"); result.FindString(output) != want || strings.Contains(output, "a model of its own") {
+				t.Errorf("want the shared model, and %q:\n%s", want, output)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,8 @@
 package batches
 
 import (
+	"runtime/debug"
+
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
@@ -42,6 +44,12 @@ func (t *turn) bindHomes() {
 		return
 	}
 
+	// One pass later nothing refers to the former gradients. A loop that allocates little would never collect them.
+	if t.movedBytes >= leastFreed {
+		go debug.FreeOSMemory()
+	}
+	t.movedBytes = 0
+
 	for i, p := range t.params {
 		d, isDense := p.Gradient().(*tensor.Dense)
 		if !isDense || d == t.homes.Current(i) || !graph.Accumulates(p.Node) {
@@ -51,9 +59,13 @@ func (t *turn) bindHomes() {
 		if _, hasVM := d.Engine().(*ringEngine); hasVM && err == nil {
 			t.homes.Bind(i, p, d.Engine())
 			t.adapter.Home(i).CopyFrom(gradient) // a pass after the last Step may have added to it
+			t.movedBytes += len(gradient.Bytes())
 		}
 	}
 }
+
+// leastFreed is the size of gradients, in bytes, whose memory is worth a garbage collection.
+const leastFreed = 4 << 20
 
 // leave returns the memory of the gradients, and ends the sharing. The turn gets both again if its loop comes back.
 func (t *turn) leave() {

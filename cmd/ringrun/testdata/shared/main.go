@@ -23,8 +23,8 @@ const rows, stepsPerEpoch = 4, 8
 
 func main() {
 	width := flag.Int("width", 1000, "of the layer")
-	epochs := flag.Int("epochs", 6, "passes over the data")
-	kills := flag.Bool("kills", false, "in each epoch a peer dies inside Step, each time later")
+	epochs := flag.Int("epochs", 3, "passes over the data")
+	dieAfter := flag.Float64("die-after", 0, "in the second epoch the peer of rank 1 dies, after this fraction of a Step")
 	flag.Parse()
 	runtime.GOMAXPROCS(2) // for the timer of a kill
 
@@ -55,9 +55,10 @@ func main() {
 			check(vm.RunAll())
 			losses += float64(loss.Data().(float32))
 
-			isVictim := *kills && ring.Current() && ring.Group().Rank() == 1
-			if isVictim && b*size/rows == stepsPerEpoch/2 && os.Mkdir(fmt.Sprint(flag.Arg(0), epoch), 0o700) == nil {
-				delay := stepTime * time.Duration(epoch+1) / time.Duration(*epochs+1)
+			isDue := *dieAfter > 0 && epoch == 1 && b*size/rows == stepsPerEpoch/2 && ring.Current() && ring.Group().Rank() == 1
+			isDying := isDue && os.Mkdir(flag.Arg(0), 0o700) == nil // only once
+			if isDying {
+				delay := time.Duration(*dieAfter * float64(stepTime))
 				time.AfterFunc(delay, func() { syscall.Kill(os.Getpid(), syscall.SIGKILL) })
 			}
 
@@ -65,6 +66,9 @@ func main() {
 			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 			stepTime = time.Since(began)
 			vm.Reset()
+			if isDying {
+				select {} // this Step was faster than the last
+			}
 		}
 	}
 
