@@ -188,13 +188,15 @@ func (p *product[T]) computeParallel() {
 	}
 
 	g.whole = *p
-	g.down, g.across = p.cut(threads)
+	g.down, g.across = p.cut(threads * min(max(cost/(threads*worthwhile), 1), partsPerThread))
 	parallelFor(g.down*g.across, cost, g.task)
 	g.whole = product[T]{} // the pool must not keep the matrices
 }
 
-// A grid is a product whose C is cut into one part for each thread, at tile boundaries. It is pooled, so that a product
-// leaves no garbage.
+// partsPerThread lets the other threads make up for one that starts late or shares its core. More parts need more packing.
+const partsPerThread = 4
+
+// A grid is a product whose C is cut into parts, at tile boundaries. It is pooled, so that a product leaves no garbage.
 type grid[T float] struct {
 	whole        product[T]
 	down, across int
@@ -214,25 +216,21 @@ func (g *grid[T]) computePart(i int) {
 	p.computeHere()
 }
 
-// cut returns the rows and columns of the grid whose largest part costs the least, with the packing of its operands.
-func (p *product[T]) cut(threads int) (down, across int) {
+// cut returns the rows and columns of a grid of at most this many parts. It chooses the grid whose largest part costs the
+// least, with the packing of its operands.
+func (p *product[T]) cut(parts int) (down, across int) {
 	least := math.MaxInt
-	for i := 1; i <= threads; i++ {
-		m, n := largestShare(p.m, p.kern.maxRows(), i), largestShare(p.n, p.kern.maxCols(), threads/i)
+	for i := 1; i <= parts; i++ {
+		m, n := largestShare(p.m, p.kern.maxRows(), i), largestShare(p.n, p.kern.maxCols(), parts/i)
 		if cost := m*n + elementCost*(m+n); cost < least {
-			down, across, least = i, threads/i, cost
+			down, across, least = i, parts/i, cost
 		}
 	}
 	return down, across
 }
 
-func largestShare(n, unit, parts int) (largest int) {
-	for i := range parts {
-		lo, hi := share(n, unit, parts, i)
-		largest = max(largest, hi-lo)
-	}
-	return largest
-}
+// largestShare returns a bound on the length of the parts of share.
+func largestShare(n, unit, parts int) int { return min(n, ceilDiv(n, unit*parts)*unit) }
 
 // share returns the bounds of part i of n elements in whole units.
 func share(n, unit, parts, i int) (lo, hi int) {
