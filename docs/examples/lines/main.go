@@ -16,7 +16,7 @@ import (
 	"gorgonia.org/tensor"
 )
 
-const side, rows = 16, 3072
+const side, rows, testRows = 16, 3072, 256
 
 var random = rand.New(rand.NewSource(1))
 
@@ -24,58 +24,93 @@ func main() {
 	epochs := flag.Int("epochs", 3, "passes over the data")
 	flag.Parse()
 	images, labels := drawLines(rows)
+	testImages, testLabels := drawLines(testRows)
 	ring := bridge.MustJoin()
 	defer ring.Close()
 	size := ring.BatchSize(48)
 
-	g := G.NewGraph()
-	x := G.NewTensor(g, G.Float32, 4, G.WithShape(size, 1, side, side), G.WithName("x"))
-	y := G.NewMatrix(g, G.Float32, G.WithShape(size, 2), G.WithName("y"))
-	filter := newWeight(g, "filter", 8, 1, 3, 3)
-	dense := newWeight(g, "dense", 2*side*side, 2)
-
-	h := G.Must(G.Conv2d(x, filter, tensor.Shape{3, 3}, []int{1, 1}, []int{1, 1}, []int{1, 1}))
-	h = G.Must(G.MaxPool2D(G.Must(G.Rectify(h)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
-	h = G.Must(G.Mul(G.Must(G.Reshape(h, tensor.Shape{size, 2 * side * side})), dense))
-	cost := G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(h, y))))))
-	var loss G.Value
-	G.Read(cost, &loss)
-	_, err := G.Grad(cost, filter, dense)
+	filter, dense := newWeight(8, 1, 3, 3), newWeight(2*side*side, 2)
+	train, test := newNetwork(size, filter, dense), newNetwork(testRows, filter, dense)
+	_, err := G.Grad(train.cost, train.weights...)
 	check(err)
 
-	vm := G.NewTapeMachine(g, ring.VM(filter, dense))
-	solver := ring.Solver(G.NewAdamSolver(), bridge.Average("loss", &loss))
+	vm := G.NewTapeMachine(train.graph, ring.VM(train.weights...))
+	testVM := G.NewTapeMachine(test.graph, ring.VM())
+	solver := ring.Solver(G.NewAdamSolver(), bridge.Average("loss", &train.loss))
 	best := math.Inf(1)
 	ring.Keep("best", &best)
 	for epoch := range ring.Epochs(*epochs) {
+		loss, right := 0.0, 0
+		ring.Total("epoch loss", &loss)
+		ring.Total("right answers", &right)
 		for b := range ring.Batches(rows / size) {
-			check(G.Let(x, batchOf(images, b, size)))
-			check(G.Let(y, batchOf(labels, b, size)))
-			check(vm.RunAll())
-			check(solver.Step(G.NodesToValueGrads(G.Nodes{filter, dense})))
-			vm.Reset()
+			batchLoss, batchRight := train.run(vm, batchOf(images, b, size), batchOf(labels, b, size))
+			loss += batchLoss * float64(size)
+			right += batchRight
+			check(solver.Step(G.NodesToValueGrads(train.weights)))
 		}
 
-		last := ring.Metric("loss")
-		fmt.Printf("epoch %d: loss %.4f\n", epoch+1, last)
-		if last < best {
-			best = last
+		testLoss, _ := test.run(testVM, testImages, testLabels)
+		report := fmt.Sprintf("epoch %d: loss %.4f, accuracy %.1f %%, test loss %.4f", epoch+1, loss/rows, 100*float64(right)/rows, testLoss)
+		ring.Once(func() { fmt.Println(report) })
+		if testLoss < best {
+			best = testLoss
 			ring.Save(func() error { return save(filter, dense) })
 		}
 	}
 }
 
-func newWeight(g *G.ExprGraph, name string, shape ...int) *G.Node {
+// A network is a graph for one size of batches. Networks share the tensors of their weights.
+type network struct {
+	graph        *G.ExprGraph
+	x, y, cost   *G.Node
+	weights      G.Nodes
+	scores, loss G.Value
+}
+
+func newNetwork(size int, filter, dense *tensor.Dense) *network {
+	g := G.NewGraph()
+	n := &network{graph: g}
+	n.x = G.NewTensor(g, G.Float32, 4, G.WithShape(size, 1, side, side), G.WithName("x"))
+	n.y = G.NewMatrix(g, G.Float32, G.WithShape(size, 2), G.WithName("y"))
+	n.weights = G.Nodes{G.NodeFromAny(g, filter, G.WithName("filter")), G.NodeFromAny(g, dense, G.WithName("dense"))}
+
+	h := G.Must(G.Conv2d(n.x, n.weights[0], tensor.Shape{3, 3}, []int{1, 1}, []int{1, 1}, []int{1, 1}))
+	h = G.Must(G.MaxPool2D(G.Must(G.Rectify(h)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
+	h = G.Must(G.Mul(G.Must(G.Reshape(h, tensor.Shape{size, 2 * side * side})), n.weights[1]))
+	G.Read(h, &n.scores)
+	n.cost = G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(h, n.y))))))
+	G.Read(n.cost, &n.loss)
+	return n
+}
+
+// run makes a pass, and returns the mean loss and the number of right answers.
+func (n *network) run(vm G.VM, images, labels tensor.Tensor) (loss float64, right int) {
+	vm.Reset()
+	check(G.Let(n.x, images))
+	check(G.Let(n.y, labels))
+	check(vm.RunAll())
+
+	scores, truth := n.scores.Data().([]float32), labels.Data().([]float32)
+	for i := 0; i < len(scores); i += 2 {
+		if (scores[i] > scores[i+1]) == (truth[i] == 1) {
+			right++
+		}
+	}
+	return float64(n.loss.Data().(float32)), right
+}
+
+func newWeight(shape ...int) *tensor.Dense {
 	value := tensor.New(tensor.WithShape(shape...), tensor.Of(tensor.Float32))
 	for i := range value.Float32s() {
 		value.Float32s()[i] = float32(random.NormFloat64()) / 10
 	}
-	return G.NodeFromAny(g, value, G.WithName(name))
+	return value
 }
 
 // save renames its file at the end, so that a kill cannot leave half of it.
-func save(filter, dense *G.Node) error {
-	text, err := json.Marshal([]any{filter.Value().Data(), dense.Value().Data()})
+func save(filter, dense *tensor.Dense) error {
+	text, err := json.Marshal([]any{filter.Data(), dense.Data()})
 	if err != nil {
 		return err
 	}
