@@ -30,7 +30,7 @@ import (
 //		}
 //	}
 //
-// Without a launcher the program does what it did before. With peers, a step averages the gradients of consecutive
+// Without a launcher the program trains as it did before. With peers, a step averages the gradients of consecutive
 // batches that have 120 rows together, whichever peers come and go. A program that does not call BatchSize has one
 // batch in a step for each initial peer. The methods of a Ring are for the goroutine that trains.
 type Ring struct {
@@ -106,8 +106,8 @@ func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 // many rows, and pass rows/size to [Ring.Batches]. A step then covers n rows, so the peers train the model of the plain
 // program, with its learning rate. Without a launcher it returns n.
 //
-// That holds for a loss that is a mean over the rows; a solver's WithBatchSize then keeps n. If the loss is a sum, which
-// WithBatchSize(n) divides, pass the result of BatchSize there. Batches leaves out the last batches if they do not fill a
+// That holds for a loss that is a mean over the rows; a solver's WithBatchSize then keeps n. If the loss is a sum,
+// multiply it by n, divided by the result of BatchSize. Batches leaves out the last batches if they do not fill a
 // step, as a loop over rows/n batches leaves out the last rows.
 //
 // The result suits the number of peers with which the run has begun, or the argument of [PerStep]. Newcomers and resumed

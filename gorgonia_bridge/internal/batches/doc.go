@@ -1,12 +1,14 @@
 // Package batches implements bridge.Ring, which makes a training loop data-parallel that cuts its own batches. A Ring
 // has an Adapter for each call of Step in the body of a loop.
 //
-//	ring.go     joining and leaving; results.go has Sum and Save, and alone.go runs without a launcher
+//	ring.go     joining and leaving; results.go has Sum, Save and Once, and alone.go runs without a launcher
 //	size.go     BatchSize, and the division of a step; outlook.go learns the run's values beforehand
 //	epochs.go   Epochs; epoch_state.go and shuffles.go record what it needs to leave epochs out
 //	call.go     one call of Batches: joining, catching up, and taking steps
 //	probe.go    finds the solvers and weights; inputs.go finds and compares the inputs, and misfits.go acts on that
 //	step.go     one step; turn.go connects it with the Adapters, and vm.go with the tape machine
+//	host.go     the buffers and the model that a turn shares; gradients.go follows what each gradient contains
+//	totals.go   the variables that the body adds to
 //	round.go    a round of local steps; round_state.go has what these add to the state
 //	state.go    the saved state, with tensors.go and solver.go
 //	random.go   the numbers that follow from the seed
