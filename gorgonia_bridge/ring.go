@@ -36,6 +36,8 @@ import (
 type Ring struct {
 	// loop does the work. It is not embedded, so that the documentation shows the methods here.
 	loop batches.Ring
+	// isFastAlone is set when a program without a launcher has called VM. Any other keeps the bits of the plain program.
+	isFastAlone bool
 }
 
 // A RingOption changes how a Ring works.
@@ -80,7 +82,7 @@ func MustJoin(opts ...RingOption) *Ring {
 // [Ring.BatchSize], [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close]
 // returns that error.
 //
-// It replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
+// Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 	config, err := elastic.FromEnv()
 	if err != nil {
@@ -96,10 +98,17 @@ func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
 		return nil, err
 	}
 
-	if _, isDefault := gorgonia.WhichBLAS().(gonum.Implementation); isDefault && !r.loop.IsPlain() {
-		gorgonia.Use(blas.Implementation{})
+	if !r.loop.IsAlone() {
+		useFastProducts()
 	}
 	return r, nil
+}
+
+// useFastProducts replaces Gorgonia's default BLAS. One that the program has chosen stays.
+func useFastProducts() {
+	if _, isDefault := gorgonia.WhichBLAS().(gonum.Implementation); isDefault {
+		gorgonia.Use(blas.Implementation{})
+	}
 }
 
 // BatchSize divides the program's batch of n rows among the peers. It returns a divisor of n: build the graph for that
@@ -120,7 +129,15 @@ func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 // Without params, it is for a machine that evaluates.
 //
 // The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
-func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt { return r.loop.VM(params...) }
+//
+// Without a launcher, VM also makes all matrix products as fast as those of a peer, and the solvers that are wrapped after it.
+func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
+	if r.loop.IsAlone() && !r.loop.IsPlain() {
+		r.isFastAlone = true
+		useFastProducts()
+	}
+	return r.loop.VM(params...)
+}
 
 // Solver wraps a solver for use inside loops over [Ring.Batches]. When this peer has given Step the last of its batches
 // of a step, Step averages the gradients over all batches, and calls s.Step. A program may have any number of solvers.
@@ -142,7 +159,7 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 	}
 
 	// Alone, only s itself would get an option that the program applies to the result.
-	if fast := ours.StepperOf(s); fast != nil && lostOption == nil && !r.loop.IsPlain() {
+	if fast := ours.StepperOf(s); fast != nil && r.isFastAlone && lostOption == nil {
 		return fast
 	}
 	return s
