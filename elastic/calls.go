@@ -6,7 +6,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeebo/xxh3"
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/internal/ending"
@@ -94,7 +94,7 @@ func (d Guide) BeginCall(ctx context.Context) error {
 	}
 	gen := g.current()
 
-	hash := xxh3.New()
+	hash := xxhash.New()
 	if err := g.replica.save(hash); err != nil {
 		return err
 	}
