@@ -121,6 +121,7 @@ func TestRepetitionTellsFaultsFromRounding(t *testing.T) {
 		{"a small fault in one step", 100, disturbance{0.002, 20, 20}, always(1e-6), 20},
 		{"a late fault under coarse rounding", 100, disturbance{0.1, 50, testSteps}, always(0.003), 50},
 		{"a fault that selects rows", 100, always(0.2), always(0.05), 1},
+		{"a large fault in the only step that differs", 100, disturbance{12, 20, 20}, disturbance{0.02, 20, 20}, 20},
 	} {
 		for seed := 1; seed <= 20; seed++ {
 			first := simulate(t, tt.count, tt.fault, tt.noise, seed)

@@ -166,7 +166,9 @@ func countByName(gaps []Gap, counts func(Gap) bool) map[string]int {
 func (c *Comparison) measureTolerance(noise map[place]float64) float64 {
 	var fractions []float64
 	for _, g := range c.Gaps {
-		if g.Kind.IsWeight() && g.scale > 0 && g.Step <= c.Gaps[0].Step+2*window {
+		// The other weights also move a large fault, which says nothing about rounding. It may be the only gap.
+		isLargeFault := g.Size > max(MostRounding*g.scale, margin*noise[g.place()])
+		if g.Kind.IsWeight() && g.scale > 0 && g.Step <= c.Gaps[0].Step+2*window && !isLargeFault {
 			fractions = append(fractions, max(noise[g.place()]-g.floor, 0)/g.scale)
 		}
 	}
