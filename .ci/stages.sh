@@ -121,7 +121,7 @@ stage_go() {
 	PATH=$tools/nginx/bin:$PATH
 	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
 	at_once=3
-	go_packages "./gorgonia_bridge ./..." # its long tests use one core, and would otherwise run alone at the end
+	go_packages "./gorgonia_bridge/... ./..." # its long tests use one core, and would otherwise run alone at the end
 }
 
 stage_python() {

@@ -208,6 +208,16 @@ func TestHostModelHasTheBitsOfSeparateOnes(t *testing.T) {
 	}
 }
 
+// Between hosts, a peer with two batches sends their sum while its second pass still runs.
+func TestSeveralBatchesAreSentEarly(t *testing.T) {
+	for _, name := range []string{"momentum", "skipped batches", "clipped batches", "two passes in some batches"} {
+		program := hostPrograms[name].program(new(atomic.Int32))
+		run := newRingRun(t, program, perStep(3))
+		run.Configure = func(_ int, c *elastic.Config) { c.Transport = "tcp" }
+		run.expect(aloneWeights(t, withoutVM(program), perStep(3)), run.all(2)...)
+	}
+}
+
 func TestHostModelThroughFaults(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	program := hostProgram{}.program(new(atomic.Int32))
