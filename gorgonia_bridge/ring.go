@@ -225,7 +225,7 @@ func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) { r.l
 // whichever peers have come and gone. number points to an int, an int64, a float32 or a float64.
 //
 // The body must add to it before its last Step. Inside the body it has the sum of the finished steps, and the additions
-// of this batch. A later Total with the same name replaces the earlier one.
+// of this batch. A later Total with the same name or variable replaces the earlier one.
 func (r *Ring) Total(name string, number any) { r.loop.Total(name, number) }
 
 // Once calls f on one peer, and only if [Ring.Current] is true. It is for printing. It waits for no other peer, so a line

@@ -12,12 +12,13 @@ import (
 
 // A variable is a number of the program, of any type that Total accepts.
 type variable struct {
+	at  any // the pointer
 	get func() float64
 	set func(float64)
 }
 
 func variableOf[T int | int64 | float32 | float64](at *T) variable {
-	return variable{func() float64 { return float64(*at) }, func(x float64) { *at = T(x) }}
+	return variable{at, func() float64 { return float64(*at) }, func(x float64) { *at = T(x) }}
 }
 
 // Total implements the method of bridge.Ring.
@@ -26,6 +27,9 @@ func (r *Ring) Total(name string, number any) {
 		r.Fail(refuse("Total(%q) was called inside a loop over Batches: call it before that loop", name))
 		return
 	}
+
+	// Under two names, each addition would count twice.
+	maps.DeleteFunc(r.totals, func(_ string, v variable) bool { return v.at == number })
 
 	switch at := number.(type) {
 	case *int:

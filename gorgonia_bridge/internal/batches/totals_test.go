@@ -88,6 +88,23 @@ func TestTotalsWithLocalSteps(t *testing.T) {
 	}
 }
 
+func TestTotalWithAnotherNameCountsOnce(t *testing.T) {
+	run := newRingRun(t, func(p *process) G.Nodes {
+		m := p.mlp(G.BindDualValues)
+		s := p.solver(adam())
+		count := 0
+		p.total("first name", &count)
+		p.total("second name", &count)
+		for b := range p.batches() {
+			m.pass(b)
+			count++
+			stepOn(s, m.weights...)
+		}
+		return G.Nodes{constantOf(float64(count), 0)}
+	})
+	run.expect([]float64{12, 0}, run.all(2)...)
+}
+
 func TestTotalsRefuse(t *testing.T) {
 	for want, misuse := range map[string]func(r *Ring, sum *float64, isInBody bool){
 		"has changed after Step": func(r *Ring, sum *float64, isInBody bool) {
