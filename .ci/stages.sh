@@ -121,7 +121,10 @@ stage_go() {
 	PATH=$tools/nginx/bin:$PATH
 	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
 	at_once=3
-	go_packages "./gorgonia_bridge/... ./..." # its long tests use one core, and would otherwise run alone at the end
+
+	# The long tests of the bridge use one core, and would otherwise run alone at the end. Those of elastic have dozens of
+	# peers in one process, which gets too small a share of the processors beside the processes that cmd/ringrun starts.
+	go_packages "./elastic ./gorgonia_bridge/... ./..."
 }
 
 stage_python() {

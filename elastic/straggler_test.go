@@ -45,7 +45,7 @@ func TestLatePeer(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel() // they mostly sleep
-			c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 12, Seed: 1})
+			c := newCluster(t, Samples{Count: 500, Batch: 16, Shard: 1, Epochs: 12, Seed: 1})
 			c.shares = "auto"
 			c.config = func(_ int, cfg *Config) { cfg.Codec = "zstd" } // as good as raw, which the storm has
 			var l auditLog
