@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/ring/internal/keys"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
@@ -19,7 +20,7 @@ func fixedKey(b byte) *ecdh.PrivateKey {
 }
 
 // ciphers returns the ciphers of the end with fixedKey(own).
-func ciphers(t testing.TB, own, other byte, perKey uint64) (*sealer, *opener) {
+func ciphers(t testing.TB, own, other byte, perKey uint64) (*keys.Sequence, *opener) {
 	t.Helper()
 	s, o, err := agreeOnKeys(fixedKey(own), hex.EncodeToString(fixedKey(other).PublicKey().Bytes()), perKey)
 	if err != nil {
@@ -43,7 +44,8 @@ func TestRenewalLosesNothing(t *testing.T) {
 		var arriving []packet
 		outage := false
 		for i := range 5000 {
-			sealed, number := s.seal(nil, fmt.Append(nil, i))
+			number := s.Count()
+			sealed := s.Seal(nil, fmt.Append(nil, i))
 			if random.IntN(200) == 0 {
 				outage = !outage
 			}
@@ -66,17 +68,18 @@ func TestKeysDiffer(t *testing.T) {
 	const perKey = 10
 	s, back := ciphers(t, 1, 2, perKey)
 	_, o := ciphers(t, 2, 1, perKey)
-	firstKey := s.key
+	firstKey := o.oldest
 
-	first, _ := s.seal(nil, nil)
+	first := s.Seal(nil, nil)
 	if _, ok := back.open(nil, first, 0); ok {
 		t.Error("both directions have the same key")
 	}
 
 	for range perKey + replayPackets {
-		sealed, number := s.seal(nil, nil)
+		number := s.Count()
+		sealed := s.Seal(nil, nil)
 		o.open(nil, sealed, number)
-		_, err := firstKey.aead.Open(nil, firstKey.nonceOf(number), sealed, nil)
+		_, err := firstKey.Open(nil, sealed, number)
 		if (err == nil) != (number < perKey) {
 			t.Fatalf("packet %d under the first key: error %v", number, err)
 		}
@@ -130,7 +133,7 @@ func TestLinkRenewsKeys(t *testing.T) {
 
 	a.Close()
 	<-a.(*link).done
-	if got := a.(*link).conn.track.sealer.key.generation; got < 20 {
+	if got := a.(*link).conn.track.opener.newest.Generation; got < 20 {
 		t.Errorf("%d renewals, want 20 or more", got)
 	}
 }
@@ -150,7 +153,7 @@ func FuzzTrack(f *testing.F) {
 		var got []string
 		tr.receive(func(p []byte) { got = append(got, string(p)) })
 
-		authentic, _ := s.seal(make([]byte, rtpHeaderBytes), []byte("gradient"))
+		authentic := s.Seal(make([]byte, rtpHeaderBytes), []byte("gradient"))
 		sink{tr}.Write(forged)
 		sink{tr}.Write(authentic)
 		if !slices.Equal(got, []string{"gradient"}) {

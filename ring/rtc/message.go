@@ -39,7 +39,7 @@ const (
 )
 
 const (
-	version       = 4
+	version       = 5
 	maxSignal     = 48 << 10 // bytes of a whole message
 	maxID         = 256
 	maxLanes      = 256     // of one ring

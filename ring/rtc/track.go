@@ -8,6 +8,8 @@ import (
 	"github.com/pion/rtp"
 	"github.com/pion/transport/v2/packetio"
 	"github.com/pion/webrtc/v3"
+
+	"github.com/ringrun/ringrun/ring/internal/keys"
 )
 
 // The packets of a link travel as the payload of SRTP, in one track each way with a private codec.
@@ -36,7 +38,7 @@ type track struct {
 	header rtp.Header              // of the last packet
 
 	// The ciphers are set before the first call of send or receive. Each has a buffer for its results.
-	sealer         *sealer
+	sealer         *keys.Sequence
 	opener         *opener
 	sealed, opened []byte
 
@@ -70,8 +72,8 @@ func (t *track) Bind(c webrtc.TrackLocalContext) (webrtc.RTPCodecParameters, err
 // send sends a packet; one goroutine at a time may call it. It fails only if the connection is
 // closed: to pion an error of the socket is a lost packet.
 func (t *track) send(packet []byte) error {
-	var number uint64
-	t.sealed, number = t.sealer.seal(t.sealed[:0], packet)
+	number := t.sealer.Count()
+	t.sealed = t.sealer.Seal(t.sealed[:0], packet)
 	t.header.SequenceNumber = uint16(number)
 	t.header.Timestamp = uint32(number >> 16)
 	_, err := t.out.WriteRTP(&t.header, t.sealed)

@@ -20,12 +20,12 @@ func FuzzLink(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte, step uint8) {
 		here, there := net.Pipe()
 		here.SetDeadline(time.Now().Add(10 * time.Second))
-		plain := newPlain(here, ring.Edge{Peer: "p1"}, func(func()) bool { return false })
+		plain := newPlain(here, linkKeys{}, ring.Edge{Peer: "p1"}, func(func()) bool { return false })
 		checkFrames(t, plain, there, b, int(step)+1)
 
 		tr := group(t, 1, nil)[0]
 		here, there = sockets(t)
-		checkFrames(t, tr.newLink(here, nil, ring.Edge{Peer: "p1"}, Path{}), there, b, int(step)+1)
+		checkFrames(t, tr.newLink(here, linkKeys{}, ring.Edge{Peer: "p1"}, Path{}), there, b, int(step)+1)
 		tr.Close()
 	})
 }

@@ -1,7 +1,6 @@
 package tcp
 
 import (
-	"bufio"
 	"fmt"
 	"io"
 	"net"
@@ -12,22 +11,18 @@ import (
 	"github.com/ringrun/ringrun/ring"
 )
 
-// A link is the portable ring.Link, over any net.Conn: each frame is its header followed by its
-// body, read and written with blocking calls. Relayed connections and systems other than Linux use
-// it; on Linux a direct TCP connection becomes a rawLink (raw_linux.go), which can be polled.
+// A link is the portable ring.Link, over any net.Conn, which it reads and writes with blocking calls. Relayed
+// connections and systems other than Linux use it; on Linux a direct TCP connection becomes a rawLink
+// (raw_linux.go), which can be polled.
 type link struct {
 	linkBase
-	conn net.Conn // perhaps TLS
-	wire net.Conn // the connection under TLS, or conn itself
-	pipe *tlsPipe // nil without TLS
+	conn net.Conn
 
-	head []byte      // of Send: the encoded header
-	both [2][]byte   // header and body
-	vec  net.Buffers // over both
+	out frameWriter
+	vec net.Buffers // over out.ready
 
 	reading sync.Mutex // held during a read, and by linger while it drains the connection
-	in      *bufio.Reader
-	rest    int // bytes of the body not yet read
+	in      frameReader
 }
 
 // A linkBase is what link and rawLink have in common.
@@ -40,48 +35,50 @@ type linkBase struct {
 	closed     atomic.Bool
 }
 
-const (
-	// readBytes is the size of the read buffer: enough for headers and small
-	// frames, and small enough that most of a large body bypasses it.
-	readBytes = 4 << 10
-	// lingerTime is how long a closed link waits for the other end to close.
-	lingerTime = time.Second
-)
+// lingerTime is how long a closed link waits for the other end to close.
+const lingerTime = time.Second
 
-// newLink makes a link of a connection whose handshake is done, with TLS if
-// there is a tlsSealer.
-func (t *Transport) newLink(conn net.Conn, s *tlsSealer, e ring.Edge, p Path) ring.Link {
+// newLink makes a link of a connection whose handshakes are done.
+func (t *Transport) newLink(conn net.Conn, k linkKeys, e ring.Edge, p Path) ring.Link {
 	if c, ok := conn.(*net.TCPConn); ok {
 		c.SetNoDelay(true)
 		tune(c)
-		if l := t.newRawLink(c, s, e, p); l != nil {
+		if l := t.newRawLink(c, k, e, p); l != nil {
 			return l
 		}
 	}
-	l := newPlain(conn, e, t.listener.Background)
+	l := newPlain(conn, k, e, t.listener.Background)
 	l.path = p
-	if s != nil {
-		l.conn = s
-		l.pipe = s.pipe
-		l.in.Reset(s)
-	}
 	return l
 }
 
 // newPlain makes a link of any connection. background starts the link's linger, which ends
 // within a second or so.
-func newPlain(conn net.Conn, e ring.Edge, background func(func()) bool) *link {
-	return &link{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), background: background}, conn: conn, wire: conn, in: bufio.NewReaderSize(conn, readBytes)}
+func newPlain(conn net.Conn, k linkKeys, e ring.Edge, background func(func()) bool) *link {
+	return &link{
+		linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), background: background},
+		conn:     conn,
+		out:      frameWriter{keys: k.send},
+		in:       frameReader{keys: k.receive, source: conn.Read},
+	}
 }
 
 func (l *link) Send(h ring.Header, body []byte) error {
-	l.head = h.AppendTo(l.head[:0])
-	l.both = [2][]byte{l.head, body}
-	l.vec = l.both[:]
-	sending()
-	_, err := l.vec.WriteTo(l.conn)
-	l.both[1] = nil
-	return l.explain(err)
+	l.out.begin(h, body)
+	for l.out.prepare() {
+		// WriteTo consumes the elements of ready. On a stream of the membership node, even an empty one would be a write.
+		l.vec = l.out.ready[:]
+		if len(l.vec[1]) == 0 {
+			l.vec = l.vec[:1]
+		}
+		sending()
+		_, err := l.vec.WriteTo(l.conn)
+		l.out.ready = [2][]byte{}
+		if err != nil {
+			return l.explain(err)
+		}
+	}
+	return nil
 }
 
 func (l *link) Next() (ring.Header, error) {
@@ -90,22 +87,12 @@ func (l *link) Next() (ring.Header, error) {
 	}
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	n, err := l.in.Discard(l.rest)
-	if l.rest -= n; err != nil {
-		return ring.Header{}, l.explain(err)
+	for {
+		h, ok, err := l.in.next()
+		if ok || err != nil {
+			return h, l.explain(err)
+		}
 	}
-	b, err := l.in.Peek(ring.HeaderBytes)
-	if err != nil {
-		return ring.Header{}, l.explain(err)
-	}
-	received()
-	h, err := ring.ParseHeader(b)
-	if err != nil {
-		return ring.Header{}, l.explain(err)
-	}
-	l.in.Discard(ring.HeaderBytes)
-	l.rest = int(h.Length)
-	return h, nil
 }
 
 func (l *link) Read(p []byte) (int, error) {
@@ -114,21 +101,15 @@ func (l *link) Read(p []byte) (int, error) {
 	}
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	if l.rest == 0 {
+	if l.in.rest == 0 {
 		return 0, io.EOF
 	}
-	n, err := l.in.Read(p[:min(len(p), l.rest)])
-	l.rest -= n
+	n, err := l.in.read(p)
 	return n, l.explain(err)
 }
 
-// Gauge implements ring.Gauged. TLS returns bytes only when their whole record has arrived.
-func (l *link) Gauge() ring.Gauge {
-	if l.pipe == nil {
-		return ring.Gauge{}
-	}
-	return ring.Gauge{Arrivals: l.pipe.arrivals.Load()}
-}
+// Gauge implements ring.Gauged. An encrypted link returns bytes only when their whole record has arrived.
+func (l *link) Gauge() ring.Gauge { return ring.Gauge{Arrivals: l.in.arrivals.Load()} }
 
 // explain adds the peer and its address to err. After Close any error becomes net.ErrClosed.
 // io.EOF becomes io.ErrUnexpectedEOF, because a peer that leaves in order sends Bye first.
@@ -150,19 +131,19 @@ func (e *linkBase) explain(err error) error {
 func (l *link) Close() error {
 	l.once.Do(func() {
 		l.closed.Store(true)
-		l.wire.SetDeadline(past)
-		c, ok := l.wire.(interface{ CloseWrite() error })
+		l.conn.SetDeadline(past)
+		c, ok := l.conn.(interface{ CloseWrite() error })
 		if !ok || c.CloseWrite() != nil || !l.background(l.linger) {
-			l.wire.Close()
+			l.conn.Close()
 		}
 	})
 	return nil
 }
 
 func (l *link) linger() {
-	defer l.wire.Close()
+	defer l.conn.Close()
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	l.wire.SetReadDeadline(time.Now().Add(lingerTime))
-	io.Copy(io.Discard, l.wire)
+	l.conn.SetReadDeadline(time.Now().Add(lingerTime))
+	io.Copy(io.Discard, l.conn)
 }

@@ -187,7 +187,7 @@ func TestForgedBytes(t *testing.T) {
 		if err := from.Send(h, body); err != nil {
 			t.Fatal(err)
 		}
-		if err := ringtest.Receive(to, 1, body); err == nil || !strings.Contains(err.Error(), "bad record MAC") {
+		if err := ringtest.Receive(to, 1, body); err == nil || !strings.Contains(err.Error(), "not authentic") {
 			t.Errorf("plain %v: got %v, want an error about the record", plain, err)
 		}
 	}

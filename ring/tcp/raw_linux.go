@@ -5,18 +5,17 @@
 package tcp
 
 import (
-	"errors"
 	"io"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
 
-	"github.com/ringrun/ringrun/ring"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/ring"
 )
 
 // A rawLink is the TCP link on Linux, a ring.Pollable. It makes non-blocking system calls on a duplicate
@@ -27,18 +26,14 @@ type rawLink struct {
 	fd         int
 	lingerTime time.Duration // see linger
 
-	writing   sync.Mutex // held during Push, so that Close does not close the descriptor under it
-	head      [ring.HeaderBytes + copyBytes]byte
-	left      [2][]byte // the unsent part of the current frame: header and body
-	vec       vector
-	tlsSealer *tlsSealer // nil: nothing is encrypted
-	writable  *pollGate
+	writing  sync.Mutex // held during Push, so that Close does not close the descriptor under it
+	out      frameWriter
+	vec      vector
+	writable *pollGate
 
 	reading  sync.Mutex // likewise
-	buf      []byte     // bytes read ahead, a part of room
-	rest     int        // bytes of the body not yet read
-	room     [readBytes]byte
-	ahead    atomic.Bool // buf or TLS may hold data that the socket no longer signals
+	in       frameReader
+	ahead    atomic.Bool // in may hold data that the socket no longer signals
 	readable *pollGate
 	short    int // short Data frames received
 
@@ -46,18 +41,13 @@ type rawLink struct {
 	gauging sync.Mutex // held during Gauge, so that release does not close the descriptor under it
 }
 
-const (
-	// copyBytes is the largest body that is copied behind its header, which is cheaper
-	// than a vectored write.
-	copyBytes = 2 << 10
-	// strideBytes is the most that one system call moves, so that a goroutine that drives
-	// both directions returns to the other one in time.
-	strideBytes = 512 << 10
-)
+// strideBytes is the most that one system call moves, so that a goroutine that drives
+// both directions returns to the other one in time.
+const strideBytes = 512 << 10
 
 // newRawLink makes a rawLink of a connection, which it takes over. It returns nil
 // when that cannot be done.
-func (t *Transport) newRawLink(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p Path) ring.Link {
+func (t *Transport) newRawLink(conn *net.TCPConn, k linkKeys, e ring.Edge, p Path) ring.Link {
 	if t.plain {
 		return nil
 	}
@@ -70,7 +60,9 @@ func (t *Transport) newRawLink(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p P
 	if err != nil || fd < 0 {
 		return nil
 	}
-	l := &rawLink{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), path: p, background: t.listener.Background}, fd: fd, lingerTime: t.linger, tlsSealer: s}
+	l := &rawLink{linkBase: linkBase{peer: e.Peer, addr: conn.RemoteAddr(), path: p, background: t.listener.Background}, fd: fd, lingerTime: t.linger}
+	l.out = frameWriter{keys: k.send}
+	l.in = frameReader{keys: k.receive, source: l.readSocket}
 	l.local = isLocal(conn)
 	if l.readable, err = newPollGate(fd, syscall.EPOLLIN|syscall.EPOLLRDHUP); err == nil {
 		err = l.readable.enableWake(&l.ahead)
@@ -79,10 +71,6 @@ func (t *Transport) newRawLink(conn *net.TCPConn, s *tlsSealer, e ring.Edge, p P
 		}
 		if err == nil {
 			conn.Close()
-			if s != nil {
-				l.ahead.Store(true) // TLS may have read ahead
-				s.pipe.attach(l.readSocket)
-			}
 			return l
 		}
 		l.readable.close()
@@ -98,13 +86,7 @@ func (l *rawLink) Send(h ring.Header, body []byte) error {
 }
 
 // Begin implements ring.Pollable.
-func (l *rawLink) Begin(h ring.Header, body []byte) {
-	head := h.AppendTo(l.head[:0])
-	if len(body) <= copyBytes {
-		head, body = append(head, body...), nil
-	}
-	l.left = [2][]byte{head, body}
-}
+func (l *rawLink) Begin(h ring.Header, body []byte) { l.out.begin(h, body) }
 
 // Push implements ring.Pollable.
 func (l *rawLink) Push(wait bool) (done bool, err error) {
@@ -140,29 +122,13 @@ func (l *rawLink) Push(wait bool) (done bool, err error) {
 // transmit sends as much as the socket takes, at most strideBytes, and reports whether the
 // frame is complete.
 func (l *rawLink) transmit() (done bool, err error) {
-	if l.tlsSealer != nil {
-		return l.tlsSealer.transmit(l.fd, &l.left)
-	}
+	l.out.prepare()
 	sending()
-	n, no := l.vec.send(l.fd, &l.left)
+	n, no := l.vec.send(l.fd, &l.out.ready)
 	if no != 0 {
 		return false, no
 	}
-	return advance(&l.left, n), nil
-}
-
-// advance drops n sent bytes from left, and reports whether nothing remains.
-func advance(left *[2][]byte, n int) bool {
-	for i := range left {
-		k := min(n, len(left[i]))
-		left[i] = left[i][k:]
-		n -= k
-	}
-	if len(left[0])+len(left[1]) > 0 {
-		return false
-	}
-	*left = [2][]byte{}
-	return true
+	return l.out.advance(n), nil
 }
 
 func (l *rawLink) Next() (ring.Header, error) {
@@ -184,28 +150,13 @@ func (l *rawLink) Poll() (h ring.Header, ok bool, err error) {
 	}
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	defer func() { l.noteReadAhead(ok) }()
-	for l.rest > 0 || len(l.buf) < ring.HeaderBytes {
-		n := min(l.rest, len(l.buf))
-		l.buf, l.rest = l.buf[n:], l.rest-n
-		if len(l.buf) >= ring.HeaderBytes {
-			break
-		}
-		more, err := l.receive(l.room[copy(l.room[:], l.buf):])
-		if more == 0 || err != nil {
-			return ring.Header{}, false, err
-		}
-		l.buf = l.room[:len(l.buf)+more]
-	}
-	h, err = ring.ParseHeader(l.buf)
-	if err != nil {
-		return h, false, l.explain(err)
-	}
-	l.buf, l.rest = l.buf[ring.HeaderBytes:], int(h.Length)
-	if h.Kind == ring.Data && h.Length <= copyBytes {
+
+	h, ok, err = l.in.next()
+	l.noteReadAhead(ok)
+	if ok && h.Kind == ring.Data && h.Length <= copyBytes {
 		l.delayAcks()
 	}
-	return h, true, nil
+	return h, ok, l.explain(err)
 }
 
 // delayAcks is called for each short frame. If a connection carries data in one direction only, Linux acknowledges
@@ -237,40 +188,21 @@ func (l *rawLink) TryRead(p []byte) (n int, err error) {
 	}
 	l.reading.Lock()
 	defer l.reading.Unlock()
-	if l.rest == 0 {
+	if l.in.rest == 0 {
 		return 0, io.EOF
 	}
-	p = p[:min(len(p), l.rest, strideBytes)]
-	if len(l.buf) > 0 {
-		n = copy(p, l.buf)
-		l.buf = l.buf[n:]
-	} else if len(p) > 0 {
-		n, err = l.receive(p)
-	}
-	l.rest -= n
+
+	n, err = l.in.read(p[:min(len(p), strideBytes)])
 	l.noteReadAhead(n > 0)
-	return n, err
+	return n, l.explain(err)
 }
 
 // noteReadAhead records whether data may be buffered, and if so wakes a goroutine in Await.
 func (l *rawLink) noteReadAhead(ahead bool) {
 	l.ahead.Store(ahead)
-	if ahead && (len(l.buf) > l.rest || l.tlsSealer != nil) { // something of the next frame
+	if ahead && l.in.hasNextFrame() {
 		l.readable.wake()
 	}
-}
-
-// receive reads the available bytes, possibly none, into p, through TLS if the link has it.
-func (l *rawLink) receive(p []byte) (int, error) {
-	if l.closed.Load() {
-		return 0, l.explain(net.ErrClosed)
-	}
-	draw := l.readSocket
-	if l.tlsSealer != nil {
-		draw = l.tlsSealer.readPlain
-	}
-	n, err := draw(p)
-	return n, l.explain(err)
 }
 
 // readSocket is a non-blocking read; it returns 0 and no error if no data is available.
@@ -289,7 +221,6 @@ func (l *rawLink) readSocket(p []byte) (int, error) {
 		case n == 0:
 			return 0, io.EOF
 		default:
-			received()
 			return n, nil
 		}
 	}
@@ -307,8 +238,11 @@ func (l *rawLink) Await() error {
 func (l *rawLink) Gauge() ring.Gauge {
 	l.gauging.Lock()
 	defer l.gauging.Unlock()
-	if l.local || l.closed.Load() {
+	if l.closed.Load() {
 		return ring.Gauge{}
+	}
+	if l.local { // a queue within a host reflects load, but the other end may be a forwarder to a slow line
+		return ring.Gauge{Arrivals: l.in.arrivals.Load()}
 	}
 
 	info, err := unix.GetsockoptTCPInfo(l.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
@@ -347,7 +281,7 @@ func (l *rawLink) linger() {
 	l.ahead.Store(false) // only the descriptor counts
 	l.readable.takeOver(time.Now().Add(l.lingerTime))
 	for {
-		switch n, no := recv(l.fd, l.room[:]); {
+		switch n, no := recv(l.fd, l.in.skipped[:]); {
 		case no == syscall.EAGAIN:
 			if l.readable.sleep() != nil {
 				return
@@ -367,59 +301,6 @@ func (l *rawLink) release() {
 	l.gauging.Unlock()
 	l.reading.Unlock()
 	l.writing.Unlock()
-}
-
-// transmit sends pending ciphertext; if there is none, it first encrypts the next part of left.
-// It reports whether the frame is complete.
-func (s *tlsSealer) transmit(fd int, left *[2][]byte) (done bool, err error) {
-	if s.pipe.empty() {
-		room := sealBytes
-		for i := range left {
-			part := left[i][:min(len(left[i]), room)]
-			if len(part) == 0 {
-				continue
-			}
-			if _, err := s.Write(part); err != nil {
-				return false, err
-			}
-			left[i] = left[i][len(part):]
-			room -= len(part)
-		}
-	}
-	if no := s.pipe.flush(fd); no != 0 {
-		return false, no
-	}
-	return s.pipe.empty() && advance(left, 0), nil
-}
-
-func (p *tlsPipe) empty() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return len(p.out) == 0
-}
-
-// flush sends as much of the buffered ciphertext as the socket takes.
-func (p *tlsPipe) flush(fd int) syscall.Errno {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	sending()
-	n, no := transfer(syscall.SYS_SENDTO, fd, p.out[p.sent:], sendFlags)
-	if no != 0 {
-		return no
-	}
-	if p.sent += n; p.sent == len(p.out) {
-		p.out, p.sent = p.out[:0], 0
-	}
-	return 0
-}
-
-// readPlain is a non-blocking read of decrypted bytes.
-func (s *tlsSealer) readPlain(p []byte) (int, error) {
-	n, err := s.Read(p)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = nil
-	}
-	return n, err
 }
 
 // A vector holds the arguments of sendmsg. It is a field of the link, because memory that the

@@ -6,8 +6,8 @@
 // prove that it knows the secret of the run before anything else is read from
 // it, and learns why if it is refused.
 //
-// path.go finds a connection to a peer, link.go and raw_linux.go carry frames over it, and tls.go
-// encrypts them.
+// path.go finds a connection to a peer, and tls.go agrees on its keys. frames.go has the format of frames on
+// the connection, which link.go and raw_linux.go read and write.
 package tcp
 
 import (
@@ -26,10 +26,11 @@ import (
 
 // Transport opens links over TCP.
 type Transport struct {
-	cfg      Config
-	plain    bool          // use the portable link even where a rawLink is possible
-	linger   time.Duration // how long a closed rawLink waits for the other end to close
-	listener *accept.Listener
+	cfg        Config
+	plain      bool          // use the portable link even where a rawLink is possible
+	linger     time.Duration // how long a closed rawLink waits for the other end to close
+	keyRecords uint64        // how many records a key seals
+	listener   *accept.Listener
 }
 
 // Listen binds the port and accepts connections on it until Close.
@@ -41,7 +42,7 @@ func Listen(cfg Config) (*Transport, error) {
 	if err != nil {
 		return nil, fmt.Errorf("tcp: bind %s: %w", cfg.Bind, err)
 	}
-	return &Transport{cfg: cfg, linger: lingerTime, listener: accept.Listen(cfg.accept(), ln)}, nil
+	return &Transport{cfg: cfg, linger: lingerTime, keyRecords: keyRecords, listener: accept.Listen(cfg.accept(), ln)}, nil
 }
 
 // Config describes one peer's transport.
@@ -163,17 +164,14 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Co
 // complete makes a link of an authenticated connection: the ends confirm that they still want it,
 // and start TLS if they have agreed to.
 func (t *Transport) complete(ctx context.Context, a peerConn, e ring.Edge) (ring.Link, error) {
-	var s *tlsSealer
+	var k linkKeys
 	v := a.Conn
 	err := accept.Agree(ctx, v, a.dialed)
 	if err == nil && v.Encrypted {
 		err = accept.Within(ctx, v, func() (err error) {
-			s, err = newTLSSealer(ctx, v, t.cfg.TLS, a.dialed)
+			k, err = t.agreeOnKeys(ctx, a, e)
 			return err
 		})
-		if err == nil {
-			err = t.cfg.verify(e.Peer, s.ConnectionState())
-		}
 	}
 	if err != nil {
 		v.Close()
@@ -182,5 +180,5 @@ func (t *Transport) complete(ctx context.Context, a peerConn, e ring.Edge) (ring
 	if !isLocal(v.Conn) { // a slow handshake on one host reflects load, not distance
 		a.path.rtt = v.RTT
 	}
-	return t.newLink(v.Conn, s, e, a.path), nil
+	return t.newLink(v.Conn, k, e, a.path), nil
 }

@@ -3,27 +3,21 @@ package tcp
 import (
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
-	"os"
 	"slices"
-	"sync"
-	"sync/atomic"
 
+	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/internal/accept"
+	"github.com/ringrun/ringrun/ring/internal/keys"
 )
 
-// TLS for links: which connections are encrypted, and an adapter that lets the non-blocking rawLink
-// use crypto/tls, which expects a blocking connection.
-
-// A tlsSealer is the TLS session of a link. Its handshake uses the connection directly, and may
-// block. A rawLink then attaches to the pipe: from then on the pipe buffers ciphertext for the link
-// to send, and reads through the link without blocking.
-type tlsSealer struct {
-	*tls.Conn
-	pipe *tlsPipe
-}
+// TLS for links: which connections are encrypted, and the handshake that authenticates their ends and agrees on
+// their keys. The records of TLS carry no frames, because crypto/tls copies each byte several times, in pieces
+// of 16 KiB; see frames.go.
 
 // Privacy selects which links are encrypted. The two ends may differ: a link is encrypted if
 // either end requires it. Detours (Config.Detour) and links to Config.Foreign peers are encrypted with any setting.
@@ -91,71 +85,94 @@ func onThisHost(ip net.IP) bool {
 // errUnbound reports that an attacker in between has spliced two connections.
 var errUnbound = errors.New("the TLS session at the other end belongs to another connection")
 
-// newTLSSealer runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake. There are
-// no session tickets and no early data, so every link has fresh keys, and a recording stays unreadable if the
+// linkKeys are the keys of the two directions of a connection. Both are nil if it is not encrypted.
+type linkKeys struct {
+	send, receive *keys.Sequence
+}
+
+const (
+	// protocolPrefix precedes the name of the link's own handshake in ALPN. It stands for the format of the records.
+	protocolPrefix = "ringrun-records-1 "
+
+	// The labels for TLS's exporter (RFC 8446, section 7.5), which yields the first secret of each direction.
+	fromClientLabel = "EXPORTER-ringrun client records"
+	fromServerLabel = "EXPORTER-ringrun server records"
+)
+
+// agreeOnKeys runs the TLS handshake, which ctx must bound. ALPN binds it to the link's own handshake. There are
+// no session tickets and no early data, so every connection has fresh keys, and a recording stays unreadable if the
 // secret of the run leaks later.
-func newTLSSealer(ctx context.Context, v *accept.Conn, cfg *tls.Config, dialed bool) (*tlsSealer, error) {
-	cfg = cfg.Clone()
+func (t *Transport) agreeOnKeys(ctx context.Context, c peerConn, e ring.Edge) (linkKeys, error) {
+	protocol := protocolPrefix + c.Name
+	cfg := t.cfg.TLS.Clone()
 	cfg.MinVersion = tls.VersionTLS13
-	cfg.NextProtos = []string{v.Name}
+	cfg.NextProtos = []string{protocol}
 	cfg.SessionTicketsDisabled = true
-	cfg.DynamicRecordSizingDisabled = true
-	s := &tlsSealer{pipe: &tlsPipe{Conn: v.Conn}}
-	if dialed {
-		s.Conn = tls.Client(s.pipe, cfg)
-	} else {
-		s.Conn = tls.Server(s.pipe, cfg)
+
+	start, sendLabel, receiveLabel := tls.Server, fromServerLabel, fromClientLabel
+	if c.dialed {
+		start, sendLabel, receiveLabel = tls.Client, fromClientLabel, fromServerLabel
 	}
-	if err := s.HandshakeContext(ctx); err != nil {
+	session := start(&handshakeConn{Conn: c.Conn.Conn}, cfg)
+	if err := session.HandshakeContext(ctx); err != nil {
+		return linkKeys{}, fmt.Errorf("TLS: %w", err)
+	}
+
+	state := session.ConnectionState()
+	if state.NegotiatedProtocol != protocol {
+		return linkKeys{}, fmt.Errorf("TLS: %w", errUnbound)
+	}
+	if err := t.cfg.verify(e.Peer, state); err != nil {
+		return linkKeys{}, err
+	}
+
+	send, sendErr := exportKeys(&state, sendLabel, t.keyRecords)
+	receive, receiveErr := exportKeys(&state, receiveLabel, t.keyRecords)
+	return linkKeys{send: send, receive: receive}, errors.Join(sendErr, receiveErr)
+}
+
+// exportKeys returns the keys of one direction. The cipher follows the choice of TLS, which prefers AES only if both
+// ends have instructions for it.
+func exportKeys(state *tls.ConnectionState, label string, perKey uint64) (*keys.Sequence, error) {
+	secret, err := state.ExportKeyingMaterial(label, nil, keys.SecretBytes)
+	if err != nil {
 		return nil, fmt.Errorf("TLS: %w", err)
 	}
-	if s.ConnectionState().NegotiatedProtocol != v.Name {
-		return nil, fmt.Errorf("TLS: %w", errUnbound)
+
+	cipher := keys.AES128GCM
+	if state.CipherSuite == tls.TLS_CHACHA20_POLY1305_SHA256 {
+		cipher = keys.ChaCha20Poly1305
 	}
-	return s, nil
+	return keys.NewSequence(keys.First(cipher, secret), perKey), nil
 }
 
-// A tlsPipe is the net.Conn under a tlsSealer.
-type tlsPipe struct {
-	net.Conn                             // until attach
-	recv     func(p []byte) (int, error) // after attach; returns 0 and no error if no data is available
-	arrivals atomic.Uint32               // bytes read from Conn
-
-	mu   sync.Mutex // guards out and sent: a reader may have to write an alert
-	out  []byte     // buffered ciphertext
-	sent int        // bytes of out that have been sent
+// A handshakeConn is the connection under a TLS handshake. It never reads beyond the end of a TLS record: crypto/tls
+// reads ahead, and would take the first frames that follow the handshake.
+type handshakeConn struct {
+	net.Conn
+	header []byte // the part of the current record's header that Read has not returned yet
+	rest   int    // bytes of the record's body that it has not returned yet
 }
 
-// sealBytes is how much of a frame is encrypted at a time: enough that a system
-// call is worth it, little enough to stay in the caches.
-const sealBytes = 64 << 10
+// tlsHeaderBytes is the size of the header of a TLS record, whose last two bytes are the length of the body.
+const tlsHeaderBytes = 5
 
-// attach switches the pipe to non-blocking use by a rawLink.
-func (p *tlsPipe) attach(recv func(p []byte) (int, error)) {
-	p.recv = recv
-	p.out = make([]byte, 0, sealBytes+sealBytes/64+512)
-}
+func (c *handshakeConn) Read(p []byte) (int, error) {
+	if len(c.header) == 0 && c.rest == 0 {
+		header := make([]byte, tlsHeaderBytes)
+		if _, err := io.ReadFull(c.Conn, header); err != nil {
+			return 0, err
+		}
+		c.header = header
+		c.rest = int(binary.BigEndian.Uint16(header[tlsHeaderBytes-2:]))
+	}
 
-// Read reports a lack of data as a timeout, the one error after which crypto/tls can read again.
-func (p *tlsPipe) Read(b []byte) (int, error) {
-	if p.recv == nil {
-		n, err := p.Conn.Read(b)
-		p.arrivals.Add(uint32(n))
-		return n, err
+	if len(c.header) > 0 {
+		n := copy(p, c.header)
+		c.header = c.header[n:]
+		return n, nil
 	}
-	n, err := p.recv(b)
-	if n == 0 && err == nil {
-		err = os.ErrDeadlineExceeded
-	}
+	n, err := c.Conn.Read(p[:min(len(p), c.rest)])
+	c.rest -= n
 	return n, err
-}
-
-func (p *tlsPipe) Write(b []byte) (int, error) {
-	if p.recv == nil {
-		return p.Conn.Write(b)
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.out = append(p.out, b...)
-	return len(b), nil
 }
