@@ -26,12 +26,13 @@ func TestPortTaken(t *testing.T) {
 func TestConfigIsChecked(t *testing.T) {
 	good := group(t, 1, nil)[0].cfg
 	for name, change := range map[string]func(*Config){
-		"ID":      func(c *Config) { c.ID = "" },
-		"run":     func(c *Config) { c.Run = strings.Repeat("x", 256) },
-		"secret":  func(c *Config) { c.Secret = c.Secret[:15] },
-		"resolve": func(c *Config) { c.Resolve = nil },
-		"frames":  func(c *Config) { c.FrameBytes = ring.MaxBody + 1 },
-		"lanes":   func(c *Config) { c.Lanes = -1 },
+		"ID":          func(c *Config) { c.ID = "" },
+		"run":         func(c *Config) { c.Run = strings.Repeat("x", 256) },
+		"secret":      func(c *Config) { c.Secret = c.Secret[:15] },
+		"resolve":     func(c *Config) { c.Resolve = nil },
+		"frames":      func(c *Config) { c.FrameBytes = ring.MaxBody + 1 },
+		"connections": func(c *Config) { c.Connections = 65 },
+		"lanes":       func(c *Config) { c.Lanes = -1 },
 	} {
 		cfg := good
 		change(&cfg)

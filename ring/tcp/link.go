@@ -40,10 +40,11 @@ const lingerTime = time.Second
 
 // newLink makes a link of a connection whose handshakes are done.
 func (t *Transport) newLink(conn net.Conn, k linkKeys, e ring.Edge, p Path) ring.Link {
-	if c, ok := conn.(*net.TCPConn); ok {
+	if c := socketOf(conn); c != nil {
 		c.SetNoDelay(true)
 		tune(c)
 		if l := t.newRawLink(c, k, e, p); l != nil {
+			conn.Close() // the link has a duplicate of the socket
 			return l
 		}
 	}

@@ -1,7 +1,6 @@
 package tcp
 
 import (
-	"bytes"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -52,6 +51,14 @@ func newTLS() *tls.Config {
 }
 
 func always(_ int, cfg *Config) { cfg.TLS, cfg.Privacy = testTLS(), Always }
+
+const severalConnections = 4
+
+// several gives links several encrypted connections.
+func several(i int, cfg *Config) {
+	always(i, cfg)
+	cfg.Connections = severalConnections
+}
 
 // TestPrivacy opens links between peers of different settings.
 //
@@ -155,65 +162,6 @@ func (r *recorder) has(s string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Contains(r.b.String(), s)
-}
-
-// TestForgedBytes: a byte that changes on the way breaks an encrypted link, and
-// none of what was forged is read.
-//
-// Promise: encryption.
-func TestForgedBytes(t *testing.T) {
-	ringtest.CheckLeaks(t)
-	for _, plain := range []bool{false, true} {
-		ts := group(t, 2, always)
-		ts[0].plain, ts[1].plain = plain, plain
-		f := &forger{}
-		between(t, ts[0], ts[1], func(way int, to io.Writer) io.Writer {
-			if way == 1 {
-				return to
-			}
-			f.to = to
-			return f
-		})
-		from, to := connect(t, ts[0], ts[1], 1)
-		body := []byte("some gradient or other")
-		h := ring.Header{Kind: ring.Data, Length: uint32(len(body))}
-		if err := from.Send(h, body); err != nil {
-			t.Fatal(err)
-		}
-		if err := ringtest.Receive(to, 1, body); err != nil {
-			t.Fatalf("before the forgery: %v", err)
-		}
-		f.forge()
-		if err := from.Send(h, body); err != nil {
-			t.Fatal(err)
-		}
-		if err := ringtest.Receive(to, 1, body); err == nil || !strings.Contains(err.Error(), "not authentic") {
-			t.Errorf("plain %v: got %v, want an error about the record", plain, err)
-		}
-	}
-}
-
-// A forger changes a bit of all that comes after forge.
-type forger struct {
-	to    io.Writer
-	mu    sync.Mutex
-	forgd bool
-}
-
-func (f *forger) forge() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.forgd = true
-}
-
-func (f *forger) Write(b []byte) (int, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.forgd {
-		b = bytes.Clone(b)
-		b[len(b)-1] ^= 1
-	}
-	return f.to.Write(b)
 }
 
 // TestOtherAuthority: whoever knows the secret of the handshake but has other

@@ -82,12 +82,17 @@ func (t *Transport) reach(ctx context.Context, addrs []string, e ring.Edge) (pee
 		defer ended()
 		return firstOf(ctx, outward...)
 	}, func(context.Context) (peerConn, error) {
-		v, err := t.listener.AwaitCallback(others, e)
-		if err != nil {
-			return peerConn{}, errNoWay
-		}
-		return peerConn{v, false, Path{Addr: v.RemoteAddr().String(), Back: true}}, nil
+		return t.awaitCallback(others, e)
 	})
+}
+
+// awaitCallback waits for the peer that accepts the link to connect to this one.
+func (t *Transport) awaitCallback(ctx context.Context, e ring.Edge) (peerConn, error) {
+	v, err := t.listener.AwaitCallback(ctx, e)
+	if err != nil {
+		return peerConn{}, errNoWay
+	}
+	return peerConn{v, false, Path{Addr: v.RemoteAddr().String(), Back: true}}, nil
 }
 
 // connect dials all addresses of the peer at once.
@@ -186,6 +191,32 @@ func (d detoured) CloseWrite() error {
 // it is a callback.
 type dialRoute interface {
 	Way() (via string, back bool)
+}
+
+// socketOf returns the TCP connection that leads straight to the peer, or nil if conn is relayed or of another kind. Behind
+// a firewall links use the port of gossip, whose streams add nothing to the bytes of their connections.
+func socketOf(conn net.Conn) *net.TCPConn {
+	type stream interface {
+		dialRoute
+		NetConn() net.Conn
+	}
+	if d, ok := conn.(detoured); ok {
+		if _, ok := d.Conn.(stream); ok {
+			conn = d.Conn
+		}
+	}
+
+	for {
+		s, ok := conn.(stream)
+		if !ok {
+			socket, _ := conn.(*net.TCPConn)
+			return socket
+		}
+		if via, _ := s.Way(); via != "" {
+			return nil
+		}
+		conn = s.NetConn()
+	}
 }
 
 // pathOf returns the path of a connection that has come in.

@@ -38,14 +38,14 @@ type rawLink struct {
 	short    int // short Data frames received
 
 	local   bool       // the connection stays on this host
-	gauging sync.Mutex // held during Gauge, so that release does not close the descriptor under it
+	gauging sync.Mutex // held during Gauge and Backlog, so that release does not close the descriptor under it
 }
 
 // strideBytes is the most that one system call moves, so that a goroutine that drives
 // both directions returns to the other one in time.
 const strideBytes = 512 << 10
 
-// newRawLink makes a rawLink of a connection, which it takes over. It returns nil
+// newRawLink makes a rawLink over a duplicate of a connection's socket. It returns nil
 // when that cannot be done.
 func (t *Transport) newRawLink(conn *net.TCPConn, k linkKeys, e ring.Edge, p Path) ring.Link {
 	if t.plain {
@@ -70,7 +70,6 @@ func (t *Transport) newRawLink(conn *net.TCPConn, k linkKeys, e ring.Edge, p Pat
 			l.writable, err = newPollGate(fd, syscall.EPOLLOUT)
 		}
 		if err == nil {
-			conn.Close()
 			return l
 		}
 		l.readable.close()
@@ -232,6 +231,27 @@ func (l *rawLink) Await() error {
 		return nil
 	}
 	return l.explain(l.readable.wait())
+}
+
+// Wake implements bundle.Conn.
+func (l *rawLink) Wake() {
+	l.ahead.Store(true)
+	l.readable.wake()
+}
+
+// Backlog implements bundle.Conn with the kernel's counters. Kernels before 4.10 do not count the busy time.
+func (l *rawLink) Backlog() (bytes int, busy time.Duration) {
+	l.gauging.Lock()
+	defer l.gauging.Unlock()
+	if l.closed.Load() {
+		return 0, 0
+	}
+
+	bytes, _ = unix.IoctlGetInt(l.fd, unix.SIOCOUTQ) // after a failure, the shares are merely uneven
+	if info, err := unix.GetsockoptTCPInfo(l.fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+		busy = time.Duration(info.Busy_time-info.Rwnd_limited) * time.Microsecond
+	}
+	return bytes, busy
 }
 
 // Gauge implements ring.Gauged with the kernel's counters, which include segments that wait behind a lost one.

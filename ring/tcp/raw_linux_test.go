@@ -24,7 +24,7 @@ func TestCloseWakesTheLate(t *testing.T) {
 	ts[0].linger = time.Minute // longer than any pause
 	for epoch := range uint64(200) {
 		a, b := connect(t, ts[0], ts[1], epoch+1)
-		l, ok := a.(*rawLink)
+		l, ok := firstOfLink(a)
 		if !ok {
 			t.Skip("no such links here")
 		}
@@ -88,7 +88,7 @@ func TestAwaitSeesWhatWasReadAhead(t *testing.T) {
 		a, b := connect(t, ts[0], ts[1], 1)
 		defer b.Close()
 		defer a.Close()
-		l, ok := b.(*rawLink)
+		l, ok := firstOfLink(b)
 		if !ok {
 			t.Skip("no such links here")
 		}
@@ -133,11 +133,11 @@ func TestAwaitSeesWhatWasReadAhead(t *testing.T) {
 func TestGaugeCountsArrivals(t *testing.T) {
 	ts := group(t, 2, nil)
 	a, b := connect(t, ts[0], ts[1], 1)
-	from, ok := a.(*rawLink)
+	from, ok := firstOfLink(a)
 	if !ok {
 		t.Skip("no such links here")
 	}
-	to := b.(*rawLink)
+	to, _ := firstOfLink(b)
 	to.local = false
 
 	before := to.Gauge().Arrivals
@@ -154,4 +154,13 @@ func TestGaugeCountsArrivals(t *testing.T) {
 	if got := to.Gauge(); got != (ring.Gauge{}) {
 		t.Errorf("a closed link has the gauge %+v", got)
 	}
+}
+
+// firstOfLink returns the first connection of a link.
+func firstOfLink(l ring.Link) (*rawLink, bool) {
+	bundled, ok := l.(*bundledLink)
+	if !ok {
+		return nil, false
+	}
+	return bundled.first.(*rawLink), true
 }

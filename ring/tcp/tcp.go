@@ -7,7 +7,8 @@
 // it, and learns why if it is refused.
 //
 // path.go finds a connection to a peer, and tls.go agrees on its keys. frames.go has the format of frames on
-// the connection, which link.go and raw_linux.go read and write.
+// the connection, which link.go and raw_linux.go read and write. further.go gives a link more
+// connections.
 package tcp
 
 import (
@@ -18,10 +19,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/internal/accept"
+	"github.com/ringrun/ringrun/ring/tcp/internal/bundle"
 )
 
 // Transport opens links over TCP.
@@ -31,6 +34,8 @@ type Transport struct {
 	linger     time.Duration // how long a closed rawLink waits for the other end to close
 	keyRecords uint64        // how many records a key seals
 	listener   *accept.Listener
+	bundles    sync.Map // has the open *bundledLinks as keys
+	searches   sync.Map // a *bundle.Memory for each address of another host
 }
 
 // Listen binds the port and accepts connections on it until Close.
@@ -54,6 +59,10 @@ type Config struct {
 	Resolve    func(peer string) ([]string, error) // the addresses of a peer; all are tried at once
 	FrameBytes int                                 // default 512 KiB
 	Lanes      int                                 // default 1
+	// Connections is the number of TCP connections among which a link that this peer dials divides its large frames, at
+	// most 64. By default it tries which number is fastest, and uses one within a host. A link that another peer relays
+	// has one connection, and so has a link with an end on a system other than Linux.
+	Connections int
 	// Detour connects to a peer that cannot be dialed directly, and returns the member that relays
 	// the connection. The other end passes its listener for these to Serve. Default: none.
 	Detour func(ctx context.Context, peer string) (conn net.Conn, via string, err error)
@@ -80,6 +89,8 @@ func (c *Config) validate() error {
 		return errors.New("tcp: Config.Resolve is not set, so the transport cannot resolve peers to addresses")
 	case c.Privacy < BetweenHosts || c.Privacy > OnRequest:
 		return fmt.Errorf("tcp: privacy %d is not a valid value of Config.Privacy", c.Privacy)
+	case c.Connections < 0 || c.Connections > bundle.MaxConnections:
+		return fmt.Errorf("tcp: cannot use %d connections for a link, expected 1 to %d", c.Connections, bundle.MaxConnections)
 	case c.Foreign != nil && (c.TLS == nil || c.Verify == nil):
 		return errors.New("tcp: Config.Foreign needs Config.TLS and Config.Verify")
 	}
@@ -119,17 +130,27 @@ func (t *Transport) Accept(ctx context.Context, e ring.Edge) (link ring.Link, er
 }
 
 // acceptInward waits for the peer to dial.
-func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
+func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	link, origin, err := t.acceptConnection(ctx, e)
+	if err != nil {
+		return nil, err
+	}
+	return t.bundled(link, origin, e, false), nil
+}
+
+// acceptConnection makes a link of the connection that the peer dials.
+func (t *Transport) acceptConnection(ctx context.Context, e ring.Edge) (link ring.Link, origin peerConn, err error) {
 	err = t.listener.Accept(ctx, e, func(ctx context.Context, c *accept.Conn) (err error) {
-		link, err = t.complete(ctx, peerConn{Conn: c, path: pathOf(c.Conn)}, e)
+		origin = peerConn{Conn: c, path: pathOf(c.Conn)}
+		link, err = t.complete(ctx, origin, e)
 		return err
 	})
-	return link, err
+	return link, origin, err
 }
 
 // callBack dials the peer whose link this end accepts.
 func (t *Transport) callBack(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	return t.dial(ctx, e, func(ctx context.Context, addrs []string, e ring.Edge) (peerConn, error) {
+	return t.dial(ctx, e, false, func(ctx context.Context, addrs []string, e ring.Edge) (peerConn, error) {
 		return t.connect(ctx, addrs, e, true)
 	})
 }
@@ -137,11 +158,12 @@ func (t *Transport) callBack(ctx context.Context, e ring.Edge) (ring.Link, error
 // Dial implements ring.Transport. It tries again until ctx ends; only a refusal
 // is final, and errors.As finds it as a *RefusedError.
 func (t *Transport) Dial(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
-	return t.dial(ctx, e, t.reach)
+	return t.dial(ctx, e, true, t.reach)
 }
 
-// dial calls reach with the peer's addresses, and retries until a connection becomes a link.
-func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Context, []string, ring.Edge) (peerConn, error)) (link ring.Link, err error) {
+// dial calls reach with the peer's addresses, and retries until a connection becomes a link. dialer is false
+// in a callback.
+func (t *Transport) dial(ctx context.Context, e ring.Edge, dialer bool, reach func(context.Context, []string, ring.Edge) (peerConn, error)) (link ring.Link, err error) {
 	err = t.listener.Dial(ctx, e, func(ctx context.Context) error {
 		addrs, err := t.cfg.Resolve(e.Peer)
 		if err != nil {
@@ -156,6 +178,7 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, reach func(context.Co
 		if link, err = t.complete(ctx, a, e); err != nil {
 			return t.listener.Explain(err, a.RemoteAddr().String())
 		}
+		link = t.bundled(link, a, e, dialer)
 		return nil
 	})
 	return link, err

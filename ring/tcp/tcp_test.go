@@ -57,6 +57,7 @@ func TestTransport(t *testing.T) {
 		{"plain TLS", group, always, true},
 		{"one end cannot be dialed", hidden, nil, false},
 		{"relayed", detouring, nil, false},
+		{"several connections", group, several, false},
 	} {
 		suites.Go(func() {
 			t.Run(tt.name, func(t *testing.T) {

@@ -51,7 +51,7 @@ func sum(purpose string, hello, answer []byte) []byte {
 
 // Peers of other builds say and expect the same bytes.
 func TestWire(t *testing.T) {
-	said := spoken{4, "test", hello{"p1", 7, 2, Never, true}}.bytes()
+	said := spoken{4, "test", hello{"p1", 7, 2, Never, true, 0}}.bytes()
 	if got, want := string(said[:len(said)-32]), "ringrun\x04\x00\x37\x04test\x02p0\x02p1\x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x02\x01"; got != want {
 		t.Errorf("hello %q, want %q", got, want)
 	}
@@ -431,7 +431,7 @@ func stranger(t *testing.T, to *guest) net.Conn {
 }
 
 func TestHelloRoundTrip(t *testing.T) {
-	for _, h := range []hello{{}, {"to", 1<<64 - 1, 1<<16 - 1, Never, true}, {strings.Repeat("t", 255), 1, 2, Always, false}} {
+	for _, h := range []hello{{}, {"to", 1<<64 - 1, 1<<16 - 1, Never, true, 1<<15 - 1}, {strings.Repeat("t", 255), 1, 2, Always, false, 0}} {
 		if got, err := parseHello(h.encode()); err != nil || got != h {
 			t.Errorf("parseHello(%+v) = %+v, %v", h, got, err)
 		}

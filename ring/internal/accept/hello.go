@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"time"
 
@@ -38,7 +39,18 @@ type hello struct {
 	epoch   uint64
 	lane    uint16
 	privacy Privacy
-	back    bool // the sender accepts this edge, and the receiver dials it
+	back    bool   // the sender accepts this edge, and the receiver dials it
+	further uint16 // see Further; it is sent only if it is not 0
+}
+
+// laneBits is the width of a lane's number. In an Edge the number of a further connection lies above it.
+const laneBits = 16
+
+// Further returns the edge under which a link's further connection of a number is opened. Numbers count from 1, and
+// recur after 32,767 connections.
+func Further(e ring.Edge, number int) ring.Edge {
+	e.Lane |= ((number-1)%math.MaxInt16 + 1) << laneBits
+	return e
 }
 
 // MaxName is the maximum length of a peer's ID or a run's name.
@@ -53,15 +65,26 @@ func (h hello) encode() []byte {
 	if h.back {
 		b[len(b)-1] = 1
 	}
+	if h.further != 0 {
+		b = binary.BigEndian.AppendUint16(b, h.further)
+	}
 	return b
 }
 
 func parseHello(b []byte) (hello, error) {
 	to, b := handshake.CutName(b)
-	if len(b) != 8+2+1+1 || Privacy(b[10]) > Never || b[11] > 1 {
+	const fixedBytes = 8 + 2 + 1 + 1
+	var further uint16
+	if len(b) == fixedBytes+2 {
+		further = binary.BigEndian.Uint16(b[fixedBytes:])
+		if further != 0 && further <= math.MaxInt16 {
+			b = b[:fixedBytes]
+		}
+	}
+	if len(b) != fixedBytes || Privacy(b[10]) > Never || b[11] > 1 {
 		return hello{}, ErrStranger
 	}
-	return hello{to, binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:]), Privacy(b[10]), b[11] == 1}, nil
+	return hello{to, binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:]), Privacy(b[10]), b[11] == 1, further}, nil
 }
 
 // Conn is a connection to an authenticated peer.
@@ -98,7 +121,7 @@ func (c *Config) key(peer string) []byte {
 
 // dialHandshake is the dialer's part of the handshake.
 func (c *Config) dialHandshake(conn net.Conn, e ring.Edge, back bool) (*Conn, error) {
-	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn, e.Peer), back}
+	h := hello{e.Peer, e.Epoch, uint16(e.Lane), c.privacy(conn, e.Peer), back, uint16(e.Lane >> laneBits)}
 	p := c.party()
 	p.Key = c.key(e.Peer)
 	s, err := p.Dial(conn, handshake.Hello{Extra: h.encode()})
@@ -134,7 +157,7 @@ func (c *Config) acceptHandshake(conn net.Conn) (slotKey, *Conn, error) {
 		if encrypted, ok = agree(own, h.privacy); !ok {
 			return nil, &handshake.Rejection{Reason: disagreement(h.privacy), Report: fmt.Sprintf("%q and this peer have different TLS settings", from.ID)}
 		}
-		key = slotKey{ring.Edge{Self: h.to, Peer: from.ID, Epoch: h.epoch, Lane: int(h.lane)}, h.back}
+		key = slotKey{ring.Edge{Self: h.to, Peer: from.ID, Epoch: h.epoch, Lane: int(h.further)<<laneBits | int(h.lane)}, h.back}
 		return []byte{byte(own)}, nil
 	})
 	if err != nil {

@@ -1,0 +1,116 @@
+//go:build !386
+
+package tcp
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"math/rand/v2"
+	"net"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
+
+// A gossipStream is like a stream that the membership node has opened straight to a peer.
+type gossipStream struct{ net.Conn }
+
+func (s gossipStream) Way() (via string, back bool) { return "", false }
+func (s gossipStream) NetConn() net.Conn            { return s.Conn }
+
+type gossipPort struct{ net.Listener }
+
+func (p gossipPort) Accept() (net.Conn, error) {
+	c, err := p.Listener.Accept()
+	return gossipStream{c}, err
+}
+
+// firewalled opens transports that reach each other only at the port of gossip.
+func firewalled(t testing.TB, n int, change func(i int, cfg *Config)) []*Transport {
+	ports := map[string]string{}
+	ts := group(t, n, func(i int, cfg *Config) {
+		cfg.Resolve = func(string) ([]string, error) { return nil, nil }
+		cfg.Detour = func(ctx context.Context, peer string) (net.Conn, string, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", ports[peer])
+			return gossipStream{conn}, "", err
+		}
+		change(i, cfg)
+	})
+	for _, tr := range ts {
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ports[tr.cfg.ID] = ln.Addr().String()
+		tr.Serve(gossipPort{ln})
+	}
+	return ts
+}
+
+// deliver sends a large frame over a link, and checks that it arrives.
+func deliver(t *testing.T, from, to ring.Link, body []byte) {
+	t.Helper()
+	sent := make(chan error, 1)
+	go func() { sent <- from.Send(ring.Header{Kind: ring.Data, Length: uint32(len(body))}, body) }()
+
+	// An end that cannot have further connections passes the request for them on, as a heartbeat.
+	h, err := to.Next()
+	for err == nil && h.Kind == ring.Alive {
+		h, err = to.Next()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := io.ReadAll(to); err != nil || !bytes.Equal(got, body) {
+		t.Fatalf("%d bytes arrive, perhaps wrong ones, and then: %v", len(got), err)
+	}
+	if err := <-sent; err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Further connections take the route of the first, and so need no other port.
+func TestFurtherConnections(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	body := randomBody(rand.New(rand.NewPCG(1, 2)), 512<<10)
+	for name, open := range map[string]func(testing.TB, int, func(int, *Config)) []*Transport{
+		"dialed": group, "called back": hidden, "at the port of gossip": firewalled,
+	} {
+		t.Run(name, func(t *testing.T) {
+			ts := open(t, 2, several)
+			from, to := join(t, ts[0], ts[1])
+			for ts[0].Connections()["p1"] < severalConnections {
+				deliver(t, from, to, body)
+			}
+
+			// Alone, the first connection would carry a record for the header and eight for the body.
+			first, _ := firstOfLink(to)
+			for records := uint64(9); records >= 9; {
+				before := first.in.keys.Count()
+				deliver(t, from, to, bytes.Repeat(body, 4))
+				records = first.in.keys.Count() - before
+			}
+
+			from.Close()
+			if got := ts[0].Connections(); len(got) > 0 {
+				t.Errorf("a closed link counts: %v", got)
+			}
+		})
+	}
+}
+
+// A link to a peer on another system than Linux works, with one connection.
+func TestOneEndHasNoFurtherConnections(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	ts := group(t, 2, several)
+	ts[1].plain = true
+	from, to := join(t, ts[0], ts[1])
+	for range 20 {
+		deliver(t, from, to, make([]byte, 512<<10))
+	}
+	if got := ts[0].Connections(); len(got) > 0 {
+		t.Errorf("connections %v, want one", got)
+	}
+}
