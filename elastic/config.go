@@ -15,6 +15,9 @@ import (
 	"syscall"
 	"time"
 
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/compress"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
@@ -25,8 +28,6 @@ import (
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/slow"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 )
 
 // Config specifies which group to join and how its peers communicate. Most programs get it from [FromEnv]. A zero
@@ -72,6 +73,10 @@ type Config struct {
 	// TLS selects which TCP links are encrypted: "always", "never", or the default "auto", which encrypts links
 	// between hosts. All peers must use the same value. Flag: -tls.
 	TLS string
+
+	// Lanes is the number of TCP connections over which this peer sends gradients to a neighbour, at most 64. By default
+	// it tries which number is fastest. The number changes no result. Flag: -lanes.
+	Lanes int
 
 	// Codec selects how gradients are compressed for sending, such as "half", "int8" or "topk:0.001"; see
 	// [compress.Choices]. The default, "raw", sends their exact values. All peers must use the same value. Flag:
@@ -263,6 +268,8 @@ func (c *Config) settings() settings.Table {
 			Help: "TURN `SERVERS` for peers that cannot reach each other: user:password@host:port,…"},
 		{At: &c.TLS, Flag: "tls", Env: "RINGRUN_TLS", Default: "auto", Words: []string{"auto", "always", "never"},
 			Help: "which TCP links are encrypted: `WORDS`; auto encrypts links between hosts"},
+		{At: &c.Lanes, Flag: "lanes", Env: "RINGRUN_LANES", Min: "1", Max: "64",
+			Help: "send gradients to a neighbour over `N` TCP connections; without this option, over as many as add speed"},
 		{At: &c.Codec, Flag: "codec", Env: "RINGRUN_CODEC", Default: "raw", Read: compress.Read,
 			Help: "send gradients with this `CODEC`: " + strings.Join(compress.Choices(), ", ")},
 		{At: &c.Sparse, Flag: "sparse", Env: "RINGRUN_SPARSE", Default: "auto", Words: []string{"auto", "always", "never"},
@@ -389,7 +396,7 @@ func (c Config) session() session.Config {
 	line, _ := slow.Parse(c.Link) // validated by Run
 	servers, _ := session.ParseServers(c.STUN, c.TURN)
 	return session.Config{
-		Membership: c.Membership, Transport: c.Transport, Codec: c.Codec, TLS: c.TLS, Order: c.Order, Host: c.Host,
+		Membership: c.Membership, Transport: c.Transport, Codec: c.Codec, TLS: c.TLS, Lanes: c.Lanes, Order: c.Order, Host: c.Host,
 		Logger: c.Logger, Servers: servers, Line: line, Wrap: c.wrap,
 	}
 }

@@ -96,6 +96,8 @@ type StatusPart struct {
 	Missed uint64 `json:"missed,omitempty"`
 	// Routes describes the links to the next peer of the ring and from the previous one.
 	Routes []StatusRoute `json:"routes,omitempty"`
+	// Lanes has the number of TCP connections, by ID, of each peer to which this one sends over more than one.
+	Lanes map[string]int `json:"lanes,omitempty"`
 	// Lapsed reports that the run used to write checkpoints, but none of its current peers does.
 	Lapsed bool `json:"lapsed,omitempty"`
 
@@ -198,6 +200,7 @@ func (g *Group) inspect() Status {
 		s.Sent, s.Received = counts.Sent, counts.Received
 		s.Heard = gen.comm.Heard()
 		s.Routes = Routes(g)
+		s.Lanes = g.lanes()
 		s.Link = g.statusLink(gen)
 	}
 	if v := g.newestView(); v.Epoch > s.Epoch { // its ring is about to open
@@ -234,6 +237,14 @@ func statusPeers(v membership.View) []StatusPeer {
 		peers[i] = StatusPeer{p.ID, p.Addr}
 	}
 	return peers
+}
+
+// lanes returns Status.Lanes. It must not be called before the first ring has opened.
+func (g *Group) lanes() map[string]int {
+	g.mu.Lock()
+	s := g.session
+	g.mu.Unlock()
+	return s.Lanes()
 }
 
 // Routes is for benchmarks and monitoring tools: it returns the routes of this peer's links to the next peer of

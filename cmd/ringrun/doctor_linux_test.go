@@ -2,12 +2,15 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"net"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -174,6 +177,24 @@ func TestOnlyThePortsAreOpen(t *testing.T) {
 		"add rule ip wall through ct state established,related accept; add rule ip wall through meta l4proto { tcp, udp } th dport 7946-7947 accept")
 	s := newStage(t).withNetwork(n)
 	s.ringrun("-H", "a:2,b:2", "-port", "7946", trainerProg(t), "-steps", "5").ends(0, `^ringrun: view \d+: 4 peers`)
+
+	// Lanes need no further port. They open in the background, so the status may lack them at first.
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := s.ringrun("-H", "a,b", "-port", "7946", "-lanes", "3", trainerProg(t), "-length", "100000")
+	const lanes, lastStep = "lanes (TCP connections): 3 from p0", 501
+	for step, status := 11, ""; !strings.Contains(status, lanes); step += 10 {
+		if step > lastStep {
+			t.Fatalf("the status does not show the lanes:\n%s", status)
+		}
+		l.until(1, fmt.Sprintf(`step %d$`, step))
+		status = s.start(n.command("a", self, "status")).ends(0)
+	}
+	l.signal(syscall.SIGTERM)
+	l.ends(128 + int(syscall.SIGTERM))
+
 	if ringtest.InTier(ringtest.Full) {
 		s.ringrun("doctor", "-H", "a,b", "-port", "7946").ends(0)
 	}

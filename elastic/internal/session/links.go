@@ -15,12 +15,13 @@ import (
 	"slices"
 	"sync"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/rtc"
 	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/tcp"
-	"go.uber.org/zap"
 )
 
 // A linkRouter is the transport "auto": it opens each link of a ring by the best route between the two peers.
@@ -256,6 +257,17 @@ func (s *Session) route(peer string, from bool) Route {
 		r.Why = "on one host"
 	}
 	return r
+}
+
+// Lanes returns the peers to which this one sends over several TCP connections, with their number.
+func (s *Session) Lanes() map[string]int {
+	switch t := s.Transport.(type) {
+	case *linkRouter:
+		return t.tcp.Connections()
+	case *tcp.Transport:
+		return t.Connections()
+	}
+	return nil
 }
 
 // logLinks logs how this peer reaches its neighbours in the view.

@@ -14,12 +14,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/rtc"
 	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/slow"
-	"go.uber.org/zap"
 )
 
 // A Config specifies how a peer joins. Most fields are those of elastic.Config.
@@ -28,6 +29,7 @@ type Config struct {
 	Transport  string
 	Codec      string
 	TLS        string
+	Lanes      int
 	Order      string
 	Host       string
 	Logger     *zap.Logger

@@ -9,12 +9,13 @@ import (
 	"slices"
 	"syscall"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/rtc"
 	"github.com/ringrun/ringrun/ring/shm"
 	"github.com/ringrun/ringrun/ring/tcp"
-	"go.uber.org/zap"
 )
 
 // This file is the table of transports (auto, shm, tcp, rtc) and the code that opens each. Join opens a transport
@@ -141,14 +142,15 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 	m.Key = fingerprint(credentials.Certificates[0].Leaf)
 	own, shared := membership.LinkKeys(cfg.Membership.Secret, cfg.Membership.Run)
 	links := tcp.Config{
-		ID:      cfg.Membership.ID,
-		Run:     cfg.Membership.Run,
-		Secret:  own,
-		Bind:    net.JoinHostPort(host, "0"),
-		Resolve: book.tcp,
-		TLS:     credentials,
-		Privacy: cfg.privacy(),
-		Verify:  book.verify,
+		ID:          cfg.Membership.ID,
+		Run:         cfg.Membership.Run,
+		Secret:      own,
+		Bind:        net.JoinHostPort(host, "0"),
+		Resolve:     book.tcp,
+		TLS:         credentials,
+		Privacy:     cfg.privacy(),
+		Verify:      book.verify,
+		Connections: cfg.Lanes,
 		Foreign: func(peer string) []byte {
 			if membership.GuestOf(peer) == membership.GuestOf(cfg.Membership.ID) {
 				return nil

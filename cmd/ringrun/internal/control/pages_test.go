@@ -23,3 +23,16 @@ func TestRoutes(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestLanes(t *testing.T) {
+	at := func(id string, lanes map[string]int) runs.Answer {
+		return runs.Answer{Peer: elastic.StatusPeer{ID: id}, Status: elastic.Status{StatusPart: elastic.StatusPart{Lanes: lanes}}}
+	}
+	got := lanes([]runs.Answer{at("a", map[string]int{"c": 2, "b": 8}), at("b", nil)})
+	if want := []string{"lanes (TCP connections): 8 from a to b, 2 from a to c"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got := lanes([]runs.Answer{at("a", nil)}); got != nil {
+		t.Errorf("with one lane for each link: %q", got)
+	}
+}

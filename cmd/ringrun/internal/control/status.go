@@ -16,13 +16,14 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // StatusCommand returns "ringrun status", which asks all peers for their status and prints a table with
@@ -155,7 +156,7 @@ func remarks(answers []runs.Answer) (all []string) {
 			all = append(all, fmt.Sprintf("%s that %s printed are missing in %s on host %s: %s", console.Size(u.Bytes), a.ID, u.File, a.Host, u.Error))
 		}
 	}
-	return slices.Concat(all, namedSets(answers), sparseRows(answers), routes(answers))
+	return slices.Concat(all, namedSets(answers), sparseRows(answers), routes(answers), lanes(answers))
 }
 
 // sparseRows returns a remark on the rows that have travelled in place of whole gradients, if any have.
@@ -383,4 +384,18 @@ func routes(answers []runs.Answer) (all []string) {
 		all = append(all, "between sites gradients are compressed, without loss")
 	}
 	return all
+}
+
+// lanes returns a remark on the links that have several TCP connections, if there are any.
+func lanes(answers []runs.Answer) []string {
+	var links []string
+	for _, a := range answers {
+		for _, peer := range slices.Sorted(maps.Keys(a.Lanes)) {
+			links = append(links, fmt.Sprintf("%d from %s to %s", a.Lanes[peer], a.Peer.ID, peer))
+		}
+	}
+	if links == nil {
+		return nil
+	}
+	return []string{"lanes (TCP connections): " + console.Few(links)}
 }

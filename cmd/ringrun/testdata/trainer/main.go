@@ -42,6 +42,7 @@ var (
 var (
 	exitAt  = flag.Uint64("exit-at", 5, "see -exit; the number of -steps: after the last step")
 	allDone = flag.String("all-done", "", "the others create this `FILE` after their last step; the worker of -exit waits for it there")
+	length  = flag.Int("length", 1000, "the gradient has `N` elements")
 	weights = flag.Int("weights", 0, "the state has `N` random bytes more")
 )
 
@@ -107,7 +108,7 @@ func train(ctx context.Context, g *elastic.Group) error {
 	if *deaf {
 		signal.Ignore(syscall.SIGTERM)
 	}
-	m := &model{x: make([]float32, 1000), weights: make([]byte, *weights)}
+	m := &model{x: make([]float32, *length), weights: make([]byte, *weights)}
 	rand.Read(m.weights)
 	g.SetState(m)
 	g.SetDigest([]byte(*kind), sameModel)
