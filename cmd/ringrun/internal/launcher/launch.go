@@ -42,6 +42,8 @@ import (
 	"strconv"
 	"syscall"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
@@ -54,7 +56,6 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/input"
-	"github.com/urfave/cli/v3"
 )
 
 // run is the action of ringrun without a sub-command: it parses the options and runs one job.
@@ -81,6 +82,9 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	}
 	if names := torchrunVariables(os.Environ()); len(names) > 0 {
 		out.Note("ignoring %s: torchrun reads its options from such variables, but ringrun needs them on the command line", console.Few(names))
+	}
+	for _, note := range o.ignoredVariables(os.Getenv) {
+		out.Note("%s", note)
 	}
 	if o.recorded.torn != "" {
 		out.Note("-replay: %s; later steps may not match the recorded run bit for bit", o.recorded.torn)
