@@ -250,6 +250,7 @@ func (p *polled) send() error {
 // frameSent is called when the link has taken all of p.unsent.
 func (p *polled) frameSent() {
 	p.unsent = nil
+	p.idle.Reset() // encrypting a frame takes as long as a wait may spin, but is not a wait
 	p.l.out.sent(&p.frame)
 	p.l.e.mu.Lock()
 	p.l.out.sending = false

@@ -205,9 +205,11 @@ func (f *ringFlow) takeRaw(h hop, x Vector, length int, b body) (int, error) {
 
 		mine := local[offset : offset+len(incoming)]
 		if from := f.work.from; from.len > 0 {
-			copy(mine, from.Slice(h.lo+f.received, h.hi).Bytes()[offset:])
+			input := from.Slice(h.lo+f.received, h.hi).Bytes()[offset:][:len(mine)]
+			f.work.reduction.MergeInto(mine, input, incoming, h.final)
+		} else {
+			f.work.reduction.Merge(mine, incoming, h.final)
 		}
-		f.work.reduction.Merge(mine, incoming, h.final)
 		offset += len(incoming)
 	}
 	return length / elementBytes, nil

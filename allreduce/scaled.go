@@ -38,8 +38,8 @@ func (c *Comm) StartScaled(x Vector, op Op, by Scale) *Work {
 // result equals that of an all-reduce of a copy. Otherwise by acts as Scale.After, or
 // with a lossy codec as Scale.Before.
 //
-// For long vectors without a codec, and in memory that all peers share, this is cheaper
-// than a copy and an all-reduce.
+// Without a codec, unless the vector is short and the peers are on several hosts, this is
+// cheaper than a copy and an all-reduce.
 func (c *Comm) StartInto(x, from Vector, op Op, by float64) *Work {
 	return c.startIf(newInto(c, Into{To: x, From: from, By: by}, op))
 }
@@ -111,14 +111,11 @@ func newInto(c *Comm, s Into, op Op) (*allReduce, error) {
 	return w, nil
 }
 
-// cachedCopyBytes is the largest vector whose copy is likely to be still in the cache when it is sent.
-const cachedCopyBytes = 1 << 20
-
 // readsInputInRing reports whether an out-of-place all-reduce reads each part of its input only when the ring needs it. A
-// copy of a long vector at the start would cost a further pass over memory, during which the links are idle.
+// copy at the start would cost a further pass over memory, during which the links are idle.
 func (c *Comm) readsInputInRing(w *allReduce) bool {
 	isSentUnchanged := w.codec == nil && !w.reduction.Enters()
-	return w.bytes > cachedCopyBytes && isSentUnchanged && c.delegate == nil && c.Choice(w.x) == Ring
+	return isSentUnchanged && c.delegate == nil && c.Choice(w.x) == Ring
 }
 
 // An Into describes one sum for SumEach or StartSum: To receives the sum of the From

@@ -33,6 +33,29 @@ func (r *Reduction) Merge(mine, came []byte, final bool) {
 	}
 }
 
+// MergeInto is Merge that leaves our elements unchanged, and stores the result in dst. Sums of floats, such as gradients,
+// take one pass over memory.
+func (r *Reduction) MergeInto(dst, mine, came []byte, final bool) {
+	if r.Op != Sum || r.Enters() || (r.Type != Float32 && r.Type != Float64) {
+		copy(dst, mine)
+		r.Merge(dst, came, final)
+		return
+	}
+
+	t := pairs.Get().(*Terms)
+	defer pairs.Put(t)
+	t.Order[0], t.Order[1] = came, mine
+	step := *r
+	step.Scaled = r.Scaled && final
+	t.sum(&step, dst, nil)
+}
+
+// pairs has Terms of two vectors, for MergeInto.
+var pairs = sync.Pool{New: func() any {
+	t := NewTerms(2)
+	return &t
+}}
+
 // Combine sets dst to src op dst, without scaling.
 func (r *Reduction) Combine(dst, src []byte) { merge(r.Op, r.Type, dst, src) }
 

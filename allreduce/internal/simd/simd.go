@@ -72,7 +72,18 @@ type Set struct {
 // Sets returns the implementations that this processor can run, the best one last.
 func Sets() []Set { return append([]Set{plainSet()}, assembly()...) }
 
-var best = func() Set { s := Sets(); return s[len(s)-1] }()
+var best = func() Set {
+	sets := Sets()
+	s := sets[len(sets)-1]
+
+	// A ring adds between system calls and encryption, which take far longer. Some processors lower their clock after
+	// AVX-512, which costs those more than the wider registers gain.
+	if s.Level == "avx512" {
+		narrower := sets[len(sets)-2]
+		s.Float32.Add, s.Float64.Add = narrower.Float32.Add, narrower.Float64.Add
+	}
+	return s
+}()
 
 // The kernels in use.
 var (
