@@ -12,11 +12,12 @@ import (
 	"strings"
 	"text/tabwriter"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/finetune"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // ddpFlags are the flags of versus-ddp.
@@ -53,7 +54,7 @@ func (p *program) ddpCommand() *cli.Command {
 			{At: &f.link, Flag: "link", Read: f.parseLink,
 				Help: "train on two hosts of one processor each, with an emulated `LINK` such as rate=100mbit,rtt=50ms"},
 			{At: new(string), Flag: "codec", Default: "raw", Read: f.readCodec, Help: "the `CODEC` with which all ways send gradients: raw or half"},
-		}, f.table(finetune.StepWays, finetune.Hivemind)...)),
+		}, f.table(finetune.StepWays, finetune.Unencrypted, finetune.Hivemind)...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusDDP(ctx, f) },
 	}
 }
@@ -77,7 +78,9 @@ func describeWorks() string {
 	for _, way := range finetune.StepWays {
 		fmt.Fprintf(&b, "  %-10s %s\n", way.Name, way.Title)
 	}
-	fmt.Fprintf(&b, "  %-10s %s, with -link; not part of all\n", finetune.Hivemind.Name, finetune.Hivemind.Title)
+	for _, way := range []finetune.Way{finetune.Unencrypted, finetune.Hivemind} {
+		fmt.Fprintf(&b, "  %-10s %s, with -link; not part of all\n", way.Name, way.Title)
+	}
 	return b.String()
 }
 

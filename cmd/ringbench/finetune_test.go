@@ -29,6 +29,7 @@ func TestFinetuneFlags(t *testing.T) {
 		"versus-ddp -link fast":                   "expected rate=",
 		"versus-ddp -codec int8":                  "one of raw, half",
 		"versus-ddp -codec half -works trainer":   "cannot compress under DDP",
+		"versus-ddp -ways clear":                  "add -link",
 		"versus-ddp -ways hivemind":               "add -link",
 		"versus-failures -n 1":                    `-n: "1"`,
 		"versus-failures -kill-every 0":           `-kill-every: "0"`,

@@ -17,58 +17,142 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// BenchmarkTwoHosts trains the convnet on two emulated hosts with one processor each, and with the default encryption.
-// It compares a step with its limit, which is the longer of two times:
-//
-//	apart   a step of hosts that train on their halves of the batch, and send nothing
-//	link    a step that ends when the link has carried each bucket, from the time at which it was ready
-//
-// It needs root.
-func BenchmarkTwoHosts(b *testing.B) {
+// A hostsBench starts the program of this package on two emulated hosts with one processor each. That needs root.
+type hostsBench struct {
+	program, launcher, secret string
+}
+
+func newHostsBench(b *testing.B) *hostsBench {
 	if err := lab.Possible(); err != nil {
 		b.Skip(err)
 	}
-	program, launcher := build(b)
-	secret := filepath.Join(b.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte(rand.Text()), 0o600); err != nil {
+	h := &hostsBench{secret: filepath.Join(b.TempDir(), "secret")}
+	h.program, h.launcher = build(b)
+	if err := os.WriteFile(h.secret, []byte(rand.Text()), 0o600); err != nil {
 		b.Fatal(err)
 	}
+	return h
+}
 
-	const steps = 30
-	training := func(batch int) []string {
-		return []string{program, "-model", "convnet", "-float32", "-batch", fmt.Sprint(batch), "-rows", fmt.Sprint(steps * batch)}
+// training returns the command that takes some steps.
+func (h *hostsBench) training(model string, batch, steps int) []string {
+	return []string{h.program, "-model", model, "-float32", "-batch", fmt.Sprint(batch), "-rows", fmt.Sprint(steps * batch)}
+}
+
+// together returns the steps of a run on both hosts. words are further options of the launcher, and the training.
+func (h *hostsBench) together(b *testing.B, hosts []*lab.Host, words ...string) []tracedStep {
+	return traceOn(b, hosts, h.launcher, func(host int) []string {
+		nodes := fmt.Sprintf("--nproc_per_node 1 --nnodes 2 --node_rank %d --master_addr %v --master_port 29500", host, hosts[0].Addr)
+		return slices.Concat([]string{"-secret-file", h.secret}, strings.Fields(nodes), words)
+	})[0]
+}
+
+// pairOf returns two hosts whose link carries so many bytes a second.
+func pairOf(b *testing.B, rate float64) []*lab.Host {
+	world := lab.New()
+	b.Cleanup(world.Close)
+	hosts, err := world.Pair(slow.Line{Rate: rate})
+	if err != nil {
+		b.Fatal(err)
 	}
-	for _, gigabits := range []float64{1, 10} {
-		b.Run(fmt.Sprintf("rate=%vgbit", gigabits), func(b *testing.B) {
-			world := lab.New()
-			defer world.Close()
-			line := slow.Line{Rate: gigabits * 1e9 / 8}
-			hosts, err := world.Pair(line)
-			if err != nil {
-				b.Fatal(err)
-			}
+	return hosts
+}
 
-			results := map[string][]float64{}
-			for b.Loop() {
-				halves := traceOn(b, hosts, launcher, func(int) []string { return append([]string{"-n", "1"}, training(*batchRows/2)...) })
-				together := traceOn(b, hosts, launcher, func(host int) []string {
-					nodes := fmt.Sprintf("--nproc_per_node 1 --nnodes 2 --node_rank %d --master_addr %v --master_port 29500", host, hosts[0].Addr)
-					return slices.Concat([]string{"-secret-file", secret}, strings.Fields(nodes), training(*batchRows))
-				})
+// BenchmarkTwoHosts trains with the default encryption, and without any ("clear"). It compares a step with its limit, which
+// is the longer of two times:
+//
+//	apart   a step of hosts that train on their halves of the batch, and send nothing
+//	link    a step that ends when the link has carried each bucket, from the time at which it was ready
+func BenchmarkTwoHosts(b *testing.B) {
+	h := newHostsBench(b)
+	for _, model := range []struct {
+		name  string
+		steps int
+	}{{"mlp", 200}, {"convnet", 30}} {
+		for _, gigabits := range []float64{1, 10} {
+			b.Run(fmt.Sprintf("model=%s/rate=%vgbit", model.name, gigabits), func(b *testing.B) {
+				rate := gigabits * 1e9 / 8
+				hosts := pairOf(b, rate)
+				half, whole := h.training(model.name, *batchRows/2, model.steps), h.training(model.name, *batchRows, model.steps)
 
-				apart := max(medianOf(halves[0], tracedStep.duration), medianOf(halves[1], tracedStep.duration))
-				link := medianOf(together[0], func(s tracedStep) float64 { return s.onLink(line.Rate, apart) })
-				step := medianOf(together[0], tracedStep.duration)
-				exposed := medianOf(together[0], func(s tracedStep) float64 { return s.reducing })
-				b.Logf("step %.1f ms, of which %.1f wait for the sum; apart %.1f, link %.1f", step, exposed, apart, link)
+				results := map[string][]float64{}
+				for b.Loop() {
+					halves := traceOn(b, hosts, h.launcher, func(int) []string { return append([]string{"-n", "1"}, half...) })
+					encrypted := h.together(b, hosts, whole...)
+					unencrypted := h.together(b, hosts, append([]string{"-tls", "never"}, whole...)...)
 
-				limit := max(apart, link)
-				results["ms-step"] = append(results["ms-step"], step)
-				results["ms-limit"] = append(results["ms-limit"], limit)
-				results["x-limit"] = append(results["x-limit"], step/limit)
-			}
-			reportMedians(b, results)
-		})
+					apart := max(medianOf(halves[0], tracedStep.duration), medianOf(halves[1], tracedStep.duration))
+					link := medianOf(encrypted, func(s tracedStep) float64 { return s.onLink(rate, apart) })
+					step := medianOf(encrypted, tracedStep.duration)
+					exposed := medianOf(encrypted, func(s tracedStep) float64 { return s.reducing })
+					b.Logf("step %.1f ms, of which %.1f wait for the sum; apart %.1f, link %.1f", step, exposed, apart, link)
+
+					limit := max(apart, link)
+					results["ms-step"] = append(results["ms-step"], step)
+					results["ms-limit"] = append(results["ms-limit"], limit)
+					results["x-limit"] = append(results["x-limit"], step/limit)
+					results["x-limit-clear"] = append(results["x-limit-clear"], medianOf(unencrypted, tracedStep.duration)/limit)
+				}
+				reportMedians(b, results)
+			})
+		}
+	}
+}
+
+// BenchmarkLimitedFlows trains the perceptron over a link of 100 Mbit/s, of which one TCP connection gets at most a fifth.
+// It reports the share of the link's rate that the gradients use: by default, without encryption ("clear"), and with one
+// lane. The limit is that of one lane where flows are not limited.
+func BenchmarkLimitedFlows(b *testing.B) {
+	const rate = 100e6 / 8
+	h := newHostsBench(b)
+	free, limited := pairOf(b, rate), pairOf(b, rate)
+	for _, host := range limited {
+		limitFlows(b, host, rate, rate/5)
+	}
+
+	results := map[string][]float64{}
+	for b.Loop() {
+		for _, way := range []struct {
+			metric  string
+			hosts   []*lab.Host
+			options []string
+			steps   int
+		}{
+			{"%-default", limited, nil, 120}, // the search for the number of lanes ends within the first half
+			{"%-clear", limited, []string{"-tls", "never"}, 120},
+			{"%-one-lane", limited, []string{"-lanes", "1"}, 8},
+			{"%-limit", free, []string{"-lanes", "1"}, 20},
+		} {
+			steps := h.together(b, way.hosts, slices.Concat(way.options, h.training("mlp", *batchRows, way.steps))...)
+			share := medianOf(steps[len(steps)/2:], func(s tracedStep) float64 { return s.bytes() / (s.duration() / 1000) / rate })
+			results[way.metric] = append(results[way.metric], 100*share)
+		}
+	}
+	reportMedians(b, results)
+}
+
+// limitFlows lets a host send rate bytes a second, and flowRate on each connection. Connections are told apart by eight
+// bits of their port, without the lowest, which is the same in all ports that Linux gives to connect.
+func limitFlows(b *testing.B, host *lab.Host, rate, flowRate float64) {
+	var script strings.Builder
+	fmt.Fprintln(&script, "qdisc replace dev eth0 root handle 1: htb")
+	fmt.Fprintf(&script, "class add dev eth0 parent 1: classid 1:1 htb rate %.0fbit burst 128k cburst 128k quantum 60000\n", 8*rate)
+	for i := range 256 {
+		class := fmt.Sprintf("1:%x", 256+i)
+		fmt.Fprintf(&script, "class add dev eth0 parent 1:1 classid %s htb rate 8kbit ceil %.0fbit cburst 64k quantum 60000\n", class, 8*flowRate)
+		fmt.Fprintf(&script, "filter add dev eth0 parent 1: protocol ip prio 1 u32 match ip sport %d 0x1fe flowid %s\n", 2*i, class)
+	}
+
+	tc := exec.Command("sh", "-c", "PATH=$PATH:/usr/sbin:/sbin tc -batch -")
+	tc.Stdin = strings.NewReader(script.String())
+	err := host.Do(func() error {
+		if out, err := tc.CombinedOutput(); err != nil {
+			return fmt.Errorf("tc: %w: %s", err, out)
+		}
+		return nil
+	})
+	if err != nil {
+		b.Fatal(err)
 	}
 }
 
@@ -111,6 +195,14 @@ type tracedStep struct {
 type tracedBucket struct{ ready, bytes float64 }
 
 func (s tracedStep) duration() float64 { return s.ended - s.began }
+
+// bytes returns the size of the gradients, which is also what each of two peers sends.
+func (s tracedStep) bytes() (total float64) {
+	for _, bucket := range s.buckets {
+		total += bucket.bytes
+	}
+	return total
+}
 
 // onLink returns the duration of the step if only the link delayed it. Each of two peers sends all bytes of a bucket.
 // Sending has slowed the traced pass, so its times are scaled to those of a step apart.

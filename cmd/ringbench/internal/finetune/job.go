@@ -134,6 +134,8 @@ func (j Job) Check(ways []Way) error {
 		return fmt.Errorf("-codec: the work %s cannot compress under DDP: leave out one of the two", j.Work)
 	case !j.HasLink() && slices.ContainsFunc(ways, Way.isHivemind):
 		return errors.New("-ways: hivemind runs only between two hosts: add -link")
+	case !j.HasLink() && slices.ContainsFunc(ways, func(w Way) bool { return w.Name == Unencrypted.Name }):
+		return errors.New("-ways: clear differs only between hosts: add -link")
 	}
 	return nil
 }
@@ -220,6 +222,11 @@ var StepWays = []Way{
 // OtherJoin is a further way of versus-ddp, for comparing two builds.
 var OtherJoin = Way{Name: "other", Title: "join of the other ringrun", Launcher: OtherRingrun, backend: "join", script: "step.py"}
 
+// Unencrypted is a further way of versus-ddp, which sends as DDP does. For the sharded works it runs the unchanged script.
+// It runs only if it is named.
+var Unencrypted = Way{Name: "clear", Title: "Replica, -tls never", Launcher: Ringrun, backend: "replica", script: "step.py",
+	options: []string{"-tls", "never"}}
+
 // Hivemind is a further way of versus-ddp. It runs only if it is named.
 var Hivemind = Way{Name: "hivemind", Title: "Hivemind", Launcher: NoLauncher, backend: "hivemind", script: "step.py",
 	tuned: true, packages: []string{"hivemind"}}
@@ -246,6 +253,9 @@ func (w Work) Among(ways []Way) []Way {
 // shardedWays returns the ways of unchanged scripts, with titles that do not name DDP.
 func shardedWays(ways []Way) (found []Way) {
 	for _, way := range ways {
+		if way.Name == Unencrypted.Name {
+			way.Title, way.backend, way.script = "DDP, -tls never", "ddp", ""
+		}
 		if way.backend == "ddp" {
 			way.Title = strings.Replace(way.Title, "DDP", "script", 1)
 			found = append(found, way)
