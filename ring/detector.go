@@ -73,9 +73,20 @@ func (r *Ring) gaugeLines(ends []*endpoint) {
 	r.queueing.Store(int64(longest))
 }
 
+// noteBody records the length of the body that the reader turns to, or 0 if it looks for the next frame.
+func (e *endpoint) noteBody(length uint32) {
+	if e.unread.Load() != int32(length) { // a load is cheaper than a store
+		e.unread.Store(int32(length))
+	}
+}
+
 // noteData records that n bytes of a Data frame were read.
 func (e *endpoint) noteData(n int) {
-	if n > 0 && !e.gotData.Load() { // a load is cheaper than a store
+	if n == 0 {
+		return
+	}
+	e.unread.Add(int32(-n))
+	if !e.gotData.Load() {
 		e.gotData.Store(true)
 	}
 }
@@ -119,7 +130,9 @@ func (r *Ring) checkLink(e *endpoint, sending bool) {
 	switch {
 	case does == giveUp:
 		r.abort(e.silenceError())
-	case does == ask:
+	case does == ask && e.unread.Load() == 0:
+		// In the middle of a frame only its rest is a sign of life. An answer would arrive behind that rest, or else hide
+		// that it is lost: removed on the way, or stuck on another connection of the link.
 		e.sendHeartbeat(opAnswer)
 	case e.beats && !e.detector.beats:
 		// The other end always reads, and would have to be stopped for minutes to fill

@@ -82,6 +82,7 @@ type endpoint struct {
 
 	peerQueueing atomic.Int64 // the Ring.queueing that the peer has reported, in ns
 	gotData      atomic.Bool  // bytes of a Data frame were read since the last tick
+	unread       atomic.Int32 // bytes of the current Data frame that the reader has yet to read
 	arrivals     uint32       // Gauge.Arrivals at the last tick; belongs to ring.watch
 }
 
@@ -160,6 +161,7 @@ func (e *endpoint) receive() (Header, error) {
 	if e.hasLeft() {
 		return Header{}, e.leftError()
 	}
+	e.noteBody(0)
 	e.progress.Add(1)
 	defer e.progress.Add(1)
 	for {
@@ -172,6 +174,7 @@ func (e *endpoint) receive() (Header, error) {
 			return Header{}, err
 		}
 		if h.Kind == Data {
+			e.noteBody(h.Length)
 			return h, nil
 		}
 	}
@@ -277,6 +280,7 @@ func (l *Lane) Pollable() bool { return l.next.poll != nil && l.prev.poll != nil
 // Poll is a non-blocking Next. It returns false if no Data frame has arrived.
 func (l *Lane) Poll() (Header, bool, error) {
 	e := l.prev
+	e.noteBody(0)
 	for {
 		h, ok, err := e.poll.Poll()
 		switch {
@@ -289,6 +293,7 @@ func (l *Lane) Poll() (Header, bool, error) {
 			return Header{}, false, err
 		}
 		if h.Kind == Data {
+			e.noteBody(h.Length)
 			return h, true, nil
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -149,5 +150,69 @@ func TestTampering(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A gap forwards bytes, but once it is armed it removes 100 KiB after the next few.
+type gap struct {
+	to    io.Writer
+	armed *atomic.Bool
+	at    int // bytes since then
+}
+
+func (g *gap) Write(b []byte) (int, error) {
+	if !g.armed.Load() {
+		return g.to.Write(b)
+	}
+	const from, to = 2 << 10, 102 << 10
+	clamp := func(position int) int { return min(max(position-g.at, 0), len(b)) }
+	kept := slices.Concat(b[:clamp(from)], b[clamp(to):])
+	g.at += len(b)
+	_, err := g.to.Write(kept)
+	return len(b), err
+}
+
+// If bytes are removed from the last record before a pause, no tag can fail. The ring must break all the same, though the
+// sender is alive and would answer pings.
+//
+// Promise: encryption.
+func TestGapInTheLastRecord(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	ts := group(t, 3, always) // two peers would have a second link, for short frames
+	var armed atomic.Bool
+	between(t, ts[0], ts[1], func(way int, to io.Writer) io.Writer {
+		if way == 1 {
+			return to
+		}
+		return &gap{to: to, armed: &armed}
+	})
+
+	peers := []string{"p0", "p1", "p2"}
+	rings := make([]*ring.Ring, len(peers))
+	errs := make([]error, len(peers))
+	var opening sync.WaitGroup
+	for i, self := range peers {
+		opening.Go(func() {
+			rings[i], errs[i] = ring.Open(t.Context(), ring.Config{Self: self, Peers: peers, Epoch: 1, Transport: ts[i], Load: ring.Load})
+			if errs[i] == nil {
+				t.Cleanup(func() { rings[i].Close() })
+			}
+		})
+	}
+	opening.Wait()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+
+	armed.Store(true)
+	body := make([]byte, 200<<10)
+	go rings[0].Lanes()[0].Send(ring.Header{}, body)
+	lane := rings[1].Lanes()[0]
+	_, err := lane.Next()
+	if err == nil {
+		_, err = io.ReadFull(lane, body)
+	}
+	if !errors.Is(err, ring.ErrBroken) || !strings.Contains(err.Error(), "has been silent") {
+		t.Errorf("error %v, want a broken ring that reports the silence", err)
 	}
 }

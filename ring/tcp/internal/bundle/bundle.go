@@ -217,20 +217,10 @@ func (l *Link) connection(index int) Conn {
 // Connections returns the number of connections over which this end sends, apart from a trial of more.
 func (l *Link) Connections() int { return int(l.out.settled.Load()) }
 
-// heartbeatSegments is more than the heartbeats that a ring sends while it waits for a sign of life.
-const heartbeatSegments = 64
-
 // Gauge implements ring.Gauged.
-func (l *Link) Gauge() ring.Gauge {
+func (l *Link) Gauge() (total ring.Gauge) {
 	conns, _ := l.appendOpen(nil)
-	total := l.first.Gauge()
-
-	// Heartbeats on the first connection must not hide that the one with the next part is dead. Data there does count,
-	// because on a slow line it may be what delays that part.
-	if l.in.current.Load() != nil {
-		total.Arrivals /= heartbeatSegments
-	}
-	for _, c := range conns[1:] {
+	for _, c := range conns {
 		gauge := c.Gauge()
 		total.Arrivals += gauge.Arrivals
 		total.Queueing = max(total.Queueing, gauge.Queueing)

@@ -245,38 +245,6 @@ func TestBrokenConnection(t *testing.T) {
 	}
 }
 
-// While the connection with the next part is silent, heartbeats on the first are not signs of life.
-func TestHeartbeatsHideNoSilence(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var isCut atomic.Bool
-		n := network{rate: func(number int) float64 {
-			if number == 1 && isCut.Load() {
-				return 1
-			}
-			return flowRate
-		}}
-		from, to := n.link(t, Config{Connections: 2})
-		step(t, from, to)
-
-		isCut.Store(true)
-		body := make([]byte, frameBytes)
-		from.Send(data(0, body), body)
-		to.Next()
-		for to.in.current.Load() == nil {
-			to.Read(body)
-		}
-
-		before := to.Gauge()
-		for range 40 { // ten times the heartbeats of one timeout, which is the most that a ring allows
-			from.Send(ring.Header{Kind: ring.Alive}, nil)
-		}
-		time.Sleep(time.Second)
-		if after := to.Gauge(); after != before {
-			t.Errorf("the gauge has changed from %+v to %+v", before, after)
-		}
-	})
-}
-
 // FuzzReceiver sends any frames on three connections. The receiver returns bodies of the lengths that it announces, or fails.
 //
 // Promise: hostile traffic.

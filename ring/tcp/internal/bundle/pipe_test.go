@@ -20,7 +20,6 @@ type line struct {
 	// drained is when the last byte arrives, and busy is the total time that all bytes take.
 	drained time.Time
 	busy    time.Duration
-	carried int
 	ended   bool // the sender has closed
 }
 
@@ -103,7 +102,6 @@ func (e *end) Push(wait bool) (bool, error) {
 	takes := time.Duration(float64(ring.HeaderBytes+len(e.begun.body)) / l.rate() * 1e9)
 	l.drained = began.Add(takes)
 	l.busy += takes
-	l.carried += len(e.begun.body)
 	l.frames = append(l.frames, timedFrame{frame{e.begun.header, append([]byte(nil), e.begun.body...)}, began, l.drained})
 	e.signal()
 	return true, nil
@@ -185,17 +183,7 @@ func (e *end) Backlog() (int, time.Duration) {
 	return e.out.backlog(time.Now()), e.out.busy - max(0, time.Until(e.out.drained))
 }
 
-// Gauge counts the frames that have arrived and were not polled.
-func (e *end) Gauge() (g ring.Gauge) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for _, f := range e.in.frames {
-		if !f.arrives.After(time.Now()) {
-			g.Arrivals++
-		}
-	}
-	return g
-}
+func (e *end) Gauge() ring.Gauge { return ring.Gauge{} }
 
 func (e *end) Close() error {
 	e.mu.Lock()
