@@ -57,7 +57,7 @@ func (t *Transport) bundled(first ring.Link, origin peerConn, e ring.Edge, diale
 		RTT:         path.rtt,
 		Parallel:    runtime.GOMAXPROCS(0) > busyProcessors,
 	}
-	if remote, ok := origin.RemoteAddr().(*net.TCPAddr); ok && !onThisHost(remote.IP) {
+	if remote, ok := origin.RemoteAddr().(*net.TCPAddr); ok && dialer && !onThisHost(remote.IP) {
 		memory, _ := t.searches.LoadOrStore(remote.IP.String(), new(bundle.Memory))
 		cfg.Memory = memory.(*bundle.Memory)
 	} else {

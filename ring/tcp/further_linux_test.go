@@ -5,10 +5,12 @@ package tcp
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
@@ -55,12 +57,7 @@ func deliver(t *testing.T, from, to ring.Link, body []byte) {
 	sent := make(chan error, 1)
 	go func() { sent <- from.Send(ring.Header{Kind: ring.Data, Length: uint32(len(body))}, body) }()
 
-	// An end that cannot have further connections passes the request for them on, as a heartbeat.
-	h, err := to.Next()
-	for err == nil && h.Kind == ring.Alive {
-		h, err = to.Next()
-	}
-	if err != nil {
+	if _, err := to.Next(); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(to); err != nil || !bytes.Equal(got, body) {
@@ -101,16 +98,30 @@ func TestFurtherConnections(t *testing.T) {
 	}
 }
 
-// A link to a peer on another system than Linux works, with one connection.
+// A ring with a peer on another system than Linux works, with one connection for each link.
 func TestOneEndHasNoFurtherConnections(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, several)
 	ts[1].plain = true
-	from, to := join(t, ts[0], ts[1])
-	for range 20 {
-		deliver(t, from, to, make([]byte, 512<<10))
+	rings := openRings(t, ts, time.Minute)
+
+	body := make([]byte, 100<<10)
+	for range 5 {
+		sent := make(chan error, 1)
+		go func() { sent <- rings[0].Lanes()[0].Send(ring.Header{}, body) }()
+		lane := rings[1].Lanes()[0]
+		_, err := lane.Next()
+		if err == nil {
+			_, err = io.ReadFull(lane, body)
+		}
+		if err := errors.Join(err, <-sent); err != nil {
+			t.Fatal(err)
+		}
 	}
 	if got := ts[0].Connections(); len(got) > 0 {
 		t.Errorf("connections %v, want one", got)
+	}
+	if heard := rings[1].Heard(); len(heard) > 0 {
+		t.Errorf("the request for connections was taken for the status %v", heard)
 	}
 }

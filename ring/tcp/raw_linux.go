@@ -247,11 +247,11 @@ func (l *rawLink) Backlog() (bytes int, busy time.Duration) {
 		return 0, 0
 	}
 
-	bytes, _ = unix.IoctlGetInt(l.fd, unix.SIOCOUTQ) // after a failure, the shares are merely uneven
+	queued, _ := unix.IoctlGetUint32(l.fd, unix.SIOCOUTQ) // after a failure, the shares are merely uneven
 	if info, err := unix.GetsockoptTCPInfo(l.fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 		busy = time.Duration(info.Busy_time-info.Rwnd_limited) * time.Microsecond
 	}
-	return bytes, busy
+	return int(queued), busy
 }
 
 // Gauge implements ring.Gauged with the kernel's counters, which include segments that wait behind a lost one.

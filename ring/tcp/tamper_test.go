@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/internal/keys"
@@ -186,23 +187,7 @@ func TestGapInTheLastRecord(t *testing.T) {
 		}
 		return &gap{to: to, armed: &armed}
 	})
-
-	peers := []string{"p0", "p1", "p2"}
-	rings := make([]*ring.Ring, len(peers))
-	errs := make([]error, len(peers))
-	var opening sync.WaitGroup
-	for i, self := range peers {
-		opening.Go(func() {
-			rings[i], errs[i] = ring.Open(t.Context(), ring.Config{Self: self, Peers: peers, Epoch: 1, Transport: ts[i], Load: ring.Load})
-			if errs[i] == nil {
-				t.Cleanup(func() { rings[i].Close() })
-			}
-		})
-	}
-	opening.Wait()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
+	rings := openRings(t, ts, time.Second)
 
 	armed.Store(true)
 	body := make([]byte, 200<<10)
@@ -215,4 +200,30 @@ func TestGapInTheLastRecord(t *testing.T) {
 	if !errors.Is(err, ring.ErrBroken) || !strings.Contains(err.Error(), "has been silent") {
 		t.Errorf("error %v, want a broken ring that reports the silence", err)
 	}
+}
+
+// openRings opens a ring of all transports, which is closed with the test.
+func openRings(t *testing.T, ts []*Transport, silence time.Duration) []*ring.Ring {
+	t.Helper()
+	var peers []string
+	for _, tr := range ts {
+		peers = append(peers, tr.cfg.ID)
+	}
+
+	rings := make([]*ring.Ring, len(ts))
+	errs := make([]error, len(ts))
+	var opening sync.WaitGroup
+	for i, tr := range ts {
+		opening.Go(func() {
+			cfg := ring.Config{Self: peers[i], Peers: peers, Epoch: 1, Transport: tr, Silence: silence, Load: ring.Load}
+			if rings[i], errs[i] = ring.Open(t.Context(), cfg); errs[i] == nil {
+				t.Cleanup(func() { rings[i].Close() })
+			}
+		})
+	}
+	opening.Wait()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+	return rings
 }

@@ -58,7 +58,7 @@ type Config struct {
 	Bind       string                              // host:port to listen on; default 127.0.0.1:0
 	Resolve    func(peer string) ([]string, error) // the addresses of a peer; all are tried at once
 	FrameBytes int                                 // default 512 KiB
-	Lanes      int                                 // default 1
+	Lanes      int                                 // Limits().Lanes, each with links of its own; default 1. See also Connections
 	// Connections is the number of TCP connections among which a link that this peer dials divides its large frames, at
 	// most 64. By default it tries which number is fastest, and uses one within a host. A link that another peer relays
 	// has one connection, and so has a link with an end on a system other than Linux.

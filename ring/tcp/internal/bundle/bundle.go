@@ -17,13 +17,15 @@
 // The first connection carries all headers, all small frames, and everything in the opposite direction. On it the
 // dialer sends two kinds of Alive frames that users of the link never see:
 //
-//	Op        Count                                  Offset
-//	opResize  the number of connections from now on  –
-//	opSplit   bit i: connection i has a part         the length of the whole body
+//	opResize  Seq is the number of connections from now on.
+//	opSplit   Count has bit i set if connection i has a part, and Offset is the length of the whole body.
 //
 // After opResize both ends close the last connections, or open more. The acceptor confirms each new one with an Alive
 // frame on it, and the dialer uses it only after that. So a connection that fails to open costs only speed. Once it is
 // in use, its failure is that of the link.
+//
+// An acceptor whose link is not of this package passes opResize on to its ring, which takes it for a heartbeat. That is why
+// the frame has the epoch of the ring, and nothing in the fields of a heartbeat.
 //
 // opSplit is followed by the frame itself, with only the first part of its body, which may be empty. The other parts are
 // one Data frame each, in the order of their connections.

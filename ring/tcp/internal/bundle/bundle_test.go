@@ -249,7 +249,7 @@ func TestBrokenConnection(t *testing.T) {
 //
 // Promise: hostile traffic.
 func FuzzReceiver(f *testing.F) {
-	// Each frame is six bytes: its connection, kind, Op, Count, and two bytes for both Offset and Length.
+	// Each frame is six bytes: its connection, kind, Op, one for both Seq and Count, and two bytes for both Offset and Length.
 	const alive, body = byte(ring.Alive), byte(ring.Data)
 	f.Add([]byte{0, alive, opSplit, 0b110, 0, 30, 0, body, 0, 0, 0, 10, 1, body, 0, 0, 0, 15, 2, body, 0, 0, 0, 5})
 	f.Add([]byte{0, alive, opSplit, 0b010, 0, 30, 0, body, 0, 0, 0, 0, 1, body, 0, 0, 0, 31})
@@ -267,7 +267,7 @@ func FuzzReceiver(f *testing.F) {
 
 			for ; len(script) >= 6; script = script[6:] {
 				size := binary.BigEndian.Uint16(script[4:])
-				h := ring.Header{Kind: ring.Kind(script[1]), Op: script[2], Count: uint64(script[3]), Offset: uint64(size), Length: uint32(size)}
+				h := ring.Header{Kind: ring.Kind(script[1]), Op: script[2], Seq: uint32(script[3]), Count: uint64(script[3]), Offset: uint64(size), Length: uint32(size)}
 				n.pipe(int(script[0] % 3))[0].Send(h, make([]byte, size))
 			}
 			for number := range 3 {

@@ -96,10 +96,10 @@ func (l *Link) Poll() (ring.Header, bool, error) {
 			return ring.Header{}, false, fmt.Errorf("%w: it has accepted the link, and yet divides its frames", errProtocol)
 		case h.Op == opSplit:
 			r.split = h
-		case h.Count < 1 || h.Count > MaxConnections:
-			return ring.Header{}, false, fmt.Errorf("%w: it asks for %d connections, expected 1 to %d", errProtocol, h.Count, MaxConnections)
+		case h.Seq < 1 || h.Seq > MaxConnections:
+			return ring.Header{}, false, fmt.Errorf("%w: it asks for %d connections, expected 1 to %d", errProtocol, h.Seq, MaxConnections)
 		default:
-			l.resize(int(h.Count))
+			l.resize(int(h.Seq))
 		}
 	}
 }

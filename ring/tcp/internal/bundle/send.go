@@ -75,7 +75,7 @@ func (l *Link) Begin(h ring.Header, body []byte) {
 	s.began = time.Now()
 	if count := s.search.connections(); count != s.announced {
 		s.announced = count
-		s.queue = append(s.queue, frame{header: ring.Header{Kind: ring.Alive, Op: opResize, Count: uint64(count)}})
+		s.queue = append(s.queue, frame{header: ring.Header{Kind: ring.Alive, Op: opResize, Epoch: h.Epoch, Seq: uint32(count)}})
 		l.resize(count)
 		s.conns = s.conns[:min(len(s.conns), count)]
 		s.flows = s.flows[:len(s.conns)]
