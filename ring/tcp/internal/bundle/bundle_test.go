@@ -55,7 +55,7 @@ func step(t *testing.T, from, to *Link) time.Duration {
 	}
 
 	took := time.Since(began)
-	time.Sleep(100 * time.Millisecond) // the next pass
+	time.Sleep(100 * time.Millisecond) // the next pass, in virtual time: the search must not count such pauses
 	return took
 }
 
