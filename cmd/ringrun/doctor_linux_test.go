@@ -183,7 +183,8 @@ func TestOnlyThePortsAreOpen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := s.ringrun("-H", "a,b", "-port", "7946", "-lanes", "3", trainerProg(t), "-length", "100000")
+	// On a busy machine the hosts seem far apart. Without a codec the zeros would then be packed into frames too small to divide.
+	l := s.ringrun("-H", "a,b", "-port", "7946", "-lanes", "3", "-codec", "half", trainerProg(t), "-length", "100000")
 	const lanes, lastStep = "lanes (TCP connections): 3 from p0", 501
 	for step, status := 11, ""; !strings.Contains(status, lanes); step += 10 {
 		if step > lastStep {
