@@ -249,6 +249,7 @@ type hooks struct {
 	trial        string         // the directory of a run of ringrun check; see trials.go
 	forceReserve bool           // put peers in reserve even where steps get no faster
 
+	costs   *allreduce.Costs                                                                     // measured on each new set of routes
 	wrap    func(self string, links ring.Transport) ring.Transport                               // none
 	measure func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) // Comm.Ways
 }
@@ -356,6 +357,9 @@ func (c Config) withDefaults() Config {
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)
 	m.Least = cmp.Or(m.Least, c.MinSize)
 	m.ExpectTimeout = cmp.Or(m.ExpectTimeout, quietTime(time.Since(processBegan)+c.partner.lead(), m.JoinWait))
+	if m.Sockets != nil {
+		c.simulateHost()
+	}
 	if c.load == nil {
 		c.load = ring.Load
 	}
@@ -374,6 +378,16 @@ func (c Config) withDefaults() Config {
 		c.Report = io.Discard
 	}
 	return c
+}
+
+// simulateHost keeps this machine out of a run in virtual time, where computing takes no time.
+func (c *Config) simulateHost() {
+	address, _, _ := net.SplitHostPort(c.Membership.Bind)
+	c.Host = cmp.Or(c.Host, address)
+	c.costs = wideAreaCosts()
+	if c.load == nil {
+		c.load = func() float64 { return 0 }
+	}
 }
 
 func (c Config) validate() error {

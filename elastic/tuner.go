@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
 	"github.com/ringrun/ringrun/allreduce/compress"
@@ -16,7 +18,6 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/stats"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
-	"go.uber.org/zap"
 )
 
 // This file opens the ring of a new view and tunes it, for the rendezvous (rendezvous.go) and before training
@@ -109,7 +110,7 @@ func (r *rendezvous) tune(ctx context.Context, gen *generation) error {
 	ways := r.views.session.RouteKey(gen.view)
 	known := r.tuning.costs
 	if r.tuning.routes != ways {
-		known = nil
+		known = r.cfg.costs
 	}
 	guessed := known == nil && (gen.urgent || r.tuning.isTooSlow)
 	if guessed {

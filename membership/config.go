@@ -16,11 +16,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"github.com/ringrun/ringrun/membership/settings"
-	"go.uber.org/zap"
 )
 
 // The configuration of a peer: Config, its flags and environment variables, and FromEnv, which also
@@ -128,7 +129,9 @@ type Config struct {
 	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s).
 	RelayRate int
 
-	host host // nil: this machine
+	// Sockets, if set, replaces the network of this machine. It is for tests in virtual time.
+	Sockets Sockets
+
 	search
 }
 

@@ -11,9 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/memnet"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // Peers at home when the one that can be dialed goes and comes back, and hosts that change their address.
@@ -123,7 +124,7 @@ func (w *world) tunnelWorks(n *Node, peer string) {
 // find looks for the run at the cloud's address, and starts a node there if it is found.
 func (w *world) find(id string, view uint64, dead ...string) *Node {
 	w.Helper()
-	cfg := Config{ID: id, Bind: "203.0.113.1:7946", host: w.net.Host("203.0.113.1", ""), Reach: w.reach}
+	cfg := Config{ID: id, Bind: "203.0.113.1:7946", Sockets: w.net.Host("203.0.113.1", ""), Reach: w.reach}
 	ctx, cancel := context.WithTimeout(w.ctx, 2500*time.Millisecond)
 	defer cancel()
 	finder := w.config(cfg)
@@ -259,7 +260,7 @@ func TestFind(t *testing.T) {
 		other := w.public("other", "203.0.113.2")
 		for _, want := range []string{"", other.Addr()} {
 			ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
-			cfg := w.config(Config{Bind: "203.0.113.1:7946", host: w.net.Host("203.0.113.1", ""), Join: strings.Fields("203.0.113.3:7946 " + want)})
+			cfg := w.config(Config{Bind: "203.0.113.1:7946", Sockets: w.net.Host("203.0.113.1", ""), Join: strings.Fields("203.0.113.3:7946 " + want)})
 			if addr, err := Find(ctx, cfg, 0, nil); addr != want || err != nil {
 				w.Errorf("%q, %v; want %q", addr, err, want)
 			}
@@ -273,12 +274,12 @@ func TestSecondGroupIsNoticed(t *testing.T) {
 	inMemory(t, func(w *world) {
 		core, logs := observer.New(zap.WarnLevel)
 		cloud := w.public("cloud", "203.0.113.1")
-		home := w.start(Config{ID: "home", Bind: "192.168.1.2:7946", host: w.net.Host("192.168.1.2", "203.0.113.11"), Logger: zap.New(core)}, cloud)
+		home := w.start(Config{ID: "home", Bind: "192.168.1.2:7946", Sockets: w.net.Host("192.168.1.2", "203.0.113.11"), Logger: zap.New(core)}, cloud)
 		w.see(2, cloud, home)
 		time.Sleep(time.Second) // the cloud has said that it counts on the home
 		cloud.Close()
 		v := w.see(1, home)
-		w.start(Config{ID: "anew", Bind: "203.0.113.1:7946", host: w.net.Host("203.0.113.1", ""), Logger: zap.New(core)})
+		w.start(Config{ID: "anew", Bind: "203.0.113.1:7946", Sockets: w.net.Host("203.0.113.1", ""), Logger: zap.New(core)})
 		w.stays(home, v, time.Minute)
 		for _, want := range []string{"another run listens at 203.0.113.1:7946", "home connects from an earlier run"} {
 			if n := logs.FilterMessageSnippet(want).Len(); n != 1 {
@@ -296,7 +297,7 @@ func TestDialableMoves(t *testing.T) {
 	inMemory(t, func(w *world) {
 		a := w.public("a", "203.0.113.1")
 		host, moved := w.net.Host("203.0.113.2", ""), make(chan Notice, 2)
-		b := w.start(Config{ID: "b", Bind: "203.0.113.2:7946", host: host, Notice: func(n Notice) {
+		b := w.start(Config{ID: "b", Bind: "203.0.113.2:7946", Sockets: host, Notice: func(n Notice) {
 			if n.What == Moved {
 				moved <- n
 			}
@@ -316,7 +317,7 @@ func TestDialableMoves(t *testing.T) {
 			w.Fatal(err)
 		}
 		w.apart.Store(false)
-		again := w.start(Config{ID: "b2", Bind: b.Bound(w.ctx).String(), host: host, Join: b.Others()})
+		again := w.start(Config{ID: "b2", Bind: b.Bound(w.ctx).String(), Sockets: host, Join: b.Others()})
 		if w.see(2, again); again.Addr() != "203.0.113.22:7946" {
 			w.Errorf("it is back at %s", again.Addr())
 		}
@@ -330,7 +331,7 @@ func TestFirewallInSubnet(t *testing.T) {
 		nodes := []*Node{third}
 		for _, ends := range [][2]string{{"203.0.113.1", "203.0.113.2"}, {"203.0.113.2", "203.0.113.1"}} {
 			host := walled{w.net.Host(ends[0], ""), ends[1] + ":"}
-			nodes = append(nodes, w.start(Config{Bind: ends[0] + ":7946", host: host}, third))
+			nodes = append(nodes, w.start(Config{Bind: ends[0] + ":7946", Sockets: host}, third))
 			w.see(len(nodes), nodes...)
 		}
 		w.all(nil, nodes...)

@@ -8,10 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
-	"go.uber.org/zap"
 )
 
 // What a peer does when its host loses the address that it listens at, as by DHCP, in another Wi-Fi
@@ -161,13 +162,13 @@ func (n *Node) Bound(ctx context.Context) netip.AddrPort {
 	return p.own.successor(ctx)
 }
 
-// Has implements host. It takes one request to the system, where Addrs takes one for each interface.
+// Has implements [Sockets]. It takes one request to the system, where Addrs takes one for each interface.
 func (machine) Has(ip netip.Addr) bool {
 	all, err := relay.HostAddrs()
 	return err != nil || slices.Contains(all, ip)
 }
 
-// Addrs implements host.
+// Addrs implements [Sockets].
 func (machine) Addrs() map[netip.Addr]string {
 	all := make(map[netip.Addr]string)
 	devices, _ := net.Interfaces() // after an error there are none

@@ -9,20 +9,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/memnet"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // public starts a node that everybody can dial.
 func (w *world) public(id, addr string, through ...*Node) *Node {
 	w.Helper()
-	return w.start(Config{ID: id, Bind: addr + ":7946", host: w.net.Host(addr, ""), Reach: w.reach}, through...)
+	return w.start(Config{ID: id, Bind: addr + ":7946", Sockets: w.net.Host(addr, ""), Reach: w.reach}, through...)
 }
 
 // hidden starts a node behind a router. All of them have the same private address.
 func (w *world) hidden(id, router string, through ...*Node) (*Node, *memnet.Host) {
 	w.Helper()
 	host := w.net.Host("192.168.1.2", router)
-	n := w.start(Config{ID: id, Bind: "192.168.1.2:7946", host: host, Reach: w.reach}, through...)
+	n := w.start(Config{ID: id, Bind: "192.168.1.2:7946", Sockets: host, Reach: w.reach}, through...)
 	if !OnlyDialsOut(n.Addr()) {
 		w.Fatalf("%s goes by %s, though nobody can dial it", id, n.Addr())
 	}
@@ -227,7 +227,7 @@ func TestAtHome(t *testing.T) {
 	inMemory(t, func(w *world) {
 		tower := w.public("tower", "203.0.113.1")
 		kitchen, _ := w.hidden("kitchen", "203.0.113.11", tower)
-		attic := w.start(Config{ID: "attic", Bind: "192.168.1.3:7946", host: w.net.Host("192.168.1.3", "203.0.113.11"), Reach: w.reach}, tower)
+		attic := w.start(Config{ID: "attic", Bind: "192.168.1.3:7946", Sockets: w.net.Host("192.168.1.3", "203.0.113.11"), Reach: w.reach}, tower)
 		w.see(3, tower, kitchen, attic)
 		w.all([][2]*Node{{kitchen, attic}, {attic, kitchen}}, tower, kitchen, attic)
 		tower.Close()
@@ -266,9 +266,9 @@ func TestMoves(t *testing.T) {
 // Promise: reachability.
 func TestForwarded(t *testing.T) {
 	inMemory(t, func(w *world) {
-		cloud := w.start(Config{ID: "cloud", Bind: "192.168.1.2:7946", host: w.net.Host("192.168.1.2", "203.0.113.1").Forward(), Reach: w.reach})
-		office := w.start(Config{ID: "office", Bind: "203.0.113.2:7946", host: w.net.Host("203.0.113.2", ""), Reach: w.reach, Join: []string{"203.0.113.1:7946"}})
-		cottage := w.start(Config{ID: "cottage", Bind: "192.168.1.2:7946", host: w.net.Host("192.168.1.2", "203.0.113.11"), Reach: w.reach, Join: []string{"203.0.113.1:7946"}})
+		cloud := w.start(Config{ID: "cloud", Bind: "192.168.1.2:7946", Sockets: w.net.Host("192.168.1.2", "203.0.113.1").Forward(), Reach: w.reach})
+		office := w.start(Config{ID: "office", Bind: "203.0.113.2:7946", Sockets: w.net.Host("203.0.113.2", ""), Reach: w.reach, Join: []string{"203.0.113.1:7946"}})
+		cottage := w.start(Config{ID: "cottage", Bind: "192.168.1.2:7946", Sockets: w.net.Host("192.168.1.2", "203.0.113.11"), Reach: w.reach, Join: []string{"203.0.113.1:7946"}})
 		tower := w.public("tower", "203.0.113.3", office)
 		w.see(4, cloud, office, cottage, tower)
 		w.all([][2]*Node{{tower, cloud}, {cloud, tower}, {office, cloud}}, cloud, office, cottage, tower)

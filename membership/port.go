@@ -13,11 +13,12 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"github.com/ringrun/ringrun/membership/strangers"
-	"go.uber.org/zap"
 )
 
 // A port is a peer's only network endpoint, a TCP listener and a UDP socket with the same port
@@ -27,7 +28,7 @@ import (
 //
 // A peer holds its port for its whole life, so a refused connection proves that the peer is dead.
 type port struct {
-	host
+	Sockets
 	self     *hello.Identity
 	log      *zap.Logger
 	listener net.Listener                   // the first
@@ -63,8 +64,8 @@ const (
 	udpBufferBytes = 1 << 20
 )
 
-// A host provides a peer's sockets: those of this machine, or in-memory ones in tests.
-type host interface {
+// Sockets is the network as one peer sees it; see Config.Sockets.
+type Sockets interface {
 	// Listen listens by TCP and UDP, at one port.
 	Listen(addr string) (net.Listener, net.PacketConn, error)
 	// Dial opens a connection. If nobody listens there, the error wraps syscall.ECONNREFUSED.
@@ -79,15 +80,15 @@ var _ memberlist.NodeAwareTransport = (*port)(nil)
 
 // listen binds the port and begins to serve it.
 func listen(cfg Config) (*port, error) {
-	if cfg.host == nil {
-		cfg.host = machine{}
+	if cfg.Sockets == nil {
+		cfg.Sockets = machine{}
 	}
-	l, s, err := cfg.host.Listen(cfg.Bind)
+	l, s, err := cfg.Sockets.Listen(cfg.Bind)
 	if err != nil {
 		return nil, err
 	}
 	p := &port{
-		host: cfg.host, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l,
+		Sockets: cfg.Sockets, self: hello.New(cfg.Run, cfg.ID, cfg.Secret), log: cfg.Logger, listener: l,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), slots: make(chan struct{}, maxStreams),
 	}
 	p.self.SetEarlier(cfg.earlier)
@@ -320,12 +321,12 @@ func (p *port) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 // A machine is the host that this process runs on.
 type machine struct{}
 
-// Dial implements host.
+// Dial implements [Sockets].
 func (machine) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return hello.DialTCP(ctx, addr)
 }
 
-// Listen implements host. With port 0 it retries, since the free TCP port may be taken for UDP.
+// Listen implements [Sockets]. With port 0 it retries, since the free TCP port may be taken for UDP.
 func (machine) Listen(addr string) (net.Listener, net.PacketConn, error) {
 	tcp, err := net.ResolveTCPAddr("tcp", addr)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/memnet"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 const (
@@ -31,7 +31,7 @@ type world struct {
 	ctx context.Context
 	net memnet.Net
 	// host is that of nodes for which nothing else is said.
-	host  host
+	host  Sockets
 	apart atomic.Bool // nobody reaches anybody, as nat_test.go has it
 }
 
@@ -63,8 +63,8 @@ func (w *world) config(cfg Config, through ...*Node) Config {
 	if cfg.Secret == nil {
 		cfg.Secret = []byte(testSecret)
 	}
-	if cfg.host == nil {
-		cfg.host = w.host
+	if cfg.Sockets == nil {
+		cfg.Sockets = w.host
 	}
 	for _, n := range through {
 		cfg.Join = append(cfg.Join, n.Addr())

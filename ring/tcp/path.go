@@ -3,6 +3,7 @@ package tcp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"time"
 
@@ -100,7 +101,11 @@ func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, ba
 	var all []route
 	for _, addr := range addrs {
 		all = append(all, func(ctx context.Context) (peerConn, error) {
-			c, err := t.listener.Connect(ctx, "tcp", addr, e, back)
+			conn, err := t.cfg.dial(ctx, addr)
+			if err != nil {
+				return peerConn{}, fmt.Errorf("tcp: %w", err)
+			}
+			c, err := t.listener.Introduce(ctx, conn, addr, e, back)
 			return peerConn{c, true, Path{Addr: addr, Back: back}}, err
 		})
 	}

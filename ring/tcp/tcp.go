@@ -43,7 +43,7 @@ func Listen(cfg Config) (*Transport, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	ln, err := net.Listen("tcp", cfg.Bind)
+	ln, err := cfg.listen()
 	if err != nil {
 		return nil, fmt.Errorf("tcp: bind %s: %w", cfg.Bind, err)
 	}
@@ -77,6 +77,28 @@ type Config struct {
 	// Verify, if set, refuses an encrypted link unless the certificate that TLS has accepted is that of the peer.
 	Verify  func(peer string, c *x509.Certificate) error
 	Refused func(line string) // gets a log line about refused connections, at most one a minute; optional
+
+	// Sockets, if set, replaces the network of this machine, like the field of membership.Config. It is for tests in
+	// virtual time.
+	Sockets interface {
+		Listen(addr string) (net.Listener, net.PacketConn, error)
+		Dial(ctx context.Context, addr string) (net.Conn, error)
+	}
+}
+
+func (c *Config) listen() (net.Listener, error) {
+	if c.Sockets == nil {
+		return net.Listen("tcp", c.Bind)
+	}
+	ln, _, err := c.Sockets.Listen(c.Bind)
+	return ln, err
+}
+
+func (c *Config) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if c.Sockets == nil {
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	}
+	return c.Sockets.Dial(ctx, addr)
 }
 
 func (c *Config) validate() error {

@@ -78,7 +78,9 @@ func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 	}
 	t.node, t.rtc = n, rtc
 	t.tcp.Serve(ln)
-	n.UseTunnels(t.openTunnel)
+	if rtc != nil {
+		n.UseTunnels(t.openTunnel)
+	}
 	return nil
 }
 
@@ -86,7 +88,7 @@ func (t *linkRouter) attach(n network, rtc ring.Transport) error {
 // are larger. The transport "rtc" has a WebRTC connection for each link, unless no peer can be dialed: then
 // none may serve as a STUN server, and the tunnels are the only way.
 func (t *linkRouter) forPeers(peers map[string]meta, own meta) ring.Transport {
-	if t.prefersRTC && !t.book.allOutwards() {
+	if t.prefersRTC && t.rtc != nil && !t.book.allOutwards() {
 		return t.rtc
 	}
 	for _, m := range peers {

@@ -151,6 +151,7 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 		Privacy:     cfg.privacy(),
 		Verify:      book.verify,
 		Connections: cfg.Lanes,
+		Sockets:     cfg.Membership.Sockets,
 		Foreign: func(peer string) []byte {
 			if membership.GuestOf(peer) == membership.GuestOf(cfg.Membership.ID) {
 				return nil
@@ -170,6 +171,10 @@ func listenTCP(cfg Config, book *addressBook, m *meta, around *linkRouter) (*tcp
 }
 
 func listenSHM(cfg Config, book *addressBook, m *meta, arena *shm.Arena) (*shm.Transport, error) {
+	if cfg.Membership.Sockets != nil {
+		return nil, errors.New("elastic: a simulated host has no shared memory")
+	}
+
 	own, _ := membership.LinkKeys(cfg.Membership.Secret, cfg.Membership.Run)
 	t, err := shm.Listen(shm.Config{
 		ID:      cfg.Membership.ID,
@@ -222,7 +227,11 @@ func advertised(m membership.Config, bound string) string {
 	return net.JoinHostPort(hostOf(m.Advertise), port)
 }
 
-func connectRTC(cfg Config, n *membership.Node) (*rtc.Transport, error) {
+// connectRTC returns nil on a simulated host, since WebRTC would open sockets of this machine.
+func connectRTC(cfg Config, n *membership.Node) (ring.Transport, error) {
+	if cfg.Membership.Sockets != nil {
+		return nil, nil
+	}
 	return rtc.New(rtc.Config{
 		ID: n.ID(), Signal: signals{n}, Logger: cfg.Logger, Servers: cfg.Servers, Find: n.STUN,
 		Local: func() netip.Addr { return n.Bound(context.Background()).Addr() },

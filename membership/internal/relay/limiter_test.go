@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/memnet"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // What goes by in a long time is the rate, whatever the pieces; a little goes by at once.

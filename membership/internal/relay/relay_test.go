@@ -10,10 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/hello"
-	"github.com/ringrun/ringrun/membership/internal/memnet"
-	"go.uber.org/zap"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // A group has peers in memory, who hear at once what one of them tells by gossip.
