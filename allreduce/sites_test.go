@@ -274,22 +274,3 @@ func TestSitesBits(t *testing.T) {
 		}
 	}
 }
-
-// TestSitesTimes prints how long all-reduces take in networks of several kinds; with -v.
-func TestSitesTimes(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	if !testing.Verbose() {
-		t.Skip("nothing to check")
-	}
-	for _, line := range []struct{ mbit, ms int }{{50, 60}, {10, 20}, {200, 150}} {
-		for _, of := range []string{"abcabcabc", "aaabbbccc", "aabbbbb", "abcd"} {
-			for _, size := range []int{400 << 10, 4 << 20} {
-				p := places{of: of, rate: float64(line.mbit) * 1e6 / 8, rtt: time.Duration(line.ms) * time.Millisecond}
-				ring, _ := p.takes(t, allreduce.Config{}, size, nil)
-				usual, _ := p.takes(t, allreduce.Config{Pack: new(codec.Zstd)}, size, bySites)
-				int8, _ := p.takes(t, allreduce.Config{Codec: codec.Int8{}}, size, bySites)
-				t.Logf("%s, %d Mbit/s, %d ms, %d KB: ring %.3fs, default %.3fs, int8 %.3fs", of, line.mbit, line.ms, size>>10, ring.Seconds(), usual.Seconds(), int8.Seconds())
-			}
-		}
-	}
-}

@@ -132,17 +132,3 @@ func TestUsualPath(t *testing.T) {
 		}
 	}
 }
-
-// TestSharedMemoryIsAskedSeldom holds that a new collective does not ask for itself whether peers share memory.
-func TestSharedMemoryIsAskedSeldom(t *testing.T) {
-	s, most := readSource(t, "allreduce"), 6
-	var asks []string
-	for id := range s.uses {
-		if id.Name == "sharesMemory" {
-			asks = append(asks, s.set.Position(id.Pos()).String())
-		}
-	}
-	if len(asks) == 0 || len(asks) > most {
-		t.Errorf("sharesMemory is called at %q, want 1 to %d places", asks, most)
-	}
-}

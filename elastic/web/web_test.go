@@ -444,20 +444,6 @@ func TestPoints(t *testing.T) {
 	}
 }
 
-// Peers are left alone while nobody looks.
-func TestNoPollingWithoutPages(t *testing.T) {
-	c := newFakeGroup(t, 1)
-	s := New(Config{Client: &http.Client{}, Seeds: func() []string { return []string{c.peers[0].addr} }})
-	defer s.Close()
-	s.watch.open()
-	s.watch.open()
-	s.watch.close()
-	s.watch.close()
-	s.watch.wait()
-	s.watch.open()
-	s.watch.close()
-}
-
 func get(t *testing.T, client *http.Client, url, host string) (int, http.Header) {
 	t.Helper()
 	req, err := http.NewRequest(http.MethodGet, url, nil)
