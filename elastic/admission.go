@@ -148,9 +148,6 @@ func (c *common) differs(m *member) error {
 func (c *common) otherOption(m *member, flags ...string) error {
 	for _, row := range m.cfg.Settings().Only(flags...) {
 		want := row.Default
-		if row.Flag == "robust" { // Alike omits a default, and that of 01b817e was another
-			want = cmp.Or(c.Robust, want)
-		}
 		if i := slices.IndexFunc(c.Alike, func(s string) bool { return strings.HasPrefix(s, row.Env+"=") }); i >= 0 {
 			want = strings.TrimPrefix(c.Alike[i], row.Env+"=")
 		}

@@ -94,7 +94,6 @@ func (a *auditing) isOn() bool { return a.m.cfg.Audit != "" }
 
 func (a *auditing) fillStatus(_ *generation, s *status) {
 	s.Audit = a.m.cfg.Audit
-	s.KeepsStep = true
 }
 
 func (a *auditing) afterSync(_ context.Context, gen *generation, all []status, _ bool) error {
@@ -120,7 +119,7 @@ func (a *auditing) attend(ctx context.Context, gen *generation, all []status) er
 			delete(lacks, s.Audit)
 		}
 	}
-	if len(lacks) == 0 || slices.ContainsFunc(all, func(s status) bool { return !s.KeepsStep }) {
+	if len(lacks) == 0 {
 		return nil
 	}
 

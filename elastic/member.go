@@ -474,7 +474,6 @@ func (m *member) status(gen *generation) (status, error) {
 		f.fillStatus(gen, &s)
 	}
 
-	s.Anchors = true
 	if len(gen.view.Peers) == 1 && s.WasShared { // the last survivor has no state to compare its own with
 		return s, nil
 	}

@@ -54,7 +54,6 @@ func decide(all []status) (plan, error) {
 	}, KeepsGradient: make([]bool, len(all))}
 	for r, s := range all {
 		p.ViaRing = p.ViaRing || s.ViaRing
-		p.OldBuild = p.OldBuild || !s.Anchors
 		p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum
 		p.KeepsGradient[r] = s.HasGradient && s.HasState && !p.Needs[r]
 	}

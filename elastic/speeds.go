@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce/codec"
@@ -31,9 +30,8 @@ type speeds struct {
 	own       int64         // this peer's ns per shard, as all peers estimate it
 	last      []stats.Speed // by rank; nil if the last reports had none
 
-	account         stats.Account // of the steps since the last compareAlone
-	alone           shares.Alone
-	allKeepAccounts bool // the builds of all peers add their accounts to the reports
+	account stats.Account // of the steps since the last compareAlone
+	alone   shares.Alone
 }
 
 const speedTime = 400 * time.Millisecond // from one exchange of speeds to the next
@@ -42,7 +40,6 @@ func (s *speeds) attach(m *member) feature { s.m = m; return s }
 
 // fillStatus adds this peer's time per shard.
 func (s *speeds) fillStatus(gen *generation, st *status) {
-	st.Accounts = true
 	if s.m.sampler.State == nil {
 		return
 	}
@@ -55,8 +52,6 @@ func (s *speeds) fillStatus(gen *generation, st *status) {
 // readStatuses adopts the group's Config.Shares. Otherwise some samples would be in two parts, and others in
 // none.
 func (s *speeds) readStatuses(_ *generation, all []status, p plan) error {
-	s.allKeepAccounts = !slices.ContainsFunc(all, func(st status) bool { return !st.Accounts })
-
 	parts, theirs := &s.m.sampler.Parts, all[p.Source]
 	if theirs.Shares == parts.Spec {
 		return nil
@@ -107,11 +102,8 @@ func (s *speeds) fillReport(gen *generation, _ *report, words []uint64) []uint64
 	all[gen.rank] = speed.Word()
 	words = append(words, all...)
 
-	if s.allKeepAccounts {
-		account := s.account.Words(s.circumstances(gen))
-		words = append(words, account[:]...)
-	}
-	return words
+	account := s.account.Words(s.circumstances(gen))
+	return append(words, account[:]...)
 }
 
 // circumstances describes this peer's host and links.
@@ -171,9 +163,7 @@ func (s *speeds) readReports(_ context.Context, gen *generation, words []uint64)
 	words = words[n:]
 
 	var accounts stats.Extremes
-	if s.allKeepAccounts {
-		words = words[copy(accounts[:], words):]
-	}
+	words = words[copy(accounts[:], words):]
 
 	if parts := &m.sampler.Parts; parts.Idle == nil {
 		parts.Observe(m.sampler.State, took, pace)

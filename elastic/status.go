@@ -124,10 +124,6 @@ type resumeInfo struct {
 
 	Told      []string `json:",omitempty"` // see startedWith
 	Processor string   `json:",omitempty"` // GOARCH, on which rounding depends
-	Accounts  bool     `json:",omitempty"` // its build can add a stats.Account to its speed; 01b817e cannot
-	HasSum    bool     `json:",omitempty"` // its build has Group.Sum
-	Anchors   bool     `json:",omitempty"` // its build has transfer.Anchor
-	KeepsStep bool     `json:",omitempty"` // its build can send the audit record of its last step
 	HostModel bool     `json:",omitempty"` // it wants to keep one model with the peers of its host
 	Lends     bool     `json:",omitempty"` // its state may pass to a newcomer of its host by reference
 

@@ -90,7 +90,6 @@ type summing struct {
 	steps    uint64         // training steps before the calls that are counted below
 	ordinals map[string]int // calls of Sum, by name
 	returned int            // calls of Sum that have returned
-	mixed    bool           // the build of some peer lacks Sum
 }
 
 // A sumTask is one call of Sum.
@@ -114,7 +113,6 @@ func (s *summing) attach(m *member) feature {
 }
 
 func (s *summing) fillStatus(_ *generation, mine *status) {
-	mine.HasSum = true
 	mine.Summing = s.wanted != nil
 	if s.steps == s.m.sampler.Steps {
 		mine.Summed = s.returned
@@ -123,8 +121,7 @@ func (s *summing) fillStatus(_ *generation, mine *status) {
 
 // attend takes part in the sum that other peers are in. They may need a total that this peer has.
 func (s *summing) attend(ctx context.Context, gen *generation, all []status) error {
-	s.mixed = slices.ContainsFunc(all, func(st status) bool { return !st.HasSum })
-	if s.mixed || s.wanted != nil || !slices.ContainsFunc(all, func(st status) bool { return st.Summing }) {
+	if s.wanted != nil || !slices.ContainsFunc(all, func(st status) bool { return st.Summing }) {
 		return nil
 	}
 	return s.rounds(ctx, gen, nil)
@@ -231,9 +228,6 @@ func (s *summing) withOthers(ctx context.Context, task *sumTask) error {
 		gen, err := s.m.awaitGeneration(ctx)
 		if err != nil {
 			return noRing{err}
-		}
-		if s.mixed {
-			return s.alone(task)
 		}
 
 		if s.m.sampler.Steps == task.key.Steps {

@@ -39,9 +39,6 @@ type Plan struct {
 	Sum     uint64 // hash of the source's state, from Describe
 	Bytes   int64  // its size
 	ViaRing bool   // a direct link has failed somewhere, or all peers are on one host
-
-	// OldBuild is set if a peer's build, like 01b817e, knows no anchors, and tells donors nothing before it asks for pieces.
-	OldBuild bool
 }
 
 // A Mover is one peer's side of transfers. It keeps received pieces from one attempt to the next.
@@ -188,11 +185,7 @@ func (m *Mover) broadcastManifest(ctx context.Context, g Group, p Plan) (manifes
 		binary.LittleEndian.PutUint64(b[8*n:], uint64(m.own.anchor))
 	}
 
-	sent := b
-	if p.OldBuild {
-		sent = b[:8*n]
-	}
-	if err := g.Comm.Broadcast(ctx, allreduce.Of(sent), p.Source); err != nil {
+	if err := g.Comm.Broadcast(ctx, allreduce.Of(b), p.Source); err != nil {
 		return manifest{}, err
 	}
 
@@ -233,7 +226,7 @@ func (m *Mover) resumePartial(want manifest) error {
 // gatherLacks returns the pieces that any peer lacks. For a small state that is not worth a collective, and it returns all.
 func (m *Mover) gatherLacks(ctx context.Context, g Group, p Plan, want manifest) (bitmap, error) {
 	lacks := newPartial(want).missingBitmap()
-	if len(want.hashes) <= smallState || (p.OldBuild && !p.viaRing()) {
+	if len(want.hashes) <= smallState {
 		return lacks, nil
 	}
 
