@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -27,14 +28,20 @@ import (
 
 // A common is the answer to GET /common: what a newcomer must have in common with a peer of the group.
 type common struct {
-	ID      string
-	Steps   uint64
-	Call    int          // see CurrentCall
-	Alike   []string     // as in Status
-	Prelude bool         `json:",omitempty"` // the peer has not begun to train
-	Sets    []Set        `json:",omitempty"`
-	Inputs  sampleHashes `json:",omitempty"` // see NoteInputs
+	ID        string
+	Steps     uint64
+	Call      int          // see CurrentCall
+	Alike     []string     // as in Status
+	Prelude   bool         `json:",omitempty"` // the peer has not begun to train
+	Sets      []Set        `json:",omitempty"`
+	Inputs    sampleHashes `json:",omitempty"` // see NoteInputs
+	Processor string       // GOARCH
 	mustMatch
+}
+
+// status returns the part of the peer's status that c contains.
+func (c *common) status() *status {
+	return &status{ID: c.ID, Steps: c.Steps, mustMatch: c.mustMatch, resumeInfo: resumeInfo{Processor: c.Processor}}
 }
 
 // commonTimeout is how long a newcomer waits for that answer from each peer. In all it waits 2.5 times as long.
@@ -136,8 +143,8 @@ func (c *common) differs(m *member) error {
 	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust", "sparse", "outer"); err != nil {
 		return err
 	}
-	mine := status{ID: m.id(), mustMatch: matchOf(m)}
-	err := checkAlike([]status{{ID: c.ID, Steps: c.Steps, mustMatch: c.mustMatch}, mine}, m.replica.compare)
+	mine := status{ID: m.id(), mustMatch: matchOf(m), resumeInfo: resumeInfo{Processor: runtime.GOARCH}}
+	err := checkAlike([]status{*c.status(), mine}, m.replica.compare)
 	if err != nil && mine.Samples != c.Samples {
 		return cmp.Or(c.otherOption(m, "local", "batch-policy"), err)
 	}

@@ -134,8 +134,8 @@ func cause(right status, odd []status, reduced bool, inexact string) string {
 		return inexact
 	}
 	for _, s := range odd {
-		if s.Processor != right.Processor {
-			return fmt.Sprintf("%s has the CPU architecture %s, and %s has %s: Go rounds x*y + z once on some architectures and twice on others; write float32(x*y) + z to get the same bits on all", s.ID, s.Processor, right.ID, right.Processor)
+		if why := s.architecture().explainDifference(right.architecture()); why != "" {
+			return why
 		}
 	}
 	const write = "take the number of steps from Group.Steps, or register the program's counters and random number generators with Keep"

@@ -282,6 +282,16 @@ func (d Guide) Judge(kinds []int) (rank, prevailing int, outcome string) {
 	return d.g.standings.rank, v.prevailing, v.outcome
 }
 
+// ExplainRounding returns the cause and the remedy if the CPU architectures of the peers account for their kinds (see
+// Judge), and otherwise "". With nil kinds it compares this peer with those whose State it has received. It sends nothing.
+func (d Guide) ExplainRounding(kinds []int) string {
+	s := d.g.standings
+	if kinds == nil {
+		kinds = s.kindsAgainstState()
+	}
+	return explainRounding(s.architectures, kinds)
+}
+
 // Insist reports that a collective has failed with allreduce.ErrMismatch, and that the program cannot do without it. In the
 // next generation either the peers that insist leave the run, or the others; see Judge. complaint is for their error.
 func (d Guide) Insist(complaint string) { d.g.clashes.complaint = complaint }

@@ -1,9 +1,11 @@
 package elastic
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +23,9 @@ const (
 	// inputsTimeout limits the pause in training while the hashes are fetched.
 	inputsTimeout = time.Second
 )
+
+const inputsAdvice = "All peers must have the same data in the same order: " +
+	"sort a vocabulary that comes from a map, and shuffle with a generator that has the same seed on all peers"
 
 // ExpectsPeers is for adapters. It reports whether this peer was started as one of several.
 func ExpectsPeers(g *Group) bool { return g.cfg.Size > 1 || len(g.cfg.Membership.Join) > 0 }
@@ -57,8 +62,8 @@ func NoteInputs(g *Group, hashesOf func(row int) map[string]uint32) {
 	defer cancel()
 	if theirs := fetchCommon(ctx, &g.member); theirs != nil {
 		if input, sample := w.difference(theirs.Inputs); input != "" {
-			g.Warn(fmt.Sprintf("this peer and %s compute different values of the input %s from sample %d. All peers must have the same data in the same order: "+
-				"sort a vocabulary that comes from a map, and shuffle with a generator that has the same seed on all peers", theirs.ID, input, sample))
+			rounding := theirs.status().architecture().explainDifference(architecture{"this peer", runtime.GOARCH})
+			g.Warn(fmt.Sprintf("this peer and %s compute different values of the input %s from sample %d. %s", theirs.ID, input, sample, cmp.Or(rounding, inputsAdvice)))
 		}
 	}
 }

@@ -409,7 +409,7 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 	if err := m.hashState(); err != nil {
 		return err
 	}
-	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Call: m.publishedCall(), Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
+	m.common.Store(&common{ID: mine.ID, Steps: m.sampler.Steps, Processor: mine.Processor, Call: m.publishedCall(), Alike: m.cfg.alikeEnv(), mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
 	m.wentAhead.Store(false)
 
@@ -519,6 +519,7 @@ func (m *member) makePlan(all []status, gen *generation) (p plan, err error) {
 
 	// Choose the source of the state. A feature may still reject the plan, for example if peers have diverged.
 	p, err = decide(ofLatestTraining(all))
+	m.standings.needsState = p.Needs
 	for _, f := range m.features {
 		if err == nil && !m.prelude.active {
 			err = f.readStatuses(gen, all, p)

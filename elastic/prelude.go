@@ -54,7 +54,7 @@ func (m *member) checkPrelude(all []status) error {
 func (m *member) met(ctx context.Context, gen *generation, all []status) error {
 	mine := all[gen.rank]
 	m.prelude.metAs = mine.ID
-	m.common.Store(&common{ID: mine.ID, Alike: m.cfg.alikeEnv(), Prelude: true, mustMatch: mine.mustMatch})
+	m.common.Store(&common{ID: mine.ID, Processor: mine.Processor, Alike: m.cfg.alikeEnv(), Prelude: true, mustMatch: mine.mustMatch})
 	m.excluded.Store(false)
 	return m.attend(ctx, gen, all)
 }

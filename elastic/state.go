@@ -104,9 +104,9 @@ func (r *replica) commonData() fingerprint {
 func (r *replica) compare(all []status) error {
 	if err := r.commonData().compare(all, func(s status) []byte { return s.Data }); err != nil {
 		if steps := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) }).Steps; steps > 0 && !r.sampler.HasSets() {
-			return fmt.Errorf("%w: the data set has changed since the run began (it is now at step %d), or this peer has a different copy", err, steps)
+			err = fmt.Errorf("%w: the data set has changed since the run began (it is now at step %d), or this peer has a different copy", err, steps)
 		}
-		return err
+		return withRounding(err, all)
 	}
 	return r.model.compare(all, func(s status) []byte { return s.Digest })
 }

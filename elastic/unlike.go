@@ -22,6 +22,10 @@ type standings struct {
 	seniorities []seniority
 	// rank is that of this peer.
 	rank int
+
+	architectures []architecture
+	// needsState marks the ranks that lacked the group's state. It is nil until the peers have a plan.
+	needsState []bool
 }
 
 func standingsOf(all []status, rank int) standings {
@@ -34,6 +38,7 @@ func standingsOf(all []status, rank int) standings {
 		}
 		s.ids = append(s.ids, each.ID)
 		s.seniorities = append(s.seniorities, standing)
+		s.architectures = append(s.architectures, each.architecture())
 	}
 	return s
 }
@@ -96,6 +101,19 @@ func (s standings) seniors(kinds []int) (ranks []int) {
 		}
 	}
 	return ranks
+}
+
+// kindsAgainstState returns the kinds for a peer that disagrees with the state that it has received. The peers that had
+// that state agree with it, and the others abstain.
+func (s standings) kindsAgainstState() []int {
+	kinds := make([]int, len(s.ids))
+	for rank, needs := range s.needsState {
+		if needs {
+			kinds[rank] = abstains
+		}
+	}
+	kinds[s.rank] = 1
+	return kinds
 }
 
 // kindsOf returns a kind for each value. Values for which counts is false abstain.
