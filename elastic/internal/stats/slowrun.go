@@ -226,26 +226,16 @@ func (s Slowdown) Warning() string {
 
 	text := fmt.Sprintf("together the peers are %.1f times slower than %s alone would be: a step takes %v",
 		float64(step)/float64(alone), s.Peers[s.fastest()], event.Short(step))
-	hasLine := s.Extremes[anyRemote]+s.Extremes[anyEmulated] > 0
+	starved, _, _ := parseWithPeer(s.Extremes[longestStarved])
 	switch {
 	case lostToPeer > waiting:
 		return text + s.slowPeer()
-	case s.starves(hasLine):
+	case s.Extremes[anyRemote]+s.Extremes[anyEmulated] > 0:
+		return text + s.slowLinks(waiting) + s.whereToLook(waiting)
+	case 2*starved >= waiting:
 		return text + s.lackOfProcessors()
-	case hasLine:
-		return text + s.slowLinks(waiting)
 	}
 	return text + s.slowSum(waiting)
-}
-
-// starves reports whether waits for a processor explain commonWait. If a line may be the cause as well, only those
-// count that cannot have fallen into the peer's own work.
-func (s Slowdown) starves(hasLine bool) bool {
-	if hasLine {
-		return 2*time.Duration(s.Extremes[longestStarvedIdle]) >= s.commonWait()
-	}
-	starved, _, _ := parseWithPeer(s.Extremes[longestStarved])
-	return 2*starved >= s.commonWait()
 }
 
 // commonWait returns the time of a step in which all peers wait, and none for the work of another. Peers that pause in
@@ -298,7 +288,7 @@ func (s Slowdown) slowLinks(waiting time.Duration) string {
 		helps = append(helps, "-local auto (peers take several steps between synchronizations)")
 	}
 	// A codec shortens the transfer, but not the latency, and rows travel without it.
-	limitedByBytes := s.Bandwidth > 0 && float64(sent)/s.Bandwidth > waiting.Seconds()/4
+	limitedByBytes := s.transferTime() > waiting/4
 	lossless := s.Codec == "raw" || s.Codec == "zstd"
 	if limitedByBytes && lossless && s.CanUseAutoCodec && s.Extremes[anyRows] == 0 {
 		helps = append(helps, "-codec auto (fewer bytes)")
@@ -307,6 +297,44 @@ func (s Slowdown) slowLinks(waiting time.Duration) string {
 		helps = s.generalRemedies()
 	}
 	return text + ". What helps: " + strings.Join(helps, ", or ")
+}
+
+// transferTime returns how long the bytes of a step take at the measured bandwidth, or 0 if there is none.
+func (s Slowdown) transferTime() time.Duration {
+	if s.Bandwidth == 0 {
+		return 0
+	}
+	return time.Duration(float64(s.Extremes[mostSent]) / s.Bandwidth * float64(time.Second))
+}
+
+// whereToLook returns the sentences that help to find a slow link. The accounts cannot locate it, since all peers of a
+// ring wait equally long for its slowest link.
+//
+// Waits for a processor do not prove that it is the cause: on a busy host, threads queue also while the bytes are on
+// a slow link. So a busy host is only a second suspect, and none if the measured bandwidth explains the wait.
+func (s Slowdown) whereToLook(waiting time.Duration) string {
+	text := ""
+	isExplained := 2*s.transferTime() >= waiting
+	if isExplained {
+		text = fmt.Sprintf(". The slowest link carries about %s Mbit/s", twoDigits(8*s.Bandwidth/1e6))
+	}
+	if s.Extremes[anyEmulated] == 0 {
+		text += ". To find a slow link or host, run ringrun doctor -H with the hosts of the run"
+	}
+
+	if !isExplained && 2*time.Duration(s.Extremes[longestStarvedIdle]) >= waiting {
+		_, rank, _ := parseWithPeer(s.Extremes[longestStarved])
+		text += fmt.Sprintf(". If no link is slow, reduce the load on the host of %s, which is busy", s.peer(rank))
+	}
+	return text
+}
+
+// twoDigits formats a number with two significant digits, or as a whole number if that has more.
+func twoDigits(x float64) string {
+	if x < 10 {
+		return fmt.Sprintf("%.2g", x)
+	}
+	return fmt.Sprintf("%.0f", x)
 }
 
 // slowSum describes a wait among the peers of one host that have enough processors.

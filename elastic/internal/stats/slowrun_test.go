@@ -86,11 +86,11 @@ func TestWarning(t *testing.T) {
 		"rows":                   {with(line, func(s *Slowdown) { s.Extremes[anyRows] = 1 }), "-local auto", "-codec"},
 		"few bytes":              {alike(400*milli, peerStep{pass: 5 * milli, sent: 300, Circumstances: remote}), "300 bytes.*a larger batch", "kB|-local|-codec"},
 		"one peer of a site":     {onePeer(400*milli, quick, peerStep{pass: 5 * milli, sent: 500e3}), "500 kB", " 0 kB"},
-		"an emulated line":       {alike(400*milli, peerStep{pass: 5 * milli, Circumstances: Circumstances{Emulated: true}}), "-link emulates", "network"},
+		"an emulated line":       {alike(400*milli, peerStep{pass: 5 * milli, Circumstances: Circumstances{Emulated: true}}), "-link emulates", "network|doctor"},
 		"one host":               {host, "within their host.*a larger batch", "network|CPU|-local|-codec|-transport"},
 		"one host, TCP, a codec": {with(host, func(s *Slowdown) { s.Transport, s.Codec = "tcp", "int8" }), "-transport auto.*-codec raw", "network"},
 		"a crowded host":         {alike(100*milli, peerStep{pass: 5 * milli, Circumstances: Circumstances{Starved: 0.7, Crowded: true}}), "CPU.*Use fewer peers", "network"},
-		"a busy host of several": {onePeer(100*milli, quick, peerStep{pass: 5 * milli, Circumstances: Circumstances{Starved: 0.9}}), "p1 waits for a CPU.*other load", "network|Use fewer"},
+		"a busy host of several": {onePeer(100*milli, quick, peerStep{pass: 5 * milli, Circumstances: Circumstances{Starved: 0.9}}), "If no link is slow.* p1, which is busy", "Use fewer"},
 		"a slow peer":            {onePeer(100*milli, quick, peerStep{pass: 95 * milli}), "90ms of that the other peers wait for p1 .*Without that peer", "network|-shares"},
 		"sites on one host":      {with(host, func(s *Slowdown) { s.HasSets = true }), "a larger batch", "fewer peers"},
 		"a slow site": {
