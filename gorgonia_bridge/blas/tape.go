@@ -50,6 +50,10 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	if !machine.FieldByName("logger").IsNil() {
 		return fmt.Errorf("blas: refit %T: it has a logger, which must see every instruction", m)
 	}
+	// The bridge refits when the machine first uses its engine. If no node had a tensor at the start, that is during a pass.
+	if machine.FieldByName("pc").Int() != 0 {
+		return fmt.Errorf("blas: refit %T: it has begun a pass", m)
+	}
 	at := machine.FieldByName("p")
 	old := at.Elem()
 	instructions := expose(old.FieldByName("instructions"))
