@@ -55,17 +55,3 @@
 // A newcomer is a peer that joins a running group. It receives the State from the other peers. To drain a peer is to
 // make it leave between two steps. The owner is the user who started the run, and a guest joins it with a ticket.
 package elastic
-
-// To read the code, begin with these files:
-//
-//	run.go         Run joins the group, calls the program, and leaves
-//	shards.go      Shards yields the samples of a step
-//	commit.go      Commit reduces the gradients and applies them; mean.go calls it for a gradient in a slice
-//	reports.go     after a step the peers exchange reports, and may change to the next view
-//	member.go      in a new generation the peers exchange statuses (status.go), choose whose state counts
-//	               (plan.go), and send that state (state.go) to the peers that lack it
-//	rendezvous.go  a view becomes a ring (tuner.go), and then a generation (generation.go)
-//	end.go         the peers end the run together
-//
-// Package internal/sampler decides which samples a step has. features.go lists the optional features and their
-// files. observe.go, inspect.go, snapshot.go and stall.go report to the outside.

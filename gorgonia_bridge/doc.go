@@ -1,7 +1,28 @@
 // Package bridge makes a Gorgonia training loop data-parallel.
 //
-// For an existing loop that cuts its own batches, call [MustJoin], and see [Ring]. The rest of this text is about
-// loops that take their samples from the group.
+// # Wrapping a loop
+//
+// A [Ring] is for an existing loop, which cuts its own batches:
+//
+//	ring := bridge.MustJoin()
+//	defer ring.Close()
+//	size := ring.BatchSize(120) // build the graph for this many rows
+//	vm := gorgonia.NewTapeMachine(graph, ring.VM(params...))
+//	solver := ring.Solver(gorgonia.NewAdamSolver())
+//	for epoch := range ring.Epochs(10) {
+//		for b := range ring.Batches(rows / size) {
+//			… // fill the inputs with batch b, RunAll, solver.Step, Reset
+//		}
+//	}
+//
+// Started by itself, this program trains alone. Started with "ringrun -n 4 .", four peers divide each batch of 120
+// rows, and train the same model. The loss must be a mean over the rows, and all peers must compute the same inputs for
+// batch b. The body may run twice for a batch, so use [Average] and [Ring.Metric] for an epoch's loss. [Ring.Keep] adds
+// variables to checkpoints, and [Ring.Save] lets one peer write the result.
+//
+// # Taking samples from the group
+//
+// A [Bridge] is for a loop that lets the group choose its samples. The rest of this text is about such loops.
 //
 // Call [Attach] first, in the function given to [elastic.Run]. Then pass [Bridge.VM] to the tape machine,
 // wrap the solver, and take the samples from the group. Error handling is omitted here:
@@ -16,7 +37,7 @@
 //		vm.Reset()
 //	}
 //
-// Most programs need only these names:
+// Most such programs need only these names:
 //
 //   - [Attach] connects the parameters to a group. [Join] also joins the group, in place of elastic.Run.
 //   - [Bridge.VM] and [Bridge.Solver] connect the tape machine and the solver.
@@ -37,23 +58,3 @@
 // all-reduced after the pass. Each peer has its own dropout masks and, unless the graph uses
 // [SyncBatchNorm], its own batch statistics.
 package bridge
-
-// The parts that do not depend on Gorgonia, such as gradient buckets and their all-reduces, are in
-// package elastic/loop/adapter. The files here connect its Adapter with Gorgonia:
-//
-//	bridge.go    Attach, and its options
-//	hook.go      notifies the Adapter when the tape machine has completed a gradient
-//	gradient.go  the Adapter reads and writes Gorgonia's gradients
-//	step.go      solver.Step lets the Adapter commit the step, and the inner solver apply the means
-//	stats.go     statistics about communication
-//	rows.go      the rows of embeddings that a step has touched
-//	host.go      the peers of a host divide the step of the solver
-//	solvers.go   further solvers
-//	selection.go a Step on some of the parameters
-//	mistakes.go  ignored errors, padding and inputs that differ
-//	state.go     the saved state, for joining peers and checkpoints
-//	norms.go     running statistics of batch norm
-//	syncnorm.go  batch norm over the rows of all peers
-//	turns.go     several models that are updated alternately, as in a GAN
-//
-// Ring forwards to package internal/batches. What it has in common with Bridge is in internal/graph.

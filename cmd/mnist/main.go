@@ -6,6 +6,7 @@
 //
 // It is an ordinary Gorgonia loop; see train for the few lines that join it to
 // the other peers. Without -data it generates synthetic digits.
+// It is a complete application; docs/examples has shorter programs to begin with.
 //
 // -save writes the model to a safetensors file that PyTorch can read; -predict classifies images with it:
 //
