@@ -29,18 +29,22 @@ func (l *Listener) Accept(ctx context.Context, e ring.Edge, finish func(context.
 	defer end()
 	s, leave := l.slotOf(slotKey{e, false})
 	defer leave()
+	var last error
 	for ctx.Err() == nil {
 		select {
 		case c := <-s.arrived:
 			short, cancel := context.WithTimeout(ctx, HandshakeTime)
-			err := finish(short, c)
+			last = finish(short, c)
 			cancel()
 			l.untrack(c.Conn)
-			if err == nil {
+			if last == nil {
 				return nil
 			}
 		case <-ctx.Done():
 		}
+	}
+	if last != nil {
+		return fmt.Errorf("%s: accept %s: %w; last attempt: %w", l.cfg.Transport, e.Peer, context.Cause(ctx), last)
 	}
 	return fmt.Errorf("%s: accept %s: %w", l.cfg.Transport, e.Peer, context.Cause(ctx))
 }
@@ -71,7 +75,7 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
 		}
-		if last == nil || ctx.Err() == nil && !TimedOut(err) { // a timeout does not replace an earlier error
+		if last == nil || errors.Is(err, largePacketsError{}) || ctx.Err() == nil && !TimedOut(err) { // a timeout does not replace an earlier error
 			last = err
 		}
 		select {
