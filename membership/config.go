@@ -103,6 +103,11 @@ type Config struct {
 	// Witness makes this peer vote and do nothing else; see [Witness].
 	Witness bool
 
+	// Unreached, if set, is called when this peer votes on the successor of a view. It returns the peers of that view to
+	// which this one's links do not open, and whether this one has the group's state. The next view then lacks one end of
+	// each such link: as few peers as possible, and those without the state first. It must not block.
+	Unreached func(view uint64) (peers []string, hasState bool)
+
 	// Notice, if set, is called with the events that lead to each view, in order, from one
 	// goroutine. It must not block.
 	Notice func(Notice)
@@ -126,7 +131,8 @@ type Config struct {
 	Logger *zap.Logger
 
 	// RelayRate limits the total bytes per second of the streams that this peer relays between
-	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s).
+	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s), which does not
+	// apply to streams that stay within this peer's private network.
 	RelayRate int
 
 	// Sockets, if set, replaces the network of this machine. It is for tests in virtual time.
@@ -146,6 +152,9 @@ type search struct {
 
 // meets reports whether Start finds the group through a Meeting.
 func (s search) meets() bool { return s.meeting != nil && !s.meeting.held.Load() }
+
+// defaultRelayRate, in bytes per second, suits the uplink of a home.
+const defaultRelayRate int = 2_500_000
 
 // Limits of what a Config may hold.
 const (
@@ -177,7 +186,7 @@ func (c *Config) Settings() settings.Table {
 			Help: "never admit more than `N` peers (default: any number)"},
 		{At: &c.OnPartition, Flag: "on-partition", Env: "RINGRUN_ON_PARTITION", Default: "pause", Read: readPolicy,
 			Help: "`POLICY` for peers that cannot reach a majority: pause, stop, or prefer=ID, which lets the half with peer ID continue"},
-		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: "20Mbit",
+		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: fmt.Sprint(defaultRelayRate*8/1e6, "Mbit"),
 			Help: "each peer relays at most this `RATE` for peers that cannot reach each other"},
 	})...)
 }

@@ -9,10 +9,11 @@ import (
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
 	"github.com/ringrun/ringrun/membership/internal/trust"
-	"go.uber.org/zap"
 )
 
 // The control endpoint, through which launchers and tools talk to a running peer: HTTP over TLS on
@@ -67,13 +68,22 @@ func (n *Node) mayAnswer(id, addr string) bool {
 
 func controlClient(t *tls.Config, open func(ctx context.Context, addr string, kind byte) (net.Conn, hello.Welcome, error)) *http.Client {
 	dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, helloTimeout) // net/http keeps dialing after a request is cancelled
+		opening, cancel := context.WithTimeout(ctx, helloTimeout) // net/http keeps dialing after a request is cancelled
 		defer cancel()
-		conn, w, err := open(ctx, addr, hello.Control)
+		conn, w, err := open(opening, addr, hello.Control)
 		if err != nil {
 			return nil, err
 		}
-		return tls.Client(conn, trust.Expect(t, w.ID)), nil
+
+		// Otherwise net/http's reader would shake hands without a limit, and its writer wait for that on a mutex.
+		securing, cancel := context.WithTimeout(ctx, controlTimeout)
+		defer cancel()
+		secured := tls.Client(conn, trust.Expect(t, w.ID))
+		if err := secured.HandshakeContext(securing); err != nil {
+			conn.Close()
+			return nil, err
+		}
+		return secured, nil
 	}
 	return &http.Client{Transport: &http.Transport{DialContext: dial, IdleConnTimeout: controlTimeout / 2, DisableCompression: true}}
 }

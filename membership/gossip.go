@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -10,13 +11,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"go.uber.org/zap"
+
+	"github.com/ringrun/ringrun/membership/internal/consensus"
 )
 
 // A gossip wraps hashicorp/memberlist for a Node. It discovers the addresses of the other peers,
-// and carries consensus messages and signals to them: small ones as UDP packets, large ones over
-// TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides. Packets and
+// and carries consensus messages and signals to them: small ones as UDP packets; large ones, and all
+// where UDP does not get through, over TCP streams. memberlist's opinion of who is alive is only a hint; package consensus decides. Packets and
 // streams are encrypted with AES-256-GCM, under keys that all members know, and messages are signed by their senders.
 type gossip struct {
 	port    *port
@@ -141,16 +143,21 @@ func (g *gossip) sample(n int) []string {
 // block and does not keep b.
 func (g *gossip) send(addr string, b []byte) {
 	sealed := g.port.self.Seal(forNode, b)
-	if len(b) > maxPacket {
-		g.out.put(addr, sealed)
+	if len(b) > maxPacket || g.port.relay.LosesDatagrams(addr) {
+		g.out.put(addr, bytes.Clone(b))
 	}
 	if len(b) <= maxFragmented {
 		g.sendPacket(addr, sealed)
 	}
 }
 
-// Tell sends a message as a packet. It implements [relay.Gossip].
-func (g *gossip) Tell(addr string, b []byte) { g.sendPacket(addr, g.port.self.Seal(forNode, b)) }
+// Tell implements [relay.Gossip].
+func (g *gossip) Tell(addr string, b []byte) {
+	if g.port.relay.LosesDatagrams(addr) {
+		g.out.put(addr, bytes.Clone(b))
+	}
+	g.sendPacket(addr, g.port.self.Seal(forNode, b))
+}
 
 func (g *gossip) sendPacket(addr string, sealed []byte) {
 	if !g.begin() {
@@ -171,7 +178,7 @@ func (g *gossip) sendReliable(ctx context.Context, addr string, b []byte) error 
 	if !g.begin() {
 		return ErrClosed
 	}
-	b = g.port.self.Seal(forNode, b)
+	b = bytes.Clone(b)
 	result := make(chan error, 1) // the sender never waits for us
 	go func() {
 		defer g.running.Done()
@@ -194,12 +201,12 @@ func (g *gossip) Announce() {
 	_ = g.list.UpdateNode(time.Millisecond) // the broadcast continues after this timeout
 }
 
-// transmit sends a sealed message over a stream, within 2·streamTimeout.
+// transmit sends a message over a stream, within 2·streamTimeout.
 func (g *gossip) transmit(addr string, b []byte) error {
 	to, err := netip.ParseAddrPort(addr)
 	if err == nil {
 		n := &memberlist.Node{Addr: to.Addr().AsSlice(), Port: to.Port()}
-		err = g.list.SendReliable(n, b)
+		err = g.list.SendReliable(n, g.port.self.Seal(forNode, b))
 	}
 	if err != nil {
 		return fmt.Errorf("membership: send to %s: %w", addr, err)
@@ -339,6 +346,9 @@ func (o *sendQueue) put(addr string, b []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	q, busy := o.queues[addr]
+	if slices.ContainsFunc(q, func(queued []byte) bool { return bytes.Equal(queued, b) }) {
+		return // a retransmission
+	}
 	if o.closed || len(q) >= maxQueued || !busy && len(o.queues) >= maxQueues {
 		o.log.Debug("gossip: message dropped", zap.String("to", addr), zap.Int("bytes", len(b)))
 		return

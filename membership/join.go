@@ -10,15 +10,15 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/relay"
-	"go.uber.org/zap"
 )
 
 // Finding the group at startup. Start dials the join addresses of the Config concurrently, with
@@ -192,7 +192,7 @@ func (g *gossip) tryAll(joining context.Context, addrs []string, timeout time.Du
 	ctx, cancel := context.WithTimeout(joining, timeout)
 	defer cancel()
 	room := make(chan struct{}, maxAsked)
-	var mu sync.Mutex // held during joinAt
+	turn := make(chan struct{}, 1) // full during joinAt; a mutex would stop the virtual clock of tests
 	joined := false
 	errs := make([]error, len(addrs))
 	ways := make([]func(context.Context) (struct{}, error), len(addrs))
@@ -209,8 +209,8 @@ func (g *gossip) tryAll(joining context.Context, addrs []string, timeout time.Du
 			if err != nil {
 				return struct{}{}, err
 			}
-			mu.Lock()
-			defer mu.Unlock()
+			turn <- struct{}{}
+			defer func() { <-turn }()
 			if !joined {
 				err = g.joinAt(joining, at)
 				joined = err == nil

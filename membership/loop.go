@@ -8,9 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/relay"
-	"go.uber.org/zap"
 )
 
 // A loop is the event loop of a Node: one goroutine, started by Start. It owns the
@@ -202,7 +203,7 @@ func (l *loop) probe() {
 }
 
 func (l *loop) probeOne(p consensus.Peer) {
-	l.probes.ask("probe "+p.ID, func(ctx context.Context) func() { return l.applyVerdict(p.ID, l.relay.Probe(ctx, p.ID, p.Addr)) })
+	l.probes.ask("probe "+p.ID, func(ctx context.Context) func() { return l.applyVerdict(p, l.relay.Probe(ctx, p.ID, p.Addr)) })
 }
 
 // Missed implements [relay.Agreement].
@@ -225,14 +226,28 @@ func (l *loop) Died(d relay.Deaths) {
 func (l *loop) Awake() bool { return l.call(func(*loop) {}) }
 
 // applyVerdict returns a function that passes a probe's verdict to the agreement, or nil.
-func (l *loop) applyVerdict(id string, v relay.Verdict) func() {
+func (l *loop) applyVerdict(p consensus.Peer, v relay.Verdict) func() {
+	if v == relay.Refused {
+		return func() { l.applyRefusal(p) }
+	}
+
 	do := map[relay.Verdict]func(string){
 		relay.Alive: l.agreement.MarkAlive, relay.Dead: l.agreement.MarkDead, relay.DeadInTime: l.agreement.MarkDeadInTime, relay.GivenUp: l.agreement.GiveUp,
 	}[v]
 	if do == nil {
 		return nil
 	}
-	return func() { do(id) }
+	return func() { do(p.ID) }
+}
+
+// applyRefusal takes a refused connection as a proof of death. A firewall may refuse in the name of a live peer, which a
+// majority then only leaves out. But two halves could both go on, so a proof that decides that is checked first.
+func (l *loop) applyRefusal(p consensus.Peer) {
+	if !l.agreement.IsDecisive() {
+		l.agreement.MarkDead(p.ID)
+		return
+	}
+	l.probes.ask("confirm "+p.ID, func(ctx context.Context) func() { return l.applyVerdict(p, l.relay.Confirm(ctx, p.Addr)) })
 }
 
 // watch monitors the next member of the view, so that each member is monitored by one other.
@@ -248,7 +263,7 @@ func (l *loop) watch() {
 	ctx, cancel := context.WithCancel(l.probes.ctx)
 	l.stopWatching = cancel
 	l.probes.ask(fmt.Sprintf("watch in view %d", l.agreement.Status().View.Epoch), func(context.Context) func() {
-		return l.applyVerdict(next.ID, l.relay.Watch(ctx, next.ID, next.Addr))
+		return l.applyVerdict(next, l.relay.Watch(ctx, next.ID, next.Addr))
 	})
 }
 

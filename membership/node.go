@@ -10,8 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"go.uber.org/zap"
+
+	"github.com/ringrun/ringrun/membership/internal/consensus"
 )
 
 // A Node is this process's handle on its group. It delivers views, the numbered lists of peers that
@@ -86,7 +87,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 			Start: consensus.Start{
 				Expect: cfg.Expect, Least: cfg.Least, Quiet: int(cfg.ExpectTimeout / tickTime), Alone: int(cfg.StartTimeout / tickTime),
 			},
-			Party: cfg.Party, Held: cfg.Held, Rings: cfg.Rings, Near: cfg.Near,
+			Party: cfg.Party, Held: cfg.Held, Rings: cfg.Rings, Near: cfg.Near, Unreached: cfg.Unreached,
 			Outwards: func(p consensus.Peer) bool { return Peer(p).Outwards() },
 			MayEnd:   func(id string) bool { return GuestOf(id) == "" || GuestOf(id) == GuestOf(cfg.ID) },
 		}),

@@ -96,7 +96,8 @@ func listen(cfg Config) (*port, error) {
 	p.crowd = strangers.New(strangers.Limits{}, func(line string) { p.log.Warn("gossip: " + line) })
 	at, err := advertised(cfg.Advertise, relay.AddrPort(l.Addr()))
 	p.relay = relay.New(p.ctx, relay.Config{
-		Self: p.self, Listens: at, Rate: cfg.RelayRate, Reach: cfg.Reach, Deaths: cfg.deaths, Logger: cfg.Logger,
+		Self: p.self, Listens: at, Rate: cfg.RelayRate, RateIsForUplink: cfg.RelayRate == defaultRelayRate,
+		Reach: cfg.Reach, Deaths: cfg.deaths, Logger: cfg.Logger,
 	}, p)
 	if _, unread := loadLedger(p.self.Ledger, cfg.Guests.Ledger); err == nil && unread != nil {
 		err = fmt.Errorf("membership: the file of forgotten guests: %w", unread)

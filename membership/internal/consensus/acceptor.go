@@ -288,6 +288,7 @@ func (a *Agreement) adopt(v View, b Ballot) {
 	a.loss.reset()
 	a.vote.reset()
 	a.proposer.reset()
+	a.proposer.hosts.follow(v)
 	a.latecomers.begin(a.joins.waitingCrowd())
 	a.joins.begin()
 	a.fanout.forwarded = nil

@@ -7,6 +7,8 @@
 //	agreement.go  the Agreement: its API, and the work of a tick
 //	acceptor.go   the Paxos acceptor; Step, which dispatches messages
 //	proposer.go   the Paxos proposer: when to propose, and which view
+//	links.go      leaving out one end of each link that does not open
+//	order.go      giving a host that returns its former place
 //	pace.go       large views: timeouts that follow the links, and keeping other proposers waiting
 //	member.go     the state that all parts share, and sending
 //	fanout.go     large views: requests go down a tree, and answers come back up
@@ -83,6 +85,9 @@ type Config struct {
 	Held   bool   // join a running group only after Enter
 	Rings  bool   // the caller opens a ring for each view, and calls Confirm when it works
 	Near   func(meta []byte) string
+	// Unreached returns the peers of a view to which this one's links do not open, and whether this one has the group's
+	// state. It may be nil.
+	Unreached func(epoch uint64) (peers []string, hasState bool)
 	// Outwards reports whether a peer can only dial outwards (behind a NAT); nil means none is.
 	Outwards func(Peer) bool
 	// MayEnd reports whether to believe a peer that says that the run has ended; nil means any.
@@ -107,7 +112,8 @@ func New(c Config) *Agreement {
 	a.dissemination = &dissemination{member: m, joins: a.joins}
 	a.proposer = &proposer{
 		member: m, vote: a.vote, joins: a.joins, heard: a.heard, loss: a.loss,
-		rules: rules{quorum: quorum, grace: grace, near: c.Near},
+		rules: rules{quorum: quorum, grace: grace, near: c.Near, unreached: c.Unreached},
+		hosts: hostOrder{near: c.Near},
 	}
 	a.loss.reset()
 	a.proposer.reset()

@@ -40,6 +40,9 @@ func (a *Agreement) Suspects() []Peer {
 const (
 	unheard    = 24 // ticks without a message after which a member is missing
 	pauseAfter = 40 // from a wanted change until a pause is reported
+	// deafAfter is the time from a wanted change after which only answers count as signs of life: members may hear each
+	// other in a circle, and none be heard by those that it hears.
+	deafAfter = 400
 )
 
 // suspectsInLargeView is Suspects for a large view, where not everybody probes everybody: the
@@ -82,6 +85,9 @@ func (a *Agreement) suspectsInLargeView() (out []Peer) {
 	return out
 }
 
+// IsDecisive reports whether the death of a further member would let half of the view, or fewer, go on.
+func (a *Agreement) IsDecisive() bool { return 2*(len(a.dead)+1) >= a.view.size() }
+
 // Stalled returns the silent members that block the view change, and the ticks since any of them
 // was last heard. It returns none while the change may still succeed without them.
 func (a *Agreement) Stalled() (missing []Peer, ticks int) {
@@ -94,6 +100,8 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 	for _, p := range a.view.Members() {
 		switch heard := a.heard.last(p.ID); {
 		case p.ID == a.self.ID || a.dead[p.ID]:
+		case a.now-wantedAt > deafAfter && !a.proposer.answered(p.ID) && !a.heard.aliveSince(p.ID, a.now-mostGrace):
+			missing, last = append(missing, p), max(last, min(heard, wantedAt))
 		case a.now-heard <= unheard || a.largeView() && a.proposer.answered(p.ID): // in a large view most answer through others
 			have[p.ID] = true
 		default:

@@ -160,6 +160,7 @@ func (m Message) merge(o Message) Message {
 		m.Newcomers = distinct(slices.Concat(o.Newcomers, m.Newcomers))
 	}
 	m.Leaving, m.Dead = union(m.Leaving, o.Leaving), union(m.Dead, o.Dead)
+	m.Broken, m.Stateless = joinLinks(m.Broken, o.Broken), union(m.Stateless, o.Stateless)
 	return m
 }
 

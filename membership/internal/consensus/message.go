@@ -29,15 +29,17 @@ type Message struct {
 	Change    *change  `json:"change,omitempty"` // in place of View
 	Newcomers []Peer   `json:"newcomers,omitempty"`
 	Leaving   []string `json:"leaving,omitempty"`
-	Limit     int      `json:"limit,omitempty"`    // of the sender's view, when it is full
-	Party     int      `json:"party,omitempty"`    // number of newcomers that join together; in noted: that wait
-	Expect    int      `json:"expect,omitempty"`   // number of initial peers; in join: the sender is one of them
-	Held      bool     `json:"held,omitempty"`     // in join: let the sender in only if the group has not begun
-	Unwanted  bool     `json:"unwanted,omitempty"` // the sender wants a new view
-	Subtree   []span   `json:"charge,omitempty"`   // seats to which the receiver forwards this message
-	Dead      []string `json:"dead,omitempty"`     // members of whose death the sender has proof
-	Also      []span   `json:"also,omitempty"`     // seats of the members whose answers are merged into this one
-	Steps     uint64   `json:"steps,omitempty"`    // in over
+	Limit     int      `json:"limit,omitempty"`     // of the sender's view, when it is full
+	Party     int      `json:"party,omitempty"`     // number of newcomers that join together; in noted: that wait
+	Expect    int      `json:"expect,omitempty"`    // number of initial peers; in join: the sender is one of them
+	Held      bool     `json:"held,omitempty"`      // in join: let the sender in only if the group has not begun
+	Unwanted  bool     `json:"unwanted,omitempty"`  // the sender wants a new view
+	Subtree   []span   `json:"charge,omitempty"`    // seats to which the receiver forwards this message
+	Dead      []string `json:"dead,omitempty"`      // members of whose death the sender has proof
+	Also      []span   `json:"also,omitempty"`      // seats of the members whose answers are merged into this one
+	Steps     uint64   `json:"steps,omitempty"`     // in over
+	Broken    []link   `json:"broken,omitempty"`    // in a promise: links that do not open
+	Stateless []string `json:"stateless,omitempty"` // in a promise: members that lack the group's state
 	Data      []byte   `json:"data,omitempty"`
 
 	Dest  string `json:"-"` // address to send to

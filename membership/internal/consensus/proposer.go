@@ -18,6 +18,7 @@ type proposer struct {
 	since     int // tick at which a change became wanted, or was last attempted; -1: not wanted
 	yieldedAt int // tick of our last promise to another proposer
 
+	hosts hostOrder
 	rules
 }
 
@@ -40,6 +41,8 @@ type rules struct {
 	quorum func(v View, dead, have ids) bool
 	near   func(meta []byte) string // see groupNear; may be nil
 	order  []string                 // see prefer
+
+	unreached func(epoch uint64) (peers []string, hasState bool) // see Config
 }
 
 // A proposal is one attempt to have the next view chosen.
@@ -165,10 +168,12 @@ func (p *proposer) propose() {
 
 // promise answers a prepare, with all that this peer knows about the next view.
 func (p *proposer) promise(b Ballot) Message {
-	return Message{
+	m := Message{
 		Kind: kindPromise, Epoch: p.view.Epoch + 1, Ballot: b, Accepted: p.vote.accepted, View: p.vote.value,
 		Newcomers: p.joins.peers(), Leaving: sorted(p.leaving),
 	}
+	p.reportLinks(&m)
+	return m
 }
 
 // backOff promises another proposer's ballot and postpones our turn. Its retransmissions postpone
@@ -392,6 +397,8 @@ func (p *proposer) candidate() View {
 			stay[id] = true
 		}
 	}
+	p.avoidBrokenLinks(stay)
+
 	shut, leftOut := max(p.joins.quarantineEnd-p.now, 0), []Peer(nil)
 	if shut > 0 {
 		// A left-out peer that asked late may have been readmitted under its old ID.
@@ -404,7 +411,8 @@ func (p *proposer) candidate() View {
 		come = nil
 	}
 	next := successor(p.view, stay, come)
-	next.Peers = groupNear(prefer(next.Peers, p.order), p.near)
+	isNew := func(m Peer) bool { return !p.view.has(m.ID) && !slices.Contains(p.order, m.ID) }
+	next.Peers = p.hosts.restore(groupNear(prefer(next.Peers, p.order), p.near), isNew)
 	next.Quarantine, next.LeftOut = shut, leftOut
 	if our.ballot.last() {
 		next.Group = refound(next)

@@ -7,16 +7,18 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/internal/hello"
-	"go.uber.org/zap"
 )
 
 // Reachability check: a joining peer finds out whether others can dial it. It asks a member, and a
-// few at other sites (subnets), to connect back by TCP and UDP. If one of them cannot, the peer
+// few at other sites (subnets), to connect back. If one of them cannot, the peer
 // takes a virtual address, derived from its ID, and keeps connections to members that relay for it.
 // So it does if a firewall stands between it and a member of its own site.
 
@@ -40,6 +42,9 @@ func (n *Network) Locate(ctx context.Context, at string) error {
 		why = n.findFirewall(ctx, asked)
 	}
 	if why == "" {
+		if slices.ContainsFunc(answers, func(a reachAnswer) bool { return a.NoUDP }) {
+			n.Logger.Warn(fmt.Sprintf("other hosts reach this peer by TCP, but not by UDP. Training works, but reacts more slowly when a peer is lost: allow UDP to %v in the firewall", reached))
+		}
 		n.address.Store(&reached)
 		n.keepNattedOnly(answers)
 		return nil
@@ -87,6 +92,7 @@ type reachAnswer struct {
 	Self    netip.AddrPort   `json:"self"`             // the member's own advertised address
 	Reached netip.AddrPort   `json:"reached,omitzero"` // where the newcomer has answered; zero: nowhere
 	Why     string           `json:"why,omitempty"`    // why it was not reached
+	NoUDP   bool             `json:"no_udp,omitempty"` // it has answered by TCP only
 	Far     []netip.AddrPort `json:"far,omitempty"`    // other members to ask; see routes.otherSites
 	Near    []netip.AddrPort `json:"near,omitempty"`   // members to dial; see routes.sameSite
 
@@ -102,6 +108,12 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 		a.Why = "it did not send its listening address"
 	} else {
 		a.Reached, a.Why = n.reachBack(ctx, id, q.At, netip.AddrPortFrom(from.Addr(), q.At.Port()))
+		if a.Why == "" && !n.testUDP(ctx, a.Reached, backTime) {
+			a.NoUDP = true
+			if a.Reached != q.At { // something forwards the port, and may end before the peer does
+				a.Reached, a.Why = netip.AddrPort{}, fmt.Sprintf("%s answers by TCP only, not by UDP", a.Reached)
+			}
+		}
 		a.Far, a.Near = n.routes.otherSites(a.Self, q.At), n.routes.sameSite(a.Self, q.At)
 	}
 	if a.Why != "" {
@@ -114,7 +126,7 @@ func (n *Network) checkBack(ctx context.Context, id string, from netip.AddrPort,
 	return b
 }
 
-// reachBack tries to reach a newcomer at its advertised address and at its source address.
+// reachBack tries to reach a newcomer by TCP, at its advertised address and at its source address.
 func (n *Network) reachBack(ctx context.Context, id string, listens, comes netip.AddrPort) (reached netip.AddrPort, why string) {
 	patience := backTime
 	if comes.Addr() != listens.Addr() {
@@ -137,13 +149,7 @@ func (n *Network) reachBack(ctx context.Context, id string, listens, comes netip
 		return reached, why
 	}
 	s.Close()
-	at := AddrPort(s.RemoteAddr())
-	udp, cancel := context.WithTimeout(ctx, backTime)
-	defer cancel()
-	if _, err := n.askSTUN(udp, at); err != nil {
-		return reached, fmt.Sprintf("%s answers by TCP only, not by UDP", at)
-	}
-	return at, ""
+	return AddrPort(s.RemoteAddr()), ""
 }
 
 // otherSites returns the further members that a newcomer should ask: first those behind a NAT with
@@ -258,10 +264,7 @@ func (n *Network) askMember(ctx context.Context, at string) (a reachAnswer, err 
 		return a, fmt.Errorf("membership: cannot read the reply of %s on whether this peer is reachable: %w", c.id, err)
 	}
 	if a.id = c.id; a.Why == "" && !Virtual(a.Self.Addr()) {
-		ctx, cancel := context.WithTimeout(ctx, stunTimeout)
-		defer cancel()
-		_, err := n.askSTUN(ctx, a.Self)
-		a.natted = err != nil
+		a.natted = !n.testUDP(ctx, a.Self, stunTimeout) && AddrPort(c.remote) != a.Self
 	}
 	return a, nil
 }

@@ -36,7 +36,7 @@ func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 //   - another peer answers there, and proves that it belongs to the run.
 //
 // Nothing else is proof: not silence (it may be stopped, or cut off), an unreachable network, or an
-// unauthenticated answer. This assumes that no firewall sends a reset in the host's name. It also assumes that a
+// unauthenticated answer. A firewall that refuses in the host's name is found out only by Confirm. This also assumes that a
 // port forwarder in front of a peer does not end before that peer. A forwarder that outlives the peer only hides
 // the death.
 //
@@ -61,6 +61,7 @@ type Verdict string
 const (
 	Unknown    Verdict = "unknown"
 	Alive      Verdict = "alive"        // it answered
+	Refused    Verdict = "refused"      // another host has refused the connection: it is dead, unless Confirm finds otherwise
 	Dead       Verdict = "dead"         // proven: it will never be heard of again
 	DeadInTime Verdict = "dead in time" // proven soon after it counted on this peer
 	GivenUp    Verdict = "given up"     // no member has heard of it for long
@@ -113,6 +114,23 @@ func (d *detector) check(ctx context.Context, id, addr string) Verdict {
 		return Unknown
 	case d.net.pool.countedOn(id):
 		return DeadInTime
+	case err != nil && !d.net.isOnThisHost(to) && !Virtual(to.Addr()):
+		return Refused
+	}
+	return Dead
+}
+
+// confirmTime is how long Confirm waits.
+const confirmTime = 250 * time.Millisecond
+
+// Confirm checks the verdict Refused. A firewall that refuses new connections still passes the datagrams between two
+// peers that have exchanged some before.
+func (d *detector) Confirm(ctx context.Context, addr string) Verdict {
+	ctx, cancel := context.WithTimeout(ctx, confirmTime)
+	defer cancel()
+	to, _ := netip.ParseAddrPort(addr) // check has parsed it
+	if _, err := d.net.askSTUN(ctx, to); err == nil {
+		return Alive
 	}
 	return Dead
 }
@@ -124,11 +142,15 @@ func (d *detector) Watch(ctx context.Context, id, addr string) Verdict {
 	if OnlyDialsOut(addr) {
 		last = outHoldPause
 	}
+	hasEnded := false
 	for pause := firstHoldPause; ; pause = min(2*pause, last) {
 		if d.holdStream(ctx, id, addr) {
-			pause = firstHoldPause
+			pause, hasEnded = firstHoldPause, true
 		}
-		if v := d.Probe(ctx, id, addr); v != Alive && v != Unknown {
+		switch v := d.Probe(ctx, id, addr); {
+		case v == Refused && hasEnded && pause < last: // a firewall would have spared the stream
+			return Dead
+		case v != Alive && v != Unknown:
 			return v
 		}
 		if !sleep(ctx, pause) {

@@ -29,7 +29,7 @@ func TestProbe(t *testing.T) {
 			want           Verdict
 		}{
 			{"it answers", "b", b.Addr().String(), Alive},
-			{"its port is closed", "gone", gone.Addr().String(), Dead},
+			{"its port is closed", "gone", gone.Addr().String(), Refused},
 			{"another ID has its port", "earlier", b.Addr().String(), Dead},
 			{"it is stopped", "b", g.stranger("203.0.113.4", ""), Unknown},
 			{"a stranger has its port", "b", g.stranger("203.0.113.5", "220 mail.example ESMTP\r\n"), Unknown},
@@ -104,8 +104,8 @@ func TestProbeElsewhere(t *testing.T) {
 		}
 		neighbour.end()
 		time.Sleep(2 * consensus.InTime)
-		if got := b.Probe(g.Context(), "neighbour", at.String()); got != Dead {
-			g.Errorf("the neighbour has answered there, and refuses: %v, want dead", got)
+		if got := b.Probe(g.Context(), "neighbour", at.String()); got != Refused {
+			g.Errorf("the neighbour has answered there, and refuses: %v, want refused", got)
 		}
 	})
 }
@@ -227,8 +227,8 @@ func TestDeadInTime(t *testing.T) {
 			g.Errorf("%v, want dead in time", got)
 		}
 		time.Sleep(2 * consensus.InTime)
-		if got := b.Probe(g.Context(), "a", a.Addr().String()); got != Dead {
-			g.Errorf("%v, want dead", got)
+		if got := b.Probe(g.Context(), "a", a.Addr().String()); got != Refused {
+			g.Errorf("%v, want refused", got)
 		}
 	})
 }

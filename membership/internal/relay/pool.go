@@ -11,9 +11,10 @@ import (
 	"sync"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/internal/hello"
 	"github.com/ringrun/ringrun/membership/internal/trust"
-	"go.uber.org/zap"
 )
 
 // A pool holds the kept connections of a Network: long-lived connections between a peer behind a NAT
@@ -79,12 +80,19 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	}
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
+	began := time.Now()
 	if err := over.HandshakeContext(ctx); err != nil {
+		if time.Since(began) > helloTimeout/2 { // the other end may have given up first
+			err = errLargePackets
+		}
 		return nil, err
 	}
 	over.SetDeadline(time.Time{}) // a conn sets its own
 	return k.keep(id, ours, over)
 }
+
+// errLargePackets explains a handshake of TLS that times out. Its messages are the first ones that fill a packet.
+var errLargePackets = errors.New("it answers, but large packets are lost on the way: give the hosts an MTU that their switches and tunnels carry")
 
 // errCrossed is returned together with the other end's connection, which stays.
 var errCrossed = errors.New("the other end has opened a connection as well")

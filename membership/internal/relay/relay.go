@@ -23,7 +23,7 @@
 // Peers behind the same NAT find that out by STUN (stun.go), and dial each other directly. Between
 // two NATs they keep a tunnel where they can (tunnel.go, mux.go), and then need no relay.
 // seeker.go finds the others again after a change of address or the loss of all relays, detector.go
-// says whether a peer of either kind is dead, and client.go is dial.go for a launcher or a tool.
+// says whether a peer of either kind is dead, datagrams.go whether UDP gets through, and client.go is dial.go for a launcher or a tool.
 package relay
 
 import (
@@ -37,9 +37,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership/internal/consensus"
 	"github.com/ringrun/ringrun/membership/internal/hello"
-	"go.uber.org/zap"
 )
 
 // A Network sends packets and opens streams for one peer, directly or through relays, and is a
@@ -49,13 +50,14 @@ type Network struct {
 	detector
 	publicAddress
 	seeker
-	Tunnels Tunnels
-	TLS     func() (*tls.Config, error) // that of Self, which is made on first use
-	port    Port
-	routes  *routes
-	pool    *pool
-	streams *streams
-	turn    atomic.Uint32 // which of several relays gets the next packet
+	Tunnels   Tunnels
+	TLS       func() (*tls.Config, error) // that of Self, which is made on first use
+	port      Port
+	routes    *routes
+	pool      *pool
+	streams   *streams
+	datagrams datagramTests
+	turn      atomic.Uint32 // which of several relays gets the next packet
 
 	address  atomic.Pointer[netip.AddrPort] // advertised: where this peer listens, or its virtual address
 	outwards atomic.Bool                    // this peer can only dial outwards
@@ -101,11 +103,13 @@ type Agreement interface {
 // A Config describes the peer of a Network.
 type Config struct {
 	Self    *hello.Identity
-	Listens netip.AddrPort         // the address that this peer advertises, unless it turns out unreachable
-	Rate    int                    // limit on all relayed streams together, in bytes per second; 0: none
-	Reach   func(addr string) bool // for tests: false drops what is sent to addr; may be nil
-	Deaths  Deaths                 // told to each peer that opens a kept connection
-	Logger  *zap.Logger
+	Listens netip.AddrPort // the address that this peer advertises, unless it turns out unreachable
+	Rate    int            // limit on all relayed streams together, in bytes per second; 0: none
+	// RateIsForUplink exempts the streams within this peer's private network from Rate.
+	RateIsForUplink bool
+	Reach           func(addr string) bool // for tests: false drops what is sent to addr; may be nil
+	Deaths          Deaths                 // told to each peer that opens a kept connection
+	Logger          *zap.Logger
 }
 
 // New returns a Network that lives until ctx ends.

@@ -13,8 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/membership/internal/hello"
 	"go.uber.org/zap"
+
+	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
 // Relayed streams. To reach a peer behind a NAT, a dialer asks a relay, a member to which that peer
@@ -136,8 +137,18 @@ func (n *Network) serveRelay(s *Stream) {
 	defer out.Close()
 	if _, err := s.Write([]byte{relayed}); err == nil {
 		s.SetDeadline(time.Time{})
-		n.streams.limit.splice(n.ctx, s, out)
+		n.limiterFor(s, out).splice(n.ctx, s, out)
 	}
+}
+
+// limiterFor returns the limit of a relayed stream. One that only goes round a broken link of this site needs none.
+func (n *Network) limiterFor(in, out net.Conn) *limiter {
+	own := n.Listens.Addr()
+	isNear := func(c net.Conn) bool { return siteOf(own).Contains(AddrPort(c.RemoteAddr()).Addr()) }
+	if n.RateIsForUplink && own.IsPrivate() && isNear(in) && isNear(out) {
+		return new(limiter)
+	}
+	return n.streams.limit
 }
 
 // Relaying reports whether this peer relays any stream.

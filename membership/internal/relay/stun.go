@@ -125,12 +125,12 @@ func (a *publicAddress) init(n *Network) {
 	a.seen.Store(new(netip.AddrPort))
 }
 
-// mayAnswer reports whether a STUN request is answered. Hosts with a kept connection have
-// authenticated. Others are answered while this peer is a relay, or has not joined yet (members
+// mayAnswer reports whether a STUN request is answered. Known peers, and hosts with a kept
+// connection, have authenticated. Others are answered while this peer is a relay, or has not joined yet (members
 // then check whether they reach it, perhaps from another of their addresses); and only if the
 // answer is no longer than the request.
 func (a *publicAddress) mayAnswer(from netip.AddrPort, size int) bool {
-	known, needed := false, false
+	known, needed := a.net.idOf(from) != "", false
 	for _, c := range a.net.pool.list() {
 		known = known || AddrPort(c.remote).Addr() == from.Addr()
 		needed = needed || !c.ours
