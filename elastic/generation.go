@@ -10,13 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/secure"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
-	"go.uber.org/zap"
 )
 
 // This file is the hand-over between two goroutines. The rendezvous (rendezvous.go) opens a ring for each
@@ -30,6 +31,8 @@ type generation struct {
 	comm   *allreduce.Comm
 	links  ring.Transport // carries the ring, and direct links for the state
 	logger *zap.Logger
+
+	opening *session.Opening // knows which links of the ring do not open
 
 	writesCheckpoints bool          // this peer has the lowest rank on its host
 	urgent            bool          // training is stopped until this ring opens; see rendezvous.urgent

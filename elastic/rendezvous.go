@@ -8,13 +8,14 @@ import (
 	"strings"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/trace"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/shm"
-	"go.uber.org/zap"
 )
 
 // A rendezvous is the goroutine, started by Run, that turns views into generations. A view is a list of peers
@@ -50,6 +51,8 @@ type rendezvous struct {
 	admitted bool
 	// failedOpens counts the consecutive rings that did not open.
 	failedOpens int
+	// broken is what this peer knows of its links that do not open.
+	broken brokenLinks
 	// noRingSince is when this peer received its first view. It is zero once a ring has opened.
 	noRingSince time.Time
 	// changeBegan is when the view change in progress began, or zero if there is none.
@@ -256,6 +259,7 @@ func (r *rendezvous) startOpening(ctx context.Context, v membership.View) *pendi
 		founding: r.founding,
 		logger:   r.cfg.Logger,
 	}
+	gen.opening = r.views.session.BeginOpening(v, openTime(len(v.Peers))-voteLead, r.holdsState(gen))
 	gen.writesCheckpoints = firstOfHost(v, gen.rank)
 	gen.log("view", zap.Uint64("epoch", v.Epoch), zap.Strings("peers", ids(v)))
 
@@ -306,7 +310,9 @@ func (r *rendezvous) dropNext() {
 	p.cancel()
 	if p.isOpen || <-p.opened == nil {
 		p.gen.comm.Close()
+		return
 	}
+	r.reportBrokenLinks(p.gen)
 }
 
 // handleOpenResult handles the result of opening the next ring. After a failure it asks for another view. A peer
@@ -314,10 +320,11 @@ func (r *rendezvous) dropNext() {
 func (r *rendezvous) handleOpenResult(ctx context.Context, err error) error {
 	epoch := r.next.gen.view.Epoch
 	r.extraTime += r.next.gen.extraTime
-	timeout := openAttempts*openTime(len(r.next.gen.view.Peers)) + r.extraTime
 	r.next.cancel()
 
 	if err == nil {
+		r.next.gen.opening.Succeed()
+		r.broken.forget(r.views.session.Hosts(r.next.gen.view))
 		r.views.session.Node.Confirm(epoch)
 		r.monitor.Emit(event.Event{Kind: event.RingOpen, Epoch: epoch})
 		r.next.isOpen = true
@@ -331,19 +338,29 @@ func (r *rendezvous) handleOpenResult(ctx context.Context, err error) error {
 	// The ring did not open. A drained peer no longer has to wait for the newcomers of that view.
 	r.monitor.Emit(event.Event{Kind: event.RingFailed, Epoch: epoch, Error: err.Error()})
 	r.next.gen.log("ring did not open", zap.Uint64("epoch", epoch), zap.Error(err))
+	r.reportBrokenLinks(r.next.gen)
 	r.next = nil
 	if r.views.drained.Err() != nil {
 		r.retire()
 	}
 
 	// Give up, or ask for another view after a backoff.
-	if ctx.Err() == nil && !r.noRingSince.IsZero() && time.Since(r.noRingSince) > timeout {
-		return fmt.Errorf("elastic: no ring has opened for %v: %w", timeout.Round(time.Second), err)
+	if fatal := r.giveUp(err); fatal != nil && ctx.Err() == nil {
+		return fatal
 	}
 	node := r.views.session.Node
 	time.AfterFunc(openBackoff(r.failedOpens), func() { node.Renew(epoch) })
 	r.failedOpens++
 	return nil
+}
+
+// giveUp returns an error that wraps why, if this peer has never had a ring and has tried for long enough.
+func (r *rendezvous) giveUp(why error) error {
+	timeout := openAttempts*openTime(len(r.views.newestView().Peers)) + r.extraTime
+	if r.noRingSince.IsZero() || time.Since(r.noRingSince) <= timeout {
+		return nil
+	}
+	return fmt.Errorf("elastic: no ring has opened for %v: %w", timeout.Round(time.Second), why)
 }
 
 // openBackoff returns the backoff before the next view, given how many rings in a row have failed to open.
@@ -487,8 +504,11 @@ func (r *rendezvous) rejoin(ctx context.Context) error {
 	old := r.views.session
 	r.views.excluded.Store(true)
 	cfg.Membership.ID = membership.CredentialOf(cfg.Membership.Secret).ID(freshID(old.Node.ID()))
-	r.cfg.Logger.Warn("the group went on without this peer; joining again",
-		zap.String("was", old.Node.ID()), zap.String("is", cfg.Membership.ID))
+	pause, err := r.reportExclusion(old.Node.ID(), cfg.Membership.ID)
+	if err != nil {
+		return err
+	}
+	cfg.Membership.Held = pause > 0 // meanwhile it hears of the end of the run
 
 	// Stop trying if the run ends or this peer is drained.
 	ctx, cancel := context.WithCancel(ctx)
@@ -514,6 +534,9 @@ func (r *rendezvous) rejoin(ctx context.Context) error {
 
 	// Continue in the new session, as a newcomer.
 	r.monitor.Emit(event.Event{Kind: event.Listening, ID: s.Node.ID(), Addr: s.Node.Addr()})
+	if pause > 0 {
+		time.AfterFunc(pause, s.Node.Enter)
+	}
 	r.founding = false
 	r.views.mu.Lock()
 	defer r.views.mu.Unlock()

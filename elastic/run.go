@@ -173,6 +173,8 @@ const (
 	// A ring of live peers must open within openTimeout, plus openEach for each peer.
 	openTimeout = 5 * time.Second
 	openEach    = openTimeout / 50
+	// voteLead is how much earlier a link counts as broken. All peers know theirs when the first one asks for another view.
+	voteLead = time.Second
 	// A peer that has never had a ring gives up after openAttempts times that long.
 	openAttempts = 4
 	// measureTimeout limits the measurements on a new ring.

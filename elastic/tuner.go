@@ -31,7 +31,7 @@ func (r *rendezvous) open(ctx context.Context, gen *generation) error {
 		Self:      r.views.session.Node.ID(),
 		Peers:     ids(gen.view),
 		Epoch:     gen.view.Epoch,
-		Transport: gen.links,
+		Transport: gen.opening.Links(),
 		Silence:   r.cfg.Silence,
 		Load:      r.cfg.load,
 		Pulse: ring.Pulse{

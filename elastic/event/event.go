@@ -145,6 +145,7 @@ const (
 	View       Kind = "view"      // Epoch, Peers, Addrs, Left: the peers have agreed on it
 	RingOpen   Kind = "ring"      // of Epoch
 	RingFailed Kind = "no ring"   // of Epoch
+	NoLink     Kind = "no link"   // of view Epoch, to Peers[0]; Error names both ends and the cause, and For their hosts
 	Entered    Kind = "entered"   // Epoch, Peers, Left: its ring is in use
 	Few        Kind = "few"       // Epoch, Peers: fewer than the Count required
 	WentOn     Kind = "went on"   // Steps, the first step of view Epoch, is committed
@@ -240,6 +241,7 @@ var kinds = map[Kind]Row{
 	View:       {Line: true, Box: blackbox.View, Say: "view {epoch}: {peers}", Weight: 2},
 	RingOpen:   {Box: blackbox.RingOpen, Say: "the ring of view {epoch} is open", Weight: 1},
 	RingFailed: {Box: blackbox.RingFailed, Say: "the ring of view {epoch} could not be opened{why}", Weight: 2},
+	NoLink:     {Line: true, Page: true},
 	Entered:    {Page: true},
 	Few:        {Line: true, Page: true},
 	WentOn:     {Box: blackbox.WentOn, Say: "completed step {step}, the first of view {epoch}", Weight: 2},

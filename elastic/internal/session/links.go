@@ -164,6 +164,13 @@ func (b *addressBook) replace(peers map[string]meta) (was map[string]meta) {
 	return was
 }
 
+// all returns the peers. The map is never changed.
+func (b *addressBook) all() map[string]meta {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.peers
+}
+
 func (b *addressBook) find(peer string) (meta, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -19,10 +20,10 @@ import (
 
 // Rejoin closes the session and starts the next, with the ID in cfg. It listens at the host's present address
 // and at the old port, so that a known address of the group stays good for joining. It waits for as long as
-// the host has no network, or the run no peer that can be dialed.
+// the host has no network, the run no peer that can be dialed, or a broken link keeps this peer out.
 func (s *Session) Rejoin(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 	m := &cfg.Membership
-	m.Found, m.Held, m.Join = false, false, s.Node.Others()
+	m.Found, m.Join = false, s.Node.Others()
 	s.search.end()
 	s.Node.Close()
 	var closing sync.WaitGroup
@@ -70,8 +71,15 @@ func (s *Session) waitsFor(err error) string {
 		return "its host has no address from which it can reach the other peers"
 	case s.book.allOutwards():
 		return "the run has no peer that accepts incoming connections. Start the same command again on the host of the last peer that did"
+	case s.hasBrokenLinks() && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)):
+		return "no connection to the other peers opens"
 	}
 	return ""
+}
+
+func (s *Session) hasBrokenLinks() bool {
+	o := s.opening.Load()
+	return o != nil && len(o.Broken()) > 0
 }
 
 // Moved delivers the address at which this peer listens when its address in the view is no longer its host's.

@@ -188,8 +188,8 @@ func (s *routeSearch) countView(was, is map[string]meta) {
 
 // explained adds a remedy to the error of a link that has not opened in time.
 func (t *linkRouter) explained(e ring.Edge, dialed bool, err error) error {
-	if !errors.Is(err, context.DeadlineExceeded) {
-		return err // the ring was cancelled, or the error explains itself
+	if explainsItself(err) || !errors.Is(err, context.DeadlineExceeded) {
+		return err
 	}
 	from, _ := t.book.find(e.Self)
 	to, _ := t.book.find(e.Peer)
@@ -210,7 +210,13 @@ func remedyFor(from, to meta) string {
 	case to.outwards:
 		return fmt.Sprintf("%s accepts no incoming connections, and cannot connect to %s: allow TCP to %s in the firewall", to.id, from.id, strings.Join(from.TCP, " or "))
 	}
-	return fmt.Sprintf("%s cannot connect to %s: allow TCP to %s in the firewall", from.id, to.id, at)
+	return fmt.Sprintf("%s cannot connect to %s: check the network between them, and allow TCP to %s in the firewall", from.id, to.id, at)
+}
+
+// bypassWarning returns the warning that a link is relayed although one of its ends can be dialed by others.
+func bypassWarning(self, peer meta, r Route) string {
+	return fmt.Sprintf("traffic between %s and %s goes through %s, which is slower: they cannot connect to each other. Check the network and the firewalls between them",
+		self.name(), peer.name(), cmp.Or(r.Via, "another peer"))
 }
 
 // relayWarning returns the warning that a link is relayed, with a remedy.

@@ -13,12 +13,13 @@ import (
 	"testing/iotest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 	"github.com/ringrun/ringrun/ring/tcp"
-	"go.uber.org/zap"
 )
 
 // A linkWith is a link that tells its path, as those of TCP do.
@@ -69,8 +70,8 @@ func TestRemedies(t *testing.T) {
 	}{
 		{home, office, "Neither home nor office accepts incoming connections, and no other peer relays"},
 		{cloud, home, "home accepts no incoming connections, and cannot connect to cloud: allow TCP to 198.51.100.1:7 in the firewall"},
-		{home, cloud, "home cannot connect to cloud: allow TCP to 198.51.100.1:7 in the firewall"},
-		{cloud, lab, "cloud cannot connect to lab: allow TCP to 198.51.100.2:8 in the firewall"},
+		{home, cloud, "home cannot connect to cloud: check the network between them, and allow TCP to 198.51.100.1:7 in the firewall"},
+		{cloud, lab, "cloud cannot connect to lab: check the network between them, and allow TCP to 198.51.100.2:8 in the firewall"},
 	} {
 		if got := remedyFor(tt.from, tt.to); !strings.HasPrefix(got, tt.want) {
 			t.Errorf("from %s to %s: %q, want %q", tt.from.id, tt.to.id, got, tt.want)

@@ -51,6 +51,7 @@ type Session struct {
 	wrap       func(string, ring.Transport) ring.Transport
 	departures departures
 
+	opening  atomic.Pointer[Opening] // of the newest view; nil: there is none yet
 	search   routeSearch
 	previous *sync.WaitGroup // closes the session before this one; nil: there was none
 }
@@ -72,6 +73,14 @@ type meta struct {
 	outwards bool // it can only dial outwards, as behind a NAT
 }
 
+// name returns the ID of the peer, with its host's address if it has one.
+func (m meta) name() string {
+	if len(m.TCP) == 0 {
+		return m.id
+	}
+	return fmt.Sprintf("%s (%s)", m.id, hostOf(m.TCP[0]))
+}
+
 // Join starts a session. Sockets listen before the node starts, because their
 // addresses are sent in the node's request to join.
 func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
@@ -85,6 +94,7 @@ func Join(ctx context.Context, cfg Config, arena *shm.Arena) (*Session, error) {
 		return nil, err
 	}
 	cfg.Membership.Near, cfg.Membership.Rings = Near, true
+	cfg.Membership.Unreached = s.unreached
 	s.departures.tell, s.departures.moved = cfg.Membership.Notice, make(chan string, 1)
 	cfg.Membership.Notice = s.departures.noticed
 	if s.Node, err = membership.Start(ctx, cfg.Membership); err != nil {

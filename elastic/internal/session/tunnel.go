@@ -120,8 +120,17 @@ func (t *linkRouter) look() (better bool) {
 		})
 		if warns {
 			r, _ = t.routeHistory.find(r.Peer, false)
-			t.logger.Warn("links: " + relayWarning(t.self, r, t.servers))
+			t.warnOfRelay(r)
 		}
 	}
 	return better
+}
+
+func (t *linkRouter) warnOfRelay(r Route) {
+	peers := t.book.all()
+	if own, other := peers[t.self], peers[r.Peer]; own.outwards != other.outwards {
+		t.logger.Warn("links: " + bypassWarning(own, other, r))
+		return
+	}
+	t.logger.Warn("links: " + relayWarning(t.self, r, t.servers))
 }

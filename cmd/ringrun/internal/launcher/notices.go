@@ -100,6 +100,10 @@ func (n *notices) report(i int, r event.Event) {
 			}
 			n.once(about, "%s", n.named(why))
 		}
+	case event.NoLink:
+		if !n.stopping() {
+			n.once(fmt.Sprint(r.Kind, r.Epoch, r.For), "%s", n.named(r.Error)) // all peers of both hosts may report it
+		}
 	case event.Slow, event.Recovered:
 		n.slow(r.Slow, r.Kind == event.Slow)
 	case event.Page:

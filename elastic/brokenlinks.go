@@ -1,0 +1,88 @@
+package elastic
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/ringrun/ringrun/elastic/event"
+)
+
+// This file is what the rendezvous does about links that do not open. The vote on the next view leaves out one end of
+// each; see session.Opening. That peer joins again, through relays if the members find that it needs them. If its links
+// still do not open, it is left out again, and tries less and less often. The others train on their present ring meanwhile.
+
+// The pause before a peer that was left out twice in a row asks to be admitted. It doubles each time.
+const (
+	firstReturnPause   = 5 * time.Second
+	longestReturnPause = 30 * time.Second
+)
+
+// brokenLinks is what a peer remembers of them.
+type brokenLinks struct {
+	// why describes one link of the last ring that did not open. It is "" if no link was to blame.
+	why string
+	// reported has the hosts to which a broken link was reported, and no ring has opened since.
+	reported map[string]bool
+	// returnPause is the pause after the next exclusion.
+	returnPause time.Duration
+}
+
+// forget is called when a ring of these hosts has opened.
+func (b *brokenLinks) forget(hosts []string) {
+	b.why, b.returnPause = "", 0
+	for _, host := range hosts {
+		delete(b.reported, host)
+	}
+}
+
+// holdsState returns a function that reports whether this peer could give the others of a generation the state.
+func (r *rendezvous) holdsState(gen *generation) func() bool {
+	id := gen.view.Peers[gen.rank].ID
+	return func() bool {
+		shared := r.views.common.Load()
+		return gen.founding || gen.view.Group == id || shared != nil && shared.ID == id
+	}
+}
+
+// reportBrokenLinks names the links that have kept a ring from opening, once for each other host.
+func (r *rendezvous) reportBrokenLinks(gen *generation) {
+	b := &r.broken
+	if b.reported == nil {
+		b.reported = map[string]bool{}
+	}
+
+	b.why = ""
+	for _, link := range gen.opening.Broken() {
+		b.why = link.Text
+		if b.reported[link.Host] {
+			continue
+		}
+		b.reported[link.Host] = true
+		r.monitor.Warn(link.Text)
+		r.monitor.Emit(event.Event{Kind: event.NoLink, Epoch: gen.view.Epoch, Peers: []string{link.Peer}, Error: link.Text, For: link.Hosts})
+	}
+}
+
+// reportExclusion logs why this peer joins again under a new ID, and returns how long it should wait for that. It fails
+// if this peer has never had a ring, and has tried for long enough.
+func (r *rendezvous) reportExclusion(was, is string) (pause time.Duration, err error) {
+	b := &r.broken
+	names := []zap.Field{zap.String("was", was), zap.String("is", is)}
+	if b.why == "" {
+		r.cfg.Logger.Warn("the group went on without this peer; joining again", names...)
+		return 0, nil
+	}
+	if err := r.giveUp(errors.New(b.why)); err != nil {
+		return 0, err
+	}
+
+	pause = b.returnPause
+	b.returnPause = min(max(2*pause, firstReturnPause), longestReturnPause)
+	if pause == 0 {
+		r.cfg.Logger.Warn(fmt.Sprintf("the group went on without this peer, because %s. It returns when it can reach the others", b.why), names...)
+	}
+	return pause, nil
+}
