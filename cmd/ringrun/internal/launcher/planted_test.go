@@ -1,15 +1,12 @@
 package launcher
 
 import (
-	"encoding/json"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
 // TestPlantedFaults builds the supervisors with one wrong rule at a time. The random jobs of TestSimulation must find each.
@@ -41,7 +38,7 @@ func TestPlantedFaults(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			overlay := plant(t, tt.file, tt.right, tt.wrong)
+			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
 			out, _ := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-overlay", overlay, "-run", "^TestSimulation$", ".", "-seeds", "300").CombinedOutput()
 
 			findings := regexp.MustCompile(`--- FAIL: .*\n.*`+tt.finding).FindAll(out, -1)
@@ -51,23 +48,4 @@ func TestPlantedFaults(t *testing.T) {
 			t.Logf("found in %d of 300 jobs", len(findings))
 		})
 	}
-}
-
-// plant returns a file for go's -overlay that changes a piece of source.
-func plant(t *testing.T, file, right, wrong string) (overlay string) {
-	source, err := os.ReadFile(file)
-	if n := strings.Count(string(source), right); n != 1 {
-		t.Fatalf("%s has %q %d times, want once; error %v", file, right, n, err)
-	}
-
-	dir := t.TempDir()
-	changed := filepath.Join(dir, "changed.go")
-	overlay = filepath.Join(dir, "overlay.json")
-	list, _ := json.Marshal(map[string]any{"Replace": map[string]string{file: changed}})
-	for name, text := range map[string]string{changed: strings.Replace(string(source), right, wrong, 1), overlay: string(list)} {
-		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return overlay
 }
