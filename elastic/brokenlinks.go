@@ -1,6 +1,7 @@
 package elastic
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // This file is what the rendezvous does about links that do not open. The vote on the next view leaves out one end of
@@ -20,19 +22,27 @@ const (
 	longestReturnPause = 30 * time.Second
 )
 
+// How long such a peer tries: by default, and with the policy "stop", which allows for one attempt.
+const (
+	defaultReturnLimit = 10 * time.Minute
+	stopReturnLimit    = 15 * time.Second
+)
+
 // brokenLinks is what a peer remembers of them.
 type brokenLinks struct {
 	// why describes one link of the last ring that did not open. It is "" if no link was to blame.
 	why string
 	// reported has the hosts to which a broken link was reported, and no ring has opened since.
 	reported map[string]bool
+	// deadline is when this peer stops trying to return. It is zero while this peer is in the group.
+	deadline time.Time
 	// returnPause is the pause after the next exclusion.
 	returnPause time.Duration
 }
 
 // forget is called when a ring of these hosts has opened.
 func (b *brokenLinks) forget(hosts []string) {
-	b.why, b.returnPause = "", 0
+	b.why, b.deadline, b.returnPause = "", time.Time{}, 0
 	for _, host := range hosts {
 		delete(b.reported, host)
 	}
@@ -67,7 +77,7 @@ func (r *rendezvous) reportBrokenLinks(gen *generation) {
 }
 
 // reportExclusion logs why this peer joins again under a new ID, and returns how long it should wait for that. It fails
-// if this peer has never had a ring, and has tried for long enough.
+// if this peer has tried for long enough.
 func (r *rendezvous) reportExclusion(was, is string) (pause time.Duration, err error) {
 	b := &r.broken
 	names := []zap.Field{zap.String("was", was), zap.String("is", is)}
@@ -79,10 +89,25 @@ func (r *rendezvous) reportExclusion(was, is string) (pause time.Duration, err e
 		return 0, err
 	}
 
+	if b.deadline.IsZero() {
+		b.deadline = time.Now().Add(r.returnLimit())
+		r.cfg.Logger.Warn(fmt.Sprintf("the group went on without this peer, because %s. It tries to return for %v", b.why, r.returnLimit()), names...)
+	}
 	pause = b.returnPause
 	b.returnPause = min(max(2*pause, firstReturnPause), longestReturnPause)
-	if pause == 0 {
-		r.cfg.Logger.Warn(fmt.Sprintf("the group went on without this peer, because %s. It returns when it can reach the others", b.why), names...)
+	if time.Until(b.deadline) <= pause {
+		return 0, r.cannotReturn()
 	}
 	return pause, nil
+}
+
+func (r *rendezvous) returnLimit() time.Duration {
+	if r.cfg.Membership.OnPartition == "stop" {
+		return stopReturnLimit
+	}
+	return cmp.Or(r.cfg.Membership.StartTimeout, defaultReturnLimit)
+}
+
+func (r *rendezvous) cannotReturn() error {
+	return fmt.Errorf("%w, and could not return within %v: %s", membership.ErrPartitioned, r.returnLimit(), r.broken.why)
 }

@@ -517,6 +517,9 @@ func (r *rendezvous) rejoin(ctx context.Context) error {
 	defer stopOnEnd()
 	stopOnDrain := context.AfterFunc(r.views.drained, cancel)
 	defer stopOnDrain()
+	if r.broken.why != "" {
+		defer time.AfterFunc(time.Until(r.broken.deadline), cancel).Stop()
+	}
 
 	s, err := old.Rejoin(ctx, cfg.session(), r.arena)
 	if over := context.Cause(r.views.ended); over != nil {
@@ -527,6 +530,9 @@ func (r *rendezvous) rejoin(ctx context.Context) error {
 	}
 	if err != nil && r.views.drained.Err() != nil {
 		return ErrDrained
+	}
+	if err != nil && r.broken.why != "" && !time.Now().Before(r.broken.deadline) {
+		return r.cannotReturn()
 	}
 	if err != nil {
 		return fmt.Errorf("elastic: the group went on without %s, which could not join again as %s: %w", old.Node.ID(), cfg.Membership.ID, err)

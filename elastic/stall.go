@@ -8,9 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
-	"go.uber.org/zap"
 )
 
 // This file reports stalls, as in "step 17 waits for p2 (computing)". Run starts watchStalls in a goroutine.
@@ -187,7 +188,7 @@ func (m *member) reportStall(r stats.Reading, all []blocker, again bool) {
 // after so many steps. It also returns the steps of the run, which a peer that is joining has yet to learn.
 func (g *Group) blockers(ctx context.Context, steps uint64) (all []blocker, runSteps uint64) {
 	gen := g.current()
-	if gen == nil {
+	if gen == nil || g.excluded.Load() { // the wait of a peer that was left out does not hold up the run
 		return nil, steps
 	}
 	client, err := g.node().ControlClient()
@@ -229,9 +230,8 @@ func (g *Group) blockers(ctx context.Context, steps uint64) (all []blocker, runS
 		}
 	}
 
-	// A newcomer gets the state when the others have finished their step. That wait does not hold up the run, nor does
-	// that of a peer which was cut off and has returned.
-	if runSteps > steps && (steps == 0 || g.excluded.Load()) {
+	// A newcomer gets the state when the others have finished their step. That wait does not hold up the run.
+	if runSteps > steps && steps == 0 {
 		all = slices.DeleteFunc(all, func(b blocker) bool { return !b.silent })
 	}
 	return all, runSteps

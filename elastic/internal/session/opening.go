@@ -152,7 +152,7 @@ func (a *attempt) describe(own, other meta) string {
 	return fmt.Sprintf("no link opens between %s and %s: %s", from.name(), to.name(), cause)
 }
 
-// A packetLoss is the error of a link whose ends have connected, but receive no large packets.
+// A packetLoss is the error of a connection whose ends have connected, but receive no large packets.
 type packetLoss interface {
 	error
 	LosesLargePackets()

@@ -71,10 +71,16 @@ func (s *Session) waitsFor(err error) string {
 		return "its host has no address from which it can reach the other peers"
 	case s.book.allOutwards():
 		return "the run has no peer that accepts incoming connections. Start the same command again on the host of the last peer that did"
-	case s.hasBrokenLinks() && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)):
+	case s.hasBrokenLinks() && isUnreachable(err):
 		return "no connection to the other peers opens"
 	}
 	return ""
+}
+
+// isUnreachable reports whether an error of Join comes from the network, and not from a host on which the run has ended.
+func isUnreachable(err error) bool {
+	_, losesPackets := errors.AsType[packetLoss](err)
+	return losesPackets || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH)
 }
 
 func (s *Session) hasBrokenLinks() bool {

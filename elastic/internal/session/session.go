@@ -310,12 +310,9 @@ func bySite(v membership.View) (ids []string) {
 	var at []string // the site of each group of peers
 	var groups [][]string
 	last, apart := "", false
-	for _, p := range v.Peers {
-		addr, _ := netip.ParseAddrPort(p.Addr)
-		site := siteOf(addr.Addr())
-		if p.Outwards() {
-			site = ""
-		}
+	sites := sitesOf(v)
+	for rank, p := range v.Peers {
+		site := sites[rank]
 		i := slices.Index(at, site)
 		if site == "" || i < 0 {
 			i, at, groups = len(at), append(at, site), append(groups, nil)
@@ -329,6 +326,30 @@ func bySite(v membership.View) (ids []string) {
 		return nil
 	}
 	return slices.Concat(groups...)
+}
+
+// sitesOf returns the site of each rank; "" is a site of its own. Many homes have the same private addresses, so a peer that
+// cannot be dialed has a site only if it shares that with a peer that can.
+func sitesOf(v membership.View) []string {
+	sites := make([]string, len(v.Peers))
+	dialable := map[string]bool{}
+	for rank, p := range v.Peers {
+		if addr, _ := netip.ParseAddrPort(p.Addr); !p.Outwards() {
+			sites[rank] = siteOf(addr.Addr())
+			dialable[sites[rank]] = true
+		}
+	}
+
+	for rank, p := range v.Peers {
+		var m meta
+		if !p.Outwards() || json.Unmarshal(p.Meta, &m) != nil || len(m.TCP) == 0 {
+			continue
+		}
+		if addr, _ := netip.ParseAddrPort(m.TCP[0]); dialable[siteOf(addr.Addr())] {
+			sites[rank] = siteOf(addr.Addr())
+		}
+	}
+	return sites
 }
 
 // siteOf returns the /24 or /48 prefix of an address, which identifies its site; "": unknown.

@@ -62,8 +62,11 @@ func TestBrokenLinkIsBypassed(t *testing.T) {
 
 				w.awaitSteps(longestStandstill)
 				w.await("not all workers return", time.Minute, w.isSettled)
-				w.awaitSteps(longestStandstill)
+				w.watch(longestStandstill, true)
 
+				if ring := slices.Compact(w.ring()); !slices.Equal(ring, w.hosts()) {
+					w.t.Errorf("the ring has the hosts %v", ring)
+				}
 				w.says(`no link opens between p\S+ \(10.0.0.[23]\) and p\S+ \(10.0.0.[23]\): .* allow TCP`)
 				for _, k := range before {
 					if wasLeftOut := k.id != k.name+"-0000"; wasLeftOut != (k.host == 2) {
@@ -104,6 +107,29 @@ func TestLeftOutPeerReturns(t *testing.T) {
 				w.awaitSteps(longestStandstill)
 			})
 		})
+	}
+}
+
+func TestLeftOutPeerGivesUp(t *testing.T) {
+	limits := map[string]func(*elastic.Config){
+		"stop":    func(cfg *elastic.Config) { cfg.Membership.OnPartition = "stop" },
+		"timeout": func(cfg *elastic.Config) { cfg.Membership.StartTimeout = 20 * time.Second },
+	}
+	for name, limit := range limits {
+		for _, fault := range []memnet.Fault{memnet.DropLarge, memnet.DropNew} {
+			t.Run(fmt.Sprint(name, " ", fault), func(t *testing.T) {
+				play(t, []int{1, 1}, func(w *world) {
+					w.configure = limit
+					w.found()
+					w.awaitSteps(longestStandstill)
+					w.begin(outage{fault, bothWays([]int{0}, []int{1})})
+					w.addOn(0)
+
+					w.watch(45*time.Second, true)
+					w.says("p01 exits; .* could not return within .*: no link opens between")
+				})
+			})
+		}
 	}
 }
 

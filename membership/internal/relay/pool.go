@@ -83,7 +83,7 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	began := time.Now()
 	if err := over.HandshakeContext(ctx); err != nil {
 		if time.Since(began) > helloTimeout/2 { // the other end may have given up first
-			err = errLargePackets
+			err = largePacketsError{}
 		}
 		return nil, err
 	}
@@ -91,8 +91,15 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	return k.keep(id, ours, over)
 }
 
-// errLargePackets explains a handshake of TLS that times out. Its messages are the first ones that fill a packet.
-var errLargePackets = errors.New("it answers, but large packets are lost on the way: give the hosts an MTU that their switches and tunnels carry")
+// A largePacketsError explains a handshake of TLS that times out. Its messages are the first ones that fill a packet.
+type largePacketsError struct{}
+
+func (largePacketsError) Error() string {
+	return "it answers, but large packets are lost on the way: give the hosts an MTU that their switches and tunnels carry"
+}
+
+// LosesLargePackets marks the error for the layers above.
+func (largePacketsError) LosesLargePackets() {}
 
 // errCrossed is returned together with the other end's connection, which stays.
 var errCrossed = errors.New("the other end has opened a connection as well")
