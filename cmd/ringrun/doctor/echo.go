@@ -7,21 +7,16 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"sync"
-	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
 // An echo is the server that answers other hosts' probes, over TCP and UDP on one port. A Servant opens
-// it. The handshake of package reach checks the token and selects the kind of a TCP connection:
+// it. Package reach serves TCP.
 //
 //	dialer                                 echo
-//	  | 'p' (ping): any bytes --------------> |   echoed back
-//	  | 'b' (bulk): data at full speed -----> |   counted for bulkTime
-//
 //	  | token, number, padding -------------> |   one datagram
 //	  | <-------------- token, number, length |
 type echo struct {
@@ -51,18 +46,12 @@ func newToken() (t Token) {
 	return t
 }
 
-const (
-	bulkKind = 'b'
-
-	visitTime = 20 * time.Second // deadline of one connection
-)
-
 // listenEcho listens at a port that is free for TCP and UDP.
 func listenEcho(host string, port int, token Token, name string) (*echo, error) {
 	var err error
 	for range 10 {
 		var l *reach.Listener
-		if l, err = reach.Listen(host, port, reach.Token(token), name, serve); err != nil {
+		if l, err = reach.Listen(host, port, reach.Token(token), name, reach.Serve); err != nil {
 			return nil, err
 		}
 		var u *net.UDPConn
@@ -85,40 +74,6 @@ func (e *echo) Close() {
 	e.Listener.Close()
 	e.udp.Close()
 	e.receiving.Wait()
-}
-
-// serve answers one TCP connection. It ignores errors: the dialer detects a missing reply.
-func serve(kind byte, c net.Conn) {
-	_ = c.SetDeadline(time.Now().Add(visitTime))
-	if kind == bulkKind {
-		_ = receiveBulk(c)
-		return
-	}
-	_, _ = io.Copy(c, io.LimitReader(c, 1<<20))
-}
-
-// receiveBulk reads for bulkTime, and replies with the bytes and nanoseconds counted after the first read.
-func receiveBulk(c net.Conn) error {
-	buf := make([]byte, 256<<10)
-	if _, err := c.Read(buf); err != nil {
-		return err
-	}
-	begin, total := time.Now(), int64(0)
-	_ = c.SetReadDeadline(begin.Add(bulkTime))
-	for {
-		n, err := c.Read(buf)
-		total += int64(n)
-		if err != nil {
-			break // bulkTime has passed, or the dialer has closed
-		}
-	}
-	out := binary.BigEndian.AppendUint64(nil, uint64(total))
-	if _, err := c.Write(binary.BigEndian.AppendUint64(out, uint64(time.Since(begin)))); err != nil {
-		return err
-	}
-	_ = c.SetReadDeadline(time.Now().Add(bulkWait))
-	_, err := io.Copy(io.Discard, c) // drain until the dialer has read the reply and closes
-	return err
 }
 
 // receive answers datagrams with their length.

@@ -2,9 +2,9 @@ package doctor
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"slices"
 	"sync"
@@ -137,28 +137,12 @@ func (t Target) ping(ctx context.Context, addr string) time.Duration {
 	return took[len(took)/2]
 }
 
-// bulk sends data until the server replies with its count, and returns the bytes per second received.
+// bulk sends data for bulkTime, and returns the bytes per second received.
 func (t Target) bulk(ctx context.Context, addr string) (rate float64, stalled bool) {
-	c, err := t.dial(ctx, addr, bulkKind)
+	c, err := t.dial(ctx, addr, reach.Bulk)
 	if err != nil {
 		return 0, true
 	}
-	_ = c.SetDeadline(time.Now().Add(bulkWait))
-	var writing sync.WaitGroup
-	defer writing.Wait()
-	defer c.Close()
-	writing.Go(func() {
-		for buf, err := make([]byte, 256<<10), error(nil); err == nil; {
-			_, err = c.Write(buf)
-		}
-	})
-	answer := make([]byte, 16)
-	if _, err := io.ReadFull(c, answer); err != nil {
-		return 0, true
-	}
-	total, took := binary.BigEndian.Uint64(answer), binary.BigEndian.Uint64(answer[8:])
-	if took == 0 {
-		return 0, true
-	}
-	return float64(total) / time.Duration(took).Seconds(), false
+	rate = reach.SendBulk(c, bulkTime, math.MaxInt64)
+	return rate, rate == 0
 }

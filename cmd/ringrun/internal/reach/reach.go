@@ -1,6 +1,6 @@
 // Package reach tests whether hosts can connect to each other, for packages paths and doctor. Each host lists
 // its [Own] addresses and runs a [Listener], which answers with the host's name; the others [Dial] all of these
-// addresses, check the name, and classify the errors with [Judge].
+// addresses, check the name, and classify the errors with [Judge]. [Measure] finds what a path carries.
 //
 //	dialer                                 listener
 //	  | token, kind ------------------------> |   16 bytes, 1 byte
@@ -83,7 +83,7 @@ func mbits(iface string) int {
 // A Token is the secret that the hosts share.
 type Token = [16]byte
 
-// Ping is the kind of connection that only asks for the host's name.
+// Ping is the kind of connection that asks for the host's name. Serve echoes what follows.
 const Ping = 'p'
 
 const (
