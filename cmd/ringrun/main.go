@@ -21,6 +21,7 @@
 //	jobs         what a host keeps of a job, for launchers that come back
 //	journal      an agent's events, in bounded files
 //	hosts        which hosts, how many workers on each, by which address
+//	network      measures the networks between the hosts, and chooses one
 //	remote       ssh and srun, builds and copies for other hosts
 //	slurm        Slurm's commands, and the end of a job that has lost its first node
 //	runs         the runs of this user on this host, a client for their peers; ticket, trace

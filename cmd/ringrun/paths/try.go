@@ -9,7 +9,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 )
 
-// The connectivity test whose results Choose uses. The launcher sends Requests to the Servant in each host's
+// The connectivity test. The launcher sends Requests to the Servant in each host's
 // agent: first to open a Door (a test listener), then to Try the doors of all other hosts at all their addresses.
 
 // Try dials all addresses of all targets concurrently, and returns the results by target and address. It waits
@@ -53,7 +53,7 @@ func Open(token, name Token) (*Door, error) { return open(token, name, 0) }
 
 // open is Open on a given port, or on a free one if that is taken.
 func open(token, name Token, port int) (*Door, error) {
-	l, err := reach.Listen("", port, reach.Token(token), string(name[:]), nil)
+	l, err := reach.Listen("", port, reach.Token(token), string(name[:]), reach.Serve)
 	if err != nil && port != 0 {
 		return Open(token, name)
 	}

@@ -113,7 +113,11 @@ func Run() error {
 	defer a.paths.Close()
 
 	machine, _ := os.Hostname()
-	a.write(Event{Kind: evReady, Text: machine, ID: jobs.Hardware(), SSH: os.Getenv("SSH_CONNECTION"), Env: variables(), Capacity: doctor.Measure()})
+	own, _ := paths.Own() // a run on one host needs none, and any other reports that the host has none
+	a.write(Event{
+		Kind: evReady, Text: machine, ID: jobs.Hardware(), SSH: os.Getenv("SSH_CONNECTION"), Addresses: own,
+		Env: variables(), Capacity: doctor.Measure(),
+	})
 	requests := readRequests(os.Stdin)
 	o := a.awaitOpen(requests, terminate)
 	if o == nil {
@@ -247,6 +251,9 @@ func (a *agent) serve(o *order) {
 		a.charter.Detached = a.charter.Detached || o.Detach
 		a.hub.end(o.from, false)
 		go o.from.to.Close()
+
+	case o.Paths != nil, o.Trials != nil:
+		a.answerNetwork(o.Request, func(e Event) { a.hub.tell(o.from, e) })
 
 	case o.JoinAddrs != nil:
 		a.keep(func(k *keeper) { k.learnAddrs(o.JoinAddrs) })

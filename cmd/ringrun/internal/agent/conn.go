@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -30,7 +31,6 @@ import (
 
 const (
 	readyWait  = 9 * time.Second  // from the start of an agent to its first event
-	pathWait   = 8 * time.Second  // for one answer about networks
 	answerWait = 30 * time.Second // for one answer about files
 )
 
@@ -66,6 +66,11 @@ type Conn struct {
 	silent    atomic.Bool
 	reading   atomic.Bool   // Read is blocked on the agent, not in its callback
 	readDone  chan struct{} // closed when Read has returned
+
+	questions int        // how many askNetwork has sent
+	answers   chan Event // from Read to askNetwork; nil before Open
+
+	Addresses []paths.Address // of the host's interfaces, when the agent started
 
 	At  paths.Address // the address at which other hosts reach this one; invalid if none was chosen
 	Own string        // an address of one of the host's interfaces, to bind if At is a router's
@@ -164,6 +169,7 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 		return err
 	}
 	c.Env, c.Capacity = e.Env, e.Capacity
+	c.Addresses = e.Addresses
 	c.Machine = e.Text
 	c.Hardware = e.ID
 	if f := strings.Fields(e.SSH); len(f) == 4 {
@@ -186,23 +192,6 @@ func (c *Conn) await(ctx context.Context, kind string) (Event, error) {
 		case e.Kind == kind:
 			return e, nil
 		}
-	}
-}
-
-// AskPaths sends a request of package paths and waits for the reply. Call it before any worker is started.
-func (c *Conn) AskPaths(ctx context.Context, r paths.Request) (paths.Reply, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, pathWait, fmt.Errorf("no answer within %v", pathWait))
-	defer cancel()
-	c.Send(Request{Paths: &r})
-	switch e, err := c.await(ctx, evPaths); {
-	case err != nil:
-		return paths.Reply{}, fmt.Errorf("the agent on host %s is lost: %w", c.Host.Name, err)
-	case e.Paths == nil:
-		return paths.Reply{}, fmt.Errorf("the agent on host %s has sent an empty answer", c.Host.Name)
-	case e.Paths.Error != "":
-		return paths.Reply{}, fmt.Errorf("host %s: %s", c.Host.Name, e.Paths.Error)
-	default:
-		return *e.Paths, nil
 	}
 }
 
@@ -262,6 +251,7 @@ func (c *Conn) awaitAnswer(ctx context.Context, kind string) (Event, error) {
 
 // Open connects to the agent of a job. From then on the caller must Read and Beat.
 func (c *Conn) Open(o Open) {
+	c.answers = make(chan Event, 2) // one that has come too late, and the one that is awaited
 	c.Send(Request{Open: &o})
 	if !c.Host.Local && c.cmd != nil {
 		c.mourner = startMourner(c)
@@ -316,6 +306,11 @@ func (c *Conn) Read(f func(Event)) {
 		case e.Kind == EvOpened:
 			behind = time.Now().UnixMilli() - e.Time
 			f(e)
+		case e.Kind == evPaths:
+			select {
+			case c.answers <- e:
+			default:
+			}
 		case e.Kind != evAlive:
 			e.Time += behind
 			f(e)
@@ -425,6 +420,15 @@ func (c *Conn) ShutDown(grace time.Duration) {
 	case <-time.After(grace):
 	}
 	c.Close()
+}
+
+// Use makes the host's workers listen at an address. allowed are all that -network allows.
+func (c *Conn) Use(at paths.Address, allowed []paths.Address) {
+	c.At = at
+	c.Own = "0.0.0.0"
+	if i := slices.IndexFunc(allowed, func(a paths.Address) bool { return a.Iface != "" }); i >= 0 {
+		c.Own = allowed[i].IP.String()
+	}
 }
 
 // Bind returns the address at which workers on the host listen, and the one that they advertise if it

@@ -9,6 +9,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic/blackbox"
@@ -23,11 +24,15 @@ import (
 type Request struct {
 	// These come before Open.
 	Doctor *doctor.Request `json:"doctor,omitempty"` // answered by evDoctor
-	Paths  *paths.Request  `json:"paths,omitempty"`  // answered by evPaths, unless Paths.Close is set
 	Find   *jobs.Query     `json:"find,omitempty"`   // answered by evFound
 	Fetch  string          `json:"fetch,omitempty"`  // a file; answered by evPiece
 
 	Attribute *Guessed `json:"attribute,omitempty"` // also before Open; answered by EvWritten
+
+	// These come at any time. They are answered by evPaths, unless Paths.Close is set.
+	Paths    *paths.Request `json:"paths,omitempty"`
+	Trials   []reach.Trial  `json:"trials,omitempty"`
+	Question string         `json:"question,omitempty"` // the ID of the answer
 
 	Open *Open `json:"open,omitempty"` // answered by EvOpened, the events that the launcher has missed, and EvRole
 
@@ -155,7 +160,7 @@ func (s Start) refusal(why string) Event {
 
 // Kinds of event, with the fields that they have.
 const (
-	evReady   = "ready"   // SSH, Env, Capacity; Text is the host name, and ID its jobs.Hardware
+	evReady   = "ready"   // SSH, Addresses, Env, Capacity; Text is the host name, and ID its jobs.Hardware
 	EvStarted = "started" // Worker, Process, ID, Place, ByAgent; IsNew for a newcomer
 	EvRefused = "refused" // Worker, ID, Text: it could not be started
 	EvOutput  = "output"  // Worker, Stderr, Line, Live
@@ -167,7 +172,7 @@ const (
 	EvWritten = "written" // Files: what the workers have written on that host
 	EvLeaving = "leaving" // the agent drains its workers, and exits; Text is Request.Evict, or "" after SIGTERM
 	evDoctor  = "doctor"  // Doctor
-	evPaths   = "paths"   // Paths
+	evPaths   = "paths"   // ID, and Paths or Measurements; not in the journal
 	EvLost    = "lost"    // Text; made by Conn.Read when the connection has ended
 	evFound   = "found"   // Found
 	evPiece   = "piece"   // Number, Line: a piece of a file; or Text: an error
@@ -224,6 +229,9 @@ type Event struct {
 
 	Doctor *doctor.Reply `json:"doctor,omitempty"`
 	Paths  *paths.Reply  `json:"paths,omitempty"`
+
+	Addresses    []paths.Address     `json:"addresses,omitempty"`
+	Measurements []reach.Measurement `json:"measurements,omitempty"`
 }
 
 // encode returns the JSON of a message.

@@ -68,11 +68,8 @@ func (a *agent) answer(r Request) {
 			reply := a.doctor.Serve(ctx, *r.Doctor)
 			a.write(Event{Kind: evDoctor, Doctor: &reply})
 		})
-	case r.Paths != nil && r.Paths.Close:
-		a.paths.Close()
-	case r.Paths != nil:
-		reply := a.paths.Serve(ctx, *r.Paths)
-		a.write(Event{Kind: evPaths, Paths: &reply})
+	case r.Paths != nil, r.Trials != nil:
+		a.answerNetwork(r, func(e Event) { a.write(e) })
 	case r.Find != nil:
 		a.write(Event{Kind: evFound, Found: jobs.Find(ctx, *r.Find)})
 	case r.Attribute != nil:
