@@ -307,6 +307,13 @@ func TestManyNetworks(t *testing.T) {
 			}
 			l.up("", "10.71.0.2", "10.71.0.3")
 		}, []string{"-H", "a,b,c"}, "p0 is reached at 10.72.0.1 (eth2), p1 at 10.72.0.2 (eth2), p2 at 10.72.0.3 (eth2)"},
+		{"equal networks", []string{"a", "b"}, func(l *lab) {
+			for _, network := range []int{1, 2} {
+				l.join(network, true, false)
+				l.shape(network, "50mbit")
+			}
+			l.up("", "10.72.0.2")
+		}, []string{"-H", "a,b"}, "p1 reaches p0 at 10.72.0.1 (eth2, measured *), p0 reaches p1 at 10.72.0.2 (eth2, measured *)"},
 		{"the user knows better", []string{"a", "b"}, func(l *lab) {
 			l.join(1, true, true)
 			l.join(2, true, false)
@@ -320,7 +327,7 @@ func TestManyNetworks(t *testing.T) {
 			l := newLab(t, tt.hosts...)
 			tt.setUp(l)
 			r := l.launch("a", l.self(), append(tt.args, workerProg(t), "-env")...)
-			text := r.ends(0, "^ringrun: "+regexp.QuoteMeta(tt.want)+"$")
+			text := r.ends(0, "^ringrun: "+strings.ReplaceAll(regexp.QuoteMeta(tt.want), `\*`, ".*")+"$")
 			if strings.Contains(text, "RINGRUN_BIND=127.") {
 				t.Errorf("a worker listens where only its host reaches it:\n%s", text)
 			}

@@ -1,10 +1,8 @@
-// Package paths chooses, for each host of a run, the address at which the other hosts reach it.
+// Package paths lists the addresses of a host, and tests at which of them other hosts reach it.
 //
 // This package serves ringrun itself. Training programs do not need to import it.
 //
-// Names of interfaces and hosts are no guide: /etc/hosts may map a host to 127.0.1.1, container bridges have
-// the same address everywhere, and a network may be down. So every host listens, every other host dials all
-// of its addresses, and [Choose] picks among those that work:
+// Every host listens, and every other host dials all of its addresses:
 //
 //	launcher          host a                    host b
 //	  Listen  ──────▶ listens, lists addresses
@@ -15,7 +13,6 @@
 package paths
 
 import (
-	"cmp"
 	"net"
 	"net/netip"
 	"slices"
@@ -32,8 +29,10 @@ type Address struct {
 	IP    netip.Addr `json:"ip"`
 	Bits  int        `json:"bits,omitempty"`  // the prefix length of its network
 	Iface string     `json:"iface,omitempty"` // "": the address is a router's
-	Mbits int        `json:"mbits,omitempty"` // the interface's speed; 0 is unknown
 	SSH   bool       `json:"ssh,omitempty"`   // the ssh connection uses this address
+
+	// Deprecated: Mbits was the speed that the interface's driver reports, and is always 0. ringrun measures speeds.
+	Mbits int `json:"mbits,omitempty"`
 }
 
 // String returns the address and the interface.
@@ -44,15 +43,8 @@ func (a Address) String() string {
 	return a.IP.String() + " (" + a.Iface + ")"
 }
 
-func (a Address) network() netip.Prefix {
-	p, err := a.IP.Prefix(a.Bits)
-	if err != nil || a.Iface == "" {
-		return netip.Prefix{}
-	}
-	return p
-}
-
-// A Host has the addresses of a host, and the results of the other hosts' attempts to dial them.
+// A Host has the addresses of a host, and the results of the other hosts' attempts to dial them. It is the input
+// of Choose.
 type Host struct {
 	Addresses []Address
 	Tries     [][]Result // by dialing host, then by address; empty: that host dialed none
@@ -68,82 +60,30 @@ func (h Host) reachedBy(address int) (n int) {
 	return n
 }
 
-// unknownMbits is the speed assumed for interfaces that report none, mostly virtual ones.
-const unknownMbits = 1000
-
-// A network is the score of a subnet over all hosts, so that they all prefer the same one.
-type network struct {
-	hosts int // hosts with an address in it that all others reach
-	ssh   int // those of them that ssh reaches in it
-	mbits int // the speed of the slowest of them
-}
-
-// Choose returns for each host the index of the address that the others should use, or -1 if none reaches it.
-// It prefers, in this order: the address that most hosts reach; the subnet that serves most hosts; the fastest
-// subnet; the subnet and address that ssh uses; IPv4.
+// Choose returns for each host the index of the address that most others reach, or -1 if none reaches it. Among
+// several it prefers the one that ssh uses, and then IPv4.
+//
+// Deprecated: ringrun chooses by a measurement, whose results a Host does not hold.
 func Choose(hosts []Host) []int {
-	networks := scoreNetworks(hosts)
 	choice := make([]int, len(hosts))
 	for i, h := range hosts {
-		order := make([]int, len(h.Addresses))
-		for a := range order {
-			order[a] = a
-		}
-		slices.SortStableFunc(order, func(x, y int) int {
-			a, b := h.Addresses[x], h.Addresses[y]
-			m, n := networks[a.network()], networks[b.network()]
-			return cmp.Or(
-				cmp.Compare(h.reachedBy(y), h.reachedBy(x)),
-				cmp.Compare(n.hosts, m.hosts),
-				cmp.Compare(n.mbits, m.mbits),
-				cmp.Compare(n.ssh, m.ssh),
-				prefer(a.SSH, b.SSH),
-				prefer(a.IP.Is4(), b.IP.Is4()),
-			)
-		})
 		choice[i] = -1
-		if len(order) > 0 && (len(hosts) == 1 || h.reachedBy(order[0]) > 0) {
-			choice[i] = order[0]
+		var best []int
+		for a, addr := range h.Addresses {
+			rank := []int{h.reachedBy(a), oneIf(addr.SSH), oneIf(addr.IP.Is4())}
+			if (rank[0] > 0 || len(hosts) == 1) && slices.Compare(rank, best) > 0 {
+				choice[i], best = a, rank
+			}
 		}
 	}
 	return choice
 }
 
-func prefer(x, y bool) int {
-	switch {
-	case x == y:
-		return 0
-	case x:
-		return -1
+func oneIf(b bool) int {
+	if b {
+		return 1
 	}
-	return 1
-}
-
-func scoreNetworks(hosts []Host) map[netip.Prefix]network {
-	networks := map[netip.Prefix]network{}
-	for _, h := range hosts {
-		best := map[netip.Prefix]network{} // a host counts once, however many addresses it has
-		for a, addr := range h.Addresses {
-			p := addr.network()
-			if !p.IsValid() || h.reachedBy(a) < len(hosts)-1 {
-				continue
-			}
-			n := network{hosts: 1, mbits: cmp.Or(addr.Mbits, unknownMbits)}
-			if addr.SSH || best[p].ssh > 0 {
-				n.ssh = 1
-			}
-			n.mbits = max(n.mbits, best[p].mbits)
-			best[p] = n
-		}
-		for p, n := range best {
-			all, seen := networks[p]
-			if !seen {
-				all.mbits = n.mbits
-			}
-			networks[p] = network{hosts: all.hosts + 1, ssh: all.ssh + n.ssh, mbits: min(all.mbits, n.mbits)}
-		}
-	}
-	return networks
+	return 0
 }
 
 // maxOwn is how many addresses of a host are tried.
@@ -158,7 +98,7 @@ func Own() ([]Address, error) {
 	var all []Address
 	for _, a := range own {
 		if a.Linked && len(all) < maxOwn {
-			all = append(all, Address{IP: a.Addr().Unmap(), Bits: a.Bits(), Iface: a.Iface, Mbits: a.Mbits})
+			all = append(all, Address{IP: a.Addr().Unmap(), Bits: a.Bits(), Iface: a.Iface})
 		}
 	}
 	if len(all) == 0 { // others may be on this host, too

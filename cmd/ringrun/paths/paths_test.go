@@ -1,7 +1,6 @@
 package paths
 
 import (
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -11,7 +10,7 @@ import (
 	"github.com/ringrun/ringrun/bench/lab/labtest"
 )
 
-// host reads "10.0.0.1/24 eth0 1000 ssh: yes no; …": addresses, and who of the
+// host reads "10.0.0.1/24 eth0 ssh: yes no; …": addresses, and who of the
 // others reaches each.
 func host(t *testing.T, self int, text string) (h Host) {
 	t.Helper()
@@ -25,9 +24,6 @@ func host(t *testing.T, self int, text string) (h Host) {
 		addr := Address{IP: p.Addr(), Bits: p.Bits(), SSH: slices.Contains(words, "ssh")}
 		if len(words) > 1 && words[1] != "ssh" {
 			addr.Iface = words[1]
-		}
-		for _, w := range words[1:] {
-			fmt.Sscan(w, &addr.Mbits)
 		}
 		h.Addresses = append(h.Addresses, addr)
 		for i, r := range reached {
@@ -54,17 +50,11 @@ func TestChoose(t *testing.T) {
 	}{
 		"one is reached":         {[]string{"172.17.0.1/16 docker0: no; 10.0.0.1/24 eth0: yes", "172.17.0.1/16 docker0: no; 10.0.0.2/24 eth0: yes"}, []int{1, 1}},
 		"ssh's, if both are":     {[]string{"10.0.0.1/24 eth0: yes; 10.1.0.1/24 eth1 ssh: yes", "10.0.0.2/24 eth0: yes; 10.1.0.2/24 eth1 ssh: yes"}, []int{1, 1}},
-		"the faster before that": {[]string{"10.0.0.1/24 eth0 1000 ssh: yes; 10.1.0.1/24 eth1 25000: yes", "10.0.0.2/24 eth0 1000 ssh: yes; 10.1.0.2/24 eth1 25000: yes"}, []int{1, 1}},
-		"as fast as the slowest": {[]string{"10.0.0.1/24 eth0 1000: yes; 10.1.0.1/24 eth1 25000: yes", "10.0.0.2/24 eth0 1000: yes; 10.1.0.2/24 wg0 10: yes"}, []int{0, 0}},
-		"the network of all": {[]string{
-			"10.0.0.1/24 eth0 40000: yes yes; 10.1.0.1/24 eth1: yes yes",
-			"10.0.0.2/24 eth0 40000: yes yes; 10.1.0.2/24 eth1: yes yes",
-			"10.1.0.3/24 eth0: yes yes"}, []int{1, 1, 0}},
 		"most, if none by all":   {[]string{"10.0.0.1/24 a: yes no; 10.1.0.1/24 b: no no", "10.0.0.2/24 a: no yes; 10.1.0.2/24 b: yes yes", "10.0.0.3/24 a: yes yes"}, []int{0, 1, 0}},
 		"nobody":                 {[]string{"10.0.0.1/24 a: no; 10.1.0.1/24 b: no", "10.0.0.2/24 a: yes"}, []int{-1, 0}},
 		"IPv4, all else equal":   {[]string{"fd00::1/64 eth0: yes; 10.0.0.1/24 eth0: yes", "fd00::2/64 eth0: yes; 10.0.0.2/24 eth0: yes"}, []int{1, 1}},
 		"one behind a router":    {[]string{"10.0.0.1/24 eth0: no; 203.0.113.5/32 ssh: yes", "192.0.2.7/24 eth0: yes"}, []int{1, 0}},
-		"alone":                  {[]string{"10.0.0.1/24 eth0 100; 10.1.0.1/24 eth1 1000"}, []int{1}},
+		"alone":                  {[]string{"10.0.0.1/24 eth0; 10.1.0.1/24 eth1 ssh"}, []int{1}},
 		"alone without anything": {nil, []int{}},
 	} {
 		var hosts []Host
@@ -150,7 +140,7 @@ func TestOwn(t *testing.T) {
 		t.Fatalf("%v, %v", own, err)
 	}
 	for _, a := range own {
-		if !a.IP.IsLoopback() && !a.IP.IsGlobalUnicast() || a.Iface == "" || !a.network().Contains(a.IP) {
+		if !a.IP.IsLoopback() && !a.IP.IsGlobalUnicast() || a.Iface == "" || !netip.PrefixFrom(a.IP, a.Bits).IsValid() {
 			t.Errorf("%+v", a)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"golang.org/x/sync/errgroup"
@@ -58,7 +59,7 @@ func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier b
 	}
 	if err == nil {
 		x.hintEnv(progs)
-		err = x.findPaths(ctx)
+		err = x.chooseAddresses(ctx)
 	}
 	if err != nil {
 		return false, pointToDoctor(err, x.opts.hosts)
@@ -124,7 +125,7 @@ func forAll[T, R any](ctx context.Context, items []T, f func(context.Context, in
 	return results, calls.Wait()
 }
 
-// lateHost starts an agent on a host while the job runs.
+// lateHost starts an agent on a host while the job runs. It refuses a host that -network leaves no address.
 func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error) {
 	r, err := x.installer.Reach(ctx, h)
 	if err != nil {
@@ -134,7 +135,7 @@ func (x *dialer) lateHost(ctx context.Context, h hosts.Host) (*agent.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	if err := x.chooseLateAddress(ctx, c); err != nil {
+	if _, err := network.Allowed(c, nil, x.opts.network); err != nil {
 		c.Close()
 		return nil, err
 	}

@@ -60,15 +60,10 @@ func TestBindBehindRouter(t *testing.T) {
 	}{
 		{own, "10.0.0.1", ""}, {outside, "10.0.0.1", "203.0.113.5"}, {paths.Address{}, "", ""},
 	} {
-		c := agent.Conn{At: tt.at, Own: ownIP([]paths.Address{outside, own})}
+		var c agent.Conn
+		c.Use(tt.at, []paths.Address{outside, own})
 		if bind, advertise := c.Bind(); bind != tt.bind || advertise != tt.advertise {
 			t.Errorf("%v: bind %q, advertise %q; want %q, %q", tt.at, bind, advertise, tt.bind, tt.advertise)
 		}
-	}
-	x := &dialer{opts: &options{}}
-	c := &agent.Conn{Host: hosts.Host{Name: "me@203.0.113.5"}, Server: "10.0.0.1"}
-	got, err := x.usable(c, nil, []paths.Address{own})
-	if err != nil || list(got) != "10.0.0.1 (eth0), 203.0.113.5" || !got[0].SSH {
-		t.Errorf("usable: %v, %v", got, err)
 	}
 }

@@ -261,16 +261,24 @@ type newHost struct {
 	conn  *agent.Conn
 	err   error
 	began time.Time
+
+	// running has the addresses that the measurement has found for hosts that were in the run already.
+	running []lateChoice
 }
 
 // dial starts an agent in the background.
 func (sc *scheduler) dial(h *hostSlots) {
 	listed, entry := h.Host, h.entry
 	began := time.Now()
+	others := sc.runningHosts()
 	sc.background.Go(func() {
 		c, err := sc.startAgent(sc.ctx, listed, entry)
+		var running []lateChoice
+		if err == nil {
+			running = sc.chooseLateAddress(c, entry, others)
+		}
 		select {
-		case sc.newAgents <- newHost{h, c, err, began}:
+		case sc.newAgents <- newHost{h, c, err, began, running}:
 		case <-sc.ctx.Done():
 			if c != nil {
 				c.Close()

@@ -414,5 +414,6 @@ func (l *links) agentArrived(a newHost) {
 		}
 		return
 	}
+	l.scheduler.readdress(a.running)
 	l.connected(h, a.conn)
 }

@@ -2,209 +2,94 @@ package launcher
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
-// The choice of the addresses and ports at which workers listen. A host may have several addresses, not all
-// reachable. So, before any worker starts, each agent opens a test listener and dials the addresses of all
-// other hosts, and package paths picks the best address of each host from the results.
+// The addresses and ports at which workers listen. Package network chooses the address of each host by a measurement,
+// before any worker starts. network_late.go does the same for a host that is added later.
 
-// findPaths runs that test for dialer.connect. A single host needs none, unless the user has named a -network.
-func (x *dialer) findPaths(ctx context.Context) error {
+// chooseAddresses chooses for dialer.connect. A single host needs no address, unless the user has named a -network.
+func (x *dialer) chooseAddresses(ctx context.Context) error {
 	if len(x.conns) < 2 && x.opts.network.Empty() {
 		return nil
 	}
-	var token paths.Token
-	rand.Read(token[:]) // never fails
-	hosts := make([]paths.Host, len(x.conns))
-	targets, err := forAll(ctx, x.conns, func(ctx context.Context, i int, c *agent.Conn) (t paths.Target, err error) {
-		hosts[i].Addresses, t, err = x.listen(ctx, c, x.conns, token)
-		return t, err
-	})
-	if err == nil && len(hosts) > 1 {
-		err = x.tryAll(ctx, token, hosts, targets)
-	}
+
+	var all []network.Host
 	for _, c := range x.conns {
-		c.Send(agent.Request{Paths: &paths.Request{Close: true}})
-	}
-	if err != nil {
-		return err
-	}
-	for i, at := range paths.Choose(hosts) {
-		if at < 0 {
-			return fmt.Errorf("no other host reaches host %s: %s; does a firewall let TCP through between the hosts?", x.conns[i].Host.Name, outcome(hosts[i]))
+		allowed, err := network.Allowed(c, x.conns, x.opts.network)
+		if err != nil {
+			return err
 		}
-		x.conns[i].At = hosts[i].Addresses[at]
-		x.conns[i].Own = ownIP(hosts[i].Addresses)
-		if missing := x.unreached(i, at, hosts[i]); missing != "" {
-			x.out.Note("host %s cannot be reached from %s; ringrun doctor gives details", x.conns[i].Host.Name, missing)
+		if len(allowed) == 0 {
+			return fmt.Errorf("host %s cannot list its addresses", c.Host.Name)
+		}
+		all = append(all, network.Host{Conn: c, Addresses: allowed, Port: x.opts.port})
+	}
+
+	choices := network.Choose(ctx, all)
+	for _, choice := range choices {
+		if choice.Err != nil {
+			return choice.Err
 		}
 	}
-	x.tellPaths()
+	for i, choice := range choices {
+		if len(choices) > 1 && !choice.IsReached() {
+			return fmt.Errorf("no other host reaches host %s: %s; does a firewall let TCP through between the hosts?", choice.Host, choice.Failures())
+		}
+		x.conns[i].Use(choice.Address, all[i].Addresses)
+	}
+	tellFaults(x.out, choices...)
+	x.tellAddresses(choices)
 	return nil
 }
 
-// chooseLateAddress chooses the address of a host that is added later, if the user has named a -network.
-// Otherwise its agent uses the one that routes to the other hosts.
-func (x *dialer) chooseLateAddress(ctx context.Context, c *agent.Conn) error {
-	if x.opts.network.Empty() {
-		return nil
+// tellFaults prints the faults that the measurement has found in the network.
+func tellFaults(out *console.Printer, choices ...network.Choice) {
+	var lossy []string
+	for _, choice := range choices {
+		lossy = append(lossy, choice.Lossy()...)
+		if names := choice.Unreached(); names != "" {
+			out.Note("host %s cannot be reached from %s; ringrun doctor gives details", choice.Host, names)
+		}
+		if names := choice.Losing(); names != "" {
+			out.Note("large packets are lost between %s and host %s, which has no better address than %s; ringrun doctor finds the MTU",
+				names, choice.Host, choice.Address)
+		}
 	}
-	var token paths.Token // no other host gets it
-	rand.Read(token[:])
-	good, _, err := x.listen(ctx, c, nil, token)
-	c.Send(agent.Request{Paths: &paths.Request{Close: true}})
-	if err == nil {
-		c.At, c.Own = good[0], ownIP(good)
+	if len(lossy) > 0 {
+		out.Note("not using %s: large packets are lost there; is the MTU of the interfaces larger than that of a switch or tunnel?", console.Few(lossy))
 	}
-	return err
 }
 
-// listen opens the test listener on a host, and returns the host's usable addresses.
-func (x *dialer) listen(ctx context.Context, c *agent.Conn, all []*agent.Conn, token paths.Token) (good []paths.Address, t paths.Target, err error) {
-	rand.Read(t.Name[:])
-	listen := paths.Listen{Token: token, Name: t.Name}
-	if len(all) > 1 { // other hosts will dial it
-		listen.Port = x.opts.port
-	}
-	reply, err := c.AskPaths(ctx, paths.Request{Listen: &listen})
-	if err != nil {
-		return nil, t, err
-	}
-	t.Port = reply.Port
-	good, err = x.usable(c, all, reply.Addresses)
-	for _, a := range good {
-		t.Addresses = append(t.Addresses, a.IP)
-	}
-	return good, t, err
-}
-
-// usable returns the addresses of a host that -network allows, including those of a router through which
-// ssh has reached it.
-func (x *dialer) usable(c *agent.Conn, all []*agent.Conn, own []paths.Address) ([]paths.Address, error) {
-	known := slices.Clone(own)
-	for _, s := range c.Reached(all) {
-		ip, err := netip.ParseAddr(s)
-		if err != nil || !ip.IsGlobalUnicast() {
-			continue
-		}
-		ip = ip.Unmap()
-		if i := slices.IndexFunc(known, func(a paths.Address) bool { return a.IP == ip }); i >= 0 {
-			known[i].SSH = true
-		} else if !c.Host.Local {
-			known = append(known, paths.Address{IP: ip, SSH: true})
-		}
-	}
-	if h, err := netip.ParseAddr(c.Host.Address()); err == nil && h.IsGlobalUnicast() &&
-		!slices.ContainsFunc(known, func(a paths.Address) bool { return a.IP == h }) {
-		known = append(known, paths.Address{IP: h, SSH: true})
-	}
-	var good []paths.Address
-	for _, a := range known {
-		if x.opts.network.Lets(a) {
-			good = append(good, a)
-		}
-	}
-	if len(good) == 0 {
-		return nil, fmt.Errorf("host %s has no address that matches -network; it has %s", c.Host.Name, list(known))
-	}
-	return good, nil
-}
-
-// tryAll has each host dial the addresses of all others, and stores the results in the Tries of hosts.
-func (x *dialer) tryAll(ctx context.Context, token paths.Token, hosts []paths.Host, targets []paths.Target) error {
-	byHost, err := forAll(ctx, x.conns, func(ctx context.Context, i int, c *agent.Conn) ([][]paths.Result, error) {
-		others := slices.Clone(targets)
-		others[i].Addresses = nil // not its own
-		reply, err := c.AskPaths(ctx, paths.Request{Try: &paths.Tries{Token: token, Targets: others}})
-		if err == nil && len(reply.Results) != len(others) {
-			err = fmt.Errorf("host %s: its agent has tried %d of %d hosts", c.Host.Name, len(reply.Results), len(others))
-		}
-		return reply.Results, err
-	})
-	for _, results := range byHost {
-		for i := range min(len(results), len(hosts)) {
-			hosts[i].Tries = append(hosts[i].Tries, results[i])
-		}
-	}
-	return err
-}
-
-// unreached names the hosts that do not reach the chosen address of a host.
-func (x *dialer) unreached(host, at int, h paths.Host) string {
-	var names []string
-	for who, results := range h.Tries {
-		if who != host && (at >= len(results) || !results[at].Reached) {
-			names = append(names, x.conns[who].Host.Name)
-		}
-	}
-	return strings.Join(names, ", ")
-}
-
-// outcome lists why the attempts to reach a host have failed.
-func outcome(h paths.Host) string {
-	var parts []string
-	for i, a := range h.Addresses {
-		why := map[string]bool{}
-		for _, results := range h.Tries {
-			if i < len(results) && results[i].Why != "" && !why[results[i].Why] {
-				why[results[i].Why] = true
-				parts = append(parts, fmt.Sprintf("%s: %s", a, results[i].Why))
-			}
-		}
-	}
-	return strings.Join(parts, ", ")
-}
-
-// tellPaths prints the chosen addresses, naming each host by its first worker.
-func (x *dialer) tellPaths() {
+// tellAddresses prints the chosen addresses, naming each host by its first worker.
+func (x *dialer) tellAddresses(choices []network.Choice) {
 	const most = 6 // hosts that are named
-	first := func(host int) int { return slices.Index(x.opts.place, host%len(x.conns)) }
+	first := func(host int) int { return slices.Index(x.opts.place, host%len(choices)) }
 	var parts []string
-	for i, c := range x.conns {
+	for i, choice := range choices {
 		switch {
-		case len(x.conns) == 1:
-			parts = append(parts, fmt.Sprintf("the workers listen at %s", c.At))
-		case len(x.conns) == 2:
-			parts = append(parts, fmt.Sprintf("p%d reaches p%d at %s", first(i+1), first(i), c.At))
+		case len(choices) == 1:
+			parts = append(parts, fmt.Sprintf("the workers listen at %s", choice))
+		case len(choices) == 2:
+			parts = append(parts, fmt.Sprintf("p%d reaches p%d at %s", first(i+1), first(i), choice))
 		case i == 0:
-			parts = append(parts, fmt.Sprintf("p%d is reached at %s", first(i), c.At))
+			parts = append(parts, fmt.Sprintf("p%d is reached at %s", first(i), choice))
 		case i < most:
-			parts = append(parts, fmt.Sprintf("p%d at %s", first(i), c.At))
+			parts = append(parts, fmt.Sprintf("p%d at %s", first(i), choice))
 		case i == most:
-			parts = append(parts, fmt.Sprintf("and so on for %d more hosts", len(x.conns)-i))
+			parts = append(parts, fmt.Sprintf("and so on for %d more hosts", len(choices)-i))
 		}
 	}
 	x.out.Note("%s", strings.Join(parts, ", "))
-}
-
-func list(all []paths.Address) string {
-	var parts []string
-	for _, a := range all {
-		parts = append(parts, a.String())
-	}
-	return strings.Join(parts, ", ")
-}
-
-// ownIP returns the first address that is on an interface of the host (not a router's), or 0.0.0.0.
-func ownIP(all []paths.Address) string {
-	for _, a := range all {
-		if a.Iface != "" {
-			return a.IP.String()
-		}
-	}
-	return "0.0.0.0"
 }
 
 // An ownAddress holds RINGRUN_BIND and RINGRUN_ADVERTISE, with which the user says where workers on this

@@ -124,7 +124,7 @@ func (o *options) settings() settings.Table {
 		{At: &o.results, Flag: "result-files", Help: "files that match these `PATTERNS`, such as 'out,*.h5', are results whichever process writes them: " +
 			"they get backups, and ringrun attach fetches them"},
 		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
-			"an address that all hosts can reach)"},
+			"the fastest network that connects all hosts)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must join the run within this `TIME`, which includes loading its data; 0: no limit"},
 		{At: (*restarts)(&o.restart), Flag: "restart", Default: "3", Help: "replace a worker that dies, unless its slot has recently lost more than " +
 			"`N` workers; -restart never turns replacement off"},

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
@@ -34,6 +35,9 @@ type scheduler struct {
 	// startAgent starts an agent on a host that was added, or that has lost its agent. newAgents carries its results.
 	startAgent func(context.Context, hosts.Host, jobs.Host) (*agent.Conn, error)
 	newAgents  chan newHost
+
+	// measuring is held while the address of such a host is chosen: two measurements would slow each other down.
+	measuring sync.Mutex
 }
 
 // scheduleRestart has worker i replaced, if the way in which it has ended allows that.

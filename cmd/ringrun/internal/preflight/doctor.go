@@ -58,7 +58,7 @@ func DoctorCommand() *cli.Command {
 		Flags: cmdline.Flags(append(hosts.Settings("examine these `HOSTS` and the network between them"), settings.Table{
 			{At: &x.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun and PROG into this `DIR` on other hosts (default: ~/.cache/ringrun there)"},
 			{At: &x.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
-				"an address that all hosts can reach)"},
+				"the fastest network that connects all hosts)"},
 			{At: &x.port, Flag: "port", Min: "0", Max: "65535", Help: "check that workers can use this `PORT`"},
 			{At: &x.dirs, Flag: "output", Help: "check that output can be written to this `DIR`"},
 			{At: &x.dirs, Flag: "checkpoint", Help: "check that checkpoints can be written to this `DIR`"},

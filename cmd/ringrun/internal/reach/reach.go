@@ -1,4 +1,4 @@
-// Package reach tests whether hosts can connect to each other, for packages paths and doctor. Each host lists
+// Package reach tests whether hosts can connect to each other, for packages network, paths and doctor. Each host lists
 // its [Own] addresses and runs a [Listener], which answers with the host's name; the others [Dial] all of these
 // addresses, check the name, and classify the errors with [Judge]. [Measure] finds what a path carries.
 //
@@ -17,10 +17,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -30,7 +27,6 @@ import (
 type Address struct {
 	netip.Prefix
 	Iface  string
-	Mbits  int  // the interface's speed from sysfs; 0 is unknown
 	Linked bool // the interface is up, and is not loopback
 }
 
@@ -61,23 +57,11 @@ func ownAddresses(keep func(netip.Addr) bool) ([]Address, error) {
 		}
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil && keep(p.Addr()) {
-				all = append(all, Address{Prefix: p, Iface: i.Name, Mbits: mbits(i.Name), Linked: linked})
+				all = append(all, Address{Prefix: p, Iface: i.Name, Linked: linked})
 			}
 		}
 	}
 	return all, nil
-}
-
-func mbits(iface string) int {
-	text, err := os.ReadFile(filepath.Join("/sys/class/net", iface, "speed"))
-	if err != nil {
-		return 0
-	}
-	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	if err != nil {
-		return 0
-	}
-	return max(n, 0)
 }
 
 // A Token is the secret that the hosts share.
