@@ -87,7 +87,7 @@ func (p *checklist) unreached(q Pair, w Way) {
 	for _, other := range q.Ways[1:] {
 		if other.TCP == Reached && !slices.Contains(q.FromFacts.Addrs, other.Addr) {
 			p.add(Fail, "path", fmt.Sprintf("peers on %s use an address that %s does not reach: %s", q.To, q.From, because(q, w)),
-				fmt.Sprintf("%s is reached at %s: write that in -H, so that ssh and the peers use it", q.To, other.Addr), "%s: %s", w.Addr, w.Said)
+				fmt.Sprintf("%s reaches %s at %s, which is no better for the other hosts: give all hosts a common network", q.From, q.To, other.Addr), "%s: %s", w.Addr, w.Said)
 			return
 		}
 	}

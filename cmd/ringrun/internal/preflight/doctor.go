@@ -33,6 +33,7 @@ const doctorHelp = `The checks use the same ssh, agents and addresses as a run, 
 would not work. It examines:
 
   ssh, names   how each host is reached; host names; loopback in /etc/hosts
+  network      which one a run would choose, by the launcher's measurement
   addresses    the address in use, working alternatives, and duplicates on two
                hosts; TCP and UDP; whether a firewall drops or rejects
   MTU          the largest packet that arrives, and black holes for larger ones
@@ -110,12 +111,12 @@ type host struct {
 	hosts.Host
 	agent      *agent.Conn // nil if the host cannot be used
 	facts      doctor.Facts
-	port       int                    // at which it answers probes
-	use        string                 // the address that peers on it bind
-	wanted     func(addr string) bool // the filter of -network; nil: any address
-	ahead      time.Duration          // how far its clock is ahead of ours
-	clockError time.Duration          // the uncertainty of ahead
-	ways       map[int][]doctor.Way   // the probes of each other host's addresses, by that host's index
+	port       int                  // at which it answers probes
+	use        string               // the address at which the other hosts reach its peers
+	allowed    []paths.Address      // its addresses that -network allows
+	ahead      time.Duration        // how far its clock is ahead of ours
+	clockError time.Duration        // the uncertainty of ahead
+	ways       map[int][]doctor.Way // the probes of each other host's addresses, by that host's index
 
 	findings []doctor.Finding
 }
@@ -156,6 +157,7 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 	defer g.Close()
 	defer x.endAgents()
 	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out})
+	x.chooseAddresses(ctx)
 	x.askFacts(ctx)
 	x.probeAll(ctx)
 
@@ -172,6 +174,16 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 		return nil, context.Cause(ctx)
 	}
 	return slices.Concat(x.judge(), x.advise(), ofDevices), nil
+}
+
+// conns returns the agents of the hosts that have one.
+func (x *checkup) conns() (all []*agent.Conn) {
+	for _, h := range x.hosts {
+		if h.agent != nil {
+			all = append(all, h.agent)
+		}
+	}
+	return all
 }
 
 // each calls f concurrently for all hosts that have an agent, and records errors as findings.

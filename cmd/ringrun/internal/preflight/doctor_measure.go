@@ -1,16 +1,14 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 // The measurements of ringrun doctor: each host's clock and facts, and the network between each pair of hosts.
@@ -25,12 +23,7 @@ var errSlowAgent = errors.New("the agent there does not answer in time")
 
 // askFacts reads each host's clock, opens its listener for probes, and collects its facts.
 func (x *checkup) askFacts(ctx context.Context) {
-	var conns []*agent.Conn
-	for _, h := range x.hosts {
-		if h.agent != nil {
-			conns = append(conns, h.agent)
-		}
-	}
+	conns := x.conns()
 	ctx, cancel := context.WithTimeoutCause(ctx, factsWait, errSlowAgent)
 	defer cancel()
 	x.each(func(h *host) error {
@@ -54,36 +47,9 @@ func (x *checkup) askFacts(ctx context.Context) {
 			busy := h.facts.PortBusy
 			h.facts = *reply.Facts
 			h.facts.PortBusy = busy
-			h.limit(x.network)
 		}
 		return err
 	})
-}
-
-// limit restricts the host to the addresses that -network allows.
-func (h *host) limit(network paths.Filter) {
-	if network.Empty() {
-		return
-	}
-	lets := func(addr string) bool {
-		ip, err := netip.ParseAddr(addr)
-		return err == nil && network.Lets(paths.Address{IP: ip.Unmap(), Iface: h.facts.Ifaces[addr]})
-	}
-	h.wanted = lets
-	var good []string
-	for _, a := range append([]string{h.use, h.agent.Server}, h.facts.Addrs...) {
-		if lets(a) {
-			good = append(good, a)
-		}
-	}
-	if len(good) > 0 {
-		h.use = good[0]
-		return
-	}
-	h.port = 0 // the others need not probe it
-	h.findings = append(h.findings, doctor.Finding{Status: doctor.Fail, Host: h.Name, Check: "network",
-		Found: "it has " + strings.Join(h.facts.Addrs, ", "), Cause: "none of the host's addresses matches -network",
-		Remedy: "choose another -network, or give the host an address in that network"})
 }
 
 // readClock estimates the host's clock offset from the fastest of several round trips, as NTP does. The
@@ -118,7 +84,8 @@ func (x *checkup) open(ctx context.Context, h *host, conns []*agent.Conn) error 
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)
 	}
-	h.port, h.use = reply.Port, reply.Use
+	h.port = reply.Port
+	h.use = cmp.Or(h.use, reply.Use)
 	return err
 }
 
@@ -138,7 +105,7 @@ func (x *checkup) probeAll(ctx context.Context) {
 
 func (x *checkup) probe(ctx context.Context, from, to int) {
 	h, q := x.hosts[from], x.hosts[to]
-	if h.agent == nil || q.agent == nil || q.port == 0 {
+	if h.agent == nil || q.agent == nil || q.port == 0 || len(q.allowed) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, probeWait, errSlowAgent)
@@ -157,10 +124,9 @@ const maxWays = 8
 // addrs returns the host's addresses to probe; the first is the one that peers would use.
 func (h *host) addrs() []string {
 	addrs := []string{h.use}
-	seen := map[string]bool{h.use: true}
-	for _, a := range append([]string{h.agent.Server}, h.facts.Addrs...) {
-		if a != "" && !seen[a] && len(addrs) < maxWays && (h.wanted == nil || h.wanted(a)) {
-			addrs, seen[a] = append(addrs, a), true
+	for _, a := range h.allowed {
+		if text := a.IP.String(); text != h.use && len(addrs) < maxWays {
+			addrs = append(addrs, text)
 		}
 	}
 	return addrs
