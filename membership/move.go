@@ -2,6 +2,8 @@ package membership
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -87,6 +89,23 @@ func (a *ownAddress) watch(moved func(to netip.AddrPort)) {
 			moved(to)
 		}
 	}
+}
+
+// changeTo listens at another address of the host as well, and makes that the present one.
+func (a *ownAddress) changeTo(ip netip.Addr) (netip.AddrPort, error) {
+	if a.device == "" || a.wildcard {
+		return netip.AddrPort{}, errors.New("this peer does not listen at one address of a network")
+	}
+
+	to := netip.AddrPortFrom(ip, a.first.Port())
+	if !a.port.Has(ip) {
+		return to, fmt.Errorf("%v is not an address of this host", ip)
+	}
+	if err := a.port.listenAlso(to); err != nil {
+		return to, err
+	}
+	a.now.Store(&to)
+	return to, nil
 }
 
 // movedAlong returns the new addresses of the other peers of this host, if it has moved. A peer may be excluded before

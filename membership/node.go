@@ -66,7 +66,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.control = sync.OnceValues(n.newControlClient)
 	if cfg.Control != nil {
-		cfg.Control = n.acceptDeaths(cfg.Control)
+		cfg.Control = n.addOwnRequests(cfg.Control)
 	}
 	var err error
 	if n.gossip, err = startGossip(ctx, cfg, n.deliver); err != nil {

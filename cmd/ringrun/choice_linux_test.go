@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"syscall"
@@ -61,28 +62,28 @@ func TestFastestWorkingNetwork(t *testing.T) {
 }
 
 // TestLateHostIsMeasured begins on one host, whose agent takes part in the measurement while it has a worker.
+// That worker then moves to the faster network.
 func TestLateHostIsMeasured(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	parallel(t)
-	s := newStage(t).withNetwork(newSlowAndFast(t))
+	n := newSlowAndFast(t)
+	s := newStage(t).withNetwork(n)
 	list := filepath.Join(s.dir, "hosts")
 	writeFile(t, list, "a\n", 0o600)
 	l := s.ringrun("-hosts-from", "cat "+list, trainerProg(t), "-steps", "1000000", "-leave")
 	l.until(1, `^\[0\] step 1$`)
 
 	writeFile(t, list, "a\nb\n", 0o600)
-	l.until(1, `^\[1\] step `)
-
-	// The remedy that the launcher names moves the first host.
-	writeFile(t, list, "b\n", 0o600)
-	l.until(1, `\(p0 has left\)$`)
-	writeFile(t, list, "a\nb\n", 0o600)
-	l.until(1, `^\[2\] step `)
+	l.until(1, `p0 was left out and is back|p0 joined`)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.start(n.command("a", self, "status")).ends(0, ` p0-\S+ .* 10\.79\.1\.2:`, ` p1-\S+ .* 10\.79\.2\.2:`)
 
 	l.signal(syscall.SIGINT)
 	l.ends(128+int(syscall.SIGINT),
-		`^ringrun: host a is reached at 10\.79\.1\.2 \(fast0\)$`,
 		`^ringrun: not using 10\.78\.0\.2 \(jumbo0\): large packets are lost there`,
 		`^ringrun: host b is reached at `+fastAddress(2)+`$`,
-		`^ringrun: the workers of host a started before .* stay at 10\.77\.1\.2 \(eth0\); its later workers use the better `+fastAddress(1))
+		`^ringrun: the workers of host a started before .* move from 10\.77\.1\.2 \(eth0\) to the better `+fastAddress(1))
 }

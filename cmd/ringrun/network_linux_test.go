@@ -108,14 +108,15 @@ func (n *network) command(host string, args ...string) *exec.Cmd {
 	return exec.Command(n.ip, append([]string{"netns", "exec", n.name + "-" + host}, args...)...)
 }
 
-// withNetwork gives the stage an ssh that leads into the namespaces.
+// withNetwork gives the stage an ssh that leads into the namespaces. The launcher gets a network of its own, since it
+// dials the workers' addresses.
 func (s *stage) withNetwork(n *network) *stage {
 	s.t.Helper()
 	bin, err := filepath.Abs("testdata/netns")
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.onHosts(bin)
+	s.isolated().onHosts(bin)
 	s.env = append(s.env, "TEST_NET="+n.name)
 	return s
 }

@@ -29,6 +29,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
@@ -38,7 +40,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic/event"
-	"golang.org/x/sys/unix"
 )
 
 // An agent is the state of the hidden command "ringrun _agent", which Dial starts.
@@ -254,6 +255,9 @@ func (a *agent) serve(o *order) {
 
 	case o.Paths != nil, o.Trials != nil:
 		a.answerNetwork(o.Request, func(e Event) { a.hub.tell(o.from, e) })
+
+	case o.Move != nil:
+		a.move(*o.Move)
 
 	case o.JoinAddrs != nil:
 		a.keep(func(k *keeper) { k.learnAddrs(o.JoinAddrs) })

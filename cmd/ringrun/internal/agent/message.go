@@ -43,6 +43,7 @@ type Request struct {
 	Stop      *Stop          `json:"stop,omitempty"`    // Signal ends the whole job
 	JoinAddrs []string       `json:"doors,omitempty"`   // replaces Start.JoinAddrs for all workers that have not joined yet
 	Charter   *jobs.Charter  `json:"charter,omitempty"` // a later revision
+	Move      *Move          `json:"move,omitempty"`
 	Verdict   *int           `json:"verdict,omitempty"` // the job's exit status, for later launchers
 
 	Beat   bool `json:"beat,omitempty"`   // a heartbeat

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strconv"
 	"time"
 
@@ -105,4 +106,23 @@ func (a *agent) answerNetwork(r Request, send func(Event)) {
 		answer.Paths = &reply
 		send(answer)
 	}
+}
+
+// A Move asks a worker to join again at another address of its host. The agent passes it on, because the launcher may
+// not be in the workers' network.
+type Move struct {
+	Worker int        `json:"worker"`
+	From   string     `json:"from"` // where it listens
+	To     netip.Addr `json:"to"`
+}
+
+// move serves Request.Move, in the background.
+func (a *agent) move(m Move) {
+	client := a.system.Peers(a.cred)
+	go func() {
+		defer client.HTTP.CloseIdleConnections()
+		if err := client.Post(context.Background(), m.From, "/move?to="+m.To.String()); err != nil {
+			a.send(Event{Kind: EvNote, Text: fmt.Sprintf("worker %d stays on the slower network: %v", m.Worker, err)})
+		}
+	}()
 }

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 
@@ -80,8 +81,7 @@ func (sc *scheduler) chooseLateAddress(c *agent.Conn, entry jobs.Host, others []
 	return running
 }
 
-// readdress gives running hosts the addresses that were chosen for them. A worker cannot change its address, and ending
-// a healthy one is up to the user. So a better address applies only to later workers.
+// readdress gives running hosts the addresses that were chosen for them. Their running workers follow in moveWorkers.
 func (sc *scheduler) readdress(choices []lateChoice) {
 	for _, choice := range choices {
 		c := choice.conn
@@ -91,11 +91,46 @@ func (sc *scheduler) readdress(choices []lateChoice) {
 		case c.At.IP.IsValid(), !choice.IsReached(), i < 0:
 		case choice.Beats(present):
 			c.Use(choice.Address, choice.allowed)
-			sc.out.Note("the workers of host %s started before the networks could be measured, and stay at %s; its later workers use the better %s. "+
-				"To move them now, take that host off the list until they have left; -network avoids this",
-				c.Host.Name, choice.allowed[i], choice.Choice)
+			sc.planMove(choice, choice.allowed[i])
 		default:
 			c.Use(choice.allowed[i], choice.allowed)
+		}
+	}
+}
+
+// planMove notes that the running workers of a host are to move, unless they are ranks of a script for torchrun: those
+// cannot leave and return.
+func (sc *scheduler) planMove(choice lateChoice, from paths.Address) {
+	began := fmt.Sprintf("the workers of host %s started before the networks could be measured", choice.conn.Host.Name)
+	if sc.run.Fixed || sc.run.Resizes {
+		sc.out.Note("%s, and stay at %s; its later workers use the better %s. -network avoids this", began, from, choice.Choice)
+		return
+	}
+
+	sc.out.Note("%s; they move from %s to the better %s", began, from, choice.Choice)
+	sc.moving = append(sc.moving, choice.conn)
+}
+
+// moveWorkers asks the workers at a worse address to join again at their host's new one. It is called when all peers of
+// the newest view have the state, and waits until those of other hosts can carry the run meanwhile.
+func (sc *scheduler) moveWorkers() {
+	var moving []*worker
+	staying := 0
+	for _, id := range sc.views.newest() {
+		if w := sc.workerOfPeer(id); w != nil && slices.Contains(sc.moving, w.conn) {
+			moving = append(moving, w)
+		} else {
+			staying++
+		}
+	}
+	if len(moving) == 0 || staying < max(sc.opts.worker.MinSize, 1) {
+		return
+	}
+
+	sc.moving = nil
+	for _, w := range moving {
+		if at, _ := netip.ParseAddrPort(w.Addr); at.Addr() != w.conn.At.IP { // otherwise it has started since
+			w.conn.Send(agent.Request{Move: &agent.Move{Worker: sc.number(w), From: w.Addr, To: w.conn.At.IP}})
 		}
 	}
 }

@@ -81,6 +81,9 @@ func (j *job) report(i int, line []byte, at time.Time) {
 		j.views.trained = max(j.views.trained, r.Epoch)
 		j.views.firstTrained = cmp.Or(j.views.firstTrained, r.Epoch)
 		j.notices.tellViews(false)
+		if r.Epoch == j.addrsOf {
+			j.scheduler.moveWorkers()
+		}
 	case event.Fixed, event.Resizable:
 		j.shutdown.checkRange()
 		j.shutdown.checkRanks()

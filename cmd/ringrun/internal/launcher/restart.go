@@ -38,6 +38,8 @@ type scheduler struct {
 
 	// measuring is held while the address of such a host is chosen: two measurements would slow each other down.
 	measuring sync.Mutex
+	// moving has the hosts whose workers listen at a worse address than the one that was chosen since.
+	moving []*agent.Conn
 }
 
 // scheduleRestart has worker i replaced, if the way in which it has ended allows that.

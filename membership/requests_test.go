@@ -59,3 +59,25 @@ func TestGuestReportsNoDeath(t *testing.T) {
 		}
 	})
 }
+
+func TestMoveNeedsAnAddressOfTheHost(t *testing.T) {
+	inMemory(t, func(w *world) {
+		a := w.start(Config{ID: "a", Bind: "10.0.0.1:7946", Sockets: w.net.Host("10.0.0.1", ""), Control: http.NotFoundHandler()})
+		w.see(1, a)
+		client, err := a.ControlClient()
+		if err != nil {
+			w.Fatal(err)
+		}
+
+		for to, want := range map[string]int{"eth1": http.StatusBadRequest, "10.0.0.2": http.StatusConflict} {
+			response, err := client.Post("http://"+a.Addr()+"/move?to="+to, "", nil)
+			if err != nil {
+				w.Fatal(err)
+			}
+			response.Body.Close()
+			if at := a.Bound(w.ctx).String(); response.StatusCode != want || at != a.Addr() {
+				w.Errorf("a move to %s has status %d, want %d; the peer would listen at %s", to, response.StatusCode, want, at)
+			}
+		}
+	})
+}
