@@ -51,7 +51,11 @@ func (f Format) For(kind byte) Format {
 
 // Link returns the Format of the links of a transport.
 func Link(transport, magic string) Format {
-	return Format{Version: 4, magic: magic, label: "ringrun " + transport + " ", link: true, challenge: 1, refusal: 2, proof: 3}
+	f := Format{Version: 4, magic: magic, label: "ringrun " + transport + " ", link: true, challenge: 1, refusal: 2, proof: 3}
+	if transport == "tcp" {
+		f.Version = 5 // padding follows the handshake
+	}
+	return f
 }
 
 // The kinds of messages at the gossip port that change the course of the handshake.

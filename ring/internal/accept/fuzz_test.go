@@ -26,7 +26,7 @@ func FuzzHello(f *testing.F) {
 //
 // Promise: hostile traffic.
 func FuzzStranger(f *testing.F) {
-	h := spoken{4, "test", hello{to: "p1", epoch: 1}}.bytes()
+	h := spoken{5, "test", hello{to: "p1", epoch: 1}}.bytes()
 	f.Add(h)
 	f.Add(append(h, append([]byte{proof, 0, 32}, make([]byte, 32)...)...))
 	cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}

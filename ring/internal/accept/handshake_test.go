@@ -51,8 +51,8 @@ func sum(purpose string, hello, answer []byte) []byte {
 
 // Peers of other builds say and expect the same bytes.
 func TestWire(t *testing.T) {
-	said := spoken{4, "test", hello{"p1", 7, 2, Never, true, 0}}.bytes()
-	if got, want := string(said[:len(said)-32]), "ringrun\x04\x00\x37\x04test\x02p0\x02p1\x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x02\x01"; got != want {
+	said := spoken{5, "test", hello{"p1", 7, 2, Never, true, 0}}.bytes()
+	if got, want := string(said[:len(said)-32]), "ringrun\x05\x00\x37\x04test\x02p0\x02p1\x00\x00\x00\x00\x00\x00\x00\x07\x00\x02\x02\x01"; got != want {
 		t.Errorf("hello %q, want %q", got, want)
 	}
 	here, there := net.Pipe()
@@ -179,11 +179,11 @@ func awaitUsers(t *testing.T, g *guest, e ring.Edge, n int) {
 func TestOtherVersion(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	conn := stranger(t, group(t, 2, nil)[1])
-	if _, err := conn.Write(spoken{5, "test", hello{to: "p1"}}.bytes()); err != nil {
+	if _, err := conn.Write(spoken{6, "test", hello{to: "p1"}}.bytes()); err != nil {
 		t.Fatal(err)
 	}
 	err := Expect(conn, challenge)
-	want := "you speak version 5 of the protocol, this is version 4"
+	want := "you speak version 6 of the protocol, this is version 5"
 	if r, ok := errors.AsType[*RefusedError](err); !ok || r.Reason != want {
 		t.Errorf("got %v, want a refusal: %s", err, want)
 	}
@@ -204,7 +204,7 @@ func TestImpostor(t *testing.T) {
 			return
 		}
 		defer conn.Close()
-		io.ReadFull(conn, spoken{4, "test", hello{to: "p1"}}.bytes())
+		io.ReadFull(conn, spoken{5, "test", hello{to: "p1"}}.bytes())
 		messages.Write(conn, challenge, make([]byte, 1+32+32))
 		rest, _ := io.ReadAll(conn)
 		heard <- rest
@@ -224,7 +224,7 @@ func TestImpostor(t *testing.T) {
 func TestReplay(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
-	said := spoken{4, "test", hello{to: "p1", epoch: 1}}.bytes()
+	said := spoken{5, "test", hello{to: "p1", epoch: 1}}.bytes()
 	var recorded []byte
 	for i, want := range []string{"", "your secret is not the secret of run test"} {
 		conn := stranger(t, ts[1])
@@ -263,7 +263,7 @@ func TestMeddler(t *testing.T) {
 			return
 		}
 		defer here.Close()
-		said := spoken{4, "test", hello{to: "p1"}}.bytes()
+		said := spoken{5, "test", hello{to: "p1"}}.bytes()
 		io.ReadFull(here, said)
 		said[len(said)-32-5]++ // the last byte of the epoch
 		there.Write(said)
@@ -283,7 +283,7 @@ func TestStrangers(t *testing.T) {
 	ringtest.CheckLeaks(t)
 	ts := group(t, 2, nil)
 	silent(t, ts[1], pendingLimits.Source+100)
-	for _, garbage := range []string{"GET / HTTP/1.1\r\nHost: p1\r\n\r\n", "ringrun\x02\xff\xff", "ringrun\x04\x00\x01x"} {
+	for _, garbage := range []string{"GET / HTTP/1.1\r\nHost: p1\r\n\r\n", "ringrun\x02\xff\xff", "ringrun\x05\x00\x01x"} {
 		conn := stranger(t, ts[1])
 		io.WriteString(conn, garbage)
 		if b, _ := io.ReadAll(conn); len(b) > 0 {
@@ -341,7 +341,7 @@ func TestReports(t *testing.T) {
 		change func(h *spoken)
 		want   string
 	}{
-		{func(h *spoken) { h.version++ }, "a peer that speaks version 5, not 4: use one build of ringrun everywhere"},
+		{func(h *spoken) { h.version++ }, "a peer that speaks version 6, not 5: use one build of ringrun everywhere"},
 		{func(h *spoken) { h.run = "mnist" }, `peer "p0" of another run, "mnist", not "test"`},
 		{func(h *spoken) { h.privacy = Always }, `"p0" and this peer have different TLS settings`},
 		{func(h *spoken) { h.to = "p7" }, ""}, // one of ours, with an old address
@@ -350,7 +350,7 @@ func TestReports(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := &Config{Transport: "tcp", Magic: testMagic, ID: "p1", Run: "test", Secret: []byte("sixteen bytes or more")}
 			here, there := net.Pipe()
-			h := spoken{4, "test", hello{to: "p1"}}
+			h := spoken{5, "test", hello{to: "p1"}}
 			tt.change(&h)
 			go func() {
 				there.Write(h.bytes())
