@@ -53,7 +53,7 @@ func (r *rendezvous) holdsState(gen *generation) func() bool {
 	id := gen.view.Peers[gen.rank].ID
 	return func() bool {
 		shared := r.views.common.Load()
-		return gen.founding || gen.view.Group == id || shared != nil && shared.ID == id
+		return r.isBare() || gen.founding || gen.view.Group == id || shared != nil && shared.ID == id
 	}
 }
 

@@ -38,6 +38,8 @@ type rendezvous struct {
 	views *views
 	// runEnded reports whether the run has ended, so that a broken ring need not be replaced.
 	runEnded func() bool
+	// isBare reports whether the program uses a Bare ring, and so has no state.
+	isBare func() bool
 
 	// nextView delivers the result of requestView. It is nil while no view is requested.
 	nextView <-chan viewResult

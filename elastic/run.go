@@ -126,6 +126,7 @@ func (t *training) run(ctx context.Context, cfg Config, train func(ctx context.C
 			monitor:    mon,
 			views:      &g.views,
 			runEnded:   g.ending.Over,
+			isBare:     g.isBare.Load,
 		}
 		r.manage(ctx)
 	})

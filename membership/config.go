@@ -105,7 +105,8 @@ type Config struct {
 
 	// Unreached, if set, is called when this peer votes on the successor of a view. It returns the peers of that view to
 	// which this one's links do not open, and whether this one has the group's state. The next view then lacks one end of
-	// each such link: as few peers as possible, and those without the state first. It must not block.
+	// each such link: as few peers as possible, and those without the state first. Peers without it do not go on
+	// alone while another is merely silent. It must not block.
 	Unreached func(view uint64) (peers []string, hasState bool)
 
 	// Notice, if set, is called with the events that lead to each view, in order, from one
@@ -132,7 +133,7 @@ type Config struct {
 
 	// RelayRate limits the total bytes per second of the streams that this peer relays between
 	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s), which does not
-	// apply to streams that stay within this peer's private network.
+	// apply to streams that stay within this peer's subnet.
 	RelayRate int
 
 	// Sockets, if set, replaces the network of this machine. It is for tests in virtual time.
@@ -187,7 +188,7 @@ func (c *Config) Settings() settings.Table {
 		{At: &c.OnPartition, Flag: "on-partition", Env: "RINGRUN_ON_PARTITION", Default: "pause", Read: readPolicy,
 			Help: "`POLICY` for peers that cannot reach a majority: pause, stop, or prefer=ID, which lets the half with peer ID continue"},
 		{At: (*rate)(&c.RelayRate), Flag: "relay-rate", Env: "RINGRUN_RELAY_RATE", Default: fmt.Sprint(defaultRelayRate*8/1e6, "Mbit"),
-			Help: "each peer relays at most this `RATE` for peers that cannot reach each other"},
+			Help: "each peer relays at most this `RATE` for peers that cannot reach each other; the default does not apply within a subnet"},
 	})...)
 }
 

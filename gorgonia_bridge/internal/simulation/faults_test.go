@@ -133,15 +133,16 @@ func (w *world) addOn(host int) *worker { return w.start(host, 0) }
 
 // stallOne makes a pass take long, as a slow disk would.
 func (w *world) stallOne() {
-	k := w.anyWorker()
-	if k == nil {
-		return
+	if k := w.anyWorker(); k != nil {
+		k.holdUp(w.upTo(8 * time.Second))
 	}
+}
 
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	k.stall = w.upTo(8 * time.Second)
-	w.noteLocked("STALL %s for %v", k.name, k.stall)
+func (k *worker) holdUp(duration time.Duration) {
+	k.world.mu.Lock()
+	defer k.world.mu.Unlock()
+	k.stall = duration
+	k.world.noteLocked("STALL %s for %v", k.name, duration)
 }
 
 // powerOff lets a host fall silent, and its workers die. After boot it refuses connections to their ports.

@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // play runs a long job of Shards on hosts with so many workers.
 func play(t *testing.T, slots []int, scene func(w *world)) {
+	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	memnet.Run(t, func(t *testing.T, net *memnet.Net) {
 		net.Latency = time.Millisecond
@@ -182,6 +184,26 @@ func TestRefusalsMakeNoTwoGroups(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Two newcomers are a majority, but wait for the only peer that has the state.
+func TestNewcomersWaitForTheState(t *testing.T) {
+	play(t, []int{1, 0}, func(w *world) {
+		w.found()
+		w.awaitSteps(longestStandstill)
+		w.all(nil)[0].holdUp(10 * time.Second)
+		time.Sleep(stepTime * 3)
+		w.addOn(1)
+		w.addOn(1)
+		w.await("the newcomers are not admitted", 5*time.Second, func() bool { return len(w.view()) == 3 })
+
+		heal := w.begin(outage{memnet.DropAll, bothWays([]int{0}, []int{1})})
+		time.Sleep(20 * time.Second)
+		w.says("p0[12] paused")
+		heal()
+		w.await("the newcomers do not get the state", time.Minute, w.isSettled)
+		w.awaitSteps(longestStandstill)
+	})
 }
 
 // Each host hears another, and none is heard by that. All know that they lack a majority, so a user's limit applies.

@@ -85,8 +85,10 @@ func (a *Agreement) suspectsInLargeView() (out []Peer) {
 	return out
 }
 
-// IsDecisive reports whether the death of a further member would let half of the view, or fewer, go on.
-func (a *Agreement) IsDecisive() bool { return 2*(len(a.dead)+1) >= a.view.size() }
+// IsDecisive reports whether a wrong proof of a further death could split the group, or lose its state.
+func (a *Agreement) IsDecisive() bool {
+	return 2*(len(a.dead)+1) >= a.view.size() || !a.proposer.hasState()
+}
 
 // Stalled returns the silent members that block the view change, and the ticks since any of them
 // was last heard. It returns none while the change may still succeed without them.
@@ -108,7 +110,8 @@ func (a *Agreement) Stalled() (missing []Peer, ticks int) {
 			missing, last = append(missing, p), max(last, heard)
 		}
 	}
-	if len(missing) == 0 || quorum(a.view, a.lost(have, have), have) || a.mayGiveUp(have) && a.now-wantedAt < pauseAfter*a.treeDepth()+silence {
+	hasQuorum := quorum(a.view, a.lost(have, have), have) && !a.proposer.awaitsState
+	if len(missing) == 0 || hasQuorum || a.mayGiveUp(have) && a.now-wantedAt < pauseAfter*a.treeDepth()+silence {
 		return nil, 0
 	}
 	return missing, a.now - last

@@ -32,6 +32,36 @@ func (p *proposer) reportLinks(promise *Message) {
 	}
 }
 
+// hasState reports whether this peer has the group's state, as far as the caller says.
+func (p *proposer) hasState() bool {
+	if p.unreached == nil {
+		return true
+	}
+	_, hasState := p.unreached(p.view.Epoch)
+	return hasState
+}
+
+// stateless returns the members that have promised, and lack the state.
+func (p *proposer) stateless() ids {
+	all := ids{}
+	for _, m := range p.proposal.promises {
+		for _, id := range m.Stateless {
+			all[id] = true
+		}
+	}
+	return all
+}
+
+// mayLoseState reports whether only newcomers have promised, while a peer that may have the state is merely silent. A view
+// without that peer could only fail.
+func (p *proposer) mayLoseState() bool {
+	our := p.proposal
+	stateless := p.stateless()
+	isSilent := func(m Peer) bool { return !m.Witness && !p.gaveUp[m.ID] }
+	keepsState := func(m Peer) bool { return our.have[m.ID] && !stateless[m.ID] && !p.dead[m.ID] }
+	return !slices.ContainsFunc(p.view.Peers, keepsState) && slices.ContainsFunc(p.awaited(our.have), isSilent)
+}
+
 // joinLinks returns the links of both lists, each once.
 func joinLinks(a, b []link) []link {
 	if len(b) == 0 {
@@ -48,12 +78,8 @@ func joinLinks(a, b []link) []link {
 // return displaces nobody.
 func (p *proposer) avoidBrokenLinks(stay ids) {
 	var broken []link
-	stateless := ids{}
 	for _, m := range p.proposal.promises {
 		broken = joinLinks(broken, m.Broken)
-		for _, id := range m.Stateless {
-			stateless[id] = true
-		}
 	}
 	if len(broken) == 0 {
 		return
@@ -68,6 +94,7 @@ func (p *proposer) avoidBrokenLinks(stay ids) {
 	}
 	c := cover{view: p.view, hosts: hosts, stay: stay}
 
+	stateless := p.stateless()
 	hasStatelessEnd := func(l link) bool { return stateless[l.From] || stateless[l.To] }
 	c.leaveOutFewest(slices.DeleteFunc(slices.Clone(broken), hasStatelessEnd))
 	for _, l := range c.remaining(broken) {

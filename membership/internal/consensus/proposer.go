@@ -18,6 +18,9 @@ type proposer struct {
 	since     int // tick at which a change became wanted, or was last attempted; -1: not wanted
 	yieldedAt int // tick of our last promise to another proposer
 
+	// awaitsState is set while a quorum waits for a silent member; see mayLoseState.
+	awaitsState bool
+
 	hosts hostOrder
 	rules
 }
@@ -63,7 +66,7 @@ type proposal struct {
 }
 
 // reset clears the state for a new view.
-func (p *proposer) reset() { p.since, p.attempts, p.proposal = -1, 0, nil }
+func (p *proposer) reset() { p.since, p.attempts, p.proposal, p.awaitsState = -1, 0, nil, false }
 
 // advance starts a proposal when it is this peer's turn, and drives the one in progress. It returns
 // the proposal once that is decided.
@@ -324,6 +327,9 @@ func (p *proposer) choose() {
 		our.quorumAt = p.now
 	}
 	if p.worthWaiting() {
+		return
+	}
+	if p.awaitsState = p.unreached != nil && p.mayLoseState(); p.awaitsState {
 		return
 	}
 	v := p.candidate()

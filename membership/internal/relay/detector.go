@@ -36,7 +36,7 @@ func (d *detector) Report(a Agreement) { d.agreement.Store(&a) }
 //   - another peer answers there, and proves that it belongs to the run.
 //
 // Nothing else is proof: not silence (it may be stopped, or cut off), an unreachable network, or an
-// unauthenticated answer. A firewall that refuses in the host's name is found out only by Confirm. This also assumes that a
+// unauthenticated answer. A firewall that refuses in the host's name is found out only if it passes datagrams. This also assumes that a
 // port forwarder in front of a peer does not end before that peer. A forwarder that outlives the peer only hides
 // the death.
 //
@@ -106,6 +106,7 @@ func (d *detector) check(ctx context.Context, id, addr string) Verdict {
 			return Unknown
 		}
 	}
+	began := time.Now()
 	w, _, err := d.net.Ask(ctx, addr)
 	switch {
 	case err == nil && w.ID == id:
@@ -115,24 +116,37 @@ func (d *detector) check(ctx context.Context, id, addr string) Verdict {
 	case d.net.pool.countedOn(id):
 		return DeadInTime
 	case err != nil && !d.net.isOnThisHost(to) && !Virtual(to.Addr()):
+		if d.answersDatagram(ctx, to, 2*time.Since(began)+quickAnswer) {
+			return Alive
+		}
 		return Refused
 	}
 	return Dead
 }
 
-// confirmTime is how long Confirm waits.
-const confirmTime = 250 * time.Millisecond
+// How long a peer whose host refuses connections may take to answer a datagram. The short time, beyond two round trips,
+// delays each recovery. The long one is for Confirm, and allows for a busy host.
+const (
+	quickAnswer = 5 * time.Millisecond
+	slowAnswer  = 250 * time.Millisecond
+)
 
-// Confirm checks the verdict Refused. A firewall that refuses new connections still passes the datagrams between two
-// peers that have exchanged some before.
+// Confirm checks the verdict Refused more patiently.
 func (d *detector) Confirm(ctx context.Context, addr string) Verdict {
-	ctx, cancel := context.WithTimeout(ctx, confirmTime)
-	defer cancel()
 	to, _ := netip.ParseAddrPort(addr) // check has parsed it
-	if _, err := d.net.askSTUN(ctx, to); err == nil {
+	if d.answersDatagram(ctx, to, slowAnswer) {
 		return Alive
 	}
 	return Dead
+}
+
+// answersDatagram tells a firewall from a death. One that refuses new connections still passes the datagrams between two
+// peers that have exchanged some before.
+func (d *detector) answersDatagram(ctx context.Context, to netip.AddrPort, patience time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	_, err := d.net.askSTUN(ctx, to)
+	return err == nil
 }
 
 // Watch keeps a stream to a member open, and probes the member when that ends, as it does at once

@@ -105,7 +105,7 @@ type Config struct {
 	Self    *hello.Identity
 	Listens netip.AddrPort // the address that this peer advertises, unless it turns out unreachable
 	Rate    int            // limit on all relayed streams together, in bytes per second; 0: none
-	// RateIsForUplink exempts the streams within this peer's private network from Rate.
+	// RateIsForUplink exempts the streams within this peer's site from Rate.
 	RateIsForUplink bool
 	Reach           func(addr string) bool // for tests: false drops what is sent to addr; may be nil
 	Deaths          Deaths                 // told to each peer that opens a kept connection

@@ -143,9 +143,9 @@ func (n *Network) serveRelay(s *Stream) {
 
 // limiterFor returns the limit of a relayed stream. One that only goes round a broken link of this site needs none.
 func (n *Network) limiterFor(in, out net.Conn) *limiter {
-	own := n.Listens.Addr()
-	isNear := func(c net.Conn) bool { return siteOf(own).Contains(AddrPort(c.RemoteAddr()).Addr()) }
-	if n.RateIsForUplink && own.IsPrivate() && isNear(in) && isNear(out) {
+	site := siteOf(n.Listens.Addr())
+	isNear := func(c net.Conn) bool { return site.Contains(AddrPort(c.RemoteAddr()).Addr()) }
+	if n.RateIsForUplink && isNear(in) && isNear(out) {
 		return new(limiter)
 	}
 	return n.streams.limit
