@@ -249,6 +249,7 @@ stage_seeds() {
 	[[ -z $short ]] || leave_out "all tests of bench/methods but TestAdasum"
 	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
+	job peers go_test ./gorgonia_bridge/internal/simulation -run TestSimulation -seeds "$(amount 2000 200)"
 	job supervisors go_test ./cmd/ringrun/internal/launcher -run TestSimulation -seeds "$(amount 10000 1000)"
 	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
 	job bridge go_test ./gorgonia_bridge/internal/batches -run TestRingSurvives -seeds "$(amount 500 50)"

@@ -1,7 +1,7 @@
 // Package memnet is an in-memory TCP and UDP network, on which whole peers run in the virtual time of package
 // testing/synctest. It has hosts with public addresses, private networks behind NAT routers, and faults.
 //
-// This package serves ringrun's own tests. A [Host] is a value for the field Sockets of membership.Config.
+// This package serves ringrun itself, in its tests. A [Host] is a value for the field Sockets of membership.Config.
 package memnet
 
 import (
