@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/trace"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
@@ -261,7 +262,11 @@ func (r *rendezvous) startOpening(ctx context.Context, v membership.View) *pendi
 		founding: r.founding,
 		logger:   r.cfg.Logger,
 	}
-	gen.opening = r.views.session.BeginOpening(v, openTime(len(v.Peers))-voteLead, r.holdsState(gen))
+	gen.opening = r.views.session.BeginOpening(v, session.OpeningConfig{
+		Patience:     openTime(len(v.Peers)) - voteLead,
+		BlamesErrors: r.failedOpens >= openAttempts,
+		HasState:     r.holdsState(gen),
+	})
 	gen.writesCheckpoints = firstOfHost(v, gen.rank)
 	gen.log("view", zap.Uint64("epoch", v.Epoch), zap.Strings("peers", ids(v)))
 

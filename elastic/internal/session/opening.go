@@ -17,15 +17,25 @@ import (
 // session reports them in its vote on the next view, which then lacks one end of each; see membership.Config.Unreached.
 type Opening struct {
 	ring.Transport
-	view     uint64
-	peers    map[string]meta
-	patience time.Duration
-	hasState func() bool
+	OpeningConfig
+	view  uint64
+	peers map[string]meta
 
 	mu sync.Mutex // guards the fields below, and those of each attempt
-	// attempts has the links that are opening, or have failed.
+	// attempts has the links that are opening, or have failed and count as broken.
 	attempts map[*attempt]bool
 	isOpen   bool
+}
+
+// An OpeningConfig says when a link counts as broken.
+type OpeningConfig struct {
+	// Patience is how long a link may take to open.
+	Patience time.Duration
+	// BlamesErrors also counts a link that fails sooner. That is usual while views change quickly, so it is for rings that
+	// keep failing.
+	BlamesErrors bool
+	// HasState reports whether this peer has the group's state. It must not block.
+	HasState func() bool
 }
 
 // An attempt is one call of Dial or Accept.
@@ -33,14 +43,12 @@ type attempt struct {
 	edge   ring.Edge
 	dialed bool
 	began  time.Time
-	// err is set once it has failed. An attempt that was only cancelled, before its time was up, is forgotten.
-	err error
+	err    error // set once it has failed
 }
 
-// BeginOpening returns the Opening for the last learned view. A link counts as broken if it takes longer than patience.
-// hasState reports whether this peer has the group's state, and must not block.
-func (s *Session) BeginOpening(v membership.View, patience time.Duration, hasState func() bool) *Opening {
-	o := &Opening{Transport: s.Links, view: v.Epoch, peers: s.book.all(), patience: patience, hasState: hasState, attempts: map[*attempt]bool{}}
+// BeginOpening returns the Opening for the last learned view.
+func (s *Session) BeginOpening(v membership.View, cfg OpeningConfig) *Opening {
+	o := &Opening{Transport: s.Links, OpeningConfig: cfg, view: v.Epoch, peers: s.book.all(), attempts: map[*attempt]bool{}}
 	s.opening.Store(o)
 	return o
 }
@@ -56,7 +64,7 @@ func (s *Session) unreached(view uint64) (peers []string, hasState bool) {
 			peers = append(peers, l.Peer)
 		}
 	}
-	return peers, o.hasState()
+	return peers, o.HasState()
 }
 
 // Links returns the transport with which to open the ring.
@@ -88,7 +96,8 @@ func (o *Opening) watch(ctx context.Context, a *attempt, open func(context.Conte
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	a.err = err
-	if wasCutShort := ctx.Err() != nil && time.Since(a.began) < o.patience; err == nil || wasCutShort || o.isOpen {
+	counts := time.Since(a.began) >= o.Patience || o.BlamesErrors && ctx.Err() == nil
+	if err == nil || !counts || o.isOpen {
 		delete(o.attempts, a)
 	}
 	return link, err
@@ -105,7 +114,7 @@ func (o *Opening) Succeed() {
 type BrokenLink struct {
 	Peer  string // the other end
 	Host  string // of that peer
-	Hosts string // of both ends, which have the same value
+	Hosts string // names the hosts of both ends, alike at either end
 	Text  string // names both ends, the cause and the remedy
 }
 
@@ -119,7 +128,7 @@ func (o *Opening) Broken() (all []BrokenLink) {
 
 	failed := map[string]*attempt{}
 	for a := range o.attempts {
-		isOverdue := a.err != nil || time.Since(a.began) >= o.patience
+		isOverdue := a.err != nil || time.Since(a.began) >= o.Patience
 		if isOverdue && (failed[a.edge.Peer] == nil || explainsItself(a.err)) {
 			failed[a.edge.Peer] = a
 		}
