@@ -136,19 +136,21 @@ func TestDeathAtEveryFrame(t *testing.T) {
 		for k := 1; k <= 12; k += stride() {
 			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, k), func(t *testing.T) {
 				t.Parallel()
-				s := newStepper(t)
-				s.tap.see = func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
-					if p == s.peers[victim] && s.in(p) >= 3 && h.Kind == ring.Data && s.count(p) == k {
-						return s.kill(p)
+				simulate(t, func(t *testing.T) {
+					s := newStepper(t)
+					s.tap.see = func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
+						if p == s.peers[victim] && s.in(p) >= 3 && h.Kind == ring.Data && s.count(p) == k {
+							return s.kill(p)
+						}
+						return nil
 					}
-					return nil
-				}
-				for range 3 {
-					s.start(3)
-				}
-				if !s.verify() {
-					t.Errorf("%d frames were sent from step 3 on, so nobody died", s.sent[s.peers[victim]])
-				}
+					for range 3 {
+						s.start(3)
+					}
+					if !s.verify() {
+						t.Errorf("%d frames were sent from step 3 on, so nobody died", s.sent[s.peers[victim]])
+					}
+				})
 			})
 		}
 	}
@@ -164,23 +166,25 @@ func TestDeathAroundApply(t *testing.T) {
 		for _, point := range []string{"before", "after"} {
 			t.Run(fmt.Sprintf("victim=%d/%s", victim, point), func(t *testing.T) {
 				t.Parallel()
-				s := newStepper(t)
-				die := func(p *peer, step uint64, here string) {
-					if p == s.peers[victim] && step == 2 && here == point {
-						_ = s.kill(p)
+				simulate(t, func(t *testing.T) {
+					s := newStepper(t)
+					die := func(p *peer, step uint64, here string) {
+						if p == s.peers[victim] && step == 2 && here == point {
+							_ = s.kill(p)
+						}
 					}
-				}
-				s.inside = func(p *peer, step uint64) { die(p, step, "before") }
-				s.applied = func(p *peer, step uint64) {
-					s.note(p, step)
-					die(p, step, "after")
-				}
-				for range 3 {
-					s.start(3)
-				}
-				if !s.verify() {
-					t.Error("nobody died")
-				}
+					s.inside = func(p *peer, step uint64) { die(p, step, "before") }
+					s.applied = func(p *peer, step uint64) {
+						s.note(p, step)
+						die(p, step, "after")
+					}
+					for range 3 {
+						s.start(3)
+					}
+					if !s.verify() {
+						t.Error("nobody died")
+					}
+				})
 			})
 		}
 	}
@@ -198,23 +202,25 @@ func TestDeathDuringRecovery(t *testing.T) {
 		for k := 1; k <= 10; k += stride() {
 			t.Run(fmt.Sprintf("second=%d/frame=%d", second, k), func(t *testing.T) {
 				t.Parallel()
-				s := newStepper(t)
-				s.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
-					switch {
-					case h.Kind != ring.Data:
-					case p == s.peers[1] && s.in(p) >= 3 && s.count(p) == 4+k%6: // some may have the step then and some not
-						return s.kill(p)
-					case p == s.peers[second] && e.Epoch > 2 && s.count(p) == k:
-						return s.kill(p)
+				simulate(t, func(t *testing.T) {
+					s := newStepper(t)
+					s.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
+						switch {
+						case h.Kind != ring.Data:
+						case p == s.peers[1] && s.in(p) >= 3 && s.count(p) == 4+k%6: // some may have the step then and some not
+							return s.kill(p)
+						case p == s.peers[second] && e.Epoch > 2 && s.count(p) == k:
+							return s.kill(p)
+						}
+						return nil
 					}
-					return nil
-				}
-				for range 4 {
-					s.start(4)
-				}
-				if s.verify(); len(s.downs) != 2 {
-					t.Errorf("%d peers died, want 2", len(s.downs))
-				}
+					for range 4 {
+						s.start(4)
+					}
+					if s.verify(); len(s.downs) != 2 {
+						t.Errorf("%d peers died, want 2", len(s.downs))
+					}
+				})
 			})
 		}
 	}

@@ -53,60 +53,62 @@ func (l *auditLog) check(t *testing.T) AuditReport {
 // Promise: complete audit.
 func TestAudit(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	var l auditLog
-	c.audit = "one"
-	var dead atomic.Bool
-	came := make(chan uint64, 1) // the first view that p4 is in
-	c.heard = func(p *peer, e event.Event) {
-		if p.id != "p0-0" || !dead.Load() {
-			l.hear(e)
-		}
-		if e.Kind == "view" && slices.Contains(e.Peers, "p4-0") {
-			select {
-			case came <- e.Epoch:
-			default:
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		var l auditLog
+		c.audit = "one"
+		var dead atomic.Bool
+		came := make(chan uint64, 1) // the first view that p4 is in
+		c.heard = func(p *peer, e event.Event) {
+			if p.id != "p0-0" || !dead.Load() {
+				l.hear(e)
+			}
+			if e.Kind == "view" && slices.Contains(e.Peers, "p4-0") {
+				select {
+				case came <- e.Epoch:
+				default:
+				}
 			}
 		}
-	}
-	c.inside = func(p *peer, step uint64) {
-		if p.id == "p0-0" && step == 5 {
-			dead.Store(true)
-			p.kill()
+		c.inside = func(p *peer, step uint64) {
+			if p.id == "p0-0" && step == 5 {
+				dead.Store(true)
+				p.kill()
+			}
 		}
-	}
-	var once sync.Once
-	c.at = func(p *peer, s Shard) error {
-		switch {
-		case s.Step == 8 && p.id == "p1-0":
-			p.kill()
-			return errKilled
-		case s.Step == 15 && p.id == "p2-0":
-			once.Do(func() {
-				c.start(4)
-				select {
-				case e := <-came:
-					p.awaitChange(c.ctx, e)
-				case <-c.ctx.Done():
-				}
-			})
-		case s.Step == 30 && p.id == "p3-0":
-			p.g.Drain()
+		var once sync.Once
+		c.at = func(p *peer, s Shard) error {
+			switch {
+			case s.Step == 8 && p.id == "p1-0":
+				p.kill()
+				return errKilled
+			case s.Step == 15 && p.id == "p2-0":
+				once.Do(func() {
+					c.start(4)
+					select {
+					case e := <-came:
+						p.awaitChange(c.ctx, e)
+					case <-c.ctx.Done():
+					}
+				})
+			case s.Step == 30 && p.id == "p3-0":
+				p.g.Drain()
+			}
+			return nil
 		}
-		return nil
-	}
-	for range 4 {
-		c.start(4)
-	}
-	c.wait()
-	a := l.check(t)
-	c.check(c.peers[0], c.peers[1], c.peers[3])
-	if end := fmt.Sprintf(`"step":%d,"sums"`, a.Last); strings.Contains(l.text.String(), end) {
-		t.Errorf("a state of the end is recorded, after which no step was compared:\n%s", l.text.String())
-	}
-	if a.Run != "p0-0" || a.First != 1 || a.Last != c.peers[2].steps || a.Walks != 3 || a.Compared < 3 {
-		t.Errorf("the audit says %+v", a)
-	}
+		for range 4 {
+			c.start(4)
+		}
+		c.wait()
+		a := l.check(t)
+		c.check(c.peers[0], c.peers[1], c.peers[3])
+		if end := fmt.Sprintf(`"step":%d,"sums"`, a.Last); strings.Contains(l.text.String(), end) {
+			t.Errorf("a state of the end is recorded, after which no step was compared:\n%s", l.text.String())
+		}
+		if a.Run != "p0-0" || a.First != 1 || a.Last != c.peers[2].steps || a.Walks != 3 || a.Compared < 3 {
+			t.Errorf("the audit says %+v", a)
+		}
+	})
 }
 
 // When a late peer is back, the one that writes may not have written the last step. If it dies then, the

@@ -92,29 +92,33 @@ func trainSpiky(t *testing.T, dirs []string, until uint64) (learned float32, sca
 func TestBoundResumes(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
-	const steps = 400
-	want, scaledLate := trainSpiky(t, make([]string, 4), steps)
-	if scaledLate {
-		t.Fatal("the uninterrupted run scales rare samples")
-	}
+	simulate(t, func(t *testing.T) {
+		const steps = 400
+		want, scaledLate := trainSpiky(t, make([]string, 4), steps)
+		if scaledLate {
+			t.Fatal("the uninterrupted run scales rare samples")
+		}
 
-	dirs := []string{t.TempDir(), "", "", ""}
-	var got float32
-	for _, until := range []uint64{102, 110, 122, 200, steps} {
-		got, _ = trainSpiky(t, dirs, until)
-	}
-	if got != want {
-		t.Errorf("the interrupted run learns %v, and the uninterrupted one %v", got, want)
-	}
+		dirs := []string{t.TempDir(), "", "", ""}
+		var got float32
+		for _, until := range []uint64{102, 110, 122, 200, steps} {
+			got, _ = trainSpiky(t, dirs, until)
+		}
+		if got != want {
+			t.Errorf("the interrupted run learns %v, and the uninterrupted one %v", got, want)
+		}
+	})
 }
 
 // TestBoundResumesWithOtherPeers checks that the peaks of a checkpoint excuse rare samples among any number of peers.
 func TestBoundResumesWithOtherPeers(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	dir := t.TempDir()
-	trainSpiky(t, []string{dir, dir, dir, dir}, 200)
-	if _, scaledLate := trainSpiky(t, []string{dir, dir, dir}, 400); scaledLate {
-		t.Error("three peers scale rare samples that four had learned to expect")
-	}
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		trainSpiky(t, []string{dir, dir, dir, dir}, 200)
+		if _, scaledLate := trainSpiky(t, []string{dir, dir, dir}, 400); scaledLate {
+			t.Error("three peers scale rare samples that four had learned to expect")
+		}
+	})
 }

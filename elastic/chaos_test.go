@@ -144,6 +144,8 @@ func (m moody) Load(r io.Reader) error {
 // ring opens. Whatever happens, those who are left end with equal bits, and every
 // sample was in exactly one step of each epoch.
 //
+// The peers are real, so that these faults also hit shared memory and the arena.
+//
 // Promise: every sample once.
 // Promise: complete audit.
 func TestChaos(t *testing.T) {

@@ -48,47 +48,49 @@ func TestFlippedBit(t *testing.T) {
 		{"state", 2, false, "marks of p0-0, p1-0 differ after step 8, and there is no majority to decide which is right. All peers had the same gradients but"},
 	} {
 		t.Run(fmt.Sprintf("%s/peers=%d/stop=%v", tt.where, tt.n, tt.stop), func(t *testing.T) {
-			c := newCluster(t, someSamples)
-			c.checks = true
-			if tt.stop {
-				c.diverge = "stop"
-			}
-			var mu sync.Mutex // guards named
-			named := map[string]string{}
-			c.heard = func(p *peer, e event.Event) {
-				if e.Kind == "diverged" {
-					mu.Lock()
-					defer mu.Unlock()
-					named[p.id] += e.Error
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, someSamples)
+				c.checks = true
+				if tt.stop {
+					c.diverge = "stop"
 				}
-			}
-			victim := func(p *peer) bool { return p == c.peers[min(2, tt.n-1)] }
-			c.after = func(p *peer, step uint64) error {
-				if tt.where == "reduced" && step == 7 && victim(p) {
-					p.sum[len(p.sum)-1] = math.Float64frombits(math.Float64bits(p.sum[len(p.sum)-1]) ^ 1)
+				var mu sync.Mutex // guards named
+				named := map[string]string{}
+				c.heard = func(p *peer, e event.Event) {
+					if e.Kind == "diverged" {
+						mu.Lock()
+						defer mu.Unlock()
+						named[p.id] += e.Error
+					}
 				}
-				return nil
-			}
-			c.inside = func(p *peer, step uint64) {
-				if tt.where == "state" && step == 7 && victim(p) {
-					p.model.marks = math.Float64frombits(math.Float64bits(p.model.marks) ^ 1<<20)
+				victim := func(p *peer) bool { return p == c.peers[min(2, tt.n-1)] }
+				c.after = func(p *peer, step uint64) error {
+					if tt.where == "reduced" && step == 7 && victim(p) {
+						p.sum[len(p.sum)-1] = math.Float64frombits(math.Float64bits(p.sum[len(p.sum)-1]) ^ 1)
+					}
+					return nil
 				}
-			}
-			for range tt.n {
-				c.start(tt.n)
-			}
-			c.wait()
-			for _, p := range c.peers {
-				if strings.Count(named[p.id], tt.want) != 1 {
-					t.Errorf("%s heard %q, want %q once", p.id, named[p.id], tt.want)
+				c.inside = func(p *peer, step uint64) {
+					if tt.where == "state" && step == 7 && victim(p) {
+						p.model.marks = math.Float64frombits(math.Float64bits(p.model.marks) ^ 1<<20)
+					}
 				}
-				if stops := tt.stop || tt.n == 2; stops != errors.Is(p.err, ErrDiverged) {
-					t.Errorf("%s: %v", p.id, p.err)
+				for range tt.n {
+					c.start(tt.n)
 				}
-			}
-			if !tt.stop && tt.n > 2 {
-				c.check()
-			}
+				c.wait()
+				for _, p := range c.peers {
+					if strings.Count(named[p.id], tt.want) != 1 {
+						t.Errorf("%s heard %q, want %q once", p.id, named[p.id], tt.want)
+					}
+					if stops := tt.stop || tt.n == 2; stops != errors.Is(p.err, ErrDiverged) {
+						t.Errorf("%s: %v", p.id, p.err)
+					}
+				}
+				if !tt.stop && tt.n > 2 {
+					c.check()
+				}
+			})
 		})
 	}
 }
@@ -98,26 +100,28 @@ func TestFlippedBit(t *testing.T) {
 // Promise: divergence is found.
 func TestFlippedBitWithoutCheck(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	heard := make(chan event.Event, 100)
-	c.heard = func(p *peer, e event.Event) {
-		if e.Kind == "diverged" {
-			heard <- e
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		heard := make(chan event.Event, 100)
+		c.heard = func(p *peer, e event.Event) {
+			if e.Kind == "diverged" {
+				heard <- e
+			}
 		}
-	}
-	var once sync.Once
-	c.inside = func(p *peer, step uint64) {
-		if p == c.peers[1] && step == 10 {
-			once.Do(func() { p.model.counts[3]++ })
+		var once sync.Once
+		c.inside = func(p *peer, step uint64) {
+			if p == c.peers[1] && step == 10 {
+				once.Do(func() { p.model.counts[3]++ })
+			}
 		}
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.check()
-	if e := <-heard; !strings.Contains(e.Error, "state of p1-0 differs from that of the others after step 12") {
-		t.Errorf("heard %q", e.Error)
-	}
+		for range 3 {
+			c.start(3)
+		}
+		c.check()
+		if e := <-heard; !strings.Contains(e.Error, "state of p1-0 differs from that of the others after step 12") {
+			t.Errorf("heard %q", e.Error)
+		}
+	})
 }
 
 // A program counts steps itself, and its learning rate follows that. Who comes later begins anew, and
@@ -130,46 +134,48 @@ func TestCounterOfItsOwn(t *testing.T) {
 	t.Parallel()
 	for _, late := range []int{1, 2} {
 		t.Run(fmt.Sprintf("late=%d", late), func(t *testing.T) {
-			c := newCluster(t, Samples{Count: 500, Batch: 32, Shard: 4, Epochs: 10, Seed: 1})
-			var mu sync.Mutex // guards the next two
-			counted, heard := map[*peer]float64{}, map[string][]string{}
-			c.heard = func(p *peer, e event.Event) {
-				if e.Kind == "diverged" {
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, Samples{Count: 500, Batch: 32, Shard: 4, Epochs: 10, Seed: 1})
+				var mu sync.Mutex // guards the next two
+				counted, heard := map[*peer]float64{}, map[string][]string{}
+				c.heard = func(p *peer, e event.Event) {
+					if e.Kind == "diverged" {
+						mu.Lock()
+						defer mu.Unlock()
+						heard[p.id] = append(heard[p.id], e.Error)
+					}
+				}
+				c.applied = func(p *peer, _ uint64) {
 					mu.Lock()
 					defer mu.Unlock()
-					heard[p.id] = append(heard[p.id], e.Error)
+					counted[p]++
+					p.model.marks = 1 / counted[p]
 				}
-			}
-			c.applied = func(p *peer, _ uint64) {
-				mu.Lock()
-				defer mu.Unlock()
-				counted[p]++
-				p.model.marks = 1 / counted[p]
-			}
-			var once sync.Once
-			started := make(chan struct{})
-			c.at = func(p *peer, shard Shard) error {
-				if p.id == "p0-0" && shard.Step == 20 {
-					once.Do(func() { close(started) })
-					p.awaitChange(c.ctx, 2) // a view with somebody else
+				var once sync.Once
+				started := make(chan struct{})
+				c.at = func(p *peer, shard Shard) error {
+					if p.id == "p0-0" && shard.Step == 20 {
+						once.Do(func() { close(started) })
+						p.awaitChange(c.ctx, 2) // a view with somebody else
+					}
+					return nil
 				}
-				return nil
-			}
-			c.start(1)
-			<-started
-			for range late {
 				c.start(1)
-			}
-			c.wait()
-			first := c.peers[0]
-			c.check()
-			if want := 1 / float64(first.steps); first.model.marks != want {
-				t.Errorf("ends with %v, want what the first peer has after %d steps, %v", first.model.marks, first.steps, want)
-			}
-			all := heard[first.id]
-			if len(all) == 0 || len(all) > 2*late || !strings.Contains(all[0], "the program seems to count steps itself") || !strings.Contains(all[0], "Group.Steps") {
-				t.Errorf("heard %d times %q", len(all), all)
-			}
+				<-started
+				for range late {
+					c.start(1)
+				}
+				c.wait()
+				first := c.peers[0]
+				c.check()
+				if want := 1 / float64(first.steps); first.model.marks != want {
+					t.Errorf("ends with %v, want what the first peer has after %d steps, %v", first.model.marks, first.steps, want)
+				}
+				all := heard[first.id]
+				if len(all) == 0 || len(all) > 2*late || !strings.Contains(all[0], "the program seems to count steps itself") || !strings.Contains(all[0], "Group.Steps") {
+					t.Errorf("heard %d times %q", len(all), all)
+				}
+			})
 		})
 	}
 }

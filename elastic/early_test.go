@@ -74,31 +74,33 @@ func TestEarlyWorksOfABrokenRingDoNotCount(t *testing.T) {
 	t.Parallel()
 	for victim := range 3 {
 		t.Run(fmt.Sprint("victim=", victim), func(t *testing.T) {
-			c := newCluster(t, someSamples)
-			var early [3]int
-			var all sync.WaitGroup
-			all.Add(3)
-			c.loop = ahead(c, func(p *peer, step uint64) error {
-				if step != 9 || len(p.g.current().view.Peers) < 3 {
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, someSamples)
+				var early [3]int
+				var all sync.WaitGroup
+				all.Add(3)
+				c.loop = ahead(c, func(p *peer, step uint64) error {
+					if step != 9 || len(p.g.current().view.Peers) < 3 {
+						return nil
+					}
+					all.Done()
+					all.Wait() // all have started, none has reduced
+					if p.index() == victim {
+						p.kill()
+						return errKilled
+					}
 					return nil
+				}, &early)
+				for range 3 {
+					c.start(3)
 				}
-				all.Done()
-				all.Wait() // all have started, none has reduced
-				if p.index() == victim {
-					p.kill()
-					return errKilled
+				c.check(c.peers[victim])
+				for i, n := range early {
+					if i != victim && (n < 40 || n > 48) {
+						t.Errorf("peer %d used %d early starts of 48", i, n)
+					}
 				}
-				return nil
-			}, &early)
-			for range 3 {
-				c.start(3)
-			}
-			c.check(c.peers[victim])
-			for i, n := range early {
-				if i != victim && (n < 40 || n > 48) {
-					t.Errorf("peer %d used %d early starts of 48", i, n)
-				}
-			}
+			})
 		})
 	}
 }
@@ -106,33 +108,35 @@ func TestEarlyWorksOfABrokenRingDoNotCount(t *testing.T) {
 // Before peers have agreed on their state nothing can be started.
 func TestNothingIsEarlyBeforeTheFirstStep(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		if _, _, ok := g.Early(); ok {
-			return fmt.Errorf("%s may begin before it knows the others", p.id)
-		}
-		if err := g.Sync(ctx); err != nil {
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			if _, _, ok := g.Early(); ok {
+				return fmt.Errorf("%s may begin before it knows the others", p.id)
+			}
+			if err := g.Sync(ctx); err != nil {
+				return err
+			}
+			comm, w, ok := g.Early()
+			if !ok || comm.Size() != 2 || w != (Weights{Mine: 1, Total: 2}) {
+				return fmt.Errorf("after Sync: %v, %v", w, ok)
+			}
+			if p.model.marks != 0 {
+				return fmt.Errorf("%s has marks %v, those of p0 are 0", p.id, p.model.marks)
+			}
+			counted, err := g.Commit(ctx, func(now *allreduce.Comm, w Weights) error { return now.Barrier(ctx) }, func() error { return nil })
+			if err == nil && !counted {
+				err = fmt.Errorf("the first step of %s does not count", p.id)
+			}
 			return err
 		}
-		comm, w, ok := g.Early()
-		if !ok || comm.Size() != 2 || w != (Weights{Mine: 1, Total: 2}) {
-			return fmt.Errorf("after Sync: %v, %v", w, ok)
+		c.start(2)
+		c.start(2)
+		c.wait()
+		for _, p := range c.peers {
+			if p.err != nil {
+				t.Errorf("%s: %v", p.id, p.err)
+			}
 		}
-		if p.model.marks != 0 {
-			return fmt.Errorf("%s has marks %v, those of p0 are 0", p.id, p.model.marks)
-		}
-		counted, err := g.Commit(ctx, func(now *allreduce.Comm, w Weights) error { return now.Barrier(ctx) }, func() error { return nil })
-		if err == nil && !counted {
-			err = fmt.Errorf("the first step of %s does not count", p.id)
-		}
-		return err
-	}
-	c.start(2)
-	c.start(2)
-	c.wait()
-	for _, p := range c.peers {
-		if p.err != nil {
-			t.Errorf("%s: %v", p.id, p.err)
-		}
-	}
+	})
 }

@@ -125,9 +125,7 @@ func (f *finale) lightly(fault chaos.Fault) (undo func() error, err error) {
 	if fault.Kind != chaos.Kill {
 		return f.stage.Do(fault)
 	}
-	f.stage.mu.Lock()
-	f.stage.gone[fault.Peer] = true
-	f.stage.mu.Unlock()
+	f.markGone(fault.Peer)
 	p := f.stage.c.peers[fault.Peer]
 	go func() {
 		p.kill()
@@ -169,7 +167,9 @@ func TestEnd(t *testing.T) {
 	for _, seed := range seeds.All(12) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
-			playEnd(t, seed)
+			simulate(t, func(t *testing.T) {
+				playEnd(t, seed)
+			})
 		})
 	}
 }
@@ -181,8 +181,7 @@ func playEnd(t *testing.T, seed uint64) {
 	f := &finale{last: endSteps, began: make(chan struct{})}
 	f.invent(rng, n)
 	f.stage = newStage(t, 0, Samples{Count: 96, Batch: 32, Shard: 4, Epochs: 2, Seed: seed})
-	f.stage.f.see = f.see
-	f.c.tap, f.c.silence = nil, time.Second
+	f.stage.see = f.see
 	f.c.saves(f.save)
 	hears := f.c.heard
 	f.c.heard = func(p *peer, e event.Event) {

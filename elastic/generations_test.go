@@ -22,53 +22,57 @@ import (
 // wait for others to start with: they were there.
 func TestTheOtherComesAndGoes(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.heard = func(p *peer, e event.Event) {
-		if p.id == "p1-0" && e.Kind == "view" {
-			<-p.began
-			p.kill()
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.heard = func(p *peer, e event.Event) {
+			if p.id == "p1-0" && e.Kind == "view" {
+				<-p.began
+				p.kill()
+			}
 		}
-	}
-	c.start(2)
-	c.check(c.start(2))
+		c.start(2)
+		c.check(c.start(2))
+	})
 }
 
 // One peer has committed the last step alone, and the others have left it out.
 // When it comes back it takes their state, and finishes the step with them.
 func TestLeftOutAfterTheLastStep(t *testing.T) {
 	t.Parallel()
-	const last = 47
-	c := newCluster(t, someSamples)
-	back := make(chan struct{})
-	var once, leave sync.Once
-	c.heard = func(p *peer, e event.Event) {
-		if p.id == "p0-0" && e.Kind == "view" && len(e.Peers) == 3 && !strings.HasSuffix(e.Peers[2], "-0") {
-			once.Do(func() { close(back) })
-		}
-	}
-	c.inside = func(p *peer, step uint64) {
-		if p.id == "p2-0" && step == last {
-			leave.Do(func() { c.leaveOut(p) })
-		}
-	}
-	var broken sync.Map
-	c.after = func(p *peer, step uint64) error {
-		if _, again := broken.LoadOrStore(p.id, true); step != last || p.id == "p2-0" || again {
-			if step != last {
-				broken.Delete(p.id)
+	simulate(t, func(t *testing.T) {
+		const last = 47
+		c := newCluster(t, someSamples)
+		back := make(chan struct{})
+		var once, leave sync.Once
+		c.heard = func(p *peer, e event.Event) {
+			if p.id == "p0-0" && e.Kind == "view" && len(e.Peers) == 3 && !strings.HasSuffix(e.Peers[2], "-0") {
+				once.Do(func() { close(back) })
 			}
-			return nil
 		}
-		select {
-		case <-back:
-		case <-c.ctx.Done():
+		c.inside = func(p *peer, step uint64) {
+			if p.id == "p2-0" && step == last {
+				leave.Do(func() { c.leaveOut(p) })
+			}
 		}
-		return fmt.Errorf("%w: by the test", ring.ErrBroken)
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.check()
+		var broken sync.Map
+		c.after = func(p *peer, step uint64) error {
+			if _, again := broken.LoadOrStore(p.id, true); step != last || p.id == "p2-0" || again {
+				if step != last {
+					broken.Delete(p.id)
+				}
+				return nil
+			}
+			select {
+			case <-back:
+			case <-c.ctx.Done():
+			}
+			return fmt.Errorf("%w: by the test", ring.ErrBroken)
+		}
+		for range 3 {
+			c.start(3)
+		}
+		c.check()
+	})
 }
 
 // leaveOut makes the others go on without a peer that does not know it, as when
@@ -86,123 +90,129 @@ func (c *cluster) leaveOut(p *peer) {
 // can still join through it.
 func TestLeftOutFounderKeepsItsPort(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	var mu sync.Mutex
-	var addrs []string
-	again := make(chan struct{})
-	var back sync.Once
-	c.heard = func(p *peer, e event.Event) {
-		if p.id != "p0-0" {
-			return
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		switch {
-		case e.Kind == "listening":
-			addrs = append(addrs, e.Addr)
-		case e.Kind == "view" && e.ID != p.id:
-			back.Do(func() { close(again) })
-		}
-	}
-	var once sync.Once
-	c.at = func(p *peer, shard Shard) error {
-		if shard.Step == 5 && p.id == "p0-0" {
-			once.Do(func() { c.leaveOut(p) })
-		}
-		if shard.Step == 20 { // so that the others do not end without it
-			select {
-			case <-again:
-			case <-c.ctx.Done():
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		var mu sync.Mutex
+		var addrs []string
+		again := make(chan struct{})
+		var back sync.Once
+		c.heard = func(p *peer, e event.Event) {
+			if p.id != "p0-0" {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case e.Kind == "listening":
+				addrs = append(addrs, e.Addr)
+			case e.Kind == "view" && e.ID != p.id:
+				back.Do(func() { close(again) })
 			}
 		}
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.check()
-	if len(addrs) != 2 || addrs[0] != addrs[1] {
-		t.Errorf("the founder listened at %v, want the same address twice", addrs)
-	}
+		var once sync.Once
+		c.at = func(p *peer, shard Shard) error {
+			if shard.Step == 5 && p.id == "p0-0" {
+				once.Do(func() { c.leaveOut(p) })
+			}
+			if shard.Step == 20 { // so that the others do not end without it
+				select {
+				case <-again:
+				case <-c.ctx.Done():
+				}
+			}
+			return nil
+		}
+		for range 3 {
+			c.start(3)
+		}
+		c.check()
+		if len(addrs) != 2 || addrs[0] != addrs[1] {
+			t.Errorf("the founder listened at %v, want the same address twice", addrs)
+		}
+	})
 }
 
 // Without Shards every peer holds a gradient in every step. One dies and one
 // comes; all who are left have taken part in the same steps.
 func TestCommitWithoutShards(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, Samples{Count: 1, Batch: 1})
-	var once, arrive sync.Once
-	var late *peer
-	joined := make(chan struct{})
-	c.heard = func(p *peer, e event.Event) {
-		if p.id == "p3-0" && e.Kind == "view" {
-			arrive.Do(func() { close(joined) })
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 1, Batch: 1})
+		var once, arrive sync.Once
+		var late *peer
+		joined := make(chan struct{})
+		c.heard = func(p *peer, e event.Event) {
+			if p.id == "p3-0" && e.Kind == "view" {
+				arrive.Do(func() { close(joined) })
+			}
 		}
-	}
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		for g.Steps() < 40 {
-			if p.id == "p1-0" && g.Steps() == 10 {
-				p.kill()
-			}
-			if p.id == "p2-0" && g.Steps() == 20 {
-				once.Do(func() {
-					late = c.start(0)
-					<-joined
-				})
-			}
-			if g.Steps() >= 20 && p.id != "p3-0" {
-				p.awaitChange(c.ctx, 3)
-			}
-			x := make([]float64, 1)
-			reduce := func(comm *allreduce.Comm, w Weights) error {
-				x[0] = w.Mine / w.Total
-				return comm.AllReduce(ctx, allreduce.Of(x), allreduce.Sum)
-			}
-			_, err := g.Commit(ctx, reduce, func() error {
-				if math.Abs(x[0]-1) > 1e-9 {
-					return fmt.Errorf("the mean of ones is %v", x[0])
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			for g.Steps() < 40 {
+				if p.id == "p1-0" && g.Steps() == 10 {
+					p.kill()
 				}
-				p.model.marks = p.model.marks*0.5 + 1
-				return nil
-			})
-			if err != nil {
-				return err
+				if p.id == "p2-0" && g.Steps() == 20 {
+					once.Do(func() {
+						late = c.start(0)
+						<-joined
+					})
+				}
+				if g.Steps() >= 20 && p.id != "p3-0" {
+					p.awaitChange(c.ctx, 3)
+				}
+				x := make([]float64, 1)
+				reduce := func(comm *allreduce.Comm, w Weights) error {
+					x[0] = w.Mine / w.Total
+					return comm.AllReduce(ctx, allreduce.Of(x), allreduce.Sum)
+				}
+				_, err := g.Commit(ctx, reduce, func() error {
+					if math.Abs(x[0]-1) > 1e-9 {
+						return fmt.Errorf("the mean of ones is %v", x[0])
+					}
+					p.model.marks = p.model.marks*0.5 + 1
+					return nil
+				})
+				if err != nil {
+					return err
+				}
 			}
+			p.steps, p.size = g.Steps(), g.Size()
+			return nil
 		}
-		p.steps, p.size = g.Steps(), g.Size()
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.wait()
-	c.check(c.peers[1])
-	if late == nil || late.steps != 40 || late.size != 3 {
-		t.Errorf("the latecomer ends with %+v, want 40 steps and 3 peers", late)
-	}
+		for range 3 {
+			c.start(3)
+		}
+		c.wait()
+		c.check(c.peers[1])
+		if late == nil || late.steps != 40 || late.size != 3 {
+			t.Errorf("the latecomer ends with %+v, want 40 steps and 3 peers", late)
+		}
+	})
 }
 
 // With fewer peers than MinSize the run ends on all of them.
 func TestTooFewPeers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.minimum = 3
-	c.at = func(p *peer, s Shard) error {
-		if p.id == "p1-0" && s.Step == 5 {
-			p.kill()
-			return errKilled
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.minimum = 3
+		c.at = func(p *peer, s Shard) error {
+			if p.id == "p1-0" && s.Step == 5 {
+				p.kill()
+				return errKilled
+			}
+			return nil
 		}
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.wait()
-	for _, i := range []int{0, 2} {
-		if err := c.peers[i].err; !errors.Is(err, errTooFew) {
-			t.Errorf("%s: %v, want %v", c.peers[i].id, err, errTooFew)
+		for range 3 {
+			c.start(3)
 		}
-	}
+		c.wait()
+		for _, i := range []int{0, 2} {
+			if err := c.peers[i].err; !errors.Is(err, errTooFew) {
+				t.Errorf("%s: %v, want %v", c.peers[i].id, err, errTooFew)
+			}
+		}
+	})
 }
 
 var errGaveUp = errors.New("gave up")
@@ -214,9 +224,13 @@ func TestOneGivesUp(t *testing.T) {
 	t.Parallel()
 	for _, point := range []string{"view", "save", "pass", "reduce", "apply"} {
 		for _, victim := range []string{"p0-0", "p2-0"} {
-			t.Run(point+"/canceled/"+victim, func(t *testing.T) { giveUp(t, point, victim, true) })
+			t.Run(point+"/canceled/"+victim, func(t *testing.T) {
+				simulate(t, func(t *testing.T) { giveUp(t, point, victim, true) })
+			})
 			if point != "view" && point != "apply" { // nothing can fail there
-				t.Run(point+"/failed/"+victim, func(t *testing.T) { giveUp(t, point, victim, false) })
+				t.Run(point+"/failed/"+victim, func(t *testing.T) {
+					simulate(t, func(t *testing.T) { giveUp(t, point, victim, false) })
+				})
 			}
 		}
 	}
@@ -267,7 +281,7 @@ func giveUp(t *testing.T, point, victim string, cancel bool) {
 	}
 	p := c.peers[slices.IndexFunc(c.peers, func(p *peer) bool { return p.id == victim })]
 	<-p.done
-	if d := time.Since(at); d > noSilence/2 {
+	if d := time.Since(at); d > p.g.cfg.Silence/2 {
 		t.Errorf("%s needed %v to end: it waits for somebody", victim, d)
 	}
 	if want := map[bool]error{true: context.Canceled, false: errGaveUp}[cancel]; !errors.Is(p.err, want) {
@@ -279,16 +293,18 @@ func giveUp(t *testing.T, point, victim string, cancel bool) {
 // Who is told to end closes its ring. What then fails for that is not why it ends.
 func TestCanceledIsNotBroken(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.loop = func(ctx context.Context, _ *Group, p *peer) error {
-		p.cancel()
-		<-ctx.Done()
-		return fmt.Errorf("%w: closed", ring.ErrBroken)
-	}
-	p := c.start(1)
-	if <-p.done; !errors.Is(p.err, context.Canceled) {
-		t.Errorf("ends with %v, want %v", p.err, context.Canceled)
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.loop = func(ctx context.Context, _ *Group, p *peer) error {
+			p.cancel()
+			<-ctx.Done()
+			return fmt.Errorf("%w: closed", ring.ErrBroken)
+		}
+		p := c.start(1)
+		if <-p.done; !errors.Is(p.err, context.Canceled) {
+			t.Errorf("ends with %v, want %v", p.err, context.Canceled)
+		}
+	})
 }
 
 // A generation leaves nothing behind: after many of them there are as many

@@ -108,26 +108,28 @@ func (c *centring) run(peers int) (loss float64, bounded uint64) {
 func TestBoundOfMean(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
-	for _, tt := range []struct {
-		robust      string
-		from        uint64
-		least, most uint64 // steps that are bounded
-	}{
-		{"bound", centringSteps, 0, 0},
-		{"bound", 0, centringSteps, centringSteps},
-		{"bound", centringSteps / 2, centringSteps/2 - 3, centringSteps / 2},
-		{"off", 0, 0, 0},
-	} {
-		c := newCentring(t, 20, timesOn(8, tt.from, 100))
-		c.config = func(_ int, cfg *Config) { cfg.Robust = tt.robust }
-		loss, n := c.run(8)
-		if loss < 1.02 == (tt.robust == "off") || n < tt.least || n > tt.most {
-			t.Errorf("%+v: the loss is %v times the least, and %d steps are bounded", tt, loss, n)
+	simulate(t, func(t *testing.T) {
+		for _, tt := range []struct {
+			robust      string
+			from        uint64
+			least, most uint64 // steps that are bounded
+		}{
+			{"bound", centringSteps, 0, 0},
+			{"bound", 0, centringSteps, centringSteps},
+			{"bound", centringSteps / 2, centringSteps/2 - 3, centringSteps / 2},
+			{"off", 0, 0, 0},
+		} {
+			c := newCentring(t, 20, timesOn(8, tt.from, 100))
+			c.config = func(_ int, cfg *Config) { cfg.Robust = tt.robust }
+			loss, n := c.run(8)
+			if loss < 1.02 == (tt.robust == "off") || n < tt.least || n > tt.most {
+				t.Errorf("%+v: the loss is %v times the least, and %d steps are bounded", tt, loss, n)
+			}
+			if n == centringSteps && (len(c.said) != 3 || !strings.Contains(c.said[2], "step 100: the contribution of p7-0 was") || !strings.Contains(c.said[2], "-robust off")) {
+				t.Errorf("%+v: said %q", tt, c.said)
+			}
 		}
-		if n == centringSteps && (len(c.said) != 3 || !strings.Contains(c.said[2], "step 100: the contribution of p7-0 was") || !strings.Contains(c.said[2], "-robust off")) {
-			t.Errorf("%+v: said %q", tt, c.said)
-		}
-	}
+	})
 }
 
 // TestDefaultOnlyWarns checks that the default policy names a peer of the owner whose gradients are too large, and
@@ -135,44 +137,48 @@ func TestBoundOfMean(t *testing.T) {
 func TestDefaultOnlyWarns(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	weights := map[string][]float32{}
-	for _, robust := range []string{"off", ""} {
-		c := newCentring(t, 20, timesOn(8, 0, 40))
-		c.config = func(_ int, cfg *Config) {
-			cfg.Robust = robust
-			cfg.Shares = "even"
-		}
-		if _, bounded := c.run(8); bounded > 0 {
-			t.Errorf("-robust %q scaled %d steps", robust, bounded)
-		}
-		weights[robust] = c.weights[c.peers[0]]
+	simulate(t, func(t *testing.T) {
+		weights := map[string][]float32{}
+		for _, robust := range []string{"off", ""} {
+			c := newCentring(t, 20, timesOn(8, 0, 40))
+			c.config = func(_ int, cfg *Config) {
+				cfg.Robust = robust
+				cfg.Shares = "even"
+			}
+			if _, bounded := c.run(8); bounded > 0 {
+				t.Errorf("-robust %q scaled %d steps", robust, bounded)
+			}
+			weights[robust] = c.weights[c.peers[0]]
 
-		if robust == "" {
-			if len(c.said) == 0 || !strings.Contains(c.said[0], "p7-0") || !strings.Contains(c.said[0], "-robust bound") {
-				t.Errorf("the warnings are %q, want the peer and the option", c.said)
-			}
-			if counts := c.peers[0].g.inspect().Outliers; len(counts) != 1 || counts["p7-0"] == 0 {
-				t.Errorf("the status counts the outliers %v, want only p7-0", counts)
+			if robust == "" {
+				if len(c.said) == 0 || !strings.Contains(c.said[0], "p7-0") || !strings.Contains(c.said[0], "-robust bound") {
+					t.Errorf("the warnings are %q, want the peer and the option", c.said)
+				}
+				if counts := c.peers[0].g.inspect().Outliers; len(counts) != 1 || counts["p7-0"] == 0 {
+					t.Errorf("the status counts the outliers %v, want only p7-0", counts)
+				}
 			}
 		}
-	}
-	if !slices.Equal(weights[""], weights["off"]) {
-		t.Errorf("the default learns %v, and -robust off %v", weights[""], weights["off"])
-	}
+		if !slices.Equal(weights[""], weights["off"]) {
+			t.Errorf("the default learns %v, and -robust off %v", weights[""], weights["off"])
+		}
+	})
 }
 
 // What was summed before the verdict leaves no trace in a residual, and does not turn the guard against the codec.
 func TestBoundWithCodecs(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	t.Parallel()
-	for _, codec := range []string{"half", "int8", "topk:0.5,warmup=0", "powersgd:4", "int4"} {
-		c := newCentring(t, 1024, timesOn(3, 0, 1e30))
-		c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.Robust = codec, "bound" }
-		loss, n := c.run(3)
-		if now := c.peers[0].g.Choice().Name(); !(loss < 1.02) || n != centringSteps || now != codec {
-			t.Errorf("%s: the loss is %v times the least, %d steps are bounded, and the codec is %s", codec, loss, n, now)
+	simulate(t, func(t *testing.T) {
+		for _, codec := range []string{"half", "int8", "topk:0.5,warmup=0", "powersgd:4", "int4"} {
+			c := newCentring(t, 1024, timesOn(3, 0, 1e30))
+			c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.Robust = codec, "bound" }
+			loss, n := c.run(3)
+			if now := c.peers[0].g.Choice().Name(); !(loss < 1.02) || n != centringSteps || now != codec {
+				t.Errorf("%s: the loss is %v times the least, %d steps are bounded, and the codec is %s", codec, loss, n, now)
+			}
 		}
-	}
+	})
 }
 
 // A guest whose gradients are never finite neither spoils the run nor ends it.
@@ -192,84 +198,90 @@ func TestGuestThatIsNotFinite(t *testing.T) {
 // A peer dies when a step has been judged and is to be summed again. The others judge it anew, and count it once.
 func TestDeathBeforeTheSecondSum(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.config = func(_ int, cfg *Config) { cfg.Robust = "bound" }
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		b, gradient, mean := NewBound(g), []float32{timesOn(4, 0, 64)(p, 0)}, []float32{0}
-		sum := func(c *allreduce.Comm, w Weights, by float64) error {
-			return c.SumEach(ctx, append([]allreduce.Into{{To: allreduce.Of(mean), From: allreduce.Of(scaled(gradient, by)), By: 1 / w.Total}}, b.Norms()...))
-		}
-		for err := g.Sync(ctx); err != nil || g.Steps() < 8; {
-			if err != nil {
-				return err
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.config = func(_ int, cfg *Config) { cfg.Robust = "bound" }
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			b, gradient, mean := NewBound(g), []float32{timesOn(4, 0, 64)(p, 0)}, []float32{0}
+			sum := func(c *allreduce.Comm, w Weights, by float64) error {
+				return c.SumEach(ctx, append([]allreduce.Into{{To: allreduce.Of(mean), From: allreduce.Of(scaled(gradient, by)), By: 1 / w.Total}}, b.Norms()...))
 			}
-			_, err = g.Commit(ctx, func(c *allreduce.Comm, w Weights) error {
-				if err := sum(c, w, b.Measure(c, w, func() float64 { return allreduce.SquaredNorm(allreduce.Of(gradient)) })); err != nil {
+			for err := g.Sync(ctx); err != nil || g.Steps() < 8; {
+				if err != nil {
 					return err
 				}
-				by, again := b.Judge()
-				if p.id == "p1-0" && g.Steps() == 1 {
-					p.kill()
-					return errKilled
-				}
-				if !again {
+				_, err = g.Commit(ctx, func(c *allreduce.Comm, w Weights) error {
+					if err := sum(c, w, b.Measure(c, w, func() float64 { return allreduce.SquaredNorm(allreduce.Of(gradient)) })); err != nil {
+						return err
+					}
+					by, again := b.Judge()
+					if p.id == "p1-0" && g.Steps() == 1 {
+						p.kill()
+						return errKilled
+					}
+					if !again {
+						return nil
+					}
+					return sum(c, w, by)
+				}, func() error {
+					if b.Keep(); math.Abs(float64(mean[0])-1) > 1e-6 {
+						t.Errorf("%s, step %d: the mean is %v, want 1", p.id, g.Steps(), mean[0])
+					}
 					return nil
-				}
-				return sum(c, w, by)
-			}, func() error {
-				if b.Keep(); math.Abs(float64(mean[0])-1) > 1e-6 {
-					t.Errorf("%s, step %d: the mean is %v, want 1", p.id, g.Steps(), mean[0])
-				}
-				return nil
-			})
+				})
+			}
+			return nil
 		}
-		return nil
-	}
-	for range 4 {
-		c.start(4)
-	}
-	c.wait()
-	for _, p := range slices.Delete(slices.Clone(c.peers), 1, 2) {
-		if s := p.g.inspect(); p.err != nil || s.Bounded["p3-0"] != 8 || s.Retries == 0 {
-			t.Errorf("%s: error %v, bounded %v, %d retries", p.id, p.err, s.Bounded, s.Retries)
+		for range 4 {
+			c.start(4)
 		}
-	}
+		c.wait()
+		for _, p := range slices.Delete(slices.Clone(c.peers), 1, 2) {
+			if s := p.g.inspect(); p.err != nil || s.Bounded["p3-0"] != 8 || s.Retries == 0 {
+				t.Errorf("%s: error %v, bounded %v, %d retries", p.id, p.err, s.Bounded, s.Retries)
+			}
+		}
+	})
 }
 
 func TestRobustIsChecked(t *testing.T) {
 	t.Parallel()
-	for codec, want := range map[string]string{"topk": "use -codec raw", "auto": "use -codec raw", "int8": "add -local"} {
-		c := newCentring(t, 1, timesOn(1, 0, 1))
-		c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.Robust = codec, "median" }
-		p := c.start(1)
-		<-p.done
-		if err := p.err; err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("median with %s: error %v, want %q", codec, err, want)
+	simulate(t, func(t *testing.T) {
+		for codec, want := range map[string]string{"topk": "use -codec raw", "auto": "use -codec raw", "int8": "add -local"} {
+			c := newCentring(t, 1, timesOn(1, 0, 1))
+			c.config = func(_ int, cfg *Config) { cfg.Codec, cfg.Robust = codec, "median" }
+			p := c.start(1)
+			<-p.done
+			if err := p.err; err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("median with %s: error %v, want %q", codec, err, want)
+			}
 		}
-	}
 
-	c := newCentring(t, 1, timesOn(3, 0, 1))
-	c.config = func(i int, cfg *Config) { cfg.Robust = []string{"", "warn", "off"}[i] }
-	for range 3 {
-		c.start(3)
-	}
-	c.wait()
-	if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "-robust off") || c.peers[0].err != nil {
-		t.Errorf("the peer that differs ends with %v, the first with %v", err, c.peers[0].err)
-	}
+		c := newCentring(t, 1, timesOn(3, 0, 1))
+		c.config = func(i int, cfg *Config) { cfg.Robust = []string{"", "warn", "off"}[i] }
+		for range 3 {
+			c.start(3)
+		}
+		c.wait()
+		if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "-robust off") || c.peers[0].err != nil {
+			t.Errorf("the peer that differs ends with %v, the first with %v", err, c.peers[0].err)
+		}
+	})
 }
 
 func TestSparseMustMatch(t *testing.T) {
 	t.Parallel()
-	c := newCentring(t, 1, timesOn(3, 0, 1))
-	c.config = func(i int, cfg *Config) { cfg.Sparse = []string{"", "auto", "never"}[i] }
-	for range 3 {
-		c.start(3)
-	}
-	c.wait()
-	if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "-sparse never") || c.peers[0].err != nil {
-		t.Errorf("the peer that differs ends with %v, the first with %v", err, c.peers[0].err)
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCentring(t, 1, timesOn(3, 0, 1))
+		c.config = func(i int, cfg *Config) { cfg.Sparse = []string{"", "auto", "never"}[i] }
+		for range 3 {
+			c.start(3)
+		}
+		c.wait()
+		if err := c.peers[2].err; err == nil || !strings.Contains(err.Error(), "-sparse never") || c.peers[0].err != nil {
+			t.Errorf("the peer that differs ends with %v, the first with %v", err, c.peers[0].err)
+		}
+	})
 }
 
 func TestChooseSites(t *testing.T) {

@@ -134,6 +134,7 @@ func TestOwnerPrevails(t *testing.T) {
 }
 
 // asGuest replaces the secret of a peer by a guest's credential, which a peer of an earlier run with that secret gives.
+// It needs real time, since a ticket is redeemed through the sockets of this machine.
 func asGuest(t *testing.T, m *membership.Config) {
 	n, err := membership.Start(t.Context(), membership.Config{Run: m.Run, Secret: m.Secret, Found: true})
 	if err == nil {

@@ -57,53 +57,55 @@ func TestTwoHosts(t *testing.T) {
 // view in that, and do not measure again.
 func TestMeasuredOrder(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.hosts, c.order = []string{"w", "x", "y", "z"}, "measured"
-	var mu sync.Mutex
-	var views [][]string
-	measured := map[int]int{} // times, by number of hosts, on rank 0
-	c.measure = func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) {
-		if comm.Rank() == 0 {
-			mu.Lock()
-			measured[len(leaders)]++
-			mu.Unlock()
-		}
-		ways, err := comm.Ways(ctx, leaders)
-		if err != nil || len(leaders) < 4 {
-			return ways, err
-		}
-		for i := range ways {
-			for j := range ways { // 0 2 1 3 and 0 3 1 2 have fast links only
-				ways[i][j].Rate = 1e6
-				if i/2 != j/2 {
-					ways[i][j].Rate = 1e9
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.hosts, c.order = []string{"w", "x", "y", "z"}, "measured"
+		var mu sync.Mutex
+		var views [][]string
+		measured := map[int]int{} // times, by number of hosts, on rank 0
+		c.measure = func(ctx context.Context, comm *allreduce.Comm, leaders []int) ([][]ring.Way, error) {
+			if comm.Rank() == 0 {
+				mu.Lock()
+				measured[len(leaders)]++
+				mu.Unlock()
+			}
+			ways, err := comm.Ways(ctx, leaders)
+			if err != nil || len(leaders) < 4 {
+				return ways, err
+			}
+			for i := range ways {
+				for j := range ways { // 0 2 1 3 and 0 3 1 2 have fast links only
+					ways[i][j].Rate = 1e6
+					if i/2 != j/2 {
+						ways[i][j].Rate = 1e9
+					}
 				}
 			}
+			return ways, nil
 		}
-		return ways, nil
-	}
-	c.heard = func(p *peer, e event.Event) {
-		if e.Kind == "view" && p.id == "p0-0" {
-			mu.Lock()
-			defer mu.Unlock()
-			views = append(views, e.Peers)
+		c.heard = func(p *peer, e event.Event) {
+			if e.Kind == "view" && p.id == "p0-0" {
+				mu.Lock()
+				defer mu.Unlock()
+				views = append(views, e.Peers)
+			}
 		}
-	}
-	for range 4 {
-		c.start(4)
-	}
-	c.check()
-	mu.Lock()
-	defer mu.Unlock()
-	last := slices.IndexFunc(views, func(v []string) bool { return len(v) == 4 })
-	if last < 0 || last+1 >= len(views) {
-		t.Fatalf("views %q, want a second one of four", views)
-	}
-	got := views[last+1]
-	if !slices.Equal(got, []string{"p0-0", "p2-0", "p1-0", "p3-0"}) && !slices.Equal(got, []string{"p0-0", "p3-0", "p1-0", "p2-0"}) {
-		t.Errorf("the view after %q is %q", views[last], got)
-	}
-	if measured[4] != 1 {
-		t.Errorf("rank 0 measured four hosts %d times, want once", measured[4])
-	}
+		for range 4 {
+			c.start(4)
+		}
+		c.check()
+		mu.Lock()
+		defer mu.Unlock()
+		last := slices.IndexFunc(views, func(v []string) bool { return len(v) == 4 })
+		if last < 0 || last+1 >= len(views) {
+			t.Fatalf("views %q, want a second one of four", views)
+		}
+		got := views[last+1]
+		if !slices.Equal(got, []string{"p0-0", "p2-0", "p1-0", "p3-0"}) && !slices.Equal(got, []string{"p0-0", "p3-0", "p1-0", "p2-0"}) {
+			t.Errorf("the view after %q is %q", views[last], got)
+		}
+		if measured[4] != 1 {
+			t.Errorf("rank 0 measured four hosts %d times, want once", measured[4])
+		}
+	})
 }

@@ -34,51 +34,57 @@ func TestLeaveWhileOthersDie(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			dir := t.TempDir()
-			c := newCluster(t, someSamples)
-			c.config = func(_ int, cfg *Config) { cfg.Checkpoint = Checkpoint{Dir: dir, Every: 1000} }
-			var dead, dying, asked sync.WaitGroup
-			dying.Add(len(tt.dying))
-			dead.Add(len(tt.dying))
-			asked.Add(len(tt.leavers))
-			c.at = func(p *peer, s Shard) error {
-				if s.Step != when || !s.Last {
+			simulate(t, func(t *testing.T) {
+				dir := t.TempDir()
+				c := newCluster(t, someSamples)
+				c.config = func(_ int, cfg *Config) { cfg.Checkpoint = Checkpoint{Dir: dir, Every: 1000} }
+				var inStep, dead, dying, asked sync.WaitGroup
+				inStep.Add(tt.n)
+				dying.Add(len(tt.dying))
+				dead.Add(len(tt.dying))
+				asked.Add(len(tt.leavers))
+				c.at = func(p *peer, s Shard) error {
+					if s.Step != when || !s.Last {
+						return nil
+					}
+					inStep.Done()
+					inStep.Wait() // or a death could interrupt the step before
+
+					if slices.Contains(tt.dying, slices.Index(c.peers, p)) {
+						if tt.first != "" {
+							asked.Wait()
+						}
+						dying.Done()
+						dying.Wait() // or one of them would let the other go before it dies
+						p.kill()
+						dead.Done()
+						return errKilled
+					}
+					if tt.first != "" {
+						p.g.Drain()
+						p.awaitChange(c.ctx, p.g.View()+1)
+						asked.Done()
+					}
+					dead.Wait()
+					p.g.Drain()
 					return nil
 				}
-				if slices.Contains(tt.dying, slices.Index(c.peers, p)) {
-					if tt.first != "" {
-						asked.Wait()
+				for range tt.n {
+					c.start(tt.n)
+				}
+				c.wait()
+				steps := uint64(0) // one of them may have let others go before it was to leave itself
+				for _, i := range tt.leavers {
+					p := c.peers[i]
+					if steps = max(steps, p.steps); p.err != nil || !p.drained {
+						t.Errorf("%s: error %v, drained %t", p.id, p.err, p.drained)
 					}
-					dying.Done()
-					dying.Wait() // or one of them would let the other go before it dies
-					p.kill()
-					dead.Done()
-					return errKilled
 				}
-				if tt.first != "" {
-					p.g.Drain()
-					p.awaitChange(c.ctx, p.g.View()+1)
-					asked.Done()
+				files, _ := filepath.Glob(filepath.Join(dir, "*.ckpt"))
+				if last := fmt.Sprintf("-%012d.ckpt", tt.steps); steps != tt.steps || len(files) == 0 || !strings.HasSuffix(files[len(files)-1], last) {
+					t.Errorf("they end after %d steps, want %d, with the checkpoints %v", steps, tt.steps, files)
 				}
-				dead.Wait()
-				p.g.Drain()
-				return nil
-			}
-			for range tt.n {
-				c.start(tt.n)
-			}
-			c.wait()
-			steps := uint64(0) // one of them may have let others go before it was to leave itself
-			for _, i := range tt.leavers {
-				p := c.peers[i]
-				if steps = max(steps, p.steps); p.err != nil || !p.drained {
-					t.Errorf("%s: error %v, drained %t", p.id, p.err, p.drained)
-				}
-			}
-			files, _ := filepath.Glob(filepath.Join(dir, "*.ckpt"))
-			if last := fmt.Sprintf("-%012d.ckpt", tt.steps); steps != tt.steps || len(files) == 0 || !strings.HasSuffix(files[len(files)-1], last) {
-				t.Errorf("they end after %d steps, want %d, with the checkpoints %v", steps, tt.steps, files)
-			}
+			})
 		})
 	}
 }

@@ -103,33 +103,46 @@ func TestWatched(t *testing.T) {
 // does not stand yet.
 func TestStatusOfNewView(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	var asked atomic.Int32
-	c.heard = func(p *peer, e event.Event) {
-		if e.Kind != "view" || e.Epoch > 2 {
-			return
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		var asked atomic.Int32
+		c.heard = func(p *peer, e event.Event) {
+			if e.Kind != "view" || e.Epoch > 2 {
+				return
+			}
+			<-p.began
+			s := p.g.inspect()
+			if s.Epoch != e.Epoch || s.Rank != e.Rank || !slices.Equal(s.Peers, statusPeers(p.g.newestView())) || len(s.Peers) != len(e.Peers) {
+				t.Errorf("%+v after %+v", s, e)
+			}
+			asked.Add(1)
 		}
-		<-p.began
-		s := p.g.inspect()
-		if s.Epoch != e.Epoch || s.Rank != e.Rank || !slices.Equal(s.Peers, statusPeers(p.g.newestView())) || len(s.Peers) != len(e.Peers) {
-			t.Errorf("%+v after %+v", s, e)
+		c.start(2)
+		c.start(2)
+		c.wait()
+		if c.check(); asked.Load() < 2 {
+			t.Errorf("%d views", asked.Load())
 		}
-		asked.Add(1)
+	})
+}
+
+// client returns a client for control requests to p. In virtual time it is the peer's own, since any other would dial on
+// this machine.
+func (c *cluster) client(p *peer) *http.Client {
+	c.t.Helper()
+	client, err := membership.ControlClient(c.secret, "test")
+	if c.net != nil {
+		client, err = p.g.node().ControlClient()
 	}
-	c.start(2)
-	c.start(2)
-	c.wait()
-	if c.check(); asked.Load() < 2 {
-		t.Errorf("%d views", asked.Load())
+	if err != nil {
+		c.t.Fatal(err)
 	}
+	return client
 }
 
 func (c *cluster) ask(p *peer, path string) string {
 	c.t.Helper()
-	client, err := membership.ControlClient(c.secret, "test")
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	client := c.client(p)
 	defer client.CloseIdleConnections()
 	req, err := http.NewRequestWithContext(c.ctx, http.MethodGet, "http://"+p.g.node().Addr()+path, nil)
 	if err != nil {

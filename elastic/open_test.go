@@ -26,20 +26,22 @@ func (s slothful) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 func TestRingOpensOnBusyMachine(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.config = func(_ int, cfg *Config) {
-		cfg.load = func() float64 { return 20 }
-		cfg.wrap = func(_ string, links ring.Transport) ring.Transport { return slothful{links} }
-	}
-	c.start(2)
-	c.start(2)
-	c.check()
-	if v := c.peers[0].g.View(); v != 2 {
-		t.Errorf("they train in view %d, want 2: the first ring of both opens", v)
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.config = func(_ int, cfg *Config) {
+			cfg.load = func() float64 { return 20 }
+			cfg.wrap = func(_ string, links ring.Transport) ring.Transport { return slothful{links} }
+		}
+		c.start(2)
+		c.start(2)
+		c.check()
+		if v := c.peers[0].g.View(); v != 2 {
+			t.Errorf("they train in view %d, want 2: the first ring of both opens", v)
+		}
+	})
 }
 
-// If measuring a ring takes too long, the peers train on guessed costs.
+// If measuring a ring takes too long, the peers train on guessed costs. They are real, since simulated ones do not measure.
 func TestMeasuringTimesOut(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()

@@ -86,45 +86,47 @@ func (r *privateRun) spent(set string) privacy.History {
 func TestPrivateSteps(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
+	simulate(t, func(t *testing.T) {
+		const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
 
-	// Under masks three sites add half of the variance each. In the open each of the four peers adds all of it.
-	for secure, variance := range map[int]float64{3: 1.5, 0: 4} {
-		r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Shard: 1, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
-		r.found("north", "north", "south", "west", "cloud")
-		r.succeed()
+		// Under masks three sites add half of the variance each. In the open each of the four peers adds all of it.
+		for secure, variance := range map[int]float64{3: 1.5, 0: 4} {
+			r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Shard: 1, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
+			r.found("north", "north", "south", "west", "cloud")
+			r.succeed()
 
-		spent := r.spent("north")
-		if got := spent.Epsilon(1e-5); spent.Steps() != 12 || spent[0].Rate != 0.3 || got > epsilon || got < 0.99*epsilon {
-			t.Fatalf("the budget has %v, which is ε = %v", spent, got)
-		}
-		if shown := r.peers[2].g.inspect().Privacy; shown.Epsilon != spent.Epsilon(1e-5) {
-			t.Errorf("the status has %v", shown)
-		}
-
-		var squares, signal, samples float64
-		for step, mean := range r.means {
-			for _, x := range mean[pooledSamples:] {
-				squares += x * x
+			spent := r.spent("north")
+			if got := spent.Epsilon(1e-5); spent.Steps() != 12 || spent[0].Rate != 0.3 || got > epsilon || got < 0.99*epsilon {
+				t.Fatalf("the budget has %v, which is ε = %v", spent, got)
 			}
-			drawn := slices.Sorted(slices.Values(r.drawn[uint64(step)]))
-			if len(slices.Compact(drawn)) < len(drawn) {
-				t.Errorf("step %d has a sample twice", step)
+			if shown := r.peers[2].g.inspect().Privacy; shown.Epsilon != spent.Epsilon(1e-5) {
+				t.Errorf("the status has %v", shown)
 			}
-			for _, i := range drawn {
-				signal += mean[i] * batch / clip
-				samples++
-			}
-		}
 
-		noise := math.Sqrt(squares/12/noiseOnly) * batch / clip
-		if want := spent[0].Noise * math.Sqrt(variance); math.Abs(noise/want-1) > 0.02 {
-			t.Errorf("-secure %d: the noise is %.4f times the clipping norm, want %.4f", secure, noise, want)
+			var squares, signal, samples float64
+			for step, mean := range r.means {
+				for _, x := range mean[pooledSamples:] {
+					squares += x * x
+				}
+				drawn := slices.Sorted(slices.Values(r.drawn[uint64(step)]))
+				if len(slices.Compact(drawn)) < len(drawn) {
+					t.Errorf("step %d has a sample twice", step)
+				}
+				for _, i := range drawn {
+					signal += mean[i] * batch / clip
+					samples++
+				}
+			}
+
+			noise := math.Sqrt(squares/12/noiseOnly) * batch / clip
+			if want := spent[0].Noise * math.Sqrt(variance); math.Abs(noise/want-1) > 0.02 {
+				t.Errorf("-secure %d: the noise is %.4f times the clipping norm, want %.4f", secure, noise, want)
+			}
+			if math.Abs(samples-360) > 110 || math.Abs(signal-samples) > 7*noise*math.Sqrt(samples) {
+				t.Errorf("-secure %d: %v samples were drawn, and add up to %v clipping norms", secure, samples, signal)
+			}
 		}
-		if math.Abs(samples-360) > 110 || math.Abs(signal-samples) > 7*noise*math.Sqrt(samples) {
-			t.Errorf("-secure %d: %v samples were drawn, and add up to %v clipping norms", secure, samples, signal)
-		}
-	}
+	})
 }
 
 var smallBudget = Samples{Batch: 20, Shard: 1, Epochs: 2, Private: Privacy{Epsilon: 1, Clip: 1}}
@@ -135,21 +137,23 @@ var smallBudget = Samples{Batch: 20, Shard: 1, Epochs: 2, Private: Privacy{Epsil
 func TestPrivateRunWithADeath(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	for frame := range 6 {
-		r := newPrivateRun(t, 3*(frame%2), t.TempDir(), smallBudget)
-		r.killAtFrame(2 * frame)
-		r.found("north", "south", "west")
-		r.awaitNotice("waits for set south")
+	simulate(t, func(t *testing.T) {
+		for frame := range 6 {
+			r := newPrivateRun(t, 3*(frame%2), t.TempDir(), smallBudget)
+			r.killAtFrame(2 * frame)
+			r.found("north", "south", "west")
+			r.awaitNotice("waits for set south")
 
-		r.budgets = t.TempDir()
-		replacement := r.add(1, "south")
-		r.wait()
+			r.budgets = t.TempDir()
+			replacement := r.add(1, "south")
+			r.wait()
 
-		spent := r.spent("south")
-		if replacement.err != nil || len(r.means) < 8 || spent.Steps() < int64(len(r.means)) || spent.Epsilon(1e-5) > 1 {
-			t.Errorf("frame %d: after %d updates the budget has %v: %v", frame, len(r.means), spent, replacement.err)
+			spent := r.spent("south")
+			if replacement.err != nil || len(r.means) < 8 || spent.Steps() < int64(len(r.means)) || spent.Epsilon(1e-5) > 1 {
+				t.Errorf("frame %d: after %d updates the budget has %v: %v", frame, len(r.means), spent, replacement.err)
+			}
 		}
-	}
+	})
 }
 
 // No restart resets it.
@@ -157,29 +161,31 @@ func TestPrivateRunWithADeath(t *testing.T) {
 // Promise: privacy budget.
 func TestBudgetOutlivesRuns(t *testing.T) {
 	t.Parallel()
-	budgets := t.TempDir()
-	run := func(killAt uint64) *privateRun {
-		r := newPrivateRun(t, 0, budgets, smallBudget)
-		r.killAt(0, killAt)
-		r.found("north")
-		r.wait()
-		return r
-	}
+	simulate(t, func(t *testing.T) {
+		budgets := t.TempDir()
+		run := func(killAt uint64) *privateRun {
+			r := newPrivateRun(t, 0, budgets, smallBudget)
+			r.killAt(0, killAt)
+			r.found("north")
+			r.wait()
+			return r
+		}
 
-	if spent := run(3).spent("north"); spent.Steps() != 3 {
-		t.Fatalf("after a crash the budget has %v", spent)
-	}
+		if spent := run(3).spent("north"); spent.Steps() != 3 {
+			t.Fatalf("after a crash the budget has %v", spent)
+		}
 
-	second := run(100)
-	second.awaitNotice("times the noise")
-	if spent := second.spent("north"); second.peers[0].err != nil || spent.Steps() != 3+8 || math.Abs(spent.Epsilon(1e-5)-0.999) > 0.001 {
-		t.Fatalf("after a second run the budget has %v: %v", spent, second.peers[0].err)
-	}
+		second := run(100)
+		second.awaitNotice("times the noise")
+		if spent := second.spent("north"); second.peers[0].err != nil || spent.Steps() != 3+8 || math.Abs(spent.Epsilon(1e-5)-0.999) > 0.001 {
+			t.Fatalf("after a second run the budget has %v: %v", spent, second.peers[0].err)
+		}
 
-	third := run(100)
-	if err := fmt.Sprint(third.peers[0].err); len(third.means) > 0 || !strings.Contains(err, "has spent ε = 1.000 of 1") {
-		t.Errorf("a third run makes %d steps: %s", len(third.means), err)
-	}
+		third := run(100)
+		if err := fmt.Sprint(third.peers[0].err); len(third.means) > 0 || !strings.Contains(err, "has spent ε = 1.000 of 1") {
+			t.Errorf("a third run makes %d steps: %s", len(third.means), err)
+		}
+	})
 }
 
 // A checkpoint is resumed only if the budget has all steps of its model.
@@ -187,74 +193,80 @@ func TestBudgetOutlivesRuns(t *testing.T) {
 // Promise: privacy budget.
 func TestPrivateCheckpoints(t *testing.T) {
 	t.Parallel()
-	run := func(checkpoints, budgets string, epochs int, private Privacy) error {
-		r := newPrivateRun(t, 0, budgets, Samples{Batch: 20, Shard: 1, Epochs: epochs, Private: private})
-		r.configure(func(cfg *Config) {
-			cfg.Budgets = budgets
-			cfg.Checkpoint = Checkpoint{Dir: checkpoints}
-		})
-		r.found("north")
-		r.wait()
-		return r.peers[0].err
-	}
+	simulate(t, func(t *testing.T) {
+		run := func(checkpoints, budgets string, epochs int, private Privacy) error {
+			r := newPrivateRun(t, 0, budgets, Samples{Batch: 20, Shard: 1, Epochs: epochs, Private: private})
+			r.configure(func(cfg *Config) {
+				cfg.Budgets = budgets
+				cfg.Checkpoint = Checkpoint{Dir: checkpoints}
+			})
+			r.found("north")
+			r.wait()
+			return r.peers[0].err
+		}
 
-	private := Privacy{Epsilon: 1, Clip: 1, Epochs: 2}
-	noisy, plain, budgets := t.TempDir(), t.TempDir(), t.TempDir()
-	if err := errors.Join(run(noisy, budgets, 1, private), run(plain, budgets, 1, Privacy{})); err != nil {
-		t.Fatal(err)
-	}
+		private := Privacy{Epsilon: 1, Clip: 1, Epochs: 2}
+		noisy, plain, budgets := t.TempDir(), t.TempDir(), t.TempDir()
+		if err := errors.Join(run(noisy, budgets, 1, private), run(plain, budgets, 1, Privacy{})); err != nil {
+			t.Fatal(err)
+		}
 
-	if err := run(plain, budgets, 2, private); !strings.Contains(fmt.Sprint(err), "trained without differential privacy") {
-		t.Errorf("from a model without noise: %v", err)
-	}
-	if err := run(noisy, t.TempDir(), 2, private); !strings.Contains(fmt.Sprint(err), "has had 4 steps on set north") {
-		t.Errorf("with a new budget: %v", err)
-	}
-	if err := run(noisy, budgets, 2, private); err != nil {
-		t.Errorf("with its own budget: %v", err)
-	}
+		if err := run(plain, budgets, 2, private); !strings.Contains(fmt.Sprint(err), "trained without differential privacy") {
+			t.Errorf("from a model without noise: %v", err)
+		}
+		if err := run(noisy, t.TempDir(), 2, private); !strings.Contains(fmt.Sprint(err), "has had 4 steps on set north") {
+			t.Errorf("with a new budget: %v", err)
+		}
+		if err := run(noisy, budgets, 2, private); err != nil {
+			t.Errorf("with its own budget: %v", err)
+		}
+	})
 }
 
 func TestPrivateRefusals(t *testing.T) {
 	t.Parallel()
-	for want, change := range map[string]func(*privateRun){
-		"clipping norm above 0":  func(r *privateRun) { r.samples.Private.Clip = math.NaN() },
-		"set Samples.Shard to 1": func(r *privateRun) { r.samples.Shard = 0 },
-		"Epochs or Steps":        func(r *privateRun) { r.samples.Epochs = 0 },
-		"planned for 4":          func(r *privateRun) { r.samples.Private.Epochs = 1 },
-		"without noise":          func(r *privateRun) { r.loop = r.count },
-		"only one gradient":      func(r *privateRun) { r.at = addGradient },
-	} {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
-		change(r)
-		r.found("north")
-		r.wait()
-		if err := r.peers[0].err; !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("got %v, want %q", err, want)
+	simulate(t, func(t *testing.T) {
+		for want, change := range map[string]func(*privateRun){
+			"clipping norm above 0":  func(r *privateRun) { r.samples.Private.Clip = math.NaN() },
+			"set Samples.Shard to 1": func(r *privateRun) { r.samples.Shard = 0 },
+			"Epochs or Steps":        func(r *privateRun) { r.samples.Epochs = 0 },
+			"planned for 4":          func(r *privateRun) { r.samples.Private.Epochs = 1 },
+			"without noise":          func(r *privateRun) { r.loop = r.count },
+			"only one gradient":      func(r *privateRun) { r.at = addGradient },
+		} {
+			r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+			change(r)
+			r.found("north")
+			r.wait()
+			if err := r.peers[0].err; !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
 		}
-	}
+	})
 }
 
 // One unverified step marks the ε of its set, also in later runs, and no other set.
 func TestUnverifiedEpsilon(t *testing.T) {
 	t.Parallel()
-	budgets := t.TempDir()
-	for run, epsilon := range []float64{1, 100} {
-		r := newPrivateRun(t, 0, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
-		r.at = func(p *peer, shard Shard) error {
-			if run == 0 && p.samples.Set == "north" && shard.Step == 1 {
-				ClipperOf(p.g).MarkUnverified()
+	simulate(t, func(t *testing.T) {
+		budgets := t.TempDir()
+		for run, epsilon := range []float64{1, 100} {
+			r := newPrivateRun(t, 0, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
+			r.at = func(p *peer, shard Shard) error {
+				if run == 0 && p.samples.Set == "north" && shard.Step == 1 {
+					ClipperOf(p.g).MarkUnverified()
+				}
+				return nil
 			}
-			return nil
-		}
-		r.found("north", "south")
-		r.succeed()
+			r.found("north", "south")
+			r.succeed()
 
-		for _, p := range r.peers {
-			spent, want := p.g.inspect().Privacy, p.samples.Set == "north"
-			if spent.Unverified != want || strings.Contains(spent.String(), "not verified") != want {
-				t.Errorf("run %d: set %s has spent %v", run, p.samples.Set, spent)
+			for _, p := range r.peers {
+				spent, want := p.g.inspect().Privacy, p.samples.Set == "north"
+				if spent.Unverified != want || strings.Contains(spent.String(), "not verified") != want {
+					t.Errorf("run %d: set %s has spent %v", run, p.samples.Set, spent)
+				}
 			}
 		}
-	}
+	})
 }

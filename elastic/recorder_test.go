@@ -38,58 +38,60 @@ func inOrder(r blackbox.Recording, want ...blackbox.Kind) bool {
 func TestBlackBox(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	dir := t.TempDir()
-	c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 100})
-	c.config = func(_ int, cfg *Config) { cfg.BlackBox = dir }
-	reached := make(chan struct{})
-	var once sync.Once
-	c.at = func(p *peer, s Shard) error {
-		if p.id == "p1-0" && s.Step == 300 {
-			once.Do(func() { close(reached) })
-			<-c.ctx.Done()
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 100})
+		c.config = func(_ int, cfg *Config) { cfg.BlackBox = dir }
+		reached := make(chan struct{})
+		var once sync.Once
+		c.at = func(p *peer, s Shard) error {
+			if p.id == "p1-0" && s.Step == 300 {
+				once.Do(func() { close(reached) })
+				<-c.ctx.Done()
+			}
+			time.Sleep(time.Millisecond)
+			return nil
 		}
-		time.Sleep(time.Millisecond)
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	<-reached
-	for !hasCopy(askBoxes(t, c, c.peers[0])) {
-		select {
-		case <-time.After(20 * time.Millisecond): // for what is asked from outside there is no event
-		case <-c.ctx.Done():
-			t.Fatalf("p0 has no copy of the box of p2: %+v", askBoxes(t, c, c.peers[0]))
+		for range 3 {
+			c.start(3)
 		}
-	}
-	c.peers[1].kill()
-	for _, p := range []*peer{c.peers[0], c.peers[2]} {
-		<-p.done
-		if p.err != nil {
-			t.Fatalf("%s: %v", p.id, p.err)
+		<-reached
+		for !hasCopy(askBoxes(t, c, c.peers[0])) {
+			select {
+			case <-time.After(20 * time.Millisecond): // for what is asked from outside there is no event
+			case <-c.ctx.Done():
+				t.Fatalf("p0 has no copy of the box of p2: %+v", askBoxes(t, c, c.peers[0]))
+			}
 		}
-	}
-	c.peers[1].cancel()
-	all, _, bad, err := blackbox.ReadFolder(dir)
-	if err != nil || len(bad) > 0 {
-		t.Fatalf("%q, %v", bad, err)
-	}
-	got := map[string]blackbox.Recording{}
-	for _, r := range all {
-		got[r.Header.ID] = r
-	}
-	for _, id := range []string{"p0-0", "p2-0"} {
-		if r := got[id]; !inOrder(r, blackbox.Began, blackbox.Named, blackbox.View, blackbox.RingOpen, blackbox.WentOn,
-			blackbox.Steps, blackbox.View, blackbox.RingOpen, blackbox.WentOn, blackbox.Done) || !slices.Contains(kinds(r), blackbox.RingBroke) {
-			t.Errorf("%s noted %v", id, kinds(r))
+		c.peers[1].kill()
+		for _, p := range []*peer{c.peers[0], c.peers[2]} {
+			<-p.done
+			if p.err != nil {
+				t.Fatalf("%s: %v", p.id, p.err)
+			}
 		}
-	}
-	if !slices.Contains(kinds(got["p0-0"]), blackbox.Dead) && !slices.Contains(kinds(got["p2-0"]), blackbox.Dead) {
-		t.Error("nobody noted the proof of its death")
-	}
-	if r := got["p1-0"]; r.Gauge.Step != 300 || r.Gauge.Phase != string(Computing) || r.Gauge.Epoch != 2 || r.Gauge.Memory == 0 {
-		t.Errorf("the dead peer's gauge is %+v", r.Gauge)
-	}
+		c.peers[1].cancel()
+		all, _, bad, err := blackbox.ReadFolder(dir)
+		if err != nil || len(bad) > 0 {
+			t.Fatalf("%q, %v", bad, err)
+		}
+		got := map[string]blackbox.Recording{}
+		for _, r := range all {
+			got[r.Header.ID] = r
+		}
+		for _, id := range []string{"p0-0", "p2-0"} {
+			if r := got[id]; !inOrder(r, blackbox.Began, blackbox.Named, blackbox.View, blackbox.RingOpen, blackbox.WentOn,
+				blackbox.Steps, blackbox.View, blackbox.RingOpen, blackbox.WentOn, blackbox.Done) || !slices.Contains(kinds(r), blackbox.RingBroke) {
+				t.Errorf("%s noted %v", id, kinds(r))
+			}
+		}
+		if !slices.Contains(kinds(got["p0-0"]), blackbox.Dead) && !slices.Contains(kinds(got["p2-0"]), blackbox.Dead) {
+			t.Error("nobody noted the proof of its death")
+		}
+		if r := got["p1-0"]; r.Gauge.Step != 300 || r.Gauge.Phase != string(Computing) || r.Gauge.Epoch != 2 || r.Gauge.Memory == 0 {
+			t.Errorf("the dead peer's gauge is %+v", r.Gauge)
+		}
+	})
 }
 
 // hasCopy reports whether p0 has a copy of the box of p2 in which the clocks were
@@ -102,10 +104,7 @@ func hasCopy(all []blackbox.Recording) bool {
 
 func askBoxes(t *testing.T, c *cluster, p *peer) (all []blackbox.Recording) {
 	t.Helper()
-	client, err := membership.ControlClient(c.secret, "test")
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := c.client(p)
 	defer client.CloseIdleConnections()
 	resp, err := client.Get("http://" + p.g.node().Addr() + "/blackbox")
 	if err != nil {

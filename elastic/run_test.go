@@ -1,7 +1,6 @@
 package elastic
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -13,6 +12,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,11 +23,12 @@ import (
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 	"go.uber.org/zap"
 )
 
-// TestMain lets more tests run at once than there are processors, unless -parallel says otherwise: they
-// mostly wait.
+// TestMain lets more tests run at once than there are processors, unless -parallel says otherwise: those in real
+// time mostly wait.
 func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", fmt.Sprint(max(8, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)
@@ -73,6 +74,7 @@ type peer struct {
 	began    chan struct{}      // closed when it trains
 	cancel   context.CancelFunc // as SIGTERM does
 	done     chan struct{}
+	sockets  *memnet.Host // nil in real time
 
 	mu sync.Mutex
 	g  *Group
@@ -80,13 +82,18 @@ type peer struct {
 
 // kill ends a peer as SIGKILL would: its sockets close, and it says nothing.
 func (p *peer) kill() {
+	if p.sockets != nil {
+		p.sockets.Kill()
+	}
+
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.g.mu.Lock()
-	s := p.g.session
-	p.g.mu.Unlock()
+	g := p.g
+	p.mu.Unlock()
+	g.mu.Lock()
+	s := g.session
+	g.mu.Unlock()
 	s.Close()
-	if gen := p.g.current(); gen != nil {
+	if gen := g.current(); gen != nil {
 		gen.comm.Close()
 	}
 }
@@ -109,10 +116,17 @@ func (p *peer) awaitChange(ctx context.Context, epoch uint64) {
 	}
 }
 
-// A cluster runs peers of one group in this process.
+// simulate runs a test in virtual time. The peers of its clusters have a network in memory, and the users' defaults.
+func simulate(t *testing.T, test func(t *testing.T)) {
+	memnet.Run(t, func(t *testing.T, _ *memnet.Net) { test(t) })
+}
+
+// A cluster runs peers of one group in this process. Outside of simulate they have real sockets and shared memory.
 type cluster struct {
 	t       *testing.T
 	ctx     context.Context
+	net     *memnet.Net // nil in real time
+	spread  bool        // on net each peer has its own address; default: all are on one machine
 	samples Samples
 	secret  []byte
 	addr    chan string                      // of the founder
@@ -128,7 +142,7 @@ type cluster struct {
 	loop    func(ctx context.Context, g *Group, p *peer) error
 	end     func(ctx context.Context, g *Group, p *peer) error // called when the loop has ended
 	room    int                                                // processors for the peers of a host; 0: nobody is in reserve
-	shares  string                                             // Config.Shares; default: even, so that a busy machine changes no parts and skips no peer
+	shares  string                                             // Config.Shares
 	minimum int                                                // Config.MinSize
 	hosts   []string                                           // Config.Host of peer 0, 1, …, and again
 	order   string                                             // Config.Order
@@ -137,7 +151,7 @@ type cluster struct {
 	buckets int                               // in which gradients travel; default 1
 	grace   time.Duration                     // Config.Grace
 	vector  func(g *Group, p *peer) []float64 // what is reduced, at least of one element for each sample; default: not in the arena
-	silence time.Duration                     // Config.Silence; default: longer than any machine pauses
+	silence time.Duration                     // Config.Silence
 	diverge string                            // Config.OnDivergence
 	audit   string                            // Config.Audit
 	checks  bool                              // peers compare what they reduce, and marks every 4 steps
@@ -151,8 +165,9 @@ type cluster struct {
 }
 
 const (
-	noSilence = 20 * time.Second // a Silence that is not the subject of a test
-	hangTime  = 3 * time.Minute  // after which a test hangs
+	noSilence = 20 * time.Second       // a Silence that is longer than any machine pauses
+	latency   = 100 * time.Microsecond // of the simulated network, so that steps take time
+	hangTime  = 3 * time.Minute        // after which a test hangs
 )
 
 func newCluster(t *testing.T, s Samples) *cluster {
@@ -160,7 +175,48 @@ func newCluster(t *testing.T, s Samples) *cluster {
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, samples: s, secret: []byte("a secret of the test"), addr: make(chan string, 1)}
 	c.recent.logAfter(t, hangTime-10*time.Second) // before the deadline wakes the goroutines
+
+	if memnet.IsVirtualTime() {
+		c.net = &memnet.Net{Latency: latency}
+	} else { // a busy machine must not lose a peer, skip one, or change the parts
+		c.silence = noSilence
+		c.shares = "even"
+	}
 	return c
+}
+
+// address returns the address of peer i on the simulated network.
+func (c *cluster) address(i int) string {
+	if !c.spread {
+		return "127.0.0.1"
+	}
+	return fmt.Sprint("10.0.0.", 1+i)
+}
+
+// cut drops all packets between two sides of a spread cluster, until heal is called.
+func (c *cluster) cut(left, right []int) (heal func()) {
+	var heals []func()
+	for _, p := range left {
+		for _, q := range right {
+			a, b := c.address(p), c.address(q)
+			heals = append(heals, c.net.Break(a, b, memnet.DropAll), c.net.Break(b, a, memnet.DropAll))
+		}
+	}
+	return func() {
+		for _, heal := range heals {
+			heal()
+		}
+	}
+}
+
+// number is that of a peer by its ID, whenever it has started anew.
+func number(id string) int {
+	base, _, _ := strings.Cut(strings.TrimPrefix(id, "p"), "-")
+	n, err := strconv.Atoi(base)
+	if err != nil {
+		panic("no number in " + id)
+	}
+	return n
 }
 
 func (c *cluster) host(i int) string {
@@ -197,15 +253,20 @@ func (c *cluster) startAs(size int, change func(p *peer)) *peer {
 		MinSize:    c.minimum,
 		Grace:      c.grace,
 
-		Dealing:      Dealing{Shares: cmp.Or(c.shares, "even")},
+		Dealing:      Dealing{Shares: c.shares},
 		Host:         c.host(i),
 		Order:        c.order,
 		hooks:        hooks{measure: c.measure, processors: func() int { return c.room }},
 		Audit:        c.audit,
 		VerifyEvery:  4,
 		OnDivergence: c.diverge,
-		Silence:      cmp.Or(c.silence, noSilence),
+		Silence:      c.silence,
 		Logger:       zap.NewNop().WithOptions(zap.Development()), // what cannot be panics
+	}
+	if c.net != nil {
+		p.sockets = c.net.Host(c.address(i), "")
+		cfg.Membership.Sockets = p.sockets
+		cfg.Membership.Bind = c.address(i) + ":0"
 	}
 	change(p)
 	if c.tap != nil {
@@ -430,27 +491,28 @@ func TestDeath(t *testing.T) {
 	for _, n := range []int{2, 3, 4} {
 		for victim := range n {
 			t.Run(fmt.Sprintf("peers=%d/victim=%d", n, victim), func(t *testing.T) {
-				rng := rand.New(rand.NewPCG(uint64(n), uint64(victim)))
-				when, inside := uint64(3+rng.IntN(30)), rng.IntN(2) == 0
-				c := newCluster(t, someSamples)
-				c.shares = "auto"
-				c.at = func(p *peer, shard Shard) error {
-					if !inside && p == c.peers[victim] && shard.Step == when {
-						p.kill()
-						return errKilled
+				simulate(t, func(t *testing.T) {
+					rng := rand.New(rand.NewPCG(uint64(n), uint64(victim)))
+					when, inside := uint64(3+rng.IntN(30)), rng.IntN(2) == 0
+					c := newCluster(t, someSamples)
+					c.at = func(p *peer, shard Shard) error {
+						if !inside && p == c.peers[victim] && shard.Step == when {
+							p.kill()
+							return errKilled
+						}
+						return nil
 					}
-					return nil
-				}
-				var once sync.Once
-				c.inside = func(p *peer, step uint64) {
-					if inside && p == c.peers[victim] && step == when {
-						once.Do(p.kill)
+					var once sync.Once
+					c.inside = func(p *peer, step uint64) {
+						if inside && p == c.peers[victim] && step == when {
+							once.Do(p.kill)
+						}
 					}
-				}
-				for range n {
-					c.start(n)
-				}
-				c.check(c.peers[victim])
+					for range n {
+						c.start(n)
+					}
+					c.check(c.peers[victim])
+				})
 			})
 		}
 	}
@@ -458,22 +520,24 @@ func TestDeath(t *testing.T) {
 
 func TestAllButOneDieAtOnce(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	var wg sync.WaitGroup
-	wg.Add(3)
-	c.at = func(p *peer, shard Shard) error {
-		if p != c.peers[2] && shard.Step == 7 {
-			wg.Done()
-			wg.Wait()
-			p.kill()
-			return errKilled
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		var wg sync.WaitGroup
+		wg.Add(3)
+		c.at = func(p *peer, shard Shard) error {
+			if p != c.peers[2] && shard.Step == 7 {
+				wg.Done()
+				wg.Wait()
+				p.kill()
+				return errKilled
+			}
+			return nil
 		}
-		return nil
-	}
-	for range 4 {
-		c.start(4)
-	}
-	c.check(c.peers[0], c.peers[1], c.peers[3])
+		for range 4 {
+			c.start(4)
+		}
+		c.check(c.peers[0], c.peers[1], c.peers[3])
+	})
 }
 
 // A peer that starts later gets the state and takes part until the end.
@@ -540,15 +604,17 @@ func TestLoopThatForgetsToCommit(t *testing.T) {
 // Two begin together, and a third with another batch: it fails, and the two train.
 func TestPeersWithOtherSamples(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.start(3)
-	c.start(3)
-	c.samples.Batch = 64
-	odd := c.start(3)
-	c.samples = someSamples
-	<-odd.done
-	if odd.err == nil || !strings.Contains(odd.err.Error(), "Batch:64") || !strings.Contains(odd.err.Error(), "Batch:32") {
-		t.Errorf("%s: %v, want an error that names both batches", odd.id, odd.err)
-	}
-	c.check(odd)
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.start(3)
+		c.start(3)
+		c.samples.Batch = 64
+		odd := c.start(3)
+		c.samples = someSamples
+		<-odd.done
+		if odd.err == nil || !strings.Contains(odd.err.Error(), "Batch:64") || !strings.Contains(odd.err.Error(), "Batch:32") {
+			t.Errorf("%s: %v, want an error that names both batches", odd.id, odd.err)
+		}
+		c.check(odd)
+	})
 }

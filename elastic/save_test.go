@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
@@ -37,16 +36,18 @@ func TestSave(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			c := newCluster(t, someSamples)
-			var s shelf
-			c.saves(func(p *peer) error { s.put(p); return nil })
-			for range n {
-				c.start(n)
-			}
-			c.check()
-			if want := []string{fmt.Sprint("p0-0 ", c.peers[0].model.marks)}; !slices.Equal(s.books, want) {
-				t.Errorf("written: %q, want %q", s.books, want)
-			}
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, someSamples)
+				var s shelf
+				c.saves(func(p *peer) error { s.put(p); return nil })
+				for range n {
+					c.start(n)
+				}
+				c.check()
+				if want := []string{fmt.Sprint("p0-0 ", c.peers[0].model.marks)}; !slices.Equal(s.books, want) {
+					t.Errorf("written: %q, want %q", s.books, want)
+				}
+			})
 		})
 	}
 }
@@ -64,25 +65,27 @@ func TestSaveTakesOver(t *testing.T) {
 		"no room": func(*peer) error { return full },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newCluster(t, someSamples)
-			var s shelf
-			c.saves(func(p *peer) error {
-				if p != c.peers[2] {
-					return fails(p)
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, someSamples)
+				var s shelf
+				c.saves(func(p *peer) error {
+					if p != c.peers[2] {
+						return fails(p)
+					}
+					s.put(p)
+					return nil
+				})
+				for range 4 {
+					c.start(4)
 				}
-				s.put(p)
-				return nil
+				c.check(c.peers[0], c.peers[1])
+				if want := fmt.Sprint("p2-0 ", c.peers[2].model.marks); !slices.Contains(s.books, want) {
+					t.Errorf("written: %q, want %q", s.books, want)
+				}
+				if err := c.peers[0].err; name == "no room" && !errors.Is(err, full) {
+					t.Errorf("the first ends with %v, want %v", err, full)
+				}
 			})
-			for range 4 {
-				c.start(4)
-			}
-			c.check(c.peers[0], c.peers[1])
-			if want := fmt.Sprint("p2-0 ", c.peers[2].model.marks); !slices.Contains(s.books, want) {
-				t.Errorf("written: %q, want %q", s.books, want)
-			}
-			if err := c.peers[0].err; name == "no room" && !errors.Is(err, full) {
-				t.Errorf("the first ends with %v, want %v", err, full)
-			}
 		})
 	}
 }
@@ -92,80 +95,79 @@ func TestSaveTakesOver(t *testing.T) {
 func TestSaveApart(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	st := newStage(t, 0, Samples{Count: 96, Batch: 32, Shard: 4, Epochs: 1, Seed: 1})
-	plug := st.c.config
-	st.c.config = func(i int, cfg *Config) {
-		plug(i, cfg)
-		cfg.linger = time.Second
-	}
-	var s shelf
-	var once sync.Once
-	second := make(chan struct{})
-	st.c.saves(func(p *peer) error {
-		if p.id == "p0-0" {
-			st.f.cut([]int{0}, []int{1, 2})
-			<-second
-		} else {
-			defer once.Do(func() { close(second) })
+	simulate(t, func(t *testing.T) {
+		st := newStage(t, 0, Samples{Count: 96, Batch: 32, Shard: 4, Epochs: 1, Seed: 1})
+		var s shelf
+		var once sync.Once
+		second := make(chan struct{})
+		st.c.saves(func(p *peer) error {
+			if p.id == "p0-0" {
+				st.c.cut([]int{0}, []int{1, 2})
+				<-second
+			} else {
+				defer once.Do(func() { close(second) })
+			}
+			s.put(p)
+			return nil
+		})
+		for range 3 {
+			st.c.start(3)
 		}
-		s.put(p)
-		return nil
+		st.c.check()
+		if len(s.books) < 2 { // the third as well, if the other two took long to find each other
+			t.Errorf("written: %q, want that both sides have", s.books)
+		}
 	})
-	for range 3 {
-		st.c.start(3)
-	}
-	st.c.check()
-	if len(s.books) < 2 { // the third as well, if the other two took long to find each other
-		t.Errorf("written: %q, want that both sides have", s.books)
-	}
 }
 
 // A program saves after each of its loops. One that comes in the second of them takes part in
 // what is left.
 func TestSaveAfterEachLoop(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
-	var s shelf
-	var once sync.Once
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		gradient := make([]float64, c.samples.Count)
-		for call := range 3 {
-			for _, err := range g.Shards(ctx, c.samples) {
-				if err != nil {
-					return err
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
+		var s shelf
+		var once sync.Once
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			gradient := make([]float64, c.samples.Count)
+			for call := range 3 {
+				for _, err := range g.Shards(ctx, c.samples) {
+					if err != nil {
+						return err
+					}
+					if call == 1 && p.id == "p0-0" {
+						once.Do(func() {
+							c.start(2)
+							p.awaitChange(ctx, g.View()+1)
+						})
+					}
+					if err := Mean(ctx, g, gradient, func([]float64) error { p.model.marks = p.model.marks/2 + 1; return nil }); err != nil {
+						return err
+					}
 				}
-				if call == 1 && p.id == "p0-0" {
-					once.Do(func() {
-						c.start(2)
-						p.awaitChange(ctx, g.View()+1)
-					})
-				}
-				if err := Mean(ctx, g, gradient, func([]float64) error { p.model.marks = p.model.marks/2 + 1; return nil }); err != nil {
+				if err := g.Save(ctx, func() error { s.put(p); return nil }); err != nil {
 					return err
 				}
 			}
-			if err := g.Save(ctx, func() error { s.put(p); return nil }); err != nil {
-				return err
+			return nil
+		}
+		c.start(2)
+		c.start(2)
+		c.wait()
+		want := make([]string, 3)
+		for i, marks := 0, 0.0; i < 9; i++ {
+			marks = marks/2 + 1
+			want[i/3] = fmt.Sprint("p0-0 ", marks)
+		}
+		if !slices.Equal(s.books, want) {
+			t.Errorf("written: %q, want %q", s.books, want)
+		}
+		for _, p := range c.peers {
+			if p.err != nil || p.model.marks != c.peers[0].model.marks {
+				t.Errorf("%s ends with %v and %v, want %v", p.id, p.err, p.model.marks, c.peers[0].model.marks)
 			}
 		}
-		return nil
-	}
-	c.start(2)
-	c.start(2)
-	c.wait()
-	want := make([]string, 3)
-	for i, marks := 0, 0.0; i < 9; i++ {
-		marks = marks/2 + 1
-		want[i/3] = fmt.Sprint("p0-0 ", marks)
-	}
-	if !slices.Equal(s.books, want) {
-		t.Errorf("written: %q, want %q", s.books, want)
-	}
-	for _, p := range c.peers {
-		if p.err != nil || p.model.marks != c.peers[0].model.marks {
-			t.Errorf("%s ends with %v and %v, want %v", p.id, p.err, p.model.marks, c.peers[0].model.marks)
-		}
-	}
+	})
 }
 
 // A program saves after each of its loops, and a peer dies at some moment after the first. What
@@ -178,58 +180,60 @@ func TestSaveAndDie(t *testing.T) {
 		for frame := 1; frame <= 8; frame += stride() {
 			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, frame), func(t *testing.T) {
 				t.Parallel()
-				c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
-				var mu sync.Mutex
-				var steps []uint64 // of what was written
-				sent, saves := 0, false
-				c.tap = &tap{see: func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
-					mu.Lock()
-					defer mu.Unlock()
-					if p.index() == victim && saves && h.Kind == ring.Data {
-						if sent++; sent == frame {
-							return c.tap.kill(p)
-						}
-					}
-					return nil
-				}}
-				c.loop = func(ctx context.Context, g *Group, p *peer) error {
-					gradient := make([]float64, c.samples.Count)
-					for range 3 {
-						for _, err := range g.Shards(ctx, c.samples) {
-							if err != nil {
-								return err
-							}
-							if err := Mean(ctx, g, gradient, func([]float64) error { p.model.marks = p.model.marks/2 + 1; return nil }); err != nil {
-								return err
-							}
-						}
+				simulate(t, func(t *testing.T) {
+					c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
+					var mu sync.Mutex
+					var steps []uint64 // of what was written
+					sent, saves := 0, false
+					c.tap = &tap{see: func(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
 						mu.Lock()
-						saves = saves || p.index() == victim
-						mu.Unlock()
-						if err := g.Save(ctx, func() error {
+						defer mu.Unlock()
+						if p.index() == victim && saves && h.Kind == ring.Data {
+							if sent++; sent == frame {
+								return c.tap.kill(p)
+							}
+						}
+						return nil
+					}}
+					c.loop = func(ctx context.Context, g *Group, p *peer) error {
+						gradient := make([]float64, c.samples.Count)
+						for range 3 {
+							for _, err := range g.Shards(ctx, c.samples) {
+								if err != nil {
+									return err
+								}
+								if err := Mean(ctx, g, gradient, func([]float64) error { p.model.marks = p.model.marks/2 + 1; return nil }); err != nil {
+									return err
+								}
+							}
 							mu.Lock()
-							defer mu.Unlock()
-							steps = append(steps, g.Steps())
-							return nil
-						}); err != nil {
-							return err
+							saves = saves || p.index() == victim
+							mu.Unlock()
+							if err := g.Save(ctx, func() error {
+								mu.Lock()
+								defer mu.Unlock()
+								steps = append(steps, g.Steps())
+								return nil
+							}); err != nil {
+								return err
+							}
+						}
+						return nil
+					}
+					for range 3 {
+						c.start(3)
+					}
+					c.wait()
+					last := c.peers[(victim+1)%3].g.Steps()
+					if n := len(steps); n < 3 || steps[n-1] != last || last < 9 || !slices.IsSorted(steps) {
+						t.Errorf("written after steps %v, want three times, and after the last, %d", steps, last)
+					}
+					for _, p := range c.peers {
+						if p.index() != victim && p.err != nil {
+							t.Errorf("%s: %v", p.id, p.err)
 						}
 					}
-					return nil
-				}
-				for range 3 {
-					c.start(3)
-				}
-				c.wait()
-				last := c.peers[(victim+1)%3].g.Steps()
-				if n := len(steps); n < 3 || steps[n-1] != last || last < 9 || !slices.IsSorted(steps) {
-					t.Errorf("written after steps %v, want three times, and after the last, %d", steps, last)
-				}
-				for _, p := range c.peers {
-					if p.index() != victim && p.err != nil {
-						t.Errorf("%s: %v", p.id, p.err)
-					}
-				}
+				})
 			})
 		}
 	}
@@ -245,7 +249,9 @@ func TestKeepTheBestAndDie(t *testing.T) {
 		for frame := 1; frame <= 8; frame += stride() {
 			t.Run(fmt.Sprintf("victim=%d/frame=%d", victim, frame), func(t *testing.T) {
 				t.Parallel()
-				playKeepTheBest(t, victim, frame)
+				simulate(t, func(t *testing.T) {
+					playKeepTheBest(t, victim, frame)
+				})
 			})
 		}
 	}
@@ -330,39 +336,40 @@ func (g gated) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
 // breaks, and the next one opens only when that peer has written alone. Both must train on.
 func TestSaveOutlastsTheRing(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
-	written := make(chan struct{})
-	c.config = func(_ int, cfg *Config) {
-		cfg.linger = 100 * time.Millisecond
-		cfg.wrap = func(_ string, links ring.Transport) ring.Transport { return gated{links, written} }
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 96, Batch: 32, Shard: 8, Epochs: 1, Seed: 1})
+		written := make(chan struct{})
+		c.config = func(_ int, cfg *Config) {
+			cfg.wrap = func(_ string, links ring.Transport) ring.Transport { return gated{links, written} }
+		}
 
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		gradient := make([]float64, c.samples.Count)
-		for epoch := range 2 {
-			for _, err := range g.Shards(ctx, c.samples) {
-				if err == nil {
-					err = Mean(ctx, g, gradient, func([]float64) error { return nil })
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			gradient := make([]float64, c.samples.Count)
+			for epoch := range 2 {
+				for _, err := range g.Shards(ctx, c.samples) {
+					if err == nil {
+						err = Mean(ctx, g, gradient, func([]float64) error { return nil })
+					}
+					if err != nil {
+						return err
+					}
 				}
-				if err != nil {
-					return err
+				if epoch == 0 && p.index() == 1 {
+					if err := g.Save(ctx, func() error { close(written); return nil }); err != nil {
+						return err
+					}
 				}
 			}
-			if epoch == 0 && p.index() == 1 {
-				if err := g.Save(ctx, func() error { close(written); return nil }); err != nil {
-					return err
-				}
+			return nil
+		}
+		c.start(2)
+		c.start(2)
+		c.wait()
+
+		for _, p := range c.peers {
+			if p.err != nil || !p.g.Complete() || p.g.Steps() != 6 {
+				t.Errorf("%s ends after %d steps with %v", p.id, p.g.Steps(), p.err)
 			}
 		}
-		return nil
-	}
-	c.start(2)
-	c.start(2)
-	c.wait()
-
-	for _, p := range c.peers {
-		if p.err != nil || !p.g.Complete() || p.g.Steps() != 6 {
-			t.Errorf("%s ends after %d steps with %v", p.id, p.g.Steps(), p.err)
-		}
-	}
+	})
 }

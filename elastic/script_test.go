@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/chaos"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
@@ -21,7 +22,8 @@ var scriptFaults = flag.Int("script.faults", 12, "how many faults each script of
 // A stage lets the faults of a script happen to a cluster.
 type stage struct {
 	c *cluster
-	f *fabric
+	// see is called before each frame. It may be nil.
+	see func(from int, h ring.Header)
 
 	mu      sync.Mutex // guards the fields below
 	audit   chaos.Audit
@@ -30,17 +32,19 @@ type stage struct {
 	epoch   uint64
 	gone    map[int]bool // killed or drained
 	frozen  map[int]chan struct{}
-	changed chan struct{} // closed and replaced at each report
+	slow    map[int]time.Duration // by which each frame of a peer is delayed
+	changed chan struct{}         // closed and replaced at each report
 }
 
-// newStage starts n peers whose passes take a moment each.
+// newStage starts n peers, each on its own simulated host, whose passes take a moment each.
 func newStage(t *testing.T, n int, s Samples) *stage {
-	st := &stage{c: newCluster(t, s), f: newFabric(), steps: map[int]uint64{}, gone: map[int]bool{}, frozen: map[int]chan struct{}{}, changed: make(chan struct{})}
-	st.c.config = func(i int, cfg *Config) {
-		cfg.ReportSteps = true
-		st.f.plug(i, cfg)
+	st := &stage{
+		c: newCluster(t, s), steps: map[int]uint64{}, gone: map[int]bool{}, frozen: map[int]chan struct{}{},
+		slow: map[int]time.Duration{}, changed: make(chan struct{}),
 	}
-	st.c.silence, st.c.shares = 500*time.Millisecond, "auto"
+	st.c.spread = true
+	st.c.config = func(_ int, cfg *Config) { cfg.ReportSteps = true }
+	st.c.tap = &tap{see: st.send}
 	st.c.heard = st.hears
 	st.c.at = st.pass
 	for range n {
@@ -50,7 +54,6 @@ func newStage(t *testing.T, n int, s Samples) *stage {
 }
 
 func (s *stage) hears(p *peer, e event.Event) {
-	s.f.knows(e)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch e.Kind {
@@ -69,17 +72,31 @@ func (s *stage) hears(p *peer, e event.Event) {
 	s.changed = make(chan struct{})
 }
 
+// send is called before each frame of a peer.
+func (s *stage) send(p *peer, _ ring.Edge, h ring.Header, _ []byte) error {
+	if s.see != nil {
+		s.see(number(p.id), h)
+	}
+
+	s.mu.Lock()
+	delay := s.slow[number(p.id)]
+	s.mu.Unlock()
+	time.Sleep(delay)
+	return nil
+}
+
+func (s *stage) slowDown(p int, delay time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.slow[p] = delay
+}
+
 // pass is called before each pass of a peer; it lasts while the peer is stopped.
 func (s *stage) pass(p *peer, _ Shard) error {
 	s.mu.Lock()
 	frozen := s.frozen[number(p.id)]
 	s.mu.Unlock()
-	compute := time.NewTimer(2 * time.Millisecond)
-	defer compute.Stop()
-	select {
-	case <-compute.C:
-	case <-s.c.ctx.Done():
-	}
+	time.Sleep(2 * time.Millisecond)
 	if frozen != nil {
 		select {
 		case <-frozen:
@@ -120,26 +137,23 @@ func (s *stage) Do(f chaos.Fault) (undo func() error, err error) {
 			s.c.start(0)
 		}
 	case chaos.Cut:
-		return s.f.cut(f.Sides[0], f.Sides[1]), nil
+		heal := s.c.cut(f.Sides[0], f.Sides[1])
+		return func() error { heal(); return nil }, nil
 	case chaos.Slow:
-		s.f.slowDown(f.Peer, f.Delay)
-		return func() error { s.f.slowDown(f.Peer, 0); return nil }, nil
+		s.slowDown(f.Peer, f.Delay)
+		return func() error { s.slowDown(f.Peer, 0); return nil }, nil
 	}
 	return nil, nil
 }
 
 func (s *stage) strike(f chaos.Fault, p *peer) (undo func() error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	switch f.Kind {
 	case chaos.Kill:
-		s.gone[f.Peer] = true
+		s.markGone(f.Peer)
 		p.kill()
 		p.cancel()
 	case chaos.Drain:
-		s.gone[f.Peer] = true
-		p.mu.Lock()
-		defer p.mu.Unlock()
+		s.markGone(f.Peer)
 		p.g.Drain()
 	case chaos.Stop:
 		var others []int
@@ -149,17 +163,26 @@ func (s *stage) strike(f chaos.Fault, p *peer) (undo func() error) {
 			}
 		}
 		wake := make(chan struct{})
+		s.mu.Lock()
 		s.frozen[f.Peer] = wake
-		heal := s.f.cut([]int{f.Peer}, others)
+		s.mu.Unlock()
+		heal := s.c.cut([]int{f.Peer}, others)
 		return func() error {
 			s.mu.Lock()
 			delete(s.frozen, f.Peer)
 			s.mu.Unlock()
 			close(wake)
-			return heal()
+			heal()
+			return nil
 		}
 	}
 	return nil
+}
+
+func (s *stage) markGone(p int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.gone[p] = true
 }
 
 // verify waits for all peers, and checks what they hold and the books.
@@ -217,27 +240,29 @@ func play(t *testing.T, s *stage, next func() (chaos.Fault, bool)) {
 // TestScript plays a story: all kinds of faults, one after the other.
 func TestScript(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	const script = `
+	t.Parallel()
+	simulate(t, func(t *testing.T) {
+		const script = `
 kill p2 at step 5
 join at step 10
-stop p1 for 800ms at step 25
-cut {p0 p1} {p3 p4} for 1500ms at step 60
+stop p1 for 1600ms at step 25
+cut {p0 p1} {p3 p4} for 3s at step 60
 slow p0 5ms for 300ms
 drain p0 at step 90
 join at step 100`
-	faults, err := chaos.Parse(script, 4)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ringtest.CheckLeaks(t)
-	s := newStage(t, 4, Samples{Count: 640, Batch: 32, Shard: 4, Epochs: 8, Seed: 1})
-	play(t, s, func() (chaos.Fault, bool) {
-		if len(faults) == 0 {
-			return chaos.Fault{}, false
+		faults, err := chaos.Parse(script, 4)
+		if err != nil {
+			t.Fatal(err)
 		}
-		f := faults[0]
-		faults = faults[1:]
-		return f, true
+		s := newStage(t, 4, Samples{Count: 640, Batch: 32, Shard: 4, Epochs: 8, Seed: 1})
+		play(t, s, func() (chaos.Fault, bool) {
+			if len(faults) == 0 {
+				return chaos.Fault{}, false
+			}
+			f := faults[0]
+			faults = faults[1:]
+			return f, true
+		})
 	})
 }
 
@@ -251,20 +276,22 @@ func TestRandomScripts(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 4, func(t *testing.T, seed uint64) {
 		t.Parallel()
-		rng := rand.New(rand.NewPCG(seed, 0))
-		n := 3 + rng.IntN(3)
-		s := newStage(t, n, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 30, Seed: seed, Local: int(seed % 4)})
-		if err := s.Await(s.c.ctx, 1); err != nil {
-			t.Fatal(err)
-		}
-		random := &chaos.Random{Rng: rng, Last: time.Second, Pause: 300 * time.Millisecond}
-		left := *scriptFaults
-		play(t, s, func() (chaos.Fault, bool) {
-			left--
-			s.mu.Lock()
-			view := slices.DeleteFunc(slices.Clone(s.view), func(p int) bool { return s.gone[p] })
-			s.mu.Unlock()
-			return random.Next(view, s.alive(), time.Now()), left >= 0
+		simulate(t, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			n := 3 + rng.IntN(3)
+			s := newStage(t, n, Samples{Count: 320, Batch: 32, Shard: 4, Epochs: 30, Seed: seed, Local: int(seed % 4)})
+			if err := s.Await(s.c.ctx, 1); err != nil {
+				t.Fatal(err)
+			}
+			random := &chaos.Random{Rng: rng, Last: 2 * time.Second, Pause: 300 * time.Millisecond}
+			left := *scriptFaults
+			play(t, s, func() (chaos.Fault, bool) {
+				left--
+				s.mu.Lock()
+				view := slices.DeleteFunc(slices.Clone(s.view), func(p int) bool { return s.gone[p] })
+				s.mu.Unlock()
+				return random.Next(view, s.alive(), time.Now()), left >= 0
+			})
 		})
 	})
 }

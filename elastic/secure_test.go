@@ -64,27 +64,31 @@ func TestSecureSumWithADeath(t *testing.T) {
 	for frame := range 14 {
 		t.Run(fmt.Sprint("replaced ", frame), func(t *testing.T) {
 			t.Parallel()
-			f := newSecureFederation(t, Samples{Batch: 10, Epochs: 1})
-			f.watchSums()
-			f.killAtFrame(frame)
+			simulate(t, func(t *testing.T) {
+				f := newSecureFederation(t, Samples{Batch: 10, Epochs: 1})
+				f.watchSums()
+				f.killAtFrame(frame)
 
-			f.found("north", "south", "west")
-			f.awaitNotice("waits for set south")
-			f.add(1, "south")
-			if missed := f.verify(1); missed > 10 {
-				t.Errorf("%d samples were missed, more than one step has", missed)
-			}
+				f.found("north", "south", "west")
+				f.awaitNotice("waits for set south")
+				f.add(1, "south")
+				if missed := f.verify(1); missed > 10 {
+					t.Errorf("%d samples were missed, more than one step has", missed)
+				}
+			})
 		})
 
 		t.Run(fmt.Sprint("lost ", frame), func(t *testing.T) {
 			t.Parallel()
-			f := newSecureFederation(t, Samples{Batch: 12, Epochs: 1, Local: 1 + frame%2})
-			f.minimum = 3
-			f.watchSums()
-			f.killAtFrame(frame)
+			simulate(t, func(t *testing.T) {
+				f := newSecureFederation(t, Samples{Batch: 12, Epochs: 1, Local: 1 + frame%2})
+				f.minimum = 3
+				f.watchSums()
+				f.killAtFrame(frame)
 
-			f.found("north", "south", "west", "east")
-			f.verify(1)
+				f.found("north", "south", "west", "east")
+				f.verify(1)
+			})
 		})
 	}
 }
@@ -94,17 +98,19 @@ func TestSecureSumWithADeath(t *testing.T) {
 // Promise: secure sum.
 func TestSecureSumHasEnoughSets(t *testing.T) {
 	t.Parallel()
-	for streams, want := range map[bool]int{false: 1, true: 68} {
-		f := newSecureFederation(t, Samples{Batch: 33, Epochs: 1})
-		f.streams = streams
-		f.watchSums()
-		f.end = func(ctx context.Context, g *Group, p *peer) error { return evaluateSets(ctx, g, p, 100) }
+	simulate(t, func(t *testing.T) {
+		for streams, want := range map[bool]int{false: 1, true: 68} {
+			f := newSecureFederation(t, Samples{Batch: 33, Epochs: 1})
+			f.streams = streams
+			f.watchSums()
+			f.end = func(ctx context.Context, g *Group, p *peer) error { return evaluateSets(ctx, g, p, 100) }
 
-		f.found("north", "south", "west")
-		if missed := f.verify(); missed != want {
-			t.Errorf("streams %t: %d samples were missed, want %d", streams, missed, want)
+			f.found("north", "south", "west")
+			if missed := f.verify(); missed != want {
+				t.Errorf("streams %t: %d samples were missed, want %d", streams, missed, want)
+			}
 		}
-	}
+	})
 }
 
 // An evaluation of two sets is not summed.
@@ -112,16 +118,18 @@ func TestSecureSumHasEnoughSets(t *testing.T) {
 // Promise: secure sum.
 func TestSecureEvaluationHasEnoughSets(t *testing.T) {
 	t.Parallel()
-	f := newSecureFederation(t, Samples{Batch: 50, Epochs: 1})
-	f.end = func(ctx context.Context, g *Group, p *peer) error {
-		if p.index() == 1 {
-			p.kill()
-			return errKilled
+	simulate(t, func(t *testing.T) {
+		f := newSecureFederation(t, Samples{Batch: 50, Epochs: 1})
+		f.end = func(ctx context.Context, g *Group, p *peer) error {
+			if p.index() == 1 {
+				p.kill()
+				return errKilled
+			}
+			return evaluateSets(ctx, g, p, math.NaN())
 		}
-		return evaluateSets(ctx, g, p, math.NaN())
-	}
-	f.found("north", "south", "west")
-	f.verify(1)
+		f.found("north", "south", "west")
+		f.verify(1)
+	})
 }
 
 // On the links, gradients of zeros look like random bytes until they are the sum of all.
@@ -129,40 +137,44 @@ func TestSecureEvaluationHasEnoughSets(t *testing.T) {
 // Promise: secure sum.
 func TestSecureSumOnTheWire(t *testing.T) {
 	t.Parallel()
-	const length = 30_011
-	f := newSecureFederation(t, Samples{Batch: 50, Epochs: 1})
+	simulate(t, func(t *testing.T) {
+		const length = 30_011
+		f := newSecureFederation(t, Samples{Batch: 50, Epochs: 1})
 
-	var counts [256]float64
-	f.tap = &tap{see: func(_ *peer, _ ring.Edge, h ring.Header, body []byte) error {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if h.Count == length && h.Step == 0 { // a peer's own elements
-			for _, b := range body {
-				counts[b]++
+		var counts [256]float64
+		f.tap = &tap{see: func(_ *peer, _ ring.Edge, h ring.Header, body []byte) error {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if h.Count == length && h.Step == 0 { // a peer's own elements
+				for _, b := range body {
+					counts[b]++
+				}
 			}
+			return nil
+		}}
+		f.loop = func(ctx context.Context, g *Group, p *peer) error {
+			for _, err := range g.Shards(ctx, p.samples) {
+				if err == nil {
+					err = Mean(ctx, g, make([]float32, length), func([]float32) error { return nil })
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
 		}
-		return nil
-	}}
-	f.loop = func(ctx context.Context, g *Group, p *peer) error {
-		for _, err := range g.Shards(ctx, p.samples) {
-			if err == nil {
-				err = Mean(ctx, g, make([]float32, length), func([]float32) error { return nil })
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	}
 
-	f.found("north", "south", "west")
-	f.succeed()
-	if least, most := slices.Min(counts[:]), slices.Max(counts[:]); least < 500 || most > 1.7*least {
-		t.Errorf("each byte was sent %v to %v times", least, most)
-	}
+		f.found("north", "south", "west")
+		f.succeed()
+		if least, most := slices.Min(counts[:]), slices.Max(counts[:]); least < 500 || most > 1.7*least {
+			t.Errorf("each byte was sent %v to %v times", least, most)
+		}
+	})
 }
 
 // A program's own reduce function can do nothing but sum.
+//
+// The peers are real, so that a secure sum is also tested in shared memory.
 //
 // Promise: secure sum.
 func TestSecureCommitOnlySums(t *testing.T) {
@@ -202,37 +214,39 @@ func TestSecureCommitOnlySums(t *testing.T) {
 
 func TestSecureRefusals(t *testing.T) {
 	t.Parallel()
-	for want, change := range map[string]func(*Config){
-		"-secure 2: must be at least 3": func(c *Config) { c.Secure = 2 },
-		"-codec int8":                   func(c *Config) { c.Codec = "int8" },
-		"-robust median":                func(c *Config) { c.Robust = "median" },
-		"-sparse always":                func(c *Config) { c.Sparse = "always" },
-	} {
-		c := Config{Between: Between{Secure: 3}}
-		change(&c)
-		if err := Run(t.Context(), c, nil); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("got %v, want %q", err, want)
+	simulate(t, func(t *testing.T) {
+		for want, change := range map[string]func(*Config){
+			"-secure 2: must be at least 3": func(c *Config) { c.Secure = 2 },
+			"-codec int8":                   func(c *Config) { c.Codec = "int8" },
+			"-robust median":                func(c *Config) { c.Robust = "median" },
+			"-sparse always":                func(c *Config) { c.Sparse = "always" },
+		} {
+			c := Config{Between: Between{Secure: 3}}
+			change(&c)
+			if err := Run(t.Context(), c, nil); !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
 		}
-	}
 
-	small := newSecureFederation(t, Samples{Batch: 5, Epochs: 1})
-	small.found("north", "south", "west")
+		small := newSecureFederation(t, Samples{Batch: 5, Epochs: 1})
+		small.found("north", "south", "west")
 
-	unnamed := newSecureFederation(t, Samples{Batch: 5, Epochs: 1})
-	unnamed.start(1)
+		unnamed := newSecureFederation(t, Samples{Batch: 5, Epochs: 1})
+		unnamed.start(1)
 
-	alone := newFederation(t, Samples{Batch: 50, Epochs: 1})
-	alone.add(3, "north")
-	alone.add(3, "south")
-	alone.configure(func(cfg *Config) { cfg.Secure = 3 })
-	alone.add(3, "west")
+		alone := newFederation(t, Samples{Batch: 50, Epochs: 1})
+		alone.add(3, "north")
+		alone.add(3, "south")
+		alone.configure(func(cfg *Config) { cfg.Secure = 3 })
+		alone.add(3, "west")
 
-	for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed, "every site must pass": alone} {
-		f.wait()
-		if err := f.peers[len(f.peers)-1].err; !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("got %v, want %q", err, want)
+		for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed, "every site must pass": alone} {
+			f.wait()
+			if err := f.peers[len(f.peers)-1].err; !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
 		}
-	}
+	})
 }
 
 // What the program logs and observes is served only to its own site.
@@ -240,31 +254,33 @@ func TestSecureRefusals(t *testing.T) {
 // Promise: secure sum.
 func TestConfidentialRequests(t *testing.T) {
 	t.Parallel()
-	f := newSecureFederation(t, Samples{})
-	f.loop = func(_ context.Context, g *Group, _ *peer) error {
-		g.Observe("own loss", 1)
-		for _, path := range []string{"/status", "/glance?points=0", "/metrics", "/stacks", "/blackbox", "/debug/pprof/heap"} {
-			for client, isOwn := range map[string]bool{"control": true, "control@0123abcd": false} {
-				r, w := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder()
-				r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: client}}}}
-				g.cfg.Membership.Control.ServeHTTP(w, r)
+	simulate(t, func(t *testing.T) {
+		f := newSecureFederation(t, Samples{})
+		f.loop = func(_ context.Context, g *Group, _ *peer) error {
+			g.Observe("own loss", 1)
+			for _, path := range []string{"/status", "/glance?points=0", "/metrics", "/stacks", "/blackbox", "/debug/pprof/heap"} {
+				for client, isOwn := range map[string]bool{"control": true, "control@0123abcd": false} {
+					r, w := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder()
+					r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: client}}}}
+					g.cfg.Membership.Control.ServeHTTP(w, r)
 
-				reveals := w.Code == http.StatusOK
-				if slices.Contains(publicRequests, "GET "+r.URL.Path) {
-					reveals = strings.Contains(w.Body.String(), "own loss")
-				}
-				if reveals != isOwn {
-					t.Errorf("%s of %s: status %d, %.100q", path, client, w.Code, w.Body)
+					reveals := w.Code == http.StatusOK
+					if slices.Contains(publicRequests, "GET "+r.URL.Path) {
+						reveals = strings.Contains(w.Body.String(), "own loss")
+					}
+					if reveals != isOwn {
+						t.Errorf("%s of %s: status %d, %.100q", path, client, w.Code, w.Body)
+					}
 				}
 			}
+			return nil
 		}
-		return nil
-	}
-	f.start(1)
-	f.succeed()
+		f.start(1)
+		f.succeed()
 
-	view := membership.View{Peers: []membership.Peer{{ID: "p0"}, {ID: "south@0123abcd"}}}
-	if holder, ok := copyHolder(ownSite(view, 1)); ok {
-		t.Errorf("%s gets the black box of another site", holder.ID)
-	}
+		view := membership.View{Peers: []membership.Peer{{ID: "p0"}, {ID: "south@0123abcd"}}}
+		if holder, ok := copyHolder(ownSite(view, 1)); ok {
+			t.Errorf("%s gets the black box of another site", holder.ID)
+		}
+	})
 }

@@ -236,6 +236,7 @@ func (f *federation) verify(failing ...int) (missed int) {
 	return missed
 }
 
+// The peers are real, so that sets are also tested in shared memory.
 func TestSetsCountByTheirSize(t *testing.T) {
 	t.Parallel()
 	f := newFederation(t, Samples{Batch: 20, Shard: 3, Epochs: 2})
@@ -260,46 +261,52 @@ func TestSetIsWaitedFor(t *testing.T) {
 	for frame := range 8 {
 		t.Run(fmt.Sprint(frame), func(t *testing.T) {
 			t.Parallel()
-			f := newFederation(t, Samples{Batch: 9, Shard: 2, Epochs: 3, Local: 1 + 2*(frame/2%2)})
-			f.streams = frame >= 4
-			f.killAtFrame(frame)
+			simulate(t, func(t *testing.T) {
+				f := newFederation(t, Samples{Batch: 9, Shard: 2, Epochs: 3, Local: 1 + 2*(frame/2%2)})
+				f.streams = frame >= 4
+				f.killAtFrame(frame)
 
-			f.found("north", "south", "west")
-			f.awaitNotice("waits for set south")
-			f.add(1, "south")
-			if missed := f.verify(1); missed > 0 {
-				t.Errorf("%d samples were missed", missed)
-			}
+				f.found("north", "south", "west")
+				f.awaitNotice("waits for set south")
+				f.add(1, "south")
+				if missed := f.verify(1); missed > 0 {
+					t.Errorf("%d samples were missed", missed)
+				}
+			})
 		})
 	}
 }
 
 func TestSetOutlivesOneOfItsPeers(t *testing.T) {
 	t.Parallel()
-	for _, streams := range []bool{false, true} {
-		f := newFederation(t, Samples{Batch: 30, Epochs: 2})
-		f.streams = streams
-		f.killAt(1, 2)
-		f.found("south", "north", "north")
-		if missed := f.verify(1); missed > 0 || len(f.waits) > 0 {
-			t.Errorf("streams %t: %d samples were missed, with %d notices", streams, missed, len(f.waits))
+	simulate(t, func(t *testing.T) {
+		for _, streams := range []bool{false, true} {
+			f := newFederation(t, Samples{Batch: 30, Epochs: 2})
+			f.streams = streams
+			f.killAt(1, 2)
+			f.found("south", "north", "north")
+			if missed := f.verify(1); missed > 0 || len(f.waits) > 0 {
+				t.Errorf("streams %t: %d samples were missed, with %d notices", streams, missed, len(f.waits))
+			}
 		}
-	}
+	})
 }
 
 func TestAbsentSetIsNamed(t *testing.T) {
 	t.Parallel()
-	f := newFederation(t, Samples{Batch: 1, Epochs: 2}) // some steps have only a sample of the absent set
-	f.minimum = 2
-	f.killAt(1, 50)
-	f.end = func(ctx context.Context, g *Group, p *peer) error { return evaluateSets(ctx, g, p, 80) }
+	simulate(t, func(t *testing.T) {
+		f := newFederation(t, Samples{Batch: 1, Epochs: 2}) // some steps have only a sample of the absent set
+		f.minimum = 2
+		f.killAt(1, 50)
+		f.end = func(ctx context.Context, g *Group, p *peer) error { return evaluateSets(ctx, g, p, 80) }
 
-	f.found("north", "south", "west")
-	f.awaitNotice("goes on without set south")
-	f.awaitNotice("the evaluation after step 200 lacks set south")
-	if missed := f.verify(1); missed != 30 {
-		t.Errorf("%d samples were missed, want 30", missed)
-	}
+		f.found("north", "south", "west")
+		f.awaitNotice("goes on without set south")
+		f.awaitNotice("the evaluation after step 200 lacks set south")
+		if missed := f.verify(1); missed != 30 {
+			t.Errorf("%d samples were missed, want 30", missed)
+		}
+	})
 }
 
 // evaluateSets returns an error unless a Sum over the sets has so many samples, and one without a set only this peer's.
@@ -321,60 +328,66 @@ func evaluateSets(ctx context.Context, g *Group, p *peer, want float64) error {
 
 func TestWaitForSetEnds(t *testing.T) {
 	t.Parallel()
-	f := newFederation(t, Samples{Batch: 20, Epochs: 2})
-	f.configure(func(cfg *Config) { cfg.MinWait = time.Millisecond })
-	f.killAt(1, 0)
-	f.found("north", "south")
-	f.wait()
-	if err := f.peers[0].err; err == nil || !strings.Contains(err.Error(), "waited 1ms for set south") {
-		t.Errorf("the founder ends with %v", err)
-	}
+	simulate(t, func(t *testing.T) {
+		f := newFederation(t, Samples{Batch: 20, Epochs: 2})
+		f.configure(func(cfg *Config) { cfg.MinWait = time.Millisecond })
+		f.killAt(1, 0)
+		f.found("north", "south")
+		f.wait()
+		if err := f.peers[0].err; err == nil || !strings.Contains(err.Error(), "waited 1ms for set south") {
+			t.Errorf("the founder ends with %v", err)
+		}
+	})
 }
 
 // TestSetsAreKnownBeforeTraining checks that MinSize counts sets, also if they come one by one.
 func TestSetsAreKnownBeforeTraining(t *testing.T) {
 	t.Parallel()
-	f := newFederation(t, Samples{Batch: 20, Epochs: 1})
-	f.minimum = 3
-	f.loop = func(ctx context.Context, g *Group, p *peer) error {
-		sets, err := g.Sets(ctx, p.samples)
-		if got := fmt.Sprint(sets); got != "[north (70 samples) south (20 samples) west (10 samples)]" {
-			return fmt.Errorf("the sets are %s, %v", got, err)
+	simulate(t, func(t *testing.T) {
+		f := newFederation(t, Samples{Batch: 20, Epochs: 1})
+		f.minimum = 3
+		f.loop = func(ctx context.Context, g *Group, p *peer) error {
+			sets, err := g.Sets(ctx, p.samples)
+			if got := fmt.Sprint(sets); got != "[north (70 samples) south (20 samples) west (10 samples)]" {
+				return fmt.Errorf("the sets are %s, %v", got, err)
+			}
+			return errors.Join(evaluateSets(ctx, g, p, 100), f.count(ctx, g, p))
 		}
-		return errors.Join(evaluateSets(ctx, g, p, 100), f.count(ctx, g, p))
-	}
 
-	for _, set := range []string{"west", "north", "north"} {
-		f.add(1, set)
-	}
-	f.awaitNotice("waits for 3 sets (it has sets north, west)")
-	f.add(1, "south")
-	f.verify()
+		for _, set := range []string{"west", "north", "north"} {
+			f.add(1, set)
+		}
+		f.awaitNotice("waits for 3 sets (it has sets north, west)")
+		f.add(1, "south")
+		f.verify()
+	})
 }
 
 func TestLateAndWrongSets(t *testing.T) {
 	t.Parallel()
-	f := newFederation(t, Samples{Batch: 20, Epochs: 3})
-	f.killAt(1, 2)
-	f.found("north", "south", "west")
-	f.awaitNotice("waits for set south")
+	simulate(t, func(t *testing.T) {
+		f := newFederation(t, Samples{Batch: 20, Epochs: 3})
+		f.killAt(1, 2)
+		f.found("north", "south", "west")
+		f.awaitNotice("waits for set south")
 
-	for want, change := range map[string]func(*peer){
-		"has 20 samples in this run, and 120 on": func(p *peer) { p.samples.Set = "south" },
-		"name the set of every peer":             func(*peer) {},
-		"printable text":                         func(p *peer) { p.samples.Set = "south\r" },
-	} {
-		p := f.startAs(1, change)
-		<-p.done
-		if p.err == nil || !strings.Contains(p.err.Error(), want) {
-			t.Errorf("got %v, want %q", p.err, want)
+		for want, change := range map[string]func(*peer){
+			"has 20 samples in this run, and 120 on": func(p *peer) { p.samples.Set = "south" },
+			"name the set of every peer":             func(*peer) {},
+			"printable text":                         func(p *peer) { p.samples.Set = "south\r" },
+		} {
+			p := f.startAs(1, change)
+			<-p.done
+			if p.err == nil || !strings.Contains(p.err.Error(), want) {
+				t.Errorf("got %v, want %q", p.err, want)
+			}
 		}
-	}
 
-	f.add(1, "east")
-	f.awaitNotice("takes part from epoch 2 on")
-	f.add(1, "south")
-	if missed := f.verify(1, 3, 4, 5); missed > 0 || !strings.Contains(f.lastLine, "east (20 samples, absent before epoch 2)") {
-		t.Errorf("%d samples were missed: %s", missed, f.lastLine)
-	}
+		f.add(1, "east")
+		f.awaitNotice("takes part from epoch 2 on")
+		f.add(1, "south")
+		if missed := f.verify(1, 3, 4, 5); missed > 0 || !strings.Contains(f.lastLine, "east (20 samples, absent before epoch 2)") {
+			t.Errorf("%d samples were missed: %s", missed, f.lastLine)
+		}
+	})
 }

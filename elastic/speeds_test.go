@@ -20,44 +20,46 @@ import (
 // Promise: balanced shares.
 func TestShares(t *testing.T) {
 	t.Parallel()
-	for _, local := range []int{0, 10} {
-		s := Samples{Count: 1400, Batch: 70, Shard: 7, Rows: 70, Epochs: 2, Seed: 1, Local: local}
-		deal := func(shares string) (AuditReport, string, [3]int) {
-			c := newCluster(t, s)
-			c.config = func(_ int, cfg *Config) { cfg.Shares = shares }
-			var l auditLog
-			c.audit, c.heard = "shares", func(_ *peer, e event.Event) { l.hear(e) }
-			var mu sync.Mutex
-			var own [3]int // steps
-			c.at = func(p *peer, s Shard) error {
-				mu.Lock()
-				defer mu.Unlock()
-				if p.g.OwnStep() || local == 0 && len(s.Samples) > 0 {
-					own[p.index()]++
+	simulate(t, func(t *testing.T) {
+		for _, local := range []int{0, 10} {
+			s := Samples{Count: 1400, Batch: 70, Shard: 7, Rows: 70, Epochs: 2, Seed: 1, Local: local}
+			deal := func(shares string) (AuditReport, string, [3]int) {
+				c := newCluster(t, s)
+				c.config = func(_ int, cfg *Config) { cfg.Shares = shares }
+				var l auditLog
+				c.audit, c.heard = "shares", func(_ *peer, e event.Event) { l.hear(e) }
+				var mu sync.Mutex
+				var own [3]int // steps
+				c.at = func(p *peer, s Shard) error {
+					mu.Lock()
+					defer mu.Unlock()
+					if p.g.OwnStep() || local == 0 && len(s.Samples) > 0 {
+						own[p.index()]++
+					}
+					return nil
 				}
-				return nil
+				for range 3 {
+					c.start(3)
+				}
+				c.check()
+				again, err := DealtShares(bytes.NewReader(l.text.Bytes()))
+				if err != nil {
+					t.Fatal(err)
+				}
+				return l.check(t), again, own
 			}
-			for range 3 {
-				c.start(3)
+			report, again, own := deal("3,3,1")
+			if report.Walks != 2 || again != "0:3,3,1" {
+				t.Errorf("%d local steps: dealt by %q, %+v", local, again, report)
 			}
-			c.check()
-			again, err := DealtShares(bytes.NewReader(l.text.Bytes()))
-			if err != nil {
-				t.Fatal(err)
+			if want := [3]int{52, 52, 20}; local > 0 && own != want { // in 4 rounds; 10 would be even
+				t.Errorf("local steps of each: %v, want %v", own, want)
 			}
-			return l.check(t), again, own
+			if _, _, repeated := deal(again); repeated != own {
+				t.Errorf("%v steps of each, and %v when that was repeated", own, repeated)
+			}
 		}
-		report, again, own := deal("3,3,1")
-		if report.Walks != 2 || again != "0:3,3,1" {
-			t.Errorf("%d local steps: dealt by %q, %+v", local, again, report)
-		}
-		if want := [3]int{52, 52, 20}; local > 0 && own != want { // in 4 rounds; 10 would be even
-			t.Errorf("local steps of each: %v, want %v", own, want)
-		}
-		if _, _, repeated := deal(again); repeated != own {
-			t.Errorf("%v steps of each, and %v when that was repeated", own, repeated)
-		}
-	}
+	})
 }
 
 // Peers that were told otherwise deal as the one does from which they have their state: also one
@@ -66,44 +68,46 @@ func TestShares(t *testing.T) {
 // Promise: balanced shares.
 func TestSharesAreTheGroups(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, Samples{Count: 300, Batch: 10, Epochs: 2})
-	c.config = func(i int, cfg *Config) { cfg.Shares = []string{"3,1,1", "auto", "even", "1,2,3,4"}[i] }
-	var l auditLog
-	var once, seen sync.Once
-	var view atomic.Uint64 // the first that the newcomer is in
-	came, worked := make(chan struct{}), atomic.Bool{}
-	c.audit = "shares"
-	c.heard = func(_ *peer, e event.Event) {
-		l.hear(e)
-		if e.Kind == "view" && slices.Contains(e.Peers, "p3-0") {
-			seen.Do(func() {
-				view.Store(e.Epoch)
-				close(came)
-			})
-		}
-	}
-	c.at = func(p *peer, s Shard) error {
-		switch {
-		case p.index() == 3:
-			worked.Store(worked.Load() || len(s.Samples) > 0)
-		case s.Step == 20: // all wait until they can change to it
-			once.Do(func() { c.start(0) })
-			select {
-			case <-came:
-				p.awaitChange(c.ctx, view.Load())
-			case <-c.ctx.Done():
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 300, Batch: 10, Epochs: 2})
+		c.config = func(i int, cfg *Config) { cfg.Shares = []string{"3,1,1", "auto", "even", "1,2,3,4"}[i] }
+		var l auditLog
+		var once, seen sync.Once
+		var view atomic.Uint64 // the first that the newcomer is in
+		came, worked := make(chan struct{}), atomic.Bool{}
+		c.audit = "shares"
+		c.heard = func(_ *peer, e event.Event) {
+			l.hear(e)
+			if e.Kind == "view" && slices.Contains(e.Peers, "p3-0") {
+				seen.Do(func() {
+					view.Store(e.Epoch)
+					close(came)
+				})
 			}
 		}
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.wait()
-	c.check()
-	if a := l.check(t); a.Walks != 2 || !worked.Load() {
-		t.Errorf("the audit says %+v, want 2 walks; the newcomer has worked: %t", a, worked.Load())
-	}
+		c.at = func(p *peer, s Shard) error {
+			switch {
+			case p.index() == 3:
+				worked.Store(worked.Load() || len(s.Samples) > 0)
+			case s.Step == 20: // all wait until they can change to it
+				once.Do(func() { c.start(0) })
+				select {
+				case <-came:
+					p.awaitChange(c.ctx, view.Load())
+				case <-c.ctx.Done():
+				}
+			}
+			return nil
+		}
+		for range 3 {
+			c.start(3)
+		}
+		c.wait()
+		c.check()
+		if a := l.check(t); a.Walks != 2 || !worked.Load() {
+			t.Errorf("the audit says %+v, want 2 walks; the newcomer has worked: %t", a, worked.Load())
+		}
+	})
 }
 
 // A change of shares is heard by each peer alone, and the ring may break when some have heard it and
@@ -144,22 +148,24 @@ func TestSharesHeardByOne(t *testing.T) {
 // Without a Shard each peer has its part of the batch.
 func TestNobodyIsIdle(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, Samples{Count: 100, Batch: 10, Epochs: 1})
-	var mu sync.Mutex
-	took := map[int]bool{}
-	c.at = func(_ *peer, s Shard) error {
-		mu.Lock()
-		defer mu.Unlock()
-		took[len(s.Samples)] = true
-		return nil
-	}
-	for range 3 {
-		c.start(3)
-	}
-	c.check()
-	if !took[3] || !took[4] || len(took) != 2 {
-		t.Errorf("passes of %v samples, want 3 and 4", took)
-	}
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 100, Batch: 10, Epochs: 1})
+		var mu sync.Mutex
+		took := map[int]bool{}
+		c.at = func(_ *peer, s Shard) error {
+			mu.Lock()
+			defer mu.Unlock()
+			took[len(s.Samples)] = true
+			return nil
+		}
+		for range 3 {
+			c.start(3)
+		}
+		c.check()
+		if !took[3] || !took[4] || len(took) != 2 {
+			t.Errorf("passes of %v samples, want 3 and 4", took)
+		}
+	})
 }
 
 func TestDealtSharesOfSeveralTrainings(t *testing.T) {
@@ -212,48 +218,51 @@ func TestReserve(t *testing.T) {
 		{"one comes", func(c *cluster, _ *peer) error { c.start(0); return nil }, 1},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // they mostly sleep
-			c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
-			c.shares = "auto"
-			c.room = 2
-			c.config = func(_ int, cfg *Config) { cfg.load, cfg.forceReserve = func() float64 { return 1 }, true }
-			var l auditLog
-			c.audit, c.heard = "reserve", func(_ *peer, e event.Event) { l.hear(e) }
-			processors := make(chan bool, c.room)
-			var alone atomic.Int64 // steps of two
-			var once sync.Once
-			c.at = func(p *peer, s Shard) (err error) {
-				processors <- true
-				time.Sleep(2 * time.Millisecond)
-				<-processors
-				if len(s.Samples) == 4 && alone.Add(1) > 100 && p.index() == tt.who {
-					once.Do(func() { err = tt.do(c, p) })
+			t.Parallel()
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})
+				c.room = 2
+				c.config = func(_ int, cfg *Config) { cfg.forceReserve = true }
+				var l auditLog
+				c.audit, c.heard = "reserve", func(_ *peer, e event.Event) { l.hear(e) }
+				processors := make(chan bool, c.room)
+				var alone atomic.Int64 // steps of two
+				var once sync.Once
+				c.at = func(p *peer, s Shard) (err error) {
+					processors <- true
+					time.Sleep(2 * time.Millisecond)
+					<-processors
+					if len(s.Samples) == 4 && alone.Add(1) > 100 && p.index() == tt.who {
+						once.Do(func() { err = tt.do(c, p) })
+					}
+					return err
 				}
-				return err
-			}
-			for range 4 {
-				c.start(4)
-			}
-			c.wait()
-			var gone []*peer
-			for _, p := range c.peers {
-				if p.drained || p.err != nil {
-					gone = append(gone, p)
+				for range 4 {
+					c.start(4)
 				}
-			}
-			c.check(gone...)
-			if len(gone) > 1 || alone.Load() < 200 {
-				t.Errorf("%d peers are gone, and two have made only %d passes without the others", len(gone), alone.Load())
-			}
-			if a := l.check(t); a.Walks != c.samples.Epochs {
-				t.Errorf("the audit says %+v, want %d walks", a, c.samples.Epochs)
-			}
+				c.wait()
+				var gone []*peer
+				for _, p := range c.peers {
+					if p.drained || p.err != nil {
+						gone = append(gone, p)
+					}
+				}
+				c.check(gone...)
+				if len(gone) > 1 || alone.Load() < 200 {
+					t.Errorf("%d peers are gone, and two have made only %d passes without the others", len(gone), alone.Load())
+				}
+				if a := l.check(t); a.Walks != c.samples.Epochs {
+					t.Errorf("the audit says %+v, want %d walks", a, c.samples.Epochs)
+				}
+			})
 		})
 	}
 }
 
 // A program may count its steps itself. Who is in reserve has missed some, and what it makes of the few that
 // it takes part in is nobody's concern.
+//
+// The peers are real, so that the reserve is also tested in shared memory.
 func TestReserveOfAProgramThatCounts(t *testing.T) {
 	t.Parallel() // it mostly sleeps
 	c := newCluster(t, Samples{Count: 2000, Batch: 8, Epochs: 3, Seed: 1})

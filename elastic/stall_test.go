@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
-	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -19,7 +18,9 @@ func TestStall(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	for _, n := range []int{3, smallView + 2} {
-		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) { testStall(t, n) })
+		t.Run(fmt.Sprintf("peers=%d", n), func(t *testing.T) {
+			simulate(t, func(t *testing.T) { testStall(t, n) })
+		})
 	}
 }
 
@@ -27,7 +28,7 @@ func testStall(t *testing.T, n int) {
 	c := newCluster(t, Samples{Count: 64, Batch: 16, Shard: 4, Epochs: 1})
 	named := make(chan [2]string, 100)
 	c.heard = func(p *peer, e event.Event) {
-		if e.Kind == "stalled" && p.id != "p1-0" && !strings.Contains(e.For, "does not answer") { // in time, on a busy machine
+		if e.Kind == "stalled" && p.id != "p1-0" {
 			named <- [2]string{p.id, e.For}
 		}
 	}
@@ -60,16 +61,10 @@ func testStall(t *testing.T, n int) {
 		}
 	}
 	p := c.peers[0]
-	client, err := membership.ControlClient(c.secret, "test")
-	if err != nil {
-		t.Fatal(err)
-	}
+	client := c.client(p)
 	defer client.CloseIdleConnections()
 	s, err := AskStatus(c.ctx, client, p.g.node().Addr())
-	for err == nil && s.InPhase < 0.9 { // it may wait for less long than who has said so
-		s, err = AskStatus(c.ctx, client, p.g.node().Addr())
-	}
-	if err != nil || s.ID != "p0-0" || s.Steps != 2 || s.Phase != Reducing || len(s.Peers) != n || s.Sent == 0 || s.Memory == 0 || s.PSS == 0 && runtime.GOOS == "linux" {
+	if err != nil || s.InPhase < 0.9 || s.ID != "p0-0" || s.Steps != 2 || s.Phase != Reducing || len(s.Peers) != n || s.Sent == 0 || s.Memory == 0 || s.PSS == 0 && runtime.GOOS == "linux" {
 		t.Errorf("status of p0-0: %+v, %v", s, err)
 	}
 	close(free)

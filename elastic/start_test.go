@@ -31,21 +31,23 @@ func TestQuietTime(t *testing.T) {
 // A founder that is told that nobody else will come does not wait for them.
 func TestLonelyFounder(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	p := c.start(2)
-	<-p.began
-	in := newInspector(p.g.monitor)
-	in.group.Store(p.g)
-	for query, want := range map[string]int{"?peers=none": http.StatusBadRequest, "?peers=1": http.StatusAccepted} {
-		w := httptest.NewRecorder()
-		in.mux.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/expect"+query, nil))
-		if w.Code != want {
-			t.Errorf("%s: status %d, want %d", query, w.Code, want)
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		p := c.start(2)
+		<-p.began
+		in := newInspector(p.g.monitor)
+		in.group.Store(p.g)
+		for query, want := range map[string]int{"?peers=none": http.StatusBadRequest, "?peers=1": http.StatusAccepted} {
+			w := httptest.NewRecorder()
+			in.mux.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/expect"+query, nil))
+			if w.Code != want {
+				t.Errorf("%s: status %d, want %d", query, w.Code, want)
+			}
 		}
-	}
-	if c.wait(); !errors.Is(p.err, errNobodyCame) {
-		t.Errorf("%v, want %v", p.err, errNobodyCame)
-	}
+		if c.wait(); !errors.Is(p.err, errNobodyCame) {
+			t.Errorf("%v, want %v", p.err, errNobodyCame)
+		}
+	})
 }
 
 // Of two loops that begin at once in a process that a launcher has started, one is told that there is

@@ -266,47 +266,51 @@ func TestRestart(t *testing.T) {
 // Promise: whole checkpoints.
 func TestRestartFromWhatIsGood(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	same := func(int) string { return dir }
-	newRestart(t, same, 5).killAll(2, 23)
-	newest := filepath.Join(dir, slices.Max(files(t, dir)))
-	if err := os.Truncate(newest, 5000); err != nil {
-		t.Fatal(err)
-	}
-	ours := files(t, dir)
-	for steps, l := range map[uint64]checkpoint.Lineage{77: {Count: 3, Seed: 1}, 66: {Count: someSamples.Count, Seed: 1, Digest: []byte("a model")}} {
-		k := checkpoint.NewWriter(checkpoint.Config{Dir: dir, Keep: 1}, zap.NewNop(), func(uint64, string, error) {})
-		if err := errors.Join(k.Begin(checkpoint.Header{Steps: steps, Lineage: l}, savedReplica().save), k.Wait()); err != nil {
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		same := func(int) string { return dir }
+		newRestart(t, same, 5).killAll(2, 23)
+		newest := filepath.Join(dir, slices.Max(files(t, dir)))
+		if err := os.Truncate(newest, 5000); err != nil {
 			t.Fatal(err)
 		}
-	}
-	foreign := slices.DeleteFunc(files(t, dir), func(name string) bool { return slices.Contains(ours, name) })
-	r := newRestart(t, same, 5)
-	if first := r.finish(2); first != 15 {
-		t.Errorf("went on at step %d, want 15", first)
-	}
-	for _, name := range append(foreign, filepath.Base(newest)) {
-		if r.logged("skipping a checkpoint that this run cannot use", name) != 2 {
-			t.Errorf("%s was not named by both peers", name)
+		ours := files(t, dir)
+		for steps, l := range map[uint64]checkpoint.Lineage{77: {Count: 3, Seed: 1}, 66: {Count: someSamples.Count, Seed: 1, Digest: []byte("a model")}} {
+			k := checkpoint.NewWriter(checkpoint.Config{Dir: dir, Keep: 1}, zap.NewNop(), func(uint64, string, error) {})
+			if err := errors.Join(k.Begin(checkpoint.Header{Steps: steps, Lineage: l}, savedReplica().save), k.Wait()); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if left := files(t, dir); len(foreign) != 2 || !slices.Contains(left, foreign[0]) || !slices.Contains(left, foreign[1]) {
-		t.Errorf("%v are left, want the files of others %v among them", left, foreign)
-	}
+		foreign := slices.DeleteFunc(files(t, dir), func(name string) bool { return slices.Contains(ours, name) })
+		r := newRestart(t, same, 5)
+		if first := r.finish(2); first != 15 {
+			t.Errorf("went on at step %d, want 15", first)
+		}
+		for _, name := range append(foreign, filepath.Base(newest)) {
+			if r.logged("skipping a checkpoint that this run cannot use", name) != 2 {
+				t.Errorf("%s was not named by both peers", name)
+			}
+		}
+		if left := files(t, dir); len(foreign) != 2 || !slices.Contains(left, foreign[0]) || !slices.Contains(left, foreign[1]) {
+			t.Errorf("%v are left, want the files of others %v among them", left, foreign)
+		}
+	})
 }
 
 // Where nothing can be written, a run says so when it starts.
 func TestRestartWithoutFolder(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "leads nowhere")
-	if err := os.Symlink("nowhere", dir); err != nil {
-		t.Skip(err)
-	}
-	r := newRestart(t, func(int) string { return dir }, 5)
-	r.start(1)
-	r.wait()
-	if err := r.peers[0].err; err == nil || !strings.Contains(err.Error(), dir) {
-		t.Errorf("%v, want an error that names %s", err, dir)
-	}
+	simulate(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "leads nowhere")
+		if err := os.Symlink("nowhere", dir); err != nil {
+			t.Skip(err)
+		}
+		r := newRestart(t, func(int) string { return dir }, 5)
+		r.start(1)
+		r.wait()
+		if err := r.peers[0].err; err == nil || !strings.Contains(err.Error(), dir) {
+			t.Errorf("%v, want an error that names %s", err, dir)
+		}
+	})
 }
 
 // Peers have folders of their own: the most advanced wins, whoever has it.
@@ -316,16 +320,18 @@ func TestRestartWithoutFolder(t *testing.T) {
 // Promise: resumption.
 func TestRestartFromTheMostAdvanced(t *testing.T) {
 	t.Parallel()
-	root := t.TempDir()
-	own := func(i int) string { return filepath.Join(root, fmt.Sprint(i)) }
-	newRestart(t, own, 5).killAll(1, 12)
-	if err := os.Rename(own(0), own(2)); err != nil {
-		t.Fatal(err)
-	}
-	newRestart(t, own, 5).killAll(1, 7)
-	if first := newRestart(t, own, 5).finish(3); first != 10 {
-		t.Errorf("went on at step %d, want 10, which the third peer has", first)
-	}
+	simulate(t, func(t *testing.T) {
+		root := t.TempDir()
+		own := func(i int) string { return filepath.Join(root, fmt.Sprint(i)) }
+		newRestart(t, own, 5).killAll(1, 12)
+		if err := os.Rename(own(0), own(2)); err != nil {
+			t.Fatal(err)
+		}
+		newRestart(t, own, 5).killAll(1, 7)
+		if first := newRestart(t, own, 5).finish(3); first != 10 {
+			t.Errorf("went on at step %d, want 10, which the third peer has", first)
+		}
+	})
 }
 
 // The peer that writes dies; the next one writes.
@@ -335,33 +341,35 @@ func TestRestartFromTheMostAdvanced(t *testing.T) {
 // Promise: whole checkpoints.
 func TestWriterDies(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	r := newRestart(t, func(int) string { return dir }, 5)
-	var writers sync.Map
-	r.at = func(p *peer, s Shard) error {
-		if p.g.disk.Last() > 0 && s.Step == 22 {
-			writers.Store(p, true)
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := newRestart(t, func(int) string { return dir }, 5)
+		var writers sync.Map
+		r.at = func(p *peer, s Shard) error {
+			if p.g.disk.Last() > 0 && s.Step == 22 {
+				writers.Store(p, true)
+			}
+			if p.id == "p0-0" && s.Step == 12 {
+				p.kill()
+				return errKilled
+			}
+			return p.g.disk.Wait()
 		}
-		if p.id == "p0-0" && s.Step == 12 {
-			p.kill()
-			return errKilled
+		for range 3 {
+			r.start(3)
 		}
-		return p.g.disk.Wait()
-	}
-	for range 3 {
-		r.start(3)
-	}
-	r.check(r.peers[0])
-	if got := stepsIn(t, dir); !slices.Equal(got, []string{"40", "45", "48"}) {
-		t.Errorf("checkpoints %v, want 40, 45, 48", got)
-	}
-	n := 0
-	for range writers.Range {
-		n++
-	}
-	if n != 1 {
-		t.Errorf("%d of the others have written by step 22, want one", n)
-	}
+		r.check(r.peers[0])
+		if got := stepsIn(t, dir); !slices.Equal(got, []string{"40", "45", "48"}) {
+			t.Errorf("checkpoints %v, want 40, 45, 48", got)
+		}
+		n := 0
+		for range writers.Range {
+			n++
+		}
+		if n != 1 {
+			t.Errorf("%d of the others have written by step 22, want one", n)
+		}
+	})
 }
 
 // Training does not wait for the disk, and the copy that is being written does not
@@ -372,32 +380,34 @@ func TestWriterDies(t *testing.T) {
 // Promise: whole checkpoints.
 func TestSlowDisk(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	r := newRestart(t, func(int) string { return dir }, 1)
-	release := make(chan struct{})
-	var wrote atomic.Int32
-	r.at = func(p *peer, s Shard) error {
-		switch {
-		case !s.Last:
-		case s.Step == 0:
-			p.g.disk.Write = func(c *checkpoint.Copy, dir string) (string, error) {
-				wrote.Add(1)
-				<-release
-				return c.Save(dir)
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := newRestart(t, func(int) string { return dir }, 1)
+		release := make(chan struct{})
+		var wrote atomic.Int32
+		r.at = func(p *peer, s Shard) error {
+			switch {
+			case !s.Last:
+			case s.Step == 0:
+				p.g.disk.Write = func(c *checkpoint.Copy, dir string) (string, error) {
+					wrote.Add(1)
+					<-release
+					return c.Save(dir)
+				}
+			case s.Step == 30:
+				if n := wrote.Load(); n > 1 || !p.g.disk.Writing() {
+					t.Errorf("%d writes have begun at step 30, under way %v; want the first", n, p.g.disk.Writing())
+				}
+				close(release)
 			}
-		case s.Step == 30:
-			if n := wrote.Load(); n > 1 || !p.g.disk.Writing() {
-				t.Errorf("%d writes have begun at step 30, under way %v; want the first", n, p.g.disk.Writing())
-			}
-			close(release)
+			return nil
 		}
-		return nil
-	}
-	r.start(1)
-	r.check()
-	if got := stepsIn(t, dir); got[len(got)-1] != "48" || len(got) > 3 {
-		t.Errorf("checkpoints %v, want at most 3, the last at 48", got)
-	}
+		r.start(1)
+		r.check()
+		if got := stepsIn(t, dir); got[len(got)-1] != "48" || len(got) > 3 {
+			t.Errorf("checkpoints %v, want at most 3, the last at 48", got)
+		}
+	})
 }
 
 // Peers are replaced one by one by some that were told of no folder. On the same host they go on writing into
@@ -409,52 +419,54 @@ func TestWriterIsReplaced(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"a", "b"} {
 		t.Run("on "+host, func(t *testing.T) {
-			dir := t.TempDir()
-			r := newRestart(t, func(i int) string { return []string{dir, ""}[i] }, 5)
-			r.hosts = []string{"a", host}
-			r.with(func(cfg *Config) {
-				if cfg.Membership.Found {
-					cfg.Audit = "one"
+			simulate(t, func(t *testing.T) {
+				dir := t.TempDir()
+				r := newRestart(t, func(i int) string { return []string{dir, ""}[i] }, 5)
+				r.hosts = []string{"a", host}
+				r.with(func(cfg *Config) {
+					if cfg.Membership.Found {
+						cfg.Audit = "one"
+					}
+				})
+				var once sync.Once
+				r.at = func(p *peer, s Shard) error {
+					switch {
+					case s.Step == 7 && p.index() == 0:
+						once.Do(func() { r.start(1) })
+						p.awaitChange(r.ctx, p.g.View()+1)
+					case s.Step == 12 && p.index() == 0:
+						p.g.Drain()
+					case s.Step == 12:
+						p.awaitChange(r.ctx, p.g.View()+1)
+					default:
+						time.Sleep(reportTime) // a pace at which reports follow each step
+					}
+					return p.g.disk.Wait()
+				}
+				r.start(1)
+				r.wait()
+				r.check(r.peers[0])
+				if n := r.logs.FilterMessage(nobodyAudits).Len(); n != 1 {
+					t.Errorf("that the audit ends was said %d times", n)
+				}
+				said := r.logs.FilterMessage(nobodyWrites).Len()
+				got, lapsed := stepsIn(t, dir), r.peers[1].g.inspect().Lapsed
+				again := newRestart(t, func(int) string { return dir }, 5).with(func(cfg *Config) { cfg.Membership.Run = "another" })
+				again.start(1)
+				again.check()
+				warned := 0
+				for _, e := range again.logs.All() {
+					if strings.Contains(e.Message, "went on without this host, with the peers at "+r.peers[1].g.node().Addr()) {
+						warned++
+					}
+				}
+				if (warned == 1) != (host == "b") {
+					t.Errorf("the next run in this folder was warned %d times of the one that went on elsewhere", warned)
+				}
+				if last := got[len(got)-1]; (last == "48") != (host == "a") || (said > 0) == (host == "a") || lapsed == (host == "a") {
+					t.Errorf("the last checkpoint is of step %s; that there are no more was said %d times, and status says %t", last, said, lapsed)
 				}
 			})
-			var once sync.Once
-			r.at = func(p *peer, s Shard) error {
-				switch {
-				case s.Step == 7 && p.index() == 0:
-					once.Do(func() { r.start(1) })
-					p.awaitChange(r.ctx, p.g.View()+1)
-				case s.Step == 12 && p.index() == 0:
-					p.g.Drain()
-				case s.Step == 12:
-					p.awaitChange(r.ctx, p.g.View()+1)
-				default:
-					time.Sleep(reportTime) // a pace at which reports follow each step
-				}
-				return p.g.disk.Wait()
-			}
-			r.start(1)
-			r.wait()
-			r.check(r.peers[0])
-			if n := r.logs.FilterMessage(nobodyAudits).Len(); n != 1 {
-				t.Errorf("that the audit ends was said %d times", n)
-			}
-			said := r.logs.FilterMessage(nobodyWrites).Len()
-			got, lapsed := stepsIn(t, dir), r.peers[1].g.inspect().Lapsed
-			again := newRestart(t, func(int) string { return dir }, 5).with(func(cfg *Config) { cfg.Membership.Run = "another" })
-			again.start(1)
-			again.check()
-			warned := 0
-			for _, e := range again.logs.All() {
-				if strings.Contains(e.Message, "went on without this host, with the peers at "+r.peers[1].g.node().Addr()) {
-					warned++
-				}
-			}
-			if (warned == 1) != (host == "b") {
-				t.Errorf("the next run in this folder was warned %d times of the one that went on elsewhere", warned)
-			}
-			if last := got[len(got)-1]; (last == "48") != (host == "a") || (said > 0) == (host == "a") || lapsed == (host == "a") {
-				t.Errorf("the last checkpoint is of step %s; that there are no more was said %d times, and status says %t", last, said, lapsed)
-			}
 		})
 	}
 }
@@ -463,28 +475,30 @@ func TestWriterIsReplaced(t *testing.T) {
 // was whole is in a checkpoint.
 func TestCancelledRunIsKept(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	r := newRestart(t, func(int) string { return dir }, 1000)
-	var there sync.WaitGroup
-	there.Add(2)
-	r.at = func(p *peer, s Shard) error {
-		if s.Step < 7 || !s.Last {
-			return nil
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r := newRestart(t, func(int) string { return dir }, 1000)
+		var there sync.WaitGroup
+		there.Add(2)
+		r.at = func(p *peer, s Shard) error {
+			if s.Step < 7 || !s.Last {
+				return nil
+			}
+			there.Done()
+			there.Wait()
+			for _, p := range r.peers {
+				p.cancel()
+			}
+			return context.Canceled
 		}
-		there.Done()
-		there.Wait()
-		for _, p := range r.peers {
-			p.cancel()
+		for range 2 {
+			r.start(2)
 		}
-		return context.Canceled
-	}
-	for range 2 {
-		r.start(2)
-	}
-	r.wait()
-	if got := stepsIn(t, dir); !slices.Equal(got, []string{"7"}) {
-		t.Errorf("checkpoints %v, want one of step 7", got)
-	}
+		r.wait()
+		if got := stepsIn(t, dir); !slices.Equal(got, []string{"7"}) {
+			t.Errorf("checkpoints %v, want one of step 7", got)
+		}
+	})
 }
 
 func TestCheckpointSettings(t *testing.T) {

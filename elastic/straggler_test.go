@@ -16,8 +16,6 @@ import (
 	"go.uber.org/zap"
 )
 
-// The tests that use these times do not run in parallel with other tests, whose computing would make every step
-// longer than the pause.
 const (
 	latePause = 250 * time.Millisecond // of the peer that is late
 	lateStep  = 2 * time.Millisecond   // of the others
@@ -29,6 +27,7 @@ const (
 // Promise: balanced shares.
 func TestLatePeer(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
+	t.Parallel()
 	const late = 2
 	for _, tt := range []struct {
 		name string
@@ -44,51 +43,52 @@ func TestLatePeer(t *testing.T) {
 		{"one comes", func(c *cluster, _ *peer) error { c.start(0); return nil }, 1},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel() // they mostly sleep
-			c := newCluster(t, Samples{Count: 500, Batch: 16, Shard: 1, Epochs: 12, Seed: 1})
-			c.shares = "auto"
-			c.config = func(_ int, cfg *Config) { cfg.Codec = "zstd" } // as good as raw, which the storm has
-			var l auditLog
-			c.audit, c.heard = "late", func(_ *peer, e event.Event) { l.hear(e) }
-			var missed atomic.Uint64
-			var once sync.Once
-			c.at = func(p *peer, s Shard) (err error) {
-				if !s.Last {
-					return nil
+			t.Parallel()
+			simulate(t, func(t *testing.T) {
+				c := newCluster(t, Samples{Count: 500, Batch: 16, Shard: 1, Epochs: 12, Seed: 1})
+				c.config = func(_ int, cfg *Config) { cfg.Codec = "zstd" } // as good as raw, which the storm has
+				var l auditLog
+				c.audit, c.heard = "late", func(_ *peer, e event.Event) { l.hear(e) }
+				var missed atomic.Uint64
+				var once sync.Once
+				c.at = func(p *peer, s Shard) (err error) {
+					if !s.Last {
+						return nil
+					}
+					if p.index() == late {
+						missed.Store(p.g.inspect().Missed)
+					}
+					if p.index() == tt.who && missed.Load() > 20 {
+						once.Do(func() { err = tt.do(c, p) })
+					}
+					if p.index() == late && s.Step%3 == 0 && (s.Step < 250 || s.Step > 370) {
+						time.Sleep(latePause)
+					} else {
+						time.Sleep(lateStep)
+					}
+					return err
 				}
-				if p.index() == late {
-					missed.Store(p.g.inspect().Missed)
+				for range 4 {
+					c.start(4)
 				}
-				if p.index() == tt.who && missed.Load() > 20 {
-					once.Do(func() { err = tt.do(c, p) })
+				c.wait()
+				var gone []*peer
+				for _, p := range c.peers {
+					if p.drained || p.err != nil {
+						gone = append(gone, p)
+					}
 				}
-				if p.index() == late && s.Step%3 == 0 && (s.Step < 250 || s.Step > 370) {
-					time.Sleep(latePause)
-				} else {
-					time.Sleep(lateStep)
+				if len(gone) > 1 {
+					t.Errorf("%d peers are gone", len(gone))
 				}
-				return err
-			}
-			for range 4 {
-				c.start(4)
-			}
-			c.wait()
-			var gone []*peer
-			for _, p := range c.peers {
-				if p.drained || p.err != nil {
-					gone = append(gone, p)
+				c.check(gone...)
+				if missed.Load() <= 20 {
+					t.Errorf("only %d steps went on without the late peer", missed.Load())
 				}
-			}
-			if len(gone) > 1 {
-				t.Errorf("%d peers are gone", len(gone))
-			}
-			c.check(gone...)
-			if missed.Load() <= 20 {
-				t.Errorf("only %d steps went on without the late peer", missed.Load())
-			}
-			if a := l.check(t); a.Walks != c.samples.Epochs {
-				t.Errorf("the audit says %+v, want %d walks", a, c.samples.Epochs)
-			}
+				if a := l.check(t); a.Walks != c.samples.Epochs {
+					t.Errorf("the audit says %+v, want %d walks", a, c.samples.Epochs)
+				}
+			})
 		})
 	}
 }
@@ -97,52 +97,54 @@ func TestLatePeer(t *testing.T) {
 // late one.
 func TestLatePeerOfAProgramThatTalks(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	const late = 3
-	c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 6, Seed: 1})
-	c.shares = "auto"
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		sum, gradient := make([]float64, 8), make([]float64, 8)
-		reduce := func(comm *allreduce.Comm, _ Weights) error {
-			n, word := comm.Size(), make([]float64, 3)
-			heard := comm.StartRecv(allreduce.Of(word), (comm.Rank()+n-1)%n)
-			if err := comm.Send(ctx, allreduce.Of([]float64{1, 2, 3}), (comm.Rank()+1)%n); err != nil {
-				return err
+	t.Parallel()
+	simulate(t, func(t *testing.T) {
+		const late = 3
+		c := newCluster(t, Samples{Count: 2000, Batch: 64, Shard: 4, Epochs: 6, Seed: 1})
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			sum, gradient := make([]float64, 8), make([]float64, 8)
+			reduce := func(comm *allreduce.Comm, _ Weights) error {
+				n, word := comm.Size(), make([]float64, 3)
+				heard := comm.StartRecv(allreduce.Of(word), (comm.Rank()+n-1)%n)
+				if err := comm.Send(ctx, allreduce.Of([]float64{1, 2, 3}), (comm.Rank()+1)%n); err != nil {
+					return err
+				}
+				if err := heard.Wait(ctx); err != nil {
+					return err
+				}
+				return comm.StartInto(allreduce.Of(sum), allreduce.Of(gradient), allreduce.Sum, 1).Wait(ctx)
 			}
-			if err := heard.Wait(ctx); err != nil {
-				return err
+			for s, err := range g.Shards(ctx, c.samples) {
+				if err != nil {
+					return err
+				}
+				if !s.Last {
+					continue
+				}
+				if p.index() == late && s.Step%3 == 0 && g.inspect().Missed < 20 {
+					time.Sleep(latePause)
+				} else {
+					time.Sleep(lateStep)
+				}
+				if _, err := g.Commit(ctx, reduce, func() error { return nil }); err != nil {
+					return err
+				}
 			}
-			return comm.StartInto(allreduce.Of(sum), allreduce.Of(gradient), allreduce.Sum, 1).Wait(ctx)
+			return nil
 		}
-		for s, err := range g.Shards(ctx, c.samples) {
-			if err != nil {
-				return err
-			}
-			if !s.Last {
-				continue
-			}
-			if p.index() == late && s.Step%3 == 0 && g.inspect().Missed < 20 {
-				time.Sleep(latePause)
-			} else {
-				time.Sleep(lateStep)
-			}
-			if _, err := g.Commit(ctx, reduce, func() error { return nil }); err != nil {
-				return err
+		for range 4 {
+			c.start(4)
+		}
+		c.wait()
+		for _, p := range c.peers {
+			if p.err != nil {
+				t.Errorf("%s: %v", p.id, p.err)
 			}
 		}
-		return nil
-	}
-	for range 4 {
-		c.start(4)
-	}
-	c.wait()
-	for _, p := range c.peers {
-		if p.err != nil {
-			t.Errorf("%s: %v", p.id, p.err)
+		if c.peers[late].g.inspect().Missed == 0 {
+			t.Error("no step went on without the late peer")
 		}
-	}
-	if c.peers[late].g.inspect().Missed == 0 {
-		t.Error("no step went on without the late peer")
-	}
+	})
 }
 
 // In a long run a peer may be late for a while again and again: a ring has only so many groups.
@@ -192,7 +194,8 @@ func lateAgain(t *testing.T, net *ringtest.Net, v membership.View, rank, times i
 	return gen.comm.Barrier(ctx)
 }
 
-// First one of two peers is late, which the other one waits for, and then that one.
+// First one of two peers is late, which the other one waits for, and then that one. The peers are real, so that steps
+// without a late peer are also tested in shared memory.
 //
 // Promise: balanced shares.
 func TestLateInTurns(t *testing.T) {

@@ -64,136 +64,145 @@ func (c *cluster) succeed() {
 func TestSumWithoutTraining(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	for size := 1; size <= 7; size++ {
-		c := newCluster(t, someSamples)
-		batches := make([]int, size)
-		c.loop = func(ctx context.Context, g *Group, p *peer) error {
-			return sumCounts(ctx, g, func() error {
-				batches[p.index()]++
-				return nil
-			})
-		}
-		for range size {
-			c.start(size)
-		}
-		c.succeed()
+	simulate(t, func(t *testing.T) {
+		for size := 1; size <= 7; size++ {
+			c := newCluster(t, someSamples)
+			batches := make([]int, size)
+			c.loop = func(ctx context.Context, g *Group, p *peer) error {
+				return sumCounts(ctx, g, func() error {
+					batches[p.index()]++
+					return nil
+				})
+			}
+			for range size {
+				c.start(size)
+			}
+			c.succeed()
 
-		all := 0
-		for _, n := range batches {
-			all += n
+			all := 0
+			for _, n := range batches {
+				all += n
+			}
+			if all != 101 || slices.Min(batches) == 0 {
+				t.Errorf("the peers have computed %v of 101 batches", batches)
+			}
 		}
-		if all != 101 || slices.Min(batches) == 0 {
-			t.Errorf("the peers have computed %v of 101 batches", batches)
-		}
-	}
+	})
 }
 
 // TestSumSurvivesDeaths kills a peer in the sum before training, between the epochs, or after them.
 func TestSumSurvivesDeaths(t *testing.T) {
 	t.Parallel()
-	for fatal := range 3 {
-		c := newCluster(t, someSamples)
-		c.loop = func(ctx context.Context, g *Group, p *peer) error {
-			for epoch := 0; ; epoch++ {
-				err := sumCounts(ctx, g, func() error {
-					if epoch != fatal || p.index() != fatal {
-						return nil
+	simulate(t, func(t *testing.T) {
+		for fatal := range 3 {
+			c := newCluster(t, someSamples)
+			c.loop = func(ctx context.Context, g *Group, p *peer) error {
+				for epoch := 0; ; epoch++ {
+					err := sumCounts(ctx, g, func() error {
+						if epoch != fatal || p.index() != fatal {
+							return nil
+						}
+						p.kill()
+						return errKilled
+					})
+					if err != nil || epoch == 2 {
+						p.steps = g.Steps()
+						return err
 					}
-					p.kill()
-					return errKilled
-				})
-				if err != nil || epoch == 2 {
-					p.steps = g.Steps()
-					return err
-				}
-				if err := trainEpoch(ctx, g, p); err != nil {
-					return err
+					if err := trainEpoch(ctx, g, p); err != nil {
+						return err
+					}
 				}
 			}
-		}
-		for range 4 {
-			c.start(4)
-		}
-		c.succeed()
+			for range 4 {
+				c.start(4)
+			}
+			c.succeed()
 
-		if last := c.peers[3]; last.steps != 8 || last.model.marks != 8 {
-			t.Errorf("a death in sum %d: %d steps lead to %v, want 8 and 8", fatal, last.steps, last.model.marks)
+			if last := c.peers[3]; last.steps != 8 || last.model.marks != 8 {
+				t.Errorf("a death in sum %d: %d steps lead to %v, want 8 and 8", fatal, last.steps, last.model.marks)
+			}
 		}
-	}
+	})
 }
 
 // TestSumChangesHands lets a newcomer take over a long sum from a peer that is drained.
 func TestSumChangesHands(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.grace = hangTime
-	began := make(chan struct{})
-	begin := sync.OnceFunc(func() { close(began) })
-	var helped atomic.Bool
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		began := make(chan struct{})
+		begin := sync.OnceFunc(func() { close(began) })
+		var helped atomic.Bool
 
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		err := sumCounts(ctx, g, func() error {
-			begin()
-			if p.index() == 1 {
-				helped.Store(true)
-			} else if helped.Load() {
-				g.Drain()
-			}
-			if p.index() == 0 || g.Size() == 2 {
-				time.Sleep(time.Second / 2) // so that the sum outlasts any delay of the newcomer
-			}
-			return nil
-		})
-		p.drained = errors.Is(err, ErrDrained)
-		return err
-	}
-	first := c.start(1)
-	<-began
-	second := c.start(1)
-	c.succeed()
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			err := sumCounts(ctx, g, func() error {
+				begin()
+				if p.index() == 1 {
+					helped.Store(true)
+				} else if helped.Load() {
+					g.Drain()
+				}
+				if p.index() == 0 || g.Size() == 2 {
+					time.Sleep(time.Second / 2) // the sum is long
+				}
+				return nil
+			})
+			p.drained = errors.Is(err, ErrDrained)
+			return err
+		}
+		first := c.start(1)
+		<-began
+		second := c.start(1)
+		c.succeed()
 
-	if !first.drained || second.drained || second.model.marks != first.model.marks {
-		t.Errorf("drained: %t and %t; models: %v and %v", first.drained, second.drained, first.model.marks, second.model.marks)
-	}
+		if !first.drained || second.drained || second.model.marks != first.model.marks {
+			t.Errorf("drained: %t and %t; models: %v and %v", first.drained, second.drained, first.model.marks, second.model.marks)
+		}
+	})
 }
 
 // TestSumOnOnePeer checks that a sum which the others do not call neither hangs nor harms the training.
 func TestSumOnOnePeer(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.loop = func(ctx context.Context, g *Group, p *peer) error {
-		for range 2 {
-			if err := trainEpoch(ctx, g, p); err != nil {
-				return err
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.loop = func(ctx context.Context, g *Group, p *peer) error {
+			for range 2 {
+				if err := trainEpoch(ctx, g, p); err != nil {
+					return err
+				}
+				if p.index() != 0 {
+					continue
+				}
+				if err := sumCounts(ctx, g, func() error { return nil }); err != nil {
+					return err
+				}
 			}
-			if p.index() != 0 {
-				continue
-			}
-			if err := sumCounts(ctx, g, func() error { return nil }); err != nil {
-				return err
-			}
+			return nil
 		}
-		return nil
-	}
-	c.start(2)
-	c.start(2)
-	c.succeed()
+		c.start(2)
+		c.start(2)
+		c.succeed()
 
-	for _, p := range c.peers {
-		if p.model.marks != 8 {
-			t.Errorf("%s has made %v updates, want 8", p.id, p.model.marks)
+		for _, p := range c.peers {
+			if p.model.marks != 8 {
+				t.Errorf("%s has made %v updates, want 8", p.id, p.model.marks)
+			}
 		}
-	}
+	})
 }
 
 func TestSumInsideShardsIsRefused(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, someSamples)
-	c.at = func(p *peer, _ Shard) error { return sumCounts(c.ctx, p.g, nil) }
-	p := c.start(1)
-	c.wait()
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, someSamples)
+		c.at = func(p *peer, _ Shard) error { return sumCounts(c.ctx, p.g, nil) }
+		p := c.start(1)
+		c.wait()
 
-	if p.err == nil || !strings.Contains(p.err.Error(), "Sum inside a loop over Shards") {
-		t.Errorf("got %v", p.err)
-	}
+		if p.err == nil || !strings.Contains(p.err.Error(), "Sum inside a loop over Shards") {
+			t.Errorf("got %v", p.err)
+		}
+	})
 }

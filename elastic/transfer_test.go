@@ -180,27 +180,29 @@ func TestDonorDies(t *testing.T) {
 	t.Parallel()
 	for _, last := range []int{1, 3} {
 		t.Run(fmt.Sprintf("piece=%d", last), func(t *testing.T) {
-			d := newDepot(t)
-			d.config = func(_ int, cfg *Config) { cfg.Transport = "tcp" } // of which a frame is half a piece
-			died := make(chan struct{})
-			var once sync.Once
-			d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
-				k := d.gave(p, e, h)
-				if p.id == "p1-0" && k == last && h.Op == transfer.OpGive && h.Offset > 0 {
-					once.Do(func() { close(died) })
-					return d.tap.kill(p)
+			simulate(t, func(t *testing.T) {
+				d := newDepot(t)
+				d.config = func(_ int, cfg *Config) { cfg.Transport = "tcp" } // of which a frame is half a piece
+				died := make(chan struct{})
+				var once sync.Once
+				d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
+					k := d.gave(p, e, h)
+					if p.id == "p1-0" && k == last && h.Op == transfer.OpGive && h.Offset > 0 {
+						once.Do(func() { close(died) })
+						return d.tap.kill(p)
+					}
+					if p.id != "p1-0" && k > 2 && e.Lane == transfer.Lane { // else they give everything before it dies
+						d.await(died)
+					}
+					return nil
 				}
-				if p.id != "p1-0" && k > 2 && e.Lane == transfer.Lane { // else they give everything before it dies
-					d.await(died)
+				d.runLate()
+				d.equal(d.peers[1])
+				t.Log("pieces given:", d.given)
+				if most := bulkPieces + 1 + 3*2*transfer.AsksAhead; d.total() > most {
+					t.Errorf("pieces given: %v, want at most %d: what was there need not come again", d.given, most)
 				}
-				return nil
-			}
-			d.runLate()
-			d.equal(d.peers[1])
-			t.Log("pieces given:", d.given)
-			if most := bulkPieces + 1 + 3*2*transfer.AsksAhead; d.total() > most {
-				t.Errorf("pieces given: %v, want at most %d: what was there need not come again", d.given, most)
-			}
+			})
 		})
 	}
 }
@@ -209,18 +211,21 @@ func TestDonorDies(t *testing.T) {
 func TestDonorsPause(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	d := newDepot(t)
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
-		if d.gave(p, e, h) == 1 && e.Lane == transfer.Lane && h.Op == transfer.OpGive && h.Offset == 0 {
-			time.Sleep(4 * time.Second)
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.silence = 20 * time.Second
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
+			if d.gave(p, e, h) == 1 && e.Lane == transfer.Lane && h.Op == transfer.OpGive && h.Offset == 0 {
+				time.Sleep(4 * time.Second)
+			}
+			return nil
 		}
-		return nil
-	}
-	d.runLate()
-	d.equal()
-	if d.total() < bulkPieces {
-		t.Errorf("pieces given: %v; want all %d by direct links", d.given, bulkPieces)
-	}
+		d.runLate()
+		d.equal()
+		if d.total() < bulkPieces {
+			t.Errorf("pieces given: %v; want all %d by direct links", d.given, bulkPieces)
+		}
+	})
 }
 
 // The newcomer dies while it is given the state; the others go on.
@@ -228,15 +233,17 @@ func TestDonorsPause(t *testing.T) {
 // Promise: state transfer.
 func TestNewcomerDies(t *testing.T) {
 	t.Parallel()
-	d := newDepot(t)
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
-		if p.id == "p3-0" && e.Lane == transfer.Lane && h.Seq == 5 {
-			return d.tap.kill(p)
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error {
+			if p.id == "p3-0" && e.Lane == transfer.Lane && h.Seq == 5 {
+				return d.tap.kill(p)
+			}
+			return nil
 		}
-		return nil
-	}
-	d.runLate()
-	d.check(d.late)
+		d.runLate()
+		d.check(d.late)
+	})
 }
 
 // One donor's pieces arrive damaged: the others' are enough.
@@ -244,19 +251,21 @@ func TestNewcomerDies(t *testing.T) {
 // Promise: state transfer.
 func TestDamagedPieces(t *testing.T) {
 	t.Parallel()
-	d := newDepot(t)
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, body []byte) error {
-		if e.Lane == transfer.Lane && h.Op == transfer.OpGive && p.id == "p2-0" {
-			body[len(body)/2] ^= 1
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, body []byte) error {
+			if e.Lane == transfer.Lane && h.Op == transfer.OpGive && p.id == "p2-0" {
+				body[len(body)/2] ^= 1
+			}
+			d.inTurn(p, e, h)
+			return nil
 		}
-		d.inTurn(p, e, h)
-		return nil
-	}
-	d.runLate()
-	d.equal()
-	if d.given["p2-0"] == 0 || d.given["p2-0"] > transfer.AsksAhead {
-		t.Errorf("pieces given: %v; want p2 to be asked no more after its first", d.given)
-	}
+		d.runLate()
+		d.equal()
+		if d.given["p2-0"] == 0 || d.given["p2-0"] > transfer.AsksAhead {
+			t.Errorf("pieces given: %v; want p2 to be asked no more after its first", d.given)
+		}
+	})
 }
 
 // Of seven peers four give the state to a newcomer. Where some of them cannot be reached
@@ -264,20 +273,22 @@ func TestDamagedPieces(t *testing.T) {
 func TestStandIns(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
-	d := newDepot(t)
-	d.first = 7
-	d.tap.meet = func(p *peer, e ring.Edge) error {
-		if e.Lane == transfer.Lane && p.id == d.newcomer() && (e.Peer == "p0-0" || e.Peer == "p2-0") {
-			return errors.New("no way, says the test")
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.first = 7
+		d.tap.meet = func(p *peer, e ring.Edge) error {
+			if e.Lane == transfer.Lane && p.id == d.newcomer() && (e.Peer == "p0-0" || e.Peer == "p2-0") {
+				return errors.New("no way, says the test")
+			}
+			return nil
 		}
-		return nil
-	}
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
-	d.runLate()
-	d.equal()
-	if d.total() < bulkPieces || d.given["p0-0"]+d.given["p2-0"] > 0 || len(d.given) > transfer.Donors {
-		t.Errorf("pieces given: %v; want some from at most %d others than p0 and p2", d.given, transfer.Donors)
-	}
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
+		d.runLate()
+		d.equal()
+		if d.total() < bulkPieces || d.given["p0-0"]+d.given["p2-0"] > 0 || len(d.given) > transfer.Donors {
+			t.Errorf("pieces given: %v; want some from at most %d others than p0 and p2", d.given, transfer.Donors)
+		}
+	})
 }
 
 // No direct link can be opened: the state goes round the ring.
@@ -285,19 +296,21 @@ func TestStandIns(t *testing.T) {
 // Promise: state transfer.
 func TestNoDirectLinks(t *testing.T) {
 	t.Parallel()
-	d := newDepot(t)
-	d.tap.meet = func(p *peer, e ring.Edge) error {
-		if e.Lane == transfer.Lane && p.id == "p3-0" {
-			return errors.New("no way, says the test")
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.tap.meet = func(p *peer, e ring.Edge) error {
+			if e.Lane == transfer.Lane && p.id == "p3-0" {
+				return errors.New("no way, says the test")
+			}
+			return nil
 		}
-		return nil
-	}
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
-	d.runLate()
-	d.equal()
-	if d.total() != 0 {
-		t.Errorf("pieces given: %v, want none", d.given)
-	}
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
+		d.runLate()
+		d.equal()
+		if d.total() != 0 {
+			t.Errorf("pieces given: %v, want none", d.given)
+		}
+	})
 }
 
 // Two of three newcomers lack a state that one peer has: it sends it once, round
@@ -306,23 +319,25 @@ func TestNoDirectLinks(t *testing.T) {
 // Promise: state transfer.
 func TestStateRoundTheRing(t *testing.T) {
 	t.Parallel()
-	d := newDepot(t)
-	d.state = func(p *peer) State {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.bulks[p] == nil {
-			d.bulks[p] = newBulk(p, uint64(p.id[1]))
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.state = func(p *peer) State {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if d.bulks[p] == nil {
+				d.bulks[p] = newBulk(p, uint64(p.id[1]))
+			}
+			return d.bulks[p]
 		}
-		return d.bulks[p]
-	}
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
-	for range 3 {
-		d.late = d.start(3)
-	}
-	d.equal()
-	if d.total() != 0 {
-		t.Errorf("pieces given: %v, want none", d.given)
-	}
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
+		for range 3 {
+			d.late = d.start(3)
+		}
+		d.equal()
+		if d.total() != 0 {
+			t.Errorf("pieces given: %v, want none", d.given)
+		}
+	})
 }
 
 // Parts of the state that the newcomer has already do not travel.
@@ -330,19 +345,21 @@ func TestStateRoundTheRing(t *testing.T) {
 // Promise: state transfer.
 func TestEqualPartsStay(t *testing.T) {
 	t.Parallel()
-	d := newDepot(t)
-	d.state = func(p *peer) State {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.bulks[p] == nil {
-			d.bulks[p] = newBulk(p, 0)
+	simulate(t, func(t *testing.T) {
+		d := newDepot(t)
+		d.state = func(p *peer) State {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if d.bulks[p] == nil {
+				d.bulks[p] = newBulk(p, 0)
+			}
+			return d.bulks[p]
 		}
-		return d.bulks[p]
-	}
-	d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
-	d.runLate()
-	d.equal()
-	if d.total() < 2 || d.total() > 6 {
-		t.Errorf("pieces given: %v; want the first and the last, which have changed, maybe from two each", d.given)
-	}
+		d.tap.see = func(p *peer, e ring.Edge, h ring.Header, _ []byte) error { d.gave(p, e, h); return nil }
+		d.runLate()
+		d.equal()
+		if d.total() < 2 || d.total() > 6 {
+			t.Errorf("pieces given: %v; want the first and the last, which have changed, maybe from two each", d.given)
+		}
+	})
 }

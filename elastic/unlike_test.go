@@ -130,6 +130,14 @@ type unlikeGroup struct {
 
 func (u unlikeGroup) test(t *testing.T, act func(ctx context.Context, g *Group, length int) error) {
 	t.Parallel()
+	if u.areGuests { // see asGuest
+		u.play(t, act)
+		return
+	}
+	simulate(t, func(t *testing.T) { u.play(t, act) })
+}
+
+func (u unlikeGroup) play(t *testing.T, act func(ctx context.Context, g *Group, length int) error) {
 	c := newCluster(t, someSamples)
 	c.config = func(i int, cfg *Config) {
 		if u.areGuests && i >= u.initial {
@@ -147,7 +155,7 @@ func (u unlikeGroup) test(t *testing.T, act func(ctx context.Context, g *Group, 
 				return err
 			}
 			begin()
-			time.Sleep(time.Millisecond) // leaves the processors to the peers that are joining
+			time.Sleep(time.Millisecond) // or the peers that are joining would get no time
 			if peers == len(u.lengths) {
 				actAt.CompareAndSwap(0, g.Steps()+20)
 			}
@@ -176,27 +184,29 @@ func (u unlikeGroup) test(t *testing.T, act func(ctx context.Context, g *Group, 
 
 func TestClashOfEqualsKeepsACheckpoint(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	c := newCluster(t, someSamples)
-	c.config = func(_ int, cfg *Config) { cfg.Checkpoint.Dir = dir }
-	c.loop = func(ctx context.Context, g *Group, _ *peer) error {
-		for g.Steps() < 7 {
-			if _, err := commitVector(ctx, g, 500); err != nil {
-				return err
+	simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := newCluster(t, someSamples)
+		c.config = func(_ int, cfg *Config) { cfg.Checkpoint.Dir = dir }
+		c.loop = func(ctx context.Context, g *Group, _ *peer) error {
+			for g.Steps() < 7 {
+				if _, err := commitVector(ctx, g, 500); err != nil {
+					return err
+				}
 			}
+			_, err := commitVector(ctx, g, 500+g.Rank())
+			return err
 		}
-		_, err := commitVector(ctx, g, 500+g.Rank())
-		return err
-	}
-	c.start(2)
-	c.start(2)
-	c.wait()
+		c.start(2)
+		c.start(2)
+		c.wait()
 
-	var steps uint64
-	for _, header := range checkpoint.Headers(dir) {
-		steps = max(steps, header.Steps)
-	}
-	if steps != 7 || c.peers[0].err == nil || c.peers[1].err == nil {
-		t.Errorf("a checkpoint of step %d, and the errors %v and %v; want step 7, and both to fail", steps, c.peers[0].err, c.peers[1].err)
-	}
+		var steps uint64
+		for _, header := range checkpoint.Headers(dir) {
+			steps = max(steps, header.Steps)
+		}
+		if steps != 7 || c.peers[0].err == nil || c.peers[1].err == nil {
+			t.Errorf("a checkpoint of step %d, and the errors %v and %v; want step 7, and both to fail", steps, c.peers[0].err, c.peers[1].err)
+		}
+	})
 }

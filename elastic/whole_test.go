@@ -143,51 +143,52 @@ func TestWholeSteps(t *testing.T) {
 	t.Parallel()
 	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
 		t.Parallel()
-		rng := rand.New(rand.NewPCG(seed, 0))
-		n := 2 + rng.IntN(3)
-		h := newHoard(t, Samples{Count: 400, Batch: 24, Shard: 4, Epochs: 5, Seed: seed, Local: rng.IntN(3)})
-		h.shares = "auto"
-		every := Checkpoint{Dir: t.TempDir(), Keep: 1000, Every: uint64(2 + rng.IntN(12))}
-		if rng.IntN(3) == 0 {
-			every.Every, every.Interval = 0, time.Duration(1+rng.IntN(40))*time.Millisecond
-		}
-		h.config = func(_ int, cfg *Config) { cfg.Checkpoint, cfg.ReportSteps = every, true }
-		pace := time.Duration(rng.IntN(3)) * 3 * time.Millisecond
-		type turn struct {
-			step uint64
-			peer int
-		}
-		deeds, who := map[turn]func(p *peer) error{}, rng.Perm(n)
-		plan := func(who int, deed func(p *peer) error) { deeds[turn{uint64(2 + rng.IntN(30)), who}] = deed }
-		plan(who[0], func(*peer) error { h.start(0); return nil })
-		plan(who[0], func(p *peer) error { p.g.AskWhole(); return nil })
-		plan(who[1], func(p *peer) error { p.g.Drain(); return nil })
-		dies := n > 2 && seed%3 == 0
-		if dies {
-			plan(who[2], func(p *peer) error { p.kill(); return errKilled })
-		}
-		h.at = func(p *peer, s Shard) error {
-			if s.Last {
-				time.Sleep(pace)
+		simulate(t, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			n := 2 + rng.IntN(3)
+			h := newHoard(t, Samples{Count: 400, Batch: 24, Shard: 4, Epochs: 5, Seed: seed, Local: rng.IntN(3)})
+			every := Checkpoint{Dir: t.TempDir(), Keep: 1000, Every: uint64(2 + rng.IntN(12))}
+			if rng.IntN(3) == 0 {
+				every.Every, every.Interval = 0, time.Duration(1+rng.IntN(40))*time.Millisecond
 			}
-			h.mu.Lock()
-			at := turn{s.Step, p.index()}
-			deed := deeds[at]
-			delete(deeds, at)
-			h.mu.Unlock()
-			if deed != nil {
-				return deed(p)
+			h.config = func(_ int, cfg *Config) { cfg.Checkpoint, cfg.ReportSteps = every, true }
+			pace := time.Duration(rng.IntN(3)) * 3 * time.Millisecond
+			type turn struct {
+				step uint64
+				peer int
 			}
-			return nil
-		}
-		for range n {
-			h.start(n)
-		}
-		h.wait()
-		h.verify(every.Dir)
-		if dies {
-			return // and what it had kept is lost
-		}
-		h.check(slices.DeleteFunc(slices.Clone(h.peers), func(p *peer) bool { return !p.drained && !tooLate(p.err) })...)
+			deeds, who := map[turn]func(p *peer) error{}, rng.Perm(n)
+			plan := func(who int, deed func(p *peer) error) { deeds[turn{uint64(2 + rng.IntN(30)), who}] = deed }
+			plan(who[0], func(*peer) error { h.start(0); return nil })
+			plan(who[0], func(p *peer) error { p.g.AskWhole(); return nil })
+			plan(who[1], func(p *peer) error { p.g.Drain(); return nil })
+			dies := n > 2 && seed%3 == 0
+			if dies {
+				plan(who[2], func(p *peer) error { p.kill(); return errKilled })
+			}
+			h.at = func(p *peer, s Shard) error {
+				if s.Last {
+					time.Sleep(pace)
+				}
+				h.mu.Lock()
+				at := turn{s.Step, p.index()}
+				deed := deeds[at]
+				delete(deeds, at)
+				h.mu.Unlock()
+				if deed != nil {
+					return deed(p)
+				}
+				return nil
+			}
+			for range n {
+				h.start(n)
+			}
+			h.wait()
+			h.verify(every.Dir)
+			if dies {
+				return // and what it had kept is lost
+			}
+			h.check(slices.DeleteFunc(slices.Clone(h.peers), func(p *peer) bool { return !p.drained && !tooLate(p.err) })...)
+		})
 	})
 }
