@@ -121,10 +121,10 @@ func fetchCommon(ctx context.Context, m *member) *common {
 	if err != nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.cfg.askTimeout*5/2)
+	ctx, cancel := context.WithTimeout(ctx, commonTimeout*5/2)
 	defer cancel()
 	for _, addr := range node.Others() {
-		ctx, cancel := context.WithTimeout(ctx, m.cfg.askTimeout)
+		ctx, cancel := context.WithTimeout(ctx, commonTimeout)
 		var c common
 		err := ask(ctx, client, http.MethodGet, addr, "/common", nil, &c)
 		if cancel(); err == nil {

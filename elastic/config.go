@@ -230,10 +230,8 @@ type hooks struct {
 	history      *history       // nil: calls of Run are independent of each other
 	training     int            // 0; see training.number
 	signals      *signalDrain   // nil: signals are not caught
-	linger       time.Duration  // lingerTime
 	measureTime  time.Duration  // measureTimeout
 	lockTimeout  time.Duration  // lockTimeout
-	askTimeout   time.Duration  // commonTimeout
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
 	uiToken      string         // "auto"; see -ui-token
@@ -349,9 +347,8 @@ func (c Config) withDefaults() Config {
 		c.closeSideChannels()
 	}
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
-	c.linger, c.lockTimeout = cmp.Or(c.linger, lingerTime), cmp.Or(c.lockTimeout, lockTimeout)
+	c.lockTimeout = cmp.Or(c.lockTimeout, lockTimeout)
 	c.measureTime = cmp.Or(c.measureTime, measureTimeout)
-	c.askTimeout = cmp.Or(c.askTimeout, commonTimeout)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	m := &c.Membership
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)

@@ -267,7 +267,7 @@ func (m *member) save(ctx context.Context, write func() error) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { m.cancelWithoutRing(ringCtx, 2*m.cfg.linger, cancel) })
+	watching.Go(func() { m.cancelWithoutRing(ringCtx, 2*lingerTime, cancel) })
 
 	// Only the writer counts as computing, so that a long wait is reported as a stall of that peer.
 	defer m.setPhase(m.setPhase(Waiting))
@@ -342,7 +342,7 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 
 	for {
 		missing := m.node().Missing()
-		timedOut := !m.ending.LingersSince.IsZero() && time.Since(m.ending.LingersSince) > m.cfg.linger
+		timedOut := !m.ending.LingersSince.IsZero() && time.Since(m.ending.LingersSince) > lingerTime
 		if len(missing) == 0 || timedOut || m.hasNext(gen) {
 			return
 		}
@@ -352,7 +352,7 @@ func (m *member) linger(ctx context.Context, gen *generation) {
 			m.ending.LingersSince = time.Now()
 			names := ids(membership.View{Peers: missing})
 			m.emit(event.Event{Kind: event.Lingers, Steps: m.sampler.Steps, Peers: names})
-			gen.log("all steps are done; waiting for peers that were left out", zap.Strings("peers", names), zap.Duration("at most", m.cfg.linger))
+			gen.log("all steps are done; waiting for peers that were left out", zap.Strings("peers", names), zap.Duration("at most", lingerTime))
 		}
 
 		select {
@@ -402,7 +402,7 @@ func (m *member) leave() {
 	// If the run is complete and its result is saved, the node reports that to peers that may not know.
 	if m.ending.Run != nil && m.ending.Saves.Written() {
 		m.session.Node.Finish(*m.ending.Run)
-		timeout = max(timeout, m.cfg.linger)
+		timeout = max(timeout, lingerTime)
 		for _, f := range m.features {
 			f.afterFinish()
 		}

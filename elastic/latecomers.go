@@ -51,7 +51,7 @@ func (l *latecomers) afterFinish() {
 		case <-tick.C:
 			if len(m.node().Latecomers()) >= missing {
 				tick.Stop()
-				deadline.Reset(m.cfg.linger) // for the answer to arrive
+				deadline.Reset(lingerTime) // for the answer to arrive
 			}
 		case <-deadline.C:
 			return

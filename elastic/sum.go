@@ -213,7 +213,7 @@ func (s *summing) holdRing(ctx context.Context) (together context.Context, relea
 
 	together, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
-	watching.Go(func() { m.cancelWithoutRing(together, 2*m.cfg.linger, cancel) })
+	watching.Go(func() { m.cancelWithoutRing(together, 2*lingerTime, cancel) })
 	return together, func() {
 		cancel()
 		watching.Wait()
