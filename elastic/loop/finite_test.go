@@ -27,43 +27,45 @@ func TestNotFinite(t *testing.T) {
 		"local steps":  {opts: []Option{Local(5)}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			core, logs := observer.New(zap.InfoLevel)
-			s := newCluster(t)
-			s.codec, s.logger = tt.codec, zap.New(core)
-			seen := make([]int, 2)
-			all := s.together(2, testSamples, func(s *program) {
-				me := int(s.b[0])
-				s.spoil = func(pass int) float64 {
-					if pass == 7 && me == 1 {
-						return math.Inf(1)
-					}
-					return 0
-				}
-				if tt.looks {
-					s.skip = func() bool {
-						if x := float64(s.dw[3]); math.IsNaN(x) || math.IsInf(x, 0) {
-							seen[me]++
-							return true
+			simulate(t, func(t *testing.T) {
+				core, logs := observer.New(zap.InfoLevel)
+				s := newCluster(t)
+				s.codec, s.logger = tt.codec, zap.New(core)
+				seen := make([]int, 2)
+				all := s.together(2, testSamples, func(s *program) {
+					me := int(s.b[0])
+					s.spoil = func(pass int) float64 {
+						if pass == 7 && me == 1 {
+							return math.Inf(1)
 						}
-						return false
+						return 0
+					}
+					if tt.looks {
+						s.skip = func() bool {
+							if x := float64(s.dw[3]); math.IsNaN(x) || math.IsInf(x, 0) {
+								seen[me]++
+								return true
+							}
+							return false
+						}
+					}
+				}, tt.opts...)
+				if far := all[0].distance(newProgram(0)); !(far > 0.1 && far < 10) {
+					t.Errorf("ends with %s", all[0].state())
+				}
+				if tt.looks && (seen[0] != 1 || seen[1] != 1) {
+					t.Errorf("the loops have seen it %v times, want once each", seen)
+				}
+				said := 0
+				for _, l := range logs.All() {
+					if strings.Contains(l.Message, `the gradient of "w" on p1 was not finite`) {
+						said++
 					}
 				}
-			}, tt.opts...)
-			if far := all[0].distance(newProgram(0)); !(far > 0.1 && far < 10) {
-				t.Errorf("ends with %s", all[0].state())
-			}
-			if tt.looks && (seen[0] != 1 || seen[1] != 1) {
-				t.Errorf("the loops have seen it %v times, want once each", seen)
-			}
-			said := 0
-			for _, l := range logs.All() {
-				if strings.Contains(l.Message, `the gradient of "w" on p1 was not finite`) {
-					said++
+				if said == 0 || said > 2 {
+					t.Errorf("said %d times whose gradient it was: %v", said, logs.All())
 				}
-			}
-			if said == 0 || said > 2 {
-				t.Errorf("said %d times whose gradient it was: %v", said, logs.All())
-			}
+			})
 		})
 	}
 }

@@ -17,13 +17,20 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 	"go.uber.org/zap"
 )
 
-// A cluster is a group of real peers in this process, over loopback.
+// simulate runs a test in virtual time. The peers of its clusters have a network in memory, and the users' defaults.
+func simulate(t *testing.T, test func(t *testing.T)) {
+	memnet.Run(t, func(t *testing.T, _ *memnet.Net) { test(t) })
+}
+
+// A cluster is a group of peers in this process. Outside of simulate they have real sockets and shared memory.
 type cluster struct {
 	t     *testing.T
 	ctx   context.Context
+	net   *memnet.Net // nil in real time
 	addr  chan string // of the first
 	codec string
 
@@ -34,7 +41,11 @@ type cluster struct {
 func newCluster(t *testing.T) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
-	return &cluster{t: t, ctx: ctx, addr: make(chan string, 1)}
+	s := &cluster{t: t, ctx: ctx, addr: make(chan string, 1)}
+	if memnet.IsVirtualTime() {
+		s.net = &memnet.Net{Latency: 100 * time.Microsecond} // so that steps take time
+	}
+	return s
 }
 
 // Write takes what the first peer reports, a line each.
@@ -53,10 +64,14 @@ func (s *cluster) Write(b []byte) (int, error) {
 func (s *cluster) join(i, size int, opts ...Option) (*Trainer, error) {
 	cfg := elastic.Config{
 		Membership: membership.Config{ID: fmt.Sprint("p", i), Run: s.t.Name(), Secret: []byte("a secret of the test"), Found: i == 0},
-		Size:       size, VerifyEvery: 1, OnDivergence: "stop", Codec: s.codec,
-		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
-		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
-		Logger:  s.logger,
+		Size:       size, VerifyEvery: 1, OnDivergence: "stop", Codec: s.codec, Logger: s.logger,
+	}
+	if s.net != nil {
+		cfg.Membership.Sockets = s.net.Host("127.0.0.1", "")
+		cfg.Membership.Bind = "127.0.0.1:0"
+	} else { // a busy machine must not lose a peer, skip one, or change the parts
+		cfg.Silence = 20 * time.Second
+		cfg.Shares = "even"
 	}
 	if s.config != nil {
 		s.config(i, &cfg)
@@ -486,88 +501,80 @@ func TestLossAndNewcomer(t *testing.T) {
 // One peer is asked to leave: its loop ends well, but not with the weights of the end, which the others
 // have.
 func TestDrain(t *testing.T) {
-	s, all, errs, samples := newCluster(t), make([]*program, 3), make([]error, 3), testSamples
-	samples.Epochs = 40
-	left := make(chan struct{})
-	var wait sync.WaitGroup
-	for i := range all {
-		all[i] = newProgram(i)
-		all[i].after = func(step int) error {
-			if step <= 5 {
-				return nil
-			}
-			select { // the run does not end before the third peer has left
-			case <-left:
-			case <-time.After(250 * time.Millisecond):
-			}
-			return nil
-		}
-		wait.Go(func() {
-			tr, err := s.join(i, 3)
-			if err != nil {
-				errs[i] = err
-				return
-			}
-			if i == 2 {
-				defer close(left)
-				all[i].after = func(step int) error {
-					if step >= 5 {
-						tr.Group().Drain()
-					}
-					return nil
-				}
-			}
-			errs[i] = all[i].learn(tr, samples)
-		})
-	}
-	wait.Wait()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-	if all[2].whole || !all[0].whole || !all[1].whole || all[0].state() != all[1].state() || all[2].steps >= all[0].steps {
-		t.Errorf("whole %t %t %t, steps %d %d %d, the first two end with\n%s\n%s", all[0].whole, all[1].whole, all[2].whole,
-			all[0].steps, all[1].steps, all[2].steps, all[0].state(), all[1].state())
-	}
-}
-
-// A loop that chooses its samples itself makes as many steps as it says, with local steps to the
-// end of a round.
-func TestSteps(t *testing.T) {
-	for _, tt := range []struct{ local, want int }{{0, 12}, {5, 15}} {
-		s := newCluster(t)
-		all, errs := make([]*program, 2), make([]error, 2)
+	simulate(t, func(t *testing.T) {
+		s, all, errs, samples := newCluster(t), make([]*program, 3), make([]error, 3), testSamples
+		samples.Epochs = 40
 		var wait sync.WaitGroup
 		for i := range all {
+			all[i] = newProgram(i)
 			wait.Go(func() {
-				all[i] = newProgram(i)
-				tr, err := s.join(i, 2, Local(tt.local))
+				tr, err := s.join(i, 3)
 				if err != nil {
 					errs[i] = err
 					return
 				}
-				all[i].attach(tr)
-				var seen []int
-				for step := range tr.Steps(12) {
-					seen = append(seen, step)
-					all[i].pass(tr, []int{2*step + i})
-					if tr.Step() {
-						all[i].update()
+				if i == 2 {
+					all[i].after = func(step int) error {
+						if step >= 5 {
+							tr.Group().Drain()
+						}
+						return nil
 					}
 				}
-				if len(seen) != tt.want || seen[tt.want-1] != tt.want-1 {
-					errs[i] = fmt.Errorf("steps %v, want 0 to %d", seen, tt.want-1)
-				}
-				errs[i] = errors.Join(errs[i], tr.Close())
+				errs[i] = all[i].learn(tr, samples)
 			})
 		}
 		wait.Wait()
 		if err := errors.Join(errs...); err != nil {
 			t.Fatal(err)
 		}
-		clear(all[0].moment) // in rounds each peer has its own until one of them is whole
-		clear(all[1].moment)
-		if all[0].state() != all[1].state() || all[0].steps != tt.want {
-			t.Errorf("local %d: peers end with %s and %s", tt.local, all[0].state(), all[1].state())
+		if all[2].whole || !all[0].whole || !all[1].whole || all[0].state() != all[1].state() || all[2].steps >= all[0].steps {
+			t.Errorf("whole %t %t %t, steps %d %d %d, the first two end with\n%s\n%s", all[0].whole, all[1].whole, all[2].whole,
+				all[0].steps, all[1].steps, all[2].steps, all[0].state(), all[1].state())
 		}
-	}
+	})
+}
+
+// A loop that chooses its samples itself makes as many steps as it says, with local steps to the
+// end of a round.
+func TestSteps(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		for _, tt := range []struct{ local, want int }{{0, 12}, {5, 15}} {
+			s := newCluster(t)
+			all, errs := make([]*program, 2), make([]error, 2)
+			var wait sync.WaitGroup
+			for i := range all {
+				wait.Go(func() {
+					all[i] = newProgram(i)
+					tr, err := s.join(i, 2, Local(tt.local))
+					if err != nil {
+						errs[i] = err
+						return
+					}
+					all[i].attach(tr)
+					var seen []int
+					for step := range tr.Steps(12) {
+						seen = append(seen, step)
+						all[i].pass(tr, []int{2*step + i})
+						if tr.Step() {
+							all[i].update()
+						}
+					}
+					if len(seen) != tt.want || seen[tt.want-1] != tt.want-1 {
+						errs[i] = fmt.Errorf("steps %v, want 0 to %d", seen, tt.want-1)
+					}
+					errs[i] = errors.Join(errs[i], tr.Close())
+				})
+			}
+			wait.Wait()
+			if err := errors.Join(errs...); err != nil {
+				t.Fatal(err)
+			}
+			clear(all[0].moment) // in rounds each peer has its own until one of them is whole
+			clear(all[1].moment)
+			if all[0].state() != all[1].state() || all[0].steps != tt.want {
+				t.Errorf("local %d: peers end with %s and %s", tt.local, all[0].state(), all[1].state())
+			}
+		}
+	})
 }

@@ -210,25 +210,27 @@ func TestMeansUnsaid(t *testing.T) {
 
 // Peers whose programs differ are told in what.
 func TestProgramsThatDiffer(t *testing.T) {
-	s := newCluster(t)
-	errs := make([]error, 2)
-	var wait sync.WaitGroup
-	for i := range errs {
-		wait.Go(func() {
-			tr, err := s.join(i, 2)
-			if err != nil {
-				errs[i] = err
-				return
-			}
-			st := newProgram(i)
-			if i == 1 {
-				tr.Keep("more", &st.steps)
-			}
-			errs[i] = st.learn(tr, testSamples)
-		})
-	}
-	wait.Wait()
-	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil && strings.Contains(err.Error(), "Keep was called for") }) {
-		t.Errorf("errors %v, want one that says which Keep differs", errs)
-	}
+	simulate(t, func(t *testing.T) {
+		s := newCluster(t)
+		errs := make([]error, 2)
+		var wait sync.WaitGroup
+		for i := range errs {
+			wait.Go(func() {
+				tr, err := s.join(i, 2)
+				if err != nil {
+					errs[i] = err
+					return
+				}
+				st := newProgram(i)
+				if i == 1 {
+					tr.Keep("more", &st.steps)
+				}
+				errs[i] = st.learn(tr, testSamples)
+			})
+		}
+		wait.Wait()
+		if !slices.ContainsFunc(errs, func(err error) bool { return err != nil && strings.Contains(err.Error(), "Keep was called for") }) {
+			t.Errorf("errors %v, want one that says which Keep differs", errs)
+		}
+	})
 }

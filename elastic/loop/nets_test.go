@@ -46,51 +46,53 @@ func (p *pair) learn(t *Trainer, samples elastic.Samples, every uint64, before f
 //
 // Promise: every sample once.
 func TestNetsInTurns(t *testing.T) {
-	errLost := errors.New("lost")
-	for _, every := range []uint64{1, 2} {
-		var alone *pair
-		for _, size := range []int{1, 2, 3} {
-			s, all, errs := newCluster(t), make([]*pair, size), make([]error, size)
-			var wait sync.WaitGroup
-			for i := range all {
-				all[i] = &pair{newProgram(i), newProgram(i)}
-				wait.Go(func() {
-					tr, err := s.join(i, size)
-					if err == nil {
-						err = all[i].learn(tr, testSamples, every, func(shard elastic.Shard) error {
-							if i == 2 && shard.Step == 7 {
-								return errLost
-							}
-							return nil
-						})
+	simulate(t, func(t *testing.T) {
+		errLost := errors.New("lost")
+		for _, every := range []uint64{1, 2} {
+			var alone *pair
+			for _, size := range []int{1, 2, 3} {
+				s, all, errs := newCluster(t), make([]*pair, size), make([]error, size)
+				var wait sync.WaitGroup
+				for i := range all {
+					all[i] = &pair{newProgram(i), newProgram(i)}
+					wait.Go(func() {
+						tr, err := s.join(i, size)
+						if err == nil {
+							err = all[i].learn(tr, testSamples, every, func(shard elastic.Shard) error {
+								if i == 2 && shard.Step == 7 {
+									return errLost
+								}
+								return nil
+							})
+						}
+						errs[i] = err
+					})
+				}
+				wait.Wait()
+				if size == 3 {
+					if !errors.Is(errs[2], errLost) {
+						t.Errorf("the third peer ends with %v", errs[2])
 					}
-					errs[i] = err
-				})
-			}
-			wait.Wait()
-			if size == 3 {
-				if !errors.Is(errs[2], errLost) {
-					t.Errorf("the third peer ends with %v", errs[2])
+					all, errs = all[:2], errs[:2]
 				}
-				all, errs = all[:2], errs[:2]
-			}
-			if err := errors.Join(errs...); err != nil {
-				t.Fatal(err)
-			}
-			if alone == nil {
-				alone = all[0]
-			}
-			for i, p := range all {
-				if p.first.state() != all[0].first.state() || p.second.state() != all[0].second.state() {
-					t.Errorf("peer %d of %d ends with %s and %s, the first with %s and %s", i, size, p.first.state(), p.second.state(), all[0].first.state(), all[0].second.state())
+				if err := errors.Join(errs...); err != nil {
+					t.Fatal(err)
 				}
-				far := math.Max(p.first.distance(alone.first), p.second.distance(alone.second))
-				if !(far < 1e-4) || p.first.steps != 30 || p.second.steps != 30/int(every) {
-					t.Errorf("peer %d of %d is %v away from one alone, after %d and %d steps", i, size, far, p.first.steps, p.second.steps)
+				if alone == nil {
+					alone = all[0]
+				}
+				for i, p := range all {
+					if p.first.state() != all[0].first.state() || p.second.state() != all[0].second.state() {
+						t.Errorf("peer %d of %d ends with %s and %s, the first with %s and %s", i, size, p.first.state(), p.second.state(), all[0].first.state(), all[0].second.state())
+					}
+					far := math.Max(p.first.distance(alone.first), p.second.distance(alone.second))
+					if !(far < 1e-4) || p.first.steps != 30 || p.second.steps != 30/int(every) {
+						t.Errorf("peer %d of %d is %v away from one alone, after %d and %d steps", i, size, far, p.first.steps, p.second.steps)
+					}
 				}
 			}
 		}
-	}
+	})
 }
 
 // A loop that steps no net, or tells what it has too late, ends with the reason.

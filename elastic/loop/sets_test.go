@@ -82,13 +82,15 @@ func checkPooled(t *testing.T, programs []*program, batches map[uint64][]int) {
 }
 
 func TestSetsGiveThePooledGradient(t *testing.T) {
-	for _, means := range []bool{false, true} {
-		programs, batches := trainSites(newCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) {
-			p.means = means
-			p.ready = true
-		})
-		checkPooled(t, programs, batches)
-	}
+	simulate(t, func(t *testing.T) {
+		for _, means := range []bool{false, true} {
+			programs, batches := trainSites(newCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) {
+				p.means = means
+				p.ready = true
+			})
+			checkPooled(t, programs, batches)
+		}
+	})
 }
 
 func newSecureCluster(t *testing.T) *cluster {
@@ -98,41 +100,49 @@ func newSecureCluster(t *testing.T) *cluster {
 }
 
 func TestSecureSumGivesThePooledGradient(t *testing.T) {
-	programs, batches := trainSites(newSecureCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) { p.ready = true })
-	checkPooled(t, programs, batches)
+	simulate(t, func(t *testing.T) {
+		programs, batches := trainSites(newSecureCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) { p.ready = true })
+		checkPooled(t, programs, batches)
+	})
 }
 
 // With local steps the moments stay at their site, also in the last round.
 //
 // Promise: secure sum.
 func TestMomentsStayAtTheirSite(t *testing.T) {
-	samples := elastic.Samples{Batch: 100, Epochs: 1, Local: 5}
-	open, _ := trainSites(newCluster(t), samples, func(int, *program) {})
-	masked, _ := trainSites(newSecureCluster(t), samples, func(int, *program) {})
+	simulate(t, func(t *testing.T) {
+		samples := elastic.Samples{Batch: 100, Epochs: 1, Local: 5}
+		open, _ := trainSites(newCluster(t), samples, func(int, *program) {})
+		masked, _ := trainSites(newSecureCluster(t), samples, func(int, *program) {})
 
-	if masked[1].distance(open[1]) > 1e-5 || masked[1].distance(masked[0]) > 0 {
-		t.Errorf("got %s and %s, and without masks %s", masked[0].state(), masked[1].state(), open[1].state())
-	}
-	if !slices.Equal(open[0].moment, open[1].moment) || slices.Equal(masked[0].moment, masked[1].moment) {
-		t.Errorf("the moments are %v and %v, and without masks %v and %v", masked[0].moment, masked[1].moment, open[0].moment, open[1].moment)
-	}
+		if masked[1].distance(open[1]) > 1e-5 || masked[1].distance(masked[0]) > 0 {
+			t.Errorf("got %s and %s, and without masks %s", masked[0].state(), masked[1].state(), open[1].state())
+		}
+		if !slices.Equal(open[0].moment, open[1].moment) || slices.Equal(masked[0].moment, masked[1].moment) {
+			t.Errorf("the moments are %v and %v, and without masks %v and %v", masked[0].moment, masked[1].moment, open[0].moment, open[1].moment)
+		}
+	})
 }
 
 func TestSecureSumUndoesNaN(t *testing.T) {
-	programs, _ := trainSites(newSecureCluster(t), elastic.Samples{Batch: 100, Shard: 100, Epochs: 1}, func(i int, p *program) {
-		p.spoil = func(pass int) float64 {
-			if i == 1 && pass == 3 {
-				return math.NaN()
+	simulate(t, func(t *testing.T) {
+		programs, _ := trainSites(newSecureCluster(t), elastic.Samples{Batch: 100, Shard: 100, Epochs: 1}, func(i int, p *program) {
+			p.spoil = func(pass int) float64 {
+				if i == 1 && pass == 3 {
+					return math.NaN()
+				}
+				return 0
 			}
-			return 0
+		})
+		if p := programs[0]; p.steps != 9 || p.distance(programs[1]) != 0 {
+			t.Errorf("got %s and %s, want nine updates", p.state(), programs[1].state())
 		}
 	})
-	if p := programs[0]; p.steps != 9 || p.distance(programs[1]) != 0 {
-		t.Errorf("got %s and %s, want nine updates", p.state(), programs[1].state())
-	}
 }
 
 // TestPrivateLoop checks that gradients have the scale of a mean, with and without local steps.
+//
+// The peers are real, so that masks are also tested in shared memory.
 func TestPrivateLoop(t *testing.T) {
 	for _, local := range []int{1, 2} {
 		samples := elastic.Samples{Batch: 500, Epochs: 2, Local: local}

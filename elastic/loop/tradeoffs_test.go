@@ -75,45 +75,49 @@ func (p parabola) descend(t *Trainer, w []float32) error {
 
 func TestWarningsNameTheOption(t *testing.T) {
 	t.Parallel()
-	for _, tt := range []struct {
-		parabola
-		settles bool
-		warning string // "": no option is named
-	}{
-		{parabola{steps: 200, local: 2}, true, "with -local 2 training begins to diverge"},
-		{parabola{steps: 200, local: 2, outer: "average"}, true, ""},
-		{parabola{steps: 100, local: 2, outer: "nesterov"}, false, "Use -outer average"},
-		{parabola{steps: 480, local: 16}, true, ""},
-		{parabola{steps: 100, local: 50}, false, "with -local 50 this run had only 2 of"},
-		{parabola{steps: 4, local: 2, codec: "onebit"}, false, "-local 2 -codec onebit may give"},
-		{parabola{steps: 50, codec: "int8", climbs: true}, false, "The cause may be -codec int8"},
-		{parabola{steps: 50, climbs: true}, false, ""},
-	} {
-		w, log := tt.train(t)
-		if settles := math.Abs(float64(w)) < 0.01; settles != tt.settles {
-			t.Errorf("%+v: the weight is %v", tt, w)
+	simulate(t, func(t *testing.T) {
+		for _, tt := range []struct {
+			parabola
+			settles bool
+			warning string // "": no option is named
+		}{
+			{parabola{steps: 200, local: 2}, true, "with -local 2 training begins to diverge"},
+			{parabola{steps: 200, local: 2, outer: "average"}, true, ""},
+			{parabola{steps: 100, local: 2, outer: "nesterov"}, false, "Use -outer average"},
+			{parabola{steps: 480, local: 16}, true, ""},
+			{parabola{steps: 100, local: 50}, false, "with -local 50 this run had only 2 of"},
+			{parabola{steps: 4, local: 2, codec: "onebit"}, false, "-local 2 -codec onebit may give"},
+			{parabola{steps: 50, codec: "int8", climbs: true}, false, "The cause may be -codec int8"},
+			{parabola{steps: 50, climbs: true}, false, ""},
+		} {
+			w, log := tt.train(t)
+			if settles := math.Abs(float64(w)) < 0.01; settles != tt.settles {
+				t.Errorf("%+v: the weight is %v", tt, w)
+			}
+			warns := strings.Contains(log, "-local") || strings.Contains(log, "-codec")
+			if warns != (tt.warning != "") || !strings.Contains(log, tt.warning) {
+				t.Errorf("%+v: the log is\n%s", tt, log)
+			}
 		}
-		warns := strings.Contains(log, "-local") || strings.Contains(log, "-codec")
-		if warns != (tt.warning != "") || !strings.Contains(log, tt.warning) {
-			t.Errorf("%+v: the log is\n%s", tt, log)
-		}
-	}
+	})
 }
 
 // TestResumeKeepsOuterRule stops before and after the switch to averaging, and resumes without -outer.
 func TestResumeKeepsOuterRule(t *testing.T) {
 	t.Parallel()
-	for _, first := range []parabola{{steps: 12}, {steps: 60}, {steps: 12, outer: "average"}, {steps: 12, outer: "nesterov"}} {
-		first.local = 2
-		first.checkpoint = t.TempDir()
-		first.train(t)
+	simulate(t, func(t *testing.T) {
+		for _, first := range []parabola{{steps: 12}, {steps: 60}, {steps: 12, outer: "average"}, {steps: 12, outer: "nesterov"}} {
+			first.local = 2
+			first.checkpoint = t.TempDir()
+			first.train(t)
 
-		got, _ := parabola{steps: 80, local: 2, checkpoint: first.checkpoint}.train(t)
-		want, _ := parabola{steps: 80, local: 2, outer: first.outer}.train(t)
-		if got != want {
-			t.Errorf("%+v: the weight is %v, and %v without the stop", first, got, want)
+			got, _ := parabola{steps: 80, local: 2, checkpoint: first.checkpoint}.train(t)
+			want, _ := parabola{steps: 80, local: 2, outer: first.outer}.train(t)
+			if got != want {
+				t.Errorf("%+v: the weight is %v, and %v without the stop", first, got, want)
+			}
 		}
-	}
+	})
 }
 
 func TestResumeWithOtherOptions(t *testing.T) {
