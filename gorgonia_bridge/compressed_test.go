@@ -65,6 +65,8 @@ func TestMethodThatSendsAll(t *testing.T) {
 func TestMethodsLoseAndGainPeers(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	for _, codec := range []string{"topk:0.01,warmup=0", "powersgd:1", "int8", "auto"} {
-		t.Run(codec, func(t *testing.T) { loseAndGain(t, solvers["our Adam"], codec, wide) })
+		t.Run(codec, func(t *testing.T) {
+			peertest.Simulate(t, func(t *testing.T) { loseAndGain(t, solvers["our Adam"], codec, wide) })
+		})
 	}
 }

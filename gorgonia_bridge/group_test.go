@@ -136,46 +136,48 @@ func TestGroupTrainsWithoutShards(t *testing.T) {
 // A bit of one peer's parameters flips: who and which parameter is said, once, and
 // in the end all are equal.
 func TestBitFlipIsHealed(t *testing.T) {
-	train := func(flip bool) (said []string) {
-		c := peertest.New(t)
-		c.Verify = 2
-		c.Heard = func(e peertest.Event) {
-			if e.Event == "diverged" {
-				said = append(said, e.Error)
-			}
-		}
-		ws := make([]*worker, 3)
-		errs := c.Start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
-			if ws[i], err = attached(t, g, netOptions{dtype: tensor.Float64, kind: tapeVM, seed: 1}, solvers["our Adam"]()); err != nil {
-				return err
-			}
-			once := false
-			return trainShards(ctx, g, ws[i], func(s elastic.Shard) error {
-				if flip && i == 1 && s.Step == 5 && !once {
-					once = true
-					w := ws[i].params[1].Value().Data().([]float64)
-					w[2] = math.Float64frombits(math.Float64bits(w[2]) ^ 1<<40)
+	peertest.Simulate(t, func(t *testing.T) {
+		train := func(flip bool) (said []string) {
+			c := peertest.New(t)
+			c.Verify = 2
+			c.Heard = func(e peertest.Event) {
+				if e.Event == "diverged" {
+					said = append(said, e.Error)
 				}
-				return nil
-			})
-		})
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
-		for _, w := range ws {
-			if w.bridge.ParamsHash() != ws[0].bridge.ParamsHash() {
-				t.Errorf("peers do not end equal: %v and %v", w.weights(t), ws[0].weights(t))
 			}
+			ws := make([]*worker, 3)
+			errs := c.Start(3, func(i int, ctx context.Context, g *elastic.Group) (err error) {
+				if ws[i], err = attached(t, g, netOptions{dtype: tensor.Float64, kind: tapeVM, seed: 1}, solvers["our Adam"]()); err != nil {
+					return err
+				}
+				once := false
+				return trainShards(ctx, g, ws[i], func(s elastic.Shard) error {
+					if flip && i == 1 && s.Step == 5 && !once {
+						once = true
+						w := ws[i].params[1].Value().Data().([]float64)
+						w[2] = math.Float64frombits(math.Float64bits(w[2]) ^ 1<<40)
+					}
+					return nil
+				})
+			})
+			if err := errors.Join(errs...); err != nil {
+				t.Fatal(err)
+			}
+			for _, w := range ws {
+				if w.bridge.ParamsHash() != ws[0].bridge.ParamsHash() {
+					t.Errorf("peers do not end equal: %v and %v", w.weights(t), ws[0].weights(t))
+				}
+			}
+			return said
 		}
-		return said
-	}
-	if said := train(false); len(said) > 0 {
-		t.Errorf("without a flip: %q", said)
-	}
-	said := train(true)
-	if want := `parameter "b0" of p1 differs from that of the others after step 6`; len(said) != 1 || !strings.Contains(said[0], want) {
-		t.Errorf("said %q, want one that has %q", said, want)
-	}
+		if said := train(false); len(said) > 0 {
+			t.Errorf("without a flip: %q", said)
+		}
+		said := train(true)
+		if want := `parameter "b0" of p1 differs from that of the others after step 6`; len(said) != 1 || !strings.Contains(said[0], want) {
+			t.Errorf("said %q, want one that has %q", said, want)
+		}
+	})
 }
 
 // The same parameters cannot have two solvers.
@@ -195,23 +197,25 @@ func TestAttachTwiceIsRefused(t *testing.T) {
 
 // One peer has another model: nobody trains, and all say the same.
 func TestDifferentModelsAreNamed(t *testing.T) {
-	errs := peertest.New(t).Start(3, func(i int, ctx context.Context, g *elastic.Group) error {
-		o := netOptions{dtype: tensor.Float32, kind: tapeBound, seed: 1}
-		if i == 2 {
-			o.hidden = 6
+	peertest.Simulate(t, func(t *testing.T) {
+		errs := peertest.New(t).Start(3, func(i int, ctx context.Context, g *elastic.Group) error {
+			o := netOptions{dtype: tensor.Float32, kind: tapeBound, seed: 1}
+			if i == 2 {
+				o.hidden = 6
+			}
+			w, err := attached(t, g, o, solvers["Adam"]())
+			if err != nil {
+				return err
+			}
+			return trainShards(ctx, g, w, func(elastic.Shard) error { return errors.New("training began") })
+		})
+		began := "training began" // the two that are alike go on without the third
+		for i, want := range []string{began, began, `bridge: parameter "w0" is (5, 4) float32 on p0 but (5, 6) float32 on p2`} {
+			if errs[i] == nil || !strings.Contains(errs[i].Error(), want) {
+				t.Errorf("peer %d: error %v, want %s", i, errs[i], want)
+			}
 		}
-		w, err := attached(t, g, o, solvers["Adam"]())
-		if err != nil {
-			return err
-		}
-		return trainShards(ctx, g, w, func(elastic.Shard) error { return errors.New("training began") })
 	})
-	began := "training began" // the two that are alike go on without the third
-	for i, want := range []string{began, began, `bridge: parameter "w0" is (5, 4) float32 on p0 but (5, 6) float32 on p2`} {
-		if errs[i] == nil || !strings.Contains(errs[i].Error(), want) {
-			t.Errorf("peer %d: error %v, want %s", i, errs[i], want)
-		}
-	}
 }
 
 // One peer fails in the middle of an epoch, and another comes later with other

@@ -223,54 +223,58 @@ func TestJoinThenShardsResumes(t *testing.T) {
 }
 
 func TestCheckpointComesBeforeTheErrorOfADrain(t *testing.T) {
-	dir := t.TempDir()
-	run := newJoinedRun(t)
-	run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint = elastic.Checkpoint{Dir: dir, Interval: time.Hour} }
+	peertest.Simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		run := newJoinedRun(t)
+		run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint = elastic.Checkpoint{Dir: dir, Interval: time.Hour} }
 
-	run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) (err error) {
-		s := b.Solver(adam())
-		for err == nil {
-			m.pass(0)
-			err = s.Step(G.NodesToValueGrads(m.weights))
-			b.Group().Drain()
-		}
-		if files, _ := filepath.Glob(fmt.Sprintf("%s/*0%d.ckpt", dir, b.Group().Steps())); len(files) != 1 {
-			t.Errorf("no checkpoint of step %d after the error %v", b.Group().Steps(), err)
-		}
-		return err
+		run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) (err error) {
+			s := b.Solver(adam())
+			for err == nil {
+				m.pass(0)
+				err = s.Step(G.NodesToValueGrads(m.weights))
+				b.Group().Drain()
+			}
+			if files, _ := filepath.Glob(fmt.Sprintf("%s/*0%d.ckpt", dir, b.Group().Steps())); len(files) != 1 {
+				t.Errorf("no checkpoint of step %d after the error %v", b.Group().Steps(), err)
+			}
+			return err
+		})
 	})
 }
 
 func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
-	run := newJoinedRun(t)
-	run.Configure = func(_ int, c *elastic.Config) {
-		c.MinSize = 2
-		c.MinWait = time.Minute
-	}
-	loop := func(peer int, b *Bridge, m *mlp) error {
-		s := b.Solver(adam())
-		for step := range 12 {
-			if peer == 1 && step == 5 {
-				return errors.New("a crash")
-			}
-			m.pass(step)
-			if err := s.Step(G.NodesToValueGrads(m.weights)); err != nil {
-				return err
-			}
+	peertest.Simulate(t, func(t *testing.T) {
+		run := newJoinedRun(t)
+		run.Configure = func(_ int, c *elastic.Config) {
+			c.MinSize = 2
+			c.MinWait = time.Minute
 		}
-		return nil
-	}
+		loop := func(peer int, b *Bridge, m *mlp) error {
+			s := b.Solver(adam())
+			for step := range 12 {
+				if peer == 1 && step == 5 {
+					return errors.New("a crash")
+				}
+				m.pass(step)
+				if err := s.Step(G.NodesToValueGrads(m.weights)); err != nil {
+					return err
+				}
+			}
+			return nil
+		}
 
-	peertest.Together(2, func(i int) {
-		result := run.joinedPeer(i, 2, loop)
-		if i == 1 {
-			result = run.joinedPeer(2, 1, loop)
-		}
-		if result.err != nil || result.steps != 12 {
-			t.Errorf("peer %d ends after %d steps with %v, want 12", i, result.steps, result.err)
+		peertest.Together(2, func(i int) {
+			result := run.joinedPeer(i, 2, loop)
+			if i == 1 {
+				result = run.joinedPeer(2, 1, loop)
+			}
+			if result.err != nil || result.steps != 12 {
+				t.Errorf("peer %d ends after %d steps with %v, want 12", i, result.steps, result.err)
+			}
+		})
+		if run.logs.FilterMessageSnippet("cuts its own batches").Len() == 0 {
+			t.Error("the replacement gives no warning")
 		}
 	})
-	if run.logs.FilterMessageSnippet("cuts its own batches").Len() == 0 {
-		t.Error("the replacement gives no warning")
-	}
 }

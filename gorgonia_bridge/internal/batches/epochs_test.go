@@ -10,6 +10,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -193,40 +194,46 @@ func TestEpochsRepeatsShufflesInPlace(t *testing.T) {
 
 func TestEpochsReportsWhatIsNotKept(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	shuffles := habit(func(m *mlp) func(int) G.Solver {
-		s := m.solver(adam())
-		order := m.ring.Rand().Perm(programSamples)
-		return func(int) G.Solver {
-			order = append(order[1:], order[0])
-			m.reorder(order)
-			return s
-		}
-	}).program(nil)
-	expectRefusal(t, "give the order to Ring.Keep", stopAndResume(t, newRingRun(t, shuffles), newRingRun(t, shuffles), 10)[0])
+	peertest.Simulate(t, func(t *testing.T) {
+		shuffles := habit(func(m *mlp) func(int) G.Solver {
+			s := m.solver(adam())
+			order := m.ring.Rand().Perm(programSamples)
+			return func(int) G.Solver {
+				order = append(order[1:], order[0])
+				m.reorder(order)
+				return s
+			}
+		}).program(nil)
+		expectRefusal(t, "give the order to Ring.Keep", stopAndResume(t, newRingRun(t, shuffles), newRingRun(t, shuffles), 10)[0])
 
-	decays := decaysItsRate(false).program(nil)
-	second := newRingRun(t, decays)
-	stopAndResume(t, newRingRun(t, decays), second, 10)
-	second.expectWarning("its solver has eta 0.025, but the run's had eta 0.00625")
+		decays := decaysItsRate(false).program(nil)
+		second := newRingRun(t, decays)
+		stopAndResume(t, newRingRun(t, decays), second, 10)
+		second.expectWarning("its solver has eta 0.025, but the run's had eta 0.00625")
+	})
 }
 
 func TestCheckpointsWithAndWithoutEpochs(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	want := plainWeights(twoSolvers, 12)
-	with := divided(12, twoSolvers)
+	peertest.Simulate(t, func(t *testing.T) {
+		want := plainWeights(twoSolvers, 12)
+		with := divided(12, twoSolvers)
 
-	second := newRingRun(t, twoSolvers)
-	second.expect(want, stopAndResume(t, newRingRun(t, with), second, 10)...)
-	second.expectWarning("count the epochs with Ring.Epochs")
+		second := newRingRun(t, twoSolvers)
+		second.expect(want, stopAndResume(t, newRingRun(t, with), second, 10)...)
+		second.expectWarning("count the epochs with Ring.Epochs")
 
-	second = newRingRun(t, with)
-	second.expect(want, stopAndResume(t, newRingRun(t, twoSolvers), second, 10)...)
+		second = newRingRun(t, with)
+		second.expect(want, stopAndResume(t, newRingRun(t, twoSolvers), second, 10)...)
+	})
 }
 
 func TestAProgramThatAsksCurrentIsNotWarned(t *testing.T) {
-	second := newRingRun(t, foldsStopEarly)
-	second.expect(plainWeights(foldsStopEarly, 12), stopAndResume(t, newRingRun(t, foldsStopEarly), second, 10)...)
-	second.expectWarning("")
+	peertest.Simulate(t, func(t *testing.T) {
+		second := newRingRun(t, foldsStopEarly)
+		second.expect(plainWeights(foldsStopEarly, 12), stopAndResume(t, newRingRun(t, foldsStopEarly), second, 10)...)
+		second.expectWarning("")
+	})
 }
 
 // A process that begins after the last step of an epoch must decide as the others do.

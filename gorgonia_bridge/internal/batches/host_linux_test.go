@@ -221,7 +221,7 @@ func TestSeveralBatchesAreSentEarly(t *testing.T) {
 func TestHostModelThroughFaults(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	program := hostProgram{}.program(new(atomic.Int32))
-	testThroughFaults(t, divided(12, program), plainWeights(program, 12))
+	testThroughFaultsIn(t, realTime, divided(12, program), plainWeights(program, 12))
 }
 
 // A newcomer with Epochs enters the group before it has shown its model.
@@ -249,7 +249,7 @@ func TestLoopsTakeTurnsInSharing(t *testing.T) {
 		}
 		return slices.Concat(large.weights, part.weights, small.weights)
 	}
-	testThroughFaults(t, divided(12, program), plainWeights(program, 12))
+	testThroughFaultsIn(t, realTime, divided(12, program), plainWeights(program, 12))
 }
 
 func TestForeignMachineOnSpentGradientsIsRefused(t *testing.T) {

@@ -27,7 +27,7 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
-// A ringRun is a group of real peers in this process that run one program.
+// A ringRun is a group of peers in this process that run one program.
 type ringRun struct {
 	*peertest.Cluster
 	program ringProgram
@@ -189,7 +189,17 @@ func TestRingLearnsLikeAThreefoldBatch(t *testing.T) {
 	}
 }
 
+// testThroughFaults runs a program with real peers, and then with each kind of fault in virtual time.
 func testThroughFaults(t *testing.T, program ringProgram, want []float64) {
+	testThroughFaultsIn(t, peertest.Simulate, program, want)
+}
+
+// A world runs a test: peertest.Simulate, or realTime for a test that needs shared memory.
+type world func(t *testing.T, test func(t *testing.T))
+
+func realTime(t *testing.T, test func(t *testing.T)) { test(t) }
+
+func testThroughFaultsIn(t *testing.T, world world, program ringProgram, want []float64) {
 	run := newRingRun(t, program)
 	results := run.all(3)
 	run.expect(want, results...)
@@ -197,8 +207,11 @@ func testThroughFaults(t *testing.T, program ringProgram, want []float64) {
 		return
 	}
 	late := results[0].steps - 6
+	withFault := func(name string, test func(t *testing.T)) {
+		t.Run(name, func(t *testing.T) { world(t, test) })
+	}
 
-	t.Run("a death", func(t *testing.T) {
+	withFault("a death", func(t *testing.T) {
 		run := newRingRun(t, program)
 		run.onBody = crashIn(5)
 		results := run.all(3)
@@ -208,9 +221,9 @@ func testThroughFaults(t *testing.T, program ringProgram, want []float64) {
 		}
 	})
 
-	t.Run("a newcomer", func(t *testing.T) { testNewcomer(t, program, want, late) })
+	withFault("a newcomer", func(t *testing.T) { testNewcomer(t, program, want, late) })
 
-	t.Run("resuming", func(t *testing.T) {
+	withFault("resuming", func(t *testing.T) {
 		for _, step := range []uint64{4, late} {
 			second := newRingRun(t, program)
 			second.expect(want, stopAndResume(t, newRingRun(t, program), second, step)...)
@@ -243,44 +256,41 @@ func TestRingSurvivesFaultsAtAnyMoment(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	programs := []ringProgram{foldsStopEarly, adversarial, layerByLayer, headFirst}
 	seeds.Each(t, 16, func(t *testing.T, seed uint64) {
-		random := rand.New(rand.NewSource(int64(seed)))
-		program := programs[seed%4]
-		if seed%8 >= 4 {
-			program = divided(3*programRows, program)
-		}
-		faultStep, joinStep := uint64(1+random.Intn(12)), uint64(1+random.Intn(8))
-		delay := time.Duration(random.Intn(4000)) * time.Microsecond
-		isDrain := random.Intn(3) == 0
+		peertest.Simulate(t, func(t *testing.T) {
+			random := rand.New(rand.NewSource(int64(seed)))
+			program := programs[seed%4]
+			if seed%8 >= 4 {
+				program = divided(3*programRows, program)
+			}
+			faultStep, joinStep := uint64(1+random.Intn(12)), uint64(1+random.Intn(8))
+			delay := time.Duration(random.Intn(40_000)) * time.Microsecond
+			isDrain := random.Intn(3) == 0
 
-		var results [4]ringResult
-		var newcomer sync.WaitGroup
-		var strike, join sync.Once
-		run := newRingRun(t, program)
-		run.Configure = func(peer int, c *elastic.Config) {
-			if peer == 3 {
-				c.Membership.JoinTimeout = 2 * time.Second
+			var results [4]ringResult
+			var newcomer sync.WaitGroup
+			var strike, join sync.Once
+			run := newRingRun(t, program)
+			run.onBody = func(peer int, r *Ring, fault func()) {
+				if isDrain {
+					fault = r.group.Drain
+				}
+				if peer == 1 && r.group.Steps() >= faultStep {
+					strike.Do(func() { time.AfterFunc(delay, fault) })
+				}
+				if r.group.Steps() >= joinStep {
+					join.Do(func() { newcomer.Go(func() { results[3] = run.peer(3, 1) }) })
+				}
+				time.Sleep(20 * time.Millisecond)
 			}
-		}
-		run.onBody = func(peer int, r *Ring, fault func()) {
-			if isDrain {
-				fault = r.group.Drain
-			}
-			if peer == 1 && r.group.Steps() >= faultStep {
-				strike.Do(func() { time.AfterFunc(delay, fault) })
-			}
-			if r.group.Steps() >= joinStep {
-				join.Do(func() { newcomer.Go(func() { results[3] = run.peer(3, 1) }) })
-			}
-			time.Sleep(2 * time.Millisecond)
-		}
-		copy(results[:], run.all(3))
-		newcomer.Wait()
+			copy(results[:], run.all(3))
+			newcomer.Wait()
 
-		want := plainWeights(programs[seed%4], 3*programRows)
-		run.expect(want, results[0], results[2])
-		if results[3].steps > 0 { // or it came too late
-			run.expect(want, results[3])
-		}
+			want := plainWeights(programs[seed%4], 3*programRows)
+			run.expect(want, results[0], results[2])
+			if results[3].steps > 0 { // or it came too late
+				run.expect(want, results[3])
+			}
+		})
 	})
 }
 
@@ -529,45 +539,49 @@ func TestRingRandomInputs(t *testing.T) {
 
 func TestRingRefusesAnotherProgramsCheckpoint(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	trains := func(epochs int, scale float64) ringProgram {
-		return func(p *process) G.Nodes {
-			m := p.mlp(G.BindDualValues)
-			m.xs.Float64s()[0] *= scale
-			s := p.solver(adam())
-			for range epochs {
-				m.epoch(s, m.weights...)
+	peertest.Simulate(t, func(t *testing.T) {
+		trains := func(epochs int, scale float64) ringProgram {
+			return func(p *process) G.Nodes {
+				m := p.mlp(G.BindDualValues)
+				m.xs.Float64s()[0] *= scale
+				s := p.solver(adam())
+				for range epochs {
+					m.epoch(s, m.weights...)
+				}
+				return m.weights
 			}
-			return m.weights
 		}
-	}
 
-	for want, second := range map[string]*ringRun{
-		"at least as many epochs":    newRingRun(t, trains(1, 1)),
-		`the input "x" (4, 5)`:       newRingRun(t, trains(3, 2)),
-		"PerStep is 2 here, but 3":   newRingRun(t, trains(3, 1), perStep(2)),
-		"it was saved for another m": newRingRun(t, convnetWithVM),
-	} {
-		err := stopAndResume(t, newRingRun(t, trains(3, 1)), second, 6)[0].err
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error %v, want it to say %q", err, want)
+		for want, second := range map[string]*ringRun{
+			"at least as many epochs":    newRingRun(t, trains(1, 1)),
+			`the input "x" (4, 5)`:       newRingRun(t, trains(3, 2)),
+			"PerStep is 2 here, but 3":   newRingRun(t, trains(3, 1), perStep(2)),
+			"it was saved for another m": newRingRun(t, convnetWithVM),
+		} {
+			err := stopAndResume(t, newRingRun(t, trains(3, 1)), second, 6)[0].err
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("error %v, want it to say %q", err, want)
+			}
 		}
-	}
+	})
 }
 
 func TestRingPeerThatEndsEarlyFails(t *testing.T) {
-	results := newRingRun(t, func(p *process) G.Nodes {
-		m := p.mlp(G.BindDualValues)
-		s := p.solver(adam())
-		m.epoch(s, m.weights...)
-		if p.ring.config.Membership.Found {
+	peertest.Simulate(t, func(t *testing.T) {
+		results := newRingRun(t, func(p *process) G.Nodes {
+			m := p.mlp(G.BindDualValues)
+			s := p.solver(adam())
 			m.epoch(s, m.weights...)
-		}
-		return nil
-	}).all(2)
+			if p.ring.config.Membership.Found {
+				m.epoch(s, m.weights...)
+			}
+			return nil
+		}).all(2)
 
-	if results[0].err != nil || results[0].steps != 12 || !strings.Contains(fmt.Sprint(results[1].err), "not the final ones") {
-		t.Errorf("results %+v", results)
-	}
+		if results[0].err != nil || results[0].steps != 12 || !strings.Contains(fmt.Sprint(results[1].err), "not the final ones") {
+			t.Errorf("results %+v", results)
+		}
+	})
 }
 
 func FuzzRingState(f *testing.F) {

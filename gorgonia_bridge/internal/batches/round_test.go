@@ -119,31 +119,32 @@ func TestRingRoundsAreDiLoCo(t *testing.T) {
 // On one peer, averaged rounds change nothing. Three peers end with one model, although one of them is replaced.
 func TestRingRoundsWithEveryProgram(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	test := func(t *testing.T, program ringProgram) {
+	test := func(t *testing.T, world world, program ringProgram) {
 		run := newLocalRun(t, program, 3, "average", perStep(3))
 		run.expect(aloneWeights(t, program, perStep(3)), run.all(1)...)
 
-		run = newLocalRun(t, program, 2, "auto").also(func(c *elastic.Config) {
-			c.MinSize = 3
-			c.MinWait = time.Minute
+		world(t, func(t *testing.T) {
+			run := newLocalRun(t, program, 2, "auto").also(func(c *elastic.Config) {
+				c.MinSize = 3
+				c.MinWait = time.Minute
+			})
+			run.tolerance = 0
+			run.onBody = crashIn(5)
+			results := make([]ringResult, 3)
+			peertest.Together(3, func(i int) {
+				results[i] = run.peer(i, 3)
+				if i == 1 {
+					results[i] = run.peer(3, 1)
+				}
+			})
+			run.expect(results[0].weights, results...)
 		})
-		run.tolerance = 0
-		run.onBody = crashIn(5)
-		results := make([]ringResult, 3)
-		peertest.Together(3, func(i int) {
-			results[i] = run.peer(i, 3)
-			if i == 1 {
-				results[i] = run.peer(3, 1)
-			}
-		})
-		run.expect(results[0].weights, results...)
 	}
-
-	t.Run("batch norm", func(t *testing.T) { test(t, noisyWithBatchNorm) })
+	t.Run("batch norm", func(t *testing.T) { test(t, realTime, noisyWithBatchNorm) })
 	for name, program := range ringPrograms {
 		if name != "adversarial" && name != "two solvers" {
-			t.Run(name+" with Epochs", func(t *testing.T) { test(t, withEpochs(program)) })
-			t.Run(name, func(t *testing.T) { test(t, program) })
+			t.Run(name+" with Epochs", func(t *testing.T) { test(t, peertest.Simulate, withEpochs(program)) })
+			t.Run(name, func(t *testing.T) { test(t, peertest.Simulate, program) })
 		}
 	}
 }
@@ -152,37 +153,35 @@ func TestRingRoundsUseEachBatchOnce(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	want := plainWeights(linear, linearRows)
 	seeds.Each(t, 8, func(t *testing.T, seed uint64) {
-		random := rand.New(rand.NewSource(int64(seed)))
-		faultRound, joinRound := uint64(random.Intn(6)), uint64(random.Intn(4))
-		delay := time.Duration(random.Intn(10_000)) * time.Microsecond
+		peertest.Simulate(t, func(t *testing.T) {
+			random := rand.New(rand.NewSource(int64(seed)))
+			faultRound, joinRound := uint64(random.Intn(6)), uint64(random.Intn(4))
+			delay := time.Duration(random.Intn(100_000)) * time.Microsecond
 
-		var results [4]ringResult
-		var newcomer sync.WaitGroup
-		var strike, join sync.Once
-		run := newLocalRun(t, linear, 2+random.Intn(6), "average").also(func(c *elastic.Config) {
-			if c.Size == 1 {
-				c.Membership.JoinTimeout = 2 * time.Second
+			var results [4]ringResult
+			var newcomer sync.WaitGroup
+			var strike, join sync.Once
+			run := newLocalRun(t, linear, 2+random.Intn(6), "average")
+			run.onBody = func(peer int, r *Ring, fault func()) {
+				if seed%2 == 0 {
+					fault = r.group.Drain
+				}
+				if peer == 1 && r.group.Steps() >= faultRound {
+					strike.Do(func() { time.AfterFunc(delay, fault) })
+				}
+				if r.group.Steps() >= joinRound {
+					join.Do(func() { newcomer.Go(func() { results[3] = run.peer(3, 1) }) })
+				}
+				time.Sleep(time.Duration(1+peer) * 10 * time.Millisecond) // so that the peers learn of a change in different steps
+			}
+			copy(results[:], run.all(3))
+			newcomer.Wait()
+
+			run.expect(want, results[0], results[2])
+			if results[3].steps > 0 { // or it came too late
+				run.expect(want, results[3])
 			}
 		})
-		run.onBody = func(peer int, r *Ring, fault func()) {
-			if seed%2 == 0 {
-				fault = r.group.Drain
-			}
-			if peer == 1 && r.group.Steps() >= faultRound {
-				strike.Do(func() { time.AfterFunc(delay, fault) })
-			}
-			if r.group.Steps() >= joinRound {
-				join.Do(func() { newcomer.Go(func() { results[3] = run.peer(3, 1) }) })
-			}
-			time.Sleep(time.Duration(1+peer) * time.Millisecond) // so that the peers learn of a change in different steps
-		}
-		copy(results[:], run.all(3))
-		newcomer.Wait()
-
-		run.expect(want, results[0], results[2])
-		if results[3].steps > 0 { // or it came too late
-			run.expect(want, results[3])
-		}
 	})
 }
 
@@ -218,17 +217,19 @@ func TestRingRoundEndsEarlyAndResumes(t *testing.T) {
 
 // The peers of both runs share their solver's state after the first epoch and the last.
 func TestRingRoundsResumeWithBothMomenta(t *testing.T) {
-	dir := t.TempDir()
-	train := func(epochs int, dir string) (*ringRun, []ringResult) {
-		run := newLocalRun(t, forEpochs(epochs, adam), 4, "nesterov").also(func(c *elastic.Config) { c.Checkpoint.Dir = dir })
-		run.tolerance = 0
-		return run, run.all(2)
-	}
+	peertest.Simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		train := func(epochs int, dir string) (*ringRun, []ringResult) {
+			run := newLocalRun(t, forEpochs(epochs, adam), 4, "nesterov").also(func(c *elastic.Config) { c.Checkpoint.Dir = dir })
+			run.tolerance = 0
+			return run, run.all(2)
+		}
 
-	_, undisturbed := train(2, "")
-	train(1, dir)
-	run, resumed := train(2, dir)
-	run.expect(undisturbed[0].weights, resumed...)
+		_, undisturbed := train(2, "")
+		train(1, dir)
+		run, resumed := train(2, dir)
+		run.expect(undisturbed[0].weights, resumed...)
+	})
 }
 
 func TestRingRoundsShareTheSolverOnlyWhereNeeded(t *testing.T) {

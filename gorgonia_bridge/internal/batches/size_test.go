@@ -91,45 +91,51 @@ func TestBatchSizeWithoutTraining(t *testing.T) {
 }
 
 func TestBatchSizeWaitsForMinSize(t *testing.T) {
-	run := newRingRun(t, divided(12, twoSolvers))
-	run.Configure = func(_ int, c *elastic.Config) {
-		c.MinSize = 2
-		c.MinWait = time.Minute
-	}
-	results := make([]ringResult, 2)
-	peertest.Together(2, func(i int) { results[i] = run.peer(i, 1) })
-	run.expect(plainWeights(twoSolvers, 12), results...)
+	peertest.Simulate(t, func(t *testing.T) {
+		run := newRingRun(t, divided(12, twoSolvers))
+		run.Configure = func(_ int, c *elastic.Config) {
+			c.MinSize = 2
+			c.MinWait = time.Minute
+		}
+		results := make([]ringResult, 2)
+		peertest.Together(2, func(i int) { results[i] = run.peer(i, 1) })
+		run.expect(plainWeights(twoSolvers, 12), results...)
+	})
 }
 
 func TestBatchSizeResumesFromAnotherPeersCheckpoint(t *testing.T) {
-	program := divided(12, twoSolvers)
-	dir := stopIn(t, newRingRun(t, program), 6)
+	peertest.Simulate(t, func(t *testing.T) {
+		program := divided(12, twoSolvers)
+		dir := stopIn(t, newRingRun(t, program), 6)
 
-	run := newRingRun(t, program)
-	run.Configure = func(peer int, c *elastic.Config) {
-		if peer == 1 {
-			c.Checkpoint.Dir = dir
+		run := newRingRun(t, program)
+		run.Configure = func(peer int, c *elastic.Config) {
+			if peer == 1 {
+				c.Checkpoint.Dir = dir
+			}
 		}
-	}
-	run.onBody = func(_ int, r *Ring, _ func()) {
-		if steps := r.group.Steps(); steps < 6 {
-			t.Errorf("the resumed run repeats step %d", steps)
+		run.onBody = func(_ int, r *Ring, _ func()) {
+			if steps := r.group.Steps(); steps < 6 {
+				t.Errorf("the resumed run repeats step %d", steps)
+			}
 		}
-	}
-	run.expect(plainWeights(twoSolvers, 12), run.all(2)...)
-	run.expectWarning("")
+		run.expect(plainWeights(twoSolvers, 12), run.all(2)...)
+		run.expectWarning("")
+	})
 }
 
 func TestBatchSizeRefuses(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	for want, second := range map[string]ringProgram{
-		"BatchSize has 24 rows here, but 12": divided(24, twoSolvers),
-		"must be a multiple of 3":            divided(12, divided(8, twoSolvers)),
-		"in place of":                        divided(12, convnetWithVM),
-	} {
-		first := newRingRun(t, divided(12, twoSolvers))
-		expectRefusal(t, want, stopAndResume(t, first, newRingRun(t, second), 6)[0])
-	}
+	peertest.Simulate(t, func(t *testing.T) {
+		for want, second := range map[string]ringProgram{
+			"BatchSize has 24 rows here, but 12": divided(24, twoSolvers),
+			"must be a multiple of 3":            divided(12, divided(8, twoSolvers)),
+			"in place of":                        divided(12, convnetWithVM),
+		} {
+			first := newRingRun(t, divided(12, twoSolvers))
+			expectRefusal(t, want, stopAndResume(t, first, newRingRun(t, second), 6)[0])
+		}
+	})
 }
 
 func TestSolverWithBatchSize(t *testing.T) {
@@ -162,30 +168,30 @@ func TestRingFollowsShares(t *testing.T) {
 // The program trains until the shares have changed.
 func TestRingGivesAFasterPeerMore(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	run := newRingRun(t, divided(12, func(p *process) G.Nodes {
-		m := p.mlp(G.BindDualValues)
-		s := p.solver(adam())
-		isUneven := false
-		for range p.epochs(500) {
-			for b := range p.batches() {
-				if step := p.ring.call.step; step != nil {
-					isUneven = isUneven || len(step.batch.Parts[0]) > len(step.batch.Parts[1])
-					time.Sleep(time.Duration(5+15*p.ring.group.Rank()) * time.Millisecond)
+	peertest.Simulate(t, func(t *testing.T) {
+		run := newRingRun(t, divided(12, func(p *process) G.Nodes {
+			m := p.mlp(G.BindDualValues)
+			s := p.solver(adam())
+			isUneven := false
+			for range p.epochs(500) {
+				for b := range p.batches() {
+					if step := p.ring.call.step; step != nil {
+						isUneven = isUneven || len(step.batch.Parts[0]) > len(step.batch.Parts[1])
+						time.Sleep(time.Duration(5+15*p.ring.group.Rank()) * time.Millisecond)
+					}
+					m.pass(b)
+					stepOn(s, m.weights...)
 				}
-				m.pass(b)
-				stepOn(s, m.weights...)
+				if isUneven {
+					return m.weights
+				}
 			}
-			if isUneven {
-				return m.weights
-			}
-		}
-		t.Error("the slow peer has kept its share")
-		return m.weights
-	}), perStep(6))
-	run.Configure = func(_ int, c *elastic.Config) { c.Shares = "auto" }
-
-	results := run.all(2)
-	run.expect(results[0].weights, results...)
+			t.Error("the slow peer has kept its share")
+			return m.weights
+		}), perStep(6))
+		results := run.all(2)
+		run.expect(results[0].weights, results...)
+	})
 }
 
 func TestIdlePeerNamesTheRemedy(t *testing.T) {

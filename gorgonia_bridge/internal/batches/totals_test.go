@@ -9,6 +9,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -133,24 +134,26 @@ func TestTotalsRefuse(t *testing.T) {
 }
 
 func TestTotalThatTheCheckpointLacks(t *testing.T) {
-	counts := func(isDeclared bool) ringProgram {
-		return func(p *process) G.Nodes {
-			m := p.mlp(G.BindDualValues)
-			s := p.solver(adam())
-			count := 0
-			if isDeclared {
-				p.ring.Total("count", &count)
+	peertest.Simulate(t, func(t *testing.T) {
+		counts := func(isDeclared bool) ringProgram {
+			return func(p *process) G.Nodes {
+				m := p.mlp(G.BindDualValues)
+				s := p.solver(adam())
+				count := 0
+				if isDeclared {
+					p.ring.Total("count", &count)
+				}
+				for b := range p.batches() {
+					m.pass(b)
+					count++
+					stepOn(s, m.weights...)
+				}
+				return nil
 			}
-			for b := range p.batches() {
-				m.pass(b)
-				count++
-				stepOn(s, m.weights...)
-			}
-			return nil
 		}
-	}
 
-	second := newRingRun(t, counts(true))
-	second.expect(nil, stopAndResume(t, newRingRun(t, counts(false)), second, 1)...)
-	second.expectWarning(`the checkpoint has no total "count"`)
+		second := newRingRun(t, counts(true))
+		second.expect(nil, stopAndResume(t, newRingRun(t, counts(false)), second, 1)...)
+		second.expectWarning(`the checkpoint has no total "count"`)
+	})
 }

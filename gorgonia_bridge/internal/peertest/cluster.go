@@ -1,4 +1,4 @@
-// Package peertest starts the real peers of a test within its process.
+// Package peertest starts the peers of a test within its process, in real or in virtual time.
 package peertest
 
 import (
@@ -13,6 +13,7 @@ import (
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest/memnet"
 )
 
 // An Event is what a peer reports to its launcher.
@@ -35,7 +36,12 @@ func (r reports) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// A Cluster is a group of real peers in this process, over loopback.
+// Simulate runs a test in virtual time. The peers of its clusters have a network in memory, and the users' defaults.
+func Simulate(t *testing.T, test func(t *testing.T)) {
+	memnet.Run(t, func(t *testing.T, _ *memnet.Net) { test(t) })
+}
+
+// A Cluster is a group of peers in this process. Outside of [Simulate] they have real sockets and shared memory.
 type Cluster struct {
 	T   testing.TB
 	Ctx context.Context
@@ -50,6 +56,8 @@ type Cluster struct {
 	Logger    *zap.Logger
 	Configure func(i int, cfg *elastic.Config)
 
+	net *memnet.Net // nil in real time
+
 	// founded is closed when the first peer listens at addr.
 	founded chan struct{}
 	addr    string
@@ -59,7 +67,11 @@ type Cluster struct {
 func New(t testing.TB) *Cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
-	return &Cluster{T: t, Ctx: ctx, founded: make(chan struct{})}
+	c := &Cluster{T: t, Ctx: ctx, founded: make(chan struct{})}
+	if memnet.IsVirtualTime() {
+		c.net = &memnet.Net{Latency: 100 * time.Microsecond} // so that steps take time
+	}
+	return c
 }
 
 func (c *Cluster) report(e Event) {
@@ -87,8 +99,13 @@ func (c *Cluster) ConfigOf(i, size int) (elastic.Config, error) {
 		Membership: membership.Config{ID: fmt.Sprintf("p%d", i), Run: c.T.Name(), Secret: []byte("a secret of the test")},
 		Size:       size, VerifyEvery: c.Verify, Codec: c.Codec, Logger: c.Logger,
 		Between: elastic.Between{Sparse: c.Sparse},
-		Dealing: elastic.Dealing{Shares: "even"}, // however busy the machine is
-		Silence: 20 * time.Second,                // nobody is lost because the machine is busy
+	}
+	if c.net != nil {
+		cfg.Membership.Sockets = c.net.Host("127.0.0.1", "")
+		cfg.Membership.Bind = "127.0.0.1:0"
+	} else { // a busy machine must not lose a peer, skip one, or change the parts
+		cfg.Silence = 20 * time.Second
+		cfg.Shares = "even"
 	}
 	if c.Configure != nil {
 		c.Configure(i, &cfg)
