@@ -122,9 +122,8 @@ stage_go() {
 	leave_out "the forms that tests have in later tiers (ringtest.InTier)"
 	at_once=3
 
-	# The long tests of the bridge use one core, and would otherwise run alone at the end. Those of elastic have dozens of
-	# peers in one process, which gets too small a share of the processors beside the processes that cmd/ringrun starts.
-	go_packages "./elastic ./gorgonia_bridge/... ./..."
+	# The long tests of the bridge use one core, and would otherwise run alone at the end.
+	go_packages "./gorgonia_bridge/... ./..."
 }
 
 stage_python() {
