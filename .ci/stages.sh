@@ -181,10 +181,12 @@ stage_race() {
 		at_once=1
 	fi
 	leave_out "the tests beyond the $tests tier"
-	TEST_TIER=$tests go_packages "$(go list ./... | grep -v /membership)" "${race[@]}" -skip TestChurn
+	virtual_peers='/(elastic|elastic/loop|gorgonia_bridge|batches|simulation)$'
+	TEST_TIER=$tests go_packages "$(go list ./... | grep -Ev "/membership|$virtual_peers")" "${race[@]}" -skip TestChurn
 
 	# On several processors the detector itself can crash when timers of virtual time fire at once: go.dev/issue/78156.
 	TEST_TIER=merge go_packages ./membership/... "${race[@]}" -cpu 1
+	TEST_TIER=$tests go_packages "$(go list ./... | grep -E "$virtual_peers")" "${race[@]}" -cpu 1
 }
 
 stage_readme() {
