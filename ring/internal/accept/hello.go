@@ -2,6 +2,7 @@ package accept
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -225,6 +226,7 @@ const paddingBytes = 10 << 10
 // a path that loses large packets.
 func AgreeOverNetwork(ctx context.Context, conn net.Conn, dialed bool) error {
 	padding := make([]byte, paddingBytes)
+	rand.Read(padding) // which never fails; a tunnel could compress zeros into a small packet
 	send := func() error {
 		_, err := conn.Write(padding)
 		return err
