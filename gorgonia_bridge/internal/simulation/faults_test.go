@@ -71,13 +71,9 @@ func (w *world) begin(o outage) (heal func()) {
 
 // hasMajority reports whether most members of the view are on hosts that all hear each other.
 func (w *world) hasMajority(o outage) bool {
-	if o.fault != memnet.DropAll {
-		return true
-	}
-
 	for subset := range 1 << len(w.slots) {
 		has := func(host int) bool { return subset&(1<<host) != 0 }
-		isCut := slices.ContainsFunc(o.ways, func(broken way) bool { return has(broken.from) && has(broken.to) })
+		isCut := o.fault == memnet.DropAll && slices.ContainsFunc(o.ways, func(broken way) bool { return has(broken.from) && has(broken.to) })
 		members := w.all(func(k *worker) bool { return k.isMember() && has(k.host) })
 		if !isCut && 2*len(members) > len(w.view()) {
 			return true

@@ -71,7 +71,9 @@ func trainOnShards(ctx context.Context, cfg elastic.Config, w *worker) (result [
 			if err != nil {
 				return err
 			}
-			w.compute(ctx, g.Steps(), len(shard.Samples))
+			if err := w.compute(ctx, g.Steps(), len(shard.Samples)); err != nil {
+				return err
+			}
 			for _, sample := range shard.Samples {
 				gradient[sample]++
 			}
@@ -148,7 +150,7 @@ func trainOnBatches(ctx context.Context, cfg elastic.Config, w *worker) ([]float
 	for range ring.Epochs(w.world.epochs) {
 		for b := range ring.Batches(samples/size, "the loop") {
 			if ring.Current() {
-				w.compute(ctx, ring.Group().Steps(), size)
+				ring.Fail(w.compute(ctx, ring.Group().Steps(), size))
 			}
 			ring.Fail(step(b))
 		}

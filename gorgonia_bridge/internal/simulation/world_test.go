@@ -201,8 +201,9 @@ func (k *worker) run(ctx context.Context, cfg elastic.Config) {
 	w.noteLocked("  %s exits; has the result: %v; error: %v", k.name, weights != nil, err)
 }
 
-// compute is a pass over some samples, after so many steps. The worker's goroutine calls it.
-func (k *worker) compute(ctx context.Context, steps uint64, samples int) {
+// compute is a pass over some samples, after so many steps. The worker's goroutine calls it. It fails if the worker
+// was killed, which must then make no further step.
+func (k *worker) compute(ctx context.Context, steps uint64, samples int) error {
 	w := k.world
 	w.mu.Lock()
 	if !k.isKilled && steps > w.steps {
@@ -217,6 +218,7 @@ func (k *worker) compute(ctx context.Context, steps uint64, samples int) {
 	case <-time.After(took):
 	case <-ctx.Done():
 	}
+	return ctx.Err()
 }
 
 // save stands for writing the result.
