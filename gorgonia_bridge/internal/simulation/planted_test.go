@@ -30,7 +30,7 @@ func TestPlantedFaults(t *testing.T) {
 		},
 		"a sum of a broken ring is applied": {
 			"elastic/commit.go", "Weights(w)); err != nil {", "Weights(w)); err != nil && gen.comm.Err() == nil {",
-			wrongSamples,
+			wrongSamples + "|has stood still",
 		},
 		"a peer that was left out keeps its old state": {
 			"elastic/plan.go", "p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum",
