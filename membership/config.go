@@ -85,8 +85,8 @@ type Config struct {
 	Meta []byte
 
 	// Near maps a peer's Meta to a location, such as its host; peers with the same location get
-	// adjacent ranks. It must be the same pure function on all peers. Default: newcomers get the
-	// last ranks.
+	// adjacent ranks, and a location that returns gets its former place. It must be the same pure
+	// function on all peers. Default: newcomers get the last ranks.
 	Near func(meta []byte) string
 
 	// Control serves HTTP requests from tools that know the secret but are not peers; see

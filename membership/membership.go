@@ -26,6 +26,7 @@
 //	internal/hello      how each connection to that port begins
 //	service.go          streams between members, for the layer above
 //	control.go          HTTP for launchers and tools, and the TLS of a run
+//	requests.go         what a launcher may tell a node: deaths, and a better address
 //	ticket.go           joining without knowing the secret
 //	guest.go            peers that have joined so, and how the owner shuts them out
 //	internal/trust      the keys of the owner, of guests and of each peer
