@@ -71,23 +71,25 @@ func deliver(t *testing.T, from, to ring.Link, body []byte) {
 // Further connections take the route of the first, and so need no other port.
 func TestFurtherConnections(t *testing.T) {
 	ringtest.CheckLeaks(t)
-	body := randomBody(rand.New(rand.NewPCG(1, 2)), 512<<10)
+	body := randomBody(rand.New(rand.NewPCG(1, 2)), 2<<20)
 	for name, open := range map[string]func(testing.TB, int, func(int, *Config)) []*Transport{
 		"dialed": group, "called back": hidden, "at the port of gossip": firewalled,
 	} {
 		t.Run(name, func(t *testing.T) {
 			ts := open(t, 2, several)
 			from, to := join(t, ts[0], ts[1])
+			first, _ := firstOfLink(to)
+			var records uint64
 			for ts[0].Connections()["p1"] < severalConnections {
+				before := first.in.keys.Count()
 				deliver(t, from, to, body)
+				records = first.in.keys.Count() - before
 			}
 
-			// Alone, the first connection would carry a record for the header and eight for the body.
-			first, _ := firstOfLink(to)
-			for records := uint64(9); records >= 9; {
-				before := first.in.keys.Count()
-				deliver(t, from, to, bytes.Repeat(body, 4))
-				records = first.in.keys.Count() - before
+			// Alone, the first connection would carry a record for the header and eight for the body. Only the frame that
+			// first uses a new connection is certain to be divided; later shares follow the measured speeds.
+			if records >= 9 {
+				t.Errorf("the first connection has carried %d records of a frame", records)
 			}
 
 			from.Close()
