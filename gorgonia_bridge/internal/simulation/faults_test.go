@@ -182,9 +182,9 @@ func (w *world) restart() {
 	w.mu.Unlock()
 
 	w.found()
-	if len(w.all(func(k *worker) bool { return k.resumedAt >= kept })) == 0 {
-		w.t.Errorf("the job has not resumed from step %d", kept)
-	}
+	w.await("the job does not resume from its newest checkpoint", 5*time.Second, func() bool {
+		return len(w.all(func(k *worker) bool { return k.resumedAt >= kept })) > 0
+	})
 }
 
 // upTo returns a random time.

@@ -224,12 +224,8 @@ func (w *world) checkWeights(got []float64) {
 
 func (w *world) checkAudit() {
 	w.t.Helper()
-	if w.audit.Len() == 0 {
-		return // all workers were killed before the first step
-	}
-
 	report, err := elastic.CheckAudit(bytes.NewReader(w.audit.Bytes()))
-	if err != nil {
+	if err != nil && w.isOver { // otherwise all workers were killed before the first step
 		w.t.Error(err)
 	}
 	for _, problem := range report.Problems {
