@@ -102,7 +102,7 @@ func (n *signalDrain) withhold(s os.Signal) bool {
 		return false
 	}
 
-	signal.Ignore(syscall.SIGPIPE) // the reader of this peer's output may have ended
+	surviveClosedOutput()
 	n.begin()
 	g.Drain() // the program may have replaced Config.Drain
 	return true

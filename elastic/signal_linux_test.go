@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -31,6 +32,39 @@ func TestSignalComesTwice(t *testing.T) {
 			t.Fatal(err)
 		}
 		<-n.drain
+	}
+}
+
+// A peer may be writing to a closed link at the moment when it begins to drain.
+func TestDrainBeginsWhileALinkIsBroken(t *testing.T) {
+	if os.Getenv("TEST_BROKEN_LINK") != "" {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Close()
+
+		var writes atomic.Int64
+		go func() {
+			for {
+				_, _ = w.Write([]byte{0})
+				writes.Add(1)
+			}
+		}()
+		for writes.Load() < 1000 {
+			runtime.Gosched()
+		}
+		surviveClosedOutput()
+		return
+	}
+
+	// The handler changes only once in a process, and a write hits that moment in about a third of them.
+	for range 20 {
+		peer := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^"+t.Name()+"$")
+		peer.Env = append(os.Environ(), "TEST_BROKEN_LINK=1")
+		if said, err := peer.CombinedOutput(); err != nil {
+			t.Fatalf("the peer has ended with %v:\n%s", err, said)
+		}
 	}
 }
 

@@ -109,7 +109,7 @@ func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 	s, from := <-heard, time.Now()
 	n.signalled.Store(true)
 	if n.peer.Load() != nil || n.began.Load() && s != os.Interrupt {
-		signal.Ignore(syscall.SIGPIPE) // the reader of this peer's output may have ended at once
+		surviveClosedOutput()
 		n.begin()
 		for again := false; !again; {
 			s = <-heard
@@ -123,6 +123,15 @@ func (n *signalDrain) watch(heard chan os.Signal, echo time.Duration) {
 	signal.Stop(heard)
 	raise(s)
 }
+
+// brokenPipes receives SIGPIPE, and is never read.
+var brokenPipes = make(chan os.Signal, 1)
+
+// surviveClosedOutput lets a draining peer print although the reader of its output has got the same signal, and has ended.
+//
+// It must not use signal.Ignore. While that changes the handler, the Go runtime dies of any SIGPIPE, even of one from a
+// socket, and the other peers are closing their links at this moment.
+func surviveClosedOutput() { signal.Notify(brokenPipes, syscall.SIGPIPE) }
 
 // raise sends a signal to this process, or exits where that cannot be done.
 func raise(s os.Signal) {
