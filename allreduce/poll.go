@@ -347,6 +347,9 @@ func (p *polled) Read(b []byte) (int, error) {
 			return n, err
 		case idle.Again():
 		case len(d.lanes) == 1 && p.sleep():
+			if len(b) >= spin.LongBytes {
+				idle.Slept()
+			}
 			idle.Reset()
 		default: // the receiving goroutine waits on the link, or there are several lanes
 			d.toSender()

@@ -254,7 +254,11 @@ func (r *frameReader) receive(p []byte) (int, error) {
 }
 
 // hasNextFrame reports whether some bytes of the next frame have been read ahead.
-func (r *frameReader) hasNextFrame() bool { return len(r.ahead) > r.wireBytes(r.rest-len(r.opened)) }
+func (r *frameReader) hasNextFrame() bool { return r.missing() < 0 }
+
+// missing returns how many bytes of the current frame have not been read from the source. It is negative if the reader
+// is beyond that frame.
+func (r *frameReader) missing() int { return r.wireBytes(r.rest-len(r.opened)) - len(r.ahead) }
 
 // wireBytes returns how many bytes of the connection carry a header, or a body from the start of a record on.
 func (r *frameReader) wireBytes(size int) int {

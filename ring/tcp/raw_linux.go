@@ -30,12 +30,15 @@ type rawLink struct {
 	out      frameWriter
 	vec      vector
 	writable *pollGate
+	isLong   bool // a long frame has begun, and isSlow is not up to date
+	isSlow   bool // see packetBytes
 
 	reading  sync.Mutex // likewise
 	in       frameReader
 	ahead    atomic.Bool // in may hold data that the socket no longer signals
 	readable *pollGate
 	short    int // short Data frames received
+	lowWater int // the socket's SO_RCVLOWAT, or 0 for its default; see batchWakeUps
 
 	local   bool       // the connection stays on this host
 	gauging sync.Mutex // held during Gauge and Backlog, so that release does not close the descriptor under it
@@ -44,6 +47,14 @@ type rawLink struct {
 // strideBytes is the most that one system call moves, so that a goroutine that drives
 // both directions returns to the other one in time.
 const strideBytes = 512 << 10
+
+// Linux passes up to 64 KB through its network stack as one packet. A traffic shaper whose burst is smaller, as the usual
+// 32 KB are, cuts such a packet into segments, and from there on the same bytes need twice the processor time. So a link
+// below slowRate, in bytes a second, sends packets of at most packetBytes, which MSG_EOR keeps apart.
+const (
+	slowRate    = 1.5e9 / 8
+	packetBytes = 28 << 10
+)
 
 // newRawLink makes a rawLink over a duplicate of a connection's socket. It returns nil
 // when that cannot be done.
@@ -85,7 +96,10 @@ func (l *rawLink) Send(h ring.Header, body []byte) error {
 }
 
 // Begin implements ring.Pollable.
-func (l *rawLink) Begin(h ring.Header, body []byte) { l.out.begin(h, body) }
+func (l *rawLink) Begin(h ring.Header, body []byte) {
+	l.out.begin(h, body)
+	l.isLong = len(body) > packetBytes && !l.local
+}
 
 // Push implements ring.Pollable.
 func (l *rawLink) Push(wait bool) (done bool, err error) {
@@ -121,9 +135,19 @@ func (l *rawLink) Push(wait bool) (done bool, err error) {
 // transmit sends as much as the socket takes, at most strideBytes, and reports whether the
 // frame is complete.
 func (l *rawLink) transmit() (done bool, err error) {
+	if l.isLong {
+		l.isLong = false
+		info, err := unix.GetsockoptTCPInfo(l.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		l.isSlow = err == nil && info.Delivery_rate < slowRate
+	}
+	most, flags := strideBytes, uintptr(sendFlags)
+	if l.isSlow {
+		most, flags = packetBytes, sendFlags|syscall.MSG_EOR
+	}
+
 	l.out.prepare()
 	sending()
-	n, no := l.vec.send(l.fd, &l.out.ready)
+	n, no := l.vec.send(l.fd, &l.out.ready, most, flags)
 	if no != 0 {
 		return false, no
 	}
@@ -152,6 +176,7 @@ func (l *rawLink) Poll() (h ring.Header, ok bool, err error) {
 
 	h, ok, err = l.in.next()
 	l.noteReadAhead(ok)
+	l.limitLowWater()
 	if ok && h.Kind == ring.Data && h.Length <= copyBytes {
 		l.delayAcks()
 	}
@@ -193,6 +218,7 @@ func (l *rawLink) TryRead(p []byte) (n int, err error) {
 
 	n, err = l.in.read(p[:min(len(p), strideBytes)])
 	l.noteReadAhead(n > 0)
+	l.limitLowWater()
 	return n, l.explain(err)
 }
 
@@ -230,7 +256,34 @@ func (l *rawLink) Await() error {
 	if l.ahead.Load() {
 		return nil
 	}
+	l.batchWakeUps()
 	return l.explain(l.readable.wait())
+}
+
+// wakeBytes is how much of a long frame arrives before its reader wakes up. It is well below the default receive buffer.
+const wakeBytes = 32 << 10
+
+// batchWakeUps lets the socket become readable only once wakeBytes of the current frame have arrived, or all its rest.
+// Otherwise every packet of a slow link would wake the reader, which takes most of a processor.
+func (l *rawLink) batchWakeUps() {
+	if l.local || !l.reading.TryLock() {
+		return
+	}
+	defer l.reading.Unlock()
+
+	if missing := l.in.missing(); l.lowWater == 0 && missing > readBytes && !l.closed.Load() {
+		l.lowWater = min(missing, wakeBytes)
+		_ = syscall.SetsockoptInt(l.fd, syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, l.lowWater) // a failure costs only speed
+	}
+}
+
+// limitLowWater undoes batchWakeUps once less than that is left of the frame, after which nothing need arrive.
+// It follows every read, since another goroutine may be in Await already.
+func (l *rawLink) limitLowWater() {
+	if l.lowWater > 0 && l.in.missing() < l.lowWater {
+		l.lowWater = 0
+		_ = syscall.SetsockoptInt(l.fd, syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, 1) // it fails only if the first call has
+	}
 }
 
 // Wake implements bundle.Conn.
@@ -332,21 +385,21 @@ type vector struct {
 
 const sendFlags = syscall.MSG_DONTWAIT | syscall.MSG_NOSIGNAL
 
-// send sends as much of two buffers as the socket takes, at most strideBytes, without blocking.
-func (v *vector) send(fd int, left *[2][]byte) (int, syscall.Errno) {
-	total := min(len(left[0])+len(left[1]), strideBytes)
-	if len(left[1]) == 0 {
-		return transfer(syscall.SYS_SENDTO, fd, left[0], sendFlags)
+// send sends as much of two buffers as the socket takes, but no more than most, without blocking.
+func (v *vector) send(fd int, left *[2][]byte, most int, flags uintptr) (int, syscall.Errno) {
+	total := min(len(left[0])+len(left[1]), most)
+	if len(left[0]) >= total {
+		return transfer(syscall.SYS_SENDTO, fd, left[0][:total], flags)
 	}
 	if len(left[0]) == 0 {
-		return transfer(syscall.SYS_SENDTO, fd, left[1][:total], sendFlags)
+		return transfer(syscall.SYS_SENDTO, fd, left[1][:total], flags)
 	}
 	v.parts[0] = syscall.Iovec{Base: &left[0][0]}
 	v.parts[0].SetLen(len(left[0]))
 	v.parts[1] = syscall.Iovec{Base: &left[1][0]}
 	v.parts[1].SetLen(total - len(left[0]))
 	v.msg = syscall.Msghdr{Iov: &v.parts[0], Iovlen: 2}
-	n, _, no := syscall.RawSyscall(syscall.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&v.msg)), sendFlags)
+	n, _, no := syscall.RawSyscall(syscall.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&v.msg)), flags)
 	v.parts[1].Base = nil
 	return int(n), no
 }

@@ -3,9 +3,13 @@
 package tcp
 
 import (
+	"bytes"
+	"crypto/rand"
 	"errors"
+	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -163,4 +167,91 @@ func firstOfLink(l ring.Link) (*rawLink, bool) {
 		return nil, false
 	}
 	return bundled.first.(*rawLink), true
+}
+
+// A reader sleeps through single packets of a long frame, but never waits for more than the frame has left.
+func TestWakeUpsAreBatched(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	for _, change := range []func(int, *Config){nil, always} { // in the clear, and encrypted
+		ts := group(t, 2, change)
+		a, b := connect(t, ts[0], ts[1], 1)
+		defer b.Close()
+		defer a.Close()
+		from, ok := firstOfLink(a)
+		if !ok {
+			t.Skip("no such links here")
+		}
+		to, _ := firstOfLink(b)
+		to.local = false
+
+		body := bytes.Repeat([]byte("gradient"), 5<<10)
+		from.out.begin(ring.Header{Kind: ring.Data, Length: uint32(len(body))}, body)
+		wire := slices.Concat(from.out.ready[:]...)
+		from.out.advance(len(wire))
+
+		var got []byte
+		deliver := func(n int) (lowWater int) {
+			if written, err := syscall.Write(from.fd, wire[:n]); written != n {
+				t.Fatalf("%d of %d bytes were written: %v", written, n, err)
+			}
+			wire = wire[n:]
+			if to.in.rest == 0 {
+				if _, err := to.Next(); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			for buffer := make([]byte, len(body)); to.in.missing() > len(wire) || (len(wire) == 0 && to.in.rest > 0); {
+				n, err := to.TryRead(buffer)
+				if err != nil {
+					t.Fatal(err)
+				}
+				got = append(got, buffer[:n]...)
+			}
+			to.batchWakeUps()
+			lowWater, _ = syscall.GetsockoptInt(to.fd, syscall.SOL_SOCKET, syscall.SO_RCVLOWAT)
+			return lowWater
+		}
+
+		if lowWater := deliver(2000); lowWater != wakeBytes {
+			t.Errorf("at the start of a frame the reader waits for %d bytes, want %d", lowWater, wakeBytes)
+		}
+		if lowWater := deliver(20000); lowWater != len(wire) {
+			t.Errorf("the reader waits for %d bytes, but %d are left", lowWater, len(wire))
+		}
+		if lowWater := deliver(len(wire)); lowWater != 1 || !bytes.Equal(got, body) {
+			t.Errorf("after the frame the reader waits for %d bytes, and has %d of %d", lowWater, len(got), len(body))
+		}
+	}
+}
+
+// Frames that a slow link sends in small packets arrive whole.
+func TestSmallPackets(t *testing.T) {
+	ringtest.CheckLeaks(t)
+	for _, change := range []func(int, *Config){nil, always} {
+		ts := group(t, 2, change)
+		a, b := connect(t, ts[0], ts[1], 1)
+		defer b.Close()
+		defer a.Close()
+		from, ok := firstOfLink(a)
+		if !ok {
+			t.Skip("no such links here")
+		}
+		to, _ := firstOfLink(b)
+		from.isSlow, to.local = true, false
+
+		for _, size := range []int{1, packetBytes - ring.HeaderBytes, packetBytes, packetBytes + 1, 3*recordBytes + 5} {
+			body := make([]byte, size)
+			rand.Read(body)
+			sent := make(chan error, 1)
+			go func() { sent <- from.Send(ring.Header{Kind: ring.Data, Length: uint32(size)}, body) }()
+
+			got := make([]byte, size)
+			_, nextErr := to.Next()
+			_, readErr := io.ReadFull(to, got)
+			if err := errors.Join(nextErr, readErr, <-sent); err != nil || !bytes.Equal(got, body) {
+				t.Fatalf("a frame of %d bytes has not arrived as it was sent: %v", size, err)
+			}
+		}
+	}
 }

@@ -56,12 +56,20 @@ func (s *Spin) Arrived(n int) {
 	s.Reset()
 }
 
+// Slept notes a sleep in the middle of a long body. If the wait has spun in vain before it, the link is slow. Arrived
+// cannot see that on an encrypted link, which delivers only whole records.
+func (s *Spin) Slept() {
+	if s.polls > 2 {
+		s.slow = slowWaits
+	}
+}
+
 // Again returns true if the caller should poll again, and false if it should sleep.
 func (s *Spin) Again() bool {
 	s.polls++
 	if s.polls == 1 {
 		s.since = time.Now()
-		if s.crowd == 0 {
+		if s.crowd == 0 || s.slow > 0 {
 			return true
 		}
 		s.crowd--
