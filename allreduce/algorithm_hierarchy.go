@@ -68,9 +68,9 @@ const (
 	meshHosts    = 8       // up to so many hosts have links to all others
 	latencyBytes = 1 << 20 // the largest vector that is latencyBound while nothing is measured
 
-	// packNanos is the time per byte of TwoLevel above which Config.Pack pays: compression saves
-	// a sixth of the bytes of gradients, and costs 2 to 5 ns per byte.
-	packNanos = 40
+	// packNanos is the time for a byte on the link, at 125 Mbit/s, above which Config.Pack pays. Compression saves a sixth
+	// of the bytes of gradients. But it takes up to 10 ns for each from a processor that the backward pass needs.
+	packNanos = 64
 )
 
 // A piece is a slice of a vector that passes through the stages.
@@ -135,7 +135,10 @@ func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 	if wanted != nil || pack == nil || k == nil || bytes < levelsBytes {
 		return wanted
 	}
-	if k[TwoLevel-Ring].slope(len(probes)-1) < packNanos {
+
+	hosts := float64(len(l.places))
+	sentPerByte := max(1, 2*(hosts-1)/hosts)
+	if float64(k[TwoLevel-Ring].slope(len(probes)-1)) < packNanos*sentPerByte {
 		return nil
 	}
 	return pack
