@@ -13,9 +13,9 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
+	"charm.land/lipgloss/v2"
 	"github.com/urfave/cli/v3"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -41,7 +41,7 @@ func StatusCommand() *cli.Command {
 			if c.Bool("json") {
 				return printJSON(os.Stdout, answers)
 			}
-			return printStatus(os.Stdout, answers)
+			return printStatus(os.Stdout, answers, screenWidth())
 		}),
 	}
 }
@@ -68,19 +68,19 @@ func printJSON(w io.Writer, answers []runs.Answer) error {
 	return nil
 }
 
-func printStatus(w io.Writer, answers []runs.Answer) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, strings.Join(statusHeads, "\t"))
-	for _, row := range rowsOf(answers) {
-		fmt.Fprintln(t, strings.Join(row, "\t"))
-	}
-	if err := t.Flush(); err != nil {
-		return err
-	}
+// printStatus prints the table and the remarks for a screen of that width; 0 means no limit.
+func printStatus(w io.Writer, answers []runs.Answer, width int) error {
+	var text strings.Builder
+	text.WriteString(statusTable(rowsOf(answers), width))
 	for _, r := range slices.Concat(remarks(answers), latestLoss(answers)) {
-		fmt.Fprintln(w, r)
+		if width > 0 && lipgloss.Width(r) > width {
+			r = strings.ReplaceAll(lipgloss.Wrap(r, width-2, ""), "\n", "\n  ")
+		}
+		text.WriteString(r + "\n")
 	}
-	return nil
+
+	_, err := io.WriteString(w, text.String())
+	return err
 }
 
 // latestLoss returns a line with the loss of the first peer that reports one. A loop over Ring.Batches chooses the names of

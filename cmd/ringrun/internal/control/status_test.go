@@ -65,7 +65,7 @@ func TestStatusTable(t *testing.T) {
 	all := []runs.Answer{answer("p0", 2, 7, early), answer("p1", 2, 9, late), answer("p2", 2, 8, early)}
 	all = append(all, runs.Answer{Peer: elastic.StatusPeer{ID: "p3", Addr: "10.0.0.2:1"}, Err: errors.New("peer at 10.0.0.2:1: somebody refuses: dial tcp 127.0.0.1:38455\nthrough 10.0.0.1:1: no member\thas a line to it")})
 	var text strings.Builder
-	if err := printStatus(&text, all); err != nil {
+	if err := printStatus(&text, all, 0); err != nil {
 		t.Fatal(err)
 	}
 	lines := strings.Split(text.String(), "\n")
@@ -134,5 +134,33 @@ func TestLatestLoss(t *testing.T) {
 		if got := strings.Join(latestLoss([]runs.Answer{silent, reporting}), "\n"); got != tt.want {
 			t.Errorf("%+v: got %q", tt, got)
 		}
+	}
+}
+
+// On a narrow screen the table is divided and remarks are wrapped, and nothing is left out.
+func TestStatusFitsTheScreen(t *testing.T) {
+	var all []runs.Answer
+	for _, id := range []string{"p0-c563", "p1-8c08@0123abcd"} {
+		status := elastic.Status{ID: id, Host: "node-17.cluster.example.org", Epoch: 12, Steps: 123456, Phase: elastic.Computing, InPhase: 0.104}
+		status.Gain = 1.5
+		all = append(all, runs.Answer{Peer: elastic.StatusPeer{ID: id, Addr: "[2001:db8::17]:45763"}, Status: status})
+	}
+
+	var wide, narrow strings.Builder
+	if err := errors.Join(printStatus(&wide, all, 0), printStatus(&narrow, all, 80)); err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(narrow.String()) {
+		if len(line) > 80+len("\n") {
+			t.Errorf("this line is too long: %s", line)
+		}
+	}
+	for _, word := range strings.Fields(wide.String()) {
+		if !strings.Contains(narrow.String(), word) {
+			t.Errorf("%q is missing in\n%s", word, &narrow)
+		}
+	}
+	if rows := strings.Count(wide.String(), "p0-c563"); rows != 1 {
+		t.Errorf("without a width a peer has %d rows, want 1:\n%s", rows, &wide)
 	}
 }
