@@ -16,8 +16,11 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"math"
+	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -129,7 +132,7 @@ func BusFactor(size int) float64 {
 type measured struct {
 	times          [][]time.Duration // this peer's operation times, by round
 	cpu, wall      float64           // seconds: CPU time of all peers; elapsed time on rank 0
-	foreign, steal float64           // processor seconds that other processes used, and that the hypervisor took
+	foreign, steal float64           // processor seconds that other processes used, and that the hypervisor took, on the worst machine
 }
 
 func (m *measured) add(r measured) {
@@ -153,19 +156,30 @@ func round(ctx context.Context, c Comm, f func() ([]time.Duration, error)) (meas
 		return measured{}, err
 	}
 	wall := time.Since(start).Seconds()
-	table, err := exchange(ctx, c, machine.ProcessSeconds()-cpu)
+	table, err := exchange(ctx, c, machine.ProcessSeconds()-cpu, kernelID())
 	if err != nil {
 		return measured{}, err
 	}
 	m := measured{times: [][]time.Duration{times}, cpu: column(table, 0), wall: wall}
+
 	busyNow, stealNow := machine.Seconds()
-	table, err = exchange(ctx, c, m.wall, max(0, busyNow-busy-m.cpu), stealNow-steal)
+	here := slices.DeleteFunc(table, func(row []float64) bool { return row[1] != kernelID() })
+	table, err = exchange(ctx, c, m.wall, busyNow-busy-column(here, 0), stealNow-steal)
 	if err != nil {
 		return measured{}, err
 	}
-	m.wall, m.foreign, m.steal = table[0][0], table[0][1], table[0][2]
+	m.wall = table[0][0]
+	for _, row := range table {
+		m.foreign, m.steal = max(m.foreign, row[1]), max(m.steal, row[2])
+	}
 	return m, nil
 }
+
+// kernelID returns a number that is the same for the peers that share a machine's processors.
+var kernelID = sync.OnceValue(func() float64 {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // other systems do not report their busy time either
+	return float64(crc32.ChecksumIEEE(id))
+})
 
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)

@@ -74,7 +74,7 @@ func (m *member) reportTotals(gen *generation) {
 		callBatches = m.sampler.State.Samples.Count
 	}
 
-	spent := m.monitor.Read().Spent
+	reading, traffic := m.monitor.Read(), gen.comm.Stats()
 	host, _ := os.Hostname() // it only serves to count the hosts
 	m.emit(event.Event{Kind: event.Measured, Totals: &event.Totals{
 		ID:        gen.view.Peers[gen.rank].ID,
@@ -87,12 +87,14 @@ func (m *member) reportTotals(gen *generation) {
 		Unit:      w.unit(),
 		Batch:     w.largestBatch,
 		Elapsed:   w.reportedAt.Sub(processBegan).Seconds(),
-		Computing: spent[stats.Computing].Seconds(),
-		Reducing:  spent[stats.Reducing].Seconds(),
-		Applying:  spent[stats.Applying].Seconds(),
-		Sent:      gen.comm.Stats().Sent,
+		Computing: reading.Spent[stats.Computing].Seconds(),
+		Reducing:  reading.Spent[stats.Reducing].Seconds(),
+		Applying:  reading.Spent[stats.Applying].Seconds(),
+		Sent:      traffic.Sent,
 		Link:      (*event.Link)(m.statusLink(gen)),
 
+		Overlapping: reading.Overlapping.Seconds(),
+		SentWithin:  traffic.SentWithin,
 		CallBatches: callBatches,
 		Why:         m.monitor.Why(),
 	}})

@@ -2,6 +2,7 @@ package lab
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,7 +17,7 @@ import (
 // Cut and Move do not work with the hosts of a pair.
 func (n *Net) Pair(l slow.Line) ([]*Host, error) { return n.Hosts(2, l) }
 
-// Hosts is Pair for any number of hosts. Among more than two, this process forwards all packets.
+// Hosts is Pair for any number of hosts. Each has a line of its own to a switch.
 func (n *Net) Hosts(count int, l slow.Line) ([]*Host, error) {
 	var hosts []*Host
 	for range count {
@@ -27,8 +28,8 @@ func (n *Net) Hosts(count int, l slow.Line) ([]*Host, error) {
 		hosts = append(hosts, h)
 	}
 
-	if count == 2 && l.Rate > 0 && l.RTT == 0 && l.Loss == 0 {
-		if err := cable(hosts[0], hosts[1], l.Rate); err != nil {
+	if count > 1 && l.Rate > 0 && l.RTT == 0 && l.Loss == 0 {
+		if err := n.wire(hosts, l.Rate); err != nil {
 			return nil, err
 		}
 	}
@@ -47,26 +48,64 @@ func (n *Net) Hosts(count int, l slow.Line) ([]*Host, error) {
 	return hosts, nil
 }
 
-// cable replaces the TUN devices of two hosts by the ends of a veth device, each of which sends so many bytes a second.
-func cable(a, b *Host, rate float64) error {
-	if err := b.configure("ip link delete eth0"); err != nil {
+// wire replaces the TUN devices of the hosts by cables. Two hosts are connected directly, and more through a switch.
+func (n *Net) wire(hosts []*Host, rate float64) error {
+	for _, h := range hosts {
+		if err := h.configure("ip link delete eth0"); err != nil {
+			return err
+		}
+	}
+
+	var err error
+	if len(hosts) == 2 {
+		err = cable(hosts[0], "eth0", hosts[1], rate)
+	} else {
+		err = n.plugIntoSwitch(hosts, rate)
+	}
+	if err != nil {
 		return err
 	}
-	if err := a.configure("ip link delete eth0; ip link add eth0 type veth peer name eth0 netns %s", b.spacePath()); err != nil {
+
+	for _, h := range hosts {
+		if err := h.configure("ip address add %v dev eth0", subnet(h.Addr)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// plugIntoSwitch makes a further host that is a switch, with a cable to each of the others.
+func (n *Net) plugIntoSwitch(hosts []*Host, rate float64) error {
+	hub, err := n.Internet.Site(Gate{}, slow.Line{}).Host()
+	if err != nil {
+		return err
+	}
+	if err := hub.configure("ip link delete eth0; ip link add switch type bridge; ip link set switch addrgenmode none up"); err != nil {
+		return err
+	}
+
+	for i, h := range hosts {
+		port := fmt.Sprint("port", i)
+		if err := cable(hub, port, h, rate); err != nil {
+			return err
+		}
+		if err := hub.configure("ip link set %s master switch", port); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cable connects a new device of host a with a new eth0 of host b. Each end sends so many bytes a second.
+func cable(a *Host, device string, b *Host, rate float64) error {
+	if err := a.configure("ip link add %s type veth peer name eth0 netns %s", device, b.spacePath()); err != nil {
 		return err
 	}
 
 	// The bucket must hold the largest packets of TCP, and make up for a timer that is a millisecond late.
 	burst := max(128<<10, rate/1000)
-	for _, h := range []*Host{a, b} {
-		if err := h.configure("ip address add %v dev eth0; ip link set eth0 addrgenmode none; ip link set eth0 up", subnet(h.Addr)); err != nil {
-			return err
-		}
-		if err := h.configure("tc qdisc add dev eth0 root tbf rate %.0fbit burst %.0f latency %v", 8*rate, burst, maxBacklog); err != nil {
-			return err
-		}
-	}
-	return nil
+	const script = "ip link set %[1]s addrgenmode none; ip link set %[1]s up; tc qdisc add dev %[1]s root tbf rate %.0[2]fbit burst %.0[3]f latency %[4]v"
+	return errors.Join(a.configure(script, device, 8*rate, burst, maxBacklog), b.configure(script, "eth0", 8*rate, burst, maxBacklog))
 }
 
 // configure runs shell commands in the network of the host.

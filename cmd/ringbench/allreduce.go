@@ -4,15 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // The commands that time collectives and their building blocks: one command per collective (a sweep over
@@ -28,16 +31,29 @@ func (p *program) sweepCommands() (all []*cli.Command) {
 
 func (p *program) sweepCommand(name string) *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: name}}
+	flags := slices.Concat(s.settings().With(settings.Setting{Flag: "n", Help: "number of peers; on hosts, the default is one for each slot"}), settings.Table{
+		{At: new(string), Flag: "H", Topic: "Links", Help: "run on these `HOSTS` through ringrun: name:slots,… (default: the nodes of the Slurm job, else this machine)"},
+		s.algorithmFlag(), s.plotFlag(),
+	})
+	if name != "allreduce" {
+		flags = unlisted(flags, "algorithm")
+	}
+
 	return &cli.Command{
 		Name:  name,
-		Usage: "time " + name + " over a list of sizes",
+		Usage: "time this collective over a list of sizes, here or on other hosts",
 		Description: "Each size is checked against known results before it is timed; a wrong result makes\n" +
 			"the exit status 1. The columns follow nccl-tests. In addition, range is the spread\n" +
 			"over the rounds, and cpu is the CPU time of all peers per GB of vector. A size\n" +
 			"refers to the whole vector: a peer's output of allreduce, allgather and broadcast,\n" +
-			"or its input to reducescatter and alltoall.",
-		Flags:  cmdline.Flags(append(s.settings(), s.algorithmFlag(), s.plotFlag())),
-		Action: func(ctx context.Context, _ *cli.Command) error { return p.sweep(ctx, s) },
+			"or its input to reducescatter and alltoall.\n\n" +
+			"On hosts, the peers have the network, the encryption and the lanes of a run. Each\n" +
+			"row then compares busbw with the slowest link, as ringrun doctor measures it.\n" +
+			"  ringbench allreduce -H a,b,c -sizes 16M\n" +
+			"  ringbench allreduce -- -hostfile hosts -tls never",
+		ArgsUsage: "[-- options of ringrun]",
+		Flags:     cmdline.Flags(flags),
+		Action:    func(ctx context.Context, c *cli.Command) error { return p.sweep(ctx, c, s) },
 	}
 }
 
@@ -66,24 +82,26 @@ func (s *sweep) settings() settings.Table {
 		{At: &s.MinTime, Flag: "min-time", Default: "500ms", Min: "1us", Help: "duration of each round of measurement"},
 		{At: &s.memory, Flag: "memory", Default: "heap", Words: []string{"heap", "arena"},
 			Help: "where vectors are allocated: `WORDS`; the second is the shared memory of Group.Alloc"},
-		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which other programs used more than `X` CPUs"},
+		{At: &s.MaxForeign, Flag: "max-foreign", Default: "0.08", Min: "0.000001", Help: "repeat a round in which other programs used more than `X` CPUs of a machine; on hosts, only if this is given"},
 	}, s.measureFlags()...)
 }
 
-func (p *program) sweep(ctx context.Context, s *sweep) error {
+func (p *program) sweep(ctx context.Context, c *cli.Command, s *sweep) error {
 	if err := s.check(); err != nil {
 		return err
 	}
-	if !s.json {
-		fmt.Fprintf(p.stdout, "# %d peers on this machine, %s, %s, vectors in the %s; %d rounds of %v\n",
-			s.n, s.Transport, s.Codec, s.memory, s.Rounds, s.MinTime)
-		bench.SizeHeader(p.stdout)
+	onHosts, err := s.needsLauncher(c, p.stderr)
+	if err != nil {
+		return err
 	}
+
 	var results []bench.SizeResult
-	err := p.launch(ctx, s.n, s.common, bench.Job{Sweep: &s.Sweep}, func(r bench.Result) {
-		results = append(results, *r.Size)
-		p.row(s.json, r.Size, r.Size.WriteRow)
-	})
+	if onHosts {
+		results, err = p.sweepOnHosts(ctx, c, s)
+	} else {
+		results, err = p.sweepHere(ctx, s)
+	}
+
 	if err == nil && s.plot != "" {
 		err = bench.PlotSizes(s.plot, results)
 	}
@@ -91,6 +109,30 @@ func (p *program) sweep(ctx context.Context, s *sweep) error {
 		err = errWrong
 	}
 	return err
+}
+
+// sweepHere runs a sweep on this machine, prints its results, and returns them.
+func (p *program) sweepHere(ctx context.Context, s *sweep) (results []bench.SizeResult, err error) {
+	if err := checkMemory(s.n, s.Sizes); err != nil {
+		return nil, err
+	}
+	if !s.json {
+		s.writeHeader(p.stdout, "this machine", nil)
+	}
+
+	err = p.launch(ctx, s.n, s.common, bench.Job{Sweep: &s.Sweep}, func(r bench.Result) {
+		results = append(results, *r.Size)
+		p.row(s.json, r.Size, r.Size.WriteRow)
+	})
+	return results, err
+}
+
+func (s *sweep) writeHeader(w io.Writer, where string, links cluster.Links) {
+	fmt.Fprintf(w, "# %d peers on %s, %s, %s, vectors in the %s; %d rounds of %v\n", s.n, where, s.Transport, s.Codec, s.memory, s.Rounds, s.MinTime)
+	if len(links) > 0 {
+		fmt.Fprintf(w, "# the slowest link %s\n", links.Describe())
+	}
+	bench.SizeHeader(w)
 }
 
 // check copies the common flags into the Sweep, and validates the combination of flags.
@@ -105,10 +147,7 @@ func (s *sweep) check() error {
 	if err := checkSizes(s.Sizes, s.Type); err != nil {
 		return err
 	}
-	if err := s.checkCodec(); err != nil {
-		return err
-	}
-	return checkMemory(s.n, s.Sizes)
+	return s.checkCodec()
 }
 
 func (p *program) selectCommand() *cli.Command {
@@ -123,7 +162,7 @@ func (p *program) selectCommand() *cli.Command {
 			f.peersFlag("4", "number of peers"),
 			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "vector sizes in bytes"},
 			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "how long each algorithm runs in a round"},
-		}, f.measureFlags()...)),
+		}, unlisted(f.measureFlags(), "codec")...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
 	}
 }

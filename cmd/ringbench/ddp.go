@@ -30,7 +30,10 @@ type ddpFlags struct {
 }
 
 // furtherWorks run only if they are named.
-var furtherWorks = append([]finetune.Work{finetune.Large}, finetune.Sharded...)
+var furtherWorks = append([]finetune.Work{finetune.Large, finetune.Emulated}, finetune.Sharded...)
+
+// furtherWays need a link, and run only if they are named.
+var furtherWays = []finetune.Way{finetune.Unencrypted, finetune.Hivemind, finetune.Horovod}
 
 func (p *program) ddpCommand() *cli.Command {
 	f := new(ddpFlags)
@@ -41,8 +44,8 @@ func (p *program) ddpCommand() *cli.Command {
 			"Only the work trainer uses -model. It has the way elastic in place of replica and\n" +
 			"join. In tuned and limit, the allocator keeps the memory that torch frees.\n" +
 			"The works fsdp and pipeline use AdamW alone, and torch's sharding in place of DDP.\n" +
-			"With -link they have a host for each of -n workers; among more than two hosts,\n" +
-			"the emulation limits the speed.\n" +
+			"With -link each of -n workers has a host. With several numbers of workers, the\n" +
+			"result is one table of efficiencies: the step of the way limit over each step.\n" +
 			"The way local is timed in whole rounds, and compared by its mean step time.\n" +
 			"Speeds are compared within each turn, and printed as median and range. Memory is\n" +
 			"the peak proportional set size of all processes, including the launcher.\n" + isolationHelp,
@@ -52,9 +55,9 @@ func (p *program) ddpCommand() *cli.Command {
 			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
 			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
 			{At: &f.link, Flag: "link", Read: f.parseLink,
-				Help: "train on two hosts of one processor each, with an emulated `LINK` such as rate=100mbit,rtt=50ms"},
+				Help: "train on hosts of one processor each, with an emulated `LINK` such as rate=100mbit,rtt=50ms"},
 			{At: new(string), Flag: "codec", Default: "raw", Read: f.readCodec, Help: "the `CODEC` with which all ways send gradients: raw or half"},
-		}, f.table(finetune.StepWays, finetune.Unencrypted, finetune.Hivemind)...)),
+		}, f.table(f.peersFlag("2", "numbers of workers"), finetune.StepWays, furtherWays...)...)),
 		Action: func(ctx context.Context, _ *cli.Command) error { return p.versusDDP(ctx, f) },
 	}
 }
@@ -78,7 +81,7 @@ func describeWorks() string {
 	for _, way := range finetune.StepWays {
 		fmt.Fprintf(&b, "  %-10s %s\n", way.Name, way.Title)
 	}
-	for _, way := range []finetune.Way{finetune.Unencrypted, finetune.Hivemind} {
+	for _, way := range furtherWays {
 		fmt.Fprintf(&b, "  %-10s %s, with -link; not part of all\n", way.Name, way.Title)
 	}
 	return b.String()
@@ -104,9 +107,9 @@ func (p *program) versusDDP(ctx context.Context, f *ddpFlags) error {
 	}
 	tools.OtherRingrun = f.other
 
-	for _, job := range jobs {
-		if err := p.raceSteps(ctx, &f.finetuneFlags, tools, job); err != nil {
-			return fmt.Errorf("%s: %w", job.Name, err)
+	for series := range slices.Chunk(jobs, len(f.peers)) {
+		if err := p.raceSeries(ctx, &f.finetuneFlags, tools, series); err != nil {
+			return fmt.Errorf("%s: %w", series[0].Name, err)
 		}
 	}
 	return nil
@@ -127,14 +130,21 @@ func (f *ddpFlags) addOther() error {
 	return err
 }
 
+// jobs returns a job for each work and number of workers, in that order.
 func (f *ddpFlags) jobs() (jobs []finetune.Job, err error) {
 	for _, work := range f.works {
 		work.Timed = cmp.Or(f.steps, work.Timed)
-		job := finetune.Job{Work: work, Model: f.model, Workers: f.workers, Updates: work.WarmUp + work.Timed, Link: f.line, Codec: f.codec}
-		if err := job.Check(f.ways); err != nil {
-			return nil, err
+		if len(f.peers) > 1 && !slices.ContainsFunc(work.Among(f.ways), finetune.Way.IsLimit) {
+			return nil, fmt.Errorf("-n: several numbers need the way limit, which is not among the ways of the work %s", work)
 		}
-		jobs = append(jobs, job)
+
+		for _, workers := range f.peers {
+			job := finetune.Job{Work: work, Model: f.model, Workers: workers, Updates: work.WarmUp + work.Timed, Link: f.line, Codec: f.codec}
+			if err := job.Check(f.ways); err != nil {
+				return nil, err
+			}
+			jobs = append(jobs, job)
+		}
 	}
 	return jobs, nil
 }
@@ -147,9 +157,36 @@ type speedRow struct {
 	finetune.Speed
 }
 
-// raceSteps runs one job in all ways, in turns, and prints its table.
-func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job) error {
-	ways := job.Among(f.ways)
+// raceSeries runs the jobs of one work, and prints their table.
+func (p *program) raceSeries(ctx context.Context, f *finetuneFlags, tools finetune.Tools, jobs []finetune.Job) error {
+	job, ways := jobs[0], jobs[0].Among(f.ways)
+	rows := make([][][]speedRow, len(jobs))
+	var results raceResults
+	for i := range jobs {
+		var err error
+		if rows[i], results, err = p.raceSteps(ctx, f, tools, jobs[i], ways); err != nil {
+			return err
+		}
+	}
+	if f.json {
+		return nil
+	}
+
+	p.line.clear()
+	conditions := fmt.Sprintf("%s; medians of %d turns of %d steps", tools.Python.Versions, f.turns, job.Timed)
+	if len(jobs) > 1 {
+		fmt.Fprintf(p.stdout, "# %s; batch %d for each worker; %s\n", job, job.Batch()/job.Workers, conditions)
+		return writeEfficiencies(p.stdout, ways, f.peers, rows)
+	}
+
+	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s\n", job, job.Workers, job.Batch(), conditions)
+	writeLinkLimit(p.stdout, slices.Concat(rows[0]...))
+	writeOverlapLimit(p.stdout, rows[0])
+	return writeSpeeds(p.stdout, ways, rows[0], results)
+}
+
+// raceSteps runs one job in all ways, in turns. It returns the turns of each way.
+func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, ways []finetune.Way) ([][]speedRow, raceResults, error) {
 	rows := make([][]speedRow, len(ways))
 	var c contest
 	for i, way := range ways {
@@ -165,15 +202,7 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 	}
 
 	results, err := p.race(ctx, c, f.turns)
-	if err != nil || f.json {
-		return err
-	}
-	p.line.clear()
-	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s; medians of %d turns of %d steps\n",
-		job, job.Workers, job.Batch(), tools.Python.Versions, f.turns, job.Timed)
-	writeLinkLimit(p.stdout, slices.Concat(rows...))
-	writeOverlapLimit(p.stdout, rows)
-	return writeSpeeds(p.stdout, ways, rows, results)
+	return rows, results, err
 }
 
 // writeLinkLimit prints the shortest step that the link allows, if some run had one.
@@ -247,6 +276,40 @@ func writeSpeeds(w io.Writer, ways []finetune.Way, rows [][]speedRow, results ra
 			fmt.Fprintf(table, "%s\t%.2f\t", results.speedup(i, base), peak(i)/peak(base))
 		}
 		fmt.Fprintln(table)
+	}
+	return table.Flush()
+}
+
+// writeEfficiencies prints a line for each way, and a column for each number of workers. rows is indexed by that column,
+// the way and the turn. An efficiency is the step of independent processes divided by the step of the way.
+func writeEfficiencies(w io.Writer, ways []finetune.Way, workers []int, rows [][][]speedRow) error {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprint(table, "efficiency (ms/step) with\t")
+	for _, n := range workers {
+		fmt.Fprintf(table, "%d\t", n)
+	}
+	fmt.Fprintln(table)
+
+	limit := slices.IndexFunc(ways, finetune.Way.IsLimit)
+	writeLine := func(title string, way int, stepMS func(speedRow) float64) {
+		fmt.Fprintf(table, "%s\t", title)
+		for _, column := range rows {
+			if len(column[way]) == 0 { // race has reported that it stalled
+				fmt.Fprint(table, "-\t")
+				continue
+			}
+			alone := medianOf(column[limit], func(r speedRow) float64 { return r.MedianMS })
+			step := medianOf(column[way], stepMS)
+			fmt.Fprintf(table, "%.3f (%.0f)\t", alone/step, step)
+		}
+		fmt.Fprintln(table)
+	}
+
+	for i, way := range ways {
+		writeLine(way.Title, i, func(r speedRow) float64 { return r.StepMS(way) })
+	}
+	if turns := rows[0][limit]; len(turns) > 0 && turns[0].OverlapMS > 0 {
+		writeLine("the limit of overlap", limit, func(r speedRow) float64 { return r.OverlapMS })
 	}
 	return table.Flush()
 }

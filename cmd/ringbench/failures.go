@@ -10,17 +10,19 @@ import (
 	"slices"
 	"text/tabwriter"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/chart"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/finetune"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 func (p *program) failuresCommand() *cli.Command {
 	f := new(finetuneFlags)
 	job := finetune.Job{Work: finetune.Failures}
+	workers := settings.Setting{At: &job.Workers, Flag: "n", Default: "2", Min: "2", Max: fmt.Sprint(maxPeers), Help: "number of workers"}
 	return &cli.Command{
 		Name:  "versus-failures",
 		Usage: "compare useful work under failures with torchrun and torchft",
@@ -37,10 +39,9 @@ func (p *program) failuresCommand() *cli.Command {
 			{At: &job.Updates, Flag: "steps", Default: "60", Min: "2", Max: "10000", Help: "train on the samples of `N` global batches"},
 			{At: &job.KillEvery, Flag: "kill-every", Default: "20", Min: "2", Help: "kill a worker after every `N` global batches"},
 			{At: &job.SaveEvery, Flag: "save-every", Default: "5", Min: "1", Help: "under torchrun, write a checkpoint every `N` steps"},
-		}, f.table(finetune.FailureWays), settings.Table{f.plotFlag()})),
+		}, f.table(workers, finetune.FailureWays), settings.Table{f.plotFlag()})),
 		Action: func(ctx context.Context, _ *cli.Command) error {
 			job.Model = f.model
-			job.Workers = f.workers
 			return p.versusFailures(ctx, f, job)
 		},
 	}

@@ -22,17 +22,16 @@ const isolationHelp = "Each run has a network of its own, which reaches nothing 
 type finetuneFlags struct {
 	common
 	ways    []finetune.Way
-	workers int
 	model   string
 	python  string
 	verbose bool
 }
 
 // table returns the shared flags. -ways chooses among the given ways, and "all" leaves out the further ones.
-func (f *finetuneFlags) table(ways []finetune.Way, further ...finetune.Way) settings.Table {
+func (f *finetuneFlags) table(workers settings.Setting, ways []finetune.Way, further ...finetune.Way) settings.Table {
 	return settings.Table{
 		{At: new(string), Flag: "ways", Default: "all", Read: someOf(&f.ways, ways, further...), Help: "the ways to compare, separated by commas"},
-		{At: &f.workers, Flag: "n", Default: "2", Min: "2", Max: fmt.Sprint(maxPeers), Help: "number of workers"},
+		workers,
 		{At: &f.model, Flag: "model", Default: "distilbert/distilgpt2", Read: readModel,
 			Help: "the pretrained causal language `MODEL`: a name on Hugging Face, a folder, or tiny for a trial whose times mean nothing"},
 		f.turnsFlag(),

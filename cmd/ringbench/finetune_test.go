@@ -25,7 +25,9 @@ func TestFinetuneFlags(t *testing.T) {
 		"versus-ddp -python ./absent":             "-python ./absent: ",
 		"versus-ddp -python true":                 "not a Python interpreter",
 		"versus-ddp -steps 0":                     `-steps: "0"`,
-		"versus-ddp -link rate=1gbit -n 4":        "leave out -n",
+		"versus-ddp -ways hivemind -n 4":          "leave out -n",
+		"versus-ddp -ways ddp -n 2,4":             "need the way limit",
+		"versus-ddp -ways horovod":                "add -link",
 		"versus-ddp -link fast":                   "expected rate=",
 		"versus-ddp -codec int8":                  "one of raw, half",
 		"versus-ddp -codec half -works trainer":   "cannot compress under DDP",
@@ -149,5 +151,34 @@ func TestVersusFailures(t *testing.T) {
 		if !bytes.Contains(picture, []byte(row.Way)) {
 			t.Errorf("the plot lacks %s", row.Way)
 		}
+	}
+}
+
+// All libraries must learn the same among three hosts, and send each weight 4/3 times. TEST_HOROVOD names a Python that has Horovod.
+func TestVersusDDPAmongHosts(t *testing.T) {
+	python := cmp.Or(os.Getenv("TEST_HOROVOD"), "python3")
+	rows := oneTurn[speedRow](t, 3, "versus-ddp", "-works", "emulated", "-n", "3", "-steps", "1", "-ways", "tuned,replica,horovod",
+		"-link", "rate=1gbit", "-python", python)
+
+	const sentMB = 12 * 4 / 3
+	for _, row := range rows {
+		if math.Abs(row.Distance/rows[0].Distance-1) > 1e-3 || math.Abs(row.SentMB/sentMB-1) > 0.2 {
+			t.Errorf("%+v\nwant a distance of %v, and %d MB sent", row, rows[0].Distance, sentMB)
+		}
+	}
+}
+
+func TestEfficiencyTable(t *testing.T) {
+	ways := []finetune.Way{{Title: "ours"}, finetune.StepWays[len(finetune.StepWays)-1]}
+	turn := func(ms, overlapMS float64) []speedRow {
+		return []speedRow{{Speed: finetune.Speed{MedianMS: ms, OverlapMS: overlapMS}}}
+	}
+
+	var out bytes.Buffer
+	err := writeEfficiencies(&out, ways, []int{1, 8}, [][][]speedRow{{turn(100, 0), turn(100, 100)}, {turn(200, 0), turn(100, 125)}})
+	const want = "efficiency (ms/step) with 1 8 ours 1.000 (100) 0.500 (200) independent processes 1.000 (100) 1.000 (100) " +
+		"the limit of overlap 1.000 (100) 0.800 (125)"
+	if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
+		t.Errorf("got %q, %v\nwant %q", got, err, want)
 	}
 }

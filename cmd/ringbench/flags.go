@@ -50,13 +50,25 @@ func (f *common) linkFlags() settings.Table {
 
 // measureFlags returns -rounds, linkFlags, -codec and -json.
 func (f *common) measureFlags() settings.Table {
-	return slices.Concat(settings.Table{f.roundsFlag("3")}, f.linkFlags(), settings.About("Links", f.peer.Settings().Only("codec")), settings.Table{f.jsonFlag()})
+	codecFlag := f.peer.Settings().Only("codec").With(settings.Setting{Flag: "codec", Help: codecHelp})
+	return slices.Concat(settings.Table{f.roundsFlag("3")}, f.linkFlags(), settings.About("Links", codecFlag), settings.Table{f.jsonFlag()})
+}
+
+// codecHelp lists the codecs that checkCodec accepts.
+var codecHelp = "send vectors with this `CODEC`: " + strings.Join(codec.Names(), ", ")
+
+// unlisted takes the named flags out of the help, because the command accepts only their defaults.
+func unlisted(flags settings.Table, names ...string) settings.Table {
+	for i := range flags {
+		flags[i].Internal = flags[i].Internal || slices.Contains(names, flags[i].Flag)
+	}
+	return flags
 }
 
 // checkCodec rejects compression methods such as topk, which need whole tensors and are not codecs.
 func (f *common) checkCodec() error {
 	if _, err := codec.ByName(f.peer.Codec); err != nil {
-		return fmt.Errorf("-codec: %w", err)
+		return fmt.Errorf("-codec: %q, expected one of %s", f.peer.Codec, strings.Join(codec.Names(), ", "))
 	}
 	return nil
 }

@@ -1,8 +1,9 @@
-// Ringbench measures how a training program scales, how fast peers on this machine all-reduce, and how well
-// emulated training of known models scales.
+// Ringbench measures how a training program scales, how fast peers all-reduce, and how well emulated training of
+// known models scales.
 //
 //	ringbench report -n 1-4 -- .
 //	ringbench allreduce -n 2 -sizes 4,1K,64K,1M,16M,64M
+//	ringbench allreduce -H a,b,c
 //	ringbench allgather -n 4 -sizes 1M; and all others that "ringbench help" names
 //	ringbench select -n 4 -transport tcp
 //	ringbench matrix -n 4
@@ -35,11 +36,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/urfave/cli/v3"
+	"golang.org/x/term"
+
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
-	"github.com/urfave/cli/v3"
-	"golang.org/x/term"
 )
 
 func main() {
@@ -66,8 +68,14 @@ const orphanTimeout = 2 * time.Second
 // the launcher, on the same terminal, handles.
 func peer(wrap func(bench.Comm) bench.Comm) int {
 	signal.Ignore(os.Interrupt)
+	input, err := jobInput()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+
 	exit := func() { time.AfterFunc(orphanTimeout, func() { os.Exit(1) }) }
-	if bench.Serve(context.Background(), os.Stdin, os.Stdout, wrap, exit) != nil {
+	if bench.Serve(context.Background(), input, os.Stdout, wrap, exit) != nil {
 		return 1
 	}
 	return 0
@@ -95,7 +103,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 const firstCommands = `Most users need only these:
   ringbench report -n 1-4 -- .         speedup of your program on 1 to 4 peers
   ringbench compare old.json new.json  whether a change has made it faster
-  ringbench allreduce -n 4             speed of the all-reduce on this machine`
+  ringbench allreduce -n 4             speed of the all-reduce on this machine
+  ringbench allreduce -H a,b,c         the same between hosts`
 
 const labHelp = `Every result is checked before it is timed. ringbench COMMAND -h explains a command, and
 ringbench --version prints the version.
@@ -142,9 +151,9 @@ func (p *program) command() *cli.Command {
 	for _, c := range append(cmd.Commands, cmd) {
 		c.Metadata = map[string]any{cmdline.Notes: exitStatus}
 		c.OnUsageError = func(_ context.Context, c *cli.Command, err error, _ bool) error {
-			err = cmdline.Mistake(c, err, nil, "-%s: %q, %s")
-			if c.Name == "report" && strings.Contains(err.Error(), "not defined") {
-				return fmt.Errorf("%w (the options of ringrun, the program and its arguments belong after --)", err)
+			err = cmdline.Mistake(c, err, cmdline.SSHRemedies, "-%s: %q, %s")
+			if strings.Contains(c.ArgsUsage, "options of ringrun") && strings.Contains(err.Error(), "not defined") {
+				return fmt.Errorf("%w (the options of ringrun belong after --: ringbench %s %s)", err, c.Name, c.ArgsUsage)
 			}
 			return err
 		}

@@ -17,12 +17,13 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/report"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // The commands report, which studies how a program scales, and compare, which tells whether two results differ.
@@ -32,6 +33,8 @@ type study struct {
 	common
 	report.Run
 	file string
+	// hasPeers is set if -n is given.
+	hasPeers bool
 
 	results report.Study
 	// saved is set while file has all results.
@@ -52,12 +55,14 @@ func reportCommand(p *program) *cli.Command {
 			"(weak scaling), as far as the program allows. Each run is measured for at least -time\n" +
 			"and 20 steps, or 3 slow steps, and is then killed. Ctrl-C keeps the results so far.\n" +
 			"A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels.\n" +
+			"If slow links hold the largest run back, options against them are measured too.\n" +
 			"The default program is the example mnist.\n" +
 			"  ringbench report -n 1-4 -- . -epochs 100\n" +
+			"  ringbench report -- -H a,b,c,d .\n" +
 			"  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json",
 		ArgsUsage: "[-- options of ringrun, PROG, its arguments]",
 		Flags: cmdline.Flags(settings.Table{
-			s.peersFlag("1,2,4", "numbers of peers: a list, or a range such as 1-4"),
+			s.peersFlag("1,2,4", "numbers of peers: a list, or a range such as 1-4; on hosts, the default doubles up to all slots"),
 			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how many times each configuration is measured"},
 			{At: &s.Time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
 			{At: &s.file, Flag: "o", Default: "report.html", Path: true, Help: "write the study to this `FILE`"},
@@ -68,6 +73,7 @@ func reportCommand(p *program) *cli.Command {
 			if s.Args = c.Args().Slice(); slices.ContainsFunc(s.Args, func(a string) bool { return strings.Contains(a, "-secret-file") }) {
 				return errors.New("-secret-file: ringbench report creates the secrets of its runs itself; remove this option")
 			}
+			s.hasPeers = c.IsSet("n")
 			return s.run(ctx, p)
 		},
 	}
@@ -95,6 +101,9 @@ func (s *study) run(ctx context.Context, p *program) error {
 	defer os.RemoveAll(dir)
 	if err := s.prepare(ctx, p, dir); err != nil {
 		return cmp.Or(ctx.Err(), err)
+	}
+	if err := s.surveyHosts(ctx, p); err != nil {
+		return err
 	}
 
 	err = s.takeTurns(ctx, p)
@@ -159,6 +168,9 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 		}
 	}
 
+	if err := s.tryRemedies(ctx, p); err != nil {
+		return err
+	}
 	s.results.Unfinished = ""
 	return s.save()
 }
@@ -253,6 +265,9 @@ func (s *study) printResults(p *program) {
 	}
 	if s.json && s.results.Unfinished != "" {
 		p.row(true, map[string]string{"unfinished": s.results.Unfinished}, nil)
+	}
+	if s.json && s.saved { // scripts take each line of standard output for a run of the unchanged command
+		s.results.WriteRemedies(p.stderr)
 	}
 	if !s.json && s.saved {
 		s.results.WriteText(p.stdout)

@@ -3,12 +3,14 @@ package main
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -44,7 +46,8 @@ func TestStudy(t *testing.T) {
 
 	t.Run("older launcher", func(t *testing.T) {
 		older := t.TempDir()
-		writeScript(t, filepath.Join(older, "ringrun"), `RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
+		writeScript(t, filepath.Join(older, "ringrun"), `[ "$1" = _survey ] && echo "ringrun: no such program: $1 is not in PATH" >&2 && exit 1
+RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
 		t.Setenv("PATH", older+":"+bin)
 		t.Chdir(older)
 		says(t, study+"-- -silence 30s sleeper -loop shards", `Strong scaling: .*fastest`, `Weak scaling: .*fastest`, `older than ringbench`)
@@ -66,6 +69,40 @@ func TestStudy(t *testing.T) {
 	t.Run("short", func(t *testing.T) {
 		says(t, study+sleeper+"-steps 8", `Weak scaling: .*fastest`, `ended before a full measurement`)
 		checkFile(t, "model.before-study-1", "trained", true)
+	})
+
+	t.Run("hosts", func(t *testing.T) {
+		says(t, "report -turns 1 -time 1ms -- -silence 30s -H localhost:2 sleeper", `efficiency +turns +hosts`, `2 .* 1 \(localhost:2\)`,
+			`computing +communicating +waiting`)
+
+		out, errs, status := ringbench(t, strings.Fields("report -n 1,3 -- -H localhost:2 sleeper")...)
+		if status != 1 || out != "" || !strings.Contains(errs, "-n 3: the hosts have only 2 slots") {
+			t.Errorf("status %d, want 1 before the first run\n%s\n%s", status, out, errs)
+		}
+	})
+
+	t.Run("collective", func(t *testing.T) {
+		const sweep = " -sizes 1K -rounds 1 -min-time 1ms "
+		says(t, "allgather -H localhost:3"+sweep+"-- -transport tcp -tls always", `3 peers on localhost:3, tcp`, `1024 +256 +float32 +none .* 0\n`)
+
+		for args, want := range map[string]string{
+			"-H localhost:2 -n 3":          "only 2 slots",
+			"-H localhost:2 -hosts 2":      "leave them out with -H",
+			"-- -codec topk:0.01":          "expected one of raw, ",
+			"-- -tls never sleeper":        `unexpected argument "sleeper"`,
+			"-H localhost:2 --ssh-port 22": "~/.ssh/config",
+			"-H localhost:2 -tls never":    "belong after --",
+		} {
+			out, errs, status := ringbench(t, strings.Fields("allreduce"+sweep+args)...)
+			if status != 1 || out != "" || !strings.Contains(errs, want) {
+				t.Errorf("%s: status %d, want 1 and %q\n%s\n%s", args, status, want, out, errs)
+			}
+		}
+
+		// Only the hosts know their memory.
+		if _, errs, status := ringbench(t, "allreduce", "-H", "localhost:2", "-sizes", "8000G"); status != 1 || !strings.Contains(errs, "does not fit") {
+			t.Errorf("status %d, want 1 and a lack of memory\n%s", status, errs)
+		}
 	})
 
 	t.Run("failing", func(t *testing.T) {
@@ -99,6 +136,35 @@ func TestStudyOfALoop(t *testing.T) {
 	out, errs, status := ringbench(t, strings.Fields(study+loop+"-needs-peers")...)
 	if status != 0 || !strings.Contains(out, "plain program has failed") || !strings.Contains(errs, "no peers") {
 		t.Errorf("status %d, want 0 and the failure of the plain program\n%s\n%s", status, out, errs)
+	}
+}
+
+func TestUsualPeers(t *testing.T) {
+	for want, slots := range map[string][]int{
+		"[1]":             {1},
+		"[1 2 3]":         {1, 1, 1},
+		"[1 2 4 8]":       {1, 1, 1, 1, 1, 1, 1, 1},
+		"[1 2 4 6 12 14]": {6, 6, 2},
+	} {
+		var hosts []cluster.Host
+		for _, n := range slots {
+			hosts = append(hosts, cluster.Host{Slots: n})
+		}
+		if got := fmt.Sprint(usualPeers(hosts)); got != want {
+			t.Errorf("slots %v: got %s, want %s", slots, got, want)
+		}
+	}
+}
+
+func TestWithOption(t *testing.T) {
+	for args, want := range map[string]string{
+		"prog -x":               "-codec int8 prog -x",
+		"-codec raw prog -x":    "-codec raw -codec int8 prog -x",
+		"-codec raw -- prog -x": "-codec raw -codec int8 -- prog -x",
+	} {
+		if got := strings.Join(withOption(strings.Fields(args), 2, []string{"-codec", "int8"}), " "); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
 	}
 }
 

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // The commands that measure training. scale measures how it scales with the number of peers, either emulated
@@ -41,7 +42,7 @@ func (p *program) scaleCommand() *cli.Command {
 			{At: new(string), Flag: "first", Default: "1M", Read: cmdline.As(&t.FirstBytes, bucketSize), Help: "`BYTES` of the first bucket"},
 			{At: new(string), Flag: "bucket", Default: "25M", Read: cmdline.As(&t.BucketBytes, bucketSize), Help: "`BYTES` of the other buckets"},
 			f.plotFlag(),
-		}, f.measureFlags()...)),
+		}, f.measureFlags()...).With(settings.Setting{Flag: "codec", Help: codecHelp + "; mnist and charlm take all those of ringrun"})),
 		Action: func(ctx context.Context, c *cli.Command) error {
 			programs, err := parseExamples(c, *models)
 			switch {

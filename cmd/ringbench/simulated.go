@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/crowd"
 	"github.com/ringrun/ringrun/bench/lab"
@@ -18,7 +20,6 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"github.com/ringrun/ringrun/ring/slow"
-	"github.com/urfave/cli/v3"
 )
 
 // The commands that use a simulated network. crowd simulates up to thousands of peers in this process (package
@@ -187,6 +188,9 @@ func wantsLab(args []string) bool {
 		return true
 	}
 	for _, a := range args {
+		if a == "--" { // a -link after it is ringrun's
+			break
+		}
 		if name, _, _ := strings.Cut(strings.TrimLeft(a, "-"), "="); name == "link" && a != name {
 			return len(args) > 1 && args[1] != "codecs"
 		}

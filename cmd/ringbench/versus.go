@@ -1,17 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // The command versus compares ringrun's all-reduce with those of other libraries (bench.Rival: Open MPI, MPICH,
@@ -20,20 +22,17 @@ import (
 func (p *program) versusCommand() *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: "allreduce"}}
 	var chosen []bench.Rival
+	flags := unlisted(s.settings(), "type", "op", "codec", "link").With(settings.Setting{Flag: "min-time", Default: "300ms"})
 	return &cli.Command{
 		Name:  "versus",
-		Usage: "time the all-reduce in turns with Open MPI, MPICH and gloo",
+		Usage: "time the sum of float32 in turns with Open MPI, MPICH and gloo",
 		Description: "ringbench builds a small benchmark for each of these libraries that is installed,\n" +
 			"and measures it in the same way as ringrun, in turns. The ratio is ringrun's speed\n" +
 			"divided by the speed of the fastest other library at that size. The output has the\n" +
 			"medians over the turns, and the range of the single turns.\n\n" +
 			"The libraries inherit the environment. Open MPI can be much faster with huge pages,\n" +
 			"so compare with GLIBC_TUNABLES=glibc.malloc.hugetlb=1 too.",
-		Flags: cmdline.Flags(append(s.settings().With(
-			settings.Setting{Flag: "type", Help: "only float32, which all the libraries support"},
-			settings.Setting{Flag: "op", Help: "only sum"},
-			settings.Setting{Flag: "min-time", Default: "300ms"},
-		), s.turnsFlag(), s.algorithmFlag(), settings.Setting{
+		Flags: cmdline.Flags(append(flags, s.turnsFlag(), s.algorithmFlag(), settings.Setting{
 			At: new(string), Flag: "rivals", Default: "all", Read: someOf(&chosen, bench.Rivals()),
 			Help: "the libraries to compare with, such as openmpi-tcp,gloo-ring",
 		})),
@@ -48,7 +47,7 @@ type contestant struct {
 }
 
 func (p *program) versus(ctx context.Context, s *sweep, chosen []bench.Rival) error {
-	if err := s.check(); err != nil {
+	if err := cmp.Or(s.check(), checkMemory(s.n, s.Sizes)); err != nil {
 		return err
 	}
 	if s.Type != allreduce.Float32 || s.Op != allreduce.Sum || s.Codec != "raw" {

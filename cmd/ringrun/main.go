@@ -44,6 +44,8 @@ import (
 	"time"
 
 	"github.com/cpuguy83/go-md2man/v2/md2man"
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
@@ -61,7 +63,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // init locks the main goroutine to the main thread. The kernel sends a worker its parent-death signal when
@@ -125,7 +126,7 @@ func hiddenCommands() []*cli.Command {
 			defer remote.UseCached(c.Args().Slice())()
 			return agent.Run()
 		}},
-		launcher.BackgroundCommand(), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
+		launcher.BackgroundCommand(), launcher.SurveyCommand(preflight.MeasureLinks), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
 		check.LaunchCommand(), scratch.EnterCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {

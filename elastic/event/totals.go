@@ -38,11 +38,16 @@ type Totals struct {
 	Computing float64 `json:"computing"`
 	Reducing  float64 `json:"reducing"`
 	Applying  float64 `json:"applying"`
+	// Overlapping is the part of Computing that came after the first all-reduce of its step had begun. It is negative for a
+	// script for torchrun or Horovod, whose peer counts that time as Reducing.
+	Overlapping float64 `json:"overlapping,omitempty"`
 	// Why names a likely cause if something has recently slowed this peer down.
 	Why string `json:"why,omitempty"`
 
-	// Sent is the number of bytes sent in this view.
-	Sent uint64 `json:"sent"`
+	// Sent is the number of bytes sent in this view, and SentWithin the part that has stayed within the host in an
+	// all-reduce of two levels.
+	Sent       uint64 `json:"sent"`
+	SentWithin uint64 `json:"sent_within,omitempty"`
 	// Link is nil if the links of the ring were not measured.
 	Link *Link `json:"link,omitempty"`
 }

@@ -18,11 +18,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/internal/help"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 // Flags returns a cli.Flag for each setting that has a flag name, and applies their defaults. A path that has
@@ -124,14 +125,14 @@ func Topic(topic string, commands ...*cli.Command) []*cli.Command {
 	return commands
 }
 
-// Page returns the help of a command and of its visible subcommands.
+// Page returns the help of a command and of its visible subcommands. It leaves out the options that are Internal.
 func Page(c *cli.Command) help.Page { return page(c, c.FullName()) }
 
 func page(c *cli.Command, name string) help.Page {
 	p := help.Page{Name: name, Args: c.ArgsUsage, Summary: c.Usage, Topic: c.Category, Description: c.Description}
 	p.Notes, _ = c.Metadata[Notes].(string)
 	for _, f := range c.Flags {
-		if o, ok := f.(*option); ok {
+		if o, ok := f.(*option); ok && !o.Internal {
 			p.Options = append(p.Options, o.Setting)
 		}
 	}
@@ -148,6 +149,14 @@ const notDefined = "flag provided but not defined: -"
 // badValue matches the parser's error for an invalid value. The groups are the quoted value, the flag's
 // name, and the setting's own error, which may begin by quoting the value or a part of it.
 var badValue = regexp.MustCompile(`(?s)^invalid value (".*?") for flag -(\S+): (.*)$`)
+
+const (
+	portRemedy = `ringrun follows ~/.ssh/config: give the hosts their port there, with the lines "Host a b" and "Port 2222"`
+	keyRemedy  = `ringrun follows ~/.ssh/config: give the hosts their key there, with the lines "Host a b" and "IdentityFile ~/.ssh/key"`
+)
+
+// SSHRemedies are the remedies of Mistake for the options with which horovodrun configures ssh.
+var SSHRemedies = map[string]string{"p": portRemedy, "ssh-port": portRemedy, "i": keyRemedy, "ssh-identity-file": keyRemedy}
 
 // Mistake rewords a parser error for the user. remedies maps options of other launchers to advice on what
 // to use instead. wrong is the format for an invalid value; it gets the flag's name, the value and the reason.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 )
 
 // JudgePair turns the results of a Probe from one host to another into findings: whether TCP and UDP get
@@ -162,7 +162,7 @@ func (p *checklist) mtu(w Way) {
 }
 
 func (p *checklist) speed(q Pair, w Way) {
-	found := fmt.Sprintf("%s, round trip %s", reach.FormatRate(w.Bandwidth), short(w.RTT))
+	found := fmt.Sprintf("%s, round trip %s", cluster.FormatRate(w.Bandwidth), short(w.RTT))
 	switch {
 	case q.SameMemory():
 		p.ok("speed", "%s by TCP; shared memory is faster", found)
@@ -171,7 +171,7 @@ func (p *checklist) speed(q Pair, w Way) {
 			"-codec half halves the traffic, and int8 quarters it; -local 50 synchronises only every 50 steps; "+
 				"add -params and -compute to estimate the gain; ethtool DEV shows the negotiated link speed", "%s", found)
 	case q.Back > lopsided*w.Bandwidth:
-		p.add(Warn, "speed", fmt.Sprintf("the opposite direction is %.0f times as fast (%s): half duplex, a busy link, or another route", q.Back/w.Bandwidth, reach.FormatRate(q.Back)),
+		p.add(Warn, "speed", fmt.Sprintf("the opposite direction is %.0f times as fast (%s): half duplex, a busy link, or another route", q.Back/w.Bandwidth, cluster.FormatRate(q.Back)),
 			"check ethtool DEV and ip route get on both hosts", "%s", found)
 	case w.RTT > slowRTT:
 		p.add(Warn, "speed", "the hosts are far apart, and each step waits for round trips: two for each peer of the ring",

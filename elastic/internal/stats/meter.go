@@ -31,6 +31,8 @@ type Meter struct {
 	last     time.Time // when the last step was committed
 	stepTime float64   // seconds, a moving average
 
+	overlapping time.Duration // see Reading
+
 	lived time.Time // the last sign of life
 	due   time.Time // when the next Look should come; zero: none will
 
@@ -73,6 +75,9 @@ func (m *Meter) Enter(p Phase) Phase {
 	m.markAlive(now)
 	was := m.now
 	m.spent[was] += now.Sub(m.since)
+	if was == Computing && p != Computing {
+		m.overlapping += min(now.Sub(m.since), m.Trace.SinceFirstBucket(now))
+	}
 	m.Trace.Tell(trace.Span{Track: trace.Phases, Name: string(was), Step: m.steps}, m.since, now)
 	m.now, m.since = p, now
 	m.recordActivity()
@@ -308,6 +313,9 @@ type Reading struct {
 	StepTime float64                 // seconds per step
 	Part     float64                 // this peer's fraction of the last step's samples
 	Gain     float64                 // see event.Commit
+
+	// Overlapping is the part of Computing that came after the first all-reduce of its step had begun.
+	Overlapping time.Duration
 }
 
 // Read returns a snapshot of the meter.
@@ -317,6 +325,7 @@ func (m *Meter) Read() Reading {
 	now := time.Now()
 	r := Reading{Activity: m.activity(), Since: m.since, Spent: maps.Clone(m.spent), StepTime: m.stepTime, Part: m.part, Gain: m.gain}
 	r.Spent[m.now] += now.Sub(m.since)
+	r.Overlapping = m.overlapping
 	return r
 }
 

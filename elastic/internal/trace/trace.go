@@ -28,6 +28,7 @@ type Tracer struct {
 	begun   atomic.Int32 // all-reduces in this step
 	aside   atomic.Bool  // the all-reduce now starting is not a gradient bucket
 	buckets atomic.Int32 // all-reduces in the last step
+	beganAt atomic.Int64 // when the first all-reduce of this step began, in ns since base
 
 	mu       sync.Mutex
 	watchers []*watcher
@@ -94,6 +95,14 @@ func (t *Tracer) Aside(on bool) { t.aside.Store(on) }
 // Buckets returns how many all-reduces have begun in this step, and in the last one.
 func (t *Tracer) Buckets() (begun, last int) { return int(t.begun.Load()), int(t.buckets.Load()) }
 
+// SinceFirstBucket returns the time from the start of this step's first all-reduce until now, or 0 if none has begun.
+func (t *Tracer) SinceFirstBucket(now time.Time) time.Duration {
+	if t.begun.Load() == 0 {
+		return 0
+	}
+	return max(0, now.Sub(t.base)-time.Duration(t.beganAt.Load()))
+}
+
 // Stamp converts a time to Unix nanoseconds, using the monotonic clock.
 func (t *Tracer) Stamp(at time.Time) int64 { return t.base.UnixNano() + int64(at.Sub(t.base)) }
 
@@ -123,6 +132,9 @@ func (t *Tracer) Of(epoch uint64, step func() uint64) *allreduce.Trace {
 		Begins: func(kind string) (tag uint64) {
 			if kind == "all-reduce" && !t.aside.Load() {
 				tag = uint64(t.begun.Add(1)) << 1
+			}
+			if tag == 1<<1 {
+				t.beganAt.Store(int64(time.Since(t.base)))
 			}
 			if !t.on.Load() {
 				return 0

@@ -79,7 +79,7 @@ func (r *Run) Speed() (Speed, error) {
 	}, nil
 }
 
-// linkSeconds returns the least time in which two hosts can exchange the gradients of so many weights.
+// linkSeconds returns the least time in which the hosts can exchange the gradients of so many weights.
 // It returns 0 for a sharded work, which sends other data.
 func (r *Run) linkSeconds(weights int) float64 {
 	if r.job.script == shardedScript {
@@ -89,7 +89,7 @@ func (r *Run) linkSeconds(weights int) float64 {
 	link := r.job.Link
 	seconds := link.RTT.Seconds() / 2
 	if link.Rate > 0 {
-		seconds += float64(weights*r.job.Codec.bytesPerWeight()) / link.Rate
+		seconds += r.job.linkBytes(weights) / link.Rate
 	}
 	return seconds
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
@@ -60,6 +61,11 @@ var Works = []Work{
 // Large is a further work of versus-ddp. It runs only if it is named, because few machines have the memory for all its ways.
 var Large = Work{Name: "large", Title: "GPT-2 of 2 GB",
 	Net: "large", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 2, script: "step.py", packages: []string{"transformers"}}
+
+// Emulated is a further work of versus-ddp, whose layers sleep instead of computing, so that a few cores can play many
+// hosts. At 200 Mbit/s its gradients need as long among 8 hosts as its backward pass takes.
+var Emulated = Work{Name: "emulated", Title: "24 sleeping layers of 12 MB in all",
+	Net: "emulated", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 6, script: "step.py"}
 
 // Sharded are further works of versus-ddp, whose model torch divides among the workers. They run only if they are named,
 // because they have only the ways of unchanged scripts.
@@ -128,16 +134,23 @@ func (j Job) Check(ways []Way) error {
 	switch {
 	case len(j.Among(ways)) == 0:
 		return fmt.Errorf("-ways: the work %s has only the ways %v", j.Work, j.Among(StepWays))
-	case j.HasLink() && j.Workers != 2 && j.script != shardedScript:
-		return errors.New("-link connects two hosts with one worker each: leave out -n")
+	case j.Workers != 2 && slices.ContainsFunc(ways, Way.isHivemind):
+		return errors.New("-ways: hivemind runs only between two hosts: leave out -n")
 	case j.Codec == Half && j.script != "step.py":
 		return fmt.Errorf("-codec: the work %s cannot compress under DDP: leave out one of the two", j.Work)
 	case !j.HasLink() && slices.ContainsFunc(ways, Way.isHivemind):
 		return errors.New("-ways: hivemind runs only between two hosts: add -link")
+	case !j.HasLink() && slices.ContainsFunc(ways, func(w Way) bool { return w.Launcher == MPI }):
+		return errors.New("-ways: horovod runs only on hosts: add -link")
 	case !j.HasLink() && slices.ContainsFunc(ways, func(w Way) bool { return w.Name == Unencrypted.Name }):
 		return errors.New("-ways: clear differs only between hosts: add -link")
 	}
 	return nil
+}
+
+// linkBytes returns the least that a host sends in an all-reduce of so many weights.
+func (j Job) linkBytes(weights int) float64 {
+	return bench.BusFactor(j.Workers) * float64(weights*j.Codec.bytesPerWeight())
 }
 
 // Batch returns the number of samples in an update of all workers.
@@ -171,6 +184,7 @@ const (
 	Torchrun
 	Plain      // scripts/launch.py
 	NoLauncher // each host runs the script once
+	MPI        // scripts/mpi.py
 )
 
 // A Way is a launcher with the library that the script uses.
@@ -190,8 +204,11 @@ func (w Way) String() string { return w.Name }
 
 // IsRival reports whether the other ways of versus-ddp are compared with this one.
 func (w Way) IsRival() bool {
-	return w.Launcher == Torchrun || w.Launcher == OtherRingrun || w.isHivemind()
+	return w.Launcher == Torchrun || w.Launcher == OtherRingrun || w.Launcher == MPI || w.isHivemind()
 }
+
+// IsLimit reports whether the workers of this way are independent.
+func (w Way) IsLimit() bool { return w.backend == "none" }
 
 func (w Way) isHivemind() bool { return w.backend == "hivemind" }
 
@@ -200,7 +217,7 @@ func (w Way) adapt(job Job) Job {
 	if w.round > 0 {
 		job = job.inRoundsOf(w.round)
 	}
-	if w.backend == "none" {
+	if w.IsLimit() {
 		job.Link = slow.Line{}
 	}
 	return job
@@ -230,6 +247,10 @@ var Unencrypted = Way{Name: "clear", Title: "Replica, -tls never", Launcher: Rin
 // Hivemind is a further way of versus-ddp. It runs only if it is named.
 var Hivemind = Way{Name: "hivemind", Title: "Hivemind", Launcher: NoLauncher, backend: "hivemind", script: "step.py",
 	tuned: true, packages: []string{"hivemind"}}
+
+// Horovod is a further way of versus-ddp. It runs only if it is named.
+var Horovod = Way{Name: "horovod", Title: "Horovod", Launcher: MPI, backend: "horovod", script: "step.py",
+	tuned: true, packages: []string{"horovod"}}
 
 // FailureWays are the ways of versus-failures.
 var FailureWays = []Way{
@@ -279,6 +300,8 @@ func (w Way) launch(tools Tools, job Job, h host) []string {
 	switch w.Launcher {
 	case NoLauncher:
 		return []string{tools.Python.Path}
+	case MPI:
+		return []string{tools.Python.Path, "mpi.py"}
 	case Plain:
 		return []string{tools.Python.Path, "launch.py"}
 	case Torchrun:

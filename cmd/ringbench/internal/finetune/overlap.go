@@ -18,8 +18,7 @@ func (r *Run) withOverlap(seconds float64, gradients []readyGradient) float64 {
 
 	var linkIsFree float64
 	for _, gradient := range gradients {
-		bytes := gradient.Weights * r.job.Codec.bytesPerWeight()
-		linkIsFree = max(linkIsFree, gradient.Time) + float64(bytes)/r.link.Rate
+		linkIsFree = max(linkIsFree, gradient.Time) + r.job.linkBytes(gradient.Weights)/r.link.Rate
 	}
 
 	arrived := linkIsFree + r.link.RTT.Seconds()/2

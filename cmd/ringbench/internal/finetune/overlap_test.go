@@ -21,7 +21,7 @@ func TestOverlap(t *testing.T) {
 		"the link waits for a pass": {slow.Line{Rate: 4 * weightPerSecond}, Raw, 10.5},
 		"a codec and a delay":       {slow.Line{Rate: weightPerSecond, RTT: time.Second}, Half, 11.5},
 	} {
-		r := &Run{job: Job{Codec: c.codec}, link: c.link}
+		r := &Run{job: Job{Codec: c.codec, Workers: 2}, link: c.link}
 		if got := r.withOverlap(10, gradients); got != c.want {
 			t.Errorf("%s: a step of 10 s takes %v s, want %v", name, got, c.want)
 		}

@@ -5,8 +5,12 @@
 //	window.go   chooses the steps that count, and makes a measurement of them
 //	study.go    sorts the measurements into strong and weak scaling, and prints them
 //	plain.go    compares them with the plain program
+//	row.go      summarizes the turns of a number of peers
+//	predict.go  predicts a step from the times of one peer and the links
+//	finding.go  says how many peers and hosts are the fastest, and what holds more back
+//	remedy.go   chooses options that may help, and reports what they have gained
 //	backup.go   keeps the files that the program overwrites
-//	page.go     summarizes the measurements, with the prediction of package plan, in one HTML file
+//	page.go     shows the study in one HTML file, with charts
 //	compare.go  says which differences between two sets of measurements are more than chance
 package report
 
@@ -26,6 +30,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/event"
 )
@@ -47,7 +52,18 @@ type Measurement struct {
 	ApplyingMS  float64 `json:"applying_ms"`
 	Sent        float64 `json:"sent"` // bytes, by a peer
 
-	Link *elastic.StatusLink `json:"link,omitempty"`
+	// A step is the sum of ComputingMS, ApplyingMS and these two. CommunicatingMS is the time in which no peer computes,
+	// and WaitingMS the time in which this peer is idle while another still computes.
+	CommunicatingMS float64 `json:"communicating_ms"`
+	WaitingMS       float64 `json:"waiting_ms"`
+	// PredictedMS is 0 unless the prediction is near StepMS.
+	PredictedMS float64 `json:"predicted_ms,omitempty"`
+
+	// Link is what the peers themselves have found, which load can distort. SlowestLink was measured before the study.
+	Link        *elastic.StatusLink `json:"link,omitempty"`
+	SlowestLink cluster.Link        `json:"slowest_link,omitzero"`
+	// On has the hosts with their numbers of peers, if the command line or Slurm has named them.
+	On []cluster.Host `json:"on,omitempty"`
 
 	// PerStep is the mean work of all peers in a step, and Batch the largest global batch. Both are in Unit, which is
 	// "samples", "batches" or assumedUnit.
@@ -61,10 +77,18 @@ type Measurement struct {
 
 	// callBatches is event.Totals.CallBatches.
 	callBatches int
+	// overlappingMS and sentWithin are the means of these fields of event.Totals. The first is negative if it is unknown.
+	overlappingMS, sentWithin float64
 }
 
 // Rate returns the samples or batches that all peers train in a second.
 func (m Measurement) Rate() float64 { return 1e3 * m.PerStep / m.StepMS }
+
+// wasDisturbed reports whether the host has slowed a peer down. A wait for data, or for an accelerator, is instead part of
+// the program's pass.
+func (m Measurement) wasDisturbed() bool {
+	return m.Slowed != "" && !strings.Contains(m.Slowed, "not for a CPU")
+}
 
 // A Run says what to measure.
 type Run struct {

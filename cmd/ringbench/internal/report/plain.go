@@ -31,6 +31,7 @@ func (s *Study) AddPlain(m Measurement) Measurement {
 	m = s.inCommonBatches(m)
 	m.Scaling = Plain
 	m.Peers = 0
+	m.CommunicatingMS, m.WaitingMS = 0, 0 // it reports no phases, so all its time has counted as idle
 	s.Plain = append(s.Plain, m)
 	return m
 }

@@ -63,40 +63,24 @@ func TestReadResult(t *testing.T) {
 }
 
 func TestRows(t *testing.T) {
-	var all []Measurement
-	for _, ms := range []float64{9, 10, 50} {
-		all = append(all, Measurement{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2},
-			Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: ms, ComputingMS: 4, ReducingMS: ms - 6, ApplyingMS: 2},
+	study := Study{About: []string{"-turn me:hunter2@t -H a:4,me@b <b>"}}
+	for _, ms := range []float64{6.5, 7, 50} {
+		study.All = append(study.All, Measurement{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2},
+			Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: ms, ComputingMS: 4, CommunicatingMS: ms - 6, ApplyingMS: 2},
 			Measurement{Scaling: Weak, Peers: 2, PerStep: 16, StepMS: 10, ComputingMS: 8, ApplyingMS: 2})
 	}
+
 	var page strings.Builder
-	study := Study{About: []string{"-turn me:hunter2@t -H a:4,me@b <b>"}, All: all}
 	err := study.WritePage(&page)
 	if want := "-turn me:…@t -H a:4,me@b &lt;b&gt;"; err != nil || !strings.Contains(page.String(), want) {
 		t.Errorf("%v; want a page with %s", err, want)
 	}
-	strong, weak := Rows(all, Strong), Rows(all, Weak)
-	if r := strong[1]; r.Efficiency != 0.5 || r.LowMS != 9 || math.Abs(r.PredictedMS-6) > 0.01 || !strings.Contains(Finding(strong), "wait for the all-reduce") {
-		t.Errorf("strong: %+v. %s", r, Finding(strong))
-	}
-	if r := weak[1]; r.Speedup != 2 || math.Abs(r.PredictedMS-10) > 0.01 || Finding(weak) != "2 peers are the fastest, 2.00 times as fast as one." {
-		t.Errorf("weak: %+v. %s", r, Finding(weak))
-	}
-}
 
-func TestFindingNamesASlowedPeer(t *testing.T) {
-	const cause = "other load: 95% of the time it waits for a CPU"
-	for slowedTurns, want := range map[int]string{1: "wait for the all-reduce", 2: cause} {
-		all := []Measurement{{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2}}
-		for turn := range 3 {
-			m := Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: 30, ComputingMS: 4, ReducingMS: 24, ApplyingMS: 2}
-			if turn < slowedTurns {
-				m.Slowed = cause
-			}
-			all = append(all, m)
-		}
-		if got := Finding(Rows(all, Strong)); !strings.Contains(got, want) {
-			t.Errorf("with %d slowed turns of 3: %q, want %q", slowedTurns, got, want)
-		}
+	strong, weak := study.rows(Strong), study.rows(Weak)
+	if r := strong[1]; r.StepMS != 7 || r.CommunicatingMS != 1 || r.LowMS != 6.5 || math.Abs(r.PredictedMS-6) > 0.01 {
+		t.Errorf("strong: %+v", r)
+	}
+	if r := weak[1]; r.Speedup != 2 || math.Abs(r.PredictedMS-10) > 0.01 || study.finding(weak) != "2 peers are the fastest, 2.00 times as fast as one." {
+		t.Errorf("weak: %+v. %s", r, study.finding(weak))
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"text/tabwriter"
 
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/elastic/event"
 )
 
@@ -14,13 +16,18 @@ import (
 type Study struct {
 	// About describes what was measured, where and when.
 	About []string
-	All   []Measurement
+	// Survey has the hosts and their links. It is zero if the launcher is too old to make one.
+	Survey cluster.Survey
+	All    []Measurement
 	// Unfinished states how far the study has come. It is empty once all runs are measured.
 	Unfinished string
 
 	// Plain has the measurements of the plain program. PlainFailure is the error that has ended them, if any.
 	Plain        []Measurement
 	PlainFailure error
+
+	// Remedies are the options that were tried against the bottleneck.
+	Remedies []Remedy
 }
 
 // grownBatch is the factor from which a global batch counts as larger than that of one peer.
@@ -34,6 +41,15 @@ func (s *Study) Add(m Measurement) Measurement {
 	if m.Peers > 1 && m.Batch >= grownBatch*s.All[0].Batch {
 		m.Scaling = Weak
 	}
+
+	if m.On = s.Survey.Place(m.Peers); len(m.On) > 0 {
+		m.Hosts = len(m.On)
+		m.SlowestLink = s.Survey.Among(m.On).Slowest()
+	}
+	if m.Peers > 1 {
+		m.PredictedMS = s.nearPrediction(m, s.rows(Strong)[0].Measurement)
+	}
+
 	s.All = append(s.All, m)
 	return m
 }
@@ -51,7 +67,7 @@ func (s *Study) inCommonBatches(m Measurement) Measurement {
 	return m
 }
 
-// WriteText writes a finding and a table for each kind of scaling, and the notes.
+// WriteText writes a finding and two tables for each kind of scaling, the remedies and the notes.
 func (s *Study) WriteText(w io.Writer) {
 	if s.Unfinished != "" {
 		fmt.Fprintf(w, "\nUNFINISHED: %s.\n", s.Unfinished)
@@ -63,33 +79,54 @@ func (s *Study) WriteText(w io.Writer) {
 			fmt.Fprintln(w, part.Gain)
 		}
 		if part.Rows != nil {
-			part.writeTable(w, s.All[0].Unit)
+			part.writeSpeeds(w, s.All[0].Unit)
+			fmt.Fprintln(w)
+			part.writeTimes(w)
 		}
 	}
 
 	fmt.Fprintln(w)
+	s.WriteRemedies(w)
 	for _, note := range s.notes() {
 		fmt.Fprintln(w, note)
 	}
 }
 
-func (s section) writeTable(w io.Writer, unit string) {
+// writeSpeeds writes a table of the rates. The hosts come last, where their names need no alignment.
+func (s section) writeSpeeds(w io.Writer, unit string) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer table.Flush()
 
 	fmt.Fprintf(table, "peers\t%s/s\tspeedup\tefficiency\tturns\t", unit)
-	if p := s.Plain; p != nil {
-		fmt.Fprint(table, "against plain\t\n")
-		fmt.Fprintf(table, "plain\t%.2f\t%.2f\t-\t%d\t1.00\t", p.MedianRate, p.Speedup, p.Turns)
+	if s.Plain != nil {
+		fmt.Fprint(table, "against plain\t")
 	}
-	fmt.Fprintln(table)
+	fmt.Fprintln(table, "  hosts")
+	if p := s.Plain; p != nil {
+		fmt.Fprintf(table, "plain\t%.2f\t%.2f\t-\t%d\t1.00\t  %s\n", p.MedianRate, p.Speedup, p.Turns, s.Rows[0].Where())
+	}
 
 	for _, r := range s.Rows {
 		fmt.Fprintf(table, "%d\t%.2f\t%.2f\t%.2f\t%d\t", r.Peers, r.MedianRate, r.Speedup, r.Efficiency, r.Turns)
 		if s.Plain != nil {
 			fmt.Fprintf(table, "%.2f\t", r.AgainstPlain)
 		}
-		fmt.Fprintln(table)
+		fmt.Fprintf(table, "  %s\n", r.Where())
+	}
+}
+
+// writeTimes writes a table of the parts of a step.
+func (s section) writeTimes(w io.Writer) {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	defer table.Flush()
+
+	fmt.Fprintln(table, "peers\tstep, ms\tcomputing\tcommunicating\twaiting\tpredicted step\t")
+	for _, r := range s.Rows {
+		predicted := "-"
+		if r.PredictedMS > 0 {
+			predicted = fmt.Sprintf("%.2f", r.PredictedMS)
+		}
+		fmt.Fprintf(table, "%d\t%.2f\t%.2f\t%.2f\t%.2f\t%s\t\n", r.Peers, r.StepMS, r.BusyMS(), r.CommunicatingMS, r.WaitingMS, predicted)
 	}
 }
 
@@ -105,10 +142,10 @@ type section struct {
 
 // sections returns both kinds of scaling, a measured one first.
 func (s *Study) sections() []section {
-	strong := section{Name: "Strong scaling", Meaning: "the global batch size stays the same", Rows: Rows(s.All, Strong)}
-	weak := section{Name: "Weak scaling", Meaning: "the batch size of each peer stays the same", Rows: Rows(s.All, Weak)}
-	strong.Finding = Finding(strong.Rows)
-	weak.Finding = Finding(weak.Rows)
+	strong := section{Name: "Strong scaling", Meaning: "the global batch size stays the same", Rows: s.rows(Strong)}
+	weak := section{Name: "Weak scaling", Meaning: "the batch size of each peer stays the same", Rows: s.rows(Weak)}
+	strong.Finding = s.finding(strong.Rows)
+	weak.Finding = s.finding(weak.Rows)
 
 	switch {
 	case len(strong.Rows) == 1 && len(weak.Rows) == 1:
@@ -137,7 +174,10 @@ func (s *section) omit(reason string) {
 
 // notes returns the conditions under which the results hold.
 func (s *Study) notes() (notes []string) {
-	notes = append(s.slowedNotes(), s.plainNotes()...)
+	notes = slices.Concat(s.linkNotes(), s.slowedNotes(), s.predictionNotes(), s.plainNotes())
+	if s.All[0].overlappingMS < 0 {
+		notes = append(notes, "In a script for torchrun or Horovod, communicating includes the time that the backward pass hides, and computing lacks it.")
+	}
 	if s.All[0].callBatches > 0 {
 		notes = append(notes, "Batches are counted at the size that one peer has. The speedup holds if a call of Batches covers the same data with any number of peers.")
 	} else if s.All[0].Unit == event.Batches {
@@ -152,15 +192,32 @@ func (s *Study) notes() (notes []string) {
 	return notes
 }
 
-// slowedNotes returns a note if peers have found that they were slowed down. It quotes the run with the fewest peers, in which
-// they are least likely to have competed with each other.
-func (s *Study) slowedNotes() []string {
-	slowed := slices.DeleteFunc(slices.Clone(s.All), func(m Measurement) bool { return m.Slowed == "" })
-	if len(slowed) == 0 {
+// linkNotes returns a note that names the slowest link, unless a finding does.
+func (s *Study) linkNotes() []string {
+	if len(s.Survey.Links) == 0 {
 		return nil
 	}
 
-	quoted := slices.MinFunc(slowed, func(a, b Measurement) int { return cmp.Compare(a.Peers, b.Peers) })
-	return []string{fmt.Sprintf("A peer was slowed down in %d of %d runs, as with -n %d (%s). An idle host with a CPU for each peer may give other results.",
-		len(slowed), len(s.All), quoted.Peers, quoted.Slowed)}
+	link := s.Survey.Links.Describe()
+	if slices.ContainsFunc(s.sections(), func(part section) bool { return strings.Contains(part.Finding, link) }) {
+		return nil
+	}
+	return []string{"The slowest link " + link + "."}
+}
+
+// slowedNotes returns a note if peers have found that they were slowed down, or else if they have waited for their data. It
+// quotes the run with the fewest peers, in which they are least likely to have competed with each other.
+func (s *Study) slowedNotes() []string {
+	format := "A peer was slowed down in %d of %d runs, as with -n %d (%s). An idle host with a CPU for each peer may give other results."
+	runs := slices.DeleteFunc(slices.Clone(s.All), func(m Measurement) bool { return !m.wasDisturbed() })
+	if len(runs) == 0 {
+		format = "A peer has not used its CPU for a whole pass in %d of %d runs, as with -n %d (%s). That time counts as computing."
+		runs = slices.DeleteFunc(slices.Clone(s.All), func(m Measurement) bool { return m.Slowed == "" })
+	}
+	if len(runs) == 0 {
+		return nil
+	}
+
+	quoted := slices.MinFunc(runs, func(a, b Measurement) int { return cmp.Compare(a.Peers, b.Peers) })
+	return []string{fmt.Sprintf(format, len(runs), len(s.All), quoted.Peers, quoted.Slowed)}
 }

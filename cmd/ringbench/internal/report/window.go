@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -107,6 +108,11 @@ func (h *history) measurement() (Measurement, error) {
 		m.ReducingMS += 1e3 * weight * (to.Reducing - from.Reducing)
 		m.ApplyingMS += 1e3 * weight * (to.Applying - from.Applying)
 		m.Sent += weight * float64(to.Sent-from.Sent)
+		m.sentWithin += weight * float64(to.SentWithin-from.SentWithin)
+		m.overlappingMS += 1e3 * weight * (to.Overlapping - from.Overlapping)
+		if to.Overlapping < 0 {
+			m.overlappingMS = -1
+		}
 
 		// A peer in reserve skips steps, and counts only the work of those that it commits.
 		trained += to.Trained - from.Trained
@@ -125,5 +131,42 @@ func (h *history) measurement() (Measurement, error) {
 	}
 	m.PerStep = trained / commits
 	m.Hosts = len(hosts)
+
+	idleMS := max(0, m.StepMS-m.ComputingMS-m.ApplyingMS)
+	m.CommunicatingMS = min(idleMS, 1e3*h.commonIdleTime())
+	m.WaitingMS = idleMS - m.CommunicatingMS
 	return m, nil
 }
+
+// commonIdleTime returns the seconds of a step in which no peer computes: the idle time of the peer that is idle least,
+// since that one has waited for nobody. It may be another peer in each step, so each step has its own minimum.
+func (h *history) commonIdleTime() float64 {
+	first, last := uint64(0), uint64(math.MaxUint64)
+	for _, totals := range h.byPeer {
+		from, to, _ := h.window(totals)
+		first, last = max(first, from.Steps), min(last, to.Steps)
+	}
+	if first >= last { // one peer's reports are late, so take the last step that all have reported
+		first = last - 1
+	}
+
+	least := slices.Repeat([]float64{math.Inf(1)}, int(last-first))
+	for _, totals := range h.byPeer {
+		// Fast steps are reported several at a time, and then each gets their mean.
+		for i, to := range totals[1:] {
+			from := totals[i]
+			idle := (idleTime(to) - idleTime(from)) / float64(to.Steps-from.Steps)
+			for step := max(from.Steps, first); step < min(to.Steps, last); step++ {
+				least[step-first] = min(least[step-first], idle)
+			}
+		}
+	}
+
+	sum := 0.0
+	for _, idle := range least {
+		sum += idle
+	}
+	return max(0, sum/float64(len(least)))
+}
+
+func idleTime(t event.Totals) float64 { return t.Elapsed - t.Computing - t.Applying }

@@ -33,3 +33,24 @@ func TestWindow(t *testing.T) {
 		}
 	}
 }
+
+// The peers take turns in being late. So on average each is idle for long, although little of that is communication.
+func TestWaitingIsNotCommunicating(t *testing.T) {
+	const stepSeconds, communicating, late = 1.0, 0.1, 0.4
+	h := history{peers: 2, leastTime: time.Second, byPeer: map[string][]event.Totals{}}
+	computed := map[string]float64{}
+	for step := uint64(1); step <= 22; step++ {
+		for i, id := range []string{"p0", "p1"} {
+			computed[id] += stepSeconds - communicating - late*float64((int(step)+i)%2)
+			totals := event.Totals{ID: id, Size: 2, Steps: step, Commits: step, Trained: float64(step), Elapsed: stepSeconds * float64(step), Computing: computed[id]}
+			if err := h.add(totals); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+
+	m, err := h.measurement()
+	if err != nil || math.Abs(m.CommunicatingMS-1e3*communicating) > 1e-6 || math.Abs(m.WaitingMS-1e3*late/2) > 1e-6 {
+		t.Errorf("got %+v, error %v", m, err)
+	}
+}

@@ -6,19 +6,23 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
+	"time"
 
 	G "gorgonia.org/gorgonia"
 
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-const samples, width = 480, 64
+const samples = 480
 
 var (
 	divides    = flag.Bool("divide", false, "use Ring.BatchSize")
 	perStep    = flag.Int("per-step", 0, "the argument of PerStep (default: none)")
 	epochs     = flag.Int("epochs", 1e6, "epochs to train")
+	width      = flag.Int("width", 64, "the weights are a square of this width")
+	pause      = flag.Duration("pause", 0, "sleep for this time for each sample, in place of a larger model")
 	needsPeers = flag.Bool("needs-peers", false, "fail if the solver is not wrapped")
 )
 
@@ -37,9 +41,13 @@ func main() {
 	}
 
 	g := G.NewGraph()
-	x := G.NewMatrix(g, G.Float32, G.WithName("x"), G.WithShape(rows, width), G.WithInit(G.Ones()))
-	w := G.NewMatrix(g, G.Float32, G.WithName("w"), G.WithShape(width, width), G.WithInit(G.Ones()))
-	_, err := G.Grad(G.Must(G.Mean(G.Must(G.Mul(x, w)))), w)
+	x := G.NewMatrix(g, G.Float32, G.WithName("x"), G.WithShape(rows, *width), G.WithInit(G.Zeroes()))
+	input, random := x.Value().Data().([]float32), rand.New(rand.NewPCG(1, 2))
+	for i := range input {
+		input[i] = float32(random.NormFloat64())
+	}
+	w := G.NewMatrix(g, G.Float32, G.WithName("w"), G.WithShape(*width, *width), G.WithInit(G.GlorotN(1)))
+	_, err := G.Grad(G.Must(G.Mean(G.Must(G.Square(G.Must(G.Mul(x, w)))))), w)
 	check(err)
 	vm := G.NewTapeMachine(g, ring.VM(w))
 
@@ -56,7 +64,8 @@ func main() {
 
 	for range ring.Epochs(*epochs) {
 		for b := range ring.Batches(samples / rows) {
-			x.Value().Data().([]float32)[0] = float32(b)
+			input[0] = float32(b)
+			time.Sleep(time.Duration(rows) * *pause)
 			check(vm.RunAll())
 			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 			vm.Reset()

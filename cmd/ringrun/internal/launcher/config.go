@@ -5,16 +5,18 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
 
+	"github.com/urfave/cli/v3"
+	"go.yaml.in/yaml/v3"
+
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/membership/input"
-	"github.com/urfave/cli/v3"
-	"go.yaml.in/yaml/v3"
 )
 
 // A configFile is the YAML file of -config. options.parse reads it first, and applies each entry as if it
@@ -198,7 +200,7 @@ func scalarValues(value *yaml.Node) ([]string, error) {
 
 // remedies maps options of mpirun and torchrun that ringrun lacks to a hint for the error message.
 var remedies = func() map[string]string {
-	all := map[string]string{}
+	all := maps.Clone(cmdline.SSHRemedies)
 	for _, r := range []struct{ names, remedy string }{
 		{"np", "use -n N to set the number of workers"}, // these three are for subcommands that lack these aliases
 		{"host hosts", "use -H to name the hosts"},

@@ -8,9 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
-	"github.com/urfave/cli/v3"
 )
 
 // What the command line says counts, also where the file says it in other words.
@@ -106,6 +107,7 @@ func TestOtherLaunchersOptions(t *testing.T) {
 	}
 	for args, want := range map[string]string{
 		"--nodes 2 true": "there is no option -nodes: use -H or -hostfile", "-ppn 0 true": "expected 1 to 16384", "-n 16385 true": "a run has at most 16384 workers",
+		"-p 2222 true": "Port 2222", "--ssh-identity-file key true": "IdentityFile",
 		"-machinefile /nonexistent true": "-hostfile /nonexistent: open", "statsu": "did you mean the command ringrun status?",
 	} {
 		if _, err := readOptions(t, "", strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {

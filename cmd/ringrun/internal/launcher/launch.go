@@ -16,6 +16,7 @@
 //	deaths.go               proofs of death, for peers that are paused
 //	data.go                 the files that a Go program reads on other hosts
 //	stderr.go               the line of a worker's output that explains its exit
+//	survey.go               what ringbench needs to know of a run before it starts
 //	signals.go, detach.go   leaving a run that goes on
 //
 // Each duty of the event loop has a type of its own:

@@ -87,8 +87,8 @@ type measurer struct {
 func (m *measurer) measuredReport(w *worker, r event.Event) {
 	switch r.Kind {
 	case event.Listening:
-		if !w.sendsTotals || m.run.Fixed || m.run.Resizes {
-			m.background.Go(func() { m.pollTotals(r.Addr) })
+		if isRank := m.run.Fixed || m.run.Resizes; isRank || !w.sendsTotals {
+			m.background.Go(func() { m.pollTotals(r.Addr, isRank) })
 		}
 	case event.Measured:
 		w.sendsTotals = true
@@ -121,7 +121,7 @@ const usualPollFailures = 100
 
 // pollTotals asks the peer at addr for its counters until the job ends. It serves programs that were built with a
 // release whose peers do not report them, and scripts for torchrun or Horovod, whose peers commit no steps.
-func (m *measurer) pollTotals(addr string) {
+func (m *measurer) pollTotals(addr string, isRank bool) {
 	client := runs.ClientOf(m.cred)
 	var steps uint64
 	var rates elastic.Point
@@ -152,7 +152,11 @@ func (m *measurer) pollTotals(addr string) {
 
 		if rates.Steps > 0 && glance.Status.Steps > steps {
 			steps = glance.Status.Steps
-			_ = json.NewEncoder(m.opts.totals).Encode(totalsOf(glance.Status, rates)) // ringbench reports missing steps
+			totals := totalsOf(glance.Status, rates)
+			if isRank {
+				totals.Overlapping = -1
+			}
+			_ = json.NewEncoder(m.opts.totals).Encode(totals) // ringbench reports missing steps
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
@@ -52,7 +52,7 @@ func (c Choice) String() string {
 		relation = "not clearly different from"
 	}
 	return fmt.Sprintf("%s (%s, measured %s, %s %s at %s)", c.Address.IP, cmp.Or(c.Address.Iface, "a router"),
-		reach.FormatRate(c.speed(c.best)), relation, reach.FormatRate(c.speed(rival)), rival.IP)
+		cluster.FormatRate(c.speed(c.best)), relation, cluster.FormatRate(c.speed(rival)), rival.IP)
 }
 
 // speed returns the rate by which a candidate was judged: that of the slowest link in its network.

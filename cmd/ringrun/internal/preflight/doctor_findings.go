@@ -70,9 +70,10 @@ func (x *checkup) advise() []doctor.Finding {
 	for _, h := range x.hosts {
 		s.Peers, s.Slots = s.Peers+h.Slots, max(s.Slots, h.Slots)
 	}
-	link, at := slowest(x.pairs())
+	links := linksOf(x.pairs())
+	at := links.Slowest()
 	f := doctor.Finding{Status: doctor.OK, Host: at.From, To: at.To, Check: "model"}
-	if s.Link = link; link.Bandwidth == 0 {
+	if s.Link = links.Limit(); s.Link.Bandwidth == 0 {
 		return nil
 	}
 	now, err := s.Predict()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -100,6 +101,34 @@ func (x *checkup) probeAll(ctx context.Context) {
 			})
 		}
 		pairs.Wait()
+	}
+	x.confirmSlowest(ctx)
+}
+
+// slowestSamples is how many samples of its speed a link gets if it is the slowest.
+const slowestSamples = 3
+
+// confirmSlowest probes the slowest link again, with no other pair at work, and keeps the best sample. A lost packet or a
+// busy host makes a sample too low, and the least of many pairs is likely to be such a one. Where all links are about
+// equally slow, each repetition finds another one, so their number is bounded.
+func (x *checkup) confirmSlowest(ctx context.Context) {
+	index := func(name string) int { return slices.IndexFunc(x.hosts, func(h *host) bool { return h.Name == name }) }
+	repeated := map[[2]int]int{}
+
+	for range 2 * len(x.hosts) {
+		slowest := linksOf(x.pairs()).Slowest()
+		from, to := index(slowest.From), index(slowest.To)
+		if slowest.Bandwidth == 0 || repeated[[2]int{from, to}] == slowestSamples-1 {
+			return
+		}
+		repeated[[2]int{from, to}]++
+
+		ways := x.hosts[from].ways
+		earlier := ways[to]
+		x.probe(ctx, from, to)
+		if len(ways[to]) == 0 || ways[to][0].Bandwidth < slowest.Bandwidth {
+			ways[to] = earlier
+		}
 	}
 }
 

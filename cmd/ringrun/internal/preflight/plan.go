@@ -12,6 +12,8 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench/plan"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -19,7 +21,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/stages"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
-	"github.com/urfave/cli/v3"
 )
 
 const planHelp = `Describe the network links with -bandwidth and -latency, or use measurements from ringrun doctor -json (-links),
@@ -78,10 +79,8 @@ func PlanCommand() *cli.Command {
 	}
 }
 
-const (
-	defaultHop = 50 * time.Microsecond // the latency between hosts, if it is neither given nor measured
-	hopWork    = 20 * time.Microsecond // CPU time per message, added to a measured latency
-)
+// defaultHop is the latency between hosts, if it is neither given nor measured.
+const defaultHop = 50 * time.Microsecond
 
 // planOptions are the options of ringrun plan.
 type planOptions struct {

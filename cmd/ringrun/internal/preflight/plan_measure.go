@@ -9,13 +9,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/ringrun/ringrun/bench/plan"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/input"
-	"github.com/urfave/cli/v3"
 )
 
 // Measured inputs for ringrun plan. -from takes two snapshots of the counters of a live run, and derives the
@@ -137,25 +138,9 @@ func slowestLink(file string) (plan.Link, error) {
 	if err := json.Unmarshal([]byte(text), &found); err != nil {
 		return plan.Link{}, fmt.Errorf("-links %s: expected the output of ringrun doctor -json: %w", file, err)
 	}
-	l, _ := slowest(found.Pairs)
+	l := linksOf(found.Pairs).Limit()
 	if l.Bandwidth == 0 {
 		return l, fmt.Errorf("-links %s: the file has no measurement between two hosts: create it with ringrun doctor -H a,b -json", file)
 	}
 	return l, nil
-}
-
-// slowest returns the least bandwidth and the greatest latency of all pairs, and the pair with that
-// bandwidth: a ring is as fast as its slowest link.
-func slowest(pairs []pair) (l plan.Link, at pair) {
-	for _, p := range pairs {
-		if len(p.Ways) == 0 || p.Ways[0].Bandwidth <= 0 {
-			continue
-		}
-		w := p.Ways[0]
-		if l.Bandwidth == 0 || w.Bandwidth < l.Bandwidth {
-			l.Bandwidth, at = w.Bandwidth, p
-		}
-		l.Latency = max(l.Latency, w.RTT/2+hopWork)
-	}
-	return l, at
 }

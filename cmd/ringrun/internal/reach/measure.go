@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -187,13 +186,4 @@ func receiveBulk(c net.Conn) error {
 	_ = c.SetReadDeadline(time.Now().Add(lossTime))
 	_, err = io.Copy(io.Discard, c)
 	return err
-}
-
-// FormatRate formats bytes per second in the unit of networks, such as "940 Mbit/s".
-func FormatRate(bytes float64) string {
-	bits := 8 * bytes
-	if bits >= 1e9 {
-		return fmt.Sprintf("%.1f Gbit/s", bits/1e9)
-	}
-	return fmt.Sprintf("%.0f Mbit/s", bits/1e6)
 }

@@ -47,7 +47,7 @@ class Training:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.model = Counted(job)
-        self.optimizer = nets.adamw(job, self.model.parameter_groups())
+        self.optimizer = nets.optimizer(job, self.model.parameter_groups())
         factors = [lambda step: max(0.1, 1 - step / job.updates), lambda _: 1.0]
         self.scheduler = torch.optim.lr_scheduler.LambdaLR(self.optimizer, factors)
 

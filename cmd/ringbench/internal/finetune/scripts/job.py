@@ -8,7 +8,7 @@ import os
 import sys
 import time
 
-HOST = int(os.environ["RINGBENCH_HOST"])  # 0, or 1 at the other end of a link
+HOST = int(os.environ["RINGBENCH_HOST"])  # its index, from 0
 ADDRESS = os.environ["RINGBENCH_ADDRESS"]  # of this host on the link, if there is one
 
 

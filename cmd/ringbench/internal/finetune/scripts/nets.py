@@ -7,6 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+import emulated
 from job import Job, record
 
 TOKENS = 64  # in a sample
@@ -22,6 +23,8 @@ def build(job: Job) -> tuple[nn.Module, Tensor, Tensor]:
     if job.net == "mlp":
         model = nn.Sequential(nn.Linear(784, 512), nn.ReLU(), nn.Linear(512, 512), nn.ReLU(), nn.Linear(512, 10))
         return model, torch.randn(job.samples, 784), classes
+    if job.net == "emulated":
+        return emulated.Net(), torch.rand(job.samples, 1), classes
     if job.net == "resnet":
         import torchvision
 
@@ -54,6 +57,8 @@ def _transformer(job: Job) -> nn.Module:
 
 
 def loss(job: Job, model: nn.Module, inputs: Tensor, labels: Tensor) -> Tensor:
+    if job.net == "emulated":
+        return model(inputs).mean()
     if job.net in ("mlp", "resnet"):
         return nn.functional.cross_entropy(model(inputs), labels)
     return model(inputs, labels=labels).loss
@@ -63,7 +68,10 @@ def trained(model: nn.Module) -> list[Tensor]:
     return [parameter for parameter in model.parameters() if parameter.requires_grad]
 
 
-def adamw(job: Job, parameters: list[Any]) -> torch.optim.AdamW:
+def optimizer(job: Job, parameters: list[Any]) -> torch.optim.Optimizer:
+    if job.net == "emulated":  # the update does not sleep, so AdamW would make the hosts compete for the cores
+        return torch.optim.SGD(parameters, 0.1)
+
     options = {"fused": True} if job.fused else {}  # torch 1.13 lacks the argument
     return torch.optim.AdamW(parameters, LEARNING_RATE, **options)
 

@@ -71,7 +71,7 @@ def some_weights(model: nn.Module) -> Tensor:
 
 
 part = FullySharded() if job.net == "fsdp" else Pipeline()
-optimizer = nets.adamw(job, nets.trained(part.model))
+optimizer = nets.optimizer(job, nets.trained(part.model))
 first_weights = some_weights(part.model)
 for step in range(1, job.updates + 1):
     part.compute_gradients()

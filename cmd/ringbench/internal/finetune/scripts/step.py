@@ -16,9 +16,17 @@ job = read_job()
 model, inputs, labels = nets.build(job)
 data = TensorDataset(inputs, labels)
 parameters = nets.trained(model)
-optimizer = nets.adamw(job, parameters)
+optimizer = nets.optimizer(job, parameters)
 scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.1, job.updates)
 ready: list[dict[str, float]] = []  # the gradients of the last backward pass, for overlap.go
+
+# Clipping does not sleep, so in the emulated work it would make the hosts compete for the cores.
+max_grad_norm = None if job.net == "emulated" else nets.MAX_GRAD_NORM
+
+
+def clip_gradients() -> None:
+    if max_grad_norm is not None:
+        torch.nn.utils.clip_grad_norm_(parameters, max_grad_norm)
 
 
 def with_replica() -> None:
@@ -27,7 +35,7 @@ def with_replica() -> None:
     replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
     for x, y in replica.batches(DataLoader(data, job.batch), epochs=1, micro_batch_size=job.rows):
         if replica.backward(nets.loss(job, model, x, y)):
-            replica.step(max_grad_norm=nets.MAX_GRAD_NORM)
+            replica.step(max_grad_norm=max_grad_norm)
             scheduler.step()
             record("update", step=replica.steps)
 
@@ -41,7 +49,9 @@ def with_join() -> None:
 
 def with_ddp() -> None:
     torch.distributed.init_process_group("gloo")
-    wrapped = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
+    # The default bucket would hold all of the emulated model, which stands for a larger one on a faster link.
+    options = {"bucket_cap_mb": 1} if job.net == "emulated" else {}
+    wrapped = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True, **options)
     if job.codec == "half" and job.under_torchrun:  # ringrun has -codec
         from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
 
@@ -50,6 +60,27 @@ def with_ddp() -> None:
     plain_loop(wrapped, DataLoader(data, job.rows, sampler=DistributedSampler(data, shuffle=False)))
     torch.distributed.barrier()
     torch.distributed.destroy_process_group()
+
+
+def with_horovod() -> None:
+    import horovod.torch as hvd
+
+    hvd.init()
+    compression = hvd.Compression.fp16 if job.codec == "half" else hvd.Compression.none
+    wrapped = hvd.DistributedOptimizer(optimizer, model.named_parameters(), compression, job.accumulate)
+    batches = iter(DataLoader(data, job.rows, sampler=DistributedSampler(data, hvd.size(), hvd.rank(), shuffle=False)))
+    for step in range(1, job.updates + 1):
+        for x, y in itertools.islice(batches, job.accumulate):
+            loss = nets.loss(job, model, x, y) / job.accumulate
+            loss.backward()
+
+        wrapped.synchronize()
+        clip_gradients()
+        with wrapped.skip_synchronize():
+            wrapped.step()
+        wrapped.zero_grad()
+        scheduler.step()
+        record("update", step=step)
 
 
 def with_hivemind() -> None:
@@ -64,7 +95,7 @@ def with_hivemind() -> None:
             loss.backward()
 
         with swarm.averaged_gradients(control):
-            torch.nn.utils.clip_grad_norm_(parameters, nets.MAX_GRAD_NORM)
+            clip_gradients()
             optimizer.step()
         scheduler.step()
         record("update", step=step)
@@ -89,7 +120,7 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
             loss.backward()
 
         if is_update:
-            torch.nn.utils.clip_grad_norm_(parameters, nets.MAX_GRAD_NORM)
+            clip_gradients()
             optimizer.step()
             optimizer.zero_grad()
             scheduler.step()
@@ -97,6 +128,13 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
 
 
 first_weights = nets.some_weights(model)
-train = {"replica": with_replica, "join": with_join, "ddp": with_ddp, "hivemind": with_hivemind, "none": alone}[job.backend]
-train()
+loops = {
+    "replica": with_replica,
+    "join": with_join,
+    "ddp": with_ddp,
+    "horovod": with_horovod,
+    "hivemind": with_hivemind,
+    "none": alone,
+}
+loops[job.backend]()
 nets.record_end(model, first_weights)

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
+)
+
+// What report does about the hosts: the survey before its first run, and the remedies for slow links after its last.
+
+// surveyHosts finds the hosts and their links, and the numbers of peers unless -n has given them. It fails if the
+// launcher would refuse the largest run.
+func (s *study) surveyHosts(ctx context.Context, p *program) error {
+	args := s.Args
+	if s.hasPeers {
+		args = append([]string{"-n", strconv.Itoa(slices.Max(s.peers))}, args...)
+	}
+
+	p.line.show("looking at the hosts")
+	found, err := cluster.TakeSurvey(ctx, s.Ringrun, args, p.line.above(p.stderr))
+	if errors.Is(err, cluster.ErrOlderLauncher) {
+		fmt.Fprintf(p.line.above(p.stderr), "ringbench: %v\n", err)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	// In a Slurm job without tasks each node has one slot, but -n gives it one for each CPU. A study of several such
+	// nodes keeps one peer on each, and a single node is studied like a machine without Slurm.
+	if !s.hasPeers && found.InSlurm && found.Workers == len(found.Hosts) {
+		if len(found.Hosts) == 1 {
+			found.Hosts = nil
+		} else {
+			s.Args = append([]string{"-nproc-per-node", "1"}, s.Args...)
+		}
+	}
+
+	s.results.Survey = found
+	if !s.hasPeers && len(found.Hosts) > 0 {
+		s.peers = usualPeers(found.Hosts)
+	}
+	return nil
+}
+
+// usualPeers returns the numbers of peers that double until they fill the first host, and then fill twice as many hosts
+// each time, up to all.
+func usualPeers(hosts []cluster.Host) (counts []int) {
+	for peers := 1; peers < hosts[0].Slots; peers *= 2 {
+		counts = append(counts, peers)
+	}
+
+	slots, next := 0, 1
+	for i, h := range hosts {
+		slots += h.Slots
+		if used := i + 1; used == next || used == len(hosts) {
+			counts = append(counts, slots)
+			next *= 2
+		}
+	}
+	return counts
+}
+
+// remedyTurns is the most turns that a remedy gets. Its gain need not be as exact as the rows.
+const remedyTurns = 3
+
+// tryRemedies measures the options that may help. One whose run fails is dropped, since the program may not allow it.
+func (s *study) tryRemedies(ctx context.Context, p *program) error {
+	s.results.ChooseRemedies()
+	s.results.Unfinished = "all turns were measured, but not all remedies"
+
+	for i, remedy := range s.results.Remedies {
+		run := s.Run
+		run.Args = withOption(s.Args, s.results.Survey.ProgramWords, remedy.Option)
+
+		for range min(s.turns, remedyTurns) {
+			position := fmt.Sprintf("-n %d with %s", remedy.Peers, remedy)
+			m, err := run.Measure(ctx, remedy.Scaling, remedy.Peers, p.runProgress(position))
+			s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
+			if ctx.Err() != nil {
+				return cmp.Or(s.save(), ctx.Err())
+			}
+			if err != nil {
+				fmt.Fprintf(p.line.above(p.stderr), "ringbench: the remedy %s cannot be measured: %v\n", remedy, err)
+				break
+			}
+			s.results.AddToRemedy(i, m)
+		}
+	}
+	return nil
+}
+
+// withOption inserts an option after the other options of ringrun, so that it overrides them.
+func withOption(args []string, programWords int, option []string) []string {
+	at := len(args) - programWords
+	if at > 0 && args[at-1] == "--" {
+		at--
+	}
+	return slices.Concat(args[:at], option, args[at:])
+}
