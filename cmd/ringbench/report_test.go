@@ -100,7 +100,7 @@ RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
 		}
 
 		// Only the hosts know their memory.
-		if _, errs, status := ringbench(t, "allreduce", "-H", "localhost:2", "-sizes", "8000G"); status != 1 || !strings.Contains(errs, "does not fit") {
+		if _, errs, status := ringbench(t, "allreduce", "-H", "localhost:2", "-sizes", "1024G"); status != 1 || !strings.Contains(errs, "does not fit") {
 			t.Errorf("status %d, want 1 and a lack of memory\n%s", status, errs)
 		}
 	})
