@@ -30,7 +30,7 @@ _device = _Device()
 
 
 class _Layer(torch.autograd.Function):
-    """Passes its input on. The gradient of the weights is fixed noise, scaled by the input, so it differs between workers."""
+    """Passes its input on. The gradient of the weights is noise, scaled by the input, so it differs between workers."""
 
     @staticmethod
     def forward(ctx: Any, x: Tensor, weights: Tensor, noise: Tensor, index: int) -> Tensor:

@@ -20,7 +20,7 @@ REQUIREMENTS = {
 
 def remedy(packages: list[str]) -> str:
     if "horovod" in packages:
-        return "choose a Python with -python whose Horovod uses MPICH, as the package horovod=*=cpu_mpi_mpich* of conda-forge does"
+        return "choose a Python with -python whose Horovod uses MPICH, such as horovod=*=cpu_mpi_mpich* of conda-forge"
 
     requirements = " ".join(REQUIREMENTS.get(name, name) for name in packages)
     return f"choose another Python with -python, or run: {sys.executable} -m pip install {requirements}"
