@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/report"
 )
 
 // What report does about the hosts: the survey before its first run, and the remedies for slow links after its last.
@@ -80,7 +81,9 @@ func (s *study) tryRemedies(ctx context.Context, p *program) error {
 
 		for range min(s.turns, remedyTurns) {
 			position := fmt.Sprintf("-n %d with %s", remedy.Peers, remedy)
-			m, err := run.Measure(ctx, remedy.Scaling, remedy.Peers, p.runProgress(position))
+
+			// The row is of the default batch policy, even if the program has scaled weakly under it.
+			m, err := run.Measure(ctx, report.Strong, remedy.Peers, p.runProgress(position))
 			s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
 			if ctx.Err() != nil {
 				return cmp.Or(s.save(), ctx.Err())

@@ -91,6 +91,12 @@ func TestRemedies(t *testing.T) {
 		t.Errorf("got %q for remedies that were not measured", got)
 	}
 
+	slowLink.overlappingMS = -1
+	script := twoHosts(slowLink)
+	if script.ChooseRemedies(); len(script.Remedies) != 1 || script.Remedies[0].String() != "-codec int8" {
+		t.Errorf("a script for torchrun gets the remedies %v, want only the codec", script.Remedies)
+	}
+
 	given := twoHosts(slowLink)
 	given.Survey.Codec, given.Survey.Local = "half", 4
 	computes := twoHosts(Measurement{ComputingMS: 90})

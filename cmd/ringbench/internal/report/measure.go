@@ -84,6 +84,9 @@ type Measurement struct {
 // Rate returns the samples or batches that all peers train in a second.
 func (m Measurement) Rate() float64 { return 1e3 * m.PerStep / m.StepMS }
 
+// isRankScript reports whether the program is a script for torchrun or Horovod.
+func (m Measurement) isRankScript() bool { return m.overlappingMS < 0 }
+
 // wasDisturbed reports whether the host has slowed a peer down. A wait for data, or for an accelerator, is instead part of
 // the program's pass.
 func (m Measurement) wasDisturbed() bool {

@@ -34,7 +34,7 @@ func (s *Study) setupOf(m, one Measurement) plan.Setup {
 		Compute: max(duration(one.ComputingMS*workOfAPeer), 1),
 		Update:  max(duration(one.StepMS-one.ComputingMS), 0),
 	}
-	if m.overlappingMS >= 0 && m.ComputingMS > 0 {
+	if !m.isRankScript() && m.ComputingMS > 0 {
 		setup.Forward = min(max(1-m.overlappingMS/m.ComputingMS, 0.01), 0.99)
 		setup.Late = m.overlappingMS == 0
 	}

@@ -14,9 +14,7 @@ import (
 // A Remedy is an option of ringrun that may speed up the row with the most peers.
 type Remedy struct {
 	Option []string
-	// Scaling and Peers are those of that row.
-	Scaling string
-	Peers   int
+	Peers  int
 
 	// price says what the option changes besides the speed.
 	price string
@@ -38,12 +36,12 @@ func (s *Study) ChooseRemedies() {
 	if s.Survey.Codec == "raw" {
 		s.Remedies = append(s.Remedies, Remedy{Option: []string{"-codec", "int8"}, price: "gradients are rounded to 8 bits"})
 	}
-	if s.Survey.Local == 1 {
+	if s.Survey.Local == 1 && !last.isRankScript() { // such a script cannot take local steps
 		steps := strconv.Itoa(localSteps(last))
 		s.Remedies = append(s.Remedies, Remedy{Option: []string{"-local", steps}, price: "the model may learn less from each step"})
 	}
 	for i := range s.Remedies {
-		s.Remedies[i].Scaling, s.Remedies[i].Peers = last.Scaling, last.Peers
+		s.Remedies[i].Peers = last.Peers
 	}
 }
 
@@ -69,7 +67,7 @@ func (s *Study) WriteRemedies(w io.Writer) {
 		return
 	}
 
-	rows := s.rows(tried[0].Scaling)
+	rows := s.sections()[0].Rows
 	one, last := rows[0], rows[len(rows)-1]
 	helpful := slices.DeleteFunc(tried, func(r Remedy) bool { return median(r.rates) < leastGain*last.MedianRate })
 	if len(helpful) == 0 {

@@ -175,7 +175,7 @@ func (s *section) omit(reason string) {
 // notes returns the conditions under which the results hold.
 func (s *Study) notes() (notes []string) {
 	notes = slices.Concat(s.linkNotes(), s.slowedNotes(), s.predictionNotes(), s.plainNotes())
-	if s.All[0].overlappingMS < 0 {
+	if s.All[0].isRankScript() {
 		notes = append(notes, "In a script for torchrun or Horovod, communicating includes the time that the backward pass hides, and computing lacks it.")
 	}
 	if s.All[0].callBatches > 0 {
