@@ -140,7 +140,8 @@ func (l *Link) open(ctx context.Context, s *slot, number int) {
 	}
 
 	if l.cfg.Dialer {
-		stop := context.AfterFunc(ctx, func() { conn.Close() })
+		dialed := conn // the function may still be running when conn is changed below
+		stop := context.AfterFunc(ctx, func() { dialed.Close() })
 		_, err := conn.Next()
 		stop()
 		if err != nil {
