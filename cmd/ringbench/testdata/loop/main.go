@@ -65,7 +65,7 @@ func main() {
 	for range ring.Epochs(*epochs) {
 		for b := range ring.Batches(samples / rows) {
 			input[0] = float32(b)
-			time.Sleep(time.Duration(rows) * *pause)
+			time.Sleep(time.Duration(rows) * *pause) // stands for the computation
 			check(vm.RunAll())
 			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 			vm.Reset()
