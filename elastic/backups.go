@@ -215,18 +215,23 @@ func (b *backups) wrapSave(write func() error) func() error {
 		b.isSaving = true
 		defer func() { b.isSaving = false }()
 
-		b.startWatch()
-		b.watch.Flush()
 		began := time.Now()
-		if err := write(); err != nil {
+		if err := b.follow(write); err != nil {
 			return err
 		}
-		ended := time.Now()
-		b.watch.Flush()
-
-		b.saved(began, ended)
+		b.saved(began, time.Now())
 		return nil
 	}
+}
+
+// follow calls write, and records what it has written. A script does that itself.
+func (b *backups) follow(write func() error) error {
+	if len(b.results.Evidence.Program) > 0 && b.record != nil {
+		b.startWatch()
+		finish := b.watch.FollowSave(b.record)
+		defer finish()
+	}
+	return write()
 }
 
 func (b *backups) saved(began, ended time.Time) {

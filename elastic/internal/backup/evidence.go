@@ -17,7 +17,8 @@ import (
 //
 // Without privileges, Linux tells a process only about its own writes. Following another process, by ptrace or seccomp,
 // would make each open wait for the follower, and would disable setuid programs. So each process reports what it writes
-// to the Record. For a write that no process could report, the user or the program must have named the very file.
+// to the Record. For a write that no process could report, the user or the program must have named the very file, or it
+// must belong to a save; see unreported.go.
 type Evidence struct {
 	// Record is the path of the host's Record.
 	Record string `json:"record,omitempty"`
@@ -57,6 +58,7 @@ func (r *Record) Changes(since, deadline time.Time) []Change {
 	maps.DeleteFunc(q.facts.folders, q.isTemporary)
 
 	q.addReported()
+	q.addUnreported(deadline)
 	for path, info := range Files(r.evidence.Roots, deadline) {
 		q.addFound(path, info)
 	}
@@ -99,9 +101,7 @@ func (q *inquiry) addReported() {
 		paths = append(paths, path)
 	}
 	for i, path := range paths {
-		if name, isInside := below(q.realDir, path); isInside {
-			paths[i] = filepath.Join(q.Roots[0], name)
-		}
+		paths[i] = q.fromRoot(path)
 	}
 	paths = slices.DeleteFunc(paths, q.isHousekeeping)
 
@@ -113,6 +113,14 @@ func (q *inquiry) addReported() {
 			q.addOwn(path, info)
 		}
 	}
+}
+
+// fromRoot spells a path within the working directory as the first root does, which may have symbolic links.
+func (q *inquiry) fromRoot(path string) string {
+	if name, isInside := below(q.realDir, path); isInside {
+		return filepath.Join(q.Roots[0], name)
+	}
+	return path
 }
 
 func (q *inquiry) addOwn(path string, info fs.FileInfo) {

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -101,6 +102,93 @@ func TestWatchReportsOnlyItsProcess(t *testing.T) {
 	w.Flush()
 
 	h.owns(since, "link/model", "model", "moved/model", "new/deep/model", "renamed")
+}
+
+// saveFollowed makes a save that a Watch follows. w may be nil.
+func (h *host) saveFollowed(w *Watch, write func()) {
+	h.saveBy(func() {
+		finish := w.FollowSave(h.Record)
+		write()
+		finish()
+	})
+}
+
+// passFileClock waits until fileClock is beyond the times of all files so far.
+func passFileClock() {
+	for now := time.Now(); !fileClock().After(now); {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+func (h *host) shell(line string) {
+	child := exec.Command("sh", "-c", line)
+	child.Dir = h.dir
+	h.check(child.Run())
+}
+
+func TestSaveIncludesTheFilesOfItsChildren(t *testing.T) {
+	p := newPair(t, false)
+	p.check(os.Symlink(t.TempDir(), p.path("link")))
+	since := p.tick()
+	p.shell("mkdir old && echo | tee letter old/model")
+	w := watch(t, p.Record)
+	passFileClock()
+
+	p.saveFollowed(w, func() {
+		p.shell("mkdir -p new/deep && printf 1 | tee old/model new/deep/model link/model diary nohup.out")
+	})
+	passFileClock()
+	p.shell("echo >>diary")
+
+	p.expect("link/model=1", "new/deep/model=1", "old/model=1")
+	p.owns(since, "link/model", "new/deep/model", "old/model")
+}
+
+func TestSaveWithoutChildrenHasNoPeriod(t *testing.T) {
+	h := newHost(t, false)
+	h.saveFollowed(watch(t, h.Record), func() { h.writeUnreported("1", "model") })
+	if periods := h.Record.read().unreported; len(periods) > 0 {
+		t.Errorf("files of any program would count in %v", periods)
+	}
+}
+
+func TestSaveWithoutReports(t *testing.T) {
+	for name, want := range map[string][]string{
+		"project": {"model.pt.gz=1", "other/model.pt.gz=1", "other/patients.csv=1", "patients.csv=1"},
+		"home":    {"model.pt.gz=1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newPair(t, false)
+			if name == "home" {
+				t.Setenv("HOME", p.dir)
+			}
+			p.saveFollowed(nil, func() {
+				p.Record.AddFile(p.path("model.pt"))
+				p.writeUnreported("1", "model.pt.gz", "patients.csv", "other/model.pt.gz", "other/patients.csv")
+			})
+			p.expect(want...)
+		})
+	}
+}
+
+func TestDataSetHidesNoResult(t *testing.T) {
+	h := newHost(t, false)
+	h.check(os.MkdirAll(h.path("out/a/b"), 0o700))
+	for i := range mostFolders {
+		h.writeUnreported("", fmt.Sprintf("data/%d/sample", i))
+	}
+	since := h.tick()
+	w := watch(t, h.Record)
+	h.writeUnreported("1", "out/a/b/model")
+	w.Flush()
+	h.owns(since, "out/a/b/model")
+
+	for path := range Files([]string{h.dir}, time.Now().Add(time.Hour)) {
+		if path != h.path("out/a/b/model") {
+			t.Errorf("the search comes to %s first", path)
+		}
+		break
+	}
 }
 
 // BenchmarkLogLine measures what a Watch adds to a write. A step that writes nothing does not involve it.

@@ -2,12 +2,14 @@ package backup
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"maps"
 	"math"
 	"net/url"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
@@ -32,6 +34,7 @@ const (
 	entryWatching = 'w' // the time from which a Go program reports its writes
 	entryEnding   = 'e' // the time from which it may exit before it has reported one
 	entryChild    = 'c' // none: it has started a process, whose writes it cannot report
+	entryPeriod   = 'u' // two times, between which a save may have written files that no process can report
 	entryPeer     = 'p' // none: a peer that knows of the record has started
 	entrySite     = 's' // none: the data of this host belongs to a site
 	entryHeld     = 'h' // the description of a saved file on this host, or of a copy
@@ -42,6 +45,7 @@ const (
 type facts struct {
 	files, folders            map[string]bool
 	held                      map[string]description // by path
+	unreported                []period
 	watching, ending          time.Time
 	hasChild, hasPeer, isSite bool
 }
@@ -77,6 +81,10 @@ func (r *Record) IsSite() bool { return r.read().isSite }
 func (r *Record) hold(d description) { r.add(entryHeld, d.query().Encode()) }
 
 func (r *Record) addTime(kind byte, at time.Time) { r.add(kind, strconv.FormatInt(at.UnixNano(), 10)) }
+
+func (r *Record) addPeriod(p period) {
+	r.add(entryPeriod, fmt.Sprint(p.began.UnixNano(), p.ended.UnixNano()))
+}
 
 func (r *Record) add(kind byte, text string) {
 	r.mu.Lock()
@@ -138,6 +146,11 @@ func (f *facts) apply(kind byte, text string) {
 		f.ending = parseTime(text)
 	case entryChild:
 		f.hasChild = true
+	case entryPeriod:
+		began, ended, _ := strings.Cut(text, " ")
+		if p := (period{parseTime(began), parseTime(ended)}); !p.began.IsZero() {
+			f.unreported = append(f.unreported, p)
+		}
 	case entryPeer:
 		f.hasPeer = true
 	case entrySite:

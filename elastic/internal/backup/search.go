@@ -3,6 +3,7 @@
 //	record.go       what the processes of a host have written, and which saved files the host has
 //	watch_linux.go  how a Go program learns of its own writes
 //	evidence.go     decides which files are the run's, for backups and for ringrun attach
+//	unreported.go   adds the files of a save that no process could report, such as those of a child process
 //	search.go       lists the files below some folders
 //	sender.go       chooses which saved files to keep, and sends them
 //	store.go        receives them
@@ -19,8 +20,12 @@ import (
 	"time"
 )
 
-// mostEntries is how many entries of one folder are looked at. A data set may have millions.
-const mostEntries = 2000
+const (
+	// mostEntries is how many entries of one folder are looked at. A data set may have millions.
+	mostEntries = 2000
+	// A folder with more than manyEntries is likely to hold a data set. Its entries come last, so that they hide no result.
+	manyEntries = 100
+)
 
 // Files yields the regular files at and below some roots, the nearest first, as far as it gets by the deadline. It skips
 // hidden ones. The first root is the working directory, whose own entries it always reads.
@@ -34,8 +39,12 @@ func walk(roots []string, deadline time.Time, entries int) iter.Seq2[string, fs.
 		seen := map[string]bool{}
 		queue := slices.Clone(roots)
 		near := len(roots) // the entries of the queue that are read however long that takes
+		var later []string
 
-		for i := 0; i < len(queue) && (i < near || time.Now().Before(deadline)); i++ {
+		for i := 0; i < len(queue)+len(later) && (i < near || time.Now().Before(deadline)); i++ {
+			if i == len(queue) {
+				queue, later = append(queue, later[0]), later[1:]
+			}
 			path := queue[i]
 			stat := os.Lstat
 			if i < len(roots) {
@@ -51,8 +60,14 @@ func walk(roots []string, deadline time.Time, entries int) iter.Seq2[string, fs.
 				return
 			}
 			if info.IsDir() {
+				var paths []string
 				for _, entry := range someEntries(path, entries) {
-					queue = append(queue, filepath.Join(path, entry.Name()))
+					paths = append(paths, filepath.Join(path, entry.Name()))
+				}
+				if i > 0 && len(paths) > manyEntries {
+					later = append(later, paths...)
+				} else {
+					queue = append(queue, paths...)
 				}
 			}
 			if i == 0 {

@@ -181,11 +181,14 @@ func (s *Sender) inquire(isThorough bool) *inquiry {
 
 	// An unreported file is most likely beside a reported one.
 	if isThorough {
+		deadline := time.Now().Add(searchTime)
+		q.addUnreported(deadline)
+
 		var folders []string
 		for _, c := range q.own {
 			folders = append(folders, filepath.Dir(c.Path))
 		}
-		for path, info := range Files(slices.Concat(q.Roots, slices.Compact(folders)), time.Now().Add(searchTime)) {
+		for path, info := range Files(slices.Concat(q.Roots, slices.Compact(folders)), deadline) {
 			q.addFound(path, info)
 		}
 	}

@@ -25,6 +25,7 @@ type Watch struct {
 	fd       int
 	events   *os.File           // for waiting until fd is readable
 	flushes  chan chan struct{} // has room for one request, so that Flush can interrupt the wait afterwards
+	hasRoot  atomic.Bool        // the working directory is watched
 	isEnding atomic.Bool
 	started  sync.Once
 
@@ -102,6 +103,28 @@ func (w *Watch) Flush() {
 	}
 }
 
+// FollowSave is called before a save. The function that it returns is called after it, and completes the record.
+func (w *Watch) FollowSave(r *Record) (finish func()) {
+	w.Flush()
+	began := fileClock()
+	if w == nil || !w.hasRoot.Load() {
+		return func() { r.addPeriod(period{began, time.Now()}) }
+	}
+
+	reaped := reapedFaults()
+	done := make(chan struct{})
+	children := make(chan period)
+	go func() { children <- childPeriod(began, reaped, done) }()
+
+	return func() {
+		close(done)
+		if p := <-children; !p.ended.IsZero() {
+			r.addPeriod(p)
+		}
+		w.Flush()
+	}
+}
+
 // End notes the time after which the processes of this host may exit, with their last writes unreported.
 func (w *Watch) End(at time.Time) {
 	if w != nil {
@@ -128,7 +151,9 @@ func (w *Watch) run() {
 	// The script that has started this process, if there is one, may write too.
 	self, _ := os.Executable()
 	isProgram := slices.ContainsFunc(e.Program, func(path string) bool { return resolve(path) == self })
-	if id, err := identify(e.Roots[0]); err == nil && w.folders[id] != "" && isProgram {
+	id, err := identify(e.Roots[0])
+	w.hasRoot.Store(err == nil && w.folders[id] != "")
+	if w.hasRoot.Load() && isProgram {
 		w.record.addTime(entryWatching, time.Now())
 	}
 
@@ -163,8 +188,7 @@ func (w *Watch) drain(buffer []byte) {
 }
 
 func (w *Watch) noteChildren() {
-	var usage unix.Rusage
-	if !w.hasChild && unix.Getrusage(unix.RUSAGE_CHILDREN, &usage) == nil && usage.Minflt > 0 {
+	if !w.hasChild && reapedFaults() > 0 {
 		w.hasChild = true
 		w.record.add(entryChild, "")
 	}
@@ -212,8 +236,12 @@ func (w *Watch) handle(path string, mask uint64, isOwn bool) {
 // process has created a moment ago. Its first files came before the watch, and are taken to be from this process too.
 func (w *Watch) addTrees(roots []string, isOwn bool) {
 	queue := slices.Clone(roots)
+	var later []string
 	seen := map[folderID]bool{}
-	for i := 0; i < min(len(queue), mostFolders); i++ {
+	for i := 0; i < min(len(queue)+len(later), mostFolders); i++ {
+		if i == len(queue) {
+			queue, later = append(queue, later[0]), later[1:]
+		}
 		folder := queue[i]
 		id, err := identify(folder)
 		if err != nil || seen[id] {
@@ -224,14 +252,20 @@ func (w *Watch) addTrees(roots []string, isOwn bool) {
 			continue
 		}
 
+		var subfolders []string
 		for _, entry := range someEntries(folder, mostEntries) {
 			path := filepath.Join(folder, entry.Name())
 			switch {
 			case entry.IsDir(), entry.Type() == fs.ModeSymlink && !isOwn:
-				queue = append(queue, path)
+				subfolders = append(subfolders, path)
 			case entry.Type().IsRegular() && isOwn:
 				w.record.AddFile(path)
 			}
+		}
+		if len(subfolders) > manyEntries {
+			later = append(later, subfolders...)
+		} else {
+			queue = append(queue, subfolders...)
 		}
 	}
 }

@@ -19,6 +19,12 @@ func (w *Watch) Start(*Record) {}
 // Flush does nothing.
 func (w *Watch) Flush() {}
 
+// FollowSave is called before a save. The function that it returns is called after it, and completes the record.
+func (w *Watch) FollowSave(r *Record) (finish func()) {
+	began := time.Now()
+	return func() { r.addPeriod(period{began, time.Now()}) }
+}
+
 // End does nothing.
 func (w *Watch) End(time.Time) {}
 

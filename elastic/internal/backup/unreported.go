@@ -1,0 +1,75 @@
+package backup
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Linux does not report what a child process writes, and some systems report nothing. The process that saves then adds
+// the period of such writes to the record, and the time of a file's last change takes the place of a report. A file that
+// another program goes on writing has a later time.
+
+// mostSearched is how many entries of one folder are looked at for an unreported file.
+const mostSearched = 50_000
+
+// addUnreported adds the files whose last change was in such a period. Other programs are at work in the home directory
+// and among the temporary files, so a file there must be named after a reported one, as gzip does it.
+func (q *inquiry) addUnreported(deadline time.Time) {
+	periods := slices.DeleteFunc(slices.Clone(q.facts.unreported), func(p period) bool { return !q.isInTime(p.ended) })
+	if len(periods) == 0 {
+		return
+	}
+
+	project := q.projectFolders()
+	folders := slices.Clone(project)
+	stems := map[string][]string{} // of the reported files, by folder
+	for path := range q.facts.files {
+		path = q.fromRoot(path)
+		if q.isHousekeeping(path) {
+			continue
+		}
+		folder, name := filepath.Dir(path), filepath.Base(path)
+		if stems[folder] == nil {
+			folders = append(folders, folder)
+		}
+		stems[folder] = append(stems[folder], strings.TrimSuffix(name, filepath.Ext(name))+".")
+	}
+
+	// The caller's own search needs time too.
+	halfway := time.Now().Add(time.Until(deadline) / 2)
+	for path, info := range walk(folders, halfway, mostSearched) {
+		isInPeriod := slices.ContainsFunc(periods, func(p period) bool { return p.includes(changeTime(info)) })
+		if !isInPeriod || q.isHousekeeping(path) || logName.MatchString(path) {
+			continue
+		}
+
+		hasStem := func(stem string) bool { return strings.HasPrefix(filepath.Base(path), stem) }
+		if isBelowAny(project, path) || slices.ContainsFunc(stems[filepath.Dir(path)], hasStem) {
+			q.addOwn(path, info)
+		}
+	}
+}
+
+// projectFolders returns the roots, and the links in the working directory, that do not lead to a common folder.
+func (e Evidence) projectFolders() []string {
+	folders := slices.Clone(e.Roots)
+	if !isCommon(e.Roots[0]) {
+		for _, entry := range someEntries(e.Roots[0], mostEntries) {
+			if entry.Type() == fs.ModeSymlink {
+				folders = append(folders, filepath.Join(e.Roots[0], entry.Name()))
+			}
+		}
+	}
+	return slices.DeleteFunc(folders, isCommon)
+}
+
+// isCommon reports whether a folder is the home directory or that of the temporary files, or contains one of them.
+func isCommon(folder string) bool {
+	home, _ := os.UserHomeDir()
+	resolved := []string{resolve(folder)}
+	return isBelowAny(resolved, resolve(home)) || isBelowAny(resolved, resolve(os.TempDir()))
+}
