@@ -140,20 +140,24 @@ func TestScriptSavesAnywhere(t *testing.T) {
 	notShort(t)
 	f := newFarm(newCluster(t))
 	f.laptop.put("project/train.py", readFile(t, "testdata/replica.py")+`
-import os, shutil, subprocess, sys
+import ctypes, os, shutil, subprocess, sys
 def save():
     os.mkdir(os.path.join(os.environ["HOME"], "large"))
     os.symlink(os.path.join(os.environ["HOME"], "large"), "link")
     torch.save(1, "link/linked.pt")
     shutil.copy2(__file__, os.path.join(os.environ["HOME"], "copied"))
     subprocess.run([sys.executable, "-c", "open('child', 'w')"])
+    torch.save(1, "link/packed.pt")
+    subprocess.run(["gzip", "link/packed.pt"])
+    subprocess.run("mkdir -p out/deep && cd out/deep && echo >converted", shell=True)
+replica.save(lambda: ctypes.CDLL(None).creat(b"native", 0o600))
 replica.save(save)
 torch.save(1, "plain.pt")
 `)
 	output := f.laptop.login("cd project && ringrun -silence 20s -min-n 2 -env PATH,OMP_NUM_THREADS -H a,b python3 train.py").ends(0)
 	expectNo(t, output, "no backup|other programs")
-	expect(t, f.servers[0].backups()+f.servers[1].backups(), "link/linked.pt", "/copied", "/child")
+	expect(t, f.servers[0].backups()+f.servers[1].backups(), "link/linked.pt", "/copied", "/child", "packed.pt.gz", "/converted", "/native")
 
 	f.ringrun(f.laptop, "attach").ends(0)
-	expect(t, f.laptop.run("find ringrun-*"), "link/linked.pt", "/copied", "/child", "/plain.pt")
+	expect(t, f.laptop.run("find ringrun-*"), "link/linked.pt", "/copied", "/child", "packed.pt.gz", "/converted", "/native", "/plain.pt")
 }

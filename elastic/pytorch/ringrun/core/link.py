@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Callable, Protocol, Sequence
 
-from . import frozen, pages, sums
+from . import frozen, pages, sums, writers
 from .answers import Answer
 from .errors import Error, refusal
 from .model import Model
@@ -102,7 +102,8 @@ class Link:
 
         def write_and_report() -> None:
             began = time.time_ns()
-            write()
+            with writers.saving():
+                write()
             self.extra.setdefault("saves", []).append([began, time.time_ns()])
 
         return write_and_report

@@ -1,21 +1,28 @@
-"""Gives libraries that write files in native code an audit event, such as Python's open has. It imports no torch."""
+"""Audit events for writes that Python does not see. It imports no torch.
+
+The files of a save are found whatever has written them; see integrations/written.py. The list below is for the rest: a
+script that does not call save, and an early save, which must know of a file before it is overwritten.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import functools
 import sys
-from typing import Any, Callable
+from typing import Any, Callable, Iterator
 
 from .imports import when_imported
 
 # The event comes before the write. Its argument is what the caller has passed as the file, which may be a buffer.
 EVENT = "ringrun.write"
 
+# This event comes before a save. Its argument is an ExitStack, which is closed after the save.
+SAVE_EVENT = "ringrun.save"
+
 # Functions that open a file in native code, with the position and the name of that argument. A missing one is skipped.
 # The first was tried with torch 1.13 and 2.16, and those of TorchScript with 1.13.
 NATIVE_WRITERS = {
-    "torch.serialization:_open_zipfile_writer_file.__init__": (1, "name"),
+    "torch:_C.PyTorchFileWriter.__init__": (1, "file_name"),  # torch.save, torch.export and torch.package
     "torch.jit._script:RecursiveScriptModule.save": (1, "f"),
     "torch.jit._script:RecursiveScriptModule._save_for_lite_interpreter": (1, "filename"),
     # Traced modules use the copies of those two methods that torch makes while it is imported.
@@ -30,6 +37,14 @@ NATIVE_WRITERS = {
 }
 
 
+@contextlib.contextmanager
+def saving() -> Iterator[None]:
+    """Surrounds the function that a script has passed to save."""
+    with contextlib.ExitStack() as stack:
+        sys.audit(SAVE_EVENT, stack)
+        yield
+
+
 def announce() -> None:
     """Makes those functions raise the EVENT from now on. After a second call they raise it twice."""
     for name, argument in NATIVE_WRITERS.items():
@@ -39,8 +54,10 @@ def announce() -> None:
 
 
 def _wrap_writer(attribute: str, position: int, keyword: str, module: Any) -> None:
-    kind, _, name = attribute.rpartition(".")
-    owner = getattr(module, kind, None) if kind else module
+    *kinds, name = attribute.split(".")
+    owner = module
+    for kind in kinds:
+        owner = getattr(owner, kind, None)
     plain: Callable[..., Any] | None = getattr(owner, name, None)
     if plain is None:
         return

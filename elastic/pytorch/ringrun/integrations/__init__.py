@@ -5,6 +5,7 @@ ranks      torch.distributed, as under torchrun
 horovod    horovod.torch
 recovery   -recover: a spare copy of the process of each rank
 written    which files any script writes
+fanotify   what Linux knows about that
 check      what ringrun check changes in torch
 checkup    the training of ringrun doctor -devices
 """
