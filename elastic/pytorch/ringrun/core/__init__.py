@@ -16,7 +16,8 @@ Replica:
     skips                         an update that drops its gradient
     evaluation, gathering         its evaluations, and their results in order
     jobs                          dividing evaluations and saves within an update
-    early_saves, writers          saves before the loop, and noticing the files that libraries write
+    early_saves, kept_files       saves before the loop, and putting back the files that they replace
+    writers                       noticing the files that libraries write
     declared, storable, committed its state, the values in that, and what the peer sees of it
     supplement, layouts           what travels beside that state, such as strides and ties
     unlisted, extras, inventory   non-persistent buffers, extra state, and changes of the model's structure

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any, Callable, Protocol, Sequence
 
-from . import frozen, pages, sums, writers
+from . import frozen, kept_files, pages, sums, writers
 from .answers import Answer
 from .errors import Error, refusal
 from .model import Model
@@ -101,6 +101,7 @@ class Link:
         """Returns a function that calls write, and lets the peer copy the new files to another host."""
 
         def write_and_report() -> None:
+            kept_files.recover()
             began = time.time_ns()
             with writers.saving():
                 write()
