@@ -18,7 +18,7 @@ from memory_run import Run
 from torch.utils.data import DataLoader, Dataset, IterableDataset, WeightedRandomSampler, default_collate, get_worker_info
 
 import ringrun
-from ringrun.core import errors, fingerprints, streams, training_order
+from ringrun.core import errors, fingerprints, peer_session, streams, training_order
 from ringrun.core.order import Order
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(worker processes|pin_memory|fork)")
@@ -188,7 +188,7 @@ def test_a_run_resumes_in_an_epoch_that_is_longer_than_the_first(tmp_path):
 
 
 @pytest.mark.parametrize("moves_at_the_end", [False, True])
-def test_a_stream_with_state_does_not_start_again(moves_at_the_end):
+def test_a_stream_with_state_does_not_start_again_unnoticed(moves_at_the_end, capsys):
     def script(_):
         place = [0]
 
@@ -201,7 +201,28 @@ def test_a_stream_with_state_does_not_start_again(moves_at_the_end):
 
     checkpoints = Run(script, peers=1).checkpoints
     assert_trained(Run(script, peers=1, checkpoint=checkpoints[3]), script(0))
-    assert "give it a method set_epoch" in str(Run(script, peers=1, checkpoint=checkpoints[9]).errors[0])
+    assert "set_epoch" not in capsys.readouterr().err
+
+    assert not Run(script, peers=1, checkpoint=checkpoints[9]).errors
+    assert "give it a method set_epoch" in capsys.readouterr().err
+
+
+def test_a_stream_that_shuffles_in_place_resumes_but_takes_no_newcomer(capsys, monkeypatch):
+    monkeypatch.setattr(peer_session, "NOTICE_EVERY", -1)
+
+    def script(_):
+        rows = list(ROWS)
+
+        def shuffled():
+            rows.append(rows.pop(0))
+            return rows
+
+        return train(DataLoader(Stream(shuffled), 4), epochs=4)
+
+    checkpoint = Run(script, peers=1).checkpoints[9]
+    assert_trained(Run(script, peers=2, checkpoint=checkpoint), Run(script, peers=1, checkpoint=checkpoint).results[0])
+    assert "the resumed run gets other batches" in capsys.readouterr().err
+    assert "cannot continue it" in str(Run(script, peers=2, arrivals=[9]).errors[0])
 
 
 def test_a_stream_learns_that_its_workers_do_not_persist(capsys):

@@ -37,9 +37,12 @@ class TrainingOrder(Order):
         self._state = state
         self._first_digest = -1, 0  # an epoch, and a hash of the samplers' declared state when it was first seen
         self._unchecked_epoch: int | None = None  # one in which the stream was read without the run's state
+        self._follows_others = False  # whether other peers had trained when this process came
         self._keeps_state = self.is_stream and not loader.num_workers  # workers read a new copy in each epoch
 
     def approach(self, epoch: int, index: int) -> None:
+        self._follows_others = True
+
         # Only the first epoch begins with the state that every process starts with.
         if not self.is_stream and epoch == 0:
             self._read_to(epoch, index)
@@ -113,11 +116,15 @@ class TrainingOrder(Order):
         for _ in range(2):
             self._start(previous)
             trails.add(self._last_batch(previous).trail)
-        if len(trails) > 1:
-            raise refusal(
-                f"{name} yields other rows each time that it is read, so this process cannot continue it at epoch "
-                f"{progress.epoch}: give it a method set_epoch, and compute its position and its seed from that epoch"
-            )
+        if len(trails) == 1:
+            return
+
+        # The peers of a resumed run have read their streams equally often. A newcomer has not, and would get other batches.
+        cause = f"{name} yields other rows each time that it is read"
+        remedy = "give it a method set_epoch, and compute its position and its seed from that epoch"
+        if self._follows_others:
+            raise refusal(f"{cause}, so this process cannot continue it at epoch {progress.epoch}: {remedy}")
+        note_once(f"{cause}, so the resumed run gets other batches than an uninterrupted one: {remedy}")
 
     # Samplers.
 
