@@ -133,6 +133,12 @@ def test_a_buffer_from_own_rows_is_refused(when):
     assert not Run(functools.partial(script, average_buffers=True)).errors
 
 
+def test_one_peer_may_set_a_buffer_from_its_rows():
+    script = functools.partial(train, layer=lambda _: Shift().double(), inside="model[1].value.lerp_(x.mean(0), 0.01)")
+    run = assert_as_alone(script, peers=1)
+    assert_as_alone(script, peers=1, checkpoint=run.checkpoints[5])
+
+
 def test_a_buffer_may_differ_by_rounding():
     assert not Run(functools.partial(train, inside="model[1].value *= 1 + 1e-8 * number")).errors
 
