@@ -32,6 +32,7 @@ type sideFeatures struct {
 	loans      loans          // loans.go: a newcomer maps the state of its host
 	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
 	namedSets  namedSets      // sets.go: peers that hold different data
+	dataScope  dataScope      // owndata.go: the launcher learns whether the hosts must have the same files
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
 	secureSum  secureSum      // secure.go: masked sums
 	private    privateSteps   // private.go: differential privacy for each sample
@@ -66,6 +67,7 @@ func (m *member) switchOn() {
 		m.checksums.attach(m),
 		m.reserve.attach(m),
 		m.namedSets.attach(m),
+		m.dataScope.attach(m),
 		m.rollCall.attach(m),
 		m.secureSum.attach(m),
 		m.private.attach(m),

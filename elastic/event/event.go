@@ -173,6 +173,10 @@ const (
 	Audit    Kind = "audit"    // Record
 	Travels  Kind = "travels"  // the way updates are sent or combined has changed, or harms training; For says how
 
+	// A peer emits one of these before its first step.
+	SameData Kind = "same data" // all peers are meant to have the same data
+	OwnData  Kind = "own data"  // the program has declared that they need not
+
 	// Named sets.
 	Sets   Kind = "sets"   // For describes the sets of the run, and what they have missed
 	Absent Kind = "absent" // For names sets that the run waits for, or goes on without
@@ -266,6 +270,9 @@ var kinds = map[Kind]Row{
 	Audit:    {Line: true},
 	Travels:  {Line: true},
 	Unshared: {Line: true},
+
+	SameData: {Line: true},
+	OwnData:  {Line: true},
 
 	Sets:   {Line: true},
 	Spent:  {Line: true},
