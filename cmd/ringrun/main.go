@@ -129,6 +129,7 @@ func hiddenCommands() []*cli.Command {
 		launcher.BackgroundCommand(), launcher.SurveyCommand(preflight.MeasureLinks), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
 		check.LaunchCommand(), scratch.EnterCommand(),
 		{Name: "_unpack", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunUnpack() }},
+		{Name: "_inquire", Hidden: true, Action: func(context.Context, *cli.Command) error { return remote.RunInquiry() }},
 		{Name: "_prune", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
 			return remote.PruneCache(c.Args().First(), time.Now(), 0, 0)
 		}},

@@ -129,6 +129,8 @@ importlib.import_module("_ringrun.integrations.recovery.keeper").start()
 WORKER = os.getpid()
 importlib.import_module("_ringrun.integrations.ranks.hooks").install()
 importlib.import_module("_ringrun.core.sources").install(FOLDER)
+if "RINGRUN_IMPORTS" in os.environ:
+    importlib.import_module("_ringrun.core.own_code").install(os.environ["RINGRUN_IMPORTS"])
 if IS_CHECKED:
     importlib.import_module("_ringrun.integrations.check").install()
 if IS_ELASTIC:

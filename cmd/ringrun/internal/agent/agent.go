@@ -78,14 +78,14 @@ type agent struct {
 	liveMu sync.Mutex
 	live   map[int]*worker // by process id
 
-	code       hostCode
-	script     *hostScript // nil until a script has started
-	resultDirs []string    // see remote.Place.Results
-	results    results
-	ooms       oomWatcher
-	joinFile   joinFile
-	folders    ownfiles.Queue // for the folders that the workers use
-	pending    map[int]string // by worker; see startAhead
+	code     hostCode
+	python   *string // the interpreter, which may be ""; nil until a script has started
+	place    workplace
+	results  results
+	ooms     oomWatcher
+	joinFile joinFile
+	folders  ownfiles.Queue // for the folders that the workers use
+	pending  map[int]string // by worker; see startAhead
 
 	checkpoints string // the folder of a relative -checkpoint, once known
 }
@@ -163,7 +163,7 @@ func (a *agent) supervise(o Open, post *jobs.Post, answer Event, requests <-chan
 	defer a.unpublish()
 	defer a.joinFile.remove()
 	defer a.removePending()
-	defer a.leaveScript()
+	defer a.leavePlace()
 	defer a.results.close()
 	defer a.end(terminate)
 	defer a.stopListening()

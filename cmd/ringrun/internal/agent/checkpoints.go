@@ -15,8 +15,9 @@ import (
 )
 
 // On a host that lacks the launcher's directory, a relative -checkpoint leads into the home folder or into the copy of a
-// project. If the launcher's host is lost, the user creates that directory here and repeats the command, which must not
-// begin from scratch. So the host remembers where the checkpoints went.
+// project. The host remembers whose checkpoints went where, for two reasons. If the launcher's host is lost, the user creates
+// that directory here and repeats the command, which must not begin from scratch. And other projects may start in the home
+// folder too, with the same -checkpoint.
 
 const checkpointVariable = "RINGRUN_CHECKPOINT_DIR"
 
@@ -33,48 +34,68 @@ func (a *agent) placeCheckpoints(s *Start) {
 		return
 	}
 
-	usual := displacement{Named: filepath.Join(s.Dir, name), Actual: filepath.Join(a.startIn(s.Dir), name)}
+	usual := filepath.Join(a.startIn(s.Dir), name)
 	if a.checkpoints == "" {
-		chosen, note := usual.choose(displacements())
-		chosen.record()
+		d := displacement{Named: filepath.Join(s.Dir, name), Actual: usual}
+		if s.Delivery.OwnDir != "" && s.Delivery.Archive != "" { // a copy stands in for this host's directory, for now
+			d.Actual = d.Named
+		}
+
+		chosen, note := d.choose(displacements())
+		home, _ := os.UserHomeDir()
+		chosen.record(s.Dir == home)
 		a.checkpoints = chosen.Actual
 		if note != "" {
 			host, _ := os.Hostname()
 			a.note("on host %s, -checkpoint %s is %s%s", host, name, chosen.Actual, note)
 		}
 	}
-	if a.checkpoints != usual.Actual {
+	if a.checkpoints != usual {
 		s.Env = append(slices.Clone(s.Env), checkpointVariable+"="+a.checkpoints)
 	}
 }
 
 // choose returns the folder to use in place of d, and the end of a note if the user would not expect that folder.
 func (d displacement) choose(earlier []displacement) (chosen displacement, note string) {
-	hasCheckpoints := elastic.IsCheckpoint(d.Actual)
+	owner := d.Named
 	for _, e := range earlier {
-		switch {
-		case hasCheckpoints && e.Actual == d.Actual && e.Named != d.Named:
-			return d, fmt.Sprintf(", which has the checkpoints of %s: if that is another experiment, pass -checkpoint-anew or an absolute path", e.Named)
-		case !hasCheckpoints && e.Named == d.Named && elastic.IsCheckpoint(e.Actual):
-			return e, ", where an earlier run has written its checkpoints; -checkpoint-anew ignores them"
+		if e.Actual == d.Actual {
+			owner = e.Named
 		}
 	}
 
-	if d.Actual != d.Named {
-		note = ", since the workers start in another directory there"
+	hasCheckpoints := elastic.IsCheckpoint(d.Actual)
+	if hasCheckpoints && owner != d.Named && d.Actual == d.Named { // the user has named this very folder
+		return d, fmt.Sprintf(", which has the checkpoints of %s: if that is another experiment, pass -checkpoint-anew or another path", owner)
 	}
-	return d, note
+	if !hasCheckpoints || owner != d.Named {
+		for _, e := range earlier {
+			if e.Named == d.Named && elastic.IsCheckpoint(e.Actual) {
+				return e, ", where an earlier run has written its checkpoints; -checkpoint-anew ignores them"
+			}
+		}
+	}
+
+	switch {
+	case d.Actual == d.Named:
+		return d, ""
+	case owner != d.Named:
+		apart := displacement{Named: d.Named, Actual: fmt.Sprintf("%s-%.4x", d.Actual, sha256.Sum256([]byte(d.Named)))}
+		return apart, fmt.Sprintf(", since %s belongs to %s; to resume that run, pass the absolute path", d.Actual, owner)
+	}
+	return d, ", since the workers start in another directory there"
 }
 
-// record replaces the record of a folder. Errors are ignored: the note has named the folder.
-func (d displacement) record() {
+// record replaces the record of a folder. One that is not displaced needs a record only if it isInHome, where other projects
+// would take it for theirs. Errors are ignored: the note has named the folder.
+func (d displacement) record(isInHome bool) {
 	dir, err := displacementsDir()
 	if err != nil {
 		return
 	}
 
 	file := filepath.Join(dir, fmt.Sprintf("%.8x.json", sha256.Sum256([]byte(d.Actual))))
-	if d.Actual == d.Named {
+	if d.Actual == d.Named && !isInHome {
 		os.Remove(file)
 		return
 	}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
@@ -120,7 +121,7 @@ func (a *agent) projectRoot(s Start) string {
 	if s.Script == nil {
 		return a.startIn(s.Dir)
 	}
-	return cmp.Or(a.script.place.Copy, s.Script.Root, a.startIn(s.Dir))
+	return cmp.Or(a.place.Copy, s.Script.Root, a.startIn(s.Dir))
 }
 
 // checkSources returns an error unless this host still has the code that earlier workers have loaded.
@@ -134,7 +135,7 @@ func (a *agent) checkSources(s Start) error {
 		return fmt.Errorf("the run uses ringrun %s, but this host has got %s: attach with the run's version", want, python.Build())
 	}
 
-	notRestored := a.script.place.Restore()
+	notRestored := a.place.Restore()
 	err := a.code.sources.Check()
 	if err != nil && notRestored != nil {
 		return fmt.Errorf("%w (%w)", err, notRestored)

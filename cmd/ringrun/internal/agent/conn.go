@@ -46,7 +46,7 @@ type Conn struct {
 	errs  io.Closer
 	notes sync.WaitGroup // reads errs
 
-	// Data is what the host has of the program's working directory.
+	// Data is what the host has of the program's project.
 	Data remote.Delivery
 
 	// The two ends of the ssh connection, from which the workers' bind address is chosen.
@@ -90,8 +90,10 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 		prog = paths[1]
 	}
 	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog, IsOrigin: h.Local}
+	if c.Data, err = in.Deliver(ctx, r, self); err != nil {
+		return nil, err
+	}
 	if !h.Local {
-		c.Data = in.Deliver(ctx, r, self)
 		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog)+" "+proc.Quote(c.Data.Archive))
 		c.cmd.Args = outlastLease(c.cmd.Args, cmp.Or(lease, DefaultLease))
 	}

@@ -113,14 +113,16 @@ type Start struct {
 	Output string `json:"output,omitempty"`
 	Run    string `json:"run,omitempty"` // the name of the run
 
-	// Script replaces Path and Args if the program is Python's. Path is then the tar file of its project, or "" if the
+	// Script replaces Path and Args if the program is Python's. Path is then the tar file of its code, or "" if the
 	// host sees the project itself.
 	Script *remote.Script `json:"script,omitempty"`
 
 	// Code lets a new agent compare its files with the run's.
 	Code Code `json:"code,omitzero"`
 
-	// Data is the tar file of Dir, if the host has received one for a program that is not Python's.
+	// Delivery says where the host has the program's data.
+	Delivery remote.Delivery `json:"delivery,omitzero"`
+	// Data repeats Delivery.Archive, for agents of 162cbb5.
 	Data string `json:"data,omitempty"`
 
 	// LauncherFiles are the absolute paths of the audit and the like, which are not results of the program.

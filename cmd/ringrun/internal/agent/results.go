@@ -89,7 +89,7 @@ func (a *agent) watchResults(s Start, dir string) {
 	}
 
 	e := &r.Evidence
-	e.Roots = shorten(slices.Concat([]string{dir}, a.resultDirs, outerPaths(s, dir)))
+	e.Roots = shorten(slices.Concat([]string{dir}, a.place.Results, outerPaths(s, dir)))
 	e.Private = privateFolders()
 	e.Patterns = a.resultPatterns(dir)
 	e.NewArguments, e.OldArguments = argumentPaths(s.Args, dir)

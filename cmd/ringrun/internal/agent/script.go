@@ -6,84 +6,42 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 )
 
-// What the agent does for Python programs: it finds their interpreter and their folder on this host, lets them
+// What the agent does for Python programs: it finds their interpreter on this host, lets them
 // import ringrun, and keeps their last traceback for ringrun autopsy.
 
-// A hostScript is how this host runs the script.
-type hostScript struct {
-	place  remote.Place
-	python string
-}
-
-// resolveScript sets the program, the arguments and the folder with which a script starts on this host.
+// resolveScript sets the program and the arguments with which a script starts on this host.
 func (a *agent) resolveScript(s *Start) error {
 	if s.Script == nil {
 		return nil
 	}
-	if a.script == nil {
-		if err := a.prepareScript(*s); err != nil {
+	if a.python == nil {
+		python, err := a.findPython(*s)
+		if err != nil {
 			return err
 		}
+		a.python = &python
 	}
 
-	s.Path, s.Args = s.Script.Command(a.script.python, a.script.place, a.startIn(s.Dir))
+	s.Path, s.Args = s.Script.Command(*a.python, a.place.Place, a.startIn(s.Dir))
 	return nil
 }
 
-func (a *agent) prepareScript(s Start) (err error) {
-	script := &hostScript{python: s.Script.Found}
-	host, _ := os.Hostname()
-
-	if s.Path != "" {
-		script.place, err = s.Script.Settle(s.Path, s.Dir, s.runDirs())
-		if err != nil {
-			return fmt.Errorf("copy of %s: %w", s.Script.Root, err)
-		}
-		a.dir = script.place.Dir
-		a.resultDirs = script.place.Results
+func (a *agent) findPython(s Start) (string, error) {
+	if !s.Remote && s.Script.Found != "" {
+		return s.Script.Found, nil
 	}
 
-	if s.Remote || script.python == "" {
-		script.python, err = s.Script.Interpreter(a.startIn(s.Dir), slices.Concat(os.Environ(), s.Env))
-		if err != nil {
-			script.place.Leave()
-			return err
-		}
-		if text := s.Script.NoteOn(script.python); text != "" {
-			script.place.Notes = append(script.place.Notes, text)
-		}
+	python, err := s.Script.Interpreter(a.startIn(s.Dir), slices.Concat(os.Environ(), s.Env))
+	if err != nil {
+		return "", err
 	}
-
-	for _, text := range script.place.Notes {
-		a.note("workers on %s %s", host, text)
+	if text := s.Script.NoteOn(python); text != "" {
+		a.noteOnWorkers(text)
 	}
-	a.script = script
-	return nil
-}
-
-// runDirs returns the folders in which ringrun itself writes, as the user has named them.
-func (s *Start) runDirs() []string {
-	dirs := []string{value(s.Env, checkpointVariable)}
-	if s.Output != runs.DefaultOutput {
-		dirs = append(dirs, s.Output)
-	}
-	return dirs
-}
-
-// leaveScript is called after the last worker.
-func (a *agent) leaveScript() {
-	if a.script != nil {
-		_ = ownfiles.Do(func() error { // as if the agent had died
-			a.script.place.Leave()
-			return nil
-		})
-	}
+	return python, nil
 }
 
 // pythonEnv returns the variables with which a worker can import ringrun. All workers get them, since any program
@@ -98,6 +56,7 @@ func (a *agent) pythonEnv(s Start, env []string) []string {
 	}
 	if s.Script != nil {
 		added = append(added, "RINGRUN_SCRIPT=1") // see sitecustomize.py
+		added = append(added, a.place.importsEnv()...)
 		added = append(added, python.AllocatorEnv(value(env, "GLIBC_TUNABLES"))...)
 	}
 	return added

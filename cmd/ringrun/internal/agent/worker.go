@@ -23,7 +23,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership"
@@ -58,6 +57,9 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := enoughFiles(s.Env); err != nil {
 		return nil, err
 	}
+	if err := a.settle(s); err != nil {
+		return nil, err
+	}
 	if err := a.resolveScript(&s); err != nil {
 		return nil, err
 	}
@@ -67,7 +69,6 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := checkFolders(&a.folders, s, a.dir); err != nil {
 		return nil, err
 	}
-	a.settleData(s)
 	a.placeCheckpoints(&s)
 	code, err := a.keepCode(&s)
 	if err != nil {
@@ -126,26 +127,6 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w.exit.started(w.pid)
 	a.add(w)
 	return w, nil
-}
-
-// settleData unpacks Start.Data before the first worker starts. If that fails, the program may still run without the files.
-func (a *agent) settleData(s Start) {
-	if s.Data == "" || a.dir != "" {
-		return
-	}
-
-	host, _ := os.Hostname()
-	place, err := remote.SettleData(s.Data, s.Dir, s.runDirs())
-	if err != nil {
-		a.note("workers on %s get no copy of %s: %v", host, s.Dir, err)
-		return
-	}
-
-	a.dir = place.Dir
-	a.resultDirs = place.Results
-	for _, text := range place.Notes {
-		a.note("workers on %s %s", host, text)
-	}
 }
 
 // networkEnv returns the variables that tell a worker where to listen, and where to find the join addresses.
@@ -235,6 +216,7 @@ func (w *worker) run(a *agent, observe func(Event)) {
 			stopWatching()
 			w.code.follow(report, w.pid, &readers)
 			w.followDeferral(report)
+			a.followData(report)
 			if report.Kind == event.Fixed || report.Kind == event.Resizable {
 				w.isRank.Store(true)
 			}
@@ -273,6 +255,7 @@ func (w *worker) run(a *agent, observe func(Event)) {
 	if w.log != nil {
 		w.log.close()
 	}
+	a.nameDifferences()
 	e := w.exited(err)
 	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
 	_ = a.folders.Try(w.cmd.Dir, func() error { // the exit is reported even if the folder hangs

@@ -9,12 +9,12 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 )
 
-// The files that a program other than a script reads on other hosts, and the hosts that turn out to lack them.
+// The files that a program reads on other hosts, and the hosts that turn out to lack them.
 
-// dataOf describes the working directory of such a program.
+// dataOf describes the data of a program.
 func (o *options) dataOf(prog remote.Program) *remote.Data {
-	data := remote.NewData(prog, o.workingDir(), o.ownFiles())
-	if o.worker.Secure > 0 {
+	data := remote.NewData(prog, o.args, o.workingDir(), o.ownFiles())
+	if o.worker.Secure > 0 && prog.Script == nil {
 		data.Withheld = "with -secure each site keeps its data"
 	}
 	return data

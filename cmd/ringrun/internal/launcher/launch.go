@@ -114,9 +114,8 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	if o.script != nil {
 		o.script.Omit = o.ownFiles()
 		o.script.Ringrun = python.Build()
-	} else {
-		prog.Data = o.dataOf(prog)
 	}
+	prog.Data = o.dataOf(prog)
 	ctx, signals := proc.Signals(ctx)
 	recs := runs.OpenRecords()
 	back := newComeback(&o, recs)

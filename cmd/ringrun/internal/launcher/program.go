@@ -109,13 +109,17 @@ func (s *supplier) dialerFor(ctx context.Context, sum string) (*dialer, error) {
 		if err != nil {
 			return nil, err
 		}
-		prog.Data = s.attachment.findData(ctx, s.opts)
+		prog.Data = s.opts.dataOf(remote.Program{Script: s.opts.script})
+		if s.opts.script == nil {
+			prog.Data.Omit = append(prog.Data.Omit, filepath.Join(s.opts.workingDir(), s.opts.prog))
+		}
+		prog.Data.SetSecondHand(s.attachment.findData(ctx, s.opts))
 		s.dialers[sum] = newDialer(s.opts, s.attachment.installer(prog))
 	}
 	return s.dialers[sum], nil
 }
 
-// findProgram returns the program for hosts that lack it. That is a copy of the executable, or of the packed project,
+// findProgram returns the program for hosts that lack it. That is a copy of the executable, or of the packed code,
 // from a host of the job: the original may have changed, or be lost with its host. A host whose program has the given
 // checksum is asked first.
 func (a *attachment) findProgram(ctx context.Context, o *options, sum string) (remote.Program, error) {
@@ -160,11 +164,11 @@ func (a *attachment) findProgram(ctx context.Context, o *options, sum string) (r
 	return remote.Program{}, fmt.Errorf("no host of the run supplies a copy of %s: %w", o.progName(), err)
 }
 
-// findData is findProgram for the packed working directory of a Go program. It returns nil if no host supplies one.
-func (a *attachment) findData(ctx context.Context, o *options) *remote.Data {
+// findData is findProgram for the packed data. It returns the path of a copy, or "" if no host supplies one.
+func (a *attachment) findData(ctx context.Context, o *options) string {
 	dir, err := a.found.Folder()
 	if err != nil {
-		return nil
+		return ""
 	}
 
 	copied := filepath.Join(dir, "data", "folder.tar")
@@ -177,9 +181,9 @@ func (a *attachment) findData(ctx context.Context, o *options) *remote.Data {
 			return fetchFile(ctx, c, entry.Data.Archive, copied, 0o600)
 		})
 		if err == nil {
-			return remote.PackedData(o.workingDir(), copied)
+			return copied
 		}
 		a.out.Note("host %s does not supply its copy of %s: %v", entry.Name, o.workingDir(), err)
 	}
-	return nil
+	return ""
 }

@@ -34,7 +34,7 @@ import (
 // A Program is what the workers run: an executable, Go source that is built for each platform, or a script.
 type Program struct {
 	Script *Script // nil unless it is Python's
-	Data   *Data   // set by the launcher, unless it is Python's
+	Data   *Data   // set by the launcher
 
 	path   string // absolute
 	source bool   // a folder or a .go file

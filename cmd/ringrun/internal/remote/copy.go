@@ -17,19 +17,21 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
-	"golang.org/x/sys/unix"
 )
 
 // A folderCopy is this host's copy of a project. It stays from run to run, since workers write their results into it. A
 // list of what ringrun has put there lets the next run remove what the user has deleted meanwhile.
 type folderCopy struct {
-	top     string // the folder with everything that belongs to the copy
-	prefix  string // the project's place in it
-	archive string
-	runDirs []string // see Script.Settle
-	wanted  contents
+	dir      string
+	records  string // the beginning of the paths at which ringrun keeps what it knows of the copy
+	archives []string
+	runDirs  []string // see Project.Settle
+	wanted   contents
+	local    map[string]string // the paths of the wanted entries that come from this host's own directory
 
 	setAside []string // the results that update has moved to asideDir
 	held     *os.File // see holdVersion
@@ -38,7 +40,7 @@ type folderCopy struct {
 // contents describes the entries of a folder, by their relative paths.
 type contents map[string]entry
 
-// An entry is a folder, a symbolic link or a file. The zero entry is none of them.
+// An entry is a folder or a file, or a symbolic link that an earlier release has made. The zero entry is none of them.
 type entry struct {
 	Dir  bool   `json:"dir,omitempty"`
 	Link string `json:"link,omitempty"`
@@ -55,87 +57,78 @@ func entryAt(path string) entry {
 	return entry{Hash: file.hash}
 }
 
-// openCopy returns this host's copy of the project, which wants the entries of an archive.
-func (s *Project) openCopy(archive string, runDirs []string) (*folderCopy, error) {
-	state, err := xdg.State()
+// openCopy returns this host's copy of the project, which wants the entries of the archives that are not "". ownDir is
+// Delivery.OwnDir.
+func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) (*folderCopy, error) {
+	records, err := s.statePath()
 	if err != nil {
 		return nil, err
 	}
-	c := &folderCopy{top: filepath.Join(state, "ringrun", "scripts", s.name()), archive: archive, runDirs: runDirs}
-	return c, c.readWanted()
+	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}, local: map[string]string{}}
+
+	// Beside the directory for which it stands in, paths such as ../data still lead to the right place.
+	if parent := filepath.Dir(s.Root); ownDir == s.Root && unix.Access(parent, unix.W_OK) == nil {
+		c.dir = filepath.Join(parent, "."+filepath.Base(s.Root)+".ringrun")
+		c.records += ".beside"
+	}
+
+	c.archives = slices.DeleteFunc(archives, func(path string) bool { return path == "" })
+	return c, c.readArchives(c.want)
 }
 
-// readWanted makes the entries of the archive the wanted ones.
-func (c *folderCopy) readWanted() error {
-	c.wanted = contents{}
-	return readArchive(c.archive, func(h *tar.Header, r io.Reader) error {
-		if h.Typeflag == tar.TypeDir {
-			c.wanted[h.Name] = entry{Dir: true}
-			return nil
+// statePath returns the project's folder among ringrun's files on this host.
+func (s *Project) statePath() (string, error) {
+	state, err := xdg.State()
+	return filepath.Join(state, "ringrun", "scripts", s.name()), err
+}
+
+func (c *folderCopy) readArchives(visit func(*tar.Header, io.Reader) error) error {
+	for _, archive := range c.archives {
+		if err := readArchive(archive, visit); err != nil {
+			return err
 		}
-		sum := sha256.New()
-		_, err := io.Copy(sum, r)
-		c.wanted[h.Name] = entry{Hash: hex.EncodeToString(sum.Sum(nil))}
-		return err
-	})
+	}
+	return nil
 }
 
-// overlay makes the copy stand in for root, which this host has too. It gets links to some entries of root, and to all
-// that lies around it, so that paths such as ../data lead where they would from root.
-func (c *folderCopy) overlay(root string, links []string) {
-	c.top += ".overlay"
-	c.prefix = filepath.Join(".", root)
-
-	project := c.wanted
-	c.wanted = contents{}
-	for name, e := range project {
-		c.wanted[filepath.Join(c.prefix, name)] = e
+// want adds an entry of an archive to the wanted ones.
+func (c *folderCopy) want(h *tar.Header, r io.Reader) error {
+	if h.Typeflag == tar.TypeDir {
+		c.wanted[h.Name] = entry{Dir: true}
+		return nil
 	}
-	for _, name := range links {
-		c.wanted[filepath.Join(c.prefix, name)] = entry{Link: filepath.Join(root, name)}
-	}
-
-	for dir := c.prefix; dir != "."; dir = filepath.Dir(dir) {
-		c.wanted[dir] = entry{Dir: true}
-		parent := filepath.Dir(dir)
-		c.linkEntries(filepath.Join("/", parent), parent, anyName)
-	}
+	sum := sha256.New()
+	_, err := io.Copy(sum, r)
+	c.wanted[h.Name] = entry{Hash: hex.EncodeToString(sum.Sum(nil))}
+	return err
 }
 
-// mostLinks limits the entries of a folder that linkEntries mirrors. A larger one is a folder such as /home.
-const mostLinks = 1000
-
-// linkEntries adds links to the data in a folder of this host, at a place in the copy, where the names are free.
-func (c *folderCopy) linkEntries(dir, place string, chosen func(name string) bool) {
-	entries, err := os.ReadDir(dir)
-	if err != nil || len(entries) > mostLinks {
-		return
+// addLocal adds files of this host's own directory to the wanted ones: the chosen among the small ones, and hidden ones
+// such as .env.
+func (c *folderCopy) addLocal(own *Project, isChosen func(name string) bool) {
+	small, _ := own.files() // a worker cannot read them either
+	var names []string
+	if small.bytes <= folderBytes {
+		names = slices.DeleteFunc(small.names, func(name string) bool { return !isChosen(name) })
 	}
-	for _, e := range entries {
-		name := filepath.Join(place, e.Name())
+	for _, name := range entryNames(own.Root) {
+		if info, err := os.Stat(own.path(name)); err == nil && name[0] == '.' && !info.IsDir() && info.Size() <= entryBytes {
+			names = append(names, name)
+		}
+	}
+
+	for _, name := range names {
 		_, isTaken := c.wanted[name]
-		isCode := strings.HasSuffix(name, ".py") || e.Name() == pythonCache
-		if !isTaken && !isCode && chosen(e.Name()) {
-			c.wanted[name] = entry{Link: filepath.Join(dir, e.Name())}
+		hasFolder := filepath.Dir(name) == "." || c.wanted[filepath.Dir(name)].Dir
+		if e := entryAt(own.path(name)); !isTaken && hasFolder && e != (entry{}) {
+			c.wanted[name] = e
+			c.local[name] = own.path(name)
 		}
 	}
 }
 
-// linkTargets returns the paths on this host to which the copy has links.
-func (c *folderCopy) linkTargets() (paths []string) {
-	for _, e := range c.wanted {
-		if e.Link != "" {
-			paths = append(paths, e.Link)
-		}
-	}
-	slices.Sort(paths)
-	return paths
-}
-
-func anyName(string) bool { return true }
-
-func (c *folderCopy) listFile() string { return c.top + ".files" }
-func (c *folderCopy) asideDir() string { return c.top + ".replaced" }
+func (c *folderCopy) listFile() string { return c.records + ".files" }
+func (c *folderCopy) asideDir() string { return c.dir + ".replaced" }
 
 // asideNotes returns the entry of Place.Notes about the results that update has moved, if there are any.
 func (c *folderCopy) asideNotes() []string {
@@ -166,13 +159,23 @@ func (c *folderCopy) update() error {
 	if err := writeJSON(c.listFile(), c.wanted); err != nil {
 		return err
 	}
-	if err := xdg.Make(filepath.Join(c.top, c.prefix)); err != nil {
+	if err := xdg.Make(c.dir); err != nil {
 		return err
 	}
-	if err := readArchive(c.archive, c.unpack); err != nil {
+	if err := c.readArchives(c.unpack); err != nil {
 		return err
 	}
-	return c.makeLinks()
+
+	for _, name := range slices.Sorted(maps.Keys(c.local)) {
+		// What workers have written here is newer than an original that has not changed since.
+		if old[name] == c.wanted[name] && exists(filepath.Join(c.dir, name)) {
+			continue
+		}
+		if err := c.copyLocal(name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // readList returns what the last update has put into the copy.
@@ -183,7 +186,7 @@ func (c *folderCopy) readList() contents {
 	}
 
 	// Release 01b817e kept no list. It unpacked with private modes, which the results of scripts rarely have.
-	_ = fs.WalkDir(os.DirFS(c.top), ".", func(name string, d fs.DirEntry, err error) error {
+	_ = fs.WalkDir(os.DirFS(c.dir), ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || name == "." {
 			return nil
 		}
@@ -203,7 +206,7 @@ func (c *folderCopy) readList() contents {
 
 // remove takes away an entry of the last update. A folder stays if it holds results.
 func (c *folderCopy) remove(name string, was entry) error {
-	path := filepath.Join(c.top, name)
+	path := filepath.Join(c.dir, name)
 	switch {
 	case was.Dir:
 		os.RemoveAll(filepath.Join(path, pythonCache))
@@ -225,12 +228,11 @@ func (c *folderCopy) remove(name string, was entry) error {
 
 // moveAside clears a name in the copy. What has it may be a result, so it is kept elsewhere.
 func (c *folderCopy) moveAside(name string) error {
-	path := filepath.Join(c.top, name)
+	path := filepath.Join(c.dir, name)
 	if _, err := os.Lstat(path); err != nil {
 		return nil
 	}
 
-	name, _ = filepath.Rel(filepath.Join(c.top, c.prefix), path) // both are absolute
 	aside := freePath(c.asideDir(), name)
 	if err := xdg.Make(filepath.Dir(aside)); err != nil {
 		return err
@@ -251,14 +253,10 @@ func freePath(dir, name string) string {
 	}
 }
 
-// unpack writes one entry of the archive, unless the copy has it.
+// unpack writes one entry of an archive, unless the copy has it.
 func (c *folderCopy) unpack(h *tar.Header, r io.Reader) error {
-	name := filepath.Join(c.prefix, h.Name)
-	if e, isWanted := c.wanted[name]; !isWanted || e.Link != "" {
-		return nil // see yieldTo
-	}
-
-	path := filepath.Join(c.top, name)
+	name := h.Name
+	path := filepath.Join(c.dir, name)
 	mode := h.FileInfo().Mode().Perm()
 	target, _ := os.Readlink(path) // nothing may be written through a link, into the host's own folder
 	if target == "" && entryAt(path) == c.wanted[name] {
@@ -281,21 +279,19 @@ func (c *folderCopy) unpack(h *tar.Header, r io.Reader) error {
 	})
 }
 
-// makeLinks creates the wanted links whose names no result has taken.
-func (c *folderCopy) makeLinks() error {
-	for name, e := range c.wanted {
-		if e.Link == "" {
-			continue
-		}
-		path := filepath.Join(c.top, name)
-		if err := xdg.Make(filepath.Dir(path)); err != nil {
-			return err
-		}
-		if err := os.Symlink(e.Link, path); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
+// copyLocal is unpack for an entry of this host's own directory.
+func (c *folderCopy) copyLocal(name string) error {
+	file, err := os.Open(c.local[name])
+	if err != nil {
+		return err
 	}
-	return nil
+	defer file.Close()
+
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	return c.unpack(header(name, info), file)
 }
 
 func writeJSON(file string, value any) error {

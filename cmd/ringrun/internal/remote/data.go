@@ -4,39 +4,55 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"maps"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
-// The files that a program other than a script finds on another host:
+// Every host gets the program: an executable, or a script's Python files. All other files of the project are its data.
+// The launcher asks each host for them (inquiry.go), and one rule gives the workers there their directory:
 //
-//	the host has                        its workers start in
-//	the launcher's working directory    that directory; nothing is sent
-//	no such directory                   a copy of it if Data allows one, and else the home folder
-//
-// Users have put their data into the home folder for this reason. So a copy has links to all entries of that folder, which
-// take precedence.
+//	the host has the data                 its workers start in
+//	on a disk shared with the launcher    the project itself
+//	at the project's path                 that directory; no data is sent, and differences are named
+//	in its home folder                    the home folder; likewise
+//	nowhere                               a copy of the project (place.go); or the home folder, if Data allows no copy
 
-// Data is the working directory of a program that is not a script.
+// Data is the project of a program without its code.
 type Data struct {
 	Project
 	// Withheld is the reason why no host gets a copy, or "". It continues the word "because".
 	Withheld string
 
-	// packing sets archive, which stays "" if there is nothing to send. It may also set Withheld.
+	script *Script  // nil for any other program
+	args   []string // those that may be paths in the project
+
+	// isSecondHand is set if this launcher has attached, so that its own host may lack the files too.
+	isSecondHand bool
+
+	listing sync.Once
+	list    inventory
+	sums    sync.Map // by name in the project
+
+	// packing sets archive, which stays "" if there is nothing to send. It may also set packErr.
 	packing sync.Once
 	archive string
+	packErr error
 }
 
-// NewData describes the working directory dir of a program. omit is Project.Omit.
-func NewData(p Program, dir string, omit []string) *Data {
-	d := &Data{Project: Project{Folder: dir, Root: dir, Omit: omit}}
+// NewData describes the data of a program that is started in dir. omit is Project.Omit.
+func NewData(p Program, args []string, dir string, omit []string) *Data {
+	if s := p.Script; s != nil {
+		d := &Data{Project: s.Project, script: s}
+		if dir == s.Root {
+			d.args = args
+		}
+		return d
+	}
+
+	d := &Data{Project: Project{Folder: dir, Root: dir, Omit: omit}, args: args}
 	d.Home, _ = os.UserHomeDir() // without one, no path is in it
 	if !p.source {
 		d.Omit = append(slices.Clone(omit), p.path)
@@ -51,99 +67,150 @@ func NewData(p Program, dir string, omit []string) *Data {
 	return d
 }
 
-// PackedData returns the Data of a directory that another launcher has packed.
-func PackedData(dir, archive string) *Data {
-	d := &Data{Project: Project{Folder: dir, Root: dir}}
-	d.packing.Do(func() { d.archive = archive })
-	return d
+// SetSecondHand prepares the Data for a launcher that has attached. archive is what a host of the run has received, or "".
+func (d *Data) SetSecondHand(archive string) {
+	d.isSecondHand = true
+	d.Withheld = ""
+	if archive != "" {
+		d.listing.Do(func() { d.list = d.listArchive(archive) })
+		d.packing.Do(func() { d.archive = archive })
+	} else if d.script == nil {
+		d.Withheld = "no host of the run has received a copy"
+	}
 }
 
 // A Delivery describes what a host has of a program and its Data.
 type Delivery struct {
-	// ProgramSum is the checksum, by package pinned, of the host's executable or packed project.
+	// ProgramSum is the checksum, by package pinned, of the host's executable or packed code.
 	ProgramSum string `json:"program_sum,omitempty"`
-	// Archive is the path of the tar file on the host, or "" if it has received none.
+	// Archive is the path of the packed Data on the host, or "" if it has received none.
 	Archive string `json:"archive,omitempty"`
 	// Advice explains which files the host may lack, and how to supply them. It is "" if the host sees the launcher's own files.
 	Advice string `json:"advice,omitempty"`
+
+	// OwnDir is the host's own directory for the project, or "". With an Archive it is outdated.
+	OwnDir string `json:"own_dir,omitempty"`
+	// Folders are those of the project that OwnDir lacks. The agent creates them, since a program may save into one.
+	Folders []string `json:"folders,omitempty"`
+	// Differences names the files in which OwnDir differs from the launcher's project, or is "".
+	Differences string `json:"differences,omitempty"`
+	// Remark is what else the user should know about the choice of the directory, or "". It continues a sentence.
+	Remark string `json:"remark,omitempty"`
 }
 
-// Deliver copies the program's Data to a host that needs it. self is the path of ringrun there. A copy that fails is not
-// an error, since the program may need none of the files.
-func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) Delivery {
+// Deliver asks a host for the program's Data, and sends a copy if the host needs one. self is the path of ringrun there.
+func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) (Delivery, error) {
 	d := in.Prog.Data
-	if d == nil || r.SeesProject {
-		return Delivery{}
-	}
-	withheld := func(reason string) Delivery {
-		return Delivery{Advice: fmt.Sprintf("%s was not copied to host %s, because %s. If the program reads files, put them at the same paths there",
-			d.Root, r.Host.Name, reason)}
-	}
-	if r.hasRoot {
-		return withheld("that host has its own")
+	if d == nil || d.Root == "" || (r.SeesProject && !d.isSecondHand) {
+		return Delivery{}, nil
 	}
 
-	d.packing.Do(func() {
-		if d.Withheld == "" {
-			d.archive, d.Withheld = in.packData(ctx, r)
-		}
-	})
-	if d.archive == "" {
-		return withheld(d.Withheld)
-	}
-
-	archive, err := in.sendArchive(ctx, r, self)
+	found, err := r.ask(ctx, self, d.inquiry())
 	if err != nil {
-		if ctx.Err() == nil {
-			in.Out.Note("host %s gets no copy of %s: %v", r.Host.Name, d.Root, withRemedy(r.Host.Name, err))
-		}
-		return withheld("the transfer has failed")
+		return Delivery{}, fmt.Errorf("host %s: look for the files of %s: %w", r.Host.Name, d.Root, err)
 	}
 
-	advice := fmt.Sprintf("host %s has only a copy of %s, without hidden or large files. "+
-		"If the program reads other files, or names them by absolute paths, put all its files at the same paths there", r.Host.Name, d.Root)
-	return Delivery{Archive: archive, Advice: advice}
+	delivery, needsCopy := d.judge(found)
+	withheld := "that host has its own files, in " + found.Dir
+	if needsCopy {
+		delivery.Archive, withheld, err = in.sendCopy(ctx, r, self)
+	}
+
+	switch {
+	case d.script != nil:
+		return delivery, err
+	case delivery.Archive == "":
+		delivery.Advice = fmt.Sprintf("%s was not copied to host %s, because %s. If the program reads files, put them at the same paths there",
+			d.Root, r.Host.Name, withheld)
+	default:
+		delivery.Advice = fmt.Sprintf("host %s has only a copy of %s, without hidden or large files. "+
+			"If the program reads other files, or names them by absolute paths, put all its files at the same paths there", r.Host.Name, d.Root)
+	}
+
+	// An executable may need none of the files.
+	if err != nil && ctx.Err() == nil {
+		in.Out.Note("%v", err)
+	}
+	return delivery, nil
 }
 
-// packData returns the tar file of the program's Data, or else the value for Data.Withheld.
-func (in *Installer) packData(ctx context.Context, r *Remote) (archive, withheld string) {
-	d := in.Prog.Data
-	if built, err := in.Build(ctx, r); err != nil || !in.usesRing(built[1]) {
-		return "", "only programs that use bridge.MustJoin or JoinRing get a copy"
-	}
-
-	names, left, err := d.files()
-	if err != nil {
-		return "", fmt.Sprintf("it is unreadable, or holds more than %s", console.Size(folderBytes))
-	}
-
-	// With the source in the archive, every edit would send all data again.
-	names = slices.DeleteFunc(names, d.isGoSource)
-	if len(names) == 0 {
-		return "", fmt.Sprintf("it holds only the program, hidden files, and entries with more than %s or %d files", console.Size(entryBytes), entryFiles)
-	}
-
-	archive, err = in.writeArchive(ctx, &d.Project, names, left)
-	if err != nil {
-		return "", fmt.Sprintf("it could not be packed (%v)", err)
-	}
-	return archive, ""
+// judge returns the Delivery for a host's answer, as far as that is known before a copy is sent.
+func (d *Data) judge(found finding) (delivery Delivery, needsCopy bool) {
+	diff := d.compare(found)
+	delivery = Delivery{OwnDir: found.Dir, Folders: d.foldersToMake(found), Differences: diff.String(), Remark: found.remark()}
+	return delivery, found.Dir == "" || d.isOutdated(found, diff)
 }
 
-// usesRing reports whether an executable contains bridge.JoinRing; Go keeps the names of functions even in a stripped one.
-// All peers of a Ring must read the same data. Any other program may train on a named set, which must not leave its site.
-func (in *Installer) usesRing(executable string) bool {
-	path, _ := in.pinnedPath(executable) // it has just been copied
-	contents, _ := os.ReadFile(path)
-	return bytes.Contains(contents, []byte("/gorgonia_bridge.JoinRing\x00"))
-}
-
-func (d *Data) isGoSource(name string) bool {
-	if filepath.Ext(name) != ".go" && name != "go.mod" && name != "go.sum" {
+// isOutdated reports whether a host's directory is an old checkout of a script's project, for which a copy can stand in
+// without loss. It lacks files or has other settings, and it has no data of its own.
+func (d *Data) isOutdated(found finding, diff difference) bool {
+	if d.script == nil || found.Dir != d.Root || found.HasLarge {
 		return false
 	}
-	info, err := os.Stat(filepath.Join(d.Root, name))
-	return err == nil && !info.IsDir()
+	if slices.ContainsFunc(diff.changed, isSettings) {
+		return true
+	}
+	return len(diff.missing) > 0 && len(diff.changed) == 0
+}
+
+// sendCopy returns the path of the packed Data on a host, or else the reason why the host has got none.
+func (in *Installer) sendCopy(ctx context.Context, r *Remote, self string) (path, withheld string, err error) {
+	d := in.Prog.Data
+	if d.Withheld != "" {
+		return "", d.Withheld, nil
+	}
+	if d.script == nil && !d.isSecondHand && !in.usesRing(ctx, r) {
+		return "", "only programs that use bridge.MustJoin or JoinRing get a copy", nil
+	}
+
+	d.packing.Do(func() { d.archive, d.packErr = in.packData(ctx) })
+	switch {
+	case d.packErr != nil:
+		return "", "it could not be packed", d.packErr
+	case d.archive == "":
+		return "", fmt.Sprintf("it holds only the program, hidden files, and entries with more than %s or %d files", console.Size(entryBytes), entryFiles), nil
+	case r.Host.Local:
+		return d.archive, "", nil
+	}
+
+	if path, err = in.sendArchive(ctx, r, self); err != nil {
+		return "", "the transfer has failed", fmt.Errorf("host %s gets no copy of %s: %w", r.Host.Name, d.Root, withRemedy(r.Host.Name, err))
+	}
+	return path, "", nil
+}
+
+// packData returns the tar file of the program's Data, or "" if there is nothing to send.
+func (in *Installer) packData(ctx context.Context) (string, error) {
+	d := in.Prog.Data
+	list := d.inventory()
+	if list.bytes > folderBytes {
+		return "", fmt.Errorf("%s is copied to hosts that lack it, but it holds %s, and the limit is %s: move the data elsewhere, or put it on each host yourself",
+			d.Root, console.Size(list.bytes), console.Size(folderBytes))
+	}
+	if len(list.left) > 0 {
+		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
+			"and refer to them by an absolute path",
+			d.Root, console.Few(list.left), console.Size(entryBytes), entryFiles)
+	}
+
+	// With the code in the archive, every edit would send all data again.
+	names := slices.DeleteFunc(slices.Clone(list.names), func(name string) bool { return d.isCode(name) && !isFolder(d.path(name)) })
+	if len(names) == 0 {
+		return "", nil
+	}
+	return in.writeArchive(ctx, &d.Project, "folder.tar", names)
+}
+
+// usesRing reports whether the executable contains bridge.JoinRing; Go keeps the names of functions even in a stripped one.
+// Any other program may train on a named set, which must not leave its site.
+func (in *Installer) usesRing(ctx context.Context, r *Remote) bool {
+	built, err := in.Build(ctx, r)
+	if err != nil {
+		return false
+	}
+	path, _ := in.pinnedPath(built[1]) // it has just been copied
+	contents, _ := os.ReadFile(path)
+	return bytes.Contains(contents, []byte("/gorgonia_bridge.JoinRing\x00"))
 }
 
 // sendArchive returns the path of the packed Data on a host, after copying it if necessary.
@@ -157,53 +224,4 @@ func (in *Installer) sendArchive(ctx context.Context, r *Remote, self string) (s
 		return found[0], err
 	}
 	return files[0].In(r.Dir), r.Put(ctx, files[0], self, in.Out)
-}
-
-// SettleData is Script.Settle for a host that has received a program's Data. It returns the zero Place if the home folder
-// has every entry already.
-func SettleData(archive, dir string, runDirs []string) (Place, error) {
-	project := Project{Root: dir}
-	c, err := project.openCopy(archive, runDirs)
-	if err != nil {
-		return Place{}, err
-	}
-
-	home, err := os.UserHomeDir()
-	if err != nil {
-		return Place{}, err
-	}
-	if entries, _ := os.ReadDir(home); len(entries) > mostLinks {
-		return Place{}, fmt.Errorf("%s has more than %d entries, too many to link into the copy", home, mostLinks)
-	}
-
-	own := c.yieldTo(home)
-	if len(c.wanted) == 0 {
-		return Place{}, nil
-	}
-	c.linkEntries(home, ".", anyName)
-	if err := c.update(); err != nil {
-		return Place{}, err
-	}
-
-	p := Place{Copy: c.top, Dir: c.top, Results: []string{home}}
-	p.Notes = append(p.Notes, fmt.Sprintf("start in a copy of %s: %s", dir, c.top))
-	if len(own) > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s in place of the launcher's", console.Few(own)))
-	}
-	p.Notes = append(p.Notes, c.asideNotes()...)
-	return p, nil
-}
-
-// yieldTo drops the wanted top-level entries that a folder has too, and returns their paths in that folder.
-func (c *folderCopy) yieldTo(dir string) (paths []string) {
-	for _, name := range slices.Sorted(maps.Keys(c.wanted)) {
-		top, _, _ := strings.Cut(name, "/")
-		if path := filepath.Join(dir, top); exists(path) {
-			delete(c.wanted, name)
-			if name == top {
-				paths = append(paths, path)
-			}
-		}
-	}
-	return paths
 }

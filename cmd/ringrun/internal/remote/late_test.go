@@ -20,8 +20,10 @@ func TestCopyIsRestoredAfterAnotherRun(t *testing.T) {
 	defer first.Leave()
 
 	// On a real host each archive has a path of its own.
-	h.check(os.Link(first.copy.archive, first.copy.archive+".first"))
-	first.copy.archive += ".first"
+	for i, archive := range first.copy.archives {
+		h.check(os.Link(archive, archive+".first"))
+		first.copy.archives[i] += ".first"
+	}
 
 	h.run("train.py=2 next.py=2 best.pt=older")
 	h.write(h.Copy, "best.pt=result")

@@ -12,13 +12,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
+	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 )
 
-// Limits of what comes along with a script.
+// Limits of a copy of a project.
 const (
 	entryBytes  = 100e6 // of a file or subfolder; a larger one stays behind
 	entryFiles  = 10000
@@ -44,27 +44,23 @@ func (s *Project) mayBeRoot(dir string) bool {
 	return err == nil && info.Mode()&os.ModeSticky == 0 && !isWithin(s.Home, dir)
 }
 
-// pack writes the tar file of a script's project, and returns its path. Equal projects give equal bytes.
+// pack writes the tar file of a script's Python files and of all folders, and returns its path. Equal projects give equal bytes.
 func (in *Installer) pack(ctx context.Context) (string, error) {
 	s := in.Prog.Script
-	names, left, err := s.files()
+	all, err := s.files()
 	if err != nil {
 		return "", err
 	}
+
+	names := slices.DeleteFunc(all.names, func(name string) bool { return !s.isPython(name) && !isFolder(s.path(name)) })
 	if err := in.checkPacked(s.Root, names); err != nil {
 		return "", err
 	}
-	return in.writeArchive(ctx, &s.Project, names, left)
+	return in.writeArchive(ctx, &s.Project, "code.tar", names)
 }
 
-// writeArchive is pack for the results of Project.files.
-func (in *Installer) writeArchive(ctx context.Context, s *Project, names, left []string) (string, error) {
-	if len(left) > 0 {
-		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
-			"and refer to them by an absolute path",
-			s.Root, strings.Join(left, ", "), console.Size(entryBytes), entryFiles)
-	}
-
+// writeArchive packs some entries of a project into a file with the given base name, and returns its path.
+func (in *Installer) writeArchive(ctx context.Context, s *Project, base string, names []string) (string, error) {
 	cache, err := xdg.Cache()
 	if err != nil {
 		return "", cacheError{err}
@@ -76,7 +72,7 @@ func (in *Installer) writeArchive(ctx context.Context, s *Project, names, left [
 	}
 	defer unlock()
 
-	file := filepath.Join(dir, "folder.tar")
+	file := filepath.Join(dir, base)
 	err = replaceFile(file, 0o600, func(w io.Writer) error {
 		archive := tar.NewWriter(w)
 		for _, name := range names {
@@ -97,45 +93,73 @@ func (s *Project) name() string {
 	return fmt.Sprintf("%s-%.4x", strings.Trim(filepath.Base(s.Root), "./"), sha256.Sum256([]byte(s.Root)))
 }
 
-// files lists the files and folders that come along, and the entries that are too large, relative to Root. The limits
-// apply to each entry of the folders from Folder up to Root.
-func (s *Project) files() (names, left []string, err error) {
+// at returns the project as another directory on this host has it.
+func (s *Project) at(dir string) *Project {
+	other := &Project{Folder: dir, Root: dir}
+	if folder := other.path(s.relative(s.Folder)); isFolder(folder) {
+		other.Folder = folder
+	}
+	for _, path := range s.Omit {
+		other.Omit = append(other.Omit, other.path(s.relative(path)))
+	}
+	other.Home, _ = os.UserHomeDir() // without one, no path is in it
+	return other
+}
+
+// A selection is what a copy of a project gets. All names are relative to Root.
+type selection struct {
+	names []string // of the files and folders that come along, sorted
+	bytes int64    // of those files
+	left  []string // the entries that are too large
+}
+
+func (s selection) has(name string) bool {
+	_, found := slices.BinarySearch(s.names, name)
+	return found
+}
+
+// files selects the entries for a copy. The limits apply to each entry of the folders from Folder up to Root.
+func (s *Project) files() (all selection, err error) {
 	if s.Root == "" {
-		return nil, nil, nil
+		return all, nil
 	}
 
-	total := int64(0)
 	for dir := s.Folder; ; dir = filepath.Dir(dir) {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
-			return nil, nil, err
+			return selection{}, err
 		}
 		for _, e := range entries {
 			path := filepath.Join(dir, e.Name())
 			if isWithin(s.Folder, path) {
-				names = append(names, s.relative(path))
+				all.names = append(all.names, s.relative(path))
 				continue
 			}
 
-			w := s.walk(path)
-			if w.tooLarge() || (dir != s.Folder && total+w.bytes > folderBytes) {
-				left = append(left, s.relative(path))
+			w := walk{project: s, mostFiles: entryFiles, mostBytes: entryBytes}
+			w.add(path)
+			if w.tooLarge() || (dir != s.Folder && all.bytes+w.bytes > folderBytes) {
+				all.left = append(all.left, s.relative(path))
 				continue
 			}
-			names = append(names, w.names...)
-			total += w.bytes
+			all.names = append(all.names, w.names...)
+			all.bytes += w.bytes
 		}
 		if dir == s.Root {
 			break
 		}
 	}
 
-	if total > folderBytes {
-		return nil, nil, fmt.Errorf("the script's directory is copied to other hosts, but %s holds %s, and the limit is %s: move the script or the data elsewhere",
-			s.Folder, console.Size(total), console.Size(folderBytes))
-	}
-	slices.Sort(names)
-	return names, left, nil
+	slices.Sort(all.names)
+	return all, nil
+}
+
+// path is the inverse of relative.
+func (s *Project) path(name string) string { return filepath.Join(s.Root, name) }
+
+// isPython reports whether a file of a script's project is code.
+func (s *Project) isPython(name string) bool {
+	return strings.HasSuffix(name, ".py") || s.path(name) == s.File
 }
 
 // relative returns the name in the project of a path below Root.
@@ -165,21 +189,18 @@ func isEnvironment(dir string) bool {
 
 // A walk collects what lies below one entry of a project, until that is too much. It follows links.
 type walk struct {
-	project *Project
-	names   []string
-	files   int
-	bytes   int64
-}
+	project   *Project
+	mostFiles int
+	mostBytes int64 // 0: any number
 
-func (s *Project) walk(path string) *walk {
-	w := &walk{project: s}
-	w.add(path)
-	return w
+	names []string
+	files int
+	bytes int64
 }
 
 func (w *walk) tooLarge() bool {
 	folders := len(w.names) - w.files
-	return w.bytes > entryBytes || w.files > entryFiles || folders > entryFiles
+	return (w.mostBytes > 0 && w.bytes > w.mostBytes) || w.files > w.mostFiles || folders > w.mostFiles
 }
 
 func (w *walk) add(path string) {
@@ -208,6 +229,11 @@ func exists(path string) bool {
 	return err == nil
 }
 
+func isFolder(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
 func addEntry(archive *tar.Writer, root, name string) error {
 	f, err := os.Open(filepath.Join(root, name))
 	if err != nil {
@@ -219,14 +245,19 @@ func addEntry(archive *tar.Writer, root, name string) error {
 		return err
 	}
 
-	if st.IsDir() {
-		return archive.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeDir, Mode: 0o700})
-	}
-	if err := archive.WriteHeader(&tar.Header{Name: name, Size: st.Size(), Mode: int64(st.Mode()&0o100 | 0o600)}); err != nil {
+	if err := archive.WriteHeader(header(name, st)); err != nil || st.IsDir() {
 		return err
 	}
 	_, err = io.CopyN(archive, f, st.Size())
 	return err
+}
+
+// header describes an entry of a copy, which only its user can read.
+func header(name string, info os.FileInfo) *tar.Header {
+	if info.IsDir() {
+		return &tar.Header{Name: name, Typeflag: tar.TypeDir, Mode: 0o700}
+	}
+	return &tar.Header{Name: name, Size: info.Size(), Mode: int64(info.Mode()&0o100 | 0o600)}
 }
 
 // replaceFile writes a file under another name first, since another run may be reading it.

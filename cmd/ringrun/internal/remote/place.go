@@ -1,32 +1,21 @@
 package remote
 
 import (
-	"archive/tar"
 	"cmp"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"golang.org/x/sys/unix"
 )
 
-// Which files a script runs on another host:
-//
-//	the host has                              the script runs from
-//	the same folder, on a shared disk         that folder; nothing is sent
-//	a folder with equal files at that path    that folder
-//	one with other, fewer or more files       a copy, with links to what is only the host's
-//	no such folder                            a copy
-//
-// Only the host's are the entries that are never sent, such as large data and hidden files, and what workers have
-// written there. Any other file that the launcher lacks may be one that the user has deleted.
+// The agent's side of the rule in data.go: it prepares the directory that the Delivery calls for.
 
 // probe returns shell commands that answer "project shared" on a host that sees this very project. Equal files at the same
 // path do not prove that, so the host looks for a new one. s may be nil.
@@ -53,16 +42,18 @@ func (s *Project) probe(h hosts.Host, guard *proc.Guard) (commands string, remov
 	return commands + answer, func() {}
 }
 
-// A Place is where a script runs on this host. The zero Place means the same paths as on the launcher's host.
+// A Place is where a program runs on this host. The zero Place means the same paths as on the launcher's host.
 type Place struct {
-	Copy  string   // the folder that stands for Script.Root; "": the script runs in Root itself
-	Dir   string   // the working directory, if that is a copy too
+	Dir   string   // the working directory; "": the launcher's, if this host has it
+	Copy  string   // the folder with the files that the launcher has sent; "": none is needed
 	Notes []string // for the user; each continues the words "workers on HOST"
 
 	// Results are the folders in which files with relative names end up.
 	Results []string
 
-	runs *runLog
+	// OwnData is this host's own directory, if the workers read their data from it.
+	OwnData string
+
 	copy *folderCopy
 }
 
@@ -83,143 +74,95 @@ func (s *Script) Command(python string, p Place, dir string) (path string, args 
 	return python, args
 }
 
-// Settle chooses the place on a host that has received the project's tar file, and brings the copy up to date if one is
-// needed. dir is the launcher's working directory. runDirs are the folders for checkpoints and the like, as the user has
-// named them.
-func (s *Script) Settle(archive, dir string, runDirs []string) (Place, error) {
-	if s.Root == "" {
+// Settle prepares the place on a host that has got a Delivery. code is the tar file of a script's Python files, or "" for
+// another program. dir is the launcher's working directory. runDirs are the folders for checkpoints and the like, as the
+// user has named them.
+func (s *Project) Settle(d Delivery, code, dir string, runDirs []string) (Place, error) {
+	if s.Root == "" || (code == "" && d.Archive == "" && d.OwnDir == "") {
 		return Place{}, nil
 	}
-	c, err := s.openCopy(archive, runDirs)
+	c, err := s.openCopy(d.OwnDir, runDirs, code, d.Archive)
 	if err != nil {
 		return Place{}, err
 	}
-
-	var p Place
-	why := ""
-	switch {
-	case exists(s.File), s.Root != s.Folder && exists(s.Folder):
-		makeRunDirs(dir, runDirs)
-		p.runs = openRunLog(c.top + ".runs")
-		p.Results = []string{s.Root}
-
-		own := s.compare(c.wanted, p.runs)
-		if len(own.large) > 0 {
-			p.Notes = append(p.Notes, fmt.Sprintf("use that host's own %s (too large to compare with the launcher's version)", console.Few(own.large)))
-		}
-		if len(own.differing) == 0 {
-			return p, nil
-		}
-		why = fmt.Sprintf(", since that host's own version differs in %s", console.Few(own.differing))
-		c.overlay(s.Root, own.links)
-	case s.Root != s.Folder && exists(s.Root): // a folder that the user has prepared for data
-		c.linkEntries(s.Root, ".", anyName)
-		p.Results = []string{s.Root}
-	case s.Root != s.Folder:
-		home, _ := os.UserHomeDir() // release 01b817e started such scripts there, so their data may be there
-		words := s.words(archive, runDirs)
-		c.linkEntries(home, ".", func(name string) bool { return slices.Contains(words, name) })
+	if d.OwnDir != "" && d.Archive == "" {
+		return s.settleInOwn(d, c, dir)
 	}
 
+	why := ""
+	if d.OwnDir != "" {
+		why = fmt.Sprintf(", since that host's own version differs (%s)", d.Differences)
+		log := readRunLog(d.OwnDir)
+		c.addLocal(s.at(d.OwnDir), func(name string) bool { return log.wrote(filepath.Join(d.OwnDir, name)) })
+	}
 	if err := c.update(); err != nil {
 		return Place{}, err
 	}
-	p.copy = c
-	p.Copy = filepath.Join(c.top, c.prefix)
-	p.Results = append(p.Results, c.top)
 
-	// From a folder above the project, relative paths would lead into the host's own files.
-	start := filepath.Join(p.Copy, s.relative(dir))
-	isAbove := c.prefix != "" && isWithin(s.Root, dir)
-	if (isWithin(dir, s.Root) || isAbove) && exists(start) {
+	p := Place{Copy: c.dir, Results: []string{c.dir}, copy: c}
+	note := fmt.Sprintf("run a copy of %s%s: %s", s.Root, why, c.dir)
+	if start := filepath.Join(c.dir, s.relative(dir)); isWithin(dir, s.Root) && isFolder(start) {
 		p.Dir = start
-		p.Notes = append(p.Notes, fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start))
+		note = fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start)
 	}
-	if targets := c.linkTargets(); c.prefix == "" && len(targets) > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("also see that host's own %s, which the copy lacks", console.Few(targets)))
+	p.Notes = append([]string{note + d.Remark}, c.asideNotes()...)
+	return p, nil
+}
+
+// settleInOwn is Settle for a host that has the data. c has the code, which is used if the host's own differs.
+func (s *Project) settleInOwn(d Delivery, c *folderCopy, dir string) (Place, error) {
+	own := s.at(d.OwnDir)
+	p := Place{OwnData: own.Root, Results: []string{own.Root}}
+	note := fmt.Sprintf("use that host's own directory %s", own.Root)
+	if start := own.path(s.relative(dir)); isWithin(dir, s.Root) && isFolder(start) {
+		p.Dir = start
+		note = fmt.Sprintf("start in that host's own directory %s", start)
 	}
+	p.Notes = []string{note + d.Remark}
+	for _, name := range d.Folders {
+		_ = os.MkdirAll(own.path(name), 0o777) // a program that needs it reports the error
+	}
+
+	differing := c.differsFrom(own)
+	if len(differing) == 0 && (own.Root == s.Root || len(c.archives) == 0) {
+		return p, nil
+	}
+
+	// Scripts also look for files beside themselves.
+	if own.Root == s.Root {
+		c.addLocal(own, func(name string) bool { return !s.isPython(name) })
+	}
+	if err := c.update(); err != nil {
+		return Place{}, err
+	}
+
+	p.copy = c
+	p.Copy = c.dir
+	p.Results = append(p.Results, c.dir)
+	p.Notes = append(p.Notes, fmt.Sprintf("run your code from a copy in %s, which lacks the large files, since that host's own version differs in %s",
+		c.dir, console.Few(differing)))
 	p.Notes = append(p.Notes, c.asideNotes()...)
 	return p, nil
 }
 
-// words returns what may be names of files in the script's strings, in its arguments, and in runDirs.
-func (s *Script) words(archive string, runDirs []string) []string {
-	texts := slices.Concat(s.Args, runDirs)
-	_ = readArchive(archive, func(h *tar.Header, r io.Reader) error { // it was read without an error before
-		if h.Name == s.relative(s.File) {
-			text, _ := io.ReadAll(r)
-			texts = append(texts, string(text))
-		}
+// differsFrom returns the Python files in which a directory of this host differs from the wanted ones.
+func (c *folderCopy) differsFrom(own *Project) (names []string) {
+	if len(c.archives) == 0 {
 		return nil
-	})
-	return strings.FieldsFunc(strings.Join(texts, "/"), func(r rune) bool { return strings.ContainsRune(`/="'`, r) })
-}
-
-// makeRunDirs creates the relative ones of runDirs in dir, so that they are the same folders with and without a copy.
-func makeRunDirs(dir string, runDirs []string) {
-	for _, name := range runDirs {
-		if name != "" && !filepath.IsAbs(name) && !strings.HasPrefix(name, "~") && exists(dir) {
-			_ = os.MkdirAll(filepath.Join(dir, name), 0o700) // the worker reports a folder that it cannot use
+	}
+	for name, e := range c.wanted {
+		if !e.Dir && entryAt(own.path(name)) != e {
+			names = append(names, name)
 		}
 	}
-}
 
-// A comparison is how this host's own Root relates to the launcher's. All names are relative to it.
-type comparison struct {
-	script *Script
-	wanted contents
-	runs   *runLog
-
-	differing []string
-	links     []string // entries that are only this host's
-	large     []string // those of them that are too large to be sent
-}
-
-func (s *Script) compare(wanted contents, runs *runLog) *comparison {
-	c := &comparison{script: s, wanted: wanted, runs: runs}
-	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		if entryAt(filepath.Join(s.Root, name)) != wanted[name] {
-			c.differing = append(c.differing, name)
+	// A module that the user has deleted could still be imported.
+	present, _ := own.files()
+	for _, name := range present.names {
+		if _, isWanted := c.wanted[name]; !isWanted && strings.HasSuffix(name, ".py") {
+			names = append(names, name)
 		}
 	}
-	c.findExtras(s.Root, false)
-	return c
-}
-
-// findExtras sorts the entries below dir that the launcher does not have into links and differing.
-func (c *comparison) findExtras(dir string, inLarge bool) {
-	s := c.script
-	entries, _ := os.ReadDir(dir) // a script cannot list it either
-	for _, e := range entries {
-		path := filepath.Join(dir, e.Name())
-		name := s.relative(path)
-		wanted, isWanted := c.wanted[name]
-		info, err := os.Stat(path)
-		if err != nil || e.Name() == pythonCache || (isWanted && !wanted.Dir) {
-			continue
-		}
-
-		isLarge := inLarge
-		if hasLimit := isWithin(s.Folder, dir) && !isWithin(s.Folder, path); hasLimit && s.walk(path).tooLarge() {
-			isLarge = true
-			c.large = append(c.large, name)
-		}
-
-		switch {
-		case isWanted:
-			c.findExtras(path, isLarge)
-		case s.isForeign(path), isLarge && !strings.HasSuffix(name, ".py"):
-			c.links = append(c.links, name)
-		case info.IsDir():
-			links, differing := len(c.links), len(c.differing)
-			c.findExtras(path, isLarge)
-			if len(c.differing) == differing {
-				c.links = append(c.links[:links], name)
-			}
-		case c.runs.wrote(path):
-			c.links = append(c.links, name)
-		default:
-			c.differing = append(c.differing, name)
-		}
-	}
+	slices.Sort(names)
+	return names
 }

@@ -1,7 +1,7 @@
 // Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
 // ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
-// into a cache on the host (cache.go). Of a Python program it copies the folder (script.go), and of a Go program
-// the data (data.go).
+// into a cache on the host (cache.go). Of a Python program it copies the code (script.go). The data of either
+// goes only to hosts that lack it (data.go).
 package remote
 
 import (
@@ -40,7 +40,7 @@ type Installer struct {
 
 	mu      sync.Mutex           // guards the fields below; held while building, so that each is built once
 	built   map[string][]string  // by kind of host: the paths of ringrun and of the program
-	archive string               // of a script's project: a host that comes late gets the same files
+	archive string               // of a script's code: a host that comes late gets the same files
 	hashed  map[string]File      // by path
 	builds  map[buildKind]string // the paths of the Go program's executables
 	goFiles map[string]string    // the checksums of its source files, by path
@@ -109,7 +109,7 @@ case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >
 	}
 	askProject, removeProbe := in.Prog.project().probe(h, in.Guard)
 	defer removeProbe()
-	if d := in.Prog.Data; d != nil {
+	if d := in.Prog.Data; d != nil && d.Root != "" {
 		askProject += fmt.Sprintf("\n(cd %s) 2>/dev/null && echo '%sroot exists'", proc.Quote(d.Root), Marker)
 	}
 	said, err := r.script(ctx, askProject+askLibc()+`
@@ -144,7 +144,7 @@ func (in *Installer) noteSlowLogin(h hosts.Host) {
 }
 
 // Build finds or builds the executables for the platform of a host, and returns their paths on this
-// host: that of ringrun, and that of the program, or of a script's folder, if there is one.
+// host: that of ringrun, and that of the program, or of a script's code, if there is one.
 func (in *Installer) Build(ctx context.Context, r *Remote) ([]string, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

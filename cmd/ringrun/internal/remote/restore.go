@@ -3,6 +3,8 @@ package remote
 import (
 	"archive/tar"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io"
 	"os"
@@ -26,7 +28,7 @@ func (p Place) Restore() error {
 	present := c.readList()
 	replaced := contents{}
 	for name, e := range c.wanted {
-		if e.Link == "" && present[name] != e && entryAt(filepath.Join(c.top, name)) == present[name] {
+		if c.local[name] == "" && present[name] != e && entryAt(filepath.Join(c.dir, name)) == present[name] {
 			replaced[name] = e
 		}
 	}
@@ -37,8 +39,8 @@ func (p Place) Restore() error {
 		return errors.New("another run from the same directory has replaced files in this copy; they are restored when that run has ended")
 	}
 
-	err := readArchive(c.archive, func(h *tar.Header, r io.Reader) error {
-		name := filepath.Join(c.prefix, h.Name)
+	err := c.readArchives(func(h *tar.Header, r io.Reader) error {
+		name := h.Name
 		e, isReplaced := replaced[name]
 		if !isReplaced {
 			return nil
@@ -56,25 +58,36 @@ func (p Place) Restore() error {
 	return errors.Join(err, writeJSON(c.listFile(), present))
 }
 
+// Leave records that the workers have ended.
+func (p Place) Leave() {
+	if p.copy != nil {
+		p.copy.held.Close() // harmless if there is none
+	}
+}
+
 // lock waits for other agents that change the copy. Other hosts may share the folder. Without locks they still write the
 // same files.
 func (c *folderCopy) lock() (unlock func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), lockWait)
 	defer cancel()
 
-	unlock, err := lockFolder(ctx, filepath.Dir(c.top))
+	unlock, err := lockFolder(ctx, filepath.Dir(c.records))
 	if err != nil {
 		return func() {}
 	}
 	return unlock
 }
 
-// versionsDir has a subfolder for each archive, which the agents that use it hold like an entry of the cache.
-func (c *folderCopy) versionsDir() string { return c.top + ".versions" }
+// versionsDir has a subfolder for each version of the project, which the agents that use it hold like an entry of the cache.
+func (c *folderCopy) versionsDir() string { return c.records + ".versions" }
 
 // holdVersion marks this agent's version of the project as in use.
 func (c *folderCopy) holdVersion() {
-	dir := filepath.Join(c.versionsDir(), pinned.SumOf(c.archive))
+	version := sha256.New()
+	for _, archive := range c.archives {
+		version.Write([]byte(pinned.SumOf(archive)))
+	}
+	dir := filepath.Join(c.versionsDir(), hex.EncodeToString(version.Sum(nil)))
 	if xdg.Make(dir) == nil {
 		c.held = pinned.Hold(dir)
 	}

@@ -8,19 +8,24 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-// A runLog is a file with the times at which workers of a project ran on this host. It tells their results from the
+// A RunLog is a file with the times at which workers ran in a directory of this host. It tells their results from the
 // user's files, also after a crash: a result was last changed during a run.
-type runLog struct {
+type RunLog struct {
 	file string
 	runs []period
 	stop func() // ends the renewal of the last period
 }
 
-type period struct{ From, To time.Time }
+type period struct {
+	From, To time.Time
+	// Project is the launcher's working directory. Earlier releases leave it empty.
+	Project string `json:",omitempty"`
+}
 
 const (
 	mostRuns = 10000
@@ -29,18 +34,28 @@ const (
 	renewEvery = 10 * time.Second
 )
 
-// openRunLog reads the log, and adds a run that begins now. If the log is lost, results count as the user's files.
-func openRunLog(file string) *runLog {
-	l := &runLog{file: file}
-	if text, err := os.ReadFile(file); err == nil {
-		_ = json.Unmarshal(text, &l.runs)
+// readRunLog returns the log of a directory. If that is lost, results count as the user's files.
+func readRunLog(dir string) *RunLog {
+	path, err := (&Project{Root: dir}).statePath()
+	if err != nil {
+		return new(RunLog)
 	}
 
+	l := &RunLog{file: path + ".runs"}
+	if text, err := os.ReadFile(l.file); err == nil {
+		_ = json.Unmarshal(text, &l.runs)
+	}
+	return l
+}
+
+// LogRun adds a run to the log of a directory, from now until Close. project is the launcher's working directory.
+func LogRun(dir, project string) *RunLog {
+	l := readRunLog(dir)
 	now := time.Now()
 	if n := len(l.runs); n > 0 && (l.runs[n-1].To.IsZero() || l.runs[n-1].To.After(now)) {
 		l.runs[n-1].To = now // its agent was killed
 	}
-	l.runs = append(l.runs[max(len(l.runs)-mostRuns, 0):], period{From: now})
+	l.runs = append(l.runs[max(len(l.runs)-mostRuns, 0):], period{From: now, Project: project})
 	l.endIn(2 * renewEvery)
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -57,26 +72,35 @@ func openRunLog(file string) *runLog {
 	return l
 }
 
-// Leave records that the workers have ended.
-func (p Place) Leave() {
-	if p.copy != nil {
-		p.copy.held.Close() // harmless if there is none
+// OtherProject returns the project that has last worked in the directory, apart from that of the present run; or "".
+func (l *RunLog) OtherProject() string {
+	own := l.runs[len(l.runs)-1].Project
+	for _, run := range slices.Backward(l.runs) {
+		if run.Project != own && run.Project != "" {
+			return run.Project
+		}
 	}
-	if l := p.runs; l != nil {
-		l.stop()
-		l.endIn(0)
-	}
+	return ""
+}
+
+// Close records that the workers have ended.
+func (l *RunLog) Close() {
+	l.stop()
+	l.endIn(0)
 }
 
 // endIn writes the log with an end for the present run.
-func (l *runLog) endIn(wait time.Duration) {
+func (l *RunLog) endIn(wait time.Duration) {
+	if l.file == "" {
+		return
+	}
 	runs := slices.Clone(l.runs)
 	runs[len(runs)-1].To = time.Now().Add(wait)
 	_ = writeJSON(l.file, runs)
 }
 
 // wrote reports whether a file was changed during an earlier run. It uses the ctime, which rsync and cp cannot preserve.
-func (l *runLog) wrote(path string) bool {
+func (l *RunLog) wrote(path string) bool {
 	var info unix.Stat_t
 	if unix.Stat(path, &info) != nil {
 		return false

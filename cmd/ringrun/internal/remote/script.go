@@ -12,7 +12,7 @@ import (
 )
 
 // Python programs on other hosts. Each host has its own interpreter (interpreter.go). A host that shares the script's
-// disk needs nothing more. Any other gets a tar file of the project in place of an executable (pack.go). Its agent
+// disk needs nothing more. Any other gets a tar file of the Python files in place of an executable (pack.go). Its agent
 // compares that with the host's own files (place.go), and unpacks it if they differ (copy.go).
 
 // A Script is a command line that runs Python.

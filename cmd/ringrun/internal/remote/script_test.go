@@ -56,13 +56,13 @@ func TestWhatComesAlong(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Omit = []string{filepath.Join(s.Folder, "saved")}
-	files, left, err := s.files()
-	if err != nil || !slices.Equal(files, []string{"notes.txt", "pkg", "pkg/net.py", "train.py"}) || !slices.Equal(left, []string{"data"}) {
-		t.Errorf("%v come along, %v are too large, error %v", files, left, err)
+	all, err := s.files()
+	if err != nil || !slices.Equal(all.names, []string{"notes.txt", "pkg", "pkg/net.py", "train.py"}) || !slices.Equal(all.left, []string{"data"}) {
+		t.Errorf("%v come along, %v are too large, error %v", all.names, all.left, err)
 	}
 	s.Home = s.Folder
-	if files, _, err := s.files(); err != nil || !slices.Equal(files, []string{"train.py"}) {
-		t.Errorf("of a home folder %v come along, error %v", files, err)
+	if all, err := s.files(); err != nil || !slices.Equal(all.names, []string{"train.py"}) {
+		t.Errorf("of a home folder %v come along, error %v", all.names, err)
 	}
 }
 

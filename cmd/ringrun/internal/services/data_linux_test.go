@@ -23,14 +23,37 @@ func TestSSHCopiesTheDataOfALoop(t *testing.T) {
 	laptop.login(ringrun+"-H localhost:2,server:2 ./reader data/rows").ends(0, "server reads launcher", "but not of large", ": 4 peers")
 	expectNo(t, server.run("ls -A .local/state/ringrun/scripts/project-*/"), `\.env|main\.go|large|secret|reader`)
 
-	// Data that the user has put on the host comes first.
+	// A folder that only has the same name hides nothing.
 	const onServer = ringrun + "-H server ./reader "
+	server.put("data/photo", "")
+	laptop.login(onServer+"data/rows").ends(0, "server reads launcher", "own /home/ada/data has none", `written on another host, in server:\S+: model`)
+
+	// Data that the user has put on the host is used, and none is sent.
+	server.run("rm -r .cache/ringrun/*/folder.tar")
 	server.put("other", "only there")
-	laptop.login(onServer+"other").ends(0, "server reads only there", `written on another host, in server:\S+: model`)
+	laptop.login(onServer+"other").ends(0, "server reads only there", "start in that host's own directory /home/ada\n")
 	server.put("data/rows", "home")
-	laptop.login(onServer+"data/rows").ends(0, "server reads home", "own /home/ada/data in place of")
-	server.put("project/data/rows", "checkout")
-	laptop.login(onServer+"data/rows").ends(0, "server reads checkout", "in server:/home/ada/project: model")
+	laptop.login(onServer+"data/rows").ends(0, "server reads home", `differ from the launcher's \(changed: data/rows`, "in server:/home/ada: model")
+	expectNo(t, laptop.login(onServer+"-own data/rows").ends(0, "server reads home"), "differ")
+	server.put("project/data/rows", "launcher")
+	laptop.run("cd project && rm large model")
+	expectNo(t, laptop.login(onServer+"data/rows").ends(0, "in server:/home/ada/project: model"), "differ")
+	expectNo(t, server.run("find . -name 'folder.tar*' -o -type l"), ".")
+}
+
+func TestSSHProjectsKeepTheirCheckpoints(t *testing.T) {
+	notShort(t)
+	laptop, server := newSSHHosts(t)
+	putReader(t, laptop)
+	laptop.run("cp -r project second")
+	server.put("data/rows", "launcher")
+
+	const train = " && ringrun -H server -checkpoint saved ./reader -epochs "
+	laptop.login("cd project"+train+"1 data/rows").ends(0, "-checkpoint saved is /home/ada/saved,")
+	output := laptop.login("cd second"+train+"2 data/rows").ends(0, "belongs to /home/ada/project/saved", "share /home/ada with earlier runs")
+	expectNo(t, output, "from step")
+	laptop.login("cd project"+train+"3 data/rows").ends(0, "from step 8")
+	laptop.login("cd second"+train+"3 data/rows").ends(0, "from step 16")
 }
 
 func TestSSHHostLacksData(t *testing.T) {
@@ -42,7 +65,7 @@ func TestSSHHostLacksData(t *testing.T) {
 	stops := func(command, reason string) {
 		t.Helper()
 		output := laptop.login(command).ends(1, "rows: no such file", "not copied to host server, because "+reason+".* put them at the same paths")
-		expectNo(t, output, "model")
+		expectNo(t, output, "written.*model")
 	}
 	stops("cd project && HOME=$PWD "+ringrun+"./reader data/rows", "it is a home directory")
 	stops("cd project/data && "+ringrun+"../reader rows", "the program is outside")
@@ -52,11 +75,11 @@ func TestSSHHostLacksData(t *testing.T) {
 	laptop.login("cd project && cp "+binDir+"/trainer . && ringrun -H server ./trainer -steps 5").ends(0, "workers start in /home/ada there")
 
 	laptop.run("cd project && truncate -s 90M $(seq 11)")
-	stops("cd project && "+ringrun+"./reader data/rows", "it is unreadable, or holds more than")
+	stops("cd project && "+ringrun+"./reader data/rows", "it could not be packed")
 	server.put("data/rows", "launcher")
 	laptop.login("cd project && "+ringrun+"./reader data/rows").ends(0, ": 4 peers")
 
-	server.run("mkdir project")
+	server.put("project/other", "")
 	stops("cd project && "+ringrun+"./reader data/rows", "that host has its own")
 	stops("cd project && "+ringrun+"./reader -early data/rows", "that host has its own")
 	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")

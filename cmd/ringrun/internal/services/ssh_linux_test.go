@@ -58,8 +58,38 @@ func TestSSHHostHasItsOwnCheckout(t *testing.T) {
 	laptop.login(train+"1").ends(0, "server runs /home/ada/project/train.py", "in server:/home/ada/project: m.pt")
 
 	laptop.run("mv project/data/bad project/data/good")
-	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, "own version differs in data/good, data/bad:", "goes on from step 10")
+	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, `own version differs \(missing: data/good; only there: data/bad\)`, "goes on from step 10")
 	server.run("test -e project/data/bad && ! test -e project/data/good")
+
+	// With large data the workers stay in the checkout, but import the launcher's code.
+	server.run("truncate -s 200M project/large && echo 'print(\"old helper\")' >project/helper.py")
+	laptop.put("project/helper.py", `print("new helper"); import train`)
+	output := laptop.login("cd project && ringrun -H server python3 -m helper 1").ends(0, "new helper", `reads \['data/bad'\]`, "missing: data/good")
+	expectNo(t, output, "old helper")
+}
+
+func TestSSHScriptWithItsOwnData(t *testing.T) {
+	notShort(t)
+	laptop, server := newSSHHosts(t)
+	laptop.put("project/data/rows", "of the laptop")
+	server.put("project/data/rows", "of the server")
+
+	const script = `import ringrun, sys, torch
+print("reads", open("data/rows").read())
+model = torch.nn.Linear(1, 1)
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+ring = ringrun.join(model, optimizer)
+loader = torch.utils.data.DataLoader(torch.ones(8, 1), batch_size=4)
+for x in ring.loader(loader, set=sys.argv[1] or None):
+    optimizer.zero_grad()
+    model(x).mean().backward()
+    optimizer.step()
+`
+	laptop.put("project/train.py", script)
+	const train = "cd project && ringrun -H server python3 train.py "
+	laptop.login(train+"''").ends(0, "reads of the server", `differ from the launcher's \(changed: data/rows\)`)
+	expectNo(t, laptop.login(train+"north").ends(0, "reads of the server"), "differ from")
+	expectNo(t, server.run("grep -rl 'of the laptop' . || true"), ".")
 }
 
 func TestSSHFindsTheEnvironment(t *testing.T) {

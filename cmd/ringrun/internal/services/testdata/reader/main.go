@@ -16,8 +16,14 @@ import (
 func main() {
 	epochs := flag.Int("epochs", 2, "epochs to train")
 	early := flag.Bool("early", false, "meet the other peers before reading the file")
+	own := flag.Bool("own", false, "each host has its own file")
 	flag.Parse()
-	ring := bridge.MustJoin()
+
+	var options []bridge.RingOption
+	if *own {
+		options = append(options, bridge.RandomInputs())
+	}
+	ring := bridge.MustJoin(options...)
 	defer ring.Close()
 	if *early {
 		ring.BatchSize(8)
