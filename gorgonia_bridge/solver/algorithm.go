@@ -150,6 +150,7 @@ func updateMomentum[T float](h *hyper, k *kernels[T], p part[T]) { byVelocity(h,
 
 func byVelocity[T float](h *hyper, k *kernels[T], p part[T], c coef[T]) {
 	c.beta1 = T(h.momentum)
+	c.least = limitsFor[T](1)
 	if h.nesterov {
 		k.nesterov(p.w, p.g, p.kept[0], c)
 	} else {
@@ -160,6 +161,7 @@ func byVelocity[T float](h *hyper, k *kernels[T], p part[T], c coef[T]) {
 func updateRMSProp[T float](h *hyper, k *kernels[T], p part[T]) {
 	c := newCoef(h, p)
 	c.beta2, c.new2, c.eps = T(h.rho), T(1-h.rho), above0[T](h.eps)
+	c.least = limitsFor[T](math.Sqrt(h.eps))
 	k.rmsprop(p.w, p.g, p.kept[0], c)
 }
 
@@ -172,6 +174,7 @@ func updateAdam[T float](h *hyper, k *kernels[T], p part[T]) {
 func updateAdaGrad[T float](h *hyper, k *kernels[T], p part[T]) {
 	c := newCoef(h, p)
 	c.beta2, c.new2, c.eps = 1, 1, above0[T](h.eps)
+	c.least = limitsFor[T](math.Sqrt(h.eps))
 	k.rmsprop(p.w, p.g, p.kept[0], c)
 }
 
@@ -236,11 +239,5 @@ func (c *coef[T]) setAdam(h *hyper, steps int, rate float64) {
 	c.rate, c.eps = T(rate*b2/b1), above0[T](h.eps*b2)
 	c.beta1, c.new1 = T(h.beta1), T(1-h.beta1)
 	c.beta2, c.new2 = T(h.beta2), T(1-h.beta2)
+	c.least = limitsFor[T](h.eps)
 }
-
-// above0 converts eps, and keeps it from becoming 0: it is added to a divisor.
-func above0[T float](eps float64) T { return max(T(eps), math.SmallestNonzeroFloat32) }
-
-// finite converts a factor, and keeps it from becoming infinite, as it may for a tiny norm: 0 times
-// infinity is NaN.
-func finite[T float](factor float64) T { return T(min(factor, math.MaxFloat32)) }

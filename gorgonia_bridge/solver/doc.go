@@ -34,6 +34,7 @@ package solver
 //	rows.go      steps on some rows of a parameter
 //	blocks.go    a step that the peers of a host divide
 //	schedule.go  learning rates
+//	tiny.go      numbers near the limits of their type
 //	native.go    fast steps for Gorgonia's own solvers
 //	state.go     Save and Load
 //	pending.go   a step in parts, which is deprecated

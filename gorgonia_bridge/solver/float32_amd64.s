@@ -4,7 +4,7 @@
 
 #define SIZE 4
 #define FIELD(I) (I*SIZE)(AX)
-#define LIMITS ·limits32
+#define NO_SIGN ·noSign32
 
 #define VADDPT VADDPS
 #define VBLENDVPT VBLENDVPS

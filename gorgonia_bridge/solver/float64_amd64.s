@@ -4,7 +4,7 @@
 
 #define SIZE 8
 #define FIELD(I) (I*SIZE)(AX)
-#define LIMITS ·limits64
+#define NO_SIGN ·noSign64
 
 #define VADDPT VADDPD
 #define VBLENDVPT VBLENDVPD

@@ -36,6 +36,7 @@ type coef[T float] struct {
 	beta1, new1 T // a mean becomes beta1·mean + new1·gradient
 	beta2, new2 T // the same for the mean square
 	eps         T
+	least       limits[T]
 }
 
 // sgd: the direction is the gradient.
@@ -52,7 +53,7 @@ func momentum[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = flushTiny(T(c.beta1*v[i]) + x)
+		v[i] = flushTiny(T(c.beta1*v[i])+x, c.least.value)
 		w[i] = T(c.keep*w[i]) - T(c.rate*v[i])
 	}
 }
@@ -62,7 +63,7 @@ func nesterov[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = flushTiny(T(c.beta1*v[i]) + x)
+		v[i] = flushTiny(T(c.beta1*v[i])+x, c.least.value)
 		w[i] = T(c.keep*w[i]) - T(c.rate*(x+T(c.beta1*v[i])))
 	}
 }
@@ -72,7 +73,8 @@ func rmsprop[T float](w, g, v []T, c coef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		v[i] = flushTinySquare(T(c.beta2*v[i]) + T(T(c.new2*flushTinyRoot(x))*flushTinyRoot(x)))
+		y := flushTiny(x, c.least.root)
+		v[i] = flushTinySquare(T(c.beta2*v[i])+T(T(c.new2*y)*y), c.least.square)
 		w[i] = T(c.keep*w[i]) - T(T(c.rate*x)/root(v[i]+c.eps))
 	}
 }
@@ -84,8 +86,9 @@ func adam[T float](w, g, m, v []T, c coef[T]) {
 	beta1, new1, beta2, new2, eps := c.beta1, c.new1, c.beta2, c.new2, c.eps
 	for i, x := range g {
 		x = clamp(T(x*scale), clip) + T(l2*w[i])
-		mean := flushTiny(T(beta1*m[i]) + T(new1*x))
-		sq := flushTinySquare(T(beta2*v[i]) + T(T(new2*flushTinyRoot(x))*flushTinyRoot(x)))
+		mean := flushTiny(T(beta1*m[i])+T(new1*x), c.least.value)
+		y := flushTiny(x, c.least.root)
+		sq := flushTinySquare(T(beta2*v[i])+T(T(new2*y)*y), c.least.square)
 		m[i], v[i] = mean, sq
 		w[i] = T(keep*w[i]) - T(T(rate*mean)/(root(sq)+eps))
 	}
@@ -96,8 +99,9 @@ func lamb[T float](u, w, g, m, v []T, c coef[T]) {
 	u, g, m, v = u[:len(w)], g[:len(w)], m[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = clamp(T(x*c.scale), c.clip) + T(c.l2*w[i])
-		m[i] = flushTiny(T(c.beta1*m[i]) + T(c.new1*x))
-		v[i] = flushTinySquare(T(c.beta2*v[i]) + T(T(c.new2*flushTinyRoot(x))*flushTinyRoot(x)))
+		m[i] = flushTiny(T(c.beta1*m[i])+T(c.new1*x), c.least.value)
+		y := flushTiny(x, c.least.root)
+		v[i] = flushTinySquare(T(c.beta2*v[i])+T(T(c.new2*y)*y), c.least.square)
 		u[i] = T(T(c.rate*m[i])/(root(v[i])+c.eps)) + T(c.keep*w[i])
 	}
 }
@@ -119,38 +123,6 @@ func clamp[T float](x, limit T) T {
 	}
 	return x
 }
-
-// flushTiny flushes tiny numbers to 0. A value that decays in every step, such as the mean of a
-// gradient that has become 0, would otherwise turn denormal, which is many times slower.
-func flushTiny[T float](x T) T {
-	if x < least && x > -least {
-		return 0
-	}
-	return x
-}
-
-// flushTinySquare is flushTiny for x ≥ 0.
-func flushTinySquare[T float](x T) T {
-	if x < least {
-		return 0
-	}
-	return x
-}
-
-// flushTinyRoot flushes x to 0 if flushTiny would flush its square.
-func flushTinyRoot[T float](x T) T {
-	if x < leastRoot && x > -leastRoot {
-		return 0
-	}
-	return x
-}
-
-// least is too small to move a weight, yet large enough that its products with learning rates are
-// normal float32 numbers.
-const (
-	least     = 0x1p-110
-	leastRoot = 0x1p-55
-)
 
 // root is the correctly rounded square root in both types: IEEE 754 requires that, and computing a
 // float32 root in float64 rounds to the same result.

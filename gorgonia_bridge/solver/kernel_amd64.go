@@ -6,6 +6,7 @@ package solver
 
 import (
 	"math"
+	"slices"
 
 	"golang.org/x/sys/cpu"
 )
@@ -138,17 +139,8 @@ func peaksF32(x []float32) [lanes]float32
 //go:noescape
 func peaksF64(x []float64) [lanes]float64
 
-// The assembly knows these three vectors as LIMITS: all bits but the sign, least, and leastRoot.
+// The assembly knows these vectors as NO_SIGN: all bits but the signs.
 var (
-	limits32 = repeated(math.MaxInt32*inBothHalves, magnitude[float32](least)*inBothHalves, magnitude[float32](leastRoot)*inBothHalves)
-	limits64 = repeated(math.MaxInt64, magnitude[float64](least), magnitude[float64](leastRoot))
+	noSign32 = [8]uint32(slices.Repeat([]uint32{math.MaxInt32}, 8))
+	noSign64 = [4]uint64(slices.Repeat([]uint64{math.MaxInt64}, 4))
 )
-
-const inBothHalves = 1<<32 + 1
-
-func repeated(patterns ...uint64) (vectors [3][4]uint64) {
-	for i, x := range patterns {
-		vectors[i] = [4]uint64{x, x, x, x}
-	}
-	return vectors
-}

@@ -73,13 +73,14 @@ loop:
 	RET
 
 // func(w, grad, v []T, c coef[T])
-TEXT MOMENTUM(SB), NOSPLIT, $0
+TEXT MOMENTUM(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ v_base+48(FP), R8
 	MOVQ w_len+8(FP), CX
 	LEAQ c+72(FP), AX
 	COMMON
+	LIMITS(10)
 	VBROADCASTST FIELD(5), Y6 // beta1
 
 loop:
@@ -100,13 +101,14 @@ loop:
 	RET
 
 // func(w, grad, v []T, c coef[T])
-TEXT NESTEROV(SB), NOSPLIT, $0
+TEXT NESTEROV(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ v_base+48(FP), R8
 	MOVQ w_len+8(FP), CX
 	LEAQ c+72(FP), AX
 	COMMON
+	LIMITS(10)
 	VBROADCASTST FIELD(5), Y6 // beta1
 
 loop:
@@ -129,13 +131,14 @@ loop:
 	RET
 
 // func(w, grad, v []T, c coef[T])
-TEXT RMSPROP(SB), NOSPLIT, $0
+TEXT RMSPROP(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ v_base+48(FP), R9
 	MOVQ w_len+8(FP), CX
 	LEAQ c+72(FP), AX
 	COMMON
+	LIMITS(10)
 	VBROADCASTST FIELD(7), Y8  // beta2
 	VBROADCASTST FIELD(8), Y9  // new2
 	VBROADCASTST FIELD(9), Y10 // eps
@@ -158,7 +161,7 @@ loop:
 	RET
 
 // func(w, grad, m, v []T, c coef[T])
-TEXT ADAM(SB), NOSPLIT, $0
+TEXT ADAM(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ m_base+48(FP), R8
@@ -166,6 +169,7 @@ TEXT ADAM(SB), NOSPLIT, $0
 	MOVQ w_len+8(FP), CX
 	LEAQ c+96(FP), AX
 	COMMON
+	LIMITS(10)
 	VBROADCASTST FIELD(5), Y6  // beta1
 	VBROADCASTST FIELD(6), Y7  // new1
 	VBROADCASTST FIELD(7), Y8  // beta2
@@ -188,7 +192,7 @@ loop:
 	RET
 
 // func(u, w, grad, m, v []T, c coef[T])
-TEXT LAMB(SB), NOSPLIT, $0
+TEXT LAMB(SB), NOSPLIT, $128
 	MOVQ u_base+0(FP), R10
 	MOVQ w_base+24(FP), DI
 	MOVQ grad_base+48(FP), SI
@@ -197,6 +201,7 @@ TEXT LAMB(SB), NOSPLIT, $0
 	MOVQ w_len+32(FP), CX
 	LEAQ c+120(FP), AX
 	COMMON
+	LIMITS(10)
 	VBROADCASTST FIELD(5), Y6  // beta1
 	VBROADCASTST FIELD(6), Y7  // new1
 	VBROADCASTST FIELD(7), Y8  // beta2
@@ -243,7 +248,7 @@ TEXT PEAKS(SB), NOSPLIT, $0
 	MOVQ    x_base+0(FP), SI
 	MOVQ    x_len+8(FP), CX
 	LEAQ    ret+24(FP), DI
-	VMOVUPS LIMITS+0(SB), Y4
+	VMOVUPS NO_SIGN(SB), Y4
 	VPXOR   Y0, Y0, Y0
 	VPXOR   Y1, Y1, Y1
 

@@ -40,6 +40,9 @@ func testKernelsAreTwins[T float](t *testing.T, inUse *kernels[T]) {
 			scale: T(rng.Float64()), clip: 1, l2: 0.1 * T(rng.Float64()), rate: T(rng.Float64()), keep: 1 - T(rng.Float64())/10,
 			beta1: T(rng.Float64()), new1: T(rng.Float64()), beta2: T(rng.Float64()), new2: T(rng.Float64()), eps: 1e-8,
 		}
+		if seed%4 > 0 { // limits that many samples are below
+			c.least = limits[T]{value: 0.1, square: 0.2, root: 0.3}
+		}
 		if seed%3 == 0 {
 			c.scale, c.clip = 1, T(math.Inf(1))
 		}

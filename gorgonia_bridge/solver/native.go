@@ -265,7 +265,7 @@ const (
 
 // nativeKernels do the operations of Gorgonia's solvers in the same order, but in one pass. Results
 // are the same on all processors, and bit-identical to Gorgonia's unless the compiler fuses its
-// multiply-adds or values are tiny (see flushTiny).
+// multiply-adds or values are tiny (see limits).
 type nativeKernels[T float] struct {
 	sgd               func(w, g []T, c *nativeCoef[T])
 	momentum, rmsprop func(w, g, v []T, c *nativeCoef[T])
@@ -297,6 +297,7 @@ type nativeCoef[T float] struct {
 	beta2, new2         T
 	fix1, fix2, eps     T // fix1 and fix2 are the reciprocal bias corrections
 	one                 T
+	least               limits[T]
 	regular             uint32 // 0: l1, l2, share and clip have no effect
 }
 
@@ -305,8 +306,14 @@ func newNativeCoef[T float](r *updateRule) nativeCoef[T] {
 		l1: T(r.l1), l2: T(r.l2), share: 1 / T(r.batch), clip: T(r.clip), rate: -T(r.eta), eps: T(r.eps), one: 1,
 		beta1: T(r.beta1), new1: 1 - T(r.beta1), beta2: T(r.beta2), new2: 1 - T(r.beta2), fix1: 1 / T(r.bias[0]), fix2: 1 / T(r.bias[1]),
 	}
-	if r.rule == ruleRMSProp {
+	switch r.rule {
+	case ruleMomentum:
+		c.least = limitsFor[T](1)
+	case ruleRMSProp:
 		c.new2 = T(r.new2)
+		c.least = limitsFor[T](math.Sqrt(r.eps))
+	case ruleAdam:
+		c.least = limitsFor[T](r.eps)
 	}
 	if r.l1 != 0 || r.l2 != 0 || r.batch != 1 || !math.IsInf(r.clip, 1) {
 		c.regular = 1
@@ -346,7 +353,7 @@ func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = T(c.regularised(x, v[i]) * c.rate)
-		v[i] = flushTiny(T(v[i]*c.beta1) + x)
+		v[i] = flushTiny(T(v[i]*c.beta1)+x, c.least.value)
 		w[i] += v[i]
 	}
 }
@@ -356,7 +363,8 @@ func nativeMomentum[T float](w, g, v []T, c *nativeCoef[T]) {
 func nativeRMSProp[T float](w, g, v []T, c *nativeCoef[T]) {
 	g, v = g[:len(w)], v[:len(w)]
 	for i, x := range g {
-		v[i] = flushTinySquare(T(v[i]*c.beta2) + T(T(flushTinyRoot(x)*flushTinyRoot(x))*c.new2))
+		y := flushTiny(x, c.least.root)
+		v[i] = flushTinySquare(T(v[i]*c.beta2)+T(T(y*y)*c.new2), c.least.square)
 		var decay T
 		if c.regular != 0 {
 			x, decay = clamp(x, c.clip), T(w[i]*c.l2)
@@ -369,8 +377,9 @@ func nativeAdam[T float](w, g, m, v []T, c *nativeCoef[T]) {
 	g, m, v = g[:len(w)], m[:len(w)], v[:len(w)]
 	for i, x := range g {
 		x = c.regularised(x, w[i])
-		m[i] = flushTiny(T(m[i]*c.beta1) + T(x*c.new1))
-		v[i] = flushTinySquare(T(v[i]*c.beta2) + T(T(flushTinyRoot(x)*flushTinyRoot(x))*c.new2))
+		m[i] = flushTiny(T(m[i]*c.beta1)+T(x*c.new1), c.least.value)
+		y := flushTiny(x, c.least.root)
+		v[i] = flushTinySquare(T(v[i]*c.beta2)+T(T(y*y)*c.new2), c.least.square)
 		w[i] += T(T(m[i]*c.fix1)*c.rate) / (root(T(v[i]*c.fix2)) + c.eps)
 	}
 }

@@ -11,7 +11,7 @@
 	VPSLLT       $(8*SIZE-1), Y2, Y2; \
 	VBROADCASTST FIELD(4), Y4; \
 	VBROADCASTST FIELD(12), Y1; \
-	MOVL         FIELD(13), BX
+	MOVL         FIELD(16), BX
 
 // Y11 = ((Y11 + l1·sign(X)) + l2·X)·share. The sign of what is neither above nor
 // below 0 is itself. Uses Y13, Y14.
@@ -66,13 +66,14 @@ bare:
 	RET
 
 // func(w, grad, v []T, c *nativeCoef[T])
-TEXT NATIVE_MOMENTUM(SB), NOSPLIT, $0
+TEXT NATIVE_MOMENTUM(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ v_base+48(FP), R8
 	MOVQ w_len+8(FP), CX
 	MOVQ c+72(FP), AX
 	NATIVE_COMMON
+	LIMITS(13)
 	VBROADCASTST FIELD(5), Y5 // beta1
 
 loop:
@@ -101,13 +102,14 @@ bare:
 	RET
 
 // func(w, grad, v []T, c *nativeCoef[T])
-TEXT NATIVE_RMSPROP(SB), NOSPLIT, $0
+TEXT NATIVE_RMSPROP(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ v_base+48(FP), R9
 	MOVQ w_len+8(FP), CX
 	MOVQ c+72(FP), AX
 	NATIVE_COMMON
+	LIMITS(13)
 	VBROADCASTST FIELD(7), Y7  // beta2
 	VBROADCASTST FIELD(8), Y8  // new2
 	VBROADCASTST FIELD(11), Y10 // eps
@@ -148,7 +150,7 @@ bare:
 	RET
 
 // func(w, grad, m, v []T, c *nativeCoef[T])
-TEXT NATIVE_ADAM(SB), NOSPLIT, $0
+TEXT NATIVE_ADAM(SB), NOSPLIT, $128
 	MOVQ w_base+0(FP), DI
 	MOVQ grad_base+24(FP), SI
 	MOVQ m_base+48(FP), R8
@@ -156,6 +158,7 @@ TEXT NATIVE_ADAM(SB), NOSPLIT, $0
 	MOVQ w_len+8(FP), CX
 	MOVQ c+96(FP), AX
 	NATIVE_COMMON
+	LIMITS(13)
 	VBROADCASTST FIELD(5), Y5  // beta1
 	VBROADCASTST FIELD(6), Y6  // new1
 	VBROADCASTST FIELD(7), Y7  // beta2

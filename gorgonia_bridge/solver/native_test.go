@@ -238,6 +238,9 @@ func testNativeKernels[T float](t *testing.T, nativeInUse *nativeKernels[T]) {
 		}
 		for f.rule = ruleSGD; f.rule <= ruleAdam; f.rule++ {
 			c := newNativeCoef[T](&f)
+			if seed%3 == 0 { // limits that many samples are below
+				c.least = limits[T]{value: 0.1, square: 0.2, root: 0.3}
+			}
 			got, want := cloneAll(in), cloneAll(in)
 			nativeInUse.apply(f.rule, got[0], got[1], [2][]T{got[2], got[3]}, &c)
 			plain.apply(f.rule, want[0], want[1], [2][]T{want[2], want[3]}, &c)
