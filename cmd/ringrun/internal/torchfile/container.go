@@ -26,6 +26,11 @@ type container struct {
 type record struct {
 	data   *io.SectionReader
 	verify func() error // compares the checksum
+	window *window
+}
+
+func newRecord(data *io.SectionReader, verify func() error) record {
+	return record{data, verify, &window{data: data}}
 }
 
 func noChecksum() error { return nil }
@@ -122,7 +127,7 @@ func listRecords(file *io.SectionReader) (map[string]*record, error) {
 
 		_, name, _ := strings.Cut(entry.Name, "/")
 		data := io.NewSectionReader(file, start, int64(entry.UncompressedSize64))
-		records[name] = &record{data, sync.OnceValue(func() error { return verifyChecksum(entry, data) })}
+		records[name] = new(newRecord(data, sync.OnceValue(func() error { return verifyChecksum(entry, data) })))
 	}
 	return records, nil
 }
@@ -207,7 +212,7 @@ func (c *container) readLegacy(file *io.SectionReader) error {
 
 		_, start, _ := rest.Outer()
 		length := count * s.dtype.size()
-		s.record = record{io.NewSectionReader(file, start+8, length), noChecksum}
+		s.record = newRecord(io.NewSectionReader(file, start+8, length), noChecksum)
 		rest = tail(file, start+8+length)
 		delete(unread, key)
 	}

@@ -327,6 +327,7 @@ type input struct {
 	reader *bufio.Reader
 	left   int64
 	err    error
+	digits [8]byte // of number, which would otherwise allocate them for each instruction
 }
 
 func newInput(r *io.SectionReader) *input {
@@ -355,9 +356,9 @@ func (in *input) fill(buffer []byte) {
 }
 
 func (in *input) number(size int) uint64 {
-	var buffer [8]byte
-	in.fill(buffer[:size])
-	return binary.LittleEndian.Uint64(buffer[:])
+	clear(in.digits[:])
+	in.fill(in.digits[:size])
+	return binary.LittleEndian.Uint64(in.digits[:])
 }
 
 func (in *input) text(length uint64) string {

@@ -99,7 +99,7 @@ func tensorOf(value any) (*tensor, error) {
 }
 
 func (b blob) storage(t dtype) storage {
-	return storage{record{io.NewSectionReader(strings.NewReader(string(b)), 0, int64(len(b))), noChecksum}, t}
+	return storage{newRecord(io.NewSectionReader(strings.NewReader(string(b)), 0, int64(len(b))), noChecksum), t}
 }
 
 // tensor returns the whole storage as a vector.
@@ -209,5 +209,14 @@ func (t *tensor) write(w io.Writer) error {
 	if err := t.verify(); err != nil {
 		return err
 	}
-	return t.layout().Write(w, t.data, t.convert)
+
+	layout := t.layout()
+	ownBytes := int64(safetensors.Tensor{Shape: t.shape}.Len()) * t.dtype.size()
+	if layout.Span() <= ownBytes {
+		return layout.Write(w, t.data, t.convert)
+	}
+
+	// The gaps between the elements probably belong to other views.
+	start := t.window.data.Size() - t.data.Size()
+	return t.window.with(start, layout.Span(), func(stored []byte) error { return layout.Gather(w, stored, t.convert) })
 }

@@ -5,6 +5,7 @@
 //	walk.go       names the leaves of that graph
 //	order.go      names the keys of dicts, and orders the members of sets
 //	tensor.go     recognises the tensors of torch
+//	window.go     lets the views of one storage share a read
 //	numpy.go      recognises the arrays and scalars of NumPy
 //
 // # Names
@@ -12,6 +13,7 @@
 // A name joins keys, indices and attributes with dots: "optimizer.state.0.exp_avg". The tensors of a whole module have the
 // names of its state_dict. An instance also has "__class__", and "__args__" if it was pickled with arguments. A bare tensor is
 // "tensor", and a bare scalar "value". A name that is already taken gets "~2", "~3" and so on. Empty containers have no entry.
+// A list or tuple of 8 or more integers, texts or flags, such as tokens, is one string with its length and a hash.
 //
 // A shared object appears under each of its paths, because a resumed program may hold copies of it instead. A reference that
 // closes a cycle is the string "<same as PATH>". So is every repeated container in a file that has too many paths to list.

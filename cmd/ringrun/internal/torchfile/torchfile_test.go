@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -149,6 +150,39 @@ func TestSetsOfInstancesHaveNoOrder(t *testing.T) {
 	}
 	if len(a.Scalars) != 4 || !reflect.DeepEqual(a.Scalars, b.Scalars) {
 		t.Errorf("got %v and %v, want the same four scalars", a.Scalars, b.Scalars)
+	}
+}
+
+// A countingReader counts the bytes that are read.
+type countingReader struct {
+	io.ReaderAt
+	bytes int
+}
+
+func (r *countingReader) ReadAt(p []byte, offset int64) (int, error) {
+	r.bytes += len(p)
+	return r.ReaderAt.ReadAt(p, offset)
+}
+
+func TestColumnsShareARead(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would empty the window
+
+	const n = 100
+	stored := &countingReader{ReaderAt: bytes.NewReader(make([]byte, n*n))}
+	element, _ := dtypeNamed("uint8")
+	matrix := &storage{newRecord(io.NewSectionReader(stored, 0, n*n), noChecksum), element}
+	onlyN := &object{items: []any{int64(n)}}
+	for i := range int64(n) {
+		column, err := torchTensor([]any{matrix, i, onlyN, onlyN}, nil, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := column.write(io.Discard); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if stored.bytes != n*n {
+		t.Errorf("read %d bytes of a matrix of %d", stored.bytes, n*n)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"strconv"
 	"strings"
 )
@@ -23,6 +24,9 @@ const (
 	costPerValue         = 32
 	maxDepth             = 2000 // Python's pickler gives up earlier, by default
 )
+
+// leastSummarized is the length from which a list is one scalar. An entry takes 80 times the bytes of a pickled token.
+const leastSummarized = 8
 
 var errTooComplex = errors.New("its objects are nested too deeply or repeated too often to be listed")
 
@@ -173,7 +177,11 @@ func (w *walker) walkObject(path string, o *object) {
 		w.walk(join(path, "__class__"), o.class)
 	}
 	w.walkItems(join(path, "__args__"), o.args)
-	w.walkItems(path, o.items)
+	if summary, ok := w.summarize(o.items); ok {
+		w.walk(path, summary)
+	} else {
+		w.walkItems(path, o.items)
+	}
 	w.walkEntries(path, o)
 
 	attributes := objectOf(o.state).entries
@@ -181,6 +189,35 @@ func (w *walker) walkObject(path string, o *object) {
 	if !onlyVersions {
 		w.walkState(path, o.state)
 	}
+}
+
+// summarize returns a text for a long list whose items can only be equal or not. Floats may also be close.
+func (w *walker) summarize(items []any) (string, bool) {
+	if len(items) < leastSummarized {
+		return "", false
+	}
+
+	hash := fnv.New64a()
+	var text []byte
+	for _, item := range items {
+		switch item := plain(item).(type) {
+		case int64:
+			text = strconv.AppendInt(text[:0], item, 10)
+		case string:
+			text = strconv.AppendQuote(text[:0], item)
+		case bool, nil:
+			text = fmt.Append(text[:0], item)
+		default:
+			return "", false
+		}
+
+		if !w.spend(len(text)) {
+			return "", false
+		}
+		text = append(text, ',')
+		hash.Write(text)
+	}
+	return fmt.Sprintf("<%d items with the hash %016x>", len(items), hash.Sum64()), true
 }
 
 func (w *walker) walkItems(path string, items []any) {

@@ -5,6 +5,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 
 	"github.com/ringrun/ringrun/elastic/safetensors"
@@ -63,13 +64,8 @@ func (l Layout) Write(w io.Writer, stored *io.SectionReader, convert Conversion)
 		return nil
 	}
 
-	g := gatherer{Layout: l, run: 1, convert: convert}
-	if convert == nil {
-		g.mergeContiguous()
-	}
-
 	in := io.NewSectionReader(stored, 0, length)
-	if convert == nil && len(g.Shape) == 0 {
+	if convert == nil && len(l.gatherer(nil).Shape) == 0 {
 		_, err := io.CopyN(w, in, length)
 		return err
 	}
@@ -78,11 +74,22 @@ func (l Layout) Write(w io.Writer, stored *io.SectionReader, convert Conversion)
 	if _, err := io.ReadFull(in, elements); err != nil {
 		return err
 	}
+	return l.Gather(w, elements, convert)
+}
+
+// Gather is Write for bytes in memory. The layout must fit them, and have an element.
+func (l Layout) Gather(w io.Writer, stored []byte, convert Conversion) error {
 	out := bufio.NewWriter(w)
-	if err := g.gather(out, elements, 0); err != nil {
+	if err := l.gatherer(convert).gather(out, stored, 0); err != nil {
 		return err
 	}
 	return out.Flush()
+}
+
+// Span returns the number of bytes from the start of the first element to the end of the last, for a valid layout.
+func (l Layout) Span() int64 {
+	length, _ := l.span(math.MaxInt64)
+	return length
 }
 
 // RowMajor returns the strides with which the last index varies fastest.
@@ -133,6 +140,14 @@ type gatherer struct {
 	Layout
 	run     int
 	convert Conversion
+}
+
+func (l Layout) gatherer(convert Conversion) *gatherer {
+	g := &gatherer{Layout: l, run: 1, convert: convert}
+	if convert == nil {
+		g.mergeContiguous()
+	}
+	return g
 }
 
 // mergeContiguous moves the last dimensions into the run, as far as they are contiguous.

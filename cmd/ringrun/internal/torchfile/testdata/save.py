@@ -51,7 +51,16 @@ class Call:
         return print, ("hello",)
 
 
+def summary(numbers: Any) -> str:
+    total = 0xCBF29CE484222325  # FNV-1a
+    for byte in "".join(f"{number}," for number in numbers).encode():
+        total = (total ^ byte) * 0x100000001B3 % 2**64
+    return f"<{len(numbers)} items with the hash {total:016x}>"
+
+
 def leaves(value: Any, path: str = "") -> dict:
+    if isinstance(value, (list, tuple)) and len(value) >= 8 and all(type(item) is int for item in value):
+        return {path: summary(value)}
     if isinstance(value, (list, tuple)):
         value = dict(enumerate(value))
     if not isinstance(value, dict):
@@ -104,6 +113,7 @@ def save_tensors() -> None:
     x = torch.rand(3, 4, 5)
     save("bare", x, {"tensor": x})
     save("views", [x[1], x[:, 1:3], x.permute(2, 0, 1), x[1, 2, 3], x[3:, 4:], x[:1].expand(9, 4, 5), x[..., ::2]])
+    save("columns", [*x.unbind(2), *reversed(x[1].unbind(1)), *x[0].unbind(1)])
     save("dtypes", {name: (9 * x).to(getattr(torch, name))[1].T for name in DTYPES if hasattr(torch, name)})
     save("wrapped", [nn.Parameter(x), x.as_subclass(Subclass)])
     if torch.__version__ >= "2":  # older versions lose these flags
@@ -124,6 +134,7 @@ def save_tensors() -> None:
 
 def save_objects() -> None:
     save("scalars", [None, True, -1, 300, 2**31, -(2**63), 0.1, "é", b"", b"\xff\x00"])
+    save("lists", {"tokens": [list(range(n)) for n in (7, 8, 300)], "losses": [0.5] * 9})
     save("rng", {"python": random.getstate(), "numpy": np.random.get_state(), "cpu": torch.get_rng_state()})
     save("sets", [{"c", "a", "b"}, frozenset([9, 1]), {b"x"}], [["a", "b", "c"], [1, 9], [b"x"]])
     save("clash", {"a.b": 1, "a": {"b": 2}, (1, "x"): 2**64}, {"a.b": 2, "a.b~2": 1, "(1,x)": hex(2**64)})
