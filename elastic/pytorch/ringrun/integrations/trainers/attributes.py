@@ -11,7 +11,7 @@ import inspect
 import operator
 import sys
 import types
-from typing import Any, Callable, Dict, Iterable, Iterator, Tuple
+from typing import Any, Callable, Dict, Iterable, MutableMapping, Tuple
 
 import torch
 from torch.utils.data import Dataset
@@ -20,24 +20,32 @@ from ...core import devices, serial
 from ...core.errors import is_our_module, is_script_file, refusal
 from ...core.model import is_same, unequal_pairs
 from ...core.storable import SCALARS
+from .variables import Variables, names_in
 
-DEPTH = 6
-MOST_ITEMS = 1000  # a larger container is compared by its length
+MOST_ITEMS = 1000  # the items of a larger container are compared by their identity
+MOST_COPIED = 1 << 17  # a larger container is compared by its length
 MOST_ELEMENTS = 1 << 20  # a larger tensor is compared by torch's count of its changes, unless it is a buffer
 
 SEQUENCES = (list, collections.deque)
+CONTAINERS = (dict, set, tuple, *SEQUENCES)
 ABSENT = object()
+OUTSIDE = "<variables>"  # in a Path, leads from an object to its Variables
 
 Path = Tuple[Any, ...]  # the name of a Root, and the keys below it
 
 
 @dataclasses.dataclass
 class Root:
-    """The attributes of an object, and which of them are watched."""
+    """The attributes of an object, and which of them are watched.
 
-    entries: dict[Any, Any]
+    Attributes:
+        is_input: Whether a loss may depend on them. The others are watched only in order to undo a step.
+    """
+
+    entries: MutableMapping[Any, Any]
     includes: Callable[[Any], bool] = lambda _: True
     has_buffers: bool = False
+    is_input: bool = True
 
     @staticmethod
     def without(owner: Any, names: Iterable[str]) -> Root:
@@ -60,12 +68,12 @@ class Place:
 
     @property
     def name(self) -> str:
-        return ".".join(map(str, self.path))
+        return ".".join(str(key) for key in self.path if key is not OUTSIDE)
 
     def present(self) -> Any:
         """Returns the value that it has now, or ABSENT."""
         key = self.path[-1]
-        exists = key in self.holder if isinstance(self.holder, dict) else key < len(self.holder)
+        exists = key in self.holder if isinstance(self.holder, (dict, Variables)) else key < len(self.holder)
         return self.holder[key] if exists else ABSENT
 
     def is_on_device(self) -> bool:
@@ -88,6 +96,8 @@ class Place:
             return not is_same(value.detach(), self.contents)
         if serial.is_numpy(value):
             return bool(value.tobytes() != self.contents.tobytes())
+        if isinstance(value, dict):
+            return list(value) != list(self.contents) or any(map(operator.is_not, value.values(), self.contents.values()))
         return bool(value != self.contents)
 
     def appended(self) -> list[Any] | None:
@@ -108,8 +118,8 @@ class Place:
         """Returns whether enough of the earlier value is known."""
         return not isinstance(self.contents, int) or self.present() is not self.value or self.appended() is not None
 
-    def undo(self) -> None:
-        """Returns to the earlier value, after a change."""
+    def undo(self, is_in_place: bool = False) -> None:
+        """Returns to the earlier value, after a change. is_in_place lets a tensor keep its memory and its other names."""
         key, value = self.path[-1], self.value
         if value is ABSENT:
             self.holder.pop(key, None)
@@ -117,25 +127,34 @@ class Place:
         if not self.can_undo():
             raise refusal(f"a step changes {self.name}, which is too large to be undone: change it in a hook after the step")
 
-        was_replaced = self.present() is not value
-        if was_replaced:
+        if self.present() is not value:
             self.holder[key] = value
-            if not self.has_changed():
-                return
+        if not self.has_changed():  # also if the variable has another Place, which has been undone
+            return
         if isinstance(self.contents, int):
             for _ in self.appended() or ():
                 value.pop()
-        elif torch.is_tensor(value):  # a backward pass may still need the changed tensor
-            self.holder[key] = self.contents.clone()
-        else:
+        elif not torch.is_tensor(value):
             _refill(value, self.contents)
+        elif (is_in_place or isinstance(self.holder, tuple)) and value.shape == self.contents.shape:
+            with torch.inference_mode(value.is_inference()):
+                value.detach().copy_(self.contents)
+        else:  # a backward pass may still need the changed tensor
+            self.holder[key] = self.contents.clone()
 
 
 class Snapshot:
-    """The attributes of some objects at one time. It enters containers, meters, and objects of the script's classes."""
+    """The attributes of some objects at one time. It enters containers, and the objects whose state a new peer gets.
+
+    Attributes:
+        unseen: The names of the values in which a change could go unnoticed.
+    """
+
+    depth = 6
 
     def __init__(self, roots: Roots) -> None:
         self.places: list[Place] = []
+        self.unseen: list[str] = []
         self._keys: list[tuple[Path, Root, set[Any]]] = []
         self._entered = {id(root.entries) for root in roots.values()}
         for name, root in roots.items():
@@ -150,48 +169,85 @@ class Snapshot:
 
         found = [place for i, place in enumerate(self.places) if (i in unequal if i in remote else place.has_changed())]
         for path, root, keys in self._keys:
-            added = [key for key in root.entries if key not in keys and root.includes(key)]
+            added = [key for key in list(root.entries) if key not in keys and root.includes(key)]
             found += [Place((*path, key), root.entries, ABSENT) for key in added]
         return found
 
-    def _enter(self, path: Path, root: Root) -> None:
-        self._keys.append((path, root, set(root.entries)))
-        for key, value in root.entries.items():
+    def _enter(self, path: Path, root: Root, most_elements: int = MOST_ELEMENTS) -> None:
+        entries = list(root.entries.items())  # another thread may add to them
+        self._keys.append((path, root, {key for key, _ in entries}))
+        for key, value in entries:
             if root.includes(key):
-                self._add(Place((*path, key), root.entries, value), root.has_buffers)
+                self._add(Place((*path, key), root.entries, value), sys.maxsize if root.has_buffers else most_elements)
 
-    def _add(self, place: Place, is_buffer: bool = False) -> None:
+    def _add(self, place: Place, most_elements: int) -> None:
         self.places.append(place)
         value = place.value
-        if type(value) in SCALARS or len(place.path) > DEPTH:
+        if type(value) in SCALARS:
+            return
+        if len(place.path) > self.depth:
+            self.unseen.append(place.name)
             return
 
         # What has two names is watched under the first.
-        content = vars(value) if _is_plain_object(value) else value
-        if id(content) in self._entered:
+        is_object = self._enters(value)
+        has_attributes = is_object and type(value).__dictoffset__ and not isinstance(value, (type, *CONTAINERS))
+        identity = id(vars(value) if has_attributes else value)
+        if identity in self._entered:
             return
-        self._entered.add(id(content))
+        self._entered.add(identity)
 
-        if isinstance(content, (dict, set, *SEQUENCES)) and len(content) > MOST_ITEMS:
-            place.contents = len(content) if content is value else None
-        elif isinstance(content, dict):
-            self._enter(place.path, Root(content))
-        elif isinstance(value, set) or (serial.is_numpy(value) and value.size <= MOST_ELEMENTS):
+        if is_object:
+            self._enter_object(place)
+        if isinstance(value, CONTAINERS):
+            self._add_container(place, most_elements)
+        elif serial.is_numpy(value) and value.size <= MOST_ELEMENTS:
             place.contents = value.copy()
-        elif isinstance(value, SEQUENCES):
-            place.contents = list(value)
-            self._add_items(place)
-        elif isinstance(value, tuple) and len(value) <= MOST_ITEMS:
-            self._add_items(place)
-        elif serial.is_tensor(value) and not value.requires_grad and not value.is_inference():
-            place.contents = value.clone() if is_buffer or value.numel() <= MOST_ELEMENTS else value._version
+        elif serial.is_tensor(value) and value.requires_grad and value.is_leaf:
+            return
+        elif serial.is_tensor(value) and value.numel() <= most_elements:
+            place.contents = value.detach().clone()
+        elif serial.is_tensor(value) and not value.is_inference() and self._may_refuse(place):
+            place.contents = value._version
+        elif torch.is_tensor(value) or serial.is_numpy(value):
+            self.unseen.append(place.name)
 
-    def _add_items(self, place: Place) -> None:
-        for i, item in enumerate(place.value):
-            # Most dicts in a list are the outputs of earlier steps, which would be slow to copy.
-            has_meters = isinstance(item, dict) and _is_plain_object(next(iter(item.values()), None))
-            if has_meters or isinstance(item, list) or _is_plain_object(item):
-                self._add(Place((*place.path, i), place.value, item))
+    def _add_container(self, place: Place, most_elements: int) -> None:
+        value = place.value
+        if isinstance(value, dict) and len(value) <= MOST_ITEMS:
+            self._enter(place.path, Root(value), most_elements)
+            return
+
+        if len(value) > MOST_COPIED:
+            place.contents = len(value) if self._may_refuse(place) else None
+            self.unseen.append(place.name)
+            return
+        if not isinstance(value, tuple):
+            place.contents = list(value) if isinstance(value, SEQUENCES) else copy.copy(value)
+
+        if len(value) > MOST_ITEMS:
+            if self._has_place(next(iter(value.values() if isinstance(value, dict) else value)), place.path):
+                self.unseen.append(place.name)
+        elif not isinstance(value, set):
+            for i, item in enumerate(value):
+                if self._has_place(item, place.path):
+                    self._add(Place((*place.path, i), value, item), most_elements // len(value))
+
+    def _enters(self, value: Any) -> bool:
+        return is_carried_object(value)
+
+    def _enter_object(self, place: Place) -> None:
+        self._enter(place.path, Root(vars(place.value)))
+
+    def _may_refuse(self, place: Place) -> bool:
+        """Returns whether to look for changes in a value that is too large to be copied, and so to be undone."""
+        return True
+
+    def _has_place(self, item: Any, path: Path) -> bool:
+        """Returns whether an item of the sequence at a path is watched by more than its identity."""
+        # Most dicts in a list are the outputs of earlier steps, which would be slow to copy.
+        has_meters = isinstance(item, dict) and self._enters(next(iter(item.values()), None))
+        return has_meters or isinstance(item, list) or self._enters(item)
 
 
 def find_holder(roots: Roots, path: Path) -> Any:
@@ -240,19 +296,12 @@ def globals_of(owners: Iterable[Any]) -> Roots:
     for each in classes:
         for method in vars(each).values():
             if isinstance(method, types.FunctionType):
-                names[each.__module__].update(_names_in(inspect.unwrap(method).__code__))
+                names[each.__module__].update(names_in(inspect.unwrap(method).__code__))
     return {module: Root(vars(sys.modules[module]), names[module].__contains__) for module in sorted(names)}
 
 
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _names_in(constant)
-
-
-def _is_plain_object(value: Any) -> bool:
-    """Returns whether a value is an object such as a meter. What a data set changes in itself is a cache."""
+def is_carried_object(value: Any) -> bool:
+    """Returns whether a new peer gets an object's changes. What a data set changes in itself is a cache."""
     kind: type = type(value)
     if kind not in (types.SimpleNamespace, argparse.Namespace) and not _accumulates(kind) and not is_script_class(kind):
         return False
@@ -264,7 +313,7 @@ def _is_plain_object(value: Any) -> bool:
 def _accumulates(kind: type) -> bool:
     """Returns whether a class has the interface of a meter, a metric or an online estimator, and is not a progress bar.
 
-    The other objects of libraries hold caches, connections and paths, which must be neither undone nor sent to a peer.
+    The other objects of libraries hold caches, connections and paths, which must not be sent to a peer.
     """
     is_meter = hasattr(kind, "update") and (hasattr(kind, "reset") or hasattr(kind, "compute"))
     return (is_meter and not hasattr(kind, "refresh")) or hasattr(kind, "partial_fit")
