@@ -10,7 +10,9 @@ import torch
 from . import attributes
 from .attributes import Root, Roots
 from .metrics import metrics_of
+from .reach import is_watched
 from .settings import Settings
+from .variables import is_unwatched
 
 
 class Driver(Protocol):
@@ -43,6 +45,7 @@ class Setup:
         loggers: See Recorder.
         settings: The arguments and hyperparameters, which the peers compare.
         objection: Why batches must stay whole, if that is known without a probe.
+        functions: The script's functions that the framework calls within a step, by name.
     """
 
     name: str
@@ -57,10 +60,11 @@ class Setup:
     loggers: list[tuple[Any, str]]
     settings: Settings
     objection: str = ""
+    functions: dict[str, Any] = dataclasses.field(default_factory=dict)
 
 
 def roots_of(setup: Setup) -> tuple[Roots, Roots]:
-    """Returns the attributes that a step may change, and those that any hook may."""
+    """Returns the attributes that a step may change, and those that a new peer gets."""
     internal = vars(torch.nn.Module())
     metrics = set(map(id, metrics_of(setup.model).values()))
     of_steps = {type(setup.owner).__name__: setup.root}
@@ -78,4 +82,32 @@ def roots_of(setup: Setup) -> tuple[Roots, Roots]:
     owners = [setup.owner, *setup.model.modules()]
     everything = {"the model": Root({"itself": setup.model}), **of_steps, **others}  # the model has metrics
     everything.update(attributes.globals_of([*owners, *setup.helpers.values()]))
-    return {**of_steps, **attributes.globals_of(owners)}, everything
+    return {**of_steps, **attributes.globals_of(owners), **_further_roots(setup, of_steps)}, everything
+
+
+def _further_roots(setup: Setup, known: Roots) -> Roots:
+    """Returns the other places in which a step may find a metric."""
+    internal = vars(torch.nn.Module())
+    metrics = set(map(id, metrics_of(setup.model).values()))
+    others = {**setup.functions, **setup.helpers, type(setup.owner).__name__: type(setup.owner)}
+    roots = {name: _objects_in(helper) for name, helper in setup.helpers.items() if not is_watched(helper)}
+
+    for name, module in setup.model.named_modules(prefix="model"):
+        others[f"the hooks of {name}"] = [*module._forward_pre_hooks.values(), *module._forward_hooks.values()] or None
+        if id(module) in metrics:
+            continue
+
+        is_listed = is_unwatched(type(module).__module__)
+        if name not in known and module is not setup.owner:
+            roots[name] = _objects_in(module) if is_listed else Root.without(module, internal)
+        if not is_listed:
+            others[type(module).__name__] = type(module)
+            roots[f"the unsaved buffer {name}"] = Root(module._buffers, module._non_persistent_buffers_set.__contains__)
+
+    roots["the script"] = Root({name: each for name, each in others.items() if each is not None})
+    return {name: dataclasses.replace(root, is_input=False) for name, root in roots.items() if root.entries}
+
+
+def _objects_in(owner: Any) -> Root:
+    """Returns a Root with the objects that a script has attached to an object of a framework."""
+    return Root({name: each for name, each in vars(owner).items() if is_watched(each) and not isinstance(each, dict)})

@@ -211,6 +211,9 @@ class _Driver:
             helpers=self._callbacks.of_script(),
             loggers=[(trainer, "log")],
             settings=settings_of(trainer),
+            functions={
+                name: getattr(trainer, name, None) for name in ("compute_loss_func", "preprocess_logits_for_metrics")
+            },
         )
         if set(TRAINERS_OF_PAIRS).intersection(_classes_of_trl(trainer)):
             setup.objection = "a batch of chosen and rejected texts stays whole"

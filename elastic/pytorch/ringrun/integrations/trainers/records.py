@@ -15,14 +15,12 @@ import torch
 
 from ...core.model import BatchNorm
 from . import attributes, values
-from .attributes import Place, Root, Roots, Snapshot
+from .attributes import Path, Place, Root, Roots, Snapshot
 from .metrics import Guard, metrics_of
+from .reach import SINKS, Reach
 from .wrapping import Wrappers
 
 MOST_BYTES = 64 << 20  # of a record
-
-# TensorBoard's writers, and the metrics of Hugging Face's evaluate. What is added to them cannot be undone.
-SINKS = ("SummaryWriter", "EvaluationModule")
 
 Record = Optional[Dict[str, Any]]
 
@@ -68,19 +66,29 @@ class Recorder:
             if isinstance(module, BatchNorm) and module.momentum is not None:
                 self._norms[f"the buffer {name}"] = module
 
-        self.inputs = {name: root for name, root in self._roots.items() if name not in self._norms}
+        self.inputs = {name: root for name, root in self._roots.items() if root.is_input and name not in self._norms}
 
+        self._outputs: set[Path] = set()  # the lists to which steps have appended
         self._calls: list[Any] = []
         self._scratch: dict[int, Any] = {}  # copies of the metrics that the step has used, by the id of each
         self._wrappers = Wrappers()
         self._guard = Guard()
         self._withheld: list[str] = []
 
-    def record(self, step: Callable[[], tuple[Any, Any]]) -> tuple[Any, Record]:
-        """Runs a step, which returns its loss and its result. Returns that loss, and the record."""
+    def record(self, step: Callable[[], tuple[Any, Any]], is_optional: bool = False) -> tuple[Any, Record]:
+        """Runs a step, which returns its loss and its result. Returns that loss, and the record.
+
+        With is_optional, the step is not run if it could change something unnoticed.
+        """
         self._calls = []
         self._withheld = []
-        before = Snapshot(self._roots)
+        before = Reach(self._roots, self._outputs)
+        if is_optional and before.unseen:
+            self.obstacle = f"could change {before.unseen[0]}, which ringrun cannot watch"
+            self.only_writes = False
+            return None, None
+
+        loss = None
         changes = None
         self.is_recording = True
         try:
@@ -89,12 +97,12 @@ class Recorder:
                 loss, result = step()
                 strays = self._guard.changed()
             changes = before.changes()
-            return loss, self._describe(result, changes, strays)
+            return loss, self._describe(result, before, changes, strays)
         finally:
             self.is_recording = False
             self._scratch.clear()
             for place in before.changes() if changes is None else changes:
-                place.undo()
+                place.undo(is_in_place=loss is None)
 
     def withhold(self, action: str) -> None:
         """Notes that the caller has kept the running step from writing something. So the step gets no record."""
@@ -107,11 +115,12 @@ class Recorder:
             method(*map(self._resolve, arguments), **{key: self._resolve(value) for key, value in options.items()})
         for path, items in record["appended"].items():
             attributes.find_holder(self._roots, path)[path[-1]].extend(items)
+            self._outputs.add(path)
         for (name, key), (decay, term) in record["statistics"].items():
             getattr(self._norms[name], key).data.mul_(decay).add_(term)
         return record["result"]
 
-    def _describe(self, result: Any, changes: list[Place], strays: list[str]) -> Record:
+    def _describe(self, result: Any, before: Reach, changes: list[Place], strays: list[str]) -> Record:
         record = {"result": result, "calls": self._calls, "appended": {}, "statistics": {}}
         passes = {
             place.path[0]: _count(place.present() - place.contents)
@@ -126,8 +135,9 @@ class Recorder:
             if root in passes:  # new = decay * old + term, where the term does not depend on old
                 decay = (1 - self._norms[root].momentum) ** passes[root] if place.value.is_floating_point() else 1
                 record["statistics"][place.path] = decay, place.present() - decay * place.contents
-            elif (items := place.appended()) is not None:
+            elif before.may_repeat(place) and (items := place.appended()) is not None:
                 record["appended"][place.path] = items
+                self._outputs.add(place.path)
             else:
                 obstacles.append(f"changes {place.name}")
 
