@@ -40,6 +40,20 @@ def test_a_newcomer_reports_with_all_metrics_and_broadcasts(tmp_path):
     assert run.output.count("was killed by SIGKILL") >= 2
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "scored.py lightning attribute",
+        *(pytest.param(f"scored.py lightning {place}", marks=long) for place in ("submodule", "callback", "closure")),
+        *(pytest.param(f"scored.py trainer {place}", marks=long) for place in ("attribute", "preprocess")),
+    ],
+)
+def test_the_metric_of_a_library_sees_all_rows(tmp_path, line):
+    run = elastic(tmp_path, line, "-shares 1,1", peers=2)
+    assert_as_plain(run, line)
+    assert "each peer evaluates everything" in run.output
+
+
 def test_the_replacement_of_the_chosen_worker_skips_the_rest(tmp_path):
     run = elastic(tmp_path, "lit_habits.py slow", peers=2, FAULTS="0:0:rest")
     assert_as_plain(run, "lit_habits.py slow")

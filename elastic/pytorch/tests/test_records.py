@@ -1,25 +1,95 @@
 """A recorded step leaves the objects of libraries as they were, so that each peer can run it for all rows."""
 
+import array
+import sys
+import threading
+import types
+
 import pytest
 import torch
 
 from ringrun.integrations.trainers.attributes import Root
 from ringrun.integrations.trainers.records import Recorder
 
+# Each metric counts the rows that add gets, and count returns their number.
+LIBRARY = """
+import collections, functools
+import numpy, torch
 
-class Meter:
-    __module__ = "torch"  # as if it were installed
+class Attribute:
+    def __init__(self): self.rows = 0
+    def add(self, n): self.rows += n
+    def count(self): return int(self.rows)
 
+class Slot(Attribute):
+    __slots__ = ("rows",)
+
+class Appended(Attribute):
+    __slots__ = ("__seen",)
+    def __init__(self): self.__seen = []
+    def add(self, n): self.__seen.append(n)
+    def count(self): return sum(self.__seen)
+
+class Running(Attribute):
+    def __init__(self): self.totals = [0]
+    def add(self, n): self.totals.append(self.totals[-1] + n)
+    def count(self): return self.totals[-1]
+
+class Inference(Attribute):
+    @torch.inference_mode()
+    def __init__(self): self.rows = torch.zeros(())
+    @torch.inference_mode()
+    def add(self, n): self.rows += n
+
+class Aliased(Attribute):
+    def __init__(self): self.first = self.rows = torch.zeros(())
+
+class Items:
+    def __init__(self, items): self.items = items
+    def add(self, n): self.items[1][0] += n
+    def count(self): return int(self.items[1][0])
+
+class Large:
+    def __init__(self, items): self.items = items
+    def add(self, n): self.items[7] += n
+    def count(self): return int(self.items[7])
+
+class Shared(Attribute):
+    def add(self, n): Shared.total += n
+    def count(self): return self.total
+    total = 0
+
+class Global(Attribute):
+    def add(self, n): note(n)
+    def count(self): return TOTAL
+
+TOTAL = 0
+def note(n):
+    global TOTAL
+    TOTAL += n
+
+class Mapping(Attribute, dict):
+    pass
+
+class Buffered(torch.nn.Module):
     def __init__(self):
-        self.reset()
+        super().__init__()
+        self.register_buffer("rows", torch.zeros(()), persistent=False)
+    add, count = Attribute.add, Attribute.count
 
-    def reset(self):
-        self.values = []
-        self.total = 0
+Functions = collections.namedtuple("Functions", "add count")
 
-    def update(self, value):
-        self.values.append(value)
-        self.total += value
+def closure():
+    rows = 0
+    def add(n):
+        nonlocal rows
+        rows += n
+    return Functions(add, lambda: rows)
+
+def bound():
+    seen = []
+    return Functions(seen.append, functools.partial(sum, seen))
+"""
 
 
 class SummaryWriter:
@@ -30,21 +100,63 @@ class SummaryWriter:
         self.points += 1
 
 
-def record(kept, step):
-    recorder = Recorder(torch.nn.Linear(1, 1), {"self": Root({"kept": kept})}, [])
-    assert recorder.record(lambda: (None, step()))[1] is None
-    return recorder
+@pytest.fixture
+def library(monkeypatch):
+    module = types.ModuleType("scores")
+    module.__file__ = "/lib/site-packages/scores.py"
+    monkeypatch.setitem(sys.modules, "scores", module)
+    exec(LIBRARY, vars(module))
+    return module
 
 
-@pytest.mark.parametrize("keep", [lambda meter: meter, lambda meter: [{"top": meter}], lambda meter: (1, meter)])
-def test_the_meter_of_a_library(keep):
-    meter = Meter()
-    assert "total" in record(keep(meter), lambda: meter.update(3)).obstacle
-    assert (meter.values, meter.total) == ([], 0)
+def recorder_of(kept):
+    return Recorder(torch.nn.Linear(1, 1), {"self": Root({"kept": kept})}, [])
+
+
+@pytest.mark.parametrize("keep", [lambda metric: metric, lambda metric: [{"top": 1, "m": (metric,)}], lambda m: m.add])
+@pytest.mark.parametrize(
+    "source",
+    [
+        *(f"{name}()" for name in "Attribute Slot Appended Running Inference Aliased Shared Global".split()),
+        "Mapping()",
+        "Buffered()",
+        "closure()",
+        "bound()",
+        "Items([{0: 0}, {0: 0}])",
+        "Items([torch.zeros(1), torch.zeros(1)])",
+        "Items((numpy.zeros(1), numpy.zeros(1)))",
+        "Large([0] * 5000)",
+        "Large(collections.Counter(dict.fromkeys(range(5000), 0)))",
+    ],
+)
+def test_a_metric_counts_each_row_once(library, source, keep):
+    metric = eval(source, vars(library))
+    recorder = recorder_of(keep(metric))
+    for step in range(2):
+        assert recorder.record(lambda: (None, metric.add(3)), is_optional=True)[1] is None
+        assert metric.count() == 3 * step and recorder.obstacle.startswith("changes self.kept")
+
+        metric.add(3)
+        assert metric.count() == 3 * (step + 1)
+
+
+@pytest.mark.parametrize("state", [array.array("i"), bytearray(), threading.Thread(), [[0]] * 5000, torch.empty(2**21)])
+def test_state_that_cannot_be_watched_is_named(library, state):
+    recorder = recorder_of(library.Large(state))
+    assert recorder.record(pytest.fail, is_optional=True) == (None, None)
+    assert "self.kept" in recorder.obstacle and not recorder.only_writes
+
+
+def test_an_object_with_a_thread_is_not_undone(library):
+    monitor = library.Attribute()
+    monitor.thread = threading.Thread()
+    assert recorder_of(monitor).record(lambda: (None, monitor.add(3)))[1] is not None
+    assert monitor.count() == 3
 
 
 def test_a_writer_gets_nothing_from_a_part():
     writer = SummaryWriter()
-    assert record(writer, lambda: writer.add_scalar(3)).only_writes
+    recorder = recorder_of(writer)
+    assert recorder.record(lambda: (None, writer.add_scalar(3)))[1] is None and recorder.only_writes
     writer.add_scalar(3)
     assert writer.points == 1

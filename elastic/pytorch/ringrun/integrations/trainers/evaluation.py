@@ -76,7 +76,7 @@ class Evaluation:
         record = None
         if run.rank < len(batches):
             step = functools.partial(self._step, batches[run.rank])
-            _, record = run.recorder.record(lambda: (None, self._seeded(self._index + run.rank, step)))
+            _, record = run.recorder.record(lambda: (None, self._seeded(self._index + run.rank, step)), is_optional=True)
 
         mine = record, run.recorder.obstacle, run.recorder.only_writes
         everybody = run.exchange(f"evaluation {self._index} {len(batches)}", mine)
