@@ -93,8 +93,16 @@ def test_where_rounds_end(script, step):
     # The peers compare totals, so the script's own evaluation must see one model.
     after = f"{EVALUATES}\nif replica.ends_epoch: totals['own'] = score(data[:])\nif replica.steps == 16: break"
     script = script(variant(after=after).replace("replica.step()", step))
-    assert_replayed(script, script.run(options=f"{OPTIONS} -host-model always"), 16)
+    outcome = script.run(options=f"{OPTIONS} -host-model always")
+    assert_replayed(script, outcome, 16)
     assert [record["asked"] for record in rounds_of(script)] == [48, 36, 37, 36, 24]
+    assert "rounds of -local early" not in outcome.output
+
+
+def test_saves_that_end_most_rounds_get_one_note(script):
+    outcome = script(variant(after="replica.save(lambda: None)")).run(options=OPTIONS)
+    assert outcome.status == 0 and outcome.output.count("rounds of -local early") == 1, outcome.output
+    assert "replica.steps % 4 == 0" in outcome.output
 
 
 @long

@@ -37,6 +37,7 @@ from .stepper import Division
 from .sums import Result, add_up
 
 POLL_EVERY = 0.05  # seconds between two questions to the peer whether the round is to be cut short
+FEW_ROUNDS = 2  # that evaluations and saves may end early without a note
 
 OWN_VALUES = "With -local, each peer has its own weights and gradients until the round ends"
 
@@ -116,6 +117,9 @@ class LocalSession(PeerSession):
         self._round: Round | None = None
         self._accumulation = Accumulation(declared.model)
         self._polled_at = 0.0
+        self._counted_rounds = 0
+        self._early_rounds = 0  # which an evaluation or a save has ended
+        self._has_advised = False
         super().__init__(declared, program, averages_buffers)
         self.how_to_agree += f". {OWN_VALUES}"
 
@@ -407,6 +411,7 @@ class LocalSession(PeerSession):
             current.lacks_moments = flushes and not request["whole"]
             self._first_state = self._first_outlines = None
             self._committed.end_round()
+            self._counted_rounds += 1
 
     def _identify_weights(self) -> tuple[int, int]:
         # Tensor._version counts the changes in place, except those through .data. Tried with torch 1.13 and 2.13.
@@ -449,8 +454,27 @@ class LocalSession(PeerSession):
 
     def _meets_for_job(self) -> bool:
         """Ends the round. Returns False if it is dropped, since the others may then be anywhere."""
+        current = self._round
+        is_early = current is not None and not (current.fate or current.is_due)
         self._end_round(Place.JOB)
-        return self.has_ended or self._round is None or self._round.fate != "dropped"
+
+        if current is not None and is_early and current.fate == "counted":
+            self._count_early_end(current)
+        return self.has_ended or current is None or current.fate != "dropped"
+
+    def _count_early_end(self, current: Round) -> None:
+        """Writes one note for the run, once evaluations and saves have ended most rounds early."""
+        self._early_rounds += 1
+        if self._has_advised or self._early_rounds <= max(FEW_ROUNDS, self._counted_rounds / 2):
+            return
+
+        self._has_advised = True
+        if not current.division.rank:
+            note_once(
+                f"replica.save, replica.sum or replica.gather has ended {self._early_rounds} of {self._counted_rounds} "
+                f"rounds of -local early, so the peers send their weights more often than every {current.length} updates: "
+                f"call them only if replica.steps % {current.length} == 0, and keep log lines in a list until then"
+            )
 
     # The end.
 
