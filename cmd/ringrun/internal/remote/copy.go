@@ -40,7 +40,7 @@ type folderCopy struct {
 // contents describes the entries of a folder, by their relative paths.
 type contents map[string]entry
 
-// An entry is a folder or a file, or a symbolic link that an earlier release has made. The zero entry is none of them.
+// An entry is a folder, a symbolic link or a file. The zero entry is none of them.
 type entry struct {
 	Dir  bool   `json:"dir,omitempty"`
 	Link string `json:"link,omitempty"`
@@ -67,13 +67,21 @@ func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) 
 	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}, local: map[string]string{}}
 
 	// Beside the directory for which it stands in, paths such as ../data still lead to the right place.
-	if parent := filepath.Dir(s.Root); ownDir == s.Root && unix.Access(parent, unix.W_OK) == nil {
-		c.dir = filepath.Join(parent, "."+filepath.Base(s.Root)+".ringrun")
+	if ownDir == s.Root && s.hasRoomBeside() {
+		c.dir = filepath.Join(filepath.Dir(s.Root), "."+filepath.Base(s.Root)+".ringrun")
 		c.records += ".beside"
 	}
 
 	c.archives = slices.DeleteFunc(archives, func(path string) bool { return path == "" })
 	return c, c.readArchives(c.want)
+}
+
+// hasRoomBeside reports whether the folder above Root on this host is the user's. In one such as /tmp, another user
+// could prepare the copy.
+func (s *Project) hasRoomBeside() bool {
+	parent := filepath.Dir(s.Root)
+	info, err := os.Stat(parent)
+	return err == nil && info.Mode().Perm()&0o002 == 0 && unix.Access(parent, unix.W_OK) == nil && s.at(s.Root).mayBeRoot(s.Root)
 }
 
 // statePath returns the project's folder among ringrun's files on this host.
@@ -123,6 +131,36 @@ func (c *folderCopy) addLocal(own *Project, isChosen func(name string) bool) {
 		if e := entryAt(own.path(name)); !isTaken && hasFolder && e != (entry{}) {
 			c.wanted[name] = e
 			c.local[name] = own.path(name)
+		}
+	}
+}
+
+// linkLarge adds links to the entries of this host's own directory that are too large to copy. No worker starts in such a
+// copy, but a script may look for its data by __file__.
+func (c *folderCopy) linkLarge(own *Project) {
+	all, _ := own.files() // a worker cannot read them either
+	for _, name := range all.left {
+		c.link(own, name)
+	}
+}
+
+// link adds a link to an entry of own. If the copy has code in that folder, the host's data in it is linked instead.
+func (c *folderCopy) link(own *Project, name string) {
+	isInside := func(other string) bool { return other == name || strings.HasPrefix(other, name+"/") }
+	hasCode := false
+	for other, e := range c.wanted {
+		hasCode = hasCode || (e.Hash != "" && isInside(other))
+	}
+	if !hasCode {
+		maps.DeleteFunc(c.wanted, func(other string, _ entry) bool { return isInside(other) })
+		c.wanted[name] = entry{Link: own.path(name)}
+		c.local[name] = own.path(name)
+		return
+	}
+
+	for _, base := range entryNames(own.path(name)) {
+		if !strings.HasSuffix(base, ".py") && base != pythonCache {
+			c.link(own, filepath.Join(name, base))
 		}
 	}
 }
@@ -281,6 +319,10 @@ func (c *folderCopy) unpack(h *tar.Header, r io.Reader) error {
 
 // copyLocal is unpack for an entry of this host's own directory.
 func (c *folderCopy) copyLocal(name string) error {
+	if target := c.wanted[name].Link; target != "" {
+		return errors.Join(c.moveAside(name), os.Symlink(target, filepath.Join(c.dir, name)))
+	}
+
 	file, err := os.Open(c.local[name])
 	if err != nil {
 		return err

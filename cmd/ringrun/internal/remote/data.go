@@ -195,7 +195,10 @@ func (in *Installer) packData(ctx context.Context) (string, error) {
 
 	// With the code in the archive, every edit would send all data again.
 	names := slices.DeleteFunc(slices.Clone(list.names), func(name string) bool { return d.isCode(name) && !isFolder(d.path(name)) })
-	if len(names) == 0 {
+
+	// A script's folders come with its code.
+	isNeeded := func(name string) bool { return d.script == nil || !isFolder(d.path(name)) }
+	if !slices.ContainsFunc(names, isNeeded) {
 		return "", nil
 	}
 	return in.writeArchive(ctx, &d.Project, "folder.tar", names)

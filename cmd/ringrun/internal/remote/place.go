@@ -129,8 +129,9 @@ func (s *Project) settleInOwn(d Delivery, c *folderCopy, dir string) (Place, err
 	}
 
 	// Scripts also look for files beside themselves.
-	if own.Root == s.Root {
+	if own.mayBeRoot(own.Root) {
 		c.addLocal(own, func(name string) bool { return !s.isPython(name) })
+		c.linkLarge(own)
 	}
 	if err := c.update(); err != nil {
 		return Place{}, err
@@ -139,7 +140,7 @@ func (s *Project) settleInOwn(d Delivery, c *folderCopy, dir string) (Place, err
 	p.copy = c
 	p.Copy = c.dir
 	p.Results = append(p.Results, c.dir)
-	p.Notes = append(p.Notes, fmt.Sprintf("run your code from a copy in %s, which lacks the large files, since that host's own version differs in %s",
+	p.Notes = append(p.Notes, fmt.Sprintf("run your code from a copy in %s, since that host's own version differs in %s",
 		c.dir, console.Few(differing)))
 	p.Notes = append(p.Notes, c.asideNotes()...)
 	return p, nil

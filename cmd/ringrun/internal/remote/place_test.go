@@ -267,6 +267,22 @@ func TestHostHasOtherCode(t *testing.T) {
 	}
 	h.has(filepath.Join(h.Copy, "../beside"), "a=1")
 	h.has(h.root, own)
+
+	// Large data is found from the script's path too.
+	large := []string{"data/large", "images/a", "pkg/weights"}
+	h.write(h.root, "data/large=1 images/a=1 pkg/weights=1 pkg/deleted.py=1")
+	for _, name := range large {
+		h.check(os.Truncate(filepath.Join(h.root, name), entryBytes+1))
+	}
+	h.run("data/a=1 pkg/net.py=1 train.py=3")
+	for _, name := range large {
+		if h.Dir != h.root || !exists(filepath.Join(h.Copy, name)) {
+			t.Errorf("workers start in %s, and %s lacks %s", h.Dir, h.Copy, name)
+		}
+	}
+	if got := entryNames(filepath.Join(h.Copy, "pkg")); !slices.Equal(got, []string{"net.py", "weights"}) {
+		t.Errorf("the package has %v", got)
+	}
 	h.Leave()
 }
 

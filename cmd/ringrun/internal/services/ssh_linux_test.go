@@ -58,7 +58,8 @@ func TestSSHHostHasItsOwnCheckout(t *testing.T) {
 	laptop.login(train+"1").ends(0, "server runs /home/ada/project/train.py", "in server:/home/ada/project: m.pt")
 
 	laptop.run("mv project/data/bad project/data/good")
-	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, `own version differs \(missing: data/good; only there: data/bad\)`, "goes on from step 10")
+	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, `own version differs \(missing: data/good; only there: data/bad\)`, "goes on from step 10",
+		`in server:/home/ada/\.project\.ringrun: m\.pt`)
 	server.run("test -e project/data/bad && ! test -e project/data/good")
 
 	// With large data the workers stay in the checkout, but import the launcher's code.

@@ -64,6 +64,7 @@ The peer, and basics:
     trials                        the seeds in the runs of ringrun check
     executable                    the peer's program, which must have the version of this package
     sources                       reporting the files of code that a script loads
+    own_code                      importing the launcher's code on a host that has another version
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
     catalog                       where a checkpoint has each tensor of the state_dict
     aliases                       what else refers to the memory of a tensor
