@@ -35,7 +35,7 @@ One step:
 
 The state for newcomers and checkpoints:
 
-    state, snapshots, schedules   what it has, copies of it, and the script's schedulers
+    state, snapshots              what it has, and copies of it
     stored, handover              its bytes, and their way to and from the peer
     facts                         what a newcomer must know before it has the state
     sharing, constants            which of it may go to another site

@@ -142,7 +142,7 @@ class Arrival:
     def begin(self, here: Here, main: Sampler) -> None:
         """Is called before the first batch, with its sampler."""
         self._main = main
-        self._state.plans.note(self._loop.kept)
+        self._state.note_first_values(here)
         self._note_own_weights()
         if self.is_outside:
             self.refresh()
@@ -361,7 +361,8 @@ class Arrival:
                 "this checkpoint was written by an older ringrun that did not save the script's variables, so the "
                 "script's own counters start over"
             )
-        state.plans.follow()
+        state.first_values.stored = annex.first_values if annex is not None else ""
+        state.first_values.resume(is_reporter=self._loop.rank == 0 and not (self._options["newcomer"] or state.has_stepped))
         state.buffers.agree()
         state.look(here, thorough=True)
 
@@ -445,6 +446,7 @@ class Arrival:
         self._loop.steps = place.steps = target.steps + max(missed, 0)
         if self._annex is not None:
             self._annex.load_seeds(state)
+            state.first_values.stored = self._annex.first_values
         state.buffers.agree()
         self._end_way()
         return place

@@ -25,8 +25,8 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 from ..core.errors import STANDARD_LIBRARY, is_our_module, is_script_file
+from ..core.schedules import SCHEDULERS
 from . import values
-from .schedules import SCHEDULERS
 
 TRAINING_OBJECTS = (nn.Module, torch.optim.Optimizer, torch.Tensor)
 KNOWN_OBJECTS = (nn.Module, torch.optim.Optimizer, *SCHEDULERS, argparse.Namespace, types.SimpleNamespace)

@@ -447,7 +447,7 @@ class Member(Loop):
         if turn > 1:
             state.seeds.look()
         if self.arrival.is_behind:
-            state.plans.note([*self.kept, *state.variables.found.objects.values()])
+            state.first_values.plans.note([*self.kept, *state.variables.found.objects.values()])
         else:
             self._note_doubts(here)
         self._note_structure()

@@ -12,9 +12,9 @@ from typing import Any
 from torch import nn
 
 from ..core.errors import note_once
+from ..core.schedules import SCHEDULERS
 from . import values
 from .catchup import Place
-from .schedules import SCHEDULERS
 from .state import State
 from .variables import Path, Slot
 

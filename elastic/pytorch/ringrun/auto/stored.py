@@ -184,6 +184,7 @@ def dump_annex(state: State, moment: Moment, notes: dict[str, Any]) -> serial.Pi
         "every_batch": state.doubts.need_every_batch,
         "withheld": sorted(withheld),
         "objects": _dump_objects(state, tensors),
+        "first_values": state.first_values.stored,
     }
     if devices.in_use:
         head["on_device"] = serial.numbers_on_device(tensors)
@@ -303,6 +304,7 @@ class Annex:
             )
         self._tensors = serial.read_tensors(packed, self.head)
         self.rest: dict[str, Any] = serial.decode(self.head["rest"], self._tensors)
+        self.first_values: str = self.head.get("first_values", "")  # older checkpoints lack them
 
     def load(self, state: State, here: Here) -> None:
         """Makes it that of the script, which is at the same place."""

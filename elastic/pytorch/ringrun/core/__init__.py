@@ -20,6 +20,8 @@ Replica:
     declared, storable, committed its state, the values in that, and what the peer sees of it
     supplement, layouts           what travels beside that state, such as strides and ties
     unlisted, extras, inventory   non-persistent buffers, extra state, and changes of the model's structure
+    first_values, chance          the settings that a checkpoint replaces, and values that differ in every start
+    schedules                     following a schedule of another length after resuming
     outlines                      how the states of two peers differ
 
 One step:

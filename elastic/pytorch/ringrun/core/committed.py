@@ -13,6 +13,7 @@ from .answers import Answer
 from .buffers import Buffers, BufferValues, assign
 from .declared import Declared
 from .fingerprints import Fingerprint
+from .first_values import FirstValues
 from .model import is_same
 from .session import Progress
 
@@ -45,6 +46,12 @@ class LoopState(Protocol):
     def load(self, packed: bytes) -> None:
         """Is the reverse of dump."""
 
+    def objects(self) -> dict[str, Any]:
+        """Returns the parts of it that may hold settings, by name. The loop calls finish_resuming when they are loaded."""
+
+    def first_step(self) -> int:
+        """Returns the number of updates that the loop has loaded from a checkpoint of its own."""
+
 
 class Committed:
     """The link.Holder of a Replica.
@@ -61,6 +68,7 @@ class Committed:
         self.data: Fingerprint | None = None
         self.start: Start | None = None
         self.final: tuple[serial.Pieces, serial.Pieces] | None = None
+        self.first_values = FirstValues(declared.model)
 
         self._declared = declared
         self._model = declared.model
@@ -124,6 +132,7 @@ class Committed:
         if not self._progress.steps:
             return
 
+        self.first_values.stored = saved.get("first_values", "")  # older checkpoints lack them
         self.compare_data(saved["data"], "the run")
         for p, is_trained in zip(self._model.names, saved["trained"]):
             p.requires_grad_(is_trained)
@@ -186,6 +195,7 @@ class Committed:
         annex["retyped"] = [i for i, value in changed.items() if value.dtype != self._first_types[i]]
         annex["supplement"] = self._declared.supplement.dump(with_caches=self._loop is not None)
         annex["data"] = self.data.fields if self.data else {}
+        annex["first_values"] = self.first_values.stored
         annex["order"] = self._progress.order
         annex["trained"] = [p.requires_grad for p in self._model.names]
         annex["modes"] = [module.training for module in self._model.modules()]

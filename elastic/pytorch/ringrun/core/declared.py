@@ -65,6 +65,10 @@ class Declared:
             found += optimizer.param_groups
         return found
 
+    def objects(self) -> dict[str, Any]:
+        """Returns the named objects, and the extra state of the model."""
+        return {**self._objects, **self.supplement.extra_states()}
+
     def digests(self, with_optimizers: bool = True) -> dict[str, int]:
         """Returns a hash of the parameters and of each part, or raises an Error if a part cannot be stored."""
         self.supplement.inventory.check()

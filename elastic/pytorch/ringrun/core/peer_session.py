@@ -19,6 +19,7 @@ from .committed import Committed, CommittedRound, LoopState
 from .declared import PARAMETERS, Declared, differing
 from .errors import Error, note, refusal
 from .evaluation import Evaluation
+from .first_values import name_optimizers
 from .gradients import Gradients
 from .jobs import Jobs, meeting
 from .link import Link
@@ -81,6 +82,8 @@ class PeerSession(Session):
         self._link.borrow = self._stepper.host.borrow
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
+        self._loop = loop
+        self._is_resuming = False  # from a checkpoint, until finish_resuming
         self._may_salvage = loop is None  # the loop of a framework needs a report for every part
         self._salvage: salvage.Salvage | None = None  # of the last attempt
         self._division = Division()  # of this attempt, as the peer has made it
@@ -97,6 +100,7 @@ class PeerSession(Session):
         self._last_outlines: Outlines | None = None  # likewise
         self._earlier_error = getattr(sys, "last_value", None)
 
+        self._committed.first_values.begin(self._objects, loop.first_step() if loop else 0)
         layout = self._stepper.lay_out()
         atexit.register(self.leave)
         answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True, lockstep=self.takes_local_steps)
@@ -127,12 +131,26 @@ class PeerSession(Session):
         self._take_state()
         self._gradients.hooks.look()
 
+        self._is_resuming = self.progress.steps > 0 and not self._options["newcomer"]
+        if self._loop is None:
+            self.finish_resuming()
+
         if self.progress.has_stopped and not self._options["newcomer"]:
             self.progress.has_stopped = False
             if self._is_first:
                 note(
                     f"the script left its loop by break after step {self.progress.steps}; the resumed run goes on from there"
                 )
+
+    def finish_resuming(self) -> None:
+        """Compares the settings of this start with those of the run, if it has just resumed from a checkpoint."""
+        if self._is_resuming:
+            self._is_resuming = False
+            self._committed.first_values.resume(is_reporter=self._is_first)
+
+    def _objects(self) -> dict[str, Any]:
+        of_loop = self._loop.objects() if self._loop else {}
+        return {**of_loop, **self.declared.objects(), **name_optimizers(self.declared.optimizers)}
 
     def _follow(self, order: Order) -> None:
         """Moves to the run's batch from outside of the group, so that nobody waits while a stream is read."""

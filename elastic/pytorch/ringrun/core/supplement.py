@@ -48,6 +48,10 @@ class Supplement:
         self._has_further_state = self._unlisted.exist() or bool(self._extras.states())
         self._before_forward: dict[str, outlines.Outline] = {}
 
+    def extra_states(self) -> dict[str, Any]:
+        """Returns the results of get_extra_state, by their keys."""
+        return self._extras.states()
+
     def before_forward(self, is_watched: bool) -> None:
         """Is called when an attempt begins. If it is watched, the extra state is compared after the forward pass."""
         self._unlisted.before_forward()
@@ -110,7 +114,7 @@ class Supplement:
     def load(self, saved: Saved, with_caches: bool, has_trained: bool) -> None:
         """Is the reverse of dump. The rest of the state must have been loaded."""
         self.inventory.expect(saved["changes"])
-        self._unlisted.load(saved["unlisted"], with_caches, has_trained)
+        self._unlisted.load(saved["unlisted"], with_caches)
         self._extras.load(saved["extras"], has_trained)
         layouts.restore({**self._tensors_of_modules(), **self._tensors_of_state()}, saved["layouts"])
 

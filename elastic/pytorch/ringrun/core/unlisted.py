@@ -113,7 +113,7 @@ class Unlisted:
                 buffer["summary"] = outlines.summary_of(buffer.pop("value"))
         return saved
 
-    def load(self, saved: dict[str, SavedModule], with_caches: bool, has_trained: bool) -> None:
+    def load(self, saved: dict[str, SavedModule], with_caches: bool) -> None:
         """Is the reverse of dump."""
         self._unlike.clear()
         for owner in self._owners:
@@ -121,13 +121,8 @@ class Unlisted:
                 continue
 
             for key, buffer in saved[owner.path]["buffers"].items():
-                if not owner.has_other_constant(key, buffer):
-                    continue
-                if "summary" in buffer:
+                if "summary" in buffer and owner.has_other_constant(key, buffer):
                     self._unlike.append((owner, key))
-                elif has_trained:  # the user may have edited it on purpose
-                    text = f"the buffer {owner.name_of(key)} was built with other values here, and gets those of the run"
-                    note_once(text, topic="other constants")
             owner.load(saved[owner.path], kept=() if with_caches else owner.passes)
 
     def _active(self) -> list[_Owner]:
@@ -205,8 +200,7 @@ class _Owner:
         own = self.buffers().get(key)
         if own is None or buffer["changed"] or self.has_changed(key) or buffer.get("form") != _form_of(own):
             return False
-        theirs = buffer["summary"] if "summary" in buffer else outlines.summary_of(buffer["value"])
-        return not outlines.are_close(outlines.summary_of(own), theirs)
+        return not outlines.are_close(outlines.summary_of(own), buffer["summary"])
 
     def dump(self, with_caches: bool) -> SavedModule:
         omitted = self.passes if not with_caches and (self.is_caching or self._has_new_objects()) else ()

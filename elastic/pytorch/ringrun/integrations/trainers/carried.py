@@ -26,6 +26,12 @@ class Carried:
                 self._stateful[place.name] = place.value
         self._first_sums = {name: _sums(each) for name, each in self._stateful.items() if isinstance(each, torch.nn.Module)}
 
+    def objects(self) -> dict[str, Any]:
+        """Returns the objects with a state_dict, and the present numbers of all but the model's submodules, by name."""
+        numbers = [place for place in self._start.places if type(place.value) in (int, float)]
+        found = {place.name: place.present() for place in numbers if not place.path[0].startswith("model.")}
+        return {**found, **self._stateful}
+
     def state_dict(self) -> dict[str, Any]:
         """Returns the changes."""
         changed: dict[attributes.Path, Any] = {}

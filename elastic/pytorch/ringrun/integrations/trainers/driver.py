@@ -42,6 +42,8 @@ class Setup:
         helpers: The script's callbacks and the like, by name.
         loggers: See Recorder.
         settings: The arguments and hyperparameters, which the peers compare.
+        first_step: The updates that it has loaded from a checkpoint of its own.
+        callbacks: The objects whose state_dict is in that of the Driver, by name.
         objection: Why batches must stay whole, if that is known without a probe.
     """
 
@@ -56,6 +58,8 @@ class Setup:
     helpers: dict[str, Any]
     loggers: list[tuple[Any, str]]
     settings: Settings
+    first_step: int
+    callbacks: dict[str, Any] = dataclasses.field(default_factory=dict)
     objection: str = ""
 
 

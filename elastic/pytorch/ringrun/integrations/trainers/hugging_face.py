@@ -211,6 +211,7 @@ class _Driver:
             helpers=self._callbacks.of_script(),
             loggers=[(trainer, "log")],
             settings=settings_of(trainer),
+            first_step=trainer.state.global_step,
         )
         if set(TRAINERS_OF_PAIRS).intersection(_classes_of_trl(trainer)):
             setup.objection = "a batch of chosen and rejected texts stays whole"

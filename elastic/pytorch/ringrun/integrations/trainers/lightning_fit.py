@@ -214,6 +214,8 @@ class Fit:
                 binding={name: getattr(trainer, name) for name in BINDING},
                 others={"hparams": self._module.hparams, "datamodule.hparams": getattr(trainer.datamodule, "hparams", {})},
             ),
+            first_step=trainer.global_step,
+            callbacks=attributes.by_class(self._state.stateful().values()),
         )
 
     def _finish(self) -> None:

@@ -65,7 +65,7 @@ class State:
             "connector": _some(trainer._logger_connector, CONNECTOR),
             "broadcasts": self.broadcasts.dump(),
             "time": min(time.time(), self._resumed_from),
-            "callbacks": {name: each.state_dict() for name, each in self._stateful().items()},
+            "callbacks": {name: each.state_dict() for name, each in self.stateful().items()},
             "savers": list(map(_dump_saver, self.savers)),
             "versions": self._logs.versions(),
             "history": self._logs.history,
@@ -93,7 +93,7 @@ class State:
         self.broadcasts.load(saved.get("broadcasts", {}))
         self._load_results(epoch_loop._results, saved["results"])
         vars(trainer._logger_connector).update(saved["connector"])
-        for name, each in self._stateful().items():
+        for name, each in self.stateful().items():
             if saved["callbacks"].get(name):
                 each.load_state_dict(saved["callbacks"][name])
 
@@ -142,7 +142,8 @@ class State:
             return bool(saved["global_step"] == self._trainer.global_step)
         return False
 
-    def _stateful(self) -> dict[str, Any]:
+    def stateful(self) -> dict[str, Any]:
+        """Returns the callbacks and the data module, whose states are saved as Lightning saves them."""
         found = {each.state_key: each for each in self._trainer.callbacks if each not in self.savers}
         if self._trainer.datamodule is not None:
             found["datamodule"] = self._trainer.datamodule

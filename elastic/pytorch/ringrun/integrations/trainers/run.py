@@ -91,7 +91,6 @@ class Run:
         self._loaded: bytes | None = None  # a state that the framework has not reached
         self._is_fresh = False  # nor has it been told of it
         self._settings: Any = None  # of the optimizer, when that state was loaded
-        self._first_options = settings.optimizer_options(setup.optimizer)  # later, those that the run has begun with
 
         changed_by_steps, everything = roots_of(setup)
         self.recorder = Recorder(setup.model, {**changed_by_steps, "trainer": setup.stopping}, setup.loggers)
@@ -353,7 +352,6 @@ class Run:
             "verdict": vars(self._verdict),
             "token": self._token,
             "settings": self._setup.settings.binding,
-            "optimizer": self._first_options,
         }
         return values.dumps(state)
 
@@ -363,6 +361,14 @@ class Run:
             self._loaded = packed
             self._is_fresh = True
 
+    def objects(self) -> dict[str, Any]:
+        """Returns what may hold settings in that state."""
+        return {**self._carried.objects(), **self._setup.callbacks}
+
+    def first_step(self) -> int:
+        """Returns the step of the framework's own checkpoint, or 0."""
+        return self._setup.first_step
+
     def _take_state(self) -> None:
         progress = self.session.progress
         self.target = progress.epoch, progress.index
@@ -370,14 +376,7 @@ class Run:
         self._has_files = False
         saved = self._restore()
         self.has_ended = saved["batch"] is None
-
-        theirs = saved.get("optimizer", {})  # older checkpoints lack them
-        if progress.steps and (text := settings.describe(self._first_options, theirs)):
-            note(
-                f"the optimizer keeps the options of the run, though this script has others: {text}. "
-                "To train with those, let the script load the model, and start a new run"
-            )
-        self._first_options = theirs
+        self.session.finish_resuming()
 
         states = {name: each.state_dict() for name, each in self._setup.declared.items()}
         self._settings = copy.deepcopy((settings_of(self._setup.optimizer), states, self._digest_of_weights()))

@@ -19,7 +19,6 @@ from typing import Any, Callable, Dict, Mapping
 import torch
 
 from ...core import devices, serial
-from ...core.optimizers import settings_of
 from ...core.peer_session import PeerSession
 from .rows import WatchingPrecision
 from .values import dumps, leaves
@@ -137,15 +136,6 @@ def flatten(nested: Mapping[Any, Any], prefix: str = "", depth: int = DEPTH) -> 
         elif depth:
             found.update(flatten(_contents(value), f"{path}.", depth - 1))
     return found
-
-
-def optimizer_options(optimizer: torch.optim.Optimizer) -> Values:
-    """Returns the options of a new optimizer. A scheduler has moved the script's own learning rate to initial_lr."""
-    groups = settings_of(optimizer)
-    for group in groups:
-        if "initial_lr" in group:
-            group["lr"] = group.pop("initial_lr")
-    return flatten({f"param_groups[{i}]": group for i, group in enumerate(groups)})
 
 
 def differing(first: Values, second: Values) -> list[str]:

@@ -1,0 +1,326 @@
+"""A resumed run follows a new schedule, and names each other setting that its checkpoint replaces."""
+
+import functools
+import importlib.util
+import random
+import time
+
+import pytest
+import torch
+from memory_run import Run
+from test_elastic import elastic
+from torch import nn
+from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader
+
+import ringrun
+from ringrun.core import serial
+
+long = pytest.mark.long
+
+NOTE = "the checkpoint replaces settings"
+FOLLOWS = "follows the new schedule"
+STEPS = 4  # in an epoch
+
+
+def warm_cosine(optimizer, steps):
+    return lr_scheduler.LinearLR(optimizer, 0.1, total_iters=2), lr_scheduler.CosineAnnealingLR(optimizer, steps)
+
+
+SCHEDULES = {
+    "cosine": lambda optimizer, steps: [lr_scheduler.CosineAnnealingLR(optimizer, steps)],
+    "restarts": lambda optimizer, steps: [lr_scheduler.CosineAnnealingWarmRestarts(optimizer, steps // 4, 2)],
+    "one cycle": lambda optimizer, steps: [lr_scheduler.OneCycleLR(optimizer, 0.1, total_steps=steps)],
+    "linear": lambda optimizer, steps: [lr_scheduler.LinearLR(optimizer, 1, 0, total_iters=steps)],
+    "lambda": lambda optimizer, steps: [lr_scheduler.LambdaLR(optimizer, lambda i: (1 - i / steps) * (i + 1) / steps)],
+    "sequential": lambda optimizer, steps: [lr_scheduler.SequentialLR(optimizer, warm_cosine(optimizer, steps), [2])],
+    "chained": lambda optimizer, steps: [lr_scheduler.ChainedScheduler(warm_cosine(optimizer, steps))],
+    "side by side": warm_cosine,
+}
+USUAL = ("one cycle", "lambda", "sequential")  # for the merge tier
+
+
+def train(number, epochs=2, schedule="", seed=None, lr=0.1, decay=0.0, betas=(0.9, 0.99), gamma=0.9, **others):
+    """Returns the rates of the updates that this process has made. Without a seed, much differs in every start."""
+    torch.manual_seed(random.SystemRandom().getrandbits(32) if seed is None else seed)
+    model = nn.Sequential(nn.Linear(3, 3), nn.BatchNorm1d(3), nn.Linear(3, 3))
+    model.register_buffer("classes", torch.tensor(others.get("classes", [1.0, 2.0, 5.0])))
+    model.register_buffer("table", torch.eye(3) * others.get("scale", 1), persistent=False)
+    model.register_buffer("projection", torch.randn(3, 3))
+    model.register_buffer("phases", torch.rand(16), persistent=False)
+    model.register_buffer("order", torch.randperm(6))
+
+    optimizer = torch.optim.AdamW(model.parameters(), lr, betas, weight_decay=decay)
+    schedulers = SCHEDULES[schedule](optimizer, epochs * STEPS) if schedule else [lr_scheduler.StepLR(optimizer, 3, gamma)]
+    state = {"patience": others.get("patience", 100), "mode": others.get("mode", "min"), "log": []}
+    if others.get("stamps"):
+        state.update(began=time.time(), folder=f"runs/{time.time_ns()}", average=model[0].weight.detach().clone())
+    for _ in range(others.get("loaded", 0)):  # as from a checkpoint of its own
+        optimizer.step()
+        schedulers[0].step()
+        state["patience"] -= 1
+
+    rates = []
+    replica = ringrun.Replica(model, optimizer, state=state, **{f"scheduler{i}": x for i, x in enumerate(schedulers)})
+    for x in replica.batches(DataLoader(torch.arange(96.0).view(32, 3).sin(), 8), epochs=epochs):
+        if replica.backward((model(x) * model.classes).square().mean()):
+            rates.append(optimizer.param_groups[0]["lr"])
+            replica.step()
+            state["patience"] -= 1
+            for scheduler in schedulers:
+                scheduler.step()
+    return rates
+
+
+@pytest.fixture
+def start(capsys):
+    """Returns a function that runs train from the last checkpoint of an earlier Run. The result has the notes."""
+
+    def run(earlier=None, peers=1, arrivals=(), **options):
+        checkpoint = earlier and earlier.checkpoints["last"]
+        result = Run(functools.partial(train, **options), peers, checkpoint=checkpoint, arrivals=arrivals)
+        assert not result.errors and "diverged" not in result.events
+        result.notes = [line for line in capsys.readouterr().err.splitlines() if NOTE in line or FOLLOWS in line]
+        return result
+
+    return run
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "change, text",
+    [
+        ({"lr": 0.5}, "optimizer.param_groups[0].lr is 0.5 instead of 0.1"),
+        ({"decay": 0.01}, "optimizer.param_groups[0].weight_decay is 0.01 instead of 0"),
+        ({"betas": (0.8, 0.99)}, "optimizer.param_groups[0].betas is [0.8, 0.99] instead of [0.9, 0.99]"),
+        ({"gamma": 0.5}, "scheduler0.gamma is 0.5 instead of 0.9"),
+        ({"patience": 7}, "state.patience is 7 instead of 100"),
+        ({"mode": "max"}, "state.mode is 'max' instead of 'min'"),
+        ({"classes": [5.0, 0.1, 1.0]}, "the buffer classes is [5.0, 0.1, 1.0] instead of [1.0, 2.0, 5.0]"),
+    ],
+)
+def test_only_the_changed_setting_is_named(start, change, text):
+    second = start(start(stamps=True), epochs=3, stamps=True, **change)
+    assert len(second.notes) == 1 and f"since the run began: {text}. To" in second.notes[0]
+
+    # The run still has its first value.
+    assert start(second, epochs=4, stamps=True, **change).notes == second.notes
+    assert not start(second, epochs=4, stamps=True).notes
+
+
+def test_computed_buffers(start):
+    second = start(start(classes=[1 / 3, 1 / 7, 1 / 11]), classes=[3**-0.5, 7**-0.5, 11**-0.5])
+    assert "the buffer classes is" in second.notes[0]
+
+    second = start(start(seed=1), seed=1, scale=2)
+    assert "began: the buffer table has other values. To" in second.notes[0]
+
+
+@pytest.mark.parametrize("seed", [None, 1])
+def test_an_unchanged_script_gets_no_note(start, seed):
+    run = start(peers=2, arrivals=[3], seed=seed)
+    for epochs, peers in (3, 3), (4, 1):
+        assert not run.notes
+        run = start(run, peers, arrivals=[epochs * STEPS - 2], epochs=epochs, seed=seed)
+    assert not run.notes
+
+
+def test_a_script_that_has_resumed_by_itself(start):
+    first = start()
+    assert not start(first, loaded=4).notes
+    assert "began: optimizer.param_groups[0].lr is 0.5 instead of 0.1. To" in start(first, loaded=4, lr=0.5).notes[0]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("schedule", [name if name in USUAL else pytest.param(name, marks=long) for name in SCHEDULES])
+def test_a_longer_schedule_is_followed(start, schedule):
+    (want,) = start(epochs=5, schedule=schedule).results
+    second = start(start(schedule=schedule), peers=2, arrivals=[10], epochs=5, schedule=schedule)
+    assert second.results[0] == pytest.approx(want[2 * STEPS :])
+    assert second.notes and all(FOLLOWS in each for each in second.notes)
+
+    second.checkpoints["last"] = second.checkpoints[17]
+    third = start(second, epochs=5, schedule=schedule)
+    assert third.results[0] == pytest.approx(want[17:]) and not third.notes
+
+
+def test_a_schedule_that_ends_before_the_checkpoint_is_named(start):
+    second = start(start(schedule="one cycle"), epochs=1, schedule="one cycle")
+    assert "scheduler0.total_steps is 4 instead of 8" in second.notes[0]
+
+
+def test_a_checkpoint_without_first_values(start):
+    first = start(schedule="cosine")
+    *state, annex = first.checkpoints["last"]
+    older = serial.loads(annex)
+    del older["first_values"]
+    first.checkpoints["last"] = (*state, serial.dumps(older))
+
+    second = start(first, epochs=3, schedule="cosine", patience=7)
+    assert len(second.notes) == 1 and FOLLOWS in second.notes[0]
+    assert not start(second, epochs=3, schedule="cosine").notes
+
+
+# Real runs. Their scripts take the settings from the command line.
+
+SETTINGS = """
+    epochs, lr, factor, patience, weight = map(eval, sys.argv[1:])
+    torch.manual_seed(1) if os.environ["SEEDED"] else torch.seed()
+    model = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3))
+    model.register_buffer("classes", torch.tensor([1.0, 2.0, weight]))
+    model.register_buffer("noise", torch.randn(8, 3))
+"""
+OPTIMIZER = """
+    optimizer = torch.optim.SGD(model.parameters(), lr)
+    scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 7 * epochs, eta_min=factor)
+"""
+LAST_RATE = 'print("last rate %.3f" % optimizer.param_groups[0]["lr"])'
+
+LOOPS = {
+    "join": dict(
+        setup="""
+            state = ring.keep({"patience": patience})
+            left = 100 * patience
+            began = time.time()
+            average = ring.keep({name: x.clone() for name, x in model.state_dict().items()})
+            anchor = model[2].bias.detach().clone()
+            criterion = nn.CrossEntropyLoss(torch.tensor([3.0, 2.0, weight]))
+        """,
+        loss="loss = criterion(model(x), y)",
+        epochs="for epoch in range(epochs):",
+        last='scheduler.step()\nstate["patience"] -= 1\nleft -= 1\nif not left: break',
+    ),
+    "Replica": dict(
+        join='state = {"patience": patience}\nring = ringrun.Replica(model, optimizer, scheduler=scheduler, state=state)',
+        loader="",
+        loop="""
+            for x, y in ring.batches(DataLoader(data, 16), epochs=epochs):
+                if ring.backward(F.cross_entropy(model(x), y)):
+                    ring.step()
+                    scheduler.step()
+        """,
+    ),
+}
+
+
+def assert_notes(output, *texts):
+    notes = [line for line in output.splitlines() if NOTE in line]
+    assert len(notes) == bool(texts) and all(text in notes[0] for text in texts), output
+    assert sum(note.count(" instead of ") + note.count("other values") for note in notes) == len(texts), output
+    assert "diverged" not in output, output
+
+
+@pytest.mark.parametrize(
+    "way, options, seeded",
+    [
+        ("join", "", "yes"),
+        pytest.param("join", "", "", marks=long),
+        pytest.param("Replica", "", "", marks=long),
+        pytest.param("Replica", "-local 3", "yes", marks=long),
+    ],
+)
+def test_three_starts_of_a_loop(usual, way, options, seeded):
+    script = usual(model=SETTINGS, optimizer=OPTIMIZER, after=LAST_RATE, **LOOPS[way])
+    script.env["SEEDED"] = seeded
+
+    def run(arguments, peers):
+        outcome = script.run(*arguments.split(), peers=peers, options=f"-checkpoint saved {options}")
+        assert outcome.status == 0 and "last rate 0.000" in outcome.output, outcome.output
+        return outcome.output
+
+    assert_notes(run("1 0.1 0 3 5", peers=2))
+    longer = run("2 0.1 0 3 5", peers=2)
+    assert_notes(longer)
+    assert longer.count(FOLLOWS) == 1
+
+    variables = ["left is 400 instead of 300", "criterion.weight is [3.0, 2.0, 9.0]"] if way == "join" else []
+    changed = (
+        "lr is 0.5 instead of 0.1",
+        "eta_min is 0.01 instead of 0",
+        "patience is 4 instead of 3",
+        "classes is [1.0, 2.0, 9.0]",
+    )
+    assert_notes(run("2 0.5 0.01 4 9", peers=1), *changed, *variables)
+
+
+FRAMEWORK = """
+import sys, time, torch
+epochs, lr, decay, patience, weight = map(eval, sys.argv[1:])
+points = torch.arange(64.0).view(16, 4).sin()
+
+def build(model):
+    model.layer = torch.nn.Linear(4, 2)
+    model.register_buffer("classes", torch.tensor([1.0, weight]))
+    model.register_buffer("noise", torch.randn(4, 4))
+"""
+
+LIGHTNING = """
+import lightning
+
+class Model(lightning.LightningModule):
+    def training_step(self, x):
+        print("rate %.4f" % self.optimizers().param_groups[0]["lr"])
+        loss = (self.layer(x) * self.classes).square().mean()
+        self.log("loss", loss)
+        return loss
+
+    def configure_optimizers(self):
+        optimizer = torch.optim.AdamW(self.parameters(), lr, weight_decay=decay)
+        return [optimizer], [torch.optim.lr_scheduler.LinearLR(optimizer, 1, 0, epochs)]
+
+model = Model()
+build(model)
+callbacks = [lightning.pytorch.callbacks.EarlyStopping("loss", patience=patience), lightning.pytorch.callbacks.Timer()]
+trainer = lightning.Trainer(max_epochs=epochs, callbacks=callbacks, enable_progress_bar=False)
+trainer.fit(model, torch.utils.data.DataLoader(points, 16))
+"""
+
+TRAINER = """
+import transformers
+
+class Model(torch.nn.Module):
+    def forward(self, x):
+        print("rate %.4f" % trainer.optimizer.param_groups[0]["lr"])
+        return {"loss": (self.layer(x) * self.classes).square().mean()}
+
+class Countdown(transformers.TrainerCallback):
+    def __init__(self):
+        self.patience = patience
+        self.time = time.time()
+
+    def on_step_end(self, *_, **__):
+        self.patience -= 1
+        self.time = time.time()
+
+model = Model()
+build(model)
+options = dict(num_train_epochs=epochs, learning_rate=lr, weight_decay=decay, per_device_train_batch_size=16)
+arguments = transformers.TrainingArguments("out", use_cpu=True, disable_tqdm=True, **options)
+trainer = transformers.Trainer(model, arguments, train_dataset=[{"x": x} for x in points], callbacks=[Countdown()])
+trainer.train()
+"""
+
+
+@long
+@pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")
+@pytest.mark.parametrize("text", [LIGHTNING, TRAINER], ids=["Lightning", "Trainer"])
+def test_three_starts_of_a_framework(tmp_path, text):
+    (tmp_path / "own.py").write_text(FRAMEWORK + text)
+
+    def run(arguments, peers):
+        return elastic(tmp_path, f"{tmp_path}/own.py {arguments}", "-checkpoint saved", peers, PEERS="0").ends().output
+
+    assert_notes(run("2 0.1 0.01 30 5", peers=1))
+    longer = run("4 0.1 0.01 30 5", peers=2)
+    assert_notes(longer)
+    assert longer.count(FOLLOWS) == 1 and "rate 0.0500" in longer and "rate 0.0250" in longer, longer
+
+    changed = (
+        "lr is 0.5 instead of 0.1",
+        "decay is 0.02 instead of 0.01",
+        "patience is 40 instead of 30",
+        "classes is [1.0, 9.0]",
+    )
+    output = run("4 0.5 0.02 40 9", peers=1)
+    assert_notes(output, *changed, *["param_groups[1].lr"] * (text is TRAINER))
+    assert FOLLOWS not in output
