@@ -211,6 +211,7 @@ func (r *Ring) Rand() *rand.Rand { return r.loop.Rand() }
 // Keep adds a variable to the state that checkpoints store and newcomers receive, such as the best loss so far. It
 // accepts the types that [Bridge.KeepValue] does. The program may change the variable only between calls of Batches;
 // at the start of each call all peers get the value of one. A later Keep with the same name replaces the earlier one.
+// A resumed run warns if the program begins with another value than the run did, since the checkpoint replaces it.
 func (r *Ring) Keep(name string, what any) { r.loop.Keep(name, what) }
 
 // Sum divides an evaluation among the peers. It calls add for some of the batches from 0 to n-1, and sets sums to the

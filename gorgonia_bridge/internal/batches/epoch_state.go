@@ -47,6 +47,8 @@ type epochPosition struct {
 	// GraphHash is that of the epoch's first probe, and Options are those of this call's.
 	GraphHash uint32   `json:"graph_hash"`
 	Options   []string `json:"options,omitempty"`
+	// FirstOptions are those of the first call in the loop over Epochs.
+	FirstOptions []string `json:"first_options,omitempty"`
 }
 
 // A solverUse is a Step of a loop with one solver. Solver is its ID, or "" in the epoch that has created it.
@@ -70,7 +72,7 @@ func (p *epochPosition) canBeReachedFrom(from epochID) bool {
 // position returns the position of a call. last is that of the previous call, and variables are those of the state.
 func (e *epoch) position(c *call, last *epochPosition, variables map[string][]byte) *epochPosition {
 	r := e.ring
-	p := epochPosition{Ordinals: map[string]int{}, HasGap: e.calls > 1}
+	p := epochPosition{Ordinals: map[string]int{}, HasGap: e.calls > 1, FirstOptions: c.first.options}
 	if last != nil && last.Loop == e.Loop {
 		p = *last
 		p.Ordinals = map[string]int{}

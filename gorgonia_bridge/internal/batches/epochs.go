@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
@@ -203,13 +204,40 @@ func (r *Ring) skippedTo() *savedState {
 }
 
 // checkSchedule warns if the options of the solvers seem to depend on the epochs that this process has left out.
-func (c *call) checkSchedule(run *epochPosition) {
+func (c *call) checkSchedule(saved *savedState) {
+	run := saved.Epoch
+	changed := c.changedOptions(saved)
 	for i, option := range c.first.options {
-		if i < len(run.Options) && option != run.Options[i] {
-			c.ring.warnOnce("this process begins at epoch %d, where its solver has %s, but the run's had %s. A schedule that builds on earlier epochs has begun again: "+
-				"set the option in each epoch, from its number or from a variable that is given to Ring.Keep", run.Number, option, run.Options[i])
+		name, _, _ := strings.Cut(option, " ")
+		if i >= len(run.Options) || option == run.Options[i] || changed[name] {
+			continue
+		}
+
+		cause := "Unless you have changed the schedule, it depends on the epochs that were left out"
+		if slices.Contains(run.FirstOptions, option) {
+			cause = "A schedule that builds on earlier epochs has begun again"
+		}
+		c.ring.warnOnce("this process begins at epoch %d, where its solver has %s, but the run's had %s. %s: "+
+			"set the option in each epoch, from its number or from a variable that is given to Ring.Keep", run.Number, option, run.Options[i], cause)
+	}
+}
+
+// changedOptions returns the names of the options that the program has given a solver before its epochs, with other values
+// than the program that saved a state.
+func (c *call) changedOptions(saved *savedState) map[string]bool {
+	changed := map[string]bool{}
+	for _, s := range c.ring.state.solvers {
+		at := slices.IndexFunc(saved.Solvers, func(record solverRecord) bool { return record.ID == s.id })
+		if at < 0 || s.createdIn == c.ring.currentEpoch() {
+			continue
+		}
+		for _, option := range s.inner.Options {
+			if name, _, _ := strings.Cut(option, " "); !slices.Contains(saved.Solvers[at].Options, option) {
+				changed[name] = true
+			}
 		}
 	}
+	return changed
 }
 
 // checkCatchingUp is called when the code after a finished call of Batches has run. A program that has asked Current

@@ -209,7 +209,7 @@ func TestEpochsReportsWhatIsNotKept(t *testing.T) {
 		decays := decaysItsRate(false).program(nil)
 		second := newRingRun(t, decays)
 		stopAndResume(t, newRingRun(t, decays), second, 10)
-		second.expectWarning("its solver has eta 0.025, but the run's had eta 0.00625")
+		second.expectWarning("its solver has eta 0.025, but the run's had eta 0.00625. A schedule that builds on earlier epochs has begun again")
 	})
 }
 
