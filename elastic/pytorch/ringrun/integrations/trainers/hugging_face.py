@@ -214,6 +214,7 @@ class _Driver:
             functions={
                 name: getattr(trainer, name, None) for name in ("compute_loss_func", "preprocess_logits_for_metrics")
             },
+            first_step=trainer.state.global_step,
         )
         if set(TRAINERS_OF_PAIRS).intersection(_classes_of_trl(trainer)):
             setup.objection = "a batch of chosen and rejected texts stays whole"
