@@ -276,7 +276,7 @@ class Replica:
         """Returns when one peer has called write. After a failure several may call it.
 
         All peers call it, inside the if or after the loop. Before the loop each peer writes, but in a process that
-        continues a run, write ends at the first file that it would replace. With -local it ends the round, so it belongs
+        continues a run, the files that write has replaced are put back. With -local it ends the round, so it belongs
         after the step.
 
         Args:
