@@ -16,11 +16,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A realCopy keeps the copy of each path at mirror+path. The ancestors of the folder are mirrored too, with links to
+// A realCopy keeps the copy of each path at mirror+path. The ancestors of the places are mirrored too, with links to
 // their other entries, so that paths such as ../data work.
 type realCopy struct {
-	folder string
-	mirror string
+	layout
+	mirror    string
+	ancestors map[string]bool
+
+	// leftOut has the names of the places that only their permissions protect.
+	leftOut []string
 
 	// plan describes the mirror after the last reset, and stamps the files that were copied into it.
 	// The keys of both are the original paths.
@@ -36,13 +40,42 @@ type stamp struct {
 	modified, changed unix.Timespec
 }
 
-func openCopy(ctx context.Context, root, folder string) (method, error) {
-	c := &realCopy{folder: folder, mirror: filepath.Join(root, "copy"), stamps: map[string]stamp{}}
-	if err := c.reset(ctx); err != nil {
+func openCopy(ctx context.Context, l layout) (method, error) {
+	c := newCopy(l)
+	err := c.reset(ctx)
+
+	// Root can write any file, but still needs a way to mark data as too large to copy.
+	if errors.Is(err, errTooLarge) {
+		isReadOnly := func(p *place) bool { return !p.hasWriteBits }
+		leftOut := l.places.names(isReadOnly)
+		if len(leftOut) == 0 {
+			return nil, err
+		}
+
+		l.places = maps.Clone(l.places)
+		maps.DeleteFunc(l.places, func(_ string, p *place) bool { return isReadOnly(p) })
+		c = newCopy(l)
+		c.leftOut = leftOut
+		err = c.reset(ctx)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return c, nil
 }
+
+func newCopy(l layout) *realCopy {
+	c := &realCopy{layout: l, mirror: filepath.Join(l.root, "copy"), ancestors: map[string]bool{}, stamps: map[string]stamp{}}
+	for path := range l.places {
+		for path != "/" {
+			path = filepath.Dir(path)
+			c.ancestors[path] = true
+		}
+	}
+	return c
+}
+
+func (c *realCopy) prefix() string { return c.mirror }
 
 func (c *realCopy) redirect(cmd *exec.Cmd) {
 	cmd.Dir = c.mirror + c.folder
@@ -57,10 +90,9 @@ func (c *realCopy) redirect(cmd *exec.Cmd) {
 
 func (c *realCopy) written() (map[string]string, error) {
 	files := map[string]string{}
-	top := c.mirror + c.folder
-	err := filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(c.mirror, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() && !c.isUntouched(path) {
-			files[strings.TrimPrefix(path, top+"/")] = path
+			files[strings.TrimPrefix(path, c.mirror)] = path
 		}
 		return err
 	})
@@ -86,7 +118,7 @@ func (c *realCopy) reset(ctx context.Context) error {
 
 	// Directories get their modes and times last, since filling them needs the one and changes the other.
 	for _, path := range paths {
-		if item := c.plan[path]; item.mode.IsDir() && contains(c.folder, path) {
+		if item := c.plan[path]; item.mode.IsDir() && c.places.contain(path) {
 			if err := item.setMetadata(c.mirror + path); err != nil {
 				return err
 			}
@@ -98,10 +130,11 @@ func (c *realCopy) reset(ctx context.Context) error {
 func (c *realCopy) notes() []string {
 	notes := []string{"Absolute paths into the folder are protected only in arguments and environment variables, not in code or configuration files."}
 
-	var shared []string
+	shared := slices.Clone(c.leftOut)
 	for path, item := range c.plan {
 		if item.unprotected {
-			shared = append(shared, strings.TrimPrefix(path, c.folder+"/"))
+			_, name := c.places.find(path)
+			shared = append(shared, name)
 		}
 	}
 	if len(shared) > 0 {

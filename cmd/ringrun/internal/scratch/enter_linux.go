@@ -16,13 +16,13 @@ const endOfMounts = "run"
 
 // enter mounts the overlays and becomes the program. Without a program it only tries the mounts. Its arguments are:
 //
-//	LAYERS ATTRIBUTES FOLDER [MOUNT...] run [PATH ARGV...]
+//	LAYERS ATTRIBUTES FOLDER MOUNT... run [PATH ARGV...]
 func enter(args []string) error {
 	end := slices.Index(args, endOfMounts)
-	if end < 3 {
+	if end < 4 {
 		return errors.New(enterName + " is only for ringrun's own use")
 	}
-	o := &overlay{layers: args[0], attributes: args[1], mounts: args[2:end]}
+	o := &overlay{layers: args[0], attributes: args[1], folder: args[2], mounts: args[3:end]}
 	program := args[end+1:]
 
 	// The namespace and the capabilities belong to this thread, and exec passes them on.
@@ -40,7 +40,7 @@ func enter(args []string) error {
 	}
 
 	// Until now the working directory is the real folder, under the overlay.
-	if err := os.Chdir(o.mounts[0]); err != nil {
+	if err := os.Chdir(o.folder); err != nil {
 		return err
 	}
 	if os.Geteuid() != 0 {

@@ -24,33 +24,30 @@ const (
 	userAttributes    = "userxattr"
 )
 
-// An overlay covers the folder with overlayfs, in a mount namespace that ends with each command.
+// An overlay covers the places with overlayfs, in a mount namespace that ends with each command.
 type overlay struct {
 	executable string
 	attributes string
+	folder     string
 
-	// mounts holds the folder and the mount points below it, parents first. Each needs an overlay of its own,
-	// because overlayfs does not cross mount points.
+	// mounts holds the outermost directories of the places and the mount points below them, parents first. Each needs an
+	// overlay of its own, because overlayfs does not cross mount points.
 	mounts []string
 
 	// layers is the directory that receives all writes.
 	layers string
 }
 
-func openOverlay(ctx context.Context, root, folder string) (method, error) {
-	if err := checkOwners(folder); err != nil {
-		return nil, err
-	}
-
-	o := &overlay{layers: filepath.Join(root, "layers")}
+func openOverlay(ctx context.Context, l layout) (method, error) {
+	o := &overlay{folder: l.folder, layers: filepath.Join(l.root, "layers")}
 	var err error
 	if o.executable, err = os.Executable(); err != nil {
 		return nil, err
 	}
-	if o.attributes, err = chooseAttributes(root); err != nil {
+	if o.attributes, err = chooseAttributes(l.root); err != nil {
 		return nil, err
 	}
-	if o.mounts, err = findMounts(folder); err != nil {
+	if o.mounts, err = findMounts(l.places); err != nil {
 		return nil, err
 	}
 	if err := o.reset(ctx); err != nil {
@@ -77,8 +74,8 @@ func (o *overlay) redirect(cmd *exec.Cmd) {
 // wrap makes cmd call enter, with the capabilities that it needs.
 func (o *overlay) wrap(cmd *exec.Cmd, program []string) {
 	cmd.Path = o.executable
-	cmd.Args = slices.Concat([]string{o.executable, enterName, o.layers, o.attributes}, o.mounts, []string{endOfMounts}, program)
-	cmd.Dir = o.mounts[0]
+	cmd.Args = slices.Concat([]string{o.executable, enterName, o.layers, o.attributes, o.folder}, o.mounts, []string{endOfMounts}, program)
+	cmd.Dir = o.folder
 
 	uid, gid := os.Geteuid(), os.Getegid()
 	if uid == 0 {
@@ -131,8 +128,7 @@ func (o *overlay) collect(files map[string]string, index int, dir, origin string
 			seen[name] = true
 
 			if entry.Type().IsRegular() {
-				inFolder := strings.TrimPrefix(filepath.Join(mount, dir, name), o.mounts[0]+"/")
-				files[inFolder] = filepath.Join(source, name)
+				files[filepath.Join(mount, dir, name)] = filepath.Join(source, name)
 			} else if entry.IsDir() {
 				childOrigin := findOrigin(filepath.Join(upper, name), origin, mount)
 				if err := o.collect(files, index, filepath.Join(dir, name), childOrigin); err != nil {
@@ -173,33 +169,41 @@ func (o *overlay) notes() []string {
 	return []string{"In the scratch copy, the program cannot rename the folder's existing directories, or change files of another user or group."}
 }
 
+func (o *overlay) prefix() string { return "" }
+
 // upper returns the directory that receives the writes to the mount of this index.
 func (o *overlay) upper(index int) string {
 	return filepath.Join(o.layers, strconv.Itoa(index))
 }
 
-// checkOwners detects a folder that is shared with a team. A user namespace knows only one user and one group, and
+// isShared detects a place that is shared with a team. A user namespace knows only one user and one group, and
 // overlayfs cannot copy the files of others. Only the top level is read, since data sets can have millions of files.
-func checkOwners(folder string) error {
+func isShared(all places) bool {
 	if os.Geteuid() == 0 {
-		return nil
-	}
-	entries, err := os.ReadDir(folder)
-	if err != nil {
-		return err
+		return false
 	}
 
-	for _, entry := range entries {
-		path := filepath.Join(folder, entry.Name())
-		var stat unix.Stat_t
-		if entry.Type()&^fs.ModeDir != 0 || unix.Access(path, unix.W_OK) != nil || unix.Lstat(path, &stat) != nil {
-			continue
+	for root, p := range all {
+		if root != p.dir && isOfOthers(root) {
+			return true
 		}
-		if int(stat.Uid) != os.Geteuid() || int(stat.Gid) != os.Getegid() {
-			return fmt.Errorf("%s belongs to another user or group", path)
+		entries, _ := os.ReadDir(root) // a file has none
+		for _, entry := range entries {
+			if entry.Type()&^fs.ModeDir == 0 && isOfOthers(filepath.Join(root, entry.Name())) {
+				return true
+			}
 		}
 	}
-	return nil
+	return false
+}
+
+// isOfOthers reports whether a path is writable, but belongs to another user or group.
+func isOfOthers(path string) bool {
+	var stat unix.Stat_t
+	if unix.Access(path, unix.W_OK) != nil || unix.Lstat(path, &stat) != nil {
+		return false
+	}
+	return int(stat.Uid) != os.Geteuid() || int(stat.Gid) != os.Getegid()
 }
 
 // chooseAttributes returns the mount option for the attributes that can be set in dir.
@@ -214,17 +218,30 @@ func chooseAttributes(dir string) (string, error) {
 	return userAttributes, nil
 }
 
-// findMounts returns folder and the mount points below it, parents first.
-func findMounts(folder string) ([]string, error) {
-	all, err := procfs.GetMounts()
+// findMounts returns the value of overlay.mounts.
+func findMounts(all places) ([]string, error) {
+	dirs := places{}
+	for _, p := range all {
+		if p.dir == "/" {
+			return nil, fmt.Errorf("%s leads to an entry of /", p.name)
+		}
+		dirs[p.dir] = p
+	}
+
+	var mounts []string
+	for dir := range dirs {
+		if !dirs.contain(filepath.Dir(dir)) {
+			mounts = append(mounts, dir)
+		}
+	}
+
+	existing, err := procfs.GetMounts()
 	if err != nil {
 		return nil, err
 	}
-
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	mounts := []string{folder}
-	for _, mount := range all {
-		if path := unescape.Replace(mount.MountPoint); contains(folder, path) {
+	for _, mount := range existing {
+		if path := unescape.Replace(mount.MountPoint); dirs.contain(path) {
 			mounts = append(mounts, path)
 		}
 	}

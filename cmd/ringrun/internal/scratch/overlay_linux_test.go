@@ -18,7 +18,7 @@ const (
 func TestWithoutRoot(t *testing.T) {
 	needRoot(t)
 	user := &syscall.Credential{Uid: testUser, Gid: testUser, Groups: []uint32{teamGroup}}
-	runAgain(t, "Writes|ProgramGets|Capabilities|Team", &syscall.SysProcAttr{Credential: user})
+	runAgain(t, "Writes|ProgramGets|Capabilities|Team|Data", &syscall.SysProcAttr{Credential: user})
 }
 
 func TestProgramGainsNoCapabilities(t *testing.T) {
@@ -37,6 +37,15 @@ func TestTeamFolderIsWritable(t *testing.T) {
 	s := space(t, folder, chooseMethod)
 	trial(t, s, "printf new >out/model")
 	wantWritten(t, s, map[string]string{"out/model": "new"})
+}
+
+func TestTeamFolderMayBeLarge(t *testing.T) {
+	needOverlay(t)
+	folder := project(t, "touch notes; truncate -s 8G data")
+	if uid := os.Geteuid(); uid == 0 || uid == testUser {
+		must(t, os.Chown(filepath.Join(folder, "notes"), -1, teamGroup))
+	}
+	trial(t, space(t, folder, chooseMethod), "test -s data; printf new >model")
 }
 
 func TestMountsBelowTheFolder(t *testing.T) {

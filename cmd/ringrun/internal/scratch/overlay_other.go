@@ -9,6 +9,8 @@ import (
 
 var errNoOverlay = errors.New("overlays need Linux")
 
-func openOverlay(context.Context, string, string) (method, error) { return nil, errNoOverlay }
+func openOverlay(context.Context, layout) (method, error) { return nil, errNoOverlay }
+
+func isShared(places) bool { return false }
 
 func enter([]string) error { return errNoOverlay }

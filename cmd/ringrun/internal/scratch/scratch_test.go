@@ -75,6 +75,65 @@ func TestWritesStayInTheCopy(t *testing.T) {
 	})
 }
 
+func TestWritesThroughLinksStayInTheCopy(t *testing.T) {
+	forBothMethods(t, func(t *testing.T, open opener) {
+		disk := project(t, `
+			mkdir results deep further relative files chain library
+			for f in results/model deep/model further/model relative/model files/best files/other chain/model library/model; do printf old >$f; done
+			ln -s ../further results/onward
+			ln -s chain step; ln -s step start`)
+		t.Setenv("DISK", disk)
+		folder := project(t, `
+			mkdir -p runs/1 venv/bin; touch venv/pyvenv.cfg
+			ln -s "$DISK/results" results
+			ln -s "$DISK/deep" runs/1/deep
+			ln -s "../../${DISK#"${PWD%/*/*}"/}/relative" relative
+			ln -s "$DISK/files/best" best
+			ln -s "$DISK/start" chained
+			ln -s "$DISK/files/future" dangling
+			ln -s "$DISK/files/no/such" distant
+			ln -s loop loop; ln -s /dev/null null; ln -s /bin/sh venv/bin/python`)
+		before := shell(t, disk, describe)
+		s, err := newSpace(t.Context(), folder, open, filepath.Join(disk, "library"))
+		must(t, err)
+		defer s.Close()
+
+		trial(t, s, `
+			for f in results/model results/onward/model runs/1/deep/model relative/model best chained/model dangling null; do printf er >>$f; done
+			mkdir "$(dirname "$(readlink distant)")"
+			printf new >"$1"; printf new >"$2"
+			venv/bin/python -c true`, disk+"/results/argument", disk+"/library/model")
+		library, err := filepath.Rel(folder, disk+"/library/model")
+		must(t, err)
+		wantWritten(t, s, map[string]string{
+			"results/model": "older", "results/onward/model": "older", "runs/1/deep/model": "older", "relative/model": "older",
+			"best": "older", "chained/model": "older", "dangling": "er", "results/argument": "new", library: "new",
+		})
+		equal(t, "the user's files", shell(t, disk, describe), before)
+
+		must(t, s.Reset(t.Context()))
+		equal(t, "the copy after Reset", trial(t, s, `cat results/model best; test ! -e dangling`), "oldold")
+		wantWritten(t, s, nil)
+	})
+}
+
+func TestLinkInReadOnlyData(t *testing.T) {
+	forBothMethods(t, func(t *testing.T, open opener) {
+		folder := project(t, `mkdir ../data ../cache; ln -s "${PWD%/*}/cache" ../data/cache; chmod 555 ../data; ln -s ../data data`)
+		s := space(t, folder, open)
+		trial(t, s, `printf new >data/cache/index`)
+		wantWritten(t, s, map[string]string{"data/cache/index": "new"})
+		equal(t, "the cache", shell(t, folder, `ls ../cache`), "")
+	})
+}
+
+func TestLinkToEverythingIsRefused(t *testing.T) {
+	_, err := New(t.Context(), project(t, `ln -s / host`))
+	if err == nil || !strings.Contains(err.Error(), "host leads to /") {
+		t.Errorf("got %v, want a refusal that names the link", err)
+	}
+}
+
 func TestProgramGetsWhatTheCallerSets(t *testing.T) {
 	forBothMethods(t, func(t *testing.T, open opener) {
 		folder := project(t, `printf '%s\n' '#!/bin/sh' 'kill -0 -$$ && printf "%s|" $$ "$ADDED" "$(cat)" "$@" >&3' >train; chmod +x train`)
@@ -131,11 +190,20 @@ func TestLargeDataIsNotCopied(t *testing.T) {
 	}
 
 	shell(t, folder, `mv data ..; ln -s ../data data`)
+	if !clonable {
+		_, err := newSpace(t.Context(), folder, openCopy)
+		if !errors.Is(err, errTooLarge) || !strings.Contains(err.Error(), "data, which leads to /") {
+			t.Errorf("got %v, want a refusal that names the link", err)
+		}
+	}
+
+	shell(t, folder, `chmod -R a-w ../data`)
 	trial(t, space(t, folder, openCopy), `test -s data/big`)
 }
 
 func TestRewrite(t *testing.T) {
-	c := &realCopy{folder: project(t, ""), mirror: "/mirror"}
+	folder := project(t, "")
+	c := &realCopy{layout: layout{folder: folder, places: places{folder: {}}}, mirror: "/mirror"}
 	for text, want := range map[string]string{
 		"@":              "/mirror@",
 		"A=@/a:/usr:@":   "A=/mirror@/a:/usr:/mirror@",
@@ -195,7 +263,7 @@ func project(t testing.TB, script string) string {
 	must(t, err)
 	folder := filepath.Join(parent, `a b,c:d\é`)
 	must(t, os.Mkdir(folder, 0o755))
-	t.Cleanup(func() { must(t, removeAll(folder)) })
+	t.Cleanup(func() { must(t, removeAll(parent)) })
 
 	shell(t, folder, script)
 	return folder

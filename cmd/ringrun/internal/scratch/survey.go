@@ -32,7 +32,7 @@ type plan map[string]item
 type item struct {
 	target string
 
-	// unprotected marks a link through which a write can reach the folder.
+	// unprotected marks a link through which a write can reach the original.
 	unprotected bool
 
 	// mode and stamp describe the original.
@@ -46,66 +46,78 @@ type item struct {
 // survey plans the mirror, or returns errTooLarge.
 func (c *realCopy) survey(ctx context.Context) (plan, error) {
 	items := c.planAncestors()
-	sizes := map[string]int64{}   // by entry at the top of the folder
+	sizes := map[string]int64{}   // by entry at the top of the folder, and by other place
 	clonable := map[uint64]bool{} // by device
 
-	err := filepath.WalkDir(c.folder, func(path string, entry fs.DirEntry, err error) error {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		top, _, _ := strings.Cut(strings.TrimPrefix(path, c.folder+"/"), "/")
-		if sizes[top] > maxCopyBytes {
-			return fs.SkipDir
-		}
+	for root, p := range c.places {
+		err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+			top := p.name + ", which leads to " + root
+			if root == c.folder {
+				top, _, _ = strings.Cut(strings.TrimPrefix(path, root+"/"), "/")
+			}
+			switch {
+			case ctx.Err() != nil:
+				return ctx.Err()
+			case entry == nil && root != c.folder: // the target of a link may be missing
+				return nil
+			case sizes[top] > maxCopyBytes:
+				return fs.SkipDir
+			case path != root && c.places[path] != nil && entry.IsDir(): // it has a walk of its own
+				return fs.SkipDir
+			}
 
-		var next item
-		if err == nil {
-			next, err = c.planEntry(path, entry, clonable)
-		}
-		switch {
-		case err == nil:
-			items[path] = next
-			sizes[top] += next.cost()
-		case path == c.folder || !canLeaveOut(err):
-			return err
-		}
+			var next item
+			if err == nil {
+				next, err = c.planEntry(path, entry, clonable)
+			}
+			switch {
+			case err == nil:
+				items[path] = next
+				sizes[top] += next.cost()
+			case path == c.folder || !canLeaveOut(err):
+				return err
+			}
 
-		if entry.IsDir() && !next.mode.IsDir() {
-			return fs.SkipDir
+			if entry.IsDir() && !next.mode.IsDir() {
+				return fs.SkipDir
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
 		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
 	return items, checkSizes(sizes)
 }
 
-// planAncestors plans the directories above the folder, and links to their other entries.
+// planAncestors plans the directories above the places, and links to their other entries.
 func (c *realCopy) planAncestors() plan {
 	items := plan{}
-	for child := c.folder; child != "/"; child = filepath.Dir(child) {
-		parent := filepath.Dir(child)
-		entries, _ := os.ReadDir(parent) // some systems do not let users list /home
+	for dir := range c.ancestors {
+		entries, _ := os.ReadDir(dir) // some systems do not let users list /home
 		for _, entry := range entries {
-			path := filepath.Join(parent, entry.Name())
-			target := path
-			if entry.Type() == fs.ModeSymlink {
-				target = c.linkTarget(path)
+			path := filepath.Join(dir, entry.Name())
+			if c.ancestors[path] || c.places[path] != nil {
+				continue
 			}
-			items[path] = item{target: target}
+			items[path] = item{target: path}
+			if entry.Type() == fs.ModeSymlink {
+				items[path] = item{target: c.linkTarget(path, path)}
+			}
 		}
-		items[child] = item{mode: fs.ModeDir}
+		if dir != "/" {
+			items[dir] = item{mode: fs.ModeDir | 0o700}
+		}
 	}
 	return items
 }
 
-// planEntry decides how a path in the folder is mirrored. It records in clonable what it learns about devices.
+// planEntry decides how a path in a place is mirrored. It records in clonable what it learns about devices.
 func (c *realCopy) planEntry(path string, entry fs.DirEntry, clonable map[uint64]bool) (item, error) {
 	switch {
 	case entry.Type() == fs.ModeSymlink:
 		return c.planLink(path)
-	case entry.IsDir() && path != c.folder && isToolDirectory(path):
+	case entry.IsDir() && path != c.folder && !c.ancestors[path] && isToolDirectory(path):
 		return item{target: path, unprotected: true}, nil
 	case !entry.IsDir() && !entry.Type().IsRegular():
 		return item{}, errors.ErrUnsupported
@@ -123,8 +135,8 @@ func (c *realCopy) planEntry(path string, entry fs.DirEntry, clonable map[uint64
 		return item{mode: info.Mode(), stamp: stamp}, err
 	}
 
-	// No write can reach a file on a read-only mount, as data in a container often is.
-	if stamp.size >= minLinkBytes && errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) {
+	// No write can reach such a file. Data in a container is often on a read-only mount.
+	if stamp.size >= minLinkBytes && unix.Access(path, unix.W_OK) != nil {
 		return item{target: path}, nil
 	}
 
@@ -136,33 +148,21 @@ func (c *realCopy) planEntry(path string, entry fs.DirEntry, clonable map[uint64
 	return item{mode: info.Mode().Perm(), stamp: stamp, clonable: clonable[stamp.device]}, nil
 }
 
-// planLink plans a symbolic link in the folder, so that it does not lead back to the user's files.
+// planLink plans a symbolic link in a place, so that it does not lead back to the user's files.
 func (c *realCopy) planLink(path string) (item, error) {
 	target, err := os.Readlink(path)
-	if err != nil {
-		return item{}, err
+	if err != nil || filepath.IsLocal(target) {
+		return item{target: target}, err
 	}
-	if filepath.IsAbs(target) {
-		return item{target: c.linkTarget(target)}, nil
-	}
-
-	// A relative link can leave the mirror through a sibling of the folder, and return by another link.
-	if !contains(c.folder, filepath.Join(filepath.Dir(path), target)) {
-		if resolved, err := filepath.EvalSymlinks(path); err == nil && contains(c.folder, resolved) {
-			target = c.mirror + resolved
-		}
-	}
-	return item{target: target}, nil
+	return item{target: c.linkTarget(path, target)}, nil
 }
 
-// isToolDirectory reports whether dir is a Python environment or git's database, which training does not write.
-func isToolDirectory(dir string) bool {
-	for _, marker := range []string{"pyvenv.cfg", "conda-meta"} {
-		if _, err := os.Lstat(filepath.Join(dir, marker)); err == nil {
-			return true
-		}
+// linkTarget returns the copy of what a link leads to, or otherwise if that has no copy.
+func (c *realCopy) linkTarget(link, otherwise string) string {
+	if resolved, ok := resolve(link); ok && (c.places.contain(resolved) || c.ancestors[resolved]) {
+		return c.mirror + resolved
 	}
-	return filepath.Base(dir) == ".git"
+	return otherwise
 }
 
 // cost returns the bytes that the item counts toward maxCopyBytes.
@@ -191,6 +191,6 @@ func checkSizes(sizes map[string]int64) error {
 	if total <= maxCopyBytes {
 		return nil
 	}
-	return fmt.Errorf("%w; the largest entry is %s, with at least %s: move data that the program only reads out of the folder, "+
-		"and leave a symbolic link to it", errTooLarge, largest, console.Size(sizes[largest]))
+	return fmt.Errorf("%w; the largest entry is %s, with at least %s: keep data that the program only reads outside the folder, "+
+		"behind a symbolic link, and make it read-only, as with chmod -R a-w", errTooLarge, largest, console.Size(sizes[largest]))
 }
