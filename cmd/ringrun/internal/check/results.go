@@ -2,6 +2,7 @@ package check
 
 import (
 	"maps"
+	"path/filepath"
 	"regexp"
 	"slices"
 
@@ -101,37 +102,68 @@ type fileRule struct {
 
 // differences compares the files of got with those of want.
 func (rs *results) differences(want, got *run, rule fileRule) (gaps []fileGap) {
+	isRenumbered := map[string]bool{}
 	for _, path := range slices.Sorted(maps.Keys(rs.stable)) {
 		r := rs.stable[path]
-		wanted, found := r.find(path, want.files), r.find(path, got.files)
-		switch {
-		case wanted == nil:
-		case found == nil && (r.hasTensors || !numbers.MatchString(path) || got.peers == 1):
-			gaps = append(gaps, fileGap{path: path, how: "is missing"})
-		case found == nil: // its name may have a rank
-		case wanted.hasTensors && !found.hasTensors:
-			gaps = append(gaps, fileGap{path: path, how: "is damaged"})
-		case wanted.hasTensors:
-			if g := r.widestGap(wanted, found, rule); g != nil {
-				gaps = append(gaps, fileGap{path: path, gap: g})
+		wanted := r.find(path, want.files)
+		if wanted == nil {
+			continue
+		}
+		gap := r.difference(path, wanted, r.find(path, got.files), got.peers, rule)
+
+		// Each start may take the next free number for its folder. Files often name their folder, so texts do not count.
+		looseRule := rule
+		looseRule.expectsBits = false
+		for other, found := range got.files {
+			if !r.isDated && want.files[other] == nil && differInFolderNumbers(path, other) &&
+				r.difference(path, wanted, found, got.peers, looseRule) == nil {
+				isRenumbered[other] = true
+				gap = nil
 			}
-		case rule.expectsBits && (got.peers == 1 || !r.isRewritten) && wanted.hash == r.hash && found.hash != r.hash:
-			gaps = append(gaps, fileGap{path: path, how: "differs"})
-		default:
-			if g := r.widestJSONGap(wanted, found, rule); g != nil {
-				gaps = append(gaps, fileGap{path: path, gap: g})
-			}
+		}
+		if gap != nil {
+			gaps = append(gaps, *gap)
 		}
 	}
 
 	// A stopped program may save what it has, and two peers may each write their own.
 	for _, path := range slices.Sorted(maps.Keys(got.files)) {
 		isFromStop := slices.ContainsFunc(got.filesAtStops, func(atStop files) bool { return atStop[path] != nil })
-		if rs.hasStableNames && rule.expectsBits && got.peers == 1 && !isFromStop && got.files[path].hasTensors && want.files[path] == nil {
+		isNew := want.files[path] == nil && !isFromStop && !isRenumbered[path]
+		if rs.hasStableNames && rule.expectsBits && got.peers == 1 && got.files[path].hasTensors && isNew {
 			gaps = append(gaps, fileGap{path: path, how: "is written only in this run"})
 		}
 	}
 	return gaps
+}
+
+// differInFolderNumbers reports whether two paths are equal apart from the numbers in their folders.
+func differInFolderNumbers(a, b string) bool {
+	return filepath.Base(a) == filepath.Base(b) &&
+		numbers.ReplaceAllString(filepath.Dir(a), "") == numbers.ReplaceAllString(filepath.Dir(b), "")
+}
+
+// difference compares a file with its counterpart in a run with some peers. That may be nil, and so is the result if they agree.
+func (r *result) difference(path string, wanted, found *file, peers int, rule fileRule) *fileGap {
+	var gap *compare.Gap
+	switch {
+	case found == nil && (r.hasTensors || !numbers.MatchString(path) || peers == 1):
+		return &fileGap{path: path, how: "is missing"}
+	case found == nil: // its name may have a rank
+	case wanted.hasTensors && !found.hasTensors:
+		return &fileGap{path: path, how: "is damaged"}
+	case wanted.hasTensors:
+		gap = r.widestGap(wanted, found, rule)
+	case rule.expectsBits && (peers == 1 || !r.isRewritten) && wanted.hash == r.hash && found.hash != r.hash:
+		return &fileGap{path: path, how: "differs"}
+	default:
+		gap = r.widestJSONGap(wanted, found, rule)
+	}
+
+	if gap == nil {
+		return nil
+	}
+	return &fileGap{path: path, gap: gap}
 }
 
 // widestGap returns the entry of a file that is furthest off, or nil.

@@ -53,6 +53,30 @@ func TestDatedFolder(t *testing.T) {
 	}
 }
 
+func TestNumberedFolders(t *testing.T) {
+	const right, wrong = `{"loss": 0.25}`, `{"loss": 0.75}`
+	first := runWith(t, "version_1/result.json", right)
+	for _, tt := range []struct {
+		written map[string]string
+		differs bool
+	}{
+		{map[string]string{"version_3/result.json": right}, false},
+		{map[string]string{"version_1/result.json": wrong, "version_3/result.json": right}, false},
+		{map[string]string{"version_3/result.json": wrong}, true},
+		{map[string]string{"version_3/other.json": right}, true},
+		{map[string]string{"edition_3/result.json": right}, true},
+	} {
+		resumed := &run{plan: first.plan, files: files{}}
+		for name, content := range tt.written {
+			resumed.files[name] = runWith(t, name, content).files[name]
+		}
+		gaps := findResults(first, first, resumed).differences(first, resumed, fileRule{expectsBits: true})
+		if (len(gaps) > 0) != tt.differs {
+			t.Errorf("%+v: got %+v", tt, gaps)
+		}
+	}
+}
+
 func TestJSONWithTwoPeers(t *testing.T) {
 	first := runWith(t, "r.json", `{"peers": 1, "accuracy": 0.9}`)
 	for content, want := range map[string]int{`{"peers": 2, "accuracy": 0.9001}`: 0, `{"peers": 2, "accuracy": 0.54}`: 1} {
