@@ -104,6 +104,23 @@ func TestCheckSaysWhatItHasNotCovered(t *testing.T) {
 		`^Compared the first 4 steps\.$`, `^Not covered: the steps after 4`, `^Not covered: the end of an epoch`, `are not protected`)
 }
 
+func TestCheckComparesFilesBehindALink(t *testing.T) {
+	parallel(t)
+	s := newCheckStage(t)
+	disk := t.TempDir()
+	writeFile(t, filepath.Join(disk, "best.safetensors"), "the user's best model", 0o644)
+	link := filepath.Join(s.project, "results")
+	if err := os.Symlink(disk, link); err != nil {
+		t.Fatal(err)
+	}
+	defer os.Remove(link)
+
+	s.check("-steps", "1000", "sh", "-c", "cd results && exec batches unkept-best-loss").ends(1, `DIFFERENT: in results/best.safetensors, `)
+	if text, _ := os.ReadFile(filepath.Join(disk, "best.safetensors")); string(text) != "the user's best model" {
+		t.Errorf("the user's file has become %q", text)
+	}
+}
+
 func TestCheckWithoutTraining(t *testing.T) {
 	parallel(t)
 	s := newCheckStage(t)

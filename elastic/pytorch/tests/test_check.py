@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import subprocess
+import sys
 
 import preloaded
 import pytest
@@ -60,9 +62,24 @@ def test_case(tmp_path, kind, script, case):
 def test_faults_are_exact_in_spite_of_dropout(tmp_path):
     status, trials = check_case(tmp_path, "replica_wrong.py", "schedule-with-dropout")
     assert status == 1
-    assert [trial["verdict"] for trial in trials.values()] == ["same", "unknown", "different", "different"]
+    assert [trial["verdict"] for trial in trials.values()] == ["same", "same", "different", "different"]
+    assert "dropout switched off" in trials["two peers"]["detail"]
     assert trials["a kill and a newcomer"]["step"] == 30
     assert trials["a stop and a resume"]["step"] == 18
+
+
+def test_micro_batches_hide_no_fault(tmp_path):
+    status, trials = check(tmp_path, CASES, "replica_wrong.py", "token-mean-in-micro-batches", options="-steps 4")
+    assert status == 1
+    assert "weight=" in trials["two peers"]["advice"]
+
+
+@pytest.mark.long
+def test_batch_norm_passes_with_the_workers_note(tmp_path, capsys):
+    assert check(tmp_path, CASES, "joined.py", "batch-norm", options="-steps 6")[0] == 0
+    output = capsys.readouterr().out
+    assert "convert_sync_batchnorm" in output
+    assert "one peer against two with batch norm" in output
 
 
 @pytest.mark.long
@@ -75,9 +92,9 @@ def test_a_fault_in_a_file_alone(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command, want", [("mlp.py", 0), ("text.py", 0), ("conv.py", 3), ("sites.py --site north", 0)])
-def test_example(tmp_path, command, want):
-    assert check(tmp_path, EXAMPLES, *command.split(), options="-steps 100")[0] == want
+@pytest.mark.parametrize("command", ["mlp.py", "text.py", "conv.py", "sites.py --site north"])
+def test_example(tmp_path, command):
+    assert check(tmp_path, EXAMPLES, *command.split(), options="-steps 100")[0] == 0
 
 
 @pytest.mark.long
@@ -88,6 +105,46 @@ def test_privacy_budgets_stay(tmp_path, tmp_path_factory):
     assert status == 3
     assert "random numbers" in trials["a stop and a resume"]["detail"]
     assert not list(state.iterdir())
+
+
+# As with setuptools, this finder knows a package whose folder is not on sys.path.
+FINDER = """
+import importlib.util, sys
+class Finder:
+    def find_spec(name, path, target=None):
+        if name == "library":
+            return importlib.util.spec_from_file_location(name, {source!r} + "/library/__init__.py")
+sys.meta_path.append(Finder)
+"""
+
+
+@pytest.mark.parametrize("has_overlay", [True, False])
+@pytest.mark.parametrize("has_finder", [True, False])
+@pytest.mark.parametrize("installed", ["project", "elsewhere"])
+def test_editable_installs_are_protected(tmp_path, installed, has_finder, has_overlay):
+    project = tmp_path / "project"
+    project.mkdir()
+    source = tmp_path / installed / "src"
+    (source / "library").mkdir(parents=True)
+    (source / "library/__init__.py").write_text("import pathlib\nMODEL = pathlib.Path(__file__).parents[2] / 'model'\n")
+    (source.parent / "pyproject.toml").touch()
+    model = source.parent / "model"
+    model.write_text("trained")
+
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", project / ".venv"], check=True)
+    (site,) = project.glob(".venv/lib/*/site-packages")
+    (site / "finder.py").write_text(FINDER.format(source=str(source)))
+    (site / "library.pth").write_text("import finder" if has_finder else str(source))
+    if not has_overlay:  # root could create this file, and / cannot get an overlay
+        (project / "stale").symlink_to("/ringrun-test-missing")
+
+    # The script fails at its end, so that the check prints its output.
+    script = "from library import MODEL\nMODEL.write_text(MODEL.read_text() + ' again')\nexit(MODEL.read_text())\n"
+    (project / "train.py").write_text(script)
+    run = ringrun(project, "check", ".venv/bin/python", "train.py")
+    assert run.wait() == 3
+    assert "trained again" in run.output
+    assert model.read_text() == "trained"
 
 
 def test_a_script_for_torchrun_is_not_judged(tmp_path):

@@ -8,6 +8,7 @@
 //	protocol.go             the connection to each peer
 //	tape.go                 the weights of the first run, from which the others continue
 //	files.go, results.go    the files that a run leaves, and which of them count
+//	editable.go             the editable installs that a script imports from
 //	verdict.go              the verdict on a trial; package compare has its arithmetic
 //	report.go, words.go, progress.go   the output
 //	kill.go                 one run with a kill, for ringrun doctor -devices
@@ -33,8 +34,8 @@ const description = `Runs PROG on this host with one peer, with two peers, with 
 It compares the weights and the declared state after every step, and the files that are left. PROG is a Go program, or a
 script with Replica, with ringrun.join or for -elastic, and needs no change.
 
-Each run works in a scratch copy of this directory, and has its own checkpoints and privacy budgets. Other paths and
-outside services are not protected.`
+Each run works in a scratch copy of this directory and of what its links and editable installs lead to, and has its own
+checkpoints and privacy budgets. Other paths and outside services are not protected.`
 
 const exitStatus = "The exit status is 0 if all runs are the same, 1 if one is different, 2 for a mistake on the command line, " +
 	"and 3 if the check cannot tell."
@@ -45,11 +46,15 @@ type options struct {
 	// steps is 0 by default, and accumulate without -elastic.
 	steps, accumulate int
 	isElastic, asJSON bool
+
+	// installs are the folders of the editable installs that have been found, if protectsInstalls is set.
+	protectsInstalls bool
+	installs         []string
 }
 
 // Command returns ringrun check.
 func Command() *cli.Command {
-	o := new(options)
+	o := &options{protectsInstalls: true}
 	return &cli.Command{
 		Name: "check", Usage: "verify that a program trains the same model with more peers, and through failures",
 		ArgsUsage: "PROG [arguments of PROG]", Description: description, StopOnNthArg: new(1),
@@ -107,8 +112,11 @@ func (o *options) run(ctx context.Context) error {
 	report.printOutput(os.Stderr)
 	if !o.asJSON {
 		report.print(os.Stdout)
-	} else if err := console.PrintJSON(os.Stdout, report); err != nil {
-		return err
+	} else {
+		printLines(os.Stderr, report.notes)
+		if err := console.PrintJSON(os.Stdout, report); err != nil {
+			return err
+		}
 	}
 	return console.ExitStatus(exitStatuses[report.Verdict])
 }
@@ -122,17 +130,30 @@ func (o *options) check(ctx context.Context, program remote.Program) (*Report, e
 	}
 	o.command = slices.Concat([]string{executable}, o.command[1:])
 
+	out.Note("each run works in a scratch copy of this directory, with the targets of its links; other paths and outside services are not protected")
+	for {
+		report, err := o.checkOnce(ctx, out)
+		folder, isUnprotected := errors.AsType[unprotectedError](err)
+		if !isUnprotected || slices.Contains(o.installs, string(folder)) {
+			return report, err
+		}
+		out.Note("the program imports from an editable install, so the check begins again with a scratch copy of %s too", string(folder))
+		o.installs = append(o.installs, string(folder))
+	}
+}
+
+func (o *options) checkOnce(ctx context.Context, out *console.Printer) (*Report, error) {
 	c, err := newChecker(ctx, ".", *o, newProgress(os.Stderr))
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
 
-	out.Note("each run works in a scratch copy of this directory; other paths and outside services are not protected")
 	for _, text := range c.space.Notes() {
 		out.Note("%s", text)
 	}
-	return c.check(ctx), nil
+	report := c.check(ctx)
+	return report, c.unprotected
 }
 
 // build compiles Go code once, in its own folder, where the relative paths of its go.mod are right.

@@ -41,6 +41,8 @@ const (
 	otherSeeds variant = "seeds"
 	// alone makes a bridge.Ring act as without a launcher.
 	alone variant = "alone"
+	// simplified stands for plan.isSimplified, and may follow another variant after a space.
+	simplified variant = "simplified"
 )
 
 // news is a message of the launcher about one worker.

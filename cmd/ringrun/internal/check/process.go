@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -162,13 +163,24 @@ func (p *process) end() error {
 	return err
 }
 
-// lastLines keeps the end of a launcher's output.
-type lastLines struct{ text []byte }
+// lastLines keeps the end of a launcher's output, and the first notes of its workers.
+type lastLines struct {
+	text  []byte
+	notes []string
+}
 
-const keptLines, keptBytes = 20, 16 << 10
+const keptLines, keptBytes, keptNotes = 20, 16 << 10, 20
+
+// workerNote matches a line in which a worker's ringrun addresses the user.
+var workerNote = regexp.MustCompile(`(?m)^\[\d+\] (?:ringrun|bridge|elastic): (.*)\n`)
 
 func (l *lastLines) Write(b []byte) (int, error) {
+	unread := bytes.LastIndexByte(l.text, '\n') + 1
 	l.text = append(l.text, b...)
+	for _, match := range workerNote.FindAllSubmatch(l.text[unread:], keptNotes-len(l.notes)) {
+		l.notes = append(l.notes, string(match[1]))
+	}
+
 	l.text = l.text[max(len(l.text)-keptBytes, 0):]
 	return len(b), nil
 }

@@ -29,6 +29,7 @@ type Report struct {
 	NotCovered []string `json:"not_covered,omitempty"`
 
 	coverage string
+	notes    []string
 }
 
 // A Trial is one line of a Report.
@@ -75,14 +76,17 @@ func (r *Report) print(w io.Writer) {
 		}
 	}
 
-	lines = append(lines, advice...)
+	lines = slices.Concat(lines, advice, r.notes)
 	if r.coverage != "" {
 		lines = append(lines, r.coverage)
 	}
 	for _, text := range r.NotCovered {
 		lines = append(lines, "Not covered: "+text)
 	}
+	printLines(w, lines)
+}
 
+func printLines(w io.Writer, lines []string) {
 	// Names and values come from the program, and must not steer the terminal.
 	for _, line := range lines {
 		fmt.Fprintln(w, strings.Join(strings.FieldsFunc(line, unicode.IsControl), " "))

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
@@ -74,6 +75,16 @@ func TestNumberedFolders(t *testing.T) {
 		if (len(gaps) > 0) != tt.differs {
 			t.Errorf("%+v: got %+v", tt, gaps)
 		}
+	}
+}
+
+func TestNotesOutlastLongOutput(t *testing.T) {
+	var output lastLines
+	for _, text := range []string{"ringrun: view 1\n[0] ringrun: batch ", "norm\n[1] loss\n", strings.Repeat("[0] step\n", keptBytes)} {
+		output.Write([]byte(text))
+	}
+	if want := []string{"batch norm"}; !slices.Equal(output.notes, want) {
+		t.Errorf("got %q, want %q", output.notes, want)
 	}
 }
 

@@ -12,6 +12,8 @@ type plan struct {
 	name    string
 	peers   int
 	variant variant
+	// isSimplified is set if a script runs without dropout and batch norm; see simplify.
+	isSimplified bool
 	// nudges is set if each step begins with slightly other weights than in the first run.
 	nudges bool
 
@@ -34,8 +36,10 @@ type run struct {
 	sets map[string]bool
 	// first is the first report with a state.
 	first *visit
-	// hasAutocast is set if a script has used that; see check.py.
-	hasAutocast bool
+	// signs has the names of the files that the workers have created for the check.
+	signs map[string]bool
+	// notes are the workers' notes for the user.
+	notes []string
 
 	// isCut is set if the check has ended the run, and not the program.
 	isCut bool
@@ -47,6 +51,14 @@ type run struct {
 	err    error
 	output []string
 }
+
+// A script leaves these signs when it uses something; see trials.py. Only a simplified run has the last two.
+const (
+	autocastSign     = "autocast"
+	microBatchesSign = "micro-batches"
+	dropoutSign      = "dropout"
+	batchNormSign    = "batch-norm"
+)
 
 // A failure is an error of the program. Any other error of a run says nothing about the program.
 type failure string

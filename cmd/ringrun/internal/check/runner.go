@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,8 +43,8 @@ type runner struct {
 func (c *checker) execute(ctx context.Context, p plan) *run {
 	r := &runner{checker: c, run: &run{plan: p, trainings: map[int]int{}, sets: map[string]bool{}}, dir: filepath.Join(c.space.Dir(), "run")}
 	r.Starts = map[int]compare.Snapshot{}
-	if r.err = context.Cause(ctx); r.err == nil {
-		c.progress.begin(p.name)
+	if r.err = cmp.Or(context.Cause(ctx), c.unprotected); r.err == nil {
+		c.progress.begin(p.title())
 		r.err = r.launchAll(ctx)
 	}
 	return r.run
@@ -53,10 +54,14 @@ func (r *runner) launchAll(ctx context.Context) error {
 	if err := r.prepareFolders(ctx); err != nil {
 		return err
 	}
+	if err := r.writeProtected(); err != nil {
+		return err
+	}
 
 	for i := 0; ; i++ {
-		if err := r.launch(ctx, i); err != nil {
-			return err
+		err := r.launch(ctx, i)
+		if r.unprotected = r.readUnprotected(); r.unprotected != nil || err != nil {
+			return cmp.Or(r.unprotected, err)
 		}
 
 		written, err := readFiles(ctx, r.space)
@@ -65,7 +70,10 @@ func (r *runner) launchAll(ctx context.Context) error {
 		}
 		if r.isCut || !r.isStopping {
 			r.files = written
-			r.hasAutocast = r.hasSign("autocast")
+			r.signs = map[string]bool{}
+			for _, name := range []string{autocastSign, microBatchesSign, dropoutSign, batchNormSign} {
+				r.signs[name] = r.hasSign(name)
+			}
 			return nil
 		}
 		r.filesAtStops = append(r.filesAtStops, written)
@@ -87,6 +95,9 @@ func (r *runner) launch(ctx context.Context, number int) error {
 	if r.kill > 0 {
 		j.Restarts = 1
 	}
+	if r.isSimplified {
+		j.Variant += " " + simplified
+	}
 	p, err := startProcess(r.space, r.command, j)
 	if err != nil {
 		return err
@@ -101,6 +112,7 @@ func (r *runner) launch(ctx context.Context, number int) error {
 		err = fmt.Errorf("the launcher has failed (%w)", exit)
 	}
 	r.output = p.output.lines()
+	r.notes = append(r.notes, p.output.notes...)
 	return err
 }
 

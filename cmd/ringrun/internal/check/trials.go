@@ -41,11 +41,14 @@ type checker struct {
 	results *results
 	// nudged has the repetitions with other weights that have been needed so far, by their originals.
 	nudged map[*run]*run
+
+	// unprotected is set once a worker has found an editable install outside the scratch copy. No further run begins then.
+	unprotected error
 }
 
 // newChecker prepares the scratch copy of a folder. The caller must call close.
 func newChecker(ctx context.Context, folder string, o options, p *progress) (*checker, error) {
-	space, err := scratch.New(ctx, folder)
+	space, err := scratch.New(ctx, folder, o.installs...)
 	if err != nil {
 		return nil, err
 	}
@@ -100,13 +103,10 @@ func (c *checker) check(ctx context.Context) *Report {
 	// so that dates and durations differ between that and the first.
 	resumed := c.tryResume(ctx)
 	two := c.execute(ctx, plan{name: twoPeersName, peers: 2})
-	trials := []trial{{first, two}, {two, c.tryKill(ctx, two)}, {first, resumed}}
+	killed := c.tryKill(ctx, two)
 	var plain *run
 	if first.first.state.IsOfRing {
 		plain = c.execute(ctx, plan{name: aloneName, peers: 1, variant: alone})
-	}
-	if plain != nil && (len(plain.Steps) > 0 || plain.err != nil) {
-		trials = slices.Insert(trials, 0, trial{first, plain})
 	}
 	again := c.execute(ctx, plan{name: againName, peers: 1, delay: clockDelay})
 	if again.err != nil { // then no difference can be blamed on peers or faults
@@ -115,12 +115,18 @@ func (c *checker) check(ctx context.Context) *Report {
 
 	c.results = findResults(first, again, resumed)
 	verdicts := []Trial{c.judgeAgain(again)}
+	divided := c.simplify(ctx, trial{first, two})
+	trials := []trial{divided, {two, killed}, {first, resumed}}
+	if plain != nil && (len(plain.Steps) > 0 || plain.err != nil) {
+		trials = slices.Insert(trials, 0, trial{first, plain})
+	}
 	for _, t := range trials {
 		verdicts = append(verdicts, c.judge(ctx, t))
 	}
 
 	report := newReport(len(first.Steps), verdicts...)
-	report.NotCovered = c.notCovered(plain)
+	report.NotCovered = c.notCovered(plain, divided.base)
+	report.notes = describeNotes(first, two, killed, resumed)
 	report.coverage = c.coverage()
 	return report
 }
@@ -142,6 +148,29 @@ func (c *checker) tryKill(ctx context.Context, two *run) *run {
 		return &run{plan: p, err: errTooShort}
 	}
 	return c.execute(ctx, p)
+}
+
+// simplify returns the trial by which a script is judged with two peers. Dropout and batch norm make a right script differ,
+// and equal micro-batches make a wrong one agree. So if the script has any of these, both runs are repeated with dropout
+// switched off, with batch norm over single rows, and with micro-batches of two sizes.
+//
+// The other trials keep the script as it is, so that an undeclared schedule for the rate of dropout still shows.
+func (c *checker) simplify(ctx context.Context, t trial) trial {
+	canTell := t.base.first.state.IsOfScript && t.run.err == nil && c.chance == nil && t.obstacle() == ""
+	if !canTell || (!t.base.signs[microBatchesSign] && len(c.compare(t).Suspects()) == 0) {
+		return t
+	}
+
+	one := c.execute(ctx, plan{name: firstName, peers: 1, isSimplified: true})
+	two := plan{name: twoPeersName, peers: 2, isSimplified: true}
+	switch {
+	case one.err != nil: // the program may be right, and only unfit for these changes
+		why := fmt.Errorf("without dropout and batch norm, and with other micro-batches, %s", describeError(one))
+		return trial{t.base, &run{plan: two, err: why, output: one.output}}
+	case one.describeChanges() == "":
+		return t
+	}
+	return trial{one, c.execute(ctx, two)}
 }
 
 // judgeAgain finds out what differs between runs without any cause.
@@ -173,7 +202,8 @@ func (c *checker) judgeAgain(again *run) Trial {
 func (c *checker) compare(t trial) *compare.Comparison {
 	return compare.Runs(&t.base.History, &t.run.History, func(g compare.Gap) bool {
 		isUnseen := t.run.variant == alone && (g.Got == nil || g.Want == nil)
-		return c.varies[g.Name] || isUnseen || (g.Kind == compare.Opaque && !t.isExact())
+		countsMicroBatches := t.run.isSimplified && isStatistic(g) && !g.IsFloat()
+		return c.varies[g.Name] || isUnseen || countsMicroBatches || (g.Kind == compare.Opaque && !t.isExact())
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
 )
@@ -81,11 +82,11 @@ func (c *checker) chanceFor(ctx context.Context, t trial, gaps *compare.Comparis
 		return c.chance, nil
 	}
 
-	other := c.execute(ctx, plan{name: "one peer, with other random numbers", peers: 1, variant: otherSeeds})
+	other := c.execute(ctx, plan{name: "one peer, with other random numbers", peers: 1, variant: otherSeeds, isSimplified: t.base.isSimplified})
 	if other.err != nil {
 		return nil, fmt.Errorf("with other random numbers %s", describeError(other))
 	}
-	chance := c.compare(trial{c.reference, other})
+	chance := c.compare(trial{t.base, other})
 
 	// Two peers may well draw the same numbers as one, as with micro_batch_size.
 	const farLess = 30
@@ -137,7 +138,7 @@ func (c *checker) judgeByRepetition(ctx context.Context, t trial, gaps *compare.
 	if len(suspects.gaps) > 0 && suspects.gaps[0].Step > len(gapsAgain.Totals) {
 		return unknown(t.run, suspects.describe(t.run)+", and the repetition has ended before that step")
 	}
-	repeated := gaps.Repeated(gapsAgain, c.reference.hasAutocast && !t.isExact())
+	repeated := gaps.Repeated(gapsAgain, c.reference.signs[autocastSign] && !t.isExact())
 
 	// With two peers the statistics of batch norm are means over both. Evaluations, and all that they decide, follow them.
 	faults := repeated.Faults
@@ -183,6 +184,9 @@ func same(r *run, gaps *compare.Comparison) Trial {
 	verdict := Trial{Name: r.name, Verdict: Same}
 	if !gaps.HasEqualWeights() {
 		verdict.Detail = fmt.Sprintf("within %.0e", gaps.Within())
+	}
+	if changes := r.describeChanges(); changes != "" {
+		verdict.Detail = strings.TrimPrefix(verdict.Detail+", with "+changes, ", ")
 	}
 	return verdict
 }

@@ -54,6 +54,43 @@ func mostTelling(gaps []compare.Gap) compare.Gap {
 	return best
 }
 
+// title is the name of a run while it is in progress.
+func (p plan) title() string {
+	if p.isSimplified {
+		return p.name + ", simplified"
+	}
+	return p.name
+}
+
+// describeChanges says how a simplified run has differed from the script as it is, or returns "".
+func (r *run) describeChanges() string {
+	var changes []string
+	for _, each := range []struct{ sign, change string }{
+		{dropoutSign, "dropout switched off"},
+		{batchNormSign, "batch norm over single rows"},
+		{microBatchesSign, "micro-batches of two sizes"},
+	} {
+		if r.isSimplified && r.signs[each.sign] {
+			changes = append(changes, each.change)
+		}
+	}
+	return strings.Join(changes, ", ")
+}
+
+// describeNotes returns the notes of the workers. Of those that differ only in numbers, it keeps the first.
+func describeNotes(runs ...*run) (all []string) {
+	isSeen := map[string]bool{}
+	for _, r := range runs {
+		for _, text := range r.notes {
+			if pattern := numbers.ReplaceAllString(text, ""); !isSeen[pattern] {
+				isSeen[pattern] = true
+				all = append(all, fmt.Sprintf("Note from %q: %s", r.name, text))
+			}
+		}
+	}
+	return all
+}
+
 // describeStep relates a step to the last fault before it.
 func (p plan) describeStep(step int) string {
 	switch {
@@ -114,7 +151,7 @@ func describeError(r *run) string {
 }
 
 const (
-	chanceAdvice = "Random numbers in training, as of dropout, can hide a fault. Switch them off for one check to be sure."
+	chanceAdvice = "Random numbers in training, as of dropout or noise, can hide a fault. Switch them off for one check to be sure."
 
 	// With a probability of 0, Gorgonia's dropout stops the layers before it from learning.
 	ringChanceAdvice = "Random numbers in training can hide a fault. Dropout and random nodes draw the same ones with any number of peers " +
@@ -138,8 +175,12 @@ func (c *checker) adviceFor(r *run) string {
 			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
+	case r.name == twoPeersName && r.signs[microBatchesSign]:
+		return "Training depends on the size of the micro-batches or on the peers. Usual causes: a loss that is a sum, " +
+			"or a mean over tokens or class weights without weight=; unmasked padding; a decision or a count from one peer's rows. " +
+			"A loss that compares rows is expected to differ here. See docs/check.md."
 	case r.name == twoPeersName:
-		return divided + "a loss that is a sum, or a mean over tokens or class weights; batch norm; a loss that compares rows; " +
+		return divided + "a loss that is a sum, or a mean over tokens or class weights; a loss that compares rows; " +
 			"unmasked padding; a decision or a count from one peer's rows; data without a seed. See docs/check.md."
 	case state.IsOfScript:
 		return undeclared + "a schedule, a counter, an average, a best loss or a generator that is not declared, " +
@@ -162,8 +203,8 @@ func (c *checker) coverage() string {
 	return "Compared " + text + "."
 }
 
-// notCovered lists what has not. plain is the run without the launcher, or nil.
-func (c *checker) notCovered(plain *run) (all []string) {
+// notCovered lists what has not. plain is the run without the launcher, or nil, and one the run that two peers were compared with.
+func (c *checker) notCovered(plain, one *run) (all []string) {
 	first := c.reference
 	add := func(isMissed bool, format string, args ...any) {
 		if isMissed {
@@ -180,6 +221,9 @@ func (c *checker) notCovered(plain *run) (all []string) {
 	add(first.isCut && (len(first.epochEnds) == 0 || first.epochEnds[0] == len(first.Steps)), "the end of an epoch")
 	add(first.firstTraining() < len(first.Steps), "faults after the first training, which ends with step %d", first.firstTraining())
 	add(!first.sets[""], "the data of other sites")
+	add(one.signs[dropoutSign], "one peer against two with dropout, which may draw other numbers")
+	add(one.signs[batchNormSign], "one peer against two with batch norm: its running statistics, and so evaluations, may depend on the peers, "+
+		"and the weights do if it normalises over each peer's part of a batch")
 	if plain != nil && plain.err == nil {
 		add(plain.isCut && len(plain.Steps) < len(first.Steps), "the program without the launcher from step %d on: "+
 			"that needs all weights in ring.VM before the first batch, and BatchSize if it has PerStep", len(plain.Steps)+1)

@@ -60,7 +60,7 @@ The peer, and basics:
     answers                       the types of its messages
     signals, environment          what the launcher sends to the script
     stacks                        where the script is, for a step that hangs
-    trials                        the seeds in the runs of ringrun check
+    trials                        how the runs of ringrun check differ
     executable                    the peer's program, which must have the version of this package
     sources                       reporting the files of code that a script loads
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers

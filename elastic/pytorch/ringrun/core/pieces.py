@@ -12,7 +12,7 @@ from .reader import Reader, Request, reseed
 from .session import Piece, Progress, Session
 from .stepper import Division
 from .training_order import TrainingOrder
-from .trials import seed_for_part
+from .trials import IS_SIMPLIFIED, leave_sign, seed_for_part
 
 
 @dataclasses.dataclass
@@ -83,8 +83,23 @@ class Pieces:
         """Returns whether a part must have at least two rows, which batch norm needs."""
         return self._session.model.has_batch_norm and not self._schedule.micro_batch_size
 
-    def _cut(self, batch: Batch, division: Division) -> list[Piece]:
+    def _most_rows(self, batch: Batch, division: Division) -> int | None:
+        """Returns the size of a micro-batch.
+
+        Equal micro-batches would hide a wrongly weighted loss from ringrun check, so its single peer gets others. Whole
+        batches might not fit into memory, and many scripts cannot compute a single row.
+        """
         most = self._schedule.micro_batch_size
+        if most is None or most >= batch.size:
+            return most
+
+        leave_sign("micro-batches")
+        if IS_SIMPLIFIED and len(division.shares) == 1:
+            return 2 * most if most < 4 else (most + 1) // 2
+        return most
+
+    def _cut(self, batch: Batch, division: Division) -> list[Piece]:
+        most = self._most_rows(batch, division)
         part = range(0)
         if division.shares and self._needs_pairs() and batch.size > 1:
             even = batch.size // 2 * 2

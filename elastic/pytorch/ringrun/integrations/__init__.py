@@ -5,6 +5,6 @@ ranks      torch.distributed, as under torchrun
 horovod    horovod.torch
 recovery   -recover: a spare copy of the process of each rank
 written    which files any script writes
-check      what ringrun check changes in torch
+check      what ringrun check changes in a script, with check_layers and check_editable
 checkup    the training of ringrun doctor -devices
 """

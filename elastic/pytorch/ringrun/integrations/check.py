@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import functools
 import os
+from pathlib import Path
 from typing import Any
 
 from ..core.imports import when_imported
+from ..core.trials import IS_SIMPLIFIED, leave_sign
+from . import check_editable, check_layers
 
 
 def install() -> None:
@@ -16,18 +19,20 @@ def install() -> None:
     seed = int(os.environ["RINGRUN_TRIAL_SEED"])
     when_imported("torch", lambda torch: torch.manual_seed(seed))
     when_imported("torch", _watch_autocast)
+    if IS_SIMPLIFIED:
+        when_imported("torch", check_layers.simplify)
+    check_editable.install(Path(os.environ["RINGRUN_TRIAL"]))
 
 
 def _watch_autocast(torch: Any) -> None:
-    """Creates a file when the script first computes in 16 bits, which its weights do not show; see runner.go."""
+    """Leaves a sign when the script first computes in 16 bits, which its weights do not show."""
     plain = torch.autocast.__enter__
-    sign = os.path.join(os.environ["RINGRUN_TRIAL"], "autocast")
 
     @functools.wraps(plain)
     def enter(self: Any) -> Any:
         if getattr(self, "_enabled", True):  # the attribute is in torch 1.13 to 2.16
             torch.autocast.__enter__ = plain
-            open(sign, "w").close()
+            leave_sign("autocast")
         return plain(self)
 
     torch.autocast.__enter__ = enter

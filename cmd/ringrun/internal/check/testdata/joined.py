@@ -89,6 +89,14 @@ def unseeded_dropout():
     train(toy.mlp(nn.Dropout(0.2)), toy.loader())
 
 
+def batch_norm():
+    train(toy.mlp(nn.BatchNorm1d(32)), toy.loader())
+
+
+def synchronised_batch_norm_with_dropout():
+    train(toy.mlp(nn.SyncBatchNorm(32), nn.Dropout(0.2)), toy.loader())
+
+
 def augmentation_in_workers():
     train(toy.mlp(), toy.loader(toy.NoisyPoints(), num_workers=1))
 

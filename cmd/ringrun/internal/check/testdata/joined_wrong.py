@@ -101,10 +101,6 @@ def unmasked_padding():
     train(loss_of, toy.tagger(), toy.sentence_loader())
 
 
-def batch_norm():
-    train(model=toy.mlp(nn.BatchNorm1d(32)))
-
-
 def mixup():
     def loss_of(ring, model, x, y):
         logits = model(0.7 * x + 0.3 * x.flip(0))

@@ -1,6 +1,7 @@
 """Right uses of ringrun.Replica. The argument names a case of cases.txt."""
 
 import csv
+import itertools
 import json
 import logging
 import math
@@ -175,6 +176,46 @@ def convergence():
 def dropout():
     model = toy.mlp(nn.Dropout(0.2))
     train(model, torch.optim.Adam(model.parameters(), lr=0.01), toy.loader())
+
+
+class EveryDropout(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.attention = nn.TransformerEncoderLayer(4, 2, 8, dropout=0.2, batch_first=True)
+        self.recurrent = nn.LSTM(4, 4, num_layers=2, dropout=0.2, batch_first=True)
+        self.head = nn.Sequential(
+            nn.Dropout1d(0.2), nn.Flatten(), nn.AlphaDropout(0.2), nn.Linear(toy.FEATURES, toy.CLASSES)
+        )
+
+    def forward(self, x):
+        x = x.view(-1, 4, 4)
+        depth = x.new_empty(len(x), 1, 1).bernoulli_(0.8) / 0.8
+        return self.head(x + depth * self.recurrent(self.attention(x))[0])
+
+
+def every_dropout():
+    model = EveryDropout()
+    train(model, toy.sgd(model), toy.loader())
+
+
+def batch_norm_in_micro_batches():
+    model = toy.mlp(nn.BatchNorm1d(32), nn.Dropout(0.2))
+    train(model, toy.sgd(model), toy.loader(), micro_batch_size=5)
+    if hasattr(torch.jit, "script"):  # it must still compile the layers that the check has changed
+        torch.jit.script(model)
+
+
+def numbered_folder():
+    """Each process takes the next free number."""
+    folder = next(path for path in map(Path, map("run{}".format, itertools.count())) if not path.exists())
+    folder.mkdir(exist_ok=True)
+    model = toy.mlp()
+    replica = ringrun.Replica(model, toy.sgd(model))
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+        if replica.backward(cross_entropy(model(x), y)):
+            replica.step()
+            if replica.ends_epoch:
+                replica.save(lambda: torch.save({"model": model.state_dict(), "folder": str(folder)}, folder / "last.pt"))
 
 
 def unseeded_augmentation_in_workers():

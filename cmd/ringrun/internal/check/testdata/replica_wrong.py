@@ -14,8 +14,8 @@ import toy
 # Losses that depend on how a batch is divided
 
 
-def train(loss_of, from_epoch=0):
-    model = toy.mlp()
+def train(loss_of, from_epoch=0, model=None):
+    model = model or toy.mlp()
     replica = ringrun.Replica(model, toy.sgd(model))
     for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
         loss = loss_of(model, x, y) if replica.epoch >= from_epoch else cross_entropy(model(x), y)
@@ -23,10 +23,10 @@ def train(loss_of, from_epoch=0):
             replica.step()
 
 
-def train_on_sentences(loss_of):
-    model = toy.tagger()
+def train_on_sentences(loss_of, *last_layers, **options):
+    model = nn.Sequential(*toy.tagger(), *last_layers)
     replica = ringrun.Replica(model, toy.sgd(model))
-    for words in replica.batches(toy.sentence_loader(), epochs=toy.EPOCHS):
+    for words in replica.batches(toy.sentence_loader(), epochs=toy.EPOCHS, **options):
         if replica.backward(loss_of(model(words), words)):
             replica.step()
 
@@ -52,8 +52,12 @@ def summed_loss():
     train(lambda model, x, y: cross_entropy(model(x), y, reduction="sum") / toy.BATCH_SIZE)
 
 
-def class_weights():
-    train(lambda model, x, y: cross_entropy(model(x), y, weight=torch.tensor([1.0, 2.0, 8.0])))
+def class_weights(model=None):
+    train(lambda model, x, y: cross_entropy(model(x), y, weight=torch.tensor([1.0, 2.0, 8.0])), model=model)
+
+
+def class_weights_with_batch_norm():
+    class_weights(toy.mlp(nn.BatchNorm1d(32)))
 
 
 def slight_class_weights():
@@ -67,6 +71,14 @@ def unmasked_padding():
 
 def token_mean():
     train_on_sentences(toy.token_loss)
+
+
+def token_mean_with_dropout():
+    train_on_sentences(toy.token_loss, nn.Dropout(0.2))
+
+
+def token_mean_in_micro_batches():
+    train_on_sentences(toy.token_loss, micro_batch_size=4)
 
 
 # State that is not declared
@@ -103,6 +115,12 @@ def schedule_with_dropout():
 
 def schedule_with_bf16():
     train_with_warmup(toy.mlp(), bf16=True)
+
+
+def undeclared_dropout_rate():
+    model = toy.mlp(nn.Dropout(0.5))
+    for _ in updates(model, toy.sgd(model)):
+        model[2].p *= 0.95
 
 
 def undeclared_scheduler():
