@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
@@ -50,6 +51,40 @@ func TestDatedFolder(t *testing.T) {
 	gaps := findResults(first, runWith(t, "run-1001/result", "0.9"), resumed).differences(first, resumed, fileRule{expectsBits: true})
 	if len(gaps) != 1 || gaps[0].describe() != "run-0959/result differs" {
 		t.Errorf("got %+v", gaps)
+	}
+}
+
+func TestNumberedFolders(t *testing.T) {
+	const right, wrong = `{"loss": 0.25}`, `{"loss": 0.75}`
+	first := runWith(t, "version_1/result.json", right)
+	for _, tt := range []struct {
+		written map[string]string
+		differs bool
+	}{
+		{map[string]string{"version_3/result.json": right}, false},
+		{map[string]string{"version_1/result.json": wrong, "version_3/result.json": right}, false},
+		{map[string]string{"version_3/result.json": wrong}, true},
+		{map[string]string{"version_3/other.json": right}, true},
+		{map[string]string{"edition_3/result.json": right}, true},
+	} {
+		resumed := &run{plan: first.plan, files: files{}}
+		for name, content := range tt.written {
+			resumed.files[name] = runWith(t, name, content).files[name]
+		}
+		gaps := findResults(first, first, resumed).differences(first, resumed, fileRule{expectsBits: true})
+		if (len(gaps) > 0) != tt.differs {
+			t.Errorf("%+v: got %+v", tt, gaps)
+		}
+	}
+}
+
+func TestNotesOutlastLongOutput(t *testing.T) {
+	var output lastLines
+	for _, text := range []string{"ringrun: view 1\n[0] ringrun: batch ", "norm\n[1] loss\n", strings.Repeat("[0] step\n", keptBytes)} {
+		output.Write([]byte(text))
+	}
+	if want := []string{"batch norm"}; !slices.Equal(output.notes, want) {
+		t.Errorf("got %q, want %q", output.notes, want)
 	}
 }
 

@@ -63,7 +63,7 @@ The peer, and basics:
     answers                       the types of its messages
     signals, environment          what the launcher sends to the script
     stacks                        where the script is, for a step that hangs
-    trials                        the seeds in the runs of ringrun check
+    trials                        how the runs of ringrun check differ
     executable                    the peer's program, which must have the version of this package
     sources                       reporting the files of code that a script loads
     own_code                      importing the launcher's code on a host that has another version
