@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import sys
-from importlib.abc import PathEntryFinder
+from typing import Any
 
 
 def install(folders: str) -> None:
@@ -21,7 +21,7 @@ def install(folders: str) -> None:
     own, copy = json.loads(folders)
     find_in_folder = sys.path_hooks[-1]  # Python's hook for plain folders comes last
 
-    def find_in_copy(entry: str) -> PathEntryFinder:
+    def find_in_copy(entry: str) -> Any:
         name = os.path.relpath(os.path.realpath(entry), os.path.realpath(own))
         twin = os.path.normpath(os.path.join(copy, name))
 
