@@ -51,7 +51,7 @@ type finding struct {
 
 	// HasLarge is set if Dir has entries that no copy could have.
 	HasLarge bool
-	// Unrelated are the folders in the home folder that share only their name with one of the project.
+	// Unrelated are the folders that share only their name with the project, or with one in it.
 	Unrelated []string
 }
 
@@ -113,9 +113,13 @@ func (q *inquiry) answer() finding {
 		return q.describe(q.Root)
 	}
 
+	var found finding
+	if len(entryNames(q.Root)) > 0 {
+		found.Unrelated = []string{q.Root}
+	}
 	home, err := os.UserHomeDir()
 	if err != nil || len(q.InHome) == 0 {
-		return finding{}
+		return found
 	}
 
 	// Other projects may have left results there, which show nothing about this one.
@@ -125,7 +129,6 @@ func (q *inquiry) answer() finding {
 		return q.describe(home)
 	}
 
-	var found finding
 	for _, name := range q.Folders {
 		if path := filepath.Join(home, name); name != "." && filepath.Dir(name) == "." && isFolder(path) {
 			found.Unrelated = append(found.Unrelated, path)

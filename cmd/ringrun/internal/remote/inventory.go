@@ -108,7 +108,7 @@ func pathsAmong(args []string) (names []string) {
 }
 
 var (
-	codeOrNotes = regexp.MustCompile(`\.(py|go|ipynb)$|^go\.(mod|sum)$|^(README|LICENSE|NOTICE|CHANGELOG|Makefile|Dockerfile|requirements)\b`)
+	codeOrNotes = regexp.MustCompile(`\.(py|go|sh|ipynb)$|^go\.(mod|sum)$|^(README|LICENSE|NOTICE|CHANGELOG|Makefile|Dockerfile|requirements)\b`)
 	isSettings  = regexp.MustCompile(`\.(yaml|yml|toml|json|ini|cfg|gin)$`).MatchString
 )
 
@@ -137,7 +137,7 @@ func (d *Data) inquiry() inquiry {
 		q.InRoot = []string{"."}
 		q.InHome = []string{anyEntry}
 	case s == nil:
-		q.InRoot = []string{anyEntry}
+		q.InRoot = slices.Concat(d.topNames(), list.absent)
 		q.InHome = slices.Concat(files, list.absent)
 	case s.Root == s.Folder:
 		// Under -m, any of the Python files may be the script.
@@ -151,6 +151,23 @@ func (d *Data) inquiry() inquiry {
 		}
 	}
 	return q
+}
+
+// topNames returns the names at the top of the project, with those of the executable and the checkpoints. It leaves out
+// the notes, which most directories have.
+func (d *Data) topNames() (names []string) {
+	list := d.inventory()
+	for _, name := range slices.Concat(list.names, list.left) {
+		if filepath.Dir(name) == "." && (isData(name) || d.isCode(name)) {
+			names = append(names, name)
+		}
+	}
+	for _, path := range d.Omit {
+		if isWithin(path, d.Root) {
+			names = append(names, d.relative(path))
+		}
+	}
+	return names
 }
 
 // quotedNames returns what may be names of files in the script's strings, apart from those in the project.

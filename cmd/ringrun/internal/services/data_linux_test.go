@@ -79,7 +79,7 @@ func TestSSHHostLacksData(t *testing.T) {
 	server.put("data/rows", "launcher")
 	laptop.login("cd project && "+ringrun+"./reader data/rows").ends(0, ": 4 peers")
 
-	server.put("project/other", "")
+	server.put("project/data/other", "")
 	stops("cd project && "+ringrun+"./reader data/rows", "that host has its own")
 	stops("cd project && "+ringrun+"./reader -early data/rows", "that host has its own")
 	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")
