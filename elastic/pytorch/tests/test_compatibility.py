@@ -58,6 +58,9 @@ def test_every_private_attribute_is_checked():
     optional |= {"_clip_grads_with_norm_", "_raw_saved_indices", "_saved_indices", "_saved_padding_idx"}
     optional |= {"_saved_scale_grad_by_freq", "_saved_sparse"}
 
+    # Only ringrun check uses these, when it imports torch.
+    optional |= {"_VF", "_builtins", "_register_builtin"}
+
     # -recover uses these of Python's standard library.
     of_other_libraries |= {"_at_fork_reinit_lock_weakset", "_create_worker_context", "_fd", "_idle_semaphore"}
     of_other_libraries |= {"_initializer", "_lastpid", "_parent_pid", "_pid", "_resource_tracker", "_work_queue"}
@@ -83,7 +86,7 @@ def test_every_private_attribute_is_checked():
             elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
                 own.add(node.target.id)
 
-    assert not used - own - checked - optional - of_other_libraries
+    assert sorted(used - own - checked - optional - of_other_libraries) == []
 
 
 def test_the_manual_names_the_versions_that_ci_installs():

@@ -80,7 +80,7 @@ def check_core() -> None:
     missing += missing_names(
         torch.nn.Module(), "Module", ("_buffers", "_modules", "_non_persistent_buffers_set", "_parameters")
     )
-    missing += missing_names(torch.nn.Module(), "Module", ["_backward_hooks"])
+    missing += missing_names(torch.nn.Module(), "Module", ["_backward_hooks", "_forward_hooks", "_forward_pre_hooks"])
     if hasattr(torch.Tensor, "register_post_accumulate_grad_hook"):
         missing += missing_names(torch, "torch", ["Tensor._post_accumulate_grad_hooks"])
     _refuse_if_any(missing, "ringrun.Replica and ringrun.join")
