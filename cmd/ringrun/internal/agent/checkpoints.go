@@ -37,7 +37,9 @@ func (a *agent) placeCheckpoints(s *Start) {
 	usual := filepath.Join(a.startIn(s.Dir), name)
 	if a.checkpoints == "" {
 		d := displacement{Named: filepath.Join(s.Dir, name), Actual: usual}
-		if s.Delivery.OwnDir != "" && s.Delivery.Archive != "" { // a copy stands in for this host's directory, for now
+
+		// The workers start in a copy that stands in for this host's directory, and may return to that in a later run.
+		if s.Delivery.OwnDir != "" && s.Delivery.Archive != "" && a.place.Dir != "" {
 			d.Actual = d.Named
 		}
 

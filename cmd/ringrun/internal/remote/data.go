@@ -141,8 +141,8 @@ func (d *Data) judge(found finding) (delivery Delivery, needsCopy bool) {
 	return delivery, found.Dir == "" || d.isOutdated(found, diff)
 }
 
-// isOutdated reports whether a host's directory is an old checkout of a script's project, for which a copy can stand in
-// without loss. It lacks files or has other settings, and it has no data of its own.
+// isOutdated reports whether a host's directory is an old checkout of a script's project, for which a copy stands in.
+// It has nothing that is too large for a copy. And it has other settings, or lacks some data files while the rest are equal.
 func (d *Data) isOutdated(found finding, diff difference) bool {
 	if d.script == nil || found.Dir != d.Root || found.HasLarge {
 		return false
