@@ -14,7 +14,7 @@ import (
 // A Kernel is one implementation of a loop, bound to its operands.
 type Kernel struct {
 	Name    string
-	Level   string  // "go", "avx2", "avx512", or "library" if a library selects the level
+	Level   string  // "go", "avx2", "avx512", "neon", or "library" if a library selects the level
 	Traffic float64 // bytes read and written for each byte of the vector
 	Run     func()  // once over the vector
 }
@@ -52,7 +52,7 @@ func (m *Memory) Kernels(size int) []Kernel {
 	dst, src := vector[byte](m, 0, size), vector[byte](m, 1, size)
 	add(Copy, "go", 2, func() { copy(dst, src) })
 	for _, s := range simd.Sets() {
-		if s.Level != "go" { // in Go, Stream is just copy
+		if s.Level != "go" && s.Level != "neon" { // their Stream is just copy
 			add("copy past the caches", s.Level, 2, func() { s.Stream(dst, src) })
 		}
 	}

@@ -2,7 +2,9 @@ package blas
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"gonum.org/v1/gonum/blas"
@@ -56,6 +58,57 @@ func BenchmarkSgemm(b *testing.B) {
 				}
 				flops := 2 * float64(s.m) * float64(s.n) * float64(s.k)
 				b.ReportMetric(flops*float64(b.N)/b.Elapsed().Seconds()/1e9, "GFLOP/s")
+			})
+		}
+	}
+}
+
+// BenchmarkKernels times the loops in Go ("generic") and in each assembly that this processor can run.
+func BenchmarkKernels(b *testing.B) {
+	benchmarkKernels[float32](b)
+	benchmarkKernels[float64](b)
+}
+
+func benchmarkKernels[T float](b *testing.B) {
+	r := rand.New(rand.NewPCG(1, 2))
+	name := func(op string, kern *kernel[T]) string {
+		return fmt.Sprintf("op=%s/type=%T/level=%s", op, T(0), kern.name)
+	}
+
+	// The three products of a dense layer.
+	const rows, inputs, outputs = 100, 784, 300
+	x, w, y := fractions[T](r, rows*inputs), fractions[T](r, inputs*outputs), fractions[T](r, rows*outputs)
+	dx, dw, dy := slices.Clone(x), slices.Clone(w), slices.Clone(y)
+	for _, kern := range testedKernels[T]() {
+		b.Run(name("products", kern), func(b *testing.B) {
+			for b.Loop() {
+				kern.gemm(blas.NoTrans, blas.NoTrans, rows, outputs, inputs, 1, x, inputs, w, outputs, 0, y, outputs)
+				kern.gemm(blas.Trans, blas.NoTrans, inputs, outputs, rows, 1, x, inputs, dy, outputs, 0, dw, outputs)
+				kern.gemm(blas.NoTrans, blas.Trans, rows, inputs, outputs, 1, dy, outputs, w, outputs, 0, dx, inputs)
+			}
+			b.ReportMetric(3*2*rows*inputs*outputs*float64(b.N)/b.Elapsed().Seconds()/1e9, "GFLOP/s")
+		})
+	}
+
+	const n = 1000
+	dst, operand := make([]T, n), fractions[T](r, n)
+	for i, v := range operand {
+		operand[i] = max(v, -v) // for roots and logarithms
+	}
+	for _, kern := range testedKernels[T]() {
+		calls := kern.calls(dst, operand, x, w)
+		calls["softmax"] = func() { kern.exp(dst, operand, 1) }
+		for op, f := range kern.functions {
+			calls[op] = func() { f(dst, operand) }
+		}
+
+		for _, op := range slices.Sorted(maps.Keys(calls)) {
+			b.Run(name(op, kern), func(b *testing.B) {
+				b.SetBytes(int64(n * sizeOf[T]()))
+				call := calls[op]
+				for b.Loop() {
+					call()
+				}
 			})
 		}
 	}

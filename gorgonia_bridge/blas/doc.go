@@ -1,4 +1,4 @@
-// Package blas makes Gorgonia's float32 and float64 networks several times as fast on amd64, without cgo.
+// Package blas makes Gorgonia's float32 and float64 networks several times as fast on amd64 and arm64, without cgo.
 //
 // Install [Implementation] first, for matrix products. Then give [Engine] to the tape machine, for
 // transposes, comparisons and sums:
@@ -13,9 +13,9 @@
 // BroadcastAdd followed by Rectify.
 //
 // The matrix product is blocked as in Goto and van de Geijn, "Anatomy of High-Performance Matrix
-// Multiplication" (2008). The kernels for AVX2 and AVX-512 sum in the same order for any number of
-// threads, so their results are bit-identical. On other CPUs, and with the build tag noasm, plain Go is
-// used; without fused multiply-add, the last bits of its results differ.
+// Multiplication" (2008). The kernels for AVX2, AVX-512 and NEON sum in the same order for any number of
+// threads, so their products are bit-identical. On other CPUs, and with the build tag noasm, plain Go is
+// used, and the last bits of its results can differ. The NEON kernels have been tested only under emulation.
 package blas
 
 // The source files:
@@ -23,7 +23,7 @@ package blas
 //	engine.go    Engine, and the permutation of axes
 //	product.go   Sgemm and Dgemm, with pack.go and dots.go
 //	threads.go   the division of products and other loops among threads
-//	kernel.go    the innermost loops, with elements.go, in Go and (kernel_amd64.go) in assembly, which gen writes
+//	kernel.go    the innermost loops, with elements.go, in Go and (assembly.go) in assembly
 //	conv.go      Conv2d; pool.go and rectify.go have the other ops
 //	tape.go      Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
 //	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients,

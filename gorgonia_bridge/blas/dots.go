@@ -2,6 +2,8 @@ package blas
 
 // Products whose rows of A and columns of B are both contiguous, and whose C is so small that transposing an operand for
 // the tiles would take as long as multiplying. The gradient of a first convolution's filters is one.
+//
+// A conversion T(…) keeps the compiler from fusing a product with a sum, which it would do on arm64 but not on amd64.
 
 // computeDots multiplies one row by each column. It repeats the last column to fill a group of four.
 func (p *product[T]) computeDots(w *workspace[T]) {
@@ -21,13 +23,13 @@ func (p *product[T]) computeDots(w *workspace[T]) {
 			p.kern.fourDots(x, p.b.data[l:], four)
 
 			for i, sum := range four.sums[:min(len(four.sums), p.n-j)] {
-				sum *= p.scaleB
+				sum = T(sum * p.scaleB)
 				c := &p.c.data[(j+i)*p.c.col]
 				switch {
 				case l > 0:
 					sum += *c
 				case p.beta != 0:
-					sum += p.beta * *c
+					sum += T(p.beta * *c)
 				}
 				*c = sum
 			}
@@ -88,12 +90,12 @@ func (p *product[T]) computeDotTile(t *dotTile[T], i, j int) {
 		for c := range row {
 			sum := t.sums[c][r]
 			for l := whole; l < p.k; l++ {
-				sum += p.a.data[t.rows[r]+l] * p.b.data[t.cols[c]+l]
+				sum += T(p.a.data[t.rows[r]+l] * p.b.data[t.cols[c]+l])
 			}
 
-			sum *= p.scaleA
+			sum = T(sum * p.scaleA)
 			if p.beta != 0 {
-				sum += p.beta * row[c]
+				sum += T(p.beta * row[c])
 			}
 			row[c] = sum
 		}

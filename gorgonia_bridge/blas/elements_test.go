@@ -46,9 +46,9 @@ func checkClose[T float](t *testing.T, what string, got, want []T, units float64
 
 var specialNumbers = []float64{0, math.Copysign(0, -1), 1, -1, math.NaN(), math.Inf(1), math.Inf(-1)}
 
-// awkward returns numbers of which every third is special.
+// awkward returns numbers of which every third is special. For most n they do not begin at the boundary of a vector.
 func awkward[T float](r *rand.Rand, n int) []T {
-	x := make([]T, n)
+	x := make([]T, n%4+n)[n%4:]
 	for i := range x {
 		x[i] = T(3 * r.NormFloat64())
 		if r.IntN(3) == 0 {
@@ -89,7 +89,12 @@ func testElementLoops[T float](t *testing.T) {
 	r := rand.New(rand.NewPCG(30, 31))
 	for n := 1; n < 140; n++ {
 		x, y, z := awkward[T](r, n), awkward[T](r, n), awkward[T](r, n)
-		got, want := make([]T, n), make([]T, n)
+		_, smallest := precisionOf[T]()
+		for _, operand := range [][]T{x, y, z} {
+			operand[r.IntN(n)] = T(smallest) * T(r.IntN(200)-100)
+		}
+
+		got, want := awkward[T](r, n), make([]T, n)
 		inGo := plainKernel[T]().calls(want, x, y, z)
 
 		for _, kern := range kernels[T]() {

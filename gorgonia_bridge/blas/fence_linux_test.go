@@ -24,7 +24,13 @@ func testGemmStaysInside[T float](t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the fault is in this goroutine
 	a, b, c := ringtest.NewFence(t, 32), ringtest.NewFence(t, 32), ringtest.NewFence(t, 32)
 	r := rand.New(rand.NewPCG(20, 21))
-	for _, s := range shapes(r) {
+	all := shapes(r)
+	for n := 1; n <= 18; n++ { // each tile of NEON and AVX2, with each length of its last vector
+		for m := 1; m <= 6; m++ {
+			all = append(all, [3]int{m, n, 3})
+		}
+	}
+	for _, s := range all {
 		if s[0]*s[1]*s[2] == 0 || s[0]*s[1]*s[2] > 1<<20 {
 			continue
 		}
@@ -55,6 +61,10 @@ func testLoopsStayInside[T float](t *testing.T) {
 			for n := 1; n < 150; n++ {
 				x, y, z := ringtest.Within[T](a, n, last), ringtest.Within[T](b, n, last), ringtest.Within[T](c, n, last)
 				kern.dot(x, y)
+				kern.fourDots(x, y, new(dotRow[T]))
+				if kern.dotTile != nil && n%16 == 0 {
+					kern.dotTile(n, x, y, new(dotTile[T]))
+				}
 				kern.exp(z, x, 1)
 				for _, call := range kern.calls(z, x, y, y) {
 					call()
@@ -63,8 +73,22 @@ func testLoopsStayInside[T float](t *testing.T) {
 					f(z, x)
 				}
 			}
+			if kern.poolBand != nil {
+				width := bandBytes / sizeOf[T]()
+				m := image{h: 6, w: 2 * width, oh: 3, ow: width}
+				x, dx := ringtest.Within[T](a, m.h*m.w, last), ringtest.Within[T](b, m.h*m.w, last)
+				y := ringtest.Within[T](c, m.places(), last)
+				kern.poolBand(y, x, &m)
+				kern.poolBandDiff(dx, x, y, y, &m)
+			}
 			for rows := 1; rows < 30; rows++ {
 				for cols := 1; cols < 30; cols++ {
+					if cols <= leftWidth {
+						kern.copyLeft(rows, cols, fenced[T](b, rows, cols, cols+1, last), cols+1, ringtest.Within[T](a, rows*leftWidth, last), 1)
+					}
+					if wide := kern.maxCols(); cols <= wide {
+						kern.copyRight(rows, cols, fenced[T](b, rows, cols, cols+1, last), cols+1, ringtest.Within[T](a, rows*wide, last), 1)
+					}
 					ld := rows + rows%3
 					kern.interleave(rows, cols, fenced[T](b, cols, rows, ld, last), ld, ringtest.Within[T](a, rows*cols, last), cols, 1)
 				}

@@ -351,6 +351,25 @@ func testNotFinite[T float](t *testing.T) {
 	}
 }
 
+// TestSubnormal checks that no kernel flushes operands or results to zero. All sums are exact.
+func TestSubnormal(t *testing.T) { inBothTypes(t, testSubnormal[float32], testSubnormal[float64]) }
+
+func testSubnormal[T float](t *testing.T) {
+	r := rand.New(rand.NewPCG(24, 25))
+	_, smallest := precisionOf[T]()
+	for range 30 {
+		x := draw[T](r, 1+r.IntN(14), 1+r.IntN(20), 1+r.IntN(9))
+		x.alpha, x.beta = 2, 0
+		for i := range x.a {
+			x.a[i] = T(smallest) * T(r.IntN(20))
+		}
+		for i := range x.b {
+			x.b[i] = T(r.IntN(20))
+		}
+		x.compare(t, nil)
+	}
+}
+
 // TestOverwrite: if beta is 0, a NaN in C does not survive; and if alpha is 0,
 // one in A or B is not seen.
 func TestOverwrite(t *testing.T) {

@@ -4,25 +4,8 @@ package blas
 
 import "golang.org/x/sys/cpu"
 
-//go:generate go run ./gen
-
-// An assembly has the loops that gen writes for one element type. They check no bounds. AVX-512 has only its own
-// tiles, and shares the other loops with AVX2.
-type assembly[T float] struct {
-	elementLoops[T]
-	avx2, avx512, tall512 tiling[T]
-	copyLeft              stripCopier[T]
-
-	// transpose8 and transpose2 are interleavers for 4·n lines of 8 and 2 columns.
-	transpose8, transpose2 func(n int, src []T, ld int, dst []T, step int, scale T)
-	// dotBlocks returns the dot product of n blocks of dotBytes.
-	dotBlocks func(n int, x, y []T) T
-	fourDots  func(x, b []T, four *dotRow[T])
-}
-
-const dotBytes = 128
-
 // kernels returns the sets of inner loops (see kernel.go) that this machine can run, the best one last.
+// AVX-512 has only its own tiles, and shares the other loops with AVX2.
 func kernels[T float]() []*kernel[T] {
 	all := []*kernel[T]{plainKernel[T]()}
 	if !cpu.X86.HasAVX2 || !cpu.X86.HasFMA {
@@ -30,61 +13,11 @@ func kernels[T float]() []*kernel[T] {
 	}
 
 	asm := ofType[*assembly[T]](&assembly32, &assembly64)
-	all = append(all, asm.kernel("avx2", asm.avx2, smallPanel))
+	all = append(all, asm.kernel("avx2", asm.tilings["avx2"], smallPanel))
 	if cpu.X86.HasAVX512F {
-		kern := asm.kernel("avx512", asm.avx512, largePanel)
-		kern.tall = asm.kernel("avx512", asm.tall512, largePanel)
+		kern := asm.kernel("avx512", asm.tilings["avx512"], largePanel)
+		kern.tall = asm.kernel("avx512", asm.tilings["tall512"], largePanel)
 		all = append(all, kern)
 	}
 	return all
-}
-
-func (asm *assembly[T]) kernel(name string, tiles tiling[T], panelBytes int) *kernel[T] {
-	return &kernel[T]{
-		name:         name,
-		elementLoops: asm.elementLoops,
-		tiling:       tiles,
-		copyLeft:     asm.copyLeft,
-		interleave:   asm.interleave,
-		dot:          asm.dot,
-		fourDots:     asm.fourDots,
-		unpacked:     max(32, 4*tiles.lanes),
-		panelBytes:   panelBytes,
-		latency:      4,
-	}
-}
-
-// interleave is an interleaver. Its last blocks overlap the previous ones, which is faster than a loop in Go.
-func (asm *assembly[T]) interleave(k, cols int, src []T, ld int, dst []T, step int, scale T) {
-	if k < 4 || cols < 2 {
-		plainInterleave(k, cols, src, ld, dst, step, scale)
-		return
-	}
-
-	for next := 0; next < cols; {
-		transpose, width := asm.transpose8, 8
-		if cols < 8 || cols-next <= 4 {
-			transpose, width = asm.transpose2, 2
-		}
-		j := min(next, cols-width)
-		next += width
-
-		transpose(k/4, src[j*ld:], ld, dst[j:], step, scale)
-		if k%4 != 0 {
-			transpose(1, src[j*ld+k-4:], ld, dst[(k-4)*step+j:], step, scale)
-		}
-	}
-}
-
-func (asm *assembly[T]) dot(x, y []T) T {
-	var sum T
-	block := dotBytes / sizeOf[T]()
-	whole := len(x) - len(x)%block
-	if whole > 0 {
-		sum = asm.dotBlocks(whole/block, x, y)
-	}
-	for i, v := range x[whole:] {
-		sum += v * y[whole+i]
-	}
-	return sum
 }

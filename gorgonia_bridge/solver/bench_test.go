@@ -1,11 +1,14 @@
 package solver
 
 import (
+	"fmt"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
+	"unsafe"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -88,6 +91,53 @@ func BenchmarkAgainstGorgonia(b *testing.B) {
 			b.ReportMetric(0, "ns/op")
 			checkClose(b, "weights", ours.model.weights(), theirs.model.weights(), 1e-6*math.Sqrt(float64(len(ours.times))))
 			checkClose(b, "weights of the adapter", adapted.model.weights(), theirs.model.weights(), 1e-6)
+		})
+	}
+}
+
+// BenchmarkKernels times the loops in Go and those in use, for one block of a parameter.
+func BenchmarkKernels(b *testing.B) {
+	benchmarkKernels(b, "go", plain[float32](), plainNative[float32]())
+	benchmarkKernels(b, "best", kernels32, native32)
+	benchmarkKernels(b, "go", plain[float64](), plainNative[float64]())
+	benchmarkKernels(b, "best", kernels64, native64)
+}
+
+func benchmarkKernels[T float](b *testing.B, level string, own kernels[T], native nativeKernels[T]) {
+	var w, g, m, v, u [block]T
+	for i := range g {
+		g[i] = T(i%7) - 2.5
+	}
+
+	c := coef[T]{scale: 1, clip: 2, rate: 1e-6, keep: 1, beta1: 0.9, new1: 0.1, beta2: 0.99, new2: 0.01, eps: 1e-8}
+	calls := map[string]func(){
+		"sgd":      func() { own.sgd(w[:], g[:], c) },
+		"momentum": func() { own.momentum(w[:], g[:], m[:], c) },
+		"nesterov": func() { own.nesterov(w[:], g[:], m[:], c) },
+		"rmsprop":  func() { own.rmsprop(w[:], g[:], v[:], c) },
+		"adam":     func() { own.adam(w[:], g[:], m[:], v[:], c) },
+		"lamb":     func() { own.lamb(u[:], w[:], g[:], m[:], v[:], c) },
+		"peak":     func() { own.peak(g[:]) },
+		"squares":  func() { own.squares(g[:]) },
+	}
+	for r, name := range []string{ruleSGD: "sgd", ruleMomentum: "momentum", ruleRMSProp: "rmsprop", ruleAdam: "adam"} {
+		for _, batch := range []float64{1, 100} {
+			c := newNativeCoef[T](&updateRule{
+				rule: rule(r), batch: batch, clip: math.Inf(1), eta: 1e-6, eps: 1e-8, beta1: 0.9, beta2: 0.99, new2: 0.01, bias: [2]float64{1, 1},
+			})
+			calls[fmt.Sprintf("gorgonia-%s-batch%v", name, batch)] = func() { native.apply(rule(r), w[:], g[:], [2][]T{m[:], v[:]}, &c) }
+		}
+	}
+
+	for _, op := range slices.Sorted(maps.Keys(calls)) {
+		b.Run(fmt.Sprintf("op=%s/type=%T/level=%s", op, T(0), level), func(b *testing.B) {
+			clear(m[:])
+			clear(v[:])
+			b.SetBytes(int64(unsafe.Sizeof(g)))
+			call := calls[op]
+			for b.Loop() {
+				call()
+			}
 		})
 	}
 }

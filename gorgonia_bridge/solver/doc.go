@@ -30,7 +30,7 @@ package solver
 // The source files:
 //
 //	solver.go    a Solver and its step; the constructors are in algorithm.go and option.go
-//	kernel.go    the loops, in Go and (kernel_amd64.go) in assembly
+//	kernel.go    the loops, in Go and (assembly.go) in assembly
 //	rows.go      steps on some rows of a parameter
 //	blocks.go    a step that the peers of a host divide
 //	schedule.go  learning rates

@@ -20,7 +20,7 @@ func testKernelsStayInside[T float](t *testing.T, k *kernels[T], nativeInUse *na
 		pages[i] = ringtest.NewFence(t, 1)
 	}
 	c := coef[T]{scale: 1, clip: 1, rate: 0.1, keep: 1, eps: 1}
-	native := nativeCoef[T]{clip: 1, eps: 1, fix2: 1, one: 1, regular: 1}
+	native := nativeCoef[T]{clip: 1, eps: 1, fix2: 1, regular: 1}
 	for n := 1; n < 100; n++ {
 		for _, last := range []bool{false, true} {
 			var x [5][]T

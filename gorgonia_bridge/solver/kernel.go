@@ -11,7 +11,7 @@ type float interface{ float32 | float64 }
 
 // kernels are the inner loops of the optimizers: each is one pass over a parameter's weights w,
 // gradient g and state m, v. This file has them in Go, together with the gradient checks and norms;
-// kernel_amd64.go has AVX2 versions with bit-identical results.
+// assembly.go has versions for AVX2 and NEON, with bit-identical results.
 //
 // Every product is wrapped in a conversion T(…). That forbids the compiler to emit a fused
 // multiply-add (GOAMD64=v3, arm64), with which peers on different processors would drift apart.

@@ -16,7 +16,7 @@ import (
 )
 
 // The kernels that are in use give the bits of the plain ones, at all lengths
-// and offsets, with subnormal numbers and limits that are met exactly.
+// and offsets, with subnormal and infinite numbers, NaN, and limits that are met exactly.
 func TestKernelsAreTwins(t *testing.T) {
 	testKernelsAreTwins(t, &kernels32)
 	testKernelsAreTwins(t, &kernels64)
@@ -84,6 +84,8 @@ func sample[T float](rng *rand.Rand) T {
 		return T(1 - 2*rng.IntN(2))
 	case 3:
 		return T(1e18 * rng.NormFloat64())
+	case 4:
+		return T([]float64{math.NaN(), math.Inf(1), math.Inf(-1), 0x1p-1060, -0x1p-1060}[rng.IntN(5)])
 	}
 	return T(rng.NormFloat64())
 }
@@ -96,7 +98,11 @@ func cloneAll[T float](x [][]T) [][]T {
 	return out
 }
 
+// sameBits lets any NaN stand for any other.
 func sameBits[T float](a, b T) bool {
+	if math.IsNaN(float64(a)) {
+		return math.IsNaN(float64(b))
+	}
 	return magnitude(a) == magnitude(b) && math.Signbit(float64(a)) == math.Signbit(float64(b))
 }
 

@@ -296,14 +296,13 @@ type nativeCoef[T float] struct {
 	beta1, new1         T
 	beta2, new2         T
 	fix1, fix2, eps     T // fix1 and fix2 are the reciprocal bias corrections
-	one                 T
 	least               limits[T]
-	regular             uint32 // 0: l1, l2, share and clip have no effect
+	regular             uint32 // 1, or 0 if l1, l2, share and clip have no effect
 }
 
 func newNativeCoef[T float](r *updateRule) nativeCoef[T] {
 	c := nativeCoef[T]{
-		l1: T(r.l1), l2: T(r.l2), share: 1 / T(r.batch), clip: T(r.clip), rate: -T(r.eta), eps: T(r.eps), one: 1,
+		l1: T(r.l1), l2: T(r.l2), share: 1 / T(r.batch), clip: T(r.clip), rate: -T(r.eta), eps: T(r.eps),
 		beta1: T(r.beta1), new1: 1 - T(r.beta1), beta2: T(r.beta2), new2: 1 - T(r.beta2), fix1: 1 / T(r.bias[0]), fix2: 1 / T(r.bias[1]),
 	}
 	switch r.rule {

@@ -25,6 +25,8 @@ func TestKernelsStayInside(t *testing.T) {
 				arithmeticInside(s.Float64, pages, n, last)
 				arithmeticInside(s.Int32, pages, n, last)
 				arithmeticInside(s.Int64, pages, n, last)
+				s.Squares32(ringtest.Within[float32](pages[0], n, last))
+				s.Squares64(ringtest.Within[float64](pages[0], n, last))
 				formatsInside(s, pages, n, last)
 				packedInside(s, pages, n, last)
 				s.Stream(ringtest.Within[byte](pages[0], n, last), ringtest.Within[byte](pages[1], n, last))

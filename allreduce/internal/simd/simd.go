@@ -1,6 +1,6 @@
 // Package simd holds the inner loops (kernels) of allreduce: reductions, conversions,
-// quantisation, copies and a hash. Each is written in plain Go, and for amd64 also in
-// assembly for AVX2 and AVX-512. The best implementation that the processor supports is
+// quantisation, copies and a hash. Each is written in plain Go and in assembly for AVX2 and
+// AVX-512, and the common ones also for NEON. The best implementation that the processor supports is
 // selected at start-up. The build tag noasm keeps only the Go versions, and
 // GODEBUG=cpu.avx512f=off or cpu.avx2=off disables a level.
 //
@@ -13,7 +13,8 @@
 // quantises, and noasm does not disable it. The hash is that of github.com/zeebo/xxh3,
 // which runs at memory speed.
 //
-// The assembly is generated: see the folder gen, a module of its own.
+// The assembly is generated: that for amd64 by the folder gen, a module of its own, and that for
+// arm64 by cmd/internal/kernelgen.
 package simd
 
 import (
@@ -47,9 +48,9 @@ type Kernels[T Number] struct {
 	SumScale func(dsts, srcs [][]T, by T)
 }
 
-// A Set holds all kernels in one implementation: Go, AVX2 or AVX-512.
+// A Set holds all kernels in one implementation: Go, AVX2, AVX-512 or NEON.
 type Set struct {
-	Level string // "go", "avx2" or "avx512"
+	Level string // "go", "avx2", "avx512" or "neon"
 
 	Float32 Kernels[float32]
 	Float64 Kernels[float64]

@@ -20,8 +20,13 @@ var (
 	tall512 = family{name: "Tall512", reg: "Z", bytes: 64, rows: 10, vectors: 2}
 )
 
+// tilings emits the entries of the field of the same name in package blas.
+func (s x86) tilings() []string {
+	return []string{`"avx2": ` + s.tiling(avx2), `"avx512": ` + s.tiling(avx512), `"tall512": ` + s.tiling(tall512)}
+}
+
 // tiling emits the tiles of a family in all sizes, and returns their table.
-func (s *source) tiling(f family) string {
+func (s x86) tiling(f family) string {
 	var table []string
 	for rows := 1; rows <= f.rows; rows++ {
 		names := ""
@@ -46,7 +51,7 @@ func (s *source) tiling(f family) string {
 	if f != tall512 {
 		fields = append(fields, "dotTile: "+s.dotTile(f))
 	}
-	return s.literal("tiling", fields)
+	return braces(fields)
 }
 
 // A tile emits the function for one size. The first vector registers hold a row of B, the next two the elements of A
@@ -58,7 +63,7 @@ func (s *source) tiling(f family) string {
 //	DX        the tile of C                 R12     a row of C
 //	R14, CX   tiles and terms left          R15     the distance of prefetches, or the address of a mask
 type tile struct {
-	*source
+	x86
 	family        family
 	rows, vectors int
 }
@@ -244,7 +249,7 @@ func (t tile) ifAdding(emit func(sum, inC string, isLast bool)) {
 	t.label("store")
 }
 
-func (s *source) zero(f family, register string) {
+func (s x86) zero(f family, register string) {
 	xor := map[string]string{"Y": "VPXOR", "Z": "VPXORQ"}[f.reg]
 	s.op("%s %s, %[2]s, %[2]s", xor, register)
 }

@@ -2,11 +2,8 @@ package main
 
 import "fmt"
 
-// leftWidth is the constant of the same name in package blas.
-const leftWidth = 8
-
 // copyStrip emits a stripCopier of package blas. The width is a multiple of a Y register.
-func (s *source) copyStrip(suffix string, width int) string {
+func (s x86) copyStrip(suffix string, width int) string {
 	name := s.begin("copy"+suffix, "k int", "cols int", "src []T", "ld int", "dst []T", "scale T")
 	s.load("k", "CX")
 	s.load("src_base", "SI")
@@ -37,9 +34,9 @@ func (s *source) copyStrip(suffix string, width int) string {
 	return name
 }
 
-// transpose emits the scaled transpose of some rows of 4·n elements. The code of block handles 4 elements of each.
-func (s *source) transpose(name string, block func()) string {
-	name = s.begin(name, "n int", "src []T", "ld int", "dst []T", "step int", "scale T")
+// transpose emits the scaled transpose of 2 or 8 rows of 4·n elements. An iteration handles 4 elements of each.
+func (s x86) transpose(rows int) string {
+	name := s.begin(fmt.Sprint("transpose", rows), "n int", "src []T", "ld int", "dst []T", "step int", "scale T")
 	s.load("n", "CX")
 	s.load("src_base", "SI")
 	s.loadBytes(s.arg("ld"), "R8")
@@ -50,7 +47,11 @@ func (s *source) transpose(name string, block func()) string {
 	s.op("LEAQ (R9)(R9*2), R11")
 
 	s.label("loop")
-	block()
+	if rows == 2 {
+		s.twoRows()
+	} else {
+		s.eightRows()
+	}
 	s.op("ADDQ $%d, SI", 4*s.size)
 	s.op("LEAQ (DI)(R9*4), DI")
 	s.repeat("loop", "CX")
@@ -58,7 +59,7 @@ func (s *source) transpose(name string, block func()) string {
 	return name
 }
 
-func (s *source) twoRows() {
+func (s x86) twoRows() {
 	for first := 0; first < 4; first += 16 / s.size {
 		s.op("VMULP? %d(SI), X15, X0", first*s.size)
 		s.op("VMULP? %d(SI)(R8*1), X15, X1", first*s.size)
@@ -74,7 +75,7 @@ func (s *source) twoRows() {
 	}
 }
 
-func (s *source) eightRows() {
+func (s x86) eightRows() {
 	s.op("LEAQ (SI)(R8*4), AX")
 
 	// The next call will read the next 8 rows. Alternate iterations prefetch from each half of them.
@@ -93,7 +94,7 @@ func (s *source) eightRows() {
 	}
 }
 
-func (s *source) transposeSingles() {
+func (s x86) transposeSingles() {
 	for i := range 4 {
 		s.loadHalves(i, 0, i, i+4)
 	}
@@ -104,7 +105,7 @@ func (s *source) transposeSingles() {
 	}
 }
 
-func (s *source) transposeDoubles() {
+func (s x86) transposeDoubles() {
 	for pair := range 2 {
 		for first := 0; first < 8; first += 4 {
 			s.loadHalves(4, 16*pair, first, first+2)
@@ -116,14 +117,14 @@ func (s *source) transposeDoubles() {
 
 // loadHalves fills the halves of a register from two rows of the source, and scales it. Loading them
 // separately saves the shuffles between halves.
-func (s *source) loadHalves(register, offset, lower, upper int) {
+func (s x86) loadHalves(register, offset, lower, upper int) {
 	s.op("VMOVUPS %d%s, X%d", offset, row("SI", "AX", "R8", "R10", lower), register)
 	s.op("VINSERTF128 $1, %d%s, Y%d, Y%[3]d", offset, row("SI", "AX", "R8", "R10", upper), register)
 	s.op("VMULP? Y15, Y%d, Y%[1]d", register)
 }
 
 // storeUnpacked interleaves Y4 and Y5 in units of 8 bytes, into two rows of the destination.
-func (s *source) storeUnpacked(offset, first int) {
+func (s x86) storeUnpacked(offset, first int) {
 	for i, unpack := range []string{"VUNPCKLPD", "VUNPCKHPD"} {
 		s.op("%s Y5, Y4, Y6", unpack)
 		s.op("VMOVUPS Y6, %d%s", offset, row("DI", "", "R9", "R11", first+i))

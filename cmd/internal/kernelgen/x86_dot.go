@@ -3,7 +3,7 @@ package main
 import "fmt"
 
 // dot emits the dot product of n blocks of four vectors, with a partial sum for each element of a block.
-func (s *source) dot() string {
+func (s x86) dot() string {
 	name := s.begin("dot", "n int", "x []T", "y []T", "ret T")
 	s.load("n", "CX")
 	s.load("x_base", "SI")
@@ -30,7 +30,7 @@ func (s *source) dot() string {
 }
 
 // fourDots emits the field of the same name in package blas. Column i has two vectors of partial sums, Y(i) and Y(4+i).
-func (s *source) fourDots() string {
+func (s x86) fourDots() string {
 	name := s.begin("fourDots", "x []T", "b []T", "four *dotRow[T]")
 	columns := dotLines[:4]
 	s.load("four", "DI")
@@ -101,7 +101,7 @@ const dotRows, dotCols = 8, 3
 var dotLines = [dotRows + dotCols]string{"R8", "R9", "R10", "R11", "R12", "R13", "R14", "R15", "AX", "BX", "SI"}
 
 // dotTile emits the field of the same name in package blas.
-func (s *source) dotTile(f family) string {
+func (s x86) dotTile(f family) string {
 	name := s.begin("dotTile"+f.name, "k int", "a []T", "b []T", "t *dotTile[T]")
 	s.load("t", "DI")
 	for line, pointer := range dotLines {
@@ -127,7 +127,7 @@ func (s *source) dotTile(f family) string {
 }
 
 // dotPass emits the products of some rows with all columns. The sums are in the registers from 4 on.
-func (s *source) dotPass(f family, first, rows int) {
+func (s x86) dotPass(f family, first, rows int) {
 	parts := 64 / f.bytes
 	sum := func(i, j int) int { return 4 + (i*dotCols+j)*parts }
 	for register := 4; register < sum(rows, 0); register++ {
@@ -167,7 +167,7 @@ func (s *source) dotPass(f family, first, rows int) {
 }
 
 // storeTotal stores the sum of the lanes of Y0. It overwrites Y1.
-func (s *source) storeTotal(to string) {
+func (s x86) storeTotal(to string) {
 	s.op("VEXTRACTF128 $1, Y0, X1")
 	s.op("VADDP? X1, X0, X1")
 	for sums := s.lanes() / 2; sums > 1; sums /= 2 {

@@ -3,11 +3,17 @@ package main
 // Max pooling with a window of 2×2. A function goes down a band of the image that is one vector wide, so each pair
 // of neighbouring lanes belongs to one window.
 
+// Predicates of VCMPPS and VCMPPD.
+const (
+	isEqual     = 0x00
+	isUnordered = 0x03 // one operand is NaN
+)
+
 // poolBand emits the maxima. A window with a NaN yields NaN.
-func (s *source) poolBand() string {
+func (s x86) poolBand() string {
 	name := s.begin("poolBand", "y []T", "x []T", "m *image")
 	s.eachPooledRow(func() {
-		s.op("VCMPP? $%d, Y1, Y0, Y2", unordered)
+		s.op("VCMPP? $%d, Y1, Y0, Y2", isUnordered)
 		s.op("VMAXP? Y1, Y0, Y0")
 		s.swapPairs("Y0", "Y1")
 		s.op("VMAXP? Y1, Y0, Y0")
@@ -28,7 +34,7 @@ func (s *source) poolBand() string {
 }
 
 // poolBandDiff emits the gradient: dy for the first pixel of a window that equals y, and 0 for the others.
-func (s *source) poolBandDiff() string {
+func (s x86) poolBandDiff() string {
 	name := s.begin("poolBandDiff", "dx []T", "x []T", "y []T", "dy []T", "m *image")
 	s.load("dx_base", "DX")
 	s.load("dy_base", "BX")
@@ -37,7 +43,7 @@ func (s *source) poolBandDiff() string {
 		s.loadTwice("(BX)", "Y3")
 
 		for _, r := range []struct{ pixels, to string }{{"Y0", "(DX)"}, {"Y1", "(DX)(R8*1)"}} {
-			s.op("VCMPP? $%d, Y2, %s, Y4", equal, r.pixels)
+			s.op("VCMPP? $%d, Y2, %s, Y4", isEqual, r.pixels)
 
 			// A match in the left lane of a pair cancels one in the right lane.
 			if s.precision == single {
@@ -64,7 +70,7 @@ func (s *source) poolBandDiff() string {
 
 // eachPooledRow emits the rest of a function. The code of body finds two rows of x in Y0 and Y1, and the row of y
 // at DI. R8 and R9 are the lengths of the rows of x and y.
-func (s *source) eachPooledRow(body func()) {
+func (s x86) eachPooledRow(body func()) {
 	s.load("x_base", "SI")
 	s.load("y_base", "DI")
 	s.load("m", "AX")
@@ -82,12 +88,12 @@ func (s *source) eachPooledRow(body func()) {
 	s.end()
 }
 
-func (s *source) swapPairs(from, to string) {
+func (s x86) swapPairs(from, to string) {
 	s.op("VPERMILPS $%#x, %s, %s", int(s.pick(0xb1, 0x4e)), from, to)
 }
 
 // loadTwice loads half a vector, and gives each element two neighbouring lanes.
-func (s *source) loadTwice(from, to string) {
+func (s x86) loadTwice(from, to string) {
 	s.op("VBROADCASTF128 %s, %s", from, to)
 	s.op("VPERMILPD $0x0c, %s, %[1]s", to)
 	if s.precision == single {

@@ -1,0 +1,58 @@
+package main
+
+import (
+	"math"
+	"strings"
+)
+
+// elementLoops emits the fields of the type of the same name in package blas, and returns its value.
+func elementLoops(t target) string {
+	s := t.file()
+	var fields []string
+	field := func(name, operands string, result *value) {
+		fields = append(fields, name+": "+elementwise(t, name, operands, result))
+	}
+
+	x, y, z := element("x"), element("y"), element("z")
+	zero, one := s.number(0), s.number(1)
+	field("add", "x []T, y []T", add(x, y))
+	field("sub", "x []T, y []T", sub(x, y))
+	field("mul", "x []T, y []T", mul(x, y))
+	field("div", "x []T, y []T", div(x, y))
+	field("mulAdd", "x []T, y []T, z []T", add(mul(x, y), z))
+	field("divOrInf", "x []T, y []T", choose(equal(y, zero), s.number(math.Inf(1)), div(x, y)))
+
+	by := scalar(0)
+	field("scale", "x []T, by T", mul(x, by))
+	field("divideWhere", "x []T, gate []T, by T", zeroWhere(equal(element("gate"), zero), div(x, by)))
+
+	bound := scalar(0)
+	field("below", "x []T, bound T", onlyWhere(less(x, bound), one))
+	field("above", "x []T, bound T", onlyWhere(greater(x, bound), one))
+	field("atMost", "x []T, bound T", onlyWhere(atMost(x, bound), one))
+	field("atLeast", "x []T, bound T", onlyWhere(atLeast(x, bound), one))
+
+	rectify := func(bias *value) *value { return limitBelow(add(x, bias), zero) }
+	rectifyDiff := func(bias *value) *value { return onlyWhere(atLeast(add(x, bias), zero), element("dy")) }
+	field("rectifyEach", "x []T, bias []T", rectify(element("bias")))
+	field("rectifyOne", "x []T, bias T", rectify(scalar(0)))
+	field("rectifyDiffEach", "x []T, dy []T, bias []T", rectifyDiff(element("bias")))
+	field("rectifyDiffOne", "x []T, dy []T, bias T", rectifyDiff(scalar(0)))
+	field("exp", "x []T, less T", s.softMaxExp(sub(x, scalar(0))))
+
+	fields = append(fields, "functions: "+functions(t), "poolBand: "+t.poolBand(), "poolBandDiff: "+t.poolBandDiff())
+	return s.literal("elementLoops", fields)
+}
+
+// elementwise emits a function that sets as many elements of dst as its operand x has. The last operand may be a scalar.
+func elementwise(t target, name, operands string, result *value) string {
+	parameters := strings.Split("dst []T, "+operands, ", ")
+	l := loop{stores: []*value{store("dst", result)}, length: "x_len", hasTail: true}
+	if last, isScalar := strings.CutSuffix(parameters[len(parameters)-1], " T"); isScalar {
+		l.scalars = last
+	}
+
+	name = t.file().begin(name, parameters...)
+	t.loop(l)
+	return name
+}
