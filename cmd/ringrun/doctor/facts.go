@@ -282,11 +282,10 @@ func processor() (has, lacks []string) {
 		note("F16C", cpu.X86.HasF16C, true)
 		note("AVX-512", cpu.X86.HasAVX512F && cpu.X86.HasAVX512BW && cpu.X86.HasAVX512VL, false)
 	case "arm64":
-		note("NEON", cpu.ARM64.HasASIMD || runtime.GOOS == "darwin", true)
+		note("NEON", true, true) // every arm64 processor has it
 		note("FP16", cpu.ARM64.HasFPHP && cpu.ARM64.HasASIMDHP, false)
-	}
-	if runtime.GOARCH != "amd64" {
-		lacks = append(lacks, "the amd64 instructions that ringrun's assembly kernels need")
+	default:
+		lacks = append(lacks, "the amd64 or arm64 instructions that ringrun's assembly kernels need")
 	}
 	return has, lacks
 }

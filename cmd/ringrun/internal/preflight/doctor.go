@@ -41,7 +41,7 @@ would not work. It examines:
   model        with -params and -compute: a step over the slowest pair, and
                how much -codec and -local would help
   clocks       the offset from this host's; tickets depend on both sides' clocks
-  host         shared memory, cores and quota, load, AVX2, FMA, AVX-512, memory,
+  host         shared memory, cores and quota, load, AVX2 or NEON, memory,
                open files, disk, noexec, the versions of kernel and Go
   devices      with -devices: the copy rates of this host's GPUs, and whether a
                run on them that loses a worker learns what one process does
