@@ -15,12 +15,14 @@ merge_packages=(
 	iproute2 nftables openssh-server procps
 	python3-torch libopenblas0-pthread python3-venv
 	coturn openmpi-bin
+	qemu-user # the kernels for ARM
 )
 full_packages=(
 	munge slurmctld slurmd slurm-client openssl curl
 	libgloo-dev # a rival in the benchmarks
 	bindfs      # a folder that hangs
-	qemu-user man-db zsh fish
+	llvm-19     # estimates the speed of the kernels for ARM
+	man-db zsh fish
 )
 
 fail() {

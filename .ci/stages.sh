@@ -1,7 +1,7 @@
 # The stages of .ci/run. Each runs in a shell of its own, and ends at its first failing command.
 # Within a stage, TEST_TIER selects the tests. All work is done in jobs; see jobs.sh.
 
-merge_stages=(lint go python oldest_torch distribution race readme)
+merge_stages=(lint arm64 go python oldest_torch distribution race readme)
 full_stages=("${merge_stages[@]}" newer_pythons services platforms)
 soak_stages=(timed race seeds strikes replacements cold_python generated_scripts kills benchmarks)
 
@@ -107,12 +107,41 @@ run_linters() {
 
 	staticcheck_module . ":!$generator" ':!docs/examples'
 	staticcheck_module $generator
+	check_generated_kernels
 
 	files=$(added_since 01b817e '*.py')
 	ruff check --no-cache $files
 	ruff format --no-cache --check $package .ci cmd/ringbench
 	cd $package
 	mypy --no-site-packages --cache-dir "$tools/mypy-cache"
+}
+
+# The other generated kernels have a test in cmd/internal/kernelgen. These come from a module that go test does not enter.
+check_generated_kernels() {
+	local simd=${generator%/*} file
+	go -C $generator run . -out "$job_folder/kernels_amd64.s" -stubs "$job_folder/kernels_amd64.go" -pkg simd
+
+	# The first line repeats the command, with its paths.
+	for file in kernels_amd64.{s,go}; do
+		cmp <(tail -n +2 "$simd/$file") <(tail -n +2 "$job_folder/$file") || fail "$simd/$file is out of date: run go generate ./$simd"
+	done
+}
+
+# arm_test is go_test under qemu, on a processor that has only what every arm64 processor has.
+arm_test() {
+	GOARCH=arm64 go_test -short -exec 'qemu-aarch64 -cpu cortex-a53' "$@"
+}
+
+# This stage comes before the stage go, some of whose tests then find the packages compiled for arm64.
+stage_arm64() {
+	export GOGC=400
+	kernels="./allreduce/internal/simd ./gorgonia_bridge/blas ./gorgonia_bridge/solver"
+	job vet env GOARCH=arm64 go vet $kernels
+
+	leave_out "what -short skips; in blas and solver, the tests of all but the kernels, which the stage platforms runs"
+	job "sums and codecs" arm_test ./allreduce/{codec,internal/simd}
+	job "products and solvers" arm_test ./gorgonia_bridge/{blas,solver} \
+		-run 'Golden|Kernels|Inside|ElementLoops|Functions|NotFinite|Subnormal|DotTiles|Transpose|Pool|Largest|Squares|Tiny'
 }
 
 # This is the README's test command.
@@ -223,7 +252,8 @@ stage_platforms() {
 	TEST_TIER=merge
 	job "kernels without assembly" go_test -short -tags noasm ./allreduce/{codec,kernels,internal/simd,sparse/rowset} ./gorgonia_bridge/{blas,solver}
 	job "collectives without assembly" go_test -tags noasm -run 'TypesAndOps|Collectives' ./allreduce
-	GOARCH=arm64 job arm64 go_test -short -exec qemu-aarch64 ./allreduce/{codec,kernels,internal/simd} ./ring
+	job arm64 arm_test ./allreduce/kernels ./ring ./gorgonia_bridge/{blas,solver}
+	job macOS env GOOS=darwin GOARCH=arm64 GOGC=400 go vet ./...
 }
 
 # The soak tier

@@ -13,15 +13,14 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
-// TestPlatforms checks that the code is well typed on the systems that the README names and no test runs on. That takes a
-// tenth of the time of compiling it for them.
+// TestPlatforms checks that the code is well typed on systems that no test runs on. That takes a tenth of the time of
+// compiling it for them. For macOS, .ci/run does compile and vet it.
 func TestPlatforms(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 	for _, tt := range []struct {
 		os, arch string
 		args     []string
 	}{
-		{"darwin", "arm64", []string{"-test", "./..."}},
 		{"linux", "386", []string{"./..."}},
 		{"windows", "amd64", []string{"./elastic/loop", "./elastic/data", "./gorgonia_bridge"}},
 	} {
