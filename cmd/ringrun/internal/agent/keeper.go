@@ -137,6 +137,13 @@ func (k *keeper) observeReport(s *slot, report event.Event, now time.Time) {
 		return
 	}
 
+	// A worker may die before it reports the view itself.
+	for _, other := range k.running() {
+		if slices.Contains(report.Peers, other.start.id()) {
+			other.SeenIn(report.Epoch)
+		}
+	}
+
 	k.compareView(report.Epoch, report.Addrs, now)
 	if report.Epoch >= k.view {
 		k.addrs, k.view = report.Addrs, report.Epoch

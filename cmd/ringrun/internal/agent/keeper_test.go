@@ -248,3 +248,23 @@ func FuzzMessages(f *testing.F) {
 		}
 	})
 }
+
+// A launcher detaches as soon as one worker reports a view of all, so another can die before its own report.
+func TestWorkerThatOnlyOthersHaveSeenIsReplaced(t *testing.T) {
+	now := time.Unix(1, 0)
+	k := newKeeper(testRules, rand.Float64)
+	ids := []string{"p0", "p1", "p2"}
+	for i, id := range ids {
+		k.admit(Start{Worker: i, Place: i, Env: []string{"RINGRUN_ID=" + id}}, now)
+	}
+
+	k.observe(Event{Kind: EvReport, Worker: 0}, event.Event{Kind: event.View, Epoch: 2, Peers: ids[:2]}, now)
+	for _, worker := range []int{1, 2} {
+		k.observe(Event{Kind: EvExited, Worker: worker, Signal: syscall.SIGKILL}, event.Event{}, now)
+	}
+
+	dead := k.searched(search{addrs: []string{"a:1"}}, now.Add(time.Minute))
+	if len(dead) != 1 || dead[0].start.Worker != 1 {
+		t.Errorf("want a replacement for worker 1 alone, got one for %+v", dead)
+	}
+}
