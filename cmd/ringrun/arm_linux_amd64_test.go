@@ -52,7 +52,7 @@ func TestARMAndX86(t *testing.T) {
 			parallel(t)
 			want := weights.FindString(train(newStage(t), tt.codec, "none").ends(0, "result: "))
 
-			s := newStage(t)
+			s := newStage(t).isolated() // so that the replacement finds its port free
 			var options []string
 			lines := []string{`\] on ARM$`}
 			if tt.kills {

@@ -226,7 +226,7 @@ func newStage(t testing.TB) *stage {
 	return s
 }
 
-// isolated gives the stage a network of its own, for commands that listen beyond loopback.
+// isolated gives the stage a network of its own, for commands that listen beyond loopback, or whose ports must stay free.
 func (s *stage) isolated() *stage {
 	s.t.Helper()
 	if s.network == nil {

@@ -12,7 +12,9 @@ import (
 // Whoever fails each time, as soon as it is in the group, is not started for ever.
 func TestRestartEnds(t *testing.T) {
 	parallel(t)
-	l := newStage(t).ringrun("-n", "2", "-restart", "1", workerProg(t), "-stay", "p0", "-exit", "3", "-why", "cannot count")
+
+	// The one replacement binds the port of its predecessor, which another test could take after the agent's check.
+	l := newStage(t).isolated().ringrun("-n", "2", "-restart", "1", workerProg(t), "-stay", "p0", "-exit", "3", "-why", "cannot count")
 	l.until(1, `^ringrun: worker 1 \(with status 3\): starts again in .* as worker 2, restart 1 of 1$`)
 	l.until(1, `^ringrun: worker 2 \(with status 3\): its slot on host localhost has lost 2 workers within \d+(\.\d)?s, `+
 		`and stays empty for 20m0s \(-restart 1\)$`)
