@@ -1,4 +1,7 @@
-"""The GradScaler among the declared objects, if there is one."""
+"""The GradScaler among the declared objects, if there is one.
+
+It is part of the state, for repeated steps, newcomers and checkpoints. Gradients travel without its scale.
+"""
 
 from __future__ import annotations
 

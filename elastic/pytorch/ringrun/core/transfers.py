@@ -12,6 +12,23 @@ The order rests on these rules of torch; see its notes "CUDA semantics", and Ten
   queued, but a bucket must outlive its copy on another stream.
 - Freed pinned memory is not reused before its copies have ended. So each bucket takes new pinned memory from torch's
   cache, and nothing waits for a copy to a device.
+
+What is copied, always in buckets:
+
+- Gradients go to pinned memory beside the backward pass, which waits only if MOST_BYTES_UNDER_WAY are being copied. The
+  micro-batches of a step add up on the device, and are copied once. Their means return without a wait.
+- Running statistics are copied in every step.
+- The weights and the optimizer's state are copied for comparisons, newcomers, checkpoints and overflows.
+- The copies from which ringrun.join repeats a step stay in main memory. A loop with several updates in a step, such as a
+  GAN, makes them in every step.
+
+Weights and gradients of 16 bits go through a float32 buffer in main memory. A restored tensor returns to the kind of device
+that it was on. Without pinned memory, and on Apple's GPUs, each bucket blocks. On a device without float64, ringrun computes
+on the CPU where it needs that type.
+
+To count the waits, the copies and the device's memory for ResNet-18, run this in elastic/pytorch:
+
+    python3 -m pytest --long -s tests/test_devices.py -k resnet
 """
 
 from __future__ import annotations

@@ -41,4 +41,34 @@ What a script sees in a spare:
 - The handlers that the script has given to os.register_at_fork have not run.
 
 A spare has another process ID, and its pages are not locked by mlock.
+
+A rank forks its next spare at the first collective or batch after a limit of pacing. It also forks when the script creates,
+overwrites, renames or removes a file, writes to a file that it has read back, or handles a signal. So a partly written file
+is written again, and a finished one is not touched. Each fork costs a copy of all that a step changes, which is fast from
+Linux 6.1 on, with transparent huge pages.
+
+The spare cannot take over, and all ranks restart, in these cases:
+
+- The host is lost, or the rank's whole Unix process group is killed.
+- The script exits with an error, or dies 4 times at the same point.
+- The spare passes other values to a collective than the dead process did. A sum of at most 32 bytes of floats, such as a
+  measured time, may differ: the spare gets the original result, with a note.
+- The rank uses a GPU, or autograd has started a thread for one. The remedy for an unused device is to hide it from torch.
+- The rank has other threads, child processes or writable shared memory than those above. Files can be mapped read-only.
+- The rank or one of its workers reads from the pipe of a running command.
+- Since its last fork, the rank has run an external command, modified a file in place, appended through a new io.FileIO, or
+  read a stream from a socket.
+- A signal handler has caused the last fork while the rank was copying the data of a collective. A handler should only set a
+  flag, and leave the saving to the loop.
+- Another process has taken a file lock that the rank held at its last fork.
+
+These are not restored, and get a note, but do not prevent a recovery:
+
+- Sleeping daemon threads, native threads outside of a pool, threads of _thread, and a threading.Timer whose function runs
+  for more than a second.
+- Timers from timer_create, the signals of file leases, memory with MADV_DONTFORK, and processes that native code starts
+  during training.
+- Open sockets, pipes and devices. The spare repeats what was written to them. It does not take over if it can tell that it
+  has missed input.
+- Files that a DataLoader worker appends to or updates. The worker's spare repeats these writes.
 """
