@@ -5,6 +5,26 @@ faster, and works with every version and device. From torch 2.16 on it has a Bac
 torch.ops.c10d, and the calls that a hook, the profiler or a dispatch mode is to see.
 
 tests/test_gloo.py compares all of this with gloo.
+
+docs/pytorch/torchrun.md lists the differences from gloo that most scripts meet. These are the others:
+
+- new_group refuses use_local_synchronization, unless the group has all ranks.
+- reconfigure and merge_remote_group are refused, since the ranks are fixed.
+- split_group, a group's hooks and the profiler's c10d:: events need torch 2.16.
+- A sum of sparse tensors is never asynchronous. get_future waits for the collective inside DDP or a backward pass, and with
+  -recover. Before torch 2.16, a method of the group that the script calls with an options object also waits.
+- For a C++ extension, a future holds a Python object, not a list of tensors. Before torch 2.16, C++ can call only the
+  collectives that torch passes on to a group in Python.
+- Except with -recover, the error of a timeout names the ranks that are late.
+- A group's connections stay open until the script ends. Once a script has created a group or called send, a relayed
+  connection is not upgraded to a direct one.
+
+send, recv, all_to_all, gather and scatter use a direct link between the two ranks, which is authenticated and encrypted
+like every link. It opens in the background with their first exchange. Until then, and where the network allows no link,
+the data travels round the ring, which multiplies the traffic by half the number of ranks on average. reduce_scatter sends
+half the bytes of an all-reduce if its parts have equal sizes.
+
+ringrun status counts one step for each optimizer update that follows a collective.
 """
 
 from __future__ import annotations

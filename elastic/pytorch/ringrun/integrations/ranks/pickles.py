@@ -2,6 +2,8 @@
 
 A pickle can call any function that it names, and set the attributes of any object. Here it can name only the functions
 that rebuild plain data. Those of torch and numpy trust their arguments, so they are replaced by ones that do not.
+
+Plain data is tensors, numpy arrays, numbers, strings, paths, dates, namespaces, and containers of these.
 """
 
 from __future__ import annotations

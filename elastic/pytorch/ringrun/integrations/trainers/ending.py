@@ -4,6 +4,9 @@ Of the workers that share a folder, one runs it. The others wait for a lock that
 over if it is killed. That needs no ring, which the other hosts may have left by then.
 
 Finally clauses and exit handlers belong to the rest, and often save. So the other workers end without an exception.
+
+A worker that has missed the end of the run ends in that way too. One that is stopped or fails during training does run its
+finally clauses and exit handlers. A worker that is suspended in the rest keeps the lock, so no other takes over.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""A framework's files, in folders that only some of the peers share."""
+"""A framework's files, in folders that only some of the peers share.
+
+A host that joins gets the best checkpoint from the others, and under Lightning also the last, while training waits. A
+resumed run with another folder copies these from the earlier folder on the same host. All hosts use Lightning's version_N
+of the first host, but a validation before fit may leave a further one for each worker.
+
+If code that only the reporting peer runs saves or evaluates, each peer does the saves and evaluations of that moment itself.
+"""
 
 from __future__ import annotations
 

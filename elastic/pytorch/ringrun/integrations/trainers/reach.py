@@ -1,4 +1,9 @@
-"""Watches all objects that a step can reach, whoever has written their classes, except those of the listed kinds."""
+"""Watches all objects that a step can reach, whoever has written their classes, except those of the listed kinds.
+
+The search begins at the module, the Trainer and the callbacks. It follows attributes, slots, containers and closures, and
+the class and global variables that their functions name. A step that changes in place a tensor of the script or of a meter
+with more than attributes.MOST_ELEMENTS elements is refused.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 A record has the step's result, its calls of some methods such as log, what it has appended to lists, and the statistics
 of batch norm. A step that does anything else gets no record, and each peer runs its forward pass when the framework does.
+
+For example, a step gets no record if it changes another attribute or buffer, an object of a library, or a metric of
+torchmetrics that is not a submodule. Neither does one that asks the framework to stop, returns more than MOST_BYTES or
+writes to a SummaryWriter, or, under Lightning, uses is_global_zero, logger.experiment or save_checkpoint.
 """
 
 from __future__ import annotations
