@@ -8,6 +8,10 @@
 // finishes the update in private pages, without waiting for anyone, and the next step forms a team with a new file. So a
 // peer that was only stopped can write only to memory that nobody uses any more.
 //
+// The peers share no model without /proc/self/pagemap, which shows the program's writes, or if the solver needs whole
+// tensors, such as LARS and LAMB. In a Go program, each peer updates its own copy of tensors of up to BlockBytes, and of
+// tensors that are part of a larger slice.
+//
 //	host.go     a Peer: when it is in a team, and when it gives up
 //	meeting.go  how teams are formed
 //	team.go     the file, the barrier, and the sum

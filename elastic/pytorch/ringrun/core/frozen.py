@@ -3,6 +3,10 @@
 They are in a sealed memory file, which nobody can change, and which each script maps privately. A script finds the file
 among those that the user's other processes have open, and uses it if it has the bytes of its own parameters. So no ring is
 needed, and the file lasts as long as any of these scripts.
+
+A script may still modify or unfreeze such a parameter, and then gets a private copy. In a script for DDP or Horovod, a
+parameter is not shared if another tensor or a numpy array refers to its memory. A newcomer does not download frozen weights
+that it has loaded itself.
 """
 
 from __future__ import annotations

@@ -2,6 +2,25 @@
 
 The peers form the teams; see Go's package host. hosted.py puts a model into the file of store.py, blocks.py cuts an update,
 and team.py divides it. loans.py hands the file to a newcomer.
+
+Torch's own code still computes each block, so fused=True still makes Adam and AdamW faster. With Replica the model stays
+shared through accumulation, step(max_grad_norm=) and 16-bit weights. With ringrun.join it stays shared through
+clip_grad_norm_, given torch 2.6 and weights of at least 32 bits.
+
+docs/reference/memory.md lists the usual causes for a model of its own. These are the others:
+
+- The script calls clip_grad_value_, or clip_grad_norm_ with Replica. Or it passes max_grad_norm=, and the optimizer is a
+  subclass, or has a hook or a wrapper on its step.
+- Trainer's optimizer has further parameters than its model, such as a classifier in the loss.
+- The script has a view of the optimizer's state.
+- The system has no /proc/self/pagemap, as in some sandboxes, or limits the address space.
+
+A trainable parameter that has a view when the script joins also takes its memory twice. Later views of weights cost nothing,
+except in a model with 16-bit trainable weights, where they can end the sharing.
+
+After p.data = other, the earlier tensor and its views keep their values. A numpy array of the earlier tensor is refused if
+it still exists when ringrun next reads the weights. A weight that stays replaced takes its memory twice and ends the
+sharing, so p.copy_(other) is better.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ models, it would take a third table for the sum of both gradients. So the node o
 go directly to their place. They have the bits that autograd gives them.
 
 The saved values of a node have private names. A torch without them, such as 1.13, computes whole tables. Tried with 2.16.
+
+A lookup that is compiled, checkpointed or hooked also gets a whole table, and so does one that is not on the CPU.
 """
 
 from __future__ import annotations
