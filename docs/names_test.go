@@ -47,10 +47,20 @@ func TestGoNames(t *testing.T) {
 	})
 }
 
-// TestOptionNames checks that the options, commands and variables in the manual are in the reference, which is
-// generated from the programs.
+// TestOptionNames checks that the programs have the options and commands that the manual names, and that the reference
+// lists the variables.
 func TestOptionNames(t *testing.T) {
-	reference := readPage(t, "reference/commands.md")
+	known := map[string]bool{"-h": true}
+	for name := range programNames(t) {
+		if _, option, isOption := strings.Cut(name, " -"); isOption {
+			name = "-" + option
+		}
+		known[name] = true
+	}
+	for _, m := range regexp.MustCompile("`(RINGRUN_[A-Z_]+)`").FindAllStringSubmatch(readPage(t, "reference/commands.md"), -1) {
+		known[m[1]] = true
+	}
+
 	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH) |^--`) // another program's options
 	name := regexp.MustCompile(`(?:^| )(-[a-zA-Z][a-z-]*)|(RINGRUN_[A-Z_]+)|^(ring(?:run|bench) [a-z][a-z-]*)(?: |$)`)
 	eachCode(t, func(page, text string) {
@@ -59,14 +69,25 @@ func TestOptionNames(t *testing.T) {
 		}
 		text = strings.TrimPrefix(text, "srun --no-kill -K0 -W0 ")
 		for _, m := range name.FindAllStringSubmatch(text, -1) {
-			word := m[1] + m[2] + m[3]
-			_, command, _ := strings.Cut(m[3], " ")
-			known := regexp.MustCompile("`(" + word + "|" + command + "\\b)[ `]")
-			if word != "-h" && !known.MatchString(reference) {
-				t.Errorf("%s: reference/commands.md does not have %s", page, word)
+			if word := m[1] + m[2] + m[3]; !known[word] {
+				t.Errorf("%s: %s is neither in testdata/names nor a variable in reference/commands.md", page, word)
 			}
 		}
 	})
+}
+
+// programNames maps the programs' variables, commands and options, such as "ringrun stop -grace", to their defaults.
+// TestReference of each program holds its list in testdata/names to the code.
+func programNames(t *testing.T) map[string]string {
+	t.Helper()
+	names := map[string]string{}
+	for _, file := range filesUnder(t, "testdata/names", ".txt") {
+		for line := range strings.Lines(readPage(t, file)) {
+			name, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
+			names[name] = value
+		}
+	}
+	return names
 }
 
 // TestSourceNames checks that the tests and metrics that the manual names stand in the source, a test in the package

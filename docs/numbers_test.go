@@ -59,7 +59,7 @@ func checkNumber(t *testing.T, code *loadedModule, page, line string) error {
 	}
 	var want float64
 	if strings.HasPrefix(source, "-") {
-		want, err = defaultOf(readPage(t, "reference/commands.md"), source)
+		want, err = defaultOf(t, source)
 	} else {
 		want, err = evaluate(code.source(t, source), expression)
 	}
@@ -88,15 +88,13 @@ func quantity(text string) (float64, error) {
 	return float64(n), err
 }
 
-// defaultOf returns the default of an option, from its first row in the reference. TestReference of each
-// program holds that row to the code.
-func defaultOf(reference, option string) (float64, error) {
-	row := regexp.MustCompile("(?m)^\\| `" + regexp.QuoteMeta(option) + "[ `].*").FindString(reference)
-	m := regexp.MustCompile("default:? `([^`]+)`").FindStringSubmatch(row)
-	if m == nil {
-		return 0, fmt.Errorf("reference/commands.md has no default of %s", option)
+// defaultOf returns the default of an option of ringrun.
+func defaultOf(t *testing.T, option string) (float64, error) {
+	value := programNames(t)["ringrun "+option]
+	if value == "" {
+		return 0, fmt.Errorf("ringrun has no default of %s", option)
 	}
-	return quantity(m[1])
+	return quantity(value)
 }
 
 func evaluate(pkg *types.Package, expression string) (float64, error) {

@@ -78,7 +78,7 @@ type Config struct {
 	Rings bool
 
 	// Limit is the maximum number of peers in the group; the founder's value applies. 0: no limit.
-	// Newcomers beyond it wait, until JoinTimeout, for one of the others to leave.
+	// Newcomers beyond it wait, until JoinTimeout, for one of the others to leave. Flag: -max-n.
 	Limit int
 
 	// Meta is what the others need to open links to this peer, at most 1 KiB.
@@ -99,6 +99,7 @@ type Config struct {
 	// the others have no quorum: "pause" (default: they wait), "stop" (they fail with
 	// ErrPartitioned) or "prefer=ID" (of two halves, the one with that peer continues; the ID's
 	// last dash and suffix may be omitted). The founder's preference applies to the whole group.
+	// Flag: -on-partition.
 	OnPartition string
 	// Witness makes this peer vote and do nothing else; see [Witness].
 	Witness bool
@@ -133,7 +134,7 @@ type Config struct {
 
 	// RelayRate limits the total bytes per second of the streams that this peer relays between
 	// members that cannot reach each other. Default: 2.5 MB/s (20 Mbit/s), which does not
-	// apply to streams that stay within this peer's subnet.
+	// apply to streams that stay within this peer's subnet. Flag: -relay-rate.
 	RelayRate int
 
 	// Sockets, if set, replaces the network of this machine. It is for tests in virtual time.

@@ -10,5 +10,5 @@ import (
 func TestReference(t *testing.T) {
 	page := usage.Page(new(settings).flags(io.Discard))
 	reference.CheckWidth(t, page)
-	reference.Check(t, "reference/commands.md", "charlm", "\n"+reference.Names(page.Options)+"\n")
+	reference.CheckNames(t, page)
 }

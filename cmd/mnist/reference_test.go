@@ -10,5 +10,5 @@ import (
 func TestReference(t *testing.T) {
 	page := usage.Page(new(settings).flags(io.Discard))
 	pages.CheckWidth(t, page)
-	pages.Check(t, "reference/commands.md", "mnist", "\n"+pages.Names(page.Options)+"\n")
+	pages.CheckNames(t, page)
 }

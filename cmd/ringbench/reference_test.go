@@ -11,5 +11,5 @@ import (
 func TestReference(t *testing.T) {
 	page := cmdline.Page((&program{stdout: io.Discard, stderr: io.Discard}).command())
 	reference.CheckWidth(t, page)
-	reference.Check(t, "reference/commands.md", "ringbench", "\n`ringbench COMMAND -h` explains the options. "+exitStatus+"\n"+reference.Summaries(page.Commands))
+	reference.CheckNames(t, page)
 }

@@ -115,8 +115,15 @@ func TestReference(t *testing.T) {
 	}
 	page := cmdline.Page(all)
 	reference.CheckWidth(t, page)
-	reference.Check(t, "reference/commands.md", "ringrun", topics(launcher.Settings()))
-	reference.Check(t, "reference/commands.md", "commands", "\n"+commandStatus+" `ringrun check` has [its own](../check.md).\n"+reference.Commands(page.Commands, page.Options))
+
+	public := slices.DeleteFunc(launcher.Settings(), func(s settings.Setting) bool { return s.Internal || s.Env == "" })
+	var variables []string
+	for _, s := range public {
+		variables = append(variables, s.Env)
+	}
+	reference.CheckNames(t, page, variables...)
+	reference.Check(t, "reference/commands.md", "with options", variablesOfOptions(t, public))
+	reference.Check(t, "reference/commands.md", "without options", variablesWithoutOptions(public))
 	reference.Check(t, "run/stopping.md", "status", strings.ReplaceAll(help.Wrap("", "", launcher.ExitStatus), "-min-n", "`-min-n`"))
 }
 
@@ -134,28 +141,46 @@ func TestHelp(t *testing.T) {
 	}
 }
 
-// topics lists settings by topic.
-func topics(t settings.Table) string {
-	var b strings.Builder
-	var config elastic.Config
-	shared, topic := config.Settings(), ""
-	for _, s := range t {
-		if s.Internal {
+// variablesOfOptions lists the variables that have an option. It checks the manual's rule for their names.
+func variablesOfOptions(t *testing.T, public settings.Table) string {
+	var names []string
+	for _, s := range public {
+		flag, _, _ := strings.Cut(s.Flag, " ")
+		if flag == "" {
 			continue
 		}
-		if s.Topic != topic {
-			topic = s.Topic
-			fmt.Fprintf(&b, "\n### %s\n\n| option, variable, field | meaning |\n|---|---|\n", topic)
+		if want := "RINGRUN_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_")); s.Env != want && s.Env != "RINGRUN_CHECKPOINT_DIR" {
+			t.Errorf("the variable of -%s is %s, want %s", flag, s.Env, want)
 		}
-		field := ""
-		if i := slices.IndexFunc(shared, func(c settings.Setting) bool { return c.Env == s.Env }); s.Env != "" && i >= 0 {
-			field = fieldAt(reflect.ValueOf(&config).Elem(), reflect.ValueOf(shared[i].At))
-		}
-		names := slices.DeleteFunc([]string{reference.Option(s), reference.Code(s.Env), reference.Code(field)}, func(name string) bool { return name == "" })
-		fmt.Fprintf(&b, "| %s | %s |\n", strings.Join(names, ", "), reference.Meaning(s))
+		names = append(names, inlineCode(s.Env))
 	}
-	return b.String()
+	slices.Sort(names)
+	return "\n" + help.Wrap("", "", strings.Join(names, ", "))
 }
+
+// variablesWithoutOptions returns a table of the variables that no help shows, with their fields of elastic.Config.
+func variablesWithoutOptions(public settings.Table) string {
+	var config elastic.Config
+	fields := map[string]string{}
+	for _, s := range config.Settings() {
+		fields[s.Env] = fieldAt(reflect.ValueOf(&config).Elem(), reflect.ValueOf(s.At))
+	}
+
+	text := "\n| variable, field | meaning |\n|---|---|\n"
+	for _, s := range public {
+		if s.Flag != "" {
+			continue
+		}
+		names := inlineCode(s.Env)
+		if field := fields[s.Env]; field != "" {
+			names += ", " + inlineCode(field)
+		}
+		text += fmt.Sprintf("| %s | %s |\n", names, help.Meaning(s, inlineCode))
+	}
+	return text
+}
+
+func inlineCode(text string) string { return "`" + text + "`" }
 
 // fieldAt returns the name of the field to which at points.
 func fieldAt(of, at reflect.Value) string {

@@ -1,5 +1,5 @@
-// Package help describes a command as a [Page], and formats it for -h. The manual page and docs/reference/commands.md are
-// made from the same pages, so all three say the same.
+// Package help describes a command as a [Page], and formats it for -h. The manual page is made from the same pages, so
+// both have the same text.
 package help
 
 import (

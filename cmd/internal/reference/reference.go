@@ -1,9 +1,8 @@
-// Package reference generates and checks the parts of the manual that repeat the help of the programs. Each
-// program has a test that renders its help.Page as Markdown with this package, and passes the text to Check.
+// Package reference keeps the files in docs that are made from the programs up to date: the lists of their commands and
+// options, and the few parts of the manual that repeat their settings. Each program calls it from its TestReference.
 package reference
 
 import (
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -11,14 +10,16 @@ import (
 	"unicode/utf8"
 
 	"github.com/ringrun/ringrun/cmd/internal/help"
-	"github.com/ringrun/ringrun/membership/settings"
 )
+
+// docs is the path of the manual from the folder of a program.
+const docs = "../../docs/"
 
 // Check fails the test unless the section of that name in a page of docs equals text. With REFERENCE=write in the
 // environment, which go generate ./docs sets, it rewrites the section instead.
 func Check(t *testing.T, page, name, text string) {
 	t.Helper()
-	file := "../../docs/" + page // from the folder of a program
+	file := docs + page
 	old, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -52,127 +53,61 @@ func CheckWidth(t *testing.T, p help.Page) {
 	}
 }
 
-// Commands renders the commands of a program. An option that several commands share is explained once, before
-// them; one that is among those of ringrun itself is only named. Consecutive commands with the same options share
-// an entry.
-func Commands(all []help.Page, ofRingrun settings.Table) string {
-	entries := merge(all)
-	common := commonOptions(entries, ofRingrun)
-	var b strings.Builder
-	b.WriteString("\nThese options are common to several commands:\n" + Options(common))
-	for _, c := range entries {
-		fmt.Fprintf(&b, "\n### %s\n\n`%s`: %s.", c.Name, c.Synopsis(), c.Summary)
-		if len(c.alike) > 0 {
-			fmt.Fprintf(&b, " Likewise %s.", strings.Join(c.alike, ", "))
-		}
-		own := nameKnown(&b, "Common options", c.Options, common)
-		own = nameKnown(&b, "As for `ringrun`", own, ofRingrun)
-		b.WriteString("\n" + Options(own))
+// CheckNames fails the test unless docs/testdata/names/PROGRAM.txt lists the commands and options of a program, and
+// the given variables. The tests of the manual read that list, which spares them building the programs.
+//
+// With REFERENCE=write it rewrites the list, unless a name has vanished: users' scripts may depend on that name.
+func CheckNames(t *testing.T, p help.Page, variables ...string) {
+	t.Helper()
+	file := docs + "testdata/names/" + p.Name + ".txt"
+	old, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
 	}
-	return b.String()
-}
 
-// Summaries renders commands as one table, which only names their options.
-func Summaries(all []help.Page) string {
-	text := "\n| command | purpose | options |\n|---|---|---|\n"
-	for _, c := range merge(all) {
-		command := append([]string{Code(c.Name[strings.LastIndex(c.Name, " ")+1:])}, c.alike...)
-		text += fmt.Sprintf("| %s | %s | %s |\n", strings.Join(command, ", "), c.Summary, Names(c.Options))
+	lines := append(names(p), variables...)
+	slices.Sort(lines)
+	exists := map[string]bool{}
+	for _, line := range lines {
+		exists[withoutDefault(line)] = true
 	}
-	return text
-}
-
-// Names renders the names of options as a list in one line.
-func Names(t settings.Table) string {
-	var names []string
-	for _, s := range t {
-		names = append(names, Code("-"+strings.Fields(s.Flag)[0]))
-	}
-	return strings.Join(names, ", ")
-}
-
-// An entry is a command, with the names of the following ones that have the same options and description.
-type entry struct {
-	help.Page
-	alike []string
-}
-
-func merge(all []help.Page) (entries []entry) {
-	for _, c := range all {
-		if n := len(entries) - 1; n >= 0 && c.Description != "" && c.Description == entries[n].Description && slices.EqualFunc(c.Options, entries[n].Options, same) {
-			entries[n].alike = append(entries[n].alike, Code(c.Name[strings.LastIndex(c.Name, " ")+1:]))
-		} else {
-			entries = append(entries, entry{Page: c})
+	for line := range strings.Lines(string(old)) {
+		if name := withoutDefault(line); !exists[name] {
+			t.Fatalf("%s has vanished: restore it, or delete its line in %s and add it to docs/upgrading.md", name, file)
 		}
 	}
-	return entries
+
+	switch text := strings.Join(lines, "\n") + "\n"; {
+	case text == string(old):
+	case os.Getenv("REFERENCE") != "write":
+		t.Errorf("%s differs from the program's help: go generate ./docs", file)
+	default:
+		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
-// commonOptions returns the options that are alike in several commands, but for those in known. Of several with
-// one name it returns the first.
-func commonOptions(entries []entry, known settings.Table) (common settings.Table) {
-	for i, c := range entries {
-		for _, s := range c.Options {
-			again := slices.ContainsFunc(entries[i+1:], func(later entry) bool { return has(later.Options, s) })
-			named := slices.ContainsFunc(common, func(other settings.Setting) bool { return other.Flag == s.Flag })
-			if again && !named && !has(known, s) {
-				common = append(common, s)
+// names returns a line for a command, for each of its subcommands, and for each name of their options. The line of an
+// option ends with its default, if it has one: "ringrun stop -grace = 30s".
+func names(p help.Page) []string {
+	lines := []string{p.Name}
+	for _, s := range p.Options {
+		for flag := range strings.FieldsSeq(s.Flag) {
+			line := p.Name + " -" + flag
+			if s.Default != "" {
+				line += " = " + s.Default
 			}
+			lines = append(lines, line)
 		}
 	}
-	return common
+	for _, c := range p.Commands {
+		lines = append(lines, names(c)...)
+	}
+	return lines
 }
 
-// nameKnown writes a sentence that names the options of t that are in known, and returns the others.
-func nameKnown(b *strings.Builder, sentence string, t, known settings.Table) (others settings.Table) {
-	var names []string
-	for _, s := range t {
-		if has(known, s) {
-			names = append(names, Code("-"+strings.Fields(s.Flag)[0]))
-		} else {
-			others = append(others, s)
-		}
-	}
-	if len(names) > 0 {
-		fmt.Fprintf(b, " %s: %s.", sentence, strings.Join(names, ", "))
-	}
-	return others
-}
-
-func has(t settings.Table, s settings.Setting) bool {
-	return slices.ContainsFunc(t, func(other settings.Setting) bool { return same(s, other) })
-}
-
-func same(a, b settings.Setting) bool { return Option(a) == Option(b) && Meaning(a) == Meaning(b) }
-
-// Options renders settings as a table, or as nothing if there are none.
-func Options(t settings.Table) string {
-	var b strings.Builder
-	for i, s := range t {
-		if i == 0 {
-			b.WriteString("\n| option | meaning |\n|---|---|\n")
-		}
-		fmt.Fprintf(&b, "| %s | %s |\n", Option(s), Meaning(s))
-	}
-	return b.String()
-}
-
-// Option renders a setting's flag for a table. A list of words stays out of it: Meaning has them.
-func Option(s settings.Setting) string {
-	flag := help.Flag(s)
-	if strings.Contains(flag, "|") {
-		flag, _, _ = strings.Cut(flag, " ")
-	}
-	return Code(flag)
-}
-
-// Meaning renders a setting's help for a table.
-func Meaning(s settings.Setting) string { return help.Meaning(s, Code) }
-
-// Code renders s as inline code, unless it is empty.
-func Code(s string) string {
-	if s == "" {
-		return ""
-	}
-	return "`" + s + "`"
+func withoutDefault(line string) string {
+	name, _, _ := strings.Cut(line, " = ")
+	return strings.TrimSpace(name)
 }
