@@ -172,7 +172,8 @@ func (l *localRounds) readReports(_ context.Context, _ *generation, words []uint
 }
 
 // nextRoundLength returns the number of local steps for the next rounds, given the µs that a round of so many steps
-// took to compute (alone) and to reduce (together). It returns 0 if the change would be small.
+// took to compute (alone) and to reduce (together). It aims at rounds that compute 20 times as long as they reduce, so
+// that the peers wait for 5 % of their time. It returns 0 if the change would be small.
 func nextRoundLength(steps int, alone, together uint64) int {
 	if alone == 0 || steps == 0 {
 		return 0

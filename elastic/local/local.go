@@ -168,7 +168,8 @@ func Nesterov(rate, momentum float64) Option {
 func Average() Option { return Nesterov(1, 0) }
 
 // Delay overlaps communication with computation: the differences are sent during the last steps of a round, one
-// part of the model after the other. It has no effect if the peers share memory, or with -robust median.
+// part of the model after the other. The updates of these last steps are sent in the next round, so they are lost if
+// the peer is killed before then. Delay has no effect if the peers share memory, or with -robust median.
 func Delay(steps int) Option { return func(r *rule) { r.delay = steps } }
 
 // globalWeights are the global weights of one tensor, of float32 or float64. Their arithmetic rounds in the same
