@@ -12,6 +12,14 @@ python3 train.py, the script trains alone on the same batches. docs/pytorch/repl
 
 ringrun.join leaves a loop as it is, and finds out its state instead; see docs/pytorch/join.md. torch is this package's only
 dependency.
+
+A worker consists of two processes: the script, and a ringrun child process that communicates with the other peers. If
+either is killed, both end. A script that stays suspended for 3 s, as after SIGSTOP, is killed. ringrun status shows the
+memory of both together, and ringrun autopsy prints the traceback of a failed script. A worker has no terminal, and its
+standard input is empty: take sizes from shutil.get_terminal_size(), and answers from options or files.
+
+A peer whose torch or Python differs from another peer's logs a warning, and trains. Replica ignores the options of an
+optimizer or scheduler that only one of the versions has, and allows for rounding in the rest of the declared state.
 """
 
 # The package has three parts. tests/test_imports.py holds their imports to these arrows, and allows no cycle.

@@ -54,10 +54,32 @@ class Replica:
         model: The module to train. Put several into a ModuleList.
         optimizer: An optimizer, or a list of them.
         **state: All else that training changes: objects with state_dict and load_state_dict, or dicts. They go into
-            checkpoints and to peers that join, and must stay equal on all peers.
+            checkpoints and to peers that join, and must stay equal on all peers. They may hold numbers, strings, bytes,
+            tensors and numpy arrays, in lists, tuples, sets, deques and dicts. Tensors keep their memory format, and a view
+            within another tensor stays its view.
 
     Raises:
         Error: If an argument is of another kind.
+
+    What belongs to the model, here and with ringrun -elastic:
+        - The training mode, and which parameters are frozen, are restored.
+        - Buffers are restored. They must be equal on all peers after the if, apart from rounding and the statistics of
+          batch norm. To follow the batch, compute them from replica.sums.
+        - Buffers with persistent=False, and those that appear during training, are restored too, and all peers begin
+          with the same values. A later difference gets a note if the model had such a buffer at the start. Of those that
+          never change, 16 MiB are copied; the others are compared, and refused if they differ.
+        - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache. Each
+          peer has its own, and a repeated step does not undo the change.
+        - The result of get_extra_state, and other entries of state_dict(), are restored. Extra state gets a note if it
+          cannot be stored, changes in the forward pass, or differs between the peers.
+        - The structure, which is the set of modules and parameters, cannot be restored. After a change, as by pruning,
+          the peers train on with a note. A replacement or a resumed run is refused unless it has made the same change by
+          its first loss.
+
+    Spot checks:
+        The peers compare their states in the first steps and at least every 100 steps, on a sample of each large tensor.
+        They compare 32 samples of the data set, and also look into objects, such as graphs and images. If these differ
+        only in some attributes, or nothing can be compared, there is a note.
     """
 
     __module__ = "ringrun"
@@ -131,7 +153,8 @@ class Replica:
     ) -> Iterator[Any]:
         """Joins the run, loads its state, and returns this peer's micro-batches from the run's position on.
 
-        Call it once. The loop ends at either limit, or by a break inside the if.
+        Call it once. The loop ends at either limit, or by a break inside the if. A run that ended by break resumes after
+        that step, with a note. A peer that has no part of a batch gets a few rows that do not count.
 
         Args:
             loader: Each of its batches is the global batch of one update.
@@ -145,6 +168,35 @@ class Replica:
 
         Raises:
             Error: If the loader cannot be divided, the state cannot be stored, or the run cannot be joined.
+
+        Options of the DataLoader:
+            - shuffle, drop_last, a sampler or a batch sampler define the global batches. A sampler may be endless. ringrun
+              calls set_epoch of samplers and data sets; one with its own generator must seed it there.
+            - seed takes the place of the seed of generator.
+            - collate_fn and __getitems__ get the rows of one micro-batch. __getitems__ gets single rows if it draws random
+              numbers.
+            - With num_workers, the workers prefetch the rows that this peer is expected to get. These are dropped when the
+              peers or their shares change. Batches stay in order, also with in_order=False.
+            - persistent_workers is as in torch, except that each epoch of a stream and each evaluation has new workers.
+            - worker_init_fn, multiprocessing_context, prefetch_factor, timeout and pin_memory are as in torch.
+
+        Streams:
+            Every peer reads the whole of an IterableDataset, and collates its own part of each batch in the script's
+            process. A new peer reads from the start of the epoch; between two epochs it may read the last one again, as a
+            check. The stream must yield the same rows on every reading of an epoch, and must not overwrite them. If it
+            keeps state from epoch to epoch, the run takes no newcomer, and resumes between two epochs with other batches
+            and a note.
+
+        Steering the data:
+            Declared state may steer a sampler, a stream or a data set. Change it when replica.ends_epoch is true, since
+            ringrun reads ahead: 8,192 indices of a sampler, and one batch of a stream. A declared sampler, or a declared
+            attribute such as sampler.weights, may change in any update, if the sampler reads it only when an epoch begins.
+            Running workers do not see a change to their data set, but those of a new peer do, without a note. So change a
+            data set with persistent_workers only in its set_epoch.
+
+        Random numbers:
+            The global generators of torch, random and numpy are seeded from seed and the position in the run. Inside the
+            if, all peers draw the same numbers.
         """
         if self._session is not None:
             raise refusal(ONE_LOOP)
@@ -169,7 +221,9 @@ class Replica:
                 0 leaves the micro-batch out of the loss.
             sums: Sums over the rows of the micro-batch: numbers, tensors or arrays, or a tuple, list or dict of them.
                 They travel with the gradient, and replica.sums has their total. weight does not apply to them.
-                With -local they cost an exchange in every update.
+                With -local they cost an exchange in every update. Otherwise only an update that has more numbers than any
+                before it needs a further exchange. All micro-batches of an update need the same keys and shapes. Each row
+                counts once, also if a peer dies, and codecs do not apply.
 
         Returns:
             Whether p.grad is now the gradient of the global batch, so that the script is to update. With -local it is
@@ -196,6 +250,10 @@ class Replica:
 
     def step(self, *, max_grad_norm: float | None = None) -> float | None:
         """Clips the gradient, steps the optimizers and a declared GradScaler, and clears p.grad.
+
+        A script may call optimizer.step, or scaler.step and scaler.update, itself instead. With -local that ends a round
+        as this method does. But with a GradScaler, or before torch 2.0, the round then ends only after the if, or at the
+        first sum, gather, save or break. To skip an update on purpose, call optimizer.zero_grad() in it.
 
         Args:
             max_grad_norm: The norm to which the gradient of all parameters is clipped.
