@@ -36,6 +36,7 @@ def join(
     """Joins this process to the training run as a peer. Call it once, before the training loop.
 
     When join returns, the model has the run's weights. If no launcher has started the script, it trains alone.
+    docs/pytorch/join.md is the manual, and lists the cases in which the model differs without a note.
 
     Args:
         *parts: The models and their optimizers, or lists of them. A script that updates its weights by hand, or that only
@@ -54,6 +55,100 @@ def join(
 
     Raises:
         Error: If the model cannot be distributed, or the run cannot be joined.
+
+    What join does to a script:
+        It parses the script's source, searches its variables, and sets them as a debugger would. It replaces these
+        functions of torch: backward, the optimizers' constructor and step, zero_grad, DataLoader.__iter__,
+        SyncBatchNorm.forward, Tensor.register_hook, GradScaler.scale, the scaling within clip_grad_norm_, and torch.save.
+        While a new worker catches up, open, print and other functions that write are replaced too.
+
+        Hand-written updates, a second stage with a new optimizer, tqdm, python3 -m and the script's own code to resume need
+        no change. Some of these need more memory; see docs/reference/memory.md. For a Trainer of transformers, pass it the
+        joined optimizer and return the wrapped loader from get_train_dataloader, or use ringrun -elastic instead. A script
+        that reads WORLD_SIZE or opens a process group gets a note, and a replacement cannot enter that group.
+
+    What is restored in a replacement or a resumed run:
+        - It gets the weights, buffers, optimizers, schedulers, GradScaler and generators, and what was passed to Ring.keep.
+        - It gets the numbers and tensors that training has changed, in the variables of the running functions and in the
+          objects that these refer to, also those of libraries. Its clock stays its own, and so does a count of all its
+          samples that is only printed.
+        - It reproduces a choice, such as a function or an enum in a variable, and an iterator that advances in each step,
+          by passing through every batch. It is refused if the choice comes out differently, or if skipped epochs leave the
+          iterator behind.
+        - It keeps its own version of other changed values, with a note if that differs. Examples are a text that could be
+          a path, a growing list of objects, another iterator, total in `total += learn(next(batches))`, and a library's
+          object that holds a file or a thread.
+        - It lacks changes within a container of more than 1,024 objects. The line after the first step names the container.
+        - Without a note, it lacks the global variables of libraries, native objects, and the containers of a Dataset. The
+          search can also miss a change to a few elements of an array with more than 65,536.
+
+        The search runs no code of the objects that it finds, so a lazy table stays unread. With more epochs than its
+        checkpoint had, a scheduler such as OneCycleLR follows the longer schedule, with a note.
+
+    How a new worker catches up:
+        The script starts at its first line, with the latest weights, while the other peers keep training. It passes through
+        each finished epoch, usually with one small batch, and repeats the evaluation unless it loops over Ring.epochs. It
+        needs a small batch for every finished step if its loop is within an installed framework, or has iterators or
+        choices as above. On its way:
+
+        - print, logging below ERROR, and Ring.save do nothing. Neither do TensorBoard, wandb.log and MLflow's log_metric,
+          of which only TensorBoard is tested.
+        - Python, torch and safetensors write, rename and remove scratch copies of files, which listings show. New folders
+          are created. If the script later reads such a file on a host that lacks it, it gets the scratch copy, with a note.
+        - In an SQLite database, insertions, updates and deletions are dropped, and an empty table gets a scratch copy. A
+          pending transaction is committed first. A deletion from a virtual table fails.
+        - Commands run and connections are opened, with a note. For a command, files that exist only as scratch copies are
+          created until the next batch.
+        - Native code other than torch, torchvision, safetensors and OpenCV reads the real file in place of a scratch copy,
+          and fails if there is none. Use Ring.epochs, or a folder from tempfile.
+        - Writes through other native code, such as h5py or an open memory map, happen without a note. Put them into
+          Ring.save.
+
+        Code before the training loop runs as in any start, except that torch.save of the model does not replace a file
+        there, after join. The code after the checkpoint's last step runs again, so that epoch's record can appear twice.
+
+    When a step is repeated:
+        The loop body runs again for a batch after a death, and when ringrun checks a loss or a generator. The script's
+        variables are reset first. In-place changes before backward are undone for numbers, a momentum encoder, and up to 16
+        numpy arrays or tensors with at most 65,536 elements each. They may be applied twice to further or larger ones, and
+        to a tensor that first changes in the current epoch. The same holds for a number that first changes in the current
+        epoch, if more than 64 of the script's dicts and objects hold numbers.
+
+        A loop cannot repeat a batch that comes through islice, zip with a range, or a queue, nor the last batch if the loop
+        prefetches.
+
+    Differences from one process that get a note:
+        - Batch norm normalises over each peer's part, and its running statistics are averaged. Use SyncBatchNorm, which
+          works on the CPU too. With -secure or shard=, use GroupNorm or LayerNorm.
+        - Mixup pairs samples within a part. Take the partners from Ring.gather.
+        - Hooks on parameters see one part if p.grad is set from torch.autograd.grad. Call backward.
+        - A loss inside torch.compile or a custom autograd function counts as a mean over the samples. Use Ring.weigh.
+        - In a loop that prefetches or calls next, a continue that depends on the samples makes all peers skip the batch if
+          one does, or stop if they end up at different batches. Base it on Ring.gather.
+        - Different samples can get the same random numbers after a seed in the loop body. So they can from a seeded
+          generator with -local, -secure or shard=, or in a loop that cannot repeat a batch. Use torch's global generator.
+        - A sampler that reacts to the training within an epoch reacts only in the next. Use shorter epochs.
+        - The script's own iterator skips an item in a repeated step. Compute the item from a counter.
+        - If the learning rate follows a peer's own accuracy or clock, all peers use the oldest peer's rate. Use Ring.sum.
+        - After a death in a loop that cannot repeat a batch, the lost samples go into a later batch. Loop over
+          enumerate(loader).
+
+        With -on-divergence stop, the last two cases end the run.
+
+    Random numbers:
+        Within a step, torch's global generator has another seed on each peer. Other seeded generators, of random, numpy or
+        torch, yield the same numbers on all peers, as a draw for the whole batch needs. If a step draws enough to serve
+        each sample, ringrun repeats it with other sizes of the parts. A generator whose use depends on the size then gets a
+        seed for each peer too, for all its draws within steps.
+
+    Gradients and hooks:
+        - Keeping p.grad without a copy costs one more copy in each step. Some views of parameters need more memory too.
+        - Hooks on a parameter run at the end of backward, and get zeros in a pass that does not count. They may call an
+          optimizer, but save no memory. With -local they get the peer's own gradient.
+        - Hooks on activations or modules get this peer's rows, at the scale that these have in the whole batch.
+        - No gradients are sent for a frozen layer, and the peers of a host share one copy of it. If you unfreeze a layer
+          later, freeze it after join, so that its gradients can travel during the backward pass.
+        - An embedding sends only the used rows, except in a second backward pass for one batch.
     """
     global join_was_called, _ring
     join_was_called = True
@@ -188,7 +283,9 @@ class Ring:
             seed: The seed for the order of the samples.
             steps: If not 0, a loop over the sampler lasts this many batches instead of one epoch.
             shard: If not 0, the maximum number of samples that a peer computes at once. The loop body then runs several
-                times for one batch, and only the last iteration updates the model.
+                times for one batch, and only the last iteration updates the model. This accumulates gradients with a single
+                exchange. The body must use one batch and one backward, and no SyncBatchNorm. After backward, the loss
+                tensor does not hold the loss of the whole batch.
             shuffle: Whether the samples are reshuffled in each epoch. If False, they come in index order.
             drop_last: Whether an incomplete last batch is dropped.
             set: A name for this peer's data set, if the peers hold different data. count is then the size of that set,
@@ -230,6 +327,13 @@ class Ring:
 
     def loader(self, loader: DataLoader, **options: Any) -> DataLoader:
         """Wraps a DataLoader, and returns one that yields only this peer's part of each batch.
+
+        A peer whose part is empty gets a sample that does not count. With num_workers, the loader prefetches what this
+        peer is expected to get, and drops that when the peers or their shares change.
+
+        A custom sampler is listed at the start of each epoch, so that the peers can compare it. If it yields more than
+        twice the data set, or the data set has more than 2,097,152 samples, it runs only about a hundred batches ahead of
+        the loop. So it may be endless.
 
         Args:
             loader: The DataLoader to divide. Its batch_size is the global batch size. It may have any sampler or batch
@@ -304,6 +408,8 @@ class Ring:
     def gather(self, part: T, dim: int = 0) -> T:
         """Combines the peers' per-sample values into a tensor for the whole current batch. All peers must call it.
 
+        It does not work with set=, shard= or -local.
+
         Args:
             part: A tensor, or a tuple or list of tensors, with values for this peer's samples, such as predictions or the
                 hidden state of an LSTM.
@@ -326,6 +432,13 @@ class Ring:
         """Divides an evaluation among the peers, and returns the same total on each. All peers must call it.
 
         Each sample is counted once. If a peer dies, the remaining peers call the function again for its batches.
+
+            def score(indices):
+                return (model(test_x[indices]).argmax(1) == test_y[indices]).sum()
+
+            correct = ring.sum(score, len(test_x), batch=500)
+
+        For batch prediction, call ringrun.join without an optimizer, and let the function write one file for each batch.
 
         Args:
             function: Is called under torch.no_grad with a list of consecutive sample indices. It returns sums over these
