@@ -29,6 +29,22 @@ func (p *program) sweepCommands() (all []*cli.Command) {
 	return all
 }
 
+// sweepSummaries has the line of help for each collective.
+var sweepSummaries = map[string]string{
+	"allreduce":     "time a sum whose result every peer gets",
+	"reducescatter": "time a sum of which each peer gets one part",
+	"allgather":     "time sending each peer's part to all peers",
+	"broadcast":     "time sending a vector from rank 0 to all peers",
+	"alltoall":      "time sending a separate block between any two peers",
+	"reduce":        "time a sum whose result only rank 0 gets",
+	"scatter":       "time sending one part from rank 0 to each peer",
+	"gather":        "time sending each peer's part to rank 0",
+	"allgatherv":    "time allgather with parts of unequal lengths",
+	"sendrecv":      "time sending a vector from each peer to the next",
+	"fused":         "time one allreduce of many tensors",
+	"barrier":       "time waiting until all peers have arrived",
+}
+
 func (p *program) sweepCommand(name string) *cli.Command {
 	s := &sweep{Sweep: bench.Sweep{Collective: name}}
 	flags := slices.Concat(s.settings().With(settings.Setting{Flag: "n", Help: "number of peers; on hosts, the default is one for each slot"}), settings.Table{
@@ -41,14 +57,17 @@ func (p *program) sweepCommand(name string) *cli.Command {
 
 	return &cli.Command{
 		Name:  name,
-		Usage: "time this collective over a list of sizes, here or on other hosts",
-		Description: "Each size is checked against known results before it is timed; a wrong result makes\n" +
+		Usage: sweepSummaries[name],
+		Description: "The collective is timed for each of -sizes, on this machine or on other hosts.\n" +
+			"Each size is checked against known results before it is timed; a wrong result makes\n" +
 			"the exit status 1. The columns follow nccl-tests. In addition, range is the spread\n" +
 			"over the rounds, and cpu is the CPU time of all peers per GB of vector. A size\n" +
 			"refers to the whole vector: a peer's output of allreduce, allgather and broadcast,\n" +
 			"or its input to reducescatter and alltoall.\n\n" +
 			"On hosts, the peers have the network, the encryption and the lanes of a run. Each\n" +
-			"row then compares busbw with the slowest link, as ringrun doctor measures it.\n" +
+			"row then compares busbw with the slowest link, as ringrun doctor measures it: with\n" +
+			"one TCP connection. So the share can exceed 1 with lanes, with a codec, or with\n" +
+			"several peers on a host.\n" +
 			"  ringbench allreduce -H a,b,c -sizes 16M\n" +
 			"  ringbench allreduce -- -hostfile hosts -tls never",
 		ArgsUsage: "[-- options of ringrun]",
