@@ -3,6 +3,13 @@
 // simulated network with a simulated clock. For larger groups, formulas replace the rings. A Training adds the steps
 // and the failures of a whole run.
 //
+// A Training models each all-reduce as flows that share the bandwidth of the links. Its times are within 3 % of those of
+// the real code on the same simulated network; TestFlowsAgreeWithTheRealCode prints the differences, and allows 5 %.
+// README.md compares the simulator with recorded runs, and with results that other projects have published.
+//
+// The simulated start of a group is too optimistic, for three reasons. All peers arrive at the same moment, their
+// membership records compress better than real records, and the first peer admits each newcomer without waiting to check it.
+//
 // This package serves ringrun itself. Training programs do not need to import it.
 //
 // A typical use:

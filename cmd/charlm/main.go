@@ -7,7 +7,12 @@
 // nothing is downloaded; -text takes another file or folder. The loss is shown in
 // bits per character, the size to which the model could compress the text: 8 is
 // no compression, 2 is a quarter. The training loop is in train.go,
-// and that of -stages, a pipeline, in pipeline.go.
+// and that of -stages, a pipeline, in pipeline.go:
+//
+//	ringrun -n 2 ./cmd/charlm -stages 2 -depth 9 -hidden 512 -batch 8192 -shard 256 -steps 6
+//
+// With -stages the weights have the same bits for any number of peers, even if a peer
+// is killed. A run without -stages rounds differently.
 //
 // -save writes the model to a safetensors file that PyTorch can read. With -load, charlm
 // continues training from such a file, evaluates other texts, or generates continuations:

@@ -224,7 +224,10 @@ func simulateCommand(p *program) *cli.Command {
 			"goodput of a job that restarts from a checkpoint after each failure. Packet loss,\n" +
 			"encoding time and skipping a straggler are not simulated. A way is a codec with\n" +
 			"optional local steps, as in ringbench codecs; the default is raw, int8 and int8+50.\n" +
-			"  ringbench simulate -scenario spot -n 10,100,1000 -plot spot.svg\n\n" + clusterHelp(),
+			"  ringbench simulate -scenario spot -n 10,100,1000 -plot spot.svg\n" +
+			"  ringbench simulate -scenario homes -n 2500\n\n" +
+			"The simulated time for starting a run is too optimistic. In a clone of the repository,\n" +
+			"go doc ./bench/crowd gives the reasons, and the accuracy of the other times.\n\n" + clusterHelp(),
 		ArgsUsage: "[way …]",
 		Flags: d.flags(
 			settings.Setting{At: new(string), Flag: "n", Default: "10,100,1000", Read: sorted(&d.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},

@@ -45,22 +45,51 @@ type study struct {
 	changedFiles []string
 }
 
+const reportHelp = `The arguments after -- are run under ringrun with each number of peers: with a constant global batch size (strong
+scaling) and with one that grows with the peers (weak scaling). A program that does not follow -batch-policy gets only the kind that
+matches its batches. The default program is the example mnist.
+  ringbench report -n 1-4 -- . -epochs 100
+  ringbench report -- -H a,b,c,d .
+  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json
+
+Each run warms up, is measured for at least -time and 20 steps, or 3 slow steps, and is then killed. A program that ends sooner is
+measured to its end. The tables have the medians of -turns runs. After Ctrl-C or a failed run they have the results so far, and the
+exit status is 1.
+
+The links between hosts are measured once before the runs, as ringrun doctor does. The predicted step assumes that every peer has idle
+CPUs of its own, and that half a batch takes half the time.
+
+If slow links hold the largest run back, -codec int8 and -local are measured too, unless you have given such an option. A script for
+torchrun or Horovod gets only the codec. Each remedy has up to three runs, and is printed if it gains a tenth.
+
+A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels and solver even with ring.VM, and with an update after
+each whole batch even with PerStep. A BLAS or a solver that the program chooses itself stays, and Ring.Save writes no trained model.
+If the plain run fails, the study continues without it.
+
+-json prints an object for each run, and the remedies on standard error. The main fields are:
+  scaling, np       strong, weak or plain, and the number of peers (plain: 0)
+  hosts, on         the number of hosts, and their names and peers
+  step_ms           the time of a step, which is the sum of the next four
+  computing_ms      the passes, with any wait for data
+  applying_ms       the update; the table counts it as computing
+  communicating_ms  the time in which no peer computes
+  waiting_ms        the time in which a peer is idle while another computes
+  predicted_ms      the step that ringrun plan expects, if it is within 25 %
+  slowest_link      the run's slowest link, as measured before the study
+  slowed            on Linux, set if peers have waited for a CPU or for data
+After the runs, the list gains compares each row with the plain program:
+  kernels           one peer against plain; includes what the wrapper costs
+  peers             several peers against one; the column speedup
+  total             the product of both; the column against plain
+If the study is incomplete, the last object has the field unfinished.`
+
 func reportCommand(p *program) *cli.Command {
 	s := new(study)
 	return &cli.Command{
-		Name:  "report",
-		Usage: "measure the speedup and efficiency of your program, with a plot",
-		Description: "The arguments after -- are run under ringrun with each number of peers: with a\n" +
-			"constant global batch size (strong scaling) and with one that grows with the peers\n" +
-			"(weak scaling), as far as the program allows. Each run is measured for at least -time\n" +
-			"and 20 steps, or 3 slow steps, and is then killed. Ctrl-C keeps the results so far.\n" +
-			"A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels.\n" +
-			"If slow links hold the largest run back, options against them are measured too.\n" +
-			"The default program is the example mnist.\n" +
-			"  ringbench report -n 1-4 -- . -epochs 100\n" +
-			"  ringbench report -- -H a,b,c,d .\n" +
-			"  ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json",
-		ArgsUsage: "[-- options of ringrun, PROG, its arguments]",
+		Name:        "report",
+		Usage:       "measure the speedup and efficiency of your program, with a plot",
+		Description: reportHelp,
+		ArgsUsage:   "[-- options of ringrun, PROG, its arguments]",
 		Flags: cmdline.Flags(settings.Table{
 			s.peersFlag("1,2,4", "numbers of peers: a list, or a range such as 1-4; on hosts, the default doubles up to all slots"),
 			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how many times each configuration is measured"},
