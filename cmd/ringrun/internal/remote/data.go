@@ -19,6 +19,20 @@ import (
 //	at the project's path                 that directory; no data is sent, and differences are named
 //	in its home folder                    the home folder; likewise
 //	nowhere                               a copy of the project (place.go); or the home folder, if Data allows no copy
+//
+// The directory at the project's path counts as having the data:
+//   - for a Go program, if it has an entry with the name of one in the project, or a path from the command line. If the
+//     project has no data, it is enough that the directory exists.
+//   - for a script, if it has the script or one of the data files.
+//   - for a script in a subfolder of the project, if it exists.
+//
+// The home folder counts as having the data:
+//   - for a Go program, if it has one of the project's data files, or a path from the command line that the project lacks.
+//     If the project has no data, any entry is enough.
+//   - for a script in a subfolder, if it has a file that is too large to copy, or a path from the command line that the
+//     project lacks. If the project has no data, a path from the script is enough.
+//
+// In the home folder, neither a folder that only shares its name with the project's nor an earlier result is a sign.
 
 // Data is the project of a program without its code.
 type Data struct {
