@@ -54,4 +54,48 @@
 //
 // A newcomer is a peer that joins a running group. It receives the State from the other peers. To drain a peer is to
 // make it leave between two steps. The owner is the user who started the run, and a guest joins it with a ticket.
+//
+// # Signals
+//
+// A program may install its own signal handlers. On Ctrl-C the launcher sends each process of a worker either SIGINT or
+// SIGTERM, so that only one handler runs:
+//
+//   - If the program handles SIGINT, that handler runs. A Go program is drained after half of -grace if it is still
+//     training, and a Python script at once.
+//   - If it handles only SIGTERM, that handler runs, and the peer is drained.
+//   - If it handles neither, the peer is drained.
+//
+// A shell script that wraps the program receives SIGTERM if it traps that signal, and SIGINT otherwise. On macOS, Python
+// scripts always receive SIGTERM, and all other programs SIGINT. When the launcher receives SIGHUP, a worker's SIGHUP
+// handler runs if there is one, and the worker then receives SIGTERM.
+//
+// A handler that exits at once loses the last checkpoint. On Linux, bridge.MustJoin prevents that with [DeferSignals]: the
+// peer is drained at once, and the handler runs after the checkpoint is written. A signal that is sent directly to the
+// worker, as by kill or by a host that shuts down, is not deferred. SIGTERM to a worker alone always counts as a request
+// to leave, whoever sends it.
+//
+// # Training several times
+//
+// A worker may call [Run] again after it has returned, but can be in only one training at a time. The peers that complete
+// one training form the group of the next, at the same addresses. Each training has its own views, steps, checkpoints and
+// part of the audit.
+//
+//   - If a worker is still busy when the others begin the next training, they wait for -start-timeout and another minute.
+//     Then they begin if they are a majority, and otherwise fail.
+//   - If a worker dies between two trainings, the other workers of its launcher do not wait for it. Peers of other
+//     launchers treat it as busy.
+//   - A worker that dies in a later training is not replaced, and a new process is refused. To add peers, stop the run and
+//     resume it.
+//   - On a worker that was drained or missed a training, further calls of Run return an error, which does not make the job
+//     fail. If a training returns an error on one of several workers, that worker's further calls fail too.
+//   - Between two trainings a worker does not listen. So ringrun status cannot reach it, and it fails if another process
+//     takes its port.
+//   - A witness serves only the first training, and -replay needs trainings that were divided alike.
+//   - A launcher with -join that loses all its workers in the first training reports only the outcome of that training.
+//
+// With several workers, the checkpoints of later trainings are in subdirectories such as training-2. When the run resumes,
+// each finished training loads its final checkpoint and takes no step. A launcher's only worker does the same with
+// bridge.MustJoin, with Config.CheckpointPerTraining, or if such a subdirectory exists. Otherwise it warns, and a later
+// training resumes from a matching checkpoint of an earlier one. Without a launcher, independent trainings each need their
+// own Checkpoint.Dir.
 package elastic
