@@ -2,6 +2,21 @@
 
 A state mixes settings with progress, and loading replaces both. So it also has the values with which the run began. A
 resumed script that begins with another value, and loses that value in the load, has had a setting replaced.
+
+In all scripts, the options of optimizers and schedulers are compared, and so are frozen vectors and buffers other than
+the statistics of norms. Each API adds to that:
+
+- Replica adds the declared state, and the model's extra state.
+- ringrun.join adds what is given to ring.keep, positive integers in variables, and restored vectors.
+- -elastic adds the states of callbacks, the model's extra state, and the numbers in the watched attributes of the
+  module and the callbacks.
+
+Outside of optimizers and schedulers, a difference is named only in these cases (see chance.py):
+
+- The old or the new value is a plain word, an integer below 100,000, a number with at most four digits, or a vector of
+  such numbers.
+- Both values are positive vectors in a buffer, whose elements are in the same order, as class weights are.
+- The values are tensors, and both starts have the same seed of torch and the same initial weights.
 """
 
 from __future__ import annotations
