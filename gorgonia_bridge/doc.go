@@ -1,8 +1,5 @@
-// Package bridge makes a Gorgonia training loop data-parallel.
-//
-// # Wrapping a loop
-//
-// A [Ring] is for an existing loop, which cuts its own batches:
+// Package bridge makes a Gorgonia training loop data-parallel. The recommended way is a [Ring], which wraps the loop
+// that the program already has:
 //
 //	ring := bridge.MustJoin()
 //	defer ring.Close()
@@ -17,44 +14,38 @@
 //
 // Started by itself, this program trains alone. Started with "ringrun -n 4 .", four peers divide each batch of 120
 // rows, and train the same model. The loss must be a mean over the rows, and all peers must compute the same inputs for
-// batch b. The body may run twice for a batch, so use [Average] and [Ring.Metric] for an epoch's loss. [Ring.Keep] adds
-// variables to checkpoints, and [Ring.Save] lets one peer write the result.
+// batch b.
+//
+// # Wrapping a loop
+//
+// Most programs need these names:
+//
+//   - [MustJoin] returns the Ring, and [Ring.Close] ends the run. MustJoin exits after any error; [JoinRing] is for a
+//     program that handles errors itself.
+//   - [Ring.BatchSize] divides the program's batch among the peers.
+//   - [Ring.VM] replaces gorgonia.BindDualValues. The machine then computes faster, and sends gradients during the
+//     backward pass.
+//   - [Ring.Solver] wraps the solver, so that its Step applies the mean gradient of all peers.
+//   - [Ring.Epochs] yields the epochs. In a peer that joins late, and in a resumed run, it begins at the run's epoch.
+//   - [Ring.Batches] yields the numbers of this peer's batches.
+//   - [Ring.Rand] gives the same random numbers on all peers, for shuffling.
+//
+// # Evaluating, printing and saving
+//
+// Every peer runs the whole program. The body of the loop sees only this peer's batches, and may run twice for one of
+// them. Between calls of Batches, all peers have the same weights.
+//
+//   - [Ring.Total] adds up a variable over the batches of all peers, such as the loss of an epoch.
+//   - [Average] and [Ring.Metric] give the mean loss of the last step.
+//   - [Ring.Sum] divides an evaluation among the peers.
+//   - [Ring.Keep] adds a variable, such as the best loss, to the state that checkpoints and joining peers get.
+//   - [Ring.Once] lets one peer print, and [Ring.Save] lets one peer write a file.
+//   - [Ring.Current] is false while a peer catches up with the run, and should not evaluate.
+//   - [Weights] lists the parameters for a safetensors file.
 //
 // # Taking samples from the group
 //
-// A [Bridge] is for a loop that lets the group choose its samples. The rest of this text is about such loops.
-//
-// Call [Attach] first, in the function given to [elastic.Run]. Then pass [Bridge.VM] to the tape machine,
-// wrap the solver, and take the samples from the group. Error handling is omitted here:
-//
-//	b, err := bridge.Attach(g, params, bridge.Average("loss", &loss))
-//	vm := gorgonia.NewTapeMachine(graph, b.VM()) // replaces BindDualValues(params...)
-//	solver := b.Solver(gorgonia.NewAdamSolver())
-//	for shard, err := range g.Shards(ctx, samples) {
-//		… // fill x and y with the rows of shard.Samples, padded with zeros
-//		vm.RunAll()
-//		solver.Step(gorgonia.NodesToValueGrads(params))
-//		vm.Reset()
-//	}
-//
-// Most such programs need only these names:
-//
-//   - [Attach] connects the parameters to a group. [Join] also joins the group, in place of elastic.Run.
-//   - [Bridge.VM] and [Bridge.Solver] connect the tape machine and the solver.
-//   - [Average] and [Bridge.Metric] average a value, such as the loss, over all peers.
-//   - [Bridge.Adjust] clips or inspects the mean gradients before the update.
-//   - [Bridge.KeepValue] and [Bridge.KeepNorms] register other state for checkpoints and joining peers.
-//   - [Bridge.WriteSafetensors] and [Bridge.ReadSafetensors] save and load the model.
-//
-// # Passes and steps
-//
-// Each iteration of the loop is a pass. A step consists of one or more passes on each peer, and one
-// update. The wrapped solver sums the gradients of all passes of all peers, divides by the number of
-// passes, and lets the original solver apply the result. So a loss that is the mean over the rows of one
-// pass yields the mean over the global batch, for any number of peers.
-//
-// With the option VM, each gradient is all-reduced while the tape machine still computes the remaining
-// ones. Without that option (with or without BindDualValues), and with the Lisp machine, gradients are
-// all-reduced after the pass. Each peer has its own dropout masks and, unless the graph uses
-// [SyncBatchNorm], its own batch statistics.
+// A [Bridge] is for a loop over [elastic.Group.Shards], in which the group chooses the samples. Such a loop needs more
+// changes. Use it for sites with their own data, for [SyncBatchNorm], or for a batch size that changes when the run
+// resumes. [Attach] returns a Bridge, and the documentation of that type shows the loop.
 package bridge

@@ -11,7 +11,7 @@ import (
 )
 
 // This loop fits a slope to points. Started by itself it trains alone; under ringrun the peers divide each batch.
-func ExampleRing() {
+func Example() {
 	const rows = 48
 	xs, ys := make([]float64, rows), make([]float64, rows)
 	for i := range rows {
@@ -51,6 +51,6 @@ func ExampleRing() {
 		}
 	}
 
-	fmt.Printf("y = %.2f x\n", slope.Value().Data())
+	ring.Once(func() { fmt.Printf("y = %.2f x\n", slope.Value().Data()) })
 	// Output: y = 2.00 x
 }

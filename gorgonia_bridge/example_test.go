@@ -12,9 +12,8 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-// A line through points, in Gorgonia's own words but for Attach, b.Solver and
-// Shards. Alone this is a group of one; under ringrun, of as many as it starts.
-func Example() {
+// This loop fits a line to points that the group chooses. Started by itself it trains alone.
+func ExampleBridge() {
 	cfg, err := elastic.FromEnv()
 	if err != nil {
 		log.Fatal(err)
