@@ -16,6 +16,36 @@
 // -serve answers prediction requests over HTTP, and reloads the file when it is replaced:
 //
 //	mnist -load m.safetensors -pixels 0-255 -serve 8000
+//
+// -serve takes every model that -predict takes, if all its weights are finite. It does not decode or crop photos.
+//
+// # The range of pixels
+//
+// -pixels declares the values of background and ink in requests: 0-255 or 0-1, or for dark digits on a light background
+// 255-0 or 1-0. The model file stores the range, and -pixels with -serve overrides it. A pixel outside the range gets
+// the status 400.
+//
+// Without -pixels, the server warns, and guesses: pixels range from 0 to 255, or from 0 to 1 if none is larger, and are
+// inverted if most are light. It refuses a request that contradicts its guess. A table for -data or -predict is read in
+// the same way.
+//
+// # Smaller files
+//
+// -form stores the model in a smaller form. To regain accuracy after pruning, load the pruned model and train it again
+// with the same form. The pruned weights stay zero:
+//
+//	mnist -form keep=0.2 -save pruned.safetensors
+//	mnist -form keep=0.2 -load pruned.safetensors -save retrained.safetensors
+//
+// # From and to PyTorch
+//
+// The model files are compatible with the state dict of an nn.Sequential:
+//
+//	model.load_state_dict(safetensors.torch.load_file("m.safetensors"))
+//	safetensors.torch.save_file(model.state_dict(), "theirs.safetensors")
+//
+// A model from PyTorch must expect pixels between 0 and 1, without further normalisation. Its layers may have any names,
+// such as dense_1/kernel or W1, and its matrices may also have Keras's layout [in, out].
 package main
 
 import (

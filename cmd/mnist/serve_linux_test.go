@@ -112,13 +112,13 @@ func TestManualTritonClient(t *testing.T) {
 		must(t, err)
 		return string(out)
 	}
-	python("-c", strings.ReplaceAll(manualBlock(t, "go/serving.md", "import tritonclient"), "127.0.0.1:8000", address))
+	python("-c", strings.ReplaceAll(manualBlock(t, "go/data-and-models.md", "import tritonclient"), "127.0.0.1:8000", address))
 	if got, want := python("testdata/triton.py", address, table), mnist(t, "-load", model, "-predict", table); got != want {
 		t.Errorf("tritonclient gets\n%s-predict prints\n%s", got, want)
 	}
 }
 
-// startNginx runs the manual's configuration with other ports, and returns the address of the proxy.
+// startNginx runs the example configuration with other ports, and returns the address of the proxy.
 func startNginx(t *testing.T, replicas ...string) string {
 	t.Helper()
 	var plain net.ListenConfig
@@ -130,7 +130,9 @@ func startNginx(t *testing.T, replicas ...string) string {
 	must(t, err)
 	defer socket.Close()
 
-	config := manualBlock(t, "go/proxy.md", "upstream digits")
+	example, err := os.ReadFile("../../docs/examples/nginx.conf")
+	must(t, err)
+	config := string(example)
 	for i, address := range append([]string{listener.Addr().String()}, replicas...) {
 		config = strings.ReplaceAll(config, fmt.Sprint("127.0.0.1:", 8000+i), address)
 	}
@@ -190,37 +192,34 @@ func TestManualProxy(t *testing.T) {
 	}
 }
 
-// exportScript trains, exports after each epoch with the first inserted block, and predicts with the second.
-const exportScript = `
-import ringrun
+// exportCheck runs the example as the main program. It then compares the newest exported model with the trained one.
+const exportCheck = `
+import runpy
+import sys
+from pathlib import Path
+
 import torch
 
-torch.manual_seed(1)
-x, y = torch.rand(64, 784), torch.arange(64) %% 10
-model = torch.nn.Sequential(torch.nn.Linear(784, 16), torch.nn.ReLU(), torch.nn.Dropout(), torch.nn.Linear(16, 10))
-optimizer = torch.optim.SGD(model.parameters(), 0.1)
-loader = torch.utils.data.DataLoader(range(64), batch_size=16)
-replica = ringrun.Replica(model, optimizer)
-for rows in replica.batches(loader, epochs=2):
-    if replica.backward(torch.nn.functional.cross_entropy(model(x[rows]), y[rows])):
-        replica.step()
-        if replica.ends_epoch:
-            %s
+script = Path(sys.argv[1])
+sys.path.insert(0, str(script.parent))
+example = runpy.run_path(str(script), run_name="__main__")
+
+model, images = example["model"], example["images"]
 assert model.training
-images = x.numpy()
-%s
-assert newest.name == "8", newest
+versions = sorted(int(version.name) for version in example["REPOSITORY"].iterdir())
+assert versions == [20, 40], versions
 with torch.no_grad():
-    assert torch.allclose(torch.from_numpy(logits), model.eval()(x), atol=1e-5)
+    assert torch.allclose(example["predict"](images), model.eval()(images), atol=1e-5)
 `
 
 func TestManualExport(t *testing.T) {
 	needTool(t, "python3", "-c", "import onnxruntime, onnx, torch")
-	export := strings.ReplaceAll(manualBlock(t, "pytorch/export.md", "torch.onnx.export"), "\n", "\n            ")
-	script := filepath.Join(t.TempDir(), "train.py")
-	must(t, os.WriteFile(script, fmt.Appendf(nil, exportScript, export, manualBlock(t, "pytorch/export.md", "import onnxruntime")), 0o600))
+	example, err := filepath.Abs("../../docs/examples/pytorch/export.py")
+	must(t, err)
+	check := filepath.Join(t.TempDir(), "check.py")
+	must(t, os.WriteFile(check, []byte(exportCheck), 0o600))
 
-	j := startJob(t, "-n", "2", "python3", script)
+	j := startJob(t, "-n", "2", "python3", check, example)
 	if status := j.wait(); status != 0 {
 		t.Errorf("exit status %d:\n%s", status, strings.Join(j.seen, "\n"))
 	}

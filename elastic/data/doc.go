@@ -22,6 +22,20 @@
 // A program with a loader of its own can prefetch with [elastic.Group.Upcoming]. To check that all peers
 // have the same data, it can use a [Digest], or [elastic.Group.SetDataDigest] directly.
 //
+// # Large files and slow disks
+//
+// A file may be larger than memory, because a Set keeps only an index. [Open] validates every line of a table, or up to
+// 20,000 images. A file that must be decompressed or converted to UTF-8 is copied to the temporary directory. Any other
+// file is read in place, and must not change during the run.
+//
+// ringrun top shows the share of time that training waits for samples as "data wait %". If that share is high, raise
+// [Options.Readers].
+//
+// # Equal data on all peers
+//
+// Before training, the peers compare a [Digest] of their data. A peer whose data differs from the majority's does not
+// train, and the error locates the difference: "line 42 of t.csv on p1 differs from p0".
+//
 // # How a table is read
 //
 // [Open] detects the format by these rules. The option in parentheses overrides a rule.

@@ -72,3 +72,55 @@ func ExampleSet_Shards() {
 	fmt.Printf("y = %.2f x + %.2f, error %v\n", model.A, model.B, err)
 	// Output: y = 2.00 x + 1.00, error <nil>
 }
+
+// Every tenth sample is held out for testing.
+func ExampleSet_Split() {
+	set, err := data.Open("testdata/points.csv", data.Options{Label: "y", Numbers: true})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer set.Close()
+	train, test := set.Split(10)
+	fmt.Println(train.Len(), "samples for training")
+	for batch, err := range test.Batches(context.Background(), 3) {
+		fmt.Println(len(batch.Samples), "for testing:", batch.X, err)
+	}
+	// Output:
+	// 36 samples for training
+	// 3 for testing: [0.225 0.475 0.725] <nil>
+	// 1 for testing: [0.975 0 0] <nil>
+}
+
+// A program that reads its samples itself lets the peers check that all have the same.
+func ExampleDigest() {
+	lines := []string{"to be", "or not", "to be"}
+	d := data.NewDigest("corpus.txt", "line") // an error would name "line 2 of corpus.txt"
+	for _, text := range lines {
+		d.Add([]byte(text))
+	}
+
+	train := func(ctx context.Context, g *elastic.Group) error {
+		g.SetState(new(line))
+		d.Compare(g) // before Shards
+		for shard, err := range g.Shards(ctx, elastic.Samples{Count: len(lines), Batch: 3, Epochs: 1}) {
+			if err != nil {
+				return err
+			}
+			fmt.Println(len(shard.Samples), "samples")
+			gradient := make([]float32, 2)
+			if err := elastic.Mean(ctx, g, gradient, func([]float32) error { return nil }); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	cfg, err := elastic.FromEnv()
+	if err == nil {
+		err = elastic.Run(context.Background(), cfg, train)
+	}
+	fmt.Println("error", err)
+	// Output:
+	// 3 samples
+	// error <nil>
+}

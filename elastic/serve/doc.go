@@ -23,7 +23,17 @@
 // # Preprocessing
 //
 // If [Config.Preprocess] is [InServer], clients send raw samples, and the server scales and encodes them as the model
-// file describes. Rows of a table may then also have the datatype BYTES, with a text for each column.
+// file describes. With InServer or [Elsewhere], the model's metadata has the fields preprocessing_applied and
+// preprocessing, so every client can read the columns, class names and statistics.
+//
+// For a model that was trained with package data, a raw image has the size of the training images, its channels first,
+// and pixels from 0 to 255. A raw row of a table is either FP32, with one-hot categories, or BYTES, with one element for
+// each column:
+//
+//	{"inputs": [{"name": "features", "datatype": "BYTES", "shape": [2, 2], "data": [["72.5", "oil"], ["110", ""]]}]}
+//
+// Numbers have a decimal point and no unit. Missing values need BYTES, and so do numbers for which FP32 is too coarse,
+// such as the timestamps of one hour. An unknown category is refused, as is a missing value if the model has no fill value.
 //
 // # Batches and overload
 //
@@ -36,11 +46,34 @@
 // once the next batch is full. A queued request is refused if a pass stalls. An idle server accepts any request, so a
 // model that is too slow for the target answers late rather than never.
 //
+// Choose a target of at least five passes. The target covers the queue and the forward pass. If HTTP alone saturates
+// the CPUs, requests wait before the server sees them, so limit the connections in the proxy.
+//
 // # Versions
 //
 // When the file changes, the server loads it beside the current model, tests it, and uses it for all later requests.
-// If that fails, the current model stays. Each response names its model's version: the first 16 hexadecimal digits
-// of the SHA-256 hash of the bytes that [Config.Load] received.
+// Requests in progress finish with the old model. Plan memory for both models and the file.
+//
+// The current model stays if the file is missing, cannot be decoded, computes NaN or infinity for [Model.Sample], or
+// has other inputs or outputs. If the server preprocesses, the scaling may change, but not the columns, categories,
+// classes or pixel range. The server logs the cause, and counts it.
+//
+// Replace the file by renaming, or by swapping a symbolic link. A safetensors file has no checksum, so if a writer stops
+// halfway through overwriting it without truncating it, the mixture looks like a model. The same holds for a model in
+// several files: write them to a new directory, and swap a link. A change that keeps a large file's inode, size and
+// modification time is noticed later than other changes.
+//
+// Each response has a model_version: the first 16 hexadecimal digits of the SHA-256 hash of the bytes that
+// [Config.Load] received, as sha256sum prints it. Servers with the same file therefore report the same version.
+// The version of a directory or index is the hash of its merged tensors.
+//
+// # Several servers
+//
+// docs/examples/nginx.conf puts a proxy before two servers and a canary. A proxy may repeat the requests of a server
+// that has died, but should pass a 503 on to the client, because repeating it would add to the overload.
+//
+// For Kubernetes and other load balancers, use the routes for liveness and readiness; [Server.Serve] describes how a
+// server stops. Scale on the queue's length and on the rate of 503s, since the latency target bounds the queue.
 //
 // # Routes
 //

@@ -38,6 +38,7 @@ func load(contents []byte) (serve.Model, error) {
 	}, nil
 }
 
+// A server answers one request. A real program calls Listen and Serve in place of ServeHTTP, as the package comment shows.
 func Example() {
 	dir, err := os.MkdirTemp("", "serve")
 	if err != nil {

@@ -15,6 +15,18 @@
 //   - [In] makes the file smaller, with 16-bit floats, quantisation or pruning.
 //   - [Note] adds metadata.
 //
+// To read a model that is split over several files, pass its directory or its index file.
+//
+// # Preprocessing
+//
+// A file can carry the columns, categories, fill values, scaling, pixel range and class names of its training data, so
+// that a server can apply them. They are metadata, which other readers ignore. [Preprocessed] stores them, and
+// [PreprocessingOf] returns them. The methods Encode, Apply and Restore of the result convert rows of text, raw numbers
+// and outputs.
+//
+// Anyone who gets the file can read the categories and statistics, and differential privacy does not cover them.
+// With the scale data.Unit they reveal each column's minimum and maximum.
+//
 // # Smaller forms
 //
 // F16 and BF16 are types of the format. Quantised (I8) and pruned weights are stored as several

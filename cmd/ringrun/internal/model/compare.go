@@ -41,6 +41,7 @@ const (
 )
 
 // compare returns the tensors that differ, and the weights that are only in another form, in the order of the first file.
+// The comparison is exact, so -0 differs from 0.
 func compare(first, here *safetensors.File) (differ, inOtherForm []Difference, err error) {
 	firstWeights := weights.List(first)
 	hereWeights := weights.List(here)
