@@ -102,11 +102,11 @@ func goBlocks(page string) (blocks []string) {
 // TestLoops holds the loops over Shards to the examples that run, line by line: a
 // line of the manual stands in the example, after those before it.
 func TestLoops(t *testing.T) {
-	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../cmd/ringrun/testdata/epochs/main.go", "../elastic/loop/example_test.go"}
-	blocks := goBlocks(readPage(t, "go/shards.md") + readPage(t, "go/frameworks.md"))
+	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
+	blocks := goBlocks(readPage(t, "go/shards.md"))
 	blocks = slices.DeleteFunc(blocks, func(block string) bool { return !strings.Contains(block, ".Shards(") })
 	if len(blocks) != len(examples) {
-		t.Fatalf("the pages have %d loops, want %d", len(blocks), len(examples))
+		t.Fatalf("the page has %d loops, want %d", len(blocks), len(examples))
 	}
 	for i, example := range examples {
 		rest, lines := readPage(t, example), 0

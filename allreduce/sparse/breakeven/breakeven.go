@@ -20,6 +20,7 @@ const (
 // Nanoseconds for a byte: on links that are not measured, those of 1 Gbit/s; and in a lossless codec.
 const perLinkByte, perPackedByte = 8.5, 2
 
+// A table with fewer bytes or fewer rows than these is always sent whole.
 const leastBytes, leastRows = 128 << 10, 256
 
 // Large reports whether it may pay to count the touched rows of a table. Smaller tables are always summed whole.
