@@ -141,7 +141,7 @@ def stream_with_an_unchanged_batch(_, **options):
         declared_sampler,
         curriculum,
         stream_with_an_unchanged_batch,
-        pytest.param(growing_stream, marks=pytest.mark.long),
+        growing_stream,
     ],
 )
 @pytest.mark.parametrize("seeds", [[], pytest.param(range(4), marks=pytest.mark.long)])
@@ -176,7 +176,6 @@ for x in replica.batches(loader, steps=int(sys.argv[1])):
 """
 
 
-@pytest.mark.long
 def test_a_run_resumes_in_an_epoch_that_is_longer_than_the_first(tmp_path):
     script = launching.write_script(tmp_path, GROWING, start="")
     launching.ringrun(tmp_path, "-n 1 -checkpoint saved", script, 3).ends()
@@ -411,7 +410,6 @@ class Shards(IterableDataset):
         return iter(ROWS[get_worker_info().id :: get_worker_info().num_workers])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("data", [ROWS, Shards()])
 @pytest.mark.parametrize(
     "options",
@@ -432,7 +430,6 @@ def hang(*_):
     threading.Event().wait()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("data", [Table(hang), Stream(hang)])
 def test_timeout(data):
     loader = DataLoader(data, 12, num_workers=1, timeout=0.1)

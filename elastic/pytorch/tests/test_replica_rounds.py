@@ -78,9 +78,9 @@ def assert_replayed(script, outcome, updates=3 * STEPS_IN_EPOCH):
         (STREAM, 2, "kill 5"),
         ("", 2, "stop 12"),
         pytest.param(STREAM, 3, "crash 24", marks=long),
-        pytest.param("", 2, "raise 13", marks=long),
-        pytest.param("", 2, "lose 0", marks=long),
-        pytest.param("", 3, "lose 32", marks=long),
+        ("", 2, "raise 13"),
+        ("", 2, "lose 0"),
+        ("", 3, "lose 32"),
     ],
 )
 def test_faults(script, setup, peers, fault):
@@ -88,7 +88,7 @@ def test_faults(script, setup, peers, fault):
     assert_replayed(script, script.survive(fault, peers, OPTIONS))
 
 
-@pytest.mark.parametrize("step", ["replica.step()", pytest.param("optimizer.step()", marks=long)])
+@pytest.mark.parametrize("step", ["replica.step()", "optimizer.step()"])
 def test_where_rounds_end(script, step):
     # The peers compare totals, so the script's own evaluation must see one model.
     after = f"{EVALUATES}\nif replica.ends_epoch: totals['own'] = score(data[:])\nif replica.steps == 16: break"
@@ -105,7 +105,6 @@ def test_saves_that_end_most_rounds_get_one_note(script):
     assert "replica.steps % 4 == 0" in outcome.output
 
 
-@long
 def test_sums_count_every_row_once(script):
     text = variant(after="totals['rows'] = totals.get('rows', 0) + replica.sums; strike([1], 6)")
     script = script(text.replace("model(x), y))", "model(x), y), sums=len(x))"))
@@ -114,7 +113,6 @@ def test_sums_count_every_row_once(script):
     assert outcome.result["rows"] == 3 * 121
 
 
-@long
 def test_a_drain_cuts_the_round_short(script):
     after = "strike([1], 2, signal.SIGTERM)\nif replica._session._peers == 3: time.sleep(0.1 * (1 + WORKER))"
     script = script(variant(after=after))
@@ -123,7 +121,6 @@ def test_a_drain_cuts_the_round_short(script):
     assert (len(rounds[0]["took"]), len(rounds[-1]["took"])) == (3, 2)
 
 
-@long
 def test_a_break_in_a_round_that_has_lost_a_peer(script):
     script = script(
         variant(
@@ -137,7 +134,6 @@ def test_a_break_in_a_round_that_has_lost_a_peer(script):
     assert "the last 2 updates lack its rows" in outcome.output
 
 
-@long
 @pytest.mark.parametrize("condition, updates", [("replica.steps == 5 + WORKER", 4), ("replica.steps == 6 and WORKER", 33)])
 def test_breaks_in_different_steps(script, condition, updates):
     script = script(variant(after=f"if {condition}: break"))
@@ -146,7 +142,6 @@ def test_breaks_in_different_steps(script, condition, updates):
     assert "returns to the end of the last round, in step 4" in outcome.output
 
 
-@long
 @pytest.mark.parametrize("ending", [dict(setup="limits['epochs'] = 1"), dict(after="if replica.ends_epoch: break")])
 def test_a_checkpoint_has_the_moments_and_changed_weights(script, ending):
     def text(setup="", after=""):
@@ -178,7 +173,7 @@ if HAS_SCALER:
     SURROUNDINGS += 'state["scaler"] = torch.amp.GradScaler("cpu")\n'
 
 
-@pytest.mark.parametrize("codec", ["int8", pytest.param("topk:0.5,warmup=0", marks=long)])
+@pytest.mark.parametrize("codec", ["int8", "topk:0.5,warmup=0"])
 def test_buffers_an_average_and_a_scaler(script, codec):
     before = "if 'scaler' in state and (WORKER, replica.steps) == (0, 2): model[0].weight.grad.fill_(torch.inf)"
     after = """state["average"].update_parameters(model)
@@ -212,15 +207,13 @@ FROZEN = "model[0].requires_grad_(False)"
     "parts, cause",
     [
         (dict(after="totals['own'] = score(data[:])"), "totals['own'] differs between the peers after step 4"),
-        pytest.param(dict(before=EVALUATES), "this step would part them again", marks=long),
-        pytest.param(dict(after="if WORKER: replica.save(print)"), "in step 1, but the others have gone on", marks=long),
-        pytest.param(dict(after="optimizer.param_groups[0]['lr'] = WORKER / 9"), "differs between the peers", marks=long),
-        pytest.param(dict(setup=FROZEN, after="model.requires_grad_()"), "0.weight was frozen", marks=long),
-        pytest.param(dict(setup=FROZEN, after="model[0].bias.add_(1)"), "changes a frozen parameter", marks=long),
-        pytest.param(dict(setup=SURROUNDINGS + "del limits['average_buffers']"), "the buffer seen differs", marks=long),
-        pytest.param(
-            dict(setup="loader = DataLoader(data, 12, True); limits['seed'] = WORKER"), "different batches", marks=long
-        ),
+        (dict(before=EVALUATES), "this step would part them again"),
+        (dict(after="if WORKER: replica.save(print)"), "in step 1, but the others have gone on"),
+        (dict(after="optimizer.param_groups[0]['lr'] = WORKER / 9"), "differs between the peers"),
+        (dict(setup=FROZEN, after="model.requires_grad_()"), "0.weight was frozen"),
+        (dict(setup=FROZEN, after="model[0].bias.add_(1)"), "changes a frozen parameter"),
+        (dict(setup=SURROUNDINGS + "del limits['average_buffers']"), "the buffer seen differs"),
+        (dict(setup="loader = DataLoader(data, 12, True); limits['seed'] = WORKER"), "different batches"),
     ],
 )
 def test_refusals(script, parts, cause):
@@ -257,7 +250,6 @@ def test_peers_that_cut_a_round_anywhere_end_it_together():
         assert len(set(calls)) == 1 and calls[0] <= max(notices), seed
 
 
-@long
 @pytest.mark.parametrize(
     "setup, options",
     [

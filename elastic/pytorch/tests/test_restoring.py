@@ -148,7 +148,6 @@ def test_an_iterator_is_reproduced(usual, iterator):
     assert "cannot restore schedule" in outcome.output and "could not" not in outcome.output, outcome.output
 
 
-@long
 def test_an_iterator_that_cannot_be_reproduced(usual):
     train = usual(**scheduled("itertools.count(1)"), epochs="for epoch in ring.epochs(4):")
     assert_refused(train, train.survive("raise 17"), "ringrun.Replica(model, optimizer, schedule=schedule)")

@@ -42,7 +42,6 @@ def test_more_epochs_with_one_cycle(usual):
     assert "OneCycleLR has a different length" in longer.output
 
 
-@long
 def test_fewer_epochs_than_the_checkpoint_has(usual):
     train = usual(epochs="for epoch in range(int(sys.argv[1])):")
     want = train.run("3", options=CHECKPOINT).result
@@ -52,7 +51,6 @@ def test_fewer_epochs_than_the_checkpoint_has(usual):
     assert shorter.status == 1 and "fewer epochs" in shorter.output, shorter.output
 
 
-@long
 @pytest.mark.parametrize("look", ["pass", "next(iter(loader))", "for batch in loader: pass"])
 def test_its_own_snapshot_of_the_last_epoch(usual, look):
     train = usual(
@@ -75,7 +73,6 @@ def test_its_own_snapshot_of_the_last_epoch(usual, look):
     assert again.output.count("tested 10") == 2, again.output
 
 
-@long
 @pytest.mark.parametrize("fault", ["stop 10", "kill 10"])
 def test_an_evaluation_between_a_look_and_the_loop(usual, fault):
     train = usual(setup="next(iter(loader))\nassert ring.sum(len, 10) == 10")

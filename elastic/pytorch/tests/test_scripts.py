@@ -31,7 +31,7 @@ def trials():
         for fault in dict.fromkeys([*FAULTS, always or ""]):
             if fault == always and name in ("classifier", "gpt", "tagger"):
                 yield pytest.param(name, fault, marks=pytest.mark.versions)
-            elif fault == always or name == "two_stages":  # it is the cheapest
+            elif fault == always or name in ("two_stages", "gpt"):  # these are the cheapest
                 yield name, fault
             else:
                 yield pytest.param(name, fault, marks=pytest.mark.long)

@@ -15,8 +15,6 @@ from test_replica_runs import text_of
 import ringrun
 from ringrun.core.jobs import Jobs
 
-long = pytest.mark.long
-
 
 @pytest.mark.versions
 @pytest.mark.parametrize("micro_batch_size", [None, 3])
@@ -41,9 +39,9 @@ def test_accuracy_and_codebook_through_faults(micro_batch_size):
     [
         (2, "kill 7", "-transport tcp"),
         (3, "kill 7", "-host-model always"),
-        pytest.param(1, "crash 7", "", marks=long),
-        pytest.param(4, "kill 7", "", marks=long),
-        pytest.param(2, "lose 7", "-transport tcp -codec zstd", marks=long),
+        (1, "crash 7", ""),
+        (4, "kill 7", ""),
+        (2, "lose 7", "-transport tcp -codec zstd"),
     ],
 )
 def test_with_real_peers(script, peers, fault, options):
@@ -52,7 +50,6 @@ def test_with_real_peers(script, peers, fault, options):
     assert "SIGKILL" in outcome.output and "do different things" not in outcome.output, outcome.output
 
 
-@long
 @pytest.mark.parametrize("codec", ["int8", "topk:0.1", "powersgd:1"])
 def test_a_lossy_codec_leaves_the_sums_exact(script, codec):
     text = text_of("codebook").replace("(logits.argmax(1) == y).sum().item()", "len(y) * 1000003")
@@ -60,7 +57,7 @@ def test_a_lossy_codec_leaves_the_sums_exact(script, codec):
     assert outcome.result["right"].tolist() == [rows * 1000003 for rows in (10, 10, 10, 2)] * codebook.EPOCHS
 
 
-@pytest.mark.parametrize("peers", [pytest.param(2, marks=long), 3])
+@pytest.mark.parametrize("peers", [2, 3])
 def test_a_peer_dies_in_a_gather_after_the_loop(script, peers):
     dying = """
     def predict(batch):
