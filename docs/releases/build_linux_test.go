@@ -27,7 +27,7 @@ type release struct {
 	commit string
 
 	// What it has besides checkpoints, audits and black boxes.
-	modelFiles, tables, python, catalogs bool
+	modelFiles, tables, python, catalogs, wrappedLoop bool
 }
 
 // releases lists all of them, the oldest first. A new release needs a row here, and its names in testdata/api.txt of
@@ -38,6 +38,7 @@ var releases = []release{
 	{commit: "01b817e", modelFiles: true, tables: true, python: true},
 	{commit: "dd65944", modelFiles: true, tables: true, python: true},
 	{commit: "61ee11f", modelFiles: true, tables: true, python: true, catalogs: true},
+	{commit: "162cbb5", modelFiles: true, tables: true, python: true, catalogs: true, wrappedLoop: true},
 }
 
 // buildDir holds all sources and executables until the tests have ended.
@@ -129,7 +130,11 @@ func today(t *testing.T, pkg string) string {
 // tablesProgram is the package of the program in testdata/tables, in this checkout and in the source of a release.
 const tablesProgram = "docs/releases/testdata/tables"
 
-// source returns the files of the release, with tablesProgram added.
+// wrappedLoop is the package of the release's example docs/examples/lines. It is copied there, out of the module of the
+// examples, so that it is built like the other programs.
+const wrappedLoop = "cmd/lines"
+
+// source returns the files of the release, with tablesProgram and wrappedLoop added.
 func (r release) source(t *testing.T) string {
 	t.Helper()
 	checkout := root(t)
@@ -141,7 +146,10 @@ func (r release) source(t *testing.T) string {
 		if err := os.CopyFS(filepath.Join(dir, tablesProgram), os.DirFS("testdata/tables")); err != nil {
 			return err
 		}
-		return runIn(dir, "tar", "xf", archive)
+		if err := runIn(dir, "tar", "xf", archive); err != nil || !r.wrappedLoop {
+			return err
+		}
+		return os.CopyFS(filepath.Join(dir, wrappedLoop), os.DirFS(filepath.Join(dir, "docs/examples/lines")))
 	})
 }
 

@@ -99,6 +99,26 @@ func TestOldExample(t *testing.T) {
 	})
 }
 
+// TestWrappedLoop resumes the checkpoints of a loop with BatchSize and Epochs, without and with local steps. The release's
+// example, built with today's code, must end as it does under the release.
+func TestWrappedLoop(t *testing.T) {
+	forEach(t, func(r release) bool { return r.wrappedLoop }, func(t *testing.T, r release) {
+		oldRingrun, oldExample := r.built(t, "cmd/ringrun"), r.built(t, wrappedLoop)
+		for _, options := range []string{r.steady(), r.steady() + " -local 8"} {
+			u := newUser(t)
+			u.run(oldRingrun, options, "-checkpoint saved -checkpoint-every 5 -checkpoint-keep 1000", oldExample, "-epochs 2")
+			u.keepFirstCheckpoint("saved")
+			u.run("cp -r saved copy")
+
+			want := lastLoss(u.run(oldRingrun, options, "-checkpoint copy", oldExample, "-epochs 2"))
+			resumed := u.run(today(t, "cmd/ringrun"), options, "-checkpoint saved", r.rebuilt(t, wrappedLoop), "-epochs 2")
+			if got := lastLoss(resumed); got != want || want == "" || !strings.Contains(resumed, "goes on from step") {
+				t.Errorf("%s: the release ends with %q; today it says:\n%s", options, want, resumed)
+			}
+		}
+	})
+}
+
 // TestModelFiles checks that a model file of a release gives today's code the same weights as the release.
 func TestModelFiles(t *testing.T) {
 	forms := []string{"", "-form i8"}
