@@ -42,13 +42,13 @@ func (w Work) String() string { return w.Name }
 
 // Works are the works of versus-ddp.
 var Works = []Work{
-	{Name: "gpt2", Title: "GPT-2 of 312 MB",
+	{Name: "gpt2", Title: "6-layer GPT-2 of 312 MB",
 		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 6, script: "step.py", packages: []string{"transformers"}},
-	{Name: "fused", Title: "GPT-2 of 312 MB, with fused AdamW", Fused: true,
+	{Name: "fused", Title: "6-layer GPT-2 of 312 MB, with fused AdamW", Fused: true,
 		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
 	{Name: "bert", Title: "DistilBERT, accumulating 4 batches",
 		Net: "bert", Rows: 4, Accumulate: 4, WarmUp: 2, Timed: 3, script: "step.py", packages: []string{"transformers"}},
-	{Name: "lora", Title: "LoRA on GPT-2 of 312 MB",
+	{Name: "lora", Title: "LoRA on 6-layer GPT-2 of 312 MB",
 		Net: "lora", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 7, script: "step.py", packages: []string{"transformers", "peft"}},
 	{Name: "resnet", Title: "ResNet-18",
 		Net: "resnet", Rows: 8, Accumulate: 1, WarmUp: 2, Timed: 9, script: "step.py", packages: []string{"torchvision"}},
@@ -59,7 +59,7 @@ var Works = []Work{
 }
 
 // Large is a further work of versus-ddp. It runs only if it is named, because few machines have the memory for all its ways.
-var Large = Work{Name: "large", Title: "GPT-2 of 2 GB",
+var Large = Work{Name: "large", Title: "24-layer GPT-2 of 2 GB",
 	Net: "large", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 2, script: "step.py", packages: []string{"transformers"}}
 
 // Emulated is a further work of versus-ddp, whose layers sleep instead of computing, so that a few cores can play many
