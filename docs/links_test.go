@@ -13,7 +13,7 @@ import (
 // file of this repository, and to a heading in it.
 func TestLinks(t *testing.T) {
 	link, code := regexp.MustCompile(`\]\(([^)]*)\)`), regexp.MustCompile("(?s)```.*?```")
-	others := []string{"../.github/SECURITY.md", "../bench/README.md", "../elastic/README.md", "../elastic/pytorch/README.md", "../gorgonia_bridge/README.md"}
+	others := []string{"../.github/SECURITY.md", "../bench/README.md", "../bench/output.md", "../elastic/README.md", "../elastic/pytorch/README.md", "../gorgonia_bridge/README.md"}
 	for _, page := range append(manual(t), others...) {
 		for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(readPage(t, page), ""), -1) {
 			name, heading, _ := strings.Cut(m[1], "#")

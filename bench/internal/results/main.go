@@ -1,5 +1,5 @@
-// Command results runs the commands on the page docs/bench/results.md, and puts their output there. Run it as root, in
-// the top folder of a clone, on an idle machine; bench/README.md says what it needs.
+// Command results runs the commands on the page bench/output.md, puts their output there, and draws the scaling plot of
+// docs/bench/results.md. Run it as root, in the top folder of a clone, on an idle machine; bench/README.md says what it needs.
 //
 // It keeps each finished output in the user's cache, so after an interruption it continues with the same commit. The page
 // changes only when all commands have succeeded.
@@ -17,7 +17,10 @@ import (
 	"strings"
 )
 
-const pagePath = "docs/bench/results.md"
+const (
+	pagePath = "bench/output.md"
+	plotPath = "docs/bench/hosts.png"
+)
 
 // measuredFiles selects for git the files on which a figure can depend.
 const measuredFiles = `. ':!*.md' ':!*.png'`
@@ -59,7 +62,10 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(pagePath, []byte(filled), 0o644)
+	if err := os.WriteFile(pagePath, []byte(filled), 0o644); err != nil {
+		return err
+	}
+	return plotScaling(plotPath, filled)
 }
 
 // describeConditions names the commit and the machine.

@@ -92,7 +92,7 @@ func BenchmarkOnePeer(b *testing.B) {
 	program, launcher := build(b)
 	onePeer := []string{launcher, "-n", "1", program}
 
-	all := []workload{{"lstm", 300, 1, 1}, {"table", 5000, stepRows, 8}, {"mlp", 5000, stepRows, 3}}
+	all := []workload{{"lstm", 300, 1, 1}, {"table", 5000, stepRows, 8}, {"mlp", 5000, stepRows, 3}, {"convnet", 1000, stepRows, 1}}
 	each(b, all, func(b *testing.B, w workload, bits int) map[string]float64 {
 		options := w.options(bits, 1)
 		one := rate(b, onePeer, options)
