@@ -223,13 +223,17 @@ stage_readme() {
 	job mnist go run ./cmd/ringrun -n 4 ./cmd/mnist -steps 30
 }
 
-# The example writes its model into the working directory.
-train_readme_example() (
-	use_ringrun
-	example=$PWD/docs/examples/lines
-	cd "$job_folder"
-	"$TEST_RINGRUN" -n 4 "$example"
-)
+# The README's first command must train a model, and leave nothing that git would list.
+train_readme_example() {
+	local command before
+	command=$(grep -m 1 -A 1 '^```sh$' README.md | tail -n 1)
+	before=$(git status --porcelain)
+	touch "$job_folder/began"
+
+	sh -c "$command"
+	[[ best.json -nt $job_folder/began ]] || fail "the README's first command has written no best.json: $command"
+	[[ $(git status --porcelain) == "$before" ]] || fail "the README's first command has left files:" "$(git status --porcelain)"
+}
 
 # The full tier
 
