@@ -3,6 +3,7 @@
 import dataclasses
 import functools
 import itertools
+import multiprocessing
 import os
 import pathlib
 import random
@@ -430,6 +431,17 @@ def hang(*_):
     threading.Event().wait()
 
 
+@pytest.fixture
+def end_workers():
+    """Torch waits five seconds for each worker that hangs. At the exit pytest-xdist does not, and would leave it behind."""
+    earlier = set(multiprocessing.active_children())
+    yield
+    for worker in set(multiprocessing.active_children()) - earlier:
+        worker.terminate()
+        worker.join()
+
+
+@pytest.mark.usefixtures("end_workers")
 @pytest.mark.parametrize("data", [Table(hang), Stream(hang)])
 def test_timeout(data):
     loader = DataLoader(data, 12, num_workers=1, timeout=0.1)
