@@ -103,7 +103,7 @@ run_job() {
 	mkdir -p "$job_folder"
 
 	set +e
-	(set -e; "$@") 2>&1 8>&- | tee "$job_folder/output"
+	log_to "$job_folder/output" "$@" 8>&-
 	(($? == 0)) && python3 .ci/report.py check "$tier" "$stage" "$job_folder" || verdict=fail
 	set -e
 
@@ -113,4 +113,20 @@ run_job() {
 	fi
 	echo "$verdict $((SECONDS - began))" >"$job_folder/verdict.new"
 	mv "$job_folder/verdict.new" "$job_folder/verdict"
+}
+
+# log_to FILE COMMAND... shows the output of a command, and keeps it in a file. It ends with the command: a pipe to tee
+# would stay open for as long as any process lives that a test has left behind.
+log_to() {
+	local log=$1
+	shift
+	: >"$log"
+
+	(
+		trap - INT QUIT # as in job
+		set -e
+		"$@"
+	) >>"$log" 2>&1 &
+	tail --lines=+1 --follow --sleep-interval=0.1 --pid=$! "$log"
+	wait $!
 }

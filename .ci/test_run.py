@@ -97,6 +97,16 @@ def test_a_download_is_retried_and_kept(run, tmp_path):
     assert (tmp_path / "calls").read_text().split() == ["1", "1", "2"]
 
 
+@pytest.mark.parametrize("tier", ["merge", "full"])
+def test_a_job_does_not_wait_for_a_process_that_it_leaves_behind(run, tmp_path, tier):
+    work = "work() { command sleep 900 & echo $! >calls; echo its last line; }"
+    try:
+        status, output = run(f"{tier} readme", f"{work}; stage_readme() {{ job a work; }}")
+    finally:
+        os.kill(int((tmp_path / "calls").read_text()), signal.SIGKILL)
+    assert status == 0 and "its last line" in output, output
+
+
 @pytest.fixture(params=[1, 2], ids=["in turn", "at once"])
 def run_jobs(run, tmp_path, request):
     """Returns a function that runs the jobs a, b and c, and returns the exit status and those that have run."""
