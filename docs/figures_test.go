@@ -10,9 +10,14 @@ import (
 // for the figure, and # for any other number.
 var readmeFigures = []struct{ readme, page, home string }{
 	{"You need Go {},", "install.md", "from source with Go {}."},
-	{"a float64 convnet {} times", "bench/results.md", "convnet: # s-plain, # x-1-peers, {} x-2-peers"},
-	{"take {} ms for a step of GPT-2", "bench/results.md", "steps ms/step mean peak MB speed/tuned MB/tuned ringrun.Replica {} "},
-	{"tuned, takes {} ms", "bench/results.md", "steps ms/step mean peak MB speed/tuned MB/tuned ringrun.Replica # # # # (# to #) # tuned DDP {} "},
+	{"a float32 convnet {} times as fast", "bench/results.md", "| convnet | {} | # | | perceptron"},
+	{"a perceptron {} times as fast", "bench/results.md", "| perceptron | {} | # | | LSTM"},
+	{"that convnet another {} times", "bench/results.md", "| convnet | {} | # | # | # |"},
+	{"and the perceptron {} times", "bench/results.md", "| perceptron | {} | # | # | # |"},
+	{"GPT-2 with six of its twelve layers {} times", "bench/results.md", "| one host | {} |"},
+	{"a link of 1 Gbit/s, that ratio is {}", "bench/results.md", "| two hosts, 1 Gbit/s | {} |"},
+	{"links of 200 Mbit/s reach {} of", "bench/results.md", "| `Replica` | # | # | {} |"},
+	{"Horovod reaches {}", "bench/results.md", "| Horovod | # | # | {} |"},
 }
 
 const figurePattern = `\d+(?:[.,]\d+)*`
