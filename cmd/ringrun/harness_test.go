@@ -204,6 +204,7 @@ type stage struct {
 	env  []string
 
 	network *laboratory.Host // in which its commands start; nil: this machine's
+	startup time.Duration    // that its programs may need before they do anything, on top of patience
 }
 
 func newStage(t testing.TB) *stage {
@@ -311,7 +312,7 @@ func (l *command) output() (string, <-chan struct{}) {
 func (l *command) until(n int, pattern string) [][]string {
 	l.t.Helper()
 	re := regexp.MustCompile("(?m)" + pattern)
-	late := time.After(patience)
+	late := time.After(l.startup + patience)
 	for {
 		text, more := l.output()
 		if found := re.FindAllStringSubmatch(text, -1); len(found) >= n {
@@ -334,7 +335,7 @@ func (l *command) wait() string {
 	l.t.Helper()
 	select {
 	case <-l.done:
-	case <-time.After(patience):
+	case <-time.After(l.startup + patience):
 		text, _ := l.output()
 		l.t.Fatalf("ringrun does not end; it said:\n%s", text)
 	}

@@ -63,6 +63,10 @@ func newTorchStage(t *testing.T) torchStage {
 	s := torchStage{stage: newStage(t), python: findTorch()}
 	s.env = append(s.env, "PYTHONDONTWRITEBYTECODE=1", "OMP_NUM_THREADS=1")
 	s.slow = filepath.Join(s.dir, "slow")
+
+	// The first of these tests run beside all tests that take no turn. Importing torch can then take minutes, so they
+	// wait for as long as the launcher does.
+	s.startup = 10 * time.Minute
 	return s
 }
 
