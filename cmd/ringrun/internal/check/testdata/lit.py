@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import lightning
+import numpy
 import torch
 from lightning.pytorch.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint
 from lightning.pytorch.loggers import CSVLogger
@@ -30,6 +31,20 @@ class Classifier(lightning.LightningModule):
         return torch.optim.Adam(self.parameters(), lr=0.01)
 
 
+class AnnealedByItem(Classifier):
+    """Replaces one of its temperatures after each epoch."""
+
+    def __init__(self, temperatures):
+        super().__init__()
+        self.temperatures = temperatures
+
+    def forward(self, x):
+        return self.network(x) / float(self.temperatures[7])
+
+    def on_train_epoch_end(self):
+        self.temperatures[7] *= 0.7
+
+
 def fit(module, validation=None, logger=False, callbacks=None):
     trainer = lightning.Trainer(
         accelerator="cpu",
@@ -44,7 +59,7 @@ def fit(module, validation=None, logger=False, callbacks=None):
     trainer.fit(module, toy.loader(), validation)
 
 
-# A right script
+# Right scripts
 
 
 def checkpoints():
@@ -56,6 +71,10 @@ def checkpoints():
     validation = DataLoader(TensorDataset(*toy.validation_points()), batch_size=50)
     callbacks = [ModelCheckpoint(monitor="validation_loss", save_last=True), EarlyStopping("validation_loss", patience=3)]
     fit(Validated(), validation, CSVLogger("logs"), callbacks)
+
+
+def replaced_item():
+    fit(AnnealedByItem([1.0] * 2000))
 
 
 # Wrong scripts
@@ -79,15 +98,23 @@ def large_container():
     class Annealed(Classifier):
         def __init__(self):
             super().__init__()
-            self.temperatures = [1.0] * 2000
+            self.layers = {number: {"temperature": 1.0} for number in range(2000)}
 
         def forward(self, x):
-            return self.network(x) / self.temperatures[7]
+            return self.network(x) / self.layers[7]["temperature"]
 
         def on_train_epoch_end(self):
-            self.temperatures[7] *= 0.7
+            self.layers[7]["temperature"] *= 0.7
 
     fit(Annealed())
+
+
+def huge_container():
+    fit(AnnealedByItem([1.0] * 200_000))
+
+
+def large_array():
+    fit(AnnealedByItem(numpy.ones(1_100_000, dtype=numpy.float32)))
 
 
 def late_statistics():
