@@ -14,6 +14,8 @@ from torch import nn
 from ringrun.core.roll_call import Call, Place, Verdict, judge
 
 long = pytest.mark.long
+needs_hooks = pytest.mark.skipif(torch.__version__ < "2.0", reason="needs torch 2, for its hooks")
+needs_bfloat16 = pytest.mark.skipif(torch.__version__ < "2.0", reason="needs torch 2, for mse_loss in bfloat16")
 
 OPTIONS = "-local 4 -outer average -audit audit.jsonl"
 BATCH = 12
@@ -88,7 +90,7 @@ def test_faults(script, setup, peers, fault):
     assert_replayed(script, script.survive(fault, peers, OPTIONS))
 
 
-@pytest.mark.parametrize("step", ["replica.step()", "optimizer.step()"])
+@pytest.mark.parametrize("step", ["replica.step()", pytest.param("optimizer.step()", marks=needs_hooks)])
 def test_where_rounds_end(script, step):
     # The peers compare totals, so the script's own evaluation must see one model.
     after = f"{EVALUATES}\nif replica.ends_epoch: totals['own'] = score(data[:])\nif replica.steps == 16: break"
@@ -253,7 +255,11 @@ def test_peers_that_cut_a_round_anywhere_end_it_together():
 @pytest.mark.parametrize(
     "setup, options",
     [
-        ("model.bfloat16(); data.tensors = [each.bfloat16() for each in data.tensors]", "-local auto"),
+        pytest.param(
+            "model.bfloat16(); data.tensors = [each.bfloat16() for each in data.tensors]",
+            "-local auto",
+            marks=needs_bfloat16,
+        ),
         ("loader = DataLoader(data, 12, shuffle=True, num_workers=1)", "-local 4 -outer nesterov -robust median"),
     ],
 )
