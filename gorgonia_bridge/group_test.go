@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -73,6 +74,8 @@ func attached(t testing.TB, g *elastic.Group, o netOptions, s gorgonia.Solver) (
 // Peers that begin with different weights and rates get those of one of them,
 // and then train alike; so do one, two and four.
 func TestGroupTrains(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with one, the peers of a host send nothing early
+
 	var want []float64
 	for _, size := range []int{1, 2, 4} {
 		ws := make([]*worker, size)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -330,6 +331,8 @@ func trainByWeights(s *cluster, i int, means bool, samples elastic.Samples, end 
 // With Ready gradients travel before the pass is over. If one peer changes its own after that, they
 // count as it leaves them, and it is told.
 func TestReady(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // with one, the peers of a host send nothing early
+
 	var ends []string
 	for _, ready := range []bool{false, true} {
 		got := newCluster(t).together(2, testSamples, func(s *program) { s.ready, s.changes = ready, s.b[0] == 1 })
