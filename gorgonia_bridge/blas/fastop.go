@@ -1,10 +1,7 @@
 package blas
 
 import (
-	"runtime"
 	"slices"
-	"unsafe"
-	"weak"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -13,7 +10,7 @@ import (
 )
 
 // A fastOp replaces an op of Gorgonia in the program of one tape machine; Refit puts it there. It computes
-// with the loops of this package, and writes its result to the same memory in every pass.
+// with the loops of this package, and writes its result to the same memory in every pass if reuse.go allows that.
 type fastOp struct {
 	gorgonia.Op // the replaced op, the fallback if compute returns nil
 	compute     compute
@@ -26,11 +23,11 @@ type fastOp struct {
 	sparse      *sparseResult                  // nil unless it keeps track of the rows of its result
 	nextSeed    func() (seed uint64, part int) // for random ops
 
-	operand *tensor.Dense      // that operand, in this pass
-	kept    *tensor.Dense      // the memory that is reused
-	held    bool               // the user's code keeps results for longer than a pass: do not reuse kept
-	old     weak.Pointer[byte] // the result of the first pass; see reuseCheck
-	reuse   *reuseCheck
+	operand  *tensor.Dense // that operand, in this pass
+	kept     *tensor.Dense // the memory that is reused
+	isOutput bool          // kept is never reused; see markOutputs
+	held     bool          // the user's code keeps results for longer than a pass: do not reuse kept
+	reuse    *reuseCheck
 }
 
 // A compute returns the result of an op, usually in the tensor that output gives. It returns nil
@@ -40,6 +37,9 @@ type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
 // Do implements gorgonia.Op: it runs compute, or else the replaced op.
 func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
 	netpoll.Yield()
+	if s.reuse.first == s {
+		s.reuse.beginPass()
+	}
 	if s.over >= 0 {
 		s.operand, _ = in[s.over].(*tensor.Dense)
 	}
@@ -51,8 +51,8 @@ func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
 			return nil, err
 		}
 	}
-	if s.reuse.last == s && s.reuse.passes < checkedPasses {
-		s.reuse.end(s, v)
+	if s.reuse.last == s && s.reuse.isChecking {
+		s.reuse.endPass(v)
 	}
 	return v, nil
 }
@@ -63,17 +63,17 @@ func (s *fastOp) output() *tensor.Dense {
 	if s.operand != nil && s.fits(s.operand) {
 		return s.operand
 	}
-	if s.home != nil {
+	if s.home != nil && !s.held && s.reuse.allowsHomes() {
 		if d := s.home(); d != nil && s.fits(d) {
-			if s.reuse.passes < checkedPasses { // the home may not have existed in the first pass
+			if s.reuse.isChecking { // it has the result of the first pass
 				s.kept = nil
 			}
 			return d
 		}
 	}
-	if s.kept == nil || s.held || s.reuse.passes < checkedPasses || !s.fits(s.kept) {
+	if s.kept == nil || s.isOutput || s.held || s.reuse.isChecking || !s.fits(s.kept) {
 		s.kept = tensor.New(tensor.Of(s.dtype), tensor.WithShape(s.shape.Clone()...))
-		s.reuse.add(s)
+		s.reuse.watch(s)
 	}
 	return s.kept
 }
@@ -84,35 +84,3 @@ func (s *fastOp) fits(d *tensor.Dense) bool {
 
 // matches reports whether an operand of this length has one element for each of the result.
 func (s *fastOp) matches(length int) bool { return length > 0 && length == s.shape.TotalSize() }
-
-// A reuseCheck finds the results that the user's code keeps for longer than a pass, whose memory must
-// not be reused. In the first passes every result gets new memory, as in Gorgonia. Then a garbage
-// collection shows which results of the first pass are still in use.
-type reuseCheck struct {
-	passes int
-	last   *fastOp // the last fastOp of a pass
-	ops    []*fastOp
-}
-
-// checkedPasses is the number of passes before memory is reused.
-const checkedPasses = 2
-
-func (w *reuseCheck) add(s *fastOp) {
-	if w.passes == 0 {
-		s.old = weak.Make(unsafe.SliceData(s.kept.Raw))
-		w.ops = append(w.ops, s)
-	}
-}
-
-// end is called when the last fastOp of a pass has computed v.
-func (w *reuseCheck) end(last *fastOp, v gorgonia.Value) {
-	if w.passes++; w.passes < checkedPasses {
-		return
-	}
-	_ = gorgonia.UnsafeLet(last.node, v) // the machine does this later; until then the node holds the old result
-	runtime.GC()
-	for _, s := range w.ops {
-		s.held = s.old.Value() != nil
-	}
-	w.ops = nil
-}

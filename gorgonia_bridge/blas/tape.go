@@ -20,8 +20,10 @@ import (
 // of the first layer's input, the terms of the gradient of a shared weight, and the intermediate nodes of
 // Gorgonia's convolutions and broadcasts. These nodes have no value.
 //
-// The next pass overwrites a node's tensor, unless the caller was seen to keep that node's
-// tensors for longer during the first passes. gorgonia.Read still yields a copy.
+// The outputs of a model, which no matrix product or convolution reads later, get new tensors in every
+// pass. The next pass overwrites any other node's tensor, unless the caller was seen to keep that node's
+// tensors for longer during the first passes. If the machine's engine has a method Series() int, the machine
+// looks again whenever its result changes. gorgonia.Read still yields a copy.
 //
 // home, if not nil, is called once for each gradient node that no other op reads. It may return a
 // function that returns, in each pass, the tensor to write that gradient to, or nil for the default.
@@ -71,6 +73,7 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 		t.mergeSums()
 	}
 	t.assignOutputs(home, rows)
+	t.planReuse(machine)
 	registers := make([]gorgonia.Value, t.registers)
 	t.join(machine, registers)
 
@@ -152,9 +155,6 @@ func (t *tape) prune() {
 		}
 		for _, r := range in.reads {
 			wanted[r] = true
-		}
-		if in.fast != nil && t.reuse.last == nil {
-			t.reuse.last = in.fast
 		}
 	}
 }

@@ -1,0 +1,189 @@
+package blas
+
+import (
+	"reflect"
+	"runtime"
+	"slices"
+	"unsafe"
+	"weak"
+
+	"gorgonia.org/gorgonia"
+)
+
+// Gorgonia gives every result new memory in every pass, so a program may keep the value of a node without copying it.
+// Nothing tells a machine that the program has fetched a value. So the outputs of the model, which programs collect at any
+// time, are never reused. The other results are reused once a garbage collection has shown that the program drops them.
+
+// A seriesEngine is an engine that knows when the program turns to other work, such as from training to evaluating.
+type seriesEngine interface {
+	// Series changes at that moment.
+	Series() int
+}
+
+// A reuseCheck finds the results that the program keeps for longer than a pass. In the first passes of a series every
+// result gets new memory, as in Gorgonia. Then a garbage collection shows which of them are still in use.
+type reuseCheck struct {
+	// first and last are the first and the last fastOp of a pass.
+	first, last *fastOp
+
+	// engine is nil if the machine has only one series.
+	engine seriesEngine
+	series int
+
+	// hasChecked is set after the machine's first garbage collection.
+	hasChecked bool
+
+	// isChecking is set from the start of a series until its garbage collection.
+	isChecking bool
+	// passes and bytes count what has been computed and allocated meanwhile.
+	passes, bytes int
+	// earlier has the results of the finished passes, and current those of the pass in progress.
+	earlier, current []watchedResult
+}
+
+type watchedResult struct {
+	op     *fastOp
+	memory weak.Pointer[byte]
+}
+
+const (
+	// checkedPasses is the least number of passes in a series before memory is reused.
+	checkedPasses = 2
+
+	// A garbage collection takes about as long as allocating checkedBytes, so a later series that allocates less has none.
+	// Each tensor counts tensorBytes more than it has.
+	checkedBytes = 1 << 20
+	tensorBytes  = 1 << 10
+)
+
+// planReuse prepares the check, and exempts the outputs from it.
+func (t *tape) planReuse(machine reflect.Value) {
+	check := t.reuse
+	check.engine, _ = t.engine.(seriesEngine)
+	check.isChecking = true
+
+	for _, in := range t.program {
+		if in.removed || in.fast == nil {
+			continue
+		}
+		if check.first == nil {
+			check.first = in.fast
+		}
+		check.last = in.fast
+	}
+	t.markOutputs(expose(machine.FieldByName("bindNodesDV")).Interface().(gorgonia.Nodes))
+}
+
+// markOutputs finds the results of the forward pass that no later layer reads: predictions, and the terms of the loss.
+func (t *tape) markOutputs(weights gorgonia.Nodes) {
+	// The maps are by registers.
+	ofInputs := t.dependOnInputs(weights)
+	isRead, isForward, feedsLayer, isShown := map[int]bool{}, map[int]bool{}, map[int]bool{}, map[int]bool{}
+
+	for _, in := range slices.Backward(t.program) {
+		if in.removed || in.kind == "alloc" {
+			continue
+		}
+
+		// What only the gradients read is a part of the backward pass, although Gorgonia does not mark it.
+		forward := in.op == nil || (!isGradient(in.node) && (isForward[in.write] || !isRead[in.write]))
+		isOutput := isShown[in.write] || (in.op != nil && forward && ofInputs[in.write] && !feedsLayer[in.write])
+		if in.fast != nil {
+			in.fast.isOutput = isOutput
+		}
+
+		for k, r := range in.reads {
+			isRead[r] = true
+			isForward[r] = isForward[r] || forward
+			feedsLayer[r] = feedsLayer[r] || (forward && (in.isLayer() || feedsLayer[in.write]))
+			isShown[r] = isShown[r] || (isOutput && in.mayShare(k))
+		}
+	}
+}
+
+// dependOnInputs returns the registers whose values do not follow from weights and constants alone, as a penalty does.
+func (t *tape) dependOnInputs(weights gorgonia.Nodes) map[int]bool {
+	depends := map[int]bool{}
+	for _, in := range t.program {
+		switch {
+		case in.removed || in.node == nil:
+		case in.node.IsVar():
+			depends[in.write] = !slices.Contains(weights, in.node)
+		default:
+			isRandom := typeName(in.op) == "randomOp"
+			depends[in.write] = isRandom || slices.ContainsFunc(in.reads, func(r int) bool { return depends[r] })
+		}
+	}
+	return depends
+}
+
+func isGradient(n *gorgonia.Node) bool {
+	return len(n.DerivOf()) > 0 || reflect.ValueOf(n).Elem().FieldByName("group").String() == "gradients"
+}
+
+// isLayer reports whether an instruction is a convolution, or a product that does not end in a single number.
+func (in *instruction) isLayer() bool {
+	if in.fast != nil && typeName(in.fast.Op) == "convOp" {
+		return true
+	}
+	return typeName(in.op) == "linAlgBinOp" && in.node.Shape().TotalSize() > 1
+}
+
+// mayShare reports whether the result of an instruction may have the memory of its operand k.
+func (in *instruction) mayShare(k int) bool {
+	if in.fast != nil {
+		return in.fast.over == k || typeName(in.op) == "reshapeOp"
+	}
+	return in.op != nil && !in.node.IsScalar() && !in.isLayer() // the program's own op may return its operand
+}
+
+// beginPass is called before the first fastOp of a pass.
+func (c *reuseCheck) beginPass() {
+	if c.engine == nil || c.engine.Series() == c.series {
+		return
+	}
+
+	c.series = c.engine.Series()
+	c.isChecking = true
+	c.passes = 0
+	c.bytes = 0
+	c.earlier = nil
+}
+
+// allowsHomes is false in the first pass of the first check, whose gradients show whether the program keeps those too. The
+// homes of a Bridge, whose engine has no series, are its only memory for gradients.
+func (c *reuseCheck) allowsHomes() bool { return c.engine == nil || c.hasChecked || c.passes > 0 }
+
+// watch is called when an op has got new memory.
+func (c *reuseCheck) watch(s *fastOp) {
+	if c.isChecking && !s.isOutput {
+		c.current = append(c.current, watchedResult{s, weak.Make(unsafe.SliceData(s.kept.Raw))})
+		c.bytes += len(s.kept.Raw) + tensorBytes
+	}
+}
+
+// endPass is called during a check, when the last fastOp of a pass has computed v.
+func (c *reuseCheck) endPass(v gorgonia.Value) {
+	c.passes++
+	if c.passes < checkedPasses || (c.hasChecked && c.bytes < checkedBytes) {
+		c.earlier = append(c.earlier, c.current...)
+		c.current = nil
+		return
+	}
+
+	_ = gorgonia.UnsafeLet(c.last.node, v) // the machine does this later; until then the node holds the old result
+	runtime.GC()
+
+	// An op that writes to its home is not looked at again, so it stays held.
+	for _, result := range c.earlier {
+		result.op.held = result.op.held && result.op.home != nil
+	}
+	for _, result := range c.earlier {
+		result.op.held = result.op.held || result.memory.Value() != nil
+	}
+
+	c.earlier = nil
+	c.current = nil
+	c.isChecking = false
+	c.hasChecked = true
+}
