@@ -146,25 +146,21 @@ func (a *Adapter) guardedUpdate(update func() error) error {
 }
 
 // A fingerprint detects that the loop has modified a gradient after it was sent, for example by clipping;
-// peers would then sum a mix of old and new values. It is a hash of a few elements, among them the
-// largest, which any clipping or scaling changes. In the first steps it covers all elements, to
-// catch a loop that always zeroes some. If a fingerprint differs at the end of the step, all peers
-// reduce once more, and this peer sends nothing early from then on.
-type fingerprint struct {
-	largest int // index
-	hash    uint64
-}
+// peers would then sum a mix of old and new values. It is a hash of all elements, since a mask may change
+// only a few. If a fingerprint differs at the end of the step, all peers reduce once more, and this peer
+// sends nothing early from then on.
+type fingerprint uint64
 
-const (
-	markedElements = 8  // besides the largest
-	thoroughSteps  = 20 // in which all elements are hashed
-)
+func fingerprintOf(a array.Array) fingerprint { return fingerprint(vectorOf(a).Hash()) }
+
+// watchedSteps is the number of first steps in which gradients that are not sent early have fingerprints.
+const watchedSteps = 20
 
 // watches reports whether fingerprints are taken although nothing is sent early. A modification cannot
 // corrupt the sum then, but the user is still warned that it applies to one peer's gradient, not to the mean.
 func (r *reducer) watches() bool {
 	f := &r.inFlight
-	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < thoroughSteps
+	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < watchedSteps
 }
 
 // takeFingerprints records the fingerprints of a bucket's gradients.
@@ -174,11 +170,7 @@ func (r *reducer) takeFingerprints(b bucket) {
 	}
 	for _, p := range b.parts {
 		g := &r.gradients.each[p.param]
-		a, at := r.gradients.sent(g), 0
-		if r.largest != nil {
-			at = r.largest(a)
-		}
-		g.sent = fingerprint{at, r.sample(a, at)}
+		g.sent = fingerprintOf(r.gradients.sent(g))
 	}
 }
 
@@ -188,25 +180,6 @@ func (gs *gradients) sent(g *gradient) array.Array {
 		return gs.own().at(g.slot)
 	}
 	return g.grad
-}
-
-// sample hashes element at and a few evenly spaced ones, or all elements.
-func (r *reducer) sample(a array.Array, at int) uint64 {
-	if r.largest == nil || r.stats.Steps < thoroughSteps {
-		return vectorOf(a).Hash()
-	}
-	sum := bitsAt(a, at)
-	for i := range markedElements {
-		sum = 31*sum + bitsAt(a, i*a.Len()/markedElements)
-	}
-	return sum
-}
-
-func bitsAt(a array.Array, i int) uint64 {
-	if a.F64 != nil {
-		return math.Float64bits(a.F64[i])
-	}
-	return uint64(math.Float32bits(a.F32[i]))
 }
 
 // recheck compares the gradients with their fingerprints, and on a mismatch warns and requests a redo.
@@ -221,11 +194,13 @@ func (r *reducer) recheck() {
 		}
 		for _, p := range b.parts {
 			g := &gs.each[p.param]
-			if r.sample(gs.sent(g), g.sent.largest) == g.sent.hash {
+			if fingerprintOf(gs.sent(g)) == g.sent {
 				continue
 			}
 			f.redo, r.changedAfterReady = !f.atOnce, true
-			gs.warn(r.changed(gs.params[p.param].Name))
+			if text := r.changed(gs.params[p.param].Name); text != "" {
+				gs.warn(text)
+			}
 			return
 		}
 	}

@@ -29,7 +29,7 @@ type Config struct {
 	// Buckets sets how many bytes of gradients are all-reduced together.
 	Buckets
 
-	// Changed returns the text of the warning that a parameter's gradient was modified after it was sent.
+	// Changed returns the text of the warning that a parameter's gradient was modified after it was sent, or "".
 	// It is nil if the program cannot modify gradients before Pass.
 	Changed func(param string) string
 
