@@ -23,11 +23,32 @@ import (
 // call in which a newcomer should Enter, which it learns from CurrentCall.
 //
 // The shares of Begin suit the largest step so far. All peers restart an interrupted step: Group.Commit returns false.
+// The program may go on changing the State after Commit, so a step's checkpoint waits for the next Begin or EndEpoch.
 func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 	d.g.guiding.position = position
 	d.g.guiding.unsettled = true
 	d.g.sampler.Rule.Restart = true
 	d.g.sampler.Rule.LearnsBatch = true
+}
+
+// postponeEnd reports whether the step that was just committed ends later, in endPostponed.
+func (d *guiding) postponeEnd(gen *generation) bool {
+	if d.position == nil {
+		return false
+	}
+	d.unended = gen
+	return true
+}
+
+func (d *guiding) endPostponed(ctx context.Context) error {
+	gen := d.unended
+	if gen == nil {
+		return nil
+	}
+
+	d.unended = nil
+	defer d.m.setPhase(d.m.setPhase(Applying))
+	return d.m.endStep(ctx, gen)
 }
 
 // MeetAtCheckpoint is Meet for a program that must know where its run begins before it builds its model. Each peer calls

@@ -116,7 +116,7 @@ func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allre
 	return true, nil
 }
 
-// commit applies a step that was reduced, counts it, and lets the peers exchange reports.
+// commit applies a step that was reduced, and counts it.
 func (m *member) commit(ctx context.Context, gen *generation, apply func() error) error {
 	m.setPhase(Applying)
 	if !m.sampler.Void() && m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
@@ -136,6 +136,19 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 	}
 	if err != nil {
 		return err
+	}
+	if m.guiding.postponeEnd(gen) {
+		return nil
+	}
+	return m.endStep(ctx, gen)
+}
+
+// endStep saves the State of a committed step if that is due, and lets the peers exchange reports.
+func (m *member) endStep(ctx context.Context, gen *generation) error {
+	for _, f := range m.features {
+		if err := f.afterSettle(gen); err != nil {
+			return err
+		}
 	}
 	if gen.writesCheckpoints && m.sampler.Settled() {
 		if m.disk.Due(m.sampler.Steps) {

@@ -112,6 +112,7 @@ type feature interface {
 	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: run syncState first, and try again
 	afterReduce(began time.Time)
 	afterApply(gen *generation, e *event.Event, localSteps int) error
+	afterSettle(gen *generation) error // the State is that of the step's end; see member.endStep
 	afterStep(ctx context.Context, gen *generation) error
 
 	// Between steps (reports.go). All peers get the maximum of each word that the features append.
@@ -150,6 +151,7 @@ func (noHooks) checkProgram() error                                             
 func (noHooks) beforeReduce(context.Context, *generation) (bool, error)          { return true, nil }
 func (noHooks) afterReduce(time.Time)                                            {}
 func (noHooks) afterApply(*generation, *event.Event, int) error                  { return nil }
+func (noHooks) afterSettle(*generation) error                                    { return nil }
 func (noHooks) afterStep(context.Context, *generation) error                     { return nil }
 func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64     { return words }
 func (noHooks) afterCompare(*generation, report, reports)                        {}

@@ -42,6 +42,8 @@ type guiding struct {
 	// position is the argument of FollowCalls, or nil. unsettled is set from EndCall until the next step.
 	position  func() (call, admitIn int)
 	unsettled bool
+	// unended is the generation of a committed step whose end is postponed, or nil.
+	unended *generation
 }
 
 func (d *guiding) attach(m *member) feature {
@@ -134,6 +136,10 @@ func (d Guide) Progress() (epoch, cursor int, left []int) {
 // divide the next batch. shares is nil if other peers have divided that batch in an earlier view.
 func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
 	g := d.g
+	if err := g.guiding.endPostponed(ctx); err != nil {
+		return 0, nil, err
+	}
+
 	g.setPhase(Waiting)
 	defer g.setPhase(Computing)
 
@@ -224,6 +230,10 @@ func (d Guide) Abandon() {
 // after the last Commit of an epoch.
 func (d Guide) EndEpoch(ctx context.Context) error {
 	g := d.g
+	if err := g.guiding.endPostponed(ctx); err != nil {
+		return err
+	}
+
 	g.guiding.ended = true
 	g.emit(event.Event{Kind: event.Complete, Steps: g.sampler.Steps})
 

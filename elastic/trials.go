@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/trial"
 )
 
@@ -109,7 +108,7 @@ func (t *trials) beforeReduce(ctx context.Context, _ *generation) (bool, error) 
 	return true, t.report(ctx, trial.Computed)
 }
 
-func (t *trials) afterApply(gen *generation, _ *event.Event, _ int) error {
+func (t *trials) afterSettle(gen *generation) error {
 	if err := t.report(context.Background(), trial.Stepped); err != nil || !t.last.Stop {
 		return err
 	}
