@@ -78,21 +78,6 @@ func runningMoments(mean, variance array.Array) moments {
 	return m
 }
 
-// merge combines m with the moments of other elements (Chan, Golub, LeVeque, 1979). The
-// float64 conversions prevent fused multiply-adds, so it rounds alike on all processors.
-func (m *moments) merge(o moments) {
-	if o.count == 0 {
-		return
-	}
-	n := m.count + o.count
-	for c := range m.mean {
-		away := o.mean[c] - m.mean[c]
-		m.mean[c] += float64(away * o.count / n)
-		m.square[c] += o.square[c] + float64(float64(away*away)*m.count*o.count/n)
-	}
-	m.count = n
-}
-
 // numbers returns the moments as one vector, for an all-reduce.
 func (m moments) numbers() []float64 {
 	return append(append([]float64{m.count}, m.mean...), m.square...)

@@ -14,7 +14,6 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batches"
-	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
 // A Ring makes an existing training loop data-parallel. The loop stays where it is, and cuts its own batches:
@@ -36,8 +35,6 @@ import (
 type Ring struct {
 	// loop does the work. It is not embedded, so that the documentation shows the methods here.
 	loop batches.Ring
-	// isFastAlone is set when a program without a launcher has called VM. Any other keeps the bits of the plain program.
-	isFastAlone bool
 }
 
 // A RingOption changes how a Ring works.
@@ -57,6 +54,12 @@ func PerStep(batches int) RingOption {
 // Otherwise that is an error, since it usually means that they number their words or split their data differently.
 func RandomInputs() RingOption {
 	return func(o *ringOptions) { o.RandomInputs = true }
+}
+
+// UnsyncedBatchNorm lets each of the batches into which [Ring.BatchSize] divides a step have its own statistics in batch
+// norm. The model then depends on the number of peers, but they do not wait for each other twice in each such layer.
+func UnsyncedBatchNorm() RingOption {
+	return func(o *ringOptions) { o.UnsyncedNorms = true }
 }
 
 // Seed selects the numbers that [Ring.Rand] generates, and those of random operations under [Ring.VM].
@@ -133,7 +136,6 @@ func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 // Without a launcher, VM also makes all matrix products as fast as those of a peer, and the solvers that are wrapped after it.
 func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 	if r.loop.IsAlone() && !r.loop.IsPlain() {
-		r.isFastAlone = true
 		useFastProducts()
 	}
 	return r.loop.VM(params...)
@@ -151,18 +153,10 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 		opt(&o)
 	}
 
-	wrapper := r.loop.Solver(s, o.SolverOptions)
-	lostOption := checkLostOption()
 	if !r.loop.IsAlone() {
-		r.loop.Fail(lostOption)
-		return wrapper
+		r.loop.Fail(checkLostOption())
 	}
-
-	// Alone, only s itself would get an option that the program applies to the result.
-	if fast := ours.StepperOf(s); fast != nil && r.isFastAlone && lostOption == nil {
-		return fast
-	}
-	return s
+	return r.loop.Solver(s, o.SolverOptions)
 }
 
 // Epochs replaces "for epoch := 0; epoch < n; epoch++" around the loops over [Ring.Batches]. On a newcomer and in a

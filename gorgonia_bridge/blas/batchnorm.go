@@ -6,6 +6,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 )
 
 // A batchNorm computes gorgonia.BatchNormOp or its gradient. That op only normalizes: the scale and the bias are other
@@ -45,10 +47,10 @@ func newBatchNorm[T float](l loops[T], op reflect.Value, shape tensor.Shape) *ba
 }
 
 func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	x := elements[T](in[0])
-	if !s.matches(len(x)) {
+	if !s.matches(in[0].Shape().TotalSize()) {
 		return nil
 	}
+	x := contiguous[T](in[0].(*tensor.Dense))
 
 	room := b.scratch.get(b.layout.block())
 	defer b.scratch.pool.Put(room)
@@ -64,8 +66,18 @@ func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		}
 		b.apply(b.sub, y, x, mean, block)
 		b.sumChannels(squares, y, y, block)
-		b.updateRunning(mean, squares)
-		b.setScale(squares, b.count)
+
+		count, isWanted := b.combine(s, mean, squares)
+		if !isWanted {
+			return to
+		}
+		if count != b.count {
+			b.apply(b.sub, y, x, mean, block)
+		}
+		if !s.isOfFork {
+			b.updateRunning(mean, squares, count)
+		}
+		b.setScale(squares, count)
 	} else {
 		b.apply(b.sub, y, x, data[T](*b.runningMean), block)
 		b.setScale(data[T](*b.runningVariance), 1)
@@ -79,12 +91,33 @@ func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return to
 }
 
+// combine replaces two sums for each channel by those of the whole batch, and returns the count of that. Forks may run
+// this op meanwhile, and overwrite its other numbers.
+func (b *batchNorm[T]) combine(s *fastOp, first, second []T) (count T, isWanted bool) {
+	if s.combine == nil {
+		return b.count, true
+	}
+
+	terms := make([]float64, 1+2*len(first))
+	terms[0] = float64(b.layout.outer * b.layout.inner)
+	wideFirst, wideSecond := batchnorm.Halves(terms)
+	for c := range first {
+		wideFirst[c], wideSecond[c] = float64(first[c]), float64(second[c])
+	}
+
+	isWanted = s.combine(terms)
+	for c := range first {
+		first[c], second[c] = T(wideFirst[c]), T(wideSecond[c])
+	}
+	return T(terms[0]), isWanted
+}
+
 // updateRunning moves the running statistics. In Gorgonia the momentum is the weight of the new batch.
-func (b *batchNorm[T]) updateRunning(mean, squares []T) {
+func (b *batchNorm[T]) updateRunning(mean, squares []T, count T) {
 	runningMean, runningVariance := data[T](*b.runningMean), data[T](*b.runningVariance)
 	for c := range mean {
 		runningMean[c] = b.momentum*mean[c] + (1-b.momentum)*runningMean[c]
-		runningVariance[c] = b.momentum*(squares[c]/(b.count-1)) + (1-b.momentum)*runningVariance[c]
+		runningVariance[c] = b.momentum*(squares[c]/(count-1)) + (1-b.momentum)*runningVariance[c]
 	}
 }
 
@@ -96,10 +129,10 @@ func (b *batchNorm[T]) setScale(squares []T, count T) {
 }
 
 func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	x, dy := elements[T](in[0]), elements[T](in[1])
-	if !s.matches(len(x)) || !s.matches(len(dy)) {
+	if !s.matches(in[0].Shape().TotalSize()) || !s.matches(in[1].Shape().TotalSize()) {
 		return nil
 	}
+	x, dy := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
 
 	room := b.scratch.get(b.layout.block())
 	defer b.scratch.pool.Put(room)
@@ -107,13 +140,13 @@ func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	to := s.output()
 	dx := data[T](to)
 
-	// For images, Gorgonia takes the variance of the last batch in both modes.
-	if *b.training || b.layout.inner > 1 {
-		b.setScale(data[T](*b.squares), b.count)
-	} else {
-		b.setScale(data[T](*b.runningVariance), 1)
-	}
 	if !*b.training {
+		// For images, Gorgonia takes the variance of the last batch in both modes.
+		if b.layout.inner > 1 {
+			b.setScale(data[T](*b.squares), b.count)
+		} else {
+			b.setScale(data[T](*b.runningVariance), 1)
+		}
 		b.apply(b.mul, dx, dy, b.scale, block)
 		return to
 	}
@@ -122,9 +155,15 @@ func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	b.apply(b.sub, dx, x, data[T](*b.mean), block)
 	b.sumChannels(b.offset, dy, nil, block)
 	b.sumChannels(b.slope, dx, dy, block)
+	count, isWanted := b.combine(s, b.offset, b.slope)
+	if !isWanted {
+		return to
+	}
+
+	b.setScale(data[T](*b.squares), count)
 	for c, scale := range b.scale {
-		b.offset[c] /= b.count
-		b.slope[c] *= -scale * scale / b.count
+		b.offset[c] /= count
+		b.slope[c] *= -scale * scale / count
 	}
 
 	spread(b.layout, block, b.slope)

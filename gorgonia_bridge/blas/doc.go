@@ -29,4 +29,4 @@ package blas
 //	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients,
 //	             sequence.go and unlock.go cut the machine's own cost, and reuse.go decides which memory is reused
 //	compute.go   the choice of the fast version of an op; these are in arithmetic.go, linear.go, slice.go,
-//	             batchnorm.go (with channels.go), sparsemax.go, upsample.go, random.go and rows.go
+//	             batchnorm.go (with channels.go and fork.go), sparsemax.go, upsample.go, random.go and rows.go

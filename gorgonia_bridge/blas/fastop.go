@@ -6,6 +6,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
@@ -22,6 +23,12 @@ type fastOp struct {
 	wasInPlace  bool                           // in Gorgonia's program, the result has the register of an operand
 	sparse      *sparseResult                  // nil unless it keeps track of the rows of its result
 	nextSeed    func() (seed uint64, part int) // for random ops
+
+	// For batch norm; see fork.go. combine is nil unless the rows may be a part of a batch. It replaces the terms of these
+	// rows by those of the batch, or returns false if only the terms were wanted.
+	point    batchnorm.Point
+	combine  func(terms []float64) bool
+	isOfFork bool
 
 	operand  *tensor.Dense // that operand, in this pass
 	kept     *tensor.Dense // the memory that is reused

@@ -75,6 +75,7 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	t.assignOutputs(home, rows)
 	t.planReuse(machine)
 	registers := make([]gorgonia.Value, t.registers)
+	t.connectNorms(registers)
 	t.join(machine, registers)
 
 	program := reflect.New(old.Type())

@@ -47,7 +47,7 @@ func (s *Solver) beginBlocks(model []gorgonia.ValueGrad, mean func(int) array.Ar
 	if err := s.open(model); err != nil {
 		return nil, err
 	}
-	b := newBlocks(model, s.work, mean, s.update, func() { s.count(false) })
+	b := newBlocks(s.work, mean, s.update, func() { s.count(false) })
 
 	for _, it := range s.work {
 		mayBeScalar := it.g.Len() == 1
@@ -73,22 +73,17 @@ func (s *adapter) beginBlocks(model []gorgonia.ValueGrad, mean func(int) array.A
 	if err := s.open(model); err != nil {
 		return nil, err
 	}
-	b := newBlocks(model, s.work, mean, s.update, s.native.Count)
+	b := newBlocks(s.work, mean, s.update, s.native.Count)
 
 	r := &s.now[0].updateRule
 	b.sign(r.l1, r.l2, r.batch, r.clip, r.eta, r.eps, r.beta1, r.beta2, r.new2, r.bias[0], r.bias[1])
 	return b, nil
 }
 
-// An overwritten parameter has a gradient that the next pass replaces, so that End need not zero it.
-type overwritten interface{ GradientIsOverwritten() }
-
-func newBlocks(model []gorgonia.ValueGrad, work []item, mean func(int) array.Array, update func(*item, int, int), count func()) *Blocks {
+func newBlocks(work []item, mean func(int) array.Array, update func(*item, int, int), count func()) *Blocks {
 	b := &Blocks{work: work, update: update, count: count}
 	for i := range work {
-		if _, ok := model[i].(overwritten); !ok {
-			b.gradients = append(b.gradients, work[i].g)
-		}
+		b.gradients = append(b.gradients, work[i].g)
 		work[i].g = mean(i)
 	}
 	return b

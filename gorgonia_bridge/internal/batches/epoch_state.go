@@ -110,7 +110,7 @@ func (e *epoch) position(c *call, last *epochPosition, variables map[string][]by
 	}
 
 	for _, v := range c.first.variables {
-		if c.loop.inputs[v.Key] && r.state.tensors.find(nil, v.Value) == nil {
+		if c.isInput(v) {
 			p.Inputs = withElement(p.Inputs, v.Key)
 		}
 	}

@@ -1,10 +1,7 @@
 package batches
 
 import (
-	"runtime/debug"
-
 	"gorgonia.org/gorgonia"
-	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
@@ -12,9 +9,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 )
 
-// This file gives a loop the step of a Bridge: the machine computes the gradients in the Adapter's buffers, and the peers
-// of a host keep one model and divide its update. That needs a body with one Step, and no local steps. With several, a
-// node may belong to more than one Adapter, and a step may have to be undone.
+// This file lets the peers of a host keep one model, and divide its update. That needs a body with one Step, and no
+// local steps. With several, a node may belong to more than one Adapter, and a step may have to be undone.
 
 // offerSharing declares that this peer can share a model. The peers agree on that when they enter the group, which a
 // newcomer does before it has shown its model.
@@ -37,39 +33,8 @@ func (t *turn) share() {
 	}
 }
 
-// bindHomes is called before each step. It moves the gradients that a machine with the option VM computes to the
-// Adapter's buffers, once the body has shown that it keeps its nodes.
-func (t *turn) bindHomes() {
-	if !t.mayShare || !t.keepsNodes {
-		return
-	}
-
-	// One pass later nothing refers to the former gradients. A loop that allocates little would never collect them.
-	if t.movedBytes >= leastFreed {
-		go debug.FreeOSMemory()
-	}
-	t.movedBytes = 0
-
-	for i, p := range t.params {
-		d, isDense := p.Gradient().(*tensor.Dense)
-		if !isDense || d == t.homes.Current(i) || !graph.Accumulates(p.Node) {
-			continue
-		}
-		_, gradient, err := p.Grad()
-		if _, hasVM := d.Engine().(*ringEngine); hasVM && err == nil {
-			t.homes.Bind(i, p, d.Engine())
-			t.adapter.Home(i).CopyFrom(gradient) // a pass after the last Step may have added to it
-			t.movedBytes += len(gradient.Bytes())
-		}
-	}
-}
-
-// leastFreed is the size of gradients, in bytes, whose memory is worth a garbage collection.
-const leastFreed = 4 << 20
-
-// leave returns the memory of the gradients, and ends the sharing. The turn gets both again if its loop comes back.
+// leave returns the memory of the Adapter's buffers, and ends the sharing. The turn gets both again if its loop comes back.
 func (t *turn) leave() {
-	t.homes.Release()
 	t.adapter.Leave(true)
 	t.adapter.Host().Release()
 }
@@ -86,10 +51,10 @@ func (t *turn) Factor(votes []float64) float64 {
 // BeginUpdate begins the solver's step for the peers of a host. It leaves a step without an update to step.update.
 func (t *turn) BeginUpdate(mean func(int) array.Array, sound bool) adapter.BlockUpdate {
 	s := t.ring.call.step
-	if s.total.misfits > 0 || s.total.batches == 0 || s.prepareUpdate() != nil {
+	if s.total.misfits > 0 || s.total.writes.differ() || s.total.batches == 0 || s.prepareUpdate() != nil {
 		return nil
 	}
-	return t.solver.inner.BeginUpdate(t.adapter.Host(), t.spend(), mean, sound)
+	return t.solver.inner.BeginUpdate(t.adapter.Host(), t.model(), mean, sound)
 }
 
 // model returns the argument of the solver's Step.

@@ -136,6 +136,15 @@ var hostPrograms = map[string]hostProgram{
 		m.pass(b)
 		stepOn(s, m.weights...)
 	}},
+	"a machine without VM from some batch on": {body: func(m *mlp, s G.Solver, b int) {
+		if b >= 8 {
+			building.Lock()
+			m.vm = G.NewTapeMachine(m.x.Graph(), G.BindDualValues(m.weights...))
+			building.Unlock()
+		}
+		m.pass(b)
+		stepOn(s, m.weights...)
+	}},
 	"another machine on the graph": {body: func(m *mlp, s G.Solver, b int) {
 		m.pass(b)
 		stepOn(s, m.weights...)
@@ -250,17 +259,4 @@ func TestLoopsTakeTurnsInSharing(t *testing.T) {
 		return slices.Concat(large.weights, part.weights, small.weights)
 	}
 	testThroughFaultsIn(t, realTime, divided(12, program), plainWeights(program, 12))
-}
-
-func TestForeignMachineOnSpentGradientsIsRefused(t *testing.T) {
-	h := hostProgram{body: func(m *mlp, s G.Solver, b int) {
-		if b >= 8 {
-			building.Lock()
-			m.vm = G.NewTapeMachine(m.x.Graph(), G.BindDualValues(m.weights...))
-			building.Unlock()
-		}
-		m.pass(b)
-		stepOn(s, m.weights...)
-	}}
-	expectRefusal(t, "give it that option", newRingRun(t, h.program(new(atomic.Int32))).all(2)[0])
 }

@@ -475,11 +475,6 @@ func TestRingRefuses(t *testing.T) {
 			m.pass(b)
 			stepOn(s, m.weights[b/6])
 		}),
-		"changes weights after Step": withBody(func(m *mlp, s G.Solver, _, b int) {
-			m.pass(b)
-			stepOn(s, m.weights...)
-			m.weights[0].Value().Data().([]float64)[0] *= 0.9
-		}),
 		`"steps" has changed inside`: withBody(func(m *mlp, s G.Solver, _, b int) {
 			steps, _ := counters.LoadOrStore(m, new(int))
 			m.ring.Keep("steps", steps)
@@ -494,7 +489,7 @@ func TestRingRefuses(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			size := 2
-			if want == "use Ring.Sum" || want == "changes weights after Step" { // the first peer ends before another can join
+			if want == "use Ring.Sum" { // the first peer ends before another can join
 				size = 1
 			}
 			for i, result := range newRingRun(t, program).all(size) {

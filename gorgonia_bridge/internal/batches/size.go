@@ -26,7 +26,10 @@ func (r *Ring) BatchSize(n int) int {
 	if r.err != nil {
 		return n
 	}
-	return n / r.state.PerStep
+
+	size := n / r.state.PerStep
+	r.sizes = withElement(r.sizes, size)
+	return size
 }
 
 // divideStep sets the number of batches in a step of these rows.
@@ -91,7 +94,7 @@ func (r *Ring) wholeSteps(batches int) int {
 }
 
 // describeSteps tells the user what a step is, compared with one of the plain program.
-func (c *call) describeSteps() string {
+func (c *call) describeSteps(peers int) string {
 	r := c.ring
 	k := r.state.PerStep
 	if r.rows == 0 && r.takesLocalSteps() {
@@ -112,6 +115,9 @@ func (c *call) describeSteps() string {
 	}
 	if c.leftOver > 0 {
 		text += fmt.Sprintf(", and leaves out %d that do not fill a step", c.leftOver*size)
+	}
+	if len(c.first.norms) > 0 && k > peers && !r.RandomInputs {
+		text += ". For the statistics of batch norm, a peer with several batches computes some twice: a number of rows that the peers divide is faster"
 	}
 	return text
 }

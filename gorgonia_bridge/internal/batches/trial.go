@@ -3,6 +3,7 @@ package batches
 import (
 	"bytes"
 	"os"
+	"slices"
 )
 
 // This file has what ringrun check needs of a Ring; see elastic/trials.go.
@@ -13,6 +14,11 @@ var trialVariant = os.Getenv("RINGRUN_TRIAL_VARIANT")
 // ReplaceValues overwrites some tensors, by their numbers.
 func (s *ringState) ReplaceValues(values map[int][]byte, isStart bool) error {
 	for number, elements := range values {
+		if number >= len(s.tensors) {
+			s.watchlist.replaceExtra(number-len(s.tensors), elements)
+			continue
+		}
+
 		t := s.tensors[number]
 		if t.kind == constantTensor && !isStart { // it may be an input
 			continue
@@ -21,8 +27,20 @@ func (s *ringState) ReplaceValues(values map[int][]byte, isStart bool) error {
 			return err
 		}
 		t.noteStart()
+		if w := t.watched; w != nil && w.start.isTaken {
+			w.takeStart()
+		}
 	}
 	return nil
+}
+
+// replaceExtra overwrites one of the values in the state that are not among its tensors.
+func (l watchlist) replaceExtra(number int, elements []byte) {
+	records, _ := l.records()
+	records = slices.DeleteFunc(records, func(r writeRecord) bool { return r.Label == "" || r.Tensor != nil })
+	if w := l.withID(records[number].ID); w.set(elements, false) {
+		w.takeStart()
+	}
 }
 
 // trialSeed is added to the seed of Rand within the body, in the run that shows whether training depends on it.

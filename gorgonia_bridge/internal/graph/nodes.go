@@ -3,6 +3,7 @@ package graph
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"gorgonia.org/gorgonia"
@@ -182,10 +183,7 @@ func VariablesOf(params []Param) (all []Variable) {
 				continue
 			}
 
-			key := fmt.Sprintf("%q %v", node.Name(), node.Shape())
-			if !isNamed(node) {
-				key = fmt.Sprintf("of shape %v", node.Shape())
-			}
+			key := KeyOf(node)
 			if i > 0 {
 				key += fmt.Sprint(" in graph ", i+1)
 			}
@@ -193,6 +191,20 @@ func VariablesOf(params []Param) (all []Variable) {
 		}
 	}
 	return all
+}
+
+// KeyOf returns the key of a variable in the first graph.
+func KeyOf(node *gorgonia.Node) string {
+	if !isNamed(node) {
+		return fmt.Sprintf("of shape %v", node.Shape())
+	}
+	return fmt.Sprintf("%q %v", node.Name(), node.Shape())
+}
+
+// OfMachine returns the graph of a tape machine that has compiled its program.
+func OfMachine(m gorgonia.VM) *gorgonia.ExprGraph {
+	program := reflect.ValueOf(m).MethodByName("Prog").Call(nil)[0].Interface()
+	return program.(interface{ Graph() *gorgonia.ExprGraph }).Graph()
 }
 
 // BytesOf returns the elements of a value of any type.

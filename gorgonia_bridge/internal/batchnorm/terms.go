@@ -1,0 +1,49 @@
+// Package batchnorm has what batch norm needs to span the parts of a divided batch. SyncBatchNorm of a Bridge and the
+// machines of a Ring both use it.
+package batchnorm
+
+// Moments are the statistics of some rows: the number of elements in a channel, the mean of each channel, and each
+// channel's sum of squared deviations from that. They are float64, whatever the type of the elements.
+type Moments []float64
+
+// Merge adds the moments of other rows (Chan, Golub, LeVeque, 1979). The float64 conversions prevent fused multiply-adds,
+// so it rounds alike on all processors.
+func (m Moments) Merge(other Moments) {
+	own, theirs := m[0], other[0]
+	if theirs == 0 {
+		return
+	}
+
+	count := own + theirs
+	means, squares := Halves(m)
+	otherMeans, otherSquares := Halves(other)
+	for c := range means {
+		away := otherMeans[c] - means[c]
+		means[c] += float64(away * theirs / count)
+		squares[c] += otherSquares[c] + float64(float64(away*away)*own*theirs/count)
+	}
+	m[0] = count
+}
+
+// MergePeers replaces this peer's moments by those of all peers. sum is an all-reduce. Each peer fills only its own part
+// of a zero vector, and merges the parts in the order of the ranks. That loses no precision, and gives the same result
+// on all peers.
+func (m Moments) MergePeers(rank, peers int, sum func([]float64) error) error {
+	all := make([]float64, peers*len(m))
+	copy(all[rank*len(m):], m)
+	if err := sum(all); err != nil {
+		return err
+	}
+
+	clear(m)
+	for i := range peers {
+		m.Merge(all[i*len(m):][:len(m)])
+	}
+	return nil
+}
+
+// Halves returns the two numbers for each channel that follow the count in the terms of a Point.
+func Halves(terms []float64) (first, second []float64) {
+	channels := len(terms) / 2
+	return terms[1 : 1+channels], terms[1+channels:]
+}
