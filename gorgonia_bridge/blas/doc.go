@@ -26,7 +26,7 @@ package blas
 //	kernel.go    the innermost loops, with elements.go, in Go and (assembly.go) in assembly
 //	conv.go      Conv2d; pool.go and rectify.go have the other ops
 //	tape.go      Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
-//	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients,
+//	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients, views.go copies views,
 //	             sequence.go and unlock.go cut the machine's own cost, and reuse.go decides which memory is reused
 //	compute.go   the choice of the fast version of an op; these are in arithmetic.go, linear.go, slice.go,
 //	             batchnorm.go (with channels.go and fork.go), sparsemax.go, upsample.go, random.go and rows.go

@@ -138,9 +138,5 @@ func (in *instruction) canBeStep() bool {
 
 func (in *instruction) step() step {
 	bound := expose(reflect.ValueOf(in.node).Elem().FieldByName("boundTo")).Addr().Interface().(*gorgonia.Value)
-	s := step{op: in.op, reads: in.reads, write: in.write, node: in.node, bound: bound}
-	if in.fast != nil {
-		s.op = in.fast
-	}
-	return s
+	return step{op: in.runs(), reads: in.reads, write: in.write, node: in.node, bound: bound}
 }

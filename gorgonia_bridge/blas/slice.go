@@ -34,11 +34,11 @@ func newSlicer(n *gorgonia.Node) *slicer {
 		axis:  int(fieldsOf(n.Op()).FieldByName("along").Int()),
 		whole: operandsOf(n)[0].Shape(),
 	}
-	ranges := make([]tensor.Slice, c.axis+1)
-	ranges[c.axis] = c.op.IsSlice()
-	c.part, _ = c.whole.S(ranges...) // the graph was built with the same call
+	c.part, _ = c.whole.S(c.ranges()...) // the graph was built with the same call
 	return c
 }
+
+func (c *slicer) ranges() []tensor.Slice { return append(make([]tensor.Slice, c.axis), c.op.IsSlice()) }
 
 // span returns the current range of v. It reports whether that has no gaps, and the shapes are those of the graph.
 func (c *slicer) span(v gorgonia.Value) (span, bool) {
@@ -52,12 +52,12 @@ func (c *slicer) span(v gorgonia.Value) (span, bool) {
 }
 
 // slice copies a range. Like Gorgonia's op, it yields a scalar for a single element.
-func (loops[T]) slice(c *slicer) compute {
+func (l loops[T]) slice(c *slicer) compute {
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		p, ok := c.span(in[0])
 		if x == nil || !ok {
-			return nil
+			return l.sliceByStrides(c, in[0])
 		}
 		if p.size() == 1 {
 			return scalar(x[p.start])
@@ -70,6 +70,20 @@ func (loops[T]) slice(c *slicer) compute {
 		}
 		return to
 	}
+}
+
+// sliceByStrides copies a range with a step, or a range of a view. Gorgonia's op misreads a view that is transposed.
+func (l loops[T]) sliceByStrides(c *slicer, v gorgonia.Value) gorgonia.Value {
+	d, ok := v.(*tensor.Dense)
+	if !ok || d.IsMasked() || d.Dims() != len(c.whole) {
+		return nil
+	}
+
+	part, err := d.Slice(c.ranges()...)
+	if err != nil || part.IsScalar() {
+		return nil
+	}
+	return l.flatCopy(part.(*tensor.Dense))
 }
 
 // sliceGradient is zero outside of the range.

@@ -12,7 +12,8 @@ import (
 // Gorgonia compiles a graph into a program, a list of instructions over registers, which its tape machine
 // runs in every pass. Refit parses that program by reflection (read), substitutes fastOps (replace),
 // removes dead instructions (prune), merges the additions of gradients (mergeSums), chooses where results go
-// (assignOutputs), joins instructions into sequences (join), and installs the program (write).
+// (assignOutputs), has views copied (flattenViews), joins instructions into sequences (join), and installs the
+// program (write).
 
 // Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
 // then reuses the memory of its results in every pass, and computes with the loops of this package
@@ -76,6 +77,7 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	t.planReuse(machine)
 	registers := make([]gorgonia.Value, t.registers)
 	t.connectNorms(registers)
+	t.flattenViews(registers)
 	t.join(machine, registers)
 
 	program := reflect.New(old.Type())
@@ -226,17 +228,29 @@ func typeName(op gorgonia.Op) string {
 // each result a register of its own; in Gorgonia's program a result that overwrites an operand has
 // the register of that operand.
 type instruction struct {
-	original reflect.Value // Gorgonia's instruction
-	kind     string        // the name of its type
-	reads    []int
-	write    int
-	over     int            // the index of the operand that it overwrites, or -1
-	node     *gorgonia.Node // that it computes or loads
-	op       gorgonia.Op
-	of       *instruction // for an alloc: the instruction that gets the tensor
-	fast     *fastOp      // replaces op
-	sequence *sequence    // if not nil, runs this instruction and some before it
-	removed  bool
+	original  reflect.Value // Gorgonia's instruction
+	kind      string        // the name of its type
+	reads     []int
+	write     int
+	over      int            // the index of the operand that it overwrites, or -1
+	node      *gorgonia.Node // that it computes or loads
+	op        gorgonia.Op
+	of        *instruction // for an alloc: the instruction that gets the tensor
+	fast      *fastOp      // replaces op
+	flattener *flattener   // if not nil, runs fast or op
+	sequence  *sequence    // if not nil, runs this instruction and some before it
+	removed   bool
+}
+
+// runs returns the op that the machine calls for an instruction, or nil.
+func (in *instruction) runs() gorgonia.Op {
+	switch {
+	case in.flattener != nil:
+		return in.flattener
+	case in.fast != nil:
+		return in.fast
+	}
+	return in.op
 }
 
 // read parses a program, and renumbers its registers.
@@ -357,10 +371,10 @@ func (in instruction) written() reflect.Value {
 		}
 	}
 	if in.op != nil {
+		expose(fields.FieldByName("op")).Set(reflect.ValueOf(in.runs()))
 		expose(fields.FieldByName("useUnsafe")).SetBool(false) // the operand may be needed
 	}
 	if in.fast != nil {
-		expose(fields.FieldByName("op")).Set(reflect.ValueOf(in.fast))
 		expose(fields.FieldByName("preAllocated")).SetBool(false)
 	}
 	if in.sequence != nil {

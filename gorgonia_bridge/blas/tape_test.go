@@ -249,6 +249,8 @@ func (r *trial) ops() map[string]int {
 			for _, s := range op.steps {
 				count(s.op)
 			}
+		case *flattener:
+			count(op.Op)
 		case *fastOp:
 			count(op.Op)
 		default:
