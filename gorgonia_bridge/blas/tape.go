@@ -164,15 +164,15 @@ func (t *tape) prune() {
 
 // private reports whether the user could get at the result of an op only by searching the graph.
 // That holds for inner nodes, for gradients without a name, and for the size of an axis that is
-// repeated.
+// repeated. It never holds for the gradient of one of the user's nodes, which can also be an inner node of a broadcast.
 func (t *tape) private(in *instruction) bool {
-	if t.inner[in.node] || typeName(in.op) == "sizeOp" {
-		return true
-	}
 	for _, of := range in.node.DerivOf() {
 		if !t.inner[of] {
 			return false
 		}
+	}
+	if t.inner[in.node] || typeName(in.op) == "sizeOp" {
+		return true
 	}
 	return in.fast != nil && reflect.ValueOf(in.node).Elem().FieldByName("group").String() == "gradients"
 }
