@@ -178,7 +178,8 @@ func (t *tape) private(in *instruction) bool {
 }
 
 // assignOutputs decides which fastOps write to a home, and which overwrite an operand: those for
-// which Gorgonia does so, if nothing reads the operand afterwards.
+// which Gorgonia does so, if nothing reads the operand afterwards. These are only binary operators. A unary
+// function gets the register of its operand too, but Gorgonia gives it new memory, so the user can read the operand.
 func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) {
 	last, viewed, by := make(map[int]int), make(map[int]bool), make(map[int]*instruction)
 	for i := range t.program {
@@ -197,7 +198,7 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 		if in.removed || in.fast == nil {
 			continue
 		}
-		if in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp") {
+		if in.over >= 0 && typeName(in.op) == "elemBinOp" {
 			r := in.reads[in.over]
 			if from := by[r]; last[r] == i && !viewed[r] && from.fast != nil && typeName(from.op) != "reshapeOp" && from.fast.home == nil && from.fast.sparse == nil {
 				in.fast.over = in.over
