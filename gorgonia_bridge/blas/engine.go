@@ -242,6 +242,8 @@ func mergeDims(shape, strides, newShape, newStrides []int) ([]int, []int) {
 // walk is the recursion of permute. It ends in a strided copy or a matrix transpose.
 func walk[T float](dst, src []T, shape, strides []int, interleave interleaver[T]) {
 	switch {
+	case len(shape) == 0:
+		dst[0] = src[0]
 	case len(shape) == 1:
 		gather(dst[:shape[0]], src, strides[0])
 	case len(shape) == 2 && strides[0] == 1:
