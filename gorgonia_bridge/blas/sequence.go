@@ -113,6 +113,8 @@ func (t *tape) join(machine reflect.Value, registers []gorgonia.Value) {
 		case in.removed:
 		case !in.canBeStep() || t.isMisplaced(in.node):
 			current = nil
+		case i == 0 && in.op != nil && !in.node.IsScalar():
+			// The bridge may be refitting from within this instruction. The machine then goes on with the second one.
 		case current != nil && (in.op == nil || !slices.ContainsFunc(in.node.DerivOf(), isWeight)):
 			current.steps = append(current.steps, in.step())
 			in.removed = true
