@@ -47,10 +47,10 @@ func newBatchNorm[T float](l loops[T], op reflect.Value, shape tensor.Shape) *ba
 }
 
 func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	if !s.matches(in[0].Shape().TotalSize()) {
+	x := elements[T](in[0])
+	if !s.matches(len(x)) {
 		return nil
 	}
-	x := contiguous[T](in[0].(*tensor.Dense))
 
 	room := b.scratch.get(b.layout.block())
 	defer b.scratch.pool.Put(room)
@@ -129,10 +129,10 @@ func (b *batchNorm[T]) setScale(squares []T, count T) {
 }
 
 func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-	if !s.matches(in[0].Shape().TotalSize()) || !s.matches(in[1].Shape().TotalSize()) {
+	x, dy := elements[T](in[0]), elements[T](in[1])
+	if !s.matches(len(x)) || !s.matches(len(dy)) {
 		return nil
 	}
-	x, dy := contiguous[T](in[0].(*tensor.Dense)), contiguous[T](in[1].(*tensor.Dense))
 
 	room := b.scratch.get(b.layout.block())
 	defer b.scratch.pool.Put(room)

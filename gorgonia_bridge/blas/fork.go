@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 )
@@ -20,7 +21,8 @@ type forkable struct {
 	registers []gorgonia.Value
 }
 
-// connectNorms lets the engine combine the sums of batch norm, if it can do that. It is called before join.
+// connectNorms lets the engine combine the sums of batch norm, if it can do that. It is called while the
+// instructions still have their own ops, before flattenViews and join.
 func (t *tape) connectNorms(registers []gorgonia.Value) {
 	engine, combines := t.engine.(batchnorm.Engine)
 	if !combines || !slices.ContainsFunc(t.program, func(in instruction) bool { return in.isNorm() }) {
@@ -105,11 +107,19 @@ func (f *forkable) fork(at int, seeds batchnorm.Seeds) *fork {
 }
 
 func (f *fork) take(register int, v gorgonia.Value) {
-	clone, err := gorgonia.CloneValue(v)
+	clone, err := gorgonia.CloneValue(flattened(v))
 	if err != nil {
 		f.err = fmt.Errorf("copy a %T: %w", v, err)
 	}
 	f.registers[register] = clone
+}
+
+// flattened does for a fork what a flattener does for the machine.
+func flattened(v gorgonia.Value) gorgonia.Value {
+	if d, isDense := v.(*tensor.Dense); isDense && needsFlatCopy(d) {
+		return flatCopy(d)
+	}
+	return v
 }
 
 // Continue implements batchnorm.Pass. A point runs twice: first for its own terms, and then with those of the whole batch.
@@ -152,6 +162,6 @@ func (f *fork) run(s step, combine func([]float64) bool) error {
 	if err != nil {
 		return fmt.Errorf("node %v: %w", s.node.Name(), err)
 	}
-	f.registers[s.write] = result
+	f.registers[s.write] = flattened(result)
 	return nil
 }
