@@ -82,7 +82,7 @@ func withoutGuests(all []status) []status {
 func diverged(all []status, source int, mine []stepHashes, inexact string) *DivergedError {
 	right := all[source]
 	equals := slices.DeleteFunc(slices.Clone(all), func(s status) bool {
-		return !s.WasShared || s.Unsettled || s.compareProgress(&right) != 0
+		return !s.WasShared || s.Unsettled || right.Unsettled || s.compareProgress(&right) != 0
 	})
 	e, reduced := firstDifference(equals, mine)
 	odd := slices.DeleteFunc(slices.Clone(equals), func(s status) bool { return s.Sum == right.Sum })

@@ -89,41 +89,46 @@ const unrepeatableWarning = "the body of the loop over Batches (%s) has not chan
 // once, such as an initialisation, must stay. So the body has to show that it repeats them.
 func (c *call) undoProbes(first *probe, changes map[*watched]*snapshot) error {
 	r := c.ring
-	l := r.state.watchlist
-	l.undoAll()
-
-	changed := slices.DeleteFunc(slices.Clone(l), func(w *watched) bool { return w.isInput || changes[w] == nil })
-	if len(changed) == 0 {
-		return nil
-	}
-
-	var once []*watched
-	again, err := c.probe(first.batch)
-	if err != nil {
-		return err
-	}
-	for _, w := range changed {
-		isRepeated := changes[w].has(w.elements())
-		if !isRepeated && !w.differs() {
-			once = append(once, w)
-			continue
-		}
-
-		w.isWritten = true
-		w.wasRepeated = true
-		if !isRepeated && w.mustAgree {
-			r.warnOfProgram(unrepeatableWarning, c.site, w.name, again.batch)
-		}
-	}
-
 	r.state.watchlist.undoAll()
-	for _, w := range once {
-		isAfterStep := first.hashes[w] != hashOf(changes[w].elements.Bytes())
-		if isAfterStep && w.mustAgree && len(again.turns) > 0 {
-			r.warnOfProgram(unrepeatableWarning, c.site, w.name, again.batch)
+
+	isUnchanged := func(w *watched) bool { return w.isInput || changes[w] == nil }
+	changed := slices.DeleteFunc(slices.Clone(r.state.watchlist), isUnchanged)
+	for len(changed) > 0 {
+		again, err := c.probe(first.batch)
+		if err != nil {
+			return err
 		}
-		w.restore(changes[w])
-		w.takeStart()
+		isRepeated := func(w *watched) bool { return changes[w].has(w.elements()) }
+		isOnce := func(w *watched) bool { return !isRepeated(w) && !w.differs() }
+
+		// What the body writes to other entries may follow from the weights, so those are tried again with the new ones.
+		decided := slices.DeleteFunc(slices.Clone(changed), func(w *watched) bool { return !w.isWeight() || !isOnce(w) })
+		if len(decided) == 0 {
+			decided = changed
+		}
+		changed = slices.DeleteFunc(slices.Clone(changed), func(w *watched) bool { return slices.Contains(decided, w) })
+
+		var once []*watched
+		for _, w := range decided {
+			isBeforeStep := first.hashes[w] == hashOf(changes[w].elements.Bytes())
+			isExplained := isRepeated(w) || (isOnce(w) && isBeforeStep) || len(again.turns) == 0
+			if !isExplained && w.mustAgree {
+				r.warnOfProgram(unrepeatableWarning, c.site, w.name, again.batch)
+			}
+
+			if isOnce(w) {
+				once = append(once, w)
+				continue
+			}
+			w.isWritten = true
+			w.wasRepeated = true
+		}
+
+		r.state.watchlist.undoAll()
+		for _, w := range once {
+			w.restore(changes[w])
+			w.takeStart()
+		}
 	}
 	return nil
 }
@@ -135,22 +140,41 @@ func (c *call) probeAndUndo(from int) (*probe, error) {
 	return c.probe(from)
 }
 
-// sortCopies is called after the first probes of a loop. A variable that has the shape of a weight and that the passes read
-// is a part of the model, also in a graph that no Step shows. In another graph, a copy of a weight may become a moving
-// average, which must begin with the same values on all peers.
+// sortCopies is called after the first probes of a loop. It looks at the variables that have the shape of a weight, and
+// have not changed between the batches.
+//
+// One that the passes read is a part of the model, also in a graph that no Step shows; unless it may be an input, by the
+// length of its first axis. In any other graph, a copy of a weight may become a moving average, which must begin with the
+// same values on all peers.
 func (c *call) sortCopies(first, second *probe) {
 	shapes := c.ring.weightShapes()
+	stepGraphs := graph.GraphsOf(first.params())
+	rows := rowsOfInputs(first, second)
+
 	for w := range c.ring.state.watchlist.all {
 		node := w.node.Get()
 		if node == nil || w.isWeight() || !hasShape(shapes, node.Shape()) {
 			continue
 		}
 
-		isRead := slices.Contains(graph.GraphsOf(first.params()), node.Graph()) || (first.hasRun(node.Graph()) && second.hasRun(node.Graph()))
+		isInStep := slices.Contains(stepGraphs, node.Graph())
+		isRead := isInStep || (first.hasRun(node.Graph()) && second.hasRun(node.Graph()))
 		isCopy := slices.ContainsFunc(first.weights(), func(t *knownTensor) bool { return w.start.has(t.watched.start.elements) })
-		w.mustAgree = w.mustAgree || isRead
-		w.isSaved = w.tensor == nil && (isRead || isCopy)
+		mayBeInput := !isCopy && !node.IsScalar() && slices.Contains(rows, node.Shape()[0])
+
+		w.mustAgree = w.mustAgree || (isRead && !mayBeInput)
+		w.isSaved = w.isSaved || (!isInStep && (w.mustAgree || isCopy))
 	}
+}
+
+// rowsOfInputs returns the lengths of the first axes of the variables that differ between two probes.
+func rowsOfInputs(first, second *probe) (rows []int) {
+	for i, v := range first.variables {
+		if shape := v.Value.Shape(); len(shape) > 0 && i < len(second.variables) && v.Hash != second.variables[i].Hash {
+			rows = append(rows, shape[0])
+		}
+	}
+	return rows
 }
 
 // checkNewWrites is called after a step. If the body has changed a variable for the first time, it runs again, and must

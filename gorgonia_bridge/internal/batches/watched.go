@@ -33,6 +33,8 @@ type watched struct {
 	isInput bool
 	// isDemoted is set if only the steps have shown that, and the state has to tell newcomers.
 	isDemoted bool
+	// wasInput is set on a constant that releases up to 448a37b took for an input, so that their states lack it.
+	wasInput bool
 	// mustAgree is set if it cannot be an input, so that batches which leave other values in it are a mistake.
 	mustAgree bool
 	// isContested is set if this peer's own batches have, until the next ballot.
@@ -146,7 +148,7 @@ func (w *watched) differs() bool { return w.start.isTaken && !w.start.has(w.elem
 
 // restore returns to a snapshot. It writes only what has changed, since a write ends the sharing of a host's model.
 func (w *watched) restore(s *snapshot) {
-	if !s.isTaken || s.has(w.elements()) {
+	if !s.isTaken || (!w.mustAgree && s.has(w.elements())) {
 		return
 	}
 

@@ -145,7 +145,7 @@ func (r *Ring) watchModel() {
 			isOfModel := node.IsVar() && (len(m.shapes) > 0 || hasShape(shapes, node.Shape()))
 			if isOfModel && ownElements(node.Value()).Len() > 0 {
 				id := fmt.Sprintf("node %d of graph %d", node.ID(), m.number)
-				l.addVariable(node, id, nameOfVariable(graph.KeyOf(node), node.Value()))
+				l.addVariable(node, id, nameOfVariable(fmt.Sprint(graph.KeyOf(node), " in graph ", m.number), node.Value()))
 			}
 		}
 	}
@@ -155,6 +155,12 @@ func (r *Ring) watchModel() {
 		w.lateIn = 0
 		w.isTrained = false
 		w.takeStart()
+
+		// The state's constant is the tensor that the node had at first.
+		if t := w.tensor; t != nil && t.kind == constantTensor && w.mustAgree && !graph.SameMemory(t.memory, w.elements()) {
+			w.isSaved = true
+			w.isRebound = true
+		}
 	}
 }
 

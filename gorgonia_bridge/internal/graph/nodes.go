@@ -207,6 +207,9 @@ func OfMachine(m gorgonia.VM) *gorgonia.ExprGraph {
 	return program.(interface{ Graph() *gorgonia.ExprGraph }).Graph()
 }
 
+// HasEvalMode reports whether a tape machine has the option gorgonia.EvalMode.
+func HasEvalMode(m gorgonia.VM) bool { return reflect.ValueOf(m).Elem().FieldByName("evalMode").Bool() }
+
 // BytesOf returns the elements of a value of any type.
 func BytesOf(v gorgonia.Value) []byte {
 	d, isDense := v.(*tensor.Dense)

@@ -1,0 +1,155 @@
+package loops
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"testing"
+
+	G "gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
+	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/ringtest/seeds"
+)
+
+func TestMain(m *testing.M) {
+	G.Use(blas.Implementation{}) // as the first Ring would, while other tests are running
+	debug.SetGCPercent(400)
+	os.Exit(m.Run())
+}
+
+func TestGeneratedLoops(t *testing.T) {
+	count := 8
+	switch {
+	case ringtest.InTier(ringtest.Full):
+		count = 3000
+	case ringtest.InTier(ringtest.Merge):
+		count = 200
+	}
+
+	var mu sync.Mutex
+	met := map[exception]int{}
+	tried, excepted := 0, 0
+	t.Cleanup(func() {
+		for e, loops := range met {
+			t.Logf("%4d loops with %s: %s meet %q (only a warning: %t)", loops, e.habit, e.form, e.text, e.onlyWarns)
+		}
+		t.Logf("%d of %d loops meet an exception", excepted, tried)
+		if tried >= 100 && 10*excepted > tried {
+			t.Error("that is more than one in ten")
+		}
+	})
+
+	seeds.Each(t, count, func(t *testing.T, seed uint64) {
+		t.Parallel()
+		own := tryEverywhere(t, HabitsOf(seed), seed)
+
+		mu.Lock()
+		defer mu.Unlock()
+		tried++
+		excepted += min(len(own), 1)
+		for e := range own {
+			met[e]++
+		}
+	})
+}
+
+// wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
+func wantedResult(t *testing.T, h Habits) Result {
+	alone := Process{Habits: h, Ring: joinAlone(t)}.Run()
+	if h["dropout"] != "none" { // Gorgonia seeds it from the clock
+		return alone
+	}
+
+	want := Process{Habits: h, Ring: Plain(joinAlone(t))}.Run()
+	if difference := want.Difference(h.Tolerance(), alone); difference != "" {
+		t.Errorf("without a launcher: %s", difference)
+	}
+	return want
+}
+
+// A setting is how a program runs with peers.
+type setting struct {
+	peers int
+	fault fault
+	// sharesModel selects real time, since the peers of a host share their model in real memory.
+	sharesModel bool
+}
+
+// tryEverywhere returns the exceptions that a program meets.
+func tryEverywhere(t *testing.T, h Habits, seed uint64) map[exception]bool {
+	t.Log(h)
+	want := wantedResult(t, h)
+
+	var settings []setting
+	for peers := 1; peers <= 4; peers++ {
+		settings = append(settings, setting{peers, faultOf(seed, peers), false})
+	}
+	if peers := 2 + int(seed%3); h["model"] == "wide" {
+		settings = append(settings, setting{peers, faultOf(seed+1, peers), true})
+	}
+
+	met := map[exception]bool{}
+	for _, s := range settings {
+		problem, e := s.try(t, h, want)
+		switch {
+		case e != nil:
+			met[*e] = true
+		case problem != "":
+			t.Fatalf("%+v: %s\nthese habits are enough: %v", s, problem, s.shrink(t, h))
+		}
+	}
+	return met
+}
+
+// try returns the problem of a run or "", and the exception that explains it or nil.
+func (s setting) try(t *testing.T, h Habits, want Result) (problem string, e *exception) {
+	var o *outcome
+	if s.sharesModel {
+		o = runWithPeers(t, h, s.peers, s.fault)
+	} else {
+		peertest.Simulate(t, func(t *testing.T) { o = runWithPeers(t, h, s.peers, s.fault) })
+	}
+
+	problem = o.problem(want, h.Tolerance())
+	if problem == "" {
+		return "", nil
+	}
+	for _, entry := range o.logs.FilterMessageSnippet("bridge:").All() {
+		problem += "\n" + entry.Message
+	}
+	return problem, o.exceptionFor(h)
+}
+
+// shrink drops each habit without which a program still fails.
+func (s setting) shrink(t *testing.T, h Habits) Habits {
+	simplest := Simplest()
+	for _, habit := range slices.Sorted(maps.Keys(h)) {
+		if h[habit] == simplest[habit] {
+			continue
+		}
+
+		fewer := maps.Clone(h)
+		fewer[habit] = simplest[habit]
+		if problem, e := s.try(t, fewer, wantedResult(t, fewer)); problem != "" && e == nil {
+			h = fewer
+		}
+	}
+	return h
+}
+
+// problem returns "" if a run has given the wanted result.
+func (o *outcome) problem(want Result, tolerance float64) string {
+	if len(o.errors) > 0 {
+		return fmt.Sprint(o.errors[0])
+	}
+	if diverged := o.logs.FilterMessageSnippet("diverged").All(); len(diverged) > 0 {
+		return diverged[0].Message
+	}
+	return want.Difference(tolerance, o.results...)
+}
