@@ -109,21 +109,33 @@ func TestLoops(t *testing.T) {
 		t.Fatalf("the page has %d loops, want %d", len(blocks), len(examples))
 	}
 	for i, example := range examples {
-		rest, lines := readPage(t, example), 0
-		for line := range strings.Lines(blocks[i]) {
-			line, _, _ = strings.Cut(line, "//")
-			if line = strings.TrimSpace(line); line == "" || line == "…" || line == "package main" || strings.HasPrefix(line, "func main") {
-				continue
-			}
-			_, after, found := strings.Cut(rest, line)
-			if !found {
-				t.Fatalf("%s does not have %q after the lines before it", example, line)
-			}
-			rest, lines = after, lines+1
+		expectLines(t, example, blocks[i], 10)
+	}
+}
+
+// TestEvaluation holds the graph for evaluating to the test that runs it, with batch norm and dropout.
+func TestEvaluation(t *testing.T) {
+	_, section, _ := strings.Cut(readPage(t, "go/evaluating.md"), "## A graph for evaluating")
+	expectLines(t, "../gorgonia_bridge/evaluating_test.go", goBlocks(section)[0], 7)
+}
+
+// expectLines checks that a file has the lines of a block, at least so many, in their order.
+func expectLines(t *testing.T, example, block string, least int) {
+	t.Helper()
+	rest, lines := readPage(t, example), 0
+	for line := range strings.Lines(block) {
+		line, _, _ = strings.Cut(line, "//")
+		if line = strings.TrimSpace(line); line == "" || line == "…" || line == "package main" || strings.HasPrefix(line, "func main") || line == "log.Fatal(err)" {
+			continue
 		}
-		if lines < 10 {
-			t.Errorf("only %d lines of %s were compared", lines, example)
+		_, after, found := strings.Cut(rest, line)
+		if !found {
+			t.Fatalf("%s does not have %q after the lines before it", example, line)
 		}
+		rest, lines = after, lines+1
+	}
+	if lines < least {
+		t.Errorf("only %d lines of %s were compared", lines, example)
 	}
 }
 

@@ -33,7 +33,7 @@
 // # Evaluating, printing and saving
 //
 // Every peer runs the whole program. The body of the loop sees only this peer's batches, and may run twice for one of
-// them. Between calls of Batches, all peers have the same weights.
+// them. What it writes to the model counts once in a step. Between calls of Batches, all peers have the same weights.
 //
 //   - [Ring.Total] adds up a variable over the batches of all peers, such as the loss of an epoch.
 //   - [Average] and [Ring.Metric] give the mean loss of the last step.
@@ -46,6 +46,6 @@
 // # Taking samples from the group
 //
 // A [Bridge] is for a loop over [elastic.Group.Shards], in which the group chooses the samples. Such a loop needs more
-// changes. Use it for sites with their own data, for [SyncBatchNorm], or for a batch size that changes when the run
+// changes. Use it for sites with their own data, or for a batch size that changes when the run
 // resumes. [Attach] returns a Bridge, and the documentation of that type shows the loop.
 package bridge

@@ -122,18 +122,20 @@ func useFastProducts() {
 // multiply it by n, divided by the result of BatchSize. Batches leaves out the last batches if they do not fill a
 // step, as a loop over rows/n batches leaves out the last rows.
 //
+// In a machine with [Ring.VM], batch norm has the statistics of all n rows; see [UnsyncedBatchNorm].
+//
 // The result suits the number of peers with which the run has begun, or the argument of [PerStep]. Newcomers and resumed
 // runs get the same. Call BatchSize before the first call of Batches. Further calls divide by the same number.
 func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 
 // VM replaces the option gorgonia.BindDualValues(params...) of a tape machine. The machine then computes with package
-// blas and reuses its tensors, as with [Bridge.VM]. If the body of the loop has one Step, each gradient is all-reduced
-// while the machine still computes the next ones. A gradient then has no defined value from Step until the next pass.
-// Without params, it is for a machine that evaluates.
+// blas, and reuses the tensors of hidden layers unless the program is seen to keep them; see blas.Refit. Gradients and
+// predictions stay where they are. If the body of the loop has one Step, each gradient is all-reduced while the machine
+// still computes the next ones. Without params, it is for a machine that evaluates.
 //
 // The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
 //
-// Without a launcher, VM also makes all matrix products as fast as those of a peer, and the solvers that are wrapped after it.
+// Without a launcher, VM also makes all matrix products as fast as those of a peer.
 func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 	if r.loop.IsAlone() && !r.loop.IsPlain() {
 		useFastProducts()
@@ -146,7 +148,7 @@ func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 //
 // s must be one of Gorgonia's solvers, or have the methods of elastic.State, as those of package solver do. To change the
 // learning rate, apply gorgonia.WithLearnRate to s: it has no effect on the wrapper. A step uses the options that s had
-// for the first of its batches.
+// for the first of its batches. Without a launcher, Solver returns s itself.
 func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 	var o options
 	for _, opt := range opts {
@@ -177,6 +179,9 @@ func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 // discarded, and which shows the solvers, weights and inputs. A step that loses a peer is repeated. So what the
 // body adds up is only a sample, unless the variable was given to [Ring.Total].
 //
+// What the body writes to the variables of the graph counts once in a step, and is in checkpoints. That includes copies of
+// weights in other graphs with [Ring.VM], and kept slices of floats. All batches of a step must write the same.
+//
 // All batches of a call must make the same calls of Step, or none. A break ends the call on all peers, after the
 // current step.
 //
@@ -194,7 +199,8 @@ func (r *Ring) Batches(n int) iter.Seq[int] {
 }
 
 // Current reports whether the weights belong to this place in the program. It is false after a call of Batches that
-// the run had finished before, during a probe, and after an error. Evaluate the model, and decide to stop early, only
+// the run had finished before, during a probe or another run of the body whose gradients are discarded, and after
+// an error. Evaluate the model, and decide to stop early, only
 // when it is true. With -local do so between the calls, since inside the loop each peer has its own weights.
 func (r *Ring) Current() bool { return r.loop.Current() }
 
@@ -203,8 +209,8 @@ func (r *Ring) Current() bool { return r.loop.Current() }
 func (r *Ring) Rand() *rand.Rand { return r.loop.Rand() }
 
 // Keep adds a variable to the state that checkpoints store and newcomers receive, such as the best loss so far. It
-// accepts the types that [Bridge.KeepValue] does. The program may change the variable only between calls of Batches;
-// at the start of each call all peers get the value of one. A later Keep with the same name replaces the earlier one.
+// accepts the types that [Bridge.KeepValue] does. The body of the loop over Batches may change only a slice of floats.
+// At the start of each call all peers get the value of one. A later Keep with the same name replaces the earlier one.
 // A resumed run warns if the program begins with another value than the run did, since the checkpoint replaces it.
 func (r *Ring) Keep(name string, what any) { r.loop.Keep(name, what) }
 

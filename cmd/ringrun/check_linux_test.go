@@ -76,6 +76,7 @@ func TestCheckCases(t *testing.T) {
 	inMergeTier := map[string]string{
 		"unseeded-adam-with-best-model": `^Compared all \d+ steps, and best`,
 		"dropout":                       `^two peers +same`,
+		"writes":                        `^a stop and a resume +same`,
 		"summed-loss":                   `^two peers +DIFFERENT from step 1: the update of \w+ is 50 % off`,
 		"rate-on-wrapper":               `^without the launcher +DIFFERENT from step 11:`,
 		"unkept-best-loss":              `^a stop and a resume +DIFFERENT: in best.safetensors, `,

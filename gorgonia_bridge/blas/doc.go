@@ -20,7 +20,7 @@ package blas
 
 // The source files:
 //
-//	engine.go    Engine, and the permutation of axes
+//	engine.go    Engine, and the permutation of axes; engine_solvers.go has its operations for solvers
 //	product.go   Sgemm and Dgemm, with pack.go and dots.go
 //	threads.go   the division of products and other loops among threads
 //	kernel.go    the innermost loops, with elements.go, in Go and (assembly.go) in assembly

@@ -7,7 +7,9 @@
 //	call.go     one call of Batches: joining, catching up, and taking steps
 //	probe.go    finds the solvers and weights; inputs.go finds and compares the inputs, and misfits.go acts on that
 //	step.go     one step; turn.go connects it with the Adapters, and vm.go with the tape machine
-//	host.go     the buffers and the model that a turn shares; gradients.go follows what each gradient contains
+//	host.go     the model that the peers of a host share; gradients.go follows a gradient from its pass to Step
+//	watchlist.go  what the body writes to the model; it lists the other files on that
+//	norms.go    batch norm over the batches of a step, with norm_sums.go
 //	totals.go   the variables that the body adds to
 //	round.go    a round of local steps; round_state.go has what these add to the state
 //	state.go    the saved state, with tensors.go and solver.go

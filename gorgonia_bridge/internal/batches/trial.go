@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"slices"
+	"strings"
 )
 
 // This file has what ringrun check needs of a Ring; see elastic/trials.go.
@@ -34,10 +35,10 @@ func (s *ringState) ReplaceValues(values map[int][]byte, isStart bool) error {
 	return nil
 }
 
-// replaceExtra overwrites one of the values in the state that are not among its tensors.
+// replaceExtra overwrites one of the variables in the state that are not among its tensors.
 func (l watchlist) replaceExtra(number int, elements []byte) {
 	records, _ := l.records()
-	records = slices.DeleteFunc(records, func(r writeRecord) bool { return r.Label == "" || r.Tensor != nil })
+	records = slices.DeleteFunc(records, func(r writeRecord) bool { return !strings.HasPrefix(r.Label, "the variable") || r.Tensor != nil })
 	if w := l.withID(records[number].ID); w.set(elements, false) {
 		w.takeStart()
 	}

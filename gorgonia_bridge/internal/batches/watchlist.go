@@ -19,7 +19,8 @@ import (
 //
 //	watchlist.go     finds the parts of the model; watched.go has one of them
 //	probe_writes.go  undoes the writes of probes
-//	writes.go        undoes those of a step's other runs, and lets the peers compare theirs
+//	step_writes.go   undoes those of a step's other runs
+//	writes.go        lets the peers compare theirs
 //	write_state.go   saves and loads them
 
 // A watchlist has the parts of the model that the program has shown so far.

@@ -171,7 +171,7 @@ func (c *checker) adviceFor(r *run) string {
 		return "The program trains differently under the launcher. Usual causes: an option is applied to the result of ring.Solver, " +
 			"the body counts its runs or carries values to the next batch, or PerStep divides a loss that is not a mean. See docs/go/unusual-loops.md."
 	case r.name == twoPeersName && state.IsOfRing:
-		return divided + "no call of ring.BatchSize, a summed loss, WithBatchSize(size), batch norm, " +
+		return divided + "no call of ring.BatchSize, a summed loss, WithBatchSize(size), batch norm that is not synchronised, " +
 			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."

@@ -158,10 +158,11 @@ func keptLabel(name string) string { return fmt.Sprintf("the kept variable %q", 
 func (r reader) ring() (m storedModel) {
 	r.Begin("RRSR", 1, "")
 	var header struct {
-		Tensors     []string   `json:"tensors"`
-		ColumnMajor []int      `json:"column_major"`
-		Solvers     []struct{} `json:"solvers"`
-		Variables   []string   `json:"variables"`
+		Tensors     []string    `json:"tensors"`
+		ColumnMajor []int       `json:"column_major"`
+		Solvers     []struct{}  `json:"solvers"`
+		Variables   []string    `json:"variables"`
+		Writes      []ringWrite `json:"writes"`
 	}
 	if err := json.Unmarshal(r.Pieces(), &header); err != nil {
 		r.Fail("its header: %v", err)
@@ -183,7 +184,32 @@ func (r reader) ring() (m storedModel) {
 	for _, name := range header.Variables {
 		m.others = append(m.others, value{label: keptLabel(name), elements: r.pieces()})
 	}
+	for _, write := range header.Writes {
+		if write.Label != "" {
+			m.addWritten(write, r.pieces())
+		}
+	}
 	return m
+}
+
+// A ringWrite describes something to which the body of a loop writes. The state has a value for it if it has a label.
+type ringWrite struct {
+	Label string `json:"label"`
+	// Tensor is set if the value replaces that of a tensor, which is from the start of the call of Batches.
+	Tensor *int `json:"tensor"`
+}
+
+func (m *storedModel) addWritten(write ringWrite, elements *io.SectionReader) {
+	if at := write.Tensor; at != nil && *at >= 0 && *at < len(m.values) {
+		m.values[*at].elements = elements
+		return
+	}
+
+	if v, isTensor := new(ringLabels).parse(write.Label, elements); isTensor {
+		m.values = append(m.values, v)
+	} else if at := slices.IndexFunc(m.others, func(v value) bool { return v.label == write.Label }); at >= 0 {
+		m.others[at].elements = elements
+	}
 }
 
 // localWeights reads the format of local.Model.Save. Both of its versions end with the weights.

@@ -49,7 +49,7 @@ var choices = map[string][]choice{
 	"weights": {
 		{"untouched", 50}, {"decayed before the pass", 8}, {"decayed before Step", 8}, {"decayed after Step", 8},
 		{"decayed from the second epoch", 6}, {"decayed by Let", 4}, {"clamped", 8}, {"shrunk after some steps", 6},
-		{"shrunk before some steps", 4}, {"shifted once", 4}, {"looked ahead", 4},
+		{"shrunk before some steps", 4}, {"shifted once", 4}, {"looked ahead", 4}, {"clamped between Steps", 4},
 		{"noisy", 1},
 	},
 	"average":      {{"none", 6}, {"in the graph", 1}, {"in another graph", 1}, {"in kept slices", 1}},
@@ -119,6 +119,10 @@ func (h Habits) simplify() {
 	}
 	if h["solver"] == "adamw" { // Gorgonia's options do not apply to it
 		drop("rate")
+	}
+
+	if h["weights"] == "clamped between Steps" && h["steps"] == "one" {
+		h["steps"] = "a pass for each layer"
 	}
 
 	needsVM := h["dropout"] != "none" || h["gradients"] == "clipped" || h["target"] == "in another graph" || h["average"] == "in another graph"

@@ -59,6 +59,31 @@ func TestGeneratedLoops(t *testing.T) {
 	})
 }
 
+// TestCommonHabits has no exception for these, with the ordinary faults.
+func TestCommonHabits(t *testing.T) {
+	for _, h := range []Habits{
+		Simplest("weights", "decayed before Step"),
+		Simplest("average", "in another graph", "start", "random"),
+		Simplest("target", "in another graph", "target period", "last of three steps", "target copy", "by Let"),
+		Simplest("gradients", "masked, fetched once"),
+		Simplest("norm", "two layers", "dropout", "half", "evaluation", "divided"),
+	} {
+		t.Run(h.String(), func(t *testing.T) {
+			t.Parallel()
+			want := wantedResult(t, h)
+			for _, s := range []setting{
+				{peers: 1, fault: fault{kind: "none"}},
+				{peers: 2, fault: fault{kind: "stop", step: 7, resumers: 3}},
+				{peers: 3, fault: fault{kind: "kill", step: 7, place: BeforeStep}},
+			} {
+				if problem, _ := s.try(t, h, want); problem != "" {
+					t.Errorf("%+v: %s", s, problem)
+				}
+			}
+		})
+	}
+}
+
 // wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
 func wantedResult(t *testing.T, h Habits) Result {
 	alone := Process{Habits: h, Ring: joinAlone(t)}.Run()

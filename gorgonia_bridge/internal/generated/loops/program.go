@@ -81,7 +81,7 @@ type program struct {
 	// The habits add their code here.
 	in                      [places][]func()
 	beforeEpoch, afterEpoch []func()
-	atEnd                   []func()
+	betweenSteps, atEnd     []func()
 }
 
 // Run trains. The caller closes the Ring.
@@ -189,6 +189,9 @@ func (p *program) learn() {
 
 	for i, solver := range p.solvers {
 		weights := p.weightsOf(i)
+		if i > 0 {
+			call(p.betweenSteps)
+		}
 		if i > 0 && p.has("steps", "a pass for each layer") {
 			zeroGradients(weights)
 			run(p.vm)

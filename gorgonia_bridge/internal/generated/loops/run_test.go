@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -171,7 +172,8 @@ func (g *group) process(peer, peers int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.results = append(g.results, result)
-	isExplained := ctx.Err() != nil || errors.Is(err, elastic.ErrDrained) || (peer == newcomer && r.Group().Steps() == 0)
+	isTooLate := peer == newcomer && (r.Group() == nil || r.Group().Steps() == 0) && !strings.Contains(fmt.Sprint(err), "bridge:")
+	isExplained := ctx.Err() != nil || errors.Is(err, elastic.ErrDrained) || isTooLate
 	if err != nil && !isExplained {
 		g.errors = append(g.errors, fmt.Errorf("peer %d: %w", peer, err))
 	}

@@ -50,6 +50,10 @@ func (p *program) addWeightWrites() {
 		update(bias.Value(), func(int, float64) float64 { return 0 })
 		p.add(AfterStep, func() { update(bias.Value(), func(_ int, x float64) float64 { return min(max(x, -0.02), 0.02) }) })
 
+	case "clamped between Steps": // as the critic of a Wasserstein GAN is
+		critic := p.net.weights[0]
+		p.betweenSteps = append(p.betweenSteps, func() { update(critic.Value(), func(_ int, x float64) float64 { return min(max(x, -0.15), 0.15) }) })
+
 	case "shifted once":
 		isShifted := false
 		p.add(BeforePass, func() {

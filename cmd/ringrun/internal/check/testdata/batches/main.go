@@ -14,22 +14,24 @@ var cases = map[string]func(){
 	"two-models-with-summed-loss":   withRing(twoModelsWithSummedLoss),
 	"noise":                         withRing(noise),
 	"dropout":                       withRing(dropout),
+	"batch-norm":                    withRing(batchNorm),
+	"writes":                        withRing(writes),
 
-	"summed-loss":       withRing(summedLoss),
-	"divided-mean":      withRing(dividedMean),
-	"compared-rows":     withRing(comparedRows),
-	"batch-norm":        withRing(batchNorm),
-	"no-batch-size":     withRing(noBatchSize),
-	"schedule-by-batch": withRing(scheduleByBatch),
-	"rate-from-counter": withRing(rateFromCounter),
-	"rate-on-wrapper":   withRing(rateOnWrapper),
-	"clipped-batches":   withRing(clippedBatches),
-	"skipped-batches":   withRing(skippedBatches),
-	"stray-gradients":   withRing(strayGradients),
-	"unkept-rate":       withRing(unkeptRate),
-	"unkept-best-loss":  withRing(unkeptBestLoss),
-	"cursor":            withRing(cursor),
-	"own-vocabulary":    ownVocabulary,
+	"summed-loss":         withRing(summedLoss),
+	"divided-mean":        withRing(dividedMean),
+	"compared-rows":       withRing(comparedRows),
+	"unsynced-batch-norm": withRing(batchNorm, bridge.UnsyncedBatchNorm()),
+	"no-batch-size":       withRing(noBatchSize),
+	"schedule-by-batch":   withRing(scheduleByBatch),
+	"rate-from-counter":   withRing(rateFromCounter),
+	"rate-on-wrapper":     withRing(rateOnWrapper),
+	"clipped-batches":     withRing(clippedBatches),
+	"skipped-batches":     withRing(skippedBatches),
+	"stray-gradients":     withRing(strayGradients),
+	"unkept-rate":         withRing(unkeptRate),
+	"unkept-best-loss":    withRing(unkeptBestLoss),
+	"cursor":              withRing(cursor),
+	"own-vocabulary":      ownVocabulary,
 }
 
 func main() {
@@ -39,9 +41,9 @@ func main() {
 	cases[os.Args[1]]()
 }
 
-func withRing(train func(*bridge.Ring)) func() {
+func withRing(train func(*bridge.Ring), options ...bridge.RingOption) func() {
 	return func() {
-		ring := bridge.MustJoin()
+		ring := bridge.MustJoin(options...)
 		train(ring)
 		check(ring.Close())
 	}

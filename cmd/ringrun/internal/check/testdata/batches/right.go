@@ -8,6 +8,7 @@ import (
 
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 	G "gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
 )
 
 func plain(ring *bridge.Ring) {
@@ -81,4 +82,46 @@ func dropout(ring *bridge.Ring) {
 	m := newModel(ring, ring.BatchSize(batchSize), design{layer: drop})
 	m.fit(ring, ring.Solver(sgd()))
 	m.save(ring, "model.safetensors")
+}
+
+func batchNorm(ring *bridge.Ring) {
+	size := ring.BatchSize(batchSize)
+	normalize := func(h *G.Node) *G.Node {
+		shape := G.WithShape(1, units, 1, 1)
+		scale := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("scale"), G.WithInit(G.Ones()))
+		bias := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("bias"), G.WithInit(G.Zeroes()))
+		images := G.Must(G.Reshape(h, tensor.Shape{size, units, 1, 1}))
+		normalized, _, _, _, err := G.BatchNorm(images, scale, bias, 0.9, 1e-5)
+		check(err)
+		return G.Must(G.Reshape(normalized, tensor.Shape{size, units}))
+	}
+	m := newModel(ring, size, design{layer: normalize})
+	m.fit(ring, ring.Solver(sgd()))
+}
+
+// writes shrinks the weights before and after Step, and keeps their moving average in another graph.
+func writes(ring *bridge.Ring) {
+	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	average := newGraph(batchSize, design{prefix: "average "})
+	average.vm = G.NewTapeMachine(average.graph, ring.VM())
+	solver := ring.Solver(sgd())
+
+	blend := func(to, from *G.Node, kept, added float32) {
+		values := to.Value().Data().([]float32)
+		for i, value := range from.Value().Data().([]float32) {
+			values[i] = kept*values[i] + added*value
+		}
+	}
+	for range ring.Epochs(epochs) {
+		for b := range ring.Batches(rows / m.size) {
+			m.run(m.batch(b, nil))
+			blend(m.params[0], m.params[0], 0.99, 0)
+			m.step(solver)
+			blend(m.params[1], m.params[1], 0.99, 0)
+			for i, param := range m.params {
+				blend(average.params[i], param, 0.9, 0.1)
+			}
+		}
+	}
+	average.save(ring, "average.safetensors")
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 	G "gorgonia.org/gorgonia"
-	"gorgonia.org/tensor"
 )
 
 // summedLoss divides a sum by the rows of a step, and not by those of a batch.
@@ -29,21 +28,6 @@ func comparedRows(ring *bridge.Ring) {
 		return meanOfSquares(G.Must(G.Sub(errs, G.Must(G.Mean(errs)))))
 	}
 	m := newModel(ring, ring.BatchSize(batchSize), design{loss: variance})
-	m.fit(ring, ring.Solver(sgd()))
-}
-
-func batchNorm(ring *bridge.Ring) {
-	size := ring.BatchSize(batchSize)
-	normalize := func(h *G.Node) *G.Node {
-		shape := G.WithShape(1, units, 1, 1)
-		scale := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("scale"), G.WithInit(G.Ones()))
-		bias := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("bias"), G.WithInit(G.Zeroes()))
-		images := G.Must(G.Reshape(h, tensor.Shape{size, units, 1, 1}))
-		normalized, _, _, _, err := G.BatchNorm(images, scale, bias, 0.9, 1e-5)
-		check(err)
-		return G.Must(G.Reshape(normalized, tensor.Shape{size, units}))
-	}
-	m := newModel(ring, size, design{layer: normalize})
 	m.fit(ring, ring.Solver(sgd()))
 }
 
