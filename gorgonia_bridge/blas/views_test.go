@@ -23,6 +23,7 @@ func TestViewsAreFlattened(t *testing.T) {
 		for _, options := range [][]gorgonia.VMOpt{nil, {gorgonia.WithNaNWatch()}} {
 			g := gorgonia.NewGraph()
 			x := gorgonia.NodeFromAny(g, view)
+			rows := must(gorgonia.Slice(x, gorgonia.S(0, 2)))
 			largest := must(gorgonia.Max(x, 1))
 			vm := gorgonia.NewTapeMachine(g, options...)
 			if err := Refit(vm, nil); err != nil {
@@ -34,6 +35,9 @@ func TestViewsAreFlattened(t *testing.T) {
 
 			if got, want := floats(largest.Value()), []float64{3, 6}; !slices.Equal(got, want) {
 				t.Errorf("%s, %d options: the maxima of the rows are %v, want %v", name, len(options), got, want)
+			}
+			if got, want := floats(rows.Value()), []float64{1, 2, 3, 4, 5, 6}; !slices.Equal(got, want) {
+				t.Errorf("%s, %d options: the slice is %v, want %v", name, len(options), got, want)
 			}
 			if x.Value() != gorgonia.Value(view) {
 				t.Errorf("%s, %d options: the input has another tensor", name, len(options))
