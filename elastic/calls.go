@@ -31,8 +31,8 @@ func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 	d.g.sampler.Rule.LearnsBatch = true
 }
 
-// postponeEnd reports whether the step that was just committed ends later, in endPostponed.
-func (d *guiding) postponeEnd(gen *generation) bool {
+// postponesEnd leaves the end of a committed step to endPostponed.
+func (d *guiding) postponesEnd(gen *generation) bool {
 	if d.position == nil {
 		return false
 	}

@@ -137,8 +137,10 @@ func (m *member) commit(ctx context.Context, gen *generation, apply func() error
 	if err != nil {
 		return err
 	}
-	if m.guiding.postponeEnd(gen) {
-		return nil
+	for _, f := range m.features {
+		if f.postponesEnd(gen) {
+			return nil
+		}
 	}
 	return m.endStep(ctx, gen)
 }

@@ -47,7 +47,7 @@ type sideFeatures struct {
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and
-// audit records a step before checksums spends time on hashing, and trials replaces weights before that;
+// audit records a step before checksums spends time on hashing;
 // reserve clears what checksums put into a report; the sets are complete before keys are exchanged, and those
 // before summing uses them; and passes, whose links may fail to open, comes after all others have seen the
 // new generation.
@@ -112,6 +112,7 @@ type feature interface {
 	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: run syncState first, and try again
 	afterReduce(began time.Time)
 	afterApply(gen *generation, e *event.Event, localSteps int) error
+	postponesEnd(gen *generation) bool // whether this feature calls member.endStep later
 	afterSettle(gen *generation) error // the State is that of the step's end; see member.endStep
 	afterStep(ctx context.Context, gen *generation) error
 
@@ -151,6 +152,7 @@ func (noHooks) checkProgram() error                                             
 func (noHooks) beforeReduce(context.Context, *generation) (bool, error)          { return true, nil }
 func (noHooks) afterReduce(time.Time)                                            {}
 func (noHooks) afterApply(*generation, *event.Event, int) error                  { return nil }
+func (noHooks) postponesEnd(*generation) bool                                    { return false }
 func (noHooks) afterSettle(*generation) error                                    { return nil }
 func (noHooks) afterStep(context.Context, *generation) error                     { return nil }
 func (noHooks) fillReport(_ *generation, _ *report, words []uint64) []uint64     { return words }

@@ -72,9 +72,6 @@ func (s *fastOp) output() *tensor.Dense {
 	}
 	if s.home != nil && !s.held && s.reuse.allowsHomes() {
 		if d := s.home(); d != nil && s.fits(d) {
-			if s.reuse.isChecking { // it has the result of the first pass
-				s.kept = nil
-			}
 			return d
 		}
 	}

@@ -85,8 +85,9 @@ func (t *tape) markOutputs(weights gorgonia.Nodes) {
 			continue
 		}
 
-		// What only the gradients read is a part of the backward pass, although Gorgonia does not mark it.
-		forward := in.op == nil || (!isGradient(in.node) && (isForward[in.write] || !isRead[in.write]))
+		// What only the gradients read is a part of the backward pass, although Gorgonia does not mark it. The
+		// exception is the loss, which has a gradient.
+		forward := in.op == nil || (!isGradient(in.node) && (in.node.Deriv() != nil || isForward[in.write] || !isRead[in.write]))
 		isOutput := isShown[in.write] || (in.op != nil && forward && ofInputs[in.write] && !feedsLayer[in.write])
 		if in.fast != nil {
 			in.fast.isOutput = isOutput
@@ -150,9 +151,10 @@ func (c *reuseCheck) beginPass() {
 	c.earlier = nil
 }
 
-// allowsHomes is false in the first pass of the first check, whose gradients show whether the program keeps those too. The
-// homes of a Bridge, whose engine has no series, are its only memory for gradients.
-func (c *reuseCheck) allowsHomes() bool { return c.engine == nil || c.hasChecked || c.passes > 0 }
+// allowsHomes is false until the first check has shown whether the program keeps the gradients too. Later checks leave
+// them out, since they are as large as the model. The homes of a Bridge, whose engine has no series, are its only memory
+// for gradients.
+func (c *reuseCheck) allowsHomes() bool { return c.engine == nil || c.hasChecked }
 
 // watch is called when an op has got new memory.
 func (c *reuseCheck) watch(s *fastOp) {
@@ -180,6 +182,9 @@ func (c *reuseCheck) endPass(v gorgonia.Value) {
 	}
 	for _, result := range c.earlier {
 		result.op.held = result.op.held || result.memory.Value() != nil
+		if result.op.home != nil {
+			result.op.kept = nil
+		}
 	}
 
 	c.earlier = nil

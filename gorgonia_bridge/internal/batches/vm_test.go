@@ -68,6 +68,8 @@ func TestRingVMWritesGradientsInPlace(t *testing.T) {
 
 	pass("first pass", 2, false)
 	clear(gradient)
+	pass("second pass, after which the machine knows what the program keeps", 2, false)
+	clear(gradient)
 	pass("after a step", 2, true)
 	pass("accumulating", 4, false)
 	clear(gradient)

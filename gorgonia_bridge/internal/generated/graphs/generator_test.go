@@ -192,16 +192,10 @@ func (g *generator) chooseOutputs() {
 	for _, v := range where(g.values, isTrained) {
 		if keeps && g.chance(0.3) {
 			v.gradientKeptFrom = oneOf(g, g.seriesStarts()...)
+			if v.isParam() { // only the first series looks at these
+				v.gradientKeptFrom = 0
+			}
 		}
-	}
-
-	// TODO: the machine overwrites kept results in two cases, which are left out meanwhile. It finds no outputs if only the
-	// backward pass reads the loss, and it may write a gradient node to its home before it knows that the node is kept.
-	if keeps && g.loss != nil {
-		g.loss.isRead = true
-	}
-	for _, v := range where(g.values, (*value).isParam) {
-		v.gradientKeptFrom = never
 	}
 }
 
