@@ -227,7 +227,7 @@ func (c *call) settleLastWrites(own standing) error {
 
 	comm := r.guide.Comm()
 	if comm == nil {
-		return nil
+		return c.makeUpWrites()
 	}
 	comm = comm.With(nil)
 	defer r.guide.Waiting()()
@@ -240,7 +240,10 @@ func (c *call) settleLastWrites(own standing) error {
 		err = c.settleWrites(comm, own)
 		l.keepWrites()
 	}
-	return r.unlessBroken(comm, err)
+	if err != nil && r.unlessBroken(comm, err) == nil {
+		return c.makeUpWrites()
+	}
+	return err
 }
 
 // noteKnowledge calls f, which may find further writes. Until the next ballot only this peer may know of them, so the

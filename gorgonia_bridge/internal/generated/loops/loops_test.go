@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	G "gorgonia.org/gorgonia"
@@ -23,15 +24,22 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+const (
+	mergeSeeds = 200
+	// maxFailures ends the search, since each failure takes a while to shrink.
+	maxFailures = 5
+)
+
 func TestGeneratedLoops(t *testing.T) {
 	count := 8
 	switch {
 	case ringtest.InTier(ringtest.Full):
 		count = 3000
 	case ringtest.InTier(ringtest.Merge):
-		count = 200
+		count = mergeSeeds
 	}
 
+	var failures atomic.Int32
 	var mu sync.Mutex
 	met := map[exception]int{}
 	tried, excepted := 0, 0
@@ -47,6 +55,14 @@ func TestGeneratedLoops(t *testing.T) {
 
 	seeds.Each(t, count, func(t *testing.T, seed uint64) {
 		t.Parallel()
+		if failures.Load() >= maxFailures {
+			return
+		}
+		t.Cleanup(func() {
+			if t.Failed() {
+				failures.Add(1)
+			}
+		})
 		own := tryEverywhere(t, HabitsOf(seed), seed)
 
 		mu.Lock()
@@ -86,6 +102,12 @@ func TestCommonHabits(t *testing.T) {
 
 // wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
 func wantedResult(t *testing.T, h Habits) Result {
+	defer func() {
+		if cause := recover(); cause != nil {
+			t.Fatalf("without a launcher: panic: %v\n%s", cause, debug.Stack())
+		}
+	}()
+
 	alone := Process{Habits: h, Ring: joinAlone(t)}.Run()
 	if h["dropout"] != "none" { // Gorgonia seeds it from the clock
 		return alone

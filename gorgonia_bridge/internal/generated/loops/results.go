@@ -47,8 +47,12 @@ func (p *program) lossOf(n *network, vm G.VM, b int) float64 {
 }
 
 func (p *program) copyNorms(to *network) {
-	if len(to.norms) > 0 {
+	if _, isPlain := p.Ring.(plain); !isPlain && len(to.norms) > 0 {
 		check(bridge.CopyNorms(to.graph, p.net.graph))
+		return
+	}
+	for i, op := range to.norms {
+		check(op.SetStats(p.net.norms[i].Stats()))
 	}
 }
 

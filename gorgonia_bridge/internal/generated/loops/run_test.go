@@ -168,6 +168,9 @@ func (g *group) process(peer, peers int) {
 	visit := func(place Place) { g.visit(peer, r, crash, place) }
 	result := Process{Habits: g.habits, Ring: peerRing{r}, Peer: peer, HasLauncher: true, Visit: visit}.Run()
 	err = r.Close()
+	if peer == 0 && r.Group() == nil { // the others would wait for it
+		panic(fmt.Sprint("the first peer has not started: ", err))
+	}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()

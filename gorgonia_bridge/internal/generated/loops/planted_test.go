@@ -1,0 +1,68 @@
+package loops
+
+import (
+	"fmt"
+	"os/exec"
+	"regexp"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
+	"github.com/ringrun/ringrun/ring/ringtest/seeds"
+)
+
+// TestPlantedFaults builds the bridge with one fault at a time. The seeds of the merge tier must find each.
+func TestPlantedFaults(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Full)
+
+	const batches, blas = "../../batches/", "../../../blas/"
+	for name, tt := range map[string]struct{ file, right, wrong string }{
+		"what a probe writes stays": {
+			batches + "probe.go", "	if err := c.undoProbes(first, changes); err != nil {", "	if r.state.watchlist.takeStarts(); changes == nil {",
+		},
+		"a gradient moves": {
+			batches + "step.go", "	s.beginWrites()\n", `	for _, p := range s.turns[0].params {
+				if clone, err := gorgonia.CloneValue(p.Gradient()); err == nil && graph.Accumulates(p.Node) {
+					gorgonia.WithGrad(clone)(p.Node)
+				}
+			}
+			s.beginWrites()
+			`,
+		},
+		"a prediction is overwritten": {
+			blas + "fastop.go", "s.isOutput || s.held", "s.held",
+		},
+		"the gradient of a bias is pruned": {
+			blas + "tape.go", "if !t.inner[of] {", "if !t.inner[of] && !t.inner[in.node] {",
+		},
+		"an evaluation lacks the running statistics": {
+			"../../../norms.go", "copy(a.kept, b.kept)", "",
+		},
+		"each batch has its own statistics": {
+			batches + "norms.go", "&& !r.UnsyncedNorms", "&& r.UnsyncedNorms",
+		},
+		"each batch of a peer writes": {
+			batches + "step_writes.go", "if s.writes.runs > 0 {", "if s.writes.runs < 0 {",
+		},
+		"a lost step writes twice": {
+			batches + "step.go", "	s.undoWrites()\n", "",
+		},
+		"a checkpoint lacks the writes after Step": {
+			"../../../../elastic/calls.go", "if d.position == nil {", "if gen != nil {",
+		},
+		"an idle peer misses the writes": {
+			batches + "step.go", "i < s.batch.Size && c.canRun()", "i < 0 && c.canRun()",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
+			args := []string{"test", "-vet=off", "-overlay", overlay, "-run", "^TestGeneratedLoops$", ".", "-seeds", fmt.Sprint(mergeSeeds)}
+			out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+
+			found := regexp.MustCompile(`--- FAIL: TestGeneratedLoops/(seed=\d+).*\n.*\n(.{0,200})`).FindSubmatch(out)
+			if found == nil {
+				t.Fatalf("no seed finds the fault:\n%.3000s", out[max(len(out)-3000, 0):])
+			}
+			t.Logf("%s: %s", found[1], found[2])
+		})
+	}
+}
