@@ -94,12 +94,18 @@ func (c *call) undoProbes(first *probe, changes map[*watched]*snapshot) error {
 	r.state.watchlist.undoAll()
 
 	isUnchanged := func(w *watched) bool { return w.isInput || changes[w] == nil }
-	changed := slices.DeleteFunc(slices.Clone(r.state.watchlist), isUnchanged)
-	for len(changed) > 0 {
+	all := slices.DeleteFunc(slices.Clone(r.state.watchlist), isUnchanged)
+	for changed := all; len(changed) > 0; {
 		again, err := c.probe(first.batch)
 		if err != nil {
 			return err
 		}
+		for w := range r.state.watchlist.all {
+			if changes[w] == nil && w.mustAgree && len(changed) == len(all) && w.differs() {
+				r.warnOfProgram(unrepeatableWarning, c.site, w.name, again.batch)
+			}
+		}
+
 		isRepeated := func(w *watched) bool { return changes[w].has(w.elements()) }
 		isOnce := func(w *watched) bool { return !isRepeated(w) && !w.differs() }
 
@@ -161,12 +167,18 @@ func (c *call) sortCopies(first, second *probe) {
 
 		isInStep := slices.Contains(stepGraphs, node.Graph())
 		isRead := isInStep || (first.hasRun(node.Graph()) && second.hasRun(node.Graph()))
-		isCopy := slices.ContainsFunc(first.weights(), func(t *knownTensor) bool { return w.start.has(t.watched.start.elements) })
+		isCopy := first.hasOriginalOf(w)
 		mayBeInput := !isCopy && !node.IsScalar() && slices.Contains(rows, node.Shape()[0])
 
 		w.mustAgree = w.mustAgree || (isRead && !mayBeInput)
 		w.isSaved = w.isSaved || (!isInStep && (w.mustAgree || isCopy))
 	}
+}
+
+// hasOriginalOf reports whether a variable has begun as a copy of a weight. Zeros do not show that.
+func (p *probe) hasOriginalOf(w *watched) bool {
+	isOriginal := func(t *knownTensor) bool { return w.start.has(t.watched.start.elements) }
+	return !w.isWeight() && !graph.IsZero(w.start.elements) && slices.ContainsFunc(p.weights(), isOriginal)
 }
 
 // rowsOfInputs returns the lengths of the first axes of the variables that differ between two probes.

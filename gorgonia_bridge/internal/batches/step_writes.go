@@ -87,6 +87,7 @@ func (s *step) look() {
 		for w := range r.state.watchlist.all {
 			now := fingerprint(w.elements().Bytes(), s.writes.window)
 			w.isWritten = w.isWritten || now != w.mark
+			w.noteRebinding()
 			w.mark = now
 		}
 	})
@@ -228,8 +229,6 @@ func (l watchlist) keepWrites() {
 		case w.isWritten && w.solver == nil && w.differs():
 			w.hasChanged = true
 			w.takeStart()
-		case w.isWritten:
-			w.noteRebinding()
 		}
 	}
 }

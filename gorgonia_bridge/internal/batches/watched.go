@@ -108,8 +108,9 @@ func (w *watched) takeStart() {
 	w.start.take(w)
 }
 
+// noteRebinding waits for a write, since a peer that does not run the body learns only of those.
 func (w *watched) noteRebinding() {
-	if s := &w.start; s.node != nil && s.node == w.currentNode() && s.value != nil && s.node.Value() != s.value {
+	if s := &w.start; w.isWritten && s.node != nil && s.node == w.currentNode() && s.value != nil && s.node.Value() != s.value {
 		w.isRebound = true
 	}
 }
@@ -154,8 +155,8 @@ func (w *watched) restore(s *snapshot) {
 
 	// The tensor that the body has given to the node may be one that it uses again.
 	if node := w.currentNode(); node != nil && node == s.node && s.value != nil && node.Value() != s.value {
+		w.isRebound = w.isRebound || w.isWritten
 		_ = gorgonia.Let(node, s.value) // cannot fail: the node has had this value
-		w.isRebound = true
 	}
 	if now := w.elements(); now.Len() == s.elements.Len() && !s.has(now) {
 		now.CopyFrom(s.elements)
