@@ -98,7 +98,13 @@ func (c *call) reportNorms(p *probe) {
 			}
 		}
 	}
-	if layers == 0 || !r.dividesNorms() {
+	if layers == 0 {
+		return
+	}
+	if !r.dividesNorms() {
+		if !slices.ContainsFunc(graph.GraphsOf(p.params()), p.hasRun) {
+			r.warnOfProgram("the first probe has added one update to the running statistics of batch norm, since their machine lacks the option Ring.VM. That fades as the training goes on")
+		}
 		return
 	}
 
