@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	modelName = flag.String("model", "mlp", "shallow, mlp, convnet, vae, table, or lstm with -batch 1")
+	modelName = flag.String("model", "mlp", "shallow, mlp, convnet, normnet, vae, table, or lstm with -batch 1")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
 	batchRows = flag.Int("batch", stepRows, "rows in a step")
@@ -42,7 +42,7 @@ func main() {
 	flag.Parse()
 	build, ok := models[*modelName]
 	if !ok {
-		log.Fatalf("unknown -model %q: use shallow, mlp, convnet, vae, table or lstm", *modelName)
+		log.Fatalf("unknown -model %q: use shallow, mlp, convnet, normnet, vae, table or lstm", *modelName)
 	}
 
 	var ring *bridge.Ring

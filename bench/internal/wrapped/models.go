@@ -12,6 +12,7 @@ var models = map[string]func(*model) (*G.Node, G.Solver){
 	"shallow": (*model).shallow,
 	"mlp":     (*model).perceptron,
 	"convnet": (*model).convnet,
+	"normnet": (*model).normnet,
 	"vae":     (*model).autoencoder,
 	"lstm":    (*model).lstm,
 	"table":   (*model).table,
@@ -68,6 +69,23 @@ func (m *model) convnet() (*G.Node, G.Solver) {
 	x = G.Must(G.Rectify(m.dense(x, 625)))
 	x = G.Must(G.Dropout(x, 0.5))
 	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
+}
+
+// normnet is a convnet with batch norm after each convolution.
+func (m *model) normnet() (*G.Node, G.Solver) {
+	x := G.Must(G.Reshape(m.images, tensor.Shape{m.batch, 1, side, side}))
+	ones := []int{1, 1}
+	for _, filters := range []int{16, 32, 64} {
+		x = G.Must(G.Conv2d(x, m.weight(filters, x.Shape()[1], 3, 3), tensor.Shape{3, 3}, ones, ones, ones))
+
+		var err error
+		x, _, _, _, err = G.BatchNorm(x, m.initialized(G.Ones(), 1, filters, 1, 1), m.initialized(G.Zeroes(), 1, filters, 1, 1), 0.1, 1e-5)
+		check(err)
+		x = G.Must(G.MaxPool2D(G.Must(G.Rectify(x)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
+	}
+
+	x = G.Must(G.Reshape(x, tensor.Shape{m.batch, x.Shape().TotalSize() / m.batch}))
+	return m.classify(x), G.NewAdamSolver()
 }
 
 // autoencoder is a variational one, whose decoder also gets the label.

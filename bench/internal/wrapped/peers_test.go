@@ -61,7 +61,7 @@ func BenchmarkSecondCore(b *testing.B) {
 	}
 	onePeer, twoPeers := []string{launcher, "-n", "1", program}, []string{launcher, "-n", "2", program}
 
-	all := []workload{{"shallow", 5000, stepRows, 40}, {"mlp", 5000, stepRows, 16}, {"vae", 5000, stepRows, 8}, {"convnet", 2000, stepRows, 1}}
+	all := []workload{{"shallow", 5000, stepRows, 40}, {"mlp", 5000, stepRows, 16}, {"vae", 5000, stepRows, 8}, {"convnet", 2000, stepRows, 1}, {"normnet", 3000, stepRows, 1}}
 	each(b, all, func(b *testing.B, w workload, bits int) map[string]float64 {
 		whole := w.options(bits, 1)
 		one := rate(b, onePeer, whole)
@@ -79,7 +79,7 @@ func BenchmarkSecondCore(b *testing.B) {
 			"x-independent": two / (apart[0] + apart[1]),
 			"x-threads":     two / rate(b, []string{"env", "GOMAXPROCS=2"}, onePeer, whole),
 		}
-		if *python != "" && w.model != "vae" {
+		if *python != "" && w.model != "vae" && w.model != "normnet" {
 			ratios["x-torch"] = two / rate(b, []string{"sh", "-c", `exec env $TUNED "$@"`, "sh", *python, rival}, whole)
 		}
 		return ratios
