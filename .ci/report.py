@@ -20,6 +20,7 @@ from xml.etree import ElementTree
 MODULE = "github.com/ringrun/ringrun/"
 VERDICTS = ("pass", "fail", "skip")
 PASSED, FAILED, UNFINISHED = 0, 1, 3  # exit statuses
+SLOWEST_COUNT = 20
 
 
 @dataclasses.dataclass
@@ -31,6 +32,17 @@ class Result:
     name: str
     verdict: str
     reason: str  # why it was skipped
+    seconds: float  # without its subtests, and without waiting for a turn
+
+
+@dataclasses.dataclass
+class Stage:
+    """A line of the file stages; see run. cpu_seconds covers all processes of the machine."""
+
+    name: str
+    status: int
+    seconds: int
+    cpu_seconds: int
 
 
 @dataclasses.dataclass
@@ -71,6 +83,8 @@ def print_go_output(lines: Iterable[str], record: TextIO) -> None:
 
 def go_results(stage: str, record: Path) -> Iterator[Result]:
     last_messages: dict[tuple[str, str], str] = {}
+    parallel: set[tuple[str, str]] = set()
+    waited: dict[tuple[str, str], float] = collections.defaultdict(float)  # seconds of Elapsed that are not the test's own
     with record.open() as lines:
         for event in map(json.loads, lines):
             if "Test" not in event:
@@ -80,25 +94,40 @@ def go_results(stage: str, record: Path) -> Iterator[Result]:
             message = re.match(r"\s+\S+\.go:\d+: (.*)", event.get("Output", ""))
             if message:
                 last_messages[test] = message[1]
-            if event["Action"] in VERDICTS:
-                yield Result(stage, *test, event["Action"], last_messages.pop(test, ""))
+
+            if event["Action"] == "pause":
+                parallel.add(test)
+            elif event["Action"] == "attr" and event["Key"] == "waited":  # see takeTurn in cmd/ringrun
+                waited[test] += float(event["Value"])
+            elif event["Action"] in VERDICTS:
+                elapsed = event.get("Elapsed", 0)
+                if test not in parallel:  # Go already leaves parallel subtests out of their parent's time
+                    waited[test[0], test[1].rpartition("/")[0]] += elapsed
+                yield Result(stage, *test, event["Action"], last_messages.pop(test, ""), elapsed - waited.pop(test, 0))
 
 
 def python_results(stage: str, record: Path) -> Iterator[Result]:
     for case in ElementTree.parse(record).iter("testcase"):
         test = (case.get("classname", ""), case.get("name", ""))
+        seconds = float(case.get("time", 0))
         skipped = case.find("skipped")
         if skipped is not None:
-            yield Result(stage, *test, "skip", skipped.get("message", ""))
+            yield Result(stage, *test, "skip", skipped.get("message", ""), seconds)
         else:
             has_failed = any(child.tag in ("failure", "error") for child in case)
-            yield Result(stage, *test, "fail" if has_failed else "pass", "")
+            yield Result(stage, *test, "fail" if has_failed else "pass", "", seconds)
 
 
 def read_results(stage: str, folder: Path) -> Iterator[Result]:
     for name, read in (("go.json", go_results), ("python.xml", python_results)):
         if (folder / name).exists():
             yield from read(stage, folder / name)
+
+
+def read_stages(listing: Path) -> Iterator[Stage]:
+    for line in listing.read_text().splitlines():
+        name, *numbers = line.split()
+        yield Stage(name, *map(int, numbers))
 
 
 def read_jobs(listing: Path) -> Iterator[Job]:
@@ -160,9 +189,21 @@ def print_jobs(jobs: list[Job]) -> None:
         print(f"{outcome}  {job.stage}: {job.name}{earlier}")
 
 
+def print_times(stages: list[Stage]) -> None:
+    total = Stage("in all", 0, sum(each.seconds for each in stages), sum(each.cpu_seconds for each in stages))
+    for each in [*stages, total]:
+        print(f"{each.name:20}{each.seconds:6} s{each.cpu_seconds:8} s of CPU")
+
+
+def print_slowest(results: list[Result]) -> None:
+    ran = [each for each in results if each.verdict != "skip"]
+    for each in sorted(ran, key=lambda each: each.seconds, reverse=True)[:SLOWEST_COUNT]:
+        print(f"{each.seconds:8.1f} s  {each.stage}: {each.place} {each.name[:100]}")
+
+
 def summarize(tier: str, folder: Path, all_stages: list[str]) -> int:
     """Prints the times, what was left out, and what has failed. Returns the exit status of the run."""
-    stages = [line.split() for line in (folder / "stages").read_text().splitlines()]
+    stages = list(read_stages(folder / "stages"))
     jobs = list(read_jobs(folder / "jobs"))
     results: list[Result] = []
     for job in jobs:
@@ -172,23 +213,23 @@ def summarize(tier: str, folder: Path, all_stages: list[str]) -> int:
 
     print_jobs(jobs)
     print(f"== times; the record of each test is in {jobs[0].folder.parents[1] if jobs else folder}")
-    for name, _, seconds in stages:
-        print(f"{name:20}{seconds:>6} s")
-    print(f"{'in all':20}{sum(int(seconds) for _, _, seconds in stages):6} s")
+    print_times(stages)
+    print("== slowest tests")
+    print_slowest(results)
 
     print("== left out")
     print_skipped(skipped)
     if (folder / "left-out").exists():
         print((folder / "left-out").read_text(), end="")
-    started = [name for name, _, _ in stages]
+    started = [stage.name for stage in stages]
     print("whole stages:", ", ".join(name for name in dict.fromkeys(all_stages) if name not in started))
 
     failures = failures_of(tier, results)
     failed_jobs = [job for job in jobs if job.verdict == "fail"]
     failures += [f"{job.stage}: the job {job.name}; its output is in {job.folder}" for job in failed_jobs]
-    for name, status, _ in stages:
-        if status != "0" and not any(job.stage == name for job in failed_jobs):
-            failures.append(f"the stage {name}, with status {status}; see its output")
+    for stage in stages:
+        if stage.status != 0 and not any(job.stage == stage.name for job in failed_jobs):
+            failures.append(f"the stage {stage.name}, with status {stage.status}; see its output")
 
     print("== result")
     for failure in failures:

@@ -3,14 +3,19 @@
 Its long tiers continue where an earlier run on the same tree has ended.
 """
 
+import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 from pathlib import Path
+from typing import Callable, Tuple
 
 import pytest
+
+Run = Callable[..., Tuple[int, str]]
 
 
 @pytest.fixture
@@ -57,6 +62,39 @@ def write_program(path, text):
 def test_go_results(run, go_test, status, message):
     got, output = run("merge go", go_test=go_test)
     assert got == status and message in output, output
+
+
+def test_the_cpu_time_of_a_stage_includes_orphans(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "spin.py").write_text("import time\nwhile time.process_time() < 1.1: pass")
+    status, output = run("merge readme", f"stage_readme() {{ ({sys.executable} spin.py &) | cat; }}")
+
+    cpu_seconds = dict(re.findall(r"(?m)^(\w[\w ]*?) +\d+ s +(\d+) s of CPU$", output))
+    assert status == 0 and int(cpu_seconds["readme"]) >= 1, output
+    assert int(cpu_seconds["in all"]) == int(cpu_seconds["install"]) + int(cpu_seconds["readme"]), output
+
+
+def test_the_slowest_tests(run: Run, tmp_path: Path) -> None:
+    events = [
+        dict(Test="TestQueued", Action="attr", Key="waited", Value="60.00"),
+        dict(Test="TestQueued", Action="pass", Elapsed=90),
+        dict(Test="TestParent/in_turn", Action="pass", Elapsed=50),
+        dict(Test="TestParent/parallel", Action="pause"),
+        dict(Test="TestParent/parallel", Action="pass", Elapsed=70),
+        dict(Test="TestParent", Action="pass", Elapsed=90),
+    ]
+    (tmp_path / "go.json").write_text("".join(json.dumps(dict(each, Package="a")) + "\n" for each in events))
+    cases = "".join(f'<testcase classname="b" name="test_{i}" time="{i}.5"/>' for i in range(20))
+    (tmp_path / "python.xml").write_text(f"<testsuite>{cases}</testsuite>")
+
+    status, output = run("merge readme", 'work() { cp go.json python.xml "$job_folder"; }; stage_readme() { job a work; }')
+    listed = output.partition("== slowest tests\n")[2].partition("==")[0]
+    assert status == 0 and [line.strip() for line in listed.splitlines()] == [
+        "70.0 s  readme: a TestParent/parallel",
+        "50.0 s  readme: a TestParent/in_turn",
+        "40.0 s  readme: a TestParent",
+        "30.0 s  readme: a TestQueued",
+        *(f"{i}.5 s  readme: b test_{i}" for i in range(19, 3, -1)),
+    ], output
 
 
 def test_a_missing_python_library(run, tmp_path):

@@ -381,9 +381,12 @@ func within(t testing.TB, took, most time.Duration) {
 // A test takes one of these turns while it runs, so that not all start their processes at once.
 var turns = make(chan struct{}, max(8, runtime.GOMAXPROCS(0)))
 
+// takeTurn waits for a turn. The summary of .ci/run subtracts the attribute "waited" from the time of the test.
 func takeTurn(t *testing.T) {
+	began := time.Now()
 	turns <- struct{}{}
 	t.Cleanup(func() { <-turns })
+	t.Attr("waited", fmt.Sprintf("%.2f", time.Since(began).Seconds()))
 }
 
 // parallel lets a test run beside others, when it is its turn. In the soak tier it has the machine to
