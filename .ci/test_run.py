@@ -97,6 +97,13 @@ def test_the_slowest_tests(run: Run, tmp_path: Path) -> None:
     ], output
 
 
+def test_the_workflow_runs_each_stage_of_the_merge_tier_once() -> None:
+    root = Path(__file__).parents[1]
+    (stages,) = re.findall(r"(?m)^merge_stages=\((.*)\)$", (root / ".ci/stages.sh").read_text())
+    jobs = re.findall(r'"merge ([\w ]+)"', (root / ".github/workflows/ci.yml").read_text())
+    assert sorted(" ".join(jobs).split()) == sorted(stages.split())
+
+
 def test_a_missing_python_library(run, tmp_path):
     (tmp_path / "test_a.py").write_text("import pytest\ndef test_a(): pytest.importorskip('absent')")
     status, output = run("merge python", f"go() {{ :; }}; stage_python() {{ py_files {sys.executable} test_a.py -n 0; }}")

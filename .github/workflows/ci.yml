@@ -16,8 +16,17 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # These are arguments of .ci/run. .ci/test_run.py checks that the three jobs of the merge tier have all its stages.
+        arguments: >-
+          ${{ fromJSON(
+            (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag')
+            && '["full"]'
+            || '["merge python", "merge go", "merge lint arm64 oldest_torch distribution race readme"]'
+          ) }}
     env:
-      TIER: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && 'full' || 'merge' }}
       TEST_TOOLS: /var/cache/ringrun-ci
     # .ci/run installs Debian 12's packages as root, and its tests make network namespaces.
     container:
@@ -40,13 +49,32 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - uses: actions/cache@v4
-        if: env.TIER == 'merge' # the full tier also proves that everything can still be installed
+        if: matrix.arguments != 'full' # the full tier also proves that everything can still be installed
         with:
           path: ${{ env.TEST_TOOLS }}
           key: tools-${{ hashFiles('.ci/install.sh', '.ci/requirements.txt') }}
-      - run: .ci/run "$TIER"
+      - name: Find Go's caches
+        id: go
+        run: |
+          {
+            echo "builds=$(go env GOCACHE)"
+            echo "modules=$(go env GOMODCACHE)"
+            echo "day=$(date -u +%F)"
+          } >>"$GITHUB_OUTPUT"
+      # A saved cache never changes, and Go deletes the entries that it has not used for five days. So each day saves a new one.
+      - uses: actions/cache@v4
+        if: matrix.arguments != 'full'
+        with:
+          path: |
+            ${{ steps.go.outputs.builds }}
+            ${{ steps.go.outputs.modules }}
+            ~/.cache/staticcheck
+            ${{ env.TEST_TOOLS }}/releases
+          key: go-${{ strategy.job-index }}-${{ hashFiles('**/go.sum') }}-${{ steps.go.outputs.day }}
+          restore-keys: go-${{ strategy.job-index }}-
+      - run: .ci/run ${{ matrix.arguments }}
       - uses: actions/upload-artifact@v4
-        if: failure() && env.TIER == 'full'
+        if: failure() && matrix.arguments == 'full'
         with:
           name: records
           path: ${{ env.TEST_TOOLS }}/records
