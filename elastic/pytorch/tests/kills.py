@@ -17,6 +17,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import preloaded
 from launching import differences, ringrun
 
 
@@ -28,6 +29,7 @@ def main():
     parser.add_argument("arguments", nargs=argparse.REMAINDER)
     options = parser.parse_args()
     chance = random.Random(options.seed)
+    preloaded.is_wanted = False  # the patches of -recover must come before the libraries, as they do for users
 
     with tempfile.TemporaryDirectory() as folder:
 

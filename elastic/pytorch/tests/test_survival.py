@@ -62,8 +62,10 @@ def test_a_kill_and_a_resume(tmp_path, library, name, arguments, passes):
         pytest.skip(f"needs {library}")
     want = ringrun(tmp_path / "want", "-n 2", UNCHANGED / name, *arguments).ends()
 
+    # In a forked script the patches of -recover come after the import of torch. One kill has the order that users get.
+    python = [sys.executable] if arguments == ["ddp"] else []
     script = with_prelude(tmp_path, FAULTS.format(passes=passes), name)
-    struck = ringrun(tmp_path / "got", "-n 2 -recover -max-restarts 0", script, *arguments).ends(1)
+    struck = ringrun(tmp_path / "got", "-n 2 -recover -max-restarts 0", *python, script, *arguments).ends(1)
     struck.until("rank 1 was killed by SIGKILL; its spare")
 
     script = with_prelude(tmp_path, COUNT_PASSES, name)

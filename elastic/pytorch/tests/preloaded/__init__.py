@@ -5,9 +5,9 @@ Importing torch takes longer than all else that most tests do. So a server impor
     launcher ──starts──▶ client.py ──arguments, variables, open files──▶ server.py ──forks──▶ the script
                                    ◀────────────exit status────────────
 
-The script is a process of its own, with a real peer, and can be killed. But it is not the launcher's child, and all
-scripts have the same hash seed. A test that depends on how Python starts is marked cold, and gets the real interpreter.
-So do all tests if TEST_COLD is set.
+The script is a process of its own, with a real peer, and can be killed. But it is not the launcher's child, all
+scripts have the same hash seed, and ringrun's patches come after the import of torch. A test that depends on how Python
+starts is marked cold, and gets the real interpreter. So do all tests if TEST_COLD is set.
 """
 
 import atexit
