@@ -3,6 +3,7 @@ import os
 import preloaded
 import pytest
 from harness import Script
+from preloaded import ready_modules
 from usual import write
 
 # uv installs no bytecode. With this variable, every script would then compile all of torch again.
@@ -16,6 +17,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.addinivalue_line("markers", "long: belongs to the full tier, which --long or TEST_TIER selects")
     config.addinivalue_line("markers", "cold: its scripts start in a new interpreter; see the package preloaded")
+    config.addinivalue_line("markers", "fresh: its scripts run the package's modules; see preloaded/ready_modules.py")
     config.addinivalue_line("markers", "versions: is in the short set, which other versions of torch and Python run")
 
 
@@ -33,6 +35,8 @@ def pytest_collection_modifyitems(config, items):
 @pytest.fixture(autouse=True)
 def choose_python(request, monkeypatch):
     monkeypatch.setattr(preloaded, "is_wanted", request.node.get_closest_marker("cold") is None)
+    if request.node.get_closest_marker("fresh"):
+        monkeypatch.setenv(ready_modules.FRESH, "1")
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ HOROVOD = "import horovod.torch as hvd; hvd.init()"
 
 
 @pytest.mark.parametrize("start", [JOIN, DISTRIBUTED, HOROVOD])
+@pytest.mark.fresh
 def test_an_untested_torch_is_noted_once(tmp_path, start):
     script = write_script(tmp_path, start, 'torch.__version__ = type(torch.__version__)("2.160.0")')
     assert ringrun(tmp_path, "-n 2", script).ends().output.count("not tested with torch 2.160.0") == 1
@@ -43,6 +44,7 @@ def test_an_untested_python_is_noted(monkeypatch, capsys, python, notes):
         ("-recover", DISTRIBUTED, "torch.serialization._open_zipfile_writer_file"),
     ],
 )
+@pytest.mark.fresh
 def test_a_missing_name_is_refused_at_the_start(tmp_path, options, start, name):
     script = write_script(tmp_path, start, f"del {name}")
     run = ringrun(tmp_path, f"-n 1 -max-restarts 0 {options}", script).ends(1)

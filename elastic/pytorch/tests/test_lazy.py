@@ -3,6 +3,8 @@
 import pytest
 from launching import ringrun
 
+pytestmark = pytest.mark.fresh
+
 WITHOUT_A_NAME = """
 import pickle, sys, torch
 del torch.overrides._get_current_function_mode_stack

@@ -21,6 +21,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+PACKAGE = Path(__file__).parents[2] / "ringrun"
+
 is_wanted = True  # false during a test that is marked cold
 
 
@@ -42,7 +44,7 @@ def _start_server(modules):
     address = str(folder / "socket")
     with socket.create_server(address, family=socket.AF_UNIX) as listener:
         server = subprocess.Popen(
-            [sys.executable, "-u", installed / "server.py", str(listener.fileno()), *modules],
+            [sys.executable, "-u", installed / "server.py", str(listener.fileno()), PACKAGE, *modules],
             env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONPATH": "", "PYTHONHASHSEED": "0", "HF_HUB_OFFLINE": "1"},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENER MODULE..."""
+"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENER PACKAGE MODULE..."""
 
 import array
 import atexit
@@ -18,6 +18,8 @@ import threading
 import types
 import weakref
 
+import ready_modules
+
 MAX_DESCRIPTORS = 64
 KEPT_MODULES = []
 
@@ -29,8 +31,9 @@ def preload():
     # Torch 2 imports its compiler for the first optimizer. Triton is for GPUs, and would report frozen objects as leaks.
     sys.modules["triton"] = None
     torch.optim.SGD([torch.zeros(1)], lr=1)
-    for name in sys.argv[2:]:
+    for name in sys.argv[3:]:
         importlib.import_module(name)
+    ready_modules.preload(sys.argv[2])
     del sys.modules["triton"]
 
     # Otherwise each fork would copy all these objects when it collects garbage.
