@@ -1,4 +1,6 @@
-"""Imports torch, and then forks to run the script of each client, until its input ends: server.py LISTENER PACKAGE MODULE..."""
+"""Imports torch, and forks for the script of each client, until its input ends: server.py LISTENER PACKAGE MODULE..."""
+
+from __future__ import annotations
 
 import array
 import atexit
@@ -14,7 +16,6 @@ import select
 import signal
 import socket
 import sys
-import threading
 import types
 import weakref
 
@@ -26,6 +27,7 @@ KEPT_MODULES = []
 
 def preload():
     atexit.register(hide_kept_modules)  # before the handlers of torch, so that it runs after them
+    gc.disable()  # nearly all that the imports create stays, and a fork would copy the pages with freed objects
     import torch
 
     # Torch 2 imports its compiler for the first optimizer. Triton is for GPUs, and would report frozen objects as leaks.
@@ -37,8 +39,8 @@ def preload():
     del sys.modules["triton"]
 
     # Otherwise each fork would copy all these objects when it collects garbage.
-    gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 def shorten_exit():
@@ -62,37 +64,69 @@ def hide_kept_modules():
         sys.modules.pop(name, None)
 
 
-def accept(listener):
-    """Returns once for each client, in a new process."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+def serve(listener: socket.socket) -> socket.socket:
+    """Forks for each client, and returns the client in the new process.
+
+    The client gets the ID of that process, and later its exit status. Once the client is gone, the process group is killed.
+    """
+    # The handler does nothing, but for each signal Python writes to this pipe.
+    exits, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.set_wakeup_fd(wakeup)
+
     events = select.poll()  # select would fail for a descriptor above 1023, which earlier tests can cause
-    for each in (listener, sys.stdin):
+    for each in (listener, sys.stdin, exits):
         events.register(each, select.POLLIN)
+    clients: dict[socket.socket, int] = {}  # with the IDs of their scripts
 
-    while sys.stdin.fileno() not in dict(events.poll()):
+    while True:
+        ready = dict(events.poll())
+        is_over = sys.stdin.fileno() in ready
+        for client in [client for client in clients if is_over or client.fileno() in ready]:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(clients.pop(client), signal.SIGKILL)
+            events.unregister(client)
+            client.close()
+        if is_over:
+            os._exit(0)
+
+        if exits in ready:
+            os.read(exits, 1 << 16)
+            report_exits(clients)
+        if listener.fileno() not in ready:
+            continue
+
         client, _ = listener.accept()
-        if os.fork() == 0:
-            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            listener.close()
-            return client
-        client.close()
-    os._exit(0)
+        pid = os.fork()
+        if pid == 0:
+            break
+        with contextlib.suppress(PermissionError):  # the child has set its group itself, and started another program
+            os.setpgid(pid, pid)
+        clients[client] = pid
+        events.register(client, select.POLLRDHUP)  # the request is for the child to read
+        send(client, pid)
+
+    os.setpgid(0, 0)
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    for each in (listener, *clients):
+        each.close()
+    os.close(exits)
+    os.close(wakeup)
+    return client
 
 
-def supervise(client, pid):
-    """Reports the script's exit status, and kills its process group when the client is gone. It does not return."""
+def report_exits(clients: dict[socket.socket, int]) -> None:
+    """Reaps the scripts that have ended, and sends each exit status to the script's client."""
+    with contextlib.suppress(ChildProcessError):
+        for pid, status in iter(lambda: os.waitpid(-1, os.WNOHANG), (0, 0)):
+            for client in [client for client, script in clients.items() if script == pid]:
+                send(client, status)
 
-    def report():
-        with contextlib.suppress(OSError):
-            client.sendall(b"%d\n" % pid)
-            client.sendall(b"%d\n" % os.waitpid(pid, 0)[1])
 
-    threading.Thread(target=report).start()
-    with contextlib.suppress(OSError):
-        client.recv(1)
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)
-    os._exit(0)
+def send(client: socket.socket, number: int) -> None:
+    with contextlib.suppress(OSError):  # the client is gone
+        client.sendall(b"%d\n" % number)
 
 
 def take_over(client):
@@ -101,13 +135,6 @@ def take_over(client):
     received = array.array("i", rights)
     with client.makefile("rb") as request:
         arguments, variables, folder, descriptors, client_pid = marshal.load(request)
-
-    pid = os.fork()
-    os.setpgid(pid, pid)
-    if pid:
-        for descriptor in received:
-            os.close(descriptor)
-        supervise(client, pid)
     client.close()
 
     # A received descriptor may have the number that another one needs.
@@ -167,6 +194,6 @@ if __name__ == "__main__":
     preload()
     shorten_exit()
     print("ready")
-    take_over(accept(socket.socket(fileno=int(sys.argv[1]))))
+    take_over(serve(socket.socket(fileno=int(sys.argv[1]))))
     start_as_python_does()
     run_script()
