@@ -1,3 +1,4 @@
+import gc
 import os
 
 import preloaded
@@ -8,6 +9,9 @@ from usual import write
 
 # uv installs no bytecode. With this variable, every script would then compile all of torch again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+# Private steps parse the source of their script, and the collector would visit that tree many times while it grows.
+gc.set_threshold(50_000)
 
 
 def pytest_addoption(parser):
@@ -30,6 +34,20 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.get_closest_marker("long"):
             item.add_marker(pytest.mark.skip(reason="belongs to the full tier"), append=False)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Hides the objects of libraries and of earlier tests from the collector.
+
+    Each full collection would visit them all, and so would each search of the package for a script's objects.
+    """
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_unconfigure() -> None:
+    gc.unfreeze()  # Triton would report its frozen objects as leaks
 
 
 @pytest.fixture(autouse=True)

@@ -1,5 +1,10 @@
 """Private steps in one process and without noise, and what they should yield."""
 
+import os
+import weakref
+from typing import Callable
+from unittest import mock
+
 import torch
 from torch import nn
 from torch.utils.data import default_collate
@@ -34,7 +39,9 @@ def flat(model, gradients):
 
 def clipped_sum(model, loss_of, samples, norm, collate=None, steps=1, after=None, verify=True):
     """Returns the clipped sum of the last step. loss_of, and after it the function after, get the model and the batch."""
-    clipping = Clipping(Model([model], [], False), norm, len(samples), verify)
+    with mock.patch.object(os, "register_at_fork", register_weakly):
+        clipping = Clipping(Model([model], [], False), norm, len(samples), verify)
+
     for _ in range(steps):
         batch, layout = CheckedCollate(collate)(list(samples)) if collate else (default_collate(samples), None)
         clipping.start(list(range(len(samples))), batch, layout)
@@ -47,6 +54,20 @@ def clipped_sum(model, loss_of, samples, norm, collate=None, steps=1, after=None
         finally:
             clipping.stop()
     return flat(model, map(sums.get, trained(model)))
+
+
+def register_weakly(after_in_child: Callable[[], None], register: Callable[..., None] = os.register_at_fork) -> None:
+    """Is os.register_at_fork, but lets the method's object end.
+
+    A script has one trace. These tests make many, and each would keep the parsed source of its test file.
+    """
+    method = weakref.WeakMethod(after_in_child)
+
+    def call() -> None:
+        if alive := method():
+            alive()
+
+    register(after_in_child=call)
 
 
 def single_gradients(model, loss_of, samples, collate=None):
