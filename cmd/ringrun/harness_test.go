@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -215,7 +216,7 @@ func newStage(t testing.TB) *stage {
 	s := &stage{t: t, dir: t.TempDir(), mark: "TEST_MARK=" + hex.EncodeToString(b)}
 	s.env = append(os.Environ(),
 		"TEST_AS_RINGRUN=1", s.mark, "HOME="+s.dir, "XDG_CACHE_HOME="+filepath.Join(s.dir, "cache"), "XDG_RUNTIME_DIR="+s.dir, "XDG_STATE_HOME=",
-		"GOFLAGS=", "NO_COLOR=1",
+		"GOFLAGS="+compilerFlags(), "NO_COLOR=1",
 		"GOGC=400",                 // most processes end before they need a collection
 		"GORACE=atexit_sleep_ms=0") // with -race every process would take a second to end
 	caches, err := goCaches()
@@ -242,6 +243,12 @@ func (s *stage) inNetwork(f func() error) error {
 		return f()
 	}
 	return s.network.Do(f)
+}
+
+// compilerFlags returns the part of GOFLAGS without which a build would not find the compiled packages in the cache.
+func compilerFlags() string {
+	isOther := func(option string) bool { return !strings.HasPrefix(option, "-gcflags=") }
+	return strings.Join(slices.DeleteFunc(strings.Fields(os.Getenv("GOFLAGS")), isOther), " ")
 }
 
 // goCaches are the folders of this user, for who has another home.

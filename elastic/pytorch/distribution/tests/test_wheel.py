@@ -17,7 +17,8 @@ OLD_RINGRUN = "echo ringrun version 0.0.1"
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("wheel")
-    env = dict(os.environ, GOFLAGS="-trimpath=false")  # reuses the packages that go test has compiled
+    goflags = os.environ.get("GOFLAGS", "") + " -trimpath=false"  # reuses the packages that go test has compiled
+    env = dict(os.environ, GOFLAGS=goflags)
     run(sys.executable, "-m", "pip", "wheel", "--no-index", PACKAGE.parent, cwd=folder, env=env)
     return next(folder.glob("*.whl"))
 
