@@ -7,6 +7,7 @@ soak_stages=(timed race seeds strikes replacements cold_python generated_scripts
 
 package=elastic/pytorch
 services=./cmd/ringrun/internal/services
+merge_race_packages="./allreduce ./ring ./ring/shm ./ring/tcp"
 
 # After this time the tests of one Go package count as hanging.
 case $TEST_TIER in
@@ -177,6 +178,11 @@ stage_distribution() {
 
 	# The tests of one file share what they build.
 	if [[ $TEST_TIER == merge ]]; then
+		# These tests leave a processor idle, on which Go compiles for the stage race. That stage reports any error.
+		if [[ " ${stages[*]} " == *" race "* ]]; then
+			CGO_ENABLED=1 go list -race -test -deps -export $merge_race_packages &>/dev/null 8>&- &
+		fi
+
 		leave_out "test_release.py and test_source.py"
 		py_files python3 $package/distribution/tests/test_wheel.py -n 0
 	else
@@ -192,7 +198,7 @@ stage_race() {
 	if [[ $TEST_TIER == merge ]]; then
 		sums='Loss|Exact|TypesAndOps|TestRest$|TwoLevels$' # many sums by the same few goroutines
 		leave_out "the tests beyond the quick tier, the packages outside the collectives and the transports shm and tcp, and $sums"
-		TEST_TIER=quick go_packages "./allreduce ./ring ./ring/shm ./ring/tcp" "${race[@]}" -skip "TestChurn|$sums"
+		TEST_TIER=quick go_packages "$merge_race_packages" "${race[@]}" -skip "TestChurn|$sums"
 		return
 	fi
 
