@@ -130,7 +130,7 @@ def with_newcomer(script, argument="like"):
     """Returns the outcomes of a run with one peer, and of a second launcher that joins it."""
     first = script.start("waits", peers=1)
     address = next(filter(None, map(re.compile(r"127\.0\.0\.1:\d+").search, first.stdout)))[0]
-    wait_for(first, "waiting", 2)
+    wait_for(first, "waiting", 5)  # join must have seen the fourth batch, for which some scripts make an extra pass
 
     second = script.start(argument, peers=1, options=f"-join {address}")
     return script.finish(first), script.finish(second)
