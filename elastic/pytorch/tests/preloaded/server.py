@@ -10,6 +10,7 @@ import ctypes
 import fcntl
 import gc
 import importlib.util
+import io
 import marshal
 import os
 import select
@@ -169,6 +170,10 @@ def start_as_python_does():
     torch.default_generator.seed()
     numpy.random.seed()
 
+    # -recover finds the open files through the collector, which does not see the frozen streams of the server.
+    sys.stdout = sys.__stdout__ = reopen(sys.stdout)
+    sys.stderr = sys.__stderr__ = reopen(sys.stderr)
+
     sys.path[:1] = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     sys.modules.pop("sitecustomize", None)
     if importlib.util.find_spec("sitecustomize"):
@@ -177,6 +182,15 @@ def start_as_python_does():
 
     # The launcher's sitecustomize wraps this function, usually before torch.distributed imports it.
     torch.distributed.init_process_group = torch.distributed.distributed_c10d.init_process_group
+
+
+def reopen(stream: io.TextIOWrapper) -> io.TextIOWrapper:
+    """Returns a new object for a standard stream, as python -u makes it."""
+    raw = io.FileIO(stream.fileno(), "w", closefd=False)
+    raw.name = stream.name
+    reopened = io.TextIOWrapper(raw, stream.encoding, stream.errors, write_through=True)
+    reopened.mode = stream.mode
+    return reopened
 
 
 def run_script():
