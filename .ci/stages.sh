@@ -216,7 +216,7 @@ stage_race() {
 		at_once=1
 	fi
 	leave_out "the tests beyond the $tests tier"
-	virtual_peers='/(elastic|elastic/loop|gorgonia_bridge|batches|simulation)$'
+	virtual_peers='/(elastic|elastic/loop|gorgonia_bridge|batches|simulation|generated/loops)$'
 	TEST_TIER=$tests go_packages "$(go list ./... | grep -Ev "/membership|$virtual_peers")" "${race[@]}" -skip TestChurn
 
 	# On several processors the detector itself can crash when timers of virtual time fire at once: go.dev/issue/78156.
@@ -294,6 +294,8 @@ stage_seeds() {
 	job supervisors go_test ./cmd/ringrun/internal/launcher -run TestSimulation -seeds "$(amount 10000 1000)"
 	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
 	job bridge go_test ./gorgonia_bridge/internal/batches -run TestRingSurvives -seeds "$(amount 500 50)"
+	job loops go_test ./gorgonia_bridge/internal/generated/loops -run TestGeneratedLoops -seeds "$(amount 10000 500)"
+	job graphs go_test ./gorgonia_bridge/internal/generated/graphs -run TestGraphs -seeds "$(amount 30000 3000)"
 }
 
 stage_strikes() {

@@ -27,6 +27,7 @@ import (
 func (d Guide) FollowCalls(position func() (call, admitIn int)) {
 	d.g.guiding.position = position
 	d.g.guiding.unsettled = true
+	d.g.writesAfterCommit = true
 	d.g.sampler.Rule.Restart = true
 	d.g.sampler.Rule.LearnsBatch = true
 }

@@ -193,7 +193,7 @@ func (c *checksums) fillReport(_ *generation, r *report, words []uint64) []uint6
 func (c *checksums) fillLastReport(r *report) error {
 	// Such a program may have changed its state since the step was applied. A peer whose ring has just broken makes no
 	// last report, and has the hash of that time in its history.
-	if c.m.guiding.position != nil {
+	if c.m.writesAfterCommit {
 		history := slices.Clone(c.history)
 		defer func() { c.history = history }()
 	}

@@ -78,6 +78,8 @@ type member struct {
 
 	// admitIn is the call in which newcomers should ask to be admitted. With 0 it is the current call.
 	admitIn int
+	// writesAfterCommit is set if the program may change its state between Commit and the next step.
+	writesAfterCommit bool
 	// lateRelease frees what a feature has kept beyond the end of the run, before a further training. It may be nil.
 	lateRelease func()
 

@@ -6,7 +6,7 @@ import "gorgonia.org/tensor"
 // those operations, for a program that calls such a solver directly. Each handles the forms in which the solvers call it.
 
 // MulScalar returns t times s.
-func (e Engine) MulScalar(t tensor.Tensor, s any, leftTensor bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+func (e Engine) MulScalar(t tensor.Tensor, s interface{}, leftTensor bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
 	if to := firstOf(loops32.mulScalar(t, s, opts), loops64.mulScalar(t, s, opts)); to != nil {
 		return to, nil
 	}
@@ -14,7 +14,7 @@ func (e Engine) MulScalar(t tensor.Tensor, s any, leftTensor bool, opts ...tenso
 }
 
 // AddScalar returns t plus s.
-func (e Engine) AddScalar(t tensor.Tensor, s any, leftTensor bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+func (e Engine) AddScalar(t tensor.Tensor, s interface{}, leftTensor bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
 	if to := firstOf(loops32.addScalar(t, s, opts), loops64.addScalar(t, s, opts)); to != nil {
 		return to, nil
 	}
