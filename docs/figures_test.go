@@ -10,8 +10,8 @@ import (
 // for the figure, and # for any other number.
 var readmeFigures = []struct{ readme, page, home string }{
 	{"You need Go {},", "install.md", "from source with Go {}."},
-	{"a float32 convnet {} times as fast", "bench/results.md", "| convnet | {} | # | | perceptron"},
-	{"a perceptron {} times as fast", "bench/results.md", "| perceptron | {} | # | | LSTM"},
+	{"a float32 convnet {} times as fast", "bench/results.md", "| convnet | {} | # | # | | perceptron"},
+	{"a perceptron {} times as fast", "bench/results.md", "| perceptron | {} | # | # | | LSTM"},
 	{"that convnet another {} times", "bench/results.md", "| convnet | {} | # | # | # |"},
 	{"and the perceptron {} times", "bench/results.md", "| perceptron | {} | # | # | # |"},
 	{"GPT-2 with six of its twelve layers {} times", "bench/results.md", "| one host | {} |"},
