@@ -48,7 +48,7 @@ type watched struct {
 
 	// start is the value at the start of the step. A weight has none unless the step may need it.
 	start snapshot
-	// lateIn is the number of the Step, from 1 on, at which start was taken when the body had run already; otherwise 0.
+	// lateIn is the number of the Step, from 1 on, before which the body has run while it had no start; otherwise 0.
 	lateIn int
 	// mark is the fingerprint when it was last looked at.
 	mark uint64
@@ -116,10 +116,7 @@ func (w *watched) noteRebinding() {
 }
 
 // dropStart frees the copy of a weight.
-func (w *watched) dropStart() {
-	w.start = snapshot{}
-	w.lateIn = 0
-}
+func (w *watched) dropStart() { w.start = snapshot{} }
 
 func (s *snapshot) take(w *watched) {
 	now := w.elements()

@@ -11,6 +11,8 @@ type writeRecord struct {
 	ID        string `json:"id"`
 	IsWritten bool   `json:"written,omitempty"`
 	IsInput   bool   `json:"input,omitempty"`
+	// LateIn is that of a written entry. Its value may then have writes of the next step already.
+	LateIn int `json:"late_in,omitempty"`
 
 	// Label is set if the state has a part with the value. It has the form of the label of a tensor.
 	Label string `json:"label,omitempty"`
@@ -24,6 +26,9 @@ func (l watchlist) records() (records []writeRecord, parts []func(io.Writer) err
 	byID := func(a, b *watched) int { return cmp.Compare(a.id, b.id) }
 	for _, w := range slices.SortedFunc(slices.Values(l), byID) {
 		record := writeRecord{ID: w.id, IsWritten: w.isWritten, IsInput: w.isDemoted}
+		if w.isWritten {
+			record.LateIn = w.lateIn
+		}
 		if w.hasValueInState() {
 			record.Label = w.name
 			record.IsRebound = w.isRebound
@@ -72,8 +77,8 @@ func (l watchlist) install(saved *savedState, isOtherStep bool) error {
 		w.isRebound = record.IsRebound
 		w.isDemoted = record.IsInput
 		w.isContested = false
-		if isOtherStep {
-			w.lateIn = 0
+		if isOtherStep || record.IsWritten {
+			w.lateIn = record.LateIn
 		}
 		if record.IsInput {
 			w.becomeInput()

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -53,8 +54,7 @@ func TestGeneratedLoops(t *testing.T) {
 		}
 	})
 
-	seeds.Each(t, count, func(t *testing.T, seed uint64) {
-		t.Parallel()
+	play := func(t *testing.T, seed uint64) {
 		if failures.Load() >= maxFailures {
 			return
 		}
@@ -72,7 +72,26 @@ func TestGeneratedLoops(t *testing.T) {
 		for e := range own {
 			met[e]++
 		}
-	})
+	}
+
+	// Each call of Batches collects garbage, which takes much longer if thousands of parallel subtests are waiting.
+	var players sync.WaitGroup
+	queue := make(chan uint64)
+	for range runtime.GOMAXPROCS(0) {
+		players.Go(func() {
+			for seed := range queue {
+				t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+					seeds.Note(t, seed)
+					play(t, seed)
+				})
+			}
+		})
+	}
+	for _, seed := range seeds.All(count) {
+		queue <- seed
+	}
+	close(queue)
+	players.Wait()
 }
 
 // TestCommonHabits has no exception for these, with the ordinary faults.
@@ -97,6 +116,20 @@ func TestCommonHabits(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestStopInTheFirstWrite saves weights to which the interrupted step has written already. The resumed run must notice.
+func TestStopInTheFirstWrite(t *testing.T) {
+	h := Simplest("weights", "shrunk before some steps")
+	want := wantedResult(t, h)
+	for _, kind := range []string{"stop", "power failure"} {
+		for peers := 1; peers <= 2; peers++ {
+			s := setting{peers: peers, fault: fault{kind: kind, step: 2, place: BeforeStep, resumers: 1}}
+			if problem, e := s.try(t, h, want); problem != "" && e == nil {
+				t.Errorf("%+v: %s", s, problem)
+			}
+		}
 	}
 }
 
