@@ -151,9 +151,9 @@ func (c *call) probeAndUndo(from int) (*probe, error) {
 // sortCopies is called after the first probes of a loop. It looks at the variables that have the shape of a weight, and
 // have not changed between the batches.
 //
-// One that the passes read is a part of the model, also in a graph that no Step shows; unless it may be an input, by the
-// length of its first axis. In any other graph, a copy of a weight may become a moving average, which must begin with the
-// same values on all peers.
+// One that the passes read is saved, also in a graph that no Step shows. The batches must agree on it, unless it may be an
+// input, by the length of its first axis. In any other graph, a copy of a weight may become a moving average, which must
+// begin with the same values on all peers.
 func (c *call) sortCopies(first, second *probe) {
 	shapes := c.ring.weightShapes()
 	stepGraphs := graph.GraphsOf(first.params())
@@ -171,7 +171,8 @@ func (c *call) sortCopies(first, second *probe) {
 		mayBeInput := !isCopy && !node.IsScalar() && slices.Contains(rows, node.Shape()[0])
 
 		w.mustAgree = w.mustAgree || (isRead && !mayBeInput)
-		w.isSaved = w.isSaved || (!isInStep && (w.mustAgree || isCopy))
+		w.isRead = w.isRead || (isRead && !isInStep && !w.isInput)
+		w.isSaved = w.isSaved || (!isInStep && (w.mustAgree || w.isRead || isCopy))
 	}
 }
 
@@ -228,14 +229,21 @@ func (c *call) checkNewWrites(batch int) error {
 // makeUpWrites runs the body for the last committed step, if this process has not, and keeps what it writes after Step.
 // An idle peer stands in only once the body is known to write. The peers that saw its first write may have gone since.
 func (c *call) makeUpWrites() error {
-	r := c.ring
-	l := r.state.watchlist
-	isNeeded := c.hasMissedStep && !l.hasWrites() && !r.takesLocalSteps()
-	c.hasMissedStep = false
-	if !isNeeded {
+	if c.ring.state.watchlist.hasWrites() || c.ring.takesLocalSteps() {
+		c.hasMissedStep = false
+	}
+	return c.runMissedStep()
+}
+
+// runMissedStep is makeUpWrites for a peer that lacks those writes even if it knows of some.
+func (c *call) runMissedStep() error {
+	if !c.hasMissedStep {
 		return nil
 	}
+	c.hasMissedStep = false
 
+	r := c.ring
+	l := r.state.watchlist
 	defer r.state.tensors.preserveStatistics()()
 	l.takeStarts()
 	undo := func() {

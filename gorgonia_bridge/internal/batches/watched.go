@@ -29,6 +29,8 @@ type watched struct {
 	isWritten bool
 	// isSaved is set if the state has its value although the body has not changed it yet.
 	isSaved bool
+	// isRead is set if the body's passes read it in a graph that no Step shows, as those of a target network do.
+	isRead bool
 	// isInput is set if it has turned out to depend on the batch. It is then left alone.
 	isInput bool
 	// isDemoted is set if only the steps have shown that, and the state has to tell newcomers.

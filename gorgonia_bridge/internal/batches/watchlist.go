@@ -220,7 +220,7 @@ func optionsID(s *ringSolver) string { return "options of " + s.id }
 // the program may drop. The next call finds them again.
 func (l *watchlist) forgetIdle() {
 	*l = slices.DeleteFunc(*l, func(w *watched) bool {
-		return w.tensor == nil && w.solver == nil && !w.isWritten && !w.mustAgree
+		return w.tensor == nil && w.solver == nil && !w.isWritten && !w.mustAgree && !w.isRead
 	})
 	for _, w := range *l {
 		switch t := w.tensor; {
@@ -251,6 +251,7 @@ func (w *watched) becomeInput() {
 	w.isInput = true
 	w.isWritten = false
 	w.isSaved = false
+	w.isRead = false
 	w.mustAgree = false
 	w.dropStart()
 }

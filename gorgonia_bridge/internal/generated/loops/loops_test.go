@@ -96,15 +96,18 @@ func TestGeneratedLoops(t *testing.T) {
 
 // TestCommonHabits has no exception for these, with the ordinary faults.
 func TestCommonHabits(t *testing.T) {
-	for _, h := range []Habits{
+	for i, h := range []Habits{
 		Simplest("weights", "decayed before Step"),
 		Simplest("average", "in another graph", "start", "random"),
 		Simplest("target", "in another graph", "target period", "last of three steps", "target copy", "by Let"),
+		Simplest("target", "in another graph", "target period", "after each epoch", "average", "in the graph", "weights", "clamped", "norm", "two layers"),
+		Simplest("rate", "after Step", "skipping", "some steps", "rows", "7"),
 		Simplest("gradients", "masked, fetched once"),
 		Simplest("norm", "two layers", "dropout", "half", "evaluation", "divided"),
 	} {
-		t.Run(h.String(), func(t *testing.T) {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
+			t.Log(h)
 			want := wantedResult(t, h)
 			for _, s := range []setting{
 				{peers: 1, fault: fault{kind: "none"}},

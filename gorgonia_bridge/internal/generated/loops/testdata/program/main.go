@@ -29,7 +29,7 @@ const marker = "result of the loop: "
 
 func main() {
 	flag.Parse()
-	habits := loops.HabitsOf(*seed)
+	habits := loops.FewHabitsOf(*seed)
 	if *batches > 0 {
 		habits["rows"] = "12"
 		habits["epochs"] = "counted"
