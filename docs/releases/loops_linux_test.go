@@ -36,6 +36,9 @@ func TestGeneratedLoops(t *testing.T) {
 				if !r.wrappedLoop {
 					run.options += fmt.Sprint(" -batches ", peers)
 				}
+				if !r.wrappedLoop || r.commit == "162cbb5" {
+					run.options += " -totals=false"
+				}
 				if run.compare(old, now) {
 					rightOnes++
 				}

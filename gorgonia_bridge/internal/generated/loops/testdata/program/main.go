@@ -21,7 +21,8 @@ import (
 
 var (
 	seed    = flag.Uint64("seed", 1, "selects the habits")
-	batches = flag.Int("batches", 0, "divide a step into so many batches, with only the methods that the first Ring had")
+	batches = flag.Int("batches", 0, "divide a step into so many batches, without BatchSize and Epochs")
+	totals  = flag.Bool("totals", true, "use Total and Once")
 	output  = flag.String("judge", "", "the `FILE` with the output of a run")
 )
 
@@ -33,6 +34,8 @@ func main() {
 	if *batches > 0 {
 		habits["rows"] = "12"
 		habits["epochs"] = "counted"
+	}
+	if !*totals {
 		habits["totals"] = "none"
 		habits["evaluation"] = strings.Replace(habits["evaluation"], "of a copy, in the body", "divided", 1)
 	}
@@ -87,29 +90,29 @@ func judge(habits loops.Habits) {
 	fmt.Println("right")
 }
 
-// A ring supplies the methods that an older Ring lacks, and with -batches does without them.
+// A ring compiles with an older Ring. The options keep the program from calling the methods that it lacks.
 type ring struct{ *bridge.Ring }
 
-type laterMethods interface {
+type epochMethods interface {
 	BatchSize(n int) int
 	Epochs(n int) iter.Seq[int]
+}
+
+type totalMethods interface {
 	Total(name string, number any)
 	Once(f func())
 }
 
-func (r ring) later() laterMethods { return any(r.Ring).(laterMethods) }
-
 func (r ring) Solver(s G.Solver) G.Solver    { return r.Ring.Solver(s) }
-func (r ring) Epochs(n int) iter.Seq[int]    { return r.later().Epochs(n) }
-func (r ring) Total(name string, number any) { r.later().Total(name, number) }
-
-func (r ring) Once(f func()) { r.later().Once(f) }
+func (r ring) Epochs(n int) iter.Seq[int]    { return any(r.Ring).(epochMethods).Epochs(n) }
+func (r ring) Total(name string, number any) { any(r.Ring).(totalMethods).Total(name, number) }
+func (r ring) Once(f func())                 { any(r.Ring).(totalMethods).Once(f) }
 
 func (r ring) BatchSize(n int) int {
 	if *batches > 0 {
 		return n / *batches
 	}
-	return r.later().BatchSize(n)
+	return any(r.Ring).(epochMethods).BatchSize(n)
 }
 
 func check(err error) {
