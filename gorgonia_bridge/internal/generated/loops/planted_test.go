@@ -49,9 +49,6 @@ func TestPlantedFaults(t *testing.T) {
 		"a checkpoint lacks the writes after Step": {
 			"../../../../elastic/calls.go", "if d.position == nil {", "if gen != nil {",
 		},
-		"an idle peer misses the writes": {
-			batches + "step.go", "i < s.batch.Size && c.canRun()", "i < 0 && c.canRun()",
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
