@@ -17,6 +17,7 @@ var exceptions = []exception{
 	{"weights", "noisy", "write different values to the weight", false},
 	{"target period", "by b", "write different values to the variable", false},
 	{"target period", "by counter", "write different values to the variable", false},
+	{"target period", "by counter", "has given batch norm other numbers", false},
 	{"totals", "after Step", "has changed after Step", false},
 	{"recurrence", "reset in each epoch", "carry no hidden state", false},
 	{"machine", "plain", "Give its machine the option Ring.VM", false},
