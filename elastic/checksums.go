@@ -191,8 +191,8 @@ func (c *checksums) fillReport(_ *generation, r *report, words []uint64) []uint6
 }
 
 func (c *checksums) fillLastReport(r *report) error {
-	// Such a program may have changed its state since the step was applied. A peer whose ring has just broken makes no
-	// last report, and has the hash of that time in its history.
+	// The state may have changed since the step was applied. A peer whose ring has just broken makes no last report,
+	// and keeps the hash from that time. So the new hash stays out of the history, where the two would differ.
 	if c.m.writesAfterCommit {
 		history := slices.Clone(c.history)
 		defer func() { c.history = history }()

@@ -235,7 +235,7 @@ func (c *call) makeUpWrites() error {
 	return c.runMissedStep()
 }
 
-// runMissedStep is makeUpWrites for a peer that lacks those writes even if it knows of some.
+// runMissedStep is makeUpWrites without its condition that no write is known yet.
 func (c *call) runMissedStep() error {
 	if !c.hasMissedStep {
 		return nil

@@ -98,7 +98,7 @@ func (s *step) enterStep(turn int) error {
 	for w := range s.call.ring.state.watchlist.all {
 		if w.lateIn == turn+1 && w.mustAgree && w.differs() {
 			return refuse("the body of the loop over Batches (%s) changes %s before Step, and had done so once before that could be undone. "+
-				"Give its machine the option Ring.VM, before the loop. If it has that, the first such write came with a failure: resume from a checkpoint before that step", s.call.site, w.name)
+				"Give its machine the option Ring.VM, before the loop. If it has that, the first such write came with a failure: resume from a checkpoint, and delete the newest one if this error returns", s.call.site, w.name)
 		}
 	}
 	s.look()

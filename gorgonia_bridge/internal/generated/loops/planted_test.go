@@ -50,16 +50,23 @@ func TestPlantedFaults(t *testing.T) {
 			"../../../../elastic/calls.go", "if d.position == nil {", "if gen != nil {",
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			overlay := seeds.Plant(t, tt.file, tt.right, tt.wrong)
-			args := []string{"test", "-vet=off", "-overlay", overlay, "-run", "^TestGeneratedLoops$", ".", "-seeds", fmt.Sprint(mergeSeeds)}
-			out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
-
-			found := regexp.MustCompile(`--- FAIL: TestGeneratedLoops/(seed=\d+).*\n.*\n(.{0,200})`).FindSubmatch(out)
-			if found == nil {
-				t.Fatalf("no seed finds the fault:\n%.3000s", out[max(len(out)-3000, 0):])
-			}
-			t.Logf("%s: %s", found[1], found[2])
-		})
+		t.Run(name, func(t *testing.T) { mustFind(t, "TestGeneratedLoops", seeds.Plant(t, tt.file, tt.right, tt.wrong)) })
 	}
+
+	// This one needs a skipped step just after the first write, which is too rare among the seeds.
+	t.Run("an idle peer misses the writes", func(t *testing.T) {
+		mustFind(t, "TestCommonHabits", seeds.Plant(t, batches+"probe_writes.go", "if !c.hasMissedStep {", "if c != nil {"))
+	})
+}
+
+// mustFind runs a test with the fault that an overlay plants.
+func mustFind(t *testing.T, test, overlay string) {
+	args := []string{"test", "-vet=off", "-overlay", overlay, "-run", "^" + test + "$", ".", "-seeds", fmt.Sprint(mergeSeeds)}
+	out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+
+	found := regexp.MustCompile(`--- FAIL: ` + test + `/(\S+).*\n.*\n(.{0,200})`).FindSubmatch(out)
+	if found == nil {
+		t.Fatalf("%s does not find the fault:\n%.3000s", test, out[max(len(out)-3000, 0):])
+	}
+	t.Logf("%s: %s", found[1], found[2])
 }
