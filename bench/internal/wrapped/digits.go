@@ -59,7 +59,7 @@ func (m *model) accuracy(vm G.VM, images, labels *tensor.Dense) float64 {
 	truth := largest(labels)
 	right, all := 0, 0
 	for b := *rows / m.batch; b < len(truth)/m.batch; b++ {
-		feed(m.images, images, b)
+		feed(m.inputs, images, b)
 		check(vm.RunAll())
 		for row, class := range largest(m.scores.(tensor.Tensor)) {
 			if class == truth[b*m.batch+row] {

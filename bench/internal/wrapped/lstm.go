@@ -18,7 +18,7 @@ func (m *model) lstm() (*G.Node, G.Solver) {
 	firstHidden, firstCell := m.vector(width), m.vector(width)
 	readout := m.weight(classes, width)
 
-	lines := G.Must(G.Reshape(m.images, tensor.Shape{m.batch * side, side}))
+	lines := G.Must(G.Reshape(m.inputs, tensor.Shape{m.batch * side, side}))
 	var scores G.Nodes
 	for image := range m.batch {
 		hidden, cell := firstHidden, firstCell

@@ -1,4 +1,4 @@
-// Command wrapped trains models on random images or real digits, with the ops and the loop of an ordinary Gorgonia program.
+// Command wrapped trains models on random images, real digits or random text, with the ops and the loop of an ordinary Gorgonia program.
 // Its benchmarks compare the plain loop with the wrapped one, and measure that between hosts:
 //
 //	go test ./bench/internal/wrapped -bench . -benchtime 3x -timeout 1h -args -mnist DIR
@@ -11,6 +11,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"runtime/pprof"
 	"time"
 
 	G "gorgonia.org/gorgonia"
@@ -20,7 +21,7 @@ import (
 )
 
 var (
-	modelName = flag.String("model", "mlp", "shallow, mlp, convnet, normnet, vae, table, or lstm with -batch 1")
+	modelName = flag.String("model", "mlp", "shallow, mlp, convnet, normnet, vae, table, gpt64, gpt256, or lstm with -batch 1")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
 	batchRows = flag.Int("batch", stepRows, "rows in a step")
@@ -28,6 +29,7 @@ var (
 	isFloat32 = flag.Bool("float32", false, "compute in float32 instead of float64")
 	mnist     = flag.String("mnist", "", "train on the first test images of MNIST in this `DIR`, and print the accuracy on the rest")
 	dieIn     = flag.Int("die-in", -1, "the second initial peer kills itself in this `EPOCH`")
+	profile   = flag.String("cpuprofile", "", "write a profile of the training to this `FILE`")
 )
 
 const (
@@ -42,7 +44,7 @@ func main() {
 	flag.Parse()
 	build, ok := models[*modelName]
 	if !ok {
-		log.Fatalf("unknown -model %q: use shallow, mlp, convnet, normnet, vae, table or lstm", *modelName)
+		log.Fatalf("unknown -model %q: use shallow, mlp, convnet, normnet, vae, table, gpt64, gpt256 or lstm", *modelName)
 	}
 
 	var ring *bridge.Ring
@@ -53,7 +55,7 @@ func main() {
 		batch = ring.BatchSize(batch)
 	}
 
-	m := newModel(batch)
+	m := &model{graph: G.NewGraph(), batch: batch}
 	cost, solver := build(m)
 	var loss G.Value
 	G.Read(cost, &loss)
@@ -70,7 +72,9 @@ func main() {
 	vm := G.NewTapeMachine(m.graph, option)
 	defer vm.Close()
 
-	images, labels := dataset(*rows)
+	inputs, labels := m.dataset(*rows)
+	defer startProfile()()
+
 	var began time.Time // at the first step, on a process that has been there
 	for epoch := range allEpochs(*epochs) {
 		for b := range batches(*rows / batch) {
@@ -81,7 +85,7 @@ func main() {
 				die()
 			}
 
-			feed(m.images, images, b)
+			feed(m.inputs, inputs, b)
 			feed(m.labels, labels, b)
 			check(vm.RunAll())
 			check(solver.Step(G.NodesToValueGrads(m.weights)))
@@ -91,10 +95,29 @@ func main() {
 
 	fmt.Println("loss of the last batch:", loss)
 	if !began.IsZero() {
-		fmt.Printf("samples/s: %.1f\n", float64(*epochs)*float64(*rows)/time.Since(began).Seconds())
+		rate := float64(*epochs) * float64(*rows) / time.Since(began).Seconds()
+		fmt.Printf("samples/s: %.1f\n", rate)
+		if m.multiplications > 0 {
+			fmt.Printf("GFLOP/s: %.1f\n", 2*float64(m.multiplications)*rate/1e9)
+		}
 	}
 	if *mnist != "" && m.scores != nil {
-		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, images, labels))
+		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, inputs, labels))
+	}
+}
+
+// startProfile returns the function that ends the profile.
+func startProfile() (stop func()) {
+	if *profile == "" {
+		return func() {}
+	}
+
+	file, err := os.Create(*profile)
+	check(err)
+	check(pprof.StartCPUProfile(file))
+	return func() {
+		pprof.StopCPUProfile()
+		check(file.Close())
 	}
 }
 
@@ -114,8 +137,8 @@ func upTo(n int) iter.Seq[int] {
 	}
 }
 
-// dataset returns noise in which each class brightens one row of the image, and one-hot labels. With -mnist it returns digits.
-func dataset(rows int) (images, labels *tensor.Dense) {
+// pictures returns noise in which each class brightens one row of the image, and one-hot labels. With -mnist it returns digits.
+func pictures(rows int) (images, labels *tensor.Dense) {
 	if *mnist != "" {
 		return readDigits(*mnist)
 	}

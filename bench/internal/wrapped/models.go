@@ -9,22 +9,29 @@ import (
 
 // models has the functions that add the layers to a model. Each returns the cost, and a solver for it.
 var models = map[string]func(*model) (*G.Node, G.Solver){
-	"shallow": (*model).shallow,
-	"mlp":     (*model).perceptron,
-	"convnet": (*model).convnet,
-	"normnet": (*model).normnet,
-	"vae":     (*model).autoencoder,
-	"lstm":    (*model).lstm,
-	"table":   (*model).table,
+	"shallow": onImages((*model).shallow),
+	"mlp":     onImages((*model).perceptron),
+	"convnet": onImages((*model).convnet),
+	"normnet": onImages((*model).normnet),
+	"vae":     onImages((*model).autoencoder),
+	"lstm":    onImages((*model).lstm),
+	"table":   onImages((*model).table),
+	"gpt64":   gptOf(64, 8),
+	"gpt256":  gptOf(256, 4),
 }
 
 type model struct {
 	graph          *G.ExprGraph
 	batch          int
-	images, labels *G.Node
+	inputs, labels *G.Node
 	weights        G.Nodes
 	// scores has the output of a classifier in the last pass.
 	scores G.Value
+
+	// dataset returns the inputs and the labels of so many rows.
+	dataset func(rows int) (inputs, labels *tensor.Dense)
+	// multiplications counts those of the matrix products for one row, forwards and backwards. It is 0 if it is not known.
+	multiplications int
 }
 
 func elementType() tensor.Dtype {
@@ -34,29 +41,39 @@ func elementType() tensor.Dtype {
 	return G.Float64
 }
 
-func newModel(batch int) *model {
-	g := G.NewGraph()
-	return &model{
-		graph:  g,
-		batch:  batch,
-		images: G.NewMatrix(g, elementType(), G.WithShape(batch, pixels), G.WithName("images")),
-		labels: G.NewMatrix(g, elementType(), G.WithShape(batch, classes), G.WithName("labels")),
+// number returns x with the element type of the model.
+func number(x float64) any {
+	if *isFloat32 {
+		return float32(x)
+	}
+	return x
+}
+
+func constant(x float64) *G.Node { return G.NewConstant(number(x)) }
+
+// onImages gives a model images and their classes, before it adds the layers.
+func onImages(addLayers func(*model) (*G.Node, G.Solver)) func(*model) (*G.Node, G.Solver) {
+	return func(m *model) (*G.Node, G.Solver) {
+		m.dataset = pictures
+		m.inputs = G.NewMatrix(m.graph, elementType(), G.WithShape(m.batch, pixels), G.WithName("images"))
+		m.labels = G.NewMatrix(m.graph, elementType(), G.WithShape(m.batch, classes), G.WithName("labels"))
+		return addLayers(m)
 	}
 }
 
 func (m *model) shallow() (*G.Node, G.Solver) {
-	return m.classify(G.Must(G.Rectify(m.dense(m.images, 128)))), G.NewAdamSolver()
+	return m.classify(G.Must(G.Rectify(m.dense(m.inputs, 128)))), G.NewAdamSolver()
 }
 
 func (m *model) perceptron() (*G.Node, G.Solver) {
-	x := G.Must(G.Rectify(m.dense(m.images, 300)))
+	x := G.Must(G.Rectify(m.dense(m.inputs, 300)))
 	x = G.Must(G.Rectify(m.dense(x, 100)))
 	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
 }
 
 // convnet has the sizes of the one among Gorgonia's examples.
 func (m *model) convnet() (*G.Node, G.Solver) {
-	x := G.Must(G.Reshape(m.images, tensor.Shape{m.batch, 1, side, side}))
+	x := G.Must(G.Reshape(m.inputs, tensor.Shape{m.batch, 1, side, side}))
 	ones := []int{1, 1}
 	for _, filters := range []int{32, 64, 128} {
 		x = G.Must(G.Conv2d(x, m.weight(filters, x.Shape()[1], 3, 3), tensor.Shape{3, 3}, ones, ones, ones))
@@ -73,7 +90,7 @@ func (m *model) convnet() (*G.Node, G.Solver) {
 
 // normnet is a convnet with batch norm after each convolution.
 func (m *model) normnet() (*G.Node, G.Solver) {
-	x := G.Must(G.Reshape(m.images, tensor.Shape{m.batch, 1, side, side}))
+	x := G.Must(G.Reshape(m.inputs, tensor.Shape{m.batch, 1, side, side}))
 	ones := []int{1, 1}
 	for _, filters := range []int{16, 32, 64} {
 		x = G.Must(G.Conv2d(x, m.weight(filters, x.Shape()[1], 3, 3), tensor.Shape{3, 3}, ones, ones, ones))
@@ -91,7 +108,7 @@ func (m *model) normnet() (*G.Node, G.Solver) {
 // autoencoder is a variational one, whose decoder also gets the label.
 func (m *model) autoencoder() (*G.Node, G.Solver) {
 	const latent = 8
-	x := G.Must(G.Rectify(m.dense(m.images, 256)))
+	x := G.Must(G.Rectify(m.dense(m.inputs, 256)))
 	x = G.Must(G.Tanh(m.dense(x, 128)))
 	mean, logDeviation := m.dense(x, latent), m.dense(x, latent)
 	deviation := G.Must(G.Exp(logDeviation))
@@ -102,13 +119,9 @@ func (m *model) autoencoder() (*G.Node, G.Solver) {
 	x = G.Must(G.Rectify(m.dense(x, 256)))
 	x = G.Must(G.Sigmoid(m.dense(x, pixels)))
 
-	half := G.NewConstant(0.5)
-	if *isFloat32 {
-		half = G.NewConstant(float32(0.5))
-	}
-	misfit := G.Must(G.Square(G.Must(G.Sub(x, m.images))))
+	misfit := G.Must(G.Square(G.Must(G.Sub(x, m.inputs))))
 	squares := G.Must(G.Add(G.Must(G.Square(mean)), G.Must(G.Square(deviation))))
-	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, half)), logDeviation))
+	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, constant(0.5))), logDeviation))
 	cost := G.Must(G.Add(G.Must(G.Mean(misfit)), G.Must(G.Mean(divergence))))
 	return cost, G.NewAdamSolver(G.WithBatchSize(stepRows))
 }

@@ -9,7 +9,7 @@ import (
 // several steps it masks the features, and splits what it computes from them into a decision and the next mask.
 func (m *model) table() (*G.Node, G.Solver) {
 	const steps, width = 3, 16
-	images := G.Must(G.Reshape(m.images, tensor.Shape{m.batch, side, side}))
+	images := G.Must(G.Reshape(m.inputs, tensor.Shape{m.batch, side, side}))
 	features := m.normalize(G.Must(G.Slice(images, nil, nil, G.S(side/2))))
 
 	var decisions G.Nodes
