@@ -2,15 +2,12 @@ package blas
 
 import (
 	"math"
-	"reflect"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
-// Fast versions of Gorgonia's arithmetic ops: elementwise operators, sums and softmax.
-// Each method of loops returns a compute function, which Refit installs in a tape machine in place of
-// the op. A compute function returns nil for operands that it cannot handle, and Gorgonia's op runs.
+// Gorgonia's elementwise operators and functions, and its broadcasts.
 
 // Binary operators, as Gorgonia numbers them.
 const (
@@ -23,64 +20,52 @@ const (
 	greater
 	atMost
 	atLeast
+	equal
 )
 
-// binaryOp applies an operator to two tensors, or to a tensor and a scalar. same is Gorgonia's
-// retSame: a comparison yields ones and zeros of the operands' type, not bools.
-func (l loops[T]) binaryOp(operator uint64, same bool) compute {
-	arithmetic := l.arithmetic(operator)
-	compare := map[uint64]func(dst, x []T, bound T){less: l.below, greater: l.above, atMost: l.atMost, atLeast: l.atLeast}[operator]
+// An operator has the loops of a binary operator. Those that it lacks are nil.
+type operator[T float] struct {
+	onTensors func(dst, x, y []T)
 
-	// The loops read these variables, which each pass sets.
-	var f func(dst, x, y []T)
-	var left, right T
-	swapped := func(dst, x, y []T) { f(dst, y, x) }
-	onTensors := inParts(func(dst, x, y []T) { f(dst, x, y) })
-	withLeft := inParts(func(dst, y, _ []T) { l.withScalar(swapped, dst, y, left) })
-	withRight := inParts(func(dst, x, _ []T) { l.withScalar(f, dst, x, right) })
-	if compare != nil {
-		withRight = inParts(func(dst, x, _ []T) { compare(dst, x, right) })
-	}
-
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		if operator > power && !same {
-			return nil // the result is a tensor of bools
-		}
-
-		x, y := elements[T](in[0]), elements[T](in[1])
-		var isLeftScalar, isRightScalar bool
-		left, isLeftScalar = scalarOf[T](in[0])
-		right, isRightScalar = scalarOf[T](in[1])
-
-		// Gorgonia has two loops that divide by a tensor, and they treat 0 differently. A solver can clip an
-		// infinity but not a NaN, so the choice matters.
-		f = arithmetic
-		if operator == divide && !isRightScalar && !s.wasInPlace {
-			f = l.divOrInf
-		}
-
-		to := s.output()
-		switch dst := data[T](to); {
-		case f != nil && len(x) == len(dst) && y != nil && in[0].Shape().Eq(in[1].Shape()):
-			onTensors(dst, x, y)
-		case f != nil && isLeftScalar && len(y) == len(dst):
-			withLeft(dst, y, y)
-		case (f != nil || compare != nil) && len(x) == len(dst) && isRightScalar:
-			withRight(dst, x, x)
-		default:
-			v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(to, in...)
-			if err != nil || !s.fits(v.(*tensor.Dense)) {
-				return nil
-			}
-			return v
-		}
-		return to
-	}
+	// withNumber has the loops for a number as the left operand, and as the right one.
+	withNumber [2]func(dst, x []T, number T)
 }
 
-// arithmetic returns the loop for an operator, or nil.
-func (l loops[T]) arithmetic(operator uint64) func(dst, x, y []T) {
-	return map[uint64]func(dst, x, y []T){plus: l.add, minus: l.sub, times: l.mul, divide: l.div}[operator]
+// operatorOf returns the loops of an elemBinOp. isInPlace tells whether Gorgonia would overwrite one of its operands.
+func (l loops[T]) operatorOf(op gorgonia.Op, isInPlace bool) operator[T] {
+	type withNumber = [2]func(dst, x []T, number T)
+
+	switch kind, _ := tensorOperator(op); kind {
+	case plus:
+		return operator[T]{l.add, withNumber{l.shift, l.shift}}
+	case minus:
+		return operator[T]{l.sub, withNumber{l.subFrom, func(dst, x []T, number T) { l.shift(dst, x, -number) }}}
+	case times:
+		return operator[T]{l.mul, withNumber{l.scale, l.scale}}
+	case divide:
+		// Gorgonia has two loops that divide by a tensor, and they treat 0 differently. A solver can clip an
+		// infinity but not a NaN, so the choice matters.
+		f := l.divOrInf
+		if isInPlace {
+			f = l.div
+		}
+		return operator[T]{f, withNumber{l.withLeftNumber(f), l.divBy}}
+	case power:
+		return operator[T]{l.power, withNumber{l.withLeftNumber(l.power), l.raise}}
+
+	// A comparison that yields bools has no fast version, since its result is no float.
+	case less:
+		return operator[T]{withNumber: withNumber{l.above, l.below}}
+	case greater:
+		return operator[T]{withNumber: withNumber{l.below, l.above}}
+	case atMost:
+		return operator[T]{withNumber: withNumber{l.atLeast, l.atMost}}
+	case atLeast:
+		return operator[T]{withNumber: withNumber{l.atMost, l.atLeast}}
+	case equal:
+		return operator[T]{onTensors: l.equal}
+	}
+	return operator[T]{}
 }
 
 // chunk is the length of a temporary operand, which stays in the L1 cache.
@@ -96,79 +81,117 @@ func (l loops[T]) withScalar(f func(dst, x, y []T), dst, x []T, y T) {
 	withBlock(f, dst, x, block)
 }
 
-// function applies the unary function that Gorgonia knows by this name.
-func (l loops[T]) function(name string) compute {
-	f := l.functions[name]
-	apply := inParts(func(dst, x, _ []T) { f(dst, x) })
-
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x := elements[T](in[0])
-		if f == nil || !s.matches(len(x)) {
-			return unary(s, in)
-		}
-
-		to := s.output()
-		apply(data[T](to), x, x)
-		return to
-	}
+// withLeftNumber returns a loop that applies f to a number and each element.
+func (l loops[T]) withLeftNumber(f func(dst, x, y []T)) func(dst, x []T, number T) {
+	f = swapped(f)
+	return func(dst, x []T, number T) { l.withScalar(f, dst, x, number) }
 }
 
-// sum reduces along the given axes. It returns nil unless they are consecutive.
-func (l loops[T]) sum(axes reflect.Value) compute {
-	if axes.Len() == 0 {
+func swapped[T float](f func(dst, x, y []T)) func(dst, x, y []T) {
+	return func(dst, x, y []T) { f(dst, y, x) }
+}
+
+// binaryOp applies an operator to two tensors, or to a tensor and a scalar.
+func (l loops[T]) binaryOp(in *instruction) *partition {
+	f := l.operatorOf(in.op, in.wasInPlace)
+	operands, n := operandsOf(in.node), lengthOf(in.node)
+	if f.onTensors != nil && operands[0].Shape().Eq(operands[1].Shape()) && lengthOf(operands[0]) == n {
+		return partitioned(n, n*elementCost, func(b *block[T]) { f.onTensors(b.dst, b.in[0], b.in[1]) }, cut(n), cut(n))
+	}
+
+	for side, withNumber := range f.withNumber {
+		if withNumber != nil && operands[side].IsScalar() {
+			run := func(b *block[T]) { withNumber(b.dst, b.in[1-side], b.in[side][0]) }
+			return partitioned(n, n*elementCost, run, onSide(side, whole(1), cut(n))...)
+		}
+	}
+	return nil
+}
+
+// onSide returns the two operands of an operator, of which one has the given index.
+func onSide(side int, one, other operandUse) []operandUse {
+	if side == 0 {
+		return []operandUse{one, other}
+	}
+	return []operandUse{other, one}
+}
+
+// otherBinaryOp has Gorgonia's op write to the output, for operators and shapes that have no loop here.
+func otherBinaryOp(s *fastOp, in []gorgonia.Value) gorgonia.Value {
+	v, err := s.Op.(gorgonia.UsePreallocDoer).UsePreallocDo(s.output(), in...)
+	if err != nil || !s.fits(v.(*tensor.Dense)) {
 		return nil
 	}
-	first := int(axes.Index(0).Int())
-	for i := range axes.Len() {
-		if int(axes.Index(i).Int()) != first+i {
-			return nil
-		}
-	}
-	next := first + axes.Len()
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x := elements[T](in[0])
-		if x == nil {
-			return nil
-		}
-		shape := in[0].Shape()
-		n, inner := shape[first:next].TotalSize(), shape[next:].TotalSize()
-		if s.shape.Dims() == 0 {
-			return scalar(total(x))
-		}
-		to := s.output()
-		for dst := data[T](to); len(dst) > 0; dst = dst[inner:] {
-			if inner == 1 {
-				dst[0] = total(x[:n])
-				x = x[n:]
-				continue
-			}
-			copy(dst[:inner], x)
-			for i := 1; i < n; i++ {
-				l.add(dst[:inner], dst[:inner], x[i*inner:][:inner])
-			}
-			x = x[n*inner:]
-		}
-		return to
-	}
+	return v
 }
 
-// total sums x, with eight accumulators so that the additions can overlap.
-func total[T float](x []T) T {
-	var s0, s1, s2, s3, s4, s5, s6, s7 T
-	for ; len(x) >= 8; x = x[8:] {
-		s0 += x[0]
-		s1 += x[1]
-		s2 += x[2]
-		s3 += x[3]
-		s4 += x[4]
-		s5 += x[5]
-		s6 += x[6]
-		s7 += x[7]
+// function applies the unary function that Gorgonia knows by this name, if there is a loop for it.
+func (l loops[T]) function(name string, n int) *partition {
+	f := l.functions[name]
+	if f == nil {
+		return nil
 	}
-	for _, v := range x {
-		s0 += v
+	return partitioned(n, n*elementCost, func(b *block[T]) { f(b.dst, b.in[0]) }, cut(n))
+}
+
+// longRun is the least number of elements for which a call of a loop pays.
+const longRun = 16
+
+// broadcast applies an operator without expanding the smaller operand to the full size.
+func (l loops[T]) broadcast(in *instruction, c broadcast) *partition {
+	f := l.operatorOf(in.op, in.wasInPlace)
+	if c.outer == 1 && c.inner >= longRun {
+		return l.broadcastToRows(in, c, f.withNumber[c.side])
 	}
-	return (s0 + s1 + (s2 + s3)) + (s4 + s5 + (s6 + s7))
+
+	apply := f.onTensors
+	if c.side == 0 {
+		apply = swapped(apply)
+	}
+
+	// The pattern is the smaller operand, spread over the length of a block of the channelLayout.
+	var pattern []T
+	isSpread := c.block() > c.size
+	begin := func(_ *fastOp, b *block[T]) {
+		if pattern == nil {
+			pattern = make([]T, c.block())
+		}
+		spread(c.channelLayout, pattern, b.in[c.side])
+	}
+	run := func(b *block[T]) {
+		if isSpread {
+			withBlock(apply, b.dst, b.in[1-c.side], pattern)
+		} else {
+			withBlock(apply, b.dst, b.in[1-c.side], b.in[c.side])
+		}
+	}
+
+	n := lengthOf(in.node)
+	p := partitioned(c.outer, n*elementCost, run, onSide(c.side, whole(c.size), cut(n))...)
+	if isSpread {
+		p.loop.(*partLoop[T]).begin = begin
+	}
+	return p
+}
+
+// broadcastToRows is for a smaller operand that has a number for each row.
+func (l loops[T]) broadcastToRows(in *instruction, c broadcast, withNumber func(dst, x []T, number T)) *partition {
+	// The divisors are a tensor to Gorgonia; see operatorOf.
+	zeroYieldsInf := isTensorOp(in.op, divide) && c.side == 1 && !in.wasInPlace
+
+	run := func(b *block[T]) {
+		for i, number := range b.in[c.side] {
+			row := b.dst[i*c.inner:][:c.inner]
+			if number == 0 && zeroYieldsInf {
+				fill(row, T(math.Inf(1)))
+			} else {
+				withNumber(row, b.in[1-c.side][i*c.inner:][:c.inner], number)
+			}
+		}
+	}
+
+	n := lengthOf(in.node)
+	return partitioned(c.size, n*elementCost, run, onSide(c.side, cut(c.size), cut(n))...)
 }
 
 func scalar[T float](x T) gorgonia.Value {
@@ -176,149 +199,4 @@ func scalar[T float](x T) gorgonia.Value {
 		return gorgonia.NewF32(v)
 	}
 	return gorgonia.NewF64(float64(x))
-}
-
-// lastAxis reports whether an axis of Gorgonia's softmax is the last one.
-func lastAxis(axis int, shape tensor.Shape) bool {
-	last := shape.Dims() - 1
-	return shape[last] > 1 && (axis == -1 || axis == last)
-}
-
-// exponents is how many exponentials are computed at a time, in a separate buffer: the result may
-// overwrite the operand.
-const exponents = 64
-
-// softMax computes the probabilities of each row, or their logarithms.
-func (l loops[T]) softMax(axis int, log bool) compute {
-	room := make([]T, exponents)
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x := elements[T](in[0])
-		if x == nil || !lastAxis(axis, s.shape) {
-			return nil
-		}
-		to := s.output()
-		width := s.shape[s.shape.Dims()-1]
-		for y := data[T](to); len(y) > 0; x, y = x[width:], y[width:] {
-			l.softMaxRow(y[:width], x[:width], room, log)
-		}
-		return to
-	}
-}
-
-// largestOf skips a NaN, unless it is the first element.
-func largestOf[T float](x []T) T {
-	largest := x[0]
-	for _, v := range x {
-		if v > largest {
-			largest = v
-		}
-	}
-	return largest
-}
-
-func (l loops[T]) softMaxRow(y, x, room []T, log bool) {
-	largest := largestOf(x)
-	var sum T
-	for at := 0; at < len(x); at += len(room) {
-		part := x[at:min(at+len(room), len(x))]
-		e := room[:len(part)]
-		l.exp(e, part, largest)
-		sum += total(e)
-		if !log {
-			copy(y[at:], e)
-		}
-	}
-	if log {
-		largest += T(math.Log(float64(sum)))
-		for i, v := range x {
-			y[i] = v - largest
-		}
-		return
-	}
-	share := 1 / sum
-	for i := range y {
-		y[i] *= share
-	}
-}
-
-// softMaxGradient computes the gradient of the operand of softMax from the result
-// and its gradient.
-func (l loops[T]) softMaxGradient(axis int, log bool) compute {
-	room := make([]T, exponents)
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		y, dy := elements[T](in[1]), elements[T](in[2])
-		if y == nil || dy == nil || !lastAxis(axis, s.shape) {
-			return nil
-		}
-		to := s.output()
-		width := s.shape[s.shape.Dims()-1]
-		for dx := data[T](to); len(dx) > 0; dx, y, dy = dx[width:], y[width:], dy[width:] {
-			l.softMaxRowGradient(dx[:width], y[:width], dy[:width], room, log)
-		}
-		return to
-	}
-}
-
-func (l loops[T]) softMaxRowGradient(dx, y, dy, room []T, log bool) {
-	if log {
-		sum := total(dy)
-		for at := 0; at < len(y); at += len(room) {
-			part := y[at:min(at+len(room), len(y))]
-			l.exp(room[:len(part)], part, 0)
-			for i, e := range room[:len(part)] {
-				dx[at+i] = dy[at+i] - T(e*sum)
-			}
-		}
-		return
-	}
-	sum := l.dot(dy, y)
-	for i, v := range dy {
-		dx[i] = (v - sum) * y[i]
-	}
-}
-
-// exp32 returns eˣ for x ≤ 0 to within 2 ulp, as 2ⁿ·eʳ with |r| ≤ ln(2)/2. Subnormal results
-// are flushed to 0. Products are rounded before they are added (no FMA), to match the assembly.
-func exp32(x float32) float32 {
-	const (
-		perLn2  = 1 / math.Ln2
-		ln2High = 0.693359375 // few bits, so that times n it is exact
-		ln2Low  = math.Ln2 - ln2High
-		whole   = 3 << 22 // adding this rounds a float32 to an integer
-	)
-	switch {
-	case x < -87.33654:
-		return 0
-	case x != x:
-		return x
-	}
-	n := float32(float32(x*perLn2)+whole) - whole
-	r := x - float32(n*ln2High) - float32(n*ln2Low)
-	p := float32(r * (1. / 5040))
-	for _, c := range [...]float32{1. / 720, 1. / 120, 1. / 24, 1. / 6, 1. / 2, 1} {
-		p = float32(r * (c + p))
-	}
-	return (1 + p) * math.Float32frombits(uint32(int32(n)+127)<<23)
-}
-
-func computeBroadcast(b broadcast, dt tensor.Dtype) compute {
-	if dt == tensor.Float32 {
-		return loops32.broadcast(b)
-	}
-	return loops64.broadcast(b)
-}
-
-// broadcast adds or multiplies by the smaller operand without expanding it to the full size.
-func (l loops[T]) broadcast(b broadcast) compute {
-	f := l.arithmetic(b.operator)
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		room := l.scratch.get(b.block())
-		defer l.scratch.pool.Put(room)
-		block := (*room)[:b.block()]
-		spread(b.channelLayout, block, contiguous[T](in[1].(*tensor.Dense))[:b.size])
-
-		to := s.output()
-		withBlock(f, data[T](to), contiguous[T](in[0].(*tensor.Dense)), block)
-		return to
-	}
 }

@@ -12,13 +12,14 @@ import (
 )
 
 // The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
-// repeat, transpose, embedding); doc.go lists the other files. Refit calls computeFor once for each
-// op of a tape machine, and runs the returned compute function in a fastOp in every pass.
+// repeat, transpose, embedding); doc.go lists the other files. Refit asks once for each op of a tape
+// machine, and runs the answer in a fastOp in every pass.
 
-// loops are the inner loops for one element type, those of the best kernel. Its methods return compute functions.
+// loops are the inner loops for one element type, those of the best kernel. Its methods return partitions and compute functions.
 type loops[T float] struct {
 	*kernel[T]
 	scratch  *scratch[T]
+	dotRows  *freeList[dotRow[T]]
 	ones     []T     // see total
 	usedGemm gemm[T] // of the BLAS that was passed to gorgonia.Use
 }
@@ -34,7 +35,7 @@ var (
 
 func newLoops[T float](used gemm[T]) loops[T] {
 	all := kernels[T]()
-	return loops[T]{kernel: all[len(all)-1], scratch: new(scratch[T]), ones: slices.Repeat([]T{1}, 1024), usedGemm: used}
+	return loops[T]{kernel: all[len(all)-1], scratch: new(scratch[T]), dotRows: new(freeList[dotRow[T]]), ones: slices.Repeat([]T{1}, 1024), usedGemm: used}
 }
 
 // ofType returns the argument that has the type V. Generic code finds the variable for its element type with it.
@@ -47,24 +48,77 @@ func ofType[V any](for32, for64 any) V {
 
 func sizeOf[T float]() int { return int(unsafe.Sizeof(T(0))) }
 
-// computeFor returns the compute function for one of Gorgonia's ops, or nil if the op is left as it
-// is. It reads the op's unexported fields.
-func computeFor(op gorgonia.Op, n *gorgonia.Node) compute {
-	switch n.Dtype() {
+// A chooser finds the fast versions of ops. It reads their unexported fields.
+type chooser interface {
+	// partitionOf returns nil unless the op can be cut into parts.
+	partitionOf(in *instruction) *partition
+	broadcast(in *instruction, b broadcast) *partition
+
+	// computeOf is for the other ops. It returns nil if the op is left as it is.
+	computeOf(op gorgonia.Op, n *gorgonia.Node) compute
+}
+
+// chooserFor returns nil unless the type is a float.
+func chooserFor(dt tensor.Dtype) chooser {
+	switch dt {
 	case tensor.Float32:
-		return computeOf(op, n, loops32)
+		return loops32
 	case tensor.Float64:
-		return computeOf(op, n, loops64)
+		return loops64
 	}
 	return nil
 }
 
-func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
+func (l loops[T]) partitionOf(in *instruction) *partition {
+	n, fields := in.node, fieldsOf(in.op)
+	isEmpty := func(n *gorgonia.Node) bool { return lengthOf(n) == 0 }
+	if n.Shape().Dims() == 0 || isEmpty(n) || slices.ContainsFunc(operandsOf(n), isEmpty) {
+		return nil
+	}
+
+	switch typeName(in.op) {
+	case "elemBinOp":
+		if _, isOfTensors := tensorOperator(in.op); isOfTensors {
+			return l.binaryOp(in)
+		}
+	case "elemUnaryOp":
+		return l.function(in.op.String(), lengthOf(n))
+	case "sumOp":
+		if a, ok := reducedLayout(n, fields.FieldByName("along")); ok {
+			return l.sum(a)
+		}
+	case "maxOp":
+		if a, ok := reducedLayout(n, fields.FieldByName("along")); ok {
+			return reduction(a, l.rowMaxima, l.larger)
+		}
+	case "repeatOp":
+		return l.repeat(n, int(fields.FieldByName("along").Int()))
+	case "transposeOp":
+		return l.transpose(n, fields.FieldByName("pattern"))
+	case "linAlgBinOp":
+		return l.batchedProduct(n, productKindOf(in.op))
+	case "softmaxOp":
+		return l.softMax(fields, n.Shape())
+	case "softmaxDiffOp":
+		return l.softMaxGradient(fields.Field(0).Elem(), n.Shape())
+	case "dropoutOp":
+		return l.dropout(fields, lengthOf(n))
+	case "dropoutDiffOp":
+		return l.dropoutGradient(fields.Field(0).Elem().FieldByName("probability").Float(), lengthOf(n))
+	}
+	return nil
+}
+
+func (l loops[T]) computeOf(op gorgonia.Op, n *gorgonia.Node) compute {
 	fields := fieldsOf(op)
 	name := typeName(op)
 	switch name {
 	case "sumOp":
-		return l.sum(fields.FieldByName("along"))
+		if _, ok := reducedLayout(n, fields.FieldByName("along")); ok && n.Shape().Dims() == 0 {
+			return l.sumOfAll
+		}
+	case "sizeOp":
+		return l.size(sizeAxis(op))
 	case "randomOp":
 		return l.randomNode(fields)
 	case "linAlgBinOp":
@@ -76,31 +130,20 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		return nil
 	}
 	switch name {
-	case "convOp", "poolOp", "rectifyOp":
+	case "convOp", "poolOp", "rectifyOp", "dropoutDiffOp":
 		return preallocated
 	case "reshapeOp":
 		return l.reshape()
-	case "repeatOp":
-		if from := operandsOf(n)[0].Shape(); from.Dims() != n.Dims() && from.TotalSize() > 1 {
-			return nil
-		}
-		return l.repeat(int(fields.FieldByName("along").Int()))
 	case "elemBinOp":
-		if kind := fields.Field(0).Elem(); kind.Type().Name() == "tBinOp" {
-			return l.binaryOp(kind.Field(0).Uint(), fields.FieldByName("retSame").Bool())
+		if _, isOfTensors := tensorOperator(op); isOfTensors {
+			return otherBinaryOp
 		}
 	case "elemUnaryOp":
-		return l.function(op.String())
-	case "transposeOp":
-		return l.transpose(fields.FieldByName("pattern"))
+		return unary
 	case "byIndicesOp":
 		return l.gatherRows(int(fields.FieldByName("axis").Int()))
 	case "byIndicesOpDiffOp":
 		return l.scatterRows(int(fields.Field(0).Elem().FieldByName("axis").Int()))
-	case "dropoutOp":
-		return l.dropout(fields)
-	case "dropoutDiffOp":
-		return l.dropoutGradient(fields.Field(0).Elem().FieldByName("probability").Float())
 	case "BatchNormOp":
 		return newBatchNorm(l, fields, n.Shape()).forward
 	case "batchnormDiffOp":
@@ -119,11 +162,6 @@ func computeOf[T float](op gorgonia.Op, n *gorgonia.Node, l loops[T]) compute {
 		}
 	case "sparsemaxDiffOp":
 		return l.sparseMaxGradient
-	case "softmaxOp":
-		return l.softMax(int(fields.FieldByName("axis").Int()), fields.FieldByName("isLog").Bool())
-	case "softmaxDiffOp":
-		of := fields.Field(0).Elem()
-		return l.softMaxGradient(int(of.FieldByName("axis").Int()), of.FieldByName("isLog").Bool())
 	}
 	return nil
 }
@@ -226,55 +264,73 @@ func (loops[T]) reshape() compute {
 	}
 }
 
-// repeat repeats each slice of a tensor along an axis; the shape of the result gives the count.
-func (l loops[T]) repeat(axis int) compute {
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		to := s.output()
-		dst := data[T](to)
-		src, shape := []T(nil), in[0].Shape()
-		switch v := in[0].(type) {
-		case *tensor.Dense:
-			src = contiguous[T](v)
-		default:
-			src = []T{v.Data().(T)}
+func sizeAxis(op gorgonia.Op) int { return int(fieldsOf(op).FieldByName("axis").Int()) }
+
+// size yields the length of an axis.
+func (loops[T]) size(axis int) compute {
+	return func(_ *fastOp, in []gorgonia.Value) gorgonia.Value {
+		d, ok := in[0].(*tensor.Dense)
+		if !ok || axis >= d.Dims() {
+			return nil
 		}
-		if len(src) == 1 {
-			fill(dst, src[0])
-			return to
-		}
-		inner := shape[axis+1:].TotalSize()
-		times := len(dst) / len(src)
-		for ; len(src) > 0; src = src[inner:] {
-			if inner == 1 {
-				fill(dst[:times], src[0])
-				dst = dst[times:]
-				continue
-			}
-			for range times {
-				copy(dst, src[:inner])
-				dst = dst[inner:]
-			}
-		}
-		return to
+		return scalar(T(d.Shape()[axis]))
 	}
 }
 
-// transpose permutes the axes of a tensor.
-func (l loops[T]) transpose(order reflect.Value) compute {
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		x := elements[T](in[0])
-		from := in[0].(*tensor.Dense).Strides()
-		if x == nil || len(from) != len(s.shape) || len(from) > 8 {
+// repeat repeats each slice of a tensor along an axis; the shape of the result gives the count.
+func (loops[T]) repeat(n *gorgonia.Node, axis int) *partition {
+	from := operandsOf(n)[0]
+	length, inner := lengthOf(from), 1
+	if length > 1 {
+		if from.Shape().Dims() != n.Dims() {
 			return nil
 		}
-		var strides [8]int
-		for i := range from {
-			strides[i] = from[order.Index(i).Int()]
-		}
-		to := s.output()
-		permute(data[T](to), x, s.shape, strides[:len(from)], l.interleave)
-		return to
+		inner = from.Shape()[axis+1:].TotalSize()
 	}
+
+	run := func(b *block[T]) {
+		src := b.in[0]
+		copies := len(b.dst) / len(src) * inner
+		for dst := b.dst; len(dst) > 0; dst, src = dst[copies:], src[inner:] {
+			if inner == 1 {
+				fill(dst[:copies], src[0])
+			} else {
+				extend(dst[:copies], copy(dst, src[:inner]))
+			}
+		}
+	}
+
+	cost := lengthOf(n) * elementCost
+	if length == inner { // there is only one slice, so each of its copies is a part
+		return partitioned(lengthOf(n)/length, cost, run, whole(length))
+	}
+	return partitioned(length/inner, cost, run, cut(length))
+}
+
+// transpose permutes the axes of a tensor. Its parts are the indices of the first axes that stay in place.
+func (l loops[T]) transpose(n *gorgonia.Node, order reflect.Value) *partition {
+	from, to := operandsOf(n)[0].Shape(), n.Shape()
+	if order.Len() != len(from) || len(to) != len(from) {
+		return nil
+	}
+
+	strides := make([]int, len(from))
+	for i := range strides {
+		strides[i] = from[order.Index(i).Int()+1:].TotalSize()
+	}
+	fixed := 0
+	for fixed < len(from) && int(order.Index(fixed).Int()) == fixed {
+		fixed++
+	}
+
+	each := to[fixed:].TotalSize()
+	shape, strides := mergeDims(to[fixed:], strides[fixed:], nil, nil)
+	run := func(b *block[T]) {
+		for at := 0; at < len(b.dst); at += each {
+			walk(b.dst[at:][:each], b.in[0][at:], shape, strides, l.interleave)
+		}
+	}
+	return partitioned(lengthOf(n)/each, lengthOf(n)*elementCost, run, cut(lengthOf(n)))
 }
 
 // gatherRows copies the rows with the given indices, as an embedding does.

@@ -6,7 +6,12 @@ import "math"
 // one of the operands. The caller must ensure that no slice is shorter than x.
 type elementLoops[T float] struct {
 	add, sub, mul, div func(dst, x, y []T)
-	scale              func(dst, x []T, by T)
+
+	// These yield x + number, number - x, x·number and x/number.
+	shift, subFrom, scale, divBy func(dst, x []T, number T)
+
+	// larger yields the maximum, which is NaN if an operand is.
+	larger func(dst, x, y []T)
 
 	// mulAdd yields x·y + z, with the product rounded.
 	mulAdd func(dst, x, y, z []T)
@@ -19,6 +24,7 @@ type elementLoops[T float] struct {
 
 	// The comparisons yield 1 or 0.
 	below, above, atMost, atLeast func(dst, x []T, bound T)
+	equal                         func(dst, x, y []T)
 
 	// These yield max(x + bias, 0).
 	rectifyEach func(dst, x, bias []T)
@@ -34,18 +40,28 @@ type elementLoops[T float] struct {
 	// functions has unary functions by Gorgonia's names. Without assembly it is empty, and Gorgonia's loops run.
 	functions map[string]function[T]
 
+	// wideRowMaxima is loops.rowMaxima for one or more rows of at least wideRowBytes. It is nil without assembly.
+	wideRowMaxima func(dst, x []T, width int)
+
+	// streaming is nil if the kernel has no such stores.
+	streaming *streaming[T]
+
 	// poolBand and poolBandDiff compute 2×2 max pooling and its gradient, for bandBytes of each row of y.
 	// They are nil without assembly.
 	poolBand     func(y, x []T, m *image)
 	poolBandDiff func(dx, x, y, dy []T, m *image)
 }
 
+const wideRowBytes = 32
+
 type function[T float] func(dst, x []T)
 
 func plainElementLoops[T float]() elementLoops[T] {
 	return elementLoops[T]{
 		add: plainAdd[T], sub: plainSub[T], mul: plainMul[T], div: plainDiv[T],
-		mulAdd: plainMulAdd[T], divOrInf: plainDivOrInf[T], scale: plainScale[T], divideWhere: plainDivideWhere[T],
+		shift: plainShift[T], subFrom: plainSubFrom[T], scale: plainScale[T], divBy: plainDivBy[T],
+		larger: plainLarger[T], equal: plainEqual[T],
+		mulAdd: plainMulAdd[T], divOrInf: plainDivOrInf[T], divideWhere: plainDivideWhere[T],
 		below: plainBelow[T], above: plainAbove[T], atMost: plainAtMost[T], atLeast: plainAtLeast[T],
 		rectifyEach: plainRectifyEach[T], rectifyOne: plainRectifyOne[T],
 		rectifyDiffEach: plainRectifyDiffEach[T], rectifyDiffOne: plainRectifyDiffOne[T],
@@ -105,6 +121,41 @@ func plainDivOrInf[T float](dst, x, y []T) {
 		} else {
 			dst[i] = v / y[i]
 		}
+	}
+}
+
+func plainLarger[T float](dst, x, y []T) {
+	dst, y = dst[:len(x)], y[:len(x)]
+	for i, v := range x {
+		dst[i] = max(v, y[i])
+	}
+}
+
+func plainEqual[T float](dst, x, y []T) {
+	dst, y = dst[:len(x)], y[:len(x)]
+	for i, v := range x {
+		dst[i] = valueIf[T](v == y[i], 1)
+	}
+}
+
+func plainShift[T float](dst, x []T, by T) {
+	dst = dst[:len(x)]
+	for i, v := range x {
+		dst[i] = v + by
+	}
+}
+
+func plainSubFrom[T float](dst, x []T, from T) {
+	dst = dst[:len(x)]
+	for i, v := range x {
+		dst[i] = from - v
+	}
+}
+
+func plainDivBy[T float](dst, x []T, by T) {
+	dst = dst[:len(x)]
+	for i, v := range x {
+		dst[i] = v / by
 	}
 }
 

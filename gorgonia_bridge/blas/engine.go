@@ -249,6 +249,10 @@ func walk[T float](dst, src []T, shape, strides []int, interleave interleaver[T]
 		gather(dst[:shape[0]], src, strides[0])
 	case len(shape) == 2 && strides[0] == 1:
 		interleave(shape[0], shape[1], src, strides[1], dst, shape[1], 1)
+	case len(shape) == 2 && strides[1] == 1:
+		for i, width := 0, shape[1]; i < shape[0]; i++ {
+			copy(dst[i*width:][:width], src[i*strides[0]:][:width])
+		}
 	default:
 		each := len(dst) / shape[0]
 		for i := range shape[0] {

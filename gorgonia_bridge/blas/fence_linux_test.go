@@ -66,6 +66,10 @@ func testLoopsStayInside[T float](t *testing.T) {
 					kern.dotTile(n, x, y, new(dotTile[T]))
 				}
 				kern.exp(z, x, 1)
+				loops[T]{kernel: kern}.rowMaxima(z[n-1:], x, n)
+				if kern.streaming != nil {
+					kern.streaming.copy(z, x)
+				}
 				for _, call := range kern.calls(z, x, y, y) {
 					call()
 				}

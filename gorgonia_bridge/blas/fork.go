@@ -61,8 +61,7 @@ func (t *tape) stepsForNorms() (steps []step) {
 			continue
 		}
 
-		isRandom := typeName(in.op) == "randomOp" || typeName(in.op) == "dropoutOp"
-		if wanted[in.write] || in.isNorm() || (isRandom && len(steps) > 0) {
+		if wanted[in.write] || in.isNorm() || (isRandomOp(in.op) && len(steps) > 0) {
 			steps = append(steps, in.step())
 			for _, r := range in.reads {
 				wanted[r] = true
@@ -149,7 +148,7 @@ func (f *fork) run(s step, combine func([]float64) bool) error {
 	if theirs, isFast := op.(*fastOp); isFast {
 		op = &fastOp{
 			Op: theirs.Op, compute: theirs.compute, shape: theirs.shape, dtype: theirs.dtype, node: theirs.node,
-			over: theirs.over, wasInPlace: theirs.wasInPlace,
+			over: theirs.over, partition: theirs.partition,
 			nextSeed: f.seeds, combine: combine, isOfFork: true, reuse: new(reuseCheck),
 		}
 	}

@@ -17,8 +17,8 @@ import (
 func TestGolden(t *testing.T) {
 	checkGolden(t, "products", products[float32], "ff9fe116c8f36f9c")
 	checkGolden(t, "products", products[float64], "88c83ebc45aa58c7")
-	checkGolden(t, "elementwise loops", elementwiseResults[float32], "82aa8c3a3281eae9")
-	checkGolden(t, "elementwise loops", elementwiseResults[float64], "b8742ee90b696c03")
+	checkGolden(t, "elementwise loops", elementwiseResults[float32], "acaef26bc18cf953")
+	checkGolden(t, "elementwise loops", elementwiseResults[float64], "10c7c8adad6f4942")
 }
 
 // checkGolden compares the results of each kernel with assembly with the first bytes of a SHA-256.

@@ -1,6 +1,8 @@
 package blas
 
 import (
+	"slices"
+
 	"gonum.org/v1/gonum/blas"
 	"gorgonia.org/gorgonia"
 )
@@ -14,6 +16,7 @@ const (
 	matrixVector
 	innerProduct
 	outerProduct
+	batchedProduct
 )
 
 // A productKind has the fields of one of Gorgonia's products.
@@ -92,6 +95,35 @@ func (l loops[T]) product(kind productKind) compute {
 		l.multiply(data[T](to), f, 0)
 		return to
 	}
+}
+
+// batchedProduct multiplies the matrices in the last two axes of its operands. It returns nil for any other product.
+func (l loops[T]) batchedProduct(n *gorgonia.Node, kind productKind) *partition {
+	left, right := operandsOf(n)[0].Shape(), operandsOf(n)[1].Shape()
+	axis := len(left) - 2
+	if kind.operator != batchedProduct || axis < 0 || len(right) != len(left) || !slices.Equal(left[:axis], right[:axis]) {
+		return nil
+	}
+
+	each := factors[T]{transA: kind.transA, transB: kind.transB}
+	each.m, each.k = stored(transposeIf(each.transA), left[axis], left[axis+1])
+	depth, columns := stored(transposeIf(each.transB), right[axis], right[axis+1])
+	each.n = columns
+
+	count := left[:axis].TotalSize()
+	inA, inB, inC := each.m*each.k, each.k*each.n, each.m*each.n
+	if depth != each.k || count*inC != lengthOf(n) {
+		return nil
+	}
+
+	run := func(b *block[T]) {
+		f := each
+		for i := range len(b.dst) / inC {
+			f.a, f.b = b.in[0][i*inA:][:inA], b.in[1][i*inB:][:inB]
+			l.multiply(b.dst[i*inC:][:inC], f, 0)
+		}
+	}
+	return partitioned(count, count*inC*each.k, run, cut(count*inA), cut(count*inB))
 }
 
 func (l loops[T]) innerProduct(_ *fastOp, in []gorgonia.Value) gorgonia.Value {

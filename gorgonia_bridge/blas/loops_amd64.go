@@ -173,6 +173,21 @@ func mulAddF32(dst []float32, x []float32, y []float32, z []float32)
 func divOrInfF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
+func largerF32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func equalF32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func shiftF32(dst []float32, x []float32, by float32)
+
+//go:noescape
+func subFromF32(dst []float32, x []float32, from float32)
+
+//go:noescape
+func divByF32(dst []float32, x []float32, by float32)
+
+//go:noescape
 func scaleF32(dst []float32, x []float32, by float32)
 
 //go:noescape
@@ -245,6 +260,15 @@ func log1pEachF32(dst []float32, x []float32)
 func softplusEachF32(dst []float32, x []float32)
 
 //go:noescape
+func rowMaximaF32(dst []float32, x []float32, width int)
+
+//go:noescape
+func streamLinesF32(dst []float32, x []float32)
+
+//go:noescape
+func fenceF32()
+
+//go:noescape
 func poolBandF32(y []float32, x []float32, m *image)
 
 //go:noescape
@@ -309,6 +333,11 @@ var assembly32 = assembly[float32]{
 		div:             divF32,
 		mulAdd:          mulAddF32,
 		divOrInf:        divOrInfF32,
+		larger:          largerF32,
+		equal:           equalF32,
+		shift:           shiftF32,
+		subFrom:         subFromF32,
+		divBy:           divByF32,
 		scale:           scaleF32,
 		divideWhere:     divideWhereF32,
 		below:           belowF32,
@@ -334,6 +363,11 @@ var assembly32 = assembly[float32]{
 			"ln":       lnEachF32,
 			"log1p":    log1pEachF32,
 			"softplus": softplusEachF32,
+		},
+		wideRowMaxima: rowMaximaF32,
+		streaming: &streaming[float32]{
+			copyLines: streamLinesF32,
+			fence:     fenceF32,
 		},
 		poolBand:     poolBandF32,
 		poolBandDiff: poolBandDiffF32,
@@ -509,6 +543,21 @@ func mulAddF64(dst []float64, x []float64, y []float64, z []float64)
 func divOrInfF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
+func largerF64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func equalF64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func shiftF64(dst []float64, x []float64, by float64)
+
+//go:noescape
+func subFromF64(dst []float64, x []float64, from float64)
+
+//go:noescape
+func divByF64(dst []float64, x []float64, by float64)
+
+//go:noescape
 func scaleF64(dst []float64, x []float64, by float64)
 
 //go:noescape
@@ -581,6 +630,15 @@ func log1pEachF64(dst []float64, x []float64)
 func softplusEachF64(dst []float64, x []float64)
 
 //go:noescape
+func rowMaximaF64(dst []float64, x []float64, width int)
+
+//go:noescape
+func streamLinesF64(dst []float64, x []float64)
+
+//go:noescape
+func fenceF64()
+
+//go:noescape
 func poolBandF64(y []float64, x []float64, m *image)
 
 //go:noescape
@@ -645,6 +703,11 @@ var assembly64 = assembly[float64]{
 		div:             divF64,
 		mulAdd:          mulAddF64,
 		divOrInf:        divOrInfF64,
+		larger:          largerF64,
+		equal:           equalF64,
+		shift:           shiftF64,
+		subFrom:         subFromF64,
+		divBy:           divByF64,
 		scale:           scaleF64,
 		divideWhere:     divideWhereF64,
 		below:           belowF64,
@@ -670,6 +733,11 @@ var assembly64 = assembly[float64]{
 			"ln":       lnEachF64,
 			"log1p":    log1pEachF64,
 			"softplus": softplusEachF64,
+		},
+		wideRowMaxima: rowMaximaF64,
+		streaming: &streaming[float64]{
+			copyLines: streamLinesF64,
+			fence:     fenceF64,
 		},
 		poolBand:     poolBandF64,
 		poolBandDiff: poolBandDiffF64,

@@ -7655,6 +7655,211 @@ done:
 	VZEROUPPER
 	RET
 
+// func largerF32(dst []float32, x []float32, y []float32)
+TEXT ·largerF32(SB), NOSPLIT, $0-72
+	MOVQ y_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y0
+	VMOVUPS (R9)(DX*1), Y1
+	VMAXPS Y1, Y0, Y1
+	VCMPPS $0x00, Y0, Y0, Y2
+	VBLENDVPS Y2, Y1, Y0, Y0
+	VMOVUPS Y0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y0
+	VMASKMOVPS (R9)(DX*1), Y15, Y1
+	VMAXPS Y1, Y0, Y1
+	VCMPPS $0x00, Y0, Y0, Y2
+	VBLENDVPS Y2, Y1, Y0, Y0
+	VMASKMOVPS Y0, Y15, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func equalF32(dst []float32, x []float32, y []float32)
+TEXT ·equalF32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y0
+	VMOVUPS (R9)(DX*1), Y1
+	VCMPPS $0x00, Y1, Y0, Y0
+	VANDPS constants<>+64(SB), Y0, Y0
+	VMOVUPS Y0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y0
+	VMASKMOVPS (R9)(DX*1), Y15, Y1
+	VCMPPS $0x00, Y1, Y0, Y0
+	VANDPS constants<>+64(SB), Y0, Y0
+	VMASKMOVPS Y0, Y15, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func shiftF32(dst []float32, x []float32, by float32)
+TEXT ·shiftF32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSS 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VADDPS Y0, Y1, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VADDPS Y0, Y1, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func subFromF32(dst []float32, x []float32, from float32)
+TEXT ·subFromF32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ from+48(FP), AX
+	VBROADCASTSS 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VSUBPS Y1, Y0, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VSUBPS Y1, Y0, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divByF32(dst []float32, x []float32, by float32)
+TEXT ·divByF32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSS 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VDIVPS Y0, Y1, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VDIVPS Y0, Y1, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
 // func scaleF32(dst []float32, x []float32, by float32)
 TEXT ·scaleF32(SB), NOSPLIT, $0-52
 	MOVQ x_base+24(FP), R8
@@ -9107,6 +9312,74 @@ tail:
 
 done:
 	VZEROUPPER
+	RET
+
+// func rowMaximaF32(dst []float32, x []float32, width int)
+TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
+	MOVQ dst_base+0(FP), DI
+	MOVQ dst_len+8(FP), CX
+	MOVQ x_base+24(FP), SI
+	MOVQ width+48(FP), BX
+	SHLQ $2, BX
+	SUBQ $32, BX
+
+row:
+	VMOVUPS (SI)(BX*1), Y0
+	VCMPPS $0x03, Y0, Y0, Y1
+	XORQ DX, DX
+
+vector:
+	VMOVUPS (SI)(DX*1), Y2
+	VMAXPS Y2, Y0, Y0
+	VCMPPS $0x03, Y2, Y2, Y2
+	VORPS Y2, Y1, Y1
+	ADDQ $32, DX
+	CMPQ DX, BX
+	JB vector
+	VEXTRACTF128 $1, Y0, X2
+	VMAXPS X2, X0, X0
+	VEXTRACTF128 $1, Y1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $8, X0, X2
+	VMAXPS X2, X0, X0
+	VPSRLDQ $8, X1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $4, X0, X2
+	VMAXPS X2, X0, X0
+	VPSRLDQ $4, X1, X2
+	VORPS X2, X1, X1
+	VORPS X1, X0, X0
+	VMOVSS X0, (DI)
+	ADDQ $4, DI
+	LEAQ 32(SI)(BX*1), SI
+	DECQ CX
+	JNZ row
+	VZEROUPPER
+	RET
+
+// func streamLinesF32(dst []float32, x []float32)
+TEXT ·streamLinesF32(SB), NOSPLIT, $0-48
+	MOVQ dst_base+0(FP), DI
+	MOVQ x_base+24(FP), SI
+	MOVQ x_len+32(FP), CX
+	SHLQ $2, CX
+	XORQ DX, DX
+	PCALIGN $32
+
+line:
+	VMOVUPS (SI)(DX*1), Y0
+	VMOVUPS 32(SI)(DX*1), Y1
+	VMOVNTPS Y0, (DI)(DX*1)
+	VMOVNTPS Y1, 32(DI)(DX*1)
+	ADDQ $64, DX
+	CMPQ DX, CX
+	JB line
+	VZEROUPPER
+	RET
+
+// func fenceF32()
+TEXT ·fenceF32(SB), NOSPLIT, $0-0
+	SFENCE
 	RET
 
 // func poolBandF32(y []float32, x []float32, m *image)
@@ -16809,6 +17082,211 @@ done:
 	VZEROUPPER
 	RET
 
+// func largerF64(dst []float64, x []float64, y []float64)
+TEXT ·largerF64(SB), NOSPLIT, $0-72
+	MOVQ y_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y0
+	VMOVUPS (R9)(DX*1), Y1
+	VMAXPD Y1, Y0, Y1
+	VCMPPD $0x00, Y0, Y0, Y2
+	VBLENDVPD Y2, Y1, Y0, Y0
+	VMOVUPS Y0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y0
+	VMASKMOVPS (R9)(DX*1), Y15, Y1
+	VMAXPD Y1, Y0, Y1
+	VCMPPD $0x00, Y0, Y0, Y2
+	VBLENDVPD Y2, Y1, Y0, Y0
+	VMASKMOVPS Y0, Y15, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func equalF64(dst []float64, x []float64, y []float64)
+TEXT ·equalF64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y0
+	VMOVUPS (R9)(DX*1), Y1
+	VCMPPD $0x00, Y1, Y0, Y0
+	VANDPS constants<>+1216(SB), Y0, Y0
+	VMOVUPS Y0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y0
+	VMASKMOVPS (R9)(DX*1), Y15, Y1
+	VCMPPD $0x00, Y1, Y0, Y0
+	VANDPS constants<>+1216(SB), Y0, Y0
+	VMASKMOVPS Y0, Y15, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func shiftF64(dst []float64, x []float64, by float64)
+TEXT ·shiftF64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSD 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VADDPD Y0, Y1, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VADDPD Y0, Y1, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func subFromF64(dst []float64, x []float64, from float64)
+TEXT ·subFromF64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ from+48(FP), AX
+	VBROADCASTSD 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VSUBPD Y1, Y0, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VSUBPD Y1, Y0, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divByF64(dst []float64, x []float64, by float64)
+TEXT ·divByF64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSD 0(AX), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VDIVPD Y0, Y1, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VDIVPD Y0, Y1, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
 // func scaleF64(dst []float64, x []float64, by float64)
 TEXT ·scaleF64(SB), NOSPLIT, $0-56
 	MOVQ x_base+24(FP), R8
@@ -18364,6 +18842,70 @@ tail:
 
 done:
 	VZEROUPPER
+	RET
+
+// func rowMaximaF64(dst []float64, x []float64, width int)
+TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
+	MOVQ dst_base+0(FP), DI
+	MOVQ dst_len+8(FP), CX
+	MOVQ x_base+24(FP), SI
+	MOVQ width+48(FP), BX
+	SHLQ $3, BX
+	SUBQ $32, BX
+
+row:
+	VMOVUPS (SI)(BX*1), Y0
+	VCMPPD $0x03, Y0, Y0, Y1
+	XORQ DX, DX
+
+vector:
+	VMOVUPS (SI)(DX*1), Y2
+	VMAXPD Y2, Y0, Y0
+	VCMPPD $0x03, Y2, Y2, Y2
+	VORPS Y2, Y1, Y1
+	ADDQ $32, DX
+	CMPQ DX, BX
+	JB vector
+	VEXTRACTF128 $1, Y0, X2
+	VMAXPD X2, X0, X0
+	VEXTRACTF128 $1, Y1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $8, X0, X2
+	VMAXPD X2, X0, X0
+	VPSRLDQ $8, X1, X2
+	VORPS X2, X1, X1
+	VORPS X1, X0, X0
+	VMOVSD X0, (DI)
+	ADDQ $8, DI
+	LEAQ 32(SI)(BX*1), SI
+	DECQ CX
+	JNZ row
+	VZEROUPPER
+	RET
+
+// func streamLinesF64(dst []float64, x []float64)
+TEXT ·streamLinesF64(SB), NOSPLIT, $0-48
+	MOVQ dst_base+0(FP), DI
+	MOVQ x_base+24(FP), SI
+	MOVQ x_len+32(FP), CX
+	SHLQ $3, CX
+	XORQ DX, DX
+	PCALIGN $32
+
+line:
+	VMOVUPS (SI)(DX*1), Y0
+	VMOVUPS 32(SI)(DX*1), Y1
+	VMOVNTPS Y0, (DI)(DX*1)
+	VMOVNTPS Y1, 32(DI)(DX*1)
+	ADDQ $64, DX
+	CMPQ DX, CX
+	JB line
+	VZEROUPPER
+	RET
+
+// func fenceF64()
+TEXT ·fenceF64(SB), NOSPLIT, $0-0
+	SFENCE
 	RET
 
 // func poolBandF64(y []float64, x []float64, m *image)

@@ -116,6 +116,21 @@ func mulAddF32(dst []float32, x []float32, y []float32, z []float32)
 func divOrInfF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
+func largerF32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func equalF32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func shiftF32(dst []float32, x []float32, by float32)
+
+//go:noescape
+func subFromF32(dst []float32, x []float32, from float32)
+
+//go:noescape
+func divByF32(dst []float32, x []float32, by float32)
+
+//go:noescape
 func scaleF32(dst []float32, x []float32, by float32)
 
 //go:noescape
@@ -188,6 +203,9 @@ func log1pEachF32(dst []float32, x []float32)
 func softplusEachF32(dst []float32, x []float32)
 
 //go:noescape
+func rowMaximaF32(dst []float32, x []float32, width int)
+
+//go:noescape
 func poolBandF32(y []float32, x []float32, m *image)
 
 //go:noescape
@@ -221,6 +239,11 @@ var assembly32 = assembly[float32]{
 		div:             divF32,
 		mulAdd:          mulAddF32,
 		divOrInf:        divOrInfF32,
+		larger:          largerF32,
+		equal:           equalF32,
+		shift:           shiftF32,
+		subFrom:         subFromF32,
+		divBy:           divByF32,
 		scale:           scaleF32,
 		divideWhere:     divideWhereF32,
 		below:           belowF32,
@@ -247,8 +270,10 @@ var assembly32 = assembly[float32]{
 			"log1p":    log1pEachF32,
 			"softplus": softplusEachF32,
 		},
-		poolBand:     poolBandF32,
-		poolBandDiff: poolBandDiffF32,
+		wideRowMaxima: rowMaximaF32,
+		streaming:     nil,
+		poolBand:      poolBandF32,
+		poolBandDiff:  poolBandDiffF32,
 	},
 }
 
@@ -364,6 +389,21 @@ func mulAddF64(dst []float64, x []float64, y []float64, z []float64)
 func divOrInfF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
+func largerF64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func equalF64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func shiftF64(dst []float64, x []float64, by float64)
+
+//go:noescape
+func subFromF64(dst []float64, x []float64, from float64)
+
+//go:noescape
+func divByF64(dst []float64, x []float64, by float64)
+
+//go:noescape
 func scaleF64(dst []float64, x []float64, by float64)
 
 //go:noescape
@@ -436,6 +476,9 @@ func log1pEachF64(dst []float64, x []float64)
 func softplusEachF64(dst []float64, x []float64)
 
 //go:noescape
+func rowMaximaF64(dst []float64, x []float64, width int)
+
+//go:noescape
 func poolBandF64(y []float64, x []float64, m *image)
 
 //go:noescape
@@ -469,6 +512,11 @@ var assembly64 = assembly[float64]{
 		div:             divF64,
 		mulAdd:          mulAddF64,
 		divOrInf:        divOrInfF64,
+		larger:          largerF64,
+		equal:           equalF64,
+		shift:           shiftF64,
+		subFrom:         subFromF64,
+		divBy:           divByF64,
 		scale:           scaleF64,
 		divideWhere:     divideWhereF64,
 		below:           belowF64,
@@ -495,7 +543,9 @@ var assembly64 = assembly[float64]{
 			"log1p":    log1pEachF64,
 			"softplus": softplusEachF64,
 		},
-		poolBand:     poolBandF64,
-		poolBandDiff: poolBandDiffF64,
+		wideRowMaxima: rowMaximaF64,
+		streaming:     nil,
+		poolBand:      poolBandF64,
+		poolBandDiff:  poolBandDiffF64,
 	},
 }

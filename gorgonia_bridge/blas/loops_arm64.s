@@ -5548,6 +5548,232 @@ elementsDone:
 	ADD $1, R0
 	RET
 
+// func largerF32(dst []float32, x []float32, y []float32)
+TEXT ·largerF32(SB), NOSPLIT, $0-72
+	MOVD x_len+32(FP), R0
+	MOVD $constants<>(SB), R2
+	MOVD y_base+48(FP), R3
+	MOVD x_base+24(FP), R4
+	MOVD dst_base+0(FP), R5
+	SUBS $8, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F0
+	FMOVQ 16(R3), F1
+	FMOVQ 0(R4), F2
+	FMOVQ 16(R4), F3
+	WORD $0x4e22f402 // VFMAX V2.S4, V0.S4, V2.S4
+	WORD $0x4e23f423 // VFMAX V3.S4, V1.S4, V3.S4
+	WORD $0x4e20e404 // VFCMEQ V0.S4, V0.S4, V4.S4
+	WORD $0x4e21e425 // VFCMEQ V1.S4, V1.S4, V5.S4
+	VBSL V0.B16, V2.B16, V4.B16
+	VBSL V1.B16, V3.B16, V5.B16
+	FMOVQ F4, 0(R5)
+	FMOVQ F5, 16(R5)
+	ADD $32, R3
+	ADD $32, R4
+	ADD $32, R5
+	SUBS $8, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $8, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVS 0(R3), F0
+	FMOVS 0(R4), F1
+	WORD $0x4e21f401 // VFMAX V1.S4, V0.S4, V1.S4
+	WORD $0x4e20e402 // VFCMEQ V0.S4, V0.S4, V2.S4
+	VBSL V0.B16, V1.B16, V2.B16
+	FMOVS F2, 0(R5)
+	ADD $4, R3
+	ADD $4, R4
+	ADD $4, R5
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func equalF32(dst []float32, x []float32, y []float32)
+TEXT ·equalF32(SB), NOSPLIT, $0-72
+	MOVD x_len+32(FP), R0
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD y_base+48(FP), R4
+	MOVD dst_base+0(FP), R5
+	FMOVQ 32(R2), F0
+	SUBS $8, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	FMOVQ 0(R4), F3
+	FMOVQ 16(R4), F4
+	WORD $0x4e23e421 // VFCMEQ V3.S4, V1.S4, V1.S4
+	WORD $0x4e24e442 // VFCMEQ V4.S4, V2.S4, V2.S4
+	VAND V0.B16, V1.B16, V1.B16
+	VAND V0.B16, V2.B16, V2.B16
+	FMOVQ F1, 0(R5)
+	FMOVQ F2, 16(R5)
+	ADD $32, R3
+	ADD $32, R4
+	ADD $32, R5
+	SUBS $8, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $8, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVS 0(R3), F1
+	FMOVS 0(R4), F2
+	WORD $0x4e22e421 // VFCMEQ V2.S4, V1.S4, V1.S4
+	VAND V0.B16, V1.B16, V1.B16
+	FMOVS F1, 0(R5)
+	ADD $4, R3
+	ADD $4, R4
+	ADD $4, R5
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func shiftF32(dst []float32, x []float32, by float32)
+TEXT ·shiftF32(SB), NOSPLIT, $0-52
+	MOVD x_len+32(FP), R0
+	MOVD $by+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVS 0(R1), F0
+	VDUP V0.S[0], V0.S4
+	SUBS $8, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x4e20d421 // VFADD V0.S4, V1.S4, V1.S4
+	WORD $0x4e20d442 // VFADD V0.S4, V2.S4, V2.S4
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $8, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $8, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVS 0(R3), F1
+	WORD $0x4e20d421 // VFADD V0.S4, V1.S4, V1.S4
+	FMOVS F1, 0(R4)
+	ADD $4, R3
+	ADD $4, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func subFromF32(dst []float32, x []float32, from float32)
+TEXT ·subFromF32(SB), NOSPLIT, $0-52
+	MOVD x_len+32(FP), R0
+	MOVD $from+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVS 0(R1), F0
+	VDUP V0.S[0], V0.S4
+	SUBS $8, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x4ea1d401 // VFSUB V1.S4, V0.S4, V1.S4
+	WORD $0x4ea2d402 // VFSUB V2.S4, V0.S4, V2.S4
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $8, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $8, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVS 0(R3), F1
+	WORD $0x4ea1d401 // VFSUB V1.S4, V0.S4, V1.S4
+	FMOVS F1, 0(R4)
+	ADD $4, R3
+	ADD $4, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func divByF32(dst []float32, x []float32, by float32)
+TEXT ·divByF32(SB), NOSPLIT, $0-52
+	MOVD x_len+32(FP), R0
+	MOVD $by+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVS 0(R1), F0
+	VDUP V0.S[0], V0.S4
+	SUBS $8, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x6e20fc21 // VFDIV V0.S4, V1.S4, V1.S4
+	WORD $0x6e20fc42 // VFDIV V0.S4, V2.S4, V2.S4
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $8, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $8, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVS 0(R3), F1
+	WORD $0x6e20fc21 // VFDIV V0.S4, V1.S4, V1.S4
+	FMOVS F1, 0(R4)
+	ADD $4, R3
+	ADD $4, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
 // func scaleF32(dst []float32, x []float32, by float32)
 TEXT ·scaleF32(SB), NOSPLIT, $0-52
 	MOVD x_len+32(FP), R0
@@ -7486,6 +7712,34 @@ elements:
 
 elementsDone:
 	ADD $1, R0
+	RET
+
+// func rowMaximaF32(dst []float32, x []float32, width int)
+TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
+	MOVD dst_len+8(FP), R0
+	MOVD dst_base+0(FP), R1
+	MOVD x_base+24(FP), R2
+	MOVD width+48(FP), R3
+	LSL $2, R3
+	SUB $16, R3
+
+row:
+	ADD R3, R2, R4
+	FMOVQ (R4), F0
+
+vector:
+	FMOVQ.P 16(R2), F1
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	CMP R4, R2
+	BLO vector
+	VEXT $8, V0.B16, V0.B16, V1.B16
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	VEXT $4, V0.B16, V0.B16, V1.B16
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	FMOVS.P F0, 4(R1)
+	ADD $16, R4, R2
+	SUBS $1, R0
+	BNE row
 	RET
 
 // func poolBandF32(y []float32, x []float32, m *image)
@@ -12828,6 +13082,232 @@ elementsDone:
 	ADD $1, R0
 	RET
 
+// func largerF64(dst []float64, x []float64, y []float64)
+TEXT ·largerF64(SB), NOSPLIT, $0-72
+	MOVD x_len+32(FP), R0
+	MOVD $constants<>(SB), R2
+	MOVD y_base+48(FP), R3
+	MOVD x_base+24(FP), R4
+	MOVD dst_base+0(FP), R5
+	SUBS $4, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F0
+	FMOVQ 16(R3), F1
+	FMOVQ 0(R4), F2
+	FMOVQ 16(R4), F3
+	WORD $0x4e62f402 // VFMAX V2.D2, V0.D2, V2.D2
+	WORD $0x4e63f423 // VFMAX V3.D2, V1.D2, V3.D2
+	WORD $0x4e60e404 // VFCMEQ V0.D2, V0.D2, V4.D2
+	WORD $0x4e61e425 // VFCMEQ V1.D2, V1.D2, V5.D2
+	VBSL V0.B16, V2.B16, V4.B16
+	VBSL V1.B16, V3.B16, V5.B16
+	FMOVQ F4, 0(R5)
+	FMOVQ F5, 16(R5)
+	ADD $32, R3
+	ADD $32, R4
+	ADD $32, R5
+	SUBS $4, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $4, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVD 0(R3), F0
+	FMOVD 0(R4), F1
+	WORD $0x4e61f401 // VFMAX V1.D2, V0.D2, V1.D2
+	WORD $0x4e60e402 // VFCMEQ V0.D2, V0.D2, V2.D2
+	VBSL V0.B16, V1.B16, V2.B16
+	FMOVD F2, 0(R5)
+	ADD $8, R3
+	ADD $8, R4
+	ADD $8, R5
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func equalF64(dst []float64, x []float64, y []float64)
+TEXT ·equalF64(SB), NOSPLIT, $0-72
+	MOVD x_len+32(FP), R0
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD y_base+48(FP), R4
+	MOVD dst_base+0(FP), R5
+	FMOVQ 608(R2), F0
+	SUBS $4, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	FMOVQ 0(R4), F3
+	FMOVQ 16(R4), F4
+	WORD $0x4e63e421 // VFCMEQ V3.D2, V1.D2, V1.D2
+	WORD $0x4e64e442 // VFCMEQ V4.D2, V2.D2, V2.D2
+	VAND V0.B16, V1.B16, V1.B16
+	VAND V0.B16, V2.B16, V2.B16
+	FMOVQ F1, 0(R5)
+	FMOVQ F2, 16(R5)
+	ADD $32, R3
+	ADD $32, R4
+	ADD $32, R5
+	SUBS $4, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $4, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVD 0(R3), F1
+	FMOVD 0(R4), F2
+	WORD $0x4e62e421 // VFCMEQ V2.D2, V1.D2, V1.D2
+	VAND V0.B16, V1.B16, V1.B16
+	FMOVD F1, 0(R5)
+	ADD $8, R3
+	ADD $8, R4
+	ADD $8, R5
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func shiftF64(dst []float64, x []float64, by float64)
+TEXT ·shiftF64(SB), NOSPLIT, $0-56
+	MOVD x_len+32(FP), R0
+	MOVD $by+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVD 0(R1), F0
+	VDUP V0.D[0], V0.D2
+	SUBS $4, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x4e60d421 // VFADD V0.D2, V1.D2, V1.D2
+	WORD $0x4e60d442 // VFADD V0.D2, V2.D2, V2.D2
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $4, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $4, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVD 0(R3), F1
+	WORD $0x4e60d421 // VFADD V0.D2, V1.D2, V1.D2
+	FMOVD F1, 0(R4)
+	ADD $8, R3
+	ADD $8, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func subFromF64(dst []float64, x []float64, from float64)
+TEXT ·subFromF64(SB), NOSPLIT, $0-56
+	MOVD x_len+32(FP), R0
+	MOVD $from+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVD 0(R1), F0
+	VDUP V0.D[0], V0.D2
+	SUBS $4, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x4ee1d401 // VFSUB V1.D2, V0.D2, V1.D2
+	WORD $0x4ee2d402 // VFSUB V2.D2, V0.D2, V2.D2
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $4, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $4, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVD 0(R3), F1
+	WORD $0x4ee1d401 // VFSUB V1.D2, V0.D2, V1.D2
+	FMOVD F1, 0(R4)
+	ADD $8, R3
+	ADD $8, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
+// func divByF64(dst []float64, x []float64, by float64)
+TEXT ·divByF64(SB), NOSPLIT, $0-56
+	MOVD x_len+32(FP), R0
+	MOVD $by+48(FP), R1
+	MOVD $constants<>(SB), R2
+	MOVD x_base+24(FP), R3
+	MOVD dst_base+0(FP), R4
+	FMOVD 0(R1), F0
+	VDUP V0.D[0], V0.D2
+	SUBS $4, R0
+	BLT vectorsDone
+
+vectors:
+	FMOVQ 0(R3), F1
+	FMOVQ 16(R3), F2
+	WORD $0x6e60fc21 // VFDIV V0.D2, V1.D2, V1.D2
+	WORD $0x6e60fc42 // VFDIV V0.D2, V2.D2, V2.D2
+	FMOVQ F1, 0(R4)
+	FMOVQ F2, 16(R4)
+	ADD $32, R3
+	ADD $32, R4
+	SUBS $4, R0
+	BGE vectors
+
+vectorsDone:
+	ADD $4, R0
+	SUBS $1, R0
+	BLT elementsDone
+
+elements:
+	FMOVD 0(R3), F1
+	WORD $0x6e60fc21 // VFDIV V0.D2, V1.D2, V1.D2
+	FMOVD F1, 0(R4)
+	ADD $8, R3
+	ADD $8, R4
+	SUBS $1, R0
+	BGE elements
+
+elementsDone:
+	ADD $1, R0
+	RET
+
 // func scaleF64(dst []float64, x []float64, by float64)
 TEXT ·scaleF64(SB), NOSPLIT, $0-56
 	MOVD x_len+32(FP), R0
@@ -15076,6 +15556,32 @@ elements:
 
 elementsDone:
 	ADD $1, R0
+	RET
+
+// func rowMaximaF64(dst []float64, x []float64, width int)
+TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
+	MOVD dst_len+8(FP), R0
+	MOVD dst_base+0(FP), R1
+	MOVD x_base+24(FP), R2
+	MOVD width+48(FP), R3
+	LSL $3, R3
+	SUB $16, R3
+
+row:
+	ADD R3, R2, R4
+	FMOVQ (R4), F0
+
+vector:
+	FMOVQ.P 16(R2), F1
+	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
+	CMP R4, R2
+	BLO vector
+	VEXT $8, V0.B16, V0.B16, V1.B16
+	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
+	FMOVD.P F0, 8(R1)
+	ADD $16, R4, R2
+	SUBS $1, R0
+	BNE row
 	RET
 
 // func poolBandF64(y []float64, x []float64, m *image)

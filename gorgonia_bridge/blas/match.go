@@ -2,13 +2,14 @@ package blas
 
 import (
 	"reflect"
+	"slices"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
 // Pattern matching on Gorgonia's graph, for Refit: it finds groups of nodes that one op of this package
-// can replace (convolutions, max pooling, sums and products with a broadcast). A pattern is matched
+// can replace (convolutions, max pooling, arithmetic with a broadcast). A pattern is matched
 // backwards from its last node. The helpers accept and return nil for "no match", so calls can be nested.
 
 // convolution matches the last of the seven ops that Gorgonia's Conv2d is made of (im2col, a
@@ -148,58 +149,57 @@ func pooling(theirs gorgonia.Op) (poolOp, bool) {
 	return op, err == nil && max(w.pad[0], w.padAfter[0]) < w.kernel[0] && max(w.pad[1], w.padAfter[1]) < w.kernel[1]
 }
 
-// A broadcast is an elementwise sum or product of a tensor with a smaller one, such as a bias for
-// each column or channel. Gorgonia first repeats the smaller one to the full size; we do not. The
-// smaller one has an element for each channel of the larger one.
+// A broadcast is an arithmetic operation of a tensor with a smaller one, such as a bias for each column or channel.
+// Gorgonia first repeats the smaller one to the full size; we do not. The smaller one has an element for each channel of the
+// larger one.
 type broadcast struct {
-	operator uint64
 	channelLayout
+	side int // the index of the smaller operand
 }
 
-// broadcast matches an instruction that is a broadcast. It returns the registers of the operands, the
-// smaller one last, or nil if there is no match.
+// broadcast matches an instruction that is a broadcast. It returns the registers of the operands, or nil if there is no match.
 func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
-	if dt := in.node.Dtype(); in.node.Shape().Dims() == 0 || (dt != tensor.Float32 && dt != tensor.Float64) {
-		return b, nil
-	}
-	switch {
-	case isTensorOp(in.op, plus):
-		b.operator = plus
-	case isTensorOp(in.op, times):
-		b.operator = times
-	default:
+	if kind, isOfTensors := tensorOperator(in.op); !isOfTensors || kind > divide || in.node.Shape().Dims() == 0 {
 		return b, nil
 	}
 
-	for i, n := range operandsOf(in.node) {
-		larger, from := operandsOf(in.node)[1-i], n
-		var hidden gorgonia.Nodes
+	for side, n := range operandsOf(in.node) {
+		larger, from := operandsOf(in.node)[1-side], n
 		for typeName(from.Op()) == "repeatOp" {
-			hidden, from = append(hidden, from), operandsOf(from)[0]
+			t.inner[from] = true // also if there is no match
+			from = operandsOf(from)[0]
 		}
-		if hidden == nil || t.producers[from] == nil || t.producers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
+		if from == n || t.producers[from] == nil || t.producers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
 			continue
 		}
-		for _, n := range hidden {
-			t.inner[n] = true
-		}
-		if in.over == 1-i {
-			in.over = 0
-		} else {
+
+		if in.over == side {
 			in.over = -1
 		}
-		return b, []int{t.producers[larger].write, t.producers[from].write}
+		b.side = side
+		operands = slices.Clone(in.reads)
+		operands[side] = t.producers[from].write
+		return b, operands
 	}
 	return b, nil
 }
 
-// isTensorOp reports whether op applies this binary operator to the elements of a tensor.
-func isTensorOp(op gorgonia.Op, operator uint64) bool {
+// tensorOperator returns the binary operator of an op, and whether the op applies one to the elements of a tensor.
+func tensorOperator(op gorgonia.Op) (operator uint64, ok bool) {
 	if typeName(op) != "elemBinOp" {
-		return false
+		return 0, false
 	}
 	kind := fieldsOf(op).Field(0).Elem()
-	return kind.Type().Name() == "tBinOp" && kind.Field(0).Uint() == operator
+	if kind.Type().Name() != "tBinOp" {
+		return 0, false
+	}
+	return kind.Field(0).Uint(), true
+}
+
+// isTensorOp reports whether op applies this binary operator to the elements of a tensor.
+func isTensorOp(op gorgonia.Op, operator uint64) bool {
+	kind, ok := tensorOperator(op)
+	return ok && kind == operator
 }
 
 // fits sets the three sizes, and reports whether the shapes have that form.

@@ -75,12 +75,31 @@ func (kern *kernel[T]) packRight(dst []T, b matrix[T], k, n int, scale T) {
 	}
 }
 
+// packsLeft reports whether A is copied for n columns of B.
+func (p *product[T]) packsLeft(n int) bool {
+	isScattered := (p.a.col != 1 && !p.a.isCompact()) || p.a.collides()
+	return p.scaleA != 1 || (isScattered && n > fewColumns)
+}
+
+// packLeft packs k columns of a transposed A, from column l on. It leaves out the last rows, whose tiles may be shorter.
+func (p *product[T]) packLeft(w *workspace[T], l, k int) {
+	high := p.kern.maxRows()
+	strips := max(p.m/high-1, 0)
+	p.packedRows = strips * high
+	if len(w.packed) < strips*leftWidth*k {
+		w.packed = make([]T, strips*leftWidth*k)
+	}
+	p.kern.copyLeft.pack(w.packed, p.a.from(0, l).transposed(), k, p.packedRows, high, leftWidth, p.scaleA)
+}
+
 // left prepares m×k elements of A, from element (i, l) on, for n columns of B. Its strips have high rows.
 // Tiles read A element by element, so most blocks need no copy.
 func (p *product[T]) left(w *workspace[T], i, l, m, k, n, high int) panel[T] {
 	a := p.a.from(i, l)
-	isScattered := (a.col != 1 && !a.isCompact()) || a.collides()
-	if p.scaleA == 1 && (!isScattered || n <= fewColumns) {
+	if i < p.packedRows {
+		return panel[T]{matrix[T]{w.packed[i/high*leftWidth*k:], 1, leftWidth}, leftWidth * k}
+	}
+	if !p.packsLeft(n) {
 		return panel[T]{a, high * a.row}
 	}
 

@@ -119,6 +119,7 @@ type product[T float] struct {
 	beta           T
 	dots           bool // a is one row and the columns of b are contiguous: use dot products
 	dotTiles       bool // see suitsDotTiles
+	packedRows     int  // so many rows of the current block of A are in workspace.packed
 }
 
 // These sizes determine the order of summation, so they are the same for all kernels.
@@ -141,6 +142,9 @@ const (
 
 	// A is packed blockM rows at a time, a multiple of every kernel's rows.
 	blockM = 48
+
+	// A transposed A is packed up to packedM rows at a time.
+	packedM = 22 * blockM
 
 	// Copied rows of A are paddedK elements apart, so that they do not collide in the caches.
 	paddedK = blockK + 16
@@ -223,9 +227,32 @@ func (p *product[T]) computeTiles(w *workspace[T]) {
 	wide := p.kern.maxCols()
 	deep := evenBlock(p.k, blockK, 8)
 	across := evenBlock(p.n, ceilDiv(p.kern.panelBytes/sizeOf[T](), deep*wide)*wide, wide)
+	if p.a.col != 1 && p.packsLeft(across) {
+		p.computeWithPackedLeft(w, deep, across)
+		return
+	}
+
 	for j := 0; j < p.n; j += across {
 		for l := 0; l < p.k; l += deep {
 			p.multiplyBlock(w, l, j, min(deep, p.k-l), min(across, p.n-j))
+		}
+	}
+}
+
+// computeWithPackedLeft is the loop nest for a transposed A, as in the gradient of a weight. To pack a few rows of that at a
+// time would fetch a short piece from each of many pages, and again for each block of B.
+func (p *product[T]) computeWithPackedLeft(w *workspace[T], deep, across int) {
+	band := *p
+	down := evenBlock(p.m, packedM, blockM)
+	for i := 0; i < p.m; i += down {
+		band.m = min(down, p.m-i)
+		band.a, band.c = p.a.from(i, 0), p.c.from(i, 0)
+
+		for l := 0; l < p.k; l += deep {
+			band.packLeft(w, l, min(deep, p.k-l))
+			for j := 0; j < p.n; j += across {
+				band.multiplyBlock(w, l, j, min(deep, p.k-l), min(across, p.n-j))
+			}
 		}
 	}
 }
@@ -300,6 +327,9 @@ type workspace[T float] struct {
 	a [max(dotK, blockM*paddedK)]T
 	b [largePanel/4 + blockK*widestStrip]T
 	c [turnedN * turnedN]T
+
+	// packed grows as packLeft needs it.
+	packed []T
 
 	// These are the arguments of tiles, which would otherwise escape to the heap.
 	whole, rest tileRow

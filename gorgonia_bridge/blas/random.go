@@ -26,6 +26,10 @@ func seedsOf(engine tensor.Engine) func() (seed uint64, part int) {
 	return func() (uint64, int) { return rand.Uint64(), 0 }
 }
 
+func isRandomOp(op gorgonia.Op) bool {
+	return typeName(op) == "randomOp" || typeName(op) == "dropoutOp"
+}
+
 // A splitMix is the generator SplitMix64 of Steele, Lea and Flood, which can begin at any place of its sequence.
 type splitMix uint64
 
@@ -116,35 +120,31 @@ func distribution[T float](random *rand.Rand, which uint64, a, b float64) func()
 
 // dropout zeroes elements at random, and scales the others up. It reads the op's training flag in every pass,
 // since that may change.
-func (l loops[T]) dropout(op reflect.Value) compute {
+func (l loops[T]) dropout(op reflect.Value, n int) *partition {
 	keep := 1 - op.FieldByName("probability").Float()
 	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
 
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		seed, batchPart := s.nextSeed() // in any mode, so that the mode of this op does not change the numbers of others
-		operand, ok := in[0].(*tensor.Dense)
-		if !ok || !s.matches(operand.Shape().TotalSize()) {
-			return nil
-		}
-
-		x := contiguous[T](operand)
-		to := s.output()
-		y := data[T](to)
+	var seed uint64
+	var batchPart int
+	run := func(b *block[T]) {
+		x, y := b.in[0], b.dst
 		if !*training || keep == 1 {
 			copy(y, x)
-			return to
+			return
 		}
 
-		parallelFor(ceilDiv(len(x), partLength), 4*elementCost*len(x), func(part int) {
-			// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
-			for at := part * partLength; at < min((part+1)*partLength, len(x)); at += chunk {
-				end := min(at+chunk, len(x))
-				drawGates(y[at:end], seed, batchPart*len(x)+at, keep)
-				l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
-			}
-		})
-		return to
+		// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
+		for at := 0; at < len(x); at += chunk {
+			end := min(at+chunk, len(x))
+			drawGates(y[at:end], seed, batchPart*n+b.offset+at, keep)
+			l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
+		}
 	}
+
+	// A seed is taken in any mode, so that the mode of this op does not change the numbers of others.
+	p := partitioned(n, 4*n*elementCost, run, cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { seed, batchPart = s.nextSeed() }
+	return p
 }
 
 // drawGates sets each gate to -1 with the probability keep, and else to 0. They are those of a seed from an index on, and
@@ -170,17 +170,12 @@ func drawGates[T float](gates []T, seed uint64, index int, keep float64) {
 }
 
 // dropoutGradient divides by the probability of dropping, not by that of keeping, because Gorgonia does.
-func (l loops[T]) dropoutGradient(probability float64) compute {
-	apply := inParts(func(dx, dy, y []T) { l.divideWhere(dx, dy, y, T(probability)) })
-
-	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
-		y, dy := elements[T](in[1]), elements[T](in[2])
-		if probability == 0 || !s.matches(len(y)) || !s.matches(len(dy)) {
-			return preallocated(s, in)
-		}
-
-		to := s.output()
-		apply(data[T](to), dy, y)
-		return to
+// Its operands are the operand of the dropout, its result, and the gradient of that.
+func (l loops[T]) dropoutGradient(probability float64, n int) *partition {
+	if probability == 0 {
+		return nil
 	}
+
+	run := func(b *block[T]) { l.divideWhere(b.dst, b.in[2], b.in[1], T(probability)) }
+	return partitioned(n, n*elementCost, run, cut(n), cut(n), cut(n))
 }

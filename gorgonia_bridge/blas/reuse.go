@@ -1,7 +1,6 @@
 package blas
 
 import (
-	"reflect"
 	"runtime"
 	"slices"
 	"unsafe"
@@ -39,6 +38,9 @@ type reuseCheck struct {
 	passes, bytes int
 	// earlier has the results of the finished passes, and current those of the pass in progress.
 	earlier, current []watchedResult
+
+	garbage collector
+	stores  storeTrial
 }
 
 type watchedResult struct {
@@ -57,7 +59,7 @@ const (
 )
 
 // planReuse prepares the check, and exempts the outputs from it.
-func (t *tape) planReuse(machine reflect.Value) {
+func (t *tape) planReuse() {
 	check := t.reuse
 	check.engine, _ = t.engine.(seriesEngine)
 	check.isChecking = true
@@ -71,13 +73,13 @@ func (t *tape) planReuse(machine reflect.Value) {
 		}
 		check.last = in.fast
 	}
-	t.markOutputs(expose(machine.FieldByName("bindNodesDV")).Interface().(gorgonia.Nodes))
+	t.markOutputs()
 }
 
 // markOutputs finds the results of the forward pass that no later layer reads: predictions, and the terms of the loss.
-func (t *tape) markOutputs(weights gorgonia.Nodes) {
+func (t *tape) markOutputs() {
 	// The maps are by registers.
-	ofInputs := t.dependOnInputs(weights)
+	ofInputs := t.dependOnInputs()
 	isRead, isForward, feedsLayer, isShown := map[int]bool{}, map[int]bool{}, map[int]bool{}, map[int]bool{}
 
 	for _, in := range slices.Backward(t.program) {
@@ -86,8 +88,11 @@ func (t *tape) markOutputs(weights gorgonia.Nodes) {
 		}
 
 		// What only the gradients read is a part of the backward pass, although Gorgonia does not mark it. The
-		// exception is the loss, which has a gradient.
-		forward := in.op == nil || (!isGradient(in.node) && (in.node.Deriv() != nil || isForward[in.write] || !isRead[in.write]))
+		// exceptions are the loss, which has a gradient, and the terms that the user has built too.
+		forward := in.op == nil || t.usersTerms[in.node]
+		if !forward && len(in.node.DerivOf()) == 0 && !t.terms[in.node] {
+			forward = in.node.Deriv() != nil || isForward[in.write] || !isRead[in.write]
+		}
 		isOutput := isShown[in.write] || (in.op != nil && forward && ofInputs[in.write] && !feedsLayer[in.write])
 		if in.fast != nil {
 			in.fast.isOutput = isOutput
@@ -103,23 +108,19 @@ func (t *tape) markOutputs(weights gorgonia.Nodes) {
 }
 
 // dependOnInputs returns the registers whose values do not follow from weights and constants alone, as a penalty does.
-func (t *tape) dependOnInputs(weights gorgonia.Nodes) map[int]bool {
+func (t *tape) dependOnInputs() map[int]bool {
 	depends := map[int]bool{}
 	for _, in := range t.program {
 		switch {
 		case in.removed || in.node == nil:
 		case in.node.IsVar():
-			depends[in.write] = !slices.Contains(weights, in.node)
+			depends[in.write] = !slices.Contains(t.weights, in.node)
 		default:
 			isRandom := typeName(in.op) == "randomOp"
 			depends[in.write] = isRandom || slices.ContainsFunc(in.reads, func(r int) bool { return depends[r] })
 		}
 	}
 	return depends
-}
-
-func isGradient(n *gorgonia.Node) bool {
-	return len(n.DerivOf()) > 0 || reflect.ValueOf(n).Elem().FieldByName("group").String() == "gradients"
 }
 
 // isLayer reports whether an instruction is a convolution, or a product that does not end in a single number.
@@ -140,6 +141,8 @@ func (in *instruction) mayShare(k int) bool {
 
 // beginPass is called before the first fastOp of a pass.
 func (c *reuseCheck) beginPass() {
+	c.garbage.collectIfDue()
+	c.stores.beginPass()
 	if c.engine == nil || c.engine.Series() == c.series {
 		return
 	}
@@ -164,8 +167,13 @@ func (c *reuseCheck) watch(s *fastOp) {
 	}
 }
 
-// endPass is called during a check, when the last fastOp of a pass has computed v.
+// endPass is called when the last fastOp of a pass has computed v.
 func (c *reuseCheck) endPass(v gorgonia.Value) {
+	if !c.isChecking {
+		c.stores.endPass()
+		return
+	}
+
 	c.passes++
 	if c.passes < checkedPasses || (c.hasChecked && c.bytes < checkedBytes) {
 		c.earlier = append(c.earlier, c.current...)

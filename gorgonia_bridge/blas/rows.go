@@ -36,6 +36,7 @@ func (t *tape) trackRows() {
 		if shape := in.fast.shape; f != nil {
 			rows := rowset.New(shape[0], shape.TotalSize()/shape[0], int(in.fast.dtype.Size()))
 			in.fast.compute, in.fast.sparse = f, &sparseResult{rows: rows, dirty: rows}
+			in.fast.partition = nil
 		}
 	}
 }

@@ -23,11 +23,12 @@ type sequence struct {
 
 // A step is an instruction in a sequence.
 type step struct {
-	op    gorgonia.Op // nil if the step loads the value of an input
-	reads []int
-	write int
-	node  *gorgonia.Node
-	bound *gorgonia.Value // the field in which the node holds its value
+	op       gorgonia.Op // nil if the step loads the value of an input
+	reads    []int
+	write    int
+	node     *gorgonia.Node
+	bound    *gorgonia.Value // the field in which the node holds its value
+	isHidden bool            // the node gets no value
 }
 
 // Do implements gorgonia.Op.
@@ -41,7 +42,7 @@ func (q *sequence) Do(...gorgonia.Value) (gorgonia.Value, error) {
 		}
 
 		q.registers[s.write] = v
-		if s.op != nil {
+		if s.op != nil && !s.isHidden {
 			q.bind(s, v)
 		}
 	}
@@ -83,26 +84,10 @@ func (q *sequence) bind(s *step, v gorgonia.Value) {
 	*s.bound = v
 }
 
-// Bits of a tape machine's runFlags and logFlags.
-const (
-	watchesNaN      = 1 << 2
-	watchesInf      = 1 << 3
-	watchesPointers = 1 << 4
-	traces          = 1 << 6
-	bindsGradients  = 1 << 7
-)
-
 // join puts as many instructions as it can into sequences, unless the machine inspects the result of each.
-func (t *tape) join(machine reflect.Value, registers []gorgonia.Value) {
-	flags := machine.FieldByName("runFlags").Uint() | machine.FieldByName("logFlags").Uint()
-	if flags&(watchesNaN|watchesInf|watchesPointers|traces) != 0 {
+func (t *tape) join(registers []gorgonia.Value) {
+	if t.inspects {
 		return
-	}
-
-	// After computing a gradient, the machine adds it to that of a weight. So a sequence must end there.
-	weights := expose(machine.FieldByName("bindNodesDV")).Interface().(gorgonia.Nodes)
-	isWeight := func(n *gorgonia.Node) bool {
-		return flags&bindsGradients != 0 && (len(weights) == 0 || slices.Contains(weights, n))
 	}
 
 	var all []*sequence
@@ -115,7 +100,7 @@ func (t *tape) join(machine reflect.Value, registers []gorgonia.Value) {
 			current = nil
 		case i == 0 && in.op != nil && !in.node.IsScalar():
 			// The bridge may be refitting from within this instruction. The machine then goes on with the second one.
-		case current != nil && (in.op == nil || !slices.ContainsFunc(in.node.DerivOf(), isWeight)):
+		case current != nil && (in.op == nil || !t.addsToGradient(in.node)): // the machine adds only after its own instructions
 			current.steps = append(current.steps, in.step())
 			in.removed = true
 		case in.op != nil:
@@ -139,6 +124,10 @@ func (in *instruction) canBeStep() bool {
 }
 
 func (in *instruction) step() step {
-	bound := expose(reflect.ValueOf(in.node).Elem().FieldByName("boundTo")).Addr().Interface().(*gorgonia.Value)
-	return step{op: in.runs(), reads: in.reads, write: in.write, node: in.node, bound: bound}
+	return step{op: in.runs(), reads: in.reads, write: in.write, node: in.node, bound: valueField(in.node), isHidden: in.isHidden}
+}
+
+// valueField returns the field in which a node holds its value.
+func valueField(n *gorgonia.Node) *gorgonia.Value {
+	return expose(reflect.ValueOf(n).Elem().FieldByName("boundTo")).Addr().Interface().(*gorgonia.Value)
 }

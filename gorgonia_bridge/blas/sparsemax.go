@@ -68,3 +68,14 @@ func (loops[T]) sparseMaxGradient(s *fastOp, in []gorgonia.Value) gorgonia.Value
 	}
 	return to
 }
+
+// largestOf skips a NaN, unless it is the first element.
+func largestOf[T float](x []T) T {
+	largest := x[0]
+	for _, v := range x {
+		if v > largest {
+			largest = v
+		}
+	}
+	return largest
+}

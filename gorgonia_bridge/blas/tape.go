@@ -3,6 +3,7 @@ package blas
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"unsafe"
 
 	"gorgonia.org/gorgonia"
@@ -64,7 +65,9 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	t.nodes = expose(old.FieldByName("r")).Interface().(map[int64]*gorgonia.Node)
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
 	t.engine, _ = machine.FieldByName("Engine").Interface().(tensor.Engine)
+	t.readOptions(machine)
 	t.read(instructions)
+	t.findTerms()
 	t.replace()
 	if rows != nil {
 		t.trackRows()
@@ -74,11 +77,15 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 		t.mergeSums()
 	}
 	t.assignOutputs(home, rows)
-	t.planReuse(machine)
+	t.formChains()
+	t.planReuse()
+
 	registers := make([]gorgonia.Value, t.registers)
+	t.placeBuffers(registers)
+	t.linkChains(registers)
 	t.connectNorms(registers)
 	t.flattenViews(registers)
-	t.join(machine, registers)
+	t.join(registers)
 
 	program := reflect.New(old.Type())
 	program.Elem().Set(expose(at).Elem())
@@ -107,6 +114,13 @@ type tape struct {
 	batches   bool                     // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
 	engine    tensor.Engine
+
+	// The options of the machine. inspects is set if it looks at the result of each instruction.
+	weights                  gorgonia.Nodes
+	bindsGradients, inspects bool
+
+	// terms has the nodes that gorgonia.Grad has added, and usersTerms those that it has found there already.
+	terms, usersTerms map[*gorgonia.Node]bool
 }
 
 // replace gives a fastOp to each instruction whose op we know.
@@ -116,26 +130,47 @@ func (t *tape) replace() {
 		if in.op == nil {
 			continue
 		}
-		op, f := in.op, compute(nil)
-		if conv, operands := t.convolution(in.node); operands != nil {
-			op, f, in.reads = conv, preallocated, operands
-		} else if pool, ok := pooling(in.op); ok {
-			op, f = pool, preallocated
-		} else if b, operands := t.broadcast(in); operands != nil {
-			f, in.reads = computeBroadcast(b, in.node.Dtype()), operands
-		} else {
-			f = computeFor(in.op, in.node)
-		}
-		if f == nil {
+
+		if in.fast = t.fastVersion(in); in.fast == nil {
 			continue
 		}
-		in.fast = &fastOp{Op: op, compute: f, shape: in.node.Shape().Clone(), dtype: in.node.Dtype(), node: in.node, reuse: t.reuse, over: -1}
-		in.fast.nextSeed = seedsOf(t.engine)
-		in.fast.wasInPlace = in.over >= 0
-		if typeName(in.op) == "repeatOp" {
-			in.reads = in.reads[:1] // the other operand is the count, which the shape implies
-		}
+		in.fast.shape, in.fast.dtype, in.fast.node = in.node.Shape().Clone(), in.node.Dtype(), in.node
+		in.fast.reuse, in.fast.nextSeed, in.fast.over = t.reuse, seedsOf(t.engine), -1
 	}
+}
+
+// fastVersion returns nil if the op is left as it is. Otherwise it may change what the instruction reads.
+func (t *tape) fastVersion(in *instruction) *fastOp {
+	if conv, operands := t.convolution(in.node); operands != nil {
+		in.reads = operands
+		return &fastOp{Op: conv, compute: preallocated}
+	}
+	if pool, ok := pooling(in.op); ok {
+		return &fastOp{Op: pool, compute: preallocated}
+	}
+
+	choose := chooserFor(in.node.Dtype())
+	if choose == nil {
+		return nil
+	}
+
+	var p *partition
+	if b, operands := t.broadcast(in); operands != nil {
+		in.reads = operands
+		p = choose.broadcast(in, b)
+		p.isIrreplaceable = true
+	} else if p = choose.partitionOf(in); p != nil {
+		in.reads = in.reads[:len(p.operands)] // a repeat also reads the count, which the shape implies
+		p.isIrreplaceable = typeName(in.op) == "repeatOp" || isRandomOp(in.op)
+	}
+	if p != nil {
+		return &fastOp{Op: in.op, compute: p.loop.compute, partition: p}
+	}
+
+	if f := choose.computeOf(in.op, in.node); f != nil {
+		return &fastOp{Op: in.op, compute: f}
+	}
+	return nil
 }
 
 // prune removes no-ops, and instructions whose results are neither read nor visible to the user.
@@ -162,21 +197,6 @@ func (t *tape) prune() {
 	}
 }
 
-// private reports whether the user could get at the result of an op only by searching the graph.
-// That holds for inner nodes, for gradients without a name, and for the size of an axis that is
-// repeated. It never holds for the gradient of one of the user's nodes, which can also be an inner node of a broadcast.
-func (t *tape) private(in *instruction) bool {
-	for _, of := range in.node.DerivOf() {
-		if !t.inner[of] {
-			return false
-		}
-	}
-	if t.inner[in.node] || typeName(in.op) == "sizeOp" {
-		return true
-	}
-	return in.fast != nil && reflect.ValueOf(in.node).Elem().FieldByName("group").String() == "gradients"
-}
-
 // assignOutputs decides which fastOps write to a home, and which overwrite an operand: those for
 // which Gorgonia does so, if nothing reads the operand afterwards. These are only binary operators. A unary
 // function gets the register of its operand too, but Gorgonia gives it new memory, so the user can read the operand.
@@ -200,7 +220,7 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 		}
 		if in.over >= 0 && typeName(in.op) == "elemBinOp" {
 			r := in.reads[in.over]
-			if from := by[r]; last[r] == i && !viewed[r] && from.fast != nil && typeName(from.op) != "reshapeOp" && from.fast.home == nil && from.fast.sparse == nil {
+			if last[r] == i && !viewed[r] && by[r].lendsMemory(in.fast.shape) {
 				in.fast.over = in.over
 				continue
 			}
@@ -211,6 +231,14 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 			}
 		}
 	}
+}
+
+// lendsMemory reports whether a result of this shape may overwrite that of an instruction.
+func (in *instruction) lendsMemory(shape tensor.Shape) bool {
+	if in.fast == nil || typeName(in.op) == "reshapeOp" {
+		return false
+	}
+	return in.fast.home == nil && in.fast.sparse == nil && slices.Equal(in.fast.shape, shape)
 }
 
 // typeName returns the name of the type of one of Gorgonia's ops, or of ours.
@@ -240,7 +268,11 @@ type instruction struct {
 	fast      *fastOp      // replaces op
 	flattener *flattener   // if not nil, runs fast or op
 	sequence  *sequence    // if not nil, runs this instruction and some before it
+	chain     *chainPlan   // if not nil, it is a member
 	removed   bool
+
+	wasInPlace bool // in Gorgonia's program, the result has the register of an operand
+	isHidden   bool // its node gets no value; see buffers.go
 }
 
 // runs returns the op that the machine calls for an instruction, or nil.
@@ -273,7 +305,7 @@ func (t *tape) read(fragment reflect.Value) {
 		}
 		for k, r := range in.reads {
 			if r == in.write {
-				in.over = k
+				in.over, in.wasInPlace = k, true
 			}
 			if n, ok := now[r]; ok {
 				in.reads[k] = n

@@ -242,29 +242,37 @@ func (r *trial) program() reflect.Value {
 // ops returns how many ops of each type a machine's program has, fastOps by the op that they replace.
 func (r *trial) ops() map[string]int {
 	all := make(map[string]int)
-	var count func(op gorgonia.Op)
-	count = func(op gorgonia.Op) {
+	r.eachOp(func(op gorgonia.Op) {
+		if fast, ok := op.(*fastOp); ok {
+			op = fast.Op
+		}
+		all[typeName(op)]++
+	})
+	return all
+}
+
+// eachOp visits the ops of a machine's program, and nil for each input that a sequence loads.
+func (r *trial) eachOp(visit func(op gorgonia.Op)) {
+	var unwrap func(op gorgonia.Op)
+	unwrap = func(op gorgonia.Op) {
 		switch op := op.(type) {
 		case *sequence:
 			for _, s := range op.steps {
-				count(s.op)
+				unwrap(s.op)
 			}
 		case *flattener:
-			count(op.Op)
-		case *fastOp:
-			count(op.Op)
+			unwrap(op.Op)
 		default:
-			all[typeName(op)]++
+			visit(op)
 		}
 	}
 
 	program := r.program()
 	for i := range program.Len() {
 		if in := reflect.Indirect(program.Index(i).Elem()); in.Type().Name() == "execOp" {
-			count(expose(in.FieldByName("op")).Interface().(gorgonia.Op))
+			unwrap(expose(in.FieldByName("op")).Interface().(gorgonia.Op))
 		}
 	}
-	return all
 }
 
 // Gorgonia's convolutions and poolings are computed by our ops, of which there are

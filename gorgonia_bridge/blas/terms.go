@@ -84,7 +84,7 @@ func (t *tape) mergeSums() {
 			in.removed = true
 		}
 		root.reads, root.over = tree.reads, -1
-		root.fast.Op = &termSum{root.op, tree.terms}
+		root.fast.Op, root.fast.partition = &termSum{root.op, tree.terms}, nil
 		root.fast.compute = loops64.addTerms(tree.terms)
 		if root.fast.dtype == tensor.Float32 {
 			root.fast.compute = loops32.addTerms(tree.terms)
@@ -117,7 +117,7 @@ func (s *sumTree) collect(addition *instruction) {
 		switch {
 		case from != nil && from.isAddition():
 			s.collect(from)
-		case from != nil && typeName(from.op) == "linAlgBinOp":
+		case from != nil && typeName(from.op) == "linAlgBinOp" && from.fast.partition == nil:
 			s.terms = append(s.terms, term{op: from.op, product: productKindOf(from.op)})
 			s.reads = append(s.reads, from.reads...)
 		case from != nil && typeName(from.op) == "sliceIncrOp":

@@ -152,25 +152,6 @@ func spinUntil(attempt func() bool) bool {
 	return false
 }
 
-// partLength is the number of elements in a task of an elementwise loop.
-const partLength = 1 << 13
-
-// inParts returns a version of an elementwise loop that divides long slices among threads.
-func inParts[T float](f func(dst, x, y []T)) func(dst, x, y []T) {
-	return func(dst, x, y []T) {
-		cost := len(x) * elementCost
-		if threadsFor(cost) == 1 {
-			f(dst, x, y)
-			return
-		}
-
-		parallelFor(ceilDiv(len(x), partLength), cost, func(i int) {
-			lo, hi := i*partLength, min((i+1)*partLength, len(x))
-			f(dst[lo:hi], x[lo:hi], y[lo:hi])
-		})
-	}
-}
-
 // computeParallel computes the product on as many threads as its size justifies; gemm calls it.
 func (p *product[T]) computeParallel() {
 	netpoll.Yield()

@@ -21,8 +21,13 @@ func elementLoops(t target) string {
 	field("div", "x []T, y []T", div(x, y))
 	field("mulAdd", "x []T, y []T, z []T", add(mul(x, y), z))
 	field("divOrInf", "x []T, y []T", choose(equal(y, zero), s.number(math.Inf(1)), div(x, y)))
+	field("larger", "x []T, y []T", choose(equal(y, y), limitBelow(x, y), y))
+	field("equal", "x []T, y []T", onlyWhere(equal(x, y), one))
 
 	by := scalar(0)
+	field("shift", "x []T, by T", add(x, by))
+	field("subFrom", "x []T, from T", sub(by, x))
+	field("divBy", "x []T, by T", div(x, by))
 	field("scale", "x []T, by T", mul(x, by))
 	field("divideWhere", "x []T, gate []T, by T", zeroWhere(equal(element("gate"), zero), div(x, by)))
 
@@ -40,7 +45,8 @@ func elementLoops(t target) string {
 	field("rectifyDiffOne", "x []T, dy []T, bias T", rectifyDiff(scalar(0)))
 	field("exp", "x []T, less T", s.softMaxExp(sub(x, scalar(0))))
 
-	fields = append(fields, "functions: "+functions(t), "poolBand: "+t.poolBand(), "poolBandDiff: "+t.poolBandDiff())
+	fields = append(fields, "functions: "+functions(t), "wideRowMaxima: "+t.rowMaxima(), "streaming: "+t.streaming())
+	fields = append(fields, "poolBand: "+t.poolBand(), "poolBandDiff: "+t.poolBandDiff())
 	return s.literal("elementLoops", fields)
 }
 

@@ -10,6 +10,7 @@
 //	instructions                source.go                x86.go                 neon.go, neon_encoding.go
 //	formulas to loops           value.go, plan.go        x86_loop.go            neon_loop.go
 //	blas: elementwise           elements.go, functions.go
+//	blas: maxima of rows                                 maxima.go              maxima.go
 //	blas: products, pooling                              x86_tile.go, …         neon_tile.go, …
 //	solver                      solvers.go               x86_norms.go           neon_norms.go
 //	simd                                                 (in simd/gen)          neon_sums.go, neon_codecs.go
@@ -50,6 +51,8 @@ type target interface {
 	transpose(rows int) string
 	dot() string
 	fourDots() string
+	rowMaxima() string
+	streaming() string
 	poolBand() string
 	poolBandDiff() string
 

@@ -110,3 +110,6 @@ func (s neon) whileAtLeast(label, counter string, step int, body func()) {
 	s.label(label + "Done")
 	s.op("ADD $%d, %s", step, counter)
 }
+
+// streaming emits nothing. ARM's processors notice by themselves when whole lines of the cache are overwritten.
+func (neon) streaming() string { return "nil" }

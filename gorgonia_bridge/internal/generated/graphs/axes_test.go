@@ -30,7 +30,6 @@ func reduce(f reduction) func(*generator, *value) {
 
 func (g *generator) reduce(f reduction, x *value, axes []int) *value {
 	if f.name == maximum.name {
-		require(!beginsAtThirdOfFour(x, axes)) // both machines would be wrong
 		requireSingleMaxima(x, axes)
 	}
 
@@ -77,8 +76,11 @@ func reshape(g *generator, x *value) {
 		shape[g.IntN(len(shape))] *= factor
 		rest /= factor
 	}
+	g.reshape(x, shape...)
+}
 
-	g.apply(call{
+func (g *generator) reshape(x *value, shape ...int) *value {
+	return g.apply(call{
 		function: "Reshape",
 		operands: []*value{x},
 		options:  []any{shape},

@@ -12,6 +12,7 @@
 //	graph_test.go      a graph and the program that runs it, as plain data
 //	generator_test.go  the random choices that make a graph
 //	ops_test.go        the table of ops; elementwise_test.go, axes_test.go, products_test.go and layers_test.go have them
+//	chains_test.go     the ops of a transformer, and blocks so small that small tensors form chains
 //	array_test.go      the arrays of the reference
 //	tensors_test.go    conversions between arrays and Gorgonia's values, and views
 //	machine_test.go    a run of a graph on one machine

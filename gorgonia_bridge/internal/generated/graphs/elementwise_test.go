@@ -21,16 +21,22 @@ var (
 	tanh    = unary{"Tanh", gorgonia.Tanh, math.Tanh, anywhere}
 	sigmoid = unary{"Sigmoid", gorgonia.Sigmoid, func(x float64) float64 { return 1 / (1 + math.Exp(-x)) }, moderate}
 	rectify = unary{"Rectify", gorgonia.Rectify, func(x float64) float64 { return max(x, 0) }, kinked}
+
+	squareRoot = unary{"Sqrt", gorgonia.Sqrt, math.Sqrt, positive}
+	complement = unary{"1-x", oneMinus, func(x float64) float64 { return 1 - x }, anywhere}
 )
 
 func softplus(x float64) float64 { return math.Log1p(math.Exp(x)) }
 
 func leakyRelu(x *gorgonia.Node) (*gorgonia.Node, error) { return gorgonia.LeakyRelu(x, 0.25) }
 
+func oneMinus(x *gorgonia.Node) (*gorgonia.Node, error) {
+	return gorgonia.Sub(gorgonia.NewConstant(scalarOf(x.Dtype(), 1).Data()), x)
+}
+
 // logOfComplement makes Gorgonia remove a node from the graph, because it turns the logarithm into Log1p.
 func logOfComplement(x *gorgonia.Node) (*gorgonia.Node, error) {
-	one := gorgonia.NewConstant(scalarOf(x.Dtype(), 1).Data())
-	return gorgonia.Log(gorgonia.Must(gorgonia.Sub(one, x)))
+	return gorgonia.Log(gorgonia.Must(oneMinus(x)))
 }
 
 func apply(f unary) func(*generator, *value) {
@@ -62,8 +68,12 @@ func moderate(_ *generator, x *value) *value {
 	return x
 }
 
-func kinked(_ *generator, x *value) *value {
+func kinked(g *generator, x *value) *value {
 	requireAll(x, isClearOfKink)
+
+	// The finite differences of x - Dropout(x) move its zeros, since they follow Gorgonia's gradient.
+	hasOtherSlope := g.anySource(x, isAny, func(v *value) bool { return v.slope != nil })
+	require(!hasOtherSlope || x.all(func(x float64) bool { return x != 0 }))
 	return x
 }
 
@@ -202,7 +212,12 @@ func maxBetween(g *generator, x *value) {
 func wholePower(g *generator, x *value) {
 	f := power
 	f.left = notSoftMax
-	g.binary(f, x, g.constant(oneOf(g, 2.0, 3)))
+	g.binary(f, x, g.constant(oneOf(g, 2.0, 3, 3, 4, 5)))
+}
+
+// otherPower has each of the exponents for which package blas has a loop of its own, and some that are left.
+func otherPower(g *generator, x *value) {
+	g.binary(power, x, g.constant(oneOf(g, -3, -2, -1, -0.5, 0, 0.5, 1, 1.5, 2.75)))
 }
 
 func broadcast(f binary) func(*generator, *value) {
@@ -213,11 +228,14 @@ func broadcast(f binary) func(*generator, *value) {
 // 1 on those axes, or lacks them.
 func (g *generator) broadcast(f binary, x *value, axes []int) *value {
 	small := withLength(x.shape, 1, axes...)
-	y := g.operand(oneOf(g, small, small, without(x.shape, axes...))...)
+	return g.broadcastWith(f, x, g.operand(oneOf(g, small, small, without(x.shape, axes...))...), axes)
+}
+
+func (g *generator) broadcastWith(f binary, x, y *value, axes []int) *value {
 	g.seldomAsTensor(y)
 
 	operands := []*value{x, y}
-	shapes := [][]int{x.shape, small}
+	shapes := [][]int{x.shape, withLength(x.shape, 1, axes...)}
 	patterns := [][]byte{nil, nil}
 	for _, axis := range axes {
 		patterns[1] = append(patterns[1], byte(axis))

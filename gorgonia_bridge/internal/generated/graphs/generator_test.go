@@ -17,6 +17,8 @@ type generator struct {
 
 	maxSize  int // of any value, in elements
 	hasViews bool
+	// isByRows limits the table to rowOps.
+	isByRows bool
 }
 
 // declined is the value of the panic with which an op gives up. The generator removes what the op has added.
@@ -41,8 +43,15 @@ func generate(seed uint64) *graph {
 	}
 
 	g.choosePasses()
+	g.chooseBlocking()
 
-	for range g.between(1, 10) {
+	count := g.between(1, 10)
+	g.isByRows = g.chance(0.3)
+	if g.isByRows {
+		count += 4
+		g.leaf(g.rowsShape())
+	}
+	for range count {
 		for !g.try(g.addOp) {
 		}
 	}
@@ -117,7 +126,8 @@ func (v *value) isVariable() bool { return v.role != constant && v.role != indic
 
 func (g *generator) drawOp() op {
 	for {
-		if o := oneOf(g, ops...); g.IntN(mostOften) < o.frequency {
+		o := oneOf(g, ops...)
+		if g.IntN(mostOften) < o.frequency && (!g.isByRows || slices.Contains(rowOps, o.name)) {
 			return o
 		}
 	}

@@ -7,6 +7,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
 )
 
 // A graph describes a Gorgonia graph and what a program does with it. Each machine builds nodes of its own from it.
@@ -21,6 +23,9 @@ type graph struct {
 
 	// startsEmpty leaves the inputs without a value until the first pass.
 	startsEmpty bool
+
+	// blocking has the sizes by which package blas cuts chains.
+	blocking blocking.Sizes
 }
 
 // A pass has what the program does around one call of RunAll.
@@ -163,7 +168,7 @@ func (v *value) String() string {
 }
 
 func (g *graph) String() string {
-	lines := []string{fmt.Sprintf("%v, passes %+v, WithInfWatch %t", g.dtype, g.passes, g.watchesInf)}
+	lines := []string{fmt.Sprintf("%v, passes %+v, WithInfWatch %t, %+v", g.dtype, g.passes, g.watchesInf, g.blocking)}
 	for _, v := range g.values {
 		lines = append(lines, v.String())
 	}

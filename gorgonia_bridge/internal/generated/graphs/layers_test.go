@@ -11,6 +11,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
 
+var probabilities = softMax("SoftMax", gorgonia.SoftMax, math.Exp)
+
 // softMax returns the op that applies fromLog to the logarithms of the probabilities.
 func softMax(name string, build func(*gorgonia.Node, ...int) (*gorgonia.Node, error), fromLog func(float64) float64) func(*generator, *value) {
 	return func(g *generator, x *value) {

@@ -13,6 +13,7 @@ import (
 	"gorgonia.org/tensor"
 
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
 )
 
 // A record has copies of all that a program has seen in a run. It refers to no tensor, because that would count as
@@ -97,6 +98,7 @@ func runPlain(g *graph) record {
 // runWithRing runs a graph as a wrapped program does without a launcher.
 func runWithRing(g *graph) record {
 	defer gorgonia.Use(gonum.Implementation{})
+	defer blocking.Use(g.blocking)()
 	return run(g, func(m *machine) {
 		ring, err := bridge.JoinRing(context.Background())
 		check(err)

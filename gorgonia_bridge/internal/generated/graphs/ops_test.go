@@ -43,7 +43,7 @@ var ops = []op{
 	{"Log2", 1, anyRank, forward(unary{"Log2", gorgonia.Log2, math.Log2, positive})},
 	{"Log1p", 1, anyRank, apply(unary{"Log1p", gorgonia.Log1p, math.Log1p, positive})},
 	{"Log(1-x)", 1, anyRank, apply(unary{"Log(1-x)", logOfComplement, func(x float64) float64 { return math.Log(1 - x) }, belowOne})},
-	{"Sqrt", 1, anyRank, apply(unary{"Sqrt", gorgonia.Sqrt, math.Sqrt, positive})},
+	{"Sqrt", 1, anyRank, apply(squareRoot)},
 	{"Inverse", 1, anyRank, apply(unary{"Inverse", gorgonia.Inverse, func(x float64) float64 { return 1 / x }, positive})},
 	{"InverseSqrt", 1, anyRank, forward(unary{"InverseSqrt", gorgonia.InverseSqrt, func(x float64) float64 { return 1 / math.Sqrt(x) }, positive})},
 	{"Abs", 1, anyRank, apply(unary{"Abs", gorgonia.Abs, math.Abs, kinked})},
@@ -58,6 +58,7 @@ var ops = []op{
 	{"a vector with a row or a column", 3, []int{1, 2}, vectorWithMatrix},
 	{"MaxBetween", 1, tensors, maxBetween},
 	{"Pow with a whole exponent", 1, anyRank, wholePower},
+	{"Pow with another exponent", 1, anyRank, otherPower},
 	{"Lt", 1, anyRank, elementwise(comparison("Lt", gorgonia.Lt, func(x, y float64) bool { return x < y }))},
 	{"Gt", 1, anyRank, elementwise(comparison("Gt", gorgonia.Gt, func(x, y float64) bool { return x > y }))},
 	{"Lte", 1, anyRank, elementwise(comparison("Lte", gorgonia.Lte, func(x, y float64) bool { return x <= y }))},
@@ -89,7 +90,7 @@ var ops = []op{
 	{"BatchedMatMul", 5, []int{3, 3, 4}, batchedProduct},
 	{"recurrent layer", 3, []int{1, 2, 2}, recurrentLayer},
 
-	{"SoftMax", 3, tensors, softMax("SoftMax", gorgonia.SoftMax, math.Exp)},
+	{"SoftMax", 3, tensors, probabilities},
 	{"LogSoftMax", 2, tensors, softMax("LogSoftMax", gorgonia.LogSoftMax, func(x float64) float64 { return x })},
 	{"Sparsemax", 2, []int{1, 2, 2, 3}, sparsemax},
 	{"Conv2d", 6, images, convolution("Conv2d", gorgonia.Conv2d)},
@@ -100,4 +101,10 @@ var ops = []op{
 	{"Upsample2D", 3, images, upsample},
 	{"BatchNorm", 4, []int{2, 4}, batchNorm},
 	{"Dropout", 2, tensors, dropout},
+
+	{"with its own reduction", 4, []int{2, 3, 4}, withOwnReduction},
+	{"layer norm", 2, []int{2, 3}, layerNorm},
+	{"GELU", 2, tensors, gelu},
+	{"gate", 2, tensors, gate},
+	{"attention", 3, []int{3}, attention},
 }

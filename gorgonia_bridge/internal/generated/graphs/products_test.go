@@ -84,11 +84,14 @@ func batchedProduct(g *generator, x *value) {
 	batch := len(x.shape) - 2
 	_, depth := swapIf(transA, x.shape[batch], x.shape[batch+1])
 	rows, columns := swapIf(transB, depth, g.length())
+	g.batchedProduct(x, g.operand(append(slices.Clone(x.shape[:batch]), rows, columns)...), transA, transB)
+}
 
-	g.apply(call{
+func (g *generator) batchedProduct(x, y *value, transA, transB bool) *value {
+	return g.apply(call{
 		function: "BatchedMatMul",
 		isLayer:  true,
-		operands: []*value{x, g.operand(append(slices.Clone(x.shape[:batch]), rows, columns)...)},
+		operands: []*value{x, y},
 		options:  []any{transA, transB},
 		build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
 			return gorgonia.BatchedMatMul(in[0], in[1], transA, transB)

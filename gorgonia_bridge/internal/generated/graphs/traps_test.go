@@ -31,8 +31,8 @@ const (
 )
 
 var traps = []trap{
-	{"`Sum` or `Mean` of four axes", wrongValue | failure, func(_ *graph, v *value) bool {
-		return (v.function == "Sum" || v.function == "Mean") && beginsAtThirdOfFour(v.operands[0], v.options[0].([]int))
+	{"`Sum`, `Mean` or `Max` of four axes", wrongValue | failure, func(_ *graph, v *value) bool {
+		return slices.Contains([]string{"Sum", "Mean", "Max"}, v.function) && beginsAtThirdOfFour(v.operands[0], v.options[0].([]int))
 	}},
 	{"a broadcast of four axes", wrongGradient | failure, func(g *graph, v *value) bool {
 		return g.loss != nil && len(v.shape) == 4 && slices.Max(append(repeatedAxes(v), 0)) == 2
@@ -45,7 +45,8 @@ var traps = []trap{
 		isOverwritten := func(x *value) bool {
 			return slices.ContainsFunc(g.readersOf(x), isElementwise) || (g.loss != nil && isElementwise(x))
 		}
-		return len(sharing) > 1 && slices.ContainsFunc(sharing, isOverwritten)
+		isReshaped := len(sharing) > 1 || (len(g.readersOf(v)) > 1 && slices.ContainsFunc(g.readersOf(v), v.isRepeatedBy))
+		return isReshaped && slices.ContainsFunc(sharing, isOverwritten)
 	}},
 	{"two broadcast additions in a row", wrongGradient, func(g *graph, v *value) bool {
 		isSum := func(x *value) bool { return addsBroadcast(x) || x.function == "Add" || x.function == "Sub" }
@@ -87,6 +88,16 @@ func repeatedAxes(v *value) []int {
 		axes = where(otherAxes(v.shape), func(axis int) bool { return v.shape[axis] > 1 })
 	}
 	return axes
+}
+
+// isRepeatedBy reports whether v is the smaller operand of a broadcast, which first reshapes it.
+func (v *value) isRepeatedBy(reader *value) bool {
+	for i, operand := range reader.operands {
+		if operand == v && strings.HasPrefix(reader.function, "Broadcast") && reader.options[i].([]byte) != nil {
+			return true
+		}
+	}
+	return false
 }
 
 func addsBroadcast(v *value) bool {

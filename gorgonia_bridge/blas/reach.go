@@ -1,0 +1,141 @@
+package blas
+
+import (
+	"reflect"
+	"slices"
+
+	"gorgonia.org/gorgonia"
+)
+
+// Which results the user can reach: the value of each node that the user has built, and the gradient of such a node.
+// Nothing tells a machine which of them the program will read, so it keeps them all.
+
+// Bits of a tape machine's runFlags and logFlags.
+const (
+	watchesNaN      = 1 << 2
+	watchesInf      = 1 << 3
+	watchesPointers = 1 << 4
+	traces          = 1 << 6
+	bindsGradients  = 1 << 7
+)
+
+// readOptions notes the options of a machine that make it look at results.
+func (t *tape) readOptions(machine reflect.Value) {
+	flags := machine.FieldByName("runFlags").Uint() | machine.FieldByName("logFlags").Uint()
+	t.inspects = flags&(watchesNaN|watchesInf|watchesPointers|traces) != 0
+	t.weights = expose(machine.FieldByName("bindNodesDV")).Interface().(gorgonia.Nodes)
+	t.bindsGradients = flags&bindsGradients != 0
+}
+
+// isBound reports whether the machine adds up the gradient of a node. Without a list of weights, it does so for all.
+func (t *tape) isBound(n *gorgonia.Node) bool {
+	return t.bindsGradients && (len(t.weights) == 0 || slices.Contains(t.weights, n))
+}
+
+// addsToGradient reports whether the machine adds the value of a node to a gradient, just after its instruction.
+func (t *tape) addsToGradient(n *gorgonia.Node) bool {
+	return slices.ContainsFunc(n.DerivOf(), t.isBound)
+}
+
+// private reports whether the user could get at the result of an op only by searching the graph.
+// That holds for inner nodes, for gradients without a name, and for the size of an axis that is
+// repeated. It never holds for the gradient of one of the user's nodes, which can also be an inner node of a broadcast.
+func (t *tape) private(in *instruction) bool {
+	if in.node.Deriv() != nil && t.isBound(in.node) {
+		return false
+	}
+	for _, of := range in.node.DerivOf() {
+		if !t.inner[of] || t.isBound(of) {
+			return false
+		}
+	}
+	if t.inner[in.node] || typeName(in.op) == "sizeOp" {
+		return true
+	}
+	return in.fast != nil && t.terms[in.node]
+}
+
+// isUnreachable is private, for a result that is computed.
+func (t *tape) isUnreachable(in *instruction) bool {
+	return t.private(in) && !t.inspects && !t.isMisplaced(in.node)
+}
+
+// findTerms finds the nodes that gorgonia.Grad has added.
+//
+// Gorgonia has only one node for equal expressions. So the user's 1-z in a gated unit is also a term of the gradient of z,
+// and is marked like one. But it is older than the gradient by which it is multiplied; IDs grow with each node.
+func (t *tape) findTerms() {
+	var nodes gorgonia.Nodes
+	t.terms = make(map[*gorgonia.Node]bool)
+	for _, in := range t.program {
+		if in.op == nil {
+			continue
+		}
+
+		nodes = append(nodes, in.node)
+		t.terms[in.node] = reflect.ValueOf(in.node).Elem().FieldByName("group").String() == "gradients"
+		for _, term := range termsOfPower(in.node) {
+			t.terms[term] = true
+		}
+	}
+
+	t.usersTerms = make(map[*gorgonia.Node]bool)
+	for n, gradient := range t.gradientsMet(nodes) {
+		if t.terms[n] && n.ID() < gradient.ID() {
+			t.terms[n], t.usersTerms[n] = false, true
+		}
+	}
+}
+
+// gradientsMet returns, for each factor that follows from the forward pass alone, the oldest gradient with which the terms
+// combine it. The nodes are in the order of the program.
+func (t *tape) gradientsMet(nodes gorgonia.Nodes) map[*gorgonia.Node]*gorgonia.Node {
+	// The gradient of the cost is the constant 1, which the forward pass may use too.
+	ofGradient := make(map[*gorgonia.Node]bool)
+	isOfGradient := func(n *gorgonia.Node) bool { return ofGradient[n] }
+	for _, n := range nodes {
+		operands := operandsOf(n)
+		ofGradient[n] = len(operands) > 0 && (len(n.DerivOf()) > 0 || slices.ContainsFunc(operands, isOfGradient))
+	}
+
+	met := make(map[*gorgonia.Node]*gorgonia.Node)
+	for _, n := range slices.Backward(nodes) {
+		gradient := met[n]
+		if i := slices.IndexFunc(operandsOf(n), isOfGradient); i >= 0 {
+			gradient = operandsOf(n)[i]
+		}
+		if gradient == nil || !t.terms[n] {
+			continue
+		}
+
+		for _, factor := range operandsOf(n) {
+			if !ofGradient[factor] && (met[factor] == nil || gradient.ID() < met[factor].ID()) {
+				met[factor] = gradient
+			}
+		}
+	}
+	return met
+}
+
+// termsOfPower matches the gradients (dz·y)·x^(y-1) and (dz·z)·log(x) of z = Pow(x, y), and returns their nodes. Gorgonia
+// does not mark them, and computes the second one even if y is a constant.
+func termsOfPower(n *gorgonia.Node) gorgonia.Nodes {
+	if !isTensorOp(n.Op(), times) || !isTensorOp(operandsOf(n)[0].Op(), times) {
+		return nil
+	}
+
+	left, right := operandsOf(n)[0], operandsOf(n)[1]
+	dz, factor := operandsOf(left)[0], operandsOf(left)[1]
+	for _, z := range dz.DerivOf() {
+		if !isTensorOp(z.Op(), power) || len(operandsOf(right)) == 0 || operandsOf(right)[0] != operandsOf(z)[0] {
+			continue
+		}
+
+		isOfBase := factor == operandsOf(z)[1] && isTensorOp(right.Op(), power)
+		isOfExponent := factor == z && typeName(right.Op()) == "elemUnaryOp" && right.Op().String() == "ln"
+		if isOfBase || isOfExponent {
+			return gorgonia.Nodes{n, left, right}
+		}
+	}
+	return nil
+}
