@@ -1,4 +1,4 @@
-"""Trains a classifier of bench/internal/wrapped in PyTorch, with the same sizes and optimizer, and prints its speed."""
+"""Trains a model of bench/internal/wrapped in PyTorch, with the same sizes and optimizer, and prints its speed."""
 
 import argparse
 import time
@@ -10,6 +10,12 @@ SIDE = 28
 CLASSES = 10
 BATCH = 100
 WARM_UP_STEPS = 3
+
+# The widths and the heads of the GPTs, and the sizes that both have.
+GPTS = {"gpt64": (64, 8), "gpt256": (256, 4)}
+LAYERS = 3
+CONTEXT = 64
+VOCABULARY = 96
 
 
 def perceptron(*widths: int) -> nn.Module:
@@ -27,28 +33,81 @@ def convnet() -> nn.Module:
     return nn.Sequential(*layers, nn.Linear(625, CLASSES))
 
 
+class Block(nn.Module):
+    """A layer of GPT-2. It has one product for queries, keys and values, and torch's fused attention, layer norm and GELU."""
+
+    def __init__(self, width: int, heads: int) -> None:
+        super().__init__()
+        self.heads = heads
+        self.before = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 3 * width))
+        self.after = nn.Linear(width, width)
+        self.perceptron = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width))
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        queries, keys, values = (part.unflatten(2, (self.heads, -1)).transpose(1, 2) for part in self.before(x).chunk(3, dim=2))
+        y = nn.functional.scaled_dot_product_attention(queries, keys, values, is_causal=True)
+        x = x + self.after(y.transpose(1, 2).flatten(2))
+        result: torch.Tensor = x + self.perceptron(x)
+        return result
+
+
+class GPT(nn.Module):
+    def __init__(self, width: int, heads: int) -> None:
+        super().__init__()
+        self.tokens = nn.Embedding(VOCABULARY, width)
+        self.positions = nn.Parameter(torch.empty(CONTEXT, width))
+        self.layers = nn.Sequential(*(Block(width, heads) for _ in range(LAYERS)), nn.LayerNorm(width), nn.Linear(width, VOCABULARY))
+        for weight in self.parameters():
+            if weight.dim() == 2:
+                nn.init.normal_(weight, std=0.02)
+
+    def forward(self, tokens: torch.Tensor) -> torch.Tensor:
+        logits: torch.Tensor = self.layers(self.tokens(tokens) + self.positions)
+        return logits.flatten(0, 1)
+
+
+def build(name: str) -> tuple[nn.Module, torch.optim.Optimizer]:
+    model: nn.Module
+    if name in GPTS:
+        model = GPT(*GPTS[name])
+        return model, torch.optim.Adam(model.parameters(), lr=3e-4, fused=True)
+    if name == "shallow":
+        model = perceptron(128)
+        return model, torch.optim.Adam(model.parameters(), fused=True)
+
+    model = convnet() if name == "convnet" else perceptron(300, 100)
+    return model, torch.optim.RMSprop(model.parameters(), lr=0.001, alpha=0.999)
+
+
+def dataset(name: str, rows: int) -> tuple[torch.Tensor, torch.Tensor]:
+    """Returns the inputs and the labels. In a sequence, a token is 1 to 3 above the last."""
+    if name not in GPTS:
+        return torch.rand(rows, SIDE * SIDE) / 2, torch.randint(CLASSES, (rows,))
+
+    tokens = torch.randint(1, 4, (rows, CONTEXT + 1)).cumsum(1) % VOCABULARY
+    return tokens[:, :-1].contiguous(), tokens[:, 1:].contiguous()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("-model", choices=["shallow", "mlp", "convnet"], required=True)
+    parser.add_argument("-model", choices=["shallow", "mlp", "convnet", *GPTS], required=True)
     parser.add_argument("-rows", type=int, required=True)
     parser.add_argument("-epochs", type=int, required=True)
+    parser.add_argument("-batch", type=int, default=BATCH)
+    parser.add_argument("-threads", type=int, default=2)
     parser.add_argument("-float32", action="store_true")
     args = parser.parse_args()
 
-    torch.set_num_threads(2)
+    torch.set_num_threads(args.threads)
     torch.set_default_dtype(torch.float32 if args.float32 else torch.float64)
     torch.set_flush_denormal(True)  # as ringrun's solvers do with their state
-    model = {"shallow": lambda: perceptron(128), "mlp": lambda: perceptron(300, 100), "convnet": convnet}[args.model]()
-    optimizer: torch.optim.Optimizer = torch.optim.RMSprop(model.parameters(), lr=0.001, alpha=0.999)
-    if args.model == "shallow":
-        optimizer = torch.optim.Adam(model.parameters(), fused=True)
-
-    images = torch.rand(args.rows, SIDE * SIDE) / 2
-    labels = torch.randint(CLASSES, (args.rows,))
+    model, optimizer = build(args.model)
+    inputs, labels = dataset(args.model, args.rows)
 
     def step(first: int) -> None:
+        rows = slice(first, first + args.batch)
         optimizer.zero_grad()
-        nn.functional.cross_entropy(model(images[first : first + BATCH]), labels[first : first + BATCH]).backward()
+        nn.functional.cross_entropy(model(inputs[rows]), labels[rows].flatten()).backward()
         optimizer.step()
 
     for _ in range(WARM_UP_STEPS):
@@ -56,7 +115,7 @@ def main() -> None:
 
     began = time.perf_counter()
     for _ in range(args.epochs):
-        for first in range(0, args.rows, BATCH):
+        for first in range(0, args.rows, args.batch):
             step(first)
     print(f"samples/s: {args.epochs * args.rows / (time.perf_counter() - began):.1f}")
 

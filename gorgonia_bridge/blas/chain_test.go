@@ -139,6 +139,9 @@ func TestTransformerRunsInChains(t *testing.T) {
 		if op.partition != nil && op.link == nil && op.shape.TotalSize() > 10_000 {
 			t.Errorf("%v of the shape %v is in no chain", op.Op, op.shape)
 		}
+		if op.String() == "ln" {
+			t.Error("the gradient of a constant exponent is computed")
+		}
 		if op.link != nil && op.link.isFirst {
 			chains++
 		}
@@ -147,8 +150,9 @@ func TestTransformerRunsInChains(t *testing.T) {
 		}
 	}
 
-	// Chains end only at the products, of which the forward pass has five and the backward pass twice as many.
-	if chains > 12 || locals == 0 {
+	// Chains end only at the products, of which the forward pass has five and the backward pass twice as many. Without
+	// assembly they also end at unary functions.
+	if (chains > 12 && loops32.functions != nil) || locals == 0 {
 		t.Errorf("%d chains with %d local results, want at most 12 with some", chains, locals)
 	}
 }

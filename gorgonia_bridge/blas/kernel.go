@@ -22,6 +22,10 @@ type kernel[T float] struct {
 	// or of ten classes in one pass over B. They cannot read a packed A.
 	tall *kernel[T]
 
+	// wide, if not nil, has wider tiles for a single row, with the same results. With few sums, each would wait for its last
+	// addition.
+	wide *kernel[T]
+
 	workspaces freeList[workspace[T]]
 	grids      freeList[grid[T]]
 }

@@ -13,7 +13,9 @@ func kernels[T float]() []*kernel[T] {
 	}
 
 	asm := ofType[*assembly[T]](&assembly32, &assembly64)
-	all = append(all, asm.kernel("avx2", asm.tilings["avx2"], smallPanel))
+	avx2 := asm.kernel("avx2", asm.tilings["avx2"], smallPanel)
+	avx2.wide = asm.kernel("avx2", asm.tilings["wide256"], smallPanel)
+	all = append(all, avx2)
 	if cpu.X86.HasAVX512F {
 		kern := asm.kernel("avx512", asm.tilings["avx512"], largePanel)
 		kern.tall = asm.kernel("avx512", asm.tilings["tall512"], largePanel)

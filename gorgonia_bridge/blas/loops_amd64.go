@@ -47,6 +47,27 @@ func copyAVX2F32(k int, cols int, src []float32, ld int, dst []float32, scale fl
 func dotTileAVX2F32(k int, a []float32, b []float32, t *dotTile[float32])
 
 //go:noescape
+func tile1x1Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func tile1x2Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func tile1x3Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func tile1x4Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func tile1x5Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func tile1x6Wide256F32(a []float32, b []float32, c []float32, r *tileRow)
+
+//go:noescape
+func copyWide256F32(k int, cols int, src []float32, ld int, dst []float32, scale float32)
+
+//go:noescape
 func tile1x1AVX512F32(a []float32, b []float32, c []float32, r *tileRow)
 
 //go:noescape
@@ -289,6 +310,13 @@ var assembly32 = assembly[float32]{
 			},
 			dotTile: dotTileAVX2F32,
 		},
+		"wide256": {
+			lanes:     8,
+			copyRight: copyWide256F32,
+			tiles: [][]tile[float32]{
+				{tile1x1Wide256F32, tile1x2Wide256F32, tile1x3Wide256F32, tile1x4Wide256F32, tile1x5Wide256F32, tile1x6Wide256F32},
+			},
+		},
 		"avx512": {
 			lanes:     16,
 			copyRight: copyAVX512F32,
@@ -415,6 +443,27 @@ func copyAVX2F64(k int, cols int, src []float64, ld int, dst []float64, scale fl
 
 //go:noescape
 func dotTileAVX2F64(k int, a []float64, b []float64, t *dotTile[float64])
+
+//go:noescape
+func tile1x1Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func tile1x2Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func tile1x3Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func tile1x4Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func tile1x5Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func tile1x6Wide256F64(a []float64, b []float64, c []float64, r *tileRow)
+
+//go:noescape
+func copyWide256F64(k int, cols int, src []float64, ld int, dst []float64, scale float64)
 
 //go:noescape
 func tile1x1AVX512F64(a []float64, b []float64, c []float64, r *tileRow)
@@ -658,6 +707,13 @@ var assembly64 = assembly[float64]{
 				{tile6x1AVX2F64, tile6x2AVX2F64},
 			},
 			dotTile: dotTileAVX2F64,
+		},
+		"wide256": {
+			lanes:     4,
+			copyRight: copyWide256F64,
+			tiles: [][]tile[float64]{
+				{tile1x1Wide256F64, tile1x2Wide256F64, tile1x3Wide256F64, tile1x4Wide256F64, tile1x5Wide256F64, tile1x6Wide256F64},
+			},
 		},
 		"avx512": {
 			lanes:     8,

@@ -71,14 +71,13 @@ func partitioned[T float](parts, cost int, run func(b *block[T]), operands ...op
 // compute is the compute function of an op with a partition.
 func (p *partLoop[T]) compute(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	b := &p.all
-	defer b.release()
-
 	for i, use := range s.partition.operands {
 		b.in[i] = elementsOrNumber(in[i], p.numbers[i:][:1])
 		if d, isDense := in[i].(*tensor.Dense); isDense && b.in[i] == nil && s.partition.isIrreplaceable {
 			b.in[i] = contiguous[T](d)
 		}
 		if len(b.in[i]) != use.length {
+			b.release()
 			return nil
 		}
 	}
@@ -92,6 +91,7 @@ func (p *partLoop[T]) compute(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		p.begin(s, b)
 	}
 	p.run(b)
+	b.release()
 	return to
 }
 

@@ -165,17 +165,19 @@ func (p *product[T]) orient() {
 		return
 	}
 
-	kept := p.cost()
-	dots := p.n == 1 && p.a.col == 1
-	p.turn()
-	if !dots && p.cost() >= kept {
+	p.dots = p.n == 1 && p.a.col == 1
+	kept := p.cost(p.m, p.n, p.b.col, p.c.col)
+	turned := p.cost(p.n, p.m, p.a.row, p.c.row)
+	if p.dots || turned < kept {
 		p.turn()
 	}
-	p.dots = dots
 
 	isInPlace := p.scaleA == 1 && p.a.isCompact()
 	if tall := p.kern.tall; tall != nil && isInPlace && p.kern.maxRows() < p.m && p.m <= tall.maxRows() {
 		p.kern = tall
+	}
+	if p.kern.wide != nil && p.m == 1 {
+		p.kern = p.kern.wide
 	}
 }
 
@@ -185,17 +187,18 @@ func (p *product[T]) turn() {
 	p.scaleA, p.scaleB = p.scaleB, p.scaleA
 }
 
-// cost estimates the time of the product, in multiplications of vectors. Tiles compute whole vectors, so few rows save
-// work while few columns do not. They need contiguous rows in B and C, but not in A.
-func (p *product[T]) cost() float64 {
+// cost estimates the time of the product, in multiplications of vectors, if C has so many rows and columns, and the columns
+// of B and C are so far apart. Tiles compute whole vectors, so few rows save work while few columns do not. They need
+// contiguous rows in B and C, but not in A.
+func (p *product[T]) cost(rows, columns, bCol, cCol int) float64 {
 	const transposingB, transposingC = 1.5, 2 // for each element
 
-	m, n, k := float64(p.m), float64(p.n), float64(p.k)
-	cost := max(m, float64(p.kern.latency)) * float64(ceilDiv(p.n, p.kern.lanes)) * k
-	if p.b.col != 1 {
+	m, n, k := float64(rows), float64(columns), float64(p.k)
+	cost := max(m, float64(p.kern.latency)) * float64(ceilDiv(columns, p.kern.lanes)) * k
+	if bCol != 1 {
 		cost += transposingB * k * n
 	}
-	if p.c.col != 1 {
+	if cCol != 1 {
 		cost += transposingC * m * n
 	}
 	return cost
@@ -227,7 +230,7 @@ func (p *product[T]) computeTiles(w *workspace[T]) {
 	wide := p.kern.maxCols()
 	deep := evenBlock(p.k, blockK, 8)
 	across := evenBlock(p.n, ceilDiv(p.kern.panelBytes/sizeOf[T](), deep*wide)*wide, wide)
-	if p.a.col != 1 && p.packsLeft(across) {
+	if p.a.col != 1 && p.n > across && p.packsLeft(across) {
 		p.computeWithPackedLeft(w, deep, across)
 		return
 	}

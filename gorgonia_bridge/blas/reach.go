@@ -1,6 +1,7 @@
 package blas
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 
@@ -90,26 +91,31 @@ func (t *tape) findTerms() {
 // gradientsMet returns, for each factor that follows from the forward pass alone, the oldest gradient with which the terms
 // combine it. The nodes are in the order of the program.
 func (t *tape) gradientsMet(nodes gorgonia.Nodes) map[*gorgonia.Node]*gorgonia.Node {
-	// The gradient of the cost is the constant 1, which the forward pass may use too.
-	ofGradient := make(map[*gorgonia.Node]bool)
-	isOfGradient := func(n *gorgonia.Node) bool { return ofGradient[n] }
+	// origin has the gradient that a node is, or from which it is computed. That of the cost does not count: it is the
+	// constant 1, which the forward pass may use too.
+	origin := make(map[*gorgonia.Node]*gorgonia.Node)
+	originOfOperands := func(n *gorgonia.Node) (gradient *gorgonia.Node) {
+		for _, operand := range operandsOf(n) {
+			gradient = cmp.Or(gradient, origin[operand])
+		}
+		return gradient
+	}
 	for _, n := range nodes {
-		operands := operandsOf(n)
-		ofGradient[n] = len(operands) > 0 && (len(n.DerivOf()) > 0 || slices.ContainsFunc(operands, isOfGradient))
+		origin[n] = originOfOperands(n)
+		if len(n.DerivOf()) > 0 && len(operandsOf(n)) > 0 {
+			origin[n] = n
+		}
 	}
 
 	met := make(map[*gorgonia.Node]*gorgonia.Node)
 	for _, n := range slices.Backward(nodes) {
-		gradient := met[n]
-		if i := slices.IndexFunc(operandsOf(n), isOfGradient); i >= 0 {
-			gradient = operandsOf(n)[i]
-		}
+		gradient := cmp.Or(originOfOperands(n), met[n])
 		if gradient == nil || !t.terms[n] {
 			continue
 		}
 
 		for _, factor := range operandsOf(n) {
-			if !ofGradient[factor] && (met[factor] == nil || gradient.ID() < met[factor].ID()) {
+			if origin[factor] == nil && (met[factor] == nil || gradient.ID() < met[factor].ID()) {
 				met[factor] = gradient
 			}
 		}

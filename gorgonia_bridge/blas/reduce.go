@@ -44,14 +44,29 @@ func (l loops[T]) sum(a axisLayout) *partition {
 	}
 
 	// The sums of the columns of a matrix can be cut only by its rows.
-	run := func(b *block[T]) {
-		for x := b.in[0]; len(x) > 0; x = x[a.inner:] {
-			l.add(b.dst, b.dst, x)
-		}
-	}
-	p := partitioned(a.length, a.size()*elementCost, run, cut(a.size()))
+	p := partitioned(a.length, a.size()*elementCost, func(b *block[T]) { l.addColumns(b.dst, b.in[0]) }, cut(a.size()))
 	p.sumsParts = true
 	return p
+}
+
+// addColumns adds each row of x to sums.
+func (l loops[T]) addColumns(sums, x []T) {
+	width := len(sums)
+
+	// Short rows are first added several at a time, since each addition would wait for the previous one.
+	if several := chunk / width * width; several > width && len(x) >= 2*several {
+		room := l.scratch.get(chunk)
+		defer l.scratch.pool.Put(room)
+
+		partial := (*room)[:several]
+		foldRows(l.add, partial, x, len(x)/several, several)
+		l.addColumns(sums, partial)
+		x = x[len(x)-len(x)%several:]
+	}
+
+	for ; len(x) > 0; x = x[width:] {
+		l.add(sums, sums, x)
+	}
 }
 
 // reduction reduces the last axes with ofRows, and others by combining pairs of tensors.

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-var python = flag.String("python", "", "BenchmarkSecondCore also runs the models in PyTorch, with this `PYTHON` and the allocator's settings in TUNED")
+var python = flag.String("python", "", "BenchmarkSecondCore and BenchmarkGPT also run the models in PyTorch, with this `PYTHON` and the allocator's settings in TUNED")
 
 // A workload trains for a few seconds.
 type workload struct {
@@ -51,14 +51,19 @@ func rate(b *testing.B, command ...[]string) float64 {
 	return figure(b, run(b, slices.Concat(command...)), "samples/s")
 }
 
+// inPyTorch returns the command that trains a model's twin.
+func inPyTorch(b *testing.B, threads int) []string {
+	script, err := filepath.Abs("../../versus/wrapped.py")
+	if err != nil {
+		b.Fatal(err)
+	}
+	return []string{"sh", "-c", `exec env $TUNED "$@"`, "sh", *python, script, "-threads", fmt.Sprint(threads)}
+}
+
 // BenchmarkSecondCore reports the speed of two peers with one thread each: against one such peer, against two processes
 // that each train alone on half of every batch, against one peer with two threads, and against PyTorch with two threads.
 func BenchmarkSecondCore(b *testing.B) {
 	program, launcher := build(b)
-	rival, err := filepath.Abs("../../versus/wrapped.py")
-	if err != nil {
-		b.Fatal(err)
-	}
 	onePeer, twoPeers := []string{launcher, "-n", "1", program}, []string{launcher, "-n", "2", program}
 
 	all := []workload{{"shallow", 5000, stepRows, 40}, {"mlp", 5000, stepRows, 16}, {"vae", 5000, stepRows, 8}, {"convnet", 2000, stepRows, 1}, {"normnet", 3000, stepRows, 1}}
@@ -80,7 +85,7 @@ func BenchmarkSecondCore(b *testing.B) {
 			"x-threads":     two / rate(b, []string{"env", "GOMAXPROCS=2"}, onePeer, whole),
 		}
 		if *python != "" && w.model != "vae" && w.model != "normnet" {
-			ratios["x-torch"] = two / rate(b, []string{"sh", "-c", `exec env $TUNED "$@"`, "sh", *python, rival}, whole)
+			ratios["x-torch"] = two / rate(b, inPyTorch(b, 2), whole)
 		}
 		return ratios
 	})

@@ -18,11 +18,15 @@ var (
 	avx2    = family{name: "AVX2", reg: "Y", bytes: 32, rows: 6, vectors: 2}
 	avx512  = family{name: "AVX512", reg: "Z", bytes: 64, rows: 8, vectors: 3}
 	tall512 = family{name: "Tall512", reg: "Z", bytes: 64, rows: 10, vectors: 2}
+	wide256 = family{name: "Wide256", reg: "Y", bytes: 32, rows: 1, vectors: 6}
 )
 
 // tilings emits the entries of the field of the same name in package blas.
 func (s x86) tilings() []string {
-	return []string{`"avx2": ` + s.tiling(avx2), `"avx512": ` + s.tiling(avx512), `"tall512": ` + s.tiling(tall512)}
+	return []string{
+		`"avx2": ` + s.tiling(avx2), `"wide256": ` + s.tiling(wide256),
+		`"avx512": ` + s.tiling(avx512), `"tall512": ` + s.tiling(tall512),
+	}
 }
 
 // tiling emits the tiles of a family in all sizes, and returns their table.
@@ -48,7 +52,7 @@ func (s x86) tiling(f family) string {
 		"copyRight: " + s.copyStrip(f.name, f.vectors*lanes),
 		"tiles: " + s.literal("[][]tile", table),
 	}
-	if f != tall512 {
+	if f == avx2 || f == avx512 {
 		fields = append(fields, "dotTile: "+s.dotTile(f))
 	}
 	return braces(fields)
@@ -68,6 +72,9 @@ type tile struct {
 	rows, vectors int
 }
 
+// isAVX2 is false for a tile of AVX-512.
+func (t tile) isAVX2() bool { return t.family.reg == avx2.reg }
+
 func (t tile) name() string { return fmt.Sprintf("tile%dx%d%s", t.rows, t.vectors, t.family.name) }
 
 func (t tile) emit() {
@@ -81,7 +88,7 @@ func (t tile) emit() {
 	t.loadBytes("tileRow_bRow(BX)", "R11")
 	t.loadBytes("tileRow_cRow(BX)", "R12")
 	t.op("MOVQ tileRow_count(BX), R14")
-	if t.family != avx2 {
+	if !t.isAVX2() {
 		t.op("MOVQ tileRow_lastLanes(BX), CX")
 		t.op("XORL AX, AX")
 		t.op("BTSL CX, AX")
@@ -95,7 +102,7 @@ func (t tile) emit() {
 		t.op("PREFETCHT0 %s", inC)
 	})
 	t.multiply()
-	if t.family != avx2 {
+	if !t.isAVX2() {
 		t.storeAVX512()
 	} else {
 		t.storeAVX2()
@@ -148,7 +155,7 @@ func (t tile) multiply() {
 	t.op("JMP summed")
 
 	t.label("partialB")
-	if t.family == avx2 {
+	if t.isAVX2() {
 		t.loadBytes("tileRow_lastLanes(BX)", "DI")
 		t.maskOf("DI", "R15")
 	}
@@ -172,7 +179,7 @@ func (t tile) terms(form string) {
 		switch at := v * t.family.bytes; {
 		case form != masked || v < t.vectors-1:
 			t.op("VMOVUPS %d(DI), %s", at, t.vector(v))
-		case t.family != avx2:
+		case !t.isAVX2():
 			t.op("VMOVUP?.Z %d(DI), K1, %s", at, t.vector(v))
 		default:
 			t.op("VMOVUPS (R15), %s", t.vector(v))

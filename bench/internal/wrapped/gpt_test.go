@@ -1,0 +1,87 @@
+package main
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	gonum "gonum.org/v1/gonum/blas"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+)
+
+// BenchmarkGPT reports, for one peer with one thread, the share of its time that goes to matrix products, and its share of
+// the core's peak. The other ratios are the gains of a second thread and of a second peer, and the speeds against PyTorch.
+func BenchmarkGPT(b *testing.B) {
+	program, launcher := build(b)
+	onePeer, twoPeers := []string{launcher, "-n", "1", program}, []string{launcher, "-n", "2", program}
+
+	for _, w := range []workload{{"gpt64", 1600, 16, 3}, {"gpt256", 800, 16, 1}} {
+		b.Run("model="+w.model, func(b *testing.B) {
+			options := w.options(32, 1)
+			profile := filepath.Join(b.TempDir(), "profile")
+			results := map[string][]float64{}
+			note := func(unit string, value float64) { results[unit] = append(results[unit], value) }
+
+			for b.Loop() {
+				output := run(b, slices.Concat(onePeer, options))
+				one := figure(b, output, "samples/s")
+				threads := rate(b, []string{"env", "GOMAXPROCS=2"}, onePeer, options)
+				peers := rate(b, twoPeers, options)
+				note("samples/s", one)
+				note("of-peak", figure(b, output, "GFLOP/s")/peakRate())
+				note("2-threads", threads/one)
+				note("2-peers", peers/one)
+
+				run(b, slices.Concat(onePeer, options, []string{"-cpuprofile", profile}))
+				note("in-products", shareOfProducts(b, profile))
+
+				if *python != "" {
+					rival := rate(b, inPyTorch(b, 2), options)
+					note("x-torch-1-core", one/rate(b, inPyTorch(b, 1), options))
+					note("x-torch-2-threads", threads/rival)
+					note("x-torch-2-peers", peers/rival)
+				}
+			}
+			reportMedians(b, results)
+		})
+	}
+}
+
+// peakRate stands for the peak of one core in GFLOP/s: the best rate of a product whose operands stay in the nearest cache.
+func peakRate() (best float64) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+
+	const m, n, k, repeats = 24, 48, 96, 2000
+	x, y, z := make([]float32, m*k), make([]float32, k*n), make([]float32, m*n)
+	for range 50 {
+		began := time.Now()
+		for range repeats {
+			blas.Implementation{}.Sgemm(gonum.NoTrans, gonum.NoTrans, m, n, k, 1, x, k, y, n, 0, z, n)
+		}
+		best = max(best, 2*m*n*k*repeats/time.Since(began).Seconds()/1e9)
+	}
+	return best
+}
+
+// shareOfProducts returns the share of a profile's samples that are within Sgemm.
+func shareOfProducts(b *testing.B, profile string) float64 {
+	b.Helper()
+	cmd := exec.CommandContext(b.Context(), "go", "tool", "pprof", "-top", "-nodefraction=0", "-focus=Sgemm", profile)
+	output, err := cmd.CombinedOutput()
+	match := regexp.MustCompile(`accounting for \S+, ([\d.]+)% of`).FindSubmatch(output)
+	if err != nil || match == nil {
+		b.Fatalf("%v: %v\n%s", cmd, err, output)
+	}
+
+	percent, err := strconv.ParseFloat(string(match[1]), 64)
+	if err != nil {
+		b.Fatal(err)
+	}
+	return percent / 100
+}
