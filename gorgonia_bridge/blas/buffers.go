@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 )
 
@@ -28,7 +27,7 @@ type buffer struct {
 }
 
 // placeBuffers finds the results that are local, and gives the other hidden ones their memory.
-func (t *tape) placeBuffers(registers []gorgonia.Value) {
+func (t *tape) placeBuffers() {
 	var pool []*slab
 	for _, b := range t.buffers() {
 		for _, in := range b.occupants {
@@ -40,19 +39,19 @@ func (t *tape) placeBuffers(registers []gorgonia.Value) {
 		case b.isHidden && !first.fast.isLocal:
 			pool = assignSlab(pool, b)
 		case !b.isHidden && first.sharedRegister() < 0:
-			t.noteOwnMemory(b, registers)
+			t.noteOwnMemory(b)
 		}
 	}
 }
 
 // noteOwnMemory prepares a buffer for the passes in which it gets new memory.
-func (t *tape) noteOwnMemory(b *buffer, registers []gorgonia.Value) {
+func (t *tape) noteOwnMemory(b *buffer) {
 	owner := b.occupants[0].fast
 	t.reuse.garbage.results += owner.shape.TotalSize() * int(owner.dtype.Size())
 
 	for _, in := range b.occupants[1:] {
 		if in.fast.over >= 0 {
-			owner.overwriters = append(owner.overwriters, &registers[in.write], valueField(in.node))
+			owner.overwriters = append(owner.overwriters, valueField(in.node))
 		}
 	}
 }

@@ -275,8 +275,10 @@ func TestGradientsOfBoundResults(t *testing.T) {
 			for i := range results {
 				var hidden *gorgonia.Node
 				r, err := buildTrial(tensor.Float64, func(r *trial) *gorgonia.Node {
-					hidden = must(gorgonia.Tanh(must(gorgonia.BroadcastSub(r.input(300, 40), r.input(300, 1), nil, []byte{1}))))
-					return must(gorgonia.Sum(hidden, 1))
+					x := must(gorgonia.BroadcastSub(r.input(300, 40), r.input(300, 1), nil, []byte{1}))
+					y := must(gorgonia.Tanh(x))
+					hidden = must(gorgonia.Add(x, r.constant(0.5))) // its gradient is the first term of that of x
+					return must(gorgonia.Sum(must(gorgonia.HadamardProd(y, must(gorgonia.Square(hidden)))), 1))
 				})
 				noError(t, err)
 

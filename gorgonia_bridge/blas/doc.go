@@ -27,6 +27,11 @@ package blas
 //	conv.go      Conv2d; pool.go and rectify.go have the other ops
 //	tape.go      Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
 //	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients, views.go copies views,
-//	             sequence.go and unlock.go cut the machine's own cost, and reuse.go decides which memory is reused
-//	compute.go   the choice of the fast version of an op; these are in arithmetic.go, linear.go, slice.go,
-//	             batchnorm.go (with channels.go and fork.go), sparsemax.go, upsample.go, random.go and rows.go
+//	             and sequence.go and unlock.go cut the machine's own cost
+//	reach.go     which results the user can reach; reuse.go decides which of those keep their memory, buffers.go has
+//	             the memory of the others, and garbage.go keeps the heap small
+//	chain.go     ops that run together in blocks; parts.go cuts an op, schedule.go finds the members of a chain,
+//	             link.go builds it, and stream.go stores its results past the cache
+//	compute.go   the choice of the fast version of an op; these are in arithmetic.go, power.go, reduce.go, softmax.go,
+//	             linear.go, slice.go, batchnorm.go (with channels.go and fork.go), sparsemax.go, upsample.go, random.go
+//	             and rows.go

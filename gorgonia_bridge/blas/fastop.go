@@ -43,7 +43,7 @@ type fastOp struct {
 	held     bool          // the user's code keeps results for longer than a pass: do not reuse kept
 	reuse    *reuseCheck
 
-	// overwriters points to the registers, and to the values of the nodes, that get kept from the ops that overwrite it.
+	// overwriters points to the values of the nodes whose ops overwrite kept.
 	overwriters []*gorgonia.Value
 }
 

@@ -23,10 +23,10 @@ type collector struct {
 const (
 	// garbageShare is that fraction, as a divisor. Less than leastGarbage is never worth a collection.
 	garbageShare = 8
-	leastGarbage = 8 << 20
+	leastGarbage = 16 << 20
 
-	// A program with many pointers collects slowly. It does so no more often than takes as long as getting the memory from
-	// the operating system, which yields about a byte in a nanosecond.
+	// A program with many pointers collects slowly, so it waits for more garbage: as much as can be written in the time of a
+	// collection, at this rate.
 	bytesPerSecond = 1e9
 
 	// lookEvery is the number of replaced bytes after which the machine looks at the heap within a pass.
@@ -43,7 +43,7 @@ func (c *collector) replacing(bytes int) {
 
 func (c *collector) collectIfDue() {
 	c.unseen = 0
-	if c.results < 4*leastGarbage {
+	if c.results < 2*leastGarbage {
 		return
 	}
 

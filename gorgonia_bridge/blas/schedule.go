@@ -96,6 +96,7 @@ func (t *tape) isPure(in *instruction) bool {
 }
 
 // keepsPlace reports whether the machine changes another node after it has computed this one. The order then matters.
+// It does not for the gradient of a weight, which Gorgonia never overwrites.
 func (t *tape) keepsPlace(n *gorgonia.Node) bool {
 	isBoundResult := func(of *gorgonia.Node) bool { return !of.IsVar() && t.isBound(of) }
 	return t.isMisplaced(n) || slices.ContainsFunc(n.DerivOf(), isBoundResult)
@@ -127,7 +128,12 @@ func (in *instruction) cutBytes() int {
 
 // mayJoin reports whether an instruction can be the next member of a chain, and should be.
 func (t *tape) mayJoin(c *chainPlan, in *instruction) bool {
-	if in.fast == nil || t.inspects || t.keepsPlace(in.node) || c.waitsBehind(in) {
+	if in.fast == nil || c.waitsBehind(in) {
+		return false
+	}
+
+	// The machine looks at such a result before it runs the next instruction.
+	if t.inspects || t.keepsPlace(in.node) || t.keepsPlace(c.members[0].node) {
 		return false
 	}
 
@@ -142,8 +148,11 @@ func (t *tape) mayJoin(c *chainPlan, in *instruction) bool {
 		return from != nil && from.yieldsParts() && (name == "reshapeOp" || sizeAxis(in.op) < from.node.Shape().Dims())
 	}
 
-	if !t.canBeCut(in) || !c.suitsOperands(in) || !t.mayOverwrite(c, in) {
+	if !t.canBeCut(in) || !c.suitsOperands(in) {
 		return false
+	}
+	if in.fast.over >= 0 && c.readsWhole[in.reads[in.fast.over]] {
+		return false // the next block still needs what it would overwrite
 	}
 
 	// An op that has nothing to do with the chain is worth its place only while the chain holds up nothing.
@@ -180,17 +189,6 @@ func (c *chainPlan) suitsOperands(in *instruction) bool {
 		}
 	}
 	return true
-}
-
-// mayOverwrite is false if an instruction would overwrite an operand block by block, while the whole of that is still needed.
-func (t *tape) mayOverwrite(c *chainPlan, in *instruction) bool {
-	if in.fast.over < 0 {
-		return true
-	}
-
-	r := in.reads[in.fast.over]
-	isAddedLater := c.madeBy[r] != nil && t.addsToGradient(c.madeBy[r].node)
-	return !c.readsWhole[r] && !isAddedLater
 }
 
 // precedes reports whether a member must run before an instruction.

@@ -13,14 +13,18 @@ import (
 // Gorgonia compiles a graph into a program, a list of instructions over registers, which its tape machine
 // runs in every pass. Refit parses that program by reflection (read), substitutes fastOps (replace),
 // removes dead instructions (prune), merges the additions of gradients (mergeSums), chooses where results go
-// (assignOutputs), has views copied (flattenViews), joins instructions into sequences (join), and installs the
-// program (write).
+// (assignOutputs, placeBuffers), forms chains (formChains, linkChains), has views copied (flattenViews), joins
+// instructions into sequences (join), and installs the program (write).
 
 // Refit rewrites the program of a tape machine, before its first pass, to make it faster. The machine
 // then reuses the memory of its results in every pass, and computes with the loops of this package
-// where there is one for an op. It also skips unused results: gradients without a name, such as that
-// of the first layer's input, the terms of the gradient of a shared weight, and the intermediate nodes of
-// Gorgonia's convolutions and broadcasts. These nodes have no value.
+// where there is one for an op. Consecutive ops that work row by row run together, in blocks that stay in the cache.
+//
+// Each node that the caller has built has its value after a pass, and so has its gradient. The nodes that Gorgonia adds
+// between them may have none: the terms of a gradient, gradients without a name, such as that of the first layer's input,
+// and the intermediate nodes of convolutions and broadcasts.
+//
+// A machine with large results starts garbage collections early, so that garbage does not double its memory.
 //
 // The outputs of a model, which no matrix product or convolution reads later, get new tensors in every
 // pass. The next pass overwrites any other node's tensor, unless the caller was seen to keep that node's
@@ -78,10 +82,10 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	}
 	t.assignOutputs(home, rows)
 	t.formChains()
+	t.placeBuffers()
 	t.planReuse()
 
 	registers := make([]gorgonia.Value, t.registers)
-	t.placeBuffers(registers)
 	t.linkChains(registers)
 	t.connectNorms(registers)
 	t.flattenViews(registers)

@@ -21,7 +21,7 @@ func BenchmarkGPT(b *testing.B) {
 	program, launcher := build(b)
 	onePeer, twoPeers := []string{launcher, "-n", "1", program}, []string{launcher, "-n", "2", program}
 
-	for _, w := range []workload{{"gpt64", 1600, 16, 3}, {"gpt256", 800, 16, 1}} {
+	for _, w := range []workload{{"gpt64", 1600, 16, 3}, {"gpt256", 1600, 16, 1}} {
 		b.Run("model="+w.model, func(b *testing.B) {
 			options := w.options(32, 1)
 			profile := filepath.Join(b.TempDir(), "profile")
@@ -53,11 +53,11 @@ func BenchmarkGPT(b *testing.B) {
 	}
 }
 
-// peakRate stands for the peak of one core in GFLOP/s: the best rate of a product whose operands stay in the nearest cache.
+// peakRate stands for the peak of one core in GFLOP/s: the best rate of a product whose operands stay in its own cache.
 func peakRate() (best float64) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 
-	const m, n, k, repeats = 24, 48, 96, 2000
+	const m, n, k, repeats = 96, 96, 256, 100
 	x, y, z := make([]float32, m*k), make([]float32, k*n), make([]float32, m*n)
 	for range 50 {
 		began := time.Now()

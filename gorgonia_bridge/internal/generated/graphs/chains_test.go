@@ -30,6 +30,7 @@ var rowOps = []string{
 	"BroadcastAdd", "BroadcastSub", "BroadcastHadamardProd", "BroadcastHadamardDiv", "Reshape", "Transpose", "Dropout",
 	"SoftMax", "LogSoftMax", "BatchedMatMul", "Mul of matrices", "BatchNorm",
 	"with its own reduction", "layer norm", "GELU", "gate", "attention",
+	"a product, then its operand overwritten", "a chain, then its operand overwritten", "a broadcast of a result",
 }
 
 // rowsShape returns a shape with several rows, which are often long enough for the loops over one row.
@@ -91,4 +92,27 @@ func attention(g *generator, x *value) {
 
 	y := g.batchedProduct(g.values[len(g.values)-1], values, false, false)
 	g.reshape(g.transpose(g.reshape(y, sequences, heads, tokens, depth), 0, 2, 1, 3), x.shape...)
+}
+
+// The next entries tempt the machine to run two ops in the wrong order. Gorgonia lets the last reader of a result overwrite it.
+
+// productThenOverwrite has a product that must wait for a chain, and then an op that could join the chain.
+func productThenOverwrite(g *generator, x *value) {
+	y := g.binary(plus, x, g.leaf(x.shape))
+	product := g.mul(y, g.newLeaf(input, []int{x.shape[1], x.shape[1]}, g.number))
+	g.binary(plus, g.binary(minus, y, g.leaf(x.shape)), product)
+}
+
+// chainThenOverwrite has a comparison, which can join no chain, and which reads none of its results.
+func chainThenOverwrite(g *generator, x *value) {
+	product := g.mul(x, g.leaf([]int{x.shape[1], x.shape[1]}))
+	y := g.unary(tanh, product)
+	g.binary(times, y, g.binary(below, product, g.leaf(x.shape)))
+}
+
+// broadcastOfResult needs all of a small result for each part of a large one.
+func broadcastOfResult(g *generator, x *value) {
+	axes := g.someAxes(x.shape)
+	small := g.unary(sigmoid, g.leaf(withLength(x.shape, 1, axes...)))
+	g.broadcastWith(oneOf(g, plus, minus, times, over), x, small, axes)
 }

@@ -114,6 +114,7 @@ var (
 	times = binary{name: "HadamardProd", build: gorgonia.HadamardProd, eval: multiply, left: anywhere, right: anywhere}
 	over  = binary{name: "HadamardDiv", build: gorgonia.HadamardDiv, eval: divide, left: anywhere, right: positive}
 	power = binary{name: "Pow", build: gorgonia.Pow, eval: math.Pow, left: positive, right: moderate}
+	below = comparison("Lt", gorgonia.Lt, func(x, y float64) bool { return x < y })
 )
 
 // comparison returns a function that yields ones and zeros.

@@ -59,7 +59,7 @@ var ops = []op{
 	{"MaxBetween", 1, tensors, maxBetween},
 	{"Pow with a whole exponent", 1, anyRank, wholePower},
 	{"Pow with another exponent", 1, anyRank, otherPower},
-	{"Lt", 1, anyRank, elementwise(comparison("Lt", gorgonia.Lt, func(x, y float64) bool { return x < y }))},
+	{"Lt", 1, anyRank, elementwise(below)},
 	{"Gt", 1, anyRank, elementwise(comparison("Gt", gorgonia.Gt, func(x, y float64) bool { return x > y }))},
 	{"Lte", 1, anyRank, elementwise(comparison("Lte", gorgonia.Lte, func(x, y float64) bool { return x <= y }))},
 	{"Gte", 1, anyRank, elementwise(comparison("Gte", gorgonia.Gte, func(x, y float64) bool { return x >= y }))},
@@ -107,4 +107,7 @@ var ops = []op{
 	{"GELU", 2, tensors, gelu},
 	{"gate", 2, tensors, gate},
 	{"attention", 3, []int{3}, attention},
+	{"a product, then its operand overwritten", 2, matrices, productThenOverwrite},
+	{"a chain, then its operand overwritten", 2, matrices, chainThenOverwrite},
+	{"a broadcast of a result", 3, []int{2, 3, 4}, broadcastOfResult},
 }

@@ -16,7 +16,7 @@ func TestPlantedFaults(t *testing.T) {
 
 	for name, tt := range map[string]struct{ file, right, wrong string }{
 		"a gradient that is part of a broadcast is pruned": {
-			"tape.go", "if !t.inner[of] {", "if !t.inner[of] && !t.inner[in.node] {",
+			"reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
 		},
 		"a unary function overwrites its operand": {
 			"tape.go", `in.over >= 0 && typeName(in.op) == "elemBinOp"`, `in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp")`,
@@ -35,6 +35,33 @@ func TestPlantedFaults(t *testing.T) {
 		},
 		"a result that the program keeps is reused": {
 			"fastop.go", "s.isOutput || s.held", "s.isOutput",
+		},
+		"a node of the program is taken for the equal term of a gradient": {
+			"reach.go", "n.ID() < gradient.ID()", "gradient == nil",
+		},
+		"a result of the program is local to its chain": {
+			"buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
+		},
+		"a result is local although an op after the chain reads it": {
+			"buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
+		},
+		"a result gets memory that its op still reads": {
+			"buffers.go", "s.until >= b.from", "s.until > b.from",
+		},
+		"a member overwrites what an op behind the chain reads": {
+			"schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
+		},
+		"an op moves ahead of a chain and overwrites its operand": {
+			"schedule.go", "&& c.reads[in.reads[in.fast.over]]", "&& c.reads[-1]",
+		},
+		"a chain writes two gradients in place": {
+			"schedule.go", "c.hasHome && in.fast.home != nil", "c.hasHome && in.fast.home != nil && c.parts == 0",
+		},
+		"a piece gets the place of one that is still needed": {
+			"link.go", "lastUse[h] < i &&", "lastWrite[h] < i &&",
+		},
+		"the sums of a task begin with those of the last pass": {
+			"chain.go", "\t\t\tclear(w.views[i])\n", "",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

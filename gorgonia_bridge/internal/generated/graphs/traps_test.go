@@ -117,7 +117,7 @@ func isElementwise(v *value) bool { return v.isElementwise }
 // trapOf returns the row of a trap that explains why the plain machine has got an observation wrong, or "".
 func (g *graph) trapOf(o observation) string {
 	switch o.kind {
-	case gradientValue, innerGradient:
+	case gradientValue, innerGradient, keptGradientChange:
 		return g.findTrap(wrongValue|wrongGradient, g.sourcesOf(g.loss, isAny))
 	case leafChange:
 		return g.findTrap(wrongValue, map[*value]bool{o.value: true})
