@@ -11,8 +11,14 @@ import (
 
 // From the plan of a chain (schedule.go) to its stages and slots (chain.go).
 
-// mostTasks bounds the memory for the sums of the tasks.
-const mostTasks = 64
+const (
+	// mostTasks bounds the memory for the sums of the tasks.
+	mostTasks = 64
+
+	// A piece that is streamed must have whole lines, and must still be in the cache when it is copied.
+	leastStreamed = 4 * lineBytes
+	mostStreamed  = 128 << 10
+)
 
 // linkChains builds the planned chains, and gives their members their links.
 func (t *tape) linkChains(registers []gorgonia.Value) {
@@ -145,7 +151,8 @@ func (b chainBuilder[T]) resultSlot(in *instruction, operands []int) int {
 		result.sums = make([]T, b.tasks()*result.length)
 	case op.isLocal:
 		result.kind = localSlot
-	case op.over < 0 && op.shared == nil && pieceBytes >= 4*lineBytes: // the others' memory is in the cache already
+	case op.over >= 0 || op.shared != nil: // that memory is in the cache already
+	case pieceBytes >= leastStreamed && pieceBytes <= mostStreamed:
 		result.kind = streamedSlot
 	}
 	return b.addSlot(result)

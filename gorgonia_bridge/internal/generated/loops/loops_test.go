@@ -14,6 +14,7 @@ import (
 	G "gorgonia.org/gorgonia"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
@@ -22,6 +23,9 @@ import (
 func TestMain(m *testing.M) {
 	G.Use(blas.Implementation{}) // as the first Ring would, while other tests are running
 	debug.SetGCPercent(400)
+
+	// The models are small, so they have chains only with small blocks.
+	blocking.Use(blocking.Sizes{Smallest: 100, Block: 100, LargestPart: 1 << 10, Task: 300})
 	os.Exit(m.Run())
 }
 
