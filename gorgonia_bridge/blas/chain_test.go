@@ -33,7 +33,8 @@ func (r *recorder) add(n *gorgonia.Node, err error) *gorgonia.Node {
 }
 
 func (r *recorder) layerNorm(x *gorgonia.Node) *gorgonia.Node {
-	centered := r.add(gorgonia.BroadcastSub(x, r.add(gorgonia.Mean(x, 1)), nil, []byte{1}))
+	_, means, err := gorgonia.Broadcast(x, r.add(gorgonia.Mean(x, 1)), gorgonia.NewBroadcastPattern(nil, []byte{1}))
+	centered := r.add(gorgonia.Sub(x, r.add(means, err)))
 	variance := r.add(gorgonia.Mean(r.add(gorgonia.Square(centered)), 1))
 	deviation := r.add(gorgonia.Sqrt(r.add(gorgonia.Add(variance, r.constant(0.01)))))
 

@@ -159,18 +159,26 @@ type broadcast struct {
 
 // broadcast matches an instruction that is a broadcast. It returns the registers of the operands, or nil if there is no match.
 func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
-	if kind, isOfTensors := tensorOperator(in.op); !isOfTensors || kind > divide || in.node.Shape().Dims() == 0 {
+	kind, isOfTensors := tensorOperator(in.op)
+	if !isOfTensors || kind > divide || in.node.Shape().Dims() == 0 {
 		return b, nil
 	}
 
 	for side, n := range operandsOf(in.node) {
 		larger, from := operandsOf(in.node)[1-side], n
+		var repeats gorgonia.Nodes
 		for typeName(from.Op()) == "repeatOp" {
-			t.inner[from] = true // also if there is no match
-			from = operandsOf(from)[0]
+			repeats, from = append(repeats, from), operandsOf(from)[0]
 		}
-		if from == n || t.producers[from] == nil || t.producers[larger] == nil || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
+
+		isComputed := t.producers[from] != nil && t.producers[larger] != nil
+		if repeats == nil || !isComputed || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
 			continue
+		}
+
+		// gorgonia.Broadcast returns the repeated node. Programs can read that of a difference or a quotient.
+		for _, repeat := range repeats {
+			t.inner[repeat] = t.inner[repeat] || kind == plus || kind == times
 		}
 
 		if in.over == side {

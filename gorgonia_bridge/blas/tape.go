@@ -22,7 +22,7 @@ import (
 //
 // Each node that the caller has built has its value after a pass, and so has its gradient. The nodes that Gorgonia adds
 // between them may have none: the terms of a gradient, gradients without a name, such as that of the first layer's input,
-// and the intermediate nodes of convolutions and broadcasts.
+// and the intermediate nodes of convolutions, and of sums and products with a broadcast.
 //
 // A machine with large results starts garbage collections early, so that garbage does not double its memory.
 //

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-var python = flag.String("python", "", "BenchmarkSecondCore and BenchmarkGPT also run the models in PyTorch, with this `PYTHON` and the allocator's settings in TUNED")
+var python = flag.String("python", "", "also run the models in PyTorch, with this `PYTHON` and the allocator's settings in TUNED")
 
 // A workload trains for a few seconds.
 type workload struct {
