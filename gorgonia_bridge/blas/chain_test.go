@@ -143,6 +143,9 @@ func TestTransformerRunsInChains(t *testing.T) {
 		if op.String() == "ln" {
 			t.Error("the gradient of a constant exponent is computed")
 		}
+		if op.isOutput && typeName(op.Op) == "repeatOp" {
+			t.Error("the repeated operand of a hidden layer gets new memory in each pass")
+		}
 		if op.link != nil && op.link.isFirst {
 			chains++
 		}

@@ -22,7 +22,7 @@ type collector struct {
 
 const (
 	// garbageShare is that fraction, as a divisor. Less than leastGarbage is never worth a collection.
-	garbageShare = 8
+	garbageShare = 16
 	leastGarbage = 16 << 20
 
 	// A program with many pointers collects slowly, so it waits for more garbage: as much as can be written in the time of a

@@ -98,7 +98,7 @@ func (t *tape) markOutputs() {
 			in.fast.isOutput = isOutput
 		}
 
-		for k, r := range in.reads {
+		for k, r := range slices.Concat(in.reads, in.bypasses) {
 			isRead[r] = true
 			isForward[r] = isForward[r] || forward
 			feedsLayer[r] = feedsLayer[r] || (forward && (in.isLayer() || feedsLayer[in.write]))

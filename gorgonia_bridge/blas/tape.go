@@ -160,7 +160,7 @@ func (t *tape) fastVersion(in *instruction) *fastOp {
 
 	var p *partition
 	if b, operands := t.broadcast(in); operands != nil {
-		in.reads = operands
+		in.reads, in.bypasses = operands, []int{in.reads[b.side]}
 		p = choose.broadcast(in, b)
 		p.isIrreplaceable = true
 	} else if p = choose.partitionOf(in); p != nil {
@@ -264,6 +264,7 @@ type instruction struct {
 	original  reflect.Value // Gorgonia's instruction
 	kind      string        // the name of its type
 	reads     []int
+	bypasses  []int // the operand that Gorgonia has repeated, if the op is a broadcast
 	write     int
 	over      int            // the index of the operand that it overwrites, or -1
 	node      *gorgonia.Node // that it computes or loads

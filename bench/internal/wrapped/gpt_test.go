@@ -1,6 +1,7 @@
 package main
 
 import (
+	"math"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -11,9 +12,54 @@ import (
 	"time"
 
 	gonum "gonum.org/v1/gonum/blas"
+	G "gorgonia.org/gorgonia"
 
+	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 )
+
+// TestGPTTrainsAsInGorgonia takes enough steps for the machine to reuse its memory, and to store in both ways.
+func TestGPTTrainsAsInGorgonia(t *testing.T) {
+	const batch, steps = 4, 8
+	plain, wrapped := &model{graph: G.NewGraph(), batch: batch}, &model{graph: G.NewGraph(), batch: batch}
+	plainCost, _ := gptOf(48, 3)(plain)
+	wrappedCost, _ := gptOf(48, 3)(wrapped)
+	for i, w := range plain.weights {
+		copy(numbersOf(wrapped.weights[i]), numbersOf(w))
+	}
+
+	// Adam would turn the rounding errors of a gradient that is 0, as that of the keys' bias is, into whole steps.
+	train := func(m *model, cost *G.Node, option func(...*G.Node) G.VMOpt) {
+		_, err := G.Grad(cost, m.weights...)
+		check(err)
+		vm, solver := G.NewTapeMachine(m.graph, option(m.weights...)), G.NewMomentum(G.WithLearnRate(0.1))
+		defer vm.Close()
+
+		inputs, labels := m.dataset(batch * steps)
+		for b := range steps {
+			feed(m.inputs, inputs, b)
+			feed(m.labels, labels, b)
+			check(vm.RunAll())
+			check(solver.Step(G.NodesToValueGrads(m.weights)))
+			vm.Reset()
+		}
+	}
+	train(plain, plainCost, G.BindDualValues)
+
+	ring, err := bridge.JoinRing(t.Context())
+	check(err)
+	defer ring.Close()
+	train(wrapped, wrappedCost, ring.VM)
+
+	for i, w := range plain.weights {
+		isNear := func(x, y float64) bool { return math.Abs(x-y) <= 1e-10 }
+		if !slices.EqualFunc(numbersOf(wrapped.weights[i]), numbersOf(w), isNear) {
+			t.Errorf("%s of the shape %v differs from that of the plain program", w.Name(), w.Shape())
+		}
+	}
+}
+
+func numbersOf(n *G.Node) []float64 { return n.Value().Data().([]float64) }
 
 // BenchmarkGPT reports, for one peer with one thread, the share of its time that goes to matrix products, and its share of
 // the core's peak. The other ratios are the gains of a second thread and of a second peer, and the speeds against PyTorch.
