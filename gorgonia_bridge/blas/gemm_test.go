@@ -148,6 +148,23 @@ func shapes(r *rand.Rand) [][3]int {
 	return list
 }
 
+// A transposed A is packed once for several blocks of B, in one band of rows or in two.
+func TestGemmWithPackedLeft(t *testing.T) {
+	inBothTypes(t, testGemmWithPackedLeft[float32], testGemmWithPackedLeft[float64])
+}
+
+func testGemmWithPackedLeft[T float](t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // threads would cut the product into smaller ones
+	r := rand.New(rand.NewPCG(3, 4))
+	for _, rows := range []int{131, packedM + 45} {
+		x := draw[T](r, rows, 800, 270)
+		for x.tA == blas.NoTrans || x.tB != blas.NoTrans || x.alpha == 0 {
+			x = draw[T](r, rows, 800, 270)
+		}
+		x.compare(t, map[string]gemm[T]{"Implementation": ourGemm[T]()})
+	}
+}
+
 // TestGemm compares all kernels with float64, which gonum must satisfy as well.
 func TestGemm(t *testing.T) {
 	inBothTypes(t, testGemm[float32], testGemm[float64])
