@@ -217,9 +217,10 @@ func batchNorm(g *generator, x *value) {
 		return in[0].with(mean, subtract).with(deviation, divide)
 	}
 	g.apply(call{
-		function: "BatchNorm",
-		operands: []*value{moderate(g, x), g.operand(channels...), g.operand(channels...)},
-		options:  []any{map[bool]string{true: "training", false: "evaluating"}[isTraining]},
+		function:      "BatchNorm",
+		isElementwise: true, // its scale and its bias are
+		operands:      []*value{moderate(g, x), g.operand(channels...), g.operand(channels...)},
+		options:       []any{map[bool]string{true: "training", false: "evaluating"}[isTraining]},
 		build: func(m *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
 			n, _, _, norm, err := gorgonia.BatchNorm(in[0], in[1], in[2], 0.1, epsilon)
 			m.setUps = append(m.setUps, func() error {
