@@ -32,7 +32,7 @@ func TestPlantedFaults(t *testing.T) {
 			blas + "fastop.go", "s.isOutput || s.held", "s.held",
 		},
 		"the gradient of a bias is pruned": {
-			blas + "tape.go", "if !t.inner[of] {", "if !t.inner[of] && !t.inner[in.node] {",
+			blas + "reach.go", "if !t.inner[of] || t.isBound(of) {", "if (!t.inner[of] || t.isBound(of)) && !t.inner[in.node] {",
 		},
 		"an evaluation lacks the running statistics": {
 			"../../../norms.go", "copy(a.kept, b.kept)", "",
