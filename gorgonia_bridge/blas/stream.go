@@ -8,7 +8,7 @@ import (
 
 // Most results of a chain are not read again for a long time, or only by the user. An ordinary store first fetches the old
 // contents of such memory, and evicts what the next op needs. A streaming store does neither, and is up to twice as fast.
-// But on some processors it is slower, and so it is if all results of a pass fit into the cache. So a machine times both.
+// But whether it pays depends on the processor, and on how much of a pass fits into the cache. So a machine times both.
 // They give the same bits.
 
 // streaming has the instructions for streaming stores.
