@@ -1,11 +1,13 @@
 package batches
 
 import (
+	"bytes"
 	"slices"
 
 	"gorgonia.org/gorgonia"
 
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 )
 
@@ -176,10 +178,17 @@ func (c *call) sortCopies(first, second *probe) {
 	}
 }
 
-// hasOriginalOf reports whether a variable has begun as a copy of a weight. Zeros do not show that.
+// hasOriginalOf reports whether a variable has begun as a copy of a weight. Equal elements, such as zeros or ones, do not
+// show that.
 func (p *probe) hasOriginalOf(w *watched) bool {
 	isOriginal := func(t *knownTensor) bool { return w.start.has(t.watched.start.elements) }
-	return !w.isWeight() && !graph.IsZero(w.start.elements) && slices.ContainsFunc(p.weights(), isOriginal)
+	return !w.isWeight() && !isUniform(w.start.elements) && slices.ContainsFunc(p.weights(), isOriginal)
+}
+
+// isUniform reports whether an array has only zeros, or several elements that are all equal.
+func isUniform(a array.Array) bool {
+	elements := a.Bytes()
+	return graph.IsZero(a) || (a.Len() > 1 && bytes.Equal(elements[a.Size():], elements[:len(elements)-a.Size()]))
 }
 
 // rowsOfInputs returns the lengths of the first axes of the variables that differ between two probes.

@@ -119,3 +119,31 @@ func TestLoopWithoutWritesKeepsNoCopy(t *testing.T) {
 		run.expect(plainWeights(convnetWithVM, 12), run.all(3)...)
 	})
 }
+
+// An input is no copy of a weight only because both begin with ones.
+func TestInputThatBeginsLikeAWeight(t *testing.T) {
+	program := func(p *process) G.Nodes {
+		building.Lock()
+		g := G.NewGraph()
+		x := G.NewVector(g, G.Float64, G.WithName("x"), G.WithShape(2), G.WithInit(G.Ones()))
+		w := G.NewVector(g, G.Float64, G.WithName("w"), G.WithShape(2), G.WithInit(G.Ones()))
+		vm := machineFor(G.Must(G.Sum(G.Must(G.HadamardProd(x, w)))), p.vm, w)
+		building.Unlock()
+
+		s := p.solver(G.NewVanillaSolver())
+		for b := range p.batches() {
+			x.Value().Data().([]float64)[0] = 2 + (float64(b)+0.5)*float64(p.rows) // the mean of the batch's rows
+			if err := vm.RunAll(); err != nil {
+				t.Error(err)
+			}
+			stepOn(s, w)
+			vm.Reset()
+		}
+		return G.Nodes{w}
+	}
+
+	peertest.Simulate(t, func(t *testing.T) {
+		run := newRingRun(t, divided(12, program))
+		run.expect(plainWeights(program, 12), run.all(3)...)
+	})
+}
