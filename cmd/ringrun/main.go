@@ -123,8 +123,9 @@ func newCommand() *cli.Command {
 func hiddenCommands() []*cli.Command {
 	return []*cli.Command{
 		{Name: "_agent", Hidden: true, Action: func(_ context.Context, c *cli.Command) error {
+			ownVariables := remote.AvoidReadOnlyHome()
 			defer remote.UseCached(c.Args().Slice())()
-			return agent.Run()
+			return agent.Run(ownVariables)
 		}},
 		launcher.BackgroundCommand(), launcher.SurveyCommand(preflight.MeasureLinks), python.PeerCommand(), ranks.PeerCommand(), ranks.KeeperCommand(),
 		check.LaunchCommand(), scratch.EnterCommand(),

@@ -52,6 +52,9 @@ type agent struct {
 	dir   string // where workers start, once known
 	left  bool   // leave has already waited for the grace period
 
+	// ownVariables are those of its environment that workers do not inherit.
+	ownVariables []string
+
 	outMu sync.Mutex
 	out   *json.Encoder
 
@@ -87,12 +90,12 @@ type agent struct {
 	folders  ownfiles.Queue // for the folders that the workers use
 	pending  map[int]string // by worker; see startAhead
 
-	checkpoints string // the folder of a relative -checkpoint, once known
+	checkpoints string // the folder of -checkpoint on this host, once known
 }
 
 // Run serves the launcher's requests from stdin, and writes events to stdout, until the launcher ends, no worker
 // is left to tend without it, or SIGTERM arrives. It must run in the main goroutine; see init in package main.
-func Run() error {
+func Run(ownVariables []string) error {
 	// These signals are caught and dropped; if they were ignored, workers would inherit that. The launcher
 	// handles Ctrl-C, and its death closes stdin. Slurm may announce the end of a job by SIGUSR1 or another
 	// signal of the user's choice.
@@ -107,6 +110,7 @@ func Run() error {
 	}
 	defer g.Close()
 	a := &agent{guard: g, out: json.NewEncoder(os.Stdout), live: map[int]*worker{}, records: runs.OpenRecords()}
+	a.ownVariables = ownVariables
 	a.system = thisHost{a}
 	a.first = stdio{}
 	a.doctor.Bind = hosts.BindAddress
@@ -491,8 +495,11 @@ func (a *agent) startIn(dir string) string {
 
 // outputDir returns the folder of -output on this host.
 func (a *agent) outputDir(s Start) string {
-	if s.Output == runs.DefaultOutput || filepath.IsAbs(s.Output) {
+	if s.Output == runs.DefaultOutput {
 		return s.Output
+	}
+	if filepath.IsAbs(s.Output) {
+		return s.Delivery.WritableFolder(s.Output)
 	}
 	return filepath.Join(a.startIn(s.Dir), s.Output)
 }

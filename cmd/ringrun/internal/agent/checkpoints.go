@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic"
@@ -30,7 +32,11 @@ type displacement struct {
 // placeCheckpoints points a worker at the earlier checkpoints of its command, if these are in another folder.
 func (a *agent) placeCheckpoints(s *Start) {
 	name := value(s.Env, checkpointVariable)
-	if name == "" || filepath.IsAbs(name) || strings.HasPrefix(name, "~") {
+	if name == "" || strings.HasPrefix(name, "~") {
+		return
+	}
+	if filepath.IsAbs(name) {
+		a.placeBelowHome(s, name)
 		return
 	}
 
@@ -39,11 +45,17 @@ func (a *agent) placeCheckpoints(s *Start) {
 		d := displacement{Named: filepath.Join(s.Dir, name), Actual: usual}
 
 		// The workers start in a copy that stands in for this host's directory, and may return to that in a later run.
-		if s.Delivery.OwnDir != "" && s.Delivery.Archive != "" && a.place.Dir != "" {
-			d.Actual = d.Named
+		if a.place.Original != "" {
+			d.Actual = filepath.Join(a.place.Original, name)
 		}
 
-		chosen, note := d.choose(displacements())
+		// The releases up to 162cbb5 started a Go program in any directory with the launcher's path, and kept no record of it.
+		earlier := displacements()
+		if d.Actual != d.Named && unix.Access(d.Named, unix.W_OK) == nil {
+			earlier = append(earlier, displacement{Named: d.Named, Actual: d.Named})
+		}
+
+		chosen, note := d.choose(earlier)
 		home, _ := os.UserHomeDir()
 		chosen.record(s.Dir == home)
 		a.checkpoints = chosen.Actual
@@ -53,6 +65,20 @@ func (a *agent) placeCheckpoints(s *Start) {
 		}
 	}
 	if a.checkpoints != usual {
+		s.Env = append(slices.Clone(s.Env), checkpointVariable+"="+a.checkpoints)
+	}
+}
+
+// placeBelowHome points a worker at this host's home folder, if an absolute -checkpoint is in that of another account.
+func (a *agent) placeBelowHome(s *Start, name string) {
+	if a.checkpoints == "" {
+		a.checkpoints = s.Delivery.WritableFolder(name)
+		if a.checkpoints != name {
+			host, _ := os.Hostname()
+			a.note("on host %s, -checkpoint %s is %s, since the home directory has another path there", host, name, a.checkpoints)
+		}
+	}
+	if a.checkpoints != name {
 		s.Env = append(slices.Clone(s.Env), checkpointVariable+"="+a.checkpoints)
 	}
 }

@@ -121,7 +121,7 @@ func (a *agent) projectRoot(s Start) string {
 	if s.Script == nil {
 		return a.startIn(s.Dir)
 	}
-	return cmp.Or(a.place.Copy, s.Script.Root, a.startIn(s.Dir))
+	return cmp.Or(s.Script.CodeIn(a.place.Place), a.startIn(s.Dir))
 }
 
 // checkSources returns an error unless this host still has the code that earlier workers have loaded.

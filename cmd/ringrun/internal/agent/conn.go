@@ -94,7 +94,7 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 		return nil, err
 	}
 	if !h.Local {
-		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog)+" "+proc.Quote(c.Data.Archive))
+		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog)+" "+proc.Quote(c.Data.Sent()))
 		c.cmd.Args = outlastLease(c.cmd.Args, cmp.Or(lease, DefaultLease))
 	}
 	proc.InGroup(c.cmd)

@@ -71,7 +71,9 @@ func (a *agent) logRun(s Start) {
 	}
 
 	p.log = ownfiles.Get(func() *remote.RunLog { return remote.LogRun(dir, s.Dir) })
-	if home, _ := os.UserHomeDir(); p.log != nil && dir == home && dir != s.Dir && p.log.OtherProject() != "" {
+	home, _ := os.UserHomeDir()
+	startsAtHome := dir == home && dir != s.Dir && s.Delivery.Additions == ""
+	if p.log != nil && startsAtHome && p.log.OtherProject() != "" {
 		a.noteOnWorkers(fmt.Sprintf("share %s with earlier runs from %s, and may read or replace their results: to keep them apart, put this project's data into %s there",
 			dir, p.log.OtherProject(), s.Dir))
 	}

@@ -81,7 +81,10 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	}
 	w.cmd = exec.Command(s.Path, s.Args...)
 	w.cmd.Dir = a.startIn(s.Dir)
-	w.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "RINGRUN_") })
+	w.cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		return strings.HasPrefix(name, "RINGRUN_") || slices.Contains(a.ownVariables, name)
+	})
 	w.cmd.Env = append(append(w.cmd.Env, proc.Threads(s.Place, s.Beside)...), s.Env...)
 	w.cmd.Env = append(w.cmd.Env, "RINGRUN_REPORT=3", "PWD="+w.cmd.Dir, "RINGRUN_BLACKBOX="+w.exit.dir)
 	w.cmd.Env = append(w.cmd.Env, a.pythonEnv(s, w.cmd.Env)...)

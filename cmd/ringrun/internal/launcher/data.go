@@ -14,7 +14,7 @@ import (
 // dataOf describes the data of a program.
 func (o *options) dataOf(prog remote.Program) *remote.Data {
 	data := remote.NewData(prog, o.args, o.workingDir(), o.ownFiles())
-	if o.worker.Secure > 0 && prog.Script == nil {
+	if o.worker.Secure > 0 {
 		data.Withheld = "with -secure each site keeps its data"
 	}
 	return data
@@ -54,5 +54,5 @@ func (w *worker) mayLackFile() bool {
 	if w.State != life.Failed || w.conn == nil || w.conn.Data.Advice == "" {
 		return false
 	}
-	return (!w.Joined && w.Why == "") || strings.Contains(w.lastError(), syscall.ENOENT.Error())
+	return (!w.Joined && w.Why == "") || strings.Contains(strings.ToLower(w.lastError()), syscall.ENOENT.Error())
 }

@@ -77,7 +77,7 @@ func (s *supplier) hasProgram(ctx context.Context, h hosts.Host, entry jobs.Host
 	}
 
 	// Only the cache names files by their contents. Any other path may have a new build.
-	return remote.IsCached(entry.Prog) && s.plain.installer.Has(ctx, h, entry.Prog, entry.Data.Archive)
+	return remote.IsCached(entry.Prog) && s.plain.installer.Has(ctx, h, entry.Prog, entry.Data.Sent())
 }
 
 // isProgramOf reports whether a file of this host is the program that a host has had. Charters of 61ee11f have no checksum.
@@ -113,7 +113,11 @@ func (s *supplier) dialerFor(ctx context.Context, sum string) (*dialer, error) {
 		if s.opts.script == nil {
 			prog.Data.Omit = append(prog.Data.Omit, filepath.Join(s.opts.workingDir(), s.opts.prog))
 		}
-		prog.Data.SetSecondHand(s.attachment.findData(ctx, s.opts))
+		var earlier []remote.Delivery
+		for _, entry := range s.attachment.found.Hosts {
+			earlier = append(earlier, entry.Data)
+		}
+		prog.Data.SetSecondHand(earlier, s.attachment.findData(ctx, s.opts))
 		s.dialers[sum] = newDialer(s.opts, s.attachment.installer(prog))
 	}
 	return s.dialers[sum], nil

@@ -67,8 +67,8 @@ func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) 
 	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}, local: map[string]string{}}
 
 	// Beside the directory for which it stands in, paths such as ../data still lead to the right place.
-	if ownDir == s.Root && s.hasRoomBeside() {
-		c.dir = filepath.Join(filepath.Dir(s.Root), "."+filepath.Base(s.Root)+".ringrun")
+	if ownDir != "" && s.at(ownDir).hasRoomBeside() {
+		c.dir = filepath.Join(filepath.Dir(ownDir), "."+filepath.Base(ownDir)+".ringrun")
 		c.records += ".beside"
 	}
 
@@ -81,7 +81,7 @@ func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) 
 func (s *Project) hasRoomBeside() bool {
 	parent := filepath.Dir(s.Root)
 	info, err := os.Stat(parent)
-	return err == nil && info.Mode().Perm()&0o002 == 0 && unix.Access(parent, unix.W_OK) == nil && s.at(s.Root).mayBeRoot(s.Root)
+	return err == nil && info.Mode().Perm()&0o002 == 0 && unix.Access(parent, unix.W_OK) == nil && s.mayBeRoot(s.Root)
 }
 
 // statePath returns the project's folder among ringrun's files on this host.
@@ -105,64 +105,16 @@ func (c *folderCopy) want(h *tar.Header, r io.Reader) error {
 		c.wanted[h.Name] = entry{Dir: true}
 		return nil
 	}
-	sum := sha256.New()
-	_, err := io.Copy(sum, r)
-	c.wanted[h.Name] = entry{Hash: hex.EncodeToString(sum.Sum(nil))}
+	sum, err := sumOf(r)
+	c.wanted[h.Name] = entry{Hash: sum}
 	return err
 }
 
-// addLocal adds files of this host's own directory to the wanted ones: the chosen among the small ones, and hidden ones
-// such as .env.
-func (c *folderCopy) addLocal(own *Project, isChosen func(name string) bool) {
-	small, _ := own.files() // a worker cannot read them either
-	var names []string
-	if small.bytes <= folderBytes {
-		names = slices.DeleteFunc(small.names, func(name string) bool { return !isChosen(name) })
-	}
-	for _, name := range entryNames(own.Root) {
-		if info, err := os.Stat(own.path(name)); err == nil && name[0] == '.' && !info.IsDir() && info.Size() <= entryBytes {
-			names = append(names, name)
-		}
-	}
-
-	for _, name := range names {
-		_, isTaken := c.wanted[name]
-		hasFolder := filepath.Dir(name) == "." || c.wanted[filepath.Dir(name)].Dir
-		if e := entryAt(own.path(name)); !isTaken && hasFolder && e != (entry{}) {
-			c.wanted[name] = e
-			c.local[name] = own.path(name)
-		}
-	}
-}
-
-// linkLarge adds links to the entries of this host's own directory that are too large to copy. No worker starts in such a
-// copy, but a script may look for its data by __file__.
-func (c *folderCopy) linkLarge(own *Project) {
-	all, _ := own.files() // a worker cannot read them either
-	for _, name := range all.left {
-		c.link(own, name)
-	}
-}
-
-// link adds a link to an entry of own. If the copy has code in that folder, the host's data in it is linked instead.
-func (c *folderCopy) link(own *Project, name string) {
-	isInside := func(other string) bool { return other == name || strings.HasPrefix(other, name+"/") }
-	hasCode := false
-	for other, e := range c.wanted {
-		hasCode = hasCode || (e.Hash != "" && isInside(other))
-	}
-	if !hasCode {
-		maps.DeleteFunc(c.wanted, func(other string, _ entry) bool { return isInside(other) })
-		c.wanted[name] = entry{Link: own.path(name)}
-		c.local[name] = own.path(name)
-		return
-	}
-
-	for _, base := range entryNames(own.path(name)) {
-		if !strings.HasSuffix(base, ".py") && base != pythonCache {
-			c.link(own, filepath.Join(name, base))
-		}
-	}
+// sumOf returns the value of entry.Hash for a file's contents.
+func sumOf(r io.Reader) (string, error) {
+	sum := sha256.New()
+	_, err := io.Copy(sum, r)
+	return hex.EncodeToString(sum.Sum(nil)), err
 }
 
 func (c *folderCopy) listFile() string { return c.records + ".files" }
@@ -315,25 +267,6 @@ func (c *folderCopy) unpack(h *tar.Header, r io.Reader) error {
 		_, err := io.Copy(w, r)
 		return err
 	})
-}
-
-// copyLocal is unpack for an entry of this host's own directory.
-func (c *folderCopy) copyLocal(name string) error {
-	if target := c.wanted[name].Link; target != "" {
-		return errors.Join(c.moveAside(name), os.Symlink(target, filepath.Join(c.dir, name)))
-	}
-
-	file, err := os.Open(c.local[name])
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-
-	info, err := file.Stat()
-	if err != nil {
-		return err
-	}
-	return c.unpack(header(name, info), file)
 }
 
 func writeJSON(file string, value any) error {

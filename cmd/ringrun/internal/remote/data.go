@@ -1,59 +1,55 @@
 package remote
 
 import (
+	"archive/tar"
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"maps"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
 // Every host gets the program: an executable, or a script's Python files. All other files of the project are its data.
-// The launcher asks each host for them (inquiry.go), and one rule gives the workers there their directory:
-//
-//	the host has the data                 its workers start in
-//	on a disk shared with the launcher    the project itself
-//	at the project's path                 that directory; no data is sent, and differences are named
-//	in its home folder                    the home folder; likewise
-//	nowhere                               a copy of the project (place.go); or the home folder, if Data allows no copy
-//
-// The directory at the project's path counts as having the data:
-//   - for a Go program, if it has an entry with the name of one in the project, or a path from the command line. If the
-//     project has no data, it is enough that the directory exists.
-//   - for a script, if it has the script or one of the data files.
-//   - for a script in a subfolder of the project, if it exists.
-//
-// The home folder counts as having the data:
-//   - for a Go program, if it has one of the project's data files, or a path from the command line that the project lacks.
-//     If the project has no data, any entry is enough.
-//   - for a script in a subfolder, if it has a file that is too large to copy, or a path from the command line that the
-//     project lacks. If the project has no data, a path from the script is enough.
-//
-// In the home folder, neither a folder that only shares its name with the project's nor an earlier result is a sign.
+// The launcher asks each host what it has (inquiry.go), chooses what to send (choice.go), and packs and sends that here.
 
 // Data is the project of a program without its code.
 type Data struct {
 	Project
-	// Withheld is the reason why no host gets a copy, or "". It continues the word "because".
+	// Withheld is the reason why no file is added to a host's data, or "". It continues the word "because". A Go program
+	// then gets no copy either.
 	Withheld string
 
-	script *Script  // nil for any other program
-	args   []string // those that may be paths in the project
+	script     *Script  // nil for any other program
+	executable string   // the path of such a program, unless the launcher builds it
+	args       []string // those that may be paths in the project
 
 	// isSecondHand is set if this launcher has attached, so that its own host may lack the files too.
 	isSecondHand bool
+	// received is the copy that such a launcher has got from a host of the run, or "".
+	received string
 
 	listing sync.Once
 	list    inventory
 	sums    sync.Map // by name in the project
 
-	// packing sets archive, which stays "" if there is nothing to send. It may also set packErr.
-	packing sync.Once
-	archive string
-	packErr error
+	// checking completes Withheld, once the executable is built.
+	checking sync.Once
+
+	mu       sync.Mutex        // guards archives, and is held while one is packed
+	archives map[string]packed // by the names of their entries
+}
+
+// packed is the result of packing some of the data. path is "" if there is nothing to send.
+type packed struct {
+	path string
+	err  error
 }
 
 // NewData describes the data of a program that is started in dir. omit is Project.Omit.
@@ -68,7 +64,8 @@ func NewData(p Program, args []string, dir string, omit []string) *Data {
 
 	d := &Data{Project: Project{Folder: dir, Root: dir, Omit: omit}, args: args}
 	d.Home, _ = os.UserHomeDir() // without one, no path is in it
-	if !p.source {
+	if !p.source && p.path != "" {
+		d.executable = p.path
 		d.Omit = append(slices.Clone(omit), p.path)
 	}
 
@@ -81,42 +78,35 @@ func NewData(p Program, args []string, dir string, omit []string) *Data {
 	return d
 }
 
-// SetSecondHand prepares the Data for a launcher that has attached. archive is what a host of the run has received, or "".
-func (d *Data) SetSecondHand(archive string) {
+// SetSecondHand prepares the Data for a launcher that has attached. earlier is what the hosts of the run have got. archive
+// is a copy of one of their Archives, or "". Without it, this host's own directory supplies the files.
+func (d *Data) SetSecondHand(earlier []Delivery, archive string) {
 	d.isSecondHand = true
-	d.Withheld = ""
+	d.received = archive
+	for _, delivery := range earlier {
+		d.Home = cmp.Or(delivery.Home, d.Home)
+	}
 	if archive != "" {
 		d.listing.Do(func() { d.list = d.listArchive(archive) })
-		d.packing.Do(func() { d.archive = archive })
-	} else if d.script == nil {
+	}
+
+	// Only the first launcher has known whether the files of a Go program may be sent.
+	if d.script == nil {
 		d.Withheld = "no host of the run has received a copy"
+		if archive != "" || slices.ContainsFunc(earlier, func(e Delivery) bool { return e.Additions != "" }) {
+			d.Withheld = ""
+		}
 	}
 }
 
-// A Delivery describes what a host has of a program and its Data.
-type Delivery struct {
-	// ProgramSum is the checksum, by package pinned, of the host's executable or packed code.
-	ProgramSum string `json:"program_sum,omitempty"`
-	// Archive is the path of the packed Data on the host, or "" if it has received none.
-	Archive string `json:"archive,omitempty"`
-	// Advice explains which files the host may lack, and how to supply them. It is "" if the host sees the launcher's own files.
-	Advice string `json:"advice,omitempty"`
-
-	// OwnDir is the host's own directory for the project, or "". With an Archive it is outdated.
-	OwnDir string `json:"own_dir,omitempty"`
-	// Folders are those of the project that OwnDir lacks. The agent creates them, since a program may save into one.
-	Folders []string `json:"folders,omitempty"`
-	// Differences names the files in which OwnDir differs from the launcher's project, or is "".
-	Differences string `json:"differences,omitempty"`
-	// Remark is what else the user should know about the choice of the directory, or "". It continues a sentence.
-	Remark string `json:"remark,omitempty"`
-}
-
-// Deliver asks a host for the program's Data, and sends a copy if the host needs one. self is the path of ringrun there.
+// Deliver asks a host for the program's Data, and sends what it lacks. self is the path of ringrun there.
 func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) (Delivery, error) {
 	d := in.Prog.Data
-	if d == nil || d.Root == "" || (r.SeesProject && !d.isSecondHand) {
+	if d == nil {
 		return Delivery{}, nil
+	}
+	if d.Root == "" || (r.SeesProject && !d.isSecondHand) {
+		return Delivery{Home: d.Home}, nil
 	}
 
 	found, err := r.ask(ctx, self, d.inquiry())
@@ -124,78 +114,93 @@ func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) (Deliv
 		return Delivery{}, fmt.Errorf("host %s: look for the files of %s: %w", r.Host.Name, d.Root, err)
 	}
 
-	delivery, needsCopy := d.judge(found)
-	withheld := "that host has its own files, in " + found.Dir
-	if needsCopy {
-		delivery.Archive, withheld, err = in.sendCopy(ctx, r, self)
-	}
+	d.checking.Do(func() {
+		if d.Withheld == "" && d.script == nil && !d.isSecondHand && !in.usesRing(ctx, r) {
+			d.Withheld = "only programs that use bridge.MustJoin or JoinRing get a copy"
+		}
+	})
+	return in.deliver(ctx, r.Host.Name, found, func(archive string) (string, error) { return in.sendArchive(ctx, r, self, archive) })
+}
 
+// deliver is Deliver after the host's answer. send copies an archive to the host, and returns its path there.
+func (in *Installer) deliver(ctx context.Context, host string, found finding, send func(archive string) (string, error)) (Delivery, error) {
+	d := in.Prog.Data
+	d.compare(found)
+	l := launch{inventory: d.inventory(), kind: d.kind(), hasSites: d.Withheld != ""}
+	c := l.choose(found)
+
+	withheld := d.Withheld
+	sent, err := in.packFor(ctx, c)
 	switch {
-	case d.script != nil:
-		return delivery, err
-	case delivery.Archive == "":
-		delivery.Advice = fmt.Sprintf("%s was not copied to host %s, because %s. If the program reads files, put them at the same paths there",
-			d.Root, r.Host.Name, withheld)
-	default:
-		delivery.Advice = fmt.Sprintf("host %s has only a copy of %s, without hidden or large files. "+
-			"If the program reads other files, or names them by absolute paths, put all its files at the same paths there", r.Host.Name, d.Root)
+	case err != nil:
+		withheld = "it could not be packed"
+	case sent != "":
+		if sent, err = send(sent); err != nil {
+			withheld = "the transfer has failed"
+			err = fmt.Errorf("host %s gets no copy of %s: %w", host, d.Root, withRemedy(host, err))
+		}
+	case c.isCopy:
+		withheld = fmt.Sprintf("it holds only the program, hidden files, and entries with more than %s or %d files", console.Size(entryBytes), entryFiles)
 	}
 
-	// An executable may need none of the files.
-	if err != nil && ctx.Err() == nil {
+	// An executable may need none of the files, and so may a script on a host that has data.
+	if err != nil {
+		if (d.script != nil && c.isCopy) || ctx.Err() != nil {
+			return Delivery{}, err
+		}
 		in.Out.Note("%v", err)
+		sent = ""
+		c = choice{own: c.own, folders: c.folders}
 	}
+
+	delivery := l.describe(c, found, sent)
+	delivery.Home = d.Home
+	delivery.Advice = d.advice(host, c, delivery, withheld)
 	return delivery, nil
 }
 
-// judge returns the Delivery for a host's answer, as far as that is known before a copy is sent.
-func (d *Data) judge(found finding) (delivery Delivery, needsCopy bool) {
-	diff := d.compare(found)
-	delivery = Delivery{OwnDir: found.Dir, Folders: d.foldersToMake(found), Differences: diff.String(), Remark: found.remark()}
-	return delivery, found.Dir == "" || d.isOutdated(found, diff)
-}
-
-// isOutdated reports whether a host's directory is an old checkout of a script's project, for which a copy stands in.
-// It has nothing that is too large for a copy. And it has other settings, or lacks some data files while the rest are equal.
-func (d *Data) isOutdated(found finding, diff difference) bool {
-	if d.script == nil || found.Dir != d.Root || found.HasLarge {
-		return false
-	}
-	if slices.ContainsFunc(diff.changed, isSettings) {
-		return true
-	}
-	return len(diff.missing) > 0 && len(diff.changed) == 0
-}
-
-// sendCopy returns the path of the packed Data on a host, or else the reason why the host has got none.
-func (in *Installer) sendCopy(ctx context.Context, r *Remote, self string) (path, withheld string, err error) {
+// packFor returns the tar file with what a choice sends, or "" if that is nothing. Hosts that lack the same files share one.
+func (in *Installer) packFor(ctx context.Context, c choice) (string, error) {
 	d := in.Prog.Data
-	if d.Withheld != "" {
-		return "", d.Withheld, nil
-	}
-	if d.script == nil && !d.isSecondHand && !in.usesRing(ctx, r) {
-		return "", "only programs that use bridge.MustJoin or JoinRing get a copy", nil
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	var names []string
+	if !c.isCopy {
+		names = c.add
+		if c.base != nil {
+			names = slices.Concat(names, c.folders)
+		}
+		if len(names) == 0 {
+			return "", nil
+		}
 	}
 
-	d.packing.Do(func() { d.archive, d.packErr = in.packData(ctx) })
-	switch {
-	case d.packErr != nil:
-		return "", "it could not be packed", d.packErr
-	case d.archive == "":
-		return "", fmt.Sprintf("it holds only the program, hidden files, and entries with more than %s or %d files", console.Size(entryBytes), entryFiles), nil
-	case r.Host.Local:
-		return d.archive, "", nil
+	key := strings.Join(names, "\x00")
+	result, isKnown := d.archives[key]
+	if isKnown {
+		return result.path, result.err
 	}
 
-	if path, err = in.sendArchive(ctx, r, self); err != nil {
-		return "", "the transfer has failed", fmt.Errorf("host %s gets no copy of %s: %w", r.Host.Name, d.Root, withRemedy(r.Host.Name, err))
+	if c.isCopy {
+		result.path, result.err = in.packData(ctx)
+	} else {
+		result.path, result.err = in.packPart(ctx, names)
 	}
-	return path, "", nil
+	if d.archives == nil {
+		d.archives = map[string]packed{}
+	}
+	d.archives[key] = result
+	return result.path, result.err
 }
 
 // packData returns the tar file of the program's Data, or "" if there is nothing to send.
 func (in *Installer) packData(ctx context.Context) (string, error) {
 	d := in.Prog.Data
+	if d.received != "" {
+		return d.received, nil
+	}
+
 	list := d.inventory()
 	if list.bytes > folderBytes {
 		return "", fmt.Errorf("%s is copied to hosts that lack it, but it holds %s, and the limit is %s: move the data elsewhere, or put it on each host yourself",
@@ -203,8 +208,7 @@ func (in *Installer) packData(ctx context.Context) (string, error) {
 	}
 	if len(list.left) > 0 {
 		in.Out.Note("other hosts get a copy of %s, but not of %s (more than %s or %d files): put these files on each host yourself, "+
-			"and refer to them by an absolute path",
-			d.Root, console.Few(list.left), console.Size(entryBytes), entryFiles)
+			"in the project's directory", d.Root, console.Few(list.left), console.Size(entryBytes), entryFiles)
 	}
 
 	// With the code in the archive, every edit would send all data again.
@@ -216,6 +220,38 @@ func (in *Installer) packData(ctx context.Context) (string, error) {
 		return "", nil
 	}
 	return in.writeArchive(ctx, &d.Project, "folder.tar", names)
+}
+
+// packPart returns a tar file with some entries of the program's Data, and the folders above them.
+func (in *Installer) packPart(ctx context.Context, names []string) (string, error) {
+	d := in.Prog.Data
+	isChosen := foldersOf(slices.Values(names))
+	for _, name := range names {
+		isChosen[name] = true
+	}
+
+	// The next launch uses the same file names again, so that the archives do not pile up.
+	parts := len(d.archives)
+	if _, hasWhole := d.archives[""]; hasWhole {
+		parts--
+	}
+	base := fmt.Sprintf("part-%d.tar", parts+1)
+	if d.received == "" {
+		return in.writeArchive(ctx, &d.Project, base, slices.Sorted(maps.Keys(isChosen)))
+	}
+
+	return in.writeTar(ctx, &d.Project, base, func(part *tar.Writer) error {
+		return readArchive(d.received, func(h *tar.Header, r io.Reader) error {
+			if !isChosen[h.Name] {
+				return nil
+			}
+			if err := part.WriteHeader(h); err != nil {
+				return err
+			}
+			_, err := io.Copy(part, r)
+			return err
+		})
+	})
 }
 
 // usesRing reports whether the executable contains bridge.JoinRing; Go keeps the names of functions even in a stripped one.
@@ -230,9 +266,13 @@ func (in *Installer) usesRing(ctx context.Context, r *Remote) bool {
 	return bytes.Contains(contents, []byte("/gorgonia_bridge.JoinRing\x00"))
 }
 
-// sendArchive returns the path of the packed Data on a host, after copying it if necessary.
-func (in *Installer) sendArchive(ctx context.Context, r *Remote, self string) (string, error) {
-	files, err := in.hash([]string{in.Prog.Data.archive})
+// sendArchive returns the path of an archive on a host, after copying it if necessary.
+func (in *Installer) sendArchive(ctx context.Context, r *Remote, self, archive string) (string, error) {
+	if r.Host.Local {
+		return archive, nil
+	}
+
+	files, err := in.hash([]string{archive})
 	if err != nil {
 		return "", err
 	}

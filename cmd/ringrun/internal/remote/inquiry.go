@@ -2,57 +2,107 @@ package remote
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/gob"
 	"fmt"
 	"io"
-	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-// An inquiry asks a host whether it has a program's data. It holds names and sizes, and nothing of the contents. Both
+// An inquiry asks a host what it has of a program's data. It holds names and sizes, and nothing of the contents. Both
 // ends are the same build, and gob keeps names that are not UTF-8.
 type inquiry struct {
 	Project
-	Sizes   map[string]int64
+	Sizes   map[string]int64 // of the data files
+	Notes   []string
 	Folders []string
 
-	// The host has the data in Root, or else in its home folder, if that has an entry with one of these names.
-	InRoot, InHome []string
-	// MayReplace is set if a copy can stand in for an outdated Root.
-	MayReplace bool
+	// Code are the files by which a checkout is recognised, and Program is the executable among them, or "".
+	Code    []string
+	Program string
+	// Arguments may be paths, but are not in the launcher's project.
+	Arguments []string
+
+	IsScript bool
+	AsksHome bool
 }
 
-// anyEntry stands in an inquiry for all names.
-const anyEntry = "*"
-
-// A finding is the host's answer. All names are relative to Dir, and sorted.
+// A finding is the host's answer.
 type finding struct {
-	Dir string // "": the host lacks the data
+	// Projects are the directories at the launcher's path and at the same path below the home folder, if they exist.
+	Projects []*directory
+	Home     *directory // nil unless the inquiry asks for it
+}
 
-	Sums           map[string]string // of the files with the launcher's size
-	Resized        []string
-	Missing        []string
-	Extra          []string
-	MissingFolders []string
-	// Unread are the files with the launcher's size that are too large for Sums.
-	Unread []string
+// A directory describes one of a host's. All names are relative to Path, and sorted. The files that ringrun has added in
+// earlier runs count as absent.
+type directory struct {
+	Path string
 
-	// HasLarge is set if Dir has entries that no copy could have.
-	HasLarge bool
-	// Unrelated are the folders that share only their name with the project, or with one in it.
-	Unrelated []string
+	// Files are the launcher's data files that it has.
+	Files                        map[string]hostFile
+	MissingNotes, MissingFolders []string
+	// Blocked are the missing files that cannot be created.
+	Blocked []string
+	// Arguments are those of the inquiry that it has.
+	Arguments []string
+
+	// Extra are the entries that only the host has, and that a program would find if it listed the launcher's data.
+	Extra []string
+	// OwnSets has the size of the largest file in or below Extra, for each set.
+	OwnSets map[dataSet]int64
+	// Entries are the names at its top that a program may read.
+	Entries []string
+
+	HasCode  bool
+	HasLarge bool // it has entries that no copy could have; only for a script
+	WasUsed  bool // workers of this project have started in it
+
+	IsBelowHome bool // it does not have the launcher's path
+	IsCommon    bool // it is a home folder or one such as /tmp, and not a project's own
+	IsMadeByRun bool // it holds only the run's own folders, such as that of -checkpoint
+}
+
+// A hostFile is a host's version of a data file.
+type hostFile struct {
+	Sum       string // "" if it has another size, or is beyond the limit of what is read
+	IsChanged bool   // the host compares the sizes, and then the launcher the sums
+	IsResult  bool   // workers have written it
+}
+
+func (dir *directory) has(name string) bool {
+	_, isThere := dir.Files[name]
+	return isThere
+}
+
+func (dir *directory) isBlocked(name string) bool {
+	_, found := slices.BinarySearch(dir.Blocked, name)
+	return found
+}
+
+func (dir *directory) changed() []string {
+	return dir.filesThat(func(f hostFile) bool { return f.IsChanged })
+}
+
+// unread returns the files of which only the size was compared.
+func (dir *directory) unread() []string {
+	return dir.filesThat(func(f hostFile) bool { return !f.IsChanged && f.Sum == "" })
+}
+
+func (dir *directory) filesThat(isChosen func(hostFile) bool) (names []string) {
+	for name, file := range dir.Files {
+		if isChosen(file) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // inquiryWait is enough to read folderBytes from a slow disk.
@@ -62,14 +112,6 @@ const inquiryWait = 5 * time.Minute
 func (r *Remote) ask(ctx context.Context, self string, q inquiry) (found finding, err error) {
 	if r.Host.Local {
 		return q.answer(), nil
-	}
-
-	// Often the first login has told enough.
-	switch {
-	case !r.hasRoot && len(q.InHome) == 0:
-		return finding{}, nil
-	case r.hasRoot && len(q.Sizes)+len(q.Folders) == 0 && slices.Contains(q.InRoot, "."):
-		return finding{Dir: q.Root}, nil
 	}
 
 	ctx, cancel := context.WithTimeoutCause(ctx, inquiryWait, fmt.Errorf("no answer within %v", inquiryWait))
@@ -95,6 +137,8 @@ func (r *Remote) ask(ctx context.Context, self string, q inquiry) (found finding
 
 // RunInquiry answers the inquiry on standard input. It is the hidden command _inquire.
 func RunInquiry() error {
+	AvoidReadOnlyHome() // as the agent does, whose records the answer needs
+
 	var q inquiry
 	if err := gob.NewDecoder(os.Stdin).Decode(&q); err != nil {
 		return err
@@ -106,135 +150,4 @@ func RunInquiry() error {
 	}
 	_, err := io.WriteString(os.Stdout, Marker+base64.StdEncoding.EncodeToString(answer.Bytes())+"\n")
 	return err
-}
-
-func (q *inquiry) answer() finding {
-	if unix.Access(q.Root, unix.X_OK) == nil && isFolder(q.Root) && hasEntry(q.Root, q.InRoot, anyPath) {
-		return q.describe(q.Root)
-	}
-
-	var found finding
-	if len(entryNames(q.Root)) > 0 {
-		found.Unrelated = []string{q.Root}
-	}
-	home, err := os.UserHomeDir()
-	if err != nil || len(q.InHome) == 0 {
-		return found
-	}
-
-	// Other projects may have left results there, which show nothing about this one.
-	log := readRunLog(home)
-	isUsers := func(path string) bool { return !strings.HasPrefix(filepath.Base(path), ".") && !log.wrote(path) }
-	if hasEntry(home, q.InHome, isUsers) {
-		return q.describe(home)
-	}
-
-	for _, name := range q.Folders {
-		if path := filepath.Join(home, name); name != "." && filepath.Dir(name) == "." && isFolder(path) {
-			found.Unrelated = append(found.Unrelated, path)
-		}
-	}
-	return found
-}
-
-func anyPath(string) bool { return true }
-
-// hasEntry reports whether a folder has an entry that counts, and that has one of the names.
-func hasEntry(dir string, names []string, counts func(path string) bool) bool {
-	if slices.Contains(names, anyEntry) {
-		names = entryNames(dir)
-	}
-	return slices.ContainsFunc(names, func(name string) bool {
-		path := filepath.Join(dir, name)
-		return exists(path) && counts(path)
-	})
-}
-
-func entryNames(dir string) (names []string) {
-	entries, _ := os.ReadDir(dir) // a worker cannot list it either
-	for _, e := range entries {
-		names = append(names, e.Name())
-	}
-	return names
-}
-
-// describe compares a directory of this host with the launcher's list.
-func (q *inquiry) describe(dir string) finding {
-	found := finding{Dir: dir, Sums: map[string]string{}}
-
-	// The small files come first, since labels and settings are corrected more often than bulk data.
-	bySize := func(a, b string) int { return cmp.Or(cmp.Compare(q.Sizes[a], q.Sizes[b]), cmp.Compare(a, b)) }
-	read := int64(0)
-	for _, name := range slices.SortedFunc(maps.Keys(q.Sizes), bySize) {
-		path := filepath.Join(dir, name)
-		info, err := os.Stat(path)
-		switch {
-		case err != nil || !info.Mode().IsRegular():
-			found.Missing = append(found.Missing, name)
-		case info.Size() != q.Sizes[name]:
-			found.Resized = append(found.Resized, name)
-		case read+info.Size() > folderBytes:
-			found.Unread = append(found.Unread, name)
-		default:
-			found.Sums[name] = entryAt(path).Hash
-			read += info.Size()
-		}
-	}
-	slices.Sort(found.Missing)
-
-	found.Extra = q.findExtras(dir)
-	for _, name := range q.Folders {
-		if !exists(filepath.Join(dir, name)) {
-			found.MissingFolders = append(found.MissingFolders, name)
-		}
-	}
-	if q.MayReplace {
-		own, _ := q.at(dir).files()
-		found.HasLarge = len(own.left) > 0
-	}
-	return found
-}
-
-// findExtras returns the entries that only this host has, and that a program would find if it listed the launcher's data.
-func (q *inquiry) findExtras(dir string) (extra []string) {
-	isKnown := map[string]bool{}
-	isTopKind := map[string]bool{}
-	for _, name := range q.Folders {
-		isKnown[name] = true
-	}
-	for name := range q.Sizes {
-		isKnown[name] = true
-		if filepath.Dir(name) == "." && filepath.Ext(name) != "" {
-			isTopKind[filepath.Ext(name)] = true
-		}
-	}
-
-	own := q.at(dir)
-	log := readRunLog(dir)
-	for _, folder := range q.Folders {
-		for _, base := range entryNames(filepath.Join(dir, folder)) {
-			name := filepath.Join(folder, base)
-
-			// The top of a directory may hold anything, so only files like the launcher's count there.
-			if isKnown[name] || !isData(name) || (folder == "." && !isTopKind[filepath.Ext(name)]) {
-				continue
-			}
-			if path := own.path(name); !own.isForeign(path) && !log.wrote(path) {
-				extra = append(extra, name)
-			}
-		}
-	}
-	slices.Sort(extra)
-	return extra
-}
-
-// remark returns the value of Delivery.Remark.
-func (found finding) remark() string {
-	switch {
-	case len(found.Unread) > 0:
-		return fmt.Sprintf("; of %s only the size was compared with the launcher's", console.Few(found.Unread))
-	case len(found.Unrelated) > 0:
-		return fmt.Sprintf("; that host's own %s has none of the project's files, and is not used", console.Few(found.Unrelated))
-	}
-	return ""
 }

@@ -2,17 +2,12 @@ package remote
 
 import (
 	"archive/tar"
-	"crypto/sha256"
-	"encoding/hex"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 )
 
 // The launcher's side of the question to a host: which data there is, and how the host's differs from it.
@@ -22,9 +17,17 @@ type inventory struct {
 	selection // what a copy gets
 
 	sizes   map[string]int64 // of the data files, also of those that no copy gets
+	code    []string         // the files of the selection that reach the hosts as a part of the program
+	notes   []string         // its other files that are not data, such as a README
 	folders []string         // those whose entries are all known
-	absent  []string         // the arguments that may be paths, but are not in the project
+
+	arguments []string // those that may be paths
+	absent    []string // the arguments that are not in the project
+	quoted    []string // the names that a script in a subfolder may read, and that are not in the project
 }
+
+// isNamed reports whether the command line names a file.
+func (list *inventory) isNamed(name string) bool { return slices.Contains(list.arguments, name) }
 
 // mostListed limits the files of a large entry that are compared.
 const mostListed = 50000
@@ -34,8 +37,17 @@ func (d *Data) inventory() *inventory {
 	return &d.list
 }
 
+// newInventory returns an inventory that has only what the command says.
+func (d *Data) newInventory() inventory {
+	list := inventory{sizes: map[string]int64{}, arguments: pathsAmong(d.args)}
+	if d.kind() == subfolderScript {
+		list.quoted = d.script.quotedNames()
+	}
+	return list
+}
+
 func (d *Data) listFolder() inventory {
-	list := inventory{sizes: map[string]int64{}}
+	list := d.newInventory()
 	var entries []string
 	if d.script != nil || d.mayBeRoot(d.Root) {
 		list.selection, _ = d.files() // the program cannot read them either
@@ -45,7 +57,7 @@ func (d *Data) listFolder() inventory {
 	}
 
 	// In a directory that is not a project, only the arguments show what the program reads.
-	for _, name := range pathsAmong(d.args) {
+	for _, name := range list.arguments {
 		if !exists(d.path(name)) {
 			list.absent = append(list.absent, name)
 		} else if len(list.folders) == 0 {
@@ -70,29 +82,40 @@ func (list *inventory) add(d *Data, names []string, isWhole bool) {
 		case err != nil:
 		case info.IsDir() && isWhole:
 			list.folders = append(list.folders, name)
-		case !info.IsDir() && isData(name):
-			list.sizes[name] = info.Size()
+		case !info.IsDir():
+			list.addFile(d, name, info.Size())
 		}
+	}
+}
+
+func (list *inventory) addFile(d *Data, name string, size int64) {
+	switch {
+	case isData(name) && !d.isCode(name):
+		list.sizes[name] = size
+	case !list.has(name):
+	case d.isCode(name):
+		list.code = append(list.code, name)
+	default:
+		list.notes = append(list.notes, name)
 	}
 }
 
 // listArchive returns the inventory of packed Data, and records the checksums.
 func (d *Data) listArchive(archive string) inventory {
-	list := inventory{sizes: map[string]int64{}}
-	list.absent = pathsAmong(d.args)
+	list := d.newInventory()
 	_ = readArchive(archive, func(h *tar.Header, r io.Reader) error { // the host that unpacks it reports damage
-		list.names = append(list.names, h.Name)
-		list.absent = slices.DeleteFunc(list.absent, func(name string) bool { return name == h.Name })
-		if h.Typeflag == tar.TypeDir || !isData(h.Name) {
+		list.names = append(list.names, h.Name) // they were packed in order
+		if h.Typeflag == tar.TypeDir {
+			list.folders = append(list.folders, h.Name)
 			return nil
 		}
 
-		sum := sha256.New()
-		_, err := io.Copy(sum, r)
-		list.sizes[h.Name] = h.Size
-		d.sums.Store(h.Name, hex.EncodeToString(sum.Sum(nil)))
+		list.addFile(d, h.Name, h.Size)
+		sum, err := sumOf(r)
+		d.sums.Store(h.Name, sum)
 		return err
 	})
+	list.absent = slices.DeleteFunc(slices.Clone(list.arguments), list.has)
 	return list
 }
 
@@ -123,112 +146,67 @@ func (d *Data) isCode(name string) bool {
 	return filepath.Ext(name) == ".go" || name == "go.mod" || name == "go.sum"
 }
 
-// inquiry returns the question for a host. It leads to the places in which any release has looked for the data.
-func (d *Data) inquiry() inquiry {
-	list := d.inventory()
-	files := slices.Sorted(maps.Keys(list.sizes))
-	q := inquiry{Project: d.Project, Sizes: list.sizes, Folders: list.folders, MayReplace: d.script != nil}
-
-	switch s := d.script; {
-	case s == nil && d.Withheld != "": // the workers start in one of the two in any case
-		q.InRoot = []string{"."}
-		q.InHome = files
-	case s == nil && len(files) == 0: // the data can only be on the host
-		q.InRoot = []string{"."}
-		q.InHome = []string{anyEntry}
-	case s == nil:
-		q.InRoot = slices.Concat(d.topNames(), list.absent)
-		q.InHome = slices.Concat(files, list.absent)
-	case s.Root == s.Folder:
-		// Under -m, any of the Python files may be the script.
-		isOther := func(name string) bool { return !d.isCode(name) || (s.File != "" && d.path(name) != s.File) }
-		q.InRoot = slices.Concat(files, slices.DeleteFunc(slices.Clone(list.names), isOther))
-	default: // release 01b817e started a script from a subfolder in the home folder
-		q.InRoot = []string{"."}
-		q.InHome = slices.Concat(slices.DeleteFunc(files, list.has), list.absent)
-		if len(list.sizes) == 0 {
-			q.InHome = append(q.InHome, s.quotedNames()...)
-		}
+func (d *Data) kind() programKind {
+	switch {
+	case d.script == nil:
+		return goProgram
+	case d.script.Root == d.script.Folder:
+		return script
 	}
-	return q
+	return subfolderScript
 }
 
-// topNames returns the names at the top of the project, with those of the executable and the checkpoints. It leaves out
-// the notes, which most directories have.
-func (d *Data) topNames() (names []string) {
+// inquiry returns the question for a host.
+func (d *Data) inquiry() inquiry {
 	list := d.inventory()
-	for _, name := range slices.Concat(list.names, list.left) {
-		if filepath.Dir(name) == "." && (isData(name) || d.isCode(name)) {
-			names = append(names, name)
-		}
+	q := inquiry{
+		Project: d.Project, Sizes: list.sizes, Notes: list.notes, Folders: list.folders, Arguments: list.absent,
+		IsScript: d.script != nil, AsksHome: d.kind() != script,
 	}
-	for _, path := range d.Omit {
-		if isWithin(path, d.Root) {
-			names = append(names, d.relative(path))
+
+	switch {
+	case d.script == nil:
+		q.Code = slices.DeleteFunc(slices.Clone(list.code), func(name string) bool { return !isAtTop(name) })
+		if isWithin(d.executable, d.Root) {
+			q.Program = d.relative(d.executable)
+			q.Code = append(q.Code, q.Program)
 		}
+	case d.File != "":
+		q.Code = []string{d.relative(d.File)}
+	default: // under -m, any of the Python files may be the script
+		q.Code = list.code
 	}
-	return names
+	return q
 }
 
 // quotedNames returns what may be names of files in the script's strings, apart from those in the project.
 func (s *Script) quotedNames() []string {
 	text, _ := os.ReadFile(s.File) // Python reports that
 	words := strings.FieldsFunc(string(text), func(r rune) bool { return strings.ContainsRune(`/="'`, r) })
-	return slices.DeleteFunc(pathsAmong(words), func(name string) bool { return name == anyEntry || exists(s.path(name)) })
+	return slices.DeleteFunc(pathsAmong(words), func(name string) bool { return exists(s.path(name)) })
 }
 
-// mostFolders limits Delivery.Folders.
-const mostFolders = 100
-
-// foldersToMake returns the value of Delivery.Folders.
-func (d *Data) foldersToMake(found finding) (folders []string) {
-	list := d.inventory()
-	hasCode := map[string]bool{}
-	for _, name := range list.names {
-		for dir := filepath.Dir(name); d.isCode(name) && dir != "."; dir = filepath.Dir(dir) {
-			hasCode[dir] = true
+// compare completes a host's answer, by comparing its checksums with those of the launcher's files.
+func (d *Data) compare(found finding) {
+	for _, dir := range append(slices.Clone(found.Projects), found.Home) {
+		if dir == nil {
+			continue
+		}
+		for name, file := range dir.Files {
+			if file.Sum != "" {
+				file.IsChanged = file.Sum != d.sumOf(name)
+				dir.Files[name] = file
+			}
 		}
 	}
-
-	for _, name := range found.MissingFolders {
-		if list.has(name) && !hasCode[name] && len(folders) < mostFolders {
-			folders = append(folders, name)
-		}
-	}
-	return folders
 }
 
-// A difference lists the data files in which a host's directory differs from the launcher's.
-type difference struct {
-	changed, missing, extra []string
-}
-
-func (d *Data) compare(found finding) difference {
-	diff := difference{changed: found.Resized, missing: found.Missing, extra: found.Extra}
-	for name, sum := range found.Sums {
-		own, isKnown := d.sums.Load(name)
-		if !isKnown {
-			own = entryAt(d.path(name)).Hash
-			d.sums.Store(name, own)
-		}
-		if own != sum {
-			diff.changed = append(diff.changed, name)
-		}
+// sumOf reads each file once, however many hosts have it.
+func (d *Data) sumOf(name string) string {
+	sum, isKnown := d.sums.Load(name)
+	if !isKnown {
+		sum = entryAt(d.path(name)).Hash
+		d.sums.Store(name, sum)
 	}
-	slices.Sort(diff.changed)
-	return diff
-}
-
-// String returns the value of Delivery.Differences.
-func (diff difference) String() string {
-	var parts []string
-	add := func(what string, names []string) {
-		if len(names) > 0 {
-			parts = append(parts, what+console.Few(names))
-		}
-	}
-	add("changed: ", diff.changed)
-	add("missing: ", diff.missing)
-	add("only there: ", diff.extra)
-	return strings.Join(parts, "; ")
+	return sum.(string)
 }

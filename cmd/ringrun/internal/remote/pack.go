@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -61,6 +62,18 @@ func (in *Installer) pack(ctx context.Context) (string, error) {
 
 // writeArchive packs some entries of a project into a file with the given base name, and returns its path.
 func (in *Installer) writeArchive(ctx context.Context, s *Project, base string, names []string) (string, error) {
+	return in.writeTar(ctx, s, base, func(archive *tar.Writer) error {
+		for _, name := range names {
+			if err := addEntry(archive, s.Root, name); err != nil {
+				return fmt.Errorf("copy %s for other hosts: %w", s.Root, err)
+			}
+		}
+		return nil
+	})
+}
+
+// writeTar is writeArchive for the entries that fill writes.
+func (in *Installer) writeTar(ctx context.Context, s *Project, base string, fill func(*tar.Writer) error) (string, error) {
 	cache, err := xdg.Cache()
 	if err != nil {
 		return "", cacheError{err}
@@ -75,10 +88,8 @@ func (in *Installer) writeArchive(ctx context.Context, s *Project, base string, 
 	file := filepath.Join(dir, base)
 	err = replaceFile(file, 0o600, func(w io.Writer) error {
 		archive := tar.NewWriter(w)
-		for _, name := range names {
-			if err := addEntry(archive, s.Root, name); err != nil {
-				return fmt.Errorf("copy %s for other hosts: %w", s.Root, err)
-			}
+		if err := fill(archive); err != nil {
+			return err
 		}
 		return archive.Close()
 	})
@@ -192,6 +203,8 @@ type walk struct {
 	project   *Project
 	mostFiles int
 	mostBytes int64 // 0: any number
+	// withForeign includes hidden files and the like, for a walk whose files stay on this host.
+	withForeign bool
 
 	names []string
 	files int
@@ -203,25 +216,45 @@ func (w *walk) tooLarge() bool {
 	return (w.mostBytes > 0 && w.bytes > w.mostBytes) || w.files > w.mostFiles || folders > w.mostFiles
 }
 
+// add collects the nearest entries first, so that a walk which is cut short has the labels beside a folder of images.
 func (w *walk) add(path string) {
-	if w.tooLarge() || w.project.isForeign(path) {
-		return
-	}
+	for queue := []string{path}; len(queue) > 0 && !w.tooLarge(); queue = queue[1:] {
+		path := queue[0]
+		if !w.withForeign && w.project.isForeign(path) {
+			continue
+		}
 
-	info, err := os.Stat(path)
-	switch {
-	case err != nil, unix.Access(path, unix.R_OK) != nil: // the script cannot read it either
-	case info.Mode().IsRegular():
-		w.names = append(w.names, w.project.relative(path))
-		w.files++
-		w.bytes += info.Size()
-	case info.IsDir():
-		w.names = append(w.names, w.project.relative(path))
-		entries, _ := os.ReadDir(path)
-		for _, e := range entries {
-			w.add(filepath.Join(path, e.Name()))
+		info, err := os.Stat(path)
+		switch {
+		case err != nil, unix.Access(path, unix.R_OK) != nil: // the script cannot read it either
+		case info.Mode().IsRegular():
+			w.names = append(w.names, w.project.relative(path))
+			w.files++
+			w.bytes += info.Size()
+		case info.IsDir():
+			w.names = append(w.names, w.project.relative(path))
+			queue = append(queue, entryPaths(path)...)
 		}
 	}
+}
+
+func entryPaths(dir string) []string {
+	paths := entryNames(dir)
+	for i, base := range paths {
+		paths[i] = filepath.Join(dir, base)
+	}
+	return paths
+}
+
+// foldersOf returns the folders that contain some files, at any depth.
+func foldersOf(names iter.Seq[string]) map[string]bool {
+	folders := map[string]bool{}
+	for name := range names {
+		for dir := filepath.Dir(name); dir != "." && !folders[dir]; dir = filepath.Dir(dir) {
+			folders[dir] = true
+		}
+	}
+	return folders
 }
 
 func exists(path string) bool {

@@ -15,7 +15,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-// The agent's side of the rule in data.go: it prepares the directory that the Delivery calls for.
+// The agent's side of the choice in choice.go: it prepares the directory that the Delivery calls for.
 
 // probe returns shell commands that answer "project shared" on a host that sees this very project. Equal files at the same
 // path do not prove that, so the host looks for a new one. s may be nil.
@@ -53,17 +53,23 @@ type Place struct {
 
 	// OwnData is this host's own directory, if the workers read their data from it.
 	OwnData string
+	// Original is the host's own directory for which Dir stands in, if the workers may write there. They may start there in
+	// another run.
+	Original string
 
 	copy *folderCopy
 }
+
+// CodeIn returns the folder on this host that has the script's Python files.
+func (s *Script) CodeIn(p Place) string { return cmp.Or(p.Copy, p.OwnData, s.Root) }
 
 // Command returns the program and the arguments that run the script in dir with an interpreter, which may be "".
 func (s *Script) Command(python string, p Place, dir string) (path string, args []string) {
 	args = slices.Clone(s.Args)
 	switch {
 	case s.At < 0:
-	case p.Copy != "":
-		args[s.At] = filepath.Join(p.Copy, s.relative(s.File))
+	case p.Copy != "" || (p.OwnData != "" && p.OwnData != s.Root):
+		args[s.At] = filepath.Join(s.CodeIn(p), s.relative(s.File))
 	case filepath.Join(dir, args[s.At]) != s.File: // this host may lack the launcher's working directory
 		args[s.At] = s.File
 	}
@@ -78,32 +84,67 @@ func (s *Script) Command(python string, p Place, dir string) (path string, args 
 // another program. dir is the launcher's working directory. runDirs are the folders for checkpoints and the like, as the
 // user has named them.
 func (s *Project) Settle(d Delivery, code, dir string, runDirs []string) (Place, error) {
-	if s.Root == "" || (code == "" && d.Archive == "" && d.OwnDir == "") {
+	if s.Root == "" || (code == "" && d.Sent() == "" && d.OwnDir == "") {
 		return Place{}, nil
 	}
-	c, err := s.openCopy(d.OwnDir, runDirs, code, d.Archive)
+
+	isInOwn := d.OwnDir != "" && d.Archive == "" && (d.Base == "" || d.Additions == "")
+	forCopy, forOwn := d.Sent(), ""
+	if isInOwn {
+		forCopy, forOwn = "", d.Additions
+	}
+	c, err := s.openCopy(d.OwnDir, runDirs, code, forCopy)
 	if err != nil {
 		return Place{}, err
 	}
-	if d.OwnDir != "" && d.Archive == "" {
-		return s.settleInOwn(d, c, dir)
+
+	// This also removes what earlier runs have added, and this one does not. The program may need none of it.
+	var addErr error
+	if d.OwnDir != "" {
+		addErr = addFiles(d.OwnDir, forOwn)
 	}
 
+	settle := s.settleInCopy
+	if isInOwn {
+		settle = s.settleInOwn
+	}
+	p, err := settle(d, c, dir)
+	if addErr != nil {
+		p.Notes = append(p.Notes, fmt.Sprintf("may lack files of the launcher in %s, or see older ones: %v", d.OwnDir, addErr))
+	}
+	return p, err
+}
+
+// settleInCopy is Settle for a host whose workers start in c.
+func (s *Project) settleInCopy(d Delivery, c *folderCopy, dir string) (Place, error) {
+	p := Place{Copy: c.dir, Results: []string{c.dir}, copy: c}
 	why := ""
-	if d.OwnDir != "" {
+	switch {
+	case d.Additions != "":
+		p.OwnData = d.OwnDir
+		why = fmt.Sprintf(" with that host's own data from %s, which lacks %s", d.OwnDir, d.Added)
+		c.addHidden(s.at(d.OwnDir))
+	case d.OwnDir != "":
 		why = fmt.Sprintf(", since that host's own version differs (%s)", d.Differences)
 		log := readRunLog(d.OwnDir)
 		c.addLocal(s.at(d.OwnDir), func(name string) bool { return log.wrote(filepath.Join(d.OwnDir, name)) })
+	}
+
+	if d.Base != "" {
+		isCode := func(name string) bool { return s.File != "" && s.isPython(name) }
+		c.show(s.at(d.Base), d, isCode)
 	}
 	if err := c.update(); err != nil {
 		return Place{}, err
 	}
 
-	p := Place{Copy: c.dir, Results: []string{c.dir}, copy: c}
 	note := fmt.Sprintf("run a copy of %s%s: %s", s.Root, why, c.dir)
 	if start := filepath.Join(c.dir, s.relative(dir)); isWithin(dir, s.Root) && isFolder(start) {
 		p.Dir = start
 		note = fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start)
+		if original := filepath.Join(d.OwnDir, s.relative(dir)); d.OwnDir != "" && mayWriteIn(original) {
+			p.Original = original
+		}
 	}
 	p.Notes = append([]string{note + d.Remark}, c.asideNotes()...)
 	return p, nil
@@ -118,20 +159,24 @@ func (s *Project) settleInOwn(d Delivery, c *folderCopy, dir string) (Place, err
 		p.Dir = start
 		note = fmt.Sprintf("start in that host's own directory %s", start)
 	}
+	if d.Additions != "" && d.Added != "" {
+		note += fmt.Sprintf(", with the launcher's %s", d.Added)
+	}
 	p.Notes = []string{note + d.Remark}
 	for _, name := range d.Folders {
 		_ = os.MkdirAll(own.path(name), 0o777) // a program that needs it reports the error
 	}
 
 	differing := c.differsFrom(own)
-	if len(differing) == 0 && (own.Root == s.Root || len(c.archives) == 0) {
+	if len(differing) == 0 {
 		return p, nil
 	}
 
-	// Scripts also look for files beside themselves.
+	// Scripts also look for files beside themselves. No worker starts in this copy, so links will do for large data.
 	if own.mayBeRoot(own.Root) {
 		c.addLocal(own, func(name string) bool { return !s.isPython(name) })
-		c.linkLarge(own)
+		all, _ := own.files() // a worker cannot read them either
+		c.link(own, all.left)
 	}
 	if err := c.update(); err != nil {
 		return Place{}, err

@@ -1,7 +1,7 @@
 // Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
 // ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
 // into a cache on the host (cache.go). Of a Python program it copies the code (script.go). The data of either
-// goes only to hosts that lack it (data.go).
+// goes only to hosts that lack it (data.go, choice.go).
 package remote
 
 import (
@@ -60,8 +60,6 @@ type Remote struct {
 
 	// SeesProject is set if the host has the very folder of the project, as on a shared disk.
 	SeesProject bool
-	// hasRoot is set if it has any folder at the path of the program's Data.
-	hasRoot bool
 }
 
 // slowLogin is when the user is told that a host has not answered yet. By then ssh has reported a dead one.
@@ -109,9 +107,6 @@ case $d in (/*) ;; (*) echo "-cache $d: that home directory is not known here" >
 	}
 	askProject, removeProbe := in.Prog.project().probe(h, in.Guard)
 	defer removeProbe()
-	if d := in.Prog.Data; d != nil && d.Root != "" {
-		askProject += fmt.Sprintf("\n(cd %s) 2>/dev/null && echo '%sroot exists'", proc.Quote(d.Root), Marker)
-	}
 	said, err := r.script(ctx, askProject+askLibc()+`
 umask 077
 d=`+folder+`
@@ -127,7 +122,6 @@ echo "`+Marker+`dir $(pwd)"`)
 	r.platform = platform(said["os"])
 	r.libc = parseLibc(said)
 	r.SeesProject = said["project"] == "shared"
-	r.hasRoot = said["root"] == "exists"
 	return r, nil
 }
 

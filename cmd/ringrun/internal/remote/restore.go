@@ -67,11 +67,14 @@ func (p Place) Leave() {
 
 // lock waits for other agents that change the copy. Other hosts may share the folder. Without locks they still write the
 // same files.
-func (c *folderCopy) lock() (unlock func()) {
+func (c *folderCopy) lock() (unlock func()) { return lockRecords(filepath.Dir(c.records)) }
+
+// lockRecords is lock for the folder with the records of all projects.
+func lockRecords(dir string) (unlock func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), lockWait)
 	defer cancel()
 
-	unlock, err := lockFolder(ctx, filepath.Dir(c.records))
+	unlock, err := lockFolder(ctx, dir)
 	if err != nil {
 		return func() {}
 	}

@@ -99,12 +99,35 @@ func (l *RunLog) endIn(wait time.Duration) {
 	_ = writeJSON(l.file, runs)
 }
 
-// wrote reports whether a file was changed during an earlier run. It uses the ctime, which rsync and cp cannot preserve.
+// hasRunOf reports whether the log has a run that was started in a project's root, or below it.
+func (l *RunLog) hasRunOf(root string) bool {
+	return slices.ContainsFunc(l.runs, func(p period) bool { return isWithin(p.Project, root) })
+}
+
+// wrote reports whether a file was changed during an earlier run.
 func (l *RunLog) wrote(path string) bool {
+	_, isResult := l.writer(path)
+	return isResult
+}
+
+// wroteForAnother is wrote for the runs that were not started in a project's root, or below it.
+func (l *RunLog) wroteForAnother(path, root string) bool {
+	run, isResult := l.writer(path)
+	return isResult && !isWithin(run.Project, root)
+}
+
+// writer returns the run during which a file was last changed. It uses the ctime, which rsync and cp cannot preserve.
+func (l *RunLog) writer(path string) (run period, found bool) {
 	var info unix.Stat_t
-	if unix.Stat(path, &info) != nil {
-		return false
+	if len(l.runs) == 0 || unix.Stat(path, &info) != nil {
+		return period{}, false
 	}
+
 	changed := time.Unix(info.Ctim.Unix())
-	return slices.ContainsFunc(l.runs, func(p period) bool { return changed.After(p.From) && changed.Before(p.To) })
+	for _, run := range l.runs {
+		if changed.After(run.From) && changed.Before(run.To) {
+			return run, true
+		}
+	}
+	return period{}, false
 }

@@ -101,7 +101,7 @@ func startCluster(t *testing.T) *cluster {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 
 	c := &cluster{t: t, dir: dir}
-	c.append("passwd", readFile(t, "/etc/passwd")+"ada:*:"+userID+":"+userID+"::"+home+":/bin/sh\n")
+	c.append("passwd", readFile(t, "/etc/passwd")+"ada:*:"+userID+":"+userID+"::"+home+":/bin/sh\n"+otherAccount)
 	c.append("group", readFile(t, "/etc/group")+"ada:x:"+userID+":\n")
 	c.append("hosts", "127.0.0.1 localhost\n")
 	c.append("nsswitch.conf", "passwd: files\ngroup: files\nhosts: files\n")
@@ -143,6 +143,15 @@ func (c *cluster) append(name, text string) {
 	check(c.t, errors.Join(err, file.Close()))
 }
 
+// otherAccount is the user's account on a host that knows her under another name; see renameUser.
+const otherAccount = "lovelace:*:4343:" + userID + "::/home/lovelace:/bin/sh\n"
+
+// renameUser gives a new host that account in place of ada's. Only root can create ada's home folder there.
+func (h *host) renameUser() {
+	h.user, h.userID = "lovelace", "4343"
+	h.root("mv /home/ada /home/lovelace && chown -hR lovelace: /home/lovelace")
+}
+
 // A host has its own network, name, processes, /run and /dev/shm. Its other files are this machine's, except /home.
 type host struct {
 	*cluster
@@ -152,6 +161,8 @@ type host struct {
 	port string // its end of the cable at the switch
 	disk string // its /home, as the test sees it
 	init *exec.Cmd
+
+	user, userID string
 }
 
 // bootScript is process 1 of a host. Its wait also collects the orphans of servers.
@@ -173,7 +184,7 @@ wait`
 // boot starts a host without a cable. Hosts with the same disk share /home.
 func (c *cluster) boot(name, disk string) *host {
 	c.t.Helper()
-	h := &host{cluster: c, name: name, disk: c.path("disk-" + disk)}
+	h := &host{cluster: c, name: name, disk: c.path("disk-" + disk), user: "ada", userID: userID}
 	h.init = exec.Command("bash", "-c", bootScript, name, c.dir, h.disk)
 	h.init.Stderr = os.Stderr
 	h.init.SysProcAttr = &syscall.SysProcAttr{
@@ -254,10 +265,10 @@ func (h *host) root(script string) string {
 	return h.serve(script).ends(0)
 }
 
-// login starts a shell script as ada, in the home folder.
+// login starts a shell script as the user, in the home folder.
 func (h *host) login(script string) *process {
 	h.t.Helper()
-	return h.start(h.command(userID, "env", "HOME="+home, "USER=ada", "OMP_NUM_THREADS=1", "sh", "-c", "cd && "+script))
+	return h.start(h.command(h.userID, "env", "HOME=/home/"+h.user, "USER="+h.user, "OMP_NUM_THREADS=1", "sh", "-c", "cd && "+script))
 }
 
 // run is like login, but the script must succeed. It returns its output.
@@ -266,7 +277,7 @@ func (h *host) run(script string) string {
 	return strings.TrimSpace(h.login(script).ends(0))
 }
 
-// put writes a file in ada's home folder.
+// put writes a file in the user's home folder.
 func (h *host) put(name, text string) {
 	h.t.Helper()
 	h.run(fmt.Sprintf("mkdir -p %s && printf %%s %s >%s", filepath.Dir(name), proc.Quote(text), name))
@@ -274,7 +285,7 @@ func (h *host) put(name, text string) {
 
 // read returns the text of such a file, or "".
 func (h *host) read(name string) string {
-	text, _ := os.ReadFile(filepath.Join(h.disk, "ada", name))
+	text, _ := os.ReadFile(filepath.Join(h.disk, h.user, name))
 	return string(text)
 }
 

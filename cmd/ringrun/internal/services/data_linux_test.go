@@ -1,8 +1,11 @@
 package services
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // putReader gives a host a project with the program reader and its data.
@@ -23,22 +26,118 @@ func TestSSHCopiesTheDataOfALoop(t *testing.T) {
 	laptop.login(ringrun+"-H localhost:2,server:2 ./reader data/rows").ends(0, "server reads launcher", "but not of large", ": 4 peers")
 	expectNo(t, server.run("ls -A .local/state/ringrun/scripts/project-*/"), `\.env|main\.go|large|secret|reader`)
 
-	// A folder that only has the same name hides nothing.
+	// A folder or a file that only has the same name hides nothing.
 	const onServer = ringrun + "-H server ./reader "
+	laptop.put("project/nohup.out", "of an earlier run")
+	server.put("nohup.out", "")
 	server.put("data/photo", "")
-	laptop.login(onServer+"data/rows").ends(0, "server reads launcher", "own /home/ada/data has none", `written on another host, in server:\S+: model`)
+	laptop.login(onServer+"data/rows").ends(0, "server reads launcher", "own data, nohup.out in /home/ada is not used",
+		`written on another host, in server:\S+: model`)
 
-	// Data that the user has put on the host is used, and none is sent.
-	server.run("rm -r .cache/ringrun/*/folder.tar")
+	// Data that the user has put on the host is used, and is not sent.
+	laptop.run("cd project && rm -f nohup.out large model")
+	server.run("rm -r .cache/ringrun/*/folder.tar nohup.out")
 	server.put("other", "only there")
-	laptop.login(onServer+"other").ends(0, "server reads only there", "start in that host's own directory /home/ada\n")
+	laptop.login(onServer+"other").ends(0, "server reads only there", "with that host's own data from /home/ada, which lacks data/rows")
 	server.put("data/rows", "home")
 	laptop.login(onServer+"data/rows").ends(0, "server reads home", `differ from the launcher's \(changed: data/rows`, "in server:/home/ada: model")
 	expectNo(t, laptop.login(onServer+"-own data/rows").ends(0, "server reads home"), "differ")
 	server.put("project/data/rows", "launcher")
-	laptop.run("cd project && rm large model")
 	expectNo(t, laptop.login(onServer+"data/rows").ends(0, "in server:/home/ada/project: model"), "differ")
-	expectNo(t, server.run("find . -name 'folder.tar*' -o -type l"), ".")
+	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")
+}
+
+// TestSSHFirstStart has a host with another account name, on which the user has put only the large data.
+func TestSSHFirstStart(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || os.Getuid() != 0 {
+		t.Skip("needs root and sshd")
+	}
+	laptop, server := connectBySSH(startCluster(t))
+	asOtherUser(laptop, server)
+	putReader(t, laptop)
+	for _, h := range []*host{laptop, server} {
+		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+	}
+
+	const train = "cd project && ringrun -silence 10s -H localhost,server -checkpoint ~/saved -output ~/logs ./reader -epochs "
+	laptop.login(train+"1 data/rows").ends(0, "server reads launcher", ": 2 peers",
+		"own directory /home/lovelace/project, with the launcher's data/rows", "-checkpoint /home/ada/saved is /home/lovelace/saved")
+	server.run("test -n \"$(ls saved)\" && test -n \"$(ls logs)\"")
+
+	// The server resumes from its own checkpoint.
+	laptop.run("rm -r saved")
+	laptop.put("project/data/rows", "corrected")
+	output := laptop.login(train+"2 data/rows").ends(0, "server reads corrected", "from step 8")
+	expectNo(t, output, "changed: data/rows")
+}
+
+// asOtherUser gives the user another account name on the server.
+func asOtherUser(laptop, server *host) {
+	server.renameUser()
+	laptop.run("printf 'Host server\\nUser lovelace\\n' >>.ssh/config")
+}
+
+// The run itself creates the project's directory on the server, for its checkpoints.
+func TestSSHCheckpointsAreNotData(t *testing.T) {
+	for _, account := range []string{"ada", "lovelace"} {
+		t.Run(account, func(t *testing.T) {
+			laptop, server := newSSHHosts(t)
+			if account != "ada" {
+				asOtherUser(laptop, server)
+			}
+			putReader(t, laptop)
+
+			const train = "cd project && ringrun -H server -checkpoint ~/project/runs/saved ./reader -epochs "
+			laptop.login(train+"1 data/rows").ends(0, "start in a copy")
+			laptop.login(train+"2 data/rows").ends(0, "start in a copy", "server reads launcher", "from step 8")
+			expect(t, server.run("ls project"), "^runs$")
+		})
+	}
+}
+
+func TestSSHScriptOfAnotherAccount(t *testing.T) {
+	laptop, server := newSSHHosts(t)
+	asOtherUser(laptop, server)
+	laptop.put("project/data/labels", "")
+	for _, h := range []*host{laptop, server} {
+		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+	}
+
+	const train = "cd project && ringrun -H server -checkpoint saved python3 train.py "
+	laptop.login(train+"1").ends(0, `runs /home/lovelace/\.project\.ringrun/train\.py .* reads \['data/images.bin', 'data/labels'\]`)
+	server.put("project/train.py", laptop.read("project/train.py"))
+	laptop.login(train+"2").ends(0, "runs /home/lovelace/project/train.py", "goes on from step 10", "in server:/home/lovelace/project: m.pt")
+}
+
+func TestSSHHomeIsReadOnly(t *testing.T) {
+	laptop, server := newSSHHosts(t)
+	putReader(t, laptop)
+	server.root("mkdir -m 1777 /run/scratch && mount --bind /home /home && mount -o remount,ro,bind /home")
+
+	const ringrun = "cd project && ringrun -H server -checkpoint saved "
+	laptop.login(ringrun+"./reader data/rows").ends(1, "-cache DIR")
+
+	const withCache = ringrun + "-cache /run/scratch/cache "
+	laptop.login(withCache+"./reader -epochs 1 data/rows").ends(0, "server reads launcher", "in server:/run/scratch/cache/\\S+: model")
+	laptop.login(withCache+"./reader -epochs 2 data/rows").ends(0, "from step 8")
+	laptop.login(withCache+"-checkpoint-anew python3 train.py 1").ends(0, "server is done")
+
+	// The libraries of a worker still look for their files in the home folder.
+	laptop.login(withCache+`sh -c 'echo "[$XDG_CACHE_HOME$XDG_STATE_HOME]"'`).ends(0, `\[0\] \[\]`)
+}
+
+// The server's project belongs to root, as a shared data set does.
+func TestSSHProjectIsReadOnly(t *testing.T) {
+	laptop, server := newSSHHosts(t)
+	putReader(t, laptop)
+	for _, h := range []*host{laptop, server} {
+		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+	}
+	server.root("chown -R root: /home/ada/project")
+
+	laptop.login("cd project && ringrun -H server -checkpoint saved ./reader data/rows").ends(0, "server reads launcher", `in server:/home/ada/\.project\.ringrun: model`)
+	server.run("test -s .project.ringrun/data/images.bin")
 }
 
 func TestSSHProjectsKeepTheirCheckpoints(t *testing.T) {
@@ -76,12 +175,17 @@ func TestSSHHostLacksData(t *testing.T) {
 
 	laptop.run("cd project && truncate -s 90M $(seq 11)")
 	stops("cd project && "+ringrun+"./reader data/rows", "it could not be packed")
+	laptop.run("cd project && rm $(seq 11)")
 	server.put("data/rows", "launcher")
 	laptop.login("cd project && "+ringrun+"./reader data/rows").ends(0, ": 4 peers")
 
+	// The server has other files of the same type in that folder.
 	server.put("project/data/other", "")
-	stops("cd project && "+ringrun+"./reader data/rows", "that host has its own")
-	stops("cd project && "+ringrun+"./reader -early data/rows", "that host has its own")
+	laptop.run("cd project && cp data/rows data/more")
+	for _, early := range []string{"", "-early "} {
+		output := laptop.login("cd project && "+ringrun+"./reader "+early+"$PWD/data/rows").ends(1, "rows: no such file", "has not got data/more, data/rows, because it has other data")
+		expectNo(t, output, "written.*model")
+	}
 	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")
 }
 

@@ -10,7 +10,12 @@ import (
 // newSSHHosts returns a laptop, and a server to which ada can log in from there. Each has its own disk.
 func newSSHHosts(t *testing.T) (laptop, server *host) {
 	t.Helper()
-	c := newCluster(t)
+	return connectBySSH(newCluster(t))
+}
+
+func connectBySSH(c *cluster) (laptop, server *host) {
+	t := c.t
+	t.Helper()
 	laptop, server = c.add("laptop", "laptop"), c.add("server", "server")
 
 	laptop.put(".ssh/config", "StrictHostKeyChecking accept-new\nLogLevel ERROR\n")
