@@ -37,7 +37,7 @@ type inquiry struct {
 type finding struct {
 	// Projects are the directories at the launcher's path and at the same path below the home folder, if they exist.
 	Projects []*directory
-	Home     *directory // nil unless the inquiry asks for it
+	Home     *directory // nil if the inquiry does not ask for it, or a project has one of the launcher's files
 }
 
 // A directory describes one of a host's. All names are relative to Path, and sorted. The files that ringrun has added in

@@ -46,9 +46,13 @@ func (c *folderCopy) wantLocal(own *Project, name string, e entry) {
 // show adds the entries that a Delivery names. Small files are copied, so that a program which writes a file of the same
 // name leaves the user's alone. The folders of Taken are real ones, because filepath.WalkDir does not enter a link.
 func (c *folderCopy) show(own *Project, d Delivery, isCode func(name string) bool) {
+	earlier := c.readList()
 	room := int64(entryBytes)
 	for _, top := range slices.Concat(d.Taken, d.Linked) {
 		isLinked := slices.Contains(d.Linked, top)
+		if _, wasShown := earlier[top]; isLinked && !wasShown && exists(filepath.Join(c.dir, top)) {
+			continue // a result of the workers has that name
+		}
 		if isLinked && isFolder(own.path(top)) {
 			c.wantLocal(own, top, entry{Link: own.path(top)})
 			continue

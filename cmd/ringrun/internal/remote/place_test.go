@@ -340,6 +340,16 @@ func TestHomeStaysAsItIs(t *testing.T) {
 	h.has(h.Dir, "data/a=2 data/cache=1 images/.index=1 images/a=1+ model=trained out/log=1 run.json=2")
 }
 
+func TestResultsComeBeforeEntriesOfTheHost(t *testing.T) {
+	h := newTwoHosts(t, "loop")
+	h.run("data/a=1")
+	h.write(h.Dir, "out/model=trained")
+
+	h.write(h.home, "out/essay=1 words=1")
+	h.run("data/a=1")
+	h.has(h.Dir, "data/a=1 out/model=trained words=1")
+}
+
 // TestSecondHandAdditions has a launcher that has only the copy of another host.
 func TestSecondHandAdditions(t *testing.T) {
 	h := newTwoHosts(t, "loop")

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"cmp"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -9,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 )
 
 // The host's side of an inquiry: it looks at its directories, and decides nothing.
@@ -22,7 +25,8 @@ func (q *inquiry) answer() (found finding) {
 		}
 	}
 
-	if home, err := os.UserHomeDir(); err == nil && q.AsksHome {
+	hasFiles := slices.ContainsFunc(found.Projects, func(dir *directory) bool { return len(dir.Files) > 0 })
+	if home, err := os.UserHomeDir(); err == nil && q.AsksHome && !hasFiles {
 		found.Home = q.describe(home)
 	}
 	return found
@@ -181,18 +185,35 @@ const mostEntries = 1000
 
 func (s survey) listEntries() {
 	for _, name := range entryNames(s.dir.Path) {
-		path := s.own.path(name)
-		switch {
-		case len(s.dir.Entries) == mostEntries:
+		if len(s.dir.Entries) == mostEntries {
 			return
-		case strings.HasPrefix(name, "."), name == pythonCache, name == s.Program, isEnvironment(path):
-		case !s.has(name), s.isRunsOwn(name), s.added.fills(s.dir.Path, name):
-		case s.IsScript && holdsPython(path): // a module that the user has deleted could still be imported
-		case s.dir.IsCommon && s.log.wroteForAnother(path, s.Root):
-		default:
+		}
+
+		// A home folder may have a mount point whose server is gone, and which the program does not need.
+		err := new(ownfiles.Queue).Do(s.own.path(name), func() error {
+			if !s.mayBeRead(name) {
+				return fs.ErrNotExist
+			}
+			return nil
+		})
+		if err == nil {
 			s.dir.Entries = append(s.dir.Entries, name)
 		}
 	}
+}
+
+// mayBeRead reports whether an entry at the top belongs in directory.Entries.
+func (s survey) mayBeRead(name string) bool {
+	path := s.own.path(name)
+	switch {
+	case strings.HasPrefix(name, "."), name == pythonCache, name == s.Program, isEnvironment(path):
+		return false
+	case !s.has(name), s.isRunsOwn(name), s.added.fills(s.dir.Path, name):
+		return false
+	case s.IsScript && holdsPython(path): // a module that the user has deleted could still be imported
+		return false
+	}
+	return !s.dir.IsCommon || !s.log.wroteForAnother(path, s.Root)
 }
 
 // holdsPython reports whether an entry is a Python file, or a folder with one.
