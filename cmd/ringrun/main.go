@@ -38,6 +38,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -70,6 +71,10 @@ import (
 func init() { runtime.LockOSThread() }
 
 func main() {
+	if filepath.Base(os.Args[0]) == remote.AskpassName {
+		os.Exit(console.ExitCode(remote.RunAskpass()))
+	}
+
 	c := newCommand()
 	allowNamesakes(c, os.Args[1:])
 	args := append(os.Args[:1:1], cmdline.Respell(c, os.Args[1:])...)

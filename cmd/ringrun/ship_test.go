@@ -117,7 +117,9 @@ func cachedHost(t *testing.T) (*remote.Remote, remote.File, *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(g.Close)
-	r, err := (&remote.Installer{Guard: g}).Reach(t.Context(), hosts.Host{Name: "here"})
+	logins := remote.NewLogins(console.NewPrinter(os.Stdout, os.Stderr), false)
+	t.Cleanup(logins.Close)
+	r, err := (&remote.Installer{Guard: g, Logins: logins}).Reach(t.Context(), hosts.Host{Name: "here"})
 	if err != nil {
 		t.Fatal(err)
 	}

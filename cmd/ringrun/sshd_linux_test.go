@@ -92,6 +92,8 @@ HostKey DIR/host
 AuthorizedKeysFile DIR/allowed
 StrictModes no
 UsePAM no
+PasswordAuthentication no
+KbdInteractiveAuthentication no
 PermitRootLogin yes
 PidFile none
 SetEnv XDG_CACHE_HOME=DIR/cache TEST_AS_RINGRUN=1

@@ -56,6 +56,8 @@ func TestErrorsOfSSHAreNotMisread(t *testing.T) {
 		{"channel 0: open failed: administratively prohibited\nkex_exchange_identification: Connection closed", "jump host"},
 		{"load pubkey \"k\": invalid format\nssh: connect to host h port 22: Connection refused", "no sshd listens"},
 		{"ada@h: Permission denied (keyboard-interactive).\nexit status 255", "ControlMaster"},
+		{"ada@gate: Permission denied (publickey).\nkex_exchange_identification: Connection closed\nexit status 255", "none of the keys"},
+		{"Connection closed by 10.0.0.2 port 22\nexit status 255", "MaxStartups"},
 		{"curl: (7) Connection refused\nmkdir: /x: Disk quota exceeded\nexit status 1", "quota"},
 		{"Password change required but no TTY available.\nexit status 1", "expired"},
 		{"REMOTE HOST IDENTIFICATION HAS CHANGED!", "ssh-keygen -R h; ssh ada@h"},

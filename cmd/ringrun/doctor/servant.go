@@ -95,6 +95,11 @@ type explanation struct {
 	cause, remedy string // HOST stands for the host as ssh gets it, and NAME for that without a user
 }
 
+const (
+	closedCause  = "sshd closed the connection before the login: too many connections, or it refuses this address"
+	closedRemedy = "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"
+)
+
 // sshWords are matched in order, before hostWords, against the messages of ssh and the remote shell.
 var sshWords = []explanation{
 	{"IDENTIFICATION HAS CHANGED", "the host key has changed: the host was reinstalled, or another host answers at its address",
@@ -107,8 +112,8 @@ var sshWords = []explanation{
 		"in ~/.ssh/config: Host NAME, IdentitiesOnly yes, IdentityFile KEY"},
 	{"Could not resolve hostname", "neither /etc/hosts nor DNS nor ~/.ssh/config knows that name",
 		"check the spelling; add it to /etc/hosts, or HostName to ~/.ssh/config; or write its address in -H"},
-	{"Connection refused", "the host is up but no sshd listens at that port, or a firewall rejects it",
-		"start sshd there (systemctl start sshd), or name its Port in ~/.ssh/config"},
+	{"Connection refused", "the host is up but no sshd listens at that port, or a firewall rejects it, perhaps for a limit on the rate of logins",
+		"start sshd there (systemctl start sshd), or name its Port in ~/.ssh/config; after many logins, wait 30 s"},
 	{"No route to host", "the host does not answer on its network, or a firewall reports it as unreachable",
 		"is it up, and the address right? ip route get NAME; ping NAME"},
 	{"Network is unreachable", "this host has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
@@ -117,20 +122,23 @@ var sshWords = []explanation{
 	{"administratively prohibited", "the jump host does not forward connections to that host", "see AllowTcpForwarding and PermitOpen in its sshd_config"},
 	{"Operation timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"Connection timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
-	{"kex_exchange_identification", "sshd closed the connection at once: too many connections, or it refuses this address", "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"},
 	{"Bad configuration option", "ssh does not understand its own configuration", "correct the line that ssh reports"},
 	{"executable file not found", "there is no ssh client on this host", "install it: openssh-client"},
 	{"Bad owner or permissions", "other users can write to the configuration of ssh", "chmod 600 the file that ssh reports"},
 	{"command-line and remote command", "the configuration of ssh has a RemoteCommand for that host", "add another Host for it to ~/.ssh/config, without that line"},
 	{"unix_listener: ", "ssh cannot create the socket of a shared connection", "correct ControlPath in ~/.ssh/config"},
 
-	// These come last, since ssh also warns about keys when it fails for another reason.
+	// These come late, since ssh also warns about keys when it fails for another reason.
 	{"UNPROTECTED PRIVATE KEY", "other users can read the private key, so ssh does not use it", "chmod 600 KEY"},
 	{"invalid format", "the private key file is damaged, or is not a key", "check it with ssh-keygen -y -f KEY, or name another IdentityFile"},
-	{"Permission denied (keyboard-interactive", "the host asks for a password or a second factor, and ringrun does not prompt for it",
-		"set ControlMaster auto, ControlPath and ControlPersist in ~/.ssh/config, and ssh HOST once by hand"},
+	{"Permission denied (keyboard-interactive", "the host asks for a password or a second factor, and there is nobody to ask",
+		"start ringrun in the foreground of a terminal; or set ControlMaster auto, ControlPath and ControlPersist in ~/.ssh/config, and ssh HOST once by hand"},
 	{"Permission denied (", "the host accepts none of the keys that ssh offers without a password",
-		"ssh-copy-id HOST; ssh-add, if the key has a passphrase; or name another user or key in ~/.ssh/config"},
+		"ssh-copy-id HOST; ssh-add, if the key has a passphrase; name another user or key in ~/.ssh/config; or, to type a password, start ringrun in the foreground of a terminal"},
+
+	// Any failure of a jump host ends with one of these too.
+	{"kex_exchange_identification", closedCause, closedRemedy},
+	{"Connection closed by", closedCause, closedRemedy},
 }
 
 // srunWords replace sshWords for messages of srun, or about it.

@@ -25,7 +25,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
@@ -38,9 +37,10 @@ const (
 // srun for another host. The launcher and ringrun doctor get one from Dial.
 type Conn struct {
 	Host  hosts.Host
-	Prog  string      // the program's path on that host; see Start.Script
-	guard *proc.Guard // kills ssh if the launcher dies
-	cmd   *exec.Cmd   // nil after NewConn
+	Prog  string        // the program's path on that host; see Start.Script
+	guard *proc.Guard   // kills ssh if the launcher dies
+	login *remote.Login // nil for this host, and after NewConn
+	cmd   *exec.Cmd     // nil after NewConn
 	in    *sendQueue
 	lines *bufio.Reader // of stdout
 	errs  io.Closer
@@ -77,10 +77,19 @@ type Conn struct {
 
 	stderrMu sync.Mutex
 	stderr   string // the last line that the agent or ssh wrote to stderr
+
+	firstStderr string // the first lines of stderr; complete when notes is done
 }
 
-// Dial installs ringrun and the program on a host, starts an agent there, and waits until that is ready.
-func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease time.Duration) (*Conn, error) {
+// Dial installs ringrun and the program on a host, starts an agent there, and waits until that is ready. It takes over
+// r, which is closed with the connection, or after an error.
+func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease time.Duration) (c *Conn, err error) {
+	defer func() {
+		if err != nil {
+			r.Close()
+		}
+	}()
+
 	paths, err := in.Install(ctx, r)
 	if err != nil {
 		return nil, err
@@ -89,24 +98,46 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	if len(paths) > 1 {
 		prog = paths[1]
 	}
-	c := &Conn{Host: h, guard: in.Guard, readDone: make(chan struct{}), cmd: exec.Command(self, "_agent", prog), Prog: prog, IsOrigin: h.Local}
-	if c.Data, err = in.Deliver(ctx, r, self); err != nil {
+	data, err := in.Deliver(ctx, r, self)
+	if err != nil {
 		return nil, err
 	}
-	if !h.Local {
-		c.cmd = remote.ShellOn(context.WithoutCancel(ctx), h, "exec "+proc.Quote(self)+" _agent "+proc.Quote(self)+" "+proc.Quote(prog)+" "+proc.Quote(c.Data.Sent()))
-		c.cmd.Args = outlastLease(c.cmd.Args, cmp.Or(lease, DefaultLease))
+
+	launch := func(cmd *exec.Cmd) error {
+		c = &Conn{Host: h, guard: in.Guard, login: r.Login, readDone: make(chan struct{}), cmd: cmd, Prog: prog, Data: data, IsOrigin: h.Local}
+		return c.launch(ctx, in.Out.Note)
 	}
+	if h.Local {
+		err = launch(exec.Command(self, "_agent", prog))
+	} else {
+		script := "exec " + proc.Quote(self) + " _agent " + proc.Quote(self) + " " + proc.Quote(prog) + " " + proc.Quote(data.Sent())
+		err = r.Login.Try(ctx, func() (*exec.Cmd, string, error) {
+			cmd := r.Login.Command(context.WithoutCancel(ctx), script)
+			cmd.Args = outlastLease(cmd.Args, cmp.Or(lease, DefaultLease))
+			if err := launch(cmd); err != nil {
+				return cmd, c.firstStderr, err
+			}
+			return cmd, "", nil
+		})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("host %s: %w", h.Name, err)
+	}
+	return c, nil
+}
+
+// launch starts c.cmd, and waits until the agent is ready. After an error no process is left.
+func (c *Conn) launch(ctx context.Context, note func(string, ...any)) error {
 	proc.InGroup(c.cmd)
-	if err := c.start(in.Out.Note); err != nil {
-		return nil, fmt.Errorf("host %s: start the agent: %w", h.Name, err)
+	if err := c.start(note); err != nil {
+		return fmt.Errorf("start the agent: %w", err)
 	}
 	if err := c.awaitReady(ctx); err != nil {
 		c.Kill()
 		c.wait()
-		return nil, fmt.Errorf("host %s: %w", h.Name, err)
+		return err
 	}
-	return c, nil
+	return nil
 }
 
 // NewConn returns a connection to an agent that needs no process at this end, such as one of Supervise. Closing events
@@ -136,7 +167,7 @@ func (c *Conn) start(note func(string, ...any)) error {
 	if !c.Host.Local {
 		// A shutdown sends these signals to all processes, and ssh is needed until the last
 		// worker has left.
-		begin = func() error { return c.guard.Start(c.cmd, syscall.SIGTERM, syscall.SIGHUP) }
+		begin = func() error { return c.login.StartLasting(c.cmd) }
 	}
 	if err := begin(); err != nil {
 		return err
@@ -145,8 +176,11 @@ func (c *Conn) start(note func(string, ...any)) error {
 	c.notes.Go(func() {
 		console.EachLine(stderr, func(line []byte) {
 			text := strings.TrimSpace(string(line))
-			if slurm.IsNoise(text) {
+			if remote.IsNoise(text) {
 				return
+			}
+			if len(c.firstStderr) < console.MaxLine {
+				c.firstStderr += text + "\n"
 			}
 			c.stderrMu.Lock()
 			c.stderr = text
@@ -281,10 +315,12 @@ func (c *Conn) lastStderr(err error) string {
 	late := time.AfterFunc(proc.KillWait, func() { c.errs.Close() }) // a helper of ssh may hold it open
 	defer late.Stop()
 	c.notes.Wait()
+	whyEnded := c.login.WhyEnded()
+
 	c.stderrMu.Lock()
 	defer c.stderrMu.Unlock()
-	if c.stderr != "" {
-		return c.stderr
+	if why := cmp.Or(c.stderr, whyEnded); why != "" {
+		return why
 	}
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, os.ErrClosed) {
 		return "the agent exited"
@@ -348,6 +384,7 @@ func (c *Conn) Kill() {
 		return
 	}
 	_ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL)
+	c.login.Close() // the link may be dead, and the next agent needs a new one
 }
 
 func (c *Conn) wait() {
@@ -358,6 +395,7 @@ func (c *Conn) wait() {
 	}
 
 	_ = c.cmd.Wait() // closes the pipes
+	c.login.Close()
 	c.in.close()
 	c.notes.Wait()
 	if !c.Host.Local {

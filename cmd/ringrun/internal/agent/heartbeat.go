@@ -110,13 +110,13 @@ func (c *Conn) Beat(lease time.Duration, note func(string, ...any)) {
 func (c *Conn) IsSilent() bool { return c.silent.Load() }
 
 // outlastLease adds ssh options that make its keep-alive timeout longer than the lease, so that the lease
-// expires first. They also keep ssh from becoming a ControlMaster, which would linger and ignore SIGTERM.
+// expires first. They matter if the agent's ssh has a login of its own.
 func outlastLease(args []string, lease time.Duration) []string {
 	at := slices.Index(args, "-T")
 	if at < 0 {
 		return args
 	}
-	return slices.Insert(args, at+1, "-o", fmt.Sprintf("ServerAliveInterval=%d", int(lease.Seconds())/3+2), "-o", "ControlMaster=no")
+	return slices.Insert(args, at+1, "-o", fmt.Sprintf("ServerAliveInterval=%d", int(lease.Seconds())/3+2))
 }
 
 // A sendQueue writes lines to an agent in order, in the background, so that the sender never waits.

@@ -12,7 +12,7 @@ import (
 //
 // The end of the connection is not enough for that, since a jump host or a router may have closed it. So the mourner shares
 // the input of ssh, and writes Request.Gone when its own input ends. It gives ssh some seconds to deliver that, and then
-// kills it, as the guard would have done too early.
+// kills it, as the guard would have done too early. A shared connection stays open for as long as the mourner lives.
 type mourner struct {
 	cmd       *exec.Cmd
 	life      io.Closer // its input
@@ -27,6 +27,7 @@ func startMourner(c *Conn) *mourner {
 	cmd := exec.Command("/bin/sh", "-c", mournerScript, "rr-mourner", string(encode(Request{Gone: true})), strconv.Itoa(c.cmd.Process.Pid))
 	cmd.Dir = "/"
 	cmd.Stdout = c.in.to
+	cmd.ExtraFiles = c.login.Lifelines()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: c.cmd.Process.Pid}
 	life, err := cmd.StdinPipe()
 	if err != nil || cmd.Start() != nil {

@@ -9,12 +9,16 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
@@ -30,11 +34,15 @@ import (
 
 // fetch adds the boxes of a run from all remote hosts. A host that fails is recorded and skipped.
 func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt) // a prompt for a password must restore the terminal
+	defer stop()
 	g, err := proc.StartGuard()
 	if err != nil {
 		return err
 	}
 	defer g.Close()
+	logins := remote.NewLogins(console.NewPrinter(os.Stdout, os.Stderr), true)
+	defer logins.Close()
 	tmp, err := os.MkdirTemp("", "ringrun-boxes-")
 	if err != nil {
 		return err
@@ -45,10 +53,13 @@ func (e *evidence) fetch(ctx context.Context, hosts []hosts.Host, run string) er
 	for i, h := range hosts {
 		if !h.Local { // the caller reads the local folder
 			dirs[i] = filepath.Join(tmp, strconv.Itoa(i))
-			asking.Go(func() { errs[i] = fetchBoxes(ctx, h, run, dirs[i], g) })
+			asking.Go(func() { errs[i] = fetchBoxes(ctx, logins, h, run, dirs[i], g) })
 		}
 	}
 	asking.Wait()
+	if ctx.Err() != nil {
+		return console.ExitStatus(128 + int(syscall.SIGINT))
+	}
 	for i, h := range hosts {
 		if errs[i] == nil && !h.Local {
 			errs[i] = e.read(dirs[i], "host "+h.Name)
@@ -78,29 +89,38 @@ done
 echo "` + remote.Marker + `end"`
 
 // fetchBoxes copies the boxes of a run from host h into the local folder dir.
-func fetchBoxes(ctx context.Context, h hosts.Host, run, dir string, g *proc.Guard) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchWait, fmt.Errorf("its black boxes did not arrive within %v", fetchWait))
-	defer cancel()
+func fetchBoxes(ctx context.Context, logins *remote.Logins, h hosts.Host, run, dir string, g *proc.Guard) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	var stderr bytes.Buffer
-	out, in := io.Pipe()
-	cmd := remote.ShellOn(ctx, h, strings.Replace(boxScript, "RUN", proc.Quote(run), 1))
-	cmd.Stdout, cmd.Stderr = in, &stderr
-	unpacked := make(chan error, 1)
-	go func() {
-		err := unpackBoxes(io.LimitReader(out, fetchMost), dir)
-		unpacked <- err
-		_, _ = io.Copy(io.Discard, out) // so that ssh can end
-	}()
-	ran := proc.RunGuarded(cmd, g)
-	in.Close()
-	err := <-unpacked
-	if ran != nil {
-		return remote.ShellError(ctx, h.Name, ran, stderr.Bytes())
+	login, err := logins.Open(ctx, h, g)
+	if err != nil {
+		return err
 	}
-	return err
+	defer login.Close()
+
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchWait, fmt.Errorf("its black boxes did not arrive within %v", fetchWait))
+	defer cancel()
+	return login.Try(ctx, func() (*exec.Cmd, string, error) {
+		var stderr bytes.Buffer
+		out, in := io.Pipe()
+		cmd := login.Command(ctx, strings.Replace(boxScript, "RUN", proc.Quote(run), 1))
+		cmd.Stdout, cmd.Stderr = in, &stderr
+		unpacked := make(chan error, 1)
+		go func() {
+			err := unpackBoxes(io.LimitReader(out, fetchMost), dir)
+			unpacked <- err
+			_, _ = io.Copy(io.Discard, out) // so that ssh can end
+		}()
+
+		ran := proc.RunGuarded(cmd, g)
+		in.Close()
+		err := <-unpacked
+		if ran != nil {
+			err = remote.ShellError(ctx, h.Name, ran, stderr.Bytes())
+		}
+		return cmd, stderr.String(), err
+	})
 }
 
 var (

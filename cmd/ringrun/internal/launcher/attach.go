@@ -32,6 +32,7 @@ import (
 type attachment struct {
 	found   jobs.Found
 	guard   *proc.Guard
+	logins  *remote.Logins
 	out     *console.Printer
 	signals <-chan syscall.Signal
 
@@ -40,6 +41,9 @@ type attachment struct {
 	hostsFrom string // replaces that of the job
 	trace     runs.TraceOptions
 	wanted    patterns // of -result-files
+
+	// unreachable are the hosts to which the command has just failed to log in. search does not try them again.
+	unreachable []string
 
 	// inBackground is set for the launcher that -detach leaves behind. No signal to it stops the run.
 	inBackground bool
@@ -85,6 +89,8 @@ func (a *attachment) command(ctx context.Context, c *cli.Command) (err error) {
 		return err
 	}
 	defer a.guard.Close()
+	a.logins = remote.NewLogins(a.out, !a.inBackground)
+	defer a.logins.Close()
 
 	if err := a.locate(ctx, c); err != nil {
 		return exitWith(a.out, err)
@@ -230,6 +236,9 @@ func (a *attachment) search(ctx context.Context, all []hosts.Host, query jobs.Qu
 	installer := a.installer(remote.Program{})
 	errs := make([]error, len(all))
 	answers, _ := forAll(ctx, all, func(ctx context.Context, i int, h hosts.Host) (found []jobs.Found, _ error) {
+		if slices.Contains(a.unreachable, h.Name) {
+			return nil, nil
+		}
 		errs[i] = visit(ctx, installer, h, func(c *agent.Conn) (err error) {
 			found, err = c.Find(ctx, query)
 			return err
@@ -240,7 +249,7 @@ func (a *attachment) search(ctx context.Context, all []hosts.Host, query jobs.Qu
 }
 
 func (a *attachment) installer(prog remote.Program) *remote.Installer {
-	return &remote.Installer{Prog: prog, Cache: a.cache, Guard: a.guard, Out: a.out}
+	return &remote.Installer{Prog: prog, Cache: a.cache, Guard: a.guard, Out: a.out, Logins: a.logins}
 }
 
 // visit calls f with a connection to a host that belongs to no job.

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
@@ -27,6 +28,8 @@ type dialer struct {
 	out       *console.Printer
 	installer *remote.Installer
 	conns     []*agent.Conn // one for each of the initial hosts
+
+	unreachable []string // the initial hosts that dialAll has failed to reach
 }
 
 // newDialer returns a dialer that installs the run's version of the program.
@@ -49,6 +52,7 @@ func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier b
 	if dialErr != nil {
 		x.close()
 	}
+	earlier.unreachable = x.unreachable
 	if hasEarlier, err = earlier.findEarlier(ctx, x.opts, x.conns); hasEarlier || err != nil {
 		return hasEarlier, err
 	}
@@ -79,12 +83,18 @@ func (x *dialer) close() {
 // dialAll builds the program and starts an agent on every host. It contacts all hosts before it builds,
 // so that an unreachable one is reported at once. It returns the local path of each host's program.
 func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
-	remotes, err := forAll(ctx, x.opts.hosts, func(ctx context.Context, _ int, h hosts.Host) (*remote.Remote, error) {
-		return x.installer.Reach(ctx, h)
-	})
+	remotes, err := x.reachAll(ctx)
+	defer func() {
+		if x.conns == nil { // otherwise dial has taken them over
+			for _, r := range remotes {
+				r.Close()
+			}
+		}
+	}()
 	if err != nil {
 		return nil, err
 	}
+
 	progs := make([]string, len(x.opts.hosts))
 	for i, r := range remotes {
 		paths, err := x.installer.Build(ctx, r)
@@ -101,6 +111,20 @@ func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
 		return x.dial(ctx, r)
 	})
 	return progs, err
+}
+
+// reachAll contacts the initial hosts. After an error, some of the results are nil.
+func (x *dialer) reachAll(ctx context.Context) ([]*remote.Remote, error) {
+	var mu sync.Mutex // guards x.unreachable
+	return forAll(ctx, x.opts.hosts, func(ctx context.Context, _ int, h hosts.Host) (*remote.Remote, error) {
+		r, err := x.installer.Reach(ctx, h)
+		if err != nil && ctx.Err() == nil {
+			mu.Lock()
+			defer mu.Unlock()
+			x.unreachable = append(x.unreachable, h.Name)
+		}
+		return r, err
+	})
 }
 
 // dial installs the program on a host, and starts an agent there.

@@ -90,6 +90,9 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.recorded.torn != "" {
 		out.Note("-replay: %s; later steps may not match the recorded run bit for bit", o.recorded.torn)
 	}
+
+	o.logins = remote.NewLogins(out, true)
+	defer o.logins.Close()
 	return exitWith(out, runAttempts(ctx, *o, out))
 }
 
@@ -152,14 +155,14 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 		o.worker.Audit = runs.RandomHex(4)
 	}
 	o.worker.Trace = o.trace.File != ""
-	x := newDialer(&o, &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out})
+	x := newDialer(&o, &remote.Installer{Prog: prog, Cache: o.cache, Guard: g, Out: out, Logins: o.logins})
 	if o.roster != nil {
 		if err := o.roster.choose(ctx, x); err != nil {
 			return err
 		}
 	}
 	out.Merger.Many = o.n > console.MostNamed
-	earlier := &attachment{guard: g, out: out, signals: signals, cache: o.cache, audit: o.audit, hostsFrom: o.hostsFrom, trace: o.trace}
+	earlier := &attachment{guard: g, logins: o.logins, out: out, signals: signals, cache: o.cache, audit: o.audit, hostsFrom: o.hostsFrom, trace: o.trace}
 	hasEarlier, err := x.connect(ctx, earlier)
 	if err != nil {
 		return o.connectFailed(ctx, err, out)

@@ -94,6 +94,8 @@ type options struct {
 	driver Driver     // nil: none
 	sizes  <-chan int // see Drive
 
+	logins *remote.Logins // shared by all jobs of the command; nil with a driver
+
 	roster  *roster       // nil unless this launcher chooses the hosts of each round; see range.go
 	recalls <-chan string // delivers a reason to end the round
 }

@@ -155,8 +155,10 @@ func (x *checkup) run(ctx context.Context) ([]doctor.Finding, error) {
 		return nil, err
 	}
 	defer g.Close()
+	logins := remote.NewLogins(x.out, true)
+	defer logins.Close()
 	defer x.endAgents()
-	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out})
+	x.startAgents(ctx, &remote.Installer{Cache: x.cache, Guard: g, Out: x.out, Logins: logins})
 	x.chooseAddresses(ctx)
 	x.askFacts(ctx)
 	x.probeAll(ctx)

@@ -121,7 +121,7 @@ func (r *Remote) ask(ctx context.Context, self string, q inquiry) (found finding
 	if err := gob.NewEncoder(&stdin).Encode(q); err != nil {
 		return found, err
 	}
-	cmd := ShellOn(ctx, r.Host, "exec "+proc.Quote(self)+" _inquire")
+	cmd := r.Login.Command(ctx, "exec "+proc.Quote(self)+" _inquire")
 	cmd.Stdin = &stdin
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr

@@ -96,7 +96,13 @@ func (in *Installer) Has(ctx context.Context, h hosts.Host, paths ...string) boo
 			script += fmt.Sprintf("[ -f %s ] || exit 0\n", proc.Quote(path))
 		}
 	}
-	r := &Remote{Host: h, guard: in.Guard}
+
+	login, err := in.Logins.Open(ctx, h, in.Guard)
+	if err != nil {
+		return false
+	}
+	defer login.Close()
+	r := &Remote{Host: h, Login: login, guard: in.Guard}
 	said, err := r.script(ctx, script+"echo '"+Marker+"has all'")
 	return err == nil && said["has"] == "all"
 }

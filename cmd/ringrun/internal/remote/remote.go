@@ -1,5 +1,5 @@
 // Package remote installs ringrun and the user's program on other hosts. It runs shell scripts there through
-// ssh or srun (this file), builds for each host's platform (build.go), and copies the executables (ship.go)
+// ssh or srun (login.go), builds for each host's platform (build.go), and copies the executables (ship.go)
 // into a cache on the host (cache.go). Of a Python program it copies the code (script.go). The data of either
 // goes only to hosts that lack it (data.go, choice.go).
 package remote
@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path"
 	"regexp"
@@ -21,7 +20,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/slurm"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/sources"
 )
 
@@ -32,6 +30,9 @@ type Installer struct {
 	Cache string  // folder for copies on other hosts; "": the user's cache folder there
 	Guard *proc.Guard
 	Out   *console.Printer
+
+	// Logins may be nil if no other host is reached.
+	Logins *Logins
 
 	// Sources has the files that the run's workers have loaded. It may be nil.
 	Sources *sources.Run
@@ -45,14 +46,14 @@ type Installer struct {
 	builds  map[buildKind]string // the paths of the Go program's executables
 	goFiles map[string]string    // the checksums of its source files, by path
 
-	pins      sync.Map // a *pinned.File for each path
-	slowHosts sync.Map // its keys are the names for which noteSlowLogin was called
+	pins sync.Map // a *pinned.File for each path
 }
 
 // A Remote is a host that Reach has contacted. Unless it is this host, it has a POSIX shell that ssh or srun
 // reaches, and a cache folder in which each file is stored under its hash.
 type Remote struct {
 	Host     hosts.Host
+	Login    *Login // nil for this host
 	Dir      string // absolute
 	platform string // GOOS/GOARCH, such as linux/arm64
 	libc     libc
@@ -61,9 +62,6 @@ type Remote struct {
 	// SeesProject is set if the host has the very folder of the project, as on a shared disk.
 	SeesProject bool
 }
-
-// slowLogin is when the user is told that a host has not answered yet. By then ssh has reported a dead one.
-const slowLogin = (connectSeconds + 1) * time.Second
 
 // Marker prefixes the output lines of our scripts, to tell them from what a login script prints.
 const Marker = "ringrun-says "
@@ -80,17 +78,27 @@ func ParseCache(dir string) (string, error) {
 }
 
 // Reach contacts a host, creates its cache folder, and detects its platform. If the host is slow to
-// answer, it prints a note and keeps waiting.
-func (in *Installer) Reach(ctx context.Context, h hosts.Host) (*Remote, error) {
+// answer, it prints a note and keeps waiting. The caller must Close the result, or pass it to agent.Dial.
+func (in *Installer) Reach(ctx context.Context, h hosts.Host) (_ *Remote, err error) {
 	r := &Remote{Host: h, platform: ThisPlatform, guard: in.Guard, SeesProject: h.Local}
 	if h.Local {
 		return r, nil
 	}
+
+	if r.Login, err = in.Logins.Open(ctx, h, in.Guard); err != nil {
+		return nil, fmt.Errorf("host %s: %w", h.Name, err)
+	}
+	defer func() {
+		if err != nil {
+			r.Close()
+		}
+	}()
+
 	wait := hosts.LoginWait
 	if h.Via == hosts.ViaSlurm {
 		wait = hosts.SrunWait
 	}
-	slow := time.AfterFunc(slowLogin, func() { in.noteSlowLogin(h) })
+	slow := time.AfterFunc(slowLogin, r.Login.noteSlow)
 	defer slow.Stop()
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, noAnswer(h, wait))
 	defer cancel()
@@ -125,16 +133,11 @@ echo "`+Marker+`dir $(pwd)"`)
 	return r, nil
 }
 
-// noteSlowLogin prints a note, once for each host.
-func (in *Installer) noteSlowLogin(h hosts.Host) {
-	if _, isKnown := in.slowHosts.LoadOrStore(h.Name, nil); isKnown {
-		return
+// Close gives up the connection to the host. It may be called again, and on nil.
+func (r *Remote) Close() {
+	if r != nil {
+		r.Login.Close()
 	}
-	if h.Via == hosts.ViaSlurm {
-		in.Out.Note("host %s: srun has not started a task there within %v: the node may be booting or running its prolog; still waiting", h.Name, slowLogin)
-		return
-	}
-	in.Out.Note("host %s: the login takes more than %v; waiting up to %v for each login (ssh -v %[1]s true shows what is slow)", h.Name, slowLogin, hosts.LoginWait)
 }
 
 // Build finds or builds the executables for the platform of a host, and returns their paths on this
@@ -220,12 +223,19 @@ func (in *Installer) hash(paths []string) (files []File, err error) {
 // script runs text in a POSIX shell on the host. It returns the lines of its output that have the
 // marker, as a map from the first word to the rest.
 func (r *Remote) script(ctx context.Context, text string) (map[string]string, error) {
-	cmd := ShellOn(ctx, r.Host, text)
 	var said answers
-	var stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &stderr
-	if err := proc.RunGuarded(cmd, r.guard); err != nil {
-		return nil, ShellError(ctx, r.Host.Name, err, stderr.Bytes())
+	err := r.Login.Try(ctx, func() (*exec.Cmd, string, error) {
+		var stderr bytes.Buffer
+		cmd := r.Login.Command(ctx, text)
+		cmd.Stdout = &said
+		cmd.Stderr = &stderr
+		if err := proc.RunGuarded(cmd, r.guard); err != nil {
+			return cmd, stderr.String(), ShellError(ctx, r.Host.Name, err, stderr.Bytes())
+		}
+		return cmd, "", nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	return said.all, nil
 }
@@ -262,15 +272,6 @@ func (s *answers) Write(b []byte) (int, error) {
 		s.line = nil
 	}
 	return len(b), nil
-}
-
-// ShellOn returns a command that runs a script on the host. It never prompts for a password or about a host key.
-func ShellOn(ctx context.Context, h hosts.Host, script string) *exec.Cmd {
-	if h.Via == hosts.ViaSlurm {
-		return slurm.Srun(ctx, h.Name, script, os.Environ())
-	}
-	options := sshOptions(sshConfig(ctx, h.Name))
-	return exec.CommandContext(ctx, "ssh", append(options, h.Name, forAnyShell(script))...)
 }
 
 // forAnyShell returns a command line that runs a script in sh, whatever the user's login shell is. Bytes

@@ -10,6 +10,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"strconv"
@@ -182,16 +183,21 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 		return err
 	}
 	defer f.Close()
+	return r.Login.Try(ctx, func() (*exec.Cmd, string, error) { return r.stream(ctx, f, p, unpack, out) })
+}
+
+// stream runs shipScript, and feeds it from f. Its results are those that Login.Try needs.
+func (r *Remote) stream(ctx context.Context, f io.ReadSeeker, p File, unpack string, out *console.Printer) (*exec.Cmd, string, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	wait := r.Host.Patience(stallWait)
 	stall := time.AfterFunc(wait, func() { cancel(fmt.Errorf("%w: no progress for %v", errCutOff, wait)) })
 	defer stall.Stop()
 
-	cmd := ShellOn(ctx, r.Host, shipScript(p, r.Dir, unpack))
+	cmd := r.Login.Command(ctx, shipScript(p, r.Dir, unpack))
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
-		return err
+		return cmd, "", err
 	}
 	ready, ended := make(chan map[string]string, 1), make(chan struct{})
 	var said answers
@@ -214,7 +220,10 @@ func (r *Remote) ship(ctx context.Context, p File, unpack string, out *console.P
 	}()
 	ran := proc.RunGuarded(cmd, r.guard)
 	close(ended)
-	return shipResult(ctx, p, said.all, <-fed, ran, stderr.Bytes())
+	if errors.Is(context.Cause(ctx), errCutOff) {
+		r.Login.suspect()
+	}
+	return cmd, stderr.String(), shipResult(ctx, p, said.all, <-fed, ran, stderr.Bytes())
 }
 
 // feed sends the missing part of the file, compressed in the format that the script asked for.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -34,11 +35,12 @@ var commandOptions = []string{
 }
 
 // sshConfig returns the settings that ssh has for a host, by their names in lower case. It makes no connection.
+// The setting of ControlMaster is replaced, for canBeMaster.
 func sshConfig(ctx context.Context, host string) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, configWait)
 	defer cancel()
 
-	cmd := exec.CommandContext(ctx, "ssh", "-G", host)
+	cmd := exec.CommandContext(ctx, "ssh", "-G", "-o", "ControlMaster=yes", host)
 	proc.InGroup(cmd)
 	text, _ := cmd.Output() // the login reports what is wrong with ssh or its configuration
 
@@ -50,11 +52,34 @@ func sshConfig(ctx context.Context, host string) map[string]string {
 	return config
 }
 
-// sshOptions returns the arguments of ssh that precede a host with these settings.
-func sshOptions(config map[string]string) []string {
+// canBeMaster reports whether the option ControlMaster reaches OpenSSH. The user's ssh may be a script, or another client.
+func canBeMaster(config map[string]string) bool {
+	return config["controlmaster"] == "true" || config["controlmaster"] == "yes"
+}
+
+// hasUsersMaster reports whether the user's own ControlMaster for a host is running.
+func hasUsersMaster(ctx context.Context, host string, config map[string]string) bool {
+	if config["controlpath"] == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, configWait)
+	defer cancel()
+
+	cmd := exec.CommandContext(ctx, "ssh", append(sshOptions(config), "-O", "check", host)...)
+	proc.InGroup(cmd)
+	return cmd.Run() == nil
+}
+
+func hasProxy(config map[string]string) bool {
+	return config["proxyjump"] != "" || config["proxycommand"] != ""
+}
+
+// sshOptions returns the arguments of ssh that precede a host with these settings. The options in first take precedence.
+func sshOptions(config map[string]string, first ...string) []string {
 	configured, _ := strconv.Atoi(config["connecttimeout"]) // "none" by default
 	options := []string{
 		"BatchMode=yes",
+		"ControlMaster=no", // a command that became the user's master would linger
 		fmt.Sprint("ConnectTimeout=", max(configured, connectSeconds)),
 
 		// sshd answers no keep-alive message while it waits for PAM or a directory service.
@@ -76,7 +101,7 @@ func sshOptions(config map[string]string) []string {
 	}
 
 	args := []string{"-T"} // overrides RequestTTY
-	for _, option := range options {
+	for _, option := range slices.Concat(first, options) {
 		args = append(args, "-o", option)
 	}
 	return args

@@ -11,7 +11,7 @@ func TestSSHOptionsFollowTheConfiguration(t *testing.T) {
 		{"connecttimeout", "none", "ConnectTimeout=8", "RemoteCommand"},
 		{"connecttimeout", "30", "ConnectTimeout=30", "ConnectTimeout=8"},
 		{"loglevel", "SILENT", "LogLevel=ERROR", "StdinNull"},
-		{"controlpath", "/run/master", "BatchMode=yes", "Control"},
+		{"controlpath", "/run/master", "ControlMaster=no", "ControlPath"},
 	} {
 		got := strings.Join(sshOptions(map[string]string{tt.name: tt.value}), " ")
 		if !strings.Contains(got, tt.want) || strings.Contains(got, tt.unwanted) {
