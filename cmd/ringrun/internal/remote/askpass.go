@@ -200,6 +200,10 @@ func (d *dialog) answer(ctx context.Context, q question, m *master) error {
 
 	ask := d.asker()
 	if !d.isAllowed || ask == nil {
+		if strings.HasPrefix(q.Text, "Enter passphrase for") {
+			q.reply("") // ssh tries its next key
+			return nil
+		}
 		return &doctor.Trouble{
 			Said:   strings.TrimRight(q.Text, ": "),
 			Cause:  "a jump host asks for a password or a second factor, and there is nobody to ask",

@@ -234,6 +234,14 @@ func (l *Login) WhyEnded() string {
 	}
 }
 
+// stderrOf returns the stderr of a Command that has ended with err, or else why its connection has ended.
+func (l *Login) stderrOf(err error, stderr []byte) []byte {
+	if err != nil && len(stderr) == 0 {
+		return []byte(l.WhyEnded())
+	}
+	return stderr
+}
+
 // IsNoise reports whether a line from the stderr of a Command says nothing that the user needs to know.
 func IsNoise(line string) bool {
 	return slurm.IsNoise(line) || strings.HasPrefix(line, "mux_client_") // ssh goes on with a login of its own

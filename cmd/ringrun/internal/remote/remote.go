@@ -230,7 +230,7 @@ func (r *Remote) script(ctx context.Context, text string) (map[string]string, er
 		cmd.Stdout = &said
 		cmd.Stderr = &stderr
 		if err := proc.RunGuarded(cmd, r.guard); err != nil {
-			return cmd, stderr.String(), ShellError(ctx, r.Host.Name, err, stderr.Bytes())
+			return cmd, stderr.String(), ShellError(ctx, r.Host.Name, err, r.Login.stderrOf(err, stderr.Bytes()))
 		}
 		return cmd, "", nil
 	})

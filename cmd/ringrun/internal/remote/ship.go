@@ -220,10 +220,12 @@ func (r *Remote) stream(ctx context.Context, f io.ReadSeeker, p File, unpack str
 	}()
 	ran := proc.RunGuarded(cmd, r.guard)
 	close(ended)
-	if errors.Is(context.Cause(ctx), errCutOff) {
+
+	err = shipResult(ctx, p, said.all, <-fed, ran, r.Login.stderrOf(ran, stderr.Bytes()))
+	if errors.Is(context.Cause(ctx), errCutOff) { // it has stalled
 		r.Login.suspect()
 	}
-	return cmd, stderr.String(), shipResult(ctx, p, said.all, <-fed, ran, stderr.Bytes())
+	return cmd, stderr.String(), err
 }
 
 // feed sends the missing part of the file, compressed in the format that the script asked for.

@@ -248,6 +248,15 @@ func TestSSHAsksForAJumpHost(t *testing.T) {
 	s.expectQuestions(2)
 	s.expectLog(gate, "Failed password", 0)
 	s.expectLog(a, "Accepted", 1)
+
+	// With nobody to ask, a key with a passphrase is skipped, also for a jump host.
+	s.server("gate2", "")
+	s.laptop.run("mv .ssh/id_ed25519 locked && rm .ssh/config")
+	s.laptop.put("locked.pub", readFile(t, s.path("key.pub")))
+	s.laptop.put("open", readFile(t, s.path("key")))
+	s.laptop.run("chmod 600 open")
+	s.configure("IdentityFile ~/locked\nIdentityFile ~/open\nHost a\nProxyJump gate2\n")
+	s.laptop.login(s.finish("-H a")).ends(0)
 }
 
 func TestSSHRepeatsNoRejectedLogin(t *testing.T) {
@@ -310,6 +319,25 @@ func TestSSHWithoutSharing(t *testing.T) {
 		expectNo(t, s.laptop.login(s.plainSSH(options)+s.finish("-H a")).ends(0), "host a:")
 		s.awaitNothingLeft()
 	}
+}
+
+func TestSSHServerRefusesFurtherSessions(t *testing.T) {
+	s := newSite(newCluster(t))
+	s.server("a", "-o MaxSessions=1")
+
+	// The master takes the only session.
+	s.laptop.put("bin/ssh", `#!/bin/sh
+[ "$1" != -N ] || { shift; set -- "$@" sleep 1000; }
+exec /usr/bin/ssh "$@"`)
+	expectNo(t, s.laptop.login("chmod +x bin/ssh && PATH=~/bin:$PATH "+s.finish("-H a")).ends(0), "host a:")
+}
+
+func TestSSHCopyOutlivesTheConnection(t *testing.T) {
+	s := newSite(newCluster(t))
+	a := s.server("a", "")
+	a.run("rm .cache/ringrun/*/adder")
+	a.root(`nft 'table ip t { chain in { type filter hook input priority 0; tcp dport 22 quota over 1 mbytes numgen inc mod 1000000 == 0 reject with tcp reset; }; }'`)
+	s.laptop.login(s.finish("-H a")).ends(0, "copy adder: interrupted: .*(reset|Broken pipe).*; trying again")
 }
 
 func TestSSHRepeatsALoginThatIsTurnedAway(t *testing.T) {
