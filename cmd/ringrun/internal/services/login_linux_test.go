@@ -207,12 +207,17 @@ func TestSSHOutlastsSignals(t *testing.T) {
 	l := s.train(s.laptop, "-H a")
 	s.awaitGroup(a)
 
-	s.laptop.root("all=$(pgrep -x 'ssh|sh' -u ada); kill -TERM $all; kill -HUP $all")
+	const list = "pgrep -u ada -x 'ssh|sh'"
+	before := s.laptop.root(list)
+	s.laptop.root("all=$(" + list + "); kill -TERM $all; kill -HUP $all")
 	s.awaitGroup(a)
+	s.awaitGroup(a)
+	if after := s.laptop.root(list); after != before {
+		t.Errorf("the processes of the connection were %q, and are %q", before, after)
+	}
+
 	s.release()
 	l.ends(0, rightResult)
-	expectNo(t, l.notes(), "host a")
-	s.expectLog(a, "Accepted", 1)
 }
 
 func TestSSHAsksOnTheTerminal(t *testing.T) {
