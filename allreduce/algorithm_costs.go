@@ -327,7 +327,7 @@ func (c *tuner) broadcastDecision(ctx context.Context, yes bool) (bool, error) {
 // signals the last run through the first element of the vector.
 func (c *tuner) medianTime(ctx context.Context, a Algorithm, bytes int, while time.Duration) (float64, error) {
 	var times []time.Duration
-	x := make([]float32, bytes/4)
+	x := noise(bytes)[:bytes/4]
 	start := time.Now()
 	for more := true; more; {
 		x[0] = 0

@@ -1,10 +1,12 @@
 package allreduce_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -67,5 +69,59 @@ func TestWaysBroken(t *testing.T) {
 		if !errors.Is(err, allreduce.ErrRank) {
 			t.Error(fmt.Sprint("rank ", rank, ": ", err))
 		}
+	}
+}
+
+// A zeroCounter is a transport that counts the bytes in the large frames that it sends, and the zeros among them.
+type zeroCounter struct {
+	ring.Transport
+	sent, zeros *atomic.Int64
+}
+
+func (z zeroCounter) Dial(ctx context.Context, e ring.Edge) (ring.Link, error) {
+	link, err := z.Transport.Dial(ctx, e)
+	if err != nil {
+		return nil, err
+	}
+	return countedLink{link, z}, nil
+}
+
+type countedLink struct {
+	ring.Link
+	counter zeroCounter
+}
+
+func (l countedLink) Send(h ring.Header, body []byte) error {
+	if len(body) > 1000 {
+		l.counter.sent.Add(int64(len(body)))
+		l.counter.zeros.Add(int64(bytes.Count(body, []byte{0})))
+	}
+	return l.Link.Send(h, body)
+}
+
+// TestLinksAreNotTimedWithZeros: a compressing tunnel would seem faster than it is.
+func TestLinksAreNotTimedWithZeros(t *testing.T) {
+	for name, measure := range map[string]func(context.Context, *allreduce.Comm) error{
+		"Ways": func(ctx context.Context, c *allreduce.Comm) error {
+			_, err := c.Ways(ctx, []int{0, 1})
+			return err
+		},
+		"Tune": func(ctx context.Context, c *allreduce.Comm) error {
+			_, err := c.Tune(ctx, nil)
+			return err
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var sent, zeros atomic.Int64
+			g := &group{TB: t, net: ringtest.NewNet(ringtest.Options{Delay: time.Millisecond})}
+			g.join(3, func(int) allreduce.Config { return allreduce.Config{} }, func(self string) ring.Transport {
+				return zeroCounter{g.net.Transport(self), &sent, &zeros}
+			})
+
+			g.must(measure)
+			if zeros.Load() >= sent.Load()/4 {
+				t.Errorf("%s has sent %d zeros among %d bytes", name, zeros.Load(), sent.Load())
+			}
+		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
@@ -212,8 +213,16 @@ func pairRate(ctx context.Context, c *allreduce.Comm, ranks []int) (float64, err
 // In an all-reduce between two peers, each sends one vector's worth of bytes.
 func measureRate(ctx context.Context, pair *allreduce.Comm) (float64, error) {
 	for bytes := firstProbeBytes; ; bytes *= 4 {
+		x := make([]float32, bytes/4)
+		for i := range x {
+			x[i] = rand.Float32() - 0.5 // a tunnel would compress zeros, unless the link is encrypted
+		}
+		if err := pair.Barrier(ctx); err != nil {
+			return 0, err
+		}
+
 		begun := time.Now()
-		if err := pair.AllReduce(ctx, allreduce.Of(make([]float32, bytes/4)), allreduce.Sum); err != nil {
+		if err := pair.AllReduce(ctx, allreduce.Of(x), allreduce.Sum); err != nil {
 			return 0, err
 		}
 		took := time.Since(begun)

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"net"
@@ -58,6 +59,7 @@ func (d *udpClient) ask(ctx context.Context, size int) error {
 func (d *udpClient) askOnce(size int, wait time.Duration) error {
 	d.next++
 	packet := make([]byte, max(size, len(d.token)+4))
+	rand.Read(packet) // never fails; a tunnel could compress zeros into a small packet
 	copy(packet, d.token[:])
 	binary.BigEndian.PutUint32(packet[len(d.token):], d.next)
 	if _, err := d.conn.Write(packet); err != nil {

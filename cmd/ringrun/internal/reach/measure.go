@@ -112,7 +112,7 @@ func echoFullPacket(c *net.TCPConn) error {
 	}
 
 	_ = c.SetLinger(0) // a lost packet is not retransmitted after Close
-	packet := make([]byte, size)
+	packet := newNoise(size).next()
 	if _, err := c.Write(packet); err != nil {
 		return err
 	}
@@ -131,9 +131,9 @@ func SendBulk(c *net.TCPConn, span time.Duration, limit int64) float64 {
 
 	writing.Go(func() {
 		err := binary.Write(c, binary.BigEndian, span)
-		data := make([]byte, bufferBytes)
+		data := newNoise(bufferBytes)
 		for rest := limit; rest > 0 && err == nil; rest -= bufferBytes {
-			_, err = c.Write(data[:min(rest, bufferBytes)])
+			_, err = c.Write(data.next()[:min(rest, bufferBytes)])
 		}
 		_ = c.CloseWrite()
 	})

@@ -5,6 +5,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/klauspost/compress/zstd"
 )
 
 // listenWith returns a trial of a listener on loopback.
@@ -54,5 +56,44 @@ func TestBulkIsBounded(t *testing.T) {
 	}
 	if n := <-received; n != header+limit {
 		t.Errorf("%d bytes have arrived, want %d", n, header+limit)
+	}
+}
+
+// TestDataIsIncompressible compresses what some trials send, with a window that holds all of it.
+func TestDataIsIncompressible(t *testing.T) {
+	t.Parallel()
+	received := make(chan []byte)
+	trial := listenWith(t, func(kind byte, c net.Conn) {
+		_ = c.SetDeadline(time.Time{})
+		var source io.Reader = c
+		if kind == Ping {
+			source = io.TeeReader(c, c)
+		}
+		data, _ := io.ReadAll(source)
+		c.Close()
+		received <- data
+	})
+
+	Measure(t.Context(), []Trial{trial})
+	packet := <-received
+
+	var bulk []byte
+	for range 2 {
+		c, err := Dial(t.Context(), trial.Addr, trial.Target, Bulk)
+		if err != nil {
+			t.Fatal(err)
+		}
+		SendBulk(c, time.Minute, 4*bufferBytes)
+		bulk = append(bulk, <-received...)
+	}
+
+	compressor, err := zstd.NewWriter(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, data := range [][]byte{packet, bulk} {
+		if size := len(compressor.EncodeAll(data, nil)); len(data) == 0 || size < len(data)*99/100 {
+			t.Errorf("%d bytes are compressed to %d", len(data), size)
+		}
 	}
 }
