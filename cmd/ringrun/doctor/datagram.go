@@ -1,15 +1,16 @@
 package doctor
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"net"
+	"os"
 	"slices"
 	"sort"
 	"strconv"
-	"syscall"
 	"time"
 )
 
@@ -23,6 +24,9 @@ type MTU struct {
 	Passes   int `json:"passes,omitempty"`   // the largest size that arrived; 0 if none, or not tried
 }
 
+// losesPackets reports whether the path has proved to lose the largest packets that this host sends.
+func (m MTU) losesPackets() bool { return m.Passes < m.Believed }
+
 // A udpClient is a UDP socket connected to one echo server.
 type udpClient struct {
 	conn  *net.UDPConn
@@ -30,8 +34,21 @@ type udpClient struct {
 	next  uint32
 }
 
-// answerTime is the timeout of a request's first try.
-const answerTime = 200 * time.Millisecond
+const (
+	answerTime = 400 * time.Millisecond // after which a request is repeated; a later answer still counts
+	udpTime    = 3 * time.Second        // for the first answer
+	mtuTime    = 12 * time.Second       // for all of findMTU
+
+	// A size counts as lost if none of its datagrams is answered while smallAnswers small ones are, each sent behind one of
+	// that size. A path that is slow, lossy or limited in its rate gives no such result.
+	smallAnswers = 12
+	roundPause   = 60 * time.Millisecond
+
+	// smallBytes is the length of a request without padding.
+	smallBytes = len(Token{}) + 4
+)
+
+var errLost = errors.New("only small datagrams arrive")
 
 func dialUDP(ctx context.Context, addr string, t Target) (*udpClient, error) {
 	var d net.Dialer
@@ -42,58 +59,86 @@ func dialUDP(ctx context.Context, addr string, t Target) (*udpClient, error) {
 	return &udpClient{conn: c.(*net.UDPConn), token: t.Token}, nil
 }
 
-// ask sends a datagram of the given size and waits for the reply. It tries three times, doubling the timeout.
-func (d *udpClient) ask(ctx context.Context, size int) error {
-	var err error
-	for try := range 3 {
+// try sends datagrams of a size until one is answered, or ctx ends. It returns errLost if that size has proved to be lost.
+func (d *udpClient) try(ctx context.Context, size int) error {
+	first := d.next + 1
+	for answers := 0; answers < smallAnswers; {
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return ctx.Err()
 		}
-		if err = d.askOnce(size, answerTime<<try); err == nil || errors.Is(err, syscall.EMSGSIZE) {
+
+		_ = d.conn.SetDeadline(time.Now().Add(answerTime))
+		err := d.send(size)
+		if err == nil && size > smallBytes {
+			err = d.send(smallBytes)
+		}
+
+		// After the answer to the small one, listen for a moment more: it may have overtaken the other.
+		for err == nil {
+			var length int
+			length, err = d.receive(first)
+			if length == size {
+				return nil
+			}
+			if length == smallBytes {
+				answers++
+				_ = d.conn.SetDeadline(time.Now().Add(roundPause))
+			}
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
 	}
-	return err
+	return errLost
 }
 
-func (d *udpClient) askOnce(size int, wait time.Duration) error {
+func (d *udpClient) send(size int) error {
 	d.next++
-	packet := make([]byte, max(size, len(d.token)+4))
+	packet := make([]byte, size)
 	rand.Read(packet) // never fails; a tunnel could compress zeros into a small packet
 	copy(packet, d.token[:])
 	binary.BigEndian.PutUint32(packet[len(d.token):], d.next)
-	if _, err := d.conn.Write(packet); err != nil {
-		return err
-	}
-	_ = d.conn.SetReadDeadline(time.Now().Add(wait))
+
+	_, err := d.conn.Write(packet)
+	return err
+}
+
+// receive waits for the answer to any request from the number first on, and returns the length of that request.
+func (d *udpClient) receive(first uint32) (length int, err error) {
 	answer := make([]byte, 64)
-	head := len(d.token) + 4
 	for {
 		n, err := d.conn.Read(answer)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		if n == head+4 && string(answer[:head]) == string(packet[:head]) && int(binary.BigEndian.Uint32(answer[head:n])) == len(packet) {
-			return nil
+		isOurs := n == smallBytes+4 && bytes.HasPrefix(answer, d.token[:])
+		if isOurs && binary.BigEndian.Uint32(answer[len(d.token):]) >= first {
+			return int(binary.BigEndian.Uint32(answer[smallBytes:])), nil
 		}
 	}
 }
 
 func tryUDP(ctx context.Context, addr string, t Target) Verdict {
+	ctx, cancel := context.WithTimeout(ctx, udpTime)
+	defer cancel()
+
 	d, err := dialUDP(ctx, addr, t)
 	if err != nil {
 		return verdict(err)
 	}
 	defer d.conn.Close()
-	return verdict(d.ask(ctx, 0))
+	return verdict(d.try(ctx, smallBytes))
 }
 
 // packetSizes are the MTUs of common links and tunnels, in ascending order.
 var packetSizes = []int{576, 1280, 1400, 1420, 1440, 1450, 1460, 1476, 1480, 1492, 1500, 4000, 8950, 9000}
 
 // findMTU finds the largest packet that arrives unfragmented. It tries the kernel's estimate, and if
-// that is dropped, searches the smaller packetSizes.
+// that is lost, searches the smaller packetSizes. The result is zero if the path proves nothing.
 func findMTU(ctx context.Context, addr string, t Target) MTU {
+	ctx, cancel := context.WithTimeout(ctx, mtuTime)
+	defer cancel()
+
 	d, err := dialUDP(ctx, addr, t)
 	if err != nil {
 		return MTU{}
@@ -106,30 +151,24 @@ func findMTU(ctx context.Context, addr string, t Target) MTU {
 	if !neverFragment(d.conn, headerBytes == 48) {
 		return MTU{}
 	}
-	var m MTU
-	for range 3 { // each router on the path may lower the estimate by ICMP
-		believed := min(pathMTU(d.conn, headerBytes == 48), 65535)
-		if believed <= headerBytes {
+
+	estimate := func() int { return min(pathMTU(d.conn, headerBytes == 48), 65535) }
+	for believed := estimate(); believed > headerBytes+smallBytes; believed = estimate() {
+		err := d.try(ctx, believed-headerBytes)
+		switch {
+		case err == nil:
+			return MTU{Believed: believed, Passes: believed}
+		case estimate() < believed:
+			continue // a router has lowered it by ICMP
+		case !errors.Is(err, errLost):
 			return MTU{}
 		}
-		m.Believed = believed
-		if d.ask(ctx, believed-headerBytes) == nil {
-			m.Passes = believed
-			return m
-		}
-		if now := pathMTU(d.conn, headerBytes == 48); now >= believed {
-			break
-		}
+
+		sizes := slices.DeleteFunc(slices.Clone(packetSizes), func(n int) bool { return n >= believed })
+		passes := func(n int) bool { return d.try(ctx, n-headerBytes) == nil }
+		return MTU{Believed: believed, Passes: largest(sizes, passes)}
 	}
-	sizes := slices.DeleteFunc(slices.Clone(packetSizes), func(n int) bool { return n >= m.Believed })
-	m.Passes = largest(sizes, func(n int) bool {
-		err := d.askOnce(n-headerBytes, answerTime)
-		if err != nil {
-			err = d.askOnce(n-headerBytes, answerTime)
-		}
-		return err == nil
-	})
-	return m
+	return MTU{}
 }
 
 // largest returns, by binary search, the last of sizes that passes, or 0 if none does.

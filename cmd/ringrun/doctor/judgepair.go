@@ -33,8 +33,7 @@ func JudgePair(q Pair) []Finding {
 		p.mtu(w)
 	}
 	if w.Stalled {
-		p.add(Fail, "bandwidth", "short messages arrive, long ones do not: packets of full size are lost on the way",
-			"check the MTU, and whether a firewall cuts off long transfers", "bulk data does not arrive")
+		p.stalled(w)
 		return p.findings
 	}
 	p.speed(q, w)
@@ -159,6 +158,20 @@ func (p *checklist) mtu(w Way) {
 			"and a firewall that drops ICMP", m.Passes, m.Believed),
 			fmt.Sprintf("ip link set DEV mtu %d on both hosts, or let ICMP (type 3 code 4; ICMPv6 type 2) pass on the way", m.Passes), "%d bytes, not %d", m.Passes, m.Believed)
 	}
+}
+
+// stalled blames the MTU for a failed transfer only if the datagrams have proved that.
+func (p *checklist) stalled(w Way) {
+	cause := "a firewall resets or limits connections, or the link or a host is overloaded"
+	remedy := "check the firewalls on the way, and the loss of packets with ping; try again when the link is idle"
+	switch {
+	case w.MTU.losesPackets():
+		cause = "packets of full size are lost on the way"
+		remedy = "correct the MTU"
+	case w.MTU.Believed == 0:
+		remedy += "; large packets could not be tested, so also try ping -M do -s 1472 " + w.Addr
+	}
+	p.add(Fail, "bandwidth", "short messages arrive, long ones do not: "+cause, remedy, "bulk data does not arrive")
 }
 
 func (p *checklist) speed(q Pair, w Way) {

@@ -14,7 +14,7 @@ import (
 )
 
 // Probe dials all addresses of another host's echo server concurrently, and measures the first: UDP, MTU,
-// round trip and bandwidth. It takes a few seconds at most. A Servant calls it, and JudgePair judges the result.
+// round trip and bandwidth. On a bad path that takes up to half a minute. A Servant calls it, and JudgePair judges the result.
 func Probe(ctx context.Context, t Target) []Way {
 	ways := make([]Way, len(t.Addrs))
 	var trying sync.WaitGroup
@@ -32,7 +32,7 @@ const (
 	dialTime = 2 * time.Second        // for a connection
 	pingTime = time.Second            // for all round trips
 	bulkTime = 300 * time.Millisecond // to send as much as possible
-	bulkWait = 2 * time.Second        // timeout of the bandwidth test
+	slowBulk = time.Second            // the same, if nothing has arrived in bulkTime
 	pings    = 30
 )
 
@@ -100,14 +100,17 @@ func (t Target) dial(ctx context.Context, addr string, kind byte) (*net.TCPConn,
 
 // measure fills in UDP, MTU, RTT and bandwidth for an address that TCP has reached.
 func (w *Way) measure(ctx context.Context, t Target) {
-	ctx, cancel := context.WithTimeout(ctx, pingTime+bulkWait)
-	defer cancel()
 	w.UDP = tryUDP(ctx, w.Addr, t)
 	if w.UDP == Reached {
 		w.MTU = findMTU(ctx, w.Addr, t)
 	}
 	w.RTT = t.ping(ctx, w.Addr)
-	w.Bandwidth, w.Stalled = t.bulk(ctx, w.Addr)
+
+	w.Bandwidth = t.bulk(ctx, w.Addr, bulkTime)
+	if w.Bandwidth == 0 && !w.MTU.losesPackets() {
+		w.Bandwidth = t.bulk(ctx, w.Addr, slowBulk)
+	}
+	w.Stalled = w.Bandwidth == 0
 }
 
 // ping returns the median round-trip time, or 0 if no round trip succeeded.
@@ -137,12 +140,11 @@ func (t Target) ping(ctx context.Context, addr string) time.Duration {
 	return took[len(took)/2]
 }
 
-// bulk sends data for bulkTime, and returns the bytes per second received.
-func (t Target) bulk(ctx context.Context, addr string) (rate float64, stalled bool) {
+// bulk sends data for a time span, and returns the bytes per second received, or 0 after a failure.
+func (t Target) bulk(ctx context.Context, addr string, span time.Duration) float64 {
 	c, err := t.dial(ctx, addr, reach.Bulk)
 	if err != nil {
-		return 0, true
+		return 0
 	}
-	rate = reach.SendBulk(c, bulkTime, math.MaxInt64)
-	return rate, rate == 0
+	return reach.SendBulk(c, span, math.MaxInt64)
 }

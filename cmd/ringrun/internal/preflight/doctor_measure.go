@@ -16,7 +16,7 @@ import (
 
 const (
 	factsWait = 15 * time.Second // for a host's facts
-	probeWait = 8 * time.Second  // for the probes of all addresses of one host
+	probeWait = 40 * time.Second // for the probes of all addresses of one host
 	clockAsks = 9                // round trips to measure a clock
 )
 

@@ -3,13 +3,10 @@ package reach
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -47,13 +44,13 @@ const (
 type Trial struct {
 	Addr   string `json:"addr"`
 	Target Target `json:"target"`
-	IsBulk bool   `json:"is_bulk,omitempty"` // sample the speed; otherwise send one full packet there and back
+	IsBulk bool   `json:"is_bulk,omitempty"` // sample the speed; otherwise send full packets there and back
 }
 
 // A Measurement is the result of a Trial. It is zero if the address could not be dialed.
 type Measurement struct {
 	Source       netip.Addr `json:"source,omitzero"`         // the dialer's own address on this path
-	LosesPackets bool       `json:"loses_packets,omitempty"` // the greeting has arrived, but the full packet has not
+	LosesPackets bool       `json:"loses_packets,omitempty"` // small packets keep arriving, but full ones do not
 	Rate         float64    `json:"rate,omitempty"`          // bytes/s
 }
 
@@ -74,10 +71,10 @@ func (t Trial) run(ctx context.Context) Measurement {
 		kind = Bulk
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	dialing, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
 	begin := time.Now()
-	c, err := Dial(ctx, t.Addr, t.Target, kind)
+	c, err := Dial(dialing, t.Addr, t.Target, kind)
 	if err != nil {
 		return Measurement{}
 	}
@@ -89,35 +86,9 @@ func (t Trial) run(ctx context.Context) Measurement {
 		span := min(max(sampleTime, sampleDials*dialed), longestSample)
 		m.Rate = SendBulk(c, span, sampleBytes)
 	} else {
-		_ = c.SetDeadline(time.Now().Add(lossTime + dialed))
-		m.LosesPackets = errors.Is(echoFullPacket(c), os.ErrDeadlineExceeded)
+		m.LosesPackets = t.losesPackets(ctx, c)
 	}
 	return m
-}
-
-// echoFullPacket sends exactly one segment of the largest size, and waits for its echo. More data would be a weaker
-// test: Linux passes several segments through virtual links as one unit, which it does not compare with their MTU.
-func echoFullPacket(c *net.TCPConn) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var size int
-	var sizeErr error
-	err = raw.Control(func(fd uintptr) {
-		size, sizeErr = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG)
-	})
-	if err := errors.Join(err, sizeErr); err != nil {
-		return err
-	}
-
-	_ = c.SetLinger(0) // a lost packet is not retransmitted after Close
-	packet := newNoise(size).next()
-	if _, err := c.Write(packet); err != nil {
-		return err
-	}
-	_, err = io.ReadFull(c, packet)
-	return err
 }
 
 // SendBulk sends data for the time span, but no more than limit bytes, and closes c. It returns the bytes per second that

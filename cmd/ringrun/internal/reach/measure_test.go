@@ -3,6 +3,7 @@ package reach
 import (
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,21 +21,60 @@ func listenWith(t *testing.T, serve func(byte, net.Conn)) Trial {
 	return Trial{Addr: "127.0.0.1", Target: Target{"here", l.Addr().Port, Token{1}}}
 }
 
-// TestMeasure checks that only a missing echo counts as a lost packet, and not a failed dial.
 func TestMeasure(t *testing.T) {
 	t.Parallel()
 	packet := listenWith(t, Serve)
 	bulk, stranger := packet, packet
 	bulk.IsBulk = true
 	stranger.Target.Name = "there"
-	swallowed := listenWith(t, func(_ byte, c net.Conn) {
-		_ = c.SetDeadline(time.Time{})
-		_, _ = io.Copy(io.Discard, c)
-	})
 
-	got := Measure(t.Context(), []Trial{packet, bulk, stranger, swallowed})
-	if got[0].LosesPackets || got[1].Rate <= 0 || got[2] != (Measurement{}) || !got[3].LosesPackets {
-		t.Errorf("an echo, bulk data, another host and no echo: %+v", got)
+	got := Measure(t.Context(), []Trial{packet, bulk, stranger})
+	if !got[0].Source.IsValid() || got[0].LosesPackets || got[1].Rate <= 0 || got[2] != (Measurement{}) {
+		t.Errorf("an echo, bulk data and another host: %+v", got)
+	}
+}
+
+// echoIf returns a trial of a listener that echoes a connection if passes accepts the length of its first data.
+func echoIf(t *testing.T, passes func(length int) bool) Trial {
+	return listenWith(t, func(_ byte, c net.Conn) {
+		_ = c.SetDeadline(time.Time{})
+		first := make([]byte, 2)
+		n, _ := c.Read(first)
+
+		answers := io.Discard
+		if passes(n) {
+			answers = c
+		}
+		_, _ = answers.Write(first[:n])
+		_, _ = io.Copy(answers, c)
+	})
+}
+
+func TestLossOfLargePacketsNeedsProof(t *testing.T) {
+	t.Parallel()
+	var hasLostOne atomic.Bool
+	paths := []struct {
+		what   string
+		passes func(length int) bool
+		want   bool
+	}{
+		{"only small packets pass", func(length int) bool { return length == 1 }, true},
+		{"the host stalls", func(int) bool { return false }, false},
+		{"one packet is unlucky", func(int) bool { return hasLostOne.Swap(true) }, false},
+		{"all packets are late", func(int) bool {
+			time.Sleep(2 * time.Second)
+			return true
+		}, false},
+	}
+
+	var trials []Trial
+	for _, p := range paths {
+		trials = append(trials, echoIf(t, p.passes))
+	}
+	for i, got := range Measure(t.Context(), trials) {
+		if !got.Source.IsValid() || got.LosesPackets != paths[i].want {
+			t.Errorf("%s: %+v, want LosesPackets %v", paths[i].what, got, paths[i].want)
+		}
 	}
 }
 
@@ -62,7 +102,7 @@ func TestBulkIsBounded(t *testing.T) {
 // TestDataIsIncompressible compresses what some trials send, with a window that holds all of it.
 func TestDataIsIncompressible(t *testing.T) {
 	t.Parallel()
-	received := make(chan []byte)
+	received := map[byte]chan []byte{Ping: make(chan []byte, fullPackets+1), Bulk: make(chan []byte, 1)}
 	trial := listenWith(t, func(kind byte, c net.Conn) {
 		_ = c.SetDeadline(time.Time{})
 		var source io.Reader = c
@@ -71,11 +111,14 @@ func TestDataIsIncompressible(t *testing.T) {
 		}
 		data, _ := io.ReadAll(source)
 		c.Close()
-		received <- data
+		received[kind] <- data
 	})
 
 	Measure(t.Context(), []Trial{trial})
-	packet := <-received
+	packet := <-received[Ping]
+	for len(packet) <= smallEchoes { // on a busy machine a trial has further connections
+		packet = <-received[Ping]
+	}
 
 	var bulk []byte
 	for range 2 {
@@ -84,7 +127,7 @@ func TestDataIsIncompressible(t *testing.T) {
 			t.Fatal(err)
 		}
 		SendBulk(c, time.Minute, 4*bufferBytes)
-		bulk = append(bulk, <-received...)
+		bulk = append(bulk, <-received[Bulk]...)
 	}
 
 	compressor, err := zstd.NewWriter(nil)
