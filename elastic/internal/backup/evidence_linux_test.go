@@ -191,6 +191,51 @@ func TestDataSetHidesNoResult(t *testing.T) {
 	}
 }
 
+// TestSaveInFoldersThatAreLeftOut saves in each folder, since the order of a listing decides which are watched.
+func TestSaveInFoldersThatAreLeftOut(t *testing.T) {
+	p := newPair(t, false)
+	var models []string
+	for i := range mostFolders + 100 {
+		folder := fmt.Sprintf("runs/%03d", i)
+		p.check(os.MkdirAll(p.path(folder), 0o700))
+		models = append(models, folder+"/model")
+	}
+	since := p.tick()
+	w := watch(t, p.Record)
+
+	// The save does not wait for the end of this program, which stands for any other.
+	other := exec.Command("sh", "-c", "read line; echo >letter; echo")
+	other.Dir = p.dir
+	start, err := other.StdinPipe()
+	p.check(err)
+	written, err := other.StdoutPipe()
+	p.check(err)
+	p.check(other.Start())
+
+	p.saveFollowed(w, func() {
+		p.writeUnreported("1", models...)
+		start.Close()
+		_, err := written.Read(make([]byte, 1))
+		p.check(err)
+	})
+	p.check(other.Wait())
+	p.owns(since, models...)
+}
+
+func TestFolderWithoutReportsIsAGap(t *testing.T) {
+	h := newHost(t, false)
+	h.check(os.Symlink("missing", h.path("broken")))
+	if watch(t, h.Record).hasGaps.Load() {
+		t.Error("a broken link counts as a folder that is left out")
+	}
+
+	refused := &Watch{fd: -1} // as Linux refuses a folder on some combinations of disks
+	refused.addTrees([]string{h.dir}, false)
+	if !refused.hasGaps.Load() {
+		t.Error("a folder that cannot be watched is not noticed")
+	}
+}
+
 // BenchmarkLogLine measures what a Watch adds to a write. A step that writes nothing does not involve it.
 func BenchmarkLogLine(b *testing.B) {
 	for _, mode := range []string{"off", "on"} {

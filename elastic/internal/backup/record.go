@@ -35,6 +35,8 @@ const (
 	entryEnding   = 'e' // the time from which it may exit before it has reported one
 	entryChild    = 'c' // none: it has started a process, whose writes it cannot report
 	entryPeriod   = 'u' // two times, between which a save may have written files that no process can report
+	entryWatched  = 'o' // a process, and a folder for which it gets reports; only if it gets none for some others
+	entryPartial  = 'v' // such a process and two times: like entryPeriod, but only for those other folders
 	entryPeer     = 'p' // none: a peer that knows of the record has started
 	entrySite     = 's' // none: the data of this host belongs to a site
 	entryHeld     = 'h' // the description of a saved file on this host, or of a copy
@@ -45,14 +47,17 @@ const (
 type facts struct {
 	files, folders            map[string]bool
 	held                      map[string]description // by path
-	unreported                []period
+	unreported                []unreportedPeriod
+	watched                   map[watchedFolder]bool
 	watching, ending          time.Time
 	hasChild, hasPeer, isSite bool
 }
 
 // Open returns the record of this host. It touches no file.
 func (e Evidence) Open() *Record {
-	return &Record{evidence: e, facts: facts{files: map[string]bool{}, folders: map[string]bool{}, held: map[string]description{}}}
+	return &Record{evidence: e, facts: facts{
+		files: map[string]bool{}, folders: map[string]bool{}, held: map[string]description{}, watched: map[watchedFolder]bool{},
+	}}
 }
 
 // AddFile notes that this process writes the file at an absolute path.
@@ -84,6 +89,14 @@ func (r *Record) addTime(kind byte, at time.Time) { r.add(kind, strconv.FormatIn
 
 func (r *Record) addPeriod(p period) {
 	r.add(entryPeriod, fmt.Sprint(p.began.UnixNano(), p.ended.UnixNano()))
+}
+
+func (r *Record) addWatched(folder string) {
+	r.add(entryWatched, fmt.Sprintf("%d %s", os.Getpid(), resolve(folder)))
+}
+
+func (r *Record) addPartial(p period) {
+	r.add(entryPartial, fmt.Sprint(os.Getpid(), p.began.UnixNano(), p.ended.UnixNano()))
 }
 
 func (r *Record) add(kind byte, text string) {
@@ -128,6 +141,7 @@ func (r *Record) read() facts {
 	known.files = maps.Clone(known.files)
 	known.folders = maps.Clone(known.folders)
 	known.held = maps.Clone(known.held)
+	known.watched = maps.Clone(known.watched)
 	return known
 }
 
@@ -147,10 +161,13 @@ func (f *facts) apply(kind byte, text string) {
 	case entryChild:
 		f.hasChild = true
 	case entryPeriod:
-		began, ended, _ := strings.Cut(text, " ")
-		if p := (period{parseTime(began), parseTime(ended)}); !p.began.IsZero() {
-			f.unreported = append(f.unreported, p)
-		}
+		f.addUnreported("", text)
+	case entryPartial:
+		process, times, _ := strings.Cut(text, " ")
+		f.addUnreported(process, times)
+	case entryWatched:
+		process, folder, _ := strings.Cut(text, " ")
+		f.watched[watchedFolder{process, folder}] = true
 	case entryPeer:
 		f.hasPeer = true
 	case entrySite:
@@ -162,6 +179,13 @@ func (f *facts) apply(kind byte, text string) {
 		}
 	case entryDropped:
 		delete(f.held, text)
+	}
+}
+
+func (f *facts) addUnreported(process, times string) {
+	began, ended, _ := strings.Cut(times, " ")
+	if p := (period{parseTime(began), parseTime(ended)}); !p.began.IsZero() {
+		f.unreported = append(f.unreported, unreportedPeriod{p, process})
 	}
 }
 

@@ -17,8 +17,8 @@
 //     nearest mostFolders directories where the launcher looks, and new ones.
 //   - For a child process that the save starts and waits for, the files whose last change was while the children of that
 //     save ran.
-//   - Where Linux gives no reports, the files whose last change was during the save. That is before Linux 5.13, and where
-//     a container or a file system does not allow fanotify.
+//   - Where Linux gives no reports, the files whose last change was during the save. That is in the other
+//     directories, before Linux 5.13, and where a container or a file system does not allow fanotify.
 //
 // The search for the last two kinds stops within a second, and comes to large directories last.
 //
@@ -86,7 +86,8 @@ func walk(roots []string, deadline time.Time, entries int) iter.Seq2[string, fs.
 			}
 			if info.IsDir() {
 				var paths []string
-				for _, entry := range someEntries(path, entries) {
+				some, _ := someEntries(path, entries)
+				for _, entry := range some {
 					paths = append(paths, filepath.Join(path, entry.Name()))
 				}
 				if i > 0 && len(paths) > manyEntries {
@@ -102,15 +103,17 @@ func walk(roots []string, deadline time.Time, entries int) iter.Seq2[string, fs.
 	}
 }
 
-func someEntries(dir string, most int) []fs.DirEntry {
+// someEntries reads at most so many entries of a folder, and drops the hidden ones. isFull is set if there may be more.
+func someEntries(dir string, most int) (entries []fs.DirEntry, isFull bool) {
 	f, err := os.Open(dir)
 	if err != nil {
-		return nil
+		return nil, false
 	}
 	defer f.Close()
 
-	entries, _ := f.ReadDir(most) // those before an error will do
-	return slices.DeleteFunc(entries, func(entry fs.DirEntry) bool { return isHidden(entry.Name()) })
+	entries, _ = f.ReadDir(most) // those before an error will do
+	isFull = len(entries) == most
+	return slices.DeleteFunc(entries, func(entry fs.DirEntry) bool { return isHidden(entry.Name()) }), isFull
 }
 
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") || name == "__pycache__" }

@@ -9,9 +9,18 @@ import (
 	"time"
 )
 
-// Linux does not report what a child process writes, and some systems report nothing. The process that saves then adds
-// the period of such writes to the record, and the time of a file's last change takes the place of a report. A file that
-// another program goes on writing has a later time.
+// Linux does not report what a child process writes, some folders are not watched, and some systems report nothing. The
+// process that saves then adds the period of such writes to the record, and the time of a file's last change takes the
+// place of a report. A file that another program goes on writing has a later time.
+
+// An unreportedPeriod is such a period. If it names a process, it does not hold in the folders which that one has watched.
+type unreportedPeriod struct {
+	period
+	process string
+}
+
+// A watchedFolder is a folder, without symbolic links in its path, for which a process gets reports.
+type watchedFolder struct{ process, folder string }
 
 // mostSearched is how many entries of one folder are looked at for an unreported file.
 const mostSearched = 50_000
@@ -19,7 +28,7 @@ const mostSearched = 50_000
 // addUnreported adds the files whose last change was in such a period. Other programs are at work in the home directory
 // and among the temporary files, so a file there must be named after a reported one, as gzip does it.
 func (q *inquiry) addUnreported(deadline time.Time) {
-	periods := slices.DeleteFunc(slices.Clone(q.facts.unreported), func(p period) bool { return !q.isInTime(p.ended) })
+	periods := slices.DeleteFunc(slices.Clone(q.facts.unreported), func(p unreportedPeriod) bool { return !q.isInTime(p.ended) })
 	if len(periods) == 0 {
 		return
 	}
@@ -42,7 +51,9 @@ func (q *inquiry) addUnreported(deadline time.Time) {
 	// The caller's own search needs time too.
 	halfway := time.Now().Add(time.Until(deadline) / 2)
 	for path, info := range walk(folders, halfway, mostSearched) {
-		isInPeriod := slices.ContainsFunc(periods, func(p period) bool { return p.includes(changeTime(info)) })
+		isInPeriod := slices.ContainsFunc(periods, func(p unreportedPeriod) bool {
+			return p.includes(changeTime(info)) && !q.facts.watched[watchedFolder{p.process, resolve(filepath.Dir(path))}]
+		})
 		if !isInPeriod || q.isHousekeeping(path) || logName.MatchString(path) {
 			continue
 		}
@@ -58,7 +69,8 @@ func (q *inquiry) addUnreported(deadline time.Time) {
 func (e Evidence) projectFolders() []string {
 	folders := slices.Clone(e.Roots)
 	if !isCommon(e.Roots[0]) {
-		for _, entry := range someEntries(e.Roots[0], mostEntries) {
+		entries, _ := someEntries(e.Roots[0], mostEntries)
+		for _, entry := range entries {
 			if entry.Type() == fs.ModeSymlink {
 				folders = append(folders, filepath.Join(e.Roots[0], entry.Name()))
 			}

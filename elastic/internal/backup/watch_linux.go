@@ -26,11 +26,13 @@ type Watch struct {
 	events   *os.File           // for waiting until fd is readable
 	flushes  chan chan struct{} // has room for one request, so that Flush can interrupt the wait afterwards
 	hasRoot  atomic.Bool        // the working directory is watched
+	hasGaps  atomic.Bool        // some folders are not
 	isEnding atomic.Bool
 	started  sync.Once
 
 	// These belong to the goroutine.
 	folders  map[folderID]string
+	unnoted  []string // the folders that the record does not list as watched
 	hasChild bool
 }
 
@@ -117,11 +119,16 @@ func (w *Watch) FollowSave(r *Record) (finish func()) {
 	go func() { children <- childPeriod(began, reaped, done) }()
 
 	return func() {
+		ended := time.Now()
 		close(done)
 		if p := <-children; !p.ended.IsZero() {
 			r.addPeriod(p)
 		}
+
 		w.Flush()
+		if w.hasGaps.Load() {
+			r.addPartial(period{began, ended})
+		}
 	}
 }
 
@@ -173,6 +180,7 @@ func (w *Watch) run() {
 		case done := <-w.flushes:
 			w.drain(buffer)
 			w.noteChildren()
+			w.noteFolders()
 			close(done)
 		case <-time.After(watchPause):
 		}
@@ -192,6 +200,17 @@ func (w *Watch) noteChildren() {
 		w.hasChild = true
 		w.record.add(entryChild, "")
 	}
+}
+
+// noteFolders lists the watched folders in the record, if there are others.
+func (w *Watch) noteFolders() {
+	if !w.hasGaps.Load() {
+		return
+	}
+	for _, folder := range w.unnoted {
+		w.record.addWatched(folder)
+	}
+	w.unnoted = nil
 }
 
 // An eventHead is the beginning of an event of fanotify(7). The folder's handle follows, and then a name.
@@ -229,6 +248,8 @@ func (w *Watch) handle(path string, mask uint64, isOwn bool) {
 		w.record.AddFile(path)
 	case isNewFolder && (isOwn || len(w.folders) < mostMarks):
 		w.addTrees([]string{path}, isOwn)
+	case isNewFolder:
+		w.hasGaps.Store(true)
 	}
 }
 
@@ -238,22 +259,31 @@ func (w *Watch) addTrees(roots []string, isOwn bool) {
 	queue := slices.Clone(roots)
 	var later []string
 	seen := map[folderID]bool{}
-	for i := 0; i < min(len(queue)+len(later), mostFolders); i++ {
+	for i := 0; i < len(queue)+len(later); i++ {
+		if i == mostFolders {
+			w.hasGaps.Store(true)
+			return
+		}
 		if i == len(queue) {
 			queue, later = append(queue, later[0]), later[1:]
 		}
 		folder := queue[i]
 		id, err := identify(folder)
-		if err != nil || seen[id] {
+		if seen[id] || !isFolder(folder) {
+			continue
+		}
+		if err != nil || !w.mark(folder, id) || (len(queue) >= mostFolders && !isOwn) {
+			w.hasGaps.Store(true)
 			continue
 		}
 		seen[id] = true
-		if !w.mark(folder, id) || (len(queue) >= mostFolders && !isOwn) {
-			continue
-		}
 
+		entries, isFull := someEntries(folder, mostEntries)
+		if isFull {
+			w.hasGaps.Store(true)
+		}
 		var subfolders []string
-		for _, entry := range someEntries(folder, mostEntries) {
+		for _, entry := range entries {
 			path := filepath.Join(folder, entry.Name())
 			switch {
 			case entry.IsDir(), entry.Type() == fs.ModeSymlink && !isOwn:
@@ -275,6 +305,7 @@ func (w *Watch) mark(folder string, id folderID) bool {
 	err := unix.FanotifyMark(w.fd, unix.FAN_MARK_ADD|unix.FAN_MARK_ONLYDIR, watchedEvents, unix.AT_FDCWD, folder)
 	if err == nil {
 		w.folders[id] = folder
+		w.unnoted = append(w.unnoted, folder)
 	}
 	return err == nil
 }

@@ -40,12 +40,17 @@ MANY = 100  # with more subfolders, a folder is likely to hold a data set, and t
 class Watch:
     """Watches the nearest folders at and below some roots, for as long as the process lives.
 
+    Attributes:
+        has_gaps: Whether some folder is not watched.
+
     Raises:
         OSError: If the system does not allow that for the first root.
     """
 
     def __init__(self, roots: list[bytes]) -> None:
+        self.has_gaps = False
         self._roots = roots
+        self._untaken: list[bytes] = []
         self._folders: dict[tuple[int, bytes], bytes] = {}  # by disk and handle
         self._libc = ctypes.CDLL(None)
         self._events: int = self._libc.fanotify_init(INIT_FLAGS, os.O_RDONLY) if hasattr(self._libc, "fanotify_init") else -1
@@ -79,7 +84,15 @@ class Watch:
                     files += _files_below(path)
             elif is_own:
                 files.append(path)
+            elif mask & FAN_ONDIR:
+                self.has_gaps = True
         return files
+
+    def take_folders(self) -> list[bytes]:
+        """Returns the folders that have come under watch since the last call."""
+        folders = self._untaken
+        self._untaken = []
+        return folders
 
     def _queued(self) -> Iterator[tuple[bytes, int, int]]:
         """Yields the path, the mask and the process of each event. A read that leaves room has emptied the queue."""
@@ -116,8 +129,24 @@ class Watch:
             key = self._mark(folder)
             if key and key not in seen:
                 seen.add(key)
-                subfolders = _subfolders(folder)
+                subfolders = self._subfolders(folder)
                 (later if len(subfolders) > MANY else queue).extend(subfolders)
+            elif not key and os.path.isdir(folder):
+                self.has_gaps = True
+
+        if queue or later:
+            self.has_gaps = True
+
+    def _subfolders(self, folder: bytes) -> list[bytes]:
+        found = []
+        with contextlib.suppress(OSError), posix.scandir(folder) as entries:
+            for entry in itertools.islice(entries, MOST_ENTRIES):
+                with contextlib.suppress(OSError):  # a link may lead to a folder of another user
+                    if entry.is_dir() and not _is_hidden(entry.name):
+                        found.append(entry.path)
+            if next(entries, None):
+                self.has_gaps = True
+        return found
 
     def _mark(self, folder: bytes) -> tuple[int, bytes] | None:
         """Watches one folder, if its file system and the user's limits allow that. Returns how events identify it."""
@@ -139,17 +168,8 @@ class Watch:
         # A folder keeps the nearer of two paths, unless it was renamed.
         if not os.path.isdir(self._folders.get(key, b"")):
             self._folders[key] = folder
+            self._untaken.append(folder)
         return key
-
-
-def _subfolders(folder: bytes) -> list[bytes]:
-    found = []
-    with contextlib.suppress(OSError), posix.scandir(folder) as entries:
-        for entry in itertools.islice(entries, MOST_ENTRIES):
-            with contextlib.suppress(OSError):  # a link may lead to a folder of another user
-                if entry.is_dir() and not _is_hidden(entry.name):
-                    found.append(entry.path)
-    return found
 
 
 def _files_below(top: bytes) -> Iterator[bytes]:

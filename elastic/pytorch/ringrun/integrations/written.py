@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 FILE = b"f"
 FOLDER = b"d"
 PERIOD = b"u"
+WATCHED = b"o"
+PARTIAL = b"v"
 MOST_REMEMBERED = 10_000
 
 CHILD_EVENTS = ("subprocess.Popen", "os.system", "os.fork", "os.forkpty", "os.posix_spawn")
@@ -127,7 +129,7 @@ def _watch() -> Watch | None:
 
 @contextlib.contextmanager
 def _following(watch: Watch) -> Iterator[None]:
-    """Reports what this process writes, and the period from the start of its first child to the end of the last."""
+    """Reports what this process writes, and the periods that stand for its children and for folders without reports."""
     began = _file_clock()
     reaped = _reaped_faults()
     child_ended = 0
@@ -154,12 +156,15 @@ def _following(watch: Watch) -> Iterator[None]:
     try:
         yield
     finally:
+        ended = time.time_ns()
         is_done.set()
         if follower.is_alive():
             follower.join()
         look()
         if child_ended:  # native code may have started a child without an event
             _report_period(min(_child_starts, default=began), child_ended)
+        if watch.has_gaps:
+            _report_partial(watch.take_folders(), began, ended)
 
 
 @contextlib.contextmanager
@@ -184,6 +189,14 @@ def _file_clock() -> int:
 def _report_period(began: int, ended: int) -> None:
     with contextlib.suppress(OSError):  # the save has succeeded without its record
         _append(PERIOD + b"%d %d\0" % (began, ended))
+
+
+def _report_partial(watched: list[bytes], began: int, ended: int) -> None:
+    """Reports a period that holds only outside of the folders that this process watches."""
+    entries = [WATCHED + b"%d %s\0" % (os.getpid(), os.path.realpath(folder)) for folder in watched]
+    entries.append(PARTIAL + b"%d %d %d\0" % (os.getpid(), began, ended))
+    with contextlib.suppress(OSError):
+        _append(b"".join(entries))
 
 
 def _report(kind: bytes, file: Any) -> None:
