@@ -14,7 +14,7 @@ import (
 func TestStatus(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	s.ringrun("status").ends(2, `^ringrun: this user has no live run on this host: name the address`)
+	s.ringrun("status").ends(2, `^ringrun: this user has no live run on this host: .* -secret-file FILE HOST:PORT`)
 	l := s.ringrun("-n", "3", trainerProg(t), "-slow", "p1-")
 	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(1, `^ringrun: step 5 waits for p1 \(computing, .*\)$`)

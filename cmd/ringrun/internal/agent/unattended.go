@@ -55,6 +55,7 @@ func (a *agent) tend(now time.Time) (exits bool, err error) {
 	}
 	if launchers.isLed {
 		a.recorded = nil // that launcher replaces the records by its own
+		a.list(a.runningWorkers(func(s Start) bool { return s.Remote }))
 		return false, nil
 	}
 
@@ -216,20 +217,31 @@ func (t tenant) replacement(id string, addrs []string) Start {
 // publish writes the files through which ringrun status and stop find the run on this host, as a launcher does.
 // Errors are ignored: with the secret, these commands can do without.
 func (a *agent) publish() {
-	var workers []runs.Worker
-	a.keep(func(k *keeper) {
-		for _, s := range k.running() {
-			workers = append(workers, runs.Worker{Worker: s.start.Worker, ID: value(s.start.Env, "RINGRUN_ID"), Addr: s.Addr, Began: s.began, Process: s.process})
-		}
-	})
-
+	workers := a.runningWorkers(func(Start) bool { return true })
 	for _, w := range workers {
 		if w.Addr != "" && !slices.Contains(a.recorded, w.Addr) {
 			a.recorded = append(a.recorded, w.Addr)
 			_ = a.records.Keep(w.Addr, a.cred.Secret)
 		}
 	}
+	a.list(workers)
+}
 
+// runningWorkers describes the running workers whose starts match.
+func (a *agent) runningWorkers(matches func(Start) bool) (workers []runs.Worker) {
+	a.keep(func(k *keeper) {
+		for _, s := range k.running() {
+			if matches(s.start) {
+				workers = append(workers, runs.Worker{Worker: s.start.Worker, ID: s.start.id(), Addr: s.Addr, Began: s.began, Process: s.process})
+			}
+		}
+	})
+	return workers
+}
+
+// list writes the agent's runs.WorkerList. A launcher writes one only on its own host, so the other hosts need it even while
+// they are led.
+func (a *agent) list(workers []runs.Worker) {
 	if slices.Equal(workers, a.listed) {
 		return
 	}

@@ -3,6 +3,7 @@
 package runs
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 
@@ -177,6 +179,9 @@ func (r Records) runs() map[string]knownRun {
 	reading.Wait()
 	for _, c := range r.lists() {
 		read = append(read, record{Secret: c.Secret})
+		for _, w := range c.Workers {
+			read = append(read, record{Addr: w.Addr, Secret: c.Secret})
+		}
 	}
 	runs := map[string]knownRun{}
 	for _, rec := range slices.DeleteFunc(read, func(rec record) bool { return rec.Secret == nil }) {
@@ -185,7 +190,7 @@ func (r Records) runs() map[string]knownRun {
 		if run.secret == nil || cred.Guest() == "" {
 			run.secret = rec.Secret
 		}
-		if rec.Addr != "" {
+		if rec.Addr != "" && !slices.Contains(run.addrs, rec.Addr) {
 			run.addrs = append(run.addrs, rec.Addr)
 			slices.Sort(run.addrs)
 		}
@@ -207,31 +212,58 @@ func (r Records) only() (secret []byte, addrs []string, err error) {
 		}
 	}
 	if len(runs) == 0 {
-		return nil, nil, console.Usagef("this user has no live run on this host: name the address of one of its peers, as in ringrun status HOST:PORT")
+		return nil, nil, console.Usagef("this user has no live run on this host: use the command on a host of the run, " +
+			"or name one of its peers, as in ringrun status -secret-file FILE HOST:PORT")
 	}
 	slices.Sort(first)
 	return nil, nil, console.Usagef("there are %d runs, with peers at %s: give one of these addresses", len(runs), console.Few(first))
 }
 
-// find returns the secret of the run that has a peer at addr. A host name
-// stands for each of its addresses.
+// find returns the secret that is recorded for a peer at addr.
 func (r Records) find(addr string) ([]byte, bool) {
-	h, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return nil, false
-	}
-	hosts := []string{h}
-	if ips, err := net.LookupHost(h); err == nil {
-		hosts = append(hosts, ips...)
-	}
+	all := spellings(addr)
 	for _, dir := range r.Dirs {
-		for _, h := range hosts {
-			if rec, ok := readRecord(recordFile(dir, net.JoinHostPort(h, port))); ok {
+		for _, addr := range all {
+			if rec, ok := readRecord(recordFile(dir, addr)); ok {
 				return rec.Secret, true
 			}
 		}
 	}
 	return nil, false
+}
+
+// findInViews returns the secret of the run that has a peer at one of addrs, as its peers report. The host of a worker has
+// no records of the other hosts' peers.
+func (r Records) findInViews(ctx context.Context, addrs []string) ([]byte, bool) {
+	for _, run := range r.runs() {
+		client := ClientOf(Credential{Secret: run.secret})
+		client.Know(run.addrs)
+		status, _ := client.First(ctx) // after an error it has no peers
+		client.HTTP.CloseIdleConnections()
+
+		for _, addr := range addrs {
+			all := spellings(addr)
+			if slices.ContainsFunc(status.Peers, func(p elastic.StatusPeer) bool { return slices.Contains(all, p.Addr) }) {
+				return run.secret, true
+			}
+		}
+	}
+	return nil, false
+}
+
+// spellings returns an address and, if it has a host name, the same with each IP address of that host.
+func spellings(addr string) []string {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil
+	}
+
+	all := []string{net.JoinHostPort(host, port)}
+	ips, _ := net.LookupHost(host) // after an error there are none
+	for _, ip := range ips {
+		all = append(all, net.JoinHostPort(ip, port))
+	}
+	return all
 }
 
 func recordFile(dir, addr string) string {

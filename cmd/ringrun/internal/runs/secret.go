@@ -100,6 +100,9 @@ func FindCredential(ctx context.Context, secretFile string, join []string, env s
 			return Credential{Secret: secret}, nil
 		}
 	}
+	if secret, ok := r.findInViews(ctx, join); ok {
+		return Credential{Secret: secret}, nil
+	}
 	return Credential{}, noSecretFor(join)
 }
 

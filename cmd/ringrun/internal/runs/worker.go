@@ -25,13 +25,13 @@ import (
 // Two files in which a launcher publishes its state: the WorkerList, for commands on the same host, and
 // the file of a SlurmStep, for the other launchers of an srun.
 
-// A WorkerList is a launcher's list of its workers, stored beside the Records. Commands such as status and
+// A WorkerList is a launcher's or an agent's list of its workers, stored beside the Records. Commands such as status and
 // stop need it for workers that cannot be asked: those that have not joined yet, and those that hang.
 type WorkerList struct {
 	Secret   []byte       `json:"secret"`
 	Host     string       `json:"host"`
 	Boot     string       `json:"boot"`
-	Launcher proc.Process `json:"launcher"` // zero if the run continues without a launcher
+	Launcher proc.Process `json:"launcher"` // zero in an agent's list, and after -detach
 	Workers  []Worker     `json:"workers"`
 }
 
