@@ -50,8 +50,10 @@ func (t *Transport) bundled(first ring.Link, origin peerConn, e ring.Edge, diale
 	path := first.(interface{ Path() Path }).Path()
 	cfg := bundle.Config{
 		Connect: func(ctx context.Context, number int) (bundle.Conn, error) {
+			defer furtherFiles.opened()
 			return t.connectFurther(ctx, origin, accept.Further(e, number), dialer)
 		},
+		Reserve:     furtherFiles.reserve,
 		Dialer:      dialer,
 		Connections: t.cfg.Connections,
 		RTT:         path.rtt,

@@ -32,7 +32,7 @@ func JudgeHost(host string, f Facts, plan Plan) []Finding {
 const (
 	fewFiles    = 1024
 	leastFiles  = 64 // plus filesPer for each peer
-	filesPer    = 4  // links, gossip, and pipes to the agent
+	filesPer    = 4  // links, gossip, and pipes to the agent; further lanes are opened only where there is room
 	littleDisk  = 512 << 20
 	leastDisk   = 64 << 20
 	littleRAM   = 1 << 30

@@ -187,6 +187,7 @@ func (x *dialer) checkCapacity() error {
 			full = append(full, fmt.Sprintf("%s share %s of host %s", console.Count(workers, "worker"), console.Count(n, "CPU"), c.Host.Name))
 		}
 	}
+	x.tellFewLanes(peers)
 	if len(full) > 0 {
 		x.out.Note("%s: they compete for CPU time, so they start slowly and train no faster than fewer workers would", strings.Join(full, "; "))
 	}

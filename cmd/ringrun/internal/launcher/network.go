@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
@@ -67,6 +68,27 @@ func tellFaults(out *console.Printer, choices ...network.Choice) {
 	}
 	if len(lossy) > 0 {
 		out.Note("not using %s: large packets are lost there; is the MTU of the interfaces larger than that of a switch or tunnel?", console.Few(lossy))
+	}
+}
+
+// filesPerLane counts three descriptors for a lane on each of the four links over which a peer usually exchanges gradients.
+const filesPerLane = 3 * 4
+
+// tellFewLanes warns if a host may not open all lanes that -lanes asks for. Peers open them only while half of their
+// descriptors are free.
+func (x *dialer) tellFewLanes(peers int) {
+	lanes := x.opts.worker.Lanes
+	if lanes < 2 {
+		return
+	}
+
+	need := 2 * (doctor.FilesFor(peers) + uint64(filesPerLane*(lanes-1)))
+	for _, c := range x.conns {
+		if limit := c.Capacity.Files; limit > 0 && limit < need {
+			x.out.Note("a process on host %s may open only %d files, so links may get fewer than %d lanes: raise the hard limit (ulimit -Hn) to %d",
+				c.Host.Name, limit, lanes, need)
+			return
+		}
 	}
 }
 

@@ -56,6 +56,8 @@ type Conn interface {
 type Config struct {
 	// Connect opens a further connection. The other end calls its Connect with the same number, which counts from 1.
 	Connect func(ctx context.Context, number int) (Conn, error)
+	// Reserve reports whether the process has room for one more connection. If so, Connect is called for it. Nil means yes.
+	Reserve func() bool
 	// Dialer is set at the end that divides its frames, and decides on the connections.
 	Dialer bool
 	// Connections is how many connections the dialer uses. With 0 it searches for the best number.
@@ -118,13 +120,20 @@ func (l *Link) resize(count int) {
 	dropped := slices.Clone(l.further[keep:])
 	l.further = slices.Delete(l.further, keep, len(l.further))
 
+	hasRoom := true
 	for len(l.further) < count-1 && !l.closed {
 		ctx, cancel := context.WithCancel(context.Background())
 		s := &slot{cancel: cancel}
 		l.further = append(l.further, s)
 		l.requested++
 		number := l.requested
-		l.running.Go(func() { l.open(ctx, s, number) })
+
+		// The connections after one that has failed would not be used.
+		hasRoom = hasRoom && (l.cfg.Reserve == nil || l.cfg.Reserve())
+		s.failed = !hasRoom
+		if hasRoom {
+			l.running.Go(func() { l.open(ctx, s, number) })
+		}
 	}
 	l.mu.Unlock()
 
