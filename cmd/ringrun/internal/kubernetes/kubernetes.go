@@ -107,7 +107,7 @@ func (m *manifest) parse(c *cli.Command) error {
 	if len(m.Command) == 0 || m.Command[0] == "" {
 		return console.Usagef("kubernetes: no PROG given: name the program in the image that the pods should run")
 	}
-	env, err := proc.ParseEnv(c.StringSlice("env"), os.LookupEnv)
+	env, err := proc.ParseEnv(c.StringSlice("env"), new(manifest).settings(), os.LookupEnv)
 	if err != nil {
 		return err
 	}

@@ -4,9 +4,20 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership/input"
 )
+
+// readEnv returns the variables that the user gives to all workers: those of -env, and the launcher's RINGRUN_HOST.
+func readEnv(list []string, lookup func(string) (string, bool)) ([]string, error) {
+	host, _ := lookup(proc.HostEnv)
+	workerID, _ := lookup("RINGRUN_ID") // if a worker has started this launcher, the name is that worker's
+	if input.Trim(host) != "" && workerID == "" {
+		list = append([]string{proc.HostEnv}, list...) // a later value takes precedence
+	}
+	return proc.ParseEnv(list, Settings(), lookup)
+}
 
 // ignoredVariables returns a note for each variable of the workers' settings that has no effect in the launcher's
 // environment. Workers get these variables from the launcher alone, so that all hosts have the same.
@@ -39,5 +50,5 @@ func (o *options) ignoredVariables(getenv func(string) string) (notes []string) 
 // readsVariable reports whether the launcher itself reads a variable of the workers. It also reads RINGRUN_TURN, but then
 // takes that out of its environment.
 func (o *options) readsVariable(name string) bool {
-	return name == "RINGRUN_BIND" || name == "RINGRUN_ADVERTISE" || (name == "RINGRUN_SECRET" && o.secretFile == "")
+	return name == "RINGRUN_BIND" || name == "RINGRUN_ADVERTISE" || name == proc.HostEnv || (name == "RINGRUN_SECRET" && o.secretFile == "")
 }

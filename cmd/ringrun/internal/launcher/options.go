@@ -187,7 +187,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	if err := o.parseTorchrun(c); err != nil {
 		return err
 	}
-	if o.env, err = proc.ParseEnv(c.StringSlice("env"), os.LookupEnv); err != nil {
+	if o.env, err = readEnv(c.StringSlice("env"), os.LookupEnv); err != nil {
 		return err
 	}
 	if err := o.readAddress(os.Getenv); err != nil {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/elastic/blackbox"
+	"github.com/ringrun/ringrun/membership/settings"
 	"golang.org/x/sys/unix"
 )
 
@@ -76,9 +77,12 @@ const (
 	KillGrace   = 2 * time.Second        // from SIGKILL until agents are killed too
 )
 
+// HostEnv is the one variable of the peers' settings that has no option, and that users may pass to workers.
+const HostEnv = "RINGRUN_HOST"
+
 // ParseEnv turns the values of -env into NAME=VALUE pairs. A value is such a pair, or a comma-separated list of
-// names to look up.
-func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, err error) {
+// names to look up. options are those of the command, for the advice about a variable that -env may not set.
+func ParseEnv(list []string, options settings.Table, lookup func(string) (string, bool)) (env []string, err error) {
 	for _, s := range list {
 		name, _, given := strings.Cut(s, "=")
 		names := []string{name}
@@ -91,8 +95,8 @@ func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, 
 			switch value, set := lookup(name); {
 			case !Variable.MatchString(name):
 				return nil, console.Usagef("-env %s: expected NAME or NAME=VALUE", name)
-			case strings.HasPrefix(name, "RINGRUN_"):
-				return nil, console.Usagef("-env %s: ringrun sets the RINGRUN_ variables of workers itself: use the corresponding option", name)
+			case strings.HasPrefix(name, "RINGRUN_") && name != HostEnv:
+				return nil, console.Usagef("-env %s: ringrun sets the RINGRUN_ variables of workers itself: %s", name, insteadOf(name, options))
 			case !given && !set:
 				return nil, console.Usagef("-env %s: it is not set here: export it, or give its value, %s=VALUE", name, name)
 			case !given:
@@ -102,6 +106,25 @@ func ParseEnv(list []string, lookup func(string) (string, bool)) (env []string, 
 		}
 	}
 	return env, nil
+}
+
+// insteadOf returns what a user can do in place of passing a RINGRUN_ variable.
+func insteadOf(variable string, options settings.Table) string {
+	switch variable {
+	case "RINGRUN_SECRET":
+		return "use -secret-file"
+	case "RINGRUN_BIND", "RINGRUN_ADVERTISE":
+		return "a launcher reads this one from its own environment, for the workers of its host"
+	}
+
+	namesake := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "RINGRUN_"), "_", "-"))
+	for _, option := range options {
+		flag, _, _ := strings.Cut(option.Flag, " ")
+		if flag != "" && (option.Env == variable || flag == namesake) {
+			return "use -" + flag
+		}
+	}
+	return "this command has no option for it, so leave it out"
 }
 
 // LastLine returns the last line that is not empty.
