@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
@@ -27,7 +28,7 @@ import (
 type Post struct {
 	Dir      string
 	Listener net.Listener
-	lock     *os.File
+	unlock   func()
 }
 
 // A Greeting is the first message of an agent to a caller.
@@ -65,7 +66,7 @@ func (c Charter) Claim(ctx context.Context, label string) (*Post, *tls.Conn, err
 		}
 
 		post, err := c.take(dir)
-		if !errors.Is(err, syscall.EWOULDBLOCK) {
+		if !errors.Is(err, filelock.ErrHeld) {
 			return post, nil, err
 		}
 		if err := proc.Sleep(ctx, claimPause); err != nil {
@@ -79,20 +80,16 @@ func (c Charter) postFolder(label string) (string, error) {
 	return filepath.Join(folder, postPrefix+proc.ShellSafe(label)), err
 }
 
-// take locks a post, and opens its port. A file system without locks does not prevent that.
+// take locks a post, and opens its port.
 func (c Charter) take(dir string) (*Post, error) {
-	lock, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	unlock, err := filelock.Try(filepath.Join(dir, lockFile))
 	if err != nil {
 		return nil, err
 	}
 
-	post := &Post{Dir: dir, lock: lock}
-	err = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	if !errors.Is(err, syscall.EWOULDBLOCK) {
-		err = c.listen(post)
-	}
-	if err != nil {
-		lock.Close()
+	post := &Post{Dir: dir, unlock: unlock}
+	if err := c.listen(post); err != nil {
+		unlock()
 		return nil, err
 	}
 	return post, nil
@@ -129,7 +126,10 @@ func (p *Post) StopListening() {
 // Release lets another agent take the post.
 func (p *Post) Release() {
 	p.StopListening()
-	_ = ownfiles.Do(p.lock.Close) // the lock also ends with the process
+	_ = ownfiles.Do(func() error { // the lock also ends with the process
+		p.unlock()
+		return nil
+	})
 }
 
 // call connects to the agent that has the post in dir, if that runs on this host.
@@ -190,8 +190,8 @@ func mayBeHeld(dir string) bool {
 	}
 	defer lock.Close()
 
-	err = syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
-	if err == nil || errors.Is(err, syscall.EWOULDBLOCK) {
+	err = filelock.Flock(lock, syscall.LOCK_SH)
+	if err == nil || errors.Is(err, filelock.ErrHeld) {
 		return err != nil
 	}
 	_, err = os.Stat(filepath.Join(dir, portFile))

@@ -12,10 +12,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
@@ -271,14 +272,22 @@ func (o *options) bindEndpoint(addrs []string, own int) {
 	}
 }
 
+// portClaims keeps the locks of claimPort from the garbage collector, which would end them.
+var portClaims sync.Map
+
 // claimPort reports whether this is the first launcher of this host to ask for a port. The claim ends with the process.
 func claimPort(recs runs.Records, port int) bool {
 	host, _ := os.Hostname()
 	for _, dir := range recs.Dirs {
 		_ = os.MkdirAll(dir, 0o700) // Open reports it
 		name := filepath.Join(dir, fmt.Sprintf("endpoint-%s-%d.lock", proc.ShellSafe(host), port))
-		if file, err := syscall.Open(name, syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o600); err == nil {
-			return syscall.Flock(file, syscall.LOCK_EX|syscall.LOCK_NB) != syscall.EWOULDBLOCK
+		unlock, err := filelock.Try(name)
+		if errors.Is(err, filelock.ErrHeld) {
+			return false
+		}
+		if err == nil {
+			portClaims.Store(name, unlock)
+			return true
 		}
 	}
 	return true

@@ -14,9 +14,9 @@ import (
 	"path/filepath"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/zeebo/xxh3"
 )
@@ -194,8 +194,6 @@ func Hold(dir string) *os.File {
 	if err != nil {
 		return nil
 	}
-	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) // best effort: the new mtime also protects it
-	now := time.Now()
-	_ = os.Chtimes(f.Name(), now, now)
+	filelock.Share(f)
 	return f
 }

@@ -20,8 +20,8 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
-	"syscall"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
@@ -200,26 +200,7 @@ func lockFolder(ctx context.Context, dir string) (unlock func(), err error) {
 	if err := xdg.Make(dir); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(filepath.Join(dir, ".lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	locked := make(chan error, 1)
-	go func() { locked <- syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }()
-	select {
-	case err := <-locked:
-		if err != nil {
-			f.Close()
-			return nil, err
-		}
-		return func() { f.Close() }, nil
-	case <-ctx.Done():
-		go func() {
-			<-locked
-			f.Close()
-		}()
-		return nil, context.Cause(ctx)
-	}
+	return filelock.Wait(ctx, filepath.Join(dir, ".lock"))
 }
 
 // ThisPlatform is the GOOS/GOARCH of this process.

@@ -10,9 +10,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 )
 
@@ -142,7 +142,7 @@ func (c cached) remove() (gone bool, err error) {
 		return false, err
 	}
 	defer f.Close()
-	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
+	if !filelock.IsUnused(f) {
 		return false, nil
 	}
 	err = os.Rename(c.dir, c.dir+goneSuffix) // atomically, so that no launcher finds half of it

@@ -21,6 +21,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
 	"github.com/ringrun/ringrun/elastic"
@@ -30,7 +31,7 @@ import (
 // Records store the secrets of the runs started on this host, so that "ringrun -join ADDR" and other
 // commands here need no secret. There is one file for each peer address, in a folder that only this user
 // can read. The launcher holds a flock on its records while it lives; an unlocked record is stale, and
-// the next reader removes it.
+// the next reader removes it. Where files cannot be locked, all records count as Kept.
 type Records struct {
 	Dirs  []string   // all are read; the first usable one is written
 	swept *sync.Once // removes stale records before the first write; nil: before each
@@ -132,10 +133,11 @@ func (r Records) write(rec record) (remove func(), err error) {
 func (rec record) write(dir string) (remove func(), err error) {
 	name := recordFile(dir, rec.Addr)
 	f, err := atomicfile.ReplaceOpen(name, func(f *os.File) error {
-		if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-			return err
+		stored := rec
+		if filelock.Flock(f, syscall.LOCK_EX) != nil {
+			stored.Kept = true
 		}
-		return json.NewEncoder(f).Encode(rec)
+		return json.NewEncoder(f).Encode(stored)
 	})
 	if err != nil {
 		return nil, err
@@ -277,13 +279,16 @@ func readRecord(name string) (record, bool) {
 		return record{}, false
 	}
 	defer f.Close()
-	free := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) == nil
+	lockErr := filelock.Flock(f, syscall.LOCK_SH)
 	var rec record
 	err = json.NewDecoder(f).Decode(&rec)
 	if err == nil && rec.elsewhere() {
 		return record{}, false
 	}
-	if free && (err != nil || !rec.Kept || rec.rebooted() || !listens(rec.Addr)) {
+
+	isHeld := errors.Is(lockErr, filelock.ErrHeld)
+	hasLostLock := lockErr == nil && !rec.Kept
+	if !isHeld && (err != nil || hasLostLock || rec.rebooted() || !listens(rec.Addr)) {
 		removeSame(name, f)
 		return record{}, false
 	}

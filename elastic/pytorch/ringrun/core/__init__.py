@@ -18,6 +18,7 @@ Replica:
     jobs                          dividing evaluations and saves within an update
     early_saves, kept_files       saves before the loop, and putting back the files that they replace
     writers                       noticing the files that libraries write
+    locks                         keeping other workers from the same files, also without flock
     declared, storable, committed its state, the values in that, and what the peer sees of it
     supplement, layouts           what travels beside that state, such as strides and ties
     unlisted, extras, inventory   non-persistent buffers, extra state, and changes of the model's structure

@@ -10,7 +10,6 @@ be out of step, and equal topics would prove nothing. So they exchange nothing u
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import sys
 import time
@@ -21,6 +20,7 @@ from . import serial, unlike
 from .errors import is_ours, is_script_file, note_once
 from .evaluation import Evaluation
 from .link import Link
+from .locks import Lock
 from .sums import Result, add_up
 
 TURN_TIME = 30.0  # seconds that a peer waits for another writer, which may be frozen
@@ -150,21 +150,14 @@ def _running_hooks() -> str:
 
 @contextlib.contextmanager
 def turn(patience: float) -> Iterator[None]:
-    """Keeps the peers that share a working directory from writing at once, as far as its file system has locks."""
+    """Keeps the peers that share a working directory from writing at once."""
     deadline = time.monotonic() + patience
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
             folder = os.open(".", os.O_RDONLY)
             stack.callback(os.close, folder)
-            while not _try_lock(folder) and time.monotonic() < deadline:
+            lock = Lock(folder)
+            stack.callback(lock.release)
+            while not lock.try_acquire() and time.monotonic() < deadline:
                 time.sleep(0.01)
-            stack.callback(fcntl.flock, folder, fcntl.LOCK_UN)  # write may fork, and a child would keep the lock
         yield
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

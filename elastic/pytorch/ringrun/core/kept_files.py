@@ -4,13 +4,12 @@ A file or a folder gets a hidden name beside its own, and a copy takes its place
 lists, which the process has locked. One is beside it, for peers that share that folder. The other is in the working
 directory, where each save looks. So a list that nobody has locked tells what is still to be put back.
 
-A guard process runs this file, so it imports only the standard library.
+A guard process runs this file, so it imports only the standard library and locks.py.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import math
 import os
 import shutil
@@ -18,6 +17,12 @@ import subprocess
 import sys
 import time
 from typing import BinaryIO, Iterator
+
+if __name__ == "__main__":  # the guard has no package
+    sys.path.append(os.path.dirname(__file__))
+    from locks import Lock  # type: ignore[import-not-found]
+else:
+    from .locks import Lock
 
 LIST = ".ringrun-kept"
 PATIENCE = 30.0  # seconds that a save waits for a process that keeps files, which may be frozen
@@ -95,7 +100,7 @@ def recover() -> None:
 
 @contextlib.contextmanager
 def _take_list(folder: str, patience: float) -> Iterator[BinaryIO | None]:
-    """Locks a folder's list, as far as its file system has locks, and puts back what it names. A read-only one has none."""
+    """Locks a folder's list, and puts back what it names. A read-only one has none."""
     deadline = time.monotonic() + patience
     while True:
         try:
@@ -103,8 +108,10 @@ def _take_list(folder: str, patience: float) -> Iterator[BinaryIO | None]:
         except OSError:
             break
 
-        with listing:
-            is_free = _try_lock(listing) or time.monotonic() > deadline
+        with listing, contextlib.ExitStack() as stack:
+            lock = Lock(listing.fileno())
+            stack.callback(lock.release)
+            is_free = lock.try_acquire() or time.monotonic() > deadline
             if is_free and _is_in(listing, folder):  # its last holder may have removed it
                 listing.seek(0)
                 _put_back([os.fsdecode(path) for path in listing.read().split(b"\0")[:-1]])
@@ -118,14 +125,6 @@ def _take_list(folder: str, patience: float) -> Iterator[BinaryIO | None]:
 def _remove_list(listing: BinaryIO | None, folder: str) -> None:
     if listing and _is_in(listing, folder):
         os.remove(os.path.join(folder, LIST))
-
-
-def _try_lock(file: BinaryIO) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        return not isinstance(error, BlockingIOError)
-    return True
 
 
 def _is_in(listing: BinaryIO, folder: str) -> bool:

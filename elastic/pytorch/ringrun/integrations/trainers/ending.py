@@ -14,7 +14,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import errno
-import fcntl
 import multiprocessing
 import os
 import sys
@@ -22,6 +21,7 @@ import weakref
 from typing import IO, Iterable, Iterator, NoReturn
 
 from ...core.errors import Error, note, refusal
+from ...core.locks import Lock
 from ...core.peer import exit_now
 from ...core.peer_session import PeerSession
 from .files import PREFIX
@@ -32,7 +32,7 @@ FAILED = b"failed"
 
 
 class Ending:
-    """The locks of one run in some folders. A folder that allows none counts as this worker's alone."""
+    """The locks of one run in some folders. A read-only folder counts as this worker's alone."""
 
     def __init__(self, session: PeerSession, folders: Iterable[str], token: int) -> None:
         self._session = session
@@ -43,21 +43,21 @@ class Ending:
         for folder in dict.fromkeys(map(os.path.realpath, folders)):
             with contextlib.suppress(OSError):
                 self._files.append(open(os.path.join(folder, name), "a+b", buffering=0))
+        self._locks = [Lock(file.fileno()) for file in self._files]
 
         self._earlier_error = getattr(sys, "last_value", None)
         os.register_at_fork(after_in_child=self._close)  # a loader's worker would keep the locks
 
     def reserve(self) -> None:
         """Puts this worker first, if it is called before the others wait."""
-        with contextlib.suppress(OSError):
-            for file in self._files:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        for lock in self._locks:
+            if not lock.try_acquire():
+                return
 
     def await_turn(self) -> None:
         """Returns if this worker is to run the rest, and otherwise ends the process."""
-        for file in self._files:
-            with contextlib.suppress(OSError):
-                fcntl.flock(file, fcntl.LOCK_EX)
+        for lock in self._locks:
+            lock.acquire()
 
         outcome = b"".join(map(_outcome_in, self._files))
         if not outcome:
@@ -79,6 +79,8 @@ class Ending:
             with contextlib.suppress(OSError):
                 if not _outcome_in(file):
                     file.write(outcome)
+        for lock in self._locks:
+            lock.release()
         self._close()
 
         # Leaving may admit a replacement, which needs the record of a success. After a failure it does not return.
@@ -88,6 +90,7 @@ class Ending:
         _remove(paths)
 
     def _close(self) -> None:
+        self._locks.clear()
         while self._files:
             with contextlib.suppress(OSError):
                 self._files.pop().close()
