@@ -13,10 +13,12 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"strings"
@@ -180,7 +182,7 @@ func (in *Installer) buildProgram(ctx context.Context, platform string, static b
 		what: p.shown + target, dir: dir, args: []string{pkg}, key: p.path, platform: platform, static: static,
 		name: strings.TrimSuffix(filepath.Base(p.path), ".go"),
 	})
-	if errors.As(err, new(cacheError)) {
+	if errors.As(err, new(cacheError)) || errors.Is(err, errGoNeedsLocks) {
 		return "", fmt.Errorf("%s is Go code, and %w", p.shown, err)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -224,6 +226,12 @@ func (e cacheError) Error() string {
 	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a writable directory", e.error)
 }
 
+// lockFailure matches the message of the go command on a file system without flock.
+var lockFailure = regexp.MustCompile(`Lock .*: (no locks available|function not implemented|operation not supported)`)
+
+var errGoNeedsLocks = errors.New("the go command cannot lock the file above, because its file system has no flock: " +
+	"move the module or GOMODCACHE to a local disk, or build elsewhere and give ringrun the executable")
+
 // goBuild builds into the cache, and returns the path of the executable.
 func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	cache, err := xdg.Cache()
@@ -249,12 +257,16 @@ func (in *Installer) goBuild(ctx context.Context, b goBuild) (string, error) {
 	}
 	in.Out.Note("building %s%s", b.what, hint)
 	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-o", exe}, b.args...)...)
-	messages := in.Out.Raw()
+	var printed bytes.Buffer
+	messages := io.MultiWriter(in.Out.Raw(), &printed)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = b.dir, messages, messages
 	if b.static {
 		cmd.Env = append(os.Environ(), crossEnv(b.platform)...)
 	}
 	if err := proc.RunGuarded(cmd, in.Guard); err != nil {
+		if lockFailure.Match(printed.Bytes()) {
+			err = errGoNeedsLocks
+		}
 		return "", cmp.Or(context.Cause(ctx), err)
 	}
 	return in.pinnedPath(exe) // before another launcher can build there

@@ -17,9 +17,9 @@ func TestWithoutFlock(t *testing.T) {
 	a.put("project/data.csv", "1,2\n")
 	a.put("project/train.py", fmt.Sprintf("import os\nprint(open('data.csv').read(), flush=True)\nos.execv(%q, ['adder', %q, '60'])\n",
 		binDir+"/adder", f.path("hold")))
-	train := "cd project && ringrun -silence 4s -H a,b -checkpoint '~/saved' -checkpoint-every 5 "
+	train := "cd project && ringrun -silence 4s -H a,b -checkpoint '~/saved' "
 
-	first := a.login(train + "python3 train.py")
+	first := a.login(train + "-checkpoint-every 2 python3 train.py")
 	await(t, first.output, `^\[1\] 1,2$`)
 	await(t, func() string { return b.run("ls saved 2>&1 || true") }, `\.ckpt$`)
 	expect(t, a.run("ringrun status"), `^0 +p0-`, `^1 +p1-`)
