@@ -28,7 +28,7 @@ import (
 type Post struct {
 	Dir      string
 	Listener net.Listener
-	unlock   func()
+	unlock   func() // nil if the Post has not come from Claim
 }
 
 // A Greeting is the first message of an agent to a caller.
@@ -126,6 +126,9 @@ func (p *Post) StopListening() {
 // Release lets another agent take the post.
 func (p *Post) Release() {
 	p.StopListening()
+	if p.unlock == nil {
+		return
+	}
 	_ = ownfiles.Do(func() error { // the lock also ends with the process
 		p.unlock()
 		return nil
