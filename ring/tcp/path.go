@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/ringrun/ringrun/membership/first"
@@ -110,6 +112,28 @@ func (t *Transport) connect(ctx context.Context, addrs []string, e ring.Edge, ba
 		})
 	}
 	return firstOf(ctx, all...)
+}
+
+// dialEcho opens a connection that the peer echoes, by the route of another one as far as this end can take it.
+func (t *Transport) dialEcho(ctx context.Context, like peerConn, e ring.Edge) (net.Conn, error) {
+	e = accept.EchoEdge(e)
+	if like.path.Detour && t.cfg.Detour != nil {
+		return t.detour(ctx, e)
+	}
+	if like.dialed {
+		return t.connect(ctx, []string{like.path.Addr}, e, false)
+	}
+
+	addrs, err := t.cfg.Resolve(e.Peer)
+	if err != nil {
+		return nil, err
+	}
+	// Of the peer's addresses, prefer the one from which it has dialed.
+	from, _, _ := net.SplitHostPort(like.path.Addr)
+	if i := slices.IndexFunc(addrs, func(addr string) bool { return strings.HasPrefix(addr, net.JoinHostPort(from, "")) }); i >= 0 {
+		addrs = addrs[i : i+1]
+	}
+	return t.connect(ctx, addrs, e, false)
 }
 
 // firstOf tries all routes at once. If all fail, it returns the most informative error: a

@@ -211,7 +211,7 @@ func (t *Transport) dial(ctx context.Context, e ring.Edge, dialer bool, reach fu
 func (t *Transport) complete(ctx context.Context, a peerConn, e ring.Edge) (ring.Link, error) {
 	var k linkKeys
 	v := a.Conn
-	err := accept.AgreeOverNetwork(ctx, v, a.dialed)
+	err := accept.AgreeOverNetwork(ctx, v, a.dialed, func(ctx context.Context) (net.Conn, error) { return t.dialEcho(ctx, a, e) })
 	if err == nil && v.Encrypted {
 		err = accept.Within(ctx, v, func() (err error) {
 			k, err = t.agreeOnKeys(ctx, a, e)

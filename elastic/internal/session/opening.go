@@ -153,7 +153,7 @@ func (a *attempt) describe(own, other meta) string {
 	}
 
 	cause := remedyFor(from, to)
-	if loss, ok := errors.AsType[packetLoss](a.err); ok {
+	if loss, ok := errors.AsType[stallError](a.err); ok {
 		cause = loss.Error()
 	} else if explainsItself(a.err) {
 		cause = a.err.Error()
@@ -161,15 +161,15 @@ func (a *attempt) describe(own, other meta) string {
 	return fmt.Sprintf("no link opens between %s and %s: %s", from.name(), to.name(), cause)
 }
 
-// A packetLoss is the error of a connection whose ends have connected, but receive no large packets.
-type packetLoss interface {
+// A stallError is the error of a connection whose ends have connected, but receive no large packets.
+type stallError interface {
 	error
-	LosesLargePackets()
+	Stalls()
 }
 
 // explainsItself reports whether the error of a link says more than that nothing has happened.
 func explainsItself(err error) bool {
-	if _, ok := errors.AsType[packetLoss](err); ok {
+	if _, ok := errors.AsType[stallError](err); ok {
 		return true
 	}
 	return err != nil && !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled)

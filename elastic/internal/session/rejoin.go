@@ -79,8 +79,8 @@ func (s *Session) waitsFor(err error) string {
 
 // isUnreachable reports whether an error of Join comes from the network, and not from a host on which the run has ended.
 func isUnreachable(err error) bool {
-	_, losesPackets := errors.AsType[packetLoss](err)
-	return losesPackets || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH)
+	_, stalls := errors.AsType[stallError](err)
+	return stalls || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH)
 }
 
 func (s *Session) hasBrokenLinks() bool {

@@ -48,6 +48,7 @@ const (
 	Answer     = 14                // a token follows, and then the stream that the acceptor has asked for with it
 	signature  = 15                // not a hello: the dialer's signature
 	Ledger     = 16                // the dialer's ledger follows, and then the acceptor's
+	Echo       = 17                // the acceptor sends back what follows
 )
 
 // startBytes is the size of the random value that identifies one start of a process.
@@ -200,7 +201,7 @@ func (d *Identity) Accept(rw io.ReadWriter, grouped bool) (kind byte, id string,
 
 // welcome returns the answer to a hello. Its signature covers the dialer's nonce.
 func (d *Identity) welcome(s *handshake.Session, grouped bool) ([]byte, error) {
-	if len(s.Extra) != startBytes || !slices.Contains([]byte{Stream, Probe, Hold, Control, Service, Keep, Relay, Answer, Ledger}, s.Kind) {
+	if len(s.Extra) != startBytes || !slices.Contains([]byte{Stream, Probe, Hold, Control, Service, Keep, Relay, Answer, Ledger, Echo}, s.Kind) {
 		return nil, handshake.ErrStranger
 	}
 	if proof := d.Ledger.Proof(s.ID); proof != nil {

@@ -106,11 +106,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(11, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(12, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(11, proof, strings.Repeat("?", 32)))
+	a.Write(message(12, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -164,20 +164,20 @@ func TestHelloVersion(t *testing.T) {
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 11") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 12") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(11, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(12, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, _, err = ours.Accept(pair{bytes.NewReader(message(12, 77, "nobody knows")), io.Discard}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 12, not 11") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(13, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 13, not 12") {
 		t.Errorf("acceptor says %v", err)
 	}
 
 	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 11") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 12") {
 		t.Errorf("dialer says %v", err)
 	}
 }
@@ -215,7 +215,7 @@ func FuzzHandshake(f *testing.F) {
 
 // The ringrun command may be of another build than the program, and says and expects these bytes.
 func TestWire(t *testing.T) {
-	if got := []byte{Stream, Probe, Hold, Control, ticket, credential, handshake.Expired, Service, Keep, Relay, Answer, signature}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}) {
+	if got := []byte{Stream, Probe, Hold, Control, ticket, credential, handshake.Expired, Service, Keep, Relay, Answer, signature, Ledger, Echo}; !bytes.Equal(got, []byte{1, 2, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17}) {
 		t.Errorf("kinds %v", got)
 	}
 	a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)

@@ -59,7 +59,10 @@ func (k *pool) connect(ctx context.Context, id string, routes []route) (*conn, e
 	}
 	var c *conn
 	if err == nil {
-		c, err = k.secure(ctx, s, w.ID, true)
+		err = k.net.explainStall(ctx, routes, func() (err error) {
+			c, err = k.secure(ctx, s, w.ID, true)
+			return err
+		})
 	}
 	if err != nil {
 		s.Close()
@@ -80,26 +83,12 @@ func (k *pool) secure(ctx context.Context, s *Stream, id string, ours bool) (*co
 	}
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
-	began := time.Now()
 	if err := over.HandshakeContext(ctx); err != nil {
-		if time.Since(began) > helloTimeout/2 { // the other end may have given up first
-			err = largePacketsError{}
-		}
 		return nil, err
 	}
 	over.SetDeadline(time.Time{}) // a conn sets its own
 	return k.keep(id, ours, over)
 }
-
-// A largePacketsError explains a handshake of TLS that times out. Its messages are the first ones that fill a packet.
-type largePacketsError struct{}
-
-func (largePacketsError) Error() string {
-	return "it answers, but large packets are lost on the way: give the hosts an MTU that their switches and tunnels carry"
-}
-
-// LosesLargePackets marks the error for the layers above.
-func (largePacketsError) LosesLargePackets() {}
 
 // errCrossed is returned together with the other end's connection, which stays.
 var errCrossed = errors.New("the other end has opened a connection as well")

@@ -137,7 +137,7 @@ func (n *Network) Addr() netip.AddrPort { return *n.address.Load() }
 
 func (n *Network) reaches(addr string) bool { return n.Reach == nil || n.Reach(addr) }
 
-// Serve handles an accepted stream of the kinds Keep, Relay and Answer, and returns when that has
+// Serve handles an accepted stream of the kinds Keep, Relay, Answer and Echo, and returns when that has
 // ended.
 func (n *Network) Serve(kind byte, s *Stream, id string) {
 	switch kind {
@@ -149,6 +149,8 @@ func (n *Network) Serve(kind byte, s *Stream, id string) {
 		n.serveRelay(s)
 	case hello.Answer:
 		n.streams.acceptBack(s)
+	case hello.Echo:
+		serveEcho(s)
 	}
 }
 

@@ -75,7 +75,8 @@ func (l *Listener) Dial(ctx context.Context, e ring.Edge, attempt func(context.C
 		if _, refused := errors.AsType[*RefusedError](err); err == nil || refused {
 			return err
 		}
-		if last == nil || errors.Is(err, largePacketsError{}) || ctx.Err() == nil && !TimedOut(err) { // a timeout does not replace an earlier error
+		_, isStall := errors.AsType[stallError](err)
+		if last == nil || isStall || (ctx.Err() == nil && !TimedOut(err)) { // a timeout does not replace an earlier error
 			last = err
 		}
 		select {

@@ -2,7 +2,6 @@ package accept
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -218,57 +217,6 @@ func Agree(ctx context.Context, conn net.Conn, dialed bool) error {
 		return Expect(conn, Going)
 	})
 }
-
-// paddingBytes fills a jumbo frame, and fits the first window of TCP.
-const paddingBytes = 10 << 10
-
-// AgreeOverNetwork is Agree, but also sends padding in both directions, without a further round trip. So no link opens on
-// a path that loses large packets.
-func AgreeOverNetwork(ctx context.Context, conn net.Conn, dialed bool) error {
-	padding := make([]byte, paddingBytes)
-	rand.Read(padding) // which never fails; a tunnel could compress zeros into a small packet
-	send := func() error {
-		_, err := conn.Write(padding)
-		return err
-	}
-	receive := func() error {
-		_, err := io.ReadFull(conn, padding)
-		if TimedOut(err) {
-			return largePacketsError{}
-		}
-		return err
-	}
-
-	// Going comes before the dialer waits for padding. Both ends know then that small packets arrive.
-	steps := []func() error{
-		func() error { return messages.Write(conn, Welcome, nil) }, send,
-		func() error { return Expect(conn, Going) }, receive,
-	}
-	if dialed {
-		steps = []func() error{
-			func() error { return Expect(conn, Welcome) },
-			func() error { return messages.Write(conn, Going, nil) }, receive, send,
-		}
-	}
-
-	return Within(ctx, conn, func() error {
-		for _, step := range steps {
-			if err := step(); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
-type largePacketsError struct{}
-
-func (largePacketsError) Error() string {
-	return "they connect, but large packets are lost on the way: give the hosts an MTU that their switches and tunnels carry"
-}
-
-// LosesLargePackets marks the error for the layers above.
-func (largePacketsError) LosesLargePackets() {}
 
 // Expect reads a Welcome or a Going, and not a byte more. A refusal is a *RefusedError.
 func Expect(r io.Reader, kind byte) error {

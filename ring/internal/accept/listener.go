@@ -150,10 +150,15 @@ func (l *Listener) listen(ln net.Listener) {
 		l.running.Go(func() {
 			key, c, err := l.cfg.acceptHandshake(conn)
 			admission.Leave(handshake.Blame(err))
-			if err != nil || !l.waitForAccept(key, c) {
-				l.untrack(conn)
-				conn.Close()
+			switch {
+			case err != nil:
+			case key.Lane == echoLane:
+				serveEcho(conn)
+			case l.waitForAccept(key, c):
+				return
 			}
+			l.untrack(conn)
+			conn.Close()
 		})
 	}
 }
