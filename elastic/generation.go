@@ -33,6 +33,8 @@ type generation struct {
 	logger *zap.Logger
 
 	opening *session.Opening // knows which links of the ring do not open
+	// brokenLink describes a link that keeps another host out of this view, or is "" if this peer knows of none.
+	brokenLink string
 
 	writesCheckpoints bool          // this peer has the lowest rank on its host
 	urgent            bool          // training is stopped until this ring opens; see rendezvous.urgent

@@ -293,7 +293,7 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 		m.tooFewSince = time.Now()
 	}
 	if m.cfg.MinWait > 0 {
-		m.emit(event.Event{Kind: event.Few, Epoch: gen.view.Epoch, Peers: ids(gen.view), Count: m.cfg.MinSize})
+		m.emit(event.Event{Kind: event.Few, Epoch: gen.view.Epoch, Peers: ids(gen.view), Count: m.cfg.MinSize, Error: gen.brokenLink})
 	}
 
 	timeout := time.After(m.cfg.MinWait - time.Since(m.tooFewSince))
@@ -311,14 +311,23 @@ func (m *member) awaitMorePeers(ctx context.Context, gen *generation) error {
 		case <-m.drained.Done():
 			return ErrDrained // there is no step to finish
 		case <-timeout:
-			if m.cfg.MinWait == 0 {
-				return fmt.Errorf("%w: %d, but -min-n requires at least %d", errTooFew, len(gen.view.Peers), m.cfg.MinSize)
-			}
-			return fmt.Errorf("%w: %d, but -min-n requires at least %d (waited for %v)", errTooFew, len(gen.view.Peers), m.cfg.MinSize, m.cfg.MinWait)
+			return m.tooFewError(gen)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// tooFewError returns the error with which awaitMorePeers gives up.
+func (m *member) tooFewError(gen *generation) error {
+	err := fmt.Errorf("%w: %d, but -min-n requires at least %d", errTooFew, len(gen.view.Peers), m.cfg.MinSize)
+	if m.cfg.MinWait > 0 {
+		err = fmt.Errorf("%w (waited for %v)", err, m.cfg.MinWait)
+	}
+	if gen.brokenLink != "" {
+		err = fmt.Errorf("%w; %s", err, gen.brokenLink)
+	}
+	return err
 }
 
 // syncState makes the states of a generation's peers equal. The peers all-gather their statuses, each computes

@@ -41,6 +41,8 @@ type rendezvous struct {
 	runEnded func() bool
 	// isBare reports whether the program uses a Bare ring, and so has no state.
 	isBare func() bool
+	// receivedPieces returns how many pieces of the state this peer has received.
+	receivedPieces func() uint64
 
 	// nextView delivers the result of requestView. It is nil while no view is requested.
 	nextView <-chan viewResult
@@ -56,6 +58,10 @@ type rendezvous struct {
 	failedOpens int
 	// broken is what this peer knows of its links that do not open.
 	broken brokenLinks
+	// history is what it knows of links that open and then break, and last is the newest ring that has begun. Like tuning,
+	// both belong to the goroutine that opens a ring.
+	history session.History
+	last    lastRing
 	// noRingSince is when this peer received its first view. It is zero once a ring has opened.
 	noRingSince time.Time
 	// changeBegan is when the view change in progress began, or zero if there is none.
@@ -262,7 +268,7 @@ func (r *rendezvous) startOpening(ctx context.Context, v membership.View) *pendi
 		founding: r.founding,
 		logger:   r.cfg.Logger,
 	}
-	gen.opening = r.views.session.BeginOpening(v, session.OpeningConfig{
+	gen.opening = r.views.session.BeginOpening(v, r.views.session.Node.ID(), session.OpeningConfig{
 		Patience:     openTime(len(v.Peers)) - voteLead,
 		BlamesErrors: r.failedOpens >= openAttempts,
 		HasState:     r.holdsState(gen),
@@ -332,6 +338,7 @@ func (r *rendezvous) handleOpenResult(ctx context.Context, err error) error {
 	if err == nil {
 		r.next.gen.opening.Succeed()
 		r.broken.forget(r.views.session.Hosts(r.next.gen.view))
+		r.next.gen.brokenLink = r.broken.example()
 		r.views.session.Node.Confirm(epoch)
 		r.monitor.Emit(event.Event{Kind: event.RingOpen, Epoch: epoch})
 		r.next.isOpen = true

@@ -127,6 +127,8 @@ func (t *training) run(ctx context.Context, cfg Config, train func(ctx context.C
 			views:      &g.views,
 			runEnded:   g.ending.Over,
 			isBare:     g.isBare.Load,
+
+			receivedPieces: g.mover.ReceivedPieces,
 		}
 		r.manage(ctx)
 	})

@@ -44,27 +44,53 @@ func (r *rendezvous) open(ctx context.Context, gen *generation) error {
 	if gen.extraTime = stop(); err != nil {
 		return err
 	}
-	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.measureTime)
-	defer cancel()
 	gen.urgent = r.urgent(gen.view)
 	cfg := r.commConfig
 	cfg.Trace = r.monitor.Trace.Of(gen.view.Epoch, r.monitor.Committed)
 	gen.comm = allreduce.New(opened, cfg)
 	gen.participants = everybody{gen.comm}
-	if err = r.reorder(ctx, gen); err == nil && !gen.links.Limits().SlowToOpen {
-		err = r.groupPeers(ctx, gen)
+
+	if err := r.prepare(ctx, gen); err != nil {
+		gen.opening.Fail(err)
+		gen.comm.Close()
+		return err
 	}
-	if err == nil {
-		err = r.tune(ctx, gen)
+	return nil
+}
+
+// prepare runs the collectives with which a ring begins.
+func (r *rendezvous) prepare(ctx context.Context, gen *generation) error {
+	var review session.Review
+	err := r.measure(ctx, gen, func(ctx context.Context) (err error) {
+		if review, err = r.reviewLastRing(ctx, gen); err != nil {
+			return err
+		}
+		if err = r.reorder(ctx, gen); err != nil || gen.links.Limits().SlowToOpen {
+			return err
+		}
+		return r.groupPeers(ctx, gen)
+	})
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		return nil
+
+	// A load test takes as long as its bytes need, and notices itself if they do not arrive.
+	if err := r.history.TestLinks(ctx, gen.comm, gen.opening, review, r.cfg.Silence); err != nil {
+		return err
 	}
-	gen.comm.Close()
+
+	return r.measure(ctx, gen, func(ctx context.Context) error { return r.tune(ctx, gen, review.IsStuck) })
+}
+
+// measure calls work with the timeout for measurements.
+func (r *rendezvous) measure(ctx context.Context, gen *generation, work func(context.Context) error) error {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.measureTime)
+	defer cancel()
+	err := work(ctx)
 
 	// A slow measurement is no reason to give up the run. The timeout of another peer may have come first.
-	if took := time.Since(began); took > r.cfg.measureTime/2 && !r.tuning.isTooSlow {
+	if took := time.Since(began); err != nil && took > r.cfg.measureTime/2 && !r.tuning.isTooSlow {
 		r.tuning.isTooSlow = true
 		gen.extraTime += took
 	}
@@ -105,14 +131,15 @@ type tuning struct {
 	isTooSlow bool
 }
 
-// tune gives the communicator the costs by which it chooses algorithms: cached, guessed, or measured now.
-func (r *rendezvous) tune(ctx context.Context, gen *generation) error {
+// tune gives the communicator the costs by which it chooses algorithms: cached, guessed, or measured now. It does not
+// measure if the run is stuck, since that may send more than a step, and be what breaks the links.
+func (r *rendezvous) tune(ctx context.Context, gen *generation, isStuck bool) error {
 	ways := r.views.session.RouteKey(gen.view)
 	known := r.tuning.costs
 	if r.tuning.routes != ways {
 		known = r.cfg.costs
 	}
-	guessed := known == nil && (gen.urgent || r.tuning.isTooSlow)
+	guessed := known == nil && (gen.urgent || isStuck || r.tuning.isTooSlow)
 	if guessed {
 		known = cmp.Or(r.tuning.costs, wideAreaCosts())
 	}

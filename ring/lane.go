@@ -259,9 +259,26 @@ func (e *endpoint) broken(err error) error {
 	if e.hasLeft() {
 		return e.leftError()
 	}
-	e.ring.fail(fmt.Errorf("lane %d: link to %s: %w", e.lane, e.peer, err))
+	e.ring.fail(&linkError{peer: e.peer, lane: e.lane, cause: err})
 	return e.ring.Err()
 }
+
+// A linkError reports that a link has failed without a last frame. Its other end may have died, or ended its ring in the
+// middle of a frame, so the fault need not be the link's.
+type linkError struct {
+	peer  string
+	lane  int
+	cause error
+}
+
+func (e *linkError) Error() string {
+	return fmt.Sprintf("lane %d: link to %s: %v", e.lane, e.peer, e.cause)
+}
+
+func (e *linkError) Unwrap() error { return e.cause }
+
+// FailedLinkTo returns the other end, for the layers above.
+func (e *linkError) FailedLinkTo() string { return e.peer }
 
 // allDead reports whether no link to the peer can be read any more.
 func (r *Ring) allDead(peer string) bool {

@@ -145,9 +145,9 @@ const (
 	View       Kind = "view"      // Epoch, Peers, Addrs, Left: the peers have agreed on it
 	RingOpen   Kind = "ring"      // of Epoch
 	RingFailed Kind = "no ring"   // of Epoch
-	NoLink     Kind = "no link"   // of view Epoch, to Peers[0]; Error names both ends and the cause, and For their hosts
+	NoLink     Kind = "no link"   // a link to Peers[0] does not open in view Epoch, or broke before it; Error names both ends and the cause, and For their hosts
 	Entered    Kind = "entered"   // Epoch, Peers, Left: its ring is in use
-	Few        Kind = "few"       // Epoch, Peers: fewer than the Count required
+	Few        Kind = "few"       // Epoch, Peers: fewer than the Count required; Error names a broken link that keeps others out
 	WentOn     Kind = "went on"   // Steps, the first step of view Epoch, is committed
 	Broken     Kind = "broken"    // the ring of Epoch broke
 	Silent     Kind = "silent"    // the heartbeats of Peers[0] timed out

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,12 +20,18 @@ type Opening struct {
 	ring.Transport
 	OpeningConfig
 	view  uint64
+	self  string
+	ids   []string // by rank
 	peers map[string]meta
 
 	mu sync.Mutex // guards the fields below, and those of each attempt
 	// attempts has the links that are opening, or have failed and count as broken.
 	attempts map[*attempt]bool
-	isOpen   bool
+	// breaking has the cause for each peer whose link opens, but does not hold; see breaks.go.
+	breaking map[string]string
+	// dialed has the peers to which this one has opened a link.
+	dialed map[string]bool
+	isOpen bool
 }
 
 // An OpeningConfig says when a link counts as broken.
@@ -47,8 +54,15 @@ type attempt struct {
 }
 
 // BeginOpening returns the Opening for the last learned view.
-func (s *Session) BeginOpening(v membership.View, cfg OpeningConfig) *Opening {
-	o := &Opening{Transport: s.Links, OpeningConfig: cfg, view: v.Epoch, peers: s.book.all(), attempts: map[*attempt]bool{}}
+func (s *Session) BeginOpening(v membership.View, self string, cfg OpeningConfig) *Opening {
+	o := &Opening{
+		Transport: s.Links, OpeningConfig: cfg, view: v.Epoch, self: self, peers: s.book.all(),
+		attempts: map[*attempt]bool{}, breaking: map[string]string{}, dialed: map[string]bool{},
+	}
+	for _, p := range v.Peers {
+		o.ids = append(o.ids, p.ID)
+	}
+
 	s.opening.Store(o)
 	return o
 }
@@ -100,7 +114,59 @@ func (o *Opening) watch(ctx context.Context, a *attempt, open func(context.Conte
 	if err == nil || !counts || o.isOpen {
 		delete(o.attempts, a)
 	}
+	if err == nil && a.dialed {
+		o.dialed[a.edge.Peer] = true
+	}
 	return link, err
+}
+
+func (o *Opening) dialedPeers() map[string]bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return maps.Clone(o.dialed)
+}
+
+// Fail records why the ring has not opened. A link may be reset so early that no ring gets as far as a load test.
+func (o *Opening) Fail(err error) {
+	link, ok := errors.AsType[linkError](err)
+	if !ok || !o.BlamesErrors {
+		return
+	}
+	if f := failureOf(link.FailedLinkTo(), link); f.IsReset {
+		o.blame(f.Peer, f.Cause)
+	}
+}
+
+// blame makes the link to a peer count as broken, although it has opened.
+func (o *Opening) blame(peer, cause string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.breaking[peer] = cause
+}
+
+// blameHosts blames all links of this peer between a pair of hosts.
+func (o *Opening) blameHosts(hosts, cause string) {
+	for _, peer := range o.ids {
+		if o.pair(o.self, peer) == hosts {
+			o.blame(peer, cause)
+		}
+	}
+}
+
+// pair names the hosts of two peers, alike in either order. It returns "" unless they are two hosts of the view.
+func (o *Opening) pair(a, b string) string {
+	one, hasOne := o.peers[a]
+	other, hasOther := o.peers[b]
+	if !hasOne || !hasOther || one.Place == other.Place {
+		return ""
+	}
+	return min(one.Place, other.Place) + " " + max(one.Place, other.Place)
+}
+
+// hasPair reports whether the view has both hosts of a pair.
+func (o *Opening) hasPair(hosts string) bool {
+	one := slices.IndexFunc(o.ids, func(id string) bool { return strings.HasPrefix(hosts, o.peers[id].Place+" ") })
+	return one >= 0 && slices.ContainsFunc(o.ids, func(id string) bool { return o.pair(o.ids[one], id) == hosts })
 }
 
 // Succeed records that the ring is open. Later links, as those of a program's own groups, may wait for their other ends.
@@ -110,7 +176,7 @@ func (o *Opening) Succeed() {
 	o.isOpen = true
 }
 
-// A BrokenLink is a link of this peer that does not open.
+// A BrokenLink is a link of this peer that does not open, or has broken.
 type BrokenLink struct {
 	Peer  string // the other end
 	Host  string // of that peer
@@ -134,12 +200,18 @@ func (o *Opening) Broken() (all []BrokenLink) {
 		}
 	}
 
-	for _, peer := range slices.Sorted(maps.Keys(failed)) {
-		a := failed[peer]
-		own, other := o.peers[a.edge.Self], o.peers[peer]
-		if own.Place != other.Place {
-			hosts := min(own.Place, other.Place) + " " + max(own.Place, other.Place)
-			all = append(all, BrokenLink{Peer: peer, Host: other.Place, Hosts: hosts, Text: a.describe(own, other)})
+	own := o.peers[o.self]
+	texts := map[string]string{}
+	for peer, a := range failed {
+		texts[peer] = a.describe(own, o.peers[peer])
+	}
+	for peer, cause := range o.breaking {
+		texts[peer] = fmt.Sprintf("the link between %s and %s keeps breaking before a step is done (%s): %s", own.name(), o.peers[peer].name(), cause, breakRemedy)
+	}
+
+	for _, peer := range slices.Sorted(maps.Keys(texts)) {
+		if hosts := o.pair(o.self, peer); hosts != "" {
+			all = append(all, BrokenLink{Peer: peer, Host: o.peers[peer].Place, Hosts: hosts, Text: texts[peer]})
 		}
 	}
 	return all
@@ -153,15 +225,15 @@ func (a *attempt) describe(own, other meta) string {
 	}
 
 	cause := remedyFor(from, to)
-	if loss, ok := errors.AsType[stallError](a.err); ok {
-		cause = loss.Error()
+	if stall, ok := errors.AsType[stallError](a.err); ok {
+		cause = stall.Error()
 	} else if explainsItself(a.err) {
 		cause = a.err.Error()
 	}
 	return fmt.Sprintf("no link opens between %s and %s: %s", from.name(), to.name(), cause)
 }
 
-// A stallError is the error of a connection whose ends have connected, but receive no large packets.
+// A stallError is that of a connection whose ends have greeted each other, but receive no more.
 type stallError interface {
 	error
 	Stalls()

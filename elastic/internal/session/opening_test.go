@@ -40,7 +40,7 @@ func TestWhichLinksAreBroken(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			peers := map[string]meta{"self": {Place: "a"}, "neighbour": {Place: "a"}, "opens": {Place: "b"}, "refuses": {Place: "c"}, "hangs": {Place: "d"}}
 			s := &Session{Links: fickle{}, book: &addressBook{peers: peers}}
-			o := s.BeginOpening(membership.View{Epoch: 7}, OpeningConfig{patience, tt.blamesErrors, func() bool { return true }})
+			o := s.BeginOpening(membership.View{Epoch: 7}, "self", OpeningConfig{patience, tt.blamesErrors, func() bool { return true }})
 
 			ctx, cancel := context.WithTimeout(t.Context(), tt.lasts)
 			defer cancel()

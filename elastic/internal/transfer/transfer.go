@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -53,7 +54,12 @@ type Mover struct {
 	own     manifest // of this peer's state, when it was described
 	partial *partial // the group's state, as far as it has arrived; may be nil
 	noLinks bool     // a direct link has failed
+
+	received atomic.Uint64 // see ReceivedPieces
 }
+
+// ReceivedPieces returns how many missing pieces have arrived in all calls of Move. Any goroutine may call it.
+func (m *Mover) ReceivedPieces() uint64 { return m.received.Load() }
 
 // Describe returns the hash and the size of this peer's state. viaRing is true if this peer has failed to get a
 // state over direct links.
@@ -103,6 +109,8 @@ func (m *Mover) Move(ctx context.Context, g Group, p Plan) error {
 		if err := m.resumePartial(want); err != nil {
 			return err
 		}
+		have, lacked := m.partial, m.partial.missing
+		defer func() { m.received.Add(uint64(lacked - have.missing)) }()
 	}
 	lacks, err := m.gatherLacks(ctx, g, p, want)
 	if err != nil {

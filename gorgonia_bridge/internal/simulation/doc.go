@@ -6,5 +6,6 @@
 //	faults_test.go      what may happen
 //	simulation_test.go  random runs, and what must hold in each
 //	network_test.go     single faults of the network, and what users are told
+//	resets_test.go      the same for links that open, and then break
 //	planted_test.go     wrong rules that the random runs must find
 package simulation

@@ -42,7 +42,14 @@ func (w *world) hosts() (all []int) {
 
 // randomOutage returns any fault on any shape of links.
 func (w *world) randomOutage() outage {
-	faults := []memnet.Fault{memnet.DropAll, memnet.DropAll, memnet.DropNew, memnet.RefuseNew, memnet.DropDatagrams, memnet.DropLarge}
+	faults := []memnet.Fault{
+		memnet.DropAll, memnet.DropAll, memnet.DropNew, memnet.RefuseNew, memnet.DropDatagrams, memnet.DropLarge,
+		memnet.ResetLong, memnet.ResetBursts,
+	}
+	return outage{oneOf(w.random, faults...), w.randomWays()}
+}
+
+func (w *world) randomWays() []way {
 	hosts := w.random.Perm(len(w.slots))
 	one, another, some := hosts[:1], hosts[1:2], hosts[:1+w.random.IntN(len(hosts)-1)]
 	shapes := [][]way{
@@ -50,7 +57,7 @@ func (w *world) randomOutage() outage {
 		between(hosts, one), between(one, hosts), bothWays(one, hosts),
 		bothWays(some, hosts[len(some):]), between(hosts, hosts),
 	}
-	return outage{faults[w.random.IntN(len(faults))], shapes[w.random.IntN(len(shapes))]}
+	return oneOf(w.random, shapes...)
 }
 
 // begin breaks the network until heal is called.

@@ -15,11 +15,15 @@ import (
 
 // play runs a long job of Shards on hosts with so many workers.
 func play(t *testing.T, slots []int, scene func(w *world)) {
+	playJob(t, job{program: shards, slots: slots, epochs: 1000}, scene)
+}
+
+func playJob(t *testing.T, j job, scene func(w *world)) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	t.Parallel()
 	memnet.Run(t, func(t *testing.T, net *memnet.Net) {
 		net.Latency = time.Millisecond
-		scene(newWorld(t, net, rand.New(rand.NewPCG(1, 1)), job{program: shards, slots: slots, epochs: 1000}))
+		scene(newWorld(t, net, rand.New(rand.NewPCG(1, 1)), j))
 	})
 }
 
@@ -38,6 +42,14 @@ func (w *world) says(pattern string) {
 	w.t.Helper()
 	if !regexp.MustCompile(pattern).MatchString(w.told()) {
 		w.t.Errorf("nothing matches %q", pattern)
+	}
+}
+
+// saysNot checks that the story has no such line.
+func (w *world) saysNot(pattern string) {
+	w.t.Helper()
+	if found := regexp.MustCompile(pattern).FindString(w.told()); found != "" {
+		w.t.Errorf("the story has %q", found)
 	}
 }
 

@@ -24,6 +24,10 @@ func TestPlantedFaults(t *testing.T) {
 			"membership/internal/consensus/proposer.go", "p.avoidBrokenLinks(stay)", "",
 			"has stood still",
 		},
+		"a link that keeps breaking stays in the view": {
+			"elastic/internal/session/breaks.go", "h.breaks = all.Breaks + 1", "h.breaks = 1",
+			"has stood still",
+		},
 		"votes travel only as datagrams": {
 			"membership/gossip.go", "len(b) > maxPacket || g.port.relay.LosesDatagrams(addr)", "len(b) > maxPacket",
 			"has stood still|does not begin|result is lost",

@@ -40,21 +40,36 @@ var shards = program{
 	undisturbed: func(epochs int) []float64 { return slices.Repeat([]float64{float64(epochs)}, samples) },
 }
 
+// noise is the ballast of gradients. Zeros would be compressed.
+var noise = func() (all []float32) {
+	for i := range heavy {
+		all = append(all, float32(math.Sin(float64(i))))
+	}
+	return all
+}()
+
 type counters []float64
 
 func (c counters) Save(w io.Writer) error { return binary.Write(w, binary.LittleEndian, []float64(c)) }
 func (c counters) Load(r io.Reader) error { return binary.Read(r, binary.LittleEndian, []float64(c)) }
 
 func trainOnShards(ctx context.Context, cfg elastic.Config, w *worker) (result []float64, err error) {
-	uses := make(counters, samples)
+	state := make(counters, samples+w.world.stateBallast/8)
+	uses := state[:samples]
+	if cfg.Size > 0 { // a newcomer must receive the ballast
+		for i := samples; i < len(state); i++ {
+			state[i] = math.Sin(float64(i))
+		}
+	}
 	data := elastic.Samples{Count: samples, Batch: batchSize, Shard: 2, Epochs: w.world.epochs, Seed: 1}
 
 	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
-		g.SetState(uses)
+		g.SetState(state)
 		gradient := make([]float64, samples)
-		sum := make([]float32, features)
+		sum := make([]float32, features+w.world.ballast)
 		reduce := func(c *allreduce.Comm, _ elastic.Weights) error {
 			clear(sum)
+			copy(sum[features:], noise)
 			for i, x := range gradient {
 				sum[i] = float32(x)
 			}

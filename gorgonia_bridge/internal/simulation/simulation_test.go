@@ -55,6 +55,7 @@ func randomJob(random *rand.Rand) job {
 		epochs:      3,
 		codec:       oneOf(random, "", "", "", "half", "int8"),
 		checkpoints: random.IntN(3) == 0,
+		ballast:     oneOf(random, 0, 0, 0, heavy),
 	}
 }
 
@@ -121,6 +122,9 @@ func (w *world) playChurn() {
 		time.Sleep(w.upTo(oneOf(w.random, 100*time.Millisecond, 4*time.Second)))
 		oneOf(w.random, func() { w.killSome(1) }, func() { w.killSome(3) }, w.replace, w.addOne, w.drainOne, w.stallOne)()
 	}
+
+	w.awaitExits()
+	w.saysNot("the link between")
 }
 
 // playStorm lets outages overlap with each other, and with newcomers and stalls.

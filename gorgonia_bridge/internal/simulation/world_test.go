@@ -31,6 +31,8 @@ type job struct {
 	epochs      int
 	codec       string
 	checkpoints bool
+	// ballast is the number of further elements in the gradients of Shards, and stateBallast that of bytes in its state.
+	ballast, stateBallast int
 	// configure may change the options of each worker.
 	configure func(*elastic.Config)
 }
@@ -99,7 +101,7 @@ func newWorld(t *testing.T, net *memnet.Net, random *rand.Rand, j job) *world {
 	if j.checkpoints {
 		w.disks = t.TempDir()
 	}
-	w.note("%s on hosts with %v workers; codec %q, checkpoints %v, latency %v", j.program.name, j.slots, j.codec, j.checkpoints, net.Latency)
+	w.note("%s on hosts with %v workers; codec %q, checkpoints %v, ballast %d, latency %v", j.program.name, j.slots, j.codec, j.checkpoints, j.ballast, net.Latency)
 
 	t.Cleanup(func() {
 		w.killAll()

@@ -14,6 +14,7 @@ type conn struct {
 	host          *Host
 	in, out       *pipe
 	local, remote net.Addr
+	isReset       bool // this end has received a reset; Net.mu guards it
 }
 
 // A pipe is one direction of a connection. Net.mu guards it.
@@ -23,6 +24,8 @@ type pipe struct {
 
 	// unsent has the segments that a fault holds back, and sent those that are on their way or have arrived.
 	unsent, sent []segment
+	// carried counts the bytes that have been put on their way.
+	carried int
 
 	writerClosed bool
 	readerClosed bool
@@ -68,6 +71,10 @@ func (c *conn) Write(b []byte) (int, error) {
 	switch {
 	case c.out.writerClosed:
 		return 0, net.ErrClosed
+	case c.isReset || n.resets(c.out, len(b)):
+		c.isReset = true
+		c.in.wake()
+		return 0, syscall.ECONNRESET
 	case c.out.readerClosed && !n.isCut(c.out.way):
 		return 0, syscall.EPIPE
 	case len(b) > 0:
@@ -84,10 +91,10 @@ func (c *conn) CloseWrite() error {
 }
 
 func (c *conn) closeWrite() {
-	if !c.out.writerClosed {
-		c.out.writerClosed = true
+	if !c.out.writerClosed && !c.isReset {
 		c.out.send(nil)
 	}
+	c.out.writerClosed = true
 }
 
 func (c *conn) Close() error {
@@ -115,6 +122,8 @@ func (c *conn) Read(b []byte) (int, error) {
 		switch {
 		case p.readerClosed:
 			return 0, net.ErrClosed
+		case c.isReset:
+			return 0, syscall.ECONNRESET
 		case !p.deadline.IsZero() && !now.Before(p.deadline):
 			return 0, os.ErrDeadlineExceeded
 		case len(p.sent) > 0 && !now.Before(p.sent[0].arrival):
@@ -179,12 +188,13 @@ func (p *pipe) transmit() {
 	n := p.net
 	for len(p.unsent) > 0 {
 		next := p.unsent[0]
-		if n.isCut(p.way) || n.isTooLarge(p.way, next.data) {
+		if n.holdsBack(p, next.data) {
 			n.stuck[p] = true
 			return
 		}
 
 		next.arrival = time.Now().Add(n.Latency)
+		p.carried += len(next.data)
 		p.sent = append(p.sent, next)
 		p.unsent = p.unsent[1:]
 		p.wake()

@@ -16,6 +16,19 @@ const (
 	DropDatagrams Fault = "drops datagrams"
 	// DropLarge drops the packets that are too large for a tunnel, and tells nobody.
 	DropLarge Fault = "drops large packets"
+
+	// ResetLong resets a connection once it has carried 40 kB in this direction. Only the sender learns of that.
+	ResetLong Fault = "resets long connections"
+	// StallLong drops all further packets of such a connection instead.
+	StallLong Fault = "stalls long connections"
+	// ResetBursts resets a connection on which 20 kB are written at once.
+	ResetBursts Fault = "resets connections with bursts"
+)
+
+// The limits of these three faults, in bytes.
+const (
+	longestShort = 40_000
+	largestCalm  = 20_000
 )
 
 // largestSmall is the largest payload that DropLarge passes.
@@ -57,6 +70,18 @@ func (n *Net) isCut(w way) bool { return n.has(w, DropAll) || n.has(w.back(), Dr
 
 func (n *Net) isTooLarge(w way, payload []byte) bool {
 	return len(payload) > largestSmall && n.has(w, DropLarge)
+}
+
+// resets reports whether a write of some bytes ends the connection of a pipe.
+func (n *Net) resets(p *pipe, bytes int) bool {
+	isLong := p.carried+bytes > longestShort
+	return (isLong && n.has(p.way, ResetLong)) || (bytes > largestCalm && n.has(p.way, ResetBursts))
+}
+
+// holdsBack reports whether a segment cannot pass for now.
+func (n *Net) holdsBack(p *pipe, payload []byte) bool {
+	isLong := p.carried+len(payload) > longestShort
+	return n.isCut(p.way) || n.isTooLarge(p.way, payload) || (isLong && n.has(p.way, StallLong))
 }
 
 // dropsDatagram reports whether a datagram is lost. isAnswer is set if the receiver has sent one the other way.

@@ -39,6 +39,15 @@ type notices struct {
 	saved   uint64      // steps in the newest checkpoint
 	written writtenFiles
 	end     lastNotice
+
+	linkPause linkPause
+}
+
+// A linkPause is a pause for -min-n, in which a broken link keeps peers out.
+type linkPause struct {
+	since time.Time // zero: there was none
+	view  uint64    // the last one that had too few peers
+	cause string
 }
 
 // once prints a line unless one with the same key was printed.
@@ -55,6 +64,7 @@ func (n *notices) report(i int, r event.Event) {
 	switch r.Kind {
 	case event.Few:
 		n.few(r.Epoch, len(r.Peers), r.Count)
+		n.noteLinkPause(r.Epoch, n.named(r.Error))
 	case event.Restored:
 		n.restored(r)
 	case event.Saved:
@@ -141,6 +151,19 @@ func (n *notices) few(epoch uint64, have, want int) {
 	n.lastFew = epoch
 	n.tellViews(true)
 	n.out.Note("%s in view %d, but -min-n is %d: training is paused until more peers join, for at most %v", console.Count(have, "peer"), epoch, want, n.opts.worker.MinWait)
+}
+
+// noteLinkPause records a view with too few peers. cause is the broken link that one of them knows of, or "".
+func (n *notices) noteLinkPause(view uint64, cause string) {
+	p := &n.linkPause
+	if cause == "" || view < p.view {
+		return
+	}
+	if p.since.IsZero() || n.views.trained >= p.view {
+		p.since = time.Now()
+	}
+	p.view = view
+	p.cause = cause
 }
 
 // taken prints that the port of -metrics or -ui is in use, unless one of our workers serves the page there.

@@ -253,6 +253,24 @@ func TestViewWithoutTheDrained(t *testing.T) {
 	}
 }
 
+// A link breaks again and again. Its end is left out, and tries in vain to return.
+func TestViewsAfterResets(t *testing.T) {
+	l := viewLog{awaitsState: true, index: map[string]int{"p0": 0, "p1": 1, "p1-b": 1}, finished: map[string]bool{}}
+	var got []string
+	for i, peers := range []string{"p0 p1", "p0 p1", "p0 p1", "p0 p1", "p0", "p0 p1-b", "p0"} {
+		l.add(uint64(i+2), strings.Fields(peers))
+		if peers == "p0" {
+			l.trained = uint64(i + 2)
+		}
+		got = append(got, l.lines(true, func(int) bool { return true })...)
+	}
+
+	want := "view 2: 2 peers; view 3: 2 peers; view 6: 1 peer (p1 was lost); view 7: 2 peers (p1 is joining); view 8: 1 peer (p1 was lost)"
+	if got := strings.Join(got, "; "); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // A launcher of one worker does not speak of it as of another.
 func TestViewOfOneWorker(t *testing.T) {
 	l := viewLog{single: true, index: map[string]int{"p0-a": 0}, finished: map[string]bool{}}

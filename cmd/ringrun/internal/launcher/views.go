@@ -28,6 +28,8 @@ type viewLog struct {
 	epoch uint64 // the number of the last view printed
 	peers []string
 	held  []heldView // later views, in order
+	// isRepeat is set if the last view has changed no peer.
+	isRepeat bool
 
 	awaitsState bool            // the workers report who has the state; those of older builds do not
 	hasState    map[string]bool // workers of this launcher that have reported it
@@ -82,7 +84,12 @@ func (l *viewLog) gotState(id string) {
 
 // lacksState reports whether a newcomer may still be without the state.
 func (l *viewLog) lacksState(a arrival) bool {
-	return l.awaitsState && !l.hasState[a.id] && l.trained < a.view
+	// A step proves nothing about a peer that a view before it has left out again.
+	leavesOut := func(v heldView) bool {
+		return a.view < v.epoch && v.epoch <= l.trained && !slices.Contains(v.peers, a.id)
+	}
+	hasTrained := l.trained >= a.view && !slices.ContainsFunc(l.held, leavesOut)
+	return l.awaitsState && !l.hasState[a.id] && !hasTrained
 }
 
 // arrivals returns the peers that are new in the next view, apart from those with which the group begins.
@@ -144,7 +151,8 @@ func (l *viewLog) unsure(peers []string, running func(worker int) bool) bool {
 	})
 }
 
-// line formats the next view. It returns false for the founder's first view, and if peers have only finished.
+// line formats the next view. It returns false for the founder's first view, and if peers have only finished. Of several
+// views in a row with the same peers, as after resets, only the first has a line.
 func (l *viewLog) line(next heldView) (string, bool) {
 	arrivals := l.arrivals(next)
 	var back, waiting []string
@@ -170,6 +178,8 @@ func (l *viewLog) line(next heldView) (string, bool) {
 		}
 	}
 
+	wasRepeat := l.isRepeat
+	l.isRepeat = slices.Equal(l.peers, next.peers)
 	l.epoch, l.peers = next.epoch, next.peers
 	l.joining = slices.DeleteFunc(l.joining, func(a arrival) bool { return !slices.Contains(next.peers, a.id) })
 	l.joining = append(l.joining, arrivals...)
@@ -177,7 +187,7 @@ func (l *viewLog) line(next heldView) (string, bool) {
 
 	onlyDone := len(done) > 0 && len(lost)+len(left)+len(joined)+len(waiting) == 0
 	alone := l.founding && next.epoch == 1
-	if onlyDone || alone {
+	if onlyDone || alone || (wasRepeat && l.isRepeat && len(joined) == 0) {
 		return "", false
 	}
 	return l.format(slices.Concat(

@@ -116,16 +116,31 @@ func (wd *watchdog) boundPause(heard []*worker) {
 		wd.notices.once(fmt.Sprint("pause ", wd.addrsOf), "training has been paused for %v, because most peers do not answer. "+
 			"New workers cannot take their place. Ctrl-C ends the run, and -pause-timeout limits such a wait", longPause)
 	}
-	if !hasPaused(limit) || wd.hasGivenUp() {
+
+	var why string
+	switch {
+	case wd.hasGivenUp():
+		return
+	case hasPaused(limit):
+		why = fmt.Sprintf("the peers have lacked a majority for %v (-pause-timeout)", limit)
+	case wd.hasLinkPaused(limit):
+		why = fmt.Sprintf("training has been paused for %v (-pause-timeout), because %s", limit, wd.notices.linkPause.cause)
+	default:
 		return
 	}
 
 	wd.givenUpView = wd.addrsOf
 	for _, h := range wd.hosts {
 		if h.conn != nil && !h.isCutOff() {
-			h.conn.Send(agent.Request{Evict: fmt.Sprintf("the peers have lacked a majority for %v (-pause-timeout)", limit)})
+			h.conn.Send(agent.Request{Evict: why})
 		}
 	}
+}
+
+// hasLinkPaused reports whether a broken link has kept the run below -min-n for some time. A limit of 0 is never reached.
+func (wd *watchdog) hasLinkPaused(limit time.Duration) bool {
+	p := wd.notices.linkPause
+	return limit > 0 && !p.since.IsZero() && p.view == wd.addrsOf && time.Since(p.since) >= limit
 }
 
 // hasGivenUp reports whether -pause-timeout has passed, and no later view has become known since.

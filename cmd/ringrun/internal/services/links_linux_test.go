@@ -1,6 +1,14 @@
 package services
 
-import "testing"
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/ringrun/ringrun/ring/ringtest"
+)
 
 // firewall replaces the rules for a host's incoming packets.
 func (h *host) firewall(rules string) {
@@ -45,6 +53,75 @@ func TestLargePacketsAreLost(t *testing.T) {
 	f.release()
 	l.ends(0, rightResult)
 	f.checkResult(f.laptop, a, b, c)
+}
+
+// resetsAfter makes a host reset each connection, apart from those of ssh, that has carried so many bytes.
+func (h *host) resetsAfter(bytes int) {
+	h.firewall(fmt.Sprintf("tcp dport != 22 ct bytes > %d reject with tcp reset", bytes))
+}
+
+// trainHeavily starts adder on all servers, with 2 MB in each step.
+func (f *farm) trainHeavily(options string) launcher {
+	for _, h := range f.servers {
+		h.root("echo 1 >/proc/sys/net/netfilter/nf_conntrack_acct")
+	}
+	l := f.ringrun(f.laptop, fmt.Sprintf("-silence 4s -audit audit -H a,b,c %s adder %s 3 2000000", options, f.path("hold")))
+	f.awaitGroup(f.servers...)
+	return l
+}
+
+const keepsBreaking = `the link between p\d \(192\.0\.2\.\d\) and p\d \(192\.0\.2\.\d\) keeps breaking .*connection reset by peer`
+
+// Host c resets its connections before a step is done. It stays out until that ends.
+//
+// Promise: broken links.
+func TestLinksKeepBreaking(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	_, lacksSSHD := os.Stat("/usr/sbin/sshd")
+	_, lacksNFT := exec.LookPath("nft")
+	if lacksSSHD != nil || lacksNFT != nil || os.Getuid() != 0 {
+		t.Skip("needs root, sshd and nft")
+	}
+	f := newFarm(startCluster(t))
+	a, b, c := f.servers[0], f.servers[1], f.servers[2]
+	l := f.trainHeavily("")
+
+	c.resetsAfter(300_000)
+	await(t, l.notes, "ringrun: "+keepsBreaking)
+	f.awaitGroup(a, b)
+
+	c.firewall("accept")
+	f.awaitGroup(a, b, c)
+	f.release()
+	l.ends(0, "each sample was used 3 to 3 times")
+	expect(t, f.laptop.run("ringrun audit audit"), "ok: every sample")
+}
+
+func TestBreakingLinksLeaveTooFewPeers(t *testing.T) {
+	for option, end := range map[string]string{
+		"-elastic-timeout": `-min-n requires at least 3 \(waited for 5s\); the link between .* keeps breaking`,
+		"-pause-timeout":   `paused for 5s \(-pause-timeout\), because ` + keepsBreaking,
+	} {
+		t.Run(option, func(t *testing.T) {
+			f := newFarm(newCluster(t))
+			l := f.trainHeavily("-min-n 3 " + option + " 5s")
+
+			f.servers[2].resetsAfter(300_000)
+			l.ends(1, end)
+		})
+	}
+}
+
+func TestOccasionalResets(t *testing.T) {
+	f := newFarm(newCluster(t))
+	l := f.trainHeavily("")
+
+	f.servers[2].resetsAfter(8_000_000)
+	f.release()
+	l.ends(0, `ringrun: the link between .*192\.0\.2\.4.* broke: connection reset by peer`, "each sample was used 3 to 3 times")
+	if notes := l.notes(); strings.Count(notes, "the link between") > 1 || strings.Count(notes, "ringrun: view") > 2 {
+		t.Error("the launcher has repeated itself, or a peer was left out")
+	}
 }
 
 func TestFirstHostIsLostWithoutUDP(t *testing.T) {

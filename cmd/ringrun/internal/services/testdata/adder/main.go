@@ -1,7 +1,8 @@
 // Adder is a cheap training program whose result is known: its weights count how often each sample was used.
 //
 // While the file of its first argument exists it makes one step a second. Its second argument is the
-// number of epochs. It writes its last line of output to the file "progress" too.
+// number of epochs, and an optional third one adds so many bytes to each step.
+// It writes its last line of output to the file "progress" too.
 package main
 
 import (
@@ -10,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -23,6 +25,9 @@ const (
 	samples = 60
 	batch   = 6
 )
+
+// ballast is reduced with the counts, and ignored.
+var ballast []float32
 
 type counts []float32
 
@@ -43,6 +48,15 @@ func train(ctx context.Context, g *elastic.Group) error {
 	epochs, err := strconv.Atoi(os.Args[2])
 	if err != nil {
 		return err
+	}
+	if len(os.Args) > 3 {
+		bytes, err := strconv.Atoi(os.Args[3])
+		if err != nil {
+			return err
+		}
+		for range bytes / 4 {
+			ballast = append(ballast, rand.Float32())
+		}
 	}
 	weights := make(counts, samples)
 	g.SetState(weights)
@@ -78,7 +92,7 @@ func train(ctx context.Context, g *elastic.Group) error {
 func step(ctx context.Context, g *elastic.Group, weights counts, mine []float32) error {
 	var sum []float32
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
-		sum = slices.Clone(mine)
+		sum = slices.Concat(mine, ballast)
 		if w.Mine == 0 {
 			clear(sum)
 		}
