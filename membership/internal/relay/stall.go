@@ -2,53 +2,26 @@ package relay
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"sync"
 	"time"
 
+	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/membership/internal/hello"
 )
 
-// The messages of TLS are the first ones of a kept connection that fill a packet, so its handshake stalls on a path with a
-// wrong MTU. But it also stalls for a stopped peer, a slow line or a firewall. A test on a further stream tells them apart,
-// like the one for the links of a ring.
-
-const (
-	// lateTime is the least time after which an answer is overdue.
-	lateTime = time.Second
-	// largeBytes fills a jumbo frame, and is more than a handshake sends.
-	largeBytes = 10 << 10
-	// smallBytes fits one packet at the smallest MTU of IPv6.
-	smallBytes = 1 << 10
-)
-
-// explainStall calls handshake, and tests the routes while that is overdue. If it then fails, the error names the cause.
-func (n *Network) explainStall(ctx context.Context, routes []route, handshake func() error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	var test sync.WaitGroup
-	isMTU := false
-	test.Go(func() {
-		select {
-		case <-time.After(lateTime):
-		case <-ctx.Done():
-			return
-		}
-		if echo, _, err := n.dialFirst(ctx, routes, hello.Echo); err == nil {
-			defer echo.Close()
-			defer context.AfterFunc(ctx, func() { echo.Close() })()
-			isMTU = losesOnlyLarge(echo)
-		}
+// explainStall calls beginTLS, and tests the routes while that is overdue. If it then fails, the error names the cause.
+func (n *Network) explainStall(ctx context.Context, routes []route, beginTLS func() error) error {
+	stopTest := handshake.WatchStall(ctx, func(ctx context.Context) (net.Conn, error) {
+		echo, _, err := n.dialFirst(ctx, routes, hello.Echo)
+		return echo, err
 	})
 
 	began := time.Now()
-	err := handshake()
+	err := beginTLS()
 	waited := time.Since(began)
-	cancel()
-	test.Wait()
+	isMTU := stopTest()
 
 	switch {
 	case err == nil:
@@ -62,33 +35,9 @@ func (n *Network) explainStall(ctx context.Context, routes []route, handshake fu
 	return err
 }
 
-// losesOnlyLarge reports whether largeBytes come back in small packets, and none of them in large ones.
-func losesOnlyLarge(echo net.Conn) bool {
-	noise := make([]byte, largeBytes)
-	rand.Read(noise) // which never fails; a tunnel could compress zeros into a small packet
-
-	began := time.Now()
-	piece := noise[:smallBytes]
-	for range largeBytes / smallBytes {
-		if _, err := echo.Write(piece); err != nil {
-			return false
-		}
-		if _, err := io.ReadFull(echo, piece); err != nil {
-			return false
-		}
-	}
-
-	echo.SetDeadline(time.Now().Add(max(lateTime, time.Since(began))))
-	if _, err := echo.Write(noise); err != nil {
-		return false
-	}
-	_, err := echo.Read(piece)
-	return os.IsTimeout(err)
-}
-
-// serveEcho is the other end of losesOnlyLarge. The deadline of the hello still holds.
+// serveEcho is the other end of that test. The deadline of the hello still holds.
 func serveEcho(s *Stream) {
-	_, _ = io.CopyN(s, s, 2*largeBytes) // the dialer may close earlier
+	_, _ = io.Copy(s, s) // it ends when the dialer closes
 }
 
 // A stallError explains why a peer has answered, but no kept connection has opened.
