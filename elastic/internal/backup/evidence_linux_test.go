@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -142,6 +143,21 @@ func TestSaveIncludesTheFilesOfItsChildren(t *testing.T) {
 
 	p.expect("link/model=1", "new/deep/model=1", "old/model=1")
 	p.owns(since, "link/model", "new/deep/model", "old/model")
+}
+
+// A copy has links to all entries of the home folder, in which other programs are at work.
+func TestLinksOfACopyMakeNoProjectOfTheHomeFolder(t *testing.T) {
+	home, project := t.TempDir(), t.TempDir()
+	t.Setenv("HOME", home)
+	p := newPair(t, false)
+	p.Record.evidence.Private = []string{p.dir}
+	for _, target := range []string{filepath.Join(home, "mail"), filepath.Join(project, "results")} {
+		p.check(os.Mkdir(target, 0o700))
+		p.check(os.Symlink(target, p.path(filepath.Base(target))))
+	}
+
+	p.saveFollowed(nil, func() { p.writeUnreported("1", "mail/letter", "results/model") })
+	p.expect("results/model=1")
 }
 
 func TestSaveWithoutChildrenHasNoPeriod(t *testing.T) {

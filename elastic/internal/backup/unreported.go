@@ -71,12 +71,24 @@ func (e Evidence) projectFolders() []string {
 	if !isCommon(e.Roots[0]) {
 		entries, _ := someEntries(e.Roots[0], mostEntries)
 		for _, entry := range entries {
-			if entry.Type() == fs.ModeSymlink {
-				folders = append(folders, filepath.Join(e.Roots[0], entry.Name()))
+			path := filepath.Join(e.Roots[0], entry.Name())
+			if entry.Type() == fs.ModeSymlink && !e.mirrorsHome(path) {
+				folders = append(folders, path)
 			}
 		}
 	}
 	return slices.DeleteFunc(folders, isCommon)
+}
+
+// mirrorsHome reports whether a link is one by which ringrun's copy of a project shows an entry of the home directory.
+func (e Evidence) mirrorsHome(link string) bool {
+	target, err := os.Readlink(link)
+	return err == nil && isBelowAny(e.Private, link) && isHome(filepath.Dir(target))
+}
+
+func isHome(folder string) bool {
+	home, _ := os.UserHomeDir()
+	return resolve(folder) == resolve(home)
 }
 
 // isCommon reports whether a folder is the home directory or that of the temporary files, or contains one of them.
