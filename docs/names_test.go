@@ -61,7 +61,7 @@ func TestOptionNames(t *testing.T) {
 		known[m[1]] = true
 	}
 
-	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH) |^--`) // another program's options
+	other := regexp.MustCompile(`^(\w+=\S+ )?(go|git|ls|ssh|openssl|pgrep|pkill|kubectl|python3|#SBATCH) |^--`) // another program's options
 	name := regexp.MustCompile(`(?:^| )(-[a-zA-Z][a-z-]*)|(RINGRUN_[A-Z_]+)|^(ring(?:run|bench) [a-z][a-z-]*)(?: |$)`)
 	eachCode(t, func(page, text string) {
 		if other.MatchString(text) {
