@@ -117,16 +117,12 @@ func (r *Remote) ask(ctx context.Context, self string, q inquiry) (found finding
 	ctx, cancel := context.WithTimeoutCause(ctx, inquiryWait, fmt.Errorf("no answer within %v", inquiryWait))
 	defer cancel()
 
-	var stdin, stdout, stderr bytes.Buffer
-	if err := gob.NewEncoder(&stdin).Encode(q); err != nil {
+	var question, stdout bytes.Buffer
+	if err := gob.NewEncoder(&question).Encode(q); err != nil {
 		return found, err
 	}
-	cmd := r.Login.Command(ctx, "exec "+proc.Quote(self)+" _inquire")
-	cmd.Stdin = &stdin
-	cmd.Stdout = &stdout
-	cmd.Stderr = &stderr
-	if err := proc.RunGuarded(cmd, r.guard); err != nil {
-		return found, ShellError(ctx, r.Host.Name, err, stderr.Bytes())
+	if err := r.run(ctx, "exec "+proc.Quote(self)+" _inquire", question.Bytes(), &stdout); err != nil {
+		return found, err
 	}
 
 	_, answer, _ := strings.Cut(stdout.String(), Marker)

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"path"
 	"regexp"
@@ -224,20 +225,25 @@ func (in *Installer) hash(paths []string) (files []File, err error) {
 // marker, as a map from the first word to the rest.
 func (r *Remote) script(ctx context.Context, text string) (map[string]string, error) {
 	var said answers
-	err := r.Login.Try(ctx, func() (*exec.Cmd, string, error) {
+	if err := r.run(ctx, text, nil, &said); err != nil {
+		return nil, err
+	}
+	return said.all, nil
+}
+
+// run runs a script on the host, with this input.
+func (r *Remote) run(ctx context.Context, script string, input []byte, stdout io.Writer) error {
+	return r.Login.Try(ctx, func() (*exec.Cmd, string, error) {
 		var stderr bytes.Buffer
-		cmd := r.Login.Command(ctx, text)
-		cmd.Stdout = &said
+		cmd := r.Login.Command(ctx, script)
+		cmd.Stdin = bytes.NewReader(input)
+		cmd.Stdout = stdout
 		cmd.Stderr = &stderr
 		if err := proc.RunGuarded(cmd, r.guard); err != nil {
 			return cmd, stderr.String(), ShellError(ctx, r.Host.Name, err, r.Login.stderrOf(err, stderr.Bytes()))
 		}
 		return cmd, "", nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return said.all, nil
 }
 
 // answers is an io.Writer that parses the lines "Marker key value" in a script's output.

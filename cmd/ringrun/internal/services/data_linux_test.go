@@ -36,7 +36,7 @@ func TestSSHCopiesTheDataOfALoop(t *testing.T) {
 
 	// Data that the user has put on the host is used, and is not sent.
 	laptop.run("cd project && rm -f nohup.out large model")
-	server.run("rm -r .cache/ringrun/*/folder.tar nohup.out")
+	server.run("rm -r .cache/ringrun/*/folder.tar nohup.out data")
 	server.put("other", "only there")
 	laptop.login(onServer+"other").ends(0, "server reads only there", "with that host's own data from /home/ada, which lacks data/rows")
 	server.put("data/rows", "home")
@@ -67,8 +67,11 @@ func TestSSHFirstStart(t *testing.T) {
 
 	// The server resumes from its own checkpoint.
 	laptop.run("rm -r saved")
+	laptop.login(train+"2 data/rows").ends(0, "server reads launcher", "from step 4")
+
+	// A file that the server has got follows the launcher's.
 	laptop.put("project/data/rows", "corrected")
-	output := laptop.login(train+"2 data/rows").ends(0, "server reads corrected", "from step 8")
+	output := laptop.login("cd project && ringrun -H server ./reader data/rows").ends(0, "server reads corrected")
 	expectNo(t, output, "changed: data/rows")
 }
 
