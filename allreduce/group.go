@@ -290,7 +290,7 @@ func measurePair(ctx context.Context, c *Comm) (way ring.Way, err error) {
 
 // swapTime returns the typical time in which two peers send so many bytes to each other.
 func swapTime(ctx context.Context, c *Comm, bytes, times int) (time.Duration, error) {
-	x := over(Of(noise(2*bytes)).Bytes()[:2*bytes], Uint8, 2*bytes)
+	x := over(Of(noise(2 * bytes)).Bytes()[:2*bytes], Uint8, 2*bytes)
 	var all []time.Duration
 	for range times + 1 {
 		begin := time.Now()
