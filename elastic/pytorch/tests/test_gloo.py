@@ -27,7 +27,7 @@ if IS_OLDEST:
 
 def under_gloo(folder, script):
     """Starts two ranks without torchrun, which would import torch three times."""
-    variables = dict(WORLD_SIZE="2", MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port()))
+    variables = dict(WORLD_SIZE="2", MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free_port()), UNDER_GLOO="yes")
     ranks = [Launch(folder, preloaded.python(), UNCHANGED / script, RANK=rank, **variables) for rank in "01"]
     for rank in ranks:
         rank.ends()

@@ -1,5 +1,6 @@
 """Records what the calls of a script do, so that test_gloo.py can compare gloo with ringrun."""
 
+import atexit
 import datetime
 import json
 import os
@@ -29,6 +30,10 @@ def recorded(function):
 
 def save():
     Path(f"outcomes-{RANK}.json").write_text(json.dumps(_outcomes))
+
+    # A thread of gloo aborts the process if it releases a tensor while the interpreter shuts down.
+    if os.environ.get("UNDER_GLOO"):
+        atexit.register(os._exit, 0)
 
 
 def plain(value):
