@@ -43,11 +43,18 @@ func TestLanes(t *testing.T) {
 	}
 
 	// Lanes open in the background, so the last two peers go on summing until both have all of theirs.
+	var hasAll [3]atomic.Bool
+	vote := func(_ []int, waits []float64) error {
+		if !hasAll[0].Load() || !hasAll[2].Load() {
+			waits[0] = 1
+		}
+		return nil
+	}
 	c.end = func(ctx context.Context, g *Group, p *peer) error {
 		other := c.peers[2-p.index()].id
-		for missing := longGradient(g, p); ; {
-			missing[0] = float64(g.cfg.Lanes - g.inspect().Lanes[other])
-			if err := g.current().comm.AllReduce(ctx, allreduce.Of(missing), allreduce.Max); err != nil || missing[0] == 0 {
+		for waits := longGradient(g, p); ; {
+			hasAll[p.index()].Store(g.inspect().Lanes[other] == g.cfg.Lanes)
+			if err := g.Sum(ctx, Samples{Count: 2, Batch: 1}, waits, vote); err != nil || waits[0] == 0 {
 				return err
 			}
 		}
