@@ -17,6 +17,7 @@ func TestBuildWithoutFlock(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	nolocks.Imitate(t, syscall.ENOSYS)
-	s.ringrun(program).ends(1, `^ringrun: .* is Go code, and the go command cannot lock .* give ringrun the executable$`)
+	nolocks.Imitate(t, syscall.ENOSYS, func() {
+		s.ringrun(program).ends(1, `^ringrun: .* is Go code, and the go command cannot lock .* give ringrun the executable$`)
+	})
 }

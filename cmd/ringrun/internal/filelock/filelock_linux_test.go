@@ -16,10 +16,12 @@ import (
 func onEachDisk(t *testing.T, test func(t *testing.T, path string)) {
 	for name, errno := range map[string]syscall.Errno{"flock": 0, "ENOLCK": syscall.ENOLCK, "ENOSYS": syscall.ENOSYS, "EOPNOTSUPP": syscall.EOPNOTSUPP} {
 		t.Run(name, func(t *testing.T) {
-			if errno != 0 {
-				nolocks.Imitate(t, errno)
+			path := filepath.Join(t.TempDir(), "lock")
+			if errno == 0 {
+				test(t, path)
+				return
 			}
-			test(t, filepath.Join(t.TempDir(), "lock"))
+			nolocks.Imitate(t, errno, func() { test(t, path) })
 		})
 	}
 }
@@ -93,7 +95,10 @@ func TestShare(t *testing.T) {
 
 func TestLeaseIsRenewed(t *testing.T) {
 	t.Parallel()
-	nolocks.Imitate(t, syscall.ENOLCK)
+	nolocks.Imitate(t, syscall.ENOLCK, func() { awaitRenewal(t) })
+}
+
+func awaitRenewal(t *testing.T) {
 	f, err := open(filepath.Join(t.TempDir(), "lock"))
 	check(t, err)
 	defer f.Close()

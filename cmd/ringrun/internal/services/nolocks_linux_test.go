@@ -11,8 +11,10 @@ import (
 // TestWithoutFlock packs a project, watches its run, stops it and resumes it, where no process of any host has flock.
 func TestWithoutFlock(t *testing.T) {
 	c := newMergeCluster(t)
-	nolocks.Imitate(t, syscall.ENOLCK)
-	f := newFarm(c)
+	nolocks.Imitate(t, syscall.ENOLCK, func() { packStopAndResume(t, newFarm(c)) })
+}
+
+func packStopAndResume(t *testing.T, f *farm) {
 	a, b := f.servers[0], f.servers[1]
 	a.put("project/data.csv", "1,2\n")
 	a.put("project/train.py", fmt.Sprintf("import os\nprint(open('data.csv').read(), flush=True)\nos.execv(%q, ['adder', %q, '60'])\n",

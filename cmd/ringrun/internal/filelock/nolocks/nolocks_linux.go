@@ -2,17 +2,35 @@ package nolocks
 
 import (
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// Imitate makes flock fail with errno for the rest of the calling goroutine, and for the processes that it starts.
-func Imitate(t *testing.T, errno unix.Errno) {
-	t.Helper()
-	runtime.LockOSThread() // the filter belongs to the thread, which now ends with the goroutine
+// Imitate runs the rest of a test on a thread for which flock fails with errno, as it does for the processes that it starts.
+func Imitate(t *testing.T, errno unix.Errno, test func()) {
+	done := make(chan struct{})
+	go func() {
+		runtime.LockOSThread()
+		defer func() {
+			if cause := recover(); cause != nil {
+				t.Errorf("panic: %v\n%s", cause, debug.Stack())
+			}
+			close(done)
 
+			// The thread keeps its filter. If it ended, the processes that other tests have started on it would get their Pdeathsig.
+			select {}
+		}()
+
+		forbidFlock(t, errno)
+		test()
+	}()
+	<-done
+}
+
+func forbidFlock(t *testing.T, errno unix.Errno) {
 	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the call
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_FLOCK, Jf: 1},
