@@ -34,7 +34,7 @@ func TestPlantedFaults(t *testing.T) {
 		},
 		"a sum of a broken ring is applied": {
 			"elastic/commit.go", "Weights(w)); err != nil {", "Weights(w)); err != nil && gen.comm.Err() == nil {",
-			wrongSamples + "|has stood still",
+			wrongSamples + "|has stood still|result is lost",
 		},
 		"a peer that was left out keeps its old state": {
 			"elastic/plan.go", "p.Needs[r] = s.Steps != all[source].Steps || s.Sum != all[source].Sum",
