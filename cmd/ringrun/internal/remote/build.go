@@ -226,7 +226,8 @@ func (e cacheError) Error() string {
 	return fmt.Sprintf("there is no place to build: %v: set HOME, or XDG_CACHE_HOME, to a writable directory", e.error)
 }
 
-// lockFailure matches the message of the go command on a file system without flock.
+// lockFailure matches the message of the go command on a file system without flock. It ends with the system's text for
+// ENOLCK, ENOSYS or EOPNOTSUPP.
 var lockFailure = regexp.MustCompile(`Lock .*: (no locks available|function not implemented|operation not supported)`)
 
 var errGoNeedsLocks = errors.New("the go command cannot lock the file above, because its file system has no flock: " +

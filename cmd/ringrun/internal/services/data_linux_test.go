@@ -1,11 +1,8 @@
 package services
 
 import (
-	"os"
 	"path/filepath"
 	"testing"
-
-	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // putReader gives a host a project with the program reader and its data.
@@ -49,11 +46,7 @@ func TestSSHCopiesTheDataOfALoop(t *testing.T) {
 
 // TestSSHFirstStart has a host with another account name, on which the user has put only the large data.
 func TestSSHFirstStart(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || os.Getuid() != 0 {
-		t.Skip("needs root and sshd")
-	}
-	laptop, server := connectBySSH(startCluster(t))
+	laptop, server := connectBySSH(newMergeCluster(t))
 	asOtherUser(laptop, server)
 	putReader(t, laptop)
 	for _, h := range []*host{laptop, server} {

@@ -2,12 +2,9 @@ package services
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
-
-	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // firewall replaces the rules for a host's incoming packets.
@@ -76,13 +73,10 @@ const keepsBreaking = `the link between p\d \(192\.0\.2\.\d\) and p\d \(192\.0\.
 //
 // Promise: broken links.
 func TestLinksKeepBreaking(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	_, lacksSSHD := os.Stat("/usr/sbin/sshd")
-	_, lacksNFT := exec.LookPath("nft")
-	if lacksSSHD != nil || lacksNFT != nil || os.Getuid() != 0 {
-		t.Skip("needs root, sshd and nft")
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip("needs nft")
 	}
-	f := newFarm(startCluster(t))
+	f := newFarm(newMergeCluster(t))
 	a, b, c := f.servers[0], f.servers[1], f.servers[2]
 	l := f.trainHeavily("")
 

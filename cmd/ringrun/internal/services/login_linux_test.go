@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 func TestSSHConfiguredForATerminal(t *testing.T) {
@@ -141,11 +140,7 @@ func (s *site) inTerminal(script string) (*process, io.Writer) {
 }
 
 func TestSSHLogsInOnce(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || os.Getuid() != 0 {
-		t.Skip("needs root and sshd")
-	}
-	s := newSite(startCluster(t))
+	s := newSite(newMergeCluster(t))
 	s.ownTemp()
 	a := s.server("a", "")
 	b := s.server("b", secondFactor+" -o MaxSessions=1")
