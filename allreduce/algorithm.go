@@ -13,30 +13,34 @@ import (
 // vector's size, the codec, the links that the ring has, and the costs measured by Tune.
 // Ring is in ringflow.go, Shared in board.go, and the others are in the files algorithm_….
 //
-// The first rule that applies decides. Without a codec:
+// TwoLevel adds in another order than the rest, so no measured cost decides for or against it. It is used
+//
+//   - from levelsBytes on, if there are several hosts and one of them has several peers;
+//   - between sites that are far apart, for every vector without a codec, unless two peers exchange a short one.
+//
+// Otherwise the first rule that applies decides. Without a codec:
 //
 //   - peers that all share memory use Shared;
 //   - two peers use Exchange for a vector of up to shortBytes;
-//   - sites that are far apart use TwoLevel;
 //   - after Tune, the algorithm with the shortest predicted time wins; before it, the size decides.
 //
 // With a codec:
 //
 //   - two peers use Exchange for a vector of up to exchangePair bytes, if the codec is lossless;
-//   - several hosts use TwoLevel from levelsBytes on;
 //   - a lossy codec uses Direct if the ring has a mesh;
 //   - everything else uses Ring.
 //
-// So the bits of a result depend on the inputs by rank, the number of peers and the codec, on whether TwoLevel is
-// chosen and, with a lossy codec, on the choice between Ring and Direct. They do not depend on timing, lanes, frame
-// size or transport. With a codec, all peers need builds whose encoders agree.
+// So the bits of a result depend on the inputs by rank, the host or site of each rank, and the codec. With a lossy
+// codec they also depend on whether the ring has a mesh. They do not depend on timing, lanes, frame size or transport.
+// With a codec, all peers need builds whose encoders agree.
 
 // Algorithm identifies an all-reduce algorithm. All except TwoLevel give bitwise equal
 // results, unless the codec is lossy.
 type Algorithm uint8
 
 const (
-	// Auto selects the algorithm that is expected to be fastest; see Comm.Tune.
+	// Auto selects TwoLevel by the size of the vector; see Comm.ByHosts. Among the other
+	// algorithms it selects the one that is expected to be fastest; see Comm.Tune.
 	Auto Algorithm = iota
 	// Ring cuts the vector into one chunk for each peer; see ringflow.go.
 	Ring
@@ -179,10 +183,12 @@ func (c *selector) Algorithms() []Algorithm {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	all := c.overLinks()
+	all := c.timed()
 	if e.sharesMemory(nil) {
 		all = append(all, Shared)
-		slices.Sort(all)
+	}
+	if c.hierarchy != nil {
+		all = append(all, TwoLevel)
 	}
 	if e.meshed {
 		all = append(all, Direct)
@@ -190,15 +196,11 @@ func (c *selector) Algorithms() []Algorithm {
 	return all
 }
 
-// overLinks returns the algorithms whose costs Tune measures. It is called with the engine's
-// lock held.
-func (c *selector) overLinks() []Algorithm {
+// timed returns the algorithms among which the costs choose. All of them give the same bits.
+func (c *selector) timed() []Algorithm {
 	all := []Algorithm{Ring, Exchange}
 	if c.engine.hasChords() {
 		all = append(all, Dissemination)
-	}
-	if c.hierarchy != nil {
-		all = append(all, TwoLevel)
 	}
 	return all
 }
@@ -235,16 +237,16 @@ func (c *selector) auto(bytes int, codec Codec) Algorithm {
 		return Exchange // same bytes and one step fewer, whatever Tune has measured
 	case c.hierarchy != nil && c.hierarchy.far && !encoded:
 		return TwoLevel // the fewest bytes and steps between sites
+	case c.hierarchy != nil && c.hierarchy.down != nil && bytes >= levelsBytes:
+		return TwoLevel // the fewest bytes between hosts
 	case c.costs != nil && !encoded:
-		return c.costs.cheapest(c.overLinks(), e.size, bytes)
+		return c.costs.cheapest(c.timed(), e.size, bytes)
 	case bytes <= small && !encoded && e.hasChords():
 		return Dissemination
 	case bytes <= small && !encoded:
 		return Exchange
 	case e.size == 2 && bytes <= exchangePair && encoded && !codec.Lossy():
 		return Exchange
-	case c.hierarchy != nil && c.hierarchy.down != nil && bytes >= levelsBytes:
-		return TwoLevel
 	case e.meshed && encoded && codec.Lossy():
 		return Direct
 	}

@@ -7,7 +7,8 @@ import (
 )
 
 // The cost model of the all-reduce algorithms. Tune measures its constants by timing all-reduces after a
-// Comm has been opened, and selector.auto then chooses the algorithm with the shortest predicted time.
+// Comm has been opened. Among the algorithms that give the same bits, selector.auto then chooses the one with the
+// shortest predicted time.
 
 // Costs holds the constants of the model by which a Comm chooses an algorithm. An
 // all-reduce of S bytes among n peers takes
@@ -16,9 +17,10 @@ import (
 //
 // Ring has 2(n-1) steps, Direct 2, Exchange n-1 and Dissemination log2(n). A peer sends
 // 2(n-1)/n vectors with Ring or Direct, and n-1 with the other two. For TwoLevel both numbers
-// depend on the hosts, and count as one. The transfer time includes the time to reduce the
-// bytes, which differs between algorithms. It also depends on the caches, so it is measured
-// at several sizes and interpolated linearly.
+// depend on the hosts, so they count as one, and Tune multiplies Ring's constants by them.
+//
+// The transfer time includes the time to reduce the bytes, which differs between algorithms.
+// It also depends on the caches, so it is measured at several sizes and interpolated linearly.
 //
 // The constants are per step and per vector, so they remain valid for another number of peers.
 type Costs [costed]Cost // of Ring, Exchange, …
@@ -91,6 +93,15 @@ func (c Cost) slope(i int) float64 {
 	return (c.Bytes[i] - c.Bytes[i-1]) / float64(probes[i]-probes[i-1])
 }
 
+// times returns the cost of so many steps and vectors.
+func (c Cost) times(steps, vectors float64) Cost {
+	c.Step *= steps
+	for i := range c.Bytes {
+		c.Bytes[i] *= vectors
+	}
+	return c
+}
+
 // cheapest returns the algorithm with the shortest predicted time; of several, the last.
 func (k *Costs) cheapest(among []Algorithm, n, bytes int) Algorithm {
 	best := Ring
@@ -136,7 +147,8 @@ func (k *Costs) penalized(a Algorithm, n, bytes int) time.Duration {
 // Tune sets the costs by which AllReduce and Start choose an algorithm, and returns them.
 // If rank 0 passes known costs, from an earlier Comm, all peers adopt those; known is ignored
 // on other ranks. Otherwise the peers measure, which takes tens of milliseconds on fast links.
-// Up to eight peers time every algorithm; more peers time only some (see measureMany).
+// Up to eight peers time Ring, Exchange and Dissemination; more peers time only some (see measureMany).
+// The costs change the speed of an all-reduce, and never its result.
 // Every peer must call Tune, between the same two collectives.
 func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 	if all := c.Algorithms(); all == nil || slices.Contains(all, Shared) { // there is nothing to choose
@@ -150,16 +162,22 @@ func (c *Comm) Tune(ctx context.Context, known *Costs) (*Costs, error) {
 		return nil, err
 	}
 	c.mu.Lock()
-	far := c.hierarchy != nil && c.hierarchy.far
+	levels := c.hierarchy
 	c.mu.Unlock()
-	if t.found[0].Step == 0 || far && t.found[TwoLevel-Ring].Step == 0 {
-		if err := t.measure(ctx); err != nil {
+
+	if t.found[0].Step == 0 {
+		if err := t.measure(ctx, levels); err != nil {
 			return nil, err
 		}
 		if err := t.broadcastCosts(ctx); err != nil {
 			return nil, err
 		}
 	}
+	if levels != nil {
+		steps, vectors := levels.betweenPlaces()
+		t.found[TwoLevel-Ring] = t.found[0].times(steps, vectors)
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.costs = &t.found
@@ -210,13 +228,11 @@ const (
 )
 
 // measure times the algorithms among which there is a choice.
-func (c *tuner) measure(ctx context.Context) (err error) {
-	c.mu.Lock()
-	all, l := c.overLinks(), c.hierarchy
-	c.mu.Unlock()
+func (c *tuner) measure(ctx context.Context, levels *hierarchy) (err error) {
+	all := c.timed()
 	switch {
-	case l != nil && l.far:
-		return c.measureLine(ctx, len(l.places))
+	case levels != nil && levels.far:
+		return c.measureLine(ctx, levels)
 	case c.size > timedPeers:
 		return c.measureMany(ctx, all)
 	}
@@ -229,7 +245,7 @@ func (c *tuner) measure(ctx context.Context) (err error) {
 }
 
 // measureMany times the algorithm with the fewest steps, and Ring only if that is quick enough;
-// otherwise Ring gets the same constants. It also times TwoLevel, if available.
+// otherwise Ring gets the same constants.
 func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	k := &c.found
 	whole := Exchange
@@ -245,27 +261,18 @@ func (c *tuner) measureMany(ctx context.Context, all []Algorithm) error {
 	if short && err == nil {
 		cost, err = c.costOfMany(ctx, Ring)
 	}
-	if k[0] = cost; err == nil && slices.Contains(all, TwoLevel) {
-		k[TwoLevel-Ring], err = c.costOfMany(ctx, TwoLevel)
-	}
+	k[0] = cost
 	return err
 }
 
 // measureLine times TwoLevel between distant sites, where no other algorithm is used. From the result
 // it derives the cost of one link between sites, and gives that to the other algorithms.
-func (c *tuner) measureLine(ctx context.Context, sites int) error {
+func (c *tuner) measureLine(ctx context.Context, levels *hierarchy) error {
 	cost, err := c.costOfMany(ctx, TwoLevel)
-	line, g := cost, float64(sites)
-	if sites > 2 {
-		line.Step /= 2
-	}
-	for i := range line.Bytes {
-		line.Bytes[i] *= g / (2 * (g - 1))
-	}
+	steps, vectors := levels.betweenPlaces()
 	for i := range c.found {
-		c.found[i] = line
+		c.found[i] = cost.times(1/steps, 1/vectors)
 	}
-	c.found[TwoLevel-Ring] = cost
 	return err
 }
 

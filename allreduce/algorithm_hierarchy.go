@@ -63,7 +63,7 @@ type hierarchy struct {
 const (
 	pieceBytes  = 512 << 10
 	piecesAhead = 8        // channel capacity between two stages
-	levelsBytes = 64 << 10 // smallest vector for Config.Pack, and for TwoLevel unless costs decide
+	levelsBytes = 64 << 10 // smallest vector for Config.Pack, and for TwoLevel between hosts
 
 	meshHosts    = 8       // up to so many hosts have links to all others
 	latencyBytes = 1 << 20 // the largest vector that is latencyBound while nothing is measured
@@ -136,12 +136,20 @@ func (l *hierarchy) codec(wanted Codec, bytes int) Codec {
 		return wanted
 	}
 
-	hosts := float64(len(l.places))
-	sentPerByte := max(1, 2*(hosts-1)/hosts)
-	if float64(k[TwoLevel-Ring].slope(len(probes)-1)) < packNanos*sentPerByte {
+	if k[0].slope(len(probes)-1) < packNanos {
 		return nil
 	}
 	return pack
+}
+
+// betweenPlaces returns the steps of the across stage for a short vector, and how many vectors a host or site sends in it.
+func (l *hierarchy) betweenPlaces() (steps, vectors float64) {
+	places := len(l.places)
+	steps = byRing{}.steps(places)
+	if places <= meshHosts {
+		steps = float64(min(places-1, 2)) // Exchange or Direct
+	}
+	return steps, byRing{}.vectors(places)
 }
 
 // pop waits for a queued work. It returns the zero piece when the Comm has ended.
@@ -297,7 +305,7 @@ func (f greeting) take(h ring.Header, _ body) (bool, error) {
 	return true, checkGreeting(h)
 }
 
-// ByHosts enables TwoLevel, which reduces large vectors first among the peers of a host and
+// ByHosts makes every all-reduce of 64 KiB or more use TwoLevel, which reduces first among the peers of a host and
 // then between hosts. hosts names the host of each rank. All peers must pass the same list, at
 // the same point in their sequence of collectives, and at most once. If there is only one host, or
 // one peer per host, ByHosts does nothing. Otherwise it creates three groups.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/event"
@@ -51,6 +53,56 @@ func TestTwoHosts(t *testing.T) {
 	if got, want := views[3], []string{"p0-0", "p2-0", "p1-0"}; !slices.Equal(got, want) {
 		t.Errorf("the view of three is %q, want %q", got, want)
 	}
+}
+
+// A worker is killed and replaced on hosts with unequal slots, whose costs make the flat ring look fast. Every ring
+// of the run sums on two levels nevertheless.
+func TestTwoLevelsAfterAReplacement(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(t *testing.T) {
+		c := newCluster(t, Samples{Count: 500, Batch: 32, Shard: 4, Epochs: 6, Seed: 1})
+		c.hosts = []string{"a", "a", "a", "b", "c", "c"}
+		c.config = func(_ int, cfg *Config) {
+			cfg.costs = wideAreaCosts()
+			cfg.costs[allreduce.TwoLevel-allreduce.Ring].Step = 1e12
+		}
+
+		const length = 100_000
+		c.vector = func(*Group, *peer) []float64 { return make([]float64, length) }
+		gradients := allreduce.Of(make([]float64, length))
+
+		var once sync.Once
+		var hasReplacementTrained atomic.Bool
+		c.before = func(p *peer) error {
+			if gen := p.g.current(); gen != nil && gen.comm.Choice(gradients) != allreduce.TwoLevel {
+				t.Errorf("%s: %d peers use %v", p.id, len(gen.view.Peers), gen.comm.Choice(gradients))
+			}
+			if p.id == "p6-0" {
+				hasReplacementTrained.Store(true)
+			}
+			if p.id == "p0-0" && p.g.Steps() == 5 {
+				once.Do(func() {
+					p.kill()
+					c.start(6) // on the host a again
+				})
+			}
+
+			// The others must not finish before the replacement has joined.
+			if !hasReplacementTrained.Load() {
+				time.Sleep(100 * time.Millisecond)
+			}
+			return nil
+		}
+
+		for range 6 {
+			c.start(6)
+		}
+		c.wait()
+		c.check(c.peers[0])
+		if !hasReplacementTrained.Load() {
+			t.Error("the replacement has made no step")
+		}
+	})
 }
 
 // Four hosts, between which links are fast in one order only: the peers agree on a

@@ -224,7 +224,6 @@ func wideAreaCosts() *allreduce.Costs {
 		k[i].Step = 40e6
 		k[i].Bytes[1], k[i].Bytes[2] = 2.6e6, 42e6 // 16 and 256 KiB
 	}
-	k[allreduce.TwoLevel-allreduce.Ring].Step *= 4 // between three sites
 	return &k
 }
 

@@ -15,7 +15,6 @@ func TestWideAreaCosts(t *testing.T) {
 	}{
 		{100, allreduce.Dissemination, allreduce.Ring},
 		{16 << 20, allreduce.Ring, allreduce.Exchange},
-		{16 << 20, allreduce.TwoLevel, allreduce.Ring},
 	} {
 		if f, a := k.Time(tt.fast, 9, tt.bytes), k.Time(tt.another, 9, tt.bytes); f >= a {
 			t.Errorf("%d bytes among 9 peers: %v takes %v, %v %v", tt.bytes, tt.fast, f, tt.another, a)

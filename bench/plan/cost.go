@@ -49,21 +49,24 @@ const meshPeers = 64
 // wholeBytes limits peers × vector bytes for the algorithms that send whole vectors.
 const wholeBytes = 16 << 20
 
-// cost returns the cost of all-reducing size bytes by the algorithm that the peers would choose: the
-// fastest for a single vector.
+// levelsBytes is the size from which hosts with several peers use two levels, whatever their links.
+const levelsBytes = 64 << 10
+
+// cost returns the cost of all-reducing size bytes by the algorithm that the peers would choose.
 func (s Setup) cost(size int) cost { return s.cheapest(size, cost.time) }
 
-// cheapest returns the cost of the algorithm that has the least price.
+// cheapest returns the cost of the algorithm that has the least price, where the peers have a choice.
 func (s Setup) cheapest(size int, price func(cost) float64) cost {
 	hosts := s.hosts()
 	if hosts == 1 {
 		return s.shared(min(s.Slots, s.Peers), size)
 	}
+	if s.Slots > 1 && size >= levelsBytes {
+		return s.twoLevel(hosts, size)
+	}
+
 	best := s.ring(s.Peers, hosts, size)
 	others := []cost{}
-	if s.Slots > 1 {
-		others = append(others, s.twoLevel(hosts, size))
-	}
 	if s.Codec != "raw" && s.Peers > 2 && s.Peers <= meshPeers && s.Slots == 1 {
 		others = append(others, s.direct(size))
 	}
