@@ -237,7 +237,11 @@ func (c *tuner) measure(ctx context.Context, levels *hierarchy) (err error) {
 		return c.measureMany(ctx, all)
 	}
 	for _, a := range all {
-		if c.found[a-Ring], err = c.cost(ctx, a, probes[:], len(all)); err != nil {
+		sizes := probes
+		if levels != nil && a.sendsWhole() { // larger vectors use TwoLevel; Ring still measures the links for that
+			sizes[len(sizes)-1] = levelsBytes
+		}
+		if c.found[a-Ring], err = c.cost(ctx, a, sizes[:], len(all)); err != nil {
 			return err
 		}
 	}
