@@ -18,7 +18,7 @@ import (
 //	+-------+---------+----------------------------------+--------------------+-------+------+
 //	0       64        128, 256, …
 //
-// The room belongs to the update. team.py knows the first three parts, too.
+// The room belongs to the update. team.py knows the first three parts, too, and has a fourth word for each member.
 type Team struct {
 	File            *os.File
 	Member, Members int

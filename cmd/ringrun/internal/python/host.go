@@ -7,7 +7,7 @@ import (
 )
 
 // This file is the peer's part in the model of a host. The peers form a team and sum the means; their scripts make the
-// update, with torch's own arithmetic. See host.py.
+// update, with the bits of torch's own. See host.py.
 
 // leastShared is the size of the smallest model that gains by that, in bytes of trained weights.
 const leastShared = 1 << 20

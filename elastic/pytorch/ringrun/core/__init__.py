@@ -53,6 +53,7 @@ One model on each host:
     means                         the mean gradients, as the script sees them
     team, blocks, clipping        dividing the update, and clipping within it
     adam                          the operations of Adam on a block
+    fused, avx                    fused Adam on a block as one loop, and its assembler
     frozen, regions, pages, heap  frozen parameters, and the memory under all this
     huge                          huge pages for the weights and gradients
     forks                         what a child process sees of that memory

@@ -8,55 +8,100 @@ version of torch with another formula, such as 1.13, only loses the speed.
 from __future__ import annotations
 
 import functools
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple
 
 import torch
 
 _KNOWN_OPTIONS = {"lr", "beta1", "beta2", "eps", "weight_decay", "decoupled_weight_decay"}
-_SAMPLE_LENGTH = 2051  # odd, since torch computes the last elements apart from its vector loop
+_LEFT_OVER = 3  # torch computes the last elements apart from its vector loop
+_SAMPLE_LENGTH = 2048 + _LEFT_OVER
 
 
-class Formula:
-    """The update of float32 weights in a step, which counts from 1."""
+class Scalars(NamedTuple):
+    """The numbers in the update of one step."""
 
-    def __init__(self, options: dict[str, Any], step: float) -> None:
-        rate, beta1, beta2 = options["lr"], options["beta1"], options["beta2"]
-        self._decay = _scalar(1 - rate * options["weight_decay"]) if options["weight_decay"] else None
-        self._mean_rate = 1 - beta1
-        self._square_rate = 1 - beta2
-        self._beta2 = _scalar(beta2)
-        self._correction = _scalar((1 - beta2**step) ** 0.5)
-        self._epsilon = _scalar(options["eps"])
-        self._step_size = rate / (1 - beta1**step)
-
-    def apply(self, weights: torch.Tensor, gradient: torch.Tensor, mean: torch.Tensor, square: torch.Tensor) -> None:
-        """Updates weights, and the running means of the gradient and of its square."""
-        mean.lerp_(gradient, self._mean_rate)
-        square.mul_(self._beta2)
-        square.addcmul_(gradient, gradient, value=self._square_rate)
-        denominator = square.sqrt().div_(self._correction).add_(self._epsilon)
-
-        if self._decay is not None:
-            weights.mul_(self._decay)
-        weights.addcdiv_(mean, denominator, value=-self._step_size)
+    decay: float
+    mean_rate: float
+    beta2: float
+    square_rate: float
+    correction: float
+    epsilon: float
+    step_size: float
 
 
-def verified_formula(function: Callable[..., None], options: dict[str, Any], counter: torch.Tensor) -> Formula | None:
-    """Returns the Formula that equals a call of torch's adam or adamw, if there is one. counter has the steps so far."""
+def scalars_for(function: Callable[..., None], options: dict[str, Any], counter: torch.Tensor) -> Scalars | None:
+    """Returns those of a call of torch's adam or adamw, unless it has further options. counter has the steps so far."""
     if any(value for name, value in options.items() if name not in _KNOWN_OPTIONS):
         return None
     if options["weight_decay"] and not options.get("decoupled_weight_decay", function.__name__ == "adamw"):
         return None
 
-    expected = _sample().clone()
-    weights, gradient, mean, square = expected
-    counter = counter.clone()
-    function([weights], [gradient], [mean], [square], [], [counter], **options)
+    step = (counter + 1).item()
+    rate, beta1, beta2 = options["lr"], options["beta1"], options["beta2"]
+    return Scalars(
+        decay=1 - rate * options["weight_decay"],
+        mean_rate=1 - beta1,
+        beta2=beta2,
+        square_rate=1 - beta2,
+        correction=(1 - beta2**step) ** 0.5,
+        epsilon=options["eps"],
+        step_size=rate / (1 - beta1**step),
+    )
 
-    formula = Formula(options, counter.item())
-    computed = _sample().clone()
-    formula.apply(*computed)
-    return formula if torch.equal(computed, expected) else None
+
+class Formula:
+    """The update of float32 weights in one step."""
+
+    def __init__(self, scalars: Scalars) -> None:
+        self._scalars = scalars
+        self._decay = _scalar(scalars.decay) if scalars.decay != 1 else None
+        self._beta2 = _scalar(scalars.beta2)
+        self._correction = _scalar(scalars.correction)
+        self._epsilon = _scalar(scalars.epsilon)
+
+    def apply(self, weights: torch.Tensor, gradient: torch.Tensor, mean: torch.Tensor, square: torch.Tensor) -> None:
+        """Updates weights, and the running means of the gradient and of its square."""
+        mean.lerp_(gradient, self._scalars.mean_rate)
+        square.mul_(self._beta2)
+        square.addcmul_(gradient, gradient, value=self._scalars.square_rate)
+        denominator = square.sqrt().div_(self._correction).add_(self._epsilon)
+
+        if self._decay is not None:
+            weights.mul_(self._decay)
+        weights.addcdiv_(mean, denominator, value=-self._scalars.step_size)
+
+
+def verified_formula(function: Callable[..., None], options: dict[str, Any], counter: torch.Tensor) -> Formula | None:
+    """Returns the Formula that equals a call of torch's adam or adamw, if there is one."""
+    scalars = scalars_for(function, options, counter)
+    if scalars is None:
+        return None
+
+    formula = Formula(scalars)
+    return formula if has_bits_of(function, options, counter, formula.apply) else None
+
+
+def has_bits_of(
+    function: Callable[..., None],
+    options: dict[str, Any],
+    counter: torch.Tensor,
+    apply: Callable[..., None],
+    factor: torch.Tensor | None = None,
+    whole_vectors: bool = False,
+) -> bool:
+    """Compares a call of torch's function with apply on a sample. apply has the arguments of Formula.apply.
+
+    factor multiplies only the gradient that torch gets. With whole_vectors, no element is left over by a vector loop.
+    """
+    sample = _sample()[:, : _SAMPLE_LENGTH - _LEFT_OVER] if whole_vectors else _sample()
+    expected = sample.clone(memory_format=torch.contiguous_format)
+    computed = expected.clone()
+
+    weights, gradient, mean, square = expected
+    clipped = gradient if factor is None else gradient * factor
+    function([weights], [clipped], [mean], [square], [], [counter.clone()], **options)
+    apply(*computed)
+    return torch.equal(computed, expected)
 
 
 @functools.lru_cache(maxsize=None)

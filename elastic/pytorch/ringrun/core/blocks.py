@@ -1,4 +1,4 @@
-"""Cuts the update of a parameter group into blocks, and lets torch compute each.
+"""Cuts the update of a parameter group into blocks, and computes each as torch would.
 
 SGD, Adam and AdamW treat each element by itself, so the result has the bits of their plain step. A block stays in the cache
 through all their operations, which a large parameter does not. Tried with torch 1.13 and 2.13.
@@ -11,9 +11,9 @@ from typing import Any, Callable, Sequence
 
 import torch
 
-from . import adam, pages
+from . import adam, fused, pages
 from .serial import is_tensor
-from .team import BLOCK_BYTES, Block
+from .team import BLOCK_BYTES, Block, Slot
 
 # Torch computes the last elements of a tensor apart from its vector loop, and may round them in another way. So tensors are
 # cut and joined only at multiples of so many bytes.
@@ -50,6 +50,7 @@ class Call:
 
         self._tries_formula = not self._is_sgd and sum(p.numel() for p in self.parameters) >= FORMULA_WEIGHTS
         self._formulas: dict[float, adam.Formula | None] = {}  # by the value of a counter
+        self._kernels: dict[float, fused.Kernel | None] = {}  # likewise
 
     def ages(self) -> list[float]:
         """Returns a number for each parameter. Those with equal ones are updated by the same formula."""
@@ -80,6 +81,26 @@ class Call:
             state[0].copy_(buffers[0])
         else:
             self._function([weights], [gradient], state or [None], **self.options)
+
+    def apply_saving(
+        self, block: Block, slot: Slot, arrays: list[torch.Tensor], gradient: torch.Tensor, first: int, age: float
+    ) -> None:
+        """Is like apply for a block in the file of a team, whose old values must go to a slot."""
+        if kernel := self._kernel_for(arrays[0], first, age):
+            kernel.apply(block.shared, gradient.data_ptr(), block.length, slot)
+        else:
+            slot.save(block)
+            self.apply(arrays, gradient, first, age)
+
+    def _kernel_for(self, weights: torch.Tensor, first: int, age: float) -> fused.Kernel | None:
+        if not self._tries_formula or not self.options.get("fused") or weights.dtype != torch.float32:
+            return None
+        if 4 * weights.numel() % VECTOR_BYTES:
+            return None
+
+        if age not in self._kernels:
+            self._kernels[age] = fused.verified_kernel(self._function, self.options, self.counters[first], self.factor)
+        return self._kernels[age]
 
     def _formula_for(self, weights: torch.Tensor, first: int) -> adam.Formula | None:
         if not self._tries_formula or weights.dtype != torch.float32:

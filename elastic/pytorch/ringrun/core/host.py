@@ -3,7 +3,7 @@
 The peers form the teams; see Go's package host. hosted.py puts a model into the file of store.py, blocks.py cuts an update,
 and team.py divides it. loans.py hands the file to a newcomer.
 
-Torch's own code still computes each block, so fused=True still makes Adam and AdamW faster. With Replica the model stays
+Each block gets the bits of torch's own code, and fused=True still makes Adam and AdamW faster. With Replica the model stays
 shared through accumulation, step(max_grad_norm=) and 16-bit weights. With ringrun.join it stays shared through
 clip_grad_norm_, given torch 2.6 and weights of at least 32 bits.
 

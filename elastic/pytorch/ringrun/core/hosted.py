@@ -25,7 +25,7 @@ from .model import Model, travels_as
 from .optimizers import state_tensors
 from .regions import Region
 from .store import Store
-from .team import ARRAYS, Block, Outcome, Team
+from .team import ARRAYS, Block, Outcome, Slot, Team
 
 FORGIVE_EVERY = 4  # updates; a script that writes to its weights more often would pay a page fault for each page
 NO_STORE = 0  # as a signature
@@ -100,10 +100,13 @@ class Hosted:
             self._adopt(team, call)
             plan = self._plans[key] = self._plan(call, ages, means, team.members)
 
-        def apply(i: int, in_file: bool) -> None:
+        def apply(i: int, slot: Slot | None) -> None:
             piece = plan.pieces[i]
-            arrays = plan.arrays[i] if in_file else self._own_arrays(piece, len(call.states))
-            call.apply(arrays, plan.gradients[i], piece.first, ages[piece.first])
+            age = ages[piece.first]
+            if slot is None:
+                call.apply(self._own_arrays(piece, len(call.states)), plan.gradients[i], piece.first, age)
+            else:
+                call.apply_saving(plan.blocks[i], slot, plan.arrays[i], plan.gradients[i], piece.first, age)
 
         numbers = [
             step,
@@ -303,8 +306,8 @@ class Hosted:
         """Copies bytes from an address into the file. Each member writes a part of them, and compares the rest."""
         target = pages.address_of(self.store.shared) + offset
         low, high = (length * member // team.members for member in (team.member, team.member + 1))
-        if offset < self._bases[1] and self._covers:
-            huge.allocate(self.store.file, offset + low, offset + high)
+        if length >= huge.BYTES:  # the last huge page reaches into the next part
+            huge.allocate(self.store.file, offset + low, pages.round_up(offset + high, huge.BYTES))
         pages.populate(target + low, high - low)
         ctypes.memmove(target + low, source + low, high - low)
 

@@ -1,4 +1,4 @@
-"""Huge pages for the weights and gradients in memory files. Products of matrices and updates read them faster.
+"""Huge pages for the tensors in memory files. Products of matrices and updates read them faster.
 
 Linux usually gives a memory file only small pages, but since 6.1 it joins them on request. A mapping then has huge pages if
 its address and its offset in the file are equal modulo their size. Any failure here only costs time.
@@ -18,13 +18,13 @@ BYTES = 2 << 20
 _MADV_COLLAPSE = 25
 
 
-def map_file(file: IO[bytes], size: int) -> mmap.mmap:
-    """Returns a shared mapping of a file. Since Linux 6.7 it begins at a multiple of BYTES, as anonymous memory does."""
+def map_file(file: IO[bytes], size: int, private: bool = False) -> mmap.mmap:
+    """Returns a mapping of a file. Since Linux 6.7 it begins at a multiple of BYTES, as anonymous memory does."""
     try:
         memory = mmap.mmap(-1, pages.round_up(size, BYTES), flags=mmap.MAP_PRIVATE)
     except OSError:  # a file with holes may be larger than all memory, but anonymous memory may not
-        return mmap.mmap(file.fileno(), size)
-    pages.map_over(pages.address_of(memory), size, file, 0, private=False)
+        return mmap.mmap(file.fileno(), size, mmap.MAP_PRIVATE if private else mmap.MAP_SHARED)
+    pages.map_over(pages.address_of(memory), size, file, 0, private)
     return memory
 
 

@@ -13,7 +13,7 @@ from . import pages
 from .blocks import Piece
 from .lending import GradientBuffer
 from .model import Model, has_bytes_of, travels_as
-from .team import BLOCK_BYTES, Team
+from .team import BLOCK_BYTES, Slot, Team
 
 
 class Means(GradientBuffer):
@@ -52,21 +52,25 @@ class Means(GradientBuffer):
     def scale(self, parameters: list[torch.Tensor], factor: torch.Tensor, team: Team) -> None:
         """Multiplies some means in their file. If that is the team's file, the members divide this like an update."""
         pieces = list(self._cut(parameters))
-
-        def apply(i: int, in_file: bool) -> None:
-            mean = pieces[i].within(self._shared, self._base) if in_file else pieces[i].within(self.memory, 0)
-            mean.mul_(factor)
-
         if self._shared is not team.shared:
-            for i in range(len(pieces)):
-                apply(i, True)
+            for piece in pieces:
+                piece.within(self._shared, self._base).mul_(factor)
             return
 
         for i, piece in enumerate(pieces):
             piece.member = i * team.members // len(pieces)
         shared, own = [pages.address_of(self._shared) + self._base], [pages.address_of(self.memory)]
+        blocks = [piece.block(shared, own) for piece in pieces]
+
+        def apply(i: int, slot: Slot | None) -> None:
+            if slot is None:
+                pieces[i].within(self.memory, 0).mul_(factor)
+            else:
+                slot.save(blocks[i])
+                pieces[i].within(self._shared, self._base).mul_(factor)
+
         signature = zlib.crc32(struct.pack(f"d{len(pieces)}q", float(factor), *(piece.offset for piece in pieces)))
-        team.update([piece.block(shared, own) for piece in pieces], signature, apply)
+        team.update(blocks, signature, apply)
 
     def _cut(self, parameters: list[torch.Tensor]) -> Iterator[Piece]:
         for i, p in enumerate(parameters):

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import mmap
 import os
 import struct
 import time
 
-from . import pages
+from . import huge, pages
 
 EXIT_TIME = 0.25  # seconds by which the lock of a killed script may outlast its connections
 
@@ -44,8 +43,9 @@ class Store:
         with contextlib.suppress(OSError):  # a sandbox lacks these locks, and then _is_free never holds
             self._lock(_F_OFD_SETLK, fcntl.F_RDLCK, self._presence, 1)
 
-        self.shared = mmap.mmap(self.file.fileno(), 0)
-        self.private = mmap.mmap(self.file.fileno(), 0, flags=mmap.MAP_PRIVATE)
+        size = os.fstat(self.file.fileno()).st_size
+        self.shared = huge.map_file(self.file, size)
+        self.private = huge.map_file(self.file, size, private=True)
 
     def enlist(self, team: int) -> None:
         """Marks this script as a member of the team with a number."""

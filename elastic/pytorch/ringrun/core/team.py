@@ -1,5 +1,8 @@
 """The scripts of one host divide an update by blocks. Go's package host has the protocol, and creates the file.
 
+A member claims a block, and updates it in place. Before it overwrites a value, it copies that to its Slot. So another member
+can find the old values of the whole block at any moment, and finish the update alone.
+
 Words are read and written without fences, which relies on the order that x86 gives to loads and to stores.
 """
 
@@ -12,7 +15,7 @@ import fcntl
 import mmap
 import os
 import time
-from typing import IO, Callable, Iterator, Sequence
+from typing import IO, Callable, Iterator, Optional, Sequence
 
 from . import huge, pages
 
@@ -25,8 +28,9 @@ YIELD_TIME = 0.002  # seconds before a waiter begins to sleep
 
 _ENDED = 0  # the index of that word
 _MEMBER_WORDS = 16
+_SAVED_BYTES = 3  # the index of Slot.saved among these
 
-_CLAIMED, _SAVED, _DONE = 1, 2, 3
+_CLAIMED, _DONE = 1, 2
 _MEMBER_BITS = 16
 _PHASE_BITS = 2
 
@@ -54,8 +58,26 @@ class Block:
     member: int
 
 
-# Updates the block with a number: in the file, or else where the script reads it.
-Apply = Callable[[int, bool], None]
+class Slot:
+    """The place for the old values of the block that a member is updating.
+
+    Attributes:
+        addresses: One for each array.
+        saved: How many bytes of each array are here. The rest of the block has not changed yet.
+    """
+
+    def __init__(self, address: int, saved: ctypes.c_uint64) -> None:
+        self.addresses = range(address, address + SLOT_BYTES, BLOCK_BYTES)
+        self.saved = saved
+
+    def save(self, block: Block) -> None:
+        """Copies a whole block."""
+        _copy(self.addresses, block.shared, block.length)
+        self.saved.value = block.length
+
+
+# Updates the block with a number: in the file, saving its old values to a Slot, or with None where the script reads it.
+Apply = Callable[[int, Optional[Slot]], None]
 
 
 def room_for(blocks: int) -> int:
@@ -137,9 +159,9 @@ class Team:
         """Returns the least word of a block that is in a phase of this update. The member is added to it."""
         return (self._barriers << _PHASE_BITS | phase) << _MEMBER_BITS
 
-    def _slot(self, member: int) -> range:
-        first = self._slots + member * SLOT_BYTES
-        return range(first, first + SLOT_BYTES, BLOCK_BYTES)
+    def _slot(self, member: int) -> Slot:
+        saved = ctypes.c_uint64.from_buffer(self.shared, 8 * (_MEMBER_WORDS * (1 + member) + _SAVED_BYTES))
+        return Slot(self._slots + member * SLOT_BYTES, saved)
 
     def _await(self, words: memoryview, index: int, least: int) -> bool:
         if words[index] >= least:
@@ -158,12 +180,13 @@ class Team:
         return True
 
     def _work(self, blocks: Sequence[Block], apply: Apply) -> None:
+        # The slot must be empty whenever a block is claimed.
         slot = self._slot(self.member)
+        slot.saved.value = 0
         for i in self._claim(blocks):
-            _copy(slot, blocks[i].shared, blocks[i].length)
-            self._progress[i] = self._word(_SAVED) + self.member
-            apply(i, True)
+            apply(i, slot)
             self._progress[i] = self._word(_DONE) + self.member
+            slot.saved.value = 0
 
     def _claim(self, blocks: Sequence[Block]) -> Iterator[int]:
         """Yields this member's blocks, and then the others' from the end, as far as they are free."""
@@ -190,14 +213,19 @@ class Team:
         unfinished = [i for i in range(len(blocks)) if self._progress[i] < self._word(_DONE)]
         for i in unfinished:
             if not self._take_copy(i, blocks[i]):
-                apply(i, False)
+                apply(i, None)
 
     def _take_copy(self, i: int, block: Block) -> bool:
         """Gives the script the old values of a block or the new ones, and returns whether they are the new ones."""
         while True:
             before = self._progress[i]
-            is_saved = self._word(_SAVED) <= before < self._word(_DONE)
-            _copy(block.own, self._slot(before - self._word(_SAVED)) if is_saved else block.shared, block.length)
+            _copy(block.own, block.shared, block.length)
+
+            # The member may still be running. What it has changed by now is in its slot, unless it has finished the block.
+            if self._word(_CLAIMED) <= before < self._word(_DONE):
+                slot = self._slot(before - self._word(_CLAIMED))
+                _copy(block.own, slot.addresses, min(slot.saved.value, block.length))
+
             if self._progress[i] == before:
                 return before >= self._word(_DONE)
 

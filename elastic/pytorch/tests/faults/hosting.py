@@ -11,7 +11,7 @@ import time
 
 import torch
 
-from ringrun.core import blocks, host, hosted, peer_session, store, team
+from ringrun.core import blocks, fused, host, hosted, peer_session, store, team
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
 IS_VICTIM = os.environ.get("RANK") == "1"
@@ -20,10 +20,12 @@ if os.environ.get("FAULT", "").startswith("kill"):  # on a busy machine, dying t
     store.EXIT_TIME = 5
 
 host.LARGE_BYTES = blocks.LEAST_BYTES = blocks.BLOCK_BYTES = 4096  # small models get several blocks
+blocks.FORMULA_WEIGHTS = 1
 plain_step = host.Host.step
 plain_clip = peer_session.PeerSession.clip
 plain_work = team.Team._work
 plain_apply = blocks.Call.apply
+plain_kernel = fused.Kernel.apply
 plain_fill = hosted.Hosted._fill
 seen = {"shared": 0, "step": 0}
 clipped = {}  # the gradients as torch clips them
@@ -63,15 +65,32 @@ def work(self, *args):
     plain_work(self, *args)
 
 
+def is_due():
+    return seen["step"] == int(STEP) and IS_VICTIM and not os.path.exists("struck")
+
+
+def strike(where):
+    open("struck", "w").close()
+    print("struck in", where, os.getpid(), flush=True)
+    os.kill(os.getpid(), signal.SIGKILL if KIND == "kill" else signal.SIGSTOP)
+
+
 def apply(self, arrays, *args, **options):
-    if seen["step"] == int(STEP) and IS_VICTIM and not os.path.exists("struck"):
+    if is_due():
         halves = [each[: len(each) // 2] for each in arrays]
         torch._foreach_neg_(halves)
-        open("struck", "w").close()
-        print("struck", os.getpid(), flush=True)
-        os.kill(os.getpid(), signal.SIGKILL if KIND == "kill" else signal.SIGSTOP)
+        strike("torch")
         torch._foreach_neg_(halves)
     plain_apply(self, arrays, *args, **options)
+
+
+def kernel(self, arrays, gradient, length, slot):
+    is_sample = length > blocks.BLOCK_BYTES
+    if is_due() and not is_sample:
+        assert KIND == "kill"
+        plain_kernel(self, arrays, gradient, length // 2, slot)
+        strike("the kernel")
+    plain_kernel(self, arrays, gradient, length, slot)
 
 
 def fill(*args):
@@ -84,4 +103,5 @@ host.Host.step = step
 peer_session.PeerSession.clip = clip
 team.Team._work = work
 blocks.Call.apply = apply
+fused.Kernel.apply = kernel
 atexit.register(lambda: print(seen["shared"], "shared updates"))
