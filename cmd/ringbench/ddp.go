@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -40,9 +41,12 @@ func (p *program) ddpCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "versus-ddp",
 		Usage: "compare the step time and memory of real PyTorch models with DDP",
-		Description: "Workers of one thread each train with AdamW, a schedule and gradient clipping.\n" + describeWorks() +
+		Description: "Workers of one thread each train with AdamW, a schedule and gradient clipping.\n" +
+			"AdamW has fused=True, except in the work plain, and with a torch before 2.4.\n" + describeWorks() +
 			"Only the work trainer uses -model. It has the way elastic in place of replica and\n" +
 			"join. In tuned and limit, the allocator keeps the memory that torch frees.\n" +
+			"Before the turns, tuned tries several sizes of buckets and ZeroRedundancyOptimizer\n" +
+			"once each, and keeps the fastest. It does not in trainer, emulated, fsdp and pipeline.\n" +
 			"The works fsdp and pipeline use AdamW alone, and torch's sharding in place of DDP.\n" +
 			"With -link each of -n workers has a host. With several numbers of workers, the\n" +
 			"result is one table of efficiencies: the step of the way limit over each step.\n" +
@@ -50,7 +54,7 @@ func (p *program) ddpCommand() *cli.Command {
 			"Speeds are compared within each turn, and printed as median and range. Memory is\n" +
 			"the peak proportional set size of all processes, including the launcher.\n" + isolationHelp,
 		Flags: cmdline.Flags(append(settings.Table{
-			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works, furtherWorks...),
+			{At: new(string), Flag: "works", Default: "gpt2", Read: someOf(&f.works, finetune.Works, append(furtherWorks, finetune.Fused)...),
 				Help: "the works to train, separated by commas, or all"},
 			{At: &f.steps, Flag: "steps", Min: "1", Max: "10000", Help: "number of timed steps in each run (default: depends on the work)"},
 			{At: &f.other, Flag: "other", Path: true, Help: "also measure ringrun.join with this `PROGRAM`, another build of ringrun"},
@@ -76,6 +80,7 @@ func describeWorks() string {
 	for _, work := range furtherWorks {
 		fmt.Fprintf(&b, "  %-10s %s; not part of all\n", work.Name, work.Title)
 	}
+	fmt.Fprintf(&b, "  %-10s Deprecated: use gpt2\n", finetune.Fused.Name)
 
 	b.WriteString("The ways are\n")
 	for _, way := range finetune.StepWays {
@@ -154,6 +159,8 @@ type speedRow struct {
 	runLabel
 	Link  string         `json:"link,omitempty"`
 	Codec finetune.Codec `json:"codec"`
+	// Options are those that the way has chosen among its candidates.
+	Options string `json:"options,omitempty"`
 	finetune.Speed
 }
 
@@ -180,6 +187,7 @@ func (p *program) raceSeries(ctx context.Context, f *finetuneFlags, tools finetu
 	}
 
 	fmt.Fprintf(p.stdout, "# %s; %d workers, batch %d; %s\n", job, job.Workers, job.Batch(), conditions)
+	writeOptions(p.stdout, ways, rows[0])
 	writeLinkLimit(p.stdout, slices.Concat(rows[0]...))
 	writeOverlapLimit(p.stdout, rows[0])
 	return writeSpeeds(p.stdout, ways, rows[0], results)
@@ -190,6 +198,11 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 	rows := make([][]speedRow, len(ways))
 	var c contest
 	for i, way := range ways {
+		way, err := p.tune(ctx, f, tools, job, way)
+		if err != nil {
+			return nil, raceResults{}, err
+		}
+
 		run := func(ctx context.Context, _ int) (bench.TrainResult, error) {
 			row, err := p.measureSpeed(ctx, f, tools, job, way)
 			if err != nil {
@@ -203,6 +216,37 @@ func (p *program) raceSteps(ctx context.Context, f *finetuneFlags, tools finetun
 
 	results, err := p.race(ctx, c, f.turns)
 	return rows, results, err
+}
+
+// tune runs each candidate of a way once, and returns the fastest.
+func (p *program) tune(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, way finetune.Way) (finetune.Way, error) {
+	best, bestMS := way, math.Inf(1)
+	for _, candidate := range way.Candidates(job) {
+		trial := fmt.Sprintf("%s with %s", way.Title, candidate.Options())
+		p.line.show("trying " + trial)
+		speed, err := p.runForSpeed(ctx, f, tools, job, candidate)
+		if err != nil {
+			return way, fmt.Errorf("%s: %w", trial, err)
+		}
+
+		if !f.json { // scripts take each object for a turn
+			p.line.clear()
+			fmt.Fprintf(p.stdout, "# trial of %s: %.1f ms\n", trial, speed.MedianMS)
+		}
+		if speed.MedianMS < bestMS {
+			best, bestMS = candidate, speed.MedianMS
+		}
+	}
+	return best, nil
+}
+
+// writeOptions prints what the ways with candidates have chosen.
+func writeOptions(w io.Writer, ways []finetune.Way, rows [][]speedRow) {
+	for i, turns := range rows {
+		if len(turns) > 0 && turns[0].Options != "" {
+			fmt.Fprintf(w, "# %s has %s, the fastest of its trials\n", ways[i].Title, turns[0].Options)
+		}
+	}
 }
 
 // writeLinkLimit prints the shortest step that the link allows, if some run had one.
@@ -225,18 +269,26 @@ func writeOverlapLimit(w io.Writer, rows [][]speedRow) {
 	}
 }
 
-// measureSpeed runs a job once, and prints the result.
-func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, way finetune.Way) (speedRow, error) {
+// runForSpeed runs a job once.
+func (p *program) runForSpeed(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, way finetune.Way) (finetune.Speed, error) {
 	run, err := tools.Run(ctx, job, way, p.workersLog(f))
 	if err != nil {
-		return speedRow{}, err
+		return finetune.Speed{}, err
 	}
-	speed, err := run.Speed()
+	return run.Speed()
+}
+
+// measureSpeed runs a job once, and prints the result.
+func (p *program) measureSpeed(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job, way finetune.Way) (speedRow, error) {
+	speed, err := p.runForSpeed(ctx, f, tools, job, way)
 	if err != nil {
 		return speedRow{}, err
 	}
 
-	row := speedRow{labelOf(tools, job, way), f.link, job.Codec, speed}
+	row := speedRow{runLabel: labelOf(tools, job, way), Link: f.link, Codec: job.Codec, Speed: speed}
+	if way.Candidates(job) != nil {
+		row.Options = way.Options()
+	}
 	p.row(f.json, row, func(w io.Writer) {
 		fmt.Fprintf(w, "# %s, %s: %.1f ms, mean %.1f, at most %.1f; %.0f MB",
 			job.Name, way, speed.MedianMS, speed.MeanMS, speed.LongestMS, speed.PeakMB)

@@ -89,6 +89,9 @@ func oneTurn[Row any](t *testing.T, expected int, args ...string) (rows []Row) {
 func TestVersusDDPWaysAgree(t *testing.T) {
 	rows := oneTurn[speedRow](t, 8, "versus-ddp", "-works", "mlp", "-steps", "3")
 	for _, row := range rows {
+		if (row.Options != "") != (row.Way == "tuned") {
+			t.Errorf("%s has the options %q", row.Way, row.Options)
+		}
 		agrees := math.Abs(row.Distance/rows[0].Distance-1) < 1e-3
 		if agrees == (row.Way == "limit" || row.Way == "local") {
 			t.Errorf("the weights have moved by %v with %s, and by %v with %s", row.Distance, row.Way, rows[0].Distance, rows[0].Way)
@@ -112,7 +115,7 @@ func TestVersusDDPOverLink(t *testing.T) {
 
 // The command itself fails unless the workers make the right number of updates, and end with equal weights.
 func TestVersusDDPWorks(t *testing.T) {
-	oneTurn[speedRow](t, 4, "versus-ddp", "-works", "fused,bert,lora,resnet", "-ways", "replica", "-steps", "1")
+	oneTurn[speedRow](t, 5, "versus-ddp", "-works", "fused,plain,bert,lora,resnet", "-ways", "replica", "-steps", "1")
 }
 
 // Activations and their gradients must cross the network once, and FSDP2's reduce-scatter must not be an all-reduce.

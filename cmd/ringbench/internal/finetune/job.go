@@ -26,7 +26,7 @@ type Work struct {
 	Title string `json:"-"`
 
 	Net        string `json:"net"`        // see scripts/nets.py
-	Fused      bool   `json:"fused"`      // AdamW has fused=True
+	Plain      bool   `json:"plain"`      // AdamW lacks fused=True, even if torch has it
 	Rows       int    `json:"rows"`       // samples in a forward pass of one worker
 	Accumulate int    `json:"accumulate"` // forward passes of one worker in an update
 
@@ -40,12 +40,21 @@ type Work struct {
 
 func (w Work) String() string { return w.Name }
 
+var gpt2 = Work{Name: "gpt2", Title: "6-layer GPT-2 of 312 MB",
+	Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 6, script: "step.py", packages: []string{"transformers"}}
+
+// Fused is the work gpt2 under an earlier name.
+var Fused = func() Work {
+	work := gpt2
+	work.Name = "fused"
+	return work
+}()
+
 // Works are the works of versus-ddp.
 var Works = []Work{
-	{Name: "gpt2", Title: "6-layer GPT-2 of 312 MB",
+	gpt2,
+	{Name: "plain", Title: "6-layer GPT-2 of 312 MB, with plain AdamW", Plain: true,
 		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 4, Timed: 6, script: "step.py", packages: []string{"transformers"}},
-	{Name: "fused", Title: "6-layer GPT-2 of 312 MB, with fused AdamW", Fused: true,
-		Net: "gpt2", Rows: 2, Accumulate: 1, WarmUp: 2, Timed: 5, script: "step.py", packages: []string{"transformers"}},
 	{Name: "bert", Title: "DistilBERT, accumulating 4 batches",
 		Net: "bert", Rows: 4, Accumulate: 4, WarmUp: 2, Timed: 3, script: "step.py", packages: []string{"transformers"}},
 	{Name: "lora", Title: "LoRA on 6-layer GPT-2 of 312 MB",
@@ -79,7 +88,7 @@ var Sharded = []Work{
 const shardedScript = "sharded.py"
 
 // Failures is the work of versus-failures.
-var Failures = Work{Title: "fine-tuning", Fused: true,
+var Failures = Work{Title: "fine-tuning",
 	Net: namedNet, Rows: 2, Accumulate: 1, script: "failures.py", packages: []string{"transformers"}}
 
 // A Codec is a form of gradients that all the libraries can send, under its name in ringrun.
@@ -193,8 +202,9 @@ type Way struct {
 	Launcher    Launcher
 
 	backend  string
-	script   string   // if set, only this script can use the backend
-	tuned    bool     // with tunedAllocator
+	script   string // if set, only this script can use the backend
+	tuned    bool   // with tunedAllocator
+	ddp      ddpOptions
 	options  []string // of ringrun
 	packages []string // that the backend imports
 	round    int      // the number of local steps in a round, if it has any

@@ -150,9 +150,10 @@ func (t Tools) command(ctx context.Context, dir string, job Job, way Way, h host
 	}
 	argument, err := json.Marshal(struct {
 		Job
+		ddpOptions
 		Backend       string `json:"backend"`
 		UnderTorchrun bool   `json:"under_torchrun"`
-	}{job, way.backend, way.Launcher == Torchrun})
+	}{job, way.ddp, way.backend, way.Launcher == Torchrun})
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ class Job:
 
     net: str
     model: str
-    fused: bool
+    plain: bool
     rows: int
     accumulate: int
     workers: int
@@ -26,6 +26,8 @@ class Job:
     kill_every: int
     save_every: int
     codec: str
+    bucket_mb: int
+    zero: bool
     backend: str
     under_torchrun: bool
 

@@ -13,6 +13,7 @@ from job import Job, record
 TOKENS = 64  # in a sample
 LEARNING_RATE = 5e-5
 MAX_GRAD_NORM = 1.0
+HAS_FUSED = torch.__version__ >= "2.4"  # for the CPU; torch compares its version by numbers
 
 
 def build(job: Job) -> tuple[nn.Module, Tensor, Tensor]:
@@ -72,7 +73,11 @@ def optimizer(job: Job, parameters: list[Any]) -> torch.optim.Optimizer:
     if job.net == "emulated":  # the update does not sleep, so AdamW would make the hosts compete for the cores
         return torch.optim.SGD(parameters, 0.1)
 
-    options = {"fused": True} if job.fused else {}  # torch 1.13 lacks the argument
+    options: dict[str, Any] = {"fused": True} if HAS_FUSED and not job.plain else {}
+    if job.zero:
+        from torch.distributed.optim import ZeroRedundancyOptimizer
+
+        return ZeroRedundancyOptimizer(parameters, torch.optim.AdamW, lr=LEARNING_RATE, **options)
     return torch.optim.AdamW(parameters, LEARNING_RATE, **options)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import time
 
 import torch
@@ -13,6 +14,9 @@ import nets
 from job import HOST, read_job, record
 
 job = read_job()
+if job.backend == "ddp":
+    torch.distributed.init_process_group("gloo")  # ZeroRedundancyOptimizer needs it
+
 model, inputs, labels = nets.build(job)
 data = TensorDataset(inputs, labels)
 parameters = nets.trained(model)
@@ -48,9 +52,9 @@ def with_join() -> None:
 
 
 def with_ddp() -> None:
-    torch.distributed.init_process_group("gloo")
     # The default bucket would hold all of the emulated model, which stands for a larger one on a faster link.
-    options = {"bucket_cap_mb": 1} if job.net == "emulated" else {}
+    bucket_mb = 1 if job.net == "emulated" else job.bucket_mb
+    options = {"bucket_cap_mb": bucket_mb} if bucket_mb else {}
     wrapped = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True, **options)
     if job.codec == "half" and job.under_torchrun:  # ringrun has -codec
         from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
@@ -138,3 +142,6 @@ loops = {
 }
 loops[job.backend]()
 nets.record_end(model, first_weights)
+
+if job.under_torchrun:
+    os._exit(0)  # gloo's threads can abort the interpreter's shutdown, if an optimizer still refers to the group
