@@ -141,3 +141,27 @@ def test_the_steps_are_counted_for_ringbench(tmp_path):
     """
     (tmp_path / "totals").touch()
     ringrun(tmp_path, "-n 1", write_script(tmp_path, body), RINGRUN_TOTALS_FILE="totals").ends()
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_a_step_is_the_same_with_any_number_of_ranks(tmp_path, ranks):
+    body = """
+        optimizers = [kind([torch.zeros(1)], 1) for kind in (torch.optim.SGD, torch.optim.Adam)]
+        for optimizer in optimizers * 7:
+            if dist.get_world_size() > 1:
+                dist.all_reduce(torch.zeros(1))
+            optimizer.step()
+        print("trained")
+        while not os.path.exists("seen"):
+            time.sleep(0.01)
+    """
+    run = ringrun(tmp_path, f"-n {ranks}", write_script(tmp_path, body))
+    run.until("trained")
+
+    steps = 0
+    while steps < 7:  # the count is on its way; status fails once a run that hangs was ended
+        steps = int(re.search(r'"steps": ?(\d+)', ringrun(tmp_path, "status -json").ends().output)[1])
+    (tmp_path / "seen").touch()
+    run.ends()
+    assert steps == 7

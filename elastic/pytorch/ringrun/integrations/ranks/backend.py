@@ -24,7 +24,7 @@ like every link. It opens in the background with their first exchange. Until the
 the data travels round the ring, which multiplies the traffic by half the number of ranks on average. reduce_scatter sends
 half the bytes of an all-reduce if its parts have equal sizes.
 
-ringrun status counts one step for each optimizer update that follows a collective.
+ringrun status counts a step whenever an optimizer updates again, so several optimizers in turn make one step.
 """
 
 from __future__ import annotations

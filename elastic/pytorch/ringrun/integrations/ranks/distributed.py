@@ -137,7 +137,6 @@ def _check_idle_options(backend: str | None, rank: int) -> None:
 
 def _note_bypass(backend: str) -> None:
     """Is called for each group that keeps a backend of torch."""
-    run.join().is_bypassed = True
     if run.join().place.rank == 0:
         note_once(
             f"this group uses {'nccl' if backend == 'undefined' else backend}, so its collectives bypass ringrun: they have "

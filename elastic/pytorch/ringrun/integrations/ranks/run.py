@@ -45,13 +45,11 @@ class Run:
 
     Attributes:
         has_nccl: Whether all ranks can use nccl.
-        is_bypassed: Whether a group has a backend of torch, whose collectives the peer does not see.
     """
 
     def __init__(self, rank: int, has_nccl: bool) -> None:
         self.has_nccl = False
-        self.is_bypassed = False
-        self._updated: set[object] = set()  # identifies the optimizers of the last step, if is_bypassed
+        self._updated: set[object] = set()  # identifies the optimizers of the last step
         self.channel = Channel(os.environ["RINGRUN_EXE"])
         self._counted_at = 0  # Channel.sent at the last step
         self._exit = (0, "")  # Channel.sent at the last sys.exit, and that call if it was a failure
@@ -95,18 +93,10 @@ class Run:
         return everybody if ranks is None else everybody.subgroup(ranks, timeout)
 
     def _count_steps(self) -> None:
-        """Counts the first update of an optimizer after a collective as a step."""
-
-        def count(optimizer: object) -> None:
-            if self.is_bypassed:
-                self._count_unseen_step(optimizer)
-            elif self._counted_at != self.channel.sent or self.place.size == 1:
-                self._counted_at = self.channel.sent
-                self.channel.steps += 1
-
+        """Calls _count after each update of an optimizer."""
         module = sys.modules["torch.optim.optimizer"]
         if hasattr(module, "register_optimizer_step_post_hook"):
-            module.register_optimizer_step_post_hook(lambda optimizer, *_: count(id(optimizer)))
+            module.register_optimizer_step_post_hook(lambda optimizer, *_: self._count(id(optimizer)))
             return
 
         # Torch 1.13 has no such hook, but names each update for its profiler.
@@ -116,18 +106,21 @@ class Run:
         @functools.wraps(plain_exit)
         def exit_and_count(span: Any, *exception: Any) -> Any:
             if span.name.startswith("Optimizer.step#"):
-                count(span.name)
+                self._count(span.name)
             return plain_exit(span, *exception)
 
         record.__exit__ = exit_and_count
 
-    def _count_unseen_step(self, optimizer: object) -> None:
-        """Without collectives, a step begins when an optimizer updates again."""
+    def _count(self, optimizer: object) -> None:
+        """A step begins when an optimizer updates again. Unlike the collectives, that is the same with any number of ranks."""
         if not self._updated or optimizer in self._updated:
             self._updated.clear()
             self.channel.steps += 1
-            if current() is self:
-                self.channel.write(Call(Kind.BLOCKED))  # every message has the count, and this one names no request
+
+            # Every message has the count. A single rank may send none, nor do those whose group has a backend of torch.
+            if self._counted_at == self.channel.sent and current() is self:
+                self.channel.write(Call(Kind.BLOCKED))  # it names no request
+            self._counted_at = self.channel.sent
         self._updated.add(optimizer)
 
     def _watch_exit(self) -> None:
