@@ -65,9 +65,10 @@ func (p *program) sweepCommand(name string) *cli.Command {
 			"refers to the whole vector: a peer's output of allreduce, allgather and broadcast,\n" +
 			"or its input to reducescatter and alltoall.\n\n" +
 			"On hosts, the peers have the network, the encryption and the lanes of a run. Each\n" +
-			"row then compares busbw with the slowest link, as ringrun doctor measures it: with\n" +
-			"one TCP connection. So the share can exceed 1 with lanes, with a codec, or with\n" +
-			"several peers on a host.\n" +
+			"row then names the algorithm of allreduce, and the rate that a host needs: the\n" +
+			"least that it must send or receive, divided by the time. busbw counts peers instead.\n" +
+			"That rate is compared with the slowest link, as ringrun doctor measures it: with one\n" +
+			"TCP connection. So the share can exceed 1 with lanes, or with compression.\n" +
 			"  ringbench allreduce -H a,b,c -sizes 16M\n" +
 			"  ringbench allreduce -- -hostfile hosts -tls never",
 		ArgsUsage: "[-- options of ringrun]",
@@ -175,8 +176,8 @@ func (p *program) selectCommand() *cli.Command {
 		Name:  "select",
 		Usage: "time every all-reduce algorithm, and the automatic choice",
 		Description: "The algorithms are measured in turns. The column choice is the algorithm that the\n" +
-			"peers select from their measurements at startup; ratio is its time divided by the\n" +
-			"time of the fastest algorithm.",
+			"peers select: two-level by size, and any other from their measurements at startup.\n" +
+			"ratio is its time divided by the time of the fastest algorithm.",
 		Flags: cmdline.Flags(append(settings.Table{
 			f.peersFlag("4", "number of peers"),
 			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "vector sizes in bytes"},

@@ -96,17 +96,50 @@ type hostsResult struct {
 	SlowestLink cluster.Link   `json:"slowest_link,omitzero"`
 }
 
-// writeRow writes the usual row, and compares its bus bandwidth with the slowest link.
+// writeRow writes the usual row with the algorithm, and compares what a host must send with the slowest link.
 func (r hostsResult) writeRow(w io.Writer) {
 	var row strings.Builder
 	r.WriteRow(&row)
 	fmt.Fprint(w, strings.TrimSuffix(row.String(), "\n"))
 
+	if r.Algorithm != "" {
+		fmt.Fprintf(w, "  %s", r.Algorithm)
+	}
 	if link := r.SlowestLink.Bandwidth; link > 0 && r.BusGBps > 0 {
-		bus := 1e9 * r.BusGBps
-		fmt.Fprintf(w, "  %s, %.2f of the link's %s", cluster.FormatRate(bus), bus/link, cluster.FormatRate(link))
+		needed := 1e9 * r.AlgGBps * hostFactor(r.Collective, r.On)
+		fmt.Fprintf(w, "  a host needs %s, %.2f of the link's %s", cluster.FormatRate(needed), needed/link, cluster.FormatRate(link))
 	}
 	fmt.Fprintln(w)
+}
+
+// hostFactor returns how many vectors the busiest host must send or receive in a collective, with any algorithm. It is
+// to hosts what the factor of the bus bandwidth is to peers.
+func hostFactor(collective string, hosts []cluster.Host) (most float64) {
+	peers := 0
+	for _, h := range hosts {
+		peers += h.Slots
+	}
+
+	before := 0 // the ranks of earlier hosts
+	for _, h := range hosts {
+		own := float64(h.Slots) / float64(peers)
+		switch collective {
+		case "allreduce", "fused":
+			return bench.BusFactor(len(hosts))
+		case "broadcast", "reduce", "sendrecv":
+			return 1
+		case "scatter", "gather": // the first host has the root
+			return 1 - own
+		case "allgather", "reducescatter":
+			most = max(most, 1-own)
+		case "allgatherv": // the part of rank r is r+1 times as long as that of rank 0
+			most = max(most, 1-float64(h.Slots*(2*before+h.Slots+1))/float64(peers*(peers+1)))
+		case "alltoall":
+			most = max(most, float64(h.Slots)*(1-own))
+		}
+		before += h.Slots
+	}
+	return most
 }
 
 // sweepOnHosts runs a sweep under the launcher, prints its results, and returns them.

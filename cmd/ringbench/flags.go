@@ -119,9 +119,12 @@ func peerRange(text string) (peers []int, err error) {
 	if err != nil {
 		return nil, err
 	}
-	last, err := numberOf(first, maxPeers)(to)
+	last, err := numberOf(1, maxPeers)(to)
 	if err != nil {
 		return nil, err
+	}
+	if last < first {
+		return nil, fmt.Errorf("%q, expected the smaller number first, as in %d-%d", text, last, first)
 	}
 
 	for n := first; n <= last; n++ {

@@ -46,8 +46,8 @@ type study struct {
 }
 
 const reportHelp = `The arguments after -- are run under ringrun with each number of peers: with a constant global batch size (strong
-scaling) and with one that grows with the peers (weak scaling). A program that does not follow -batch-policy gets only the kind that
-matches its batches. The default program is the example mnist.
+scaling) and with one that grows with the peers (weak scaling). A program that ignores or refuses -batch-policy gets only the kind
+that matches its batches. The default program is the example mnist.
   ringbench report -n 1-4 -- . -epochs 100
   ringbench report -- -H a,b,c,d .
   ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json
@@ -60,7 +60,10 @@ The links between hosts are measured once before the runs, as ringrun doctor doe
 CPUs of its own, and that half a batch takes half the time.
 
 If slow links hold the largest run back, -codec int8 and -local are measured too, unless you have given such an option. A script for
-torchrun or Horovod gets only the codec. Each remedy has up to three runs, and is printed if it gains a tenth.
+torchrun or Horovod gets only the codec. Each remedy has up to three runs. It counts as a gain if it beats the fastest row by a tenth.
+
+Of a program that cuts its own batches, such as a script for torchrun, only their number is known. Its speedup holds if each peer keeps
+its batch size. If the peers compute clearly less than one peer, they may divide one batch, and the tables give no speedup.
 
 A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels and solver even with ring.VM, and with an update after
 each whole batch even with PerStep. A BLAS or a solver that the program chooses itself stays, and Ring.Save writes no trained model.
@@ -150,7 +153,7 @@ func (s *study) prepare(ctx context.Context, p *program, dir string) error {
 	}
 
 	host, _ := os.Hostname()
-	s.results.About = []string{"ringrun " + strings.Join(s.Args, " "), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d CPUs) on %s; %d turns",
+	s.results.About = []string{report.CommandLine(s.Args), fmt.Sprintf("ringbench %s, started on %s (%s/%s, %d CPUs) on %s; %d turns",
 		cmdline.Version(), host, runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), time.Now().Format(time.DateOnly), s.turns)}
 
 	files, err := p.examplePrograms(ctx, dir, usual)
@@ -184,10 +187,13 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 			}
 
 			// The other batch policy would change nothing for these runs.
-			if peers == 1 || m.Scaling == report.Weak || m.Unit == event.Batches {
+			if peers == 1 || m.Scaling == report.Weak || m.Unit == event.Batches || s.results.RefusesWeak {
 				continue
 			}
-			if _, err := s.measure(ctx, p, turn, peers, report.Weak); err != nil {
+
+			_, err = s.measure(ctx, p, turn, peers, report.Weak)
+			s.results.RefusesWeak = report.IsRefusal(err, "-batch-policy")
+			if err != nil && !s.results.RefusesWeak {
 				return err
 			}
 		}
@@ -315,6 +321,9 @@ func compareCommand(p *program) *cli.Command {
 		Usage: "show which timings differ significantly between two result files",
 		Description: "Each file holds the -json output of report, or of several runs of scale or of a\n" +
 			"collective; each line is one sample. Speed is the new result relative to the old.\n" +
+			"Studies are compared by the samples or batches that they train in a second, so the\n" +
+			"size of a batch that the program cuts itself must be the same in both. All else is\n" +
+			"compared by its time. The name of each measurement ends with what was compared.\n" +
 			"All intervals hold together with 95 % confidence if the samples are independent.\n" +
 			"That is not the case if the machine was busier while one file was recorded, so on a\n" +
 			"shared machine alternate between old and new runs, and append to the files.",
@@ -338,6 +347,7 @@ func compareCommand(p *program) *cli.Command {
 func printChanges(p *program, changes []report.Change, asJSON bool) error {
 	t := tabwriter.NewWriter(p.stdout, 0, 0, 2, ' ', 0)
 	if !asJSON {
+		fmt.Fprintln(p.stdout, "# the last word of a measurement is what is compared; a speed above 1 means that the new file is faster")
 		fmt.Fprintln(t, "# measurement\told\tnew\tsamples\tspeed\tinterval\t")
 	}
 	number := func(x float64) string { return strings.Replace(fmt.Sprintf(" %.4g ", x), " 0 ", " - ", 1) }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 
@@ -30,6 +31,11 @@ func (s *study) surveyHosts(ctx context.Context, p *program) error {
 	}
 	if err != nil {
 		return err
+	}
+
+	// That launcher would train by itself, and this study would wait for its steps.
+	if program := s.Args[len(s.Args)-found.ProgramWords:]; len(program) > 0 && filepath.Base(program[0]) == "ringrun" {
+		return fmt.Errorf("%s: ringbench report starts ringrun itself; remove this word, and put -n before --, as in: ringbench report -n 2 -- PROG", program[0])
 	}
 
 	// In a Slurm job without tasks each node has one slot, but -n gives it one for each CPU. A study of several such
@@ -89,7 +95,10 @@ func (s *study) tryRemedies(ctx context.Context, p *program) error {
 				return cmp.Or(s.save(), ctx.Err())
 			}
 			if err != nil {
-				fmt.Fprintf(p.line.above(p.stderr), "ringbench: the remedy %s cannot be measured: %v\n", remedy, err)
+				s.results.Remedies[i].Failure = err
+				if !report.IsRefusal(err, remedy.Option[0]) {
+					fmt.Fprintf(p.line.above(p.stderr), "ringbench: the remedy %s cannot be measured: %v\n", remedy, err)
+				}
 				break
 			}
 			s.results.AddToRemedy(i, m)

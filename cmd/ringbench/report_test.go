@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -25,7 +27,8 @@ func TestStudy(t *testing.T) {
 		says(t, study+"-json"+sleeper+"-loop shards", `"strong","np":2.*"per_step":8,.*"samples"`, `"weak","np":2.*"per_step":16,`)
 		says(t, study+"-json"+sleeper+"-loop own", `"weak","np":2.*"per_step":2,.*"batches"`)
 		says(t, study+"-json"+sleeper+"-fixed 4", `"strong","np":2.*"per_step":4,.*"batches"`)
-		says(t, study+sleeper, `Strong scaling: not measured.*grows`, `batches/s +speedup +efficiency`)
+		says(t, study+sleeper, `own batches`, `divides one batch among the peers`) // whether the speedup is given depends on the times
+		says(t, study+sleeper+"-fixed 4", `Weak scaling: not measured.*constant`, `batches/s +speedup +efficiency`)
 
 		checkFile(t, "model", "trained", true)
 		checkFile(t, "report.html", "Unfinished", false)
@@ -67,12 +70,12 @@ RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
 	})
 
 	t.Run("short", func(t *testing.T) {
-		says(t, study+sleeper+"-steps 8", `Weak scaling: .*fastest`, `ended before a full measurement`)
+		says(t, study+sleeper+"-steps 8", `caling: .*fastest`, `ended before a full measurement`)
 		checkFile(t, "model.before-study-1", "trained", true)
 	})
 
 	t.Run("hosts", func(t *testing.T) {
-		says(t, "report -turns 1 -time 1ms -- -silence 30s -H localhost:2 sleeper", `efficiency +turns +hosts`, `2 .* 1 \(localhost:2\)`,
+		says(t, "report -turns 1 -time 1ms -- -silence 30s -H localhost:2 sleeper", `turns +hosts`, `2 .* 1 \(localhost:2\)`,
 			`computing +communicating +waiting`)
 
 		out, errs, status := ringbench(t, strings.Fields("report -n 1,3 -- -H localhost:2 sleeper")...)
@@ -81,8 +84,20 @@ RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
 		}
 	})
 
+	t.Run("slips", func(t *testing.T) {
+		for args, want := range map[string]string{
+			"-- ringrun -n 2 sleeper": "starts ringrun itself",
+			"-n 4-1 -- sleeper":       "the smaller number first, as in 1-4",
+		} {
+			if out, errs, status := ringbench(t, strings.Fields("report "+args)...); status != 1 || out != "" || !strings.Contains(errs, want) {
+				t.Errorf("%s: status %d, want 1 and %q\n%s\n%s", args, status, want, out, errs)
+			}
+		}
+	})
+
 	t.Run("collective", func(t *testing.T) {
 		const sweep = " -sizes 1K -rounds 1 -min-time 1ms "
+		says(t, "allreduce -H localhost:2"+sweep, ` 0  shared\n`)
 		says(t, "allgather -H localhost:3"+sweep+"-- -transport tcp -tls always", `3 peers on localhost:3, tcp`, `1024 +256 +float32 +none .* 0\n`)
 
 		for args, want := range map[string]string{
@@ -152,6 +167,20 @@ func TestUsualPeers(t *testing.T) {
 		}
 		if got := fmt.Sprint(usualPeers(hosts)); got != want {
 			t.Errorf("slots %v: got %s, want %s", slots, got, want)
+		}
+	}
+}
+
+func TestHostFactor(t *testing.T) {
+	hosts := []cluster.Host{{Slots: 3}, {Slots: 1}, {Slots: 2}}
+	want := map[string]float64{
+		"allreduce": 4. / 3, "fused": 4. / 3, "broadcast": 1, "reduce": 1, "sendrecv": 1, "scatter": 3. / 6, "gather": 3. / 6,
+		"allgather": 5. / 6, "reducescatter": 5. / 6, "allgatherv": 17. / 21, "alltoall": 9. / 6, "barrier": 0,
+	}
+	for _, name := range bench.Collectives() {
+		factor, isKnown := want[name]
+		if got := hostFactor(name, hosts); !isKnown || math.Abs(got-factor) > 1e-9 {
+			t.Errorf("%s: got %v, want %v", name, got, factor)
 		}
 	}
 }

@@ -4,18 +4,22 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"sort"
 	"strings"
 
 	"github.com/aclements/go-moremath/stats"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
+const stepTime = "step_ms"
+
 // The fields of ringbench's JSON that are times or rates, and those that say of what.
 var (
-	metrics = []string{"step_ms", "median_us", "samples_per_s"}
+	metrics = []string{stepTime, "median_us", "samples_per_s"}
 	labels  = []string{"scaling", "model", "way", "peer", "collective", "type", "op", "transport", "codec", "np", "bytes"}
 )
 
@@ -23,6 +27,8 @@ var (
 type Result struct {
 	names  []string // in the order of the file
 	values map[string][]float64
+	// work has the samples of a study's step_ms as work per second, by the name of that rate.
+	work map[string][]float64
 }
 
 // ReadResult reads the JSON of one or more runs of ringbench. Each object is one sample of what its labels name.
@@ -31,7 +37,7 @@ func ReadResult(file string) (r Result, err error) {
 	if err != nil {
 		return r, err
 	}
-	r.values = map[string][]float64{}
+	r.values, r.work = map[string][]float64{}, map[string][]float64{}
 	d := json.NewDecoder(strings.NewReader(text))
 	for d.UseNumber(); d.More(); {
 		var object map[string]any
@@ -57,11 +63,35 @@ func ReadResult(file string) (r Result, err error) {
 		if r.values[key] = append(r.values[key], value); len(r.values[key]) == 1 {
 			r.names = append(r.names, key)
 		}
+
+		number, _ = object["per_step"].(json.Number)
+		if perStep, _ := number.Float64(); perStep > 0 && metrics[i] == stepTime {
+			rate := strings.Join(append(name, fmt.Sprint(object["unit"], "_per_s")), " ")
+			r.work[rate] = append(r.work[rate], 1e3*perStep/value)
+		}
 	}
 	if r.names == nil {
 		return r, fmt.Errorf("%s has no object with %s: expected the -json output of ringbench report, scale or a collective", file, strings.Join(metrics, ", "))
 	}
 	return r, nil
+}
+
+// byWork replaces the times of steps by the work per second, since an option such as -local changes the work of a step.
+// A time stays unless both results count the work of all their samples in one unit. Early releases have not counted it.
+func (r Result) byWork(other Result) Result {
+	converted := Result{names: slices.Clone(r.names), values: maps.Clone(r.values), work: r.work}
+	for i, name := range r.names {
+		subject, isStep := strings.CutSuffix(name, stepTime)
+		for _, unit := range []string{event.Samples, event.Batches} {
+			rate := subject + unit + "_per_s"
+			if isStep && len(r.work[rate]) == len(r.values[name]) && len(other.work[rate]) == len(other.values[name]) {
+				converted.names[i] = rate
+				converted.values[rate] = r.work[rate]
+				delete(converted.values, name)
+			}
+		}
+	}
+	return converted
 }
 
 // A Change compares the samples of one measurement. Speeds are those of the new ones, in times the old ones.
@@ -82,6 +112,7 @@ const chance = 0.05
 // Compare assumes only that samples are independent. A speed is the median of the ratios of all pairs of samples
 // (Hodges and Lehmann). Its interval is that of the Mann-Whitney test, with the chance divided among the measurements.
 func Compare(old, now Result) (all []Change) {
+	old, now = old.byWork(now), now.byWork(old)
 	both := slices.DeleteFunc(slices.Clone(old.names), func(name string) bool { return now.values[name] == nil })
 	for _, name := range slices.Concat(old.names, slices.DeleteFunc(slices.Clone(now.names), func(name string) bool { return old.values[name] != nil })) {
 		a, b := old.values[name], now.values[name]

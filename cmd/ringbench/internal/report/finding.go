@@ -38,12 +38,9 @@ func bottleneckOf(rows []Row) bottleneck {
 
 // finding says how many peers and hosts are the fastest, and what holds the largest number back.
 func (s *Study) finding(rows []Row) string {
-	best, last := fastest(rows), rows[len(rows)-1]
-	text := fmt.Sprintf("%s are the fastest, %.2f times as fast as one.", best.describe(), best.Speedup)
-	if best.Peers == 1 {
-		text = "One peer is the fastest."
-	}
+	text := s.headline(rows)
 
+	last := rows[len(rows)-1]
 	cause := s.cause(rows)
 	if cause != "" {
 		text += fmt.Sprintf(" With %s, the main bottleneck is that %s.", last.describe(), cause)
@@ -54,6 +51,27 @@ func (s *Study) finding(rows []Row) string {
 		text += " Peers were slowed down in some runs, so this is uncertain."
 	}
 	return text
+}
+
+// headline names the fastest of the rows and the remedies.
+func (s *Study) headline(rows []Row) string {
+	best, last := fastest(rows), rows[len(rows)-1]
+	ofRows := fmt.Sprintf("%s are the fastest, %.2f times as fast as one.", best.describe(), best.Speedup)
+	if best.Peers == 1 {
+		ofRows = "One peer is the fastest."
+	}
+
+	outcomes := s.outcomes(rows)
+	if len(outcomes) == 0 {
+		return ofRows
+	}
+
+	remedy := outcomes[0]
+	if !remedy.helps {
+		return fmt.Sprintf("%s The best option, %s, gives %s a speedup of %.2f.", ofRows, remedy, last.describe(), remedy.speedup)
+	}
+	return fmt.Sprintf("%s with %s are the fastest, %.2f times as fast as one, but %s. Without a further option, the best speedup is %.2f, with %s.",
+		last.describe(), remedy, remedy.speedup, remedy.price, best.Speedup, best.describe())
 }
 
 // cause describes the bottleneck of the last row, or returns "" if it has none.
@@ -99,6 +117,8 @@ func (r Row) slowedCause() string { return fmt.Sprintf("a peer was slowed down (
 // describe returns the number of peers, and that of their hosts if the study has named any.
 func (r Row) describe() string {
 	switch {
+	case r.Peers == 1:
+		return "one peer"
 	case r.Hosts > 1:
 		return fmt.Sprintf("%d peers on %d hosts", r.Peers, r.Hosts)
 	case len(r.On) > 0:

@@ -1,11 +1,18 @@
 package report
 
 import (
+	"cmp"
+	"errors"
+	"io"
 	"math"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // twoHosts returns a study of one peer with a pass of 100 ms, and of this run of two, whose link carries 10 MB/s.
@@ -75,21 +82,24 @@ func TestRemedies(t *testing.T) {
 		for i, ms := range stepsMS {
 			s.AddToRemedy(i, Measurement{PerStep: 8, StepMS: ms})
 		}
-
-		var text strings.Builder
-		s.WriteRemedies(&text)
-		return strings.Join(strings.Fields(text.String()), " ")
+		return textAndPlot(t, s)
 	}
 
-	if got, want := written(100, 62.5), "hosts: -local 16 4.00 times as fast, speedup 1.60;"; !strings.Contains(got, want) || !strings.Contains(got, "-codec int8 2.50") {
-		t.Errorf("got %q, want %q and then the codec", got, want)
-	}
-	if got := written(240); !strings.Contains(got, "none has helped") {
-		t.Errorf("got %q for a remedy that gains 4 %%", got)
-	}
-	if got := written(); got != "" {
+	expect(t, written(100, 62.5),
+		"scaling: 2 peers on 2 hosts with -local 16 are the fastest, 1.60 times as fast as one, but the model may learn less",
+		"the best speedup is 1.00, with one peer.", ">With -local 16<",
+		"hosts: -local 16 4.00 times as fast, speedup 1.60; the model",
+		"-codec int8 2.50 times as fast, speedup 1.00; no clear gain over one peer without it")
+	expect(t, written(125), "One peer is the fastest. The best option, -codec int8, gives 2 peers on 2 hosts a speedup of 0.80.", ">With -codec int8<")
+	if got := written(); strings.Contains(got, "-codec") {
 		t.Errorf("got %q for remedies that were not measured", got)
 	}
+
+	failing := twoHosts(slowLink)
+	failing.ChooseRemedies()
+	failing.Remedies[0].Failure = &RunError{peers: 2, err: errors.New("exit status 1"), lastLines: "a secret"}
+	failing.Remedies[1].Failure = &RunError{peers: 2, err: errors.New("exit status 1"), lastLines: "-elastic does not support -local"}
+	expect(t, textAndPlot(t, failing), "A run with -codec int8 has failed (ringrun -n 2: exit status 1). The option -local 16 was not measured, because")
 
 	slowLink.overlappingMS = -1
 	script := twoHosts(slowLink)
@@ -103,6 +113,54 @@ func TestRemedies(t *testing.T) {
 	for _, s := range []*Study{given, computes} {
 		if s.ChooseRemedies(); s.Remedies != nil {
 			t.Errorf("the remedies %v are chosen for %+v", s.Remedies, s)
+		}
+	}
+}
+
+func TestOwnBatches(t *testing.T) {
+	study := func(computingMS, stepMS float64) string {
+		s := new(Study)
+		s.Add(Measurement{Peers: 1, PerStep: 1, Batch: 1, Unit: event.Batches, StepMS: 100, ComputingMS: 100})
+		s.Add(Measurement{Peers: 2, PerStep: 2, Batch: 2, Unit: event.Batches, StepMS: stepMS, ComputingMS: computingMS})
+		return textAndPlot(t, s)
+	}
+
+	expect(t, study(100, 125), "Weak scaling: 2 peers are the fastest, 1.60 times", "the speedup with 2 peers is only 0.80.", "speedup efficiency")
+	expect(t, study(50, 125), "the speedup is unknown", "peers: One peer is the fastest.", "instead, the speedup with 2 peers is 1.60.")
+
+	divides := study(50, 62.5)
+	expect(t, divides, "the speedup is unknown", "among the peers: 2 peers are the fastest, 1.60 times", "peers steps/s turns", ">Only if the peers divide")
+	for _, claim := range []string{"3.20", "grows", "speedup efficiency"} {
+		if strings.Contains(divides, claim) {
+			t.Errorf("%q is claimed in: %s", claim, divides)
+		}
+	}
+}
+
+// textAndPlot returns the text of a study on one line, and the labels of its plot between > and <.
+func textAndPlot(t *testing.T, s *Study) string {
+	t.Helper()
+	var text strings.Builder
+	s.WriteText(&text)
+
+	file := filepath.Join(t.TempDir(), "plot.svg")
+	if err := cmp.Or(s.WritePage(io.Discard), s.SavePlot(file)); err != nil {
+		t.Fatal(err)
+	}
+	plot, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	labels := regexp.MustCompile(`>[A-Z][^<]*<`).FindAllString(string(plot), -1)
+	return strings.Join(append(strings.Fields(text.String()), labels...), " ")
+}
+
+func expect(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%q is missing in: %s", part, text)
 		}
 	}
 }

@@ -4,6 +4,7 @@
 //	status.go   reads them from ringrun status, if the launcher is older
 //	window.go   chooses the steps that count, and makes a measurement of them
 //	study.go    sorts the measurements into strong and weak scaling, and prints them
+//	own.go      says what is known of a program that cuts its own batches
 //	plain.go    compares them with the plain program
 //	row.go      summarizes the turns of a number of peers
 //	predict.go  predicts a step from the times of one peer and the links
@@ -11,6 +12,7 @@
 //	remedy.go   chooses options that may help, and reports what they have gained
 //	backup.go   keeps the files that the program overwrites
 //	page.go     shows the study in one HTML file, with charts
+//	secrets.go  keeps the values of variables out of that file
 //	compare.go  says which differences between two sets of measurements are more than chance
 package report
 
@@ -19,6 +21,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -100,6 +103,36 @@ type Run struct {
 	Time    time.Duration // how long to watch at least
 }
 
+// A RunError reports a run that could not be measured.
+type RunError struct {
+	peers     int
+	err       error
+	lastLines string // of the launcher
+	hasBegun  bool   // it has made a step
+}
+
+func (e *RunError) Error() string {
+	return fmt.Sprintf("ringrun -n %d: %v\n%s", e.peers, e.err, e.lastLines)
+}
+func (e *RunError) Unwrap() error { return e.err }
+
+// IsRefusal reports whether an error of Measure means that the program's way of training does not support an option. Such
+// a run ends before its first step, with a message that names the option; see docs/ways.md.
+func IsRefusal(err error, option string) bool {
+	var failed *RunError
+	if !errors.As(err, &failed) || failed.hasBegun {
+		return false
+	}
+
+	for line := range strings.Lines(failed.lastLines) {
+		isInvitation := strings.Contains(line, " -join ") // which repeats the options
+		if !isInvitation && strings.Contains(line, " "+option) {
+			return true
+		}
+	}
+	return false
+}
+
 const (
 	pollTime = 100 * time.Millisecond
 	patience = 10 * time.Minute // for the start, and for a step
@@ -143,7 +176,7 @@ func (r Run) Measure(ctx context.Context, scaling string, peers int, progress fu
 		return m, ctx.Err()
 	}
 	if err != nil {
-		return m, fmt.Errorf("ringrun -n %d: %w\n%s", peers, err, lastLines)
+		return m, &RunError{peers, err, lastLines, w.steps > 0}
 	}
 	return m, nil
 }

@@ -5,21 +5,18 @@ import (
 	"encoding/base64"
 	"html/template"
 	"io"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/ringrun/ringrun/bench/chart"
 )
 
-var password = regexp.MustCompile(`:[^:@,\s]+@`)
-
 //go:embed page.html
 var pageText string
 
 var page = template.Must(template.New("").Parse(pageText))
 
-// WritePage writes the study as HTML that needs no other file. A password in About, as of -turn, is left out.
+// WritePage writes the study as HTML that needs no other file.
 func (s *Study) WritePage(w io.Writer) error {
 	type illustrated struct {
 		section
@@ -42,9 +39,8 @@ func (s *Study) WritePage(w io.Writer) error {
 	var remedies strings.Builder
 	s.WriteRemedies(&remedies)
 
-	about := strings.Split(password.ReplaceAllString(strings.Join(s.About, "\n"), ":…@"), "\n")
 	return page.Execute(w, map[string]any{
-		"About": about, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All, "Plain": s.Plain,
+		"About": s.About, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All, "Plain": s.Plain,
 		"Remedies": remedies.String(),
 	})
 }
@@ -67,10 +63,24 @@ func (s *Study) charts(sections ...section) []*chart.Chart {
 	efficiency := &chart.Chart{Title: "Efficiency; dashed: predicted", X: "peers", Y: "speed-up for each peer"}
 
 	for _, part := range sections {
+		if part.Rows == nil {
+			continue
+		}
+
+		label := part.Name
+		if part.IsUnknown {
+			label = "Only if the peers divide one batch"
+		}
 		for _, r := range part.Rows {
 			onePeer := part.Rows[0].MedianRate
-			r.draw(speedup, part.Name, onePeer)
-			r.draw(efficiency, part.Name, onePeer*float64(r.Peers))
+			r.draw(speedup, label, onePeer)
+			r.draw(efficiency, label, onePeer*float64(r.Peers))
+		}
+
+		if outcomes := s.outcomes(part.Rows); len(outcomes) > 0 {
+			best, peers := outcomes[0], float64(outcomes[0].Peers)
+			speedup.Add("With "+best.String(), chart.Point{X: peers, Y: best.speedup}, "")
+			efficiency.Add("With "+best.String(), chart.Point{X: peers, Y: best.speedup / peers}, "")
 		}
 	}
 

@@ -1,9 +1,6 @@
 package report
 
-import (
-	"fmt"
-	"strings"
-)
+import "fmt"
 
 // Plain stands in place of a kind of scaling for the plain program: a loop over Ring.Batches that runs as it did before it
 // was wrapped, with Gorgonia's own kernels and solver. Its measurements have 0 peers.
@@ -74,8 +71,7 @@ func (s *Study) comparePlain(part *section) {
 // plainNotes returns the conditions under which the comparison with the plain program holds.
 func (s *Study) plainNotes() (notes []string) {
 	if s.PlainFailure != nil {
-		cause, _, _ := strings.Cut(s.PlainFailure.Error(), "\n")
-		notes = append(notes, fmt.Sprintf("A run of the plain program has failed (%s).", cause))
+		notes = append(notes, fmt.Sprintf("A run of the plain program has failed (%s).", firstLine(s.PlainFailure)))
 	}
 	if len(s.Plain) == 0 {
 		return notes

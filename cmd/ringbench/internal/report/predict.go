@@ -62,7 +62,7 @@ func duration(ms float64) time.Duration { return time.Duration(ms * 1e6) }
 func (s *Study) predictionNotes() []string {
 	for _, part := range s.sections() {
 		for _, r := range part.Rows {
-			if r.Peers > 1 && r.PredictedMS == 0 {
+			if r.Peers > 1 && r.PredictedMS == 0 && !part.IsUnknown {
 				return []string{fmt.Sprintf("A predicted step is shown only within %.0f %% of the measured one. It assumes equal, idle CPUs for every peer.", 100*tolerance)}
 			}
 		}

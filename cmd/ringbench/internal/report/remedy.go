@@ -15,7 +15,11 @@ import (
 type Remedy struct {
 	Option []string
 	Peers  int
+	// Failure is the error that has ended its runs, if any.
+	Failure error
 
+	// scaling is the kind of that row.
+	scaling string
 	// price says what the option changes besides the speed.
 	price string
 	// rates has the rate of each run with the option.
@@ -42,6 +46,7 @@ func (s *Study) ChooseRemedies() {
 	}
 	for i := range s.Remedies {
 		s.Remedies[i].Peers = last.Peers
+		s.Remedies[i].scaling = last.Scaling
 	}
 }
 
@@ -60,28 +65,74 @@ func (s *Study) AddToRemedy(i int, m Measurement) {
 // leastGain is the speedup below which a remedy is not worth its price.
 const leastGain = 1.1
 
-// WriteRemedies writes the remedies that have helped, the best first. It writes nothing if none was measured.
+// An outcome is a remedy that was measured.
+type outcome struct {
+	Remedy
+	gain    float64 // against the same peers without it
+	speedup float64 // against one peer
+	// helps is set if it clearly beats every row, also those with fewer peers.
+	helps bool
+}
+
+// outcomes returns the measured remedies for the last of some rows, the best first.
+func (s *Study) outcomes(rows []Row) (all []outcome) {
+	last := rows[len(rows)-1]
+	for _, r := range s.Remedies {
+		if len(r.rates) == 0 || r.scaling != last.Scaling {
+			continue
+		}
+
+		// The rates of rows may have been converted since they were measured.
+		measured := s.rows(r.scaling)
+		gain := median(r.rates) / measured[len(measured)-1].MedianRate
+		speedup := gain * last.Speedup
+		all = append(all, outcome{r, gain, speedup, speedup >= leastGain*fastest(rows).Speedup})
+	}
+
+	slices.SortStableFunc(all, func(a, b outcome) int { return cmp.Compare(b.gain, a.gain) })
+	return all
+}
+
+// WriteRemedies writes the remedies that were measured, the best first.
 func (s *Study) WriteRemedies(w io.Writer) {
-	tried := slices.DeleteFunc(slices.Clone(s.Remedies), func(r Remedy) bool { return len(r.rates) == 0 })
-	if len(tried) == 0 {
+	part := s.sections()[0]
+	outcomes := s.outcomes(part.Rows)
+	if len(outcomes) == 0 {
 		return
 	}
 
-	rows := s.sections()[0].Rows
-	one, last := rows[0], rows[len(rows)-1]
-	helpful := slices.DeleteFunc(tried, func(r Remedy) bool { return median(r.rates) < leastGain*last.MedianRate })
-	if len(helpful) == 0 {
-		fmt.Fprintf(w, "Options against slow links were measured with %s, and none has helped.\n\n", last.describe())
-		return
-	}
-	slices.SortStableFunc(helpful, func(a, b Remedy) int { return cmp.Compare(median(b.rates), median(a.rates)) })
-
-	fmt.Fprintf(w, "These options of ringrun help, as measured with %s:\n", last.describe())
+	fmt.Fprintf(w, "Options against slow links, as measured with %s:\n", part.Rows[len(part.Rows)-1].describe())
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	for _, r := range helpful {
-		rate := median(r.rates)
-		fmt.Fprintf(table, "  %s\t%.2f times as fast, speedup %.2f; %s\n", r, rate/last.MedianRate, rate/one.MedianRate, r.price)
+	for _, o := range outcomes {
+		fmt.Fprintf(table, "  %s\t%.2f times as fast", o, o.gain)
+		if !part.IsUnknown {
+			fmt.Fprintf(table, ", speedup %.2f", o.speedup)
+		}
+		if o.helps {
+			fmt.Fprintf(table, "; %s\n", o.price)
+		} else {
+			fmt.Fprintf(table, "; no clear gain over %s without it\n", fastest(part.Rows).describe())
+		}
 	}
 	table.Flush()
 	fmt.Fprintln(w)
+}
+
+// remedyNotes returns a note for each remedy that could not be measured.
+func (s *Study) remedyNotes() (notes []string) {
+	for _, r := range s.Remedies {
+		switch {
+		case IsRefusal(r.Failure, r.Option[0]):
+			notes = append(notes, fmt.Sprintf("The option %s was not measured, because this program's way of training refuses it.", r))
+		case r.Failure != nil:
+			notes = append(notes, fmt.Sprintf("A run with %s has failed (%s).", r, firstLine(r.Failure)))
+		}
+	}
+	return notes
+}
+
+// firstLine returns an error of Measure without the output of the launcher, which may hold secrets.
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return line
 }

@@ -62,8 +62,59 @@ func TestReadResult(t *testing.T) {
 	}
 }
 
+func TestCompareCountsWork(t *testing.T) {
+	read := func(text string) Result {
+		file := filepath.Join(t.TempDir(), "result.json")
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		r, err := ReadResult(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+
+	rounds := read(`{"np":2,"step_ms":200,"per_step":40,"unit":"samples"}`)
+	for old, want := range map[string]string{
+		`{"np":2,"step_ms":100,"per_step":8,"unit":"samples"}`: "[np=2 samples_per_s 2.5]",
+		`{"np":2,"step_ms":100,"per_step":1,"unit":"steps"}`:   "[np=2 step_ms 0.5]",
+		`{"np":2,"step_ms":100}`:                               "[np=2 step_ms 0.5]",
+		`{"np":1,"step_ms":100,"per_step":8,"unit":"batches"}`: "[np=1 batches_per_s 0 np=2 samples_per_s 0]",
+	} {
+		var got []any
+		for _, c := range Compare(read(old), rounds) {
+			got = append(got, c.Name, c.Speed)
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("%s: got %v, want %s", old, got, want)
+		}
+	}
+}
+
+func TestCommandLine(t *testing.T) {
+	args := []string{"-env", "A=two words", "--env=B=c=d", "-x", "C=e", "-x=D=f", "-env", "HOME", "train.py", "lr=0.1", "--env"}
+	const want = "ringrun -env A=… --env=B=… -x C=… -x=D=… -env HOME train.py lr=0.1 --env"
+	if got := CommandLine(args); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestIsRefusal(t *testing.T) {
+	const refusal = "ringrun: Replica does not support -batch-policy scale"
+	for failure, want := range map[RunError]bool{
+		{lastLines: refusal}:                 true,
+		{lastLines: refusal, hasBegun: true}: false,
+		{lastLines: "ringrun: listening; add peers with -join a:1 -batch-policy scale PROG\nout of memory"}: false,
+	} {
+		if got := IsRefusal(&failure, "-batch-policy"); got != want {
+			t.Errorf("%+v: got %v", failure, got)
+		}
+	}
+}
+
 func TestRows(t *testing.T) {
-	study := Study{About: []string{"-turn me:hunter2@t -H a:4,me@b <b>"}}
+	study := Study{About: []string{CommandLine(strings.Fields("-turn me:hunter2@t -H a:4,me@b <b>"))}}
 	for _, ms := range []float64{6.5, 7, 50} {
 		study.All = append(study.All, Measurement{Scaling: Strong, Peers: 1, PerStep: 8, StepMS: 10, ComputingMS: 8, ApplyingMS: 2},
 			Measurement{Scaling: Strong, Peers: 2, PerStep: 8, StepMS: ms, ComputingMS: 4, CommunicatingMS: ms - 6, ApplyingMS: 2},

@@ -26,6 +26,9 @@ type Row struct {
 // BusyMS returns the part of a step in which a peer computes its passes or the update.
 func (r Row) BusyMS() float64 { return r.ComputingMS + r.ApplyingMS }
 
+// StepRate returns the steps in a second.
+func (r Row) StepRate() float64 { return 1e3 / r.StepMS }
+
 // Where returns the number of hosts, with their names if they are known.
 func (r Row) Where() string {
 	if len(r.On) == 0 {

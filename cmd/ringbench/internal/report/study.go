@@ -9,7 +9,6 @@ import (
 	"text/tabwriter"
 
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
-	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // A Study holds the measurements of one program. The first is of one peer.
@@ -21,6 +20,9 @@ type Study struct {
 	All    []Measurement
 	// Unfinished states how far the study has come. It is empty once all runs are measured.
 	Unfinished string
+
+	// RefusesWeak is set if the program's way of training does not let the batch grow with the peers.
+	RefusesWeak bool
 
 	// Plain has the measurements of the plain program. PlainFailure is the error that has ended them, if any.
 	Plain        []Measurement
@@ -78,11 +80,17 @@ func (s *Study) WriteText(w io.Writer) {
 		if part.Gain != "" {
 			fmt.Fprintln(w, part.Gain)
 		}
-		if part.Rows != nil {
-			part.writeSpeeds(w, s.All[0].Unit)
-			fmt.Fprintln(w)
-			part.writeTimes(w)
+		if part.Rows == nil {
+			continue
 		}
+
+		if part.IsUnknown {
+			part.writeSteps(w)
+		} else {
+			part.writeSpeeds(w, s.All[0].Unit)
+		}
+		fmt.Fprintln(w)
+		part.writeTimes(w)
 	}
 
 	fmt.Fprintln(w)
@@ -115,6 +123,17 @@ func (s section) writeSpeeds(w io.Writer, unit string) {
 	}
 }
 
+// writeSteps takes the place of writeSpeeds if the speedup is unknown.
+func (s section) writeSteps(w io.Writer) {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
+	defer table.Flush()
+
+	fmt.Fprintln(table, "peers\tsteps/s\tturns\t  hosts")
+	for _, r := range s.Rows {
+		fmt.Fprintf(table, "%d\t%.2f\t%d\t  %s\n", r.Peers, r.StepRate(), r.Turns, r.Where())
+	}
+}
+
 // writeTimes writes a table of the parts of a step.
 func (s section) writeTimes(w io.Writer) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
@@ -135,6 +154,9 @@ type section struct {
 	Name, Meaning, Finding string
 	Rows                   []Row
 
+	// IsUnknown is set if the speedups of the rows hold only under a doubtful condition; see own.go.
+	IsUnknown bool
+
 	// Plain is the row of the plain program, and Gain a sentence that compares with it. Both may be missing.
 	Plain *Row
 	Gain  string
@@ -151,8 +173,12 @@ func (s *Study) sections() []section {
 	case len(strong.Rows) == 1 && len(weak.Rows) == 1:
 		strong.Finding = "only one peer was measured."
 		weak.omit("it needs more than one peer")
+	case len(strong.Rows) == 1 && s.All[0].cutsOwnBatches():
+		strong.omit("the number of this program's own batches in a step grows with the peers")
 	case len(strong.Rows) == 1:
 		strong.omit("this program's global batch grows with the peers")
+	case s.RefusesWeak:
+		weak.omit("this program's way of training refuses -batch-policy scale")
 	case len(weak.Rows) == 1 && s.Unfinished != "":
 		weak.omit("no run so far had a larger global batch")
 	case len(weak.Rows) == 1:
@@ -161,7 +187,12 @@ func (s *Study) sections() []section {
 
 	s.comparePlain(&strong)
 	s.comparePlain(&weak)
-	if strong.Rows == nil {
+	s.readOwnBatches(&weak)
+
+	switch {
+	case strong.Rows == nil && weak.IsUnknown:
+		return []section{weak}
+	case strong.Rows == nil:
 		return []section{weak, strong}
 	}
 	return []section{strong, weak}
@@ -174,13 +205,13 @@ func (s *section) omit(reason string) {
 
 // notes returns the conditions under which the results hold.
 func (s *Study) notes() (notes []string) {
-	notes = slices.Concat(s.linkNotes(), s.slowedNotes(), s.predictionNotes(), s.plainNotes())
+	notes = slices.Concat(s.linkNotes(), s.slowedNotes(), s.predictionNotes(), s.plainNotes(), s.remedyNotes())
 	if s.All[0].isRankScript() {
 		notes = append(notes, "In a script for torchrun or Horovod, communicating includes the time that the backward pass hides, and computing lacks it.")
 	}
 	if s.All[0].callBatches > 0 {
 		notes = append(notes, "Batches are counted at the size that one peer has. The speedup holds if a call of Batches covers the same data with any number of peers.")
-	} else if s.All[0].Unit == event.Batches {
+	} else if s.All[0].cutsOwnBatches() && len(s.rows(Weak)) == 1 { // otherwise the finding has the condition
 		notes = append(notes, "The program cuts its own batches. The speedup holds if their size does not depend on the number of peers.")
 	}
 	if s.All[0].Unit == assumedUnit {
