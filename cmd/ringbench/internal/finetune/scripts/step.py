@@ -53,7 +53,8 @@ def with_join() -> None:
 
 def with_ddp() -> None:
     # The default bucket would hold all of the emulated model, which stands for a larger one on a faster link.
-    bucket_mb = 1 if job.net == "emulated" else job.bucket_mb
+    # A bucket for each of its layers is the fastest.
+    bucket_mb = 0.5 if job.net == "emulated" else job.bucket_mb
     options = {"bucket_cap_mb": bucket_mb} if bucket_mb else {}
     wrapped = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True, **options)
     if job.codec == "half" and job.under_torchrun:  # ringrun has -codec
