@@ -323,7 +323,7 @@ func compareCommand(p *program) *cli.Command {
 			"collective; each line is one sample. Speed is the new result relative to the old.\n" +
 			"Studies are compared by the samples or batches that they train in a second, so the\n" +
 			"size of a batch that the program cuts itself must be the same in both. All else is\n" +
-			"compared by its time. The name of each measurement ends with what was compared.\n" +
+			"compared by its time. The output says which it was.\n" +
 			"All intervals hold together with 95 % confidence if the samples are independent.\n" +
 			"That is not the case if the machine was busier while one file was recorded, so on a\n" +
 			"shared machine alternate between old and new runs, and append to the files.",
@@ -347,14 +347,14 @@ func compareCommand(p *program) *cli.Command {
 func printChanges(p *program, changes []report.Change, asJSON bool) error {
 	t := tabwriter.NewWriter(p.stdout, 0, 0, 2, ' ', 0)
 	if !asJSON {
-		fmt.Fprintln(p.stdout, "# the last word of a measurement is what is compared; a speed above 1 means that the new file is faster")
-		fmt.Fprintln(t, "# measurement\told\tnew\tsamples\tspeed\tinterval\t")
+		fmt.Fprintln(p.stdout, "# a speed above 1 means that the new file is faster; a longer step is faster if it trains that much more")
+		fmt.Fprintln(t, "# measurement\told\tnew\tspeed by\tsamples\tspeed\tinterval\t")
 	}
 	number := func(x float64) string { return strings.Replace(fmt.Sprintf(" %.4g ", x), " 0 ", " - ", 1) }
 	for _, c := range changes {
 		p.row(asJSON, c, func(io.Writer) {
-			fmt.Fprintf(t, "%s\t%s\t%s\t%d, %d\t%s\t%sto%s\t%s\n", c.Name, number(c.Old), number(c.New), c.Samples[0], c.Samples[1],
-				number(c.Speed), number(c.Low), number(c.High), c.Verdict)
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d, %d\t%s\t%sto%s\t%s\n", c.Name, number(c.Old), number(c.New), cmp.Or(c.Compared, "-"),
+				c.Samples[0], c.Samples[1], number(c.Speed), number(c.Low), number(c.High), c.Verdict)
 		})
 	}
 	return t.Flush()

@@ -187,5 +187,5 @@ func TestReport(t *testing.T) {
 	if err := errors.Join(err, os.WriteFile(result, []byte(strings.Repeat(out, 5)), 0o600)); err != nil || strings.Count(string(html), `src="data:image/svg`) != 2 {
 		t.Errorf("%v: %.2000s", err, html)
 	}
-	says(t, "compare "+result+" "+result, `\nscaling=weak np=2 step_ms .* 5, 5 +1 +1 to 1 +no difference shown\n`)
+	says(t, "compare "+result+" "+result, `\nscaling=weak np=2 step_ms .* samples/s +5, 5 +1 +1 to 1 +no difference shown\n`)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"sort"
@@ -27,9 +26,12 @@ var (
 type Result struct {
 	names  []string // in the order of the file
 	values map[string][]float64
-	// work has the samples of a study's step_ms as work per second, by the name of that rate.
-	work map[string][]float64
+	// work has the samples of a study's step_ms as work per second.
+	work map[counted][]float64
 }
+
+// counted is the name of a measurement, and the unit in which its work was counted.
+type counted struct{ name, unit string }
 
 // ReadResult reads the JSON of one or more runs of ringbench. Each object is one sample of what its labels name.
 func ReadResult(file string) (r Result, err error) {
@@ -37,7 +39,7 @@ func ReadResult(file string) (r Result, err error) {
 	if err != nil {
 		return r, err
 	}
-	r.values, r.work = map[string][]float64{}, map[string][]float64{}
+	r.values, r.work = map[string][]float64{}, map[counted][]float64{}
 	d := json.NewDecoder(strings.NewReader(text))
 	for d.UseNumber(); d.More(); {
 		var object map[string]any
@@ -66,7 +68,7 @@ func ReadResult(file string) (r Result, err error) {
 
 		number, _ = object["per_step"].(json.Number)
 		if perStep, _ := number.Float64(); perStep > 0 && metrics[i] == stepTime {
-			rate := strings.Join(append(name, fmt.Sprint(object["unit"], "_per_s")), " ")
+			rate := counted{key, fmt.Sprint(object["unit"])}
 			r.work[rate] = append(r.work[rate], 1e3*perStep/value)
 		}
 	}
@@ -76,22 +78,23 @@ func ReadResult(file string) (r Result, err error) {
 	return r, nil
 }
 
-// byWork replaces the times of steps by the work per second, since an option such as -local changes the work of a step.
-// A time stays unless both results count the work of all their samples in one unit. Early releases have not counted it.
-func (r Result) byWork(other Result) Result {
-	converted := Result{names: slices.Clone(r.names), values: maps.Clone(r.values), work: r.work}
-	for i, name := range r.names {
-		subject, isStep := strings.CutSuffix(name, stepTime)
-		for _, unit := range []string{event.Samples, event.Batches} {
-			rate := subject + unit + "_per_s"
-			if isStep && len(r.work[rate]) == len(r.values[name]) && len(other.work[rate]) == len(other.values[name]) {
-				converted.names[i] = rate
-				converted.values[rate] = r.work[rate]
-				delete(converted.values, name)
-			}
+const byTime = "time"
+
+// toCompare returns the old and the new samples by which a measurement is judged, and their quantity. For a study that is
+// the work per second, since an option such as -local changes the work of a step. It is the time unless both results count
+// the work of all their samples in one unit. Early releases have not counted it.
+func toCompare(name string, old, now Result) (a, b []float64, quantity string) {
+	if strings.HasSuffix(name, "samples_per_s") {
+		return old.values[name], now.values[name], event.Samples + "/s"
+	}
+
+	for _, unit := range []string{event.Samples, event.Batches} {
+		a, b = old.work[counted{name, unit}], now.work[counted{name, unit}]
+		if len(a) == len(old.values[name]) && len(b) == len(now.values[name]) {
+			return a, b, unit + "/s"
 		}
 	}
-	return converted
+	return old.values[name], now.values[name], byTime
 }
 
 // A Change compares the samples of one measurement. Speeds are those of the new ones, in times the old ones.
@@ -104,6 +107,8 @@ type Change struct {
 	Low     float64 `json:"speed_lo,omitempty"` // the interval of confidence; 0: too few samples for one
 	High    float64 `json:"speed_hi,omitempty"`
 	Verdict string  `json:"verdict"`
+	// Compared is the quantity that the speeds are ratios of: "time", "samples/s" or "batches/s".
+	Compared string `json:"compared,omitempty"`
 }
 
 // chance is the probability that any verdict of a comparison finds a change where there is none.
@@ -112,7 +117,6 @@ const chance = 0.05
 // Compare assumes only that samples are independent. A speed is the median of the ratios of all pairs of samples
 // (Hodges and Lehmann). Its interval is that of the Mann-Whitney test, with the chance divided among the measurements.
 func Compare(old, now Result) (all []Change) {
-	old, now = old.byWork(now), now.byWork(old)
 	both := slices.DeleteFunc(slices.Clone(old.names), func(name string) bool { return now.values[name] == nil })
 	for _, name := range slices.Concat(old.names, slices.DeleteFunc(slices.Clone(now.names), func(name string) bool { return old.values[name] != nil })) {
 		a, b := old.values[name], now.values[name]
@@ -122,6 +126,8 @@ func Compare(old, now Result) (all []Change) {
 		} else if b == nil {
 			c.Old, c.Verdict = median(a), "only in the old file"
 		} else {
+			c.Old, c.New = median(a), median(b)
+			a, b, c.Compared = toCompare(name, old, now)
 			c.judge(a, b, chance/float64(len(both)))
 		}
 		all = append(all, c)
@@ -133,13 +139,13 @@ func (c *Change) judge(a, b []float64, chance float64) {
 	var ratios []float64
 	for _, x := range a {
 		for _, y := range b {
-			if ratios = append(ratios, x/y); strings.HasSuffix(c.Name, "_per_s") {
+			if ratios = append(ratios, x/y); c.Compared != byTime {
 				ratios[len(ratios)-1] = y / x
 			}
 		}
 	}
 	slices.Sort(ratios)
-	c.Old, c.New, c.Speed = median(a), median(b), median(ratios)
+	c.Speed = median(ratios)
 	k := outside(len(a), len(b), chance)
 	if k == 0 {
 		need := sort.Search(20, func(n int) bool { return n > 0 && outside(n, n, chance) > 0 })

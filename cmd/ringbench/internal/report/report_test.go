@@ -77,14 +77,14 @@ func TestCompareCountsWork(t *testing.T) {
 
 	rounds := read(`{"np":2,"step_ms":200,"per_step":40,"unit":"samples"}`)
 	for old, want := range map[string]string{
-		`{"np":2,"step_ms":100,"per_step":8,"unit":"samples"}`: "[np=2 samples_per_s 2.5]",
-		`{"np":2,"step_ms":100,"per_step":1,"unit":"steps"}`:   "[np=2 step_ms 0.5]",
-		`{"np":2,"step_ms":100}`:                               "[np=2 step_ms 0.5]",
-		`{"np":1,"step_ms":100,"per_step":8,"unit":"batches"}`: "[np=1 batches_per_s 0 np=2 samples_per_s 0]",
+		`{"np":2,"step_ms":100,"per_step":8,"unit":"samples"}`: "[np=2 step_ms 200 samples/s 2.5]",
+		`{"np":2,"step_ms":100,"per_step":1,"unit":"steps"}`:   "[np=2 step_ms 200 time 0.5]",
+		`{"np":2,"step_ms":100}`:                               "[np=2 step_ms 200 time 0.5]",
+		`{"np":1,"step_ms":100,"per_step":8,"unit":"batches"}`: "[np=1 step_ms 0  0 np=2 step_ms 200  0]",
 	} {
 		var got []any
 		for _, c := range Compare(read(old), rounds) {
-			got = append(got, c.Name, c.Speed)
+			got = append(got, c.Name, c.New, c.Compared, c.Speed)
 		}
 		if fmt.Sprint(got) != want {
 			t.Errorf("%s: got %v, want %s", old, got, want)

@@ -112,7 +112,7 @@ class Run:
         record.__exit__ = exit_and_count
 
     def _count(self, optimizer: object) -> None:
-        """A step begins when an optimizer updates again. Unlike the collectives, that is the same with any number of ranks."""
+        """A step begins when an optimizer updates again. Unlike collectives, that is alike with any number of ranks."""
         if not self._updated or optimizer in self._updated:
             self._updated.clear()
             self.channel.steps += 1
