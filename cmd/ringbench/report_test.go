@@ -70,12 +70,12 @@ RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
 	})
 
 	t.Run("short", func(t *testing.T) {
-		says(t, study+sleeper+"-steps 8", `caling: .*fastest`, `ended before a full measurement`)
+		says(t, study+sleeper+"-steps 8 -fixed 4", `Strong scaling: .*fastest`, `ended before a full measurement`)
 		checkFile(t, "model.before-study-1", "trained", true)
 	})
 
 	t.Run("hosts", func(t *testing.T) {
-		says(t, "report -turns 1 -time 1ms -- -silence 30s -H localhost:2 sleeper", `turns +hosts`, `2 .* 1 \(localhost:2\)`,
+		says(t, "report -turns 1 -time 1ms -- -silence 30s -H localhost:2 sleeper -fixed 4", `efficiency +turns +hosts`, `2 .* 1 \(localhost:2\)`,
 			`computing +communicating +waiting`)
 
 		out, errs, status := ringbench(t, strings.Fields("report -n 1,3 -- -H localhost:2 sleeper")...)
