@@ -76,7 +76,7 @@ else:
         from .core.devices import own_device as device
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
-        from .core.replica import Replica
+        from .core.replica.replica import Replica
         from .core.world import watch_world_size as _watch_world_size
 
         if _typing.TYPE_CHECKING:

@@ -14,8 +14,9 @@ from unittest import mock
 
 import torch
 
-from ringrun.core import link, peer_session, replica
+from ringrun.core import link
 from ringrun.core.peer import map_new_file
+from ringrun.core.replica import peer_session, replica
 from ringrun.core.seeds import generators
 from ringrun.core.sums import Result, add_up
 

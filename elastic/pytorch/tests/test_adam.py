@@ -5,7 +5,7 @@ import sys
 import pytest
 import torch
 
-from ringrun.core import adam, blocks
+from ringrun.core.hosting import adam, blocks
 
 pytestmark = pytest.mark.versions
 

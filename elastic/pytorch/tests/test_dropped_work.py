@@ -17,7 +17,7 @@ from test_replica_runs import text_of
 
 import ringrun
 from ringrun.core import errors, kept_files
-from ringrun.core.early_saves import EarlySaves
+from ringrun.core.replica.early_saves import EarlySaves
 
 
 @pytest.mark.skipif(not hasattr(torch.optim.Optimizer, "register_step_pre_hook"), reason="needs torch 2, for its hooks")

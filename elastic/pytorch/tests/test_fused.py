@@ -11,7 +11,8 @@ import sys
 import pytest
 import torch
 
-from ringrun.core import adam, avx, fused, pages, team
+from ringrun.core import pages
+from ringrun.core.hosting import adam, avx, fused, team
 
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.4" or not avx.is_supported(), reason="no fused loop here")
 

@@ -8,8 +8,9 @@ import pytest
 import torch
 from harness import TESTS, assert_same, wait_for
 
-from ringrun.core import avx, huge, pages
-from ringrun.core.store import Store
+from ringrun.core import huge, pages
+from ringrun.core.hosting import avx
+from ringrun.core.hosting.store import Store
 
 pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
 
@@ -244,7 +245,7 @@ def test_a_survivor_waits_for_the_lock_of_a_dying_script(monkeypatch):
         survivor, *dying = (Store(f"/proc/self/fd/{file.fileno()}", 0) for _ in range(2))
     assert not survivor.becomes_deserted()
 
-    monkeypatch.setattr("ringrun.core.store.EXIT_TIME", 60)
+    monkeypatch.setattr("ringrun.core.hosting.store.EXIT_TIME", 60)
     monkeypatch.setattr("time.sleep", lambda _: dying and dying.pop().file.close())
     assert survivor.becomes_deserted()
 

@@ -120,6 +120,13 @@ def test_imports_run_toward_the_core(imports):
     assert forbidden_imports(imports) == []
 
 
+def test_only_integrations_build_on_replica(imports):
+    folder = "ringrun.core.replica"
+    users = [module for module, targets in imports.items() if any(each.startswith(folder) for each in targets)]
+    below = [module for module in users if module.startswith(("ringrun.core", "ringrun.auto"))]
+    assert below and [module for module in below if not module.startswith(folder)] == []
+
+
 def test_there_is_no_cycle(imports):
     assert cycles(imports) == []
 

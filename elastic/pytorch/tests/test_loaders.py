@@ -19,8 +19,9 @@ from memory_run import Run
 from torch.utils.data import DataLoader, Dataset, IterableDataset, WeightedRandomSampler, default_collate, get_worker_info
 
 import ringrun
-from ringrun.core import errors, fingerprints, peer_session, streams, training_order
+from ringrun.core import errors, fingerprints, streams
 from ringrun.core.order import Order
+from ringrun.core.replica import peer_session, training_order
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(worker processes|pin_memory|fork)")
 
@@ -147,7 +148,7 @@ def stream_with_an_unchanged_batch(_, **options):
 )
 @pytest.mark.parametrize("seeds", [[], pytest.param(range(4), marks=pytest.mark.long)])
 def test_declared_state_steers_the_loader(script, seeds, monkeypatch):
-    monkeypatch.setattr("ringrun.core.peer_session.NOTICE_EVERY", -1)
+    monkeypatch.setattr("ringrun.core.replica.peer_session.NOTICE_EVERY", -1)
     monkeypatch.setattr(training_order, "SHORT_TRAIL", 2)
     want = script(0)
     for step in range(1, 9):

@@ -14,7 +14,8 @@ from torch.nn.utils import prune
 from torch.utils.data import DataLoader, TensorDataset
 
 import ringrun
-from ringrun.core import errors, serial, unlisted
+from ringrun.core import errors, serial
+from ringrun.core.state import unlisted
 
 X = torch.randn(24, 8, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
 

@@ -18,7 +18,7 @@ IMPORTS = """
 import sys
 
 def audit(event, args):
-    if event == "exec" and getattr(args[0], "co_filename", "").endswith("core/replica.py"):
+    if event == "exec" and getattr(args[0], "co_filename", "").endswith("core/replica/replica.py"):
         print("runs the module")
 
 sys.addaudithook(audit)
@@ -26,7 +26,7 @@ import ringrun
 print("has", sorted(name for name in sys.modules if name.startswith("ringrun")))
 ringrun.join
 print("has", sorted(name for name in sys.modules if name.startswith("ringrun")))
-print("from", ringrun.core.replica.__file__, ringrun.core.trials.VARIES_SEEDS)
+print("from", ringrun.core.replica.replica.__file__, ringrun.core.trials.VARIES_SEEDS)
 """
 
 

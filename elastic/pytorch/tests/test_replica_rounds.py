@@ -11,7 +11,7 @@ from harness import assert_same, distance
 from test_replica_runs import assert_audit, text_of
 from torch import nn
 
-from ringrun.core.roll_call import Call, Place, Verdict, judge
+from ringrun.core.replica.roll_call import Call, Place, Verdict, judge
 
 long = pytest.mark.long
 needs_hooks = pytest.mark.skipif(torch.__version__ < "2.0", reason="needs torch 2, for its hooks")
@@ -127,7 +127,7 @@ def test_a_break_in_a_round_that_has_lost_a_peer(script):
     script = script(
         variant(
             after="strike([1], 6)\nif replica.steps == 6: break",
-            setup="import ringrun.core.local_session as s; s.POLL_EVERY = 1e99",
+            setup="import ringrun.core.replica.local_session as s; s.POLL_EVERY = 1e99",
         )
     )
     outcome = script.run(peers=3, options=f"{OPTIONS} -restart never")

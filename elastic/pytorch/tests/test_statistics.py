@@ -13,7 +13,7 @@ from test_replica import SEEDS, assert_trained
 from test_replica_runs import text_of
 
 import ringrun
-from ringrun.core.jobs import Jobs
+from ringrun.core.replica.jobs import Jobs
 
 
 @pytest.mark.versions

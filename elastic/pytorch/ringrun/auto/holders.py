@@ -25,7 +25,7 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 from ..core.errors import STANDARD_LIBRARY, is_our_module, is_script_file
-from ..core.schedules import SCHEDULERS
+from ..core.state.schedules import SCHEDULERS
 from . import values
 
 TRAINING_OBJECTS = (nn.Module, torch.optim.Optimizer, torch.Tensor)

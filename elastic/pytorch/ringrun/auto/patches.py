@@ -15,7 +15,7 @@ from torch.optim import Optimizer
 
 from ..core.batchnorm import Peers, normalise
 from ..core.hooks import Hooks
-from ..core.host import Host
+from ..core.hosting.host import Host
 from ..core.model import BatchNorm, parameters_of
 from ..core.modes import uncompiled
 

@@ -12,7 +12,7 @@ from typing import Any
 from torch import nn
 
 from ..core.errors import note_once
-from ..core.schedules import SCHEDULERS
+from ..core.state.schedules import SCHEDULERS
 from . import values
 from .catchup import Place
 from .state import State

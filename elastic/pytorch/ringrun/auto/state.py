@@ -19,12 +19,12 @@ from torch import nn
 from ..core.buffers import Buffers
 from ..core.devices import GradScaler
 from ..core.errors import refusal
-from ..core.first_values import FirstValues, name_optimizers
 from ..core.gradients import Gradients
 from ..core.model import parameters_of
-from ..core.schedules import SCHEDULERS
 from ..core.seeds import Seeds
 from ..core.serial import encode, is_numpy
+from ..core.state.first_values import FirstValues, name_optimizers
+from ..core.state.schedules import SCHEDULERS
 from . import scalers, values
 from .catchup import Place
 from .doubts import Doubts

@@ -16,9 +16,9 @@ from torch import nn
 from ..core import devices, optimizers, serial
 from ..core.aliases import Addresses, extent
 from ..core.buffers import BufferValues
-from ..core.declared import SAME_SCRIPT
 from ..core.errors import Error, refusal
 from ..core.model import parameters_of
+from ..core.state.declared import SAME_SCRIPT
 from . import opaque, sharing, values
 from .catchup import Place
 from .doubts import remedy_for

@@ -19,8 +19,8 @@ from torch import nn
 
 from ..core.aliases import Addresses, extent
 from ..core.model import Model
-from ..core.schedules import SCHEDULERS
 from ..core.serial import is_numpy
+from ..core.state.schedules import SCHEDULERS
 from . import opaque, source, values
 from .holders import HIDDEN, hidden_parts, holder_of, is_central, is_connected
 from .place import Here, Site, variables_of

@@ -23,7 +23,7 @@ from .answers import Answer
 from .ballots import Ballot
 from .buffers import Buffers
 from .gradients import Gradients, Pass
-from .host import Host
+from .hosting.host import Host
 from .link import Link
 from .same_bits import probe_rounding
 from .sums import Task

@@ -20,7 +20,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from ..core import devices, transfers, worker
-from ..core.replica import Replica
+from ..core.replica.replica import Replica
 
 STEPS = 60
 BATCH_SIZE = 64

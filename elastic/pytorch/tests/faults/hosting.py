@@ -11,7 +11,8 @@ import time
 
 import torch
 
-from ringrun.core import blocks, fused, host, hosted, peer_session, store, team
+from ringrun.core.hosting import blocks, fused, host, hosted, store, team
+from ringrun.core.replica import peer_session
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
 IS_VICTIM = os.environ.get("RANK") == "1"

@@ -105,7 +105,7 @@ def strike_replica(module):
 
 
 if KIND != "none":
-    sys.modules["_ringrun.core.imports"].when_imported("ringrun.core.peer_session", strike_replica)
+    sys.modules["_ringrun.core.imports"].when_imported("ringrun.core.replica.peer_session", strike_replica)
 
 torch.autograd.backward = backward
 if KIND == "kill" and WORKER >= int(PEERS):

@@ -19,7 +19,7 @@ from torch.utils.data import Dataset
 from ...core import devices, serial
 from ...core.errors import is_our_module, is_script_file, refusal
 from ...core.model import is_same, unequal_pairs
-from ...core.storable import SCALARS
+from ...core.state.storable import SCALARS
 from .variables import Variables, names_in
 
 MOST_ITEMS = 1000  # the items of a larger container are compared by their identity

@@ -11,10 +11,10 @@ from typing import Any, Callable, Iterable, Iterator
 import torch
 
 from ...core import ballots
-from ...core.jobs import meeting
-from ...core.peer_session import PeerSession
-from ...core.reader import reseed
-from ...core.session import Loss, Piece
+from ...core.replica.jobs import meeting
+from ...core.replica.peer_session import PeerSession
+from ...core.replica.reader import reseed
+from ...core.replica.session import Loss, Piece
 from ...core.stepper import Division
 from ...core.trials import seed_for_part
 from . import merging, rows, terms, values

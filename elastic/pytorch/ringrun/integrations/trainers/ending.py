@@ -23,7 +23,7 @@ from typing import IO, Iterable, Iterator, NoReturn
 from ...core.errors import Error, note, refusal
 from ...core.locks import Lock
 from ...core.peer import exit_now
-from ...core.peer_session import PeerSession
+from ...core.replica.peer_session import PeerSession
 from .files import PREFIX
 from .launch import is_newcomer
 

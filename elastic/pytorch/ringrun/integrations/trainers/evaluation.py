@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import Any, Callable, Iterator
 
-from ...core.reader import reseed
+from ...core.replica.reader import reseed
 from ...core.seeds import seeded
 from .records import Record
 from .run import Run

@@ -12,7 +12,7 @@ from torch.utils.data import DataLoader
 
 from ...core.errors import refusal
 from ...core.order import ROOM, STATELESS, Batch, Order
-from ...core.reader import Reader, Request
+from ...core.replica.reader import Reader, Request
 from ...core.seeds import Generator, mix
 from . import values
 

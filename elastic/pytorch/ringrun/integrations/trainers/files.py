@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Iterator
 
 from ...core.errors import Error
-from ...core.jobs import Jobs
+from ...core.replica.jobs import Jobs
 
 CHUNK = 16 << 20  # bytes that are sent at once
 PREFIX = "_ringrun-"  # of temporary files. Trainer does not upload such names

@@ -18,8 +18,8 @@ from transformers.trainer import Trainer
 
 from ...core.environment import check_accelerate, has_checkpoint
 from ...core.errors import SHARDING, refusal
-from ...core.jobs import meeting
 from ...core.modes import Mode
+from ...core.replica.jobs import meeting
 from . import launch, wrapping
 from .attributes import Root
 from .division import Work

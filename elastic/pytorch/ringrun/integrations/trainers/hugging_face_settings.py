@@ -7,7 +7,7 @@ from typing import Any
 
 import torch
 
-from ...core import outlines
+from ...core.state import outlines
 from .settings import Settings, flatten
 
 INITIAL = re.compile(r"learning_rate|weight_decay|adam_\w+")

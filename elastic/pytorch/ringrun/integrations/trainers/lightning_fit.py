@@ -13,9 +13,9 @@ from typing import Any, Callable, Iterator, Mapping
 import torch
 
 from ...core.errors import refusal
-from ...core.jobs import meeting, turn
 from ...core.model import is_same, parameters_of
-from ...core.reader import reseed
+from ...core.replica.jobs import meeting, turn
+from ...core.replica.reader import reseed
 from ...core.seeds import seeded
 from ...core.transfers import on_host
 from . import attributes, launch, lightning_checks, values

@@ -21,14 +21,14 @@ from typing import Any, Callable
 import torch
 
 from ...core import compatibility
-from ...core.declared import PARAMETERS, Declared
 from ...core.environment import find_ringrun
 from ...core.errors import Error, note, refusal
-from ...core.jobs import meeting
 from ...core.model import Model
 from ...core.optimizers import NO_LBFGS, settings_of
-from ...core.peer_session import PeerSession
+from ...core.replica.jobs import meeting
+from ...core.replica.peer_session import PeerSession
 from ...core.seeds import seeded
+from ...core.state.declared import PARAMETERS, Declared
 from . import merging, settings, values
 from .attributes import Snapshot
 from .carried import Carried

@@ -19,7 +19,7 @@ from typing import Any, Callable, Dict, Mapping
 import torch
 
 from ...core import devices, serial
-from ...core.peer_session import PeerSession
+from ...core.replica.peer_session import PeerSession
 from .rows import WatchingPrecision
 from .values import dumps, leaves
 

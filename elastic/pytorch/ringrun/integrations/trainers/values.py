@@ -10,7 +10,7 @@ import torch
 
 from ...core import devices, serial, transfers
 from ...core.errors import Error, refusal
-from ...core.storable import Decoder, Encoder
+from ...core.state.storable import Decoder, Encoder
 
 
 class NoRows(Exception):

@@ -1,0 +1,17 @@
+"""Replica, and the sessions that -elastic drives too. The rest of the core and ringrun.join import none of it.
+
+The files:
+
+    replica, scaling          what a script calls, and its GradScaler
+    pieces, reader            its micro-batches, and loading their rows
+    training_order            how a new process reaches the run's batch
+    session, peer_session     its updates, alone and in a run
+    local_session, roll_call  its rounds with -local, and agreeing on their ends
+    accumulation              a gradient that stays in this process
+    salvage                   what the last survivor keeps of an interrupted gradient
+    skips                     an update that drops its gradient
+    committed                 what the peer sees of its state
+    evaluation, gathering     its evaluations, and their results in order
+    jobs                      dividing evaluations and saves within an update
+    early_saves               saves before the loop
+"""

@@ -1,0 +1,187 @@
+"""Loads and collates some rows of a global batch, in the loader's workers if it has any.
+
+Each row is loaded with seeds of its position. So its augmentation does not depend on which peer or worker loads it.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+import itertools
+import random
+import sys
+from typing import Any, Iterable, Iterator
+
+import torch
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate, get_worker_info
+
+from .. import devices, streams
+from ..order import Batch
+from ..seeds import DEVICE_GENERATOR, mix
+from ..trials import seed_for_part
+from ..workers import init_wrapped, start_loader, worker_options
+
+
+@dataclasses.dataclass
+class Request:
+    """The rows at some positions of an epoch. samples is as in Batch."""
+
+    epoch: int
+    positions: range
+    samples: list[Any] = dataclasses.field(compare=False)
+
+    @staticmethod
+    def of(batch: Batch, rows: range) -> Request:
+        """Returns the request for some rows of a batch."""
+        positions = range(batch.first + rows.start, batch.first + rows.stop)
+        return Request(batch.epoch, positions, batch.samples[rows.start : rows.stop])
+
+
+class Reader:
+    """Answers Requests.
+
+    A peer learns its rows only when a step begins, and workers must read ahead. So they get predictions, which hold while
+    the peers and their shares stay the same. What turns out to be wrong is dropped.
+    """
+
+    def __init__(self, loader: DataLoader, seed: int) -> None:
+        self._rows = _Rows(loader, seed)
+        self._seed = seed
+        self._requests = _Requests()
+        self._is_persistent = loader.persistent_workers
+        self._iterator: Iterator[Any] | None = None
+
+        options = {} if isinstance(loader.dataset, IterableDataset) else worker_options(loader)
+        self._loader = None
+        if options or loader.pin_memory:
+            options.update(worker_init_fn=init_wrapped, collate_fn=_unchanged)
+            options.update(pin_memory=loader.pin_memory, pin_memory_device=loader.pin_memory_device)
+            self._loader = DataLoader(self._rows, batch_size=None, sampler=self._requests, **options)
+
+    def read(self, request: Request, upcoming: Iterable[Request]) -> Any:
+        """Returns a collated batch. upcoming predicts the further requests of its epoch."""
+        if self._loader is None:
+            return self._rows[request]
+
+        # As in torch, each epoch has new workers, which see what the script has changed in its data set.
+        if request.epoch != self._rows.epoch and not self._is_persistent:
+            self.close()
+        self._rows.epoch = request.epoch
+
+        requests = self._requests
+        if request not in requests.sent:
+            requests.planned = itertools.chain([request], upcoming)
+        if self._iterator is None:
+            # Torch draws the workers' seeds from the global generator, which is in the same state on all peers. The peer
+            # with an epoch's first rows keeps those, so that it has the seeds of a script that trains alone.
+            if request.positions.start:
+                reseed(self._seed, "workers", request.epoch, request.positions.start)
+            self._iterator = start_loader(self._loader)
+
+        while True:
+            batch = next(self._iterator)
+            if requests.sent.popleft() == request:
+                return batch
+
+    def close(self) -> None:
+        """Ends the workers."""
+        self._iterator = None
+        self._requests.sent.clear()
+        self._requests.planned = iter(())
+
+
+class _Requests:
+    """The sampler that torch sees. It never ends, so that torch always has the same number of requests under way."""
+
+    def __init__(self) -> None:
+        self.planned: Iterator[Request] = iter(())
+        self.sent: collections.deque[Request | None] = collections.deque()
+
+    def __iter__(self) -> Iterator[Request | None]:
+        while True:
+            self.sent.append(next(self.planned, None))
+            yield self.sent[-1]
+
+
+class _Rows:
+    """The data set that torch sees. Its keys are Requests."""
+
+    def __init__(self, loader: DataLoader, seed: int) -> None:
+        self.dataset = loader.dataset
+        self.init_worker = loader.worker_init_fn
+        self.epoch = 0
+        self._collate = loader.collate_fn
+        self._seed = seed
+        self._is_random = False
+        self._undisturbed: dict[tuple[int, ...], list[float]] = {}  # what _draw returns directly after reseed, by place
+
+    def __getitem__(self, request: Request | None) -> Any:
+        if request is None:
+            return None
+        if request.epoch != self.epoch and get_worker_info() is not None and hasattr(self.dataset, "set_epoch"):
+            self.dataset.set_epoch(request.epoch)
+        self.epoch = request.epoch
+
+        rows = self._load(request)
+        if self._collate is not default_collate:
+            reseed(seed_for_part(self._seed), "collate", request.epoch, request.positions.start)
+        return self._collate(rows)
+
+    def _load(self, request: Request) -> Any:
+        if isinstance(self.dataset, IterableDataset):
+            return request.samples if self._collate is default_collate else streams.copy_rows(request.samples)
+        if type(self.dataset) is TensorDataset:
+            return self._fetch(request.samples)
+
+        # Seeding takes longer than loading a small sample, so it begins only when the data set has drawn a number.
+        # As in torch, initial_seed() changes with the epoch only in a worker.
+        place = () if get_worker_info() is None else (self._seed, request.epoch)
+        if place not in self._undisturbed:
+            reseed(*place)
+            self._undisturbed = {place: _draw()}
+        if not self._is_random:
+            reseed(*place)
+            rows = self._fetch(request.samples)
+            self._is_random = _draw() != self._undisturbed[place]
+            if not self._is_random:
+                return rows
+
+        rows = []
+        for position, index in zip(request.positions, request.samples):
+            reseed(self._seed, "row", request.epoch, position)
+            row = self._fetch([index])
+            if type(row) is not list or len(row) != 1:  # __getitems__ has collated the rows, so it needs all at once
+                return self._fetch(request.samples)
+            rows += row
+        return rows
+
+    def _fetch(self, indices: list[Any]) -> Any:
+        if getattr(self.dataset, "__getitems__", None):
+            return self.dataset.__getitems__(indices)
+        return [self.dataset[index] for index in indices]
+
+
+def reseed(*place: object) -> None:
+    """Seeds the global generators by a place in the run, so that random numbers are not state."""
+    seed = mix(*place)
+    torch.default_generator.manual_seed(seed)
+    devices.seed(seed)
+
+    # All three are Mersenne Twisters, which would repeat each other's numbers.
+    random.seed(seed ^ 1)
+    if "numpy" in sys.modules:
+        sys.modules["numpy"].random.seed(seed ^ 2)
+
+
+def _draw() -> list[float]:
+    """Returns the next number of each global generator."""
+    numbers = [torch.rand((), dtype=torch.float64, device="cpu").item(), random.random()]
+    if "numpy" in sys.modules:
+        numbers.append(sys.modules["numpy"].random.random())
+    if devices.in_use:
+        numbers.append(DEVICE_GENERATOR.digest())
+    return numbers
+
+
+def _unchanged(batch: Any) -> Any:
+    return batch
