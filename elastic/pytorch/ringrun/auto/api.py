@@ -93,8 +93,9 @@ def join(
 
         - print, logging below ERROR, and Ring.save do nothing. Neither do TensorBoard, wandb.log and MLflow's log_metric,
           of which only TensorBoard is tested.
-        - Python, torch and safetensors write, rename and remove scratch copies of files, which listings show. New folders
-          are created. If the script later reads such a file on a host that lacks it, it gets the scratch copy, with a note.
+        - Python, torch, safetensors, tokenizers, OpenCV and the writers of Parquet files write scratch copies of files.
+          Renaming, removing and listings apply to these. New folders are created. If the script later reads such a file on
+          a host that lacks it, it gets the scratch copy, with a note.
         - In an SQLite database, insertions, updates and deletions are dropped, and an empty table gets a scratch copy. A
           pending transaction is committed first. A deletion from a virtual table fails.
         - Commands run and connections are opened, with a note. For a command, files that exist only as scratch copies are
