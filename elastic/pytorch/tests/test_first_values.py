@@ -1,7 +1,8 @@
-"""A resumed run follows a new schedule, and names each other setting that its checkpoint replaces."""
+"""A resumed run follows a new schedule, and names each other option that its checkpoint replaces."""
 
 import functools
 import importlib.util
+import json
 import random
 import time
 
@@ -69,6 +70,8 @@ def train(number, epochs=2, schedule="", seed=None, lr=0.1, decay=0.0, betas=(0.
             state["patience"] -= 1
             for scheduler in schedulers:
                 scheduler.step()
+            if replica.steps == 5 and "stretch" in others:
+                schedulers[0].T_max *= others["stretch"]
     return rates
 
 
@@ -90,30 +93,24 @@ def start(capsys):
 @pytest.mark.parametrize(
     "change, text",
     [
-        ({"lr": 0.5}, "optimizer.param_groups[0].lr is 0.5 instead of 0.1"),
-        ({"decay": 0.01}, "optimizer.param_groups[0].weight_decay is 0.01 instead of 0"),
-        ({"betas": (0.8, 0.99)}, "optimizer.param_groups[0].betas is [0.8, 0.99] instead of [0.9, 0.99]"),
-        ({"gamma": 0.5}, "scheduler0.gamma is 0.5 instead of 0.9"),
-        ({"patience": 7}, "state.patience is 7 instead of 100"),
-        ({"mode": "max"}, "state.mode is 'max' instead of 'min'"),
-        ({"classes": [5.0, 0.1, 1.0]}, "the buffer classes is [5.0, 0.1, 1.0] instead of [1.0, 2.0, 5.0]"),
+        ({"lr": 0.5}, "optimizer.param_groups[0].lr = 0.1 (the script has 0.5)"),
+        ({"lr": 0.1234567}, "optimizer.param_groups[0].lr = 0.1 (the script has 0.1234567)"),
+        ({"decay": 0.01}, "optimizer.param_groups[0].weight_decay = 0 (the script has 0.01)"),
+        ({"betas": (0.8, 0.99)}, "optimizer.param_groups[0].betas = [0.9, 0.99] (the script has [0.8, 0.99])"),
+        ({"gamma": 0.5}, "scheduler0.gamma = 0.9 (the script has 0.5)"),
     ],
 )
-def test_only_the_changed_setting_is_named(start, change, text):
+def test_only_the_changed_option_is_named(start, change, text):
     second = start(start(stamps=True), epochs=3, stamps=True, **change)
-    assert len(second.notes) == 1 and f"since the run began: {text}. To" in second.notes[0]
+    assert len(second.notes) == 1 and f"Training continues with {text}. To" in second.notes[0]
 
     # The run still has its first value.
     assert start(second, epochs=4, stamps=True, **change).notes == second.notes
     assert not start(second, epochs=4, stamps=True).notes
 
 
-def test_computed_buffers(start):
-    second = start(start(classes=[1 / 3, 1 / 7, 1 / 11]), classes=[3**-0.5, 7**-0.5, 11**-0.5])
-    assert "the buffer classes is" in second.notes[0]
-
-    second = start(start(seed=1), seed=1, scale=2)
-    assert "began: the buffer table has other values. To" in second.notes[0]
+def test_other_state_is_not_judged(start):
+    assert not start(start(seed=1), seed=1, patience=7, mode="max", classes=[5.0, 0.1, 1.0], scale=2).notes
 
 
 @pytest.mark.parametrize("seed", [None, 1])
@@ -128,7 +125,7 @@ def test_an_unchanged_script_gets_no_note(start, seed):
 def test_a_script_that_has_resumed_by_itself(start):
     first = start()
     assert not start(first, loaded=4).notes
-    assert "began: optimizer.param_groups[0].lr is 0.5 instead of 0.1. To" in start(first, loaded=4, lr=0.5).notes[0]
+    assert "with optimizer.param_groups[0].lr = 0.1 (the script has 0.5). To" in start(first, loaded=4, lr=0.5).notes[0]
 
 
 @pytest.mark.versions
@@ -146,16 +143,53 @@ def test_a_longer_schedule_is_followed(start, schedule):
 
 def test_a_schedule_that_ends_before_the_checkpoint_is_named(start):
     second = start(start(schedule="one cycle"), epochs=1, schedule="one cycle")
-    assert "scheduler0.total_steps is 4 instead of 8" in second.notes[0]
+    assert "scheduler0.total_steps = 8 (the script has 4)" in second.notes[0]
+
+
+def as_of_release(run, step, release):
+    """Makes the checkpoint of a step the last one, with only the first values that an earlier release has stored."""
+    *state, annex = run.checkpoints[step]
+    older = serial.loads(annex)
+    record = json.loads(older.pop("first_values"))
+    if release == "0.6.0":
+        parts = {
+            name: {path: value for path, value in options.items() if not path.endswith(("base_lrs", "_last_lr"))}
+            for name, options in record["parts"].items()
+        }
+        parts["the buffer"] = {" classes": {"size": 3, "sum": [8.0, 0.0], "elements": [1.0, 2.0, 5.0]}}
+        older["first_values"] = json.dumps({"draws": [1, 2], "place": record["place"], "parts": parts})
+    run.checkpoints["last"] = (*state, serial.dumps(older))
+    return run
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_an_older_checkpoint_keeps_what_training_has_made_of_a_schedule(start, release):
+    whole = start(epochs=3, schedule="cosine", stretch=3)
+    second = start(as_of_release(whole, 7, release), epochs=3, schedule="cosine", stretch=3)
+    assert second.results[0] == whole.results[0][7:]
+
+    # Only the older release cannot tell who has changed the length.
+    assert len(second.notes) == (release == "0.5.0")
+    assert all("continues with scheduler0.T_max = 36 (the script has 12)" in each for each in second.notes)
+    assert not start(second, epochs=3, schedule="cosine", stretch=3).notes
+
+
+@pytest.mark.parametrize("schedule", ["cosine", "lambda"])
+def test_a_checkpoint_of_release_6_follows_a_longer_schedule(start, schedule):
+    (want,) = start(epochs=3, schedule=schedule).results
+    second = start(as_of_release(start(schedule=schedule), "last", "0.6.0"), epochs=3, schedule=schedule)
+    assert second.results[0] == pytest.approx(want[2 * STEPS :])
+
+
+def test_an_unfinished_run_follows_a_longer_function(start):
+    (want,) = start(epochs=3, schedule="lambda").results
+    first = start(schedule="lambda")
+    first.checkpoints["last"] = first.checkpoints[5]
+    assert start(first, epochs=3, schedule="lambda").results[0] == pytest.approx(want[5:])
 
 
 def test_a_checkpoint_without_first_values(start):
-    first = start(schedule="cosine")
-    *state, annex = first.checkpoints["last"]
-    older = serial.loads(annex)
-    del older["first_values"]
-    first.checkpoints["last"] = (*state, serial.dumps(older))
-
+    first = as_of_release(start(schedule="cosine"), "last", "0.5.0")
     second = start(first, epochs=3, schedule="cosine", patience=7)
     assert len(second.notes) == 1 and FOLLOWS in second.notes[0]
     assert not start(second, epochs=3, schedule="cosine").notes
@@ -206,7 +240,7 @@ LOOPS = {
 def assert_notes(output, *texts):
     notes = [line for line in output.splitlines() if NOTE in line]
     assert len(notes) == bool(texts) and all(text in notes[0] for text in texts), output
-    assert sum(note.count(" instead of ") + note.count("other values") for note in notes) == len(texts), output
+    assert sum(note.count("(the script has ") for note in notes) == len(texts), output
     assert "diverged" not in output, output
 
 
@@ -233,14 +267,8 @@ def test_three_starts_of_a_loop(usual, way, options, seeded):
     assert_notes(longer)
     assert longer.count(FOLLOWS) == 1
 
-    variables = ["left is 400 instead of 300", "criterion.weight is [3.0, 2.0, 9.0]"] if way == "join" else []
-    changed = (
-        "lr is 0.5 instead of 0.1",
-        "eta_min is 0.01 instead of 0",
-        "patience is 4 instead of 3",
-        "classes is [1.0, 2.0, 9.0]",
-    )
-    assert_notes(run("2 0.5 0.01 4 9", peers=1), *changed, *variables)
+    changed = "lr = 0.1 (the script has 0.5)", "eta_min = 0 (the script has 0.01)"
+    assert_notes(run("2 0.5 0.01 4 9", peers=1), *changed)
 
 
 FRAMEWORK = """
@@ -315,12 +343,8 @@ def test_three_starts_of_a_framework(tmp_path, text):
     assert_notes(longer)
     assert longer.count(FOLLOWS) == 1 and "rate 0.0500" in longer and "rate 0.0250" in longer, longer
 
-    changed = (
-        "lr is 0.5 instead of 0.1",
-        "decay is 0.02 instead of 0.01",
-        "patience is 40 instead of 30",
-        "classes is [1.0, 9.0]",
-    )
+    changed = "lr = 0.1 (the script has 0.5)", "decay = 0.01 (the script has 0.02)"
+    further = "param_groups[1].lr" if text is TRAINER else "EarlyStopping.patience = 30 (the script has 40)"
     output = run("4 0.5 0.02 40 9", peers=1)
-    assert_notes(output, *changed, *["param_groups[1].lr"] * (text is TRAINER))
+    assert_notes(output, *changed, further)
     assert FOLLOWS not in output

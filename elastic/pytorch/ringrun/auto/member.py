@@ -447,7 +447,8 @@ class Member(Loop):
         if turn > 1:
             state.seeds.look()
         if self.arrival.is_behind:
-            state.first_values.plans.note([*self.kept, *state.variables.found.objects.values()])
+            objects = [*self.kept, *state.variables.found.objects.values()]
+            state.first_values.plans.note({f"later {i}": each for i, each in enumerate(objects)})
         else:
             self._note_doubts(here)
         self._note_structure()

@@ -11,6 +11,7 @@ import contextlib
 import dataclasses
 import gc
 import json
+import sys
 from typing import Any, Iterator
 
 import torch
@@ -24,14 +25,14 @@ from ..core.model import parameters_of
 from ..core.seeds import Seeds
 from ..core.serial import encode, is_numpy
 from ..core.state.first_values import FirstValues, name_optimizers
-from ..core.state.schedules import SCHEDULERS
+from ..core.state.schedules import SCHEDULERS, is_scheduler
 from . import scalers, values
 from .catchup import Place
 from .doubts import Doubts
 from .loop import Loop
 from .place import Here
 from .snapshots import FeedValues, Moment, Snapshot, Targets
-from .variables import Path, Roots, Variables, describe, is_tally
+from .variables import Path, Roots, Variables, is_tally
 
 SMALL = 1 << 16  # elements of a constant value that is copied all the same, in case the script is about to change it
 MOST_HOLDERS = 64  # dicts and objects that are copied in every step, though their numbers have not changed yet
@@ -102,7 +103,7 @@ class State:
         self.variables = Variables(self.model, loop.kept)
         self.doubts = Doubts(self.variables)
         self.seeds = Seeds()
-        self.first_values = FirstValues(self.model)
+        self.first_values = FirstValues(follows_unrecorded=True)
         self.mark = Mark(None)
         self.by_hand = True
         self.counted = False
@@ -125,40 +126,16 @@ class State:
         self._frozen_samples = {id(p): repr(values.sample(p)) for p in self.model.frozen}
 
     def note_first_values(self, here: Here) -> None:
-        """Is called after the first search, before a state is loaded. All but options may come from a site's own data."""
-        is_shared = self.loop.own_set is None and not self.loop.is_confidential
+        """Is called after the first search, before a state is loaded."""
         objects = name_optimizers(self.all_optimizers())
         for i, each in enumerate(self.loop.kept):
             name = type(each).__name__
-            if is_shared or isinstance(each, SCHEDULERS):
-                has_contents = isinstance(each, dict) or hasattr(each, "state_dict")
-                objects[f"{name} {i + 1}" if name in objects else name] = each if has_contents else vars(each)
+            if is_scheduler(each):
+                objects[f"{name} {i + 1}" if name in objects else name] = each
 
-        paths = self._possible_settings(set(map(id, objects.values()))) if is_shared else []
-
-        def present() -> dict[str, Any]:
-            slots = self.variables.found.slots
-            return {**{describe(path): slots[path].value for path in paths if path in slots}, **objects}
-
-        self.first_values.begin(present, here.first_epoch(), with_model=is_shared)
-
-    def _possible_settings(self, covered: set[int]) -> list[Path]:
-        """Returns the variables outside of some objects, by id, that may be settings and yet be replaced by a state.
-
-        Most other numbers could be results of the weights, which join has replaced by now.
-        """
-        found = self.variables.found
-        paths = []
-        for path, slot in found.slots.items():
-            if not found.is_read_again(path) or not covered.isdisjoint((id(slot.owner), id(slot.holder))):
-                continue
-
-            # A patience may run down. Class weights count as state, since they have the shape of a bias.
-            is_count = type(slot.value) is int and slot.value > 0 and not isinstance(slot.owner, nn.Module)
-            is_vector = type(slot.value) is torch.Tensor and slot.value.dim() == 1 and path in self.variables.state
-            if is_count or is_vector:
-                paths.append(path)
-        return paths
+        # The script has its own loop, so any argument may decide its length. A site's arguments stay there.
+        is_shared = self.loop.own_set is None and not self.loop.is_confidential
+        self.first_values.begin(lambda: objects, here.first_epoch(), sys.argv[1:] if is_shared else None)
 
     def check_buffers(self, changed: dict[int, torch.Tensor]) -> None:
         """Refuses watched buffers that a forward pass has changed, on a confidential peer."""

@@ -46,8 +46,8 @@ class LoopState(Protocol):
     def load(self, packed: bytes) -> None:
         """Is the reverse of dump."""
 
-    def objects(self) -> dict[str, Any]:
-        """Returns the parts of it that may hold settings, by name. The loop calls finish_resuming when they are loaded."""
+    def options(self) -> dict[str, Any]:
+        """Returns its schedulers and dicts of options, by name. The loop calls finish_resuming when they are loaded."""
 
     def first_step(self) -> int:
         """Returns the number of updates that the loop has loaded from a checkpoint of its own."""
@@ -68,7 +68,7 @@ class Committed:
         self.data: Fingerprint | None = None
         self.start: Start | None = None
         self.final: tuple[serial.Pieces, serial.Pieces] | None = None
-        self.first_values = FirstValues(declared.model)
+        self.first_values = FirstValues()
 
         self._declared = declared
         self._model = declared.model

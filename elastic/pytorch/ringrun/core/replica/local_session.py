@@ -121,7 +121,7 @@ class LocalSession(PeerSession):
         self._counted_rounds = 0
         self._early_rounds = 0  # which an evaluation or a save has ended
         self._has_advised = False
-        super().__init__(declared, program, averages_buffers)
+        super().__init__(declared, program, averages_buffers, [epochs, steps])
         self.how_to_agree += f". {OWN_VALUES}"
 
     def enter(self, order: Order) -> None:

@@ -66,7 +66,10 @@ class PeerSession(Session):
 
     takes_local_steps = False
 
-    def __init__(self, declared: Declared, program: str, averages_buffers: bool, loop: LoopState | None = None) -> None:
+    def __init__(
+        self, declared: Declared, program: str, averages_buffers: bool, length: Any, loop: LoopState | None = None
+    ) -> None:
+        """length has the plain values that decide how long the run is."""
         super().__init__(declared)
         self.reports: list[bytes] = []
         self.accepts_reports: Callable[[], bool] = lambda: True
@@ -103,7 +106,7 @@ class PeerSession(Session):
         self._last_outlines: Outlines | None = None  # likewise
         self._earlier_error = getattr(sys, "last_value", None)
 
-        self._committed.first_values.begin(self._objects, loop.first_step() if loop else 0)
+        self._committed.first_values.begin(self._objects, loop.first_step() if loop else 0, length)
         layout = self._stepper.lay_out()
         atexit.register(self.leave)
         answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True, lockstep=self.takes_local_steps)
@@ -152,8 +155,8 @@ class PeerSession(Session):
             self._committed.first_values.resume(is_reporter=self._is_first)
 
     def _objects(self) -> dict[str, Any]:
-        of_loop = self._loop.objects() if self._loop else {}
-        return {**of_loop, **self.declared.objects(), **name_optimizers(self.declared.optimizers)}
+        of_loop = self._loop.options() if self._loop else {}
+        return {**of_loop, **self.declared.schedulers(), **name_optimizers(self.declared.optimizers)}
 
     def _follow(self, order: Order) -> None:
         """Moves to the run's batch from outside of the group, so that nobody waits while a stream is read."""

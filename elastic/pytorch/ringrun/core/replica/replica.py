@@ -371,7 +371,7 @@ class Replica:
             return LoneSession(declared)
         if rounds.are_wanted():
             return LocalSession(declared, program, average_buffers, schedule.epochs, schedule.steps)
-        return PeerSession(declared, program, average_buffers)
+        return PeerSession(declared, program, average_buffers, [schedule.epochs, schedule.steps])
 
     def _watch_steps(self, session: Session) -> Skips:
         """Lets the session follow a script that calls its optimizers itself."""

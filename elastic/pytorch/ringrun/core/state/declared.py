@@ -15,6 +15,7 @@ from ..devices import GradScaler
 from ..errors import refusal
 from ..model import Model, parameters_of
 from . import outlines
+from .schedules import is_scheduler
 from .storable import Decoder, Encoder
 from .supplement import Supplement
 
@@ -66,9 +67,9 @@ class Declared:
             found += optimizer.param_groups
         return found
 
-    def objects(self) -> dict[str, Any]:
-        """Returns the named objects, and the extra state of the model."""
-        return {**self._objects, **self.supplement.extra_states()}
+    def schedulers(self) -> dict[str, Any]:
+        """Returns the named objects that are schedulers."""
+        return {name: each for name, each in self._objects.items() if is_scheduler(each)}
 
     def digests(self, with_optimizers: bool = True) -> dict[str, int]:
         """Returns a hash of the parameters and of each part, or raises an Error if a part cannot be stored."""

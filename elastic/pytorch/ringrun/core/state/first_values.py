@@ -1,134 +1,116 @@
-"""Names the settings that a checkpoint replaces.
+"""Decides what a resumed script has changed, by comparing its start with that of the run.
 
-A state mixes settings with progress, and loading replaces both. So it also has the values with which the run began. A
-resumed script that begins with another value, and loses that value in the load, has had a setting replaced.
+A state mixes settings with progress, and loading replaces both. The loaded state cannot show what the script has changed,
+since training may change any value too. So the state also has the values with which the run began. A schedule that begins
+with another length is followed, and a note names each other option that the checkpoint replaces.
 
-In all scripts, the options of optimizers and schedulers are compared, and so are frozen vectors and buffers other than
-the statistics of norms. Each API adds to that:
-
-- Replica adds the declared state, and the model's extra state.
-- ringrun.join adds what is given to ring.keep, positive integers in variables, and restored vectors.
-- -elastic adds the states of callbacks, the model's extra state, and the numbers in the watched attributes of the
-  module and the callbacks.
-
-Outside of optimizers and schedulers, a difference is named only in these cases (see chance.py):
-
-- The old or the new value is a plain word, an integer below 100,000, a number with at most four digits, or a vector of
-  such numbers.
-- Both values are positive vectors in a buffer, whose elements are in the same order, as class weights are.
-- The values are tensors, and both starts have the same seed of torch and the same initial weights.
+Only the options of optimizers and schedulers are compared, and the patience of Lightning's EarlyStopping. Any other state
+may begin with a time, a path or a random number, and nothing tells those from a setting.
 """
 
 from __future__ import annotations
 
-import collections
 import json
-from typing import Any, Callable, Dict, TypedDict
+import zlib
+from typing import Any, Callable, TypedDict
 
-import torch
-from torch import nn
 from torch.optim import Optimizer
 
-from .. import serial
-from ..buffers import Norm
 from ..errors import note
-from ..model import Model
-from ..optimizers import settings_of
-from . import chance
-from .declared import digest_of
-from .schedules import SCHEDULED, SCHEDULERS, Plan, Plans, steps_of
-from .storable import SCALARS
+from .options import Options, are_alike, options_of
+from .schedules import SCHEDULED, SCHEDULERS, Course, Plan, Plans, lengths_in, steps_of
 
-DEPTH = 6
-MOST_ITEMS = 1000  # a larger container holds data
 MOST_NAMED = 20  # in the note
 
-BUFFERS = "the buffer"  # their name among the parts
-
 # These attributes of a scheduler repeat the optimizer's rates.
-RATES = ("base_lrs", "_last_lr")
-
-# Plain values, short lists of them and chance.Summaries, by their paths.
-Values = Dict[str, Any]
+RATES = (".base_lrs", "._last_lr")
 
 
-class Record(TypedDict):
-    """How a start of the script has begun.
+class Record(TypedDict, total=False):
+    """How a start of the script has begun. Checkpoints contain these keys, and those before 0.7.0 lack some or all.
 
     Attributes:
-        draws: Torch's seed and a hash of the initial weights. Starts with equal ones have drawn the same numbers.
+        command: A hash of what is known to decide the length of the run.
         place: Shows how far the script has come by loading a checkpoint of its own.
-        parts: The values of each object, by its name.
+        parts: The options of each object, by its name.
     """
 
-    draws: list[int]
+    command: int
     place: list[int]
-    parts: dict[str, Values]
+    parts: dict[str, Options]
 
 
 class FirstValues:
-    """The values with which the run began, and those of this start. It is made while the model has its own buffers.
+    """The values with which the run began, and those of this start.
 
     Attributes:
-        stored: The run's Record as JSON. It is empty if an older release began the run.
+        stored: The run's Record as JSON. It is empty if the checkpoint is from a release before 0.6.0.
+        follows_unrecorded: Whether such a checkpoint gets the script's lengths, as in those releases with ringrun.join.
     """
 
-    def __init__(self, model: Model) -> None:
+    def __init__(self, follows_unrecorded: bool = False) -> None:
         self.stored = ""
+        self.follows_unrecorded = follows_unrecorded
         self.plans = Plans()
-        self._model = model
         self._objects: Callable[[], dict[str, Any]] = dict
-        draws = [torch.initial_seed(), digest_of(model.trained)]
-        self._own = Record(draws=draws, place=[], parts={BUFFERS: self._buffers()})
+        self._own = Record(command=0, place=[], parts={})
 
-    def begin(self, objects: Callable[[], dict[str, Any]], start: int, with_model: bool = True) -> None:
+    def begin(self, objects: Callable[[], dict[str, Any]], start: int, command: Any) -> None:
         """Is called before a state is loaded.
 
         Args:
-            objects: Returns the optimizers, and all else that loading may change, by name.
+            objects: Returns the optimizers, the schedulers and any dicts of other options, by name.
             start: The step or the epoch at which the loop begins. A checkpoint of its own may have moved that.
-            with_model: Whether the model's buffers and seed may leave this process.
+            command: Plain values that change with the length of the run, and are the same in each start otherwise.
         """
         self._objects = objects
         found = objects()
-        self.plans.note(found.values())
+        self.plans.note(found)
 
-        own = self._own
-        if not with_model:
-            own.update({"draws": [], "parts": {}})
-        own["parts"] = {**self._without_weights(_parts_of(found)), **own["parts"]}
-        own["place"] = [start, *(int(bool(each.state)) for each in self._model.optimizers)]
-        own["place"] += [steps_of(each) for each in found.values() if isinstance(each, SCHEDULERS)]
-        self.stored = json.dumps(own)
+        place = [start]
+        place += [int(bool(each.state)) for each in found.values() if isinstance(each, Optimizer)]
+        place += [steps_of(each) for each in found.values() if isinstance(each, SCHEDULERS)]
+        parts = {name: options_of(each) for name, each in found.items()}
+        self._own = Record(command=zlib.crc32(json.dumps(command).encode()), place=place, parts=parts)
+        self.stored = json.dumps(self._own)
 
     def resume(self, is_reporter: bool) -> None:
         """Is called when the state of a checkpoint is in place. It follows new schedules, and names what is replaced."""
-        followed = self.plans.follow()
+        first: Record = json.loads(self.stored or "{}")
+        followed = self.plans.follow(lambda course: self._has_changed(course, first))
         notes = [text for _, text in followed]
 
-        if self.stored:
-            first: Record = json.loads(self.stored)
-            objects = self._objects()
+        objects = self._objects()
+        if first:
             for plan, _ in followed:
                 self._adopt(plan, objects, first)
-            self.stored = json.dumps(first)
-            if is_reporter and (replaced := self._replaced(objects, first)):
-                notes.append(_note_on(replaced))
+            notes += _note_on(self._replaced(objects, first), "that this script has changed since the run began")
+        else:
+            notes += _note_on(self._other_lengths(objects), "that this script or training has changed")
+
+        # The next start is compared with this one, where nothing older is known.
+        self.stored = json.dumps({**self._own, **first, "command": self._own["command"]})
 
         for text in notes if is_reporter else ():
             note(text)
 
-    def _without_weights(self, parts: dict[str, Values]) -> dict[str, Values]:
-        """Leaves out copies of the model's tensors, as in a moving average. The model may be the checkpoint's by now."""
-        sizes = {value["size"] for values in parts.values() for value in values.values() if isinstance(value, dict)}
-        weights = [
-            chance.summary_of(each) for each in self._model.weights() if serial.is_tensor(each) and each.numel() in sizes
-        ]
+    def _has_changed(self, course: Course, first: Record) -> bool:
+        """Returns whether this start has made another schedule than the run began with."""
+        own = lengths_in(course.options)
+        loaded = lengths_in(options_of(course.scheduler))
+        recorded = first.get("parts", {}).get(course.name)
 
-        def is_copy(value: Any) -> bool:
-            return isinstance(value, dict) and any(chance.are_alike(value, weight) for weight in weights)
+        if own != loaded and recorded is not None:
+            # A script that has resumed by itself begins with what training has made of its schedule.
+            old = lengths_in(recorded)
+            return own != old and (self._own["place"] == first["place"] or old == loaded)
 
-        return {name: {path: x for path, x in values.items() if not is_copy(x)} for name, values in parts.items()}
+        # Nothing records a function, or a scheduler that the loop creates. These count as unchanged without another sign.
+        has_other_command = first.get("command", self._own["command"]) != self._own["command"]
+        has_sign = has_other_command or course.has_run_out()
+        if own != loaded:
+            return has_sign or (self.follows_unrecorded and "command" not in first)
+        return has_sign and course.has_other_function(recorded or {})
 
     def _adopt(self, plan: Plan, objects: dict[str, Any], first: Record) -> None:
         """Makes a new schedule that of the run's beginning, since it has been stepped from there."""
@@ -139,34 +121,33 @@ class FirstValues:
                 first["parts"].get(name, {}).update((path, own[path]) for path in own if path.endswith(SCHEDULED))
 
     def _replaced(self, objects: dict[str, Any], first: Record) -> list[str]:
-        loaded = {**_parts_of(objects), BUFFERS: self._buffers()}
-        has_same_draws = self._own["draws"] == first["draws"]
+        """Describes the options that the script has changed, and has lost in the load."""
         has_same_place = self._own["place"] == first["place"]
 
         texts = []
-        for name, values in self._own["parts"].items():
-            has_only_options = isinstance(objects.get(name), (Optimizer, *SCHEDULERS))
-            is_built_anew = isinstance(objects.get(name), Optimizer) or name == BUFFERS
-            is_buffer = name == BUFFERS or serial.is_tensor(objects.get(name))
-            for path, own in values.items():
+        for name, options in self._own["parts"].items():
+            loaded = options_of(objects.get(name, {}))
+            for path, own in options.items():
                 old = first["parts"].get(name, {}).get(path, own)
-                now = loaded.get(name, {}).get(path, own)
-                if chance.are_alike(own, old) or chance.are_alike(own, now):
+                now = loaded.get(path, own)
+                is_comparable = not path.endswith(RATES) and not isinstance(old, dict)  # 0.6.0 has summaries of tensors
+                if not is_comparable or are_alike(own, old) or are_alike(own, now):
                     continue
 
                 # A script that has resumed by itself begins with other progress, and has loaded its objects too.
-                if not has_same_place and not (is_built_anew and chance.are_alike(old, now)):
-                    continue
-                if has_only_options or chance.is_deliberate(own, old, has_same_draws, is_buffer):
-                    texts.append(_describe(name + path, own, old))
-        return list(dict.fromkeys(texts))
+                if has_same_place or (isinstance(objects[name], Optimizer) and are_alike(old, now)):
+                    texts.append(_describe(name + path, now, own))
+        return texts
 
-    def _buffers(self) -> Values:
-        """Returns the buffers, and the frozen vectors, which may serve as such."""
-        found = {name: p for p, name in self._model.names.items() if not p.requires_grad and p.dim() <= 1}
-        for path, module in self._model.named_modules():
-            found.update(_buffers_of(module, path))
-        return {f" {name}": chance.summary_of(each) for name, each in found.items() if serial.is_tensor(each)}
+    def _other_lengths(self, objects: dict[str, Any]) -> list[str]:
+        """Describes the lengths of schedules that a checkpoint without a Record has replaced."""
+        texts = []
+        for name, options in self._own["parts"].items():
+            loaded = options_of(objects.get(name, {}))
+            for path, own in lengths_in(options).items():
+                if loaded.get(path, own) != own:
+                    texts.append(_describe(name + path, loaded[path], own))
+        return texts
 
 
 def name_optimizers(optimizers: list[Optimizer]) -> dict[str, Any]:
@@ -174,78 +155,18 @@ def name_optimizers(optimizers: list[Optimizer]) -> dict[str, Any]:
     return {f"optimizers[{i}]" if i else "optimizer": each for i, each in enumerate(optimizers)}
 
 
-def _parts_of(objects: dict[str, Any]) -> dict[str, Values]:
-    parts: dict[str, Values] = {}
-    for name, each in objects.items():
-        values = parts[name] = {}
-        if isinstance(each, Optimizer):
-            _collect_options(each, values)
-        elif isinstance(each, nn.Module):  # its parameters are weights
-            for path, module in each.named_modules():
-                _collect(_buffers_of(module, path), "", values)
-        else:
-            _collect(each.state_dict() if hasattr(each, "load_state_dict") else each, "", values)
-    return parts
+def _describe(name: str, loaded: Any, own: Any) -> str:
+    shown = [f"{value:.9g}" if isinstance(value, float) else f"{value!r:.80}" for value in (loaded, own)]
+    return f"{name} = {shown[0]} (the script has {shown[1]})"
 
 
-def _collect_options(optimizer: Optimizer, values: Values) -> None:
-    for i, group in enumerate(settings_of(optimizer)):
-        if "initial_lr" in group:  # a scheduler has moved the script's own rate there
-            group["lr"] = group.pop("initial_lr")
-        _collect(group, f".param_groups[{i}]", values)
-
-
-def _buffers_of(module: nn.Module, path: str) -> dict[str, Any]:
-    return {} if isinstance(module, Norm) else dict(module.named_buffers(path, recurse=False))
-
-
-def _collect(value: Any, path: str, values: Values, depth: int = DEPTH) -> None:
-    if isinstance(value, collections.Counter):  # the milestones of a scheduler
-        value = list(value.keys())
-    if serial.is_numpy(value):
-        value = _from_numpy(value)
-
-    is_sequence = isinstance(value, (list, tuple))
-    if type(value) in SCALARS:
-        values[path] = value
-    elif serial.is_tensor(value):
-        values[path] = chance.summary_of(value)
-    elif is_sequence and all(type(item) in SCALARS for item in value):
-        if len(value) <= chance.MOST_ELEMENTS:
-            values[path] = list(value)
-        elif all(type(item) is float for item in value):  # other long lists are data, or an order
-            values[path] = chance.summary_of(torch.tensor(value, dtype=torch.float64, device="cpu"))
-    elif (is_sequence or isinstance(value, dict)) and depth and len(value) <= MOST_ITEMS:
-        for key, item in enumerate(value) if is_sequence else value.items():
-            if type(key) in (str, int) and key not in RATES:
-                _collect(item, f"{path}[{key}]" if type(key) is int else f"{path}.{key}", values, depth - 1)
-
-
-def _from_numpy(array: Any) -> Any:
-    if not array.shape:
-        return array.item()
-    if array.size > chance.MOST_SUMMED:  # it holds data
-        return ...
-    return torch.from_numpy(array.astype("float64" if array.dtype.kind == "f" else "int64"))
-
-
-def _describe(name: str, own: Any, old: Any) -> str:
-    shown = [_shown(own), _shown(old)]
-    if None in shown or shown[0] == shown[1]:
-        return f"{name} has other values"
-    return f"{name} is {shown[0]} instead of {shown[1]}"
-
-
-def _shown(value: Any) -> str | None:
-    if isinstance(value, dict):
-        return repr(value["elements"]) if len(value["elements"]) == value["size"] else None
-    return f"{value:.6g}" if isinstance(value, float) else repr(value)
-
-
-def _note_on(replaced: list[str]) -> str:
+def _note_on(replaced: list[str], which: str) -> list[str]:
+    """Returns one note, or none if nothing is replaced."""
+    if not replaced:
+        return []
     if len(replaced) > MOST_NAMED:
-        replaced = [*replaced[:MOST_NAMED], f"and {len(replaced) - MOST_NAMED} more"]
-    return (
-        f"the checkpoint replaces settings that this script has changed since the run began: {', '.join(replaced)}. "
-        "To train with the new values, set them during training, or start a new run"
-    )
+        replaced = [*replaced[:MOST_NAMED], f"{len(replaced) - MOST_NAMED} more"]
+    return [
+        f"the checkpoint replaces settings {which}. Training continues with {', '.join(replaced)}. "
+        "To train with the script's values, set them during training, or start a new run"
+    ]

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import collections
-import copy
 import dataclasses
 import math
 import warnings
-from typing import Any, Iterable
+from typing import Any, Callable
 
 import torch
 from torch.optim import Optimizer, lr_scheduler
+
+from .options import Options, are_alike, options_of
 
 # The base class has a public name since torch 2.0.
 SCHEDULERS = (getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRScheduler, lr_scheduler.ReduceLROnPlateau)
@@ -18,22 +19,57 @@ SCHEDULERS = (getattr(lr_scheduler, "LRScheduler", None) or lr_scheduler._LRSche
 # The attributes that scripts compute from their number of epochs. Tried with torch 1.13 and 2.16.
 LENGTHS = ("total_steps", "T_max", "T_0", "total_iters", "milestones", "_milestones", "step_size")
 
+# A schedule ends after so many steps, where its scheduler has one of these attributes.
+ENDS = ("total_steps", "T_max", "total_iters")
+
 # The names of the options that schedulers set in an optimizer end with these.
 SCHEDULED = ("lr", "momentum", "betas")
 
 
 @dataclasses.dataclass
 class Course:
-    """A scheduler as this start of the script has made it."""
+    """A scheduler as this start of the script has made it. The methods are for the time after a load."""
 
+    name: str
     scheduler: Any
-    lengths: list[Any]
+    options: Options
     steps: int
     state: dict[str, Any]
 
-    def has_changed(self) -> bool:
-        """Returns whether the loaded state is of another schedule."""
-        return _lengths(self.scheduler) != self.lengths or self._has_other_function()
+    def has_run_out(self) -> bool:
+        """Returns whether the loaded schedule is at its end."""
+        last = _parts(self.scheduler)[-1]
+        if isinstance(last, lr_scheduler.LambdaLR):
+            return not any(last.get_last_lr())
+        return any(steps_of(last) >= vars(last)[name] for name in ENDS if name in vars(last))
+
+    def has_other_function(self, first: Options) -> bool:
+        """Returns whether the function of a LambdaLR, which the state lacks, gives another result than in its last step.
+
+        Args:
+            first: The scheduler's options when the run began, as far as they are known.
+        """
+        scheduler = self.scheduler
+        if type(scheduler) is not lr_scheduler.LambdaLR:
+            return False
+
+        # The rate shows that result only if the training has set neither the rate nor its base.
+        loaded = options_of(scheduler)
+        has_first_base = are_alike(loaded[".base_lrs"], {**self.options, **first}[".base_lrs"])
+        is_in_charge = bool(scheduler.get_last_lr()[0] == scheduler.optimizer.param_groups[0]["lr"])
+        if not has_first_base or not is_in_charge:
+            return False
+
+        function = scheduler.lr_lambdas[0]
+        try:
+            at_start = function(self.steps)
+            at_last = function(scheduler.last_epoch)
+        except Exception:  # it may need a variable that the loop sets
+            return False
+
+        # A function that follows the script's variables, and not only its argument, would seem to have changed.
+        is_of_step = at_start != at_last and _has_factor(self.options, at_start)
+        return bool(is_of_step and not _has_factor(loaded, at_last))
 
     def can_repeat(self) -> bool:
         """Returns whether this schedule can be stepped to the place of the loaded state."""
@@ -53,23 +89,6 @@ class Course:
             for _ in range(steps - self.steps):
                 self.scheduler.step()
 
-    def _has_other_function(self) -> bool:
-        """A LambdaLR has its length in a function, which the state lacks. Its last result shows whether that has changed."""
-        scheduler = self.scheduler
-        if type(scheduler) is not lr_scheduler.LambdaLR:
-            return False
-        function = scheduler.lr_lambdas[0]
-        try:
-            first = function(self.steps)
-            last = function(scheduler.last_epoch)
-        except Exception:  # it may need a variable that the loop sets
-            return False
-
-        # A function that follows the script's variables, and not only its argument, would seem to have changed.
-        is_of_step = first != last and _has_factor(self.state, first)
-        is_in_charge = bool(scheduler.get_last_lr()[0] == scheduler.optimizer.param_groups[0]["lr"])
-        return bool(is_of_step and is_in_charge and not _has_factor(scheduler.state_dict(), last))
-
 
 @dataclasses.dataclass
 class Plan:
@@ -79,9 +98,9 @@ class Plan:
     options: list[dict[str, Any]]
     courses: list[Course]
 
-    def follow(self) -> str:
+    def follow(self, has_changed: Callable[[Course], bool]) -> str:
         """Repeats the steps of a schedule that has changed. Returns a note on that, or nothing."""
-        changed = [each for each in self.courses if each.has_changed()]
+        changed = [each for each in self.courses if has_changed(each)]
         if not changed or not all(each.can_repeat() for each in self.courses):
             return ""
 
@@ -109,27 +128,39 @@ class Plans:
         self._plans: list[Plan] = []
         self._known: set[int] = set()  # the ids of their schedulers, and of those within these
 
-    def note(self, objects: Iterable[Any]) -> None:
-        """Remembers the new schedulers among some objects, before they have made a step."""
-        new = {id(each): each for each in objects if isinstance(each, SCHEDULERS) and id(each) not in self._known}
-        inner = {id(part) for each in new.values() for part in _parts(each)[1:]}
-        self._known.update(new, inner)
+    def note(self, objects: dict[str, Any]) -> None:
+        """Remembers the new schedulers among some named objects, before they have made a step."""
+        new = {name: each for name, each in objects.items() if isinstance(each, SCHEDULERS) and id(each) not in self._known}
+        self._known.update(id(part) for each in new.values() for part in _parts(each)[1:])
 
         courses = collections.defaultdict(list)
-        for key, each in new.items():
-            if key not in inner and hasattr(each, "optimizer"):
-                courses[each.optimizer].append(Course(each, _lengths(each), steps_of(each), _copy(each.state_dict())))
+        for name, each in new.items():
+            if id(each) not in self._known and hasattr(each, "optimizer"):
+                course = Course(name, each, options_of(each), steps_of(each), _copy(each.state_dict()))
+                courses[each.optimizer].append(course)
+            self._known.add(id(each))
 
         for optimizer, own in courses.items():
             options = [{key: group[key] for key in group if key.endswith(SCHEDULED)} for group in optimizer.param_groups]
             self._plans.append(Plan(optimizer, _copy(options), own))
 
-    def follow(self) -> list[tuple[Plan, str]]:
+    def follow(self, has_changed: Callable[[Course], bool]) -> list[tuple[Plan, str]]:
         """Is called when a state has been loaded. Returns the plans that have replaced its schedules, with notes."""
-        results = [(plan, plan.follow()) for plan in self._plans]
+        results = [(plan, plan.follow(has_changed)) for plan in self._plans]
         self._plans.clear()
         self._known.clear()
         return [(plan, text) for plan, text in results if text]
+
+
+def is_scheduler(value: Any) -> bool:
+    """Returns whether a value is a scheduler of torch, or looks like that of another library."""
+    has_methods = hasattr(value, "step") and hasattr(value, "state_dict")
+    return isinstance(value, SCHEDULERS) or (has_methods and isinstance(getattr(value, "optimizer", None), Optimizer))
+
+
+def lengths_in(options: Options) -> Options:
+    """Returns the lengths among the options of a scheduler, also those of the schedulers that it combines."""
+    return {path: value for path, value in options.items() if path.rpartition(".")[2] in LENGTHS}
 
 
 def steps_of(scheduler: Any) -> int:
@@ -145,16 +176,9 @@ def _parts(scheduler: Any) -> list[Any]:
     return found
 
 
-def _lengths(scheduler: Any) -> list[Any]:
-    found = []
-    for part in _parts(scheduler):
-        found += [copy.copy(vars(part)[name]) for name in LENGTHS if name in vars(part)]
-    return found
-
-
-def _has_factor(state: dict[str, Any], factor: float) -> bool:
+def _has_factor(options: Options, factor: float) -> bool:
     """Returns whether the last step of a LambdaLR has had a factor. Tried with torch 1.13 and 2.16."""
-    return math.isclose(state["base_lrs"][0] * factor, state["_last_lr"][0], rel_tol=1e-6)
+    return math.isclose(options[".base_lrs"][0] * factor, options["._last_lr"][0], rel_tol=1e-6)
 
 
 def _copy(value: Any) -> Any:

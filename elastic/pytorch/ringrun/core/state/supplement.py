@@ -49,10 +49,6 @@ class Supplement:
         self._has_further_state = self._unlisted.exist() or bool(self._extras.states())
         self._before_forward: dict[str, outlines.Outline] = {}
 
-    def extra_states(self) -> dict[str, Any]:
-        """Returns the results of get_extra_state, by their keys."""
-        return self._extras.states()
-
     def before_forward(self, is_watched: bool) -> None:
         """Is called when an attempt begins. If it is watched, the extra state is compared after the forward pass."""
         self._unlisted.before_forward()

@@ -7,6 +7,7 @@ from typing import Any, Iterable
 import torch
 
 from ...core.errors import note_once
+from ...core.state.schedules import is_scheduler
 from . import attributes, metrics, values
 from .attributes import ABSENT, Roots, Snapshot
 
@@ -26,11 +27,9 @@ class Carried:
                 self._stateful[place.name] = place.value
         self._first_sums = {name: _sums(each) for name, each in self._stateful.items() if isinstance(each, torch.nn.Module)}
 
-    def objects(self) -> dict[str, Any]:
-        """Returns the objects with a state_dict, and the present numbers of all but the model's submodules, by name."""
-        numbers = [place for place in self._start.places if type(place.value) in (int, float)]
-        found = {place.name: place.present() for place in numbers if not place.path[0].startswith("model.")}
-        return {**found, **self._stateful}
+    def schedulers(self) -> dict[str, Any]:
+        """Returns the schedulers among the attributes, by name."""
+        return {name: each for name, each in self._stateful.items() if is_scheduler(each)}
 
     def state_dict(self) -> dict[str, Any]:
         """Returns the changes."""

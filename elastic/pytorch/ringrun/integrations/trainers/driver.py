@@ -45,7 +45,7 @@ class Setup:
         loggers: See Recorder.
         settings: The arguments and hyperparameters, which the peers compare.
         first_step: The updates that it has loaded from a checkpoint of its own.
-        callbacks: The objects whose state_dict is in that of the Driver, by name.
+        early_stoppers: The callbacks whose patience is in the state of the Driver, by name.
         objection: Why batches must stay whole, if that is known without a probe.
         functions: The script's functions that the framework calls within a step, by name.
     """
@@ -62,7 +62,7 @@ class Setup:
     loggers: list[tuple[Any, str]]
     settings: Settings
     first_step: int
-    callbacks: dict[str, Any] = dataclasses.field(default_factory=dict)
+    early_stoppers: dict[str, Any] = dataclasses.field(default_factory=dict)
     objection: str = ""
     functions: dict[str, Any] = dataclasses.field(default_factory=dict)
 

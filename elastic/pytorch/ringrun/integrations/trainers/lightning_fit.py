@@ -199,6 +199,7 @@ class Fit:
         callbacks = self._package.callbacks
         has_own_state = (callbacks.ModelCheckpoint, callbacks.EarlyStopping, callbacks.Timer, callbacks.ProgressBar)
         helpers = [each for each in [*trainer.callbacks, trainer.datamodule] if each and not isinstance(each, has_own_state)]
+        early_stoppers = [each for each in trainer.callbacks if isinstance(each, callbacks.EarlyStopping)]
         return Setup(
             name="the Trainer of Lightning",
             accumulation="accumulate_grad_batches",
@@ -215,7 +216,7 @@ class Fit:
                 others={"hparams": self._module.hparams, "datamodule.hparams": getattr(trainer.datamodule, "hparams", {})},
             ),
             first_step=trainer.global_step,
-            callbacks=attributes.by_class(self._state.stateful().values()),
+            early_stoppers=attributes.by_class(early_stoppers),
         )
 
     def _finish(self) -> None:

@@ -100,7 +100,7 @@ class Run:
         # The name makes the session refuse the checkpoint of another kind of script.
         declared = Declared(model, [setup.optimizer], {**setup.declared, setup.name: {}})
         with joining():
-            self.session = PeerSession(declared, str(find_ringrun()), averages_buffers=False, loop=self)
+            self.session = PeerSession(declared, str(find_ringrun()), False, length=setup.settings.binding, loop=self)
         self.session.where_to_update = "in a hook after the optimizer's step"
         self.session.how_to_add_losses = "return the sum of the losses from the step, and leave backward to the Trainer"
         self.session.why_unshared = (
@@ -361,9 +361,10 @@ class Run:
             self._loaded = packed
             self._is_fresh = True
 
-    def objects(self) -> dict[str, Any]:
-        """Returns what may hold settings in that state."""
-        return {**self._carried.objects(), **self._setup.callbacks}
+    def options(self) -> dict[str, Any]:
+        """Returns the schedulers and the options in that state."""
+        patiences = {name: {"patience": each.patience} for name, each in self._setup.early_stoppers.items()}
+        return {**self._carried.schedulers(), **patiences}
 
     def first_step(self) -> int:
         """Returns the step of the framework's own checkpoint, or 0."""

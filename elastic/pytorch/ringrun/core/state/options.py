@@ -1,0 +1,71 @@
+"""The options of optimizers and schedulers, as plain values that can be stored and compared."""
+
+from __future__ import annotations
+
+import collections
+import math
+from typing import Any, Dict
+
+from torch.optim import Optimizer
+
+from .. import serial
+from ..optimizers import settings_of
+from .storable import SCALARS
+
+DEPTH = 6
+MOST_ITEMS = 1000  # a larger container holds data
+
+# Numbers, texts and lists of them, by their paths, such as ".param_groups[0].lr". Checkpoints contain these paths.
+Options = Dict[str, Any]
+
+
+def options_of(owner: Any) -> Options:
+    """Returns the options of an optimizer, or the plain values in a dict or in the state of a scheduler."""
+    found: Options = {}
+    if not isinstance(owner, Optimizer):
+        _collect(owner if isinstance(owner, dict) else owner.state_dict(), "", found)
+        return found
+
+    for i, group in enumerate(settings_of(owner)):
+        if "initial_lr" in group:  # a scheduler has moved the script's own rate there
+            group["lr"] = group.pop("initial_lr")
+        _collect(group, f".param_groups[{i}]", found)
+    return found
+
+
+def are_alike(a: Any, b: Any) -> bool:
+    """Returns whether two options are equal apart from rounding."""
+    if isinstance(a, list) and isinstance(b, list):
+        return len(a) == len(b) and all(map(are_alike, a, b))
+    if isinstance(a, float) and isinstance(b, float):  # a larger tolerance would hide 0.99999 for 0.999999
+        return math.isclose(a, b, rel_tol=1e-9) or (math.isnan(a) and math.isnan(b))
+    return bool(a == b or not (a or b))  # some defaults of torch have changed from False to None
+
+
+def _collect(value: Any, path: str, found: Options, depth: int = DEPTH) -> None:
+    if isinstance(value, collections.Counter):  # the milestones of a scheduler
+        value = list(value.keys())
+
+    if not isinstance(value, (dict, list, tuple)):
+        if type(_plain(value)) in SCALARS:
+            found[path] = _plain(value)
+        return
+    if not depth or len(value) > MOST_ITEMS:
+        return
+
+    if isinstance(value, dict):
+        items = {key: item for key, item in value.items() if type(key) in (str, int)}
+    else:
+        items = dict(enumerate(map(_plain, value)))
+        if all(type(item) in SCALARS for item in items.values()):
+            found[path] = list(items.values())
+            return
+
+    for key, item in items.items():
+        _collect(item, f"{path}[{key}]" if type(key) is int else f"{path}.{key}", found, depth - 1)
+
+
+def _plain(value: Any) -> Any:
+    """Returns the number in a tensor or an array without axes, as a learning rate may be. Other values stay."""
+    is_number = (serial.is_tensor(value) or serial.is_numpy(value)) and not value.shape
+    return value.item() if is_number else value
