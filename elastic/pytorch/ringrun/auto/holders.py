@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import collections
-import contextlib
 import enum
 import functools
 import io
@@ -26,6 +25,7 @@ from torch.utils.data import DataLoader
 
 from ..core.errors import STANDARD_LIBRARY, is_our_module, is_script_file
 from ..core.state.schedules import SCHEDULERS
+from ..core.views import View, attributes_of, cells_of, file_of, is_script_module, slots_of
 from . import values
 
 TRAINING_OBJECTS = (nn.Module, torch.optim.Optimizer, torch.Tensor)
@@ -40,29 +40,6 @@ BYSTANDERS = tuple(
 )
 
 HIDDEN = "*"  # the key in a path that leads to hidden_parts
-
-
-class Closure(MutableMapping[str, Any]):
-    """The variables that a function has captured, as a dict."""
-
-    def __init__(self, function: types.FunctionType) -> None:
-        cells = zip(function.__code__.co_freevars, function.__closure__ or ())
-        self._cells = {name: cell for name, cell in cells if not _is_empty(cell)}
-
-    def __getitem__(self, name: str) -> Any:
-        return self._cells[name].cell_contents
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        self._cells[name].cell_contents = value
-
-    def __delitem__(self, name: str) -> None:
-        del self._cells[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._cells)
-
-    def __len__(self) -> int:
-        return len(self._cells)
 
 
 class ClassAttributes(MutableMapping[str, Any]):
@@ -117,42 +94,6 @@ class Entries(MutableMapping[Any, Any]):
         return dict.keys(self._container) if self._base is dict else range(self._base.__len__(self._container))
 
 
-class Slots(MutableMapping[str, Any]):
-    """The attributes that a class declares in __slots__, as a dict."""
-
-    def __init__(self, owner: object) -> None:
-        self._owner = owner
-        self._members = {}
-        for kind in type(owner).__mro__:
-            for name, member in vars(kind).items() if "__slots__" in vars(kind) else ():
-                if type(member) is types.MemberDescriptorType:
-                    self._members[name] = member
-
-    def __getitem__(self, name: str) -> Any:
-        with contextlib.suppress(AttributeError):
-            return self._members[name].__get__(self._owner)
-        raise KeyError(name)
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        self._members[name].__set__(self._owner, value)
-
-    def __delitem__(self, name: str) -> None:
-        self._members[name].__delete__(self._owner)
-
-    def __iter__(self) -> Iterator[str]:
-        return (name for name in self._members if name in self)
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
-
-
-def _is_empty(cell: Any) -> bool:
-    try:
-        return cell.cell_contents is cell
-    except ValueError:
-        return True
-
-
 def holder_of(value: Any) -> Any:
     """Returns the mapping or sequence with the parts of a value, or None if the search does not enter it."""
     kind: Any = type(value)
@@ -160,14 +101,14 @@ def holder_of(value: Any) -> Any:
         return Entries(value) if values.overridden_base(kind) else value
     if kind is types.FunctionType:
         is_entered = is_script_file(value.__code__.co_filename) or _is_library(str(value.__globals__.get("__name__")))
-        return (Closure(value) or vars(value) or None) if is_entered else None
+        return (_closure_of(value) or vars(value) or None) if is_entered else None
     if issubclass(kind, type):
-        return (ClassAttributes(value) or None) if _is_script_module(value.__module__) else None
+        return (ClassAttributes(value) or None) if is_script_module(value.__module__) else None
     if kind is types.ModuleType:
-        return vars(value) if _is_script_module(value.__name__) else None
+        return vars(value) if is_script_module(value.__name__) else None
     if not _has_parts(kind):
         return None
-    return attributes_of(value) if kind.__dictoffset__ else Slots(value) or None
+    return attributes_of(value) if kind.__dictoffset__ else View(slots_of(value)) or None
 
 
 def hidden_parts(value: Any) -> dict[str, Any]:
@@ -183,7 +124,7 @@ def hidden_parts(value: Any) -> dict[str, Any]:
 
     if kind is types.FunctionType and is_script_file(value.__code__.co_filename):
         parts = {"defaults": value.__defaults__, "keywords": value.__kwdefaults__}
-        parts["attributes"] = vars(value) if Closure(value) else None
+        parts["attributes"] = vars(value) if _closure_of(value) else None
     elif issubclass(kind, nn.Module):  # these names are in torch 1.13 to 2.16
         parts = {
             name: tuple(attributes_of(value).get(name, {}).values()) for name in ("_forward_hooks", "_forward_pre_hooks")
@@ -197,15 +138,9 @@ def hidden_parts(value: Any) -> dict[str, Any]:
     # A module of the script may have variables, though only its functions or classes are imported.
     is_code = kind is types.FunctionType or issubclass(kind, type)
     module = str((value if is_code else kind).__module__)
-    if module != "__main__" and _is_script_module(module):
+    if module != "__main__" and is_script_module(module):
         parts["module"] = sys.modules.get(module)
     return parts
-
-
-def attributes_of(value: object) -> dict[str, Any]:
-    """Returns vars(value), or nothing if there is none or a proxy would compute it."""
-    kind: Any = type(value)
-    return object.__getattribute__(value, "__dict__") if _has_plain_dict(kind) else {}
 
 
 def is_central(value: Any) -> bool:
@@ -213,7 +148,7 @@ def is_central(value: Any) -> bool:
     kind = type(value)
     if kind is types.FunctionType:
         return is_script_file(value.__code__.co_filename)
-    if issubclass(kind, (dict, list, tuple, type, types.ModuleType, *KNOWN_OBJECTS)) or _is_script_module(
+    if issubclass(kind, (dict, list, tuple, type, types.ModuleType, *KNOWN_OBJECTS)) or is_script_module(
         str(kind.__module__)
     ):
         return True
@@ -226,7 +161,7 @@ def is_central(value: Any) -> bool:
 
 def script_files() -> frozenset[str]:
     """Returns the source files of the script that have been imported."""
-    return frozenset(_file_of(name) for name in list(sys.modules) if _is_script_module(name)) - {""}
+    return frozenset(file_of(name) for name in list(sys.modules) if is_script_module(name)) - {""}
 
 
 def is_connected(value: object) -> bool:
@@ -245,10 +180,10 @@ def is_bystander(kind: type) -> bool:
     return is_our_module(str(kind.__module__)) or f"{kind.__module__}.".startswith(BYSTANDERS)
 
 
-@functools.lru_cache(maxsize=None)
-def _has_plain_dict(kind: type) -> bool:
-    descriptor = next((vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)), None)
-    return type(descriptor) in (types.GetSetDescriptorType, types.MemberDescriptorType) and not issubclass(kind, type)
+def _closure_of(function: types.FunctionType) -> View:
+    """Returns the captured variables that have a value now. So restoring a snapshot empties no cell."""
+    cells = cells_of(function)
+    return View({name: cells[name] for name in View(cells)})
 
 
 @functools.lru_cache(maxsize=None)
@@ -257,22 +192,12 @@ def _has_parts(kind: type) -> bool:
         return False
     if issubclass(kind, (*KNOWN_OBJECTS, collections.UserDict, collections.UserList, collections.ChainMap)):
         return True
-    return _is_script_module(str(kind.__module__)) or _is_library(str(kind.__module__))
+    return is_script_module(str(kind.__module__)) or _is_library(str(kind.__module__))
 
 
 @functools.lru_cache(maxsize=None)
 def _is_library(module: str) -> bool:
     """Returns whether a module is of an installed package whose objects may have state."""
-    file = _file_of(module)
+    file = file_of(module)
     is_standard = not file or (file.startswith(STANDARD_LIBRARY) and "-packages" not in file)
     return not (is_standard or is_our_module(module) or f"{module}.".startswith(BYSTANDERS))
-
-
-def _file_of(module: str) -> str:
-    return str(attributes_of(sys.modules.get(module)).get("__file__") or "")
-
-
-@functools.lru_cache(maxsize=None)
-def _is_script_module(name: str) -> bool:
-    file = _file_of(name)
-    return name == "__main__" or (bool(file) and not is_our_module(name) and is_script_file(file))

@@ -23,8 +23,9 @@ import torch
 from ..core.errors import is_our_module
 from ..core.seeds import mix
 from ..core.serial import is_numpy
+from ..core.views import attributes_of
 from . import values
-from .holders import CONNECTIONS, attributes_of, holder_of, is_bystander, is_iterator
+from .holders import CONNECTIONS, holder_of, is_bystander, is_iterator
 
 DEPTH = 3  # objects and containers that a digest looks through
 CHOICES = (enum.Enum, types.FunctionType, types.BuiltinFunctionType, type)

@@ -1,7 +1,7 @@
 """The step that all peers make together. Every Python of a run loads this file, so it imports no torch.
 
 The core reads neither the source nor the variables of a script, and replaces no function of torch for good, except
-for the writers of files in writers.py.
+for the writers of files in writers.py. It does not use views.py, which is there for the two other parts.
 
 Three folders list their own files:
 
@@ -51,6 +51,7 @@ The peer, and basics:
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
     catalog                       where a checkpoint has each tensor of the state_dict
     aliases, layouts              what else refers to the memory of a tensor, and its strides and ties
+    views                         the slots and closures of objects, for those that search a script
     imports, modes                waiting for the import of a package, and intercepting the operations of torch
     compatibility, errors         the tested versions and the private names that torch must have, and messages
 """

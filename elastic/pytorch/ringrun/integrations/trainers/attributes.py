@@ -17,10 +17,11 @@ import torch
 from torch.utils.data import Dataset
 
 from ...core import devices, serial
-from ...core.errors import is_our_module, is_script_file, refusal
+from ...core.errors import refusal
 from ...core.model import is_same, unequal_pairs
 from ...core.state.storable import SCALARS
-from .variables import Variables, names_in
+from ...core.views import View, is_script_module
+from .variables import names_in
 
 MOST_ITEMS = 1000  # the items of a larger container are compared by their identity
 MOST_COPIED = 1 << 17  # a larger container is compared by its length
@@ -29,7 +30,7 @@ MOST_ELEMENTS = 1 << 20  # a larger tensor is compared by torch's count of its c
 SEQUENCES = (list, collections.deque)
 CONTAINERS = (dict, set, tuple, *SEQUENCES)
 ABSENT = object()
-OUTSIDE = "<variables>"  # in a Path, leads from an object to its Variables
+OUTSIDE = "<variables>"  # in a Path, leads from an object to the result of variables_of
 
 Path = Tuple[Any, ...]  # the name of a Root, and the keys below it
 
@@ -73,7 +74,7 @@ class Place:
     def present(self) -> Any:
         """Returns the value that it has now, or ABSENT."""
         key = self.path[-1]
-        exists = key in self.holder if isinstance(self.holder, (dict, Variables)) else key < len(self.holder)
+        exists = key in self.holder if isinstance(self.holder, (dict, View)) else key < len(self.holder)
         return self.holder[key] if exists else ABSENT
 
     def is_on_device(self) -> bool:
@@ -272,10 +273,7 @@ def assign(roots: Roots, path: Path, value: Any) -> None:
 
 def is_script_class(kind: Any) -> bool:
     """Returns whether the user has written a class."""
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    return kind.__module__ == "__main__" or (
-        file is not None and is_script_file(file) and not is_our_module(kind.__module__)
-    )
+    return is_script_module(str(kind.__module__))
 
 
 def by_class(owners: Iterable[Any]) -> dict[str, Any]:

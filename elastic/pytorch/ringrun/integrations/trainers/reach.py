@@ -17,7 +17,7 @@ from torch.utils.data import Dataset
 
 from ...core import serial
 from .attributes import CONTAINERS, OUTSIDE, Path, Place, Root, Roots, Snapshot, is_carried_object
-from .variables import Variables, is_opaque, is_unwatched
+from .variables import is_opaque, is_unwatched, variables_of
 
 # TensorBoard's writers, and the metrics of Hugging Face's evaluate. What is added to them cannot be undone.
 SINKS = ("SummaryWriter", "EvaluationModule")
@@ -68,7 +68,7 @@ class Reach(Snapshot):
         self._foreign.add((*place.path, OUTSIDE) if is_carried_object(value) or not has_attributes else place.path)
         if has_attributes:
             self._enter(place.path, Root.without(value, OF_TORCH) if issubclass(kind, torch.nn.Module) else Root(attributes))
-        self._enter((*place.path, OUTSIDE), Root(Variables(value)))
+        self._enter((*place.path, OUTSIDE), Root(variables_of(value)))
 
     def _may_refuse(self, place: Place) -> bool:
         # The large tensors of libraries, and those in lists, are often scratch memory, which a step may overwrite.

@@ -8,9 +8,10 @@ import struct
 import sys
 import types
 import weakref
-from typing import Any, Dict, Iterator, MutableMapping, Tuple
+from typing import Any, Iterator, MutableMapping
 
 from ...core.errors import is_our_module
+from ...core.views import Addresses, View, cells_of, read, slots_in, slots_of
 
 # The packages whose objects count no rows, and are not watched. Undoing a change in them could break a thread or a
 # connection. A package that is missing here only costs time.
@@ -41,50 +42,20 @@ BOUND = {
 }
 POINTER_BYTES = struct.calcsize("P")
 
-# By name, each variable's owner and its key there. The owner is a dict, or an object with that attribute.
-Addresses = Dict[str, Tuple[Any, str]]
-
 _addresses: MutableMapping[Any, Addresses] = weakref.WeakKeyDictionary()  # by function or class
 
 
-class Variables(MutableMapping[str, Any]):
-    """A view of that state. A variable without a value is not in it."""
+def variables_of(value: Any) -> View:
+    """Returns the state that a value has outside its __dict__."""
+    kind: Any = type(value)
+    if issubclass(kind, (type, types.FunctionType)):
+        return View(_used_by(value))
 
-    def __init__(self, value: Any) -> None:
-        kind: Any = type(value)
-        if issubclass(kind, (type, types.FunctionType)):
-            self._addresses = _used_by(value)
-            return
-
-        self._addresses = {name: (value, name) for name in BOUND.get(kind) or _slots(kind)}
-        self._addresses.update(_used_by(kind))
-        if issubclass(kind, (dict, list, set, tuple)) and hasattr(value, "__dict__"):
-            self._addresses["__dict__"] = value, "__dict__"
-
-    def __getitem__(self, name: str) -> Any:
-        return _read(*self._addresses[name])
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        owner, key = self._addresses[name]
-        if type(owner) is dict:
-            owner[key] = value
-        elif isinstance(owner, type):
-            setattr(owner, key, value)
-        else:
-            object.__setattr__(owner, key, value)
-
-    def __delitem__(self, name: str) -> None:
-        owner, key = self._addresses[name]
-        if type(owner) is dict:
-            del owner[key]
-        else:
-            delattr(owner, key)
-
-    def __iter__(self) -> Iterator[str]:
-        return (name for name in self._addresses if name in self)
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
+    addresses = {name: (value, _field(kind, name)) for name in BOUND.get(kind, ())} or slots_of(value)
+    addresses.update(_used_by(kind))
+    if issubclass(kind, (dict, list, set, tuple)) and kind.__dictoffset__:
+        addresses["__dict__"] = value, _field(kind, "__dict__")
+    return View(addresses)
 
 
 @functools.lru_cache(maxsize=None)
@@ -102,7 +73,7 @@ def is_opaque(kind: Any) -> bool:
         return False
 
     # Such an object is larger than its attributes. pickle decides in the same way.
-    pointers = len(_slots(kind)) + (kind.__dictoffset__ > 0) + (kind.__weakrefoffset__ > 0)
+    pointers = len(slots_in(kind)) + (kind.__dictoffset__ > 0) + (kind.__weakrefoffset__ > 0)
     return bool(kind.__basicsize__ > object.__basicsize__ + pointers * POINTER_BYTES)
 
 
@@ -114,19 +85,9 @@ def names_in(code: types.CodeType) -> Iterator[str]:
             yield from names_in(constant)
 
 
-def _read(owner: Any, key: str) -> Any:
-    try:
-        if isinstance(owner, type):
-            return vars(owner)[key]
-        return owner[key] if type(owner) is dict else object.__getattribute__(owner, key)
-    except (AttributeError, ValueError):  # an empty slot or cell
-        raise KeyError(key) from None
-
-
-@functools.lru_cache(maxsize=None)
-def _slots(kind: type) -> list[str]:
-    bases = [base for base in kind.__mro__ if "__slots__" in vars(base)]
-    return [name for base in bases for name, each in vars(base).items() if isinstance(each, types.MemberDescriptorType)]
+def _field(kind: type, name: str) -> Any:
+    """Returns the descriptor of an attribute."""
+    return next(vars(base)[name] for base in kind.__mro__ if name in vars(base))
 
 
 def _used_by(start: Any) -> Addresses:
@@ -143,7 +104,7 @@ def _used_by(start: Any) -> Addresses:
     for user, imports in pending:
         for name, (owner, key) in _named_by(user):
             try:
-                value = _read(owner, key)
+                value = read(owner, key)
             except KeyError:
                 value = None
             if isinstance(value, (staticmethod, classmethod, property)):
@@ -162,7 +123,7 @@ def _used_by(start: Any) -> Addresses:
     return found
 
 
-def _named_by(user: Any) -> Iterator[tuple[str, tuple[Any, str]]]:
+def _named_by(user: Any) -> Iterator[tuple[str, tuple[Any, Any]]]:
     """Yields the attributes of a class, or the variables that a function names."""
     if isinstance(user, type):
         for base in user.__mro__:
@@ -171,8 +132,7 @@ def _named_by(user: Any) -> Iterator[tuple[str, tuple[Any, str]]]:
         return
 
     # The closure of a decorator leads to the function within, whichever package the decorator is from.
-    for name, cell in zip(user.__code__.co_freevars, user.__closure__ or ()):
-        yield name, (cell, "cell_contents")
+    yield from cells_of(user).items()
     if not _may_count(user.__globals__.get("__name__")):
         return
 
