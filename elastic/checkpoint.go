@@ -242,7 +242,7 @@ func (d *disk) restore(r *replica, id string) (h checkpoint.Header, path string,
 	case path != "":
 		d.resumed, d.begun, d.named = h.Steps, h.Begun, h.Lineage.ID()
 		if now, then := difference(d.Told, h.Told); h.Told != nil && now+then != "" {
-			d.changed = fmt.Sprintf("it has %s, and had %s", cmp.Or(now, "the default"), cmp.Or(then, "the default"))
+			d.changed = fmt.Sprintf("this command has %s, and the earlier one had %s", cmp.Or(now, "the default"), cmp.Or(then, "the default"))
 		}
 	case d.Anew:
 		d.begun = time.Now().UTC().Format("2006-01-02T15:04:05.000Z ") + id

@@ -76,8 +76,8 @@ func TestResumedWithOtherOptions(t *testing.T) {
 		first.start(1)
 		first.check()
 		for _, tt := range []struct{ now, want string }{
-			{"-lr 0.01 -batch 32", "it has -lr 0.01, and had -lr 0.1"},
-			{"-lr 0.1", "it has the default, and had -batch 32"},
+			{"-lr 0.01 -batch 32", "this command has -lr 0.01, and the earlier one had -lr 0.1"},
+			{"-lr 0.1", "this command has the default, and the earlier one had -batch 32"},
 			{"-lr 0.1 --batch=32", ""},
 		} {
 			d := newDisk(Config{Checkpoint: Checkpoint{Dir: dir, Keep: 1}, Logger: zap.NewNop()}, nil)

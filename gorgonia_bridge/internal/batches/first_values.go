@@ -3,7 +3,6 @@ package batches
 import (
 	"fmt"
 	"maps"
-	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -72,63 +71,25 @@ func formatNumber(v reflect.Value) string {
 	return ""
 }
 
-// replaced describes the numbers of a variable that the program has changed since the run began, and that a load has
-// replaced. n has those with which the program began.
+// replaced describes the numbers of a variable that differ from those with which the run began, and that a load has
+// replaced. n has those with which the program began. Nothing tells a setting from a random number, so both are named.
 func (n keptNumbers) replaced(name string, first, loaded keptNumbers) (texts []string) {
 	for _, path := range slices.Sorted(maps.Keys(n)) {
-		own, old := n[path], first[path]
-		if old == "" || own == old || own == loaded[path] || !isDeliberate(parseNumbers(own), parseNumbers(old)) {
+		own, old, now := n[path], first[path], loaded[path]
+		if old == "" || own == old || own == now {
 			continue
 		}
 
 		switch elements := strings.Count(own, " ") + 1; {
-		case elements == 1:
-			texts = append(texts, fmt.Sprintf("%s%s is %s instead of %s", name, path, own, old))
-		case elements <= maxShown:
-			texts = append(texts, fmt.Sprintf("%s%s is [%s] instead of [%s]", name, path, own, old))
+		case elements == 1 && now != "":
+			texts = append(texts, fmt.Sprintf("%s%s = %s (the program has %s)", name, path, now, own))
+		case elements <= maxShown && now != "":
+			texts = append(texts, fmt.Sprintf("%s%s = [%s] (the program has [%s])", name, path, now, own))
 		default:
-			texts = append(texts, name+path+" has other values")
+			texts = append(texts, "the checkpoint's "+name+path)
 		}
 	}
 	return texts
-}
-
-func parseNumbers(text string) (numbers []float64) {
-	for _, field := range strings.Fields(text) {
-		x, _ := strconv.ParseFloat(field, 64) // formatNumber has written it
-		numbers = append(numbers, x)
-	}
-	return numbers
-}
-
-// isDeliberate reports whether a difference is unlikely to come from the clock or from chance. Nothing records where a
-// number came from, so its form decides, as in chance.py of the Python package.
-func isDeliberate(own, old []float64) bool {
-	return areRound(own) || areRound(old) || areWeightedAlike(own, old)
-}
-
-// areRound reports whether a person may have written all the numbers.
-func areRound(numbers []float64) bool {
-	return !slices.ContainsFunc(numbers, func(x float64) bool {
-		rounded, _ := strconv.ParseFloat(strconv.FormatFloat(x, 'g', 4, 64), 64)
-		isCount := x == math.Trunc(x) && math.Abs(x) < 1e5
-		return !isCount && math.Abs(x-rounded) > 1e-14*math.Abs(x)
-	})
-}
-
-// areWeightedAlike reports whether two slices are positive and in the same order, as class weights from two formulas are.
-func areWeightedAlike(a, b []float64) bool {
-	if len(a) < 2 || len(a) != len(b) || slices.Min(a) <= 0 || slices.Min(b) <= 0 {
-		return false
-	}
-	for i := range a {
-		for j := range i {
-			if (a[i]-a[j])*(b[i]-b[j]) < 0 {
-				return false
-			}
-		}
-	}
-	return true
 }
 
 // noteFirst records the variables that were registered since its last call. No state has changed them yet.
@@ -157,8 +118,8 @@ func (r *Ring) reportReplaced() {
 	}
 
 	if len(texts) > 0 {
-		r.warnOnce("the checkpoint replaces kept variables that this program has changed since the run began: %s. "+
-			"To train with the new values, keep only what training changes, such as a factor of the rate, or start a new run", listNames(texts, ", "))
+		r.warnOnce("the checkpoint replaces kept variables whose first values differ from those with which the run began. "+
+			"Training continues with %s. To train with the program's values, keep only what training changes, such as a factor of the rate, or start a new run", listNames(texts, ", "))
 	}
 }
 

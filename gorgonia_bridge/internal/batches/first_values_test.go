@@ -2,7 +2,6 @@ package batches
 
 import (
 	"math"
-	"math/rand"
 	"strings"
 	"testing"
 	"time"
@@ -22,16 +21,16 @@ func TestReplacedNumbers(t *testing.T) {
 		first, own, loaded any
 		want               string
 	}{
-		{0.1, 0.5, 0.025, "x is 0.5 instead of 0.1"},
+		{0.1, 0.5, 0.025, "x = 0.025 (the program has 0.5)"},
 		{0.1, 0.1, 0.025, ""},
 		{0.1, 0.5, 0.5, ""},
 		{math.Inf(1), math.Inf(1), 0.3, ""},
-		{int64(1798938723), int64(1798938741), int64(1798938723), ""},
-		{1.0986122, 1.1047713, 0.3, ""},
-		{&settings{0.1, 3, time.Unix(1, 1)}, &settings{0.2, 5, time.Unix(2, 2)}, &settings{}, "x.Patience is 5 instead of 3; x.rate is 0.2 instead of 0.1"},
-		{[]float64{1, 2}, []float64{2, 1}, []float64{1, 2}, "x is [2 1] instead of [1 2]"},
-		{[]float32{1. / 3, 1. / 7}, []float32{2. / 3, 1. / 9}, []float32{0, 0}, "x is [0.6666667 0.11111111] instead of [0.33333334 0.14285715]"},
-		{[]float64{1. / 3, -1. / 7}, []float64{2. / 3, 1. / 9}, []float64{0, 0}, ""},
+		{int64(123456), int64(654321), int64(123456), "x = 123456 (the program has 654321)"},
+		{1.0986122, 1.1047713, 0.3, "x = 0.3 (the program has 1.1047713)"},
+		{&settings{0.1, 3, time.Unix(1, 1)}, &settings{0.2, 5, time.Unix(2, 2)}, &settings{}, "x.Patience = 0 (the program has 5); x.rate = 0 (the program has 0.2)"},
+		{[]float64{1, 2}, []float64{2, 1}, []float64{1, 2}, "x = [1 2] (the program has [2 1])"},
+		{[]float32{1. / 3, 1. / 7}, []float32{2. / 3, 1. / 9}, []float32{0, 0}, "x = [0 0] (the program has [0.6666667 0.11111111])"},
+		{[]float64{1, 2}, []float64{2, 1}, []float64{}, "the checkpoint's x"},
 		{[]int{0, 1}, []int{1, 0}, []int{0, 1}, ""},
 		{nil, 0.5, 0.1, ""}, // a checkpoint of an older release
 	} {
@@ -42,14 +41,12 @@ func TestReplacedNumbers(t *testing.T) {
 	}
 }
 
-// keepsItsRate also keeps values that differ in every process.
 func keepsItsRate(first float64) ringProgram {
 	return habit(func(m *mlp) func(int) G.Solver {
-		rate, noise := first, rand.Float64()
+		rate := first
 		own := G.NewAdamSolver(G.WithLearnRate(rate))
 		s := m.solver(own)
 		m.ring.Keep("rate", &rate)
-		m.ring.Keep("noise", &noise)
 		return func(int) G.Solver {
 			rate /= 2
 			G.WithLearnRate(rate)(own)
@@ -67,7 +64,7 @@ func TestAReplacedVariableIsNamed(t *testing.T) {
 		for _, start := range []struct {
 			rate float64
 			want string
-		}{{0.05, ""}, {0.02, "began: rate is 0.02 instead of 0.05. To"}, {0.02, "rate is 0.02 instead of 0.05"}, {0.05, ""}} {
+		}{{0.05, ""}, {0.02, "(the program has 0.02). To"}, {0.02, "Training continues with rate = "}, {0.05, ""}} {
 			run := newRingRun(t, keepsItsRate(start.rate))
 			run.Configure = first.Configure
 			run.all(2)
