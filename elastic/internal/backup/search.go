@@ -9,30 +9,9 @@
 //	store.go        receives them
 //	repair.go       copies them again when hosts have left
 //
-// # The files of a save
-//
-// Python and Go have the same rules:
-//
-//   - For the process that saves, also in C++ or Rust, the files that Linux reports it to have written. Reports cover the
-//     nearest mostFolders directories where the launcher looks, and new ones.
-//   - For a child process that the save starts and waits for, the files whose last change was while the children of that
-//     save ran.
-//   - Where Linux gives no reports, the files whose last change was during the save. That is in the other
-//     directories, before Linux 5.13, and where a container or a file system does not allow fanotify.
-//
-// The search for the last two kinds stops within a second, and comes to large directories last.
-//
-// # Files that count at any time
-//
-//   - For Python, also as a child process: files that it opens for writing or renames; those of torch.save, torch.export,
-//     torch.package, TorchScript, safetensors, tokenizers, h5py and cv2.imwrite; single Parquet files of pyarrow and
-//     pandas; and new SQLite databases.
-//   - For a command that Python starts: new files among its arguments, and the target of >, -o, cp or mv.
-//   - For Go: the file of WriteSafetensors, and those that Linux reports the process to have written. There are no reports
-//     for child processes, before the program joins, and perhaps in the moment before it exits.
-//   - For Go without reports, and for shell scripts: files and new directories on the command line, and files whose name
-//     has an extension and occurs in the program, such as model.gob. These count whichever process has changed them.
-//   - For any program: a file on the command line that did not exist at the start.
+// "Which files are the run's" in docs/run/checkpoints.md has the rules, which are the same for Python and Go. Linux reports
+// the writes of the process that saves, also those of C++ or Rust, in the nearest mostFolders directories and in new ones.
+// A Go program may lack reports for the moment before it exits. The search for unreported files comes to large directories last.
 package backup
 
 import (

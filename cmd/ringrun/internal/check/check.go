@@ -1,42 +1,17 @@
 // Package check implements the command ringrun check. It runs a program with one peer, with two, and through failures, and
 // compares the states after every step and the files that are left. It knows nothing of the program's source.
 //
-// # The trials
+// docs/check.md has the rules: the trials, what is compared, and the tolerances. These details are not there:
 //
-// All runs begin with the same weights, also without a seed, and a script's first worker gets the same seed for torch. Two
-// peers divide each batch 3 to 2, where the loop allows that. The kill hits the first of them about halfway, after its
-// backward pass, and the other waits for the replacement. The resume comes after about a third of the steps, and usually again
-// before the last epoch.
+// All runs begin with the same weights, also without a seed, and a script's first worker gets the same seed for torch. The
+// kill hits the first of two peers after its backward pass, and the other waits for the replacement.
 //
-// Without -steps, a program runs to its end if that comes within 1,000 steps and 20 s of training, or within 5 s. A model with
-// many or large tensors is cut sooner. If a program that is cut has written no file, at most 200 steps are compared.
+// When one peer and two run once more, dropout is off in layers, functions, attention, recurrent layers and masks from
+// bernoulli_. Batch norm leaves the running statistics alone. The single peer's micro-batches have half the size, or twice the
+// size if that is below 4.
 //
-// A script with dropout, batch norm or micro_batch_size= runs once more with one peer and with two. Dropout is then off in
-// layers, functions, attention, recurrent layers and masks from bernoulli_, but not in TorchScript. Batch norm normalises each
-// row by itself, and leaves the running statistics alone. The single peer's micro-batches have half the size, or twice the size
-// if that is below 4, so a loss that compares rows differs.
-//
-// # What is compared
-//
-// In Go, solvers and kept variables are compared as bytes, so only after a kill or a resume. The variables that ringrun.join
-// and -elastic find by themselves count only through their effects. These rules apply to files:
-//
-//   - Those of safetensors and torch.save are compared as numbers, without running code from them. Between one peer and two,
-//     single numbers and texts are left out.
-//   - Any other file that two undisturbed runs write alike is compared byte by byte after a kill or a resume. Between one peer
-//     and two, only fractional numbers in .json files count, to 1 %. Of a file that is rewritten during training, runs with two
-//     peers compare only JSON lists.
-//   - A log is not compared. That is a file that grows by appending, or whose name has a word such as "log".
-//   - A new process may number its folder anew, such as version_3 for version_1. Tensors and numbers in JSON are then compared
-//     across the two.
-//
-// # Rounding and chance
-//
-// Each step begins with the weights of the first run, so rounding errors do not add up. "Within 1e-08" in the report is the
-// largest distance between the weights after one step, relative to their size. The updates pass if they are within 0.01 %, or
-// 1e-9 in float64, apart from the last bits of the weights. Single steps may be eight times as far off, and single tensors 2 %.
-// Rounding can exceed that, as with autocast or Adam. So a larger difference counts only if it comes again when both runs are
-// repeated with slightly other weights.
+// Files of torch.save are read without running code from them. A new process may number its folder anew, such as version_3
+// for version_1. Tensors and numbers in JSON are then compared across the two.
 //
 // In a script, noise and mixup draw other numbers on two peers, or in other micro-batches. A further run with other seeds
 // measures their effect. The kill and the resume draw the same numbers as the runs that they are compared with, and stay exact.
