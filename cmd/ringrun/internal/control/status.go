@@ -41,7 +41,7 @@ func StatusCommand() *cli.Command {
 			if c.Bool("json") {
 				return printJSON(os.Stdout, answers)
 			}
-			return printStatus(os.Stdout, answers, screenWidth())
+			return printStatus(os.Stdout, answers, screenWidth(os.Stdout))
 		}),
 	}
 }

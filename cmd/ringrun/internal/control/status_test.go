@@ -164,3 +164,18 @@ func TestStatusFitsTheScreen(t *testing.T) {
 		t.Errorf("without a width a peer has %d rows, want 1:\n%s", rows, &wide)
 	}
 }
+
+// Some shells export COLUMNS, and the scripts that they start must still get one row for each peer.
+func TestPipeHasNoWidth(t *testing.T) {
+	t.Setenv("COLUMNS", "40")
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	defer writer.Close()
+
+	if width := screenWidth(writer); width != 0 {
+		t.Errorf("a pipe has the width %d, want 0", width)
+	}
+}

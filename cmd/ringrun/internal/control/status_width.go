@@ -11,12 +11,16 @@ import (
 
 // Fitting the table of ringrun status to a screen.
 
-// screenWidth returns the width of the terminal, or else the variable COLUMNS, or 0. So a script that reads the
-// output gets one row for each peer.
-func screenWidth() int {
-	if width, _, err := term.GetSize(int(os.Stdout.Fd())); err == nil && width > 0 {
+// screenWidth returns 0 unless out is a terminal, so that a script which reads the output gets one row for each peer.
+// The variable COLUMNS counts only for a terminal that does not know its width.
+func screenWidth(out *os.File) int {
+	if !term.IsTerminal(int(out.Fd())) {
+		return 0
+	}
+	if width, _, err := term.GetSize(int(out.Fd())); err == nil && width > 0 {
 		return width
 	}
+
 	width, _ := strconv.Atoi(os.Getenv("COLUMNS")) // 0 if it is not set
 	return max(width, 0)
 }
