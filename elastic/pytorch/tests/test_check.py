@@ -75,6 +75,12 @@ def test_micro_batches_hide_no_fault(tmp_path):
 
 
 @pytest.mark.long
+def test_a_loss_that_compares_rows_keeps_its_micro_batches(tmp_path, capsys):
+    assert check(tmp_path, CASES, "replica.py", "contrastive-in-micro-batches", options="-steps 4")[0] == 0
+    assert "micro-batches of another size" in capsys.readouterr().out
+
+
+@pytest.mark.long
 def test_batch_norm_passes_with_the_workers_note(tmp_path, capsys):
     assert check(tmp_path, CASES, "joined.py", "batch-norm", options="-steps 6")[0] == 0
     output = capsys.readouterr().out

@@ -8,12 +8,14 @@
 //
 // When one peer and two run once more, dropout is off in layers, functions, attention, recurrent layers and masks from
 // bernoulli_. Batch norm leaves the running statistics alone. The single peer's micro-batches have half the size, or twice the
-// size if that is below 4.
+// size if that is below 4. If that differs, a further run computes some rows both whole and in halves. If no weights for the
+// halves would remove four fifths of the difference in the gradient, the script needs its size, and is judged with it. So is
+// a script that fails with the other size.
 //
 // Files of torch.save are read without running code from them. A new process may number its folder anew, such as version_3
 // for version_1. Tensors and numbers in JSON are then compared across the two.
 //
-// In a script, noise and mixup draw other numbers on two peers, or in other micro-batches. A further run with other seeds
+// In a script, noise and mixup draw other numbers on two peers. A further run with other seeds
 // measures their effect. The kill and the resume draw the same numbers as the runs that they are compared with, and stay exact.
 //
 // # The source

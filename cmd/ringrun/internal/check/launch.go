@@ -41,8 +41,12 @@ const (
 	otherSeeds variant = "seeds"
 	// alone makes a bridge.Ring act as without a launcher.
 	alone variant = "alone"
-	// simplified stands for plan.isSimplified, and may follow another variant after a space.
+	// halves makes a Replica compute some rows of each batch twice, whole and in halves; see halves.py.
+	halves variant = "halves"
+
+	// simplified and resized stand for plan.isSimplified and plan.isResized, and may follow another variant after a space.
 	simplified variant = "simplified"
+	resized    variant = "resized"
 )
 
 // news is a message of the launcher about one worker.

@@ -71,7 +71,7 @@ func (r *runner) launchAll(ctx context.Context) error {
 		if r.isCut || !r.isStopping {
 			r.files = written
 			r.signs = map[string]bool{}
-			for _, name := range []string{autocastSign, microBatchesSign, dropoutSign, batchNormSign} {
+			for _, name := range []string{autocastSign, microBatchesSign, dropoutSign, batchNormSign, noWeightsHelpSign} {
 				r.signs[name] = r.hasSign(name)
 			}
 			return nil
@@ -97,6 +97,9 @@ func (r *runner) launch(ctx context.Context, number int) error {
 	}
 	if r.isSimplified {
 		j.Variant += " " + simplified
+	}
+	if r.isResized {
+		j.Variant += " " + resized
 	}
 	p, err := startProcess(r.space, r.command, j)
 	if err != nil {

@@ -82,7 +82,10 @@ func (c *checker) chanceFor(ctx context.Context, t trial, gaps *compare.Comparis
 		return c.chance, nil
 	}
 
-	other := c.execute(ctx, plan{name: "one peer, with other random numbers", peers: 1, variant: otherSeeds, isSimplified: t.base.isSimplified})
+	other := c.execute(ctx, plan{
+		name: "one peer, with other random numbers", peers: 1, variant: otherSeeds,
+		isSimplified: t.base.isSimplified, isResized: t.base.isResized,
+	})
 	if other.err != nil {
 		return nil, fmt.Errorf("with other random numbers %s", describeError(other))
 	}

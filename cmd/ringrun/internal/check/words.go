@@ -68,11 +68,13 @@ func (r *run) describeChanges() string {
 	for _, each := range []struct{ sign, change string }{
 		{dropoutSign, "dropout switched off"},
 		{batchNormSign, "batch norm over single rows"},
-		{microBatchesSign, "micro-batches of two sizes"},
 	} {
 		if r.isSimplified && r.signs[each.sign] {
 			changes = append(changes, each.change)
 		}
+	}
+	if r.isResized {
+		changes = append(changes, "micro-batches of two sizes")
 	}
 	return strings.Join(changes, ", ")
 }
@@ -175,10 +177,9 @@ func (c *checker) adviceFor(r *run) string {
 			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
-	case r.name == twoPeersName && r.signs[microBatchesSign]:
+	case r.name == twoPeersName && r.isResized:
 		return "Training depends on the size of the micro-batches or on the peers. Usual causes: a loss that is a sum, " +
-			"or a mean over tokens or class weights without weight=; unmasked padding; a decision or a count from one peer's rows. " +
-			"A loss that compares rows is expected to differ here. See docs/check.md."
+			"or a mean over tokens or class weights without weight=; a decision or a count from one peer's rows. See docs/check.md."
 	case r.name == twoPeersName:
 		return divided + "a loss that is a sum, or a mean over tokens or class weights; a loss that compares rows; " +
 			"unmasked padding; a decision or a count from one peer's rows; data without a seed. See docs/check.md."
@@ -224,6 +225,8 @@ func (c *checker) notCovered(plain, one *run) (all []string) {
 	add(one.signs[dropoutSign], "one peer against two with dropout, which may draw other numbers")
 	add(one.signs[batchNormSign], "one peer against two with batch norm: its running statistics, and so evaluations, may depend on the peers, "+
 		"and the weights do if it normalises over each peer's part of a batch")
+	add(c.needsItsSize, "micro-batches of another size, and so the weights of the loss: with them the script fails, or differs "+
+		"in a way that no weights explain, as with a loss that compares rows, unmasked padding or noise")
 	if plain != nil && plain.err == nil {
 		add(plain.isCut && len(plain.Steps) < len(first.Steps), "the program without the launcher from step %d on: "+
 			"that needs all weights in ring.VM before the first batch, and BatchSize if it has PerStep", len(plain.Steps)+1)

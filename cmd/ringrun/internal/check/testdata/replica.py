@@ -205,6 +205,27 @@ def batch_norm_in_micro_batches():
         torch.jit.script(model)
 
 
+def train_in_micro_batches(loss_of):
+    model = toy.mlp()
+    replica = ringrun.Replica(model, toy.sgd(model))
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS, micro_batch_size=4):
+        if replica.backward(loss_of(model, x, y)):
+            replica.step()
+
+
+def contrastive_in_micro_batches():
+    train_in_micro_batches(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(len(x))))
+
+
+def labels_for_one_size():
+    """It fails with micro-batches of any other size."""
+    train_in_micro_batches(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(4)))
+
+
+def noise_in_micro_batches():
+    train_in_micro_batches(lambda model, x, y: cross_entropy(model(x + 0.3 * torch.randn_like(x)), y))
+
+
 def numbered_folder():
     """Each process takes the next free number."""
     folder = next(path for path in map(Path, map("run{}".format, itertools.count())) if not path.exists())

@@ -14,10 +14,10 @@ import toy
 # Losses that depend on how a batch is divided
 
 
-def train(loss_of, from_epoch=0, model=None):
+def train(loss_of, from_epoch=0, model=None, **options):
     model = model or toy.mlp()
     replica = ringrun.Replica(model, toy.sgd(model))
-    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS, **options):
         loss = loss_of(model, x, y) if replica.epoch >= from_epoch else cross_entropy(model(x), y)
         if replica.backward(loss):
             replica.step()
@@ -48,8 +48,12 @@ def late_mixup():
     train(mixup_loss, from_epoch=3)
 
 
-def summed_loss():
-    train(lambda model, x, y: cross_entropy(model(x), y, reduction="sum") / toy.BATCH_SIZE)
+def summed_loss(**options):
+    train(lambda model, x, y: cross_entropy(model(x), y, reduction="sum") / toy.BATCH_SIZE, **options)
+
+
+def summed_loss_in_micro_batches():
+    summed_loss(micro_batch_size=5)
 
 
 def class_weights(model=None):

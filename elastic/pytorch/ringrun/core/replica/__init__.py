@@ -4,6 +4,7 @@ The files:
 
     replica, scaling          what a script calls, and its GradScaler
     pieces, reader            its micro-batches, and loading their rows
+    halves                    why their size matters, for ringrun check
     training_order            how a new process reaches the run's batch
     session, peer_session     its updates, alone and in a run
     local_session, roll_call  its rounds with -local, and agreeing on their ends

@@ -9,7 +9,8 @@ from .. import ballots
 from ..errors import note_once
 from ..order import Batch
 from ..stepper import Division
-from ..trials import IS_SIMPLIFIED, leave_sign, seed_for_part
+from ..trials import COMPARES_HALVES, IS_RESIZED, leave_sign, seed_for_part
+from . import halves
 from .reader import Reader, Request, reseed
 from .session import Piece, Progress, Session
 from .training_order import TrainingOrder
@@ -94,7 +95,7 @@ class Pieces:
             return most
 
         leave_sign("micro-batches")
-        if IS_SIMPLIFIED and len(division.shares) == 1:
+        if IS_RESIZED and len(division.shares) == 1:
             return 2 * most if most < 4 else (most + 1) // 2
         return most
 
@@ -111,9 +112,13 @@ class Pieces:
         # A peer without rows must still reach the update, so it gets a piece that does not count.
         if not part or not most:
             return [Piece(batch, part, part)]
+        if COMPARES_HALVES:
+            return [Piece(batch, rows, part) for rows in halves.cut(most, batch.size)]
         return [Piece(batch, part[i : i + most], part) for i in range(0, len(part), most)]
 
     def _request(self, piece: Piece) -> Request:
+        if COMPARES_HALVES and self._schedule.micro_batch_size:
+            return Request.of(piece.batch, halves.rows_to_read(piece, self._schedule.micro_batch_size))
         filler = range(min(self._schedule.micro_batch_size or 2, piece.batch.size))
         return Request.of(piece.batch, piece.rows or filler)
 

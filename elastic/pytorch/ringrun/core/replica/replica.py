@@ -18,7 +18,8 @@ from ..model import Model
 from ..optimizers import NO_LBFGS
 from ..state.declared import Declared, check_declaration
 from ..sums import Result
-from . import gathering
+from ..trials import COMPARES_HALVES
+from . import gathering, halves
 from .early_saves import EarlySaves
 from .evaluation import Evaluation
 from .local_session import LocalSession
@@ -98,6 +99,7 @@ class Replica:
         self._session: Session | None = None
         self._progress = Progress()
         self._piece: Piece | None = None
+        self._halves = halves.Comparison() if COMPARES_HALVES else None
         self._awaits_backward = False
         self._is_in_job = False  # of sum, gather or save
         self._early_saves = EarlySaves()
@@ -244,6 +246,8 @@ class Replica:
         self._awaits_backward = False
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
         counted = Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale, sums=Result.of(sums))
+        if self._halves:
+            self._halves.add(self._piece, counted, self._session.model.names)
         if not self._session.backward(self._piece, counted):
             return False
         reseed(self._seed, self.steps, "update")
