@@ -217,6 +217,9 @@ func (r Records) only() (secret []byte, addrs []string, err error) {
 		return nil, nil, console.Usagef("this user has no live run on this host: use the command on a host of the run, " +
 			"or name one of its peers, as in ringrun status -secret-file FILE HOST:PORT")
 	}
+	if len(first) == 0 {
+		return nil, nil, console.Usagef("there are %d runs, which are still starting: repeat the command to see their addresses", len(runs))
+	}
 	slices.Sort(first)
 	return nil, nil, console.Usagef("there are %d runs, with peers at %s: give one of these addresses", len(runs), console.Few(first))
 }
