@@ -27,7 +27,7 @@ type release struct {
 	commit string
 
 	// What it has besides checkpoints, audits and black boxes.
-	modelFiles, tables, python, catalogs, wrappedLoop bool
+	modelFiles, tables, python, catalogs, wrappedLoop, firstSettings bool
 }
 
 // releases lists all of them, the oldest first. A new release needs a row here, and its names in testdata/api.txt of
@@ -39,6 +39,7 @@ var releases = []release{
 	{commit: "dd65944", modelFiles: true, tables: true, python: true},
 	{commit: "61ee11f", modelFiles: true, tables: true, python: true, catalogs: true},
 	{commit: "162cbb5", modelFiles: true, tables: true, python: true, catalogs: true, wrappedLoop: true},
+	{commit: "448a37b", modelFiles: true, tables: true, python: true, catalogs: true, wrappedLoop: true, firstSettings: true},
 }
 
 // buildDir holds all sources and executables until the tests have ended.
