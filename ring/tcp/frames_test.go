@@ -151,3 +151,30 @@ func FuzzRecords(f *testing.F) {
 		}
 	})
 }
+
+// TestEveryByteIsAuthenticated changes each byte of some frames in turn, also in a body that the user skips. The reader must
+// report a forgery, and not a malformed header or a missing rest, which would show that it has acted on unverified bytes.
+//
+// Promise: encryption.
+func TestEveryByteIsAuthenticated(t *testing.T) {
+	sent := encode(testKeys(keys.AES128GCM, keyRecords), []byte("gradient"), nil, []byte("x"))
+	for at := range sent {
+		wire := bytes.Clone(sent)
+		wire[at] ^= 1
+		newReader := func() *frameReader {
+			return &frameReader{keys: testKeys(keys.AES128GCM, keyRecords), source: bytes.NewReader(wire).Read}
+		}
+
+		if _, err := decode(newReader(), func() int { return len(wire) }); !errors.Is(err, errForged) {
+			t.Errorf("byte %d is changed, and bodies are read: error %v", at, err)
+		}
+
+		var err error
+		for r := newReader(); err == nil; {
+			_, _, err = r.next()
+		}
+		if !errors.Is(err, errForged) {
+			t.Errorf("byte %d is changed, and bodies are skipped: error %v", at, err)
+		}
+	}
+}
