@@ -82,7 +82,10 @@ func (t *Transport) Connections() map[string]int {
 	return counts
 }
 
-var errNotDirect = errors.New("a further connection has taken a route through another peer")
+var (
+	errNotDirect       = errors.New("a further connection has taken a route through another peer")
+	errOtherEncryption = errors.New("a further connection must be encrypted if and only if the first connection of its link is")
+)
 
 // connectFurther opens one further connection.
 func (t *Transport) connectFurther(ctx context.Context, origin peerConn, e ring.Edge, dialer bool) (bundle.Conn, error) {
@@ -91,7 +94,7 @@ func (t *Transport) connectFurther(ctx context.Context, origin peerConn, e ring.
 	if dialer || origin.dialed {
 		link, err = t.retrace(ctx, origin, e, dialer)
 	} else {
-		link, _, err = t.acceptConnection(ctx, e)
+		link, err = t.acceptFurther(ctx, origin, e)
 	}
 	if err != nil {
 		return nil, err
@@ -123,6 +126,28 @@ func (t *Transport) retrace(ctx context.Context, origin peerConn, e ring.Edge, d
 	}
 	if err != nil {
 		return nil, err
+	}
+	return t.completeFurther(ctx, origin, c, e)
+}
+
+// acceptFurther waits for the peer to dial a further connection. It goes on waiting after one that it has refused.
+func (t *Transport) acceptFurther(ctx context.Context, origin peerConn, e ring.Edge) (link ring.Link, err error) {
+	err = t.listener.Accept(ctx, e, func(ctx context.Context, c *accept.Conn) (err error) {
+		accepted := peerConn{Conn: c, path: pathOf(c.Conn)}
+		link, err = t.completeFurther(ctx, origin, accepted, e)
+		return err
+	})
+	return link, err
+}
+
+// completeFurther is complete for a further connection, which must be encrypted as its link is.
+//
+// Each connection negotiates its own encryption, and Config.Verify sees only encrypted ones. Without this rule, a process
+// on this host that has the run's secret could attach a connection in the clear to the encrypted link of another peer.
+func (t *Transport) completeFurther(ctx context.Context, origin, c peerConn, e ring.Edge) (ring.Link, error) {
+	if c.Encrypted != origin.Encrypted {
+		c.Close()
+		return nil, errOtherEncryption
 	}
 	return t.complete(ctx, c, e)
 }

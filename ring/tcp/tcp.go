@@ -152,22 +152,17 @@ func (t *Transport) Accept(ctx context.Context, e ring.Edge) (link ring.Link, er
 }
 
 // acceptInward waits for the peer to dial.
-func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (ring.Link, error) {
-	link, origin, err := t.acceptConnection(ctx, e)
-	if err != nil {
-		return nil, err
-	}
-	return t.bundled(link, origin, e, false), nil
-}
-
-// acceptConnection makes a link of the connection that the peer dials.
-func (t *Transport) acceptConnection(ctx context.Context, e ring.Edge) (link ring.Link, origin peerConn, err error) {
+func (t *Transport) acceptInward(ctx context.Context, e ring.Edge) (link ring.Link, err error) {
+	var origin peerConn
 	err = t.listener.Accept(ctx, e, func(ctx context.Context, c *accept.Conn) (err error) {
 		origin = peerConn{Conn: c, path: pathOf(c.Conn)}
 		link, err = t.complete(ctx, origin, e)
 		return err
 	})
-	return link, origin, err
+	if err != nil {
+		return nil, err
+	}
+	return t.bundled(link, origin, e, false), nil
 }
 
 // callBack dials the peer whose link this end accepts.
