@@ -9,8 +9,6 @@ import (
 	"testing/iotest"
 )
 
-// The whole exchange is tested where it is used: in membership/internal/hello and ring/internal/accept.
-
 var formats = []Format{Gossip, Link("tcp", "ringrun")}
 
 func TestHelloRoundTrip(t *testing.T) {
