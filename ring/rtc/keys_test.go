@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pion/rtp"
+
 	"github.com/ringrun/ringrun/ring/internal/keys"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
@@ -86,6 +88,115 @@ func TestKeysDiffer(t *testing.T) {
 	}
 	if _, ok := o.open(nil, first, 0); ok {
 		t.Error("the first key is still accepted")
+	}
+}
+
+// TestKnownPackets compares the first packets of both directions, across a renewal, with some that were computed by
+// Python's hmac and its package cryptography.
+//
+// Promise: encryption.
+func TestKnownPackets(t *testing.T) {
+	const perKey = 2
+	for ends, packets := range map[[2]byte][]string{
+		{1, 2}: {
+			"b626851df4fdc00a28d448b5a14eac5b130ca92c0ca402ee",
+			"c088597f52776de7df4a437291be7269b23c99349086fa78",
+			"fd5c60f0c4ed5d965ae7b829079bf38bb1cc7b740f92976a",
+		},
+		{2, 1}: {
+			"9ccd1f5d0d9c6bd8fa1f70e883132f9345f22ee63add89c3",
+			"2d0938aca7dbb937e6be3f7902036e1c3bb60eb88d45e10e",
+			"172c916db256ba3cd840c4130202cf435899baf94c0c16f5",
+		},
+	} {
+		s, _ := ciphers(t, ends[0], ends[1], perKey)
+		_, o := ciphers(t, ends[1], ends[0], perKey)
+		for number, want := range packets {
+			if got := hex.EncodeToString(s.Seal(nil, []byte("gradient"))); got != want {
+				t.Errorf("%v: packet %d is %s, want %s", ends, number, got, want)
+			}
+			if got, _ := o.open(nil, must(hex.DecodeString(want)), uint64(number)); string(got) != "gradient" {
+				t.Errorf("%v: packet %d opens as %q", ends, number, got)
+			}
+		}
+	}
+}
+
+// Each connection has a key pair of its own, forgets the private key once it has served, and renews its keys at the
+// documented interval.
+//
+// Promise: encryption.
+func TestConnectionsHaveFreshKeys(t *testing.T) {
+	tr := newWire().peer(t, "a")
+	dialer, acceptor := must(tr.newConn()), must(tr.newConn())
+	defer dialer.close()
+	defer acceptor.close()
+	if dialer.publicKey == acceptor.publicKey {
+		t.Errorf("two connections have the key %s", dialer.publicKey)
+	}
+
+	offer := message{Kind: kindOffer, SDP: must(dialer.offer(t.Context())), Key: dialer.publicKey}
+	if err := acceptor.setRemote(must(parseDescription(offer))); err != nil {
+		t.Fatal(err)
+	}
+	if acceptor.private != nil {
+		t.Error("the private key is kept")
+	}
+	if got := acceptor.track.opener.perKey; got != 4_194_304 {
+		t.Errorf("a key serves %d packets", got)
+	}
+}
+
+// The number of a packet is read before it is verified. So it must neither cost many renewals, nor move the window.
+//
+// Promise: hostile traffic.
+func TestOpenerBounds(t *testing.T) {
+	s, _ := ciphers(t, 1, 2, 1000)
+	_, o := ciphers(t, 2, 1, 1000)
+	for s.Count() < maxMissed {
+		s.Seal(nil, nil)
+	}
+	farthest := s.Seal(nil, nil)
+	beyond := s.Seal(nil, nil)
+
+	before := *o
+	if _, ok := o.open(nil, beyond, maxMissed+1); ok {
+		t.Error("a packet is opened after more losses than SRTP allows")
+	}
+	if _, ok := o.open(nil, beyond, maxMissed); ok || *o != before {
+		t.Errorf("a packet with a wrong number is opened (%v), or has changed the opener", ok)
+	}
+	if _, ok := o.open(nil, farthest, maxMissed); !ok {
+		t.Error("a packet is refused after as many losses as SRTP allows")
+	}
+}
+
+// A sinkWriter passes the packets of a track straight to another one.
+type sinkWriter struct{ sink }
+
+func (w sinkWriter) WriteRTP(h *rtp.Header, payload []byte) (int, error) {
+	return w.Write(append(must(h.Marshal()), payload...))
+}
+
+// RTP's sequence number has only 16 bits. The packets after it has wrapped must arrive, under nonces of their own.
+//
+// Promise: encryption.
+func TestTrackCarriesWholeNumbers(t *testing.T) {
+	from, to := newTrack(), newTrack()
+	from.sealer, _ = ciphers(t, 1, 2, keyPackets)
+	_, to.opener = ciphers(t, 2, 1, keyPackets)
+	from.out = sinkWriter{sink{to}}
+	delivered := 0
+	to.receive(func([]byte) { delivered++ })
+
+	const packets = 1<<16 + 2
+	for range packets {
+		if err := from.send([]byte("gradient")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if delivered != packets || to.opener.highest != packets-1 {
+		t.Errorf("%d of %d packets are delivered, the last with the number %d", delivered, packets, to.opener.highest)
 	}
 }
 
