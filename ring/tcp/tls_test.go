@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
@@ -119,6 +120,24 @@ func TestCipherFollowsTLS(t *testing.T) {
 		if got, want := own.Seal(nil, message), reference.seal(nil, message); !bytes.Equal(got, want) {
 			t.Errorf("%s: sealed as %x, want %x", tls.CipherSuiteName(state.CipherSuite), got, want)
 		}
+	}
+}
+
+// The first records of a link may arrive in one packet with the end of the TLS handshake, and TLS must not consume them.
+func TestHandshakeStopsAtItsRecord(t *testing.T) {
+	const tlsRecord, following = "\x17\x03\x03\x00\x02ab", "the first frame"
+	here, there := net.Pipe()
+	defer here.Close()
+	go func() {
+		io.WriteString(there, tlsRecord+following)
+		there.Close()
+	}()
+
+	if _, err := io.ReadAtLeast(&handshakeConn{Conn: here}, make([]byte, 100), len(tlsRecord)); err != nil {
+		t.Fatal(err)
+	}
+	if rest, _ := io.ReadAll(here); string(rest) != following {
+		t.Errorf("%q is left, want %q", rest, following)
 	}
 }
 

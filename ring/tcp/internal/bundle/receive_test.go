@@ -2,6 +2,7 @@ package bundle
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -95,12 +96,28 @@ func receiveScript(t *testing.T, script []scripted, parallel bool) (err error) {
 			n.pipe(number)[0].Close()
 		}
 
-		for err == nil {
-			if _, err = to.Next(); err == nil {
-				_, err = io.Copy(io.Discard, to)
-			}
-		}
+		err = firstError(to)
 	})
+	return err
+}
+
+// firstError reads frames until that fails. A missing bound often causes a panic, which is returned as an error too.
+func firstError(l *Link) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+
+			// The panic may have left the mutex locked, and Close would then hang.
+			l.mu.TryLock()
+			l.mu.Unlock()
+		}
+	}()
+
+	for err == nil {
+		if _, err = l.Next(); err == nil {
+			_, err = io.Copy(io.Discard, l)
+		}
+	}
 	return err
 }
 
