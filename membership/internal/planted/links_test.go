@@ -1,4 +1,6 @@
 package planted
 
+import "slices"
+
 // linkFaults remove the checks of records, lanes, and the handshakes of links.
-var linkFaults = []fault{}
+var linkFaults = slices.Concat(recordFaults, laneFaults, handshakeFaults, shmFaults, rtcFaults)
