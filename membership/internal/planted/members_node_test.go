@@ -217,6 +217,6 @@ var nodeFaults = slices.Concat(
 
 	removalsIn("relay", "membership/internal/relay/detector.go", []removal{
 		{"any peer answers for a newcomer", "membership/TestNewcomerMustAnswer",
-			`err == nil && w.ID == id`, `err == nil`},
+			`err == nil && w.ID == id`, `err == nil && w.ID != ""`},
 	}),
 )

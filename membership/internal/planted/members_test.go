@@ -7,7 +7,7 @@ import (
 )
 
 // memberFaults remove the checks of tickets, guests, admission and the control port.
-var memberFaults = slices.Concat(trustFaults, helloFaults, nodeFaults)
+var memberFaults = slices.Concat(trustFaults, helloFaults, nodeFaults, rightsFaults, hostFaults)
 
 // A removal is a fault without its file. test begins with a directory if that is not the file's.
 type removal struct{ name, test, right, wrong string }
