@@ -63,10 +63,10 @@ func TestLedgerSpreadsByGossip(t *testing.T) {
 	})
 }
 
-// TestForgetLearnsOfOtherUses has a second credential from the ticket, of which only another peer knows.
+// TestForgetExchangesLedgers has a second credential from the ticket, of which only another peer knows.
 //
 // Promise: guests.
-func TestForgetLearnsOfOtherUses(t *testing.T) {
+func TestForgetExchangesLedgers(t *testing.T) {
 	inMemory(t, func(w *world) {
 		owners := w.group("p0", "p1")
 		ticket := w.invite(0, owners...)
@@ -84,6 +84,9 @@ func TestForgetLearnsOfOtherUses(t *testing.T) {
 		w.forget(owners[0], secret)
 		if !owners[0].Forgotten(CredentialOf(spare).ID("g")) {
 			w.Error("the guest can come back with its second credential")
+		}
+		if !owners[1].Forgotten(CredentialOf(secret).ID("g")) {
+			w.Error("Forget returns before p1 knows")
 		}
 	})
 }

@@ -16,6 +16,11 @@ var hostFaults = slices.Concat(
 			`syscall.Fchmod(file, 0o600)`, `syscall.Fchmod(file, 0o644)`},
 	}),
 
+	removalsIn("secret", "elastic/pytorch/ringrun/core/environment.py", []removal{
+		{"children of a script inherit the secret", "cmd/ringrun/TestPythonHidesSecrets",
+			`taken[name] = os.environ.pop(name)`, `taken[name] = os.environ[name]`},
+	}),
+
 	removalsIn("secret", "cmd/ringrun/internal/runs/secret.go", []removal{
 		{"generated secrets are zeros", "TestGeneratedSecretsAreRandom",
 			`rand.Read(secret)`, ``},
@@ -77,6 +82,7 @@ var hostFaults = slices.Concat(
 	}),
 
 	removalsIn("agent", "cmd/ringrun/internal/jobs/post.go", []removal{
+		// This changes only the address that is reported, so that no test really opens a port to other hosts.
 		{"the port has the address of all interfaces", "TestPostIsOnLoopback",
 			`port := post.Listener.Addr().(*net.TCPAddr).Port`,
 			"post.Listener.Addr().(*net.TCPAddr).IP = net.IPv4zero\nport := post.Listener.Addr().(*net.TCPAddr).Port"},

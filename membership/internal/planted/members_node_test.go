@@ -78,6 +78,13 @@ var nodeFaults = slices.Concat(
 			`loadLedger(p.self.Ledger, cfg.Guests.Ledger)`, `loadLedger(p.self.Ledger, "")`},
 		{"a peer starts although its ledger file is unreadable", "TestLedgerFile",
 			`err == nil && unread != nil`, `false`},
+		{"refusals are not logged", "TestRefusalsAreNamed",
+			`stranger.Leave(handshake.Blame(err))`, `stranger.Leave(handshake.Blame(nil))`},
+	}),
+
+	removalsIn("node", "membership/strangers/report.go", []removal{
+		{"each refusal is a line in the log", "TestReports",
+			`if r.timer == nil {`, `if true {`},
 	}),
 
 	removalsIn("node", "membership/gossip.go", []removal{
@@ -105,9 +112,9 @@ var nodeFaults = slices.Concat(
 	removalsIn("node", "membership/guest.go", []removal{
 		{"guests know the key of the owner's links", "TestKnownKeysOfLinksAndGossip",
 			`c.Private("links")`, `c.Shared("links")`},
-		{"Forget informs no other peer", "TestForgetAtAnotherPeer",
+		{"Forget informs no other peer", "TestForgetExchangesLedgers",
 			`n.gossip.port.compare(ctx, others)`, ``},
-		{"Forget misses the uses that it learns of", "TestForgetLearnsOfOtherUses",
+		{"Forget misses the uses that it learns of", "TestForgetExchangesLedgers",
 			`return n.ledger().Forget(guest, present)`, `return nil`},
 		{"a ledger on a stream has no bound", "TestLedgerOnAStreamIsBounded",
 			`min(int64(size), maxLedger)`, `int64(size)`},
@@ -138,6 +145,8 @@ var nodeFaults = slices.Concat(
 	removalsIn("node", "membership/internal/consensus/message.go", []removal{
 		{"a guest asks to join for another ID", "membership/TestJoinRequestNamesOnlyItsSender",
 			` || m.Newcomers[0].ID != m.From`, ``},
+		{"messages have no bound", "TestDecodeNotMessages",
+			`len(b) > maxMessage`, `false`},
 	}),
 
 	removalsIn("node", "membership/ticket.go", []removal{
@@ -218,5 +227,12 @@ var nodeFaults = slices.Concat(
 	removalsIn("relay", "membership/internal/relay/detector.go", []removal{
 		{"any peer answers for a newcomer", "membership/TestNewcomerMustAnswer",
 			`err == nil && w.ID == id`, `err == nil && w.ID != ""`},
+	}),
+
+	removalsIn("relay", "membership/internal/relay/mux.go", []removal{
+		{"streams of a tunnel have no bound", "TestTunnelIsBounded",
+			` || len(m.streams) >= 2*maxMuxed`, ``},
+		{"a stream of a tunnel has no window", "TestTunnelIsBounded",
+			` && s.owed <= streamWindow`, ``},
 	}),
 )

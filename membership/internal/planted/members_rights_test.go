@@ -89,7 +89,7 @@ var rightsFaults = slices.Concat(
 	removalsIn("page", "elastic/internal/pages/pages.go", []removal{
 		{"the token does not depend on the secret", "TestPageTokenFollowsFromTheSecret",
 			`hmac.New(sha256.New, c.Secret)`, `hmac.New(sha256.New, nil)`},
-		{"a peer's page asks for no token", "cmd/ringrun/TestPageToken",
+		{"a peer's page asks for no token", "elastic/TestPage",
 			`Token: c.pageToken(l.Addr()), `, ``},
 		{"the port of metrics has other routes", "elastic/TestMetricsPortServesNothingElse",
 			`mux.Handle("GET /metrics", c.Counts)`,

@@ -155,3 +155,26 @@ func TestFrameIsBounded(t *testing.T) {
 		}
 	}
 }
+
+// Promise: hostile traffic.
+func TestTunnelIsBounded(t *testing.T) {
+	done := make(chan struct{})
+	m := newMux(false, tunnelAddr("a"), tunnelAddr("b"), done, func(c net.Conn) {
+		<-done
+		c.Close()
+	})
+	defer m.shut()
+	defer close(done)
+	takes := func(id uint32, kind byte, body []byte) bool {
+		return m.handle(kind, (&muxStream{id: id}).frame(kind, body)[frameHead:])
+	}
+
+	for i := range uint32(2*maxMuxed + 1) {
+		if got, want := takes(2*i+1, frameOpen, nil), i < 2*maxMuxed; got != want {
+			t.Fatalf("stream %d opens: %v, want %v", i, got, want)
+		}
+	}
+	if !takes(1, frameData, make([]byte, streamWindow)) || takes(1, frameData, []byte{0}) {
+		t.Errorf("a stream does not hold exactly its window of %d bytes", streamWindow)
+	}
+}
