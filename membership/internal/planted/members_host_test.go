@@ -17,7 +17,7 @@ var hostFaults = slices.Concat(
 	}),
 
 	removalsIn("secret", "elastic/pytorch/ringrun/core/environment.py", []removal{
-		{"children of a script inherit the secret", "cmd/ringrun/TestPythonHidesSecrets",
+		{"children of a script inherit the secret", "cmd/ringrun/TestChildOfAScriptInheritsNoSecret",
 			`taken[name] = os.environ.pop(name)`, `taken[name] = os.environ[name]`},
 	}),
 
