@@ -79,6 +79,8 @@ var rightsFaults = slices.Concat(
 			`Secret:      own,`, `Secret:      append(own[:0], shared...),`},
 		{"guests have the key of shared memory", "TestOwnersLinksNeedTheOwnersKey",
 			`own, _ := membership.LinkKeys`, `_, own := membership.LinkKeys`},
+		{"links are verified without the view", "TestLinksVerifyTheKeyOfTheView",
+			`book.verify,`, `new(addressBook).verify,`},
 	}),
 
 	removalsIn("rights", "elastic/internal/session/links.go", []removal{
