@@ -135,6 +135,24 @@ def test_replica(seed, capsys):
     assert not re.search(NOTES, capsys.readouterr().err), source
 
 
+@pytest.mark.parametrize("seed", seeds(20, 100))
+def test_more_epochs_alone_change_no_schedule(seed, capsys):
+    """The schedules here do not depend on the epochs. Only a function of the state can seem to have changed."""
+    source = generate(seed, without=["lambda of the state"]).source + DATA + MODEL
+
+    def run(epochs, checkpoint=None):
+        def train(_):
+            names = {}
+            exec(source + REPLICA.replace(f"epochs={EPOCHS}", f"epochs={epochs}"), names)
+            return names["state"]["rates"]
+
+        return Run(train, peers=1, checkpoint=checkpoint)
+
+    shorter = run(1 + seed % (EPOCHS - 1))
+    assert run(EPOCHS, shorter.checkpoints["last"]).results == run(EPOCHS).results != [], source
+    assert not re.search(NOTES, capsys.readouterr().err), source
+
+
 @pytest.mark.parametrize("seed", seeds(2, 60))
 def test_join(script, seed):
     train = script(generate(seed).source + DATA + MODEL + JOIN)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
 import math
 import warnings
@@ -54,13 +55,13 @@ class Course:
             return False
 
         # The rate shows that result only if the training has set neither the rate nor its base.
-        loaded = options_of(scheduler)
-        has_first_base = are_alike(loaded[".base_lrs"], {**self.options, **first}[".base_lrs"])
+        first_base = first.get(".base_lrs", self.options.get(".base_lrs"))
+        has_first_base = are_alike(options_of(scheduler).get(".base_lrs"), first_base)
         is_in_charge = bool(scheduler.get_last_lr()[0] == scheduler.optimizer.param_groups[0]["lr"])
         if not has_first_base or not is_in_charge:
             return False
 
-        function = scheduler.lr_lambdas[0]
+        function = copy.copy(scheduler.lr_lambdas[0])  # a callable object may count its calls
         try:
             at_start = function(self.steps)
             at_last = function(scheduler.last_epoch)
@@ -68,8 +69,8 @@ class Course:
             return False
 
         # A function that follows the script's variables, and not only its argument, would seem to have changed.
-        is_of_step = at_start != at_last and _has_factor(self.options, at_start)
-        return bool(is_of_step and not _has_factor(loaded, at_last))
+        is_of_step = at_start != at_last and _has_factor(self.state, at_start)
+        return bool(is_of_step and not _has_factor(scheduler.state_dict(), at_last))
 
     def can_repeat(self) -> bool:
         """Returns whether this schedule can be stepped to the place of the loaded state."""
@@ -176,9 +177,9 @@ def _parts(scheduler: Any) -> list[Any]:
     return found
 
 
-def _has_factor(options: Options, factor: float) -> bool:
+def _has_factor(state: dict[str, Any], factor: float) -> bool:
     """Returns whether the last step of a LambdaLR has had a factor. Tried with torch 1.13 and 2.16."""
-    return math.isclose(options[".base_lrs"][0] * factor, options["._last_lr"][0], rel_tol=1e-6)
+    return math.isclose(state["base_lrs"][0] * factor, state["_last_lr"][0], rel_tol=1e-6)
 
 
 def _copy(value: Any) -> Any:
