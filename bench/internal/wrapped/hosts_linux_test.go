@@ -243,7 +243,10 @@ func readSteps(b *testing.B, path string) (steps []tracedStep) {
 		case s.Name == "reducing":
 			step.reducing += s.Dur / 1000
 		case s.Name == "applying":
-			step.applying = s.Dur / 1000
+			step.applying += s.Dur / 1000
+			if step.reducing == 0 { // a loop over Batches ends the step before only now, in a span of its own
+				continue
+			}
 			step.ended = (s.Ts + s.Dur) / 1000
 			steps = append(steps, step)
 			step = tracedStep{began: step.ended}
