@@ -1,4 +1,4 @@
-"""Makes the source of a learning rate schedule from a seed: torch's schedulers, alone or combined, and edits by the training.
+"""Makes the source of a schedule from a seed: torch's schedulers, alone or combined, and edits by the training.
 
 A script defines an optimizer, and then calls build(optimizer, state). After each update it calls advance(...), or lets its
 framework step the schedulers and calls edit(...). The dict state is new_state(), and is all that the script keeps besides.
