@@ -131,7 +131,7 @@ func (s *student) learn(t testing.TB, samples int, seed uint64, solver gorgonia.
 
 // accuracy is in percent, over samples that were not learned from.
 func (s *student) accuracy() float64 {
-	const samples = 4000
+	const samples = 40_000 // with a tenth of them, other rounding moves the result by 0.2
 	h := make([]float32, samples*inputs)
 	want := s.task.sample(rand.New(rand.NewPCG(99, 99)), h)
 	for i := 0; i < len(s.params); i += 2 {
