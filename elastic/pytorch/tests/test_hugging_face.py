@@ -189,7 +189,7 @@ def test_a_resumed_run_names_the_learning_rate_that_it_ignores(tmp_path):
     elastic(tmp_path, "line.py usual", "-checkpoint saved", peers=1, FAULTS="3:all:stop").wait()
     run = elastic(tmp_path, "line.py usual learning_rate=0.5", "-checkpoint saved", peers=1)
     assert_as_plain(run, "line.py usual")
-    assert "param_groups[0].lr is 0.5 instead of 0.1" in run.output
+    assert "param_groups[0].lr = 0.1 (the script has 0.5)" in run.output
 
 
 @long
