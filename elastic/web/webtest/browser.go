@@ -11,7 +11,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -281,6 +283,13 @@ func FreePorts(t testing.TB, n int) (first int) {
 }
 
 func free(first, n int) bool {
+	// A child that another test forks meanwhile would hold these ports until its exec. Other systems take this lock
+	// themselves for each socket.
+	if runtime.GOOS == "linux" {
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
+	}
+
 	for port := first; port < first+n; port++ {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
