@@ -57,7 +57,7 @@ func TestKeptConnectionIsWithThePeerOfTheHello(t *testing.T) {
 			cfg, _ := holder.TLS()
 			tls.Client(s, cfg).Handshake() // a client does not learn here that it is refused
 
-			time.Sleep(time.Millisecond)
+			time.Sleep(time.Millisecond) // of virtual time
 			synctest.Wait()
 			if isKept := a.pool.get("b") != nil; isKept != (holder == b) {
 				g.Errorf("a connection with the key of %s is kept for b: %v", holder.id, isKept)

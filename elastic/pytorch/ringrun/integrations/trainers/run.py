@@ -100,7 +100,8 @@ class Run:
         # The name makes the session refuse the checkpoint of another kind of script.
         declared = Declared(model, [setup.optimizer], {**setup.declared, setup.name: {}})
         with joining():
-            self.session = PeerSession(declared, str(find_ringrun()), False, length=setup.settings.binding, loop=self)
+            program = str(find_ringrun())
+            self.session = PeerSession(declared, program, averages_buffers=False, length=setup.settings.binding, loop=self)
         self.session.where_to_update = "in a hook after the optimizer's step"
         self.session.how_to_add_losses = "return the sum of the losses from the step, and leave backward to the Trainer"
         self.session.why_unshared = (
