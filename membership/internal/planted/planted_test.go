@@ -1,8 +1,10 @@
 package planted
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,19 +16,32 @@ import (
 
 const root = "../../.."
 
-// A fault removes one check from the source.
+// A removal takes one check out of a file, which has the text right exactly once and gets wrong in its place.
+// The function test must then fail. Its name begins with its directory, if that is not the file's.
+type removal struct{ name, test, right, wrong string }
+
+// A fault is a removal with the paths of its file and of its test's directory, from the module's root.
 type fault struct {
-	name string
+	removal
+	file, dir string
+}
 
-	// file has the text right exactly once, and gets wrong in its place. The path begins at the module's root.
-	file, right, wrong string
-
-	// test is a function of the package in the directory dir, which begins at the module's root. It must fail.
-	dir, test string
+// removalsIn returns the faults of one file. Their names begin with area, so that -run can select them together.
+func removalsIn(area, file string, removals []removal) []fault {
+	var faults []fault
+	for _, r := range removals {
+		dir, test := path.Split(r.test)
+		r.name = area + ": " + r.name
+		r.test = test
+		faults = append(faults, fault{removal: r, file: file, dir: cmp.Or(dir, path.Dir(file))})
+	}
+	return faults
 }
 
 func allFaults() []fault {
-	return slices.Concat(linkFaults, memberFaults)
+	links := slices.Concat(recordFaults, laneFaults, handshakeFaults, shmFaults, rtcFaults)
+	members := slices.Concat(trustFaults, helloFaults, nodeFaults, rightsFaults, hostFaults)
+	return slices.Concat(links, members)
 }
 
 // TestFaultsFitTheSource keeps the lists current between two runs of the full tier.
