@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"slices"
 
-	"gorgonia.org/gorgonia"
-
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
@@ -233,64 +231,4 @@ func (c *call) checkNewWrites(batch int) error {
 	l.undoAll()
 	l.keepWrites()
 	return err
-}
-
-// makeUpWrites runs the body for the last committed step, if this process has not, and keeps what it writes after Step.
-// An idle peer stands in only once the body is known to write. The peers that saw its first write may have gone since.
-func (c *call) makeUpWrites() error {
-	if c.ring.state.watchlist.hasWrites() || c.ring.takesLocalSteps() {
-		c.hasMissedStep = false
-	}
-	return c.runMissedStep()
-}
-
-// runMissedStep is makeUpWrites without its condition that no write is known yet.
-func (c *call) runMissedStep() error {
-	if !c.hasMissedStep {
-		return nil
-	}
-	c.hasMissedStep = false
-
-	r := c.ring
-	l := r.state.watchlist
-	defer r.state.tensors.preserveStatistics()()
-	l.takeStarts()
-	undo := func() {
-		l.undoAll()
-		for _, t := range c.loop.turns {
-			t.solver.inner.Tuning.Set(t.solver.agreed)
-		}
-	}
-	onStep := func(turn int, solver *ringSolver, nodes gorgonia.Nodes) error {
-		if turn < len(c.loop.turns) && c.loop.turns[turn].follow(solver, nodes) {
-			graph.ZeroGradients(c.loop.turns[turn].params)
-		}
-		undo()
-		return nil
-	}
-
-	next := r.state.Next
-	for batch := (next - 1) / r.state.PerStep * r.state.PerStep; batch < next && c.canRun(); batch++ {
-		takeBack := c.lendTotals()
-		err := c.runBody(batch, onStep)
-		takeBack()
-		if err != nil {
-			return err
-		}
-		if c.steps > 0 {
-			break
-		}
-		undo()
-	}
-
-	r.noteKnowledge(func() {
-		for w := range l.all {
-			if w.solver != nil && slices.ContainsFunc(c.loop.turns, func(t *turn) bool { return t.solver == w.solver }) {
-				w.solver.agreed = w.solver.inner.Tuning.Values()
-			}
-			w.isWritten = w.isWritten || w.differs()
-		}
-		l.keepWrites()
-	})
-	return nil
 }

@@ -32,8 +32,11 @@ type reading struct {
 func (s *step) beginWrites() {
 	r := s.call.ring
 	s.writes.window = r.group.Steps()
-	mayRepeat := len(s.mine) > 1
+	if s.call.hasLeft { // it will not run the body, but has that body's last writes, which an idle peer may lack
+		s.writes.standing = outsideBody
+	}
 
+	mayRepeat := len(s.mine) > 1
 	for w := range r.state.watchlist.all {
 		switch {
 		case !w.isTrained:

@@ -18,7 +18,7 @@ type standing int
 
 const (
 	withoutRun  standing = iota // it has not run the body in this step
-	outsideBody                 // its last run has not called Step, or has left the loop before its other batches
+	outsideBody                 // its last run has not called Step, or has left the loop
 	inStandIn                   // it has run the body only for the writes, and may have missed earlier ones
 	inOwnBatch
 )
@@ -227,7 +227,7 @@ func (c *call) settleLastWrites(own standing) error {
 
 	comm := r.guide.Comm()
 	if comm == nil {
-		return c.makeUpWrites()
+		return c.makeUpStep()
 	}
 	comm = comm.With(nil)
 	defer r.guide.Waiting()()
@@ -241,7 +241,7 @@ func (c *call) settleLastWrites(own standing) error {
 		l.keepWrites()
 	}
 	if err != nil && r.unlessBroken(comm, err) == nil {
-		return c.makeUpWrites()
+		return c.makeUpStep()
 	}
 	return err
 }

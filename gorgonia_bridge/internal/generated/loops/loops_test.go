@@ -140,6 +140,34 @@ func TestStopInTheFirstWrite(t *testing.T) {
 	}
 }
 
+// TestFaultsAroundABreak takes the state after a step whose body has then left the loop. Whoever gets it must leave too.
+// The resumed runs have idle peers, and the clamp has its first effect just before the break.
+func TestFaultsAroundABreak(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	const lastStep = Steps - 2
+
+	for _, weights := range []string{"untouched", "decayed before the pass", "clamped"} {
+		t.Run(weights, func(t *testing.T) {
+			t.Parallel()
+			h := Simplest("skipping", "break after Step", "weights", weights)
+			want := wantedResult(t, h)
+
+			for _, kind := range []string{"stop", "power failure", "newcomer"} {
+				for peers := 1; peers <= 2; peers++ {
+					for step := uint64(lastStep - 1); step <= lastStep+1; step++ {
+						for place := range places {
+							s := setting{peers: peers, fault: fault{kind: kind, step: step, place: place, resumers: 3}}
+							if problem, _ := s.try(t, h, want); problem != "" {
+								t.Errorf("%+v: %s", s, problem)
+							}
+						}
+					}
+				}
+			}
+		})
+	}
+}
+
 // wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
 func wantedResult(t *testing.T, h Habits) Result {
 	defer func() {
