@@ -295,6 +295,9 @@ func TestRingBodyDuringARound(t *testing.T) {
 			if b != 2 {
 				continue
 			}
+			if !p.current() { // the other peer probes this batch when the call has ended
+				break
+			}
 
 			own := valuesIn(m.weights)
 			var saved []float64

@@ -30,8 +30,8 @@ var choices = map[string][]choice{
 	"feeding": {{"views", 2}, {"copies", 1}, {"in place", 2}},
 	"order":   {{"fixed", 2}, {"permuted", 2}, {"shuffled in place", 1}, {"sorted labels", 1}},
 	"skipping": {
-		{"never", 80}, {"some steps", 12}, {"first step", 6}, {"break before the pass", 10},
-		{"break after Step", 1},
+		{"never", 73}, {"end before the pass", 6}, {"end after Step", 1},
+		{"some steps", 12}, {"first step", 6}, {"break before the pass", 10}, {"break after Step", 1},
 	},
 	"recurrence": {{"none", 150}, {"reset in each epoch", 1}},
 

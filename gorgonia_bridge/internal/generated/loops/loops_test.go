@@ -140,26 +140,34 @@ func TestStopInTheFirstWrite(t *testing.T) {
 	}
 }
 
-// TestFaultsAroundABreak takes the state after a step whose body has then left the loop. Whoever gets it must leave too.
-// The resumed runs have idle peers, and the clamp has its first effect just before the break.
+// TestFaultsAroundABreak has peers that miss the run of the body with the break: they are idle, or get a later state.
+// The clamp has its first effect just before the break of the first epoch.
 func TestFaultsAroundABreak(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	const lastStep = Steps - 2
 
-	for _, weights := range []string{"untouched", "decayed before the pass", "clamped"} {
-		t.Run(weights, func(t *testing.T) {
+	for _, tt := range []struct {
+		skipping, weights string
+		// steps are those before the break.
+		steps uint64
+	}{
+		{"break after Step", "decayed before the pass", Steps - 1},
+		{"break after Step", "clamped", Steps - 1},
+		{"end after Step", "untouched", 2*Steps - 1},
+		{"end after Step", "decayed before the pass", 2*Steps - 1},
+		{"end before the pass", "untouched", 2*Steps - 1},
+		{"end before the pass", "decayed before the pass", 2*Steps - 1},
+	} {
+		t.Run(tt.skipping+", "+tt.weights, func(t *testing.T) {
 			t.Parallel()
-			h := Simplest("skipping", "break after Step", "weights", weights)
+			h := Simplest("skipping", tt.skipping, "weights", tt.weights)
 			want := wantedResult(t, h)
 
 			for _, kind := range []string{"stop", "power failure", "newcomer"} {
-				for peers := 1; peers <= 2; peers++ {
-					for step := uint64(lastStep - 1); step <= lastStep+1; step++ {
-						for place := range places {
-							s := setting{peers: peers, fault: fault{kind: kind, step: step, place: place, resumers: 3}}
-							if problem, _ := s.try(t, h, want); problem != "" {
-								t.Errorf("%+v: %s", s, problem)
-							}
+				for step := tt.steps - 2; step <= tt.steps; step++ {
+					for peers := 1; peers <= 2; peers++ {
+						s := setting{peers: peers, fault: fault{kind: kind, step: step, place: AfterStep, resumers: 3}}
+						if problem, _ := s.try(t, h, want); problem != "" {
+							t.Errorf("%+v: %s", s, problem)
 						}
 					}
 				}

@@ -29,6 +29,7 @@ var exceptions = []exception{
 	{"recurrence", "reset in each epoch", "carry no hidden state", true},
 	{"gradients", "clipped", "but not for clipping", true},
 	{"skipping", "break after Step", "has left the loop", true},
+	{"skipping", "end after Step", "has left the loop", true},
 	{"machine", "plain", "lacks the option Ring.VM", true},
 }
 

@@ -55,7 +55,10 @@ func TestPlantedFaults(t *testing.T) {
 
 	// This one needs a skipped step just after the first write, which is too rare among the seeds.
 	t.Run("an idle peer misses the writes", func(t *testing.T) {
-		mustFind(t, "TestCommonHabits", seeds.Plant(t, batches+"missed_step.go", "if !c.hasMissedStep ||", "if c != nil ||"))
+		mustFind(t, "TestCommonHabits", seeds.Plant(t, batches+"missed.go", "if !c.hasMissedStep ||", "if c != nil ||"))
+	})
+	t.Run("a peer misses the break that ends the training", func(t *testing.T) {
+		mustFind(t, "TestGeneratedLoops", seeds.Plant(t, batches+"missed.go", "if !c.hasMissedEnd ||", "if c != nil ||"))
 	})
 }
 

@@ -157,14 +157,14 @@ func (p *program) train() {
 	for p.epoch = range epochs(Epochs) {
 		call(p.beforeEpoch)
 		for p.b = range p.Ring.Batches(Steps * p.rows / p.size) {
-			if p.has("skipping", "break before the pass") && p.step() == Steps-1 {
+			if p.breaks("before the pass", Steps-1) {
 				break
 			}
 			if p.skips() {
 				continue
 			}
 			p.learn()
-			if p.has("skipping", "break after Step") && p.step() == Steps-2 {
+			if p.breaks("after Step", Steps-2) {
 				break
 			}
 		}
@@ -174,6 +174,16 @@ func (p *program) train() {
 			break
 		}
 	}
+}
+
+// breaks reports whether the body leaves the loop at this place. That happens in one step of each epoch, or once, in the
+// second epoch, to end the training.
+func (p *program) breaks(place string, step int) bool {
+	if p.has("skipping", "end "+place) && p.count() == Steps+step {
+		p.stops = true
+		return true
+	}
+	return p.has("skipping", "break "+place) && p.step() == step
 }
 
 func (p *program) skips() bool {

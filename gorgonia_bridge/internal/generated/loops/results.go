@@ -94,7 +94,7 @@ func (p *program) addEvaluation() {
 		loss := p.testLoss(n, vm)
 		p.print(fmt.Sprint("test loss of epoch ", p.epoch), loss)
 
-		p.stops = p.has("evaluation", "with early stopping") && loss > 0.9*best
+		p.stops = p.stops || (p.has("evaluation", "with early stopping") && loss > 0.9*best)
 		best = min(best, loss)
 	})
 }

@@ -9,8 +9,8 @@ import (
 )
 
 // A step commits within Step, but the body goes on after that: it may write to the model, or leave the loop. An idle peer
-// misses this code, and so does one that gets the state in the middle of a call. Each runs it before it runs the body
-// for a later step.
+// misses this code, and so does one that gets a later state. Such a peer runs it before it runs the body for another
+// step, or ends the call. Telling it of a break would not do, since that may end the loop over the epochs too.
 
 // makeUpStep is runMissedStep for a peer whose state has the writes of the body, if any are known.
 // An idle peer stands in only once the body is known to write. The peers that saw its first write may have gone since.
@@ -73,4 +73,38 @@ func (c *call) runMissedStep(lacksWrites bool) error {
 		l.keepWrites()
 	})
 	return nil
+}
+
+// noteEnd is called when a step or a round has moved the position, with its ballot. It ends the call if a body has left
+// the loop. hasRun is false if this peer was idle in the last step.
+func (c *call) noteEnd(total ballot, hasRun bool) {
+	state := &c.ring.state
+	switch {
+	case total.leavers > 0:
+		// Several peers leave on a condition that holds for a range of batches, and so also for their mean.
+		state.Next = c.batches
+		state.EndedIn = new(int(total.leftIn / total.leavers))
+		c.hasMissedEnd = true
+	case state.Next == c.batches:
+		state.EndedIn = new(c.batches - 1)
+		c.hasMissedEnd = !hasRun
+	}
+}
+
+// runMissedEnd probes the batch in which the call has ended, so that the body leaves the loop here as it has elsewhere.
+func (c *call) runMissedEnd() error {
+	if !c.hasMissedEnd || !c.canRun() {
+		return nil
+	}
+
+	state := &c.ring.state
+	state.watchlist.takeStarts()
+	_, err := c.probe(*state.EndedIn)
+	state.watchlist.undoAll()
+	state.watchlist.keepWrites()
+
+	for _, t := range c.loop.turns { // the body may have left between its pass and Step
+		graph.ZeroGradients(t.params)
+	}
+	return err
 }
