@@ -176,6 +176,20 @@ func TestFaultsAroundABreak(t *testing.T) {
 	}
 }
 
+// TestKillBeforeABreak loses a step after which the body leaves the loop, and so cannot repeat it. That needs a warning.
+func TestKillBeforeABreak(t *testing.T) {
+	h := Simplest("skipping", "end after Step")
+	want := wantedResult(t, h)
+	for step := uint64(2*Steps - 3); step <= 2*Steps-2; step++ {
+		for place := range places {
+			s := setting{peers: 3, fault: fault{kind: "kill and replacement", step: step, place: place}}
+			if problem, e := s.try(t, h, want); problem != "" && e == nil {
+				t.Errorf("%+v: %s", s, problem)
+			}
+		}
+	}
+}
+
 // wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
 func wantedResult(t *testing.T, h Habits) Result {
 	defer func() {
