@@ -10,6 +10,7 @@
 //	host.go       the model that the peers of a host share; gradients.go follows a gradient from its pass to Step
 //	watchlist.go  what the body writes to the model; it lists the other files on that
 //	norms.go      batch norm over the batches of a step, with norm_sums.go
+//	missed.go     runs the end of a body on a peer that was idle, or has got a later state
 //	totals.go     the variables that the body adds to
 //	round.go      a round of local steps; round_state.go has what these add to the state
 //	state.go      the saved state, with tensors.go and solver.go
