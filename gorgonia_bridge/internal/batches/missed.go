@@ -106,5 +106,10 @@ func (c *call) runMissedEnd() error {
 	for _, t := range c.loop.turns { // the body may have left between its pass and Step
 		graph.ZeroGradients(t.params)
 	}
+
+	if at := *state.EndedIn; !c.hasLeft && at < c.batches-1 && !c.ring.admission.hasStepped {
+		c.ring.warnOnce("a break has ended the run's call of Batches (%s) in batch %d of %d, but this program does not break there: "+
+			"it goes on after that call, without its other batches", c.site, at, c.batches)
+	}
 	return err
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	G "gorgonia.org/gorgonia"
+
+	"github.com/ringrun/ringrun/elastic"
 )
 
 // endsAfter leaves the loop over the epochs from within the body, when it has trained on so many rows.
@@ -43,5 +45,32 @@ func TestIdlePeerEndsWithTheOthers(t *testing.T) {
 			run := newLocalRun(t, program, 2, "auto", perStep(2))
 			run.expect(want.weights, run.all(3)...)
 		})
+	}
+}
+
+func TestResumeAfterABreakThatEndsTheTraining(t *testing.T) {
+	const rows, warning = programSamples * 3 / 2, "but this program does not"
+
+	dir := t.TempDir()
+	train := func(rows int) (*ringRun, []ringResult) {
+		run := newRingRun(t, endsAfter(rows))
+		run.Configure = func(_ int, c *elastic.Config) {
+			c.Checkpoint.Dir = dir
+			c.Checkpoint.Every = 1
+		}
+		return run, run.all(2)
+	}
+
+	want := plainWeights(endsAfter(rows), 2*programRows)
+	for range 2 {
+		run, results := train(rows)
+		run.expect(want, results...)
+		if run.logs.FilterMessageSnippet(warning).Len() > 0 {
+			t.Errorf("the same program has the warnings %v", run.logs.All())
+		}
+	}
+
+	if run, _ := train(2 * rows); run.logs.FilterMessageSnippet(warning).Len() == 0 {
+		t.Errorf("a later break has the warnings %v, want %q", run.logs.All(), warning)
 	}
 }
