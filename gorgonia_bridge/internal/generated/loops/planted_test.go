@@ -46,6 +46,9 @@ func TestPlantedFaults(t *testing.T) {
 		"a lost step writes twice": {
 			batches + "step.go", "	s.undoWrites()\n", "",
 		},
+		"a peer misses the break that ends the training": {
+			batches + "missed.go", "if !c.hasMissedEnd ||", "if c != nil ||",
+		},
 		"a checkpoint lacks the writes after Step": {
 			"../../../../elastic/calls.go", "if d.position == nil {", "if gen != nil {",
 		},
@@ -56,9 +59,6 @@ func TestPlantedFaults(t *testing.T) {
 	// This one needs a skipped step just after the first write, which is too rare among the seeds.
 	t.Run("an idle peer misses the writes", func(t *testing.T) {
 		mustFind(t, "TestCommonHabits", seeds.Plant(t, batches+"missed.go", "if !c.hasMissedStep ||", "if c != nil ||"))
-	})
-	t.Run("a peer misses the break that ends the training", func(t *testing.T) {
-		mustFind(t, "TestGeneratedLoops", seeds.Plant(t, batches+"missed.go", "if !c.hasMissedEnd ||", "if c != nil ||"))
 	})
 }
 
