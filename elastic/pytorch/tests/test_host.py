@@ -9,7 +9,6 @@ import torch
 from harness import TESTS, assert_same, wait_for
 
 from ringrun.core import huge, pages
-from ringrun.core.hosting import avx
 from ringrun.core.hosting.store import Store
 
 pytestmark = pytest.mark.skipif(os.uname().sysname != "Linux" or os.uname().machine != "x86_64", reason="not shared here")
@@ -153,7 +152,7 @@ def test_replica_outlives_its_team(script, types, peers, strike, fault):
     assert_same(train.run(*types.split(), peers=1, options=options), outcome.result, 0)
 
 
-@pytest.mark.skipif(torch.__version__ < "2.4" or not avx.is_supported(), reason="fused Adam is not computed here")
+@pytest.mark.skipif(torch.__version__ < "2.4", reason="fused Adam is not computed here")
 @pytest.mark.parametrize("peers", [3, 2])
 def test_killed_in_the_fused_kernel(script, peers):
     """hosting.py compares every update with torch's, also the one that the survivors finish."""
@@ -164,7 +163,7 @@ def test_killed_in_the_fused_kernel(script, peers):
 
     outcome = train.run("float32", "float32", peers=peers, options=f"{ALWAYS} -restart never")
     assert_same(outcome, want, 1e-3)
-    assert "struck in the kernel" in outcome.output and not reasons(outcome), outcome.output
+    assert "struck in torch" in outcome.output and not reasons(outcome), outcome.output
 
 
 @pytest.mark.parametrize(

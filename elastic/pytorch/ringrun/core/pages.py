@@ -103,13 +103,6 @@ def map_over(address: int, length: int, file: IO[bytes], offset: int, private: b
     _map_at(address, length, mmap.MAP_PRIVATE if private else mmap.MAP_SHARED, file.fileno(), offset)
 
 
-def make_executable(memory: mmap.mmap) -> None:
-    """Lets the processor run the code in a mapping, which can then no longer be written."""
-    access = mmap.PROT_READ | mmap.PROT_EXEC
-    if _LIBC.mprotect(ctypes.c_void_p(address_of(memory)), ctypes.c_size_t(len(memory)), access):
-        raise OSError(ctypes.get_errno(), "cannot make memory executable")
-
-
 def detach(addresses: range) -> None:
     """Replaces the pages that hold some addresses of a mapping by copies, which no longer follow its file."""
     end = round_up(addresses.stop)

@@ -11,7 +11,7 @@ import time
 
 import torch
 
-from ringrun.core.hosting import blocks, fused, host, hosted, store, team
+from ringrun.core.hosting import blocks, host, hosted, store, team
 from ringrun.core.replica import peer_session
 
 KIND, STEP = os.environ.get("STRIKE", "none -1").split()
@@ -26,7 +26,6 @@ plain_step = host.Host.step
 plain_clip = peer_session.PeerSession.clip
 plain_work = team.Team._work
 plain_apply = blocks.Call.apply
-plain_kernel = fused.Kernel.apply
 plain_fill = hosted.Hosted._fill
 seen = {"shared": 0, "step": 0}
 clipped = {}  # the gradients as torch clips them
@@ -85,15 +84,6 @@ def apply(self, arrays, *args, **options):
     plain_apply(self, arrays, *args, **options)
 
 
-def kernel(self, arrays, gradient, length, slot):
-    is_sample = length > blocks.BLOCK_BYTES
-    if is_due() and not is_sample:
-        assert KIND == "kill"
-        plain_kernel(self, arrays, gradient, length // 2, slot)
-        strike("the kernel")
-    plain_kernel(self, arrays, gradient, length, slot)
-
-
 def fill(*args):
     print("copied in step", seen["step"], flush=True)
     plain_fill(*args)
@@ -104,5 +94,4 @@ host.Host.step = step
 peer_session.PeerSession.clip = clip
 team.Team._work = work
 blocks.Call.apply = apply
-fused.Kernel.apply = kernel
 atexit.register(lambda: print(seen["shared"], "shared updates"))

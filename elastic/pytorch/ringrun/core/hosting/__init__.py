@@ -7,6 +7,5 @@ The files:
     means                   the mean gradients, as the script sees them
     team, blocks, clipping  dividing the update, and clipping within it
     adam                    the operations of Adam on a block
-    fused, avx              fused Adam on a block as one loop, and its assembler
     forks                   what a child process sees of the host's memory
 """

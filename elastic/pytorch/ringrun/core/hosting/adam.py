@@ -78,30 +78,13 @@ def verified_formula(function: Callable[..., None], options: dict[str, Any], cou
         return None
 
     formula = Formula(scalars)
-    return formula if has_bits_of(function, options, counter, formula.apply) else None
-
-
-def has_bits_of(
-    function: Callable[..., None],
-    options: dict[str, Any],
-    counter: torch.Tensor,
-    apply: Callable[..., None],
-    factor: torch.Tensor | None = None,
-    whole_vectors: bool = False,
-) -> bool:
-    """Compares a call of torch's function with apply on a sample. apply has the arguments of Formula.apply.
-
-    factor multiplies only the gradient that torch gets. With whole_vectors, no element is left over by a vector loop.
-    """
-    sample = _sample()[:, : _SAMPLE_LENGTH - _LEFT_OVER] if whole_vectors else _sample()
-    expected = sample.clone(memory_format=torch.contiguous_format)
+    expected = _sample().clone()
     computed = expected.clone()
 
     weights, gradient, mean, square = expected
-    clipped = gradient if factor is None else gradient * factor
-    function([weights], [clipped], [mean], [square], [], [counter.clone()], **options)
-    apply(*computed)
-    return torch.equal(computed, expected)
+    function([weights], [gradient], [mean], [square], [], [counter.clone()], **options)
+    formula.apply(*computed)
+    return formula if torch.equal(computed, expected) else None
 
 
 @functools.lru_cache(maxsize=None)

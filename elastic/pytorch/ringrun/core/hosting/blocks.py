@@ -13,8 +13,8 @@ import torch
 
 from .. import pages
 from ..serial import is_tensor
-from . import adam, fused
-from .team import BLOCK_BYTES, Block, Slot
+from . import adam
+from .team import BLOCK_BYTES, Block
 
 # Torch computes the last elements of a tensor apart from its vector loop, and may round them in another way. So tensors are
 # cut and joined only at multiples of so many bytes.
@@ -51,7 +51,6 @@ class Call:
 
         self._tries_formula = not self._is_sgd and sum(p.numel() for p in self.parameters) >= FORMULA_WEIGHTS
         self._formulas: dict[float, adam.Formula | None] = {}  # by the value of a counter
-        self._kernels: dict[float, fused.Kernel | None] = {}  # likewise
 
     def ages(self) -> list[float]:
         """Returns a number for each parameter. Those with equal ones are updated by the same formula."""
@@ -82,26 +81,6 @@ class Call:
             state[0].copy_(buffers[0])
         else:
             self._function([weights], [gradient], state or [None], **self.options)
-
-    def apply_saving(
-        self, block: Block, slot: Slot, arrays: list[torch.Tensor], gradient: torch.Tensor, first: int, age: float
-    ) -> None:
-        """Is like apply for a block in the file of a team, whose old values must go to a slot."""
-        if kernel := self._kernel_for(arrays[0], first, age):
-            kernel.apply(block.shared, gradient.data_ptr(), block.length, slot)
-        else:
-            slot.save(block)
-            self.apply(arrays, gradient, first, age)
-
-    def _kernel_for(self, weights: torch.Tensor, first: int, age: float) -> fused.Kernel | None:
-        if not self._tries_formula or not self.options.get("fused") or weights.dtype != torch.float32:
-            return None
-        if 4 * weights.numel() % VECTOR_BYTES:
-            return None
-
-        if age not in self._kernels:
-            self._kernels[age] = fused.verified_kernel(self._function, self.options, self.counters[first], self.factor)
-        return self._kernels[age]
 
     def _formula_for(self, weights: torch.Tensor, first: int) -> adam.Formula | None:
         if not self._tries_formula or weights.dtype != torch.float32:

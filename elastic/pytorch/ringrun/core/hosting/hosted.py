@@ -107,7 +107,8 @@ class Hosted:
             if slot is None:
                 call.apply(self._own_arrays(piece, len(call.states)), plan.gradients[i], piece.first, age)
             else:
-                call.apply_saving(plan.blocks[i], slot, plan.arrays[i], plan.gradients[i], piece.first, age)
+                slot.save(plan.blocks[i])
+                call.apply(plan.arrays[i], plan.gradients[i], piece.first, age)
 
         numbers = [
             step,

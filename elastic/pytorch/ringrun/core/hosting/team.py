@@ -63,7 +63,7 @@ class Slot:
 
     Attributes:
         addresses: One for each array.
-        saved: How many bytes of each array are here. The rest of the block has not changed yet.
+        saved: How many bytes of each array are here. While it is 0, the block has not changed yet.
     """
 
     def __init__(self, address: int, saved: ctypes.c_uint64) -> None:
