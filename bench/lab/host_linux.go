@@ -3,7 +3,6 @@ package lab
 import (
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -42,7 +41,7 @@ func (s *Site) Host() (*Host, error) {
 			return err
 		}
 		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/addr_gen_mode", []byte("1"), 0) // no automatic IPv6 addresses
-		return errors.Join(up(1, 1<<16), h.joinSite(s))
+		return errors.Join(up("lo", 1<<16), h.joinSite(s))
 	})
 	if err != nil {
 		h.tun.Close() // safe on a nil file
@@ -108,14 +107,6 @@ func openTUN() (*os.File, error) {
 	return os.NewFile(uintptr(fd), "/dev/net/tun"), nil
 }
 
-func eth0() int {
-	i, err := net.InterfaceByName("eth0")
-	if err != nil {
-		return 0 // which the kernel refuses
-	}
-	return i.Index
-}
-
 // joinSite gives the host addresses and routes in site s. It must run in the host's namespace.
 func (h *Host) joinSite(s *Site) error {
 	four, six, err := s.addresses()
@@ -124,15 +115,14 @@ func (h *Host) joinSite(s *Site) error {
 	}
 	h.site.Store(s)
 	h.Addr, h.Addr6 = four.Addr(), six.Addr()
-	index := eth0()
-	if err := up(index, s.mtu()); err != nil {
+	if err := up("eth0", s.mtu()); err != nil {
 		return err
 	}
 	for _, p := range []netip.Prefix{four, six} {
 		if !p.IsValid() {
 			continue
 		}
-		if err := errors.Join(address(unix.RTM_NEWADDR, index, p), route(index, p.Addr())); err != nil {
+		if err := addAddress("eth0", p); err != nil {
 			return fmt.Errorf("address %v: %w", p, err)
 		}
 		s.register(p.Addr(), h)
@@ -144,13 +134,12 @@ func (h *Host) joinSite(s *Site) error {
 // addresses, and its connections break.
 func (h *Host) Move(to *Site) error {
 	return h.Do(func() error {
-		index := eth0()
 		for _, a := range []netip.Addr{h.Addr, h.Addr6} {
 			if !a.IsValid() {
 				continue
 			}
 			h.site.Load().register(a, nil)
-			if err := address(unix.RTM_DELADDR, index, subnet(a)); err != nil {
+			if err := removeAddress("eth0", subnet(a)); err != nil {
 				return fmt.Errorf("lab: %v leaves: %w", a, err)
 			}
 		}
@@ -208,7 +197,7 @@ const entered = "LAB_ENTERED"
 // status and true. The caller should then exit with that status.
 func Enter() (status int, ran bool) {
 	if os.Getenv(entered) != "" {
-		_ = up(1, 1<<16) // the new network namespace begins with its loopback interface down
+		_ = up("lo", 1<<16) // the new network namespace begins with its loopback interface down
 		return 0, false
 	}
 	if err := Possible(); !errors.Is(err, unix.EPERM) {
