@@ -19,7 +19,27 @@ func BenchmarkAllReduce(b *testing.B) {
 		for _, n := range []int{2, 4} {
 			for _, l := range []int{1, 256, 16 << 10, 256 << 10, 4 << 20, 16 << 20} {
 				b.Run(fmt.Sprintf("transport=%s/peers=%d/len=%d", tr, n, l), func(b *testing.B) {
-					benchmarkAllReduce(b, openOver(b, tr, n), l)
+					benchmarkAllReduce(b, openOver(b, tr, n), allreduce.Auto, l)
+				})
+			}
+		}
+	}
+}
+
+// BenchmarkAlgorithms checks the automatic choice: at each length, auto should be as fast as the best of the others.
+func BenchmarkAlgorithms(b *testing.B) {
+	for _, n := range []int{2, 4, 8} {
+		g := openOver(b, "tcp", n)
+		g.must(func(ctx context.Context, c *allreduce.Comm) error {
+			_, err := c.Tune(ctx, nil)
+			return err
+		})
+
+		algorithms := append([]allreduce.Algorithm{allreduce.Auto}, g.comms[0].Algorithms()...)
+		for _, l := range []int{1, 256, 4 << 10, 16 << 10, 64 << 10, 1 << 20} {
+			for _, algorithm := range algorithms {
+				b.Run(fmt.Sprintf("peers=%d/len=%d/algorithm=%v", n, l, algorithm), func(b *testing.B) {
+					benchmarkAllReduce(b, g, algorithm, l)
 				})
 			}
 		}
@@ -63,7 +83,7 @@ func openTCP(t testing.TB, n int, tc tcp.Config, cfg allreduce.Config) *group {
 	return g
 }
 
-func benchmarkAllReduce(b *testing.B, g *group, length int) {
+func benchmarkAllReduce(b *testing.B, g *group, algorithm allreduce.Algorithm, length int) {
 	n := len(g.comms)
 	x := make([][]float32, n)
 	for rank := range x {
@@ -72,7 +92,7 @@ func benchmarkAllReduce(b *testing.B, g *group, length int) {
 	loop := func(rounds int) {
 		g.must(func(ctx context.Context, c *allreduce.Comm) error {
 			for range rounds {
-				if err := c.AllReduce(ctx, allreduce.Of(x[c.Rank()]), allreduce.Sum); err != nil {
+				if err := c.AllReduceBy(ctx, algorithm, allreduce.Of(x[c.Rank()]), allreduce.Sum); err != nil {
 					return err
 				}
 			}

@@ -163,12 +163,6 @@ func over(b []byte, t Type, n int) Vector {
 	return Vector{unsafe.Pointer(unsafe.SliceData(b)), n, t}
 }
 
-// newVector allocates a vector of n zeros.
-func newVector(t Type, n int) Vector {
-	words := make([]int64, (n*t.Size()+7)/8) // aligned for every type
-	return over(Of(words).Bytes(), t, n)
-}
-
 // Len returns the number of elements.
 func (x Vector) Len() int { return x.len }
 

@@ -56,12 +56,6 @@ type Comm interface {
 type Job struct {
 	Sweep    *Sweep    `json:"sweep,omitempty"`
 	Training *Training `json:"training,omitempty"`
-
-	Perceptron *Perceptron `json:"perceptron,omitempty"` // run by Serve, not by Job.Run: it needs an elastic.Group
-	Lookup     *Lookup     `json:"lookup,omitempty"`     // likewise
-	Meeting    *Meeting    `json:"meeting,omitempty"`    // likewise
-	Contest    *Contest    `json:"contest,omitempty"`
-	Matrix     *Matrix     `json:"matrix,omitempty"`
 }
 
 // Run executes this peer's part of the job. All peers must call it. On rank 0 it calls report for each
@@ -72,10 +66,6 @@ func (j Job) Run(ctx context.Context, c Comm, report func(Result), progress func
 		return j.Sweep.Run(ctx, c, report, progress)
 	case j.Training != nil:
 		return j.Training.Run(ctx, c, report, progress)
-	case j.Contest != nil:
-		return j.Contest.Run(ctx, c, report, progress)
-	case j.Matrix != nil:
-		return j.Matrix.Run(ctx, c, report, progress)
 	}
 	return fmt.Errorf("bench: the job specifies no benchmark")
 }
@@ -84,11 +74,6 @@ func (j Job) Run(ctx context.Context, c Comm, report func(Result), progress func
 type Result struct {
 	Size *SizeResult `json:"size,omitempty"`
 	Step *StepResult `json:"step,omitempty"`
-
-	Train   *TrainResult   `json:"train,omitempty"`
-	Contest *ContestResult `json:"contest,omitempty"`
-	Matrix  *MatrixResult  `json:"matrix,omitempty"`
-	Meeting *MeetingResult `json:"meeting,omitempty"`
 }
 
 // exchange all-gathers a row of numbers from each peer, and returns the rows in rank order. It is also a barrier.

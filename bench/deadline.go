@@ -29,13 +29,6 @@ func (s Sweep) patience(peers int) time.Duration {
 	return startup + rounds + time.Duration(peers*(1+largest>>20))*perMegabyte
 }
 
-// withDeadline returns a context that ends when a training of PyTorch has taken far longer than it should.
-func (p Perceptron) withDeadline(ctx context.Context, peers int) (context.Context, context.CancelFunc) {
-	const startup = time.Minute
-	patience := time.Duration(peers) * (startup + 50*p.WithDefaults().Time)
-	return context.WithTimeoutCause(ctx, patience, tooLate(patience))
-}
-
 // rivalCommand returns a command whose processes end with ctx. They get SIGTERM first, on which mpirun ends its ranks.
 func rivalCommand(ctx context.Context, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)

@@ -35,7 +35,6 @@ type Launch struct {
 	On        []*lab.Host // or over these simulated hosts
 	Job       Job
 	Command   []string  // the worker's command line; it must call Serve
-	Env       []string  // added to this process's environment for the workers
 	Seated    bool      // pin each worker to one CPU, as the ringrun launcher does
 	Stderr    io.Writer // receives the workers' standard error; default os.Stderr
 	Report    func(Result)
@@ -272,7 +271,7 @@ func startReporting(cmd *exec.Cmd) (*os.File, error) {
 }
 
 func (g *group) env(i int, founder string) []string {
-	env := append(os.Environ(), g.Env...)
+	env := os.Environ()
 	env = append(env,
 		"RINGRUN_RUN="+g.run,
 		"RINGRUN_SECRET="+g.secret,
@@ -369,9 +368,6 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer, wrap func(Comm) Com
 	if err != nil {
 		return p.end(err)
 	}
-	if job := p.Job.Lookup; job != nil && job.Loop {
-		return p.end(job.runInLoop(ctx, cfg, p.report))
-	}
 	return p.end(elastic.Run(ctx, cfg, p.train))
 }
 
@@ -403,15 +399,6 @@ func (p *peer) report(r Result) { p.send(launchEvent{Result: &r}) }
 // train runs the job as one step of training. The step is not repeated when the group
 // changes: an interrupted measurement is an error.
 func (p *peer) train(ctx context.Context, g *elastic.Group) error {
-	if job := p.Job.Perceptron; job != nil {
-		return job.Run(g, p.report)
-	}
-	if job := p.Job.Lookup; job != nil {
-		return job.Run(g, p.report)
-	}
-	if job := p.Job.Meeting; job != nil {
-		return job.Run(ctx, g, p.Peers, p.report)
-	}
 	g.SetState(stateless{})
 	var failed error
 	_, err := g.Commit(ctx, func(c *allreduce.Comm, _ elastic.Weights) error {

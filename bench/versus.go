@@ -280,3 +280,11 @@ func (c Comparison) WriteRow(w io.Writer) {
 	fmt.Fprintf(w, " %12d %12s %18s %12s %8s %17s\n",
 		c.Bytes, formatNumber(c.OursUS), c.Best, formatNumber(c.BestUS), formatNumber(c.Ratio), formatNumber(c.Low)+" - "+formatNumber(c.High))
 }
+
+func joinInts(numbers []int) string {
+	words := make([]string, len(numbers))
+	for i, n := range numbers {
+		words[i] = strconv.Itoa(n)
+	}
+	return strings.Join(words, ",")
+}

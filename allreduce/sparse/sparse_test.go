@@ -24,7 +24,7 @@ import (
 type group []*allreduce.Comm
 
 // open returns a peer for each letter of places: its host or, in capitals, its site.
-func open(t *testing.T, places string) group {
+func open(t testing.TB, places string) group {
 	g, net := make(group, len(places)), ringtest.NewNet(ringtest.Options{})
 	var peers []string
 	for i := range g {
@@ -44,7 +44,7 @@ func open(t *testing.T, places string) group {
 	return g
 }
 
-func (g group) each(t *testing.T, f func(rank int) error) {
+func (g group) each(t testing.TB, f func(rank int) error) {
 	t.Helper()
 	var all sync.WaitGroup
 	errs := make([]error, len(g))
@@ -78,7 +78,7 @@ func draw[T float32 | float64](r *rand.Rand, rank, n, width int, share float64) 
 }
 
 // sum is one step of a training loop, in place.
-func sum(t *testing.T, s *Summer, c *allreduce.Comm, step uint64, v *Vector, x allreduce.Vector, by float64) error {
+func sum(t testing.TB, s *Summer, c *allreduce.Comm, step uint64, v *Vector, x allreduce.Vector, by float64) error {
 	s.Begin(c, step)
 	v.Take(x)
 	s.Look(v)

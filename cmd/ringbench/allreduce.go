@@ -170,47 +170,6 @@ func (s *sweep) check() error {
 	return s.checkCodec()
 }
 
-func (p *program) selectCommand() *cli.Command {
-	f, t := new(common), new(bench.Contest)
-	return &cli.Command{
-		Name:  "select",
-		Usage: "time every all-reduce algorithm, and the automatic choice",
-		Description: "The algorithms are measured in turns. The column choice is the algorithm that the\n" +
-			"peers select: two-level by size, and any other from their measurements at startup.\n" +
-			"ratio is its time divided by the time of the fastest algorithm.",
-		Flags: cmdline.Flags(append(settings.Table{
-			f.peersFlag("4", "number of peers"),
-			{At: new(string), Flag: "sizes", Default: "4,64,1K,4K,16K,32K,64K,128K,256K,1M,4M,16M,64M", Read: list(&t.Sizes, bench.ParseSize), Help: "vector sizes in bytes"},
-			{At: &t.MinTime, Flag: "min-time", Default: "20ms", Min: "1us", Help: "how long each algorithm runs in a round"},
-		}, unlisted(f.measureFlags(), "codec")...)),
-		Action: func(ctx context.Context, _ *cli.Command) error { return p.selection(ctx, f, t) },
-	}
-}
-
-func (p *program) selection(ctx context.Context, f *common, t *bench.Contest) error {
-	t.Transport, t.Rounds = f.peer.Transport, f.rounds
-	if err := checkSizes(t.Sizes, allreduce.Float32); err != nil {
-		return err
-	}
-	if err := checkMemory(slices.Max(f.peers), t.Sizes); err != nil {
-		return err
-	}
-	if f.peer.Codec != "raw" {
-		return fmt.Errorf("-codec: %s supports only the ring algorithm, so there is nothing to compare", f.peer.Codec)
-	}
-	for _, n := range f.peers {
-		if !f.json {
-			fmt.Fprintf(p.stdout, "# %d peers on this machine, %s; %d rounds\n", n, t.Transport, t.Rounds)
-			bench.ContestHeader(p.stdout)
-		}
-		err := p.launch(ctx, n, *f, bench.Job{Contest: t}, func(r bench.Result) { p.row(f.json, r.Contest, r.Contest.WriteRow) })
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 func (p *program) kernelsCommand() *cli.Command {
 	f, k := new(common), &bench.Kernels{Progress: p.line.show}
 	return &cli.Command{
@@ -261,31 +220,3 @@ func parseKernelSize(s string) (int, error) {
 	}
 	return bytes, err
 }
-
-func (p *program) matrixCommand() *cli.Command {
-	f := new(common)
-	return &cli.Command{
-		Name:  "matrix",
-		Usage: "measure the links between all pairs of peers",
-		Description: "The pairs are measured one after another, each over its own link. The output ends\n" +
-			"with the order of peers that would make the fastest ring.",
-		Flags:  cmdline.Flags(append(settings.Table{f.peersFlag("4", "number of peers"), f.jsonFlag()}, f.linkFlags()...)),
-		Action: func(ctx context.Context, _ *cli.Command) error { return p.matrix(ctx, f) },
-	}
-}
-
-func (p *program) matrix(ctx context.Context, f *common) error {
-	f.peer.Codec = "raw"
-	for _, n := range f.peers {
-		if n > maxMatrix {
-			return fmt.Errorf("-n: %d, expected at most %d: each pair of peers needs a separate group", n, maxMatrix)
-		}
-		err := p.launch(ctx, n, *f, bench.Job{Matrix: &bench.Matrix{}}, func(r bench.Result) { p.row(f.json, r.Matrix, r.Matrix.Write) })
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-const maxMatrix = 32

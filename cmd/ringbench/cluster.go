@@ -15,12 +15,12 @@ import (
 
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/chart"
-	"github.com/ringrun/ringrun/bench/crowd"
-	"github.com/ringrun/ringrun/bench/examples"
-	"github.com/ringrun/ringrun/bench/methods"
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/crowd"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/examples"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/methods"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
@@ -28,8 +28,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// The commands that train on a cluster that the user describes (package bench/sim). methods compares how the methods
-// of the field learn on it (bench/methods), and simulate follows ringrun itself among many peers (bench/crowd).
+// The commands that train on a cluster that the user describes (package sim). methods compares how the methods
+// of the field learn on it (package methods), and simulate follows ringrun itself among many peers (package crowd).
 
 // A description holds the flags that describe a cluster, and the model that it trains.
 type description struct {
@@ -218,7 +218,7 @@ func simulateCommand(p *program) *cli.Command {
 		Name:  "simulate",
 		Usage: "simulate a day of training among up to thousands of peers that fail",
 		Description: "The time lost to a death or a join comes from running the real membership protocol\n" +
-			"over the cluster's typical link, as ringbench crowd does. All-reduces are simulated\n" +
+			"over the cluster's typical link. All-reduces are simulated\n" +
 			"as flows that share the links. The column efficiency is the fraction of the peers'\n" +
 			"time spent on training; goodput is that fraction with failures; restarting is the\n" +
 			"goodput of a job that restarts from a checkpoint after each failure. Packet loss,\n" +
@@ -227,7 +227,7 @@ func simulateCommand(p *program) *cli.Command {
 			"  ringbench simulate -scenario spot -n 10,100,1000 -plot spot.svg\n" +
 			"  ringbench simulate -scenario homes -n 2500\n\n" +
 			"The simulated time for starting a run is too optimistic. In a clone of the repository,\n" +
-			"go doc ./bench/crowd gives the reasons, and the accuracy of the other times.\n\n" + clusterHelp(),
+			"go doc ./cmd/ringbench/internal/crowd gives the reasons, and the accuracy of the other times.\n\n" + clusterHelp(),
 		ArgsUsage: "[way …]",
 		Flags: d.flags(
 			settings.Setting{At: new(string), Flag: "n", Default: "10,100,1000", Read: sorted(&d.peers, numberOf(crowd.Least, membership.MaxPeers-1)), Help: "numbers of peers"},

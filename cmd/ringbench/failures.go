@@ -12,7 +12,6 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/chart"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/finetune"
@@ -88,27 +87,15 @@ type progressRow struct {
 
 // raceFailures runs the job in all ways, in turns, and returns each way's run with the median total time.
 func (p *program) raceFailures(ctx context.Context, f *finetuneFlags, tools finetune.Tools, job finetune.Job) ([]progressRow, error) {
-	rows := make([][]progressRow, len(f.ways))
-	var c contest
-	for i, way := range f.ways {
-		run := func(ctx context.Context, _ int) (bench.TrainResult, error) {
-			row, err := p.measureProgress(ctx, f, tools, job, way)
-			if err != nil {
-				return bench.TrainResult{}, fmt.Errorf("%s: %w", way.Title, err)
-			}
-			rows[i] = append(rows[i], row)
-			return bench.TrainResult{}, nil
-		}
-		c.racers = append(c.racers, racer{name: way.Title, peers: job.Workers, run: run})
-	}
-	if _, err := p.race(ctx, c, f.turns); err != nil {
+	rows, err := takeTurns(p, f.ways, f.turns, func(way finetune.Way) (progressRow, error) { return p.measureProgress(ctx, f, tools, job, way) })
+	if err != nil {
 		return nil, err
 	}
 
 	var medians []progressRow
 	for _, turns := range rows {
 		if len(turns) == 0 {
-			continue // race has reported that it stalled
+			continue // takeTurns has reported that it stalled
 		}
 		slices.SortFunc(turns, func(a, b progressRow) int { return cmp.Compare(a.Total, b.Total) })
 		medians = append(medians, turns[len(turns)/2])

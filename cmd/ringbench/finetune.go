@@ -105,3 +105,7 @@ type runLabel struct {
 func labelOf(tools finetune.Tools, job finetune.Job, way finetune.Way) runLabel {
 	return runLabel{job.String(), way.Name, job.Workers, job.Samples(), tools.Python.Versions}
 }
+
+func pythonFlag(at *string) settings.Setting {
+	return settings.Setting{At: at, Flag: "python", Path: true, Help: "the Python `PROGRAM` that has torch installed (default: python3)"}
+}

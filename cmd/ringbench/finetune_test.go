@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/finetune"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -50,10 +49,9 @@ func TestSpeedTable(t *testing.T) {
 		return speedRow{Speed: finetune.Speed{MedianMS: ms, MeanMS: ms + 1, PeakMB: mb}}
 	}
 	rows := [][]speedRow{{row(10, 70), row(20, 90)}, {row(40, 100), row(40, 100)}}
-	results := raceResults{turns: [][]bench.TrainResult{{{Rate: 100}, {Rate: 50}}, {{Rate: 25}, {Rate: 25}}}}
 
 	var out bytes.Buffer
-	err := writeSpeeds(&out, ways, rows, results)
+	err := writeSpeeds(&out, ways, rows)
 	const want = "ms/step mean peak MB speed/ddp MB/ddp ours 15.0 16.0 80 3.00 (2.00 to 4.00) 0.80 theirs 40.0 41.0 100 1.00 1.00"
 	if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
 		t.Errorf("got %q, %v\nwant %q", got, err, want)

@@ -30,8 +30,7 @@ type common struct {
 	netns         []bench.Netns
 	link          string
 	line          slow.Line
-	env           []string // extra environment of the peers
-	seated        bool     // see bench.Launch
+	seated        bool // see bench.Launch
 	json          bool
 	plot          string
 }

@@ -5,20 +5,15 @@
 //	ringbench allreduce -n 2 -sizes 4,1K,64K,1M,16M,64M
 //	ringbench allreduce -H a,b,c
 //	ringbench allgather -n 4 -sizes 1M; and all others that "ringbench help" names
-//	ringbench select -n 4 -transport tcp
-//	ringbench matrix -n 4
 //	ringbench scale -n 1,2,4 -model resnet50,vgg16 -plot scale.svg
 //	ringbench scale -n 1,2,4 -model mnist -- -hidden 512,512
-//	ringbench rows -n 4 -touched 1%,10%
 //	ringbench versus-ddp -works gpt2,lora
 //	ringbench versus-failures -plot failures.svg
 //	ringbench kernels
 //	ringbench methods -n 8 -rate 1Gbit -plot methods.svg
 //	ringbench simulate -scenario spot -n 10,100,1000
-//	ringbench crowd -n 8,64,512
-//	ringbench nat -between port,symmetric
 //
-// The commands parse flags and print results; the measurements are in package bench and below it.
+// The commands parse flags and print results; the measurements are in package bench, and in the folder internal.
 // Peers are copies of this program, started with the hidden command "peer".
 package main
 
@@ -109,7 +104,7 @@ const firstCommands = `Most users need only these:
 const labHelp = `Every result is checked before it is timed. ringbench COMMAND -h explains a command, and
 ringbench --version prints the version.
 
-With -link, and in the command nat, ringbench emulates the network in its own process. A link queues 100 ms of
+With -link, ringbench emulates the network in its own process. A link queues 100 ms of
 packets and drops any more. The emulation needs Linux with /dev/net/tun, and root or user namespaces.`
 
 const exitStatus = "The exit status is 0, or 1 after any failure or wrong result."
@@ -124,10 +119,11 @@ func (p *program) command() *cli.Command {
 		Commands: slices.Concat(
 			cmdline.Topic("Your program", reportCommand(p), compareCommand(p)),
 			cmdline.Topic("Collectives", p.sweepCommands()...),
-			cmdline.Topic("Parts of an all-reduce", p.selectCommand(), p.matrixCommand(), p.kernelsCommand()),
-			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand(), p.rowsCommand()),
-			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.torchCommand(), p.ddpCommand(), p.failuresCommand()),
-			cmdline.Topic("Simulations", methodsCommand(p), simulateCommand(p), p.crowdCommand(), p.natCommand())),
+			cmdline.Topic("Parts of an all-reduce", p.kernelsCommand()),
+			cmdline.Topic("Training", p.scaleCommand(), p.codecsCommand()),
+			cmdline.Topic("Comparisons with other systems", p.versusCommand(), p.ddpCommand(), p.failuresCommand()),
+			cmdline.Topic("Simulations", methodsCommand(p), simulateCommand(p))),
+		StopOnNthArg:   new(1), // so that an unknown command is reported, and not its flags
 		Version:        cmdline.Version(),
 		Writer:         p.stdout,
 		ErrWriter:      p.stderr,
@@ -201,7 +197,6 @@ func (p *program) launchOn(ctx context.Context, on []*lab.Host, peers int, f com
 		On:        on,
 		Job:       job,
 		Command:   []string{self, peerCommand},
-		Env:       f.env,
 		Seated:    f.seated,
 		Stderr:    p.line.above(p.stderr),
 		Report:    report,

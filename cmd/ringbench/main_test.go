@@ -53,6 +53,9 @@ func testPeer() int {
 	if os.Getenv(spoil) != "" {
 		return peer(func(c bench.Comm) bench.Comm { return spoiler{c} })
 	}
+	if file := os.Getenv(rounding); file != "" {
+		return peer(func(c bench.Comm) bench.Comm { return &rounder{Comm: c, file: file} })
+	}
 	if address := os.Getenv(watch); address != "" {
 		w := &watched{address: address}
 		defer func() {
@@ -253,17 +256,11 @@ func TestBadInputNamesTheFlag(t *testing.T) {
 		{"allreduce -op or -type bfloat16", []string{"-op:", "or", "bfloat16"}},
 		{"allreduce -max-foreign NaN", []string{"-max-foreign:"}},
 		{"allreduce -max-foreign +Inf", []string{"-max-foreign:"}},
-		{"select -min-time -5s", []string{"-min-time:"}},
-		{"select -plot x.svg", []string{"-plot"}}, // nothing would be drawn
-		{"matrix -plot x.svg", []string{"-plot"}},
 		{"versus -plot x.svg", []string{"-plot"}},
-		{"matrix -rounds 5", []string{"-rounds"}}, // nor would this do anything
-		{"matrix -codec half", []string{"-codec"}},
 		{"allreduce -plot x.pdf", []string{"-plot:", `"x.pdf"`}},
 		{"allreduce -link rtt=80", []string{"-link:", `"80"`}},
 		{"allreduce -link speed=1gbit", []string{"-link:", "speed", "rate=", "loss="}},
 		{"allreduce -link rtt=1ms -netns a=10.0.0.1", []string{"-link", "-netns"}},
-		{"nat -between port,round", []string{"-between:", `"round"`, "symmetric"}},
 		{"versus -link rtt=1ms", []string{"-link:", "other libraries"}},
 		{"allreduce 64K", []string{`"64K"`}},
 		{"allreduce -no-such-flag", []string{"no-such-flag"}},
@@ -384,7 +381,7 @@ func TestStatusLine(t *testing.T) {
 
 // Vectors that do not fit into memory are refused before any peer starts.
 func TestVectorsBeyondMemory(t *testing.T) {
-	for _, command := range []string{"allreduce", "alltoall", "select"} {
+	for _, command := range []string{"allreduce", "alltoall"} {
 		_, errs, status := ringbench(t, command, "-n", "2", "-sizes", "4,1024G")
 		if status == 0 || !strings.Contains(errs, "-sizes: 1024G for each of -n 2") || strings.Contains(errs, "goroutine") {
 			t.Errorf("%s: status %d: %s", command, status, errs)
@@ -392,35 +389,9 @@ func TestVectorsBeyondMemory(t *testing.T) {
 	}
 }
 
-// TestSelect lets four peers on two hosts choose.
-func TestSelect(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	t.Parallel()
-	out, errs, status := ringbench(t, "select", "-n", "4", "-hosts", "2", "-sizes", "4,256K", "-rounds", "1", "-min-time", "1ms", "-json")
-	if status != 0 || errs != "" {
-		t.Fatalf("status %d, says %q", status, errs)
-	}
-	lines := strings.Split(strings.TrimSpace(out), "\n")
-	if len(lines) != 2 {
-		t.Fatalf("%d lines, want 2:\n%s", len(lines), out)
-	}
-	for _, line := range lines {
-		var r bench.ContestResult
-		if err := json.Unmarshal([]byte(line), &r); err != nil {
-			t.Fatalf("%q: %v", line, err)
-		}
-		for _, name := range []string{"ring", "exchange", "dissemination", "two-level"} {
-			if r.US[name] <= 0 {
-				t.Errorf("%d bytes: %s took %v us", r.Bytes, name, r.US[name])
-			}
-		}
-		if r.Size != 4 || r.AutoUS <= 0 || r.US[r.Choice] <= 0 {
-			t.Errorf("%+v", r)
-		}
-	}
-	out, errs, status = ringbench(t, "select", "-n", "2", "-transport", "tcp", "-sizes", "4", "-rounds", "1", "-min-time", "1ms")
-	if status != 0 || errs != "" || !strings.Contains(out, "dissemination") || !strings.Contains(out, "choice") {
-		t.Errorf("status %d, says %q, table:\n%s", status, errs, out)
+func TestUnknownCommand(t *testing.T) {
+	if _, errs, status := ringbench(t, "matrix", "-n", "4"); status != 1 || !strings.Contains(errs, `no command "matrix"; the commands are`) {
+		t.Errorf("status %d: %s", status, errs)
 	}
 }
 
@@ -439,23 +410,13 @@ func TestAlgorithms(t *testing.T) {
 	}
 }
 
-func TestMatrix(t *testing.T) {
-	t.Parallel()
-	out, errs, status := ringbench(t, "matrix", "-n", "3", "-hosts", "3")
-	if status != 0 || errs != "" || strings.Count(out, "\n") != 11 || !strings.Contains(out, "slowest link of the ring") {
-		t.Errorf("status %d, says %q:\n%s", status, errs, out)
-	}
-}
-
 func TestBadPlaces(t *testing.T) {
 	for args, want := range map[string]string{
-		"allreduce -netns a":               "-netns:",
-		"allreduce -netns a=nowhere":       "-netns:",
-		"allreduce -hosts -1":              "-hosts:",
-		"allreduce -algorithm tree":        "-algorithm:",
-		"broadcast -algorithm ring":        "-algorithm:",
-		"matrix -n 33":                     "-n:",
-		"select -codec half -sizes 4 -n 2": "-codec:",
+		"allreduce -netns a":         "-netns:",
+		"allreduce -netns a=nowhere": "-netns:",
+		"allreduce -hosts -1":        "-hosts:",
+		"allreduce -algorithm tree":  "-algorithm:",
+		"broadcast -algorithm ring":  "-algorithm:",
 	} {
 		if _, errs, status := ringbench(t, strings.Fields(args)...); status != 1 || !strings.Contains(errs, want) {
 			t.Errorf("%s: status %d, says %q, want %q", args, status, errs, want)

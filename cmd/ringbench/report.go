@@ -19,8 +19,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/examples"
 	"github.com/ringrun/ringrun/cmd/ringbench/internal/report"
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/membership/settings"

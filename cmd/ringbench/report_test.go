@@ -18,7 +18,7 @@ import (
 
 // TestStudy measures the kinds of program that users have, under the real launcher, in a directory with a model.
 func TestStudy(t *testing.T) {
-	bin := prepareStudy(t, "./testdata/sleeper")
+	prepareStudy(t, "./testdata/sleeper")
 
 	const study = "report -n 1-2 -turns 1 -time 1ms "
 	const sleeper = " -- -silence 30s -checkpoint saved -checkpoint-every 1 sleeper "
@@ -45,15 +45,6 @@ func TestStudy(t *testing.T) {
 		if left, _ := filepath.Glob(".ringbench-*"); left != nil {
 			t.Errorf("the study has left %v behind", left)
 		}
-	})
-
-	t.Run("older launcher", func(t *testing.T) {
-		older := t.TempDir()
-		writeScript(t, filepath.Join(older, "ringrun"), `[ "$1" = _survey ] && echo "ringrun: no such program: $1 is not in PATH" >&2 && exit 1
-RINGRUN_TOTALS_FILE= exec `+bin+`/ringrun "$@"`)
-		t.Setenv("PATH", older+":"+bin)
-		t.Chdir(older)
-		says(t, study+"-- -silence 30s sleeper -loop shards", `Strong scaling: .*fastest`, `Weak scaling: .*fastest`, `older than ringbench`)
 	})
 
 	t.Run("interrupted", func(t *testing.T) {
@@ -198,10 +189,10 @@ func TestWithOption(t *testing.T) {
 }
 
 // prepareStudy builds the launcher and a program into bin, which becomes the PATH, and enters a directory with a model.
-func prepareStudy(t *testing.T, program string) (bin string) {
+func prepareStudy(t *testing.T, program string) {
 	t.Helper()
 	ringtest.NeedTier(t, ringtest.Merge)
-	bin = t.TempDir()
+	bin := t.TempDir()
 	if out, err := exec.Command("go", "build", "-o", bin, "../ringrun", program).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -212,7 +203,6 @@ func prepareStudy(t *testing.T, program string) (bin string) {
 	if err := os.WriteFile("model", []byte("trained"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return bin
 }
 
 func writeScript(t *testing.T, file, command string) {

@@ -12,8 +12,8 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/ringrun/ringrun/bench"
-	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/examples"
 	"github.com/ringrun/ringrun/membership/settings"
 )
 

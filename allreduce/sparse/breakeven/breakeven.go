@@ -8,7 +8,8 @@
 package breakeven
 
 // Nanoseconds of one peer's processor, for the sum and for what a training step does with its result: hashing,
-// copying, updating, zeroing. They are fitted to the times of ringbench rows.
+// copying, updating, zeroing. They are fitted to whole steps of an embedding; BenchmarkModes in package sparse times
+// the sums.
 const (
 	perDenseByte = 0.55 // of the vector
 	perRow       = 16   // that any peer sends

@@ -17,8 +17,8 @@ type Gain struct {
 	Total     float64 `json:"total"`
 }
 
-// WantsPlain reports whether the plain program can be measured. The first run shows that: older programs and launchers,
-// which would ignore the request, report no CallBatches.
+// WantsPlain reports whether the plain program can be measured. The first run shows that: only a loop over Batches
+// reports CallBatches.
 func (s *Study) WantsPlain() bool {
 	return s.All[0].callBatches > 0 && s.PlainFailure == nil
 }

@@ -1,17 +1,13 @@
 package crowd
 
 import (
-	"fmt"
-	"io"
 	"math/bits"
-	"strconv"
 	"time"
 
-	"github.com/ringrun/ringrun/bench/chart"
 	"github.com/ringrun/ringrun/ring"
 )
 
-// The costs that Play reports, their table and plot, and closed formulas that give the same costs for more
+// The costs that Play reports, and closed formulas that give the same costs for more
 // peers than can be simulated. The formulas count chords: links across the ring, to the peers 2, 4, 8, … ahead.
 
 // A Cost is the time and traffic of an event, or of a part of one.
@@ -53,42 +49,6 @@ func (r *Row) add(p Part) {
 	r.Calls += p.Calls
 	r.Linking += p.Linking
 	r.Bytes += p.Bytes
-}
-
-// Header writes the table header for Row.Write.
-func Header(w io.Writer) {
-	row := func(cells ...any) { fmt.Fprintf(w, "#%7s  %-10s %12s %10s %8s %12s %14s %12s\n", cells...) }
-	row("peers", "event", "time", "messages", "most", "connections", "open and end", "bytes")
-	row("", "", "(ms)", "(each)", "(one)", "(each)", "them (each)", "(each)")
-}
-
-// Write writes a line of the table, and if parts is set one more for each part.
-func (r Row) Write(w io.Writer, parts bool) {
-	line := func(peers, name string, c Cost) {
-		fmt.Fprintf(w, " %8s %-10s %12.1f %10.1f %8d %12.1f %14.1f %12.0f\n", peers, name, c.MS, c.Messages, c.Most, c.Calls, c.Linking, c.Bytes)
-	}
-	mark := " "
-	if !r.Played {
-		mark = "*"
-	}
-	line(strconv.Itoa(r.Peers)+mark, r.Event, r.Cost)
-	if parts {
-		for _, p := range r.Parts {
-			line("", "  "+p.Name, p.Cost)
-		}
-	}
-}
-
-// Plot draws the messages and the bytes of a peer over the number of peers, a line
-// of each per event.
-func Plot(file string, rows []Row) error {
-	c := chart.Chart{Title: "What one peer sends", X: "peers", Y: "messages, and bytes (dashed)", LogX: true, LogY: true}
-	for _, r := range rows {
-		n := float64(r.Peers)
-		c.Add(r.Event, chart.Point{X: n, Y: r.Messages}, strconv.Itoa(r.Peers))
-		c.AddDashed(r.Event, chart.Point{X: n, Y: r.Bytes})
-	}
-	return c.Save(file)
 }
 
 // The formulas below follow the schedules of packages ring and allreduce. TestSchedule

@@ -1,8 +1,6 @@
 // Package examples benchmarks real training. It runs this module's example programs (mnist, charlm) under the
 // ringrun launcher with several numbers of peers, reads the throughput from the summary line that they print,
 // and reports the speedup over one peer.
-//
-// This package serves ringrun itself. Training programs do not need to import it.
 package examples
 
 import (

@@ -3,7 +3,7 @@ package methods
 import (
 	"slices"
 
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 

@@ -6,7 +6,7 @@ import (
 	"log"
 	"time"
 
-	"github.com/ringrun/ringrun/bench/crowd"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/crowd"
 )
 
 // What fifty peers would pay on slow links.

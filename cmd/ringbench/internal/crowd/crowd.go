@@ -10,8 +10,6 @@
 // The simulated start of a group is too optimistic, for three reasons. All peers arrive at the same moment, their
 // membership records compress better than real records, and the first peer admits each newcomer without waiting to check it.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // A typical use:
 //
 //	err := crowd.Links{Latency: time.Millisecond, Rate: 125e6}.Play(ctx, 500, true, func(r crowd.Row) { … })
@@ -28,7 +26,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring"
 )
@@ -76,12 +74,6 @@ func (l Links) Play(ctx context.Context, peers int, played bool, report func(Row
 type part func(context.Context) (Part, error)
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
-
-// Memory estimates the bytes needed to simulate the given number of peers in full.
-func Memory(peers int) uint64 {
-	n := uint64(peers)
-	return n*(360<<10) + n*n*130
-}
 
 // A simGroup holds all peers of a view (the agreed list of members) and their rings. Its
 // methods of type part imitate the phases that package elastic goes through.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
-	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/examples"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/ring"
 )
 

@@ -3,7 +3,7 @@ package methods
 import (
 	"time"
 
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 )
 
 // trees is synchronous SGD with NCCL's double binary tree. Each of two trees sums half of the vector towards its

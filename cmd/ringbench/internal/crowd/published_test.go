@@ -18,7 +18,7 @@ import (
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/bench/chart"
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )

@@ -1,8 +1,6 @@
 // Package sim is a virtual clock and a network of flows, on which the benchmarks simulate clusters that this machine
 // is not. A simulation runs on one goroutine at a time, and the same seed gives the same result.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // The source files are:
 //
 //	clock.go       events, and processes that wait for them

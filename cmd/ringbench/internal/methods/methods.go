@@ -1,8 +1,6 @@
 // Package methods trains one small model by each method of distributed training, on a simulated cluster. The
 // gradients are real; the time is that of package sim, in which the small model stands for one of any size.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // A method is a type with the function train, in a file with its kin, and a row of the table in this file. run.go has
 // what they build on, task.go the model and its data, and advice.go compares the results.
 package methods

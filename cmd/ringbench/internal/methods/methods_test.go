@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 

@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringrun/ringrun/bench/examples"
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/examples"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 )
 
 // A whole training run among many peers, in three parts. The real agreement gives the time of a death and of a join

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/bench/sim"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/sim"
 	"github.com/ringrun/ringrun/gorgonia_bridge/solver"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"

@@ -2,9 +2,11 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,73 +14,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/bench"
-	"github.com/ringrun/ringrun/bench/crowd"
 	"github.com/ringrun/ringrun/bench/lab"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/slow"
 )
-
-func TestCrowd(t *testing.T) {
-	plot := filepath.Join(t.TempDir(), "crowd.svg")
-	out, errs, status := ringbench(t, "crowd", "-n", "20,5", "-played", "10", "-parts", "-plot", plot)
-	if status != 0 || errs != "" {
-		t.Fatalf("status %d, says %q", status, errs)
-	}
-	for _, want := range []string{"messages", "connections", "\n       5  start ", "\n      20* death ", "\n            ring ", "\n# *: "} {
-		if !strings.Contains(out, want) {
-			t.Errorf("no %q in the table:\n%s", want, out)
-		}
-	}
-	if b, err := os.ReadFile(plot); err != nil || !bytes.Contains(b, []byte("death")) {
-		t.Errorf("the plot has %d bytes: %v", len(b), err)
-	}
-	out, errs, status = ringbench(t, "crowd", "-n", "4", "-latency", "10ms", "-json")
-	if status != 0 || errs != "" {
-		t.Fatalf("status %d, says %q", status, errs)
-	}
-	var events []string
-	for line := range strings.Lines(out) {
-		var r crowd.Row
-		if err := json.Unmarshal([]byte(line), &r); err != nil {
-			t.Fatalf("%q: %v", line, err)
-		}
-		events = append(events, r.Event)
-		if r.Peers != 4 || !r.Played || r.MS < 20 || r.Messages < 2 || len(r.Parts) == 0 {
-			t.Errorf("%+v", r)
-		}
-	}
-	if got := strings.Join(events, " "); got != "start step death join" {
-		t.Errorf("events %s", got)
-	}
-}
-
-func TestCrowdRefuses(t *testing.T) {
-	for args, want := range map[string]string{
-		"-n 2":                      `-n: "2", expected 3 to`,
-		"-n 1000000":                `-n: "1000000", expected 3 to`,
-		"-n 8 -latency 0s":          `-latency: "0s", expected`,
-		"-n 8 -rate 10":             `-rate: "10": bits or bytes?`,
-		"-n 8 -plot x.jpg":          "-plot: ",
-		"-n 8 x":                    `argument "x"`,
-		"-n 16000 -played 16000000": `-played: "16000000", expected 0 to`,
-		"-n 8 -played -1":           `-played: "-1", expected 0 to`,
-	} {
-		if out, errs, status := ringbench(t, append([]string{"crowd"}, strings.Fields(args)...)...); status != 1 || out != "" || !strings.Contains(errs, want) {
-			t.Errorf("%s: status %d, %q, says %q, want %q", args, status, out, errs, want)
-		}
-	}
-	if err := checkCrowdMemory([]int{8, 4000, 9000}, 4000, 4<<30); err != nil {
-		t.Errorf("4000 peers in 4 GiB, and 9000 of which nothing is played: %v", err)
-	}
-	if err := checkCrowdMemory([]int{8, 4000, 9000}, 9000, 4<<30); err == nil || !strings.Contains(err.Error(), "9000 peers take about") {
-		t.Errorf("9000 peers in 4 GiB: %v", err)
-	}
-	if err := checkCrowdMemory([]int{9000}, 9000, 0); err != nil {
-		t.Errorf("nobody knows how much memory there is: %v", err)
-	}
-}
 
 // What peers send over a line of 20 ms there and back takes half of that each way.
 func TestLink(t *testing.T) {
@@ -96,16 +38,55 @@ func TestLink(t *testing.T) {
 	}
 }
 
-// Three peers learn the same, bit by bit, whether they reach each other by TCP, or by WebRTC
+// rounding names the file to which a rounder writes.
+const rounding = "RINGBENCH_TEST_ROUNDING"
+
+// A rounder begins with sums whose rounding shows the order of their additions. Rank 0 writes them to a file.
+type rounder struct {
+	bench.Comm
+	file string
+	done bool
+}
+
+func (r *rounder) AllReduce(ctx context.Context, x allreduce.Vector, op allreduce.Op) error {
+	if !r.done {
+		r.done = true
+		if err := r.writeSums(ctx); err != nil {
+			return err
+		}
+	}
+	return r.Comm.AllReduce(ctx, x, op)
+}
+
+func (r *rounder) writeSums(ctx context.Context) error {
+	random := rand.New(rand.NewPCG(uint64(r.Rank()), 1))
+	var sums []byte
+	for _, length := range []int{10, 1000, 100_000} {
+		terms := make([]float32, length)
+		for i := range terms {
+			terms[i] = float32(random.NormFloat64())
+		}
+		if err := r.Comm.AllReduce(ctx, allreduce.Of(terms), allreduce.Sum); err != nil {
+			return err
+		}
+		sums = append(sums, allreduce.Of(terms).Bytes()...)
+	}
+
+	if r.Rank() != 0 {
+		return nil
+	}
+	return os.WriteFile(r.file, sums, 0o600)
+}
+
+// Three peers get the same sums, bit by bit, whether they reach each other by TCP, or by WebRTC
 // and through the one that all reach.
 func TestBitsBehindNAT(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	t.Parallel()
 	if err := lab.Possible(); err != nil {
 		t.Skip(err)
 	}
 	p := &program{stdout: io.Discard, stderr: t.Output(), line: newStatusLine(io.Discard)}
-	learn := func(gates ...string) (loss float64) {
+	sum := func(gates ...string) []byte {
 		world := lab.New()
 		defer world.Close()
 		var on []*lab.Host
@@ -120,33 +101,22 @@ func TestBitsBehindNAT(t *testing.T) {
 			}
 			on = append(on, h)
 		}
+
+		file := filepath.Join(t.TempDir(), "sums")
+		t.Setenv(rounding, file)
 		f := common{peer: elastic.Config{Transport: "auto", Codec: "raw"}}
-		job := bench.Job{Perceptron: &bench.Perceptron{Widths: []int{20, 30, 10}, Batch: 16, Warmup: 50, Time: time.Millisecond}}
-		if err := p.launchOn(t.Context(), on, len(on), f, job, func(r bench.Result) { loss = r.Train.Loss }); err != nil {
+		job := bench.Job{Sweep: &bench.Sweep{Sizes: []int{4}, Rounds: 1, MinTime: time.Millisecond, MaxForeign: 100}}
+		if err := p.launchOn(t.Context(), on, len(on), f, job, func(bench.Result) {}); err != nil {
 			t.Fatal(err)
 		}
-		return loss
+		sums, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return sums
 	}
-	near, far := learn("public", "public", "public"), learn("public", "port", "carrier")
-	if near != far || near == 0 {
-		t.Errorf("by TCP the loss is %v, from behind NATs %v", near, far)
-	}
-}
-
-// Two peers that nobody gets in to meet directly nevertheless.
-func TestNAT(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-	t.Parallel()
-	if err := lab.Possible(); err != nil {
-		t.Skip(err)
-	}
-	out, errs, status := ringbench(t, "nat", "-between", "port", "-patience", "1m", "-link", "rate=10mbit", "-json")
-	var got meeting
-	if err := json.Unmarshal([]byte(out), &got); err != nil || status != 0 || errs != "" {
-		t.Fatalf("%q: %v; status %d, says %q", out, err, status, errs)
-	}
-	if got.A != "port" || got.B != "port" || got.By != "rtc" || got.MBps <= 0 {
-		t.Errorf("%s; want a link by rtc", out)
+	if !bytes.Equal(sum("public", "public", "public"), sum("public", "port", "carrier")) {
+		t.Error("the sums from behind NATs differ from those by TCP")
 	}
 }
 
