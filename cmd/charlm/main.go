@@ -116,7 +116,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.Float64Var(&s.lr, "lr", 0.003, "the peak learning `RATE` of AdamW, with warm-up and cosine decay")
 	f.Uint64Var(&s.seed, "seed", 1, "seed of the weights and of the order of samples")
 	f.StringVar(&s.text, "text", "", "`PATH` of a file or directory to train on; a directory's Go files are used, or all its text files if it has none (default: Go's standard library)")
-	f.StringVar(&s.decoder.encoding, "encoding", "", "`NAME` of the texts' encoding, such as koi8-r (default: UTF-8, UTF-16 or Windows-1252)")
+	f.StringVar(&s.decoder.encoding, "encoding", "", "`NAME` of the texts' encoding, such as windows-1252 (default: UTF-8, or UTF-16 with a byte-order mark)")
 	f.IntVar(&s.bytes, "bytes", 1<<20, "train on at most `N` bytes; the text after them is the test set")
 	f.IntVar(&s.sample, "sample", 0, "generate `N` characters at the end; with -predict, after each text")
 	f.StringVar(&s.Save, "save", "", "write the model to this safetensors `FILE`")
@@ -135,7 +135,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 }
 
 func parseSettings(args []string, stderr io.Writer) (settings, error) {
-	s := settings{decoder: decoder{notes: stderr}}
+	var s settings
 	f := s.flags(stderr)
 	err := s.Parse(f, args, "name the text files to evaluate, as in charlm -load m.safetensors -predict main.go")
 	if err != nil {
@@ -168,7 +168,7 @@ func (s settings) validate() error {
 			return fmt.Errorf("-%s %d, expected %d to %d", f.name, f.x, f.lo, f.top)
 		}
 	}
-	if _, err := input.Decode(nil, cmp.Or(s.decoder.encoding, "utf-8")); err != nil {
+	if _, err := input.Decode(nil, s.decoder.encoding); err != nil {
 		return fmt.Errorf("-encoding: %w", err)
 	}
 	inputs := uint64(s.shape.context)*uint64(s.shape.embedding) + uint64(s.shape.deeper)*uint64(s.shape.hidden) // of all hidden layers

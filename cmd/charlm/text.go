@@ -12,14 +12,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
 	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/membership/input"
-	"golang.org/x/text/encoding/charmap"
 )
 
 // A text is the data set: the file or folder of -text, encoded as symbols (token indices). There is a symbol
@@ -192,7 +189,7 @@ func (d *decoder) read(path string, limit int) ([]byte, error) {
 			return nil, nil
 		}
 		b, err := d.readText(name, limit)
-		if errors.Is(err, errNoText) { // skip binary files
+		if errors.Is(err, errBinary) {
 			return nil, nil
 		}
 		return b, err
@@ -224,12 +221,12 @@ func readHead(path string, limit int) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, int64(limit)))
 }
 
-var errNoText = errors.New("not a text file")
+// errBinary reports a file with NUL bytes, such as a picture.
+var errBinary = errors.New("it has NUL bytes, as binary files do")
 
 // A decoder reads text files as UTF-8.
 type decoder struct {
-	encoding string    // of -encoding; "": detect it
-	notes    io.Writer // is told of the first file that is taken for Windows-1252; may be nil
+	encoding string // of -encoding
 }
 
 // readText reads up to limit bytes of a text file, which may be gzipped, and converts them to UTF-8.
@@ -239,82 +236,34 @@ func (d *decoder) readText(path string, limit int) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	b, err := d.decode(f, limit)
-	if err == nil && bytes.IndexByte(b, 0) >= 0 {
-		err = errNoText
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if good, bad := countUTF8(b, limit); d.encoding != "" || bad <= good { // a few invalid bytes are damage
-		return b, nil
-	}
-	return d.western(path, b)
+	return b, nil
 }
 
-// decode applies -encoding, except to a text that is evidently UTF-8: a folder may have both kinds.
-func (d *decoder) decode(r io.Reader, limit int) (b []byte, err error) {
-	head := func(r io.Reader) ([]byte, error) { return io.ReadAll(io.LimitReader(input.Reader(r), int64(limit))) }
-	if r, err = example.Gunzip(r); err != nil {
+func (d *decoder) decode(packed io.Reader, limit int) ([]byte, error) {
+	r, err := example.Gunzip(packed)
+	if err != nil {
 		return nil, err
-	}
-	if d.encoding == "" {
-		return head(r)
 	}
 	var raw bytes.Buffer
-	b, err = head(io.TeeReader(r, &raw))
-	if good, bad := countUTF8(raw.Bytes(), raw.Len()); err != nil || good > 0 && bad == 0 {
-		return b, err
-	}
-	if r, err = input.Decode(io.MultiReader(&raw, r), d.encoding); err != nil {
+	if r, err = input.Decode(io.TeeReader(r, &raw), d.encoding); err != nil {
 		return nil, err
 	}
-	return head(r)
-}
+	b, err := io.ReadAll(io.LimitReader(input.Reader(r), int64(limit)))
+	if err != nil {
+		return nil, err
+	}
 
-// countUTF8 counts the characters of several bytes, and the invalid bytes. A character that limit cuts is neither.
-func countUTF8(b []byte, limit int) (good, bad int) {
-	for rest := b; len(rest) > 0 && (len(b) < limit || utf8.FullRune(rest)); {
-		r, n := utf8.DecodeRune(rest)
-		if rest = rest[n:]; n > 1 {
-			good++
-		} else if r == utf8.RuneError {
-			bad++
+	if err := input.Check(bytes.NewReader(input.WholeCharacters(b))); err != nil {
+		err = fmt.Errorf("%w, or name its encoding with -encoding, such as windows-1252, koi8-r, shift_jis or utf-16le", err)
+		if bytes.IndexByte(raw.Bytes(), 0) >= 0 {
+			err = fmt.Errorf("%w (%w)", err, errBinary)
 		}
-	}
-	return good, bad
-}
-
-// oddWord matches what other encodings become when they are read as Windows-1252, and Western words seldom have.
-var oddWord = regexp.MustCompile(`[\x{80}-\x{9f}\x{fffd}ƒˆ˜¨¸]` + // unassigned, or nearly unused
-	`|[^[:ascii:]«»“”‘’–—…·•¿¡]{4}` + // a run of letters and symbols, as of Cyrillic or CJK
-	`|\p{Ll}[À-ÖØ-ÞŠŒŽŸ‚„‡•]` + // a capital or an opening mark after a small letter
-	`|\pL[^[:ascii:]\pL‘’´–—…·®™°×\xad]\pL`) // a symbol between letters
-
-// western decodes a text as Windows-1252, which includes Latin-1, unless more than a fifth of its words that are
-// not ASCII then look odd.
-func (d *decoder) western(path string, b []byte) ([]byte, error) {
-	b, _ = charmap.Windows1252.NewDecoder().Bytes(b) // it has a character for each byte
-	words, odd, n, first := 0, 0, 0, ""
-	for line := range bytes.Lines(b) {
-		n++
-		for word := range bytes.FieldsSeq(line) {
-			if utf8.RuneCount(word) == len(word) {
-				continue
-			}
-			if words++; oddWord.Match(word) {
-				if odd++; odd == 1 {
-					first = fmt.Sprintf("line %d is not UTF-8, and in Windows-1252 it would contain the unlikely word %.20q", n, word)
-				}
-			}
-		}
-	}
-	if 5*odd > words {
-		return nil, fmt.Errorf("%s: %s: name its encoding with -encoding, such as windows-1251, koi8-r, shift_jis, gbk, cp850, macintosh or windows-1252", path, first)
-	}
-	if d.notes != nil {
-		fmt.Fprintf(d.notes, "%s is not UTF-8, and is read as Windows-1252; use -encoding to choose another encoding\n", path)
-		d.notes = nil
+		return nil, err
 	}
 	return b, nil
 }

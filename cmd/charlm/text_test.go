@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"compress/gzip"
+	"errors"
 	"io"
 	"math"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ringrun/ringrun/membership/input"
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/charmap"
 	"golang.org/x/text/encoding/japanese"
@@ -87,7 +89,7 @@ func TestReadEncodings(t *testing.T) {
 	}
 	w.Close()
 	dir := t.TempDir()
-	for name, b := range map[string][]byte{"a": []byte(text), "b": []byte("Gr\xf6\xdfe, 5 \x80\r\n"), "c.gz": packed.Bytes(), ".d": []byte("hidden"), "e.png": []byte("\x89PNG\r\n\x1a\n\x00\x00")} {
+	for name, b := range map[string][]byte{"a": []byte(text), "b": []byte("\ufeffGröße, 5 €\r\n"), "c.gz": packed.Bytes(), ".d": []byte("hidden"), "e.png": []byte("\x89PNG\r\n\x1a\n\x00\x00")} {
 		if err := os.WriteFile(filepath.Join(dir, name), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -95,8 +97,16 @@ func TestReadEncodings(t *testing.T) {
 	if got, err := new(decoder).read(dir, 1000); err != nil || string(got) != strings.Repeat(text, 3) {
 		t.Errorf("read %q, error %v, want three times %q", got, err, text)
 	}
-	if _, err := new(decoder).read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "e.png: not a text file") {
+	if _, err := new(decoder).read(filepath.Join(dir, "e.png"), 1000); err == nil || !strings.Contains(err.Error(), "binary") {
 		t.Errorf("of a picture: error %v", err)
+	}
+
+	// A text in another encoding is not left out like the picture.
+	if err := os.WriteFile(filepath.Join(dir, "f"), []byte("Gr\xf6\xdfe"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := new(decoder).read(dir, 1000); !errors.Is(err, input.ErrNotText) {
+		t.Errorf("with a text in Windows-1252: error %v", err)
 	}
 }
 
@@ -132,20 +142,12 @@ func TestUnknownEncodings(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			var notes strings.Builder
 			path := write(t, "text", raw)
-			got, err := (&decoder{notes: &notes}).read(path, 1000)
-			if tt.from == charmap.Windows1252 {
-				if err != nil || string(got) != text || !strings.Contains(notes.String(), "read as Windows-1252") {
-					t.Errorf("%q: %q, %v, and the note %q", text, got, err, &notes)
-				}
-			} else if err == nil || !strings.Contains(err.Error(), "line 2 is not UTF-8") {
-				t.Errorf("%q in %s: %q, %v; want a question", text, tt.name, got, err)
+			if got, err := new(decoder).read(path, 1000); !errors.Is(err, input.ErrNotText) || !strings.Contains(err.Error(), "line 2 ") {
+				t.Errorf("%q in %s: %q, %v; want a refusal that names line 2", text, tt.name, got, err)
 			}
-			for _, path := range []string{path, write(t, "utf8", []byte(text))} {
-				if got, err := (&decoder{encoding: tt.name}).read(path, 1000); err != nil || string(got) != text {
-					t.Errorf("%q with -encoding %s: %q, %v", text, tt.name, got, err)
-				}
+			if got, err := (&decoder{encoding: tt.name}).read(path, 1000); err != nil || string(got) != text {
+				t.Errorf("%q with -encoding %s: %q, %v", text, tt.name, got, err)
 			}
 		}
 	}

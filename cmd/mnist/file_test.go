@@ -539,7 +539,7 @@ func TestFilesAreChecked(t *testing.T) {
 		"-load DIR/m.safetensors -predict DIR/no":                 "DIR/no: no such file",
 		"-load DIR/m.safetensors -predict DIR/x.bin":              "x.bin: has an unknown format: expected PNG, JPEG, GIF, BMP, WebP, IDX",
 		"-load DIR/m.safetensors -predict DIR/short.csv":          "short.csv: a line has 3 numbers, expected the 784 pixels",
-		"-load DIR/m.safetensors -predict DIR/dark.csv":           "dark.csv: image 1: the pixel in column 784 is 256, expected 0 to 255",
+		"-load DIR/m.safetensors -predict DIR/dark.csv":           "dark.csv: image 1: pixel 784 is 256, but the range is 0-255",
 		"-load DIR/m.safetensors -predict DIR/letter.csv":         "letter.csv: image 1: the label in column 1 is 10, expected 0 to 9",
 		"-load DIR/m.safetensors -predict DIR/empty.csv":          "empty.csv: it has no samples",
 		"-load DIR/m.safetensors -hidden 5 -predict DIR/dark.csv": "leave out -model and -hidden",
@@ -571,7 +571,7 @@ func TestOtherRows(t *testing.T) {
 		return path
 	}
 	read := func(path, label string) *samples {
-		train, _, err := readDataSet(path, data.Options{Label: label})
+		train, _, err := readDataSet(path, tableOptions{Options: data.Options{Label: label}})
 		if err != nil {
 			t.Fatal(err)
 		}

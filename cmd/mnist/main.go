@@ -21,13 +21,12 @@
 //
 // # The range of pixels
 //
-// -pixels declares the values of background and ink in requests: 0-255 or 0-1, or for dark digits on a light background
-// 255-0 or 1-0. The model file stores the range, and -pixels with -serve overrides it. A pixel outside the range gets
-// the status 400.
+// -pixels declares the values of background and ink, in requests and in a table for -data or -predict: 0-255 or 0-1, or
+// for dark digits on a light background 255-0 or 1-0. The model file stores the range for requests, and -pixels with
+// -serve overrides it. A pixel outside the range is refused, in a request with the status 400.
 //
-// Without -pixels, the server warns, and guesses: pixels range from 0 to 255, or from 0 to 1 if none is larger, and are
-// inverted if most are light. It refuses a request that contradicts its guess. A table for -data or -predict is read in
-// the same way.
+// Without -pixels the range is 0-255. An image that suggests another range is refused too: one whose values end at
+// about 1, or whose background is light.
 //
 // # Smaller files
 //
@@ -62,7 +61,6 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/elastic/serve"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
@@ -132,7 +130,7 @@ type settings struct {
 	seed   uint64
 	data   string
 	set    string
-	table  data.Options // Label is that of -label
+	table  tableOptions
 	shape  shape
 	stats  bool
 	local  int
@@ -151,9 +149,9 @@ var usage = example.Usage{Summary: "train a neural network that classifies digit
 	{"Training", "epochs steps batch shard lr solver scale local seed stats"},
 	{"Data and model", "data model hidden"},
 	{"Sites with their own data", "set epsilon delta clip"},
-	{"Tables", "label without comma decimal header footer encoding"},
+	{"Tables", "label without comma decimal header footer encoding pixels"},
 	{"Model files", "save form load predict"},
-	{"Serving", "serve pixels target max-batch cache"},
+	{"Serving", "serve target max-batch cache"},
 }}
 
 // flags binds the options to s.
@@ -173,7 +171,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.Float64Var(&s.privacy.Epsilon, "epsilon", 0, "train with differential privacy: `EPSILON` is the total privacy budget of all runs on the data set")
 	f.Float64Var(&s.privacy.Delta, "delta", 0, "with -epsilon: the `DELTA` of the privacy guarantee (default 1e-5)")
 	f.Float64Var(&s.privacy.Clip, "clip", 0, "with -epsilon: clip the gradient of each sample to this `NORM` (default 1)")
-	addTableFlags(f, &s.table)
+	addTableFlags(f, &s.table.Options)
 	f.String("model", "mlp", "architecture: mlp, or conv, which adds two 3×3 convolutional layers before the hidden layers")
 	f.String("hidden", "128", "`WIDTHS` of the hidden layers, such as 512,512; none for a linear model")
 	f.StringVar(&s.Save, "save", "", "write the model to this `FILE`: with names and shapes if it ends in .safetensors, otherwise as raw little-endian numbers")

@@ -1,57 +1,82 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 )
 
-// The range of pixels that come as numbers, in a table or a request, if nobody has declared it.
+// Pixels that come as numbers, in a table or a request. Their range is that of -pixels, or else 0-255. The values never
+// select another range: if they suggest one and none is declared, they are refused.
 
-// pixelTolerance allows for the rounding errors of resizing. It does not change the byte that a pixel becomes.
-const pixelTolerance = 1.0 / 512
+const (
+	defaultPixels = "0-255"
+	declarePixels = "pass -pixels 0-255 or 0-1, or for dark digits on a light background 255-0 or 1-0"
 
-func isPixel(v float32) bool { return v >= -pixelTolerance && v <= 255+pixelTolerance }
+	// pixelTolerance allows for the rounding errors of resizing. It does not change the byte that a pixel becomes.
+	pixelTolerance = 1.0 / 512
+)
 
-func exceedsOne(v float32) bool { return v > 1+pixelTolerance }
+// pixelBytes converts images to bytes, with 0 for the background. format is the value of -pixels, or "".
+func pixelBytes(pixels []float32, format string) ([]byte, error) {
+	from := pixelFormats[cmp.Or(format, defaultPixels)]
+	background, ink := float32(from.From), float32(from.To)
 
-// isBlank reports whether an image has one colour. Such an image may pad a batch in any format.
-func isBlank(image []float32) bool { return slices.Max(image) == slices.Min(image) }
+	converted := make([]byte, len(pixels))
+	for i, v := range pixels {
+		share := (v - background) / (ink - background)
+		if !(share >= -pixelTolerance && share <= 1+pixelTolerance) {
+			return nil, fmt.Errorf("image %d: pixel %d is %v, but the range is %s", i/imageBytes+1, i%imageBytes+1, v, cmp.Or(format, defaultPixels))
+		}
+		converted[i] = byte(min(share*255+.5, 255))
+	}
 
-// pixelBytes converts images whose pixels range from 0 to 255, or from 0 to 1. It fails if only stray values exceed 1, which
-// would turn all images black, or if the images have both ranges. One that has only the values 0 and 1 is named in doubt.
-func pixelBytes(pixels []float32) (converted []byte, doubt string, err error) {
-	scale := float32(255)
-	if large := slices.IndexFunc(pixels, exceedsOne); large >= 0 {
-		scale = 1
-		images := slices.Collect(slices.Chunk(pixels, imageBytes))
-		if faint := slices.IndexFunc(images, hasUnitRange); faint >= 0 {
-			doubt = fmt.Sprintf("the pixel range is ambiguous, since image %d seems to range from 0 to 1, but pixel %d of image %d is %v",
-				faint+1, large%imageBytes+1, large/imageBytes+1, pixels[large])
-			if !slices.ContainsFunc(images, hasByteRange) || slices.ContainsFunc(images[faint], isFraction) {
-				return nil, "", errors.New(doubt)
-			}
+	if format == "" {
+		return converted, checkDefaultRange(pixels)
+	}
+	if max(background, ink) > 1 && slices.Max(pixels) < overshoot && !isBlank(pixels) {
+		return nil, errors.New("no pixel is much above 1, so the images would be blank: pass -pixels 0-1 or 1-0")
+	}
+	return converted, nil
+}
+
+// checkDefaultRange returns an error for the first image that may have another range than 0-255.
+func checkDefaultRange(pixels []float32) error {
+	for i := range len(pixels) / imageBytes {
+		switch image := pixels[i*imageBytes:][:imageBytes]; {
+		case isBlank(image): // it may pad a batch in any range
+		case hasUnitRange(image):
+			return fmt.Errorf("image %d: do its pixels range from 0 to 1, or is it almost black? %s", i+1, declarePixels)
+		case hasLightBackground(image):
+			return fmt.Errorf("image %d: is its background light, or is most of it ink? %s", i+1, declarePixels)
 		}
 	}
+	return nil
+}
 
-	converted = make([]byte, len(pixels))
-	for i, v := range pixels {
-		converted[i] = byte(v*scale + .5)
+// inDefaultRange is the serve.Model.Prepare for requests whose range is not declared.
+func inDefaultRange(inputs [][]float32) error {
+	converted, err := pixelBytes(inputs[0], "")
+	if err != nil {
+		return err
 	}
-	return converted, doubt, nil
+	for i, p := range converted {
+		inputs[0][i] = brightness[p]
+	}
+	return nil
 }
 
-func isFraction(v float32) bool { return v > pixelTolerance && v < 1-pixelTolerance }
+// isBlank reports whether an image has one colour.
+func isBlank(image []float32) bool { return slices.Max(image) == slices.Min(image) }
 
-func hasByteRange(image []float32) bool {
-	return slices.ContainsFunc(image, exceedsOne) && !hasUnitRange(image)
-}
+// overshoot is more than resizing makes of a pixel of 1.
+const overshoot = 2
 
 // hasUnitRange reports whether an image is drawn with values up to 1, apart from an overshoot or some stray pixels.
 func hasUnitRange(image []float32) bool {
 	const (
 		leastInk  = 0.25
-		overshoot = 2
 		mostStray = 8 // the thinnest digits have several times as many pixels
 	)
 
@@ -67,4 +92,21 @@ func hasUnitRange(image []float32) bool {
 		return !isBlank(image)
 	}
 	return stray <= mostStray && ink > stray
+}
+
+// hasLightBackground reports whether most pixels of an image, and most of its border, are above the middle of 0-255.
+func hasLightBackground(image []float32) bool {
+	light, lightBorder := 0, 0
+	for i, v := range image {
+		if v <= 128 {
+			continue
+		}
+		light++
+		if row, column := i/side, i%side; min(row, column) == 0 || max(row, column) == side-1 {
+			lightBorder++
+		}
+	}
+
+	const borderPixels = 4 * (side - 1)
+	return 2*light > imageBytes && 2*lightBorder > borderPixels
 }

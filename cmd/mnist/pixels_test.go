@@ -62,35 +62,3 @@ func TestPixelsOfStandardizedModel(t *testing.T) {
 		t.Errorf("-serve: got %+v, error %v; want %+v", served, err, p)
 	}
 }
-
-func TestPixelsWithoutDeclaration(t *testing.T) {
-	dot := func(background, ink float32) []float32 {
-		image := slices.Repeat([]float32{background}, imageBytes)
-		image[400] = ink
-		return image
-	}
-
-	for i, x := range [][]float32{dot(0, 1.0000001), dot(0, 255), dot(255, 0), slices.Concat(dot(0, 255), dot(0, 0))} {
-		if doubt, err := normalizePixels(x); err != nil || doubt != "" || !slices.Equal(x[:imageBytes], dot(0, 1)) {
-			t.Errorf("request %d: background %v, ink %v, error %v", i, x[0], x[400], err)
-		}
-	}
-	for i, x := range [][]float32{dot(0, 1.2), slices.Concat(dot(0, 255), dot(0, 0.8)), slices.Concat(dot(0, 255), dot(255, 0))} {
-		if _, err := normalizePixels(x); err == nil || !strings.Contains(err.Error(), "-pixels") {
-			t.Errorf("contradictory request %d: error %v", i, err)
-		}
-	}
-
-	framed := dot(255, 255)
-	for row := 1; row < side-1; row++ {
-		clear(framed[row*side+1:][:side-2])
-	}
-	for i, odd := range [][]float32{dot(0, 1), framed} {
-		var stderr strings.Builder
-		x := slices.Concat(dot(0, 255), odd)
-		err := guessPixels(&stderr)([][]float32{x})
-		if err != nil || !slices.Equal(x[:imageBytes], dot(0, 1)) || !strings.Contains(stderr.String(), "image 2") {
-			t.Errorf("ambiguous request %d: ink %v, error %v, warning %q", i, x[400], err, &stderr)
-		}
-	}
-}

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/internal/example"
-	"github.com/ringrun/ringrun/elastic/data"
+	"github.com/ringrun/ringrun/membership/input"
 )
 
 // predict implements -predict: it classifies the images in the input files with the model of -load. For a file
@@ -65,7 +65,7 @@ func picturesIn(path string) (all []string) {
 }
 
 // predictFile classifies the images in one file or data set, and prints the result.
-func (m *model) predictFile(w, stderr io.Writer, path string, table data.Options) error {
+func (m *model) predictFile(w, stderr io.Writer, path string, table tableOptions) error {
 	s, known, err := readDigits(path, table)
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func (m *model) predictFile(w, stderr io.Writer, path string, table data.Options
 
 // readDigits reads a file, whose format it detects from the contents, or a data set folder (its test set, if
 // it is split). known describes where the labels were found, and is "" if there are none.
-func readDigits(path string, table data.Options) (s *samples, known string, err error) {
+func readDigits(path string, table tableOptions) (s *samples, known string, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, "", err
@@ -158,11 +158,9 @@ func unpackedHead(f io.ReadSeeker) ([]byte, error) {
 	return head, nil
 }
 
-// isText reports whether a file may be text, also in UTF-16.
+// isText reports whether a file may be text, in whatever encoding.
 func isText(head []byte) bool {
-	if len(head) > 1 && (head[0] == 0xff && head[1] == 0xfe || head[0] == 0xfe && head[1] == 0xff) {
-		return true
-	}
+	head, _ = io.ReadAll(input.Reader(bytes.NewReader(head))) // it is in memory
 	for _, c := range head {
 		if c < ' ' && c != '\t' && c != '\n' && c != '\r' {
 			return false

@@ -107,7 +107,7 @@ const (
 
 // readDataSet reads what -data names: a folder with the files of MNIST, one with a folder of images for
 // each digit, or a table. Without a test set of its own, every fifth image is held out.
-func readDataSet(path string, table data.Options) (train, test *samples, err error) {
+func readDataSet(path string, table tableOptions) (train, test *samples, err error) {
 	if info, err := os.Stat(path); err != nil || info.IsDir() {
 		return readFolder(path)
 	}

@@ -23,7 +23,10 @@ const servedName = "digits"
 // addServeFlags binds -serve and its options to s.
 func (s *settings) addServeFlags(f *flag.FlagSet) {
 	f.StringVar(&s.serveAddress, "serve", "", "answer HTTP prediction requests with the -load model at `ADDR`: a port on loopback, or HOST:PORT")
-	f.Func("pixels", "the `RANGE` of pixels in requests, from background to ink: 0-255, 0-1, 255-0 or 1-0; -save stores it (default: the range in the -load model)", s.setPixels)
+	f.Func("pixels", "the `RANGE` of pixels in tables and requests, from background to ink: 0-255, 0-1, 255-0 or 1-0; -save stores it (default: 0-255, or with -serve the range in the model)", func(format string) error {
+		s.table.pixels = format // a table does not get the range of a model file
+		return s.setPixels(format)
+	})
 	f.DurationVar(&s.server.Target, "target", serve.DefaultTarget, "with -serve: the latency target; a request that would take longer than this `TIME` gets the status 503")
 	f.IntVar(&s.server.MaxBatch, "max-batch", serve.DefaultMaxBatch, "with -serve: compute at most `N` images in one forward pass")
 	f.Func("cache", "with -serve: cache predictions in memory of this `SIZE`, such as 64MiB (default: no cache)", func(text string) error {
@@ -52,8 +55,8 @@ func (s settings) checkServeFlags(f *flag.FlagSet) error {
 	switch {
 	case serving && (s.serveAddress == "" || s.Load == ""):
 		return errors.New("-serve needs an address and a model file: mnist -load m.safetensors -serve 8000")
-	case s.pixels != "" && !serving && !isSafetensors(s.Save):
-		return errors.New("-pixels needs -serve, or -save with a name that ends in .safetensors")
+	case s.pixels != "" && !serving && !s.Predict && s.data == "" && !isSafetensors(s.Save):
+		return errors.New("-pixels needs -serve, -data, -predict, or -save with a name that ends in .safetensors")
 	case s.server.Target <= 0:
 		return fmt.Errorf("-target %v: the latency target must be positive", s.server.Target)
 	case s.server.MaxBatch < 1:
@@ -108,8 +111,7 @@ func (s settings) newServer(stderr io.Writer) (*serve.Server, error) {
 
 		m.Preprocessing, err = s.servedPreprocessing(f.Metadata())
 		if err == nil && m.Preprocessing == nil {
-			fmt.Fprintf(stderr, "mnist: no pixel range is declared, so it is guessed for each request: %s\n", declarePixels)
-			m.Prepare = guessPixels(stderr)
+			m.Prepare = inDefaultRange
 		}
 		return m, err
 	}

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
@@ -89,14 +88,18 @@ func TestServeAgreesWithPredict(t *testing.T) {
 }
 
 func compareServeWithPredict(t *testing.T, path string) {
-	s, err := parseSettings([]string{"-load", path, "-serve", "0", "-max-batch", "4", "-cache", "1MiB"}, io.Discard)
-	must(t, err)
-	server, err := s.newServer(io.Discard)
-	must(t, err)
-	defer server.Close()
 	m, _ := open(t, path)
+	for format, pixels := range map[string]struct{ offset, scale float32 }{"": {0, 1}, "0-1": {0, 1.0 / 255}, "255-0": {255, -1}} {
+		args := []string{"-load", path, "-serve", "0", "-max-batch", "4", "-cache", "1MiB"}
+		if format != "" {
+			args = append(args, "-pixels", format)
+		}
+		s, err := parseSettings(args, io.Discard)
+		must(t, err)
+		server, err := s.newServer(io.Discard)
+		must(t, err)
+		defer server.Close()
 
-	for _, pixels := range []struct{ offset, scale float32 }{{0, 1}, {0, 1.0 / 256}, {255, -1}} {
 		table, request := tableAndRequest(t, pixels.offset, pixels.scale)
 		w := httptest.NewRecorder()
 		server.ServeHTTP(w, httptest.NewRequest("POST", inferPath, strings.NewReader(request)))
@@ -105,7 +108,7 @@ func compareServeWithPredict(t *testing.T, path string) {
 			t.Fatalf("%d %s", w.Code, w.Body)
 		}
 
-		images, _, err := readDigits(table, data.Options{})
+		images, _, err := readDigits(table, s.table)
 		must(t, err)
 		must(t, m.classify(images, func(i int, logp []float32) {
 			for digit, got := range response.Outputs[0].Data[i*classes:][:classes] {
@@ -131,9 +134,5 @@ func TestServeRefuses(t *testing.T) {
 		if err := run(t.Context(), args, io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: error %v, want %q", args, err, want)
 		}
-	}
-
-	if _, err := normalizePixels([]float32{0, 256}); err == nil {
-		t.Error("a pixel of 256 is accepted")
 	}
 }

@@ -14,13 +14,19 @@ import (
 	"github.com/ringrun/ringrun/membership/input"
 )
 
+// tableOptions say how to read a table.
+type tableOptions struct {
+	data.Options        // Label is that of -label
+	pixels       string // the value of -pixels, or ""
+}
+
 // readTable reads a table with one image per row, like Kaggle's MNIST CSV, in any format of package data. A
-// row has 784 pixels from 0 to 255 or from 0 to 1 (see pixelBytes), and optionally a label. o.Label names
-// the label column; if it is "", digitColumn finds it. The result digit describes the column used.
-func readTable(path string, o data.Options) (s *samples, digit string, err error) {
+// row has 784 pixels (see pixelBytes), and optionally a label. o.Label names the label column; if it is "",
+// digitColumn finds it. The result digit describes the column used.
+func readTable(path string, o tableOptions) (s *samples, digit string, err error) {
 	label := o.Label
 	o.Label = "-"
-	set, err := data.Open(path, o)
+	set, err := data.Open(path, o.Options)
 	if err != nil {
 		return nil, "", errors.New(asFlags.Replace(err.Error()))
 	}
@@ -41,7 +47,7 @@ func readTable(path string, o data.Options) (s *samples, digit string, err error
 	}
 	at, err := t.digitColumn(label)
 	if err == nil {
-		s, err = t.samples(at)
+		s, err = t.samples(at, o.pixels)
 	}
 	if err != nil {
 		return nil, "", fmt.Errorf("%s: %w", path, err)
@@ -53,7 +59,7 @@ func readTable(path string, o data.Options) (s *samples, digit string, err error
 		return nil, "", err
 	}
 	s.digest.Note("the digits in " + digit)
-	s.table = set.String() + s.table
+	s.table = set.String()
 	return s, digit, nil
 }
 
@@ -79,7 +85,7 @@ func addTableFlags(f *flag.FlagSet, o *data.Options) {
 	f.Func("decimal", "the decimal `SIGN`: a point or a comma", character(&o.Decimal))
 	f.IntVar(&o.Header, "header", 0, "the `LINE` with the names of the columns; -1 if there is no header")
 	f.IntVar(&o.Footer, "footer", 0, "skip the last `N` lines; -1 keeps the last line even if it looks like a total")
-	f.StringVar(&o.Encoding, "encoding", "", "the table's encoding, a `NAME` such as windows-1252 (default: UTF-8 or UTF-16)")
+	f.StringVar(&o.Encoding, "encoding", "", "the table's encoding, a `NAME` such as windows-1252 (default: UTF-8, or UTF-16 with a byte-order mark)")
 }
 
 // A table has a row of numbers for each image.
@@ -154,15 +160,10 @@ func (t *table) find(label string) (int, error) {
 }
 
 // samples converts the table to samples, and overwrites its values. digit is the label column; if it is -1, all labels are 0.
-func (t *table) samples(digit int) (*samples, error) {
-	for i := range t.rows() {
-		for j, name := range t.names {
-			switch v := t.at(i, j); {
-			case j == digit && !isDigit(v):
-				return nil, fmt.Errorf("image %d: the label in column %s is %v, expected 0 to %d: if another column has the labels, select it with -label", i+1, name, v, classes-1)
-			case j != digit && !isPixel(v):
-				return nil, fmt.Errorf("image %d: the pixel in column %s is %v, expected 0 to 255, or 0 to 1", i+1, name, v)
-			}
+func (t *table) samples(digit int, format string) (*samples, error) {
+	for i := 0; i < t.rows() && digit >= 0; i++ {
+		if v := t.at(i, digit); !isDigit(v) {
+			return nil, fmt.Errorf("image %d: the label in column %s is %v, expected 0 to %d: if another column has the labels, select it with -label", i+1, t.names[digit], v, classes-1)
 		}
 	}
 
@@ -181,18 +182,11 @@ func (t *table) samples(digit int) (*samples, error) {
 		images = append(images, image...)
 	}
 
-	const remedy = "write all pixels from 0 to 255, or all from 0 to 1"
-	pixels, doubt, err := pixelBytes(images)
+	pixels, err := pixelBytes(images, format)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s", err, remedy)
+		return nil, err
 	}
-
-	s := &samples{pixels: pixels, labels: labels}
-	if doubt != "" {
-		s.table = fmt.Sprintf("; in doubt: pixels are taken to range from 0 to 255 (%s: %s)", doubt, remedy)
-	}
-	s.invert()
-	return s, nil
+	return &samples{pixels: pixels, labels: labels}, nil
 }
 
 // pixels returns the columns of the pixels. If all have numbers in their names it sorts them by these,

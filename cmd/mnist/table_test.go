@@ -15,7 +15,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/data"
 )
 
-var byDefault data.Options
+var byDefault tableOptions
 
 // drawn is an image with ink from the darkest to the palest, and none at its corners.
 func drawn() []byte {
@@ -62,7 +62,11 @@ func TestSameTable(t *testing.T) {
 		{"", "", "%.0f", 255, "7", "785", "column 785"},
 		{"", "", "%.0f", 255, "", "", ""},
 	} {
-		s, digit, err := readTable(tableOf(t, tt.names, tt.first, tt.pixel, tt.most, tt.last), data.Options{Label: tt.label})
+		o := tableOptions{Options: data.Options{Label: tt.label}}
+		if tt.most == 1 {
+			o.pixels = "0-1"
+		}
+		s, digit, err := readTable(tableOf(t, tt.names, tt.first, tt.pixel, tt.most, tt.last), o)
 		if err != nil || digit != tt.want || !slices.Equal(s.pixels, drawn()) || tt.want != "" && !strings.Contains(tt.first+tt.last, fmt.Sprint(s.labels[0])) {
 			t.Errorf("%.20q, digits %q and %q, pixels %s: took %q, want %q, error %v", tt.names, tt.first, tt.last, tt.pixel, digit, tt.want, err)
 		}
@@ -97,7 +101,7 @@ func TestDarkDigits(t *testing.T) {
 	if err := os.WriteFile(path, []byte(b.String()+"7\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, digit, err := readTable(path, byDefault)
+	s, digit, err := readTable(path, tableOptions{pixels: "255-0"})
 	if err != nil || digit != "column 785" || s.labels[0] != 7 || !slices.Equal(s.pixels, drawn()) {
 		t.Errorf("took %q for the digit, error %v", digit, err)
 	}
@@ -111,7 +115,7 @@ func TestWhereIsTheDigit(t *testing.T) {
 		{"", "", "1", "only the 784 pixel columns, and no label column"},
 		{"12", "", "", "the label in column 1 is 12, expected 0 to 9"},
 	} {
-		_, _, err := readTable(tableOf(t, "", tt.first, "%.0f", 255, tt.last), data.Options{Label: tt.label})
+		_, _, err := readTable(tableOf(t, "", tt.first, "%.0f", 255, tt.last), tableOptions{Options: data.Options{Label: tt.label}})
 		if err == nil || !strings.Contains(strings.ToLower(err.Error()), tt.want) {
 			t.Errorf("digit %q, -label %q: error %v, want it to say %q", tt.first, tt.label, err, tt.want)
 		}
@@ -139,7 +143,8 @@ func TestTableFlags(t *testing.T) {
 func TestTableAdvice(t *testing.T) {
 	row := strings.Repeat(",0", imageBytes) + "\n"
 	for _, tt := range []struct{ usual, last, want string }{
-		{"ann", "Ann", "exclude the column with -without"},
+		{"ann", "Ann", "name the column in -without"},
+		{"ann", "bob", "exclude the column with -without"},
 		{"7", "seven", "name the column in -without"},
 	} {
 		text := "writer" + strings.Repeat(",pixel", imageBytes) + "\n" + strings.Repeat(tt.usual+row, 20) + tt.last + row

@@ -51,7 +51,7 @@ type Options struct {
 
 	// Comma is the field separator, an ASCII character; ' ' means any sequence of spaces and tabs. By default
 	// it is detected, as are Decimal, Header and Footer. Set these only if a file is ambiguous; the error of
-	// Open, or Set.Doubts, then names the option.
+	// Open then names the option.
 	Comma rune
 
 	// Decimal is the decimal separator in numbers such as 1,234 and 1.234. It is ',' or '.', or 0 to detect it.
@@ -65,14 +65,13 @@ type Options struct {
 	// is a sample, even if it looks like a total.
 	Footer int
 
-	// Encoding is the character encoding of a file that is neither UTF-8 nor UTF-16, such as "windows-1252" or
-	// "shift_jis".
+	// Encoding is the character encoding of a file that is not UTF-8 and has no byte-order mark, such as
+	// "windows-1252", "shift_jis" or "utf-16le".
 	Encoding string
 
-	// Rules selects the version of the rules for reading a table. Version 2 is current. Version 1, from
-	// release 8faea9a, keeps a column named "id" and treats numbers with units as text. The default is the
-	// flag ringrun -table-rules. Without the flag it is 2, unless the run's checkpoint, or a model file that
-	// the program names, was made with version 1.
+	// Rules selects the version of the rules for reading a table. Version 2 is current. Version 1 is for models
+	// and checkpoints that were made with it: it keeps a column named "id", treats numbers with units as text,
+	// and ignores Comma, Decimal, Header and Footer. The default is the flag ringrun -table-rules, or else 2.
 	Rules int
 
 	// Width and Height are the size of the images in X, in pixels; images of other sizes are stretched. Set
@@ -119,6 +118,9 @@ type schema struct {
 	header    bool
 	separator separator // 0 for JSON and ARFF
 	decimal   byte      // the sign in numbers such as 1,234; 0 if there are none
+
+	needsDecimal bool // it would be refused without Options.Decimal
+	spellings    spellings
 }
 
 func (f schema) columnNames() (names []string) {
@@ -159,7 +161,7 @@ type source interface {
 //
 // Open validates a whole table once. An error names the invalid line or, if the table is ambiguous, both
 // interpretations and the option that chooses between them. [Set.String] describes how the table was
-// interpreted, including any assumptions. The Set keeps less than 4 bytes of memory per line, and reads
+// interpreted. The Set keeps less than 4 bytes of memory per line, and reads
 // samples when they are needed. The limits are 2 billion lines of 8 MB each, and 10,000 classes.
 func Open(name string, o Options) (*Set, error) {
 	name, err := input.Path(name)
@@ -173,7 +175,7 @@ func Open(name string, o Options) (*Set, error) {
 	if info.IsDir() {
 		return newSet(name, o, 4, func(o Options) (source, schema, error) { return openImages(name, o) })
 	}
-	return openWithRules(name, o)
+	return newSet(name, o, 4, func(o Options) (source, schema, error) { return openTable(name, o) })
 }
 
 // IDX opens two files in the format of MNIST, optionally gzipped: one with samples of any shape, and one
@@ -229,7 +231,7 @@ func (o Options) validate() error {
 	case o.Decimal != 0 && o.Decimal != '.' && o.Decimal != ',':
 		return fmt.Errorf("data: Options.Decimal is %q, expected '.' or ','", o.Decimal)
 	}
-	if _, err := input.Decode(nil, cmp.Or(o.Encoding, "utf-8")); err != nil {
+	if _, err := input.Decode(nil, o.Encoding); err != nil {
 		return fmt.Errorf("data: Options.Encoding: %w", err)
 	}
 	return nil
@@ -258,13 +260,8 @@ func (s *Set) check() error {
 
 // String describes in one line how the data was interpreted. For a table it lists the separator, the
 // decimal separator, the header, the features, the label with the number of samples in each class, and the
-// omitted columns. It ends with [Set.Doubts]. [Set.Shards] logs this line.
+// omitted columns. [Set.Shards] logs this line.
 func (s *Set) String() string {
-	doubts := ""
-	for _, d := range s.doubts {
-		doubts += "; in doubt: " + d
-	}
-
 	size := fmt.Sprint(s.count, " samples")
 	if s.part.every > 0 {
 		size = fmt.Sprint(s.Len(), " of ", size)
@@ -274,11 +271,11 @@ func (s *Set) String() string {
 			return ' '
 		}
 		return r
-	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape))+doubts)
+	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape)))
 }
 
-// Doubts returns a sentence for each ambiguity in the table that no option resolves. The sentence states
-// which interpretation was chosen, and names the option that overrides it.
+// Doubts returns a sentence for each column whose values the model cannot see in full: with [Options.Like], a category
+// that the other Set lacks is encoded as all zeros. An ambiguous table is not a doubt, but an error of [Open].
 func (s *Set) Doubts() []string { return slices.Clone(s.doubts) }
 
 // Len returns the number of samples.
@@ -298,16 +295,16 @@ func (s *Set) Outputs() int { return s.outputs }
 func (s *Set) Classes() []string { return slices.Clone(s.classes) }
 
 // Columns returns the names of the columns of X, such as age and sex=female, or nil if s is not a table.
-func (s *Set) Columns() []string { return s.columnsOf(strings.Clone) }
+func (s *Set) Columns() []string { return s.columnsOf(strings.Clone, strings.Clone) }
 
-func (s *Set) columnsOf(spell func(text string) string) (names []string) {
+func (s *Set) columnsOf(spellName, spellText func(string) string) (names []string) {
 	for _, c := range s.columns {
 		if c.texts == nil {
-			names = append(names, c.name)
+			names = append(names, spellName(c.name))
 			continue
 		}
 		for _, text := range c.texts.names {
-			names = append(names, c.name+"="+spell(text))
+			names = append(names, spellName(c.name)+"="+spellText(text))
 		}
 	}
 	return names

@@ -20,7 +20,7 @@ func oneColumn(values, separator string) string {
 	return text
 }
 
-// treatment returns "refused", or the first value of a table and whether it is in doubt.
+// treatment returns "refused", or the first value of a table.
 func treatment(t *testing.T, text string, o Options) string {
 	t.Helper()
 	s, err := open(t, "table", text, o)
@@ -31,81 +31,90 @@ func treatment(t *testing.T, text string, o Options) string {
 		return "refused"
 	}
 
-	first := strings.TrimSuffix(strings.Split(plain(s), "/")[1], " x")
-	if len(s.Doubts()) > 0 {
-		return first + " in doubt"
-	}
-	return first
+	return strings.TrimSuffix(strings.Split(plain(s), "/")[1], " x")
 }
 
 func TestOpenNumbersWithEverySeparator(t *testing.T) {
 	for values, want := range map[string]string{
-		"1.234 2.345 3.456":           "1.234 in doubt",
+		"1.234 2.345 3.456":           "refused",
+		"1,234 2,345":                 "refused",
+		"1.234 999 12.500":            "refused",
+		"1,234 999 12,500":            "refused",
 		"1.234 2,345":                 "refused",
-		"1,234 2,345 3,456 1.5":       "1234 in doubt",
-		"1.234 2.345 3.456 1.5":       "1.234 in doubt",
-		"1,234 2,345 3,456 1,5":       "1.234 in doubt",
-		"1,234 2,345 3,456 1,234,567": "1234 in doubt",
+		"1,234 2,345 3,456 1.5":       "refused",
+		"1.234 2.345 3.456 1,5":       "refused",
+		"1.234 0.5 0,5":               "refused",
+		"1.234 2.345 3.456 1.5":       "1.234",
+		"1.234 2.345 3.456 0.567":     "1.234",
+		"1,234 2,345 3,456 1,5":       "1.234",
+		"1,234 2,345 3,456 1,234,567": "1234",
+		"1.234 1.234.567":             "1234",
 		"1.234 0.345 3.4":             "1.234",
 		"1,234 0,345 3,4":             "1.234",
 		"1.234 0,5 3,4":               "1234",
 		"1,234 0.5 3.4":               "1234",
+
+		strings.Repeat("1.234 ", 50) + "1,5 2,5": "refused",
 	} {
 		for _, separator := range everySeparator {
 			text := oneColumn(values, separator)
 			if got := treatment(t, text, Options{}); got != want {
 				t.Errorf("%q: got %s, want %s", text, got, want)
 			}
-			if got := treatment(t, text, Options{Decimal: rune(values[1])}); got != "1.234" {
-				t.Errorf("%q with Options.Decimal: got %s, want 1.234", text, got)
+
+			sign := values[1]
+			if got := treatment(t, text, Options{Decimal: rune(sign)}); got != "1.234" {
+				t.Errorf("%q with Options.Decimal %q: got %s, want 1.234", text, sign, got)
+			}
+			if got := treatment(t, text, Options{Decimal: rune(otherSign(sign))}); got != "1234" {
+				t.Errorf("%q with the other Options.Decimal: got %s, want 1234", text, got)
 			}
 		}
 	}
 }
 
-// Releases have read these tables with some separators. They keep that reading, but no longer without the question.
-func TestOpenNumbersAsReleased(t *testing.T) {
-	for _, tt := range []struct{ values, separators, read string }{
-		{"1.234 999 12.500", ",\t| ", "1.234 in doubt"},
-		{"1,234 999 12,500", ";", "1.234 in doubt"},
-		{"1,234 2,345", ";", "1.234 in doubt"},
-		{"1.234 2.345 3.456 1,5", ";\t", "1234 in doubt"},
-		{"1.234 1.234.567", ";\t", "1234 in doubt"},
-		{strings.Repeat("1.234 ", 50) + "1,5 2,5", ";\t", "1234 in doubt"},
-	} {
-		for _, separator := range everySeparator {
-			want := "refused"
-			if strings.Contains(tt.separators, separator) {
-				want = tt.read
-			}
-			text := oneColumn(tt.values, separator)
-			if got := treatment(t, text, Options{}); got != want {
-				t.Errorf("%q: got %s, want %s", text, got, want)
-			}
-		}
+func TestQuestionNamesBothReadings(t *testing.T) {
+	const want = "line 3: is 12.500 the fraction 12.5, or the whole number 12500? Set Options.Decimal to '.' for the fraction, or to ','"
+	if _, err := open(t, "table", "price,label\n950,a\n12.500,b\n", Options{}); err == nil || !strings.HasSuffix(err.Error(), want) {
+		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
 // Each of these tables has two columns, which are written in different ways.
 func TestHintsOfOtherColumns(t *testing.T) {
-	for rows, want := range map[string]float32{
-		"1.234|1,25kg 2.345|0,5kg":                          1.234,
-		"1.234|1.234.567 2.345|2.345.678":                   1234,
-		"1.234|1,25 2.345|0,5":                              1234,
-		"1.234|1,25kg 999|0,5kg 12.500|1kg":                 1234,
-		"1.234|1 1.234.567|2 2.345.678|3":                   1234,
-		"1.234kg|1,5 12.500kg|1,234":                        1234,
-		"1.234|1.234kg 2.345|2.345kg 3.456|3.456kg 4|1,5kg": 1.234,
+	for rows, want := range map[string]string{
+		"1.234|0.5 2.345|0.25":                              "1.234",
+		"12.500|4.5 950|3.5":                                "refused",
+		"12.500|4.5 950|3.5 7.25|1":                         "12.5",
+		"1,234|4.5 950|3":                                   "1234",
+		"1,234;4.5 950;3":                                   "refused",
+		"1,234|4.5 950|3.5":                                 "1234",
+		"1.234|1,25kg 2.345|0,5kg":                          "refused",
+		"1.234|1.234.567 2.345|2.345.678":                   "refused",
+		"1.234|1,25 2.345|0,5":                              "refused",
+		"1.234;1,25 2.345;0,5":                              "1234",
+		"1.234|1,25kg 999|0,5kg 12.500|1kg":                 "1234",
+		"1.234|1 1.234.567|2 2.345.678|3":                   "1234",
+		"1.234|1.234kg 2.345|2.345kg 3.456|3.456kg 4|1,5kg": "refused",
 	} {
 		text := "a|b|label\n" + strings.ReplaceAll(rows+" ", " ", "|x\n")
-		s, err := open(t, "table", text, Options{})
-		x := make([]float32, 2)
-		if err == nil {
-			err = s.Read(0, x, make([]float32, s.Outputs()))
+		if strings.Contains(rows, ";") {
+			text = strings.ReplaceAll(text, "|", ";")
 		}
-		if err != nil || x[0] != want {
-			t.Errorf("%q: got %v, error %v; want %v", text, x[0], err, want)
+		if got, _, _ := strings.Cut(treatment(t, text, Options{}), " "); got != want {
+			t.Errorf("%q: got %s, want %s", text, got, want)
 		}
+	}
+}
+
+// A test set has the decimal sign of its training set.
+func TestLikeSettlesTheSign(t *testing.T) {
+	train, err := open(t, "train", oneColumn("950 12.500", ","), Options{Decimal: ','})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := treatment(t, oneColumn("1.234 999", ","), Options{Like: train}); got != "1234" {
+		t.Errorf("got %s, want 1234", got)
 	}
 }
 
@@ -123,12 +132,18 @@ func TestOneValueKeepsAnIndex(t *testing.T) {
 	}
 
 	for _, tt := range []struct {
-		lastID  string
-		columns []string
-		doubts  int
-	}{{"99", nil, 0}, {"3", nil, 1}, {"", nil, 1}, {"3", []string{"id", "size"}, 0}} {
-		s, err := open(t, "table", text+tt.lastID+",1,x\n", Options{Fill: true, Columns: tt.columns})
-		if err != nil || len(s.Doubts()) != tt.doubts {
+		lastID string
+		o      Options
+		width  int // 0: it is refused
+	}{
+		{"99", Options{}, 1},
+		{"3", Options{}, 0},
+		{"", Options{Fill: true}, 0},
+		{"3", Options{Columns: []string{"id", "size"}}, 2},
+		{"3", Options{Without: []string{"id"}}, 1},
+	} {
+		s, err := open(t, "table", text+tt.lastID+",1,x\n", tt.o)
+		if (err == nil) != (tt.width > 0) || (err == nil && s.Width() != tt.width) {
 			t.Errorf("%+v: got %v, error %v", tt, s, err)
 		}
 	}

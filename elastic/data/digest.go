@@ -32,6 +32,8 @@ type Digest struct {
 
 	meaning []byte // see Set.meaning; nil for a digest that the program has made
 
+	needsDecimal bool // see withoutDecimal
+
 	about string                       // Set.String, for the log
 	name  string                       // on this peer, for errors
 	where func(first, last int) string // names some samples, for errors
@@ -138,6 +140,13 @@ func parseDigest(b []byte) (*Digest, error) {
 
 // compare returns an error that names a peer whose samples differ from the majority's, and where.
 func (d *Digest) compare(ids []string, all [][]byte) error {
+	if d.needsDecimal {
+		all = slices.Clone(all)
+		if i := slices.IndexFunc(all, func(other []byte) bool { return bytes.Equal(other, d.withoutDecimal()) }); i >= 0 {
+			all[i] = d.encode()
+		}
+	}
+
 	odd, usual, more := minority(all)
 	if odd < 0 {
 		return nil
@@ -150,11 +159,33 @@ func (d *Digest) compare(ids []string, all [][]byte) error {
 	if err != nil {
 		return fmt.Errorf("%w of %s", err, ids[usual])
 	}
+	if hasFirstRules := slices.Contains(a.facts, firstRulesFact); hasFirstRules != slices.Contains(b.facts, firstRulesFact) {
+		with, without := ids[odd], ids[usual]
+		if !hasFirstRules {
+			with, without = without, with
+		}
+		remedy := "pass -table-rules 1 to ringrun, or set Options.Rules to 1"
+		if slices.Contains(d.facts, firstRulesFact) {
+			remedy = "leave out -table-rules and Options.Rules"
+		}
+		return fmt.Errorf("%s has %s, but %s does not: %s", with, firstRulesFact, without, remedy)
+	}
+
 	text := "peers read different data: " + d.difference(a, b, ids[odd], ids[usual])
 	if more > 0 {
 		text += fmt.Sprintf(", as do %d more peers", more)
 	}
 	return errors.New(text + ". Give all peers the same data set and options, or give each different data set its own name (Samples.Set)")
+}
+
+const decimalFact = "Options.Decimal"
+
+// withoutDecimal returns the encoding that d has in the checkpoint of a release that chose the decimal sign itself. No
+// peer can have it, if the table needs the option.
+func (d *Digest) withoutDecimal() []byte {
+	stored := *d
+	stored.facts = slices.DeleteFunc(slices.Clone(d.facts), func(fact string) bool { return strings.HasPrefix(fact, decimalFact) })
+	return stored.encode()
 }
 
 // minority returns the first peer whose digest differs from the most common one, or -1; the first peer
@@ -190,12 +221,6 @@ func (d *Digest) difference(a, b *Digest, on, than string) string {
 	}
 	if b.count == 0 && a.count > 0 {
 		return d.difference(b, a, than, on)
-	}
-	if first := slices.Contains(a.facts, firstRulesFact); first != slices.Contains(b.facts, firstRulesFact) {
-		if !first {
-			on, than = than, on
-		}
-		return fmt.Sprintf("%s has %s, but %s does not", on, firstRulesFact, than)
 	}
 	for i := range min(len(a.facts), len(b.facts)) {
 		if a.facts[i] != b.facts[i] {
@@ -257,7 +282,7 @@ const fingerprintSamples = 8
 // from the middle of an epoch depend on it: do not change it. Peers compare the Digest, not this.
 func (s *Set) fingerprint() (uint64, error) {
 	h := fnv.New64a()
-	classes, columns := s.classes, s.columnsOf(func(text string) string { return canonical(text, false) })
+	classes, columns := s.classes, s.columnsOf(s.spellings.of, func(text string) string { return s.spellings.of(canonical(text, false)) })
 	if _, first := s.source.(*firstTable); first {
 		columns = s.Columns()
 	}
@@ -267,7 +292,7 @@ func (s *Set) fingerprint() (uint64, error) {
 			classes = append(classes, canonical(name, false))
 		}
 	}
-	fmt.Fprintf(h, "%d %v %d %q %q %d %+v %v ", s.count, s.shape, s.outputs, classes, columns, s.options.Scale, s.part, s.scale.means)
+	fmt.Fprintf(h, "%d %v %d %q %q %d %+v %v ", s.count, s.shape, s.outputs, s.spellings.ofAll(classes), columns, s.options.Scale, s.part, s.scale.means)
 	for _, c := range s.columns {
 		if c.texts != nil {
 			fmt.Fprintf(h, "%d ", c.texts.usual)
@@ -312,6 +337,7 @@ func (s *Set) describe() (print uint64, d *Digest, err error) {
 	copied := *sums
 	copied.form, copied.facts, copied.about = print, s.facts(), s.String()
 	copied.meaning = s.meaning()
+	copied.needsDecimal = s.needsDecimal
 	return print, &copied, nil
 }
 
@@ -327,9 +353,9 @@ func (s *Set) facts() []string {
 	if _, first := s.source.(*firstTable); first {
 		facts = append(facts, firstRulesFact)
 	}
-	facts = append(facts, "the label "+s.label.name, "columns "+short(s.columnNames()))
+	facts = append(facts, "the label "+s.spellings.of(s.label.name), "columns "+short(s.spellings.ofAll(s.columnNames())))
 	if s.options.Decimal != 0 {
-		facts = append(facts, fmt.Sprintf("Options.Decimal %q", s.options.Decimal))
+		facts = append(facts, fmt.Sprintf("%s %q", decimalFact, s.options.Decimal))
 	}
 	return facts
 }

@@ -54,13 +54,13 @@
 //   - Units ([Options.Texts]): A unit that is the same in all rows is dropped, so "$5", "5 %" and "5 kg" are read as
 //     5. A line of units below the header is skipped.
 //   - Row index ([Options.Columns]): The first column is left out if it holds integers and is unnamed or named "id".
-//     An unnamed first column of unique texts is left out too. If one value keeps a column from being an index, it is
-//     a feature, with a warning.
-//   - Totals ([Options.Footer]): A last line that is clearly a total is an error: it has the word Total and a
-//     column's sum, or the sums of several columns. With only the word or only one sum, the line is ambiguous.
-//   - Text values ([Options.Texts]): Values that differ only in case, times, and quoted numbers such as '3' are
-//     ambiguous. Dates that are written in digits are an error.
-//   - Encoding ([Options.Encoding]): UTF-8 and UTF-16 are detected, with any kind of line ending.
+//     An unnamed first column of unique texts is left out too. A column that only one value keeps from being an index is
+//     ambiguous.
+//   - Totals ([Options.Footer]): A last line with the word Total, or with the sums of the columns, is ambiguous.
+//   - Text values ([Options.Texts]): Values that differ only in case, dates, times, and quoted numbers such as '3' are
+//     ambiguous. A no-break space in a name or a value is a space, but it does not separate fields.
+//   - Encoding ([Options.Encoding]): A file is UTF-8, unless it begins with the byte-order mark of UTF-16. Lines may
+//     have any kind of ending.
 //
 // In ARFF files, quotes and comments follow Weka's syntax, and sparse rows and sample weights are rejected. A column of
 // numbers is categorical only if it is in [Options.Texts]. In JSON, every key that occurs in any object is a column.
@@ -70,27 +70,14 @@
 //
 // # Ambiguous tables
 //
-// If a table has two readings and version 1 of the rules (see [Options.Rules]) can read it, Open takes that reading,
-// and [Set.Doubts] returns the open question. Otherwise the question is an error. A column named class or y that is
-// taken as the label only for lack of another is a doubt too.
+// Open refuses a table that has two readings. The error names both, and the option that selects one.
 //
-// The number 1.234 may be a fraction, or more than a thousand. Numbers with one reading, such as 0.5 or 1.234.567, are
-// hints. Hints are rare if there is only one, or fewer than one for 20 numbers that they turn into thousands. In these
-// cases Open asks for [Options.Decimal]:
+// The number 1.234 may be a fraction, or more than a thousand, and so may 1,234. Numbers with one reading, such as 0.5 or
+// 1.234.567, are hints. Open follows them, and asks for [Options.Decimal] in these cases:
 //
-//	the table has                                 result
-//	1.234, and no hint                            a fraction, with a doubt except in JSON and ARFF
-//	12.500 beside 999 in a column, and no hint    an error with semicolons; otherwise a doubt
-//	1,234, and no hint                            a doubt with semicolons; otherwise an error
-//	hints of both kinds                           an error
-//	a single 1,5 among numbers like 1.234         a doubt with semicolons and tabs; otherwise an error
-//	a single 1.5 among numbers like 1,234         thousands, with a doubt
-//	rare hints that would turn 1.234 into 1234    a doubt with semicolons and tabs; otherwise an error
-//	other rare hints                              their reading, with a doubt
-//
-// The result depends on the separator so that tables which earlier releases read keep their reading.
-//
-// Unless the separator is a semicolon or a tab, 1.234 is in doubt if the hints of a decimal comma are all in other
-// columns, and no column has 12.500 beside 999. It then stays a fraction if version 1 reads it so, as beside "1,5 kg",
-// and no hint is like 1.234,5 or 1.234.567.
+//   - There is no hint, or there are hints of both kinds. JSON and ARFF need none for 1.234.
+//   - A column has 12.500 beside 999, and only other columns suggest a fraction.
+//   - The hints would make whole numbers, but may be typing errors: none has thousands itself, and there is fewer than
+//     one for 20 such numbers, or only one, which stands in their column or is a point between semicolons.
+//   - Only other columns suggest that 1.234 is a whole number, and the separator is neither a semicolon nor a tab.
 package data

@@ -134,18 +134,32 @@ func openText(name, encoding string) (*file, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := io.NewSectionReader(f.ReaderAt, 0, f.size)
-	switch head := f.bytes(0, 1<<16); {
-	case encoding != "":
-		text, _ := input.Decode(all, encoding) // Options.validate has tried the name
-		err = f.replaceWith(input.Reader(text))
-	case bytes.IndexByte(head, 0) >= 0 || bytes.HasPrefix(head, []byte("\xff\xfe")) || bytes.HasPrefix(head, []byte("\xfe\xff")) || macLine.Match(head):
-		err = f.replaceWith(input.Reader(all))
+
+	if head := f.bytes(0, 1<<16); encoding != "" || !isDecoded(head) || macLine.Match(head) {
+		text, _ := input.Decode(io.NewSectionReader(f.ReaderAt, 0, f.size), encoding) // Options.validate has tried the name
+		if err := f.replaceWith(input.Reader(text)); err != nil {
+			return nil, err
+		}
 	}
-	if err == nil && bytes.IndexByte(f.bytes(0, 1<<16), 0) >= 0 {
-		err = errors.Join(fmt.Errorf("%s: this is not a text file: expected CSV, JSON Lines or a directory of images; data.IDX opens the files of MNIST", name), f.Close())
+
+	err = input.Check(io.NewSectionReader(f, 0, f.size))
+	switch {
+	case err == nil:
+		return f, nil
+	case errors.Is(err, input.ErrNotText) && bytes.HasPrefix(f.bytes(0, 2), []byte{0, 0}):
+		err = errors.New("this is not a text file: expected CSV, JSON Lines or a directory of images; data.IDX opens the files of MNIST")
+	case errors.Is(err, input.ErrNotText):
+		err = fmt.Errorf("%w, or set Options.Encoding to its encoding, such as windows-1252 or utf-16le", err)
 	}
-	return f, err
+	return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+}
+
+// isDecoded reports whether decoding would at most remove a byte-order mark from the beginning of a file, so that the
+// file can be read in place.
+func isDecoded(head []byte) bool {
+	r, _ := input.Decode(bytes.NewReader(head), "") // only a name can be wrong
+	decoded, _ := io.ReadAll(r)                     // it is in memory
+	return bytes.Equal(decoded, bytes.TrimPrefix(head, []byte("\ufeff")))
 }
 
 // start returns the offset of the text, which is behind the byte-order mark if there is one.

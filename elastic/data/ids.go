@@ -83,7 +83,7 @@ func (t *table) readIDs(o Options, kinds []string) ([]IDColumn, error) {
 		content = content[:0]
 		for i, field := range fields {
 			id := input.Trim(r.fields[field])
-			if err := columns[i].add(id, known[i]); err != nil {
+			if err := columns[i].add(plainSpaces(id), known[i]); err != nil {
 				return fmt.Errorf("column %s: %w", columns[i].Name, err)
 			}
 			content = append(append(content, id...), 0)
@@ -118,9 +118,6 @@ func (c *IDColumn) add(id string, known map[string]int) error {
 	if !ok {
 		if id == "" {
 			return errors.New("the value is empty: fill it in, or delete the line")
-		}
-		if err := checkEncoding(id); err != nil {
-			return err
 		}
 		row, c.IDs = len(c.IDs), append(c.IDs, strings.Clone(id))
 		known[c.IDs[row]] = row

@@ -113,13 +113,9 @@ func TestTexts(t *testing.T) {
 // TestNoTexts: what is a number that somebody has to correct is not taken for a name without a word.
 func TestNoTexts(t *testing.T) {
 	for _, text := range []string{"2024-05-01", "1/5/2024", "Jan 5, 2024", "00:05:10", `="5.1"`, "'5.1'", "(5)", `{"a":1}`, `["a"]`} {
-		s, err := open(t, "table", fmt.Sprintf("a;b;label\n%s;1;0\n%[1]s;1;1\n", text), Options{})
-		asked := fmt.Sprint(err)
-		if err == nil {
-			asked = fmt.Sprint(s.Doubts())
-		}
-		if !strings.Contains(asked, "line 2: column a has") {
-			t.Errorf("%s: %s", text, asked)
+		_, err := open(t, "table", fmt.Sprintf("a;b;label\n%s;1;0\n%[1]s;1;1\n", text), Options{})
+		if err == nil || !strings.Contains(err.Error(), "line 2: column a has") {
+			t.Errorf("%s: %v", text, err)
 		}
 	}
 	s, err := open(t, "table", "a,b,label\n18-24,<5,0\n65+,1 to 5,1\n", Options{})

@@ -178,7 +178,7 @@ func hasTexts(values []string) bool {
 			x, seen := units[n.unit]
 			units[n.unit], codes = n.x, n.unit != "" && (!seen || x == n.x)
 		}
-		if errors.Is(err, errText) && !isNumber(strings.Trim(s, `="'() `)) && !noCategory.MatchString(input.Trim(s)) {
+		if errors.Is(err, errText) && !isNumber(strings.Trim(s, `="'() `)) && !noCategory.MatchString(plainSpaces(input.Trim(s))) {
 			texts, different[s] = texts+1, true
 		}
 	}

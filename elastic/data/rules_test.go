@@ -104,12 +104,12 @@ func TestQuotes(t *testing.T) {
 func TestNumbers(t *testing.T) {
 	tryRules(t, []ruleCase{
 		{text: "a,b,label\n52.5,\"1,234\",x\n", means: "a b/52.5 1234 x"},
-		{text: "a;b;label\n1,234;5;x\n", means: "a b/1.234 5 x"},
+		{text: "a;b;label\n1,234;5;x\n", words: "is 1,234 the fraction|Options.Decimal"},
 		{text: "a;b;label\n1,5;1.234;x\n", means: "a b/1.5 1234 x"},
 		{text: "a;label\n1.234.567;x\n1.234;x\n", means: "a/1.234567e+06 x/1234 x"},
 		{text: "a;b;label\n1,5;2.5;x\n", means: "a b/1.5 2.5 x", words: "decimal points and commas"},
 		{text: "a;label\n1,5;1,0\n2;1\n", means: "a/1.5 1/2 1"},
-		{text: "people\tlabel\n1.234\tx\n999\ty\n", means: "people/1.234 x/999 y", words: "in doubt|line 2: is 1.234 about 1.2, or a thousand times that?|Options.Decimal"},
+		{text: "people\tlabel\n1.234\tx\n999\ty\n", words: "line 2: is 1.234 the fraction|Options.Decimal"},
 		{text: "people\tlabel\n1.234\tx\n999\ty\n", o: Options{Decimal: ','}, means: "people/1234 x/999 y"},
 		{text: "a,label\n\"1,400\",x\n", words: "line 2|1,400|Options.Decimal"},
 		{text: "a;b;c;label\n1,5;2.5;1.234;x\n", words: "line 2|1.234|Options.Decimal"},
@@ -152,9 +152,9 @@ func TestHeader(t *testing.T) {
 		{text: "a,b\n1,2,3,x\n4,5,6,x\n", o: Options{Label: "b"}, words: "line 1"},
 		{text: "Sales of 2026, by town\n\nage,kind\n5,x\n6,y\n", means: "age/5 x/6 y", words: "header in line 3"},
 		{text: "Rows:,2\nBy:,Ann\n\nage,label\n5,x\n6,y\n", means: "age/5 x/6 y"},
-		{text: "2000,house\n1500,flat\n1400,loft\n", means: "1/2000 house/1500 flat/1400 loft", words: "in doubt|line 1|Options.Header"},
-		{text: "10,20,small\n30,45,big\n35,50,big\n", means: "1 2/10 20 small/30 45 big/35 50 big", words: "in doubt|line 1|Options.Header"},
-		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/0.35 -1.2/0.82 0.4", words: "in doubt|line 1|Options.Header"},
+		{text: "2000,house\n1500,flat\n1400,loft\n", words: "line 1|Options.Header"},
+		{text: "10,20,small\n30,45,big\n35,50,big\n", words: "line 1|Options.Header"},
+		{text: "0,1\n0.35,-1.2\n0.82,0.4\n", o: Options{Label: "2", Numbers: true}, words: "line 1|Options.Header"},
 		{text: "0,1\n1,3\n2,5\n", o: Options{Label: "2", Numbers: true}, means: "1/0 1/1 3/2 5"},
 		{text: "a,label\n1,5,x\n3,2,y\n", words: "line 1: the header has 2 fields, but the rows have 3"},
 		{text: "color,kind\n\nred,a\nblue,b\nblue,b\nblue,c\n", o: Options{Label: "2"}, means: "color=blue color=red/0 1 a/1 0 b/1 0 b/1 0 c"},
@@ -178,12 +178,12 @@ func TestIndexAndLabel(t *testing.T) {
 		{text: "acid,a,kind\n" + rows, means: "acid a/17 1 x/3 2 y/99 3 x"},
 		{text: ",a,kind\nMazda,1,x\nFiat,2,y\nVolvo,3,x\n", means: means},
 		{text: ",cap,label\n0,x,p\n1,b,e\n", means: "cap=b cap=x/0 1 p/1 0 e"},
-		{text: "x,y,z\n1,2,3\n4,5,6\n", means: "x z/1 3 2/4 6 5", words: "in doubt|Options.Label"},
+		{text: "x,y,z\n1,2,3\n4,5,6\n", words: "Options.Label"},
 		{text: "kind,x,y\np,1,2.5\nq,4,5\n", means: "x y/1 2.5 p/4 5 q"},
 		{text: "kind,x,y\np,1,2.5\nq,4,5\n", o: Options{Numbers: true}, means: "kind=p kind=q x/1 0 1 2.5/0 1 4 5"},
-		{text: "kind,x,y\np,1,0\nq,4,1\n", means: "kind=p kind=q x/1 0 1 0/0 1 4 1", words: "in doubt|Options.Label to one of kind, x, y"},
+		{text: "kind,x,y\np,1,0\nq,4,1\n", words: "Options.Label to one of kind, x, y"},
 		{text: "x,y\n1,2\n4,5\n", means: "x/1 2/4 5"},
-		{text: "survived,class,age\n0,First,20\n1,Third,30\n", means: "survived age/0 20 First/1 30 Third", words: "in doubt|Options.Label"},
+		{text: "survived,class,age\n0,First,20\n1,Third,30\n", words: "Options.Label"},
 	})
 }
 
@@ -206,13 +206,13 @@ func TestTotal(t *testing.T) {
 func TestSpellings(t *testing.T) {
 	const flowers = "a,label\n1,setosa\n2,setosa\n3,setosa\n4,Setosa\n5,Setosa\n"
 	tryRules(t, []ruleCase{
-		{text: flowers, means: "a/1 setosa/2 setosa/3 setosa/4 Setosa/5 Setosa", words: `in doubt|line 5: column label has "Setosa", and elsewhere "setosa"|Options.Texts`},
+		{text: flowers, words: `line 5: column label has "Setosa", and elsewhere "setosa"|Options.Texts`},
 		{text: flowers, o: Options{Texts: []string{"label"}}, means: "a/1 setosa/2 setosa/3 setosa/4 Setosa/5 Setosa"},
-		{text: "a,label\nyes,0\nYes,1\nyes,1\n", means: "a=Yes a=yes/0 1 0/1 0 1/0 1 1", words: `in doubt|line 3: column a has "Yes"`},
+		{text: "a,label\nyes,0\nYes,1\nyes,1\n", words: `line 3: column a has "Yes"`},
 		{text: "zip,label\n01234,x\n1234,y\n", o: Options{Texts: []string{"zip"}}, means: "zip=01234 zip=1234/1 0 x/0 1 y"},
-		{text: "gr\xf6\xdfe,klasse\n1,x\n", o: Options{Columns: []string{"größe"}}, words: "unknown encoding|Options.Encoding"},
+		{text: "gr\xf6\xdfe,klasse\n1,x\n", o: Options{Columns: []string{"größe"}}, words: "line 1 has bytes|Options.Encoding"},
 		{text: "gr\xf6\xdfe,klasse\n1,sch\xf6n\n", o: Options{Encoding: "latin1"}, means: "größe/1 schön"},
-		{text: "a,label\n1,sch\xf6n\n", words: "line 2: column label|unknown encoding|Options.Encoding"},
+		{text: "a,label\n1,sch\xf6n\n", words: "line 2 has bytes|Options.Encoding"},
 		{text: flowers, o: Options{Encoding: "ansi"}, words: "Options.Encoding|windows-1252"},
 	})
 	train, err := open(t, "train", "sex,zip,mass,label\nmale,01234,5 kg,a\nfemale,99,6 kg,b\n", Options{Texts: []string{"zip"}})
@@ -237,7 +237,7 @@ func TestSavedUnlike(t *testing.T) {
 	}
 	german, texts := like("a;label\n1,5;x\n3,5;average\n", Options{Footer: -1}), like("r,x\nr,y\nq,x\n", Options{Label: "2"})
 	tryRules(t, []ruleCase{
-		{text: "a,label\n1.234,x\n2,average\n", o: german, means: "a/1.234 x/2 average"},
+		{text: "a,label\n1.25,x\n2,average\n", o: german, means: "a/1.25 x/2 average"},
 		{text: "a;label\n1.234;x\n", o: german, means: "a/1234 x"},
 		{text: "q,x\nr,y\nr,y\n", o: texts, means: "1=q 1=r/1 0 x/0 1 y/0 1 y"},
 		{text: "q,r,x\n", o: texts, words: "3 columns|2 without names"},
@@ -340,7 +340,7 @@ func TestMemory(t *testing.T) {
 		t.Skip("under the race detector, pools drop their buffers at random")
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a collection would empty them
-	for _, line := range []string{"5.125,17,green,yes\n", "5.125,17,Red,Yes\n", `{"a":5.125,"b":[1,2],"color":"green","label":"yes"}` + "\n"} {
+	for _, line := range []string{"5.25,17,green,yes\n", "5.25,17,Red,Yes\n", `{"a":5.25,"b":[1,2],"color":"green","label":"yes"}` + "\n"} {
 		allocated := func(rows int) float64 {
 			path, least := write(t, "table", strings.Repeat(line, rows)), math.Inf(1)
 			for range 3 { // the first fills them

@@ -172,7 +172,7 @@ func (s sheet) save(rng *rand.Rand) []byte {
 	return wide
 }
 
-// TestSavedTables: however a table is saved, it is the same set, or Open asks, in an error or a doubt; and it
+// TestSavedTables: however a table is saved, it is the same set, or Open asks; and it
 // seldom asks.
 func TestSavedTables(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
@@ -190,15 +190,13 @@ func TestSavedTables(t *testing.T) {
 			t.Logf("seed %d: %.150q: %v", seed, text, err)
 			continue
 		}
-		if len(s.Doubts()) > 0 {
-			refused++
-		} else if got, want := strings.ReplaceAll(say(s), "-0 ", "0 "), strings.ReplaceAll(sheet.says(), "-0 ", "0 "); strings.ReplaceAll(got, "-0]", "0]") != strings.ReplaceAll(want, "-0]", "0]") {
+		if got, want := strings.ReplaceAll(say(s), "-0 ", "0 "), strings.ReplaceAll(sheet.says(), "-0 ", "0 "); strings.ReplaceAll(got, "-0]", "0]") != strings.ReplaceAll(want, "-0]", "0]") {
 			t.Errorf("seed %d: %.300q is silently another set: %v", seed, text, s)
 		}
 		s.Close()
 	}
-	t.Logf("%d of %d tables were refused or doubted", refused, *tables)
+	t.Logf("%d of %d tables were refused", refused, *tables)
 	if refused > *tables/20 {
-		t.Errorf("more than 5 %% were refused or doubted")
+		t.Errorf("more than 5 %% were refused")
 	}
 }

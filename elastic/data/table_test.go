@@ -192,10 +192,10 @@ func TestWrongTables(t *testing.T) {
 		{line(4, "7,1e99,setosa"), Options{}, []string{"line 4", "petal", "1e99"}},
 		{line(4, "7,setosa"), Options{}, []string{"line 4", "2 fields", "3"}},
 		{"a,b,id\n1,2,0\n1,2\n3,4,2\n", Options{Label: "a"}, []string{"line 3", "2 fields"}},
-		{"a,b,label\n\xe9t\xe9,1,0\n\xe9t\xe9,2,1\n", Options{}, []string{"line 2", "column a", "UTF-8"}},
+		{"a,b,label\n\xe9t\xe9,1,0\n\xe9t\xe9,2,1\n", Options{}, []string{"line 2", "UTF-8"}},
 		{line(5, "7,1,"), Options{}, []string{"line 5", "species", "no value"}},
 		{line(4, "7,1,Setosa"), Options{}, []string{"line 4", `"Setosa"`, `"setosa"`, "one spelling"}},
-		{"a;b;label\n1.234;12.500;0\n1;2;1\n", Options{}, []string{"line 2", "1.234", "thousand"}},
+		{"a;b;label\n1.234;12.500;0\n1;2;1\n", Options{}, []string{"line 2", "1.234", "whole number 1234"}},
 		{"0,1,2\n5,3,4\n", Options{Label: "1"}, []string{"line 1", "0, 1, 2", "names"}},
 		{"a,b\n1,2\n3,4\n", Options{}, []string{"Options.Label", "a, b"}},
 		{"a,label\n1,2.5\n3,4\n", Options{}, []string{"line 2", "2.5", "Options.Numbers"}},
@@ -213,7 +213,8 @@ func TestWrongTables(t *testing.T) {
 		{`{"x":[1,2,3],"label":[0,1,0]}`, Options{}, []string{"one object"}},
 		{`{"data":[{"x":1,"label":0},{"x":2,"label":1}]}`, Options{}, []string{"one object"}},
 		{"PK\x03\x04", Options{}, []string{"CSV"}},
-		{"\x7fELF\x02\x01\x00\x00\n", Options{}, []string{"not a text file"}},
+		{"\x7fELF\x02\x01\x00\x00\n", Options{}, []string{"line 1", "not text"}},
+		{"\x00\x00\x08\x01", Options{}, []string{"data.IDX"}},
 		{flowers + `7,1,"set` + strings.Repeat("osa\n", maxRecord/3), Options{}, []string{"8 MB", "quote"}},
 	} {
 		_, err := open(t, "table", tt.text, tt.o)

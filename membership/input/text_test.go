@@ -1,6 +1,7 @@
 package input
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"os/user"
@@ -18,10 +19,8 @@ func saved(t testing.TB, text string) map[string]string {
 	t.Helper()
 	all := map[string]string{"plain": text, "with a mark": "\ufeff" + text}
 	for name, e := range map[string]interface{ String(string) (string, error) }{
-		"UTF-16, little endian":              utf.UTF16(utf.LittleEndian, utf.UseBOM).NewEncoder(),
-		"UTF-16, big endian":                 utf.UTF16(utf.BigEndian, utf.UseBOM).NewEncoder(),
-		"UTF-16, little endian, no mark":     utf.UTF16(utf.LittleEndian, utf.IgnoreBOM).NewEncoder(),
-		"UTF-16, big endian, without a mark": utf.UTF16(utf.BigEndian, utf.IgnoreBOM).NewEncoder(),
+		"UTF-16, little endian": utf.UTF16(utf.LittleEndian, utf.UseBOM).NewEncoder(),
+		"UTF-16, big endian":    utf.UTF16(utf.BigEndian, utf.UseBOM).NewEncoder(),
 	} {
 		s, err := e.String(text)
 		if err != nil {
@@ -62,16 +61,12 @@ func TestReadFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	write("a # M\xfcller\r\nb\r\n")
-	text, err := ReadFile(name)
-	if text != "a # M\ufffdller\nb\n" || err != nil {
+	write("a # Müller \ufffd\r\nb\r\n")
+	if text, err := ReadFile(name); text != "a # Müller \ufffd\nb\n" || err != nil {
 		t.Errorf("%q, %v", text, err)
 	}
-	if CheckEncoding(text) == nil || CheckEncoding("Müller") != nil {
-		t.Error("who is in an unknown encoding?")
-	}
 	write("a\nb\x00\n")
-	if _, err := ReadFile(name); err == nil || !strings.Contains(err.Error(), "line 2 has a NUL byte") {
+	if _, err := ReadFile(name); err == nil || !strings.Contains(err.Error(), "line 2 has bytes that are not text: save the file as UTF-8") {
 		t.Errorf("a file that is no text: %v", err)
 	}
 	if _, err := ReadText(endless{}); err == nil || !strings.Contains(err.Error(), "more than 16 MB") {
@@ -118,6 +113,34 @@ func FuzzReader(f *testing.F) {
 			t.Errorf("%q: %q", b, whole)
 		}
 	})
+}
+
+func TestCheckNamesTheLine(t *testing.T) {
+	long := strings.Repeat("größer als ein Puffer €\n", 10_000)
+	for _, tt := range []struct {
+		encoding, text string
+		line           int // 0: it is text
+	}{
+		{"", "", 0},
+		{"", long, 0},
+		{"", long + "M\xfcller\n", 10_001},
+		{"", "a\nb\ncut off: \xe2\x82", 3},
+		{"", "a\x00\n\x00b\x00", 1}, // UTF-16 without a mark
+		{"utf-16le", "a\x00\n\x00b\x00", 0},
+		{"utf-8", "a \ufffd\n\xff", 2},
+		{"shift_jis", "a\n\x82\xa0\n\x82\x20\n", 3},
+	} {
+		for _, r := range []io.Reader{strings.NewReader(tt.text), iotest.OneByteReader(strings.NewReader(tt.text))} {
+			text, err := Decode(r, tt.encoding)
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = Check(text)
+			if (err == nil) != (tt.line == 0) || (err != nil && !strings.HasPrefix(err.Error(), fmt.Sprintf("line %d has", tt.line))) {
+				t.Errorf("%.40q in %q: %v, want line %d", tt.text, tt.encoding, err, tt.line)
+			}
+		}
+	}
 }
 
 func TestDecode(t *testing.T) {

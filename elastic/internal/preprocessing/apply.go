@@ -192,13 +192,15 @@ func (c Column) encodeNumber(field string) (float32, error) {
 	return c.scale(v)
 }
 
-// findCategory returns the index of a category, or -1. It ignores case unless that is ambiguous.
+// findCategory returns the index of a category, or -1. It ignores case and the kind of spaces, unless that is ambiguous.
 func (c Column) findCategory(name string) int {
 	if i := slices.Index(c.Categories, name); i >= 0 {
 		return i
 	}
 
-	matches := func(category string) bool { return strings.EqualFold(category, name) }
+	matches := func(category string) bool {
+		return slices.EqualFunc(strings.Fields(category), strings.Fields(name), strings.EqualFold)
+	}
 	i := slices.IndexFunc(c.Categories, matches)
 	if slices.ContainsFunc(c.Categories[i+1:], matches) {
 		return -1

@@ -67,9 +67,6 @@ func (t *tally) add(s string) error {
 			return nil
 		}
 		s = className(s)
-		if err := input.CheckEncoding(s); err != nil {
-			return err
-		}
 		if t.odd == "" || looksNumeric(t.odd) && !looksNumeric(s) {
 			t.odd = strings.Clone(s)
 		}

@@ -58,9 +58,6 @@ func (l *labels) add(label string, end int64) error {
 	case len(l.seen) == mostClasses:
 		return errClasses
 	}
-	if err := input.CheckEncoding(name); err != nil {
-		return fmt.Errorf("has a text that cannot be read: %w", err)
-	}
 	l.seen[strings.Clone(name)] = &class{1, end}
 	return nil
 }

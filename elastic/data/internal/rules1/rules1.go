@@ -1,9 +1,8 @@
-// Package rules1 reads tables by the first rules, those of the release 8faea9a. Package data needs them for two
-// things: models and checkpoints that were made with such a reading, and tables with two readings, for which these
-// rules decide.
+// Package rules1 reads tables by the first rules, those of the release 8faea9a, for the models and checkpoints that were
+// made with such a reading.
 //
-// The rules are frozen, their mistakes included: a change here gives stored models other inputs. The test of the
-// releases compares this package with 8faea9a itself.
+// The rules are frozen, their mistakes included: a change here gives stored models other inputs. Package docs/releases
+// compares them with the readings that 8faea9a has recorded.
 package rules1
 
 import (
@@ -85,14 +84,6 @@ func (t *Table) Columns() []Column {
 		}
 	}
 	return all
-}
-
-// Decimal returns the decimal sign of the table's numbers.
-func (t *Table) Decimal() rune {
-	if t.notation == decimal {
-		return ','
-	}
-	return '.'
 }
 
 // mark is the byte-order mark that some editors write before the text.
