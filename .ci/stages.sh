@@ -287,12 +287,12 @@ stage_timed() {
 }
 
 stage_seeds() {
-	[[ -z $short ]] || leave_out "all tests of bench/methods but TestAdasum"
+	[[ -z $short ]] || leave_out "all tests of cmd/ringbench/internal/methods but TestAdasum"
 	job chaos go_test ./elastic -run TestChaos -seeds "$(amount 200 20)"
 	job consensus go_test ./membership/internal/consensus -run TestSimulation -seeds "$(amount 20000 2000)"
 	job peers go_test ./gorgonia_bridge/internal/simulation -run TestSimulation -seeds "$(amount 2000 200)"
 	job supervisors go_test ./cmd/ringrun/internal/launcher -run TestSimulation -seeds "$(amount 10000 1000)"
-	job methods go_test ./bench/methods -run "$(amount . TestAdasum)"
+	job methods go_test ./cmd/ringbench/internal/methods -run "$(amount . TestAdasum)"
 	job bridge go_test ./gorgonia_bridge/internal/batches -run TestRingSurvives -seeds "$(amount 500 50)"
 	job loops go_test ./gorgonia_bridge/internal/generated/loops -run TestGeneratedLoops -seeds "$(amount 10000 500)"
 	job graphs go_test ./gorgonia_bridge/internal/generated/graphs -run TestGraphs -seeds "$(amount 30000 3000)"
@@ -345,7 +345,7 @@ stage_kills() {
 stage_benchmarks() {
 	packages=./...
 	if [[ $short ]]; then
-		packages="./allreduce/kernels ./ring/shm ./ring/tcp ./elastic/blackbox ./elastic/metrics ./gorgonia_bridge/solver ./cmd/ringrun"
+		packages="./allreduce/kernels ./ring/shm ./ring/tcp ./elastic/blackbox ./elastic/internal/metrics ./gorgonia_bridge/solver ./cmd/ringrun"
 		leave_out "the benchmarks of all packages but $packages"
 	fi
 

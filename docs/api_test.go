@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"go/ast"
 	"go/importer"
 	"go/token"
 	"go/types"
 	"io"
 	"os"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -21,14 +23,20 @@ const releasedAPI = "testdata/api.txt"
 
 var release = flag.String("release", "", "write "+releasedAPI+" from the checkout of a release in this `folder`")
 
-// TestReleasedAPI holds every exported name of the releases to its type, so that programs written against them
-// still compile.
+// shownElsewhere lists the declarations that the manual shows outside of userPackages.
+var shownElsewhere = map[string][]string{
+	"allreduce":  {"SquaredNorm"},
+	"membership": {"Config", "Guests"},
+}
+
+// TestReleasedAPI holds the names that the last release has promised to their types, so that programs which follow
+// its manual still compile.
 func TestReleasedAPI(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
 		t.Skip("the list is that of linux/amd64")
 	}
-	now := exported(t, cmp.Or(*release, ".."))
+	now := promised(t, cmp.Or(*release, ".."))
 	if *release != "" {
 		if err := os.WriteFile(releasedAPI, []byte(strings.Join(now, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)
@@ -40,7 +48,7 @@ func TestReleasedAPI(t *testing.T) {
 	}
 	for line := range strings.Lines(string(text)) {
 		if _, found := slices.BinarySearch(now, strings.TrimSpace(line)); !found {
-			t.Errorf("released, and now gone or changed: %s", line)
+			t.Errorf("promised, and now gone or changed: %s", line)
 		}
 	}
 }
@@ -63,22 +71,30 @@ func loadModule(t *testing.T, dir string) *loadedModule {
 	return m
 }
 
-// exported describes the public packages of the module in a folder, one sorted line for each name, field and
-// method.
-func exported(t *testing.T, dir string) (lines []string) {
+// promised describes the names that users of the module in a folder may rely on, one sorted line for each name, field
+// and method.
+func promised(t *testing.T, dir string) (lines []string) {
 	code := loadModule(t, dir)
 	for _, p := range code.packages {
-		name, ours := strings.CutPrefix(p.ImportPath, module)
-		if !ours || p.Name == "main" || slices.Contains(strings.Split(name, "/"), "internal") {
+		name := strings.TrimPrefix(p.ImportPath, module)
+		ids, isShown := shownElsewhere[name]
+		if !isShown && !slices.Contains(userPackages, name) {
 			continue
 		}
+
 		pkg, err := code.compiled.Import(p.ImportPath)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, id := range pkg.Scope().Names() {
-			if o := pkg.Scope().Lookup(id); o.Exported() {
-				for _, line := range describe(o) {
+		if !isShown {
+			ids = slices.DeleteFunc(pkg.Scope().Names(), func(id string) bool { return !token.IsExported(id) })
+		}
+
+		withheld := notForUsers(parseWithComments(t, p))
+		for _, id := range ids {
+			for _, line := range describe(pkg.Scope().Lookup(id)) {
+				member, _, _ := strings.Cut(id+line, " ")
+				if !withheld[id] && !withheld[member] {
 					lines = append(lines, name+" "+id+line)
 				}
 			}
@@ -86,6 +102,36 @@ func exported(t *testing.T, dir string) (lines []string) {
 	}
 	slices.Sort(lines)
 	return lines
+}
+
+var otherAudience = regexp.MustCompile(`^(An? )?\w+ is for (adapters|launchers|tools|package)\b`)
+
+// notForUsers returns the declarations whose comments address other parts of ringrun, as "Name" or "Type.Method".
+func notForUsers(files []*ast.File) map[string]bool {
+	names := map[string]bool{}
+	add := func(name string, comment *ast.CommentGroup) {
+		names[name] = otherAudience.MatchString(oneLine(comment.Text()))
+	}
+
+	for _, file := range files {
+		for _, decl := range file.Decls {
+			switch decl := decl.(type) {
+			case *ast.FuncDecl:
+				name := decl.Name.Name
+				if decl.Recv != nil {
+					name = strings.TrimPrefix(types.ExprString(decl.Recv.List[0].Type), "*") + "." + name
+				}
+				add(name, decl.Doc)
+			case *ast.GenDecl:
+				for _, spec := range decl.Specs {
+					if spec, ok := spec.(*ast.TypeSpec); ok {
+						add(spec.Name.Name, cmp.Or(spec.Doc, decl.Doc))
+					}
+				}
+			}
+		}
+	}
+	return names
 }
 
 // describe returns what programs may rely on in a declaration.

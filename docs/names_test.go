@@ -96,7 +96,7 @@ func TestSourceNames(t *testing.T) {
 	test, folder := regexp.MustCompile(`\bTest[A-Z]\w*`), regexp.MustCompile(`^(?:\w+=\S+ )?go test (\./\S+)`)
 	metric := regexp.MustCompile(`^ringrun_([a-z_]+)`)
 	eachCode(t, func(page, text string) {
-		if m := metric.FindStringSubmatch(text); m != nil && !inSource(t, "../elastic/metrics", m[0]+`"`, `"`+m[1]+`"`) {
+		if m := metric.FindStringSubmatch(text); m != nil && !inSource(t, "../elastic/internal/metrics", m[0]+`"`, `"`+m[1]+`"`) {
 			t.Errorf("%s: there is no metric %s", page, m[0])
 		}
 		dir := ".."

@@ -16,7 +16,7 @@ var userPackages = []string{
 	"gorgonia_bridge", "gorgonia_bridge/blas", "gorgonia_bridge/blas/openblas", "gorgonia_bridge/solver",
 }
 
-// TestImportablePackages keeps the number of importable packages from growing, since every exported name is a promise.
+// TestImportablePackages keeps the number of importable packages from growing, since users may take them for a promise.
 // A package that is not for users must be listed in testdata/importable.txt, and its comment must say whom it serves.
 func TestImportablePackages(t *testing.T) {
 	const notice = "This package serves ringrun itself"

@@ -105,7 +105,7 @@ func (b *Bound) Measure(c *allreduce.Comm, w Weights, squaredNorm func() float64
 		Norm:   math.Sqrt(squaredNorm()),
 		Share:  w.Mine * float64(c.Size()) / w.Total,
 		Guest:  membership.GuestOf(b.g.syncedID) != "",
-		First:  b.g.Steps() == 0,
+		First:  b.g.sampler.Steps == 0,
 		Exempt: b.exempt(),
 	})
 

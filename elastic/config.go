@@ -103,10 +103,6 @@ type Config struct {
 	// Checkpoint specifies where and how often checkpoints are written. By default none are.
 	Checkpoint Checkpoint
 
-	// CheckpointPerTraining gives each later call of Run in a launcher's only worker a subdirectory of Checkpoint.Dir.
-	// By default such a call may resume from the checkpoint of an earlier one. Several workers always use subdirectories.
-	CheckpointPerTraining bool
-
 	// Drain is an optional channel. Closing it has the effect of Group.Drain. See FromEnv and OnSignal.
 	Drain <-chan struct{}
 
@@ -235,7 +231,7 @@ type hooks struct {
 	load         func() float64 // ring.Load
 	processors   func() int     // ring.Processors
 	uiToken      string         // "auto"; see -ui-token
-	tableRules   string         // "auto"; only passed on: package data reads the variable before Run
+	tableRules   string         // "2"; only passed on: package data reads the variable before Run
 	hostModel    string         // "auto"; see -host-model
 	results      string         // none; the JSON of Results
 	noBackup     bool           // see -no-backup
@@ -312,8 +308,8 @@ func (c *Config) settings() settings.Table {
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.noBackup, Flag: "no-backup", Env: "RINGRUN_NO_BACKUP", Help: "do not copy the files that the program saves to a second host"},
 		{At: &c.results, Env: "RINGRUN_RESULTS", Help: "where to look for saved files and to keep copies of them, as `JSON`; ringrun sets it"},
-		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "auto", Words: []string{"auto", "1", "2"},
-			Help: "version of the rules by which package data parses tables: `WORDS`; auto takes 2, unless the checkpoint or the model was made with 1"},
+		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "2", Words: []string{"1", "2"},
+			Help: "version of the rules by which package data parses tables: `WORDS`; 1 is for checkpoints and models that were made with it"},
 	}), settings.About("Watching a run", settings.Table{
 		{At: &c.UI, Flag: "ui", Env: "RINGRUN_UI", Read: readAddress, Help: "serve a web page that shows the run at this `ADDR` (host:port); see also ringrun ui"},
 		{At: &c.uiToken, Flag: "ui-token", Env: "RINGRUN_UI_TOKEN", Default: "auto", Words: []string{"auto", "always", "never"},

@@ -15,7 +15,7 @@ import (
 // os/signal gives a signal to all handlers at once, so the agent has to send other signals, the substitutes.
 
 // DeferSignals is for adapters: from now on Ctrl-C or SIGTERM to the launcher drains this peer at once, and does not
-// reach the program's own handlers. It has no effect without ringrun, with an older ringrun, on systems other than
+// reach the program's own handlers. It has no effect without ringrun, on systems other than
 // Linux, or on signals that another process sends directly to this one.
 //
 // Call deliver after Run has returned. It raises the withheld signal, if there is one; that does not end a program

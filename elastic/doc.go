@@ -93,9 +93,7 @@
 //   - A witness serves only the first training, and -replay needs trainings that were divided alike.
 //   - A launcher with -join that loses all its workers in the first training reports only the outcome of that training.
 //
-// With several workers, the checkpoints of later trainings are in subdirectories such as training-2. When the run resumes,
-// each finished training loads its final checkpoint and takes no step. A launcher's only worker does the same with
-// bridge.MustJoin, with Config.CheckpointPerTraining, or if such a subdirectory exists. Otherwise it warns, and a later
-// training resumes from a matching checkpoint of an earlier one. Without a launcher, independent trainings each need their
-// own Checkpoint.Dir.
+// The checkpoints of later trainings are in subdirectories such as training-2. When the run resumes, each finished
+// training loads its final checkpoint and takes no step. Without a launcher, independent trainings each need their own
+// Checkpoint.Dir.
 package elastic

@@ -20,9 +20,9 @@ import (
 	"syscall"
 
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/metrics"
 	"github.com/ringrun/ringrun/elastic/internal/pages"
 	"github.com/ringrun/ringrun/elastic/internal/recorder"
-	"github.com/ringrun/ringrun/elastic/metrics"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/settings"
 )

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"runtime"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -35,6 +36,8 @@ type member struct {
 
 	// sampler counts the steps, and decides which samples each one has.
 	sampler sampler.Sampler
+	// stepsWereRead is set once the program has called Group.Steps.
+	stepsWereRead atomic.Bool
 	// replica is the training state, which is equal on all peers.
 	replica replica
 	// ending records whether this peer is training, has finished or has left.

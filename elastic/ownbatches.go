@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -35,8 +36,8 @@ func areAllOfShards(headers map[string]checkpoint.Header) bool {
 	return len(headers) > 0
 }
 
-// CountsOwnSteps is for adapters of programs that count their epochs themselves if they do not call Shards. A newcomer's
-// count begins at 0. So the run ends with the loops of the peers that came first, and Commit returns ErrDrained on the others.
+// CountsOwnSteps is for adapters of programs that count their epochs themselves if they do not call Shards. A new process
+// begins that count at 0. So it may continue a run only if it has asked Group.Steps where the run is.
 func CountsOwnSteps(g *Group) { g.ownBatches.countsSteps = true }
 
 // ownBatches is the feature (see features.go) for such programs.
@@ -45,6 +46,10 @@ type ownBatches struct {
 	m           *member
 	countsSteps bool
 	hasSynced   bool
+
+	// lacksPosition is set if this process has got the state of a later step, until its first step has been checked.
+	lacksPosition bool
+	isNewcomer    bool // that state came from another peer
 }
 
 func (o *ownBatches) attach(m *member) feature {
@@ -62,21 +67,34 @@ func (o *ownBatches) checkProgram() error {
 	return nil
 }
 
-func (o *ownBatches) afterSync(context.Context, *generation, []status, bool) error {
-	m := o.m
-	if !o.countsSteps || o.hasSynced || m.sampler.State != nil {
-		return nil
-	}
-
-	o.hasSynced = true
-	if steps := m.sampler.Steps; steps > 0 {
-		m.cfg.Logger.Warn(fmt.Sprintf("this peer begins after step %d, but its loop cuts its own batches. If that loop has begun at its first epoch again, it repeats samples, and a resumed run takes too many steps: %s", steps, ownBatchesAdvice))
+func (o *ownBatches) afterSync(_ context.Context, _ *generation, _ []status, loaded bool) error {
+	if !o.hasSynced {
+		o.hasSynced = true
+		o.lacksPosition = o.countsSteps && o.m.sampler.Steps > 0
+		o.isNewcomer = loaded
 	}
 	return nil
 }
 
-// beforePlan ends the loops of newcomers when those of all earlier peers have ended; see settleMismatch. A newcomer
-// with other numeric options may be meant to train for longer, and goes on.
+// beforeReduce keeps the gradients of a loop that has begun again out of the run. The other peers can go on without a
+// newcomer, but a resumed run has to fail.
+func (o *ownBatches) beforeReduce(context.Context, *generation) (bool, error) {
+	m := o.m
+	if !o.lacksPosition || m.sampler.State != nil || m.stepsWereRead.Load() {
+		o.lacksPosition = false
+		return true, nil
+	}
+
+	cause := fmt.Sprintf("the run is at step %d, but this loop cuts its own batches, and would begin at its first epoch again: %s", m.sampler.Steps, ownBatchesAdvice)
+	if !o.isNewcomer {
+		return false, incompatible{errors.New("elastic: " + cause)}
+	}
+	m.cfg.Logger.Warn("this peer leaves, because " + cause)
+	return false, o.leave(cause)
+}
+
+// beforePlan ends the loops of newcomers when those of all earlier peers have ended; see settleMismatch. They may have
+// read Group.Steps only to print it. A newcomer with other numeric options may be meant to train for longer, and goes on.
 func (o *ownBatches) beforePlan(gen *generation, all []status) error {
 	first := slices.IndexFunc(all, func(s status) bool { return s.Stopped && !s.guest })
 	if !o.countsSteps || o.m.sampler.State != nil || first < 0 || !slices.ContainsFunc(all, func(s status) bool { return s.Clash != "" }) {
@@ -96,8 +114,13 @@ func (o *ownBatches) beforePlan(gen *generation, all []status) error {
 	if all[gen.rank].Stopped {
 		return fmt.Errorf("%w: the loop of a newcomer is to end", ring.ErrBroken)
 	}
+	return o.leave(fmt.Sprintf("the loops of the earlier peers have ended after step %d, and this one, which cuts its own batches, had begun at its first epoch again: %s", ended.Steps, ownBatchesAdvice))
+}
+
+// leave takes this peer out of the run as if it were drained.
+func (o *ownBatches) leave(cause string) error {
 	o.m.ending.Leave(ending.Drained)
 	o.m.drain()
 	o.m.node().Retire()
-	return fmt.Errorf("%w: the loops of the earlier peers have ended after step %d, and this one, which cuts its own batches, had begun at its first epoch again: %s", ErrDrained, ended.Steps, ownBatchesAdvice)
+	return fmt.Errorf("%w: %s", ErrDrained, cause)
 }

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic/internal/metrics"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/elastic/internal/stats"
-	"github.com/ringrun/ringrun/elastic/metrics"
 	"github.com/ringrun/ringrun/membership"
 )
 

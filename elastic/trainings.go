@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -63,19 +62,10 @@ func beginTraining(cfg *Config) (*training, error) {
 	}
 	h.mu.Lock()
 	t, err := h.begin(cfg)
-	runsDrained := err == errNoMoreTraining && !h.keepsApart(*cfg, h.completed+1)
 	h.mu.Unlock()
 
 	if err != nil {
 		_ = json.NewEncoder(cfg.Report).Encode(notJoined(err, true)) // the launcher may be gone
-	}
-
-	// The program of an only worker may need further calls to reach its end, as it does without a launcher.
-	if runsDrained {
-		drained := make(chan struct{})
-		close(drained)
-		cfg.Drain = drained
-		return new(training), nil
 	}
 	return t, err
 }
@@ -109,7 +99,7 @@ func (h *history) begin(cfg *Config) (*training, error) {
 	cfg.training = t.number
 	cfg.Size = cfg.Membership.Expect
 	cfg.Membership.ID = freshID(cmp.Or(cfg.Membership.ID, "peer")) + fmt.Sprintf("%04x", t.number)
-	cfg.Checkpoint.Dir = h.checkpointDir(*cfg, t.number)
+	cfg.Checkpoint.Dir = h.checkpointDir(cfg.Checkpoint.Dir, t.number)
 	return t, nil
 }
 
@@ -124,39 +114,15 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// checkpointDir returns the directory for the checkpoints of a later training.
-func (h *history) checkpointDir(cfg Config, number int) string {
-	dir := cfg.Checkpoint.Dir
+// checkpointDir returns the directory for the checkpoints of a later training. If an earlier training has used dir, that
+// is a subdirectory. Its name changes with each start from scratch, so that a resumed run does not find the later
+// trainings of a run before that.
+func (h *history) checkpointDir(dir string, number int) string {
 	begun, used := h.begun[dir]
 	if dir == "" || !used {
 		return dir
 	}
 
-	if h.keepsApart(cfg, number) {
-		return trainingDir(dir, begun, number)
-	}
-
-	// The program of an only worker may rely on continuing from its own checkpoint, as it does without a launcher.
-	cfg.Logger.Warn(fmt.Sprintf("training %d shares %s with an earlier training, and resumes from its checkpoint if model, data and seed are the same: "+
-		"to keep them apart, set Config.CheckpointPerTraining, or use bridge.MustJoin or several workers", number, dir))
-	return dir
-}
-
-// keepsApart reports whether a training is separate from the earlier ones. It is false only for a launcher's only worker.
-func (h *history) keepsApart(cfg Config, number int) bool {
-	// A run that has had several workers keeps its subdirectories when one worker resumes it.
-	dir := cfg.Checkpoint.Dir
-	for n := 2; n <= number && dir != ""; n++ {
-		if _, err := os.Stat(trainingDir(dir, h.begun[dir], n)); err == nil {
-			return true
-		}
-	}
-	return cfg.launched || cfg.CheckpointPerTraining
-}
-
-// trainingDir returns the subdirectory of a training. Its name changes with each start from scratch, so that a resumed
-// run does not find the later trainings of a run before that.
-func trainingDir(dir, begun string, number int) string {
 	name := fmt.Sprintf("training-%d", number)
 	if begun != "" {
 		name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE([]byte(begun)))

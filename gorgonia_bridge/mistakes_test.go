@@ -252,6 +252,7 @@ func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
 		}
 		loop := func(peer int, b *Bridge, m *mlp) error {
 			s := b.Solver(adam())
+			t.Logf("peer %d begins after step %d", peer, b.Group().Steps())
 			for step := range 12 {
 				if peer == 1 && step == 5 {
 					return errors.New("a crash")
@@ -273,8 +274,72 @@ func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
 				t.Errorf("peer %d ends after %d steps with %v, want 12", i, result.steps, result.err)
 			}
 		})
-		if run.logs.FilterMessageSnippet("cuts its own batches").Len() == 0 {
-			t.Error("the replacement gives no warning")
+	})
+}
+
+// ownLoop trains up to a step, and counts the steps that it makes. With fromSteps it takes its position from the run.
+func ownLoop(b *Bridge, m *mlp, fromSteps bool, last int) (made int, err error) {
+	s := b.Solver(adam())
+	first := 0
+	if fromSteps {
+		first = int(b.Group().Steps())
+	}
+
+	for step := first; step < last; step++ {
+		time.Sleep(time.Second) // virtual, so that a newcomer arrives in the middle
+		m.pass(step % 12)
+		if err := s.Step(G.NodesToValueGrads(m.weights)); err != nil {
+			return made, err
+		}
+		made++
+	}
+	return made, nil
+}
+
+func TestOwnBatchesResumeOnlyAtTheirPosition(t *testing.T) {
+	peertest.Simulate(t, func(t *testing.T) {
+		dir := t.TempDir()
+		train := func(fromSteps bool, last int) (made int, err error) {
+			run := newJoinedRun(t)
+			run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint.Dir = dir }
+			result := run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) (err error) {
+				made, err = ownLoop(b, m, fromSteps, last)
+				return err
+			})
+			return made, result.err
+		}
+
+		if made, err := train(false, 5); made != 5 || err != nil {
+			t.Fatalf("a new run makes %d steps, and ends with %v; want 5", made, err)
+		}
+		if made, err := train(false, 12); made != 0 || err == nil || !strings.Contains(err.Error(), "Group.Steps") {
+			t.Errorf("a loop that begins again makes %d steps, and ends with %v; want a refusal", made, err)
+		}
+		if made, err := train(true, 12); made != 7 || err != nil {
+			t.Errorf("a loop that takes its position makes %d steps, and ends with %v; want 7", made, err)
 		}
 	})
+}
+
+func TestNewcomerWithOwnBatchesNeedsItsPosition(t *testing.T) {
+	for _, fromSteps := range []bool{false, true} {
+		peertest.Simulate(t, func(t *testing.T) {
+			run := newJoinedRun(t)
+			var made [2]int
+			loop := func(peer int, b *Bridge, m *mlp) (err error) {
+				made[peer], err = ownLoop(b, m, fromSteps, 40)
+				return err
+			}
+
+			peertest.Together(2, func(peer int) {
+				time.Sleep(time.Duration(peer) * 10 * time.Second)
+				if result := run.joinedPeer(peer, 1, loop); result.err != nil {
+					t.Errorf("peer %d: %v", peer, result.err)
+				}
+			})
+			if made[0] != 40 || (made[1] > 0) != fromSteps {
+				t.Errorf("with a position from Steps %v, the founder and the newcomer make %v steps", fromSteps, made)
+			}
+		})
+	}
 }

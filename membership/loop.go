@@ -147,7 +147,7 @@ func (l *loop) flush() {
 	}
 	l.cutOff = s.Paused
 	if s.End != nil {
-		l.publish(consensus.View{}, &EndedError{End(*s.End)})
+		l.publish(consensus.View{}, &EndedError{*s.End})
 	}
 	if s.Alone {
 		l.publish(consensus.View{}, fmt.Errorf("membership: no other peer has joined within %v, or too few to begin training", l.cfg.StartTimeout))

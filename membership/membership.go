@@ -125,8 +125,7 @@ var version = sync.OnceValue(func() string {
 	return "(devel)"
 })
 
-// publicView converts a view. Peer, View and End copy the fields of the types in package consensus:
-// they were released as types of this package, and aliases would be an incompatible change.
+// publicView converts a view. The types of package consensus have an index that only it needs, and know no addresses.
 func publicView(v consensus.View) View {
 	return View{
 		Epoch: v.Epoch, Group: v.Group, Peers: peersOf(v.Peers), Witnesses: peersOf(v.Witnesses),
@@ -149,11 +148,7 @@ func OnlyDialsOut(addr string) bool { return relay.OnlyDialsOut(addr) }
 const MaxPeers = consensus.MaxPeers
 
 // An End describes how a run has ended.
-type End struct {
-	Group string
-	Epoch uint64 // the view whose members finished
-	Steps uint64 // as counted by the caller of Node.Finish
-}
+type End = consensus.End
 
 // An EndedError reports that the run has ended. Next returns it.
 type EndedError struct{ End }

@@ -241,7 +241,7 @@ func (n *Node) Confirm(epoch uint64) { n.call(func(l *loop) { l.agreement.Confir
 func (n *Node) Finish(e End) {
 	n.call(func(l *loop) {
 		l.finished = true
-		l.agreement.Finish(consensus.End(e))
+		l.agreement.Finish(e)
 	})
 }
 
@@ -259,7 +259,7 @@ func (l *loop) noteLatecomer(id string) {
 
 // Tell records that the run has ended, as reported by a launcher. Unless this node
 // has finished itself, Next returns an EndedError.
-func (n *Node) Tell(e End) { n.call(func(l *loop) { l.agreement.HearEnd("", consensus.End(e)) }) }
+func (n *Node) Tell(e End) { n.call(func(l *loop) { l.agreement.HearEnd("", e) }) }
 
 // Missing returns the peers that may still join: waiting newcomers, and peers that were left out of
 // a view but are not proven dead. Each call makes the node probe the latter for a while.

@@ -431,8 +431,8 @@ func (e *endpoint) recordPulse(word uint64) {
 	}
 }
 
-// LastHeardSeparator precedes the last known status of a silent peer in the text of an [AbortError]. Launchers of
-// other builds look for it in that text, so it must not change.
+// LastHeardSeparator precedes the last known status of a silent peer in the text of an [AbortError]. Launchers
+// look for it in that text.
 const LastHeardSeparator = "; last heard "
 
 // silenceError returns the error for a peer that has been silent for Silence plus the grace period.

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/ringrun/ringrun/elastic/autopsy"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/autopsy"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 )
 

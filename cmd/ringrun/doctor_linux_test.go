@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 

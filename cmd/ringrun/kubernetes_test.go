@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/tidwall/gjson"
 	"go.yaml.in/yaml/v3"
 )
@@ -112,7 +112,7 @@ func TestManifestMistakes(t *testing.T) {
 // freeAddrs are addresses of this host where nobody listened a moment ago.
 func freeAddrs(t *testing.T, n int) (addrs []string) {
 	t.Helper()
-	first := webtest.FreePorts(t, n)
+	first := ringtest.FreePorts(t, n)
 	for i := range n {
 		addrs = append(addrs, fmt.Sprintf("127.0.0.1:%d", first+i))
 	}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
-	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // silentServer returns the address of a UDP socket that never answers.
@@ -35,7 +35,7 @@ func TestMistakesShowNoPassword(t *testing.T) {
 	s := newStage(t)
 	check := func(l *command, status int) {
 		t.Helper()
-		if text := l.ends(status, `(?i)turn|stun`); strings.Contains(text, "hunter2") {
+		if text := l.ends(status, `(?i)turn|stun|line 1 has bytes that are not text`); strings.Contains(text, "hunter2") {
 			t.Errorf("%q: %s", l.cmd.Args[1:], text)
 		}
 	}
@@ -172,7 +172,7 @@ func TestNoStateFolder(t *testing.T) {
 	if err := os.Chtimes(s.dir, untouched, untouched); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(self, "-n", "2", "-port", strconv.Itoa(webtest.FreePorts(t, 2)), trainerProg(t), "-steps", "3")
+	cmd := exec.Command(self, "-n", "2", "-port", strconv.Itoa(ringtest.FreePorts(t, 2)), trainerProg(t), "-steps", "3")
 	cmd.Dir = s.dir
 	s.start(cmd).ends(0, `the secret of this run cannot be recorded here`)
 	if st, err := os.Stat(s.dir); err != nil || !st.ModTime().Equal(untouched) {

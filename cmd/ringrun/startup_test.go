@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/checks"
-	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A program that does not call elastic.Run is not waited for for ever: if it is the
@@ -54,7 +54,7 @@ func TestFounderDiesWhileOthersLoad(t *testing.T) {
 func TestAddressesStay(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	port := webtest.FreePorts(t, 2)
+	port := ringtest.FreePorts(t, 2)
 	first, second := fmt.Sprint("127.0.0.1:", port), fmt.Sprint("127.0.0.1:", port+1)
 	l := s.ringrun("-n", "2", "-port", fmt.Sprint(port), trainerProg(t))
 	l.until(2, `^\[\d\] step 11$`)

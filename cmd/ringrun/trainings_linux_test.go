@@ -114,22 +114,19 @@ func TestTrainingsResume(t *testing.T) {
 	l.ends(0, `goes on from step \d+, with the checkpoint .*training-2-`, foldResult(1, 1), foldResult(2, 1), foldResult(3, 1))
 }
 
-// TestTrainingsOfOnlyWorker checks that an only worker continues from its own checkpoint, unless it asks not to.
+// TestTrainingsOfOnlyWorker checks that no training resumes from the checkpoint of an earlier one.
 func TestTrainingsOfOnlyWorker(t *testing.T) {
-	s := newFoldsStage(t, "per-training")
-	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "apart")).ends(0, foldResult(2, 1), foldResult(3, 1))
-
-	s.remove("per-training")
-	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "shared")).ends(0, `training 2 shares .*PerTraining`, `fold 2: 1 for each step`)
+	s := newFoldsStage(t)
+	s.launch("-n", "1", "-checkpoint", filepath.Join(s.dir, "saved")).ends(0, foldResult(1, 1), foldResult(2, 1), foldResult(3, 1))
 }
 
-// TestTrainingsOfStoppedOnlyWorker checks that the program reaches its end, and trains no further.
+// TestTrainingsOfStoppedOnlyWorker checks that the program trains no further.
 func TestTrainingsOfStoppedOnlyWorker(t *testing.T) {
 	s := newFoldsStage(t, "slow-1")
 	l := s.launch("-n", "1")
 	pidAt(l, 0, "in fold 1")
 	l.signal(syscall.SIGTERM)
-	if output := l.ends(0, `before fold 3`, `stopped unfinished`); strings.Contains(output, "in fold 2") {
+	if output := l.ends(0, `stopped unfinished`); strings.Contains(output, "in fold 2") {
 		t.Errorf("the worker has trained on; ringrun said:\n%s", output)
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/web/webtest"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // fetch asks until somebody answers.
@@ -68,7 +69,7 @@ func (s *stage) kill(pid int) {
 func TestWorkersServe(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	first := webtest.FreePorts(t, 4)
+	first := ringtest.FreePorts(t, 4)
 	ui := first + 3
 	l := s.ringrun("-n", "3", "-ui", strconv.Itoa(ui), "-ui-token", "never", "-metrics", strconv.Itoa(first), "-restart", "1", trainerProg(t))
 	url := l.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1]
@@ -105,9 +106,9 @@ func TestWorkersServe(t *testing.T) {
 func TestPageToken(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
-	l := s.ringrun("-ui", strconv.Itoa(webtest.FreePorts(t, 1)), "-ui-token", "always", trainerProg(t))
+	l := s.ringrun("-ui", strconv.Itoa(ringtest.FreePorts(t, 1)), "-ui-token", "always", trainerProg(t))
 	l.until(1, `step 1$`)
-	for _, c := range []*command{l, s.ringrun("ui", "-ui-token", "always", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))} {
+	for _, c := range []*command{l, s.ringrun("ui", "-ui-token", "always", "-listen", strconv.Itoa(ringtest.FreePorts(t, 1)))} {
 		at := c.until(1, `^ringrun: see (http://127.0.0.1:\d+/)(\?token=\w+)$`)[0]
 		for query, want := range map[string]int{"": http.StatusUnauthorized, at[2]: http.StatusOK} {
 			resp, err := http.Get(at[1] + "app.js" + query)
@@ -168,7 +169,7 @@ func TestUIWaits(t *testing.T) {
 		<-status.done
 		return status.cmd.ProcessState.Success()
 	})
-	ui := s.ringrun("ui", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
+	ui := s.ringrun("ui", "-listen", strconv.Itoa(ringtest.FreePorts(t, 1)))
 	ui.until(1, `^ringrun: the run has just begun: waiting`)
 	if err := os.WriteFile(ready, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -187,7 +188,7 @@ func TestUICountsToTheEnd(t *testing.T) {
 	brake := checks.TempFile(t, "", 0o600) // until the page shows the run
 	l := s.ringrun("-n", "2", trainerProg(t), "-steps", "120", "-brake", brake)
 	l.until(1, `step 1$`)
-	ui := s.ringrun("ui", "-token", "never", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)))
+	ui := s.ringrun("ui", "-token", "never", "-listen", strconv.Itoa(ringtest.FreePorts(t, 1)))
 	resp, err := http.Get(ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/)$`)[0][1] + "live")
 	if err != nil {
 		t.Fatal(err)
@@ -220,7 +221,7 @@ func TestUI(t *testing.T) {
 	l := s.ringrun("-n", "4", "-restart", "never", trainerProg(t))
 	addr := l.until(1, `^ringrun: listening; to add one more peer: ringrun -join (\S+) `)[0][1]
 	l.until(4, `^\[\d\] step 11$`)
-	ui := s.ringrun("ui", "-token", "always", "-listen", strconv.Itoa(webtest.FreePorts(t, 1)), addr)
+	ui := s.ringrun("ui", "-token", "always", "-listen", strconv.Itoa(ringtest.FreePorts(t, 1)), addr)
 	url := ui.until(1, `^ringrun: see (http://127.0.0.1:\d+/\S+)$`)[0][1]
 	pids := s.pids()
 

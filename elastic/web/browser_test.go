@@ -95,7 +95,7 @@ func TestBrowserReconnects(t *testing.T) {
 	t.Parallel()
 	c := newFakeGroup(t, 2)
 	c.history(5)
-	first, addr := c.serveAt(fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1)))
+	first, addr := c.serveAt(fmt.Sprintf("127.0.0.1:%d", ringtest.FreePorts(t, 1)))
 	b := webtest.Open(t)
 	b.Go("http://" + addr)
 	b.Until(fmt.Sprintf(count, "#ring g.node", 2))

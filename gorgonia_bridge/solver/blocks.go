@@ -55,7 +55,7 @@ func (s *Solver) beginBlocks(model []gorgonia.ValueGrad, mean func(int) array.Ar
 			return nil, nil
 		}
 	}
-	if err := s.decide(Seen{Squares: s.squaresForClipping()}); err != nil {
+	if err := s.decide(summary{Squares: s.squaresForClipping()}); err != nil {
 		return nil, err
 	}
 

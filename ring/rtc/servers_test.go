@@ -9,11 +9,10 @@ import (
 
 	"github.com/pion/turn/v2"
 	"github.com/pion/webrtc/v3"
+	"github.com/ringrun/ringrun/ring/ringtest"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
-
-	"github.com/ringrun/ringrun/elastic/web/webtest"
 )
 
 const (
@@ -163,7 +162,7 @@ func TestUselessServers(t *testing.T) {
 			t.Errorf("%v %v", s.URLs, err)
 		}
 	}
-	nobody := fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1))
+	nobody := fmt.Sprintf("127.0.0.1:%d", ringtest.FreePorts(t, 1))
 	for _, tt := range []struct {
 		Server
 		want string

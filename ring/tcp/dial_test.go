@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/elastic/web/webtest"
 	"github.com/ringrun/ringrun/ring"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
@@ -187,5 +186,5 @@ func sendAndReceive(t *testing.T, a, b ring.Link) {
 // closedPort returns an address that refuses connections.
 func closedPort(t *testing.T) string {
 	t.Helper()
-	return fmt.Sprintf("127.0.0.1:%d", webtest.FreePorts(t, 1))
+	return fmt.Sprintf("127.0.0.1:%d", ringtest.FreePorts(t, 1))
 }

@@ -7,7 +7,6 @@ It needs transformers and accelerate, and peft for --lora.
 """
 
 import argparse
-import codecs
 import sys
 from pathlib import Path
 
@@ -25,12 +24,12 @@ HELD_OUT = 10  # one of so many blocks
 
 def read_text(file: Path) -> str:
     try:
-        is_utf16 = file.read_bytes().startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return file.read_text(encoding="utf-16" if is_utf16 else "utf-8-sig")
+        return file.read_text(encoding="utf-8-sig")
     except OSError as error:
         sys.exit(str(error))
-    except UnicodeError as error:
-        sys.exit(f"{file}: {error}: save the file as UTF-8")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        sys.exit(f"{file}: line {line} has bytes that are not text: save the file as UTF-8")
 
 
 def main() -> None:

@@ -150,7 +150,7 @@ func (p Program) checkHeader(path string) (Header, error) {
 	case !p.anySamples && (h.Count != p.Count || h.Seed != p.Seed):
 		hint := ""
 		if len(h.Data) == 0 && len(p.Data) > 0 { // files of the first releases have no digest of the data
-			hint = " (if an earlier release wrote it, and the samples are a table, try -table-rules 1)"
+			hint = "; it is older than version 2 of the rules for tables, so pass -table-rules 1 to ringrun if the samples are a table"
 		}
 		return Header{}, Unusable("it was saved for %d samples with seed %d, but this run has %d with seed %d%s", h.Count, h.Seed, p.Count, p.Seed, hint)
 	case p.Fits != nil:

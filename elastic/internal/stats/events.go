@@ -18,8 +18,8 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce/sparse"
 	"github.com/ringrun/ringrun/elastic/event"
+	"github.com/ringrun/ringrun/elastic/internal/metrics"
 	"github.com/ringrun/ringrun/elastic/internal/recorder"
-	"github.com/ringrun/ringrun/elastic/metrics"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/elastic/event"
-	"github.com/ringrun/ringrun/elastic/metrics"
+	"github.com/ringrun/ringrun/elastic/internal/metrics"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )

@@ -62,7 +62,6 @@ if _os.path.isfile(_redirect) and _os.path.abspath(__file__) != _os.path.abspath
     with open(_redirect, "rb") as _source:
         exec(compile(_source.read(), _redirect, "exec"))
 else:
-    from . import errors as errors
     from .core.errors import Error
     from .version import __version__ as __version__
 
@@ -80,8 +79,6 @@ else:
         from .core.world import watch_world_size as _watch_world_size
 
         if _typing.TYPE_CHECKING:
-            from . import api as api
-            from . import samplers as samplers
             from .auto.api import Ring, join
             from .auto.samplers import Sampler
         else:

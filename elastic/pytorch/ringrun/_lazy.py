@@ -16,11 +16,11 @@ from .core.environment import is_peer
 from .core.errors import Error, is_our_module, is_script_file
 
 # Attributes of the package ringrun: modules, and objects with their module and their name in it.
-MODULES = ("api", "auto", "samplers")
+MODULES = ("auto",)
 OBJECTS = {
-    "Ring": ("api", "Ring"),
-    "Sampler": ("samplers", "Sampler"),
-    "join": ("api", "join"),
+    "Ring": ("auto.api", "Ring"),
+    "Sampler": ("auto.samplers", "Sampler"),
+    "join": ("auto.api", "join"),
     "_shuffled": ("auto.samplers", "shuffled"),
 }
 

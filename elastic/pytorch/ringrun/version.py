@@ -1,3 +1,3 @@
 """The version number of ringrun. The command and the wheels take it from the line below."""
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"

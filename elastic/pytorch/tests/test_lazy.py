@@ -19,7 +19,7 @@ assert {*ringrun.__all__} <= {*dir(ringrun)} and not hasattr(ringrun, "other")
 assert "ringrun.auto" not in sys.modules
 
 from ringrun import *
-assert pickle.loads(b"cringrun\\nSampler\\n.") is Sampler is ringrun.samplers.Sampler
+assert pickle.loads(b"cringrun\\nSampler\\n.") is Sampler
 try:
     join(model)
 except Error as error:

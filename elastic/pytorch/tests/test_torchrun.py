@@ -110,18 +110,6 @@ dist.init_process_group("gloo", store=store, rank=rank, world_size=2)"""
     assert ringrun(tmp_path, f"-n 2 --master-port {free_port()}", wrapper).ends().output.count("has met") == 2
 
 
-def test_lists_of_unlike_tensors(tmp_path):
-    """Gloo refuses these calls, but version 0.4.0 has not."""
-    body = """
-        tensors = [torch.ones(1), torch.ones(2)]
-        dist.group.WORLD.allreduce(tensors).wait()
-        outputs = [[torch.zeros_like(tensor) for _ in range(2)] for tensor in tensors]
-        dist.group.WORLD.allgather(outputs, tensors).wait()
-        assert torch.cat(outputs[0] + outputs[1]).tolist() == [2] * 6
-    """
-    ringrun(tmp_path, "-n 2", write_script(tmp_path, body)).ends()
-
-
 def test_a_late_worker_makes_a_group_of_its_own(tmp_path):
     body = """
         os.environ.update(RINGRUN_JOINED="1", RINGRUN_EXPECT="1", HOROVOD_RANK="2")  # as in a replacement

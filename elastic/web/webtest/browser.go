@@ -1,39 +1,34 @@
-// Package webtest drives a headless Chromium over the DevTools protocol, to test the page of package web.
+// Package webtest drives a headless Chromium through chromedp, to test the page of package web.
 //
 // This package serves ringrun itself. Training programs do not need to import it.
 package webtest
 
 import (
-	"encoding/json"
+	"context"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
-	"strings"
-	"syscall"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
 )
 
 // ShotsEnv is the environment variable that names the folder for screenshots.
 const ShotsEnv = "RINGRUN_TEST_SHOTS"
 
-const timeout = 2 * time.Minute // timeout of every operation
+const timeout = 2 * time.Minute // of every operation
 
 // A Browser is a headless Chromium process with one tab. Its methods fail the test on error.
 type Browser struct {
 	t       testing.TB
-	pipe    *pipe
-	console chan consoleLine
-	loaded  chan struct{} // signals each page load
+	tab     context.Context // chromedp knows a tab by its context
+	console chan chromedp.ConsoleMessage
 	marks   int
 }
-
-// A consoleLine is a message on the browser's console.
-type consoleLine struct{ kind, text string }
 
 // Open starts a Chromium, or skips the test if none is installed or with -short. At the end of the test
 // it closes the browser, and fails the test if there are Complaints.
@@ -46,79 +41,29 @@ func Open(t testing.TB) *Browser {
 	if exe == "" {
 		t.Skip("no Chromium is installed: the page is not tried in a browser")
 	}
-	b := &Browser{t: t, console: make(chan consoleLine, 1000), loaded: make(chan struct{}, 100)}
-	cmd := exec.Command(exe, "--headless", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu", "--user-data-dir="+t.TempDir(),
-		"--window-size=1400,1000", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
-		"--disable-extensions", "--disable-quic", "--disable-dev-shm-usage", "--disable-background-timer-throttling", "--hide-scrollbars", "about:blank")
-	var err error
-	if b.pipe, err = start(cmd, b.onEvent); err != nil {
+
+	options := slices.Concat(chromedp.DefaultExecAllocatorOptions[:], []chromedp.ExecAllocatorOption{
+		chromedp.ExecPath(exe), chromedp.WindowSize(1400, 1000), chromedp.DisableGPU,
+		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true),
+	})
+	process, kill := chromedp.NewExecAllocator(context.Background(), options...)
+	t.Cleanup(kill)
+	tab, closeTab := chromedp.NewContext(process)
+	t.Cleanup(closeTab)
+
+	// The first use starts the browser, which then lives as long as that context. So this one has no timeout.
+	b := &Browser{t: t, tab: tab, console: make(chan chromedp.ConsoleMessage)}
+	if err := chromedp.Do(tab); err != nil {
 		t.Fatalf("browser: %v", err)
 	}
-	t.Cleanup(func() {
-		gone := time.AfterFunc(timeout, func() { _ = cmd.Process.Kill() })
-		b.pipe.session = ""
-		_ = b.pipe.do("Browser.close", nil, nil) // it may exit before it answers
-		b.pipe.to.Close()
-		_ = cmd.Wait() // the exit status is irrelevant
-		gone.Stop()
-	})
-	b.attach()
+	b.listen()
+
 	t.Cleanup(func() {
 		for _, c := range b.Complaints() {
 			t.Errorf("the browser complains: %s", c)
 		}
 	})
 	return b
-}
-
-// attach opens a page, to which all further commands go.
-func (b *Browser) attach() {
-	b.t.Helper()
-	var page struct {
-		TargetID  string `json:"targetId"`
-		SessionID string `json:"sessionId"`
-	}
-	b.do("Target.createTarget", map[string]any{"url": "about:blank"}, &page)
-	b.do("Target.attachToTarget", map[string]any{"targetId": page.TargetID, "flatten": true}, &page)
-	b.pipe.session = page.SessionID
-	for _, domain := range []string{"Page", "Runtime", "Log"} {
-		b.do(domain+".enable", nil, nil)
-	}
-}
-
-// onEvent forwards page loads and console messages to their channels.
-func (b *Browser) onEvent(m message) {
-	var p struct {
-		Type string `json:"type"`
-		Args []struct {
-			Value       any    `json:"value"`
-			Description string `json:"description"`
-		} `json:"args"`
-		Entry struct {
-			Level, Text, URL string
-		} `json:"entry"`
-		ExceptionDetails json.RawMessage `json:"exceptionDetails"`
-	}
-	if err := json.Unmarshal(m.Params, &p); err != nil {
-		p.Type, p.Entry.Text = "error", err.Error()
-	}
-	switch m.Method {
-	case "Page.loadEventFired":
-		b.loaded <- struct{}{}
-	case "Runtime.exceptionThrown":
-		b.console <- consoleLine{"error", string(p.ExceptionDetails)}
-	case "Log.entryAdded":
-		b.console <- consoleLine{p.Entry.Level, p.Entry.Text + " " + p.Entry.URL}
-	case "Runtime.consoleAPICalled":
-		var words []string
-		for _, a := range p.Args {
-			if a.Value == nil {
-				a.Value = a.Description
-			}
-			words = append(words, fmt.Sprint(a.Value))
-		}
-		b.console <- consoleLine{p.Type, strings.Join(words, " ")}
-	}
 }
 
 func find() string {
@@ -130,6 +75,23 @@ func find() string {
 	return ""
 }
 
+// listen passes the messages of the console to Complaints, until the tab is closed. chromedp queues them meanwhile.
+func (b *Browser) listen() {
+	messages := chromedp.Console(b.tab)
+	go func() {
+		for m, err := range messages {
+			if err != nil {
+				return
+			}
+			select {
+			case b.console <- m:
+			case <-b.tab.Done():
+				return
+			}
+		}
+	}()
+}
+
 // Complaints returns the console's errors and warnings since the last call. It logs a marker and reads up
 // to it, so that it misses none in flight.
 func (b *Browser) Complaints() []string {
@@ -137,15 +99,16 @@ func (b *Browser) Complaints() []string {
 	b.marks++
 	mark := fmt.Sprintf("mark %d", b.marks)
 	b.Eval(fmt.Sprintf("console.log(%q) || true", mark))
+
 	var all []string
 	for late := time.After(timeout); ; {
 		select {
 		case m := <-b.console:
 			switch {
-			case m.text == mark:
+			case m.Text == mark:
 				return all
-			case m.kind == "error", m.kind == "warning", m.kind == "assert":
-				all = append(all, m.text)
+			case m.IsException(), m.Type == "error", m.Type == "warning", m.Type == "assert":
+				all = append(all, m.Text+" "+m.URL)
 			}
 		case <-late:
 			b.t.Fatalf("the console of the browser says nothing for %v", timeout)
@@ -156,67 +119,25 @@ func (b *Browser) Complaints() []string {
 // Go navigates to url and waits until the page has loaded.
 func (b *Browser) Go(url string) {
 	b.t.Helper()
-	for len(b.loaded) > 0 {
-		<-b.loaded
-	}
-	var went struct {
-		ErrorText string `json:"errorText"`
-	}
-	b.do("Page.navigate", map[string]any{"url": url}, &went)
-	if went.ErrorText != "" {
-		b.t.Fatalf("browser: open %s: %s", url, went.ErrorText)
-	}
-	select {
-	case <-b.loaded:
-	case <-time.After(timeout):
-		b.t.Fatalf("browser: %s is not complete within %v", url, timeout)
-	}
+	run(b, "open "+url, chromedp.Navigate(url))
 }
 
 // Click clicks the first element that matches a CSS selector.
 func (b *Browser) Click(selector string) {
 	b.t.Helper()
-	var at []float64
-	b.eval(fmt.Sprintf(`(() => {
-		const e = document.querySelector(%q)
-		e.scrollIntoView({block: 'center'})
-		const r = e.getBoundingClientRect()
-		return [r.x + r.width / 2, r.y + r.height / 2]
-	})()`, selector), &at)
-	for _, kind := range []string{"mousePressed", "mouseReleased"} {
-		b.do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1}, nil)
-	}
+	run(b, "click "+selector, chromedp.Click(chromedp.CSS(selector)))
 }
 
 // Eval reports whether a JavaScript expression is true.
-func (b *Browser) Eval(expression string) (is bool) {
+func (b *Browser) Eval(expression string) bool {
 	b.t.Helper()
-	b.eval(expression, &is)
-	return is
+	return run(b, expression, chromedp.Evaluate[bool](expression))
 }
 
 // Text returns the visible text of the page.
-func (b *Browser) Text() (text string) {
+func (b *Browser) Text() string {
 	b.t.Helper()
-	b.eval("document.body.innerText", &text)
-	return text
-}
-
-func (b *Browser) eval(expression string, value any) {
-	b.t.Helper()
-	var r struct {
-		Result struct {
-			Value json.RawMessage `json:"value"`
-		} `json:"result"`
-		ExceptionDetails json.RawMessage `json:"exceptionDetails"`
-	}
-	b.do("Runtime.evaluate", map[string]any{"expression": expression, "returnByValue": true}, &r)
-	if r.ExceptionDetails != nil {
-		b.t.Fatalf("browser: %s: %s", expression, r.ExceptionDetails)
-	}
-	if err := json.Unmarshal(r.Result.Value, value); err != nil {
-		b.t.Fatalf("browser: %s: %s: %v", expression, r.Result.Value, err)
-	}
+	return run(b, "read the page", chromedp.Evaluate[string]("document.body.innerText"))
 }
 
 // Until waits until a JavaScript expression is true, and returns how long that took.
@@ -234,14 +155,17 @@ func (b *Browser) Until(expression string) time.Duration {
 // Scheme sets the preferred colour scheme: "light" or "dark".
 func (b *Browser) Scheme(scheme string) {
 	b.t.Helper()
-	wanted := []map[string]string{{"name": "prefers-color-scheme", "value": scheme}}
-	b.do("Emulation.setEmulatedMedia", map[string]any{"features": wanted}, nil)
+	media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}}
+	run(b, "set the colour scheme", chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
+		_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media)
+		return err
+	}))
 }
 
 // Width sets the width of the viewport; 0 restores the default.
 func (b *Browser) Width(pixels int) {
 	b.t.Helper()
-	b.do("Emulation.setDeviceMetricsOverride", map[string]any{"width": pixels, "height": 0, "deviceScaleFactor": 1, "mobile": false}, nil)
+	run(b, "set the width", chromedp.EmulateViewport(int64(pixels), 0))
 }
 
 // Shot saves a screenshot of the whole page, if ShotsEnv names a folder.
@@ -251,51 +175,23 @@ func (b *Browser) Shot(name string) {
 	if dir == "" {
 		return
 	}
-	var picture struct {
-		Data []byte `json:"data"`
-	}
-	b.do("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true}, &picture)
-	if err := os.WriteFile(filepath.Join(dir, name+".png"), picture.Data, 0o644); err != nil {
+
+	const asPNG = 100 // any lower quality gives a JPEG
+	picture := run(b, "take a screenshot", chromedp.FullScreenshot(asPNG))
+	if err := os.WriteFile(filepath.Join(dir, name+".png"), picture, 0o644); err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-// do sends a command, and fails the test if it fails.
-func (b *Browser) do(method string, params map[string]any, result any) {
+// run performs an action in the tab, and fails the test if it fails or takes too long.
+func run[T any](b *Browser, what string, action chromedp.Action[T]) T {
 	b.t.Helper()
-	if err := b.pipe.do(method, params, result); err != nil {
-		b.t.Fatalf("browser: %v", err)
-	}
-}
+	ctx, cancel := context.WithTimeout(b.tab, timeout)
+	defer cancel()
 
-// FreePorts returns the first of n consecutive ports of 127.0.0.1 that are free now. They are below the
-// ephemeral range, so the system gives none of them away before the test uses it.
-func FreePorts(t testing.TB, n int) (first int) {
-	t.Helper()
-	for range 100 {
-		first = 10_000 + rand.IntN(20_000)
-		if free(first, n) {
-			return first
-		}
+	result, err := chromedp.Run(ctx, action)
+	if err != nil {
+		b.t.Fatalf("browser: %s: %v", what, err)
 	}
-	t.Fatalf("no %d free ports in a row", n)
-	return 0
-}
-
-func free(first, n int) bool {
-	// A child that another test forks meanwhile would hold these ports until its exec. Other systems take this lock
-	// themselves for each socket.
-	if runtime.GOOS == "linux" {
-		syscall.ForkLock.RLock()
-		defer syscall.ForkLock.RUnlock()
-	}
-
-	for port := first; port < first+n; port++ {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err != nil {
-			return false
-		}
-		defer l.Close()
-	}
-	return true
+	return result
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/hmac"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"io"
 	"net"
@@ -219,9 +218,6 @@ func TestWire(t *testing.T) {
 		t.Errorf("kinds %v", got)
 	}
 	a, b := identity("a", "run", testSecret), identity("b", "run", testSecret)
-	if got, want := hex.EncodeToString(a.TicketKey(trust.Terms{Until: 1893456000})), "feafe95402e3d7c9d92e1582a61544c663fc0bdc786dd87d2ed0c05947806b4a"; got != want {
-		t.Errorf("key of a ticket %s, want %s", got, want)
-	}
 	var dialer, acceptor bytes.Buffer
 	x, y := net.Pipe()
 	var accepted sync.WaitGroup

@@ -207,7 +207,7 @@ func TestTicketExpiresByTheAcceptorsClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		owner := identity("p0", "run", testSecret)
 		until := inAnHour()
-		tickets := []trust.Terms{owner.Invite(until, trust.Guest, 0), owner.Invite(until, trust.Owner, 0), {Until: until}}
+		tickets := []trust.Terms{owner.Invite(until, trust.Guest, 0), owner.Invite(until, trust.Owner, 0)}
 		time.Sleep(time.Hour - time.Second)
 
 		for _, want := range []error{nil, ErrExpired} {

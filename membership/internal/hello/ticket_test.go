@@ -51,7 +51,6 @@ func TestTermsAreFixed(t *testing.T) {
 	for name, change := range map[string]func(*trust.Terms){
 		"time":       func(t *trust.Terms) { t.Until++ },
 		"role":       func(t *trust.Terms) { t.Role = trust.Owner },
-		"no role":    func(t *trust.Terms) { t.Role = 0 },
 		"uses":       func(t *trust.Terms) { t.Uses = 0 },
 		"its number": func(t *trust.Terms) { *t = owner.Invite(t.Until, t.Role, t.Uses) },
 	} {

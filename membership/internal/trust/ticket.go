@@ -25,7 +25,7 @@ import (
 // The encryption is HPKE (RFC 9180). Both ends discard their X25519 keys, and the private part of the guest's key
 // never travels. So a recording is of no use to whoever gets the ticket or the secret later.
 
-// Terms say what a ticket is good for. The zero value, with Until, gives the secret itself to any number of holders.
+// Terms say what a ticket is good for.
 type Terms struct {
 	Until int64 // Unix time at which it expires
 	Role  byte  // Owner or Guest
@@ -64,18 +64,15 @@ func fingerprint(key ed25519.PublicKey) [12]byte {
 	return [12]byte(sum[:])
 }
 
-// Encode returns the terms without Until, or nil if they have no role.
+// Encode returns the terms without Until.
 func (t Terms) Encode() []byte {
-	if t.Role == 0 {
-		return nil
-	}
 	return slices.Concat(binary.BigEndian.AppendUint16([]byte{t.Role}, uint16(t.Uses)), t.name[:], t.authority[:])
 }
 
 // ParseTerms is the inverse of Encode.
 func ParseTerms(until int64, b []byte) (t Terms, ok bool) {
 	if len(b) != termsBytes || b[0] != Owner && b[0] != Guest {
-		return Terms{Until: until}, len(b) == 0
+		return Terms{}, false
 	}
 	return Terms{until, b[0], int(binary.BigEndian.Uint16(b[1:])), name(b[3:]), [12]byte(b[7:])}, true
 }
@@ -145,10 +142,8 @@ func (k *Keys) guestName(r Request) name {
 // it calls Answer. The ledger then has all requests that come before this one, since any later one gets a higher turn.
 // Peers that cannot reach each other each give out all uses.
 func (k *Keys) Use(r Request) (counts bool) {
-	if r.Role != 0 {
-		_ = k.Ledger.use(r.Terms, k.guestName(r), r.visit) // Answer tells a refusal
-	}
-	return r.Role != 0 && !r.visit
+	_ = k.Ledger.use(r.Terms, k.guestName(r), r.visit) // Answer tells a refusal
+	return !r.visit
 }
 
 // The first byte of an answer that is no credential.
@@ -160,11 +155,7 @@ const (
 // Answer returns the message for the holder, after Use. session identifies the handshake.
 func (k *Keys) Answer(r Request, session []byte) ([]byte, error) {
 	guest, text := k.guestName(r), handshake.AppendName([]byte(magic), k.Run)
-	var refusal error
-	if r.Role != 0 {
-		refusal = k.Ledger.use(r.Terms, guest, true)
-	}
-	switch {
+	switch refusal := k.Ledger.use(r.Terms, guest, true); {
 	case refusal == ErrUsed:
 		text = []byte{answerUsed}
 	case refusal != nil:
@@ -198,12 +189,10 @@ func (h *Holder) Finish(answer, session []byte) ([]byte, error) {
 		text = append(text, h.guest.Seed()...)
 	}
 	switch c := Parse(text, ""); {
-	case !c.Invited || asGuest != (c.Guest != "") || r.Role != 0 && fingerprint(c.authority) != r.authority:
+	case !c.Invited || asGuest != (c.Guest != "") || fingerprint(c.authority) != r.authority:
 		return nil, errAnswer
 	case asGuest && (!signed(c.authority, "grant", c.grant) || !parseGrant(c.grant).key.Equal(r.guest)):
 		return nil, errAnswer
-	case !asGuest && r.Role == 0:
-		return c.secret, nil
 	}
 	return text, nil
 }

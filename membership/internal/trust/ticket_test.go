@@ -124,7 +124,7 @@ func TestHolderRefusesWrongCredentials(t *testing.T) {
 		"another authority":                finish(holder, asGuest(impostor, impostor, key)),
 		"a grant by another authority":     finish(holder, asGuest(owner, impostor, key)),
 		"a grant for another key":          finish(holder, asGuest(owner, owner, make([]byte, keyBytes))),
-		"bytes that are no credential":     finish(NewHolder(Terms{Until: 1}, false), secret),
+		"bytes that are no credential":     finish(NewHolder(owner.Invite(1, Owner, 0), false), secret),
 		"a guest's, for an owner's ticket": finish(NewHolder(owner.Invite(1, Owner, 0), false), append(asGuest(owner, owner, key), make([]byte, keyBytes)...)),
 	} {
 		if !errors.Is(err, errAnswer) {

@@ -13,7 +13,6 @@ import (
 
 	"github.com/ringrun/ringrun/membership/handshake"
 	"github.com/ringrun/ringrun/ring"
-	"github.com/ringrun/ringrun/ring/internal/lobby"
 )
 
 // The protocol that opens a link: the handshake of package membership/handshake, in which both ends
@@ -231,7 +230,15 @@ func Expect(r io.Reader, kind byte) error {
 var ErrStranger = handshake.ErrStranger
 
 // A RefusedError reports why the peer at the other end refused a link.
-type RefusedError = lobby.RefusedError
+type RefusedError struct {
+	Transport string
+	Addr      string
+	Reason    string
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("%s: refused by %s: %s", e.Transport, e.Addr, e.Reason)
+}
 
 // refused turns a refusal into a *RefusedError, and leaves other errors as they are.
 func refused(err error) error {

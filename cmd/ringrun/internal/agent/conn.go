@@ -19,13 +19,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
 // checkFolders returns an error if a replacement needs a file system that hangs. Starting it would block the agent, which

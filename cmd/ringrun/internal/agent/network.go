@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 // The questions with which package network measures the paths between hosts. An agent answers them before Open, and

@@ -58,7 +58,16 @@ A script has one fault per line. Each takes effect after the one before, or late
 
 Without a script, faults are random. The same seed gives the same faults, as long as the run takes the same course. At least one
 peer with the state always survives. For cut, -apart, -behind and -link every worker gets a network namespace, and
-peers use TCP. That needs Linux with /dev/net/tun, and root or user namespaces.`
+peers use TCP. That needs Linux with /dev/net/tun, and root or user namespaces. The kinds of -behind are:
+
+  public       accepts all incoming packets
+  firewall     accepts only replies to outgoing packets
+  cone         a NAT that accepts packets from any host at a mapped port
+  restricted   like cone, but only from hosts that the peer has sent to
+  port         like restricted, but the port must match too: most home routers
+  nohairpin    like port, but hosts behind it cannot use its public address
+  symmetric    like nohairpin, with a new port for each destination
+  carrier      two nested NATs of the kind port: mobile networks`
 
 // A scenario holds the options of the command.
 type scenario struct {
@@ -85,7 +94,7 @@ func (s *scenario) settings() settings.Table {
 		{At: &s.n, Flag: "n", Default: "4", Min: "1", Max: strconv.Itoa(maxApart), Help: "begin with `N` workers"},
 		{At: &s.loading, Flag: "loading", Min: "0", Help: "the first workers wait up to this `TIME` before they call elastic.Run"},
 		{At: &s.apart, Flag: "apart", Help: "give every worker a network namespace"},
-		{At: new(string), Flag: "behind", Read: s.readGates, Help: "put the workers behind these `KINDS` of NAT in turn; see ringbench nat -h"},
+		{At: new(string), Flag: "behind", Read: s.readGates, Help: "put the workers behind these `KINDS` of NAT in turn"},
 		{At: new(string), Flag: "link", Read: s.readLine, Help: "give each worker a simulated network `LINK`, such as rtt=80ms,rate=50mbit,loss=1%"},
 	}), settings.About("Faults", settings.Table{
 		{At: new(string), Flag: "script", Path: true, Help: "read the faults from this `FILE`"},

@@ -18,13 +18,13 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/autopsy"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/elastic/autopsy"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"github.com/urfave/cli/v3"
 )

@@ -33,7 +33,7 @@ func TestHostFile(t *testing.T) {
 		"a slots=9000\na slots=9000":             `line 2: host a has more than 16384 slots`,
 		"a slots=9223372036854775807\na slots=1": `line 1: host a has more than 16384 slots`,
 		"-oProxyCommand=x\n":                     "line 1: \"-oProxyCommand=x\" is not a host name",
-		"a\nM\xfcller\n":                         "line 2: \"M\ufffdller\" is not a host name",
+		"a\nM\xfcller\n":                         "line 2 has bytes that are not text",
 	} {
 		if got, err := read(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, %v; want an error with %q", text, got, err, want)

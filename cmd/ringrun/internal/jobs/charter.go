@@ -25,10 +25,10 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
 // Format numbers the form of charters, of journals and of the messages between launchers and agents. A launcher

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
 // The pods of a Job cannot be changed, and they name the run, which follows from its secret. So a manifest can be applied

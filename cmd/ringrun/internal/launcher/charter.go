@@ -15,11 +15,11 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 // The launcher's side of a jobs.Charter: the options and the hosts, in the form in which another launcher takes them over.

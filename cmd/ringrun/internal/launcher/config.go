@@ -190,9 +190,6 @@ func scalarValues(value *yaml.Node) ([]string, error) {
 		case v.Tag == "!!null":
 			return nil, fmt.Errorf("%q stands for no value in YAML: leave the line out, or write \"%s\" in quotes", v.Value, v.Value)
 		}
-		if input.CheckEncoding(v.Value) != nil { // its error quotes the value, which may have a password
-			return nil, errors.New("the value is in an unknown encoding: save the file as UTF-8")
-		}
 		words = append(words, v.Value)
 	}
 	return words, nil

@@ -65,16 +65,15 @@ func TestConfigAsWritten(t *testing.T) {
 
 func TestConfigNothingIsDropped(t *testing.T) {
 	for text, want := range map[string]string{
-		"n: 1\n\nn: 2\n":                    "line 3: n is already set in line 1",
-		"n: 1\nnp: 2\n":                     "line 2: n is already set in line 1",
-		"codec:\n":                          `line 1: codec: "" stands for no value`,
-		"args: [-tag, null, -lr, 0.1]\n":    `line 1: args: "null" stands for no value`,
-		"args: -epochs 3\n":                 "line 1: program takes one value and args takes a list",
-		"H: [a: 2]\n":                       "without a space after the colon",
-		"cdec: half\n":                      `there is no option "cdec"; did you mean codec?`,
-		"n: 1\n---\nn: 2\n":                 "line 3 begins a second document",
-		"program: M\xfcller\n":              "in an unknown encoding: save the file as UTF-8",
-		"program: true # M\xfcller\nn: x\n": `line 2: n: "x" is not a whole number`,
+		"n: 1\n\nn: 2\n":                 "line 3: n is already set in line 1",
+		"n: 1\nnp: 2\n":                  "line 2: n is already set in line 1",
+		"codec:\n":                       `line 1: codec: "" stands for no value`,
+		"args: [-tag, null, -lr, 0.1]\n": `line 1: args: "null" stands for no value`,
+		"args: -epochs 3\n":              "line 1: program takes one value and args takes a list",
+		"H: [a: 2]\n":                    "without a space after the colon",
+		"cdec: half\n":                   `there is no option "cdec"; did you mean codec?`,
+		"n: 1\n---\nn: 2\n":              "line 3 begins a second document",
+		"program: M\xfcller\n":           "line 1 has bytes that are not text: save the file as UTF-8",
 	} {
 		if _, err := readOptions(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", text, err, want)

@@ -61,7 +61,7 @@ func (p *pool) reportDeaths() {
 		if _, isPending := d.pending.LoadOrStore(addr, true); !isPending {
 			p.background.Go(func() {
 				defer d.pending.Delete(addr)
-				_ = d.client.Post(p.ctx, addr, path) // the next call tries again; peers of older releases answer 404
+				_ = d.client.Post(p.ctx, addr, path) // the next call tries again
 			})
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // The address of a host that is added while the job runs. The agents of the running hosts take part in its measurement.

@@ -13,10 +13,10 @@ import (
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/runs"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/membership/input"
@@ -197,9 +197,6 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 		if _, err := o.worker.Settings().Only("turn").TakeEnv(); err != nil {
 			return console.Usagef("%w", err)
 		}
-	}
-	if !c.IsSet("robust") {
-		o.worker.Robust = "" // the program's default: one that was built with an older release would refuse ours
 	}
 	o.hasMinSize = c.IsSet("min-n")
 	o.worker.SetWait = max(o.worker.MinWait, time.Millisecond)

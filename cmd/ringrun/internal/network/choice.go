@@ -9,7 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // A Choice is the result of Choose for one host. Except for Host and Err, it means nothing for a host without Addresses.

@@ -19,7 +19,7 @@ import (
 	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // A Host takes part in a measurement.

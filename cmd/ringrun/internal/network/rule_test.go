@@ -9,7 +9,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // A fabric is a network that the hosts of a test have. Nil functions match nothing.

@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/reach"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
 )
 
 // Choose measures the paths to all Addresses of the hosts, and returns a choice for each host. The hosts are in the

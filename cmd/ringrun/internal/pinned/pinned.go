@@ -17,7 +17,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/filelock"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 	"github.com/zeebo/xxh3"
 )
 

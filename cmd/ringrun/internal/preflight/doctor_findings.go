@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/bench/plan"
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/elastic/event"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 )
 
 // The measurements of ringrun doctor: each host's clock and facts, and the network between each pair of hosts.

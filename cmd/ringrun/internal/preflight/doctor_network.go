@@ -4,10 +4,10 @@ import (
 	"context"
 	"strings"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // chooseAddresses finds the addresses that a run would use, by the launcher's measurement. The later stages check them.

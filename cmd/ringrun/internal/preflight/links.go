@@ -7,10 +7,10 @@ import (
 	"os"
 
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
-	"github.com/ringrun/ringrun/cmd/ringrun/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
-	"github.com/ringrun/ringrun/cmd/ringrun/paths"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 )
 
 // MeasureLinks measures the links between hosts as ringrun doctor does, with a run's -network, -port and -cache. A host

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/gate"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/gate"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 )
 

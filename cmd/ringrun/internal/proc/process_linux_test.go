@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/gate"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/gate"
 )
 
 // TestWorkersAreBound: what a gatekeeper becomes runs on the processors that it is

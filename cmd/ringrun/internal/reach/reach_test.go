@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // A listener says its name to those who know the token, and to nobody else.
@@ -24,7 +24,7 @@ func TestDial(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mute.Close()
-	closed := webtest.FreePorts(t, 1)
+	closed := ringtest.FreePorts(t, 1)
 	here := Target{"here", l.Addr().Port, token}
 	c, err := Dial(t.Context(), "127.0.0.1", here, 'x')
 	if err != nil {

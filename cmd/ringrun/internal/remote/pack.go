@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
 // Limits of a copy of a project.

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
 // All runs of a project share its copy on a host, since each may need the results of earlier ones. So a launch replaces

@@ -15,7 +15,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 	"github.com/ringrun/ringrun/elastic/blackbox"
 	"gopkg.in/natefinch/lumberjack.v2"
 )

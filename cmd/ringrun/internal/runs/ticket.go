@@ -189,8 +189,8 @@ func scanTicket(r io.Reader) (*membership.Ticket, error) {
 	for b, more := make([]byte, maxTicketText), true; more && len(all) < maxTicketText; {
 		n, err := r.Read(b)
 		all, more = append(all, b[:n]...), err == nil
-		text, _ := input.ReadText(bytes.NewReader(all)) // an error leaves no ticket
-		t, err := membership.ParseTicket(text)
+		text, _ := io.ReadAll(input.Reader(bytes.NewReader(all))) // not checked, since only the ticket in it counts
+		t, err := membership.ParseTicket(string(text))
 		if failed = err; err == nil {
 			return &t, nil
 		}

@@ -19,7 +19,7 @@ import (
 	"syscall"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
-	"github.com/ringrun/ringrun/cmd/ringrun/xdg"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 	"github.com/urfave/cli/v3"
 )
 

@@ -34,7 +34,6 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		cfg.CheckpointPerTraining = exists("per-training")
 		if exists("impatient") && fold == 2 {
 			cfg.Membership.StartTimeout = 5 * time.Second
 		}

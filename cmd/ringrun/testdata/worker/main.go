@@ -146,6 +146,7 @@ func join() {
 		line, err := bufio.NewReader(c).ReadString('\n')
 		check(err)
 		view(2, strings.Fields(line))
+		tell(map[string]any{"event": "has state", "epoch": 2})
 		return
 	}
 	expect, err := strconv.Atoi(os.Getenv("RINGRUN_EXPECT"))

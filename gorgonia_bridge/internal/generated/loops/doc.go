@@ -4,8 +4,6 @@
 //
 //	go test ./gorgonia_bridge/internal/generated/loops -seeds 3000 -timeout 1h
 //
-// Package docs/releases copies this package into the released commits, so it uses only their names.
-//
 //	habits.go     the choices of a seed
 //	program.go    the loop, and the places in it at which habits add code
 //	model.go      the graphs; data.go feeds them

@@ -88,20 +88,6 @@ func HabitsOf(seed uint64) Habits {
 	return h
 }
 
-// FewHabitsOf keeps a quarter of the habits of a seed. Hardly a program with all of them is right in an old release.
-func FewHabitsOf(seed uint64) Habits {
-	random := rand.New(rand.NewPCG(seed, 2))
-	h := HabitsOf(seed)
-	for _, habit := range slices.Sorted(maps.Keys(h)) {
-		if random.IntN(4) > 0 {
-			h[habit] = choices[habit][0].name
-		}
-	}
-
-	h.simplify()
-	return h
-}
-
 // Simplest returns the habits of the simplest program, but for some pairs of a habit and its form.
 func Simplest(pairs ...string) Habits {
 	h := Habits{}

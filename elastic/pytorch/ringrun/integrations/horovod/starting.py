@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import Any, Callable, Dict, Sequence
 
 import torch
@@ -51,7 +50,6 @@ def choose_op(average: bool | None, op: int | None) -> int:
         return Average if op is None else op
     if op is not None:
         raise ValueError("the argument op replaces the argument average: pass only one of them")
-    warnings.warn("average is deprecated: write op=hvd.Average or op=hvd.Sum", DeprecationWarning, stacklevel=2)
     return Average if average else Sum
 
 

@@ -35,7 +35,7 @@ HOROVOD = {
     "horovod.torch.sync_batch_norm": ".api",
 }
 
-# Deprecated: pickles of release 0.4.0 name the classes of the folder horovod by this package.
+# Stored pickles of release 0.4.0 name the classes of the folder horovod by this package.
 PICKLED = "_ringrun.horovod"
 
 

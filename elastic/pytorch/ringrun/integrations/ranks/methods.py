@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import itertools
 from typing import Any
 
 import torch
@@ -113,9 +112,9 @@ class Methods:
         return work_of_this_pass(operation, tensors)
 
     def _reduce_replicas(self, tensors: Tensors, options: Any, waits: bool) -> Operation:
-        """Gives each tensor the reduction of all tensors of all ranks. Unlike or sparse tensors are reduced one by one."""
+        """Gives each tensor the reduction of all tensors of all ranks."""
         if any(tensor.shape != tensors[0].shape or tensor.is_sparse for tensor in tensors):
-            return self._reduce("all_reduce", tensors, options, waits)
+            raise Error(f"{script_line()}: allreduce adds dense tensors of one shape to each other: use allreduce_coalesced")
         total = functools.reduce(FUNCTIONS.get(_op_of(options), torch.add), [tensor.detach() for tensor in tensors])
         return self._reduce("all_reduce", [total], options, waits).then(lambda: _copy(total, tensors))
 
@@ -181,14 +180,7 @@ class Methods:
         return self._work(OpType.BROADCAST, operation.then(lambda: _copy(tensor, tensors)), tensors, caller)
 
     def allgather(self, outputs: list[Tensors], inputs: Tensors, opts: Any) -> Any:
-        """Fills each list of outputs with all inputs of rank 0, then those of rank 1, and so on.
-
-        If the lists have room for only one tensor of each rank, each gathers the input at its own position.
-        """
-        if len(inputs) > 1 and len(outputs[0]) == self._group.size:
-            results = list(itertools.chain(*outputs))
-            return self._work(OpType.ALLGATHER, self._gather_each(outputs, inputs), results, Caller(opts))
-
+        """Fills each list of outputs with all inputs of rank 0, then those of rank 1, and so on."""
         operation = Operation(self._group, [])
         for parts in outputs:
             operation.merge(self._gather_each([parts[i :: len(inputs)] for i in range(len(inputs))], inputs))

@@ -1,8 +1,6 @@
 // Package doctor implements the checks of "ringrun doctor", which finds problems that would keep peers
 // on a set of hosts from training together, or slow them down.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // A [Servant] on each host collects local [Facts] and tests the network paths to the other hosts
 // ([Probe]). [JudgeHost], [JudgeName], [JudgeClock] and [JudgePair] do no I/O: they turn the results into
 // findings, each with a cause and a remedy, and [Print] formats these.

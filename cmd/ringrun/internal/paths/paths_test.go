@@ -3,69 +3,11 @@ package paths
 import (
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/ringrun/ringrun/bench/lab/labtest"
 )
-
-// host reads "10.0.0.1/24 eth0 ssh: yes no; …": addresses, and who of the
-// others reaches each.
-func host(t *testing.T, self int, text string) (h Host) {
-	t.Helper()
-	for a, part := range strings.Split(text, "; ") {
-		left, right, _ := strings.Cut(part, ": ")
-		words, reached := strings.Fields(left), strings.Fields(right)
-		p, err := netip.ParsePrefix(words[0])
-		if err != nil {
-			t.Fatal(err)
-		}
-		addr := Address{IP: p.Addr(), Bits: p.Bits(), SSH: slices.Contains(words, "ssh")}
-		if len(words) > 1 && words[1] != "ssh" {
-			addr.Iface = words[1]
-		}
-		h.Addresses = append(h.Addresses, addr)
-		for i, r := range reached {
-			who := i
-			if i >= self {
-				who++
-			}
-			for len(h.Tries) <= who {
-				h.Tries = append(h.Tries, nil)
-			}
-			for len(h.Tries[who]) <= a {
-				h.Tries[who] = append(h.Tries[who], Result{})
-			}
-			h.Tries[who][a].Reached = r == "yes"
-		}
-	}
-	return h
-}
-
-func TestChoose(t *testing.T) {
-	for name, tt := range map[string]struct {
-		hosts []string
-		want  []int
-	}{
-		"one is reached":         {[]string{"172.17.0.1/16 docker0: no; 10.0.0.1/24 eth0: yes", "172.17.0.1/16 docker0: no; 10.0.0.2/24 eth0: yes"}, []int{1, 1}},
-		"ssh's, if both are":     {[]string{"10.0.0.1/24 eth0: yes; 10.1.0.1/24 eth1 ssh: yes", "10.0.0.2/24 eth0: yes; 10.1.0.2/24 eth1 ssh: yes"}, []int{1, 1}},
-		"most, if none by all":   {[]string{"10.0.0.1/24 a: yes no; 10.1.0.1/24 b: no no", "10.0.0.2/24 a: no yes; 10.1.0.2/24 b: yes yes", "10.0.0.3/24 a: yes yes"}, []int{0, 1, 0}},
-		"nobody":                 {[]string{"10.0.0.1/24 a: no; 10.1.0.1/24 b: no", "10.0.0.2/24 a: yes"}, []int{-1, 0}},
-		"IPv4, all else equal":   {[]string{"fd00::1/64 eth0: yes; 10.0.0.1/24 eth0: yes", "fd00::2/64 eth0: yes; 10.0.0.2/24 eth0: yes"}, []int{1, 1}},
-		"one behind a router":    {[]string{"10.0.0.1/24 eth0: no; 203.0.113.5/32 ssh: yes", "192.0.2.7/24 eth0: yes"}, []int{1, 0}},
-		"alone":                  {[]string{"10.0.0.1/24 eth0; 10.1.0.1/24 eth1 ssh"}, []int{1}},
-		"alone without anything": {nil, []int{}},
-	} {
-		var hosts []Host
-		for i, text := range tt.hosts {
-			hosts = append(hosts, host(t, i, text))
-		}
-		if got := Choose(hosts); !slices.Equal(got, tt.want) {
-			t.Errorf("%s: %v, want %v", name, got, tt.want)
-		}
-	}
-}
 
 // Only who has the token is answered, and only the right name counts.
 func TestTry(t *testing.T) {

@@ -2,8 +2,6 @@
 // The guard kills the registered process groups when its parent dies. The gate holds a new child process
 // until the guard has registered it, then pins it to its CPUs and execs the real program.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // Both helpers are the ringrun binary, and run inside this package's init. Go initializes packages by
 // dependencies and then by import path. This package imports little, so it runs before most others, whose
 // initialization would double the cost of each helper.

@@ -1,7 +1,5 @@
 // Package xdg finds the user's folders for state, cache and runtime files, by the XDG Base Directory
 // Specification. As that requires, a variable with a relative path is ignored.
-//
-// This package serves ringrun itself. Training programs do not need to import it.
 package xdg
 
 import (

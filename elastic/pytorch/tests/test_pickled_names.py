@@ -1,11 +1,7 @@
-"""The names of modules that releases have had, in imports and in the pickles of users."""
-
-import importlib
+"""The names of modules in the pickles that users have stored."""
 
 import pytest
 from launching import ringrun as launch
-
-import ringrun
 
 PICKLES = """
 import multiprocessing, pickle
@@ -34,13 +30,6 @@ if __name__ == "__main__":
         child.join()
         assert child.exitcode == 0
 """
-
-
-@pytest.mark.parametrize("path", ["api.join", "api.Ring", "samplers.Sampler", "errors.Error", "version.__version__"])
-def test_modules(path):
-    module, name = path.split(".")
-    assert getattr(getattr(ringrun, module), name) is getattr(ringrun, name)
-    assert getattr(importlib.import_module(f"ringrun.{module}"), name) is getattr(ringrun, name)
 
 
 @pytest.mark.parametrize("methods", [[], pytest.param(["spawn", "forkserver"], marks=[pytest.mark.long, pytest.mark.cold])])

@@ -1,7 +1,5 @@
 // Package paths lists the addresses of a host, and tests at which of them other hosts reach it.
 //
-// This package serves ringrun itself. Training programs do not need to import it.
-//
 // Every host listens, and every other host dials all of its addresses:
 //
 //	launcher          host a                    host b
@@ -30,9 +28,6 @@ type Address struct {
 	Bits  int        `json:"bits,omitempty"`  // the prefix length of its network
 	Iface string     `json:"iface,omitempty"` // "": the address is a router's
 	SSH   bool       `json:"ssh,omitempty"`   // the ssh connection uses this address
-
-	// Deprecated: Mbits was the speed that the interface's driver reports, and is always 0. ringrun measures speeds.
-	Mbits int `json:"mbits,omitempty"`
 }
 
 // String returns the address and the interface.
@@ -41,49 +36,6 @@ func (a Address) String() string {
 		return a.IP.String()
 	}
 	return a.IP.String() + " (" + a.Iface + ")"
-}
-
-// A Host has the addresses of a host, and the results of the other hosts' attempts to dial them. It is the input
-// of Choose.
-type Host struct {
-	Addresses []Address
-	Tries     [][]Result // by dialing host, then by address; empty: that host dialed none
-}
-
-// reachedBy counts the hosts that have reached an address.
-func (h Host) reachedBy(address int) (n int) {
-	for _, results := range h.Tries {
-		if address < len(results) && results[address].Reached {
-			n++
-		}
-	}
-	return n
-}
-
-// Choose returns for each host the index of the address that most others reach, or -1 if none reaches it. Among
-// several it prefers the one that ssh uses, and then IPv4.
-//
-// Deprecated: ringrun chooses by a measurement, whose results a Host does not hold.
-func Choose(hosts []Host) []int {
-	choice := make([]int, len(hosts))
-	for i, h := range hosts {
-		choice[i] = -1
-		var best []int
-		for a, addr := range h.Addresses {
-			rank := []int{h.reachedBy(a), oneIf(addr.SSH), oneIf(addr.IP.Is4())}
-			if (rank[0] > 0 || len(hosts) == 1) && slices.Compare(rank, best) > 0 {
-				choice[i], best = a, rank
-			}
-		}
-	}
-	return choice
-}
-
-func oneIf(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
 }
 
 // maxOwn is how many addresses of a host are tried.
@@ -132,14 +84,6 @@ func (f *Filter) Set(list string) error {
 }
 
 func (f *Filter) String() string { return "" }
-
-// ParseFilter parses a list as Set does.
-//
-// Deprecated: use Filter.Set.
-func ParseFilter(list string) (f Filter, err error) {
-	err = f.Set(list)
-	return f, err
-}
 
 // Empty reports whether the filter allows every address.
 func (f Filter) Empty() bool { return len(f.Prefixes)+len(f.Ifaces) == 0 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/bench/lab/labtest"
-	"github.com/ringrun/ringrun/elastic/web/webtest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // Each two hosts meet once, and nobody is in two pairs of a round.
@@ -236,7 +236,7 @@ func TestProbe(t *testing.T) {
 		t.Errorf("another examination: %+v", w)
 	}
 	wrong = target
-	wrong.Port = webtest.FreePorts(t, 1)
+	wrong.Port = ringtest.FreePorts(t, 1)
 	if w := Probe(t.Context(), wrong)[0]; w.TCP != Refused {
 		t.Errorf("nobody listens: %+v", w)
 	}

@@ -1,6 +1,4 @@
 // Package metrics serves a peer's counters to Prometheus. It does no work between two scrapes.
-//
-// This package serves ringrun itself. Training programs do not need to import it.
 package metrics
 
 import (

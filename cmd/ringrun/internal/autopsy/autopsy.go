@@ -1,8 +1,6 @@
 // Package autopsy finds out why a run ended, or what went wrong in it, for "ringrun autopsy". [Examine]
 // reads the black boxes of its peers (each peer's recent events, see package blackbox) and the launcher's
 // records of how their processes exited, and names one [Fault] as the cause.
-//
-// This package serves ringrun itself. Training programs do not need to import it.
 package autopsy
 
 import (

@@ -1,5 +1,0 @@
-"""Deprecated: import Error from ringrun itself."""
-
-from .core.errors import Error
-
-__all__ = ["Error"]
