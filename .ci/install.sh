@@ -118,7 +118,7 @@ torch_environment() {
 stage_install() {
 	command -v apt-get >/dev/null || fail "the $TEST_TIER tier needs Debian's packages; go test ./... needs only Go"
 	unshare --net --mount --pid --fork true || fail "the $TEST_TIER tier needs root, with the right to make namespaces"
-	git cat-file -e ee8ae12 || fail "the linters and the tests of releases need the history: git fetch --unshallow"
+	git cat-file -e ee8ae12 || fail "the linters and the test of the released manual need the history: git fetch --unshallow"
 
 	mkdir -p "$tools" /run/sshd
 	exec 9>"$tools/lock"

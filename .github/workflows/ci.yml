@@ -40,7 +40,7 @@ jobs:
         run: find /unused -mindepth 2 -delete
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the linters and the tests of earlier releases read the history
+          fetch-depth: 0 # the linters and the test of the released manual read the history
           persist-credentials: false
       - name: Let root use the runner's checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
@@ -69,7 +69,6 @@ jobs:
             ${{ steps.go.outputs.builds }}
             ${{ steps.go.outputs.modules }}
             ~/.cache/staticcheck
-            ${{ env.TEST_TOOLS }}/releases
           key: go-${{ strategy.job-index }}-${{ hashFiles('**/go.sum') }}-${{ steps.go.outputs.day }}
           restore-keys: go-${{ strategy.job-index }}-
       - run: .ci/run ${{ matrix.arguments }}

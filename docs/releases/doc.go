@@ -1,5 +1,8 @@
-// Package releases has the tests of the promise that programs and files of every release keep working. They build
-// the released commits from git, and are skipped in a clone without these.
+// Package releases tests the two promises to users: the files that each release has stored still open, and the programs
+// of the promised manual still work. It builds no older commit.
+//
+//	testdata/stored     for each release, an archive of the files that it wrote, and what it found in them itself
+//	testdata/programs   the programs that wrote some of those files, which use only the names of their first release
 //
 // This package serves ringrun itself. Training programs do not need to import it.
 package releases

@@ -1,15 +1,17 @@
 // Tables is a program that uses only names of 8faea9a, so that it can be built with every release since.
 //
 //	tables read FILE…     prints one line for each table: its samples, or the error
-//	tables train [flags]  trains a linear model on a table, and prints the weights
+//	tables train [flags]  trains a linear model on table.csv, and prints the weights
 package main
 
 import (
 	"context"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/elastic/data"
@@ -32,7 +34,7 @@ func main() {
 func read(name string) string {
 	set, err := data.Open(name, data.Options{})
 	if err != nil {
-		return "refused: " + err.Error()
+		return "refused"
 	}
 	defer set.Close()
 
@@ -40,7 +42,7 @@ func read(name string) string {
 	x, y := make([]float32, set.Width()), make([]float32, set.Outputs())
 	for i := range set.Len() {
 		if err := set.Read(i, x, y); err != nil {
-			return "refused: " + err.Error()
+			return "refused"
 		}
 		text += fmt.Sprint(x, y)
 	}
@@ -49,13 +51,16 @@ func read(name string) string {
 
 func train(args []string) error {
 	flags := flag.NewFlagSet("train", flag.ExitOnError)
-	table := flags.String("table", "", "")
-	epochs := flags.Int("epochs", 1, "")
+	more := flags.String("options", "{}", "further data.Options, as JSON, since some are newer than 8faea9a")
 	load := flags.String("load", "", "")
 	save := flags.String("save", "", "")
 	flags.Parse(args)
 
-	all, err := data.Open(*table, data.Options{Scale: data.Unit})
+	options := data.Options{Scale: data.Unit}
+	if err := json.Unmarshal([]byte(*more), &options); err != nil {
+		return err
+	}
+	all, err := data.Open("table.csv", options)
 	if err != nil {
 		return err
 	}
@@ -74,10 +79,11 @@ func train(args []string) error {
 		return err
 	}
 	t.Param("w", w, gradient)
-	for batch := range loop.Over(t, set.Shards, elastic.Samples{Batch: 8, Epochs: *epochs, Seed: 3}) {
+	for batch := range loop.Over(t, set.Shards, elastic.Samples{Batch: 8, Epochs: 3, Seed: 3}) {
 		for row := range batch.Samples {
 			addGradient(gradient, w, batch.X[row*in:][:in], batch.Y[row*out:][:out])
 		}
+		time.Sleep(30 * time.Millisecond) // for the checkpoint of each step
 		if t.Step() {
 			for i := range w {
 				w[i] -= 0.125 * gradient[i]
@@ -88,7 +94,7 @@ func train(args []string) error {
 		return err
 	}
 
-	fmt.Println("weights", w)
+	fmt.Printf("result: %.6f\n", w)
 	if *save != "" {
 		return weights.Write(*save, model)
 	}
