@@ -115,10 +115,6 @@ func (o *options) run(ctx context.Context) error {
 		return console.Usagef("%w", err)
 	}
 
-	if _, err := remote.FindProgram("check", nil); err == nil {
-		fmt.Fprintln(os.Stderr, "ringrun: there is also a program named check; to start it: ringrun -n 1 check")
-	}
-
 	ctx, _ = proc.Signals(ctx)
 	report, err := o.check(ctx, program)
 	if signal, ok := errors.AsType[proc.Interrupted](context.Cause(ctx)); ok {

@@ -61,10 +61,9 @@ def test_program_named_version(user: User, venv: Venv) -> None:
     user.activate(venv)
     assert "takes no arguments" in user.run("ringrun", "version", "x", status=2)
 
-    user.add_program("version", 'echo "started with <$*>"')
-    assert "started with <>" in user.run("ringrun", "-n", "1", "version")
-    assert "started with <x>" in user.run("ringrun", "version", "x")
-    assert "to start it: ringrun -n 1 version" in user.run("ringrun", "version")
+    program = user.add_program("version", 'echo "started with <$*>"')
+    assert user.run("ringrun", "version").startswith("ringrun version ")
+    assert "started with <x>" in user.run("ringrun", program, "x")
 
 
 def test_trains(user: User, venv: Venv) -> None:
