@@ -113,7 +113,7 @@ func TestVersusDDPOverLink(t *testing.T) {
 
 // The command itself fails unless the workers make the right number of updates, and end with equal weights.
 func TestVersusDDPWorks(t *testing.T) {
-	oneTurn[speedRow](t, 5, "versus-ddp", "-works", "fused,plain,bert,lora,resnet", "-ways", "replica", "-steps", "1")
+	oneTurn[speedRow](t, 5, "versus-ddp", "-works", "gpt2,plain,bert,lora,resnet", "-ways", "replica", "-steps", "1")
 }
 
 // Activations and their gradients must cross the network once, and FSDP2's reduce-scatter must not be an all-reduce.
