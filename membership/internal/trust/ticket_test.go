@@ -103,6 +103,7 @@ func TestHolderRefusesWrongCredentials(t *testing.T) {
 	impostor := NewKeys(Parse([]byte("another holder of the ticket"), "run"), "p0")
 	holder := NewHolder(owner.Invite(1, Guest, 0), false)
 	head := handshake.AppendName([]byte(magic), "run")
+	unnamed := Parse(secret, "") // the bare secret has this authority, so only its form can be refused
 
 	asGuest := func(run, signer *Keys, key []byte) []byte {
 		return slices.Concat(head, []byte{Guest}, run.authority, run.Hello, run.gossip, grant{name{1}, 0, key}.signedBy(signer.signer))
@@ -124,7 +125,7 @@ func TestHolderRefusesWrongCredentials(t *testing.T) {
 		"another authority":                finish(holder, asGuest(impostor, impostor, key)),
 		"a grant by another authority":     finish(holder, asGuest(owner, impostor, key)),
 		"a grant for another key":          finish(holder, asGuest(owner, owner, make([]byte, keyBytes))),
-		"bytes that are no credential":     finish(NewHolder(owner.Invite(1, Owner, 0), false), secret),
+		"bytes that are no credential":     finish(NewHolder(unnamed.Invite(1, Owner, 0), false), secret),
 		"a guest's, for an owner's ticket": finish(NewHolder(owner.Invite(1, Owner, 0), false), append(asGuest(owner, owner, key), make([]byte, keyBytes)...)),
 	} {
 		if !errors.Is(err, errAnswer) {
@@ -141,9 +142,7 @@ func TestMalformedRequests(t *testing.T) {
 
 	malformed := [][]byte{with(0, 2), with(termsAt, 'x'), with(termsAt, 0), append(bytes.Clone(request), 0)}
 	for size := range len(request) {
-		if size != termsAt { // NewTicket makes tickets without terms
-			malformed = append(malformed, slices.Clip(request[:size]))
-		}
+		malformed = append(malformed, slices.Clip(request[:size]))
 	}
 	for _, b := range malformed {
 		if _, ok := ParseRequest(1, b); ok {
