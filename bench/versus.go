@@ -67,7 +67,7 @@ func mpi(name, transport, kind string, env []string, options ...string) Rival {
 
 func gloo(name string, options ...string) Rival {
 	r := Rival{Name: name, Transport: "tcp", source: glooSource}
-	r.compiler = []string{"g++", "-std=c++17", "-O3", "-march=native"}
+	r.compiler = []string{"g++", "-std=c++23", "-O3", "-march=native"}
 	r.args = func(program string, peers int) []string {
 		return append([]string{program, "--np", strconv.Itoa(peers)}, options...)
 	}

@@ -102,11 +102,28 @@ func (u user) commandOf(source string) []string {
 		return []string{pythonWith(u.T, "torch"), path}
 	}
 
-	exe := u.path("train")
-	if err := goBuild(filepath.Join(manual, "docs/examples"), path, exe); err != nil {
+	dir, exe := filepath.Join(manual, "docs/examples"), u.path("train")
+	if source == "docs/examples/gomlx" {
+		dir, path = u.withReleasedGoMLX(dir), "./gomlx"
+	}
+	if err := goBuild(dir, path, exe); err != nil {
 		u.Fatal(err)
 	}
 	return []string{exe}
+}
+
+// withReleasedGoMLX returns a copy of the examples that requires the GoMLX of that manual. Later ones have other packages.
+func (u user) withReleasedGoMLX(examples string) string {
+	u.Helper()
+	dir := u.path("examples")
+	err := cmp.Or(
+		runIn(examples, "cp", "-r", ".", dir),
+		runIn(dir, "go", "get", "github.com/gomlx/gomlx@v0.27.2", "./gomlx"),
+	)
+	if err != nil {
+		u.Fatal(err)
+	}
+	return dir
 }
 
 // unpackManual returns a folder with the promised manual, whose examples use the checkout.

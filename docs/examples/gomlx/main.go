@@ -9,17 +9,17 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"github.com/gomlx/gomlx/backends/simplego"
-	"github.com/gomlx/gomlx/pkg/core/graph"
-	"github.com/gomlx/gomlx/pkg/core/tensors"
-	mlx "github.com/gomlx/gomlx/pkg/ml/context"
-	"github.com/gomlx/gomlx/pkg/ml/datasets"
-	"github.com/gomlx/gomlx/pkg/ml/layers"
-	"github.com/gomlx/gomlx/pkg/ml/layers/activations"
-	"github.com/gomlx/gomlx/pkg/ml/train"
-	"github.com/gomlx/gomlx/pkg/ml/train/losses"
-	"github.com/gomlx/gomlx/pkg/ml/train/metrics"
-	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
+	"github.com/gomlx/compute/gobackend"
+	"github.com/gomlx/gomlx/core/graph"
+	"github.com/gomlx/gomlx/core/tensors"
+	"github.com/gomlx/gomlx/ml/dataset"
+	"github.com/gomlx/gomlx/ml/layers"
+	"github.com/gomlx/gomlx/ml/layers/activation"
+	"github.com/gomlx/gomlx/ml/model"
+	"github.com/gomlx/gomlx/ml/train"
+	"github.com/gomlx/gomlx/ml/train/loss"
+	"github.com/gomlx/gomlx/ml/train/metric"
+	"github.com/gomlx/gomlx/ml/train/optimizer"
 
 	"github.com/ringrun/ringrun/docs/examples/digits"
 	"github.com/ringrun/ringrun/elastic"
@@ -27,9 +27,9 @@ import (
 )
 
 // perceptron builds the graph of a model with one hidden layer.
-func perceptron(ctx *mlx.Context, _ any, images []*graph.Node) []*graph.Node {
-	hidden := activations.Relu(layers.DenseWithBias(ctx.In("hidden"), images[0], 32))
-	return []*graph.Node{layers.DenseWithBias(ctx.In("output"), hidden, digits.Classes)}
+func perceptron(scope *model.Scope, images *graph.Node) *graph.Node {
+	hidden := activation.Relu(layers.DenseWithBias(scope.In("hidden"), images, 32))
+	return layers.DenseWithBias(scope.In("output"), hidden, digits.Classes)
 }
 
 // tensorsOf returns images and labels as the trainer takes them.
@@ -45,7 +45,7 @@ func tensorsOf(data digits.Set, samples []int) (images, labels *tensors.Tensor) 
 // learn makes one step on the mean loss of a batch.
 func learn(trainer *train.Trainer, data digits.Set, batch []int) {
 	images, labels := tensorsOf(data, batch)
-	_, err := trainer.TrainStep(nil, []*tensors.Tensor{images}, []*tensors.Tensor{labels})
+	_, err := trainer.TrainStep(train.Batch{Inputs: []*tensors.Tensor{images}, Labels: []*tensors.Tensor{labels}})
 	check(err)
 }
 
@@ -62,7 +62,7 @@ func report(trainer *train.Trainer, data train.Dataset) {
 type opener = func(use func([]float32))
 
 func forWeights(trainer *train.Trainer, f func(open opener)) {
-	for v := range trainer.Context().IterVariables() {
+	for v := range trainer.Store().IterVariables() {
 		if v.Trainable {
 			f(func(use func([]float32)) { tensors.MustMutableFlatData(v.MustValue(), use) })
 		}
@@ -80,15 +80,15 @@ func main() {
 	flag.Parse()
 	data := digits.New(1, 4000)
 	images, labels := tensorsOf(digits.New(2, 500), rand.Perm(500))
-	test, err := datasets.InMemoryFromData(simplego.GetBackend(), "test", []any{images}, []any{labels})
+	test, err := dataset.InMemoryFromData(gobackend.GetBackend(), "test", []any{images}, []any{labels})
 	check(err)
 	test.BatchSize(500, false)
 
-	ctx := mlx.New()
-	check(ctx.SetRNGStateFromSeed(1))
-	sgd := optimizers.StochasticGradientDescent().WithDecay(false).WithLearningRate(0.1).Done()
-	accuracy := []metrics.Interface{metrics.NewSparseCategoricalAccuracy("accuracy", "accuracy")}
-	trainer := train.NewTrainer(simplego.GetBackend(), ctx, perceptron, losses.SparseCategoricalCrossEntropyLogits, sgd, nil, accuracy)
+	store := model.NewStore()
+	check(store.SetRNGStateFromSeed(1))
+	sgd := optimizer.StochasticGradientDescent().WithDecay(false).WithLearningRate(0.1).Done()
+	accuracy := []metric.Interface{metric.NewSparseCategoricalAccuracy("accuracy", "accuracy")}
+	trainer := train.NewTrainer(gobackend.GetBackend(), store, perceptron, loss.SparseCategoricalCrossEntropyLogits, sgd, nil, accuracy)
 	report(trainer, test) // of weights that have learned nothing
 	t, err := loop.Join(context.Background())
 	check(err)
