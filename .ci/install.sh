@@ -2,9 +2,10 @@
 
 tools=$(realpath -m "${TEST_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/ringrun-ci}")
 
-# Debian's Python has the oldest supported torch. It is also the base of the environment with the current one.
-debian_python=/usr/bin/python3
-newer_pythons=(3.12 3.13 3.14)
+debian_python=/usr/bin/python3 # has the oldest supported torch
+main_python=$(<.python-version) # the newest one for which onnxruntime has a build
+newest_python=3.15
+rivals_python=3.13 # torchft has no build for a later one
 
 generator=allreduce/internal/simd/gen # a Go module of its own
 
@@ -103,11 +104,11 @@ with_pip() {
 	download "${*:2}" "$1/bin/python" -m pip install --ignore-installed "${@:2}"
 }
 
-# torch_environment FOLDER PYTHON PINS REQUIREMENT...
+# torch_environment FOLDER PYTHON_VERSION PINS REQUIREMENT...
 torch_environment() {
 	local folder=$1
 	local uv=("$tools/uv/bin/uv" --cache-dir "$tools/uv-cache") # so the environments share the files of CUDA
-	"${uv[@]}" venv -q --python "$2" "$folder"
+	"${uv[@]}" venv -q --python "$tools/python-$2/bin/python" "$folder"
 	echo "$3" >"$folder/pins.txt"
 	download "torch and its libraries" "${uv[@]}" pip install --python "$folder" -c "$folder/pins.txt" "${@:4}"
 
@@ -137,7 +138,10 @@ stage_install() {
 	from_debian "${merge_packages[@]}"
 	keep uv with_pip "$(grep '^uv==' <<<"$pins")"
 	keep oldest-torch with_pip $(grep -E '^(pytest|pytest-xdist|execnet)==' <<<"$pins")
-	keep torch torch_environment $debian_python "$pins" -r .ci/requirements.txt
+	keep "python-$main_python" from_conda "python=$main_python"
+	keep torch torch_environment "$main_python" "$pins" -r .ci/requirements.txt
+	keep "python-$newest_python" from_conda "python=$newest_python"
+	keep newest-python torch_environment $newest_python "$pins" torch numpy transformers accelerate lightning pytest-xdist
 	keep staticcheck from_go honnef.co/go/tools/cmd/staticcheck@v0.8.2 "$(go env GOVERSION)"
 
 	if [[ $TEST_TIER != merge ]]; then
@@ -147,16 +151,13 @@ stage_install() {
 		keep nginx from_conda nginx=1.31.1
 		keep kubernetes from_conda kubernetes-server=1.34 kubernetes-client=1.34 etcd
 		keep horovod from_conda 'horovod=0.28.1=cpu_mpi_mpich*' pytorch-cpu=2.1 'numpy<2'
-		for version in "${newer_pythons[@]}"; do
-			keep "python-$version" from_conda "python=$version"
-			keep "torch-$version" torch_environment "$tools/python-$version/bin/python" "$pins" torch numpy pytest-xdist
-		done
+		keep "python-$rivals_python" from_conda "python=$rivals_python"
 
-		# torchft cannot be imported with a later OpenTelemetry, and this one needs older versions of two pinned packages.
-		keep torchft torch_environment $debian_python "$(grep -vE '^(protobuf|importlib-metadata)==' <<<"$pins")" \
+		# torchft cannot be imported with a later OpenTelemetry, and this one needs an older protobuf than the pinned one.
+		keep torchft torch_environment $rivals_python "$(grep -v '^protobuf==' <<<"$pins")" \
 			torch transformers torchft==0.2.0 opentelemetry-{sdk,exporter-otlp-proto-http}==1.39.1 \
 			protobuf==6.33.6 importlib-metadata==8.7.1 googleapis-common-protos==1.76.0
-		keep hivemind torch_environment $debian_python "$pins" torch hivemind==1.1.12
+		keep hivemind torch_environment $rivals_python "$pins" torch hivemind==1.1.12
 	fi
 
 	trap - EXIT

@@ -1,8 +1,8 @@
 # The stages of .ci/run. Each runs in a shell of its own, and ends at its first failing command.
 # Within a stage, TEST_TIER selects the tests. All work is done in jobs; see jobs.sh.
 
-merge_stages=(lint arm64 go python oldest_torch distribution race readme)
-full_stages=("${merge_stages[@]}" newer_pythons services platforms)
+merge_stages=(lint arm64 go python newest_python oldest_torch distribution race readme)
+full_stages=("${merge_stages[@]}" services platforms)
 soak_stages=(timed race seeds strikes replacements cold_python generated_scripts kills benchmarks)
 
 package=elastic/pytorch
@@ -162,14 +162,22 @@ stage_python() {
 	py_files python3 "$package/tests/test_*.py .ci/test_run.py" -c $package/pyproject.toml
 }
 
+stage_newest_python() {
+	test_other_versions "$tools/newest-python/bin/python"
+}
+
 stage_oldest_torch() {
-	python=$tools/oldest-torch/bin/python
+	test_other_versions "$tools/oldest-torch/bin/python"
+}
+
+# test_other_versions PYTHON runs a short set of the Python tests, or in the full tier those of the merge tier.
+test_other_versions() {
 	if [[ $TEST_TIER == merge ]]; then
 		leave_out "the Python tests that are not marked versions"
-		py_files "$python" $package/tests -m 'versions and not long'
+		py_files "$1" $package/tests -m 'versions and not long'
 	else
 		at_once=3
-		TEST_TIER=merge py_files "$python" "$package/tests/test_*.py"
+		TEST_TIER=merge py_files "$1" "$package/tests/test_*.py"
 	fi
 }
 
@@ -242,14 +250,6 @@ train_readme_example() {
 }
 
 # The full tier
-
-stage_newer_pythons() {
-	leave_out "the Python tests that are not marked versions"
-	use_ringrun
-	for version in "${newer_pythons[@]}"; do
-		job "$version" py_test "$tools/torch-$version/bin/python" -n 3 $package/tests -m 'versions and not long'
-	done
-}
 
 # These servers have timeouts of their own, so they do not run beside the other Go tests.
 stage_services() {

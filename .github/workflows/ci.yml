@@ -24,13 +24,13 @@ jobs:
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag')
             && '["full"]'
-            || '["merge python", "merge go", "merge lint arm64 oldest_torch distribution race readme"]'
+            || '["merge python", "merge go", "merge lint arm64 newest_python oldest_torch distribution race readme"]'
           ) }}
     env:
       TEST_TOOLS: /var/cache/ringrun-ci
     # .ci/run installs Debian 12's packages as root, and its tests make network namespaces.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init --shm-size 2g
       volumes:
         - /usr/local/lib/android:/unused/android
@@ -52,7 +52,7 @@ jobs:
         if: matrix.arguments != 'full' # the full tier also proves that everything can still be installed
         with:
           path: ${{ env.TEST_TOOLS }}
-          key: tools-${{ hashFiles('.ci/install.sh', '.ci/requirements.txt') }}
+          key: tools-${{ hashFiles('.python-version', '.ci/install.sh', '.ci/requirements.txt') }}
       - name: Find Go's caches
         id: go
         run: |

@@ -42,7 +42,7 @@ def compile_library():
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not path.exists():
             installed = torch.__path__[0]
-            options = ["-std=c++20", "-O0", "-fPIC", "-shared", f"-I{installed}/include", f"-L{installed}/lib"]
+            options = ["-std=c++23", "-O0", "-fPIC", "-shared", f"-I{installed}/include", f"-L{installed}/lib"]
             subprocess.run(["g++", *options, source, "-ltorch_cpu", "-lc10", "-o", folder / "new"], check=True)
             os.rename(folder / "new", path)
     return path
