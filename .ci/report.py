@@ -13,8 +13,9 @@ import json
 import re
 import sys
 import textwrap
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Iterable, Iterator, TextIO
+from typing import TextIO
 from xml.etree import ElementTree
 
 MODULE = "github.com/ringrun/ringrun/"

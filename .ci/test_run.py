@@ -11,11 +11,11 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Callable, Tuple
+from typing import Callable
 
 import pytest
 
-Run = Callable[..., Tuple[int, str]]
+Run = Callable[..., tuple[int, str]]
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ torch.set_num_threads(1)
 _scratch = tempfile.TemporaryDirectory()
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def launcher():
     """Returns the program in TEST_RINGRUN, or builds it."""
     if "TEST_RINGRUN" in os.environ:

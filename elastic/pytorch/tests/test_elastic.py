@@ -27,7 +27,7 @@ def command(line):
     return [preloaded.python(*LIBRARIES), SCRIPTS / name, *arguments]
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def plain(line):
     with tempfile.TemporaryDirectory() as folder:
         Launch(folder, *command(line), PYTHONPATH=SEARCH_PATH).ends()

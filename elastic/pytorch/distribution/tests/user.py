@@ -10,8 +10,8 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Mapping
 
 HANG_TIME = 1800  # seconds; a release with an empty build cache must fit
 

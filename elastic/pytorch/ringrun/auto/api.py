@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import os
-from typing import Any, Callable, Iterable, Iterator, SupportsFloat, SupportsIndex, TypeVar
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable, SupportsFloat, SupportsIndex, TypeVar
 
 import torch
 from torch.utils.data import DataLoader

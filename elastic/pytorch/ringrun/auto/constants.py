@@ -20,7 +20,8 @@ import contextlib
 import itertools
 import linecache
 import os
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 from torch import nn

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import ast
 import os
-from typing import Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from ..core import world
 from ..core.errors import refusal

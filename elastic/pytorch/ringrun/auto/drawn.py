@@ -7,7 +7,8 @@ it is as large as each draw that went into it, which a statistic or a selection 
 from __future__ import annotations
 
 import sys
-from typing import Any, Sequence
+from collections.abc import Sequence
+from typing import Any
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef

@@ -12,7 +12,8 @@ import ctypes
 import functools
 import json
 import struct
-from typing import Any, Iterable
+from collections.abc import Iterable
+from typing import Any
 
 import torch
 

@@ -17,7 +17,8 @@ import sys
 import threading
 import types
 import weakref
-from typing import Any, Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping
+from typing import Any
 
 import torch
 from torch import nn
@@ -174,7 +175,7 @@ def is_iterator(kind: type) -> bool:
     return kind not in weakref.ProxyTypes and any("__next__" in vars(base) for base in kind.__mro__)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_bystander(kind: type) -> bool:
     """Returns whether the objects of a class only report, or belong to this package."""
     return is_our_module(str(kind.__module__)) or f"{kind.__module__}.".startswith(BYSTANDERS)
@@ -186,7 +187,7 @@ def _closure_of(function: types.FunctionType) -> View:
     return View({name: cells[name] for name in View(cells)})
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _has_parts(kind: type) -> bool:
     if is_iterator(kind) or issubclass(kind, (torch.Tensor, DataLoader, types.ModuleType, enum.Enum, numbers.Number)):
         return False
@@ -195,7 +196,7 @@ def _has_parts(kind: type) -> bool:
     return is_script_module(str(kind.__module__)) or _is_library(str(kind.__module__))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _is_library(module: str) -> bool:
     """Returns whether a module is of an installed package whose objects may have state."""
     file = file_of(module)

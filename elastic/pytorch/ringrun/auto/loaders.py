@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import copy
 import functools
-from typing import Any, Callable, Iterator, List
+from collections.abc import Iterator
+from typing import Any, Callable
 
 import torch
 from torch.utils.data import (
@@ -153,7 +154,7 @@ def _checked_collation(loader: DataLoader) -> dict[str, Any]:
     return {} if loader.collate_fn is default_collate else {"collate_fn": CheckedCollate(loader.collate_fn)}
 
 
-class Seeded(List[int]):
+class Seeded(list[int]):
     """The indices of a batch, which seed the generators of the worker that unpickles them.
 
     So the augmentation of a batch does not depend on what that worker has read before.

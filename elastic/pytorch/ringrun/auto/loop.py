@@ -15,7 +15,8 @@ import dataclasses
 import functools
 import threading
 import warnings
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 import dataclasses
 import enum
 import math
-from typing import Any, Iterable
+from collections.abc import Iterable
+from typing import Any
 
 from ..core.seeds import mix
 from .terms import HIDDEN, MEAN, NONLINEAR, SUM, Term

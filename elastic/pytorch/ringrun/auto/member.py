@@ -9,7 +9,8 @@ import secrets
 import sys
 import time
 import weakref
-from typing import Any, Callable, Iterable, Iterator, Sized
+from collections.abc import Iterable, Iterator, Sized
+from typing import Any, Callable
 
 import torch
 

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import ast
 import functools
-from typing import Iterable, Iterator, Tuple
+from collections.abc import Iterable, Iterator
 
 from torch import nn
 
 from . import source
 
 # A function or a file, and the expression that it assigns to a tensor.
-Setting = Tuple[ast.AST, ast.AST]
+Setting = tuple[ast.AST, ast.AST]
 
 REGISTERS = ("register_buffer", "register_parameter")
 LOADS = {"load", "load_file", "load_model", "loadtxt", "load_state_dict", "from_pretrained"}
@@ -168,7 +168,7 @@ def _trees(files: Iterable[str]) -> tuple[ast.AST, ...]:
     return tuple(source.module_scope(file).node for file in sorted(files))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _nodes(scopes: tuple[ast.AST, ...]) -> list[ast.AST]:
     return [node for scope in scopes for node in ast.walk(scope)]
 
@@ -194,7 +194,7 @@ def _constructors_of(kind: type) -> tuple[ast.AST, ...]:
     return tuple(found)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _settings_in(scopes: tuple[ast.AST, ...], key: str) -> list[Setting]:
     """Returns where some code creates an attribute."""
     settings: list[Setting] = []
@@ -208,7 +208,7 @@ def _settings_in(scopes: tuple[ast.AST, ...], key: str) -> list[Setting]:
     return settings
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _writes_in(scopes: tuple[ast.AST, ...], key: str, before_training: bool) -> list[Setting]:
     """Returns where some code changes an attribute, or its item of a state_dict.
 

@@ -11,7 +11,8 @@ import inspect
 import os
 import sys
 import types
-from typing import Any, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from ..core.errors import STANDARD_LIBRARY, is_our_module, is_script_file
 from . import source

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from typing import Any, Callable, Dict, Iterable, Iterator, Union
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable, Union
 
 import torch
 import torch.nn.functional as F
@@ -21,7 +22,7 @@ from .tracing.trace import Use
 MEAN_OF_BAG, MAX_OF_BAG = 1, 2  # the argument mode of embedding_bag
 WEIGHT_ONLY = [False, True, False]  # asks a backward operation for neither the input's gradient nor the bias's
 
-Sums = Dict[torch.Tensor, torch.Tensor]  # by parameter
+Sums = dict[torch.Tensor, torch.Tensor]  # by parameter
 
 
 class InputChanged(Exception):

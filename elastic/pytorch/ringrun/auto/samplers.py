@@ -10,7 +10,8 @@ import dataclasses
 import functools
 import itertools
 import sys
-from typing import Any, Callable, Iterable, List, NamedTuple, Protocol
+from collections.abc import Iterable
+from typing import Any, Callable, NamedTuple, Protocol
 
 import torch
 
@@ -28,7 +29,7 @@ STREAM = -1  # the count of an IterableDataset
 
 
 # Returns the samples of a data set, a seed and a walk, between two positions.
-Shuffle = Callable[[int, int, int, int, int], List[int]]
+Shuffle = Callable[[int, int, int, int, int], list[int]]
 
 
 class Privacy(NamedTuple):

@@ -9,7 +9,8 @@ import collections
 import copy
 import dataclasses
 import functools
-from typing import Any, Iterable
+from collections.abc import Iterable
+from typing import Any
 
 import torch
 

@@ -11,7 +11,8 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-from typing import Any, Callable, Container, Iterator
+from collections.abc import Container, Iterator
+from typing import Any, Callable
 
 import torch
 

@@ -14,7 +14,8 @@ import linecache
 import sys
 import types
 import warnings
-from typing import Any, Iterable, Iterator, Union
+from collections.abc import Iterable, Iterator
+from typing import Any, Union
 
 LoopNode = Union[ast.For, ast.While]
 
@@ -186,7 +187,7 @@ class Scope:
         return self.tallies & (clocks | counters.difference(others, *map(loaded, divisions)))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def scope_of(code: types.CodeType, file: str) -> Scope:
     """Returns the scope of running code. It is empty if the text is not available."""
     tree = _parse(file)
@@ -201,13 +202,13 @@ def scope_of(code: types.CodeType, file: str) -> Scope:
     return Scope(ast.parse(""))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def module_scope(file: str) -> Scope:
     """Returns the scope of the top level of a file."""
     return Scope(_parse(file))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _parse(file: str) -> ast.Module:
     text = "".join(linecache.getlines(file))
     command = getattr(sys, "orig_argv", [])
@@ -294,13 +295,13 @@ def set_in_turn(loop: LoopNode, line: int) -> set[str]:
     return kills - reads
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def appended(loop: LoopNode) -> set[str]:
     """Returns the names of the lists that the body of a loop extends."""
     return set().union(*(_flow(node)[0] for node in own_nodes(loop.body) if isinstance(node, ast.Expr)))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def used_later(loop: LoopNode) -> set[str]:
     """Returns the names whose values from an earlier turn may reach a call in a loop, other than one that reports them."""
     return _used(loop.body)[0] & read_first(loop)
@@ -311,7 +312,7 @@ def trains_in(loop: LoopNode) -> bool:
     return any(called(node) in ("backward", "grad") for node in own_nodes(loop.body))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def training_functions(files: frozenset[str]) -> set[str]:
     """Returns backward, and the names of the functions in some files that lead to a call of it."""
     callees: dict[str, set[str]] = {}

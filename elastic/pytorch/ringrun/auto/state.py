@@ -12,7 +12,8 @@ import dataclasses
 import gc
 import json
 import sys
-from typing import Any, Iterator
+from collections.abc import Iterator
+from typing import Any
 
 import torch
 from torch import nn

@@ -7,7 +7,8 @@ and a window of the latest ones serves as the data set of a DataLoader.
 from __future__ import annotations
 
 import collections
-from typing import Any, Iterator
+from collections.abc import Iterator
+from typing import Any
 
 from torch.utils.data import DataLoader
 

@@ -13,7 +13,7 @@ source text of the function that has the loop, and of the one that calls backwar
 from __future__ import annotations
 
 import ast
-from typing import Iterable
+from collections.abc import Iterable
 
 from ..core.errors import note_once
 from . import source

@@ -7,9 +7,11 @@ add up to the gradient of the loss.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import math
-from typing import Any, Callable, ContextManager, Iterable
+from collections.abc import Iterable
+from typing import Any, Callable
 
 import torch
 from torch import nn
@@ -78,7 +80,7 @@ class UnverifiedClipping:
     paused hides operations from the trace, and yields whether they were hidden already.
     """
 
-    def __init__(self, model: Model, norm: float, paused: Callable[[], ContextManager[bool]]) -> None:
+    def __init__(self, model: Model, norm: float, paused: Callable[[], contextlib.AbstractContextManager[bool]]) -> None:
         self._model = model
         self._norm = norm
         self._paused = paused

@@ -10,7 +10,8 @@ import operator
 import random
 import re
 import zlib
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 import torch
 
@@ -68,7 +69,7 @@ def is_container(value: object) -> bool:
     return issubclass(type(value), (*SEQUENCES, dict))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def overridden_base(kind: type) -> Any:
     """Returns the built-in base of a class of containers that has its own code for reading, and otherwise None."""
     base = next(each for each in (collections.OrderedDict, dict, *SEQUENCES) if issubclass(kind, each))

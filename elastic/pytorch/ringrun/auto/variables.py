@@ -12,7 +12,8 @@ from __future__ import annotations
 import collections
 import dataclasses
 import types
-from typing import Any, Dict, Iterable, List, Tuple, Union
+from collections.abc import Iterable
+from typing import Any, Union
 
 import torch
 from torch import nn
@@ -26,7 +27,7 @@ from .holders import HIDDEN, hidden_parts, holder_of, is_central, is_connected
 from .place import Here, Site, variables_of
 from .scalers import is_scaler
 
-Path = Tuple[Union[str, int], ...]
+Path = tuple[Union[str, int], ...]
 
 MOST_KEYS = 256  # of a container that is followed item by item in the first round
 MOST_OBJECTS = 1024  # the same in the second round
@@ -60,7 +61,7 @@ class Frame:
 
 
 # Frames, each with a copy of its variables.
-Roots = List[Tuple[Frame, Dict[str, Any]]]
+Roots = list[tuple[Frame, dict[str, Any]]]
 
 
 @dataclasses.dataclass

@@ -15,7 +15,8 @@ import gc
 import itertools
 import sys
 import traceback
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
@@ -179,7 +180,7 @@ def _counter_of(storage: Any) -> Callable[[], int]:
     return lambda: word.value
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _references_besides_tensors() -> int:
     tensor = torch.empty(1, device="cpu")
     storage = _storage_of(tensor)

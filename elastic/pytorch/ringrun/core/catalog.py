@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Hashable, Iterator, TypedDict
+from collections.abc import Hashable, Iterator
+from typing import Any, TypedDict
 
 import torch
 

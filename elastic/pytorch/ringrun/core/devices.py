@@ -8,7 +8,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-from typing import Any, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 import torch
 
@@ -91,7 +92,7 @@ def own_device() -> torch.device:
     return torch.device(kind(), index)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _own_index() -> int:
     selected = _current_index() if is_started() else 0
     return selected or worker.slot() % count()
@@ -189,7 +190,7 @@ def seed(number: int) -> None:
 # Precision.
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def has_float64(device: torch.device) -> bool:
     """Returns whether a device computes in float64. Apple's GPUs, and some of Intel's, do not."""
     try:
@@ -219,7 +220,7 @@ def clone_pinned(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.clone()
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def copy_stream(device: torch.device) -> Any:
     """Returns a stream for copies beside the computation, or None if copies of this device must block.
 

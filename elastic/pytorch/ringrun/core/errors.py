@@ -41,7 +41,7 @@ def refusal(text: str, line: str = "") -> Error:
     return error
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def shorten_refusals() -> None:
     """Lets an uncaught refusal appear without a traceback. It names the script's line, and the launcher shows it once."""
     plain = sys.excepthook
@@ -74,7 +74,7 @@ def note_once(text: str, line: str = "", topic: str = "") -> None:
         note(f"{line or script_line()}: {text}")
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_our_module(name: str | None) -> bool:
     """Returns whether a module or a package is part of this package."""
     return f"{name}.".startswith(_PREFIXES)
@@ -85,7 +85,7 @@ def is_ours(frame: types.FrameType) -> bool:
     return is_our_module(frame.f_globals.get("__package__"))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_script_file(file: str) -> bool:
     """Returns whether a source file is the user's, and not of a library. An installed package counts if it is running."""
     main = sys.modules["__main__"]

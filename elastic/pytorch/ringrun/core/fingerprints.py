@@ -10,7 +10,8 @@ import contextlib
 import dataclasses
 import json
 import zlib
-from typing import Any, Callable, Iterable
+from collections.abc import Iterable
+from typing import Any, Callable
 
 import torch
 from torch.utils.data import DataLoader

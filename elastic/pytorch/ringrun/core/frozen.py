@@ -20,7 +20,8 @@ import os
 import socket
 import time
 import zlib
-from typing import IO, Iterable, Iterator, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import IO, NamedTuple
 
 import torch
 

@@ -16,7 +16,8 @@ import dataclasses
 import functools
 import mmap
 import sys
-from typing import Any, Callable, Iterable
+from collections.abc import Iterable
+from typing import Any, Callable
 
 import torch
 

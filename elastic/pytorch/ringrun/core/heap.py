@@ -174,7 +174,7 @@ class Ceiling:
 ceiling = Ceiling()
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _is_configured_by_user() -> bool:
     return bool(_USERS_CHOICE.search(" ".join([*os.environ, os.environ.get("GLIBC_TUNABLES", "")])))
 

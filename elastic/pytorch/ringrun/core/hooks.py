@@ -11,13 +11,14 @@ torch 1.13 and 2.16.
 from __future__ import annotations
 
 import contextlib
-from typing import Any, Callable, Dict, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 import torch
 
 from .model import Model
 
-Table = Dict[int, Callable[..., Any]]
+Table = dict[int, Callable[..., Any]]
 
 
 class Hooks:

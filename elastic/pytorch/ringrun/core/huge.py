@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import mmap
-from typing import IO, Iterator
+from collections.abc import Iterator
+from typing import IO
 
 from . import pages
 
@@ -60,7 +61,7 @@ def _aligned(file: IO[bytes], offset: int, length: int, private: bool) -> Iterat
         yield memory, start
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _are_usable() -> bool:
     """Returns whether writes to huge pages are noticed rightly. Some versions of Linux show them all as written."""
     try:

@@ -16,7 +16,8 @@ import shutil
 import subprocess
 import sys
 import time
-from typing import BinaryIO, Iterator
+from collections.abc import Iterator
+from typing import BinaryIO
 
 if __name__ == "__main__":  # the guard has no package
     sys.path.append(os.path.dirname(__file__))

@@ -6,13 +6,14 @@ rounds by them, and a write to a tensor must reach its views. So the layouts tra
 
 from __future__ import annotations
 
-from typing import Dict, Iterable, Sequence, TypedDict
+from collections.abc import Iterable, Sequence
+from typing import TypedDict
 
 import torch
 
 from .aliases import extent
 
-Named = Dict[str, torch.Tensor]
+Named = dict[str, torch.Tensor]
 
 
 class Layout(TypedDict, total=False):

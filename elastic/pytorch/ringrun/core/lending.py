@@ -61,7 +61,7 @@ class GradientBuffer:
         self.is_given_away = True
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def references_to_unkept() -> int:
     """Returns Python's reference count of a gradient that only its parameter has. It depends on the version of torch."""
     p = torch.zeros(1, device="cpu")

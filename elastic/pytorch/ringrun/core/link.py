@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Callable, Protocol, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable, Protocol
 
 from . import frozen, kept_files, pages, sums, writers
 from .answers import Answer

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import mmap
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 import torch
 from torch import nn

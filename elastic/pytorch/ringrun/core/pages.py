@@ -205,7 +205,7 @@ class Watch:
             raise OSError(ctypes.get_errno(), "cannot drop private pages: start ringrun with -host-model off")
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def can_share() -> bool:
     """Returns whether all this works here. Sandboxes imitate Linux only in part."""
     if sys.platform != "linux" or sys.byteorder != "little":

@@ -14,7 +14,8 @@ import socket
 import subprocess
 import sys
 import threading
-from typing import IO, Any, Callable, Iterator, NoReturn, Sequence
+from collections.abc import Iterator, Sequence
+from typing import IO, Any, Callable, NoReturn
 
 from . import huge, stacks
 from .answers import Answer

@@ -7,7 +7,8 @@ number of threads. Peers would drift apart in clipping and in their optimizers.
 from __future__ import annotations
 
 import zlib
-from typing import Any, Callable, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable
 
 import torch
 

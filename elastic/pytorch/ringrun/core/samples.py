@@ -8,7 +8,8 @@ import itertools
 import os
 import types
 import zlib
-from typing import Any, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import torch
 from torch.utils.data import Dataset

@@ -12,7 +12,8 @@ import dataclasses
 import random
 import sys
 import zlib
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 

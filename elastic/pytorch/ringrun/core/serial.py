@@ -10,13 +10,14 @@ import ctypes
 import dataclasses
 import io
 import json
-from typing import Any, Container, List, Union
+from collections.abc import Container
+from typing import Any, Union
 
 import torch
 
 from . import devices, transfers
 
-Pieces = List[Union[bytes, memoryview]]
+Pieces = list[Union[bytes, memoryview]]
 
 ALIGNMENT = 16  # of each tensor
 

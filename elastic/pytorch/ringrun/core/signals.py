@@ -7,7 +7,8 @@ import os
 import signal
 import threading
 import types
-from typing import Callable, Iterator
+from collections.abc import Iterator
+from typing import Callable
 
 from .peer import Peer, exit_now
 

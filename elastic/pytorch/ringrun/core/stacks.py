@@ -17,7 +17,7 @@ import queue
 import signal
 import sys
 import threading
-from typing import Iterator
+from collections.abc import Iterator
 
 VARIABLE = "RINGRUN_STACKS"
 

@@ -36,7 +36,8 @@ from __future__ import annotations
 import collections
 import dataclasses
 import functools
-from typing import Any, Callable, Iterable, Iterator, Sequence, Tuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Callable
 
 import torch
 
@@ -47,7 +48,7 @@ MOST_BUCKET_BYTES = 32 << 20  # a power of two, to which torch rounds pinned mem
 MOST_BYTES_UNDER_WAY = 256 << 20
 
 Receiver = Callable[[torch.Tensor], object]
-Pairs = Sequence[Tuple[torch.Tensor, torch.Tensor]]
+Pairs = Sequence[tuple[torch.Tensor, torch.Tensor]]
 
 
 @dataclasses.dataclass

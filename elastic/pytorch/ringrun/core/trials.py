@@ -26,7 +26,7 @@ def seed_for_part(seed: int) -> int:
     return seed + 1 if VARIES_SEEDS else seed
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def leave_sign(name: str) -> None:
     """Creates a file that tells the check what the script uses, if the check has started it; see run.go."""
     if "RINGRUN_TRIAL_SEED" in os.environ:

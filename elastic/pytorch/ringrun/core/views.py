@@ -10,13 +10,14 @@ from __future__ import annotations
 import functools
 import sys
 import types
-from typing import Any, Dict, Iterator, MutableMapping, Tuple
+from collections.abc import Iterator, MutableMapping
+from typing import Any
 
 from .errors import is_our_module, is_script_file
 
 # By name, each variable's owner and its key there. The key is the name of an item in a dict, the name of an attribute of a
 # class, or the descriptor of a field in any other object.
-Addresses = Dict[str, Tuple[Any, Any]]
+Addresses = dict[str, tuple[Any, Any]]
 
 CELL_CONTENTS = vars(types.CellType)["cell_contents"]
 
@@ -76,7 +77,7 @@ def slots_of(value: object) -> Addresses:
     return {name: (value, member) for name, member in slots_in(kind)}
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def slots_in(kind: type) -> list[tuple[str, Any]]:
     """Returns the names and the descriptors of the slots of a class and its bases."""
     found = []
@@ -97,14 +98,14 @@ def file_of(module: str) -> str:
     return str(attributes_of(sys.modules.get(module)).get("__file__") or "")
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_script_module(name: str) -> bool:
     """Returns whether the user has written a module."""
     file = file_of(name)
     return name == "__main__" or (bool(file) and not is_our_module(name) and is_script_file(file))
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _has_plain_dict(kind: type) -> bool:
     descriptor = next((vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base)), None)
     return type(descriptor) in (types.GetSetDescriptorType, types.MemberDescriptorType) and not issubclass(kind, type)

@@ -13,7 +13,7 @@ import itertools
 import os
 import posix
 import struct
-from typing import Iterator
+from collections.abc import Iterator
 
 # The constants of fanotify(7) and name_to_handle_at(2).
 INIT_FLAGS = 0x1 | 0x2 | 0xC00  # FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_DFID_NAME

@@ -33,7 +33,7 @@ def python(*modules):
     return _start_server(modules)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _start_server(modules):
     """Starts the server, and returns the path of a program that runs its client."""
     folder = Path(tempfile.mkdtemp(prefix="preloaded"))

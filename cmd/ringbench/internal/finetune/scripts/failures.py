@@ -5,9 +5,9 @@ from __future__ import annotations
 import itertools
 import os
 import time
+from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
-from typing import Iterator
 
 import torch
 from torch.utils.data import DataLoader, DistributedSampler

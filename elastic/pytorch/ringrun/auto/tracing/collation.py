@@ -11,7 +11,8 @@ import dataclasses
 import itertools
 import secrets
 import zlib
-from typing import Any, Callable, Iterator, Mapping, NamedTuple, Tuple
+from collections.abc import Iterator, Mapping
+from typing import Any, Callable, NamedTuple
 
 import torch
 from torch.nn.utils.rnn import PackedSequence
@@ -30,7 +31,7 @@ REARRANGES = (
     "let it only stack and pad, and move the rest into the data set's __getitem__"
 )
 
-Path = Tuple[Any, ...]  # the keys that lead to a field of a batch
+Path = tuple[Any, ...]  # the keys that lead to a field of a batch
 
 
 class Padding(NamedTuple):
@@ -188,7 +189,7 @@ def rows_of_variables(samples: list[int], set_size: int) -> Iterator[torch.Tenso
     """Yields the rows for some samples, from each array, list and data set that the running code of the script names."""
     for frame in script_frames():
         names = frame.f_code.co_names
-        values = [*map(frame.f_globals.get, names), *frame.f_locals.values()]
+        values: list[Any] = [*map(frame.f_globals.get, names), *frame.f_locals.values()]
         for owner in list(values):
             members = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
             values += [members[name] for name in names + frame.f_code.co_consts if isinstance(name, str) and name in members]

@@ -14,8 +14,9 @@ import inspect
 import itertools
 import linecache
 import sys
+from collections.abc import Iterable, Iterator
 from types import CodeType, FrameType
-from typing import Any, Iterable, Iterator, NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 

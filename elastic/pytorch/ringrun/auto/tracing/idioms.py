@@ -6,7 +6,8 @@ call that does not fit exactly runs unchanged, under the rules.
 
 from __future__ import annotations
 
-from typing import Any, Callable, ClassVar, ContextManager
+import contextlib
+from typing import Any, Callable, ClassVar
 
 import torch
 import torch.nn.functional as F
@@ -25,7 +26,11 @@ class Idioms:
     """Recognises them in one batch."""
 
     def __init__(
-        self, labels: Labels, padding: PaddingCheck, escapes: Escapes, paused: Callable[[], ContextManager[bool]]
+        self,
+        labels: Labels,
+        padding: PaddingCheck,
+        escapes: Escapes,
+        paused: Callable[[], contextlib.AbstractContextManager[bool]],
     ) -> None:
         self._labels = labels
         self._padding = padding

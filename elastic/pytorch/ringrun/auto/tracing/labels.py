@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Iterable, Iterator, Tuple, Union
+from collections.abc import Iterable, Iterator
+from typing import Any, Union
 
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
@@ -17,7 +18,7 @@ REGROUPED = "this line takes a part of the batch, or reshapes it across samples:
 storage_of = getattr(torch.Tensor, "untyped_storage", None) or vars(torch.Tensor.__base__)["_storage"]
 
 
-class Chunk(Tuple[int, ...]):
+class Chunk(tuple[int, ...]):
     """The owners of some consecutive rows of a batch, as in x[4:8]."""
 
 

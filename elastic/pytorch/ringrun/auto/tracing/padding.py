@@ -12,7 +12,8 @@ import copy
 import functools
 import itertools
 import secrets
-from typing import Any, Callable, ContextManager, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Callable
 
 import torch
 from torch import nn
@@ -56,7 +57,10 @@ class PaddingCheck:
     """
 
     def __init__(
-        self, labels: Labels, paused: Callable[[], ContextManager[bool]], modules: Callable[[], Iterable[nn.Module]]
+        self,
+        labels: Labels,
+        paused: Callable[[], contextlib.AbstractContextManager[bool]],
+        modules: Callable[[], Iterable[nn.Module]],
     ) -> None:
         self.fault: Mixed | None = None
         self._labels = labels

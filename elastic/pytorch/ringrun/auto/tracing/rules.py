@@ -11,7 +11,8 @@ import collections
 import dataclasses
 import functools
 import math
-from typing import Any, Callable, Iterable, Optional, Sequence
+from collections.abc import Iterable, Sequence
+from typing import Any, Callable, Optional
 
 import torch
 

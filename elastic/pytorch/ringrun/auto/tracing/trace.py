@@ -12,7 +12,8 @@ import functools
 import itertools
 import os
 import sys
-from typing import Any, Callable, Dict, Iterable, Iterator, Sequence, Tuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Callable
 
 import torch
 from torch.autograd.function import BackwardCFunction
@@ -93,8 +94,8 @@ GLUE = {"torch._compile", "torch._dynamo.eval_frame", "torch._tensor", "torch.ov
 
 SEES_INDEXING = not torch.__version__.startswith("1.")  # whether a function mode sees x[i] and x[i] = y
 
-Array = Tuple[torch.Tensor, Label, Dict[int, collation.Padding]]  # a field, its label and its padded dimensions
-Edge = Tuple[Any, int]  # a node of autograd's graph, and the number of one of its outputs
+Array = tuple[torch.Tensor, Label, dict[int, collation.Padding]]  # a field, its label and its padded dimensions
+Edge = tuple[Any, int]  # a node of autograd's graph, and the number of one of its outputs
 
 
 @dataclasses.dataclass(eq=False)
@@ -778,7 +779,7 @@ class Trace(Mode):
             self.uses.append(use)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _watch_tokenizers() -> None:
     """Sends the tokenizers of transformers through the running Trace. Tried with transformers 5."""
 
@@ -796,7 +797,7 @@ def _watch_tokenizers() -> None:
     when_imported("transformers.tokenization_utils_base", patch)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _watch_checkpoints() -> None:
     """Replaces the reentrant form of checkpoint, whose inner backward pass cannot be followed. Tried with 1.13 and 2.16."""
 

@@ -87,7 +87,7 @@ def verified_formula(function: Callable[..., None], options: dict[str, Any], cou
     return formula if torch.equal(computed, expected) else None
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _sample() -> torch.Tensor:
     """Returns the arguments of Formula.apply as rows. They have all magnitudes, so that no term hides another's rounding."""
     numbers = torch.arange(4 * _SAMPLE_LENGTH, dtype=torch.float64, device="cpu")

@@ -7,7 +7,8 @@ through all their operations, which a large parameter does not. Tried with torch
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Callable, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable
 
 import torch
 

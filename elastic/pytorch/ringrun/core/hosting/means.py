@@ -5,7 +5,8 @@ from __future__ import annotations
 import mmap
 import struct
 import zlib
-from typing import IO, Iterator
+from collections.abc import Iterator
+from typing import IO
 
 import torch
 

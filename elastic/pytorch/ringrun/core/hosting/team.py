@@ -15,7 +15,8 @@ import fcntl
 import mmap
 import os
 import time
-from typing import IO, Callable, Iterator, Optional, Sequence
+from collections.abc import Iterator, Sequence
+from typing import IO, Callable, Optional
 
 from .. import huge, pages
 

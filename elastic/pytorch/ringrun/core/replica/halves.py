@@ -7,7 +7,7 @@ a fault of the script's weights. For a loss that compares rows or draws noise, n
 
 from __future__ import annotations
 
-from typing import Iterable
+from collections.abc import Iterable
 
 import torch
 

@@ -14,7 +14,8 @@ import os
 import sys
 import time
 import types
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 from .. import serial, unlike
 from ..errors import is_ours, is_script_file, note_once

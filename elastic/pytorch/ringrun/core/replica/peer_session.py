@@ -9,7 +9,7 @@ import math
 import sys
 import time
 import zlib
-from typing import Any, Callable, Dict
+from typing import Any, Callable
 
 import torch
 
@@ -50,7 +50,7 @@ COMMON_VALUES = (
     "For statistics of the batch, pass sums= to replica.backward, and read replica.sums"
 )
 
-Outlines = Dict[str, outlines.Outline]
+Outlines = dict[str, outlines.Outline]
 
 
 class PeerSession(Session):

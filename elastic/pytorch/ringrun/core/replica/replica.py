@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-from typing import Any, Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from typing import Any, Callable
 
 import torch
 from torch.optim import Optimizer

@@ -5,7 +5,8 @@ It is part of the state, for repeated steps, newcomers and checkpoints. Gradient
 
 from __future__ import annotations
 
-from typing import Any, Iterable
+from collections.abc import Iterable
+from typing import Any
 
 import torch
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from typing import Any, Tuple, TypedDict
+from typing import Any, TypedDict
 
 import torch
 from torch import nn
@@ -20,7 +20,7 @@ from .storable import Decoder, Encoder
 
 EXTRA_STATE = "_extra_state"  # torch's key for the result of get_extra_state
 
-Encoded = Tuple[str, Any]  # JSON, and the list of its tensors
+Encoded = tuple[str, Any]  # JSON, and the list of its tensors
 
 
 class SavedExtras(TypedDict):

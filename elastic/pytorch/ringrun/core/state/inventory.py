@@ -6,7 +6,7 @@ train on, with a note. A process that loads their state is refused, unless it ha
 
 from __future__ import annotations
 
-from typing import Iterable
+from collections.abc import Iterable
 
 import torch
 from torch import nn

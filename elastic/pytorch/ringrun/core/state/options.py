@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import math
-from typing import Any, Dict
+from typing import Any
 
 from torch.optim import Optimizer
 
@@ -16,7 +16,7 @@ DEPTH = 6
 MOST_ITEMS = 1000  # a larger container holds data
 
 # Numbers, texts and lists of them, by their paths, such as ".param_groups[0].lr". Checkpoints contain these paths.
-Options = Dict[str, Any]
+Options = dict[str, Any]
 
 
 def options_of(owner: Any) -> Options:

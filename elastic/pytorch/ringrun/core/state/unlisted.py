@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import collections
 import weakref
-from typing import Any, Container, TypedDict
+from collections.abc import Container
+from typing import Any, TypedDict
 
 import torch
 from torch import nn

@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 import numbers
 import os
-from typing import Any, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 from ...core import devices
 from ..ranks import lifetime, run

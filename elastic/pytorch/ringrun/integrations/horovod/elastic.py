@@ -7,7 +7,8 @@ import functools
 import itertools
 import json
 import random
-from typing import Any, Callable, Iterable, Iterator, Sized
+from collections.abc import Iterable, Iterator, Sized
+from typing import Any, Callable
 
 import torch
 

@@ -8,7 +8,8 @@ import dataclasses
 import itertools
 import threading
 import time
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 from ...core.errors import Error, script_line
 from ..ranks.channel import Channel, Lost

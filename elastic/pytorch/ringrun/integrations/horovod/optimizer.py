@@ -9,7 +9,8 @@ import functools
 import warnings
 import weakref
 import zlib
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 

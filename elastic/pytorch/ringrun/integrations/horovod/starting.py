@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Callable, Dict, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable
 
 import torch
 
@@ -14,7 +15,7 @@ from .negotiation import JOIN, Wish
 from .reductions import Adasum, Average, Sum, layout
 
 Tensors = Sequence[torch.Tensor]
-Wishes = Dict[int, Wish]
+Wishes = dict[int, Wish]
 
 
 def synchronize(handle: int) -> Any:

@@ -33,7 +33,8 @@ import contextlib
 import datetime
 import os
 import sys
-from typing import Any, Callable, NoReturn, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable, NoReturn
 
 import torch
 import torch.distributed as dist

@@ -19,7 +19,8 @@ import threading
 import time
 import traceback
 import weakref
-from typing import Any, Callable, NamedTuple, Sequence, Tuple
+from collections.abc import Sequence
+from typing import Any, Callable, NamedTuple
 
 from ...core import stacks
 from ...core.errors import Error, is_ours, is_script_file
@@ -34,7 +35,7 @@ LEAST_REGION = 4096
 MOST_TEXT = 2000  # bytes, so that a request is written at once
 LOOK_EVERY = 1  # seconds between two looks at the timeout of a wait
 
-Span = Tuple[int, int]  # an address and a number of bytes
+Span = tuple[int, int]  # an address and a number of bytes
 
 
 class Kind(enum.IntEnum):

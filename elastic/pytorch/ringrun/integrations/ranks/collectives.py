@@ -11,7 +11,8 @@ import struct
 import threading
 import warnings
 import zlib
-from typing import Any, Callable, Optional, Sequence
+from collections.abc import Sequence
+from typing import Any, Callable, Optional
 
 import torch
 

@@ -158,7 +158,7 @@ def _is_replaced(backend: str | None) -> bool:
     return names <= {"gloo", "mpi", "nccl", "undefined", NAME}
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _patch_torch() -> None:
     made: list[ProcessGroup] = []
     takes_devices = "devices" in inspect.signature(dist.Backend.register_backend).parameters

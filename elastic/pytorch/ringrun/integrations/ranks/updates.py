@@ -6,7 +6,8 @@ It needs the hooks for all optimizers, which torch has from version 2.0 on.
 from __future__ import annotations
 
 import sys
-from typing import Any, Iterable, Protocol
+from collections.abc import Iterable
+from typing import Any, Protocol
 
 import torch
 from torch.optim import Optimizer

@@ -7,7 +7,7 @@ import enum
 import functools
 import sys
 import types
-from typing import Any, Callable, List
+from typing import Any, Callable
 
 import torch
 import torch.distributed as dist
@@ -17,7 +17,7 @@ from . import background
 from .arguments import is_torch_options
 from .collectives import Operation
 
-Tensors = List[torch.Tensor]
+Tensors = list[torch.Tensor]
 
 _c10d = torch._C._distributed_c10d  # torch has no public way to make a Work for callers in C++
 

@@ -13,7 +13,7 @@ import io
 import os
 import stat
 import struct
-from typing import Any, Callable, Protocol, Tuple
+from typing import Any, Callable, Protocol
 
 from ...core.errors import Error
 from .descriptors import Descriptor, Identity, describe, identity_of, plain_fstat, plain_lseek
@@ -22,7 +22,7 @@ from .notes import Obstacle, lasting_memory, plain_write, warn
 from .patches import READ_METHODS, wrap_function, wrap_method
 from .sizes import Sizes, with_size
 
-Position = Tuple[int, int]  # whole lines, and the bytes after them
+Position = tuple[int, int]  # whole lines, and the bytes after them
 
 # The position that is written; the one that a write in progress leads to; and the size of the file before that write.
 RECORD = struct.Struct("=5q")

@@ -17,11 +17,12 @@ import stat
 import struct
 import sys
 import termios
-from typing import Callable, Collection, Iterator, Tuple
+from collections.abc import Collection, Iterator
+from typing import Callable
 
 from .notes import Obstacle, warn
 
-Identity = Tuple[int, int]  # device and inode
+Identity = tuple[int, int]  # device and inode
 
 STATELESS = ("/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty", "/dev/pts/")
 TCP_COUNTERS = struct.Struct("=120xQQ")  # tcpi_bytes_acked and tcpi_bytes_received of struct tcp_info

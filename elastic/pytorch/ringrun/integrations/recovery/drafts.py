@@ -7,7 +7,7 @@ spare appends to a draft until it has caught up, and the file then gets the part
 from __future__ import annotations
 
 import os
-from typing import Iterator
+from collections.abc import Iterator
 
 from ...core.pages import memory_file
 from .descriptors import Descriptor, identity_of, list_open, plain_close, plain_fstat, plain_open

@@ -9,7 +9,8 @@ import gc
 import os
 import sys
 import types
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 from ...core.errors import is_ours, is_script_file
 from .notes import Obstacle

@@ -11,7 +11,8 @@ import dataclasses
 import signal
 import sys
 import threading
-from typing import Any, Callable, Iterator
+from collections.abc import Iterator
+from typing import Any, Callable
 
 from .notes import lasting_memory
 from .patches import wrap_function

@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import os
 import threading
-from typing import Any, Callable, Hashable
+from collections.abc import Hashable
+from typing import Any, Callable
 
 from .notes import Obstacle, lasting_memory
 

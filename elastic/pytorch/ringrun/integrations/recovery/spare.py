@@ -10,7 +10,8 @@ import signal
 import sys
 import threading
 import time
-from typing import Callable, Iterator, NoReturn
+from collections.abc import Iterator
+from typing import Callable, NoReturn
 
 from torch.optim import Optimizer
 

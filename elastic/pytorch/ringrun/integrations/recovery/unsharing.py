@@ -8,7 +8,7 @@ value, so a wrong address costs only time.
 from __future__ import annotations
 
 import ctypes
-from typing import Iterable
+from collections.abc import Iterable
 
 from torch.optim import Optimizer
 

@@ -24,8 +24,9 @@ import struct
 import threading
 import time
 import weakref
+from collections.abc import Iterator
 from multiprocessing import connection
-from typing import Any, Callable, Iterator, Protocol
+from typing import Any, Callable, Protocol
 
 import torch
 from torch.utils.data import _utils, dataloader

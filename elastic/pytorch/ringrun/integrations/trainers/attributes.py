@@ -11,7 +11,8 @@ import inspect
 import operator
 import sys
 import types
-from typing import Any, Callable, Dict, Iterable, MutableMapping, Tuple
+from collections.abc import Iterable, MutableMapping
+from typing import Any, Callable
 
 import torch
 from torch.utils.data import Dataset
@@ -32,7 +33,7 @@ CONTAINERS = (dict, set, tuple, *SEQUENCES)
 ABSENT = object()
 OUTSIDE = "<variables>"  # in a Path, leads from an object to the result of variables_of
 
-Path = Tuple[Any, ...]  # the name of a Root, and the keys below it
+Path = tuple[Any, ...]  # the name of a Root, and the keys below it
 
 
 @dataclasses.dataclass
@@ -55,7 +56,7 @@ class Root:
         return Root(vars(owner), lambda name: name not in excluded)
 
 
-Roots = Dict[str, Root]
+Roots = dict[str, Root]
 
 
 @dataclasses.dataclass
@@ -307,7 +308,7 @@ def is_carried_object(value: Any) -> bool:
     return hasattr(value, "__dict__") and not isinstance(value, others)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _accumulates(kind: type) -> bool:
     """Returns whether a class has the interface of a meter, a metric or an online estimator, and is not a progress bar.
 

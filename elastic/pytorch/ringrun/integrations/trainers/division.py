@@ -6,7 +6,8 @@ import dataclasses
 import functools
 import itertools
 import math
-from typing import Any, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from typing import Any, Callable
 
 import torch
 

@@ -18,7 +18,8 @@ import multiprocessing
 import os
 import sys
 import weakref
-from typing import IO, Iterable, Iterator, NoReturn
+from collections.abc import Iterable, Iterator
+from typing import IO, NoReturn
 
 from ...core.errors import Error, note, refusal
 from ...core.locks import Lock

@@ -14,8 +14,9 @@ import os
 import secrets
 import shutil
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Iterator
+from typing import Any
 
 from ...core.errors import Error
 from ...core.replica.jobs import Jobs

@@ -10,7 +10,8 @@ import math
 import os
 import re
 import sys
-from typing import Any, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from typing import Any, Callable
 
 import torch
 from torch.utils.data import DataLoader

@@ -7,7 +7,7 @@ session clears all, so they are kept here.
 from __future__ import annotations
 
 import contextlib
-from typing import Iterator
+from collections.abc import Iterator
 
 import torch
 

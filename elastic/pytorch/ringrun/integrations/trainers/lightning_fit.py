@@ -8,7 +8,8 @@ import math
 import os
 import time
 import types
-from typing import Any, Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from typing import Any, Callable
 
 import torch
 

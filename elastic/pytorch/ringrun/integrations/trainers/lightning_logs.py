@@ -10,12 +10,12 @@ import importlib
 import math
 import os
 import warnings
-from typing import Any, Callable, Dict, List, Tuple
+from typing import Any, Callable
 
 from .attributes import is_script_class
 from .wrapping import Wrappers
 
-Points = Dict[Tuple[str, int], List[float]]  # of TensorBoard, by tag and step
+Points = dict[tuple[str, int], list[float]]  # of TensorBoard, by tag and step
 
 
 class Logs:
@@ -200,9 +200,10 @@ def _rows_of(logger: Any) -> list[Any]:
 
     logger.save()
     rows = []
-    with contextlib.suppress(FileNotFoundError), logger._fs.open(
-        logger.experiment.metrics_file_path, "r", newline=""
-    ) as file:
+    with (
+        contextlib.suppress(FileNotFoundError),
+        logger._fs.open(logger.experiment.metrics_file_path, "r", newline="") as file,
+    ):
         for line in csv.DictReader(file):
             metrics = {name: text for name, text in line.items() if name and text}
             step = metrics.pop("step", "")

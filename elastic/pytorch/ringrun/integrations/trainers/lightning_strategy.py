@@ -43,7 +43,7 @@ def drive_all(package: Any) -> None:
     package.Trainer.__init__ = init
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def strategy_class(package: Any) -> Any:
     """Returns the class of the strategy."""
     base: Any = package.strategies.SingleDeviceStrategy

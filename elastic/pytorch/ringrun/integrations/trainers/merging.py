@@ -7,7 +7,8 @@ several may remain. If they disagree later, there is no record.
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, List, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 import torch
 
@@ -18,7 +19,7 @@ from .records import Record
 IGNORED_LABEL = -100
 AGREEMENT = 1e-3  # among the remaining rules. A probe cannot tell them apart for a value that hardly varies
 
-Rules = List[List[str]]  # for each number, the best first
+Rules = list[list[str]]  # for each number, the best first
 
 
 @dataclasses.dataclass

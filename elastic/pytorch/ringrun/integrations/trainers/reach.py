@@ -10,7 +10,8 @@ from __future__ import annotations
 import enum
 import functools
 import types
-from typing import Any, Container
+from collections.abc import Container
+from typing import Any
 
 import torch
 from torch.utils.data import Dataset
@@ -85,7 +86,7 @@ def is_watched(value: Any) -> bool:
     return _is_watched_class(kind) or is_carried_object(value)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _is_watched_class(kind: type) -> bool:
     if issubclass(kind, (*CONSTANTS, BaseException, Dataset, torch.optim.Optimizer, torch.Tensor)) or kind in CONTAINERS:
         return False

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-from typing import Any, Callable, Dict, Optional
+from typing import Any, Callable, Optional
 
 import torch
 
@@ -26,10 +26,10 @@ from .wrapping import Wrappers
 
 MOST_BYTES = 64 << 20  # of a record
 
-Record = Optional[Dict[str, Any]]
+Record = Optional[dict[str, Any]]
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def _sink_methods(kind: type) -> list[str]:
     """Returns the methods of a class that pass their arguments on to a file."""
     if not any(base.__name__ in SINKS for base in kind.__mro__):

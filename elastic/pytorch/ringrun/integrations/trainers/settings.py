@@ -14,7 +14,8 @@ import numbers
 import platform
 import re
 import zlib
-from typing import Any, Callable, Dict, Mapping
+from collections.abc import Mapping
+from typing import Any, Callable
 
 import torch
 
@@ -33,7 +34,7 @@ TOLERANCE = 1e-5  # for a number that two hosts have computed
 # Values with such names are neither sent nor printed.
 SECRET = re.compile(r"(token|key|secret|password)$", re.IGNORECASE)
 
-Values = Dict[str, Any]  # numbers, texts and None, by their paths
+Values = dict[str, Any]  # numbers, texts and None, by their paths
 
 
 class Settings:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 import zlib
-from typing import Any, Callable, MutableMapping
+from collections.abc import MutableMapping
+from typing import Any, Callable
 
 import torch
 

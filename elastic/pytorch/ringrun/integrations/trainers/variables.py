@@ -8,7 +8,8 @@ import struct
 import sys
 import types
 import weakref
-from typing import Any, Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping
+from typing import Any
 
 from ...core.errors import is_our_module
 from ...core.views import Addresses, View, cells_of, read, slots_in, slots_of
@@ -58,13 +59,13 @@ def variables_of(value: Any) -> View:
     return View(addresses)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_unwatched(module: str | None) -> bool:
     """Returns whether a module is part of ringrun, or of one of the listed packages."""
     return f"{module}.".startswith(UNWATCHED) or is_our_module(module)
 
 
-@functools.lru_cache(maxsize=None)
+@functools.cache
 def is_opaque(kind: Any) -> bool:
     """Returns whether the objects of a class have state that cannot be copied, as files, threads and objects of C do."""
     if any(base.__module__.partition(".")[0] in CONCURRENT for base in kind.__mro__):
