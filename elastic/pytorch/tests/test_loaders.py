@@ -26,6 +26,7 @@ from ringrun.core.replica import peer_session, training_order
 pytestmark = pytest.mark.filterwarnings("ignore:.*(worker processes|pin_memory|fork)")
 
 ROWS = torch.randn(12, 2, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
+FORKED = {"num_workers": 1, "multiprocessing_context": "fork"}  # for what cannot be pickled
 
 
 @pytest.fixture(autouse=True)
@@ -227,12 +228,12 @@ def test_a_stream_that_shuffles_in_place_resumes_but_takes_no_newcomer(capsys, m
 
 
 def test_a_stream_learns_that_its_workers_do_not_persist(capsys):
-    batches_of(DataLoader(Stream(lambda: ROWS), 12, num_workers=1, persistent_workers=True), epochs=2)
+    batches_of(DataLoader(Stream(lambda: ROWS), 12, persistent_workers=True, **FORKED), epochs=2)
     assert "even with persistent_workers" in capsys.readouterr().err
 
 
 def test_a_stream_needs_no_descriptor_for_each_row():
-    loader = DataLoader(Stream(lambda: (torch.full((2,), i) for i in range(900))), 300, num_workers=1, timeout=60)
+    loader = DataLoader(Stream(lambda: (torch.full((2,), i) for i in range(900))), 300, timeout=60, **FORKED)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 100, limits[1]))
     try:
@@ -265,7 +266,7 @@ def test_rows_leave_a_worker_as_they_are_but_without_the_rest_of_their_storage()
 
 def test_a_huge_tensor_in_every_row_is_not_copied(monkeypatch):
     monkeypatch.setattr(streams, "HUGE", ROWS.numel())
-    loader = DataLoader(Stream(lambda: [ROWS] * 2), num_workers=1, collate_fn=lambda rows: rows[0])
+    loader = DataLoader(Stream(lambda: [ROWS] * 2), collate_fn=lambda rows: rows[0], **FORKED)
     first, second = batches_of(loader)
     assert torch.equal(first, ROWS) and first.data_ptr() == second.data_ptr()
 
@@ -290,7 +291,7 @@ def overwriting():
     "loader, remedy",
     [
         (DataLoader(Stream(overwriting), 4), "yield copies"),
-        (DataLoader(Stream(lambda: [threading.Lock()]), num_workers=1, collate_fn=len), "num_workers=0"),
+        (DataLoader(Stream(lambda: [threading.Lock()]), collate_fn=len, **FORKED), "num_workers=0"),
         (DataLoader(ROWS, batch_size=None, sampler=[[0, 1]]), "pass that as batch_sampler="),
     ],
 )
@@ -366,7 +367,7 @@ def opened_in_the_worker(rows):
     def init(_):
         get_worker_info().dataset.row = rows.__getitem__
 
-    return DataLoader(Table(None), 4, num_workers=1, worker_init_fn=init)
+    return DataLoader(Table(None), 4, worker_init_fn=init, **FORKED)
 
 
 def by_name(rows):
@@ -400,7 +401,7 @@ def test_data_that_cannot_be_compared_get_a_note(capsys, row, collate, note):
 def test_the_workers_of_each_peer_and_epoch_have_their_own_seeds():
     def script(_):
         torch.manual_seed(0)
-        return batches_of(DataLoader(Table(lambda _: (get_worker_info().seed, torch.initial_seed())), 12, num_workers=1), 2)
+        return batches_of(DataLoader(Table(lambda _: (get_worker_info().seed, torch.initial_seed())), 12, **FORKED), 2)
 
     first, second = Run(script).results
     assert len({int(seeds[0]) for seeds, _ in first + second}) == 4
@@ -445,5 +446,5 @@ def end_workers():
 @pytest.mark.usefixtures("end_workers")
 @pytest.mark.parametrize("data", [Table(hang), Stream(hang)])
 def test_timeout(data):
-    loader = DataLoader(data, 12, num_workers=1, timeout=0.1)
+    loader = DataLoader(data, 12, timeout=0.1, **FORKED)
     assert "timed out" in str(Run(lambda _: batches_of(loader), peers=1).errors[0])

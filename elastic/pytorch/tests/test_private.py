@@ -82,7 +82,7 @@ def test_private_script(tmp_path, options, kills, workers):
     """Weights that the loss does not use show the noise alone."""
     before = "model[0].idle = nn.Parameter(torch.zeros(2000)); optimizer.add_param_group({'params': model[0].idle})\n"
     mark = "\n        if not ring._loop.step.muted: print('noise', float(model[0].idle.grad.std()), len(y))"
-    loader = PRIVATE.replace("30", f"30, num_workers={workers}")
+    loader = PRIVATE.replace("30", f"30, num_workers={workers}, multiprocessing_context={'fork' if workers else None!r}")
     script = Script(tmp_path, sites.text(loader, epochs=10, before=before, mark=mark))
     if kills:
         script.path.write_text(script.path.read_text().replace("        loss =", KILL + "        loss ="))
@@ -137,7 +137,10 @@ LOGS = "; total += loss.item() * len(x); hits += (model(x).argmax(1) == y).sum()
         (SAMPLER, "[torch.from_numpy(array[batch]) for array in arrays]"),
         (SAMPLER, "torch.utils.data.default_collate([data[i] for i in batch])"),
         (f"DataLoader(data, None, sampler={SAMPLER})", "batch"),
-        (PRIVATE.replace("30", "30, num_workers=1, collate_fn=list"), "map(torch.stack, zip(*batch))"),
+        (
+            PRIVATE.replace("30", "30, num_workers=1, multiprocessing_context='fork', collate_fn=list"),
+            "map(torch.stack, zip(*batch))",
+        ),
     ],
 )
 def test_ways_to_read_a_batch_and_to_log(tmp_path, loader, rows):

@@ -214,7 +214,8 @@ def test_workers_change_nothing(persistent):
     def init(_):
         assert torch.utils.data.get_worker_info().dataset.tensors
 
-    loader = functools.partial(augmented, num_workers=1, persistent_workers=persistent, worker_init_fn=init)
+    workers = {"num_workers": 1, "multiprocessing_context": "fork", "persistent_workers": persistent}
+    loader = functools.partial(augmented, worker_init_fn=init, **workers)
     assert_trained(Run(functools.partial(train, loader=loader), faults=0.03), train(loader=augmented))
 
 

@@ -260,7 +260,10 @@ def test_peers_that_cut_a_round_anywhere_end_it_together():
             "-local auto",
             marks=needs_bfloat16,
         ),
-        ("loader = DataLoader(data, 12, shuffle=True, num_workers=1)", "-local 4 -outer nesterov -robust median"),
+        (
+            "loader = DataLoader(data, 12, shuffle=True, num_workers=1, multiprocessing_context='fork')",
+            "-local 4 -outer nesterov -robust median",
+        ),
     ],
 )
 def test_other_options(script, setup, options):

@@ -23,7 +23,7 @@ def audit(script):
         ({}, 3, "lose 11"),
         ({"loss": "cross_entropy(model(x), y, reduction='sum') / 50"}, 3, ""),
         ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())"}, 3, ""),
-        ({"loader": "ring.loader(DataLoader(data, 49, num_workers=1), set=site)"}, 3, ""),
+        ({"loader": "ring.loader(DataLoader(data, 49, num_workers=1, multiprocessing_context='fork'), set=site)"}, 3, ""),
         ({"loader": STREAM}, 3, ""),
         ({"loader": STREAM}, 4, "lose 8"),
         ({"loader": STREAM}, 3, "lose 12"),

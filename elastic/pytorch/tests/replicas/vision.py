@@ -1,5 +1,7 @@
 """A vision transformer of timm, with that library's moving average, scheduler and Lookahead, and a loader with a worker."""
 
+import multiprocessing
+
 import timm
 import torch
 from timm.loss import LabelSmoothingCrossEntropy
@@ -13,6 +15,7 @@ import ringrun
 
 EPOCHS = 5
 
+multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
 torch.manual_seed(0)
 images = torch.randn(110, 3, 8, 8)
 data = TensorDataset(images, images.mean((2, 3)).argmax(1))

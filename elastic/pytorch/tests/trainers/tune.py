@@ -5,6 +5,7 @@ KIND is full, lora, sft, dpo, dpo-lora, reward, seq2seq, classifier, custom or s
 
 import ast
 import copy
+import multiprocessing
 import random
 import sys
 
@@ -14,6 +15,8 @@ import tokenizers
 import torch
 import transformers as hf
 import trl
+
+multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
 
 kind = sys.argv[1]
 options = {

@@ -3,6 +3,7 @@
 import argparse
 import copy
 import json
+import multiprocessing
 import os
 import random
 import shutil
@@ -11,6 +12,8 @@ import torch
 import torch.distributed as dist
 from torch import nn
 from torch.utils.data import DataLoader, Dataset, DistributedSampler
+
+multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)

@@ -1,6 +1,7 @@
 """Lightning with validation, a log, and the best checkpoints."""
 
 import argparse
+import multiprocessing
 import os
 
 import lightning
@@ -9,6 +10,8 @@ from lightning.pytorch.callbacks import ModelCheckpoint
 from lightning.pytorch.loggers import CSVLogger
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
+
+multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)
