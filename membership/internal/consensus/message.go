@@ -11,7 +11,7 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// The wire format of the agreement: JSON, compressed with S2 if it exceeds a packet. Pack replaces
+// The wire format of the agreement: JSON, compressed with Snappy if it exceeds a packet. Pack replaces
 // a view (a numbered list of peers) by its difference from the previous one, and Decode validates
 // everything that comes from the network.
 
@@ -123,7 +123,7 @@ func (m Message) Encode() []byte {
 		panic(fmt.Sprintf("membership: message %+v does not encode: %v", m, err))
 	}
 	if len(b) > MaxPacket {
-		return append([]byte{packed}, s2.EncodeBetter(nil, b)...)
+		return append([]byte{packed}, s2.EncodeSnappyBetter(nil, b)...)
 	}
 	return b
 }
