@@ -88,9 +88,9 @@ var helpTopics = []helpTopic{
 	{"all", everything},
 }
 
-// Package cli calls these functions for ringrun -h and for ringrun -h NAME.
+// Package cli calls these functions for ringrun -h, and for ringrun -h COMMAND.
 func init() {
-	cli.ShowRootCommandHelp = showOverview
+	cli.ShowRootCommandHelp = showRootHelp
 	cli.ShowCommandHelp = showHelp
 }
 
@@ -120,6 +120,14 @@ func helpCommand() *cli.Command {
 			return showHelp(ctx, c.Root(), name)
 		},
 	}
+}
+
+// showRootHelp answers -h, unless the name of a command follows it.
+func showRootHelp(root *cli.Command) error {
+	if name := root.Args().First(); name != "" {
+		return showHelp(context.Background(), root, name)
+	}
+	return showOverview(root)
 }
 
 // showOverview prints what a new user needs first, and how to get the rest.
