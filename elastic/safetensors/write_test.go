@@ -141,7 +141,7 @@ func TestMalformedFiles(t *testing.T) {
 		{`{"w":5}`, 0, `tensor "w" is 5, expected {`},
 		{`{"__metadata__":5}`, 0, `__metadata__ is 5, expected {`},
 		{`{"__metadata__":{"steps":5}}`, 0, `"steps" in __metadata__ is 5, expected a string`},
-		{`{"w":` + w, 8, `invalid JSON: unexpected EOF`},
+		{`{"w":` + w, 8, `invalid JSON: unexpected end of JSON input`},
 		{`{"w":` + w + `}}`, 8, `invalid JSON: invalid character '}'`},
 		{`{"w":` + w + `} 5`, 8, `5 follows the JSON`},
 		{` {"w":` + w + `}`, 8, `this is not a safetensors file: its 71 bytes begin with "7\x00`},

@@ -13,7 +13,7 @@ func TestEventLine(t *testing.T) {
 	}
 	line.literal("]")
 
-	const want = `[12.045,0.007,0.000,18446744073709551615,"bucket 0","\"","\\","\n","é\ufffd"]`
+	const want = `[12.045,0.007,0.000,18446744073709551615,"bucket 0","\"","\\","\n","é` + "\ufffd" + `"]`
 	if string(line) != want {
 		t.Errorf("got %s, want %s", line, want)
 	}
