@@ -24,6 +24,7 @@ def run(tmp_path):
 
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     (tmp_path / ".gitignore").write_text(".ci\ntools\ncalls\n")
+    (tmp_path / ".python-version").write_text("3.14\n")
     (tmp_path / "gorgonia_bridge").mkdir()  # the stage go names this package
     (tmp_path / "gorgonia_bridge" / "empty.go").write_text("package bridge\n")
 
@@ -126,7 +127,7 @@ def test_staticcheck_fails(run, tmp_path, staticcheck, message):
 
 def test_torch_cannot_be_installed(run, tmp_path):
     write_program(tmp_path / "tools" / "uv" / "bin" / "uv", "mkdir tools/torch || { echo no such version; exit 1; }")
-    status, output = run("full", "stage_install() { keep torch torch_environment python3 pins torch; }")
+    status, output = run("full", "stage_install() { keep torch torch_environment 3.14 pins torch; }")
 
     assert status == 1 and "cannot install torch" in output and "== lint" not in output, output
     assert output.count("no such version") == 3

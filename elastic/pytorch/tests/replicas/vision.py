@@ -15,7 +15,7 @@ import ringrun
 
 EPOCHS = 5
 
-multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
+multiprocessing.set_start_method("fork", force=True)  # any other would run this script again in each worker
 torch.manual_seed(0)
 images = torch.randn(110, 3, 8, 8)
 data = TensorDataset(images, images.mean((2, 3)).argmax(1))

@@ -15,7 +15,7 @@ from lightning.pytorch.loggers import CSVLogger
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
+multiprocessing.set_start_method("fork", force=True)  # any other would run this script again in each worker
 
 habits = sys.argv[1].split(",")
 options = {"max_epochs": 4, "accumulate_grad_batches": 2, "gradient_clip_val": 0.5, "log_every_n_steps": 2}

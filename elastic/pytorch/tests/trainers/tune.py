@@ -16,7 +16,7 @@ import torch
 import transformers as hf
 import trl
 
-multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
+multiprocessing.set_start_method("fork", force=True)  # any other would run this script again in each worker
 
 kind = sys.argv[1]
 options = {

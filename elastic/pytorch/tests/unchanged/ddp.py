@@ -13,7 +13,7 @@ import torch.distributed as dist
 from torch import nn
 from torch.utils.data import DataLoader, Dataset, DistributedSampler
 
-multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
+multiprocessing.set_start_method("fork", force=True)  # any other would run this script again in each worker
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)

@@ -11,7 +11,7 @@ from lightning.pytorch.loggers import CSVLogger
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-multiprocessing.set_start_method("fork")  # any other would run this script again in each worker
+multiprocessing.set_start_method("fork", force=True)  # any other would run this script again in each worker
 
 parser = argparse.ArgumentParser()
 parser.add_argument("--epochs", type=int, default=4)
