@@ -112,7 +112,7 @@ def prepare(root: str, folder: str) -> Package:
             package.effects.setdefault(name, [])
             package.sources[os.path.relpath(module.__file__, folder)] = read(module.__file__)
             for attribute in LOCATION:
-                delattr(module, attribute)
+                vars(module).pop(attribute, None)  # Python 3.15 sets no __cached__
     return package
 
 
