@@ -26,6 +26,7 @@ class Obstacles:
     def prepare(self) -> None:
         """Keeps the threads of torch from becoming obstacles."""
         self._prepare_openmp()
+        torch.set_num_threads(torch.get_num_threads())  # a spare must call this, which also changes how MKL divides work
         _start_autograd()
 
     def _prepare_openmp(self) -> None:

@@ -58,8 +58,8 @@ class Threads:
 
     def restart(self) -> None:
         """Is called in a spare that takes over."""
-        if torch.get_num_threads() != self.count:
-            torch.set_num_threads(self.count)
+        # This also renews torch's pthreadpool. At the exit, the old one would join the threads that have got its stacks.
+        torch.set_num_threads(self.count)
 
         for pool in self.idle_pools:
             pools.reset(pool)
