@@ -141,7 +141,7 @@ stage_install() {
 	keep "python-$main_python" from_conda "python=$main_python"
 	keep torch torch_environment "$main_python" "$pins" -r .ci/requirements.txt
 	keep "python-$newest_python" from_conda "python=$newest_python"
-	keep newest-python torch_environment $newest_python "$pins" torch numpy transformers accelerate lightning pytest-xdist
+	keep newest-python torch_environment $newest_python "$pins" $(grep -vE '^(#|onnxruntime$)' .ci/requirements.in)
 	keep staticcheck from_go honnef.co/go/tools/cmd/staticcheck@v0.8.2 "$(go env GOVERSION)"
 
 	if [[ $TEST_TIER != merge ]]; then

@@ -50,6 +50,7 @@ CASES = [
 ]
 
 
+@pytest.mark.versions
 @pytest.mark.parametrize(("body", "after"), CASES)
 def test_wrong_totals(body, after):
     text = FUNCTION.format(body=textwrap.indent(body, " " * 8), after=textwrap.indent(after, " " * 4))

@@ -250,7 +250,7 @@ def _reads(value: ast.AST, target: ast.AST) -> bool:
     """Returns whether an expression contains the target that it is assigned to."""
     while isinstance(target, ast.Subscript) or (isinstance(target, ast.Attribute) and target.attr == "data"):
         target = target.value
-    return ast.dump(target).replace("Store", "Load") in ast.dump(value).replace("Store", "Load")
+    return source.key(target) in source.key(value)
 
 
 def _refers_to(node: ast.AST, key: str) -> bool:

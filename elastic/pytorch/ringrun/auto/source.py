@@ -11,6 +11,7 @@ import builtins
 import functools
 import itertools
 import linecache
+import re
 import sys
 import types
 import warnings
@@ -221,6 +222,11 @@ def _parse(file: str) -> ast.Module:
             return ast.parse(text)
     except (SyntaxError, ValueError):  # the file is being edited
         return ast.parse("")
+
+
+def key(node: ast.AST) -> str:
+    """Returns a text that is the same wherever a variable, an attribute or an item is read or written."""
+    return re.sub(r", ctx=\w+\(\)", "", ast.dump(node))
 
 
 def last_line(node: Any) -> int:

@@ -117,7 +117,7 @@ class _Body:
         self._from_batch = set(batch)  # the variables that are computed from this peer's samples
         self._partial: set[str] = set()  # the variables that hold a partial value of one batch
         self._added: list[ast.expr] = []  # the partial values that the loop adds to totals
-        self._totals: dict[str, set[int]] = {}  # the lines that add to each total, by its _key
+        self._totals: dict[str, set[int]] = {}  # the lines that add to each total, by its key
 
         for node in source.own_nodes(loop.body):
             if isinstance(node, (ast.expr, ast.stmt)) and self._whole and self._is_mixed(node):
@@ -142,8 +142,8 @@ class _Body:
         """Returns the lines of the totals that an expression uses, outside of divisions."""
         if _division(node):
             return set()
-        if _key(node) in self._totals:
-            return self._totals[_key(node)]
+        if source.key(node) in self._totals:
+            return self._totals[source.key(node)]
         return set().union(*map(self.totals_in, ast.iter_child_nodes(node)))
 
     def forget_overwritten(self, node: ast.AST) -> None:
@@ -151,14 +151,14 @@ class _Body:
         if not isinstance(node, ast.Assign) or node.lineno <= source.last_line(self._loop):
             return
 
-        read = set(map(_key, ast.walk(node.value)))
-        for written in set(map(_key, source.own_nodes(node.targets))) - read:
+        read = set(map(source.key, ast.walk(node.value)))
+        for written in set(map(source.key, source.own_nodes(node.targets))) - read:
             self._totals.pop(written, None)
 
     def _add(self, total: ast.expr, value: ast.expr) -> None:
         is_running = getattr(total, "id", "") not in source.set_in_turn(self._loop, total.lineno)
         if is_running and self._is_partial(value):
-            self._totals.setdefault(_key(total), set()).add(total.lineno)
+            self._totals.setdefault(source.key(total), set()).add(total.lineno)
             self._added.append(value)
 
     def _assign(self, statement: ast.Assign) -> None:
@@ -195,7 +195,7 @@ class _Body:
         operands = _division(node)
         if operands:
             numerator, denominator = operands
-            is_batch_size = "batch" in _key(denominator).lower() and not self._is_from_batch(denominator)
+            is_batch_size = "batch" in source.key(denominator).lower() and not self._is_from_batch(denominator)
             return (
                 self._is_partial(denominator) if self._is_whole(numerator) else is_batch_size and self._is_partial(numerator)
             )
@@ -238,11 +238,6 @@ class _Body:
         return self._is_size(node)
 
 
-def _key(node: ast.AST) -> str:
-    """Returns a text that is the same wherever a variable, an attribute or an item is read or written."""
-    return ast.dump(node).replace("Store()", "Load()")
-
-
 def _addition(node: ast.AST) -> tuple[ast.expr, ast.expr] | None:
     """Returns a and b of `a += b`, `a = a + b` or `a.append(b)`."""
     if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "append" and node.args:
@@ -250,7 +245,7 @@ def _addition(node: ast.AST) -> tuple[ast.expr, ast.expr] | None:
     if isinstance(node, ast.AugAssign) and isinstance(node.op, ast.Add):
         return node.target, node.value
     if isinstance(node, ast.Assign) and isinstance(node.value, ast.BinOp) and isinstance(node.value.op, ast.Add):
-        return (node.targets[0], node.value.right) if _key(node.targets[0]) == _key(node.value.left) else None
+        return (node.targets[0], node.value.right) if source.key(node.targets[0]) == source.key(node.value.left) else None
     return None
 
 
