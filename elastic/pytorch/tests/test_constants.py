@@ -1,5 +1,6 @@
 """A site's own statistics stay at that site, and messages advise only what the run allows."""
 
+import ast
 import copy
 import dataclasses
 import runpy
@@ -10,6 +11,7 @@ import sites
 import torch
 from harness import Script, assert_same
 
+from ringrun.auto import origins
 from ringrun.auto.advice import Advice
 from ringrun.auto.constants import declare, names_a_set
 from ringrun.auto.drawn import DrawWatch
@@ -31,6 +33,7 @@ model.register_forward_pre_hook(lambda model, inputs: (inputs[0] - model.offset)
 """
 AFTER_JOIN = """
 model.gain.fill_(gain)
+import ast
 import copy
 average, kept = copy.deepcopy(model), ring.keep(copy.deepcopy(model))
 """
@@ -326,3 +329,12 @@ def test_sets_are_foreseen(tmp_path, text, names):
     file = tmp_path / "train.py"
     file.write_text(text)
     assert names_a_set(str(file)) == names
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "line, reads", [("m.scale = m.scale * 2", True), ("m.a.data[0] = f(m.a)", True), ("m.a = m.b", False)]
+)
+def test_an_assignment_that_reads_its_target(line, reads):
+    (assignment,) = ast.parse(line).body
+    assert origins._reads(assignment.value, assignment.targets[0]) == reads
