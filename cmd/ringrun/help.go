@@ -122,7 +122,7 @@ func helpCommand() *cli.Command {
 	}
 }
 
-// showRootHelp answers -h, unless the name of a command follows it.
+// showRootHelp prints the overview for -h, or the help of the topic or option that follows it.
 func showRootHelp(root *cli.Command) error {
 	if name := root.Args().First(); name != "" {
 		return showHelp(context.Background(), root, name)

@@ -33,7 +33,6 @@ model.register_forward_pre_hook(lambda model, inputs: (inputs[0] - model.offset)
 """
 AFTER_JOIN = """
 model.gain.fill_(gain)
-import ast
 import copy
 average, kept = copy.deepcopy(model), ring.keep(copy.deepcopy(model))
 """

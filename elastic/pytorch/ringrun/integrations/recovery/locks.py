@@ -18,8 +18,8 @@ from .notes import Obstacle, warn
 LOCK_LINE = re.compile(r"(?m)^lock:\s+\d+: (\w+) +\w+ +(\w+) .* (\d+) (\w+)$")
 RANGE = struct.Struct("hhqqi4x")  # struct flock: type, whence, start, length and process
 
-# The commands of fcntl that lock a range, by the kernel's name for the kind of lock. Python 3.8 lacks F_OFD_SETLK.
-RANGE_COMMANDS = {"POSIX": fcntl.F_SETLK, "OFDLCK": 37}
+# The commands of fcntl that lock a range, by the kernel's name for the kind of lock.
+RANGE_COMMANDS = {"POSIX": fcntl.F_SETLK, "OFDLCK": fcntl.F_OFD_SETLK}
 
 
 @dataclasses.dataclass

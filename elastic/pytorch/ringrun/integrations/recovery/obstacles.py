@@ -26,7 +26,10 @@ class Obstacles:
     def prepare(self) -> None:
         """Keeps the threads of torch from becoming obstacles."""
         self._prepare_openmp()
-        torch.set_num_threads(torch.get_num_threads())  # a spare must call this, which also changes how MKL divides work
+
+        # A spare must call this too; see Threads.restart. The call changes how MKL divides its work, so without it here
+        # a spare could round differently than the rank.
+        torch.set_num_threads(torch.get_num_threads())
         _start_autograd()
 
     def _prepare_openmp(self) -> None:

@@ -58,7 +58,8 @@ class Threads:
 
     def restart(self) -> None:
         """Is called in a spare that takes over."""
-        # This also renews torch's pthreadpool. At the exit, the old one would join the threads that have got its stacks.
+        # This also makes torch abandon its pthreadpool, whose threads the fork has lost. New threads reuse their stacks,
+        # so at the exit the old pool would wait for those, and a daemon thread never ends.
         torch.set_num_threads(self.count)
 
         for pool in self.idle_pools:
