@@ -3,6 +3,7 @@ package weights
 import (
 	"bufio"
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"io"
 	"math"
@@ -32,7 +33,8 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 	if err != nil {
 		return Found{}, err
 	}
-	found := compare(f, all)
+	matchUnnamed(f, all)
+	found := compare(f, all, untrainedIn(f))
 	own := make(map[string]bool)
 	for _, p := range all {
 		own[p.Name] = true
@@ -70,7 +72,8 @@ type Found struct {
 	// Missing lists the weights of the model that the file lacks. Read leaves them unchanged.
 	Missing []string
 
-	// Unused lists the tensors of the file that the model lacks.
+	// Unused lists the tensors of the file that the model lacks. It omits those that a model need not have, such as the
+	// untrained variables in an exported checkpoint.
 	Unused []string
 
 	// Metadata is the metadata of the file, including the entries that Note has added.
@@ -81,11 +84,30 @@ type Found struct {
 	Doubts []string
 }
 
-// compare lists the weights that only the file has, and those that only the model has.
-func compare(f *safetensors.File, placed []placed) Found {
+// UntrainedKey is the entry of a file's metadata that lists, in JSON, the tensors that Read loads only if the model has
+// them. An exported checkpoint has it for the variables that no solver has trained: frozen weights, settings and inputs.
+const UntrainedKey = "ringrun.untrained"
+
+// untrainedIn returns the names under UntrainedKey.
+func untrainedIn(f *safetensors.File) (names []string) {
+	if json.Unmarshal([]byte(f.Metadata()[UntrainedKey]), &names) != nil {
+		return nil
+	}
+	return names
+}
+
+// compare lists the weights that only the model has, and those that only the file has unless they are optional.
+func compare(f *safetensors.File, placed []placed, optional []string) Found {
 	found, used := Found{Metadata: f.Metadata()}, make(map[string]bool)
+	for _, name := range optional {
+		used[name] = true
+	}
+
 	for _, p := range placed {
-		names := tensorsOf(f, p.Name)
+		var names []string
+		if !p.isAbsent {
+			names = tensorsOf(f, p.Name)
+		}
 		for _, name := range names {
 			used[name] = true
 		}
@@ -103,14 +125,15 @@ func compare(f *safetensors.File, placed []placed) Found {
 
 // mismatch returns the error for a file that does not match the model.
 func (f Found) mismatch(file *safetensors.File) error {
-	var why []string
-	if len(f.Missing) > 0 {
-		why = append(why, "it lacks "+quoteFirst(f.Missing))
+	if len(f.Missing) == 0 {
+		return fmt.Errorf("%s has tensors that are not among the weights given to Read: %s; add these to the weights, or use the option Partly to ignore them", file.Name(), quoteFirst(f.Unused))
 	}
+
+	why := "it lacks " + quoteFirst(f.Missing)
 	if len(f.Unused) > 0 {
-		why = append(why, "the model lacks "+quoteFirst(f.Unused))
+		why += ", the model lacks " + quoteFirst(f.Unused)
 	}
-	return fmt.Errorf("%s does not fit the model: %s; use the option Names if the file has other names for them, or Partly to load only the weights that both have", file.Name(), strings.Join(why, ", "))
+	return fmt.Errorf("%s does not fit the model: %s; use the option Names if the file has other names for them, or Partly to load only the weights that both have", file.Name(), why)
 }
 
 // quoteFirst quotes the first few names.

@@ -172,6 +172,11 @@ type placed struct {
 	Tensor
 	own    Tensor // as the program has it
 	except bool
+
+	// hasFixedName is set if the program has chosen the name in the file, so that Read does not search for another.
+	hasFixedName bool
+	// isAbsent is set if the file's tensor of this name, if there is one, is another tensor.
+	isAbsent bool
 }
 
 // place applies the options to a model.
@@ -196,6 +201,7 @@ func (o options) place(model []Tensor) ([]placed, error) {
 		}
 		if name, ok := o.names[t.Name]; ok {
 			p.Name = name
+			p.hasFixedName = true
 		}
 		all = append(all, p)
 	}
