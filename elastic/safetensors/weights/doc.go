@@ -17,6 +17,19 @@
 //
 // To read a model that is split over several files, pass its directory or its index file.
 //
+// # Batch norm
+//
+// The Gorgonia bridge lists the running statistics of batch norm after the weights, as norm0.running_mean,
+// norm0.running_var, norm1.running_mean and so on. Read refuses a file that lacks them, unless [Partly] or [Except] allows it.
+// The numbers count the layers of a graph, so Read finds a layer in the file in the first of these ways that applies:
+//
+//   - by the option [Names];
+//   - by PyTorch's names: if the scale is bn1.weight in the file, the mean is bn1.running_mean;
+//   - by the name of its scale, which Write records;
+//   - by the order of the layers, as in an exported checkpoint.
+//
+// If the weights are only a part of their graph, the statistics of the other layers are optional in the file and in the model.
+//
 // # Preprocessing
 //
 // A file can carry the columns, categories, fill values, scaling, pixel range and class names of its training data, so

@@ -24,8 +24,8 @@ func Plan(model []Tensor, opts ...Option) (tensors []Planned, metadata map[strin
 		return nil, nil, err
 	}
 
-	for i, p := range placed {
-		planned := Planned{Tensor: p.info(), Index: i}
+	for _, p := range placed {
+		planned := Planned{Tensor: p.info(), Index: p.index}
 		if p.matrix() {
 			planned.Strides = p.strides
 		}

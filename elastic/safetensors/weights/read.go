@@ -34,7 +34,15 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		return Found{}, err
 	}
 	matchUnnamed(f, all)
-	found := compare(f, all, untrainedIn(f))
+	optional, err := o.matchStatistics(f, all)
+	if err != nil {
+		return Found{}, err
+	}
+	found := compare(f, all, append(optional, untrainedIn(f)...))
+	if err := missingStatistics(f, all, found); err != nil && !o.partly {
+		return found, err
+	}
+
 	own := make(map[string]bool)
 	for _, p := range all {
 		own[p.Name] = true
@@ -61,6 +69,11 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		}
 		if doubt := sources[i].doubt; doubt != "" {
 			found.Doubts = append(found.Doubts, doubt)
+		}
+	}
+	for _, p := range both {
+		if p.statistic != nil {
+			p.statistic.Loaded()
 		}
 	}
 	rememberRecord(both, found.Metadata[PreprocessingKey], len(model)+len(found.Unused))

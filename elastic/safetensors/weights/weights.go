@@ -21,6 +21,9 @@ type Tensor struct {
 	memory  allreduce.Vector
 	strides []int     // of each dimension, in elements; nil means row-major
 	read    *lastRead // shared by all copies of the tensor
+
+	// statistic is nil unless the tensor is a running mean or variance of batch norm.
+	statistic *statistic
 }
 
 // Of returns a tensor of the given shape, backed by memory in row-major order.
@@ -99,6 +102,9 @@ func Write(path string, model []Tensor, opts ...Option) error {
 	if err := o.notePreprocessing(model); err != nil {
 		return err
 	}
+	if err := o.noteStatistics(placed); err != nil {
+		return err
+	}
 	var parts []safetensors.Part
 	for _, p := range placed {
 		if !p.except {
@@ -171,6 +177,7 @@ func Note(key, text string) Option { return func(o *options) { o.notes[key] = te
 type placed struct {
 	Tensor
 	own    Tensor // as the program has it
+	index  int    // in the model
 	except bool
 
 	// hasFixedName is set if the program has chosen the name in the file, so that Read does not search for another.
@@ -181,15 +188,23 @@ type placed struct {
 
 // place applies the options to a model.
 func (o options) place(model []Tensor) ([]placed, error) {
-	if err := o.checkNames(model); err != nil {
+	positions, roles := withoutRepeats(model)
+	if err := o.checkNames(model, positions); err != nil {
 		return nil, err
 	}
+
 	var all []placed
-	for _, t := range model {
+	for _, i := range positions {
+		t := model[i]
 		if err := t.check(); err != nil {
 			return nil, err
 		}
-		p := placed{Tensor: t, own: t, except: slices.Contains(o.except, t.Name)}
+		p := placed{Tensor: t, own: t, index: i, except: slices.Contains(o.except, t.Name)}
+		if role := roles[t.address()]; role != nil && t.statistic == nil {
+			p.statistic = role
+		}
+		p.hasFixedName = p.statistic != nil && (t.statistic == nil || !numberedStatistic.MatchString(t.Name))
+
 		switch short := squeezed(t.Shape); {
 		case slices.Contains(o.transposed, t.Name):
 			if len(t.Shape) != 2 {
@@ -208,10 +223,14 @@ func (o options) place(model []Tensor) ([]placed, error) {
 	return all, nil
 }
 
-// checkNames rejects duplicate names, and options for weights that the model does not have.
-func (o options) checkNames(model []Tensor) error {
+// checkNames rejects duplicate names among the tensors at some positions, and options for weights that are not among them.
+func (o options) checkNames(model []Tensor, positions []int) error {
 	has := make(map[string]bool)
-	for _, t := range model {
+	for _, i := range positions {
+		t := model[i]
+		if has[t.Name] && t.statistic != nil {
+			return fmt.Errorf("weights: two tensors are named %q: list the weights of all graphs in one call, which numbers their statistics of batch norm", t.Name)
+		}
 		if has[t.Name] {
 			return fmt.Errorf("weights: two tensors are named %q", t.Name)
 		}
