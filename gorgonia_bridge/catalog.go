@@ -23,7 +23,8 @@ func (b *Bridge) Catalogs() ([]elastic.Catalog, error) {
 }
 
 func (b *Bridge) catalog(opts []weights.Option) (elastic.Catalog, error) {
-	all, err := b.weights()
+	params, layers := b.model.all(), b.normLayers()
+	all, err := modelTensors(params, layers, normLayer.memory)
 	if err != nil {
 		return elastic.Catalog{}, err
 	}
@@ -33,14 +34,18 @@ func (b *Bridge) catalog(opts []weights.Option) (elastic.Catalog, error) {
 	}
 
 	c := elastic.Catalog{Metadata: metadata}
-	params := len(b.model.all())
 	for _, t := range tensors {
-		// The state has a value for each parameter, and one for all statistics of batch norm together.
-		view := &elastic.CatalogView{Value: min(t.Index, params), Type: string(t.Type), Strides: t.Strides}
-		for _, earlier := range all[view.Value:t.Index] {
-			view.Offset += earlier.Len()
+		entry := elastic.CatalogEntry{Name: t.Name, Type: string(t.Type), Shape: t.Shape}
+
+		// The state has a value for each parameter, and one in float64 for all means and variances of KeepNorms together.
+		if at := t.Index - len(params); at < 0 {
+			entry.View = &elastic.CatalogView{Value: t.Index, Type: entry.Type, Strides: t.Strides}
+		} else if offset, isKept := b.running.offsetOf(layers[at/2].op); isKept {
+			entry.View = &elastic.CatalogView{Value: len(params), Type: "F64", Offset: offset + at%2*t.Len()}
+		} else {
+			entry.Omitted = "a checkpoint has the statistics of batch norm only after KeepNorms"
 		}
-		c.Entries = append(c.Entries, elastic.CatalogEntry{Name: t.Name, Type: view.Type, Shape: t.Shape, View: view})
+		c.Entries = append(c.Entries, entry)
 	}
 	return c, nil
 }

@@ -65,31 +65,51 @@ type statistics interface {
 // runningNorms holds the running statistics of a graph. It is an adapter.Rider, which is reduced in
 // every step, and an elastic.State.
 type runningNorms struct {
+	graph   *gorgonia.ExprGraph
 	ops     []statistics
 	kept    []float64 // after the last committed step: of each node the means, then the variances
 	reduced []float64 // the same for the step that is being committed
 }
 
 func newRunningNorms(g *gorgonia.ExprGraph) (*runningNorms, error) {
-	n := &runningNorms{}
+	n := &runningNorms{graph: g}
 	for _, node := range g.AllNodes() {
-		switch op := node.Op().(type) {
-		case *gorgonia.BatchNormOp:
-			n.ops = append(n.ops, op)
-		case *SyncNormOp:
+		if op, isNorm := statisticsOf(node); isNorm {
 			n.ops = append(n.ops, op)
 		}
 	}
 	if len(n.ops) == 0 {
 		return nil, errors.New("bridge: the graph has no BatchNorm node")
 	}
+	n.adopt()
+	n.reduced = make([]float64, len(n.kept))
+	return n, nil
+}
+
+// adopt commits the statistics that the nodes have.
+func (n *runningNorms) adopt() {
+	n.kept = n.kept[:0]
 	n.each(func(a array.Array) {
 		for i := range a.Len() {
 			n.kept = append(n.kept, a.At(i))
 		}
 	})
-	n.reduced = make([]float64, len(n.kept))
-	return n, nil
+}
+
+// offsetOf returns the place in kept of an op's means, which its variances follow. ok is false for an op of another graph,
+// and for a nil receiver.
+func (n *runningNorms) offsetOf(op statistics) (offset int, ok bool) {
+	if n == nil {
+		return 0, false
+	}
+	for _, other := range n.ops {
+		if other == op {
+			return offset, true
+		}
+		mean, _ := other.Stats()
+		offset += 2 * mean.Size()
+	}
+	return 0, false
 }
 
 // each visits the memory of the statistics in order.

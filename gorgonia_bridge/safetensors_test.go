@@ -122,3 +122,25 @@ func TestSafetensorsOfNorms(t *testing.T) {
 		t.Errorf("the nodes have %v, want %v", got, ws[0].bridge.running.kept)
 	}
 }
+
+// Without KeepNorms a file has the writer's statistics, but a checkpoint has none.
+func TestSafetensorsWithoutKeepNorms(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "m")
+	trained, read := newNormStack(t, 4, "a+").train(t), newNormStack(t, 2, "a+")
+	_, comms := newComms(t, 1)
+	b, err := attach(&testGroup{comms: comms}, trained.params())
+	if err == nil {
+		err = b.WriteSafetensors(path)
+	}
+	if err == nil {
+		err = readNodes(path, read.params())
+	}
+	if got, want := statisticsText(read.ops...), statisticsText(trained.ops...); err != nil || got != want {
+		t.Fatalf("the statistics are %s, want %s; error %v", got, want, err)
+	}
+
+	catalogs, err := b.Catalogs()
+	if err != nil || catalogs[0].Entries[3].Omitted == "" {
+		t.Errorf("got the catalogs %+v and %v, want the statistics omitted", catalogs, err)
+	}
+}
