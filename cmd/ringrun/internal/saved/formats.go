@@ -23,6 +23,8 @@ type value struct {
 	isJoined bool
 	// isVariable is set for a tensor of a bridge.Ring that was not trained at first. It may be a setting or an input.
 	isVariable bool
+	// isStatistic is set for a running mean or variance of a bridge.Ring.
+	isStatistic bool
 }
 
 var (

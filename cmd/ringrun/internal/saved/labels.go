@@ -78,7 +78,7 @@ func (l *ringLabels) parse(label string, elements *io.SectionReader) (v value, o
 		name := fmt.Sprintf("norm%d.running_%s", l.statistics/2, match[1])
 		l.statistics++
 		t, _ := typeNamed(match[2])
-		return value{label: name, typeName: match[2], shape: []int{int(elements.Size()) / t.size}, elements: elements}, true
+		return value{label: name, typeName: match[2], shape: []int{int(elements.Size()) / t.size}, elements: elements, isStatistic: true}, true
 	}
 
 	match := ringTensorLabel.FindStringSubmatch(label)

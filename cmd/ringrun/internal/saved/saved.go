@@ -4,6 +4,7 @@
 //	formats.go  finds the values in the saved states of the adapters
 //	pieces.go   reads a part of a state that is stored in pieces
 //	labels.go   recovers names, types and shapes from the labels of values, where there is no elastic.Catalog
+//	ring.go     arranges the tensors of a bridge.Ring as bridge.Weights lists them
 //	annex.go    finds the newest values of the buffers of a PyTorch script
 //	view.go     turns a part of a value into a tensor
 //	state.go    a State: all that the peers have in common, for ringrun check
@@ -61,9 +62,14 @@ func (m *Model) read(f *elastic.CheckpointFile, models []storedModel, o Options)
 			catalog = f.Catalogs[i]
 		}
 		if len(catalog.Entries) == 0 {
+			if isOfRing(f) && !o.Stored {
+				values = asModelFile(values)
+			}
+
 			var notes []string
 			catalog, notes = inferCatalog(values, isOfScript(f.Digest))
 			m.Notes = append(m.Notes, notes...)
+			catalog.Metadata = untrainedMetadata(catalog.Entries, values, o.Prefix)
 		} else if len(f.Annex) > 0 && isOfScript(f.Digest) {
 			if catalog.Entries, values, err = withAnnex(f, catalog.Entries, values); err != nil {
 				return err

@@ -84,6 +84,29 @@ func TestScriptWithoutCatalog(t *testing.T) {
 	}
 }
 
+func TestTensorsOfARing(t *testing.T) {
+	var labels ringLabels
+	var values []value
+	for _, label := range []string{
+		`the weight "unnamed0" (2) of float32`, `the variable "w" (2) in graph 2 of float32`, "a running mean of float32",
+		"a running variance of float32", `the weight "w" (2) of float32`, `the weight "unnamed0" (1, 2) of float32`,
+	} {
+		v, _ := labels.parse(label, sectionOf(make([]byte, 8)))
+		values = append(values, v)
+	}
+
+	m := Model{Metadata: map[string]string{}}
+	if err := m.read(&elastic.CheckpointFile{State: sectionOf([]byte("RRSR"))}, []storedModel{{values: values}}, Options{}); err != nil {
+		t.Fatal(err)
+	}
+
+	const want = `["unnamed0" F32 [2] "w" F32 [2] "unnamed2" F32 [1 2] "norm0.running_mean" F32 [2] "norm0.running_var" F32 [2] "w#2" F32 [2]] ` +
+		`map[ringrun.untrained:["w#2"]]`
+	if got := fmt.Sprint(m.Parts, m.Metadata); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestStateInTheProgramsOwnFormat(t *testing.T) {
 	if _, err := readEntry([]byte("some weights"), ""); !errors.Is(err, errOwnState) {
 		t.Errorf("got %v, want %v", err, errOwnState)

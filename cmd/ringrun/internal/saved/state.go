@@ -42,7 +42,7 @@ type Value struct {
 // ReadState reads the State, Digest and Catalogs of f. The result reads from f.State.
 func ReadState(f *elastic.CheckpointFile) (*State, error) {
 	magic := newReader(f.State).magic()
-	s := &State{IsOfRing: magic == "RRSR", IsOfScript: isOfScript(f.Digest), Scalars: map[string]any{}}
+	s := &State{IsOfRing: isOfRing(f), IsOfScript: isOfScript(f.Digest), Scalars: map[string]any{}}
 	models, err := readModels(f.State)
 	if errors.Is(err, errOwnState) {
 		s.addOpaque("the state", f.State)
