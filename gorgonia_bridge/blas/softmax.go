@@ -107,9 +107,12 @@ func logSoftMaxOfGroup[T float](g lineGroup[T], y []T, in [3][]T, largest, sums 
 
 	g.sums(sums, y)
 	for i, sum := range sums {
-		largest[i] += T(math.Log(float64(sum)))
+		sums[i] = T(math.Log(float64(sum)))
 	}
+
+	// The two are subtracted in turn, because a maximum such as the -1e9 of a mask would absorb the logarithm.
 	g.subtract(y, in[0], largest)
+	g.subtract(y, y, sums)
 }
 
 // softMaxGradientOfGroup computes (dy - Σ dy·y)·y.
