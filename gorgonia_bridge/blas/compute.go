@@ -104,7 +104,7 @@ func (l loops[T]) partitionOf(in *instruction) *partition {
 	case "dropoutOp":
 		return l.dropout(fields, lengthOf(n))
 	case "dropoutDiffOp":
-		return l.dropoutGradient(fields.Field(0).Elem().FieldByName("probability").Float(), lengthOf(n))
+		return l.dropoutGradient(fields.Field(0).Elem(), lengthOf(n))
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func (l loops[T]) computeOf(op gorgonia.Op, n *gorgonia.Node) compute {
 		return nil
 	}
 	switch name {
-	case "convOp", "poolOp", "rectifyOp", "dropoutDiffOp":
+	case "convOp", "poolOp", "rectifyOp":
 		return preallocated
 	case "reshapeOp":
 		return l.reshape()

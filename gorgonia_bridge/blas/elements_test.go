@@ -212,26 +212,3 @@ func testOperators[T float](t *testing.T) {
 		}
 	}
 }
-
-// TestDropoutGradient gives Gorgonia's op the random result of ours, and compares the gradients.
-func TestDropoutGradient(t *testing.T) {
-	for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
-		var y gorgonia.Value
-		r := newTrial(t, dt, func(r *trial) *gorgonia.Node {
-			out := must(gorgonia.Dropout(r.input(9, 61), 0.3))
-			gorgonia.Read(out, &y)
-			return out
-		}, true)
-		got := r.pass(t)[1:]
-
-		dy, err := tensor.Add(y, y) // the loss is the sum of the squares
-		if err != nil {
-			t.Fatal(err)
-		}
-		want, err := r.inputs[0].Deriv().Op().Do(r.inputs[0].Value(), y, dy)
-		if err != nil {
-			t.Fatal(err)
-		}
-		checkClose(t, dt.String(), got, floats(want), 0)
-	}
-}

@@ -118,32 +118,79 @@ func distribution[T float](random *rand.Rand, which uint64, a, b float64) func()
 	return nil
 }
 
-// dropout zeroes elements at random, and scales the others up. It reads the op's training flag in every pass,
-// since that may change.
-func (l loops[T]) dropout(op reflect.Value, n int) *partition {
-	keep := 1 - op.FieldByName("probability").Float()
-	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
+// A dropper applies the gates of a dropout, to its operand or to the gradient of its result.
+type dropper[T float] struct {
+	loops[T]
+	keep float64
+	// training points to the op's flag, which may change between passes.
+	training *bool
 
-	var seed uint64
-	var batchPart int
-	run := func(b *block[T]) {
-		x, y := b.in[0], b.dst
-		if !*training || keep == 1 {
-			copy(y, x)
-			return
-		}
+	// seed and first select the numbers of this pass.
+	seed  uint64
+	first int
+}
 
-		// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
-		for at := 0; at < len(x); at += chunk {
-			end := min(at+chunk, len(x))
-			drawGates(y[at:end], seed, batchPart*n+b.offset+at, keep)
-			l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
-		}
+func newDropper[T float](l loops[T], op reflect.Value) *dropper[T] {
+	return &dropper[T]{
+		loops:    l,
+		keep:     1 - op.FieldByName("probability").Float(),
+		training: expose(op.FieldByName("isTraining")).Addr().Interface().(*bool),
+	}
+}
+
+func (d *dropper[T]) isOn() bool { return *d.training && d.keep != 1 }
+
+// begin takes a seed in any mode, so that the mode of this op does not change the numbers of others.
+func (d *dropper[T]) begin(s *fastOp) {
+	s.seed, s.part = s.nextSeed()
+	d.seed, d.first = s.seed, s.part*s.shape.TotalSize()
+}
+
+// apply zeroes elements of x at random, and scales the others up. They are those of the op's result from offset on.
+func (d *dropper[T]) apply(dst, x []T, offset int) {
+	if !d.isOn() {
+		copy(dst, x)
+		return
 	}
 
-	// A seed is taken in any mode, so that the mode of this op does not change the numbers of others.
-	p := partitioned(n, 4*n*elementCost, run, cut(n))
-	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { seed, batchPart = s.nextSeed() }
+	// The gates are drawn into the result. That is never the operand, which these ops do not overwrite.
+	for at := 0; at < len(x); at += chunk {
+		end := min(at+chunk, len(x))
+		drawGates(dst[at:end], d.seed, d.first+offset+at, d.keep)
+		d.divideWhere(dst[at:end], x[at:end], dst[at:end], T(d.keep))
+	}
+}
+
+// dropout returns the partition of a dropoutOp with these fields.
+func (l loops[T]) dropout(op reflect.Value, n int) *partition {
+	d := newDropper(l, op)
+	p := partitioned(n, 4*n*elementCost, func(b *block[T]) { d.apply(b.dst, b.in[0], b.offset) }, cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { d.begin(s) }
+	return p
+}
+
+// dropoutGradient is for the gradient of that op. Its operands are the op's operand, its result, and the gradient of that.
+//
+// Gorgonia's divides by the probability of dropping, also in evaluation mode, and takes each 0 of the result for a dropped
+// element. This one draws the op's gates again, and so is the true gradient.
+func (l loops[T]) dropoutGradient(op reflect.Value, n int) *partition {
+	d := newDropper(l, op)
+	isOfFork := false
+	run := func(b *block[T]) {
+		if isOfFork && d.isOn() { // a fork has no record of its seeds
+			l.divideWhere(b.dst, b.in[2], b.in[1], T(d.keep))
+			return
+		}
+		d.apply(b.dst, b.in[2], b.offset)
+	}
+
+	p := partitioned(n, 4*n*elementCost, run, cut(n), cut(n), cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) {
+		isOfFork = s.isOfFork
+		if !isOfFork {
+			d.begin(s)
+		}
+	}
 	return p
 }
 
@@ -167,15 +214,4 @@ func drawGates[T float](gates []T, seed uint64, index int, keep float64) {
 	if len(gates) == 1 {
 		gates[0] = gate(uint32(random.Uint64() >> 32))
 	}
-}
-
-// dropoutGradient divides by the probability of dropping, not by that of keeping, because Gorgonia does.
-// Its operands are the operand of the dropout, its result, and the gradient of that.
-func (l loops[T]) dropoutGradient(probability float64, n int) *partition {
-	if probability == 0 {
-		return nil
-	}
-
-	run := func(b *block[T]) { l.divideWhere(b.dst, b.in[2], b.in[1], T(probability)) }
-	return partitioned(n, n*elementCost, run, cut(n), cut(n), cut(n))
 }

@@ -138,3 +138,34 @@ func TestRandomOpsHaveGorgoniasDistributions(t *testing.T) {
 		}
 	}
 }
+
+// TestDropoutHasTheTrueGradient finds the factor of each element in a pass on ones. A pass on zeros with the same seed must
+// have those factors as its gradient, although its result does not show them.
+func TestDropoutHasTheTrueGradient(t *testing.T) {
+	for _, probability := range []float64{0, 0.2, 0.5, 1} {
+		for _, isTraining := range []bool{true, false} {
+			for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
+				g := gorgonia.NewGraph()
+				x := gorgonia.NodeFromAny(g, tensor.Ones(dt, 9, 61))
+				y := must(gorgonia.Dropout(x, probability))
+				_, err := gorgonia.Grad(must(gorgonia.Sum(y)), x)
+				noError(t, err)
+
+				engine := new(countingEngine)
+				vm := gorgonia.NewTapeMachine(g, gorgonia.WithEngine(engine))
+				noError(t, Refit(vm, nil))
+				noError(t, y.Op().(gorgonia.TrainModeOp).SetTraining(isTraining))
+				noError(t, vm.RunAll())
+				factors := floats(y.Value())
+
+				vm.Reset()
+				engine.seed = 0
+				gorgonia.ZeroValue(x.Value())
+				noError(t, vm.RunAll())
+				if got := floats(x.Deriv().Value()); !slices.Equal(got, factors) {
+					t.Errorf("probability %v, training %t, %v: the gradient begins with %v, want %v", probability, isTraining, dt, got[:8], factors[:8])
+				}
+			}
+		}
+	}
+}

@@ -36,7 +36,7 @@ import (
 //
 // If the machine's engine has a method NextSeed() (seed uint64, part int), each run of Dropout or of a random
 // node calls it once. A result of n elements then has the numbers of that seed from part·n on. Otherwise the
-// numbers differ from run to run.
+// numbers differ from run to run. The gradient of Dropout is the true one, which Gorgonia's is not.
 //
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
@@ -140,6 +140,10 @@ func (t *tape) replace() {
 		}
 		in.fast.shape, in.fast.dtype, in.fast.node = in.node.Shape().Clone(), in.node.Dtype(), in.node
 		in.fast.reuse, in.fast.nextSeed, in.fast.over = t.reuse, seedsOf(t.engine), -1
+		if typeName(in.op) == "dropoutDiffOp" {
+			dropout := t.producers[operandsOf(in.node)[1]].fast
+			in.fast.nextSeed = func() (uint64, int) { return dropout.seed, dropout.part }
+		}
 	}
 }
 
@@ -165,7 +169,7 @@ func (t *tape) fastVersion(in *instruction) *fastOp {
 		p.isIrreplaceable = true
 	} else if p = choose.partitionOf(in); p != nil {
 		in.reads = in.reads[:len(p.operands)] // a repeat also reads the count, which the shape implies
-		p.isIrreplaceable = typeName(in.op) == "repeatOp" || isRandomOp(in.op)
+		p.isIrreplaceable = typeName(in.op) == "repeatOp" || typeName(in.op) == "dropoutDiffOp" || isRandomOp(in.op)
 	}
 	if p != nil {
 		return &fastOp{Op: in.op, compute: p.loop.compute, partition: p}

@@ -68,12 +68,8 @@ func moderate(_ *generator, x *value) *value {
 	return x
 }
 
-func kinked(g *generator, x *value) *value {
+func kinked(_ *generator, x *value) *value {
 	requireAll(x, isClearOfKink)
-
-	// The finite differences of x - Dropout(x) move its zeros, since they follow Gorgonia's gradient.
-	hasOtherSlope := g.anySource(x, isAny, func(v *value) bool { return v.slope != nil })
-	require(!hasOtherSlope || x.all(func(x float64) bool { return x != 0 }))
 	return x
 }
 

@@ -111,9 +111,6 @@ type call struct {
 	build func(m *machine, in gorgonia.Nodes) (*gorgonia.Node, error)
 	eval  func(in []array) array
 
-	// slope is nil, unless Gorgonia differentiates another function than eval. It is then that function.
-	slope func(in []array) array
-
 	// isFlat is set if no gradient passes through the call, as for a comparison.
 	isFlat bool
 
@@ -276,19 +273,13 @@ func (g *graph) lossWith(pass int, w *value, numbers array) float64 {
 			continue
 		}
 
-		before := wantsOf(v.operands, pass)
-		in := slices.Clone(before)
+		in := wantsOf(v.operands, pass)
 		for i, x := range v.operands {
 			if a, isChanged := changed[x]; isChanged {
 				in[i] = a
 			}
 		}
-
-		if v.slope == nil {
-			changed[v] = v.eval(in)
-		} else {
-			changed[v] = v.want[pass].with(v.slope(in).with(v.slope(before), subtract), add)
-		}
+		changed[v] = v.eval(in)
 	}
 	return changed[g.loss].data[0]
 }

@@ -248,9 +248,6 @@ func dropout(g *generator, x *value) {
 	g.requireNoReader(x, "Dropout")
 	probability := oneOf(g, 0.25, 0.5)
 
-	// Gorgonia's gradient takes an element that is 0 for a dropped one, and divides the others by the probability.
-	requireAll(x, func(x float64) bool { return x != 0 })
-
 	g.apply(call{
 		function: "Dropout",
 		operands: []*value{x},
@@ -260,7 +257,6 @@ func dropout(g *generator, x *value) {
 			m.setUps = append(m.setUps, func() error { return n.Op().(gorgonia.TrainModeOp).SetTraining(false) })
 			return n, err
 		},
-		eval:  func(in []array) array { return in[0] },
-		slope: func(in []array) array { return in[0].each(func(x float64) float64 { return x / probability }) },
+		eval: func(in []array) array { return in[0] },
 	})
 }

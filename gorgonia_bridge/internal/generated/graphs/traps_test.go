@@ -31,6 +31,7 @@ const (
 )
 
 var traps = []trap{
+	{"`Dropout(x, p)`", wrongGradient, func(_ *graph, v *value) bool { return v.function == "Dropout" }},
 	{"`Sum`, `Mean` or `Max` of four axes", wrongValue | failure, func(_ *graph, v *value) bool {
 		return slices.Contains([]string{"Sum", "Mean", "Max"}, v.function) && beginsAtThirdOfFour(v.operands[0], v.options[0].([]int))
 	}},
