@@ -28,7 +28,7 @@ type buffer struct {
 
 // placeBuffers finds the results that are local, and gives the other hidden ones their memory.
 func (t *tape) placeBuffers() {
-	var pool []*slab
+	pool := slabPool{due: make(map[int][]*slab)}
 	for _, b := range t.buffers() {
 		for _, in := range b.occupants {
 			in.isHidden = b.isHidden
@@ -37,7 +37,7 @@ func (t *tape) placeBuffers() {
 
 		switch first := b.occupants[0]; {
 		case b.isHidden && !first.fast.isLocal:
-			pool = assignSlab(pool, b)
+			pool.assign(b)
 		case !b.isHidden && first.sharedRegister() < 0:
 			t.noteOwnMemory(b)
 		}
@@ -114,37 +114,67 @@ func (in *instruction) sharedRegister() int {
 	return -1
 }
 
-// A slab is memory that buffers use in turn.
-type slab struct {
-	memory *tensor.Dense
-	// until is the last place in the program at which it is in use.
-	until int
+// A slabPool has the memory that buffers use in turn. They must come in the order of the time from which they are needed.
+type slabPool struct {
+	// kinds is sorted by type and length.
+	kinds []*slabKind
+	// due has the slabs that are in use, by the last place in the program at which they are. Those before now are free again.
+	due map[int][]*slab
+	now int
 }
 
-// assignSlab gives a buffer the smallest slab that is free and large enough, or else adds one to the pool. Among equal slabs it
-// takes the one that was used last, which may still be in the cache.
-func assignSlab(pool []*slab, b *buffer) []*slab {
+// A slabKind has the free slabs of one type and length. The last one was used last, and may still be in the cache.
+type slabKind struct {
+	elementBytes, length int
+	free                 []*slab
+}
+
+type slab struct {
+	memory *tensor.Dense
+	kind   *slabKind
+}
+
+// mostExcess bounds how many times as long as its buffer a slab may be. A small buffer can be needed for most of a pass.
+const mostExcess = 4
+
+// assign gives a buffer the smallest slab that is free and large enough, or else a new one.
+func (p *slabPool) assign(b *buffer) {
+	for ; p.now < b.from; p.now++ {
+		for _, s := range p.due[p.now] {
+			s.kind.free = append(s.kind.free, s)
+		}
+	}
+
 	op := b.occupants[0].fast
-	length := op.shape.TotalSize()
-
-	free := slices.DeleteFunc(slices.Clone(pool), func(s *slab) bool {
-		return s.until >= b.from || s.memory.Dtype() != op.dtype || s.memory.Size() < length
-	})
-	if len(free) == 0 {
-		free = []*slab{{memory: tensor.New(tensor.Of(op.dtype), tensor.WithShape(length))}}
-		pool = append(pool, free[0])
-	}
-	best := slices.MinFunc(free, func(x, y *slab) int {
-		return cmp.Or(x.memory.Size()-y.memory.Size(), y.until-x.until)
-	})
-
-	best.until = b.to
+	s := p.take(op.dtype, op.shape.TotalSize())
+	p.due[b.to] = append(p.due[b.to], s)
 	if op.dtype == tensor.Float32 {
-		op.shared = viewOf(data[float32](best.memory), op.shape)
+		op.shared = viewOf(data[float32](s.memory), op.shape)
 	} else {
-		op.shared = viewOf(data[float64](best.memory), op.shape)
+		op.shared = viewOf(data[float64](s.memory), op.shape)
 	}
-	return pool
+}
+
+func (p *slabPool) take(dt tensor.Dtype, length int) *slab {
+	wanted := &slabKind{elementBytes: int(dt.Size()), length: length}
+	at, isKnown := slices.BinarySearchFunc(p.kinds, wanted, func(x, y *slabKind) int {
+		return cmp.Or(x.elementBytes-y.elementBytes, x.length-y.length)
+	})
+	if !isKnown {
+		p.kinds = slices.Insert(p.kinds, at, wanted)
+	}
+
+	for _, kind := range p.kinds[at:] {
+		if kind.elementBytes != wanted.elementBytes || kind.length > mostExcess*length {
+			break
+		}
+		if last := len(kind.free) - 1; last >= 0 {
+			s := kind.free[last]
+			kind.free = kind.free[:last]
+			return s
+		}
+	}
+	return &slab{tensor.New(tensor.Of(dt), tensor.WithShape(length)), p.kinds[at]}
 }
 
 func viewOf[T float](memory []T, shape tensor.Shape) *tensor.Dense {

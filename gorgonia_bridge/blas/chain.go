@@ -134,7 +134,7 @@ func (c *chain[T]) findOperands() bool {
 			continue
 		}
 
-		c.registers[s.source] = flattened(c.registers[s.source])
+		c.registers[s.source] = Flattened(c.registers[s.source])
 		s.data = elementsOrNumber(c.registers[s.source], s.number[:])
 		if len(s.data) != s.length {
 			return false

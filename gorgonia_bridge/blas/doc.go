@@ -28,6 +28,7 @@ package blas
 //	tape.go      Refit, which replaces ops in the program of a tape machine by fast ones (fastop.go);
 //	             match.go finds convolutions and broadcasts, terms.go merges sums of gradients, views.go copies views,
 //	             and sequence.go and unlock.go cut the machine's own cost
+//	program.go   Compile, which does the same for a list of nodes, without a machine
 //	reach.go     which results the user can reach; reuse.go decides which of those keep their memory, buffers.go has
 //	             the memory of the others, and garbage.go keeps the heap small
 //	chain.go     ops that run together in blocks; parts.go cuts an op, schedule.go finds the members of a chain,

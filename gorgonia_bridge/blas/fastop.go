@@ -23,9 +23,10 @@ type fastOp struct {
 	sparse      *sparseResult                  // nil unless it keeps track of the rows of its result
 	nextSeed    func() (seed uint64, part int) // for random ops
 
-	// seed and part are what a dropout has got from nextSeed in this pass.
-	seed uint64
-	part int
+	// seed and part are what a dropout has got from nextSeed in this pass. noise is zero outside of a Program.
+	seed  uint64
+	part  int
+	noise Noise
 
 	// partition is nil unless the op can be cut into parts, and link unless the op is a member of a chain.
 	partition *partition

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"gorgonia.org/gorgonia"
-	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 )
@@ -106,19 +105,11 @@ func (f *forkable) fork(at int, seeds batchnorm.Seeds) *fork {
 }
 
 func (f *fork) take(register int, v gorgonia.Value) {
-	clone, err := gorgonia.CloneValue(flattened(v))
+	clone, err := gorgonia.CloneValue(Flattened(v))
 	if err != nil {
 		f.err = fmt.Errorf("copy a %T: %w", v, err)
 	}
 	f.registers[register] = clone
-}
-
-// flattened does for a fork what a flattener does for the machine.
-func flattened(v gorgonia.Value) gorgonia.Value {
-	if d, isDense := v.(*tensor.Dense); isDense && needsFlatCopy(d) {
-		return flatCopy(d)
-	}
-	return v
 }
 
 // Continue implements batchnorm.Pass. A point runs twice: first for its own terms, and then with those of the whole batch.
@@ -161,6 +152,6 @@ func (f *fork) run(s step, combine func([]float64) bool) error {
 	if err != nil {
 		return fmt.Errorf("node %v: %w", s.node.Name(), err)
 	}
-	f.registers[s.write] = flattened(result)
+	f.registers[s.write] = Flattened(result)
 	return nil
 }

@@ -1,6 +1,7 @@
 package blas
 
 import (
+	"math"
 	"math/rand/v2"
 	"reflect"
 
@@ -10,6 +11,23 @@ import (
 
 // The ops that draw random numbers. Gorgonia seeds their generators from the clock, so no program can depend on its
 // numbers, and takes a lock for each. These versions keep the distributions.
+
+// A Noise selects the random numbers of a node of a Program. The node may be a part of a larger one, whose numbers it then has.
+type Noise struct {
+	// Seed is called once in each pass.
+	Seed func() uint64
+
+	// The part consists of runs of Run elements of the whole, which begin at First and lie Period apart. Run is 0 for a whole.
+	First, Run, Period int
+}
+
+// locate returns the index that element i has in the whole, and how many elements follow each other from there in both.
+func (n *Noise) locate(i int) (index, count int) {
+	if n.Run == 0 {
+		return i, math.MaxInt
+	}
+	return n.First + i/n.Run*n.Period + i%n.Run, n.Run - i%n.Run
+}
 
 // A seeder is an engine that makes the random ops of its machine reproducible.
 type seeder interface {
@@ -67,7 +85,8 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 
 	return func(s *fastOp, _ []gorgonia.Value) gorgonia.Value {
 		seed, part := s.nextSeed()
-		starts := splitMixAt(seed, part*max(s.shape.TotalSize(), 1))
+		first := part * max(s.shape.TotalSize(), 1)
+		starts := splitMixAt(seed, first)
 
 		// An element takes any number of draws, so each has a generator of its own.
 		next := func() T {
@@ -80,8 +99,12 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 
 		to := s.output()
 		dst := data[T](to)
-		for i := range dst {
-			dst[i] = next()
+		for i := 0; i < len(dst); {
+			index, count := s.noise.locate(i)
+			starts = splitMixAt(seed, first+index)
+			for end := i + min(count, len(dst)-i); i < end; i++ {
+				dst[i] = next()
+			}
 		}
 		return to
 	}
@@ -125,9 +148,10 @@ type dropper[T float] struct {
 	// training points to the op's flag, which may change between passes.
 	training *bool
 
-	// seed and first select the numbers of this pass.
+	// These select the numbers of this pass.
 	seed  uint64
 	first int
+	noise *Noise
 }
 
 func newDropper[T float](l loops[T], op reflect.Value) *dropper[T] {
@@ -143,7 +167,7 @@ func (d *dropper[T]) isOn() bool { return *d.training && d.keep != 1 }
 // begin takes a seed in any mode, so that the mode of this op does not change the numbers of others.
 func (d *dropper[T]) begin(s *fastOp) {
 	s.seed, s.part = s.nextSeed()
-	d.seed, d.first = s.seed, s.part*s.shape.TotalSize()
+	d.seed, d.first, d.noise = s.seed, s.part*s.shape.TotalSize(), &s.noise
 }
 
 // apply zeroes elements of x at random, and scales the others up. They are those of the op's result from offset on.
@@ -154,10 +178,12 @@ func (d *dropper[T]) apply(dst, x []T, offset int) {
 	}
 
 	// The gates are drawn into the result. That is never the operand, which these ops do not overwrite.
-	for at := 0; at < len(x); at += chunk {
-		end := min(at+chunk, len(x))
-		drawGates(dst[at:end], d.seed, d.first+offset+at, d.keep)
+	for at := 0; at < len(x); {
+		index, count := d.noise.locate(offset + at)
+		end := at + min(chunk, count, len(x)-at)
+		drawGates(dst[at:end], d.seed, d.first+index, d.keep)
 		d.divideWhere(dst[at:end], x[at:end], dst[at:end], T(d.keep))
+		at = end
 	}
 }
 

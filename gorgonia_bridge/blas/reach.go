@@ -41,7 +41,11 @@ func (t *tape) addsToGradient(n *gorgonia.Node) bool {
 // private reports whether the user could get at the result of an op only by searching the graph.
 // That holds for inner nodes, for gradients without a name, and for the size of an axis that is
 // repeated. It never holds for the gradient of one of the user's nodes, which can also be an inner node of a broadcast.
+// In a Program it holds for all that its caller does not take.
 func (t *tape) private(in *instruction) bool {
+	if in.request != nil {
+		return in.request.Take == nil
+	}
 	if in.node.Deriv() != nil && t.isBound(in.node) {
 		return false
 	}

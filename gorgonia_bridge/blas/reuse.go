@@ -125,7 +125,7 @@ func (t *tape) dependOnInputs() map[int]bool {
 
 // isLayer reports whether an instruction is a convolution, or a product that does not end in a single number.
 func (in *instruction) isLayer() bool {
-	if in.fast != nil && typeName(in.fast.Op) == "convOp" {
+	if typeName(in.op) == "convOp" {
 		return true
 	}
 	return typeName(in.op) == "linAlgBinOp" && in.node.Shape().TotalSize() > 1

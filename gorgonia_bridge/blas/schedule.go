@@ -69,11 +69,15 @@ func (t *tape) formChains() {
 // reorder invalidates all pointers to instructions.
 func (t *tape) reorder(order []*instruction) {
 	program := make([]instruction, len(order))
+	first := 0 // of the latest chain, whose members follow each other
 	for i, in := range order {
 		program[i] = *in
 		program[i].of = nil
 		if in.chain != nil {
-			in.chain.members[slices.Index(in.chain.members, in)] = &program[i]
+			if in.chain.members[0] == in {
+				first = i
+			}
+			in.chain.members[i-first] = &program[i]
 		}
 	}
 	t.program, t.producers = program, nil

@@ -56,7 +56,7 @@ func (l loops[T]) slice(c *slicer) compute {
 	return func(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		x := elements[T](in[0])
 		p, ok := c.span(in[0])
-		if x == nil || !ok {
+		if x == nil || !ok || !s.matches(p.size()) {
 			return l.sliceByStrides(c, in[0])
 		}
 		if p.size() == 1 {

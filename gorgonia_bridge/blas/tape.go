@@ -97,7 +97,7 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	expose(at).Set(program)
 	expose(machine.FieldByName("cpumem")).Set(reflect.ValueOf(registers))
 	if !t.batches && !gorgonia.CUDA {
-		unlockThread(machine)
+		UnlockThread(m)
 	}
 	return nil
 }
@@ -107,15 +107,15 @@ func expose(f reflect.Value) reflect.Value {
 	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
 }
 
-// A tape is the program of one machine while it is refitted.
+// A tape is the program of one machine while it is refitted, or a Program while it is compiled.
 type tape struct {
 	program   []instruction
 	registers int
 	producers map[*gorgonia.Node]*instruction // the instruction that computes or loads each node
-	graph     *gorgonia.ExprGraph
-	nodes     map[int64]*gorgonia.Node // by their IDs; see isMisplaced
-	inner     map[*gorgonia.Node]bool  // nodes that are not computed, because one op of ours replaces several
-	batches   bool                     // whether the BLAS defers its work until it is flushed
+	graph     *gorgonia.ExprGraph             // nil for a Program
+	nodes     map[int64]*gorgonia.Node        // by their IDs; see isMisplaced
+	inner     map[*gorgonia.Node]bool         // nodes that are not computed, because one op of ours replaces several
+	batches   bool                            // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
 	engine    tensor.Engine
 
@@ -150,7 +150,7 @@ func (t *tape) replace() {
 // fastVersion returns nil if the op is left as it is. Otherwise it may change what the instruction reads.
 func (t *tape) fastVersion(in *instruction) *fastOp {
 	if conv, operands := t.convolution(in.node); operands != nil {
-		in.reads = operands
+		in.op, in.reads, in.over = conv, operands, -1
 		return &fastOp{Op: conv, compute: preallocated}
 	}
 	if pool, ok := pooling(in.op); ok {
@@ -194,7 +194,7 @@ func (t *tape) prune() {
 		case "alloc":
 			in.removed = in.of == nil || in.of.removed || in.of.fast != nil
 		default:
-			in.removed = in.op != nil && !wanted[in.write] && t.private(in)
+			in.removed = in.op != nil && !wanted[in.write] && t.private(in) && (in.request == nil || !in.request.HasEffect)
 		}
 		if in.removed || in.kind == "alloc" {
 			continue
@@ -217,7 +217,7 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 		}
 		for _, r := range in.reads {
 			last[r] = i
-			viewed[r] = viewed[r] || typeName(in.op) == "reshapeOp"
+			viewed[r] = viewed[r] || typeName(in.op) == "reshapeOp" || (in.fast == nil && in.op != nil) // it may return its operand
 		}
 		by[in.write] = in
 	}
@@ -243,13 +243,13 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 
 // lendsMemory reports whether a result of this shape may overwrite that of an instruction.
 func (in *instruction) lendsMemory(shape tensor.Shape) bool {
-	if in.fast == nil || typeName(in.op) == "reshapeOp" {
+	if in.fast == nil || typeName(in.op) == "reshapeOp" || (in.request != nil && in.request.Take != nil) {
 		return false
 	}
 	return in.fast.home == nil && in.fast.sparse == nil && slices.Equal(in.fast.shape, shape)
 }
 
-// typeName returns the name of the type of one of Gorgonia's ops, or of ours.
+// typeName returns the name of the type of one of Gorgonia's ops, or of ours. That of any other op includes its package.
 func typeName(op gorgonia.Op) string {
 	if op == nil {
 		return ""
@@ -258,8 +258,13 @@ func typeName(op gorgonia.Op) string {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
+	if t.PkgPath() != gorgoniaPath && t.PkgPath() != ownPath {
+		return t.String()
+	}
 	return t.Name()
 }
+
+var gorgoniaPath, ownPath = reflect.TypeFor[gorgonia.Node]().PkgPath(), reflect.TypeFor[tape]().PkgPath()
 
 // An instruction is one of the tape machine's. It reads registers and writes one, or -1. We give
 // each result a register of its own; in Gorgonia's program a result that overwrites an operand has
@@ -278,6 +283,7 @@ type instruction struct {
 	flattener *flattener   // if not nil, runs fast or op
 	sequence  *sequence    // if not nil, runs this instruction and some before it
 	chain     *chainPlan   // if not nil, it is a member
+	request   *Request     // nil unless it belongs to a Program
 	removed   bool
 
 	wasInPlace bool // in Gorgonia's program, the result has the register of an operand
@@ -351,7 +357,7 @@ func (t *tape) findNode(in *instruction) {
 
 // isMisplaced reports whether the graph finds another node under the ID of n, as it can after Gorgonia has removed a node,
 // such as the 1-x of log(1-x). The machine then binds the result of n to that other node.
-func (t *tape) isMisplaced(n *gorgonia.Node) bool { return t.graph.Node(n.ID()) != n }
+func (t *tape) isMisplaced(n *gorgonia.Node) bool { return t.graph != nil && t.graph.Node(n.ID()) != n }
 
 // parse extracts the kind and the registers of one of Gorgonia's instructions.
 func parse(is reflect.Value) instruction {

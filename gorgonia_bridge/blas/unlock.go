@@ -23,8 +23,10 @@ type unlocker struct {
 	isUnlocked bool
 }
 
-// unlockThread gives an unlocker to a machine that has no use for its locked thread.
-func unlockThread(machine reflect.Value) {
+// UnlockThread is for package gorgonia_bridge. It lets the passes of a tape machine run on the thread that calls RunAll. The
+// machine must have been created, and its BLAS must not defer its work.
+func UnlockThread(m gorgonia.VM) {
+	machine := reflect.ValueOf(m).Elem()
 	u := &unlocker{work: make(chan bool, 1)}
 	u.work <- false
 	expose(machine.FieldByName("workAvailable")).Set(reflect.ValueOf(u.work))

@@ -48,12 +48,21 @@ func (f *flattener) flatten(in []gorgonia.Value) {
 	}
 }
 
+// Flattened is for package gorgonia_bridge. It returns a flat copy of a tensor that is not flat and has no mask, and else v.
+func Flattened(v gorgonia.Value) gorgonia.Value {
+	if d, isDense := v.(*tensor.Dense); isDense && needsFlatCopy(d) {
+		return flatCopy(d)
+	}
+	return v
+}
+
+// IsFlat is for package gorgonia_bridge. It reports whether a tensor has axes and no mask, and its elements lie in row-major order
+// without gaps.
+func IsFlat(d *tensor.Dense) bool { return flat(d, int(d.Dtype().Size())) && !d.RequiresIterator() }
+
 // needsFlatCopy is false for a tensor with a mask, which the copy would lose.
 func needsFlatCopy(d *tensor.Dense) bool {
-	if flat(d, int(d.Dtype().Size())) && !d.RequiresIterator() {
-		return false
-	}
-	return !d.IsScalar() && d.IsNativelyAccessible() && !d.IsMasked()
+	return !IsFlat(d) && !d.IsScalar() && d.IsNativelyAccessible() && !d.IsMasked()
 }
 
 func flatCopy(d *tensor.Dense) tensor.Tensor {

@@ -46,7 +46,7 @@ func TestPlantedFaults(t *testing.T) {
 			"buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
 		},
 		"a result gets memory that its op still reads": {
-			"buffers.go", "s.until >= b.from", "s.until > b.from",
+			"buffers.go", "p.now < b.from", "p.now <= b.from",
 		},
 		"a member overwrites what an op behind the chain reads": {
 			"schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
