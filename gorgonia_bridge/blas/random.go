@@ -1,6 +1,7 @@
 package blas
 
 import (
+	"math"
 	"math/rand/v2"
 	"reflect"
 
@@ -10,6 +11,23 @@ import (
 
 // The ops that draw random numbers. Gorgonia seeds their generators from the clock, so no program can depend on its
 // numbers, and takes a lock for each. These versions keep the distributions.
+
+// A Noise selects the random numbers of a node of a Program. The node may be a part of a larger one, whose numbers it then has.
+type Noise struct {
+	// Seed is called once in each pass.
+	Seed func() uint64
+
+	// The part consists of runs of Run elements of the whole, which begin at First and lie Period apart. Run is 0 for a whole.
+	First, Run, Period int
+}
+
+// locate returns the index that element i has in the whole, and how many elements follow each other from there in both.
+func (n *Noise) locate(i int) (index, count int) {
+	if n.Run == 0 {
+		return i, math.MaxInt
+	}
+	return n.First + i/n.Run*n.Period + i%n.Run, n.Run - i%n.Run
+}
 
 // A seeder is an engine that makes the random ops of its machine reproducible.
 type seeder interface {
@@ -67,7 +85,8 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 
 	return func(s *fastOp, _ []gorgonia.Value) gorgonia.Value {
 		seed, part := s.nextSeed()
-		starts := splitMixAt(seed, part*max(s.shape.TotalSize(), 1))
+		first := part * max(s.shape.TotalSize(), 1)
+		starts := splitMixAt(seed, first)
 
 		// An element takes any number of draws, so each has a generator of its own.
 		next := func() T {
@@ -80,8 +99,12 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 
 		to := s.output()
 		dst := data[T](to)
-		for i := range dst {
-			dst[i] = next()
+		for i := 0; i < len(dst); {
+			index, count := s.noise.locate(i)
+			starts = splitMixAt(seed, first+index)
+			for end := i + min(count, len(dst)-i); i < end; i++ {
+				dst[i] = next()
+			}
 		}
 		return to
 	}
@@ -118,32 +141,82 @@ func distribution[T float](random *rand.Rand, which uint64, a, b float64) func()
 	return nil
 }
 
-// dropout zeroes elements at random, and scales the others up. It reads the op's training flag in every pass,
-// since that may change.
-func (l loops[T]) dropout(op reflect.Value, n int) *partition {
-	keep := 1 - op.FieldByName("probability").Float()
-	training := expose(op.FieldByName("isTraining")).Addr().Interface().(*bool)
+// A dropper applies the gates of a dropout, to its operand or to the gradient of its result.
+type dropper[T float] struct {
+	loops[T]
+	keep float64
+	// training points to the op's flag, which may change between passes.
+	training *bool
 
-	var seed uint64
-	var batchPart int
-	run := func(b *block[T]) {
-		x, y := b.in[0], b.dst
-		if !*training || keep == 1 {
-			copy(y, x)
-			return
-		}
+	// These select the numbers of this pass.
+	seed  uint64
+	first int
+	noise *Noise
+}
 
-		// The gates are drawn into the result. That is never the operand, which dropout does not overwrite.
-		for at := 0; at < len(x); at += chunk {
-			end := min(at+chunk, len(x))
-			drawGates(y[at:end], seed, batchPart*n+b.offset+at, keep)
-			l.divideWhere(y[at:end], x[at:end], y[at:end], T(keep))
-		}
+func newDropper[T float](l loops[T], op reflect.Value) *dropper[T] {
+	return &dropper[T]{
+		loops:    l,
+		keep:     1 - op.FieldByName("probability").Float(),
+		training: expose(op.FieldByName("isTraining")).Addr().Interface().(*bool),
+	}
+}
+
+func (d *dropper[T]) isOn() bool { return *d.training && d.keep != 1 }
+
+// begin takes a seed in any mode, so that the mode of this op does not change the numbers of others.
+func (d *dropper[T]) begin(s *fastOp) {
+	s.seed, s.part = s.nextSeed()
+	d.seed, d.first, d.noise = s.seed, s.part*s.shape.TotalSize(), &s.noise
+}
+
+// apply zeroes elements of x at random, and scales the others up. They are those of the op's result from offset on.
+func (d *dropper[T]) apply(dst, x []T, offset int) {
+	if !d.isOn() {
+		copy(dst, x)
+		return
 	}
 
-	// A seed is taken in any mode, so that the mode of this op does not change the numbers of others.
-	p := partitioned(n, 4*n*elementCost, run, cut(n))
-	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { seed, batchPart = s.nextSeed() }
+	// The gates are drawn into the result. That is never the operand, which these ops do not overwrite.
+	for at := 0; at < len(x); {
+		index, count := d.noise.locate(offset + at)
+		end := at + min(chunk, count, len(x)-at)
+		drawGates(dst[at:end], d.seed, d.first+index, d.keep)
+		d.divideWhere(dst[at:end], x[at:end], dst[at:end], T(d.keep))
+		at = end
+	}
+}
+
+// dropout returns the partition of a dropoutOp with these fields.
+func (l loops[T]) dropout(op reflect.Value, n int) *partition {
+	d := newDropper(l, op)
+	p := partitioned(n, 4*n*elementCost, func(b *block[T]) { d.apply(b.dst, b.in[0], b.offset) }, cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { d.begin(s) }
+	return p
+}
+
+// dropoutGradient is for the gradient of that op. Its operands are the op's operand, its result, and the gradient of that.
+//
+// Gorgonia's divides by the probability of dropping, also in evaluation mode, and takes each 0 of the result for a dropped
+// element. This one draws the op's gates again, and so is the true gradient.
+func (l loops[T]) dropoutGradient(op reflect.Value, n int) *partition {
+	d := newDropper(l, op)
+	isOfFork := false
+	run := func(b *block[T]) {
+		if isOfFork && d.isOn() { // a fork has no record of its seeds
+			l.divideWhere(b.dst, b.in[2], b.in[1], T(d.keep))
+			return
+		}
+		d.apply(b.dst, b.in[2], b.offset)
+	}
+
+	p := partitioned(n, 4*n*elementCost, run, cut(n), cut(n), cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) {
+		isOfFork = s.isOfFork
+		if !isOfFork {
+			d.begin(s)
+		}
+	}
 	return p
 }
 
@@ -167,15 +240,4 @@ func drawGates[T float](gates []T, seed uint64, index int, keep float64) {
 	if len(gates) == 1 {
 		gates[0] = gate(uint32(random.Uint64() >> 32))
 	}
-}
-
-// dropoutGradient divides by the probability of dropping, not by that of keeping, because Gorgonia does.
-// Its operands are the operand of the dropout, its result, and the gradient of that.
-func (l loops[T]) dropoutGradient(probability float64, n int) *partition {
-	if probability == 0 {
-		return nil
-	}
-
-	run := func(b *block[T]) { l.divideWhere(b.dst, b.in[2], b.in[1], T(probability)) }
-	return partitioned(n, n*elementCost, run, cut(n), cut(n), cut(n))
 }
