@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/shares"
 	"github.com/ringrun/ringrun/membership/input"
@@ -112,7 +113,7 @@ func (a *auditChecker) dealtShares() (string, error) {
 		if peers > 0 && len(r.Took) != peers {
 			return "", fmt.Errorf("elastic: step %d was made by %d peers, but earlier steps by %d: such a run cannot be repeated", n, len(r.Took), peers)
 		}
-		if peers = len(r.Took); a.samples != nil && !r.followsShares(max(a.samples.Shard, 1)) {
+		if peers = len(r.Took); a.samples != nil && !a.countsBatches && !r.followsShares(max(a.samples.Shard, 1)) {
 			return "", fmt.Errorf("elastic: step %d was not divided by shares, as happens when a peer is late, joins or leaves: such a run cannot be repeated", n)
 		}
 		weights := r.Shares
@@ -207,6 +208,9 @@ type auditChecker struct {
 	epochs  map[uint64]bool
 	steps   map[uint64]Record // the one that counts, by number
 	states  map[uint64]map[string]string
+
+	// countsBatches is set if the positions are batches, whose rows the peers have divided.
+	countsBatches bool
 }
 
 func (a *auditChecker) problem(format string, args ...any) {
@@ -223,6 +227,7 @@ func (a *auditChecker) take(r Record) {
 	}
 	switch r.Kind {
 	case "view":
+		a.countsBatches = r.Unit == event.Batches
 		a.epochs[r.Epoch] = true
 		if a.samples == nil {
 			a.samples = r.Samples

@@ -112,6 +112,8 @@ type disk struct {
 
 	// isPostponed is set while a checkpoint waits for the program to call Shards; see SyncUnlessShards.
 	isPostponed bool
+	// isHeld is set at the end of a step after which no checkpoint is to be written.
+	isHeld bool
 
 	begun   string // checkpoint.Lineage.Begun
 	named   string // checkpoint.Lineage.Name

@@ -70,6 +70,7 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			return false, g.commit(ctx, gen, func() error { return nil })
 		}
 		if reduced {
+			g.keepCodec()
 			return true, g.commit(ctx, gen, apply)
 		}
 		if err == nil || mismatched(ctx, gen, err) {
@@ -79,8 +80,12 @@ func (g *Group) Commit(ctx context.Context, reduce func(c *allreduce.Comm, w Wei
 			return false, err
 		}
 		g.retries++
-		g.emit(event.Event{Kind: event.Retried, Epoch: gen.view.Epoch, Steps: g.sampler.Steps, Error: err.Error()})
+		g.emitRetry(gen, err)
 	}
+}
+
+func (m *member) emitRetry(gen *generation, why error) {
+	m.emit(event.Event{Kind: event.Retried, Epoch: gen.view.Epoch, Steps: m.sampler.Steps, Error: why.Error()})
 }
 
 // reduce is one attempt to reduce the step. It returns false without an error if the peers must make their
@@ -106,6 +111,12 @@ func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allre
 	if err := m.replica.choice.Summed(ctx, time.Since(began)); err != nil {
 		return false, err
 	}
+	m.endReduce(gen, began)
+	return true, nil
+}
+
+// endReduce is called when the sums of an attempt are complete.
+func (m *member) endReduce(gen *generation, began time.Time) {
 	for _, f := range m.features {
 		f.afterReduce(began)
 	}
@@ -113,15 +124,18 @@ func (m *member) reduce(ctx context.Context, gen *generation, reduce func(*allre
 		m.confirmedAt = time.Now()
 		m.node().Confirm(gen.view.Epoch)
 	}
-	return true, nil
+}
+
+// keepCodec makes final what the codec has held back in the last sums.
+func (m *member) keepCodec() {
+	if m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
+		m.sampler.AskWhole()
+	}
 }
 
 // commit applies a step that was reduced, and counts it.
 func (m *member) commit(ctx context.Context, gen *generation, apply func() error) error {
 	m.setPhase(Applying)
-	if !m.sampler.Void() && m.replica.choice.Keep(m.sampler.Whole()) { // the codec is to change, and must send its residuals first
-		m.sampler.AskWhole()
-	}
 	m.replica.applying = true
 	if err := apply(); err != nil {
 		return err
@@ -153,7 +167,7 @@ func (m *member) endStep(ctx context.Context, gen *generation) error {
 		}
 	}
 	if gen.writesCheckpoints && m.sampler.Settled() {
-		if m.disk.Due(m.sampler.Steps) {
+		if m.disk.Due(m.sampler.Steps) && !m.disk.isHeld {
 			m.checkpoint()
 		}
 		m.disk.Preallocate(m.mover.DescribedBytes(), m.replica.save)

@@ -26,6 +26,7 @@ type sideFeatures struct {
 	reserve    reserve        // reserve.go: some peers idle where a host has too few processors
 	passes     passes         // passes.go: collectives inside a pass
 	guiding    guiding        // guide.go: steps whose batches the program chooses
+	lockstep   lockstep       // lockstep.go: steps that every peer's program takes itself
 	annexing   annexing       // annex.go: a part of the state that may differ between peers
 	summing    summing        // sum.go: evaluation over the ring
 	hostModel  hostModel      // hostmodel.go: the peers of a host keep one model
@@ -72,6 +73,7 @@ func (m *member) switchOn() {
 		m.secureSum.attach(m),
 		m.private.attach(m),
 		m.guiding.attach(m),
+		m.lockstep.attach(m),
 		m.annexing.attach(m),
 		m.summing.attach(m),
 		m.hostModel.attach(m),
@@ -94,6 +96,7 @@ type feature interface {
 	// When the peers make their states equal (member.syncState).
 	beforeSync(ctx context.Context, gen *generation) (bool, error)                             // false: look for a newer generation first
 	fillStatus(gen *generation, s *status)                                                     // adds what the other peers must know
+	afterStatuses(ctx context.Context, gen *generation, all []status) error                    // may put off making the states equal, with errNotYet
 	beforePlan(gen *generation, all []status) error                                            // may end this peer's loop, or the generation
 	readStatuses(gen *generation, all []status, p plan) error                                  // sees all statuses, before the state is transferred
 	beforeTransfer(ctx context.Context, gen *generation, all []status, p *transfer.Plan) error // may give peers the state, and clear their Needs
@@ -104,7 +107,7 @@ type feature interface {
 
 	// In a step (shards.go, commit.go).
 	checkSamples(s *Samples) error        // at each call of Shards: fails if the feature cannot work with these
-	beforeCall(ctx context.Context) error // at Guide.BeginCall, where the program may have changed its State
+	beforeCall(ctx context.Context) error // at Lockstep.BeginCall, where the program may have changed its State
 	beforePass(gen *generation)
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
@@ -137,6 +140,7 @@ type noHooks struct{}
 
 func (noHooks) beforeSync(context.Context, *generation) (bool, error)            { return true, nil }
 func (noHooks) fillStatus(*generation, *status)                                  {}
+func (noHooks) afterStatuses(context.Context, *generation, []status) error       { return nil }
 func (noHooks) beforePlan(*generation, []status) error                           { return nil }
 func (noHooks) readStatuses(*generation, []status, plan) error                   { return nil }
 func (noHooks) afterSync(context.Context, *generation, []status, bool) error     { return nil }

@@ -38,12 +38,6 @@ type guiding struct {
 
 	// choosesRounds is set by ChooseRounds.
 	choosesRounds bool
-
-	// position is the argument of FollowCalls, or nil. unsettled is set from EndCall until the next step.
-	position  func() (call, admitIn int)
-	unsettled bool
-	// unended is the generation of a committed step whose end is postponed, or nil.
-	unended *generation
 }
 
 func (d *guiding) attach(m *member) feature {
@@ -53,17 +47,6 @@ func (d *guiding) attach(m *member) feature {
 
 func (d *guiding) fillStatus(_ *generation, s *status) {
 	s.Guided = d.m.sampler.Rule.Guided
-	s.Unsettled = d.unsettled
-	if d.position != nil {
-		s.Call, _ = d.position()
-	}
-}
-
-func (d *guiding) afterTransfer(context.Context, *generation, []status, plan) error {
-	if d.position != nil {
-		_, d.m.admitIn = d.position()
-	}
-	return nil
 }
 
 func (d *guiding) afterSync(_ context.Context, _ *generation, all []status, _ bool) error {
@@ -136,10 +119,6 @@ func (d Guide) Progress() (epoch, cursor int, left []int) {
 // divide the next batch. shares is nil if other peers have divided that batch in an earlier view.
 func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
 	g := d.g
-	if err := g.guiding.endPostponed(ctx); err != nil {
-		return 0, nil, err
-	}
-
 	g.setPhase(Waiting)
 	defer g.setPhase(Computing)
 
@@ -192,7 +171,6 @@ type GuidedBatch struct {
 // Record notes the batch of the step that is being applied.
 func (d Guide) Record(b GuidedBatch) {
 	d.g.guiding.interrupted = false
-	d.g.guiding.unsettled = false
 	d.g.sampler.Record(sampler.Batch(b))
 }
 
@@ -230,10 +208,6 @@ func (d Guide) Abandon() {
 // after the last Commit of an epoch.
 func (d Guide) EndEpoch(ctx context.Context) error {
 	g := d.g
-	if err := g.guiding.endPostponed(ctx); err != nil {
-		return err
-	}
-
 	g.guiding.ended = true
 	g.emit(event.Event{Kind: event.Complete, Steps: g.sampler.Steps})
 

@@ -165,13 +165,16 @@ func (m *member) awaitGeneration(ctx context.Context) (*generation, error) {
 
 			m.monitor.Trace.Step(false)
 			return gen, nil
-		case errors.Is(err, errNotBegun):
-			// Another peer has not begun to train. Try again, which waits for it.
+		case errors.Is(err, errNotYet):
+			// Another peer is not ready to share the state. Try again, which waits for it.
 		case !retryable(ctx, err):
 			return nil, err
 		}
 	}
 }
+
+// errNotYet makes awaitGeneration exchange the statuses again, since some peer cannot share the state yet.
+var errNotYet = errors.New("elastic: a peer is not ready to share the state")
 
 // expectsChange reports whether this peer is to leave, or knows of a later view.
 func (m *member) expectsChange(gen *generation) bool {
@@ -361,9 +364,6 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 	if !m.prelude.active {
 		m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
 	}
-	if err := m.reportChange(); err != nil {
-		return err
-	}
 	mine, err := m.status(gen)
 	if err != nil {
 		return err
@@ -379,6 +379,11 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 	}
 	if err != nil {
 		return err
+	}
+	for _, f := range m.features {
+		if err := f.afterStatuses(ctx, gen, all); err != nil {
+			return err
+		}
 	}
 	if err := m.checkPrelude(all); err != nil {
 		m.mismatch.Store(nil)
@@ -488,6 +493,12 @@ func (m *member) status(gen *generation) (status, error) {
 		f.fillStatus(gen, &s)
 	}
 
+	if s.InStep {
+		return s, nil
+	}
+	if err := m.reportChange(); err != nil {
+		return s, err
+	}
 	if len(gen.view.Peers) == 1 && s.WasShared { // the last survivor has no state to compare its own with
 		return s, nil
 	}

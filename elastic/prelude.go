@@ -18,12 +18,8 @@ type prelude struct {
 	missed bool
 }
 
-var (
-	// errBegun reports to a peer in its prelude that the others have begun to train.
-	errBegun = errors.New("elastic: the other peers have begun to train")
-	// errNotBegun reports to these others that they must wait for that peer.
-	errNotBegun = errors.New("elastic: a peer has not begun to train")
-)
+// errBegun reports to a peer in its prelude that the others have begun to train. These wait for it.
+var errBegun = errors.New("elastic: the other peers have begun to train")
 
 // endPrelude is called when the program begins to train.
 func (m *member) endPrelude() {
@@ -47,7 +43,7 @@ func (m *member) checkPrelude(all []status) error {
 		m.prelude.missed = true
 		return errBegun
 	}
-	return errNotBegun
+	return errNotYet
 }
 
 // met ends member.syncState in the prelude.

@@ -129,7 +129,7 @@ type resumeInfo struct {
 
 	Prelude    bool `json:",omitempty"` // it has not begun to train; see prelude
 	Guided     bool `json:",omitempty"` // its program uses a Guide
-	Unsettled  bool `json:",omitempty"` // its program may have changed the state in its own way; see Guide.EndCall
+	Unsettled  bool `json:",omitempty"` // its state may differ from the others' without a fault
 	StaleAnnex bool `json:",omitempty"` // it lacks the annex of its state; see Annexed
 	WentAhead  bool `json:",omitempty"` // see views.wentAhead
 	Summing    bool `json:",omitempty"` // it is in Group.Sum
@@ -138,6 +138,9 @@ type resumeInfo struct {
 	Clashes   int    `json:",omitempty"` // see clashes
 	Called    string `json:",omitempty"` // its own collective in the Clash, if it had reached that
 	Complaint string `json:",omitempty"` // see Guide.Insist
+
+	InStep   bool      `json:",omitempty"` // it is in the middle of a step, where it has no state to describe
+	Standing *standing `json:",omitempty"` // nil without a Lockstep
 
 	Holding   *holding `json:",omitempty"` // nil without Samples.Set
 	SpentStep uint64   `json:",omitempty"` // see member.spentStep

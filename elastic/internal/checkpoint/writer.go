@@ -53,6 +53,9 @@ type Writer struct {
 	busy  chan struct{} // closed when the write under way has ended
 	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
 
+	named string        // the file of the checkpoint that was last begun or restored
+	noted chan struct{} // closed when the last note is written; nil: there was none
+
 	hasMemory bool         // a copy was made, or Preallocate has acted
 	reserving *reservation // may be nil
 }
@@ -121,6 +124,7 @@ func (k *Writer) Writing() bool {
 func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 	began, steps := time.Now(), h.Steps
 	k.last, k.at = steps, began
+	k.named = h.name()
 	h.Told = k.Told
 	k.takeReserved()
 	k.hasMemory = true
@@ -151,16 +155,20 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 // Wait waits for the write under way.
 func (k *Writer) Wait() error {
 	k.takeReserved()
-	select {
-	case <-k.busy:
-		return nil
-	case <-time.After(endTimeout + time.Duration(k.bytes)*slowDiskPerByte):
-		return errDiskSlow
+	timeout := time.After(endTimeout + time.Duration(k.bytes)*slowDiskPerByte)
+	for _, written := range []chan struct{}{k.busy, cmp.Or(k.noted, k.busy)} {
+		select {
+		case <-written:
+		case <-timeout:
+			return errDiskSlow
+		}
 	}
+	return nil
 }
 
 // save writes a checkpoint and removes old ones. If the disk is full, it makes room and tries again.
 func (k *Writer) save(c *Copy) (path string, err error) {
+	_ = os.Remove(noteFile(k.Dir, c.header.name())) // an earlier run may have left one; Write reports a folder that fails
 	if path, err = k.Write(c, k.Dir); full(err) {
 		path, err = k.makeRoom(c, err)
 	}
@@ -269,7 +277,7 @@ func prune(dir string, h Header, keep int) error {
 			err = errors.Join(err, remove(path))
 		}
 	}
-	return err
+	return errors.Join(err, pruneNotes(dir, h))
 }
 
 // remove removes a file, unless the writer of another host that shares the folder was faster.

@@ -56,7 +56,7 @@ type Rule struct {
 	Local       bool // the program can take local steps
 	Probe       bool // split the single pass of the first steps in two; see elastic.CutPasses
 	Guided      bool // the program chooses the batch of each step; see guided.go
-	LearnsBatch bool // with Guided: only the steps show the size of a batch; see State.Largest
+	LearnsBatch bool // with Guided: only the steps show the rows of a batch; see State.Largest
 	Positions   bool // the program gets positions, and maps them to samples itself
 	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
 
@@ -95,6 +95,7 @@ type Step struct {
 	All      []int     // all parts, one after the other
 	Weights  Weights
 	Guided   Batch // with Rule.Guided
+	Rows     int   // with Rule.LearnsBatch
 
 	Dropped bool    // see Sampler.Drop
 	Missed  [][]int // after Commit: the positions that each set has missed
@@ -534,7 +535,7 @@ func (s *Sampler) Commit() (done Step, walk, own int) {
 		own = max(s.Next.Guided.Steps, 1)
 		st.Own += uint64(own - 1)
 		if s.Rule.LearnsBatch {
-			st.Largest = max(st.Largest, roundUp(s.Next.Guided.Size, own)/own)
+			st.Largest = s.Next.Rows
 		}
 		st.Shares = s.Parts.Uneven()
 		st.Long = cmp.Or(s.Rule.LocalSteps, st.Long)

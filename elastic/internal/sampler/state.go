@@ -93,7 +93,7 @@ type State struct {
 
 	Shares []int `json:",omitempty"` // of the last step, by rank: see Parts; nil: even
 
-	// Largest is the size of the largest step so far, with Rule.LearnsBatch. It then replaces Samples.Batch.
+	// Largest is the number of rows in the last step, with Rule.LearnsBatch. It then replaces Samples.Batch.
 	Largest int `json:",omitempty"`
 
 	// Sets are the named sets. With these, Cursor is the progress of their Layout, and Back has positions in it.
@@ -123,7 +123,7 @@ func (st *State) Validate() error {
 		return fmt.Errorf("elastic: the saved progress is invalid: it has %d samples of a step", st.Part)
 	}
 	if st.Largest < 0 || st.Largest > math.MaxInt32 {
-		return fmt.Errorf("elastic: the saved progress is invalid: it has steps of %d batches", st.Largest)
+		return fmt.Errorf("elastic: the saved progress is invalid: it has steps of %d rows", st.Largest)
 	}
 	if err := ValidWeights(st.Shares); err != nil {
 		return fmt.Errorf("elastic: the saved progress has invalid values for the peers' shares of a batch: %w", err)

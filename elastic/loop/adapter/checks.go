@@ -106,6 +106,13 @@ func sumIsFinite(a array.Array) bool {
 	return sum.Finite() && a.Part(at, a.Len()).Finite()
 }
 
+// An UpdateGuard is a Framework whose program updates the weights only after Pass has returned, so that the Adapter cannot
+// undo that.
+type UpdateGuard interface {
+	// GuardUpdate is called before the update function of Pass, if a mean gradient is not finite. why names its origin.
+	GuardUpdate(why string)
+}
+
 // guardedUpdate calls update. If non-finite gradients make the weights non-finite, it restores the weights
 // and the state of the optimizer.
 func (a *Adapter) guardedUpdate(update func() error) error {
@@ -113,6 +120,11 @@ func (a *Adapter) guardedUpdate(update func() error) error {
 		a.nonFinite.undone = 0
 		return update()
 	}
+	if f, ok := a.framework.(UpdateGuard); ok {
+		f.GuardUpdate(a.nonFinite.why)
+		return update()
+	}
+
 	var kept bytes.Buffer
 	if err := a.saveOptimizer(&kept); err != nil {
 		return err

@@ -13,8 +13,8 @@ import (
 
 // A compressor is a group that can compress gradients.
 type compressor interface {
-	Method() compress.Method // or nil
-	Choice() *compress.Choice
+	Method() compress.Method  // or nil
+	Choice() *compress.Choice // nil if this step has no codec
 	Steps() uint64
 }
 
@@ -96,7 +96,7 @@ func (r *reducer) tensors(onFloat64 func(to, own array.Array)) (all []compress.T
 // measurement is due.
 func (r *reducer) checkCodec(ctx context.Context) error {
 	g, ok := r.gradients.memory.(compressor)
-	if !ok || !g.Choice().Due() {
+	if !ok || g.Choice() == nil || !g.Choice().Due() {
 		return nil
 	}
 	return g.Choice().Look(ctx, stepOf(g.Steps(), r.inFlight.weights), r.tensors(func(_, _ array.Array) {}))
@@ -105,7 +105,7 @@ func (r *reducer) checkCodec(ctx context.Context) error {
 // lossy reports whether the codec loses precision. The trailer is then sent without it.
 func (r *reducer) lossy() bool {
 	g, ok := r.gradients.memory.(compressor)
-	return ok && !g.Choice().Exact()
+	return ok && g.Choice() != nil && !g.Choice().Exact()
 }
 
 // stepOf describes a step for a compression method: its number, the factor that turns the sum into a mean,

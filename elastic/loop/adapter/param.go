@@ -138,10 +138,8 @@ func dims(shape []int) string {
 
 // Digest returns this peer's Digest.
 func (a *Adapter) Digest() Digest {
-	d := Digest{Rounds: a.rounds.described}
-	for _, p := range a.all() {
-		d.Params = append(d.Params, ParamDigest{p.Name, slices.Clone(p.Shape), p.typeName(), p.ColMajor})
-	}
+	d := DigestOf(a.all())
+	d.Rounds = a.rounds.described
 	for _, m := range a.Means {
 		d.Averages = append(d.Averages, m.Name)
 	}
@@ -150,6 +148,14 @@ func (a *Adapter) Digest() Digest {
 	}
 	if p := a.reducer.planner; !p.Measured {
 		d.Bucket = [2]int{p.plan().first, p.plan().others}
+	}
+	return d
+}
+
+// DigestOf returns a Digest that describes only the parameters.
+func DigestOf(params []Param) (d Digest) {
+	for _, p := range params {
+		d.Params = append(d.Params, ParamDigest{p.Name, slices.Clone(p.Shape), p.typeName(), p.ColMajor})
 	}
 	return d
 }
