@@ -3,18 +3,17 @@
 //
 //	ring := bridge.MustJoin()
 //	defer ring.Close()
-//	size := ring.BatchSize(120) // build the graph for this many rows
 //	vm := gorgonia.NewTapeMachine(graph, ring.VM(params...))
 //	solver := ring.Solver(gorgonia.NewAdamSolver())
 //	for epoch := range ring.Epochs(10) {
-//		for b := range ring.Batches(rows / size) {
+//		for b := range ring.Batches(rows / 120) {
 //			… // fill the inputs with batch b, RunAll, solver.Step, Reset
 //		}
 //	}
 //
 // Started by itself, this program trains alone. Started with "ringrun -n 4 .", four peers divide each batch of 120
-// rows, and train the same model. The loss must be a mean over the rows, and all peers must compute the same inputs for
-// batch b.
+// rows, and train the same model. Each runs the whole program, and only RunAll is divided. All peers must compute the same
+// inputs for batch b.
 //
 // # Wrapping a loop
 //
@@ -22,23 +21,22 @@
 //
 //   - [MustJoin] returns the Ring, and [Ring.Close] ends the run. MustJoin exits after any error; [JoinRing] is for a
 //     program that handles errors itself.
-//   - [Ring.BatchSize] divides the program's batch among the peers.
-//   - [Ring.VM] replaces gorgonia.BindDualValues. The machine then computes faster, and sends gradients during the
-//     backward pass.
-//   - [Ring.Solver] wraps the solver, so that its Step applies the mean gradient of all peers.
+//   - [Ring.VM] replaces gorgonia.BindDualValues. The machine then computes faster, divides the rows of each pass among
+//     the peers, and sends gradients during the backward pass.
+//   - [Ring.Solver] puts the solver into the state that checkpoints and joining peers get.
 //   - [Ring.Epochs] yields the epochs. In a peer that joins late, and in a resumed run, it begins at the run's epoch.
-//   - [Ring.Batches] yields the numbers of this peer's batches.
+//   - [Ring.Batches] yields the numbers of the batches, in the same way.
 //   - [Ring.Rand] gives the same random numbers on all peers, for shuffling.
 //
 // # Evaluating, printing and saving
 //
-// Every peer runs the whole program. The body of the loop sees only this peer's batches, and may run twice for one of
-// them. What it writes to the model counts once in a step. Between calls of Batches, all peers have the same weights.
+// All peers have the same weights, losses and gradients at each line of the program. One that starts late lacks the other
+// variables, unless the program declares them.
 //
-//   - [Ring.Total] adds up a variable over the batches of all peers, such as the loss of an epoch.
-//   - [Average] and [Ring.Metric] give the mean loss of the last step.
+//   - [Ring.Keep] adds a variable, such as the best loss or a counter, to the state.
+//   - [Ring.Total] does that for a sum over the batches, such as the loss of an epoch.
+//   - [Average] shows the loss of the last step in ringrun status, and [Ring.Metric] returns it.
 //   - [Ring.Sum] divides an evaluation among the peers.
-//   - [Ring.Keep] adds a variable, such as the best loss, to the state that checkpoints and joining peers get.
 //   - [Ring.Once] lets one peer print, and [Ring.Save] lets one peer write a file.
 //   - [Ring.Current] is false while a peer catches up with the run, and should not evaluate.
 //   - [Weights] lists the parameters for a safetensors file.

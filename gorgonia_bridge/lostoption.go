@@ -18,7 +18,7 @@ import (
 // checkedLines has the result for each source line that was looked at already.
 var checkedLines sync.Map
 
-// checkLostOption is called by a method Solver. It returns an error if its caller applies an option to the result.
+// checkLostOption is called by Bridge.Solver. It returns an error if its caller applies an option to the result.
 func checkLostOption() error {
 	_, path, line, _ := runtime.Caller(2)
 	check := sync.OnceValue(func() error { return findLostOption(path, line) })

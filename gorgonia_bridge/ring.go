@@ -20,18 +20,17 @@ import (
 //
 //	ring := bridge.MustJoin()
 //	defer ring.Close()
-//	size := ring.BatchSize(120) // build the graph for this many rows
 //	vm := gorgonia.NewTapeMachine(g, ring.VM(params...))
 //	solver := ring.Solver(gorgonia.NewAdamSolver())
 //	for epoch := range ring.Epochs(10) {
-//		for b := range ring.Batches(rows / size) {
+//		for b := range ring.Batches(rows / 120) {
 //			… // fill the inputs with batch b, RunAll, solver.Step, Reset
 //		}
 //	}
 //
-// Without a launcher the program trains as it did before. With peers, a step averages the gradients of consecutive
-// batches that have 120 rows together, whichever peers come and go. A program that does not call BatchSize has one
-// batch in a step for each initial peer. The methods of a Ring are for the goroutine that trains.
+// Every peer runs the whole program, and the body once for each batch. Only RunAll is divided: it computes this peer's rows,
+// and returns with the results of all rows. So any number of peers trains the model of the plain program, up to rounding.
+// The methods of a Ring are for the goroutine that trains.
 type Ring struct {
 	// loop does the work. It is not embedded, so that the documentation shows the methods here.
 	loop batches.Ring
@@ -42,22 +41,21 @@ type RingOption func(*ringOptions)
 
 type ringOptions struct{ batches.Options }
 
-// PerStep sets how many consecutive batches a step averages, with any number of peers and also without a launcher. The
-// default is the number of peers with which the run begins. Peers beyond that number have no batch.
-//
-// With [Ring.BatchSize] it leaves room for peers that join later: the batch is divided as for this many peers.
+// PerStep has no effect beside [Ring.BatchSize], since any number of peers divides any batch. Without BatchSize, a number above 1
+// is refused: a program that wants one update for several batches calls Step only after the last of them.
 func PerStep(batches int) RingOption {
 	return func(o *ringOptions) { o.PerStep = &batches }
 }
 
-// RandomInputs declares that the peers may compute different inputs for the same batch, for example with random noise.
-// Otherwise that is an error, since it usually means that they number their words or split their data differently.
+// RandomInputs declares that the peers may compute different inputs for the same batch, for example with random noise. A pass
+// then takes some rows from each peer's batch. Otherwise different inputs are an error, since they usually mean that the peers
+// number their words or split their data differently.
 func RandomInputs() RingOption {
 	return func(o *ringOptions) { o.RandomInputs = true }
 }
 
-// UnsyncedBatchNorm lets each of the batches into which [Ring.BatchSize] divides a step have its own statistics in batch
-// norm. The model then depends on the number of peers, but they do not wait for each other twice in each such layer.
+// UnsyncedBatchNorm lets the rows of each peer have their own statistics in batch norm. The model then depends on the number of
+// peers, but they do not wait for each other twice in each such layer.
 func UnsyncedBatchNorm() RingOption {
 	return func(o *ringOptions) { o.UnsyncedNorms = true }
 }
@@ -82,8 +80,7 @@ func MustJoin(opts ...RingOption) *Ring {
 }
 
 // JoinRing returns a Ring for the run that the launcher describes. It connects to the other peers in the first call of
-// [Ring.BatchSize], [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close]
-// returns that error.
+// [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close] returns that error.
 //
 // Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
@@ -114,26 +111,22 @@ func useFastProducts() {
 	}
 }
 
-// BatchSize divides the program's batch of n rows among the peers. It returns a divisor of n: build the graph for that
-// many rows, and pass rows/size to [Ring.Batches]. A step then covers n rows, so the peers train the model of the plain
-// program, with its learning rate. Without a launcher it returns n.
-//
-// That holds for a loss that is a mean over the rows; a solver's WithBatchSize then keeps n. If the loss is a sum,
-// multiply it by n, divided by the result of BatchSize. Batches leaves out the last batches if they do not fill a
-// step, as a loop over rows/n batches leaves out the last rows.
-//
-// In a machine with [Ring.VM], batch norm has the statistics of all n rows; see [UnsyncedBatchNorm].
-//
-// The result suits the number of peers with which the run has begun, or the argument of [PerStep]. Newcomers and resumed
-// runs get the same. Call BatchSize before the first call of Batches. Further calls divide by the same number.
+// BatchSize returns n. The graph is built for all rows of a batch, and [Ring.VM] divides them.
 func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 
-// VM replaces the option gorgonia.BindDualValues(params...) of a tape machine. The machine then computes with package
-// blas, and reuses the tensors of hidden layers unless the program is seen to keep them; see blas.Refit. Gradients and
-// predictions stay where they are. If the body of the loop has one Step, each gradient is all-reduced while the machine
-// still computes the next ones. Without params, it is for a machine that evaluates.
+// VM is the option of each machine that the Ring is to know. With params it replaces gorgonia.BindDualValues(params...), so that
+// passes add to their gradients. Without params each pass replaces the gradients, as in a machine without options.
 //
-// The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
+// In the body of a loop over [Ring.Batches], RunAll of a graph with gradients computes this peer's rows, and sends each gradient
+// while it computes the next ones. An operation that cannot be divided is computed whole, and the run says so. Anywhere else,
+// and in [Ring.Once], [Ring.Save] and [Ring.Sum], a machine computes alone.
+//
+// After a pass of a graph with gradients, the program can read the variables and their gradients, the scalars, what
+// gorgonia.Read names, and a classifier's predictions. Reading another node panics, also without a launcher. A graph without
+// gradients keeps every node. A value that the program holds is not overwritten, except a gradient or the target of Read.
+//
+// The variables of a graph with gradients are in checkpoints, and so are those of any other graph that have the name or the
+// shape of a weight. The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
 //
 // Without a launcher, VM also makes all matrix products as fast as those of a peer.
 func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
@@ -143,22 +136,18 @@ func (r *Ring) VM(params ...*gorgonia.Node) gorgonia.VMOpt {
 	return r.loop.VM(params...)
 }
 
-// Solver wraps a solver for use inside loops over [Ring.Batches]. When this peer has given Step the last of its batches
-// of a step, Step averages the gradients over all batches, and calls s.Step. A program may have any number of solvers.
+// Solver puts a solver into the state that checkpoints store and newcomers receive, and returns that same solver. A program may
+// have any number of them. One that updates its weights itself passes nil.
 //
-// s must be one of Gorgonia's solvers, or have the methods of elastic.State, as those of package solver do. To change the
-// learning rate, apply gorgonia.WithLearnRate to s: it has no effect on the wrapper. A step uses the options that s had
-// for the first of its batches. Without a launcher, Solver returns s itself.
+// s must be one of Gorgonia's solvers, or have the methods of elastic.State. Those of package solver do, and are the fastest.
 func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 	var o options
 	for _, opt := range opts {
 		opt(&o)
 	}
 
-	if !r.loop.IsAlone() {
-		r.loop.Fail(checkLostOption())
-	}
-	return r.loop.Solver(s, o.SolverOptions)
+	r.loop.AddSolver(s, o.SolverOptions)
+	return s
 }
 
 // Epochs replaces "for epoch := 0; epoch < n; epoch++" around the loops over [Ring.Batches]. On a newcomer and in a
@@ -168,82 +157,71 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 // Evaluate and save after Batches. Before that call, such a process is in the middle of its first epoch, and
 // [Ring.Current] is false.
 //
-// Only Step shows the weights and solvers. If the run has trained others than in its current epoch, Epochs first yields
-// the epochs that show those, and Current is false there too. After a Shuffle of Rand whose slice is not kept, it yields all.
+// If an earlier epoch has built a graph, created a solver or switched to other weights, Epochs first yields that one. Current is
+// false there too, and Batches yields nothing. After a Shuffle of Rand whose slice is not kept, it yields all epochs.
 func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 
-// Batches replaces "for b := 0; b < n; b++". It yields this peer's part of the numbers from 0 to n-1. All peers must
-// make the same calls of Batches, and the body must compute its inputs from b and the program's epoch alone.
+// Batches replaces "for b := 0; b < n; b++". Every peer runs the body once for each batch, and all must compute the same
+// inputs and make the same passes. A pass that loses a peer is repeated within RunAll.
 //
-// The body can run more than once for a batch. Each call begins with a probe: a run of the body whose gradients are
-// discarded, and which shows the solvers, weights and inputs. A step that loses a peer is repeated. So what the
-// body adds up is only a sample, unless the variable was given to [Ring.Total].
+// A newcomer or a resumed run begins at the run's batch, with the graphs' variables, the solvers, the gradients that have
+// accumulated, and the variables of [Ring.Keep] and [Ring.Total]. It is refused if its inputs or its learning rate show that it
+// lacks a counter or a cursor. Calls that the run has finished yield nothing; see [Ring.Current].
 //
-// What the body writes to the variables of the graph counts once in a step, and is in checkpoints. That includes copies of
-// weights in other graphs with [Ring.VM], and kept slices of floats. All batches of a step must write the same.
-//
-// All batches of a call must make the same calls of Step, or none. A break ends the call on all peers, after the
-// current step.
-//
-// A newcomer or a resumed run that does not use [Ring.Epochs] passes through the calls that the run has finished, which
-// consist only of the probe. So its own epoch counter, schedules and seeded shuffles catch up; see [Ring.Current].
-//
-// With ringrun -local K, Step applies the mean gradient of this peer's batches alone, and the peers combine their weights
-// after a round of K steps. The body must then have one Step. Inside it the weights, the solver and the statistics of
-// batch norm are this peer's own, while [Ring.Metric] and [Ring.Save] have the result of the last round. A call ends
-// with a round, so after it all peers have one model. A break reaches the other peers at the end of the round,
-// and a round that loses a peer is repeated.
+// With ringrun -local K, a pass computes this peer's rows and takes them for the whole batch, and the peers combine their
+// weights after a round of K batches. Inside the body the weights, the solver, the loss and the statistics of batch norm are then
+// this peer's own, while [Ring.Metric] and [Ring.Save] have the result of the last round. A call ends with a round, so after it all
+// peers have one model.
 func (r *Ring) Batches(n int) iter.Seq[int] {
 	_, file, line, _ := runtime.Caller(1)
 	return r.loop.Batches(n, fmt.Sprint(file, ":", line))
 }
 
-// Current reports whether the weights belong to this place in the program. It is false after a call of Batches that
-// the run had finished before, during a probe or another run of the body whose gradients are discarded, and after
-// an error. Evaluate the model, and decide to stop early, only
-// when it is true. With -local do so between the calls, since inside the loop each peer has its own weights.
+// Current reports whether the weights belong to this place in the program. It is false while a newcomer or a resumed run passes
+// through code that the run has left behind, and after an error. Evaluate the model, and decide to stop early, only when it is
+// true. With -local do so between the calls, since inside the loop each peer has its own weights.
 func (r *Ring) Current() bool { return r.loop.Current() }
 
 // Rand returns a generator that gives the same numbers on all peers, in every run and without a launcher. Inside the
 // loop over Batches they depend on the call and the batch, and outside on the number of calls so far.
 func (r *Ring) Rand() *rand.Rand { return r.loop.Rand() }
 
-// Keep adds a variable to the state that checkpoints store and newcomers receive, such as the best loss so far. It
-// accepts the types that [Bridge.KeepValue] does. The body of the loop over Batches may change only a slice of floats.
-// At the start of each call all peers get the value of one. A later Keep with the same name replaces the earlier one.
-// A resumed run warns if the program begins with another value than the run did, since the checkpoint replaces it.
+// Keep adds a variable to the state that checkpoints store and newcomers receive, such as the best loss or a count of steps. It
+// may change anywhere. what is a pointer to anything that package gob encodes, tensors included; a slice, a map or a tensor,
+// which is then restored in place; or a type with the methods of elastic.State, or with MarshalBinary and UnmarshalBinary.
+//
+// A later Keep with the same name replaces the earlier one. A resumed run warns if the program begins with another value than
+// the run did, since the checkpoint replaces it.
 func (r *Ring) Keep(name string, what any) { r.loop.Keep(name, what) }
 
 // Sum divides an evaluation among the peers. It calls add for some of the batches from 0 to n-1, and sets sums to the
 // total over all batches, which is the same on every peer. add must add the results of batch b to the slice that it gets.
 //
-// All peers call Sum, outside of a loop over Batches. Each batch counts once, whichever peers come and go. If
-// [Ring.Current] is false, Sum leaves zeros.
+// All peers call Sum. Each batch counts once, whichever peers come and go. Inside a loop over Batches, each peer computes all
+// batches. If [Ring.Current] is false, Sum leaves zeros.
 func (r *Ring) Sum(n int, sums []float64, add func(b int, sums []float64)) { r.loop.Sum(n, sums, add) }
 
-// Total declares a variable to which the body of the loop over [Ring.Batches] adds, such as a sum of losses or a count of
-// right answers. After each later call of Batches it has grown by what all batches have added, on every peer and
-// whichever peers have come and gone. number points to an int, an int64, a float32 or a float64.
+// Total is [Ring.Keep] for a variable to which the body of the loop over [Ring.Batches] adds, such as a sum of losses. A process
+// that begins in the middle of a call so has the sum of all its batches. With -local, each round adds the mean of what the peers
+// have added. number points to an int, an int64, a float32 or a float64.
 //
-// The body must add to it before its last Step. Inside the body it has the sum of the finished steps, and the additions
-// of this batch. A later Total with the same name or variable replaces the earlier one.
+// A later Total with the same name or variable replaces the earlier one.
 func (r *Ring) Total(name string, number any) { r.loop.Total(name, number) }
 
 // Once calls f on one peer, and only if [Ring.Current] is true. It is for printing. It waits for no other peer, so a line
-// is missing if its peer dies just then; write files in [Ring.Save]. Inside a loop over Batches, the peer that has the
-// batch calls f.
+// is missing if its peer dies just then; write files in [Ring.Save]. f must change nothing that the training depends on.
 func (r *Ring) Once(f func()) { r.loop.Once(f) }
 
-// Metric returns the mean, over the batches of the last step, of a value that was given to [Ring.Solver] with [Average].
-// With -local it covers the last round. It is the same on all peers, and NaN before the first step or round.
+// Metric returns the value that was given to [Ring.Solver] with [Average], as the last batch has left it. With -local it is the
+// mean over the last round. It is the same on all peers, and NaN before the first batch or round.
 // It panics if no value has that name.
 func (r *Ring) Metric(name string) float64 { return r.loop.Metric(name) }
 
 // Save calls write on one peer, and only if [Ring.Current] is true. All peers call it, before Close. If the writer dies,
 // another peer writes, so write should create a temporary file and rename it. An error of write is an error of the Ring.
 //
-// Inside a loop over Batches, the peer that has the batch writes. With -local, write then sees the agreed model of the last
-// round, in place of this peer's own. In the runs of ringbench report, no trained model is written.
+// Inside a loop over Batches with -local, write sees the agreed model of the last round, in place of this peer's own. In the
+// runs of ringbench report, no trained model is written.
 func (r *Ring) Save(write func() error) { r.loop.Save(write) }
 
 // Group returns the group of peers, or nil if this peer could not connect. It is for Steps, Rank, Size and Observe,

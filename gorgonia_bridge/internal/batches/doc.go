@@ -1,19 +1,31 @@
-// Package batches implements bridge.Ring, which makes a training loop data-parallel that cuts its own batches. A Ring
-// has an Adapter for each call of Step in the body of a loop.
+// Package batches implements bridge.Ring. Every peer runs the whole program, and the body of a loop over Batches once for
+// each batch. Only RunAll differs from the plain program's: package divide computes this peer's rows, and the results are
+// summed over the ring before it returns. A step of the group is one run of the body, so the state is taken between two.
 //
-//	ring.go       joining and leaving; results.go has Sum, Save and Once, and alone.go runs without a launcher
-//	size.go       BatchSize, and the division of a step; outlook.go learns the run's values beforehand
-//	epochs.go     Epochs; epoch_state.go and shuffles.go record what it needs to leave epochs out
-//	call.go       one call of Batches: joining, catching up, and taking steps
-//	probe.go      finds the solvers and weights; inputs.go finds and compares the inputs, and misfits.go acts on that
-//	step.go       one step; turn.go connects it with the Adapters, and vm.go with the tape machine
-//	host.go       the model that the peers of a host share; gradients.go follows a gradient from its pass to Step
-//	watchlist.go  what the body writes to the model; it lists the other files on that
-//	norms.go      batch norm over the batches of a step, with norm_sums.go
-//	missed.go     runs the end of a body on a peer that was idle, or has got a later state
-//	totals.go     the variables that the body adds to
-//	round.go      a round of local steps; round_state.go has what these add to the state
-//	state.go      the saved state, with tensors.go and solver.go
+// The loop:
+//
+//	ring.go       joining and leaving; alone.go runs without a launcher, and outlook.go looks at a run before joining it
+//	epochs.go     Epochs; epoch_state.go and shuffles.go record which epochs a new process may leave out
+//	call.go       one call of Batches: joining, catching up, and leaving the loop
+//	step.go       one run of the body; round.go has the steps of -local, and outer.go combines their weights
+//	results.go    Sum, Save, Once and Metric
 //	random.go     the numbers that follow from the seed
-//	plain.go      the plain program, for ringbench report; trial.go serves ringrun check
+//
+// A pass:
+//
+//	machines.go   the option VM, and which passes are divided
+//	pass.go       a divided pass; sums.go sends its gradients
+//	compare.go    what the peers compare in each pass
+//	mistakes.go   gradients from outside of the loop, and machines in the wrong mode
+//	guard.go      undoes a step that has made the weights NaN
+//
+// The state:
+//
+//	state.go      taking and installing it; format.go encodes it, and version1.go reads that of older releases
+//	variables.go  the variables of the graphs; values.go reads and writes one, and owners.go matches them with saved ones
+//	solvers.go    the solvers
+//	kept.go       Keep and Total, with kept_values.go and first_values.go
+//	forgotten.go  notices a resumed program that lacks some of its state
+//
+// plain.go serves ringbench report, and trial.go ringrun check.
 package batches

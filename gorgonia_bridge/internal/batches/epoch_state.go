@@ -2,12 +2,15 @@ package batches
 
 import (
 	"bytes"
-	"maps"
+	"cmp"
 	"slices"
+
+	"github.com/zeebo/xxh3"
 )
 
-// A process that runs through all epochs learns from their probes what the tensors and solvers of the state are. This
-// file records what one needs that leaves epochs out.
+// A new process begins at the run's epoch, and so leaves out the code of the earlier ones. That code may have done something
+// which lasts: it may have built a graph, created a solver, or switched to other weights. This file records the epochs in
+// which that has happened. A new process replays them: Epochs yields them, but their calls of Batches yield nothing.
 
 // An epochID names an epoch of a program. Loop counts the loops over Epochs from 1 on.
 type epochID struct {
@@ -15,123 +18,130 @@ type epochID struct {
 	Number int `json:"number"`
 }
 
-// An epochStart is what an epoch takes over from the earlier ones.
+func (e epochID) compare(other epochID) int {
+	return cmp.Or(cmp.Compare(e.Loop, other.Loop), cmp.Compare(e.Number, other.Number))
+}
+
+// An epochStart is what an epoch takes over from the earlier ones, besides the kept variables.
 type epochStart struct {
 	// Calls counts the calls of Batches, and Random is the state of Ring.Rand.
 	Calls  int    `json:"calls"`
 	Random []byte `json:"random"`
-	// Variables are the kept ones. An epochPosition has only those that differ from the state's own.
-	Variables map[string][]byte `json:"variables,omitempty"`
 }
 
-// An epochPosition is the part of a ringPosition for a call of Batches inside a loop over Epochs. It is never modified.
-type epochPosition struct {
-	epochID
-	Identity runIdentity `json:"identity"`
-	Start    epochStart  `json:"start"`
-	// Ordinals has the calls of each loop before this epoch, by its signature.
-	Ordinals map[string]int `json:"ordinals"`
+// A loopRecord describes one loop over Epochs.
+type loopRecord struct {
+	// End is what the code after the loop has taken over, and Epochs counts those that it has yielded. Both are set at its end.
+	End    *epochStart `json:"end,omitempty"`
+	Epochs int         `json:"epochs,omitempty"`
 
-	// Uses are those of all epochs, and Shown those of this one, each in the order in which they first came.
-	Uses  []solverUse `json:"uses"`
-	Shown []solverUse `json:"shown"`
-	// Needed is the number of first epochs that together show all Uses.
-	Needed int `json:"needed"`
-	// HasGap is set if the first epochs were trained without Epochs, so that their uses are not known.
-	HasGap bool `json:"has_gap,omitempty"`
-	// Shuffles is set if all epochs are needed; see shuffles.go.
-	Shuffles bool `json:"shuffles,omitempty"`
+	// Shuffles is set if a new process needs all epochs; see shuffles.go. ReplaysUpTo asks for that many of the first ones.
+	Shuffles    bool `json:"shuffles,omitempty"`
+	ReplaysUpTo int  `json:"replays_up_to,omitempty"`
 
-	// Inputs has the keys of the variables of this epoch whose values are no tensors of the state.
-	Inputs []string `json:"inputs,omitempty"`
-	// GraphHash is that of the epoch's first probe, and Options are those of this call's.
-	GraphHash uint32   `json:"graph_hash"`
-	Options   []string `json:"options,omitempty"`
-	// FirstOptions are those of the first call in the loop over Epochs.
-	FirstOptions []string `json:"first_options,omitempty"`
+	// Habits has each result of ringState.habit so far, and Switches the epochs around those that came after the first epoch.
+	Habits   []uint64 `json:"habits,omitempty"`
+	Switches []int    `json:"switches,omitempty"`
 }
 
-// A solverUse is a Step of a loop with one solver. Solver is its ID, or "" in the epoch that has created it.
-type solverUse struct {
-	Role   string `json:"role"`
-	Solver string `json:"solver,omitempty"`
-}
+// maxHabits bounds the record of a program whose weights change irregularly, as the rows of embeddings may.
+const maxHabits = 256
 
-// canBeReachedFrom reports whether a process at the start of an epoch can go on with that of p, which may be nil.
-func (p *epochPosition) canBeReachedFrom(from epochID) bool {
-	if p == nil || p.Loop != from.Loop || p.Number < from.Number {
-		return false
-	}
-	if p.Shuffles {
-		return from.Number == p.Number
-	}
-	showsAll := !p.HasGap && slices.Equal(p.Shown, p.Uses)
-	return showsAll || from.Number >= min(p.Needed, p.Number)
-}
-
-// position returns the position of a call. last is that of the previous call, and variables are those of the state.
-func (e *epoch) position(c *call, last *epochPosition, variables map[string][]byte) *epochPosition {
-	r := e.ring
-	p := epochPosition{Ordinals: map[string]int{}, HasGap: e.calls > 1, FirstOptions: c.first.options}
-	if last != nil && last.Loop == e.Loop {
-		p = *last
-		p.Ordinals = map[string]int{}
-		maps.Copy(p.Ordinals, last.Ordinals)
-	}
-
-	if p.epochID != e.epochID {
-		p.epochID = e.epochID
-		p.Shown = nil
-		p.Inputs = nil
-		p.GraphHash = c.first.graphHash
-		for signature := range p.Ordinals {
-			p.Ordinals[signature] = e.ordinals[signature]
+// habit returns a hash of which weights and solvers have changed in this call, or 0 if none has. Those that an epoch has created
+// are left out, since that epoch is replayed anyway.
+func (s *ringState) habit() (hash uint64) {
+	for _, v := range s.variables.list() {
+		if v.showsHabit() && v.atCall != v.sample() {
+			hash += mix(xxh3.HashString(v.Key), v.Form)
 		}
 	}
-	p.Ordinals[c.loop.signature] = e.ordinals[c.loop.signature]
-	p.Identity = r.admission.identity
-	p.Options = c.first.options
-	p.Shuffles = p.Shuffles || e.hasLostOrder(variables)
-
-	p.Start = e.start
-	p.Start.Variables = maps.Clone(e.start.Variables)
-	maps.DeleteFunc(p.Start.Variables, func(name string, value []byte) bool { return bytes.Equal(value, variables[name]) })
-
-	for i, t := range c.loop.turns {
-		use := solverUse{Role: c.loop.role(i)}
-		if t.solver.createdIn != e.epochID {
-			use.Solver = t.solver.id
-		}
-		if use.Solver == "" || !slices.Contains(p.Uses, use) {
-			p.Needed = e.Number + 1
-		}
-		p.Uses = withElement(p.Uses, use)
-		p.Shown = withElement(p.Shown, use)
-	}
-
-	for _, v := range c.first.variables {
-		if c.isInput(v) {
-			p.Inputs = withElement(p.Inputs, v.Key)
+	for _, solver := range s.solvers.all {
+		if solver.Created.Epoch.Loop != s.Epoch.Loop && solver.progress != solver.countProgress() {
+			hash += xxh3.HashString(solver.id())
 		}
 	}
-	return &p
+	return hash
 }
 
-// withElement returns a list that has the element, and leaves its argument as it is.
-func withElement[T comparable](list []T, element T) []T {
-	if slices.Contains(list, element) {
-		return list
-	}
-	return append(slices.Clip(list), element)
+func (v *variable) showsHabit() bool {
+	return (v.Role == weightRole || v.Role == statisticRole) && !v.Created.InBody
 }
 
-// solverID returns the ID under which the run knows the next solver in this role that a process shows, or "".
-func (p *epochPosition) solverID(role string, known ringSolvers) string {
-	for _, use := range p.Uses {
-		isKnown := slices.ContainsFunc(known, func(s *ringSolver) bool { return s.id == use.Solver })
-		if use.Role == role && use.Solver != "" && !isKnown {
-			return use.Solver
+func (v *variable) sample() uint64 { return sampleOf(memoryOf(v.value()), sampleWindows, 0) }
+
+// beginHabit is called before the first step that this process takes in a call.
+func (s *ringState) beginHabit() {
+	for _, v := range s.variables.list() {
+		if v.showsHabit() {
+			v.atCall = v.sample()
 		}
 	}
-	return ""
+	for _, solver := range s.solvers.all {
+		solver.progress = solver.countProgress()
+	}
+}
+
+// withHabit returns the record of the current loop, with what this call has trained so far.
+func (s *ringState) withHabit() loopRecord {
+	record := s.Loops[s.Epoch.Loop-1]
+	habit := s.habit()
+	if habit == 0 || slices.Contains(record.Habits, habit) || len(record.Habits) >= maxHabits {
+		return record
+	}
+
+	// The program may have switched at the end of the last epoch, or in this one.
+	if epoch := s.Epoch.Number; epoch > 0 && len(record.Habits) > 0 {
+		record.Switches = append(slices.Clip(record.Switches), epoch-1, epoch)
+	}
+	record.Habits = append(slices.Clip(record.Habits), habit)
+	return record
+}
+
+// listReplays returns the epochs that a process must replay to install a state that is being taken.
+func (s *ringState) listReplays(saved *savedState) (replays []epochID) {
+	if s.Epoch.Loop > 0 && s.ring.call != nil {
+		saved.Loops[s.Epoch.Loop-1] = s.withHabit()
+	}
+	for i, record := range saved.Loops {
+		for _, number := range record.Switches {
+			replays = append(replays, epochID{i + 1, number})
+		}
+	}
+
+	for _, v := range saved.variables {
+		if v.IsNeeded && !v.Created.InBody {
+			replays = append(replays, v.Created.Epoch)
+		}
+	}
+	for _, solver := range saved.solvers {
+		replays = append(replays, solver.Created.Epoch)
+	}
+	for _, k := range saved.kept {
+		if !k.IsTotal {
+			replays = append(replays, k.Epoch)
+		}
+	}
+
+	slices.SortFunc(replays, epochID.compare)
+	return slices.DeleteFunc(slices.Compact(replays), func(e epochID) bool { return e.Loop == 0 })
+}
+
+// nextReplay returns the first epoch of a loop that a new process must replay, from one epoch up to another, or false.
+func (s *savedState) nextReplay(from epochID, end int) (number int, ok bool) {
+	if record := s.Loops[from.Loop-1]; from.Number < record.ReplaysUpTo || (record.Shuffles && from.Number < end) {
+		return from.Number, true
+	}
+
+	at, _ := slices.BinarySearchFunc(s.replays, from, epochID.compare)
+	if at < len(s.replays) && s.replays[at].Loop == from.Loop && s.replays[at].Number < end {
+		return s.replays[at].Number, true
+	}
+	return 0, false
+}
+
+// differentKept returns those of some earlier values that the variables no longer have.
+func differentKept(earlier, now []savedKept) []savedKept {
+	return slices.DeleteFunc(slices.Clone(earlier), func(e savedKept) bool {
+		return slices.ContainsFunc(now, func(k savedKept) bool { return k.keptID == e.keptID && bytes.Equal(k.encoded, e.encoded) })
+	})
 }

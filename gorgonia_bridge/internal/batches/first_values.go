@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"gorgonia.org/tensor"
 )
 
 // A kept variable may be a setting as well as progress, like a rate that decays, and a checkpoint replaces it in any
@@ -33,7 +35,7 @@ func numbersIn(what any) keptNumbers {
 func (n keptNumbers) collect(path string, v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
-		if v.Type() == reflect.TypeFor[time.Time]() {
+		if v.Type() == reflect.TypeFor[time.Time]() || v.Type() == reflect.TypeFor[tensor.Dense]() {
 			return
 		}
 		for i := range v.NumField() {
@@ -94,9 +96,9 @@ func (n keptNumbers) replaced(name string, first, loaded keptNumbers) (texts []s
 
 // noteFirst records the variables that were registered since its last call. No state has changed them yet.
 func (k *keptVariables) noteFirst() {
-	for name, v := range k.all {
-		if _, isKnown := k.own[name]; !isKnown {
-			k.own[name] = numbersIn(v.given)
+	for id, v := range k.all {
+		if _, isKnown := k.own[id.Name]; !isKnown && !id.IsTotal {
+			k.own[id.Name] = numbersIn(v.given)
 		}
 	}
 }
@@ -111,10 +113,10 @@ func (k *keptVariables) firstOf(name string) keptNumbers {
 
 // reportReplaced names the settings that the installed state of a checkpoint has replaced.
 func (r *Ring) reportReplaced() {
-	k := &r.state.variables
+	k := &r.state.kept
 	var texts []string
 	for _, name := range slices.Sorted(maps.Keys(k.first)) {
-		texts = append(texts, k.own[name].replaced(name, k.first[name], numbersIn(k.all[name].given))...)
+		texts = append(texts, k.own[name].replaced(name, k.first[name], numbersIn(k.all[keptID{Name: name}].given))...)
 	}
 
 	if len(texts) > 0 {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -194,12 +195,18 @@ func VariablesOf(params []Param) (all []Variable) {
 }
 
 // KeyOf returns the key of a variable in the first graph.
-func KeyOf(node *gorgonia.Node) string {
+func KeyOf(node *gorgonia.Node) string { return fmt.Sprintf("%s %v", NameInKey(node), node.Shape()) }
+
+// NameInKey returns the part of a key before the shape.
+func NameInKey(node *gorgonia.Node) string {
 	if !isNamed(node) {
-		return fmt.Sprintf("of shape %v", node.Shape())
+		return Nameless
 	}
-	return fmt.Sprintf("%q %v", node.Name(), node.Shape())
+	return strconv.Quote(node.Name())
 }
+
+// Nameless is the NameInKey of a node that has no name.
+const Nameless = "of shape"
 
 // OfMachine returns the graph of a tape machine that has compiled its program.
 func OfMachine(m gorgonia.VM) *gorgonia.ExprGraph {

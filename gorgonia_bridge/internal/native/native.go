@@ -230,6 +230,21 @@ func (s *Solver) Kept(params gorgonia.Nodes) ([][]gorgonia.Value, error) {
 	return out, nil
 }
 
+// KeptByPosition is Kept for a solver with Pairs, which needs no parameters to find its values.
+func (s *Solver) KeptByPosition() (all [][]gorgonia.Value) {
+	if s.Pairs == nil {
+		return nil
+	}
+	for _, pair := range *s.Pairs {
+		if pair == nil {
+			all = append(all, nil)
+		} else {
+			all = append(all, []gorgonia.Value{pair[0], pair[1]})
+		}
+	}
+	return all
+}
+
 // Keep sets the values that Kept returns.
 func (s *Solver) Keep(params gorgonia.Nodes, values [][]gorgonia.Value) {
 	if s.Pairs != nil {

@@ -1,0 +1,293 @@
+package batches
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+)
+
+// A resumed program may lack a counter or a cursor that it has not given to Keep. Unlike a newcomer, it has no peer to be
+// compared with. So a checkpoint gets a note with the inputs and the rates of the step after it, which the resumed run must repeat.
+//
+// The last checkpoint of a run has no such step. But a forgotten variable has its first value again, so what follows from it
+// starts over. The state therefore has marks of how the inputs and the rates began, and of whether they have ever done that.
+
+// A resumption describes the checkpoint from which the run has just resumed.
+type resumption struct {
+	// Next is nil if the checkpoint has no note.
+	Next *stepNote `json:"next,omitempty"`
+	// HasOtherOptions is set if the command has other numbers in its options, and so perhaps another schedule.
+	HasOtherOptions bool `json:"other_options,omitempty"`
+}
+
+// A stepNote describes the step after a checkpoint.
+type stepNote struct {
+	Place string `json:"place"`
+	// Inputs has the hashes of those of its first pass, and Options those of each solver at its end.
+	Inputs  map[string]uint64 `json:"inputs,omitempty"`
+	Options map[string]uint64 `json:"options,omitempty"`
+}
+
+func (s *step) describePlace() string {
+	r := s.call.ring
+	return fmt.Sprint(r.state.Epoch, r.calls, s.batch)
+}
+
+// expected returns the note on this step, or nil.
+func (s *step) expected() *stepNote {
+	if resumed := s.call.ring.state.Resumption; resumed != nil && resumed.Next != nil && resumed.Next.Place == s.describePlace() {
+		return resumed.Next
+	}
+	return nil
+}
+
+// isFirstOfGroup is false for the later steps of a round, at which no state is taken.
+func (s *step) isFirstOfGroup() bool { return s.batch == s.call.ring.state.Next }
+
+// callMarks are those of the inputs of the calls at one place in the program, by their keys.
+type callMarks map[string]inputMarks
+
+// inputMarks describe one input of the first pass in each step.
+type inputMarks struct {
+	// First is its hash in the first step, and AtCall in the first step of the last call.
+	First  uint64 `json:"first"`
+	AtCall uint64 `json:"at_call"`
+
+	// Varies is set once a later step of a call has had another hash than these, and Repeats once one has had one of them.
+	Varies  bool `json:"varies,omitempty"`
+	Repeats bool `json:"repeats,omitempty"`
+	// The same for the first steps of later calls, and First.
+	CallsVary   bool `json:"calls_vary,omitempty"`
+	CallsRepeat bool `json:"calls_repeat,omitempty"`
+}
+
+// maxMarks limits the places and the inputs that have marks, since a graph for each batch may have new names each time.
+const maxMarks = 64
+
+func (m inputMarks) with(hash uint64, beginsCall bool) inputMarks {
+	switch {
+	case beginsCall:
+		m.CallsRepeat = m.CallsRepeat || hash == m.First
+		m.CallsVary = m.CallsVary || hash != m.First
+		m.AtCall = hash
+	case hash == m.First || hash == m.AtCall:
+		m.Repeats = true
+	default:
+		m.Varies = true
+	}
+	return m
+}
+
+// objection says how the hash of a resumed step departs from all that the run has done, or returns "".
+func (m inputMarks) objection(hash uint64, beginsCall bool) string {
+	switch {
+	case !beginsCall && m.Varies && !m.Repeats && (hash == m.First || hash == m.AtCall):
+		return "is that of an earlier batch again"
+	case beginsCall && m.CallsVary && !m.CallsRepeat && hash == m.First:
+		return "is that of the run's first batch again"
+	case beginsCall && m.Varies && m.CallsRepeat && !m.CallsVary && hash != m.First:
+		return "is not the one with which all earlier calls began"
+	}
+	return ""
+}
+
+// noteInputs is called before the first pass of a step.
+func (s *step) noteInputs(m *machine, hashes []uint64) error {
+	c := s.call
+	r := c.ring
+	if r.RandomInputs || !s.isFirstOfGroup() {
+		return nil
+	}
+
+	s.inputs = make(map[string]uint64, len(hashes))
+	for i, in := range m.others {
+		s.inputs[in.key] = hashes[i]
+	}
+	marks := c.marks()
+	if r.state.Resumption != nil {
+		if err := s.checkInputs(m, marks); err != nil {
+			return err
+		}
+	}
+
+	// Inputs are usually the first variables of a graph, and frozen weights the many later ones.
+	for _, in := range m.others[:min(len(m.others), maxMarks)] {
+		hash := s.inputs[in.key]
+		if known, isKnown := marks[in.key]; isKnown {
+			marks[in.key] = known.with(hash, s.batch == 0)
+		} else if marks != nil && len(marks) < maxMarks && s.batch == 0 {
+			marks[in.key] = inputMarks{First: hash, AtCall: hash}
+		}
+	}
+	return nil
+}
+
+// marks returns those of this call's place in the program, or nil if there are too many places.
+func (c *call) marks() callMarks {
+	if c.place == "" {
+		r := c.ring
+		c.place = fmt.Sprint("loop ", slices.Index(r.loops.sites, c.site)+1)
+		if e := r.epoch; e != nil {
+			c.place = fmt.Sprintf("call %d in the epochs of loop %d", r.calls-e.start.Calls, e.Loop)
+		}
+	}
+
+	s := &c.ring.state
+	if s.Marks == nil {
+		s.Marks = map[string]callMarks{}
+	}
+	if s.Marks[c.place] == nil && len(s.Marks) < maxMarks {
+		s.Marks[c.place] = callMarks{}
+	}
+	return s.Marks[c.place]
+}
+
+func (s *step) checkInputs(m *machine, marks callMarks) error {
+	note := s.expected()
+	for _, in := range m.others {
+		var objection string
+		if note != nil {
+			if hash, isNoted := note.Inputs[in.key]; isNoted && hash != s.inputs[in.key] {
+				objection = "is not what it was in this step of the earlier run"
+			}
+		} else if known, isKnown := marks[in.key]; isKnown {
+			objection = known.objection(s.inputs[in.key], s.batch == 0)
+		}
+
+		if objection != "" {
+			return refuse("the run cannot resume: for batch %d in call %d of Batches (%s), the input %s %s. %s. It also needs the same data in the same order. "+
+				"If the inputs are meant to be so, join with bridge.RandomInputs(); -checkpoint-anew starts from scratch",
+				s.batch, s.call.ring.calls, s.call.site, in.key, objection, keepAdvice)
+		}
+	}
+	return nil
+}
+
+// rateMarks describe the options of one of Gorgonia's solvers over the run, by their hashes.
+type rateMarks struct {
+	// Initial is the one with which the training began, and Second the first other one, or 0.
+	Initial uint64 `json:"initial"`
+	Second  uint64 `json:"second,omitempty"`
+	// Returns is set once the options have changed back to one of these.
+	Returns bool `json:"returns,omitempty"`
+
+	// Last is the latest, and AtCall the one at the start of the last call.
+	Last   uint64 `json:"last"`
+	AtCall uint64 `json:"at_call"`
+}
+
+// startsOver reports whether options would be the first to return to how the training began.
+func (m rateMarks) startsOver(hash uint64) bool {
+	return m.Second != 0 && !m.Returns && hash != m.Last && (hash == m.Initial || hash == m.Second)
+}
+
+// A rateWatch follows the options of a solver in a resumed run.
+type rateWatch struct {
+	// isOn is set until they first change. atSkip is their hash when the process has left out the earlier epochs.
+	isOn   bool
+	atSkip uint64
+}
+
+// noteFirstOptions is called where the training may begin.
+func (ss *solvers) noteFirstOptions() {
+	for _, s := range ss.all {
+		if s.Marks == (rateMarks{}) {
+			hash := s.optionsHash()
+			s.Marks = rateMarks{Initial: hash, Last: hash, AtCall: hash}
+		}
+	}
+}
+
+func (ss *solvers) noteSkip() {
+	for _, s := range ss.all {
+		s.watch.atSkip = s.optionsHash()
+	}
+}
+
+func (ss *solvers) watchOptions() {
+	for _, s := range ss.all {
+		s.watch.isOn = s.Marks != rateMarks{}
+	}
+	ss.noteFirstOptions()
+}
+
+// noteOptions is called at the start of a call, and after each step.
+func (ss *solvers) noteOptions(beginsCall bool) error {
+	for _, s := range ss.all {
+		hash := s.optionsHash()
+		m := &s.Marks
+		if s.watch.isOn && m.startsOver(hash) {
+			return s.refuseRate("has gone back to how the training began")
+		}
+
+		if hash != m.Last {
+			s.watch.isOn = false
+			m.Returns = m.Returns || (m.Second != 0 && (hash == m.Initial || hash == m.Second))
+			m.Second = cmp.Or(m.Second, hash)
+			m.Last = hash
+		}
+		if beginsCall {
+			m.AtCall = hash
+		}
+	}
+	return nil
+}
+
+// checkOptionsAtCall is called before a resumed run installs its state, which hides what the top of its epoch has set.
+func (ss *solvers) checkOptionsAtCall(saved []savedSolver) error {
+	for _, s := range ss.all {
+		at := slices.IndexFunc(saved, s.is)
+		if at < 0 || !slices.Equal(s.Options, saved[at].Options) {
+			continue
+		}
+
+		hash, run := s.optionsHash(), saved[at].Marks
+		isSetHere := s.watch.atSkip != 0 && hash != s.watch.atSkip
+		if isSetHere && hash != run.AtCall && run.startsOver(hash) {
+			return s.refuseRate("has gone back to how the training began")
+		}
+	}
+	return nil
+}
+
+// checkResumption is called after each run of the body.
+func (s *step) checkResumption() error {
+	r := s.call.ring
+	solvers := &r.state.solvers
+
+	if note := s.expected(); note != nil {
+		for _, solver := range solvers.all {
+			hash, isNoted := note.Options[solver.id()]
+			switch {
+			case !isNoted || !solver.watch.isOn:
+			case hash == solver.optionsHash():
+				solver.watch.isOn = hash == solver.Marks.Last
+			case !r.state.Resumption.HasOtherOptions:
+				return solver.refuseRate("is not what it was in this step of the earlier run")
+			}
+		}
+	}
+	if err := solvers.noteOptions(false); err != nil {
+		return err
+	}
+
+	if s.isFirstOfGroup() {
+		r.lockstep.Annotate(s.encodeNote)
+	}
+	return nil
+}
+
+func (s *step) encodeNote() []byte {
+	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string]uint64{}}
+	for _, solver := range s.call.ring.state.solvers.all {
+		note.Options[solver.id()] = solver.optionsHash()
+	}
+	encoded, _ := json.Marshal(note) // it has only strings and integers
+	return encoded
+}
+
+func (s *solver) refuseRate(objection string) error {
+	return refuse("the run cannot resume: the schedule of a solver, whose learning rate is now %v, %s. %s; or compute the rate from the epoch and the batch. "+
+		"If the schedule is meant to change, create the solver with another rate; -checkpoint-anew starts from scratch", s.inner.Tuning.Rate(), objection, keepAdvice)
+}

@@ -1,0 +1,194 @@
+package batches
+
+import (
+	"runtime"
+	"slices"
+)
+
+// This file finds the variable of this process that owns a saved one. They must have the same name, shape and type. The
+// order of the machines decides only among variables that are alike in all else, since a process may leave a machine out.
+
+// ownersOf returns the owner of each saved variable, or nil. isEarly is set if the program may not have built all graphs yet.
+func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
+	owners := make([]*variable, len(saved))
+	isTaken := map[*variable]bool{}
+
+	// Each round looks at fewer traits than the one before.
+	type traits struct {
+		key  string
+		role role
+		form uint64
+	}
+	for _, traitsOf := range []func(variableRecord) traits{
+		func(r variableRecord) traits { return traits{r.Key, r.Role, r.Form} },
+		func(r variableRecord) traits { return traits{key: r.Key, role: r.Role} },
+		func(r variableRecord) traits { return traits{key: r.Key} },
+	} {
+		own := map[traits][]*variable{}
+		for _, v := range vs.all {
+			if !isTaken[v] {
+				own[traitsOf(v.variableRecord)] = append(own[traitsOf(v.variableRecord)], v)
+			}
+		}
+		places := map[traits][]int{}
+		for at, s := range saved {
+			if owners[at] == nil {
+				places[traitsOf(s.variableRecord)] = append(places[traitsOf(s.variableRecord)], at)
+			}
+		}
+
+		for alike, theirs := range places {
+			ours := own[alike]
+			if len(theirs) > len(ours) { // a process may leave out a graph that training has not changed
+				theirs = slices.DeleteFunc(theirs, func(at int) bool { return !saved[at].IsNeeded })
+			}
+
+			// Graphs that train one after the other may use the same names.
+			isLater := func(at int) bool { return isEarly || saved[at].Created.InBody }
+			isStart := len(theirs) > len(ours) && alike.role == weightRole && isLater(theirs[len(ours)])
+			if len(theirs) != len(ours) && !isStart {
+				continue
+			}
+			for i, v := range ours {
+				owners[theirs[i]] = v
+				isTaken[v] = true
+			}
+		}
+	}
+	return owners
+}
+
+// lend gives the variables that the program has so far their saved values, while it passes through finished calls.
+func (vs *variables) lend(saved []savedVariable) error {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	for at, v := range vs.ownersOf(saved, true) {
+		if v == nil {
+			continue
+		}
+		if err := vs.set(v, saved[at]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// install makes the variables those of a state. It returns the field replaced, and empties that.
+func (vs *variables) install(saved []savedVariable) (replaced []string, err error) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+
+	owners := vs.ownersOf(saved, false)
+	lacksOwner := func() int {
+		for at, s := range saved {
+			if owners[at] == nil && s.IsNeeded && !s.Created.InBody {
+				return at
+			}
+		}
+		return -1
+	}
+	if lacksOwner() >= 0 {
+		vs.forgetDropped()
+		owners = vs.ownersOf(saved, false)
+	}
+	if at := lacksOwner(); at >= 0 {
+		return nil, vs.refuseOrphan(saved[at])
+	}
+
+	vs.orphans = nil
+	var inOrder []*variable
+	isListed := map[*variable]bool{}
+	for at, v := range owners {
+		if v == nil {
+			if saved[at].IsNeeded {
+				vs.orphans = append(vs.orphans, saved[at])
+			}
+			continue
+		}
+
+		if err := vs.adopt(v, saved[at]); err != nil {
+			return nil, err
+		}
+		inOrder = append(inOrder, v)
+		isListed[v] = true
+	}
+
+	// In the same order, all peers save the same bytes.
+	vs.all = append(inOrder, slices.DeleteFunc(vs.all, func(v *variable) bool { return isListed[v] })...)
+	replaced, vs.replaced = vs.replaced, nil
+	return replaced, nil
+}
+
+// forgetDropped removes the variables of the graphs that the program has dropped, which may resemble those that it uses.
+func (vs *variables) forgetDropped() {
+	for _, v := range vs.all {
+		if !v.IsTrained && !v.isFrozen && v.Role == copyRole {
+			v.held = nil
+		}
+	}
+	runtime.GC()
+
+	vs.all = slices.DeleteFunc(vs.all, func(v *variable) bool {
+		isDropped := v.value() == nil && v.liveNode() == nil
+		if isDropped {
+			vs.forget(v)
+		}
+		return isDropped
+	})
+}
+
+// claimOrphans gives their saved values to variables that the body has just created.
+func (vs *variables) claimOrphans(created []*variable) error {
+	for _, v := range created {
+		if v.isStatistic && !slices.Contains(vs.unclaimed, v) { // the new machine has yet to reset it
+			vs.unclaimed = append(vs.unclaimed, v)
+			continue
+		}
+
+		at := slices.IndexFunc(vs.orphans, func(s savedVariable) bool { return s.Key == v.Key && s.Role == v.Role })
+		if at < 0 {
+			vs.hasNewWeights = vs.hasNewWeights || v.Role == weightRole
+			continue
+		}
+
+		if err := vs.adopt(v, vs.orphans[at]); err != nil {
+			return err
+		}
+		vs.orphans = slices.Delete(vs.orphans, at, at+1)
+	}
+
+	// New weights beside saved ones without an owner are most likely those under another name or shape.
+	if at := slices.IndexFunc(vs.orphans, func(s savedVariable) bool { return s.Role == weightRole }); at >= 0 && vs.hasNewWeights {
+		return vs.refuseOrphan(vs.orphans[at])
+	}
+	return nil
+}
+
+// claimStatistics is called before a pass. It finishes claimOrphans.
+func (vs *variables) claimStatistics() error {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	if len(vs.unclaimed) == 0 {
+		return nil
+	}
+
+	defer func() { vs.unclaimed = nil }()
+	return vs.claimOrphans(vs.unclaimed)
+}
+
+// lacksModel reports whether the state's weights are still waiting for the body to build their graph.
+func (vs *variables) lacksModel() bool {
+	vs.mu.Lock()
+	hasOrphans := len(vs.orphans) > 0
+	vs.mu.Unlock()
+	return hasOrphans && !vs.hasWeights()
+}
+
+func (vs *variables) refuseOrphan(s savedVariable) error {
+	if slices.ContainsFunc(vs.all, func(v *variable) bool { return v.Key == s.Key && v.Role == s.Role }) {
+		return refuse("this program has another number of graphs with %s than there are on another peer or in the checkpoint, so it cannot tell which is which: "+
+			"give the variables of each graph names of their own, and create their machines whether or not Ring.Current is true", s.label)
+	}
+	return refuse("no graph of this program has %s, which exists %s. A graph counts only if its machine has the option Ring.VM, "+
+		"and is created whether or not Ring.Current is true", s.label, elsewhere)
+}

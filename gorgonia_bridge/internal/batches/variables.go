@@ -1,0 +1,442 @@
+package batches
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"weak"
+
+	"github.com/zeebo/xxh3"
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
+)
+
+// variables are those of the graphs whose machines have the option VM, as far as they belong into the state:
+//
+//   - all variables of a graph with gradients, and its running statistics;
+//   - of any other graph, those with the name or the shape of a weight, such as a moving average or a target network. The
+//     rest are the inputs of an evaluation.
+//
+// Nodes that share their memory are one variable. Only trained ones are kept alive, so a program can drop its graphs.
+type variables struct {
+	// mu guards all fields, since a machine that evaluates may be created on any goroutine.
+	mu sync.Mutex
+
+	all       []*variable
+	byNode    map[weak.Pointer[gorgonia.Node]]*variable
+	byAddress map[uintptr]*variable
+	// weightTraits has the names and the shapes of the weights.
+	weightTraits map[string]bool
+	// undecided are variables of graphs without gradients that resemble no weight so far.
+	undecided []*variable
+
+	// orphans are saved variables for which the body has yet to build a graph; see owners.go.
+	orphans []savedVariable
+	// unclaimed are running statistics that the body has just created, and that may own some of them.
+	unclaimed []*variable
+	// expectsGraph is false if the state does not say that the body has built theirs.
+	expectsGraph bool
+	// replaced has the labels of the variables that training has never changed, and to which a state has given other values.
+	replaced []string
+
+	// now is where the program is. steps counts the runs of the body.
+	now   origin
+	steps int
+	// hasNewWeights is set if the body that is running has created weights, which may differ between the peers.
+	hasNewWeights bool
+}
+
+// An origin is where the program has created a machine or a solver.
+type origin struct {
+	// Epoch is the zero value outside of a loop over Epochs.
+	Epoch  epochID `json:"epoch,omitzero"`
+	InBody bool    `json:"in_body,omitempty"`
+	// isSolo is set in Once, Save and Sum, which not all peers run alike.
+	isSolo bool
+}
+
+// A role is what a variable is for.
+type role string
+
+const (
+	weightRole    role = "weight"    // it has a gradient, or was given to Frozen
+	statisticRole role = "statistic" // a running mean or variance of a graph with gradients
+	otherRole     role = "other"     // any other variable of such a graph: an input, a setting or a frozen weight
+	copyRole      role = "copy"      // a variable of a graph without gradients
+)
+
+// A binding is how the program gives a variable its values. A saved value must not be written into a tensor that the
+// program has only lent to the node, such as a slice of its data.
+type binding int
+
+const (
+	oneTensor binding = iota
+	newTensorInCalls
+	newTensorInSteps
+)
+
+// A variableRecord is what the state has about a variable besides its value. All peers adopt it.
+type variableRecord struct {
+	// Key has its name, shape and type.
+	Key  string `json:"key"`
+	Role role   `json:"role"`
+	// Form is a hash of the keys in its graph. It tells apart variables with the same Key.
+	Form    uint64 `json:"form,omitempty"`
+	Created origin `json:"created,omitzero"`
+
+	// IsTrained is set once a step has computed its gradient.
+	IsTrained bool `json:"trained,omitempty"`
+	// First is a hash of the value that it had when the first step could change it.
+	First uint64 `json:"first,omitempty"`
+
+	Binding binding `json:"binding,omitempty"`
+	// Bound is a hash of the value with which its tensor came, with newTensorInCalls.
+	Bound uint64 `json:"bound,omitempty"`
+}
+
+type variable struct {
+	variableRecord
+	// name is that in messages and in the label. It is quoted, unless the node has none.
+	name  string
+	shape tensor.Shape
+	dtype tensor.Dtype
+
+	// The value is that of the node, as long as the program has that. Then it is the last one that was seen.
+	node    weak.Pointer[gorgonia.Node]
+	graph   weak.Pointer[gorgonia.ExprGraph]
+	last    weak.Pointer[tensor.Dense]
+	held    gorgonia.Value
+	address uintptr
+
+	// isStatistic is set for a running mean or variance, which has no node. norm is the op of a mean.
+	isStatistic bool
+	norm        weak.Pointer[gorgonia.BatchNormOp]
+
+	// isNew is set until First is known, isOwn for a peer's own rows under RandomInputs, and isFrozen by Frozen.
+	isNew, isOwn, isFrozen bool
+	// seenIn is the last step in which a machine was created with it, or has computed its gradient.
+	seenIn int
+	// copied is its value at the end of the last call of Batches.
+	copied []byte
+	// atCall is a sample of its value at the start of the call; see ringState.habit.
+	atCall uint64
+}
+
+func (vs *variables) init() {
+	vs.byNode = map[weak.Pointer[gorgonia.Node]]*variable{}
+	vs.byAddress = map[uintptr]*variable{}
+	vs.weightTraits = map[string]bool{}
+}
+
+func keyOf(node *gorgonia.Node) string { return fmt.Sprint(graph.KeyOf(node), " of ", node.Dtype()) }
+
+// liveNode returns nil if the program has dropped the node, or has released it for reuse.
+func (v *variable) liveNode() *gorgonia.Node {
+	if node := v.node.Value(); node != nil && node.Graph() != nil && node.Graph() == v.graph.Value() {
+		return node
+	}
+	return nil
+}
+
+// value returns nil if the variable has none yet, or the program has dropped it.
+func (v *variable) value() gorgonia.Value {
+	if node := v.liveNode(); node != nil && node.Value() != nil {
+		return node.Value()
+	}
+	if d := v.last.Value(); v.held == nil && d != nil {
+		return d
+	}
+	return v.held
+}
+
+// follow notes the present value of a variable, and reports whether that is in other memory than before.
+func (vs *variables) follow(v *variable, value gorgonia.Value) (hasMoved bool) {
+	if v.held != nil || v.IsTrained {
+		v.held = value
+	}
+	address := addressOf(value)
+	if address == v.address && (v.held != nil || v.last.Value() != nil) {
+		return false
+	}
+
+	if d, isDense := value.(*tensor.Dense); isDense {
+		v.last = weak.Make(d)
+	}
+	if vs.byAddress[v.address] == v {
+		delete(vs.byAddress, v.address)
+	}
+	if address != 0 {
+		vs.byAddress[address] = v
+	}
+	hasMoved, v.address = address != v.address, address
+	return hasMoved
+}
+
+// A graphRoles says what the variables of a new machine's graph are for.
+type graphRoles struct {
+	trains  bool
+	weights gorgonia.Nodes
+	// own has the variables that hold a peer's own rows.
+	own map[*gorgonia.Node]bool
+}
+
+// addGraph registers the variables of a new machine, and returns those of its weights.
+func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights []*variable, err error) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	if vs.now.isSolo {
+		return nil, nil
+	}
+
+	var form uint64
+	for _, node := range g.AllNodes() {
+		if node.IsVar() {
+			form += xxh3.HashString(keyOf(node))
+		}
+	}
+
+	known := len(vs.all)
+	for i, node := range roles.weights {
+		v := vs.addNode(node, weightRole, form)
+		v.isFrozen = false
+		v.name = fmt.Sprintf("%q", graph.NameOf(node, i))
+		weights = append(weights, v)
+	}
+
+	rest, statistics := copyRole, copyRole
+	if roles.trains {
+		rest, statistics = otherRole, statisticRole
+	}
+	for _, node := range g.AllNodes() {
+		if node.IsVar() {
+			v := vs.addNode(node, rest, form)
+			v.isOwn = v.isOwn || roles.own[node]
+		}
+		if op, isNorm := node.Op().(*gorgonia.BatchNormOp); isNorm {
+			vs.addStatistics(op, statistics, form)
+		}
+	}
+
+	if !vs.now.InBody {
+		return weights, nil
+	}
+	vs.decide()
+	return weights, vs.claimOrphans(vs.all[known:])
+}
+
+// addFrozen registers weights that need be in no graph with a machine.
+func (vs *variables) addFrozen(nodes gorgonia.Nodes) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	for i, node := range nodes {
+		v := vs.addNode(node, weightRole, 0)
+		v.name = fmt.Sprintf("%q", graph.NameOf(node, i))
+		v.held = node.Value()
+		v.isFrozen = true
+	}
+}
+
+func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable {
+	ref := weak.Make(node)
+	v := vs.byNode[ref]
+	if v == nil || v.liveNode() != node {
+		v = vs.find(node.Value())
+	}
+
+	// A variable follows the node of the graph that trains it, and else the first one.
+	isNew := v == nil
+	if isNew {
+		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now}, isNew: true}
+	}
+	isPromoted := (r == weightRole && v.Role != weightRole) || (r == otherRole && v.Role == copyRole)
+	if isNew || isPromoted {
+		v.Key, v.Role, v.Form = keyOf(node), r, form
+		v.name, v.shape, v.dtype = graph.NameInKey(node), node.Shape().Clone(), node.Dtype()
+	}
+	if r == v.Role && (isNew || r != copyRole) {
+		delete(vs.byNode, v.node)
+		v.node, v.graph = ref, weak.Make(node.Graph())
+		vs.byNode[ref] = v
+	}
+	if r == weightRole {
+		vs.weightTraits[fmt.Sprint(v.shape)] = true
+		vs.weightTraits[graph.NameInKey(node)] = graph.NameInKey(node) != graph.Nameless
+	}
+
+	v.seenIn = vs.steps
+	vs.follow(v, v.value())
+	switch {
+	case isNew && r == copyRole:
+		vs.undecided = append(vs.undecided, v)
+	case isNew:
+		vs.add(v)
+	case isPromoted && slices.Contains(vs.undecided, v):
+		vs.undecided = slices.DeleteFunc(vs.undecided, func(other *variable) bool { return other == v })
+		vs.add(v)
+	}
+	return v
+}
+
+func (vs *variables) addStatistics(op *gorgonia.BatchNormOp, r role, form uint64) {
+	mean, variance := op.Stats()
+	for i, value := range []tensor.Tensor{mean, variance} {
+		if vs.find(value) != nil {
+			continue
+		}
+
+		name := []string{"a running mean", "a running variance"}[i]
+		v := &variable{name: name, shape: tensor.Shape{value.Size()}, dtype: value.Dtype(), isStatistic: true, isNew: true, seenIn: vs.steps}
+		v.variableRecord = variableRecord{Key: statisticKey(name, value.Size(), v.dtype.String()), Role: r, Form: form, Created: vs.now}
+		if i == 0 {
+			v.norm = weak.Make(op)
+		}
+		vs.follow(v, value)
+		vs.add(v)
+	}
+}
+
+func statisticKey(name string, length int, dtype string) string {
+	return fmt.Sprintf("%s (%d) of %s", name, length, dtype)
+}
+
+func (vs *variables) add(v *variable) {
+	v.held = v.value() // until the next step, so that all peers have it then
+	vs.all = append(vs.all, v)
+}
+
+// find returns the variable that has the memory of a value, or nil.
+func (vs *variables) find(value gorgonia.Value) *variable {
+	address := addressOf(value)
+	v := vs.byAddress[address]
+	if v == nil || addressOf(v.value()) != address || sizeOf(v.dtype, v.shape) != sizeOf(value.Dtype(), value.Shape()) {
+		return nil
+	}
+	return v
+}
+
+// decide lists the variables of other graphs that resemble a weight, and forgets the rest.
+func (vs *variables) decide() {
+	for _, v := range vs.undecided {
+		if vs.resemblesWeight(v) {
+			vs.add(v)
+		} else {
+			vs.forget(v)
+		}
+	}
+	vs.undecided = nil
+}
+
+func (vs *variables) resemblesWeight(v *variable) bool {
+	return vs.weightTraits[fmt.Sprint(v.shape)] || vs.weightTraits[v.name]
+}
+
+func (vs *variables) forget(v *variable) {
+	if vs.byNode[v.node] == v {
+		delete(vs.byNode, v.node)
+	}
+	if vs.byAddress[v.address] == v {
+		delete(vs.byAddress, v.address)
+	}
+}
+
+// moveTo records where the program is, and returns where it was.
+func (vs *variables) moveTo(now origin) (before origin) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	before, vs.now = vs.now, now
+	return before
+}
+
+// noteTrained is called when a step computes the gradients of some weights.
+func (vs *variables) noteTrained(weights []*variable) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	for _, v := range weights {
+		v.IsTrained = true
+		v.seenIn = vs.steps
+	}
+}
+
+// settle is called at the start of a call and after each run of the body, which are the places at which the state may be
+// taken. It returns a hash of the variables that are new since the last time.
+func (vs *variables) settle(after binding) (news uint64) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.decide()
+
+	// A graph that the body builds for each batch has new inputs each time, which take the places of the last ones.
+	replaced := map[[2]any]bool{}
+	for _, v := range vs.all {
+		if v.isNew && v.Created.InBody {
+			replaced[[2]any{v.Key, v.Form}] = true
+		}
+	}
+
+	vs.all = slices.DeleteFunc(vs.all, func(v *variable) bool {
+		value := v.value()
+		isReplaced := v.Created.InBody && v.seenIn < vs.steps && replaced[[2]any{v.Key, v.Form}]
+		if isReplaced || (value == nil && v.liveNode() == nil) {
+			vs.forget(v)
+			return true
+		}
+
+		hasMoved := vs.follow(v, value)
+		switch {
+		case v.isNew:
+			v.isNew = false
+			v.First = xxh3.Hash(bytesOf(value))
+			if !v.isOwn {
+				news += mix(xxh3.HashString(v.Key), v.First)
+			}
+		case hasMoved && v.Binding <= after:
+			v.Binding = after
+			if after == newTensorInCalls {
+				v.Bound = xxh3.Hash(bytesOf(value))
+			}
+		}
+		return false
+	})
+	return news
+}
+
+// beginStep is called before each run of the body.
+func (vs *variables) beginStep() {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.steps++
+	vs.hasNewWeights = false
+	vs.unclaimed = nil
+	for _, v := range vs.all {
+		if !v.IsTrained && !v.isFrozen {
+			v.held = nil
+		}
+	}
+}
+
+// list returns the variables as they are now.
+func (vs *variables) list() []*variable {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	return slices.Clone(vs.all)
+}
+
+// trained calls f for each variable that a step has trained. It leaves out those that the body creates, unless it has done
+// so in this step: a new process may not have reached the others yet.
+func (vs *variables) trained(f func(v *variable, memory []byte)) {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	for _, v := range vs.all {
+		if v.IsTrained && (!v.Created.InBody || v.seenIn == vs.steps) {
+			f(v, bytesOf(v.value()))
+		}
+	}
+}
+
+// hasWeights is false as long as the program has shown no model.
+func (vs *variables) hasWeights() bool {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	return slices.ContainsFunc(vs.all, func(v *variable) bool { return v.Role == weightRole && !v.isFrozen })
+}
