@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/ringrun/ringrun/elastic/loop/state"
 )
@@ -158,7 +159,10 @@ func keptLabel(name string) string { return fmt.Sprintf("the kept variable %q", 
 
 // ring reads the state of a bridge.Ring.
 func (r reader) ring() (m storedModel) {
-	r.Begin("RRSR", 1, "")
+	r.Uint(4) // the magic
+	if version := r.Uint(2); version < 1 || version > 2 {
+		r.Fail("it has format version %d, but this build reads up to version 2", version)
+	}
 	var header struct {
 		Tensors     []string    `json:"tensors"`
 		ColumnMajor []int       `json:"column_major"`
@@ -172,7 +176,13 @@ func (r reader) ring() (m storedModel) {
 
 	var labels ringLabels
 	for i, label := range header.Tensors {
-		v, ok := labels.parse(label, r.pieces())
+		// The rows of the last batch are no part of the model, nor are the statistics of a graph that evaluates.
+		elements := r.pieces()
+		if strings.HasPrefix(label, "the input ") || strings.HasPrefix(label, "a copy of ") {
+			continue
+		}
+
+		v, ok := labels.parse(label, elements)
 		if !ok {
 			r.Fail("it has a tensor of an unknown kind: %q", label)
 		}
@@ -194,7 +204,7 @@ func (r reader) ring() (m storedModel) {
 	return m
 }
 
-// A ringWrite describes something to which the body of a loop writes. The state has a value for it if it has a label.
+// A ringWrite describes, in version 1, something to which the body of a loop writes. The state has a value for it if it has a label.
 type ringWrite struct {
 	Label string `json:"label"`
 	// Tensor is set if the value replaces that of a tensor, which is from the start of the call of Batches.
