@@ -39,8 +39,6 @@ type variant string
 const (
 	// otherSeeds changes the random numbers that depend on how a batch is divided.
 	otherSeeds variant = "seeds"
-	// alone makes a bridge.Ring act as without a launcher.
-	alone variant = "alone"
 	// halves makes a Replica compute some rows of each batch twice, whole and in halves; see halves.py.
 	halves variant = "halves"
 

@@ -209,10 +209,6 @@ func (r *runner) answer(v *visit) error {
 	step := r.trainings[v.Training] + v.Steps
 
 	// These reports get no answer, because the run is about to end.
-	if r.variant == alone && v.Point == atStepped && !r.tape.isCoveredBy(v, step) {
-		r.isCut = true
-		return nil
-	}
 	if v.Peers != r.peers {
 		r.lacksPeer = true
 		return nil

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 	"github.com/ringrun/ringrun/elastic/safetensors"
@@ -108,7 +107,7 @@ func (t *tape) replacements(step int, v *visit, nudges bool) (all []replacement)
 			continue
 		}
 
-		// A variable that differs only with two peers follows the size of their batches.
+		// A variable that differs only with two peers is to be compared.
 		if each.IsVariable && v.Point == atStart {
 			t.isUnseeded[key] = t.isUnseeded[key] || (v.Peers == 1 && each.hash != wanted.hash)
 			if !t.isUnseeded[key] {
@@ -129,24 +128,6 @@ func (t *tape) replacements(step int, v *visit, nudges bool) (all []replacement)
 		all = append(all, r)
 	}
 	return all
-}
-
-// isCoveredBy reports whether a Ring without a launcher can be compared in a step. It shows only the weights of its first
-// machines, so the first run must have trained no others by then, and have drawn none at random.
-func (t *tape) isCoveredBy(v *visit, step int) bool {
-	isShown := map[string]bool{}
-	for _, each := range v.values {
-		isShown[each.key(v.Training)] = true
-	}
-
-	for key, versions := range t.versions {
-		isTrained := len(versions) > 1 && versions[1].step <= step && !strings.Contains(key, ".running_")
-		isLater := versions[0].step > 0
-		if (isTrained || t.isUnseeded[key]) && (isLater || !isShown[key]) {
-			return false
-		}
-	}
-	return len(isShown) > 0
 }
 
 // nudge is the largest relative change of a weight. It is large enough to change the rounding under autocast, and small

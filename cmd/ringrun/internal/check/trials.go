@@ -18,7 +18,6 @@ import (
 const (
 	firstName    = "one peer"
 	againName    = "one peer, again"
-	aloneName    = "without the launcher"
 	twoPeersName = "two peers"
 	killName     = "a kill and a newcomer"
 	resumeName   = "a stop and a resume"
@@ -106,10 +105,6 @@ func (c *checker) check(ctx context.Context) *Report {
 	resumed := c.tryResume(ctx)
 	two := c.execute(ctx, plan{name: twoPeersName, peers: 2})
 	killed := c.tryKill(ctx, two)
-	var plain *run
-	if first.first.state.IsOfRing {
-		plain = c.execute(ctx, plan{name: aloneName, peers: 1, variant: alone})
-	}
 	again := c.execute(ctx, plan{name: againName, peers: 1, delay: clockDelay})
 	if again.err != nil { // then no difference can be blamed on peers or faults
 		return newReport(0, unknown(again, describeError(again)))
@@ -117,14 +112,11 @@ func (c *checker) check(ctx context.Context) *Report {
 
 	c.results = findResults(first, again, resumed)
 	verdicts := []Trial{c.judgeAgain(again)}
-	if plain != nil && (len(plain.Steps) > 0 || plain.err != nil) {
-		verdicts = append(verdicts, c.judge(ctx, trial{first, plain}))
-	}
 	divided, ofTwo := c.judgeTwoPeers(ctx, trial{first, two})
 	verdicts = append(verdicts, ofTwo, c.judge(ctx, trial{two, killed}), c.judge(ctx, trial{first, resumed}))
 
 	report := newReport(len(first.Steps), verdicts...)
-	report.NotCovered = c.notCovered(plain, divided.base)
+	report.NotCovered = c.notCovered(divided.base)
 	report.notes = describeNotes(first, two, killed, resumed)
 	report.coverage = c.coverage()
 	return report
@@ -225,9 +217,8 @@ func (c *checker) judgeAgain(again *run) Trial {
 // compare returns the gaps of a trial, without those that say nothing.
 func (c *checker) compare(t trial) *compare.Comparison {
 	return compare.Runs(&t.base.History, &t.run.History, func(g compare.Gap) bool {
-		isUnseen := t.run.variant == alone && (g.Got == nil || g.Want == nil)
 		countsMicroBatches := t.run.isSimplified && isStatistic(g) && !g.IsFloat()
-		return c.varies[g.Name] || isUnseen || countsMicroBatches || (g.Kind == compare.Opaque && !t.isExact())
+		return c.varies[g.Name] || countsMicroBatches || (g.Kind == compare.Opaque && !t.isExact())
 	})
 }
 

@@ -67,7 +67,7 @@ func (c *checker) judge(ctx context.Context, t trial) Trial {
 
 func (c *checker) fileGaps(t trial, gaps *compare.Comparison, tolerance float64, rounding *compare.Comparison) []fileGap {
 	// The files of runs that were cut at different places differ anyway.
-	if (t.run.isCut || t.base.isCut) && (t.run.variant == alone || len(t.run.Steps) != len(t.base.Steps)) {
+	if (t.run.isCut || t.base.isCut) && len(t.run.Steps) != len(t.base.Steps) {
 		return nil
 	}
 	rule := fileRule{expectsBits: t.isExact() && gaps.HasEqualWeights(), tolerance: tolerance, rounding: rounding}

@@ -169,12 +169,8 @@ func (c *checker) adviceFor(r *run) string {
 	)
 
 	switch {
-	case r.name == aloneName:
-		return "The program trains differently under the launcher. Usual causes: an option is applied to the result of ring.Solver, " +
-			"the body counts its runs or carries values to the next batch, or PerStep divides a loss that is not a mean. See docs/go/unusual-loops.md."
 	case r.name == twoPeersName && state.IsOfRing:
-		return divided + "no call of ring.BatchSize, a summed loss, WithBatchSize(size), batch norm that is not synchronised, " +
-			"a loss that compares rows, or a schedule or a loader that counts batches. See docs/go/loops.md."
+		return divided + "the option UnsyncedBatchNorm, or inputs that differ under RandomInputs. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
 	case r.name == twoPeersName && r.isResized:
@@ -204,8 +200,8 @@ func (c *checker) coverage() string {
 	return "Compared " + text + "."
 }
 
-// notCovered lists what has not. plain is the run without the launcher, or nil, and one the run that two peers were compared with.
-func (c *checker) notCovered(plain, one *run) (all []string) {
+// notCovered lists what has not. one is the run that two peers were compared with.
+func (c *checker) notCovered(one *run) (all []string) {
 	first := c.reference
 	add := func(isMissed bool, format string, args ...any) {
 		if isMissed {
@@ -227,10 +223,6 @@ func (c *checker) notCovered(plain, one *run) (all []string) {
 		"and the weights do if it normalises over each peer's part of a batch")
 	add(c.needsItsSize, "micro-batches of another size, and so the weights of the loss: with them the script fails, or differs "+
 		"in a way that no weights explain, as with a loss that compares rows, unmasked padding or noise")
-	if plain != nil && plain.err == nil {
-		add(plain.isCut && len(plain.Steps) < len(first.Steps), "the program without the launcher from step %d on: "+
-			"that needs all weights in ring.VM before the first batch, and BatchSize if it has PerStep", len(plain.Steps)+1)
-	}
 
 	var plainFiles []string
 	for _, path := range slices.Sorted(maps.Keys(c.results.stable)) {
