@@ -210,6 +210,9 @@ func (s Lockstep) Begin(ctx context.Context) (Turn, error) {
 	if err := l.endStep(ctx); err != nil {
 		return Turn{}, err
 	}
+	if ctx.Err() != nil { // a single peer has no collective that would notice
+		return Turn{}, context.Cause(ctx)
+	}
 
 	at, _ := l.program.Position()
 	return l.awaitTurn(ctx, at)
@@ -334,10 +337,17 @@ func (s Lockstep) Equalize() {
 	s.g.lockstep.synced.stateSynced = false
 }
 
-// Annotate adds a note to the checkpoint from before the step in progress, if this peer has written or loaded one.
-func (s Lockstep) Annotate(note func() []byte) {
-	if disk := &s.g.disk; disk.Dir != "" && disk.Last() > 0 && disk.Last() == s.g.sampler.Steps {
-		disk.Annotate(note())
+// AwaitsNote reports whether this peer has written or loaded a checkpoint from just before the step in progress.
+func (s Lockstep) AwaitsNote() bool {
+	disk := &s.g.disk
+	return disk.Dir != "" && disk.Last() > 0 && disk.Last() == s.g.sampler.Steps
+}
+
+// Annotate gives that checkpoint a note, or another one. It may also be called after Run has returned, and then waits for the disk.
+func (s Lockstep) Annotate(note []byte) {
+	s.g.disk.Annotate(note)
+	if s.g.ending.Gone {
+		_ = s.g.disk.Wait() // a checkpoint is complete without its note
 	}
 }
 

@@ -51,7 +51,7 @@ const maxHabits = 256
 // are left out, since that epoch is replayed anyway.
 func (s *ringState) habit() (hash uint64) {
 	for _, v := range s.variables.list() {
-		if v.showsHabit() && v.atCall != v.sample() {
+		if v.showsHabit() && v.atCall != v.sample() && !v.isDropped() {
 			hash += mix(xxh3.HashString(v.Key), v.Form)
 		}
 	}

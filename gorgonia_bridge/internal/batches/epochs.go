@@ -67,7 +67,6 @@ type epoch struct {
 // begin moves on to the next epoch that this process must run, and notes how that starts. It returns false if there is none.
 func (e *epoch) begin() (goesOn bool) {
 	r := e.ring
-	r.state.solvers.noteFirstOptions()
 	err := r.enterEarly()
 	if goesOn = err == nil; goesOn && r.state.pending != nil {
 		goesOn, err = e.catchUp(r.state.pending)

@@ -5,13 +5,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+
+	"github.com/ringrun/ringrun/elastic"
 )
 
 // A resumed program may lack a counter or a cursor that it has not given to Keep. Unlike a newcomer, it has no peer to be
 // compared with. So a checkpoint gets a note with the inputs and the rates of the step after it, which the resumed run must repeat.
 //
-// The last checkpoint of a run has no such step. But a forgotten variable has its first value again, so what follows from it
-// starts over. The state therefore has marks of how the inputs and the rates began, and of whether they have ever done that.
+// A stopped run begins that step only for the note; see lookAhead.
+//
+// A finished run has no such step, and a crash may come before it. But a forgotten variable has its first value again, so what
+// follows from it starts over. The state therefore has marks of how the inputs and the rates began, and of whether they have ever done that.
 
 // A resumption describes the checkpoint from which the run has just resumed.
 type resumption struct {
@@ -44,6 +48,21 @@ func (s *step) expected() *stepNote {
 
 // isFirstOfGroup is false for the later steps of a round, at which no state is taken.
 func (s *step) isFirstOfGroup() bool { return s.batch == s.call.ring.state.Next }
+
+// lookAhead is called when this peer has been stopped within a call. If it writes a checkpoint, it then runs the body for the
+// next batch by itself, without Once and Save. Under MustJoin the process exits at the first pass, so this costs no time.
+func (c *call) lookAhead() {
+	r := c.ring
+	if !c.hasStepped || c.hasLeft || r.state.pending != nil || r.state.Next == c.batches || r.RandomInputs || !r.lockstep.WritesCheckpoints() {
+		return
+	}
+
+	_ = r.leave(elastic.ErrDrained) // Ring.end gets the same result
+	if r.lockstep.AwaitsNote() {
+		c.looksAhead = true
+		r.Fail((&step{call: c, batch: r.state.Next}).run())
+	}
+}
 
 // callMarks are those of the inputs of the calls at one place in the program, by their keys.
 type callMarks map[string]inputMarks
@@ -111,6 +130,14 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 		}
 	}
 
+	// A resumed run has yet to pass the check of its rates.
+	if r.state.Resumption == nil && r.lockstep.AwaitsNote() {
+		r.lockstep.Annotate(s.encodeNote(nil))
+	}
+	if c.looksAhead && r.exits {
+		r.end(elastic.ErrDrained)
+	}
+
 	// Inputs are usually the first variables of a graph, and frozen weights the many later ones.
 	for _, in := range m.others[:min(len(m.others), maxMarks)] {
 		hash := s.inputs[in.key]
@@ -166,7 +193,7 @@ func (s *step) checkInputs(m *machine, marks callMarks) error {
 
 // rateMarks describe the options of one of Gorgonia's solvers over the run, by their hashes.
 type rateMarks struct {
-	// Initial is the one with which the training began, and Second the first other one, or 0.
+	// Initial is the one at the end of the first step, and Second the first other one, or 0.
 	Initial uint64 `json:"initial"`
 	Second  uint64 `json:"second,omitempty"`
 	// Returns is set once the options have changed back to one of these.
@@ -189,16 +216,6 @@ type rateWatch struct {
 	atSkip uint64
 }
 
-// noteFirstOptions is called where the training may begin.
-func (ss *solvers) noteFirstOptions() {
-	for _, s := range ss.all {
-		if s.Marks == (rateMarks{}) {
-			hash := s.optionsHash()
-			s.Marks = rateMarks{Initial: hash, Last: hash, AtCall: hash}
-		}
-	}
-}
-
 func (ss *solvers) noteSkip() {
 	for _, s := range ss.all {
 		s.watch.atSkip = s.optionsHash()
@@ -207,9 +224,8 @@ func (ss *solvers) noteSkip() {
 
 func (ss *solvers) watchOptions() {
 	for _, s := range ss.all {
-		s.watch.isOn = s.Marks != rateMarks{}
+		s.watch.isOn = s.Marks.Initial != 0
 	}
-	ss.noteFirstOptions()
 }
 
 // noteOptions is called at the start of a call, and after each step.
@@ -217,11 +233,14 @@ func (ss *solvers) noteOptions(beginsCall bool) error {
 	for _, s := range ss.all {
 		hash := s.optionsHash()
 		m := &s.Marks
+		if m.Initial == 0 && !beginsCall { // the options before that may be those which a warm-up reaches later
+			m.Initial, m.Last = hash, hash
+		}
 		if s.watch.isOn && m.startsOver(hash) {
 			return s.refuseRate("has gone back to how the training began")
 		}
 
-		if hash != m.Last {
+		if m.Initial != 0 && hash != m.Last {
 			s.watch.isOn = false
 			m.Returns = m.Returns || (m.Second != 0 && (hash == m.Initial || hash == m.Second))
 			m.Second = cmp.Or(m.Second, hash)
@@ -272,15 +291,15 @@ func (s *step) checkResumption() error {
 		return err
 	}
 
-	if s.isFirstOfGroup() {
-		r.lockstep.Annotate(s.encodeNote)
+	if s.isFirstOfGroup() && r.lockstep.AwaitsNote() {
+		r.lockstep.Annotate(s.encodeNote(solvers.all))
 	}
 	return nil
 }
 
-func (s *step) encodeNote() []byte {
+func (s *step) encodeNote(solvers []*solver) []byte {
 	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string]uint64{}}
-	for _, solver := range s.call.ring.state.solvers.all {
+	for _, solver := range solvers {
 		note.Options[solver.id()] = solver.optionsHash()
 	}
 	encoded, _ := json.Marshal(note) // it has only strings and integers

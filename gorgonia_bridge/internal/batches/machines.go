@@ -80,6 +80,7 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 		r.Fail(err)
 	}
 	if m.IsLisp() && roles.trains && r.origin().InBody {
+		r.hasLispMachine = true
 		r.state.variables.noteTrained(m.weights)
 	}
 }

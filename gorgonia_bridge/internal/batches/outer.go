@@ -23,8 +23,6 @@ type outerState struct {
 	// call is the last one in which a pass has used it.
 	call int
 
-	// needsRebase is set if the weights may have changed since the last round.
-	needsRebase bool
 	// loaded is what an installed state has for it, until the next pass shows the weights.
 	loaded savedOuter
 }
@@ -36,7 +34,7 @@ type savedOuter struct {
 }
 
 func (o *outerState) capture() (savedOuter, error) {
-	if o.optimizer == nil || o.loaded.encoded != nil {
+	if o.optimizer == nil {
 		return o.loaded, nil
 	}
 
@@ -50,13 +48,24 @@ func (o *outerState) install(saved savedOuter) {
 	o.optimizer = nil
 }
 
+// rebase is called between rounds, if the weights may have changed since the last one.
+func (o *outerState) rebase() {
+	if o.optimizer != nil {
+		o.optimizer.Rebase()
+	}
+}
+
+// unload is called on all peers when some may have installed a state. The others so begin their round in the same way.
+func (o *outerState) unload() error {
+	saved, err := o.capture()
+	o.install(saved)
+	return err
+}
+
 // cover is called before each pass of a local step. It makes the optimizer that of the machine's weights.
 func (o *outerState) cover(r *Ring, m *machine) error {
 	if o.optimizer != nil && slices.Equal(o.weights, m.weights) {
-		if o.needsRebase {
-			o.optimizer.Rebase()
-		}
-		o.needsRebase, o.call = false, r.calls
+		o.call = r.calls
 		return nil
 	}
 	if o.optimizer != nil && o.call == r.calls {
@@ -130,7 +139,9 @@ func (o *outerState) combine(r *Ring, turn elastic.Turn, w elastic.Weights, loss
 	o.optimizer.Apply()
 	for i, value := range resting {
 		o.own(i).CopyFrom(value)
-		o.needsRebase = true
+	}
+	if len(resting) > 0 {
+		o.rebase()
 	}
 	return nil
 }
@@ -149,7 +160,7 @@ func (o *outerState) average(peers ringOf, weight float64) error {
 	for i, mean := range means {
 		o.own(i).CopyFrom(mean)
 	}
-	o.needsRebase = true
+	o.rebase()
 	return nil
 }
 
@@ -157,7 +168,7 @@ func (o *outerState) own(i int) array.Array { return floatsOf(o.weights[i].value
 
 // withAgreedModel calls f while the weights have the values from the start of the round.
 func (o *outerState) withAgreedModel(f func() error) error {
-	for i := 0; o.optimizer != nil && !o.needsRebase && i < len(o.weights); i++ {
+	for i := 0; o.optimizer != nil && i < len(o.weights); i++ {
 		own := o.own(i)
 		defer own.CopyFrom(cloneArray(own))
 		copy(own.Bytes(), o.optimizer.Anchor(i).Bytes())

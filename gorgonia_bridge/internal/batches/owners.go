@@ -8,19 +8,23 @@ import (
 // This file finds the variable of this process that owns a saved one. They must have the same name, shape and type. The
 // order of the machines decides only among variables that are alike in all else, since a process may leave a machine out.
 
+// traits are what a variable is recognized by.
+type traits struct {
+	key  string
+	role role
+	form uint64
+}
+
+func (r variableRecord) traits() traits { return traits{r.Key, r.Role, r.Form} }
+
 // ownersOf returns the owner of each saved variable, or nil. isEarly is set if the program may not have built all graphs yet.
 func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 	owners := make([]*variable, len(saved))
 	isTaken := map[*variable]bool{}
 
 	// Each round looks at fewer traits than the one before.
-	type traits struct {
-		key  string
-		role role
-		form uint64
-	}
 	for _, traitsOf := range []func(variableRecord) traits{
-		func(r variableRecord) traits { return traits{r.Key, r.Role, r.Form} },
+		variableRecord.traits,
 		func(r variableRecord) traits { return traits{key: r.Key, role: r.Role} },
 		func(r variableRecord) traits { return traits{key: r.Key} },
 	} {
@@ -129,11 +133,11 @@ func (vs *variables) forgetDropped() {
 	runtime.GC()
 
 	vs.all = slices.DeleteFunc(vs.all, func(v *variable) bool {
-		isDropped := v.value() == nil && v.liveNode() == nil
-		if isDropped {
+		isGone := v.isGone()
+		if isGone {
 			vs.forget(v)
 		}
-		return isDropped
+		return isGone
 	})
 }
 

@@ -123,6 +123,9 @@ func (v *variable) accumulated() []byte {
 // set gives a variable a saved value.
 func (vs *variables) set(v *variable, saved savedVariable) error {
 	value, node := v.value(), v.liveNode()
+	if value == nil && node == nil { // the program has dropped it
+		return nil
+	}
 	if saved.elements.len() != sizeOf(v.dtype, v.shape) {
 		return fmt.Errorf("%w: it has %d bytes for %s", graph.ErrState, saved.elements.len(), saved.label)
 	}

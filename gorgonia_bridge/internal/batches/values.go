@@ -97,15 +97,15 @@ const (
 
 // sampleOf hashes some evenly spaced windows of a large array, in a time that does not depend on its length. shift moves them.
 func sampleOf(memory []byte, windows int, shift uint64) uint64 {
-	stride := len(memory) / windows
+	stride := (len(memory) + windows - 1) / windows
 	if stride <= windowBytes {
 		return xxh3.Hash(memory)
 	}
 
 	var sample [sampleWindows * windowBytes]byte
-	offset := int(shift * windowBytes % uint64(stride-windowBytes))
+	offset := int(shift * windowBytes % uint64(stride))
 	for i := range windows {
-		copy(sample[i*windowBytes:][:windowBytes], memory[i*stride+offset:])
+		copy(sample[i*windowBytes:][:windowBytes], memory[min(i*stride+offset, len(memory)):])
 	}
 	return xxh3.Hash(sample[:windows*windowBytes])
 }

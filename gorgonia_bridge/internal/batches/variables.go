@@ -29,6 +29,8 @@ type variables struct {
 	byAddress map[uintptr]*variable
 	// weightTraits has the names and the shapes of the weights.
 	weightTraits map[string]bool
+	// models has, for each form of a graph with gradients, the first weight of each model that was built with it.
+	models map[uint64][]weak.Pointer[variable]
 	// undecided are variables of graphs without gradients that resemble no weight so far.
 	undecided []*variable
 
@@ -82,7 +84,7 @@ type variableRecord struct {
 	// Key has its name, shape and type.
 	Key  string `json:"key"`
 	Role role   `json:"role"`
-	// Form is a hash of the keys in its graph. It tells apart variables with the same Key.
+	// Form tells apart variables with the same Key; see variables.formOf.
 	Form    uint64 `json:"form,omitempty"`
 	Created origin `json:"created,omitzero"`
 
@@ -128,6 +130,7 @@ func (vs *variables) init() {
 	vs.byNode = map[weak.Pointer[gorgonia.Node]]*variable{}
 	vs.byAddress = map[uintptr]*variable{}
 	vs.weightTraits = map[string]bool{}
+	vs.models = map[uint64][]weak.Pointer[variable]{}
 }
 
 func keyOf(node *gorgonia.Node) string { return fmt.Sprint(graph.KeyOf(node), " of ", node.Dtype()) }
@@ -149,6 +152,16 @@ func (v *variable) value() gorgonia.Value {
 		return d
 	}
 	return v.held
+}
+
+func (v *variable) isDropped() bool { return v.value() == nil && v.liveNode() == nil }
+
+// isGone reports whether the record of a dropped variable can go too. That of a trained graph stays, since the state of
+// another peer may still have the variable: their garbage collectors do not run at the same time.
+func (v *variable) isGone() bool { return v.isDropped() && (v.Created.InBody || !v.isReplaceable()) }
+
+func (v *variable) isReplaceable() bool {
+	return v.Created.InBody || v.Role == otherRole || v.Role == statisticRole
 }
 
 // follow notes the present value of a variable, and reports whether that is in other memory than before.
@@ -190,12 +203,8 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 		return nil, nil
 	}
 
-	var form uint64
-	for _, node := range g.AllNodes() {
-		if node.IsVar() {
-			form += xxh3.HashString(keyOf(node))
-		}
-	}
+	keys := hashOfKeys(g)
+	form, isNewModel := vs.formOf(keys, roles.weights)
 
 	known := len(vs.all)
 	for i, node := range roles.weights {
@@ -203,6 +212,9 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 		v.isFrozen = false
 		v.name = fmt.Sprintf("%q", graph.NameOf(node, i))
 		weights = append(weights, v)
+	}
+	if isNewModel {
+		vs.models[keys] = append(vs.models[keys], weak.Make(weights[0]))
 	}
 
 	rest, statistics := copyRole, copyRole
@@ -224,6 +236,29 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 	}
 	vs.decide()
 	return weights, vs.claimOrphans(vs.all[known:])
+}
+
+func hashOfKeys(g *gorgonia.ExprGraph) (hash uint64) {
+	for _, node := range g.AllNodes() {
+		if node.IsVar() {
+			hash += xxh3.HashString(keyOf(node))
+		}
+	}
+	return hash
+}
+
+// formOf returns the Form of the variables in a graph. That is the hash of their keys, plus the number of the model if a
+// program builds several alike, as for the folds of a cross-validation. A graph on the weights of an earlier one has its Form.
+func (vs *variables) formOf(keys uint64, weights gorgonia.Nodes) (form uint64, isNewModel bool) {
+	if len(weights) == 0 || vs.now.InBody {
+		return keys, false
+	}
+
+	first := vs.find(weights[0].Value())
+	if at := slices.Index(vs.models[keys], weak.Make(first)); at >= 0 {
+		return keys + uint64(at), false
+	}
+	return keys + uint64(len(vs.models[keys])), true
 }
 
 // addFrozen registers weights that need be in no graph with a machine.
@@ -366,20 +401,23 @@ func (vs *variables) settle(after binding) (news uint64) {
 	defer vs.mu.Unlock()
 	vs.decide()
 
-	// A graph that the body builds for each batch has new inputs each time, which take the places of the last ones.
-	replaced := map[[2]any]bool{}
+	// A graph that is built again, as for each batch or epoch, has new inputs, which take the places of the last ones.
+	replaced := map[traits]bool{}
 	for _, v := range vs.all {
-		if v.isNew && v.Created.InBody {
-			replaced[[2]any{v.Key, v.Form}] = true
+		if v.isNew && v.isReplaceable() {
+			replaced[v.traits()] = true
 		}
 	}
 
 	vs.all = slices.DeleteFunc(vs.all, func(v *variable) bool {
 		value := v.value()
-		isReplaced := v.Created.InBody && v.seenIn < vs.steps && replaced[[2]any{v.Key, v.Form}]
-		if isReplaced || (value == nil && v.liveNode() == nil) {
+		isInUse := v.isNew || (v.Created.InBody && v.seenIn == vs.steps)
+		if (!isInUse && v.isReplaceable() && replaced[v.traits()]) || v.isGone() {
 			vs.forget(v)
 			return true
+		}
+		if v.isDropped() {
+			return false
 		}
 
 		hasMoved := vs.follow(v, value)
