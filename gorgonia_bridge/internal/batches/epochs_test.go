@@ -86,7 +86,7 @@ var simpleHabits = map[string]habit{
 	},
 }
 
-// With these, a process needs the probes of earlier epochs.
+// With these, a process must replay some earlier epochs.
 var changingHabits = map[string]habit{
 	"solvers in turns": func(m *mlp) func(int) G.Solver {
 		solvers := []G.Solver{m.solver(adam()), m.solver(adam())}
@@ -107,7 +107,7 @@ const habitEpochs = 6
 
 // program calls watch with the weights from before and after the training of each epoch.
 func (h habit) program(watch func(epoch int, before, after []float64)) ringProgram {
-	return divided(12, func(p *process) G.Nodes {
+	return withEpochs(func(p *process) G.Nodes {
 		m := p.mlp(p.ring.VM)
 		prepare := h(m)
 		for epoch := range p.epochs(habitEpochs) {
@@ -165,8 +165,8 @@ func TestEpochsPassesThroughThoseThatShowSolvers(t *testing.T) {
 
 func TestEpochsRepeatsShufflesInPlace(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	program := divided(12, func(p *process) G.Nodes {
-		m := p.mlp(withoutDualValues)
+	program := withEpochs(func(p *process) G.Nodes {
+		m := p.mlp(p.replacing)
 		prepare := shufflesInPlace(false)(m)
 		best, patience := math.Inf(1), 2
 		p.ring.Keep("best", &best)
@@ -192,7 +192,7 @@ func TestEpochsRepeatsShufflesInPlace(t *testing.T) {
 	second.expectWarning("if the slice of Shuffle is kept")
 }
 
-func TestEpochsReportsWhatIsNotKept(t *testing.T) {
+func TestEpochsRefusesWhatIsNotKept(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	peertest.Simulate(t, func(t *testing.T) {
 		shuffles := habit(func(m *mlp) func(int) G.Solver {
@@ -204,20 +204,18 @@ func TestEpochsReportsWhatIsNotKept(t *testing.T) {
 				return s
 			}
 		}).program(nil)
-		expectRefusal(t, "give the order to Ring.Keep", stopAndResume(t, newRingRun(t, shuffles), newRingRun(t, shuffles), 10)[0])
+		expectRefusal(t, "give Ring.Keep", stopAndResume(t, newRingRun(t, shuffles), newRingRun(t, shuffles), 10)[0])
 
 		decays := decaysItsRate(false).program(nil)
-		second := newRingRun(t, decays)
-		stopAndResume(t, newRingRun(t, decays), second, 10)
-		second.expectWarning("its solver has eta 0.025, but the run's had eta 0.00625. A schedule that builds on earlier epochs has begun again")
+		expectRefusal(t, "has gone back to how the training began", stopAndResume(t, newRingRun(t, decays), newRingRun(t, decays), 10)...)
 	})
 }
 
 func TestCheckpointsWithAndWithoutEpochs(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	peertest.Simulate(t, func(t *testing.T) {
-		want := plainWeights(twoSolvers, 12)
-		with := divided(12, twoSolvers)
+		want := plainWeights(twoSolvers)
+		with := withEpochs(twoSolvers)
 
 		second := newRingRun(t, twoSolvers)
 		second.expect(want, stopAndResume(t, newRingRun(t, with), second, 10)...)
@@ -231,7 +229,7 @@ func TestCheckpointsWithAndWithoutEpochs(t *testing.T) {
 func TestAProgramThatAsksCurrentIsNotWarned(t *testing.T) {
 	peertest.Simulate(t, func(t *testing.T) {
 		second := newRingRun(t, foldsStopEarly)
-		second.expect(plainWeights(foldsStopEarly, 12), stopAndResume(t, newRingRun(t, foldsStopEarly), second, 10)...)
+		second.expect(plainWeights(foldsStopEarly), stopAndResume(t, newRingRun(t, foldsStopEarly), second, 10)...)
 		second.expectWarning("")
 	})
 }
@@ -239,9 +237,10 @@ func TestAProgramThatAsksCurrentIsNotWarned(t *testing.T) {
 // A process that begins after the last step of an epoch must decide as the others do.
 func TestMetricAfterResumingAtTheEndOfAnEpoch(t *testing.T) {
 	var losses []float64
-	program := divided(12, func(p *process) G.Nodes {
-		m := p.mlp(G.BindDualValues)
-		s := p.ring.Solver(adam(), averageLoss(&m.cost))
+	program := withEpochs(func(p *process) G.Nodes {
+		m := p.mlp(p.adding)
+		s := adam()
+		p.ring.AddSolver(s, averageLoss(&m.cost))
 		for range p.epochs(2) {
 			m.epoch(s, m.weights...)
 			losses = append(losses, p.ring.Metric("loss"))

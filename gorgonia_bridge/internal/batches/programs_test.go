@@ -14,11 +14,11 @@ import (
 	ours "github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
-// The programs of the tests of Ring. Each also runs as plain Gorgonia, with batches that are three times as large.
+// The programs of the tests of Ring. Each also runs as plain Gorgonia.
 
 const (
 	programSamples = 48
-	programRows    = 4
+	programRows    = 12
 	programEpochs  = 4
 )
 
@@ -32,8 +32,6 @@ type process struct {
 	onBody func(b int)
 	// usesEpochs selects Ring.Epochs in place of a plain loop.
 	usesEpochs bool
-	// hasNoVM makes vm leave the machine as Gorgonia creates it.
-	hasNoVM bool
 }
 
 type ringProgram func(p *process) G.Nodes
@@ -48,23 +46,43 @@ func must(err error) {
 }
 
 func (p *process) solver(s G.Solver) G.Solver {
-	if p.ring == nil {
-		return s
+	if p.ring != nil {
+		p.ring.AddSolver(s, graph.SolverOptions{})
 	}
-	return p.ring.Solver(s, graph.SolverOptions{})
+	return s
 }
 
-func (p *process) vm(weights ...*G.Node) G.VMOpt {
-	if p.ring == nil || p.hasNoVM {
+// adding is the option of a machine whose passes add to the gradients, and replacing that of one whose passes replace them.
+func (p *process) adding(weights ...*G.Node) G.VMOpt {
+	if p.ring == nil {
 		return G.BindDualValues(weights...)
 	}
 	return p.ring.VM(weights...)
 }
 
+func (p *process) replacing(...*G.Node) G.VMOpt {
+	if p.ring == nil {
+		return func(G.VM) {}
+	}
+	return p.ring.VM()
+}
+
+func (p *process) keep(name string, what any) {
+	if p.ring != nil {
+		p.ring.Keep(name, what)
+	}
+}
+
+func (p *process) total(name string, number any) {
+	if p.ring != nil {
+		p.ring.Total(name, number)
+	}
+}
+
 func (p *process) current() bool { return p.ring == nil || p.ring.Current() }
 
 func (p *process) epochs(n int) iter.Seq[int] {
-	if p.usesEpochs {
+	if p.usesEpochs && p.ring != nil {
 		return p.ring.Epochs(n)
 	}
 	return func(yield func(int) bool) {
@@ -169,15 +187,12 @@ func (m *mlp) epoch(s G.Solver, weights ...*G.Node) {
 	}
 }
 
-func withoutDualValues(...*G.Node) G.VMOpt { return func(G.VM) {} }
-
 func unnamedWithSchedule(p *process) G.Nodes {
-	m := p.mlp(G.BindDualValues)
-	own := adam()
-	s := p.solver(own)
+	m := p.mlp(p.adding)
+	s := p.solver(adam())
 	for epoch := range p.epochs(programEpochs) {
 		for b := range p.batches() {
-			G.WithLearnRate(1 / float64(20+epoch*programSamples+b*p.rows))(own)
+			G.WithLearnRate(1 / float64(20+epoch*programSamples+b*p.rows))(s)
 			m.pass(b)
 			stepOn(s, m.weights...)
 		}
@@ -185,19 +200,14 @@ func unnamedWithSchedule(p *process) G.Nodes {
 	return m.weights
 }
 
-func convnetWithVM(p *process) G.Nodes {
-	bind := G.BindDualValues
-	if p.ring != nil {
-		bind = p.ring.VM
-	}
-
+func convnet(p *process) G.Nodes {
 	building.Lock()
 	g := G.NewGraph()
 	x, y := p.input(g, "x", 2, 4, 4), p.input(g, "y", 2)
 	weights := G.Nodes{p.weight(g, "filter", 3, 2, 3, 3), p.weight(g, "out", 12, 2)}
 	h := G.Must(G.Rectify(G.Must(G.Conv2d(x, weights[0], tensor.Shape{3, 3}, []int{1, 1}, []int{1, 1}, []int{1, 1}))))
 	h = G.Must(G.MaxPool2D(h, tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
-	vm := machineFor(errorOf(layerOf(G.Must(G.Reshape(h, tensor.Shape{p.rows, 12})), weights[1]), y), bind, weights...)
+	vm := machineFor(errorOf(layerOf(G.Must(G.Reshape(h, tensor.Shape{p.rows, 12})), weights[1]), y), p.adding, weights...)
 	building.Unlock()
 
 	m := &mlp{process: p, x: x, y: y, xs: dataOf(2, 4, 4), ys: dataOf(2), vm: vm}
@@ -210,8 +220,8 @@ func convnetWithVM(p *process) G.Nodes {
 
 // headFirst leaves the random first layer alone at first, and has a new solver for each epoch.
 func headFirst(p *process) G.Nodes {
-	m := p.mlp(withoutDualValues)
-	for range p.epochs(2 + solversPerRole) {
+	m := p.mlp(p.replacing)
+	for range p.epochs(4) {
 		m.epoch(p.solver(adam()), m.weights[1])
 	}
 	m.epoch(p.solver(adam()), m.weights...)
@@ -219,7 +229,7 @@ func headFirst(p *process) G.Nodes {
 }
 
 func twoSolvers(p *process) G.Nodes {
-	m := p.mlp(G.BindDualValues)
+	m := p.mlp(p.adding)
 	first, second := p.solver(adam()), p.solver(G.NewMomentum(G.WithLearnRate(0.1)))
 	for range p.epochs(programEpochs) {
 		for b := range p.batches() {
@@ -237,11 +247,11 @@ func adversarial(p *process) G.Nodes {
 	cg, gg := G.NewGraph(), G.NewGraph()
 	critic, generator := p.weight(cg, "critic", 3, 2), p.weight(gg, "generator", 5, 3)
 	genuine, fake, noise := p.input(cg, "genuine", 3), p.input(cg, "fake", 3), p.input(gg, "noise", 5)
-	criticVM := machineFor(G.Must(G.Mean(G.Must(G.Sub(layerOf(genuine, critic), layerOf(fake, critic))))), G.BindDualValues, critic)
+	criticVM := machineFor(G.Must(G.Mean(G.Must(G.Sub(layerOf(genuine, critic), layerOf(fake, critic))))), p.adding, critic)
 	var generated G.Value
 	output := layerOf(noise, generator)
 	G.Read(output, &generated)
-	generatorVM := machineFor(G.Must(G.Mean(layerOf(output, G.NodeFromAny(gg, critic.Value(), G.WithName("twin"))))), withoutDualValues, generator)
+	generatorVM := machineFor(G.Must(G.Mean(layerOf(output, G.NodeFromAny(gg, critic.Value(), G.WithName("twin"))))), p.replacing, generator)
 	building.Unlock()
 
 	run := func(vm G.VM) {
@@ -272,7 +282,7 @@ func layerByLayer(p *process) (all G.Nodes) {
 		g := G.NewGraph()
 		x := p.input(g, "x", width)
 		weights := G.Nodes{p.weight(g, "", width, width-1), p.weight(g, "", width-1, width)}
-		vm := machineFor(errorOf(layerOf(layerOf(x, weights[0]), weights[1]), x), G.BindDualValues, weights...)
+		vm := machineFor(errorOf(layerOf(layerOf(x, weights[0]), weights[1]), x), p.adding, weights...)
 		building.Unlock()
 
 		m := &mlp{process: p, x: x, y: x, xs: features, ys: features, vm: vm}
@@ -317,7 +327,7 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 					h = G.Must(G.Add(layerOf(oneHot(g, b, at), weights[0]), layerOf(h, weights[1])))
 				}
 				errorOf(layerOf(h, weights[2]), oneHot(g, b, length))
-				err := G.NewLispMachine(g).RunAll()
+				err := G.NewLispMachine(g, p.lisp(weights...)).RunAll()
 				building.Unlock()
 
 				must(err)
@@ -335,16 +345,21 @@ func characterRNN(numberOf func(character int) int) ringProgram {
 	}
 }
 
+func (p *process) lisp(weights ...*G.Node) G.VMOpt {
+	if p.ring == nil {
+		return func(G.VM) {}
+	}
+	return p.ring.VM(weights...)
+}
+
 // foldsStopEarly trains two models, each until its loss has twice failed to halve.
 func foldsStopEarly(p *process) (all G.Nodes) {
 	for range 2 {
-		m := p.mlp(withoutDualValues)
+		m := p.mlp(p.replacing)
 		s := p.solver(adam())
 		best, failures := math.Inf(1), 0
-		if p.ring != nil {
-			p.ring.Keep("best", &best)
-			p.ring.Keep("failures", &failures)
-		}
+		p.keep("best", &best)
+		p.keep("failures", &failures)
 
 		for range p.epochs(10) {
 			if failures == 2 {
@@ -384,7 +399,7 @@ func (m *mlp) evaluate() float64 {
 }
 
 func skipsAndBreaks(p *process) G.Nodes {
-	m := p.mlp(G.BindDualValues)
+	m := p.mlp(p.adding)
 	s := p.solver(adam())
 	for range p.epochs(programEpochs) {
 		for b := range p.batches() {
@@ -401,14 +416,82 @@ func skipsAndBreaks(p *process) G.Nodes {
 	return m.weights
 }
 
+// accumulates makes one update for three batches, across the ends of the epochs.
+func accumulates(p *process) G.Nodes {
+	m := p.mlp(p.adding)
+	s := p.solver(G.NewAdamSolver(G.WithLearnRate(0.02), G.WithBatchSize(3)))
+	passes := 0
+	p.keep("passes", &passes)
+
+	for range p.epochs(programEpochs) {
+		for b := range p.batches() {
+			m.pass(b)
+			passes++
+			if passes%3 == 0 {
+				stepOn(s, m.weights...)
+			}
+		}
+	}
+	return m.weights
+}
+
+// graphForEachBatch builds a graph and a tape machine in the body, on the same tensors.
+func graphForEachBatch(p *process) (result G.Nodes) {
+	values := []*tensor.Dense{randomTensor(p.initial, 5, 3), randomTensor(p.initial, 3, 2)}
+	s := p.solver(adam())
+
+	for range p.epochs(programEpochs) {
+		for b := range p.batches() {
+			building.Lock()
+			g := G.NewGraph()
+			m := &mlp{process: p, x: p.input(g, "x", 5), y: p.input(g, "y", 2), xs: dataOf(5), ys: dataOf(2)}
+			m.weights = G.Nodes{G.NodeFromAny(g, values[0], G.WithName("in")), G.NodeFromAny(g, values[1], G.WithName("out"))}
+			m.vm = machineFor(errorOf(layerOf(layerOf(m.x, m.weights[0]), m.weights[1]), m.y), p.adding, m.weights...)
+			building.Unlock()
+
+			m.pass(b)
+			stepOn(s, m.weights...)
+			must(m.vm.Close())
+		}
+	}
+	return G.Nodes{G.NewConstant(values[0]), G.NewConstant(values[1])}
+}
+
+// withBody returns a program of two epochs.
+func withBody(body func(m *mlp, s G.Solver, epoch, b int)) ringProgram {
+	return func(p *process) G.Nodes {
+		m := p.mlp(p.adding)
+		s := p.solver(adam())
+		for epoch := range p.epochs(2) {
+			for b := range p.batches() {
+				body(m, s, epoch, b)
+			}
+		}
+		return m.weights
+	}
+}
+
+func withEpochs(program ringProgram) ringProgram {
+	return func(p *process) G.Nodes {
+		p.usesEpochs = true
+		return program(p)
+	}
+}
+
+func constantOf(values ...float64) *G.Node {
+	return G.NewConstant(tensor.New(tensor.WithBacking(values)))
+}
+
 var ringPrograms = map[string]ringProgram{
 	"unnamed weights and a schedule": unnamedWithSchedule,
-	"convnet":                        convnetWithVM,
+	"convnet":                        convnet,
 	"head first":                     headFirst,
 	"two solvers":                    twoSolvers,
 	"adversarial":                    adversarial,
 	"layer by layer":                 layerByLayer,
 	"character RNN":                  characterRNN(func(c int) int { return c }),
 	"folds that stop early":          foldsStopEarly,
+	"accumulation":                   accumulates,
+	"a graph for each batch":         graphForEachBatch,
 	"continue and break":             skipsAndBreaks,
 }
