@@ -134,11 +134,10 @@ func trainOnBatches(ctx context.Context, cfg elastic.Config, w *worker) ([]float
 	if err := ring.Init(ctx, cfg, batches.Options{}); err != nil {
 		return nil, err
 	}
-	size := ring.BatchSize(batchSize)
 
 	g := G.NewGraph()
-	x := G.NewMatrix(g, G.Float64, G.WithShape(size, features), G.WithName("x"))
-	y := G.NewVector(g, G.Float64, G.WithShape(size), G.WithName("y"))
+	x := G.NewMatrix(g, G.Float64, G.WithShape(batchSize, features), G.WithName("x"))
+	y := G.NewVector(g, G.Float64, G.WithShape(batchSize), G.WithName("y"))
 	weights := G.NewVector(g, G.Float64, G.WithShape(features), G.WithName("weights"), G.WithInit(G.Zeroes()))
 	loss := G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(G.Must(G.Mul(x, weights)), y))))))
 	if _, err := G.Grad(loss, weights); err != nil {
@@ -146,15 +145,16 @@ func trainOnBatches(ctx context.Context, cfg elastic.Config, w *worker) ([]float
 	}
 	vm := G.NewTapeMachine(g, ring.VM(weights))
 	defer vm.Close()
-	solver := ring.Solver(G.NewMomentum(G.WithLearnRate(learningRate), G.WithMomentum(momentum)), graph.SolverOptions{})
+	solver := G.NewMomentum(G.WithLearnRate(learningRate), G.WithMomentum(momentum))
+	ring.AddSolver(solver, graph.SolverOptions{})
 
 	step := func(b int) error {
 		defer vm.Reset()
-		rows := slices.Clone(inputs[b*size*features : (b+1)*size*features])
-		if err := G.Let(x, tensor.New(tensor.WithShape(size, features), tensor.WithBacking(rows))); err != nil {
+		rows := slices.Clone(inputs[b*batchSize*features : (b+1)*batchSize*features])
+		if err := G.Let(x, tensor.New(tensor.WithShape(batchSize, features), tensor.WithBacking(rows))); err != nil {
 			return err
 		}
-		if err := G.Let(y, tensor.New(tensor.WithShape(size), tensor.WithBacking(slices.Clone(labels[b*size:(b+1)*size])))); err != nil {
+		if err := G.Let(y, tensor.New(tensor.WithShape(batchSize), tensor.WithBacking(slices.Clone(labels[b*batchSize:(b+1)*batchSize])))); err != nil {
 			return err
 		}
 		if err := vm.RunAll(); err != nil {
@@ -163,9 +163,9 @@ func trainOnBatches(ctx context.Context, cfg elastic.Config, w *worker) ([]float
 		return solver.Step(G.NodesToValueGrads(G.Nodes{weights}))
 	}
 	for range ring.Epochs(w.world.epochs) {
-		for b := range ring.Batches(samples/size, "the loop") {
+		for b := range ring.Batches(epochSteps, "the loop") {
 			if ring.Current() {
-				ring.Fail(w.compute(ctx, ring.Group().Steps(), size))
+				ring.Fail(w.compute(ctx, ring.Group().Steps(), batchSize/ring.Group().Size()))
 			}
 			ring.Fail(step(b))
 		}
