@@ -28,7 +28,7 @@ type gpt struct {
 func gptOf(width, heads int) func(*model) (*G.Node, G.Solver) {
 	return func(m *model) (*G.Node, G.Solver) {
 		g := &gpt{model: m, width: width, heads: heads}
-		return g.build(), G.NewAdamSolver(G.WithLearnRate(3e-4))
+		return g.build(), adam(3e-4, 1)
 	}
 }
 

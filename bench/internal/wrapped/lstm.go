@@ -38,7 +38,7 @@ func (m *model) lstm() (*G.Node, G.Solver) {
 	if m.batch > 1 {
 		all = G.Must(G.Concat(0, scores...))
 	}
-	return m.crossEntropy(G.Must(G.Reshape(all, tensor.Shape{m.batch, classes}))), G.NewRMSPropSolver(G.WithClip(5))
+	return m.crossEntropy(G.Must(G.Reshape(all, tensor.Shape{m.batch, classes}))), rmsProp(5)
 }
 
 // A gate has the weights of one gate of an LSTM, which all time steps share.

@@ -52,7 +52,6 @@ func main() {
 	if !*isPlain {
 		ring = bridge.MustJoin()
 		defer ring.Close()
-		batch = ring.BatchSize(batch)
 	}
 
 	m := &model{graph: G.NewGraph(), batch: batch}

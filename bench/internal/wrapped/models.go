@@ -62,13 +62,13 @@ func onImages(addLayers func(*model) (*G.Node, G.Solver)) func(*model) (*G.Node,
 }
 
 func (m *model) shallow() (*G.Node, G.Solver) {
-	return m.classify(G.Must(G.Rectify(m.dense(m.inputs, 128)))), G.NewAdamSolver()
+	return m.classify(G.Must(G.Rectify(m.dense(m.inputs, 128)))), adam(defaultRate, 1)
 }
 
 func (m *model) perceptron() (*G.Node, G.Solver) {
 	x := G.Must(G.Rectify(m.dense(m.inputs, 300)))
 	x = G.Must(G.Rectify(m.dense(x, 100)))
-	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
+	return m.classify(x), rmsProp(0)
 }
 
 // convnet has the sizes of the one among Gorgonia's examples.
@@ -85,7 +85,7 @@ func (m *model) convnet() (*G.Node, G.Solver) {
 	x = G.Must(G.Reshape(x, tensor.Shape{m.batch, x.Shape().TotalSize() / m.batch}))
 	x = G.Must(G.Rectify(m.dense(x, 625)))
 	x = G.Must(G.Dropout(x, 0.5))
-	return m.classify(x), G.NewRMSPropSolver(G.WithBatchSize(stepRows))
+	return m.classify(x), rmsProp(0)
 }
 
 // normnet is a convnet with batch norm after each convolution.
@@ -102,7 +102,7 @@ func (m *model) normnet() (*G.Node, G.Solver) {
 	}
 
 	x = G.Must(G.Reshape(x, tensor.Shape{m.batch, x.Shape().TotalSize() / m.batch}))
-	return m.classify(x), G.NewAdamSolver()
+	return m.classify(x), adam(defaultRate, 1)
 }
 
 // autoencoder is a variational one, whose decoder also gets the label.
@@ -123,7 +123,7 @@ func (m *model) autoencoder() (*G.Node, G.Solver) {
 	squares := G.Must(G.Add(G.Must(G.Square(mean)), G.Must(G.Square(deviation))))
 	divergence := G.Must(G.Sub(G.Must(G.Mul(squares, constant(0.5))), logDeviation))
 	cost := G.Must(G.Add(G.Must(G.Mean(misfit)), G.Must(G.Mean(divergence))))
-	return cost, G.NewAdamSolver(G.WithBatchSize(stepRows))
+	return cost, adam(defaultRate, stepRows)
 }
 
 // classify adds the last layer, and returns its cross-entropy.

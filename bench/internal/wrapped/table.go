@@ -23,7 +23,7 @@ func (m *model) table() (*G.Node, G.Solver) {
 		decision, attention = halves(x)
 		decisions = append(decisions, G.Must(G.Rectify(decision)))
 	}
-	return m.classify(G.Must(G.Concat(1, decisions...))), G.NewAdamSolver()
+	return m.classify(G.Must(G.Concat(1, decisions...))), adam(defaultRate, 1)
 }
 
 // gated is a layer with a gated linear unit.
