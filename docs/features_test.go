@@ -41,7 +41,7 @@ func readSource(t *testing.T, dir string) source {
 }
 
 // mainFile maps the second file of a feature to the file that has its attach method.
-var mainFile = map[string]string{"auditcheck.go": "audit.go", "calls.go": "guide.go", "diverge.go": "checksums.go"}
+var mainFile = map[string]string{"auditcheck.go": "audit.go", "calls.go": "guide.go", "diverge.go": "checksums.go", "lockstep_turns.go": "lockstep.go"}
 
 // file returns the name of the file that contains a position. All files of a feature count as its main file.
 func (s source) file(at token.Pos) string {
@@ -65,8 +65,11 @@ func (s source) features(t *testing.T) map[string]bool {
 	return all
 }
 
-// builtOn is the one feature that others may use: they read its measurements.
-const builtOn = "speeds.go"
+// isBuiltOn reports whether a feature may use another. All may read the measurements of speeds, and a Lockstep is a
+// Guide whose program also takes its steps itself.
+func isBuiltOn(feature, base string) bool {
+	return base == "speeds.go" || (feature == "lockstep.go" && base == "guide.go")
+}
 
 // TestCoreNamesNoFeature holds that a feature of package elastic can be deleted: only its own file and
 // features.go use what it declares, or the field in which it is kept.
@@ -85,7 +88,7 @@ func TestCoreNamesNoFeature(t *testing.T) {
 		if file, ok := fieldOf[o]; ok {
 			owner = file
 		}
-		if features[owner] && user != owner && user != "features.go" && (owner != builtOn || !features[user]) {
+		if features[owner] && user != owner && user != "features.go" && !(features[user] && isBuiltOn(user, owner)) {
 			t.Errorf("%v names %s of the feature %s", s.set.Position(id.Pos()), id.Name, owner)
 		}
 	}
