@@ -14,10 +14,9 @@ import (
 // This loop reports the loss of each epoch, evaluates on other points, saves the best model, and stops early.
 // It prints the same lines with any number of peers.
 func ExampleRing() {
-	const rows = 48
+	const rows, size = 48, 24
 	ring := bridge.MustJoin()
 	defer ring.Close()
-	size := ring.BatchSize(24)
 
 	g := gorgonia.NewGraph()
 	xs, ys := make([]float64, size), make([]float64, size)
@@ -44,14 +43,14 @@ func ExampleRing() {
 	ring.Keep("best", &best) // a peer that joins late gets it from the others
 	for epoch := range ring.Epochs(100) {
 		loss := 0.0
-		ring.Total("loss", &loss) // after Batches it has the sum over all peers
+		ring.Keep("loss", &loss) // for a peer that joins in the middle of the epoch
 		for b := range ring.Batches(rows / size) {
 			for row := range size {
 				xs[row] = float64(b*size+row) / rows
 				ys[row] = 2 * xs[row]
 			}
 			check(vm.RunAll())
-			loss += batchLoss.Data().(float64) * float64(size) // before Step
+			loss += batchLoss.Data().(float64) * size
 			check(solver.Step(gorgonia.NodesToValueGrads(gorgonia.Nodes{slope})))
 			vm.Reset()
 		}

@@ -12,7 +12,7 @@ import (
 
 // This loop fits a slope to points. Started by itself it trains alone; under ringrun the peers divide each batch.
 func Example() {
-	const rows = 48
+	const rows, size = 48, 24
 	xs, ys := make([]float64, rows), make([]float64, rows)
 	for i := range rows {
 		xs[i] = float64(i) / rows
@@ -21,7 +21,6 @@ func Example() {
 
 	ring := bridge.MustJoin()
 	defer ring.Close()
-	size := ring.BatchSize(24)
 
 	g := gorgonia.NewGraph()
 	x := gorgonia.NewVector(g, gorgonia.Float64, gorgonia.WithShape(size), gorgonia.WithName("x"))

@@ -16,43 +16,38 @@ import (
 	"gorgonia.org/tensor"
 )
 
-const side, rows, testRows = 16, 3072, 256
+const side, rows, testRows, batchSize = 16, 3072, 256, 48
 
 var random = rand.New(rand.NewSource(1))
 
 func main() {
 	epochs := flag.Int("epochs", 3, "passes over the data")
 	flag.Parse()
-	images, labels := drawLines(rows)
-	testImages, testLabels := drawLines(testRows)
 	ring := bridge.MustJoin()
 	defer ring.Close()
-	size := ring.BatchSize(48)
+	images, labels := drawLines(rows)
+	testImages, testLabels := drawLines(testRows)
 
 	filter, dense := newWeight(8, 1, 3, 3), newWeight(2*side*side, 2)
-	train, test := newNetwork(size, filter, dense), newNetwork(testRows, filter, dense)
+	train, test := newNetwork(batchSize, filter, dense), newNetwork(testRows, filter, dense)
 	_, err := G.Grad(train.cost, train.weights...)
 	check(err)
 
 	vm := G.NewTapeMachine(train.graph, ring.VM(train.weights...))
 	testVM := G.NewTapeMachine(test.graph, ring.VM())
-	solver := ring.Solver(G.NewAdamSolver(), bridge.Average("loss", &train.loss))
+	solver := ring.Solver(G.NewAdamSolver())
 	best := math.Inf(1)
 	ring.Keep("best", &best)
 	for epoch := range ring.Epochs(*epochs) {
-		loss, right := 0.0, 0
-		ring.Total("epoch loss", &loss)
-		ring.Total("right answers", &right)
-		for b := range ring.Batches(rows / size) {
-			batchLoss, batchRight := train.run(vm, batchOf(images, b, size), batchOf(labels, b, size))
-			loss += batchLoss * float64(size)
-			right += batchRight
+		loss := 0.0
+		ring.Keep("loss", &loss)
+		for b := range ring.Batches(rows / batchSize) {
+			loss += train.run(vm, batchOf(images, b), batchOf(labels, b)) * batchSize / rows
 			check(solver.Step(G.NodesToValueGrads(train.weights)))
 		}
 
-		testLoss, _ := test.run(testVM, testImages, testLabels)
-		report := fmt.Sprintf("epoch %d: loss %.4f, accuracy %.1f %%, test loss %.4f", epoch+1, loss/rows, 100*float64(right)/rows, testLoss)
-		ring.Once(func() { fmt.Println(report) })
+		testLoss := test.run(testVM, testImages, testLabels)
+		ring.Once(func() { fmt.Printf("epoch %d: loss %.4f, test loss %.4f\n", epoch+1, loss, testLoss) })
 		if testLoss < best {
 			best = testLoss
 			ring.Save(func() error { return save(filter, dense) })
@@ -62,10 +57,10 @@ func main() {
 
 // A network is a graph for one size of batches. Networks share the tensors of their weights.
 type network struct {
-	graph        *G.ExprGraph
-	x, y, cost   *G.Node
-	weights      G.Nodes
-	scores, loss G.Value
+	graph      *G.ExprGraph
+	x, y, cost *G.Node
+	weights    G.Nodes
+	loss       G.Value
 }
 
 func newNetwork(size int, filter, dense *tensor.Dense) *network {
@@ -78,26 +73,18 @@ func newNetwork(size int, filter, dense *tensor.Dense) *network {
 	h := G.Must(G.Conv2d(n.x, n.weights[0], tensor.Shape{3, 3}, []int{1, 1}, []int{1, 1}, []int{1, 1}))
 	h = G.Must(G.MaxPool2D(G.Must(G.Rectify(h)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
 	h = G.Must(G.Mul(G.Must(G.Reshape(h, tensor.Shape{size, 2 * side * side})), n.weights[1]))
-	G.Read(h, &n.scores)
 	n.cost = G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(h, n.y))))))
 	G.Read(n.cost, &n.loss)
 	return n
 }
 
-// run makes a pass, and returns the mean loss and the number of right answers.
-func (n *network) run(vm G.VM, images, labels tensor.Tensor) (loss float64, right int) {
+// run makes a pass, and returns the mean loss.
+func (n *network) run(vm G.VM, images, labels tensor.Tensor) float64 {
 	vm.Reset()
 	check(G.Let(n.x, images))
 	check(G.Let(n.y, labels))
 	check(vm.RunAll())
-
-	scores, truth := n.scores.Data().([]float32), labels.Data().([]float32)
-	for i := 0; i < len(scores); i += 2 {
-		if (scores[i] > scores[i+1]) == (truth[i] == 1) {
-			right++
-		}
-	}
-	return float64(n.loss.Data().(float32)), right
+	return float64(n.loss.Data().(float32))
 }
 
 func newWeight(shape ...int) *tensor.Dense {
@@ -138,8 +125,8 @@ func drawLines(count int) (images, labels *tensor.Dense) {
 	return images, labels
 }
 
-func batchOf(all *tensor.Dense, b, size int) tensor.Tensor {
-	batch, err := all.Slice(G.S(b*size, (b+1)*size))
+func batchOf(all *tensor.Dense, b int) tensor.Tensor {
+	batch, err := all.Slice(G.S(b*batchSize, (b+1)*batchSize))
 	check(err)
 	return batch
 }
