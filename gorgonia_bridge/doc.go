@@ -13,7 +13,7 @@
 //
 // Started by itself, this program trains alone. Started with "ringrun -n 4 .", four peers divide each batch of 120
 // rows, and train the same model. Each runs the whole program, and only RunAll is divided. All peers must compute the same
-// inputs for batch b.
+// inputs for batch b. To read a hidden layer after a pass, name it with gorgonia.Read; see [Ring.VM].
 //
 // # Wrapping a loop
 //
@@ -33,8 +33,8 @@
 // All peers have the same weights, losses and gradients at each line of the program. One that starts late lacks the other
 // variables, unless the program declares them.
 //
-//   - [Ring.Keep] adds a variable, such as the best loss or a counter, to the state.
-//   - [Ring.Total] does that for a sum over the batches, such as the loss of an epoch.
+//   - [Ring.Keep] adds a variable to the state, such as a counter, the sum of an epoch's losses, or the best loss.
+//   - [Ring.Total] takes the place of Keep for a sum, if the peers take local steps.
 //   - [Average] shows the loss of the last step in ringrun status, and [Ring.Metric] returns it.
 //   - [Ring.Sum] divides an evaluation among the peers.
 //   - [Ring.Once] lets one peer print, and [Ring.Save] lets one peer write a file.
