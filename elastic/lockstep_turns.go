@@ -1,7 +1,6 @@
 package elastic
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,31 +21,13 @@ import (
 // Peers at the same exchange divide it among themselves. Their sums round differently from those that a peer ahead has
 // got, and the last stage removes that difference. No peer leaves out a step or takes one twice.
 
-// A Place is a point in the program of a Lockstep. Later points have higher numbers, in the order of the first three fields.
-type Place struct {
-	// Call counts the calls from 1 on, and Batch is the first batch of the step in that call.
-	Call, Batch int
-	// Exchange is 0 between two steps, and grows within a step.
-	Exchange int `json:",omitempty"`
-
-	// Kind describes the collectives of an exchange. Only peers with the same Kind make it together.
-	Kind uint64 `json:",omitempty"`
-	// IsOptional is set for an exchange that other peers may leave out without a fault.
-	IsOptional bool `json:",omitempty"`
-	// HasLeft is set if the program has left the call, which the others then do too.
-	HasLeft bool `json:",omitempty"`
-}
-
-func (p Place) compare(q Place) int {
-	return cmp.Or(cmp.Compare(p.Call, q.Call), cmp.Compare(p.Batch, q.Batch), cmp.Compare(p.Exchange, q.Exchange))
-}
-
 // A Turn is the permission to go on from a Place.
 type Turn struct {
 	// Comm has the peers that go on together, and no codec. It is nil if this peer goes on by itself after a broken ring.
 	Comm *allreduce.Comm
-	// Rank is this peer's among them, and Shares are the weights by which they divide the work.
-	Rank   int
+	// Rank is this peer's among them.
+	Rank int
+	// Shares are the weights by which they divide the work.
 	Shares []int
 
 	// IsRepeated is set from a broken ring until all peers have the same State again.
@@ -55,13 +36,6 @@ type Turn struct {
 	IsOutdated bool
 	// HasOtherLeft is set if another peer has left this call; see Place.
 	HasOtherLeft bool
-}
-
-// A standing is the part of a status that decides the turns.
-type standing struct {
-	Place
-	// CanGoOn is false on a peer that waits for the others outside of its steps, as in a Sum.
-	CanGoOn bool `json:",omitempty"`
 }
 
 // turns is what a peer remembers for taking them.
