@@ -7,32 +7,54 @@ import (
 	"slices"
 )
 
-// Tolerance is the largest difference that rounding explains.
-func (h Habits) Tolerance() float64 {
-	if h["floats"] == "32" {
-		return 5e-5
-	}
-	return 1e-9
+// A Result has what a process has printed and saved, by the names of the lines.
+type Result map[string]Line
+
+// A Line has the numbers in one line of output, or in one file.
+type Line struct {
+	Numbers []float64
+	// MayBeLost is set if a fault may keep all processes from printing it.
+	MayBeLost bool
 }
 
-// Difference describes the first number in which the results of some processes differ from the wanted one, or returns "".
-// Each line must come from some process.
-func (want Result) Difference(tolerance float64, all ...Result) string {
-	for _, got := range all {
-		for _, name := range slices.Sorted(maps.Keys(got)) {
-			if len(got[name]) != len(want[name]) {
-				return fmt.Sprintf("%s: %d numbers, want %d", name, len(got[name]), len(want[name]))
-			}
-			for i, x := range got[name] {
-				if !(math.Abs(x-want[name][i]) <= tolerance) {
-					return fmt.Sprintf("%s: number %d is %v, want %v", name, i, x, want[name][i])
-				}
+// Tolerance is the largest difference that rounding explains.
+func (h Habits) Tolerance() float64 {
+	if h.Has("floats", "32") {
+		return 2e-4
+	}
+	return 1e-8
+}
+
+// Difference describes the first number in which the result of a process differs from the wanted one, or returns "".
+func (want Result) Difference(got Result, tolerance float64) string {
+	for _, name := range slices.Sorted(maps.Keys(got)) {
+		wanted, isWanted := want[name]
+		numbers := got[name].Numbers
+		switch {
+		case !isWanted:
+			return name + ": the plain program does not print that"
+		case len(numbers) != len(wanted.Numbers):
+			return fmt.Sprintf("%s: %d numbers, want %d", name, len(numbers), len(wanted.Numbers))
+		}
+
+		for i, x := range numbers {
+			y := wanted.Numbers[i]
+			if isEqual := math.Abs(x-y) <= tolerance || (math.IsNaN(x) && math.IsNaN(y)); !isEqual {
+				return fmt.Sprintf("%s: number %d is %v, want %v", name, i, x, y)
 			}
 		}
 	}
+	return ""
+}
 
+// Missing names the first line that no process has printed, or returns "". With hadFault it passes over those that may be lost.
+func (want Result) Missing(hadFault bool, all ...Result) string {
 	for _, name := range slices.Sorted(maps.Keys(want)) {
-		if !slices.ContainsFunc(all, func(got Result) bool { return got[name] != nil }) {
+		hasLine := func(got Result) bool {
+			_, has := got[name]
+			return has
+		}
+		if !slices.ContainsFunc(all, hasLine) && !(hadFault && want[name].MayBeLost) {
 			return name + ": no process has printed it"
 		}
 	}

@@ -3,6 +3,7 @@ package loops
 import (
 	"math"
 	"math/rand"
+	randv2 "math/rand/v2"
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -18,46 +19,120 @@ type dataset struct {
 	x, y *tensor.Dense
 	// order has the row at each position, or is nil.
 	order []int
+	// first is the position of the batch that the training graph has.
+	first int
 }
 
 func (p *program) newDataset(seed int64, rows int) *dataset {
 	random := rand.New(rand.NewSource(seed))
 	d := &dataset{x: p.randomTensor(random, 1, rows, features), y: p.randomTensor(random, 0.5, rows, outputs)}
 	if p.has("order", "sorted labels") {
-		update(d.y, func(i int, _ float64) float64 { return float64(i/outputs/(2*p.rows+3)+i%outputs) / 4 })
+		update(d.y, func(i int, _ float64) float64 { return float64(1+i/outputs/(2*p.rows+3)+i%outputs) / 4 })
 	}
 	return d
 }
 
+func (d *dataset) rows() int { return d.x.Shape()[0] }
+
+// rowAt returns the row at a position, which may lie beyond the end.
+func (d *dataset) rowAt(position int) int {
+	if d.order == nil {
+		return position % d.rows()
+	}
+	return d.order[position%d.rows()]
+}
+
+// addOrder decides which rows each batch has.
 func (p *program) addOrder() {
 	d := p.data
-	rows := d.x.Shape()[0]
+	p.add(BeforePass, func() { d.first = p.b * p.rows })
+
 	switch p.Habits["order"] {
 	case "permuted":
-		p.beforeEpoch = append(p.beforeEpoch, func() { d.order = p.Ring.Rand().Perm(rows) })
+		p.add(BeforeEpoch, func() { d.order = p.Ring.Rand().Perm(d.rows()) })
 
-	case "shuffled in place":
-		for row := range rows {
+	case "sampled in the body":
+		p.add(BeforePass, func() { d.order = p.Ring.Rand().Perm(d.rows()) })
+
+	case "shuffled in place", "shuffled in place, not kept":
+		for row := range d.rows() {
 			d.order = append(d.order, row)
 		}
-		p.Ring.Keep("order", d.order)
+		if p.has("order", "shuffled in place") {
+			p.Ring.Keep("order", d.order)
+		}
 		swap := func(i, j int) { d.order[i], d.order[j] = d.order[j], d.order[i] }
-		p.beforeEpoch = append(p.beforeEpoch, func() { p.Ring.Rand().Shuffle(rows, swap) })
+		p.add(BeforeEpoch, func() { p.Ring.Rand().Shuffle(d.rows(), swap) })
+
+	case "by a kept generator", "by a forgotten generator":
+		source := randv2.NewPCG(1, 2)
+		if p.has("order", "by a kept generator") {
+			p.Ring.Keep("generator", source)
+		}
+		p.add(BeforeEpoch, func() { d.order = randv2.New(source).Perm(d.rows()) })
+
+	case "by a kept cursor", "by a forgotten cursor", "by a forgotten cursor for each epoch":
+		p.addCursor()
 	}
 }
 
-// feed gives a network batch b.
-func (p *program) feed(n *network, d *dataset, b int) {
-	p.feedOne(n.x, d.x, d.order, b)
-	if n.y != nil {
-		p.feedOne(n.y, d.y, d.order, b)
+// addCursor takes the batches from a loader, which has more rows than a training needs.
+func (p *program) addCursor() {
+	*p.data = *p.newDataset(1, (2*Epochs*Steps+1)*p.rows)
+	cursor := 0
+	switch p.Habits["order"] {
+	case "by a kept cursor":
+		p.Ring.Keep("cursor", &cursor)
+	case "by a forgotten cursor for each epoch":
+		p.add(BeforeEpoch, func() { cursor = 0 })
 	}
+
+	p.add(BeforePass, func() {
+		p.data.first = cursor
+		cursor += p.rows
+	})
 }
 
-func (p *program) feedOne(input *G.Node, all *tensor.Dense, order []int, b int) {
+func (p *program) addFeeding() {
+	if p.has("feeding", "all data in the graph") {
+		return
+	}
+
+	p.add(BeforePass, func() {
+		p.feed(p.net, p.data, p.data.first)
+		if p.has("feeding", "with noise") {
+			update(p.net.x.Value(), func(_ int, x float64) float64 { return x + p.Ring.Rand().NormFloat64()/10 })
+		}
+		if p.has("skipping", "a batch with a NaN") && p.count()%7 == 3 {
+			check(G.Let(p.net.y, mapped(p.net.y.Value(), func(i int, x float64) float64 { return []float64{math.NaN(), x}[min(i, 1)] })))
+		}
+	})
+}
+
+// feed gives a network the rows from a position on.
+func (p *program) feed(n *network, d *dataset, first int) {
+	p.feedOne(n.x, d.x, d, first)
+	p.feedOne(n.y, d.y, d, first)
+	if n.importance == nil {
+		return
+	}
+
+	// Most rows of a masked batch are padding, so that some peers have nothing else.
+	check(G.Let(n.importance, mapped(n.y.Value(), func(i int, label float64) float64 {
+		switch {
+		case p.has("loss", "masked") && i/outputs > first%5:
+			return 0
+		case label > 0.2:
+			return 9
+		}
+		return 1
+	})))
+}
+
+func (p *program) feedOne(input *G.Node, all *tensor.Dense, d *dataset, first int) {
 	size, width := input.Shape()[0], input.Shape()[1]
-	if p.has("feeding", "views") && order == nil {
-		view, err := all.Slice(G.S(b*size, (b+1)*size))
+	if p.has("feeding", "views") && d.order == nil && size > 1 {
+		view, err := all.Slice(G.S(first, first+size))
 		check(err)
 		check(G.Let(input, view))
 		return
@@ -67,83 +142,39 @@ func (p *program) feedOne(input *G.Node, all *tensor.Dense, order []int, b int) 
 		check(G.Let(input, p.zeros(size, width)))
 	}
 	source := floatsOf(all)
-	update(input.Value(), func(i int, _ float64) float64 {
-		row := b*size + i/width
-		if order != nil {
-			row = order[row]
+	update(input.Value(), func(i int, _ float64) float64 { return source[d.rowAt(first+i/width)*width+i%width] })
+}
+
+// addTable trains the rows of the data by the gradient of the input, like embeddings that the program looks up itself.
+func (p *program) addTable() {
+	if !p.has("model", "table outside the graph") {
+		return
+	}
+
+	d := p.data
+	p.Ring.Keep("table", d.x)
+	p.add(BeforeStep, func() {
+		steps := make([]float64, d.x.Size())
+		for i, x := range floatsOf(gradientOf(p.net.x)) {
+			steps[d.rowAt(d.first+i/features)*features+i%features] = x
 		}
-		return source[row*width+i%width]
+		update(d.x, func(i int, x float64) float64 { return x - steps[i] })
 	})
+	p.add(AtEnd, func() { p.print("the table", floatsOf(d.x)...) })
 }
 
-func (p *program) dtype() tensor.Dtype {
-	if p.has("floats", "32") {
-		return tensor.Float32
-	}
-	return tensor.Float64
-}
+// addRecurrence passes a hidden state from each batch to the next.
+func (p *program) addRecurrence() {
+	switch p.Habits["recurrence"] {
+	case "in the graph":
+		p.add(AfterStep, func() { check(G.Let(p.net.carried, cloneOf(p.net.stateValue))) })
 
-func (p *program) zeros(shape ...int) *tensor.Dense {
-	return tensor.New(tensor.Of(p.dtype()), tensor.WithShape(shape...))
-}
-
-func (p *program) randomTensor(random *rand.Rand, deviation float64, shape ...int) *tensor.Dense {
-	d := p.zeros(shape...)
-	update(d, func(int, float64) float64 { return deviation * math.Tanh(random.NormFloat64()) })
-	return d
-}
-
-// update changes each element of a value in place.
-func update(v G.Value, f func(i int, x float64) float64) {
-	switch v := v.(type) {
-	case *G.F32:
-		*v = G.F32(f(0, float64(*v)))
-	case *G.F64:
-		*v = G.F64(f(0, float64(*v)))
-	default:
-		updateSlice(v.Data(), f)
-	}
-}
-
-func updateSlice(slice any, f func(i int, x float64) float64) {
-	switch elements := slice.(type) {
-	case []float32:
-		for i, x := range elements {
-			elements[i] = float32(f(i, float64(x)))
+	case "in a kept slice", "in a forgotten slice":
+		last := make([]float64, p.rows*outputs)
+		if p.has("recurrence", "in a kept slice") {
+			p.Ring.Keep("hidden state", last)
 		}
-	case []float64:
-		for i, x := range elements {
-			elements[i] = f(i, x)
-		}
+		p.add(BeforePass, func() { update(p.net.carried.Value(), func(i int, _ float64) float64 { return last[i] }) })
+		p.add(BeforeStep, func() { copy(last, floatsOf(p.net.stateValue)) })
 	}
-}
-
-// floatsOf returns a copy of the elements.
-func floatsOf(v G.Value) (all []float64) {
-	switch elements := v.Data().(type) {
-	case float32:
-		return []float64{float64(elements)}
-	case float64:
-		return []float64{elements}
-	case []float32:
-		for _, x := range elements {
-			all = append(all, float64(x))
-		}
-	case []float64:
-		all = append(all, elements...)
-	}
-	return all
-}
-
-func valuesOf(nodes G.Nodes) (all []float64) {
-	for _, n := range nodes {
-		all = append(all, floatsOf(n.Value())...)
-	}
-	return all
-}
-
-func cloneOf(v G.Value) G.Value {
-	clone, err := G.CloneValue(v)
-	check(err)
-	return clone
 }

@@ -1,11 +1,10 @@
 package loops
 
 import (
+	"fmt"
 	"math"
 
 	G "gorgonia.org/gorgonia"
-
-	"github.com/ringrun/ringrun/gorgonia_bridge/solver"
 )
 
 func gradientOf(w *G.Node) G.Value {
@@ -20,22 +19,11 @@ func zeroGradients(weights G.Nodes) {
 	}
 }
 
-// addGradients works on the largest weight of the first solver, which is the one that the peers of a host share.
+// addGradients adds what the body does to the gradients. Most habits work on the matrix of the last layer.
 func (p *program) addGradients() {
-	w := p.weightsOf(0)[0]
-	for _, other := range p.weightsOf(0) {
-		if other.Shape().TotalSize() > w.Shape().TotalSize() {
-			w = other
-		}
-	}
-
-	// held is the slice that the program has fetched or supplied.
-	var held any
-	fetchOnce := func() any {
-		if held == nil {
-			held = gradientOf(w).Data()
-		}
-		return held
+	matrix := func() *G.Node { return lastLayer(p.net.weights)[0] }
+	change := func(f func(i int, x float64) float64) func() {
+		return func() { update(gradientOf(matrix()), f) }
 	}
 	mask := func(i int, x float64) float64 {
 		if i >= 1 && i < 4 {
@@ -46,121 +34,139 @@ func (p *program) addGradients() {
 
 	switch p.Habits["gradients"] {
 	case "masked":
-		p.add(BeforeStep, func() { update(gradientOf(w), mask) })
+		p.add(BeforeStep, change(mask))
 
 	case "masked, fetched once":
-		p.add(BeforeStep, func() { updateSlice(fetchOnce(), mask) })
-
-	case "masked from the second epoch":
+		var held any
 		p.add(BeforeStep, func() {
-			if p.epoch > 0 {
-				updateSlice(fetchOnce(), mask)
+			if held == nil {
+				held = gradientOf(matrix()).Data()
 			}
+			updateSlice(held, mask)
 		})
 
 	case "supplied and halved":
-		supplied := p.zeros(w.Shape()...)
-		G.WithGrad(supplied)(w)
-		held = supplied.Data()
-		p.add(BeforeStep, func() { updateSlice(held, func(_ int, x float64) float64 { return x / 2 }) })
+		supplied := p.zeros(matrix().Shape()...)
+		G.WithGrad(supplied)(matrix())
+		p.add(BeforeStep, func() { update(supplied, func(_ int, x float64) float64 { return x / 2 }) })
 
 	case "penalty before the pass":
+		G.WithGrad(p.zeros(matrix().Shape()...))(matrix())
 		p.add(BeforePass, func() {
-			if p.step() == 2 {
-				values := floatsOf(w.Value())
-				update(gradientOf(w), func(i int, x float64) float64 { return x + 0.1*values[i] })
+			if values := floatsOf(matrix().Value()); p.b == 2 {
+				update(gradientOf(matrix()), func(i int, x float64) float64 { return x + 0.1*values[i] })
 			}
 		})
 
 	case "two passes":
-		p.add(BeforeStep, func() { run(p.vm) })
+		p.add(BeforeStep, func() { run(p.net.vm) })
 
 	case "clipped":
-		p.add(BeforeStep, func() {
-			update(gradientOf(w), func(_ int, x float64) float64 { return min(max(x, -0.001), 0.001) })
+		p.add(BeforeStep, change(func(_ int, x float64) float64 { return min(max(x, -0.01), 0.01) }))
+
+	case "clipped by norm":
+		p.add(BeforeStep, p.clipByNorm)
+
+	case "noisy":
+		p.add(BeforeStep, change(func(_ int, x float64) float64 { return x + p.Ring.Rand().NormFloat64()/100 }))
+	}
+}
+
+func (p *program) clipByNorm() {
+	squares := 0.0
+	for _, w := range p.net.differentiated {
+		for _, x := range floatsOf(gradientOf(w)) {
+			squares += x * x
+		}
+	}
+	norm := math.Sqrt(squares)
+	p.print(fmt.Sprint("the norm of step ", p.count()), norm)
+
+	for _, w := range p.net.differentiated {
+		update(gradientOf(w), func(_ int, x float64) float64 { return x * min(1, 0.3/norm) })
+	}
+}
+
+// addUpdates decides after which batches the body calls Step. The gradients add up in between.
+func (p *program) addUpdates() {
+	switch p.Habits["updates"] {
+	case "in each batch":
+		p.isUpdateDue = func() bool { return true }
+
+	case "in each third batch":
+		p.isUpdateDue = func() bool { return p.count()%3 == 2 }
+
+	case "in pairs, and the rest after the loop":
+		p.isUpdateDue = func() bool { return p.b%2 == 1 }
+		p.add(AfterEpoch, func() {
+			if p.Ring.Current() {
+				p.update()
+			}
 		})
-	}
-}
 
-// weightsOf returns the weights of a solver. A second one has those of the last layer.
-func (p *program) weightsOf(solver int) G.Nodes {
-	all := p.net.weights
-	switch {
-	case p.has("steps", "one"):
-		return all
-	case solver == 0:
-		return all[:len(all)-2]
-	}
-	return all[len(all)-2:]
-}
-
-func (p *program) addSolvers() {
-	p.own = []G.Solver{p.newSolver()}
-	if !p.has("steps", "one") {
-		p.own = append(p.own, p.newSolver())
-	}
-	for _, own := range p.own {
-		p.solvers = append(p.solvers, p.Ring.Solver(own))
-	}
-}
-
-func (p *program) firstRate() float64 {
-	if p.has("solver", "vanilla") || p.has("solver", "momentum") {
-		return 0.03
-	}
-	return 0.003
-}
-
-// newSolver has a large epsilon, since the adaptive solvers would make a full step of a gradient that is only rounding.
-func (p *program) newSolver() G.Solver {
-	const epsilon = 1e-3
-	rate := G.WithLearnRate(p.firstRate())
-	switch p.Habits["solver"] {
-	case "momentum":
-		return G.NewMomentum(rate)
-	case "adam":
-		return G.NewAdamSolver(rate, G.WithEps(epsilon))
-	case "rmsprop":
-		return G.NewRMSPropSolver(rate, G.WithEps(epsilon))
-	case "adamw":
-		return solver.NewAdamW(solver.WithLearnRate(p.firstRate()), solver.WithEps(epsilon))
-	}
-	return G.NewVanillaSolver(rate)
-}
-
-// setRate applies the option to the results of Ring.Solver where the manual allows that.
-func (p *program) setRate(factor float64) {
-	solvers := p.solvers
-	if p.HasLauncher {
-		solvers = p.own
-	}
-	for _, s := range solvers {
-		G.WithLearnRate(factor * p.firstRate())(s)
-	}
-}
-
-func (p *program) addRate() {
-	switch p.Habits["rate"] {
-	case "by epoch":
-		p.beforeEpoch = append(p.beforeEpoch, func() { p.setRate(math.Pow(0.7, float64(p.epoch))) })
-
-	case "by row":
-		p.add(BeforePass, func() { p.setRate(1 / (1 + float64(p.epoch) + float64(p.b*p.size)/50)) })
-
-	case "after Step":
-		p.add(AfterStep, func() { p.setRate(math.Pow(0.9, float64(p.count()+1))) })
-
-	case "kept":
-		factor := 1.0
-		p.Ring.Keep("factor", &factor)
-		p.beforeEpoch = append(p.beforeEpoch, func() { p.setRate(factor) })
-		p.afterEpoch = append(p.afterEpoch, func() { factor *= 0.7 })
-
-	case "by counter":
+	case "by a kept counter", "by a forgotten counter":
 		counter := 0
-		p.add(BeforePass, func() {
+		if p.has("updates", "by a kept counter") {
+			p.Ring.Keep("batches", &counter)
+		}
+		p.isUpdateDue = func() bool {
 			counter++
-			p.setRate(1 / (1 + float64(counter)/10))
-		})
+			return counter%3 == 0
+		}
 	}
+}
+
+// update calls Step of each solver.
+func (p *program) update() {
+	all := p.net.weights
+	head, body := lastLayer(all), all[:len(all)-2]
+	step := func(solver int, weights G.Nodes) { check(p.solvers[solver].Step(G.NodesToValueGrads(weights))) }
+
+	switch {
+	case p.isFrozen:
+		step(0, head)
+		zeroGradients(p.net.differentiated)
+
+	case p.has("steps", "one for each layer"):
+		step(0, body)
+		step(1, head)
+
+	case p.has("steps", "a pass for each layer"):
+		step(0, body)
+		zeroGradients(head)
+		run(p.net.vm)
+		step(1, head)
+		zeroGradients(body)
+
+	default:
+		step(0, all)
+	}
+}
+
+// addCritic trains a second graph on the predictions of the first, which computes with its weight, as in a Wasserstein GAN.
+func (p *program) addCritic() {
+	if !p.has("steps", "with a critic") {
+		return
+	}
+
+	graphBuilding.Lock()
+	g := G.NewGraph()
+	weight := p.node(g, "critic", p.net.critic.Value())
+	fake, genuine := p.input(g, "fake", p.rows, outputs), p.input(g, "genuine", p.rows, outputs)
+	_, err := G.Grad(G.Must(G.Sub(scoreOf(fake, weight), scoreOf(genuine, weight))), weight)
+	graphBuilding.Unlock()
+	check(err)
+
+	vm := p.machine(g, G.Nodes{weight})
+	solver := p.Ring.Solver(G.NewRMSPropSolver(G.WithLearnRate(0.01), G.WithEps(epsilon)), nil)
+	p.add(AfterStep, func() {
+		check(G.Let(fake, p.net.predictions()))
+		check(G.Let(genuine, cloneOf(p.net.y.Value())))
+		for range 1 + p.b%2 {
+			run(vm)
+			check(solver.Step(G.NodesToValueGrads(G.Nodes{weight})))
+			update(weight.Value(), func(_ int, x float64) float64 { return min(max(x, -0.15), 0.15) })
+		}
+	})
+	p.add(AtEnd, func() { p.print("the critic", floatsOf(weight.Value())...) })
 }

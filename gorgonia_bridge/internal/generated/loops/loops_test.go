@@ -1,12 +1,14 @@
 package loops
 
 import (
+	"flag"
 	"fmt"
 	"maps"
 	"os"
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,7 +17,6 @@ import (
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
@@ -26,17 +27,27 @@ func TestMain(m *testing.M) {
 
 	// The models are small, so they have chains only with small blocks.
 	blocking.Use(blocking.Sizes{Smallest: 100, Block: 100, LargestPart: 1 << 10, Task: 300})
+
+	// Each run says how it divides its batches. A crash still reaches the real descriptor.
+	if quiet, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0); err == nil {
+		os.Stderr = quiet
+	}
 	os.Exit(m.Run())
 }
 
 const (
+	quickSeeds = 8
 	mergeSeeds = 200
-	// maxFailures ends the search, since each failure takes a while to shrink.
-	maxFailures = 5
+)
+
+var (
+	maxFailures = flag.Int("failures", 5, "after how many failures the search ends; each takes a while to shrink")
+	firstSeed   = flag.Uint64("from", 1, "the first seed")
+	onlyPeers   = flag.Int("peers", 0, "the only number of peers to try")
 )
 
 func TestGeneratedLoops(t *testing.T) {
-	count := 8
+	count := quickSeeds
 	switch {
 	case ringtest.InTier(ringtest.Full):
 		count = 3000
@@ -45,248 +56,155 @@ func TestGeneratedLoops(t *testing.T) {
 	}
 
 	var failures atomic.Int32
-	var mu sync.Mutex
-	met := map[exception]int{}
-	tried, excepted := 0, 0
-	t.Cleanup(func() {
-		for e, loops := range met {
-			t.Logf("%4d loops with %s: %s meet %q (only a warning: %t)", loops, e.habit, e.form, e.text, e.onlyWarns)
-		}
-		t.Logf("%d of %d loops meet an exception", excepted, tried)
-		if tried >= 100 && 10*excepted > tried {
-			t.Error("that is more than one in ten")
-		}
-	})
-
+	counts := &tally{counts: map[string]int{}}
 	play := func(t *testing.T, seed uint64) {
-		if failures.Load() >= maxFailures {
-			return
-		}
-		t.Cleanup(func() {
+		seeds.Note(t, seed)
+		defer func() {
 			if t.Failed() {
 				failures.Add(1)
 			}
-		})
-		own := tryEverywhere(t, HabitsOf(seed), seed)
-
-		mu.Lock()
-		defer mu.Unlock()
-		tried++
-		excepted += min(len(own), 1)
-		for e := range own {
-			met[e]++
-		}
+		}()
+		tryEverywhere(t, seed, counts)
 	}
 
-	// Each call of Batches collects garbage, which takes much longer if thousands of parallel subtests are waiting.
+	// A Ring may collect garbage, which takes much longer if thousands of parallel subtests are waiting.
 	var players sync.WaitGroup
 	queue := make(chan uint64)
 	for range runtime.GOMAXPROCS(0) {
 		players.Go(func() {
 			for seed := range queue {
-				t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-					seeds.Note(t, seed)
-					play(t, seed)
-				})
+				t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { play(t, seed) })
 			}
 		})
 	}
 	for _, seed := range seeds.All(count) {
-		queue <- seed
+		if int(failures.Load()) < *maxFailures && seed >= *firstSeed {
+			queue <- seed
+		}
 	}
 	close(queue)
 	players.Wait()
+	t.Log("\n", counts)
 }
 
-// TestCommonHabits has no exception for these, with the ordinary faults.
-func TestCommonHabits(t *testing.T) {
-	for i, h := range []Habits{
-		Simplest("weights", "decayed before Step"),
-		Simplest("average", "in another graph", "start", "random"),
-		Simplest("target", "in another graph", "target period", "last of three steps", "target copy", "by Let"),
-		Simplest("target", "in another graph", "target period", "after each epoch", "average", "in the graph", "weights", "clamped", "norm", "two layers"),
-		Simplest("rate", "after Step", "skipping", "some steps", "rows", "7"),
-		Simplest("gradients", "masked, fetched once"),
-		Simplest("norm", "two layers", "dropout", "half", "evaluation", "divided"),
-	} {
-		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			t.Parallel()
-			t.Log(h)
-			want := wantedResult(t, h)
-			for _, s := range []setting{
-				{peers: 1, fault: fault{kind: "none"}},
-				{peers: 2, fault: fault{kind: "stop", step: 7, resumers: 3}},
-				{peers: 3, fault: fault{kind: "kill", step: 7, place: BeforeStep}},
-			} {
-				if problem, _ := s.try(t, h, want); problem != "" {
-					t.Errorf("%+v: %s", s, problem)
-				}
-			}
-		})
-	}
-}
-
-// TestStopInTheFirstWrite saves weights to which the interrupted step has written already. The resumed run must notice.
-func TestStopInTheFirstWrite(t *testing.T) {
-	h := Simplest("weights", "shrunk before some steps")
-	want := wantedResult(t, h)
-	for _, kind := range []string{"stop", "power failure"} {
-		for peers := 1; peers <= 2; peers++ {
-			s := setting{peers: peers, fault: fault{kind: kind, step: 2, place: BeforeStep, resumers: 1}}
-			if problem, e := s.try(t, h, want); problem != "" && e == nil {
-				t.Errorf("%+v: %s", s, problem)
-			}
-		}
-	}
-}
-
-// TestFaultsAroundABreak has peers that miss the run of the body with the break: they are idle, or get a later state.
-// The clamp has its first effect just before the break of the first epoch.
-func TestFaultsAroundABreak(t *testing.T) {
-	ringtest.NeedTier(t, ringtest.Merge)
-
-	for _, tt := range []struct {
-		skipping, weights string
-		// steps are those before the break.
-		steps uint64
-	}{
-		{"break after Step", "decayed before the pass", Steps - 1},
-		{"break after Step", "clamped", Steps - 1},
-		{"end after Step", "untouched", 2*Steps - 1},
-		{"end after Step", "decayed before the pass", 2*Steps - 1},
-		{"end before the pass", "untouched", 2*Steps - 1},
-		{"end before the pass", "decayed before the pass", 2*Steps - 1},
-	} {
-		t.Run(tt.skipping+", "+tt.weights, func(t *testing.T) {
-			t.Parallel()
-			h := Simplest("skipping", tt.skipping, "weights", tt.weights)
-			want := wantedResult(t, h)
-
-			for _, kind := range []string{"stop", "power failure", "newcomer"} {
-				for step := tt.steps - 2; step <= tt.steps; step++ {
-					for peers := 1; peers <= 2; peers++ {
-						s := setting{peers: peers, fault: fault{kind: kind, step: step, place: AfterStep, resumers: 3}}
-						if problem, _ := s.try(t, h, want); problem != "" {
-							t.Errorf("%+v: %s", s, problem)
-						}
-					}
-				}
-			}
-		})
-	}
-}
-
-// TestKillBeforeABreak loses a step after which the body leaves the loop, and so cannot repeat it. That needs a warning.
-func TestKillBeforeABreak(t *testing.T) {
-	h := Simplest("skipping", "end after Step")
-	want := wantedResult(t, h)
-	for step := uint64(2*Steps - 3); step <= 2*Steps-2; step++ {
-		for place := range places {
-			s := setting{peers: 3, fault: fault{kind: "kill and replacement", step: step, place: place}}
-			if problem, e := s.try(t, h, want); problem != "" && e == nil {
-				t.Errorf("%+v: %s", s, problem)
-			}
-		}
-	}
-}
-
-// wantedResult returns that of the plain program, and checks the wrapped one without a launcher.
-func wantedResult(t *testing.T, h Habits) Result {
-	defer func() {
-		if cause := recover(); cause != nil {
-			t.Fatalf("without a launcher: panic: %v\n%s", cause, debug.Stack())
-		}
-	}()
-
-	alone := Process{Habits: h, Ring: joinAlone(t)}.Run()
-	if h["dropout"] != "none" { // Gorgonia seeds it from the clock
-		return alone
-	}
-
-	want := Process{Habits: h, Ring: Plain(joinAlone(t))}.Run()
-	if difference := want.Difference(h.Tolerance(), alone); difference != "" {
-		t.Errorf("without a launcher: %s", difference)
-	}
-	return want
-}
-
-// A setting is how a program runs with peers.
-type setting struct {
-	peers int
-	fault fault
-	// sharesModel selects real time, since the peers of a host share their model in real memory.
-	sharesModel bool
-}
-
-// tryEverywhere returns the exceptions that a program meets.
-func tryEverywhere(t *testing.T, h Habits, seed uint64) map[exception]bool {
+// tryEverywhere runs the program of a seed without a launcher, and with each number of peers.
+func tryEverywhere(t *testing.T, seed uint64, counts *tally) {
+	h := HabitsOf(seed)
 	t.Log(h)
-	want := wantedResult(t, h)
-
-	var settings []setting
-	for peers := 1; peers <= 4; peers++ {
-		settings = append(settings, setting{peers, faultOf(seed, peers), false})
-	}
-	if peers := 2 + int(seed%3); h["model"] == "wide" {
-		settings = append(settings, setting{peers, faultOf(seed+1, peers), true})
-	}
-
-	met := map[exception]bool{}
-	for _, s := range settings {
-		problem, e := s.try(t, h, want)
-		switch {
-		case e != nil:
-			met[*e] = true
-		case problem != "":
-			t.Fatalf("%+v: %s\nthese habits are enough: %v", s, problem, s.shrink(t, h))
+	want, moments, problem := wantedResult(t, h)
+	if problem != "" {
+		fails := func(h Habits) bool {
+			_, _, problem := wantedResult(t, h)
+			return problem != ""
 		}
-	}
-	return met
-}
-
-// try returns the problem of a run or "", and the exception that explains it or nil.
-func (s setting) try(t *testing.T, h Habits, want Result) (problem string, e *exception) {
-	var o *outcome
-	if s.sharesModel {
-		o = runWithPeers(t, h, s.peers, s.fault)
-	} else {
-		peertest.Simulate(t, func(t *testing.T) { o = runWithPeers(t, h, s.peers, s.fault) })
+		t.Fatalf("%s\nthese habits are enough: %v", problem, shrink(h, fails))
 	}
 
-	problem = o.problem(want, h.Tolerance())
-	if problem == "" {
-		return "", nil
-	}
-	for _, entry := range o.logs.FilterMessageSnippet("bridge:").All() {
-		problem += "\n" + entry.Message
-	}
-	return problem, o.exceptionFor(h)
-}
-
-// shrink drops each habit without which a program still fails.
-func (s setting) shrink(t *testing.T, h Habits) Habits {
-	simplest := Simplest()
-	for _, habit := range slices.Sorted(maps.Keys(h)) {
-		if h[habit] == simplest[habit] {
+	counts.add("programs")
+	for peers := 1; peers <= maxPeers; peers++ {
+		if *onlyPeers != 0 && *onlyPeers != peers {
+			continue
+		}
+		s := settingOf(seed, peers, h, moments)
+		r := runWithPeers(t, h, s)
+		v := r.judge(want)
+		counts.addTrial(r, v)
+		if v.problem == "" {
 			continue
 		}
 
-		fewer := maps.Clone(h)
-		fewer[habit] = simplest[habit]
-		if problem, e := s.try(t, fewer, wantedResult(t, fewer)); problem != "" && e == nil {
+		t.Errorf("%+v: %s", s, v.problem)
+		if !seeds.Told() {
+			t.Log("these habits are enough:", shrink(h, func(h Habits) bool { return s.problemOf(t, h) != "" }))
+		}
+		return
+	}
+}
+
+// wantedResult returns the result and the moments of the plain program, and checks the wrapped one without a launcher.
+func wantedResult(t *testing.T, h Habits) (want Result, moments []Moment, problem string) {
+	alone, err := runAlone(t, h)
+	if isAlwaysRefused(h) {
+		if err == nil || !strings.Contains(err.Error(), mistakes[h["mistake"]]) {
+			problem = fmt.Sprint("without a launcher, the mistake is not refused: ", err)
+		}
+		return nil, []Moment{{Step: 1, Place: BeforePass}}, problem
+	}
+
+	want, moments, plainErr := runPlain(t, h)
+	switch {
+	case plainErr != nil:
+		return nil, nil, fmt.Sprint("the plain program: ", plainErr)
+	case err != nil:
+		return nil, nil, fmt.Sprint("without a launcher: ", err)
+	case h.Has("dropout", "half"): // Gorgonia seeds it from the clock
+		return alone, moments, ""
+	}
+
+	if problem = want.Difference(alone, h.Tolerance()) + want.Missing(false, alone); problem != "" {
+		problem = "without a launcher: " + problem
+	}
+	return want, moments, problem
+}
+
+// problemOf returns "" if a program keeps the promise in this setting.
+func (s setting) problemOf(t *testing.T, h Habits) string {
+	want, _, problem := wantedResult(t, h)
+	if problem != "" {
+		return problem
+	}
+	return runWithPeers(t, h, s).judge(want).problem
+}
+
+// shrink drops each habit without which a program still fails.
+func shrink(h Habits, fails func(Habits) bool) Habits {
+	for _, habit := range slices.Sorted(maps.Keys(h)) {
+		if fewer := h.Without(habit); !maps.Equal(fewer, h) && fails(fewer) {
 			h = fewer
 		}
 	}
 	return h
 }
 
-// problem returns "" if a run has given the wanted result.
-func (o *outcome) problem(want Result, tolerance float64) string {
-	if len(o.errors) > 0 {
-		return fmt.Sprint(o.errors[0])
+// A tally counts what the trials have met.
+type tally struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+func (c *tally) add(what string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.counts[what]++
+}
+
+func (c *tally) addTrial(r *trial, v verdict) {
+	c.add("runs")
+	if r.isReal {
+		c.add("runs in real time")
 	}
-	if diverged := o.logs.FilterMessageSnippet("diverged").All(); len(diverged) > 0 {
-		return diverged[0].Message
+	if len(r.struck) > 1 {
+		c.add("runs with several faults")
 	}
-	return want.Difference(tolerance, o.results...)
+	for _, kind := range r.struck {
+		c.add("faults: " + string(kind))
+	}
+	for _, p := range r.all {
+		if p.isNewcomer && p.hasState && p.err == nil {
+			c.add("newcomers that have finished")
+		}
+	}
+
+	slices.Sort(v.refusals)
+	for _, reason := range slices.Compact(v.refusals) {
+		c.add("runs with a refusal: " + reason)
+	}
+}
+
+func (c *tally) String() string {
+	var lines []string
+	for _, what := range slices.Sorted(maps.Keys(c.counts)) {
+		lines = append(lines, fmt.Sprintf("%6d %s", c.counts[what], what))
+	}
+	return strings.Join(lines, "\n")
 }

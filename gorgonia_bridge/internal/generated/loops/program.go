@@ -1,10 +1,10 @@
 package loops
 
 import (
+	"fmt"
 	"iter"
 	"math/rand"
 	"strconv"
-	"sync"
 
 	G "gorgonia.org/gorgonia"
 )
@@ -13,224 +13,271 @@ import (
 type Ring interface {
 	BatchSize(n int) int
 	VM(params ...*G.Node) G.VMOpt
-	Solver(s G.Solver) G.Solver
+	// Solver passes loss to bridge.Average under that name, unless it is nil.
+	Solver(s G.Solver, loss *G.Value) G.Solver
 	Epochs(n int) iter.Seq[int]
 	Batches(n int) iter.Seq[int]
 	Rand() *rand.Rand
 	Current() bool
 	Keep(name string, what any)
 	Total(name string, number any)
+	Metric(name string) float64
 	Sum(n int, sums []float64, add func(b int, sums []float64))
 	Once(f func())
+	Save(write func() error)
 }
 
 // A Process is one run of a program.
 type Process struct {
 	Habits Habits
 	Ring   Ring
-	// Peer selects the initial weights, unless the program seeds them.
-	Peer int
-	// HasLauncher is false if options may be applied to the result of Ring.Solver.
-	HasLauncher bool
-	// Visit is called at each Place of the body. It may be nil.
-	Visit func(Place)
+	// Seed selects the initial weights, unless the program seeds them itself.
+	Seed int64
+	// Visit is called at each Place. It may be nil.
+	Visit func(Moment)
 }
 
-// A Place is a place in the body of the loop.
-type Place int
+// A Moment is a Place in one step of one training.
+type Moment struct {
+	Training, Step int
+	Place          Place
+}
 
-// The places, in their order.
+// A Place is a place in the program.
+type Place string
+
+// The first three places are in the body of the loop, in this order.
 const (
-	BeforePass Place = iota
-	BeforeStep
-	AfterStep
-	places
+	BeforePass  Place = "before the pass"
+	BeforeStep  Place = "before Step"
+	AfterStep   Place = "after Step"
+	BeforeEpoch Place = "before an epoch"
+	AfterEpoch  Place = "after an epoch"
+	InSum       Place = "in Sum"
+	InSave      Place = "in Save"
+	AtEnd       Place = "at the end"
 )
 
-// A Result has the final tensors and the printed numbers of a process, by their names.
-type Result map[string][]float64
-
-// Epochs and Steps are the lengths of the training and of an epoch.
+// Epochs and Steps are the lengths of a training and of an epoch.
 const (
-	Epochs = 3
+	Epochs = 4
 	Steps  = 5
 )
 
-// building serializes the construction of graphs: Gorgonia's type inference is not safe for concurrent use.
-var building sync.Mutex
-
-// A program is the state of a Process.
+// A program is the state of a Process while it trains one model.
 type program struct {
 	Process
 	result Result
 
-	// rows are those of a step, and size those of a batch.
-	rows, size int
-	initial    *rand.Rand
-	data       *dataset
+	rows    int
+	initial *rand.Rand
+	data    *dataset
 
-	net *network
-	vm  G.VM
-	// own are the program's solvers, and solvers the results of Ring.Solver.
-	own, solvers []G.Solver
+	// net is the graph of the next pass. variables has the last node of each name, whose value a later graph takes over.
+	net       *network
+	variables map[string]*G.Node
+	solvers   []G.Solver
+	// isFrozen is set while only the last layer is trained.
+	isFrozen bool
 
-	// epoch and b are the variables of the loops.
-	epoch, b int
-	stops    bool
+	// training counts the loops over the epochs before this one. epoch and b are the variables of the loops.
+	training, epoch, b int
+	stops              bool
+	// hasSeenEpoch is set if this process has run the body for the first batch of the epoch, and has missed none since.
+	hasSeenEpoch bool
+	// loss is that of the last pass.
+	loss G.Value
 
-	// The habits add their code here.
-	in                      [places][]func()
-	beforeEpoch, afterEpoch []func()
-	betweenSteps, atEnd     []func()
+	// The habits add their code to these.
+	in          map[Place][]func()
+	isUpdateDue func() bool
 }
 
-// Run trains. The caller closes the Ring.
-func (process Process) Run() Result {
-	p := &program{Process: process, result: Result{}, initial: rand.New(rand.NewSource(0))}
+// Run trains. The caller closes the Ring. As log.Fatal would, an error of a machine ends the program.
+func (process Process) Run() (result Result, err error) {
+	result = Result{}
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case fatal:
+			err = cause.error
+		default:
+			panic(cause)
+		}
+	}()
+
+	p := process.newProgram(result, 0)
+	switch process.Habits["trainings"] {
+	case "after a pretraining":
+		p.train(2)
+		p.training++
+		p.stops = false
+		p.replaceSolvers()
+		p.train(Epochs - 1)
+
+	case "one for each of two models":
+		p.train(2)
+		p.pass(AtEnd)
+		p = process.newProgram(result, 1)
+		p.train(Epochs - 1)
+
+	default:
+		p.train(Epochs)
+	}
+	p.pass(AtEnd)
+	return result, nil
+}
+
+func (process Process) newProgram(result Result, training int) *program {
+	p := &program{Process: process, result: result, training: training, variables: map[string]*G.Node{}, in: map[Place][]func(){}}
+	p.initial = rand.New(rand.NewSource(int64(training)))
 	if p.has("start", "random") {
-		p.initial.Seed(int64(p.Peer))
+		p.initial.Seed(int64(training) + 2*p.Seed)
 	}
-	p.rows, _ = strconv.Atoi(p.Habits["rows"])
-	p.size = p.Ring.BatchSize(p.rows)
 
-	p.build()
-	p.train()
-	for _, f := range p.atEnd {
-		f()
+	p.rows, _ = strconv.Atoi(p.Habits["rows"])
+	if !p.has("size", "a constant") {
+		p.rows = p.Ring.BatchSize(p.rows)
 	}
-	return p.result
+	p.data = p.newDataset(1, Steps*p.rows)
+	p.isFrozen = p.has("steps", "thawed by another solver", "thawed by another graph", "thawed in the body")
+
+	if p.has("machine", "VM after Solver") {
+		p.replaceSolvers()
+	}
+	p.addBuilding()
+	if !p.has("machine", "VM after Solver") {
+		p.replaceSolvers()
+	}
+
+	for _, add := range []func(){
+		p.addOrder, p.addFeeding, p.addWeightWrites, p.addAverage, p.addTarget, p.addTemperature, p.addRecurrence, p.addTable,
+		p.addFreezing, p.addCritic, p.addGradients, p.addUpdates, p.addRate,
+		p.addTotals, p.addHistory, p.addHeldValues, p.addFirstScore, p.addEvaluation, p.addSaving,
+	} {
+		add()
+	}
+	p.add(AtEnd, func() { p.print("the model", p.model()...) })
+	return p
 }
 
-func (p *program) has(habit, form string) bool { return p.Habits[habit] == form }
+func (p *program) has(habit string, forms ...string) bool { return p.Habits.Has(habit, forms...) }
 
 func (p *program) add(place Place, f func()) { p.in[place] = append(p.in[place], f) }
 
-// step is the number of the plain program's batch, and count that of its steps so far.
-func (p *program) step() int  { return p.b * p.size / p.rows }
-func (p *program) count() int { return p.epoch*Steps + p.step() }
+// count is the number of batches in this training so far.
+func (p *program) count() int { return p.epoch*Steps + p.b }
 
-func (p *program) build() {
-	building.Lock()
-	defer building.Unlock()
-
-	p.data = p.newDataset(1, Steps*p.rows)
-	p.net = p.newTrainingNetwork()
-	p.addOrder()
-	p.addWeightWrites()
-	p.addAverage()
-	p.addTarget()
-	p.addTemperature()
-	p.addRecurrence()
-	p.addGradients()
-
-	if p.has("machine", "VM after Solver") {
-		p.addSolvers()
-	}
-	p.vm = p.machine(p.net.graph, p.net.weights)
-	if p.solvers == nil {
-		p.addSolvers()
-	}
-
-	p.addRate()
-	p.addTotals()
-	p.addEvaluation()
-	p.addKeptResults()
-	p.atEnd = append(p.atEnd, p.reportModel)
-}
-
-func (p *program) machine(g *G.ExprGraph, weights G.Nodes, options ...G.VMOpt) G.VM {
-	switch {
-	case !p.has("machine", "plain"):
-		options = append(options, p.Ring.VM(weights...))
-	case len(weights) > 0:
-		options = append(options, G.BindDualValues(weights...))
-	}
-	return G.NewTapeMachine(g, options...)
-}
-
-func (p *program) train() {
-	epochs := p.Ring.Epochs
+func (p *program) train(epochs int) {
+	loop := p.Ring.Epochs
 	if p.has("epochs", "counted") {
-		epochs = upTo
+		loop = upTo
 	}
 
-	for p.epoch = range epochs(Epochs) {
-		call(p.beforeEpoch)
-		for p.b = range p.Ring.Batches(Steps * p.rows / p.size) {
-			if p.breaks("before the pass", Steps-1) {
-				break
-			}
-			if p.skips() {
-				continue
-			}
-			p.learn()
-			if p.breaks("after Step", Steps-2) {
-				break
-			}
+	for p.epoch = range loop(epochs) {
+		p.b, p.hasSeenEpoch = 0, false
+		p.pass(BeforeEpoch)
+		if p.has("trainings", "two calls in each epoch") {
+			p.trainOn(0, 2)
+			p.trainOn(2, Steps)
+		} else {
+			p.trainOn(0, Steps)
 		}
 
-		call(p.afterEpoch)
+		p.b = Steps - 1
+		p.pass(AfterEpoch)
 		if p.stops {
 			break
 		}
 	}
 }
 
-// breaks reports whether the body leaves the loop at this place. That happens in one step of each epoch, or once, in the
+// trainOn is one call of Batches.
+func (p *program) trainOn(from, to int) {
+	for b := range p.Ring.Batches(to - from) {
+		p.hasSeenEpoch = from+b == 0 || (p.hasSeenEpoch && from+b == p.b+1)
+		p.b = from + b
+		if p.breaks(BeforePass, Steps-1) {
+			break
+		}
+		if p.skips() {
+			continue
+		}
+		p.learn()
+		if p.breaks(AfterStep, Steps-2) {
+			break
+		}
+	}
+}
+
+// breaks reports whether the body leaves the loop at this place. That happens in one batch of each epoch, or once, in the
 // second epoch, to end the training.
-func (p *program) breaks(place string, step int) bool {
-	if p.has("skipping", "end "+place) && p.count() == Steps+step {
+func (p *program) breaks(place Place, b int) bool {
+	if p.has("skipping", "end "+string(place)) && p.count() == Steps+b {
 		p.stops = true
 		return true
 	}
-	return p.has("skipping", "break "+place) && p.step() == step
+	return p.has("skipping", "break "+string(place)) && p.b == b
 }
 
 func (p *program) skips() bool {
-	return (p.has("skipping", "some steps") && p.count()%4 == 2) || (p.has("skipping", "first step") && p.step() == 0)
+	return (p.has("skipping", "some steps") && p.count()%4 == 2) || (p.has("skipping", "first step") && p.b == 0)
 }
 
 // learn is the body of the loop.
 func (p *program) learn() {
-	p.feed(p.net, p.data, p.b)
 	p.pass(BeforePass)
-	run(p.vm)
-	p.pass(BeforeStep)
-
-	for i, solver := range p.solvers {
-		weights := p.weightsOf(i)
-		if i > 0 {
-			call(p.betweenSteps)
-		}
-		if i > 0 && p.has("steps", "a pass for each layer") {
-			zeroGradients(weights)
-			run(p.vm)
-			zeroGradients(p.weightsOf(0))
-		}
-		_ = solver.Step(G.NodesToValueGrads(weights)) // many programs ignore the error
+	if p.has("building", "a machine for each batch", "a graph for each batch", "a Lisp machine for each batch") {
+		p.net.vm = p.trainingMachine(p.net)
+		defer p.net.vm.Close()
 	}
-	p.pass(AfterStep)
+
+	if p.has("reset", "before the pass") {
+		p.net.vm.Reset()
+	}
+	check(p.net.vm.RunAll())
+	if p.has("building", "a Lisp machine for each batch") {
+		p.loss = cloneOf(p.net.cost.Value())
+	}
+
+	if isNaN(p.loss) {
+		zeroGradients(p.net.differentiated)
+	} else {
+		p.pass(BeforeStep)
+		if p.isUpdateDue() {
+			p.update()
+		}
+		p.pass(AfterStep)
+	}
+
+	if p.has("reset", "after Step") {
+		p.net.vm.Reset()
+	}
 }
 
+// pass runs the code that the habits have added at a place.
 func (p *program) pass(place Place) {
-	if p.Visit != nil {
-		p.Visit(place)
-	}
+	p.visit(place)
 	call(p.in[place])
 }
 
-// print records a line of the program's output.
-func (p *program) print(name string, numbers ...float64) {
-	if p.Ring.Current() {
-		p.result[name] = numbers
+func (p *program) visit(place Place) {
+	if p.Visit != nil {
+		p.Visit(Moment{p.training, p.count(), place})
 	}
 }
 
-func (p *program) reportModel() {
-	p.print("weights", valuesOf(p.net.weights)...)
-	for i, op := range p.net.norms {
-		mean, variance := op.Stats()
-		p.print("statistics "+strconv.Itoa(i), append(floatsOf(mean), floatsOf(variance)...)...)
+// print records a line of the program's output, on every peer that is current.
+func (p *program) print(name string, numbers ...float64) {
+	if p.Ring.Current() {
+		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = Line{Numbers: numbers}
+	}
+}
+
+// printIfAble is print for a line that a late process or a dead one may leave out.
+func (p *program) printIfAble(name string, numbers ...float64) {
+	if p.Ring.Current() {
+		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = Line{Numbers: numbers, MayBeLost: true}
 	}
 }
 
@@ -240,14 +287,12 @@ func call(all []func()) {
 	}
 }
 
-func run(vm G.VM) {
-	vm.Reset()
-	check(vm.RunAll())
-}
+// A fatal is the value of the panic with which a program ends on an error.
+type fatal struct{ error }
 
 func check(err error) {
 	if err != nil {
-		panic(err)
+		panic(fatal{err})
 	}
 }
 

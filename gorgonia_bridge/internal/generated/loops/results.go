@@ -2,30 +2,35 @@ package loops
 
 import (
 	"fmt"
-	"math"
 	"slices"
 
 	G "gorgonia.org/gorgonia"
-
-	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-const (
-	evaluationRows    = 9
-	evaluationBatches = 3
-)
-
+// addTotals prints the loss and the accuracy of each epoch.
 func (p *program) addTotals() {
-	if p.has("totals", "none") {
+	switch p.Habits["totals"] {
+	case "none":
+		return
+	case "by Metric":
+		p.addMetric()
 		return
 	}
 
-	loss, rows := 0.0, 0
-	p.beforeEpoch = append(p.beforeEpoch, func() {
-		loss = 0
-		rows = 0
+	var loss float64
+	var right int
+	declare := func() {
 		p.Ring.Total("loss", &loss)
-		p.Ring.Total("rows", &rows)
+		p.Ring.Total("right", &right)
+	}
+	if p.has("totals", "declared once") {
+		declare()
+	}
+	p.add(BeforeEpoch, func() {
+		loss, right = 0, 0
+		if p.has("totals", "before Step", "after Step") {
+			declare()
+		}
 	})
 
 	place := BeforeStep
@@ -33,126 +38,146 @@ func (p *program) addTotals() {
 		place = AfterStep
 	}
 	p.add(place, func() {
-		loss += floatsOf(p.net.loss)[0] * float64(p.size)
-		rows += p.size
+		loss += floatsOf(p.loss)[0]
+		right += p.countRight()
 	})
-	p.afterEpoch = append(p.afterEpoch, func() { p.print(fmt.Sprint("loss of epoch ", p.epoch), loss/100, float64(rows)) })
-}
 
-// lossOf evaluates one batch of the test data.
-func (p *program) lossOf(n *network, vm G.VM, b int) float64 {
-	p.feed(n, p.newDataset(2, evaluationBatches*evaluationRows), b)
-	run(vm)
-	return floatsOf(n.loss)[0]
-}
-
-func (p *program) copyNorms(to *network) {
-	if _, isPlain := p.Ring.(plain); !isPlain && len(to.norms) > 0 {
-		check(bridge.CopyNorms(to.graph, p.net.graph))
-		return
-	}
-	for i, op := range to.norms {
-		check(op.SetStats(p.net.norms[i].Stats()))
-	}
-}
-
-func (p *program) addEvaluation() {
-	if p.has("evaluation", "none") {
-		return
-	}
-
-	// A weight that gets another tensor is no longer shared with a second graph.
-	isCopy := p.has("evaluation", "of a copy, in the body") || p.has("weights", "decayed by Let")
-	n := p.newEvaluation(evaluationRows, sameAs(p.net.weights, isCopy))
-	vm := p.machine(n.graph, nil, G.EvalMode())
-	prepare := func() {
-		if isCopy {
-			blend(n.weights, p.net.weights, 1)
+	// Without Total, only a process that has run the whole epoch has its sums.
+	p.add(AfterEpoch, func() {
+		name := fmt.Sprint("the loss and the right rows of epoch ", p.epoch)
+		if !p.has("totals", "without Total") {
+			p.print(name, loss, float64(right))
+		} else if p.hasSeenEpoch {
+			p.printIfAble(name, loss, float64(right))
 		}
-		p.copyNorms(n)
-	}
-
-	if p.has("evaluation", "of a copy, in the body") {
-		p.add(BeforePass, func() {
-			if p.b*p.size == 2*p.rows || p.b == 0 {
-				p.Ring.Once(func() {
-					prepare()
-					p.print(fmt.Sprint("test loss in step ", p.count()), p.lossOf(n, vm, 0))
-				})
-			}
-		})
-		return
-	}
-
-	best := math.Inf(1)
-	p.Ring.Keep("best", &best)
-	p.afterEpoch = append(p.afterEpoch, func() {
-		if !p.Ring.Current() {
-			return
-		}
-		prepare()
-		loss := p.testLoss(n, vm)
-		p.print(fmt.Sprint("test loss of epoch ", p.epoch), loss)
-
-		p.stops = p.stops || (p.has("evaluation", "with early stopping") && loss > 0.9*best)
-		best = min(best, loss)
 	})
 }
 
-func (p *program) testLoss(n *network, vm G.VM) float64 {
-	sums := make([]float64, 1)
-	add := func(b int, sums []float64) { sums[0] += p.lossOf(n, vm, b) }
-	if !p.has("evaluation", "on each peer") {
-		p.Ring.Sum(evaluationBatches, sums, add)
-		return sums[0]
+// countRight counts the rows whose prediction has its largest number where the label has.
+func (p *program) countRight() (right int) {
+	predictions, labels := floatsOf(p.net.predictions()), floatsOf(p.net.y.Value())
+	for at := 0; at < len(labels); at += outputs {
+		if (predictions[at] > predictions[at+1]) == (labels[at] > labels[at+1]) {
+			right++
+		}
 	}
-
-	for b := range evaluationBatches {
-		add(b, sums)
-	}
-	return sums[0]
+	return right
 }
 
-// addKeptResults keeps the values of a node without copying them, and prints how many have changed in the end.
-func (p *program) addKeptResults() {
+func (p *program) addMetric() {
+	p.add(AfterStep, func() { p.print(fmt.Sprint("the metric of step ", p.count()), p.Ring.Metric("loss")) })
+	p.add(AfterEpoch, func() { p.print(fmt.Sprint("the metric of epoch ", p.epoch), p.Ring.Metric("loss")) })
+}
+
+// addHistory records the losses in a kept variable that grows.
+func (p *program) addHistory() {
+	var note func(loss float64)
+	var summary func() []float64
+
+	switch p.Habits["history"] {
+	case "none":
+		return
+
+	case "a growing slice":
+		var losses []float64
+		p.Ring.Keep("history", &losses)
+		note = func(loss float64) { losses = append(losses, loss) }
+		summary = func() []float64 { return losses }
+
+	case "a struct":
+		var smoothed struct {
+			Steps int
+			Loss  float64
+		}
+		p.Ring.Keep("history", &smoothed)
+		note = func(loss float64) {
+			smoothed.Steps++
+			smoothed.Loss = 0.9*smoothed.Loss + 0.1*loss
+		}
+		summary = func() []float64 { return []float64{float64(smoothed.Steps), smoothed.Loss} }
+
+	case "a map":
+		byBatch := map[int]float64{}
+		p.Ring.Keep("history", byBatch)
+		note = func(loss float64) { byBatch[p.b] += loss }
+		summary = func() []float64 { return []float64{byBatch[0], byBatch[1], byBatch[2], byBatch[3], byBatch[4]} }
+
+	case "a string":
+		log := ""
+		p.Ring.Keep("history", &log)
+		note = func(float64) { log += fmt.Sprintln(p.count()) }
+		summary = func() []float64 { return []float64{float64(len(log))} }
+	}
+
+	p.add(AfterStep, func() { note(floatsOf(p.loss)[0]) })
+	p.add(AtEnd, func() { p.print("the history", summary()...) })
+}
+
+// addHeldValues holds the values of a node without copying them, and prints how many have changed in the end.
+func (p *program) addHeldValues() {
 	var values []G.Value
 	var copies [][]float64
-	keep := func(n *G.Node) {
-		values = append(values, n.Value())
-		copies = append(copies, floatsOf(n.Value()))
+	hold := func(name string, v G.Value) {
+		values = append(values, v)
+		copies = append(copies, floatsOf(v))
+		p.print(name, floatsOf(v)...)
 	}
 
-	switch p.Habits["kept"] {
+	if p.has("mistake", "a hidden node is read") {
+		p.add(BeforeStep, func() { floatsOf(p.net.hidden.Value()) })
+	}
+
+	switch p.Habits["held"] {
 	case "nothing":
 		return
 
-	case "some predictions":
-		p.add(BeforeStep, func() {
-			if p.epoch > 0 && p.step() >= 3 {
-				keep(p.net.prediction)
-			}
-		})
+	case "predictions":
+		p.add(BeforeStep, func() { hold(fmt.Sprint("the predictions of step ", p.count()), p.net.predictions()) })
 
-	case "features at the end":
-		n := p.newEvaluation(evaluationRows, sameAs(p.net.weights, false))
-		vm := p.machine(n.graph, nil, G.EvalMode())
-		p.afterEpoch = append(p.afterEpoch, func() {
+	case "hidden values, by Read":
+		p.add(BeforeStep, func() { hold(fmt.Sprint("the hidden values of step ", p.count()), cloneOf(p.net.hiddenValue)) })
+
+	case "features":
+		n := p.newEvaluation(evaluationRows, p.copiedWeights)
+		p.add(AtEnd, func() {
+			blendAll(n.weights, p.net.weights, 1)
+			p.copyNorms(n)
 			for b := range evaluationBatches {
-				p.lossOf(n, vm, b)
-				if p.epoch == Epochs-1 {
-					keep(n.hidden)
-				}
+				p.lossOf(n, b)
+				hold(fmt.Sprint("the features of batch ", b), n.hidden.Value())
 			}
 		})
 	}
 
-	p.atEnd = append(p.atEnd, func() {
+	p.add(AtEnd, func() {
 		changed := 0.0
 		for i, v := range values {
 			if !slices.Equal(floatsOf(v), copies[i]) {
 				changed++
 			}
 		}
-		p.print("kept results that have changed", changed)
+		p.print("held values that have changed", changed)
+	})
+}
+
+// addSaving writes the model.
+func (p *program) addSaving() {
+	switch p.Habits["saving"] {
+	case "at the end":
+		p.add(AtEnd, func() { p.save("the final file") })
+	case "in the body":
+		p.add(AfterStep, func() {
+			if p.count()%3 == 1 {
+				p.save(fmt.Sprint("the file of step ", p.count()))
+			}
+		})
+	}
+}
+
+func (p *program) save(name string) {
+	p.Ring.Save(func() error {
+		p.visit(InSave)
+		p.print(name, p.model()...)
+		return nil
 	})
 }

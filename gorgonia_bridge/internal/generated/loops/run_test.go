@@ -1,248 +1,275 @@
 package loops
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
-	"iter"
-	"math/rand/v2"
-	"strings"
+	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest"
 	"go.uber.org/zap/zaptest/observer"
-	G "gorgonia.org/gorgonia"
 
 	"github.com/ringrun/ringrun/elastic"
-	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batches"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/peertest"
+	"github.com/ringrun/ringrun/membership"
 	"github.com/ringrun/ringrun/ring/ringtest/memnet"
+	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
-// This file runs a program, with and without peers.
+// A trial is one program with peers in this process, from its first launch to its last. It stands in for the launcher.
+type trial struct {
+	t *testing.T
+	setting
+	habits Habits
 
-// aloneRing is the Ring of a program without a launcher.
-type aloneRing struct{ *bridge.Ring }
+	logger   *zap.Logger
+	warnings *observer.ObservedLogs
+	// net is nil in real time.
+	net *memnet.Net
 
-func (r aloneRing) Solver(s G.Solver) G.Solver { return r.Ring.Solver(s) }
+	// running has the processes and the timers of a launch.
+	running sync.WaitGroup
 
-func joinAlone(t *testing.T) Ring {
-	r, err := bridge.JoinRing(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := r.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	return aloneRing{r}
+	// mu guards the fields below, and those of the processes.
+	mu sync.Mutex
+	// all has the processes of all launches, and launch is the last of those.
+	all    []*process
+	launch *launch
+	// waiting are the faults that have not begun, and struck those that have happened.
+	waiting []fault
+	struck  []faultKind
 }
 
-// peerRing is what bridge.Ring forwards to. Unlike that, it takes its configuration from the test.
-type peerRing struct{ *batches.Ring }
+// A launch is one start of all peers.
+type launch struct {
+	ctx       context.Context
+	number    int
+	processes []*process
+	// checkpoints has a directory for each host. It is "" without any.
+	checkpoints string
 
-func (r peerRing) Solver(s G.Solver) G.Solver  { return r.Ring.Solver(s, graph.SolverOptions{}) }
-func (r peerRing) Batches(n int) iter.Seq[int] { return r.Ring.Batches(n, "the loop") }
-
-// A fault happens at a place in the body, in the first run from some step on.
-type fault struct {
-	kind  string
-	step  uint64
-	place Place
-	// delay is the virtual time from there on. With a delay it may strike anywhere, also in the middle of a sum.
-	delay time.Duration
-	// resumers is the number of peers of a resumed run.
+	// next is set by a fault that ends the launch.
+	next     *launch
 	resumers int
 }
 
-func faultOf(seed uint64, peers int) fault {
-	random := rand.New(rand.NewPCG(seed, uint64(100+peers)))
-	kinds := []string{"none", "newcomer", "stop", "power failure"}
-	if peers > 1 {
-		kinds = append(kinds, "drain")
-	}
-	if peers > 2 { // the others keep the majority
-		kinds = append(kinds, "kill", "kill", "kill and replacement", "kill and replacement")
-	}
+type process struct {
+	id     string
+	number int
+	launch *launch
+	host   string
 
-	f := fault{
-		kind:     kinds[random.IntN(len(kinds))],
-		step:     uint64(1 + random.IntN(Epochs*Steps-2)),
-		place:    Place(random.IntN(int(places))),
-		resumers: 1 + random.IntN(3),
-	}
-	if random.IntN(2) == 0 {
-		f.delay = time.Duration(random.IntN(3000)) * time.Microsecond
-	}
-	return f
+	sockets *fusedSockets // nil in real time
+	cancel  context.CancelFunc
+	drain   func()
+	// listens is closed when addr is set, or the process has ended.
+	listens chan struct{}
+	addr    string
+
+	isNewcomer bool
+	// hasState is set once it has the run's state, and fate once a fault has chosen it.
+	hasState bool
+	fate     faultKind
+	wasCut   bool
+	// isUnwanted is set for a newcomer that was still waiting when the run ended.
+	isUnwanted bool
+
+	hasEnded bool
+	result   Result
+	err      error
 }
 
-// An outcome is what the processes of a run have printed and reported.
-type outcome struct {
-	mu      sync.Mutex
-	results []Result
-	// errors has those that the fault does not explain.
-	errors []error
-	logs   *observer.ObservedLogs
-	// hasStruck is set once the fault has happened.
-	hasStruck bool
-}
-
-// A group runs a program on peers in this process.
-type group struct {
-	*peertest.Cluster
-	*outcome
-	habits Habits
-	fault  fault
-
-	// others has the newcomer and the timer of the fault.
-	others sync.WaitGroup
-	// crashes cut off the processes that have started.
-	crashes []func()
-}
-
-// runWithPeers starts some peers, and resumes their run if the fault ends it.
-func runWithPeers(t *testing.T, h Habits, peers int, f fault) *outcome {
-	core, logs := observer.New(zap.WarnLevel)
-	o := &outcome{logs: logs}
-	resumes := f.kind == "stop" || f.kind == "power failure"
-
-	var checkpoints string
-	if resumes {
-		checkpoints = t.TempDir()
-	}
-	start := func(peers int, f fault) {
-		g := &group{Cluster: peertest.New(t), outcome: o, habits: h, fault: f}
-		g.Logger = zap.New(core)
-		g.Verify = 1
-		g.Configure = func(_ int, c *elastic.Config) {
-			sharing := c.Settings().Only("host-model")[0].At.(*string)
-			*sharing = "always"
-			if memnet.IsVirtualTime() { // a peer that waits in shared memory would stop the clock
-				*sharing = "off"
-			}
-
-			c.Checkpoint.Dir = checkpoints
-			if f.kind == "power failure" {
-				c.Checkpoint.Every = 1
-			}
+// runWithPeers launches a program, and again after each fault that ends its run.
+func runWithPeers(t *testing.T, h Habits, s setting) (r *trial) {
+	play := func(t *testing.T) {
+		r = &trial{t: t, setting: s, habits: h, waiting: s.faults}
+		r.makeLogger()
+		if !s.isReal {
+			r.net = &memnet.Net{Latency: 100 * time.Microsecond}
 		}
-		peertest.Together(peers, func(i int) { g.process(i, peers) })
-		g.others.Wait()
+
+		l := &launch{resumers: s.peers}
+		if s.resumes() {
+			l.checkpoints = t.TempDir()
+		}
+		for ; l != nil; l = l.next {
+			r.runLaunch(l)
+		}
 	}
 
-	start(peers, f)
-	if resumes && o.hasStruck && len(o.errors) == 0 {
-		start(f.resumers, fault{kind: "none"})
+	if s.isReal {
+		play(t)
+	} else {
+		peertest.Simulate(t, play)
 	}
-	return o
+	return r
 }
 
-func (g *group) process(peer, peers int) {
-	ctx, crash := context.WithCancel(g.Ctx)
-	defer crash()
+func (r *trial) makeLogger() {
+	var core zapcore.Core
+	core, r.warnings = observer.New(zap.WarnLevel)
+	if seeds.Told() {
+		core = zapcore.NewTee(core, zaptest.NewLogger(r.t, zaptest.Level(zap.InfoLevel)).Core())
+	}
+	r.logger = zap.New(core)
+}
 
+// launchTime ends a launch that hangs.
+const launchTime = 3 * time.Minute
+
+func (r *trial) runLaunch(l *launch) {
+	ctx, cancel := context.WithTimeout(r.t.Context(), launchTime)
+	defer cancel()
+	l.ctx = ctx
+
+	r.mu.Lock()
+	r.launch = l
+	founder := r.start(false)
+	r.mu.Unlock()
+
+	<-founder.listens
+	r.mu.Lock()
+	for range l.resumers - 1 {
+		r.start(false)
+	}
+	r.mu.Unlock()
+	r.running.Wait()
+}
+
+// start adds a process to the launch. The caller holds mu.
+func (r *trial) start(isNewcomer bool) *process {
+	l := r.launch
+	ctx, cancel := context.WithCancel(l.ctx)
+	drained := make(chan struct{})
+	p := &process{
+		id: fmt.Sprintf("%c%d", 'p'+l.number, len(l.processes)), number: len(l.processes), launch: l, host: "127.0.0.1", isNewcomer: isNewcomer,
+		cancel: cancel, drain: sync.OnceFunc(func() { close(drained) }), listens: make(chan struct{}),
+	}
+	if r.hasHosts {
+		p.host = fmt.Sprint("127.0.0.", 1+p.number)
+	}
+
+	config := r.configOf(p)
+	config.Drain = drained
+	seed := int64(len(r.all))
+	l.processes = append(l.processes, p)
+	r.all = append(r.all, p)
+
+	r.running.Go(func() {
+		defer cancel()
+		result, err := r.execute(ctx, p, config, seed)
+		r.noteEnd(p, result, err)
+	})
+	return p
+}
+
+func (r *trial) configOf(p *process) elastic.Config {
+	l := p.launch
+	c := elastic.Config{
+		Membership: membership.Config{ID: p.id, Run: fmt.Sprint("launch ", l.number), Secret: []byte("a secret of the test"), Found: p.number == 0},
+		Size:       l.resumers,
+		Shares:     r.shares,
+		Logger:     r.logger.Named(p.id),
+		Report:     reports{r, p},
+	}
+	if p.isNewcomer {
+		c.Size = 1
+	}
+	for _, other := range l.processes {
+		if other.addr != "" && !other.hasEnded && other.fate == "" {
+			c.Membership.Join = append(c.Membership.Join, other.addr)
+		}
+	}
+
+	if r.hasHosts {
+		c.Host = p.host
+	}
+	if l.checkpoints != "" {
+		c.Checkpoint = elastic.Checkpoint{Dir: filepath.Join(l.checkpoints, p.host), Every: r.every}
+	}
+
+	c.Membership.Bind = "127.0.0.1:0"
+	if r.isReal {
+		c.Silence = 20 * time.Second // a busy machine must not lose a peer
+		return c
+	}
+	p.sockets = &fusedSockets{Host: r.net.Host(p.host, ""), blow: p.kill}
+	c.Membership.Sockets, c.Membership.Bind = p.sockets, p.host+":0"
+	return c
+}
+
+func (r *trial) execute(ctx context.Context, p *process, config elastic.Config, seed int64) (Result, error) {
 	var options batches.Options
-	if g.habits["room"] == "for four peers" {
+	if hasPerStep(r.habits) {
 		options.PerStep = new(4)
 	}
-	r := new(batches.Ring)
-	config, err := g.ConfigOf(peer, peers)
-	if err == nil {
-		err = r.Init(ctx, config, options)
-	}
-	if err != nil {
-		g.T.Error(err)
-		return
+	ring := new(batches.Ring)
+	if err := ring.Init(ctx, config, options); err != nil {
+		return nil, err
 	}
 
-	g.mu.Lock()
-	g.crashes = append(g.crashes, crash)
-	g.mu.Unlock()
-
-	visit := func(place Place) { g.visit(peer, r, crash, place) }
-	result := Process{Habits: g.habits, Ring: peerRing{r}, Peer: peer, HasLauncher: true, Visit: visit}.Run()
-	err = r.Close()
-	if peer == 0 && r.Group() == nil { // the others would wait for it
-		panic(fmt.Sprint("the first peer has not started: ", err))
+	visit := func(m Moment) {
+		if ring.Current() {
+			r.visit(p, m)
+		}
 	}
+	return runAndClose(Process{Habits: r.habits, Ring: peerRing{ring}, Seed: seed, Visit: visit}, ring.Close, ring.Panicked)
+}
 
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.results = append(g.results, result)
-	isTooLate := peer == newcomer && (r.Group() == nil || r.Group().Steps() == 0) && !strings.Contains(fmt.Sprint(err), "bridge:")
-	isExplained := ctx.Err() != nil || errors.Is(err, elastic.ErrDrained) || isTooLate
-	if err != nil && !isExplained {
-		g.errors = append(g.errors, fmt.Errorf("peer %d: %w", peer, err))
+func (r *trial) noteEnd(p *process, result Result, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p.hasEnded, p.result, p.err = true, result, err
+	if p.addr == "" {
+		close(p.listens)
+	}
+	if p.sockets != nil {
+		p.sockets.Kill()
+	}
+	r.logger.Info(fmt.Sprintf("%s has ended: %v", p.id, err))
+
+	// As a launcher does, end the processes that wait for a run which is over.
+	processes := p.launch.processes
+	if !slices.ContainsFunc(processes, func(p *process) bool { return !p.hasEnded && (p.hasState || !p.isNewcomer) }) {
+		for _, other := range processes {
+			other.isUnwanted = !other.hasEnded || other.isUnwanted
+			other.cancel()
+		}
 	}
 }
 
-// newcomer is the number of the peer that joins later.
-const newcomer = 9
-
-// passTime lets a newcomer arrive before the end. It costs nothing in virtual time.
-const passTime = time.Millisecond
-
-func (g *group) visit(peer int, r *batches.Ring, crash func(), place Place) {
-	f := g.fault
-	if f.kind == "none" || !r.Current() {
-		return
-	}
-	if place == BeforePass {
-		time.Sleep(passTime)
-	}
-
-	// Every peer that is left begins to stop, since a drain alone could take the rest of this short run.
-	isDue := r.Group().Steps() >= f.step && place == f.place
-	if isDue && f.kind == "stop" {
-		g.strike()
-		r.Group().Drain()
-		elastic.GuideOf(r.Group()).Withdraw()
-		return
-	}
-
-	isVictim := peer == 1 || f.kind == "newcomer" || f.kind == "power failure"
-	if !isDue || !isVictim || !g.strike() {
-		return
-	}
-
-	act := map[string]func(){
-		"drain":                r.Group().Drain,
-		"kill":                 crash,
-		"kill and replacement": crash,
-		"power failure":        g.crashAll,
-		"newcomer":             func() {},
-	}[f.kind]
-	if f.delay == 0 {
-		act()
-	} else {
-		g.others.Go(func() {
-			time.Sleep(f.delay)
-			act()
-		})
-	}
-
-	if f.kind == "newcomer" || f.kind == "kill and replacement" {
-		g.others.Go(func() { g.process(newcomer, 1) })
-	}
+// reports receives what a process reports to its launcher.
+type reports struct {
+	trial   *trial
+	process *process
 }
 
-// strike returns true the first time.
-func (g *group) strike() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	isFirst := !g.hasStruck
-	g.hasStruck = true
-	return isFirst
-}
+func (to reports) Write(line []byte) (int, error) {
+	var e peertest.Event
+	if err := json.Unmarshal(line, &e); err != nil {
+		return 0, err
+	}
 
-func (g *group) crashAll() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	call(g.crashes)
+	r, p := to.trial, to.process
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch event.Kind(e.Event) {
+	case event.Listening:
+		if p.addr == "" {
+			close(p.listens)
+		}
+		p.addr = cmp.Or(e.Addr, p.addr)
+	case event.HasState:
+		p.hasState = true
+	}
+	return len(line), nil
 }

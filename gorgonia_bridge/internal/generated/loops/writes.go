@@ -1,7 +1,7 @@
 package loops
 
 import (
-	"strconv"
+	"fmt"
 
 	G "gorgonia.org/gorgonia"
 )
@@ -14,14 +14,7 @@ func (p *program) updateWeights(f func(x float64) float64) {
 
 func (p *program) addWeightWrites() {
 	decay := func() { p.updateWeights(func(x float64) float64 { return 0.98 * x }) }
-	decayIf := func(condition func() bool) func() {
-		return func() {
-			if condition() {
-				decay()
-			}
-		}
-	}
-	isThird := func() bool { return p.count()%3 == 2 }
+	bias := func() *G.Node { return lastLayer(p.net.weights)[1] }
 
 	switch p.Habits["weights"] {
 	case "decayed before the pass":
@@ -30,34 +23,29 @@ func (p *program) addWeightWrites() {
 		p.add(BeforeStep, decay)
 	case "decayed after Step":
 		p.add(AfterStep, decay)
-	case "decayed from the second epoch":
-		p.add(BeforeStep, decayIf(func() bool { return p.epoch > 0 }))
-	case "shrunk after some steps":
-		p.add(AfterStep, decayIf(isThird))
-	case "shrunk before some steps":
-		p.add(BeforePass, decayIf(isThird))
+	case "decayed after each epoch":
+		p.add(AfterEpoch, decay)
 
 	case "decayed by Let":
-		bias := p.net.weights[len(p.net.weights)-1]
 		p.add(AfterStep, func() {
-			next := cloneOf(bias.Value())
-			update(next, func(_ int, x float64) float64 { return 0.9 * x })
-			check(G.Let(bias, next))
+			check(G.Let(bias(), mapped(bias().Value(), func(_ int, x float64) float64 { return 0.9 * x })))
 		})
 
-	case "clamped": // no weight begins beyond that bound
-		bias := p.net.weights[len(p.net.weights)-1]
-		update(bias.Value(), func(int, float64) float64 { return 0 })
-		p.add(AfterStep, func() { update(bias.Value(), func(_ int, x float64) float64 { return min(max(x, -0.02), 0.02) }) })
+	case "clamped":
+		p.add(AfterStep, func() { p.updateWeights(func(x float64) float64 { return min(max(x, -0.3), 0.3) }) })
 
-	case "clamped between Steps": // as the critic of a Wasserstein GAN is
-		critic := p.net.weights[0]
-		p.betweenSteps = append(p.betweenSteps, func() { update(critic.Value(), func(_ int, x float64) float64 { return min(max(x, -0.15), 0.15) }) })
+	case "shrunk before some steps":
+		p.add(BeforePass, func() {
+			if p.count()%3 == 2 {
+				decay()
+			}
+		})
 
 	case "shifted once":
 		isShifted := false
-		p.add(BeforePass, func() {
-			if !isShifted && p.epoch == 0 {
+		p.Ring.Keep("shifted", &isShifted)
+		p.add(AfterStep, func() {
+			if !isShifted && p.epoch > 0 {
 				isShifted = true
 				p.updateWeights(func(x float64) float64 { return x + 0.01 })
 			}
@@ -66,7 +54,7 @@ func (p *program) addWeightWrites() {
 	case "looked ahead":
 		p.addLookahead()
 
-	case "noisy":
+	case "perturbed by the rows":
 		p.add(BeforeStep, func() {
 			noise := floatsOf(p.net.x.Value())[0] / 100
 			p.updateWeights(func(x float64) float64 { return x + noise })
@@ -91,67 +79,82 @@ func (p *program) addLookahead() {
 	})
 }
 
-func (p *program) placeOf(habit string) Place {
-	if p.has(habit, "before the pass") {
-		return BeforePass
-	}
-	return AfterStep
-}
-
-// blend moves some nodes towards others by a share of their distance.
-func blend(nodes, towards G.Nodes, share float64) {
-	for i, n := range nodes {
-		goal := floatsOf(towards[i].Value())
-		update(n.Value(), func(at int, x float64) float64 { return (1-share)*x + share*goal[at] })
-	}
-}
-
+// addAverage keeps a moving average of the weights.
 func (p *program) addAverage() {
-	var averages G.Nodes
+	var averages func() []G.Value
 	switch p.Habits["average"] {
 	case "none":
 		return
 
 	case "in the graph":
-		averages = copiesIn(p.net.graph, "average", p.net.weights)
+		averages = func() []G.Value { return tensorsOf(p.net.averages) }
 
 	case "in another graph":
-		n := p.newEvaluation(evaluationRows, sameAs(p.net.weights, true))
-		vm := p.machine(n.graph, nil, G.EvalMode())
-		averages = n.weights
-		p.atEnd = append(p.atEnd, func() { p.print("loss of the average", p.lossOf(n, vm, 0)) })
+		n := p.newEvaluation(evaluationRows, p.copiedWeights)
+		averages = func() []G.Value { return tensorsOf(n.weights) }
+		p.add(AtEnd, func() {
+			p.copyNorms(n)
+			p.print("the loss of the average", p.lossOf(n, 0))
+		})
 
-	case "in kept slices":
-		averages = copiesIn(G.NewGraph(), "average", p.net.weights)
-		for i, n := range averages {
-			p.Ring.Keep("average "+strconv.Itoa(i), n.Value().Data())
+	case "in kept slices", "in kept tensors":
+		var all []G.Value
+		for i, w := range p.net.weights {
+			average := cloneOf(w.Value())
+			all = append(all, average)
+			if _, isScalar := average.(G.Scalar); isScalar || p.has("average", "in kept tensors") {
+				p.Ring.Keep(fmt.Sprint("average ", i), average)
+			} else {
+				p.Ring.Keep(fmt.Sprint("average ", i), average.Data())
+			}
 		}
+		averages = func() []G.Value { return all }
 	}
 
-	p.add(p.placeOf("average time"), func() { blend(averages, p.net.weights, 0.1) })
-	p.atEnd = append(p.atEnd, func() { p.print("average", valuesOf(averages)...) })
+	p.add(Place(p.Habits["average time"]), func() {
+		for i, average := range averages() {
+			blend(average, p.net.weights[i].Value(), 0.1)
+		}
+	})
+	p.add(AtEnd, func() {
+		for i, average := range averages() {
+			p.print(fmt.Sprint("average ", i), floatsOf(average)...)
+		}
+	})
 }
 
+func tensorsOf(nodes G.Nodes) (all []G.Value) {
+	for _, n := range nodes {
+		all = append(all, n.Value())
+	}
+	return all
+}
+
+// addTarget adds a network that follows the trained one, and whose prediction is a part of the loss.
 func (p *program) addTarget() {
-	n := p.net
-	targets, online := n.targets, n.weights[len(n.weights)-2:]
+	var pairs func() (targets, online G.Nodes)
 	computeGoal := func() {}
 
 	switch p.Habits["target"] {
 	case "none":
 		return
+
+	case "in the graph":
+		pairs = func() (targets, online G.Nodes) { return p.net.targets, lastLayer(p.net.weights) }
+
 	case "in another graph":
-		other := p.newNetwork(p.size, sameAs(n.weights, true))
-		vm := p.machine(other.graph, nil, G.EvalMode())
-		targets, online = other.weights, n.weights
+		n := p.newEvaluation(p.rows, p.copiedWeights)
+		pairs = func() (targets, online G.Nodes) { return n.weights, p.net.weights }
 		computeGoal = func() {
-			p.feed(other, p.data, p.b)
-			run(vm)
-			check(G.Let(n.goal, other.prediction.Value()))
+			p.copyNorms(n)
+			p.feed(n, p.data, p.data.first)
+			run(n.vm)
+			check(G.Let(p.net.goal, n.predictions()))
 		}
 	}
 
 	follow := func() {
+		targets, online := pairs()
 		if p.has("target copy", "by Let") {
 			for _, target := range targets {
 				check(G.Let(target, cloneOf(target.Value())))
@@ -161,70 +164,57 @@ func (p *program) addTarget() {
 		if p.has("target period", "soft") {
 			share = 0.2
 		}
-		blend(targets, online, share)
+		blendAll(targets, online, share)
 	}
 
 	isDue := p.targetPeriod()
-	p.add(p.placeOf("target time"), func() {
+	p.add(Place(p.Habits["target time"]), func() {
 		if isDue() {
 			follow()
 		}
 	})
 	p.add(BeforePass, computeGoal)
-
 	if p.has("target period", "after each epoch") {
-		p.afterEpoch = append(p.afterEpoch, follow)
+		p.add(AfterEpoch, follow)
 	}
-	p.atEnd = append(p.atEnd, func() { p.print("target", valuesOf(targets)...) })
+
+	p.add(AtEnd, func() {
+		targets, _ := pairs()
+		p.print("the target", valuesOf(targets)...)
+	})
 }
 
 func (p *program) targetPeriod() (isDue func() bool) {
 	counter := 0
+	if p.has("target period", "by a kept counter") {
+		p.Ring.Keep("since the copy", &counter)
+	}
+
 	return func() bool {
-		counter++
 		switch p.Habits["target period"] {
-		case "first of three steps":
-			return p.count()%3 == 0
-		case "last of three steps":
+		case "by step":
 			return p.count()%3 == 2
-		case "by b":
+		case "by batch":
 			return p.b%4 == 0
-		case "by counter":
-			return counter%7 == 0
+		case "by a kept counter", "by a forgotten counter":
+			counter++
+			return counter%4 == 0
 		}
 		return p.has("target period", "soft")
 	}
 }
 
+// addTemperature changes a scalar of the training graph.
 func (p *program) addTemperature() {
-	node := p.net.temperature
+	anneal := func(_ int, x float64) float64 { return 0.97 * x }
 	switch p.Habits["temperature"] {
-	case "none":
-		return
 	case "annealed in place":
-		p.add(AfterStep, func() { update(node.Value(), func(_ int, x float64) float64 { return 0.97 * x }) })
+		p.add(AfterStep, func() { update(p.net.temperature.Value(), anneal) })
+	case "annealed by Let after each epoch":
+		p.add(AfterEpoch, func() { check(G.Let(p.net.temperature, mapped(p.net.temperature.Value(), anneal))) })
 	case "set by epoch":
-		p.add(BeforePass, func() { update(node.Value(), func(int, float64) float64 { return 1 - 0.1*float64(p.epoch) }) })
+		p.add(BeforePass, func() {
+			update(p.net.temperature.Value(), func(int, float64) float64 { return 1 - 0.1*float64(p.epoch) })
+		})
 	}
-}
-
-// addRecurrence passes a state from each batch to the next, which no division of the rows can reproduce.
-func (p *program) addRecurrence() {
-	if p.has("recurrence", "none") {
-		return
-	}
-
-	var last []float64
-	p.add(BeforePass, func() {
-		if p.b == 0 || last == nil {
-			last = make([]float64, p.size*outputs)
-		}
-		update(p.net.carried.Value(), func(i int, _ float64) float64 { return last[i] })
-	})
-	p.add(BeforeStep, func() {
-		inputs := floatsOf(p.net.x.Value())
-		for i := range last {
-			last[i] = (last[i] + inputs[i/outputs*features]) / 2
-		}
-	})
 }

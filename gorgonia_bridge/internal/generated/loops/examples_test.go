@@ -1,0 +1,46 @@
+package loops
+
+import (
+	"testing"
+	"time"
+)
+
+// An example is a program in a setting. Without peers it runs only without a launcher.
+type example struct {
+	habits []string
+	peers  int
+	faults []fault
+}
+
+func (e example) check(t *testing.T) {
+	h := Simplest(e.habits...)
+	for i := 0; i < len(e.habits); i += 2 {
+		if !h.Has(e.habits[i], e.habits[i+1]) {
+			t.Fatalf("%s: %s does not go with the other habits", e.habits[i], e.habits[i+1])
+		}
+	}
+
+	want, _, problem := wantedResult(t, h)
+	if problem == "" && e.peers > 0 {
+		r := runWithPeers(t, h, setting{peers: e.peers, every: 1, hasHosts: true, pace: 2 * time.Millisecond, faults: e.faults})
+		if problem = r.judge(want).problem; len(r.struck) < len(e.faults) {
+			t.Errorf("only these faults have struck: %v", r.struck)
+		}
+	}
+	if problem != "" {
+		t.Error(problem)
+	}
+}
+
+func TestExamples(t *testing.T) {
+	for name, e := range examples {
+		t.Run(name, e.check)
+	}
+}
+
+var examples = map[string]example{
+	"a kill in the middle of a sum": {
+		[]string{"loss", "class-weighted", "norm", "two layers", "gradients", "clipped by norm"},
+		3, []fault{{kind: replacement, at: Moment{0, 7, BeforePass}, writes: 3}},
+	},
+}

@@ -1,0 +1,120 @@
+package loops
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/ringrun/ringrun/elastic"
+)
+
+// mistakes has a part of the message with which each one is refused.
+var mistakes = map[string]string{
+	"Gorgonia's AdamW":               "use NewAdamW of ringrun's package solver",
+	"no CopyNorms":                   "call bridge.CopyNorms",
+	"EvalMode on the training graph": "use EvalMode only there",
+	"gradients of a validation":      "has a gradient from passes outside of the loop",
+	"PerStep without BatchSize":      "no longer joins batches",
+	"a hidden node is read":          "name the node with gorgonia.Read",
+	"no Solver":                      "pass it through Ring.Solver",
+}
+
+// isAlwaysRefused is true for the mistakes that need no launcher to be refused.
+func isAlwaysRefused(h Habits) bool { return !h.Has("mistake", "none", "no Solver") }
+
+// A verdict is the judgement on a trial.
+type verdict struct {
+	// problem is "" if the trial has kept the promise.
+	problem string
+	// refusals has the reason for each process that was rightly refused.
+	refusals []string
+}
+
+// judge compares a trial with the result of the plain program.
+func (r *trial) judge(want Result) (v verdict) {
+	var results []Result
+	for _, p := range r.all {
+		refusal := r.refusalOf(p)
+		if refusal != "" {
+			v.refusals = append(v.refusals, refusal)
+		} else if p.err != nil && !p.isExcused() {
+			v.problem = fmt.Sprintf("%s: %v", p.id, p.err)
+			return v
+		}
+		results = append(results, p.result)
+	}
+
+	if isAlwaysRefused(r.habits) {
+		if len(v.refusals) == 0 || slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.err == nil }) {
+			v.problem = "the mistake is not refused"
+		}
+		return v
+	}
+
+	for _, p := range r.all {
+		if difference := want.Difference(p.result, r.habits.Tolerance()); difference != "" {
+			v.problem = p.id + ": " + difference
+			return v
+		}
+	}
+	if v.problem = r.unexplainedWarning(); v.problem != "" {
+		return v
+	}
+
+	// The run must reach its end, unless all processes that the faults have left to it were refused.
+	if len(v.refusals) == 0 || slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.fate == "" && p.err == nil }) {
+		v.problem = want.Missing(len(r.struck) > 0, results...)
+	}
+	return v
+}
+
+// isLate reports whether a process has missed steps of its run.
+func (p *process) isLate() bool { return p.isNewcomer || p.wasCut || p.launch.number > 0 }
+
+// refusalOf returns the habit for which a process was refused, or "" if it has none that explains its error.
+func (r *trial) refusalOf(p *process) string {
+	h := r.habits
+	says := func(text string) bool { return p.err != nil && strings.Contains(p.err.Error(), text) }
+	forgets, _ := h.Forgets()
+
+	switch {
+	case isAlwaysRefused(h) && says(mistakes[h["mistake"]]), h.Has("mistake", "no Solver") && r.resumes() && says(mistakes["no Solver"]):
+		return h["mistake"]
+	case h.Has("machine", "plain") && (p.isLate() || r.resumes()) && says("lacks the option Ring.VM"):
+		return "no Ring.VM, with a checkpoint or a newcomer"
+	case h.Has("mistake", "no Solver") && p.isLate() && says("Ring.Keep"):
+		return "no Solver"
+	case forgets && p.isLate() && says("Ring.Keep"):
+		return "forgotten state"
+	}
+	return ""
+}
+
+// isExcused reports whether a fault explains the error of a process.
+func (p *process) isExcused() bool {
+	isOwnFault := strings.HasPrefix(p.err.Error(), "bridge:") || strings.HasPrefix(p.err.Error(), "panic:")
+	switch {
+	case isOwnFault:
+		return false
+	case p.fate == kill, p.fate == cancellation, p.isUnwanted:
+		return true
+	case p.fate == drain && errors.Is(p.err, elastic.ErrDrained):
+		return true
+	}
+	return (p.isNewcomer || p.wasCut) && errors.Is(p.err, elastic.ErrOver)
+}
+
+// unexplainedWarning returns a warning about the program, or about peers that have diverged, or "".
+func (r *trial) unexplainedWarning() string {
+	forgets, _ := r.habits.Forgets()
+	forgets = forgets || r.habits.Has("mistake", "no Solver")
+
+	for _, entry := range r.warnings.All() {
+		isOfRefusal := forgets && strings.Contains(entry.Message, "The run continues without")
+		if (strings.Contains(entry.Message, "bridge:") || strings.Contains(entry.Message, "diverged")) && !isOfRefusal {
+			return entry.LoggerName + " warns: " + entry.Message
+		}
+	}
+	return ""
+}
