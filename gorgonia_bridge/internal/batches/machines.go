@@ -63,6 +63,7 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 	if roles.trains {
 		r.passes.Lock()
 		defer r.passes.Unlock()
+		r.seesPasses = r.seesPasses || !m.IsLisp()
 		r.recent.handOver(m)
 		m.modes.begin(m)
 	}

@@ -43,4 +43,5 @@ var examples = map[string]example{
 		[]string{"loss", "class-weighted", "norm", "two layers", "gradients", "clipped by norm"},
 		3, []fault{{kind: replacement, at: Moment{0, 7, BeforePass}, writes: 3}},
 	},
+	"Metric without Ring.VM": {habits: []string{"machine", "plain", "totals", "by Metric"}},
 }
