@@ -65,6 +65,7 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 		defer r.passes.Unlock()
 		r.seesPasses = r.seesPasses || !m.IsLisp()
 		r.recent.handOver(m)
+		r.norms.add(m)
 		m.modes.begin(m)
 	}
 	if r.isAlone {

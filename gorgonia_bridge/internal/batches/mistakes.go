@@ -118,7 +118,7 @@ func (w *modeWatch) check(m *machine, trains bool) error {
 	return nil
 }
 
-// trainedNorms are the graphs with batch norm that the program has trained.
+// trainedNorms are the graphs with batch norm and gradients.
 type trainedNorms struct {
 	// mu guards graphs, since a machine that evaluates may run on any goroutine.
 	mu     sync.Mutex

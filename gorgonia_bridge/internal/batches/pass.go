@@ -25,7 +25,6 @@ func (s *step) train(m *machine, seed uint64) error {
 	defer m.modes.rearm()
 
 	r.recent.add(m)
-	r.norms.add(m)
 	s.trainings++
 	if r.isAlone {
 		return m.runWhole(seed)
