@@ -89,12 +89,12 @@ func (w *modeWatch) begin(m *machine) {
 			}
 		}
 	}
-	w.rearm()
+	w.rearm(m)
 }
 
-// rearm is called after each pass.
-func (w *modeWatch) rearm() {
-	if len(w.modes) > 0 && w.holder != nil {
+// rearm is called after each pass. The machines of a graph share the marker, so one that evaluates leaves it as it is.
+func (w *modeWatch) rearm(m *machine) {
+	if len(w.modes) > 0 && w.holder != nil && !m.Evaluates() {
 		w.marker = graph.Marker(w.holder, unusedEngine{})
 	}
 }

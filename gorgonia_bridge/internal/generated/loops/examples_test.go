@@ -43,6 +43,7 @@ var examples = map[string]example{
 		[]string{"loss", "class-weighted", "norm", "two layers", "gradients", "clipped by norm"},
 		3, []fault{{kind: replacement, at: Moment{0, 7, BeforePass}, writes: 3}},
 	},
-	"Metric without Ring.VM":            {habits: []string{"machine", "plain", "totals", "by Metric"}},
-	"the first score of a second model": {habits: []string{"norm", "one layer", "first score", "in Once", "trainings", "one for each of two models"}},
+	"Metric without Ring.VM":                     {habits: []string{"machine", "plain", "totals", "by Metric"}},
+	"the first score of a second model":          {habits: []string{"norm", "one layer", "first score", "in Once", "trainings", "one for each of two models"}},
+	"EvalMode and Ring.VM on the training graph": {habits: []string{"mistake", "EvalMode on the training graph"}},
 }
