@@ -81,8 +81,8 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 	if err != nil {
 		r.Fail(err)
 	}
-	if m.IsLisp() && roles.trains && r.origin().InBody {
-		r.hasLispMachine = true
+	if at := r.origin(); m.IsLisp() && roles.trains && at.InBody && !at.isSolo {
+		r.call.step.lisp = m
 		r.state.variables.noteTrained(m.weights)
 	}
 }

@@ -3,6 +3,7 @@ package batches
 import (
 	"runtime"
 	"slices"
+	"strings"
 )
 
 // This file finds the variable of this process that owns a saved one. They must have the same name, shape and type. The
@@ -193,6 +194,10 @@ func (vs *variables) refuseOrphan(s savedVariable) error {
 		return refuse("this program has another number of graphs with %s than there are on another peer or in the checkpoint, so it cannot tell which is which: "+
 			"give the variables of each graph names of their own, and create their machines whether or not Ring.Current is true", s.label)
 	}
-	return refuse("no graph of this program has %s, which exists %s. A graph counts only if its machine has the option Ring.VM, "+
-		"and is created whether or not Ring.Current is true", s.label, elsewhere)
+
+	advice := "A graph counts only if its machine has the option Ring.VM, and is created whether or not Ring.Current is true"
+	if strings.HasPrefix(s.label, inputLabel) {
+		advice = "The size of a batch cannot change within a run. " + advice
+	}
+	return refuse("no graph of this program has %s, which exists %s. %s", s.label, elsewhere, advice)
 }

@@ -457,6 +457,43 @@ func graphForEachBatch(p *process) (result G.Nodes) {
 	return G.Nodes{G.NewConstant(values[0]), G.NewConstant(values[1])}
 }
 
+// machineForEachBatch keeps its graph, and fills the inputs before it creates a machine.
+func machineForEachBatch(isLisp bool) ringProgram {
+	return func(p *process) G.Nodes {
+		building.Lock()
+		g := G.NewGraph()
+		x, y := p.weight(g, "x", p.rows, 5), p.weight(g, "y", p.rows, 2)
+		weights := G.Nodes{p.weight(g, "in", 5, 3), p.weight(g, "out", 3, 2)}
+		cost := errorOf(layerOf(layerOf(x, weights[0]), weights[1]), y)
+		if !isLisp {
+			_, err := G.Grad(cost, weights...)
+			must(err)
+		}
+		building.Unlock()
+
+		s := p.solver(adam())
+		for range p.epochs(programEpochs) {
+			for b := range p.batches() {
+				copy(x.Value().Data().([]float64), dataOf(5).Float64s()[5*b*p.rows:])
+				copy(y.Value().Data().([]float64), dataOf(2).Float64s()[2*b*p.rows:])
+
+				var vm G.VM
+				building.Lock()
+				if isLisp {
+					vm = G.NewLispMachine(g, p.lisp(weights...))
+				} else {
+					vm = G.NewTapeMachine(g, p.adding(weights...))
+				}
+				building.Unlock()
+
+				must(vm.RunAll())
+				stepOn(s, weights...)
+			}
+		}
+		return weights
+	}
+}
+
 // withBody returns a program of two epochs.
 func withBody(body func(m *mlp, s G.Solver, epoch, b int)) ringProgram {
 	return func(p *process) G.Nodes {
@@ -493,5 +530,7 @@ var ringPrograms = map[string]ringProgram{
 	"folds that stop early":          foldsStopEarly,
 	"accumulation":                   accumulates,
 	"a graph for each batch":         graphForEachBatch,
+	"a tape machine for each batch":  machineForEachBatch(false),
+	"a Lisp machine for each batch":  machineForEachBatch(true),
 	"continue and break":             skipsAndBreaks,
 }

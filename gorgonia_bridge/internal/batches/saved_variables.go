@@ -92,7 +92,9 @@ func (vs *variables) save(v *variable, hasOwnInputs bool) (saved savedVariable, 
 
 	isInput := v.Role == otherRole && hasChanged && (v.Binding == newTensorInSteps || !vs.resemblesWeight(v))
 	switch {
-	case isInput && hasOwnInputs, v.Created.InBody && v.Role != weightRole && !hasChanged:
+	case isInput && hasOwnInputs:
+		return saved, false
+	case v.Created.InBody && v.Role != weightRole && (isInput || !hasChanged): // a new process shows it after filling it
 		return saved, false
 	case isInput:
 		saved.label = fmt.Sprintf("%s%s %v of %v", inputLabel, v.name, v.shape, v.dtype)
