@@ -105,11 +105,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(12, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(13, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(12, proof, strings.Repeat("?", 32)))
+	a.Write(message(13, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -163,20 +163,20 @@ func TestHelloVersion(t *testing.T) {
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 12") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 13") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(12, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(13, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, _, err = ours.Accept(pair{bytes.NewReader(message(13, 77, "nobody knows")), io.Discard}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 13, not 12") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(14, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 14, not 13") {
 		t.Errorf("acceptor says %v", err)
 	}
 
 	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 12") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 13") {
 		t.Errorf("dialer says %v", err)
 	}
 }
