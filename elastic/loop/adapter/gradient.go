@@ -289,18 +289,9 @@ func (gs *gradients) deliverOwn(total float64) {
 	}
 }
 
-// A gradientZeroer is a Framework whose update may zero the gradients that are not at home.
-type gradientZeroer interface {
-	// ZeroedGradients is asked once at the end of each step, and reports whether the update has zeroed them all.
-	ZeroedGradients() bool
-}
-
 // finish zeroes all gradients at the end of a step, committed or not. zeroed is true if the
 // optimizer has already zeroed those at home.
 func (gs *gradients) finish(zeroed bool) {
-	f, ok := gs.framework.(gradientZeroer)
-	zeroedOthers := ok && f.ZeroedGradients()
-
 	for i := range gs.each {
 		g := &gs.each[i]
 		t := &g.touched
@@ -311,9 +302,7 @@ func (gs *gradients) finish(zeroed bool) {
 			t.step.Zero(gs.own().at(g.slot).Bytes())
 		}
 		if !g.home {
-			if !zeroedOthers {
-				t.step.Zero(g.grad.Bytes())
-			}
+			t.step.Zero(g.grad.Bytes())
 			gs.useHugePages(i)
 		}
 		g.passes, g.home, g.early = 0, false, false

@@ -67,15 +67,12 @@ type scheduled interface{ SetSteps(n int) }
 // Own returns how many local steps this peer has made in the current round.
 func (a *Adapter) Own() int { return a.rounds.own }
 
-// Outer returns the outer optimizer, or nil if the peers take no local steps. Like KeepShared, it is for a framework
-// that saves its state without Adapter.Save.
+// Outer returns the outer optimizer, or nil if the peers take no local steps. It is for a framework that saves its state
+// without Adapter.Save.
 func (a *Adapter) Outer() (*local.Outer, error) {
 	_, err := a.local()
 	return a.rounds.outer, err
 }
-
-// KeepShared is Framework.Keep for the optimizer state that all peers had after the last whole round, or at Kept.
-func (a *Adapter) KeepShared(e *state.Encoder) error { return a.rounds.keep(e) }
 
 // local returns the state of local steps, starting them on first use, or nil if peers take none. The
 // answer is final from the first Shards on.

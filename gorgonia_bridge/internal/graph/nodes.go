@@ -3,7 +3,6 @@ package graph
 import (
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strconv"
 
@@ -114,15 +113,6 @@ func AnyGradient(params []Param) bool {
 	return false
 }
 
-// ZeroGradients skips the parameters that have no gradient.
-func ZeroGradients(params []Param) {
-	for _, p := range params {
-		if _, gradient, err := p.Grad(); err == nil {
-			gradient.Zero()
-		}
-	}
-}
-
 // Accumulates reports whether a pass adds to the gradient of a node, as with BindDualValues, instead of replacing it.
 func Accumulates(n *gorgonia.Node) bool {
 	gradient, err := n.Grad()
@@ -171,8 +161,6 @@ type Variable struct {
 	Key   string
 	Node  NodeRef
 	Value gorgonia.Value
-	// Hash is set by a probe.
-	Hash uint32
 }
 
 // VariablesOf returns the variables that have a value in the graphs of the parameters, without the parameters.
@@ -207,15 +195,6 @@ func NameInKey(node *gorgonia.Node) string {
 
 // Nameless is the NameInKey of a node that has no name.
 const Nameless = "of shape"
-
-// OfMachine returns the graph of a tape machine that has compiled its program.
-func OfMachine(m gorgonia.VM) *gorgonia.ExprGraph {
-	program := reflect.ValueOf(m).MethodByName("Prog").Call(nil)[0].Interface()
-	return program.(interface{ Graph() *gorgonia.ExprGraph }).Graph()
-}
-
-// HasEvalMode reports whether a tape machine has the option gorgonia.EvalMode.
-func HasEvalMode(m gorgonia.VM) bool { return reflect.ValueOf(m).Elem().FieldByName("evalMode").Bool() }
 
 // BytesOf returns the elements of a value of any type.
 func BytesOf(v gorgonia.Value) []byte {
