@@ -22,7 +22,8 @@
 // The state:
 //
 //	state.go      taking and installing it; format.go encodes it, and version1.go reads that of older releases
-//	variables.go  the variables of the graphs; values.go reads and writes one, and owners.go matches them with saved ones
+//	variables.go  the variables of the graphs; saved_variables.go saves and sets them, and values.go treats one as bytes
+//	owners.go     matches them with saved ones
 //	solvers.go    the solvers
 //	kept.go       Keep and Total, with kept_values.go and first_values.go
 //	forgotten.go  notices a resumed program that lacks some of its state

@@ -141,7 +141,6 @@ func (s *savedState) nextReplay(from epochID, end int) (number int, ok bool) {
 
 // differentKept returns those of some earlier values that the variables no longer have.
 func differentKept(earlier, now []savedKept) []savedKept {
-	return slices.DeleteFunc(slices.Clone(earlier), func(e savedKept) bool {
-		return slices.ContainsFunc(now, func(k savedKept) bool { return k.keptID == e.keptID && bytes.Equal(k.encoded, e.encoded) })
-	})
+	encodings := encodingsOf(now)
+	return slices.DeleteFunc(slices.Clone(earlier), func(e savedKept) bool { return bytes.Equal(encodings[e.keptID], e.encoded) })
 }

@@ -2,7 +2,6 @@ package batches
 
 import (
 	"bytes"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -44,6 +43,14 @@ type savedKept struct {
 	encoded []byte
 }
 
+func encodingsOf(kept []savedKept) map[keptID][]byte {
+	encodings := make(map[keptID][]byte, len(kept))
+	for _, k := range kept {
+		encodings[k.keptID] = k.encoded
+	}
+	return encodings
+}
+
 // Keep implements the method of bridge.Ring.
 func (r *Ring) Keep(name string, what any) {
 	if err := r.state.kept.add(keptID{Name: name}, what, r.origin().Epoch); err != nil {
@@ -72,7 +79,15 @@ func (k *keptVariables) add(id keptID, what any, epoch epochID) error {
 }
 
 func (k *keptVariables) ids() []keptID {
-	return slices.SortedFunc(maps.Keys(k.all), func(a, b keptID) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
+	return slices.SortedFunc(maps.Keys(k.all), func(a, b keptID) int {
+		if a.Name == b.Name && a.IsTotal != b.IsTotal {
+			if a.IsTotal {
+				return 1
+			}
+			return -1
+		}
+		return strings.Compare(a.Name, b.Name)
+	})
 }
 
 func (k *keptVariables) capture() (all []savedKept, err error) {
