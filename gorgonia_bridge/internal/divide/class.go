@@ -12,12 +12,13 @@ type class struct {
 	// An op that the class reaches gets a way, or is blocked. If several links lead to it, the first one counts.
 	ways    map[*node]*way
 	blocked map[*node]bool
-	queue   []version
+	// cuts are in the order in which the class has reached them.
+	cuts []version
 
 	// work is that of the ops with a way. gain is the work that each peer saves, less the cost of the traffic.
 	work, gain int64
 
-	hasInput, isRuledOut bool
+	hasInput, cutsWeight, isRuledOut bool
 }
 
 // follow returns the class of a cut, or nil if that cannot be the rows or has been followed before.
@@ -28,8 +29,8 @@ func (s *search) follow(seed version, rows int, base *class) *class {
 
 	c := &class{search: s, rows: rows, base: base, ways: make(map[*node]*way), blocked: make(map[*node]bool)}
 	c.reach(seed)
-	for ; len(c.queue) > 0; c.queue = c.queue[1:] {
-		v := c.queue[0]
+	for i := 0; i < len(c.cuts); i++ {
+		v := c.cuts[i]
 		c.visit(v.node, v)
 		for _, reader := range v.node.readers {
 			c.visit(reader, v)
@@ -48,8 +49,8 @@ func (c *class) reach(v version) {
 	switch owner := c.owners[cutOfRows{v, c.rows}]; {
 	case owner == nil:
 		c.owners[cutOfRows{v, c.rows}] = c
-		c.queue = append(c.queue, v)
-	case owner != c && owner != c.base && c.base == nil: // it is another entrance to that class
+		c.cuts = append(c.cuts, v)
+	case owner != c && c.base == nil: // it is another entrance to that class
 		c.isRuledOut = true
 		return
 	default:
@@ -59,7 +60,8 @@ func (c *class) reach(v version) {
 	// A weight seldom has rows. It does if it has the shape of the batch, or is an input whose gradient the program wants.
 	c.hasInput = c.hasInput || v.node.isInput()
 	if v.node.gradient != nil {
-		c.gain -= transferWork * int64(v.node.size)
+		c.cutsWeight = true
+		c.gain -= transferWork * int64(v.node.size) * int64(len(v.node.readers))
 	}
 }
 
@@ -73,7 +75,8 @@ func (c *class) wayOf(n *node) *way {
 
 // visit tries to give an op a way in which its result, or one of its operands, has a cut.
 func (c *class) visit(n *node, v version) {
-	if len(n.operands) == 0 || c.wayOf(n) != nil || c.blocked[n] {
+	// A Concat may have thousands of operands. Each would fail in the same way, after a look at all others.
+	if len(n.operands) == 0 || c.wayOf(n) != nil || (c.blocked[n] && n.kind == "concatOp") {
 		return
 	}
 
@@ -161,6 +164,7 @@ func (c *class) claim(n *node, w *way) bool {
 	for i, n := range claimed {
 		w := ways[i]
 		c.ways[n] = w
+		delete(c.blocked, n)
 		c.isRuledOut = c.isRuledOut || n.cutsWeightOfOneRow(w)
 
 		if w.result.isCut() {

@@ -2,6 +2,7 @@ package divide
 
 import (
 	"slices"
+	"strings"
 
 	"gorgonia.org/gorgonia"
 
@@ -112,13 +113,16 @@ func (p *Plan) explain(s *step) {
 	switch {
 	case s.as == whole && p.schedule.blocked[n] && (needsRows || !n.isFree):
 		sentence = n.title() + " is computed whole, because " + n.rule.why
-	case needsRows && n.kind != "sliceIncrOp" && n.kind != "byIndicesOpDiffOp": // these only follow their op
+	case needsRows:
 		sentence = n.title() + " needs all rows of an operand, because it combines different rows"
 	default:
 		return
 	}
 
-	if !slices.Contains(p.Undivided, sentence) {
+	// A gradient needs no sentence if its op has one.
+	op, isGradient := strings.CutPrefix(n.title(), gradientOf)
+	isSaid := func(said string) bool { return said == sentence || (isGradient && strings.HasPrefix(said, op+" ")) }
+	if !slices.ContainsFunc(p.Undivided, isSaid) {
 		p.Undivided = append(p.Undivided, sentence)
 	}
 }

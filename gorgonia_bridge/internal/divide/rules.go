@@ -49,6 +49,8 @@ type opKind struct {
 }
 
 const (
+	gradientOf = "the gradient of "
+
 	onlyImages  = "the rows are not the first axis of its operand"
 	isStatement = "it is a statement, and computes nothing"
 )
@@ -66,7 +68,7 @@ var opKinds = map[string]opKind{
 	"maxBetween":    {"MaxBetween", elementwiseRule(), "its operands differ in their axes"},
 	"dtConvOp":      {"ConvType", elementwiseRule(), ""},
 	"dropoutOp":     {"Dropout", elementwiseRule(0), ""},
-	"dropoutDiffOp": {"the gradient of Dropout", elementwiseRule(2), "its operands differ in their axes"},
+	"dropoutDiffOp": {gradientOf + "Dropout", elementwiseRule(2), "its operands differ in their axes"},
 	"Iop":           {"Iop", elementwiseRule(0), ""},
 
 	"reshapeOp":         {"Reshape", elementwiseRule(0), "it spreads the rows over several axes"},
@@ -75,10 +77,10 @@ var opKinds = map[string]opKind{
 	"sumOp":             {"Sum", sumRule, "it adds up rows that are not floats"},
 	"maxOp":             {"Max", maxRule, "it compares rows that are not floats"},
 	"sliceOp":           {"Slice", sliceRule, "it takes only some of the rows"},
-	"sliceIncrOp":       {"the gradient of Slice", sliceGradientRule, "it has only some of the rows"},
+	"sliceIncrOp":       {gradientOf + "Slice", sliceGradientRule, "it has only some of the rows"},
 	"concatOp":          {"Concat", concatRule, "it joins the rows with others"},
 	"byIndicesOp":       {"ByIndices", byIndicesRule, "it chooses among the rows, or on an inner axis"},
-	"byIndicesOpDiffOp": {"the gradient of ByIndices", byIndicesGradientRule, "it chooses among the rows, or not on axis 0"},
+	"byIndicesOpDiffOp": {gradientOf + "ByIndices", byIndicesGradientRule, "it chooses among the rows, or not on axis 0"},
 	"atOp":              {"At", atRule, "its operand is not of floats"},
 	"diagFlatOp":        {"DiagFlat", diagFlatRule, "both axes of its result are the rows"},
 
@@ -86,24 +88,24 @@ var opKinds = map[string]opKind{
 	"tensordotOp": {"Tensordot", tensordotRule, "its operands have unusual shapes"},
 
 	"softmaxOp":           {"SoftMax", softMaxRule(), "it normalizes across the rows"},
-	"softmaxDiffOp":       {"the gradient of SoftMax", softMaxRule(2), "it normalizes across the rows"},
+	"softmaxDiffOp":       {gradientOf + "SoftMax", softMaxRule(2), "it normalizes across the rows"},
 	"sparsemaxOp":         {"Sparsemax", sparsemaxRule, "it normalizes across the rows, or has an axis"},
-	"sparsemaxDiffOp":     {"the gradient of Sparsemax", sparsemaxGradientRule, "it normalizes across the rows"},
+	"sparsemaxDiffOp":     {gradientOf + "Sparsemax", sparsemaxGradientRule, "it normalizes across the rows"},
 	"im2colOp":            {"Conv2d or Im2Col", imageRule, onlyImages},
-	"col2imOp":            {"the gradient of Conv2d or Im2Col", imageRule, onlyImages},
+	"col2imOp":            {gradientOf + "Conv2d or Im2Col", imageRule, onlyImages},
 	"maxPoolOp":           {"MaxPool2D", imageRule, onlyImages},
-	"maxPoolDiffOp":       {"the gradient of MaxPool2D", imageRule, onlyImages},
+	"maxPoolDiffOp":       {gradientOf + "MaxPool2D", imageRule, onlyImages},
 	"avgPoolOp":           {"AveragePool2D", imageRule, onlyImages},
-	"avgPoolDiffOp":       {"the gradient of AveragePool2D", imageRule, onlyImages},
+	"avgPoolDiffOp":       {gradientOf + "AveragePool2D", imageRule, onlyImages},
 	"globalAveragePoolOp": {"GlobalAveragePool2D", imageRule, onlyImages},
 	"upsampleOp":          {"Upsample2D", imageRule, onlyImages},
-	"upsampleDiffOp":      {"the gradient of Upsample2D", imageRule, onlyImages},
+	"upsampleDiffOp":      {gradientOf + "Upsample2D", imageRule, onlyImages},
 	"GroupNormOp":         {"GroupNorm", imageRule, onlyImages},
-	"groupNormDiffOp":     {"the gradient of GroupNorm", imageRule, onlyImages},
+	"groupNormDiffOp":     {gradientOf + "GroupNorm", imageRule, onlyImages},
 	"BatchNormOp":         {"BatchNorm", batchNormRule, "the rows are its channels"},
-	"batchnormDiffOp":     {"the gradient of BatchNorm", batchNormRule, "the rows are its channels"},
+	"batchnormDiffOp":     {gradientOf + "BatchNorm", batchNormRule, "the rows are its channels"},
 	"ctcLossOp":           {"CTCLoss", ctcRule, "its targets are one vector, or the rows are not its second axis"},
-	"ctcLossDiffOp":       {"the gradient of CTCLoss", ctcRule, "its targets are one vector, or the rows are not its second axis"},
+	"ctcLossDiffOp":       {gradientOf + "CTCLoss", ctcRule, "its targets are one vector, or the rows are not its second axis"},
 
 	"convOp":    {"blas.Conv2d", convolutionRule, onlyImages},
 	"poolOp":    {"blas.MaxPool2D", imageRule, onlyImages},

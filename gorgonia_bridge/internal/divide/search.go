@@ -1,6 +1,7 @@
 package divide
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 )
@@ -24,6 +25,9 @@ const (
 
 	// A class that divides less than one in so many parts of the work is not that of the rows.
 	leastCoverage = 8
+
+	// mostFinalists bounds how often the search looks for further inputs.
+	mostFinalists = 6
 )
 
 // A search has what does not depend on the candidate.
@@ -119,26 +123,34 @@ func (n *node) work() int64 {
 func (s *search) findRows() *class {
 	seeds := s.seeds()
 	s.owners = make(map[cutOfRows]*class)
-	var best *class
+	var classes []*class
 	for _, n := range seeds {
 		for axis, length := range n.shape {
 			if length < leastRows {
 				continue
 			}
-			if c := s.follow(version{n, n.cutAlong(axis, 1)}, length, nil); c != nil && (best == nil || s.isBetter(c, best)) {
-				best = c
+			if c := s.follow(version{n, n.cutAlong(axis, 1)}, length, nil); c != nil {
+				classes = append(classes, c)
 			}
 		}
 	}
-	if best == nil {
-		return nil
+
+	// A class may be small by itself, as that of one step of a sequence is. So several kinds are completed before they are compared.
+	slices.SortStableFunc(classes, s.compare)
+	var finalists []*class
+	for _, c := range classes {
+		isLike := func(other *class) bool { return other.rows == c.rows && other.cutsWeight == c.cutsWeight }
+		if len(finalists) < mostFinalists && !slices.ContainsFunc(finalists, isLike) {
+			s.addOtherInputs(c, seeds)
+			finalists = append(finalists, c)
+		}
 	}
 
-	s.addOtherInputs(best, seeds)
-	if !s.coversEnough(best) {
+	finalists = slices.DeleteFunc(finalists, func(c *class) bool { return !s.coversEnough(c) })
+	if len(finalists) == 0 {
 		return nil
 	}
-	return best
+	return slices.MinFunc(finalists, s.compare)
 }
 
 // seeds returns the nodes whose axes are candidates: the inputs, and then the nodes in which a part of an axis may have become one.
@@ -161,20 +173,25 @@ func (n *node) isInput() bool { return n.hasInputs && (n.viewOf != nil || len(n.
 
 func (s *search) coversEnough(c *class) bool { return c.work > 0 && c.work*leastCoverage >= s.total }
 
-func (s *search) isBetter(c, than *class) bool {
+// compare puts the better class first.
+func (s *search) compare(a, b *class) int {
 	switch {
-	case s.coversEnough(c) != s.coversEnough(than):
-		return s.coversEnough(c)
-	case c.gain != than.gain:
-		return c.gain > than.gain
+	case s.coversEnough(a) == s.coversEnough(b):
+		return cmp.Or(cmp.Compare(b.gain, a.gain), cmp.Compare(b.rows, a.rows))
+	case s.coversEnough(a):
+		return -1
 	}
-	return c.rows > than.rows
+	return 1
 }
 
 // addOtherInputs adds the classes that no op links with the rows, if they gain something: a second tower, or the loss of another step
 // of a sequence.
 func (s *search) addOtherInputs(rows *class, seeds []*node) {
-	maps.DeleteFunc(s.owners, func(_ cutOfRows, owner *class) bool { return owner != rows })
+	clear(s.owners)
+	for _, v := range rows.cuts {
+		s.owners[cutOfRows{v, rows.rows}] = rows
+	}
+
 	for _, n := range seeds {
 		for axis, length := range n.shape {
 			if length%rows.rows != 0 {
@@ -185,6 +202,7 @@ func (s *search) addOtherInputs(rows *class, seeds []*node) {
 				maps.Copy(rows.ways, c.ways)
 				maps.Copy(rows.blocked, c.blocked)
 				rows.work += c.work
+				rows.gain += c.gain
 			}
 		}
 	}

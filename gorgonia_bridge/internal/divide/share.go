@@ -93,9 +93,9 @@ func apportion(counts, weights []int, rows int) {
 		total += int64(weights[rank])
 	}
 
-	// From the slowest peer on, each gets its share of the rest. It is rounded down, so there remain enough for the others.
+	// From the slowest peer on, each gets its share of the rest. That is at most an equal share, so enough remain for the others.
 	for _, rank := range slices.Backward(ranks) {
-		counts[rank] = max(int(int64(rows)*int64(weights[rank])/total), leastRows)
+		counts[rank] = max(int((int64(rows)*int64(weights[rank])+(total-1)/2)/total), leastRows)
 		rows -= counts[rank]
 		total -= int64(weights[rank])
 	}
