@@ -98,7 +98,10 @@ func (b *batchNorm[T]) combine(s *fastOp, first, second []T) (count T, isWanted 
 		return b.count, true
 	}
 
-	terms := make([]float64, 1+2*len(first))
+	terms := s.terms
+	if terms == nil {
+		terms = make([]float64, 1+2*len(first))
+	}
 	terms[0] = float64(b.layout.outer * b.layout.inner)
 	wideFirst, wideSecond := batchnorm.Halves(terms)
 	for c := range first {

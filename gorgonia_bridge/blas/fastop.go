@@ -41,6 +41,8 @@ type fastOp struct {
 	point    batchnorm.Point
 	combine  func(terms []float64) bool
 	isOfFork bool
+	// terms, if not nil, is reused for them.
+	terms []float64
 
 	operand  *tensor.Dense // that operand, until output is called
 	kept     *tensor.Dense // the memory that is reused

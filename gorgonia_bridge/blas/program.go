@@ -5,6 +5,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 )
 
 // A Program computes a list of nodes as a refitted machine would, but needs neither a graph nor a machine. It changes no node:
@@ -48,7 +50,7 @@ type Request struct {
 	Noise Noise
 
 	// Combine, if not nil, is for batch norm in training mode, and for its gradient. It replaces the terms of the node's rows
-	// by those of the whole batch; see batchnorm.Point.
+	// by those of the whole batch; see batchnorm.Point. It must not keep them.
 	Combine func(terms []float64) error
 }
 
@@ -137,6 +139,7 @@ func (p *Program) connectRequests(t *tape) {
 			in.fast.nextSeed = func() (uint64, int) { return noise.Seed(), 0 }
 		}
 		if combine := in.request.Combine; combine != nil {
+			in.fast.terms = batchnorm.Point{Channels: in.fast.shape[1]}.NewTerms()
 			in.fast.combine = func(terms []float64) bool {
 				p.err = combine(terms)
 				return p.err == nil

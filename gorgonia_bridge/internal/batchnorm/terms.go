@@ -2,6 +2,8 @@
 // machines of a Ring both use it.
 package batchnorm
 
+import "slices"
+
 // Moments are the statistics of some rows: the number of elements in a channel, the mean of each channel, and each
 // channel's sum of squared deviations from that. They are float64, whatever the type of the elements.
 type Moments []float64
@@ -29,15 +31,20 @@ func (m Moments) Merge(other Moments) {
 // of a zero vector, and merges the parts in the order of the ranks. That loses no precision, and gives the same result
 // on all peers.
 func (m Moments) MergePeers(rank, peers int, sum func([]float64) error) error {
-	all := make([]float64, peers*len(m))
+	return m.MergePeersIn(make([]float64, peers*len(m)), rank, sum)
+}
+
+// MergePeersIn is MergePeers with memory for that vector, which has the length of m for each peer.
+func (m Moments) MergePeersIn(all []float64, rank int, sum func([]float64) error) error {
+	clear(all)
 	copy(all[rank*len(m):], m)
 	if err := sum(all); err != nil {
 		return err
 	}
 
 	clear(m)
-	for i := range peers {
-		m.Merge(all[i*len(m):][:len(m)])
+	for part := range slices.Chunk(all, len(m)) {
+		m.Merge(part)
 	}
 	return nil
 }

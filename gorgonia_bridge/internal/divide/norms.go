@@ -120,9 +120,9 @@ func (ns *norms) combinerFor(n *node) func(terms []float64) error {
 	if n.kind == "batchnormDiffOp" {
 		return sum
 	}
-	return func(terms []float64) error {
-		return batchnorm.Moments(terms).MergePeers(p.place.rank, len(p.place.spans), sum)
-	}
+
+	room := make([]float64, len(p.place.spans)*len(batchnorm.Point{Channels: n.shape[1]}.NewTerms()))
+	return func(terms []float64) error { return batchnorm.Moments(terms).MergePeersIn(room, p.place.rank, sum) }
 }
 
 // standBy combines the terms of no rows.
@@ -157,8 +157,9 @@ func (ns *norms) putTerms(numbers []float64) {
 		}
 
 		for k, a := range l.own.arrays() {
-			for i := 0; i < a.Len() && factors[k] != 0; i++ {
-				numbers[i] = factors[k] * a.At(i)
+			if factors[k] != 0 {
+				widen(numbers, a)
+				multiply(array.Array{F64: numbers[:a.Len()]}, factors[k])
 			}
 			numbers = numbers[a.Len():]
 		}
@@ -169,8 +170,8 @@ func (ns *norms) putTerms(numbers []float64) {
 func (ns *norms) deliver(numbers []float64) {
 	for _, l := range ns.all {
 		for _, a := range l.theirs.arrays() {
-			for i := 0; i < a.Len() && *l.own.training; i++ {
-				a.Set(i, numbers[i])
+			if *l.own.training {
+				narrow(a, numbers)
 			}
 			numbers = numbers[a.Len():]
 		}
@@ -188,11 +189,5 @@ func (ns *norms) deliverOwn() {
 		if l.isCut {
 			multiply(l.theirs.squares, 1/ns.pass.place.fraction())
 		}
-	}
-}
-
-func multiply(a array.Array, factor float64) {
-	for i := range a.Len() {
-		a.Set(i, factor*a.At(i))
 	}
 }

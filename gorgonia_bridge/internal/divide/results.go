@@ -79,16 +79,12 @@ func (p *Part) Numbers() []float64 {
 func (r *result) putTerms(numbers []float64) {
 	own := r.node.floats(r.own)
 	if !r.as.isCut() {
-		for i := range own.Len() {
-			numbers[i] = own.At(i)
-		}
+		widen(numbers, own)
 		return
 	}
 
 	for run := range r.place.own().runsOf(r.node, r.as) {
-		for i := range run.length {
-			numbers[run.inWhole+i] = own.At(run.inPart + i)
-		}
+		widen(numbers[run.inWhole:], own.Part(run.inPart, run.inPart+run.length))
 	}
 }
 
@@ -164,10 +160,7 @@ func (r *result) deliver(numbers []float64) {
 	}
 
 	r.memory = newMemory(r.node.bytes())
-	all := r.node.floats(r.memory)
-	for i := range all.Len() {
-		all.Set(i, numbers[r.at+i])
-	}
+	narrow(r.node.floats(r.memory), numbers[r.at:])
 }
 
 // estimate gives the delivery this peer's whole, or its term as if all rows were like its own.

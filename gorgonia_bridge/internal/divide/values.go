@@ -93,3 +93,28 @@ func scalarOf(dt tensor.Dtype, x float64) gorgonia.Value {
 	}
 	return valueOver(memory, dt, nil)
 }
+
+// widen copies an array to the beginning of numbers.
+func widen(numbers []float64, a array.Array) {
+	copy(numbers, a.F64)
+	for i, x := range a.F32 {
+		numbers[i] = float64(x)
+	}
+}
+
+// narrow is the inverse of widen.
+func narrow(a array.Array, numbers []float64) {
+	copy(a.F64, numbers)
+	for i := range a.F32 {
+		a.F32[i] = float32(numbers[i])
+	}
+}
+
+func multiply(a array.Array, factor float64) {
+	for i := range a.F64 {
+		a.F64[i] *= factor
+	}
+	for i, x := range a.F32 {
+		a.F32[i] = float32(factor * float64(x))
+	}
+}
