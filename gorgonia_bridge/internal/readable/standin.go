@@ -5,6 +5,7 @@ import (
 	"io"
 	"runtime"
 	"slices"
+	"strings"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -67,8 +68,12 @@ func (s *OnlyThroughGorgoniaRead) String() string {
 		return s.Dense.String()
 	}
 
-	for _, of := range s.node.DerivOf() {
-		return fmt.Sprintf("ringrun: node %s, the gradient of %s, %s", s.node.Name(), of.Name(), s.why)
+	var of []string
+	for _, n := range s.node.DerivOf() {
+		of = append(of, n.Name())
+	}
+	if of != nil {
+		return fmt.Sprintf("ringrun: node %s, the gradient of %s, %s", s.node.Name(), strings.Join(of, " and of "), s.why)
 	}
 	return fmt.Sprintf("ringrun: node %s of shape %v %s", s.node.Name(), s.node.Shape(), s.why)
 }
