@@ -80,7 +80,7 @@ func (g *graph) hashStructure() uint64 {
 	var b []byte
 	for _, n := range g.nodes {
 		b = append(b, n.kind...)
-		b = appendInts(b, int(n.source.ID()), int(n.dtype.Kind()), len(n.targets), len(n.gradientOf), len(n.shape), len(n.operands))
+		b = appendInts(b, int(n.stream), int(n.dtype.Kind()), len(n.targets), len(n.gradientOf), len(n.shape), len(n.operands))
 		b = appendInts(b, n.shape...)
 		for _, operand := range n.operands {
 			b = appendInts(b, operand.index)

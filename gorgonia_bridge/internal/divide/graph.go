@@ -1,6 +1,7 @@
 package divide
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 
@@ -13,6 +14,9 @@ import (
 
 // A graph has what is known of the nodes of one machine. It does not depend on any division.
 type graph struct {
+	// owner is the graph of the nodes. Gorgonia may reuse a node for another graph.
+	owner *gorgonia.ExprGraph
+
 	// nodes are in the order of Gorgonia's program, without its statements.
 	nodes    []*node
 	bySource map[*gorgonia.Node]*node
@@ -48,6 +52,8 @@ type node struct {
 
 	// along is the axis of a slice or its gradient.
 	along int
+	// stream counts the random nodes and dropouts that the program has built before this one.
+	stream uint64
 
 	operands []*node
 	// gradient is set for a variable whose gradient the machine computes. gradientOf has the variables of such a gradient.
@@ -67,7 +73,7 @@ type node struct {
 }
 
 func newGraph(sorted gorgonia.Nodes) *graph {
-	g := &graph{bySource: make(map[*gorgonia.Node]*node, len(sorted))}
+	g := &graph{owner: sorted[0].Graph(), bySource: make(map[*gorgonia.Node]*node, len(sorted))}
 	rule := readable.For(sorted)
 	all := make([]node, len(sorted))
 
@@ -90,6 +96,7 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 	}
 
 	g.findWeights()
+	g.numberStreams()
 	g.structure = g.hashStructure()
 	return g
 }
@@ -122,6 +129,15 @@ func (g *graph) findWeights() {
 	}
 	for _, n := range g.nodes {
 		g.weights = append(g.weights, n.gradientOf...)
+	}
+}
+
+// numberStreams does not use the IDs of the nodes, so that another Read or metric does not change the random numbers.
+func (g *graph) numberStreams() {
+	random := slices.DeleteFunc(slices.Clone(g.nodes), func(n *node) bool { return n.kind != "randomOp" && n.kind != "dropoutOp" })
+	slices.SortFunc(random, func(a, b *node) int { return cmp.Compare(a.source.ID(), b.source.ID()) })
+	for i, n := range random {
+		n.stream = uint64(i)
 	}
 }
 
@@ -163,7 +179,10 @@ func (g *graph) equals(other *graph) bool {
 	isSame := func(a, b *node) bool {
 		return a.source == b.source && a.accumulates == b.accumulates && slices.Equal(a.targets, b.targets)
 	}
-	return g.inspector == nil && other.inspector == nil && g.structure == other.structure && slices.EqualFunc(g.nodes, other.nodes, isSame)
+	if g.inspector != nil || other.inspector != nil { // it belongs to one machine
+		return false
+	}
+	return g.owner == other.owner && g.structure == other.structure && slices.EqualFunc(g.nodes, other.nodes, isSame)
 }
 
 func (n *node) isVariable() bool { return n.op == nil }

@@ -124,6 +124,10 @@ func (p *Part) Fraction() float64 { return p.place.fraction() }
 //
 // An idle peer gives the sink zeros. It computes nothing, unless its machine has TraceExec, a logger or a watch option.
 func (p *Part) Compute(seed uint64, r Ring, s Sink) error {
+	if !p.plan.schedule.holds() {
+		return errors.New("divide: the program has moved a slice since Machine.Part returned this part")
+	}
+
 	p.sink = s
 	p.isComputed, p.isCollected = false, false
 	defer func() {

@@ -173,8 +173,7 @@ func (n *node) copies(rows span, as layout) int {
 
 // noiseOf makes the numbers of a random op follow from the seed and the node, whichever rows of it a peer has.
 func (p *pass) noiseOf(n *node, as layout) blas.Noise {
-	id := uint64(n.source.ID())
-	noise := blas.Noise{Seed: func() uint64 { return rand.NewPCG(p.seed, id).Uint64() }}
+	noise := blas.Noise{Seed: func() uint64 { return rand.NewPCG(p.seed, n.stream).Uint64() }}
 	if rows := p.place.own(); as.isCut() {
 		noise.First, noise.Run, noise.Period = rows.lo*int(as), rows.count()*int(as), rows.all*int(as)
 	}

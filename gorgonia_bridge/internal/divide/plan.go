@@ -1,6 +1,8 @@
 package divide
 
 import (
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 
@@ -74,6 +76,23 @@ func newPlan(g *graph) *Plan {
 
 	p.ReadsRows = slices.ContainsFunc(s.shown, func(x shownStep) bool { return len(x.node.targets) > 0 && x.step.as.isCut() })
 	return p
+}
+
+// RuledOps returns the types of the ops that have a rule. It is for tests, like DividedOps.
+func RuledOps() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(opKinds)), func(name string) bool { return opKinds[name].ruleFor == nil })
+}
+
+// DividedOps yields the type of each op that the plan computes from a peer's rows or terms, or takes only some rows of.
+func (p *Plan) DividedOps() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for _, s := range p.schedule.steps {
+			isDivided := s.as != whole && (s.action == compute || s.action == load)
+			if isDivided && !yield(s.node.kind) {
+				return
+			}
+		}
+	}
 }
 
 func (p *Plan) findVariables() {

@@ -142,3 +142,24 @@ func BenchmarkPass(b *testing.B) {
 		}
 	}
 }
+
+// BenchmarkGraphForEachBatch builds a small perceptron, and makes one pass.
+func BenchmarkGraphForEachBatch(b *testing.B) {
+	gorgoniaUses(b, blas.Implementation{})
+	for _, way := range []string{"plain", "refitted", "alone"} {
+		b.Run("way="+way, func(b *testing.B) {
+			for b.Loop() {
+				m := newModel(func(m *model) *G.Node { return m.classify(m.layer(m.layer(m.input(32, 20), 20), 20)) })
+				switch way {
+				case "plain":
+					m.startPlain()
+				case "refitted":
+					check(blas.Refit(m.startPlain().vm, nil))
+				case "alone":
+					m.start()
+				}
+				m.step()
+			}
+		})
+	}
+}
