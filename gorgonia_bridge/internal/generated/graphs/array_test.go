@@ -79,6 +79,11 @@ func (a array) mean(axes ...int) array {
 
 func (a array) reshaped(shape []int) array { return array{shape, a.data} }
 
+// joined returns a vector with the elements of two arrays.
+func joined(a, b array) array {
+	return array{[]int{len(a.data) + len(b.data)}, slices.Concat(a.data, b.data)}
+}
+
 // norm returns the largest magnitude, or NaN if an element is NaN.
 func (a array) norm() float64 {
 	largest := 0.0
@@ -91,7 +96,7 @@ func (a array) norm() float64 {
 func add(x, y float64) float64      { return x + y }
 func subtract(x, y float64) float64 { return x - y }
 func multiply(x, y float64) float64 { return x * y }
-func divide(x, y float64) float64   { return x / y }
+func quotient(x, y float64) float64 { return x / y }
 
 // coordinates yields the index and the coordinates of each element. It reuses the slice.
 func coordinates(shape []int) iter.Seq2[int, []int] {

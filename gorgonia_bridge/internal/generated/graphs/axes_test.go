@@ -156,6 +156,8 @@ func (g *generator) slice(x *value, axis, lo, hi, step int) *value {
 	}
 	g.seldom(len(shape) > 0 && sizeOf(shape) == 1)
 
+	g.requireNoReader(x, "moving Slice")
+
 	// Gorgonia takes two slices for the same if their bounds are equal modulo 256.
 	for _, r := range g.readersOf(x) {
 		require(r.function != "Slice" || !slices.Equal(r.shape, shape) || (r.options[1].([]int)[0]-lo)%256 != 0)
@@ -177,13 +179,70 @@ func (g *generator) slice(x *value, axis, lo, hi, step int) *value {
 	})
 }
 
+// movingSlice has other bounds in each pass, from gorgonia.UnsafeLet.
+func movingSlice(g *generator, x *value) {
+	axis := g.IntN(len(x.shape))
+	require(x.shape[axis] > 2)
+	g.movingSlice(x, axis, g.between(2, x.shape[axis]-1), 1)
+}
+
+// movingSlice mostly begins at a multiple of a number.
+func (g *generator) movingSlice(x *value, axis, length, multiple int) *value {
+	g.requireNoReader(x, "Slice", "moving Slice")
+	starts := g.newLeaf(indices, []int{2}, func() float64 {
+		start := g.IntN(x.shape[axis] - length + 1)
+		return float64(start - start%oneOf(g, multiple, multiple, multiple, multiple, 1))
+	})
+	bounds := func(pass int) tensor.Slice {
+		start := int(starts.want[pass].data[0])
+		return gorgonia.S(start, start+length)
+	}
+
+	return g.apply(call{
+		function: "moving Slice",
+		operands: []*value{x, starts},
+		options:  []any{axis, length},
+		build: func(m *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
+			n, err := gorgonia.Slice(in[0], append(make([]tensor.Slice, axis), bounds(0))...)
+			m.beforePasses = append(m.beforePasses, func(pass int) error { return gorgonia.UnsafeLet(n, bounds(pass)) })
+			return n, err
+		},
+		eval: func(in []array) array {
+			return tabulate(withLength(x.shape, length, axis), func(at []int) float64 {
+				at[axis] += int(in[1].data[0])
+				return in[0].at(at...)
+			})
+		},
+	})
+}
+
+// stackedBatches joins tensors of one shape, as the steps of a sequence are joined, and takes one of them out again.
+func stackedBatches(g *generator, x *value) {
+	axis := max(slices.IndexFunc(x.shape, func(n int) bool { return g.rows > 0 && n%g.rows == 0 }), 0)
+	length := x.shape[axis]
+	require(length > 1)
+
+	stack := g.unary(tanh, g.concat(axis, x, g.operand(x.shape...), g.operand(x.shape...)))
+	if start := length * g.IntN(3); g.chance(0.5) {
+		g.slice(stack, axis, start, start+length, 1)
+	} else {
+		g.movingSlice(stack, axis, length, length)
+	}
+}
+
 func concat(g *generator, x *value) {
 	axis := g.IntN(len(x.shape))
 	parts := []*value{x}
-	length := x.shape[axis]
 	for range g.between(1, 2) {
 		part := g.operand(withLength(x.shape, oneOf(g, x.shape[axis], g.length()), axis)...)
 		parts = slices.Insert(parts, g.IntN(len(parts)+1), part)
+	}
+	g.concat(axis, parts...)
+}
+
+func (g *generator) concat(axis int, parts ...*value) *value {
+	length := 0
+	for _, part := range parts {
 		length += part.shape[axis]
 	}
 
@@ -191,13 +250,13 @@ func concat(g *generator, x *value) {
 	first, second := parts[0].shape[axis], parts[1].shape[axis]
 	require(first%256 != 0 && (len(parts) == 2 || (second%256 != 0 && (first+second)%256 != 0)))
 
-	g.apply(call{
+	return g.apply(call{
 		function: "Concat",
 		operands: parts,
 		options:  []any{axis},
 		build:    func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return gorgonia.Concat(axis, in...) },
 		eval: func(in []array) array {
-			return tabulate(withLength(x.shape, length, axis), func(at []int) float64 {
+			return tabulate(withLength(parts[0].shape, length, axis), func(at []int) float64 {
 				rest := in
 				for at[axis] >= rest[0].shape[axis] {
 					at[axis] -= rest[0].shape[axis]
@@ -214,6 +273,9 @@ func byIndices(g *generator, x *value) {
 	axis := oneOf(g, 0, len(x.shape)-1)
 	require(sizeOf(x.shape) > 1)
 	count := g.length()
+	if g.rows > 0 && g.chance(0.5) {
+		count = g.rows
+	}
 	chosen := g.newLeaf(indices, []int{count}, func() float64 { return float64(g.IntN(x.shape[axis])) })
 
 	g.apply(call{

@@ -28,7 +28,7 @@ func (g *generator) chooseBlocking() {
 var rowOps = []string{
 	"Neg", "Square", "Tanh", "Sigmoid", "Rectify", "Add", "Sub", "HadamardProd", "HadamardDiv", "Pow with a whole exponent",
 	"BroadcastAdd", "BroadcastSub", "BroadcastHadamardProd", "BroadcastHadamardDiv", "Reshape", "Transpose", "Dropout",
-	"SoftMax", "LogSoftMax", "BatchedMatMul", "Mul of matrices", "BatchNorm",
+	"Dropout in training", "SoftMax", "LogSoftMax", "BatchedMatMul", "Mul of matrices", "BatchNorm",
 	"with its own reduction", "layer norm", "GELU", "gate", "attention",
 	"a product, then its operand overwritten", "a chain, then its operand overwritten", "a broadcast of a result",
 }

@@ -108,7 +108,7 @@ var (
 	plus  = binary{name: "Add", build: gorgonia.Add, eval: add, left: anywhere, right: anywhere}
 	minus = binary{name: "Sub", build: gorgonia.Sub, eval: subtract, left: anywhere, right: anywhere}
 	times = binary{name: "HadamardProd", build: gorgonia.HadamardProd, eval: multiply, left: anywhere, right: anywhere}
-	over  = binary{name: "HadamardDiv", build: gorgonia.HadamardDiv, eval: divide, left: anywhere, right: positive}
+	over  = binary{name: "HadamardDiv", build: gorgonia.HadamardDiv, eval: quotient, left: anywhere, right: positive}
 	power = binary{name: "Pow", build: gorgonia.Pow, eval: math.Pow, left: positive, right: moderate}
 	below = comparison("Lt", gorgonia.Lt, func(x, y float64) bool { return x < y })
 )
@@ -199,10 +199,12 @@ func vectorWithMatrix(g *generator, x *value) {
 	})
 }
 
-func maxBetween(g *generator, x *value) {
-	y := g.operand(x.shape...)
-	requireApart(x, y)
-	g.binary(binary{name: "MaxBetween", build: gorgonia.MaxBetween, eval: math.Max, left: anywhere, right: anywhere}, x, y)
+func between(name string, build func(x, y *gorgonia.Node) (*gorgonia.Node, error), eval func(x, y float64) float64) func(*generator, *value) {
+	return func(g *generator, x *value) {
+		y := g.operand(x.shape...)
+		requireApart(x, y)
+		g.binary(binary{name: name, build: build, eval: eval, left: anywhere, right: anywhere}, x, y)
+	}
 }
 
 // wholePower also raises negative numbers, as GELU does.

@@ -7,6 +7,9 @@ import (
 	"slices"
 
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide/dividetest"
 )
 
 // A generator makes the graph of one seed. It evaluates each call at once, for all passes, so that an op can decline
@@ -19,6 +22,8 @@ type generator struct {
 	hasViews bool
 	// isByRows limits the table to rowOps.
 	isByRows bool
+	// rows is positive if the graph is to look like the pass of a batch.
+	rows int
 }
 
 // declined is the value of the panic with which an op gives up. The generator removes what the op has added.
@@ -44,10 +49,15 @@ func generate(seed uint64) *graph {
 
 	g.choosePasses()
 	g.chooseBlocking()
+	g.isAlsoRefitted = g.chance(0.2)
 
 	count := g.between(1, 10)
 	g.isByRows = g.chance(0.3)
-	if g.isByRows {
+	switch {
+	case g.chance(0.65):
+		count += 2
+		g.beginBatch()
+	case g.isByRows:
 		count += 4
 		g.leaf(g.rowsShape())
 	}
@@ -55,16 +65,11 @@ func generate(seed uint64) *graph {
 		for !g.try(g.addOp) {
 		}
 	}
-	if g.chance(0.8) {
+	if g.chance(0.7) || g.rows > 0 {
 		g.addLoss()
 	}
 	g.chooseOutputs()
-
-	// A machine that is not refitted would misread views.
 	g.startsEmpty = g.chance(0.5)
-	if g.hasViews && !g.isRefitted() {
-		g.startsEmpty = false
-	}
 
 	// The check for infinities panics on a tensor of one element.
 	isSingle := func(v *value) bool { return sizeOf(v.shape) == 1 }
@@ -72,22 +77,38 @@ func generate(seed uint64) *graph {
 	return g.graph
 }
 
-// choosePasses makes enough passes for the machine to reuse its memory. It does so from the third pass on, but after the start
-// or the end of a loop over Batches, it first allocates for some time.
+// choosePasses mostly makes enough passes for a refitted machine to reuse its memory, which it does from the third on.
 func (g *generator) choosePasses() {
-	count := g.between(4, 5)
+	count := g.between(3, 4)
 	if g.maxSize < 10_000 && g.chance(0.02) {
-		count = 40
+		count = 12 // a machine tries both kinds of stores
 	}
 
-	var loopFrom, loopTo int
-	if count > 5 || g.chance(0.4) {
-		loopFrom = g.IntN(4)
-		loopTo = g.between(loopFrom+1, count)
+	g.peers = oneOf(g, 2, 2, 2, 2, 3, 3, 3, 4, 5, 6, 7)
+	share := g.share()
+	for range count {
+		p := pass{accumulates: g.chance(0.3)}
+		if g.chance(0.25) {
+			p.attempts = append(p.attempts, dividetest.Attempt{Share: share, FailsAt: g.between(1, 4)})
+		}
+		if p.attempts != nil || g.chance(0.1) {
+			share = g.share()
+		}
+		if p.attempts != nil || g.chance(0.95) {
+			p.attempts = append(p.attempts, dividetest.Attempt{Share: share})
+		}
+		g.passes = append(g.passes, p)
 	}
-	for i := range count {
-		g.passes = append(g.passes, pass{accumulates: g.chance(0.3), isInBatches: loopFrom <= i && i < loopTo})
+}
+
+// share returns unequal weights, of which some may be 0.
+func (g *generator) share() divide.Share {
+	weights := make([]int, g.peers)
+	for rank := range weights {
+		weights[rank] = oneOf(g, 0, 1, 2, 2, 3, 3, 4, 10)
 	}
+	weights[g.IntN(g.peers)]++
+	return divide.Share{Weights: weights}
 }
 
 // try reports whether f has finished without declining.
@@ -119,10 +140,13 @@ func (g *generator) addOp() {
 	default:
 		o.add(g, oneOf(g, fitting...))
 	}
-	g.values[len(g.values)-1].op = o.name
+
+	last := g.values[len(g.values)-1]
+	last.op = o.name
+	g.seldom(g.rows > 0 && !last.isDeadEnd && !g.hasRows(last.shape))
 }
 
-func (v *value) isVariable() bool { return v.role != constant && v.role != indices }
+func (v *value) isVariable() bool { return v.role != constant && v.role != indices && !v.isDeadEnd }
 
 func (g *generator) drawOp() op {
 	for {
@@ -136,8 +160,9 @@ func (g *generator) drawOp() op {
 // addLoss adds up most of the results that have no reader, and chooses the weights to differentiate. The other results
 // remain as unused branches.
 func (g *generator) addLoss() {
+	isAlignment := g.chance(0.2) && g.try(g.addAlignmentLoss)
 	for _, v := range slices.Backward(g.values) {
-		if !isResult(v) || len(g.readersOf(v)) > 0 || (g.loss != nil && g.chance(0.25)) {
+		if isAlignment || !isResult(v) || v.isDeadEnd || len(g.readersOf(v)) > 0 || (g.loss != nil && g.chance(0.25)) {
 			continue
 		}
 		g.try(func() {
@@ -184,28 +209,14 @@ func (g *generator) lossTerm(x *value) *value {
 	return g.reduce(oneOf(g, sum, mean), x, axesOf(x.shape))
 }
 
-// chooseOutputs selects the values that the program reads with gorgonia.Read, and those that it keeps.
+// chooseOutputs selects the values and the gradients at which the program looks.
 func (g *generator) chooseOutputs() {
-	keeps := g.chance(0.3)
 	for _, v := range g.values {
-		v.isRead = v.isVariable() && g.chance(0.1)
+		v.isRead = v.isRead || v.isDeadEnd || (v.isVariable() && g.chance(0.1))
 	}
 	for _, v := range where(g.values, isResult) {
 		v.isInspected = g.chance(0.3) && g.isDifferentiated(v)
-		if !keeps || g.chance(0.7) {
-			continue
-		}
-		if passes := g.keepableFrom(v); passes != nil {
-			v.keptFrom = oneOf(g, passes...)
-		}
-	}
-	for _, v := range where(g.values, isTrained) {
-		if keeps && g.chance(0.3) {
-			v.gradientKeptFrom = oneOf(g, g.seriesStarts()...)
-			if v.isParam() { // only the first series looks at these
-				v.gradientKeptFrom = 0
-			}
-		}
+		v.isGradientRead = v.isInspected && g.chance(0.3)
 	}
 }
 
@@ -230,7 +241,6 @@ func (g *generator) apply(c call) *value {
 func (g *generator) addValue(v *value) *value {
 	v.name = fmt.Sprintf("%c%d", map[role]rune{input: 'x', weight: 'w', constant: 'c', indices: 'i', result: 'v'}[v.role], len(g.values))
 	v.shape = v.want[0].shape
-	v.keptFrom, v.gradientKeptFrom = never, never
 	g.values = append(g.values, v)
 	return v
 }
@@ -246,7 +256,12 @@ func (g *generator) operand(shape ...int) *value {
 
 // leaf adds a weight or an input.
 func (g *generator) leaf(shape []int) *value {
-	switch g.IntN(8) {
+	kind := g.IntN(8)
+	if g.rows > 0 && g.hasRows(shape) && g.chance(0.8) {
+		kind = g.IntN(3)
+	}
+
+	switch kind {
 	case 0: // with ties and zeros, which tell ≥ from >
 		return g.newLeaf(input, shape, func() float64 { return float64(g.between(-2, 2)) / 2 })
 	case 1, 2:
@@ -258,17 +273,22 @@ func (g *generator) leaf(shape []int) *value {
 // newLeaf adds a leaf whose elements come from draw.
 func (g *generator) newLeaf(r role, shape []int, draw func() float64) *value {
 	require(sizeOf(shape) <= g.maxSize)
-	v := &value{role: r}
+	var want []array
 	for pass := range g.passes {
 		if r == constant && pass > 0 {
-			v.want = append(v.want, v.want[0])
+			want = append(want, want[0])
 		} else {
-			v.want = append(v.want, zeros(shape).each(func(float64) float64 { return draw() }))
+			want = append(want, zeros(shape).each(func(float64) float64 { return draw() }))
 		}
 	}
+	return g.leafWith(r, want)
+}
 
+// leafWith adds a leaf with these numbers for each pass.
+func (g *generator) leafWith(r role, want []array) *value {
+	v := &value{role: r, want: want}
 	if r != constant {
-		v.feeds = g.feeds(r, shape)
+		v.feeds = g.feeds(r, want[0].shape)
 	}
 	return g.addValue(v)
 }

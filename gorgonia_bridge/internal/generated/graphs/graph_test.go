@@ -9,6 +9,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide/dividetest"
 )
 
 // A graph describes a Gorgonia graph and what a program does with it. Each machine builds nodes of its own from it.
@@ -24,6 +25,12 @@ type graph struct {
 	// startsEmpty leaves the inputs without a value until the first pass.
 	startsEmpty bool
 
+	// isAlsoRefitted adds a run on a machine to which blas.Refit is applied, as Bridge.VM does.
+	isAlsoRefitted bool
+
+	// peers is the size of the group that divides the passes.
+	peers int
+
 	// blocking has the sizes by which package blas cuts chains.
 	blocking blocking.Sizes
 }
@@ -33,8 +40,8 @@ type pass struct {
 	// accumulates leaves the gradients of the previous pass in place. Otherwise the program zeroes them.
 	accumulates bool
 
-	// isInBatches puts the pass in a loop over Ring.Batches, together with its neighbours that have the mark.
-	isInBatches bool
+	// attempts are those of the group, of which only the last succeeds. Without any, each peer computes alone.
+	attempts []dividetest.Attempt
 }
 
 // A value is a leaf of the graph, or the result of a call.
@@ -48,8 +55,8 @@ type value struct {
 	call
 	op string // the entry of the table that has ended with this call, if any
 
-	// isInspected is set if the program looks at the gradient of a result.
-	isInspected bool
+	// isInspected is set if the program looks at the gradient of a result, and isGradientRead if it names that in gorgonia.Read.
+	isInspected, isGradientRead bool
 
 	// isRead is set if the graph copies the value with gorgonia.Read.
 	isRead bool
@@ -59,14 +66,7 @@ type value struct {
 
 	// gradient is how the program gets the gradient of a weight.
 	gradient gradientKind
-
-	// keptFrom is the first pass after which the program keeps Node.Value without a copy, or never. gradientKeptFrom is
-	// the same for the node of a weight's gradient.
-	keptFrom, gradientKeptFrom int
 }
-
-// never is later than any pass.
-const never = 1 << 20
 
 type role string
 
@@ -120,8 +120,17 @@ type call struct {
 	// isElementwise is set if the call or its gradient may overwrite an operand.
 	isElementwise bool
 
-	// isLayer is set for a product or a convolution. The machine may reuse the memory of what comes before one.
-	isLayer bool
+	// hasOddGradient is set if the gradient is wrong, but in the same way on all machines. They are then compared without the reference.
+	hasOddGradient bool
+
+	// isDeadEnd is set if Gorgonia cannot differentiate a graph in which the loss depends on the call.
+	isDeadEnd bool
+
+	// isRandom is set if the call has random numbers. They depend on how many such calls come before it.
+	isRandom bool
+
+	// statistics is the reference for the running mean and variance of batch norm after a pass, or nil.
+	statistics func(pass int) array
 }
 
 func (c call) String() string {
@@ -155,17 +164,14 @@ func (v *value) String() string {
 	if v.isInspected {
 		text += "; Grad"
 	}
-	if v.keptFrom != never {
-		text += fmt.Sprint("; kept from pass ", v.keptFrom)
-	}
-	if v.gradientKeptFrom != never {
-		text += fmt.Sprint("; gradient node kept from pass ", v.gradientKeptFrom)
+	if v.isGradientRead {
+		text += " with Read"
 	}
 	return text
 }
 
 func (g *graph) String() string {
-	lines := []string{fmt.Sprintf("%v, passes %+v, WithInfWatch %t, %+v", g.dtype, g.passes, g.watchesInf, g.blocking)}
+	lines := []string{fmt.Sprintf("%v, %d peers, passes %+v, WithInfWatch %t, %+v", g.dtype, g.peers, g.passes, g.watchesInf, g.blocking)}
 	for _, v := range g.values {
 		lines = append(lines, v.String())
 	}
@@ -173,11 +179,6 @@ func (g *graph) String() string {
 		lines = append(lines, "the loss is "+g.loss.name)
 	}
 	return strings.Join(lines, "\n")
-}
-
-// isRefitted reports whether Ring.VM changes the machine. It needs a node that has a tensor when the machine is created.
-func (g *graph) isRefitted() bool {
-	return slices.ContainsFunc(g.values, func(v *value) bool { return g.hasFirstValue(v) && len(v.shape) > 0 })
 }
 
 func (g *graph) hasFirstValue(v *value) bool {
@@ -222,37 +223,6 @@ func (g *graph) trainable() []*value {
 // isDifferentiated reports whether the backward pass computes the gradient of v.
 func (g *graph) isDifferentiated(v *value) bool {
 	return g.sourcesOf(g.loss, hasSlope)[v] && g.anySource(v, hasSlope, isTrained)
-}
-
-// keepableFrom returns the passes from which on a program may keep a result. That is any pass for an output of the model,
-// which depends on an input, and which no product or convolution reads later.
-func (g *graph) keepableFrom(v *value) []int {
-	if !isResult(v.owner()) {
-		return nil // it changes with the leaf whose memory it has
-	}
-
-	isInput := func(x *value) bool { return x.feeds != nil && !x.isParam() }
-	isLaterLayer := func(r *value) bool { return r.isLayer && r != v && g.sourcesOf(r, isAny)[v] }
-	if !g.anySource(v, isAny, isInput) || slices.ContainsFunc(g.values, isLaterLayer) {
-		return g.seriesStarts()
-	}
-
-	var all []int
-	for pass := range g.passes {
-		all = append(all, pass)
-	}
-	return all
-}
-
-// seriesStarts returns the first pass, and the first ones in and after the loop over Batches.
-func (g *graph) seriesStarts() []int {
-	starts := []int{0}
-	for i := 1; i < len(g.passes); i++ {
-		if g.passes[i].isInBatches != g.passes[i-1].isInBatches {
-			starts = append(starts, i)
-		}
-	}
-	return starts
 }
 
 func isAny(*value) bool       { return true }

@@ -1,22 +1,29 @@
 package graphs
 
 import (
+	"io"
+	"log"
+	"os"
 	"runtime/debug"
+	"slices"
 	"testing"
 
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide"
 	"github.com/ringrun/ringrun/ring/ringtest"
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
 // mergeSeeds is the number of seeds in the merge tier.
-const mergeSeeds = 1200
+const mergeSeeds = 600
 
-// TestGraphs checks that Ring.VM computes what Gorgonia does, or else what is right. The seeds run one at a time, because
-// gorgonia.Use is global.
+// TestGraphs checks that our machines compute what Gorgonia does, or else what is right, alone and divided. The seeds run one at a
+// time, because gorgonia.Use is global.
 func TestGraphs(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // each refitted machine collects garbage anyway
+	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // the heap is small, and nearly all of it is garbage
+	defer log.SetOutput(os.Stderr)
+	log.SetOutput(io.Discard) // Gorgonia logs the gradient of GroupNorm
 
-	usual := 120
+	usual := 60
 	switch {
 	case ringtest.InTier(ringtest.Full):
 		usual = 10_000
@@ -35,7 +42,7 @@ func TestGraphs(t *testing.T) {
 		c.count(g, v)
 		switch {
 		case v.fault != "":
-			report(t, "Ring.VM is wrong", g, func(g *graph) string { return judge(g).fault })
+			report(t, "our machine is wrong", g, func(g *graph) string { return judge(g).fault })
 		case v.plainFault != "":
 			report(t, "Gorgonia is wrong, and no trap applies", g, func(g *graph) string { return judge(g).plainFault })
 		case v.discard != nil && seeds.Told():
@@ -64,10 +71,19 @@ type coverage struct {
 	// These count calls in graphs that were not discarded, by the names of the table's entries. Those with a gradient
 	// could have been differentiated.
 	computed, withGradient, differentiated map[string]int
+
+	// trained counts the graphs that have run on several peers. The others count those in which some pass had rows, waited, and
+	// gathered.
+	trained, divided, waiting, gathering int
+	// dividedOps counts the divided steps of first passes, by the types of their ops.
+	dividedOps map[string]int
 }
 
 func newCoverage() *coverage {
-	return &coverage{traps: map[string]int{}, computed: map[string]int{}, withGradient: map[string]int{}, differentiated: map[string]int{}}
+	return &coverage{
+		traps: map[string]int{}, computed: map[string]int{}, withGradient: map[string]int{}, differentiated: map[string]int{},
+		dividedOps: map[string]int{},
+	}
 }
 
 func (c *coverage) count(g *graph, v verdict) {
@@ -89,11 +105,24 @@ func (c *coverage) count(g *graph, v verdict) {
 			c.differentiated[r.op]++
 		}
 	}
+
+	if v.plans == nil {
+		return
+	}
+	anyPlan := func(holds func(*divide.Plan) bool) int { return int(oneIf(slices.ContainsFunc(v.plans, holds))) }
+	c.trained++
+	c.divided += anyPlan(func(p *divide.Plan) bool { return p.Rows > 0 })
+	c.waiting += anyPlan(func(p *divide.Plan) bool { return p.Waits })
+	c.gathering += anyPlan(func(p *divide.Plan) bool { return p.Gathers })
+	for kind := range v.plans[0].DividedOps() {
+		c.dividedOps[kind]++
+	}
 }
 
 // check fails the test if too much has gone untested. It needs enough seeds to tell that from chance.
 func (c *coverage) check(t *testing.T) {
 	t.Logf("%d graphs, of which %d were discarded", c.graphs, c.discarded)
+	t.Logf("%d ran on several peers, %d were divided, %d of those waited, and %d gathered", c.trained, c.divided, c.waiting, c.gathering)
 	for _, trap := range traps {
 		t.Logf("%5d with the trap %s", c.traps[trap.row], trap.row)
 	}
@@ -105,7 +134,16 @@ func (c *coverage) check(t *testing.T) {
 		t.Errorf("both machines have failed on %d of %d graphs, want at most 1 %%", c.discarded, c.graphs)
 	}
 
+	if c.divided < c.graphs/2 {
+		t.Errorf("%d of %d graphs were divided, want at least half", c.divided, c.graphs)
+	}
+
 	least := c.graphs / 500
+	for _, kind := range divide.RuledOps() {
+		if isAlwaysWhole := kind == "constantScalar" || kind == "sizeOp"; !isAlwaysWhole && c.dividedOps[kind] < least {
+			t.Errorf("%s was divided %d times, want at least %d", kind, c.dividedOps[kind], least)
+		}
+	}
 	for _, o := range ops {
 		if c.computed[o.name] < least {
 			t.Errorf("%s was computed %d times, want at least %d", o.name, c.computed[o.name], least)

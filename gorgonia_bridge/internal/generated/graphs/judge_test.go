@@ -7,11 +7,13 @@ import (
 	"slices"
 
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide"
 )
 
-// A verdict is the outcome of the two runs of a graph.
+// A verdict is the outcome of the runs of a graph.
 type verdict struct {
-	// fault describes the first thing that Ring.VM has got wrong, or is empty.
+	// fault describes the first thing that one of our machines has got wrong, or is empty.
 	fault string
 
 	// plainFault is the same for Gorgonia, apart from what the traps explain.
@@ -20,50 +22,74 @@ type verdict struct {
 	// traps has the rows of the traps that Gorgonia has fallen into.
 	traps map[string]bool
 
-	// discard is Gorgonia's error if both runs have failed.
+	// discard is Gorgonia's error if our machine has failed too.
 	discard error
+
+	// plans has that of each pass that was divided.
+	plans []*divide.Plan
 }
 
-// judge runs a graph on both machines. Where they differ, Ring.VM must agree with the reference.
+// judge runs a graph on Gorgonia's machine and on ours. Where they differ, ours must agree with the reference. The peers of a divided
+// run must then agree with the machine that has computed alone.
 func judge(g *graph) verdict {
-	plain, ours := runPlain(g), runWithRing(g)
-
-	v := verdict{traps: make(map[string]bool)}
-	switch {
-	case ours.err != nil && plain.err != nil:
-		return verdict{discard: plain.err}
-	case ours.err != nil:
-		return verdict{fault: ours.err.Error()}
-	case plain.err != nil:
-		v.blamePlain(g.trapOfFailure(), plain.err.Error())
+	theirs, alone := runAlone(g, plain), runAlone(g, takenOver)
+	if theirs.err != nil && alone.err != nil {
+		return verdict{discard: theirs.err}
 	}
 
-	for _, o := range observationsOf(g, ours) {
-		if plain.err == nil {
-			v.fault = v.compare(g, o, plain, ours)
-		} else if o.kind != innerGradient && !ours.isOverwritten[o] {
-			v.fault = g.checkWithReference(o, ours.seen[o], array{})
-		}
+	v := verdict{traps: make(map[string]bool)}
+	if theirs.err != nil {
+		v.blamePlain(g.trapOfFailure(), theirs.err.Error())
+	}
 
-		if v.fault != "" {
-			v.fault = fmt.Sprintf("%v: %s", o, v.fault)
-			break
-		}
+	v.blame("alone", v.compareRuns(g, theirs, alone))
+	if v.fault == "" && g.isAlsoRefitted {
+		v.blame("refitted", v.compareRuns(g, theirs, runAlone(g, refitted)))
+	}
+	if v.fault == "" && g.loss != nil {
+		peers := runDivided(g)
+		v.plans = peers[0].plans
+		v.blame("divided", g.comparePeers(peers, alone))
 	}
 	return v
 }
 
-// compare decides which machine is right if they differ in an observation. It describes a fault of Ring.VM, or returns "".
-func (v *verdict) compare(g *graph, o observation, plain, ours record) string {
-	if plain.isOverwritten[o] {
-		return "" // no program can use this value
+func (v *verdict) blame(run, fault string) {
+	if fault != "" {
+		v.fault = run + ": " + fault
+	}
+}
+
+// compareRuns describes the first fault of one of our machines, or returns "".
+func (v *verdict) compareRuns(g *graph, theirs, ours record) string {
+	if ours.err != nil {
+		return ours.err.Error()
 	}
 
-	got, theirs := ours.seen[o], plain.seen[o]
+	for _, o := range observationsOf(g, ours) {
+		_, hasTheirs := theirs.seen[o]
+		fault := ""
+		switch {
+		case ours.isOverwritten[o]: // no program can use this value
+		case hasTheirs && !theirs.isOverwritten[o]:
+			fault = v.compare(g, o, theirs.seen[o], ours.seen[o])
+		case o.kind != innerGradient:
+			fault = g.checkWithReference(o, ours.seen[o], array{})
+		}
+
+		if fault != "" {
+			return fmt.Sprintf("%v: %s", o, fault)
+		}
+	}
+	return ""
+}
+
+// compare decides which machine is right if they differ in an observation. It describes a fault of ours, or returns "".
+func (v *verdict) compare(g *graph, o observation, theirs, got array) string {
 	problem := g.mismatch(got, theirs)
 
 	// Finite differences cannot decide for a result: its elements may be tied, and Gorgonia may have merged its node with another.
-	if o.kind == innerGradient {
+	if o.kind == innerGradient || (o.kind == gradientValue && g.hasOddGradient()) {
 		if g.trapOf(o) != "" {
 			return ""
 		}
@@ -71,7 +97,7 @@ func (v *verdict) compare(g *graph, o observation, plain, ours record) string {
 	}
 
 	// Machines that agree can both be wrong. One pass is enough to see that, or a mistake in the reference.
-	if problem == "" && (o.pass > 0 || !g.isRefitted()) {
+	if problem == "" && o.pass > 0 {
 		return ""
 	}
 
@@ -83,6 +109,35 @@ func (v *verdict) compare(g *graph, o observation, plain, ours record) string {
 		v.blamePlain(g.trapOf(o), fmt.Sprintf("%v: %s", o, g.mismatch(theirs, got)))
 	}
 	return wrong
+}
+
+func (g *graph) hasOddGradient() bool {
+	return g.anySource(g.loss, hasSlope, func(v *value) bool { return v.hasOddGradient })
+}
+
+// comparePeers describes how the peers differ from a machine that has computed alone, or in any bit from each other.
+func (g *graph) comparePeers(peers []record, alone record) string {
+	if peers[0].err != nil {
+		return peers[0].err.Error()
+	}
+
+	hasSameBits := func(x, y float64) bool { return math.Float64bits(x) == math.Float64bits(y) }
+	for _, o := range observationsOf(g, alone) {
+		got, isSeen := peers[0].seen[o]
+		if !isSeen && o.kind == keptGradientChange { // rounding decides whether a gradient is zero
+			continue
+		}
+
+		if problem := g.mismatch(got, alone.seen[o]); problem != "" {
+			return fmt.Sprintf("%v: %s", o, problem)
+		}
+		for rank, peer := range peers {
+			if !slices.EqualFunc(peer.seen[o].data, got.data, hasSameBits) {
+				return fmt.Sprintf("%v: rank %d has other bits than rank 0", o, rank)
+			}
+		}
+	}
+	return ""
 }
 
 // blamePlain notes a problem of Gorgonia's machine, and the trap that explains it, or "".
@@ -97,7 +152,7 @@ func (v *verdict) blamePlain(trap, problem string) {
 // observationsOf returns the observations of a run, with causes before their effects.
 func observationsOf(g *graph, r record) []observation {
 	var all []observation
-	for _, kind := range []observationKind{leafChange, nodeValue, readValue, gradientValue, innerGradient, keptChange, keptGradientChange} {
+	for _, kind := range []observationKind{leafChange, nodeValue, readValue, statistics, gradientValue, innerGradient, keptChange, keptGradientChange} {
 		for pass := range g.passes {
 			for _, v := range g.values {
 				o := observation{kind, v, pass}
@@ -115,7 +170,12 @@ func (g *graph) checkWithReference(o observation, got, other array) string {
 	switch o.kind {
 	case nodeValue, readValue:
 		return g.mismatch(got, o.value.want[o.pass])
+	case statistics:
+		return g.mismatch(got, o.value.statistics(o.pass))
 	case gradientValue:
+		if g.hasOddGradient() {
+			return ""
+		}
 		return g.checkGradient(o.value, o.pass, got, other)
 	}
 	if got.data == nil || got.norm() != 0 {
@@ -164,9 +224,15 @@ func farthest(a, b array) int {
 // checkGradient compares a gradient with central differences of the loss. One for each element would take too long, so it
 // takes the element in which the machines differ most, and random directions, which involve all elements.
 func (g *graph) checkGradient(w *value, pass int, got, other array) string {
-	const step, stepError = 1e-7, 1e-6
+	const step = 1e-7
 	if len(got.data) != sizeOf(w.shape) {
 		return fmt.Sprintf("it has %d elements, want %d", len(got.data), sizeOf(w.shape))
+	}
+
+	// The differences magnify the rounding of the loss, which grows with the length of its sums.
+	stepError := 1e-6
+	for _, v := range g.values {
+		stepError = max(stepError, 1e-6*math.Sqrt(float64(sizeOf(v.shape))/1000))
 	}
 
 	i := farthest(got, other)

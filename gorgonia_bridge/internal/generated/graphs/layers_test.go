@@ -13,8 +13,10 @@ import (
 
 var probabilities = softMax("SoftMax", gorgonia.SoftMax, math.Exp)
 
+type softMaxFunc func(x *gorgonia.Node, axes ...int) (*gorgonia.Node, error)
+
 // softMax returns the op that applies fromLog to the logarithms of the probabilities.
-func softMax(name string, build func(*gorgonia.Node, ...int) (*gorgonia.Node, error), fromLog func(float64) float64) func(*generator, *value) {
+func softMax(name string, build softMaxFunc, fromLog func(float64) float64) func(*generator, *value) {
 	return func(g *generator, x *value) {
 		g.requireNoReader(x, "SoftMax", "LogSoftMax")
 		axis := g.IntN(len(x.shape))
@@ -22,18 +24,22 @@ func softMax(name string, build func(*gorgonia.Node, ...int) (*gorgonia.Node, er
 		if !tensor.Shape(x.shape).IsColVec() && g.chance(0.4) { // the default is the last axis, except for one column
 			axis, axes = len(x.shape)-1, nil
 		}
-
-		g.apply(call{
-			function: name,
-			operands: []*value{moderate(g, x)},
-			options:  []any{axes},
-			build:    func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return build(in[0], axes...) },
-			eval: func(in []array) array {
-				logSums := in[0].each(math.Exp).sum(axis).each(math.Log)
-				return in[0].with(logSums, subtract).each(fromLog)
-			},
-		})
+		g.softMax(name, build, fromLog, x, axis, axes)
 	}
+}
+
+// softMax normalizes along an axis, for which Gorgonia gets these arguments.
+func (g *generator) softMax(name string, build softMaxFunc, fromLog func(float64) float64, x *value, axis int, axes []int) *value {
+	return g.apply(call{
+		function: name,
+		operands: []*value{moderate(g, x)},
+		options:  []any{axes},
+		build:    func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return build(in[0], axes...) },
+		eval: func(in []array) array {
+			logSums := in[0].each(math.Exp).sum(axis).each(math.Log)
+			return in[0].with(logSums, subtract).each(fromLog)
+		},
+	})
 }
 
 // requireNoReader declines calls that Gorgonia would take for an earlier one, although their options differ.
@@ -112,6 +118,7 @@ func (w window) visit(images array, channel int, at []int, f func(i, j int, pixe
 
 func convolution(name string, build func(x, filters *gorgonia.Node, kernel tensor.Shape, pad, stride, dilation []int) (*gorgonia.Node, error)) func(*generator, *value) {
 	return func(g *generator, x *value) {
+		g.requireNoReader(x, "Im2Col")
 		w := g.window()
 		channels := x.shape[1]
 		shape := w.resultShape(x.shape, oneOf(g, channels, g.length()))
@@ -121,7 +128,6 @@ func convolution(name string, build func(x, filters *gorgonia.Node, kernel tenso
 			function: name,
 			operands: []*value{x, g.operand(shape[1], channels, w.kernel[0], w.kernel[1])},
 			options:  []any{w.kernel, w.pad, w.stride, w.dilation},
-			isLayer:  true,
 			build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
 				return build(in[0], in[1], w.kernel, w.pad, w.stride, w.dilation)
 			},
@@ -201,9 +207,12 @@ func addRectify(g *generator, x *value) {
 	})
 }
 
+// epsilon is large, because a small variance magnifies rounding errors.
+const epsilon = 0.05
+
 // batchNorm normalizes with the statistics of the batch, or in evaluation mode with running statistics that the program sets.
 func batchNorm(g *generator, x *value) {
-	const epsilon = 0.05 // large, because a small variance magnifies rounding errors
+	const momentum = 0.1
 	g.requireNoReader(x, "BatchNorm")
 	axes := otherAxes(x.shape)
 	channels := withLength(x.shape, 1, axes...)
@@ -214,15 +223,16 @@ func batchNorm(g *generator, x *value) {
 
 	normalize := func(in []array, mean, variance array) array {
 		deviation := variance.each(func(v float64) float64 { return math.Sqrt(v + epsilon) })
-		return in[0].with(mean, subtract).with(deviation, divide)
+		return in[0].with(mean, subtract).with(deviation, quotient)
 	}
-	g.apply(call{
+	v := g.apply(call{
 		function:      "BatchNorm",
 		isElementwise: true, // its scale and its bias are
 		operands:      []*value{moderate(g, x), g.operand(channels...), g.operand(channels...)},
 		options:       []any{map[bool]string{true: "training", false: "evaluating"}[isTraining]},
 		build: func(m *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
-			n, _, _, norm, err := gorgonia.BatchNorm(in[0], in[1], in[2], 0.1, epsilon)
+			n, _, _, norm, err := gorgonia.BatchNorm(in[0], in[1], in[2], momentum, epsilon)
+			m.norms[n] = norm
 			m.setUps = append(m.setUps, func() error {
 				vector := func(a array) tensor.Tensor { return denseOf(g.dtype, a.reshaped(x.shape[1:2])) }
 				return errors.Join(norm.SetTraining(isTraining), norm.SetStats(vector(runningMean), vector(runningVariance)))
@@ -241,9 +251,24 @@ func batchNorm(g *generator, x *value) {
 		// In evaluation mode, the gradient of images uses the variance of the last training batch.
 		hasWrongGradient: !isTraining && sizeOf(x.shape[2:]) > 1,
 	})
+
+	count := float64(sizeOf(x.shape) / x.shape[1])
+	if count == 1 { // the variance is NaN
+		return
+	}
+	v.statistics = func(pass int) array {
+		mean, variance := runningMean, runningVariance
+		update := func(old, new float64) float64 { return momentum*new + (1-momentum)*old }
+		for i := 0; i <= pass && isTraining; i++ {
+			a := x.want[i]
+			unbiased := a.with(a.mean(axes...), subtract).each(func(d float64) float64 { return d * d / (count - 1) }).sum(axes...)
+			mean, variance = mean.with(a.mean(axes...), update), variance.with(unbiased, update)
+		}
+		return joined(mean, variance)
+	}
 }
 
-// dropout is in evaluation mode, because the two machines draw different numbers.
+// dropout is in evaluation mode. noise_test.go has that for training.
 func dropout(g *generator, x *value) {
 	g.requireNoReader(x, "Dropout")
 	probability := oneOf(g, 0.25, 0.5)

@@ -1,28 +1,33 @@
 package graphs
 
 import (
-	"context"
 	"fmt"
 	"reflect"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"unsafe"
 
 	"gonum.org/v1/gonum/blas/gonum"
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide/dividetest"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
 )
 
-// A record has copies of all that a program has seen in a run. It refers to no tensor, because that would count as
-// keeping the tensor.
+// A record has copies of all that a program has seen in a run. A node that was hidden has no entry.
 type record struct {
 	seen map[observation]array
 
 	// isOverwritten marks the values of nodes that a later op has used for its own result.
 	isOverwritten map[observation]bool
+
+	// plans has that of each pass that was divided.
+	plans []*divide.Plan
 
 	// err is the error or the panic that has ended the run, if any.
 	err error
@@ -47,8 +52,11 @@ const (
 	// innerGradient is the gradient of a result.
 	innerGradient observationKind = "the inner gradient"
 
+	// statistics are the running mean and variance of batch norm.
+	statistics observationKind = "the statistics"
+
 	// These are 1 for a change, and should be 0. A leaf is compared before and after the pass, with the gaps of a view. A
-	// tensor that is kept is compared after its pass and after the last one.
+	// value is kept without a copy, and compared after its pass and after the last one.
 	leafChange         observationKind = "the change"
 	keptChange         observationKind = "the later change of the kept value"
 	keptGradientChange observationKind = "the later change of the kept gradient node"
@@ -62,87 +70,100 @@ func (o observation) String() string {
 type machine struct {
 	*graph
 	record
-
-	// isPlain is set for Gorgonia's own machine. It gets flat tensors in place of other views, which it would misread.
-	// Some of its ops would also panic on a goroutine of their own, and end the process.
-	isPlain bool
+	kind machineKind
 
 	vm    gorgonia.VM
+	peer  dividetest.Peer
 	nodes map[*value]*gorgonia.Node
+	norms map[*gorgonia.Node]*gorgonia.BatchNormOp
 
 	// setUps run after the tape machine has been created, since that resets the modes of ops.
-	setUps []func() error
+	setUps       []func() error
+	beforePasses []func(pass int) error
 
 	owners map[*value]gorgonia.Value // of the memory of the leaves
 	read   map[*value]*gorgonia.Value
 	kept   map[observation]gorgonia.Value
+
+	// These have the leaves and the gradients of the weights from before the current pass.
+	before, gradientsBefore map[*value]array
 }
 
-// runPlain runs a graph with Gorgonia alone.
-func runPlain(g *graph) record {
-	gorgonia.Use(gonum.Implementation{})
-	return run(g, func(m *machine) {
-		m.isPlain = true
-		m.start(func(params ...*gorgonia.Node) gorgonia.VMOpt {
-			if len(params) == 0 {
-				return func(gorgonia.VM) {} // BindDualValues would bind all nodes
-			}
-			return gorgonia.BindDualValues(params...)
-		})
-		for pass := range g.passes {
-			m.runPass(pass)
+type machineKind int
+
+const (
+	// plain is Gorgonia's own machine. It gets flat tensors in place of other views, which it would misread. Some of its ops
+	// would also panic on a goroutine of their own, and end the process.
+	plain machineKind = iota
+	// refitted is that after blas.Refit.
+	refitted
+	// takenOver has divide.Option.
+	takenOver
+)
+
+// runAlone runs a graph on one machine.
+func runAlone(g *graph, kind machineKind) record {
+	return run(g, kind, 1, func(all []*machine, _ pass) error {
+		if kind == takenOver {
+			return all[0].vm.RunAll()
 		}
+		return runAll(all[0].vm)
+	})[0]
+}
+
+// runDivided runs a graph on all its peers.
+func runDivided(g *graph) []record {
+	return run(g, takenOver, g.peers, func(all []*machine, p pass) error {
+		var peers []*dividetest.Peer
+		var vms []gorgonia.VM
+		for _, m := range all {
+			peers, vms = append(peers, &m.peer), append(vms, m.vm)
+		}
+
+		err := dividetest.Run(peers, vms, p.attempts...)
+		if err == nil && p.attempts != nil {
+			all[0].plans = append(all[0].plans, peers[0].Machine.Plan())
+		}
+		return err
 	})
 }
 
-// runWithRing runs a graph as a wrapped program does without a launcher.
-func runWithRing(g *graph) record {
-	defer gorgonia.Use(gonum.Implementation{})
-	defer blocking.Use(g.blocking)()
-	return run(g, func(m *machine) {
-		ring, err := bridge.JoinRing(context.Background())
-		check(err)
-		m.start(ring.VM)
-
-		for pass := 0; pass < len(g.passes); {
-			if !g.passes[pass].isInBatches {
-				m.runPass(pass)
-				pass++
-				continue
-			}
-			for range ring.Batches(len(where(g.passes, isInBatches))) {
-				m.runPass(pass)
-				pass++
-			}
-		}
-		check(ring.Close())
-	})
-}
-
-func isInBatches(p pass) bool { return p.isInBatches }
-
-// run turns a panic of the program into the error of the record. Gorgonia panics on many operands.
-func run(g *graph, program func(m *machine)) (r record) {
-	m := &machine{
-		graph:  g,
-		record: record{seen: make(map[observation]array), isOverwritten: make(map[observation]bool)},
-		nodes:  make(map[*value]*gorgonia.Node),
-		owners: make(map[*value]gorgonia.Value),
-		read:   make(map[*value]*gorgonia.Value),
-		kept:   make(map[observation]gorgonia.Value),
+// run makes the passes on some machines. It turns a panic into a single record with an error: Gorgonia panics on many operands.
+func run(g *graph, kind machineKind, machines int, runPass func(all []*machine, p pass) error) (records []record) {
+	if kind != plain {
+		gorgonia.Use(blas.Implementation{})
+		defer gorgonia.Use(gonum.Implementation{})
+		defer blocking.Use(g.blocking)()
 	}
 	defer func() {
 		if cause := recover(); cause != nil {
-			r.err = fmt.Errorf("%v\n%s", cause, debug.Stack())
+			records = []record{{err: fmt.Errorf("%v\n%s", cause, debug.Stack())}}
 		}
 	}()
 
-	program(m)
-	for o, v := range m.kept {
-		m.seen[o] = changeOf(v, m.seen[o])
+	var all []*machine
+	for range machines {
+		all = append(all, newMachine(g, kind))
 	}
-	check(m.vm.Close())
-	return m.record
+	for i, p := range g.passes {
+		for _, m := range all {
+			m.prepare(i)
+		}
+		check(runPass(all, p))
+		for _, m := range all {
+			m.observe(i)
+			m.vm.Reset()
+		}
+	}
+
+	for _, m := range all {
+		for o, v := range m.kept {
+			m.seen[o] = changeOf(v, m.seen[o])
+		}
+		check(m.vm.Close())
+		records = append(records, m.record)
+	}
+	return records
 }
 
 func check(err error) {
@@ -151,10 +172,47 @@ func check(err error) {
 	}
 }
 
-// start builds the graph and creates the tape machine.
-func (m *machine) start(option func(params ...*gorgonia.Node) gorgonia.VMOpt) {
-	g := gorgonia.NewGraph()
-	var trained, params gorgonia.Nodes
+func newMachine(g *graph, kind machineKind) *machine {
+	m := &machine{
+		graph:  g,
+		record: record{seen: make(map[observation]array), isOverwritten: make(map[observation]bool)},
+		kind:   kind,
+		nodes:  make(map[*value]*gorgonia.Node),
+		norms:  make(map[*gorgonia.Node]*gorgonia.BatchNormOp),
+		owners: make(map[*value]gorgonia.Value),
+		read:   make(map[*value]*gorgonia.Value),
+		kept:   make(map[observation]gorgonia.Value),
+	}
+	built, params := m.build()
+
+	var options []gorgonia.VMOpt
+	switch {
+	case kind == takenOver:
+		options = append(options, m.peer.Option(params...))
+	case len(params) > 0: // without a list it would bind all nodes
+		options = append(options, gorgonia.BindDualValues(params...))
+	}
+	if kind == refitted {
+		options = append(options, gorgonia.WithEngine(blas.Engine{}))
+	}
+	if m.watchesInf {
+		options = append(options, gorgonia.WithInfWatch())
+	}
+
+	m.vm = gorgonia.NewTapeMachine(built, options...)
+	if kind == refitted {
+		check(blas.Refit(m.vm, nil))
+	}
+	for _, setUp := range m.setUps {
+		check(setUp())
+	}
+	return m
+}
+
+// build returns the Gorgonia graph, and the weights that the program gives to its machine.
+func (m *machine) build() (g *gorgonia.ExprGraph, params gorgonia.Nodes) {
+	g = gorgonia.NewGraph()
+	var trained gorgonia.Nodes
 	for _, v := range m.values {
 		n := m.newNode(g, v)
 		m.nodes[v] = n
@@ -179,14 +237,12 @@ func (m *machine) start(option func(params ...*gorgonia.Node) gorgonia.VMOpt) {
 		check(err)
 	}
 
-	options := []gorgonia.VMOpt{option(params...)}
-	if m.watchesInf {
-		options = append(options, gorgonia.WithInfWatch())
+	for _, v := range m.values {
+		if gradient := m.nodes[v].Deriv(); v.isGradientRead && gradient != nil {
+			gorgonia.Read(gradient, new(gorgonia.Value))
+		}
 	}
-	m.vm = gorgonia.NewTapeMachine(g, options...)
-	for _, setUp := range m.setUps {
-		check(setUp())
-	}
+	return g, params
 }
 
 func (v *value) isParam() bool { return v.gradient == bound || v.gradient == supplied }
@@ -221,31 +277,36 @@ func (m *machine) dtypeOf(v *value) tensor.Dtype {
 	return m.dtype
 }
 
-func (m *machine) runPass(pass int) {
-	before := make(map[*value]array)
-	gradientsBefore := make(map[*value]array)
+// prepare does what the program does before a pass.
+func (m *machine) prepare(pass int) {
+	m.peer.Seed = uint64(pass)
+	m.before, m.gradientsBefore = make(map[*value]array), make(map[*value]array)
 	for _, v := range m.values {
 		if v.feeds != nil {
 			m.feed(v, pass)
 		}
-		before[v] = arrayOf(m.owners[v])
+		m.before[v] = arrayOf(m.owners[v])
 		if isTrained(v) {
-			gradientsBefore[v] = m.prepareGradient(v, pass)
+			m.gradientsBefore[v] = m.prepareGradient(v, pass)
 		}
 	}
 
-	check(runAll(m.vm))
-
-	m.observe(pass, before, gradientsBefore)
-	m.vm.Reset()
+	for _, f := range m.beforePasses {
+		check(f(pass))
+	}
 }
 
-// observe records what a pass has computed. It gets the leaves and the gradients of the weights from before the pass.
-func (m *machine) observe(pass int, before, gradientsBefore map[*value]array) {
+// observe records what a pass has computed.
+func (m *machine) observe(pass int) {
 	writers := lastWriters(m.nodes[m.values[0]].Graph())
-	look := func(o observation, n *gorgonia.Node) {
+	look := func(o observation, n *gorgonia.Node, isRead bool) {
+		if readable.IsStandIn(n.Value()) {
+			checkHidden(o, n, isRead || m.loss == nil)
+			return
+		}
+
 		m.seen[o] = arrayOf(n.Value())
-		if d, ok := n.Value().(*tensor.Dense); ok {
+		if d, ok := n.Value().(*tensor.Dense); ok && m.kind != takenOver {
 			m.isOverwritten[o] = writers[d.Uintptr()] > n.ID()
 		}
 	}
@@ -253,30 +314,50 @@ func (m *machine) observe(pass int, before, gradientsBefore map[*value]array) {
 	for _, v := range m.values {
 		n := m.nodes[v]
 		if isResult(v) {
-			look(observation{nodeValue, v, pass}, n)
+			look(observation{nodeValue, v, pass}, n, v.isRead)
+			m.keep(observation{keptChange, v, pass}, n)
 		} else {
-			m.seen[observation{leafChange, v, pass}] = changeOf(m.owners[v], before[v])
+			m.seen[observation{leafChange, v, pass}] = changeOf(m.owners[v], m.before[v])
 		}
 		if v.isRead {
 			m.seen[observation{readValue, v, pass}] = arrayOf(*m.read[v])
 		}
-		if isTrained(v) {
-			gradient, err := n.Grad()
-			check(err)
-			m.seen[observation{gradientValue, v, pass}] = difference(arrayOf(gradient), gradientsBefore[v])
+		if v.statistics != nil {
+			mean, variance := m.norms[n].Stats()
+			m.seen[observation{statistics, v, pass}] = joined(arrayOf(mean), arrayOf(variance))
 		}
-
 		if v.isInspected && n.Deriv() != nil { // Gorgonia may have bypassed the node, as in Log(Sigmoid(x))
-			look(observation{innerGradient, v, pass}, n.Deriv())
+			look(observation{innerGradient, v, pass}, n.Deriv(), v.isGradientRead)
 		}
-
-		if pass >= v.keptFrom {
-			m.keep(observation{keptChange, v, pass}, n.Value())
-		}
-		if pass >= v.gradientKeptFrom {
-			m.keep(observation{keptGradientChange, v, pass}, n.Deriv().Value())
+		if isTrained(v) {
+			m.observeGradient(v, pass)
 		}
 	}
+}
+
+func (m *machine) observeGradient(w *value, pass int) {
+	gradient, err := m.nodes[w].Grad()
+	check(err)
+	m.seen[observation{gradientValue, w, pass}] = difference(arrayOf(gradient), m.gradientsBefore[w])
+
+	// The node may show the gradient to which the pass has added, if that was zero.
+	if !w.isParam() || m.gradientsBefore[w].norm() != 0 {
+		m.keep(observation{keptGradientChange, w, pass}, m.nodes[w].Deriv())
+	}
+}
+
+// checkHidden panics if a node with a stand-in should have a value, or does not refuse to give one.
+func checkHidden(o observation, n *gorgonia.Node, mustBeReadable bool) {
+	if v := n.Value(); mustBeReadable || n.IsScalar() || !slices.Equal(v.Shape(), n.Shape()) {
+		panic(fmt.Sprintf("%v is hidden, with the shape %v", o, v.Shape()))
+	}
+
+	defer func() {
+		if cause, _ := recover().(string); !strings.Contains(cause, "gorgonia.Read") {
+			panic(fmt.Sprintf("%v is hidden, but Data has panicked with %q", o, cause))
+		}
+	}()
+	n.Value().Data()
 }
 
 // lastWriters returns, for the memory of each tensor, the ID of the last node that has been computed into it.
@@ -304,7 +385,7 @@ func (m *machine) feed(v *value, pass int) {
 		check(gorgonia.Let(n, m.owners[v]))
 	default:
 		layout := v.feeds[pass]
-		if m.isPlain && layout != rows {
+		if m.kind == plain && layout != rows {
 			layout = whole
 		}
 		view, owner := newView(m.dtypeOf(v), v.shape, layout)
@@ -329,9 +410,12 @@ func (m *machine) prepareGradient(w *value, pass int) array {
 	return arrayOf(gradient)
 }
 
-func (m *machine) keep(o observation, v gorgonia.Value) {
-	m.kept[o] = v
-	m.seen[o] = arrayOf(v)
+// keep holds the value of a node. Only a machine with divide.Option promises to leave all of them alone.
+func (m *machine) keep(o observation, n *gorgonia.Node) {
+	if v := n.Value(); m.kind == takenOver && !n.IsVar() && !readable.IsStandIn(v) {
+		m.kept[o] = v
+		m.seen[o] = arrayOf(v)
+	}
 }
 
 // changeOf returns a scalar: 1 if a value differs from an earlier copy, and else 0. A NaN equals itself.

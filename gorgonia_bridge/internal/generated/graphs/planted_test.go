@@ -10,66 +10,103 @@ import (
 	"github.com/ringrun/ringrun/ring/ringtest/seeds"
 )
 
-// TestPlantedFaults builds package blas with one fault at a time. The seeds of the merge tier must find each.
+// plantedSeeds is a quarter of those of the full tier.
+const plantedSeeds = 2500
+
+// TestPlantedFaults builds the packages blas and divide with one fault at a time. The first seeds must find each.
 func TestPlantedFaults(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 
 	for name, tt := range map[string]struct{ file, right, wrong string }{
 		"a gradient that is part of a broadcast is pruned": {
-			"reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
+			"blas/reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
 		},
 		"a unary function overwrites its operand": {
-			"tape.go", `in.over >= 0 && typeName(in.op) == "elemBinOp"`, `in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp")`,
+			"blas/tape.go", `in.over >= 0 && typeName(in.op) == "elemBinOp"`, `in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp")`,
 		},
 		"an operand is overwritten although it was reshaped": {
-			"tape.go", " && !viewed[r]", "",
+			"blas/tape.go", " && !viewed[r]", "",
 		},
 		"ops get views": {
-			"views.go", "!ok || !needsFlatCopy(d)", "!ok || d != nil",
+			"blas/views.go", "!ok || !needsFlatCopy(d)", "!ok || d != nil",
 		},
 		"a single element cannot be transposed": {
-			"engine.go", "case len(shape) == 0:", "case len(shape) < 0:",
+			"blas/engine.go", "case len(shape) == 0:", "case len(shape) < 0:",
 		},
 		"a sum of terms begins with the previous result": {
-			"terms.go", "clear(sum)\n", "\n",
-		},
-		"a result that the program keeps is reused": {
-			"fastop.go", "s.isOutput || s.held", "s.isOutput",
+			"blas/terms.go", "clear(sum)\n", "\n",
 		},
 		"a node of the program is taken for the equal term of a gradient": {
-			"reach.go", "n.ID() < gradient.ID()", "gradient == nil",
+			"blas/reach.go", "n.ID() < gradient.ID()", "gradient == nil",
 		},
 		"a result of the program is local to its chain": {
-			"buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
+			"blas/buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
 		},
 		"a result is local although an op after the chain reads it": {
-			"buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
+			"blas/buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
 		},
 		"a result gets memory that its op still reads": {
-			"buffers.go", "p.now < b.from", "p.now <= b.from",
+			"blas/buffers.go", "p.now < b.from", "p.now <= b.from",
 		},
 		"a member overwrites what an op behind the chain reads": {
-			"schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
+			"blas/schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
 		},
 		"an op moves ahead of a chain and overwrites its operand": {
-			"schedule.go", "&& c.reads[in.reads[in.fast.over]]", "&& c.reads[-1]",
-		},
-		"a chain writes two gradients in place": {
-			"schedule.go", "c.hasHome && in.fast.home != nil", "c.hasHome && in.fast.home != nil && c.parts == 0",
+			"blas/schedule.go", "&& c.reads[in.reads[in.fast.over]]", "&& c.reads[-1]",
 		},
 		"a piece gets the place of one that is still needed": {
-			"link.go", "lastUse[h] < i &&", "lastWrite[h] < i &&",
+			"blas/link.go", "lastUse[h] < i &&", "lastWrite[h] < i &&",
 		},
 		"the sums of a task begin with those of the last pass": {
-			"chain.go", "\t\t\tclear(w.views[i])\n", "",
+			"blas/chain.go", "\t\t\tclear(w.views[i])\n", "",
+		},
+		"an op reads a gradient that the sink has got": {
+			"blas/program.go", "isRead[in.write] || hasLentHome[in.chain]", "hasLentHome[in.chain]",
+		},
+		"a result that the caller takes is overwritten": {
+			"blas/tape.go", " || (in.request != nil && in.request.Take != nil)", "",
+		},
+
+		"a quotient is linear in its divisor": {
+			"internal/divide/rules.go", "case divideOperator:\n\t\treturn elementwiseRule(0)(n)", "case divideOperator:\n\t\treturn elementwiseRule(0, 1)(n)",
+		},
+		"each peer adds all of a whole to its term": {
+			"internal/divide/rules.go", "r.isAdditive = true", "r.isAdditive = false",
+		},
+		"a softmax is cut along its own axis": {
+			"internal/divide/rules_layers.go", "r := allAxesBut(n, normalized)", "r := allAxesBut(n, -1)",
+		},
+		"the maxima of the peers are added": {
+			"internal/divide/rules_axes.go", "reductionRule(n, maximized)", "reductionRule(n, summed)",
+		},
+		"a slice takes some rows of each peer": {
+			"internal/divide/class.go", "if !a.isAligned {", "if a.period == 0 {",
+		},
+		"a plan outlives the bounds of a slice": {
+			"internal/divide/division.go", "!= a.isAligned }", "!= a.isAligned && a.period == 0 }",
+		},
+		"each peer draws the random numbers of the first rows": {
+			"internal/divide/pass.go", "= rows.lo*int(as),", "= 0,",
+		},
+		"batch norm has the statistics of one peer": {
+			"internal/divide/norms.go", "&& !ns.pass.place.ownNorms }", "&& ns.pass.place.ownNorms }",
+		},
+		"a failed attempt moves the running statistics": {
+			"internal/divide/norms.go", "own := cloneNorm(theirs)", "own := theirs",
+		},
+		"each peer sends a whole result": {
+			"internal/divide/results.go", "r.as == whole && rank != r.place.first", "r.as == whole && rank < 0",
+		},
+		"the mean of CTCLoss is that of one peer": {
+			"internal/divide/local.go", "scaled{n.op, n, b.place.fraction()}", "scaled{n.op, n, 1}",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			overlay := seeds.Plant(t, "../../../blas/"+tt.file, tt.right, tt.wrong)
-			args := []string{"test", "-vet=off", "-overlay", overlay, "-failfast", "-run", "^TestGraphs$", ".", "-seeds", fmt.Sprint(mergeSeeds)}
+			overlay := seeds.Plant(t, "../../../"+tt.file, tt.right, tt.wrong)
+			args := []string{"test", "-vet=off", "-overlay", overlay, "-failfast", "-run", "^TestGraphs$", ".", "-seeds", fmt.Sprint(plantedSeeds)}
 			out, _ := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
 
-			found := regexp.MustCompile(`--- FAIL: TestGraphs/(seed=\d+).*\n.*(Ring.VM is wrong.*)`).FindSubmatch(out)
+			found := regexp.MustCompile(`--- FAIL: TestGraphs/(seed=\d+).*\n.*(our machine is wrong.*)`).FindSubmatch(out)
 			if found == nil {
 				t.Fatalf("no seed finds the fault:\n%.3000s", out)
 			}

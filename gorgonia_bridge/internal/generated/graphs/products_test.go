@@ -54,7 +54,6 @@ func (g *generator) mul(x, y *value) *value {
 	return g.apply(call{
 		function:      "Mul",
 		isElementwise: len(shape) == 0, // the gradients of an inner product are
-		isLayer:       true,
 		operands:      []*value{x, y},
 		build:         func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return gorgonia.Mul(in[0], in[1]) },
 		eval: func(in []array) array {
@@ -70,7 +69,6 @@ func outerProduct(g *generator, x *value) {
 	g.apply(call{
 		function:         "OuterProd",
 		hasWrongGradient: true,
-		isLayer:          true,
 		operands:         []*value{x, y},
 		build:            func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return gorgonia.OuterProd(in[0], in[1]) },
 		eval: func(in []array) array {
@@ -90,7 +88,6 @@ func batchedProduct(g *generator, x *value) {
 func (g *generator) batchedProduct(x, y *value, transA, transB bool) *value {
 	return g.apply(call{
 		function: "BatchedMatMul",
-		isLayer:  true,
 		operands: []*value{x, y},
 		options:  []any{transA, transB},
 		build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
@@ -126,4 +123,38 @@ func swapIf(condition bool, x, y int) (int, int) {
 		return y, x
 	}
 	return x, y
+}
+
+// tensordot contracts one axis of x with one of another tensor, in either order.
+func tensordot(g *generator, x *value) {
+	axisX, other := g.IntN(len(x.shape)), g.shape(g.between(2, 3))
+	axisY := g.IntN(len(other))
+	y := g.operand(withLength(other, x.shape[axisX], axisY)...)
+	if g.chance(0.3) {
+		x, y, axisX, axisY = y, x, axisY, axisX
+	}
+
+	// Gorgonia's gradient takes a tensor with an axis of length 1 for a vector.
+	require(!slices.Contains(x.shape, 1) && !slices.Contains(y.shape, 1))
+	restX, restY := without(x.shape, axisX), without(y.shape, axisY)
+	require(sizeOf(restX)*sizeOf(restY) <= g.maxSize)
+
+	g.apply(call{
+		function: "Tensordot",
+		operands: []*value{x, y},
+		options:  []any{axisX, axisY},
+		build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
+			return gorgonia.Tensordot([]int{axisX}, []int{axisY}, in[0], in[1])
+		},
+		eval: func(in []array) array {
+			return tabulate(slices.Concat(restX, restY), func(at []int) (total float64) {
+				atX, atY := slices.Insert(slices.Clone(at[:len(restX)]), axisX, 0), slices.Insert(slices.Clone(at[len(restX):]), axisY, 0)
+				for k := range x.shape[axisX] {
+					atX[axisX], atY[axisY] = k, k
+					total += in[0].at(atX...) * in[1].at(atY...)
+				}
+				return total
+			})
+		},
+	})
 }

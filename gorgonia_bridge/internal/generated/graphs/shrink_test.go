@@ -9,8 +9,12 @@ func shrink(g *graph, fails func(*graph) bool) *graph {
 		for i := len(g.values) - 1; i >= 0; i-- {
 			for _, simplify := range simplifications {
 				smaller := g.clone()
-				isValid := i < len(smaller.values) && simplify(smaller, smaller.values[i]) && smaller.mend()
-				if isValid && smaller.isRefitted() == g.isRefitted() && fails(smaller) {
+				if i >= len(smaller.values) || !simplify(smaller, smaller.values[i]) {
+					continue
+				}
+
+				smaller.mend()
+				if fails(smaller) {
 					g, hasShrunk = smaller, true
 				}
 			}
@@ -31,10 +35,9 @@ var simplifications = []func(g *graph, v *value) bool{
 
 	// Look at less.
 	func(_ *graph, v *value) bool {
-		isWatched := v.isRead || v.isInspected || v.keptFrom != never || v.gradientKeptFrom != never
+		isWatched := v.isRead || v.isInspected
 		v.isRead = false
-		v.isInspected = false
-		v.keptFrom, v.gradientKeptFrom = never, never
+		v.isInspected, v.isGradientRead = false, false
 		return isWatched
 	},
 }
@@ -58,7 +61,7 @@ func (g *graph) clone() *graph {
 }
 
 func (g *graph) remove(v *value, nextLoss int) bool {
-	if len(g.readersOf(v)) > 0 || len(g.values) == 1 {
+	if len(g.readersOf(v)) > 0 || len(g.values) == 1 || g.shiftsNoise(v) {
 		return false
 	}
 
@@ -73,32 +76,34 @@ func (g *graph) remove(v *value, nextLoss int) bool {
 }
 
 func (g *graph) makeLeaf(v *value, r role, gradient gradientKind) bool {
-	if !isResult(v) || v == g.loss {
+	if !isResult(v) || v == g.loss || g.shiftsNoise(v) {
 		return false
 	}
 
 	v.role, v.gradient = r, gradient
 	v.call = call{}
-	v.isInspected = false
+	v.isInspected, v.isGradientRead = false, false
 	v.feeds = slices.Repeat([]feed{whole}, len(g.passes))
-	v.keptFrom, v.gradientKeptFrom = never, never
 	return true
 }
 
-// mend removes the gradients that a simplified graph has no longer. It reports whether the program keeps only what it may.
-func (g *graph) mend() bool {
+// shiftsNoise reports whether a later call would get other random numbers without v.
+func (g *graph) shiftsNoise(v *value) bool {
+	later := g.values[slices.Index(g.values, v)+1:]
+	return countsAsRandom(v) && slices.ContainsFunc(later, func(x *value) bool { return x.isRandom })
+}
+
+// mend removes the gradients that a simplified graph has no longer.
+func (g *graph) mend() {
 	trainable := g.trainable()
 	for _, v := range g.values {
 		if !slices.Contains(trainable, v) {
 			v.gradient = noGradient
-			v.gradientKeptFrom = never
 		}
 		v.isInspected = v.isInspected && g.isDifferentiated(v)
+		v.isGradientRead = v.isGradientRead && v.isInspected
 	}
 	if !slices.ContainsFunc(g.values, isTrained) {
 		g.loss = nil
 	}
-
-	breaksRule := func(v *value) bool { return v.keptFrom != never && !slices.Contains(g.keepableFrom(v), v.keptFrom) }
-	return !slices.ContainsFunc(g.values, breaksRule)
 }

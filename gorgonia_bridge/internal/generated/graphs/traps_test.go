@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-// A trap is a case in which plain Gorgonia is wrong or fails. It excuses only Gorgonia: Ring.VM must be right.
+// A trap is a case in which plain Gorgonia is wrong or fails. It excuses only Gorgonia: our machines must be right.
 //
 // The manual has further traps, in which both machines are wrong, and which the ops avoid. Views need no entry either: see
-// machine.isPlain.
+// the machineKind plain.
 type trap struct {
 	// row is the beginning of the trap's row in the manual.
 	row string
@@ -31,7 +31,7 @@ const (
 )
 
 var traps = []trap{
-	{"`Dropout(x, p)`", wrongGradient, func(_ *graph, v *value) bool { return v.function == "Dropout" }},
+	{"`Dropout(x, p)`", wrongGradient, func(_ *graph, v *value) bool { return v.function == "Dropout" && !v.isRandom }},
 	{"`Sum`, `Mean` or `Max` of four axes", wrongValue | failure, func(_ *graph, v *value) bool {
 		return slices.Contains([]string{"Sum", "Mean", "Max"}, v.function) && beginsAtThirdOfFour(v.operands[0], v.options[0].([]int))
 	}},
@@ -85,7 +85,7 @@ func repeatedAxes(v *value) []int {
 		for _, axis := range slices.Concat(v.options[0].([]byte), v.options[1].([]byte)) {
 			axes = append(axes, int(axis))
 		}
-	case v.function == "BatchNorm":
+	case v.function == "BatchNorm" || v.function == "GroupNorm":
 		axes = where(otherAxes(v.shape), func(axis int) bool { return v.shape[axis] > 1 })
 	}
 	return axes
@@ -102,12 +102,12 @@ func (v *value) isRepeatedBy(reader *value) bool {
 }
 
 func addsBroadcast(v *value) bool {
-	return slices.Contains([]string{"BroadcastAdd", "BroadcastSub", "BatchNorm"}, v.function)
+	return slices.Contains([]string{"BroadcastAdd", "BroadcastSub", "BatchNorm", "GroupNorm"}, v.function)
 }
 
 // owner returns the value whose memory v has on the plain machine.
 func (v *value) owner() *value {
-	for v.function == "Reshape" || v.function == "Dropout" {
+	for v.function == "Reshape" || v.function == "Iop" || (v.function == "Dropout" && !v.isRandom) {
 		v = v.operands[0]
 	}
 	return v
@@ -118,7 +118,7 @@ func isElementwise(v *value) bool { return v.isElementwise }
 // trapOf returns the row of a trap that explains why the plain machine has got an observation wrong, or "".
 func (g *graph) trapOf(o observation) string {
 	switch o.kind {
-	case gradientValue, innerGradient, keptGradientChange:
+	case gradientValue, innerGradient:
 		return g.findTrap(wrongValue|wrongGradient, g.sourcesOf(g.loss, isAny))
 	case leafChange:
 		return g.findTrap(wrongValue, map[*value]bool{o.value: true})
