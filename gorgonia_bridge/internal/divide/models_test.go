@@ -9,6 +9,9 @@ import (
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // The models of bench/internal/wrapped, which is a command and cannot be imported.
@@ -44,9 +47,12 @@ func TestModelsOfTheBenchmarkAreFullyDivided(t *testing.T) {
 }
 
 func TestModelsOfTheBenchmarkWaitOnlyForBatchNorm(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	gorgoniaUses(t, blas.Implementation{})
+
 	for name, layers := range map[string]int{"mlp": 0, "convnet": 0, "normnet": 3, "vae": 0, "table": 11, "gpt64": 0} {
 		t.Run(name, func(t *testing.T) {
-			g := checkDivided(t, func(m *model) *G.Node { return benchmarkModels[name](m, 7) }, 7, 3, 0, 1)
+			g := checkDivided(t, func(m *model) *G.Node { return benchmarkModels[name](m, 5) }, 5, 3, 1)
 
 			// The input of the table has no gradient.
 			want := 2 * layers
@@ -61,6 +67,9 @@ func TestModelsOfTheBenchmarkWaitOnlyForBatchNorm(t *testing.T) {
 }
 
 func TestModelsOfTheBenchmarkComputeAsInGorgonia(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	gorgoniaUses(t, blas.Implementation{})
+
 	for _, name := range []string{"mlp", "normnet", "table", "gpt64"} { // the others have random numbers
 		t.Run(name, func(t *testing.T) { checkLikePlain(t, func(m *model) *G.Node { return benchmarkModels[name](m, 3) }) })
 	}

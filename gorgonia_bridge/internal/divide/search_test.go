@@ -158,20 +158,20 @@ func TestOneRowIsNotDivided(t *testing.T) {
 		"convnet":     func(m *model) *G.Node { return convnet(m, 1) },
 		"LSTM":        lstm,
 	} {
-		t.Run(name, func(t *testing.T) {
-			g := checkDivided(t, build, 0, 0, 1, 5)
-			if got := g.plan().Undivided; len(got) != 1 || !strings.HasPrefix(got[0], "nothing is divided, because no input has several rows") {
-				t.Errorf("the plan says %q", got)
-			}
+		plan := newModel(build).start().peer.Machine.Plan()
+		if plan.Rows != 0 || len(plan.Undivided) != 1 || !strings.HasPrefix(plan.Undivided[0], "nothing is divided, because no input has several rows") {
+			t.Errorf("%s: the plan has %d rows, and says %q", name, plan.Rows, plan.Undivided)
+		}
+	}
+}
 
-			var fractions []float64
-			for _, m := range g.models {
-				fractions = append(fractions, m.peer.Part.Fraction())
-			}
-			if want := []float64{0, 1, 0}; !slices.Equal(fractions, want) {
-				t.Errorf("the peers have the fractions %v, want %v", fractions, want)
-			}
-		})
+func TestFirstPeerComputesWhatIsNotDivided(t *testing.T) {
+	var fractions []float64
+	for _, m := range checkDivided(t, func(m *model) *G.Node { return m.classify(m.layer(m.input(1, 5), 4)) }, 0, 0, 1, 5).models {
+		fractions = append(fractions, m.peer.Part.Fraction())
+	}
+	if want := []float64{0, 1, 0}; !slices.Equal(fractions, want) {
+		t.Errorf("the peers have the fractions %v, want %v", fractions, want)
 	}
 }
 

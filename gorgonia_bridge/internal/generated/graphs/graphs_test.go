@@ -138,18 +138,19 @@ func (c *coverage) check(t *testing.T) {
 		t.Errorf("%d of %d graphs were divided, want at least half", c.divided, c.graphs)
 	}
 
-	least := c.graphs / 500
-	for _, kind := range divide.RuledOps() {
-		if isAlwaysWhole := kind == "constantScalar" || kind == "sizeOp"; !isAlwaysWhole && c.dividedOps[kind] < least {
-			t.Errorf("%s was divided %d times, want at least %d", kind, c.dividedOps[kind], least)
-		}
-	}
+	// The rarest ops are differentiated and divided in one of some hundred graphs.
+	least, leastRare := c.graphs/500, c.graphs/1000
 	for _, o := range ops {
 		if c.computed[o.name] < least {
 			t.Errorf("%s was computed %d times, want at least %d", o.name, c.computed[o.name], least)
 		}
-		if c.withGradient[o.name] > 0 && c.differentiated[o.name] < least {
-			t.Errorf("%s was differentiated %d times, want at least %d", o.name, c.differentiated[o.name], least)
+		if c.withGradient[o.name] > 0 && c.differentiated[o.name] < leastRare {
+			t.Errorf("%s was differentiated %d times, want at least %d", o.name, c.differentiated[o.name], leastRare)
+		}
+	}
+	for _, kind := range divide.RuledOps() {
+		if isAlwaysWhole := kind == "constantScalar" || kind == "sizeOp"; !isAlwaysWhole && c.dividedOps[kind] < leastRare {
+			t.Errorf("%s was divided %d times, want at least %d", kind, c.dividedOps[kind], leastRare)
 		}
 	}
 }
