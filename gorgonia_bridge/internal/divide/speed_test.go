@@ -82,32 +82,46 @@ func manyWeights(count int) builder {
 	}
 }
 
-// TestTimeIsLinear leaves out the creation of the machine, in which Gorgonia's compiler takes quadratic time.
+// TestTimeIsLinear compares a large graph with ten small ones that take turns, since one of those alone would fit in the processor's
+// caches. It leaves out Gorgonia's compiler, which takes quadratic time.
 func TestTimeIsLinear(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Soak)
 	gorgoniaUses(t, blas.Implementation{})
 
-	epoch := func(weights int) time.Duration {
-		m := newModel(manyWeights(weights))
-		program, registers, err := G.Compile(m.graph)
-		check(err)
-
-		fastest := time.Hour
-		for range 5 {
-			began := time.Now()
-			m.vm = G.NewTapeMachine(m.graph, G.WithPrecompiled(program, registers), new(lonePeer).option(m.weights))
-			for range 50 {
-				m.step()
-			}
-			fastest = min(fastest, time.Since(began))
-		}
-		return fastest
+	small, large := newEpoch(10, 500), newEpoch(1, 5000)
+	few, many := time.Hour, time.Hour
+	for range 5 {
+		few = min(few, small()/10)
+		many = min(many, large())
 	}
 
-	few, many := epoch(500), epoch(5000)
 	t.Logf("a plan and 50 passes take %v with 500 weights, and %v with 5,000", few, many)
 	if many > 15*few {
 		t.Errorf("ten times the weights take %.1f times as long, want at most 15", many.Seconds()/few.Seconds())
+	}
+}
+
+// newEpoch returns a function that times a new machine and 50 passes for each of the graphs.
+func newEpoch(graphs, weights int) func() time.Duration {
+	precompiled := make(map[*model]G.VMOpt)
+	for range graphs {
+		m := newModel(manyWeights(weights))
+		program, registers, err := G.Compile(m.graph)
+		check(err)
+		precompiled[m] = G.WithPrecompiled(program, registers)
+	}
+
+	return func() time.Duration {
+		began := time.Now()
+		for m, program := range precompiled {
+			m.vm = G.NewTapeMachine(m.graph, program, new(lonePeer).option(m.weights))
+		}
+		for range 50 {
+			for m := range precompiled {
+				m.step()
+			}
+		}
+		return time.Since(began)
 	}
 }
 

@@ -114,7 +114,7 @@ func (p *Peer) attempt(m *divide.Machine, share divide.Share, r *member) (err er
 	case slices.ContainsFunc(s.terms, func(a array.Array) bool { return a.Len() == 0 }):
 		return errors.New("a gradient has not become ready")
 	case (r.calls > 0 && (!plan.Waits || share.IsLocal)) || (r.gathers > 0 && !plan.Gathers):
-		return fmt.Errorf("Compute has made %d calls, of which %d gather, with the plan %+v", r.calls, r.gathers, *plan)
+		return fmt.Errorf("the part has made %d calls, of which %d gather, with the plan %+v", r.calls, r.gathers, *plan)
 	case share.IsLocal:
 		return p.Part.DeliverOwn(s.estimate(p.Part.Fraction()))
 	}
