@@ -51,6 +51,12 @@ func withOwnReduction(g *generator, x *value) {
 	g.broadcastWith(oneOf(g, plus, minus, times, over), x, reduced, axes)
 }
 
+// overSum divides by a sum, of which each peer may have a term. The dividend has no rows.
+func overSum(g *generator, x *value) {
+	total := g.reduce(sum, positive(g, x), oneOf(g, axesOf(x.shape), g.someAxes(x.shape)))
+	g.binary(over, g.leaf(total.shape), total)
+}
+
 func layerNorm(g *generator, x *value) {
 	last := []int{len(x.shape) - 1}
 	centered := g.broadcastWith(minus, x, g.reduce(mean, x, last), last)
@@ -70,6 +76,8 @@ func gelu(g *generator, x *value) {
 
 // gate builds nodes that the gradients of a sigmoid and of a hyperbolic tangent have too. Gorgonia then uses the program's.
 func gate(g *generator, x *value) {
+	g.isAlsoRefitted = true // only blas.Refit has to tell whose such a node is
+
 	z, h := g.unary(sigmoid, x), g.unary(tanh, x)
 	g.unary(complement, z)
 	g.binary(times, h, h)

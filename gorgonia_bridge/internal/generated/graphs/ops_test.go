@@ -119,6 +119,7 @@ var ops = []op{
 	{"an op of the program", 1, tensors, reverse},
 
 	{"with its own reduction", 4, []int{2, 3, 4}, withOwnReduction},
+	{"a quotient by a sum", 2, tensors, overSum},
 	{"layer norm", 2, []int{2, 3}, layerNorm},
 	{"GELU", 2, tensors, gelu},
 	{"gate", 2, tensors, gate},
