@@ -36,8 +36,9 @@ type Request struct {
 	Take func(gorgonia.Value) error
 
 	// Home, if not nil, may be called before Take, for memory that the op can write to. It may return nil. Later ops read that
-	// memory, unless IsLent is set: Take may then change it.
-	Home   func() []byte
+	// memory, unless IsLent is set.
+	Home func() []byte
+	// IsLent lets Take change the memory of Home.
 	IsLent bool
 
 	// HasEffect makes the Program compute a node that nothing needs. Such ops keep their order.
