@@ -1,7 +1,10 @@
 package divide
 
 import (
+	"iter"
+	"maps"
 	"slices"
+	"strings"
 
 	"gorgonia.org/gorgonia"
 
@@ -75,6 +78,23 @@ func newPlan(g *graph) *Plan {
 	return p
 }
 
+// RuledOps returns the types of the ops that have a rule. It is for tests, like DividedOps.
+func RuledOps() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(opKinds)), func(name string) bool { return opKinds[name].ruleFor == nil })
+}
+
+// DividedOps yields the type of each op that the plan computes from a peer's rows or terms, or takes only some rows of.
+func (p *Plan) DividedOps() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for _, s := range p.schedule.steps {
+			isDivided := s.as != whole && (s.action == compute || s.action == load)
+			if isDivided && !yield(s.node.kind) {
+				return
+			}
+		}
+	}
+}
+
 func (p *Plan) findVariables() {
 	s := p.schedule
 	isRead := make([]bool, len(s.graph.nodes))
@@ -112,13 +132,16 @@ func (p *Plan) explain(s *step) {
 	switch {
 	case s.as == whole && p.schedule.blocked[n] && (needsRows || !n.isFree):
 		sentence = n.title() + " is computed whole, because " + n.rule.why
-	case needsRows && n.kind != "sliceIncrOp" && n.kind != "byIndicesOpDiffOp": // these only follow their op
+	case needsRows:
 		sentence = n.title() + " needs all rows of an operand, because it combines different rows"
 	default:
 		return
 	}
 
-	if !slices.Contains(p.Undivided, sentence) {
+	// A gradient needs no sentence if its op has one.
+	op, isGradient := strings.CutPrefix(n.title(), gradientOf)
+	isSaid := func(said string) bool { return said == sentence || (isGradient && strings.HasPrefix(said, op+" ")) }
+	if !slices.ContainsFunc(p.Undivided, isSaid) {
 		p.Undivided = append(p.Undivided, sentence)
 	}
 }
