@@ -46,32 +46,43 @@ func isSince(release, first string) bool {
 	return slices.Index(releases, release) >= slices.Index(releases, first)
 }
 
-func scenariosOf(release string) []scenario {
-	all := slices.Concat(goScenarios, tableScenarios, scriptScenarios, hostScenarios)
-	return slices.DeleteFunc(all, func(s scenario) bool { return !isSince(release, s.since) })
+// A collection has the files that a release has written in some scenarios. It is never changed, so later scenarios for the same
+// release get a further collection.
+type collection struct {
+	name, release string
+	scenarios     []scenario
 }
 
-// The archive of a release has a home folder for each scenario.
-func archiveOf(release string) string { return "testdata/stored/" + release + ".zip" }
+func collections() (all []collection) {
+	for _, release := range releases {
+		scenarios := slices.Concat(goScenarios, tableScenarios, scriptScenarios, hostScenarios)
+		scenarios = slices.DeleteFunc(scenarios, func(s scenario) bool { return !isSince(release, s.since) })
+		all = append(all, collection{release, release, scenarios})
+	}
+	return append(all, collection{lastWithProbes + "-habits", lastWithProbes, habitScenarios})
+}
 
-// The findings of a release are a JSON object with a text for each scenario.
-func findingsOf(release string) string { return "testdata/stored/" + release + ".json" }
+// archive has a home folder for each scenario.
+func (c collection) archive() string { return "testdata/stored/" + c.name + ".zip" }
+
+// findings is a JSON object with a text for each scenario.
+func (c collection) findings() string { return "testdata/stored/" + c.name + ".json" }
 
 func TestStoredFiles(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	for _, release := range releases {
+	for _, c := range collections() {
 		var findings map[string]string
-		if err := json.Unmarshal([]byte(readFile(t, findingsOf(release))), &findings); err != nil {
+		if err := json.Unmarshal([]byte(readFile(t, c.findings())), &findings); err != nil {
 			t.Fatal(err)
 		}
 
-		for _, s := range scenariosOf(release) {
-			t.Run(release+"/"+s.name, func(t *testing.T) {
+		for _, s := range c.scenarios {
+			t.Run(c.name+"/"+s.name, func(t *testing.T) {
 				ringtest.NeedTier(t, max(s.tier, ringtest.Merge))
 				t.Parallel()
 
 				want, isRecorded := findings[s.name]
-				if got := s.read(unpack(t, release, s.name), release); !isRecorded || !isNear(got, want) {
+				if got := s.read(c.unpack(t, s.name), c.release); !isRecorded || !isNear(got, want) {
 					t.Errorf("today's code finds\n%s\nand the release has found\n%s", got, want)
 				}
 			})
@@ -89,9 +100,9 @@ func readFile(t *testing.T, path string) string {
 }
 
 // unpack returns a user who has the files that a release has written in a scenario.
-func unpack(t *testing.T, release, scenario string) user {
+func (c collection) unpack(t *testing.T, scenario string) user {
 	t.Helper()
-	archive, err := zip.OpenReader(archiveOf(release))
+	archive, err := zip.OpenReader(c.archive())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +138,7 @@ var record = flag.String("record", "", "write the stored files of the release th
 
 func isRecording() bool { return *record != "" }
 
-// TestRecord adds a release to testdata/stored. Its files have the name of this host.
+// TestRecord adds the collections of a release that testdata/stored lacks. Their files have the name of this host.
 func TestRecord(t *testing.T) {
 	if !isRecording() {
 		t.Skip("only run with -record")
@@ -137,23 +148,30 @@ func TestRecord(t *testing.T) {
 	if i < 0 {
 		t.Fatalf("the commit %q is not among the releases: %v", head, err)
 	}
-	release := releases[i]
 
+	for _, c := range collections() {
+		if _, err := os.Stat(c.archive()); c.release == releases[i] && err != nil {
+			c.record(t)
+		}
+	}
+}
+
+func (c collection) record(t *testing.T) {
 	homes := t.TempDir()
 	findings := map[string]string{}
-	for _, s := range scenariosOf(release) {
+	for _, s := range c.scenarios {
 		u := newUser(t)
-		s.write(u, release)
+		s.write(u, c.release)
 		u.run("rm -rf ../.cache ../.triton __pycache__")
 		u.run("cp -r", u.home, filepath.Join(homes, s.name))
-		findings[s.name] = s.read(u, release)
+		findings[s.name] = s.read(u, c.release)
 	}
 
 	text, err := json.MarshalIndent(findings, "", "\t")
 	if err == nil {
-		err = os.WriteFile(findingsOf(release), append(text, '\n'), 0o644)
+		err = os.WriteFile(c.findings(), append(text, '\n'), 0o644)
 	}
-	if err := cmp.Or(err, pack(archiveOf(release), homes)); err != nil {
+	if err := cmp.Or(err, pack(c.archive(), homes)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -15,7 +15,7 @@ var goScenarios = []scenario{
 	continued("codec", "8faea9a", "-codec topk:0.5", "cmd/mnist", smallMNIST),
 	continued("charlm", "8faea9a", "", "cmd/charlm", "-hidden 4 -text text"),
 	{name: "models", since: "8faea9a", write: writeModels, read: readModels},
-	loop("batches", "61ee11f", "", "batches"),
+	{name: "batches", since: "61ee11f", write: writeBatches, read: readBatches},
 	loop("wrapped", "162cbb5", "", "wrapped"),
 	loop("wrapped-local-steps", "162cbb5", "-local 2", "wrapped"),
 	loop("written-variables", "8131332e", "", "wrapped", "-average"),
@@ -124,6 +124,29 @@ func loop(name, since, options, folder string, args ...string) scenario {
 	return resumed(name, since, func(u user) []string {
 		return append([]string{options, program(u.T, "testdata/programs/"+folder)}, args...)
 	})
+}
+
+func writeBatches(u user, release string) {
+	u.interrupt(release, program(u.T, "testdata/programs/batches"), upgradeFor(release))
+}
+
+// upgradeFor returns the option with which the program batches resumes under a release.
+func upgradeFor(release string) string {
+	if isRecording() && isSince(lastWithProbes, release) {
+		return ""
+	}
+	return "-upgraded"
+}
+
+// readBatches finds that a program without ring.VM is refused, and that its checkpoint still serves the upgraded one.
+func readBatches(u user, release string) string {
+	exe := program(u.T, "testdata/programs/batches")
+	if !isRecording() {
+		out := u.refused(u.ringrun(), "-n 1 -checkpoint saved", exe)
+		u.expect(out, `no graph of this program has the weight "w"`)
+		u.expect(out, "only if its machine has the option Ring.VM")
+	}
+	return u.resume(release, exe, upgradeFor(release))
 }
 
 // script returns the scenario in which a script of testdata/programs resumes.

@@ -1,7 +1,9 @@
-// Batches is a loop over Batches with only the names of 61ee11f: each peer computes whole batches.
+// Batches is a loop over Batches with the names of 61ee11f, in which each of two peers has computed one batch of a step.
+// With -upgraded it has the changes that later versions need to train the same model.
 package main
 
 import (
+	"flag"
 	"fmt"
 	"log"
 	"math"
@@ -15,6 +17,9 @@ import (
 const rows, features = 4, 3
 
 func main() {
+	isUpgraded := flag.Bool("upgraded", false, "use ring.VM, and add up the gradients of two batches")
+	flag.Parse()
+
 	ring := bridge.MustJoin()
 	defer ring.Close()
 
@@ -24,13 +29,20 @@ func main() {
 	_, err := G.Grad(G.Must(G.Mean(G.Must(G.Square(G.Must(G.Mul(x, w)))))), w)
 	check(err)
 
-	vm := G.NewTapeMachine(g, G.BindDualValues(w))
-	solver := ring.Solver(G.NewAdamSolver(G.WithLearnRate(0.1)))
+	option, perStep := G.BindDualValues(w), 1
+	if *isUpgraded {
+		option, perStep = ring.VM(w), 2
+	}
+
+	vm := G.NewTapeMachine(g, option)
+	solver := ring.Solver(G.NewAdamSolver(G.WithLearnRate(0.1), G.WithBatchSize(float64(perStep))))
 	for range 3 {
 		for b := range ring.Batches(8) {
 			check(G.Let(x, batch(b)))
 			check(vm.RunAll())
-			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
+			if (b+1)%perStep == 0 {
+				check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
+			}
 			vm.Reset()
 			time.Sleep(30 * time.Millisecond) // for the checkpoint of each step
 		}
