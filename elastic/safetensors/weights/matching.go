@@ -203,7 +203,7 @@ func missingStatistics(f *safetensors.File, all []placed, found Found) error {
 		return nil
 	}
 
-	remedy := "Model files of version 0.8.0 or earlier may lack them: export the run's checkpoint with ringrun model -export"
+	remedy := "Model files of version 0.7.0 or earlier may lack them: export the run's checkpoint with ringrun model -export"
 	if len(found.Unused) > 0 {
 		remedy = "If they are among " + quoteFirst(found.Unused) + ", use the option Names"
 	}

@@ -173,7 +173,7 @@ func (o options) noteStatistics(all []placed) error {
 var numberedStatistic = regexp.MustCompile(`^norm\d+(\.running_(?:mean|var))$`)
 
 // statisticsIn returns the statistics of a file in their order. An exported checkpoint has no records, and neither has a
-// file of version 0.8.0 or earlier. Only the names are known then.
+// file of version 0.7.0 or earlier. Only the names are known then.
 func statisticsIn(f *safetensors.File) (records []statisticRecord, isRecorded bool) {
 	if json.Unmarshal([]byte(f.Metadata()[statisticsKey]), &records) == nil {
 		// Another program may have removed or renamed tensors, and kept the metadata.

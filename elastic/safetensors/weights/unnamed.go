@@ -8,7 +8,7 @@ import (
 )
 
 // madeUpName matches the names that are made up for Gorgonia's nodes without one. The second form is Gorgonia's own, which
-// files of version 0.8.0 and earlier may have. An export appends a number such as #2 to a name that it has used before.
+// files of version 0.7.0 and earlier may have. An export appends a number such as #2 to a name that it has used before.
 var madeUpName = regexp.MustCompile(`^(unnamed\d*|%!s\(<nil>\)\(\))(#\d+)?$`)
 
 // matchUnnamed finds unnamed weights in a file by their shapes. Their numbers are only positions in a list, which may have
