@@ -4,7 +4,8 @@
 // docs/check.md has the rules: the trials, what is compared, and the tolerances. These details are not there:
 //
 // All runs begin with the same weights, also without a seed, and a script's first worker gets the same seed for torch. The
-// kill hits the first of two peers after its backward pass, and the other waits for the replacement.
+// kill hits the first of two peers after its backward pass, and the other waits for the replacement. In a loop over
+// Batches it then computes all rows of that step, so that trial rounds differently from the one with two peers.
 //
 // When one peer and two run once more, dropout is off in layers, functions, attention, recurrent layers and masks from
 // bernoulli_. Batch norm leaves the running statistics alone. The single peer's micro-batches have half the size, or twice the
@@ -16,7 +17,7 @@
 // for version_1. Tensors and numbers in JSON are then compared across the two.
 //
 // In a script, noise and mixup draw other numbers on two peers. A further run with other seeds
-// measures their effect. The kill and the resume draw the same numbers as the runs that they are compared with, and stay exact.
+// measures their effect. Its kill and its resume draw the same numbers as the runs that they are compared with, and stay exact.
 //
 // # The source
 //

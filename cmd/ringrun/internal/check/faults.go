@@ -47,7 +47,14 @@ func (r *run) chooseKill() int {
 	if steps < 2 {
 		return 0
 	}
-	return r.irregularStep(steps/2, steps) + 1
+
+	// The newcomer is to get the state after an irregular step; see endsKillAlone. The survivor of a kill in the first step
+	// would report its start again.
+	last := r.irregularStep(steps/2, steps)
+	if r.isOfRing() {
+		return max(last, 2)
+	}
+	return last + 1
 }
 
 // irregularStep returns a step soon after from, and before end. A counter that starts again at a multiple of its period does

@@ -33,7 +33,7 @@ type job struct {
 	FirstSeed int
 }
 
-// A variant is how a run differs from an ordinary one; see trials.py and package batches of the bridge.
+// A variant is how a run differs from an ordinary one; see trials.py.
 type variant string
 
 const (

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 )
 
 // runWith returns a run of one peer that has written one file.
@@ -109,6 +110,12 @@ func TestFaultsFitTheRun(t *testing.T) {
 			stops, kill := r.chooseStops(), r.chooseKill()
 			if stops[0] < 1 || slices.Max(stops) >= steps || !slices.IsSorted(stops) || kill < 2 || kill > steps {
 				t.Errorf("%d steps in epochs of %d: stops after %v, and a kill in %d", steps, epoch, stops, kill)
+			}
+
+			// The newcomer of a Ring begins after the step with the kill.
+			r.first = &visit{state: &saved.State{IsOfRing: true}}
+			if r.kill = r.chooseKill(); r.kill < 2 || r.newcomersFirst() != max(kill, 3) {
+				t.Errorf("%d steps in epochs of %d: a Ring's kill in %d, want its newcomer in %d", steps, epoch, r.kill, max(kill, 3))
 			}
 		}
 	}

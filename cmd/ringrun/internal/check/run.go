@@ -54,6 +54,20 @@ type run struct {
 	output []string
 }
 
+// endsKillAlone reports whether the survivor of a kill has computed all rows of that step, which rounds differently. A Ring
+// does so, since it admits a newcomer only between two steps.
+func (r *run) endsKillAlone() bool { return r.kill > 0 && r.isOfRing() }
+
+func (r *run) isOfRing() bool { return r.first != nil && r.first.state.IsOfRing }
+
+// newcomersFirst returns the first step of the replacement, or 0 without a kill.
+func (r *run) newcomersFirst() int {
+	if r.endsKillAlone() {
+		return r.kill + 1
+	}
+	return r.kill
+}
+
 // A script leaves these signs when it uses something; see trials.py. Only a simplified run has the last two.
 const (
 	autocastSign     = "autocast"

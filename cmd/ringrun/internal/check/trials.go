@@ -78,7 +78,9 @@ func (c *checker) close() {
 type trial struct{ base, run *run }
 
 // isExact reports whether both divide their batches alike, so that they round and draw alike.
-func (t trial) isExact() bool { return t.base.peers == t.run.peers && t.run.variant == "" }
+func (t trial) isExact() bool {
+	return t.base.peers == t.run.peers && t.run.variant == "" && !t.run.endsKillAlone()
+}
 
 // clockDelay changes a duration that a program has rounded to seconds.
 const clockDelay = 2500 * time.Millisecond
@@ -137,6 +139,8 @@ func (c *checker) tryKill(ctx context.Context, two *run) *run {
 		return &run{plan: p, err: errors.New("it needs the run with two peers")}
 	case p.kill == 0:
 		return &run{plan: p, err: errTooShort}
+	case two.isOfRing() && p.kill == len(two.Steps):
+		return &run{plan: p, err: errors.New("it needs a training of at least 3 steps, since the newcomer begins after the one with the kill")}
 	}
 	return c.execute(ctx, p)
 }

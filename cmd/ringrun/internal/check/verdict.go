@@ -76,8 +76,8 @@ func (c *checker) fileGaps(t trial, gaps *compare.Comparison, tolerance float64,
 
 // chanceFor returns a comparison of two runs that differ only in random numbers, if such numbers differ in the trial.
 func (c *checker) chanceFor(ctx context.Context, t trial, gaps *compare.Comparison) (*compare.Comparison, error) {
-	state := c.reference.first.state
-	hasSeeds := state.IsOfRing || state.IsOfScript
+	// The numbers of a Ring do not depend on the peers, and those of any other Go program are its own.
+	hasSeeds := c.reference.first.state.IsOfScript
 	if c.chance != nil || t.base.peers == t.run.peers || !hasSeeds || !slices.ContainsFunc(gaps.Suspects(), isWeight) {
 		return c.chance, nil
 	}
@@ -120,13 +120,13 @@ func (c *checker) judgeByChance(t trial, gaps, chance *compare.Comparison) Trial
 }
 
 // firstSteps returns the steps in which a process of the run begins to train.
-func (p plan) firstSteps() []int {
+func (r *run) firstSteps() []int {
 	steps := []int{1}
-	for _, stop := range p.stops {
+	for _, stop := range r.stops {
 		steps = append(steps, stop+1)
 	}
-	if p.kill > 0 {
-		steps = append(steps, p.kill)
+	if r.kill > 0 {
+		steps = append(steps, r.newcomersFirst())
 	}
 	return steps
 }
@@ -199,7 +199,7 @@ func unknown(r *run, why string) Trial {
 }
 
 func (c *checker) different(t trial, e evidence) Trial {
-	verdict := Trial{Name: t.run.name, Verdict: Different, Detail: e.describe(t.run), Advice: c.adviceFor(t.run), output: t.run.outputOfError()}
+	verdict := Trial{Name: t.run.name, Verdict: Different, Detail: e.describe(t.run), output: t.run.outputOfError()}
 	if len(e.gaps) > 0 {
 		verdict.Step = e.gaps[0].Step
 		verdict.Tensor = mostTelling(e.gaps).Name
@@ -209,6 +209,7 @@ func (c *checker) different(t trial, e evidence) Trial {
 	for _, f := range e.files {
 		verdict.Files = append(verdict.Files, f.path)
 	}
+	verdict.Advice = c.adviceFor(t.run, verdict.Step)
 	return verdict
 }
 

@@ -94,15 +94,17 @@ func describeNotes(runs ...*run) (all []string) {
 }
 
 // describeStep relates a step to the last fault before it.
-func (p plan) describeStep(step int) string {
+func (r *run) describeStep(step int) string {
 	switch {
-	case step == p.kill:
+	case step == r.newcomersFirst():
 		return ", the newcomer's first"
-	case p.kill > 0 && step > p.kill:
-		return fmt.Sprintf(", after the kill in step %d", p.kill)
+	case step == r.kill:
+		return ", the one with the kill"
+	case r.kill > 0 && step > r.kill:
+		return fmt.Sprintf(", after the kill in step %d", r.kill)
 	}
 
-	for _, stop := range slices.Backward(p.stops) {
+	for _, stop := range slices.Backward(r.stops) {
 		if step == stop+1 {
 			return ", the first after a resume"
 		}
@@ -155,22 +157,26 @@ func describeError(r *run) string {
 const (
 	chanceAdvice = "Random numbers in training, as of dropout or noise, can hide a fault. Switch them off for one check to be sure."
 
-	// With a probability of 0, Gorgonia's dropout stops the layers before it from learning.
-	ringChanceAdvice = "Random numbers in training can hide a fault. Dropout and random nodes draw the same ones with any number of peers " +
-		"if the machine has the option ring.VM, and their first axis is that of the rows. Leave other noise out for one check to be sure."
+	ringChanceAdvice = "Random numbers in training can hide a fault. Those of Ring.Rand, and of Dropout and random nodes under ring.VM, " +
+		"are the same in every run: draw the others from Ring.Rand, or leave them out for one check to be sure."
 )
 
-// adviceFor returns the usual causes of a difference in a run.
-func (c *checker) adviceFor(r *run) string {
+// adviceFor returns the usual causes of a difference in a run. step is the first that differs, or 0.
+func (c *checker) adviceFor(r *run, step int) string {
 	state := c.reference.first.state
+	isInKill := r.endsKillAlone() && step == r.kill
 	const (
 		divided    = "Training depends on how a batch is divided. Usual causes: "
 		undeclared = "Training depends on something that a new process does not get. Usual causes: "
 	)
 
 	switch {
-	case r.name == twoPeersName && state.IsOfRing:
-		return divided + "the option UnsyncedBatchNorm, or inputs that differ under RandomInputs. See docs/go/loops.md."
+	case state.IsOfRing && len(state.Weights) == 0:
+		return "The program shows ringrun no weights: give its machine the option ring.VM. See docs/go/loops.md."
+	case state.IsOfRing && (r.name == twoPeersName || isInKill):
+		return divided + "the option UnsyncedBatchNorm, inputs that differ between the peers, or code that depends on the rank. See docs/go/loops.md."
+	case state.IsOfRing:
+		return undeclared + "a counter, a cursor, a decaying rate, an average, a best loss, a shuffle or a generator that was not given to Keep. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
 	case r.name == twoPeersName && r.isResized:

@@ -14,6 +14,7 @@ import (
 const (
 	rows      = 240
 	batchSize = 24
+	batches   = rows / batchSize
 	epochs    = 5
 	features  = 4
 	units     = 8
@@ -32,26 +33,25 @@ type design struct {
 	loss   func(errs *G.Node) *G.Node // reduces the errors of the rows
 }
 
-// A model is a regression with one hidden layer, for batches of size rows.
+// A model is a regression with one hidden layer.
 type model struct {
-	size   int
 	graph  *G.ExprGraph
 	x, y   *G.Node
 	params G.Nodes
 	vm     G.VM
 }
 
-func newModel(ring *bridge.Ring, size int, d design) *model {
-	m := newGraph(size, d)
+func newModel(ring *bridge.Ring, d design) *model {
+	m := newGraph(d)
 	m.vm = G.NewTapeMachine(m.graph, ring.VM(m.params...))
 	return m
 }
 
 // newGraph returns a model that has no machine yet.
-func newGraph(size int, d design) *model {
+func newGraph(d design) *model {
 	g := G.NewGraph()
-	x := G.NewMatrix(g, G.Float32, G.WithShape(size, features), G.WithName("x"))
-	y := G.NewMatrix(g, G.Float32, G.WithShape(size, 1), G.WithName("y"))
+	x := G.NewMatrix(g, G.Float32, G.WithShape(batchSize, features), G.WithName("x"))
+	y := G.NewMatrix(g, G.Float32, G.WithShape(batchSize, 1), G.WithName("y"))
 	hidden := G.NodeFromAny(g, matrix(normal(features*units, 0.3), units), G.WithName(d.prefix+"hidden"))
 	output := G.NodeFromAny(g, matrix(normal(units, 0.3), 1), G.WithName(d.prefix+"output"))
 
@@ -66,13 +66,13 @@ func newGraph(size int, d design) *model {
 	_, err := G.Grad(d.loss(errs), hidden, output)
 	check(err)
 
-	return &model{size: size, graph: g, x: x, y: y, params: G.Nodes{hidden, output}}
+	return &model{graph: g, x: x, y: y, params: G.Nodes{hidden, output}}
 }
 
 // fit trains on all epochs in order.
 func (m *model) fit(ring *bridge.Ring, solver G.Solver) {
 	for range ring.Epochs(epochs) {
-		for b := range ring.Batches(rows / m.size) {
+		for b := range ring.Batches(batches) {
 			m.learn(b, solver)
 		}
 	}
@@ -85,8 +85,8 @@ func (m *model) learn(b int, solver G.Solver) {
 
 // batch returns a copy of batch b. The rows are in the given order, unless that is nil.
 func (m *model) batch(b int, order []int) (x, y []float32) {
-	for i := range m.size {
-		row := b*m.size + i
+	for i := range batchSize {
+		row := b*batchSize + i
 		if order != nil {
 			row = order[row]
 		}
@@ -155,6 +155,21 @@ func sumOfSquares(errs *G.Node) *G.Node {
 
 func target(input []float32) float32 {
 	return input[0] - input[1] + input[2]*input[3]/2
+}
+
+func floats(v G.Value) []float32 { return v.Data().([]float32) }
+
+func gradientOf(param *G.Node) []float32 {
+	gradient, err := param.Grad()
+	check(err)
+	return floats(gradient)
+}
+
+// blend makes some values a weighted sum of themselves and others.
+func blend(values, others []float32, kept, added float32) {
+	for i, other := range others {
+		values[i] = kept*values[i] + added*other
+	}
 }
 
 func matrix(values []float32, columns int) *tensor.Dense {

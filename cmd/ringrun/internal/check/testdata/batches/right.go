@@ -3,6 +3,7 @@ package main
 import (
 	"log"
 	"math"
+	"math/rand"
 	"os"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 )
 
 func plain(ring *bridge.Ring) {
-	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	m := newModel(ring, design{})
 	m.fit(ring, ring.Solver(sgd()))
 	m.save(ring, "model.safetensors")
 }
@@ -24,7 +25,7 @@ func unseededAdamWithBestModel(ring *bridge.Ring) {
 	logger := log.New(file, "", log.LstdFlags)
 
 	random.Seed(time.Now().UnixNano())
-	m := newModel(ring, ring.BatchSize(batchSize), design{})
+	m := newModel(ring, design{})
 	adam := G.NewAdamSolver()
 	solver := ring.Solver(adam)
 	best := math.Inf(1)
@@ -33,7 +34,7 @@ func unseededAdamWithBestModel(ring *bridge.Ring) {
 	for epoch := range ring.Epochs(epochs) {
 		setRate(adam, rate/float64(1+epoch))
 		order := ring.Rand().Perm(rows)
-		for b := range ring.Batches(rows / m.size) {
+		for b := range ring.Batches(batches) {
 			m.run(m.batch(b, order))
 			m.step(solver)
 		}
@@ -48,12 +49,11 @@ func unseededAdamWithBestModel(ring *bridge.Ring) {
 }
 
 func twoModelsWithSummedLoss(ring *bridge.Ring) {
-	size := ring.BatchSize(batchSize)
 	for _, name := range []string{"first", "second"} {
-		m := newModel(ring, size, design{prefix: name + ".", loss: sumOfSquares})
-		solver := ring.Solver(sgd(G.WithBatchSize(float64(size))))
+		m := newModel(ring, design{prefix: name + ".", loss: sumOfSquares})
+		solver := ring.Solver(sgd(G.WithBatchSize(batchSize)))
 		for range ring.Epochs(3) {
-			for b := range ring.Batches(rows / size) {
+			for b := range ring.Batches(batches) {
 				m.learn(b, solver)
 			}
 		}
@@ -61,15 +61,18 @@ func twoModelsWithSummedLoss(ring *bridge.Ring) {
 	}
 }
 
-func noise(ring *bridge.Ring) {
-	m := newModel(ring, ring.BatchSize(batchSize), design{})
+func noise(ring *bridge.Ring) { fitWithNoise(ring, ring.Rand) }
+
+// fitWithNoise calls generator once for each batch.
+func fitWithNoise(ring *bridge.Ring, generator func() *rand.Rand) {
+	m := newModel(ring, design{})
 	solver := ring.Solver(sgd())
 	for range ring.Epochs(epochs) {
-		for b := range ring.Batches(rows / m.size) {
+		for b := range ring.Batches(batches) {
 			x, y := m.batch(b, nil)
-			generator := ring.Rand()
+			numbers := generator()
 			for i := range x {
-				x[i] += 0.3 * float32(generator.NormFloat64())
+				x[i] += 0.3 * float32(numbers.NormFloat64())
 			}
 			m.run(x, y)
 			m.step(solver)
@@ -79,49 +82,97 @@ func noise(ring *bridge.Ring) {
 
 func dropout(ring *bridge.Ring) {
 	drop := func(h *G.Node) *G.Node { return G.Must(G.Dropout(h, 0.5)) }
-	m := newModel(ring, ring.BatchSize(batchSize), design{layer: drop})
+	m := newModel(ring, design{layer: drop})
 	m.fit(ring, ring.Solver(sgd()))
 	m.save(ring, "model.safetensors")
 }
 
 func batchNorm(ring *bridge.Ring) {
-	size := ring.BatchSize(batchSize)
 	normalize := func(h *G.Node) *G.Node {
 		shape := G.WithShape(1, units, 1, 1)
 		scale := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("scale"), G.WithInit(G.Ones()))
 		bias := G.NewTensor(h.Graph(), G.Float32, 4, shape, G.WithName("bias"), G.WithInit(G.Zeroes()))
-		images := G.Must(G.Reshape(h, tensor.Shape{size, units, 1, 1}))
+		images := G.Must(G.Reshape(h, tensor.Shape{batchSize, units, 1, 1}))
 		normalized, _, _, _, err := G.BatchNorm(images, scale, bias, 0.9, 1e-5)
 		check(err)
-		return G.Must(G.Reshape(normalized, tensor.Shape{size, units}))
+		return G.Must(G.Reshape(normalized, tensor.Shape{batchSize, units}))
 	}
-	m := newModel(ring, size, design{layer: normalize})
+	m := newModel(ring, design{layer: normalize})
 	m.fit(ring, ring.Solver(sgd()))
 }
 
 // writes shrinks the weights before and after Step, and keeps their moving average in another graph.
 func writes(ring *bridge.Ring) {
-	m := newModel(ring, ring.BatchSize(batchSize), design{})
-	average := newGraph(batchSize, design{prefix: "average "})
+	m := newModel(ring, design{})
+	average := newGraph(design{prefix: "average "})
 	average.vm = G.NewTapeMachine(average.graph, ring.VM())
 	solver := ring.Solver(sgd())
 
-	blend := func(to, from *G.Node, kept, added float32) {
-		values := to.Value().Data().([]float32)
-		for i, value := range from.Value().Data().([]float32) {
-			values[i] = kept*values[i] + added*value
-		}
-	}
+	hidden, output := floats(m.params[0].Value()), floats(m.params[1].Value())
 	for range ring.Epochs(epochs) {
-		for b := range ring.Batches(rows / m.size) {
+		for b := range ring.Batches(batches) {
 			m.run(m.batch(b, nil))
-			blend(m.params[0], m.params[0], 0.99, 0)
+			blend(hidden, hidden, 0.99, 0)
 			m.step(solver)
-			blend(m.params[1], m.params[1], 0.99, 0)
+			blend(output, output, 0.99, 0)
 			for i, param := range m.params {
-				blend(average.params[i], param, 0.9, 0.1)
+				blend(floats(average.params[i].Value()), floats(param.Value()), 0.9, 0.1)
 			}
 		}
 	}
 	average.save(ring, "average.safetensors")
+}
+
+// comparedRows has a ranking loss: only the differences between the rows of a batch count.
+func comparedRows(ring *bridge.Ring) {
+	variance := func(errs *G.Node) *G.Node {
+		return meanOfSquares(G.Must(G.Sub(errs, G.Must(G.Mean(errs)))))
+	}
+	m := newModel(ring, design{loss: variance})
+	m.fit(ring, ring.Solver(sgd()))
+}
+
+// clippedSums adds up the gradients of three batches, also beyond the end of an epoch, and clips them before Step.
+func clippedSums(ring *bridge.Ring) {
+	m := newModel(ring, design{})
+	solver := ring.Solver(sgd())
+	for epoch := range ring.Epochs(epochs) {
+		for b := range ring.Batches(batches) {
+			m.run(m.batch(b, nil))
+			if (epoch*batches+b)%3 < 2 {
+				m.vm.Reset()
+				continue
+			}
+
+			for _, param := range m.params {
+				values := gradientOf(param)
+				for i, value := range values {
+					values[i] = max(-0.5, min(value, 0.5))
+				}
+			}
+			m.step(solver)
+		}
+	}
+}
+
+// keptCounters takes its batches from a cursor, skips a damaged one, and lowers its rate with each update.
+func keptCounters(ring *bridge.Ring) {
+	const damaged = 4
+	m := newModel(ring, design{})
+	solver := ring.Solver(sgd())
+	var count struct{ Cursor, Updates int }
+	ring.Keep("count", &count)
+
+	for range ring.Epochs(epochs) {
+		for range ring.Batches(batches) {
+			count.Cursor = (count.Cursor + 3) % batches
+			if count.Cursor == damaged {
+				continue
+			}
+
+			count.Updates++
+			setRate(solver, rate/math.Sqrt(float64(count.Updates)))
+			m.learn(count.Cursor, solver)
+		}
+	}
 }
