@@ -65,15 +65,14 @@ torchrun or Horovod gets only the codec. Each remedy has up to three runs. It co
 Of a program that cuts its own batches, such as a script for torchrun, only their number is known. Its speedup holds if each peer keeps
 its batch size. If the peers compute clearly less than one peer, they may divide one batch, and the tables give no speedup.
 
-A loop over Ring.Batches is also run plain: alone, with Gorgonia's own kernels and solver even with ring.VM, and with an update after
-each whole batch even with PerStep. A BLAS or a solver that the program chooses itself stays, and Ring.Save writes no trained model.
-If the plain run fails, the study continues without it.
+A loop over Ring.Batches is also run plain: alone, and with Gorgonia's own machine and kernels even with ring.VM. Its solver stays, as
+does a BLAS that it chooses itself, and Ring.Save writes no trained model. If the plain run fails, the study continues without it.
 
 -json prints an object for each run, and the remedies on standard error. The main fields are:
   scaling, np       strong, weak or plain, and the number of peers (plain: 0)
   hosts, on         the number of hosts, and their names and peers
   step_ms           the time of a step, which is the sum of the next four
-  computing_ms      the passes, with any wait for data
+  computing_ms      the passes, with any wait for data, and the Step of a Ring
   applying_ms       the update; the table counts it as computing
   communicating_ms  the time in which no peer computes
   waiting_ms        the time in which a peer is idle while another computes
@@ -228,7 +227,7 @@ func (s *study) measure(ctx context.Context, p *program, turn, peers int, scalin
 }
 
 // measurePlain is measure for the plain program, if there is one. The study goes on if that fails, as a program may
-// need the kernels or the smaller batches of ringrun.
+// need the kernels of ringrun.
 func (s *study) measurePlain(ctx context.Context, p *program, turn int) error {
 	if !s.results.WantsPlain() {
 		return nil

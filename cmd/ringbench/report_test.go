@@ -131,16 +131,15 @@ func TestStudyOfALoop(t *testing.T) {
 	const study = "report -n 2 -turns 1 -time 1ms "
 	const loop = " -- -silence 30s loop "
 
-	says(t, study+"-json"+loop, `"weak","np":2.*"per_step":2,`, `"plain","np":0.*"per_step":1,`, `"gains".*"kernels"`)
-	checkFile(t, "parts", "gonum.Implementation gorgonia.StandardEngine *gorgonia.VanillaSolver", true)
+	says(t, study+"-json"+loop, `"strong","np":2.*"per_step":1,`, `"plain","np":0.*"per_step":1,`, `"gains".*"kernels"`)
+	checkFile(t, "parts", "gonum.Implementation gorgonia.StandardEngine", true)
+	checkFile(t, "parts", "blas.Implementation", true)
 
-	says(t, study+"-json"+loop+"-divide", `"strong","np":2.*"per_step":1,`, `"plain","np":0.*"per_step":1,`)
-	says(t, study+"-json"+loop+"-divide -per-step 4", `"np":1.*"per_step":4,`, `"strong","np":2.*"per_step":4,`, `"plain".*"per_step":4,`)
-	says(t, study+loop+"-per-step 4 -epochs 2", `against plain`, `makes 4 updates for each`)
+	says(t, study+loop+"-epochs 2", `against plain`, `Weak scaling: not measured.*constant`)
 	checkFile(t, "model", "trained", true)
 
-	out, errs, status := ringbench(t, strings.Fields(study+loop+"-needs-peers")...)
-	if status != 0 || !strings.Contains(out, "plain program has failed") || !strings.Contains(errs, "no peers") {
+	out, errs, status := ringbench(t, strings.Fields(study+loop+"-needs-kernels")...)
+	if status != 0 || !strings.Contains(out, "plain program has failed") || !strings.Contains(errs, "no kernels") {
 		t.Errorf("status %d, want 0 and the failure of the plain program\n%s\n%s", status, out, errs)
 	}
 }

@@ -89,6 +89,10 @@ func (s *Study) cause(rows []Row) string {
 
 	switch kind {
 	case slowPasses:
+		if last.isWrapped {
+			return "only RunAll is divided, and every peer runs the rest of the loop, such as preparing the batch and Step: " +
+				"a larger batch or a faster solver would help, unless peers compete for CPUs or memory"
+		}
 		return "passes are slower than their batch size explains: peers compete for CPUs or memory, or their batches are too small"
 	case update:
 		return "every peer updates all weights: a larger batch would help"

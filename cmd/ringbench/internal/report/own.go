@@ -18,7 +18,7 @@ const shrunkPass = 0.8
 const bestEfficiency = 1.1
 
 // cutsOwnBatches reports whether the size of the program's batches is unknown.
-func (m Measurement) cutsOwnBatches() bool { return m.Unit == event.Batches && m.callBatches == 0 }
+func (m Measurement) cutsOwnBatches() bool { return m.Unit == event.Batches && !m.isWrapped }
 
 // readOwnBatches states the condition of a section of weak scaling, if the program cuts its own batches. If the passes
 // shrink with more peers, that condition is in doubt, and the section gives no speedup outside of its finding.

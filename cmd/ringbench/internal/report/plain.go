@@ -3,7 +3,7 @@ package report
 import "fmt"
 
 // Plain stands in place of a kind of scaling for the plain program: a loop over Ring.Batches that runs as it did before it
-// was wrapped, with Gorgonia's own kernels and solver. Its measurements have 0 peers.
+// was wrapped, with Gorgonia's own machine and kernels. Its measurements have 0 peers.
 const Plain = "plain"
 
 // A Gain divides the speedup against the plain program into two factors.
@@ -17,15 +17,13 @@ type Gain struct {
 	Total     float64 `json:"total"`
 }
 
-// WantsPlain reports whether the plain program can be measured. The first run shows that: only a loop over Batches
-// reports CallBatches.
+// WantsPlain reports whether the plain program can be measured. The first run shows that.
 func (s *Study) WantsPlain() bool {
-	return s.All[0].callBatches > 0 && s.PlainFailure == nil
+	return s.All[0].isWrapped && s.PlainFailure == nil
 }
 
 // AddPlain is Add for a measurement of the plain program.
 func (s *Study) AddPlain(m Measurement) Measurement {
-	m = s.inCommonBatches(m)
 	m.Scaling = Plain
 	m.Peers = 0
 	m.CommunicatingMS, m.WaitingMS = 0, 0 // it reports no phases, so all its time has counted as idle
@@ -77,9 +75,5 @@ func (s *Study) plainNotes() (notes []string) {
 		return notes
 	}
 
-	notes = append(notes, "The plain program is the same loop alone, with Gorgonia's own kernels and solver, on the CPUs that one peer has.")
-	if ratio := s.All[0].Batch / s.Plain[0].Batch; ratio >= grownBatch {
-		notes = append(notes, fmt.Sprintf("It makes %.0f updates for each update of one peer, and that difference counts as a gain of the kernels.", ratio))
-	}
-	return notes
+	return append(notes, "The plain program is the same loop alone, with Gorgonia's own machine and kernels, on the CPUs that one peer has.")
 }

@@ -119,7 +119,7 @@ func (h *history) measurement() (Measurement, error) {
 		commits += float64(to.Commits - from.Commits)
 
 		m.Unit = to.Unit
-		m.callBatches = to.CallBatches
+		m.isWrapped = to.CallBatches > 0
 		m.Slowed = cmp.Or(m.Slowed, to.Why)
 		m.Batch = max(m.Batch, to.Batch)
 		m.Link = cmp.Or(m.Link, (*elastic.StatusLink)(to.Link))

@@ -1,5 +1,5 @@
 // Loop is a wrapped Gorgonia loop that overwrites the file "model" after each epoch. It appends to the file "parts" which
-// kernels and which solver it has got.
+// kernels it has got.
 package main
 
 import (
@@ -15,30 +15,19 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-const samples = 480
+const samples, rows = 480, 24
 
 var (
-	divides    = flag.Bool("divide", false, "use Ring.BatchSize")
-	perStep    = flag.Int("per-step", 0, "the argument of PerStep (default: none)")
-	epochs     = flag.Int("epochs", 1e6, "epochs to train")
-	width      = flag.Int("width", 64, "the weights are a square of this width")
-	pause      = flag.Duration("pause", 0, "sleep for this time for each sample, in place of a larger model")
-	needsPeers = flag.Bool("needs-peers", false, "fail if the solver is not wrapped")
+	epochs       = flag.Int("epochs", 1e6, "epochs to train")
+	width        = flag.Int("width", 64, "the weights are a square of this width")
+	pause        = flag.Duration("pause", 0, "sleep for this time for each of this peer's rows, in place of a larger model")
+	needsKernels = flag.Bool("needs-kernels", false, "fail with Gorgonia's own kernels")
 )
 
 func main() {
 	flag.Parse()
-	var options []bridge.RingOption
-	if *perStep > 0 {
-		options = append(options, bridge.PerStep(*perStep))
-	}
-	ring := bridge.MustJoin(options...)
+	ring := bridge.MustJoin()
 	defer ring.Close()
-
-	rows := 24
-	if *divides {
-		rows = ring.BatchSize(rows)
-	}
 
 	g := G.NewGraph()
 	x := G.NewMatrix(g, G.Float32, G.WithName("x"), G.WithShape(rows, *width), G.WithInit(G.Zeroes()))
@@ -50,22 +39,20 @@ func main() {
 	_, err := G.Grad(G.Must(G.Mean(G.Must(G.Square(G.Must(G.Mul(x, w)))))), w)
 	check(err)
 	vm := G.NewTapeMachine(g, ring.VM(w))
-
-	own := G.NewVanillaSolver()
-	solver := ring.Solver(own)
-	if *needsPeers && solver == G.Solver(own) {
-		log.Fatal("no peers")
+	solver := ring.Solver(G.NewVanillaSolver())
+	if _, isGorgonias := vm.Engine.(G.StandardEngine); *needsKernels && isGorgonias {
+		log.Fatal("no kernels")
 	}
 
 	parts, err := os.OpenFile("parts", os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o666)
 	check(err)
-	fmt.Fprintf(parts, "%T %T %T\n", G.WhichBLAS(), vm.Engine, solver)
+	fmt.Fprintf(parts, "%T %T\n", G.WhichBLAS(), vm.Engine)
 	check(parts.Close())
 
 	for range ring.Epochs(*epochs) {
 		for b := range ring.Batches(samples / rows) {
 			input[0] = float32(b)
-			time.Sleep(time.Duration(rows) * *pause) // stands for the computation
+			time.Sleep(rows * *pause / time.Duration(ring.Group().Size())) // stands for the computation
 			check(vm.RunAll())
 			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 			vm.Reset()
