@@ -12,14 +12,15 @@ import (
 )
 
 // TestARMAndX86 trains with one peer of each architecture, the former under qemu. The peers stop if their weights differ,
-// and the result must have the bits of an undisturbed run of two x86 peers.
+// and the result must have the bits of an undisturbed run of two x86 peers. After a kill it may round differently, since the
+// survivor computes all rows of that pass.
 func TestARMAndX86(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
 	if _, err := exec.LookPath("qemu-aarch64"); err != nil {
 		t.Skip("needs qemu-aarch64")
 	}
 	group(t)
-	x86, arm := buildShared(t, "amd64"), buildShared(t, "arm64")
+	x86, arm := buildLayer(t, "amd64"), buildLayer(t, "arm64")
 
 	// train gives the peers in armPeers, such as "p1|p2", the program for ARM. With even shares the emulated peer
 	// computes half of each step, however slow it is.
@@ -31,7 +32,7 @@ func TestARMAndX86(t *testing.T) {
 			esac`, armPeers, arm, x86)
 		return s.ringrun(slices.Concat(
 			[]string{"-n", "2", "-min-n", "2", "-elastic-timeout", "1m", "-shares", "even", "-on-divergence", "stop"},
-			[]string{"-transport", "tcp", "-host-model", "off", "-codec", codec},
+			[]string{"-transport", "tcp", "-codec", codec},
 			[]string{"sh", "-c", choice, "sh", "-width", "203"}, options)...)
 	}
 	weights := regexp.MustCompile(`result: \w+`)
@@ -50,7 +51,7 @@ func TestARMAndX86(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			parallel(t)
-			want := weights.FindString(train(newStage(t), tt.codec, "none").ends(0, "result: "))
+			want := train(newStage(t), tt.codec, "none").ends(0, "result: ")
 
 			s := newStage(t).isolated() // so that the replacement finds its port free
 			var options []string
@@ -60,17 +61,18 @@ func TestARMAndX86(t *testing.T) {
 				lines = append(lines, "worker 1 was killed by SIGKILL", "p2 joined")
 			}
 			output := train(s, tt.codec, tt.armPeers, options...).ends(0, lines...)
-			if weights.FindString(output) != want {
-				t.Errorf("want %q:\n%s", want, output)
+			checkLosses(t, output, want)
+			if bits := weights.FindString(want); !tt.kills && weights.FindString(output) != bits {
+				t.Errorf("want %q:\n%s", bits, output)
 			}
 		})
 	}
 }
 
-func buildShared(t *testing.T, goarch string) string {
+func buildLayer(t *testing.T, goarch string) string {
 	t.Helper()
-	program := filepath.Join(t.TempDir(), "shared")
-	cmd := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "./testdata/shared")
+	program := filepath.Join(t.TempDir(), "layer")
+	cmd := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, "./testdata/layer")
 	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOARCH="+goarch)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %v\n%s", cmd, err, output)

@@ -259,7 +259,7 @@ func checkAudit(w io.Writer, paths []string) error {
 	}
 	if inBatches {
 		fmt.Fprintln(w, "the program cuts its own batches: the audit knows their numbers, but not which rows it has read for each")
-		used = "every batch number of these walks was given to one peer in one step"
+		used = "every batch number of these walks was trained on in exactly one step"
 	}
 	if a.Private {
 		used = "the samples were drawn in secret, every step is recorded"

@@ -30,7 +30,7 @@ func asModelFile(values []value) []value {
 		}
 	}
 
-	// A label has the position in one call of Step or Frozen, so several weights may have the same.
+	// A label has the position among the weights of one machine, Step or Frozen, so several weights may have the same.
 	for i, v := range trained {
 		if unnamedWeight.MatchString(v.label) {
 			trained[i].label = fmt.Sprint("unnamed", i)

@@ -60,7 +60,7 @@ func TestSSHFirstStart(t *testing.T) {
 
 	// The server resumes from its own checkpoint.
 	laptop.run("rm -r saved")
-	laptop.login(train+"2 data/rows").ends(0, "server reads launcher", "from step 4")
+	laptop.login(train+"2 data/rows").ends(0, "server reads launcher", "from step 8")
 
 	// A file that the server has got follows the launcher's.
 	laptop.put("project/data/rows", "corrected")

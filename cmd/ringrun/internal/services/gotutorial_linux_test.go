@@ -50,7 +50,7 @@ func BenchmarkTutorialForGo(b *testing.B) {
 	wrapped := wrappedProgram(b, page)
 
 	dir := b.TempDir()
-	for name, source := range map[string]string{"plain": plain, "wrapped": strings.Replace(wrapped, "ring.VM", "G.BindDualValues", 1), "vm": wrapped} {
+	for name, source := range map[string]string{"plain": plain, "wrapped": wrapped} {
 		if err := os.WriteFile(filepath.Join(dir, "main.go"), []byte(source), 0o600); err != nil {
 			b.Fatal(err)
 		}
@@ -67,9 +67,8 @@ func BenchmarkTutorialForGo(b *testing.B) {
 	for b.Loop() {
 		alone := seconds("taskset -c 0 ./plain -epochs 10")
 		for unit, commands := range map[string]string{
-			"x-without-VM": "./ringrun -n 2 ./wrapped -epochs 10",
-			"x-with-VM":    "./ringrun -n 2 ./vm -epochs 10",
-			"x-limit":      "taskset -c 0 ./plain -epochs 5 & mkdir -p other; cd other; taskset -c 1 ../plain -epochs 5; wait $!",
+			"x-wrapped": "./ringrun -n 2 ./wrapped -epochs 10",
+			"x-limit":   "taskset -c 0 ./plain -epochs 5 & mkdir -p other; cd other; taskset -c 1 ../plain -epochs 5; wait $!",
 		} {
 			ratios[unit] = append(ratios[unit], alone/seconds(commands))
 		}

@@ -26,7 +26,7 @@ func main() {
 	ring := bridge.MustJoin(options...)
 	defer ring.Close()
 	if *early {
-		ring.BatchSize(8)
+		ring.Group()
 	}
 
 	data, err := os.ReadFile(flag.Arg(0))

@@ -1,5 +1,5 @@
-// Shared trains one large layer on few rows with bridge.MustJoin, so that its peers share the model, and spend most of a
-// step in their sum and their update. It prints a hash of the weights, and the sum of its losses.
+// Layer trains one large layer on few rows with bridge.MustJoin, so that its peers spend much of a pass in their sum. It prints
+// a hash of the weights, and the sum of its losses.
 package main
 
 import (
@@ -24,16 +24,15 @@ const rows, stepsPerEpoch = 4, 8
 func main() {
 	width := flag.Int("width", 1000, "of the layer")
 	epochs := flag.Int("epochs", 3, "passes over the data")
-	dieAfter := flag.Float64("die-after", 0, "in the second epoch the peer of rank 1 dies, after this fraction of a Step")
+	dieAfter := flag.Float64("die-after", 0, "in the second epoch the peer of rank 1 dies, after this fraction of a pass")
 	flag.Parse()
 	runtime.GOMAXPROCS(2) // for the timer of a kill
 
 	ring := bridge.MustJoin()
 	defer ring.Close()
-	size := ring.BatchSize(rows)
 
 	g := G.NewGraph()
-	x := G.NewMatrix(g, G.Float32, G.WithShape(size, *width), G.WithName("x"))
+	x := G.NewMatrix(g, G.Float32, G.WithShape(rows, *width), G.WithName("x"))
 	weights := waves(*width, *width, 0)
 	w := G.NodeFromAny(g, weights, G.WithName("w"))
 	cost := G.Must(G.Mean(G.Must(G.Square(G.Must(G.Sub(G.Must(G.Mul(x, w)), x))))))
@@ -45,35 +44,35 @@ func main() {
 	vm := G.NewTapeMachine(g, ring.VM(w))
 	solver := ring.Solver(G.NewAdamSolver())
 	losses := 0.0
-	ring.Total("losses", &losses)
 	ring.Keep("losses", &losses)
 
-	var stepTime time.Duration
+	var passTime time.Duration
 	for epoch := range ring.Epochs(*epochs) {
-		for b := range ring.Batches(stepsPerEpoch * rows / size) {
-			check(G.Let(x, waves(size, *width, b*size**width)))
-			check(vm.RunAll())
-			losses += float64(loss.Data().(float32))
+		for b := range ring.Batches(stepsPerEpoch) {
+			check(G.Let(x, waves(rows, *width, b*rows**width)))
 
-			isDue := *dieAfter > 0 && epoch == 1 && b*size/rows == stepsPerEpoch/2 && ring.Current() && ring.Group().Rank() == 1
+			isDue := *dieAfter > 0 && epoch == 1 && b == stepsPerEpoch/2 && ring.Group().Rank() == 1
 			isDying := isDue && os.Mkdir(flag.Arg(0), 0o700) == nil // only once
 			if isDying {
-				delay := time.Duration(*dieAfter * float64(stepTime))
+				delay := time.Duration(*dieAfter * float64(passTime))
 				time.AfterFunc(delay, func() { syscall.Kill(os.Getpid(), syscall.SIGKILL) })
 			}
 
 			began := time.Now()
-			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
-			stepTime = time.Since(began)
-			vm.Reset()
+			check(vm.RunAll())
+			passTime = time.Since(began)
 			if isDying {
-				select {} // this Step was faster than the last
+				select {} // this pass was faster than the last
 			}
+
+			losses += float64(loss.Data().(float32))
+			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
+			vm.Reset()
 		}
 	}
 
 	ring.Save(func() error {
-		_, err := fmt.Printf("result: %08x %.6g\n", crc32.ChecksumIEEE(weights.Raw), losses)
+		_, err := fmt.Printf("result: %08x %.8g\n", crc32.ChecksumIEEE(weights.Raw), losses)
 		return err
 	})
 }
