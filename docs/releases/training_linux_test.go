@@ -1,6 +1,7 @@
 package releases
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -99,8 +100,11 @@ func continued(name, since, options, pkg, args string) scenario {
 
 var modelForms = []string{"f32", "f16", "bf16", "i8", "keep=0.5"}
 
-// copyModel makes mnist write the weights that it has read. So low a rate changes none.
+// copyModel makes mnist write the weights that it has read. So low a rate changes only those that are 0.
 const copyModel = "-steps 1 -lr 1e-30 -load"
+
+// lastBitsOfAZero is above the rounding of what copyModel makes of a 0, and far below any other weight.
+const lastBitsOfAZero = 1e-35
 
 func writeModels(u user, _ string) {
 	mnist := program(u.T, "cmd/mnist")
@@ -114,9 +118,30 @@ func readModels(u user, _ string) string {
 	for _, form := range modelForms {
 		u.run(u.ringrun(), "model", form+".safetensors")
 		u.run(program(u.T, "cmd/mnist"), copyModel, form+".safetensors", "-save today.safetensors")
-		u.expect(u.run(u.ringrun(), "model today.safetensors", form+".as-read.safetensors"), "has the same")
+		for _, d := range u.differences("today.safetensors", form+".as-read.safetensors") {
+			if d.Elements == 0 || d.Largest > lastBitsOfAZero || d.First != d.Here || d.Note != "" {
+				u.Errorf("%s is not read as the release has read it: %+v", form, d)
+			}
+		}
 	}
 	return ""
+}
+
+// A difference is a tensor that is not equal in two model files, as ringrun model describes it.
+type difference struct {
+	Name, First, Here, Note string
+	Elements                int
+	Largest                 float64
+}
+
+func (u user) differences(first, second string) []difference {
+	u.Helper()
+	reports := json.NewDecoder(strings.NewReader(u.run(u.ringrun(), "model -json", first, second)))
+	var ofFirst, ofSecond struct{ Differs, Converted []difference }
+	if err := cmp.Or(reports.Decode(&ofFirst), reports.Decode(&ofSecond)); err != nil {
+		u.Fatal(err)
+	}
+	return append(ofSecond.Differs, ofSecond.Converted...)
 }
 
 // loop returns the scenario in which a wrapped loop of testdata/programs resumes.
