@@ -67,16 +67,14 @@ func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 		b.apply(b.sub, y, x, mean, block)
 		b.sumChannels(squares, y, y, block)
 
-		count, isWanted := b.combine(s, mean, squares)
-		if !isWanted {
+		count, ok := b.combine(s, mean, squares)
+		if !ok {
 			return to
 		}
 		if count != b.count {
 			b.apply(b.sub, y, x, mean, block)
 		}
-		if !s.isOfFork {
-			b.updateRunning(mean, squares, count)
-		}
+		b.updateRunning(mean, squares, count)
 		b.setScale(squares, count)
 	} else {
 		b.apply(b.sub, y, x, data[T](*b.runningMean), block)
@@ -91,28 +89,24 @@ func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return to
 }
 
-// combine replaces two sums for each channel by those of the whole batch, and returns the count of that. Forks may run
-// this op meanwhile, and overwrite its other numbers.
-func (b *batchNorm[T]) combine(s *fastOp, first, second []T) (count T, isWanted bool) {
+// combine replaces two sums for each channel by those of the whole batch, and returns the count of that.
+func (b *batchNorm[T]) combine(s *fastOp, first, second []T) (count T, ok bool) {
 	if s.combine == nil {
 		return b.count, true
 	}
 
 	terms := s.terms
-	if terms == nil {
-		terms = make([]float64, 1+2*len(first))
-	}
 	terms[0] = float64(b.layout.outer * b.layout.inner)
 	wideFirst, wideSecond := batchnorm.Halves(terms)
 	for c := range first {
 		wideFirst[c], wideSecond[c] = float64(first[c]), float64(second[c])
 	}
 
-	isWanted = s.combine(terms)
+	ok = s.combine(terms)
 	for c := range first {
 		first[c], second[c] = T(wideFirst[c]), T(wideSecond[c])
 	}
-	return T(terms[0]), isWanted
+	return T(terms[0]), ok
 }
 
 // updateRunning moves the running statistics. In Gorgonia the momentum is the weight of the new batch.
@@ -158,8 +152,8 @@ func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	b.apply(b.sub, dx, x, data[T](*b.mean), block)
 	b.sumChannels(b.offset, dy, nil, block)
 	b.sumChannels(b.slope, dx, dy, block)
-	count, isWanted := b.combine(s, b.offset, b.slope)
-	if !isWanted {
+	count, ok := b.combine(s, b.offset, b.slope)
+	if !ok {
 		return to
 	}
 
@@ -197,4 +191,8 @@ func (b *batchNorm[T]) sumChannels(sums, x, y, block []T) {
 		}
 	}
 	b.fold(b.layout, sums, block)
+}
+
+func isNormOp(op gorgonia.Op) bool {
+	return typeName(op) == "BatchNormOp" || typeName(op) == "batchnormDiffOp"
 }

@@ -197,11 +197,9 @@ func seededPasses(t *testing.T, build func(r *trial) *gorgonia.Node) (all []floa
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(new(countingEngine)))
+	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(Engine{}))
 	defer r.vm.Close()
-	if err := Refit(r.vm, nil); err != nil {
-		t.Fatal(err)
-	}
+	refitWith(t, r.vm, new(counter).next)
 
 	for range checkedPasses + 2 {
 		all = append(all, r.pass(t)...)

@@ -34,5 +34,5 @@ package blas
 //	chain.go     ops that run together in blocks; parts.go cuts an op, schedule.go finds the members of a chain,
 //	             link.go builds it, and stream.go stores its results past the cache
 //	compute.go   the choice of the fast version of an op; these are in arithmetic.go, power.go, reduce.go, softmax.go,
-//	             linear.go, slice.go, batchnorm.go (with channels.go and fork.go), sparsemax.go, upsample.go, random.go
+//	             linear.go, slice.go, batchnorm.go (with channels.go), sparsemax.go, upsample.go, random.go
 //	             and rows.go

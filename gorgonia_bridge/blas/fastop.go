@@ -6,7 +6,6 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
@@ -18,15 +17,13 @@ type fastOp struct {
 	shape       tensor.Shape // of the result
 	dtype       tensor.Dtype
 	node        *gorgonia.Node
-	home        func() *tensor.Dense           // if not nil, returns the caller's tensor for the result: see Refit
-	over        int                            // the index of an operand that the result may overwrite, or -1
-	sparse      *sparseResult                  // nil unless it keeps track of the rows of its result
-	nextSeed    func() (seed uint64, part int) // for random ops
+	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
+	over        int                  // the index of an operand that the result may overwrite, or -1
+	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
 
-	// seed and part are what a dropout has got from nextSeed in this pass. noise is zero outside of a Program.
-	seed  uint64
-	part  int
+	// noise is for random ops. seed is what a dropout has got from it in this pass.
 	noise Noise
+	seed  uint64
 
 	// partition is nil unless the op can be cut into parts, and link unless the op is a member of a chain.
 	partition *partition
@@ -36,13 +33,10 @@ type fastOp struct {
 	isLocal bool
 	shared  *tensor.Dense
 
-	// For batch norm; see fork.go. combine is nil unless the rows may be a part of a batch. It replaces the terms of these
-	// rows by those of the batch, or returns false if only the terms were wanted.
-	point    batchnorm.Point
-	combine  func(terms []float64) bool
-	isOfFork bool
-	// terms, if not nil, is reused for them.
-	terms []float64
+	// For batch norm. combine is nil unless the rows may be a part of a batch. It replaces the terms of these rows by those of
+	// the batch, and reports whether it has succeeded.
+	combine func(terms []float64) bool
+	terms   []float64
 
 	operand  *tensor.Dense // that operand, until output is called
 	kept     *tensor.Dense // the memory that is reused
@@ -106,7 +100,7 @@ func (s *fastOp) output() *tensor.Dense {
 	if s.shared != nil {
 		return s.shared
 	}
-	if s.home != nil && !s.held && s.reuse.allowsHomes() {
+	if s.home != nil && !s.held {
 		if d := s.home(); d != nil && s.fits(d) {
 			return d
 		}

@@ -51,7 +51,7 @@ type Request struct {
 	Noise Noise
 
 	// Combine, if not nil, is for batch norm in training mode, and for its gradient. It replaces the terms of the node's rows
-	// by those of the whole batch; see batchnorm.Point. It must not keep them.
+	// by those of the whole batch; see batchnorm.NewTerms. It must not keep them.
 	Combine func(terms []float64) error
 }
 
@@ -137,10 +137,9 @@ func (p *Program) connectRequests(t *tape) {
 
 		if noise := in.request.Noise; noise.Seed != nil {
 			in.fast.noise = noise
-			in.fast.nextSeed = func() (uint64, int) { return noise.Seed(), 0 }
 		}
 		if combine := in.request.Combine; combine != nil {
-			in.fast.terms = batchnorm.Point{Channels: in.fast.shape[1]}.NewTerms()
+			in.fast.terms = batchnorm.NewTerms(in.fast.shape[1])
 			in.fast.combine = func(terms []float64) bool {
 				p.err = combine(terms)
 				return p.err == nil

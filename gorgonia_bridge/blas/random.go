@@ -6,7 +6,6 @@ import (
 	"reflect"
 
 	"gorgonia.org/gorgonia"
-	"gorgonia.org/tensor"
 )
 
 // The ops that draw random numbers. Gorgonia seeds their generators from the clock, so no program can depend on its
@@ -29,21 +28,6 @@ func (n *Noise) locate(i int) (index, count int) {
 	return n.First + i/n.Run*n.Period + i%n.Run, n.Run - i%n.Run
 }
 
-// A seeder is an engine that makes the random ops of its machine reproducible.
-type seeder interface {
-	// NextSeed is called once in each run of a random op. The seed selects an endless sequence of numbers, which is cut
-	// into parts of the length of the op's result. So the parts of a divided batch get the numbers of the whole one.
-	NextSeed() (seed uint64, part int)
-}
-
-// seedsOf returns the source of seeds for a machine with this engine.
-func seedsOf(engine tensor.Engine) func() (seed uint64, part int) {
-	if s, ok := engine.(seeder); ok {
-		return s.NextSeed
-	}
-	return func() (uint64, int) { return rand.Uint64(), 0 }
-}
-
 func isRandomOp(op gorgonia.Op) bool {
 	return typeName(op) == "randomOp" || typeName(op) == "dropoutOp"
 }
@@ -53,8 +37,8 @@ type splitMix uint64
 
 const splitMixStep = 0x9e3779b97f4a7c15
 
-// splitMixAt returns the generator that yields the numbers of a seed from an index on. It scrambles the seed, since an
-// engine may simply count.
+// splitMixAt returns the generator that yields the numbers of a seed from an index on. It scrambles the seed, since a
+// caller may simply count.
 func splitMixAt(seed uint64, index int) splitMix {
 	scrambler := splitMix(seed)
 	return splitMix(scrambler.Uint64() + uint64(index)*splitMixStep)
@@ -84,9 +68,8 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 	}
 
 	return func(s *fastOp, _ []gorgonia.Value) gorgonia.Value {
-		seed, part := s.nextSeed()
-		first := part * max(s.shape.TotalSize(), 1)
-		starts := splitMixAt(seed, first)
+		seed := s.noise.Seed()
+		starts := splitMixAt(seed, 0)
 
 		// An element takes any number of draws, so each has a generator of its own.
 		next := func() T {
@@ -101,7 +84,7 @@ func (loops[T]) randomNode(op reflect.Value) compute {
 		dst := data[T](to)
 		for i := 0; i < len(dst); {
 			index, count := s.noise.locate(i)
-			starts = splitMixAt(seed, first+index)
+			starts = splitMixAt(seed, index)
 			for end := i + min(count, len(dst)-i); i < end; i++ {
 				dst[i] = next()
 			}
@@ -150,7 +133,6 @@ type dropper[T float] struct {
 
 	// These select the numbers of this pass.
 	seed  uint64
-	first int
 	noise *Noise
 }
 
@@ -166,8 +148,8 @@ func (d *dropper[T]) isOn() bool { return *d.training && d.keep != 1 }
 
 // begin takes a seed in any mode, so that the mode of this op does not change the numbers of others.
 func (d *dropper[T]) begin(s *fastOp) {
-	s.seed, s.part = s.nextSeed()
-	d.seed, d.first, d.noise = s.seed, s.part*s.shape.TotalSize(), &s.noise
+	s.seed = s.noise.Seed()
+	d.seed, d.noise = s.seed, &s.noise
 }
 
 // apply zeroes elements of x at random, and scales the others up. They are those of the op's result from offset on.
@@ -181,7 +163,7 @@ func (d *dropper[T]) apply(dst, x []T, offset int) {
 	for at := 0; at < len(x); {
 		index, count := d.noise.locate(offset + at)
 		end := at + min(chunk, count, len(x)-at)
-		drawGates(dst[at:end], d.seed, d.first+index, d.keep)
+		drawGates(dst[at:end], d.seed, index, d.keep)
 		d.divideWhere(dst[at:end], x[at:end], dst[at:end], T(d.keep))
 		at = end
 	}
@@ -201,22 +183,8 @@ func (l loops[T]) dropout(op reflect.Value, n int) *partition {
 // element. This one draws the op's gates again, and so is the true gradient.
 func (l loops[T]) dropoutGradient(op reflect.Value, n int) *partition {
 	d := newDropper(l, op)
-	isOfFork := false
-	run := func(b *block[T]) {
-		if isOfFork && d.isOn() { // a fork has no record of its seeds
-			l.divideWhere(b.dst, b.in[2], b.in[1], T(d.keep))
-			return
-		}
-		d.apply(b.dst, b.in[2], b.offset)
-	}
-
-	p := partitioned(n, 4*n*elementCost, run, cut(n), cut(n), cut(n))
-	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) {
-		isOfFork = s.isOfFork
-		if !isOfFork {
-			d.begin(s)
-		}
-	}
+	p := partitioned(n, 4*n*elementCost, func(b *block[T]) { d.apply(b.dst, b.in[2], b.offset) }, cut(n), cut(n), cut(n))
+	p.loop.(*partLoop[T]).begin = func(s *fastOp, _ *block[T]) { d.begin(s) }
 	return p
 }
 

@@ -2,6 +2,7 @@ package blas
 
 import (
 	"math"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -9,28 +10,29 @@ import (
 	"gorgonia.org/tensor"
 )
 
-// A countingEngine gives consecutive seeds.
-type countingEngine struct {
-	Engine
-	seed uint64
-	part int
+// A counter gives consecutive seeds.
+type counter struct{ seed uint64 }
+
+func (c *counter) next() uint64 {
+	c.seed++
+	return c.seed
 }
 
-func (e *countingEngine) NextSeed() (uint64, int) {
-	e.seed++
-	return e.seed, e.part
+// refitWith is Refit with a source of seeds.
+func refitWith(t testing.TB, vm gorgonia.VM, seeds func() uint64) {
+	t.Helper()
+	if err := refit(vm, nil, nil, seeds); err != nil {
+		t.Fatal(err)
+	}
 }
 
-// sampler returns a function that runs a graph and returns the value of its node. Without an engine, the machine is
+// sampler returns a function that runs a graph and returns the value of its node. Without seeds, the machine is
 // not refitted.
-func sampler(t *testing.T, n *gorgonia.Node, engine tensor.Engine) func() []float64 {
+func sampler(t *testing.T, n *gorgonia.Node, seeds func() uint64) func() []float64 {
 	t.Helper()
 	vm := gorgonia.NewTapeMachine(n.Graph())
-	if engine != nil {
-		vm = gorgonia.NewTapeMachine(n.Graph(), gorgonia.WithEngine(engine))
-		if err := Refit(vm, nil); err != nil {
-			t.Fatal(err)
-		}
+	if seeds != nil {
+		refitWith(t, vm, seeds)
 	}
 
 	return func() []float64 {
@@ -79,21 +81,21 @@ var randomNodes = map[string]func(*gorgonia.ExprGraph, tensor.Dtype) *gorgonia.N
 func TestRandomOpsFollowTheirSeeds(t *testing.T) {
 	for name, build := range randomNodes {
 		for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
-			engine := new(countingEngine)
-			sample := sampler(t, build(gorgonia.NewGraph(), dt), engine)
+			seeds := new(counter)
+			sample := sampler(t, build(gorgonia.NewGraph(), dt), seeds.next)
 			first, second, third := sample(), sample(), sample()
-			if engine.seed != 3 || slices.Equal(first, second) || slices.Equal(second, third) {
-				t.Errorf("%s of %v: three passes took %d seeds, or repeated their numbers", name, dt, engine.seed)
+			if seeds.seed != 3 || slices.Equal(first, second) || slices.Equal(second, third) {
+				t.Errorf("%s of %v: three passes took %d seeds, or repeated their numbers", name, dt, seeds.seed)
 			}
 
-			another := sampler(t, build(gorgonia.NewGraph(), dt), &countingEngine{seed: 2})
+			another := sampler(t, build(gorgonia.NewGraph(), dt), (&counter{seed: 2}).next)
 			if !slices.Equal(another(), third) {
 				t.Errorf("%s of %v: the same seed gave other numbers", name, dt)
 			}
 
-			unseeded := func() []float64 { return sampler(t, build(gorgonia.NewGraph(), dt), Engine{})() }
+			unseeded := func() []float64 { return sampler(t, build(gorgonia.NewGraph(), dt), rand.Uint64)() }
 			if one, other := unseeded(), unseeded(); slices.Equal(one, other) {
-				t.Errorf("%s of %v: two machines without seeds drew the same numbers", name, dt)
+				t.Errorf("%s of %v: two machines with random seeds drew the same numbers", name, dt)
 			}
 		}
 	}
@@ -110,12 +112,32 @@ func TestPartsHaveTheNumbersOfTheWhole(t *testing.T) {
 	} {
 		var parts []float64
 		for part := range 3 {
-			parts = append(parts, sampler(t, build(5), &countingEngine{part: part})()...)
+			n := build(5)
+			parts = append(parts, drawn(t, n, Noise{First: part * lengthOf(n), Run: lengthOf(n), Period: 3 * lengthOf(n)})...)
 		}
-		if !slices.Equal(parts, sampler(t, build(15), new(countingEngine))()) {
+		if !slices.Equal(parts, drawn(t, build(15), Noise{})) {
 			t.Errorf("%s: three parts have other numbers than the whole", name)
 		}
 	}
+}
+
+// drawn returns the numbers of a random node, or of the dropout of a variable, for a fixed seed.
+func drawn(t *testing.T, n *gorgonia.Node, noise Noise) (numbers []float64) {
+	var requests []Request
+	for _, operand := range operandsOf(n) {
+		requests = append(requests, Request{Node: operand})
+	}
+	if dropout, is := n.Op().(gorgonia.TrainModeOp); is {
+		noError(t, dropout.SetTraining(true))
+	}
+
+	noise.Seed = new(counter).next
+	take := func(v gorgonia.Value) error {
+		numbers = floats(v)
+		return nil
+	}
+	noError(t, Compile(append(requests, Request{Node: n, Noise: noise, Take: take})).Run())
+	return numbers
 }
 
 // TestRandomOpsHaveGorgoniasDistributions applies the test of Kolmogorov and Smirnov, with a bound that chance exceeds
@@ -123,7 +145,7 @@ func TestPartsHaveTheNumbersOfTheWhole(t *testing.T) {
 func TestRandomOpsHaveGorgoniasDistributions(t *testing.T) {
 	for _, name := range []string{"gaussian", "uniform", "binomial", "binomial of many trials", "dropout"} {
 		for _, dt := range []tensor.Dtype{tensor.Float32, tensor.Float64} {
-			got := sampler(t, randomNodes[name](gorgonia.NewGraph(), dt), new(countingEngine))()
+			got := sampler(t, randomNodes[name](gorgonia.NewGraph(), dt), new(counter).next)()
 			want := sampler(t, randomNodes[name](gorgonia.NewGraph(), dt), nil)()
 			slices.Sort(got)
 			slices.Sort(want)
@@ -151,15 +173,15 @@ func TestDropoutHasTheTrueGradient(t *testing.T) {
 				_, err := gorgonia.Grad(must(gorgonia.Sum(y)), x)
 				noError(t, err)
 
-				engine := new(countingEngine)
-				vm := gorgonia.NewTapeMachine(g, gorgonia.WithEngine(engine))
-				noError(t, Refit(vm, nil))
+				seeds := new(counter)
+				vm := gorgonia.NewTapeMachine(g)
+				refitWith(t, vm, seeds.next)
 				noError(t, y.Op().(gorgonia.TrainModeOp).SetTraining(isTraining))
 				noError(t, vm.RunAll())
 				factors := floats(y.Value())
 
 				vm.Reset()
-				engine.seed = 0
+				seeds.seed = 0
 				gorgonia.ZeroValue(x.Value())
 				noError(t, vm.RunAll())
 				if got := floats(x.Deriv().Value()); !slices.Equal(got, factors) {

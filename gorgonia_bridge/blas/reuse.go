@@ -13,29 +13,15 @@ import (
 // Nothing tells a machine that the program has fetched a value. So the outputs of the model, which programs collect at any
 // time, are never reused. The other results are reused once a garbage collection has shown that the program drops them.
 
-// A seriesEngine is an engine that knows when the program turns to other work, such as from training to evaluating.
-type seriesEngine interface {
-	// Series changes at that moment.
-	Series() int
-}
-
-// A reuseCheck finds the results that the program keeps for longer than a pass. In the first passes of a series every
+// A reuseCheck finds the results that the program keeps for longer than a pass. In the first passes every
 // result gets new memory, as in Gorgonia. Then a garbage collection shows which of them are still in use.
 type reuseCheck struct {
 	// first and last are the first and the last fastOp of a pass.
 	first, last *fastOp
 
-	// engine is nil if the machine has only one series.
-	engine seriesEngine
-	series int
-
-	// hasChecked is set after the machine's first garbage collection.
-	hasChecked bool
-
-	// isChecking is set from the start of a series until its garbage collection.
+	// isChecking is set until the garbage collection.
 	isChecking bool
-	// passes and bytes count what has been computed and allocated meanwhile.
-	passes, bytes int
+	passes     int
 	// earlier has the results of the finished passes, and current those of the pass in progress.
 	earlier, current []watchedResult
 
@@ -48,20 +34,12 @@ type watchedResult struct {
 	memory weak.Pointer[byte]
 }
 
-const (
-	// checkedPasses is the least number of passes in a series before memory is reused.
-	checkedPasses = 2
-
-	// A garbage collection takes about as long as allocating checkedBytes, so a later series that allocates less has none.
-	// Each tensor counts tensorBytes more than it has.
-	checkedBytes = 1 << 20
-	tensorBytes  = 1 << 10
-)
+// checkedPasses is the number of passes before memory is reused.
+const checkedPasses = 2
 
 // planReuse prepares the check, and exempts the outputs from it.
 func (t *tape) planReuse() {
 	check := t.reuse
-	check.engine, _ = t.engine.(seriesEngine)
 	check.isChecking = true
 
 	for _, in := range t.program {
@@ -143,27 +121,12 @@ func (in *instruction) mayShare(k int) bool {
 func (c *reuseCheck) beginPass() {
 	c.garbage.collectIfDue()
 	c.stores.beginPass()
-	if c.engine == nil || c.engine.Series() == c.series {
-		return
-	}
-
-	c.series = c.engine.Series()
-	c.isChecking = true
-	c.passes = 0
-	c.bytes = 0
-	c.earlier = nil
 }
-
-// allowsHomes is false until the first check has shown whether the program keeps the gradients too. Later checks leave
-// them out, since they are as large as the model. The homes of a Bridge, whose engine has no series, are its only memory
-// for gradients.
-func (c *reuseCheck) allowsHomes() bool { return c.engine == nil || c.hasChecked }
 
 // watch is called when an op has got new memory.
 func (c *reuseCheck) watch(s *fastOp) {
 	if c.isChecking && !s.isOutput {
 		c.current = append(c.current, watchedResult{s, weak.Make(unsafe.SliceData(s.kept.Raw))})
-		c.bytes += len(s.kept.Raw) + tensorBytes
 	}
 }
 
@@ -175,7 +138,7 @@ func (c *reuseCheck) endPass(v gorgonia.Value) {
 	}
 
 	c.passes++
-	if c.passes < checkedPasses || (c.hasChecked && c.bytes < checkedBytes) {
+	if c.passes < checkedPasses {
 		c.earlier = append(c.earlier, c.current...)
 		c.current = nil
 		return
@@ -198,5 +161,4 @@ func (c *reuseCheck) endPass(v gorgonia.Value) {
 	c.earlier = nil
 	c.current = nil
 	c.isChecking = false
-	c.hasChecked = true
 }

@@ -8,22 +8,14 @@ import (
 	"gorgonia.org/tensor"
 )
 
-type seriesOf struct {
-	Engine
-	number int
-}
-
-func (e *seriesOf) Series() int { return e.number }
-
-// A classifier has a penalty on its weights, and is so wide that two passes are enough for a check.
+// A classifier has a penalty on its weights.
 type classifier struct {
 	*trial
-	engine                  *seriesOf
 	hidden, scores, penalty *gorgonia.Node
 }
 
 func newClassifier(t *testing.T) *classifier {
-	c := &classifier{engine: new(seriesOf)}
+	c := new(classifier)
 	r, err := buildTrial(tensor.Float64, func(r *trial) *gorgonia.Node {
 		x, first, second := r.input(100, 4), r.input(4, 1000), r.input(1000, 3)
 		c.hidden = must(gorgonia.Square(must(gorgonia.Mul(x, first))))
@@ -36,7 +28,7 @@ func newClassifier(t *testing.T) *classifier {
 	}
 
 	c.trial = r
-	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs[1:]...), gorgonia.WithEngine(c.engine))
+	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs[1:]...), gorgonia.WithEngine(Engine{}))
 	if err := Refit(r.vm, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -71,25 +63,6 @@ func TestOutputsMayBeKeptFromAnyPass(t *testing.T) {
 		c.pass(t)
 		if c.penalty.Value().Uintptr() != before {
 			t.Error("the penalty has new memory in every pass")
-		}
-	}
-}
-
-func TestEachSeriesShowsWhatIsKept(t *testing.T) {
-	c := newClassifier(t)
-	for _, keeps := range []bool{false, true, true, false, true} {
-		c.engine.number++
-		if !keeps {
-			for range checkedPasses {
-				c.pass(t)
-			}
-		}
-
-		// The second call begins after the check.
-		for range 2 {
-			if got := c.overwrites(t, c.hidden); got == keeps {
-				t.Errorf("series %d, in whose first pass the program keeps the layer: %t; overwritten: %t", c.engine.number, keeps, got)
-			}
 		}
 	}
 }

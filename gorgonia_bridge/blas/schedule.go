@@ -20,7 +20,6 @@ type chainPlan struct {
 
 	// parts divides the parts of all members. bytes is the size of the largest tensor that is cut.
 	parts, bytes int
-	hasHome      bool
 
 	// These are by registers.
 	madeBy     map[int]*instruction // of the members
@@ -141,8 +140,7 @@ func (t *tape) mayJoin(c *chainPlan, in *instruction) bool {
 		return false
 	}
 
-	// A Ring remembers only the last home that it has handed out.
-	if in.fast.dtype != c.members[0].fast.dtype || (c.hasHome && in.fast.home != nil) {
+	if in.fast.dtype != c.members[0].fast.dtype {
 		return false
 	}
 
@@ -222,7 +220,6 @@ func (c *chainPlan) add(in *instruction) {
 	in.chain = c
 	c.members = append(c.members, in)
 	c.madeBy[in.write] = in
-	c.hasHome = c.hasHome || in.fast.home != nil
 
 	p := in.fast.partition
 	if p == nil {

@@ -2,6 +2,7 @@ package blas
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"unsafe"
@@ -28,15 +29,12 @@ import (
 //
 // The outputs of a model, which no matrix product or convolution reads later, get new tensors in every
 // pass. The next pass overwrites any other node's tensor, unless the caller was seen to keep that node's
-// tensors for longer during the first passes. If the machine's engine has a method Series() int, the machine
-// looks again whenever its result changes. gorgonia.Read still yields a copy.
+// tensors for longer during the first passes. gorgonia.Read still yields a copy.
 //
 // home, if not nil, is called once for each gradient node that no other op reads. It may return a
 // function that returns, in each pass, the tensor to write that gradient to, or nil for the default.
 //
-// If the machine's engine has a method NextSeed() (seed uint64, part int), each run of Dropout or of a random
-// node calls it once. A result of n elements then has the numbers of that seed from part·n on. Otherwise the
-// numbers differ from run to run. The gradient of Dropout is the true one, which Gorgonia's is not.
+// The gradient of Dropout is the true one, which Gorgonia's is not.
 //
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
@@ -48,7 +46,11 @@ func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) error 
 // embedding gradients. The function rows is called once for each gradient that comes only from
 // gorgonia.ByIndices and for which home has returned a function; it may return nil. If rows is not nil,
 // the tensors that home's functions return must be zero.
-func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) (err error) {
+func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) error {
+	return refit(m, home, rows, rand.Uint64)
+}
+
+func refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc, seeds func() uint64) (err error) {
 	defer func() { // reflection panics on an unexpected layout
 		if r := recover(); r != nil {
 			err = fmt.Errorf("blas: refit %T: %v", m, r)
@@ -69,6 +71,7 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 	t.nodes = expose(old.FieldByName("r")).Interface().(map[int64]*gorgonia.Node)
 	t.batches = !machine.FieldByName("ExternMetadata").FieldByName("b").IsNil()
 	t.engine, _ = machine.FieldByName("Engine").Interface().(tensor.Engine)
+	t.seeds = seeds
 	t.readOptions(machine)
 	t.read(instructions)
 	t.findTerms()
@@ -87,7 +90,6 @@ func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, ro
 
 	registers := make([]gorgonia.Value, t.registers)
 	t.linkChains(registers)
-	t.connectNorms(registers)
 	t.flattenViews(registers)
 	t.join(registers)
 
@@ -118,6 +120,7 @@ type tape struct {
 	batches   bool                            // whether the BLAS defers its work until it is flushed
 	reuse     *reuseCheck
 	engine    tensor.Engine
+	seeds     func() uint64 // for the random ops
 
 	// The options of the machine. inspects is set if it looks at the result of each instruction.
 	weights                  gorgonia.Nodes
@@ -139,10 +142,10 @@ func (t *tape) replace() {
 			continue
 		}
 		in.fast.shape, in.fast.dtype, in.fast.node = in.node.Shape().Clone(), in.node.Dtype(), in.node
-		in.fast.reuse, in.fast.nextSeed, in.fast.over = t.reuse, seedsOf(t.engine), -1
+		in.fast.reuse, in.fast.noise.Seed, in.fast.over = t.reuse, t.seeds, -1
 		if typeName(in.op) == "dropoutDiffOp" {
 			dropout := t.producers[operandsOf(in.node)[1]].fast
-			in.fast.nextSeed = func() (uint64, int) { return dropout.seed, dropout.part }
+			in.fast.noise.Seed = func() uint64 { return dropout.seed }
 		}
 	}
 }

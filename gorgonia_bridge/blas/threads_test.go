@@ -59,10 +59,8 @@ func TestPassesAreTheSameForAnyNumberOfThreads(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(new(countingEngine)))
-		if err := Refit(r.vm, nil); err != nil {
-			t.Fatal(err)
-		}
+		r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(Engine{}))
+		refitWith(t, r.vm, new(counter).next)
 
 		got := r.pass(t)
 		if want == nil {

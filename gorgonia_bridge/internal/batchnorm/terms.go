@@ -49,7 +49,11 @@ func (m Moments) MergePeersIn(all []float64, rank int, sum func([]float64) error
 	return nil
 }
 
-// Halves returns the two numbers for each channel that follow the count in the terms of a Point.
+// NewTerms returns what batch norm sums over no rows. In the forward pass its terms are Moments. In the backward pass they are
+// the count, the sums of the gradient dy, and the sums of dy·(x - mean).
+func NewTerms(channels int) []float64 { return make([]float64, 1+2*channels) }
+
+// Halves returns the two numbers for each channel that follow the count in the terms.
 func Halves(terms []float64) (first, second []float64) {
 	channels := len(terms) / 2
 	return terms[1 : 1+channels], terms[1+channels:]

@@ -113,7 +113,7 @@ func (ns *norms) begin() {
 // combines reports whether the peers add up the terms of a step, in training mode.
 func (ns *norms) combines(s *step) bool { return s.isCutNorm() && !ns.pass.place.ownNorms }
 
-// combinerFor returns the function that does so; see batchnorm.Point.
+// combinerFor returns the function that does so; see batchnorm.NewTerms.
 func (ns *norms) combinerFor(n *node) func(terms []float64) error {
 	p := ns.pass
 	sum := func(terms []float64) error { return p.ring.Sum(array.Array{F64: terms}) }
@@ -121,7 +121,7 @@ func (ns *norms) combinerFor(n *node) func(terms []float64) error {
 		return sum
 	}
 
-	room := make([]float64, len(p.place.spans)*len(batchnorm.Point{Channels: n.shape[1]}.NewTerms()))
+	room := make([]float64, len(p.place.spans)*len(batchnorm.NewTerms(n.shape[1])))
 	return func(terms []float64) error { return batchnorm.Moments(terms).MergePeersIn(room, p.place.rank, sum) }
 }
 
@@ -130,7 +130,7 @@ func (ns *norms) standBy(n *node) error {
 	if !*ns.byOp[normOpOf(n)].own.training {
 		return nil
 	}
-	return ns.combinerFor(n)(batchnorm.Point{Channels: n.shape[1]}.NewTerms())
+	return ns.combinerFor(n)(batchnorm.NewTerms(n.shape[1]))
 }
 
 // length returns how many numbers the statistics take.
