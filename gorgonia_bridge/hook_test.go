@@ -1,7 +1,9 @@
 package bridge
 
 import (
+	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +13,8 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 // aimed returns the names of the parameters of which the gradient was computed
@@ -18,7 +22,7 @@ import (
 func aimed(w *worker) []string {
 	var names []string
 	for i, p := range w.params {
-		if d := w.bridge.gradients.homes.Current(i); d != nil && p.Deriv().Value() == gorgonia.Value(d) {
+		if d := w.bridge.gradients.homes.Current(i); d != nil && p.Deriv().Value().Uintptr() == d.Uintptr() {
 			names = append(names, p.Name())
 		}
 	}
@@ -90,11 +94,11 @@ func TestRefittingChangesNoBit(t *testing.T) {
 	}
 }
 
-// A gradient that the graph goes on to use stays where Gorgonia puts it: another
-// op might write over it.
+// A gradient that the graph goes on to use stays in the machine's memory: the
+// all-reduce might write over it.
 func TestGradientsThatAreUsedStay(t *testing.T) {
 	w := pair(t, netOptions{dtype: tensor.Float32})[0]
-	gorgonia.Must(gorgonia.Square(w.params[0].Deriv()))
+	gorgonia.Must(gorgonia.Sum(gorgonia.Must(gorgonia.Square(w.params[0].Deriv()))))
 	w.bridge.hook.machines = 0
 	w.machine(t, w.bridge)
 	w.fill(0, 3)
@@ -128,8 +132,7 @@ func TestTwoMachinesDoNotGoHome(t *testing.T) {
 	}
 }
 
-// With another engine, which does not know what is at home, the machine adds
-// gradients up as ever.
+// With another engine the machine stays a plain one, and adds gradients up as ever.
 func TestAnotherEngineIsNotRefitted(t *testing.T) {
 	w := pair(t, netOptions{dtype: tensor.Float32, sine: true})[0]
 	want := gradientsAfterPass(t, w)
@@ -152,6 +155,68 @@ func gradientsAfterPass(t *testing.T, w *worker) []float64 {
 		t.Fatal(err)
 	}
 	return gradientsOf(w)
+}
+
+// layersOf returns the first and the last product of the forward pass.
+func layersOf(w *worker) (hidden, last *gorgonia.Node) {
+	for _, n := range w.graph.AllNodes() {
+		if unexported.Kind(n.Op()) == "linAlgBinOp" && n.Deriv() != nil {
+			hidden, last = cmp.Or(hidden, n), n
+		}
+	}
+	return hidden, last
+}
+
+// TestVMLeavesReadableWhatTheRuleSays also checks that Pruned keeps its outputs, and that no later pass overwrites them.
+func TestVMLeavesReadableWhatTheRuleSays(t *testing.T) {
+	w := pair(t, netOptions{dtype: tensor.Float32})[0]
+	hidden, scores := layersOf(w)
+	gradientsAfterPass(t, w)
+	if !readable.IsStandIn(hidden.Value()) || readable.IsStandIn(scores.Value()) {
+		t.Errorf("the hidden layer is a %T, and the scores are a %T", hidden.Value(), scores.Value())
+	}
+
+	building.Lock()
+	pruned, err := Pruned(w.graph, w.params, hidden)
+	must(err)
+	w.start(t, pruned, w.bridge.VM())
+	building.Unlock()
+
+	var kept []gorgonia.Value
+	var copies [][]float32
+	for pass := range 6 {
+		w.fill(3*pass, 3*pass+3)
+		must(w.bridge.NoSync(w.vm.RunAll))
+		w.vm.Reset()
+		if pass >= 3 { // a program may begin to keep values at any time
+			kept = append(kept, hidden.Value(), scores.Value())
+			copies = append(copies, slices.Clone(hidden.Value().Data().([]float32)), slices.Clone(scores.Value().Data().([]float32)))
+		}
+	}
+	for i, v := range kept {
+		if !slices.Equal(v.Data().([]float32), copies[i]) {
+			t.Errorf("a later pass has overwritten value %d", i)
+		}
+	}
+}
+
+// A plain machine that is created in the middle of a step adds to the gradients before the hook can see it.
+func TestGradientOfAPlainMachineCounts(t *testing.T) {
+	w := pair(t, netOptions{dtype: tensor.Float64})[0]
+	once := gradientsAfterPass(t, w)
+	w.bridge.Forget()
+	w.vm.Reset()
+
+	building.Lock()
+	plain := gorgonia.NewTapeMachine(w.graph, gorgonia.BindDualValues(w.params...))
+	building.Unlock()
+	defer plain.Close()
+	must(plain.RunAll())
+	for i, got := range gradientsAfterPass(t, w) {
+		if math.Abs(got-2*once[i]) > 1e-12 {
+			t.Fatalf("element %d is %v after two passes, and %v after one", i, got, once[i])
+		}
+	}
 }
 
 // Stats names the line that is missing.

@@ -16,6 +16,14 @@ import (
 // gorgonia.StandardEngine.
 type Engine struct{ gorgonia.StandardEngine }
 
+// IsEngine is for package gorgonia_bridge. It reports whether an engine is Engine, or embeds it.
+func IsEngine(e tensor.Engine) bool {
+	_, is := e.(interface{ hasFastLoops() })
+	return is
+}
+
+func (Engine) hasFastLoops() {}
+
 // Transpose moves the elements of a into their new order. The shape and strides of a
 // already describe the transposed tensor.
 func (e Engine) Transpose(a tensor.Tensor, expStrides []int) error {

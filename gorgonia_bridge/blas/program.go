@@ -2,10 +2,12 @@ package blas
 
 import (
 	"fmt"
+	"slices"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 )
 
@@ -32,7 +34,7 @@ type Request struct {
 	Node *gorgonia.Node
 
 	// Take, if not nil, is called in each pass as soon as the node is computed. The value has no gaps unless it has a mask. Its
-	// memory is valid only during the call, unless it is the home.
+	// memory is valid until the next pass.
 	Take func(gorgonia.Value) error
 
 	// Home, if not nil, may be called before Take, for memory that the op can write to. It may return nil. Later ops read that
@@ -40,6 +42,10 @@ type Request struct {
 	Home func() []byte
 	// IsLent lets Take change the memory of Home.
 	IsLent bool
+
+	// Rows, if not nil, is called by Compile if the value will be zero outside of some rows, as the gradient of an embedding is.
+	// The set has those of each pass. The memory of Home must be zero.
+	Rows func(*rowset.Set)
 
 	// HasEffect makes the Program compute a node that nothing needs. Such ops keep their order.
 	HasEffect bool
@@ -71,11 +77,14 @@ func Compile(requests []Request) *Program {
 	t.readRequests(requests)
 	t.replace()
 	p.connectRequests(t)
+	if slices.ContainsFunc(requests, func(r Request) bool { return r.Rows != nil }) {
+		t.trackRows()
+	}
 	t.prune()
 	if !t.batches {
 		t.mergeSums()
 	}
-	t.assignOutputs(nil, nil)
+	t.assignOutputs(nil)
 	t.formChains()
 	t.assignHomes()
 	t.placeBuffers()
@@ -161,7 +170,10 @@ func (t *tape) assignHomes() {
 	hasLentHome := make(map[*chainPlan]bool)
 	for _, in := range t.program {
 		r := in.request
-		if in.fast == nil || r.Home == nil || (r.IsLent && (isRead[in.write] || hasLentHome[in.chain])) {
+		if in.fast == nil || r.Home == nil || (in.fast.sparse != nil && r.Rows == nil) {
+			continue
+		}
+		if r.IsLent && (isRead[in.write] || hasLentHome[in.chain]) {
 			continue
 		}
 

@@ -21,7 +21,7 @@ func (c *counter) next() uint64 {
 // refitWith is Refit with a source of seeds.
 func refitWith(t testing.TB, vm gorgonia.VM, seeds func() uint64) {
 	t.Helper()
-	if err := refit(vm, nil, nil, seeds); err != nil {
+	if err := refit(vm, nil, seeds); err != nil {
 		t.Fatal(err)
 	}
 }

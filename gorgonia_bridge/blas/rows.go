@@ -11,15 +11,10 @@ import (
 // is the sum of such gradients, if a table is used several times. These ops keep track of their rows, and spend no
 // time on the others.
 
-// A RowsFunc is the callback of [RefitRows], for package gorgonia_bridge. It is called in each pass with a
-// gradient and the set of its rows that may be nonzero.
-type RowsFunc func(gradient *tensor.Dense, rows *rowset.Set)
-
 // sparseResult is the state of a fastOp whose result is zero outside of some rows.
 type sparseResult struct {
-	rows   rowset.Set // of the result of this pass
-	dirty  rowset.Set // of fastOp.kept
-	report RowsFunc   // or nil
+	rows  rowset.Set // of the result of this pass
+	dirty rowset.Set // of fastOp.kept
 }
 
 // trackRows replaces the ops that can keep track of their rows.
@@ -37,6 +32,9 @@ func (t *tape) trackRows() {
 			rows := rowset.New(shape[0], shape.TotalSize()/shape[0], int(in.fast.dtype.Size()))
 			in.fast.compute, in.fast.sparse = f, &sparseResult{rows: rows, dirty: rows}
 			in.fast.partition = nil
+			if in.request.Rows != nil {
+				in.request.Rows(&in.fast.sparse.rows)
+			}
 		}
 	}
 }
@@ -78,16 +76,13 @@ func (s *fastOp) zeroOutput(rows []int) *tensor.Dense {
 	return r.output(s)
 }
 
-// output is zeroOutput once r.rows are known. A home is zero already: see RefitRows.
+// output is zeroOutput once r.rows are known. A home is zero already: see Request.Rows.
 func (r *sparseResult) output(s *fastOp) *tensor.Dense {
 	to := s.output()
 	if to == s.kept {
 		r.dirty.Zero(to.Raw)
 		r.dirty.Clear()
 		r.dirty.Include(&r.rows)
-	}
-	if r.report != nil {
-		r.report(to, &r.rows)
 	}
 	return to
 }

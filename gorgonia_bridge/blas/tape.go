@@ -39,18 +39,10 @@ import (
 // Gorgonia does not export its programs, so they are read through reflection. If their layout
 // differs from that of gorgonia v0.9.18, Refit returns an error and the machine works as before.
 func Refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense) error {
-	return RefitRows(m, home, nil)
+	return refit(m, home, rand.Uint64)
 }
 
-// RefitRows is for package gorgonia_bridge: it is like [Refit], and also reports the nonzero rows of
-// embedding gradients. The function rows is called once for each gradient that comes only from
-// gorgonia.ByIndices and for which home has returned a function; it may return nil. If rows is not nil,
-// the tensors that home's functions return must be zero.
-func RefitRows(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) error {
-	return refit(m, home, rows, rand.Uint64)
-}
-
-func refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc, seeds func() uint64) (err error) {
+func refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, seeds func() uint64) (err error) {
 	defer func() { // reflection panics on an unexpected layout
 		if r := recover(); r != nil {
 			err = fmt.Errorf("blas: refit %T: %v", m, r)
@@ -76,14 +68,11 @@ func refit(m gorgonia.VM, home func(*gorgonia.Node) func() *tensor.Dense, rows f
 	t.read(instructions)
 	t.findTerms()
 	t.replace()
-	if rows != nil {
-		t.trackRows()
-	}
 	t.prune()
 	if !t.batches {
 		t.mergeSums()
 	}
-	t.assignOutputs(home, rows)
+	t.assignOutputs(home)
 	t.formChains()
 	t.placeBuffers()
 	t.planReuse()
@@ -211,7 +200,7 @@ func (t *tape) prune() {
 // assignOutputs decides which fastOps write to a home, and which overwrite an operand: those for
 // which Gorgonia does so, if nothing reads the operand afterwards. These are only binary operators. A unary
 // function gets the register of its operand too, but Gorgonia gives it new memory, so the user can read the operand.
-func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, rows func(*gorgonia.Node) RowsFunc) {
+func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense) {
 	last, viewed, by := make(map[int]int), make(map[int]bool), make(map[int]*instruction)
 	for i := range t.program {
 		in := &t.program[i]
@@ -237,9 +226,7 @@ func (t *tape) assignOutputs(home func(*gorgonia.Node) func() *tensor.Dense, row
 			}
 		}
 		if _, read := last[in.write]; !read && home != nil && len(in.node.DerivOf()) > 0 {
-			if in.fast.home = home(in.node); in.fast.home != nil && in.fast.sparse != nil {
-				in.fast.sparse.report = rows(in.node)
-			}
+			in.fast.home = home(in.node)
 		}
 	}
 }

@@ -9,7 +9,8 @@ type wholePass struct {
 	deliveries, known []*delivery
 }
 
-func newWholePass(g *graph, isDynamic bool) *wholePass {
+// newWholePass delivers the gradients like any other node if rs is nil.
+func newWholePass(g *graph, isDynamic bool, rs *receivers) *wholePass {
 	s := newSchedule(undivided(g, isDynamic))
 	b := newPassBuilder(s, alonePlace)
 	w := new(wholePass)
@@ -25,7 +26,13 @@ func newWholePass(g *graph, isDynamic bool) *wholePass {
 		if d.node.kind == "reshapeOp" && !o.isLent && byNode[d.node.operands[0]] != nil {
 			o.take = d.sharingWith(byNode[d.node.operands[0]])
 		}
+		if rs != nil && d.node.canBeHandedOver() {
+			o = d.handTo(rs)
+		}
 		b.connect(shown.step, o)
+	}
+	if rs != nil {
+		rs.connectPeeks(b)
 	}
 	for _, n := range s.known {
 		w.known = append(w.known, &delivery{node: n})

@@ -16,7 +16,7 @@ import (
 // A delivery carries the value of a node to the program. Its memory is new in each pass, so the program may keep the value.
 //
 // The exception is the gradient of a variable that accumulates. If the variable's gradient is zero, the node is written there and
-// shows that memory. This saves an addition, and a tensor of the variable's size.
+// shows that memory. This saves an addition, and a tensor of the variable's size. A handover is another exception.
 type delivery struct {
 	node *node
 
@@ -24,14 +24,15 @@ type delivery struct {
 	memory []byte
 	value  gorgonia.Value
 
-	// isInGradient is set if memory is that of the variable's gradient. view is the tensor that has last shown it.
-	isInGradient bool
-	view         *tensor.Dense
+	// isAdded is set if the node is a gradient that needs no more adding, and whose memory the next pass reuses. view is the tensor
+	// that has last shown it.
+	isAdded bool
+	view    *tensor.Dense
 }
 
 func resetAll(deliveries []*delivery) {
 	for _, d := range deliveries {
-		d.memory, d.value, d.isInGradient = nil, nil, false
+		d.memory, d.value, d.isAdded = nil, nil, false
 	}
 }
 
@@ -44,9 +45,9 @@ func (d *delivery) home() []byte {
 	if of := d.node.gradientOf; len(of) == 1 && of[0].accumulates && len(of[0].shape) > 0 && of[0].size == d.node.size {
 		gradient, _ := of[0].ownGradient()
 		d.memory = d.node.elementsOf(gradient)
-		d.isInGradient = d.memory != nil && isCleared(d.memory)
+		d.isAdded = d.memory != nil && isCleared(d.memory)
 	}
-	if !d.isInGradient {
+	if !d.isAdded {
 		d.memory = newMemory(d.node.bytes())
 	}
 	return d.memory
@@ -80,7 +81,7 @@ func (d *delivery) take(v gorgonia.Value) (err error) {
 		return nil
 	}
 
-	d.isInGradient = false
+	d.isAdded = false
 	d.value, err = gorgonia.CloneValue(v)
 	return err
 }
@@ -120,10 +121,8 @@ func (p *pass) deliver(deliveries, known []*delivery) error {
 }
 
 func setEngine(v gorgonia.Value) {
-	if d, isDense := v.(*tensor.Dense); isDense {
-		if _, isSet := d.Engine().(blas.Engine); !isSet {
-			withEngine(d)
-		}
+	if d, isDense := v.(*tensor.Dense); isDense && !blas.IsEngine(d.Engine()) {
+		withEngine(d)
 	}
 }
 
@@ -149,7 +148,7 @@ func (d *delivery) finish() error {
 	}
 
 	for _, w := range n.gradientOf {
-		if w.accumulates && !d.isInGradient {
+		if w.accumulates && !d.isAdded {
 			if err := w.addToGradient(v); err != nil {
 				return err
 			}
@@ -171,15 +170,16 @@ func (d *delivery) currentValue() gorgonia.Value {
 		return d.value
 	case n.kind == "sliceOp" && n.size == 1: // a scalar in Gorgonia, whatever the shape of its node
 		return valueOver(d.memory, n.dtype, nil)
-	case !d.isInGradient || len(n.shape) == 0:
+	case !d.isAdded || len(n.shape) == 0:
 		return valueOver(d.memory, n.dtype, n.shape)
 	}
 
 	// UnbindAll gives the tensor of a node back to a pool, so it can be used again only if the node still has it.
-	isValid := d.view != nil && n.source.Value() == gorgonia.Value(d.view) && isSameMemory(d.view.Raw, d.memory) && slices.Equal(d.view.Shape(), n.shape)
+	isValid := d.view != nil && n.source.Value() == gorgonia.Value(d.view) && slices.Equal(d.view.Shape(), n.shape)
 	if !isValid {
 		d.view = tensorOver(d.memory, n.dtype, n.shape)
 	}
+	d.view.Raw = d.memory
 	return d.view
 }
 

@@ -13,6 +13,8 @@
 // On a peer, each node is whole, cut along an axis, or a term of a sum over the peers. Any of these layouts converts to any other,
 // so a poor choice costs time and never changes a result. An op without a rule gets whole operands.
 //
+// With the hooks of [Whole], a machine computes all rows. That is for programs in which each peer has a graph of its own.
+//
 // Package readable decides which nodes have a value afterwards.
 package divide
 
@@ -33,6 +35,6 @@ package divide
 //	pass.go         a schedule that is compiled for some rows; feed.go gives it the variables, local.go adapts its ops,
 //	                convert.go has the ops that change a layout, and norms.go the state of batch norm
 //	part.go         Part and its Compute; results.go has what the peers exchange afterwards
-//	alone.go        a whole pass in one process
+//	alone.go        a whole pass in one process; receive.go hands its gradients over early
 //	deliver.go      the writing of results to the program's graph; values.go has the memory of values
 //	inspect.go      TraceExec, loggers and watch options

@@ -16,6 +16,9 @@ type Machine struct {
 	source    *gorgonia.ExprGraph
 	evaluates bool
 
+	// receivers is nil unless the machine has the hooks of Whole.
+	receivers *receivers
+
 	// These are set only for a Lisp machine.
 	lisp        gorgonia.VM
 	lispWeights gorgonia.Nodes
@@ -101,7 +104,7 @@ func (m *Machine) RunAlone(seed uint64) error {
 	}
 
 	if isDynamic := m.graph.hasResizedSlice(); m.alone == nil || m.alone.schedule.isDynamic != isDynamic {
-		m.alone = newWholePass(m.graph, isDynamic)
+		m.alone = newWholePass(m.graph, isDynamic, m.receivers)
 	}
 	return m.alone.run(seed)
 }

@@ -2,6 +2,7 @@ package divide
 
 import (
 	"errors"
+	"fmt"
 	"log"
 	"math"
 	"reflect"
@@ -34,8 +35,7 @@ type Hooks struct {
 func Option(weights gorgonia.Nodes, h Hooks) gorgonia.VMOpt {
 	weights = slices.Clone(weights)
 	return func(vm gorgonia.VM) {
-		fields := reflect.ValueOf(vm).Elem()
-		if fields.Type().Name() != "tapeMachine" {
+		if !isTapeMachine(vm) {
 			h.announce(newLispMachine(vm, weights))
 			return
 		}
@@ -43,10 +43,35 @@ func Option(weights gorgonia.Nodes, h Hooks) gorgonia.VMOpt {
 		if len(weights) > 0 {
 			gorgonia.BindDualValues(weights...)(vm)
 		}
-		if isRepeated := fields.FieldByName("closureQueue").Len() > 0; !isRepeated {
-			takeOver(vm, h)
+		if !isTakenOver(vm) {
+			newTakeover(vm, h).await()
 		}
 	}
+}
+
+// TakeOver is Option for a tape machine that has compiled its program already. After an error the machine works as before.
+func TakeOver(vm gorgonia.VM, h Hooks) error {
+	switch {
+	case !isTapeMachine(vm):
+		return fmt.Errorf("a %T is not a tape machine", vm)
+	case isTakenOver(vm):
+		return nil
+	case reflect.ValueOf(vm).Elem().FieldByName("pc").Int() != 0:
+		return errors.New("the machine has begun a pass")
+	}
+
+	t := newTakeover(vm, h)
+	t.install()
+	t.announce()
+	return nil
+}
+
+func isTapeMachine(vm gorgonia.VM) bool {
+	return reflect.TypeOf(vm).String() == "*gorgonia.tapeMachine"
+}
+
+func isTakenOver(vm gorgonia.VM) bool {
+	return reflect.ValueOf(vm).Elem().FieldByName("closureQueue").Len() > 0
 }
 
 func (h Hooks) announce(m *Machine) {
@@ -83,12 +108,17 @@ type takeover struct {
 // skipsAll is a program counter beyond any program.
 const skipsAll = math.MaxInt
 
-func takeOver(vm gorgonia.VM, h Hooks) {
+func newTakeover(vm gorgonia.VM, h Hooks) *takeover {
 	pointer := reflect.ValueOf(vm)
 	fields := pointer.Elem()
 	t := &takeover{hooks: h, vm: weak.Make((*byte)(pointer.UnsafePointer())), vmType: fields.Type()}
 	unexported.Field(fields, "closureQueue").Set(reflect.ValueOf([]func() error{t.run}))
+	return t
+}
 
+// await prepares the three events.
+func (t *takeover) await() {
+	vm, fields := t.tapeMachine().Interface().(gorgonia.VM), t.tapeMachine().Elem()
 	engine := new(firstEngine)
 	engine.waiting.Store(t)
 	gorgonia.WithEngine(engine)(vm)
@@ -131,7 +161,7 @@ func (t *takeover) tapeMachine() reflect.Value {
 func (t *takeover) install() {
 	vm, fields := t.tapeMachine().Interface().(gorgonia.VM), t.tapeMachine().Elem()
 	logger := unexported.Field(fields, "logger")
-	if logger.Interface() == t.ownLogger {
+	if t.ownLogger != nil && logger.Interface() == t.ownLogger {
 		logger.Set(reflect.ValueOf(t.logger))
 	}
 	if _, isOurs := fields.FieldByName("Engine").Interface().(*firstEngine); isOurs {

@@ -6,6 +6,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
@@ -34,6 +35,7 @@ type output struct {
 	take   func(gorgonia.Value) error
 	home   func() []byte
 	isLent bool
+	rows   func(*rowset.Set)
 }
 
 // A passBuilder turns the steps into requests for the compiler.
@@ -75,7 +77,7 @@ func (b *passBuilder) connect(s *step, o output) {
 	r := &b.requests[b.requestOf[s]]
 	earlier := r.Take
 	if earlier == nil {
-		r.Take, r.Home, r.IsLent = o.take, o.home, o.isLent
+		r.Take, r.Home, r.IsLent, r.Rows = o.take, o.home, o.isLent, o.rows
 		return
 	}
 
