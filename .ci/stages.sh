@@ -136,12 +136,12 @@ arm_test() {
 # This stage comes before the stage go, some of whose tests then find the packages compiled for arm64.
 stage_arm64() {
 	export GOGC=400
-	kernels="./allreduce/internal/simd ./gorgonia_bridge/blas ./gorgonia_bridge/solver"
+	kernels="./allreduce/internal/simd ./gorgonia_bridge/internal/kernels ./gorgonia_bridge/solver"
 	job vet env GOARCH=arm64 go vet $kernels
 
-	leave_out "what -short skips; in blas and solver, the tests of all but the kernels, which the stage platforms runs"
+	leave_out "what -short skips; in blas, the packages behind it, and solver, the tests of all but the kernels, which the stage platforms runs"
 	job "sums and codecs" arm_test ./allreduce/{codec,internal/simd}
-	job "products and solvers" arm_test ./gorgonia_bridge/{blas,solver} \
+	job "products and solvers" arm_test ./gorgonia_bridge/{blas,solver,internal/{kernels,engine,compiler}} \
 		-run 'Golden|Kernels|Inside|ElementLoops|Functions|NotFinite|Subnormal|DotTiles|Transpose|Pool|Largest|Squares|Tiny'
 }
 
@@ -260,9 +260,9 @@ stage_services() {
 
 stage_platforms() {
 	TEST_TIER=merge
-	job "kernels without assembly" go_test -short -tags noasm ./allreduce/{codec,kernels,internal/simd,sparse/rowset} ./gorgonia_bridge/{blas,solver}
+	job "kernels without assembly" go_test -short -tags noasm ./allreduce/{codec,kernels,internal/simd,sparse/rowset} ./gorgonia_bridge/{blas,solver,internal/{kernels,engine,compiler}}
 	job "collectives without assembly" go_test -tags noasm -run 'TypesAndOps|Collectives' ./allreduce
-	job arm64 arm_test ./allreduce/kernels ./ring ./gorgonia_bridge/{blas,solver}
+	job arm64 arm_test ./allreduce/kernels ./ring ./gorgonia_bridge/{blas,solver,internal/{kernels,engine,compiler}}
 	job macOS env GOOS=darwin GOARCH=arm64 GOGC=400 go vet ./...
 }
 

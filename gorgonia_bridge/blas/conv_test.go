@@ -10,6 +10,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels/kernelstest"
 )
 
 // A layer is Gorgonia's or ours, of one shape.
@@ -141,55 +143,6 @@ func TestConv2d(t *testing.T) {
 	}
 }
 
-// Wherever the elements of an image lie in memory, they are taken in their order.
-func TestContiguous(t *testing.T) {
-	for name, x := range layouts(t) {
-		got, shape := contiguous[float32](x), x.Shape()
-		for i := range shape.TotalSize() {
-			want, err := x.At(i/(shape[1]*shape[2]*shape[3]), i/(shape[2]*shape[3])%shape[1], i/shape[3]%shape[2], i%shape[3])
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got[i] != want {
-				t.Errorf("%s, %v: element %d is %v, want %v", name, shape, i, got[i], want)
-				break
-			}
-		}
-	}
-}
-
-// layouts returns tensors of four dimensions in all ways that memory may have.
-func layouts(t *testing.T) map[string]*tensor.Dense {
-	t.Helper()
-	data := tensor.Range(tensor.Float32, 0, 120).([]float32)
-	fresh := func() *tensor.Dense {
-		return tensor.New(tensor.WithShape(2, 3, 4, 5), tensor.WithBacking(slices.Clone(data)))
-	}
-	turned := fresh()
-	if err := turned.T(0, 3, 1, 2); err != nil {
-		t.Fatal(err)
-	}
-	part := func(x *tensor.Dense, s ...tensor.Slice) *tensor.Dense {
-		v, err := x.Slice(s...)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v.(*tensor.Dense)
-	}
-	return map[string]*tensor.Dense{
-		"by rows":                  fresh(),
-		"by columns":               tensor.New(tensor.WithShape(2, 3, 4, 5), tensor.AsFortran(slices.Clone(data))),
-		"one pixel":                tensor.New(tensor.WithShape(1, 1, 1, 1), tensor.WithBacking([]float32{7})),
-		"one pixel, by columns":    tensor.New(tensor.WithShape(1, 1, 1, 1), tensor.AsFortran([]float32{7})),
-		"transposed":               turned,
-		"a batch":                  part(fresh(), gorgonia.S(0, 2)),
-		"channels":                 part(fresh(), nil, gorgonia.S(1, 3)),
-		"a batch of transposed":    part(turned, gorgonia.S(0, 2)),
-		"channels of transposed":   part(turned, nil, gorgonia.S(1, 3)),
-		"every second one of five": part(turned, nil, gorgonia.S(0, 5, 2)),
-	}
-}
-
 // Pooling is Gorgonia's, also where places overlap or leave pixels out.
 func TestMaxPool2D(t *testing.T) {
 	for _, c := range []struct {
@@ -244,31 +197,23 @@ func TestLayersRefuse(t *testing.T) {
 	}
 }
 
-// TestConvolutionNotFinite checks that NaN and infinite pixels reach the same results as in Gorgonia.
-func TestConvolutionNotFinite(t *testing.T) {
-	inBothTypes(t, testConvolutionNotFinite[float32], testConvolutionNotFinite[float64])
+// TestMaxPool2DKeepsNaN checks that our own MaxPool2D, unlike Gorgonia's, yields a NaN from any pixel.
+func TestMaxPool2DKeepsNaN(t *testing.T) {
+	kernelstest.InBothTypes(t, testMaxPool2DKeepsNaN[float32], testMaxPool2DKeepsNaN[float64])
 }
 
-func testConvolutionNotFinite[T float](t *testing.T) {
-	// Sums of small whole numbers are exact in any order.
-	r := rand.New(rand.NewPCG(38, 39))
-	x, filters := make([]T, 2*3*9*11), make([]T, 10*3*3*3)
-	for i := range x {
-		x[i] = T(r.IntN(9))
-	}
-	for i := range filters {
-		filters[i] = T(2*r.IntN(4) - 3)
-	}
-	for _, v := range slices.Repeat(specialNumbers, 3) {
-		x[r.IntN(len(x))] = T(v)
-	}
+func testMaxPool2DKeepsNaN[T float32 | float64](t *testing.T) {
+	const width = 10
+	for at := range 2 * width {
+		x, want := make([]T, 2*width), make([]T, width/2)
+		x[at] = T(math.NaN())
+		want[at%width/2] = x[at]
 
-	// With the last dilation, the outer columns of the window miss the image.
-	for _, w := range []struct{ pad, stride, dilation int }{{1, 1, 1}, {0, 2, 1}, {12, 1, 12}} {
-		convolve := func(x *gorgonia.Node) (*gorgonia.Node, error) {
-			f := inputNode(x.Graph(), "filters", filters, 10, 3, 3, 3)
-			return gorgonia.Conv2d(x, f, tensor.Shape{3, 3}, []int{1, w.pad}, []int{1, w.stride}, []int{1, w.dilation})
+		images := tensor.New(tensor.WithShape(1, 1, 2, width), tensor.WithBacking(x))
+		pooled, err := gorgonia.Must(MaxPool2D(gorgonia.NodeFromAny(gorgonia.NewGraph(), images), tensor.Shape{2, 2}, nil, []int{2, 2})).Op().Do(images)
+		if err != nil {
+			t.Fatal(err)
 		}
-		checkRefitted(t, fmt.Sprintf("%+v", w), 0, convolve, x, 2, 3, 9, 11)
+		kernelstest.CheckClose(t, fmt.Sprint("NaN at ", at), pooled.Data().([]T), want, 0)
 	}
 }

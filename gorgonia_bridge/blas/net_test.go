@@ -2,7 +2,9 @@ package blas
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"gonum.org/v1/gonum/blas/gonum"
@@ -145,6 +147,37 @@ func BenchmarkStep(b *testing.B) {
 					n.step(b)
 				}
 			})
+		}
+	}
+}
+
+// TestTrain: a net learns with our engine as it does with the standard one, bit
+// for bit, and with gonum's product much the same.
+func TestTrain(t *testing.T) {
+	defer gorgonia.Use(gonum.Implementation{})
+	for _, build := range []func(batch, width int, engine tensor.Engine) *net{perceptron, convolutional, convolutionalOurs} {
+		const batch, steps = 6, 4
+		train := func(b gorgonia.BLAS, e tensor.Engine) (losses []float32) {
+			gorgonia.Use(b)
+			n := build(batch, 64, e)
+			defer n.vm.Close()
+			for range steps {
+				losses = append(losses, n.step(t))
+			}
+			return losses
+		}
+		theirs, ours := train(gonum.Implementation{}, gorgonia.StandardEngine{}), train(Implementation{}, gorgonia.StandardEngine{})
+		if engine := train(Implementation{}, Engine{}); !slices.Equal(engine, ours) {
+			t.Errorf("losses %v with the engine, want %v", engine, ours)
+		}
+		for i := range ours {
+			if diff := math.Abs(float64(ours[i] - theirs[i])); !(diff < 1e-4) {
+				t.Errorf("losses %v, with gonum %v", ours, theirs)
+				break
+			}
+		}
+		if !(ours[steps-1] < ours[0]) {
+			t.Errorf("losses %v do not fall", ours)
 		}
 	}
 }

@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-// elementLoops emits the fields of the type of the same name in package blas, and returns its value.
+// elementLoops emits the fields of the type of the same name in package kernels, and returns its value.
 func elementLoops(t target) string {
 	s := t.file()
 	var fields []string
 	field := func(name, operands string, result *value) {
-		fields = append(fields, name+": "+elementwise(t, name, operands, result))
+		fields = append(fields, strings.ToUpper(name[:1])+name[1:]+": "+elementwise(t, name, operands, result))
 	}
 
 	x, y, z := element("x"), element("y"), element("z")
@@ -45,8 +45,8 @@ func elementLoops(t target) string {
 	field("rectifyDiffOne", "x []T, dy []T, bias T", rectifyDiff(scalar(0)))
 	field("exp", "x []T, less T", s.softMaxExp(sub(x, scalar(0))))
 
-	fields = append(fields, "functions: "+functions(t), "wideRowMaxima: "+t.rowMaxima(), "streaming: "+t.streaming())
-	fields = append(fields, "poolBand: "+t.poolBand(), "poolBandDiff: "+t.poolBandDiff())
+	fields = append(fields, "Functions: "+functions(t), "wideRowMaxima: "+t.rowMaxima(), "Streaming: "+t.streaming())
+	fields = append(fields, "PoolBand: "+t.poolBand(), "PoolBandDiff: "+t.poolBandDiff())
 	return s.literal("elementLoops", fields)
 }
 

@@ -21,7 +21,7 @@ func TestNEONTileKeepsThePipelinesBusy(t *testing.T) {
 	}
 
 	program := filepath.Join(t.TempDir(), "blas")
-	run(t, "", "env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH=arm64", "go", "test", "-c", "-o", program, root+"/gorgonia_bridge/blas")
+	run(t, "", "env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH=arm64", "go", "test", "-c", "-o", program, root+"/gorgonia_bridge/internal/kernels")
 
 	processors := []struct {
 		name string
@@ -29,7 +29,7 @@ func TestNEONTileKeepsThePipelinesBusy(t *testing.T) {
 	}{{"neoverse-n1", 2}, {"neoverse-v2", 4}}
 
 	for _, bits := range []int{32, 64} {
-		symbol := fmt.Sprintf("github.com/ringrun/ringrun/gorgonia_bridge/blas.tile%dx%dF%d.abi0", neonRows, neonVectors, bits)
+		symbol := fmt.Sprintf("github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels.tile%dx%dF%d.abi0", neonRows, neonVectors, bits)
 		loops := loopsOverTerms(run(t, "", "llvm-objdump-19", "--no-show-raw-insn", "--disassemble-symbols="+symbol, program))
 		if len(loops) != 2 {
 			t.Fatalf("%s has %d loops over the terms, want one for whole vectors and one for a partial vector", symbol, len(loops))

@@ -51,7 +51,7 @@ func (p precision) exp(x *value) *value {
 	return mul(y, p.powerOfTwo(half))
 }
 
-// softMaxExp is exp for x ≤ 0. For float32 it has the bits of exp32 in package blas.
+// softMaxExp is exp for x ≤ 0. For float32 it has the bits of exp32 in package kernels.
 func (p precision) softMaxExp(x *value) *value {
 	if p == double {
 		return p.exp(x)
@@ -93,7 +93,7 @@ func (p precision) polynomial(x *value, coefficients []float64) *value {
 	return fusedMulAdd(sums[1], x, sums[0])
 }
 
-// unfusedPolynomial is polynomial with the roundings of exp32 in package blas. Go has no fused multiply-add for float32.
+// unfusedPolynomial is polynomial with the roundings of exp32 in package kernels. Go has no fused multiply-add for float32.
 func (p precision) unfusedPolynomial(x *value, coefficients []float64) *value {
 	last := len(coefficients) - 1
 	sum := p.number(coefficients[last])

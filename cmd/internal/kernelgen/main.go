@@ -1,4 +1,4 @@
-// Command kernelgen writes the assembly of the packages blas and solver for amd64 and arm64, and that of package simd for
+// Command kernelgen writes the assembly of the packages kernels and solver for amd64 and arm64, and that of package simd for
 // arm64. Each loop is described once, and emitted for float32 and for float64:
 //
 //	go generate ./cmd/internal/kernelgen
@@ -9,9 +9,9 @@
 //	                            for both                 AVX2 and AVX-512       NEON
 //	instructions                source.go                x86.go                 neon.go, neon_encoding.go
 //	formulas to loops           value.go, plan.go        x86_loop.go            neon_loop.go
-//	blas: elementwise           elements.go, functions.go
-//	blas: maxima of rows                                 maxima.go              maxima.go
-//	blas: products, pooling                              x86_tile.go, …         neon_tile.go, …
+//	kernels: elementwise        elements.go, functions.go
+//	kernels: maxima of rows                              maxima.go              maxima.go
+//	kernels: products, pooling                           x86_tile.go, …         neon_tile.go, …
 //	solver                      solvers.go               x86_norms.go           neon_norms.go
 //	simd                                                 (in simd/gen)          neon_sums.go, neon_codecs.go
 package main
@@ -45,7 +45,7 @@ type target interface {
 	// loop emits the instructions of a function that source.begin has started.
 	loop(l loop)
 
-	// For package blas.
+	// For package kernels.
 	tilings() []string
 	copyStrip(suffix string, width int) string
 	transpose(rows int) string
@@ -77,8 +77,8 @@ func generate() map[string][]byte {
 		func() target { return newX86() },
 		func() target { return newNEON() },
 	} {
-		blas, solver := newTarget(), newTarget()
-		add("gorgonia_bridge/blas/loops", blas.file(), func() { emitBLAS(blas) })
+		kernels, solver := newTarget(), newTarget()
+		add("gorgonia_bridge/internal/kernels/loops", kernels.file(), func() { emitBLAS(kernels) })
 		add("gorgonia_bridge/solver/loops", solver.file(), func() { emitSolver(solver) })
 	}
 
@@ -92,10 +92,10 @@ func generate() map[string][]byte {
 	return files
 }
 
-// leftWidth is the constant of the same name in package blas.
+// leftWidth is the constant of the same name in package kernels.
 const leftWidth = 8
 
-// emitBLAS emits the type assembly of package blas.
+// emitBLAS emits the type assembly of package kernels.
 func emitBLAS(t target) {
 	s := t.file()
 	s.variable("assembly", []string{

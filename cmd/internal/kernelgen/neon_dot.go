@@ -32,7 +32,7 @@ func (s neon) dot() string {
 	return name
 }
 
-// fourDots emits the field of the same name in package blas. R1 points into x, and the next four registers into the
+// fourDots emits the field of the same name in package kernels. R1 points into x, and the next four registers into the
 // columns. Column i has four vectors of partial sums, from V(4·i) on.
 func (s neon) fourDots() string {
 	const x, columns = 16, 20 // the first vector registers for them
@@ -92,7 +92,7 @@ func (s neon) fourDots() string {
 	return name
 }
 
-// dotTile emits the field of the same name in package blas. Each product has four vectors of partial sums, so a pass
+// dotTile emits the field of the same name in package kernels. Each product has four vectors of partial sums, so a pass
 // handles two rows. R0 and R1 point into them, and the next three registers into the columns.
 func (s neon) dotTile() string {
 	const rows = 2

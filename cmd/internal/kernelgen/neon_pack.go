@@ -2,7 +2,7 @@ package main
 
 import "fmt"
 
-// copyStrip emits a stripCopier of package blas. The width is a power of two.
+// copyStrip emits a stripCopier of package kernels. The width is a power of two.
 //
 // NEON has no masked loads. So each bit that is set in cols gets its own pass over the lines, for so many elements.
 func (s neon) copyStrip(suffix string, width int) string {

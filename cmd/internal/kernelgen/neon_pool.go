@@ -5,7 +5,7 @@ package main
 
 // poolBand emits the maxima. A window with a NaN yields NaN.
 func (s neon) poolBand() string {
-	name := s.begin("poolBand", "y []T", "x []T", "m *image")
+	name := s.begin("poolBand", "y []T", "x []T", "m *Image")
 	s.eachPooledRow(func() {
 		s.compute("VFMAX", 0, 0, 1)
 		s.compute("VFMAX", 2, 2, 3)
@@ -18,7 +18,7 @@ func (s neon) poolBand() string {
 // poolBandDiff emits the gradient: dy for the first pixel of a window that equals y, and 0 for the others.
 func (s neon) poolBandDiff() string {
 	const y, dy, isMatch = 4, 5, 6
-	name := s.begin("poolBandDiff", "dx []T", "x []T", "y []T", "dy []T", "m *image")
+	name := s.begin("poolBandDiff", "dx []T", "x []T", "y []T", "dy []T", "m *Image")
 	s.load("dx_base", "R5")
 	s.load("dy_base", "R6")
 	s.eachPooledRow(func() {
@@ -44,9 +44,9 @@ func (s neon) eachPooledRow(body func()) {
 	s.load("x_base", "R1")
 	s.load("y_base", "R2")
 	s.load("m", "R0")
-	s.loadBytes("image_w(R0)", "R3")
-	s.loadBytes("image_ow(R0)", "R4")
-	s.op("MOVD image_oh(R0), R0")
+	s.loadBytes("Image_W(R0)", "R3")
+	s.loadBytes("Image_OW(R0)", "R4")
+	s.op("MOVD Image_OH(R0), R0")
 
 	s.countDown("loop", "R0", 1, func() {
 		s.op("VLD2.P (R1)(R3), [V0.#, V1.#]") // even lanes to the first register, odd ones to the second

@@ -9,7 +9,7 @@ import (
 // busy. Its shape in elements is that of AVX2.
 const neonRows, neonVectors = 6, 4
 
-// tilings emits the tiles in all sizes, and returns the entries of the field of the same name in package blas.
+// tilings emits the tiles in all sizes, and returns the entries of the field of the same name in package kernels.
 func (s neon) tilings() []string {
 	var table []string
 	for rows := 1; rows <= neonRows; rows++ {
@@ -28,7 +28,7 @@ func (s neon) tilings() []string {
 	})}
 }
 
-// A neonTile emits the function for one size; package blas describes its arguments, in the types tile and tileRow.
+// A neonTile emits the function for one size; package kernels describes its arguments, in the types tile and tileRow.
 // V0 to V3 hold a row of B, V4 to V7 elements of A, and the other vectors the sums. The general registers are:
 //
 //	R0          the tileRow                    R4        a column of A, in bytes

@@ -29,7 +29,7 @@ func (s x86) dot() string {
 	return name
 }
 
-// fourDots emits the field of the same name in package blas. Column i has two vectors of partial sums, Y(i) and Y(4+i).
+// fourDots emits the field of the same name in package kernels. Column i has two vectors of partial sums, Y(i) and Y(4+i).
 func (s x86) fourDots() string {
 	name := s.begin("fourDots", "x []T", "b []T", "four *dotRow[T]")
 	columns := dotLines[:4]
@@ -100,7 +100,7 @@ const dotRows, dotCols = 8, 3
 // dotLines are the registers that point to the rows, and then to the columns.
 var dotLines = [dotRows + dotCols]string{"R8", "R9", "R10", "R11", "R12", "R13", "R14", "R15", "AX", "BX", "SI"}
 
-// dotTile emits the field of the same name in package blas.
+// dotTile emits the field of the same name in package kernels.
 func (s x86) dotTile(f family) string {
 	name := s.begin("dotTile"+f.name, "k int", "a []T", "b []T", "t *dotTile[T]")
 	s.load("t", "DI")

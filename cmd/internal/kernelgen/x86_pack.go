@@ -2,7 +2,7 @@ package main
 
 import "fmt"
 
-// copyStrip emits a stripCopier of package blas. The width is a multiple of a Y register.
+// copyStrip emits a stripCopier of package kernels. The width is a multiple of a Y register.
 func (s x86) copyStrip(suffix string, width int) string {
 	name := s.begin("copy"+suffix, "k int", "cols int", "src []T", "ld int", "dst []T", "scale T")
 	s.load("k", "CX")

@@ -11,7 +11,7 @@ const (
 
 // poolBand emits the maxima. A window with a NaN yields NaN.
 func (s x86) poolBand() string {
-	name := s.begin("poolBand", "y []T", "x []T", "m *image")
+	name := s.begin("poolBand", "y []T", "x []T", "m *Image")
 	s.eachPooledRow(func() {
 		s.op("VCMPP? $%d, Y1, Y0, Y2", isUnordered)
 		s.op("VMAXP? Y1, Y0, Y0")
@@ -35,7 +35,7 @@ func (s x86) poolBand() string {
 
 // poolBandDiff emits the gradient: dy for the first pixel of a window that equals y, and 0 for the others.
 func (s x86) poolBandDiff() string {
-	name := s.begin("poolBandDiff", "dx []T", "x []T", "y []T", "dy []T", "m *image")
+	name := s.begin("poolBandDiff", "dx []T", "x []T", "y []T", "dy []T", "m *Image")
 	s.load("dx_base", "DX")
 	s.load("dy_base", "BX")
 	s.eachPooledRow(func() {
@@ -74,9 +74,9 @@ func (s x86) eachPooledRow(body func()) {
 	s.load("x_base", "SI")
 	s.load("y_base", "DI")
 	s.load("m", "AX")
-	s.op("MOVQ image_oh(AX), CX")
-	s.loadBytes("image_w(AX)", "R8")
-	s.loadBytes("image_ow(AX)", "R9")
+	s.op("MOVQ Image_OH(AX), CX")
+	s.loadBytes("Image_W(AX)", "R8")
+	s.loadBytes("Image_OW(AX)", "R9")
 
 	s.label("loop")
 	s.op("VMOVUPS (SI), Y0")

@@ -1,6 +1,6 @@
 package main
 
-// streaming emits the type of the same name in package blas, and returns its value.
+// streaming emits the type of the same name in package kernels, and returns its value.
 func (s x86) streaming() string {
 	copyLines := s.begin("streamLines", "dst []T", "x []T")
 	s.load("dst_base", "DI")
@@ -22,5 +22,5 @@ func (s x86) streaming() string {
 	fence := s.begin("fence")
 	s.op("SFENCE")
 	s.op("RET")
-	return s.literal("&streaming", []string{"copyLines: " + copyLines, "fence: " + fence})
+	return s.literal("&streaming", []string{"copyLines: " + copyLines, "Fence: " + fence})
 }

@@ -3,7 +3,7 @@ package main
 import "fmt"
 
 // A strip is a few rows of A or columns of B. A tile is the block of C that one strip of each yields; it is
-// accumulated in vector registers. Package blas describes the arguments, in its types tile and tileRow.
+// accumulated in vector registers. Package kernels describes the arguments, in its types tile and tileRow.
 
 // A family describes the tiles for one instruction set.
 type family struct {
@@ -21,7 +21,7 @@ var (
 	wide256 = family{name: "Wide256", reg: "Y", bytes: 32, rows: 1, vectors: 6}
 )
 
-// tilings emits the entries of the field of the same name in package blas.
+// tilings emits the entries of the field of the same name in package kernels.
 func (s x86) tilings() []string {
 	return []string{
 		`"avx2": ` + s.tiling(avx2), `"wide256": ` + s.tiling(wide256),

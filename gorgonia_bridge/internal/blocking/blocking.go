@@ -1,4 +1,4 @@
-// Package blocking has the sizes by which package blas cuts chains of ops into blocks. They are a variable so that tests can
+// Package blocking has the sizes by which package compiler cuts chains of ops into blocks. They are a variable so that tests can
 // cut small tensors into many blocks. They decide the order in which the columns of a matrix are summed.
 package blocking
 
@@ -21,7 +21,7 @@ type Sizes struct {
 	LargePass, Soon int
 }
 
-// Current is read when a machine is refitted.
+// Current is read when a program is compiled.
 var Current = Sizes{Smallest: 32 << 10, Block: 8 << 10, LargestPart: 64 << 10, Task: 64 << 10, LargePass: 16 << 20, Soon: 1 << 20}
 
 // Use replaces the sizes until the returned function is called.

@@ -5,7 +5,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/compiler"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 )
 
 // The changes of layout. All others go through the whole.
@@ -18,7 +19,7 @@ import (
 //	maxima → whole  Ring.Gather
 
 // conversionFor returns the request for a step that converts its operand.
-func (b *passBuilder) conversionFor(s *step, operand *gorgonia.Node) blas.Request {
+func (b *passBuilder) conversionFor(s *step, operand *gorgonia.Node) compiler.Request {
 	n, from := s.node, s.operands[0].as
 	switch {
 	case from == whole && s.as == term:
@@ -31,14 +32,14 @@ func (b *passBuilder) conversionFor(s *step, operand *gorgonia.Node) blas.Reques
 	shape := rows.shapeOf(n, s.as)
 	c := &conversion{pass: b.pass, node: n, from: from, to: s.as, memory: newMemory(rows.bytesOf(n, s.as))}
 	c.result = valueOver(c.memory, n.dtype, shape)
-	return blas.Request{Node: newNode(n, shape, c, gorgonia.Nodes{operand}), HasEffect: s.sums() || s.gathers()}
+	return compiler.Request{Node: newNode(n, shape, c, gorgonia.Nodes{operand}), HasEffect: s.sums() || s.gathers()}
 }
 
 // productFor multiplies all of a node by a number. For a tensor it uses Gorgonia's op, which the compiler makes fast.
-func (b *passBuilder) productFor(n *node, operand *gorgonia.Node, factor float64) blas.Request {
+func (b *passBuilder) productFor(n *node, operand *gorgonia.Node, factor float64) compiler.Request {
 	t, isTensor := n.source.Type().(gorgonia.TensorType)
 	if !isTensor || len(n.shape) == 0 {
-		return blas.Request{Node: newNode(n, n.shape, scaled{gorgonia.Iop{}, n, factor}, gorgonia.Nodes{operand})}
+		return compiler.Request{Node: newNode(n, n.shape, scaled{gorgonia.Iop{}, n, factor}, gorgonia.Nodes{operand})}
 	}
 
 	if b.products[t] == nil {
@@ -47,8 +48,8 @@ func (b *passBuilder) productFor(n *node, operand *gorgonia.Node, factor float64
 		b.products[t] = gorgonia.Must(gorgonia.HadamardProd(x, gorgonia.NewScalar(g, n.dtype, gorgonia.WithName("factor")))).Op()
 	}
 	constant := newConstant(n.dtype, factor)
-	b.requests = append(b.requests, blas.Request{Node: constant})
-	return blas.Request{Node: newNode(n, n.shape, b.products[t], gorgonia.Nodes{operand, constant})}
+	b.requests = append(b.requests, compiler.Request{Node: constant})
+	return compiler.Request{Node: newNode(n, n.shape, b.products[t], gorgonia.Nodes{operand, constant})}
 }
 
 // A conversion is the op for a change of layout. It reuses the memory of its result.
@@ -66,7 +67,7 @@ func (c *conversion) String() string { return "exchange of " + c.node.source.Nam
 
 func (c *conversion) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	n, rows := c.node, c.pass.place.own()
-	own := memoryOf(blas.Flattened(in[0]))
+	own := memoryOf(engine.Flattened(in[0]))
 	if len(own) != rows.bytesOf(n, c.from) {
 		return nil, n.misfit(in[0])
 	}

@@ -8,7 +8,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
@@ -121,7 +121,7 @@ func (p *pass) deliver(deliveries, known []*delivery) error {
 }
 
 func setEngine(v gorgonia.Value) {
-	if d, isDense := v.(*tensor.Dense); isDense && !blas.IsEngine(d.Engine()) {
+	if d, isDense := v.(*tensor.Dense); isDense && !engine.IsEngine(d.Engine()) {
 		withEngine(d)
 	}
 }
@@ -137,7 +137,7 @@ func (d *delivery) takeKnown() error {
 	if err != nil {
 		return err
 	}
-	return d.take(blas.Flattened(v))
+	return d.take(engine.Flattened(v))
 }
 
 // finish sets the node, the gradients that accumulate, and the targets of Read.
@@ -241,7 +241,7 @@ func (n *node) addToGradient(v gorgonia.Value) error {
 		n.floats(elements).Set(0, n.floats(elements).At(0)+n.floats(addend).At(0))
 		return nil
 	}
-	_, err = blas.Engine{}.Add(d, tensorOver(addend, n.dtype, d.Shape()), tensor.UseUnsafe())
+	_, err = engine.Engine{}.Add(d, tensorOver(addend, n.dtype, d.Shape()), tensor.UseUnsafe())
 	return err
 }
 

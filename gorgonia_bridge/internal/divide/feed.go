@@ -7,7 +7,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
 )
 
@@ -39,7 +39,7 @@ func (f *feed) load() error {
 		f.show(elements)
 		return nil
 	case elements == nil:
-		if elements = n.elementsOf(blas.Flattened(v)); elements == nil {
+		if elements = n.elementsOf(engine.Flattened(v)); elements == nil {
 			return fmt.Errorf("node %v cannot be divided: its value must be a dense tensor of %v with the shape %v, and without a mask", n.source, n.dtype, n.shape)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 )
 
 // changingParts has what a program can change in a graph besides the variables and the bounds of slices.
@@ -60,7 +60,7 @@ func (g *graph) fingerprint() uint64 {
 }
 
 func (c *constantHash) current() uint64 {
-	elements := c.node.elementsOf(blas.Flattened(c.node.source.Value()))
+	elements := c.node.elementsOf(engine.Flattened(c.node.source.Value()))
 	if len(elements) <= samplePieces*pieceBytes {
 		return xxh3.Hash(elements)
 	}

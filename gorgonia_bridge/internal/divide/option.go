@@ -14,7 +14,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/compiler"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
@@ -119,9 +120,9 @@ func newTakeover(vm gorgonia.VM, h Hooks) *takeover {
 // await prepares the three events.
 func (t *takeover) await() {
 	vm, fields := t.tapeMachine().Interface().(gorgonia.VM), t.tapeMachine().Elem()
-	engine := new(firstEngine)
-	engine.waiting.Store(t)
-	gorgonia.WithEngine(engine)(vm)
+	first := new(firstEngine)
+	first.waiting.Store(t)
+	gorgonia.WithEngine(first)(vm)
 
 	t.logger = unexported.Field(fields, "logger").Interface().(*log.Logger)
 	t.ownLogger = log.New(t, "", 0)
@@ -132,7 +133,7 @@ func (t *takeover) await() {
 
 // A firstEngine is the engine of a machine until that gives it to a tensor.
 type firstEngine struct {
-	blas.Engine
+	engine.Engine
 	// waiting is nil afterwards, so that the tensor does not keep the graph alive.
 	waiting atomic.Pointer[takeover]
 }
@@ -165,7 +166,7 @@ func (t *takeover) install() {
 		logger.Set(reflect.ValueOf(t.logger))
 	}
 	if _, isOurs := fields.FieldByName("Engine").Interface().(*firstEngine); isOurs {
-		gorgonia.WithEngine(blas.Engine{})(vm)
+		gorgonia.WithEngine(engine.Engine{})(vm)
 	}
 	t.machine = newMachine(fields)
 
@@ -182,7 +183,7 @@ func (t *takeover) install() {
 	t.doneMark = &registers[len(registers)-1]
 
 	if defersWork := !fields.FieldByName("b").IsNil(); !defersWork && !gorgonia.CUDA {
-		blas.UnlockThread(vm)
+		compiler.UnlockThread(vm)
 	}
 }
 

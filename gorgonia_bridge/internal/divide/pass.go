@@ -7,7 +7,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/compiler"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
@@ -18,7 +18,7 @@ type pass struct {
 	place    place
 
 	// program is nil on a peer that computes nothing.
-	program *blas.Program
+	program *compiler.Program
 	feeds   []*feed
 	norms   norms
 
@@ -30,7 +30,7 @@ type pass struct {
 	ring Ring
 }
 
-// An output receives the value of a step. Its fields are those of a blas.Request.
+// An output receives the value of a step. Its fields are those of a compiler.Request.
 type output struct {
 	take   func(gorgonia.Value) error
 	home   func() []byte
@@ -41,7 +41,7 @@ type output struct {
 // A passBuilder turns the steps into requests for the compiler.
 type passBuilder struct {
 	*pass
-	requests []blas.Request
+	requests []compiler.Request
 	// requestOf has the index of each step's request.
 	requestOf map[*step]int
 	// products has Gorgonia's op for the product of a tensor and a scalar, by the type of the tensor.
@@ -93,13 +93,13 @@ func (b *passBuilder) connect(s *step, o output) {
 
 func (b *passBuilder) finish() *pass {
 	if b.computes() {
-		b.program = blas.Compile(b.requests)
+		b.program = compiler.Compile(b.requests)
 	}
 	return b.pass
 }
 
 // requestFor may first add requests for further operands.
-func (b *passBuilder) requestFor(s *step) blas.Request {
+func (b *passBuilder) requestFor(s *step) compiler.Request {
 	n, rows := s.node, b.place.own()
 	var operands gorgonia.Nodes
 	for _, x := range s.operands {
@@ -110,19 +110,19 @@ func (b *passBuilder) requestFor(s *step) blas.Request {
 	case load:
 		local := newNode(n, rows.shapeOf(n, s.as), nil, nil)
 		b.feeds = append(b.feeds, &feed{version: s.version, rows: rows, bound: unexported.Bound(local)})
-		return blas.Request{Node: local}
+		return compiler.Request{Node: local}
 	case measure:
-		return blas.Request{Node: newConstant(n.dtype, float64(n.measured()))}
+		return compiler.Request{Node: newConstant(n.dtype, float64(n.measured()))}
 	case count:
-		return blas.Request{Node: newConstant(n.dtype, float64(n.copies(rows, s.as)))}
+		return compiler.Request{Node: newConstant(n.dtype, float64(n.copies(rows, s.as)))}
 	case snapshot:
-		return blas.Request{Node: newNode(n, n.shape, copying{n.op}, operands), HasEffect: true}
+		return compiler.Request{Node: newNode(n, n.shape, copying{n.op}, operands), HasEffect: true}
 	case convert:
 		return b.conversionFor(s, operands[0])
 	}
 
 	shape := rows.shapeOf(n, s.as)
-	r := blas.Request{Node: newNode(n, shape, b.localOp(s, operands, shape), operands), HasEffect: n.hasEffect(), WasInPlace: n.wasInPlace}
+	r := compiler.Request{Node: newNode(n, shape, b.localOp(s, operands, shape), operands), HasEffect: n.hasEffect(), WasInPlace: n.wasInPlace}
 	switch {
 	case n.kind == "randomOp" || n.kind == "dropoutOp":
 		r.Noise = b.noiseOf(n, s.as)
@@ -174,8 +174,8 @@ func (n *node) copies(rows span, as layout) int {
 }
 
 // noiseOf makes the numbers of a random op follow from the seed and the node, whichever rows of it a peer has.
-func (p *pass) noiseOf(n *node, as layout) blas.Noise {
-	noise := blas.Noise{Seed: func() uint64 { return rand.NewPCG(p.seed, n.stream).Uint64() }}
+func (p *pass) noiseOf(n *node, as layout) compiler.Noise {
+	noise := compiler.Noise{Seed: func() uint64 { return rand.NewPCG(p.seed, n.stream).Uint64() }}
 	if rows := p.place.own(); as.isCut() {
 		noise.First, noise.Run, noise.Period = rows.lo*int(as), rows.count()*int(as), rows.all*int(as)
 	}

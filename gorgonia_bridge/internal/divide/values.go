@@ -7,8 +7,8 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 )
 
 // Conversions between Gorgonia's values and their memory. They copy nothing, and work for any type of element.
@@ -17,7 +17,7 @@ import (
 func memoryOf(v gorgonia.Value) []byte {
 	switch v := v.(type) {
 	case *tensor.Dense:
-		if blas.IsFlat(v) || (v.IsScalar() && len(v.Raw) == int(v.Dtype().Size())) {
+		if engine.IsFlat(v) || (v.IsScalar() && len(v.Raw) == int(v.Dtype().Size())) {
 			return v.Raw
 		}
 	case gorgonia.Scalar:
@@ -47,7 +47,7 @@ func isSameMemory(a, b []byte) bool {
 	return len(a) == len(b) && unsafe.SliceData(a) == unsafe.SliceData(b)
 }
 
-var withEngine = tensor.WithEngine(blas.Engine{})
+var withEngine = tensor.WithEngine(engine.Engine{})
 
 // tensorOver returns a tensor with this memory.
 func tensorOver(memory []byte, dt tensor.Dtype, shape tensor.Shape) *tensor.Dense {

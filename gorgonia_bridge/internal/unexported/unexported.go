@@ -62,7 +62,7 @@ func IsOfConvolution(n *gorgonia.Node) bool {
 	return false
 }
 
-// Kind returns the name of the type of an op of Gorgonia or of package blas, such as "sumOp". For any other op it includes the
+// Kind returns the name of the type of an op of Gorgonia or of package layers, such as "sumOp". For any other op it includes the
 // package, and for nil it is "".
 func Kind(op gorgonia.Op) string {
 	if op == nil {
@@ -73,7 +73,7 @@ func Kind(op gorgonia.Op) string {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
-	if t.PkgPath() == "gorgonia.org/gorgonia" || strings.HasSuffix(t.PkgPath(), "/gorgonia_bridge/blas") {
+	if t.PkgPath() == "gorgonia.org/gorgonia" || strings.HasSuffix(t.PkgPath(), "/gorgonia_bridge/internal/layers") {
 		return t.Name()
 	}
 	return t.String()

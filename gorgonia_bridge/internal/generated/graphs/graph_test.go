@@ -31,7 +31,7 @@ type graph struct {
 	// peers is the size of the group that divides the passes.
 	peers int
 
-	// blocking has the sizes by which package blas cuts chains.
+	// blocking has the sizes by which the compiler cuts chains.
 	blocking blocking.Sizes
 }
 

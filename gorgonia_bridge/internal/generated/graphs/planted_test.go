@@ -13,58 +13,58 @@ import (
 // plantedSeeds is a quarter of those of the full tier.
 const plantedSeeds = 2500
 
-// TestPlantedFaults builds the packages blas and divide with one fault at a time. The first seeds must find each.
+// TestPlantedFaults builds the packages compiler, kernels and divide with one fault at a time. The first seeds must find each.
 func TestPlantedFaults(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 
 	for name, tt := range map[string]struct{ file, right, wrong string }{
 		"a gradient that is part of a broadcast is pruned": {
-			"blas/reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
+			"internal/compiler/reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
 		},
 		"a unary function overwrites its operand": {
-			"blas/tape.go", `in.over >= 0 && typeName(in.op) == "elemBinOp"`, `in.over >= 0 && (typeName(in.op) == "elemBinOp" || typeName(in.op) == "elemUnaryOp")`,
+			"internal/compiler/tape.go", `in.over >= 0 && unexported.Kind(in.op) == "elemBinOp"`, `in.over >= 0 && (unexported.Kind(in.op) == "elemBinOp" || unexported.Kind(in.op) == "elemUnaryOp")`,
 		},
 		"an operand is overwritten although it was reshaped": {
-			"blas/tape.go", " && !viewed[r]", "",
+			"internal/compiler/tape.go", " && !viewed[r]", "",
 		},
 		"ops get views": {
-			"blas/views.go", "!ok || !needsFlatCopy(d)", "!ok || d != nil",
+			"internal/compiler/views.go", "!ok || !engine.NeedsFlatCopy(d)", "!ok || d != nil",
 		},
 		"a single element cannot be transposed": {
-			"blas/engine.go", "case len(shape) == 0:", "case len(shape) < 0:",
+			"internal/kernels/permute.go", "case len(shape) == 0:", "case len(shape) < 0:",
 		},
 		"a sum of terms begins with the previous result": {
-			"blas/terms.go", "clear(sum)\n", "\n",
+			"internal/compiler/terms.go", "clear(sum)\n", "\n",
 		},
 		"a node of the program is taken for the equal term of a gradient": {
-			"blas/reach.go", "n.ID() < gradient.ID()", "gradient == nil",
+			"internal/compiler/reach.go", "n.ID() < gradient.ID()", "gradient == nil",
 		},
 		"a result of the program is local to its chain": {
-			"blas/buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
+			"internal/compiler/buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
 		},
 		"a result is local although an op after the chain reads it": {
-			"blas/buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
+			"internal/compiler/buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
 		},
 		"a result gets memory that its op still reads": {
-			"blas/buffers.go", "p.now < b.from", "p.now <= b.from",
+			"internal/compiler/buffers.go", "p.now < b.from", "p.now <= b.from",
 		},
 		"a member overwrites what an op behind the chain reads": {
-			"blas/schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
+			"internal/compiler/schedule.go", "&& c.readBehind[in.reads[in.fast.over]]", "&& c.readBehind[-1]",
 		},
 		"an op moves ahead of a chain and overwrites its operand": {
-			"blas/schedule.go", "&& c.reads[in.reads[in.fast.over]]", "&& c.reads[-1]",
+			"internal/compiler/schedule.go", "&& c.reads[in.reads[in.fast.over]]", "&& c.reads[-1]",
 		},
 		"a piece gets the place of one that is still needed": {
-			"blas/link.go", "lastUse[h] < i &&", "lastWrite[h] < i &&",
+			"internal/compiler/link.go", "lastUse[h] < i &&", "lastWrite[h] < i &&",
 		},
 		"the sums of a task begin with those of the last pass": {
-			"blas/chain.go", "\t\t\tclear(w.views[i])\n", "",
+			"internal/compiler/chain.go", "\t\t\tclear(w.views[i])\n", "",
 		},
 		"an op reads a gradient that the sink has got": {
-			"blas/program.go", "isRead[in.write] || hasLentHome[in.chain]", "hasLentHome[in.chain]",
+			"internal/compiler/program.go", "isRead[in.write] || hasLentHome[in.chain]", "hasLentHome[in.chain]",
 		},
 		"a result that the caller takes is overwritten": {
-			"blas/tape.go", " || (in.request != nil && in.request.Take != nil)", "",
+			"internal/compiler/tape.go", " || (in.request != nil && in.request.Take != nil)", "",
 		},
 
 		"a quotient is linear in its divisor": {
