@@ -3,6 +3,8 @@ package bridge
 import (
 	"cmp"
 	"fmt"
+	"io"
+	"log"
 	"math"
 	"slices"
 	"strings"
@@ -114,7 +116,7 @@ func TestGradientsThatAreUsedStay(t *testing.T) {
 func plainMachine(t *testing.T, w *worker) gorgonia.VM {
 	building.Lock()
 	defer building.Unlock()
-	vm := gorgonia.NewTapeMachine(w.graph, w.bridge.VM(), func(gorgonia.VM) { w.bridge.hook.unfitted.Store(nil) })
+	vm := gorgonia.NewTapeMachine(w.graph, gorgonia.BindDualValues(w.params...), gorgonia.WithEngine(w.bridge.hook.engine))
 	t.Cleanup(func() { vm.Close() })
 	return vm
 }
@@ -132,19 +134,26 @@ func TestTwoMachinesDoNotGoHome(t *testing.T) {
 	}
 }
 
-// With another engine the machine stays a plain one, and adds gradients up as ever.
-func TestAnotherEngineIsNotRefitted(t *testing.T) {
+// Options after VM may replace the engine and the logger, by which the machine is taken over.
+func TestLaterOptionsChangeNoGradient(t *testing.T) {
 	w := pair(t, netOptions{dtype: tensor.Float32, sine: true})[0]
 	want := gradientsAfterPass(t, w)
-	w.bridge.Forget()
-	w.vm.Reset()
-	w.bridge.hook.machines = 0
-	building.Lock()
-	w.start(t, w.bridge.VM(), gorgonia.WithEngine(blas.Engine{}))
-	building.Unlock()
-	w.bridge.gradients.rebind()
-	if got := gradientsAfterPass(t, w); !slices.Equal(got, want) || len(aimed(w)) > 0 {
-		t.Errorf("the gradients are %v, want %v; at home are %v", got, want, aimed(w))
+
+	for name, option := range map[string]gorgonia.VMOpt{
+		"WithEngine": gorgonia.WithEngine(blas.Engine{}),
+		"WithLogger": gorgonia.WithLogger(log.New(io.Discard, "", 0)),
+	} {
+		building.Lock()
+		w.start(t, w.bridge.VM(), option)
+		building.Unlock()
+
+		for pass := range 2 {
+			w.bridge.Forget()
+			w.vm.Reset()
+			if got := gradientsAfterPass(t, w); !slices.Equal(got, want) {
+				t.Errorf("%s, pass %d: the gradients are %v, want %v", name, pass, got, want)
+			}
+		}
 	}
 }
 

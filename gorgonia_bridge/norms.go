@@ -8,11 +8,12 @@ import (
 	"io"
 	"math"
 
+	"gorgonia.org/gorgonia"
+	"gorgonia.org/tensor"
+
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
-	"gorgonia.org/gorgonia"
-	"gorgonia.org/tensor"
 )
 
 // KeepNorms keeps the running statistics of the BatchNorm nodes of a graph equal on all peers: in

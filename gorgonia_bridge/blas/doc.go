@@ -7,7 +7,7 @@
 //	vm := gorgonia.NewTapeMachine(g, gorgonia.WithEngine(blas.Engine{}))
 //
 // A program that uses Bridge.VM of package gorgonia_bridge needs only the first line: that option installs
-// the engine and applies [Refit].
+// the engine, and does what [Refit] does.
 //
 // [Conv2d] and [MaxPool2D] replace Gorgonia's functions of the same names, and [AddRectify] replaces
 // BroadcastAdd followed by Rectify.

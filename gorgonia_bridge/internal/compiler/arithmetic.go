@@ -83,7 +83,7 @@ func swapped[T float](f func(dst, x, y []T)) func(dst, x, y []T) {
 
 // binaryOp applies an operator to two tensors, or to a tensor and a scalar.
 func (l loops[T]) binaryOp(in *instruction) *partition {
-	f := l.operatorOf(in.op, in.wasInPlace)
+	f := l.operatorOf(in.op, in.request.WasInPlace)
 	operands, n := unexported.Operands(in.node), lengthOf(in.node)
 	if f.onTensors != nil && operands[0].Shape().Eq(operands[1].Shape()) && lengthOf(operands[0]) == n {
 		return partitioned(n, n*kernels.ElementCost, func(b *block[T]) { f.onTensors(b.dst, b.in[0], b.in[1]) }, cut(n), cut(n))
@@ -126,7 +126,7 @@ func (l loops[T]) function(name string, n int) *partition {
 
 // broadcast applies an operator without expanding the smaller operand to the full size.
 func (l loops[T]) broadcast(in *instruction, c broadcast) *partition {
-	f := l.operatorOf(in.op, in.wasInPlace)
+	f := l.operatorOf(in.op, in.request.WasInPlace)
 	if c.Outer == 1 && c.Inner >= kernels.LongRun {
 		return l.broadcastToRows(in, c, f.withNumber[c.side])
 	}
@@ -164,7 +164,7 @@ func (l loops[T]) broadcast(in *instruction, c broadcast) *partition {
 // broadcastToRows is for a smaller operand that has a number for each row.
 func (l loops[T]) broadcastToRows(in *instruction, c broadcast, withNumber func(dst, x []T, number T)) *partition {
 	// The divisors are a tensor to Gorgonia; see operatorOf.
-	zeroYieldsInf := isTensorOp(in.op, divide) && c.side == 1 && !in.wasInPlace
+	zeroYieldsInf := isTensorOp(in.op, divide) && c.side == 1 && !in.request.WasInPlace
 
 	run := func(b *block[T]) {
 		for i, number := range b.in[c.side] {

@@ -31,7 +31,7 @@ type batchNorm[T float] struct {
 }
 
 func newBatchNorm[T float](l loops[T], op reflect.Value, shape tensor.Shape) *batchNorm[T] {
-	field := func(name string) any { return expose(op.FieldByName(name)).Addr().Interface() }
+	field := func(name string) any { return unexported.Field(op, name).Addr().Interface() }
 	layout := kernels.ChannelLayout{Outer: shape[0], Size: shape[1], Inner: shape[2:].TotalSize()}
 	return &batchNorm[T]{
 		loops:           l,

@@ -10,17 +10,17 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
-// Memory for the results that the user cannot reach. Such a result is local if only the members of one chain use it: it then
+// Memory for the results that nobody takes. Such a result is local if only the members of one chain use it: it then
 // exists one block at a time. Any other shares its memory with those that are needed at other times of the pass.
 //
-// All results that the user can reach keep memory of their own, and end a pass with the values that Gorgonia leaves there.
+// A result that is taken has memory of its own, unless it is written to its home.
 
 // A buffer is the memory of a result, and of all that overwrite or reshape it.
 type buffer struct {
 	// occupants are the instructions that yield it, in their order.
 	occupants []*instruction
 
-	// isHidden is set if the user can reach none of them, and only ops of this package read them.
+	// isHidden is set if none of them is taken, and only ops of this package read them.
 	isHidden bool
 	// chain is not nil if all occupants and their readers are members of it.
 	chain *chainPlan
@@ -42,21 +42,10 @@ func (t *tape) placeBuffers() {
 		case b.isHidden && !first.fast.isLocal:
 			pool.assign(b)
 		case !b.isHidden && first.sharedRegister() < 0:
-			t.noteOwnMemory(b)
+			t.ownBytes += first.fast.shape.TotalSize() * int(first.fast.dtype.Size())
 		}
 	}
-}
-
-// noteOwnMemory prepares a buffer for the passes in which it gets new memory.
-func (t *tape) noteOwnMemory(b *buffer) {
-	owner := b.occupants[0].fast
-	t.reuse.garbage.results += owner.shape.TotalSize() * int(owner.dtype.Size())
-
-	for _, in := range b.occupants[1:] {
-		if in.fast.over >= 0 {
-			owner.overwriters = append(owner.overwriters, valueField(in.node))
-		}
-	}
+	t.sharedBytes = pool.bytes
 }
 
 // buffers returns those of all fastOps, by the time from which they are needed.
@@ -65,7 +54,7 @@ func (t *tape) buffers() (all []*buffer) {
 	from, to := 0, -1
 	for i := range t.program {
 		in := &t.program[i]
-		if in.removed || in.kind == "alloc" {
+		if in.removed {
 			continue
 		}
 		if i > to {
@@ -93,7 +82,7 @@ func (t *tape) buffers() (all []*buffer) {
 			all = append(all, b)
 		}
 		b.occupants = append(b.occupants, in)
-		b.isHidden = b.isHidden && t.isUnreachable(in)
+		b.isHidden = b.isHidden && !in.isTaken()
 		byRegister[in.write] = b
 	}
 	return all
@@ -124,6 +113,8 @@ type slabPool struct {
 	// due has the slabs that are in use, by the last place in the program at which they are. Those before now are free again.
 	due map[int][]*slab
 	now int
+	// bytes is the size of all slabs.
+	bytes int
 }
 
 // A slabKind has the free slabs of one type and length. The last one was used last, and may still be in the cache.
@@ -177,6 +168,7 @@ func (p *slabPool) take(dt tensor.Dtype, length int) *slab {
 			return s
 		}
 	}
+	p.bytes += length * wanted.elementBytes
 	return &slab{tensor.New(tensor.Of(dt), tensor.WithShape(length)), p.kinds[at]}
 }
 

@@ -11,7 +11,7 @@ import (
 // A chain is consecutive ops that are computed together, block by block: all of them for their first few parts (parts.go),
 // then all for the next few. So an op finds the results of the others in the cache, and the threads can share the blocks.
 //
-// The members remain instructions of the machine. The first one computes the chain, and each then yields its own result.
+// The members remain instructions of the program. The first one computes the chain, and each then yields its own result.
 // If an operand is not as the graph says, the chain declines, and each member computes as it would by itself.
 
 // A link ties a fastOp to its chain.
@@ -42,7 +42,7 @@ type chain[T float] struct {
 	members   []member[T]
 	stages    []stage[T]
 	slots     []slot[T]
-	registers []gorgonia.Value // the machine's own
+	registers []gorgonia.Value // the program's own
 
 	// A task has perTask parts, in blocks of perBlock. Both follow from the shapes alone, and so do the sums of the parts.
 	parts, perBlock, perTask int

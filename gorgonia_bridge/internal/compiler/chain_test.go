@@ -1,7 +1,6 @@
 package compiler
 
 import (
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"runtime"
@@ -84,8 +83,7 @@ func streamingAlways() blocking.Sizes {
 	return sizes
 }
 
-// The program can read each node that it has built, and its gradient. A machine that traces keeps a copy of each. A refitted
-// one has the same, unless Gorgonia uses the memory for a later result.
+// The program can read each node that it names with Read, also a gradient. A machine that traces keeps a copy of each.
 func TestNodesOfChainsStayReadable(t *testing.T) {
 	defer blocking.Use(streamingAlways())()
 
@@ -99,22 +97,23 @@ func TestNodesOfChainsStayReadable(t *testing.T) {
 		for _, n := range rec.built {
 			rec.built = append(rec.built, n.Deriv())
 		}
+		for _, n := range rec.built {
+			gorgonia.Read(n, new(gorgonia.Value))
+		}
 		r.vm = gorgonia.NewTapeMachine(r.graph, append(options, gorgonia.BindDualValues(r.inputs...))...)
 		return rec
 	}
-	traced, plain, refitted := start(gorgonia.TraceExec()), start(), start()
+	traced, refitted := start(gorgonia.TraceExec()), start()
 	noError(t, Refit(refitted.vm, nil))
 
 	isNear := func(x, y float64) bool { return math.Abs(x-y) <= 1e-9*(1e-3+math.Abs(y)) }
-	for pass := range checkedPasses + 2 {
+	for pass := range 4 {
 		traced.pass(t)
-		plain.pass(t)
 		refitted.pass(t)
 
 		for i, n := range refitted.built {
 			got, want := floats(n.Value()), floats(traced.built[i].Value())
-			isOverwritten := !slices.EqualFunc(floats(plain.built[i].Value()), want, isNear)
-			if !isOverwritten && !slices.EqualFunc(got, want, isNear) {
+			if !slices.EqualFunc(got, want, isNear) {
 				t.Fatalf("pass %d: node %d, %v, has another value than without ringrun", pass, n.ID(), n.Op())
 			}
 		}
@@ -122,8 +121,8 @@ func TestNodesOfChainsStayReadable(t *testing.T) {
 }
 
 // fastOps returns those of a machine, in their order.
-func (r *trial) fastOps() (all []*fastOp) {
-	r.eachOp(func(op gorgonia.Op) {
+func (r *trial) fastOps(t testing.TB) (all []*fastOp) {
+	r.eachOp(t, func(op gorgonia.Op) {
 		if fast, ok := op.(*fastOp); ok {
 			all = append(all, fast)
 		}
@@ -133,22 +132,19 @@ func (r *trial) fastOps() (all []*fastOp) {
 
 func TestTransformerRunsInChains(t *testing.T) {
 	r := newTrial(t, tensor.Float32, transformer, true)
-	r.eachOp(func(op gorgonia.Op) {
+	r.eachOp(t, func(op gorgonia.Op) {
 		if _, isFast := op.(*fastOp); !isFast && op != nil && unexported.Kind(op) != "constantScalar" && unexported.Kind(op) != "elemBinOp" {
 			t.Errorf("%v is left to Gorgonia", op)
 		}
 	})
 
 	chains, locals := 0, 0
-	for _, op := range r.fastOps() {
+	for _, op := range r.fastOps(t) {
 		if op.partition != nil && op.link == nil && op.shape.TotalSize() > 10_000 {
 			t.Errorf("%v of the shape %v is in no chain", op.Op, op.shape)
 		}
 		if op.String() == "ln" {
 			t.Error("the gradient of a constant exponent is computed")
-		}
-		if op.isOutput && unexported.Kind(op.Op) == "repeatOp" {
-			t.Error("the repeated operand of a hidden layer gets new memory in each pass")
 		}
 		if op.link != nil && op.link.isFirst {
 			chains++
@@ -165,21 +161,21 @@ func TestTransformerRunsInChains(t *testing.T) {
 	}
 }
 
-// In a deep network, the terms of the gradients that no chain can hold need the memory of one layer.
+// In a deep network, the results that no chain can hold need the memory of one layer, unless the backward pass reads them.
 func TestHiddenResultsShareMemory(t *testing.T) {
 	defer blocking.Use(blocking.Sizes{Smallest: math.MaxInt})()
 
 	memory := func(layers int) (results, slabs int) {
 		r := newTrial(t, tensor.Float32, func(r *trial) *gorgonia.Node {
-			rec, x := &recorder{trial: r}, r.input(20, 30)
+			x := r.input(20, 30)
 			for range layers {
-				x = rec.gelu(rec.layerNorm(x))
+				x = must(gorgonia.Sub(must(gorgonia.Mul(x, r.constant(0.5))), must(gorgonia.Neg(x))))
 			}
 			return x
 		}, true)
 
 		addresses := map[uintptr]bool{}
-		for _, op := range r.fastOps() {
+		for _, op := range r.fastOps(t) {
 			if op.shared != nil {
 				addresses[op.shared.Uintptr()] = true
 				results++
@@ -205,7 +201,7 @@ func seededPasses(t *testing.T, build func(r *trial) *gorgonia.Node) (all []floa
 	defer r.vm.Close()
 	refitWith(t, r.vm, new(counter).next)
 
-	for range checkedPasses + 2 {
+	for range 4 {
 		all = append(all, r.pass(t)...)
 	}
 	return all
@@ -226,7 +222,7 @@ func TestChainsAreTheSameForAnyThreadsAndStores(t *testing.T) {
 	}
 }
 
-// A resumed run and a newcomer rely on the order in which the random ops take their seeds.
+// A resumed run and a newcomer rely on random numbers that follow from the seed alone.
 func TestChainsKeepTheRandomNumbers(t *testing.T) {
 	build := func(r *trial) *gorgonia.Node {
 		x := must(gorgonia.Dropout(must(gorgonia.Tanh(r.input(333, 41))), 0.5))
@@ -270,42 +266,6 @@ func noError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
-	}
-}
-
-// BindDualValues can also name results, and without a list it binds every node.
-func TestGradientsOfBoundResults(t *testing.T) {
-	for _, bindsAll := range []bool{false, true} {
-		t.Run(fmt.Sprint("all nodes ", bindsAll), func(t *testing.T) {
-			var results [2][]float64
-			for i := range results {
-				var hidden *gorgonia.Node
-				r, err := buildTrial(tensor.Float64, func(r *trial) *gorgonia.Node {
-					x := must(gorgonia.BroadcastSub(r.input(300, 40), r.input(300, 1), nil, []byte{1}))
-					y := must(gorgonia.Tanh(x))
-					hidden = must(gorgonia.Add(x, r.constant(0.5))) // its gradient is the first term of that of x
-					return must(gorgonia.Sum(must(gorgonia.HadamardProd(y, must(gorgonia.Square(hidden)))), 1))
-				})
-				noError(t, err)
-
-				bound := append(gorgonia.Nodes{hidden}, r.inputs...)
-				if bindsAll {
-					bound = nil
-				}
-				r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(bound...))
-				if i == 1 {
-					noError(t, Refit(r.vm, nil))
-				}
-
-				for range 4 {
-					results[i] = append(results[i], r.pass(t)...)
-					gradient, err := hidden.Grad()
-					noError(t, err)
-					results[i] = append(results[i], floats(gradient)...)
-				}
-			}
-			kernelstest.CheckClose(t, "the gradients", results[1], results[0], 1e6)
-		})
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 )
 
 // The dispatch from Gorgonia's ops to their fast versions, and the versions that only move data (reshape,
-// repeat, transpose, embedding); doc.go lists the other files. Refit asks once for each op of a tape
-// machine, and runs the answer in a fastOp in every pass.
+// repeat, transpose, embedding); doc.go lists the other files. Compile asks once for each op,
+// and the answer runs in a fastOp in every pass.
 
 // loops adds the fast versions of ops to the inner loops for one element type. Its methods return partitions and compute functions.
 type loops[T float] struct {

@@ -11,27 +11,24 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 )
 
-// A fastOp replaces an op of Gorgonia in the program of one tape machine; Refit puts it there. It computes
-// with the loops of this package, and writes its result to the same memory in every pass if reuse.go allows that.
+// A fastOp replaces an op of Gorgonia in one Program. It computes with the loops of package kernels, and reuses its memory.
 type fastOp struct {
 	gorgonia.Op // the replaced op, the fallback if compute returns nil
 	compute     compute
 	shape       tensor.Shape // of the result
 	dtype       tensor.Dtype
-	node        *gorgonia.Node
-	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Refit
+	home        func() *tensor.Dense // if not nil, returns the caller's tensor for the result: see Request.Home
 	over        int                  // the index of an operand that the result may overwrite, or -1
 	sparse      *sparseResult        // nil unless it keeps track of the rows of its result
 
-	// noise is for random ops. seed is what a dropout has got from it in this pass.
+	// noise is for random ops.
 	noise Noise
-	seed  uint64
 
 	// partition is nil unless the op can be cut into parts, and link unless the op is a member of a chain.
 	partition *partition
 	link      *link
 
-	// For a result that the user cannot reach; see buffers.go. shared is its memory, unless it is local.
+	// For a result that nobody takes; see buffers.go. shared is its memory, unless it is local.
 	isLocal bool
 	shared  *tensor.Dense
 
@@ -40,37 +37,17 @@ type fastOp struct {
 	combine func(terms []float64) bool
 	terms   []float64
 
-	operand  *tensor.Dense // that operand, until output is called
-	kept     *tensor.Dense // the memory that is reused
-	isOutput bool          // kept is never reused; see markOutputs
-	held     bool          // the user's code keeps results for longer than a pass: do not reuse kept
-	reuse    *reuseCheck
-
-	// overwriters points to the values of the nodes whose ops overwrite kept.
-	overwriters []*gorgonia.Value
+	operand *tensor.Dense // that operand, until output is called
+	kept    *tensor.Dense // the memory that is reused
 }
 
 // A compute returns the result of an op, usually in the tensor that output gives. It returns nil
 // for operands that it does not handle, and must then leave no part of a result in that tensor.
 type compute func(s *fastOp, in []gorgonia.Value) gorgonia.Value
 
-// Do implements gorgonia.Op.
-func (s *fastOp) Do(in ...gorgonia.Value) (v gorgonia.Value, err error) {
+// Do returns the result of the chain, or else of compute, or else of the replaced op.
+func (s *fastOp) Do(in ...gorgonia.Value) (gorgonia.Value, error) {
 	netpoll.Yield()
-	if s.reuse.first == s {
-		s.reuse.beginPass()
-	}
-	if v, err = s.result(in); err != nil {
-		return nil, err
-	}
-	if s.reuse.last == s {
-		s.reuse.endPass(v)
-	}
-	return v, nil
-}
-
-// result returns that of the chain, or else of compute, or else of the replaced op.
-func (s *fastOp) result(in []gorgonia.Value) (gorgonia.Value, error) {
 	if s.link != nil {
 		if v, isComputed := s.link.take(); isComputed {
 			return v, nil
@@ -102,30 +79,16 @@ func (s *fastOp) output() *tensor.Dense {
 	if s.shared != nil {
 		return s.shared
 	}
-	if s.home != nil && !s.held {
+	if s.home != nil {
 		if d := s.home(); d != nil && s.fits(d) {
 			return d
 		}
 	}
 
-	if s.kept == nil || s.isOutput || s.held || s.reuse.isChecking || !s.fits(s.kept) {
-		if s.kept != nil {
-			s.abandon()
-		}
+	if s.kept == nil || !s.fits(s.kept) {
 		s.kept = tensor.New(tensor.Of(s.dtype), tensor.WithShape(s.shape.Clone()...))
-		s.reuse.watch(s)
 	}
 	return s.kept
-}
-
-// abandon lets the old memory of the result become garbage now. The ops that have overwritten it may run much later.
-func (s *fastOp) abandon() {
-	for _, reference := range s.overwriters {
-		if _, isDual := (*reference).(dualValue); !isDual {
-			*reference = nil
-		}
-	}
-	s.reuse.garbage.replacing(len(s.kept.Raw))
 }
 
 func (s *fastOp) fits(d *tensor.Dense) bool {

@@ -11,11 +11,9 @@ import (
 
 // A collector starts a garbage collection when the garbage has reached a fraction of a machine's results.
 type collector struct {
-	// results is the size of the results that have memory of their own.
+	// results is the size of the memory of the results.
 	results int
 
-	// unseen counts the bytes that the machine has replaced since it has last looked at the heap.
-	unseen int
 	// took is the duration of the last collection.
 	took time.Duration
 }
@@ -28,21 +26,9 @@ const (
 	// A program with many pointers collects slowly, so it waits for more garbage: as much as can be written in the time of a
 	// collection, at this rate.
 	bytesPerSecond = 1e9
-
-	// lookEvery is the number of replaced bytes after which the machine looks at the heap within a pass.
-	lookEvery = 1 << 20
 )
 
-// replacing is called before a result of this size gets new memory in place of its old one.
-func (c *collector) replacing(bytes int) {
-	c.unseen += bytes
-	if c.unseen >= lookEvery {
-		c.collectIfDue()
-	}
-}
-
 func (c *collector) collectIfDue() {
-	c.unseen = 0
 	if c.results < 2*leastGarbage {
 		return
 	}

@@ -30,7 +30,7 @@ func TestGarbageIsCollectedEarly(t *testing.T) {
 
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		tt.collector.replacing(lookEvery)
+		tt.collector.collectIfDue()
 		runtime.ReadMemStats(&after)
 		if got := after.NumGC > before.NumGC; got != tt.collects {
 			t.Errorf("%s: collected: %t, want %t", tt.name, got, tt.collects)

@@ -24,7 +24,7 @@ const (
 )
 
 // linkChains builds the planned chains, and gives their members their links.
-func (t *tape) linkChains(registers []gorgonia.Value) {
+func (t *tape) linkChains(registers []gorgonia.Value, stores *storeTrial) {
 	for i := range t.program {
 		plan := t.program[i].chain
 		if plan == nil || plan.members[0] != &t.program[i] {
@@ -33,14 +33,14 @@ func (t *tape) linkChains(registers []gorgonia.Value) {
 
 		readSoon := t.readSoon(i + len(plan.members))
 		if plan.members[0].fast.dtype == tensor.Float32 {
-			linkChain(loops32.Loops, plan, readSoon, registers)
+			linkChain(loops32.Loops, plan, readSoon, registers, stores)
 		} else {
-			linkChain(loops64.Loops, plan, readSoon, registers)
+			linkChain(loops64.Loops, plan, readSoon, registers, stores)
 		}
 	}
 
-	if t.reuse.garbage.results > blocking.Current.LargePass {
-		t.reuse.stores = storeTrial{isStreaming: true, isOpen: true}
+	if t.ownBytes > blocking.Current.LargePass {
+		*stores = storeTrial{isStreaming: true, isOpen: true}
 	}
 }
 
@@ -76,8 +76,8 @@ type slotKey struct {
 	isWhole  bool
 }
 
-func linkChain[T float](l *kernels.Loops[T], plan *chainPlan, readSoon map[int]bool, registers []gorgonia.Value) {
-	c := &chain[T]{Loops: l, registers: registers, parts: plan.parts, stores: &plan.members[0].fast.reuse.stores}
+func linkChain[T float](l *kernels.Loops[T], plan *chainPlan, readSoon map[int]bool, registers []gorgonia.Value, stores *storeTrial) {
+	c := &chain[T]{Loops: l, registers: registers, parts: plan.parts, stores: stores}
 	c.task = c.runTask
 
 	sizes, partBytes := blocking.Current, plan.bytes/plan.parts

@@ -12,7 +12,7 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
-// Pattern matching on Gorgonia's graph, for Refit: it finds groups of nodes that one op of this package
+// Pattern matching on Gorgonia's graph: it finds groups of nodes that one op of ours
 // can replace (convolutions, max pooling, arithmetic with a broadcast). A pattern is matched
 // backwards from its last node. The helpers accept and return nil for "no match", so calls can be nested.
 
@@ -53,7 +53,6 @@ func (t *tape) convolution(n *gorgonia.Node) (op gorgonia.Op, operands []int) {
 		}
 		operands = append(operands, maker.write)
 	}
-	t.markInner(n, what)
 	return layers.Convolution(what, window, images, filters), operands
 }
 
@@ -113,21 +112,6 @@ func windowOf(n *gorgonia.Node, what string, images, filters [4]int) (layers.Win
 	return layers.Window{}, false
 }
 
-// markInner marks the nodes between the last op of a convolution and its operands.
-func (t *tape) markInner(last *gorgonia.Node, what string) {
-	n := unexported.Operands(last)[0]
-	for ; unexported.Kind(n.Op()) == "reshapeOp"; n = unexported.Operands(n)[0] {
-		t.inner[n] = true
-	}
-	t.inner[n] = true // the product
-	for i, x := range unexported.Operands(n) {
-		t.inner[x] = true
-		if i == 0 || what == layers.ConvFilters { // else it is the filters in another shape
-			t.inner[unexported.Operands(x)[0]] = true
-		}
-	}
-}
-
 // pooling returns the replacement for an op of gorgonia.MaxPool2D or of its gradient.
 func pooling(theirs gorgonia.Op) (gorgonia.Op, bool) {
 	name := unexported.Kind(theirs)
@@ -163,19 +147,13 @@ func (t *tape) broadcast(in *instruction) (b broadcast, operands []int) {
 
 	for side, n := range unexported.Operands(in.node) {
 		larger, from := unexported.Operands(in.node)[1-side], n
-		var repeats gorgonia.Nodes
 		for unexported.Kind(from.Op()) == "repeatOp" {
-			repeats, from = append(repeats, from), unexported.Operands(from)[0]
+			from = unexported.Operands(from)[0]
 		}
 
 		isComputed := t.producers[from] != nil && t.producers[larger] != nil
-		if repeats == nil || !isComputed || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
+		if from == n || !isComputed || !larger.Shape().Eq(in.node.Shape()) || !b.fits(from.Shape(), larger.Shape()) {
 			continue
-		}
-
-		// gorgonia.Broadcast returns the repeated node. Programs can read that of a difference or a quotient.
-		for _, repeat := range repeats {
-			t.inner[repeat] = t.inner[repeat] || kind == plus || kind == times
 		}
 
 		if in.over == side {

@@ -22,7 +22,7 @@ type partition struct {
 	// isIrreplaceable is set if Gorgonia's op cannot take the place of the loop. That then also gets tensors that have a mask.
 	isIrreplaceable bool
 
-	// cost is that of all parts; see threads.go.
+	// cost is that of all parts; see kernels.ParallelFor.
 	cost int
 
 	// loop is a *partLoop of the op's element type.
@@ -97,7 +97,7 @@ func (p *partLoop[T]) compute(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	return to
 }
 
-// release drops the references to tensors. A reuseCheck would take them for tensors that the user keeps.
+// release drops the references to tensors. They may be the caller's, and then become garbage.
 func (b *block[T]) release() { *b = block[T]{} }
 
 // elementsOrNumber is elements, except that it also accepts a scalar, which it copies to room.

@@ -15,15 +15,14 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
 )
 
-// A Program computes a list of nodes as a refitted machine would, but needs neither a graph nor a machine. It changes no node:
+// A Program computes a list of nodes without a graph or a machine. It changes no node:
 // its caller names the results that it wants, and all others share memory or exist only within a chain.
-//
-// It is for package gorgonia_bridge. Training programs do not need it.
 type Program struct {
-	steps     []programStep
+	steps     []step
 	registers []gorgonia.Value
 	operands  []gorgonia.Value // of the current step
-	stores    *storeTrial
+	stores    storeTrial
+	garbage   collector
 	hasRun    bool
 
 	// deferring is nil unless the BLAS defers its work.
@@ -57,7 +56,7 @@ type Request struct {
 	// WasInPlace reports whether Gorgonia's machine overwrites an operand. Its division by 0 depends on that.
 	WasInPlace bool
 
-	// Noise is for a random node, a dropout, and the gradient of a dropout.
+	// Noise must be set for a random node, a dropout, and the gradient of a dropout, which needs the same as that.
 	Noise Noise
 
 	// Combine, if not nil, is for batch norm in training mode, and for its gradient. It replaces the terms of the node's rows
@@ -65,9 +64,15 @@ type Request struct {
 	Combine func(terms []float64) error
 }
 
-type programStep struct {
-	step
-	take func(gorgonia.Value) error
+// A step is an instruction that has been compiled.
+type step struct {
+	node            *gorgonia.Node
+	op              gorgonia.Op // nil if the step loads the value of its node
+	reads, suspects []int
+	write           int
+	take            func(gorgonia.Value) error
+
+	isHidden bool
 	// preallocates is set for an op of which Gorgonia's machine calls UsePreallocDo.
 	preallocates bool
 }
@@ -77,10 +82,10 @@ func Compile(requests []Request) *Program {
 	p := &Program{registers: make([]gorgonia.Value, len(requests))}
 	p.deferring, _ = gorgonia.WhichBLAS().(gorgonia.Batched)
 
-	t := &tape{reuse: new(reuseCheck), inner: make(map[*gorgonia.Node]bool), batches: p.deferring != nil}
+	t := &tape{batches: p.deferring != nil}
 	t.readRequests(requests)
 	t.replace()
-	p.connectRequests(t)
+	p.connectNorms(t)
 	if slices.ContainsFunc(requests, func(r Request) bool { return r.Rows != nil }) {
 		t.trackRows()
 	}
@@ -88,20 +93,30 @@ func Compile(requests []Request) *Program {
 	if !t.batches {
 		t.mergeSums()
 	}
-	t.assignOutputs(nil)
+	t.assignOutputs()
 	t.formChains()
 	t.assignHomes()
 	t.placeBuffers()
-	t.linkChains(p.registers)
-	t.flattenViews(p.registers)
+	t.linkChains(p.registers, &p.stores)
+	t.findSuspects()
 
-	p.stores = &t.reuse.stores
+	p.garbage.results = t.ownBytes + t.sharedBytes
 	for i := range t.program {
 		if in := &t.program[i]; !in.removed {
-			p.steps = append(p.steps, programStep{in.step(), in.request.Take, in.fast == nil && getsMemory(in.op)})
+			p.steps = append(p.steps, in.step())
 		}
 	}
 	return p
+}
+
+func (in *instruction) step() step {
+	s := step{node: in.node, op: in.op, reads: in.reads, suspects: in.suspects, write: in.write, take: in.request.Take, isHidden: in.isHidden}
+	if in.fast != nil {
+		s.op = in.fast
+	} else {
+		s.preallocates = getsMemory(in.op)
+	}
+	return s
 }
 
 // Run makes one pass. It ends at the first error of an op, or of a function of a Request.
@@ -110,6 +125,7 @@ func (p *Program) Run() error {
 	defer clear(p.registers)
 
 	p.err = nil
+	p.garbage.collectIfDue()
 	p.stores.beginPass()
 	for i := range p.steps {
 		if err := p.run(&p.steps[i]); err != nil {
@@ -124,84 +140,19 @@ func (p *Program) Run() error {
 	return nil
 }
 
-// readRequests gives each node an instruction, and the register with its index.
-func (t *tape) readRequests(requests []Request) {
-	t.program = make([]instruction, len(requests))
-	t.producers = make(map[*gorgonia.Node]*instruction, len(requests))
-	for i := range requests {
-		r, in := &requests[i], &t.program[i]
-		*in = instruction{request: r, node: r.Node, op: r.Node.Op(), write: i, over: -1, wasInPlace: r.WasInPlace}
-		for _, operand := range unexported.Operands(r.Node) {
-			in.reads = append(in.reads, t.producers[operand].write)
-		}
-		if unexported.Kind(in.op) == "elemBinOp" && r.Take == nil {
-			in.over = in.op.OverwritesInput()
-		}
-		t.producers[r.Node] = in
-	}
-}
-
-// connectRequests gives the random ops their numbers, and batch norm the other rows.
-func (p *Program) connectRequests(t *tape) {
+// connectNorms gives batch norm the other rows.
+func (p *Program) connectNorms(t *tape) {
 	for _, in := range t.program {
-		if in.fast == nil {
+		combine := in.request.Combine
+		if in.fast == nil || combine == nil {
 			continue
 		}
 
-		if noise := in.request.Noise; noise.Seed != nil {
-			in.fast.noise = noise
+		in.fast.terms = batchnorm.NewTerms(in.fast.shape[1])
+		in.fast.combine = func(terms []float64) bool {
+			p.err = combine(terms)
+			return p.err == nil
 		}
-		if combine := in.request.Combine; combine != nil {
-			in.fast.terms = batchnorm.NewTerms(in.fast.shape[1])
-			in.fast.combine = func(terms []float64) bool {
-				p.err = combine(terms)
-				return p.err == nil
-			}
-		}
-	}
-}
-
-// assignHomes lets the ops write to the memory of the caller where that is safe.
-func (t *tape) assignHomes() {
-	isRead := make([]bool, len(t.program))
-	for _, in := range t.program {
-		for _, r := range in.reads {
-			isRead[r] = isRead[r] || !in.removed
-		}
-	}
-
-	// A chain asks for all its homes before it writes to any. Two that are lent could then be the same memory.
-	hasLentHome := make(map[*chainPlan]bool)
-	for _, in := range t.program {
-		r := in.request
-		if in.fast == nil || r.Home == nil || (in.fast.sparse != nil && r.Rows == nil) {
-			continue
-		}
-		if r.IsLent && (isRead[in.write] || hasLentHome[in.chain]) {
-			continue
-		}
-
-		in.fast.home = tensorAt(r.Home, in.fast.dtype, in.fast.shape)
-		if r.IsLent && in.chain != nil {
-			hasLentHome[in.chain] = true
-		}
-	}
-}
-
-// tensorAt returns a function that points one tensor at the memory that home returns.
-func tensorAt(home func() []byte, dt tensor.Dtype, shape tensor.Shape) func() *tensor.Dense {
-	var d *tensor.Dense
-	return func() *tensor.Dense {
-		memory := home()
-		if memory == nil {
-			return nil
-		}
-
-		if d == nil {
-			d = tensor.New(tensor.Of(dt), tensor.WithShape(shape...), func(t tensor.Tensor) { t.(*tensor.Dense).Raw = memory })
-		}
-		d.Raw = memory
-		return d
 	}
 }
 
@@ -213,7 +164,7 @@ func getsMemory(op gorgonia.Op) bool {
 
 var withEngine = tensor.WithEngine(engine.Engine{})
 
-func (p *Program) run(s *programStep) error {
+func (p *Program) run(s *step) error {
 	v, err := p.compute(s)
 	if p.err != nil {
 		return p.err
@@ -237,9 +188,13 @@ func (p *Program) run(s *programStep) error {
 	return s.take(engine.Flattened(v))
 }
 
-func (p *Program) compute(s *programStep) (gorgonia.Value, error) {
+func (p *Program) compute(s *step) (gorgonia.Value, error) {
 	if s.op == nil {
-		return *s.bound, nil
+		return *unexported.Bound(s.node), nil
+	}
+
+	for _, r := range s.suspects {
+		p.registers[r] = engine.Flattened(p.registers[r])
 	}
 
 	p.operands = p.operands[:0]

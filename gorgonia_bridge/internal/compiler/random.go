@@ -144,17 +144,13 @@ func newDropper[T float](l loops[T], op reflect.Value) *dropper[T] {
 	return &dropper[T]{
 		loops:    l,
 		keep:     1 - op.FieldByName("probability").Float(),
-		training: expose(op.FieldByName("isTraining")).Addr().Interface().(*bool),
+		training: unexported.Field(op, "isTraining").Addr().Interface().(*bool),
 	}
 }
 
 func (d *dropper[T]) isOn() bool { return *d.training && d.keep != 1 }
 
-// begin takes a seed in any mode, so that the mode of this op does not change the numbers of others.
-func (d *dropper[T]) begin(s *fastOp) {
-	s.seed = s.noise.Seed()
-	d.seed, d.noise = s.seed, &s.noise
-}
+func (d *dropper[T]) begin(s *fastOp) { d.seed, d.noise = s.noise.Seed(), &s.noise }
 
 // apply zeroes elements of x at random, and scales the others up. They are those of the op's result from offset on.
 func (d *dropper[T]) apply(dst, x []T, offset int) {

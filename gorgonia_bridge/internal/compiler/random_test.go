@@ -20,12 +20,14 @@ func (c *counter) next() uint64 {
 	return c.seed
 }
 
-// refitWith is Refit with a source of seeds.
-func refitWith(t testing.TB, vm gorgonia.VM, seeds func() uint64) {
+// refitWith is RefitWith for a machine that must accept it.
+func refitWith(t testing.TB, vm gorgonia.VM, seeds func() uint64) func() *Program {
 	t.Helper()
-	if err := refit(vm, nil, seeds); err != nil {
+	program, err := RefitWith(vm, seeds)
+	if err != nil {
 		t.Fatal(err)
 	}
+	return program
 }
 
 // sampler returns a function that runs a graph and returns the value of its node. Without seeds, the machine is
@@ -172,6 +174,7 @@ func TestDropoutHasTheTrueGradient(t *testing.T) {
 				g := gorgonia.NewGraph()
 				x := gorgonia.NodeFromAny(g, tensor.Ones(dt, 9, 61))
 				y := must(gorgonia.Dropout(x, probability))
+				gorgonia.Read(y, new(gorgonia.Value))
 				_, err := gorgonia.Grad(must(gorgonia.Sum(y)), x)
 				noError(t, err)
 

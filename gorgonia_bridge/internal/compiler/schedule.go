@@ -3,8 +3,6 @@ package compiler
 import (
 	"slices"
 
-	"gorgonia.org/gorgonia"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
@@ -13,7 +11,7 @@ import (
 // if each of its parts needs only the same part of that chain's results. Other instructions make way: they move ahead of the
 // chain if they do not depend on it, and else behind it.
 
-// A chainPlan is a chain while the program is refitted.
+// A chainPlan is a chain while the program is compiled.
 type chainPlan struct {
 	members []*instruction
 	// behind has the instructions that must wait for the end of the chain.
@@ -72,7 +70,6 @@ func (t *tape) reorder(order []*instruction) {
 	first := 0 // of the latest chain, whose members follow each other
 	for i, in := range order {
 		program[i] = *in
-		program[i].of = nil
 		if in.chain != nil {
 			if in.chain.members[0] == in {
 				first = i
@@ -86,7 +83,7 @@ func (t *tape) reorder(order []*instruction) {
 // isPure reports whether an instruction does nothing but compute its result from its operands, so that it can run at any time.
 func (t *tape) isPure(in *instruction) bool {
 	switch {
-	case in.node == nil || t.batches || t.keepsPlace(in.node):
+	case t.batches:
 		return false
 	case in.op == nil: // it loads an input
 		return true
@@ -99,16 +96,9 @@ func (t *tape) isPure(in *instruction) bool {
 	return isScalarArithmetic || name == "constantScalar" || name == "constantTensor"
 }
 
-// keepsPlace reports whether the machine changes another node after it has computed this one. The order then matters.
-// It does not for the gradient of a weight, which Gorgonia never overwrites.
-func (t *tape) keepsPlace(n *gorgonia.Node) bool {
-	isBoundResult := func(of *gorgonia.Node) bool { return !of.IsVar() && t.isBound(of) }
-	return t.isMisplaced(n) || slices.ContainsFunc(n.DerivOf(), isBoundResult)
-}
-
 // canBeCut reports whether an instruction has a partition that a chain may use.
 func (t *tape) canBeCut(in *instruction) bool {
-	return in.fast != nil && in.fast.partition != nil && !t.batches && !t.isMisplaced(in.node)
+	return in.fast != nil && in.fast.partition != nil && !t.batches
 }
 
 // mayBegin reports whether an instruction is large enough to gain from blocks and threads.
@@ -133,11 +123,6 @@ func (in *instruction) cutBytes() int {
 // mayJoin reports whether an instruction can be the next member of a chain, and should be.
 func (t *tape) mayJoin(c *chainPlan, in *instruction) bool {
 	if in.fast == nil || c.waitsBehind(in) {
-		return false
-	}
-
-	// The machine looks at such a result before it runs the next instruction.
-	if t.inspects || t.keepsPlace(in.node) || t.keepsPlace(c.members[0].node) {
 		return false
 	}
 

@@ -19,6 +19,7 @@ func TestLogSoftMaxOfAMaskedLine(t *testing.T) {
 		scores, labels := matrix("scores", slices.Repeat([]float32{-1e9}, 16)), matrix("labels", identity)
 
 		logarithms := must(gorgonia.LogSoftMax(scores, axis))
+		gorgonia.Read(logarithms, new(gorgonia.Value))
 		_, err := gorgonia.Grad(must(gorgonia.Sum(must(gorgonia.HadamardProd(logarithms, labels)))), scores)
 		noError(t, err)
 		vm := gorgonia.NewTapeMachine(g)

@@ -33,7 +33,7 @@ func (s *storeTrial) measure(run func()) {
 	s.spent += time.Since(began)
 }
 
-// endPass is not called for a pass in which all results get new memory, since that takes longer.
+// endPass is not called for the first pass, in which all results get new memory, since that takes longer.
 func (s *storeTrial) endPass() {
 	if !s.isOpen {
 		return

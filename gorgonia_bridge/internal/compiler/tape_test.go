@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"reflect"
 	"runtime"
 	"slices"
 	"testing"
@@ -18,14 +17,15 @@ import (
 
 // A trial is a graph with a machine.
 type trial struct {
-	graph  *gorgonia.ExprGraph
-	dtype  tensor.Dtype
-	rng    *rand.Rand
-	inputs gorgonia.Nodes // all of them are differentiated
-	out    *gorgonia.Node
-	read   gorgonia.Value // what the loss was
-	vm     gorgonia.VM
-	passes int
+	graph   *gorgonia.ExprGraph
+	dtype   tensor.Dtype
+	rng     *rand.Rand
+	inputs  gorgonia.Nodes // all of them are differentiated
+	out     *gorgonia.Node
+	read    gorgonia.Value // what the loss was
+	vm      gorgonia.VM
+	passes  int
+	program func() *Program // nil unless the machine is refitted
 
 	// The function that builds the graph may set these.
 	beforePass func(pass int)
@@ -78,9 +78,7 @@ func newTrial(t testing.TB, dt tensor.Dtype, build func(r *trial) *gorgonia.Node
 	}
 	r.vm = gorgonia.NewTapeMachine(r.graph, gorgonia.BindDualValues(r.inputs...), gorgonia.WithEngine(engine.Engine{}))
 	if refit {
-		if err := Refit(r.vm, nil); err != nil {
-			t.Fatal(err)
-		}
+		r.program = refitWith(t, r.vm, rand.Uint64)
 	}
 	t.Cleanup(func() { r.vm.Close() })
 	return r
@@ -237,15 +235,10 @@ func TestRefit(t *testing.T) {
 	}
 }
 
-// program returns the instructions of the machine.
-func (r *trial) program() reflect.Value {
-	return expose(reflect.ValueOf(r.vm).Elem().FieldByName("p").Elem().FieldByName("instructions"))
-}
-
 // ops returns how many ops of each type a machine's program has, fastOps by the op that they replace.
-func (r *trial) ops() map[string]int {
+func (r *trial) ops(t testing.TB) map[string]int {
 	all := make(map[string]int)
-	r.eachOp(func(op gorgonia.Op) {
+	r.eachOp(t, func(op gorgonia.Op) {
 		if fast, ok := op.(*fastOp); ok {
 			op = fast.Op
 		}
@@ -254,27 +247,11 @@ func (r *trial) ops() map[string]int {
 	return all
 }
 
-// eachOp visits the ops of a machine's program, and nil for each input that a sequence loads.
-func (r *trial) eachOp(visit func(op gorgonia.Op)) {
-	var unwrap func(op gorgonia.Op)
-	unwrap = func(op gorgonia.Op) {
-		switch op := op.(type) {
-		case *sequence:
-			for _, s := range op.steps {
-				unwrap(s.op)
-			}
-		case *flattener:
-			unwrap(op.Op)
-		default:
-			visit(op)
-		}
-	}
-
-	program := r.program()
-	for i := range program.Len() {
-		if in := reflect.Indirect(program.Index(i).Elem()); in.Type().Name() == "execOp" {
-			unwrap(expose(in.FieldByName("op")).Interface().(gorgonia.Op))
-		}
+// eachOp visits the ops of a machine's program, and nil for each input that it loads. It makes a pass, which compiles that.
+func (r *trial) eachOp(t testing.TB, visit func(op gorgonia.Op)) {
+	r.pass(t)
+	for _, s := range r.program().steps {
+		visit(s.op)
 	}
 }
 
@@ -282,7 +259,7 @@ func (r *trial) eachOp(visit func(op gorgonia.Op)) {
 // three and two for each; the gradients of the first one's images, and of a
 // perceptron's, are computed only if they are asked for.
 func TestOpsOfRefittedMachines(t *testing.T) {
-	ops := newTrial(t, tensor.Float32, graphs["Gorgonia's convolution"], true).ops()
+	ops := newTrial(t, tensor.Float32, graphs["Gorgonia's convolution"], true).ops(t)
 	if ops["convOp"] != 6 || ops["poolOp"] != 2 || ops["im2colOp"]+ops["col2imOp"]+ops["transposeOp"]+ops["maxPoolOp"] > 0 {
 		t.Errorf("the program has %v", ops)
 	}
@@ -294,7 +271,7 @@ func TestOpsOfRefittedMachines(t *testing.T) {
 			}
 			return out
 		}, true)
-		if got, want := r.ops()["linAlgBinOp"], map[bool]int{true: 6, false: 5}[asked]; got != want {
+		if got, want := r.ops(t)["linAlgBinOp"], map[bool]int{true: 6, false: 5}[asked]; got != want {
 			t.Errorf("%d products where the gradient of the images is asked for: %t; want %d", got, asked, want)
 		}
 	}
@@ -302,7 +279,7 @@ func TestOpsOfRefittedMachines(t *testing.T) {
 
 // Dropout takes about as many as told, and scales up the others, in training only.
 func TestDropout(t *testing.T) {
-	r := newTrial(t, tensor.Float32, func(r *trial) *gorgonia.Node { return must(gorgonia.Dropout(r.input(100, 100), 0.25)) }, true)
+	r := newTrial(t, tensor.Float32, func(r *trial) *gorgonia.Node { return r.watch(must(gorgonia.Dropout(r.input(100, 100), 0.25))) }, true)
 	dropout := r.out.Op().(gorgonia.TrainModeOp)
 	for pass, training := range []bool{true, true, true, false, true} {
 		if err := dropout.SetTraining(training); err != nil {
@@ -362,14 +339,20 @@ func TestPassesKeepTheirMemory(t *testing.T) {
 					return must(gorgonia.MaxPool2D(must(gorgonia.Rectify(x)), tensor.Shape{2, 2}, []int{0, 0}, []int{2, 2}))
 				}
 			}
-			r := newTrial(t, tensor.Float32, build, true)
+
+			// The predictions get new memory, so there is only one for each row.
+			r := newTrial(t, tensor.Float32, func(r *trial) *gorgonia.Node {
+				x := build(r)
+				width := lengthOf(x) / rows
+				return must(gorgonia.Mul(must(gorgonia.Reshape(x, tensor.Shape{rows, width})), r.input(width, 1)))
+			}, true)
 			run := func() {
 				if err := r.vm.RunAll(); err != nil {
 					t.Fatal(err)
 				}
 				r.vm.Reset()
 			}
-			for range checkedPasses + 1 {
+			for range 3 {
 				run()
 			}
 			var before, after runtime.MemStats

@@ -56,7 +56,7 @@ func (op *termSum) Do(in ...gorgonia.Value) (sum gorgonia.Value, err error) {
 
 // mergeSums replaces the trees of additions that have a product or the gradient of a slice among their terms.
 func (t *tape) mergeSums() {
-	// hidden has the instructions whose results have a single reader and are not visible to the user, by their registers.
+	// hidden has the instructions whose results have a single reader and are not taken, by their registers.
 	readers, hidden := make(map[int]int), make(map[int]*instruction)
 	for _, in := range t.program {
 		for _, r := range in.reads {
@@ -67,7 +67,7 @@ func (t *tape) mergeSums() {
 	}
 	for i := range t.program {
 		in := &t.program[i]
-		if in.fast != nil && readers[in.write] == 1 && len(in.node.DerivOf()) == 0 && t.private(in) {
+		if in.fast != nil && readers[in.write] == 1 && !in.isTaken() {
 			hidden[in.write] = in
 		}
 	}
@@ -152,7 +152,7 @@ func (l loops[T]) addTerms(terms []term) compute {
 			var own []gorgonia.Value
 			own, in = terms[i].split(in)
 			if !l.addTerm(sum, &stack, &terms[i], own) {
-				clear(sum) // it may be a home, to which the machine will add the result of the fallback
+				clear(sum) // it may be a home, to which the caller will add the result of the fallback
 				return nil
 			}
 		}

@@ -7,6 +7,8 @@ import (
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels/kernelstest"
 )
 
 // recurrent unrolls a network whose step is given, with a loss at each step.
@@ -63,7 +65,7 @@ func TestSharedWeights(t *testing.T) {
 }
 
 func TestGradientsOfSharedWeightsAreMerged(t *testing.T) {
-	ops := newTrial(t, tensor.Float32, onVectors, true).ops()
+	ops := newTrial(t, tensor.Float32, onVectors, true).ops(t)
 	if ops["sliceIncrOp"] > 0 || ops["linAlgBinOp"] > 15 {
 		t.Errorf("the program has %v, want only the products that yield vectors", ops)
 	}
@@ -90,12 +92,22 @@ func TestFallbackLeavesTheHomeZero(t *testing.T) {
 	}
 }
 
-// Each node that the user has made keeps its value and its gradient, also if it is only a term of a sum.
+// A node that Read names keeps its value, also if it is only a term of a sum.
 func TestTermsThatTheUserCanRead(t *testing.T) {
 	likeGorgonia(t, "products", func(r *trial) *gorgonia.Node {
 		w := r.input(6, 5)
-		first, second := must(gorgonia.Mul(w, r.input(5))), must(gorgonia.Mul(w, r.input(5)))
-		r.watched = append(r.watched, func() []float64 { return floats(second.Value()) })
-		return must(gorgonia.Add(first, second))
+		return must(gorgonia.Add(must(gorgonia.Mul(w, r.input(5))), r.watch(must(gorgonia.Mul(w, r.input(5))))))
 	})
+}
+
+func TestGradientIsWrittenToItsHome(t *testing.T) {
+	build := func(r *trial) *gorgonia.Node { return must(gorgonia.Mul(r.input(4, 6), r.input(6, 5))) }
+	r := newTrial(t, tensor.Float64, build, false)
+
+	// The home fits only the second gradient.
+	home := tensor.New(tensor.Of(tensor.Float64), tensor.WithShape(6, 5))
+	noError(t, Refit(r.vm, func(*gorgonia.Node) func() *tensor.Dense { return func() *tensor.Dense { return home } }))
+	want := newTrial(t, tensor.Float64, build, false).pass(t)
+	kernelstest.CheckClose(t, "the loss and the gradients", r.pass(t), want, 16)
+	kernelstest.CheckClose(t, "the home", home.Float64s(), want[len(want)-30:], 16)
 }

@@ -1,15 +1,16 @@
 package compiler
 
 import (
-	"reflect"
 	"slices"
 	"testing"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
+
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
-// An op gets the elements of a view in their order, also if it is not replaced or runs outside of a sequence. The
+// An op gets the elements of a view in their order, also if it is not replaced. The
 // input keeps its view.
 func TestViewsAreFlattened(t *testing.T) {
 	columns, _ := tensor.New(tensor.WithShape(2, 4), tensor.WithBacking([]float64{1, 2, 3, 9, 4, 5, 6, 9})).Slice(nil, gorgonia.S(0, 3))
@@ -52,13 +53,10 @@ func TestSliceCopiesOnlyItsPartOfAView(t *testing.T) {
 		batch := must(gorgonia.Slice(r.view(50, 4), gorgonia.S(10, 13)))
 		return must(gorgonia.Mul(batch, r.input(4, 2)))
 	}, true)
-	if err := r.vm.RunAll(); err != nil {
-		t.Fatal(err)
-	}
+	r.pass(t)
 
-	registers := expose(reflect.ValueOf(r.vm).Elem().FieldByName("cpumem")).Interface().([]gorgonia.Value)
-	isView := func(v gorgonia.Value) bool { return v == r.graph.ByName("view")[0].Value() }
-	if !slices.ContainsFunc(registers, isView) {
-		t.Error("the view was copied")
+	isCopying := func(s step) bool { return unexported.Kind(s.node.Op()) == "sliceOp" && s.suspects != nil }
+	if slices.ContainsFunc(r.program().steps, isCopying) {
+		t.Error("the view is copied")
 	}
 }

@@ -20,7 +20,7 @@ package divide
 
 // The source files:
 //
-//	option.go       Option, and how it takes over a tape machine
+//	option.go       Option, and how it takes over a tape machine; unlock.go keeps its passes on one thread
 //	machine.go      Machine
 //	graph.go        what is known of the program's nodes; slices.go has their bounds, and fingerprint.go a hash of it all
 //

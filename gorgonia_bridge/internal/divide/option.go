@@ -14,7 +14,6 @@ import (
 
 	"gorgonia.org/gorgonia"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/compiler"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
@@ -30,6 +29,9 @@ type Hooks struct {
 	// Run takes the place of the program in each RunAll that has work to do: the first one, and each after a Reset or an error.
 	// It runs on the goroutine of RunAll, which returns its error unchanged. It may block.
 	Run func(*Machine) error
+
+	// isWhole is set by Whole. A pass of Gorgonia's own program can then take the place of Run.
+	isWhole bool
 }
 
 // Option takes over the passes of a tape machine. With weights it also acts as gorgonia.BindDualValues.
@@ -50,7 +52,7 @@ func Option(weights gorgonia.Nodes, h Hooks) gorgonia.VMOpt {
 	}
 }
 
-// TakeOver is Option for a tape machine that has compiled its program already. After an error the machine works as before.
+// TakeOver is Option for a tape machine that has been created already. After an error the machine works as before.
 func TakeOver(vm gorgonia.VM, h Hooks) error {
 	switch {
 	case !isTapeMachine(vm):
@@ -183,7 +185,7 @@ func (t *takeover) install() {
 	t.doneMark = &registers[len(registers)-1]
 
 	if defersWork := !fields.FieldByName("b").IsNil(); !defersWork && !gorgonia.CUDA {
-		compiler.UnlockThread(vm)
+		unlockThread(vm)
 	}
 }
 
@@ -229,10 +231,15 @@ var errOptionOrder = errors.New("the machine has made a pass without the option 
 
 func (t *takeover) prepareFirstPass() error {
 	if t.machine == nil {
-		if t.tapeMachine().Elem().FieldByName("pc").Int() != skipsAll {
+		isDone := t.tapeMachine().Elem().FieldByName("pc").Int() != skipsAll
+		if isDone && !t.hooks.isWhole {
 			return errOptionOrder
 		}
+
 		t.install()
+		if isDone {
+			*t.doneMark = passIsDone
+		}
 	}
 	t.announce()
 	t.hasRun = true

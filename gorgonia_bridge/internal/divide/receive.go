@@ -27,6 +27,7 @@ func Whole(receiverOf func(variable *gorgonia.Node) Receiver, peeks map[*gorgoni
 	return Hooks{
 		Created: func(m *Machine) { m.receivers = &receivers{receiverOf, peeks} },
 		Run:     func(m *Machine) error { return m.RunAlone(rand.Uint64()) },
+		isWhole: true,
 	}
 }
 

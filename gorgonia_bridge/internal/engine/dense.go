@@ -86,7 +86,7 @@ func Contiguous[T float](v *tensor.Dense) []T {
 
 // Flattened returns a flat copy of a tensor that is not flat and has no mask, and else v.
 func Flattened(v gorgonia.Value) gorgonia.Value {
-	if d, isDense := v.(*tensor.Dense); isDense && NeedsFlatCopy(d) {
+	if d, isDense := v.(*tensor.Dense); isDense && needsFlatCopy(d) {
 		return FlatCopy(d)
 	}
 	return v
@@ -96,8 +96,8 @@ func Flattened(v gorgonia.Value) gorgonia.Value {
 // without gaps.
 func IsFlat(d *tensor.Dense) bool { return Flat(d, int(d.Dtype().Size())) && !d.RequiresIterator() }
 
-// NeedsFlatCopy is false for a tensor with a mask, which the copy would lose.
-func NeedsFlatCopy(d *tensor.Dense) bool {
+// needsFlatCopy is false for a tensor with a mask, which the copy would lose.
+func needsFlatCopy(d *tensor.Dense) bool {
 	return !IsFlat(d) && !d.IsScalar() && d.IsNativelyAccessible() && !d.IsMasked()
 }
 

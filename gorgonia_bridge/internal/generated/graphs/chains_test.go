@@ -76,8 +76,6 @@ func gelu(g *generator, x *value) {
 
 // gate builds nodes that the gradients of a sigmoid and of a hyperbolic tangent have too. Gorgonia then uses the program's.
 func gate(g *generator, x *value) {
-	g.isAlsoRefitted = true // only blas.Refit has to tell whose such a node is
-
 	z, h := g.unary(sigmoid, x), g.unary(tanh, x)
 	g.unary(complement, z)
 	g.binary(times, h, h)

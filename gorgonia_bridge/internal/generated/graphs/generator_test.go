@@ -77,7 +77,7 @@ func generate(seed uint64) *graph {
 	return g.graph
 }
 
-// choosePasses mostly makes enough passes for a refitted machine to reuse its memory, which it does from the third on.
+// choosePasses makes enough passes for a machine to reuse its memory.
 func (g *generator) choosePasses() {
 	count := g.between(3, 4)
 	if g.maxSize < 10_000 && g.chance(0.02) {

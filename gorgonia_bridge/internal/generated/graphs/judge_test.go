@@ -70,7 +70,6 @@ func (v *verdict) compareRuns(g *graph, theirs, ours record) string {
 		_, hasTheirs := theirs.seen[o]
 		fault := ""
 		switch {
-		case ours.isOverwritten[o]: // no program can use this value
 		case hasTheirs && !theirs.isOverwritten[o]:
 			fault = v.compare(g, o, theirs.seen[o], ours.seen[o])
 		case o.kind != innerGradient:

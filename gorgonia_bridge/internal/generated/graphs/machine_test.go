@@ -95,7 +95,7 @@ const (
 	// plain is Gorgonia's own machine. It gets flat tensors in place of other views, which it would misread. Some of its ops
 	// would also panic on a goroutine of their own, and end the process.
 	plain machineKind = iota
-	// refitted is that after blas.Refit.
+	// refitted is that after blas.Refit, which hands its gradients over as a machine with Bridge.VM does.
 	refitted
 	// takenOver has divide.Option.
 	takenOver
@@ -104,7 +104,7 @@ const (
 // runAlone runs a graph on one machine.
 func runAlone(g *graph, kind machineKind) record {
 	return run(g, kind, 1, func(all []*machine, _ pass) error {
-		if kind == takenOver {
+		if kind != plain {
 			return all[0].vm.RunAll()
 		}
 		return runAll(all[0].vm)
@@ -191,9 +191,6 @@ func newMachine(g *graph, kind machineKind) *machine {
 		options = append(options, m.peer.Option(params...))
 	case len(params) > 0: // without a list it would bind all nodes
 		options = append(options, gorgonia.BindDualValues(params...))
-	}
-	if kind == refitted {
-		options = append(options, gorgonia.WithEngine(blas.Engine{}))
 	}
 	if m.watchesInf {
 		options = append(options, gorgonia.WithInfWatch())
@@ -306,7 +303,7 @@ func (m *machine) observe(pass int) {
 		}
 
 		m.seen[o] = arrayOf(n.Value())
-		if d, ok := n.Value().(*tensor.Dense); ok && m.kind != takenOver {
+		if d, ok := n.Value().(*tensor.Dense); ok && m.kind == plain {
 			m.isOverwritten[o] = writers[d.Uintptr()] > n.ID()
 		}
 	}
@@ -340,8 +337,8 @@ func (m *machine) observeGradient(w *value, pass int) {
 	check(err)
 	m.seen[observation{gradientValue, w, pass}] = difference(arrayOf(gradient), m.gradientsBefore[w])
 
-	// The node may show the gradient to which the pass has added, if that was zero.
-	if !w.isParam() || m.gradientsBefore[w].norm() != 0 {
+	// The node may show the gradient to which the pass has added, if that was zero. A refitted machine reuses its memory.
+	if m.kind == takenOver && (!w.isParam() || m.gradientsBefore[w].norm() != 0) {
 		m.keep(observation{keptGradientChange, w, pass}, m.nodes[w].Deriv())
 	}
 }
@@ -410,9 +407,9 @@ func (m *machine) prepareGradient(w *value, pass int) array {
 	return arrayOf(gradient)
 }
 
-// keep holds the value of a node. Only a machine with divide.Option promises to leave all of them alone.
+// keep holds the value of a node. Our machines promise to leave it alone.
 func (m *machine) keep(o observation, n *gorgonia.Node) {
-	if v := n.Value(); m.kind == takenOver && !n.IsVar() && !readable.IsStandIn(v) {
+	if v := n.Value(); m.kind != plain && !n.IsVar() && !readable.IsStandIn(v) {
 		m.kept[o] = v
 		m.seen[o] = arrayOf(v)
 	}

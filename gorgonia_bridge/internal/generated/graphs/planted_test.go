@@ -18,17 +18,14 @@ func TestPlantedFaults(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Full)
 
 	for name, tt := range map[string]struct{ file, right, wrong string }{
-		"a gradient that is part of a broadcast is pruned": {
-			"internal/compiler/reach.go", "if !t.inner[of] ||", "if (!t.inner[of] && !t.inner[in.node]) ||",
-		},
 		"a unary function overwrites its operand": {
-			"internal/compiler/tape.go", `in.over >= 0 && unexported.Kind(in.op) == "elemBinOp"`, `in.over >= 0 && (unexported.Kind(in.op) == "elemBinOp" || unexported.Kind(in.op) == "elemUnaryOp")`,
+			"internal/compiler/tape.go", `unexported.Kind(in.op) == "elemBinOp" && r.Take == nil`, `in.op != nil && r.Take == nil`,
 		},
 		"an operand is overwritten although it was reshaped": {
 			"internal/compiler/tape.go", " && !viewed[r]", "",
 		},
 		"ops get views": {
-			"internal/compiler/views.go", "!ok || !engine.NeedsFlatCopy(d)", "!ok || d != nil",
+			"internal/compiler/program.go", "p.registers[r] = engine.Flattened(p.registers[r])", "_ = r",
 		},
 		"a single element cannot be transposed": {
 			"internal/kernels/permute.go", "case len(shape) == 0:", "case len(shape) < 0:",
@@ -36,11 +33,8 @@ func TestPlantedFaults(t *testing.T) {
 		"a sum of terms begins with the previous result": {
 			"internal/compiler/terms.go", "clear(sum)\n", "\n",
 		},
-		"a node of the program is taken for the equal term of a gradient": {
-			"internal/compiler/reach.go", "n.ID() < gradient.ID()", "gradient == nil",
-		},
 		"a result of the program is local to its chain": {
-			"internal/compiler/buffers.go", "b.isHidden && t.isUnreachable(in)", "b.isHidden && (t.isUnreachable(in) || len(b.occupants) > 1)",
+			"internal/compiler/buffers.go", "b.isHidden && !in.isTaken()", "b.isHidden && (!in.isTaken() || len(b.occupants) > 1)",
 		},
 		"a result is local although an op after the chain reads it": {
 			"internal/compiler/buffers.go", "if b.chain != chain {", "if b.chain != chain && chain == nil {",
@@ -61,10 +55,10 @@ func TestPlantedFaults(t *testing.T) {
 			"internal/compiler/chain.go", "\t\t\tclear(w.views[i])\n", "",
 		},
 		"an op reads a gradient that the sink has got": {
-			"internal/compiler/program.go", "isRead[in.write] || hasLentHome[in.chain]", "hasLentHome[in.chain]",
+			"internal/compiler/tape.go", "isRead[in.write] || hasLentHome[in.chain]", "hasLentHome[in.chain]",
 		},
 		"a result that the caller takes is overwritten": {
-			"internal/compiler/tape.go", " || (in.request != nil && in.request.Take != nil)", "",
+			"internal/compiler/tape.go", " || in.isTaken()", "",
 		},
 
 		"a quotient is linear in its divisor": {

@@ -1,4 +1,4 @@
-package compiler
+package divide
 
 import (
 	"reflect"
@@ -6,7 +6,7 @@ import (
 
 	"gorgonia.org/gorgonia"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 // An unlocker lets a pass run on the thread that calls RunAll.
@@ -25,14 +25,14 @@ type unlocker struct {
 	isUnlocked bool
 }
 
-// UnlockThread is for package gorgonia_bridge. It lets the passes of a tape machine run on the thread that calls RunAll. The
+// unlockThread lets the passes of a tape machine run on the thread that calls RunAll. The
 // machine must have been created, and its BLAS must not defer its work.
-func UnlockThread(m gorgonia.VM) {
+func unlockThread(m gorgonia.VM) {
 	machine := reflect.ValueOf(m).Elem()
 	u := &unlocker{work: make(chan bool, 1)}
 	u.work <- false
-	expose(machine.FieldByName("workAvailable")).Set(reflect.ValueOf(u.work))
-	expose(machine.FieldByName("b")).Set(reflect.ValueOf(u))
+	unexported.Field(machine, "workAvailable").Set(reflect.ValueOf(u.work))
+	unexported.Field(machine, "b").Set(reflect.ValueOf(u))
 }
 
 func (u *unlocker) WorkAvailable() <-chan struct{} { return nil }
@@ -45,7 +45,6 @@ func (u *unlocker) DoWork() {
 		runtime.LockOSThread()
 		u.isUnlocked = false
 		u.work <- false
-		kernels.DismissHelpers()
 	case len(u.work) == 0:
 		runtime.UnlockOSThread()
 		u.isUnlocked = true

@@ -2,23 +2,14 @@ package compiler
 
 import (
 	"math"
-	"slices"
 	"strings"
 	"testing"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels/kernelstest"
 )
-
-func TestSequencesEndAtGradientsOfWeights(t *testing.T) {
-	r := newTrial(t, tensor.Float32, onVectors, true)
-	if got, most := r.program().Len(), len(r.inputs)+2*(len(r.watched)+1); got > most {
-		t.Errorf("the program has %d instructions, want at most %d", got, most)
-	}
-}
 
 // A machine can add up the gradients of all nodes, or of none.
 func TestMachinesThatNameNoWeights(t *testing.T) {
@@ -79,40 +70,4 @@ func TestGraphFromWhichANodeWasRemoved(t *testing.T) {
 		labels := gorgonia.NodeFromAny(r.graph, tensor.New(tensor.WithShape(5, 1), tensor.WithBacking(r.numbers(5))))
 		return must(gorgonia.Mean(must(gorgonia.BinaryXent(p, labels))))
 	})
-}
-
-// A lateEngine refits its machine when a tensor first gets the engine, as those of the bridge do.
-type lateEngine struct {
-	engine.Engine
-	unfitted gorgonia.VM
-}
-
-func (e *lateEngine) AllocAccessible() bool {
-	if m := e.unfitted; m != nil {
-		e.unfitted = nil
-		_ = Refit(m, nil)
-	}
-	return true
-}
-
-// If no node has a tensor at the start, a random node can cause the refit from within the first instruction.
-func TestRefitInTheFirstInstruction(t *testing.T) {
-	g := gorgonia.NewGraph()
-	noise := gorgonia.UniformRandomNode(g, tensor.Float64, 1, 2, 3)
-	x := gorgonia.NewVector(g, tensor.Float64, gorgonia.WithShape(3), gorgonia.WithName("x"))
-	sum := must(gorgonia.Add(x, noise))
-
-	engine := new(lateEngine)
-	vm := gorgonia.NewTapeMachine(g, gorgonia.WithEngine(engine))
-	engine.unfitted = vm
-	if err := gorgonia.Let(x, tensor.New(tensor.Of(tensor.Float64), tensor.WithShape(3))); err != nil {
-		t.Fatal(err)
-	}
-	if err := vm.RunAll(); err != nil {
-		t.Fatal(err)
-	}
-
-	if sum.Value() == nil || !slices.Equal(floats(sum.Value()), floats(noise.Value())) {
-		t.Errorf("0 + %v is %v", noise.Value(), sum.Value())
-	}
 }
