@@ -2,6 +2,7 @@ package divide
 
 import (
 	"cmp"
+	"fmt"
 	"reflect"
 	"slices"
 
@@ -31,6 +32,9 @@ type graph struct {
 
 	// inspector is nil unless an option makes the machine look at each result.
 	inspector *inspector
+
+	// refusal is the error of each pass, if the graph cannot be run.
+	refusal error
 
 	// structure is the part of the fingerprint that never changes.
 	structure uint64
@@ -80,7 +84,10 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 	for i, source := range sorted {
 		kind := unexported.Kind(source.Op())
 		switch kind {
-		case "letOp", "devTrans": // neither does anything on a tape machine without CUDA
+		case "devTrans": // it does nothing without CUDA
+			continue
+		case "letOp":
+			g.refusal = cmp.Or(g.refusal, setError(source))
 			continue
 		case "readOp":
 			read := g.bySource[unexported.Operands(source)[0]]
@@ -99,6 +106,14 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 	g.numberStreams()
 	g.structure = g.hashStructure()
 	return g
+}
+
+// setError refuses a node of gorgonia.Set, which has no meaning that a pass could follow. Gorgonia's machine skips the statement.
+// It only lets an elementwise op that yields the right side overwrite its own operand, whichever node that is and whatever still
+// reads it. So Set(w, w-step) changes w, Set(w, -step+w) changes nothing, and Set(w, 2*v) doubles v.
+func setError(set *gorgonia.Node) error {
+	return fmt.Errorf("gorgonia.Set of %v is not supported, because Gorgonia does not assign: it only lets the last operation overwrite one of its operands. "+
+		"Update weights with a solver, or name the new value with gorgonia.Read and copy it after RunAll", unexported.Operands(set)[0].Name())
 }
 
 func (g *graph) add(n *node) {

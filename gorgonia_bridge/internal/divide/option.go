@@ -27,7 +27,8 @@ type Hooks struct {
 	Created func(*Machine)
 
 	// Run takes the place of the program in each RunAll that has work to do: the first one, and each after a Reset or an error.
-	// It runs on the goroutine of RunAll, which returns its error unchanged. It may block.
+	// It runs on the goroutine of RunAll, which returns its error unchanged. It may block. It is not called for a graph with
+	// gorgonia.Set, which RunAll refuses.
 	Run func(*Machine) error
 
 	// isWhole is set by Whole. A pass of Gorgonia's own program can then take the place of Run.
@@ -212,6 +213,10 @@ func (t *takeover) run() error {
 	}
 	if *t.doneMark != nil {
 		return nil
+	}
+
+	if err := t.machine.graph.refusal; err != nil {
+		return err
 	}
 
 	// RunAll has locked the goroutine to its thread, for the sake of CUDA. Each wait would then hand the processor to another.

@@ -74,6 +74,7 @@ func generate(seed uint64) *graph {
 	// The check for infinities panics on a tensor of one element.
 	isSingle := func(v *value) bool { return sizeOf(v.shape) == 1 }
 	g.watchesInf = g.loss == nil && !slices.ContainsFunc(g.values, isSingle) && g.chance(0.3)
+	g.isAlsoSet = g.chance(0.03)
 	return g.graph
 }
 

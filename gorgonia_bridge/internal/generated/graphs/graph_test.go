@@ -28,6 +28,9 @@ type graph struct {
 	// isAlsoRefitted adds a run on a machine to which blas.Refit is applied, as Bridge.VM does.
 	isAlsoRefitted bool
 
+	// isAlsoSet adds runs with gorgonia.Set in the graph, which all our machines must refuse. hasSet marks those.
+	isAlsoSet, hasSet bool
+
 	// peers is the size of the group that divides the passes.
 	peers int
 

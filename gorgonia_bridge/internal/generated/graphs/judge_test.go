@@ -5,6 +5,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 
 	"gorgonia.org/tensor"
 
@@ -51,7 +52,22 @@ func judge(g *graph) verdict {
 		v.plans = peers[0].plans
 		v.blame("divided", g.comparePeers(peers, alone))
 	}
+	if v.fault == "" && g.isAlsoSet {
+		v.blame("with Set", checkSetIsRefused(g))
+	}
 	return v
+}
+
+// checkSetIsRefused describes a machine that runs the graph although it has a node of gorgonia.Set, or returns "".
+func checkSetIsRefused(g *graph) string {
+	g = g.clone()
+	g.hasSet = true
+	for _, r := range []record{runAlone(g, takenOver), runAlone(g, refitted), runDivided(g)[0]} {
+		if r.err == nil || !strings.Contains(r.err.Error(), "gorgonia.Set of "+g.values[0].name) {
+			return fmt.Sprintf("the error is %v, want one about gorgonia.Set", r.err)
+		}
+	}
+	return ""
 }
 
 func (v *verdict) blame(run, fault string) {

@@ -229,6 +229,9 @@ func (m *machine) build() (g *gorgonia.ExprGraph, params gorgonia.Nodes) {
 		}
 	}
 
+	if m.hasSet {
+		gorgonia.Set(m.nodes[m.values[0]], m.nodes[m.values[len(m.values)-1]])
+	}
 	if m.loss != nil {
 		_, err := gorgonia.Grad(m.nodes[m.loss], trained...)
 		check(err)

@@ -61,6 +61,9 @@ func TestPlantedFaults(t *testing.T) {
 			"internal/compiler/tape.go", " || in.isTaken()", "",
 		},
 
+		"Set is ignored": {
+			"internal/divide/option.go", "graph.refusal; err != nil", "graph.refusal; err != nil && !t.hasRun",
+		},
 		"a quotient is linear in its divisor": {
 			"internal/divide/rules.go", "case divideOperator:\n\t\treturn elementwiseRule(0)(n)", "case divideOperator:\n\t\treturn elementwiseRule(0, 1)(n)",
 		},
