@@ -71,7 +71,7 @@ func newPlan(g *graph) *Plan {
 		p.explain(step)
 	}
 	if s.rows == 0 {
-		p.Undivided = []string{"nothing is divided, because " + s.why}
+		p.Undivided = []string{"one peer computes the whole batch, because " + s.why}
 	}
 
 	p.ReadsRows = slices.ContainsFunc(s.shown, func(x shownStep) bool { return len(x.node.targets) > 0 && x.step.as.isCut() })

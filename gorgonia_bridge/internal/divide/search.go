@@ -71,7 +71,7 @@ func divisionOf(g *graph) *division {
 		}
 		d.passOnTerms()
 	} else {
-		d.why = "no input has several rows that the ops compute one by one"
+		d.why = "it has only one row, or too little work that can be divided by rows"
 	}
 	d.alignments = s.alignments
 	return d

@@ -159,7 +159,7 @@ func TestOneRowIsNotDivided(t *testing.T) {
 		"LSTM":        lstm,
 	} {
 		plan := newModel(build).start().peer.Machine.Plan()
-		if plan.Rows != 0 || len(plan.Undivided) != 1 || !strings.HasPrefix(plan.Undivided[0], "nothing is divided, because no input has several rows") {
+		if plan.Rows != 0 || len(plan.Undivided) != 1 || !strings.HasPrefix(plan.Undivided[0], "one peer computes the whole batch, because it has only one row") {
 			t.Errorf("%s: the plan has %d rows, and says %q", name, plan.Rows, plan.Undivided)
 		}
 	}
