@@ -12,9 +12,9 @@ import (
 	"testing"
 )
 
-// TestEveryOpIsInTheTable finds the types of ops in the source of Gorgonia and of package blas. With -v it lists their rules.
+// TestEveryOpIsInTheTable finds the types of ops in the source of Gorgonia and of package layers. With -v it lists their rules.
 func TestEveryOpIsInTheTable(t *testing.T) {
-	folders, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "gorgonia.org/gorgonia", "../../blas").Output()
+	folders, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "gorgonia.org/gorgonia", "../layers").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
