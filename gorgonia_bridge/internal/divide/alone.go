@@ -15,19 +15,25 @@ func newWholePass(g *graph, isDynamic bool, rs *receivers) *wholePass {
 	b := newPassBuilder(s, alonePlace)
 	w := new(wholePass)
 
-	byNode := make(map[*node]*delivery)
+	// firsts has the first delivery of each step that is not a gradient.
+	firsts := make(map[*step]*delivery)
 	for _, shown := range s.shown {
 		d := &delivery{node: shown.node}
 		w.deliveries = append(w.deliveries, d)
-		byNode[d.node] = d
 
 		// Two variables may have one tensor for their gradients, so no op may read the first after the second is added.
 		o := output{take: d.take, home: d.home, isLent: len(d.node.gradientOf) > 0}
-		if d.node.kind == "reshapeOp" && !o.isLent && byNode[d.node.operands[0]] != nil {
-			o.take = d.sharingWith(byNode[d.node.operands[0]])
-		}
-		if rs != nil && d.node.canBeHandedOver() {
+		switch from := shown.step; {
+		case rs != nil && d.node.canBeHandedOver():
 			o = d.handTo(rs)
+		case o.isLent:
+		case firsts[from] != nil:
+			o = output{take: d.sharingWith(firsts[from]), shares: true}
+		case from.node.kind == "reshapeOp" && firsts[from.operands[0]] != nil:
+			o.take = d.sharingWith(firsts[from.operands[0]])
+			fallthrough
+		default:
+			firsts[from] = d
 		}
 		b.connect(shown.step, o)
 	}
@@ -43,11 +49,11 @@ func newWholePass(g *graph, isDynamic bool, rs *receivers) *wholePass {
 	return w
 }
 
-// sharingWith returns a take that lets a reshape have the memory of its operand, as in Gorgonia.
-func (d *delivery) sharingWith(operand *delivery) func(gorgonia.Value) error {
+// sharingWith returns a take that lets a node have the memory of one with the same elements, as a reshape has in Gorgonia.
+func (d *delivery) sharingWith(first *delivery) func(gorgonia.Value) error {
 	return func(v gorgonia.Value) error {
-		if elements := d.node.elementsOf(v); elements != nil && len(operand.node.gradientOf) == 0 && isSameMemory(elements, operand.memory) {
-			d.memory = elements
+		if d.node.elementsOf(v) != nil && len(first.memory) == d.node.bytes() {
+			d.memory = first.memory
 			return nil
 		}
 		return d.take(v)

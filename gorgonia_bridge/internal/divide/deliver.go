@@ -28,6 +28,9 @@ type delivery struct {
 	// that has last shown it.
 	isAdded bool
 	view    *tensor.Dense
+
+	// model is the pattern of the new tensors. It has no memory.
+	model *tensor.Dense
 }
 
 func resetAll(deliveries []*delivery) {
@@ -48,7 +51,7 @@ func (d *delivery) home() []byte {
 		d.isAdded = d.memory != nil && isCleared(d.memory)
 	}
 	if !d.isAdded {
-		d.memory = newMemory(d.node.bytes())
+		d.memory = newRoom(d.node.bytes())
 	}
 	return d.memory
 }
@@ -170,8 +173,10 @@ func (d *delivery) currentValue() gorgonia.Value {
 		return d.value
 	case n.kind == "sliceOp" && n.size == 1: // a scalar in Gorgonia, whatever the shape of its node
 		return valueOver(d.memory, n.dtype, nil)
-	case !d.isAdded || len(n.shape) == 0:
-		return valueOver(d.memory, n.dtype, n.shape)
+	case len(n.shape) == 0:
+		return valueOver(d.memory, n.dtype, nil)
+	case !d.isAdded:
+		return d.newTensor()
 	}
 
 	// UnbindAll gives the tensor of a node back to a pool, so it can be used again only if the node still has it.
@@ -181,6 +186,14 @@ func (d *delivery) currentValue() gorgonia.Value {
 	}
 	d.view.Raw = d.memory
 	return d.view
+}
+
+func (d *delivery) newTensor() *tensor.Dense {
+	if d.model == nil {
+		d.model = tensorOver(d.memory, d.node.dtype, d.node.shape)
+		d.model.Raw = nil
+	}
+	return tensorLike(d.model, d.memory)
 }
 
 // A dualValue is what a node holds if it has a gradient of its own.

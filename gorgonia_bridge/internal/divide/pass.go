@@ -36,6 +36,9 @@ type output struct {
 	home   func() []byte
 	isLent bool
 	rows   func(*rowset.Set)
+
+	// shares is set if take can use the home of an earlier output of the step.
+	shares bool
 }
 
 // A passBuilder turns the steps into requests for the compiler.
@@ -81,8 +84,10 @@ func (b *passBuilder) connect(s *step, o output) {
 		return
 	}
 
-	// Each of several outputs makes a copy.
-	r.Home = nil
+	// Otherwise each of several outputs makes a copy.
+	if !o.shares {
+		r.Home = nil
+	}
 	r.Take = func(v gorgonia.Value) error {
 		if err := earlier(v); err != nil {
 			return err

@@ -2,6 +2,8 @@ package divide
 
 import (
 	"reflect"
+	"slices"
+	"strings"
 	"unsafe"
 
 	"gorgonia.org/gorgonia"
@@ -43,6 +45,19 @@ func newMemory(bytes int) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(words))), bytes)
 }
 
+// newRoom is newMemory for a caller that overwrites all of it. Zeroing would take as long as most ops, and a strings.Builder is
+// the only way in the standard library to get memory without that. Large blocks are aligned for any element.
+func newRoom(bytes int) []byte {
+	if bytes < 1<<10 {
+		return newMemory(bytes)
+	}
+
+	var b strings.Builder
+	b.Grow(bytes)
+	b.WriteByte(0) // an empty string need not point to the memory
+	return unsafe.Slice(unsafe.StringData(b.String()), bytes)
+}
+
 func isSameMemory(a, b []byte) bool {
 	return len(a) == len(b) && unsafe.SliceData(a) == unsafe.SliceData(b)
 }
@@ -52,6 +67,17 @@ var withEngine = tensor.WithEngine(engine.Engine{})
 // tensorOver returns a tensor with this memory.
 func tensorOver(memory []byte, dt tensor.Dtype, shape tensor.Shape) *tensor.Dense {
 	return tensor.New(tensor.Of(dt), tensor.WithShape(shape...), withEngine, func(t tensor.Tensor) { t.(*tensor.Dense).Raw = memory })
+}
+
+// tensorLike is tensorOver with the type and the shape of another tensor. It takes a fraction of the time of tensor.New.
+func tensorLike(model *tensor.Dense, memory []byte) *tensor.Dense {
+	axes := model.Dims()
+	sizes := slices.Concat([]int(model.Shape()), model.Strides())
+
+	d := *model
+	d.AP = tensor.MakeAP(sizes[:axes:axes], sizes[axes:], model.DataOrder(), tensor.NotTriangle)
+	d.Raw = memory
+	return &d
 }
 
 // valueOver is tensorOver, except that it returns a scalar if there is no axis.
