@@ -36,6 +36,9 @@ func elementLoops(t target) string {
 	field("above", "x []T, bound T", onlyWhere(greater(x, bound), one))
 	field("atMost", "x []T, bound T", onlyWhere(atMost(x, bound), one))
 	field("atLeast", "x []T, bound T", onlyWhere(atLeast(x, bound), one))
+	lowest := mul(bound, s.number(-1))
+	field("clip", "x []T, bound T", choose(less(x, lowest), lowest, choose(greater(x, bound), bound, x)))
+	field("sign", "x []T", choose(less(x, zero), s.number(-1), choose(greater(x, zero), one, x)))
 
 	rectify := func(bias *value) *value { return limitBelow(add(x, bias), zero) }
 	rectifyDiff := func(bias *value) *value { return onlyWhere(atLeast(add(x, bias), zero), element("dy")) }

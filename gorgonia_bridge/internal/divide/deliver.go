@@ -51,7 +51,7 @@ func (d *delivery) home() []byte {
 		d.isAdded = d.memory != nil && isCleared(d.memory)
 	}
 	if !d.isAdded {
-		d.memory = newRoom(d.node.bytes())
+		d.memory = engine.NewRoom(d.node.bytes())
 	}
 	return d.memory
 }

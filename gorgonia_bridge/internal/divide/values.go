@@ -3,7 +3,6 @@ package divide
 import (
 	"reflect"
 	"slices"
-	"strings"
 	"unsafe"
 
 	"gorgonia.org/gorgonia"
@@ -43,19 +42,6 @@ func (n *node) floats(memory []byte) array.Array { return array.Over(memory, n.e
 func newMemory(bytes int) []byte {
 	words := make([]uint64, (bytes+7)/8)
 	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(words))), bytes)
-}
-
-// newRoom is newMemory for a caller that overwrites all of it. Zeroing would take as long as most ops, and a strings.Builder is
-// the only way in the standard library to get memory without that. Large blocks are aligned for any element.
-func newRoom(bytes int) []byte {
-	if bytes < 1<<10 {
-		return newMemory(bytes)
-	}
-
-	var b strings.Builder
-	b.Grow(bytes)
-	b.WriteByte(0) // an empty string need not point to the memory
-	return unsafe.Slice(unsafe.StringData(b.String()), bytes)
 }
 
 func isSameMemory(a, b []byte) bool {

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"strings"
 	"unsafe"
 
 	"gorgonia.org/gorgonia"
@@ -119,4 +120,20 @@ func flatCopyWith[T float](l *kernels.Loops[T], d *tensor.Dense) *tensor.Dense {
 		kernels.Permute(Data[T](to), Data[T](d), d.Shape(), d.Strides(), l.Interleave)
 	}
 	return to
+}
+
+// NewRoom returns memory that is aligned for any element, for a caller that overwrites all of it. Zeroing would take as long as
+// most ops, and a strings.Builder is the only way in the standard library to get memory without that.
+func NewRoom(bytes int) []byte {
+	var b strings.Builder
+	b.Grow(max(bytes, 16)) // smaller blocks are packed without alignment
+	b.WriteByte(0)         // an empty string need not point to the memory
+	return unsafe.Slice(unsafe.StringData(b.String()), bytes)
+}
+
+// newResult returns a tensor with the type, the shape and the engine of t. The caller must overwrite all its elements.
+func newResult(t tensor.Tensor) *tensor.Dense {
+	memory := NewRoom(t.Shape().TotalSize() * int(t.Dtype().Size()))
+	withMemory := func(d tensor.Tensor) { d.(*tensor.Dense).Raw = memory }
+	return tensor.NewDense(t.Dtype(), t.Shape().Clone(), tensor.WithEngine(t.Engine()), withMemory)
 }

@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 	"testing"
+	"unsafe"
 
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -54,5 +55,14 @@ func layouts(t *testing.T) map[string]*tensor.Dense {
 		"a batch of transposed":    part(turned, gorgonia.S(0, 2)),
 		"channels of transposed":   part(turned, nil, gorgonia.S(1, 3)),
 		"every second one of five": part(turned, nil, gorgonia.S(0, 5, 2)),
+	}
+}
+
+func TestRoomIsAligned(t *testing.T) {
+	for bytes := range 100 {
+		room := NewRoom(bytes)
+		if at := uintptr(unsafe.Pointer(unsafe.SliceData(room))); len(room) != bytes || at%8 != 0 {
+			t.Errorf("NewRoom(%d) has %d bytes at %#x", bytes, len(room), at)
+		}
 	}
 }

@@ -155,7 +155,7 @@ func elementwise[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tens
 			return nil
 		}
 	case o.Safe():
-		to = tensor.NewDense(x.Dtype(), x.Shape().Clone(), tensor.WithEngine(x.Engine()))
+		to = newResult(x)
 	}
 	f(Data[T](to), Data[T](x), Data[T](y))
 	return to

@@ -25,9 +25,17 @@ func (e Engine) AddScalar(t tensor.Tensor, s interface{}, leftTensor bool, opts 
 	return e.StandardEngine.AddScalar(t, s, leftTensor, opts...)
 }
 
+// Sub returns a - b.
+func (e Engine) Sub(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+	if to := firstOf(inPlace(a, b, kernels.Loops32.Sub, opts), inPlace(a, b, kernels.Loops64.Sub, opts)); to != nil {
+		return to, nil
+	}
+	return e.StandardEngine.Sub(a, b, opts...)
+}
+
 // Div returns the quotients of the elements of a and b.
 func (e Engine) Div(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
-	if to := firstOf(divInPlace(&kernels.Loops32, a, b, opts), divInPlace(&kernels.Loops64, a, b, opts)); to != nil {
+	if to := firstOf(inPlace(a, b, kernels.Loops32.DivOrInf, opts), inPlace(a, b, kernels.Loops64.DivOrInf, opts)); to != nil {
 		return to, nil
 	}
 	return e.StandardEngine.Div(a, b, opts...)
@@ -57,6 +65,22 @@ func (e Engine) InvSqrt(a tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor,
 	return e.StandardEngine.InvSqrt(a, opts...)
 }
 
+// Sign returns -1 for the negative elements and 1 for the positive ones.
+func (e Engine) Sign(a tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+	if to := firstOf(apply(a, kernels.Loops32.Sign, opts), apply(a, kernels.Loops64.Sign, opts)); to != nil {
+		return to, nil
+	}
+	return e.StandardEngine.Sign(a, opts...)
+}
+
+// Clamp limits the elements to a range.
+func (e Engine) Clamp(a tensor.Tensor, lowest, highest interface{}, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
+	if to := firstOf(clip(&kernels.Loops32, a, lowest, highest, opts), clip(&kernels.Loops64, a, lowest, highest, opts)); to != nil {
+		return to, nil
+	}
+	return e.StandardEngine.Clamp(a, lowest, highest, opts...)
+}
+
 // The functions below do nothing and return nil in the cases that they leave to the standard engine.
 
 // firstOf returns the result for one element type. That for the other is nil.
@@ -80,7 +104,7 @@ func destination[T float](t tensor.Tensor, opts []tensor.FuncOpt) (to *tensor.De
 	case given != nil:
 		return nil, false
 	case o.Safe():
-		return tensor.NewDense(t.Dtype(), t.Shape().Clone(), tensor.WithEngine(t.Engine())), false
+		return newResult(t), false
 	}
 	return plain(t), false
 }
@@ -113,13 +137,14 @@ func addScalar[T float](l *kernels.Loops[T], t tensor.Tensor, s any, opts []tens
 	if to == nil || adds {
 		return nil
 	}
-	l.WithScalar(l.Add, Data[T](to), Elements[T](t), term)
+	l.Shift(Data[T](to), Elements[T](t), term)
 	return to
 }
 
-func divInPlace[T float](l *kernels.Loops[T], a, b tensor.Tensor, opts []tensor.FuncOpt) *tensor.Dense {
-	divisors := Elements[T](b)
-	if divisors == nil || !a.Shape().Eq(b.Shape()) || b.RequiresIterator() || tensor.ParseFuncOpts(opts...).Safe() {
+// inPlace applies f to a and b if the result is to overwrite a.
+func inPlace[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tensor.FuncOpt) *tensor.Dense {
+	y := Elements[T](b)
+	if y == nil || !a.Shape().Eq(b.Shape()) || b.RequiresIterator() || tensor.ParseFuncOpts(opts...).Safe() {
 		return nil
 	}
 
@@ -127,16 +152,25 @@ func divInPlace[T float](l *kernels.Loops[T], a, b tensor.Tensor, opts []tensor.
 	if to == nil || adds {
 		return nil
 	}
-	l.DivOrInf(Data[T](to), Data[T](to), divisors)
+	f(Data[T](to), Data[T](to), y)
 	return to
 }
 
-func applyNamed(name string, a tensor.Tensor, opts []tensor.FuncOpt) *tensor.Dense {
-	return firstOf(applyFunction(&kernels.Loops32, name, a, opts), applyFunction(&kernels.Loops64, name, a, opts))
+// clip is for a range around 0.
+func clip[T float](l *kernels.Loops[T], a tensor.Tensor, lowest, highest any, opts []tensor.FuncOpt) *tensor.Dense {
+	bound, _ := highest.(T)
+	if !(bound > 0) || lowest != any(-bound) {
+		return nil
+	}
+	return apply(a, func(dst, x []T) { l.Clip(dst, x, bound) }, opts)
 }
 
-func applyFunction[T float](l *kernels.Loops[T], name string, a tensor.Tensor, opts []tensor.FuncOpt) *tensor.Dense {
-	f := l.Functions[name]
+func applyNamed(name string, a tensor.Tensor, opts []tensor.FuncOpt) *tensor.Dense {
+	return firstOf(apply(a, kernels.Loops32.Functions[name], opts), apply(a, kernels.Loops64.Functions[name], opts))
+}
+
+// apply applies f to the elements, unless f is nil.
+func apply[T float](a tensor.Tensor, f func(dst, x []T), opts []tensor.FuncOpt) *tensor.Dense {
 	if f == nil {
 		return nil
 	}

@@ -26,6 +26,10 @@ type elementLoops[T float] struct {
 	Below, Above, AtMost, AtLeast func(dst, x []T, bound T)
 	Equal                         func(dst, x, y []T)
 
+	// Clip limits x to the range from -bound to bound. Sign yields -1 or 1. Both leave NaN and zeros as they are.
+	Clip func(dst, x []T, bound T)
+	Sign func(dst, x []T)
+
 	// These yield max(x + bias, 0).
 	RectifyEach func(dst, x, bias []T)
 	RectifyOne  func(dst, x []T, bias T)
@@ -66,6 +70,7 @@ func plainElementLoops[T float]() elementLoops[T] {
 		Larger: plainLarger[T], Equal: plainEqual[T],
 		MulAdd: plainMulAdd[T], DivOrInf: plainDivOrInf[T], DivideWhere: plainDivideWhere[T],
 		Below: plainBelow[T], Above: plainAbove[T], AtMost: plainAtMost[T], AtLeast: plainAtLeast[T],
+		Clip: plainClip[T], Sign: plainSign[T],
 		RectifyEach: plainRectifyEach[T], RectifyOne: plainRectifyOne[T],
 		RectifyDiffEach: plainRectifyDiffEach[T], RectifyDiffOne: plainRectifyDiffOne[T],
 		Exp: plainExp[T],
@@ -201,6 +206,32 @@ func plainAtLeast[T float](dst, x []T, bound T) {
 	dst = dst[:len(x)]
 	for i, v := range x {
 		dst[i] = ValueIf[T](v >= bound, 1)
+	}
+}
+
+func plainClip[T float](dst, x []T, bound T) {
+	dst = dst[:len(x)]
+	for i, v := range x {
+		switch {
+		case v < -bound:
+			v = -bound
+		case v > bound:
+			v = bound
+		}
+		dst[i] = v
+	}
+}
+
+func plainSign[T float](dst, x []T) {
+	dst = dst[:len(x)]
+	for i, v := range x {
+		switch {
+		case v < 0:
+			v = -1
+		case v > 0:
+			v = 1
+		}
+		dst[i] = v
 	}
 }
 

@@ -28,6 +28,8 @@ func (l *elementLoops[T]) calls(dst, x, y, z []T) map[string]func() {
 		"above":           func() { l.Above(dst, x, z[0]) },
 		"atMost":          func() { l.AtMost(dst, x, z[0]) },
 		"atLeast":         func() { l.AtLeast(dst, x, z[0]) },
+		"clip":            func() { l.Clip(dst, x, z[0]) },
+		"sign":            func() { l.Sign(dst, x) },
 		"rectifyEach":     func() { l.RectifyEach(dst, x, z) },
 		"rectifyOne":      func() { l.RectifyOne(dst, x, z[0]) },
 		"rectifyDiffEach": func() { l.RectifyDiffEach(dst, x, y, z) },

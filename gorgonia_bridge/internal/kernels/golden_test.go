@@ -17,8 +17,8 @@ import (
 func TestGolden(t *testing.T) {
 	checkGolden(t, "products", products[float32], "ff9fe116c8f36f9c")
 	checkGolden(t, "products", products[float64], "88c83ebc45aa58c7")
-	checkGolden(t, "elementwise loops", elementwiseResults[float32], "acaef26bc18cf953")
-	checkGolden(t, "elementwise loops", elementwiseResults[float64], "10c7c8adad6f4942")
+	checkGolden(t, "elementwise loops", elementwiseResults[float32], "15eee6fa37efd29b")
+	checkGolden(t, "elementwise loops", elementwiseResults[float64], "b90c16a0fb86fd4f")
 }
 
 // checkGolden compares the results of each kernel with assembly with the first bytes of a SHA-256.

@@ -8860,6 +8860,96 @@ done:
 	VZEROUPPER
 	RET
 
+// func clipF32(dst []float32, x []float32, bound float32)
+TEXT ·clipF32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Y0
+	VMULPS constants<>+96(SB), Y0, Y1
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y2
+	VCMPPS $0x1e, Y0, Y2, Y3
+	VBLENDVPS Y3, Y0, Y2, Y3
+	VCMPPS $0x1e, Y2, Y1, Y2
+	VBLENDVPS Y2, Y1, Y3, Y2
+	VMOVUPS Y2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y2
+	VCMPPS $0x1e, Y0, Y2, Y3
+	VBLENDVPS Y3, Y0, Y2, Y3
+	VCMPPS $0x1e, Y2, Y1, Y2
+	VBLENDVPS Y2, Y1, Y3, Y2
+	VMASKMOVPS Y2, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func signF32(dst []float32, x []float32)
+TEXT ·signF32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VMOVUPS constants<>+0(SB), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VCMPPS $0x1e, constants<>+0(SB), Y1, Y2
+	VBLENDVPS Y2, constants<>+64(SB), Y1, Y2
+	VCMPPS $0x1e, Y1, Y0, Y1
+	VBLENDVPS Y1, constants<>+96(SB), Y2, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VCMPPS $0x1e, constants<>+0(SB), Y1, Y2
+	VBLENDVPS Y2, constants<>+64(SB), Y1, Y2
+	VCMPPS $0x1e, Y1, Y0, Y1
+	VBLENDVPS Y1, constants<>+96(SB), Y2, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
 // func rectifyEachF32(dst []float32, x []float32, bias []float32)
 TEXT ·rectifyEachF32(SB), NOSPLIT, $0-72
 	MOVQ x_base+24(FP), R8
@@ -9048,7 +9138,7 @@ TEXT ·expF32(SB), NOSPLIT, $0-52
 	MOVQ dst_base+0(FP), R9
 	LEAQ less+48(FP), AX
 	VBROADCASTSS 0(AX), Y0
-	VMOVUPS constants<>+96(SB), Y1
+	VMOVUPS constants<>+128(SB), Y1
 	MOVQ x_len+32(FP), BX
 	SHLQ $2, BX
 	MOVQ BX, CX
@@ -9063,15 +9153,13 @@ TEXT ·expF32(SB), NOSPLIT, $0-52
 loop:
 	VMOVUPS (R8)(DX*1), Y2
 	VSUBPS Y0, Y2, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
+	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y4
-	VMULPS constants<>+192(SB), Y3, Y5
+	VMULPS constants<>+224(SB), Y3, Y5
 	VSUBPS Y5, Y4, Y4
-	VMULPS constants<>+224(SB), Y4, Y5
-	VADDPS constants<>+256(SB), Y5, Y5
-	VMULPS Y5, Y4, Y5
+	VMULPS constants<>+256(SB), Y4, Y5
 	VADDPS constants<>+288(SB), Y5, Y5
 	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+320(SB), Y5, Y5
@@ -9080,10 +9168,12 @@ loop:
 	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+384(SB), Y5, Y5
 	VMULPS Y5, Y4, Y5
+	VADDPS constants<>+416(SB), Y5, Y5
+	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+64(SB), Y5, Y5
 	VMULPS Y5, Y4, Y4
 	VADDPS constants<>+64(SB), Y4, Y4
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y4, Y3
 	VCMPPS $0x1e, Y2, Y1, Y2
@@ -9101,15 +9191,13 @@ tail:
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y2
 	VSUBPS Y0, Y2, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
+	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y4
-	VMULPS constants<>+192(SB), Y3, Y5
+	VMULPS constants<>+224(SB), Y3, Y5
 	VSUBPS Y5, Y4, Y4
-	VMULPS constants<>+224(SB), Y4, Y5
-	VADDPS constants<>+256(SB), Y5, Y5
-	VMULPS Y5, Y4, Y5
+	VMULPS constants<>+256(SB), Y4, Y5
 	VADDPS constants<>+288(SB), Y5, Y5
 	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+320(SB), Y5, Y5
@@ -9118,10 +9206,12 @@ tail:
 	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+384(SB), Y5, Y5
 	VMULPS Y5, Y4, Y5
+	VADDPS constants<>+416(SB), Y5, Y5
+	VMULPS Y5, Y4, Y5
 	VADDPS constants<>+64(SB), Y5, Y5
 	VMULPS Y5, Y4, Y4
 	VADDPS constants<>+64(SB), Y4, Y4
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y4, Y3
 	VCMPPS $0x1e, Y2, Y1, Y2
@@ -9149,7 +9239,7 @@ TEXT ·absEachF32(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y0
-	VANDPS constants<>+448(SB), Y0, Y0
+	VANDPS constants<>+480(SB), Y0, Y0
 	VMOVUPS Y0, (R9)(DX*1)
 	PCALIGN $8
 	ADDQ $32, DX
@@ -9162,7 +9252,7 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y0
-	VANDPS constants<>+448(SB), Y0, Y0
+	VANDPS constants<>+480(SB), Y0, Y0
 	VMASKMOVPS Y0, Y15, (R9)(DX*1)
 
 done:
@@ -9186,7 +9276,7 @@ TEXT ·negEachF32(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y0
-	VXORPS constants<>+480(SB), Y0, Y0
+	VXORPS constants<>+512(SB), Y0, Y0
 	VMOVUPS Y0, (R9)(DX*1)
 	PCALIGN $8
 	ADDQ $32, DX
@@ -9199,7 +9289,7 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y0
-	VXORPS constants<>+480(SB), Y0, Y0
+	VXORPS constants<>+512(SB), Y0, Y0
 	VMASKMOVPS Y0, Y15, (R9)(DX*1)
 
 done:
@@ -9401,8 +9491,8 @@ done:
 TEXT ·expEachF32(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+512(SB), Y0
-	VMOVUPS constants<>+544(SB), Y1
+	VMOVUPS constants<>+544(SB), Y0
+	VMOVUPS constants<>+576(SB), Y1
 	MOVQ x_len+32(FP), BX
 	SHLQ $2, BX
 	MOVQ BX, CX
@@ -9418,30 +9508,30 @@ loop:
 	VMOVUPS (R8)(DX*1), Y2
 	VMINPS Y2, Y0, Y2
 	VMAXPS Y2, Y1, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
-	VSUBPS Y4, Y2, Y2
 	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y2
+	VMULPS constants<>+224(SB), Y3, Y4
+	VSUBPS Y4, Y2, Y2
 	VMULPS Y2, Y2, Y4
-	VMOVUPS constants<>+224(SB), Y5
-	VFMADD213PS constants<>+288(SB), Y4, Y5
-	VFMADD213PS constants<>+352(SB), Y4, Y5
+	VMOVUPS constants<>+256(SB), Y5
+	VFMADD213PS constants<>+320(SB), Y4, Y5
+	VFMADD213PS constants<>+384(SB), Y4, Y5
 	VFMADD213PS constants<>+64(SB), Y4, Y5
-	VMOVUPS constants<>+256(SB), Y6
-	VFMADD213PS constants<>+320(SB), Y4, Y6
-	VFMADD213PS constants<>+384(SB), Y4, Y6
+	VMOVUPS constants<>+288(SB), Y6
+	VFMADD213PS constants<>+352(SB), Y4, Y6
+	VFMADD213PS constants<>+416(SB), Y4, Y6
 	VFMADD231PS Y2, Y6, Y5
 	VMULPS Y5, Y2, Y2
 	VADDPS constants<>+64(SB), Y2, Y2
-	VMULPS constants<>+384(SB), Y3, Y4
+	VMULPS constants<>+416(SB), Y3, Y4
 	VROUNDPS $0, Y4, Y4
 	VSUBPS Y4, Y3, Y3
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+416(SB), Y4, Y3
+	VADDPS constants<>+448(SB), Y4, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y2, Y2
 	VMOVUPS Y2, (R9)(DX*1)
@@ -9458,30 +9548,30 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y2
 	VMINPS Y2, Y0, Y2
 	VMAXPS Y2, Y1, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
-	VSUBPS Y4, Y2, Y2
 	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y2
+	VMULPS constants<>+224(SB), Y3, Y4
+	VSUBPS Y4, Y2, Y2
 	VMULPS Y2, Y2, Y4
-	VMOVUPS constants<>+224(SB), Y5
-	VFMADD213PS constants<>+288(SB), Y4, Y5
-	VFMADD213PS constants<>+352(SB), Y4, Y5
+	VMOVUPS constants<>+256(SB), Y5
+	VFMADD213PS constants<>+320(SB), Y4, Y5
+	VFMADD213PS constants<>+384(SB), Y4, Y5
 	VFMADD213PS constants<>+64(SB), Y4, Y5
-	VMOVUPS constants<>+256(SB), Y6
-	VFMADD213PS constants<>+320(SB), Y4, Y6
-	VFMADD213PS constants<>+384(SB), Y4, Y6
+	VMOVUPS constants<>+288(SB), Y6
+	VFMADD213PS constants<>+352(SB), Y4, Y6
+	VFMADD213PS constants<>+416(SB), Y4, Y6
 	VFMADD231PS Y2, Y6, Y5
 	VMULPS Y5, Y2, Y2
 	VADDPS constants<>+64(SB), Y2, Y2
-	VMULPS constants<>+384(SB), Y3, Y4
+	VMULPS constants<>+416(SB), Y3, Y4
 	VROUNDPS $0, Y4, Y4
 	VSUBPS Y4, Y3, Y3
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y2, Y2
-	VADDPS constants<>+416(SB), Y4, Y3
+	VADDPS constants<>+448(SB), Y4, Y3
 	VPSLLD $23, Y3, Y3
 	VMULPS Y3, Y2, Y2
 	VMASKMOVPS Y2, Y15, (R9)(DX*1)
@@ -9494,7 +9584,7 @@ done:
 TEXT ·tanhEachF32(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+576(SB), Y0
+	VMOVUPS constants<>+608(SB), Y0
 	MOVQ x_len+32(FP), BX
 	SHLQ $2, BX
 	MOVQ BX, CX
@@ -9508,32 +9598,32 @@ TEXT ·tanhEachF32(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y1
-	VANDPS constants<>+448(SB), Y1, Y2
+	VANDPS constants<>+480(SB), Y1, Y2
 	VMINPS Y2, Y0, Y2
 	VADDPS Y2, Y2, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
-	VSUBPS Y4, Y2, Y2
 	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y2
+	VMULPS constants<>+224(SB), Y3, Y4
+	VSUBPS Y4, Y2, Y2
 	VMULPS Y2, Y2, Y4
-	VMOVUPS constants<>+224(SB), Y5
-	VFMADD213PS constants<>+288(SB), Y4, Y5
-	VFMADD213PS constants<>+352(SB), Y4, Y5
+	VMOVUPS constants<>+256(SB), Y5
+	VFMADD213PS constants<>+320(SB), Y4, Y5
+	VFMADD213PS constants<>+384(SB), Y4, Y5
 	VFMADD213PS constants<>+64(SB), Y4, Y5
-	VMOVUPS constants<>+256(SB), Y6
-	VFMADD213PS constants<>+320(SB), Y4, Y6
-	VFMADD213PS constants<>+384(SB), Y4, Y6
+	VMOVUPS constants<>+288(SB), Y6
+	VFMADD213PS constants<>+352(SB), Y4, Y6
+	VFMADD213PS constants<>+416(SB), Y4, Y6
 	VFMADD231PS Y2, Y6, Y5
 	VMULPS Y5, Y2, Y2
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
-	VADDPS constants<>+608(SB), Y3, Y4
+	VADDPS constants<>+96(SB), Y3, Y4
 	VFMADD231PS Y3, Y2, Y4
 	VADDPS constants<>+640(SB), Y4, Y2
 	VDIVPS Y2, Y4, Y2
-	VANDPS constants<>+480(SB), Y1, Y1
+	VANDPS constants<>+512(SB), Y1, Y1
 	VORPS Y2, Y1, Y1
 	VMOVUPS Y1, (R9)(DX*1)
 	PCALIGN $8
@@ -9547,32 +9637,32 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y1
-	VANDPS constants<>+448(SB), Y1, Y2
+	VANDPS constants<>+480(SB), Y1, Y2
 	VMINPS Y2, Y0, Y2
 	VADDPS Y2, Y2, Y2
-	VMULPS constants<>+128(SB), Y2, Y3
+	VMULPS constants<>+160(SB), Y2, Y3
 	VROUNDPS $0, Y3, Y3
-	VMULPS constants<>+160(SB), Y3, Y4
-	VSUBPS Y4, Y2, Y2
 	VMULPS constants<>+192(SB), Y3, Y4
 	VSUBPS Y4, Y2, Y2
+	VMULPS constants<>+224(SB), Y3, Y4
+	VSUBPS Y4, Y2, Y2
 	VMULPS Y2, Y2, Y4
-	VMOVUPS constants<>+224(SB), Y5
-	VFMADD213PS constants<>+288(SB), Y4, Y5
-	VFMADD213PS constants<>+352(SB), Y4, Y5
+	VMOVUPS constants<>+256(SB), Y5
+	VFMADD213PS constants<>+320(SB), Y4, Y5
+	VFMADD213PS constants<>+384(SB), Y4, Y5
 	VFMADD213PS constants<>+64(SB), Y4, Y5
-	VMOVUPS constants<>+256(SB), Y6
-	VFMADD213PS constants<>+320(SB), Y4, Y6
-	VFMADD213PS constants<>+384(SB), Y4, Y6
+	VMOVUPS constants<>+288(SB), Y6
+	VFMADD213PS constants<>+352(SB), Y4, Y6
+	VFMADD213PS constants<>+416(SB), Y4, Y6
 	VFMADD231PS Y2, Y6, Y5
 	VMULPS Y5, Y2, Y2
-	VADDPS constants<>+416(SB), Y3, Y3
+	VADDPS constants<>+448(SB), Y3, Y3
 	VPSLLD $23, Y3, Y3
-	VADDPS constants<>+608(SB), Y3, Y4
+	VADDPS constants<>+96(SB), Y3, Y4
 	VFMADD231PS Y3, Y2, Y4
 	VADDPS constants<>+640(SB), Y4, Y2
 	VDIVPS Y2, Y4, Y2
-	VANDPS constants<>+480(SB), Y1, Y1
+	VANDPS constants<>+512(SB), Y1, Y1
 	VORPS Y2, Y1, Y1
 	VMASKMOVPS Y1, Y15, (R9)(DX*1)
 
@@ -9602,24 +9692,24 @@ loop:
 	VMOVUPS (R8)(DX*1), Y3
 	VMINPS Y3, Y1, Y4
 	VMAXPS Y4, Y0, Y4
-	VXORPS constants<>+480(SB), Y4, Y4
-	VMULPS constants<>+128(SB), Y4, Y5
+	VXORPS constants<>+512(SB), Y4, Y4
+	VMULPS constants<>+160(SB), Y4, Y5
 	VROUNDPS $0, Y5, Y5
-	VMULPS constants<>+160(SB), Y5, Y6
-	VSUBPS Y6, Y4, Y4
 	VMULPS constants<>+192(SB), Y5, Y6
 	VSUBPS Y6, Y4, Y4
+	VMULPS constants<>+224(SB), Y5, Y6
+	VSUBPS Y6, Y4, Y4
 	VMULPS Y4, Y4, Y6
-	VMOVUPS constants<>+224(SB), Y7
-	VFMADD213PS constants<>+288(SB), Y6, Y7
-	VFMADD213PS constants<>+352(SB), Y6, Y7
+	VMOVUPS constants<>+256(SB), Y7
+	VFMADD213PS constants<>+320(SB), Y6, Y7
+	VFMADD213PS constants<>+384(SB), Y6, Y7
 	VFMADD213PS constants<>+64(SB), Y6, Y7
-	VMOVUPS constants<>+256(SB), Y8
-	VFMADD213PS constants<>+320(SB), Y6, Y8
-	VFMADD213PS constants<>+384(SB), Y6, Y8
+	VMOVUPS constants<>+288(SB), Y8
+	VFMADD213PS constants<>+352(SB), Y6, Y8
+	VFMADD213PS constants<>+416(SB), Y6, Y8
 	VFMADD231PS Y4, Y8, Y7
 	VMULPS Y7, Y4, Y4
-	VADDPS constants<>+416(SB), Y5, Y5
+	VADDPS constants<>+448(SB), Y5, Y5
 	VPSLLD $23, Y5, Y5
 	VADDPS constants<>+64(SB), Y5, Y6
 	VFMADD231PS Y5, Y4, Y6
@@ -9642,24 +9732,24 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y3
 	VMINPS Y3, Y1, Y4
 	VMAXPS Y4, Y0, Y4
-	VXORPS constants<>+480(SB), Y4, Y4
-	VMULPS constants<>+128(SB), Y4, Y5
+	VXORPS constants<>+512(SB), Y4, Y4
+	VMULPS constants<>+160(SB), Y4, Y5
 	VROUNDPS $0, Y5, Y5
-	VMULPS constants<>+160(SB), Y5, Y6
-	VSUBPS Y6, Y4, Y4
 	VMULPS constants<>+192(SB), Y5, Y6
 	VSUBPS Y6, Y4, Y4
+	VMULPS constants<>+224(SB), Y5, Y6
+	VSUBPS Y6, Y4, Y4
 	VMULPS Y4, Y4, Y6
-	VMOVUPS constants<>+224(SB), Y7
-	VFMADD213PS constants<>+288(SB), Y6, Y7
-	VFMADD213PS constants<>+352(SB), Y6, Y7
+	VMOVUPS constants<>+256(SB), Y7
+	VFMADD213PS constants<>+320(SB), Y6, Y7
+	VFMADD213PS constants<>+384(SB), Y6, Y7
 	VFMADD213PS constants<>+64(SB), Y6, Y7
-	VMOVUPS constants<>+256(SB), Y8
-	VFMADD213PS constants<>+320(SB), Y6, Y8
-	VFMADD213PS constants<>+384(SB), Y6, Y8
+	VMOVUPS constants<>+288(SB), Y8
+	VFMADD213PS constants<>+352(SB), Y6, Y8
+	VFMADD213PS constants<>+416(SB), Y6, Y8
 	VFMADD231PS Y4, Y8, Y7
 	VMULPS Y7, Y4, Y4
-	VADDPS constants<>+416(SB), Y5, Y5
+	VADDPS constants<>+448(SB), Y5, Y5
 	VPSLLD $23, Y5, Y5
 	VADDPS constants<>+64(SB), Y5, Y6
 	VFMADD231PS Y5, Y4, Y6
@@ -9714,12 +9804,12 @@ loop:
 	VMULPS Y9, Y6, Y6
 	VPSRLD $23, Y4, Y4
 	VORPS constants<>+768(SB), Y4, Y4
-	VSUBPS constants<>+416(SB), Y4, Y4
+	VSUBPS constants<>+448(SB), Y4, Y4
 	VANDPS constants<>+1024(SB), Y5, Y5
 	VSUBPS Y5, Y4, Y4
 	VFMADD231PS constants<>+1056(SB), Y4, Y6
 	VCMPPS $0x1e, Y3, Y1, Y4
-	VBLENDVPS Y4, constants<>+448(SB), Y6, Y4
+	VBLENDVPS Y4, constants<>+480(SB), Y6, Y4
 	VCMPPS $0x00, constants<>+0(SB), Y3, Y5
 	VBLENDVPS Y5, constants<>+1088(SB), Y4, Y4
 	VCMPPS $0x1e, Y3, Y2, Y5
@@ -9756,12 +9846,12 @@ tail:
 	VMULPS Y9, Y6, Y6
 	VPSRLD $23, Y4, Y4
 	VORPS constants<>+768(SB), Y4, Y4
-	VSUBPS constants<>+416(SB), Y4, Y4
+	VSUBPS constants<>+448(SB), Y4, Y4
 	VANDPS constants<>+1024(SB), Y5, Y5
 	VSUBPS Y5, Y4, Y4
 	VFMADD231PS constants<>+1056(SB), Y4, Y6
 	VCMPPS $0x1e, Y3, Y1, Y4
-	VBLENDVPS Y4, constants<>+448(SB), Y6, Y4
+	VBLENDVPS Y4, constants<>+480(SB), Y6, Y4
 	VCMPPS $0x00, constants<>+0(SB), Y3, Y5
 	VBLENDVPS Y5, constants<>+1088(SB), Y4, Y4
 	VCMPPS $0x1e, Y3, Y2, Y5
@@ -9813,12 +9903,12 @@ loop:
 	VMULPS Y10, Y7, Y7
 	VPSRLD $23, Y5, Y5
 	VORPS constants<>+768(SB), Y5, Y5
-	VSUBPS constants<>+416(SB), Y5, Y5
+	VSUBPS constants<>+448(SB), Y5, Y5
 	VANDPS constants<>+1024(SB), Y6, Y6
 	VSUBPS Y6, Y5, Y5
 	VFMADD231PS constants<>+1056(SB), Y5, Y7
 	VCMPPS $0x1e, Y4, Y1, Y5
-	VBLENDVPS Y5, constants<>+448(SB), Y7, Y5
+	VBLENDVPS Y5, constants<>+480(SB), Y7, Y5
 	VCMPPS $0x00, constants<>+0(SB), Y4, Y6
 	VBLENDVPS Y6, constants<>+1088(SB), Y5, Y5
 	VCMPPS $0x1e, Y4, Y2, Y6
@@ -9862,12 +9952,12 @@ tail:
 	VMULPS Y10, Y7, Y7
 	VPSRLD $23, Y5, Y5
 	VORPS constants<>+768(SB), Y5, Y5
-	VSUBPS constants<>+416(SB), Y5, Y5
+	VSUBPS constants<>+448(SB), Y5, Y5
 	VANDPS constants<>+1024(SB), Y6, Y6
 	VSUBPS Y6, Y5, Y5
 	VFMADD231PS constants<>+1056(SB), Y5, Y7
 	VCMPPS $0x1e, Y4, Y1, Y5
-	VBLENDVPS Y5, constants<>+448(SB), Y7, Y5
+	VBLENDVPS Y5, constants<>+480(SB), Y7, Y5
 	VCMPPS $0x00, constants<>+0(SB), Y4, Y6
 	VBLENDVPS Y6, constants<>+1088(SB), Y5, Y5
 	VCMPPS $0x1e, Y4, Y2, Y6
@@ -9888,8 +9978,8 @@ done:
 TEXT ·softplusEachF32(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+512(SB), Y0
-	VMOVUPS constants<>+544(SB), Y1
+	VMOVUPS constants<>+544(SB), Y0
+	VMOVUPS constants<>+576(SB), Y1
 	VMOVUPS constants<>+736(SB), Y2
 	VMOVUPS constants<>+0(SB), Y3
 	VMOVUPS constants<>+32(SB), Y4
@@ -9908,30 +9998,30 @@ loop:
 	VMOVUPS (R8)(DX*1), Y5
 	VMINPS Y5, Y0, Y6
 	VMAXPS Y6, Y1, Y6
-	VMULPS constants<>+128(SB), Y6, Y7
+	VMULPS constants<>+160(SB), Y6, Y7
 	VROUNDPS $0, Y7, Y7
-	VMULPS constants<>+160(SB), Y7, Y8
-	VSUBPS Y8, Y6, Y6
 	VMULPS constants<>+192(SB), Y7, Y8
 	VSUBPS Y8, Y6, Y6
+	VMULPS constants<>+224(SB), Y7, Y8
+	VSUBPS Y8, Y6, Y6
 	VMULPS Y6, Y6, Y8
-	VMOVUPS constants<>+224(SB), Y9
-	VFMADD213PS constants<>+288(SB), Y8, Y9
-	VFMADD213PS constants<>+352(SB), Y8, Y9
+	VMOVUPS constants<>+256(SB), Y9
+	VFMADD213PS constants<>+320(SB), Y8, Y9
+	VFMADD213PS constants<>+384(SB), Y8, Y9
 	VFMADD213PS constants<>+64(SB), Y8, Y9
-	VMOVUPS constants<>+256(SB), Y10
-	VFMADD213PS constants<>+320(SB), Y8, Y10
-	VFMADD213PS constants<>+384(SB), Y8, Y10
+	VMOVUPS constants<>+288(SB), Y10
+	VFMADD213PS constants<>+352(SB), Y8, Y10
+	VFMADD213PS constants<>+416(SB), Y8, Y10
 	VFMADD231PS Y6, Y10, Y9
 	VMULPS Y9, Y6, Y6
 	VADDPS constants<>+64(SB), Y6, Y6
-	VMULPS constants<>+384(SB), Y7, Y8
+	VMULPS constants<>+416(SB), Y7, Y8
 	VROUNDPS $0, Y8, Y8
 	VSUBPS Y8, Y7, Y7
-	VADDPS constants<>+416(SB), Y7, Y7
+	VADDPS constants<>+448(SB), Y7, Y7
 	VPSLLD $23, Y7, Y7
 	VMULPS Y7, Y6, Y6
-	VADDPS constants<>+416(SB), Y8, Y7
+	VADDPS constants<>+448(SB), Y8, Y7
 	VPSLLD $23, Y7, Y7
 	VMULPS Y7, Y6, Y6
 	VADDPS constants<>+64(SB), Y6, Y7
@@ -9955,12 +10045,12 @@ loop:
 	VMULPS Y13, Y10, Y10
 	VPSRLD $23, Y8, Y8
 	VORPS constants<>+768(SB), Y8, Y8
-	VSUBPS constants<>+416(SB), Y8, Y8
+	VSUBPS constants<>+448(SB), Y8, Y8
 	VANDPS constants<>+1024(SB), Y9, Y9
 	VSUBPS Y9, Y8, Y8
 	VFMADD231PS constants<>+1056(SB), Y8, Y10
 	VCMPPS $0x1e, Y7, Y3, Y8
-	VBLENDVPS Y8, constants<>+448(SB), Y10, Y8
+	VBLENDVPS Y8, constants<>+480(SB), Y10, Y8
 	VCMPPS $0x00, constants<>+0(SB), Y7, Y9
 	VBLENDVPS Y9, constants<>+1088(SB), Y8, Y8
 	VCMPPS $0x1e, Y7, Y4, Y9
@@ -9990,30 +10080,30 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y5
 	VMINPS Y5, Y0, Y6
 	VMAXPS Y6, Y1, Y6
-	VMULPS constants<>+128(SB), Y6, Y7
+	VMULPS constants<>+160(SB), Y6, Y7
 	VROUNDPS $0, Y7, Y7
-	VMULPS constants<>+160(SB), Y7, Y8
-	VSUBPS Y8, Y6, Y6
 	VMULPS constants<>+192(SB), Y7, Y8
 	VSUBPS Y8, Y6, Y6
+	VMULPS constants<>+224(SB), Y7, Y8
+	VSUBPS Y8, Y6, Y6
 	VMULPS Y6, Y6, Y8
-	VMOVUPS constants<>+224(SB), Y9
-	VFMADD213PS constants<>+288(SB), Y8, Y9
-	VFMADD213PS constants<>+352(SB), Y8, Y9
+	VMOVUPS constants<>+256(SB), Y9
+	VFMADD213PS constants<>+320(SB), Y8, Y9
+	VFMADD213PS constants<>+384(SB), Y8, Y9
 	VFMADD213PS constants<>+64(SB), Y8, Y9
-	VMOVUPS constants<>+256(SB), Y10
-	VFMADD213PS constants<>+320(SB), Y8, Y10
-	VFMADD213PS constants<>+384(SB), Y8, Y10
+	VMOVUPS constants<>+288(SB), Y10
+	VFMADD213PS constants<>+352(SB), Y8, Y10
+	VFMADD213PS constants<>+416(SB), Y8, Y10
 	VFMADD231PS Y6, Y10, Y9
 	VMULPS Y9, Y6, Y6
 	VADDPS constants<>+64(SB), Y6, Y6
-	VMULPS constants<>+384(SB), Y7, Y8
+	VMULPS constants<>+416(SB), Y7, Y8
 	VROUNDPS $0, Y8, Y8
 	VSUBPS Y8, Y7, Y7
-	VADDPS constants<>+416(SB), Y7, Y7
+	VADDPS constants<>+448(SB), Y7, Y7
 	VPSLLD $23, Y7, Y7
 	VMULPS Y7, Y6, Y6
-	VADDPS constants<>+416(SB), Y8, Y7
+	VADDPS constants<>+448(SB), Y8, Y7
 	VPSLLD $23, Y7, Y7
 	VMULPS Y7, Y6, Y6
 	VADDPS constants<>+64(SB), Y6, Y7
@@ -10037,12 +10127,12 @@ tail:
 	VMULPS Y13, Y10, Y10
 	VPSRLD $23, Y8, Y8
 	VORPS constants<>+768(SB), Y8, Y8
-	VSUBPS constants<>+416(SB), Y8, Y8
+	VSUBPS constants<>+448(SB), Y8, Y8
 	VANDPS constants<>+1024(SB), Y9, Y9
 	VSUBPS Y9, Y8, Y8
 	VFMADD231PS constants<>+1056(SB), Y8, Y10
 	VCMPPS $0x1e, Y7, Y3, Y8
-	VBLENDVPS Y8, constants<>+448(SB), Y10, Y8
+	VBLENDVPS Y8, constants<>+480(SB), Y10, Y8
 	VCMPPS $0x00, constants<>+0(SB), Y7, Y9
 	VBLENDVPS Y9, constants<>+1088(SB), Y8, Y8
 	VCMPPS $0x1e, Y7, Y4, Y9
@@ -19037,6 +19127,96 @@ done:
 	VZEROUPPER
 	RET
 
+// func clipF64(dst []float64, x []float64, bound float64)
+TEXT ·clipF64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Y0
+	VMULPD constants<>+1248(SB), Y0, Y1
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y2
+	VCMPPD $0x1e, Y0, Y2, Y3
+	VBLENDVPD Y3, Y0, Y2, Y3
+	VCMPPD $0x1e, Y2, Y1, Y2
+	VBLENDVPD Y2, Y1, Y3, Y2
+	VMOVUPS Y2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y2
+	VCMPPD $0x1e, Y0, Y2, Y3
+	VBLENDVPD Y3, Y0, Y2, Y3
+	VCMPPD $0x1e, Y2, Y1, Y2
+	VBLENDVPD Y2, Y1, Y3, Y2
+	VMASKMOVPS Y2, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func signF64(dst []float64, x []float64)
+TEXT ·signF64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VMOVUPS constants<>+0(SB), Y0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-32, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Y1
+	VCMPPD $0x1e, constants<>+0(SB), Y1, Y2
+	VBLENDVPD Y2, constants<>+1216(SB), Y1, Y2
+	VCMPPD $0x1e, Y1, Y0, Y1
+	VBLENDVPD Y1, constants<>+1248(SB), Y2, Y1
+	VMOVUPS Y1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $32, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	LEAQ masks<>+256(SB), SI
+	SUBQ BX, SI
+	VMOVUPS (SI), Y15
+	VMASKMOVPS (R8)(DX*1), Y15, Y1
+	VCMPPD $0x1e, constants<>+0(SB), Y1, Y2
+	VBLENDVPD Y2, constants<>+1216(SB), Y1, Y2
+	VCMPPD $0x1e, Y1, Y0, Y1
+	VBLENDVPD Y1, constants<>+1248(SB), Y2, Y1
+	VMASKMOVPS Y1, Y15, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
 // func rectifyEachF64(dst []float64, x []float64, bias []float64)
 TEXT ·rectifyEachF64(SB), NOSPLIT, $0-72
 	MOVQ x_base+24(FP), R8
@@ -19225,8 +19405,8 @@ TEXT ·expF64(SB), NOSPLIT, $0-56
 	MOVQ dst_base+0(FP), R9
 	LEAQ less+48(FP), AX
 	VBROADCASTSD 0(AX), Y0
-	VMOVUPS constants<>+1248(SB), Y1
-	VMOVUPS constants<>+1280(SB), Y2
+	VMOVUPS constants<>+1280(SB), Y1
+	VMOVUPS constants<>+1312(SB), Y2
 	MOVQ x_len+32(FP), BX
 	SHLQ $3, BX
 	MOVQ BX, CX
@@ -19243,36 +19423,36 @@ loop:
 	VSUBPD Y0, Y3, Y3
 	VMINPD Y3, Y1, Y3
 	VMAXPD Y3, Y2, Y3
-	VMULPD constants<>+1312(SB), Y3, Y4
+	VMULPD constants<>+1344(SB), Y3, Y4
 	VROUNDPD $0, Y4, Y4
-	VMULPD constants<>+1344(SB), Y4, Y5
-	VSUBPD Y5, Y3, Y3
 	VMULPD constants<>+1376(SB), Y4, Y5
 	VSUBPD Y5, Y3, Y3
+	VMULPD constants<>+1408(SB), Y4, Y5
+	VSUBPD Y5, Y3, Y3
 	VMULPD Y3, Y3, Y5
-	VMOVUPS constants<>+1408(SB), Y6
-	VFMADD213PD constants<>+1440(SB), Y5, Y6
+	VMOVUPS constants<>+1440(SB), Y6
 	VFMADD213PD constants<>+1472(SB), Y5, Y6
 	VFMADD213PD constants<>+1504(SB), Y5, Y6
 	VFMADD213PD constants<>+1536(SB), Y5, Y6
 	VFMADD213PD constants<>+1568(SB), Y5, Y6
+	VFMADD213PD constants<>+1600(SB), Y5, Y6
 	VFMADD213PD constants<>+1216(SB), Y5, Y6
-	VMOVUPS constants<>+1600(SB), Y7
-	VFMADD213PD constants<>+1632(SB), Y5, Y7
+	VMOVUPS constants<>+1632(SB), Y7
 	VFMADD213PD constants<>+1664(SB), Y5, Y7
 	VFMADD213PD constants<>+1696(SB), Y5, Y7
 	VFMADD213PD constants<>+1728(SB), Y5, Y7
 	VFMADD213PD constants<>+1760(SB), Y5, Y7
+	VFMADD213PD constants<>+1792(SB), Y5, Y7
 	VFMADD231PD Y3, Y7, Y6
 	VMULPD Y6, Y3, Y3
 	VADDPD constants<>+1216(SB), Y3, Y3
-	VMULPD constants<>+1760(SB), Y4, Y5
+	VMULPD constants<>+1792(SB), Y4, Y5
 	VROUNDPD $0, Y5, Y5
 	VSUBPD Y5, Y4, Y4
-	VADDPD constants<>+1792(SB), Y4, Y4
+	VADDPD constants<>+1824(SB), Y4, Y4
 	VPSLLQ $52, Y4, Y4
 	VMULPD Y4, Y3, Y3
-	VADDPD constants<>+1792(SB), Y5, Y4
+	VADDPD constants<>+1824(SB), Y5, Y4
 	VPSLLQ $52, Y4, Y4
 	VMULPD Y4, Y3, Y3
 	VMOVUPS Y3, (R9)(DX*1)
@@ -19290,36 +19470,36 @@ tail:
 	VSUBPD Y0, Y3, Y3
 	VMINPD Y3, Y1, Y3
 	VMAXPD Y3, Y2, Y3
-	VMULPD constants<>+1312(SB), Y3, Y4
+	VMULPD constants<>+1344(SB), Y3, Y4
 	VROUNDPD $0, Y4, Y4
-	VMULPD constants<>+1344(SB), Y4, Y5
-	VSUBPD Y5, Y3, Y3
 	VMULPD constants<>+1376(SB), Y4, Y5
 	VSUBPD Y5, Y3, Y3
+	VMULPD constants<>+1408(SB), Y4, Y5
+	VSUBPD Y5, Y3, Y3
 	VMULPD Y3, Y3, Y5
-	VMOVUPS constants<>+1408(SB), Y6
-	VFMADD213PD constants<>+1440(SB), Y5, Y6
+	VMOVUPS constants<>+1440(SB), Y6
 	VFMADD213PD constants<>+1472(SB), Y5, Y6
 	VFMADD213PD constants<>+1504(SB), Y5, Y6
 	VFMADD213PD constants<>+1536(SB), Y5, Y6
 	VFMADD213PD constants<>+1568(SB), Y5, Y6
+	VFMADD213PD constants<>+1600(SB), Y5, Y6
 	VFMADD213PD constants<>+1216(SB), Y5, Y6
-	VMOVUPS constants<>+1600(SB), Y7
-	VFMADD213PD constants<>+1632(SB), Y5, Y7
+	VMOVUPS constants<>+1632(SB), Y7
 	VFMADD213PD constants<>+1664(SB), Y5, Y7
 	VFMADD213PD constants<>+1696(SB), Y5, Y7
 	VFMADD213PD constants<>+1728(SB), Y5, Y7
 	VFMADD213PD constants<>+1760(SB), Y5, Y7
+	VFMADD213PD constants<>+1792(SB), Y5, Y7
 	VFMADD231PD Y3, Y7, Y6
 	VMULPD Y6, Y3, Y3
 	VADDPD constants<>+1216(SB), Y3, Y3
-	VMULPD constants<>+1760(SB), Y4, Y5
+	VMULPD constants<>+1792(SB), Y4, Y5
 	VROUNDPD $0, Y5, Y5
 	VSUBPD Y5, Y4, Y4
-	VADDPD constants<>+1792(SB), Y4, Y4
+	VADDPD constants<>+1824(SB), Y4, Y4
 	VPSLLQ $52, Y4, Y4
 	VMULPD Y4, Y3, Y3
-	VADDPD constants<>+1792(SB), Y5, Y4
+	VADDPD constants<>+1824(SB), Y5, Y4
 	VPSLLQ $52, Y4, Y4
 	VMULPD Y4, Y3, Y3
 	VMASKMOVPS Y3, Y15, (R9)(DX*1)
@@ -19345,7 +19525,7 @@ TEXT ·absEachF64(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y0
-	VANDPS constants<>+1824(SB), Y0, Y0
+	VANDPS constants<>+1856(SB), Y0, Y0
 	VMOVUPS Y0, (R9)(DX*1)
 	PCALIGN $8
 	ADDQ $32, DX
@@ -19358,7 +19538,7 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y0
-	VANDPS constants<>+1824(SB), Y0, Y0
+	VANDPS constants<>+1856(SB), Y0, Y0
 	VMASKMOVPS Y0, Y15, (R9)(DX*1)
 
 done:
@@ -19382,7 +19562,7 @@ TEXT ·negEachF64(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y0
-	VXORPS constants<>+1856(SB), Y0, Y0
+	VXORPS constants<>+1888(SB), Y0, Y0
 	VMOVUPS Y0, (R9)(DX*1)
 	PCALIGN $8
 	ADDQ $32, DX
@@ -19395,7 +19575,7 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y0
-	VXORPS constants<>+1856(SB), Y0, Y0
+	VXORPS constants<>+1888(SB), Y0, Y0
 	VMASKMOVPS Y0, Y15, (R9)(DX*1)
 
 done:
@@ -19597,8 +19777,8 @@ done:
 TEXT ·expEachF64(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+1248(SB), Y0
-	VMOVUPS constants<>+1280(SB), Y1
+	VMOVUPS constants<>+1280(SB), Y0
+	VMOVUPS constants<>+1312(SB), Y1
 	MOVQ x_len+32(FP), BX
 	SHLQ $3, BX
 	MOVQ BX, CX
@@ -19614,36 +19794,36 @@ loop:
 	VMOVUPS (R8)(DX*1), Y2
 	VMINPD Y2, Y0, Y2
 	VMAXPD Y2, Y1, Y2
-	VMULPD constants<>+1312(SB), Y2, Y3
+	VMULPD constants<>+1344(SB), Y2, Y3
 	VROUNDPD $0, Y3, Y3
-	VMULPD constants<>+1344(SB), Y3, Y4
-	VSUBPD Y4, Y2, Y2
 	VMULPD constants<>+1376(SB), Y3, Y4
 	VSUBPD Y4, Y2, Y2
+	VMULPD constants<>+1408(SB), Y3, Y4
+	VSUBPD Y4, Y2, Y2
 	VMULPD Y2, Y2, Y4
-	VMOVUPS constants<>+1408(SB), Y5
-	VFMADD213PD constants<>+1440(SB), Y4, Y5
+	VMOVUPS constants<>+1440(SB), Y5
 	VFMADD213PD constants<>+1472(SB), Y4, Y5
 	VFMADD213PD constants<>+1504(SB), Y4, Y5
 	VFMADD213PD constants<>+1536(SB), Y4, Y5
 	VFMADD213PD constants<>+1568(SB), Y4, Y5
+	VFMADD213PD constants<>+1600(SB), Y4, Y5
 	VFMADD213PD constants<>+1216(SB), Y4, Y5
-	VMOVUPS constants<>+1600(SB), Y6
-	VFMADD213PD constants<>+1632(SB), Y4, Y6
+	VMOVUPS constants<>+1632(SB), Y6
 	VFMADD213PD constants<>+1664(SB), Y4, Y6
 	VFMADD213PD constants<>+1696(SB), Y4, Y6
 	VFMADD213PD constants<>+1728(SB), Y4, Y6
 	VFMADD213PD constants<>+1760(SB), Y4, Y6
+	VFMADD213PD constants<>+1792(SB), Y4, Y6
 	VFMADD231PD Y2, Y6, Y5
 	VMULPD Y5, Y2, Y2
 	VADDPD constants<>+1216(SB), Y2, Y2
-	VMULPD constants<>+1760(SB), Y3, Y4
+	VMULPD constants<>+1792(SB), Y3, Y4
 	VROUNDPD $0, Y4, Y4
 	VSUBPD Y4, Y3, Y3
-	VADDPD constants<>+1792(SB), Y3, Y3
+	VADDPD constants<>+1824(SB), Y3, Y3
 	VPSLLQ $52, Y3, Y3
 	VMULPD Y3, Y2, Y2
-	VADDPD constants<>+1792(SB), Y4, Y3
+	VADDPD constants<>+1824(SB), Y4, Y3
 	VPSLLQ $52, Y3, Y3
 	VMULPD Y3, Y2, Y2
 	VMOVUPS Y2, (R9)(DX*1)
@@ -19660,36 +19840,36 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y2
 	VMINPD Y2, Y0, Y2
 	VMAXPD Y2, Y1, Y2
-	VMULPD constants<>+1312(SB), Y2, Y3
+	VMULPD constants<>+1344(SB), Y2, Y3
 	VROUNDPD $0, Y3, Y3
-	VMULPD constants<>+1344(SB), Y3, Y4
-	VSUBPD Y4, Y2, Y2
 	VMULPD constants<>+1376(SB), Y3, Y4
 	VSUBPD Y4, Y2, Y2
+	VMULPD constants<>+1408(SB), Y3, Y4
+	VSUBPD Y4, Y2, Y2
 	VMULPD Y2, Y2, Y4
-	VMOVUPS constants<>+1408(SB), Y5
-	VFMADD213PD constants<>+1440(SB), Y4, Y5
+	VMOVUPS constants<>+1440(SB), Y5
 	VFMADD213PD constants<>+1472(SB), Y4, Y5
 	VFMADD213PD constants<>+1504(SB), Y4, Y5
 	VFMADD213PD constants<>+1536(SB), Y4, Y5
 	VFMADD213PD constants<>+1568(SB), Y4, Y5
+	VFMADD213PD constants<>+1600(SB), Y4, Y5
 	VFMADD213PD constants<>+1216(SB), Y4, Y5
-	VMOVUPS constants<>+1600(SB), Y6
-	VFMADD213PD constants<>+1632(SB), Y4, Y6
+	VMOVUPS constants<>+1632(SB), Y6
 	VFMADD213PD constants<>+1664(SB), Y4, Y6
 	VFMADD213PD constants<>+1696(SB), Y4, Y6
 	VFMADD213PD constants<>+1728(SB), Y4, Y6
 	VFMADD213PD constants<>+1760(SB), Y4, Y6
+	VFMADD213PD constants<>+1792(SB), Y4, Y6
 	VFMADD231PD Y2, Y6, Y5
 	VMULPD Y5, Y2, Y2
 	VADDPD constants<>+1216(SB), Y2, Y2
-	VMULPD constants<>+1760(SB), Y3, Y4
+	VMULPD constants<>+1792(SB), Y3, Y4
 	VROUNDPD $0, Y4, Y4
 	VSUBPD Y4, Y3, Y3
-	VADDPD constants<>+1792(SB), Y3, Y3
+	VADDPD constants<>+1824(SB), Y3, Y3
 	VPSLLQ $52, Y3, Y3
 	VMULPD Y3, Y2, Y2
-	VADDPD constants<>+1792(SB), Y4, Y3
+	VADDPD constants<>+1824(SB), Y4, Y3
 	VPSLLQ $52, Y3, Y3
 	VMULPD Y3, Y2, Y2
 	VMASKMOVPS Y2, Y15, (R9)(DX*1)
@@ -19702,7 +19882,7 @@ done:
 TEXT ·tanhEachF64(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+1888(SB), Y0
+	VMOVUPS constants<>+1920(SB), Y0
 	MOVQ x_len+32(FP), BX
 	SHLQ $3, BX
 	MOVQ BX, CX
@@ -19716,38 +19896,38 @@ TEXT ·tanhEachF64(SB), NOSPLIT, $0-48
 
 loop:
 	VMOVUPS (R8)(DX*1), Y1
-	VANDPS constants<>+1824(SB), Y1, Y2
+	VANDPS constants<>+1856(SB), Y1, Y2
 	VMINPD Y2, Y0, Y2
 	VADDPD Y2, Y2, Y2
-	VMULPD constants<>+1312(SB), Y2, Y3
+	VMULPD constants<>+1344(SB), Y2, Y3
 	VROUNDPD $0, Y3, Y3
-	VMULPD constants<>+1344(SB), Y3, Y4
-	VSUBPD Y4, Y2, Y2
 	VMULPD constants<>+1376(SB), Y3, Y4
 	VSUBPD Y4, Y2, Y2
+	VMULPD constants<>+1408(SB), Y3, Y4
+	VSUBPD Y4, Y2, Y2
 	VMULPD Y2, Y2, Y4
-	VMOVUPS constants<>+1408(SB), Y5
-	VFMADD213PD constants<>+1440(SB), Y4, Y5
+	VMOVUPS constants<>+1440(SB), Y5
 	VFMADD213PD constants<>+1472(SB), Y4, Y5
 	VFMADD213PD constants<>+1504(SB), Y4, Y5
 	VFMADD213PD constants<>+1536(SB), Y4, Y5
 	VFMADD213PD constants<>+1568(SB), Y4, Y5
+	VFMADD213PD constants<>+1600(SB), Y4, Y5
 	VFMADD213PD constants<>+1216(SB), Y4, Y5
-	VMOVUPS constants<>+1600(SB), Y6
-	VFMADD213PD constants<>+1632(SB), Y4, Y6
+	VMOVUPS constants<>+1632(SB), Y6
 	VFMADD213PD constants<>+1664(SB), Y4, Y6
 	VFMADD213PD constants<>+1696(SB), Y4, Y6
 	VFMADD213PD constants<>+1728(SB), Y4, Y6
 	VFMADD213PD constants<>+1760(SB), Y4, Y6
+	VFMADD213PD constants<>+1792(SB), Y4, Y6
 	VFMADD231PD Y2, Y6, Y5
 	VMULPD Y5, Y2, Y2
-	VADDPD constants<>+1792(SB), Y3, Y3
+	VADDPD constants<>+1824(SB), Y3, Y3
 	VPSLLQ $52, Y3, Y3
-	VADDPD constants<>+1920(SB), Y3, Y4
+	VADDPD constants<>+1248(SB), Y3, Y4
 	VFMADD231PD Y3, Y2, Y4
 	VADDPD constants<>+1952(SB), Y4, Y2
 	VDIVPD Y2, Y4, Y2
-	VANDPS constants<>+1856(SB), Y1, Y1
+	VANDPS constants<>+1888(SB), Y1, Y1
 	VORPS Y2, Y1, Y1
 	VMOVUPS Y1, (R9)(DX*1)
 	PCALIGN $8
@@ -19761,38 +19941,38 @@ tail:
 	SUBQ BX, SI
 	VMOVUPS (SI), Y15
 	VMASKMOVPS (R8)(DX*1), Y15, Y1
-	VANDPS constants<>+1824(SB), Y1, Y2
+	VANDPS constants<>+1856(SB), Y1, Y2
 	VMINPD Y2, Y0, Y2
 	VADDPD Y2, Y2, Y2
-	VMULPD constants<>+1312(SB), Y2, Y3
+	VMULPD constants<>+1344(SB), Y2, Y3
 	VROUNDPD $0, Y3, Y3
-	VMULPD constants<>+1344(SB), Y3, Y4
-	VSUBPD Y4, Y2, Y2
 	VMULPD constants<>+1376(SB), Y3, Y4
 	VSUBPD Y4, Y2, Y2
+	VMULPD constants<>+1408(SB), Y3, Y4
+	VSUBPD Y4, Y2, Y2
 	VMULPD Y2, Y2, Y4
-	VMOVUPS constants<>+1408(SB), Y5
-	VFMADD213PD constants<>+1440(SB), Y4, Y5
+	VMOVUPS constants<>+1440(SB), Y5
 	VFMADD213PD constants<>+1472(SB), Y4, Y5
 	VFMADD213PD constants<>+1504(SB), Y4, Y5
 	VFMADD213PD constants<>+1536(SB), Y4, Y5
 	VFMADD213PD constants<>+1568(SB), Y4, Y5
+	VFMADD213PD constants<>+1600(SB), Y4, Y5
 	VFMADD213PD constants<>+1216(SB), Y4, Y5
-	VMOVUPS constants<>+1600(SB), Y6
-	VFMADD213PD constants<>+1632(SB), Y4, Y6
+	VMOVUPS constants<>+1632(SB), Y6
 	VFMADD213PD constants<>+1664(SB), Y4, Y6
 	VFMADD213PD constants<>+1696(SB), Y4, Y6
 	VFMADD213PD constants<>+1728(SB), Y4, Y6
 	VFMADD213PD constants<>+1760(SB), Y4, Y6
+	VFMADD213PD constants<>+1792(SB), Y4, Y6
 	VFMADD231PD Y2, Y6, Y5
 	VMULPD Y5, Y2, Y2
-	VADDPD constants<>+1792(SB), Y3, Y3
+	VADDPD constants<>+1824(SB), Y3, Y3
 	VPSLLQ $52, Y3, Y3
-	VADDPD constants<>+1920(SB), Y3, Y4
+	VADDPD constants<>+1248(SB), Y3, Y4
 	VFMADD231PD Y3, Y2, Y4
 	VADDPD constants<>+1952(SB), Y4, Y2
 	VDIVPD Y2, Y4, Y2
-	VANDPS constants<>+1856(SB), Y1, Y1
+	VANDPS constants<>+1888(SB), Y1, Y1
 	VORPS Y2, Y1, Y1
 	VMASKMOVPS Y1, Y15, (R9)(DX*1)
 
@@ -19822,30 +20002,30 @@ loop:
 	VMOVUPS (R8)(DX*1), Y3
 	VMINPD Y3, Y1, Y4
 	VMAXPD Y4, Y0, Y4
-	VXORPS constants<>+1856(SB), Y4, Y4
-	VMULPD constants<>+1312(SB), Y4, Y5
+	VXORPS constants<>+1888(SB), Y4, Y4
+	VMULPD constants<>+1344(SB), Y4, Y5
 	VROUNDPD $0, Y5, Y5
-	VMULPD constants<>+1344(SB), Y5, Y6
-	VSUBPD Y6, Y4, Y4
 	VMULPD constants<>+1376(SB), Y5, Y6
 	VSUBPD Y6, Y4, Y4
+	VMULPD constants<>+1408(SB), Y5, Y6
+	VSUBPD Y6, Y4, Y4
 	VMULPD Y4, Y4, Y6
-	VMOVUPS constants<>+1408(SB), Y7
-	VFMADD213PD constants<>+1440(SB), Y6, Y7
+	VMOVUPS constants<>+1440(SB), Y7
 	VFMADD213PD constants<>+1472(SB), Y6, Y7
 	VFMADD213PD constants<>+1504(SB), Y6, Y7
 	VFMADD213PD constants<>+1536(SB), Y6, Y7
 	VFMADD213PD constants<>+1568(SB), Y6, Y7
+	VFMADD213PD constants<>+1600(SB), Y6, Y7
 	VFMADD213PD constants<>+1216(SB), Y6, Y7
-	VMOVUPS constants<>+1600(SB), Y8
-	VFMADD213PD constants<>+1632(SB), Y6, Y8
+	VMOVUPS constants<>+1632(SB), Y8
 	VFMADD213PD constants<>+1664(SB), Y6, Y8
 	VFMADD213PD constants<>+1696(SB), Y6, Y8
 	VFMADD213PD constants<>+1728(SB), Y6, Y8
 	VFMADD213PD constants<>+1760(SB), Y6, Y8
+	VFMADD213PD constants<>+1792(SB), Y6, Y8
 	VFMADD231PD Y4, Y8, Y7
 	VMULPD Y7, Y4, Y4
-	VADDPD constants<>+1792(SB), Y5, Y5
+	VADDPD constants<>+1824(SB), Y5, Y5
 	VPSLLQ $52, Y5, Y5
 	VADDPD constants<>+1216(SB), Y5, Y6
 	VFMADD231PD Y5, Y4, Y6
@@ -19868,30 +20048,30 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y3
 	VMINPD Y3, Y1, Y4
 	VMAXPD Y4, Y0, Y4
-	VXORPS constants<>+1856(SB), Y4, Y4
-	VMULPD constants<>+1312(SB), Y4, Y5
+	VXORPS constants<>+1888(SB), Y4, Y4
+	VMULPD constants<>+1344(SB), Y4, Y5
 	VROUNDPD $0, Y5, Y5
-	VMULPD constants<>+1344(SB), Y5, Y6
-	VSUBPD Y6, Y4, Y4
 	VMULPD constants<>+1376(SB), Y5, Y6
 	VSUBPD Y6, Y4, Y4
+	VMULPD constants<>+1408(SB), Y5, Y6
+	VSUBPD Y6, Y4, Y4
 	VMULPD Y4, Y4, Y6
-	VMOVUPS constants<>+1408(SB), Y7
-	VFMADD213PD constants<>+1440(SB), Y6, Y7
+	VMOVUPS constants<>+1440(SB), Y7
 	VFMADD213PD constants<>+1472(SB), Y6, Y7
 	VFMADD213PD constants<>+1504(SB), Y6, Y7
 	VFMADD213PD constants<>+1536(SB), Y6, Y7
 	VFMADD213PD constants<>+1568(SB), Y6, Y7
+	VFMADD213PD constants<>+1600(SB), Y6, Y7
 	VFMADD213PD constants<>+1216(SB), Y6, Y7
-	VMOVUPS constants<>+1600(SB), Y8
-	VFMADD213PD constants<>+1632(SB), Y6, Y8
+	VMOVUPS constants<>+1632(SB), Y8
 	VFMADD213PD constants<>+1664(SB), Y6, Y8
 	VFMADD213PD constants<>+1696(SB), Y6, Y8
 	VFMADD213PD constants<>+1728(SB), Y6, Y8
 	VFMADD213PD constants<>+1760(SB), Y6, Y8
+	VFMADD213PD constants<>+1792(SB), Y6, Y8
 	VFMADD231PD Y4, Y8, Y7
 	VMULPD Y7, Y4, Y4
-	VADDPD constants<>+1792(SB), Y5, Y5
+	VADDPD constants<>+1824(SB), Y5, Y5
 	VPSLLQ $52, Y5, Y5
 	VADDPD constants<>+1216(SB), Y5, Y6
 	VFMADD231PD Y5, Y4, Y6
@@ -19952,12 +20132,12 @@ loop:
 	VMULPD Y9, Y6, Y6
 	VPSRLQ $52, Y4, Y4
 	VORPS constants<>+2080(SB), Y4, Y4
-	VSUBPD constants<>+1792(SB), Y4, Y4
+	VSUBPD constants<>+1824(SB), Y4, Y4
 	VANDPS constants<>+2528(SB), Y5, Y5
 	VSUBPD Y5, Y4, Y4
 	VFMADD231PD constants<>+2560(SB), Y4, Y6
 	VCMPPD $0x1e, Y3, Y1, Y4
-	VBLENDVPD Y4, constants<>+1824(SB), Y6, Y4
+	VBLENDVPD Y4, constants<>+1856(SB), Y6, Y4
 	VCMPPD $0x00, constants<>+0(SB), Y3, Y5
 	VBLENDVPD Y5, constants<>+2592(SB), Y4, Y4
 	VCMPPD $0x1e, Y3, Y2, Y5
@@ -20000,12 +20180,12 @@ tail:
 	VMULPD Y9, Y6, Y6
 	VPSRLQ $52, Y4, Y4
 	VORPS constants<>+2080(SB), Y4, Y4
-	VSUBPD constants<>+1792(SB), Y4, Y4
+	VSUBPD constants<>+1824(SB), Y4, Y4
 	VANDPS constants<>+2528(SB), Y5, Y5
 	VSUBPD Y5, Y4, Y4
 	VFMADD231PD constants<>+2560(SB), Y4, Y6
 	VCMPPD $0x1e, Y3, Y1, Y4
-	VBLENDVPD Y4, constants<>+1824(SB), Y6, Y4
+	VBLENDVPD Y4, constants<>+1856(SB), Y6, Y4
 	VCMPPD $0x00, constants<>+0(SB), Y3, Y5
 	VBLENDVPD Y5, constants<>+2592(SB), Y4, Y4
 	VCMPPD $0x1e, Y3, Y2, Y5
@@ -20063,12 +20243,12 @@ loop:
 	VMULPD Y10, Y7, Y7
 	VPSRLQ $52, Y5, Y5
 	VORPS constants<>+2080(SB), Y5, Y5
-	VSUBPD constants<>+1792(SB), Y5, Y5
+	VSUBPD constants<>+1824(SB), Y5, Y5
 	VANDPS constants<>+2528(SB), Y6, Y6
 	VSUBPD Y6, Y5, Y5
 	VFMADD231PD constants<>+2560(SB), Y5, Y7
 	VCMPPD $0x1e, Y4, Y1, Y5
-	VBLENDVPD Y5, constants<>+1824(SB), Y7, Y5
+	VBLENDVPD Y5, constants<>+1856(SB), Y7, Y5
 	VCMPPD $0x00, constants<>+0(SB), Y4, Y6
 	VBLENDVPD Y6, constants<>+2592(SB), Y5, Y5
 	VCMPPD $0x1e, Y4, Y2, Y6
@@ -20118,12 +20298,12 @@ tail:
 	VMULPD Y10, Y7, Y7
 	VPSRLQ $52, Y5, Y5
 	VORPS constants<>+2080(SB), Y5, Y5
-	VSUBPD constants<>+1792(SB), Y5, Y5
+	VSUBPD constants<>+1824(SB), Y5, Y5
 	VANDPS constants<>+2528(SB), Y6, Y6
 	VSUBPD Y6, Y5, Y5
 	VFMADD231PD constants<>+2560(SB), Y5, Y7
 	VCMPPD $0x1e, Y4, Y1, Y5
-	VBLENDVPD Y5, constants<>+1824(SB), Y7, Y5
+	VBLENDVPD Y5, constants<>+1856(SB), Y7, Y5
 	VCMPPD $0x00, constants<>+0(SB), Y4, Y6
 	VBLENDVPD Y6, constants<>+2592(SB), Y5, Y5
 	VCMPPD $0x1e, Y4, Y2, Y6
@@ -20144,8 +20324,8 @@ done:
 TEXT ·softplusEachF64(SB), NOSPLIT, $0-48
 	MOVQ x_base+24(FP), R8
 	MOVQ dst_base+0(FP), R9
-	VMOVUPS constants<>+1248(SB), Y0
-	VMOVUPS constants<>+1280(SB), Y1
+	VMOVUPS constants<>+1280(SB), Y0
+	VMOVUPS constants<>+1312(SB), Y1
 	VMOVUPS constants<>+2048(SB), Y2
 	VMOVUPS constants<>+0(SB), Y3
 	VMOVUPS constants<>+1184(SB), Y4
@@ -20164,36 +20344,36 @@ loop:
 	VMOVUPS (R8)(DX*1), Y5
 	VMINPD Y5, Y0, Y6
 	VMAXPD Y6, Y1, Y6
-	VMULPD constants<>+1312(SB), Y6, Y7
+	VMULPD constants<>+1344(SB), Y6, Y7
 	VROUNDPD $0, Y7, Y7
-	VMULPD constants<>+1344(SB), Y7, Y8
-	VSUBPD Y8, Y6, Y6
 	VMULPD constants<>+1376(SB), Y7, Y8
 	VSUBPD Y8, Y6, Y6
+	VMULPD constants<>+1408(SB), Y7, Y8
+	VSUBPD Y8, Y6, Y6
 	VMULPD Y6, Y6, Y8
-	VMOVUPS constants<>+1408(SB), Y9
-	VFMADD213PD constants<>+1440(SB), Y8, Y9
+	VMOVUPS constants<>+1440(SB), Y9
 	VFMADD213PD constants<>+1472(SB), Y8, Y9
 	VFMADD213PD constants<>+1504(SB), Y8, Y9
 	VFMADD213PD constants<>+1536(SB), Y8, Y9
 	VFMADD213PD constants<>+1568(SB), Y8, Y9
+	VFMADD213PD constants<>+1600(SB), Y8, Y9
 	VFMADD213PD constants<>+1216(SB), Y8, Y9
-	VMOVUPS constants<>+1600(SB), Y10
-	VFMADD213PD constants<>+1632(SB), Y8, Y10
+	VMOVUPS constants<>+1632(SB), Y10
 	VFMADD213PD constants<>+1664(SB), Y8, Y10
 	VFMADD213PD constants<>+1696(SB), Y8, Y10
 	VFMADD213PD constants<>+1728(SB), Y8, Y10
 	VFMADD213PD constants<>+1760(SB), Y8, Y10
+	VFMADD213PD constants<>+1792(SB), Y8, Y10
 	VFMADD231PD Y6, Y10, Y9
 	VMULPD Y9, Y6, Y6
 	VADDPD constants<>+1216(SB), Y6, Y6
-	VMULPD constants<>+1760(SB), Y7, Y8
+	VMULPD constants<>+1792(SB), Y7, Y8
 	VROUNDPD $0, Y8, Y8
 	VSUBPD Y8, Y7, Y7
-	VADDPD constants<>+1792(SB), Y7, Y7
+	VADDPD constants<>+1824(SB), Y7, Y7
 	VPSLLQ $52, Y7, Y7
 	VMULPD Y7, Y6, Y6
-	VADDPD constants<>+1792(SB), Y8, Y7
+	VADDPD constants<>+1824(SB), Y8, Y7
 	VPSLLQ $52, Y7, Y7
 	VMULPD Y7, Y6, Y6
 	VADDPD constants<>+1216(SB), Y6, Y7
@@ -20223,12 +20403,12 @@ loop:
 	VMULPD Y13, Y10, Y10
 	VPSRLQ $52, Y8, Y8
 	VORPS constants<>+2080(SB), Y8, Y8
-	VSUBPD constants<>+1792(SB), Y8, Y8
+	VSUBPD constants<>+1824(SB), Y8, Y8
 	VANDPS constants<>+2528(SB), Y9, Y9
 	VSUBPD Y9, Y8, Y8
 	VFMADD231PD constants<>+2560(SB), Y8, Y10
 	VCMPPD $0x1e, Y7, Y3, Y8
-	VBLENDVPD Y8, constants<>+1824(SB), Y10, Y8
+	VBLENDVPD Y8, constants<>+1856(SB), Y10, Y8
 	VCMPPD $0x00, constants<>+0(SB), Y7, Y9
 	VBLENDVPD Y9, constants<>+2592(SB), Y8, Y8
 	VCMPPD $0x1e, Y7, Y4, Y9
@@ -20258,36 +20438,36 @@ tail:
 	VMASKMOVPS (R8)(DX*1), Y15, Y5
 	VMINPD Y5, Y0, Y6
 	VMAXPD Y6, Y1, Y6
-	VMULPD constants<>+1312(SB), Y6, Y7
+	VMULPD constants<>+1344(SB), Y6, Y7
 	VROUNDPD $0, Y7, Y7
-	VMULPD constants<>+1344(SB), Y7, Y8
-	VSUBPD Y8, Y6, Y6
 	VMULPD constants<>+1376(SB), Y7, Y8
 	VSUBPD Y8, Y6, Y6
+	VMULPD constants<>+1408(SB), Y7, Y8
+	VSUBPD Y8, Y6, Y6
 	VMULPD Y6, Y6, Y8
-	VMOVUPS constants<>+1408(SB), Y9
-	VFMADD213PD constants<>+1440(SB), Y8, Y9
+	VMOVUPS constants<>+1440(SB), Y9
 	VFMADD213PD constants<>+1472(SB), Y8, Y9
 	VFMADD213PD constants<>+1504(SB), Y8, Y9
 	VFMADD213PD constants<>+1536(SB), Y8, Y9
 	VFMADD213PD constants<>+1568(SB), Y8, Y9
+	VFMADD213PD constants<>+1600(SB), Y8, Y9
 	VFMADD213PD constants<>+1216(SB), Y8, Y9
-	VMOVUPS constants<>+1600(SB), Y10
-	VFMADD213PD constants<>+1632(SB), Y8, Y10
+	VMOVUPS constants<>+1632(SB), Y10
 	VFMADD213PD constants<>+1664(SB), Y8, Y10
 	VFMADD213PD constants<>+1696(SB), Y8, Y10
 	VFMADD213PD constants<>+1728(SB), Y8, Y10
 	VFMADD213PD constants<>+1760(SB), Y8, Y10
+	VFMADD213PD constants<>+1792(SB), Y8, Y10
 	VFMADD231PD Y6, Y10, Y9
 	VMULPD Y9, Y6, Y6
 	VADDPD constants<>+1216(SB), Y6, Y6
-	VMULPD constants<>+1760(SB), Y7, Y8
+	VMULPD constants<>+1792(SB), Y7, Y8
 	VROUNDPD $0, Y8, Y8
 	VSUBPD Y8, Y7, Y7
-	VADDPD constants<>+1792(SB), Y7, Y7
+	VADDPD constants<>+1824(SB), Y7, Y7
 	VPSLLQ $52, Y7, Y7
 	VMULPD Y7, Y6, Y6
-	VADDPD constants<>+1792(SB), Y8, Y7
+	VADDPD constants<>+1824(SB), Y8, Y7
 	VPSLLQ $52, Y7, Y7
 	VMULPD Y7, Y6, Y6
 	VADDPD constants<>+1216(SB), Y6, Y7
@@ -20317,12 +20497,12 @@ tail:
 	VMULPD Y13, Y10, Y10
 	VPSRLQ $52, Y8, Y8
 	VORPS constants<>+2080(SB), Y8, Y8
-	VSUBPD constants<>+1792(SB), Y8, Y8
+	VSUBPD constants<>+1824(SB), Y8, Y8
 	VANDPS constants<>+2528(SB), Y9, Y9
 	VSUBPD Y9, Y8, Y8
 	VFMADD231PD constants<>+2560(SB), Y8, Y10
 	VCMPPD $0x1e, Y7, Y3, Y8
-	VBLENDVPD Y8, constants<>+1824(SB), Y10, Y8
+	VBLENDVPD Y8, constants<>+1856(SB), Y10, Y8
 	VCMPPD $0x00, constants<>+0(SB), Y7, Y9
 	VBLENDVPD Y9, constants<>+2592(SB), Y8, Y8
 	VCMPPD $0x1e, Y7, Y4, Y9
@@ -20492,74 +20672,74 @@ DATA constants<>+64(SB)/8, $0x3f8000003f800000
 DATA constants<>+72(SB)/8, $0x3f8000003f800000
 DATA constants<>+80(SB)/8, $0x3f8000003f800000
 DATA constants<>+88(SB)/8, $0x3f8000003f800000
-DATA constants<>+96(SB)/8, $0xc2aeac4fc2aeac4f
-DATA constants<>+104(SB)/8, $0xc2aeac4fc2aeac4f
-DATA constants<>+112(SB)/8, $0xc2aeac4fc2aeac4f
-DATA constants<>+120(SB)/8, $0xc2aeac4fc2aeac4f
-DATA constants<>+128(SB)/8, $0x3fb8aa3b3fb8aa3b
-DATA constants<>+136(SB)/8, $0x3fb8aa3b3fb8aa3b
-DATA constants<>+144(SB)/8, $0x3fb8aa3b3fb8aa3b
-DATA constants<>+152(SB)/8, $0x3fb8aa3b3fb8aa3b
-DATA constants<>+160(SB)/8, $0x3f3180003f318000
-DATA constants<>+168(SB)/8, $0x3f3180003f318000
-DATA constants<>+176(SB)/8, $0x3f3180003f318000
-DATA constants<>+184(SB)/8, $0x3f3180003f318000
-DATA constants<>+192(SB)/8, $0xb95e8083b95e8083
-DATA constants<>+200(SB)/8, $0xb95e8083b95e8083
-DATA constants<>+208(SB)/8, $0xb95e8083b95e8083
-DATA constants<>+216(SB)/8, $0xb95e8083b95e8083
-DATA constants<>+224(SB)/8, $0x39500d0139500d01
-DATA constants<>+232(SB)/8, $0x39500d0139500d01
-DATA constants<>+240(SB)/8, $0x39500d0139500d01
-DATA constants<>+248(SB)/8, $0x39500d0139500d01
-DATA constants<>+256(SB)/8, $0x3ab60b613ab60b61
-DATA constants<>+264(SB)/8, $0x3ab60b613ab60b61
-DATA constants<>+272(SB)/8, $0x3ab60b613ab60b61
-DATA constants<>+280(SB)/8, $0x3ab60b613ab60b61
-DATA constants<>+288(SB)/8, $0x3c0888893c088889
-DATA constants<>+296(SB)/8, $0x3c0888893c088889
-DATA constants<>+304(SB)/8, $0x3c0888893c088889
-DATA constants<>+312(SB)/8, $0x3c0888893c088889
-DATA constants<>+320(SB)/8, $0x3d2aaaab3d2aaaab
-DATA constants<>+328(SB)/8, $0x3d2aaaab3d2aaaab
-DATA constants<>+336(SB)/8, $0x3d2aaaab3d2aaaab
-DATA constants<>+344(SB)/8, $0x3d2aaaab3d2aaaab
-DATA constants<>+352(SB)/8, $0x3e2aaaab3e2aaaab
-DATA constants<>+360(SB)/8, $0x3e2aaaab3e2aaaab
-DATA constants<>+368(SB)/8, $0x3e2aaaab3e2aaaab
-DATA constants<>+376(SB)/8, $0x3e2aaaab3e2aaaab
-DATA constants<>+384(SB)/8, $0x3f0000003f000000
-DATA constants<>+392(SB)/8, $0x3f0000003f000000
-DATA constants<>+400(SB)/8, $0x3f0000003f000000
-DATA constants<>+408(SB)/8, $0x3f0000003f000000
-DATA constants<>+416(SB)/8, $0x4b00007f4b00007f
-DATA constants<>+424(SB)/8, $0x4b00007f4b00007f
-DATA constants<>+432(SB)/8, $0x4b00007f4b00007f
-DATA constants<>+440(SB)/8, $0x4b00007f4b00007f
-DATA constants<>+448(SB)/8, $0x7fffffff7fffffff
-DATA constants<>+456(SB)/8, $0x7fffffff7fffffff
-DATA constants<>+464(SB)/8, $0x7fffffff7fffffff
-DATA constants<>+472(SB)/8, $0x7fffffff7fffffff
-DATA constants<>+480(SB)/8, $0x8000000080000000
-DATA constants<>+488(SB)/8, $0x8000000080000000
-DATA constants<>+496(SB)/8, $0x8000000080000000
-DATA constants<>+504(SB)/8, $0x8000000080000000
-DATA constants<>+512(SB)/8, $0x4300000043000000
-DATA constants<>+520(SB)/8, $0x4300000043000000
-DATA constants<>+528(SB)/8, $0x4300000043000000
-DATA constants<>+536(SB)/8, $0x4300000043000000
-DATA constants<>+544(SB)/8, $0xc3000000c3000000
-DATA constants<>+552(SB)/8, $0xc3000000c3000000
-DATA constants<>+560(SB)/8, $0xc3000000c3000000
-DATA constants<>+568(SB)/8, $0xc3000000c3000000
-DATA constants<>+576(SB)/8, $0x41a0000041a00000
-DATA constants<>+584(SB)/8, $0x41a0000041a00000
-DATA constants<>+592(SB)/8, $0x41a0000041a00000
-DATA constants<>+600(SB)/8, $0x41a0000041a00000
-DATA constants<>+608(SB)/8, $0xbf800000bf800000
-DATA constants<>+616(SB)/8, $0xbf800000bf800000
-DATA constants<>+624(SB)/8, $0xbf800000bf800000
-DATA constants<>+632(SB)/8, $0xbf800000bf800000
+DATA constants<>+96(SB)/8, $0xbf800000bf800000
+DATA constants<>+104(SB)/8, $0xbf800000bf800000
+DATA constants<>+112(SB)/8, $0xbf800000bf800000
+DATA constants<>+120(SB)/8, $0xbf800000bf800000
+DATA constants<>+128(SB)/8, $0xc2aeac4fc2aeac4f
+DATA constants<>+136(SB)/8, $0xc2aeac4fc2aeac4f
+DATA constants<>+144(SB)/8, $0xc2aeac4fc2aeac4f
+DATA constants<>+152(SB)/8, $0xc2aeac4fc2aeac4f
+DATA constants<>+160(SB)/8, $0x3fb8aa3b3fb8aa3b
+DATA constants<>+168(SB)/8, $0x3fb8aa3b3fb8aa3b
+DATA constants<>+176(SB)/8, $0x3fb8aa3b3fb8aa3b
+DATA constants<>+184(SB)/8, $0x3fb8aa3b3fb8aa3b
+DATA constants<>+192(SB)/8, $0x3f3180003f318000
+DATA constants<>+200(SB)/8, $0x3f3180003f318000
+DATA constants<>+208(SB)/8, $0x3f3180003f318000
+DATA constants<>+216(SB)/8, $0x3f3180003f318000
+DATA constants<>+224(SB)/8, $0xb95e8083b95e8083
+DATA constants<>+232(SB)/8, $0xb95e8083b95e8083
+DATA constants<>+240(SB)/8, $0xb95e8083b95e8083
+DATA constants<>+248(SB)/8, $0xb95e8083b95e8083
+DATA constants<>+256(SB)/8, $0x39500d0139500d01
+DATA constants<>+264(SB)/8, $0x39500d0139500d01
+DATA constants<>+272(SB)/8, $0x39500d0139500d01
+DATA constants<>+280(SB)/8, $0x39500d0139500d01
+DATA constants<>+288(SB)/8, $0x3ab60b613ab60b61
+DATA constants<>+296(SB)/8, $0x3ab60b613ab60b61
+DATA constants<>+304(SB)/8, $0x3ab60b613ab60b61
+DATA constants<>+312(SB)/8, $0x3ab60b613ab60b61
+DATA constants<>+320(SB)/8, $0x3c0888893c088889
+DATA constants<>+328(SB)/8, $0x3c0888893c088889
+DATA constants<>+336(SB)/8, $0x3c0888893c088889
+DATA constants<>+344(SB)/8, $0x3c0888893c088889
+DATA constants<>+352(SB)/8, $0x3d2aaaab3d2aaaab
+DATA constants<>+360(SB)/8, $0x3d2aaaab3d2aaaab
+DATA constants<>+368(SB)/8, $0x3d2aaaab3d2aaaab
+DATA constants<>+376(SB)/8, $0x3d2aaaab3d2aaaab
+DATA constants<>+384(SB)/8, $0x3e2aaaab3e2aaaab
+DATA constants<>+392(SB)/8, $0x3e2aaaab3e2aaaab
+DATA constants<>+400(SB)/8, $0x3e2aaaab3e2aaaab
+DATA constants<>+408(SB)/8, $0x3e2aaaab3e2aaaab
+DATA constants<>+416(SB)/8, $0x3f0000003f000000
+DATA constants<>+424(SB)/8, $0x3f0000003f000000
+DATA constants<>+432(SB)/8, $0x3f0000003f000000
+DATA constants<>+440(SB)/8, $0x3f0000003f000000
+DATA constants<>+448(SB)/8, $0x4b00007f4b00007f
+DATA constants<>+456(SB)/8, $0x4b00007f4b00007f
+DATA constants<>+464(SB)/8, $0x4b00007f4b00007f
+DATA constants<>+472(SB)/8, $0x4b00007f4b00007f
+DATA constants<>+480(SB)/8, $0x7fffffff7fffffff
+DATA constants<>+488(SB)/8, $0x7fffffff7fffffff
+DATA constants<>+496(SB)/8, $0x7fffffff7fffffff
+DATA constants<>+504(SB)/8, $0x7fffffff7fffffff
+DATA constants<>+512(SB)/8, $0x8000000080000000
+DATA constants<>+520(SB)/8, $0x8000000080000000
+DATA constants<>+528(SB)/8, $0x8000000080000000
+DATA constants<>+536(SB)/8, $0x8000000080000000
+DATA constants<>+544(SB)/8, $0x4300000043000000
+DATA constants<>+552(SB)/8, $0x4300000043000000
+DATA constants<>+560(SB)/8, $0x4300000043000000
+DATA constants<>+568(SB)/8, $0x4300000043000000
+DATA constants<>+576(SB)/8, $0xc3000000c3000000
+DATA constants<>+584(SB)/8, $0xc3000000c3000000
+DATA constants<>+592(SB)/8, $0xc3000000c3000000
+DATA constants<>+600(SB)/8, $0xc3000000c3000000
+DATA constants<>+608(SB)/8, $0x41a0000041a00000
+DATA constants<>+616(SB)/8, $0x41a0000041a00000
+DATA constants<>+624(SB)/8, $0x41a0000041a00000
+DATA constants<>+632(SB)/8, $0x41a0000041a00000
 DATA constants<>+640(SB)/8, $0x4000000040000000
 DATA constants<>+648(SB)/8, $0x4000000040000000
 DATA constants<>+656(SB)/8, $0x4000000040000000
@@ -20636,94 +20816,94 @@ DATA constants<>+1216(SB)/8, $0x3ff0000000000000
 DATA constants<>+1224(SB)/8, $0x3ff0000000000000
 DATA constants<>+1232(SB)/8, $0x3ff0000000000000
 DATA constants<>+1240(SB)/8, $0x3ff0000000000000
-DATA constants<>+1248(SB)/8, $0x4090000000000000
-DATA constants<>+1256(SB)/8, $0x4090000000000000
-DATA constants<>+1264(SB)/8, $0x4090000000000000
-DATA constants<>+1272(SB)/8, $0x4090000000000000
-DATA constants<>+1280(SB)/8, $0xc090000000000000
-DATA constants<>+1288(SB)/8, $0xc090000000000000
-DATA constants<>+1296(SB)/8, $0xc090000000000000
-DATA constants<>+1304(SB)/8, $0xc090000000000000
-DATA constants<>+1312(SB)/8, $0x3ff71547652b82fe
-DATA constants<>+1320(SB)/8, $0x3ff71547652b82fe
-DATA constants<>+1328(SB)/8, $0x3ff71547652b82fe
-DATA constants<>+1336(SB)/8, $0x3ff71547652b82fe
-DATA constants<>+1344(SB)/8, $0x3fe6300000000000
-DATA constants<>+1352(SB)/8, $0x3fe6300000000000
-DATA constants<>+1360(SB)/8, $0x3fe6300000000000
-DATA constants<>+1368(SB)/8, $0x3fe6300000000000
-DATA constants<>+1376(SB)/8, $0xbf2bd0105c610ca8
-DATA constants<>+1384(SB)/8, $0xbf2bd0105c610ca8
-DATA constants<>+1392(SB)/8, $0xbf2bd0105c610ca8
-DATA constants<>+1400(SB)/8, $0xbf2bd0105c610ca8
-DATA constants<>+1408(SB)/8, $0x3de6124613a86d09
-DATA constants<>+1416(SB)/8, $0x3de6124613a86d09
-DATA constants<>+1424(SB)/8, $0x3de6124613a86d09
-DATA constants<>+1432(SB)/8, $0x3de6124613a86d09
-DATA constants<>+1440(SB)/8, $0x3e5ae64567f544e4
-DATA constants<>+1448(SB)/8, $0x3e5ae64567f544e4
-DATA constants<>+1456(SB)/8, $0x3e5ae64567f544e4
-DATA constants<>+1464(SB)/8, $0x3e5ae64567f544e4
-DATA constants<>+1472(SB)/8, $0x3ec71de3a556c734
-DATA constants<>+1480(SB)/8, $0x3ec71de3a556c734
-DATA constants<>+1488(SB)/8, $0x3ec71de3a556c734
-DATA constants<>+1496(SB)/8, $0x3ec71de3a556c734
-DATA constants<>+1504(SB)/8, $0x3f2a01a01a01a01a
-DATA constants<>+1512(SB)/8, $0x3f2a01a01a01a01a
-DATA constants<>+1520(SB)/8, $0x3f2a01a01a01a01a
-DATA constants<>+1528(SB)/8, $0x3f2a01a01a01a01a
-DATA constants<>+1536(SB)/8, $0x3f81111111111111
-DATA constants<>+1544(SB)/8, $0x3f81111111111111
-DATA constants<>+1552(SB)/8, $0x3f81111111111111
-DATA constants<>+1560(SB)/8, $0x3f81111111111111
-DATA constants<>+1568(SB)/8, $0x3fc5555555555555
-DATA constants<>+1576(SB)/8, $0x3fc5555555555555
-DATA constants<>+1584(SB)/8, $0x3fc5555555555555
-DATA constants<>+1592(SB)/8, $0x3fc5555555555555
-DATA constants<>+1600(SB)/8, $0x3e21eed8eff8d898
-DATA constants<>+1608(SB)/8, $0x3e21eed8eff8d898
-DATA constants<>+1616(SB)/8, $0x3e21eed8eff8d898
-DATA constants<>+1624(SB)/8, $0x3e21eed8eff8d898
-DATA constants<>+1632(SB)/8, $0x3e927e4fb7789f5c
-DATA constants<>+1640(SB)/8, $0x3e927e4fb7789f5c
-DATA constants<>+1648(SB)/8, $0x3e927e4fb7789f5c
-DATA constants<>+1656(SB)/8, $0x3e927e4fb7789f5c
-DATA constants<>+1664(SB)/8, $0x3efa01a01a01a01a
-DATA constants<>+1672(SB)/8, $0x3efa01a01a01a01a
-DATA constants<>+1680(SB)/8, $0x3efa01a01a01a01a
-DATA constants<>+1688(SB)/8, $0x3efa01a01a01a01a
-DATA constants<>+1696(SB)/8, $0x3f56c16c16c16c17
-DATA constants<>+1704(SB)/8, $0x3f56c16c16c16c17
-DATA constants<>+1712(SB)/8, $0x3f56c16c16c16c17
-DATA constants<>+1720(SB)/8, $0x3f56c16c16c16c17
-DATA constants<>+1728(SB)/8, $0x3fa5555555555555
-DATA constants<>+1736(SB)/8, $0x3fa5555555555555
-DATA constants<>+1744(SB)/8, $0x3fa5555555555555
-DATA constants<>+1752(SB)/8, $0x3fa5555555555555
-DATA constants<>+1760(SB)/8, $0x3fe0000000000000
-DATA constants<>+1768(SB)/8, $0x3fe0000000000000
-DATA constants<>+1776(SB)/8, $0x3fe0000000000000
-DATA constants<>+1784(SB)/8, $0x3fe0000000000000
-DATA constants<>+1792(SB)/8, $0x43300000000003ff
-DATA constants<>+1800(SB)/8, $0x43300000000003ff
-DATA constants<>+1808(SB)/8, $0x43300000000003ff
-DATA constants<>+1816(SB)/8, $0x43300000000003ff
-DATA constants<>+1824(SB)/8, $0x7fffffffffffffff
-DATA constants<>+1832(SB)/8, $0x7fffffffffffffff
-DATA constants<>+1840(SB)/8, $0x7fffffffffffffff
-DATA constants<>+1848(SB)/8, $0x7fffffffffffffff
-DATA constants<>+1856(SB)/8, $0x8000000000000000
-DATA constants<>+1864(SB)/8, $0x8000000000000000
-DATA constants<>+1872(SB)/8, $0x8000000000000000
-DATA constants<>+1880(SB)/8, $0x8000000000000000
-DATA constants<>+1888(SB)/8, $0x4034000000000000
-DATA constants<>+1896(SB)/8, $0x4034000000000000
-DATA constants<>+1904(SB)/8, $0x4034000000000000
-DATA constants<>+1912(SB)/8, $0x4034000000000000
-DATA constants<>+1920(SB)/8, $0xbff0000000000000
-DATA constants<>+1928(SB)/8, $0xbff0000000000000
-DATA constants<>+1936(SB)/8, $0xbff0000000000000
-DATA constants<>+1944(SB)/8, $0xbff0000000000000
+DATA constants<>+1248(SB)/8, $0xbff0000000000000
+DATA constants<>+1256(SB)/8, $0xbff0000000000000
+DATA constants<>+1264(SB)/8, $0xbff0000000000000
+DATA constants<>+1272(SB)/8, $0xbff0000000000000
+DATA constants<>+1280(SB)/8, $0x4090000000000000
+DATA constants<>+1288(SB)/8, $0x4090000000000000
+DATA constants<>+1296(SB)/8, $0x4090000000000000
+DATA constants<>+1304(SB)/8, $0x4090000000000000
+DATA constants<>+1312(SB)/8, $0xc090000000000000
+DATA constants<>+1320(SB)/8, $0xc090000000000000
+DATA constants<>+1328(SB)/8, $0xc090000000000000
+DATA constants<>+1336(SB)/8, $0xc090000000000000
+DATA constants<>+1344(SB)/8, $0x3ff71547652b82fe
+DATA constants<>+1352(SB)/8, $0x3ff71547652b82fe
+DATA constants<>+1360(SB)/8, $0x3ff71547652b82fe
+DATA constants<>+1368(SB)/8, $0x3ff71547652b82fe
+DATA constants<>+1376(SB)/8, $0x3fe6300000000000
+DATA constants<>+1384(SB)/8, $0x3fe6300000000000
+DATA constants<>+1392(SB)/8, $0x3fe6300000000000
+DATA constants<>+1400(SB)/8, $0x3fe6300000000000
+DATA constants<>+1408(SB)/8, $0xbf2bd0105c610ca8
+DATA constants<>+1416(SB)/8, $0xbf2bd0105c610ca8
+DATA constants<>+1424(SB)/8, $0xbf2bd0105c610ca8
+DATA constants<>+1432(SB)/8, $0xbf2bd0105c610ca8
+DATA constants<>+1440(SB)/8, $0x3de6124613a86d09
+DATA constants<>+1448(SB)/8, $0x3de6124613a86d09
+DATA constants<>+1456(SB)/8, $0x3de6124613a86d09
+DATA constants<>+1464(SB)/8, $0x3de6124613a86d09
+DATA constants<>+1472(SB)/8, $0x3e5ae64567f544e4
+DATA constants<>+1480(SB)/8, $0x3e5ae64567f544e4
+DATA constants<>+1488(SB)/8, $0x3e5ae64567f544e4
+DATA constants<>+1496(SB)/8, $0x3e5ae64567f544e4
+DATA constants<>+1504(SB)/8, $0x3ec71de3a556c734
+DATA constants<>+1512(SB)/8, $0x3ec71de3a556c734
+DATA constants<>+1520(SB)/8, $0x3ec71de3a556c734
+DATA constants<>+1528(SB)/8, $0x3ec71de3a556c734
+DATA constants<>+1536(SB)/8, $0x3f2a01a01a01a01a
+DATA constants<>+1544(SB)/8, $0x3f2a01a01a01a01a
+DATA constants<>+1552(SB)/8, $0x3f2a01a01a01a01a
+DATA constants<>+1560(SB)/8, $0x3f2a01a01a01a01a
+DATA constants<>+1568(SB)/8, $0x3f81111111111111
+DATA constants<>+1576(SB)/8, $0x3f81111111111111
+DATA constants<>+1584(SB)/8, $0x3f81111111111111
+DATA constants<>+1592(SB)/8, $0x3f81111111111111
+DATA constants<>+1600(SB)/8, $0x3fc5555555555555
+DATA constants<>+1608(SB)/8, $0x3fc5555555555555
+DATA constants<>+1616(SB)/8, $0x3fc5555555555555
+DATA constants<>+1624(SB)/8, $0x3fc5555555555555
+DATA constants<>+1632(SB)/8, $0x3e21eed8eff8d898
+DATA constants<>+1640(SB)/8, $0x3e21eed8eff8d898
+DATA constants<>+1648(SB)/8, $0x3e21eed8eff8d898
+DATA constants<>+1656(SB)/8, $0x3e21eed8eff8d898
+DATA constants<>+1664(SB)/8, $0x3e927e4fb7789f5c
+DATA constants<>+1672(SB)/8, $0x3e927e4fb7789f5c
+DATA constants<>+1680(SB)/8, $0x3e927e4fb7789f5c
+DATA constants<>+1688(SB)/8, $0x3e927e4fb7789f5c
+DATA constants<>+1696(SB)/8, $0x3efa01a01a01a01a
+DATA constants<>+1704(SB)/8, $0x3efa01a01a01a01a
+DATA constants<>+1712(SB)/8, $0x3efa01a01a01a01a
+DATA constants<>+1720(SB)/8, $0x3efa01a01a01a01a
+DATA constants<>+1728(SB)/8, $0x3f56c16c16c16c17
+DATA constants<>+1736(SB)/8, $0x3f56c16c16c16c17
+DATA constants<>+1744(SB)/8, $0x3f56c16c16c16c17
+DATA constants<>+1752(SB)/8, $0x3f56c16c16c16c17
+DATA constants<>+1760(SB)/8, $0x3fa5555555555555
+DATA constants<>+1768(SB)/8, $0x3fa5555555555555
+DATA constants<>+1776(SB)/8, $0x3fa5555555555555
+DATA constants<>+1784(SB)/8, $0x3fa5555555555555
+DATA constants<>+1792(SB)/8, $0x3fe0000000000000
+DATA constants<>+1800(SB)/8, $0x3fe0000000000000
+DATA constants<>+1808(SB)/8, $0x3fe0000000000000
+DATA constants<>+1816(SB)/8, $0x3fe0000000000000
+DATA constants<>+1824(SB)/8, $0x43300000000003ff
+DATA constants<>+1832(SB)/8, $0x43300000000003ff
+DATA constants<>+1840(SB)/8, $0x43300000000003ff
+DATA constants<>+1848(SB)/8, $0x43300000000003ff
+DATA constants<>+1856(SB)/8, $0x7fffffffffffffff
+DATA constants<>+1864(SB)/8, $0x7fffffffffffffff
+DATA constants<>+1872(SB)/8, $0x7fffffffffffffff
+DATA constants<>+1880(SB)/8, $0x7fffffffffffffff
+DATA constants<>+1888(SB)/8, $0x8000000000000000
+DATA constants<>+1896(SB)/8, $0x8000000000000000
+DATA constants<>+1904(SB)/8, $0x8000000000000000
+DATA constants<>+1912(SB)/8, $0x8000000000000000
+DATA constants<>+1920(SB)/8, $0x4034000000000000
+DATA constants<>+1928(SB)/8, $0x4034000000000000
+DATA constants<>+1936(SB)/8, $0x4034000000000000
+DATA constants<>+1944(SB)/8, $0x4034000000000000
 DATA constants<>+1952(SB)/8, $0x4000000000000000
 DATA constants<>+1960(SB)/8, $0x4000000000000000
 DATA constants<>+1968(SB)/8, $0x4000000000000000

@@ -149,6 +149,12 @@ func atMostF32(dst []float32, x []float32, bound float32)
 func atLeastF32(dst []float32, x []float32, bound float32)
 
 //go:noescape
+func clipF32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func signF32(dst []float32, x []float32)
+
+//go:noescape
 func rectifyEachF32(dst []float32, x []float32, bias []float32)
 
 //go:noescape
@@ -250,6 +256,8 @@ var assembly32 = assembly[float32]{
 		Above:           aboveF32,
 		AtMost:          atMostF32,
 		AtLeast:         atLeastF32,
+		Clip:            clipF32,
+		Sign:            signF32,
 		RectifyEach:     rectifyEachF32,
 		RectifyOne:      rectifyOneF32,
 		RectifyDiffEach: rectifyDiffEachF32,
@@ -422,6 +430,12 @@ func atMostF64(dst []float64, x []float64, bound float64)
 func atLeastF64(dst []float64, x []float64, bound float64)
 
 //go:noescape
+func clipF64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func signF64(dst []float64, x []float64)
+
+//go:noescape
 func rectifyEachF64(dst []float64, x []float64, bias []float64)
 
 //go:noescape
@@ -523,6 +537,8 @@ var assembly64 = assembly[float64]{
 		Above:           aboveF64,
 		AtMost:          atMostF64,
 		AtLeast:         atLeastF64,
+		Clip:            clipF64,
+		Sign:            signF64,
 		RectifyEach:     rectifyEachF64,
 		RectifyOne:      rectifyOneF64,
 		RectifyDiffEach: rectifyDiffEachF64,
