@@ -136,7 +136,7 @@ func (l loops[T]) broadcast(in *instruction, c broadcast) *partition {
 		apply = swapped(apply)
 	}
 
-	// The pattern is the smaller operand, spread over the length of a block of the channelLayout.
+	// The pattern is the smaller operand, spread over the length of a block of the ChannelLayout.
 	var pattern []T
 	isSpread := c.Block() > c.Size
 	begin := func(_ *fastOp, b *block[T]) {

@@ -8,10 +8,9 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 // A batchNorm computes gorgonia.BatchNormOp or its gradient. That op only normalizes: the scale and the bias are other

@@ -11,10 +11,9 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels/kernelstest"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 func (r *trial) constant(x float64) *gorgonia.Node {

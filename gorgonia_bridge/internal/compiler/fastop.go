@@ -6,9 +6,8 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
 // A fastOp replaces an op of Gorgonia in one Program. It computes with the loops of package kernels, and reuses its memory.
@@ -37,7 +36,7 @@ type fastOp struct {
 	combine func(terms []float64) bool
 	terms   []float64
 
-	operand *tensor.Dense // that operand, until output is called
+	operand *tensor.Dense // the one that over names, until output is called
 	kept    *tensor.Dense // the memory that is reused
 }
 

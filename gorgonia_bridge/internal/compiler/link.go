@@ -7,9 +7,8 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/blocking"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 // From the plan of a chain (schedule.go) to its stages and slots (chain.go).

@@ -9,10 +9,9 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
 // A Program computes a list of nodes without a graph or a machine. It changes no node:

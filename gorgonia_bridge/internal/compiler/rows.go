@@ -5,7 +5,6 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )

@@ -140,14 +140,11 @@ func (t *tape) assignOutputs() {
 	}
 	for i := range t.program {
 		in := &t.program[i]
-		if in.removed || in.fast == nil {
+		if in.removed || in.fast == nil || in.over < 0 {
 			continue
 		}
-		if in.over >= 0 {
-			r := in.reads[in.over]
-			if last[r] == i && !viewed[r] && by[r].lendsMemory(in.fast.shape) {
-				in.fast.over = in.over
-			}
+		if r := in.reads[in.over]; last[r] == i && !viewed[r] && by[r].lendsMemory(in.fast.shape) {
+			in.fast.over = in.over
 		}
 	}
 }

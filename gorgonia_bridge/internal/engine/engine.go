@@ -18,6 +18,7 @@ func IsEngine(e tensor.Engine) bool {
 	return is
 }
 
+// hasFastLoops is the mark that IsEngine looks for.
 func (Engine) hasFastLoops() {}
 
 // Transpose moves the elements of a into their new order. The shape and strides of a

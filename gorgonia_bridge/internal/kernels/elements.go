@@ -44,13 +44,13 @@ type elementLoops[T float] struct {
 	// Functions has unary functions by Gorgonia's names. Without assembly it is empty, and Gorgonia's loops run.
 	Functions map[string]function[T]
 
-	// wideRowMaxima is loops.rowMaxima for one or more rows of at least wideRowBytes. It is nil without assembly.
+	// wideRowMaxima is Loops.RowMaxima for one or more rows of at least wideRowBytes. It is nil without assembly.
 	wideRowMaxima func(dst, x []T, width int)
 
 	// Streaming is nil if the kernel has no such stores.
 	Streaming *streaming[T]
 
-	// PoolBand and poolBandDiff compute 2×2 max pooling and its gradient, for bandBytes of each row of y.
+	// PoolBand and PoolBandDiff compute 2×2 max pooling and its gradient, for BandBytes of each row of y.
 	// They are nil without assembly.
 	PoolBand     func(y, x []T, m *Image)
 	PoolBandDiff func(dx, x, y, dy []T, m *Image)

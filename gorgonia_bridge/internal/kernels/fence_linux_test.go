@@ -6,9 +6,8 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"github.com/ringrun/ringrun/ring/ringtest"
-
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels/kernelstest"
+	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
 // fenced returns no more memory than a matrix must have.

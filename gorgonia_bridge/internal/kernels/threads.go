@@ -43,7 +43,7 @@ func ParallelFor(n, cost int, f func(i int)) {
 	}
 }
 
-// A crew is the goroutines that help with one call of parallelFor at a time. Nested and concurrent calls get no help.
+// A crew is the goroutines that help with one call of ParallelFor at a time. Nested and concurrent calls get no help.
 //
 // The caller starts on the tasks at once, and never waits for a helper to arrive. Waking a thread takes as long as
 // many tasks, so a helper looks for another call for a moment before it ends. Nobody waits for that.

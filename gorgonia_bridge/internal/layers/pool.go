@@ -132,7 +132,7 @@ func pool[T float](op poolOp, l *kernels.Loops[T], to []T, in [3]*tensor.Dense) 
 	})
 }
 
-// bandsOf returns the first columns of the bands that cover the result, or nil if poolBand does not apply. The last band
+// bandsOf returns the first columns of the bands that cover the result, or nil if PoolBand does not apply. The last band
 // may overlap the previous one.
 func bandsOf[T float](l *kernels.Loops[T], w Window, m image) (columns []int) {
 	width := kernels.BandBytes / kernels.SizeOf[T]()

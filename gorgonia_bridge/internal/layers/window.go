@@ -14,7 +14,7 @@ import (
 type Window struct {
 	Kernel, Pad, stride, dilation [2]int
 
-	// pad lies before the first pixel, and padAfter behind the last.
+	// Pad lies before the first pixel, and PadAfter behind the last.
 	PadAfter [2]int
 }
 
