@@ -40,6 +40,11 @@ func (p *program) addBuilding() {
 	}
 }
 
+// drawsWeightsForTheBody reports whether the first machine on random weights is created in the body.
+func (p *program) drawsWeightsForTheBody() bool {
+	return p.has("start", "random") && !p.has("building", "before the loop", "a graph for each epoch", "a graph for the last rows")
+}
+
 // build replaces the training graph and its machine. The weights keep their tensors.
 func (p *program) build(rows int) *network {
 	p.net = p.newTrainingNetwork(rows)

@@ -20,7 +20,7 @@
 //
 //	settings_test.go   the peers, options and faults of a seed
 //	run_test.go        the launcher; faults_test.go strikes its processes
-//	judge_test.go      what a run may end with
+//	judge_test.go      what a run may end with; oracle_test.go has the results that it must have
 //	examples_test.go   programs and faults with which the runtime has once been wrong
 //	planted_test.go    wrong rules that the seeds must find
 package loops

@@ -20,10 +20,10 @@ func (e example) check(t *testing.T) {
 		}
 	}
 
-	want, _, problem := wantedResult(t, h)
+	o, problem := newOracle(t, h)
 	if problem == "" && e.peers > 0 {
 		r := runWithPeers(t, h, setting{peers: e.peers, every: 1, hasHosts: true, pace: 2 * time.Millisecond, faults: e.faults})
-		if problem = r.judge(want).problem; len(r.struck) < len(e.faults) {
+		if problem = r.judge(o).problem; len(r.struck) < len(e.faults) {
 			t.Errorf("only these faults have struck: %v", r.struck)
 		}
 	}

@@ -125,7 +125,7 @@ func (r *trial) harm(p *process, f fault) {
 	case cut:
 		p.wasCut = true
 		for other := range 2 * maxPeers {
-			if host := fmt.Sprint("127.0.0.", 1+other); host != p.host {
+			if host := hostOf(other); host != p.host {
 				time.AfterFunc(cutTime, r.net.Break(p.host, host, memnet.DropAll))
 				time.AfterFunc(cutTime, r.net.Break(host, p.host, memnet.DropAll))
 			}

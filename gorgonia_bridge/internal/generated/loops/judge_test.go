@@ -32,7 +32,7 @@ type verdict struct {
 }
 
 // judge compares a trial with the result of the plain program.
-func (r *trial) judge(want Result) (v verdict) {
+func (r *trial) judge(o *oracle) (v verdict) {
 	var results []Result
 	for _, p := range r.all {
 		refusal := r.refusalOf(p)
@@ -52,9 +52,9 @@ func (r *trial) judge(want Result) (v verdict) {
 		return v
 	}
 
-	for _, p := range r.all {
-		if difference := want.Difference(p.result, r.habits.Tolerance()); difference != "" {
-			v.problem = p.id + ": " + difference
+	var want Result
+	for l := r.all[0].launch; l != nil; l = l.next {
+		if want, v.problem = o.match(l.processes, len(r.all)); v.problem != "" {
 			return v
 		}
 	}
@@ -102,7 +102,8 @@ func (p *process) isExcused() bool {
 	case p.fate == drain && errors.Is(p.err, elastic.ErrDrained):
 		return true
 	}
-	return (p.isNewcomer || p.wasCut) && errors.Is(p.err, elastic.ErrOver)
+	isTooLate := errors.Is(p.err, elastic.ErrOver) || (!p.hasState && strings.Contains(p.err.Error(), "has ended"))
+	return (p.isNewcomer || p.wasCut) && isTooLate
 }
 
 // unexplainedWarning returns a warning about the program, or about peers that have diverged, or "".
@@ -112,7 +113,8 @@ func (r *trial) unexplainedWarning() string {
 
 	for _, entry := range r.warnings.All() {
 		isOfRefusal := forgets && strings.Contains(entry.Message, "The run continues without")
-		if (strings.Contains(entry.Message, "bridge:") || strings.Contains(entry.Message, "diverged")) && !isOfRefusal {
+		isOfStart := r.habits.Has("start", "random") && strings.Contains(entry.Message, "That is right for a frozen weight")
+		if (strings.Contains(entry.Message, "bridge:") || strings.Contains(entry.Message, "diverged")) && !isOfRefusal && !isOfStart {
 			return entry.LoggerName + " warns: " + entry.Message
 		}
 	}

@@ -91,10 +91,10 @@ func TestGeneratedLoops(t *testing.T) {
 func tryEverywhere(t *testing.T, seed uint64, counts *tally) {
 	h := HabitsOf(seed)
 	t.Log(h)
-	want, moments, problem := wantedResult(t, h)
+	o, problem := newOracle(t, h)
 	if problem != "" {
 		fails := func(h Habits) bool {
-			_, _, problem := wantedResult(t, h)
+			_, problem := newOracle(t, h)
 			return problem != ""
 		}
 		t.Fatalf("%s\nthese habits are enough: %v", problem, shrink(h, fails))
@@ -105,9 +105,9 @@ func tryEverywhere(t *testing.T, seed uint64, counts *tally) {
 		if *onlyPeers != 0 && *onlyPeers != peers {
 			continue
 		}
-		s := settingOf(seed, peers, h, moments)
+		s := settingOf(seed, peers, h, o.moments)
 		r := runWithPeers(t, h, s)
-		v := r.judge(want)
+		v := r.judge(o)
 		counts.addTrial(r, v)
 		if v.problem == "" {
 			continue
@@ -121,39 +121,13 @@ func tryEverywhere(t *testing.T, seed uint64, counts *tally) {
 	}
 }
 
-// wantedResult returns the result and the moments of the plain program, and checks the wrapped one without a launcher.
-func wantedResult(t *testing.T, h Habits) (want Result, moments []Moment, problem string) {
-	alone, err := runAlone(t, h)
-	if isAlwaysRefused(h) {
-		if err == nil || !strings.Contains(err.Error(), mistakes[h["mistake"]]) {
-			problem = fmt.Sprint("without a launcher, the mistake is not refused: ", err)
-		}
-		return nil, []Moment{{Step: 1, Place: BeforePass}}, problem
-	}
-
-	want, moments, plainErr := runPlain(t, h)
-	switch {
-	case plainErr != nil:
-		return nil, nil, fmt.Sprint("the plain program: ", plainErr)
-	case err != nil:
-		return nil, nil, fmt.Sprint("without a launcher: ", err)
-	case h.Has("dropout", "half"): // Gorgonia seeds it from the clock
-		return alone, moments, ""
-	}
-
-	if problem = want.Difference(alone, h.Tolerance()) + want.Missing(false, alone); problem != "" {
-		problem = "without a launcher: " + problem
-	}
-	return want, moments, problem
-}
-
 // problemOf returns "" if a program keeps the promise in this setting.
 func (s setting) problemOf(t *testing.T, h Habits) string {
-	want, _, problem := wantedResult(t, h)
+	o, problem := newOracle(t, h)
 	if problem != "" {
 		return problem
 	}
-	return runWithPeers(t, h, s).judge(want).problem
+	return runWithPeers(t, h, s).judge(o).problem
 }
 
 // shrink drops each habit without which a program still fails.

@@ -31,8 +31,8 @@ type Ring interface {
 type Process struct {
 	Habits Habits
 	Ring   Ring
-	// Seed selects the initial weights, unless the program seeds them itself.
-	Seed int64
+	// Seeds select the initial weights of the first and the second model, unless the program seeds them itself.
+	Seeds [2]int64
 	// Visit is called at each Place. It may be nil.
 	Visit func(Moment)
 }
@@ -85,6 +85,8 @@ type program struct {
 	stops              bool
 	// hasSeenEpoch is set if this process has run the body for the first batch of the epoch, and has missed none since.
 	hasSeenEpoch bool
+	// hasOwnWeights is set in the step that shows the Ring random weights. The peers have the same ones only after it.
+	hasOwnWeights bool
 	// loss is that of the last pass.
 	loss G.Value
 
@@ -132,7 +134,7 @@ func (process Process) newProgram(result Result, training int) *program {
 	p := &program{Process: process, result: result, training: training, variables: map[string]*G.Node{}, in: map[Place][]func(){}}
 	p.initial = rand.New(rand.NewSource(int64(training)))
 	if p.has("start", "random") {
-		p.initial.Seed(int64(training) + 2*p.Seed)
+		p.initial.Seed(int64(training) + 2*p.Seeds[training])
 	}
 
 	p.rows, _ = strconv.Atoi(p.Habits["rows"])
@@ -226,6 +228,9 @@ func (p *program) skips() bool {
 
 // learn is the body of the loop.
 func (p *program) learn() {
+	p.hasOwnWeights = p.drawsWeightsForTheBody() && p.count() <= 1
+	defer func() { p.hasOwnWeights = false }()
+
 	p.pass(BeforePass)
 	if p.has("building", "a machine for each batch", "a graph for each batch", "a Lisp machine for each batch") {
 		p.net.vm = p.trainingMachine(p.net)
@@ -269,15 +274,17 @@ func (p *program) visit(place Place) {
 
 // print records a line of the program's output, on every peer that is current.
 func (p *program) print(name string, numbers ...float64) {
-	if p.Ring.Current() {
-		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = Line{Numbers: numbers}
-	}
+	p.record(name, Line{Numbers: numbers})
 }
 
 // printIfAble is print for a line that a late process or a dead one may leave out.
 func (p *program) printIfAble(name string, numbers ...float64) {
-	if p.Ring.Current() {
-		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = Line{Numbers: numbers, MayBeLost: true}
+	p.record(name, Line{Numbers: numbers, MayBeLost: true})
+}
+
+func (p *program) record(name string, line Line) {
+	if p.Ring.Current() && !p.hasOwnWeights {
+		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = line
 	}
 }
 

@@ -74,15 +74,15 @@ func runAndClose(p Process, closeRing func() error, panicked func(cause any)) (r
 	return result, err
 }
 
-func runAlone(t *testing.T, h Habits) (Result, error) {
+func runAlone(t *testing.T, h Habits, seeds [2]int64) (Result, error) {
 	r := joinAlone(t, h)
-	return runAndClose(Process{Habits: h, Ring: r}, r.Close, func(any) {})
+	return runAndClose(Process{Habits: h, Ring: r, Seeds: seeds}, r.Close, func(any) {})
 }
 
 // runPlain also returns the moments through which the program passes.
-func runPlain(t *testing.T, h Habits) (result Result, moments []Moment, err error) {
+func runPlain(t *testing.T, h Habits, seeds [2]int64) (result Result, moments []Moment, err error) {
 	numbers := joinAlone(t, Simplest())
 	visit := func(m Moment) { moments = append(moments, m) }
-	result, err = runAndClose(Process{Habits: h, Ring: Plain(numbers), Visit: visit}, numbers.Close, func(any) {})
+	result, err = runAndClose(Process{Habits: h, Ring: Plain(numbers), Seeds: seeds, Visit: visit}, numbers.Close, func(any) {})
 	return result, moments, err
 }

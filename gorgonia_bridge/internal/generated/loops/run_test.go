@@ -155,7 +155,7 @@ func (r *trial) start(isNewcomer bool) *process {
 		cancel: cancel, drain: sync.OnceFunc(func() { close(drained) }), listens: make(chan struct{}),
 	}
 	if r.hasHosts {
-		p.host = fmt.Sprint("127.0.0.", 1+p.number)
+		p.host = hostOf(p.number)
 	}
 
 	config := r.configOf(p)
@@ -171,6 +171,9 @@ func (r *trial) start(isNewcomer bool) *process {
 	})
 	return p
 }
+
+// hostOf returns an address of the network in memory.
+func hostOf(process int) string { return fmt.Sprint("192.0.2.", 1+process) }
 
 func (r *trial) configOf(p *process) elastic.Config {
 	l := p.launch
@@ -222,7 +225,7 @@ func (r *trial) execute(ctx context.Context, p *process, config elastic.Config, 
 			r.visit(p, m)
 		}
 	}
-	return runAndClose(Process{Habits: r.habits, Ring: peerRing{ring}, Seed: seed, Visit: visit}, ring.Close, ring.Panicked)
+	return runAndClose(Process{Habits: r.habits, Ring: peerRing{ring}, Seeds: [2]int64{seed, seed}, Visit: visit}, ring.Close, ring.Panicked)
 }
 
 func (r *trial) noteEnd(p *process, result Result, err error) {

@@ -78,7 +78,7 @@ func settingOf(seed uint64, peers int, h Habits, moments []Moment) setting {
 		isReal:   random.IntN(50) == 0,
 	}
 	if s.isReal {
-		s.pace = 2 * time.Millisecond
+		s.pace, s.hasHosts = 2*time.Millisecond, false
 	}
 
 	// Half of the later faults follow the one before at once.
