@@ -7,6 +7,7 @@
 //	ring.go       joining and leaving; alone.go runs without a launcher, and outlook.go looks at a run before joining it
 //	epochs.go     Epochs; epoch_state.go and shuffles.go record which epochs a new process may leave out
 //	call.go       one call of Batches: joining, catching up, and leaving the loop
+//	replay.go     repeats the steps in which the body has built a graph, for a new process
 //	step.go       one run of the body; round.go has the steps of -local, and outer.go combines their weights
 //	results.go    Sum, Save, Once and Metric
 //	random.go     the numbers that follow from the seed

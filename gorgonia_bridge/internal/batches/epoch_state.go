@@ -109,9 +109,12 @@ func (s *ringState) listReplays(saved *savedState) (replays []epochID) {
 	}
 
 	for _, v := range saved.variables {
-		if v.IsNeeded && !v.Created.InBody {
+		if v.IsNeeded {
 			replays = append(replays, v.Created.Epoch)
 		}
+	}
+	for _, at := range saved.bodyOrigins() {
+		replays = append(replays, at.Epoch)
 	}
 	for _, solver := range saved.solvers {
 		replays = append(replays, solver.Created.Epoch)

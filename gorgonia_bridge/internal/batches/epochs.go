@@ -186,7 +186,10 @@ func (s *ringState) loopRecord(loop int) *loopRecord {
 
 // origin returns where the program is.
 func (r *Ring) origin() origin {
-	at := origin{InBody: r.call != nil && r.call.step != nil, isSolo: r.solo != nil}
+	at := origin{isSolo: r.solo != nil}
+	if c := r.call; c != nil && c.step != nil {
+		at.InBody, at.Call, at.Batch = true, c.name, c.step.batch
+	}
 	if r.epoch != nil {
 		at.Epoch = r.epoch.epochID
 	}

@@ -76,11 +76,7 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 		m.findWeights(params)
 		roles.weights, roles.own = m.weightNodes, m.ownRows()
 	}
-	var err error
-	m.weights, err = r.state.variables.addGraph(g, roles)
-	if err != nil {
-		r.Fail(err)
-	}
+	m.weights = r.state.variables.addGraph(g, roles)
 	if at := r.origin(); m.IsLisp() && roles.trains && at.InBody && !at.isSolo {
 		r.call.step.lisp = m
 		r.state.variables.noteTrained(m.weights)

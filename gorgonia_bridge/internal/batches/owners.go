@@ -49,8 +49,7 @@ func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 			}
 
 			// Graphs that train one after the other may use the same names.
-			isLater := func(at int) bool { return isEarly || saved[at].Created.InBody }
-			isStart := len(theirs) > len(ours) && alike.role == weightRole && isLater(theirs[len(ours)])
+			isStart := len(theirs) > len(ours) && alike.role == weightRole && isEarly
 			if len(theirs) != len(ours) && !isStart {
 				continue
 			}
@@ -86,7 +85,7 @@ func (vs *variables) install(saved []savedVariable) (replaced []string, err erro
 	owners := vs.ownersOf(saved, false)
 	lacksOwner := func() int {
 		for at, s := range saved {
-			if owners[at] == nil && s.IsNeeded && !s.Created.InBody {
+			if owners[at] == nil && s.IsNeeded {
 				return at
 			}
 		}
@@ -100,14 +99,10 @@ func (vs *variables) install(saved []savedVariable) (replaced []string, err erro
 		return nil, vs.refuseOrphan(saved[at])
 	}
 
-	vs.orphans = nil
 	var inOrder []*variable
 	isListed := map[*variable]bool{}
 	for at, v := range owners {
 		if v == nil {
-			if saved[at].IsNeeded {
-				vs.orphans = append(vs.orphans, saved[at])
-			}
 			continue
 		}
 
@@ -140,53 +135,6 @@ func (vs *variables) forgetDropped() {
 		}
 		return isGone
 	})
-}
-
-// claimOrphans gives their saved values to variables that the body has just created.
-func (vs *variables) claimOrphans(created []*variable) error {
-	for _, v := range created {
-		if v.isStatistic && !slices.Contains(vs.unclaimed, v) { // the new machine has yet to reset it
-			vs.unclaimed = append(vs.unclaimed, v)
-			continue
-		}
-
-		at := slices.IndexFunc(vs.orphans, func(s savedVariable) bool { return s.Key == v.Key && s.Role == v.Role })
-		if at < 0 {
-			vs.hasNewWeights = vs.hasNewWeights || v.Role == weightRole
-			continue
-		}
-
-		if err := vs.adopt(v, vs.orphans[at]); err != nil {
-			return err
-		}
-		vs.orphans = slices.Delete(vs.orphans, at, at+1)
-	}
-
-	// New weights beside saved ones without an owner are most likely those under another name or shape.
-	if at := slices.IndexFunc(vs.orphans, func(s savedVariable) bool { return s.Role == weightRole }); at >= 0 && vs.hasNewWeights {
-		return vs.refuseOrphan(vs.orphans[at])
-	}
-	return nil
-}
-
-// claimStatistics is called before a pass. It finishes claimOrphans.
-func (vs *variables) claimStatistics() error {
-	vs.mu.Lock()
-	defer vs.mu.Unlock()
-	if len(vs.unclaimed) == 0 {
-		return nil
-	}
-
-	defer func() { vs.unclaimed = nil }()
-	return vs.claimOrphans(vs.unclaimed)
-}
-
-// lacksModel reports whether the state's weights are still waiting for the body to build their graph.
-func (vs *variables) lacksModel() bool {
-	vs.mu.Lock()
-	hasOrphans := len(vs.orphans) > 0
-	vs.mu.Unlock()
-	return hasOrphans && !vs.hasWeights()
 }
 
 func (vs *variables) refuseOrphan(s savedVariable) error {

@@ -26,13 +26,10 @@ func (s *step) train(m *machine, seed uint64) error {
 
 	r.recent.add(m)
 	s.trainings++
-	if r.isAlone {
+	if r.isAlone || s.isReplay {
 		return m.runWhole(seed)
 	}
 
-	if err := r.state.variables.claimStatistics(); err != nil {
-		return err
-	}
 	r.state.variables.noteTrained(m.weights)
 	inputs := m.hashInputs()
 	if s.trainings == 1 {

@@ -2,6 +2,7 @@ package batches
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/zeebo/xxh3"
 	"gorgonia.org/gorgonia"
@@ -62,7 +63,23 @@ func (vs *variables) capture(makesCopies, hasOwnInputs bool, isOutside func(*gor
 		}
 		all = append(all, saved)
 	}
-	return append(all, vs.orphans...)
+	return withoutPassing(all)
+}
+
+// withoutPassing leaves out the graphs that the body has built for one batch, and that only the garbage collector has yet to
+// find. A new process would have to replay their steps. The last one with gradients stays, since the program may still use it.
+func withoutPassing(all []savedVariable) []savedVariable {
+	lasts := map[origin]bool{}
+	var last origin
+	for _, v := range all {
+		if v.IsNeeded {
+			lasts[v.Created] = true
+		}
+		if v.Created.InBody && v.Role != copyRole {
+			last = v.Created
+		}
+	}
+	return slices.DeleteFunc(all, func(v savedVariable) bool { return v.Created.InBody && !lasts[v.Created] && v.Created != last })
 }
 
 // save returns false for a variable that does not belong into the state at this time.
@@ -93,8 +110,6 @@ func (vs *variables) save(v *variable, hasOwnInputs bool) (saved savedVariable, 
 	isInput := v.Role == otherRole && hasChanged && (v.Binding == newTensorInSteps || !vs.resemblesWeight(v))
 	switch {
 	case isInput && hasOwnInputs:
-		return saved, false
-	case v.Created.InBody && v.Role != weightRole && (isInput || !hasChanged): // a new process shows it after filling it
 		return saved, false
 	case isInput:
 		saved.label = fmt.Sprintf("%s%s %v of %v", inputLabel, v.name, v.shape, v.dtype)
@@ -134,7 +149,7 @@ func (vs *variables) set(v *variable, saved savedVariable) error {
 	if saved.elements.equal(bytesOf(value)) {
 		return nil
 	}
-	if !saved.IsNeeded && v.Role == otherRole {
+	if !saved.IsNeeded && v.Role == otherRole && !v.Created.InBody {
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 
@@ -159,7 +174,10 @@ func (vs *variables) adopt(v *variable, saved savedVariable) error {
 	}
 
 	// The rest of the record describes this program's graph, which an older release or an edit may have changed.
-	v.Created, v.IsTrained, v.First, v.Binding, v.Bound = saved.Created, saved.IsTrained, saved.First, saved.Binding, saved.Bound
+	if saved.Created.InBody == v.Created.InBody {
+		v.Created = saved.Created
+	}
+	v.IsTrained, v.First, v.Binding, v.Bound = saved.IsTrained, saved.First, saved.Binding, saved.Bound
 	v.isNew = false
 	vs.follow(v, v.value())
 	if op := v.norm.Value(); op != nil && saved.IsNeeded {

@@ -48,8 +48,6 @@ type solvers struct {
 	created map[origin]int
 	// hasNew is set if one was added since the start of the last call.
 	hasNew bool
-	// orphans are saved solvers that the body has yet to create.
-	orphans []savedSolver
 }
 
 // A solverRecord is what the state has about a solver besides its own state.
@@ -57,6 +55,8 @@ type solverRecord struct {
 	// It was the Number-th that the program has created there, from 1 on. Number is 0 in the states of version 1.
 	Created origin `json:"created,omitzero"`
 	Number  int    `json:"number,omitempty"`
+	// Step is where the body has created it. Created is the same for all such solvers.
+	Step origin `json:"step,omitzero"`
 
 	// Options are those with which one of Gorgonia's solvers was created.
 	Options []string  `json:"options,omitempty"`
@@ -82,7 +82,7 @@ type savedSolver struct {
 	write   func(io.Writer) error
 }
 
-// maxInBody limits the solvers that the body may create, since a new process can recognize them only by their order.
+// maxInBody limits the solvers that the body may create, since a new process replays the step of each.
 const maxInBody = 8
 
 func (ss *solvers) add(s gorgonia.Solver, at origin) error {
@@ -95,24 +95,19 @@ func (ss *solvers) add(s gorgonia.Solver, at origin) error {
 	if inner.Err != nil {
 		return refusal{inner.Err}
 	}
+	var step origin
 	if at.InBody {
-		at = origin{InBody: true} // a new process creates it in another epoch
+		step, at = at, origin{InBody: true}
 	}
 	ss.created[at]++
 	if at.InBody && ss.created[at] > maxInBody {
 		return refuse("the body of the loop over Batches has created more than %d solvers: create the solver before that loop, and change its rate with gorgonia.WithLearnRate", maxInBody)
 	}
 
-	added := &solver{solverRecord: solverRecord{Created: at, Number: ss.created[at], Options: inner.Options}, inner: inner}
+	added := &solver{solverRecord: solverRecord{Created: at, Number: ss.created[at], Step: step, Options: inner.Options}, inner: inner}
 	added.compared = inner.Tuning.Values()
 	ss.all = append(ss.all, added)
 	ss.hasNew = true
-
-	if i := slices.IndexFunc(ss.orphans, added.is); i >= 0 {
-		saved := ss.orphans[i]
-		ss.orphans = slices.Delete(ss.orphans, i, i+1)
-		return added.load(saved, false)
-	}
 	return nil
 }
 
@@ -168,7 +163,7 @@ func (ss *solvers) capture(isLasting bool) (all []savedSolver, err error) {
 		}
 		all = append(all, saved)
 	}
-	return append(all, ss.orphans...), nil
+	return all, nil
 }
 
 // encode makes a saved solver independent of the program's.
@@ -197,7 +192,6 @@ func (ss *solvers) install(saved []savedSolver, old *oldState, keepsOptions bool
 		return err
 	}
 
-	ss.orphans = nil
 	for i, record := range saved {
 		at := slices.IndexFunc(ss.all, func(s *solver) bool { return s.is(record) })
 		switch {
@@ -208,8 +202,6 @@ func (ss *solvers) install(saved []savedSolver, old *oldState, keepsOptions bool
 			if i == len(saved)-1 {
 				old.applySchedule(ss.all[at], record)
 			}
-		case record.Created.InBody:
-			ss.orphans = append(ss.orphans, record)
 		case record.Number > ss.created[record.Created]: // otherwise the program has created it, and dropped it again
 			return refuse("this program has given fewer solvers to Ring.Solver than there are %s. Create solvers whether or not Ring.Current is true", elsewhere)
 		}

@@ -34,12 +34,6 @@ type variables struct {
 	// undecided are variables of graphs without gradients that resemble no weight so far.
 	undecided []*variable
 
-	// orphans are saved variables for which the body has yet to build a graph; see owners.go.
-	orphans []savedVariable
-	// unclaimed are running statistics that the body has just created, and that may own some of them.
-	unclaimed []*variable
-	// expectsGraph is false if the state does not say that the body has built theirs.
-	expectsGraph bool
 	// replaced has the labels of the variables that training has never changed, and to which a state has given other values.
 	replaced []string
 
@@ -55,6 +49,9 @@ type origin struct {
 	// Epoch is the zero value outside of a loop over Epochs.
 	Epoch  epochID `json:"epoch,omitzero"`
 	InBody bool    `json:"in_body,omitempty"`
+	// Call is the name of the call, and Batch that of the step, if InBody is set.
+	Call  string `json:"call,omitempty"`
+	Batch int    `json:"batch,omitempty"`
 	// isSolo is set in Once, Save and Sum, which not all peers run alike.
 	isSolo bool
 }
@@ -196,11 +193,11 @@ type graphRoles struct {
 }
 
 // addGraph registers the variables of a new machine, and returns those of its weights.
-func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights []*variable, err error) {
+func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights []*variable) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	if vs.now.isSolo {
-		return nil, nil
+		return nil
 	}
 
 	keys := hashOfKeys(g)
@@ -231,11 +228,11 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 		}
 	}
 
-	if !vs.now.InBody {
-		return weights, nil
+	if vs.now.InBody {
+		vs.decide()
+		vs.hasNewWeights = vs.hasNewWeights || slices.ContainsFunc(vs.all[known:], func(v *variable) bool { return v.Role == weightRole })
 	}
-	vs.decide()
-	return weights, vs.claimOrphans(vs.all[known:])
+	return weights
 }
 
 func hashOfKeys(g *gorgonia.ExprGraph) (hash uint64) {
@@ -445,7 +442,6 @@ func (vs *variables) beginStep() {
 	defer vs.mu.Unlock()
 	vs.steps++
 	vs.hasNewWeights = false
-	vs.unclaimed = nil
 	for _, v := range vs.all {
 		if !v.IsTrained && !v.isFrozen {
 			v.held = nil

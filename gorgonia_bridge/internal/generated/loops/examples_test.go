@@ -46,4 +46,12 @@ var examples = map[string]example{
 	"Metric without Ring.VM":                     {habits: []string{"machine", "plain", "totals", "by Metric"}},
 	"the first score of a second model":          {habits: []string{"norm", "one layer", "first score", "in Once", "trainings", "one for each of two models"}},
 	"EvalMode and Ring.VM on the training graph": {habits: []string{"mistake", "EvalMode on the training graph"}},
+	"the inputs of a machine for each batch": {
+		[]string{"building", "a machine for each batch", "weights", "decayed before the pass"},
+		1, []fault{{kind: stop, at: Moment{0, 7, BeforePass}, resumers: 2}},
+	},
+	"a graph of the body, and the code after the last call": {
+		[]string{"building", "a graph for each batch", "norm", "one layer", "evaluation", "in Sum"},
+		1, []fault{{kind: powerFailure, at: Moment{0, 19, InSum}, resumers: 2}},
+	},
 }
