@@ -1,6 +1,8 @@
 package loops
 
 import (
+	"runtime"
+
 	G "gorgonia.org/gorgonia"
 )
 
@@ -41,8 +43,8 @@ func (p *program) addBuilding() {
 }
 
 // drawsWeightsForTheBody reports whether the first machine on random weights is created in the body.
-func (p *program) drawsWeightsForTheBody() bool {
-	return p.has("start", "random") && !p.has("building", "before the loop", "a graph for each epoch", "a graph for the last rows")
+func (h Habits) drawsWeightsForTheBody() bool {
+	return h.Has("start", "random") && !h.Has("building", "before the loop", "a graph for each epoch", "a graph for the last rows")
 }
 
 // build replaces the training graph and its machine. The weights keep their tensors.
@@ -71,7 +73,11 @@ func (p *program) machine(g *G.ExprGraph, weights G.Nodes, options ...G.VMOpt) G
 	case len(weights) > 0:
 		options = append(options, G.BindDualValues(weights...))
 	}
-	return G.NewTapeMachine(g, options...)
+
+	// Go never collects a cycle with a finalizer, and the targets of Read close one. The finalizer is only for CUDA.
+	vm := G.NewTapeMachine(g, options...)
+	runtime.SetFinalizer(vm, nil)
+	return vm
 }
 
 // run makes one more pass.

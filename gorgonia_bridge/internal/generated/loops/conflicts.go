@@ -64,6 +64,12 @@ func (h Habits) fitBuilding() {
 		h.dropIf("target", "in another graph")
 	}
 
+	// Copies of random weights are those of the first peer, which may die before the body has shown the weights.
+	if h.drawsWeightsForTheBody() {
+		h.drop("average", "target")
+		h.dropIf("weights", "looked ahead")
+	}
+
 	switch h["building"] {
 	case "in the first batch": // there are no weights before it
 		h.drop("steps", "weights", "average", "target", "temperature", "first score", "held")

@@ -102,7 +102,7 @@ func (p *process) isExcused() bool {
 	case p.fate == drain && errors.Is(p.err, elastic.ErrDrained):
 		return true
 	}
-	isTooLate := errors.Is(p.err, elastic.ErrOver) || (!p.hasState && strings.Contains(p.err.Error(), "has ended"))
+	isTooLate := errors.Is(p.err, elastic.ErrOver) || (!p.hasState && (strings.Contains(p.err.Error(), "has ended") || strings.Contains(p.err.Error(), "nobody is left")))
 	return (p.isNewcomer || p.wasCut) && isTooLate
 }
 
@@ -112,9 +112,12 @@ func (r *trial) unexplainedWarning() string {
 	forgets = forgets || r.habits.Has("mistake", "no Solver")
 
 	for _, entry := range r.warnings.All() {
-		isOfRefusal := forgets && strings.Contains(entry.Message, "The run continues without")
-		isOfStart := r.habits.Has("start", "random") && strings.Contains(entry.Message, "That is right for a frozen weight")
-		if (strings.Contains(entry.Message, "bridge:") || strings.Contains(entry.Message, "diverged")) && !isOfRefusal && !isOfStart {
+		has := func(text string) bool { return strings.Contains(entry.Message, text) }
+		isOfRefusal := forgets && has("The run continues without")
+
+		// A copy of a random weight looks like a setting that differs, and the state rightly replaces both.
+		isOfStart := r.habits.Has("start", "random") && (has("That is right for a frozen weight") || has("whose first values differ"))
+		if (has("bridge:") || has("diverged")) && !isOfRefusal && !isOfStart {
 			return entry.LoggerName + " warns: " + entry.Message
 		}
 	}

@@ -228,7 +228,7 @@ func (p *program) skips() bool {
 
 // learn is the body of the loop.
 func (p *program) learn() {
-	p.hasOwnWeights = p.drawsWeightsForTheBody() && p.count() <= 1
+	p.hasOwnWeights = p.Habits.drawsWeightsForTheBody() && p.count() <= 1
 	defer func() { p.hasOwnWeights = false }()
 
 	p.pass(BeforePass)

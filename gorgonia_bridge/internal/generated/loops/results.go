@@ -47,7 +47,7 @@ func (p *program) addTotals() {
 		name := fmt.Sprint("the loss and the right rows of epoch ", p.epoch)
 		if !p.has("totals", "without Total") {
 			p.print(name, loss, float64(right))
-		} else if p.hasSeenEpoch && (p.epoch > 0 || !p.drawsWeightsForTheBody()) {
+		} else if p.hasSeenEpoch && (p.epoch > 0 || !p.Habits.drawsWeightsForTheBody()) {
 			p.printIfAble(name, loss, float64(right))
 		}
 	})
