@@ -139,9 +139,10 @@ func (p *pass) repeat() error {
 }
 
 // compute computes this peer's part.
-func (p *pass) compute(peers divide.Ring, sink divide.Sink) error {
+func (p *pass) compute(peers ringOf, sink divide.Sink) error {
 	err := p.part.Compute(p.seed, peers, sink)
-	if err == nil || p.turn.Comm.Err() != nil || p.step.call.ring.ctx.Err() != nil {
+	isBroken := p.turn.Comm.Err() != nil || (peers.comm != nil && peers.comm.Err() != nil) // either may notice first
+	if err == nil || isBroken || p.step.call.ring.ctx.Err() != nil {
 		return err
 	}
 

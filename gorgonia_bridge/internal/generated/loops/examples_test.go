@@ -54,4 +54,8 @@ var examples = map[string]example{
 		[]string{"building", "a graph for each batch", "norm", "one layer", "evaluation", "in Sum"},
 		1, []fault{{kind: powerFailure, at: Moment{0, 19, InSum}, resumers: 2}},
 	},
+	"a kill among the collectives of a pass": {
+		[]string{"loss", "contrastive", "norm", "one layer", "model", "table outside the graph"},
+		3, []fault{{kind: kill, at: Moment{0, 3, BeforePass}, writes: 6}},
+	},
 }
