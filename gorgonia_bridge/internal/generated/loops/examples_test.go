@@ -58,4 +58,8 @@ var examples = map[string]example{
 		[]string{"loss", "contrastive", "norm", "one layer", "model", "table outside the graph"},
 		3, []fault{{kind: kill, at: Moment{0, 3, BeforePass}, writes: 6}},
 	},
+	"a Step after the loop": {
+		[]string{"solver", "momentum", "updates", "in pairs, and the rest after the loop", "evaluation", "in Sum"},
+		1, []fault{{kind: newcomer, at: Moment{0, 19, AfterStep}}},
+	},
 }
