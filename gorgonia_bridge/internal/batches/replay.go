@@ -5,6 +5,8 @@ import "slices"
 // The body may build a graph, or create a machine or a solver. A process that begins later lacks these, and the state can be
 // installed only in what exists. So on its way to the state's call it replays the steps in which they were created: the body
 // runs with Current false, and its passes are computed alone. The state then replaces whatever these have computed.
+//
+// It also replays the step in which the body has left the state's call.
 
 // replay runs those steps of this call that a state needs, unless this process has run them.
 func (c *call) replay(saved *savedState) {
@@ -18,6 +20,12 @@ func (c *call) replay(saved *savedState) {
 			batches = append(batches, at.Batch)
 		}
 	}
+
+	// The body may have ended more than its loop, with a flag or a label. If it decides by the batch, it does so again.
+	if saved.Break != nil && c.isAt(saved) && saved.Break.batch() >= c.firstUnrun && saved.Break.batch() < c.batches {
+		batches = append(batches, saved.Break.batch())
+	}
+
 	slices.Sort(batches)
 	for _, batch := range slices.Compact(batches) {
 		c.replayStep(batch)

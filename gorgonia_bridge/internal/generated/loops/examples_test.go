@@ -62,4 +62,8 @@ var examples = map[string]example{
 		[]string{"solver", "momentum", "updates", "in pairs, and the rest after the loop", "evaluation", "in Sum"},
 		1, []fault{{kind: newcomer, at: Moment{0, 19, AfterStep}}},
 	},
+	"a break that ends counted epochs": {
+		[]string{"epochs", "counted", "skipping", "end after Step", "evaluation", "in Sum"},
+		2, []fault{{kind: stop, at: Moment{0, 9, AfterEpoch}, resumers: 2}},
+	},
 }
