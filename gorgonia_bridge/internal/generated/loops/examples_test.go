@@ -66,4 +66,8 @@ var examples = map[string]example{
 		[]string{"epochs", "counted", "skipping", "end after Step", "evaluation", "in Sum"},
 		2, []fault{{kind: stop, at: Moment{0, 9, AfterEpoch}, resumers: 2}},
 	},
+	"a setting that passes to the graph of the next epoch": {
+		[]string{"building", "a graph for each epoch", "temperature", "annealed by Let after each epoch"},
+		1, []fault{{kind: powerFailure, at: Moment{0, 17, AfterStep}, resumers: 1}},
+	},
 }
