@@ -90,6 +90,9 @@ func (l *lockstep) awaitTurn(ctx context.Context, at Place) (Turn, error) {
 
 // afterStatuses gives a turn to the peers that must go on before the states can be made equal.
 func (l *lockstep) afterStatuses(ctx context.Context, gen *generation, all []status) error {
+	if err := l.judgeEnd(ctx, gen, all); err != nil {
+		return err
+	}
 	ranks := nextTurn(all)
 	if ranks == nil {
 		return nil
@@ -218,6 +221,40 @@ func (l *lockstep) judgePlaces(ctx context.Context, gen *generation, all []statu
 	if verdict.prevailing >= 0 {
 		err = m.enforce(verdict, func(int) error { return cause })
 	}
+	return endJudged(ctx, gen, err)
+}
+
+// errGoesOn is the error of a process that has missed the reason to stop.
+var errGoesOn = errors.New("elastic: a peer that has joined later goes on training where the others have stopped. " +
+	"The variables by which a program stops early, such as the best loss and the patience, must be in the state (Ring.Keep)")
+
+// judgeEnd makes the peers leave that have begun a call which the senior peers do not make. They would otherwise count as the
+// furthest, and the run would follow them.
+func (l *lockstep) judgeEnd(ctx context.Context, gen *generation, all []status) error {
+	isMember := func(s status) bool { return s.WasShared && s.Standing != nil }
+	hasClash := slices.ContainsFunc(all, func(s status) bool { return isMember(s) && s.Clash != "" })
+	ranked := standingsOf(all, gen.rank)
+	seniors := ranked.seniors(kindsOf(all, isMember, func(_, _ status) bool { return true }))
+
+	last := 0
+	for _, rank := range seniors {
+		if s := all[rank]; !s.Stopped && !(s.Summing && hasClash) {
+			return nil
+		}
+		last = max(last, all[rank].Standing.Call)
+	}
+
+	verdict := ranked.judge(kindsOf(all, isMember, func(a, b status) bool { return (a.Standing.Call > last) == (b.Standing.Call > last) }))
+	if len(verdict.leavers) == 0 {
+		return nil
+	}
+	l.m.standings = ranked
+	l.m.mismatch.Store(nil)
+	return endJudged(ctx, gen, l.m.enforce(verdict, func(int) error { return errGoesOn }))
+}
+
+// endJudged lets all peers reach the same verdict, and ends the ring of those that go on.
+func endJudged(ctx context.Context, gen *generation, err error) error {
 	lastBarrier(ctx, gen.comm)
 	if errors.Is(err, ring.ErrBroken) {
 		gen.comm.Close()

@@ -70,4 +70,8 @@ var examples = map[string]example{
 		[]string{"building", "a graph for each epoch", "temperature", "annealed by Let after each epoch"},
 		1, []fault{{kind: powerFailure, at: Moment{0, 17, AfterStep}, resumers: 1}},
 	},
+	"a newcomer without the patience": {
+		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "saving", "at the end"},
+		1, []fault{{kind: newcomer, at: Moment{0, 5, BeforePass}}},
+	},
 }
