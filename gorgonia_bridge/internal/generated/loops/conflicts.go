@@ -35,9 +35,10 @@ func (h Habits) fitMachine() {
 		h.drop("start", "dropout")
 	}
 
-	// A machine that is not reset makes one pass, so only its first results exist.
+	// A machine that is not reset makes one pass, whose results a late process has not seen.
 	if h.Has("reset", "forgotten") {
-		h.drop("building", "steps", "gradients", "skipping", "recurrence")
+		h.drop("building", "steps", "gradients", "skipping", "recurrence", "totals", "history", "held")
+		h.dropIf("rate", "by the last loss")
 		h.dropIf("evaluation", "on the training machine", "on the training machine in Sum")
 		h.dropIf("solver", "barzilai-borwein")
 		h.dropIf("model", "table outside the graph")

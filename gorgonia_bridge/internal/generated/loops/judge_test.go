@@ -82,7 +82,7 @@ func (r *trial) refusalOf(p *process) string {
 	case isAlwaysRefused(h) && says(mistakes[h["mistake"]]), h.Has("mistake", "no Solver") && r.resumes() && says(mistakes["no Solver"]):
 		return h["mistake"]
 	case h.Has("machine", "plain") && (p.isLate() || r.resumes()) && says("lacks the option Ring.VM"):
-		return "no Ring.VM, with a checkpoint or a newcomer"
+		return "no Ring.VM, with a checkpoint or a late process"
 	case h.Has("mistake", "no Solver") && p.isLate() && says("Ring.Keep"):
 		return "no Solver"
 	case forgets && p.isLate() && says("Ring.Keep"):
