@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/ringrun/ringrun/elastic"
@@ -28,9 +29,9 @@ type resumption struct {
 // A stepNote describes the step after a checkpoint.
 type stepNote struct {
 	Place string `json:"place"`
-	// Inputs has the hashes of those of its first pass, and Options those of each solver at its end.
-	Inputs  map[string]uint64 `json:"inputs,omitempty"`
-	Options map[string]uint64 `json:"options,omitempty"`
+	// Inputs has the hashes of those of its first pass, and Options the bits of those of each solver at its end.
+	Inputs  map[string]uint64   `json:"inputs,omitempty"`
+	Options map[string][]uint64 `json:"options,omitempty"`
 }
 
 func (s *step) describePlace() string {
@@ -277,11 +278,11 @@ func (s *step) checkResumption() error {
 
 	if note := s.expected(); note != nil {
 		for _, solver := range solvers.all {
-			hash, isNoted := note.Options[solver.id()]
+			noted, isNoted := note.Options[solver.id()]
 			switch {
 			case !isNoted || !solver.watch.isOn:
-			case hash == solver.optionsHash():
-				solver.watch.isOn = hash == solver.Marks.Last
+			case slices.EqualFunc(solver.inner.Tuning.Values(), noted, isNear):
+				solver.watch.isOn = solver.optionsHash() == solver.Marks.Last
 			case !r.state.Resumption.HasOtherOptions:
 				return solver.refuseRate("is not what it was in this step of the earlier run")
 			}
@@ -297,10 +298,18 @@ func (s *step) checkResumption() error {
 	return nil
 }
 
+// isNear allows for an option that follows from the loss, which another number of peers rounds differently.
+func isNear(option float64, bits uint64) bool {
+	noted := math.Float64frombits(bits)
+	return math.Float64bits(option) == bits || math.Abs(option-noted) <= 1e-5*math.Abs(noted)
+}
+
 func (s *step) encodeNote(solvers []*solver) []byte {
-	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string]uint64{}}
+	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string][]uint64{}}
 	for _, solver := range solvers {
-		note.Options[solver.id()] = solver.optionsHash()
+		for _, option := range solver.inner.Tuning.Values() {
+			note.Options[solver.id()] = append(note.Options[solver.id()], math.Float64bits(option))
+		}
 	}
 	encoded, _ := json.Marshal(note) // it has only strings and integers
 	return encoded

@@ -74,4 +74,8 @@ var examples = map[string]example{
 		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "saving", "at the end"},
 		1, []fault{{kind: newcomer, at: Moment{0, 5, BeforePass}}},
 	},
+	"a rate that follows the loss": {
+		[]string{"rate", "by the last loss", "loss", "class-weighted", "floats", "32"},
+		3, []fault{{kind: powerFailure, at: Moment{0, 4, AfterEpoch}, resumers: 1}, {kind: stop, at: Moment{0, 7, AfterStep}, resumers: 4}, {kind: stop, at: Moment{0, 11, AfterStep}, resumers: 1}},
+	},
 }
