@@ -78,4 +78,7 @@ var examples = map[string]example{
 		[]string{"rate", "by the last loss", "loss", "class-weighted", "floats", "32"},
 		3, []fault{{kind: powerFailure, at: Moment{0, 4, AfterEpoch}, resumers: 1}, {kind: stop, at: Moment{0, 7, AfterStep}, resumers: 4}, {kind: stop, at: Moment{0, 11, AfterStep}, resumers: 1}},
 	},
+	"a peer without Ring.VM that was cut off": {
+		[]string{"machine", "plain"}, 3, []fault{{kind: cut, at: Moment{0, 6, BeforePass}}},
+	},
 }
