@@ -155,7 +155,7 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 func (c *call) marks() callMarks {
 	if c.place == "" {
 		r := c.ring
-		c.place = fmt.Sprint("loop ", slices.Index(r.loops.sites, c.site)+1)
+		c.place = c.loop
 		if e := r.epoch; e != nil {
 			c.place = fmt.Sprintf("call %d in the epochs of loop %d", r.calls-e.start.Calls, e.Loop)
 		}

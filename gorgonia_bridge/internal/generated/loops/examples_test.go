@@ -81,4 +81,8 @@ var examples = map[string]example{
 	"a peer without Ring.VM that was cut off": {
 		[]string{"machine", "plain"}, 3, []fault{{kind: cut, at: Moment{0, 6, BeforePass}}},
 	},
+	"the inputs of a second model": {
+		[]string{"epochs", "counted", "temperature", "set by epoch", "trainings", "one for each of two models"},
+		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 2}},
+	},
 }
