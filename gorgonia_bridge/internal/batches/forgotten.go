@@ -7,7 +7,10 @@ import (
 	"math"
 	"slices"
 
+	"gorgonia.org/gorgonia"
+
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 )
 
 // A resumed program may lack a counter or a cursor that it has not given to Keep. Unlike a newcomer, it has no peer to be
@@ -173,13 +176,26 @@ func (c *call) marks() callMarks {
 
 func (s *step) checkInputs(m *machine, marks callMarks) error {
 	note := s.expected()
+
+	// Labels and masks have few values, and repeat by chance. The rows, a setting and an empty hidden state do not.
+	largest := 0
+	for _, in := range m.others {
+		if known := marks[in.key]; known.Varies || known.CallsVary {
+			largest = max(largest, in.node.DataSize())
+		}
+	}
+	isTelling := func(node *gorgonia.Node) bool {
+		floats := floatsOf(node.Value())
+		return node.DataSize() >= largest || node.IsScalar() || (floats.Len() > 0 && graph.IsZero(floats))
+	}
+
 	for _, in := range m.others {
 		var objection string
 		if note != nil {
 			if hash, isNoted := note.Inputs[in.key]; isNoted && hash != s.inputs[in.key] {
 				objection = "is not what it was in this step of the earlier run"
 			}
-		} else if known, isKnown := marks[in.key]; isKnown {
+		} else if known, isKnown := marks[in.key]; isKnown && isTelling(in.node) {
 			objection = known.objection(s.inputs[in.key], s.batch == 0)
 		}
 

@@ -85,4 +85,8 @@ var examples = map[string]example{
 		[]string{"epochs", "counted", "temperature", "set by epoch", "trainings", "one for each of two models"},
 		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 2}},
 	},
+	"a mask that repeats by chance": {
+		[]string{"loss", "masked", "order", "by a kept cursor", "rows", "1"},
+		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 1}, {kind: stop, at: Moment{0, 14, BeforeStep}, resumers: 1}},
+	},
 }
