@@ -192,7 +192,6 @@ func (r *Ring) runOutside(m *machine, seed uint64) error {
 	if r.solo != nil {
 		r.solo.undo = append(r.solo.undo, preserveStatistics(m.norms))
 	}
-	defer m.modes.rearm(m)
 	return m.runWhole(seed)
 }
 

@@ -11,6 +11,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/gorgonia_bridge/blas"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 )
@@ -67,14 +68,12 @@ type modeWatch struct {
 	modes, dropouts []*bool
 
 	// A new machine gives its engine to each tensor that is bound to a node. So marker is bound to one that does not use it.
+	// It shows the machines without the option VM, and Ring.evaluatedGraph those with it.
 	marker *tensor.Dense
-	holder *gorgonia.Node
 }
 
-// unusedEngine is that of a marker that no machine has seen.
-type unusedEngine struct{ tensor.StdEng }
-
 func (w *modeWatch) begin(m *machine) {
+	var holder *gorgonia.Node
 	for _, node := range m.Graph().AllNodes() {
 		switch op := node.Op().(type) {
 		case *gorgonia.BatchNormOp:
@@ -85,17 +84,18 @@ func (w *modeWatch) begin(m *machine) {
 			}
 		default:
 			if op != nil && reflect.TypeOf(op).Name() == "constantScalar" { // such as the 1 from which gorgonia.Grad starts
-				w.holder = node
+				holder = node
 			}
 		}
 	}
-	w.rearm(m)
-}
+	if len(w.modes) > 0 && holder != nil {
+		w.marker = graph.Marker(holder, blas.Engine{})
+	}
 
-// rearm is called after each pass. The machines of a graph share the marker, so one that evaluates leaves it as it is.
-func (w *modeWatch) rearm(m *machine) {
-	if len(w.modes) > 0 && w.holder != nil && !m.Evaluates() {
-		w.marker = graph.Marker(w.holder, unusedEngine{})
+	if r, g := m.ring, weak.Make(m.Graph()); m.Evaluates() {
+		r.evaluatedGraph = g
+	} else if r.evaluatedGraph == g {
+		r.evaluatedGraph = weak.Pointer[gorgonia.ExprGraph]{}
 	}
 }
 
@@ -110,7 +110,7 @@ func (w *modeWatch) check(m *machine, trains bool) error {
 	}
 
 	// The program may switch a batch norm off itself, to freeze it.
-	hasOtherMachine := w.marker != nil && w.marker.Engine() != tensor.Engine(unusedEngine{})
+	hasOtherMachine := w.marker != nil && (m.ring.evaluatedGraph.Value() == m.Graph() || w.marker.Engine() != tensor.Engine(blas.Engine{}))
 	isSwitchedOff := slices.ContainsFunc(w.dropouts, isOff) || !slices.ContainsFunc(w.modes, isOn)
 	if trains && !m.Evaluates() && hasOtherMachine && isSwitchedOff {
 		return refuse("a machine with gorgonia.EvalMode was created on the training graph, so the training would go on without Dropout and with frozen batch norm. %s", advice)

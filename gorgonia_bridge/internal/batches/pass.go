@@ -22,7 +22,6 @@ func (s *step) train(m *machine, seed uint64) error {
 	if err := r.outside.check(m); err != nil {
 		return err
 	}
-	defer m.modes.rearm(m)
 
 	r.recent.add(m)
 	s.trainings++

@@ -89,4 +89,7 @@ var examples = map[string]example{
 		[]string{"loss", "masked", "order", "by a kept cursor", "rows", "1"},
 		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 1}, {kind: stop, at: Moment{0, 14, BeforeStep}, resumers: 1}},
 	},
+	"batch norm that is frozen before a process's first pass": {
+		[]string{"norm", "frozen midway"}, 1, []fault{{kind: stop, at: Moment{0, 12, BeforePass}, resumers: 1}},
+	},
 }
