@@ -149,7 +149,7 @@ func (vs *variables) set(v *variable, saved savedVariable) error {
 	if saved.elements.equal(bytesOf(value)) {
 		return nil
 	}
-	if !saved.IsNeeded && v.Role == otherRole && v.Created == (origin{}) { // a later one may follow from the training
+	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) { // a later one may follow from the training
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 

@@ -92,4 +92,7 @@ var examples = map[string]example{
 	"batch norm that is frozen before a process's first pass": {
 		[]string{"norm", "frozen midway"}, 1, []fault{{kind: stop, at: Moment{0, 12, BeforePass}, resumers: 1}},
 	},
+	"the inputs of a graph that the body has replaced": {
+		[]string{"steps", "thawed in the body"}, 1, []fault{{kind: powerFailure, at: Moment{0, 7, BeforePass}, delay: 3 * time.Millisecond, resumers: 1}},
+	},
 }
