@@ -21,6 +21,7 @@ func (r *Ring) Epochs(n int) iter.Seq[int] {
 		}
 
 		r.epochLoops++
+		r.state.variables.beginLoop()
 		e := &epoch{ring: r, epochID: epochID{Loop: r.epochLoops}, count: n}
 		r.epoch = e
 		defer func() {

@@ -37,9 +37,9 @@ type variables struct {
 	// replaced has the labels of the variables that training has never changed, and to which a state has given other values.
 	replaced []string
 
-	// now is where the program is. steps counts the runs of the body.
-	now   origin
-	steps int
+	// now is where the program is. loops counts the loops that it has begun, and steps the runs of the body.
+	now          origin
+	loops, steps int
 	// hasNewWeights is set if the body that is running has created weights, which may differ between the peers.
 	hasNewWeights bool
 }
@@ -246,9 +246,13 @@ func hashOfKeys(g *gorgonia.ExprGraph) (hash uint64) {
 
 // formOf returns the Form of the variables in a graph. That is the hash of their keys, plus the number of the model if a
 // program builds several alike, as for the folds of a cross-validation. A graph on the weights of an earlier one has its Form.
+// Graphs without gradients are not counted, since a process may leave one out. Their Form has their place in the program.
 func (vs *variables) formOf(keys uint64, weights gorgonia.Nodes) (form uint64, isNewModel bool) {
-	if len(weights) == 0 || vs.now.InBody {
+	switch {
+	case vs.now.InBody:
 		return keys, false
+	case len(weights) == 0:
+		return mix(keys, uint64(vs.loops), uint64(vs.now.Epoch.Loop), uint64(vs.now.Epoch.Number)), false
 	}
 
 	first := vs.find(weights[0].Value())
@@ -379,6 +383,13 @@ func (vs *variables) moveTo(now origin) (before origin) {
 	defer vs.mu.Unlock()
 	before, vs.now = vs.now, now
 	return before
+}
+
+// beginLoop is called for each loop over Epochs, and for the first call of each loop outside of those.
+func (vs *variables) beginLoop() {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.loops++
 }
 
 // noteTrained is called when a step computes the gradients of some weights.

@@ -95,4 +95,8 @@ var examples = map[string]example{
 	"the inputs of a graph that the body has replaced": {
 		[]string{"steps", "thawed in the body"}, 1, []fault{{kind: powerFailure, at: Moment{0, 7, BeforePass}, delay: 3 * time.Millisecond, resumers: 1}},
 	},
+	"the target network of a second model": {
+		[]string{"start", "random", "target", "in another graph", "trainings", "one for each of two models"},
+		1, []fault{{kind: stop, at: Moment{1, 0, BeforePass}, resumers: 3}},
+	},
 }
