@@ -13,8 +13,11 @@ type Result map[string]Line
 // A Line has the numbers in one line of output, or in one file.
 type Line struct {
 	Numbers []float64
+	// Step is that of the Moment.
+	Step int
 	// MayBeLost is set if a fault may keep all processes from printing it.
 	MayBeLost bool
+	IsFile    bool
 }
 
 // Tolerance is the largest difference that rounding explains.

@@ -113,8 +113,8 @@ func (p *program) addEvaluation() {
 	}
 
 	best, patience := math.Inf(1), 2
+	p.Ring.Keep("best", &best)
 	if !p.has("stopping", "by a forgotten patience") {
-		p.Ring.Keep("best", &best)
 		p.Ring.Keep("patience", &patience)
 	}
 	noteBest := p.addBest()

@@ -13,6 +13,7 @@ import (
 // visit is called when a current process reaches a moment. It begins the faults that are due, and lets some time pass.
 func (r *trial) visit(p *process, m Moment) {
 	r.mu.Lock()
+	p.lastStep = m.Step
 	for len(r.waiting) > 0 && p.hasState && p.fate == "" && p.launch.next == nil && r.waiting[0].isDue(m) {
 		f := r.waiting[0]
 		r.waiting = r.waiting[1:]

@@ -51,7 +51,6 @@ func (p *program) addGradients() {
 		p.add(BeforeStep, func() { update(supplied, func(_ int, x float64) float64 { return x / 2 }) })
 
 	case "penalty before the pass":
-		G.WithGrad(p.zeros(matrix().Shape()...))(matrix())
 		p.add(BeforePass, func() {
 			if values := floatsOf(matrix().Value()); p.b == 2 {
 				update(gradientOf(matrix()), func(i int, x float64) float64 { return x + 0.1*values[i] })

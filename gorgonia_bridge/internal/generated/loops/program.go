@@ -197,7 +197,7 @@ func (p *program) train(epochs int) {
 // trainOn is one call of Batches.
 func (p *program) trainOn(from, to int) {
 	for b := range p.Ring.Batches(to - from) {
-		p.hasSeenEpoch = from+b == 0 || (p.hasSeenEpoch && from+b == p.b+1)
+		p.hasSeenEpoch = p.Ring.Current() && (from+b == 0 || (p.hasSeenEpoch && from+b == p.b+1))
 		p.b = from + b
 		if p.breaks(BeforePass, Steps-1) {
 			break
@@ -284,6 +284,7 @@ func (p *program) printIfAble(name string, numbers ...float64) {
 
 func (p *program) record(name string, line Line) {
 	if p.Ring.Current() && !p.hasOwnWeights {
+		line.Step = p.count()
 		p.result[fmt.Sprintf("training %d: %s", p.training, name)] = line
 	}
 }

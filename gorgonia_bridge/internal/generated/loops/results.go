@@ -177,7 +177,7 @@ func (p *program) addSaving() {
 func (p *program) save(name string) {
 	p.Ring.Save(func() error {
 		p.visit(InSave)
-		p.print(name, p.model()...)
+		p.record(name, Line{Numbers: p.model(), IsFile: true})
 		return nil
 	})
 }

@@ -83,6 +83,9 @@ type process struct {
 	// isUnwanted is set for a newcomer that was still waiting when the run ended.
 	isUnwanted bool
 
+	// lastStep is that of its last moment.
+	lastStep int
+
 	hasEnded bool
 	result   Result
 	err      error
