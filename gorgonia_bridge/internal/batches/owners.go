@@ -22,6 +22,7 @@ func (r variableRecord) traits() traits { return traits{r.Key, r.Role, r.Form} }
 func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 	owners := make([]*variable, len(saved))
 	isTaken := map[*variable]bool{}
+	isDropped := vs.droppedHere()
 
 	// Each round looks at fewer traits than the one before.
 	for _, traitsOf := range []func(variableRecord) traits{
@@ -37,7 +38,7 @@ func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 		}
 		places := map[traits][]int{}
 		for at, s := range saved {
-			if owners[at] == nil {
+			if owners[at] == nil && !isDropped(s) {
 				places[traitsOf(s.variableRecord)] = append(places[traitsOf(s.variableRecord)], at)
 			}
 		}
@@ -62,6 +63,16 @@ func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 	return owners
 }
 
+// droppedHere returns a test for the saved variables of graphs without gradients that this process has built and dropped. The
+// garbage collector of the other one has yet to find them.
+func (vs *variables) droppedHere() func(savedVariable) bool {
+	isAlive := map[uint64]bool{}
+	for _, v := range slices.Concat(vs.all, vs.undecided) {
+		isAlive[v.Form] = isAlive[v.Form] || !v.isDropped()
+	}
+	return func(s savedVariable) bool { return s.Role == copyRole && vs.forms[s.Form] && !isAlive[s.Form] }
+}
+
 // lend gives the variables that the program has so far their saved values, while it passes through finished calls.
 func (vs *variables) lend(saved []savedVariable) error {
 	vs.mu.Lock()
@@ -84,8 +95,9 @@ func (vs *variables) install(saved []savedVariable) (replaced []string, err erro
 
 	owners := vs.ownersOf(saved, false)
 	lacksOwner := func() int {
+		isDropped := vs.droppedHere()
 		for at, s := range saved {
-			if owners[at] == nil && s.IsNeeded {
+			if owners[at] == nil && s.IsNeeded && !isDropped(s) {
 				return at
 			}
 		}

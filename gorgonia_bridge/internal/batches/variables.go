@@ -31,6 +31,8 @@ type variables struct {
 	weightTraits map[string]bool
 	// models has, for each form of a graph with gradients, the first weight of each model that was built with it.
 	models map[uint64][]weak.Pointer[variable]
+	// forms has that of each graph so far.
+	forms map[uint64]bool
 	// undecided are variables of graphs without gradients that resemble no weight so far.
 	undecided []*variable
 
@@ -127,6 +129,7 @@ func (vs *variables) init() {
 	vs.byNode = map[weak.Pointer[gorgonia.Node]]*variable{}
 	vs.byAddress = map[uintptr]*variable{}
 	vs.weightTraits = map[string]bool{}
+	vs.forms = map[uint64]bool{}
 	vs.models = map[uint64][]weak.Pointer[variable]{}
 }
 
@@ -202,6 +205,7 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 
 	keys := hashOfKeys(g)
 	form, isNewModel := vs.formOf(keys, roles.weights)
+	vs.forms[form] = true
 
 	known := len(vs.all)
 	for i, node := range roles.weights {
