@@ -233,7 +233,7 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 	}
 
 	if vs.now.InBody {
-		vs.decide()
+		vs.decide(false)
 		vs.hasNewWeights = vs.hasNewWeights || slices.ContainsFunc(vs.all[known:], func(v *variable) bool { return v.Role == weightRole })
 	}
 	return weights
@@ -356,16 +356,21 @@ func (vs *variables) find(value gorgonia.Value) *variable {
 	return v
 }
 
-// decide lists the variables of other graphs that resemble a weight, and forgets the rest.
-func (vs *variables) decide() {
-	for _, v := range vs.undecided {
-		if vs.resemblesWeight(v) {
+// decide lists the variables of other graphs that resemble a weight. It forgets the rest after a step that has computed
+// gradients: until then the body may have yet to show the weights.
+func (vs *variables) decide(isAfterStep bool) {
+	isFinal := isAfterStep && len(vs.undecided) > 0 && slices.ContainsFunc(vs.all, func(v *variable) bool { return v.Role == weightRole && v.seenIn == vs.steps })
+	vs.undecided = slices.DeleteFunc(vs.undecided, func(v *variable) bool {
+		switch {
+		case vs.resemblesWeight(v) || vs.weightTraits[v.Key]:
 			vs.add(v)
-		} else {
+		case isFinal || v.isDropped():
 			vs.forget(v)
+		default:
+			return false
 		}
-	}
-	vs.undecided = nil
+		return true
+	})
 }
 
 func (vs *variables) resemblesWeight(v *variable) bool {
@@ -411,7 +416,7 @@ func (vs *variables) noteTrained(weights []*variable) {
 func (vs *variables) settle(after binding) (news uint64) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	vs.decide()
+	vs.decide(after == newTensorInSteps)
 
 	// A graph that is built again, as for each batch or epoch, has new inputs, which take the places of the last ones.
 	replaced := map[traits]bool{}

@@ -99,4 +99,7 @@ var examples = map[string]example{
 		[]string{"start", "random", "target", "in another graph", "trainings", "one for each of two models"},
 		1, []fault{{kind: stop, at: Moment{1, 0, BeforePass}, resumers: 3}},
 	},
+	"an average from before the body has shown the weights": {
+		[]string{"building", "a graph for each batch", "average", "in another graph"}, 1, []fault{{kind: stop, at: Moment{0, 7, BeforePass}, resumers: 1}},
+	},
 }
