@@ -27,7 +27,7 @@ type variables struct {
 	all       []*variable
 	byNode    map[weak.Pointer[gorgonia.Node]]*variable
 	byAddress map[uintptr]*variable
-	// weightTraits has the names and the shapes of the weights.
+	// weightTraits has the names and the shapes of the weights, and the keys of what may be frozen ones.
 	weightTraits map[string]bool
 	// models has, for each form of a graph with gradients, the first weight of each model that was built with it.
 	models map[uint64][]weak.Pointer[variable]
@@ -303,6 +303,9 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 	if r == weightRole {
 		vs.weightTraits[fmt.Sprint(v.shape)] = true
 		vs.weightTraits[graph.NameInKey(node)] = graph.NameInKey(node) != graph.Nameless
+	}
+	if floats := floatsOf(node.Value()); r == otherRole && !vs.now.InBody && floats.Len() > 0 && !graph.IsZero(floats) { // no input yet
+		vs.weightTraits[keyOf(node)] = true
 	}
 
 	v.seenIn = vs.steps

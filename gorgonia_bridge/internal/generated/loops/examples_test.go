@@ -102,4 +102,7 @@ var examples = map[string]example{
 	"an average from before the body has shown the weights": {
 		[]string{"building", "a graph for each batch", "average", "in another graph"}, 1, []fault{{kind: stop, at: Moment{0, 7, BeforePass}, resumers: 1}},
 	},
+	"the target of layers that are thawed later": {
+		[]string{"steps", "thawed in the body", "target", "in another graph"}, 1, []fault{{kind: stop, at: Moment{0, 13, BeforePass}, resumers: 1}},
+	},
 }
