@@ -83,28 +83,46 @@ type inputMarks struct {
 	// The same for the first steps of later calls, and First.
 	CallsVary   bool `json:"calls_vary,omitempty"`
 	CallsRepeat bool `json:"calls_repeat,omitempty"`
+
+	// AfterFirst and AfterCall have the hashes of the next few steps, to which replays move a forgotten cursor.
+	AfterFirst []uint64 `json:"after_first,omitempty"`
+	AfterCall  []uint64 `json:"after_call,omitempty"`
 }
 
 // maxMarks limits the places and the inputs that have marks, since a graph for each batch may have new names each time.
 const maxMarks = 64
+
+// maxFollowers is the usual largest number of replayed steps: the first with a graph, the last, and one with a break.
+const maxFollowers = 3
 
 func (m inputMarks) with(hash uint64, beginsCall bool) inputMarks {
 	switch {
 	case beginsCall:
 		m.CallsRepeat = m.CallsRepeat || hash == m.First
 		m.CallsVary = m.CallsVary || hash != m.First
-		m.AtCall = hash
+		m.AtCall, m.AfterCall = hash, nil
 	case hash == m.First || hash == m.AtCall:
 		m.Repeats = true
 	default:
 		m.Varies = true
 	}
+
+	if !beginsCall && len(m.AfterCall) < maxFollowers {
+		m.AfterCall = append(slices.Clip(m.AfterCall), hash)
+	}
+	if !m.CallsVary && !m.CallsRepeat {
+		m.AfterFirst = m.AfterCall
+	}
 	return m
 }
 
 // objection says how the hash of a resumed step departs from all that the run has done, or returns "".
-func (m inputMarks) objection(hash uint64, beginsCall bool) string {
+func (m inputMarks) objection(hash uint64, beginsCall, hasReplayed bool) string {
+	isOfCall := !beginsCall && slices.Contains(m.AfterCall, hash)
+	isOfRun := m.CallsVary && !m.CallsRepeat && slices.Contains(m.AfterFirst, hash)
 	switch {
+	case hasReplayed && m.Varies && !m.Repeats && (isOfCall || isOfRun):
+		return "is that of an earlier batch again"
 	case !beginsCall && m.Varies && !m.Repeats && (hash == m.First || hash == m.AtCall):
 		return "is that of an earlier batch again"
 	case beginsCall && m.CallsVary && !m.CallsRepeat && hash == m.First:
@@ -196,7 +214,7 @@ func (s *step) checkInputs(m *machine, marks callMarks) error {
 				objection = "is not what it was in this step of the earlier run"
 			}
 		} else if known, isKnown := marks[in.key]; isKnown && isTelling(in.node) {
-			objection = known.objection(s.inputs[in.key], s.batch == 0)
+			objection = known.objection(s.inputs[in.key], s.batch == 0, s.call.ring.admission.hasReplayed)
 		}
 
 		if objection != "" {

@@ -51,6 +51,7 @@ func (c *call) replayStep(batch int) {
 		return
 	}
 
+	r.admission.hasReplayed = true
 	wasBehind := r.isBehind
 	r.isBehind = true
 	r.state.variables.beginStep()

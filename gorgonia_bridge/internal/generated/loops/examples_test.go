@@ -105,4 +105,7 @@ var examples = map[string]example{
 	"the target of layers that are thawed later": {
 		[]string{"steps", "thawed in the body", "target", "in another graph"}, 1, []fault{{kind: stop, at: Moment{0, 13, BeforePass}, resumers: 1}},
 	},
+	"a forgotten cursor that replays have moved": {
+		[]string{"building", "a graph for each batch", "order", "by a forgotten cursor"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
+	},
 }
