@@ -265,14 +265,15 @@ func (ss *solvers) watchOptions() {
 
 // noteOptions is called at the start of a call, and after each step.
 func (ss *solvers) noteOptions(beginsCall bool) error {
+	if err := ss.checkStartOver(); err != nil {
+		return err
+	}
+
 	for _, s := range ss.all {
 		hash := s.optionsHash()
 		m := &s.Marks
 		if m.Initial == 0 && !beginsCall { // the options before that may be those which a warm-up reaches later
 			m.Initial, m.Last = hash, hash
-		}
-		if s.watch.isOn && m.startsOver(hash) {
-			return s.refuseRate("has gone back to how the training began")
 		}
 
 		if m.Initial != 0 && hash != m.Last {
@@ -283,6 +284,15 @@ func (ss *solvers) noteOptions(beginsCall bool) error {
 		}
 		if beginsCall {
 			m.AtCall = hash
+		}
+	}
+	return nil
+}
+
+func (ss *solvers) checkStartOver() error {
+	for _, s := range ss.all {
+		if s.watch.isOn && s.Marks.startsOver(s.optionsHash()) {
+			return s.refuseRate("has gone back to how the training began")
 		}
 	}
 	return nil

@@ -108,4 +108,7 @@ var examples = map[string]example{
 	"a forgotten cursor that replays have moved": {
 		[]string{"building", "a graph for each batch", "order", "by a forgotten cursor"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
 	},
+	"a file from a step with a forgotten rate": {
+		[]string{"rate", "by a forgotten counter", "saving", "in the body"}, 1, []fault{{kind: powerFailure, at: Moment{0, 4, AfterStep}, resumers: 1}},
+	},
 }
