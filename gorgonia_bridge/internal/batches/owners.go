@@ -81,7 +81,7 @@ func (vs *variables) lend(saved []savedVariable) error {
 		if v == nil {
 			continue
 		}
-		if err := vs.set(v, saved[at]); err != nil {
+		if err := vs.set(v, saved[at], true); err != nil {
 			return err
 		}
 	}

@@ -111,4 +111,8 @@ var examples = map[string]example{
 	"a file from a step with a forgotten rate": {
 		[]string{"rate", "by a forgotten counter", "saving", "in the body"}, 1, []fault{{kind: powerFailure, at: Moment{0, 4, AfterStep}, resumers: 1}},
 	},
+	"the settings of a second model": {
+		[]string{"epochs", "counted", "temperature", "annealed by Let after each epoch", "trainings", "one for each of two models"},
+		1, []fault{{kind: stop, at: Moment{1, 2, AfterStep}, resumers: 1}},
+	},
 }
