@@ -350,6 +350,11 @@ func isNear(option float64, bits uint64) bool {
 
 func (s *step) encodeNote(solvers []*solver) []byte {
 	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string][]uint64{}}
+
+	// A run that resumes before a model is created may draw other weights for it, from which inputs follow.
+	if (s.batch == 0 && s.call.hasNewModel) || s.call.ring.state.variables.hasNewWeights {
+		note.Inputs = nil
+	}
 	for _, solver := range solvers {
 		for _, option := range solver.inner.Tuning.Values() {
 			note.Options[solver.id()] = append(note.Options[solver.id()], math.Float64bits(option))

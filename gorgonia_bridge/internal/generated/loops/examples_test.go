@@ -115,4 +115,8 @@ var examples = map[string]example{
 		[]string{"epochs", "counted", "temperature", "annealed by Let after each epoch", "trainings", "one for each of two models"},
 		1, []fault{{kind: stop, at: Moment{1, 2, AfterStep}, resumers: 1}},
 	},
+	"a second model that is drawn again": {
+		[]string{"start", "random", "steps", "with a critic", "trainings", "one for each of two models"},
+		1, []fault{{kind: powerFailure, at: Moment{1, 0, BeforeStep}, resumers: 1}},
+	},
 }
