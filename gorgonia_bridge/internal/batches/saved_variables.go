@@ -22,6 +22,8 @@ type savedVariable struct {
 	IsColumnMajor bool `json:"column_major,omitempty"`
 	// HasGradient is set if passes have added to its gradient since the last update.
 	HasGradient bool `json:"gradient,omitempty"`
+	// Accumulates is set if it has a gradient of its own, which may be zero.
+	Accumulates bool `json:"accumulates,omitempty"`
 	// IsFixed is set for the running mean of a batch norm that is in evaluation mode.
 	IsFixed bool `json:"fixed,omitempty"`
 
@@ -51,6 +53,9 @@ func (vs *variables) capture(makesCopies, hasOwnInputs bool, isOutside func(*gor
 			continue
 		}
 
+		if node := v.liveNode(); node != nil && v.IsTrained {
+			saved.Accumulates = graph.Accumulates(node)
+		}
 		if gradient := v.accumulated(); gradient != nil && !isOutside(v.liveNode()) {
 			saved.HasGradient = true
 			saved.gradient = pieces{gradient}
@@ -186,13 +191,14 @@ func (vs *variables) adopt(v *variable, saved savedVariable) error {
 		*graph.TrainingFlag(op) = !saved.IsFixed
 	}
 
+	// The program may use a gradient before this process has made a pass.
 	node := v.liveNode()
+	if node != nil && (saved.HasGradient || saved.Accumulates) && !graph.Accumulates(node) {
+		gorgonia.WithGrad(newValueFor(node, saved.IsColumnMajor))(node)
+	}
 	if !saved.HasGradient || node == nil {
 		clear(v.accumulated())
 		return nil
-	}
-	if !graph.Accumulates(node) {
-		gorgonia.WithGrad(newValueFor(node, saved.IsColumnMajor))(node)
 	}
 	gradient, _ := node.Grad()
 	saved.gradient.copyTo(memoryOf(gradient))

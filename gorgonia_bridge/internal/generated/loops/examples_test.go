@@ -119,4 +119,7 @@ var examples = map[string]example{
 		[]string{"start", "random", "steps", "with a critic", "trainings", "one for each of two models"},
 		1, []fault{{kind: powerFailure, at: Moment{1, 0, BeforeStep}, resumers: 1}},
 	},
+	"a gradient before a process's first pass": {
+		[]string{"gradients", "penalty before the pass"}, 1, []fault{{kind: stop, at: Moment{0, 6, BeforePass}, resumers: 1}},
+	},
 }
