@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -284,6 +285,55 @@ func (s Lockstep) commOf(gen *generation, usesCodec bool) *allreduce.Comm {
 		return s.g.replica.choice.On(gen.comm)
 	}
 	return s.g.lockstep.turns.exactComm(gen)
+}
+
+// Duplicate returns a second communicator of all peers, for collectives beside those of Reduce. All peers call it in an exchange
+// whose Turn is not repeated.
+func (s Lockstep) Duplicate(ctx context.Context) (*allreduce.Comm, error) {
+	gen := s.g.lockstep.synced
+	ranks := make([]int, len(gen.view.Peers))
+	for i := range ranks {
+		ranks[i] = i
+	}
+
+	defer s.g.setPhase(s.g.setPhase(Waiting))
+	return s.g.lockstep.openGroup(ctx, gen, ranks)
+}
+
+// openGroup is Comm.Group without a codec. It returns nil on other ranks.
+//
+// A peer that knows of a later view opens no more links for this one, so the ring
+// breaks then, in place of waiting for them.
+func (l *lockstep) openGroup(ctx context.Context, gen *generation, ranks []int) (*allreduce.Comm, error) {
+	opened := make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		tick := time.NewTicker(lingerCheck)
+		defer tick.Stop()
+		for {
+			select {
+			case <-opened:
+				return
+			case <-tick.C:
+			}
+			if l.m.newestView().Epoch > gen.view.Epoch {
+				gen.comm.Abort(errors.New("the view has changed while further links were opening"))
+				return
+			}
+		}
+	})
+	comm, err := gen.comm.Group(ctx, ranks)
+	close(opened)
+	watching.Wait()
+
+	if errors.Is(err, allreduce.ErrNotMember) {
+		return nil, nil
+	}
+	if err != nil {
+		gen.comm.Abort(err)
+		return nil, cmp.Or(gen.comm.Err(), err)
+	}
+	return comm.With(nil), nil
 }
 
 // Whole reports whether a codec must send all that it has held back in this step. endsCall is set in the last step of a call.

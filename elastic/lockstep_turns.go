@@ -106,7 +106,7 @@ func (l *lockstep) afterStatuses(ctx context.Context, gen *generation, all []sta
 	isBounded := l.m.cfg.Robust == "bound" || l.m.cfg.Robust == "median" || slices.ContainsFunc(all, func(s status) bool { return s.guest })
 	turn := Turn{Shares: []int{1}, IsRepeated: true, IsOutdated: !mine.WasShared}
 	if first := all[ranks[0]]; len(ranks) > 1 && first.InStep && first.WasShared && !isBounded {
-		comm, err := l.turns.open(ctx, gen, ranks)
+		comm, err := l.commOfTurn(ctx, gen, ranks)
 		if err != nil {
 			return err
 		}
@@ -167,8 +167,9 @@ func sharesOfTurn(all []status, ranks []int) []int {
 	return shares
 }
 
-// open returns the communicator of some ranks, and nil on the others. All peers call it.
-func (t *turns) open(ctx context.Context, gen *generation, ranks []int) (*allreduce.Comm, error) {
+// commOfTurn returns the communicator of some ranks, and nil on the others. All peers call it.
+func (l *lockstep) commOfTurn(ctx context.Context, gen *generation, ranks []int) (*allreduce.Comm, error) {
+	t := &l.turns
 	if len(ranks) == len(gen.view.Peers) {
 		return t.exactComm(gen), nil
 	}
@@ -176,15 +177,12 @@ func (t *turns) open(ctx context.Context, gen *generation, ranks []int) (*allred
 		return t.comm, nil
 	}
 
-	comm, err := gen.comm.Group(ctx, ranks)
-	if err != nil && !errors.Is(err, allreduce.ErrNotMember) {
+	comm, err := l.openGroup(ctx, gen, ranks)
+	if err != nil {
 		return nil, err
 	}
-	t.gen, t.ranks, t.comm = gen, ranks, nil
-	if err == nil {
-		t.comm = comm.With(nil)
-	}
-	return t.comm, nil
+	t.gen, t.ranks, t.comm = gen, ranks, comm
+	return comm, nil
 }
 
 // errOtherExchanges is the error of peers whose programs have called different collectives.

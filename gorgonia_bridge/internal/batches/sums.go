@@ -80,18 +80,11 @@ func (gs *gradientSums) innerComm(r *Ring, outer *allreduce.Comm) (*allreduce.Co
 		return gs.inner, nil
 	}
 
-	ranks := make([]int, outer.Size())
-	for i := range ranks {
-		ranks[i] = i
-	}
-	defer r.guide.Waiting()()
-	inner, err := outer.Group(r.ctx, ranks)
+	inner, err := r.lockstep.Duplicate(r.ctx)
 	if err != nil {
-		outer.Abort(err)
 		return nil, err
 	}
-
-	gs.outer, gs.inner = outer, inner.With(nil)
+	gs.outer, gs.inner = outer, inner
 	return gs.inner, nil
 }
 

@@ -122,4 +122,8 @@ var examples = map[string]example{
 	"a gradient before a process's first pass": {
 		[]string{"gradients", "penalty before the pass"}, 1, []fault{{kind: stop, at: Moment{0, 6, BeforePass}, resumers: 1}},
 	},
+	"a drain while the links for batch norm open": {
+		[]string{"norm", "one layer"},
+		3, []fault{{kind: kill, at: Moment{0, 1, BeforePass}}, {kind: drain, at: Moment{0, 2, BeforePass}}},
+	},
 }
