@@ -110,7 +110,7 @@ func (s *ringState) listReplays(saved *savedState) (replays []epochID) {
 
 	for _, v := range saved.variables {
 		if v.IsNeeded {
-			replays = append(replays, v.Created.Epoch)
+			replays = append(replays, v.Created.Epoch, v.Promoted.Epoch)
 		}
 	}
 	for _, at := range saved.bodyOrigins() {

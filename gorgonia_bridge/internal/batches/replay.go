@@ -63,7 +63,7 @@ func (c *call) replayStep(batch int) {
 // bodyOrigins returns where the body has created the variables and the solvers of a state.
 func (s *savedState) bodyOrigins() (all []origin) {
 	for _, v := range s.variables {
-		all = append(all, v.Created)
+		all = append(all, v.Created, v.Promoted)
 	}
 	for _, solver := range s.solvers {
 		all = append(all, solver.Step)
@@ -73,5 +73,5 @@ func (s *savedState) bodyOrigins() (all []origin) {
 
 // needsReplays reports whether the body has created a part of the state.
 func (s *ringState) needsReplays() bool {
-	return s.solvers.created[origin{InBody: true}] > 0 || slices.ContainsFunc(s.variables.list(), func(v *variable) bool { return v.Created.InBody })
+	return s.solvers.created[origin{InBody: true}] > 0 || slices.ContainsFunc(s.variables.list(), func(v *variable) bool { return v.Created.InBody || v.Promoted.InBody })
 }

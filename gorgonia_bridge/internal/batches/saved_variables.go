@@ -1,6 +1,7 @@
 package batches
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -184,6 +185,7 @@ func (vs *variables) adopt(v *variable, saved savedVariable) error {
 	if saved.Created.InBody == v.Created.InBody {
 		v.Created = saved.Created
 	}
+	v.Promoted = cmp.Or(saved.Promoted, v.Promoted)
 	v.IsTrained, v.First, v.Binding, v.Bound = saved.IsTrained, saved.First, saved.Binding, saved.Bound
 	v.isNew = false
 	vs.follow(v, v.value())

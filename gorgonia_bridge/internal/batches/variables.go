@@ -86,6 +86,8 @@ type variableRecord struct {
 	// Form tells apart variables with the same Key; see variables.formOf.
 	Form    uint64 `json:"form,omitempty"`
 	Created origin `json:"created,omitzero"`
+	// Promoted is where it has become a weight, if an earlier graph has had it without a gradient.
+	Promoted origin `json:"promoted,omitzero"`
 
 	// IsTrained is set once a step has computed its gradient.
 	IsTrained bool `json:"trained,omitempty"`
@@ -291,6 +293,9 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now}, isNew: true}
 	}
 	isPromoted := (r == weightRole && v.Role != weightRole) || (r == otherRole && v.Role == copyRole)
+	if isPromoted && r == weightRole {
+		v.Promoted = vs.now
+	}
 	if isNew || isPromoted {
 		v.Key, v.Role, v.Form = keyOf(node), r, form
 		v.name, v.shape, v.dtype = graph.NameInKey(node), node.Shape().Clone(), node.Dtype()

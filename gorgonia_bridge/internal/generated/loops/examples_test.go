@@ -126,4 +126,8 @@ var examples = map[string]example{
 		[]string{"norm", "one layer"},
 		3, []fault{{kind: kill, at: Moment{0, 1, BeforePass}}, {kind: drain, at: Moment{0, 2, BeforePass}}},
 	},
+	"two models whose machines the body creates": {
+		[]string{"building", "a machine for each batch", "evaluation", "in Sum", "trainings", "one for each of two models"},
+		1, []fault{{kind: stop, at: Moment{1, 2, BeforePass}, resumers: 1}},
+	},
 }
