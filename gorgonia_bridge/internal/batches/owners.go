@@ -77,11 +77,17 @@ func (vs *variables) droppedHere() func(savedVariable) bool {
 func (vs *variables) lend(saved []savedVariable) error {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
+	isSaved := map[uint64]bool{}
+	for _, s := range saved {
+		isSaved[s.Form] = true
+	}
+
 	for at, v := range vs.ownersOf(saved, true) {
-		if v == nil {
+		// A graph that the state has, such as that of an earlier model, must not get the values of a later one.
+		if v == nil || (v.Form != saved[at].Form && isSaved[v.Form] && saved[at].Promoted == origin{}) {
 			continue
 		}
-		if err := vs.set(v, saved[at], true); err != nil {
+		if err := vs.set(v, saved[at]); err != nil {
 			return err
 		}
 	}

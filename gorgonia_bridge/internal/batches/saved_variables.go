@@ -143,8 +143,8 @@ func (v *variable) accumulated() []byte {
 	return memoryOf(gradient)
 }
 
-// set gives a variable a saved value. isLoan is set if the variable that owns it may not exist yet.
-func (vs *variables) set(v *variable, saved savedVariable, isLoan bool) error {
+// set gives a variable a saved value.
+func (vs *variables) set(v *variable, saved savedVariable) error {
 	value, node := v.value(), v.liveNode()
 	if value == nil && node == nil { // the program has dropped it
 		return nil
@@ -156,8 +156,8 @@ func (vs *variables) set(v *variable, saved savedVariable, isLoan bool) error {
 		return nil
 	}
 
-	// A variable of a later graph may follow from the training, or be lent to that of an earlier one.
-	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) && (!isLoan || v.Form == saved.Form) {
+	// A variable of a later graph may follow from the training.
+	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) {
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 
@@ -177,7 +177,7 @@ func (vs *variables) set(v *variable, saved savedVariable, isLoan bool) error {
 
 // adopt is set, after which the variable is in all respects that of the state.
 func (vs *variables) adopt(v *variable, saved savedVariable) error {
-	if err := vs.set(v, saved, false); err != nil {
+	if err := vs.set(v, saved); err != nil {
 		return err
 	}
 

@@ -39,7 +39,7 @@ func (s *ringState) ReplaceValues(values map[int][]byte, isStart bool) error {
 
 		record.elements, record.IsNeeded = pieces{values[number]}, true
 		hadFirst := !v.IsTrained && xxh3.Hash(bytesOf(v.value())) == v.First
-		if err := vs.set(v, record, false); err != nil {
+		if err := vs.set(v, record); err != nil {
 			return err
 		}
 		if hadFirst {
