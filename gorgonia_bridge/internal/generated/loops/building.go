@@ -44,7 +44,11 @@ func (p *program) addBuilding() {
 
 // drawsWeightsForTheBody reports whether the first machine on random weights is created in the body.
 func (h Habits) drawsWeightsForTheBody() bool {
-	return h.Has("start", "random") && !h.Has("building", "before the loop", "a graph for each epoch", "a graph for the last rows")
+	return h.Has("start", "random") && h.buildsInTheBody()
+}
+
+func (h Habits) buildsInTheBody() bool {
+	return !h.Has("building", "before the loop", "a graph for each epoch", "a graph for the last rows")
 }
 
 // build replaces the training graph and its machine. The weights keep their tensors.

@@ -60,7 +60,7 @@ var examples = map[string]example{
 	},
 	"a Step after the loop": {
 		[]string{"solver", "momentum", "updates", "in pairs, and the rest after the loop", "evaluation", "in Sum"},
-		1, []fault{{kind: newcomer, at: Moment{0, 19, AfterStep}}},
+		1, []fault{{kind: newcomer, at: Moment{0, 0, BeforePass}}},
 	},
 	"a break that ends counted epochs": {
 		[]string{"epochs", "counted", "skipping", "end after Step", "evaluation", "in Sum"},
@@ -86,8 +86,8 @@ var examples = map[string]example{
 		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 2}},
 	},
 	"a mask that repeats by chance": {
-		[]string{"loss", "masked", "order", "by a kept cursor", "rows", "1"},
-		1, []fault{{kind: stop, at: Moment{0, 9, BeforeStep}, resumers: 1}, {kind: stop, at: Moment{0, 14, BeforeStep}, resumers: 1}},
+		[]string{"loss", "masked", "order", "by a kept cursor"},
+		1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
 	},
 	"batch norm that is frozen before a process's first pass": {
 		[]string{"norm", "frozen midway"}, 1, []fault{{kind: stop, at: Moment{0, 12, BeforePass}, resumers: 1}},
@@ -120,7 +120,7 @@ var examples = map[string]example{
 		1, []fault{{kind: powerFailure, at: Moment{1, 0, BeforeStep}, resumers: 1}},
 	},
 	"a gradient before a process's first pass": {
-		[]string{"gradients", "penalty before the pass"}, 1, []fault{{kind: stop, at: Moment{0, 6, BeforePass}, resumers: 1}},
+		[]string{"gradients", "penalty before the pass"}, 1, []fault{{kind: stop, at: Moment{0, 1, BeforePass}, resumers: 1}},
 	},
 	"a drain while the links for batch norm open": {
 		[]string{"norm", "one layer"},

@@ -42,7 +42,7 @@ func (f fault) isDue(m Moment) bool {
 
 func (r *trial) prepareNext(f fault) {
 	l := r.launch
-	l.next = &launch{number: l.number + 1, checkpoints: l.checkpoints, resumers: f.resumers}
+	l.next = &launch{number: l.number + 1, checkpoints: l.checkpoints, resumers: f.resumers, step: f.at.Step}
 }
 
 // cutTime is longer than the silence after which a peer is excluded.
@@ -80,9 +80,8 @@ func (p *process) isSpared() bool { return !p.hasEnded && p.fate == "" }
 // chooseVictim returns nil if the run cannot do without any of its processes.
 func (r *trial) chooseVictim(f fault, finder *process, m Moment) *process {
 	// Until a forgotten variable shows, only a process that has never missed a step keeps the run right.
-	forgets, showsAfter := r.habits.Forgets()
 	canGoOn := func(p *process) bool {
-		return p.isSpared() && p.hasState && !p.wasCut && !(p.isNewcomer && forgets && m.Step <= showsAfter)
+		return p.isSpared() && p.hasState && !p.wasCut && (!p.isNewcomer || r.habits.CanTell(m.Step-Steps, false))
 	}
 
 	var candidates []*process

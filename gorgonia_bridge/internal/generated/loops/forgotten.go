@@ -3,38 +3,64 @@ package loops
 import "math"
 
 // A forgotten is a form of a habit that passes a variable from step to step, and does not give it to Keep. A process that begins
-// late lacks its value.
+// late lacks its value. A peer that has the value notices that as soon as it matters. A checkpoint has less to go by.
 type forgotten struct {
 	habit, form string
-	// showsAfter is the number of steps after which the inputs or the rates so far show that the program has such a variable.
+	// isNoted is set if the variable affects the inputs or the rate of every step, and so the note beside a checkpoint.
+	isNoted bool
+	// showsAfter is the number of steps after which the state's marks show that it starts over.
 	showsAfter int
 }
 
-// never is for a variable that has no effect in most steps. Only a peer that has its value can notice a process without it.
 const never = math.MaxInt
 
 var forgottens = []forgotten{
-	{"order", "by a forgotten generator", 2 * Steps},
-	{"order", "by a forgotten cursor", 2},
-	{"order", "by a forgotten cursor for each epoch", 2},
-	{"recurrence", "in a forgotten slice", 2},
-	{"rate", "by a forgotten factor", 2 * Steps},
-	{"rate", "by a forgotten counter", 2},
+	{"order", "by a forgotten generator", true, 2 * Steps},
+	{"order", "by a forgotten cursor", true, 2 * Steps},
+	{"order", "by a forgotten cursor for each epoch", true, 2 * Steps},
+	{"recurrence", "in a forgotten slice", true, 2 * Steps},
+	{"rate", "by a forgotten factor", true, 0},
+	{"rate", "by a forgotten counter", true, 4},
 
-	{"updates", "by a forgotten counter", never},
-	{"target period", "by a forgotten counter", never},
-	{"stopping", "by a forgotten patience", never},
-	{"reset", "forgotten", never},
+	// These have no effect in most steps, so nothing shows that a resumed run lacks them.
+	{"updates", "by a forgotten counter", false, never},
+	{"target period", "by a forgotten counter", false, never},
+	{"stopping", "by a forgotten patience", false, never},
+	{"reset", "forgotten", false, never},
 }
 
-// Forgets reports whether the program has state that a late process lacks. After showsAfter steps, such a process can be
-// refused without a peer to compare it with.
-func (h Habits) Forgets() (forgets bool, showsAfter int) {
+// Forgets reports whether the program has state that a late process lacks.
+func (h Habits) Forgets() bool { return len(h.forgottens()) > 0 }
+
+func (h Habits) forgottens() (all []forgotten) {
 	for _, f := range forgottens {
 		if h.Has(f.habit, f.form) {
-			forgets = true
-			showsAfter = max(showsAfter, f.showsAfter)
+			all = append(all, f)
 		}
 	}
-	return forgets, showsAfter
+	return all
+}
+
+// CanTell reports whether a process that begins after some steps of a training, and has no peer to be compared with, can be
+// refused for whatever the program forgets.
+func (h Habits) CanTell(steps int, hasNote bool) bool {
+	hasNote = hasNote && h.Has("skipping", "never") && steps > 1 // a note describes a pass, and no new model
+
+	for _, f := range h.forgottens() {
+		switch {
+		case f.habit == "rate" && h.Has("solver", "of the program", "by hand", "new in each epoch"):
+			return false // the Ring cannot read such a rate, or has never seen it change
+		case f.isNoted && hasNote:
+		case f.habit == "recurrence" && h.replaysSteps(): // after these the slice is no longer empty
+			return false
+		case steps <= f.showsAfter:
+			return false
+		}
+	}
+	return true
+}
+
+// replaysSteps reports whether a late process may run the body before it has the state.
+func (h Habits) replaysSteps() bool {
+	return h.buildsInTheBody() || h.Has("steps", "thawed in the body") || !h.Has("skipping", "never", "some steps", "first step", "a batch with a NaN")
 }

@@ -66,7 +66,8 @@ func (r *trial) judge(o *oracle) (v verdict) {
 	}
 
 	// The run must reach its end, unless all processes that the faults have left to it were refused.
-	if len(v.refusals) == 0 || slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.fate == "" && p.err == nil }) {
+	hasFinished := slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.fate == "" && p.err == nil })
+	if hasFinished || (len(v.refusals) == 0 && !r.isLeftOut) {
 		v.problem = want.Missing(len(r.struck) > 0, results...)
 	}
 	return v
@@ -79,7 +80,6 @@ func (p *process) isLate() bool { return p.isNewcomer || p.wasCut || p.launch.nu
 func (r *trial) refusalOf(p *process) string {
 	h := r.habits
 	says := func(text string) bool { return p.err != nil && strings.Contains(p.err.Error(), text) }
-	forgets, _ := h.Forgets()
 
 	switch {
 	case isAlwaysRefused(h) && says(mistakes[h["mistake"]]), h.Has("mistake", "no Solver") && r.resumes() && says(mistakes["no Solver"]):
@@ -88,7 +88,7 @@ func (r *trial) refusalOf(p *process) string {
 		return "no Ring.VM, with a checkpoint or a late process"
 	case h.Has("mistake", "no Solver") && p.isLate() && says("Ring.Keep"):
 		return "no Solver"
-	case forgets && p.isLate() && says("Ring.Keep"):
+	case h.Forgets() && p.isLate() && says("Ring.Keep"):
 		return "forgotten state"
 	}
 	return ""
@@ -111,8 +111,7 @@ func (p *process) isExcused() bool {
 
 // unexplainedWarning returns a warning about the program, or about peers that have diverged, or "".
 func (r *trial) unexplainedWarning() string {
-	forgets, _ := r.habits.Forgets()
-	forgets = forgets || r.habits.Has("mistake", "no Solver")
+	forgets := r.habits.Forgets() || r.habits.Has("mistake", "no Solver")
 
 	for _, entry := range r.warnings.All() {
 		has := func(text string) bool { return strings.Contains(entry.Message, text) }

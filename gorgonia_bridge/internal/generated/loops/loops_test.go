@@ -157,6 +157,9 @@ func (c *tally) addTrial(r *trial, v verdict) {
 	if r.isReal {
 		c.add("runs in real time")
 	}
+	if r.isLeftOut {
+		c.add("runs that were not resumed, since no checkpoint can show what they forget")
+	}
 	if len(r.struck) > 1 {
 		c.add("runs with several faults")
 	}

@@ -200,16 +200,17 @@ func (p *program) trainOn(from, to int) {
 		p.hasSeenEpoch = p.Ring.Current() && (from+b == 0 || (p.hasSeenEpoch && from+b == p.b+1))
 		p.b = from + b
 		if p.breaks(BeforePass, Steps-1) {
-			break
+			return
 		}
 		if p.skips() {
 			continue
 		}
 		p.learn()
 		if p.breaks(AfterStep, Steps-2) {
-			break
+			return
 		}
 	}
+	p.hasSeenEpoch = p.hasSeenEpoch && p.b == to-1
 }
 
 // breaks reports whether the body leaves the loop at this place. That happens in one batch of each epoch, or once, in the

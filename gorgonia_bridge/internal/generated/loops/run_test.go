@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -47,6 +48,8 @@ type trial struct {
 	// waiting are the faults that have not begun, and struck those that have happened.
 	waiting []fault
 	struck  []faultKind
+	// isLeftOut is set if the run was not resumed; see mayResume.
+	isLeftOut bool
 }
 
 // A launch is one start of all peers.
@@ -58,8 +61,9 @@ type launch struct {
 	checkpoints string
 
 	// next is set by a fault that ends the launch.
-	next     *launch
-	resumers int
+	next *launch
+	// resumers counts its initial peers, and step is that of the fault before it.
+	resumers, step int
 }
 
 type process struct {
@@ -106,6 +110,9 @@ func runWithPeers(t *testing.T, h Habits, s setting) (r *trial) {
 		}
 		for ; l != nil; l = l.next {
 			r.runLaunch(l)
+			if l.next != nil && !r.mayResume(l.next) {
+				l.next, r.isLeftOut = nil, true
+			}
 		}
 	}
 
@@ -115,6 +122,19 @@ func runWithPeers(t *testing.T, h Habits, s setting) (r *trial) {
 		peertest.Simulate(t, play)
 	}
 	return r
+}
+
+// mayResume is false if the program forgets a variable, and its checkpoint has nothing by which to notice that. Such a run goes on
+// with another model, which is a limit of the design.
+func (r *trial) mayResume(l *launch) bool {
+	checkpoints, _ := filepath.Glob(filepath.Join(l.checkpoints, "*", "*.ckpt"))
+	if len(checkpoints) == 0 {
+		return true
+	}
+
+	dir, last := filepath.Split(slices.Max(checkpoints))
+	_, err := os.Stat(filepath.Join(dir, "."+last+".next"))
+	return r.habits.CanTell(l.step, err == nil)
 }
 
 func (r *trial) makeLogger() {

@@ -90,15 +90,10 @@ func settingOf(seed uint64, peers int, h Habits, moments []Moment) setting {
 		s.faults = append(s.faults, s.drawFault(random, moments[at]))
 	}
 
-	// A resumed run is compared only with what its checkpoint has recorded, and that must show a forgotten variable.
-	if forgets, showsAfter := h.Forgets(); forgets {
-		s.every = 1
-		s.hasHosts = s.hasHosts && !s.resumes()
-		for i, f := range s.faults {
-			if f.kind.resumes() && f.at.Step <= showsAfter {
-				s.faults[i].kind = newcomer
-			}
-		}
+	// The test must know where a run with forgotten state resumes; see trial.mayResume.
+	if h.Forgets() && s.resumes() {
+		s.every, s.hasHosts, s.isReal = 1, false, false
+		s.faults = slices.DeleteFunc(s.faults, func(f fault) bool { return f.kind == cut })
 	}
 	return s
 }
