@@ -24,8 +24,22 @@ func (vs *variables) ownersOf(saved []savedVariable, isEarly bool) []*variable {
 	isTaken := map[*variable]bool{}
 	isDropped := vs.droppedHere()
 
+	// The order of graphs without gradients is certain if both processes have built equally many.
+	hasAll := map[uint64]bool{}
+	for _, s := range saved {
+		hasAll[s.Form] = hasAll[s.Form] || (s.Role == copyRole && !s.Created.InBody && s.Graphs == vs.forms[s.Form])
+	}
+	withOrder := func(r variableRecord) traits {
+		t := r.traits()
+		if hasAll[r.Form] {
+			t.form = mix(r.Form, uint64(r.Graph))
+		}
+		return t
+	}
+
 	// Each round looks at fewer traits than the one before.
 	for _, traitsOf := range []func(variableRecord) traits{
+		withOrder,
 		variableRecord.traits,
 		func(r variableRecord) traits { return traits{key: r.Key, role: r.Role} },
 		func(r variableRecord) traits { return traits{key: r.Key} },
@@ -70,7 +84,7 @@ func (vs *variables) droppedHere() func(savedVariable) bool {
 	for _, v := range slices.Concat(vs.all, vs.undecided) {
 		isAlive[v.Form] = isAlive[v.Form] || !v.isDropped()
 	}
-	return func(s savedVariable) bool { return s.Role == copyRole && vs.forms[s.Form] && !isAlive[s.Form] }
+	return func(s savedVariable) bool { return s.Role == copyRole && vs.forms[s.Form] > 0 && !isAlive[s.Form] }
 }
 
 // lend gives the variables that the program has so far their saved values, while it passes through finished calls.

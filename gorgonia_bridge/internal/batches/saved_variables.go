@@ -18,6 +18,8 @@ type savedVariable struct {
 
 	// IsNeeded is set if training has changed it, so that a new process cannot make it by itself.
 	IsNeeded bool `json:"needed,omitempty"`
+	// Graphs counts all graphs of its Form.
+	Graphs int `json:"graphs,omitempty"`
 	// IsLent is set if its tensor may be a part of the program's data, which must not be overwritten.
 	IsLent        bool `json:"lent,omitempty"`
 	IsColumnMajor bool `json:"column_major,omitempty"`
@@ -96,7 +98,7 @@ func (vs *variables) save(v *variable, hasOwnInputs bool) (saved savedVariable, 
 		return saved, false
 	}
 
-	saved = savedVariable{variableRecord: v.variableRecord, elements: pieces{elements}, source: v}
+	saved = savedVariable{variableRecord: v.variableRecord, Graphs: vs.forms[v.Form], elements: pieces{elements}, source: v}
 	var hash uint64
 	if !v.IsTrained {
 		hash = xxh3.Hash(elements)

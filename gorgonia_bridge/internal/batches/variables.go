@@ -31,8 +31,8 @@ type variables struct {
 	weightTraits map[string]bool
 	// models has, for each form of a graph with gradients, the first weight of each model that was built with it.
 	models map[uint64][]weak.Pointer[variable]
-	// forms has that of each graph so far.
-	forms map[uint64]bool
+	// forms counts the graphs of each Form so far.
+	forms map[uint64]int
 	// undecided are variables of graphs without gradients that resemble no weight so far.
 	undecided []*variable
 
@@ -84,7 +84,9 @@ type variableRecord struct {
 	Key  string `json:"key"`
 	Role role   `json:"role"`
 	// Form tells apart variables with the same Key; see variables.formOf.
-	Form    uint64 `json:"form,omitempty"`
+	Form uint64 `json:"form,omitempty"`
+	// Graph counts the earlier graphs of that Form.
+	Graph   int    `json:"graph,omitempty"`
 	Created origin `json:"created,omitzero"`
 	// Promoted is where it has become a weight, if an earlier graph has had it without a gradient.
 	Promoted origin `json:"promoted,omitzero"`
@@ -131,7 +133,7 @@ func (vs *variables) init() {
 	vs.byNode = map[weak.Pointer[gorgonia.Node]]*variable{}
 	vs.byAddress = map[uintptr]*variable{}
 	vs.weightTraits = map[string]bool{}
-	vs.forms = map[uint64]bool{}
+	vs.forms = map[uint64]int{}
 	vs.models = map[uint64][]weak.Pointer[variable]{}
 }
 
@@ -207,7 +209,7 @@ func (vs *variables) addGraph(g *gorgonia.ExprGraph, roles graphRoles) (weights 
 
 	keys := hashOfKeys(g)
 	form, isNewModel := vs.formOf(keys, roles.weights)
-	vs.forms[form] = true
+	vs.forms[form]++
 
 	known := len(vs.all)
 	for i, node := range roles.weights {
@@ -297,7 +299,7 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 		v.Promoted = vs.now
 	}
 	if isNew || isPromoted {
-		v.Key, v.Role, v.Form = keyOf(node), r, form
+		v.Key, v.Role, v.Form, v.Graph = keyOf(node), r, form, max(vs.forms[form]-1, 0)
 		v.name, v.shape, v.dtype = graph.NameInKey(node), node.Shape().Clone(), node.Dtype()
 	}
 	if r == v.Role && (isNew || r != copyRole) {
@@ -336,7 +338,7 @@ func (vs *variables) addStatistics(op *gorgonia.BatchNormOp, r role, form uint64
 
 		name := []string{"a running mean", "a running variance"}[i]
 		v := &variable{name: name, shape: tensor.Shape{value.Size()}, dtype: value.Dtype(), isStatistic: true, isNew: true, seenIn: vs.steps}
-		v.variableRecord = variableRecord{Key: statisticKey(name, value.Size(), v.dtype.String()), Role: r, Form: form, Created: vs.now}
+		v.variableRecord = variableRecord{Key: statisticKey(name, value.Size(), v.dtype.String()), Role: r, Form: form, Graph: vs.forms[form] - 1, Created: vs.now}
 		if i == 0 {
 			v.norm = weak.Make(op)
 		}

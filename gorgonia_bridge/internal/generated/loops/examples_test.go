@@ -130,4 +130,8 @@ var examples = map[string]example{
 		[]string{"building", "a machine for each batch", "evaluation", "in Sum", "trainings", "one for each of two models"},
 		1, []fault{{kind: stop, at: Moment{1, 2, BeforePass}, resumers: 1}},
 	},
+	"two graphs whose inputs resemble a weight": {
+		[]string{"average", "in another graph", "evaluation", "in Sum", "model", "table outside the graph", "rows", "7"},
+		1, []fault{{kind: stop, at: Moment{0, 18, BeforeStep}, resumers: 1}},
+	},
 }
