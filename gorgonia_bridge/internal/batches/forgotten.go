@@ -76,6 +76,8 @@ type inputMarks struct {
 	// First is its hash in the first step, and AtCall in the first step of the last call.
 	First  uint64 `json:"first"`
 	AtCall uint64 `json:"at_call"`
+	// Call is the number of that call.
+	Call int `json:"call"`
 
 	// Varies is set once a later step of a call has had another hash than these, and Repeats once one has had one of them.
 	Varies  bool `json:"varies,omitempty"`
@@ -95,7 +97,9 @@ const maxMarks = 64
 // maxFollowers is the usual largest number of replayed steps: the first with a graph, the last, and one with a break.
 const maxFollowers = 3
 
-func (m inputMarks) with(hash uint64, beginsCall bool) inputMarks {
+func (m inputMarks) with(hash uint64, call int) inputMarks {
+	beginsCall := call != m.Call
+	m.Call = call
 	switch {
 	case beginsCall:
 		m.CallsRepeat = m.CallsRepeat || hash == m.First
@@ -117,7 +121,8 @@ func (m inputMarks) with(hash uint64, beginsCall bool) inputMarks {
 }
 
 // objection says how the hash of a resumed step departs from all that the run has done, or returns "".
-func (m inputMarks) objection(hash uint64, beginsCall, hasReplayed bool) string {
+func (m inputMarks) objection(hash uint64, call int, hasReplayed bool) string {
+	beginsCall := call != m.Call
 	isOfCall := !beginsCall && slices.Contains(m.AfterCall, hash)
 	isOfRun := m.CallsVary && !m.CallsRepeat && slices.Contains(m.AfterFirst, hash)
 	switch {
@@ -146,7 +151,8 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 		s.inputs[in.key] = hashes[i]
 	}
 	marks := c.marks()
-	if r.state.Resumption != nil {
+	if r.admission.hasResumed {
+		r.admission.hasResumed = false
 		if err := s.checkInputs(m, marks); err != nil {
 			return err
 		}
@@ -164,9 +170,9 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 	for _, in := range m.others[:min(len(m.others), maxMarks)] {
 		hash := s.inputs[in.key]
 		if known, isKnown := marks[in.key]; isKnown {
-			marks[in.key] = known.with(hash, s.batch == 0)
-		} else if marks != nil && len(marks) < maxMarks && s.batch == 0 {
-			marks[in.key] = inputMarks{First: hash, AtCall: hash}
+			marks[in.key] = known.with(hash, r.calls)
+		} else if marks != nil && len(marks) < maxMarks {
+			marks[in.key] = inputMarks{First: hash, AtCall: hash, Call: r.calls}
 		}
 	}
 	return nil
@@ -193,7 +199,10 @@ func (c *call) marks() callMarks {
 }
 
 func (s *step) checkInputs(m *machine, marks callMarks) error {
-	note := s.expected()
+	var noted map[string]uint64
+	if note := s.expected(); note != nil {
+		noted = note.Inputs
+	}
 
 	// Labels and masks have few values, and repeat by chance. The rows, a setting and an empty hidden state do not.
 	largest := 0
@@ -209,12 +218,12 @@ func (s *step) checkInputs(m *machine, marks callMarks) error {
 
 	for _, in := range m.others {
 		var objection string
-		if note != nil {
-			if hash, isNoted := note.Inputs[in.key]; isNoted && hash != s.inputs[in.key] {
+		if hash, isNoted := noted[in.key]; isNoted {
+			if hash != s.inputs[in.key] {
 				objection = "is not what it was in this step of the earlier run"
 			}
 		} else if known, isKnown := marks[in.key]; isKnown && isTelling(in.node) {
-			objection = known.objection(s.inputs[in.key], s.batch == 0, s.call.ring.admission.hasReplayed)
+			objection = known.objection(s.inputs[in.key], s.call.ring.calls, s.call.ring.admission.hasReplayed)
 		}
 
 		if objection != "" {

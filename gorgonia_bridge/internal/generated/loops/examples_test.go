@@ -134,4 +134,7 @@ var examples = map[string]example{
 		[]string{"average", "in another graph", "evaluation", "in Sum", "model", "table outside the graph", "rows", "7"},
 		1, []fault{{kind: stop, at: Moment{0, 18, BeforeStep}, resumers: 1}},
 	},
+	"a forgotten cursor, and calls that skip their first batch": {
+		[]string{"order", "by a forgotten cursor", "skipping", "first step"}, 1, []fault{{kind: powerFailure, at: Moment{0, 14, AfterEpoch}, resumers: 1}},
+	},
 }
