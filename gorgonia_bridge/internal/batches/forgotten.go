@@ -32,10 +32,15 @@ type resumption struct {
 // A stepNote describes the step after a checkpoint.
 type stepNote struct {
 	Place string `json:"place"`
-	// Inputs has the hashes of those of its first pass, and Options the bits of those of each solver at its end.
-	Inputs  map[string]uint64   `json:"inputs,omitempty"`
-	Options map[string][]uint64 `json:"options,omitempty"`
+	// Inputs has the hashes of those of its first pass.
+	Inputs map[string]uint64 `json:"inputs,omitempty"`
+	// AtPass has the options at that pass, and Options those at the end of the step.
+	AtPass  notedOptions `json:"at_pass,omitempty"`
+	Options notedOptions `json:"options,omitempty"`
 }
+
+// notedOptions has the bits of the options of each solver.
+type notedOptions map[string][]uint64
 
 func (s *step) describePlace() string {
 	r := s.call.ring
@@ -158,7 +163,16 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 		}
 	}
 
-	// A resumed run has yet to pass the check of its rates.
+	if note := s.expected(); note != nil {
+		if err := s.checkOptions(note.AtPass); err != nil {
+			return err
+		}
+	}
+	if r.lockstep.AwaitsNote() {
+		s.optionsAtPass = r.state.solvers.noted()
+	}
+
+	// A resumed run has yet to pass the last check of its rates.
 	if r.state.Resumption == nil && r.lockstep.AwaitsNote() {
 		r.lockstep.Annotate(s.encodeNote(nil))
 	}
@@ -330,15 +344,8 @@ func (s *step) checkResumption() error {
 	solvers := &r.state.solvers
 
 	if note := s.expected(); note != nil {
-		for _, solver := range solvers.all {
-			noted, isNoted := note.Options[solver.id()]
-			switch {
-			case !isNoted || !solver.watch.isOn:
-			case slices.EqualFunc(solver.inner.Tuning.Values(), noted, isNear):
-				solver.watch.isOn = solver.optionsHash() == solver.Marks.Last
-			case !r.state.Resumption.HasOtherOptions:
-				return solver.refuseRate("is not what it was in this step of the earlier run")
-			}
+		if err := s.checkOptions(note.Options); err != nil {
+			return err
 		}
 	}
 	if err := solvers.noteOptions(false); err != nil {
@@ -346,9 +353,35 @@ func (s *step) checkResumption() error {
 	}
 
 	if s.isFirstOfGroup() && r.lockstep.AwaitsNote() {
-		r.lockstep.Annotate(s.encodeNote(solvers.all))
+		r.lockstep.Annotate(s.encodeNote(solvers.noted()))
 	}
 	return nil
+}
+
+// checkOptions compares the options of a resumed run with those that the earlier one had at this place.
+func (s *step) checkOptions(noted notedOptions) error {
+	state := &s.call.ring.state
+	for _, solver := range state.solvers.all {
+		options, isNoted := noted[solver.id()]
+		switch {
+		case !isNoted || !solver.watch.isOn:
+		case slices.EqualFunc(solver.inner.Tuning.Values(), options, isNear):
+			solver.watch.isOn = solver.optionsHash() == solver.Marks.Last
+		case !state.Resumption.HasOtherOptions:
+			return solver.refuseRate("is not what it was in this step of the earlier run")
+		}
+	}
+	return nil
+}
+
+func (ss *solvers) noted() notedOptions {
+	noted := notedOptions{}
+	for _, s := range ss.all {
+		for _, option := range s.inner.Tuning.Values() {
+			noted[s.id()] = append(noted[s.id()], math.Float64bits(option))
+		}
+	}
+	return noted
 }
 
 // isNear allows for an option that follows from the loss, which another number of peers rounds differently.
@@ -357,17 +390,12 @@ func isNear(option float64, bits uint64) bool {
 	return math.Float64bits(option) == bits || math.Abs(option-noted) <= 1e-5*math.Abs(noted)
 }
 
-func (s *step) encodeNote(solvers []*solver) []byte {
-	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, Options: map[string][]uint64{}}
+func (s *step) encodeNote(atEnd notedOptions) []byte {
+	note := stepNote{Place: s.describePlace(), Inputs: s.inputs, AtPass: s.optionsAtPass, Options: atEnd}
 
 	// A run that resumes before a model is created may draw other weights for it, from which inputs follow.
 	if (s.batch == 0 && s.call.hasNewModel) || s.call.ring.state.variables.hasNewWeights {
 		note.Inputs = nil
-	}
-	for _, solver := range solvers {
-		for _, option := range solver.inner.Tuning.Values() {
-			note.Options[solver.id()] = append(note.Options[solver.id()], math.Float64bits(option))
-		}
 	}
 	encoded, _ := json.Marshal(note) // it has only strings and integers
 	return encoded
