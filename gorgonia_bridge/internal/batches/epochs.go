@@ -132,7 +132,9 @@ func (e *epoch) skipTo(saved *savedState) error {
 	if err := r.state.kept.restore(saved.keptAtEpoch); err != nil {
 		return err
 	}
-	r.state.solvers.noteSkip()
+	if e.hasSkipped {
+		r.state.solvers.noteSkip()
+	}
 
 	isSpeaker := r.admission.admitIn > 0 || r.group.Rank() == 0
 	keeps := slices.ContainsFunc(saved.kept, func(k savedKept) bool { return !k.IsTotal })

@@ -269,15 +269,39 @@ func (m rateMarks) startsOver(hash uint64) bool {
 
 // A rateWatch follows the options of a solver in a resumed run.
 type rateWatch struct {
-	// isOn is set until they first change. atSkip is their hash when the process has left out the earlier epochs.
-	isOn   bool
-	atSkip uint64
+	// isOn is set until they first change.
+	isOn bool
+	// atSkip has them from when the process has left out the earlier epochs, until it has reached the state's call.
+	atSkip []float64
 }
 
+// noteSkip moves the options by their last bit. So it shows which of them the top of the epoch sets, also to their first values.
 func (ss *solvers) noteSkip() {
 	for _, s := range ss.all {
-		s.watch.atSkip = s.optionsHash()
+		s.watch.atSkip = s.inner.Tuning.Values()
+		moved := s.inner.Tuning.Values()
+		for i := range moved {
+			moved[i] = beside(moved[i])
+		}
+		s.inner.Tuning.Set(moved)
 	}
+}
+
+func beside(x float64) float64 { return math.Nextafter(x, math.Inf(1)) }
+
+// endSkip undoes that, and reports whether the program has set an option meanwhile.
+func (s *solver) endSkip() (isSet bool) {
+	options := s.inner.Tuning.Values()
+	for i, before := range s.watch.atSkip {
+		if options[i] == beside(before) {
+			options[i] = before
+		} else {
+			isSet = true
+		}
+	}
+	s.inner.Tuning.Set(options)
+	s.watch.atSkip = nil
+	return isSet
 }
 
 func (ss *solvers) watchOptions() {
@@ -321,16 +345,16 @@ func (ss *solvers) checkStartOver() error {
 	return nil
 }
 
-// checkOptionsAtCall is called before a resumed run installs its state, which hides what the top of its epoch has set.
+// checkOptionsAtCall is called before a new process installs its state, which hides what the top of its epoch has set.
 func (ss *solvers) checkOptionsAtCall(saved []savedSolver) error {
 	for _, s := range ss.all {
+		isSetHere := s.endSkip()
 		at := slices.IndexFunc(saved, s.is)
 		if at < 0 || !slices.Equal(s.Options, saved[at].Options) {
 			continue
 		}
 
 		hash, run := s.optionsHash(), saved[at].Marks
-		isSetHere := s.watch.atSkip != 0 && hash != s.watch.atSkip
 		if isSetHere && hash != run.AtCall && run.startsOver(hash) {
 			return s.refuseRate("has gone back to how the training began")
 		}

@@ -137,4 +137,7 @@ var examples = map[string]example{
 	"a forgotten cursor, and calls that skip their first batch": {
 		[]string{"order", "by a forgotten cursor", "skipping", "first step"}, 1, []fault{{kind: powerFailure, at: Moment{0, 14, AfterEpoch}, resumers: 1}},
 	},
+	"a forgotten factor in the second epoch": {
+		[]string{"rate", "by a forgotten factor"}, 1, []fault{{kind: stop, at: Moment{0, 6, BeforePass}, resumers: 1}},
+	},
 }
