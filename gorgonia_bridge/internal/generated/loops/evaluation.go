@@ -130,7 +130,7 @@ func (p *program) addEvaluation() {
 		p.print(fmt.Sprint("the test loss of epoch ", p.epoch), loss)
 
 		patience--
-		if loss < best-0.05*math.Abs(loss) {
+		if loss < best-0.2*math.Abs(loss) {
 			best, patience = loss, 2
 			noteBest()
 		}

@@ -38,9 +38,11 @@ func (r *trial) judge(o *oracle) (v verdict) {
 	for _, p := range r.all {
 		refusal := r.refusalOf(p)
 		if refusal != "" {
-			// What it has printed in its last step is followed by the error, but a file would stay.
+			// What it has printed in its last step is followed by the error, but a file would stay. A mistake ends the first call.
 			v.refusals = append(v.refusals, refusal)
-			maps.DeleteFunc(p.result, func(_ string, line Line) bool { return !line.IsFile && line.Step == p.lastStep })
+			maps.DeleteFunc(p.result, func(_ string, line Line) bool {
+				return refusal == r.habits["mistake"] || (!line.IsFile && line.Step == p.lastStep)
+			})
 		} else if p.err != nil && !p.isExcused() {
 			v.problem = fmt.Sprintf("%s: %v", p.id, p.err)
 			return v
