@@ -140,4 +140,7 @@ var examples = map[string]example{
 	"a forgotten factor in the second epoch": {
 		[]string{"rate", "by a forgotten factor"}, 1, []fault{{kind: stop, at: Moment{0, 6, BeforePass}, resumers: 1}},
 	},
+	"a variable with a gradient and no first value": {
+		habits: []string{"model", "table outside the graph", "start", "random", "steps", "with a critic"}, peers: 2,
+	},
 }
