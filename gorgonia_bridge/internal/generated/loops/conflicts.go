@@ -24,6 +24,8 @@ func (h Habits) prepareMistake() {
 		h.set("evaluation", "on each peer")
 	case "gradients of a validation":
 		h.set("evaluation", "on the training machine")
+	case "a hidden node is read":
+		h.drop("held")
 	case "Gorgonia's AdamW", "no Solver":
 		h.drop("solver", "rate")
 	}
@@ -69,6 +71,7 @@ func (h Habits) fitBuilding() {
 	if h.drawsWeightsForTheBody() {
 		h.drop("average", "target")
 		h.dropIf("weights", "looked ahead")
+		h.dropIf("recurrence", "in a forgotten slice")
 	}
 
 	switch h["building"] {
@@ -96,6 +99,11 @@ func (h Habits) fitModel() {
 	if h.Has("rows", "1") {
 		h.drop("norm")
 		h.dropIf("loss", "contrastive")
+	}
+
+	// The marks of a state take a first row that returns by chance for a forgotten cursor, unless Ring.Rand has chosen it.
+	if h.Has("rows", "1") {
+		h.dropIf("order", "by a kept generator")
 	}
 	if !h.Has("rows", "12", "16") {
 		h.dropIf("norm", "ghost")

@@ -15,7 +15,7 @@ type forgotten struct {
 const never = math.MaxInt
 
 var forgottens = []forgotten{
-	{"order", "by a forgotten generator", true, 2 * Steps},
+	{"order", "by a forgotten generator", true, never},
 	{"order", "by a forgotten cursor", true, 2 * Steps},
 	{"order", "by a forgotten cursor for each epoch", true, 2 * Steps},
 	{"recurrence", "in a forgotten slice", true, 2 * Steps},
@@ -50,7 +50,11 @@ func (h Habits) CanTell(steps int, hasNote bool) bool {
 		switch {
 		case f.habit == "rate" && h.Has("solver", "of the program", "by hand", "new in each epoch"):
 			return false // the Ring cannot read such a rate, or has never seen it change
+		case f.form == "by a forgotten factor" && h.Has("trainings", "after a pretraining"):
+			return false // the second solver has never had the rate to which it goes back
 		case f.isNoted && hasNote:
+		case f.habit == "rate" && h.Has("trainings", "after a pretraining"), f.habit == "order" && h.Has("feeding", "with noise"):
+			return false // what starts over is not what the marks have
 		case f.habit == "recurrence" && h.replaysSteps(): // after these the slice is no longer empty
 			return false
 		case steps <= f.showsAfter:

@@ -51,7 +51,7 @@ func (r *trial) judge(o *oracle) (v verdict) {
 	}
 
 	if isAlwaysRefused(r.habits) {
-		if len(v.refusals) == 0 || slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.err == nil }) {
+		if (len(v.refusals) == 0 && !r.isLeftOut) || slices.ContainsFunc(r.launch.processes, func(p *process) bool { return p.err == nil }) {
 			v.problem = "the mistake is not refused"
 		}
 		return v
@@ -76,7 +76,9 @@ func (r *trial) judge(o *oracle) (v verdict) {
 }
 
 // isLate reports whether a process has missed steps of its run.
-func (p *process) isLate() bool { return p.isNewcomer || p.wasCut || p.launch.number > 0 }
+func (p *process) isLate() bool {
+	return p.isNewcomer || p.wasCut || p.launch.number > 0 || p.hasMissedStart
+}
 
 // refusalOf returns the habit for which a process was refused, or "" if it has none that explains its error.
 func (r *trial) refusalOf(p *process) string {
@@ -90,10 +92,22 @@ func (r *trial) refusalOf(p *process) string {
 		return "no Ring.VM, with a checkpoint or a late process"
 	case h.Has("mistake", "no Solver") && p.isLate() && says("Ring.Keep"):
 		return "no Solver"
+	case h.followsFromPasses() && r.hasBrokenARing() && (says("Ring.Keep") || says("with Keep")):
+		return "state that is not kept, after a repeated pass"
 	case h.Forgets() && p.isLate() && says("Ring.Keep"):
 		return "forgotten state"
 	}
 	return ""
+}
+
+// followsFromPasses reports whether the program computes a variable from the results of its passes, and does not keep it. Peers
+// that repeat a pass round it differently from those that had finished it, and only the state is made equal again.
+func (h Habits) followsFromPasses() bool {
+	return h.Has("recurrence", "in a forgotten slice") || h.Has("mistake", "no Solver")
+}
+
+func (r *trial) hasBrokenARing() bool {
+	return slices.ContainsFunc(r.struck, func(k faultKind) bool { return k != newcomer && k != drain && !k.resumes() })
 }
 
 // isExcused reports whether a fault explains the error of a process.
@@ -103,6 +117,8 @@ func (p *process) isExcused() bool {
 	case isOwnFault:
 		return false
 	case p.fate == kill, p.fate == cancellation, p.isUnwanted:
+		return true
+	case p.wasCut && errors.Is(p.err, elastic.ErrLeftOut) && !strings.Contains(p.err.Error(), "bridge:"):
 		return true
 	case p.fate == drain && errors.Is(p.err, elastic.ErrDrained):
 		return true
@@ -117,7 +133,7 @@ func (r *trial) unexplainedWarning() string {
 
 	for _, entry := range r.warnings.All() {
 		has := func(text string) bool { return strings.Contains(entry.Message, text) }
-		isOfRefusal := forgets && has("The run continues without")
+		isOfRefusal := forgets && (has("The run continues without") || (r.habits.followsFromPasses() && r.hasBrokenARing()))
 
 		// A copy of a random weight looks like a setting that differs, and the state rightly replaces both.
 		isOfStart := r.habits.Has("start", "random") && (has("That is right for a frozen weight") || has("whose first values differ"))

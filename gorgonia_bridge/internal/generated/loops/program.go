@@ -141,7 +141,7 @@ func (process Process) newProgram(result Result, training int) *program {
 	if !p.has("size", "a constant") {
 		p.rows = p.Ring.BatchSize(p.rows)
 	}
-	p.data = p.newDataset(1, Steps*p.rows)
+	p.data = p.newDataset(1, 4*Steps*p.rows)
 	p.isFrozen = p.has("steps", "thawed by another solver", "thawed by another graph", "thawed in the body")
 
 	if p.has("machine", "VM after Solver") {
