@@ -54,7 +54,7 @@ func (c *call) replayStep(batch int) {
 	r.admission.hasReplayed = true
 	wasBehind := r.isBehind
 	r.isBehind = true
-	r.state.variables.beginStep()
+	r.state.variables.beginReplay()
 	c.runBody(&step{call: c, batch: batch, isReplay: true})
 	r.state.variables.settle(newTensorInSteps)
 	r.isBehind = wasBehind

@@ -479,6 +479,13 @@ func (vs *variables) beginStep() {
 	}
 }
 
+// beginReplay is beginStep for a replay. Only the state says which variables are trained, so all stay alive until it is installed.
+func (vs *variables) beginReplay() {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.steps++
+}
+
 // list returns the variables as they are now.
 func (vs *variables) list() []*variable {
 	vs.mu.Lock()

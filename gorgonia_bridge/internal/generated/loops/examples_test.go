@@ -143,4 +143,8 @@ var examples = map[string]example{
 	"a variable with a gradient and no first value": {
 		habits: []string{"model", "table outside the graph", "start", "random", "steps", "with a critic"}, peers: 2,
 	},
+	"a first model that the program drops after replays": {
+		[]string{"steps", "thawed in the body", "trainings", "one for each of two models", "epochs", "counted"},
+		1, []fault{{kind: stop, at: Moment{1, 12, AfterStep}, resumers: 1}},
+	},
 }
