@@ -83,7 +83,7 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 	}
 }
 
-// findWeights tells the weights from the other variables. An input may have a gradient too, but it has rows.
+// findWeights tells the weights from the other variables. An input may have a gradient too, but it has rows, or no value yet.
 func (m *machine) findWeights(params gorgonia.Nodes) {
 	isWeight := map[*gorgonia.Node]bool{}
 	for _, node := range params {
@@ -99,10 +99,11 @@ func (m *machine) findWeights(params gorgonia.Nodes) {
 			continue
 		}
 
-		if node.Deriv() != nil && hasRows == nil {
+		mayBeWeight := node.Deriv() != nil && node.Value() != nil
+		if mayBeWeight && hasRows == nil {
 			hasRows = m.withRows()
 		}
-		if node.Deriv() != nil && !hasRows[node] {
+		if mayBeWeight && !hasRows[node] {
 			m.weightNodes = append(m.weightNodes, node)
 		} else {
 			m.others = append(m.others, input{node, graph.KeyOf(node)})

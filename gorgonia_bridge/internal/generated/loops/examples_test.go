@@ -147,4 +147,8 @@ var examples = map[string]example{
 		[]string{"steps", "thawed in the body", "trainings", "one for each of two models", "epochs", "counted"},
 		1, []fault{{kind: stop, at: Moment{1, 12, AfterStep}, resumers: 1}},
 	},
+	"an input with a gradient, in two models": {
+		[]string{"model", "table outside the graph", "trainings", "one for each of two models", "rows", "7"},
+		1, []fault{{kind: stop, at: Moment{1, 4, BeforePass}, resumers: 1}},
+	},
 }
