@@ -151,4 +151,8 @@ var examples = map[string]example{
 		[]string{"model", "table outside the graph", "trainings", "one for each of two models", "rows", "7"},
 		1, []fault{{kind: stop, at: Moment{1, 4, BeforePass}, resumers: 1}},
 	},
+	"the metric after a step without a pass": {
+		[]string{"building", "a machine for each batch", "skipping", "break before the pass", "totals", "by Metric"},
+		1, []fault{{kind: stop, at: Moment{0, 17, BeforePass}, resumers: 1}},
+	},
 }
