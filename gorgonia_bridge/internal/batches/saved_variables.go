@@ -158,8 +158,8 @@ func (vs *variables) set(v *variable, saved savedVariable) error {
 		return nil
 	}
 
-	// A variable of a later graph may follow from the training.
-	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) {
+	// A variable of a later graph may follow from the training, and so may any once this process has run the body.
+	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) && v.precedesLoops && vs.steps == 0 {
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 

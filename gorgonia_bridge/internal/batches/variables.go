@@ -121,6 +121,8 @@ type variable struct {
 
 	// isNew is set until First is known, isOwn for a peer's own rows under RandomInputs, and isFrozen by Frozen.
 	isNew, isOwn, isFrozen bool
+	// precedesLoops is set if it was created before the program's first loop.
+	precedesLoops bool
 	// seenIn is the last step in which a machine was created with it, or has computed its gradient.
 	seenIn int
 	// copied is its value at the end of the last call of Batches.
@@ -292,7 +294,7 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 	// A variable follows the node of the graph that trains it, and else the first one.
 	isNew := v == nil
 	if isNew {
-		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now}, isNew: true}
+		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now}, isNew: true, precedesLoops: vs.loops == 0}
 	}
 	isPromoted := (r == weightRole && v.Role != weightRole) || (r == otherRole && v.Role == copyRole)
 	if isPromoted && r == weightRole {

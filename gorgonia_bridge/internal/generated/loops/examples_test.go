@@ -155,4 +155,8 @@ var examples = map[string]example{
 		[]string{"building", "a machine for each batch", "skipping", "break before the pass", "totals", "by Metric"},
 		1, []fault{{kind: stop, at: Moment{0, 17, BeforePass}, resumers: 1}},
 	},
+	"a setting that counted epochs pass on": {
+		[]string{"building", "a graph for each epoch", "epochs", "counted", "temperature", "annealed by Let after each epoch"},
+		1, []fault{{kind: stop, at: Moment{0, 12, BeforePass}, resumers: 1}},
+	},
 }
