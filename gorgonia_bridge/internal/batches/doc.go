@@ -27,7 +27,7 @@
 //	owners.go     matches them with saved ones
 //	solvers.go    the solvers
 //	kept.go       Keep and Total, with kept_values.go and first_values.go
-//	forgotten.go  notices a resumed program that lacks some of its state
+//	forgotten.go  notices a resumed program that lacks some of its state, with input_marks.go
 //
 // plain.go serves ringbench report, and trial.go ringrun check.
 package batches

@@ -7,10 +7,7 @@ import (
 	"math"
 	"slices"
 
-	"gorgonia.org/gorgonia"
-
 	"github.com/ringrun/ringrun/elastic"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 )
 
 // A resumed program may lack a counter or a cursor that it has not given to Keep. Unlike a newcomer, it has no peer to be
@@ -73,76 +70,6 @@ func (c *call) lookAhead() {
 	}
 }
 
-// callMarks are those of the inputs of the calls at one place in the program, by their keys.
-type callMarks map[string]inputMarks
-
-// inputMarks describe one input of the first pass in each step.
-type inputMarks struct {
-	// First is its hash in the first step, and AtCall in the first step of the last call.
-	First  uint64 `json:"first"`
-	AtCall uint64 `json:"at_call"`
-	// Call is the number of that call.
-	Call int `json:"call"`
-
-	// Varies is set once a later step of a call has had another hash than these, and Repeats once one has had one of them.
-	Varies  bool `json:"varies,omitempty"`
-	Repeats bool `json:"repeats,omitempty"`
-	// The same for the first steps of later calls, and First.
-	CallsVary   bool `json:"calls_vary,omitempty"`
-	CallsRepeat bool `json:"calls_repeat,omitempty"`
-
-	// AfterFirst and AfterCall have the hashes of the next few steps, to which replays move a forgotten cursor.
-	AfterFirst []uint64 `json:"after_first,omitempty"`
-	AfterCall  []uint64 `json:"after_call,omitempty"`
-}
-
-// maxMarks limits the places and the inputs that have marks, since a graph for each batch may have new names each time.
-const maxMarks = 64
-
-// maxFollowers is the usual largest number of replayed steps: the first with a graph, the last, and one with a break.
-const maxFollowers = 3
-
-func (m inputMarks) with(hash uint64, call int) inputMarks {
-	beginsCall := call != m.Call
-	m.Call = call
-	switch {
-	case beginsCall:
-		m.CallsRepeat = m.CallsRepeat || hash == m.First
-		m.CallsVary = m.CallsVary || hash != m.First
-		m.AtCall, m.AfterCall = hash, nil
-	case hash == m.First || hash == m.AtCall:
-		m.Repeats = true
-	default:
-		m.Varies = true
-	}
-
-	if !beginsCall && len(m.AfterCall) < maxFollowers {
-		m.AfterCall = append(slices.Clip(m.AfterCall), hash)
-	}
-	if !m.CallsVary && !m.CallsRepeat {
-		m.AfterFirst = m.AfterCall
-	}
-	return m
-}
-
-// objection says how the hash of a resumed step departs from all that the run has done, or returns "".
-func (m inputMarks) objection(hash uint64, call int, hasReplayed bool) string {
-	beginsCall := call != m.Call
-	isOfCall := !beginsCall && slices.Contains(m.AfterCall, hash)
-	isOfRun := m.CallsVary && !m.CallsRepeat && slices.Contains(m.AfterFirst, hash)
-	switch {
-	case hasReplayed && m.Varies && !m.Repeats && (isOfCall || isOfRun):
-		return "is that of an earlier batch again"
-	case !beginsCall && m.Varies && !m.Repeats && (hash == m.First || hash == m.AtCall):
-		return "is that of an earlier batch again"
-	case beginsCall && m.CallsVary && !m.CallsRepeat && hash == m.First:
-		return "is that of the run's first batch again"
-	case beginsCall && m.Varies && m.CallsRepeat && !m.CallsVary && hash != m.First:
-		return "is not the one with which all earlier calls began"
-	}
-	return ""
-}
-
 // noteInputs is called before the first pass of a step.
 func (s *step) noteInputs(m *machine, hashes []uint64) error {
 	c := s.call
@@ -158,7 +85,7 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 	marks := c.marks()
 	if r.admission.hasResumed {
 		r.admission.hasResumed = false
-		if err := s.checkInputs(m, marks); err != nil {
+		if err := s.checkInputs(m); err != nil {
 			return err
 		}
 	}
@@ -192,52 +119,19 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 	return nil
 }
 
-// marks returns those of this call's place in the program, or nil if there are too many places.
-func (c *call) marks() callMarks {
-	if c.place == "" {
-		r := c.ring
-		c.place = c.loop
-		if e := r.epoch; e != nil {
-			c.place = fmt.Sprintf("call %d in the epochs of loop %d", r.calls-e.start.Calls, e.Loop)
-		}
-	}
-
-	s := &c.ring.state
-	if s.Marks == nil {
-		s.Marks = map[string]callMarks{}
-	}
-	if s.Marks[c.place] == nil && len(s.Marks) < maxMarks {
-		s.Marks[c.place] = callMarks{}
-	}
-	return s.Marks[c.place]
-}
-
-func (s *step) checkInputs(m *machine, marks callMarks) error {
+func (s *step) checkInputs(m *machine) error {
 	var noted map[string]uint64
 	if note := s.expected(); note != nil {
 		noted = note.Inputs
 	}
-
-	// Labels and masks have few values, and repeat by chance. The rows, a setting and an empty hidden state do not.
-	largest := 0
-	for _, in := range m.others {
-		if known := marks[in.key]; known.Varies || known.CallsVary {
-			largest = max(largest, in.node.DataSize())
-		}
-	}
-	isTelling := func(node *gorgonia.Node) bool {
-		floats := floatsOf(node.Value())
-		return node.DataSize() >= largest || node.IsScalar() || (floats.Len() > 0 && graph.IsZero(floats))
-	}
-
 	for _, in := range m.others {
 		var objection string
 		if hash, isNoted := noted[in.key]; isNoted {
 			if hash != s.inputs[in.key] {
 				objection = "is not what it was in this step of the earlier run"
 			}
-		} else if known, isKnown := marks[in.key]; isKnown && isTelling(in.node) {
-			objection = known.objection(s.inputs[in.key], s.call.ring.calls, s.call.ring.admission.hasReplayed)
+		} else {
+			objection = s.objectionOfMarks(m, in)
 		}
 
 		if objection != "" {

@@ -159,4 +159,11 @@ var examples = map[string]example{
 		[]string{"building", "a graph for each epoch", "epochs", "counted", "temperature", "annealed by Let after each epoch"},
 		1, []fault{{kind: stop, at: Moment{0, 12, BeforePass}, resumers: 1}},
 	},
+	"a forgotten cursor for two calls": {
+		[]string{"order", "by a forgotten cursor", "trainings", "two calls in each epoch"},
+		1, []fault{{kind: powerFailure, at: Moment{0, 14, BeforePass}, resumers: 1}},
+	},
+	"one row that is drawn again": {
+		[]string{"order", "sampled in the body", "rows", "1"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
+	},
 }
