@@ -34,7 +34,7 @@ type Turn struct {
 	IsRepeated bool
 	// IsOutdated is set if the run has gone on without this peer, whose step therefore counts for nothing.
 	IsOutdated bool
-	// HasOtherLeft is set if another peer has left this call; see Place.
+	// HasOtherLeft is set if another peer has left this call in an earlier step; see Place.
 	HasOtherLeft bool
 }
 
@@ -117,7 +117,7 @@ func (l *lockstep) afterStatuses(ctx context.Context, gen *generation, all []sta
 	}
 
 	turn.HasOtherLeft = slices.ContainsFunc(all, func(s status) bool {
-		return s.WasShared && s.Standing != nil && s.Standing.HasLeft && s.Standing.Call == mine.Standing.Call
+		return s.WasShared && s.Standing != nil && s.Standing.HasLeft && s.Standing.Call == mine.Standing.Call && s.Standing.LeftIn < mine.Standing.Batch
 	})
 	l.turns.granted = turn
 	return errOwnTurn

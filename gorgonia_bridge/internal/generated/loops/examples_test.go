@@ -166,4 +166,7 @@ var examples = map[string]example{
 	"one row that is drawn again": {
 		[]string{"order", "sampled in the body", "rows", "1"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
 	},
+	"a kill in the step before the last break": {
+		[]string{"skipping", "end before the pass", "evaluation", "in Sum"}, 4, []fault{{kind: kill, at: Moment{0, 8, BeforePass}, writes: 3}},
+	},
 }
