@@ -169,4 +169,7 @@ var examples = map[string]example{
 	"a kill in the step before the last break": {
 		[]string{"skipping", "end before the pass", "evaluation", "in Sum"}, 4, []fault{{kind: kill, at: Moment{0, 8, BeforePass}, writes: 3}},
 	},
+	"a peer that is left out in the last step": {
+		[]string{"skipping", "end after Step"}, 3, []fault{{kind: cut, at: Moment{0, 8, BeforePass}}},
+	},
 }
