@@ -159,7 +159,7 @@ func (vs *variables) set(v *variable, saved savedVariable) error {
 	}
 
 	// A variable of a later graph may follow from the training, and so may any once this process has run the body.
-	if !saved.IsNeeded && v.Role == otherRole && saved.Created == (origin{}) && v.precedesLoops && vs.steps == 0 {
+	if !saved.IsNeeded && v.Role == otherRole && !saved.IsLate && !v.IsLate && vs.steps == 0 {
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 
@@ -187,6 +187,7 @@ func (vs *variables) adopt(v *variable, saved savedVariable) error {
 	if saved.Created.InBody == v.Created.InBody {
 		v.Created = saved.Created
 	}
+	v.IsLate = saved.IsLate
 	v.Promoted = cmp.Or(saved.Promoted, v.Promoted)
 	v.IsTrained, v.First, v.Binding, v.Bound = saved.IsTrained, saved.First, saved.Binding, saved.Bound
 	v.isNew = false

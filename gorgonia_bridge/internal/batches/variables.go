@@ -88,6 +88,8 @@ type variableRecord struct {
 	// Graph counts the earlier graphs of that Form.
 	Graph   int    `json:"graph,omitempty"`
 	Created origin `json:"created,omitzero"`
+	// IsLate is set if the program had begun a loop by then.
+	IsLate bool `json:"late,omitempty"`
 	// Promoted is where it has become a weight, if an earlier graph has had it without a gradient.
 	Promoted origin `json:"promoted,omitzero"`
 
@@ -121,8 +123,6 @@ type variable struct {
 
 	// isNew is set until First is known, isOwn for a peer's own rows under RandomInputs, and isFrozen by Frozen.
 	isNew, isOwn, isFrozen bool
-	// precedesLoops is set if it was created before the program's first loop.
-	precedesLoops bool
 	// seenIn is the last step in which a machine was created with it, or has computed its gradient.
 	seenIn int
 	// copied is its value at the end of the last call of Batches.
@@ -294,7 +294,7 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 	// A variable follows the node of the graph that trains it, and else the first one.
 	isNew := v == nil
 	if isNew {
-		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now}, isNew: true, precedesLoops: vs.loops == 0}
+		v = &variable{variableRecord: variableRecord{Role: r, Created: vs.now, IsLate: vs.loops > 0}, isNew: true}
 	}
 	isPromoted := (r == weightRole && v.Role != weightRole) || (r == otherRole && v.Role == copyRole)
 	if isPromoted && r == weightRole {
