@@ -71,8 +71,8 @@ var examples = map[string]example{
 		1, []fault{{kind: powerFailure, at: Moment{0, 17, AfterStep}, resumers: 1}},
 	},
 	"a newcomer without the patience": {
-		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "saving", "at the end"},
-		1, []fault{{kind: newcomer, at: Moment{0, 5, BeforePass}}},
+		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "saving", "at the end", "solver", "adagrad"},
+		1, []fault{{kind: newcomer, at: Moment{0, 1, BeforePass}}},
 	},
 	"a rate that follows the loss": {
 		[]string{"rate", "by the last loss", "loss", "class-weighted", "floats", "32"},
@@ -164,10 +164,10 @@ var examples = map[string]example{
 		1, []fault{{kind: powerFailure, at: Moment{0, 14, BeforePass}, resumers: 1}},
 	},
 	"one row that is drawn again": {
-		[]string{"order", "sampled in the body", "rows", "1"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
+		[]string{"order", "sampled in the body", "rows", "1"}, 1, []fault{{kind: powerFailure, at: Moment{0, 11, BeforePass}, resumers: 1}},
 	},
 	"a kill in the step before the last break": {
-		[]string{"skipping", "end before the pass", "evaluation", "in Sum"}, 4, []fault{{kind: kill, at: Moment{0, 8, BeforePass}, writes: 3}},
+		[]string{"skipping", "end before the pass", "evaluation", "in Sum"}, 4, []fault{{kind: kill, at: Moment{0, 8, BeforePass}, writes: 5, victim: 3}},
 	},
 	"a peer that is left out in the last step": {
 		[]string{"skipping", "end after Step"}, 3, []fault{{kind: cut, at: Moment{0, 8, BeforePass}}},
