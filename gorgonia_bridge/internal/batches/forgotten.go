@@ -111,9 +111,9 @@ func (s *step) noteInputs(m *machine, hashes []uint64) error {
 	for _, in := range m.others[:min(len(m.others), maxMarks)] {
 		hash := s.inputs[in.key]
 		if known, isKnown := marks[in.key]; isKnown {
-			marks[in.key] = known.with(hash, r.calls)
+			marks[in.key] = known.with(hash, r.calls, s.batch)
 		} else if marks != nil && len(marks) < maxMarks {
-			marks[in.key] = inputMarks{First: hash, AtCall: hash, Call: r.calls}
+			marks[in.key] = inputMarks{First: hash, AtCall: hash, Call: r.calls, Batch: s.batch}
 		}
 	}
 	return nil

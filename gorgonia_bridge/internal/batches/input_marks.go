@@ -17,8 +17,9 @@ type inputMarks struct {
 	// First is its hash in the first step, and AtCall in the first step of the last call.
 	First  uint64 `json:"first"`
 	AtCall uint64 `json:"at_call"`
-	// Call is the number of that call.
-	Call int `json:"call"`
+	// Call is the number of that call. Batch is that of the first pass, with which a call counts as beginning.
+	Call  int `json:"call"`
+	Batch int `json:"batch,omitempty"`
 
 	// Varies is set once a later step of a call has had another hash than these, and Repeats once one has had one of them.
 	Varies  bool `json:"varies,omitempty"`
@@ -38,14 +39,13 @@ const maxMarks = 64
 // maxFollowers is the usual largest number of replayed steps: the first with a graph, the last, and one with a break.
 const maxFollowers = 3
 
-func (m inputMarks) with(hash uint64, call int) inputMarks {
-	beginsCall := call != m.Call
-	m.Call = call
+func (m inputMarks) with(hash uint64, call, batch int) inputMarks {
+	beginsCall := batch == m.Batch
 	switch {
 	case beginsCall:
 		m.CallsRepeat = m.CallsRepeat || hash == m.First
 		m.CallsVary = m.CallsVary || hash != m.First
-		m.AtCall, m.AfterCall = hash, nil
+		m.Call, m.AtCall, m.AfterCall = call, hash, nil
 	case hash == m.First || hash == m.AtCall:
 		m.Repeats = true
 	default:
@@ -92,7 +92,7 @@ func (s *step) objectionOfMarks(m *machine, in input) string {
 	}
 
 	hash := s.inputs[in.key]
-	beginsCall := known.Call != r.calls
+	beginsCall := s.batch == known.Batch
 	neverRepeats := known.Varies && !known.Repeats
 	callsNeverRepeat := known.CallsVary && !known.CallsRepeat
 
@@ -114,12 +114,12 @@ func (s *step) objectionOfMarks(m *machine, in input) string {
 	}
 
 	// One cursor may serve several calls.
-	for _, place := range r.state.Marks {
-		start := place[in.key]
+	for place, theirs := range r.state.Marks {
+		start := theirs[in.key]
 		isOfRun := hash == start.First || (r.admission.hasReplayed && slices.Contains(start.AfterFirst, hash))
 		isOfCall := hash == start.AtCall || (r.admission.hasReplayed && slices.Contains(start.AfterCall, hash))
 		switch {
-		case isOfCall && !beginsCall && neverRepeats && (start.Call == r.calls || !r.draws.betweenCalls):
+		case isOfCall && !beginsCall && neverRepeats && (start.Call == r.calls || (place != c.place && !r.draws.betweenCalls)):
 			return "is that of an earlier batch again"
 		case isOfRun && callsNeverRepeat && (beginsCall || neverRepeats) && !r.draws.betweenCalls:
 			return "is that of the run's first batch again"

@@ -172,4 +172,7 @@ var examples = map[string]example{
 	"a peer that is left out in the last step": {
 		[]string{"skipping", "end after Step"}, 3, []fault{{kind: cut, at: Moment{0, 8, BeforePass}}},
 	},
+	"a call that skips the batch with which the others began": {
+		[]string{"skipping", "some steps"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
+	},
 }
