@@ -19,7 +19,7 @@ func (h Habits) prepareMistake() {
 
 	switch h["mistake"] {
 	case "no CopyNorms", "EvalMode on the training graph":
-		h.drop("rows")
+		h.drop("rows", "solver")
 		h.set("norm", "one layer")
 		h.set("evaluation", "on each peer")
 	case "gradients of a validation":

@@ -14,9 +14,8 @@ import (
 func (r *trial) visit(p *process, m Moment) {
 	r.mu.Lock()
 	p.lastStep = m.Step
-	if m.Place == BeforePass && !p.hasTrained {
-		p.hasTrained = true
-		p.hasMissedStart = m.Step > 1 || (m.Step == 1 && !r.habits.Has("skipping", "first step"))
+	if m.Place == BeforePass {
+		p.passes = append(p.passes, m)
 	}
 	for len(r.waiting) > 0 && p.hasState && p.fate == "" && p.launch.next == nil && r.waiting[0].isDue(m) {
 		f := r.waiting[0]

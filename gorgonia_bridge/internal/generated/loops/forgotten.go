@@ -53,7 +53,7 @@ func (h Habits) CanTell(steps int, hasNote bool) bool {
 		case f.form == "by a forgotten factor" && h.Has("trainings", "after a pretraining"):
 			return false // the second solver has never had the rate to which it goes back
 		case f.isNoted && hasNote:
-		case f.habit == "rate" && h.Has("trainings", "after a pretraining"), f.habit == "order" && h.Has("feeding", "with noise"):
+		case f.habit == "rate" && h.Has("trainings", "after a pretraining"), f.habit == "order" && h.altersRows():
 			return false // what starts over is not what the marks have
 		case f.habit == "recurrence" && h.replaysSteps(): // after these the slice is no longer empty
 			return false
@@ -62,6 +62,10 @@ func (h Habits) CanTell(steps int, hasNote bool) bool {
 		}
 	}
 	return true
+}
+
+func (h Habits) altersRows() bool {
+	return h.Has("feeding", "with noise") || h.Has("model", "table outside the graph")
 }
 
 // replaysSteps reports whether a late process may run the body before it has the state.

@@ -36,7 +36,7 @@ type verdict struct {
 func (r *trial) judge(o *oracle) (v verdict) {
 	var results []Result
 	for _, p := range r.all {
-		refusal := r.refusalOf(p)
+		refusal := r.refusalOf(p, p.isLate(o))
 		if refusal != "" {
 			// What it has printed in its last step is followed by the error, but a file would stay. A mistake ends the first call.
 			v.refusals = append(v.refusals, refusal)
@@ -75,27 +75,29 @@ func (r *trial) judge(o *oracle) (v verdict) {
 	return v
 }
 
-// isLate reports whether a process has missed steps of its run.
-func (p *process) isLate() bool {
-	return p.isNewcomer || p.wasCut || p.launch.number > 0 || p.hasMissedStart
+// isLate reports whether a process has begun after its run, or has missed steps.
+func (p *process) isLate(o *oracle) bool {
+	all := slices.DeleteFunc(slices.Clone(o.moments), func(m Moment) bool { return m.Place != BeforePass })
+	hasGap := !slices.Equal(p.passes, all[:min(len(p.passes), len(all))])
+	return p.isNewcomer || p.wasCut || p.launch.number > 0 || hasGap
 }
 
 // refusalOf returns the habit for which a process was refused, or "" if it has none that explains its error.
-func (r *trial) refusalOf(p *process) string {
+func (r *trial) refusalOf(p *process, isLate bool) string {
 	h := r.habits
 	says := func(text string) bool { return p.err != nil && strings.Contains(p.err.Error(), text) }
 
 	switch {
 	case isAlwaysRefused(h) && says(mistakes[h["mistake"]]), h.Has("mistake", "no Solver") && r.resumes() && says(mistakes["no Solver"]):
 		return h["mistake"]
-	case h.Has("machine", "plain") && (p.isLate() || r.resumes()) && says("lacks the option Ring.VM"):
+	case h.Has("machine", "plain") && (isLate || r.resumes()) && says("lacks the option Ring.VM"):
 		return "no Ring.VM, with a checkpoint or a late process"
-	case h.Has("mistake", "no Solver") && p.isLate() && says("Ring.Keep"):
+	case h.Has("mistake", "no Solver") && isLate && says("Ring.Keep"):
 		return "no Solver"
+	case h.Forgets() && isLate && says("Ring.Keep"):
+		return "forgotten state"
 	case h.followsFromPasses() && r.hasBrokenARing() && (says("Ring.Keep") || says("with Keep")):
 		return "state that is not kept, after a repeated pass"
-	case h.Forgets() && p.isLate() && says("Ring.Keep"):
-		return "forgotten state"
 	}
 	return ""
 }

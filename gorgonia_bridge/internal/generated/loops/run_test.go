@@ -87,9 +87,9 @@ type process struct {
 	// isUnwanted is set for a newcomer that was still waiting when the run ended.
 	isUnwanted bool
 
-	// lastStep is that of its last moment. hasMissedStart is set if the others have taken a step before its first one.
-	lastStep                   int
-	hasTrained, hasMissedStart bool
+	// lastStep is that of its last moment, and passes has those before its passes.
+	lastStep int
+	passes   []Moment
 
 	hasEnded bool
 	result   Result

@@ -178,6 +178,10 @@ func (p *program) addTarget() {
 		p.add(AfterEpoch, follow)
 	}
 
+	// A newcomer is refused at the first pass with another target, and none follows the last step.
+	if p.has("target period", "by a forgotten counter") {
+		return
+	}
 	p.add(AtEnd, func() {
 		targets, _ := pairs()
 		p.print("the target", valuesOf(targets)...)
