@@ -61,6 +61,8 @@ type lockstep struct {
 	synced *generation
 	// mayDiffer is set from the start of a call, or from Equalize, until the next step is committed.
 	mayDiffer bool
+	// lacksState is set while the peer waits for another State at such a place; see standing.
+	lacksState bool
 	// unended is the generation of a committed step whose end is postponed, or nil.
 	unended *generation
 
@@ -80,6 +82,7 @@ func (l *lockstep) fillStatus(gen *generation, s *status) {
 	at, _ := l.program.Position()
 	s.Call = at.Call
 	s.Standing = l.turns.standing(at)
+	s.Standing.LacksState = l.lacksState
 	s.InStep = s.Standing.Exchange > 0
 
 	// States may differ for good reasons: after a repeated exchange, or in what only one peer has evaluated. So only the
@@ -87,7 +90,13 @@ func (l *lockstep) fillStatus(gen *generation, s *status) {
 	s.Unsettled = gen != l.synced || l.mayDiffer || l.m.guiding.choosesRounds
 }
 
+func (l *lockstep) readStatuses(gen *generation, _ []status, p plan) error {
+	l.lacksState = l.mayDiffer && p.Needs[gen.rank]
+	return nil
+}
+
 func (l *lockstep) afterTransfer(context.Context, *generation, []status, plan) error {
+	l.lacksState = false
 	if l.program != nil {
 		_, l.m.admitIn = l.program.Position()
 	}

@@ -140,6 +140,8 @@ func nextTurn(all []status) (ranks []int) {
 		return ranks
 	}
 
+	// Others may have got the state, and begun a step. A peer with weights of its own must not take part in that.
+	members = slices.DeleteFunc(members, func(rank int) bool { return all[rank].Standing.LacksState })
 	mobile := slices.DeleteFunc(slices.Clone(members), func(rank int) bool { return !all[rank].Standing.CanGoOn })
 	if len(mobile) == 0 {
 		return nil

@@ -30,4 +30,6 @@ type standing struct {
 	Place
 	// CanGoOn is false on a peer that waits for the others outside of its steps, as in a Sum.
 	CanGoOn bool `json:",omitempty"`
+	// LacksState is set if its program may have made a State of its own, and the ring broke while that was being replaced.
+	LacksState bool `json:",omitempty"`
 }

@@ -175,4 +175,7 @@ var examples = map[string]example{
 	"a call that skips the batch with which the others began": {
 		[]string{"skipping", "some steps"}, 1, []fault{{kind: powerFailure, at: Moment{0, 9, AfterEpoch}, resumers: 1}},
 	},
+	"a kill while new weights are made equal": {
+		[]string{"building", "in the first batch", "start", "random"}, 5, []fault{{kind: kill, at: Moment{0, 1, BeforePass}, victim: 2}},
+	},
 }
