@@ -103,8 +103,16 @@ func (l *lockstep) afterTransfer(context.Context, *generation, []status, plan) e
 	return nil
 }
 
-func (l *lockstep) afterSync(_ context.Context, gen *generation, _ []status, _ bool) error {
+func (l *lockstep) afterSync(_ context.Context, gen *generation, all []status, _ bool) error {
 	l.synced = gen
+
+	// A peer that has missed steps is a junior from now on, and not only from the next statuses.
+	steps := l.m.sampler.Steps
+	for rank, s := range all {
+		if own := &l.m.standings.seniorities[rank]; l.program != nil && (s.Steps < steps || !s.WasShared) {
+			own.Joined = max(own.Joined, steps)
+		}
+	}
 	return nil
 }
 

@@ -178,4 +178,7 @@ var examples = map[string]example{
 	"a kill while new weights are made equal": {
 		[]string{"building", "in the first batch", "start", "random"}, 5, []fault{{kind: kill, at: Moment{0, 1, BeforePass}, victim: 2}},
 	},
+	"a kill while the first state is sent": {
+		[]string{"order", "by a forgotten cursor for each epoch", "start", "random"}, 4, []fault{{kind: kill, at: Moment{0, 0, BeforePass}, victim: 3}},
+	},
 }
