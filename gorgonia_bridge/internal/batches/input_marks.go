@@ -87,7 +87,7 @@ func (s *step) objectionOfMarks(m *machine, in input) string {
 	r := c.ring
 	marks := c.marks()
 	known, isKnown := marks[in.key]
-	if !isKnown {
+	if !isKnown || r.state.variables.isWeight(in.node.Value()) { // another graph trains it
 		return ""
 	}
 

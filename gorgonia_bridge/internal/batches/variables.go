@@ -507,6 +507,13 @@ func (vs *variables) trained(f func(v *variable, memory []byte)) {
 	}
 }
 
+func (vs *variables) isWeight(value gorgonia.Value) bool {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	v := vs.find(value)
+	return v != nil && v.Role == weightRole
+}
+
 // hasWeights is false as long as the program has shown no model.
 func (vs *variables) hasWeights() bool {
 	vs.mu.Lock()

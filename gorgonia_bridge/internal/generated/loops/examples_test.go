@@ -184,4 +184,8 @@ var examples = map[string]example{
 	"a cut at the end of a Sum": {
 		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "solver", "adagrad"}, 2, []fault{{kind: reset, at: Moment{0, 9, InSum}}},
 	},
+	"a clamped critic among the inputs": {
+		[]string{"steps", "with a critic", "rows", "1", "model", "table outside the graph", "building", "a graph for each batch"},
+		1, []fault{{kind: powerFailure, at: Moment{0, 6, BeforePass}, resumers: 1}},
+	},
 }
