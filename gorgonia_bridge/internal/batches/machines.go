@@ -83,7 +83,8 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 	}
 }
 
-// findWeights tells the weights from the other variables. An input may have a gradient too, but it has rows, or no value yet.
+// findWeights tells the weights from the other variables, unless the program has named them.
+// An input may have a gradient too, but it has rows, or no value yet.
 func (m *machine) findWeights(params gorgonia.Nodes) {
 	isWeight := map[*gorgonia.Node]bool{}
 	for _, node := range params {
@@ -99,7 +100,7 @@ func (m *machine) findWeights(params gorgonia.Nodes) {
 			continue
 		}
 
-		mayBeWeight := node.Deriv() != nil && node.Value() != nil
+		mayBeWeight := len(params) == 0 && node.Deriv() != nil && node.Value() != nil
 		if mayBeWeight && hasRows == nil {
 			hasRows = m.withRows()
 		}
