@@ -27,6 +27,8 @@ type comparison struct {
 	comm *allreduce.Comm
 	// ignoresModels is set while peers that have begun together have other weights, which elastic.Check deals with.
 	ignoresModels bool
+	// hasRepeated is set after the first repeated exchange.
+	hasRepeated bool
 }
 
 // begin is called before a step, and reports whether that is thorough.
@@ -250,6 +252,8 @@ func (s *step) gatherFindings(comm *allreduce.Comm, p *pass) ([]findings, error)
 const (
 	inputsAdvice = "All peers must have the same data in the same order. Sort a vocabulary that comes from a map, and shuffle and draw noise with Ring.Rand, " +
 		"since rand.Seed holds only until the peers connect. If the inputs are meant to differ, join with bridge.RandomInputs()"
+	repeatAdvice = "Peers that repeat a pass after a fault may round its results differently from the others, so give Ring.Keep each variable " +
+		"that passes such a result to the next step, as a hidden state does"
 	keepAdvice = "A new process has only the state of the graphs and the solvers, so give Ring.Keep each other variable that one step or epoch passes " +
 		"to the next, such as a counter, a cursor, a decaying rate or an order that is shuffled in place"
 )
@@ -270,6 +274,8 @@ func (s *step) refuseDifference(own, other findings, rounding string) error {
 		subject, advice = describeInput(key)+" is", inputsAdvice
 		if own.Since > 0 || other.Since > 0 {
 			advice = keepAdvice + ". " + advice
+		} else if s.call.ring.peers.hasRepeated {
+			advice = repeatAdvice + ". " + advice
 		}
 		break
 	}
