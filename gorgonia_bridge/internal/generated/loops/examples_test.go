@@ -181,8 +181,8 @@ var examples = map[string]example{
 	"a kill while the first state is sent": {
 		[]string{"order", "by a forgotten cursor for each epoch", "start", "random"}, 4, []fault{{kind: kill, at: Moment{0, 0, BeforePass}, victim: 3}},
 	},
-	"a cut at the end of a Sum": {
-		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "solver", "adagrad"}, 2, []fault{{kind: reset, at: Moment{0, 9, InSum}}},
+	"a kill at the end of a Sum": {
+		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "solver", "adagrad"}, 3, []fault{{kind: kill, at: Moment{0, 9, AfterEpoch}, writes: 6}},
 	},
 	"a clamped critic among the inputs": {
 		[]string{"steps", "with a critic", "rows", "1", "model", "table outside the graph", "building", "a graph for each batch"},
