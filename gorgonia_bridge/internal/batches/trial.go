@@ -1,16 +1,12 @@
 package batches
 
 import (
-	"os"
 	"strings"
 
 	"github.com/zeebo/xxh3"
 )
 
 // This file has what ringrun check needs of a Ring; see elastic/trials.go.
-
-// trialVariant is how ringrun check wants this run to differ from an ordinary one.
-var trialVariant = os.Getenv("RINGRUN_TRIAL_VARIANT")
 
 // ReplaceValues overwrites some tensors. They are numbered as package saved of the ringrun command lists them: without the
 // inputs, and the statistics of graphs that evaluate.
@@ -47,12 +43,4 @@ func (s *ringState) ReplaceValues(values map[int][]byte, isStart bool) error {
 		}
 	}
 	return nil
-}
-
-// trialSeed is added to the seed of Rand within the body, in the run that shows whether training depends on it.
-func trialSeed(batch int) int64 {
-	if trialVariant == "seeds" && batch >= 0 {
-		return 1
-	}
-	return 0
 }
