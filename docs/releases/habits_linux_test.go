@@ -29,6 +29,7 @@ var habitScenarios = []scenario{
 	habit{name: "settings"}.scenario().inFullTier(),
 	habit{name: "thawed-layer", warning: equalSolvers}.scenario().inFullTier(),
 	habit{name: "graph-for-each-batch"}.scenario().inFullTier(),
+	habit{name: "early-stop"}.scenario().inFullTier(),
 	habit{name: "short-epochs", steps: []int{6}}.scenario().inFullTier(),
 	habit{name: "step-limit", steps: []int{11}}.scenario().inFullTier(),
 

@@ -25,6 +25,9 @@ import (
 type oldHeader struct {
 	Call    int `json:"call"`
 	AdmitIn int `json:"admit_in"`
+	// Loop begins with the number of its source line, as in "loop 2, tensors 0 1". Ordinal counts the calls of that loop.
+	Loop    string `json:"loop"`
+	Ordinal int    `json:"ordinal"`
 
 	// A step had PerStep batches. With Rows, which was the argument of BatchSize, they were the parts of one.
 	Batches int `json:"batches"`
@@ -97,6 +100,10 @@ type oldState struct {
 	// Totals has the bits of what the call has added to each total so far.
 	Totals   map[string]uint64 `json:"totals,omitempty"`
 	Schedule *oldSchedule      `json:"schedule,omitempty"`
+
+	// The call was the Ordinal-th of a loop in the Site-th source line with Batches.
+	Site    int `json:"site"`
+	Ordinal int `json:"ordinal"`
 
 	// A step had PerStep batches. With IsRenumbered they were the parts of one.
 	PerStep int `json:"per_step"`
@@ -206,7 +213,8 @@ func (h *oldHeader) position() ringPosition {
 }
 
 func (h *oldHeader) oldState() *oldState {
-	o := &oldState{Totals: h.Totals, Schedule: h.Schedule, PerStep: h.PerStep}
+	o := &oldState{Totals: h.Totals, Schedule: h.Schedule, PerStep: h.PerStep, Ordinal: h.Ordinal}
+	_, _ = fmt.Sscanf(h.Loop, "loop %d", &o.Site) // a program never reaches the line 0
 	for i, solver := range h.Solvers {
 		hasSameRole := func(other oldSolver) bool { return other.role() == solver.role() }
 		o.Solvers = append(o.Solvers, oldHistory{Seniority: h.seniorityOf(solver), HasSuccessor: slices.ContainsFunc(h.Solvers[i+1:], hasSameRole)})
@@ -298,6 +306,29 @@ func (s *savedState) addOldWrite(d *state.Decoder, write oldWrite, elements piec
 	v.IsLent = write.IsRebound
 	v.IsNeeded = true
 	v.First = 0
+}
+
+// isAtLaterLoop is call.isAt for a state outside of Epochs whose run has had other loops. This process has made more calls than
+// that run if it has not noticed an early stop.
+func (o *oldState) isAtLaterLoop(c *call, calls int) bool {
+	r := c.ring
+	if r.epoch != nil || r.calls < calls {
+		return false
+	}
+
+	// The state has also counted the lines within Epochs.
+	site := slices.Index(r.loops.sites, c.site) + 1
+	if site != o.Site && r.epochLoops == 0 {
+		return false
+	}
+
+	atSite := 0
+	for loop, count := range r.loops.calls {
+		if strings.HasPrefix(loop, fmt.Sprintf("loop %d,", site)) {
+			atSite += count
+		}
+	}
+	return atSite >= o.Ordinal
 }
 
 // adapt fills in what the state does not say, from what the program has shown by now.
