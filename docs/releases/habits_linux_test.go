@@ -31,6 +31,7 @@ var habitScenarios = []scenario{
 	habit{name: "graph-for-each-batch"}.scenario().inFullTier(),
 	habit{name: "early-stop"}.scenario().inFullTier(),
 	habit{name: "short-epochs", steps: []int{6}}.scenario().inFullTier(),
+	habit{name: "late-break", steps: []int{11}}.scenario().inFullTier(),
 	habit{name: "step-limit", steps: []int{11}}.scenario().inFullTier(),
 
 	// These count rounds. At the end of an earlier epoch than the last, that release gave all peers the moments of one.
