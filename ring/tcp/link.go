@@ -82,11 +82,13 @@ func (l *link) Send(h ring.Header, body []byte) error {
 	return nil
 }
 
+// beginRead locks reading, unless the link is closed. It never waits: a link has one receiver, so only linger can hold the lock.
+func (l *link) beginRead() bool { return !l.closed.Load() && l.reading.TryLock() }
+
 func (l *link) Next() (ring.Header, error) {
-	if l.closed.Load() { // linger may have the lock
+	if !l.beginRead() {
 		return ring.Header{}, l.explain(net.ErrClosed)
 	}
-	l.reading.Lock()
 	defer l.reading.Unlock()
 	for {
 		h, ok, err := l.in.next()
@@ -97,10 +99,9 @@ func (l *link) Next() (ring.Header, error) {
 }
 
 func (l *link) Read(p []byte) (int, error) {
-	if l.closed.Load() {
+	if !l.beginRead() {
 		return 0, l.explain(net.ErrClosed)
 	}
-	l.reading.Lock()
 	defer l.reading.Unlock()
 	if l.in.rest == 0 {
 		return 0, io.EOF

@@ -199,3 +199,18 @@ func TestOtherAuthority(t *testing.T) {
 		t.Errorf("Accept: %v, want net.ErrClosed after Close", err)
 	}
 }
+
+// Close may come just after a receiver has found the link open. The receiver then meets the lock of linger.
+func TestReceiverDoesNotWaitForLinger(t *testing.T) {
+	here, there := net.Pipe()
+	defer there.Close()
+	l := newPlain(here, linkKeys{}, ring.Edge{Peer: "p1"}, func(func()) bool { return false })
+	defer l.Close()
+
+	l.reading.Lock()
+	_, errOfNext := l.Next()
+	_, errOfRead := l.Read(make([]byte, 1))
+	if !errors.Is(errOfNext, net.ErrClosed) || !errors.Is(errOfRead, net.ErrClosed) {
+		t.Errorf("Next: %v; Read: %v", errOfNext, errOfRead)
+	}
+}
