@@ -235,6 +235,7 @@ func readSteps(b *testing.B, path string) (steps []tracedStep) {
 	slices.SortFunc(spans, func(x, y span) int { return cmp.Compare(x.Ts, y.Ts) })
 
 	var step tracedStep
+	var summed float64
 	for _, s := range spans {
 		switch {
 		case s.Pid != 0:
@@ -242,12 +243,10 @@ func readSteps(b *testing.B, path string) (steps []tracedStep) {
 			step.buckets = append(step.buckets, tracedBucket{s.Ts / 1000, s.Args.Bytes})
 		case s.Name == "reducing":
 			step.reducing += s.Dur / 1000
-		case s.Name == "applying":
-			step.applying += s.Dur / 1000
-			if step.reducing == 0 { // a loop over Batches ends the step before only now, in a span of its own
-				continue
-			}
+			summed = (s.Ts + s.Dur) / 1000
+		case s.Name == "applying" && step.reducing > 0: // a step has a second such span, after its end
 			step.ended = (s.Ts + s.Dur) / 1000
+			step.applying = step.ended - summed // the solver's Step is a part of the program, and has no span of its own
 			steps = append(steps, step)
 			step = tracedStep{began: step.ended}
 		}
