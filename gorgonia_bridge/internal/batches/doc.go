@@ -22,8 +22,10 @@
 //
 // The state:
 //
-//	state.go      taking and installing it; format.go encodes it, and version1.go reads that of older releases
-//	variables.go  the variables of the graphs; saved_variables.go saves and sets them, and values.go treats one as bytes
+//	state.go      taking and installing it; format.go encodes it
+//	version1.go   reads that of older releases, and version1_install.go fits it to the program
+//	variables.go  the variables of the graphs, which graphs.go registers and dropped.go lets go
+//	values.go     treats a variable as bytes, and saved_variables.go saves and sets it
 //	owners.go     matches them with saved ones
 //	solvers.go    the solvers
 //	kept.go       Keep and Total, with kept_values.go and first_values.go

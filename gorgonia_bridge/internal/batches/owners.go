@@ -1,7 +1,6 @@
 package batches
 
 import (
-	"runtime"
 	"slices"
 	"strings"
 )
@@ -149,24 +148,6 @@ func (vs *variables) install(saved []savedVariable) (replaced []string, err erro
 	vs.all = append(inOrder, slices.DeleteFunc(vs.all, func(v *variable) bool { return isListed[v] })...)
 	replaced, vs.replaced = vs.replaced, nil
 	return replaced, nil
-}
-
-// forgetDropped removes the variables of the graphs that the program has dropped, which may resemble those that it uses.
-func (vs *variables) forgetDropped() {
-	for _, v := range vs.all {
-		if !v.IsTrained && !v.isFrozen && v.Role == copyRole {
-			v.held = nil
-		}
-	}
-	runtime.GC()
-
-	vs.all = slices.DeleteFunc(vs.all, func(v *variable) bool {
-		isGone := v.isGone()
-		if isGone {
-			vs.forget(v)
-		}
-		return isGone
-	})
 }
 
 func (vs *variables) refuseOrphan(s savedVariable) error {
