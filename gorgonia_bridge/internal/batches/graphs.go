@@ -139,7 +139,9 @@ func (vs *variables) addNode(node *gorgonia.Node, r role, form uint64) *variable
 	}
 
 	v.seenIn = vs.steps
-	vs.follow(v, v.value())
+	if vs.follow(v, v.value()) && !isNew {
+		v.hasMoved = true
+	}
 	switch {
 	case isNew && r == copyRole:
 		vs.undecided = append(vs.undecided, v)

@@ -36,6 +36,8 @@ type machine struct {
 	// weights are those in the state whose gradients it computes, and weightNodes their nodes.
 	weights     []*variable
 	weightNodes gorgonia.Nodes
+	// hasNamedWeights is set if these are the arguments of VM.
+	hasNamedWeights bool
 	// others are the remaining variables of its graph, with their keys.
 	others []input
 	// norms are the ops of batch norm in its graph, and modes watches those and Dropout.
@@ -83,9 +85,10 @@ func (m *machine) register(created *divide.Machine, params gorgonia.Nodes) {
 	}
 }
 
-// findWeights tells the weights from the other variables, unless the program has named them.
-// An input may have a gradient too, but it has rows, or no value yet.
+// findWeights takes each variable with a gradient and a value for a weight, unless the program has named them. That may include
+// an input, which only costs time: whether a variable is divided does not show what it is.
 func (m *machine) findWeights(params gorgonia.Nodes) {
+	m.hasNamedWeights = len(params) > 0
 	isWeight := map[*gorgonia.Node]bool{}
 	for _, node := range params {
 		if !isWeight[node] && node.Graph() == m.Graph() && node.IsVar() {
@@ -94,17 +97,12 @@ func (m *machine) findWeights(params gorgonia.Nodes) {
 		}
 	}
 
-	var hasRows map[*gorgonia.Node]bool
 	for _, node := range m.Graph().AllNodes() {
 		if !node.IsVar() || isWeight[node] {
 			continue
 		}
 
-		mayBeWeight := len(params) == 0 && node.Deriv() != nil && node.Value() != nil
-		if mayBeWeight && hasRows == nil {
-			hasRows = m.withRows()
-		}
-		if mayBeWeight && !hasRows[node] {
+		if !m.hasNamedWeights && node.Deriv() != nil && node.Value() != nil {
 			m.weightNodes = append(m.weightNodes, node)
 		} else {
 			m.others = append(m.others, input{node, graph.KeyOf(node)})
@@ -112,24 +110,16 @@ func (m *machine) findWeights(params gorgonia.Nodes) {
 	}
 }
 
-func (m *machine) withRows() map[*gorgonia.Node]bool {
-	hasRows := map[*gorgonia.Node]bool{}
-	if m.IsLisp() {
-		return hasRows
-	}
-	for _, v := range m.Plan().Variables {
-		hasRows[v.Node] = v.IsCut
-	}
-	return hasRows
-}
-
 // ownRows returns the variables that must not pass from one peer to another.
 func (m *machine) ownRows() map[*gorgonia.Node]bool {
-	if !m.ring.RandomInputs {
+	if !m.ring.RandomInputs || m.IsLisp() {
 		return nil
 	}
 
-	own := m.withRows()
+	own := map[*gorgonia.Node]bool{}
+	for _, v := range m.Plan().Variables {
+		own[v.Node] = v.IsCut
+	}
 	for _, node := range m.weightNodes {
 		delete(own, node)
 	}

@@ -20,6 +20,8 @@ type outerState struct {
 	optimizer *local.Outer
 	weights   []*variable
 	layout    uint64
+	// areNamed is set if the program has passed these to VM.
+	areNamed bool
 	// call is the last one in which a pass has used it.
 	call int
 
@@ -97,7 +99,7 @@ func (o *outerState) cover(r *Ring, m *machine) error {
 	if err := optimizer.Load(saved.encoded.reader(), func() error { return nil }); err != nil {
 		return refusal{err}
 	}
-	*o = outerState{optimizer: optimizer, weights: m.weights, layout: layout, call: r.calls}
+	*o = outerState{optimizer: optimizer, weights: m.weights, layout: layout, areNamed: m.hasNamedWeights, call: r.calls}
 	return nil
 }
 
@@ -105,6 +107,13 @@ func (o *outerState) cover(r *Ring, m *machine) error {
 func (o *outerState) combine(r *Ring, turn elastic.Turn, w elastic.Weights, loss float64) error {
 	if o.optimizer == nil || o.call != r.calls { // the round has only created the weights
 		return nil
+	}
+
+	// The mean must not be written into a slice of the program's data.
+	for _, v := range o.weights {
+		if !o.areNamed && v.Binding == newTensorInSteps {
+			return refuse("-local cannot tell whether %s is a weight or an input, since it has a gradient and gets a new tensor in each step: pass the weights to Ring.VM", v.Key)
+		}
 	}
 	if turn.IsRepeated {
 		return o.average(ringOf{r, turn.Comm}, w.Mine)

@@ -284,9 +284,24 @@ func TestBodyDuringARound(t *testing.T) {
 	}
 }
 
+// withInputGradient does not name its weights, and its input is a view of the data from the start.
+func withInputGradient(p *process) G.Nodes {
+	building.Lock()
+	g := G.NewGraph()
+	m := &mlp{process: p, x: p.input(g, "x", 5), y: p.input(g, "y", 2), xs: dataOf(5), ys: dataOf(2)}
+	w := p.weight(g, "w", 5, 2)
+	p.let(m.x, m.xs, 0)
+	m.vm = machineFor(errorOf(layerOf(m.x, w), m.y), p.replacing, m.x, w)
+	building.Unlock()
+
+	m.epoch(p.solver(adam()), w)
+	return G.Nodes{w}
+}
+
 func TestRoundsRefuse(t *testing.T) {
 	peertest.Simulate(t, func(t *testing.T) {
 		expectRefusal(t, "-local needs the same weights", newLocalRun(t, adversarial, 4, "auto").all(1)...)
 		expectRefusal(t, "for batch 0 in call 2", newLocalRun(t, reshuffles, 4, "auto").all(2)...)
+		expectRefusal(t, `whether "x" (12, 5) of float64 is a weight or an input`, newLocalRun(t, withInputGradient, 4, "auto").all(2)...)
 	})
 }

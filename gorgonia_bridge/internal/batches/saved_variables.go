@@ -190,7 +190,7 @@ func (vs *variables) adopt(v *variable, saved savedVariable) error {
 	v.IsLate = saved.IsLate
 	v.Promoted = cmp.Or(saved.Promoted, v.Promoted)
 	v.IsTrained, v.First, v.Binding, v.Bound = saved.IsTrained, saved.First, saved.Binding, saved.Bound
-	v.isNew = false
+	v.isNew, v.hasMoved = false, false
 	vs.follow(v, v.value())
 	if op := v.norm.Value(); op != nil && saved.IsNeeded {
 		*graph.TrainingFlag(op) = !saved.IsFixed

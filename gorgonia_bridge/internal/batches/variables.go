@@ -125,6 +125,8 @@ type variable struct {
 
 	// isNew is set until First is known, isOwn for a peer's own rows under RandomInputs, and isFrozen by Frozen.
 	isNew, isOwn, isFrozen bool
+	// hasMoved is set if a new machine has found it in other memory, which settle has yet to note.
+	hasMoved bool
 	// seenIn is the last step in which a machine was created with it, or has computed its gradient.
 	seenIn int
 	// copied is its value at the end of the last call of Batches.
@@ -255,7 +257,8 @@ func (vs *variables) settle(after binding) (news uint64) {
 			return false
 		}
 
-		hasMoved := vs.follow(v, value)
+		hasMoved := vs.follow(v, value) || v.hasMoved
+		v.hasMoved = false
 		switch {
 		case v.isNew:
 			v.isNew = false

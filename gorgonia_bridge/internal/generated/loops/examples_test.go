@@ -184,6 +184,10 @@ var examples = map[string]example{
 	"a kill at the end of a Sum": {
 		[]string{"evaluation", "in Sum", "stopping", "by a forgotten patience", "solver", "adagrad"}, 3, []fault{{kind: kill, at: Moment{0, 9, AfterEpoch}, writes: 6}},
 	},
+	"an input with a gradient that is a view of the data": {
+		[]string{"building", "a machine for each batch", "machine", "VM without weights", "model", "table outside the graph"},
+		1, []fault{{kind: stop, at: Moment{0, 13, AfterStep}, resumers: 1}},
+	},
 	"a clamped critic among the inputs": {
 		[]string{"steps", "with a critic", "rows", "1", "model", "table outside the graph", "building", "a graph for each batch"},
 		1, []fault{{kind: powerFailure, at: Moment{0, 6, BeforePass}, resumers: 1}},
