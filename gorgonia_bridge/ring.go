@@ -166,8 +166,8 @@ func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 //
 // A newcomer or a resumed run begins at the run's batch, with the graphs' variables, the solvers, the gradients that have
 // accumulated, and the variables of [Ring.Keep] and [Ring.Total]. It is refused if its inputs or its learning rate show that it
-// lacks a counter or a cursor. If the body has built a graph or created a solver, such a process first runs it again for that
-// batch, with Current false. Calls that the run has finished yield nothing; see [Ring.Current].
+// lacks a counter or a cursor. If the body has built a graph, created a solver or left the loop, such a process first runs it
+// again for that batch, with Current false. Calls that the run has finished yield nothing; see [Ring.Current].
 //
 // With ringrun -local K, a pass computes this peer's rows and takes them for the whole batch, and the peers combine their
 // weights after a round of K batches. Inside the body the weights, the solver, the loss and the statistics of batch norm are then

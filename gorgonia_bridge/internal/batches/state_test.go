@@ -155,3 +155,32 @@ func FuzzRingState(f *testing.F) {
 		}
 	})
 }
+
+// The last break of the first run is followed by its end, but does not cause that.
+func TestMoreEpochsAfterABreakInEach(t *testing.T) {
+	peertest.Simulate(t, func(t *testing.T) {
+		trains := func(epochs int) ringProgram {
+			return func(p *process) G.Nodes {
+				m := p.mlp(p.adding)
+				s := p.solver(adam())
+				for range epochs {
+					for b := range m.batches() {
+						m.pass(b)
+						stepOn(s, m.weights...)
+						if b == 2 {
+							break
+						}
+					}
+				}
+				return m.weights
+			}
+		}
+
+		dir := t.TempDir()
+		for _, epochs := range []int{2, 4} {
+			run := newRingRun(t, trains(epochs))
+			run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint.Dir = dir }
+			run.expect(plainWeights(trains(epochs)), run.all(2)...)
+		}
+	})
+}

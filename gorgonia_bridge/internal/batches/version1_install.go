@@ -76,11 +76,6 @@ func (o *oldState) adapt(saved *savedState, s *ringState) {
 		saved.Metrics = map[string]uint64{names[0]: *o.Metric}
 	}
 
-	// A body that has left its loop here too shows by itself what else that ends.
-	if saved.Break != nil && r.call.hasLeft {
-		saved.Break.EndsEpochs, saved.Break.EndsRun = false, false
-	}
-
 	const older = "the checkpoint is of version 0.7.0 or earlier"
 	if isGuess {
 		r.warnOfProgram(older + ", and does not say which of several equal solvers is which. They are taken to be given to Ring.Solver in the order " +
