@@ -90,7 +90,7 @@ func (r *trial) chooseVictim(f fault, finder *process, m Moment) *process {
 	var candidates []*process
 	for _, p := range r.launch.processes {
 		hasHeir := slices.ContainsFunc(r.launch.processes, func(other *process) bool { return other != p && canGoOn(other) })
-		if p.isSpared() && (hasHeir || f.kind == reset) {
+		if p.isSpared() && (f.kind == reset || (hasHeir && (f.kind == cut || !r.strandsWithout(p)))) {
 			candidates = append(candidates, p)
 		}
 	}
@@ -102,6 +102,22 @@ func (r *trial) chooseVictim(f fault, finder *process, m Moment) *process {
 		return finder
 	}
 	return candidates[f.victim%len(candidates)]
+}
+
+// strandsWithout reports whether most members would be dead without a process, and one of them out of reach. The rest must then
+// stop, since they cannot know whether those have gone on before they died.
+func (r *trial) strandsWithout(victim *process) bool {
+	members, dead, hasSilentDeath := 0, 0, false
+	for _, p := range r.launch.processes {
+		if p.hasState {
+			members++
+		}
+		if p == victim || p.fate != "" {
+			dead++
+			hasSilentDeath = hasSilentDeath || p.wasCut
+		}
+	}
+	return hasSilentDeath && 2*dead > members
 }
 
 func (r *trial) harm(p *process, f fault) {
