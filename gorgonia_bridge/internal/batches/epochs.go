@@ -166,8 +166,10 @@ func (e *epoch) noteBreak() {
 // endLoop records how the loop has ended, or takes that from a state that is beyond it.
 func (e *epoch) endLoop() error {
 	r := e.ring
+
+	// A peer that has missed no step may have got the state of the next call already. Its own values are right until then.
 	saved := r.state.pending
-	if saved == nil {
+	if saved == nil || !r.isBehind {
 		record := r.state.loopRecord(e.Loop)
 		record.End, record.Epochs = new(r.epochStart()), e.Number
 		return nil

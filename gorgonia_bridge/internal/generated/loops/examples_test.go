@@ -188,6 +188,10 @@ var examples = map[string]example{
 		[]string{"building", "a machine for each batch", "machine", "VM without weights", "model", "table outside the graph"},
 		1, []fault{{kind: stop, at: Moment{0, 13, AfterStep}, resumers: 1}},
 	},
+	"a kill at the end of the first model's last Sum": {
+		[]string{"average", "in kept tensors", "evaluation", "in Sum", "trainings", "one for each of two models"},
+		5, []fault{{kind: kill, at: Moment{1, 0, BeforeEpoch}, victim: 4}},
+	},
 	"a clamped critic among the inputs": {
 		[]string{"steps", "with a critic", "rows", "1", "model", "table outside the graph", "building", "a graph for each batch"},
 		1, []fault{{kind: powerFailure, at: Moment{0, 6, BeforePass}, resumers: 1}},
