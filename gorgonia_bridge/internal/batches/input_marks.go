@@ -117,7 +117,10 @@ func (s *step) objectionOfMarks(m *machine, in input) string {
 	for place, theirs := range r.state.Marks {
 		start := theirs[in.key]
 		isOfRun := hash == start.First || (r.admission.hasReplayed && slices.Contains(start.AfterFirst, hash))
-		isOfCall := hash == start.AtCall || (r.admission.hasReplayed && slices.Contains(start.AfterCall, hash))
+
+		// Another loop may have had the same rows in the same batch.
+		follower := slices.Index(start.AfterCall, hash)
+		isOfCall := hash == start.AtCall || (r.admission.hasReplayed && follower >= 0 && start.Batch+1+follower != s.batch)
 		switch {
 		case isOfCall && !beginsCall && neverRepeats && (start.Call == r.calls || (place != c.place && !r.draws.betweenCalls)):
 			return "is that of an earlier batch again"

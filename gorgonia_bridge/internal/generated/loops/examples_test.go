@@ -192,6 +192,10 @@ var examples = map[string]example{
 		[]string{"average", "in kept tensors", "evaluation", "in Sum", "trainings", "one for each of two models"},
 		5, []fault{{kind: kill, at: Moment{1, 0, BeforeEpoch}, victim: 4}},
 	},
+	"a second model on the same rows, after replays": {
+		[]string{"building", "a graph for each batch", "trainings", "one for each of two models"},
+		1, []fault{{kind: powerFailure, at: Moment{1, 2, BeforePass}, resumers: 1}},
+	},
 	"a clamped critic among the inputs": {
 		[]string{"steps", "with a critic", "rows", "1", "model", "table outside the graph", "building", "a graph for each batch"},
 		1, []fault{{kind: powerFailure, at: Moment{0, 6, BeforePass}, resumers: 1}},
