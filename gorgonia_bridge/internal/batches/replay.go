@@ -36,7 +36,7 @@ func (c *call) replay(saved *savedState) {
 // a program whose loops have been edited since. Such a body most likely does that for any batch which it does not skip.
 func (c *call) findModel(saved *savedState) {
 	vs := &c.ring.state.variables
-	if !slices.ContainsFunc(saved.variables, func(v savedVariable) bool { return v.IsTrained }) {
+	if !saved.isTrained() {
 		return
 	}
 
@@ -58,6 +58,10 @@ func (c *call) replayStep(batch int) {
 	c.runBody(&step{call: c, batch: batch, isReplay: true})
 	r.state.variables.settle(newTensorInSteps)
 	r.isBehind = wasBehind
+}
+
+func (s *savedState) isTrained() bool {
+	return slices.ContainsFunc(s.variables, func(v savedVariable) bool { return v.IsTrained })
 }
 
 // bodyOrigins returns where the body has created the variables and the solvers of a state.

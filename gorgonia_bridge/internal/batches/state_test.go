@@ -119,6 +119,11 @@ func TestCheckpointsNeedTheSolver(t *testing.T) {
 			return m.weights
 		})
 		expectRefusal(t, "pass it through Ring.Solver", run.also(checkpointsIn(t.TempDir())).all(1)...)
+
+		// This run stops before the end of its first call.
+		resumed := newRingRun(t, run.program)
+		resumed.onBody = func(int, *Ring, func()) { t.Error("the resumed run trains with a new solver") }
+		expectRefusal(t, "pass it through Ring.Solver", stopAndResume(t, newRingRun(t, run.program), resumed, 1)...)
 	})
 }
 
