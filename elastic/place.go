@@ -15,10 +15,10 @@ type Place struct {
 	Kind uint64 `json:",omitempty"`
 	// IsOptional is set for an exchange that other peers may leave out without a fault.
 	IsOptional bool `json:",omitempty"`
-	// HasLeft is set if the program has left the call in the step with the Batch LeftIn. The others leave after
-	// that step, unless their programs do so in it.
+	// HasLeft is set if the program has left the call.
 	HasLeft bool `json:",omitempty"`
-	LeftIn  int  `json:",omitempty"`
+	// LeftIn is the Batch of the step in which it has done so. The others leave after that step, unless their programs do so in it.
+	LeftIn int `json:",omitempty"`
 }
 
 func (p Place) compare(q Place) int {
