@@ -90,7 +90,7 @@ func (b Bare) SetSteps(steps uint64) {
 
 	share := event.Commit{Passes: 1, Part: 1 / float64(len(gen.view.Peers)), Gain: 1}
 	b.g.emit(event.Event{Kind: event.Step, Epoch: gen.view.Epoch, Steps: steps, Commit: share})
-	b.g.monitor.Count(gen.view.Epoch, gen.comm.Stats())
+	b.g.monitor.Count(gen.view.Epoch, gen.traffic())
 }
 
 // SetProcess replaces the process that was given to ComputedBy.

@@ -259,6 +259,9 @@ func chooseSites(ids, distantSites, hosts []string) (sites []string) {
 	return sites
 }
 
+// boundsOwners reports whether the gradient of any peer may be scaled down, and not only that of a guest.
+func (c Config) boundsOwners() bool { return c.Robust == "bound" || c.Robust == "median" }
+
 // checkMedian refuses the median with a compression method, whose peers never see each other's contributions.
 func (c Config) checkMedian() error {
 	if choice, err := compress.NewChoice(c.Codec, nil); c.Robust != "median" || err != nil || !choice.Carries() {

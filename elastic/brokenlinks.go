@@ -111,7 +111,7 @@ func (r *rendezvous) reviewLastRing(ctx context.Context, gen *generation) (sessi
 		outcome = session.Outcome{
 			Opening:     last.gen.opening,
 			Err:         last.gen.comm.Err(),
-			Sent:        last.gen.comm.Stats().Sent,
+			Sent:        last.gen.traffic().Sent,
 			HasAdvanced: last.gen.used.Load() && (r.last.steps > last.steps || r.last.pieces > last.pieces),
 		}
 	}

@@ -172,7 +172,7 @@ func (m *member) endStep(ctx context.Context, gen *generation) error {
 		}
 		m.disk.Preallocate(m.mover.DescribedBytes(), m.replica.save)
 	}
-	m.monitor.Count(gen.view.Epoch, gen.comm.Stats())
+	m.monitor.Count(gen.view.Epoch, gen.traffic())
 	if err := m.exchangeReports(ctx, gen); err != nil {
 		return err
 	}

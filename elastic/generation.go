@@ -56,6 +56,36 @@ type generation struct {
 	used         atomic.Bool // training has begun on it, so it ends only between two steps
 	allHaveState atomic.Bool // newcomers have received the state
 	retired      atomic.Bool // it has ended between two steps, and not by a broken ring
+
+	// duplicates are the results of Lockstep.Duplicate. The list is replaced, since other goroutines read it.
+	duplicates atomic.Pointer[[]*allreduce.Comm]
+}
+
+func (gen *generation) addDuplicate(comm *allreduce.Comm) {
+	all := []*allreduce.Comm{comm}
+	if earlier := gen.duplicates.Load(); earlier != nil {
+		all = append(all, *earlier...)
+	}
+	gen.duplicates.Store(&all)
+}
+
+// traffic returns the counts of the communicator and of its duplicates.
+func (gen *generation) traffic() allreduce.Stats {
+	all := gen.comm.Stats()
+	duplicates := gen.duplicates.Load()
+	if duplicates == nil {
+		return all
+	}
+
+	for _, comm := range *duplicates {
+		s := comm.Stats()
+		all.Sent += s.Sent
+		all.Received += s.Received
+		all.SentBodies += s.SentBodies
+		all.ReceivedBodies += s.ReceivedBodies
+		all.Frames += s.Frames
+	}
+	return all
 }
 
 // founder returns the ID of the peer that founded the group.

@@ -237,7 +237,7 @@ func (in *inspector) reading() (metrics.Reading, bool) {
 func (m *member) counted() metrics.Reading {
 	r := m.monitor.Counted()
 	if gen := m.current(); gen != nil {
-		s := gen.comm.Stats()
+		s := gen.traffic()
 		r.Sent, r.Received = r.Sent+s.Sent, r.Received+s.Received
 	}
 	return r

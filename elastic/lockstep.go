@@ -13,6 +13,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
 	"github.com/ringrun/ringrun/elastic/internal/ending"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
+	"github.com/ringrun/ringrun/membership"
 )
 
 // A Lockstep is for adapters of programs that run the same code for every batch on every peer, and update their weights
@@ -314,7 +315,18 @@ func (s Lockstep) Duplicate(ctx context.Context) (*allreduce.Comm, error) {
 	}
 
 	defer s.g.setPhase(s.g.setPhase(Waiting))
-	return s.g.lockstep.openGroup(ctx, gen, ranks)
+	comm, err := s.g.lockstep.openGroup(ctx, gen, ranks)
+	if err == nil {
+		gen.addDuplicate(comm)
+	}
+	return comm, err
+}
+
+// NeedsSums reports whether this peer's part of each gradient must go through Reduce, because that may round it, mask it or scale
+// it down.
+func (s Lockstep) NeedsSums() bool {
+	g := s.g
+	return !g.Choice().Exact() || g.cfg.Secure > 0 || g.cfg.boundsOwners() || membership.GuestOf(g.syncedID) != ""
 }
 
 // openGroup is Comm.Group without a codec. It returns nil on other ranks.

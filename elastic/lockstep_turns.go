@@ -103,7 +103,7 @@ func (l *lockstep) afterStatuses(ctx context.Context, gen *generation, all []sta
 
 	// Nothing would scale down a bad gradient in such a turn, so a run that needs that does not divide it.
 	mine := all[gen.rank]
-	isBounded := l.m.cfg.Robust == "bound" || l.m.cfg.Robust == "median" || slices.ContainsFunc(all, func(s status) bool { return s.guest })
+	isBounded := l.m.cfg.boundsOwners() || slices.ContainsFunc(all, func(s status) bool { return s.guest })
 	turn := Turn{Shares: []int{1}, IsRepeated: true, IsOutdated: !mine.WasShared}
 	if first := all[ranks[0]]; len(ranks) > 1 && first.InStep && first.WasShared && !isBounded {
 		comm, err := l.commOfTurn(ctx, gen, ranks)

@@ -196,7 +196,7 @@ func (g *Group) inspect() Status {
 	}
 	if gen := g.current(); gen != nil {
 		s.Epoch, s.Rank, s.Peers = gen.view.Epoch, gen.rank, statusPeers(gen.view)
-		counts := gen.comm.Stats()
+		counts := gen.traffic()
 		s.Sent, s.Received = counts.Sent, counts.Received
 		s.Heard = gen.comm.Heard()
 		s.Routes = Routes(g)

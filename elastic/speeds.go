@@ -83,7 +83,7 @@ func (s *speeds) afterApply(gen *generation, e *event.Event, _ int) error {
 	}
 
 	totals := s.m.monitor.Totals()
-	traffic := gen.comm.Stats()
+	traffic := gen.traffic()
 	totals.Sent = traffic.Sent - traffic.SentWithin
 	s.account.Add(totals, len(e.Taken))
 	return nil

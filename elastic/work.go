@@ -74,7 +74,7 @@ func (m *member) reportTotals(gen *generation) {
 		callBatches = m.sampler.State.Samples.Count
 	}
 
-	reading, traffic := m.monitor.Read(), gen.comm.Stats()
+	reading, traffic := m.monitor.Read(), gen.traffic()
 	host, _ := os.Hostname() // it only serves to count the hosts
 	m.emit(event.Event{Kind: event.Measured, Totals: &event.Totals{
 		ID:        gen.view.Peers[gen.rank].ID,

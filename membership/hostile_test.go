@@ -208,7 +208,7 @@ func TestRefusalsAreNamed(t *testing.T) {
 		said string
 		want string
 	}{
-		{greeting(4, 77, ""), "speaks version 4, not 13"},
+		{greeting(4, 77, ""), "speaks version 4, not 14"},
 		{greeting(13, hello.Stream, "\x05mnist\x01x"+strings.Repeat("?", 48)), `peer "x" of another run, "mnist", not "run"`},
 	} {
 		core, logs := observer.New(zap.WarnLevel)

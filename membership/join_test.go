@@ -66,7 +66,7 @@ func TestJoinRefused(t *testing.T) {
 			{"same ID", a.addr(), Config{ID: "a"}, `it has the ID "a" too`},
 			{"stranger", w.listenStranger(), Config{ID: "b"}, `it is not a ringrun peer: it sent "220 mail`},
 			{"it hangs up", w.listenAnd(func(c net.Conn) { c.Read(make([]byte, 4)) }), Config{ID: "b"}, "it hung up without answering"},
-			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 13"},
+			{"another version", w.listenVersion(), Config{ID: "b"}, "it speaks version 4 and this program version 14"},
 		} {
 			tt.cfg.Join = []string{tt.addr}
 			took, err := w.joinFails(tt.cfg)

@@ -33,7 +33,7 @@ type Format struct {
 }
 
 // Gossip is the Format at the gossip port. Its version covers all protocols that peers use to train.
-var Gossip = Format{Version: 13, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
+var Gossip = Format{Version: 14, magic: "RINGRUN", challenge: 3, refusal: 4, proof: 5}
 
 // For returns the Format of a handshake that begins with a hello of this kind. Control requests and tickets
 // have a version of their own, since the ringrun command that sends them may be of another build than the

@@ -15,8 +15,8 @@ import (
 )
 
 // A divided pass is right only if all peers have the same inputs and the same weights. So hashes of these travel with its
-// gradients, and it is delivered only if they agree. Large tensors are sampled, except in a thorough step. Otherwise the
-// peers that differ leave the run, and the others repeat the pass.
+// gradients, and it is delivered only if they agree. Otherwise the peers that differ leave the run, and the others repeat the
+// pass. Large tensors are sampled, except in a thorough step, and where each peer uses them as a factor.
 //
 // That is how a newcomer is found whose program has not kept a counter or a cursor: its inputs, its learning rate, or after one
 // step its weights are not those of the others.
@@ -92,7 +92,7 @@ func (s *step) eachInput(p *pass, f func(key string, hash uint64)) {
 		if s.isThorough && sizeOf(in.node.Dtype(), in.node.Shape()) > largeInput {
 			hash = xxh3.Hash(bytesOf(in.node.Value()))
 		}
-		f(in.key, hash)
+		f(in.key, hash+p.part.Digest(in.node))
 	}
 }
 

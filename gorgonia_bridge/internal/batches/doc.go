@@ -15,7 +15,7 @@
 // A pass:
 //
 //	machines.go   the option VM, and which passes are divided
-//	pass.go       a divided pass; sums.go sends its gradients
+//	pass.go       a divided pass; sums.go sends its gradients, and factors.go their factors
 //	compare.go    what the peers compare in each pass
 //	mistakes.go   gradients from outside of the loop, and machines in the wrong mode
 //	guard.go      undoes a step that has made the weights NaN

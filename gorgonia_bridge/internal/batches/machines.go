@@ -44,9 +44,14 @@ type machine struct {
 	norms []*gorgonia.BatchNormOp
 	modes modeWatch
 
-	// layout describes the gradients that a divided pass sums, or is 0 before the first. homes is their memory outside of sums.
+	// layout describes the gradients of a divided pass, or is 0 before the first. homes is their memory outside of sums.
 	layout uint64
 	homes  ownHomes
+	// summed is the layout of those that its last part has not computed from factors.
+	summed struct {
+		part   *divide.Part
+		layout uint64
+	}
 }
 
 type input struct {

@@ -116,7 +116,7 @@ func (o *outerState) combine(r *Ring, turn elastic.Turn, w elastic.Weights, loss
 		}
 	}
 	if turn.IsRepeated {
-		return o.average(ringOf{r, turn.Comm}, w.Mine)
+		return o.average(ringOf{ring: r, comm: turn.Comm}, w.Mine)
 	}
 
 	// The momentum must not move a weight that the program has ceased to train.

@@ -91,26 +91,35 @@ func (p *pass) computeWithPeers() error {
 			return p.computeWhole()
 		}
 
+		share := divide.Share{Weights: turn.Shares, Rank: turn.Rank, OwnNorms: r.UnsyncedNorms}
+		if !turn.IsRepeated {
+			if err := r.links.agree(r, turn.Comm); err != nil {
+				return err
+			}
+			share.Links = r.links.costs
+		}
+
 		p.turn = turn
-		if p.part, err = m.Part(divide.Share{Weights: turn.Shares, Rank: turn.Rank, OwnNorms: r.UnsyncedNorms}); err != nil {
+		if p.part, err = m.Part(share); err != nil {
 			return passError{err}
 		}
+		defer p.part.Discard()
 		if turn.IsRepeated {
 			return p.repeat()
 		}
 
 		s.call.rows, s.call.ownRows = m.Plan().Rows, p.part.Rows()
 		r.describe(m.Plan(), "the peers divide the %d rows of each batch")
-		return r.sums.of(r, m).compute(p)
+		return r.sums.of(r, m, p.part).compute(p)
 	})
 	s.exchanges++
 	return err
 }
 
-// repeat is an attempt after a broken ring. It sends nothing early, and uses no codec.
+// repeat is an attempt after a broken ring. It sends nothing early, and uses neither a codec nor factors.
 func (p *pass) repeat() error {
 	r := p.step.call.ring
-	peers := ringOf{r, p.turn.Comm}
+	peers := ringOf{ring: r, comm: p.turn.Comm}
 	homes := p.machine.ownHomes()
 	defer func() { p.machine.homes = nil }()
 	if err := p.compute(peers, homes); err != nil {
@@ -140,8 +149,12 @@ func (p *pass) repeat() error {
 // compute computes this peer's part.
 func (p *pass) compute(peers ringOf, sink divide.Sink) error {
 	err := p.part.Compute(p.seed, peers, sink)
-	isBroken := p.turn.Comm.Err() != nil || (peers.comm != nil && peers.comm.Err() != nil) // either may notice first
-	if err == nil || isBroken || p.step.call.ring.ctx.Err() != nil {
+	if err == nil || p.step.call.ring.ctx.Err() != nil {
+		return err
+	}
+
+	isBroken := func(comm *allreduce.Comm) bool { return comm != nil && comm.Err() != nil }
+	if isBroken(p.turn.Comm) || isBroken(peers.comm) || isBroken(peers.factors) { // any may notice first
 		return err
 	}
 
@@ -174,6 +187,8 @@ const maxReported = 40
 type ringOf struct {
 	ring *Ring
 	comm *allreduce.Comm
+	// factors is for StartGather.
+	factors *allreduce.Comm
 }
 
 func (c ringOf) Sum(a array.Array) error { return c.sum(vectorOf(a)) }

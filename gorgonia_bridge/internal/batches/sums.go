@@ -15,6 +15,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 	"github.com/ringrun/ringrun/elastic/loop/state"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/divide"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
@@ -26,37 +27,39 @@ type gradientSums struct {
 	all []*gradientSum
 	// bound watches the gradients of all of them for outliers.
 	bound *elastic.Bound
-
-	// inner is for the collectives in the middle of a pass, on the ring of outer. It is not the communicator of the gradients,
-	// because the peers send those at other moments of their passes.
-	outer, inner *allreduce.Comm
 }
 
 // maxSums limits the memory for a program that trains one model after another.
 const maxSums = 4
 
 // kind describes the collectives of a divided pass.
-func (m *machine) kind() uint64 { return mix(m.gradientLayout(), uint64(m.Plan().Rows)) }
-
-func (m *machine) gradientLayout() uint64 {
+func (m *machine) kind() uint64 {
 	if m.layout == 0 {
-		hash := xxh3.New()
-		for _, gradient := range m.Plan().Gradients {
-			fmt.Fprint(hash, gradient.Name, gradient.Shape, gradient.Size)
-		}
-		m.layout = hash.Sum64()
+		m.layout = layoutOf(m.Plan().Gradients)
 	}
-	return m.layout
+	return mix(m.layout, uint64(m.Plan().Rows))
 }
 
-// of returns the sum for the gradients of a machine.
-func (gs *gradientSums) of(r *Ring, m *machine) *gradientSum {
+func layoutOf(gradients []divide.Gradient) uint64 {
+	hash := xxh3.New()
+	for _, gradient := range gradients {
+		fmt.Fprint(hash, gradient.Name, gradient.Shape, gradient.Size)
+	}
+	return hash.Sum64()
+}
+
+// of returns the sum for the gradients of a machine's part.
+func (gs *gradientSums) of(r *Ring, m *machine, part *divide.Part) *gradientSum {
+	if m.summed.part != part {
+		m.summed.part, m.summed.layout = part, layoutOf(part.Summed())
+	}
+
 	var sum *gradientSum
-	if at := slices.IndexFunc(gs.all, func(s *gradientSum) bool { return s.layout == m.gradientLayout() }); at >= 0 {
+	if at := slices.IndexFunc(gs.all, func(s *gradientSum) bool { return s.layout == m.summed.layout }); at >= 0 {
 		sum = gs.all[at]
 		gs.all = slices.Delete(gs.all, at, at+1)
 	} else {
-		sum = newGradientSum(r, m)
+		sum = newGradientSum(r, part.Summed())
 	}
 
 	if len(gs.all) == maxSums {
@@ -72,20 +75,6 @@ func (gs *gradientSums) release() {
 		sum.release()
 	}
 	gs.all = nil
-}
-
-// innerComm is called by all peers before a pass with collectives in its middle.
-func (gs *gradientSums) innerComm(r *Ring, outer *allreduce.Comm) (*allreduce.Comm, error) {
-	if outer == gs.outer {
-		return gs.inner, nil
-	}
-
-	inner, err := r.lockstep.Duplicate(r.ctx)
-	if err != nil {
-		return nil, err
-	}
-	gs.outer, gs.inner = outer, inner
-	return gs.inner, nil
 }
 
 // A gradientSum connects passes with an Adapter, which sends their gradients in buckets while they run. It is that Adapter's
@@ -105,9 +94,8 @@ type gradientSum struct {
 	notFinite string
 }
 
-func newGradientSum(r *Ring, m *machine) *gradientSum {
-	gradients := m.Plan().Gradients
-	s := &gradientSum{ring: r, layout: m.gradientLayout(), sides: make([]int, len(gradients))}
+func newGradientSum(r *Ring, gradients []divide.Gradient) *gradientSum {
+	s := &gradientSum{ring: r, layout: layoutOf(gradients), sides: make([]int, len(gradients))}
 
 	var params []adapter.Param
 	var order []int
@@ -148,13 +136,11 @@ func (s *gradientSum) compute(p *pass) (err error) {
 		s.pass = nil
 	}()
 
-	inner := ringOf{ring: r}
-	if p.machine.Plan().Waits {
-		if inner.comm, err = r.sums.innerComm(r, p.turn.Comm); err != nil {
-			return err
-		}
+	peers, err := r.links.ringFor(r, p.machine.Plan(), p.part)
+	if err != nil {
+		return err
 	}
-	if err := p.compute(inner, s); err != nil {
+	if err := p.compute(peers, s); err != nil {
 		p.turn.Comm.Abort(err) // so that the buckets that have been started end
 		return err
 	}
@@ -183,7 +169,7 @@ func (s *gradientSum) deliver() error {
 	if err := p.step.judge(p.turn, p, s.votes[:ballotLength]); err != nil {
 		return err
 	}
-	if err := p.part.Collect(ringOf{s.ring, p.turn.Comm}); err != nil {
+	if err := p.part.Collect(ringOf{ring: s.ring, comm: p.turn.Comm}); err != nil {
 		return err
 	}
 
@@ -192,7 +178,7 @@ func (s *gradientSum) deliver() error {
 		return passError{err}
 	}
 
-	// The Adapter has seen neither the gradients of scalars, nor what has accumulated before.
+	// The Adapter has seen neither the gradients of scalars, nor those from factors, nor what has accumulated before.
 	if s.notFinite == "" && (s.ring.isSuspect || len(p.machine.weightNodes) != len(s.homes)) {
 		return p.step.guardAgainst(p.machine.notFinite())
 	}

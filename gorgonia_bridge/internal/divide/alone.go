@@ -12,7 +12,7 @@ type wholePass struct {
 // newWholePass delivers the gradients like any other node if rs is nil.
 func newWholePass(g *graph, isDynamic bool, rs *receivers) *wholePass {
 	s := newSchedule(undivided(g, isDynamic))
-	b := newPassBuilder(s, alonePlace)
+	b := newPassBuilder(s, alonePlace, nil)
 	w := new(wholePass)
 
 	// firsts has the first delivery of each step that is not a gradient.
@@ -21,8 +21,7 @@ func newWholePass(g *graph, isDynamic bool, rs *receivers) *wholePass {
 		d := &delivery{node: shown.node}
 		w.deliveries = append(w.deliveries, d)
 
-		// Two variables may have one tensor for their gradients, so no op may read the first after the second is added.
-		o := output{take: d.take, home: d.home, isLent: len(d.node.gradientOf) > 0}
+		o := d.output()
 		switch from := shown.step; {
 		case rs != nil && d.node.canBeHandedOver():
 			o = d.handTo(rs)

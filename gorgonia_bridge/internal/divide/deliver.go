@@ -8,6 +8,7 @@ import (
 	"gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
 
+	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
@@ -29,6 +30,9 @@ type delivery struct {
 	isAdded bool
 	view    *tensor.Dense
 
+	// needsZeros is set if the pass writes only some rows, as for the gradient of an embedding.
+	needsZeros bool
+
 	// model is the pattern of the new tensors. It has no memory.
 	model *tensor.Dense
 }
@@ -37,6 +41,17 @@ func resetAll(deliveries []*delivery) {
 	for _, d := range deliveries {
 		d.memory, d.value, d.isAdded = nil, nil, false
 	}
+}
+
+// output lets a pass compute the node in the delivery's memory.
+func (d *delivery) output() output {
+	o := output{take: d.take, home: d.home}
+	if len(d.node.gradientOf) > 0 {
+		// Two variables may have one tensor for their gradients, so no op may read the first after the second is added.
+		o.isLent = true
+		o.rows = func(*rowset.Set) { d.needsZeros = true }
+	}
+	return o
 }
 
 // home returns the memory for this pass.
@@ -50,7 +65,11 @@ func (d *delivery) home() []byte {
 		d.memory = d.node.elementsOf(gradient)
 		d.isAdded = d.memory != nil && isCleared(d.memory)
 	}
-	if !d.isAdded {
+	switch {
+	case d.isAdded:
+	case d.needsZeros:
+		d.memory = newMemory(d.node.bytes())
+	default:
 		d.memory = engine.NewRoom(d.node.bytes())
 	}
 	return d.memory

@@ -5,13 +5,15 @@
 // knows nothing of groups, rings or failures. One pass is:
 //
 //	part, err := m.Part(share)
-//	part.Compute(seed, ring, sink)   // may be repeated with another part
+//	part.Compute(seed, ring, sink)   // after part.Discard it may be repeated with another part
 //	part.Collect(ring)
 //	…                                // the caller adds up part.Numbers() and the gradients in the sink
 //	part.Deliver(numbers, gradients)
 //
 // On a peer, each node is whole, cut along an axis, or a term of a sum over the peers. Any of these layouts converts to any other,
 // so a poor choice costs time and never changes a result. An op without a rule gets whole operands.
+//
+// Between hosts a gradient need not be summed. If its factors are smaller, Compute gathers those, and each peer multiplies them.
 //
 // With the hooks of [Whole], a machine computes all rows. That is for programs in which each peer has a graph of its own.
 //
@@ -35,6 +37,7 @@ package divide
 //	pass.go         a schedule that is compiled for some rows; feed.go gives it the variables, local.go adapts its ops,
 //	                convert.go has the ops that change a layout, and norms.go the state of batch norm
 //	part.go         Part and its Compute; results.go has what the peers exchange afterwards
+//	factors.go      which gradients travel as their factors; gather.go sends those, and common.go computes from them
 //	alone.go        a whole pass in one process; receive.go hands its gradients over early
 //	deliver.go      the writing of results to the program's graph; values.go has the memory of values
 //	inspect.go      TraceExec, loggers and watch options

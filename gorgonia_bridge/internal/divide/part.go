@@ -3,6 +3,7 @@ package divide
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"gorgonia.org/gorgonia"
 
@@ -17,11 +18,15 @@ type Ring interface {
 	// Gather returns what each rank has given, which may be nothing. It must not keep mine. The caller is done with the result
 	// before its next call.
 	Gather(mine []byte) ([][]byte, error)
+
+	// StartGather begins to fill in the parts of the other ranks. These follow each other in all, and have the given sizes. The
+	// ranks call it in the same order, but at different times between their other calls.
+	StartGather(all []byte, sizes []int) (wait func() error)
 }
 
-// A Sink receives a peer's terms of the gradients.
+// A Sink receives a peer's terms of the gradients that are summed.
 type Sink interface {
-	// Home returns where this pass writes its term of Plan.Gradients[i]. It is called once in a pass, and need not return zeros.
+	// Home returns where this pass writes its term of Part.Summed()[i]. It is called once in a pass, and need not return zeros.
 	Home(i int) array.Array
 	// Ready is called once in a pass, as soon as that term is complete. The pass does not touch its memory afterwards.
 	Ready(i int)
@@ -34,11 +39,15 @@ type Part struct {
 	plan  *Plan
 	pass  *pass
 
-	// terms has an entry for each of the plan's Gradients, and results one for each other node that the pass yields.
+	// common is nil unless the peers gather factors.
+	common *commonPass
+
+	// terms has an entry for each gradient in summed, and results one for each other node that the peer's own pass yields.
+	summed  []Gradient
 	terms   []*gradientTerm
 	results []*result
 	known   []*delivery
-	// deliveries has those of all three.
+	// deliveries has those of all three, and of the common pass.
 	deliveries []*delivery
 
 	// numbers has the small results, and then the statistics of batch norm from normsAt on.
@@ -52,10 +61,11 @@ type Part struct {
 	isComputed, isCollected bool
 }
 
-// A gradientTerm writes one of the plan's Gradients to the sink.
+// A gradientTerm writes the gradient of a variable to the sink.
 type gradientTerm struct {
-	part  *Part
-	index int
+	part   *Part
+	index  int
+	weight *node
 	// delivery is nil if an earlier variable has the same node as its gradient.
 	delivery *delivery
 	// memory is the home in this pass, once it is known.
@@ -64,18 +74,32 @@ type gradientTerm struct {
 
 func newPart(plan *Plan, at place) (*Part, error) {
 	p := &Part{plan: plan, place: at}
-	b := newPassBuilder(plan.schedule, at)
+	b := newPassBuilder(plan.schedule, at, nil)
+
+	var isCommon map[*node]bool
+	if f := factoringOf(plan.schedule, len(at.spans), at.links); f != nil {
+		isCommon = f.yields
+		p.common = newCommonPass(f, b)
+		p.deliveries = slices.Clone(p.common.deliveries)
+	}
 
 	termOf := make(map[*node]*gradientTerm)
 	for i, w := range plan.weights {
 		if !w.isFloat() || w.gradient.dtype != w.dtype || w.gradient.size != w.size {
 			return nil, fmt.Errorf("variable %v of %v has the shape %v, but its gradient is of %v with the shape %v", w.source.Name(), w.dtype, w.shape, w.gradient.dtype, w.gradient.shape)
 		}
-		termOf[w] = &gradientTerm{part: p, index: i}
-		p.terms = append(p.terms, termOf[w])
+		if !isCommon[w.gradient] {
+			termOf[w] = &gradientTerm{part: p, index: len(p.terms), weight: w}
+			p.terms = append(p.terms, termOf[w])
+			p.summed = append(p.summed, plan.Gradients[i])
+		}
 	}
 
 	for _, shown := range plan.schedule.shown {
+		if isCommon[shown.node] {
+			continue
+		}
+
 		d := &delivery{node: shown.node}
 		p.deliveries = append(p.deliveries, d)
 		for _, o := range p.outputsFor(shown, d, termOf) {
@@ -115,14 +139,29 @@ func (p *Part) outputsFor(shown shownStep, d *delivery, termOf map[*node]*gradie
 // Rows returns the number of this peer's rows. It is 0 on an idle peer, and if nothing is divided.
 func (p *Part) Rows() int { return min(p.place.own().count(), p.plan.Rows) }
 
+// Summed returns those of the plan's Gradients that the caller must add up. They are the same on all ranks. The peers compute the
+// others from factors.
+func (p *Part) Summed() []Gradient { return p.summed }
+
+// HasFactors reports whether Compute calls Ring.StartGather.
+func (p *Part) HasFactors() bool { return p.common != nil && len(p.common.gatherer.buckets) > 0 }
+
+// Digest returns a hash of what Compute has read of a variable on behalf of all peers, or 0. If it differs among them, so may their
+// gradients.
+func (p *Part) Digest(variable *gorgonia.Node) uint64 {
+	if p.common == nil {
+		return 0
+	}
+	return p.common.digests[variable]
+}
+
 // Fraction returns this peer's share of the work. Those of all ranks add up to 1, except in local steps with more peers than parts.
 // If nothing is divided, the first rank with a weight has 1.
 func (p *Part) Fraction() float64 { return p.place.fraction() }
 
-// Compute makes this peer's part of a pass. It changes nothing that the program or a later attempt can see, so it can be repeated
-// with another Part after an error of the Ring. It returns such an error at once.
+// Compute makes this peer's part of a pass. It returns an error of the Ring at once. Deliver or Discard must follow.
 //
-// An idle peer gives the sink zeros. It computes nothing, unless its machine has TraceExec, a logger or a watch option.
+// An idle peer gives the sink zeros. It computes no rows, unless its machine has TraceExec, a logger or a watch option.
 func (p *Part) Compute(seed uint64, r Ring, s Sink) error {
 	if !p.plan.schedule.holds() {
 		return errors.New("divide: the program has moved a slice since Machine.Part returned this part")
@@ -143,18 +182,34 @@ func (p *Part) Compute(seed uint64, r Ring, s Sink) error {
 			s.Ready(i)
 		}
 	}
+	if p.common != nil {
+		p.common.gatherer.begin(r)
+	}
 	if err := p.pass.run(seed, r); err != nil {
 		return err
+	}
+	if p.common != nil {
+		if err := p.common.run(seed); err != nil {
+			return err
+		}
 	}
 
 	p.isComputed = true
 	return nil
 }
 
+// Discard undoes all that Compute has changed, so that the pass can be repeated with another Part. It does nothing after Deliver.
+func (p *Part) Discard() {
+	p.isComputed = false
+	if p.common != nil {
+		p.common.discard()
+	}
+}
+
 func (t *gradientTerm) home() []byte {
 	if t.memory == nil {
 		t.memory = t.part.sink.Home(t.index).Bytes()
-		if w := t.part.plan.weights[t.index]; len(t.memory) != w.bytes() {
+		if w := t.weight; len(t.memory) != w.bytes() {
 			panic(fmt.Sprintf("divide: the home of gradient %d has %d bytes, want %d", t.index, len(t.memory), w.bytes()))
 		}
 	}
@@ -162,7 +217,7 @@ func (t *gradientTerm) home() []byte {
 }
 
 func (t *gradientTerm) take(v gorgonia.Value) error {
-	n := t.part.plan.weights[t.index].gradient
+	n := t.weight.gradient
 	elements := n.elementsOf(v)
 	if elements == nil {
 		return n.misfit(v)
@@ -178,7 +233,7 @@ func (t *gradientTerm) take(v gorgonia.Value) error {
 var errOutOfOrder = errors.New("divide: a part was delivered before it was computed and collected")
 
 // Deliver leaves the program's graph as a plain pass over all rows would. numbers are the sums of Numbers, and gradient returns
-// the sum of the terms of Plan.Gradients[i]. It keeps neither.
+// the sum of the terms of Summed()[i]. It keeps neither.
 func (p *Part) Deliver(numbers []float64, gradient func(i int) array.Array) error {
 	if !p.isComputed || (!p.isCollected && p.hasLargeResults()) {
 		return errOutOfOrder

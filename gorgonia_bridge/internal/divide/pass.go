@@ -49,13 +49,16 @@ type passBuilder struct {
 	requestOf map[*step]int
 	// products has Gorgonia's op for the product of a tensor and a scalar, by the type of the tensor.
 	products map[gorgonia.TensorType]gorgonia.Op
+	gatherer *gatherer
 }
 
-func newPassBuilder(s *schedule, at place) *passBuilder {
+// newPassBuilder needs a gatherer only for a common pass.
+func newPassBuilder(s *schedule, at place, g *gatherer) *passBuilder {
 	b := &passBuilder{
 		pass:      &pass{schedule: s, place: at},
 		requestOf: make(map[*step]int, len(s.steps)),
 		products:  make(map[gorgonia.TensorType]gorgonia.Op),
+		gatherer:  g,
 	}
 	b.norms = newNorms(b.pass)
 	if !b.computes() {
@@ -122,6 +125,8 @@ func (b *passBuilder) requestFor(s *step) compiler.Request {
 		return compiler.Request{Node: newConstant(n.dtype, float64(n.copies(rows, s.as)))}
 	case snapshot:
 		return compiler.Request{Node: newNode(n, n.shape, copying{n.op}, operands), HasEffect: true}
+	case receive:
+		return compiler.Request{Node: newNode(n, n.shape, b.gatherer.receptionOf(n), nil)}
 	case convert:
 		return b.conversionFor(s, operands[0])
 	}

@@ -25,7 +25,7 @@ type Plan struct {
 	// Gradients are those of the variables that are tensors, in the order in which they become ready.
 	Gradients []Gradient
 
-	// Waits is set if Compute may call the Ring. Gathers is set if it does so for anything but a sum of terms or batch norm.
+	// Waits is set if Compute may call Ring.Sum or Ring.Gather. Gathers is set if it does so for anything but a sum of terms or batch norm.
 	Waits, Gathers bool
 
 	// ReadsRows is set if gorgonia.Read names a node that has rows.

@@ -41,17 +41,7 @@ func (p *Part) addResult(d *delivery, as layout) *result {
 
 func (r *result) home() []byte { return r.own }
 
-func (r *result) take(v gorgonia.Value) error {
-	elements := memoryOf(v)
-	if len(elements) != len(r.own) || v.Dtype() != r.node.dtype {
-		return r.node.misfit(v)
-	}
-
-	if !isSameMemory(r.own, elements) {
-		copy(r.own, elements)
-	}
-	return nil
-}
+func (r *result) take(v gorgonia.Value) error { return r.node.copyTo(r.own, v) }
 
 // bytesFrom returns how much a rank contributes. A whole result comes from one peer, so that all get the same bits.
 func (r *result) bytesFrom(rank int) int {

@@ -18,6 +18,8 @@ type schedule struct {
 	versions map[version]*step
 	// cuts has a layout in which a variable or a random node is cut.
 	cuts map[*node]layout
+	// factors has the nodes that a common pass receives.
+	factors map[*node]bool
 }
 
 // A version is a node in a layout.
@@ -44,6 +46,7 @@ const (
 	compute
 	convert // from the layout of the operand
 	snapshot
+	receive // a factor from all peers
 )
 
 // A shownStep yields a node. Its step may be that of another node with the same elements.
@@ -70,9 +73,26 @@ func newSchedule(d *division) *schedule {
 		}
 	}
 
+	s.finish()
+	return s
+}
+
+// newCommonSchedule returns the schedule of the common pass that follows the passes of own.
+func newCommonSchedule(own *schedule, f *factoring) *schedule {
+	s := &schedule{division: undivided(own.graph, false), versions: make(map[version]*step), factors: f.factors}
+	for _, shown := range own.shown {
+		if n := shown.node; f.yields[n] {
+			s.shown = append(s.shown, shownStep{n, s.get(n, whole)})
+		}
+	}
+
+	s.finish()
+	return s
+}
+
+func (s *schedule) finish() {
 	slices.SortStableFunc(s.steps, func(a, b *step) int { return cmp.Compare(a.order, b.order) })
 	s.versions = nil
-	return s
 }
 
 func (s *schedule) show(n *node) {
@@ -112,6 +132,8 @@ func (s *schedule) get(n *node, as layout) *step {
 	switch own := s.layoutOf(n); {
 	case n.takesAll() && !s.isDynamic && s.graph.inspector == nil:
 		made = s.get(n.operands[len(n.operands)-1], as)
+	case s.factors[n]:
+		made = s.add(&step{version{n, as}, receive, nil, n.index})
 	case len(n.operands) == 0 && as != term:
 		made = s.source(n, as)
 	case n.kind == "sizeOp" && as == whole && !s.isDynamic:

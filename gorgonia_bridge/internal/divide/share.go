@@ -17,6 +17,10 @@ type Share struct {
 	// by their rows.
 	OwnNorms bool
 
+	// Unless Links is zero, the peers gather the factors of a gradient where that costs less than its sum. They must then all have
+	// the same inputs, and round alike.
+	Links LinkCosts
+
 	// IsLocal is for local steps, and needs a plan that has Rows and does not gather. Compute then never calls the Ring. It estimates
 	// a sum over the peers as this peer's term divided by Fraction, and batch norm has this peer's statistics. A peer that would be
 	// idle computes some rows anyway.
@@ -24,7 +28,8 @@ type Share struct {
 }
 
 func (s Share) equals(other Share) bool {
-	return s.Rank == other.Rank && s.OwnNorms == other.OwnNorms && s.IsLocal == other.IsLocal && slices.Equal(s.Weights, other.Weights)
+	hasSameOptions := s.OwnNorms == other.OwnNorms && s.Links == other.Links && s.IsLocal == other.IsLocal
+	return hasSameOptions && s.Rank == other.Rank && slices.Equal(s.Weights, other.Weights)
 }
 
 // A place is a Share in rows.
@@ -36,6 +41,7 @@ type place struct {
 	first int
 
 	ownNorms, isLocal bool
+	links             LinkCosts
 }
 
 // leastRows is the smallest part. Gorgonia drops an axis of length 1 in some ops, and takes it for another in others.
@@ -63,6 +69,10 @@ func placeOf(s Share, plan *Plan) (place, error) {
 	}
 
 	p := place{rank: s.Rank, first: slices.IndexFunc(counts, hasWeight), ownNorms: s.OwnNorms || s.IsLocal, isLocal: s.IsLocal}
+	if !s.IsLocal {
+		p.links = s.Links
+	}
+
 	lo := 0
 	for _, count := range counts {
 		p.spans = append(p.spans, span{lo, lo + count, max(plan.Rows, 1)})
@@ -102,7 +112,8 @@ func apportion(counts, weights []int, rows int) {
 }
 
 func (p place) equals(other place) bool {
-	return p.rank == other.rank && p.ownNorms == other.ownNorms && p.isLocal == other.isLocal && slices.Equal(p.spans, other.spans)
+	hasSameOptions := p.ownNorms == other.ownNorms && p.links == other.links && p.isLocal == other.isLocal
+	return hasSameOptions && p.rank == other.rank && slices.Equal(p.spans, other.spans)
 }
 
 func (p place) own() span         { return p.spans[p.rank] }

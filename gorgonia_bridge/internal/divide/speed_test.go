@@ -23,6 +23,8 @@ func (p *lonePeer) Gather([]byte) ([][]byte, error) { panic("no model here gathe
 func (p *lonePeer) Home(i int) array.Array          { return p.homes[i] }
 func (p *lonePeer) Ready(int)                       {}
 
+func (p *lonePeer) StartGather([]byte, []int) func() error { panic("all gradients are summed") }
+
 func (p *lonePeer) option(weights G.Nodes) G.VMOpt {
 	share := divide.Share{Weights: []int{1, 1}}
 	home := p.Home

@@ -35,6 +35,19 @@ func (n *node) elementsOf(v gorgonia.Value) []byte {
 	return nil
 }
 
+// copyTo copies a version of the node to its home, unless it was computed there.
+func (n *node) copyTo(home []byte, v gorgonia.Value) error {
+	elements := memoryOf(v)
+	if len(elements) != len(home) || v.Dtype() != n.dtype {
+		return n.misfit(v)
+	}
+
+	if !isSameMemory(home, elements) {
+		copy(home, elements)
+	}
+	return nil
+}
+
 // floats returns the memory of a node of floats as an array.
 func (n *node) floats(memory []byte) array.Array { return array.Over(memory, n.elementBytes()) }
 

@@ -23,9 +23,11 @@ type Peer struct {
 	// Seed is that of the next pass.
 	Seed uint64
 
-	// Part is that of the last attempt, and Calls counts the calls of the Ring in its Compute.
+	// Part is that of the last attempt, and Calls counts the calls of Sum and Gather in its Compute.
 	Part  *divide.Part
 	Calls int
+	// Gathered is the size of the factors of all peers in that attempt, in bytes.
+	Gathered int
 
 	// These are set during Run.
 	rank     int
@@ -95,6 +97,7 @@ func (p *Peer) run(m *divide.Machine) (err error) {
 		if err = p.attempt(m, a.Share, &member{ring: p.rings[i], rank: p.rank}); !errors.Is(err, ErrBroken) {
 			break
 		}
+		p.rings[i].leave()
 	}
 	return err
 }
@@ -105,9 +108,10 @@ func (p *Peer) attempt(m *divide.Machine, share divide.Share, r *member) (err er
 	}
 
 	plan := m.Plan()
-	s := newSink(plan)
+	s := newSink(p.Part.Summed())
+	defer p.Part.Discard()
 	err = p.Part.Compute(p.Seed, r, s)
-	p.Calls = r.calls
+	p.Calls, p.Gathered = r.calls, r.gathered
 	switch {
 	case err != nil:
 		return err
@@ -115,6 +119,8 @@ func (p *Peer) attempt(m *divide.Machine, share divide.Share, r *member) (err er
 		return errors.New("a gradient has not become ready")
 	case (r.calls > 0 && (!plan.Waits || share.IsLocal)) || (r.gathers > 0 && !plan.Gathers):
 		return fmt.Errorf("the part has made %d calls, of which %d gather, with the plan %+v", r.calls, r.gathers, *plan)
+	case r.running > 0 || (r.started > 0) != p.Part.HasFactors():
+		return fmt.Errorf("the part has started %d gathers, and has not waited for %d", r.started, r.running)
 	case share.IsLocal:
 		return p.Part.DeliverOwn(s.estimate(p.Part.Fraction()))
 	}
@@ -131,12 +137,12 @@ func (p *Peer) attempt(m *divide.Machine, share divide.Share, r *member) (err er
 
 // A sink has NaN in a home before the pass, and again as soon as the gradient is ready.
 type sink struct {
-	plan         *divide.Plan
+	gradients    []divide.Gradient
 	homes, terms []array.Array
 }
 
-func newSink(plan *divide.Plan) *sink {
-	return &sink{plan, make([]array.Array, len(plan.Gradients)), make([]array.Array, len(plan.Gradients))}
+func newSink(gradients []divide.Gradient) *sink {
+	return &sink{gradients, make([]array.Array, len(gradients)), make([]array.Array, len(gradients))}
 }
 
 func (s *sink) Home(i int) array.Array {
@@ -144,7 +150,7 @@ func (s *sink) Home(i int) array.Array {
 		panic(fmt.Sprintf("the home of gradient %d was asked for twice", i))
 	}
 
-	g := s.plan.Gradients[i]
+	g := s.gradients[i]
 	s.homes[i] = array.New(g.Size, g.Node.DataSize())
 	poison(s.homes[i])
 	return s.homes[i]

@@ -109,7 +109,11 @@ func (g *generator) share() divide.Share {
 		weights[rank] = oneOf(g, 0, 1, 2, 2, 3, 3, 4, 10)
 	}
 	weights[g.IntN(g.peers)]++
-	return divide.Share{Weights: weights}
+
+	// Few gradients here are larger than their factors, so most links charge far more for a sum than real ones.
+	links := oneOf(g, divide.LinkCosts{}, divide.LinkCosts{}, divide.BetweenHosts, divide.LinkCosts{Sum: 1 << 30, Gather: 1 << g.between(0, 28)},
+		divide.LinkCosts{Sum: 1 << 22, Gather: 1 << g.between(14, 22)})
+	return divide.Share{Weights: weights, Links: links}
 }
 
 // try reports whether f has finished without declining.

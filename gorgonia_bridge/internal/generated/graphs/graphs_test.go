@@ -72,9 +72,9 @@ type coverage struct {
 	// could have been differentiated.
 	computed, withGradient, differentiated map[string]int
 
-	// trained counts the graphs that have run on several peers. The others count those in which some pass had rows, waited, and
-	// gathered.
-	trained, divided, waiting, gathering int
+	// trained counts the graphs that have run on several peers. The others count those in which some pass had rows, waited,
+	// gathered, and sent factors.
+	trained, divided, waiting, gathering, factored int
 	// dividedOps counts the divided steps of first passes, by the types of their ops.
 	dividedOps map[string]int
 }
@@ -111,6 +111,7 @@ func (c *coverage) count(g *graph, v verdict) {
 	}
 	anyPlan := func(holds func(*divide.Plan) bool) int { return int(oneIf(slices.ContainsFunc(v.plans, holds))) }
 	c.trained++
+	c.factored += int(oneIf(v.hasFactors))
 	c.divided += anyPlan(func(p *divide.Plan) bool { return p.Rows > 0 })
 	c.waiting += anyPlan(func(p *divide.Plan) bool { return p.Waits })
 	c.gathering += anyPlan(func(p *divide.Plan) bool { return p.Gathers })
@@ -122,7 +123,7 @@ func (c *coverage) count(g *graph, v verdict) {
 // check fails the test if too much has gone untested. It needs enough seeds to tell that from chance.
 func (c *coverage) check(t *testing.T) {
 	t.Logf("%d graphs, of which %d were discarded", c.graphs, c.discarded)
-	t.Logf("%d ran on several peers, %d were divided, %d of those waited, and %d gathered", c.trained, c.divided, c.waiting, c.gathering)
+	t.Logf("%d ran on several peers, %d were divided, %d of those waited, %d gathered, and %d sent factors", c.trained, c.divided, c.waiting, c.gathering, c.factored)
 	for _, trap := range traps {
 		t.Logf("%5d with the trap %s", c.traps[trap.row], trap.row)
 	}
@@ -136,6 +137,10 @@ func (c *coverage) check(t *testing.T) {
 
 	if c.divided < c.graphs/2 {
 		t.Errorf("%d of %d graphs were divided, want at least half", c.divided, c.graphs)
+	}
+
+	if c.factored < c.graphs/10 {
+		t.Errorf("%d of %d graphs have sent factors, want at least a tenth", c.factored, c.graphs)
 	}
 
 	// The rarest ops are differentiated and divided in one of some hundred graphs.

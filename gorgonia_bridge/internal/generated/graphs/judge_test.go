@@ -26,8 +26,9 @@ type verdict struct {
 	// discard is Gorgonia's error if our machine has failed too.
 	discard error
 
-	// plans has that of each pass that was divided.
-	plans []*divide.Plan
+	// These are those of a record of the divided run.
+	plans      []*divide.Plan
+	hasFactors bool
 }
 
 // judge runs a graph on Gorgonia's machine and on ours. Where they differ, ours must agree with the reference. The peers of a divided
@@ -49,7 +50,7 @@ func judge(g *graph) verdict {
 	}
 	if v.fault == "" && g.loss != nil {
 		peers := runDivided(g)
-		v.plans = peers[0].plans
+		v.plans, v.hasFactors = peers[0].plans, peers[0].hasFactors
 		v.blame("divided", g.comparePeers(peers, alone))
 	}
 	if v.fault == "" && g.isAlsoSet {

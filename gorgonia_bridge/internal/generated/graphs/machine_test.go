@@ -28,6 +28,8 @@ type record struct {
 
 	// plans has that of each pass that was divided.
 	plans []*divide.Plan
+	// hasFactors is set if the peers have computed a gradient from its factors in one of these.
+	hasFactors bool
 
 	// err is the error or the panic that has ended the run, if any.
 	err error
@@ -123,6 +125,7 @@ func runDivided(g *graph) []record {
 		err := dividetest.Run(peers, vms, p.attempts...)
 		if err == nil && p.attempts != nil {
 			all[0].plans = append(all[0].plans, peers[0].Machine.Plan())
+			all[0].hasFactors = all[0].hasFactors || (peers[0].Gathered > 0 && len(peers[0].Part.Summed()) < len(peers[0].Machine.Plan().Gradients))
 		}
 		return err
 	})
