@@ -2,6 +2,7 @@
 
 import argparse
 import time
+from collections.abc import Callable
 
 import torch
 from torch import nn
@@ -9,13 +10,18 @@ from torch import nn
 SIDE = 28
 CLASSES = 10
 BATCH = 100
-WARM_UP_STEPS = 3
+WARM_UP_STEPS = 2
 
 # The widths and the heads of the GPTs, and the sizes that both have.
-GPTS = {"gpt64": (64, 8), "gpt256": (256, 4)}
+GPTS = {"gpt64": (64, 8), "gpt192": (192, 4), "gpt256": (256, 4)}
 LAYERS = 3
 CONTEXT = 64
 VOCABULARY = 96
+
+# The sizes of the recommender.
+USERS = 20_000
+ITEMS = 10_000
+EMBEDDING_WIDTH = 32
 
 
 def perceptron(*widths: int) -> nn.Module:
@@ -66,21 +72,75 @@ class GPT(nn.Module):
         return logits.flatten(0, 1)
 
 
-def build(name: str) -> tuple[nn.Module, torch.optim.Optimizer]:
-    model: nn.Module
-    if name in GPTS:
-        model = GPT(*GPTS[name])
-        return model, torch.optim.Adam(model.parameters(), lr=3e-4, fused=True)
-    if name == "shallow":
-        model = perceptron(128)
-        return model, torch.optim.Adam(model.parameters(), fused=True)
+class Classifier(nn.Module):
+    """Adds the loss to a network, as the two models below have it."""
 
-    model = convnet() if name == "convnet" else perceptron(300, 100)
-    return model, torch.optim.RMSprop(model.parameters(), lr=0.001, alpha=0.999)
+    def __init__(self, network: nn.Module) -> None:
+        super().__init__()
+        self.network = network
+
+    def forward(self, inputs: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        return nn.functional.cross_entropy(self.network(inputs), labels.flatten())
+
+
+class Autoencoder(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        latent = 8
+        self.encoder = nn.Sequential(nn.Linear(SIDE * SIDE, 256), nn.ReLU(), nn.Linear(256, 128), nn.Tanh(), nn.Linear(128, 2 * latent))
+        self.decoder = nn.Sequential(
+            nn.Linear(latent + CLASSES, 128), nn.Tanh(), nn.Linear(128, 256), nn.ReLU(), nn.Linear(256, SIDE * SIDE), nn.Sigmoid()
+        )
+
+    def forward(self, images: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+        mean, log_deviation = self.encoder(images).chunk(2, dim=1)
+        deviation = log_deviation.exp()
+        code = torch.cat([mean + deviation * torch.randn_like(mean), nn.functional.one_hot(labels, CLASSES)], dim=1)
+
+        divergence: torch.Tensor = (mean.square() + deviation.square()) / 2 - log_deviation
+        return nn.functional.mse_loss(self.decoder(code), images) + divergence.mean()
+
+
+class Recommender(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.table = nn.Embedding(USERS + ITEMS, EMBEDDING_WIDTH, sparse=True)  # so that only the rows of a batch travel
+        self.layers = nn.Sequential(
+            nn.Flatten(), nn.Linear(2 * EMBEDDING_WIDTH, 128), nn.ReLU(), nn.Linear(128, 64), nn.ReLU(), nn.Linear(64, 1, bias=False)
+        )
+
+    def forward(self, pairs: torch.Tensor, ratings: torch.Tensor) -> torch.Tensor:
+        return nn.functional.mse_loss(self.layers(self.table(pairs)), ratings)
+
+
+def build(name: str) -> nn.Module:
+    """Returns a module that takes the inputs and the labels of a batch, and returns its loss."""
+    if name in GPTS:
+        return Classifier(GPT(*GPTS[name]))
+
+    builders: dict[str, Callable[[], nn.Module]] = {
+        "shallow": lambda: Classifier(perceptron(128)),
+        "mlp": lambda: Classifier(perceptron(300, 100)),
+        "convnet": lambda: Classifier(convnet()),
+        "vae": Autoencoder,
+        "recommender": Recommender,
+    }
+    return builders[name]()
+
+
+def optimizer_for(name: str, model: nn.Module) -> torch.optim.Optimizer:
+    if name in ("mlp", "convnet"):
+        return torch.optim.RMSprop(model.parameters(), lr=0.001, alpha=0.999)
+
+    # The torch that Horovod needs has no fused update for CPUs.
+    return torch.optim.Adam(model.parameters(), lr=3e-4 if name in GPTS else 0.001, fused=torch.__version__ >= "2.4")
 
 
 def dataset(name: str, rows: int) -> tuple[torch.Tensor, torch.Tensor]:
     """Returns the inputs and the labels. In a sequence, a token is 1 to 3 above the last."""
+    if name == "recommender":
+        pairs = torch.stack([torch.randint(USERS, (rows,)), USERS + torch.randint(ITEMS, (rows,))], dim=1)
+        return pairs, (pairs % 3).sum(dim=1, keepdim=True).to(torch.get_default_dtype())
     if name not in GPTS:
         return torch.rand(rows, SIDE * SIDE) / 2, torch.randint(CLASSES, (rows,))
 
@@ -88,36 +148,50 @@ def dataset(name: str, rows: int) -> tuple[torch.Tensor, torch.Tensor]:
     return tokens[:, :-1].contiguous(), tokens[:, 1:].contiguous()
 
 
+def update(optimizer: torch.optim.Optimizer) -> None:
+    """Adam moves all rows of a table, so it needs a dense gradient."""
+    for weight in optimizer.param_groups[0]["params"]:
+        if weight.grad.is_sparse:
+            weight.grad = weight.grad.to_dense()
+    optimizer.step()
+    optimizer.zero_grad()
+
+
+def steps_per_second(step: Callable[[torch.Tensor, torch.Tensor], None], name: str, rows: int, batch: int, epochs: int) -> float:
+    inputs, labels = dataset(name, rows)
+    firsts = epochs * list(range(0, rows, batch))
+
+    for number, first in enumerate(firsts):
+        if number <= WARM_UP_STEPS:
+            began = time.perf_counter()
+        step(inputs[first : first + batch], labels[first : first + batch])
+    return (len(firsts) - WARM_UP_STEPS) / (time.perf_counter() - began)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("-model", choices=["shallow", "mlp", "convnet", *GPTS], required=True)
+    parser.add_argument("-model", choices=["shallow", "mlp", "convnet", "vae", "recommender", *GPTS], required=True)
     parser.add_argument("-rows", type=int, required=True)
     parser.add_argument("-epochs", type=int, required=True)
     parser.add_argument("-batch", type=int, default=BATCH)
     parser.add_argument("-threads", type=int, default=2)
     parser.add_argument("-float32", action="store_true")
+    parser.add_argument("-compile", action="store_true")
     args = parser.parse_args()
 
     torch.set_num_threads(args.threads)
     torch.set_default_dtype(torch.float32 if args.float32 else torch.float64)
     torch.set_flush_denormal(True)  # as ringrun's solvers do with their state
-    model, optimizer = build(args.model)
-    inputs, labels = dataset(args.model, args.rows)
+    model = build(args.model)
+    optimizer = optimizer_for(args.model, model)
+    if args.compile:
+        model.compile()
 
-    def step(first: int) -> None:
-        rows = slice(first, first + args.batch)
-        optimizer.zero_grad()
-        nn.functional.cross_entropy(model(inputs[rows]), labels[rows].flatten()).backward()
-        optimizer.step()
+    def step(inputs: torch.Tensor, labels: torch.Tensor) -> None:
+        model(inputs, labels).backward()
+        update(optimizer)
 
-    for _ in range(WARM_UP_STEPS):
-        step(0)
-
-    began = time.perf_counter()
-    for _ in range(args.epochs):
-        for first in range(0, args.rows, args.batch):
-            step(first)
-    print(f"samples/s: {args.epochs * args.rows / (time.perf_counter() - began):.1f}")
+    print(f"samples/s: {args.batch * steps_per_second(step, args.model, args.rows, args.batch, args.epochs):.1f}")
 
 
 if __name__ == "__main__":

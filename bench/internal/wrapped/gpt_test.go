@@ -62,12 +62,13 @@ func TestGPTTrainsAsInGorgonia(t *testing.T) {
 func numbersOf(n *G.Node) []float64 { return n.Value().Data().([]float64) }
 
 // BenchmarkGPT reports, for one peer with one thread, the share of its time that goes to matrix products, and its share of
-// the core's peak. The other ratios are the gains of a second thread and of a second peer, and the speeds against PyTorch.
+// the core's peak. The other ratios are the gains of a second thread and of a second peer, and the speeds against PyTorch:
+// the better of its eager mode and torch.compile.
 func BenchmarkGPT(b *testing.B) {
 	program, launcher := build(b)
 	onePeer, twoPeers := []string{launcher, "-n", "1", program}, []string{launcher, "-n", "2", program}
 
-	for _, w := range []workload{{"gpt64", 1600, 16, 3}, {"gpt256", 1600, 16, 1}} {
+	for _, w := range []workload{{"gpt64", 1600, 16, 2}, {"gpt192", 960, 16, 1}, {"gpt256", 640, 16, 1}} {
 		b.Run("model="+w.model, func(b *testing.B) {
 			options := w.options(32, 1)
 			profile := filepath.Join(b.TempDir(), "profile")
@@ -88,8 +89,11 @@ func BenchmarkGPT(b *testing.B) {
 				note("in-products", shareOfProducts(b, profile))
 
 				if *python != "" {
-					rival := rate(b, inPyTorch(b, 2), options)
-					note("x-torch-1-core", one/rate(b, inPyTorch(b, 1), options))
+					best := func(threads int) float64 {
+						return max(rate(b, inPyTorch(b, threads), options), rate(b, inPyTorch(b, threads), options, []string{"-compile"}))
+					}
+					rival := best(2)
+					note("x-torch-1-core", one/best(1))
 					note("x-torch-2-threads", threads/rival)
 					note("x-torch-2-peers", peers/rival)
 				}

@@ -21,7 +21,7 @@ import (
 )
 
 var (
-	modelName = flag.String("model", "mlp", "shallow, mlp, convnet, normnet, vae, table, gpt64, gpt256, or lstm with -batch 1")
+	modelName = flag.String("model", "mlp", "one of "+modelNames+"; lstm needs -batch 1")
 	isPlain   = flag.Bool("plain", false, "train without ringrun")
 	rows      = flag.Int("rows", 5000, "rows in an epoch")
 	batchRows = flag.Int("batch", stepRows, "rows in a step")
@@ -29,6 +29,7 @@ var (
 	isFloat32 = flag.Bool("float32", false, "compute in float32 instead of float64")
 	mnist     = flag.String("mnist", "", "train on the first test images of MNIST in this `DIR`, and print the accuracy on the rest")
 	dieIn     = flag.Int("die-in", -1, "the second initial peer kills itself in this `EPOCH`")
+	evaluates = flag.Bool("evaluate", false, "only compute the loss of each batch, without gradients")
 	profile   = flag.String("cpuprofile", "", "write a profile of the training to this `FILE`")
 )
 
@@ -44,7 +45,7 @@ func main() {
 	flag.Parse()
 	build, ok := models[*modelName]
 	if !ok {
-		log.Fatalf("unknown -model %q: use shallow, mlp, convnet, normnet, vae, table, gpt64, gpt256 or lstm", *modelName)
+		log.Fatalf("unknown -model %q: use one of %s", *modelName, modelNames)
 	}
 
 	var ring *bridge.Ring
@@ -52,12 +53,17 @@ func main() {
 	if !*isPlain {
 		ring = bridge.MustJoin()
 		defer ring.Close()
+		batch = ring.BatchSize(batch) // it changes only in older commits, which BenchmarkAgainst builds
 	}
 
 	m := &model{graph: G.NewGraph(), batch: batch}
 	cost, solver := build(m)
 	var loss G.Value
 	G.Read(cost, &loss)
+	if *evaluates {
+		evaluate(m, ring)
+		return
+	}
 	_, err := G.Grad(cost, m.weights...)
 	check(err)
 
@@ -74,13 +80,13 @@ func main() {
 	inputs, labels := m.dataset(*rows)
 	defer startProfile()()
 
-	var began time.Time // at the first step, on a process that has been there
+	var clock stopwatch
+	hasBegun := false // this process has been there at the first step
 	for epoch := range allEpochs(*epochs) {
 		for b := range batches(*rows / batch) {
-			if epoch == 0 && began.IsZero() && (ring == nil || ring.Current()) {
-				began = time.Now()
-			}
-			if epoch == *dieIn && b*batch > *rows/3 && !began.IsZero() && ring != nil && ring.Group().Rank() == 1 {
+			hasBegun = hasBegun || (epoch == 0 && (ring == nil || ring.Current()))
+			clock.beginStep()
+			if epoch == *dieIn && b*batch > *rows/3 && hasBegun && ring != nil && ring.Group().Rank() == 1 {
 				die()
 			}
 
@@ -93,8 +99,8 @@ func main() {
 	}
 
 	fmt.Println("loss of the last batch:", loss)
-	if !began.IsZero() {
-		rate := float64(*epochs) * float64(*rows) / time.Since(began).Seconds()
+	if hasBegun {
+		rate := clock.rate()
 		fmt.Printf("samples/s: %.1f\n", rate)
 		if m.multiplications > 0 {
 			fmt.Printf("GFLOP/s: %.1f\n", 2*float64(m.multiplications)*rate/1e9)
@@ -103,6 +109,52 @@ func main() {
 	if *mnist != "" && m.scores != nil {
 		fmt.Printf("accuracy: %.2f\n", m.accuracy(vm, inputs, labels))
 	}
+}
+
+// evaluate makes forward passes, outside of any loop of the Ring.
+func evaluate(m *model, ring *bridge.Ring) {
+	var options []G.VMOpt
+	if ring != nil {
+		options = append(options, ring.VM())
+	}
+	vm := G.NewTapeMachine(m.graph, options...)
+	defer vm.Close()
+
+	inputs, labels := m.dataset(*rows)
+	defer startProfile()()
+
+	var clock stopwatch
+	for range *epochs {
+		for b := range *rows / m.batch {
+			clock.beginStep()
+			feed(m.inputs, inputs, b)
+			feed(m.labels, labels, b)
+			check(vm.RunAll())
+			vm.Reset()
+		}
+	}
+	fmt.Printf("samples/s: %.1f\n", clock.rate())
+}
+
+// A stopwatch times the steps after the first ones, in which a graph is compiled and gets its memory.
+type stopwatch struct {
+	steps int
+	began time.Time
+}
+
+// warmUpSteps is the same in bench/versus/wrapped.py.
+const warmUpSteps = 2
+
+func (s *stopwatch) beginStep() {
+	if s.steps <= warmUpSteps {
+		s.began = time.Now()
+	}
+	s.steps++
+}
+
+// rate returns the samples in a second.
+func (s *stopwatch) rate() float64 {
+	return float64(max(s.steps-warmUpSteps, 1)**batchRows) / time.Since(s.began).Seconds()
 }
 
 // startProfile returns the function that ends the profile.

@@ -2,6 +2,9 @@ package main
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	G "gorgonia.org/gorgonia"
 	"gorgonia.org/tensor"
@@ -17,8 +20,15 @@ var models = map[string]func(*model) (*G.Node, G.Solver){
 	"lstm":    onImages((*model).lstm),
 	"table":   onImages((*model).table),
 	"gpt64":   gptOf(64, 8),
+	"gpt192":  gptOf(192, 4),
 	"gpt256":  gptOf(256, 4),
+
+	"recommender": (*model).recommender,
+	"wide":        onImages(stackOf(7, 4096)),  // 100 million weights
+	"deep":        onImages(stackOf(2500, 16)), // 5,000 tensors
 }
+
+var modelNames = strings.Join(slices.Sorted(maps.Keys(models)), ", ")
 
 type model struct {
 	graph          *G.ExprGraph
@@ -69,6 +79,17 @@ func (m *model) perceptron() (*G.Node, G.Solver) {
 	x := G.Must(G.Rectify(m.dense(m.inputs, 300)))
 	x = G.Must(G.Rectify(m.dense(x, 100)))
 	return m.classify(x), rmsProp(0)
+}
+
+// stackOf returns a perceptron whose layers all have one width.
+func stackOf(layers, width int) func(*model) (*G.Node, G.Solver) {
+	return func(m *model) (*G.Node, G.Solver) {
+		x := m.inputs
+		for range layers {
+			x = G.Must(G.Tanh(m.dense(x, width)))
+		}
+		return m.classify(x), adam(defaultRate, 1)
+	}
 }
 
 // convnet has the sizes of the one among Gorgonia's examples.

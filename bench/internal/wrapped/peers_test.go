@@ -53,11 +53,16 @@ func rate(b *testing.B, command ...[]string) float64 {
 
 // inPyTorch returns the command that trains a model's twin.
 func inPyTorch(b *testing.B, threads int) []string {
-	script, err := filepath.Abs("../../versus/wrapped.py")
+	return append(tunedScript(b, *python, "wrapped.py"), "-threads", fmt.Sprint(threads))
+}
+
+// tunedScript returns the command that runs a script of bench/versus.
+func tunedScript(b *testing.B, python, name string) []string {
+	script, err := filepath.Abs("../../versus/" + name)
 	if err != nil {
 		b.Fatal(err)
 	}
-	return []string{"sh", "-c", `exec env $TUNED "$@"`, "sh", *python, script, "-threads", fmt.Sprint(threads)}
+	return []string{"sh", "-c", `exec env $TUNED "$@"`, "sh", python, script}
 }
 
 // BenchmarkSecondCore reports the speed of two peers with one thread each: against one such peer, against two processes
@@ -84,7 +89,7 @@ func BenchmarkSecondCore(b *testing.B) {
 			"x-independent": two / (apart[0] + apart[1]),
 			"x-threads":     two / rate(b, []string{"env", "GOMAXPROCS=2"}, onePeer, whole),
 		}
-		if *python != "" && w.model != "vae" && w.model != "normnet" {
+		if *python != "" && w.model != "normnet" {
 			ratios["x-torch"] = two / rate(b, inPyTorch(b, 2), whole)
 		}
 		return ratios

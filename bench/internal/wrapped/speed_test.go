@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -33,10 +34,14 @@ func BenchmarkFloat64(b *testing.B) {
 	}
 }
 
-func build(b *testing.B) (program, launcher string) {
+func build(b *testing.B) (program, launcher string) { return buildIn(b, "../../..") }
+
+// buildIn builds the commands of the project in a folder.
+func buildIn(b *testing.B, root string) (program, launcher string) {
 	b.Helper()
 	dir := b.TempDir()
-	cmd := exec.CommandContext(b.Context(), "go", "build", "-o", dir, ".", "../../../cmd/ringrun")
+	cmd := exec.CommandContext(b.Context(), "go", "build", "-o", dir, "./bench/internal/wrapped", "./cmd/ringrun")
+	cmd.Dir = root
 	if output, err := cmd.CombinedOutput(); err != nil {
 		b.Fatalf("%v: %v\n%s", cmd, err, output)
 	}
@@ -46,10 +51,11 @@ func build(b *testing.B) (program, launcher string) {
 func reportMedians(b *testing.B, results map[string][]float64) {
 	b.ReportMetric(0, "ns/op")
 	for unit, all := range results {
-		slices.Sort(all)
-		b.ReportMetric(all[len(all)/2], unit)
+		b.ReportMetric(median(all), unit)
 	}
 }
+
+func median(all []float64) float64 { return slices.Sorted(slices.Values(all))[len(all)/2] }
 
 func seconds(b *testing.B, command, options []string) float64 {
 	b.Helper()
@@ -61,6 +67,12 @@ func seconds(b *testing.B, command, options []string) float64 {
 // run returns the output of a command whose processes have one thread each.
 func run(b *testing.B, command []string) string {
 	b.Helper()
+	output, _ := runAndMeasure(b, command)
+	return output
+}
+
+func runAndMeasure(b *testing.B, command []string) (string, *os.ProcessState) {
+	b.Helper()
 	cmd := exec.CommandContext(b.Context(), command[0], command[1:]...)
 	cmd.Dir = b.TempDir()
 	cmd.Env = append(cmd.Environ(), "GOMAXPROCS=1")
@@ -69,5 +81,5 @@ func run(b *testing.B, command []string) string {
 	if err != nil {
 		b.Fatalf("%v: %v\n%s", cmd, err, output)
 	}
-	return string(output)
+	return string(output), cmd.ProcessState
 }
