@@ -6,6 +6,8 @@ import (
 	"runtime"
 
 	"golang.org/x/sys/cpu"
+
+	loops "github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
 )
 
 // An assembly has the loops that cmd/internal/kernelgen writes for one element type, with AVX2 or NEON. They take a
@@ -17,17 +19,27 @@ type assembly[T float] struct {
 
 	// peaks returns the largest magnitude in each lane.
 	peaks func(x []T) [lanes]T
+
+	// wide has the same for AVX-512, or is nil.
+	wide *assembly[T]
 }
 
 // Every arm64 processor has NEON.
 var hasAssembly = runtime.GOARCH == "arm64" || cpu.X86.HasAVX2
 
 var (
-	kernels32 = assembly32.kernels()
-	native32  = assembly32.nativeKernels()
-	kernels64 = assembly64.kernels()
-	native64  = assembly64.nativeKernels()
+	kernels32 = assembly32.best().kernels()
+	native32  = assembly32.best().nativeKernels()
+	kernels64 = assembly64.best().kernels()
+	native64  = assembly64.best().nativeKernels()
 )
+
+func (asm *assembly[T]) best() *assembly[T] {
+	if loops.HasAVX512 {
+		return asm.wide
+	}
+	return asm
+}
 
 func (asm *assembly[T]) kernels() kernels[T] {
 	if !hasAssembly {

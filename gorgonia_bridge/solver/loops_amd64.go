@@ -5,25 +5,10 @@
 package solver
 
 //go:noescape
-func sgdF32(w []float32, grad []float32, c coef[float32])
-
-//go:noescape
-func momentumF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func nesterovF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func rmspropF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func adamF32(w []float32, grad []float32, m []float32, v []float32, c coef[float32])
-
-//go:noescape
-func lambF32(u []float32, w []float32, grad []float32, m []float32, v []float32, c coef[float32])
-
-//go:noescape
 func laneSquaresF32(x []float32) (ret [8]float64)
+
+//go:noescape
+func peaksF32(x []float32) (ret [8]float32)
 
 //go:noescape
 func nativeSGDF32(w []float32, grad []float32, c *nativeCoef[float32])
@@ -50,7 +35,64 @@ func regularisedRMSPropF32(w []float32, grad []float32, v []float32, c *nativeCo
 func regularisedAdamF32(w []float32, grad []float32, m []float32, v []float32, c *nativeCoef[float32])
 
 //go:noescape
-func peaksF32(x []float32) (ret [8]float32)
+func sgdF32(w []float32, grad []float32, c coef[float32])
+
+//go:noescape
+func momentumF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func nesterovF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func rmspropF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func adamF32(w []float32, grad []float32, m []float32, v []float32, c coef[float32])
+
+//go:noescape
+func lambF32(u []float32, w []float32, grad []float32, m []float32, v []float32, c coef[float32])
+
+//go:noescape
+func nativeSGDAVX512F32(w []float32, grad []float32, c *nativeCoef[float32])
+
+//go:noescape
+func nativeMomentumAVX512F32(w []float32, grad []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func nativeRMSPropAVX512F32(w []float32, grad []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func nativeAdamAVX512F32(w []float32, grad []float32, m []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func regularisedSGDAVX512F32(w []float32, grad []float32, c *nativeCoef[float32])
+
+//go:noescape
+func regularisedMomentumAVX512F32(w []float32, grad []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func regularisedRMSPropAVX512F32(w []float32, grad []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func regularisedAdamAVX512F32(w []float32, grad []float32, m []float32, v []float32, c *nativeCoef[float32])
+
+//go:noescape
+func sgdAVX512F32(w []float32, grad []float32, c coef[float32])
+
+//go:noescape
+func momentumAVX512F32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func nesterovAVX512F32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func rmspropAVX512F32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func adamAVX512F32(w []float32, grad []float32, m []float32, v []float32, c coef[float32])
+
+//go:noescape
+func lambAVX512F32(u []float32, w []float32, grad []float32, m []float32, v []float32, c coef[float32])
 
 var assembly32 = assembly[float32]{
 	own: kernels[float32]{
@@ -77,28 +119,39 @@ var assembly32 = assembly[float32]{
 		},
 	},
 	peaks: peaksF32,
+	wide: &assembly[float32]{
+		own: kernels[float32]{
+			sgd:      sgdAVX512F32,
+			momentum: momentumAVX512F32,
+			nesterov: nesterovAVX512F32,
+			rmsprop:  rmspropAVX512F32,
+			adam:     adamAVX512F32,
+			lamb:     lambAVX512F32,
+			lanes:    laneSquaresF32,
+		},
+		native: [2]nativeKernels[float32]{
+			{
+				sgd:      nativeSGDAVX512F32,
+				momentum: nativeMomentumAVX512F32,
+				rmsprop:  nativeRMSPropAVX512F32,
+				adam:     nativeAdamAVX512F32,
+			},
+			{
+				sgd:      regularisedSGDAVX512F32,
+				momentum: regularisedMomentumAVX512F32,
+				rmsprop:  regularisedRMSPropAVX512F32,
+				adam:     regularisedAdamAVX512F32,
+			},
+		},
+		peaks: peaksF32,
+	},
 }
 
 //go:noescape
-func sgdF64(w []float64, grad []float64, c coef[float64])
-
-//go:noescape
-func momentumF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func nesterovF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func rmspropF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func adamF64(w []float64, grad []float64, m []float64, v []float64, c coef[float64])
-
-//go:noescape
-func lambF64(u []float64, w []float64, grad []float64, m []float64, v []float64, c coef[float64])
-
-//go:noescape
 func laneSquaresF64(x []float64) (ret [8]float64)
+
+//go:noescape
+func peaksF64(x []float64) (ret [8]float64)
 
 //go:noescape
 func nativeSGDF64(w []float64, grad []float64, c *nativeCoef[float64])
@@ -125,7 +178,64 @@ func regularisedRMSPropF64(w []float64, grad []float64, v []float64, c *nativeCo
 func regularisedAdamF64(w []float64, grad []float64, m []float64, v []float64, c *nativeCoef[float64])
 
 //go:noescape
-func peaksF64(x []float64) (ret [8]float64)
+func sgdF64(w []float64, grad []float64, c coef[float64])
+
+//go:noescape
+func momentumF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func nesterovF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func rmspropF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func adamF64(w []float64, grad []float64, m []float64, v []float64, c coef[float64])
+
+//go:noescape
+func lambF64(u []float64, w []float64, grad []float64, m []float64, v []float64, c coef[float64])
+
+//go:noescape
+func nativeSGDAVX512F64(w []float64, grad []float64, c *nativeCoef[float64])
+
+//go:noescape
+func nativeMomentumAVX512F64(w []float64, grad []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func nativeRMSPropAVX512F64(w []float64, grad []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func nativeAdamAVX512F64(w []float64, grad []float64, m []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func regularisedSGDAVX512F64(w []float64, grad []float64, c *nativeCoef[float64])
+
+//go:noescape
+func regularisedMomentumAVX512F64(w []float64, grad []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func regularisedRMSPropAVX512F64(w []float64, grad []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func regularisedAdamAVX512F64(w []float64, grad []float64, m []float64, v []float64, c *nativeCoef[float64])
+
+//go:noescape
+func sgdAVX512F64(w []float64, grad []float64, c coef[float64])
+
+//go:noescape
+func momentumAVX512F64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func nesterovAVX512F64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func rmspropAVX512F64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func adamAVX512F64(w []float64, grad []float64, m []float64, v []float64, c coef[float64])
+
+//go:noescape
+func lambAVX512F64(u []float64, w []float64, grad []float64, m []float64, v []float64, c coef[float64])
 
 var assembly64 = assembly[float64]{
 	own: kernels[float64]{
@@ -152,4 +262,30 @@ var assembly64 = assembly[float64]{
 		},
 	},
 	peaks: peaksF64,
+	wide: &assembly[float64]{
+		own: kernels[float64]{
+			sgd:      sgdAVX512F64,
+			momentum: momentumAVX512F64,
+			nesterov: nesterovAVX512F64,
+			rmsprop:  rmspropAVX512F64,
+			adam:     adamAVX512F64,
+			lamb:     lambAVX512F64,
+			lanes:    laneSquaresF64,
+		},
+		native: [2]nativeKernels[float64]{
+			{
+				sgd:      nativeSGDAVX512F64,
+				momentum: nativeMomentumAVX512F64,
+				rmsprop:  nativeRMSPropAVX512F64,
+				adam:     nativeAdamAVX512F64,
+			},
+			{
+				sgd:      regularisedSGDAVX512F64,
+				momentum: regularisedMomentumAVX512F64,
+				rmsprop:  regularisedRMSPropAVX512F64,
+				adam:     regularisedAdamAVX512F64,
+			},
+		},
+		peaks: peaksF64,
+	},
 }

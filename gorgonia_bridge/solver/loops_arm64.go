@@ -5,25 +5,10 @@
 package solver
 
 //go:noescape
-func sgdF32(w []float32, grad []float32, c coef[float32])
-
-//go:noescape
-func momentumF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func nesterovF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func rmspropF32(w []float32, grad []float32, v []float32, c coef[float32])
-
-//go:noescape
-func adamF32(w []float32, grad []float32, m []float32, v []float32, c coef[float32])
-
-//go:noescape
-func lambF32(u []float32, w []float32, grad []float32, m []float32, v []float32, c coef[float32])
-
-//go:noescape
 func laneSquaresF32(x []float32) (ret [8]float64)
+
+//go:noescape
+func peaksF32(x []float32) (ret [8]float32)
 
 //go:noescape
 func nativeSGDF32(w []float32, grad []float32, c *nativeCoef[float32])
@@ -50,7 +35,22 @@ func regularisedRMSPropF32(w []float32, grad []float32, v []float32, c *nativeCo
 func regularisedAdamF32(w []float32, grad []float32, m []float32, v []float32, c *nativeCoef[float32])
 
 //go:noescape
-func peaksF32(x []float32) (ret [8]float32)
+func sgdF32(w []float32, grad []float32, c coef[float32])
+
+//go:noescape
+func momentumF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func nesterovF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func rmspropF32(w []float32, grad []float32, v []float32, c coef[float32])
+
+//go:noescape
+func adamF32(w []float32, grad []float32, m []float32, v []float32, c coef[float32])
+
+//go:noescape
+func lambF32(u []float32, w []float32, grad []float32, m []float32, v []float32, c coef[float32])
 
 var assembly32 = assembly[float32]{
 	own: kernels[float32]{
@@ -80,25 +80,10 @@ var assembly32 = assembly[float32]{
 }
 
 //go:noescape
-func sgdF64(w []float64, grad []float64, c coef[float64])
-
-//go:noescape
-func momentumF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func nesterovF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func rmspropF64(w []float64, grad []float64, v []float64, c coef[float64])
-
-//go:noescape
-func adamF64(w []float64, grad []float64, m []float64, v []float64, c coef[float64])
-
-//go:noescape
-func lambF64(u []float64, w []float64, grad []float64, m []float64, v []float64, c coef[float64])
-
-//go:noescape
 func laneSquaresF64(x []float64) (ret [8]float64)
+
+//go:noescape
+func peaksF64(x []float64) (ret [8]float64)
 
 //go:noescape
 func nativeSGDF64(w []float64, grad []float64, c *nativeCoef[float64])
@@ -125,7 +110,22 @@ func regularisedRMSPropF64(w []float64, grad []float64, v []float64, c *nativeCo
 func regularisedAdamF64(w []float64, grad []float64, m []float64, v []float64, c *nativeCoef[float64])
 
 //go:noescape
-func peaksF64(x []float64) (ret [8]float64)
+func sgdF64(w []float64, grad []float64, c coef[float64])
+
+//go:noescape
+func momentumF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func nesterovF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func rmspropF64(w []float64, grad []float64, v []float64, c coef[float64])
+
+//go:noescape
+func adamF64(w []float64, grad []float64, m []float64, v []float64, c coef[float64])
+
+//go:noescape
+func lambF64(u []float64, w []float64, grad []float64, m []float64, v []float64, c coef[float64])
 
 var assembly64 = assembly[float64]{
 	own: kernels[float64]{

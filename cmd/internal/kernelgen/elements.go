@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// elementLoops emits the fields of the type of the same name in package kernels, and returns its value.
-func elementLoops(t target) string {
+// elementLoops emits the formulas of the type of the same name in package kernels, and returns its value with the other fields.
+func elementLoops(t target, others []string) string {
 	s := t.file()
 	var fields []string
 	field := func(name, operands string, result *value) {
@@ -48,9 +48,15 @@ func elementLoops(t target) string {
 	field("rectifyDiffOne", "x []T, dy []T, bias T", rectifyDiff(scalar(0)))
 	field("exp", "x []T, less T", s.softMaxExp(sub(x, scalar(0))))
 
-	fields = append(fields, "Functions: "+functions(t), "wideRowMaxima: "+t.rowMaxima(), "Streaming: "+t.streaming())
-	fields = append(fields, "PoolBand: "+t.poolBand(), "PoolBandDiff: "+t.poolBandDiff())
-	return s.literal("elementLoops", fields)
+	fields = append(fields, "Functions: "+functions(t))
+	return s.literal("elementLoops", append(fields, others...))
+}
+
+// otherElementLoops emits the fields that are no formulas.
+func otherElementLoops(t target) []string {
+	return []string{
+		"wideRowMaxima: " + t.rowMaxima(), "Streaming: " + t.streaming(), "PoolBand: " + t.poolBand(), "PoolBandDiff: " + t.poolBandDiff(),
+	}
 }
 
 // elementwise emits a function that sets as many elements of dst as its operand x has. The last operand may be a scalar.
@@ -61,7 +67,7 @@ func elementwise(t target, name, operands string, result *value) string {
 		l.scalars = last
 	}
 
-	name = t.file().begin(name, parameters...)
+	name = t.file().begin(name+t.loopSuffix(), parameters...)
 	t.loop(l)
 	return name
 }

@@ -8,7 +8,7 @@
 //
 //	                            for both                 AVX2 and AVX-512       NEON
 //	instructions                source.go                x86.go                 neon.go, neon_encoding.go
-//	formulas to loops           value.go, plan.go        x86_loop.go            neon_loop.go
+//	formulas to loops           value.go, plan.go        x86_loop.go, …         neon_loop.go
 //	kernels: elementwise        elements.go, functions.go
 //	kernels: maxima of rows                              maxima.go              maxima.go
 //	kernels: products, pooling                           x86_tile.go, …         neon_tile.go, …
@@ -44,6 +44,9 @@ type target interface {
 
 	// loop emits the instructions of a function that source.begin has started.
 	loop(l loop)
+	// wide returns a target whose loops have wider registers, or nil. loopSuffix ends their names.
+	wide() target
+	loopSuffix() string
 
 	// For package kernels.
 	tilings() []string
@@ -98,13 +101,19 @@ const leftWidth = 8
 // emitBLAS emits the type assembly of package kernels.
 func emitBLAS(t target) {
 	s := t.file()
-	s.variable("assembly", []string{
+	fields := []string{
 		"tilings: " + s.literal("map[string]tiling", t.tilings()),
 		"copyLeft: " + t.copyStrip("Left", leftWidth),
 		"transpose8: " + t.transpose(8),
 		"transpose2: " + t.transpose(2),
 		"dotBlocks: " + t.dot(),
 		"fourDots: " + t.fourDots(),
-		"elementLoops: " + elementLoops(t),
-	})
+	}
+
+	others := otherElementLoops(t)
+	fields = append(fields, "elementLoops: "+elementLoops(t, others))
+	if wide := t.wide(); wide != nil {
+		fields = append(fields, "wideLoops: "+elementLoops(wide, others))
+	}
+	s.variable("assembly", fields)
 }

@@ -23,15 +23,21 @@ const updateAhead = 32768
 // emitSolver emits the type assembly of package solver.
 func emitSolver(t target) {
 	s := t.file()
-	s.variable("assembly", []string{
-		"own: " + ownRules(t),
-		"native: " + s.literal("[2]nativeKernels", []string{nativeRules(t, false), nativeRules(t, true)}),
-		"peaks: " + t.peaks(),
-	})
+	lanes, peaks := t.laneSquares(), t.peaks()
+	fieldsFor := func(t target) []string {
+		native := s.literal("[2]nativeKernels", []string{nativeRules(t, false), nativeRules(t, true)})
+		return []string{"own: " + ownRules(t, lanes), "native: " + native, "peaks: " + peaks}
+	}
+
+	fields := fieldsFor(t)
+	if wide := t.wide(); wide != nil {
+		fields = append(fields, "wide: &"+s.literal("assembly", fieldsFor(wide)))
+	}
+	s.variable("assembly", fields)
 }
 
 // ownRules emits those of kernel.go.
-func ownRules(t target) string {
+func ownRules(t target, lanes string) string {
 	r := rules{t, t.file().precision, coefFields, "coef[T]"}
 	c := r.coefficient
 	w, m, v := element("w"), element("m"), element("v")
@@ -55,7 +61,7 @@ func ownRules(t target) string {
 		"rmsprop: " + r.emit("rmsprop", "w grad v", store("v", square), move(rmspropStep)),
 		"adam: " + r.emit("adam", "w grad m v", store("v", square), store("m", mean), move(adamStep)),
 		"lamb: " + r.emit("lamb", "u w grad m v", store("v", square), store("m", mean), store("u", add(adamStep, kept))),
-		"lanes: " + t.laneSquares(),
+		"lanes: " + lanes,
 	})
 }
 
@@ -119,7 +125,7 @@ func (r rules) emit(name, arrays string, stores ...*value) string {
 		l.ahead = updateAhead
 	}
 
-	name = r.target.file().begin(name, append(parameters, "c "+r.kind)...)
+	name = r.target.file().begin(name+r.target.loopSuffix(), append(parameters, "c "+r.kind)...)
 	r.target.loop(l)
 	return name
 }

@@ -32,6 +32,10 @@ type argument struct {
 
 func (s *source) file() *source { return s }
 
+// These are the defaults for the methods of a target.
+func (*source) wide() target       { return nil }
+func (*source) loopSuffix() string { return "" }
+
 // lanes returns the number of elements in a register.
 func (s *source) lanes() int { return s.vectorBytes / s.size }
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// An x86 emits code for amd64. All but the tiles of the matrix product use only AVX2 and FMA.
+// An x86 emits code for amd64. All but the tiles of the matrix product use only AVX2 and FMA; see also x86_wide.go.
 type x86 struct{ *source }
 
 func newX86() x86 { return x86{&source{goarch: "amd64", vectorBytes: 32}} }

@@ -63,40 +63,10 @@ func (s x86) loop(l loop) {
 		}
 	}
 
-	for _, array := range p.arrays {
-		s.pointTo(array, base(array))
-	}
-	if l.scalars != "" {
-		s.pointTo(l.scalars, "AX")
-	}
-	emit(p.setup, "")
-
-	s.loadBytes(s.arg(l.length), "BX")
-	s.op("MOVQ BX, CX")
-	s.op("ANDQ $-%d, CX", iterationBytes)
-	for _, array := range p.arrays {
-		s.op("ADDQ CX, %s", base(array))
-	}
-	s.op("XORQ DX, DX")
-	s.op("SUBQ CX, DX")
-	s.op("JZ tail")
-	s.op("PCALIGN $32")
-
-	s.label("loop")
-	if l.ahead > 0 {
-		for _, array := range p.arrays {
-			s.op("PREFETCHT1 %d(%s)(DX*1)", l.ahead, base(array))
-		}
-	}
+	s.beginLoop(l, p, iterationBytes, func() { emit(p.setup, "") })
 	emit(p.body, "VMOVUPS %s, %s")
+	s.endLoop(iterationBytes)
 
-	// On Skylake a short loop takes 40 % longer if its last two instructions reach a multiple of 32 bytes (Intel's
-	// "jump conditional code erratum"). There they have 6 bytes.
-	s.op("PCALIGN $8")
-	s.op("ADDQ $%d, DX", iterationBytes)
-	s.op("JNZ loop")
-
-	s.label("tail")
 	if l.hasTail {
 		s.op("SUBQ CX, BX")
 		s.op("JZ done")
@@ -106,6 +76,44 @@ func (s x86) loop(l loop) {
 		s.label("done")
 	}
 	s.end()
+}
+
+// beginLoop emits all that comes before the body, for iterations of so many bytes. BX gets the bytes of an array.
+func (s x86) beginLoop(l loop, p plan, bytes int, setUp func()) {
+	for i, array := range p.arrays {
+		s.pointTo(array, fmt.Sprint("R", 8+i))
+	}
+	if l.scalars != "" {
+		s.pointTo(l.scalars, "AX")
+	}
+	setUp()
+
+	s.loadBytes(s.arg(l.length), "BX")
+	s.op("MOVQ BX, CX")
+	s.op("ANDQ $-%d, CX", bytes)
+	for i := range p.arrays {
+		s.op("ADDQ CX, R%d", 8+i)
+	}
+	s.op("XORQ DX, DX")
+	s.op("SUBQ CX, DX")
+	s.op("JZ tail")
+	s.op("PCALIGN $32")
+
+	s.label("loop")
+	if l.ahead > 0 {
+		for i := range p.arrays {
+			s.op("PREFETCHT1 %d(R%d)(DX*1)", l.ahead, 8+i)
+		}
+	}
+}
+
+func (s x86) endLoop(bytes int) {
+	// On Skylake a short loop takes 40 % longer if its last two instructions reach a multiple of 32 bytes (Intel's
+	// "jump conditional code erratum"). There they have 6 bytes.
+	s.op("PCALIGN $8")
+	s.op("ADDQ $%d, DX", bytes)
+	s.op("JNZ loop")
+	s.label("tail")
 }
 
 // step emits one that touches no array.

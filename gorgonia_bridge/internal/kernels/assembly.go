@@ -5,6 +5,9 @@ package kernels
 // An assembly has the loops that cmd/internal/kernelgen writes for one element type. They check no bounds.
 type assembly[T float] struct {
 	elementLoops[T]
+	// wideLoops has the same for AVX-512.
+	wideLoops elementLoops[T]
+
 	tilings  map[string]tiling[T]
 	copyLeft stripCopier[T]
 

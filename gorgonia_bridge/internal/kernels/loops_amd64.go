@@ -176,6 +176,21 @@ func dotF32(n int, x []float32, y []float32) (ret float32)
 func fourDotsF32(x []float32, b []float32, four *dotRow[float32])
 
 //go:noescape
+func rowMaximaF32(dst []float32, x []float32, width int)
+
+//go:noescape
+func streamLinesF32(dst []float32, x []float32)
+
+//go:noescape
+func fenceF32()
+
+//go:noescape
+func poolBandF32(y []float32, x []float32, m *Image)
+
+//go:noescape
+func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
+
+//go:noescape
 func addF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
@@ -287,19 +302,115 @@ func log1pEachF32(dst []float32, x []float32)
 func softplusEachF32(dst []float32, x []float32)
 
 //go:noescape
-func rowMaximaF32(dst []float32, x []float32, width int)
+func addAVX512F32(dst []float32, x []float32, y []float32)
 
 //go:noescape
-func streamLinesF32(dst []float32, x []float32)
+func subAVX512F32(dst []float32, x []float32, y []float32)
 
 //go:noescape
-func fenceF32()
+func mulAVX512F32(dst []float32, x []float32, y []float32)
 
 //go:noescape
-func poolBandF32(y []float32, x []float32, m *Image)
+func divAVX512F32(dst []float32, x []float32, y []float32)
 
 //go:noescape
-func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
+func mulAddAVX512F32(dst []float32, x []float32, y []float32, z []float32)
+
+//go:noescape
+func divOrInfAVX512F32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func largerAVX512F32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func equalAVX512F32(dst []float32, x []float32, y []float32)
+
+//go:noescape
+func shiftAVX512F32(dst []float32, x []float32, by float32)
+
+//go:noescape
+func subFromAVX512F32(dst []float32, x []float32, from float32)
+
+//go:noescape
+func divByAVX512F32(dst []float32, x []float32, by float32)
+
+//go:noescape
+func scaleAVX512F32(dst []float32, x []float32, by float32)
+
+//go:noescape
+func divideWhereAVX512F32(dst []float32, x []float32, gate []float32, by float32)
+
+//go:noescape
+func belowAVX512F32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func aboveAVX512F32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func atMostAVX512F32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func atLeastAVX512F32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func clipAVX512F32(dst []float32, x []float32, bound float32)
+
+//go:noescape
+func signAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func rectifyEachAVX512F32(dst []float32, x []float32, bias []float32)
+
+//go:noescape
+func rectifyOneAVX512F32(dst []float32, x []float32, bias float32)
+
+//go:noescape
+func rectifyDiffEachAVX512F32(dst []float32, x []float32, dy []float32, bias []float32)
+
+//go:noescape
+func rectifyDiffOneAVX512F32(dst []float32, x []float32, dy []float32, bias float32)
+
+//go:noescape
+func expAVX512F32(dst []float32, x []float32, less float32)
+
+//go:noescape
+func absEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func negEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func invEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func squareEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func cubeEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func sqrtEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func invSqrtEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func expEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func tanhEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func sigmoidEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func lnEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func log1pEachAVX512F32(dst []float32, x []float32)
+
+//go:noescape
+func softplusEachAVX512F32(dst []float32, x []float32)
 
 var assembly32 = assembly[float32]{
 	tilings: map[string]tiling[float32]{
@@ -399,6 +510,54 @@ var assembly32 = assembly[float32]{
 			"ln":       lnEachF32,
 			"log1p":    log1pEachF32,
 			"softplus": softplusEachF32,
+		},
+		wideRowMaxima: rowMaximaF32,
+		Streaming: &streaming[float32]{
+			copyLines: streamLinesF32,
+			Fence:     fenceF32,
+		},
+		PoolBand:     poolBandF32,
+		PoolBandDiff: poolBandDiffF32,
+	},
+	wideLoops: elementLoops[float32]{
+		Add:             addAVX512F32,
+		Sub:             subAVX512F32,
+		Mul:             mulAVX512F32,
+		Div:             divAVX512F32,
+		MulAdd:          mulAddAVX512F32,
+		DivOrInf:        divOrInfAVX512F32,
+		Larger:          largerAVX512F32,
+		Equal:           equalAVX512F32,
+		Shift:           shiftAVX512F32,
+		SubFrom:         subFromAVX512F32,
+		DivBy:           divByAVX512F32,
+		Scale:           scaleAVX512F32,
+		DivideWhere:     divideWhereAVX512F32,
+		Below:           belowAVX512F32,
+		Above:           aboveAVX512F32,
+		AtMost:          atMostAVX512F32,
+		AtLeast:         atLeastAVX512F32,
+		Clip:            clipAVX512F32,
+		Sign:            signAVX512F32,
+		RectifyEach:     rectifyEachAVX512F32,
+		RectifyOne:      rectifyOneAVX512F32,
+		RectifyDiffEach: rectifyDiffEachAVX512F32,
+		RectifyDiffOne:  rectifyDiffOneAVX512F32,
+		Exp:             expAVX512F32,
+		Functions: map[string]function[float32]{
+			"abs":      absEachAVX512F32,
+			"neg":      negEachAVX512F32,
+			"inv":      invEachAVX512F32,
+			"square":   squareEachAVX512F32,
+			"cube":     cubeEachAVX512F32,
+			"sqrt":     sqrtEachAVX512F32,
+			"invSqrt":  invSqrtEachAVX512F32,
+			"exp":      expEachAVX512F32,
+			"tanh":     tanhEachAVX512F32,
+			"sigmoid":  sigmoidEachAVX512F32,
+			"ln":       lnEachAVX512F32,
+			"log1p":    log1pEachAVX512F32,
+			"softplus": softplusEachAVX512F32,
 		},
 		wideRowMaxima: rowMaximaF32,
 		Streaming: &streaming[float32]{
@@ -582,6 +741,21 @@ func dotF64(n int, x []float64, y []float64) (ret float64)
 func fourDotsF64(x []float64, b []float64, four *dotRow[float64])
 
 //go:noescape
+func rowMaximaF64(dst []float64, x []float64, width int)
+
+//go:noescape
+func streamLinesF64(dst []float64, x []float64)
+
+//go:noescape
+func fenceF64()
+
+//go:noescape
+func poolBandF64(y []float64, x []float64, m *Image)
+
+//go:noescape
+func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
+
+//go:noescape
 func addF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
@@ -693,19 +867,115 @@ func log1pEachF64(dst []float64, x []float64)
 func softplusEachF64(dst []float64, x []float64)
 
 //go:noescape
-func rowMaximaF64(dst []float64, x []float64, width int)
+func addAVX512F64(dst []float64, x []float64, y []float64)
 
 //go:noescape
-func streamLinesF64(dst []float64, x []float64)
+func subAVX512F64(dst []float64, x []float64, y []float64)
 
 //go:noescape
-func fenceF64()
+func mulAVX512F64(dst []float64, x []float64, y []float64)
 
 //go:noescape
-func poolBandF64(y []float64, x []float64, m *Image)
+func divAVX512F64(dst []float64, x []float64, y []float64)
 
 //go:noescape
-func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
+func mulAddAVX512F64(dst []float64, x []float64, y []float64, z []float64)
+
+//go:noescape
+func divOrInfAVX512F64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func largerAVX512F64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func equalAVX512F64(dst []float64, x []float64, y []float64)
+
+//go:noescape
+func shiftAVX512F64(dst []float64, x []float64, by float64)
+
+//go:noescape
+func subFromAVX512F64(dst []float64, x []float64, from float64)
+
+//go:noescape
+func divByAVX512F64(dst []float64, x []float64, by float64)
+
+//go:noescape
+func scaleAVX512F64(dst []float64, x []float64, by float64)
+
+//go:noescape
+func divideWhereAVX512F64(dst []float64, x []float64, gate []float64, by float64)
+
+//go:noescape
+func belowAVX512F64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func aboveAVX512F64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func atMostAVX512F64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func atLeastAVX512F64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func clipAVX512F64(dst []float64, x []float64, bound float64)
+
+//go:noescape
+func signAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func rectifyEachAVX512F64(dst []float64, x []float64, bias []float64)
+
+//go:noescape
+func rectifyOneAVX512F64(dst []float64, x []float64, bias float64)
+
+//go:noescape
+func rectifyDiffEachAVX512F64(dst []float64, x []float64, dy []float64, bias []float64)
+
+//go:noescape
+func rectifyDiffOneAVX512F64(dst []float64, x []float64, dy []float64, bias float64)
+
+//go:noescape
+func expAVX512F64(dst []float64, x []float64, less float64)
+
+//go:noescape
+func absEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func negEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func invEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func squareEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func cubeEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func sqrtEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func invSqrtEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func expEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func tanhEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func sigmoidEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func lnEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func log1pEachAVX512F64(dst []float64, x []float64)
+
+//go:noescape
+func softplusEachAVX512F64(dst []float64, x []float64)
 
 var assembly64 = assembly[float64]{
 	tilings: map[string]tiling[float64]{
@@ -805,6 +1075,54 @@ var assembly64 = assembly[float64]{
 			"ln":       lnEachF64,
 			"log1p":    log1pEachF64,
 			"softplus": softplusEachF64,
+		},
+		wideRowMaxima: rowMaximaF64,
+		Streaming: &streaming[float64]{
+			copyLines: streamLinesF64,
+			Fence:     fenceF64,
+		},
+		PoolBand:     poolBandF64,
+		PoolBandDiff: poolBandDiffF64,
+	},
+	wideLoops: elementLoops[float64]{
+		Add:             addAVX512F64,
+		Sub:             subAVX512F64,
+		Mul:             mulAVX512F64,
+		Div:             divAVX512F64,
+		MulAdd:          mulAddAVX512F64,
+		DivOrInf:        divOrInfAVX512F64,
+		Larger:          largerAVX512F64,
+		Equal:           equalAVX512F64,
+		Shift:           shiftAVX512F64,
+		SubFrom:         subFromAVX512F64,
+		DivBy:           divByAVX512F64,
+		Scale:           scaleAVX512F64,
+		DivideWhere:     divideWhereAVX512F64,
+		Below:           belowAVX512F64,
+		Above:           aboveAVX512F64,
+		AtMost:          atMostAVX512F64,
+		AtLeast:         atLeastAVX512F64,
+		Clip:            clipAVX512F64,
+		Sign:            signAVX512F64,
+		RectifyEach:     rectifyEachAVX512F64,
+		RectifyOne:      rectifyOneAVX512F64,
+		RectifyDiffEach: rectifyDiffEachAVX512F64,
+		RectifyDiffOne:  rectifyDiffOneAVX512F64,
+		Exp:             expAVX512F64,
+		Functions: map[string]function[float64]{
+			"abs":      absEachAVX512F64,
+			"neg":      negEachAVX512F64,
+			"inv":      invEachAVX512F64,
+			"square":   squareEachAVX512F64,
+			"cube":     cubeEachAVX512F64,
+			"sqrt":     sqrtEachAVX512F64,
+			"invSqrt":  invSqrtEachAVX512F64,
+			"exp":      expEachAVX512F64,
+			"tanh":     tanhEachAVX512F64,
+			"sigmoid":  sigmoidEachAVX512F64,
+			"ln":       lnEachAVX512F64,
+			"log1p":    log1pEachAVX512F64,
+			"softplus": softplusEachAVX512F64,
 		},
 		wideRowMaxima: rowMaximaF64,
 		Streaming: &streaming[float64]{

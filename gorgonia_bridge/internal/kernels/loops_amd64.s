@@ -8149,6 +8149,149 @@ done:
 	VZEROUPPER
 	RET
 
+// func rowMaximaF32(dst []float32, x []float32, width int)
+TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
+	MOVQ dst_base+0(FP), DI
+	MOVQ dst_len+8(FP), CX
+	MOVQ x_base+24(FP), SI
+	MOVQ width+48(FP), BX
+	SHLQ $2, BX
+	SUBQ $32, BX
+
+row:
+	VMOVUPS (SI)(BX*1), Y0
+	VCMPPS $0x03, Y0, Y0, Y1
+	XORQ DX, DX
+
+vector:
+	VMOVUPS (SI)(DX*1), Y2
+	VMAXPS Y2, Y0, Y0
+	VCMPPS $0x03, Y2, Y2, Y2
+	VORPS Y2, Y1, Y1
+	ADDQ $32, DX
+	CMPQ DX, BX
+	JB vector
+	VEXTRACTF128 $1, Y0, X2
+	VMAXPS X2, X0, X0
+	VEXTRACTF128 $1, Y1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $8, X0, X2
+	VMAXPS X2, X0, X0
+	VPSRLDQ $8, X1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $4, X0, X2
+	VMAXPS X2, X0, X0
+	VPSRLDQ $4, X1, X2
+	VORPS X2, X1, X1
+	VORPS X1, X0, X0
+	VMOVSS X0, (DI)
+	ADDQ $4, DI
+	LEAQ 32(SI)(BX*1), SI
+	DECQ CX
+	JNZ row
+	VZEROUPPER
+	RET
+
+// func streamLinesF32(dst []float32, x []float32)
+TEXT ·streamLinesF32(SB), NOSPLIT, $0-48
+	MOVQ dst_base+0(FP), DI
+	MOVQ x_base+24(FP), SI
+	MOVQ x_len+32(FP), CX
+	SHLQ $2, CX
+	XORQ DX, DX
+	PCALIGN $32
+
+line:
+	VMOVUPS (SI)(DX*1), Y0
+	VMOVUPS 32(SI)(DX*1), Y1
+	VMOVNTPS Y0, (DI)(DX*1)
+	VMOVNTPS Y1, 32(DI)(DX*1)
+	ADDQ $64, DX
+	CMPQ DX, CX
+	JB line
+	VZEROUPPER
+	RET
+
+// func fenceF32()
+TEXT ·fenceF32(SB), NOSPLIT, $0-0
+	SFENCE
+	RET
+
+// func poolBandF32(y []float32, x []float32, m *Image)
+TEXT ·poolBandF32(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), SI
+	MOVQ y_base+0(FP), DI
+	MOVQ m+48(FP), AX
+	MOVQ Image_OH(AX), CX
+	MOVQ Image_W(AX), R8
+	SHLQ $2, R8
+	MOVQ Image_OW(AX), R9
+	SHLQ $2, R9
+
+loop:
+	VMOVUPS (SI), Y0
+	VMOVUPS (SI)(R8*1), Y1
+	VCMPPS $3, Y1, Y0, Y2
+	VMAXPS Y1, Y0, Y0
+	VPERMILPS $0xb1, Y0, Y1
+	VMAXPS Y1, Y0, Y0
+	VPERMILPS $0xb1, Y2, Y3
+	VORPS Y2, Y0, Y0
+	VORPS Y3, Y0, Y0
+	VPERMILPS $0x08, Y0, Y0
+	VPERMPD $0x08, Y0, Y0
+	VMOVUPS X0, (DI)
+	LEAQ (SI)(R8*2), SI
+	ADDQ R9, DI
+	DECQ CX
+	JNZ loop
+	VZEROUPPER
+	RET
+
+// func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
+TEXT ·poolBandDiffF32(SB), NOSPLIT, $0-104
+	MOVQ dx_base+0(FP), DX
+	MOVQ dy_base+72(FP), BX
+	MOVQ x_base+24(FP), SI
+	MOVQ y_base+48(FP), DI
+	MOVQ m+96(FP), AX
+	MOVQ Image_OH(AX), CX
+	MOVQ Image_W(AX), R8
+	SHLQ $2, R8
+	MOVQ Image_OW(AX), R9
+	SHLQ $2, R9
+
+loop:
+	VMOVUPS (SI), Y0
+	VMOVUPS (SI)(R8*1), Y1
+	VBROADCASTF128 (DI), Y2
+	VPERMILPD $0x0c, Y2, Y2
+	VUNPCKLPS Y2, Y2, Y2
+	VBROADCASTF128 (BX), Y3
+	VPERMILPD $0x0c, Y3, Y3
+	VUNPCKLPS Y3, Y3, Y3
+	VCMPPS $0, Y2, Y0, Y4
+	VPSLLQ $32, Y4, Y5
+	VANDNPS Y4, Y5, Y5
+	VANDPS Y3, Y5, Y5
+	VMOVUPS Y5, (DX)
+	VPERMILPS $0xb1, Y4, Y5
+	VORPS Y4, Y5, Y5
+	VANDNPS Y3, Y5, Y3
+	VCMPPS $0, Y2, Y1, Y4
+	VPSLLQ $32, Y4, Y5
+	VANDNPS Y4, Y5, Y5
+	VANDPS Y3, Y5, Y5
+	VMOVUPS Y5, (DX)(R8*1)
+	LEAQ (DX)(R8*2), DX
+	ADDQ R9, BX
+	LEAQ (SI)(R8*2), SI
+	ADDQ R9, DI
+	DECQ CX
+	JNZ loop
+	VZEROUPPER
+	RET
+
 // func addF32(dst []float32, x []float32, y []float32)
 TEXT ·addF32(SB), NOSPLIT, $0-72
 	MOVQ x_base+24(FP), R8
@@ -10154,146 +10297,2150 @@ done:
 	VZEROUPPER
 	RET
 
-// func rowMaximaF32(dst []float32, x []float32, width int)
-TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
-	MOVQ dst_base+0(FP), DI
-	MOVQ dst_len+8(FP), CX
-	MOVQ x_base+24(FP), SI
-	MOVQ width+48(FP), BX
+// func addAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·addAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
 	SHLQ $2, BX
-	SUBQ $32, BX
-
-row:
-	VMOVUPS (SI)(BX*1), Y0
-	VCMPPS $0x03, Y0, Y0, Y1
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
 	XORQ DX, DX
-
-vector:
-	VMOVUPS (SI)(DX*1), Y2
-	VMAXPS Y2, Y0, Y0
-	VCMPPS $0x03, Y2, Y2, Y2
-	VORPS Y2, Y1, Y1
-	ADDQ $32, DX
-	CMPQ DX, BX
-	JB vector
-	VEXTRACTF128 $1, Y0, X2
-	VMAXPS X2, X0, X0
-	VEXTRACTF128 $1, Y1, X2
-	VORPS X2, X1, X1
-	VPSRLDQ $8, X0, X2
-	VMAXPS X2, X0, X0
-	VPSRLDQ $8, X1, X2
-	VORPS X2, X1, X1
-	VPSRLDQ $4, X0, X2
-	VMAXPS X2, X0, X0
-	VPSRLDQ $4, X1, X2
-	VORPS X2, X1, X1
-	VORPS X1, X0, X0
-	VMOVSS X0, (DI)
-	ADDQ $4, DI
-	LEAQ 32(SI)(BX*1), SI
-	DECQ CX
-	JNZ row
-	VZEROUPPER
-	RET
-
-// func streamLinesF32(dst []float32, x []float32)
-TEXT ·streamLinesF32(SB), NOSPLIT, $0-48
-	MOVQ dst_base+0(FP), DI
-	MOVQ x_base+24(FP), SI
-	MOVQ x_len+32(FP), CX
-	SHLQ $2, CX
-	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
 	PCALIGN $32
 
-line:
-	VMOVUPS (SI)(DX*1), Y0
-	VMOVUPS 32(SI)(DX*1), Y1
-	VMOVNTPS Y0, (DI)(DX*1)
-	VMOVNTPS Y1, 32(DI)(DX*1)
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VADDPS Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
 	ADDQ $64, DX
-	CMPQ DX, CX
-	JB line
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VADDPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 
-// func fenceF32()
-TEXT ·fenceF32(SB), NOSPLIT, $0-0
-	SFENCE
-	RET
-
-// func poolBandF32(y []float32, x []float32, m *Image)
-TEXT ·poolBandF32(SB), NOSPLIT, $0-56
-	MOVQ x_base+24(FP), SI
-	MOVQ y_base+0(FP), DI
-	MOVQ m+48(FP), AX
-	MOVQ Image_OH(AX), CX
-	MOVQ Image_W(AX), R8
-	SHLQ $2, R8
-	MOVQ Image_OW(AX), R9
-	SHLQ $2, R9
+// func subAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·subAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
 
 loop:
-	VMOVUPS (SI), Y0
-	VMOVUPS (SI)(R8*1), Y1
-	VCMPPS $3, Y1, Y0, Y2
-	VMAXPS Y1, Y0, Y0
-	VPERMILPS $0xb1, Y0, Y1
-	VMAXPS Y1, Y0, Y0
-	VPERMILPS $0xb1, Y2, Y3
-	VORPS Y2, Y0, Y0
-	VORPS Y3, Y0, Y0
-	VPERMILPS $0x08, Y0, Y0
-	VPERMPD $0x08, Y0, Y0
-	VMOVUPS X0, (DI)
-	LEAQ (SI)(R8*2), SI
-	ADDQ R9, DI
-	DECQ CX
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VSUBPS Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
 	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VSUBPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 
-// func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
-TEXT ·poolBandDiffF32(SB), NOSPLIT, $0-104
-	MOVQ dx_base+0(FP), DX
-	MOVQ dy_base+72(FP), BX
-	MOVQ x_base+24(FP), SI
-	MOVQ y_base+48(FP), DI
-	MOVQ m+96(FP), AX
-	MOVQ Image_OH(AX), CX
-	MOVQ Image_W(AX), R8
-	SHLQ $2, R8
-	MOVQ Image_OW(AX), R9
-	SHLQ $2, R9
+// func mulAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·mulAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
 
 loop:
-	VMOVUPS (SI), Y0
-	VMOVUPS (SI)(R8*1), Y1
-	VBROADCASTF128 (DI), Y2
-	VPERMILPD $0x0c, Y2, Y2
-	VUNPCKLPS Y2, Y2, Y2
-	VBROADCASTF128 (BX), Y3
-	VPERMILPD $0x0c, Y3, Y3
-	VUNPCKLPS Y3, Y3, Y3
-	VCMPPS $0, Y2, Y0, Y4
-	VPSLLQ $32, Y4, Y5
-	VANDNPS Y4, Y5, Y5
-	VANDPS Y3, Y5, Y5
-	VMOVUPS Y5, (DX)
-	VPERMILPS $0xb1, Y4, Y5
-	VORPS Y4, Y5, Y5
-	VANDNPS Y3, Y5, Y3
-	VCMPPS $0, Y2, Y1, Y4
-	VPSLLQ $32, Y4, Y5
-	VANDNPS Y4, Y5, Y5
-	VANDPS Y3, Y5, Y5
-	VMOVUPS Y5, (DX)(R8*1)
-	LEAQ (DX)(R8*2), DX
-	ADDQ R9, BX
-	LEAQ (SI)(R8*2), SI
-	ADDQ R9, DI
-	DECQ CX
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
 	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·divAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VDIVPS Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VDIVPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func mulAddAVX512F32(dst []float32, x []float32, y []float32, z []float32)
+TEXT ·mulAddAVX512F32(SB), NOSPLIT, $0-96
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ z_base+72(FP), R10
+	MOVQ dst_base+0(FP), R11
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	ADDQ CX, R11
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS (R10)(DX*1), Z1
+	VADDPS Z1, Z0, Z0
+	VMOVUPS Z0, (R11)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS.Z (R10)(DX*1), K1, Z1
+	VADDPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R11)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divOrInfAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·divOrInfAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VDIVPS Z1, Z0, Z0
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VPMOVD2M Z1, K2
+	VBLENDMPS.BCST constants<>+32(SB), Z0, K2, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VDIVPS Z1, Z0, Z0
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VPMOVD2M Z1, K2
+	VBLENDMPS.BCST constants<>+32(SB), Z0, K2, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func largerAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·largerAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ y_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMAXPS Z1, Z0, Z1
+	VCMPPS $0x00, Z0, Z0, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS Z1, Z0, K2, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMAXPS Z1, Z0, Z1
+	VCMPPS $0x00, Z0, Z0, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS Z1, Z0, K2, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func equalAVX512F32(dst []float32, x []float32, y []float32)
+TEXT ·equalAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VCMPPS $0x00, Z1, Z0, K2
+	VPMOVM2D K2, Z0
+	VANDPS.BCST constants<>+64(SB), Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VCMPPS $0x00, Z1, Z0, K2
+	VPMOVM2D K2, Z0
+	VANDPS.BCST constants<>+64(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func shiftAVX512F32(dst []float32, x []float32, by float32)
+TEXT ·shiftAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VADDPS Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VADDPS Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func subFromAVX512F32(dst []float32, x []float32, from float32)
+TEXT ·subFromAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ from+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VSUBPS Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VSUBPS Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divByAVX512F32(dst []float32, x []float32, by float32)
+TEXT ·divByAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VDIVPS Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VDIVPS Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func scaleAVX512F32(dst []float32, x []float32, by float32)
+TEXT ·scaleAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VMULPS Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VMULPS Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divideWhereAVX512F32(dst []float32, x []float32, gate []float32, by float32)
+TEXT ·divideWhereAVX512F32(SB), NOSPLIT, $0-76
+	MOVQ gate_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	LEAQ by+72(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VDIVPS Z0, Z2, Z2
+	VANDNPS Z2, Z1, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VDIVPS Z0, Z2, Z2
+	VANDNPS Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func belowAVX512F32(dst []float32, x []float32, bound float32)
+TEXT ·belowAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS $0x1e, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS $0x1e, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func aboveAVX512F32(dst []float32, x []float32, bound float32)
+TEXT ·aboveAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS $0x1e, Z0, Z1, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS $0x1e, Z0, Z1, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func atMostAVX512F32(dst []float32, x []float32, bound float32)
+TEXT ·atMostAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS $0x1d, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS $0x1d, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func atLeastAVX512F32(dst []float32, x []float32, bound float32)
+TEXT ·atLeastAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS $0x1d, Z0, Z1, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS $0x1d, Z0, Z1, K2
+	VPMOVM2D K2, Z1
+	VANDPS.BCST constants<>+64(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func clipAVX512F32(dst []float32, x []float32, bound float32)
+TEXT ·clipAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	VMULPS.BCST constants<>+96(SB), Z0, Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VCMPPS $0x1e, Z0, Z2, K2
+	VPMOVM2D K2, Z3
+	VPMOVD2M Z3, K2
+	VBLENDMPS Z0, Z2, K2, Z3
+	VCMPPS $0x1e, Z2, Z1, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS Z1, Z3, K2, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VCMPPS $0x1e, Z0, Z2, K2
+	VPMOVM2D K2, Z3
+	VPMOVD2M Z3, K2
+	VBLENDMPS Z0, Z2, K2, Z3
+	VCMPPS $0x1e, Z2, Z1, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS Z1, Z3, K2, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func signAVX512F32(dst []float32, x []float32)
+TEXT ·signAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+0(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPS.BCST $0x1e, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS.BCST constants<>+64(SB), Z1, K2, Z2
+	VCMPPS $0x1e, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VPMOVD2M Z1, K2
+	VBLENDMPS.BCST constants<>+96(SB), Z2, K2, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPS.BCST $0x1e, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z2
+	VPMOVD2M Z2, K2
+	VBLENDMPS.BCST constants<>+64(SB), Z1, K2, Z2
+	VCMPPS $0x1e, Z1, Z0, K2
+	VPMOVM2D K2, Z1
+	VPMOVD2M Z1, K2
+	VBLENDMPS.BCST constants<>+96(SB), Z2, K2, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyEachAVX512F32(dst []float32, x []float32, bias []float32)
+TEXT ·rectifyEachAVX512F32(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ bias_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	VBROADCASTSS constants<>+0(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VADDPS Z2, Z1, Z1
+	VMAXPS Z1, Z0, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VADDPS Z2, Z1, Z1
+	VMAXPS Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyOneAVX512F32(dst []float32, x []float32, bias float32)
+TEXT ·rectifyOneAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bias+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	VBROADCASTSS constants<>+0(SB), Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VADDPS Z0, Z2, Z2
+	VMAXPS Z2, Z1, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VADDPS Z0, Z2, Z2
+	VMAXPS Z2, Z1, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyDiffEachAVX512F32(dst []float32, x []float32, dy []float32, bias []float32)
+TEXT ·rectifyDiffEachAVX512F32(SB), NOSPLIT, $0-96
+	MOVQ x_base+24(FP), R8
+	MOVQ bias_base+72(FP), R9
+	MOVQ dy_base+48(FP), R10
+	MOVQ dst_base+0(FP), R11
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	ADDQ CX, R11
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VADDPS Z1, Z0, Z0
+	VCMPPS.BCST $0x1d, constants<>+0(SB), Z0, K2
+	VPMOVM2D K2, Z0
+	VMOVUPS (R10)(DX*1), Z1
+	VANDPS Z1, Z0, Z0
+	VMOVUPS Z0, (R11)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VADDPS Z1, Z0, Z0
+	VCMPPS.BCST $0x1d, constants<>+0(SB), Z0, K2
+	VPMOVM2D K2, Z0
+	VMOVUPS.Z (R10)(DX*1), K1, Z1
+	VANDPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R11)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyDiffOneAVX512F32(dst []float32, x []float32, dy []float32, bias float32)
+TEXT ·rectifyDiffOneAVX512F32(SB), NOSPLIT, $0-76
+	MOVQ x_base+24(FP), R8
+	MOVQ dy_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	LEAQ bias+72(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VADDPS Z0, Z1, Z1
+	VCMPPS.BCST $0x1d, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VANDPS Z2, Z1, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VADDPS Z0, Z1, Z1
+	VCMPPS.BCST $0x1d, constants<>+0(SB), Z1, K2
+	VPMOVM2D K2, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VANDPS Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func expAVX512F32(dst []float32, x []float32, less float32)
+TEXT ·expAVX512F32(SB), NOSPLIT, $0-52
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ less+48(FP), AX
+	VBROADCASTSS 0(AX), Z0
+	VBROADCASTSS constants<>+128(SB), Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VSUBPS Z0, Z2, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z4
+	VMULPS.BCST constants<>+224(SB), Z3, Z5
+	VSUBPS Z5, Z4, Z4
+	VMULPS.BCST constants<>+256(SB), Z4, Z5
+	VADDPS.BCST constants<>+288(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+320(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+352(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+384(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+416(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+64(SB), Z5, Z5
+	VMULPS Z5, Z4, Z4
+	VADDPS.BCST constants<>+64(SB), Z4, Z4
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z4, Z3
+	VCMPPS $0x1e, Z2, Z1, K2
+	VPMOVM2D K2, Z2
+	VANDNPS Z3, Z2, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VSUBPS Z0, Z2, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z4
+	VMULPS.BCST constants<>+224(SB), Z3, Z5
+	VSUBPS Z5, Z4, Z4
+	VMULPS.BCST constants<>+256(SB), Z4, Z5
+	VADDPS.BCST constants<>+288(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+320(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+352(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+384(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+416(SB), Z5, Z5
+	VMULPS Z5, Z4, Z5
+	VADDPS.BCST constants<>+64(SB), Z5, Z5
+	VMULPS Z5, Z4, Z4
+	VADDPS.BCST constants<>+64(SB), Z4, Z4
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z4, Z3
+	VCMPPS $0x1e, Z2, Z1, K2
+	VPMOVM2D K2, Z2
+	VANDNPS Z3, Z2, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func absEachAVX512F32(dst []float32, x []float32)
+TEXT ·absEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VANDPS.BCST constants<>+480(SB), Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VANDPS.BCST constants<>+480(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func negEachAVX512F32(dst []float32, x []float32)
+TEXT ·negEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VXORPS.BCST constants<>+512(SB), Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VXORPS.BCST constants<>+512(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func invEachAVX512F32(dst []float32, x []float32)
+TEXT ·invEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+64(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VDIVPS Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VDIVPS Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func squareEachAVX512F32(dst []float32, x []float32)
+TEXT ·squareEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMULPS Z0, Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMULPS Z0, Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func cubeEachAVX512F32(dst []float32, x []float32)
+TEXT ·cubeEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMULPS Z0, Z0, Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMULPS Z0, Z0, Z1
+	VMULPS Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func sqrtEachAVX512F32(dst []float32, x []float32)
+TEXT ·sqrtEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VSQRTPS Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VSQRTPS Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func invSqrtEachAVX512F32(dst []float32, x []float32)
+TEXT ·invSqrtEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+64(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VSQRTPS Z1, Z1
+	VDIVPS Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VSQRTPS Z1, Z1
+	VDIVPS Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func expEachAVX512F32(dst []float32, x []float32)
+TEXT ·expEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+544(SB), Z0
+	VBROADCASTSS constants<>+576(SB), Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VMINPS Z2, Z0, Z2
+	VMAXPS Z2, Z1, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS.BCST constants<>+224(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS Z2, Z2, Z4
+	VBROADCASTSS constants<>+256(SB), Z5
+	VFMADD213PS.BCST constants<>+320(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+384(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+64(SB), Z4, Z5
+	VBROADCASTSS constants<>+288(SB), Z6
+	VFMADD213PS.BCST constants<>+352(SB), Z4, Z6
+	VFMADD213PS.BCST constants<>+416(SB), Z4, Z6
+	VFMADD231PS Z2, Z6, Z5
+	VMULPS Z5, Z2, Z2
+	VADDPS.BCST constants<>+64(SB), Z2, Z2
+	VMULPS.BCST constants<>+416(SB), Z3, Z4
+	VRNDSCALEPS $0, Z4, Z4
+	VSUBPS Z4, Z3, Z3
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z2, Z2
+	VADDPS.BCST constants<>+448(SB), Z4, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z2, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VMINPS Z2, Z0, Z2
+	VMAXPS Z2, Z1, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS.BCST constants<>+224(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS Z2, Z2, Z4
+	VBROADCASTSS constants<>+256(SB), Z5
+	VFMADD213PS.BCST constants<>+320(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+384(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+64(SB), Z4, Z5
+	VBROADCASTSS constants<>+288(SB), Z6
+	VFMADD213PS.BCST constants<>+352(SB), Z4, Z6
+	VFMADD213PS.BCST constants<>+416(SB), Z4, Z6
+	VFMADD231PS Z2, Z6, Z5
+	VMULPS Z5, Z2, Z2
+	VADDPS.BCST constants<>+64(SB), Z2, Z2
+	VMULPS.BCST constants<>+416(SB), Z3, Z4
+	VRNDSCALEPS $0, Z4, Z4
+	VSUBPS Z4, Z3, Z3
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z2, Z2
+	VADDPS.BCST constants<>+448(SB), Z4, Z3
+	VPSLLD $23, Z3, Z3
+	VMULPS Z3, Z2, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func tanhEachAVX512F32(dst []float32, x []float32)
+TEXT ·tanhEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+608(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VANDPS.BCST constants<>+480(SB), Z1, Z2
+	VMINPS Z2, Z0, Z2
+	VADDPS Z2, Z2, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS.BCST constants<>+224(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS Z2, Z2, Z4
+	VBROADCASTSS constants<>+256(SB), Z5
+	VFMADD213PS.BCST constants<>+320(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+384(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+64(SB), Z4, Z5
+	VBROADCASTSS constants<>+288(SB), Z6
+	VFMADD213PS.BCST constants<>+352(SB), Z4, Z6
+	VFMADD213PS.BCST constants<>+416(SB), Z4, Z6
+	VFMADD231PS Z2, Z6, Z5
+	VMULPS Z5, Z2, Z2
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VADDPS.BCST constants<>+96(SB), Z3, Z4
+	VFMADD231PS Z3, Z2, Z4
+	VADDPS.BCST constants<>+640(SB), Z4, Z2
+	VDIVPS Z2, Z4, Z2
+	VANDPS.BCST constants<>+512(SB), Z1, Z1
+	VORPS Z2, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VANDPS.BCST constants<>+480(SB), Z1, Z2
+	VMINPS Z2, Z0, Z2
+	VADDPS Z2, Z2, Z2
+	VMULPS.BCST constants<>+160(SB), Z2, Z3
+	VRNDSCALEPS $0, Z3, Z3
+	VMULPS.BCST constants<>+192(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS.BCST constants<>+224(SB), Z3, Z4
+	VSUBPS Z4, Z2, Z2
+	VMULPS Z2, Z2, Z4
+	VBROADCASTSS constants<>+256(SB), Z5
+	VFMADD213PS.BCST constants<>+320(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+384(SB), Z4, Z5
+	VFMADD213PS.BCST constants<>+64(SB), Z4, Z5
+	VBROADCASTSS constants<>+288(SB), Z6
+	VFMADD213PS.BCST constants<>+352(SB), Z4, Z6
+	VFMADD213PS.BCST constants<>+416(SB), Z4, Z6
+	VFMADD231PS Z2, Z6, Z5
+	VMULPS Z5, Z2, Z2
+	VADDPS.BCST constants<>+448(SB), Z3, Z3
+	VPSLLD $23, Z3, Z3
+	VADDPS.BCST constants<>+96(SB), Z3, Z4
+	VFMADD231PS Z3, Z2, Z4
+	VADDPS.BCST constants<>+640(SB), Z4, Z2
+	VDIVPS Z2, Z4, Z2
+	VANDPS.BCST constants<>+512(SB), Z1, Z1
+	VORPS Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func sigmoidEachAVX512F32(dst []float32, x []float32)
+TEXT ·sigmoidEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+672(SB), Z0
+	VBROADCASTSS constants<>+704(SB), Z1
+	VBROADCASTSS constants<>+64(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VMINPS Z3, Z1, Z4
+	VMAXPS Z4, Z0, Z4
+	VXORPS.BCST constants<>+512(SB), Z4, Z4
+	VMULPS.BCST constants<>+160(SB), Z4, Z5
+	VRNDSCALEPS $0, Z5, Z5
+	VMULPS.BCST constants<>+192(SB), Z5, Z6
+	VSUBPS Z6, Z4, Z4
+	VMULPS.BCST constants<>+224(SB), Z5, Z6
+	VSUBPS Z6, Z4, Z4
+	VMULPS Z4, Z4, Z6
+	VBROADCASTSS constants<>+256(SB), Z7
+	VFMADD213PS.BCST constants<>+320(SB), Z6, Z7
+	VFMADD213PS.BCST constants<>+384(SB), Z6, Z7
+	VFMADD213PS.BCST constants<>+64(SB), Z6, Z7
+	VBROADCASTSS constants<>+288(SB), Z8
+	VFMADD213PS.BCST constants<>+352(SB), Z6, Z8
+	VFMADD213PS.BCST constants<>+416(SB), Z6, Z8
+	VFMADD231PS Z4, Z8, Z7
+	VMULPS Z7, Z4, Z4
+	VADDPS.BCST constants<>+448(SB), Z5, Z5
+	VPSLLD $23, Z5, Z5
+	VADDPS.BCST constants<>+64(SB), Z5, Z6
+	VFMADD231PS Z5, Z4, Z6
+	VDIVPS Z6, Z2, Z4
+	VCMPPS $0x1e, Z3, Z0, K2
+	VPMOVM2D K2, Z5
+	VANDNPS Z4, Z5, Z4
+	VCMPPS.BCST $0x1e, constants<>+704(SB), Z3, K2
+	VPMOVM2D K2, Z3
+	VPMOVD2M Z3, K2
+	VBLENDMPS.BCST constants<>+64(SB), Z4, K2, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VMINPS Z3, Z1, Z4
+	VMAXPS Z4, Z0, Z4
+	VXORPS.BCST constants<>+512(SB), Z4, Z4
+	VMULPS.BCST constants<>+160(SB), Z4, Z5
+	VRNDSCALEPS $0, Z5, Z5
+	VMULPS.BCST constants<>+192(SB), Z5, Z6
+	VSUBPS Z6, Z4, Z4
+	VMULPS.BCST constants<>+224(SB), Z5, Z6
+	VSUBPS Z6, Z4, Z4
+	VMULPS Z4, Z4, Z6
+	VBROADCASTSS constants<>+256(SB), Z7
+	VFMADD213PS.BCST constants<>+320(SB), Z6, Z7
+	VFMADD213PS.BCST constants<>+384(SB), Z6, Z7
+	VFMADD213PS.BCST constants<>+64(SB), Z6, Z7
+	VBROADCASTSS constants<>+288(SB), Z8
+	VFMADD213PS.BCST constants<>+352(SB), Z6, Z8
+	VFMADD213PS.BCST constants<>+416(SB), Z6, Z8
+	VFMADD231PS Z4, Z8, Z7
+	VMULPS Z7, Z4, Z4
+	VADDPS.BCST constants<>+448(SB), Z5, Z5
+	VPSLLD $23, Z5, Z5
+	VADDPS.BCST constants<>+64(SB), Z5, Z6
+	VFMADD231PS Z5, Z4, Z6
+	VDIVPS Z6, Z2, Z4
+	VCMPPS $0x1e, Z3, Z0, K2
+	VPMOVM2D K2, Z5
+	VANDNPS Z4, Z5, Z4
+	VCMPPS.BCST $0x1e, constants<>+704(SB), Z3, K2
+	VPMOVM2D K2, Z3
+	VPMOVD2M Z3, K2
+	VBLENDMPS.BCST constants<>+64(SB), Z4, K2, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func lnEachAVX512F32(dst []float32, x []float32)
+TEXT ·lnEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+736(SB), Z0
+	VBROADCASTSS constants<>+0(SB), Z1
+	VBROADCASTSS constants<>+32(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VMULPS.BCST constants<>+768(SB), Z3, Z4
+	VCMPPS $0x1e, Z3, Z0, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS Z4, Z3, K2, Z4
+	VPADDD.BCST constants<>+800(SB), Z4, Z4
+	VANDPS.BCST constants<>+832(SB), Z4, Z6
+	VPADDD.BCST constants<>+864(SB), Z6, Z6
+	VSUBPS.BCST constants<>+64(SB), Z6, Z7
+	VADDPS.BCST constants<>+64(SB), Z6, Z6
+	VDIVPS Z6, Z7, Z6
+	VMULPS Z6, Z6, Z7
+	VMULPS Z7, Z7, Z8
+	VBROADCASTSS constants<>+896(SB), Z9
+	VFMADD213PS.BCST constants<>+928(SB), Z8, Z9
+	VFMADD213PS.BCST constants<>+640(SB), Z8, Z9
+	VBROADCASTSS constants<>+960(SB), Z10
+	VFMADD213PS.BCST constants<>+992(SB), Z8, Z10
+	VFMADD231PS Z7, Z10, Z9
+	VMULPS Z9, Z6, Z6
+	VPSRLD $23, Z4, Z4
+	VORPS.BCST constants<>+768(SB), Z4, Z4
+	VSUBPS.BCST constants<>+448(SB), Z4, Z4
+	VANDPS.BCST constants<>+1024(SB), Z5, Z5
+	VSUBPS Z5, Z4, Z4
+	VFMADD231PS.BCST constants<>+1056(SB), Z4, Z6
+	VCMPPS $0x1e, Z3, Z1, K2
+	VPMOVM2D K2, Z4
+	VPMOVD2M Z4, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z6, K2, Z4
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z3, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z4, K2, Z4
+	VCMPPS $0x1e, Z3, Z2, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS Z4, Z3, K2, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VMULPS.BCST constants<>+768(SB), Z3, Z4
+	VCMPPS $0x1e, Z3, Z0, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS Z4, Z3, K2, Z4
+	VPADDD.BCST constants<>+800(SB), Z4, Z4
+	VANDPS.BCST constants<>+832(SB), Z4, Z6
+	VPADDD.BCST constants<>+864(SB), Z6, Z6
+	VSUBPS.BCST constants<>+64(SB), Z6, Z7
+	VADDPS.BCST constants<>+64(SB), Z6, Z6
+	VDIVPS Z6, Z7, Z6
+	VMULPS Z6, Z6, Z7
+	VMULPS Z7, Z7, Z8
+	VBROADCASTSS constants<>+896(SB), Z9
+	VFMADD213PS.BCST constants<>+928(SB), Z8, Z9
+	VFMADD213PS.BCST constants<>+640(SB), Z8, Z9
+	VBROADCASTSS constants<>+960(SB), Z10
+	VFMADD213PS.BCST constants<>+992(SB), Z8, Z10
+	VFMADD231PS Z7, Z10, Z9
+	VMULPS Z9, Z6, Z6
+	VPSRLD $23, Z4, Z4
+	VORPS.BCST constants<>+768(SB), Z4, Z4
+	VSUBPS.BCST constants<>+448(SB), Z4, Z4
+	VANDPS.BCST constants<>+1024(SB), Z5, Z5
+	VSUBPS Z5, Z4, Z4
+	VFMADD231PS.BCST constants<>+1056(SB), Z4, Z6
+	VCMPPS $0x1e, Z3, Z1, K2
+	VPMOVM2D K2, Z4
+	VPMOVD2M Z4, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z6, K2, Z4
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z3, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z4, K2, Z4
+	VCMPPS $0x1e, Z3, Z2, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS Z4, Z3, K2, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func log1pEachAVX512F32(dst []float32, x []float32)
+TEXT ·log1pEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+736(SB), Z0
+	VBROADCASTSS constants<>+0(SB), Z1
+	VBROADCASTSS constants<>+32(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VADDPS.BCST constants<>+64(SB), Z3, Z4
+	VMULPS.BCST constants<>+768(SB), Z4, Z5
+	VCMPPS $0x1e, Z4, Z0, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS Z5, Z4, K2, Z5
+	VPADDD.BCST constants<>+800(SB), Z5, Z5
+	VANDPS.BCST constants<>+832(SB), Z5, Z7
+	VPADDD.BCST constants<>+864(SB), Z7, Z7
+	VSUBPS.BCST constants<>+64(SB), Z7, Z8
+	VADDPS.BCST constants<>+64(SB), Z7, Z7
+	VDIVPS Z7, Z8, Z7
+	VMULPS Z7, Z7, Z8
+	VMULPS Z8, Z8, Z9
+	VBROADCASTSS constants<>+896(SB), Z10
+	VFMADD213PS.BCST constants<>+928(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+640(SB), Z9, Z10
+	VBROADCASTSS constants<>+960(SB), Z11
+	VFMADD213PS.BCST constants<>+992(SB), Z9, Z11
+	VFMADD231PS Z8, Z11, Z10
+	VMULPS Z10, Z7, Z7
+	VPSRLD $23, Z5, Z5
+	VORPS.BCST constants<>+768(SB), Z5, Z5
+	VSUBPS.BCST constants<>+448(SB), Z5, Z5
+	VANDPS.BCST constants<>+1024(SB), Z6, Z6
+	VSUBPS Z6, Z5, Z5
+	VFMADD231PS.BCST constants<>+1056(SB), Z5, Z7
+	VCMPPS $0x1e, Z4, Z1, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z7, K2, Z5
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z4, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z5, K2, Z5
+	VCMPPS $0x1e, Z4, Z2, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS Z5, Z4, K2, Z5
+	VSUBPS.BCST constants<>+64(SB), Z4, Z6
+	VSUBPS Z6, Z3, Z3
+	VDIVPS Z4, Z3, Z3
+	VCMPPS $0x00, Z3, Z3, K2
+	VPMOVM2D K2, Z4
+	VANDPS Z3, Z4, Z3
+	VADDPS Z5, Z3, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VADDPS.BCST constants<>+64(SB), Z3, Z4
+	VMULPS.BCST constants<>+768(SB), Z4, Z5
+	VCMPPS $0x1e, Z4, Z0, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS Z5, Z4, K2, Z5
+	VPADDD.BCST constants<>+800(SB), Z5, Z5
+	VANDPS.BCST constants<>+832(SB), Z5, Z7
+	VPADDD.BCST constants<>+864(SB), Z7, Z7
+	VSUBPS.BCST constants<>+64(SB), Z7, Z8
+	VADDPS.BCST constants<>+64(SB), Z7, Z7
+	VDIVPS Z7, Z8, Z7
+	VMULPS Z7, Z7, Z8
+	VMULPS Z8, Z8, Z9
+	VBROADCASTSS constants<>+896(SB), Z10
+	VFMADD213PS.BCST constants<>+928(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+640(SB), Z9, Z10
+	VBROADCASTSS constants<>+960(SB), Z11
+	VFMADD213PS.BCST constants<>+992(SB), Z9, Z11
+	VFMADD231PS Z8, Z11, Z10
+	VMULPS Z10, Z7, Z7
+	VPSRLD $23, Z5, Z5
+	VORPS.BCST constants<>+768(SB), Z5, Z5
+	VSUBPS.BCST constants<>+448(SB), Z5, Z5
+	VANDPS.BCST constants<>+1024(SB), Z6, Z6
+	VSUBPS Z6, Z5, Z5
+	VFMADD231PS.BCST constants<>+1056(SB), Z5, Z7
+	VCMPPS $0x1e, Z4, Z1, K2
+	VPMOVM2D K2, Z5
+	VPMOVD2M Z5, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z7, K2, Z5
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z4, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z5, K2, Z5
+	VCMPPS $0x1e, Z4, Z2, K2
+	VPMOVM2D K2, Z6
+	VPMOVD2M Z6, K2
+	VBLENDMPS Z5, Z4, K2, Z5
+	VSUBPS.BCST constants<>+64(SB), Z4, Z6
+	VSUBPS Z6, Z3, Z3
+	VDIVPS Z4, Z3, Z3
+	VCMPPS $0x00, Z3, Z3, K2
+	VPMOVM2D K2, Z4
+	VANDPS Z3, Z4, Z3
+	VADDPS Z5, Z3, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func softplusEachAVX512F32(dst []float32, x []float32)
+TEXT ·softplusEachAVX512F32(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSS constants<>+544(SB), Z0
+	VBROADCASTSS constants<>+576(SB), Z1
+	VBROADCASTSS constants<>+736(SB), Z2
+	VBROADCASTSS constants<>+0(SB), Z3
+	VBROADCASTSS constants<>+32(SB), Z4
+	VBROADCASTSS constants<>+1120(SB), Z5
+	MOVQ x_len+32(FP), BX
+	SHLQ $2, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z6
+	VMINPS Z6, Z0, Z7
+	VMAXPS Z7, Z1, Z7
+	VMULPS.BCST constants<>+160(SB), Z7, Z8
+	VRNDSCALEPS $0, Z8, Z8
+	VMULPS.BCST constants<>+192(SB), Z8, Z9
+	VSUBPS Z9, Z7, Z7
+	VMULPS.BCST constants<>+224(SB), Z8, Z9
+	VSUBPS Z9, Z7, Z7
+	VMULPS Z7, Z7, Z9
+	VBROADCASTSS constants<>+256(SB), Z10
+	VFMADD213PS.BCST constants<>+320(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+384(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+64(SB), Z9, Z10
+	VBROADCASTSS constants<>+288(SB), Z11
+	VFMADD213PS.BCST constants<>+352(SB), Z9, Z11
+	VFMADD213PS.BCST constants<>+416(SB), Z9, Z11
+	VFMADD231PS Z7, Z11, Z10
+	VMULPS Z10, Z7, Z7
+	VADDPS.BCST constants<>+64(SB), Z7, Z7
+	VMULPS.BCST constants<>+416(SB), Z8, Z9
+	VRNDSCALEPS $0, Z9, Z9
+	VSUBPS Z9, Z8, Z8
+	VADDPS.BCST constants<>+448(SB), Z8, Z8
+	VPSLLD $23, Z8, Z8
+	VMULPS Z8, Z7, Z7
+	VADDPS.BCST constants<>+448(SB), Z9, Z8
+	VPSLLD $23, Z8, Z8
+	VMULPS Z8, Z7, Z7
+	VADDPS.BCST constants<>+64(SB), Z7, Z8
+	VMULPS.BCST constants<>+768(SB), Z8, Z9
+	VCMPPS $0x1e, Z8, Z2, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS Z9, Z8, K2, Z9
+	VPADDD.BCST constants<>+800(SB), Z9, Z9
+	VANDPS.BCST constants<>+832(SB), Z9, Z11
+	VPADDD.BCST constants<>+864(SB), Z11, Z11
+	VSUBPS.BCST constants<>+64(SB), Z11, Z12
+	VADDPS.BCST constants<>+64(SB), Z11, Z11
+	VDIVPS Z11, Z12, Z11
+	VMULPS Z11, Z11, Z12
+	VMULPS Z12, Z12, Z13
+	VBROADCASTSS constants<>+896(SB), Z14
+	VFMADD213PS.BCST constants<>+928(SB), Z13, Z14
+	VFMADD213PS.BCST constants<>+640(SB), Z13, Z14
+	VBROADCASTSS constants<>+960(SB), Z15
+	VFMADD213PS.BCST constants<>+992(SB), Z13, Z15
+	VFMADD231PS Z12, Z15, Z14
+	VMULPS Z14, Z11, Z11
+	VPSRLD $23, Z9, Z9
+	VORPS.BCST constants<>+768(SB), Z9, Z9
+	VSUBPS.BCST constants<>+448(SB), Z9, Z9
+	VANDPS.BCST constants<>+1024(SB), Z10, Z10
+	VSUBPS Z10, Z9, Z9
+	VFMADD231PS.BCST constants<>+1056(SB), Z9, Z11
+	VCMPPS $0x1e, Z8, Z3, K2
+	VPMOVM2D K2, Z9
+	VPMOVD2M Z9, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z11, K2, Z9
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z8, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z9, K2, Z9
+	VCMPPS $0x1e, Z8, Z4, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS Z9, Z8, K2, Z9
+	VSUBPS.BCST constants<>+64(SB), Z8, Z10
+	VSUBPS Z10, Z7, Z7
+	VDIVPS Z8, Z7, Z7
+	VCMPPS $0x00, Z7, Z7, K2
+	VPMOVM2D K2, Z8
+	VANDPS Z7, Z8, Z7
+	VADDPS Z9, Z7, Z7
+	VCMPPS $0x1e, Z6, Z5, K2
+	VPMOVM2D K2, Z8
+	VANDNPS Z7, Z8, Z7
+	VCMPPS.BCST $0x1e, constants<>+1152(SB), Z6, K2
+	VPMOVM2D K2, Z8
+	VPMOVD2M Z8, K2
+	VBLENDMPS Z6, Z7, K2, Z6
+	VMOVUPS Z6, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z6
+	VMINPS Z6, Z0, Z7
+	VMAXPS Z7, Z1, Z7
+	VMULPS.BCST constants<>+160(SB), Z7, Z8
+	VRNDSCALEPS $0, Z8, Z8
+	VMULPS.BCST constants<>+192(SB), Z8, Z9
+	VSUBPS Z9, Z7, Z7
+	VMULPS.BCST constants<>+224(SB), Z8, Z9
+	VSUBPS Z9, Z7, Z7
+	VMULPS Z7, Z7, Z9
+	VBROADCASTSS constants<>+256(SB), Z10
+	VFMADD213PS.BCST constants<>+320(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+384(SB), Z9, Z10
+	VFMADD213PS.BCST constants<>+64(SB), Z9, Z10
+	VBROADCASTSS constants<>+288(SB), Z11
+	VFMADD213PS.BCST constants<>+352(SB), Z9, Z11
+	VFMADD213PS.BCST constants<>+416(SB), Z9, Z11
+	VFMADD231PS Z7, Z11, Z10
+	VMULPS Z10, Z7, Z7
+	VADDPS.BCST constants<>+64(SB), Z7, Z7
+	VMULPS.BCST constants<>+416(SB), Z8, Z9
+	VRNDSCALEPS $0, Z9, Z9
+	VSUBPS Z9, Z8, Z8
+	VADDPS.BCST constants<>+448(SB), Z8, Z8
+	VPSLLD $23, Z8, Z8
+	VMULPS Z8, Z7, Z7
+	VADDPS.BCST constants<>+448(SB), Z9, Z8
+	VPSLLD $23, Z8, Z8
+	VMULPS Z8, Z7, Z7
+	VADDPS.BCST constants<>+64(SB), Z7, Z8
+	VMULPS.BCST constants<>+768(SB), Z8, Z9
+	VCMPPS $0x1e, Z8, Z2, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS Z9, Z8, K2, Z9
+	VPADDD.BCST constants<>+800(SB), Z9, Z9
+	VANDPS.BCST constants<>+832(SB), Z9, Z11
+	VPADDD.BCST constants<>+864(SB), Z11, Z11
+	VSUBPS.BCST constants<>+64(SB), Z11, Z12
+	VADDPS.BCST constants<>+64(SB), Z11, Z11
+	VDIVPS Z11, Z12, Z11
+	VMULPS Z11, Z11, Z12
+	VMULPS Z12, Z12, Z13
+	VBROADCASTSS constants<>+896(SB), Z14
+	VFMADD213PS.BCST constants<>+928(SB), Z13, Z14
+	VFMADD213PS.BCST constants<>+640(SB), Z13, Z14
+	VBROADCASTSS constants<>+960(SB), Z15
+	VFMADD213PS.BCST constants<>+992(SB), Z13, Z15
+	VFMADD231PS Z12, Z15, Z14
+	VMULPS Z14, Z11, Z11
+	VPSRLD $23, Z9, Z9
+	VORPS.BCST constants<>+768(SB), Z9, Z9
+	VSUBPS.BCST constants<>+448(SB), Z9, Z9
+	VANDPS.BCST constants<>+1024(SB), Z10, Z10
+	VSUBPS Z10, Z9, Z9
+	VFMADD231PS.BCST constants<>+1056(SB), Z9, Z11
+	VCMPPS $0x1e, Z8, Z3, K2
+	VPMOVM2D K2, Z9
+	VPMOVD2M Z9, K2
+	VBLENDMPS.BCST constants<>+480(SB), Z11, K2, Z9
+	VCMPPS.BCST $0x00, constants<>+0(SB), Z8, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS.BCST constants<>+1088(SB), Z9, K2, Z9
+	VCMPPS $0x1e, Z8, Z4, K2
+	VPMOVM2D K2, Z10
+	VPMOVD2M Z10, K2
+	VBLENDMPS Z9, Z8, K2, Z9
+	VSUBPS.BCST constants<>+64(SB), Z8, Z10
+	VSUBPS Z10, Z7, Z7
+	VDIVPS Z8, Z7, Z7
+	VCMPPS $0x00, Z7, Z7, K2
+	VPMOVM2D K2, Z8
+	VANDPS Z7, Z8, Z7
+	VADDPS Z9, Z7, Z7
+	VCMPPS $0x1e, Z6, Z5, K2
+	VPMOVM2D K2, Z8
+	VANDNPS Z7, Z8, Z7
+	VCMPPS.BCST $0x1e, constants<>+1152(SB), Z6, K2
+	VPMOVM2D K2, Z8
+	VPMOVD2M Z8, K2
+	VBLENDMPS Z6, Z7, K2, Z6
+	VMOVUPS Z6, K1, (R9)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 
@@ -18416,6 +20563,142 @@ done:
 	VZEROUPPER
 	RET
 
+// func rowMaximaF64(dst []float64, x []float64, width int)
+TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
+	MOVQ dst_base+0(FP), DI
+	MOVQ dst_len+8(FP), CX
+	MOVQ x_base+24(FP), SI
+	MOVQ width+48(FP), BX
+	SHLQ $3, BX
+	SUBQ $32, BX
+
+row:
+	VMOVUPS (SI)(BX*1), Y0
+	VCMPPD $0x03, Y0, Y0, Y1
+	XORQ DX, DX
+
+vector:
+	VMOVUPS (SI)(DX*1), Y2
+	VMAXPD Y2, Y0, Y0
+	VCMPPD $0x03, Y2, Y2, Y2
+	VORPS Y2, Y1, Y1
+	ADDQ $32, DX
+	CMPQ DX, BX
+	JB vector
+	VEXTRACTF128 $1, Y0, X2
+	VMAXPD X2, X0, X0
+	VEXTRACTF128 $1, Y1, X2
+	VORPS X2, X1, X1
+	VPSRLDQ $8, X0, X2
+	VMAXPD X2, X0, X0
+	VPSRLDQ $8, X1, X2
+	VORPS X2, X1, X1
+	VORPS X1, X0, X0
+	VMOVSD X0, (DI)
+	ADDQ $8, DI
+	LEAQ 32(SI)(BX*1), SI
+	DECQ CX
+	JNZ row
+	VZEROUPPER
+	RET
+
+// func streamLinesF64(dst []float64, x []float64)
+TEXT ·streamLinesF64(SB), NOSPLIT, $0-48
+	MOVQ dst_base+0(FP), DI
+	MOVQ x_base+24(FP), SI
+	MOVQ x_len+32(FP), CX
+	SHLQ $3, CX
+	XORQ DX, DX
+	PCALIGN $32
+
+line:
+	VMOVUPS (SI)(DX*1), Y0
+	VMOVUPS 32(SI)(DX*1), Y1
+	VMOVNTPS Y0, (DI)(DX*1)
+	VMOVNTPS Y1, 32(DI)(DX*1)
+	ADDQ $64, DX
+	CMPQ DX, CX
+	JB line
+	VZEROUPPER
+	RET
+
+// func fenceF64()
+TEXT ·fenceF64(SB), NOSPLIT, $0-0
+	SFENCE
+	RET
+
+// func poolBandF64(y []float64, x []float64, m *Image)
+TEXT ·poolBandF64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), SI
+	MOVQ y_base+0(FP), DI
+	MOVQ m+48(FP), AX
+	MOVQ Image_OH(AX), CX
+	MOVQ Image_W(AX), R8
+	SHLQ $3, R8
+	MOVQ Image_OW(AX), R9
+	SHLQ $3, R9
+
+loop:
+	VMOVUPS (SI), Y0
+	VMOVUPS (SI)(R8*1), Y1
+	VCMPPD $3, Y1, Y0, Y2
+	VMAXPD Y1, Y0, Y0
+	VPERMILPS $0x4e, Y0, Y1
+	VMAXPD Y1, Y0, Y0
+	VPERMILPS $0x4e, Y2, Y3
+	VORPS Y2, Y0, Y0
+	VORPS Y3, Y0, Y0
+	VPERMPD $0x08, Y0, Y0
+	VMOVUPS X0, (DI)
+	LEAQ (SI)(R8*2), SI
+	ADDQ R9, DI
+	DECQ CX
+	JNZ loop
+	VZEROUPPER
+	RET
+
+// func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
+TEXT ·poolBandDiffF64(SB), NOSPLIT, $0-104
+	MOVQ dx_base+0(FP), DX
+	MOVQ dy_base+72(FP), BX
+	MOVQ x_base+24(FP), SI
+	MOVQ y_base+48(FP), DI
+	MOVQ m+96(FP), AX
+	MOVQ Image_OH(AX), CX
+	MOVQ Image_W(AX), R8
+	SHLQ $3, R8
+	MOVQ Image_OW(AX), R9
+	SHLQ $3, R9
+
+loop:
+	VMOVUPS (SI), Y0
+	VMOVUPS (SI)(R8*1), Y1
+	VBROADCASTF128 (DI), Y2
+	VPERMILPD $0x0c, Y2, Y2
+	VBROADCASTF128 (BX), Y3
+	VPERMILPD $0x0c, Y3, Y3
+	VCMPPD $0, Y2, Y0, Y4
+	VPSLLDQ $8, Y4, Y5
+	VANDNPS Y4, Y5, Y5
+	VANDPS Y3, Y5, Y5
+	VMOVUPS Y5, (DX)
+	VPERMILPS $0x4e, Y4, Y5
+	VORPS Y4, Y5, Y5
+	VANDNPS Y3, Y5, Y3
+	VCMPPD $0, Y2, Y1, Y4
+	VPSLLDQ $8, Y4, Y5
+	VANDNPS Y4, Y5, Y5
+	VANDPS Y3, Y5, Y5
+	VMOVUPS Y5, (DX)(R8*1)
+	LEAQ (DX)(R8*2), DX
+	ADDQ R9, BX
+	LEAQ (SI)(R8*2), SI
+	ADDQ R9, DI
+	DECQ CX
+	JNZ loop
+	VZEROUPPER
+	RET
+
 // func addF64(dst []float64, x []float64, y []float64)
 TEXT ·addF64(SB), NOSPLIT, $0-72
 	MOVQ x_base+24(FP), R8
@@ -20524,139 +22807,2251 @@ done:
 	VZEROUPPER
 	RET
 
-// func rowMaximaF64(dst []float64, x []float64, width int)
-TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
-	MOVQ dst_base+0(FP), DI
-	MOVQ dst_len+8(FP), CX
-	MOVQ x_base+24(FP), SI
-	MOVQ width+48(FP), BX
+// func addAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·addAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
 	SHLQ $3, BX
-	SUBQ $32, BX
-
-row:
-	VMOVUPS (SI)(BX*1), Y0
-	VCMPPD $0x03, Y0, Y0, Y1
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
 	XORQ DX, DX
-
-vector:
-	VMOVUPS (SI)(DX*1), Y2
-	VMAXPD Y2, Y0, Y0
-	VCMPPD $0x03, Y2, Y2, Y2
-	VORPS Y2, Y1, Y1
-	ADDQ $32, DX
-	CMPQ DX, BX
-	JB vector
-	VEXTRACTF128 $1, Y0, X2
-	VMAXPD X2, X0, X0
-	VEXTRACTF128 $1, Y1, X2
-	VORPS X2, X1, X1
-	VPSRLDQ $8, X0, X2
-	VMAXPD X2, X0, X0
-	VPSRLDQ $8, X1, X2
-	VORPS X2, X1, X1
-	VORPS X1, X0, X0
-	VMOVSD X0, (DI)
-	ADDQ $8, DI
-	LEAQ 32(SI)(BX*1), SI
-	DECQ CX
-	JNZ row
-	VZEROUPPER
-	RET
-
-// func streamLinesF64(dst []float64, x []float64)
-TEXT ·streamLinesF64(SB), NOSPLIT, $0-48
-	MOVQ dst_base+0(FP), DI
-	MOVQ x_base+24(FP), SI
-	MOVQ x_len+32(FP), CX
-	SHLQ $3, CX
-	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
 	PCALIGN $32
 
-line:
-	VMOVUPS (SI)(DX*1), Y0
-	VMOVUPS 32(SI)(DX*1), Y1
-	VMOVNTPS Y0, (DI)(DX*1)
-	VMOVNTPS Y1, 32(DI)(DX*1)
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VADDPD Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
 	ADDQ $64, DX
-	CMPQ DX, CX
-	JB line
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VADDPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 
-// func fenceF64()
-TEXT ·fenceF64(SB), NOSPLIT, $0-0
-	SFENCE
-	RET
-
-// func poolBandF64(y []float64, x []float64, m *Image)
-TEXT ·poolBandF64(SB), NOSPLIT, $0-56
-	MOVQ x_base+24(FP), SI
-	MOVQ y_base+0(FP), DI
-	MOVQ m+48(FP), AX
-	MOVQ Image_OH(AX), CX
-	MOVQ Image_W(AX), R8
-	SHLQ $3, R8
-	MOVQ Image_OW(AX), R9
-	SHLQ $3, R9
+// func subAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·subAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
 
 loop:
-	VMOVUPS (SI), Y0
-	VMOVUPS (SI)(R8*1), Y1
-	VCMPPD $3, Y1, Y0, Y2
-	VMAXPD Y1, Y0, Y0
-	VPERMILPS $0x4e, Y0, Y1
-	VMAXPD Y1, Y0, Y0
-	VPERMILPS $0x4e, Y2, Y3
-	VORPS Y2, Y0, Y0
-	VORPS Y3, Y0, Y0
-	VPERMPD $0x08, Y0, Y0
-	VMOVUPS X0, (DI)
-	LEAQ (SI)(R8*2), SI
-	ADDQ R9, DI
-	DECQ CX
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VSUBPD Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
 	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VSUBPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 
-// func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
-TEXT ·poolBandDiffF64(SB), NOSPLIT, $0-104
-	MOVQ dx_base+0(FP), DX
-	MOVQ dy_base+72(FP), BX
-	MOVQ x_base+24(FP), SI
-	MOVQ y_base+48(FP), DI
-	MOVQ m+96(FP), AX
-	MOVQ Image_OH(AX), CX
-	MOVQ Image_W(AX), R8
-	SHLQ $3, R8
-	MOVQ Image_OW(AX), R9
-	SHLQ $3, R9
+// func mulAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·mulAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
 
 loop:
-	VMOVUPS (SI), Y0
-	VMOVUPS (SI)(R8*1), Y1
-	VBROADCASTF128 (DI), Y2
-	VPERMILPD $0x0c, Y2, Y2
-	VBROADCASTF128 (BX), Y3
-	VPERMILPD $0x0c, Y3, Y3
-	VCMPPD $0, Y2, Y0, Y4
-	VPSLLDQ $8, Y4, Y5
-	VANDNPS Y4, Y5, Y5
-	VANDPS Y3, Y5, Y5
-	VMOVUPS Y5, (DX)
-	VPERMILPS $0x4e, Y4, Y5
-	VORPS Y4, Y5, Y5
-	VANDNPS Y3, Y5, Y3
-	VCMPPD $0, Y2, Y1, Y4
-	VPSLLDQ $8, Y4, Y5
-	VANDNPS Y4, Y5, Y5
-	VANDPS Y3, Y5, Y5
-	VMOVUPS Y5, (DX)(R8*1)
-	LEAQ (DX)(R8*2), DX
-	ADDQ R9, BX
-	LEAQ (SI)(R8*2), SI
-	ADDQ R9, DI
-	DECQ CX
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
 	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·divAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VDIVPD Z1, Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VDIVPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func mulAddAVX512F64(dst []float64, x []float64, y []float64, z []float64)
+TEXT ·mulAddAVX512F64(SB), NOSPLIT, $0-96
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ z_base+72(FP), R10
+	MOVQ dst_base+0(FP), R11
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	ADDQ CX, R11
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS (R10)(DX*1), Z1
+	VADDPD Z1, Z0, Z0
+	VMOVUPS Z0, (R11)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS.Z (R10)(DX*1), K1, Z1
+	VADDPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R11)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divOrInfAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·divOrInfAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VDIVPD Z1, Z0, Z0
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VPMOVQ2M Z1, K2
+	VBLENDMPD.BCST constants<>+1184(SB), Z0, K2, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VDIVPD Z1, Z0, Z0
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VPMOVQ2M Z1, K2
+	VBLENDMPD.BCST constants<>+1184(SB), Z0, K2, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func largerAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·largerAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ y_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VMAXPD Z1, Z0, Z1
+	VCMPPD $0x00, Z0, Z0, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD Z1, Z0, K2, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VMAXPD Z1, Z0, Z1
+	VCMPPD $0x00, Z0, Z0, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD Z1, Z0, K2, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func equalAVX512F64(dst []float64, x []float64, y []float64)
+TEXT ·equalAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ y_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VCMPPD $0x00, Z1, Z0, K2
+	VPMOVM2Q K2, Z0
+	VANDPD.BCST constants<>+1216(SB), Z0, Z0
+	VMOVUPS Z0, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VCMPPD $0x00, Z1, Z0, K2
+	VPMOVM2Q K2, Z0
+	VANDPD.BCST constants<>+1216(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func shiftAVX512F64(dst []float64, x []float64, by float64)
+TEXT ·shiftAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VADDPD Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VADDPD Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func subFromAVX512F64(dst []float64, x []float64, from float64)
+TEXT ·subFromAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ from+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VSUBPD Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VSUBPD Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divByAVX512F64(dst []float64, x []float64, by float64)
+TEXT ·divByAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VDIVPD Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VDIVPD Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func scaleAVX512F64(dst []float64, x []float64, by float64)
+TEXT ·scaleAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ by+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VMULPD Z0, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VMULPD Z0, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func divideWhereAVX512F64(dst []float64, x []float64, gate []float64, by float64)
+TEXT ·divideWhereAVX512F64(SB), NOSPLIT, $0-80
+	MOVQ gate_base+48(FP), R8
+	MOVQ x_base+24(FP), R9
+	MOVQ dst_base+0(FP), R10
+	LEAQ by+72(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VDIVPD Z0, Z2, Z2
+	VANDNPD Z2, Z1, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VDIVPD Z0, Z2, Z2
+	VANDNPD Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func belowAVX512F64(dst []float64, x []float64, bound float64)
+TEXT ·belowAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD $0x1e, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD $0x1e, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func aboveAVX512F64(dst []float64, x []float64, bound float64)
+TEXT ·aboveAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD $0x1e, Z0, Z1, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD $0x1e, Z0, Z1, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func atMostAVX512F64(dst []float64, x []float64, bound float64)
+TEXT ·atMostAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD $0x1d, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD $0x1d, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func atLeastAVX512F64(dst []float64, x []float64, bound float64)
+TEXT ·atLeastAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD $0x1d, Z0, Z1, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD $0x1d, Z0, Z1, K2
+	VPMOVM2Q K2, Z1
+	VANDPD.BCST constants<>+1216(SB), Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func clipAVX512F64(dst []float64, x []float64, bound float64)
+TEXT ·clipAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bound+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	VMULPD.BCST constants<>+1248(SB), Z0, Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VCMPPD $0x1e, Z0, Z2, K2
+	VPMOVM2Q K2, Z3
+	VPMOVQ2M Z3, K2
+	VBLENDMPD Z0, Z2, K2, Z3
+	VCMPPD $0x1e, Z2, Z1, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD Z1, Z3, K2, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VCMPPD $0x1e, Z0, Z2, K2
+	VPMOVM2Q K2, Z3
+	VPMOVQ2M Z3, K2
+	VBLENDMPD Z0, Z2, K2, Z3
+	VCMPPD $0x1e, Z2, Z1, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD Z1, Z3, K2, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func signAVX512F64(dst []float64, x []float64)
+TEXT ·signAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+0(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VCMPPD.BCST $0x1e, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD.BCST constants<>+1216(SB), Z1, K2, Z2
+	VCMPPD $0x1e, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VPMOVQ2M Z1, K2
+	VBLENDMPD.BCST constants<>+1248(SB), Z2, K2, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VCMPPD.BCST $0x1e, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z2
+	VPMOVQ2M Z2, K2
+	VBLENDMPD.BCST constants<>+1216(SB), Z1, K2, Z2
+	VCMPPD $0x1e, Z1, Z0, K2
+	VPMOVM2Q K2, Z1
+	VPMOVQ2M Z1, K2
+	VBLENDMPD.BCST constants<>+1248(SB), Z2, K2, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyEachAVX512F64(dst []float64, x []float64, bias []float64)
+TEXT ·rectifyEachAVX512F64(SB), NOSPLIT, $0-72
+	MOVQ x_base+24(FP), R8
+	MOVQ bias_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	VBROADCASTSD constants<>+0(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VADDPD Z2, Z1, Z1
+	VMAXPD Z1, Z0, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VADDPD Z2, Z1, Z1
+	VMAXPD Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyOneAVX512F64(dst []float64, x []float64, bias float64)
+TEXT ·rectifyOneAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ bias+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	VBROADCASTSD constants<>+0(SB), Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VADDPD Z0, Z2, Z2
+	VMAXPD Z2, Z1, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VADDPD Z0, Z2, Z2
+	VMAXPD Z2, Z1, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyDiffEachAVX512F64(dst []float64, x []float64, dy []float64, bias []float64)
+TEXT ·rectifyDiffEachAVX512F64(SB), NOSPLIT, $0-96
+	MOVQ x_base+24(FP), R8
+	MOVQ bias_base+72(FP), R9
+	MOVQ dy_base+48(FP), R10
+	MOVQ dst_base+0(FP), R11
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	ADDQ CX, R11
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMOVUPS (R9)(DX*1), Z1
+	VADDPD Z1, Z0, Z0
+	VCMPPD.BCST $0x1d, constants<>+0(SB), Z0, K2
+	VPMOVM2Q K2, Z0
+	VMOVUPS (R10)(DX*1), Z1
+	VANDPD Z1, Z0, Z0
+	VMOVUPS Z0, (R11)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMOVUPS.Z (R9)(DX*1), K1, Z1
+	VADDPD Z1, Z0, Z0
+	VCMPPD.BCST $0x1d, constants<>+0(SB), Z0, K2
+	VPMOVM2Q K2, Z0
+	VMOVUPS.Z (R10)(DX*1), K1, Z1
+	VANDPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R11)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func rectifyDiffOneAVX512F64(dst []float64, x []float64, dy []float64, bias float64)
+TEXT ·rectifyDiffOneAVX512F64(SB), NOSPLIT, $0-80
+	MOVQ x_base+24(FP), R8
+	MOVQ dy_base+48(FP), R9
+	MOVQ dst_base+0(FP), R10
+	LEAQ bias+72(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	ADDQ CX, R10
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VADDPD Z0, Z1, Z1
+	VCMPPD.BCST $0x1d, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VMOVUPS (R9)(DX*1), Z2
+	VANDPD Z2, Z1, Z1
+	VMOVUPS Z1, (R10)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VADDPD Z0, Z1, Z1
+	VCMPPD.BCST $0x1d, constants<>+0(SB), Z1, K2
+	VPMOVM2Q K2, Z1
+	VMOVUPS.Z (R9)(DX*1), K1, Z2
+	VANDPD Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R10)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func expAVX512F64(dst []float64, x []float64, less float64)
+TEXT ·expAVX512F64(SB), NOSPLIT, $0-56
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	LEAQ less+48(FP), AX
+	VBROADCASTSD 0(AX), Z0
+	VBROADCASTSD constants<>+1280(SB), Z1
+	VBROADCASTSD constants<>+1312(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VSUBPD Z0, Z3, Z3
+	VMINPD Z3, Z1, Z3
+	VMAXPD Z3, Z2, Z3
+	VMULPD.BCST constants<>+1344(SB), Z3, Z4
+	VRNDSCALEPD $0, Z4, Z4
+	VMULPD.BCST constants<>+1376(SB), Z4, Z5
+	VSUBPD Z5, Z3, Z3
+	VMULPD.BCST constants<>+1408(SB), Z4, Z5
+	VSUBPD Z5, Z3, Z3
+	VMULPD Z3, Z3, Z5
+	VBROADCASTSD constants<>+1440(SB), Z6
+	VFMADD213PD.BCST constants<>+1472(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1504(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1536(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1568(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1600(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1216(SB), Z5, Z6
+	VBROADCASTSD constants<>+1632(SB), Z7
+	VFMADD213PD.BCST constants<>+1664(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1696(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1728(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1760(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1792(SB), Z5, Z7
+	VFMADD231PD Z3, Z7, Z6
+	VMULPD Z6, Z3, Z3
+	VADDPD.BCST constants<>+1216(SB), Z3, Z3
+	VMULPD.BCST constants<>+1792(SB), Z4, Z5
+	VRNDSCALEPD $0, Z5, Z5
+	VSUBPD Z5, Z4, Z4
+	VADDPD.BCST constants<>+1824(SB), Z4, Z4
+	VPSLLQ $52, Z4, Z4
+	VMULPD Z4, Z3, Z3
+	VADDPD.BCST constants<>+1824(SB), Z5, Z4
+	VPSLLQ $52, Z4, Z4
+	VMULPD Z4, Z3, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VSUBPD Z0, Z3, Z3
+	VMINPD Z3, Z1, Z3
+	VMAXPD Z3, Z2, Z3
+	VMULPD.BCST constants<>+1344(SB), Z3, Z4
+	VRNDSCALEPD $0, Z4, Z4
+	VMULPD.BCST constants<>+1376(SB), Z4, Z5
+	VSUBPD Z5, Z3, Z3
+	VMULPD.BCST constants<>+1408(SB), Z4, Z5
+	VSUBPD Z5, Z3, Z3
+	VMULPD Z3, Z3, Z5
+	VBROADCASTSD constants<>+1440(SB), Z6
+	VFMADD213PD.BCST constants<>+1472(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1504(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1536(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1568(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1600(SB), Z5, Z6
+	VFMADD213PD.BCST constants<>+1216(SB), Z5, Z6
+	VBROADCASTSD constants<>+1632(SB), Z7
+	VFMADD213PD.BCST constants<>+1664(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1696(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1728(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1760(SB), Z5, Z7
+	VFMADD213PD.BCST constants<>+1792(SB), Z5, Z7
+	VFMADD231PD Z3, Z7, Z6
+	VMULPD Z6, Z3, Z3
+	VADDPD.BCST constants<>+1216(SB), Z3, Z3
+	VMULPD.BCST constants<>+1792(SB), Z4, Z5
+	VRNDSCALEPD $0, Z5, Z5
+	VSUBPD Z5, Z4, Z4
+	VADDPD.BCST constants<>+1824(SB), Z4, Z4
+	VPSLLQ $52, Z4, Z4
+	VMULPD Z4, Z3, Z3
+	VADDPD.BCST constants<>+1824(SB), Z5, Z4
+	VPSLLQ $52, Z4, Z4
+	VMULPD Z4, Z3, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func absEachAVX512F64(dst []float64, x []float64)
+TEXT ·absEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VANDPD.BCST constants<>+1856(SB), Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VANDPD.BCST constants<>+1856(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func negEachAVX512F64(dst []float64, x []float64)
+TEXT ·negEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VXORPD.BCST constants<>+1888(SB), Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VXORPD.BCST constants<>+1888(SB), Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func invEachAVX512F64(dst []float64, x []float64)
+TEXT ·invEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1216(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VDIVPD Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VDIVPD Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func squareEachAVX512F64(dst []float64, x []float64)
+TEXT ·squareEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMULPD Z0, Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMULPD Z0, Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func cubeEachAVX512F64(dst []float64, x []float64)
+TEXT ·cubeEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VMULPD Z0, Z0, Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VMULPD Z0, Z0, Z1
+	VMULPD Z1, Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func sqrtEachAVX512F64(dst []float64, x []float64)
+TEXT ·sqrtEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z0
+	VSQRTPD Z0, Z0
+	VMOVUPS Z0, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z0
+	VSQRTPD Z0, Z0
+	VMOVUPS Z0, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func invSqrtEachAVX512F64(dst []float64, x []float64)
+TEXT ·invSqrtEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1216(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VSQRTPD Z1, Z1
+	VDIVPD Z1, Z0, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VSQRTPD Z1, Z1
+	VDIVPD Z1, Z0, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func expEachAVX512F64(dst []float64, x []float64)
+TEXT ·expEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1280(SB), Z0
+	VBROADCASTSD constants<>+1312(SB), Z1
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z2
+	VMINPD Z2, Z0, Z2
+	VMAXPD Z2, Z1, Z2
+	VMULPD.BCST constants<>+1344(SB), Z2, Z3
+	VRNDSCALEPD $0, Z3, Z3
+	VMULPD.BCST constants<>+1376(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD.BCST constants<>+1408(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD Z2, Z2, Z4
+	VBROADCASTSD constants<>+1440(SB), Z5
+	VFMADD213PD.BCST constants<>+1472(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1504(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1536(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1568(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1600(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1216(SB), Z4, Z5
+	VBROADCASTSD constants<>+1632(SB), Z6
+	VFMADD213PD.BCST constants<>+1664(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1696(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1728(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1760(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1792(SB), Z4, Z6
+	VFMADD231PD Z2, Z6, Z5
+	VMULPD Z5, Z2, Z2
+	VADDPD.BCST constants<>+1216(SB), Z2, Z2
+	VMULPD.BCST constants<>+1792(SB), Z3, Z4
+	VRNDSCALEPD $0, Z4, Z4
+	VSUBPD Z4, Z3, Z3
+	VADDPD.BCST constants<>+1824(SB), Z3, Z3
+	VPSLLQ $52, Z3, Z3
+	VMULPD Z3, Z2, Z2
+	VADDPD.BCST constants<>+1824(SB), Z4, Z3
+	VPSLLQ $52, Z3, Z3
+	VMULPD Z3, Z2, Z2
+	VMOVUPS Z2, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z2
+	VMINPD Z2, Z0, Z2
+	VMAXPD Z2, Z1, Z2
+	VMULPD.BCST constants<>+1344(SB), Z2, Z3
+	VRNDSCALEPD $0, Z3, Z3
+	VMULPD.BCST constants<>+1376(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD.BCST constants<>+1408(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD Z2, Z2, Z4
+	VBROADCASTSD constants<>+1440(SB), Z5
+	VFMADD213PD.BCST constants<>+1472(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1504(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1536(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1568(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1600(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1216(SB), Z4, Z5
+	VBROADCASTSD constants<>+1632(SB), Z6
+	VFMADD213PD.BCST constants<>+1664(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1696(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1728(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1760(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1792(SB), Z4, Z6
+	VFMADD231PD Z2, Z6, Z5
+	VMULPD Z5, Z2, Z2
+	VADDPD.BCST constants<>+1216(SB), Z2, Z2
+	VMULPD.BCST constants<>+1792(SB), Z3, Z4
+	VRNDSCALEPD $0, Z4, Z4
+	VSUBPD Z4, Z3, Z3
+	VADDPD.BCST constants<>+1824(SB), Z3, Z3
+	VPSLLQ $52, Z3, Z3
+	VMULPD Z3, Z2, Z2
+	VADDPD.BCST constants<>+1824(SB), Z4, Z3
+	VPSLLQ $52, Z3, Z3
+	VMULPD Z3, Z2, Z2
+	VMOVUPS Z2, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func tanhEachAVX512F64(dst []float64, x []float64)
+TEXT ·tanhEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1920(SB), Z0
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z1
+	VANDPD.BCST constants<>+1856(SB), Z1, Z2
+	VMINPD Z2, Z0, Z2
+	VADDPD Z2, Z2, Z2
+	VMULPD.BCST constants<>+1344(SB), Z2, Z3
+	VRNDSCALEPD $0, Z3, Z3
+	VMULPD.BCST constants<>+1376(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD.BCST constants<>+1408(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD Z2, Z2, Z4
+	VBROADCASTSD constants<>+1440(SB), Z5
+	VFMADD213PD.BCST constants<>+1472(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1504(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1536(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1568(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1600(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1216(SB), Z4, Z5
+	VBROADCASTSD constants<>+1632(SB), Z6
+	VFMADD213PD.BCST constants<>+1664(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1696(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1728(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1760(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1792(SB), Z4, Z6
+	VFMADD231PD Z2, Z6, Z5
+	VMULPD Z5, Z2, Z2
+	VADDPD.BCST constants<>+1824(SB), Z3, Z3
+	VPSLLQ $52, Z3, Z3
+	VADDPD.BCST constants<>+1248(SB), Z3, Z4
+	VFMADD231PD Z3, Z2, Z4
+	VADDPD.BCST constants<>+1952(SB), Z4, Z2
+	VDIVPD Z2, Z4, Z2
+	VANDPD.BCST constants<>+1888(SB), Z1, Z1
+	VORPD Z2, Z1, Z1
+	VMOVUPS Z1, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z1
+	VANDPD.BCST constants<>+1856(SB), Z1, Z2
+	VMINPD Z2, Z0, Z2
+	VADDPD Z2, Z2, Z2
+	VMULPD.BCST constants<>+1344(SB), Z2, Z3
+	VRNDSCALEPD $0, Z3, Z3
+	VMULPD.BCST constants<>+1376(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD.BCST constants<>+1408(SB), Z3, Z4
+	VSUBPD Z4, Z2, Z2
+	VMULPD Z2, Z2, Z4
+	VBROADCASTSD constants<>+1440(SB), Z5
+	VFMADD213PD.BCST constants<>+1472(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1504(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1536(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1568(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1600(SB), Z4, Z5
+	VFMADD213PD.BCST constants<>+1216(SB), Z4, Z5
+	VBROADCASTSD constants<>+1632(SB), Z6
+	VFMADD213PD.BCST constants<>+1664(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1696(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1728(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1760(SB), Z4, Z6
+	VFMADD213PD.BCST constants<>+1792(SB), Z4, Z6
+	VFMADD231PD Z2, Z6, Z5
+	VMULPD Z5, Z2, Z2
+	VADDPD.BCST constants<>+1824(SB), Z3, Z3
+	VPSLLQ $52, Z3, Z3
+	VADDPD.BCST constants<>+1248(SB), Z3, Z4
+	VFMADD231PD Z3, Z2, Z4
+	VADDPD.BCST constants<>+1952(SB), Z4, Z2
+	VDIVPD Z2, Z4, Z2
+	VANDPD.BCST constants<>+1888(SB), Z1, Z1
+	VORPD Z2, Z1, Z1
+	VMOVUPS Z1, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func sigmoidEachAVX512F64(dst []float64, x []float64)
+TEXT ·sigmoidEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1984(SB), Z0
+	VBROADCASTSD constants<>+2016(SB), Z1
+	VBROADCASTSD constants<>+1216(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VMINPD Z3, Z1, Z4
+	VMAXPD Z4, Z0, Z4
+	VXORPD.BCST constants<>+1888(SB), Z4, Z4
+	VMULPD.BCST constants<>+1344(SB), Z4, Z5
+	VRNDSCALEPD $0, Z5, Z5
+	VMULPD.BCST constants<>+1376(SB), Z5, Z6
+	VSUBPD Z6, Z4, Z4
+	VMULPD.BCST constants<>+1408(SB), Z5, Z6
+	VSUBPD Z6, Z4, Z4
+	VMULPD Z4, Z4, Z6
+	VBROADCASTSD constants<>+1440(SB), Z7
+	VFMADD213PD.BCST constants<>+1472(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1504(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1536(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1568(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1600(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1216(SB), Z6, Z7
+	VBROADCASTSD constants<>+1632(SB), Z8
+	VFMADD213PD.BCST constants<>+1664(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1696(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1728(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1760(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1792(SB), Z6, Z8
+	VFMADD231PD Z4, Z8, Z7
+	VMULPD Z7, Z4, Z4
+	VADDPD.BCST constants<>+1824(SB), Z5, Z5
+	VPSLLQ $52, Z5, Z5
+	VADDPD.BCST constants<>+1216(SB), Z5, Z6
+	VFMADD231PD Z5, Z4, Z6
+	VDIVPD Z6, Z2, Z4
+	VCMPPD $0x1e, Z3, Z0, K2
+	VPMOVM2Q K2, Z5
+	VANDNPD Z4, Z5, Z4
+	VCMPPD.BCST $0x1e, constants<>+2016(SB), Z3, K2
+	VPMOVM2Q K2, Z3
+	VPMOVQ2M Z3, K2
+	VBLENDMPD.BCST constants<>+1216(SB), Z4, K2, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VMINPD Z3, Z1, Z4
+	VMAXPD Z4, Z0, Z4
+	VXORPD.BCST constants<>+1888(SB), Z4, Z4
+	VMULPD.BCST constants<>+1344(SB), Z4, Z5
+	VRNDSCALEPD $0, Z5, Z5
+	VMULPD.BCST constants<>+1376(SB), Z5, Z6
+	VSUBPD Z6, Z4, Z4
+	VMULPD.BCST constants<>+1408(SB), Z5, Z6
+	VSUBPD Z6, Z4, Z4
+	VMULPD Z4, Z4, Z6
+	VBROADCASTSD constants<>+1440(SB), Z7
+	VFMADD213PD.BCST constants<>+1472(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1504(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1536(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1568(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1600(SB), Z6, Z7
+	VFMADD213PD.BCST constants<>+1216(SB), Z6, Z7
+	VBROADCASTSD constants<>+1632(SB), Z8
+	VFMADD213PD.BCST constants<>+1664(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1696(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1728(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1760(SB), Z6, Z8
+	VFMADD213PD.BCST constants<>+1792(SB), Z6, Z8
+	VFMADD231PD Z4, Z8, Z7
+	VMULPD Z7, Z4, Z4
+	VADDPD.BCST constants<>+1824(SB), Z5, Z5
+	VPSLLQ $52, Z5, Z5
+	VADDPD.BCST constants<>+1216(SB), Z5, Z6
+	VFMADD231PD Z5, Z4, Z6
+	VDIVPD Z6, Z2, Z4
+	VCMPPD $0x1e, Z3, Z0, K2
+	VPMOVM2Q K2, Z5
+	VANDNPD Z4, Z5, Z4
+	VCMPPD.BCST $0x1e, constants<>+2016(SB), Z3, K2
+	VPMOVM2Q K2, Z3
+	VPMOVQ2M Z3, K2
+	VBLENDMPD.BCST constants<>+1216(SB), Z4, K2, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func lnEachAVX512F64(dst []float64, x []float64)
+TEXT ·lnEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+2048(SB), Z0
+	VBROADCASTSD constants<>+0(SB), Z1
+	VBROADCASTSD constants<>+1184(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VMULPD.BCST constants<>+2080(SB), Z3, Z4
+	VCMPPD $0x1e, Z3, Z0, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD Z4, Z3, K2, Z4
+	VPADDQ.BCST constants<>+2112(SB), Z4, Z4
+	VANDPD.BCST constants<>+2144(SB), Z4, Z6
+	VPADDQ.BCST constants<>+2176(SB), Z6, Z6
+	VSUBPD.BCST constants<>+1216(SB), Z6, Z7
+	VADDPD.BCST constants<>+1216(SB), Z6, Z6
+	VDIVPD Z6, Z7, Z6
+	VMULPD Z6, Z6, Z7
+	VMULPD Z7, Z7, Z8
+	VBROADCASTSD constants<>+2208(SB), Z9
+	VFMADD213PD.BCST constants<>+2240(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2272(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2304(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2336(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+1952(SB), Z8, Z9
+	VBROADCASTSD constants<>+2368(SB), Z10
+	VFMADD213PD.BCST constants<>+2400(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2432(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2464(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2496(SB), Z8, Z10
+	VFMADD231PD Z7, Z10, Z9
+	VMULPD Z9, Z6, Z6
+	VPSRLQ $52, Z4, Z4
+	VORPD.BCST constants<>+2080(SB), Z4, Z4
+	VSUBPD.BCST constants<>+1824(SB), Z4, Z4
+	VANDPD.BCST constants<>+2528(SB), Z5, Z5
+	VSUBPD Z5, Z4, Z4
+	VFMADD231PD.BCST constants<>+2560(SB), Z4, Z6
+	VCMPPD $0x1e, Z3, Z1, K2
+	VPMOVM2Q K2, Z4
+	VPMOVQ2M Z4, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z6, K2, Z4
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z3, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z4, K2, Z4
+	VCMPPD $0x1e, Z3, Z2, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD Z4, Z3, K2, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VMULPD.BCST constants<>+2080(SB), Z3, Z4
+	VCMPPD $0x1e, Z3, Z0, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD Z4, Z3, K2, Z4
+	VPADDQ.BCST constants<>+2112(SB), Z4, Z4
+	VANDPD.BCST constants<>+2144(SB), Z4, Z6
+	VPADDQ.BCST constants<>+2176(SB), Z6, Z6
+	VSUBPD.BCST constants<>+1216(SB), Z6, Z7
+	VADDPD.BCST constants<>+1216(SB), Z6, Z6
+	VDIVPD Z6, Z7, Z6
+	VMULPD Z6, Z6, Z7
+	VMULPD Z7, Z7, Z8
+	VBROADCASTSD constants<>+2208(SB), Z9
+	VFMADD213PD.BCST constants<>+2240(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2272(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2304(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+2336(SB), Z8, Z9
+	VFMADD213PD.BCST constants<>+1952(SB), Z8, Z9
+	VBROADCASTSD constants<>+2368(SB), Z10
+	VFMADD213PD.BCST constants<>+2400(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2432(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2464(SB), Z8, Z10
+	VFMADD213PD.BCST constants<>+2496(SB), Z8, Z10
+	VFMADD231PD Z7, Z10, Z9
+	VMULPD Z9, Z6, Z6
+	VPSRLQ $52, Z4, Z4
+	VORPD.BCST constants<>+2080(SB), Z4, Z4
+	VSUBPD.BCST constants<>+1824(SB), Z4, Z4
+	VANDPD.BCST constants<>+2528(SB), Z5, Z5
+	VSUBPD Z5, Z4, Z4
+	VFMADD231PD.BCST constants<>+2560(SB), Z4, Z6
+	VCMPPD $0x1e, Z3, Z1, K2
+	VPMOVM2Q K2, Z4
+	VPMOVQ2M Z4, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z6, K2, Z4
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z3, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z4, K2, Z4
+	VCMPPD $0x1e, Z3, Z2, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD Z4, Z3, K2, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func log1pEachAVX512F64(dst []float64, x []float64)
+TEXT ·log1pEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+2048(SB), Z0
+	VBROADCASTSD constants<>+0(SB), Z1
+	VBROADCASTSD constants<>+1184(SB), Z2
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z3
+	VADDPD.BCST constants<>+1216(SB), Z3, Z4
+	VMULPD.BCST constants<>+2080(SB), Z4, Z5
+	VCMPPD $0x1e, Z4, Z0, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD Z5, Z4, K2, Z5
+	VPADDQ.BCST constants<>+2112(SB), Z5, Z5
+	VANDPD.BCST constants<>+2144(SB), Z5, Z7
+	VPADDQ.BCST constants<>+2176(SB), Z7, Z7
+	VSUBPD.BCST constants<>+1216(SB), Z7, Z8
+	VADDPD.BCST constants<>+1216(SB), Z7, Z7
+	VDIVPD Z7, Z8, Z7
+	VMULPD Z7, Z7, Z8
+	VMULPD Z8, Z8, Z9
+	VBROADCASTSD constants<>+2208(SB), Z10
+	VFMADD213PD.BCST constants<>+2240(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2272(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2304(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2336(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1952(SB), Z9, Z10
+	VBROADCASTSD constants<>+2368(SB), Z11
+	VFMADD213PD.BCST constants<>+2400(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2432(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2464(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2496(SB), Z9, Z11
+	VFMADD231PD Z8, Z11, Z10
+	VMULPD Z10, Z7, Z7
+	VPSRLQ $52, Z5, Z5
+	VORPD.BCST constants<>+2080(SB), Z5, Z5
+	VSUBPD.BCST constants<>+1824(SB), Z5, Z5
+	VANDPD.BCST constants<>+2528(SB), Z6, Z6
+	VSUBPD Z6, Z5, Z5
+	VFMADD231PD.BCST constants<>+2560(SB), Z5, Z7
+	VCMPPD $0x1e, Z4, Z1, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z7, K2, Z5
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z4, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z5, K2, Z5
+	VCMPPD $0x1e, Z4, Z2, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD Z5, Z4, K2, Z5
+	VSUBPD.BCST constants<>+1216(SB), Z4, Z6
+	VSUBPD Z6, Z3, Z3
+	VDIVPD Z4, Z3, Z3
+	VCMPPD $0x00, Z3, Z3, K2
+	VPMOVM2Q K2, Z4
+	VANDPD Z3, Z4, Z3
+	VADDPD Z5, Z3, Z3
+	VMOVUPS Z3, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z3
+	VADDPD.BCST constants<>+1216(SB), Z3, Z4
+	VMULPD.BCST constants<>+2080(SB), Z4, Z5
+	VCMPPD $0x1e, Z4, Z0, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD Z5, Z4, K2, Z5
+	VPADDQ.BCST constants<>+2112(SB), Z5, Z5
+	VANDPD.BCST constants<>+2144(SB), Z5, Z7
+	VPADDQ.BCST constants<>+2176(SB), Z7, Z7
+	VSUBPD.BCST constants<>+1216(SB), Z7, Z8
+	VADDPD.BCST constants<>+1216(SB), Z7, Z7
+	VDIVPD Z7, Z8, Z7
+	VMULPD Z7, Z7, Z8
+	VMULPD Z8, Z8, Z9
+	VBROADCASTSD constants<>+2208(SB), Z10
+	VFMADD213PD.BCST constants<>+2240(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2272(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2304(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+2336(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1952(SB), Z9, Z10
+	VBROADCASTSD constants<>+2368(SB), Z11
+	VFMADD213PD.BCST constants<>+2400(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2432(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2464(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+2496(SB), Z9, Z11
+	VFMADD231PD Z8, Z11, Z10
+	VMULPD Z10, Z7, Z7
+	VPSRLQ $52, Z5, Z5
+	VORPD.BCST constants<>+2080(SB), Z5, Z5
+	VSUBPD.BCST constants<>+1824(SB), Z5, Z5
+	VANDPD.BCST constants<>+2528(SB), Z6, Z6
+	VSUBPD Z6, Z5, Z5
+	VFMADD231PD.BCST constants<>+2560(SB), Z5, Z7
+	VCMPPD $0x1e, Z4, Z1, K2
+	VPMOVM2Q K2, Z5
+	VPMOVQ2M Z5, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z7, K2, Z5
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z4, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z5, K2, Z5
+	VCMPPD $0x1e, Z4, Z2, K2
+	VPMOVM2Q K2, Z6
+	VPMOVQ2M Z6, K2
+	VBLENDMPD Z5, Z4, K2, Z5
+	VSUBPD.BCST constants<>+1216(SB), Z4, Z6
+	VSUBPD Z6, Z3, Z3
+	VDIVPD Z4, Z3, Z3
+	VCMPPD $0x00, Z3, Z3, K2
+	VPMOVM2Q K2, Z4
+	VANDPD Z3, Z4, Z3
+	VADDPD Z5, Z3, Z3
+	VMOVUPS Z3, K1, (R9)(DX*1)
+
+done:
+	VZEROUPPER
+	RET
+
+// func softplusEachAVX512F64(dst []float64, x []float64)
+TEXT ·softplusEachAVX512F64(SB), NOSPLIT, $0-48
+	MOVQ x_base+24(FP), R8
+	MOVQ dst_base+0(FP), R9
+	VBROADCASTSD constants<>+1280(SB), Z0
+	VBROADCASTSD constants<>+1312(SB), Z1
+	VBROADCASTSD constants<>+2048(SB), Z2
+	VBROADCASTSD constants<>+0(SB), Z3
+	VBROADCASTSD constants<>+1184(SB), Z4
+	VBROADCASTSD constants<>+2624(SB), Z5
+	MOVQ x_len+32(FP), BX
+	SHLQ $3, BX
+	MOVQ BX, CX
+	ANDQ $-64, CX
+	ADDQ CX, R8
+	ADDQ CX, R9
+	XORQ DX, DX
+	SUBQ CX, DX
+	JZ tail
+	PCALIGN $32
+
+loop:
+	VMOVUPS (R8)(DX*1), Z6
+	VMINPD Z6, Z0, Z7
+	VMAXPD Z7, Z1, Z7
+	VMULPD.BCST constants<>+1344(SB), Z7, Z8
+	VRNDSCALEPD $0, Z8, Z8
+	VMULPD.BCST constants<>+1376(SB), Z8, Z9
+	VSUBPD Z9, Z7, Z7
+	VMULPD.BCST constants<>+1408(SB), Z8, Z9
+	VSUBPD Z9, Z7, Z7
+	VMULPD Z7, Z7, Z9
+	VBROADCASTSD constants<>+1440(SB), Z10
+	VFMADD213PD.BCST constants<>+1472(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1504(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1536(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1568(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1600(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1216(SB), Z9, Z10
+	VBROADCASTSD constants<>+1632(SB), Z11
+	VFMADD213PD.BCST constants<>+1664(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1696(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1728(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1760(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1792(SB), Z9, Z11
+	VFMADD231PD Z7, Z11, Z10
+	VMULPD Z10, Z7, Z7
+	VADDPD.BCST constants<>+1216(SB), Z7, Z7
+	VMULPD.BCST constants<>+1792(SB), Z8, Z9
+	VRNDSCALEPD $0, Z9, Z9
+	VSUBPD Z9, Z8, Z8
+	VADDPD.BCST constants<>+1824(SB), Z8, Z8
+	VPSLLQ $52, Z8, Z8
+	VMULPD Z8, Z7, Z7
+	VADDPD.BCST constants<>+1824(SB), Z9, Z8
+	VPSLLQ $52, Z8, Z8
+	VMULPD Z8, Z7, Z7
+	VADDPD.BCST constants<>+1216(SB), Z7, Z8
+	VMULPD.BCST constants<>+2080(SB), Z8, Z9
+	VCMPPD $0x1e, Z8, Z2, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD Z9, Z8, K2, Z9
+	VPADDQ.BCST constants<>+2112(SB), Z9, Z9
+	VANDPD.BCST constants<>+2144(SB), Z9, Z11
+	VPADDQ.BCST constants<>+2176(SB), Z11, Z11
+	VSUBPD.BCST constants<>+1216(SB), Z11, Z12
+	VADDPD.BCST constants<>+1216(SB), Z11, Z11
+	VDIVPD Z11, Z12, Z11
+	VMULPD Z11, Z11, Z12
+	VMULPD Z12, Z12, Z13
+	VBROADCASTSD constants<>+2208(SB), Z14
+	VFMADD213PD.BCST constants<>+2240(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2272(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2304(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2336(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+1952(SB), Z13, Z14
+	VBROADCASTSD constants<>+2368(SB), Z15
+	VFMADD213PD.BCST constants<>+2400(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2432(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2464(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2496(SB), Z13, Z15
+	VFMADD231PD Z12, Z15, Z14
+	VMULPD Z14, Z11, Z11
+	VPSRLQ $52, Z9, Z9
+	VORPD.BCST constants<>+2080(SB), Z9, Z9
+	VSUBPD.BCST constants<>+1824(SB), Z9, Z9
+	VANDPD.BCST constants<>+2528(SB), Z10, Z10
+	VSUBPD Z10, Z9, Z9
+	VFMADD231PD.BCST constants<>+2560(SB), Z9, Z11
+	VCMPPD $0x1e, Z8, Z3, K2
+	VPMOVM2Q K2, Z9
+	VPMOVQ2M Z9, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z11, K2, Z9
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z8, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z9, K2, Z9
+	VCMPPD $0x1e, Z8, Z4, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD Z9, Z8, K2, Z9
+	VSUBPD.BCST constants<>+1216(SB), Z8, Z10
+	VSUBPD Z10, Z7, Z7
+	VDIVPD Z8, Z7, Z7
+	VCMPPD $0x00, Z7, Z7, K2
+	VPMOVM2Q K2, Z8
+	VANDPD Z7, Z8, Z7
+	VADDPD Z9, Z7, Z7
+	VCMPPD $0x1e, Z6, Z5, K2
+	VPMOVM2Q K2, Z8
+	VANDNPD Z7, Z8, Z7
+	VCMPPD.BCST $0x1e, constants<>+2656(SB), Z6, K2
+	VPMOVM2Q K2, Z8
+	VPMOVQ2M Z8, K2
+	VBLENDMPD Z6, Z7, K2, Z6
+	VMOVUPS Z6, (R9)(DX*1)
+	PCALIGN $8
+	ADDQ $64, DX
+	JNZ loop
+
+tail:
+	SUBQ CX, BX
+	JZ done
+	SHRQ $2, BX
+	MOVL $-1, SI
+	BZHIL BX, SI, SI
+	KMOVW SI, K1
+	VMOVUPS.Z (R8)(DX*1), K1, Z6
+	VMINPD Z6, Z0, Z7
+	VMAXPD Z7, Z1, Z7
+	VMULPD.BCST constants<>+1344(SB), Z7, Z8
+	VRNDSCALEPD $0, Z8, Z8
+	VMULPD.BCST constants<>+1376(SB), Z8, Z9
+	VSUBPD Z9, Z7, Z7
+	VMULPD.BCST constants<>+1408(SB), Z8, Z9
+	VSUBPD Z9, Z7, Z7
+	VMULPD Z7, Z7, Z9
+	VBROADCASTSD constants<>+1440(SB), Z10
+	VFMADD213PD.BCST constants<>+1472(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1504(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1536(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1568(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1600(SB), Z9, Z10
+	VFMADD213PD.BCST constants<>+1216(SB), Z9, Z10
+	VBROADCASTSD constants<>+1632(SB), Z11
+	VFMADD213PD.BCST constants<>+1664(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1696(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1728(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1760(SB), Z9, Z11
+	VFMADD213PD.BCST constants<>+1792(SB), Z9, Z11
+	VFMADD231PD Z7, Z11, Z10
+	VMULPD Z10, Z7, Z7
+	VADDPD.BCST constants<>+1216(SB), Z7, Z7
+	VMULPD.BCST constants<>+1792(SB), Z8, Z9
+	VRNDSCALEPD $0, Z9, Z9
+	VSUBPD Z9, Z8, Z8
+	VADDPD.BCST constants<>+1824(SB), Z8, Z8
+	VPSLLQ $52, Z8, Z8
+	VMULPD Z8, Z7, Z7
+	VADDPD.BCST constants<>+1824(SB), Z9, Z8
+	VPSLLQ $52, Z8, Z8
+	VMULPD Z8, Z7, Z7
+	VADDPD.BCST constants<>+1216(SB), Z7, Z8
+	VMULPD.BCST constants<>+2080(SB), Z8, Z9
+	VCMPPD $0x1e, Z8, Z2, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD Z9, Z8, K2, Z9
+	VPADDQ.BCST constants<>+2112(SB), Z9, Z9
+	VANDPD.BCST constants<>+2144(SB), Z9, Z11
+	VPADDQ.BCST constants<>+2176(SB), Z11, Z11
+	VSUBPD.BCST constants<>+1216(SB), Z11, Z12
+	VADDPD.BCST constants<>+1216(SB), Z11, Z11
+	VDIVPD Z11, Z12, Z11
+	VMULPD Z11, Z11, Z12
+	VMULPD Z12, Z12, Z13
+	VBROADCASTSD constants<>+2208(SB), Z14
+	VFMADD213PD.BCST constants<>+2240(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2272(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2304(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+2336(SB), Z13, Z14
+	VFMADD213PD.BCST constants<>+1952(SB), Z13, Z14
+	VBROADCASTSD constants<>+2368(SB), Z15
+	VFMADD213PD.BCST constants<>+2400(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2432(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2464(SB), Z13, Z15
+	VFMADD213PD.BCST constants<>+2496(SB), Z13, Z15
+	VFMADD231PD Z12, Z15, Z14
+	VMULPD Z14, Z11, Z11
+	VPSRLQ $52, Z9, Z9
+	VORPD.BCST constants<>+2080(SB), Z9, Z9
+	VSUBPD.BCST constants<>+1824(SB), Z9, Z9
+	VANDPD.BCST constants<>+2528(SB), Z10, Z10
+	VSUBPD Z10, Z9, Z9
+	VFMADD231PD.BCST constants<>+2560(SB), Z9, Z11
+	VCMPPD $0x1e, Z8, Z3, K2
+	VPMOVM2Q K2, Z9
+	VPMOVQ2M Z9, K2
+	VBLENDMPD.BCST constants<>+1856(SB), Z11, K2, Z9
+	VCMPPD.BCST $0x00, constants<>+0(SB), Z8, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD.BCST constants<>+2592(SB), Z9, K2, Z9
+	VCMPPD $0x1e, Z8, Z4, K2
+	VPMOVM2Q K2, Z10
+	VPMOVQ2M Z10, K2
+	VBLENDMPD Z9, Z8, K2, Z9
+	VSUBPD.BCST constants<>+1216(SB), Z8, Z10
+	VSUBPD Z10, Z7, Z7
+	VDIVPD Z8, Z7, Z7
+	VCMPPD $0x00, Z7, Z7, K2
+	VPMOVM2Q K2, Z8
+	VANDPD Z7, Z8, Z7
+	VADDPD Z9, Z7, Z7
+	VCMPPD $0x1e, Z6, Z5, K2
+	VPMOVM2Q K2, Z8
+	VANDNPD Z7, Z8, Z7
+	VCMPPD.BCST $0x1e, constants<>+2656(SB), Z6, K2
+	VPMOVM2Q K2, Z8
+	VPMOVQ2M Z8, K2
+	VBLENDMPD Z6, Z7, K2, Z6
+	VMOVUPS Z6, K1, (R9)(DX*1)
+
+done:
 	VZEROUPPER
 	RET
 

@@ -98,6 +98,15 @@ func dotF32(n int, x []float32, y []float32) (ret float32)
 func fourDotsF32(x []float32, b []float32, four *dotRow[float32])
 
 //go:noescape
+func rowMaximaF32(dst []float32, x []float32, width int)
+
+//go:noescape
+func poolBandF32(y []float32, x []float32, m *Image)
+
+//go:noescape
+func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
+
+//go:noescape
 func addF32(dst []float32, x []float32, y []float32)
 
 //go:noescape
@@ -207,15 +216,6 @@ func log1pEachF32(dst []float32, x []float32)
 
 //go:noescape
 func softplusEachF32(dst []float32, x []float32)
-
-//go:noescape
-func rowMaximaF32(dst []float32, x []float32, width int)
-
-//go:noescape
-func poolBandF32(y []float32, x []float32, m *Image)
-
-//go:noescape
-func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
 
 var assembly32 = assembly[float32]{
 	tilings: map[string]tiling[float32]{
@@ -379,6 +379,15 @@ func dotF64(n int, x []float64, y []float64) (ret float64)
 func fourDotsF64(x []float64, b []float64, four *dotRow[float64])
 
 //go:noescape
+func rowMaximaF64(dst []float64, x []float64, width int)
+
+//go:noescape
+func poolBandF64(y []float64, x []float64, m *Image)
+
+//go:noescape
+func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
+
+//go:noescape
 func addF64(dst []float64, x []float64, y []float64)
 
 //go:noescape
@@ -488,15 +497,6 @@ func log1pEachF64(dst []float64, x []float64)
 
 //go:noescape
 func softplusEachF64(dst []float64, x []float64)
-
-//go:noescape
-func rowMaximaF64(dst []float64, x []float64, width int)
-
-//go:noescape
-func poolBandF64(y []float64, x []float64, m *Image)
-
-//go:noescape
-func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
 
 var assembly64 = assembly[float64]{
 	tilings: map[string]tiling[float64]{

@@ -5261,6 +5261,95 @@ done:
 	FMOVS F12, 44(R7)
 	RET
 
+// func rowMaximaF32(dst []float32, x []float32, width int)
+TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
+	MOVD dst_len+8(FP), R0
+	MOVD dst_base+0(FP), R1
+	MOVD x_base+24(FP), R2
+	MOVD width+48(FP), R3
+	LSL $2, R3
+	SUB $16, R3
+
+row:
+	ADD R3, R2, R4
+	FMOVQ (R4), F0
+
+vector:
+	FMOVQ.P 16(R2), F1
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	CMP R4, R2
+	BLO vector
+	VEXT $8, V0.B16, V0.B16, V1.B16
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	VEXT $4, V0.B16, V0.B16, V1.B16
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	FMOVS.P F0, 4(R1)
+	ADD $16, R4, R2
+	SUBS $1, R0
+	BNE row
+	RET
+
+// func poolBandF32(y []float32, x []float32, m *Image)
+TEXT ·poolBandF32(SB), NOSPLIT, $0-56
+	MOVD x_base+24(FP), R1
+	MOVD y_base+0(FP), R2
+	MOVD m+48(FP), R0
+	MOVD Image_W(R0), R3
+	LSL $2, R3
+	MOVD Image_OW(R0), R4
+	LSL $2, R4
+	MOVD Image_OH(R0), R0
+
+loop:
+	VLD2.P (R1)(R3), [V0.S4, V1.S4]
+	VLD2.P (R1)(R3), [V2.S4, V3.S4]
+	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
+	WORD $0x4e23f442 // VFMAX V3.S4, V2.S4, V2.S4
+	WORD $0x4e22f400 // VFMAX V2.S4, V0.S4, V0.S4
+	FMOVQ F0, (R2)
+	ADD R4, R2
+	SUBS $1, R0
+	BNE loop
+	RET
+
+// func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
+TEXT ·poolBandDiffF32(SB), NOSPLIT, $0-104
+	MOVD dx_base+0(FP), R5
+	MOVD dy_base+72(FP), R6
+	MOVD x_base+24(FP), R1
+	MOVD y_base+48(FP), R2
+	MOVD m+96(FP), R0
+	MOVD Image_W(R0), R3
+	LSL $2, R3
+	MOVD Image_OW(R0), R4
+	LSL $2, R4
+	MOVD Image_OH(R0), R0
+
+loop:
+	VLD2.P (R1)(R3), [V0.S4, V1.S4]
+	VLD2.P (R1)(R3), [V2.S4, V3.S4]
+	FMOVQ (R2), F4
+	FMOVQ (R6), F5
+	ADD R4, R6
+	WORD $0x4e24e406 // VFCMEQ V4.S4, V0.S4, V6.S4
+	VAND V6.B16, V5.B16, V0.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e24e426 // VFCMEQ V4.S4, V1.S4, V6.S4
+	VAND V6.B16, V5.B16, V1.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e24e446 // VFCMEQ V4.S4, V2.S4, V6.S4
+	VAND V6.B16, V5.B16, V2.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e24e466 // VFCMEQ V4.S4, V3.S4, V6.S4
+	VAND V6.B16, V5.B16, V3.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	VST2.P [V0.S4, V1.S4], (R5)(R3)
+	VST2.P [V2.S4, V3.S4], (R5)(R3)
+	ADD R4, R2
+	SUBS $1, R0
+	BNE loop
+	RET
+
 // func addF32(dst []float32, x []float32, y []float32)
 TEXT ·addF32(SB), NOSPLIT, $0-72
 	MOVD x_len+32(FP), R0
@@ -7817,95 +7906,6 @@ elements:
 
 elementsDone:
 	ADD $1, R0
-	RET
-
-// func rowMaximaF32(dst []float32, x []float32, width int)
-TEXT ·rowMaximaF32(SB), NOSPLIT, $0-56
-	MOVD dst_len+8(FP), R0
-	MOVD dst_base+0(FP), R1
-	MOVD x_base+24(FP), R2
-	MOVD width+48(FP), R3
-	LSL $2, R3
-	SUB $16, R3
-
-row:
-	ADD R3, R2, R4
-	FMOVQ (R4), F0
-
-vector:
-	FMOVQ.P 16(R2), F1
-	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
-	CMP R4, R2
-	BLO vector
-	VEXT $8, V0.B16, V0.B16, V1.B16
-	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
-	VEXT $4, V0.B16, V0.B16, V1.B16
-	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
-	FMOVS.P F0, 4(R1)
-	ADD $16, R4, R2
-	SUBS $1, R0
-	BNE row
-	RET
-
-// func poolBandF32(y []float32, x []float32, m *Image)
-TEXT ·poolBandF32(SB), NOSPLIT, $0-56
-	MOVD x_base+24(FP), R1
-	MOVD y_base+0(FP), R2
-	MOVD m+48(FP), R0
-	MOVD Image_W(R0), R3
-	LSL $2, R3
-	MOVD Image_OW(R0), R4
-	LSL $2, R4
-	MOVD Image_OH(R0), R0
-
-loop:
-	VLD2.P (R1)(R3), [V0.S4, V1.S4]
-	VLD2.P (R1)(R3), [V2.S4, V3.S4]
-	WORD $0x4e21f400 // VFMAX V1.S4, V0.S4, V0.S4
-	WORD $0x4e23f442 // VFMAX V3.S4, V2.S4, V2.S4
-	WORD $0x4e22f400 // VFMAX V2.S4, V0.S4, V0.S4
-	FMOVQ F0, (R2)
-	ADD R4, R2
-	SUBS $1, R0
-	BNE loop
-	RET
-
-// func poolBandDiffF32(dx []float32, x []float32, y []float32, dy []float32, m *Image)
-TEXT ·poolBandDiffF32(SB), NOSPLIT, $0-104
-	MOVD dx_base+0(FP), R5
-	MOVD dy_base+72(FP), R6
-	MOVD x_base+24(FP), R1
-	MOVD y_base+48(FP), R2
-	MOVD m+96(FP), R0
-	MOVD Image_W(R0), R3
-	LSL $2, R3
-	MOVD Image_OW(R0), R4
-	LSL $2, R4
-	MOVD Image_OH(R0), R0
-
-loop:
-	VLD2.P (R1)(R3), [V0.S4, V1.S4]
-	VLD2.P (R1)(R3), [V2.S4, V3.S4]
-	FMOVQ (R2), F4
-	FMOVQ (R6), F5
-	ADD R4, R6
-	WORD $0x4e24e406 // VFCMEQ V4.S4, V0.S4, V6.S4
-	VAND V6.B16, V5.B16, V0.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e24e426 // VFCMEQ V4.S4, V1.S4, V6.S4
-	VAND V6.B16, V5.B16, V1.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e24e446 // VFCMEQ V4.S4, V2.S4, V6.S4
-	VAND V6.B16, V5.B16, V2.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e24e466 // VFCMEQ V4.S4, V3.S4, V6.S4
-	VAND V6.B16, V5.B16, V3.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	VST2.P [V0.S4, V1.S4], (R5)(R3)
-	VST2.P [V2.S4, V3.S4], (R5)(R3)
-	ADD R4, R2
-	SUBS $1, R0
-	BNE loop
 	RET
 
 // func tile1x1F64(a []float64, b []float64, c []float64, r *tileRow)
@@ -12900,6 +12900,93 @@ done:
 	FMOVD F12, 56(R7)
 	RET
 
+// func rowMaximaF64(dst []float64, x []float64, width int)
+TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
+	MOVD dst_len+8(FP), R0
+	MOVD dst_base+0(FP), R1
+	MOVD x_base+24(FP), R2
+	MOVD width+48(FP), R3
+	LSL $3, R3
+	SUB $16, R3
+
+row:
+	ADD R3, R2, R4
+	FMOVQ (R4), F0
+
+vector:
+	FMOVQ.P 16(R2), F1
+	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
+	CMP R4, R2
+	BLO vector
+	VEXT $8, V0.B16, V0.B16, V1.B16
+	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
+	FMOVD.P F0, 8(R1)
+	ADD $16, R4, R2
+	SUBS $1, R0
+	BNE row
+	RET
+
+// func poolBandF64(y []float64, x []float64, m *Image)
+TEXT ·poolBandF64(SB), NOSPLIT, $0-56
+	MOVD x_base+24(FP), R1
+	MOVD y_base+0(FP), R2
+	MOVD m+48(FP), R0
+	MOVD Image_W(R0), R3
+	LSL $3, R3
+	MOVD Image_OW(R0), R4
+	LSL $3, R4
+	MOVD Image_OH(R0), R0
+
+loop:
+	VLD2.P (R1)(R3), [V0.D2, V1.D2]
+	VLD2.P (R1)(R3), [V2.D2, V3.D2]
+	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
+	WORD $0x4e63f442 // VFMAX V3.D2, V2.D2, V2.D2
+	WORD $0x4e62f400 // VFMAX V2.D2, V0.D2, V0.D2
+	FMOVQ F0, (R2)
+	ADD R4, R2
+	SUBS $1, R0
+	BNE loop
+	RET
+
+// func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
+TEXT ·poolBandDiffF64(SB), NOSPLIT, $0-104
+	MOVD dx_base+0(FP), R5
+	MOVD dy_base+72(FP), R6
+	MOVD x_base+24(FP), R1
+	MOVD y_base+48(FP), R2
+	MOVD m+96(FP), R0
+	MOVD Image_W(R0), R3
+	LSL $3, R3
+	MOVD Image_OW(R0), R4
+	LSL $3, R4
+	MOVD Image_OH(R0), R0
+
+loop:
+	VLD2.P (R1)(R3), [V0.D2, V1.D2]
+	VLD2.P (R1)(R3), [V2.D2, V3.D2]
+	FMOVQ (R2), F4
+	FMOVQ (R6), F5
+	ADD R4, R6
+	WORD $0x4e64e406 // VFCMEQ V4.D2, V0.D2, V6.D2
+	VAND V6.B16, V5.B16, V0.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e64e426 // VFCMEQ V4.D2, V1.D2, V6.D2
+	VAND V6.B16, V5.B16, V1.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e64e446 // VFCMEQ V4.D2, V2.D2, V6.D2
+	VAND V6.B16, V5.B16, V2.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	WORD $0x4e64e466 // VFCMEQ V4.D2, V3.D2, V6.D2
+	VAND V6.B16, V5.B16, V3.B16
+	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
+	VST2.P [V0.D2, V1.D2], (R5)(R3)
+	VST2.P [V2.D2, V3.D2], (R5)(R3)
+	ADD R4, R2
+	SUBS $1, R0
+	BNE loop
+	RET
+
 // func addF64(dst []float64, x []float64, y []float64)
 TEXT ·addF64(SB), NOSPLIT, $0-72
 	MOVD x_len+32(FP), R0
@@ -15766,93 +15853,6 @@ elements:
 
 elementsDone:
 	ADD $1, R0
-	RET
-
-// func rowMaximaF64(dst []float64, x []float64, width int)
-TEXT ·rowMaximaF64(SB), NOSPLIT, $0-56
-	MOVD dst_len+8(FP), R0
-	MOVD dst_base+0(FP), R1
-	MOVD x_base+24(FP), R2
-	MOVD width+48(FP), R3
-	LSL $3, R3
-	SUB $16, R3
-
-row:
-	ADD R3, R2, R4
-	FMOVQ (R4), F0
-
-vector:
-	FMOVQ.P 16(R2), F1
-	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
-	CMP R4, R2
-	BLO vector
-	VEXT $8, V0.B16, V0.B16, V1.B16
-	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
-	FMOVD.P F0, 8(R1)
-	ADD $16, R4, R2
-	SUBS $1, R0
-	BNE row
-	RET
-
-// func poolBandF64(y []float64, x []float64, m *Image)
-TEXT ·poolBandF64(SB), NOSPLIT, $0-56
-	MOVD x_base+24(FP), R1
-	MOVD y_base+0(FP), R2
-	MOVD m+48(FP), R0
-	MOVD Image_W(R0), R3
-	LSL $3, R3
-	MOVD Image_OW(R0), R4
-	LSL $3, R4
-	MOVD Image_OH(R0), R0
-
-loop:
-	VLD2.P (R1)(R3), [V0.D2, V1.D2]
-	VLD2.P (R1)(R3), [V2.D2, V3.D2]
-	WORD $0x4e61f400 // VFMAX V1.D2, V0.D2, V0.D2
-	WORD $0x4e63f442 // VFMAX V3.D2, V2.D2, V2.D2
-	WORD $0x4e62f400 // VFMAX V2.D2, V0.D2, V0.D2
-	FMOVQ F0, (R2)
-	ADD R4, R2
-	SUBS $1, R0
-	BNE loop
-	RET
-
-// func poolBandDiffF64(dx []float64, x []float64, y []float64, dy []float64, m *Image)
-TEXT ·poolBandDiffF64(SB), NOSPLIT, $0-104
-	MOVD dx_base+0(FP), R5
-	MOVD dy_base+72(FP), R6
-	MOVD x_base+24(FP), R1
-	MOVD y_base+48(FP), R2
-	MOVD m+96(FP), R0
-	MOVD Image_W(R0), R3
-	LSL $3, R3
-	MOVD Image_OW(R0), R4
-	LSL $3, R4
-	MOVD Image_OH(R0), R0
-
-loop:
-	VLD2.P (R1)(R3), [V0.D2, V1.D2]
-	VLD2.P (R1)(R3), [V2.D2, V3.D2]
-	FMOVQ (R2), F4
-	FMOVQ (R6), F5
-	ADD R4, R6
-	WORD $0x4e64e406 // VFCMEQ V4.D2, V0.D2, V6.D2
-	VAND V6.B16, V5.B16, V0.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e64e426 // VFCMEQ V4.D2, V1.D2, V6.D2
-	VAND V6.B16, V5.B16, V1.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e64e446 // VFCMEQ V4.D2, V2.D2, V6.D2
-	VAND V6.B16, V5.B16, V2.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	WORD $0x4e64e466 // VFCMEQ V4.D2, V3.D2, V6.D2
-	VAND V6.B16, V5.B16, V3.B16
-	WORD $0x4e661ca5 // VBIC V6.B16, V5.B16, V5.B16
-	VST2.P [V0.D2, V1.D2], (R5)(R3)
-	VST2.P [V2.D2, V3.D2], (R5)(R3)
-	ADD R4, R2
-	SUBS $1, R0
-	BNE loop
 	RET
 
 DATA constants<>+0(SB)/8, $0x0000000000000000

@@ -7,6 +7,9 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
+// HasAVX512 reports whether the processor can run the loops for AVX-512.
+var HasAVX512 = cpu.X86.HasAVX512F && cpu.X86.HasAVX512DQ && cpu.X86.HasBMI2
+
 // Rounding describes all that decides the last bits of a result. Processes with the same description compute the same bits from the
 // same operands, with these loops and with those of Gorgonia and of package math. The width of the vectors is no part of it.
 func Rounding() string {
