@@ -3,6 +3,7 @@ package batches
 import (
 	"encoding/binary"
 	"io"
+	"math"
 	"net"
 	"reflect"
 	"slices"
@@ -13,7 +14,7 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/array"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/graph"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
 )
 
 // This file treats the values of Gorgonia as bytes, whatever the type of their elements.
@@ -82,11 +83,12 @@ func floatsOf(value gorgonia.Value) array.Array {
 }
 
 func isFinite(a array.Array) bool {
-	if a.Len() == 0 {
-		return true
-	}
-	at := graph.Largest(a)
-	return a.Part(at, at+1).Finite()
+	return !kernels.Any(a.Len(), kernels.ScanCost, func(lo, hi int) bool {
+		// A sum is faster than a look at each element, but may overflow.
+		part := a.Part(lo, hi)
+		sum := float64(kernels.Loops32.Total(part.F32)) + kernels.Loops64.Total(part.F64)
+		return (math.IsNaN(sum) || math.IsInf(sum, 0)) && !part.Finite()
+	})
 }
 
 // A sample has so many windows of so many bytes.

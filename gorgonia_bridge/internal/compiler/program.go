@@ -10,7 +10,6 @@ import (
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/batchnorm"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
-	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
 
@@ -78,7 +77,7 @@ type step struct {
 
 // Compile returns the Program for some nodes, in which operands come before their readers. It takes linear time.
 func Compile(requests []Request) *Program {
-	p := &Program{registers: make([]gorgonia.Value, len(requests))}
+	p := new(Program)
 	p.deferring, _ = gorgonia.WhichBLAS().(gorgonia.Batched)
 
 	t := &tape{batches: p.deferring != nil}
@@ -91,11 +90,14 @@ func Compile(requests []Request) *Program {
 	t.prune()
 	if !t.batches {
 		t.mergeSums()
+		t.computeAgain()
 	}
 	t.assignOutputs()
 	t.formChains()
+	t.spareOperands()
 	t.assignHomes()
 	t.placeBuffers()
+	p.registers = make([]gorgonia.Value, len(t.program))
 	t.linkChains(p.registers, &p.stores)
 	t.findSuspects()
 
@@ -120,7 +122,6 @@ func (in *instruction) step() step {
 
 // Run makes one pass. It ends at the first error of an op, or of a function of a Request.
 func (p *Program) Run() error {
-	defer kernels.DismissHelpers()
 	defer clear(p.registers)
 
 	p.err = nil

@@ -16,6 +16,8 @@ type chainPlan struct {
 	members []*instruction
 	// behind has the instructions that must wait for the end of the chain.
 	behind []*instruction
+	// holdsUp is set if one of them does more than reshape a result.
+	holdsUp bool
 
 	// parts divides the parts of all members. bytes is the size of the largest tensor that is cut.
 	parts, bytes int
@@ -145,7 +147,7 @@ func (t *tape) mayJoin(c *chainPlan, in *instruction) bool {
 
 	// An op that has nothing to do with the chain is worth its place only while the chain holds up nothing.
 	touches := slices.ContainsFunc(in.reads, func(r int) bool { return c.madeBy[r] != nil || c.reads[r] })
-	if !c.precedes(in) && !(t.mayBegin(in) && (touches || len(c.behind) == 0)) {
+	if !c.precedes(in) && !(t.mayBegin(in) && (touches || !c.holdsUp)) {
 		return false
 	}
 
@@ -222,6 +224,7 @@ func (c *chainPlan) add(in *instruction) {
 func (c *chainPlan) putBehind(in *instruction) {
 	c.behind = append(c.behind, in)
 	c.madeBehind[in.write] = true
+	c.holdsUp = c.holdsUp || unexported.Kind(in.op) != "reshapeOp"
 	for _, r := range in.reads {
 		c.readBehind[r] = true
 	}

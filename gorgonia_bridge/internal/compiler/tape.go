@@ -10,8 +10,8 @@ import (
 )
 
 // Compile gives each request an instruction (readRequests), substitutes fastOps (replace), removes dead instructions (prune),
-// merges the additions of gradients (mergeSums), chooses where results go (assignOutputs, assignHomes, placeBuffers), forms
-// chains (formChains, linkChains), and has views copied (findSuspects).
+// merges the additions of gradients (mergeSums), repeats cheap ops (computeAgain), chooses where results go (assignOutputs,
+// spareOperands, assignHomes, placeBuffers), forms chains (formChains, linkChains), and has views copied (findSuspects).
 
 // A tape is a Program while it is compiled.
 type tape struct {
@@ -97,6 +97,9 @@ func (t *tape) fastVersion(in *instruction) *fastOp {
 		p.isIrreplaceable = true
 	} else if p = choose.partitionOf(in); p != nil {
 		in.reads = in.reads[:len(p.operands)] // a repeat also reads the count, which the shape implies
+		if unexported.Kind(in.op) == "softmaxDiffOp" {
+			in.reads[0] = in.reads[1] // it needs only the shape of the softmax's operand, so that is not kept
+		}
 		p.isIrreplaceable = unexported.Kind(in.op) == "repeatOp" || unexported.Kind(in.op) == "dropoutDiffOp" || isRandomOp(in.op)
 	}
 	if p != nil {
@@ -145,6 +148,36 @@ func (t *tape) assignOutputs() {
 		}
 		if r := in.reads[in.over]; last[r] == i && !viewed[r] && by[r].lendsMemory(in.fast.shape) {
 			in.fast.over = in.over
+		}
+	}
+}
+
+// spareOperands takes back the overwriting of an operand from outside a chain, if only that chain needs what would be written there.
+// Such a result is better local: the processor would write the operand's memory back for nothing.
+func (t *tape) spareOperands() {
+	madeIn := make([]*chainPlan, len(t.program))
+	leavesChain := make([]bool, len(t.program))
+	for _, in := range t.program {
+		if in.removed {
+			continue
+		}
+		for _, r := range in.reads {
+			leavesChain[r] = leavesChain[r] || in.chain != madeIn[r]
+		}
+		madeIn[in.write], leavesChain[in.write] = in.chain, in.isTaken()
+	}
+
+	for _, in := range slices.Backward(t.program) {
+		if in.removed || in.chain == nil {
+			continue
+		}
+
+		switch shared := in.sharedRegister(); {
+		case shared < 0:
+		case leavesChain[in.write]:
+			leavesChain[shared] = true
+		case madeIn[shared] != in.chain:
+			in.fast.over = -1
 		}
 	}
 }

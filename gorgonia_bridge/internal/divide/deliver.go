@@ -10,6 +10,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce/sparse/rowset"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/engine"
+	"github.com/ringrun/ringrun/gorgonia_bridge/internal/kernels"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/readable"
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/unexported"
 )
@@ -75,15 +76,21 @@ func (d *delivery) home() []byte {
 	return d.memory
 }
 
-// isCleared reports whether all bytes are 0.
+// isCleared reports whether all bits of some floats are 0.
 func isCleared(memory []byte) bool {
-	for part := range slices.Chunk(memory, 16<<10) {
-		if bytes.Count(part, []byte{0}) < len(part) {
-			return false
+	const word = 4
+	hasBits := func(lo, hi int) bool {
+		for part := range slices.Chunk(memory[lo*word:hi*word], len(zeros)) {
+			if !bytes.Equal(part, zeros[:len(part)]) {
+				return true
+			}
 		}
+		return false
 	}
-	return true
+	return !kernels.Any(len(memory)/word, kernels.ScanCost, hasBits)
 }
+
+var zeros [4 << 10]byte
 
 // fill copies the elements to the home, unless they are there already.
 func (d *delivery) fill(elements []byte) {
@@ -239,11 +246,11 @@ func (n *node) ownGradient() (gorgonia.Value, error) {
 	}
 
 	if _, isDual := (*unexported.Bound(n.source)).(dualValue); !isDual {
-		zeros := newMemory(n.bytes())
+		memory := newMemory(n.bytes())
 		if _, isScalar := v.(gorgonia.Scalar); isScalar {
-			gorgonia.WithGrad(valueOver(zeros, v.Dtype(), nil))(n.source)
+			gorgonia.WithGrad(valueOver(memory, v.Dtype(), nil))(n.source)
 		} else {
-			gorgonia.WithGrad(tensorOver(zeros, v.Dtype(), v.Shape()))(n.source)
+			gorgonia.WithGrad(tensorOver(memory, v.Dtype(), v.Shape()))(n.source)
 		}
 	}
 	return n.source.Grad()

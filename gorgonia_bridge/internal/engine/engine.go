@@ -158,6 +158,6 @@ func elementwise[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tens
 	case o.Safe():
 		to = newResult(x)
 	}
-	f(Data[T](to), Data[T](x), Data[T](y))
+	combine(f, Data[T](to), Data[T](x), Data[T](y))
 	return to
 }

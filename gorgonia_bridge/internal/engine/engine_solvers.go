@@ -120,9 +120,9 @@ func mulScalar[T float](l *kernels.Loops[T], t tensor.Tensor, s any, opts []tens
 	case to == nil:
 	case adds:
 		mulAdd := func(sum, x, factors []T) { l.MulAdd(sum, x, factors, sum) }
-		l.WithScalar(mulAdd, Data[T](to), Elements[T](t), factor)
+		transform(func(sum, x []T) { l.WithScalar(mulAdd, sum, x, factor) }, Data[T](to), Elements[T](t))
 	default:
-		l.Scale(Data[T](to), Elements[T](t), factor)
+		transform(func(dst, x []T) { l.Scale(dst, x, factor) }, Data[T](to), Elements[T](t))
 	}
 	return to
 }
@@ -137,7 +137,7 @@ func addScalar[T float](l *kernels.Loops[T], t tensor.Tensor, s any, opts []tens
 	if to == nil || adds {
 		return nil
 	}
-	l.Shift(Data[T](to), Elements[T](t), term)
+	transform(func(dst, x []T) { l.Shift(dst, x, term) }, Data[T](to), Elements[T](t))
 	return to
 }
 
@@ -152,7 +152,7 @@ func inPlace[T float](a, b tensor.Tensor, f func(dst, x, y []T), opts []tensor.F
 	if to == nil || adds {
 		return nil
 	}
-	f(Data[T](to), Data[T](to), y)
+	combine(f, Data[T](to), Data[T](to), y)
 	return to
 }
 
@@ -179,6 +179,6 @@ func apply[T float](a tensor.Tensor, f func(dst, x []T), opts []tensor.FuncOpt) 
 	if to == nil || adds {
 		return nil
 	}
-	f(Data[T](to), Elements[T](a))
+	transform(f, Data[T](to), Elements[T](a))
 	return to
 }

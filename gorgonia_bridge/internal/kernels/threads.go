@@ -3,6 +3,7 @@ package kernels
 import (
 	"math"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -43,61 +44,104 @@ func ParallelFor(n, cost int, f func(i int)) {
 	}
 }
 
+// ScanCost is the cost of an element that is only read.
+const ScanCost = 8
+
+// Any reports whether a test holds for one of the ranges that InPieces makes.
+func Any(n, cost int, holds func(lo, hi int) bool) bool {
+	var isFound atomic.Bool
+	InPieces(n, cost, func(lo, hi int) {
+		if !isFound.Load() && holds(lo, hi) {
+			isFound.Store(true)
+		}
+	})
+	return isFound.Load()
+}
+
+// InPieces calls f for ranges that cover n elements, of which each has the given cost.
+func InPieces(n, cost int, f func(lo, hi int)) {
+	const length = 8 << 10
+	if ThreadsFor(n*cost) == 1 {
+		f(0, n)
+		return
+	}
+	ParallelFor(CeilDiv(n, length), n*cost, func(i int) { f(i*length, min((i+1)*length, n)) })
+}
+
 // A crew is the goroutines that help with one call of ParallelFor at a time. Nested and concurrent calls get no help.
 //
 // The caller starts on the tasks at once, and never waits for a helper to arrive. Waking a thread takes as long as
 // many tasks, so a helper looks for another call for a moment before it ends. Nobody waits for that.
+//
+// Each thread begins with a range of the tasks that is its own, and only then helps the others. So successive calls over one tensor,
+// such as the product that yields a gradient and the update that reads it, find most of it in the cache of the same core.
 type crew struct {
 	isTaken atomic.Bool
-	size    atomic.Int32 // the goroutines that exist
-	wanted  atomic.Int32 // how many more may join the call, or dismissed
+	// exists is by the number of a helper, from 1 on. Only the caller of run appends to it.
+	exists []*atomic.Bool
+	// open describes the call that helpers may join, or is 0: its number times mostThreads, plus its threads.
+	open  atomic.Uint64
+	calls uint64
 
 	// working is read-locked by each helper that joins the call. The fields below change only while there is none.
 	working sync.RWMutex
 	task    func(i int)
-	tasks   int
-	portion int          // the tasks that a thread takes at a time
-	next    atomic.Int64 // the first task that no thread has taken
+	portion int // the tasks that a thread takes at a time
+	ranges  []taskRange
 }
 
+// A taskRange has the tasks of one thread that nobody has taken yet. It fills a line of the cache.
+type taskRange struct {
+	next atomic.Int64
+	end  int
+	_    [LineBytes - 16]byte
+}
+
+const mostThreads = 1 << 16
+
 var helpers crew
-
-// dismissed makes the helpers end at once.
-const dismissed = -1
-
-// DismissHelpers frees the processors of the helpers at the end of a pass, for the all-reduce and the solver.
-func DismissHelpers() { helpers.wanted.CompareAndSwap(0, dismissed) }
 
 func (c *crew) run(tasks, threads int, task func(i int)) {
 	defer c.release()
 
-	c.task, c.tasks = task, tasks
-	c.portion = CeilDiv(tasks, 16*threads)
-	c.next.Store(0)
-	c.wanted.Store(int32(threads - 1))
-	for int(c.size.Load()) < threads-1 {
-		c.size.Add(1)
-		go help()
+	c.task, c.portion = task, CeilDiv(tasks, 16*threads)
+	c.ranges = slices.Grow(c.ranges[:0], threads)[:threads]
+	for i := range c.ranges {
+		first, end := Share(tasks, 1, threads, i)
+		c.ranges[i].next.Store(int64(first))
+		c.ranges[i].end = end
 	}
-	c.work()
+
+	c.calls++
+	c.open.Store(c.calls*mostThreads + uint64(threads))
+	for len(c.exists) < threads {
+		c.exists = append(c.exists, new(atomic.Bool))
+	}
+	for thread := 1; thread < threads; thread++ {
+		if exists := c.exists[thread]; !exists.Load() {
+			exists.Store(true)
+			go c.help(thread, exists)
+		}
+	}
+	c.work(0)
 }
 
 // work runs tasks until all are taken.
-func (c *crew) work() {
-	for {
-		first := int(c.next.Add(int64(c.portion))) - c.portion
-		if first >= c.tasks {
-			return
-		}
-		for i := first; i < min(first+c.portion, c.tasks); i++ {
-			c.task(i)
+func (c *crew) work(thread int) {
+	for i := range c.ranges {
+		r := &c.ranges[(thread+i)%len(c.ranges)]
+		for int(r.next.Load()) < r.end {
+			first := int(r.next.Add(int64(c.portion))) - c.portion
+			for task := first; task < min(first+c.portion, r.end); task++ {
+				c.task(task)
+			}
 		}
 	}
 }
 
 // release waits for the helpers that have joined, and frees the crew for the next call.
 func (c *crew) release() {
-	c.wanted.Store(0)
+	c.open.Store(0)
 	if !spinUntil(c.working.TryLock) {
 		c.working.Lock()
 	}
@@ -107,35 +151,27 @@ func (c *crew) release() {
 }
 
 // help is the goroutine of a helper.
-func help() {
-	defer helpers.size.Add(-1)
+func (c *crew) help(thread int, exists *atomic.Bool) {
+	defer exists.Store(false)
 
-	for {
-		hasJoined := false
-		spinUntil(func() bool {
-			hasJoined = helpers.join()
-			return hasJoined || helpers.wanted.Load() == dismissed
-		})
-		if !hasJoined {
-			return
+	var last uint64
+	join := func() bool {
+		call := c.open.Load()
+		if call == last || int(call%mostThreads) <= thread || !c.working.TryRLock() {
+			return false
 		}
-
-		helpers.work()
-		helpers.working.RUnlock()
+		if c.open.Load() != call {
+			c.working.RUnlock()
+			return false
+		}
+		last = call
+		return true
 	}
-}
 
-// join reports whether a call wants another helper. If so, it has read-locked working.
-func (c *crew) join() bool {
-	wanted := c.wanted.Load()
-	if wanted <= 0 || !c.working.TryRLock() {
-		return false
-	}
-	if !c.wanted.CompareAndSwap(wanted, wanted-1) {
+	for spinUntil(join) {
+		c.work(thread)
 		c.working.RUnlock()
-		return false
 	}
-	return true
 }
 
 // spinUntil repeats an attempt for a few times as long as it takes to wake a thread, and reports whether it succeeded.
