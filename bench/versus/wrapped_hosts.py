@@ -55,19 +55,20 @@ def main() -> None:
         if args.rival == "ddp":
             dist.init_process_group("gloo")
             cleanup.callback(dist.destroy_process_group)
-            ranks = dist.get_world_size()
+            rank, ranks = dist.get_rank(), dist.get_world_size()
         else:
             import horovod.torch as hvd
 
             hvd.init()
-            ranks = hvd.size()
+            rank, ranks = hvd.rank(), hvd.size()
 
         for work in args.works:
             name, *numbers = work.split(",")
             rows, batch, epochs = map(int, numbers)
             steps = [ddp_step(name, bucket) for bucket in BUCKETS] if args.rival == "ddp" else [horovod_step(name)]
             best = max(steps_per_second(step, name, rows // ranks, batch // ranks, epochs) for step in steps)
-            print(f"{work}: {batch * best:.1f}", flush=True)
+            if rank == 0:
+                print(f"{work}: {batch * best:.1f}")
 
 
 if __name__ == "__main__":

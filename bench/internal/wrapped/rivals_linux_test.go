@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -86,7 +85,7 @@ func withHorovod(b *testing.B, hosts []*lab.Host) string {
 	options := fmt.Sprintf("-launcher manual -localhost %v -hosts %s -n %d -genvnone", hosts[0].Addr, strings.Join(names, ","), len(hosts))
 	arguments := slices.Concat(strings.Fields(options), rivalCommand(b, *horovod, "horovod"))
 	mpiexec := exec.CommandContext(b.Context(), filepath.Join(filepath.Dir(*horovod), "mpiexec"), arguments...)
-	mpiexec.Stderr = os.Stderr
+	mpiexec.Stderr = new(strings.Builder)
 
 	pipe, err := mpiexec.StdoutPipe()
 	if err == nil {
@@ -111,7 +110,7 @@ func withHorovod(b *testing.B, hosts []*lab.Host) string {
 		err = mpiexec.Wait()
 	}
 	if err != nil {
-		b.Fatalf("%v: %v\n%s", mpiexec, err, output)
+		b.Fatalf("%v: %v\n%s", mpiexec, err, mpiexec.Stderr)
 	}
 	return string(output)
 }

@@ -27,7 +27,7 @@
 //	variables.go  the variables of the graphs, which graphs.go registers and dropped.go lets go
 //	values.go     treats a variable as bytes, and saved_variables.go saves and sets it
 //	owners.go     matches them with saved ones
-//	solvers.go    the solvers
+//	solvers.go    the solvers; adams.go speeds up one kind
 //	kept.go       Keep and Total, with kept_values.go and first_values.go
 //	forgotten.go  notices a resumed program that lacks some of its state, with input_marks.go
 //

@@ -27,6 +27,9 @@ func (r *Ring) AddSolver(s gorgonia.Solver, o graph.SolverOptions) {
 	if _, isBroken := s.(*gorgonia.AdamW); isBroken && r.plain == nil {
 		r.Fail(refuse("Gorgonia's NewAdamW never changes the weights: use NewAdamW of ringrun's package solver"))
 	}
+	if r.plain == nil {
+		r.adams.add(s)
+	}
 	if r.isAlone {
 		return
 	}

@@ -60,6 +60,19 @@ func TestPlantedFaults(t *testing.T) {
 		"a result that the caller takes is overwritten": {
 			"internal/compiler/tape.go", " || in.isTaken()", "",
 		},
+		"a result that is computed again is missing for its early readers": {
+			"internal/compiler/again.go", "in.removed = first == 0", "in.removed = true",
+		},
+
+		"a factor is sent before it is complete": {
+			"internal/divide/gather.go", "g.buckets[g.started].missing == 0", "g.buckets[g.started].missing <= 1",
+		},
+		"a failed attempt leaves its product in the gradient": {
+			"internal/divide/common.go", "\t\t\tclear(d.memory)\n", "\t\t\t_ = d.memory\n",
+		},
+		"an op with state is computed again": {
+			"internal/divide/factors.go", " && n.state() == 0", "",
+		},
 
 		"Set is ignored": {
 			"internal/divide/option.go", "graph.refusal; err != nil", "graph.refusal; err != nil && !t.hasRun",

@@ -36,7 +36,7 @@ var choices = map[string][]choice{
 	},
 	"reset": {{"after Step", 50}, {"before the pass", 50}, {"forgotten", 1}},
 
-	"model":   {{"perceptron", 10}, {"convnet", 2}, {"pooled context", 2}, {"scalar gain", 2}, {"table outside the graph", 2}, {"wide", 1}},
+	"model":   {{"perceptron", 8}, {"many features", 2}, {"convnet", 2}, {"pooled context", 2}, {"scalar gain", 2}, {"table outside the graph", 2}, {"wide", 1}},
 	"norm":    {{"none", 10}, {"one layer", 2}, {"two layers", 2}, {"ghost", 1}, {"frozen midway", 1}},
 	"dropout": {{"none", 7}, {"half", 1}},
 	"loss": {

@@ -131,7 +131,10 @@ func (p *program) firstLayer(x *G.Node, weight func(...int) *G.Node) *G.Node {
 	case "scalar gain":
 		return G.Must(G.Mul(G.Must(G.Mul(x, weight(features, 6))), weight()))
 
-	case "wide": // the gradient of the next layer is sent in several pieces
+	case "many features": // between hosts, the factors of the next layer's gradient are gathered
+		return G.Must(G.Mul(G.Must(G.Tanh(G.Must(G.Mul(x, weight(features, 400))))), weight(400, 12)))
+
+	case "wide": // the gradient of the next layer is sent in several pieces, or computed by each peer
 		return G.Must(G.Mul(x, weight(features, 131)))
 	}
 	return G.Must(G.Mul(x, weight(features, 6)))
