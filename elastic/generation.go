@@ -61,7 +61,7 @@ type generation struct {
 	duplicates atomic.Pointer[[]*allreduce.Comm]
 }
 
-func (gen *generation) addDuplicate(comm *allreduce.Comm) {
+func (gen *generation) noteDuplicate(comm *allreduce.Comm) {
 	all := []*allreduce.Comm{comm}
 	if earlier := gen.duplicates.Load(); earlier != nil {
 		all = append(all, *earlier...)
@@ -70,8 +70,9 @@ func (gen *generation) addDuplicate(comm *allreduce.Comm) {
 }
 
 // traffic returns the counts of the communicator and of its duplicates.
-func (gen *generation) traffic() allreduce.Stats {
-	all := gen.comm.Stats()
+func (gen *generation) traffic() allreduce.Stats { return gen.addDuplicates(gen.comm.Stats()) }
+
+func (gen *generation) addDuplicates(all allreduce.Stats) allreduce.Stats {
 	duplicates := gen.duplicates.Load()
 	if duplicates == nil {
 		return all

@@ -317,9 +317,15 @@ func (s Lockstep) Duplicate(ctx context.Context) (*allreduce.Comm, error) {
 	defer s.g.setPhase(s.g.setPhase(Waiting))
 	comm, err := s.g.lockstep.openGroup(ctx, gen, ranks)
 	if err == nil {
-		gen.addDuplicate(comm)
+		gen.noteDuplicate(comm)
 	}
 	return comm, err
+}
+
+// Applying makes the time until done is called count as that of the update, and not as computing this peer's rows.
+func (s Lockstep) Applying() (done func()) {
+	was := s.g.setPhase(Applying)
+	return func() { s.g.setPhase(was) }
 }
 
 // NeedsSums reports whether this peer's part of each gradient must go through Reduce, because that may round it, mask it or scale

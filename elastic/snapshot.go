@@ -53,6 +53,8 @@ type Status struct {
 	Spent map[Phase]float64 `json:"spent"`
 	// Sent is the number of bytes sent in this view.
 	Sent uint64 `json:"sent"`
+	// Gathered is the part of Sent that a wrapped loop has sent in the middle of its passes, such as the factors of gradients.
+	Gathered uint64 `json:"gathered,omitempty"`
 	// Received is the number of bytes received in this view.
 	Received uint64 `json:"received"`
 	// Uptime is the time since Run was called.
@@ -198,6 +200,7 @@ func (g *Group) inspect() Status {
 		s.Epoch, s.Rank, s.Peers = gen.view.Epoch, gen.rank, statusPeers(gen.view)
 		counts := gen.traffic()
 		s.Sent, s.Received = counts.Sent, counts.Received
+		s.Gathered = gen.addDuplicates(allreduce.Stats{}).Sent
 		s.Heard = gen.comm.Heard()
 		s.Routes = Routes(g)
 		s.Lanes = g.lanes()

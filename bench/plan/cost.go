@@ -110,6 +110,12 @@ func (s Setup) ring(n, hosts, size int) cost {
 	return cost{steps * hop, s.sendTime(sent), s.encodedBytes(sent), "ring"}
 }
 
+// gather is the second half of a ring's all-reduce.
+func (s Setup) gather(size int) cost {
+	c := s.ring(s.Peers, s.hosts(), size)
+	return cost{c.latency / 2, c.bytes / 2, c.wire / 2, "gathering factors"}
+}
+
 // exchange takes n-1 steps and sends n-1 vectors.
 func (s Setup) exchange(size int) cost {
 	n := float64(s.Peers)
@@ -164,6 +170,12 @@ func (s Setup) simulateBuckets(compute float64) stepComm {
 		return f
 	}
 	free, most := 0.0, 0
+	if s.Factors > 0 && s.hosts() > 1 { // the first are ready during the forward pass, before any gradient
+		c, start := s.gather(s.Factors), compute*s.Forward/2
+		f = stepComm{end: start + c.time(), busy: c.time(), bytes: c.bytes, wire: c.wire, algorithm: c.algorithm}
+		free, most = start+c.bytes, s.Factors/2
+	}
+
 	cycle := s.Cycle.Seconds()
 	for _, b := range s.buckets(compute) {
 		f.buckets++
@@ -310,12 +322,14 @@ func (s Setup) Advice() ([]Advice, error) {
 			all = append(all, Advice{what, needs, then, gain, then.Efficiency / now.Efficiency})
 		}
 	}
+
+	// With a codec or with local steps all gradients travel, and the size of those that have factors is not known.
 	for _, name := range []string{"half", "int8", "int4"} {
-		if codecs[name].share < codecs[s.Codec].share {
+		if s.Factors == 0 && codecs[name].share < codecs[s.Codec].share {
 			try("-codec "+name, codecs[name].loses, func(t *Setup) { t.Codec = name })
 		}
 	}
-	if n := s.localStepsNeeded(); n > s.Alone {
+	if n := s.localStepsNeeded(); s.Factors == 0 && n > s.Alone {
 		try(fmt.Sprintf("-local %d", n), "this many local steps in a round: the model may learn less from each", func(t *Setup) { t.Alone = n })
 	}
 	if s.Late {
@@ -324,6 +338,7 @@ func (s Setup) Advice() ([]Advice, error) {
 	try("twice the batch of each peer", "half as many steps for the same samples; mind the learning rate", func(t *Setup) {
 		t.Compute *= 2
 		t.Batch *= 2
+		t.Factors *= 2
 		if t.Tables.Touched > 0 {
 			t.Tables.Touched = min(2*t.Tables.Touched, t.Tables.Params/t.Tables.Length)
 		}

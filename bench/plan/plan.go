@@ -43,6 +43,9 @@ type Setup struct {
 	Even   bool
 
 	Tables Tables `json:",omitzero"` // the embeddings, which Layers leave out
+	// Factors is the bytes that the peers of a wrapped loop gather in a step, in place of gradients that Params leaves out. It is
+	// that of the whole batch, and so the same for any number of peers.
+	Factors int `json:",omitempty"`
 
 	Forward float64       // the forward pass's fraction of Compute; default 1/3
 	Layers  []Layer       // in the order of the backward pass; default: 64 alike

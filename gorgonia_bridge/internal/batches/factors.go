@@ -89,3 +89,6 @@ func (c ringOf) StartGather(all []byte, sizes []int) (wait func() error) {
 		return work.Wait(c.ring.ctx)
 	}
 }
+
+// BeginCommonPass keeps that time out of the peer's speed. Otherwise a slower peer would lose rows until it had none.
+func (c ringOf) BeginCommonPass() (done func()) { return c.ring.lockstep.Applying() }

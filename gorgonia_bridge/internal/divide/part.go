@@ -22,6 +22,8 @@ type Ring interface {
 	// StartGather begins to fill in the parts of the other ranks. These follow each other in all, and have the given sizes. The
 	// ranks call it in the same order, but at different times between their other calls.
 	StartGather(all []byte, sizes []int) (wait func() error)
+	// BeginCommonPass is no collective. Until done is called, this peer's time does not depend on its share.
+	BeginCommonPass() (done func())
 }
 
 // A Sink receives a peer's terms of the gradients that are summed.
@@ -162,7 +164,7 @@ func (p *Part) Fraction() float64 { return p.place.fraction() }
 // Compute makes this peer's part of a pass. It returns an error of the Ring at once. Deliver or Discard must follow.
 //
 // An idle peer gives the sink zeros. It computes no rows, unless its machine has TraceExec, a logger or a watch option.
-func (p *Part) Compute(seed uint64, r Ring, s Sink) error {
+func (p *Part) Compute(seed uint64, r Ring, s Sink) (err error) {
 	if !p.plan.schedule.holds() {
 		return errors.New("divide: the program has moved a slice since Machine.Part returned this part")
 	}
@@ -188,14 +190,14 @@ func (p *Part) Compute(seed uint64, r Ring, s Sink) error {
 	if err := p.pass.run(seed, r); err != nil {
 		return err
 	}
-	if p.common != nil {
-		if err := p.common.run(seed); err != nil {
-			return err
-		}
-	}
 
 	p.isComputed = true
-	return nil
+	if p.common != nil {
+		defer r.BeginCommonPass()()
+		err = p.common.run(seed)
+		p.isComputed = err == nil
+	}
+	return err
 }
 
 // Discard undoes all that Compute has changed, so that the pass can be repeated with another Part. It does nothing after Deliver.

@@ -24,6 +24,7 @@ func (p *lonePeer) Home(i int) array.Array          { return p.homes[i] }
 func (p *lonePeer) Ready(int)                       {}
 
 func (p *lonePeer) StartGather([]byte, []int) func() error { panic("all gradients are summed") }
+func (p *lonePeer) BeginCommonPass() func()                { panic("all gradients are summed") }
 
 func (p *lonePeer) option(weights G.Nodes) G.VMOpt {
 	share := divide.Share{Weights: []int{1, 1}}

@@ -25,7 +25,7 @@ import (
 
 const planHelp = `Describe the network links with -bandwidth and -latency, or use measurements from ringrun doctor -json (-links),
 or from a live run (-from). With -from, the command watches the run for 3 s, takes the step time and the size of the
-gradients from it, and reports the error of the prediction for that run.
+gradients or their factors from it, and reports the error of the prediction for that run.
 
   ringrun plan -n 64 -params 25M -compute 180ms -bandwidth 1Gbit -latency 100us
   ringrun plan -n 8 -params 16M -rows 10k -compute 5ms -bandwidth 1Gbit
@@ -164,7 +164,12 @@ func (w *planOptions) newForecast(ctx context.Context, c *cli.Command) (*Forecas
 	s.Tables = plan.Tables{
 		Touched: cmp.Or(w.Tables.Touched, s.Tables.Touched), Params: cmp.Or(w.Tables.Params, s.Tables.Params), Length: cmp.Or(w.Tables.Length, s.Tables.Length),
 	}
+	if w.Params > 0 { // it describes all gradients
+		s.Factors = 0
+	}
 	switch {
+	case s.Factors > 0 && (cmp.Or(w.Codec, "raw") != "raw" || s.Alone > 1):
+		return nil, console.Usagef("the run sends the factors of some gradients, but with -codec or -local it would send them whole: give the model's number of parameters with -params")
 	case s.Tables.Touched == 0 && s.Tables != plan.Tables{}:
 		return nil, console.Usagef("-tables and -row-length need -rows, the number of embedding rows that a peer touches in a step, such as -rows 10k")
 	case s.Bucket == 0:
@@ -239,6 +244,9 @@ func (p *Forecast) print(w io.Writer) error {
 	}
 	if t := s.Tables.WithDefaults(s.Params); t.Touched > 0 {
 		fmt.Fprintf(w, ", which touches %d of %d rows of %d", t.Touched, t.Params/t.Length, t.Length)
+	}
+	if s.Factors > 0 {
+		fmt.Fprintf(w, "; %sB of factors for the other parameters", formatSI(float64(s.Factors)))
 	}
 	if s.Alone > 1 {
 		fmt.Fprintf(w, ", %d local steps in a round", s.Alone)

@@ -70,7 +70,7 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		return fmt.Errorf("-from: the number of peers changed from %d to %d during the measurement", len(before), len(after))
 	}
 	n := len(after)
-	var compute, update, sent []float64
+	var compute, update, sent, gathered []float64
 	var steps uint64
 	for i, last := range after {
 		first := before[i]
@@ -80,7 +80,9 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		steps = last.Steps - first.Steps
 		per := func(of elastic.Phase) float64 { return (last.Spent[of] - first.Spent[of]) / float64(steps) }
 		compute, update = append(compute, per(elastic.Computing)), append(update, per(elastic.Applying))
-		sent = append(sent, float64(last.Sent-first.Sent)/float64(steps))
+		factors := float64(last.Gathered - first.Gathered)
+		gathered = append(gathered, factors/float64(steps))
+		sent = append(sent, (float64(last.Sent-first.Sent)-factors)/float64(steps))
 	}
 	s := &p.Setup
 	s.Peers, s.Codec = n, after[0].Codec
@@ -91,6 +93,13 @@ func (p *Forecast) compare(before, after []runs.Answer, took time.Duration) erro
 		s.Tables = tablesOf(before, after, steps)
 		dense := max(0, slices.Max(sent)-float64(n-1)*s.Tables.Bytes(s.Width))
 		s.Params = s.Tables.Params + int(dense*float64(n)/(2*float64(n-1))/float64(s.Width)/share)
+
+		// In a gather each peer sends all parts but one.
+		total := 0.0
+		for _, bytes := range gathered {
+			total += bytes
+		}
+		s.Factors = int(total / float64(n-1))
 	}
 	p.Run = &observed{Peers: n, Steps: steps, Step: took / time.Duration(steps)}
 	switch link := after[0].Link; {

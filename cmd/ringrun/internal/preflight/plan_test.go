@@ -1,8 +1,10 @@
 package preflight
 
 import (
+	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,6 +33,31 @@ func TestCompareLooks(t *testing.T) {
 	}
 	if err := p.compare(look(10, 0, 1), look(10, 0, 1), time.Second); err == nil {
 		t.Error("no step was made, and there is no error")
+	}
+}
+
+func TestFactorsOfARunAreCounted(t *testing.T) {
+	const peers, factors, summed = 4, 800_000, 40_000
+	look := func(steps uint64) (all []runs.Answer) {
+		gathered := steps * factors * (peers - 1) / peers
+		status := elastic.Status{
+			Steps: steps, Gathered: gathered, Sent: gathered + steps*summed*2*(peers-1)/peers, Codec: "raw",
+			Spent: map[elastic.Phase]float64{elastic.Computing: float64(steps) / 100}, Link: &elastic.StatusLink{Latency: 1e-5, Bandwidth: 1e8},
+		}
+		return slices.Repeat([]runs.Answer{{Status: status}}, peers)
+	}
+
+	p := &Forecast{Setup: plan.Setup{Width: 4}}
+	if err := p.compare(look(10), look(30), time.Second); err != nil {
+		t.Fatal(err)
+	}
+	predicted, err := p.Setup.Predict()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if sent := float64(look(1)[0].Sent); p.Setup.Factors != factors || p.Setup.Params != summed/4 || math.Abs(predicted.Wire-sent) > sent/10 {
+		t.Errorf("%d bytes of factors and %d parameters, of which a host sends %.0f bytes; want %d, %d and %.0f",
+			p.Setup.Factors, p.Setup.Params, predicted.Wire, factors, summed/4, sent)
 	}
 }
 

@@ -125,6 +125,8 @@ func (m *member) StartGather(all []byte, sizes []int) func() error {
 	}
 }
 
+func (m *member) BeginCommonPass() func() { return func() {} }
+
 func (m *member) exchange(name string, mine []byte) ([][]byte, error) {
 	m.calls++
 	if m.failsAt > 0 && m.calls >= m.failsAt {
