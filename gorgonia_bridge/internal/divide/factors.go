@@ -25,6 +25,8 @@ const (
 	opWork = 1 << 11
 	// leastGain makes up for a further collective in each pass.
 	leastGain = 1 << 21
+	// slowLink is about how many times as long a transfer takes at 1 Gbit/s, beyond what the pass hides.
+	slowLink = 3
 )
 
 // A factoring says what the common pass yields, and from what.
@@ -56,10 +58,11 @@ func factoringOf(s *schedule, peers int, costs LinkCosts) *factoring {
 		factoring: factoring{yields: make(map[*node]bool), factors: make(map[*node]bool)},
 		division:  s.division, peers: int64(peers), costs: costs, has: make(map[*node]bool),
 	}
-	if f.chooseResults(s.shown)+f.chooseGradients(s.shown) < leastGain {
+	gain := f.chooseResults(s.shown) + f.chooseGradients(s.shown)
+	if gain < leastGain {
 		return nil
 	}
-	f.recomputeFactors()
+	f.recomputeFactors(gain / 2)
 	return &f.factoring
 }
 
@@ -107,17 +110,20 @@ func (f *factorSearch) chooseGradients(all []shownStep) (gain int64) {
 }
 
 // recomputeFactors drops each factor that follows from the earlier ones for less than its transfer, as the output of a narrow
-// layer does, or the gradient of a loss.
-func (f *factorSearch) recomputeFactors() {
+// layer does, or the gradient of a loss. On a slow link a transfer takes longer than its cost says, so it also drops dearer ones,
+// until it has spent a spare part of the gain. A fast link keeps the rest.
+func (f *factorSearch) recomputeFactors(spare int64) {
 	for _, n := range f.graph.nodes {
 		if !f.factors[n] {
 			continue
 		}
 
 		delete(f.has, n)
-		if a := f.attempt(n, f.gatheringOf(n), false); a != nil {
+		excess := min(spare, (slowLink-1)*f.gatheringOf(n))
+		if a := f.attempt(n, f.gatheringOf(n)+excess, false); a != nil {
 			f.accept(a)
 			delete(f.factors, n)
+			spare -= max(excess-a.budget, 0)
 		}
 		f.has[n] = true
 	}
