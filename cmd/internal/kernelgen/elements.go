@@ -48,8 +48,23 @@ func elementLoops(t target, others []string) string {
 	field("rectifyDiffOne", "x []T, dy []T, bias T", rectifyDiff(scalar(0)))
 	field("exp", "x []T, less T", s.softMaxExp(sub(x, scalar(0))))
 
-	fields = append(fields, "Functions: "+functions(t))
+	fields = append(fields, "Functions: "+functions(t), "FinishAdam: "+finishAdam(t))
 	return s.literal("elementLoops", append(fields, others...))
+}
+
+// finishAdam has the operations of Gorgonia's AdamSolver, in their order.
+func finishAdam(t target) string {
+	s := t.file()
+	mean := add(mul(element("m"), scalar(0)), element("x"))
+	square := add(mul(element("v"), scalar(1)), element("y"))
+
+	divisor := add(sqrt(mul(square, scalar(3))), scalar(4))
+	quotient := div(mul(mul(mean, scalar(2)), scalar(5)), divisor)
+	change := choose(equal(divisor, s.number(0)), s.number(math.Inf(1)), quotient)
+
+	name := s.begin("finishAdam"+t.loopSuffix(), "m []T", "v []T", "x []T", "y []T", "numbers *[6]T")
+	t.loop(loop{stores: []*value{store("m", mean), store("v", square), store("x", change)}, length: "x_len", scalars: "numbers", hasTail: true})
+	return name
 }
 
 // otherElementLoops emits the fields that are no formulas.

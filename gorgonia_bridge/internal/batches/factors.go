@@ -14,7 +14,7 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
-// Between hosts, the peers gather the factors of a gradient if these are smaller, and each multiplies them itself; see package
+// The peers gather the factors of a gradient if these are smaller, and each multiplies them itself; see package
 // divide. No peer then sees another's result, so they must be certain to compute the same bits. Otherwise they sum all gradients.
 
 // sideLinks has what the peers of one ring use beside the communicator of the gradients. They send those at other moments of their
@@ -36,19 +36,20 @@ func (l *sideLinks) agree(r *Ring, outer *allreduce.Comm) error {
 	}
 
 	*l = sideLinks{}
-	if !outer.SharesMemory() { // there a sum costs less than any further product
-		own := r.arithmetic()
-		all, err := ringOf{ring: r, comm: outer}.Gather(own)
-		if err != nil {
-			return err
-		}
-
-		isOther := func(theirs []byte) bool { return !bytes.Equal(theirs, own) }
-		if own != nil && !slices.ContainsFunc(all, isOther) {
-			l.costs = divide.BetweenHosts
-		}
+	own := r.arithmetic()
+	all, err := ringOf{ring: r, comm: outer}.Gather(own)
+	if err != nil {
+		return err
 	}
 
+	isOther := func(theirs []byte) bool { return !bytes.Equal(theirs, own) }
+	switch {
+	case own == nil || slices.ContainsFunc(all, isOther):
+	case outer.SharesMemory():
+		l.costs = divide.WithinHost
+	default:
+		l.costs = divide.BetweenHosts
+	}
 	l.outer = outer
 	return nil
 }
@@ -78,6 +79,13 @@ func (l *sideLinks) ringFor(r *Ring, plan *divide.Plan, part *divide.Part) (peer
 }
 
 func (c ringOf) StartGather(all []byte, sizes []int) (wait func() error) {
+	if c.factors.AtOnce() { // an early start would only take the processor from the pass
+		return func() error {
+			defer c.ring.guide.Waiting()()
+			return c.factors.AllGather(c.ring.ctx, allreduce.Of(all), sizes)
+		}
+	}
+
 	work := c.factors.StartAllGather(allreduce.Of(all), sizes)
 
 	// With one processor, nothing is sent until the pass lets go of that.

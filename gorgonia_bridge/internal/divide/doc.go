@@ -13,7 +13,7 @@
 // On a peer, each node is whole, cut along an axis, or a term of a sum over the peers. Any of these layouts converts to any other,
 // so a poor choice costs time and never changes a result. An op without a rule gets whole operands.
 //
-// Between hosts a gradient need not be summed. If its factors are smaller, Compute gathers those, and each peer multiplies them.
+// A gradient need not be summed. If its factors are smaller, Compute gathers those, and each peer multiplies them.
 //
 // With the hooks of [Whole], a machine computes all rows. That is for programs in which each peer has a graph of its own.
 //

@@ -20,6 +20,9 @@ type LinkCosts struct{ Sum, Gather int64 }
 // the time that it spends on an element there. A peer sends each element of a sum twice, and each element of a factor once.
 var BetweenHosts = LinkCosts{Sum: 2 * 384, Gather: 384}
 
+// WithinHost is for shared memory. There only embeddings and very small batches gain.
+var WithinHost = LinkCosts{Sum: 48, Gather: 24}
+
 const (
 	// opWork is what any op costs, however small. It also bounds the search.
 	opWork = 1 << 11

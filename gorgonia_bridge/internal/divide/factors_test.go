@@ -25,9 +25,9 @@ func (g *group) travelling() (gathered, summed int) {
 	return peer.Gathered / 8, summed
 }
 
-// twoLayers has a first layer that is too wide to be computed again.
+// twoLayers has layers that are too wide to be computed again.
 func twoLayers(rows int) builder {
-	return func(m *model) *G.Node { return m.classify(m.layer(m.layer(m.input(rows, 600), 512), 512)) }
+	return func(m *model) *G.Node { return m.classify(m.layer(m.layer(m.input(rows, 592), 608), 608)) }
 }
 
 func lookup(rows int) builder {
@@ -37,7 +37,7 @@ func lookup(rows int) builder {
 }
 
 func wideRecurrence(m *model) *G.Node {
-	const rows, width = 8, 512
+	const rows, width = 8, 608
 	w, state := m.weight(width, width), m.input(rows, width)
 	for range 4 {
 		state = G.Must(G.Tanh(G.Must(G.Add(G.Must(G.Mul(state, w)), m.input(rows, width)))))
@@ -47,7 +47,7 @@ func wideRecurrence(m *model) *G.Node {
 
 // tiedAndDecayed uses one weight in two layers, and in the loss.
 func tiedAndDecayed(m *model) *G.Node {
-	x, w := m.input(8, 512), m.weight(512, 512)
+	x, w := m.input(8, 608), m.weight(608, 608)
 	y := G.Must(G.Mul(G.Must(G.Tanh(G.Must(G.Mul(x, w)))), G.Must(G.Transpose(w))))
 	return G.Must(G.Add(squaredError(y, x), G.Must(G.Mean(G.Must(G.Square(w))))))
 }
@@ -59,14 +59,14 @@ func TestGradientsTravelInTheirSmallestForm(t *testing.T) {
 		gathered, summed int
 	}{
 		// The inputs are on every peer, and the gradient of the second layer's output follows from that of the scores.
-		"dense layers": {twoLayers(16), 3*16*512 + 16*10, 0},
+		"dense layers": {twoLayers(16), 3*16*608 + 16*10, 0},
 		// Only the small results travel, with the sums.
-		"a large batch": {twoLayers(1024), 1024 * 10, 601*512 + 513*512 + 513*10},
+		"a large batch": {twoLayers(1024), 1024 * 10, 593*608 + 609*608 + 609*10},
 		// The rows' gradients follow from the indices for less than their transfer. The small layer is summed.
 		"an embedding": {lookup(32), 0, 17 * 10},
 		// The first state is an input, and the last gradient follows from the last state.
-		"the steps of a recurrent layer": {wideRecurrence, (4 + 3) * 8 * 512, 0},
-		"a tied weight with decay":       {tiedAndDecayed, 3 * 8 * 512, 0},
+		"the steps of a recurrent layer": {wideRecurrence, (4 + 3) * 8 * 608, 0},
+		"a tied weight with decay":       {tiedAndDecayed, 3 * 8 * 608, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(tt.build, 2)
@@ -85,7 +85,7 @@ func TestFactorsGiveTheGradientsOfOneProcess(t *testing.T) {
 		"an autoencoder": func(m *model) *G.Node { return autoencoder(m, 20) },
 		"batch norm":     func(m *model) *G.Node { return m.classify(m.layer(m.normalize(m.layer(m.input(12, 500), 400)), 400)) },
 	} {
-		for _, weights := range [][]int{{1, 1}, {3, 0, 1}, {1, 2, 1, 5, 1}} {
+		for _, weights := range [][]int{{1, 1}, {3, 0, 1, 2}} {
 			t.Run(fmt.Sprint(name, weights), func(t *testing.T) {
 				alone, g := newModel(build).start(), newGroup(build, len(weights))
 

@@ -12,9 +12,9 @@ type gatherer struct {
 	buckets []*bucket
 	factors map[*node]*factor
 
-	// These belong to the pass in progress. The buckets start in their order, which is the same on all peers.
-	ring    Ring
-	started int
+	// These belong to the pass in progress. The buckets are started and awaited in their order, which is the same on all peers.
+	ring             Ring
+	started, awaited int
 }
 
 // A bucket has the factors that travel in one collective. Its memory has the rows of all of them for the first rank, then for the
@@ -39,6 +39,8 @@ type factor struct {
 	version
 	gatherer *gatherer
 	bucket   *bucket
+	// buckets counts those up to its own.
+	buckets int
 	// offsets has the place of each rank's rows in the bucket.
 	offsets []int
 }
@@ -57,7 +59,7 @@ func newGatherer(factors map[*node]bool, own *passBuilder) *gatherer {
 		}
 		filled += s.node.bytes()
 
-		f := &factor{version: s.version, gatherer: g, bucket: g.buckets[len(g.buckets)-1]}
+		f := &factor{version: s.version, gatherer: g, bucket: g.buckets[len(g.buckets)-1], buckets: len(g.buckets)}
 		f.bucket.factors = append(f.bucket.factors, f)
 		g.factors[s.node] = f
 		if !g.place.isIdle() {
@@ -84,7 +86,7 @@ func (b *bucket) layOut(spans []span) {
 
 // begin is called before the peer's own pass.
 func (g *gatherer) begin(r Ring) {
-	g.ring, g.started = r, 0
+	g.ring, g.started, g.awaited = r, 0, 0
 	for _, b := range g.buckets {
 		if b.memory == nil {
 			b.memory = newMemory(b.length)
@@ -105,13 +107,8 @@ func (g *gatherer) startComplete() {
 
 // finish waits for the buckets that the common pass has not needed.
 func (g *gatherer) finish() error {
-	for _, b := range g.buckets {
-		if err := b.await(); err != nil {
-			return err
-		}
-	}
 	g.ring = nil
-	return nil
+	return g.await(len(g.buckets))
 }
 
 // abandon leaves their memory to the collectives that may still be running.
@@ -124,14 +121,15 @@ func (g *gatherer) abandon() {
 	}
 }
 
-func (b *bucket) await() error {
-	if b.wait == nil {
-		return nil
+// await waits for the first n buckets.
+func (g *gatherer) await(n int) error {
+	for ; g.awaited < n; g.awaited++ {
+		b := g.buckets[g.awaited]
+		if err := b.wait(); err != nil {
+			return err
+		}
+		b.wait = nil
 	}
-	if err := b.wait(); err != nil {
-		return err
-	}
-	b.wait = nil
 	return nil
 }
 
@@ -168,7 +166,7 @@ func (r *reception) String() string { return "gathering of " + r.factor.node.sou
 
 func (r *reception) Do(...gorgonia.Value) (gorgonia.Value, error) {
 	f := r.factor
-	if err := f.bucket.await(); err != nil {
+	if err := f.gatherer.await(f.buckets); err != nil {
 		return nil, err
 	}
 

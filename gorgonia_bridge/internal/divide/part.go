@@ -20,7 +20,7 @@ type Ring interface {
 	Gather(mine []byte) ([][]byte, error)
 
 	// StartGather begins to fill in the parts of the other ranks. These follow each other in all, and have the given sizes. The
-	// ranks call it in the same order, but at different times between their other calls.
+	// ranks call it in the same order, but at different times between their other calls. They wait in that order too.
 	StartGather(all []byte, sizes []int) (wait func() error)
 	// BeginCommonPass is no collective. Until done is called, this peer's time does not depend on its share.
 	BeginCommonPass() (done func())

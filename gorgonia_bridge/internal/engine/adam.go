@@ -17,7 +17,7 @@ import (
 //	a, b = clone(t), clone(g)
 //	a *= c₁; b *= c₂; b = √b     recorded
 //	b += ε; a *= -η              recorded
-//	a /= b                       computes it all, in pieces that stay in the cache, and returns the memory
+//	a /= b                       computes it all in one loop, and returns the memory
 //	w += a
 //
 // The operations are the same, and so are the bits of the results.
@@ -48,7 +48,7 @@ func FuseAdam(moments *[2]gorgonia.Value) {
 }
 
 func fuseAdam[T float](l *kernels.Loops[T], moments *[2]gorgonia.Value) {
-	if Elements[T](moments[0]) != nil && l.Functions["sqrt"] != nil {
+	if Elements[T](moments[0]) != nil && l.FinishAdam != nil {
 		tensor.WithEngine(&adam[T]{loops: l, moments: moments})(moments[0].(*tensor.Dense))
 	}
 }
@@ -74,23 +74,12 @@ type adamStep[T float] struct {
 	engineOfG          tensor.Engine
 }
 
-// The indices of adamStep.numbers.
-const (
-	beta1 = iota
-	beta2
-	correction1
-	correction2
-	epsilon
-	negativeRate
-	adamNumbers
-)
-
 // MulScalar begins the recording, unless a tensor has gaps or another shape.
 func (e *adam[T]) MulScalar(x tensor.Tensor, number any, isLeft bool, opts ...tensor.FuncOpt) (tensor.Tensor, error) {
 	s := &e.step
 	sum, _ := tensor.ParseFuncOpts(opts...).IncrReuse()
 	switch {
-	case e.isRecording && len(s.numbers) == beta2:
+	case e.isRecording && len(s.numbers) == 1:
 		e.takeMemory(sum.(*tensor.Dense))
 	case e.isRecording:
 	case sum != nil && x == e.moments[0] && e.fits(sum) && e.fits(e.moments[1]):
@@ -147,34 +136,13 @@ func (e *adam[T]) Div(a, b tensor.Tensor, opts ...tensor.FuncOpt) (tensor.Tensor
 	m, v, quotient := s.t, e.moments[1].(*tensor.Dense), a.(*tensor.Dense)
 	m.Raw, v.Raw, quotient.Raw, s.g.Raw = s.ofM, s.ofV, s.ofT, s.ofG
 	tensor.WithEngine(s.engineOfG)(s.g)
-	e.compute([adamNumbers]T(s.numbers), Data[T](m), Data[T](v), Data[T](quotient), Data[T](s.g))
+
+	const cost = 3 * kernels.ElementCost
+	kernels.InPieces(m.Size(), cost, func(lo, hi int) {
+		e.loops.FinishAdam(Data[T](m)[lo:hi], Data[T](v)[lo:hi], Data[T](quotient)[lo:hi], Data[T](s.g)[lo:hi], (*[6]T)(s.numbers))
+	})
 
 	e.isRecording = false
 	*s = adamStep[T]{numbers: s.numbers}
 	return a, nil
-}
-
-// compute replaces t by the change of the weights. It uses g as room, which Step zeroes afterwards.
-func (e *adam[T]) compute(numbers [adamNumbers]T, m, v, t, g []T) {
-	const piece, operations = 1024, 9
-	l, sqrt := e.loops, e.loops.Functions["sqrt"]
-
-	kernels.InPieces(len(m), operations*kernels.ScanCost, func(lo, hi int) {
-		for ; lo < hi; lo += piece {
-			end := min(lo+piece, hi)
-			m, v, t, g := m[lo:end], v[lo:end], t[lo:end], g[lo:end]
-
-			l.Scale(m, m, numbers[beta1])
-			l.Add(m, m, t)
-			l.Scale(v, v, numbers[beta2])
-			l.Add(v, v, g)
-
-			l.Scale(g, v, numbers[correction2])
-			sqrt(g, g)
-			l.Shift(g, g, numbers[epsilon])
-			l.Scale(t, m, numbers[correction1])
-			l.Scale(t, t, numbers[negativeRate])
-			l.DivOrInf(t, t, g)
-		}
-	})
 }

@@ -44,6 +44,10 @@ type elementLoops[T float] struct {
 	// Functions has unary functions by Gorgonia's names. Without assembly it is empty, and Gorgonia's loops run.
 	Functions map[string]function[T]
 
+	// FinishAdam takes the numbers β₁, β₂, c₁, c₂, ε and -η. It sets m to m·β₁ + x and v to v·β₂ + y, and then x to
+	// m·c₁·-η / (√(v·c₂) + ε), as DivOrInf divides. It is nil without assembly.
+	FinishAdam func(m, v, x, y []T, numbers *[6]T)
+
 	// wideRowMaxima is Loops.RowMaxima for one or more rows of at least wideRowBytes. It is nil without assembly.
 	wideRowMaxima func(dst, x []T, width int)
 

@@ -302,6 +302,9 @@ func log1pEachF32(dst []float32, x []float32)
 func softplusEachF32(dst []float32, x []float32)
 
 //go:noescape
+func finishAdamF32(m []float32, v []float32, x []float32, y []float32, numbers *[6]float32)
+
+//go:noescape
 func addAVX512F32(dst []float32, x []float32, y []float32)
 
 //go:noescape
@@ -412,6 +415,9 @@ func log1pEachAVX512F32(dst []float32, x []float32)
 //go:noescape
 func softplusEachAVX512F32(dst []float32, x []float32)
 
+//go:noescape
+func finishAdamAVX512F32(m []float32, v []float32, x []float32, y []float32, numbers *[6]float32)
+
 var assembly32 = assembly[float32]{
 	tilings: map[string]tiling[float32]{
 		"avx2": {
@@ -511,6 +517,7 @@ var assembly32 = assembly[float32]{
 			"log1p":    log1pEachF32,
 			"softplus": softplusEachF32,
 		},
+		FinishAdam:    finishAdamF32,
 		wideRowMaxima: rowMaximaF32,
 		Streaming: &streaming[float32]{
 			copyLines: streamLinesF32,
@@ -559,6 +566,7 @@ var assembly32 = assembly[float32]{
 			"log1p":    log1pEachAVX512F32,
 			"softplus": softplusEachAVX512F32,
 		},
+		FinishAdam:    finishAdamAVX512F32,
 		wideRowMaxima: rowMaximaF32,
 		Streaming: &streaming[float32]{
 			copyLines: streamLinesF32,
@@ -867,6 +875,9 @@ func log1pEachF64(dst []float64, x []float64)
 func softplusEachF64(dst []float64, x []float64)
 
 //go:noescape
+func finishAdamF64(m []float64, v []float64, x []float64, y []float64, numbers *[6]float64)
+
+//go:noescape
 func addAVX512F64(dst []float64, x []float64, y []float64)
 
 //go:noescape
@@ -977,6 +988,9 @@ func log1pEachAVX512F64(dst []float64, x []float64)
 //go:noescape
 func softplusEachAVX512F64(dst []float64, x []float64)
 
+//go:noescape
+func finishAdamAVX512F64(m []float64, v []float64, x []float64, y []float64, numbers *[6]float64)
+
 var assembly64 = assembly[float64]{
 	tilings: map[string]tiling[float64]{
 		"avx2": {
@@ -1076,6 +1090,7 @@ var assembly64 = assembly[float64]{
 			"log1p":    log1pEachF64,
 			"softplus": softplusEachF64,
 		},
+		FinishAdam:    finishAdamF64,
 		wideRowMaxima: rowMaximaF64,
 		Streaming: &streaming[float64]{
 			copyLines: streamLinesF64,
@@ -1124,6 +1139,7 @@ var assembly64 = assembly[float64]{
 			"log1p":    log1pEachAVX512F64,
 			"softplus": softplusEachAVX512F64,
 		},
+		FinishAdam:    finishAdamAVX512F64,
 		wideRowMaxima: rowMaximaF64,
 		Streaming: &streaming[float64]{
 			copyLines: streamLinesF64,

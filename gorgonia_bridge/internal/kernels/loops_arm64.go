@@ -217,6 +217,9 @@ func log1pEachF32(dst []float32, x []float32)
 //go:noescape
 func softplusEachF32(dst []float32, x []float32)
 
+//go:noescape
+func finishAdamF32(m []float32, v []float32, x []float32, y []float32, numbers *[6]float32)
+
 var assembly32 = assembly[float32]{
 	tilings: map[string]tiling[float32]{
 		"neon": {
@@ -278,6 +281,7 @@ var assembly32 = assembly[float32]{
 			"log1p":    log1pEachF32,
 			"softplus": softplusEachF32,
 		},
+		FinishAdam:    finishAdamF32,
 		wideRowMaxima: rowMaximaF32,
 		Streaming:     nil,
 		PoolBand:      poolBandF32,
@@ -498,6 +502,9 @@ func log1pEachF64(dst []float64, x []float64)
 //go:noescape
 func softplusEachF64(dst []float64, x []float64)
 
+//go:noescape
+func finishAdamF64(m []float64, v []float64, x []float64, y []float64, numbers *[6]float64)
+
 var assembly64 = assembly[float64]{
 	tilings: map[string]tiling[float64]{
 		"neon": {
@@ -559,6 +566,7 @@ var assembly64 = assembly[float64]{
 			"log1p":    log1pEachF64,
 			"softplus": softplusEachF64,
 		},
+		FinishAdam:    finishAdamF64,
 		wideRowMaxima: rowMaximaF64,
 		Streaming:     nil,
 		PoolBand:      poolBandF64,
