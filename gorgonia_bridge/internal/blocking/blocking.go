@@ -22,7 +22,7 @@ type Sizes struct {
 }
 
 // Current is read when a program is compiled.
-var Current = Sizes{Smallest: 32 << 10, Block: 8 << 10, LargestPart: 64 << 10, Task: 64 << 10, LargePass: 16 << 20, Soon: 1 << 20}
+var Current = Sizes{Smallest: 32 << 10, Block: 32 << 10, LargestPart: 64 << 10, Task: 64 << 10, LargePass: 16 << 20, Soon: 1 << 20}
 
 // Use replaces the sizes until the returned function is called.
 func Use(sizes Sizes) (restore func()) {
