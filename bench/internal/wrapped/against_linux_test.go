@@ -23,10 +23,10 @@ type way struct {
 }
 
 var (
-	perceptronWork = workload{"mlp", 5000, stepRows, 30}
-	gptWork        = workload{"gpt192", 640, 16, 1}
-	convnetWork    = workload{"convnet", 5000, stepRows, 1}
-	vaeWork        = workload{"vae", 5000, stepRows, 15}
+	perceptronWork = workload{"mlp", 5000, stepRows, 24}
+	gptWork        = workload{"gpt192", 400, 16, 1}
+	convnetWork    = workload{"convnet", 2500, stepRows, 1}
+	vaeWork        = workload{"vae", 5000, stepRows, 10}
 )
 
 var ways = []way{
@@ -35,8 +35,8 @@ var ways = []way{
 	{"perceptron-2-threads", perceptronWork, 1, 2, ""},
 	{"perceptron-2-peers", perceptronWork, 2, 1, ""},
 	{"perceptron-gorgonia-solver", perceptronWork, 1, 1, "-gorgonia-solver"},
-	{"perceptron-evaluation", workload{"mlp", 5000, stepRows, 100}, 1, 1, "-evaluate"},
-	{"perceptron-short-epochs", workload{"mlp", 200, stepRows, 500}, 2, 1, ""},
+	{"perceptron-evaluation", workload{"mlp", 5000, stepRows, 50}, 1, 1, "-evaluate"},
+	{"perceptron-short-epochs", workload{"mlp", 200, stepRows, 300}, 2, 1, ""},
 	{"autoencoder", vaeWork, 1, 1, ""},
 	{"autoencoder-2-threads", vaeWork, 1, 2, ""},
 	{"autoencoder-gorgonia-solver", vaeWork, 1, 1, "-gorgonia-solver"},
@@ -48,7 +48,7 @@ var ways = []way{
 	{"gpt", gptWork, 1, 1, ""},
 	{"gpt-2-threads", gptWork, 1, 2, ""},
 	{"gpt-evaluation", gptWork, 1, 1, "-evaluate"},
-	{"5000-tensors", workload{"deep", 3000, stepRows, 1}, 1, 1, ""},
+	{"5000-tensors", workload{"deep", 1200, stepRows, 1}, 1, 1, ""},
 	{"100-million-weights", workload{"wide", 500, stepRows, 1}, 1, 2, ""},
 }
 
