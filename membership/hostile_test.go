@@ -209,7 +209,7 @@ func TestRefusalsAreNamed(t *testing.T) {
 		want string
 	}{
 		{greeting(4, 77, ""), "speaks version 4, not 14"},
-		{greeting(13, hello.Stream, "\x05mnist\x01x"+strings.Repeat("?", 48)), `peer "x" of another run, "mnist", not "run"`},
+		{greeting(14, hello.Stream, "\x05mnist\x01x"+strings.Repeat("?", 48)), `peer "x" of another run, "mnist", not "run"`},
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		tr, err := listen(Config{ID: "a", Run: "run", Secret: []byte(testSecret), Logger: zap.New(core)}.withDefaults())

@@ -105,11 +105,11 @@ func TestHelloForgedProof(t *testing.T) {
 		_, _, err := identity("b", "run", testSecret).Accept(b, true)
 		result <- err
 	}()
-	a.Write(message(13, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
+	a.Write(message(14, Stream, "\x03run\x06forger"+strings.Repeat("?", startBytes+32)))
 	if _, err := handshake.Gossip.Read(a, challenge); err != nil {
 		t.Fatal(err)
 	}
-	a.Write(message(13, proof, strings.Repeat("?", 32)))
+	a.Write(message(14, proof, strings.Repeat("?", 32)))
 	var refused *handshake.Rejection
 	if err := <-result; !errors.As(err, &refused) || !strings.Contains(err.Error(), `"forger"`) {
 		t.Errorf("acceptor says %v, want a refusal that names the forger", err)
@@ -163,20 +163,20 @@ func TestHelloVersion(t *testing.T) {
 
 	var out bytes.Buffer
 	_, _, err := ours.Accept(pair{bytes.NewReader(theirs), &out}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 13") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4, not 14") {
 		t.Errorf("acceptor says %v", err)
 	}
-	if !bytes.Equal(out.Bytes(), message(13, refusal, "run")) {
+	if !bytes.Equal(out.Bytes(), message(14, refusal, "run")) {
 		t.Errorf("it was answered %q", out.Bytes())
 	}
 
-	_, _, err = ours.Accept(pair{bytes.NewReader(message(14, 77, "nobody knows")), io.Discard}, true)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 14, not 13") {
+	_, _, err = ours.Accept(pair{bytes.NewReader(message(15, 77, "nobody knows")), io.Discard}, true)
+	if err == nil || !strings.Contains(err.Error(), "speaks version 15, not 14") {
 		t.Errorf("acceptor says %v", err)
 	}
 
 	_, err = ours.Dial(pair{bytes.NewReader(message(4, refusal, "run")), io.Discard}, Probe)
-	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 13") {
+	if err == nil || !strings.Contains(err.Error(), "speaks version 4 and this program version 14") {
 		t.Errorf("dialer says %v", err)
 	}
 }
