@@ -14,8 +14,8 @@ import (
 	"github.com/ringrun/ringrun/gorgonia_bridge/internal/netpoll"
 )
 
-// The peers gather the factors of a gradient if these are smaller, and each multiplies them itself; see package
-// divide. No peer then sees another's result, so they must be certain to compute the same bits. Otherwise they sum all gradients.
+// The peers gather the factors of a gradient if these are smaller, and each multiplies them itself; see package divide. No peer then
+// sees another's result, so they must be certain to compute the same bits. Otherwise they sum all gradients.
 
 // sideLinks has what the peers of one ring use beside the communicator of the gradients. They send those at other moments of their
 // passes than anything else, so each kind of collective needs a sequence of its own.

@@ -20,6 +20,8 @@ const (
 
 	// ElementCost is the cost of one element in an elementwise loop.
 	ElementCost = 16
+	// ScanCost is that of an element that is only read.
+	ScanCost = 8
 )
 
 // ThreadsFor returns the number of threads that a cost justifies.
@@ -43,9 +45,6 @@ func ParallelFor(n, cost int, f func(i int)) {
 		f(i)
 	}
 }
-
-// ScanCost is the cost of an element that is only read.
-const ScanCost = 8
 
 // Any reports whether a test holds for one of the ranges that InPieces makes.
 func Any(n, cost int, holds func(lo, hi int) bool) bool {
