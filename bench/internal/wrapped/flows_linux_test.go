@@ -42,7 +42,7 @@ func BenchmarkLimitedFlows(b *testing.B) {
 			// With -robust bound all gradients are summed, so the trace has their bytes.
 			trace := filepath.Join(b.TempDir(), "trace.json")
 			training := workload{"mlp", way.steps * stepRows, stepRows, 1}.options(32, 1)
-			together(b, way.hosts, launcher, slices.Concat(way.options, []string{"-robust", "bound", "-trace", trace, program}, training))
+			together(b, way.hosts, launcher, slices.Concat(way.options, []string{"-robust", "bound", program}, training), "-trace", trace)
 
 			share := median(laterRates(b, trace)) / rate
 			results[way.metric] = append(results[way.metric], 100*share)

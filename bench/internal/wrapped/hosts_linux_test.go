@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -63,8 +62,9 @@ func onHosts(b *testing.B, hosts []*lab.Host, command func(host int) []string) (
 	return output
 }
 
-// together makes one run on all hosts, with the default encryption. words are further options of the launcher, and the training.
-func together(b *testing.B, hosts []*lab.Host, launcher string, words []string) string {
+// together makes one run on all hosts, with the default encryption. words are further options of the launchers, and the training.
+// ofFirst are options that only the first launcher gets.
+func together(b *testing.B, hosts []*lab.Host, launcher string, words []string, ofFirst ...string) string {
 	b.Helper()
 	secret := filepath.Join(b.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(rand.Text()), 0o600); err != nil {
@@ -73,7 +73,11 @@ func together(b *testing.B, hosts []*lab.Host, launcher string, words []string) 
 
 	return onHosts(b, hosts, func(host int) []string {
 		nodes := fmt.Sprintf("--nproc_per_node 1 --nnodes %d --node_rank %d --master_addr %v --master_port 29500", len(hosts), host, hosts[0].Addr)
-		return slices.Concat([]string{launcher, "-secret-file", secret}, strings.Fields(nodes), words)
+		command := append([]string{launcher, "-secret-file", secret}, strings.Fields(nodes)...)
+		if host == 0 {
+			command = append(command, ofFirst...)
+		}
+		return append(command, words...)
 	})
 }
 
