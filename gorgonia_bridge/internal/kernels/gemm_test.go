@@ -554,7 +554,9 @@ func testGarbage[T float](t *testing.T) {
 			run()
 		}
 		runtime.ReadMemStats(&to)
-		if n := to.Mallocs - from.Mallocs; n > runs/10 {
+
+		// A helper ends on another processor than it was started on. The runtime reuses such goroutines only when it has 64.
+		if n := to.Mallocs - from.Mallocs; n > runs/10+uint64(64*(threads-1)) {
 			t.Errorf("%d threads: %d products allocated %d times", threads, runs, n)
 		}
 		runtime.GOMAXPROCS(before)

@@ -76,8 +76,8 @@ func InPieces(n, cost int, f func(lo, hi int)) {
 // such as the product that yields a gradient and the update that reads it, find most of it in the cache of the same core.
 type crew struct {
 	isTaken atomic.Bool
-	// exists is by the number of a helper, from 1 on. Only the caller of run appends to it.
-	exists []*atomic.Bool
+	// members has the helper for each thread, from 1 on. Only the caller of run appends to it.
+	members []*helper
 	// open describes the call that helpers may join, or is 0: its number times mostThreads, plus its threads.
 	open  atomic.Uint64
 	calls uint64
@@ -87,6 +87,13 @@ type crew struct {
 	task    func(i int)
 	portion int // the tasks that a thread takes at a time
 	ranges  []taskRange
+}
+
+// A helper is the place of one goroutine in the crew.
+type helper struct {
+	exists atomic.Bool
+	// run is crew.help with its arguments, bound once to avoid an allocation.
+	run func()
 }
 
 // A taskRange has the tasks of one thread that nobody has taken yet. It fills a line of the cache.
@@ -113,13 +120,15 @@ func (c *crew) run(tasks, threads int, task func(i int)) {
 
 	c.calls++
 	c.open.Store(c.calls*mostThreads + uint64(threads))
-	for len(c.exists) < threads {
-		c.exists = append(c.exists, new(atomic.Bool))
+	for len(c.members) < threads-1 {
+		h, thread := new(helper), len(c.members)+1
+		h.run = func() { c.help(thread, &h.exists) }
+		c.members = append(c.members, h)
 	}
-	for thread := 1; thread < threads; thread++ {
-		if exists := c.exists[thread]; !exists.Load() {
-			exists.Store(true)
-			go c.help(thread, exists)
+	for _, h := range c.members[:threads-1] {
+		if !h.exists.Load() {
+			h.exists.Store(true)
+			go h.run()
 		}
 	}
 	c.work(0)
