@@ -44,7 +44,7 @@ func TestPlantedFaults(t *testing.T) {
 			batches + "replay.go", "			batches = append(batches, at.Batch)\n", "",
 		},
 		"the peers do not compare their inputs": {
-			batches + "compare.go", "		f(in.key, hash)\n", "		_ = hash\n",
+			batches + "compare.go", "		f(in.key, hash+p.part.Digest(in.node))\n", "		_ = hash\n",
 		},
 		"a resumed run does not check its inputs": {
 			batches + "forgotten.go", `if objection != "" {`, `if objection != "" && false {`,
