@@ -525,6 +525,18 @@ func testConcurrent[T float](t *testing.T) {
 	}
 }
 
+// stockGoroutines gives the runtime spare goroutines. A helper ends on another processor than it was started on, and that one keeps
+// up to 64 for itself. Until then the runtime would allocate for each new helper.
+func stockGoroutines() {
+	release := make(chan struct{})
+	var all sync.WaitGroup
+	for range 256 {
+		all.Go(func() { <-release })
+	}
+	close(release)
+	all.Wait()
+}
+
 // TestGarbage: a product leaves none, alone or on several threads.
 func TestGarbage(t *testing.T) {
 	kernelstest.InBothTypes(t, testGarbage[float32], testGarbage[float64])
@@ -547,6 +559,8 @@ func testGarbage[T float](t *testing.T) {
 		for range 20 {
 			run()
 		}
+		stockGoroutines()
+
 		const runs = 500
 		var from, to runtime.MemStats
 		runtime.ReadMemStats(&from)
@@ -554,9 +568,7 @@ func testGarbage[T float](t *testing.T) {
 			run()
 		}
 		runtime.ReadMemStats(&to)
-
-		// A helper ends on another processor than it was started on. The runtime reuses such goroutines only when it has 64.
-		if n := to.Mallocs - from.Mallocs; n > runs/10+uint64(64*(threads-1)) {
+		if n := to.Mallocs - from.Mallocs; n > runs/10 {
 			t.Errorf("%d threads: %d products allocated %d times", threads, runs, n)
 		}
 		runtime.GOMAXPROCS(before)
