@@ -54,6 +54,10 @@ type Checkpoint struct {
 	// Anew starts training from scratch. Existing checkpoints in Dir are ignored, but not deleted. Flag:
 	// -checkpoint-anew.
 	Anew bool
+
+	// Anyway resumes although the files that the program reads have changed, or although its options have changed and
+	// nothing is left to train. By default Run fails in both cases. Flag: -checkpoint-anyway.
+	Anyway bool
 }
 
 func (c *Checkpoint) settings() settings.Table {
@@ -62,6 +66,8 @@ func (c *Checkpoint) settings() settings.Table {
 		{At: (*every)(c), Flag: "checkpoint-every", Env: "RINGRUN_CHECKPOINT_EVERY", Default: "100", Help: "write a checkpoint every `K` steps, or after a time such as 30s"},
 		{At: &c.Keep, Flag: "checkpoint-keep", Env: "RINGRUN_CHECKPOINT_KEEP", Default: "3", Min: "1", Help: "keep `N` checkpoints"},
 		{At: &c.Anew, Flag: "checkpoint-anew", Env: "RINGRUN_CHECKPOINT_ANEW", Help: "start from scratch; existing checkpoints are ignored, but not deleted"},
+		{At: &c.Anyway, Flag: "checkpoint-anyway", Env: "RINGRUN_CHECKPOINT_ANYWAY",
+			Help: "resume although the data files have changed, or although a changed command has nothing left to train"},
 	})
 }
 
@@ -122,6 +128,8 @@ type disk struct {
 
 	dirs   checkpointDirs
 	lapsed atomic.Bool // the run wrote checkpoints, and no peer does any more
+
+	last lastCheckpoint
 }
 
 // checkpointDirs records where a run writes checkpoints. It is sent in the statuses, so that a peer that was
@@ -184,7 +192,7 @@ func (d *disk) warnLastWriter(gen *generation) {
 		return
 	}
 	others := membership.View{Peers: slices.Delete(slices.Clone(gen.view.Peers), gen.rank, gen.rank+1)}
-	if !d.dirs.hasWriter(others) {
+	if len(others.Peers) > 0 && !d.dirs.hasWriter(others) {
 		d.Logger.Warn(nobodyWrites)
 	}
 }
@@ -265,40 +273,6 @@ func (d *disk) save(m *member) error {
 		d.Logger.Warn("the checkpoint can be resumed, but lacks the names under which its tensors are exported", zap.Error(err))
 	}
 	return d.Begin(h, m.replica.saveCheckpoint)
-}
-
-// close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
-func (d *disk) close(m *member, well bool) {
-	d.writeLast(m, well)
-	d.folder.Release(survivorAddr(m))
-}
-
-// writeLast is close without releasing the folder.
-func (d *disk) writeLast(m *member, well bool) {
-	r := &m.replica
-	if d.Dir == "" {
-		return
-	}
-	err := d.Wait()
-	if well && err == nil && r.sampler.Steps > d.Last() {
-		if err = d.save(m); err == nil {
-			err = d.Wait()
-		}
-	}
-	if err != nil {
-		d.Logger.Warn("cannot write the last checkpoint", zap.Uint64("steps", r.sampler.Steps), zap.Error(err))
-	}
-}
-
-// warnLostSteps warns, on one peer, of steps that are in no checkpoint.
-func (d *disk) warnLostSteps(steps uint64, gen *generation) {
-	switch lost := steps - min(d.Written(), steps); {
-	case gen == nil || lost == 0:
-	case d.Dir != "" && gen.writesCheckpoints:
-		d.Logger.Warn(fmt.Sprintf("%d steps since the last checkpoint are lost", lost))
-	case d.Dir == "" && gen.rank == 0:
-		d.Logger.Warn(fmt.Sprintf("the run ends after step %d, and there is no checkpoint of it (ringrun -checkpoint DIR writes checkpoints)", steps))
-	}
 }
 
 // firstOfHost reports whether the peer of a rank is the first of its host.

@@ -110,6 +110,10 @@ type Config struct {
 	// seconds. Flag: -grace.
 	Grace time.Duration
 
+	// Patient gives a drained peer that has a Checkpoint.Dir as much time as its step needs, and Grace in addition. It is set
+	// if Grace has its default.
+	Patient bool
+
 	// DrainFails makes Run return ErrDrained instead of nil when this peer was drained. It is for schedulers that do
 	// not restart a process that has exited successfully. FromEnv sets it in a Slurm job without ringrun. Environment
 	// variable: RINGRUN_DRAIN_FAILS.
@@ -234,6 +238,7 @@ type hooks struct {
 	tableRules   string         // "2"; only passed on: package data reads the variable before Run
 	hostModel    string         // "auto"; see -host-model
 	results      string         // none; the JSON of Results
+	inputFiles   string         // none; the JSON of InputFiles
 	noBackup     bool           // see -no-backup
 	minSets      int            // MinSize, if the user has set it
 	completions  int            // none; see latecomers.go
@@ -296,7 +301,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Robust, Flag: "robust", Env: "RINGRUN_ROBUST", Default: "warn", Words: []string{"warn", "bound", "median", "off"},
 			Help: "`POLICY` for a gradient far larger than the other peers' gradients: warn names the peer, and scales down only a guest's gradient; bound scales down any peer's; median also combines the sites' updates of -local by their median; off does not check"},
 		{At: &c.Grace, Flag: "grace", Env: "RINGRUN_GRACE", Default: "30s", Min: "0",
-			Help: "after a signal a peer has this `TIME` to finish its step and leave"},
+			Help: "after a signal a peer has this `TIME` to finish its step and leave; with -checkpoint, the default begins after the step"},
+		{At: &c.Patient, Env: "RINGRUN_PATIENT", Internal: true, Help: "the user has not given -grace"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a peer that leaves early on request (is drained) returns an error, for schedulers that restart only failed processes"},
 		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
 			Help: "the scheduler restarts processes until `N` have succeeded, as in a Kubernetes Job; one peer then stays after the run to notify late workers that it has ended"},
@@ -308,6 +314,7 @@ func (c *Config) settings() settings.Table {
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
 		{At: &c.noBackup, Flag: "no-backup", Env: "RINGRUN_NO_BACKUP", Help: "do not copy the files that the program saves to a second host"},
 		{At: &c.results, Env: "RINGRUN_RESULTS", Help: "where to look for saved files and to keep copies of them, as `JSON`; ringrun sets it"},
+		{At: &c.inputFiles, Env: "RINGRUN_INPUTS", Internal: true, Help: "what the launcher knows of the program's data files, as `JSON`"},
 		{At: &c.tableRules, Flag: "table-rules", Env: "RINGRUN_TABLE_RULES", Default: "2", Words: []string{"1", "2"},
 			Help: "version of the rules by which package data parses tables: `WORDS`; 1 is for checkpoints and models that were made with it"},
 	}), settings.About("Watching a run", settings.Table{
@@ -332,6 +339,7 @@ func (c *Config) settings() settings.Table {
 
 func (c Config) withDefaults() Config {
 	c.minSets = c.MinSize
+	c.Patient = c.Patient || c.Grace == 0
 	c.SetWait = cmp.Or(c.SetWait, c.MinWait, DefaultSetWait)
 	if c.Membership.Found && c.MinSize > max(c.Size, 1) { // the others come from other launchers
 		c.Size = c.MinSize

@@ -416,23 +416,6 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// writesFinalCheckpoint reports whether this peer writes a checkpoint of the last committed step before Run
-// returns. err is the result of training.
-func writesFinalCheckpoint(m *member, err error) bool {
-	// The state must be consistent. After an error it is so only if no update was in progress, and the run was
-	// cancelled or the program has declared the state intact.
-	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, ErrGrace)
-	consistent := err == nil || errors.Is(err, ErrDrained) || ((cancelled || m.replica.intact) && !m.replica.applying)
-	gen := m.current()
-	if !consistent || gen == nil {
-		return false
-	}
-
-	// One peer of each host writes. So does a drained peer whose ring broke, since the peers that were to continue may
-	// be dead.
-	return gen.writesCheckpoints || (m.ending.Phase() == ending.Drained && !gen.retired.Load())
-}
-
 // survivorAddr returns the address of a peer on another host that continues after this one has left, or "".
 func survivorAddr(m *member) string {
 	gen := m.current()
@@ -465,6 +448,11 @@ func (m *member) reportEnd(err error) error {
 	}
 	if (err != nil && !errors.Is(err, ErrOver)) || phase == ending.Disbanded {
 		m.disk.warnLostSteps(m.sampler.Steps, m.current())
+	}
+
+	if unsaved := m.disk.checkSaved(m, othersContinue); unsaved != nil && (err == nil || drained) {
+		m.emit(failure(unsaved))
+		return unsaved
 	}
 
 	alone := phase == ending.Alone
@@ -525,22 +513,4 @@ func (m *member) reportDone() error {
 
 	m.emit(e)
 	return nil
-}
-
-// watchDrain drains this peer when Config.Drain is closed, and cancels the run if draining exceeds Config.Grace.
-func (m *member) watchDrain(ctx context.Context, cancel context.CancelCauseFunc) {
-	select {
-	case <-m.cfg.Drain:
-		m.drain()
-	case <-m.drained.Done():
-	case <-ctx.Done():
-		return
-	}
-
-	// The drain has begun. Run cancels ctx if it completes in time.
-	select {
-	case <-time.After(m.cfg.Grace):
-		cancel(fmt.Errorf("%w: no step has ended within the grace period of %v (-grace)", ErrGrace, m.cfg.Grace))
-	case <-ctx.Done():
-	}
 }

@@ -33,7 +33,7 @@ type sideFeatures struct {
 	loans      loans          // loans.go: a newcomer maps the state of its host
 	latecomers latecomers     // latecomers.go: one peer stays after the run, for those that a scheduler starts late
 	namedSets  namedSets      // sets.go: peers that hold different data
-	dataScope  dataScope      // owndata.go: the launcher learns whether the hosts must have the same files
+	dataScope  dataScope      // owndata.go: a run is refused if its data files are not those of the other hosts, or of its checkpoint
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
 	secureSum  secureSum      // secure.go: masked sums
 	private    privateSteps   // private.go: differential privacy for each sample
@@ -130,6 +130,7 @@ type feature interface {
 
 	// At the end (end.go).
 	fillLastReport(r *report) error
+	checkEnd() error                          // the program has returned, and the run is over: fails if its result must not be used
 	wrapSave(write func() error) func() error // surrounds the function of Group.Save
 	close(othersGoOn bool)
 	afterFinish() // the run has ended with its result, and this peer is about to leave
@@ -165,6 +166,7 @@ func (noHooks) fillCheckpoint(*checkpoint.Header)                               
 func (noHooks) readCheckpoint(checkpoint.Header)                                 {}
 func (noHooks) fillLastReport(*report) error                                     { return nil }
 func (noHooks) wrapSave(write func() error) func() error                         { return write }
+func (noHooks) checkEnd() error                                                  { return nil }
 func (noHooks) afterFinish()                                                     {}
 func (noHooks) close(bool)                                                       {}
 func (noHooks) beforeTransfer(context.Context, *generation, []status, *transfer.Plan) error {

@@ -102,6 +102,10 @@ type StatusPart struct {
 	Lanes map[string]int `json:"lanes,omitempty"`
 	// Lapsed reports that the run used to write checkpoints, but none of its current peers does.
 	Lapsed bool `json:"lapsed,omitempty"`
+	// LastCheckpoint is CheckpointDue while the peer would write a checkpoint before it leaves, and CheckpointWriting while it does.
+	LastCheckpoint string `json:"last_checkpoint,omitempty"`
+	// Unsaved says what is lost, if that has failed.
+	Unsaved string `json:"unsaved,omitempty"`
 
 	// Bounded counts, by the ID of each peer, the steps in which this peer has seen its contribution scaled down;
 	// see Config.Robust.
@@ -169,6 +173,7 @@ func (g *Group) inspect() Status {
 		Phase: Phase(r.Phase), InPhase: time.Since(r.Since).Seconds(), Spent: map[Phase]float64{},
 	}
 	s.Host, _ = os.Hostname()
+	g.describeLastCheckpoint(&s)
 	s.Alike = g.cfg.alikeEnv()
 	s.Trained = g.monitor.work.trained.Load()
 	if s.Trained > 0 {

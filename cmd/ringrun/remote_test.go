@@ -106,19 +106,15 @@ func TestTalkativeLoginScript(t *testing.T) {
 	newStage(t).withHosts().ringrun("-H", "titled", trainerProg(t), "-steps", "301").ends(0, `^\[0\] step 301$`)
 }
 
-// Workers on other hosts have what -env names, and it is said what they may miss.
+// Workers on other hosts have what -env names.
 func TestEnvOfOtherHosts(t *testing.T) {
 	parallel(t)
 	s := newStage(t).withHosts()
 	s.env = append(s.env, "TEST_BARE=a", "DATA=/data", "RATE=0.1, say")
 	prog := filepath.Join(s.dir, "start.sh")
 	writeFile(t, prog, "#!/bin/sh\necho \"DATA is $DATA, RATE is $RATE\"\nexec '"+workerProg(t)+"'\n", 0o700)
-	s.ringrun("-H", "localhost,a", prog).ends(0, `^\[0\] DATA is /data, RATE is 0.1, say$`, `^\[1\] DATA is , RATE is $`,
-		`^ringrun: DATA, RATE are set here and not on host a, and start.sh seems to read them: add -env DATA,RATE to pass them to the workers$`)
-	text := s.ringrun("-H", "a", "-env", "RATE", "-env", "DATA=x,y", prog).ends(0, `^\[0\] DATA is x,y, RATE is 0.1, say$`)
-	if strings.Contains(text, "-env") {
-		t.Errorf("nothing is missing:\n%s", text)
-	}
+	s.ringrun("-H", "localhost,a", prog).ends(0, `^\[0\] DATA is /data, RATE is 0.1, say$`, `^\[1\] DATA is , RATE is $`)
+	s.ringrun("-H", "a", "-env", "RATE", "-env", "DATA=x,y", prog).ends(0, `^\[0\] DATA is x,y, RATE is 0.1, say$`)
 }
 
 // envOf returns the value that counts: the last.

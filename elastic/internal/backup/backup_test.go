@@ -16,14 +16,14 @@ import (
 
 // A host has a working directory and a store.
 type host struct {
-	*testing.T
+	testing.TB
 	Sender
 	dir, store string
 	target     Target
 }
 
-func newHost(t *testing.T, sharesDisk bool) *host {
-	h := &host{T: t, dir: t.TempDir(), store: filepath.Join(t.TempDir(), "backup")}
+func newHost(t testing.TB, sharesDisk bool) *host {
+	h := &host{TB: t, dir: t.TempDir(), store: filepath.Join(t.TempDir(), "backup")}
 	evidence := Evidence{Record: h.store + ".record", Roots: []string{h.dir}}
 	h.check(os.WriteFile(evidence.Record, nil, 0o600))
 	h.Sender = Sender{Record: evidence.Open(), Ignores: func(path string) bool { return filepath.Base(path) == "audit" }}
@@ -79,7 +79,7 @@ func (h *host) write(text string, names ...string) {
 func (h *host) saveBy(write func()) {
 	began := h.tick()
 	write()
-	h.pending = append(h.pending, period{began, time.Now()})
+	h.pending = append(h.pending, pendingSave{period{began, time.Now()}, 1})
 	h.tick()
 }
 
@@ -87,7 +87,7 @@ func (h *host) save(text string, names ...string) { h.saveBy(func() { h.write(te
 
 func (h *host) sendTo(other *host) {
 	h.Helper()
-	h.Search(true)
+	h.Search()
 	h.check(h.Send(h.Context(), other.target))
 }
 
@@ -112,7 +112,7 @@ type pair struct {
 	other *host
 }
 
-func newPair(t *testing.T, sharesDisk bool) *pair {
+func newPair(t testing.TB, sharesDisk bool) *pair {
 	return &pair{newHost(t, sharesDisk), newHost(t, sharesDisk)}
 }
 
@@ -152,7 +152,7 @@ func TestOldSavesAreDroppedWhole(t *testing.T) {
 	for i := range 9 {
 		p.save("", fmt.Sprint(i, "/first"), fmt.Sprint(i, "/second"))
 	}
-	p.Search(false)
+	p.Search()
 
 	for size, saves := range map[int64]int{1: 9, keptBytes/11 + 1: 6, keptBytes: keptSaves} {
 		for _, f := range p.files {

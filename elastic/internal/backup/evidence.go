@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"cmp"
 	"io/fs"
 	"maps"
@@ -17,8 +16,8 @@ import (
 //
 // Without privileges, Linux tells a process only about its own writes. Following another process, by ptrace or seccomp,
 // would make each open wait for the follower, and would disable setuid programs. So each process reports what it writes
-// to the Record. For a write that no process could report, the user or the program must have named the very file, or it
-// must belong to a save; see unreported.go.
+// to the Record. For a write that no process could report, the user must have named the file, or it must be derived from
+// a reported one; see unreported.go.
 type Evidence struct {
 	// Record is the path of the host's Record.
 	Record string `json:"record,omitempty"`
@@ -45,11 +44,42 @@ type Change struct {
 	Info fs.FileInfo
 	// IsOwn is set if the run has written the file. Otherwise its writer is unknown.
 	IsOwn bool
+	// MayBeSaved is set for another file if it has changed during a save whose writes could not all be reported.
+	MayBeSaved bool
+	// Save is the save that has written this version of the file, if that is known.
+	Save Save
+}
+
+// A Save identifies a save. The zero Save is none.
+type Save struct {
+	// Order is greater for a save that comes after more steps, on whichever host. Their clocks may differ.
+	Order uint64
+	Began time.Time
 }
 
 // Changes returns the files that have changed since a time, with the run's own first. It looks for others below the roots
 // until the deadline.
 func (r *Record) Changes(since, deadline time.Time) []Change {
+	q := r.inquireSince(since)
+	for path, info := range Files(r.evidence.Roots, deadline) {
+		q.addFound(path, info)
+	}
+	return append(q.own, q.unknown...)
+}
+
+// OwnChanges returns those of Changes that are known without a search.
+func (r *Record) OwnChanges(since time.Time) []Change { return r.inquireSince(since).own }
+
+// CopyAt returns what is known of a file in a Store: its save, and whether its name begins at the root.
+func (r *Record) CopyAt(path string) (save Save, isOutside bool) {
+	r.update()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	d := r.facts.held[path]
+	return d.save(), d.isOutside
+}
+
+func (r *Record) inquireSince(since time.Time) *inquiry {
 	during := period{since, time.Now().Add(24 * time.Hour)} // a file server's clock may be ahead
 	q := r.newInquiry(during.includes)
 
@@ -58,20 +88,16 @@ func (r *Record) Changes(since, deadline time.Time) []Change {
 	maps.DeleteFunc(q.facts.folders, q.isTemporary)
 
 	q.addReported()
-	q.addUnreported(deadline)
-	for path, info := range Files(r.evidence.Roots, deadline) {
-		q.addFound(path, info)
-	}
-	return append(q.own, q.unknown...)
+	q.addDerived()
+	return q
 }
 
 // An inquiry sorts the files that have changed at certain times by their writer.
 type inquiry struct {
 	Evidence
-	facts     facts
-	isInTime  func(changed time.Time) bool
-	realDir   string // the working directory without symbolic links
-	isSpelled func(name string) bool
+	facts    facts
+	isInTime func(changed time.Time) bool
+	realDir  string // the working directory without symbolic links
 
 	seen         map[string]bool // by path without symbolic links
 	own, unknown []Change
@@ -81,7 +107,7 @@ func (r *Record) newInquiry(isInTime func(time.Time) bool) *inquiry {
 	e := r.evidence
 	return &inquiry{
 		Evidence: e, facts: r.read(), isInTime: isInTime,
-		realDir: resolve(e.Roots[0]), isSpelled: e.Spelled(), seen: map[string]bool{},
+		realDir: resolve(e.Roots[0]), seen: map[string]bool{},
 	}
 }
 
@@ -97,6 +123,7 @@ func (q *inquiry) addReported() {
 	}
 
 	paths := slices.AppendSeq(slices.Clone(q.NewArguments), maps.Keys(q.facts.files))
+	paths = append(paths, q.namedPaths()...)
 	for path := range Files(slices.Collect(maps.Keys(q.facts.folders)), time.Now().Add(searchTime)) {
 		paths = append(paths, path)
 	}
@@ -124,19 +151,37 @@ func (q *inquiry) fromRoot(path string) string {
 }
 
 func (q *inquiry) addOwn(path string, info fs.FileInfo) {
-	if q.admit(path, info) {
-		q.own = append(q.own, Change{path, info, true})
+	if !q.admit(path, info) {
+		return
 	}
+
+	change := Change{Path: path, Info: info, IsOwn: true}
+	if d := q.facts.held[path]; d.matches(info) {
+		change.Save = d.save()
+	}
+	q.own = append(q.own, change)
+}
+
+// namedPaths returns the files that the command line names, if a program has changed them while it could report nothing.
+func (q *inquiry) namedPaths() (paths []string) {
+	if len(q.Program) == 0 {
+		return nil
+	}
+
+	for path, info := range Files(slices.Concat(q.OldArguments, q.NewArguments), time.Now().Add(searchTime)) {
+		if !q.facts.isCompleteAt(changeTime(info)) {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // addFound adds a file that a search has found. addReported must come first.
 func (q *inquiry) addFound(path string, info fs.FileInfo) {
-	switch {
-	case !q.admit(path, info), q.isHousekeeping(path):
-	case len(q.Program) > 0 && !q.facts.isCompleteAt(changeTime(info)) && q.isNamed(path):
-		q.own = append(q.own, Change{path, info, true})
-	default:
-		q.unknown = append(q.unknown, Change{path, info, false})
+	if q.admit(path, info) && !q.isHousekeeping(path) {
+		changed := changeTime(info)
+		mayBeSaved := anyIncludes(q.facts.unreported, changed) || anyIncludes(q.facts.partial, changed)
+		q.unknown = append(q.unknown, Change{Path: path, Info: info, MayBeSaved: mayBeSaved})
 	}
 }
 
@@ -158,11 +203,6 @@ func (q *inquiry) isTemporary(path string, _ bool) bool {
 	return !isSaved && isBelowAny([]string{os.TempDir()}, path) && !isBelowAny(append([]string{q.realDir, home}, q.Roots...), path)
 }
 
-// isNamed reports whether the command line or the program names a file.
-func (q *inquiry) isNamed(path string) bool {
-	return slices.Contains(q.OldArguments, path) || isBelowAny(q.NewArguments, path) || q.isSpelled(NameOf(path, q.Roots[0]))
-}
-
 var (
 	hiddenPath = regexp.MustCompile(`(^|/)(\.[^/]|__pycache__/)`)
 	systemPath = regexp.MustCompile(`^/(proc|sys|dev)/`)
@@ -178,37 +218,6 @@ func (e Evidence) isHousekeeping(path string) bool {
 		}
 	}
 	return isPrivate || hiddenPath.MatchString(path) || systemPath.MatchString(path)
-}
-
-var (
-	// A name without an extension is a word, which any large executable may contain.
-	distinctName = regexp.MustCompile(`[^/]\.[a-zA-Z]\w+$`)
-	// Each Go executable lists its sources, and its libraries name web pages and system files.
-	libraryName = regexp.MustCompile(`\.(go|mod|sum|py|sh|proto|html|css|js|conf|pem|crt|key)$`)
-)
-
-// Spelled returns a function that reports whether the program contains each element of a file's name. It reads the
-// program when it first needs to. That function gives up once it has taken searchTime.
-func (e Evidence) Spelled() func(name string) bool {
-	var texts [][]byte
-	var spent time.Duration
-	isMissing := func(element string) bool {
-		return !slices.ContainsFunc(texts, func(text []byte) bool { return bytes.Contains(text, []byte(element)) })
-	}
-
-	return func(name string) bool {
-		if !distinctName.MatchString(name) || libraryName.MatchString(name) || spent > searchTime {
-			return false
-		}
-		for _, path := range e.Program[len(texts):] {
-			text, _ := os.ReadFile(path) // a program that is gone names nothing
-			texts = append(texts, text)
-		}
-
-		began := time.Now()
-		defer func() { spent += time.Since(began) }()
-		return !slices.ContainsFunc(strings.Split(name, string(filepath.Separator)), isMissing)
-	}
 }
 
 // below returns the path from dir, if it leads to dir or into it.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -28,8 +27,8 @@ func (h *host) owns(since time.Time, want ...string) {
 func TestUnknownFileGetsNoBackup(t *testing.T) {
 	p := newPair(t, false)
 	p.saveBy(func() { p.writeUnreported("secret", "letter.txt") })
-	if gaps := p.Search(true); !gaps.IsEmpty || !slices.Equal(gaps.Unknown, []string{p.path("letter.txt")}) {
-		t.Errorf("the gaps are %+v", gaps)
+	if p.Search() {
+		t.Error("the save has a file")
 	}
 	p.expect()
 
@@ -52,14 +51,14 @@ func TestRenamedFileKeepsABackup(t *testing.T) {
 
 func TestNamesCountOnlyWithoutReports(t *testing.T) {
 	h := newHost(t, false)
-	h.writeUnreported("notesmodel.gobmain.go", "program")
+	h.writeUnreported("model.gob", "program")
 	h.Record.evidence.Program = []string{h.path("program")}
 	h.Record.evidence.OldArguments = []string{h.path("argument")}
-	names := []string{"argument", "model.gob", "other/model.gob", "notes", "main.go", "letter.txt"}
+	names := []string{"argument", "model.gob"}
 
 	since := h.tick()
 	h.writeUnreported("1", names...)
-	h.owns(since, "argument", "model.gob")
+	h.owns(since, "argument")
 
 	h.Record.addTime(entryWatching, time.Now())
 	h.tick()
@@ -69,7 +68,7 @@ func TestNamesCountOnlyWithoutReports(t *testing.T) {
 	h.Record.addTime(entryEnding, time.Now())
 	h.tick()
 	h.writeUnreported("3", names...)
-	h.owns(since, "argument", "model.gob")
+	h.owns(since, "argument")
 }
 
 // watch starts a Watch that ends with the test.
@@ -127,37 +126,38 @@ func (h *host) shell(line string) {
 	h.check(child.Run())
 }
 
-func TestSaveIncludesTheFilesOfItsChildren(t *testing.T) {
+// mayHaveSaved checks which files are listed as perhaps written by a save.
+func (h *host) mayHaveSaved(since time.Time, want ...string) {
+	h.Helper()
+	var got []string
+	for _, c := range h.Record.evidence.Open().Changes(since, time.Now().Add(time.Hour)) {
+		if c.MayBeSaved {
+			got = append(got, NameOf(c.Path, h.dir))
+		}
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		h.Errorf("the files that a save may have written are %q, want %q", got, want)
+	}
+}
+
+// Nothing tells the child of a save from another program.
+func TestChildOfASave(t *testing.T) {
 	p := newPair(t, false)
-	p.check(os.Symlink(t.TempDir(), p.path("link")))
 	since := p.tick()
-	p.shell("mkdir old && echo | tee letter old/model")
 	w := watch(t, p.Record)
 	passFileClock()
 
 	p.saveFollowed(w, func() {
-		p.shell("mkdir -p new/deep && printf 1 | tee old/model new/deep/model link/model diary nohup.out")
+		p.writeUnreported("1", "model.pt")
+		p.shell("printf 1 | tee model.pt.gz model.onnx letter")
 	})
 	passFileClock()
-	p.shell("echo >>diary")
+	p.shell("echo >model.txt")
 
-	p.expect("link/model=1", "new/deep/model=1", "old/model=1")
-	p.owns(since, "link/model", "new/deep/model", "old/model")
-}
-
-// A copy has links to all entries of the home folder, in which other programs are at work.
-func TestLinksOfACopyMakeNoProjectOfTheHomeFolder(t *testing.T) {
-	home, project := t.TempDir(), t.TempDir()
-	t.Setenv("HOME", home)
-	p := newPair(t, false)
-	p.Record.evidence.Private = []string{p.dir}
-	for _, target := range []string{filepath.Join(home, "mail"), filepath.Join(project, "results")} {
-		p.check(os.Mkdir(target, 0o700))
-		p.check(os.Symlink(target, p.path(filepath.Base(target))))
-	}
-
-	p.saveFollowed(nil, func() { p.writeUnreported("1", "mail/letter", "results/model") })
-	p.expect("results/model=1")
+	p.expect("model.onnx=1", "model.pt.gz=1", "model.pt=1")
+	p.owns(since, "model.onnx", "model.pt", "model.pt.gz")
+	p.mayHaveSaved(since, "letter")
 }
 
 func TestSaveWithoutChildrenHasNoPeriod(t *testing.T) {
@@ -169,22 +169,14 @@ func TestSaveWithoutChildrenHasNoPeriod(t *testing.T) {
 }
 
 func TestSaveWithoutReports(t *testing.T) {
-	for name, want := range map[string][]string{
-		"project": {"model.pt.gz=1", "other/model.pt.gz=1", "other/patients.csv=1", "patients.csv=1"},
-		"home":    {"model.pt.gz=1"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			p := newPair(t, false)
-			if name == "home" {
-				t.Setenv("HOME", p.dir)
-			}
-			p.saveFollowed(nil, func() {
-				p.Record.AddFile(p.path("model.pt"))
-				p.writeUnreported("1", "model.pt.gz", "patients.csv", "other/model.pt.gz", "other/patients.csv")
-			})
-			p.expect(want...)
-		})
-	}
+	p := newPair(t, false)
+	since := p.tick()
+	p.saveFollowed(nil, func() {
+		p.Record.AddFile(p.path("model.pt"))
+		p.writeUnreported("1", "model.pt.gz", "patients.csv", "other/model.pt.gz")
+	})
+	p.expect("model.pt.gz=1")
+	p.mayHaveSaved(since, "other/model.pt.gz", "patients.csv")
 }
 
 func TestDataSetHidesNoResult(t *testing.T) {
@@ -217,24 +209,33 @@ func TestSaveInFoldersThatAreLeftOut(t *testing.T) {
 		models = append(models, folder+"/model")
 	}
 	since := p.tick()
-	w := watch(t, p.Record)
+	p.saveFollowed(watch(t, p.Record), func() { p.writeUnreported("1", models...) })
 
-	// The save does not wait for the end of this program, which stands for any other.
-	other := exec.Command("sh", "-c", "read line; echo >letter; echo")
-	other.Dir = p.dir
-	start, err := other.StdinPipe()
-	p.check(err)
-	written, err := other.StdoutPipe()
-	p.check(err)
-	p.check(other.Start())
+	own, listed := 0, 0
+	for _, c := range p.Record.Changes(since, time.Now().Add(time.Hour)) {
+		if c.IsOwn {
+			own++
+		} else if c.MayBeSaved {
+			listed++
+		}
+	}
+	if own == 0 || listed == 0 || own+listed != len(models) {
+		t.Errorf("of %d files, %d are the run's, and %d are listed", len(models), own, listed)
+	}
+}
 
-	p.saveFollowed(w, func() {
-		p.writeUnreported("1", models...)
-		start.Close()
-		_, err := written.Read(make([]byte, 1))
-		p.check(err)
-	})
-	p.check(other.Wait())
+func TestFolderAmongManyFilesIsWatched(t *testing.T) {
+	p := newPair(t, false)
+	var models []string
+	for i := range 2 * mostEntries {
+		p.writeUnreported("", fmt.Sprint("sample", i))
+		if i%500 == 0 {
+			p.check(os.Mkdir(p.path(fmt.Sprint("out", i/500)), 0o700))
+			models = append(models, fmt.Sprint("out", i/500, "/model"))
+		}
+	}
+	since := p.tick()
+	p.saveFollowed(watch(t, p.Record), func() { p.writeUnreported("1", models...) })
 	p.owns(since, models...)
 }
 
@@ -249,6 +250,28 @@ func TestFolderWithoutReportsIsAGap(t *testing.T) {
 	refused.addTrees([]string{h.dir}, false)
 	if !refused.hasGaps.Load() {
 		t.Error("a folder that cannot be watched is not noticed")
+	}
+}
+
+// BenchmarkSave measures a save of a small file with its copy, in projects whose folders have 50 files each.
+func BenchmarkSave(b *testing.B) {
+	for _, files := range []int{0, 50_000} {
+		b.Run(fmt.Sprint("files=", files), func(b *testing.B) {
+			p := newPair(b, false)
+			for i := range files {
+				p.writeUnreported("", fmt.Sprintf("data/%d/%d", i/50, i))
+			}
+			w := watch(b, p.Record)
+
+			for b.Loop() {
+				began := time.Now()
+				finish := w.FollowSave(p.Record)
+				p.writeUnreported(began.String(), "model")
+				finish()
+				p.Saved(began, time.Now(), 1)
+				p.sendTo(p.other)
+			}
+		})
 	}
 }
 

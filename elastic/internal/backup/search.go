@@ -3,7 +3,7 @@
 //	record.go       what the processes of a host have written, and which saved files the host has
 //	watch_linux.go  how a Go program learns of its own writes
 //	evidence.go     decides which files are the run's, for backups and for ringrun attach
-//	unreported.go   adds the files of a save that no process could report, such as those of a child process
+//	unreported.go   adds the files that a save's child process has derived from reported ones
 //	search.go       lists the files below some folders
 //	sender.go       chooses which saved files to keep, and sends them
 //	store.go        receives them
@@ -11,7 +11,7 @@
 //
 // "Which files are the run's" in docs/run/checkpoints.md has the rules, which are the same for Python and Go. Linux reports
 // the writes of the process that saves, also those of C++ or Rust, in the nearest mostFolders directories and in new ones.
-// A Go program may lack reports for the moment before it exits. The search for unreported files comes to large directories last.
+// A Go program may lack reports for the moment before it exits. The search for other changed files comes to large directories last.
 package backup
 
 import (

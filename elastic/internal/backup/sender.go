@@ -11,8 +11,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -24,8 +22,13 @@ type Sender struct {
 	// Ignores reports whether a file is not a result, whenever it was written.
 	Ignores func(path string) bool
 
-	pending []period         // the saves whose files have not been looked for
+	pending []pendingSave    // the saves whose files have not been looked for
 	files   map[string]*file // by path
+}
+
+type pendingSave struct {
+	period
+	order uint64
 }
 
 // A period is the duration of one save.
@@ -51,8 +54,12 @@ type description struct {
 	path     string // on the sender's host
 	name     string // in the backup
 	size     int64
-	modified int64 // in Unix nanoseconds
-	saved    int64 // when its save began, likewise
+	modified int64  // in Unix nanoseconds
+	saved    int64  // when its save began, likewise
+	order    uint64 // see Save
+
+	// isOutside is set if name begins at the root, and not at the working directory.
+	isOutside bool
 
 	// isRepair is set in a request that must not replace the file of a later save.
 	isRepair bool
@@ -62,7 +69,15 @@ func (d description) query() url.Values {
 	return url.Values{
 		"path": {d.path}, "name": {d.name}, "size": {fmt.Sprint(d.size)}, "modified": {fmt.Sprint(d.modified)},
 		"saved": {fmt.Sprint(d.saved)}, "repair": {fmt.Sprint(d.isRepair)},
+		"order": {fmt.Sprint(d.order)}, "outside": {fmt.Sprint(d.isOutside)},
 	}
+}
+
+func (d description) save() Save {
+	if d.saved == 0 {
+		return Save{}
+	}
+	return Save{d.order, time.Unix(0, d.saved)}
 }
 
 func (d description) matches(info fs.FileInfo) bool {
@@ -89,9 +104,9 @@ const (
 	slowDiskPerByte = time.Second / 5e6
 )
 
-// Saved notes a save.
-func (s *Sender) Saved(began, ended time.Time) {
-	s.pending = append(s.pending, period{began.Add(-clockTick), ended})
+// Saved notes a save. See Save for its order.
+func (s *Sender) Saved(began, ended time.Time, order uint64) {
+	s.pending = append(s.pending, pendingSave{period{began.Add(-clockTick), ended}, order})
 }
 
 // Send brings the backup at a target up to date, as of the last Search.
@@ -123,85 +138,53 @@ func (s *Sender) Send(ctx context.Context, to Target) error {
 	return nil
 }
 
-// Gaps are what a backup lacks.
-type Gaps struct {
-	// IsEmpty is set if the last save has no file of the run.
-	IsEmpty bool
-	// Unknown are the paths of the files nearby that an unknown writer has changed during a save.
-	Unknown []string
-}
-
-// logName matches the files to which output is usually redirected. They change all the time.
-var logName = regexp.MustCompile(`(^|[./])(log|out|err)$`)
-
-// Search finds the files of the saves since its last call. Only if isThorough does it look for unreported ones.
-func (s *Sender) Search(isThorough bool) (gaps Gaps) {
+// Search records the files of the saves since its last call. It returns false if the last of them has none. Its time does
+// not depend on the size of the project.
+func (s *Sender) Search() (hasFile bool) {
 	if len(s.pending) == 0 {
-		return gaps
+		return true
 	}
 	if s.files == nil {
 		s.files = map[string]*file{}
 	}
 
-	q := s.inquire(isThorough)
-	last := s.pending[len(s.pending)-1]
-	gaps.IsEmpty = true
-	for _, c := range q.own {
-		changed := changeTime(c.Info)
-		save, _ := s.saveAt(changed)
-		gaps.IsEmpty = gaps.IsEmpty && !last.includes(changed)
-
-		f := cmp.Or(s.files[c.Path], new(file))
-		f.description = description{
-			path: c.Path, name: NameOf(c.Path, q.Roots[0]),
-			size: c.Info.Size(), modified: c.Info.ModTime().UnixNano(), saved: save.began.UnixNano(),
-		}
-		f.isCurrent = false
-		s.files[c.Path] = f
-		s.Record.hold(f.description)
-	}
-
-	for _, c := range q.unknown {
-		if !s.Ignores(c.Path) && !logName.MatchString(c.Path) {
-			gaps.Unknown = append(gaps.Unknown, c.Path)
-		}
-	}
-	s.pending = nil
-	return gaps
-}
-
-// inquire sorts the files that have changed during the pending saves.
-func (s *Sender) inquire(isThorough bool) *inquiry {
 	q := s.Record.newInquiry(func(at time.Time) bool {
 		_, isInSave := s.saveAt(at)
 		return isInSave
 	})
 	q.facts.ending = time.Time{} // this process is still there to report
 	q.addReported()
+	q.addDerived()
 
-	// An unreported file is most likely beside a reported one.
-	if isThorough {
-		deadline := time.Now().Add(searchTime)
-		q.addUnreported(deadline)
+	last := s.pending[len(s.pending)-1]
+	for _, c := range q.own {
+		if s.Ignores(c.Path) {
+			continue
+		}
+		changed := changeTime(c.Info)
+		save, _ := s.saveAt(changed)
+		hasFile = hasFile || last.includes(changed)
 
-		var folders []string
-		for _, c := range q.own {
-			folders = append(folders, filepath.Dir(c.Path))
+		_, isInside := below(q.Roots[0], c.Path)
+		f := cmp.Or(s.files[c.Path], new(file))
+		f.description = description{
+			path: c.Path, name: NameOf(c.Path, q.Roots[0]), isOutside: !isInside,
+			size: c.Info.Size(), modified: c.Info.ModTime().UnixNano(), saved: save.began.UnixNano(), order: save.order,
 		}
-		for path, info := range Files(slices.Concat(q.Roots, slices.Compact(folders)), deadline) {
-			q.addFound(path, info)
-		}
+		f.isCurrent = false
+		s.files[c.Path] = f
+		s.Record.hold(f.description)
 	}
 
-	q.own = slices.DeleteFunc(q.own, func(c Change) bool { return s.Ignores(c.Path) })
-	return q
+	s.pending = nil
+	return hasFile
 }
 
 // saveAt returns the pending save during which a file has changed. Saves are noted in the order in which they end.
-func (s *Sender) saveAt(at time.Time) (period, bool) {
-	next, _ := slices.BinarySearchFunc(s.pending, at, func(p period, at time.Time) int { return p.ended.Compare(at) })
+func (s *Sender) saveAt(at time.Time) (pendingSave, bool) {
+	next, _ := slices.BinarySearchFunc(s.pending, at, func(p pendingSave, at time.Time) int { return p.ended.Compare(at) })
 	if next == len(s.pending) {
-		return period{}, false
+		return pendingSave{}, false
 	}
 	return s.pending[next], s.pending[next].includes(at)
 }

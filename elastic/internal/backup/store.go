@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -66,7 +67,11 @@ func parseDescription(query url.Values) (description, error) {
 	size, sizeErr := strconv.ParseUint(query.Get("size"), 10, 63)
 	modified, timeErr := strconv.ParseInt(query.Get("modified"), 10, 64)
 	saved, _ := strconv.ParseInt(query.Get("saved"), 10, 64) // without it, any other version is later
-	d := description{query.Get("path"), query.Get("name"), int64(size), modified, saved, query.Get("repair") == "true"}
+	order, _ := strconv.ParseUint(query.Get("order"), 10, 64)
+	d := description{
+		path: query.Get("path"), name: query.Get("name"), size: int64(size), modified: modified, saved: saved, order: order,
+		isOutside: query.Get("outside") == "true", isRepair: query.Get("repair") == "true",
+	}
 	if !fs.ValidPath(d.name) || d.name == "." || !filepath.IsLocal(d.name) {
 		return d, fmt.Errorf("the name %q is not that of a file in the backup", d.name)
 	}
@@ -138,7 +143,8 @@ func (s Store) isSuperseded(d description) bool {
 		return false
 	}
 	for _, own := range s.Record.read().held {
-		if own.name == d.name && own.saved >= d.saved && own.isAt(own.path) {
+		isAsLate := cmp.Or(cmp.Compare(own.order, d.order), cmp.Compare(own.saved, d.saved)) >= 0
+		if own.name == d.name && isAsLate && own.isAt(own.path) {
 			return true
 		}
 	}

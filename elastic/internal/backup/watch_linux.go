@@ -32,7 +32,6 @@ type Watch struct {
 
 	// These belong to the goroutine.
 	folders  map[folderID]string
-	unnoted  []string // the folders that the record does not list as watched
 	hasChild bool
 }
 
@@ -110,7 +109,7 @@ func (w *Watch) FollowSave(r *Record) (finish func()) {
 	w.Flush()
 	began := fileClock()
 	if w == nil || !w.hasRoot.Load() {
-		return func() { r.addPeriod(period{began, time.Now()}) }
+		return func() { r.addPeriod(entryPeriod, period{began, time.Now()}) }
 	}
 
 	reaped := reapedFaults()
@@ -122,12 +121,12 @@ func (w *Watch) FollowSave(r *Record) (finish func()) {
 		ended := time.Now()
 		close(done)
 		if p := <-children; !p.ended.IsZero() {
-			r.addPeriod(p)
+			r.addPeriod(entryPeriod, p)
 		}
 
 		w.Flush()
 		if w.hasGaps.Load() {
-			r.addPartial(period{began, ended})
+			r.addPeriod(entryPartial, period{began, ended})
 		}
 	}
 }
@@ -180,7 +179,6 @@ func (w *Watch) run() {
 		case done := <-w.flushes:
 			w.drain(buffer)
 			w.noteChildren()
-			w.noteFolders()
 			close(done)
 		case <-time.After(watchPause):
 		}
@@ -200,17 +198,6 @@ func (w *Watch) noteChildren() {
 		w.hasChild = true
 		w.record.add(entryChild, "")
 	}
-}
-
-// noteFolders lists the watched folders in the record, if there are others.
-func (w *Watch) noteFolders() {
-	if !w.hasGaps.Load() {
-		return
-	}
-	for _, folder := range w.unnoted {
-		w.record.addWatched(folder)
-	}
-	w.unnoted = nil
 }
 
 // An eventHead is the beginning of an event of fanotify(7). The folder's handle follows, and then a name.
@@ -278,7 +265,11 @@ func (w *Watch) addTrees(roots []string, isOwn bool) {
 		}
 		seen[id] = true
 
-		entries, isFull := someEntries(folder, mostEntries)
+		most := mostEntries
+		if i < len(roots) { // the folder for results may lie among the samples
+			most = mostSearched
+		}
+		entries, isFull := someEntries(folder, most)
 		if isFull {
 			w.hasGaps.Store(true)
 		}
@@ -305,7 +296,6 @@ func (w *Watch) mark(folder string, id folderID) bool {
 	err := unix.FanotifyMark(w.fd, unix.FAN_MARK_ADD|unix.FAN_MARK_ONLYDIR, watchedEvents, unix.AT_FDCWD, folder)
 	if err == nil {
 		w.folders[id] = folder
-		w.unnoted = append(w.unnoted, folder)
 	}
 	return err == nil
 }

@@ -22,7 +22,7 @@ func (w *Watch) Flush() {}
 // FollowSave is called before a save. The function that it returns is called after it, and completes the record.
 func (w *Watch) FollowSave(r *Record) (finish func()) {
 	began := time.Now()
-	return func() { r.addPeriod(period{began, time.Now()}) }
+	return func() { r.addPeriod(entryPeriod, period{began, time.Now()}) }
 }
 
 // End does nothing.

@@ -47,6 +47,11 @@ type Header struct {
 	// Told is the numeric options of the program that wrote the file.
 	Told []string `json:",omitempty"`
 
+	// Command is a hash of all its arguments, and Inputs describes the files that it has read. Both come from the launcher,
+	// and older files lack them.
+	Command string          `json:",omitempty"`
+	Inputs  json.RawMessage `json:",omitempty"`
+
 	// Bounds is what each elastic.Bound of the program has learned: see bound.Table. Older files lack it.
 	Bounds [][]byte `json:",omitempty"`
 
@@ -90,6 +95,8 @@ const MaxCatalogs = maxHeader * 3 / 4
 var lineageName = regexp.MustCompile(`^[0-9a-f]{8}$`)
 
 var fileName = regexp.MustCompile(`^([0-9a-f]{8})-([0-9]{12,20})\.ckpt$`)
+
+var temporaryName = regexp.MustCompile(`^\.[0-9a-f]{8}-[0-9]{12,20}\.ckpt\.\w+\.tmp$`)
 
 // ID returns the prefix of the lineage's file names.
 func (l Lineage) ID() string {

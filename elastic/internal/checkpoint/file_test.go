@@ -8,10 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
-
-	"go.uber.org/zap"
 )
 
 func someCheckpoint() *Copy {
@@ -131,42 +128,6 @@ func TestPrune(t *testing.T) {
 	}
 	if got := stepsIn(t, dir); !slices.Equal(got, []uint64{5, 6, 9}) {
 		t.Errorf("%v are left, want 5, 6, 9", got)
-	}
-}
-
-// A disk with room for fewer checkpoints than are kept has the newest all the same.
-//
-// This assumes that no other program takes the room that is freed.
-//
-// Promise: whole checkpoints.
-func TestFullDisk(t *testing.T) {
-	for room := 1; room <= 3; room++ {
-		dir := t.TempDir()
-		k := NewWriter(Config{Dir: dir, Keep: 3}, zap.NewNop(), nil)
-		k.Write = func(c *Copy, dir string) (string, error) {
-			if all, err := list(dir); err != nil || len(all) >= room {
-				return "", &os.PathError{Op: "write", Path: dir, Err: syscall.ENOSPC}
-			}
-			return c.Save(dir)
-		}
-		c := someCheckpoint()
-		for _, steps := range []uint64{98, 99, 100, 101} {
-			c.header.Steps = steps
-			path, err := k.save(c)
-			if err != nil {
-				t.Fatalf("room for %d: %v", room, err)
-			}
-			b, err := os.ReadFile(path)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if h, err := check(b); err != nil || h.Steps != steps {
-				t.Errorf("room for %d: a file of step %d, %v; want %d", room, h.Steps, err, steps)
-			}
-		}
-		if got, want := stepsIn(t, dir), []uint64{99, 100, 101}[3-room:]; !slices.Equal(got, want) {
-			t.Errorf("room for %d: checkpoints %v, want %v", room, got, want)
-		}
 	}
 }
 

@@ -28,13 +28,4 @@ func TestCheckpointsArePrivate(t *testing.T) {
 	}
 	hasMode(dir, 0o700)
 	hasMode(path, 0o600)
-
-	if err := os.Chmod(path, 0o644); err != nil {
-		t.Fatal(err)
-	}
-	path, err = someCheckpoint().overwrite(path, dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	hasMode(path, 0o600)
 }

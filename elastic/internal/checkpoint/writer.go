@@ -2,13 +2,9 @@ package checkpoint
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"errors"
 	"io"
 	"os"
-	"path/filepath"
-	"slices"
-	"strconv"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -35,6 +31,7 @@ type Config struct {
 	Interval time.Duration
 	Keep     int
 	Anew     bool
+	Anyway   bool
 }
 
 // A Writer writes a peer's checkpoints, and restores from them. Its methods are for the training goroutine. The
@@ -52,6 +49,9 @@ type Writer struct {
 	bytes int64         // in its state
 	busy  chan struct{} // closed when the write under way has ended
 	spare [][]byte      // buffers of the last copy, for reuse; not valid during a write
+
+	failure error // of the last write; not valid during a write
+	failed  *Copy // its copy, which shares spare
 
 	named string        // the file of the checkpoint that was last begun or restored
 	noted chan struct{} // closed when the last note is written; nil: there was none
@@ -128,6 +128,7 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 	h.Told = k.Told
 	k.takeReserved()
 	k.hasMemory = true
+	k.failed = nil
 	c := &Copy{header: h, spare: k.spare}
 	if err := save(c); err != nil {
 		return err
@@ -140,8 +141,10 @@ func (k *Writer) Begin(h Header, save func(w io.Writer) error) error {
 		defer close(k.busy)
 		path, err := k.save(c)
 		k.Wrote(steps, path, err)
+		k.failure = err
 		if err != nil {
-			k.Logger.Warn("checkpoint", zap.Uint64("steps", steps), zap.Error(err))
+			k.failed = c
+			k.Logger.Warn("cannot write a checkpoint", zap.Uint64("steps", steps), zap.Error(err))
 		} else {
 			k.wrote.Store(steps)
 			k.Logger.Info("checkpoint", zap.String("file", path), zap.Int64("bytes", c.header.Bytes),
@@ -166,6 +169,18 @@ func (k *Writer) Wait() error {
 	return nil
 }
 
+// Failure returns the error of the last write, which must have ended.
+func (k *Writer) Failure() error { return k.failure }
+
+// Rescue writes the copy whose write has failed into another folder.
+func (k *Writer) Rescue(dir string) (path string, err error) {
+	if k.Writing() || k.failed == nil {
+		return "", errors.New("there is no copy of the state")
+	}
+	removeAbandoned(dir)
+	return k.failed.Save(dir)
+}
+
 // save writes a checkpoint and removes old ones. If the disk is full, it makes room and tries again.
 func (k *Writer) save(c *Copy) (path string, err error) {
 	_ = os.Remove(noteFile(k.Dir, c.header.name())) // an earlier run may have left one; Write reports a folder that fails
@@ -177,229 +192,35 @@ func (k *Writer) save(c *Copy) (path string, err error) {
 			return later, nil
 		}
 	}
-	if err == nil {
-		err = prune(k.Dir, c.header, k.Keep)
+	if err != nil {
+		return "", err
 	}
-	return path, err
+
+	if err := prune(k.Dir, c.header, k.Keep); err != nil {
+		k.Logger.Warn("cannot remove old checkpoints", zap.Error(err))
+	}
+	return path, nil
 }
 
 func full(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// makeRoom deletes older checkpoints of this training, the oldest first, until the new one can be written. It
-// overwrites the last of them only if the new one is no larger; meanwhile only the peers have the state.
+// makeRoom deletes what dead writers have left, and then older checkpoints of this training, until the new one can be
+// written. The newest intact one stays, so a disk needs room for two.
 func (k *Writer) makeRoom(c *Copy, why error) (path string, err error) {
-	own, err := list(k.Dir)
-	if err != nil {
-		return "", err
-	}
-	lineage := c.header.Lineage.ID()
-	own = slices.DeleteFunc(own, func(s stored) bool { return s.lineage != lineage || s.steps >= c.header.Steps })
-	for ; len(own) > 1; own = own[:len(own)-1] {
-		if err := remove(own[len(own)-1].path); err != nil {
-			return "", err
-		}
+	if removeAbandoned(k.Dir) {
 		if path, err = k.Write(c, k.Dir); !full(err) {
-			k.Logger.Warn("the disk has no room for the requested number of checkpoints, so fewer are kept", zap.Int("keep", k.Keep), zap.Int("room", len(own)))
 			return path, err
 		}
 	}
-	if len(own) == 0 {
-		return "", why
-	}
-	old, err := os.Stat(own[0].path)
-	if err != nil || old.Size() < c.size() {
-		return "", errors.Join(why, err)
-	}
-	k.Logger.Warn("the disk has room for one checkpoint: the new one overwrites it", zap.Int("keep", k.Keep), zap.String("file", own[0].path))
-	return c.overwrite(own[0].path, k.Dir)
-}
 
-// stored is a checkpoint in a folder, as its file name describes it.
-type stored struct {
-	path    string
-	lineage string
-	steps   uint64
-	begun   string // Lineage.Begun, once the header was read
-}
-
-// writable creates a folder if necessary, and returns an error if no file can be created in it.
-func writable(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(dir, ".try.*.tmp")
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Close(), os.Remove(f.Name()))
-}
-
-// list returns the checkpoints in a folder, the most advanced first. A folder that
-// does not exist has none.
-func list(dir string) ([]stored, error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	var all []stored
-	for _, e := range entries {
-		m := fileName.FindStringSubmatch(e.Name())
-		if m == nil {
-			continue
+	for _, old := range dispensable(k.Dir, c.header) {
+		if err := remove(old); err != nil {
+			return "", err
 		}
-		if steps, err := strconv.ParseUint(m[2], 10, 64); err == nil {
-			all = append(all, stored{path: filepath.Join(dir, e.Name()), lineage: m[1], steps: steps})
+		if path, err = k.Write(c, k.Dir); !full(err) {
+			k.Logger.Warn("the disk has no room for the requested number of checkpoints, so fewer are kept", zap.Int("keep", k.Keep))
+			return path, err
 		}
 	}
-	slices.SortFunc(all, func(a, b stored) int { return cmp.Compare(b.steps, a.steps) })
-	return all, err
-}
-
-// prune removes all but the newest keep checkpoints up to h, and the temporary files of writers that died. It
-// does not touch files of other lineages, or files that are more advanced than h, which no peer could use.
-func prune(dir string, h Header, keep int) error {
-	all, err := list(dir)
-	if err != nil {
-		return err
-	}
-	own := h.Lineage.ID()
-	for _, s := range all {
-		if s.lineage != own || s.steps > h.Steps {
-			continue
-		}
-		if keep--; keep < 0 {
-			err = errors.Join(err, remove(s.path))
-		}
-	}
-	left, _ := filepath.Glob(filepath.Join(dir, "."+own+"-*.ckpt.*.tmp"))
-	for _, path := range left {
-		if filepath.Base(path) < "."+h.name() {
-			err = errors.Join(err, remove(path))
-		}
-	}
-	return errors.Join(err, pruneNotes(dir, h))
-}
-
-// remove removes a file, unless the writer of another host that shares the folder was faster.
-func remove(path string) error {
-	if err := os.Remove(path); !isGone(err) {
-		return err
-	}
-	return nil
-}
-
-// isGone reports whether an error says that a file was removed. NFS reports that as a stale handle if it was open.
-func isGone(err error) bool { return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ESTALE) }
-
-// overtaken returns the path of a later checkpoint of the same training in dir, or "".
-func overtaken(dir string, h Header) string {
-	all, _ := list(dir) // the caller has an error to report already
-	for _, s := range all {
-		if s.lineage == h.Lineage.ID() && s.steps > h.Steps {
-			return s.path
-		}
-	}
-	return ""
-}
-
-// A Copy is a checkpoint in memory.
-type Copy struct {
-	header Header
-	pieces [][]byte
-	spare  [][]byte // buffers to reuse
-}
-
-const pieceBytes = 1 << 20
-
-// Write implements [io.Writer]: it adds to the state.
-func (c *Copy) Write(b []byte) (int, error) {
-	n := len(b)
-	for len(b) > 0 {
-		last := len(c.pieces) - 1
-		if last < 0 || len(c.pieces[last]) == pieceBytes {
-			c.pieces = append(c.pieces, c.memory())
-			last++
-		}
-		k := min(len(b), pieceBytes-len(c.pieces[last]))
-		c.pieces[last] = append(c.pieces[last], b[:k]...)
-		b = b[k:]
-	}
-	c.header.Bytes += int64(n)
-	return n, nil
-}
-
-func (c *Copy) memory() []byte {
-	if n := len(c.spare); n > 0 {
-		b := c.spare[n-1]
-		c.spare = c.spare[:n-1]
-		return b[:0]
-	}
-	return make([]byte, 0, pieceBytes)
-}
-
-// size returns the size of the file.
-func (c *Copy) size() int64 { return int64(len(c.header.encode())) + c.header.Bytes + sha256.Size }
-
-// Save writes the checkpoint into dir atomically and durably.
-func (c *Copy) Save(dir string) (path string, err error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", err
-	}
-	f, err := os.CreateTemp(dir, "."+c.header.name()+".*.tmp")
-	if err != nil {
-		return "", err
-	}
-	return c.writeAndRename(f, dir)
-}
-
-// overwrite is Save for a disk without room for another file: it reuses the file old. Until it is done, neither
-// checkpoint exists.
-func (c *Copy) overwrite(old, dir string) (path string, err error) {
-	temporary := filepath.Join(dir, "."+c.header.name()+".over.tmp")
-	if err := os.Rename(old, temporary); err != nil {
-		return "", err
-	}
-	f, err := os.OpenFile(temporary, os.O_WRONLY, 0)
-	if err != nil {
-		return "", err
-	}
-	return c.writeAndRename(f, dir)
-}
-
-// writeAndRename writes the checkpoint to the temporary file f, syncs it and renames it. On an error it removes f.
-func (c *Copy) writeAndRename(f *os.File, dir string) (path string, err error) {
-	defer func() {
-		if err != nil {
-			f.Close()
-			os.Remove(f.Name())
-		}
-	}()
-	if err := c.writeTo(f); err != nil {
-		return "", err
-	}
-	end, err := f.Seek(0, io.SeekCurrent)
-	if err := errors.Join(err, f.Truncate(end), f.Chmod(0o600), f.Sync(), f.Close()); err != nil {
-		return "", err
-	}
-	path = filepath.Join(dir, c.header.name())
-	if err := os.Rename(f.Name(), path); err != nil {
-		return "", err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return path, err
-	}
-	return path, errors.Join(d.Sync(), d.Close())
-}
-
-func (c *Copy) writeTo(w io.Writer) error {
-	sum := sha256.New()
-	both := io.MultiWriter(w, sum)
-	for _, b := range append([][]byte{c.header.encode()}, c.pieces...) {
-		if _, err := both.Write(b); err != nil {
-			return err
-		}
-	}
-	_, err := w.Write(sum.Sum(nil))
-	return err
+	return "", why
 }

@@ -31,6 +31,8 @@ type Meter struct {
 	last     time.Time // when the last step was committed
 	stepTime float64   // seconds, a moving average
 
+	longestStep time.Duration
+
 	overlapping time.Duration // see Reading
 
 	lived time.Time // the last sign of life
@@ -137,6 +139,7 @@ func (m *Meter) committed(e *event.Event) (now time.Time, took float64) {
 			m.stepTime = took
 		}
 		m.stepTime += paceWeight * (took - m.stepTime)
+		m.longestStep = max(m.longestStep, m.since.Sub(m.last))
 	}
 	if m.steps > 0 && steps == m.steps+1 {
 		m.addPasses(passes)
@@ -251,6 +254,13 @@ func (m *Meter) StepTime() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return time.Duration(m.stepTime * float64(time.Second))
+}
+
+// LongestStep returns the longest time from one committed step to the next, or 0.
+func (m *Meter) LongestStep() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.longestStep
 }
 
 // Await waits for a collective, in the phase Waiting unless it is done already.

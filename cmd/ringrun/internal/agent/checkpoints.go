@@ -45,10 +45,8 @@ func (a *agent) placeCheckpoints(s *Start) {
 		d := displacement{Named: filepath.Join(s.Dir, name), Actual: usual}
 
 		// The workers start in a copy that stands in for this host's directory, and may return to that in a later run.
-		// A directory that could not take the launcher's files, such as the home folder, gets no new folder either.
-		original := filepath.Join(a.place.Original, name)
-		if a.place.Original != "" && (s.Delivery.Additions == "" || elastic.IsCheckpoint(original)) {
-			d.Actual = original
+		if a.place.Original != "" {
+			d.Actual = filepath.Join(a.place.Original, name)
 		}
 
 		// The releases up to 162cbb5 started a Go program in any directory with the launcher's path, and kept no record of it.

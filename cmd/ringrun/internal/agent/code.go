@@ -280,7 +280,8 @@ func (c *codeWatch) differs(path string) {
 	}
 
 	if _, isKnown := a.code.warned.LoadOrStore(path, nil); !isKnown {
-		a.note("worker %d has loaded %s, which has changed since the run began, so the workers may run different code: "+
-			"if that affects the training, stop the run and start it again", c.worker, path)
+		text := fmt.Sprintf("worker %d has loaded %s, which has changed since other workers loaded it, so they run different code. "+
+			"The run goes on, so that nothing is lost, but it will end with status 1: stop it, and start it again", c.worker, path)
+		a.send(Event{Kind: EvNote, Text: text, Status: 1})
 	}
 }

@@ -250,7 +250,12 @@ func (c *Conn) Find(ctx context.Context, q jobs.Query) ([]jobs.Found, error) {
 
 // Fetch copies a file of the host. Call it before Open. After any error but a FileError the connection is of no more use.
 func (c *Conn) Fetch(ctx context.Context, path string, to io.Writer) error {
-	c.Send(Request{Fetch: path})
+	return c.FetchVersion(ctx, path, time.Time{}, to)
+}
+
+// FetchVersion is Fetch for a file that must not have changed since it had a modification time.
+func (c *Conn) FetchVersion(ctx context.Context, path string, modified time.Time, to io.Writer) error {
+	c.Send(Request{Fetch: path, Version: modified})
 	for number := uint64(1); ; number++ {
 		e, err := c.awaitAnswer(ctx, evPiece)
 		switch {
@@ -351,6 +356,9 @@ func (c *Conn) Read(f func(Event)) {
 			}
 		case e.Kind != evAlive:
 			e.Time += behind
+			for i := range e.Files {
+				e.Files[i].ClockLag = time.Duration(behind) * time.Millisecond
+			}
 			f(e)
 		}
 	}
@@ -374,7 +382,11 @@ func (c *Conn) Close() {
 
 // closeTime is how long an agent may take to end its workers and itself.
 func (c *Conn) closeTime() time.Duration {
-	return 2*proc.OrphanGrace + proc.KillWait + 2*proc.CrowdingOn(c.Capacity.Processors, c.Host.Slots)
+	wait := 2*proc.OrphanGrace + proc.KillWait + 2*proc.CrowdingOn(c.Capacity.Processors, c.Host.Slots)
+	if c.Data.Sent() != "" && !c.silent.Load() { // it removes its copy of the project
+		wait += tidyTime
+	}
+	return wait
 }
 
 // Kill ends the process at this end of the connection at once. If that is the agent, its guard kills the workers.

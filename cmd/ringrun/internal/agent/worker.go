@@ -48,6 +48,9 @@ type worker struct {
 	code           *codeWatch
 	asked          string // the last signal from the agent, with the reason; guarded by agent.liveMu
 
+	isPatient bool // it writes checkpoints, and the user has not given -grace
+	hasSteps  bool // and it has yet to write its last one; guarded by agent.liveMu
+
 	// deferring is the ID of the process that defers signals, or 0.
 	deferring atomic.Int64
 }
@@ -57,6 +60,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	if err := enoughFiles(s.Env); err != nil {
 		return nil, err
 	}
+	launcherArgs := s.Args
 	if err := a.settle(s); err != nil {
 		return nil, err
 	}
@@ -78,6 +82,7 @@ func startWorker(a *agent, s Start) (*worker, error) {
 	w := &worker{
 		index: s.Worker, grace: s.Grace, rankGrace: s.RankGrace, isFirst: s.Place == 0, isScript: s.Script != nil,
 		exit: newExitRecorder(&a.ooms, s.Worker, s.Env), code: code,
+		isPatient: value(s.Env, "RINGRUN_PATIENT") != "" && value(s.Env, checkpointVariable) != "",
 	}
 	w.cmd = exec.Command(s.Path, s.Args...)
 	w.cmd.Dir = a.startIn(s.Dir)
@@ -109,8 +114,14 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		w.cmd.Env = append(w.cmd.Env, "RINGRUN_OUTPUT="+name)
 	}
 
-	a.watchResults(s, w.cmd.Dir)
-	w.cmd.Env = append(w.cmd.Env, a.results.variable())
+	if err := a.watchResults(s, w.cmd.Dir); err != nil {
+		return nil, err
+	}
+	inputs, err := a.inputsVariable(s, launcherArgs, w.cmd.Dir)
+	if err != nil {
+		return nil, err
+	}
+	w.cmd.Env = append(w.cmd.Env, a.results.variable(), inputs)
 	theirs, err := w.openPipes()
 	if err != nil {
 		return nil, err
@@ -219,7 +230,8 @@ func (w *worker) run(a *agent, observe func(Event)) {
 			stopWatching()
 			w.code.follow(report, w.pid, &readers)
 			w.followDeferral(report)
-			a.followData(report)
+			a.followCheckpoint(w, report)
+			a.results.follow(report)
 			if report.Kind == event.Fixed || report.Kind == event.Resizable {
 				w.isRank.Store(true)
 			}
@@ -258,7 +270,6 @@ func (w *worker) run(a *agent, observe func(Event)) {
 	if w.log != nil {
 		w.log.close()
 	}
-	a.nameDifferences()
 	e := w.exited(err)
 	e.End = w.exit.finish(e, w.cmd.ProcessState, asked)
 	_ = a.folders.Try(w.cmd.Dir, func() error { // the exit is reported even if the folder hangs

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,13 +33,13 @@ import (
 func StopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "stop", Usage: "ask all peers of a run to exit, and kill any that do not", ArgsUsage: "[ADDR]",
-		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still running after this `TIME`"}}),
+		Flags: runs.AskFlags(settings.Table{{At: new(time.Duration), Flag: "grace", Default: defaultGrace.String(), Help: "kill peers that are still running after this `TIME`; the default begins after the last checkpoint"}}),
 		Action: runs.Asking(func(ctx context.Context, c *cli.Command, a *runs.Client) error {
 			if err := a.Credential.OwnerOnly("stop it"); err != nil {
 				return fmt.Errorf("%w; a guest can remove its own workers with Ctrl-C or ringrun drain", err)
 			}
 			ctx, _ = proc.Signals(ctx)
-			if err := stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace")); err != nil {
+			if err := stopRun(ctx, a, console.NewPrinter(os.Stdout, os.Stderr), c.Duration("grace"), !c.IsSet("grace")); err != nil {
 				return err
 			}
 			a.ForgetRun() // with -detach no launcher is left to do that
@@ -50,8 +51,8 @@ func StopCommand() *cli.Command {
 const defaultGrace = 30 * time.Second
 
 // stopRun ends all peers of the run, including those that are in no view or do not answer. It asks them
-// to exit, and kills those that are left after the grace period.
-func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace time.Duration) error {
+// to exit, and kills those that are left after the grace period. With isPatient, that begins after the last checkpoint.
+func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace time.Duration, isPatient bool) error {
 	answers, err := a.All(ctx)
 	if err != nil {
 		return err
@@ -66,6 +67,7 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 	if missed := unreached(a, answers); len(missed) > 0 {
 		out.Note("%s not reachable; to stop a peer that is still running, use ringrun stop on its host", console.Few(missed)+console.Either(len(missed), " is", " are"))
 	}
+	saving := newLastCheckpoint(answers)
 	for _, round := range []struct {
 		path     string
 		worker   syscall.Signal
@@ -85,8 +87,11 @@ func stopRun(ctx context.Context, a *runs.Client, out *console.Printer, grace ti
 				w.End(round.worker)
 			}
 		}
+		if round.worker == syscall.SIGTERM {
+			grace = saving.await(ctx, a, grace, isPatient)
+		}
 		if n, err := left.await(ctx, grace); err != nil || n == 0 {
-			return err
+			return cmp.Or(err, saving.failure())
 		}
 		grace = proc.KillGrace + proc.Crowding(len(left.names()))
 		if round.worker == syscall.SIGTERM {

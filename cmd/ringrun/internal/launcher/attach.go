@@ -15,6 +15,7 @@ import (
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ownfiles"
@@ -40,7 +41,10 @@ type attachment struct {
 	audit     string // replaces that of the job
 	hostsFrom string // replaces that of the job
 	trace     runs.TraceOptions
-	wanted    patterns // of -result-files
+	wanted    datafiles.Patterns // of -result-files
+
+	// leavesResults is set if the results do not go into the project.
+	leavesResults bool
 
 	// unreachable are the hosts to which the command has just failed to log in. search does not try them again.
 	unreachable []string
@@ -65,7 +69,7 @@ reached by ssh. The run may have ended already. Ctrl-C stops it, as with any lau
 			{At: &a.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun into this `DIR` on other hosts (default: that of the run)"},
 			{At: &a.audit, Flag: "audit", Path: true, Help: "complete the run's audit in this `FILE` (default: the run's own file, or on another host one of that name)"},
 			{At: &a.hostsFrom, Flag: "hosts-from", Help: "get the current hosts from this shell `SCRIPT` (default: that of the run)"},
-			{At: new(string), Flag: "results", Path: true, Help: "copy the files that workers have written on other hosts into this `DIR` (default: ringrun-RUN)"},
+			{At: new(string), Flag: "results", Path: true, Help: "copy the files that workers have written on other hosts into this `DIR`, with a folder for each host (default: their places in the project)"},
 			{At: &a.wanted, Flag: "result-files", Help: "also copy the listed files that match these `PATTERNS`, even from a site or if their writer is unknown"},
 			{At: new(bool), Flag: "no-results", Help: "only list the files"},
 		}...)),
@@ -95,8 +99,9 @@ func (a *attachment) command(ctx context.Context, c *cli.Command) (err error) {
 	if err := a.locate(ctx, c); err != nil {
 		return exitWith(a.out, err)
 	}
+	a.leavesResults = !a.inBackground && (c.Bool("no-results") || c.IsSet("results"))
 	j, err := a.follow()
-	if j == nil || j.detached || a.inBackground || c.Bool("no-results") || ctx.Err() != nil {
+	if j == nil || j.detached || a.inBackground || c.Bool("no-results") || ctx.Err() != nil || !(a.leavesResults || j.hasSites()) {
 		return exitWith(a.out, err)
 	}
 
@@ -196,20 +201,35 @@ func namesOf(all []hosts.Host) (names []string) {
 	return names
 }
 
-// chooseJob returns the only live job, or if there is none the newest.
+// chooseJob returns a job of the only live run, or if there is none of the newest run. all has the newest job first.
 func chooseJob(all []jobs.Found) (jobs.Found, error) {
-	chosen := all[0]
 	var live []string
 	for _, f := range all {
-		if f.Live {
-			chosen = f
-			live = append(live, f.ID)
+		if f.Live && !slices.Contains(live, f.Run) {
+			live = append(live, f.Run)
 		}
 	}
 	if len(live) > 1 {
-		return chosen, console.Usagef("%d launchers have live workers: give one of the names %s", len(live), strings.Join(live, ", "))
+		return all[0], console.Usagef("%d runs have live workers: give one of the names %s", len(live), strings.Join(live, ", "))
 	}
-	return chosen, nil
+
+	// Each command that has added a host has a job of its own. The one that began the run has its project and its output.
+	run := cmp.Or(append(live, all[0].Run)...)
+	var chosen *jobs.Found
+	for i, f := range all {
+		if f.Run != run || (len(live) > 0 && !f.Live) {
+			continue
+		}
+		o, _, err := optionsOf(f.Charter)
+		isFirst := err == nil && len(o.join) == 0
+		if chosen == nil || (isFirst && (f.Live || f.Finished || !chosen.Finished)) {
+			chosen = &all[i]
+		}
+		if isFirst {
+			break
+		}
+	}
+	return *chosen, nil
 }
 
 // refresh adds what the hosts of a job know about it.
@@ -280,6 +300,7 @@ func (a *attachment) follow() (*job, error) {
 	ownfiles.Guard(a.out.Note)
 	j := a.newJob(o, cred, runs.OpenRecords())
 	j.scheduler.startAgent = a.agentStarter(&o)
+	j.collector = a.newCollector(&o)
 	if j.audit, err = continueAudit(o.audit); err != nil {
 		return nil, err
 	}
@@ -301,6 +322,22 @@ func (a *attachment) follow() (*job, error) {
 		j.background.Go(func() { finder.Watch(j.ctx, nil, j.links.hostLists) })
 	}
 	return j, j.runWithTrace(a.signals)
+}
+
+// newCollector returns nil if the results do not go into the project. On another host than the first launcher's, that is the
+// working directory.
+func (a *attachment) newCollector(o *options) *collector {
+	if a.leavesResults {
+		return nil
+	}
+
+	c := newCollector(o, a.installer(remote.Program{}), a.found.Run)
+	c.wanted = a.wanted
+	if !a.isOnOrigin() || !runs.IsFolder(c.origin) {
+		c.project, _ = os.Getwd() // without one, relative paths fail too
+		c.places = nil
+	}
+	return c
 }
 
 // newJob returns a job that follows a.found.

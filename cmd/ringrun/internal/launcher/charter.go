@@ -38,6 +38,8 @@ type publicOptions struct {
 	Saves     string        `json:"saves"` // the value of -checkpoint
 	Join      []string      `json:"join"`
 	Seat      ranks.Seat    `json:"seat"`
+	Places    []string      `json:"places,omitempty"`    // see resultPlaces
+	OwnFiles  []string      `json:"own_files,omitempty"` // the value of -own-files
 	agent.ResultOptions
 }
 
@@ -91,7 +93,7 @@ func (o *options) newCharter(cred runs.Credential) jobs.Charter {
 	c.Options, _ = json.Marshal(publicOptions{
 		Workers: o.n, MinSize: o.worker.MinSize, Grace: o.worker.Grace, RankGrace: o.rankGrace, LogFormat: o.worker.LogFormat,
 		Dir: o.workingDir(), Cache: o.cache, Audit: o.audit, Output: o.output, Saves: o.worker.Checkpoint.Dir, Join: o.join, Seat: o.seat,
-		ResultOptions: agent.ResultOptions{ResultFiles: o.results},
+		Places: o.resultPlaces(), OwnFiles: o.ownData, ResultOptions: agent.ResultOptions{ResultFiles: o.results},
 	})
 	c.Private, _ = json.Marshal(privateOptions{
 		Secret: cred.Secret, Worker: o.worker.Environ(), HasMinSize: o.hasMinSize,
@@ -121,6 +123,7 @@ func optionsOf(c jobs.Charter) (o options, cred runs.Credential, err error) {
 	o = options{
 		restart: c.Rules.Restart, startWait: c.Rules.StartWait, giveUp: c.Rules.GiveUp,
 		n: public.Workers, dir: public.Dir, cache: public.Cache, audit: public.Audit, output: public.Output, join: public.Join,
+		places: public.Places, ownData: public.OwnFiles,
 		hasMinSize: private.HasMinSize, env: private.Env, hostsFrom: private.HostsFrom, network: private.Network, port: private.Port,
 
 		attempt: attempt{seat: public.Seat, code: newRunCode()},

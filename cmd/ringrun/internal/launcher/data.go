@@ -1,10 +1,13 @@
 package launcher
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"syscall"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 )
@@ -14,10 +17,26 @@ import (
 // dataOf describes the data of a program.
 func (o *options) dataOf(prog remote.Program) *remote.Data {
 	data := remote.NewData(prog, o.args, o.workingDir(), o.ownFiles())
+	data.Own = o.ownData
+	isRemote := func(h hosts.Host) bool { return !h.Local }
+	first := slices.IndexFunc(o.hosts, isRemote)
+	data.HasSeveralHosts = len(o.hosts) == 0 || o.hostsFrom != "" || (first >= 0 && slices.ContainsFunc(o.hosts[first+1:], isRemote))
 	if o.worker.Secure > 0 {
 		data.Withheld = "with -secure each site keeps its data"
+		data.IsSecret = true
 	}
 	return data
+}
+
+// shareDifference makes the workers of all hosts refuse to train if those of one must. Otherwise the others would go on alone.
+func shareDifference(conns []*agent.Conn) {
+	difference := ""
+	for _, c := range conns {
+		difference = cmp.Or(difference, c.Data.Difference)
+	}
+	for _, c := range conns {
+		c.Data.Difference = difference
+	}
 }
 
 // checkFiles prints advice if a worker may have failed because its host lacks a file. If all initial workers of that host

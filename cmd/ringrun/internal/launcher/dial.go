@@ -1,13 +1,8 @@
 package launcher
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 	"sync"
 
@@ -15,7 +10,6 @@ import (
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/network"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
 	"golang.org/x/sync/errgroup"
 )
@@ -48,7 +42,7 @@ func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier b
 		}
 	}()
 
-	progs, dialErr := x.dialAll(ctx)
+	dialErr := x.dialAll(ctx)
 	if dialErr != nil {
 		x.close()
 	}
@@ -62,7 +56,7 @@ func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier b
 		err = x.checkCapacity()
 	}
 	if err == nil {
-		x.hintEnv(progs)
+		shareDifference(x.conns)
 		err = x.chooseAddresses(ctx)
 	}
 	if err != nil {
@@ -81,8 +75,8 @@ func (x *dialer) close() {
 }
 
 // dialAll builds the program and starts an agent on every host. It contacts all hosts before it builds,
-// so that an unreachable one is reported at once. It returns the local path of each host's program.
-func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
+// so that an unreachable one is reported at once.
+func (x *dialer) dialAll(ctx context.Context) error {
 	remotes, err := x.reachAll(ctx)
 	defer func() {
 		if x.conns == nil { // otherwise dial has taken them over
@@ -92,25 +86,18 @@ func (x *dialer) dialAll(ctx context.Context) ([]string, error) {
 		}
 	}()
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	progs := make([]string, len(x.opts.hosts))
-	for i, r := range remotes {
-		paths, err := x.installer.Build(ctx, r)
-		if err != nil {
-			return nil, err
-		}
-		if len(paths) > 1 {
-			progs[i] = paths[1]
-		} else {
-			progs[i] = x.opts.script.File
+	for _, r := range remotes {
+		if _, err := x.installer.Build(ctx, r); err != nil {
+			return err
 		}
 	}
 	x.conns, err = forAll(ctx, remotes, func(ctx context.Context, _ int, r *remote.Remote) (*agent.Conn, error) {
 		return x.dial(ctx, r)
 	})
-	return progs, err
+	return err
 }
 
 // reachAll contacts the initial hosts. After an error, some of the results are nil.
@@ -193,70 +180,6 @@ func (x *dialer) checkCapacity() error {
 	}
 	return nil
 }
-
-// hintEnv warns about variables that are set here and that the program seems to read, but other hosts lack.
-func (x *dialer) hintEnv(progs []string) {
-	var names, hosts []string
-	for i, c := range x.conns {
-		if c.Host.Local {
-			continue
-		}
-		missing := missingEnv(os.Environ(), x.opts.env, c.Env, progs[i])
-		if len(missing) > 0 {
-			hosts = append(hosts, c.Host.Name)
-		}
-		names = append(names, missing...)
-	}
-	if len(names) == 0 {
-		return
-	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-	are, them := console.Either(len(names), "is", "are"), console.Either(len(names), "it", "them")
-	x.out.Note("%s %s set here and not on host %s, and %s seems to read %s: add -env %s to pass %s to the workers",
-		strings.Join(names, ", "), are, strings.Join(hosts, ", "), filepath.Base(x.opts.progName()), them, strings.Join(names, ","), them)
-}
-
-// missingEnv returns the variables of the local environment, own, that the program mentions and that are
-// neither given by -env nor among names, the variables of the other host.
-func missingEnv(own []string, given, names []string, prog string) (missing []string) {
-	var text []byte
-	session := regexp.MustCompile(ofSession)
-	for _, v := range own {
-		name, value, _ := strings.Cut(v, "=")
-		if value == "" || !proc.Variable.MatchString(name) || session.MatchString(name) || slices.Contains(names, name) ||
-			slices.ContainsFunc(given, func(g string) bool { return strings.HasPrefix(g, name+"=") }) {
-			continue
-		}
-		if text == nil {
-			var err error
-			if text, err = os.ReadFile(prog); err != nil {
-				return nil
-			}
-		}
-		if mentions(text, name) {
-			missing = append(missing, name)
-		}
-	}
-	return missing
-}
-
-// mentions reports whether a program file contains the name of a variable. In a script it must be a whole
-// word. In an executable strings have no boundaries, so short names, which occur by chance, do not count.
-func mentions(text []byte, name string) bool {
-	if !bytes.HasPrefix(text, []byte("#!")) {
-		return len(name) > 3 && bytes.Contains(text, []byte(name))
-	}
-	found, _ := regexp.Match(`\b`+name+`\b`, text) // name has only letters, digits and _, so the pattern is valid
-	return found
-}
-
-// ofSession matches variables that belong to a host, a login or a tool; missingEnv never reports them.
-const ofSession = `^(_|HOME|PWD|OLDPWD|SHLVL|SHELL|USER|LOGNAME|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|PATH|MANPATH|INFOPATH|LANG|LANGUAGE|LC_.*|` +
-	`TZ|TERM|TERM_.*|COLORTERM|NO_COLOR|COLUMNS|LINES|MAIL|TMPDIR|TEMP|TMP|DISPLAY|WAYLAND_DISPLAY|EDITOR|VISUAL|PAGER|LESS.*|LS_.*|HIST.*|PS[0-9]|` +
-	`SSH_.*|XDG_.*|DBUS_.*|SUDO_.*|GPG_.*|SYSTEMD_.*|INVOCATION_ID|JOURNAL_STREAM|WINDOWID|TMUX.*|STY|DEBUG|VERSION|GITHUB_.*|` +
-	`GOPATH|GOROOT|GOBIN|GOENV|GOFLAGS|GOCACHE.*|GOMODCACHE|GOMOD|GOTMPDIR|GOPROXY|GONOPROXY|GOSUMDB|GONOSUMDB|GOPRIVATE|GOINSECURE|GOVCS|GOWORK|` +
-	`GOTOOL.*|GOOS|GOARCH|GOAMD64|GOARM.*|GOEXPERIMENT|GOROOT_FINAL|GOTELEMETRY.*|CGO_.*|CC|CXX|AR|SSL_CERT_.*|(?i:.*_PROXY)|RINGRUN_.*)$`
 
 // crowded is the number of workers per processor above which the user is warned.
 const crowded = 8

@@ -34,6 +34,8 @@ type hostSlots struct {
 
 	formerSlots map[int]*slot   // by local rank; see slotAt
 	results     []agent.Written // what its workers have written
+
+	earlierResults []agent.Written // those of its earlier agents
 }
 
 // A slot is room on a host for one worker at a time. A replacement inherits the slot.

@@ -3,6 +3,7 @@ package launcher
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -47,6 +48,8 @@ type job struct {
 	trace *runs.Recorder
 	// comeback keeps the record with which this command finds the run again after a restart of the host.
 	comeback comeback
+	// collector fetches the results at the end. It is nil if they stay on their hosts.
+	collector *collector
 	// leavesAtHangUp is set if this launcher has attached to a detached job.
 	leavesAtHangUp bool
 }
@@ -141,7 +144,15 @@ func (j *job) loop(signals <-chan syscall.Signal) error {
 	j.out.Merger.Flush()
 	j.notices.written.tell(j.out)
 	j.comeback.jobEnds(j)
-	return j.notices.conclude(j.judge.outcome())
+	outcome := j.judge.outcome()
+	if err := j.collectResults(signals); err != nil {
+		if !errors.As(err, new(proc.Interrupted)) {
+			j.out.Note("%v", err)
+			err = console.ExitStatus(1)
+		}
+		outcome = cmp.Or(outcome, err)
+	}
+	return j.notices.conclude(outcome)
 }
 
 func (j *job) goesOn() bool {
@@ -184,6 +195,7 @@ func (j *job) handle(e connEvent) {
 	switch e.Kind {
 	case agent.EvNote:
 		j.out.Note("%s", e.Text)
+		j.judge.hasOtherCode = j.judge.hasOtherCode || e.Status != 0
 	case agent.EvStarted:
 		j.scheduler.started(h, e.Event)
 	case agent.EvDeclined:
@@ -196,7 +208,7 @@ func (j *job) handle(e connEvent) {
 		j.opts.code.learn(h.Name, e.Event)
 	case agent.EvWritten:
 		j.notices.written.add(h.Name, e.Files)
-		h.results = e.Files
+		h.addResults(e.Files)
 
 	case agent.EvOpened:
 		j.links.opened(h, e.Event)
@@ -204,6 +216,7 @@ func (j *job) handle(e connEvent) {
 		h.hasCompany = e.HasCompany
 		j.links.roleChanged(h, e.Role)
 	case agent.EvBegan:
+		h.earlierResults = h.results
 		j.scheduler.agentBegan(h)
 	case agent.EvAbandoned:
 		j.scheduler.follow(h)

@@ -12,6 +12,8 @@
 //	comeback.go             finding the run again that has gone on without this host
 //	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
 //	charter.go, program.go, fetch.go   the options and the files that such a launcher gets from the hosts
+//	results.go, written.go  the results that lie on other hosts
+//	unsaved.go              the last checkpoint
 //	code.go                 the run's code, for agents that start later
 //	deaths.go               proofs of death, for peers that are paused
 //	data.go                 the files that a Go program reads on other hosts
@@ -185,6 +187,9 @@ func runJob(ctx context.Context, o options, out *console.Printer) error {
 	j := newJob(o, cred, recs, out)
 	j.audit, j.conns, j.comeback = audit, x.conns, back
 	j.charter = o.newCharter(cred)
+	if j.charter.ID != "" { // other jobs belong to a command that only measures, or to one task of srun
+		j.collector = newCollector(&o, earlier.installer(remote.Program{}), run)
+	}
 	j.scheduler.startAgent = func(ctx context.Context, h hosts.Host, _ jobs.Host) (*agent.Conn, error) { return x.lateHost(ctx, h) }
 	if script != nil {
 		j.background.Go(func() { script.Watch(j.ctx, o.found, j.links.hostLists) })

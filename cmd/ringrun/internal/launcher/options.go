@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/paths"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -85,7 +86,9 @@ type options struct {
 	step       *runs.SlurmStep // the Slurm step of which this launcher is one task; nil: none
 	totals     *os.File        // see measured.go; nil in an ordinary run
 	perNode    perNode
-	results    patterns // of -result-files
+	results    datafiles.Patterns // of -result-files
+	ownData    datafiles.Patterns // of -own-files
+	places     []string           // see resultPlaces; only from a charter
 	program
 	frameworkOptions
 	torchrunOptions
@@ -124,7 +127,9 @@ func (o *options) settings() settings.Table {
 		{At: &o.cache, Flag: "cache", Read: remote.ParseCache, Help: "copy ringrun and PROG into this `DIR` on other hosts (default: ~/.cache/ringrun there)"},
 		{At: new([]string), Flag: "env x", Help: "pass an environment variable to workers on other hosts: `NAME` or NAME=VALUE; may be repeated"},
 		{At: &o.results, Flag: "result-files", Help: "files that match these `PATTERNS`, such as 'out,*.h5', are results whichever process writes them: " +
-			"they get backups, and ringrun attach fetches them"},
+			"they get backups, and are fetched at the end"},
+		{At: &o.ownData, Flag: "own-files", Help: "files that match these `PATTERNS`, such as 'shards,*.tmp', may differ between hosts: " +
+			"they are neither compared nor sent"},
 		{At: &o.network, Flag: "network", Help: "use only these `NETWORKS`: subnets such as 10.1.0.0/16, or interface names (default: " +
 			"the fastest network that connects all hosts)"},
 		{At: &o.startWait, Flag: "start-timeout", Default: defaultStartWait, Help: "a worker must join the run within this `TIME`, which includes loading its data; 0: no limit"},
@@ -205,6 +210,7 @@ func (o *options) parse(c *cli.Command, raw []string) error {
 	}
 	o.hasGiveUp = c.IsSet("give-up")
 	if !c.IsSet("grace") {
+		o.worker.Patient = true
 		o.worker.Grace += proc.Crowding(o.n) // workers that share processors take longer to exit
 	}
 	if err := o.parseFrameworks(c); err != nil {
@@ -322,6 +328,8 @@ func (o *options) validate(c *cli.Command) error {
 	case o.step != nil && o.detach:
 		return console.Usagef("-detach cannot be used under srun, because Slurm kills the processes that a task leaves behind; " +
 			"use sbatch to run the job in the background")
+	case o.worker.MinSize > hosts.MaxWorkers:
+		return console.Usagef("-min-n %d: a run has at most %d workers", o.worker.MinSize, hosts.MaxWorkers)
 	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < o.worker.MinSize:
 		return console.Usagef("-min-n %d: must be at most %d, the value of -max-n", o.worker.MinSize, o.worker.Membership.Limit)
 	case o.worker.Membership.Limit > 0 && o.worker.Membership.Limit < total:
@@ -342,6 +350,8 @@ func (o *options) validate(c *cli.Command) error {
 		return console.Usagef("-checkpoint: the directory name is empty")
 	case o.worker.Checkpoint.Dir == "" && (c.IsSet("checkpoint-every") || c.IsSet("checkpoint-keep") || o.worker.Checkpoint.Anew):
 		return console.Usagef("-checkpoint-every, -checkpoint-keep and -checkpoint-anew need -checkpoint, which is not given")
+	case o.worker.Checkpoint.Dir == "" && o.worker.Checkpoint.Anyway:
+		return console.Usagef("-checkpoint-anyway needs -checkpoint, which is not given")
 	case o.trace.File == "" && (c.IsSet("trace-steps") || c.IsSet("trace-mb")):
 		return console.Usagef("-trace-steps and -trace-mb need -trace FILE")
 	case o.trace.File != "" && o.detach:

@@ -47,6 +47,8 @@ type pool struct {
 	run       life.Run
 	deaths    deaths
 
+	checkpoints lastCheckpoints
+
 	charter  jobs.Charter
 	term     uint64 // greater than that of the job's earlier launchers; 0 if this one cannot start workers
 	attached bool   // another launcher has started the job

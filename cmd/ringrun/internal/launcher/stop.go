@@ -124,7 +124,7 @@ func (sd *shutdown) stop(s syscall.Signal) {
 // deadlinePassed advances to the next stage.
 func (sd *shutdown) deadlinePassed() {
 	switch {
-	case sd.stopping() && sd.awaitsContact():
+	case sd.stopping() && (sd.awaitsContact() || sd.awaitsCheckpoint()):
 		sd.deadline.Reset(linkTick)
 	case sd.stopping():
 		sd.kill()

@@ -22,6 +22,8 @@ type judge struct {
 
 	// isOutcomeKnown is set at the end, unless hosts that cannot be reached may still be training.
 	isOutcomeKnown bool
+	// hasOtherCode is set if two workers have loaded different versions of a file.
+	hasOtherCode bool
 }
 
 // ExitStatus tells users what verdict decides. The help, the manual page and docs/run/stopping.md all take it from here.
@@ -30,7 +32,8 @@ const ExitStatus = "The exit status is 0 if at least -min-n peers have finished 
 	"unless -restart allows a replacement and the error came before the end of the last step. " +
 	"A worker that is killed or drained does not count as failed. The status is 2 for a mistake on the command line, " +
 	"128 plus the number of a signal that ended ringrun (130 for Ctrl-C), and 1 in all other cases. " +
-	"An unfinished run has status 0 only if it was asked to stop, and never in a Slurm job."
+	"An unfinished run has status 0 only if it was asked to stop, and never in a Slurm job. " +
+	"The status is also 1 if no host can write the last checkpoint, or if a result cannot be fetched."
 
 // outcome returns the job's result, taking into account what other launchers have seen and which hosts are missing.
 func (ju *judge) outcome() error {
@@ -61,6 +64,14 @@ func (ju *judge) outcome() error {
 	err := ju.verdict()
 	if accident := ju.accident(); err == nil && accident != "" {
 		ju.out.Note("the job failed: %s", accident)
+		err = console.ExitStatus(1)
+	}
+	if ju.hasOtherCode && err == nil {
+		ju.out.Note("the job failed: its workers have run different code")
+		err = console.ExitStatus(1)
+	}
+	if lost := ju.lostSteps(); lost != "" {
+		ju.out.Note("the job failed: %s", lost)
 		err = console.ExitStatus(1)
 	}
 	if ju.recorded != nil && *ju.recorded != statusOf(err) {

@@ -58,6 +58,17 @@ func (w *writtenFiles) add(host string, files []agent.Written) {
 	}
 }
 
+// addResults takes a list of the host's files. One from an agent that has started later lacks those of the earlier agent.
+func (h *hostSlots) addResults(files []agent.Written) {
+	isListed := map[string]bool{}
+	for _, file := range files {
+		isListed[file.Path] = true
+	}
+
+	earlier := slices.DeleteFunc(slices.Clone(h.earlierResults), func(file agent.Written) bool { return isListed[file.Path] })
+	h.results = append(earlier, files...)
+}
+
 // mostFolders is how many folders tell names.
 const mostFolders = 10
 

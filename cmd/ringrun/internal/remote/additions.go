@@ -3,19 +3,23 @@ package remote
 import (
 	"archive/tar"
 	"encoding/json"
+	"errors"
 	"io"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/kept"
 )
 
-// additions are the files that ringrun has put into a host's own directory, by name. They follow the launcher's: a later
-// launch updates or removes them. A file that anybody else has written since then is the host's own, and stays as it is.
+// additions are the files and folders that ringrun has put into a host's own directory, by name. They are removed after the
+// run, or by the next launch. A file that anybody else has written since then is the host's own, and stays as it is.
 type additions map[string]addition
 
 type addition struct {
-	Hash string `json:"sha256"`
+	Hash string `json:"sha256"` // "" for a folder
 	Size int64  `json:"size"`
 	// Time is the modification time that ringrun has given the file, in seconds since 1970.
 	Time int64 `json:"time"`
@@ -38,63 +42,56 @@ func readAdditions(dir string) additions {
 
 	maps.DeleteFunc(added, func(name string, a addition) bool {
 		info, err := os.Lstat(filepath.Join(dir, name))
+		if err == nil && a.Hash == "" {
+			return !info.IsDir()
+		}
 		return err != nil || !info.Mode().IsRegular() || info.Size() != a.Size || !info.ModTime().Equal(time.Unix(a.Time, 0))
 	})
 	return added
 }
 
-func (added additions) has(name string) bool {
-	_, isAdded := added[name]
-	return isAdded
-}
-
-// fills reports whether a folder of the directory has added files, and no others.
-func (added additions) fills(dir, name string) bool {
-	if len(added) == 0 {
-		return false
-	}
-
-	bases := entryNames(filepath.Join(dir, name))
-	for _, base := range bases {
-		if inner := filepath.Join(name, base); !added.has(inner) && !added.fills(dir, inner) {
-			return false
-		}
-	}
-	return len(bases) > 0
-}
-
-// addFiles makes the files of an archive the additions to a directory. archive may be "".
-func addFiles(dir, archive string) error {
+// addFiles makes the entries of an archive the additions to a directory. Both may be "". The files in outdated replace the
+// host's, which are kept beside them. The caller has locked the records.
+func addFiles(dir, archive string, outdated []string) error {
 	file, err := additionsFile(dir)
-	if archive == "" && (err != nil || !exists(file)) {
+	if dir == "" || (archive == "" && (err != nil || !exists(file))) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer lockRecords(filepath.Dir(file))()
 
 	wanted, err := listAdditions(archive)
 	if err != nil {
 		return err
 	}
-	for name, old := range readAdditions(dir) {
-		if wanted[name].Hash == old.Hash {
+	earlier := readAdditions(dir)
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(earlier))) { // a folder after its entries
+		old := earlier[name]
+		if now, isWanted := wanted[name]; isWanted && now.Hash == old.Hash {
 			wanted[name] = old
-		} else if err := os.Remove(filepath.Join(dir, name)); err != nil {
+		} else if err := os.Remove(filepath.Join(dir, name)); err != nil && old.Hash != "" { // a folder stays if it holds results
 			return err
 		}
 	}
+	maps.DeleteFunc(wanted, func(name string, a addition) bool {
+		_, wasAdded := earlier[name]
+		return a.Hash == "" && !wasAdded && exists(filepath.Join(dir, name))
+	})
 
 	// The list comes first, so that an interruption leaves no file that would pass for the host's own.
 	if err := writeJSON(file, wanted); err != nil || archive == "" {
 		return err
 	}
 	return readArchive(archive, func(h *tar.Header, r io.Reader) error {
+		path := filepath.Join(dir, h.Name)
 		if h.Typeflag == tar.TypeDir {
+			return os.MkdirAll(path, 0o777)
+		}
+		if _, err := os.Lstat(path); err == nil && !slices.Contains(outdated, h.Name) {
 			return nil
 		}
-		return wanted[h.Name].write(filepath.Join(dir, h.Name), h.FileInfo().Mode().Perm(), r)
+		return wanted[h.Name].write(path, h.FileInfo().Mode().Perm(), r)
 	})
 }
 
@@ -109,6 +106,7 @@ func listAdditions(archive string) (additions, error) {
 	past := time.Now().Add(-time.Minute).Truncate(2 * time.Second).Unix()
 	return all, readArchive(archive, func(h *tar.Header, r io.Reader) error {
 		if h.Typeflag == tar.TypeDir {
+			all[h.Name] = addition{}
 			return nil
 		}
 		sum, err := sumOf(r)
@@ -117,21 +115,10 @@ func listAdditions(archive string) (additions, error) {
 	})
 }
 
-// write creates the file, unless the name is taken.
 func (a addition) write(path string, mode os.FileMode, contents io.Reader) error {
-	if _, err := os.Lstat(path); err == nil {
-		return nil
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil {
-		return err
-	}
-
-	err := replaceFile(path, mode, func(w io.Writer) error {
-		_, err := io.Copy(w, contents)
-		return err
+	_, err := kept.Replace(path, func(file *os.File) error {
+		_, err := io.Copy(file, contents)
+		return errors.Join(err, file.Chmod(mode), os.Chtimes(file.Name(), time.Time{}, time.Unix(a.Time, 0)))
 	})
-	if err != nil {
-		return err
-	}
-	return os.Chtimes(path, time.Time{}, time.Unix(a.Time, 0))
+	return err
 }

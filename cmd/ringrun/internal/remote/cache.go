@@ -20,7 +20,8 @@ import (
 // hash; the least recently used folders are removed, except those that a running agent has locked.
 
 // UseCached locks the folders of files until release is called, and prunes the rest of the cache in the
-// background. The agent calls it when it starts.
+// background. The agent calls it when it starts. The first file is the executable. The archives of a project among the
+// others are then removed, unless another agent has locked them.
 func UseCached(files []string) (release func()) {
 	held := holdCached(files)
 	done := make(chan struct{})
@@ -37,6 +38,11 @@ func UseCached(files []string) (release func()) {
 		<-done
 		for _, f := range held {
 			f.Close()
+		}
+		for i, file := range files {
+			if i > 0 && IsCached(file) && filepath.Ext(file) == ".tar" {
+				_, _ = cached{dir: filepath.Dir(file)}.remove() // otherwise it is pruned later
+			}
 		}
 	}
 }

@@ -20,18 +20,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
-// A folderCopy is this host's copy of a project. It stays from run to run, since workers write their results into it. A
-// list of what ringrun has put there lets the next run remove what the user has deleted meanwhile.
+// A folderCopy is this host's copy of a project. The results that workers write into it stay from run to run. What ringrun
+// has put there is listed, and is removed after the last run that uses it, or by the next if an agent is killed.
 type folderCopy struct {
 	dir      string
 	records  string // the beginning of the paths at which ringrun keeps what it knows of the copy
 	archives []string
 	runDirs  []string // see Project.Settle
 	wanted   contents
-	local    map[string]string // the paths of the wanted entries that come from this host's own directory
 
 	setAside []string // the results that update has moved to asideDir
 	held     *os.File // see holdVersion
@@ -64,7 +64,7 @@ func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) 
 	if err != nil {
 		return nil, err
 	}
-	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}, local: map[string]string{}}
+	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}}
 
 	// Beside the directory for which it stands in, paths such as ../data still lead to the right place.
 	if ownDir != "" && s.at(ownDir).hasRoomBeside() {
@@ -133,9 +133,6 @@ const lockWait = time.Minute
 
 // update makes the copy have the wanted entries, and no others but the workers' results.
 func (c *folderCopy) update() error {
-	defer c.lock()()
-	c.holdVersion()
-
 	old := c.readList()
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(old))) { // a folder after its entries
 		if now, isWanted := c.wanted[name]; !isWanted || now != old[name] {
@@ -156,16 +153,37 @@ func (c *folderCopy) update() error {
 		return err
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(c.local)) {
-		// What workers have written here is newer than an original that has not changed since.
-		if old[name] == c.wanted[name] && exists(filepath.Join(c.dir, name)) {
+	for name, e := range c.wanted {
+		if e.Link == "" {
 			continue
 		}
-		if err := c.copyLocal(name); err != nil {
+		if err := c.makeLink(name, e.Link); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// clear removes what ringrun has put into the copy, unless workers have written it since.
+func (c *folderCopy) clear(written datafiles.Written) error {
+	if !exists(c.listFile()) {
+		return nil
+	}
+
+	list := c.readList()
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(list))) { // a folder after its entries
+		path := filepath.Join(c.dir, name)
+		if info, err := os.Lstat(path); list[name].Hash != "" && (err != nil || written.Has(path, info.ModTime()) || entryAt(path) != list[name]) {
+			continue
+		}
+		if err := c.remove(name, list[name]); err != nil {
+			return err
+		}
+	}
+
+	os.RemoveAll(filepath.Join(c.dir, pythonCache))
+	_ = unix.Rmdir(c.dir) // it stays if it holds results
+	return writeJSON(c.listFile(), contents{})
 }
 
 // readList returns what the last update has put into the copy.

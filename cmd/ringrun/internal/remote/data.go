@@ -2,33 +2,40 @@ package remote
 
 import (
 	"archive/tar"
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 )
 
 // Every host gets the program: an executable, or a script's Python files. All other files of the project are its data.
-// The launcher asks each host what it has (inquiry.go), chooses what to send (choice.go), and packs and sends that here.
+// The launcher asks each host what it has (inquiry.go), compares that (compare.go), chooses what to send (choice.go), and
+// packs and sends that here.
 
 // Data is the project of a program without its code.
 type Data struct {
 	Project
-	// Withheld is the reason why no file is added to a host's data, or "". It continues the word "because". A Go program
-	// then gets no copy either.
+	// Withheld is the reason why no host gets any, or "". It continues the word "because".
 	Withheld string
+	// IsSecret is set if each host is a site, whose files are not compared.
+	IsSecret bool
+	// Own matches the files that are neither compared nor sent.
+	Own datafiles.Patterns
+	// HasSeveralHosts is set if the run may have more than one other host.
+	HasSeveralHosts bool
 
-	script     *Script  // nil for any other program
-	executable string   // the path of such a program, unless the launcher builds it
-	args       []string // those that may be paths in the project
+	script *Script  // nil for any other program
+	args   []string // those that may be paths
 
 	// isSecondHand is set if this launcher has attached, so that its own host may lack the files too.
 	isSecondHand bool
@@ -36,14 +43,13 @@ type Data struct {
 	received string
 
 	listing sync.Once
-	list    inventory
-	sums    sync.Map // by name in the project
+	listed  inventory
+	sums    func() *datafiles.Sums
+	asked   sync.Map // its keys are the hosts that have answered
 
-	// checking completes Withheld, once the executable is built.
-	checking sync.Once
-
-	mu       sync.Mutex        // guards archives, and is held while one is packed
+	mu       sync.Mutex        // guards the fields below, and is held while an archive is packed
 	archives map[string]packed // by the names of their entries
+	unknown  []hostData
 }
 
 // packed is the result of packing some of the data. path is "" if there is nothing to send.
@@ -54,18 +60,18 @@ type packed struct {
 
 // NewData describes the data of a program that is started in dir. omit is Project.Omit.
 func NewData(p Program, args []string, dir string, omit []string) *Data {
-	if s := p.Script; s != nil {
-		d := &Data{Project: s.Project, script: s}
-		if dir == s.Root {
-			d.args = args
+	d := &Data{Project: Project{Folder: dir, Root: dir, Omit: omit}, script: p.Script, args: args}
+	d.sums = sync.OnceValue(func() *datafiles.Sums { return datafiles.OpenSums(d.Root) })
+	if p.Script != nil {
+		d.Project = p.Script.Project
+		if dir != d.Root {
+			d.args = slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return !filepath.IsAbs(arg) })
 		}
 		return d
 	}
 
-	d := &Data{Project: Project{Folder: dir, Root: dir, Omit: omit}, args: args}
 	d.Home, _ = os.UserHomeDir() // without one, no path is in it
 	if !p.source && p.path != "" {
-		d.executable = p.path
 		d.Omit = append(slices.Clone(omit), p.path)
 	}
 
@@ -87,17 +93,20 @@ func (d *Data) SetSecondHand(earlier []Delivery, archive string) {
 		d.Home = cmp.Or(delivery.Home, d.Home)
 	}
 	if archive != "" {
-		d.listing.Do(func() { d.list = d.listArchive(archive) })
+		d.listing.Do(func() { d.listed = d.listArchive(archive) })
 	}
 
 	// Only the first launcher has known whether the files of a Go program may be sent.
 	if d.script == nil {
 		d.Withheld = "no host of the run has received a copy"
-		if archive != "" || slices.ContainsFunc(earlier, func(e Delivery) bool { return e.Additions != "" }) {
+		if archive != "" || slices.ContainsFunc(earlier, func(e Delivery) bool { return e.Added != "" }) {
 			d.Withheld = ""
 		}
 	}
 }
+
+// slowInquiry is the time after which the user learns what the launcher waits for.
+const slowInquiry = 10 * time.Second
 
 // Deliver asks a host for the program's Data, and sends what it lacks. self is the path of ringrun there.
 func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) (Delivery, error) {
@@ -106,56 +115,57 @@ func (in *Installer) Deliver(ctx context.Context, r *Remote, self string) (Deliv
 		return Delivery{}, nil
 	}
 	if d.Root == "" || (r.SeesProject && !d.isSecondHand) {
-		return Delivery{Home: d.Home}, nil
+		return Delivery{Home: d.Home, IsShared: r.SeesProject}, nil
 	}
 
-	found, err := r.ask(ctx, self, d.inquiry())
+	slow := time.AfterFunc(slowInquiry, func() {
+		in.Out.Note("comparing the data of host %s; each file is read once, unless -own-files names it", r.Host.Name)
+	})
+	defer slow.Stop()
+	found, err := r.ask(ctx, self, d.inquiry(r.Host.Name))
 	if err != nil {
 		return Delivery{}, fmt.Errorf("host %s: look for the files of %s: %w", r.Host.Name, d.Root, err)
 	}
 
-	d.checking.Do(func() {
-		if d.Withheld == "" && d.script == nil && !d.isSecondHand && !in.usesRing(ctx, r) {
-			d.Withheld = "only programs that use bridge.MustJoin or JoinRing get a copy"
-		}
+	return in.deliver(ctx, r.Host.Name, found, func(archive string) (string, error) {
+		slow.Stop()
+		return in.sendArchive(ctx, r, self, archive)
 	})
-	return in.deliver(ctx, r.Host.Name, found, func(archive string) (string, error) { return in.sendArchive(ctx, r, self, archive) })
+}
+
+// inquiry returns the question for a host.
+func (d *Data) inquiry(host string) inquiry {
+	inv := d.inventory()
+	q := inquiry{
+		Project: d.Project, Inner: inv.listing, Outer: inv.outer, Entries: inv.entries, OuterNames: inv.outerNames, Own: d.Own,
+		AsksHome: d.script == nil || d.Root != d.Folder, NeedsSums: !d.IsSecret, NeedsAllSums: d.HasSeveralHosts,
+	}
+	if first, wasAsked := d.asked.LoadOrStore(host, time.Now()); wasAsked {
+		q.Age = time.Since(first.(time.Time))
+	}
+	return q
 }
 
 // deliver is Deliver after the host's answer. send copies an archive to the host, and returns its path there.
 func (in *Installer) deliver(ctx context.Context, host string, found finding, send func(archive string) (string, error)) (Delivery, error) {
 	d := in.Prog.Data
-	d.compare(found)
-	l := launch{inventory: d.inventory(), kind: d.kind(), hasSites: d.Withheld != ""}
-	c := l.choose(found)
+	c := d.choose(found)
+	difference := d.refusal(host, found, c.comparison)
+	d.sums().Save()
 
-	withheld := d.Withheld
 	sent, err := in.packFor(ctx, c)
-	switch {
-	case err != nil:
-		withheld = "it could not be packed"
-	case sent != "":
+	if err == nil && sent != "" {
 		if sent, err = send(sent); err != nil {
-			withheld = "the transfer has failed"
 			err = fmt.Errorf("host %s gets no copy of %s: %w", host, d.Root, withRemedy(host, err))
 		}
-	case c.isCopy:
-		withheld = fmt.Sprintf("it holds only the program, hidden files, and entries with more than %s or %d files", console.Size(entryBytes), entryFiles)
 	}
-
-	// An executable may need none of the files, and so may a script on a host that has data.
 	if err != nil {
-		if (d.script != nil && c.isCopy) || ctx.Err() != nil {
-			return Delivery{}, err
-		}
-		in.Out.Note("%v", err)
-		sent = ""
-		c = choice{own: c.own, folders: c.folders}
+		return Delivery{}, err
 	}
 
-	delivery := l.describe(c, found, sent)
-	delivery.Home = d.Home
-	delivery.Advice = d.advice(host, c, delivery, withheld)
+	delivery := d.describe(c, sent)
+	delivery.Difference = difference
+	delivery.Advice = d.advice(host, c)
 	return delivery, nil
 }
 
@@ -165,15 +175,9 @@ func (in *Installer) packFor(ctx context.Context, c choice) (string, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	var names []string
-	if !c.isCopy {
-		names = c.add
-		if c.base != nil {
-			names = slices.Concat(names, c.folders)
-		}
-		if len(names) == 0 {
-			return "", nil
-		}
+	names := c.send
+	if len(names) == 0 && !c.isWhole {
+		return "", nil
 	}
 
 	key := strings.Join(names, "\x00")
@@ -182,7 +186,7 @@ func (in *Installer) packFor(ctx context.Context, c choice) (string, error) {
 		return result.path, result.err
 	}
 
-	if c.isCopy {
+	if c.isWhole {
 		result.path, result.err = in.packData(ctx)
 	} else {
 		result.path, result.err = in.packPart(ctx, names)
@@ -201,9 +205,10 @@ func (in *Installer) packData(ctx context.Context) (string, error) {
 		return d.received, nil
 	}
 
-	list := d.inventory()
+	list := d.inventory().small
 	if list.bytes > folderBytes {
-		return "", fmt.Errorf("%s is copied to hosts that lack it, but it holds %s, and the limit is %s: move the data elsewhere, or put it on each host yourself",
+		return "", fmt.Errorf("%s is copied to hosts that lack it, but it holds %s, and the limit is %s: move the data elsewhere, "+
+			"or put it on each host yourself, or name what is not to be sent in -own-files",
 			d.Root, console.Size(list.bytes), console.Size(folderBytes))
 	}
 	if len(list.left) > 0 {
@@ -252,18 +257,6 @@ func (in *Installer) packPart(ctx context.Context, names []string) (string, erro
 			return err
 		})
 	})
-}
-
-// usesRing reports whether the executable contains bridge.JoinRing; Go keeps the names of functions even in a stripped one.
-// Any other program may train on a named set, which must not leave its site.
-func (in *Installer) usesRing(ctx context.Context, r *Remote) bool {
-	built, err := in.Build(ctx, r)
-	if err != nil {
-		return false
-	}
-	path, _ := in.pinnedPath(built[1]) // it has just been copied
-	contents, _ := os.ReadFile(path)
-	return bytes.Contains(contents, []byte("/gorgonia_bridge.JoinRing\x00"))
 }
 
 // sendArchive returns the path of an archive on a host, after copying it if necessary.

@@ -2,16 +2,21 @@ package remote
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/gob"
-	"fmt"
 	"io"
+	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
@@ -19,103 +24,41 @@ import (
 // ends are the same build, and gob keeps names that are not UTF-8.
 type inquiry struct {
 	Project
-	Sizes   map[string]int64 // of the data files
-	Notes   []string
-	Folders []string
+	Inner, Outer        listing
+	Entries, OuterNames []string // see inventory
+	Own                 datafiles.Patterns
 
-	// Code are the files by which a checkout is recognised, and Program is the executable among them, or "".
-	Code    []string
-	Program string
-	// Arguments may be paths, but are not in the launcher's project.
-	Arguments []string
-
-	IsScript bool
 	AsksHome bool
+	// NeedsSums is set if the files are compared, and NeedsAllSums if those that the launcher lacks are too.
+	NeedsSums, NeedsAllSums bool
+	// Age is for how long this host has been in the run, if it has been asked before. Newer files may be the run's.
+	Age time.Duration
 }
 
 // A finding is the host's answer.
 type finding struct {
-	// Projects are the directories at the launcher's path and at the same path below the home folder, if they exist.
-	Projects []*directory
-	Home     *directory // nil if the inquiry does not ask for it, or a project has one of the launcher's files
+	// Dir is the host's own directory for the project, or nil. That is the home folder if it has some of the project's data.
+	Dir *directory
+	// Home is the home folder otherwise, if the inquiry asks for it.
+	Home *directory
+	// Outer lists the paths on the command line that lead out of the project.
+	Outer listing
 }
 
-// A directory describes one of a host's. All names are relative to Path, and sorted. The files that ringrun has added in
-// earlier runs count as absent.
+// A directory describes one of a host's. The files that ringrun has added in earlier runs count as absent.
 type directory struct {
+	listing
 	Path string
 
-	// Files are the launcher's data files that it has.
-	Files                        map[string]hostFile
-	MissingNotes, MissingFolders []string
-	// Blocked are the missing files that cannot be created.
-	Blocked []string
-	// Arguments are those of the inquiry that it has.
-	Arguments []string
-
-	// Extra are the entries that only the host has, and that a program would find if it listed the launcher's data.
-	Extra []string
-	// OwnSets has the size of the largest file in or below Extra, for each set.
-	OwnSets map[dataSet]int64
-	// Entries are the names at its top that a program may read.
-	Entries []string
-
-	HasCode  bool
-	HasLarge bool // it has entries that no copy could have; only for a script
-	WasUsed  bool // workers of this project have started in it
-
-	IsBelowHome bool // it does not have the launcher's path
-	IsCommon    bool // it is a home folder or one such as /tmp, and not a project's own
-	IsMadeByRun bool // it holds only the run's own folders, such as that of -checkpoint
+	IsCommon   bool // it is a home folder or one such as /tmp, of which only the launcher's entries are listed
+	IsReadOnly bool
 }
 
-// A hostFile is a host's version of a data file.
-type hostFile struct {
-	Sum       string // "" if it has another size, or is beyond the limit of what is read
-	IsChanged bool   // the host compares the sizes, and then the launcher the sums
-	IsResult  bool   // workers have written it
-}
-
-func (dir *directory) has(name string) bool {
-	_, isThere := dir.Files[name]
-	return isThere
-}
-
-func (dir *directory) isBlocked(name string) bool {
-	_, found := slices.BinarySearch(dir.Blocked, name)
-	return found
-}
-
-func (dir *directory) changed() []string {
-	return dir.filesThat(func(f hostFile) bool { return f.IsChanged })
-}
-
-// unread returns the files of which only the size was compared.
-func (dir *directory) unread() []string {
-	return dir.filesThat(func(f hostFile) bool { return !f.IsChanged && f.Sum == "" })
-}
-
-func (dir *directory) filesThat(isChosen func(hostFile) bool) (names []string) {
-	for name, file := range dir.Files {
-		if isChosen(file) {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
-// inquiryWait is enough to read folderBytes from a slow disk.
-const inquiryWait = 5 * time.Minute
-
-// ask returns a host's answer. self is the path of ringrun there.
+// ask returns a host's answer. self is the path of ringrun there. There is no timeout, since the data may have any size.
 func (r *Remote) ask(ctx context.Context, self string, q inquiry) (found finding, err error) {
 	if r.Host.Local {
 		return q.answer(), nil
 	}
-
-	ctx, cancel := context.WithTimeoutCause(ctx, inquiryWait, fmt.Errorf("no answer within %v", inquiryWait))
-	defer cancel()
 
 	var question, stdout bytes.Buffer
 	if err := gob.NewEncoder(&question).Encode(q); err != nil {
@@ -146,4 +89,118 @@ func RunInquiry() error {
 	}
 	_, err := io.WriteString(os.Stdout, Marker+base64.StdEncoding.EncodeToString(answer.Bytes())+"\n")
 	return err
+}
+
+func (q *inquiry) answer() (found finding) {
+	written := datafiles.ReadWritten()
+	for _, path := range []string{q.Root, belowHome(q.Root, q.Home)} {
+		if found.Dir == nil && isFolder(path) && unix.Access(path, unix.X_OK) == nil && !q.at(path).holdsOnlyRunFolders(path) {
+			found.Dir = q.describe(path, written)
+		}
+	}
+	if home, err := os.UserHomeDir(); err == nil && found.Dir == nil && q.AsksHome {
+		found.Home = q.describe(home, written)
+		if q.hasProjectData(found.Home) {
+			found.Dir, found.Home = found.Home, nil
+		}
+	}
+
+	sums := datafiles.OpenSums(q.Root)
+	defer sums.Save()
+	place, outer := q.at(q.Root), slices.Clone(q.OuterNames)
+	if found.Dir != nil {
+		place = q.at(found.Dir.Path)
+		q.addSums(found.Dir.listing, q.Inner, place, sums)
+	} else { // from a copy, a path such as ../data leads nowhere
+		outer = slices.DeleteFunc(outer, func(name string) bool { return !filepath.IsAbs(name) })
+	}
+	found.Outer = q.listOwn(place, outer, written)
+	q.addSums(found.Outer, q.Outer, place, sums)
+	return found
+}
+
+func (q *inquiry) describe(path string, written datafiles.Written) *directory {
+	own := q.at(path)
+	dir := &directory{Path: path, IsCommon: !own.mayBeRoot(path), IsReadOnly: !mayWriteIn(path)}
+	entries := q.Entries
+	if !dir.IsCommon {
+		entries = append(entryNames(path), entries...)
+	}
+
+	dir.listing = q.listOwn(own, entries, written)
+	for name := range readAdditions(path) {
+		delete(dir.Files, name)
+		delete(dir.Folders, name)
+	}
+	return dir
+}
+
+func (q *inquiry) listOwn(own *Project, entries []string, written datafiles.Written) listing {
+	l := own.list(entries, q.Own, written)
+	since := time.Now().Add(-q.Age).UnixNano()
+	for name, file := range l.Files {
+		if q.Age > 0 && file.Modified > since {
+			file.IsResult = true
+			l.Files[name] = file
+		}
+	}
+	return l
+}
+
+// hasProjectData reports whether a home folder has one of the project's data files, or data that the command line names and
+// that the project lacks.
+func (q *inquiry) hasProjectData(home *directory) bool {
+	hasEntry := map[string]bool{}
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(q.Inner.Files)), slices.Collect(maps.Keys(q.Inner.Folders))) {
+		hasEntry[topOf(name)] = true
+	}
+
+	for name, file := range home.Files {
+		if file.isCompared() && (q.Inner.Files[name].isCompared() || !hasEntry[topOf(name)]) {
+			return true
+		}
+	}
+	return false
+}
+
+// sameTime stands in for the checksum of a file that is taken to be the launcher's.
+const sameTime = "same time"
+
+// addSums reads the files whose sizes do not decide the comparison. Beyond the smallest folderBytes, a file that has the
+// launcher's time to the nanosecond is a copy of the launcher's, as for rsync.
+func (q *inquiry) addSums(own, launcher listing, place *Project, sums *datafiles.Sums) {
+	bySize := func(a, b string) int {
+		return cmp.Or(cmp.Compare(own.Files[a].Size, own.Files[b].Size), cmp.Compare(a, b))
+	}
+	read := int64(0)
+	for _, name := range slices.SortedFunc(maps.Keys(own.Files), bySize) {
+		file := own.Files[name]
+		theirs, isShared := launcher.Files[name]
+		isNeeded := (isShared && theirs.isCompared() && theirs.Size == file.Size) || (!isShared && q.NeedsAllSums)
+		if !q.NeedsSums || !file.isCompared() || !isNeeded {
+			continue
+		}
+
+		read += file.Size
+		if isShared && read > folderBytes && file.Modified == theirs.Modified && file.Modified%int64(time.Second) != 0 {
+			file.Sum = sameTime
+		} else {
+			file.Sum = sums.Of(place.path(name))
+		}
+		own.Files[name] = file
+	}
+}
+
+// holdsOnlyRunFolders reports whether a folder holds nothing but the way to the run's own, such as that of -checkpoint. A run
+// has then created it.
+func (s *Project) holdsOnlyRunFolders(path string) bool {
+	if path != s.Root && slices.Contains(s.Omit, path) {
+		return isFolder(path)
+	}
+	if !slices.ContainsFunc(s.Omit, func(omitted string) bool { return isWithin(omitted, path) }) {
+		return false
+	}
+
+	inner := entryPaths(path)
+	return len(inner) > 0 && !slices.ContainsFunc(inner, func(path string) bool { return !s.holdsOnlyRunFolders(path) })
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
@@ -24,7 +25,7 @@ var mayFindTorch = regexp.MustCompile(`\bsys\.path\b|\baddsitedir\b|\bImportErro
 // describeInterpreter records what the launcher's host knows about the interpreter.
 func (s *Script) describeInterpreter() {
 	s.Found = lookPath(s.Python, os.Getenv("PATH"))
-	s.InEnvironment = s.Found != "" && isEnvironment(filepath.Dir(filepath.Dir(s.Found)))
+	s.InEnvironment = s.Found != "" && datafiles.IsEnvironment(filepath.Dir(filepath.Dir(s.Found)))
 
 	text, _ := os.ReadFile(s.File) // there is none with -m
 	s.NeedsTorch = s.Trains() && !mayFindTorch.Match(text) && !runsPrograms.Match(text)

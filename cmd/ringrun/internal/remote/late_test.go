@@ -15,6 +15,7 @@ import (
 
 func TestCopyIsRestoredAfterAnotherRun(t *testing.T) {
 	h := newTwoHosts(t, "train.py")
+	h.overlaps = true
 	h.run("train.py=1 lib/loss.py=1 best.pt=old")
 	first := h.Place
 	defer first.Leave()

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/atomicfile"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
 
@@ -39,11 +40,8 @@ type Project struct {
 	Home string
 }
 
-// mayBeRoot reports whether a working directory is a project. Folders such as /, /tmp and the home folder are not.
-func (s *Project) mayBeRoot(dir string) bool {
-	info, err := os.Stat(dir)
-	return err == nil && info.Mode()&os.ModeSticky == 0 && !isWithin(s.Home, dir)
-}
+// mayBeRoot reports whether a working directory is a project.
+func (s *Project) mayBeRoot(dir string) bool { return datafiles.IsProject(dir, s.Home) }
 
 // pack writes the tar file of a script's Python files and of all folders, and returns its path. Equal projects give equal bytes.
 func (in *Installer) pack(ctx context.Context) (string, error) {
@@ -111,7 +109,7 @@ func (s *Project) at(dir string) *Project {
 		other.Folder = folder
 	}
 	for _, path := range s.Omit {
-		other.Omit = append(other.Omit, other.path(s.relative(path)))
+		other.Omit = append(other.Omit, path, other.path(s.relative(path)))
 	}
 	other.Home, _ = os.UserHomeDir() // without one, no path is in it
 	return other
@@ -165,8 +163,13 @@ func (s *Project) files() (all selection, err error) {
 	return all, nil
 }
 
-// path is the inverse of relative.
-func (s *Project) path(name string) string { return filepath.Join(s.Root, name) }
+// path is the inverse of relative. An absolute name stays as it is.
+func (s *Project) path(name string) string {
+	if filepath.IsAbs(name) {
+		return name
+	}
+	return filepath.Join(s.Root, name)
+}
 
 // isPython reports whether a file of a script's project is code.
 func (s *Project) isPython(name string) bool {
@@ -181,21 +184,16 @@ func (s *Project) relative(path string) string {
 
 const pythonCache = "__pycache__"
 
-// isForeign reports whether a path below Root is not a part of the project. Hidden files may hold secrets.
-func (s *Project) isForeign(path string) bool {
+// isOmitted reports whether the name of a path below Root shows that it is not a part of the project. Hidden files may hold secrets.
+func (s *Project) isOmitted(path string) bool {
 	base := filepath.Base(path)
 	switch {
 	case path == s.File:
 		return false
-	case strings.HasPrefix(base, "."), base == pythonCache, slices.Contains(s.Omit, path):
+	case datafiles.IsHidden(base), slices.Contains(s.Omit, path):
 		return true
 	}
-	return (filepath.Dir(path) == s.Home && !strings.HasSuffix(base, ".py")) || isEnvironment(path)
-}
-
-// isEnvironment reports whether a folder is a virtual or conda environment.
-func isEnvironment(dir string) bool {
-	return exists(filepath.Join(dir, "pyvenv.cfg")) || exists(filepath.Join(dir, "conda-meta"))
+	return filepath.Dir(path) == s.Home && !strings.HasSuffix(base, ".py")
 }
 
 // A walk collects what lies below one entry of a project, until that is too much. It follows links.
@@ -203,10 +201,9 @@ type walk struct {
 	project   *Project
 	mostFiles int
 	mostBytes int64 // 0: any number
-	// withForeign includes hidden files and the like, for a walk whose files stay on this host.
-	withForeign bool
 
 	names []string
+	infos []os.FileInfo // for each name
 	files int
 	bytes int64
 }
@@ -220,19 +217,22 @@ func (w *walk) tooLarge() bool {
 func (w *walk) add(path string) {
 	for queue := []string{path}; len(queue) > 0 && !w.tooLarge(); queue = queue[1:] {
 		path := queue[0]
-		if !w.withForeign && w.project.isForeign(path) {
+		if w.project.isOmitted(path) {
 			continue
 		}
 
 		info, err := os.Stat(path)
 		switch {
+		case err == nil && info.IsDir() && datafiles.IsEnvironment(path):
 		case err != nil, unix.Access(path, unix.R_OK) != nil: // the script cannot read it either
 		case info.Mode().IsRegular():
 			w.names = append(w.names, w.project.relative(path))
+			w.infos = append(w.infos, info)
 			w.files++
 			w.bytes += info.Size()
 		case info.IsDir():
 			w.names = append(w.names, w.project.relative(path))
+			w.infos = append(w.infos, info)
 			queue = append(queue, entryPaths(path)...)
 		}
 	}

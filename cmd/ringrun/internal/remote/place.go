@@ -48,7 +48,7 @@ type Place struct {
 	Copy  string   // the folder with the files that the launcher has sent; "": none is needed
 	Notes []string // for the user; each continues the words "workers on HOST"
 
-	// Results are the folders in which files with relative names end up.
+	// Results are the folders that stand for the project's root, and in which files with relative names end up.
 	Results []string
 
 	// OwnData is this host's own directory, if the workers read their data from it.
@@ -57,7 +57,8 @@ type Place struct {
 	// another run.
 	Original string
 
-	copy *folderCopy
+	copy   *folderCopy // also if it is not used; nil on a shared disk
+	ownDir string
 }
 
 // CodeIn returns the folder on this host that has the script's Python files.
@@ -82,13 +83,13 @@ func (s *Script) Command(python string, p Place, dir string) (path string, args 
 
 // Settle prepares the place on a host that has got a Delivery. code is the tar file of a script's Python files, or "" for
 // another program. dir is the launcher's working directory. runDirs are the folders for checkpoints and the like, as the
-// user has named them.
-func (s *Project) Settle(d Delivery, code, dir string, runDirs []string) (Place, error) {
-	if s.Root == "" || (code == "" && d.Sent() == "" && d.OwnDir == "") {
+// user has named them. The caller must call Leave, also after an error.
+func (s *Project) Settle(d Delivery, code, dir string, runDirs []string) (p Place, err error) {
+	if s.Root == "" || (code == "" && !d.IsCopy && d.OwnDir == "") {
 		return Place{}, nil
 	}
 
-	isInOwn := d.OwnDir != "" && d.Archive == "" && (d.Base == "" || d.Additions == "")
+	isInOwn := d.OwnDir != "" && !d.IsCopy
 	forCopy, forOwn := d.Sent(), ""
 	if isInOwn {
 		forCopy, forOwn = "", d.Additions
@@ -98,97 +99,83 @@ func (s *Project) Settle(d Delivery, code, dir string, runDirs []string) (Place,
 		return Place{}, err
 	}
 
-	// This also removes what earlier runs have added, and this one does not. The program may need none of it.
-	var addErr error
-	if d.OwnDir != "" {
-		addErr = addFiles(d.OwnDir, forOwn)
-	}
+	defer c.lock()()
+	c.holdVersion()
+	p = Place{copy: c, ownDir: d.OwnDir}
 
-	settle := s.settleInCopy
+	// This also removes what earlier runs have added, and this one does not.
+	if err := addFiles(d.OwnDir, forOwn, d.Outdated); err != nil {
+		return p, fmt.Errorf("add the files that %s lacks: %w; put them there yourself", d.OwnDir, err)
+	}
 	if isInOwn {
-		settle = s.settleInOwn
+		err = s.settleInOwn(&p, d, dir)
+	} else {
+		err = s.settleInCopy(&p, d, dir)
 	}
-	p, err := settle(d, c, dir)
-	if addErr != nil {
-		p.Notes = append(p.Notes, fmt.Sprintf("may lack files of the launcher in %s, or see older ones: %v", d.OwnDir, addErr))
-	}
+	p.Notes = append(p.Notes, c.asideNotes()...)
 	return p, err
 }
 
-// settleInCopy is Settle for a host whose workers start in c.
-func (s *Project) settleInCopy(d Delivery, c *folderCopy, dir string) (Place, error) {
-	p := Place{Copy: c.dir, Results: []string{c.dir}, copy: c}
-	why := ""
-	switch {
-	case d.Additions != "":
-		p.OwnData = d.OwnDir
-		why = fmt.Sprintf(" with that host's own data from %s, which lacks %s", d.OwnDir, d.Added)
-		c.addHidden(s.at(d.OwnDir))
-	case d.OwnDir != "":
-		why = fmt.Sprintf(", since that host's own version differs (%s)", d.Differences)
-		log := readRunLog(d.OwnDir)
-		c.addLocal(s.at(d.OwnDir), func(name string) bool { return log.wrote(filepath.Join(d.OwnDir, name)) })
-	}
+// settleInCopy is Settle for a host whose workers start in the copy.
+func (s *Project) settleInCopy(p *Place, d Delivery, dir string) error {
+	c := p.copy
+	p.Copy = c.dir
+	p.Results = []string{c.dir}
 
-	if d.Base != "" {
-		isCode := func(name string) bool { return s.File != "" && s.isPython(name) }
-		c.show(s.at(d.Base), d, isCode)
+	with := ""
+	switch {
+	case d.OwnDir != "":
+		c.linkRest(s.at(d.OwnDir))
+		with = ", with the other files of that host's " + d.OwnDir
+	case d.Base != "":
+		c.linkFolders(d.Base)
 	}
 	if err := c.update(); err != nil {
-		return Place{}, err
+		return err
 	}
 
-	note := fmt.Sprintf("run a copy of %s%s: %s", s.Root, why, c.dir)
+	note := fmt.Sprintf("run a copy of %s%s: %s", s.Root, with, c.dir)
 	if start := filepath.Join(c.dir, s.relative(dir)); isWithin(dir, s.Root) && isFolder(start) {
 		p.Dir = start
-		note = fmt.Sprintf("start in a copy of %s%s: %s", dir, why, start)
+		note = fmt.Sprintf("start in a copy of %s%s: %s", dir, with, start)
 		if original := filepath.Join(d.OwnDir, s.relative(dir)); d.OwnDir != "" && mayWriteIn(original) {
 			p.Original = original
+			p.Results = append(p.Results, d.OwnDir)
 		}
 	}
-	p.Notes = append([]string{note + d.Remark}, c.asideNotes()...)
-	return p, nil
+	p.Notes = []string{note}
+	return nil
 }
 
-// settleInOwn is Settle for a host that has the data. c has the code, which is used if the host's own differs.
-func (s *Project) settleInOwn(d Delivery, c *folderCopy, dir string) (Place, error) {
-	own := s.at(d.OwnDir)
-	p := Place{OwnData: own.Root, Results: []string{own.Root}}
+// settleInOwn is Settle for a host that has the data. The copy has the code, and is used if the host's own differs.
+func (s *Project) settleInOwn(p *Place, d Delivery, dir string) error {
+	c, own := p.copy, s.at(d.OwnDir)
+	p.OwnData = own.Root
+	p.Results = []string{own.Root}
+
 	note := fmt.Sprintf("use that host's own directory %s", own.Root)
 	if start := own.path(s.relative(dir)); isWithin(dir, s.Root) && isFolder(start) {
 		p.Dir = start
 		note = fmt.Sprintf("start in that host's own directory %s", start)
 	}
-	if d.Additions != "" && d.Added != "" {
+	if d.Added != "" {
 		note += fmt.Sprintf(", with the launcher's %s", d.Added)
 	}
-	p.Notes = []string{note + d.Remark}
-	for _, name := range d.Folders {
-		_ = os.MkdirAll(own.path(name), 0o777) // a program that needs it reports the error
-	}
+	p.Notes = []string{note}
 
 	differing := c.differsFrom(own)
 	if len(differing) == 0 {
-		return p, nil
+		return nil
 	}
 
-	// Scripts also look for files beside themselves. No worker starts in this copy, so links will do for large data.
+	// Scripts also look for files beside themselves.
 	if own.mayBeRoot(own.Root) {
-		c.addLocal(own, func(name string) bool { return !s.isPython(name) })
-		all, _ := own.files() // a worker cannot read them either
-		c.link(own, all.left)
+		c.linkRest(own)
 	}
-	if err := c.update(); err != nil {
-		return Place{}, err
-	}
-
-	p.copy = c
 	p.Copy = c.dir
 	p.Results = append(p.Results, c.dir)
-	p.Notes = append(p.Notes, fmt.Sprintf("run your code from a copy in %s, since that host's own version differs in %s",
-		c.dir, console.Few(differing)))
-	p.Notes = append(p.Notes, c.asideNotes()...)
-	return p, nil
+	p.Notes = append(p.Notes, fmt.Sprintf("run your code from a copy in %s, since that host's own version differs in %s", c.dir, console.Few(differing)))
+	return c.update()
 }
 
 // differsFrom returns the Python files in which a directory of this host differs from the wanted ones.

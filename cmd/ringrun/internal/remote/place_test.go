@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -8,10 +9,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 )
 
 // twoHosts lets one folder play the project of the launcher's host and of another, in turns.
@@ -23,10 +24,14 @@ type twoHosts struct {
 
 	launcherHome string
 	home         string // of the other host
-	hasSites     bool
+	overlaps     bool   // the agent of a run is still there for the next
+	isSecure     bool
+	own          datafiles.Patterns
 	runDirs      []string // absolute
 
 	// These are of the last run.
+	installer *Installer
+	code      string
 	Delivery
 	Place
 }
@@ -64,74 +69,103 @@ func (h *twoHosts) write(dir, files string) {
 	}
 }
 
-// sizeOf returns the size of a file that write creates. Of a large one, only that is compared.
-func sizeOf(text string) int64 {
-	if strings.HasSuffix(text, "+") {
-		return folderBytes + int64(len(text))
-	}
-	return int64(len(text))
-}
+// sizeOf returns the size of a large file that write creates.
+func sizeOf(text string) int64 { return entryBytes + int64(len(text)) }
 
-// run launches a project with these files on the other host. A name without ".py" stands for a wrapped Gorgonia loop.
-func (h *twoHosts) run(files string) {
+// launch packs a project with these files on the launcher's host. A name without ".py" stands for an executable.
+func (h *twoHosts) launch(files string) {
 	h.t.Helper()
-	swap := func(away, here, home string) {
-		_ = os.Rename(h.root, h.root+away) // the other host may have none
-		_ = os.Rename(h.root+here, h.root)
-		h.t.Setenv("HOME", home)
-	}
-	toLauncher := func() { swap(".other", ".launcher", h.launcherHome) }
-	toHost := func() { swap(".launcher", ".other", h.home) }
-
 	h.check(os.RemoveAll(h.root + ".launcher"))
-	toLauncher()
+	h.toLauncher()
 	h.write(h.root, "./ "+files)
 	h.t.Chdir(h.root)
 
-	in := &Installer{Out: console.NewPrinter(os.Stdout, os.Stderr)}
+	h.installer = &Installer{Out: console.NewPrinter(os.Stdout, os.Stderr)}
+	in := h.installer
 	in.Prog.path = filepath.Join(h.root, h.script)
-	code := ""
+	h.code = ""
 	if strings.HasSuffix(h.script, ".py") {
 		var err error
 		in.Prog, err = FindProgram(h.script, h.args)
 		h.check(err)
 		in.Prog.Script.Omit = h.runDirs
-		code, err = in.pack(h.t.Context())
+		h.code, err = in.pack(h.t.Context())
 		h.check(err)
 	}
+
 	data := NewData(in.Prog, h.args, h.root, h.runDirs)
-	if h.hasSites {
-		data.Withheld = "each site keeps its data"
+	data.Own, data.HasSeveralHosts = h.own, true
+	if h.isSecure {
+		data.Withheld, data.IsSecret = "each site keeps its data", true
 	}
 	in.Prog.Data = data
-	q := data.inquiry()
-
-	toHost()
-	found := q.answer()
-
-	toLauncher()
-	var err error
-	h.Delivery, err = in.deliver(h.t.Context(), "other", found, func(archive string) (string, error) { return archive, nil })
-	h.check(err)
-
-	toHost()
-	h.t.Chdir("/")
-	h.Place, err = data.Settle(h.Delivery, code, h.root, nil)
-	h.check(err)
-	h.t.Cleanup(h.Place.Leave)
+	data.inventory()
+	h.toHost()
 }
 
-// writeInRun is write for the results of a run in a directory of the other host.
+func (h *twoHosts) swap(away, here, home string) {
+	_ = os.Rename(h.root, h.root+away) // the other host may have none
+	_ = os.Rename(h.root+here, h.root)
+	h.t.Setenv("HOME", home)
+}
+
+func (h *twoHosts) toLauncher() { h.swap(".other", ".launcher", h.launcherHome) }
+func (h *twoHosts) toHost()     { h.swap(".launcher", ".other", h.home) }
+
+// deliver brings the last launch to the other host, under some name.
+func (h *twoHosts) deliver(name string) {
+	h.t.Helper()
+	data := h.installer.Prog.Data
+	q := data.inquiry(name)
+	found := q.answer()
+
+	h.toLauncher()
+	var err error
+	h.Delivery, err = h.installer.deliver(h.t.Context(), name, found, func(archive string) (string, error) { return archive, nil })
+	h.check(err)
+
+	h.toHost()
+	h.t.Chdir("/")
+	if !h.overlaps {
+		h.copy.release()
+	}
+	h.Place, err = data.Settle(h.Delivery, h.code, h.root, nil)
+	h.check(err)
+	h.t.Cleanup(h.copy.release)
+}
+
+// release acts as the death of the agent.
+func (c *folderCopy) release() {
+	if c != nil {
+		c.held.Close()
+	}
+}
+
+func (h *twoHosts) run(files string) {
+	h.t.Helper()
+	h.launch(files)
+	h.deliver("other")
+}
+
+// writeInRun is write for the results of a run on the other host.
 func (h *twoHosts) writeInRun(dir, files string) {
 	h.t.Helper()
-	log := LogRun(dir, "/some/project")
-	defer log.Close()
-
-	name, _, _ := strings.Cut(files, "=")
-	for !log.wrote(filepath.Join(dir, name)) { // the times of files follow a coarser clock
-		log.runs[len(log.runs)-1].To = time.Now().Add(time.Hour)
-		h.write(dir, files)
+	h.write(dir, files)
+	written := datafiles.Written{}
+	for file := range strings.FieldsSeq(files) {
+		name, _, _ := strings.Cut(file, "=")
+		info, err := os.Stat(filepath.Join(dir, name))
+		h.check(err)
+		written[filepath.Join(dir, name)] = datafiles.Result{Modified: info.ModTime()}
 	}
+	written.Record()
+}
+
+// differences returns the files that the refusal names.
+func (h *twoHosts) differences() string {
+	_, rest, _ := strings.Cut(h.Difference, " (")
+	names, _, _ := strings.Cut(rest, "). ")
+	return names
 }
 
 // has checks all files below dir, as a script would see them.
@@ -200,75 +234,70 @@ func TestCopyOfAnEarlierRelease(t *testing.T) {
 	h.has(h.Dir+".replaced", "data/bad=1")
 }
 
-// TestDirectoryOfWorkers has the situations that TestEveryCombination lacks. In want, "root" and "home" are the host's own
-// directories, and "both" is a copy with the data of its home folder. sees is what the workers then find.
+// In want, "root" and "home" are the host's own directories. differences are the files for which a run is refused, and sees is
+// what the workers find.
 func TestDirectoryOfWorkers(t *testing.T) {
-	const project = "train.py=1 README.md=1 data/a=1 data/b=1"
+	const both, project = "loop train.py", "train.py=1 README.md=1 data/a=1 data/b=1"
 	for _, tt := range []struct {
-		what, programs, args    string
-		launcher, root, home    string
-		want, differences, sees string
+		what, programs, args, own string
+		launcher, root, home      string
+		want, differences, sees   string
 	}{
-		{what: "a blank host", programs: "loop train.py", launcher: project, want: "copy"},
-		{what: "equal data", programs: "loop train.py", launcher: project, root: "train.py=1 data/a=1 data/b=1",
+		{what: "a blank host", programs: both, launcher: project, want: "copy", sees: "README.md=1 data/a=1 data/b=1 train.py=1"},
+		{what: "equal data", programs: both, launcher: project, root: "train.py=1 data/a=1 data/b=1",
 			want: "root", sees: "README.md=1 data/a=1 data/b=1 train.py=1"},
-		{what: "older data of the same size", programs: "loop train.py", launcher: project, root: "train.py=1 data/a=1 data/b=2",
-			want: "root", differences: "changed: data/b"},
-		{what: "other files", programs: "loop train.py", launcher: project, root: "train.py=1 data/a=22 data/c=1 log=1",
+		{what: "a part of the data", programs: both, launcher: project, root: "train.py=1 data/a=1",
+			want: "root", sees: "README.md=1 data/a=1 data/b=1 train.py=1"},
+		{what: "older data of the same size", programs: both, launcher: project, root: "train.py=1 data/a=1 data/b=2",
+			want: "root", differences: "changed: data/b", sees: "data/a=1 data/b=2 train.py=1"},
+		{what: "older large data of the same size", programs: "loop", launcher: "images=1+", root: "images=2+", want: "root", differences: "changed: images"},
+		{what: "other files", programs: both, launcher: project, root: "train.py=1 data/a=22 data/c=1",
 			want: "root", differences: "changed: data/a; missing: data/b; only there: data/c"},
-		{what: "a further table", programs: "loop train.py", launcher: "train.py=1 a.csv=1 c.csv=1", root: "train.py=1 a.csv=1 b.csv=1 log.txt=1+",
+		{what: "a further table", programs: both, launcher: "train.py=1 a.csv=1", root: "train.py=1 a.csv=1 b.csv=1 notes.txt=1",
 			want: "root", differences: "only there: b.csv"},
-		{what: "data only there", programs: "loop train.py", launcher: "train.py=1", root: "train.py=1 data/a=1", want: "root"},
-		{what: "an empty directory", programs: "loop train.py", launcher: project, root: "./", want: "copy"},
-		{what: "an unrelated project", programs: "loop train.py", launcher: project, root: "README.md=2 essay=1", want: "copy"},
-		{what: "labels beside large data", programs: "loop train.py", launcher: "train.py=1 data/images=1+ data/labels.csv=1 data/more=1+ run.json=1",
-			root: "train.py=1 data/images=1+", want: "root", differences: "missing: data/more",
-			sees: "data/images=1+ data/labels.csv=1 run.json=1 train.py=1"},
-		{what: "a part of a large folder", programs: "loop", launcher: "train.py=1 data/images=1+ data/labels.csv=1 run.json=1",
-			root: "train.py=1 run.json=1", want: "root", differences: "missing: data/images, data/labels.csv"},
-		{what: "a site's data under other names", programs: "loop", launcher: project, root: "data/c=1",
-			want: "root", differences: "missing: data/a, data/b; only there: data/c"},
-		{what: "a site's data in other folders", programs: "loop", launcher: "data/north/a.png=1 data/names.txt=1", root: "data/south/a.png=1",
-			want: "root", differences: "missing: data/north/a.png; only there: data/south", sees: "data/names.txt=1 data/north/ data/south/a.png=1"},
-		{what: "a site's data at the top", programs: "loop", launcher: "main.go=1 north.csv=1", root: "main.go=1 south.csv=1",
-			want: "root", differences: "missing: north.csv; only there: south.csv"},
-		{what: "a script's site", programs: "train.py", launcher: "train.py=1 data/rows.csv=1 data/more.csv=1 run.yaml=1", root: "train.py=1 data/rows.csv=2",
-			want: "root", differences: "changed: data/rows.csv; missing: data/more.csv", sees: "data/rows.csv=2 run.yaml=1 train.py=1"},
-		{what: "a file that the command names", programs: "loop train.py", args: "--labels=data/b", launcher: project, root: "train.py=1 data/a=2 data/c=1",
-			want: "root", differences: "changed: data/a; only there: data/c"},
-		{what: "other settings beside large data", programs: "loop train.py", launcher: "train.py=1 images=1+ conf/new.yaml=1",
-			root: "train.py=1 images=1+ conf/old.yaml=1", want: "root", differences: "only there: conf/old.yaml"},
-		{what: "a folder in the place of a file", programs: "loop", launcher: "rows=1 labels=1", root: "rows=2 labels/a=1",
-			want: "copy", differences: "changed: rows", sees: "labels=1 rows=2"},
-		{what: "an unrelated folder", programs: "loop train.py", launcher: project, home: "README.md=2 data/photo=1", want: "copy"},
+		{what: "other logs, notes and backups", programs: both, launcher: project + " nohup.out=1 run.log=1 data/a.~1~=1",
+			root: "train.py=1 README.md=2 data/a=1 data/b=1 data/b.~1~=1 nohup.out=2 run.log=2", want: "root"},
+		{what: "data only there", programs: both, launcher: "train.py=1", root: "train.py=1 data/a=1", want: "root"},
+		{what: "labels beside large data", programs: both, launcher: "train.py=1 data/images=1+ data/labels.csv=1 run.json=1",
+			root: "train.py=1 data/images=1+", want: "root", sees: "data/images=1+ data/labels.csv=1 run.json=1 train.py=1"},
+		{what: "a part of the large data", programs: "loop", launcher: "data/a.bin=1+ data/b.bin=1+", root: "data/a.bin=1+",
+			want: "root", differences: "missing: data/b.bin"},
+		{what: "no large data", programs: "loop", launcher: "old/a.bin=1+ run.json=1", root: "run.json=1", want: "root", sees: "run.json=1"},
+		{what: "a site gets only settings", programs: both, launcher: "train.py=1 north.csv=1 north.txt=1 run.yaml=1", root: "train.py=1 south.csv=1",
+			want: "root", differences: "only there: south.csv", sees: "run.yaml=1 south.csv=1 train.py=1"},
+		{what: "a site's data in other folders", programs: "loop", launcher: "data/north/a.png=1", root: "data/south/a.png=1",
+			want: "root", differences: "missing: data/north/a.png; only there: data/south/a.png", sees: "data/south/a.png=1"},
+		{what: "files that each host has of its own", programs: both, own: "data", launcher: project + " run.json=1", root: "train.py=1 data/a=2 data/c=1",
+			want: "root", sees: "README.md=1 data/a=2 data/c=1 run.json=1 train.py=1"},
+		{what: "such files and a blank host", programs: "loop", own: "data", launcher: "data/a=1 run.json=1", want: "copy", sees: "run.json=1"},
+		{what: "an executable with other settings", programs: "loop", launcher: "run.yaml=2", root: "run.yaml=1", want: "root", differences: "changed: run.yaml"},
+		{what: "a script with other settings", programs: "train.py", launcher: "train.py=1 run.yaml=2 images=1+", root: "train.py=1 run.yaml=1 images=1+ .env=1",
+			want: "copy", sees: ".env=1 images=1+ run.yaml=2 train.py=1"},
+		{what: "a checkout without data", programs: "train.py", launcher: project, root: "train.py=2 old.py=1",
+			want: "copy", sees: "README.md=1 data/a=1 data/b=1 train.py=1"},
+		{what: "an unrelated folder at home", programs: both, launcher: project, home: "README.md=2 data/photo=1", want: "copy"},
 		{what: "an unrelated folder in an argument", programs: "loop", args: "-data=data", launcher: project, home: "data/photo=1", want: "copy"},
-		{what: "an unrelated table", programs: "loop", launcher: "a.csv=1", home: "b.csv=1 words=1", want: "copy", sees: "a.csv=1 words=1"},
-		{what: "data at home", programs: "loop", launcher: project, home: "data/a=1 data/b=2 letter=1", want: "home", differences: "changed: data/b"},
-		{what: "a named file at home", programs: "loop", args: "rows", launcher: "rows=1 model=111", home: "rows=2",
-			want: "both", differences: "changed: rows", sees: "model=111 rows=2"},
-		{what: "an empty folder that home lacks", programs: "loop", launcher: "data/a=1 out/", home: "data/a=1", want: "both", sees: "data/a=1 out/"},
-		{what: "data only at home", programs: "loop", launcher: "README.md=1 cmd/main.go=1", home: "data/a=1", want: "home"},
-		{what: "no data anywhere", programs: "loop", launcher: "README.md=1", home: ".profile=1", want: "copy"},
+		{what: "a log at home", programs: "loop", launcher: "a.csv=1 nohup.out=1", home: "b.csv=1 nohup.out=2", want: "copy", sees: "a.csv=1 nohup.out=1"},
+		{what: "large data at home", programs: "loop", launcher: "run.json=1", home: "images/a=1 letter=1", want: "copy", sees: "images/a=1 run.json=1"},
+		{what: "data at home", programs: "loop", launcher: "data/a=1 data/b=1 README.md=1 out/", home: "data/a=1 letter=1",
+			want: "home", sees: "data/a=1 data/b=1 letter=1 out/"},
+		{what: "older data at home", programs: "loop", launcher: project, home: "data/a=1 data/b=2", want: "home", differences: "changed: data/b"},
+		{what: "data only at home", programs: "loop", launcher: "README.md=1 cmd/main.go=1", home: "data/a=1", want: "home", sees: "data/a=1"},
 		{what: "an argument that only the host has", programs: "loop", args: "-set corpus", launcher: "notes=1", home: "corpus/a=1",
-			want: "both", sees: "corpus/a=1 notes=1"},
-		{what: "a checkout without data", programs: "train.py", launcher: project, root: "train.py=1", want: "copy", differences: "missing: data/a, data/b"},
-		{what: "a checkout with other settings", programs: "train.py", launcher: "train.py=1 run.yaml=2", root: "train.py=1 run.yaml=1",
-			want: "copy", differences: "changed: run.yaml"},
+			want: "home", sees: "corpus/a=1 notes=1"},
 	} {
 		for program := range strings.FieldsSeq(tt.programs) {
 			t.Run(tt.what+"/"+program, func(t *testing.T) {
 				h := newTwoHosts(t, program)
-				h.args = strings.Fields(tt.args)
+				h.args, h.own = strings.Fields(tt.args), strings.Fields(tt.own)
 				h.write(h.root, tt.root)
 				h.write(h.home, tt.home)
+				before := slices.Concat(listFiles(h.root), listFiles(h.home))
 				h.run(tt.launcher)
 
-				want := map[string]string{"root": h.root, "home": h.home, "copy": h.Copy, "both": h.Copy}[tt.want]
-				if h.Dir != want || h.Dir == "" || h.Differences != tt.differences {
-					t.Errorf("workers start in %q, with %q; want %s, with %q", h.Dir, h.Differences, tt.want, tt.differences)
-				}
-				if tt.want == "both" && h.OwnData != h.home {
-					t.Errorf("the data of %q is used", h.OwnData)
+				want := map[string]string{"root": h.root, "home": h.home, "copy": h.Copy}[tt.want]
+				if h.Dir != want || h.Dir == "" || h.differences() != tt.differences {
+					t.Errorf("workers start in %q, with %q; want %s, with %q", h.Dir, h.Difference, tt.want, tt.differences)
 				}
 				if !strings.Contains(h.Notes[0], h.Dir) {
 					t.Errorf("no note names %s: %q", h.Dir, h.Notes)
@@ -276,78 +305,130 @@ func TestDirectoryOfWorkers(t *testing.T) {
 				if tt.sees != "" {
 					h.has(h.Dir, tt.sees)
 				}
+
+				h.check(h.Leave())
+				if after := slices.Concat(listFiles(h.root), listFiles(h.home)); !slices.Equal(after, before) || (h.Copy != "" && exists(h.Copy)) {
+					t.Errorf("the host had %q, and is left with %q and %q", before, after, listFiles(h.Copy))
+				}
 			})
 		}
 	}
 }
 
-func TestLargeDataIsCompared(t *testing.T) {
+// TestSameDataOrRefusal gives a host each mix of absent, equal and other files. Workers that are not refused see the launcher's.
+func TestSameDataOrRefusal(t *testing.T) {
+	names := []string{"labels.csv", "run.yaml", "data/a.png", "data/b.png"}
+	const launcher = "data/a.png=1 data/b.png=1 labels.csv=1 run.yaml=1 train.py=1"
+	for _, program := range []string{"loop", "train.py"} {
+		for mix := range 81 {
+			own, isSame := "train.py=1", true
+			for i, rest := 0, mix; i < len(names); i, rest = i+1, rest/3 {
+				if version := rest % 3; version > 0 {
+					own += fmt.Sprintf(" %s=%d", names[i], version)
+					isSame = isSame && version == 1
+				}
+			}
+
+			h := newTwoHosts(t, program)
+			h.write(h.root, own)
+			h.run(launcher)
+			if h.Difference == "" {
+				h.has(h.Dir, launcher)
+			} else if isSame {
+				t.Errorf("%s: a host with %s is refused: %s", program, own, h.Difference)
+			}
+		}
+	}
+}
+
+// The launcher has only the code.
+func TestHostsAreComparedWithEachOther(t *testing.T) {
+	for second, want := range map[string]string{
+		"data/a=1 data/b=1 notes.txt=1": "", "data/a=1 data/b=2": "changed: data/b", "data/a=1 data/c=1": "missing: data/b; only there: data/c",
+	} {
+		h := newTwoHosts(t, "loop")
+		h.write(h.root, "data/a=1 data/b=1")
+		h.run("main.go=1")
+
+		h.check(os.RemoveAll(h.root))
+		h.write(h.root, second)
+		h.deliver("second")
+		if h.differences() != want || (want != "" && !strings.Contains(h.Difference, "than host other")) {
+			t.Errorf("%s: %q, want %q", second, h.Difference, want)
+		}
+	}
+}
+
+func TestPathsOnTheCommandLineAreCompared(t *testing.T) {
 	h := newTwoHosts(t, "loop")
-	h.write(h.root, "data/images=1+ data/labels=2")
-	h.run("data/images=1+ data/labels=1")
-	if h.Differences != "changed: data/labels" || !strings.Contains(h.Remark, "of data/images only the size") {
-		t.Errorf("got %+v", h.Delivery)
+	outside := t.TempDir()
+	h.args = []string{"-data=" + outside, "/", "/dev/zero", h.launcherHome}
+	h.write(outside, "labels=1")
+	h.launch("run.json=1")
+	h.write(outside, "labels=22")
+	h.deliver("other")
+	if want := "changed: " + filepath.Join(outside, "labels"); h.differences() != want {
+		t.Errorf("got %q, want %q", h.Difference, want)
+	}
+}
+
+func TestSecureRunSendsNoData(t *testing.T) {
+	for program, sees := range map[string]string{"loop": "", "train.py": "data/ train.py=1"} {
+		h := newTwoHosts(t, program)
+		h.isSecure = true
+		h.run("train.py=1 data/a=1 run.yaml=1")
+		h.has(h.Dir, sees)
+
+		h.write(h.root, "train.py=1 data/a=2")
+		h.run("train.py=1 data/a=1 run.yaml=1")
+		if h.has(h.Dir, "data/a=2 train.py=1"); h.Difference != "" {
+			t.Error(h.Difference)
+		}
 	}
 }
 
 // The files that a host has got are still the launcher's, until somebody there writes them.
 func TestAdditionsFollowTheProject(t *testing.T) {
 	h := newTwoHosts(t, "loop")
-	h.write(h.root, "images=1+")
-	h.run("images=1+ run.json=1 labels/a=1 labels/bad=1 model=1 names=1")
+	h.write(h.root, "images=1")
+	h.run("images=1 run.json=1 labels/a=1 labels/bad=1 names=1")
 	if !strings.Contains(h.Notes[0], "with the launcher's labels/a, labels/bad") {
 		t.Errorf("the note is %q", h.Notes)
 	}
 
-	// The user copies one file there, and a worker replaces another.
-	h.write(h.root, "names=1 model=2")
-	h.run("images=1+ run.json=2 labels/a=1 model=3")
-	h.has(h.root, "images=1+ labels/a=1 model=2 names=1 run.json=2")
-	if h.Differences != "changed: model" {
-		t.Errorf("the differences are %q", h.Differences)
-	}
+	// The agent is killed, and the user copies one file there.
+	h.write(h.root, "names=1")
+	h.run("images=1 run.json=2 labels/a=1 names=1")
+	h.has(h.root, "images=1 labels/a=1 names=1 run.json=2")
 
-	h.hasSites = true
-	h.run("images=1+ run.json=2 labels/a=1")
-	h.has(h.root, "images=1+ labels/ model=2 names=1")
+	h.writeInRun(h.root, "labels/model=1")
+	h.check(h.Leave())
+	h.has(h.root, "images=1 labels/model=1 names=1")
 }
 
-// A program that lists the data of the home folder, and writes a file with the name of one there, does so in its copy.
-func TestHomeStaysAsItIs(t *testing.T) {
+func TestResultsStayInACopy(t *testing.T) {
 	h := newTwoHosts(t, "loop")
-	const own = "data/a=2 images/a=1+ model=mine"
-	h.write(h.home, own+" images/cats/b=1 images/.index=1")
-	h.run("data/a=1 images/a=1+ run.json=1 out/")
+	h.run("data/a=1 model=old same=1 out/")
+	h.write(h.Dir, "model=trained out/curve=1")
+	h.writeInRun(h.Dir, "same=1")
+	h.check(h.Leave())
+	h.has(h.Dir, "model=trained out/curve=1 same=1")
 
-	var found []string
-	for _, root := range []string{"data", "images"} {
-		h.check(filepath.WalkDir(filepath.Join(h.Dir, root), func(path string, d fs.DirEntry, err error) error {
-			if err == nil && !d.IsDir() {
-				found = append(found, strings.TrimPrefix(path, h.Dir+"/"))
-			}
-			return err
-		}))
-	}
-	if got := strings.Join(found, " "); got != "data/a images/.index images/a images/cats/b" {
-		t.Errorf("a walk finds %s", got)
-	}
-
-	h.write(h.Dir, "model=trained out/log=1 data/cache=1")
-	h.check(os.RemoveAll(filepath.Join(h.home, "images/cats")))
-	h.has(h.home, "data/a=2 images/.index=1 images/a=1+ model=mine")
-
-	h.run("data/a=1 images/a=1+ run.json=2 out/")
-	h.has(h.Dir, "data/a=2 data/cache=1 images/.index=1 images/a=1+ model=trained out/log=1 run.json=2")
+	h.write(h.home, "out/essay=1 words/a=1")
+	h.run("data/a=1")
+	h.has(h.Dir, "data/a=1 model=trained out/curve=1 same=1 words/a=1")
 }
 
-func TestResultsComeBeforeEntriesOfTheHost(t *testing.T) {
+func TestAnotherRunKeepsTheCopy(t *testing.T) {
 	h := newTwoHosts(t, "loop")
 	h.run("data/a=1")
-	h.write(h.Dir, "out/model=trained")
+	second, err := h.installer.Prog.Data.Settle(h.Delivery, "", h.root, nil)
+	h.check(err)
 
-	h.write(h.home, "out/essay=1 words=1")
-	h.run("data/a=1")
-	h.has(h.Dir, "data/a=1 out/model=trained words=1")
+	h.check(h.Leave())
+	h.has(h.Dir, "data/a=1")
+	h.check(second.Leave())
+	h.has(h.Dir, "")
 }
 
 // TestSecondHandAdditions has a launcher that has only the copy of another host.
@@ -360,7 +441,7 @@ func TestSecondHandAdditions(t *testing.T) {
 	data := NewData(Program{}, nil, h.root, nil)
 	data.SetSecondHand([]Delivery{first}, first.Archive)
 	in := &Installer{Prog: Program{Data: data}, Out: console.NewPrinter(os.Stdout, os.Stderr)}
-	q := data.inquiry()
+	q := data.inquiry("other")
 	delivery, err := in.deliver(t.Context(), "other", q.answer(), func(archive string) (string, error) { return archive, nil })
 	h.check(err)
 
@@ -371,19 +452,32 @@ func TestSecondHandAdditions(t *testing.T) {
 
 func TestResultsAreNotData(t *testing.T) {
 	h := newTwoHosts(t, "loop")
-	h.writeInRun(os.Getenv("HOME"), "model=1")
+	h.writeInRun(h.home, "model=1")
 	h.run("model=2 data/a=1")
 	if h.Dir != h.Copy {
 		t.Errorf("another project's result has led the workers to %s", h.Dir)
 	}
 
+	// The launcher's model is newer than the one that a run has left there.
 	h.write(h.root, "out/plan=1")
-	h.writeInRun(h.root, "out/model=1")
-	h.run("out/plan=1 logs/")
-	if h.Differences != "" {
-		t.Errorf("the host's result is named: %s", h.Differences)
+	h.writeInRun(h.root, "out/curve=1 out/model=1")
+	h.launch("out/plan=1 out/model=22")
+	model := h.installer.Prog.Data.inventory().Files["out/model"]
+	model.Modified = time.Now().Add(time.Hour).UnixNano()
+	h.installer.Prog.Data.inventory().Files["out/model"] = model
+	h.deliver("other")
+	if h.Difference != "" {
+		t.Errorf("the host's result is named: %s", h.Difference)
 	}
-	h.has(h.root, "logs/ out/model=1 out/plan=1")
+	h.has(h.root, "out/curve=1 out/model.~1~=1 out/model=22 out/plan=1")
+
+	// What the user writes later is data again.
+	h.write(h.root, "out/curve=2")
+	h.check(os.Chtimes(filepath.Join(h.root, "out/curve"), time.Time{}, time.Now().Add(time.Hour)))
+	h.run("out/plan=1")
+	if h.differences() != "only there: out/curve" {
+		t.Errorf("got %q", h.Difference)
+	}
 }
 
 // The host has the data, but the user has edited the script.
@@ -392,13 +486,13 @@ func TestHostHasOtherCode(t *testing.T) {
 	const own = ".env=1 data/a=own net.py=1 train.py=1"
 	h.write(h.root, own+" ../beside/a=1")
 
-	h.run("data/a=1 net.py=1 train.py=1")
+	h.run("data/a=own net.py=1 train.py=1")
 	if h.Copy != "" {
 		t.Errorf("equal code is not used: %v", h.Notes)
 	}
 
 	for _, edited := range []string{"train.py=1", "train.py=2"} {
-		h.run("data/a=1 " + edited)
+		h.run("data/a=own " + edited)
 		if h.Dir != h.root {
 			t.Errorf("workers start in %s", h.Dir)
 		}
@@ -413,7 +507,7 @@ func TestHostHasOtherCode(t *testing.T) {
 	for _, name := range large {
 		h.check(os.Truncate(filepath.Join(h.root, name), entryBytes+1))
 	}
-	h.run("data/a=1 pkg/net.py=1 train.py=3")
+	h.run("data/a=own pkg/net.py=1 train.py=3")
 	for _, name := range large {
 		if h.Dir != h.root || !exists(filepath.Join(h.Copy, name)) {
 			t.Errorf("workers start in %s, and %s lacks %s", h.Dir, h.Copy, name)
@@ -422,23 +516,17 @@ func TestHostHasOtherCode(t *testing.T) {
 	if got := entryNames(filepath.Join(h.Copy, "pkg")); !slices.Equal(got, []string{"net.py", "weights"}) {
 		t.Errorf("the package has %v", got)
 	}
-	h.Leave()
 }
 
 func TestCopyStandsInForACheckout(t *testing.T) {
 	h := newTwoHosts(t, "train.py")
-	h.write(h.root, ".env=1 data/bad=1 net.py=1 train.py=1 ../beside/a=1")
+	h.write(h.root, ".env=1 net.py=1 train.py=1 ../beside/a=1")
 	h.writeInRun(h.root, "last=1")
 
 	h.run("data/good=1 train.py=2")
 	h.has(h.Dir, ".env=1 data/good=1 last=1 train.py=2")
 	h.has(filepath.Join(h.Dir, "../beside"), "a=1")
-
-	h.write(h.Dir, "last=2")
-	h.run("data/good=1 train.py=3")
-	h.has(h.Dir, ".env=1 data/good=1 last=2 train.py=3")
-	h.has(h.root, ".env=1 data/bad=1 last=1 net.py=1 train.py=1")
-	h.Leave()
+	h.has(h.root, ".env=1 last=1 net.py=1 train.py=1")
 }
 
 // Release 162cbb5 linked the entries of the home folder into a copy.
@@ -453,25 +541,6 @@ func TestLinksOfAnEarlierReleaseGo(t *testing.T) {
 	h.run("data/a=1")
 	h.has(h.Dir, "data/a=1")
 	h.has(theirs, "photo=1")
-	h.Leave()
-}
-
-// The log of a killed agent does not claim what the user changes later.
-func TestRunOfAKilledAgentEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		t.Setenv("XDG_STATE_HOME", t.TempDir())
-		killed := LogRun("/project", "/project")
-		time.Sleep(time.Minute)
-		killed.stop()
-		death := time.Now()
-
-		time.Sleep(time.Hour)
-		next := LogRun("/project", "/project")
-		defer next.stop()
-		if late := next.runs[0].To.Sub(death); late < 0 || late > 2*renewEvery {
-			t.Errorf("the run ends %v after the death of its agent", late)
-		}
-	})
 }
 
 func TestOtherEnvironmentIsNamed(t *testing.T) {

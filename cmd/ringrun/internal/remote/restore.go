@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
 )
@@ -20,7 +21,7 @@ import (
 // Restore undoes what other launches have done to the run's files in the copy. It leaves the workers' results alone.
 func (p Place) Restore() error {
 	c := p.copy
-	if c == nil {
+	if p.Copy == "" {
 		return nil
 	}
 	defer c.lock()()
@@ -28,7 +29,7 @@ func (p Place) Restore() error {
 	present := c.readList()
 	replaced := contents{}
 	for name, e := range c.wanted {
-		if c.local[name] == "" && present[name] != e && entryAt(filepath.Join(c.dir, name)) == present[name] {
+		if e.Link == "" && present[name] != e && entryAt(filepath.Join(c.dir, name)) == present[name] {
 			replaced[name] = e
 		}
 	}
@@ -58,11 +59,19 @@ func (p Place) Restore() error {
 	return errors.Join(err, writeJSON(c.listFile(), present))
 }
 
-// Leave records that the workers have ended.
-func (p Place) Leave() {
-	if p.copy != nil {
-		p.copy.held.Close() // harmless if there is none
+// Leave is called when the workers have ended. It removes the launcher's files, unless another run still uses them.
+func (p Place) Leave() error {
+	c := p.copy
+	if c == nil {
+		return nil
 	}
+	defer c.lock()()
+
+	c.held.Close() // harmless if there is none
+	if c.pruneVersions() > 0 {
+		return nil
+	}
+	return errors.Join(c.clear(datafiles.ReadWritten()), addFiles(p.ownDir, "", nil))
 }
 
 // lock waits for other agents that change the copy. Other hosts may share the folder. Without locks they still write the

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
@@ -86,10 +87,7 @@ func (s *Script) findRoot() string {
 }
 
 // isWithin reports whether path is dir, or lies below it.
-func isWithin(path, dir string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && filepath.IsLocal(rel)
-}
+func isWithin(path, dir string) bool { return datafiles.IsWithin(path, dir) }
 
 // usesTorch reports whether the text of a script imports torch or a library on top of it, and starts no other program.
 func usesTorch(text string) bool {

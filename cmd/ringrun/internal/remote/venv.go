@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 )
 
 // UseOwnEnvironment puts the folder of this executable first in PATH, if that is the bin folder of a Python environment
@@ -22,7 +24,7 @@ func UseOwnEnvironment() error {
 		return nil
 	}
 	python := filepath.Join(bin, "python")
-	if !isEnvironment(filepath.Dir(bin)) || !exists(python) || lacksTorch(python, "/", append(os.Environ(), "PYTHONPATH=")) {
+	if !datafiles.IsEnvironment(filepath.Dir(bin)) || !exists(python) || lacksTorch(python, "/", append(os.Environ(), "PYTHONPATH=")) {
 		return nil
 	}
 

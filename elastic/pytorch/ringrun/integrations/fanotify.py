@@ -34,6 +34,7 @@ FOLDER_HEAD = struct.Struct("=4xI4xI4x")
 MOST_FOLDERS = 500  # of one tree
 MOST_MARKS = 5000  # beyond these folders in all, the new folders of other processes are not watched
 MOST_ENTRIES = 2000  # that are read of one folder
+MOST_OF_ROOT = 200_000  # the folder for results may lie among the samples
 MANY = 100  # with more subfolders, a folder is likely to hold a data set, and they come last
 
 
@@ -50,7 +51,6 @@ class Watch:
     def __init__(self, roots: list[bytes]) -> None:
         self.has_gaps = False
         self._roots = roots
-        self._untaken: list[bytes] = []
         self._folders: dict[tuple[int, bytes], bytes] = {}  # by disk and handle
         self._libc = ctypes.CDLL(None)
         self._events: int = self._libc.fanotify_init(INIT_FLAGS, os.O_RDONLY) if hasattr(self._libc, "fanotify_init") else -1
@@ -88,12 +88,6 @@ class Watch:
                 self.has_gaps = True
         return files
 
-    def take_folders(self) -> list[bytes]:
-        """Returns the folders that have come under watch since the last call."""
-        folders = self._untaken
-        self._untaken = []
-        return folders
-
     def _queued(self) -> Iterator[tuple[bytes, int, int]]:
         """Yields the path, the mask and the process of each event. A read that leaves room has emptied the queue."""
         room = 1 << 16
@@ -129,7 +123,7 @@ class Watch:
             key = self._mark(folder)
             if key and key not in seen:
                 seen.add(key)
-                subfolders = self._subfolders(folder)
+                subfolders = self._subfolders(folder, MOST_OF_ROOT if folder in roots else MOST_ENTRIES)
                 (later if len(subfolders) > MANY else queue).extend(subfolders)
             elif not key and os.path.isdir(folder):
                 self.has_gaps = True
@@ -137,10 +131,10 @@ class Watch:
         if queue or later:
             self.has_gaps = True
 
-    def _subfolders(self, folder: bytes) -> list[bytes]:
+    def _subfolders(self, folder: bytes, most: int) -> list[bytes]:
         found = []
         with contextlib.suppress(OSError), posix.scandir(folder) as entries:
-            for entry in itertools.islice(entries, MOST_ENTRIES):
+            for entry in itertools.islice(entries, most):
                 with contextlib.suppress(OSError):  # a link may lead to a folder of another user
                     if entry.is_dir() and not _is_hidden(entry.name):
                         found.append(entry.path)
@@ -168,7 +162,6 @@ class Watch:
         # A folder keeps the nearer of two paths, unless it was renamed.
         if not os.path.isdir(self._folders.get(key, b"")):
             self._folders[key] = folder
-            self._untaken.append(folder)
         return key
 
 
