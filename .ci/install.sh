@@ -149,6 +149,7 @@ stage_install() {
 		download "the Go modules of the examples" go -C docs/examples list -deps -test ./...
 		keep prometheus unpacked_from_debian prometheus
 		keep nginx from_conda nginx=1.31.1
+		keep openssh from_conda openssh=10.5p1 # Debian's sshd has no PerSourcePenalties
 		keep kubernetes from_conda kubernetes-server=1.34 kubernetes-client=1.34 etcd
 		keep horovod from_conda 'horovod=0.28.1=cpu_mpi_mpich*' pytorch-cpu=2.1 'numpy<2'
 		keep "python-$rivals_python" from_conda "python=$rivals_python"

@@ -34,7 +34,7 @@ var (
 
 var (
 	// turnedAway matches the lines of an ssh whose connection was refused or closed, at any stage of the login.
-	turnedAway = regexp.MustCompile(`(?m)^.*(Connection refused|exchange_identification|Connection (closed|reset) by).*$`)
+	turnedAway = regexp.MustCompile(`(?m)^.*(Connection refused|exchange_identification|Connection (closed|reset) by|Broken pipe).*$`)
 	// beforeGreeting matches those that ssh prints only before it can have sent a command.
 	beforeGreeting = regexp.MustCompile(`ssh: connect to host |exchange_identification: `)
 )
@@ -42,6 +42,12 @@ var (
 // Try calls attempt, which runs one Command and returns it with its stderr. If that needs a login of its own, Try waits
 // for a slot, and calls attempt again if the login was turned away. It returns the error of the last call.
 func (l *Login) Try(ctx context.Context, attempt func() (cmd *exec.Cmd, stderr string, err error)) error {
+	if l.master != nil {
+		resume := l.master.keeper.pause()
+		defer resume()
+		l.master.keeper.awaitHandover(ctx)
+	}
+
 	for failures := 0; ; failures++ {
 		free := func() {}
 		if l.host.Via != hosts.ViaSlurm && !l.hasUsersMaster && !l.master.isAlive() {

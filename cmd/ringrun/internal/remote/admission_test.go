@@ -17,6 +17,7 @@ func TestWhichLoginsAreRepeated(t *testing.T) {
 		{"channel 0: open failed: connect failed: Connection refused\r\nstdio forwarding failed\r\n" + closed, refusedPauses},
 		{"kex_exchange_identification: read: Connection reset by peer\r\n", closedPauses},
 		{"Connection closed by 10.0.0.2 port 22\r\n", closedPauses},
+		{"ssh_dispatch_run_fatal: Connection to 10.0.0.2 port 22: Broken pipe\r\n", closedPauses},
 		{"Welcome to the gate\n" + closed, closedPauses},
 		{"ada@gate: Permission denied (publickey).\r\n" + closed, nil},
 		{"Host key verification failed.\r\n" + closed, nil},

@@ -32,14 +32,10 @@ const (
 
 	// typingWait is the time for one answer. By default sshd waits no longer either (LoginGraceTime).
 	typingWait = 2 * time.Minute
-	// queueWait is how long a login stays open while the user is asked about other hosts.
-	queueWait = 30 * time.Second
-	// proxyWait replaces ConnectTimeout, which also runs while the user answers a jump host.
-	proxyWait = 10 * time.Minute
 )
 
-// errNotReady reports that a login must begin again once the user can be asked. No answer has been sent.
-var errNotReady = errors.New("the user cannot be asked yet")
+// errExpired reports that a login has waited for the turn until the server has given it up. It must begin again.
+var errExpired = errors.New("the login has expired")
 
 // A question is one call of SSH_ASKPASS.
 type question struct {
@@ -113,12 +109,25 @@ func (m *master) receiveQuestions() (_ <-chan question, stop func()) {
 
 // A dialog is the questions about one host, during all attempts to log in.
 type dialog struct {
-	login     *Login
-	isAllowed bool
+	login       *Login
+	destination *destination
+	isAllowed   bool // the login may wait for the user
 
-	hasTurn  bool        // it has the element of Logins.dialog
-	hasAsked bool        // the user has had a question
-	answers  [][2]string // each with its question
+	hasTurn   bool // it has the element of Logins.turn
+	needsUser bool // ssh has had a question or a notice for the user
+	hasAsked  bool // the user has had a question
+	attempt
+}
+
+// An attempt is what a dialog knows about its newest master.
+type attempt struct {
+	hasQueued        bool // it was open while it waited for the turn
+	hasWaited        bool // it has shown something, and was slow: a repetition would wait again
+	isUnanswered     bool // a question got no answer
+	isRefusedByProxy bool // it has failed for want of a login to the proxy
+	isSpared         bool // it was not begun, because of a refusal
+
+	lastQuestion, lastAnswer string
 }
 
 // prepare returns the environment and the options for a master with this folder.
@@ -143,9 +152,6 @@ func (d *dialog) prepare(dir string) (env, options []string, err error) {
 
 	if d.isAllowed && d.asker() != nil && d.login.config["batchmode"] != "yes" {
 		options = append(options, "BatchMode=no")
-	}
-	if d.hasTurn && hasProxy(d.login.config) {
-		options = append(options, fmt.Sprint("ConnectTimeout=", proxyWait.Seconds()))
 	}
 	return env, options, nil
 }
@@ -187,91 +193,91 @@ func (d *dialog) askProgram(ctx context.Context, prompt string) (string, error) 
 
 // answer handles a question of a master. After an error the master must be killed.
 func (d *dialog) answer(ctx context.Context, q question, m *master) error {
-	name, out := d.login.host.Name, d.login.logins.out
+	ask := d.asker()
+	canAsk := d.isAllowed && ask != nil
 	switch {
 	case q.Kind == "none": // such as a request to touch a security key
-		out.Note("host %s: %s", name, q.Text)
+		d.noteQuestion()
+		d.show(q.Text)
 		q.reply("")
 		return nil
 	case q.Kind == "confirm", strings.Contains(q.Text, "(yes/no"): // ringrun accepts no host key
 		q.reply("no")
 		return nil
+	case !canAsk && strings.HasPrefix(q.Text, "Enter passphrase for"):
+		q.reply("") // ssh tries its next key
+		return nil
 	}
 
-	ask := d.asker()
-	if !d.isAllowed || ask == nil {
-		if strings.HasPrefix(q.Text, "Enter passphrase for") {
-			q.reply("") // ssh tries its next key
-			return nil
-		}
+	d.noteQuestion()
+	subject := strings.TrimRight(q.Text, ": ")
+	if !canAsk {
+		d.isUnanswered = true
 		return &doctor.Trouble{
-			Said:   strings.TrimRight(q.Text, ": "),
+			Said:   subject,
 			Cause:  "a jump host asks for a password or a second factor, and there is nobody to ask",
 			Remedy: "start ringrun in the foreground of a terminal, or use a key for that host",
 		}
 	}
-	if err := d.awaitTurn(ctx); err != nil {
+	if err := d.queue(ctx, m); err != nil {
 		return err
 	}
 
 	// The server's instructions for a second factor are in the output.
-	for line := range strings.Lines(m.unseenOutput()) {
-		out.Note("host %s: %s", name, strings.TrimSpace(line))
-	}
-	m.printed = len(m.output())
+	output := m.takeOutput()
+	d.show(output)
 
 	typing, cancel := context.WithTimeoutCause(ctx, typingWait, fmt.Errorf("no answer within %v", typingWait))
 	defer cancel()
 	answer, err := ask(typing, q.Text)
 	d.hasAsked = d.hasAsked || ctx.Err() == nil
 	if err != nil {
-		return fmt.Errorf("%s: %w", strings.TrimRight(q.Text, ": "), err)
+		d.isUnanswered = true
+		return fmt.Errorf("%s: %w", subject, err)
 	}
 
-	// ssh asks again after a wrong answer. A program would repeat it, until the account is locked.
-	if slices.Contains(d.answers, [2]string{q.Text, answer}) {
-		return d.rejection(strings.TrimRight(q.Text, ": "))
+	// A program would repeat a wrong password until the account is locked. Only ssh can tell that it was wrong: a question
+	// also comes twice if two hosts take the same key, or if a server has two modules that check the password.
+	if strings.Contains(output, tryAgain) && q.Text == d.lastQuestion && answer == d.lastAnswer {
+		d.isUnanswered = true
+		return d.rejection(subject)
 	}
-	d.answers = append(d.answers, [2]string{q.Text, answer})
+	d.lastQuestion, d.lastAnswer = q.Text, answer
 	q.reply(answer)
 	return nil
 }
 
-// awaitTurn is begin for a login that is open. It returns errNotReady if that login would time out.
-func (d *dialog) awaitTurn(ctx context.Context) error {
+// tryAgain is what ssh prints after a password was rejected.
+const tryAgain = "Permission denied, please try again."
+
+// queue takes the turn for a login that is open.
+func (d *dialog) queue(ctx context.Context, m *master) error {
 	if d.hasTurn {
 		return nil
 	}
-	if hasProxy(d.login.config) {
-		return errNotReady // it needs proxyWait
+	d.hasQueued = len(d.login.logins.turn) > 0
+	if err := d.takeTurn(ctx); err != nil {
+		return err
 	}
-
-	ctx, cancel := context.WithTimeoutCause(ctx, queueWait, errNotReady)
-	defer cancel()
-	return d.begin(ctx)
+	if time.Since(m.began) > typingWait {
+		return errExpired
+	}
+	return nil
 }
 
-// begin waits until the user is asked about no other host.
-func (d *dialog) begin(ctx context.Context) error {
-	select {
-	case d.login.logins.dialog <- struct{}{}:
-		d.hasTurn = true
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
-func (d *dialog) end() {
-	if d.hasTurn {
-		<-d.login.logins.dialog
-	}
-}
-
-// explain corrects the error of a login for which the user has typed.
-func (d *dialog) explain(err error) error {
-	if t, ok := errors.AsType[*doctor.Trouble](err); ok && strings.Contains(t.Said, "Permission denied") {
+// explain returns the error of a login that has waited for the user.
+func (d *dialog) explain(ctx context.Context, failed *loginError) error {
+	err := ShellError(ctx, d.login.host.Name, failed.error, []byte(failed.output))
+	t, isKnown := errors.AsType[*doctor.Trouble](err)
+	switch {
+	case isKnown && d.hasAsked && strings.Contains(t.Said, "Permission denied"):
 		return d.rejection(t.Said)
+	case slices.Equal(pausesAfter(failed.output), closedPauses):
+		return &doctor.Trouble{
+			Said:   proc.LastLine([]byte(failed.output)),
+			Cause:  "the server has closed the connection during the login, perhaps because that took too long",
+			Remedy: "try again; see LoginGraceTime, MaxStartups and PerSourcePenalties in its sshd_config",
+		}
 	}
 	return err
 }

@@ -21,12 +21,14 @@ import (
 // A connection lasts while somebody holds a Login for it. One for which the user has typed lasts until Close, since the
 // user is asked only at the first login to a host.
 type Logins struct {
-	out    *console.Printer
-	asks   bool          // see NewLogins
-	slots  chan struct{} // has an element for each login that is under way
-	dialog chan struct{} // has an element while the user is asked about a host
+	out   *console.Printer
+	asks  bool          // see NewLogins
+	slots chan struct{} // has an element for each login that is under way
+	turn  chan struct{} // has an element while a host has the turn; see turn.go
 
-	slowHosts sync.Map // its keys are the names for which noteSlow was called
+	slowHosts   sync.Map // its keys are the names for which noteWait was called
+	quietRoutes sync.Map // its keys are the routes whose last login had no question
+	refusals    sync.Map // a refusal for each proxy that has had one
 
 	mu      sync.Mutex // guards the fields below, and master.holders
 	byName  map[string]*destination
@@ -43,6 +45,7 @@ type destination struct {
 	master      *master // the newest; nil before the first
 	isSettled   bool    // the user is not asked: a login has succeeded, or has had its questions
 	cannotShare bool    // a login has succeeded without making a master
+	lastShown   string  // see showWaiting
 }
 
 // A Login runs commands on one host.
@@ -55,6 +58,7 @@ type Login struct {
 	hasUsersMaster bool              // the user has a connection of their own, which ssh finds by itself
 	master         *master           // nil if ringrun has none
 	hasAnswered    bool              // a command has succeeded
+	resumeKeeper   func()            // nil before StartLasting
 	closed         sync.Once
 }
 
@@ -62,7 +66,7 @@ type Login struct {
 // or a second factor.
 func NewLogins(out *console.Printer, asks bool) *Logins {
 	return &Logins{
-		out: out, asks: asks, slots: make(chan struct{}, mostLogins), dialog: make(chan struct{}, 1),
+		out: out, asks: asks, slots: make(chan struct{}, mostLogins), turn: make(chan struct{}, 1),
 		byName: map[string]*destination{}, masters: map[*master]bool{},
 	}
 }
@@ -140,8 +144,10 @@ func (ls *Logins) hold(m *master) bool {
 // slowLogin is when the user is told that a host has not answered yet. By then ssh has reported a dead one.
 const slowLogin = (connectSeconds + 1) * time.Second
 
-// noteSlow prints a note, once for each host.
-func (l *Login) noteSlow() {
+func (l *Login) noteSlow() { l.noteWait(hosts.LoginWait) }
+
+// noteWait prints how long a slow login may take, once for each host.
+func (l *Login) noteWait(wait time.Duration) {
 	h, out := l.host, l.logins.out
 	if _, isKnown := l.logins.slowHosts.LoadOrStore(h.Name, nil); isKnown {
 		return
@@ -150,7 +156,7 @@ func (l *Login) noteSlow() {
 		out.Note("host %s: srun has not started a task there within %v: the node may be booting or running its prolog; still waiting", h.Name, slowLogin)
 		return
 	}
-	out.Note("host %s: the login takes more than %v; waiting up to %v for each login (ssh -v %[1]s true shows what is slow)", h.Name, slowLogin, hosts.LoginWait)
+	out.Note("host %s: the login takes more than %v; waiting up to %v for each login (ssh -v %[1]s true shows what is slow)", h.Name, slowLogin, wait)
 }
 
 // Close gives up the connection. It may be called again, and on nil.
@@ -158,7 +164,12 @@ func (l *Login) Close() {
 	if l == nil || l.master == nil {
 		return
 	}
-	l.closed.Do(func() { l.logins.release(l.master) })
+	l.closed.Do(func() {
+		l.logins.release(l.master)
+		if l.resumeKeeper != nil {
+			l.resumeKeeper()
+		}
+	})
 }
 
 func (ls *Logins) release(m *master) {
@@ -194,14 +205,18 @@ func (l *Login) Command(ctx context.Context, script string) *exec.Cmd {
 	// If the server refuses a further session, ssh logs in again by itself.
 	args := sshOptions(l.config)
 	if l.master.isAlive() {
-		args = sshOptions(l.config, "ControlPath="+l.master.socket(), "ClearAllForwardings=yes") // the master has the ports
+		args = l.master.clientOptions()
 	}
 	return exec.CommandContext(ctx, "ssh", append(args, l.host.Name, forAnyShell(script))...)
 }
 
 // StartLasting starts a Command that must outlast the SIGTERM and SIGHUP that a shutdown sends to all processes. The
-// command must have its own process group, which the caller releases from the guard.
+// command must have its own process group, which the caller releases from the guard. It counts as running until Close.
 func (l *Login) StartLasting(cmd *exec.Cmd) error {
+	if l.master != nil && l.resumeKeeper == nil {
+		l.resumeKeeper = l.master.keeper.pause()
+	}
+
 	// As the client of a master, ssh handles these signals even if they were ignored at its start. They must be blocked,
 	// which the guard cannot arrange. Such a client needs no guard, since it ends with the master.
 	if l.master.isAlive() && canBlockSignals {

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
@@ -28,7 +27,10 @@ type master struct {
 	ended  chan struct{} // closed when ssh has exited, after err is set
 	err    error
 
-	questions net.Listener // see askpass.go; closed when the login is over
+	began           time.Time
+	questions       net.Listener // see askpass.go; closed when the login is over
+	reportsGreeting bool         // see proxyOptions
+	keeper          *keeper      // nil until it has logged in
 
 	wasTypedFor bool // the user has answered a question of this login
 	printed     int  // how many bytes of its output the user has seen, or need not see
@@ -42,21 +44,17 @@ const masterScript = `trap '' TERM HUP
 shift
 exec ssh "$@" 3<&-`
 
-const (
-	// loggedIn is what a master prints once it has logged in, and has tried to create its socket.
-	loggedIn = "ringrun-logged-in"
-	// pollTime is the time between two looks at whether a master has logged in.
-	pollTime = 10 * time.Millisecond
-)
+// loggedIn is what a master prints once it has logged in, and has tried to create its socket.
+const loggedIn = "ringrun-logged-in"
 
 // errNoMaster reports that there is no master, although plain logins may work.
 var errNoMaster = errors.New("ssh does not share its connection")
 
 // connect logs in, and returns a master with one holder. It returns nil and no error if plain logins must do.
-func (l *Login) connect(ctx context.Context, d *destination) (*master, error) {
-	talk := &dialog{login: l, isAllowed: l.logins.asks && !d.isSettled}
+func (l *Login) connect(ctx context.Context, d *destination) (_ *master, err error) {
+	talk := &dialog{login: l, destination: d, isAllowed: l.logins.asks && !d.isSettled}
 	defer func() {
-		talk.end()
+		talk.end(ctx, err)
 		d.isSettled = d.isSettled || talk.hasAsked
 	}()
 
@@ -71,18 +69,20 @@ func (l *Login) connect(ctx context.Context, d *destination) (*master, error) {
 		case errors.Is(err, errNoMaster):
 			d.cannotShare = true
 			return nil, nil
-		case errors.Is(err, errNotReady):
-			if err := talk.begin(ctx); err != nil {
-				return nil, err
-			}
+		case errors.Is(err, errExpired):
 			continue
 		case !errors.As(err, &failed):
 			return nil, err
-		case talk.hasAsked:
-			return nil, talk.explain(ShellError(ctx, l.host.Name, failed.error, []byte(failed.output)))
 		}
 
-		if pauses := pausesAfter(failed.output); failures < len(pauses) {
+		pauses := pausesAfter(failed.output)
+		switch {
+		case talk.hasQueued && pauses != nil:
+			continue // the server has lost patience; now the login has the turn, and so is not queued again
+		case talk.hasAsked, talk.hasWaited:
+			return nil, talk.explain(ctx, failed)
+		case failures < len(pauses):
+			talk.yieldTurn()
 			if err := proc.Sleep(ctx, jittered(pauses[failures])); err != nil {
 				return nil, err
 			}
@@ -104,7 +104,8 @@ type loginError struct {
 
 // logIn is one attempt of connect.
 func (l *Login) logIn(ctx context.Context, talk *dialog) (*master, error) {
-	free, err := l.logins.takeSlot(ctx)
+	talk.attempt = attempt{}
+	free, err := talk.admit(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +118,11 @@ func (l *Login) logIn(ctx context.Context, talk *dialog) (*master, error) {
 	questions, stop := m.receiveQuestions()
 	defer stop() // after the kill: ssh sends an empty password if a question gets no answer
 
-	err = l.awaitLogin(ctx, m, questions, talk)
+	err = talk.awaitLogin(ctx, m, questions)
+	talk.hasWaited = m.printed > 0 && time.Since(m.began) > slowLogin
+	if err != nil && m.reportsGreeting && !m.isGreeted() {
+		talk.isRefusedByProxy = talk.isUnanswered || strings.Contains(m.output(), "Permission denied (")
+	}
 
 	ls := l.logins
 	ls.mu.Lock()
@@ -129,6 +134,7 @@ func (l *Login) logIn(ctx context.Context, talk *dialog) (*master, error) {
 	m.wasTypedFor = talk.hasAsked
 	m.printed = len(m.output())
 	m.holders = 1
+	m.keeper = newKeeper(m, l.host.Name)
 	ls.masters[m] = true
 	return m, nil
 }
@@ -138,7 +144,7 @@ func (l *Login) startMaster(talk *dialog) (_ *master, err error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &master{config: l.config, ended: make(chan struct{})}
+	m := &master{config: l.config, began: time.Now(), ended: make(chan struct{})}
 	if err := m.makeFolder(); err != nil {
 		return nil, err
 	}
@@ -160,7 +166,11 @@ func (l *Login) startMaster(talk *dialog) (_ *master, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if talk.isAllowed && hasProxy(l.config) {
+		options = append(options, m.proxyOptions()...)
+	}
 	options = append(options,
+		"LogLevel=INFO", // a lower level hides what the server tells the user
 		"ControlMaster=yes", "ControlPath="+m.socket(), "ControlPersist=no",
 		"PermitLocalCommand=yes", "LocalCommand=echo "+loggedIn,
 
@@ -217,48 +227,10 @@ func (m *master) makeFolder() (err error) {
 	return err
 }
 
-// awaitLogin answers the questions of a master until it has its socket.
-func (l *Login) awaitLogin(ctx context.Context, m *master, questions <-chan question, talk *dialog) error {
-	poll := time.NewTicker(pollTime)
-	defer poll.Stop()
-	slow := time.NewTimer(slowLogin)
-	defer slow.Stop()
-	late := time.NewTimer(hosts.LoginWait)
-	defer late.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-slow.C:
-			l.noteSlow()
-		case <-late.C:
-			return noAnswer(l.host, hosts.LoginWait)
-
-		case q := <-questions:
-			if err := talk.answer(ctx, q, m); err != nil {
-				return err
-			}
-			slow.Reset(slowLogin)
-			late.Reset(hosts.LoginWait)
-
-		case <-m.ended:
-			output := m.output()
-			if m.err == nil || strings.Contains(output, loggedIn) || strings.Contains(output, "unix_listener") {
-				return errNoMaster
-			}
-			return &loginError{m.err, output}
-
-		case <-poll.C:
-			hasLoggedIn := strings.Contains(m.output(), loggedIn)
-			if _, err := os.Stat(m.socket()); err == nil {
-				return nil
-			}
-			if hasLoggedIn { // a script in place of ssh has chosen another ControlPath, or runs ssh elsewhere
-				return errNoMaster
-			}
-		}
-	}
+// clientOptions is sshOptions for a command that uses the master.
+func (m *master) clientOptions(first ...string) []string {
+	first = append(first, "ControlPath="+m.socket(), "ClearAllForwardings=yes") // the master has the ports
+	return sshOptions(m.config, first...)
 }
 
 func (m *master) socket() string     { return filepath.Join(m.dir, "master") }
@@ -274,6 +246,14 @@ func (m *master) output() string {
 func (m *master) unseenOutput() string {
 	output := m.output()
 	return strings.ReplaceAll(output[min(m.printed, len(output)):], loggedIn+"\n", "")
+}
+
+// takeOutput is unseenOutput for a caller that shows it.
+func (m *master) takeOutput() string {
+	output := m.output()
+	unseen := output[min(m.printed, len(output)):]
+	m.printed = len(output)
+	return strings.ReplaceAll(unseen, loggedIn+"\n", "")
 }
 
 // lastWords returns why a master that had logged in has ended.

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os/exec"
@@ -70,17 +71,25 @@ func hasUsersMaster(ctx context.Context, host string, config map[string]string) 
 	return cmd.Run() == nil
 }
 
-func hasProxy(config map[string]string) bool {
-	return config["proxyjump"] != "" || config["proxycommand"] != ""
+func hasProxy(config map[string]string) bool { return proxyOf(config) != "" }
+
+// proxyOf returns the setting that leads to a host, or "" if it is reached directly.
+func proxyOf(config map[string]string) string {
+	return cmp.Or(config["proxyjump"], config["proxycommand"])
+}
+
+// connectTimeout returns how long the sshd of a host with these settings may take to answer.
+func connectTimeout(config map[string]string) time.Duration {
+	configured, _ := strconv.Atoi(config["connecttimeout"]) // "none" by default
+	return time.Duration(max(configured, connectSeconds)) * time.Second
 }
 
 // sshOptions returns the arguments of ssh that precede a host with these settings. The options in first take precedence.
 func sshOptions(config map[string]string, first ...string) []string {
-	configured, _ := strconv.Atoi(config["connecttimeout"]) // "none" by default
 	options := []string{
 		"BatchMode=yes",
 		"ControlMaster=no", // a command that became the user's master would linger
-		fmt.Sprint("ConnectTimeout=", max(configured, connectSeconds)),
+		fmt.Sprint("ConnectTimeout=", int(connectTimeout(config).Seconds())),
 
 		// sshd answers no keep-alive message while it waits for PAM or a directory service.
 		fmt.Sprint("ServerAliveInterval=", aliveInterval.Seconds()),

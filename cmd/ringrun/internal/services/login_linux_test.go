@@ -75,10 +75,14 @@ func newSite(c *cluster) *site {
 // server adds a host whose sshd has these options.
 func (s *site) server(name, options string) *host {
 	s.t.Helper()
-	h := s.add(name, name)
+	return s.serveSSH(s.add(name, name), "/usr/sbin/sshd", options)
+}
+
+func (s *site) serveSSH(h *host, sshd, options string) *host {
+	s.t.Helper()
 	s.install(h)
 	h.root("mount --bind /bin/true /usr/bin/sha256sum") // as in startSSHD
-	s.sshd[h] = h.serve("mkdir /run/sshd && exec /usr/sbin/sshd -D -e -f /dev/null -h " + s.path("key") + " " + options)
+	s.sshd[h] = h.serve("mkdir /run/sshd && exec " + sshd + " -D -e -f /dev/null -h " + s.path("key") + " " + options)
 	await(s.t, s.sshd[h].output, "Server listening")
 	return h
 }
