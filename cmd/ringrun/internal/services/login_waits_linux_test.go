@@ -105,7 +105,7 @@ func TestSSHLoginExpiresInTheQueue(t *testing.T) {
 	variables := s.askpass("sesame")
 	s.laptop.run(`sed -i '1a case $1 in *@a*) TYPING=14 ;; esac' askpass`)
 	s.laptop.login(variables+s.greet("-H a,slow")).ends(0, "greetings")
-	s.expectLog(slow, "Timeout before authentication", 1)
+	s.expectQuestions(3)
 	s.expectLog(slow, "Accepted", 1)
 }
 
