@@ -44,7 +44,8 @@ type Change struct {
 	Info fs.FileInfo
 	// IsOwn is set if the run has written the file. Otherwise its writer is unknown.
 	IsOwn bool
-	// MayBeSaved is set for another file if it has changed during a save whose writes could not all be reported.
+	// MayBeSaved is set for another file if it has changed during a save whose writes could not all be reported, or while
+	// a Go program was about to exit.
 	MayBeSaved bool
 	// Save is the save that has written this version of the file, if that is known.
 	Save Save
@@ -180,7 +181,7 @@ func (q *inquiry) namedPaths() (paths []string) {
 func (q *inquiry) addFound(path string, info fs.FileInfo) {
 	if q.admit(path, info) && !q.isHousekeeping(path) {
 		changed := changeTime(info)
-		mayBeSaved := anyIncludes(q.facts.unreported, changed) || anyIncludes(q.facts.partial, changed)
+		mayBeSaved := anyIncludes(q.facts.unreported, changed) || anyIncludes(q.facts.partial, changed) || q.facts.isEndingAt(changed)
 		q.unknown = append(q.unknown, Change{Path: path, Info: info, MayBeSaved: mayBeSaved})
 	}
 }

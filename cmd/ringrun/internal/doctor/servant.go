@@ -97,7 +97,7 @@ type explanation struct {
 
 const (
 	closedCause  = "sshd closed the connection before the login: too many connections, or it refuses this address"
-	closedRemedy = "see MaxStartups in sshd_config, /etc/hosts.deny and fail2ban there"
+	closedRemedy = "see MaxStartups and PerSourcePenalties in sshd_config, /etc/hosts.deny and fail2ban there"
 )
 
 // sshWords are matched in order, before hostWords, against the messages of ssh and the remote shell.
@@ -118,7 +118,7 @@ var sshWords = []explanation{
 		"is it up, and the address right? ip route get NAME; ping NAME"},
 	{"Network is unreachable", "this host has no route to that network", "ip route; bring up the interface, VPN or default route to it"},
 	{"banner exchange", "sshd has not answered: it is overloaded, another program has its port, a proxy is slow, or the host behind the proxy is down",
-		"in ~/.ssh/config, name its Port or raise ConnectTimeout; see MaxStartups in sshd_config"},
+		"in ~/.ssh/config, name its Port or raise ConnectTimeout; see MaxStartups and PerSourcePenalties in sshd_config"},
 	{"administratively prohibited", "the jump host does not forward connections to that host", "see AllowTcpForwarding and PermitOpen in its sshd_config"},
 	{"Operation timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},
 	{"Connection timed out", "a firewall drops the packets, or the host is down", "is it up? let TCP port 22 pass, or name a ProxyJump in ~/.ssh/config"},

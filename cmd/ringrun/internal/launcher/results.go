@@ -336,7 +336,7 @@ func (c *collector) checkUnknown(all []*hostSlots) error {
 		}
 
 		if len(names) > 0 {
-			return fmt.Errorf("%s may be outdated here, since host %s has changed that during a save, and ringrun cannot tell who has written it. "+
+			return fmt.Errorf("%s may be outdated here, since host %s has changed that while the run was saving, and ringrun cannot tell who has written it. "+
 				"If it is a result, fetch it: ringrun attach -result-files 'NAME,…' %s, and start later runs with -result-files", console.Few(names), h.Name, c.run)
 		}
 	}

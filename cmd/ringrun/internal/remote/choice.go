@@ -51,11 +51,11 @@ func (d *Data) choose(found finding) choice {
 		return choice{isCopy: true, home: found.Home, isWhole: d.Withheld == "", reason: d.Withheld}
 	}
 
-	c := choice{own: own, reason: d.Withheld, comparison: d.compare(inv.listing, own.listing)}
+	c := choice{own: own, reason: d.Withheld, comparison: d.compare(inv.listing, own.Entries)}
 	isSame := len(c.Changed) == 0 && len(c.Extra) == 0
 
 	// A script's settings belong to its code, so an outdated checkout supplies only the data.
-	isOutdated := d.script != nil && isSame && !own.IsCommon && (len(c.settings) > 0 || (!own.hasData() && len(d.Own) == 0))
+	isOutdated := d.script != nil && isSame && !own.IsCommon && (len(c.settings) > 0 || (!own.Entries.hasData() && len(d.Own) == 0))
 	if d.Withheld == "" {
 		if isOutdated {
 			c.send, c.settings = c.settings, nil
@@ -66,7 +66,7 @@ func (d *Data) choose(found finding) choice {
 
 	c.send = append(c.send, d.missingFolders(own)...)
 	slices.Sort(c.send)
-	c.addMissing(inv.listing, own.listing, c.send)
+	c.addMissing(inv.listing, own.Entries, c.send)
 	return c
 }
 
@@ -91,7 +91,7 @@ func (d *Data) sendable(c choice, isSame bool) (names []string) {
 
 	for _, name := range c.lacking {
 		file := inv.Files[name]
-		isSmallSet := c.own.Folders[file.Set.Folder] && bytes[file.Set] <= entryBytes && files[file.Set] <= entryFiles
+		isSmallSet := c.own.Entries.Folders[file.Set.Folder] && bytes[file.Set] <= entryBytes && files[file.Set] <= entryFiles
 		isWanted := (isSame || file.Kind == datafiles.Settings) && !(c.own.IsCommon && file.Kind == datafiles.Other)
 		if isWanted && (inv.small.has(name) || isSmallSet) {
 			names = append(names, name)
@@ -115,9 +115,9 @@ func (d *Data) missingFolders(own *directory) (folders []string) {
 
 	for name := range inv.Folders {
 		top := topOf(name)
-		_, isTaken := own.Files[top]
+		_, isTaken := own.Entries.Files[top]
 		isForResults := filepath.Dir(name) == "." || (!hasFiles[name] && d.Withheld == "")
-		if isForResults && !own.Folders[top] && !isTaken && !own.IsReadOnly && inv.small.has(name) && !hasCode[top] {
+		if isForResults && !own.Entries.Folders[top] && !isTaken && !own.IsReadOnly && inv.small.has(name) && !hasCode[top] {
 			folders = append(folders, name)
 		}
 	}

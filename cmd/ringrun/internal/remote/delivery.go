@@ -59,7 +59,7 @@ func (d *Data) describe(c choice, sent string) Delivery {
 	if len(files) > 0 {
 		delivery.Added = console.Few(files)
 	}
-	delivery.Outdated = slices.DeleteFunc(files, func(name string) bool { return !c.own.Files[name].IsResult })
+	delivery.Outdated = slices.DeleteFunc(files, func(name string) bool { return !c.own.Entries.Files[name].IsResult })
 	return delivery
 }
 

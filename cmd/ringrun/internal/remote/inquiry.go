@@ -47,8 +47,8 @@ type finding struct {
 
 // A directory describes one of a host's. The files that ringrun has added in earlier runs count as absent.
 type directory struct {
-	listing
-	Path string
+	Path    string
+	Entries listing
 
 	IsCommon   bool // it is a home folder or one such as /tmp, of which only the launcher's entries are listed
 	IsReadOnly bool
@@ -110,7 +110,7 @@ func (q *inquiry) answer() (found finding) {
 	place, outer := q.at(q.Root), slices.Clone(q.OuterNames)
 	if found.Dir != nil {
 		place = q.at(found.Dir.Path)
-		q.addSums(found.Dir.listing, q.Inner, place, sums)
+		q.addSums(found.Dir.Entries, q.Inner, place, sums)
 	} else { // from a copy, a path such as ../data leads nowhere
 		outer = slices.DeleteFunc(outer, func(name string) bool { return !filepath.IsAbs(name) })
 	}
@@ -127,10 +127,10 @@ func (q *inquiry) describe(path string, written datafiles.Written) *directory {
 		entries = append(entryNames(path), entries...)
 	}
 
-	dir.listing = q.listOwn(own, entries, written)
+	dir.Entries = q.listOwn(own, entries, written)
 	for name := range readAdditions(path) {
-		delete(dir.Files, name)
-		delete(dir.Folders, name)
+		delete(dir.Entries.Files, name)
+		delete(dir.Entries.Folders, name)
 	}
 	return dir
 }
@@ -155,7 +155,7 @@ func (q *inquiry) hasProjectData(home *directory) bool {
 		hasEntry[topOf(name)] = true
 	}
 
-	for name, file := range home.Files {
+	for name, file := range home.Entries.Files {
 		if file.isCompared() && (q.Inner.Files[name].isCompared() || !hasEntry[topOf(name)]) {
 			return true
 		}

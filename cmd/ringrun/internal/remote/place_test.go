@@ -1,6 +1,8 @@
 package remote
 
 import (
+	"bytes"
+	"encoding/gob"
 	"fmt"
 	"io"
 	"io/fs"
@@ -116,8 +118,8 @@ func (h *twoHosts) toHost()     { h.swap(".launcher", ".other", h.home) }
 func (h *twoHosts) deliver(name string) {
 	h.t.Helper()
 	data := h.installer.Prog.Data
-	q := data.inquiry(name)
-	found := q.answer()
+	q := sent(h, data.inquiry(name))
+	found := sent(h, q.answer())
 
 	h.toLauncher()
 	var err error
@@ -132,6 +134,14 @@ func (h *twoHosts) deliver(name string) {
 	h.Place, err = data.Settle(h.Delivery, h.code, h.root, nil)
 	h.check(err)
 	h.t.Cleanup(h.copy.release)
+}
+
+// sent returns a message as the other end gets it.
+func sent[M any](h *twoHosts, message M) (received M) {
+	var wire bytes.Buffer
+	h.check(gob.NewEncoder(&wire).Encode(message))
+	h.check(gob.NewDecoder(&wire).Decode(&received))
+	return received
 }
 
 // release acts as the death of the agent.

@@ -21,27 +21,27 @@ func TestSSHCopiesTheDataOfALoop(t *testing.T) {
 
 	const ringrun = "cd project && ringrun -silence 10s -secret-file secret "
 	laptop.login(ringrun+"-H localhost:2,server:2 ./reader data/rows").ends(0, "server reads launcher", "but not of large", ": 4 peers")
-	expectNo(t, server.run("ls -A .local/state/ringrun/scripts/project-*/"), `\.env|main\.go|large|secret|reader`)
+	expectNo(t, server.run("find . -name rows -o -name '*.tar'"), ".")
+	expectNo(t, laptop.login(ringrun+"-H server ./reader .env").ends(1, "no such file"), "a password")
 
-	// A folder or a file that only has the same name hides nothing.
+	// A log, or a folder that only has the same name, hides nothing.
 	const onServer = ringrun + "-H server ./reader "
 	laptop.put("project/nohup.out", "of an earlier run")
 	server.put("nohup.out", "")
 	server.put("data/photo", "")
-	laptop.login(onServer+"data/rows").ends(0, "server reads launcher", "own data, nohup.out in /home/ada is not used",
-		`written on another host, in server:\S+: model`)
+	laptop.login(onServer+"data/rows").ends(0, "server reads launcher", `written on another host, in server:\S+: model`)
 
 	// Data that the user has put on the host is used, and is not sent.
 	laptop.run("cd project && rm -f nohup.out large model")
-	server.run("rm -r .cache/ringrun/*/folder.tar nohup.out data")
+	server.run("rm -r nohup.out data")
 	server.put("other", "only there")
-	laptop.login(onServer+"other").ends(0, "server reads only there", "with that host's own data from /home/ada, which lacks data/rows")
+	laptop.login(onServer+"other").ends(0, "server reads only there", "own directory /home/ada, with the launcher's data/rows")
 	server.put("data/rows", "home")
-	laptop.login(onServer+"data/rows").ends(0, "server reads home", `differ from the launcher's \(changed: data/rows`, "in server:/home/ada: model")
-	expectNo(t, laptop.login(onServer+"-own data/rows").ends(0, "server reads home"), "differ")
+	laptop.login(onServer+"data/rows").ends(1, `other data than the launcher, in /home/ada \(changed: data/rows\)`)
+	laptop.login(onServer+"-own data/rows").ends(0, "server reads home")
+	laptop.login(ringrun+"-own-files 'data/*.csv,data/rows' -H server ./reader data/rows").ends(0, "server reads home")
 	server.put("project/data/rows", "launcher")
-	expectNo(t, laptop.login(onServer+"data/rows").ends(0, "in server:/home/ada/project: model"), "differ")
-	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")
+	laptop.login(onServer+"data/rows").ends(0, "in server:/home/ada/project: model")
 }
 
 // TestSSHFirstStart has a host with another account name, on which the user has put only the large data.
@@ -50,7 +50,7 @@ func TestSSHFirstStart(t *testing.T) {
 	asOtherUser(laptop, server)
 	putReader(t, laptop)
 	for _, h := range []*host{laptop, server} {
-		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+		h.run("mkdir -p project/data && truncate -s 200M project/data/images.bin")
 	}
 
 	const train = "cd project && ringrun -silence 10s -H localhost,server -checkpoint ~/saved -output ~/logs ./reader -epochs "
@@ -62,10 +62,19 @@ func TestSSHFirstStart(t *testing.T) {
 	laptop.run("rm -r saved")
 	laptop.login(train+"2 data/rows").ends(0, "server reads launcher", "from step 8")
 
-	// A file that the server has got follows the launcher's.
+	// A file that the server has got follows the launcher's, and does not stay. The model comes home.
 	laptop.put("project/data/rows", "corrected")
-	output := laptop.login("cd project && ringrun -H server ./reader data/rows").ends(0, "server reads corrected")
-	expectNo(t, output, "changed: data/rows")
+	earlier := laptop.read("project/model")
+	laptop.login("cd project && ringrun -H server ./reader data/rows").ends(0, "server reads corrected", "fetched from host server .*: model")
+	expectNo(t, server.run("find . -name rows -o -name '*.tar'"), ".")
+	if got := laptop.read("project/model"); got != server.read("project/model") || got == earlier {
+		t.Errorf("the project has the model %s", got)
+	}
+	laptop.run("grep -qFx '" + earlier + "' project/model.~*~")
+
+	// With older data on the server, no host trains.
+	server.put("project/data/rows", "launcher!")
+	expectNo(t, laptop.login("cd project && ringrun -H localhost,server ./reader data/rows").ends(1, "changed: data/rows"), "in batch")
 }
 
 // asOtherUser gives the user another account name on the server.
@@ -97,7 +106,7 @@ func TestSSHScriptOfAnotherAccount(t *testing.T) {
 	asOtherUser(laptop, server)
 	laptop.put("project/data/labels", "")
 	for _, h := range []*host{laptop, server} {
-		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+		h.run("mkdir -p project/data && truncate -s 200M project/data/images.bin")
 	}
 
 	const train = "cd project && ringrun -H server -checkpoint saved python3 train.py "
@@ -128,12 +137,12 @@ func TestSSHProjectIsReadOnly(t *testing.T) {
 	laptop, server := newSSHHosts(t)
 	putReader(t, laptop)
 	for _, h := range []*host{laptop, server} {
-		h.run("mkdir -p project/data && truncate -s 2G project/data/images.bin")
+		h.run("mkdir -p project/data && truncate -s 200M project/data/images.bin")
 	}
 	server.root("chown -R root: /home/ada/project")
 
 	laptop.login("cd project && ringrun -H server -checkpoint saved ./reader data/rows").ends(0, "server reads launcher", `in server:/home/ada/\.project\.ringrun: model`)
-	server.run("test -s .project.ringrun/data/images.bin")
+	expect(t, server.run("ls -R .project.ringrun"), `\A\S+\nmodel\s*\z`)
 }
 
 func TestSSHProjectsKeepTheirCheckpoints(t *testing.T) {
@@ -145,7 +154,7 @@ func TestSSHProjectsKeepTheirCheckpoints(t *testing.T) {
 
 	const train = " && ringrun -H server -checkpoint saved ./reader -epochs "
 	laptop.login("cd project"+train+"1 data/rows").ends(0, "-checkpoint saved is /home/ada/saved,")
-	output := laptop.login("cd second"+train+"2 data/rows").ends(0, "belongs to /home/ada/project/saved", "share /home/ada with earlier runs")
+	output := laptop.login("cd second"+train+"2 data/rows").ends(0, "belongs to /home/ada/project/saved")
 	expectNo(t, output, "from step")
 	laptop.login("cd project"+train+"3 data/rows").ends(0, "from step 8")
 	laptop.login("cd second"+train+"3 data/rows").ends(0, "from step 16")
@@ -166,11 +175,8 @@ func TestSSHHostLacksData(t *testing.T) {
 	stops("cd project/data && "+ringrun+"../reader rows", "the program is outside")
 	stops("cd project && ringrun -secure 3 -H server:3 ./reader data/rows", "with -secure")
 
-	// This program could have a named set.
-	laptop.login("cd project && cp "+binDir+"/trainer . && ringrun -H server ./trainer -steps 5").ends(0, "workers start in /home/ada there")
-
-	laptop.run("cd project && truncate -s 90M $(seq 11)")
-	stops("cd project && "+ringrun+"./reader data/rows", "it could not be packed")
+	laptop.run("cd project && truncate -s 92M $(seq 11)")
+	stops("cd project && "+ringrun+"./reader data/rows", "it holds .*, and the limit")
 	laptop.run("cd project && rm $(seq 11)")
 	server.put("data/rows", "launcher")
 	laptop.login("cd project && "+ringrun+"./reader data/rows").ends(0, ": 4 peers")
@@ -179,7 +185,7 @@ func TestSSHHostLacksData(t *testing.T) {
 	server.put("project/data/other", "")
 	laptop.run("cd project && cp data/rows data/more")
 	for _, early := range []string{"", "-early "} {
-		output := laptop.login("cd project && "+ringrun+"./reader "+early+"$PWD/data/rows").ends(1, "rows: no such file", "has not got data/more, data/rows, because it has other data")
+		output := laptop.login("cd project && "+ringrun+"./reader "+early+"$PWD/data/rows").ends(1, "rows: no such file", "has got no data of .* because it has other data")
 		expectNo(t, output, "written.*model")
 	}
 	expectNo(t, server.run("find . -name 'folder.tar*'"), ".")

@@ -27,9 +27,8 @@ func TestModelOutlivesItsHost(t *testing.T) {
 			expect(t, a.read("model"), rightResult)
 			a.losePower()
 
-			f.ringrun(c, "attach").ends(0, "fetched from host .*backup/model")
-			expect(t, c.run("cat ringrun-*/*/backup/model"), "^"+rightResult+"$")
-			expectNo(t, c.run("ls ringrun-*/*/backup"), "audit")
+			f.ringrun(c, "attach").ends(0, "fetched from host [bc] into /home/ada: model$")
+			expect(t, c.read("model"), "^"+rightResult+"$")
 		})
 	}
 }

@@ -29,8 +29,8 @@ func TestRunOutlivesItsLauncher(t *testing.T) {
 	attached := f.ringrun(c, "attach")
 	await(t, attached.notes, "worker 1 was started again by the agent on host b")
 	f.release()
-	attached.ends(0, `fetched from host a into ringrun-\w+/a: .*model`)
-	expect(t, c.run("cat ringrun-*/a/model"), rightResult)
+	attached.ends(0, `fetched from host a into /home/ada: .*model`)
+	expect(t, c.read("model"), rightResult)
 	f.checkResult(c, f.servers...)
 	f.awaitNoProcess(f.servers...)
 }

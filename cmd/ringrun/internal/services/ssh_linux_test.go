@@ -45,7 +45,8 @@ func TestSSHCopyFollowsTheProject(t *testing.T) {
 		t.Fatalf("no line says where the model is:\n%s", output)
 	}
 	laptop.run("scp -O " + folder[1] + "/m.pt .")
-	expectNo(t, server.run("find . -name .env"), ".")
+	laptop.run("cmp m.pt project/m.pt")
+	expectNo(t, server.run("find . -name .env -o -name good -o -name train.py"), ".")
 
 	laptop.run("rm project/data/bad")
 	laptop.run(`sed -i 's|"m.pt"|"/home/ada/best.pt"|' project/train.py`)
@@ -63,14 +64,19 @@ func TestSSHHostHasItsOwnCheckout(t *testing.T) {
 	laptop.login(train+"1").ends(0, "server runs /home/ada/project/train.py", "in server:/home/ada/project: m.pt")
 
 	laptop.run("mv project/data/bad project/data/good")
-	laptop.login(train+"2").ends(0, `reads \['data/good'\]`, `own version differs \(missing: data/good; only there: data/bad\)`, "goes on from step 10",
-		`in server:/home/ada/\.project\.ringrun: m\.pt`)
-	server.run("test -e project/data/bad && ! test -e project/data/good")
+	laptop.login(train+"2").ends(1, `other data .* \(missing: data/good; only there: data/bad\)`)
 
-	// With large data the workers stay in the checkout, but import the launcher's code.
-	server.run("truncate -s 200M project/large && echo 'print(\"old helper\")' >project/helper.py")
+	// A checkout with other settings supplies only the data.
+	laptop.run("mv project/data/good project/data/bad")
+	laptop.put("project/run.yaml", "new")
+	server.put("project/run.yaml", "old")
+	laptop.login(train+"2").ends(0, `reads \['data/bad'\]`, `start in a copy .* /home/ada/\.project\.ringrun`, "goes on from step 10")
+	expect(t, server.read("project/run.yaml"), "old")
+
+	// Otherwise the workers stay in the checkout, but import the launcher's code.
+	server.run("rm project/run.yaml && echo 'print(\"old helper\")' >project/helper.py")
 	laptop.put("project/helper.py", `print("new helper"); import train`)
-	output := laptop.login("cd project && ringrun -H server python3 -m helper 1").ends(0, "new helper", `reads \['data/bad'\]`, "missing: data/good")
+	output := laptop.login("cd project && ringrun -H server python3 -m helper 1").ends(0, "new helper", "own directory /home/ada/project")
 	expectNo(t, output, "old helper")
 }
 
@@ -93,8 +99,8 @@ for x in ring.loader(loader, set=sys.argv[1] or None):
 `
 	laptop.put("project/train.py", script)
 	const train = "cd project && ringrun -H server python3 train.py "
-	laptop.login(train+"''").ends(0, "reads of the server", `differ from the launcher's \(changed: data/rows\)`)
-	expectNo(t, laptop.login(train+"north").ends(0, "reads of the server"), "differ from")
+	laptop.login(train+"''").ends(1, `other data than the launcher.* \(changed: data/rows\)`)
+	laptop.login(train+"north").ends(0, "reads of the server")
 	expectNo(t, server.run("grep -rl 'of the laptop' . || true"), ".")
 }
 

@@ -17,6 +17,7 @@ func main() {
 	epochs := flag.Int("epochs", 2, "epochs to train")
 	early := flag.Bool("early", false, "meet the other peers before reading the file")
 	own := flag.Bool("own", false, "each host has its own file")
+	pause := flag.Duration("pause", 10*time.Millisecond, "time of a step")
 	flag.Parse()
 
 	var options []bridge.RingOption
@@ -46,7 +47,8 @@ func main() {
 		for b := range ring.Batches(len(data)) {
 			x.Value().Data().([]float32)[0] = float32(data[b])
 			check(vm.RunAll())
-			time.Sleep(10 * time.Millisecond) // stands for more computation
+			fmt.Println("in batch", b)
+			time.Sleep(*pause) // stands for more computation
 			check(solver.Step(G.NodesToValueGrads(G.Nodes{w})))
 			vm.Reset()
 		}

@@ -54,7 +54,7 @@ func train(ctx context.Context, g *elastic.Group) error {
 		for exists("slow") {
 			time.Sleep(100 * time.Millisecond)
 		}
-		return exec.Command("cp", "model", "child.bin").Run()
+		return exec.Command("cp", "model", "model.bin").Run()
 	})
 }
 
