@@ -28,8 +28,10 @@ func (b Bare) Open(ctx context.Context, least int) (*allreduce.Comm, membership.
 	if g.cfg.Secure > 0 {
 		return nil, membership.View{}, incompatible{errors.New("elastic: -secure cannot mask the collectives of a script for torchrun or Horovod: use ringrun.join, and ring.loader with set=")}
 	}
-	if err := g.dataScope.checkHosts(); err != nil {
-		return nil, membership.View{}, err
+	for _, f := range g.features {
+		if err := f.checkBare(); err != nil {
+			return nil, membership.View{}, err
+		}
 	}
 	if gen := g.current(); gen != nil && gen.used.Load() && gen.comm.Err() == nil {
 		gen.retire()

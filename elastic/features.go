@@ -112,6 +112,7 @@ type feature interface {
 	mayStartEarly(gen *generation) bool                              // whether collectives may begin before Commit
 	afterPasses(ctx context.Context) error                           // the loop asks for the next step, or ends, without a Commit
 	checkProgram() error                                             // at each Commit: fails if the program cannot train as configured
+	checkBare() error                                                // at Bare.Open, for a program without steps: likewise
 	beforeReduce(ctx context.Context, gen *generation) (bool, error) // false: run syncState first, and try again
 	afterReduce(began time.Time)
 	afterApply(gen *generation, e *event.Event, localSteps int) error
@@ -166,6 +167,7 @@ func (noHooks) fillCheckpoint(*checkpoint.Header)                               
 func (noHooks) readCheckpoint(checkpoint.Header)                                 {}
 func (noHooks) fillLastReport(*report) error                                     { return nil }
 func (noHooks) wrapSave(write func() error) func() error                         { return write }
+func (noHooks) checkBare() error                                                 { return nil }
 func (noHooks) checkEnd() error                                                  { return nil }
 func (noHooks) afterFinish()                                                     {}
 func (noHooks) close(bool)                                                       {}

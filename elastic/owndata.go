@@ -42,8 +42,9 @@ type InputsQuestion struct {
 type InputsAnswer struct {
 	// Files describes them. It is set only with HasStep.
 	Files json.RawMessage `json:"files,omitempty"`
-	// OtherData and OtherSettings name the files of these kinds that are not as in Earlier.
-	OtherData     string `json:"other_data,omitempty"`
+	// OtherData names the data files that are not as in Earlier.
+	OtherData string `json:"other_data,omitempty"`
+	// OtherSettings names a file with settings that has changed.
 	OtherSettings string `json:"other_settings,omitempty"`
 }
 
@@ -83,6 +84,8 @@ func (d *dataScope) checkHosts() error {
 	}
 	return incompatible{errors.New("elastic: " + d.launcher.Difference)}
 }
+
+func (d *dataScope) checkBare() error { return d.checkHosts() }
 
 func (d *dataScope) checkSamples(s *Samples) error {
 	d.isOwn = d.isOwn || s.Set != ""

@@ -36,7 +36,7 @@ const usual = `Usual options:
   -elastic         run a script for Trainer or Lightning without a change
   -codec CODEC     for slow networks: compress the gradients, as with int8
   -local K         for slow networks: communicate only every K steps
-  -grace TIME      after Ctrl-C, wait this long for the step to end
+  -grace TIME      after Ctrl-C, wait at most this long for the step to end
   -detach          leave the run in the background
 
 Commands:
@@ -59,8 +59,8 @@ const terms = `Terms:
   pass    one peer's forward and backward computation; a step has one or more`
 
 const ending = `Each line of output begins with the number of its worker, or with "ringrun:". Ctrl-C lets the workers finish their
-step and, with -checkpoint, write a last checkpoint; a second Ctrl-C, or the end of -grace, kills them. A worker that
-dies does not end the run: the other workers continue, and -restart sets how often it is replaced.
+step and, with -checkpoint, write a last checkpoint; a second Ctrl-C kills them. A worker that dies does not end the
+run: the other workers continue, and -restart sets how often it is replaced.
 
 ` + launcher.ExitStatus
 

@@ -120,20 +120,21 @@ func optionsOf(c jobs.Charter) (o options, cred runs.Credential, err error) {
 		err = errors.New("a number is out of range")
 	}
 
-	o = options{
+	o.request = request{
+		prog: private.Prog, args: private.Args, inFile: private.InFile, env: private.Env,
+		port: private.Port, network: private.Network, cache: public.Cache, hasMinSize: private.HasMinSize,
 		restart: c.Rules.Restart, startWait: c.Rules.StartWait, giveUp: c.Rules.GiveUp,
-		n: public.Workers, dir: public.Dir, cache: public.Cache, audit: public.Audit, output: public.Output, join: public.Join,
-		places: public.Places, ownData: public.OwnFiles,
-		hasMinSize: private.HasMinSize, env: private.Env, hostsFrom: private.HostsFrom, network: private.Network, port: private.Port,
-
-		attempt: attempt{seat: public.Seat, code: newRunCode()},
-		own:     ownAddress{bind: private.Bind, advertise: private.Advertise, outside: private.Outside},
-		program: program{prog: private.Prog, args: private.Args, inFile: private.InFile, script: private.Script},
+		audit: public.Audit, output: public.Output, ownData: public.OwnFiles,
+	}
+	o.placement = placement{
+		n: public.Workers, hostsFrom: private.HostsFrom, join: public.Join,
+		own: ownAddress{bind: private.Bind, advertise: private.Advertise, outside: private.Outside},
 		torchrunOptions: torchrunOptions{
 			rankGrace: public.RankGrace, recover: private.Recover,
 			masterHost: private.MasterHost, masterPort: private.MasterPort, runID: private.RunID, role: private.Role,
 		},
 	}
+	o.findings = findings{script: private.Script, dir: public.Dir, places: public.Places, attempt: attempt{seat: public.Seat, code: newRunCode()}}
 	if !c.Detached && c.Rules.Lease > 0 {
 		o.lease = max(c.Rules.Lease, time.Second)
 	}
@@ -152,20 +153,20 @@ func optionsOf(c jobs.Charter) (o options, cred runs.Credential, err error) {
 }
 
 // readWorker sets the workers' settings from their variables.
-func (o *options) readWorker(env []string) error {
+func (p *placement) readWorker(env []string) error {
 	values := map[string]string{}
 	for _, variable := range env {
 		name, value, _ := strings.Cut(variable, "=")
 		values[name] = value
 	}
-	_, err := o.worker.Settings().ReadEnv(func(name string) string { return values[name] })
+	_, err := p.worker.Settings().ReadEnv(func(name string) string { return values[name] })
 	return err
 }
 
 // workingDir returns the folder in which the job's first launcher was started.
-func (o *options) workingDir() string {
-	if o.dir != "" {
-		return o.dir
+func (f *findings) workingDir() string {
+	if f.dir != "" {
+		return f.dir
 	}
 	dir, _ := os.Getwd() // it may have been removed
 	return cmp.Or(dir, "/")

@@ -49,6 +49,6 @@ func (o *options) ignoredVariables(getenv func(string) string) (notes []string) 
 
 // readsVariable reports whether the launcher itself reads a variable of the workers. It also reads RINGRUN_TURN, but then
 // takes that out of its environment.
-func (o *options) readsVariable(name string) bool {
-	return name == "RINGRUN_BIND" || name == "RINGRUN_ADVERTISE" || name == proc.HostEnv || (name == "RINGRUN_SECRET" && o.secretFile == "")
+func (r *request) readsVariable(name string) bool {
+	return name == "RINGRUN_BIND" || name == "RINGRUN_ADVERTISE" || name == proc.HostEnv || (name == "RINGRUN_SECRET" && r.secretFile == "")
 }

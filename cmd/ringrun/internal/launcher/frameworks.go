@@ -48,8 +48,8 @@ func (o *options) parseFrameworks(c *cli.Command) error {
 }
 
 // elasticFlags returns these options as the run was started with them.
-func (o *options) elasticFlags() []string {
-	for _, variable := range o.env {
+func (r *request) elasticFlags() []string {
+	for _, variable := range r.env {
 		switch factor, ok := strings.CutPrefix(variable, elasticEnv); {
 		case ok && factor == "1":
 			return []string{"-elastic"}

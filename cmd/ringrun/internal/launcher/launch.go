@@ -2,7 +2,8 @@
 // agent on each host start them, replaces those that die, prints how the group changes, and returns the exit
 // status. It takes no part in the training or in the peers' agreement on views.
 //
-//	options.go, config.go   the command line, and the file of -config
+//	options.go              what the user has asked for, and what has been found out since
+//	parse.go, config.go     the command line, and the file of -config
 //	launch.go               from the options to a job that runs
 //	dial.go, network.go     an agent on each host, and the address at which others reach the host
 //	job.go, timers.go       the event loop: every event of a run passes job.handle
@@ -271,8 +272,8 @@ type Driven struct {
 func Drive(ctx context.Context, out *console.Printer, d Driven) error {
 	n := d.Workers
 	o := options{
-		worker: d.Worker, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n),
-		program: program{prog: d.Command[0], args: d.Command[1:]}, driver: d.Driver, sizes: d.Sizes,
+		request:   request{prog: d.Command[0], args: d.Command[1:], driver: d.Driver, sizes: d.Sizes},
+		placement: placement{worker: d.Worker, n: n, hosts: []hosts.Host{{Name: "localhost", Slots: n, Local: true}}, place: make([]int, n)},
 	}
 	o.settings().Defaults()
 	o.restart = d.Restarts

@@ -173,18 +173,18 @@ func within(port int, addr string, n int) bool {
 }
 
 // address sets the addresses that a worker binds and advertises.
-func (o *options) address(w *worker, s *agent.Start) {
+func (p *placement) address(w *worker, s *agent.Start) {
 	s.Bind, s.Advertise = w.conn.Bind()
 	if !w.conn.IsOrigin {
 		return
 	}
-	if o.own.bind != "" {
-		s.Bind = o.own.bind
+	if p.own.bind != "" {
+		s.Bind = p.own.bind
 	}
-	if o.own.advertise != "" {
-		s.Advertise = o.own.advertise
-		if o.own.outside != 0 {
-			s.Advertise = net.JoinHostPort(o.own.advertise, strconv.Itoa(o.own.outside+w.slot.local))
+	if p.own.advertise != "" {
+		s.Advertise = p.own.advertise
+		if p.own.outside != 0 {
+			s.Advertise = net.JoinHostPort(p.own.advertise, strconv.Itoa(p.own.outside+w.slot.local))
 		}
 	}
 }

@@ -116,9 +116,9 @@ func (n *perNode) Set(text string) error {
 }
 
 // isOneNode reports whether this launcher keeps to its own host, whatever hosts a Slurm job has.
-func (o *options) isOneNode(c *cli.Command) bool {
+func (p *placement) isOneNode(c *cli.Command) bool {
 	named := c.IsSet("H") || c.IsSet("hostfile")
-	return !named && (o.standalone || o.mostNodes == 1 || c.IsSet("node-rank"))
+	return !named && (p.standalone || p.mostNodes == 1 || c.IsSet("node-rank"))
 }
 
 // chooseRankGrace returns the value for rankGrace.
@@ -177,20 +177,20 @@ func (o *options) parseTorchrun(c *cli.Command) error {
 }
 
 // parseEndpoint completes the endpoint with the defaults of torchrun.
-func (o *options) parseEndpoint() error {
-	if o.endpoint == "" {
-		o.endpoint = net.JoinHostPort(cmp.Or(o.masterHost, "127.0.0.1"), strconv.Itoa(cmp.Or(o.masterPort, defaultMasterPort)))
+func (p *placement) parseEndpoint() error {
+	if p.endpoint == "" {
+		p.endpoint = net.JoinHostPort(cmp.Or(p.masterHost, "127.0.0.1"), strconv.Itoa(cmp.Or(p.masterPort, defaultMasterPort)))
 	}
-	if _, _, err := net.SplitHostPort(o.endpoint); err != nil {
-		o.endpoint = net.JoinHostPort(strings.Trim(o.endpoint, "[]"), strconv.Itoa(defaultRdzvPort))
+	if _, _, err := net.SplitHostPort(p.endpoint); err != nil {
+		p.endpoint = net.JoinHostPort(strings.Trim(p.endpoint, "[]"), strconv.Itoa(defaultRdzvPort))
 	}
 
-	host, port, _ := net.SplitHostPort(o.endpoint)
+	host, port, _ := net.SplitHostPort(p.endpoint)
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || number == 0 || host == "" {
-		return console.Usagef("-rdzv-endpoint %s: expected the host of node 0 and a port from 1 to 65535, such as alpha:29400", o.endpoint)
+		return console.Usagef("-rdzv-endpoint %s: expected the host of node 0 and a port from 1 to 65535, such as alpha:29400", p.endpoint)
 	}
-	o.masterHost, o.masterPort = host, int(number)
+	p.masterHost, p.masterPort = host, int(number)
 	return nil
 }
 
@@ -250,8 +250,8 @@ func (o *options) approachEndpoint(ctx context.Context, recs runs.Records, note 
 }
 
 // resolveEndpoint returns the addresses of the endpoint's host, and the index of one that this host has, or -1.
-func (o *options) resolveEndpoint(ctx context.Context) (addrs []string, own int, err error) {
-	addrs, err = net.DefaultResolver.LookupHost(ctx, o.masterHost)
+func (p *placement) resolveEndpoint(ctx context.Context) (addrs []string, own int, err error) {
+	addrs, err = net.DefaultResolver.LookupHost(ctx, p.masterHost)
 	if err != nil {
 		return nil, -1, fmt.Errorf("resolve the host name of node 0: %w", err)
 	}
@@ -260,15 +260,15 @@ func (o *options) resolveEndpoint(ctx context.Context) (addrs []string, own int,
 }
 
 // bindEndpoint makes this host listen where others expect the endpoint, given the results of resolveEndpoint.
-func (o *options) bindEndpoint(addrs []string, own int) {
+func (p *placement) bindEndpoint(addrs []string, own int) {
 	switch {
-	case o.own.bind != "":
+	case p.own.bind != "":
 	case own < 0: // a router or a cloud forwards it
-		o.own.bind, o.own.advertise = "0.0.0.0", addrs[0]
-	case addrs[own] != o.masterHost && o.masterHost != "localhost" && net.ParseIP(addrs[own]).IsLoopback():
-		o.own.bind = "0.0.0.0" // Debian gives a host's own name the address 127.0.1.1
+		p.own.bind, p.own.advertise = "0.0.0.0", addrs[0]
+	case addrs[own] != p.masterHost && p.masterHost != "localhost" && net.ParseIP(addrs[own]).IsLoopback():
+		p.own.bind = "0.0.0.0" // Debian gives a host's own name the address 127.0.1.1
 	default:
-		o.own.bind = addrs[own]
+		p.own.bind = addrs[own]
 	}
 }
 
