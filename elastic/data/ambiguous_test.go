@@ -69,12 +69,29 @@ func TestNoBreakSpaceIsASpace(t *testing.T) {
 	}
 }
 
-func TestUnknownCategoryIsADoubt(t *testing.T) {
+func TestUnknownCategoryIsRefused(t *testing.T) {
+	for _, rules := range []int{firstRules, todaysRules} {
+		train, err := open(t, "train", "town,age,label\nUlm,1,x\nBonn,2,y\n", Options{Rules: rules, Fill: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		const test = "town,age,label\nUlm,3,x\nKiel,4,y\n"
+		const columns = "town=Bonn town=Ulm age"
+		tryRules(t, []ruleCase{
+			{text: test, o: Options{Like: train}, words: "line 3|town|Kiel|Options.AllowUnknown"},
+			{text: test, o: Options{Like: train, AllowUnknown: true}, means: columns + "/0 1 3 x/0 0 4 y"},
+			{text: "town,age,label\nUlm,3,x\n?,4,y\n", o: Options{Like: train}, means: columns + "/0 1 3 x/1 0 4 y"},
+		})
+	}
+}
+
+func TestAllowedCategoryIsADoubt(t *testing.T) {
 	train, err := open(t, "train", "town,label\nUlm,x\nBonn,y\n", Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	test, err := open(t, "test", "town,label\nUlm,x\nKiel,y\n", Options{Like: train})
+	test, err := open(t, "test", "town,label\nUlm,x\nKiel,y\n", Options{Like: train, AllowUnknown: true})
 	if err != nil {
 		t.Fatal(err)
 	}

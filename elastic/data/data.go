@@ -10,6 +10,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
 	"github.com/ringrun/ringrun/membership/input"
 )
 
@@ -86,10 +87,13 @@ type Options struct {
 	Readers int
 
 	// Like copies the columns, classes, image size, scale and fill values from another Set, typically from the
-	// training set to a test set. All other options are then ignored, except Readers and the file format
-	// (Comma to Encoding). A table may lack the label; Y is then zero. Categories match regardless of case,
-	// and a category that the other Set lacks is encoded as all zeros.
+	// training set to a test set. All other options are then ignored, except Readers, AllowUnknown and the file
+	// format (Comma to Encoding). A table may lack the label; Y is then zero. Categories match regardless of
+	// case, and a category that the other Set lacks is refused.
 	Like *Set
+
+	// AllowUnknown encodes a category that the Set of Like lacks as all zeros. [Set.Doubts] counts these.
+	AllowUnknown bool
 }
 
 // A Set is a data set with random access to its samples. It is safe for concurrent use.
@@ -213,6 +217,10 @@ func newSet(name string, o Options, readers int, open func(Options) (source, sch
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("data: %s: %w", name, err), s.source.Close())
 	}
+
+	if s.knowsPreprocessing() {
+		preprocessing.Process.NoteData(s.Preprocessing())
+	}
 	return s, nil
 }
 
@@ -274,8 +282,8 @@ func (s *Set) String() string {
 	}, s.name+": "+size+cmp.Or(s.about, fmt.Sprint(" of the shape ", s.shape)))
 }
 
-// Doubts returns a sentence for each column whose values the model cannot see in full: with [Options.Like], a category
-// that the other Set lacks is encoded as all zeros. An ambiguous table is not a doubt, but an error of [Open].
+// Doubts returns a sentence for each column whose values the model cannot see in full: with [Options.AllowUnknown], a
+// category that the other Set lacks is encoded as all zeros. An ambiguous table is not a doubt, but an error of [Open].
 func (s *Set) Doubts() []string { return slices.Clone(s.doubts) }
 
 // Len returns the number of samples.

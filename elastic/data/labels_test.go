@@ -56,7 +56,7 @@ func TestFillLike(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := open(t, "test", test, Options{Like: train})
+	s, err := open(t, "test", test, Options{Like: train, AllowUnknown: true})
 	if err != nil {
 		t.Fatal(err)
 	}

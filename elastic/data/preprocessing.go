@@ -70,23 +70,24 @@ func (s *Set) hasPixels() bool {
 	return false
 }
 
+// knowsPreprocessing is false if any preprocessing is inside the program's function.
+func (s *Set) knowsPreprocessing() bool {
+	_, isFunc := s.source.(*function)
+	return !isFunc || s.scale.shift != nil
+}
+
 // notePreprocessing makes the set's preprocessing the default for the model files of a run that trains on it.
 func (s *Set) notePreprocessing(notes *elastic.ModelNotes, samples elastic.Samples) {
-	if _, isFunc := s.source.(*function); isFunc && s.scale.shift == nil {
-		return // any preprocessing is inside the program's function
-	}
-	if samples.Set != "" { // also with Options.Like, which may be a site's own data
-		notes.Withheld = "the categories and statistics of a named set may be private"
+	if !s.knowsPreprocessing() {
 		return
 	}
 
+	// A set is private also with Options.Like, which may be a site's own data.
+	isPrivate := samples.Set != "" || samples.Private != elastic.Privacy{}
 	record, err := s.Preprocessing().Record()
-	switch {
-	case err != nil:
-		notes.Withheld = err.Error()
-	case notes.Preprocessing != "" && notes.Preprocessing != record:
-		notes.Withheld = "the run has used data sets with different preprocessing"
-	default:
-		notes.Preprocessing = record
+	if isPrivate || err != nil || (notes.Preprocessing != "" && notes.Preprocessing != record) {
+		notes.IsWithheld = true
+		return
 	}
+	notes.Preprocessing = record
 }

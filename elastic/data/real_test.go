@@ -65,7 +65,7 @@ func TestColumnScan(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	test, err := open(t, "adult.test", "|1x3 Cross validator\n25, Private, 7, <=50K.\n38, Never-worked, 9, >50K.\n\n", Options{Like: train})
+	test, err := open(t, "adult.test", "|1x3 Cross validator\n25, Private, 7, <=50K.\n38, Never-worked, 9, >50K.\n\n", Options{Like: train, AllowUnknown: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -221,7 +221,7 @@ func TestSpellings(t *testing.T) {
 	}
 	const columns = "sex=female sex=male zip=99 zip=01234 mass"
 	tryRules(t, []ruleCase{
-		{text: "SEX;zip;mass;label\nMale;1234;7 kg;A\nFEMALE.;7;8 kg;b\n", o: Options{Like: train}, means: columns + "/0 1 0 1 7 a/1 0 0 0 8 b", words: "zip (unknown: 1 × 7)"},
+		{text: "SEX;zip;mass;label\nMale;1234;7 kg;A\nFEMALE.;7;8 kg;b\n", o: Options{Like: train, AllowUnknown: true}, means: columns + "/0 1 0 1 7 a/1 0 0 0 8 b", words: "zip (unknown: 1 × 7)"},
 		{text: "sex,zip,mass\nmale,99,700 g\n", o: Options{Like: train}, words: "line 2|a different unit than kg"},
 	})
 }

@@ -37,8 +37,8 @@ type Config struct {
 	Load func(contents []byte) (Model, error)
 
 	// Preprocess selects where the preprocessing that the file carries is applied: InServer or Elsewhere. With either, the
-	// model's metadata publishes it, including its statistics of the training data. By default the server neither
-	// applies nor publishes it, and logs a warning if the model needs scaling.
+	// model's metadata publishes it, including its statistics of the training data. By default the server applies it
+	// without publishing it, and refuses a model whose inputs may be scaled already; see the package comment.
 	Preprocess PreprocessMode
 
 	// Target is the latency that a request should not exceed, including its wait in the queue. An idle server accepts

@@ -22,8 +22,17 @@
 //
 // # Preprocessing
 //
-// If [Config.Preprocess] is [InServer], clients send raw samples, and the server scales and encodes them as the model
-// file describes. With InServer or [Elsewhere], the model's metadata has the fields preprocessing_applied and
+// If the model file has a preprocessing, clients send raw samples, and the server scales and encodes them as the file
+// describes. If your forward function or your clients do that, set [Config.Preprocess] to [Elsewhere].
+//
+// A model that needs scaling is refused until you choose [InServer] or Elsewhere, if
+//
+//   - it has [Model.Prepare], or [Config.Load] calls weights.PreprocessingOf, since either may scale the inputs;
+//   - its file was written by weights.Write without the option weights.Preprocessed, or by ringrun 0.7.0 or earlier.
+//
+// A file that is marked as lacking its scaling needs [Model.Preprocessing], or Elsewhere.
+//
+// The model's metadata has the field preprocessing_applied. With InServer or Elsewhere it also has the field
 // preprocessing, so every client can read the columns, class names and statistics.
 //
 // For a model that was trained with package data, a raw image has the size of the training images, its channels first,

@@ -58,9 +58,9 @@ type version struct {
 	batch     batch.Model
 	logger    *zap.Logger
 
-	// preprocessing is published unless it is nil, and applied if preprocesses is set.
-	preprocessing *preprocessing.Preprocessing
-	preprocesses  bool
+	// preprocessing is applied if preprocesses is set, and is in the model's metadata if publishes is. It may be nil.
+	preprocessing           *preprocessing.Preprocessing
+	preprocesses, publishes bool
 
 	// text is nil unless the server preprocesses a table.
 	text *protocol.TextInput
@@ -72,6 +72,7 @@ type version struct {
 // loadVersion builds and tests the model in the contents of a file.
 func loadVersion(c Config, id string, contents []byte) (_ *version, err error) {
 	defer catchPanic(c.Logger, "Load", &err)
+	decoded := preprocessing.Process.Decoded()
 	m, err := c.Load(contents)
 	if err != nil {
 		return nil, err
@@ -88,7 +89,7 @@ func loadVersion(c Config, id string, contents []byte) (_ *version, err error) {
 	if v.signature.Outputs, v.batch.OutputWidths, err = describe(m.Outputs); err != nil {
 		return nil, err
 	}
-	if err := v.loadPreprocessing(c, contents); err != nil {
+	if err := v.loadPreprocessing(c, contents, preprocessing.Process.Decoded() > decoded); err != nil {
 		return nil, err
 	}
 

@@ -24,31 +24,43 @@ const (
 )
 
 // loadPreprocessing finds the preprocessing of a version, and checks it against the tensors if the server applies it.
-func (v *version) loadPreprocessing(c Config, contents []byte) (err error) {
+// isDecoded is set if Config.Load has taken the preprocessing from the file.
+func (v *version) loadPreprocessing(c Config, contents []byte, isDecoded bool) (err error) {
+	metadata := metadataOf(contents)
 	p := v.model.Preprocessing
-	v.preprocesses = p != nil || c.Preprocess == InServer
-	switch {
-	case p != nil:
+	if p != nil {
 		_, err = p.Record()
-	case c.Preprocess != 0:
-		p, err = storedPreprocessing(contents)
+	} else {
+		p, err = preprocessing.Of(metadata)
 	}
 	v.preprocessing = p
+	v.publishes = v.model.Preprocessing != nil || c.Preprocess != 0
 
-	input, output := v.signature.Inputs[0], v.signature.Outputs[0]
 	switch {
-	case err != nil || !v.preprocesses:
+	case err != nil || (c.Preprocess == Elsewhere && v.model.Preprocessing == nil):
 		return err
-	case p == nil:
+	case p == nil && metadata[preprocessing.MissingKey] != "":
+		return fmt.Errorf("the model needs scaling, which its file lacks: %s. Set Model.Preprocessing, for package data to set.Preprocessing(), "+
+			"or save the model with weights.Preprocessed. If your program or its clients scale the samples, set Config.Preprocess to serve.Elsewhere", metadata[preprocessing.MissingKey])
+	case p == nil && c.Preprocess == InServer:
 		return errors.New("the file has no preprocessing (scaling, columns and classes) for Config.Preprocess: save it with weights.Preprocessed, or set Model.Preprocessing")
-	case len(p.Shape) == 3 && len(input.Shape[1:]) == 3 && p.Shape[0] > 1 && input.Shape[1] != p.Shape[0]:
-		return fmt.Errorf("the preprocessing has the shape %v, with the channels first, but the first input is %v", p.Shape, input)
-	case p.Width() != input.Width():
-		return fmt.Errorf("the preprocessing yields %d numbers for a sample, but the first input is %v", p.Width(), input)
-	case len(p.Targets) > 0 && len(p.Targets) != output.Width():
-		return fmt.Errorf("the preprocessing has %d targets, but the first output is %v", len(p.Targets), output)
+	case p == nil:
+		return nil
 	}
 
+	isChosen := v.publishes
+	if reason := v.mayScaleTwice(metadata, isDecoded); !isChosen && preprocessing.Scales(p) && reason != "" {
+		return fmt.Errorf("the model needs scaling, and the server cannot tell whether that is done already, because %s. "+
+			"Set Config.Preprocess to serve.InServer if the model gets raw samples, or to serve.Elsewhere if your program or its clients scale them", reason)
+	}
+	if err := v.checkTensors(p); err != nil {
+		if !isChosen && !preprocessing.Scales(p) {
+			return nil // the model has inputs of its own making, and no number is wrong
+		}
+		return fmt.Errorf("%w; if your program or its clients preprocess the samples, set Config.Preprocess to serve.Elsewhere", err)
+	}
+
+	v.preprocesses = true
 	if len(p.Columns) > 0 {
 		elements := int(min(c.MaxBodyBytes/protocol.ElementBytes, protocol.MaxElements))
 		v.text = &protocol.TextInput{Columns: len(p.Columns), MaxRows: elements / p.Width(), Encode: p.Encode}
@@ -56,24 +68,40 @@ func (v *version) loadPreprocessing(c Config, contents []byte) (err error) {
 	return nil
 }
 
-// storedPreprocessing returns the preprocessing in a model file, or nil.
-func storedPreprocessing(contents []byte) (*preprocessing.Preprocessing, error) {
+// metadataOf returns the metadata of a model file, or nil if it has another format: Config.Load may decode any.
+func metadataOf(contents []byte) map[string]string {
 	f, err := safetensors.New(bytes.NewReader(contents), int64(len(contents)), "the model")
 	if err != nil {
-		return nil, nil // Config.Load may decode any format
+		return nil
 	}
-	return preprocessing.Of(f.Metadata())
+	return f.Metadata()
 }
 
-// hasScaling reports whether the model in a file is known to compute wrong results from raw numbers.
-func hasScaling(contents []byte) bool {
-	p, _ := storedPreprocessing(contents) // a server that does not use the preprocessing also accepts a damaged one
-	if p == nil {
-		return false
+// mayScaleTwice returns the reason why the program or its clients may apply the file's preprocessing themselves, or "".
+func (v *version) mayScaleTwice(metadata map[string]string, isDecoded bool) string {
+	switch {
+	case v.model.Prepare != nil:
+		return "Model.Prepare may change the inputs"
+	case isDecoded:
+		return "Config.Load calls weights.PreprocessingOf"
+	case !preprocessing.IsAutomatic(metadata):
+		return "the file was saved by ringrun 0.7.0 or earlier, or without the option weights.Preprocessed"
 	}
+	return ""
+}
 
-	isScaled := func(c preprocessing.Column) bool { return c.Origin != 0 || c.Scaling != preprocessing.Scaling{} }
-	return p.Pixels != preprocessing.PixelRange{} || len(p.Scaling)+len(p.Targets) > 0 || slices.ContainsFunc(p.Columns, isScaled)
+// checkTensors returns an error if p does not fit the first input and the first output.
+func (v *version) checkTensors(p *preprocessing.Preprocessing) error {
+	input, output := v.signature.Inputs[0], v.signature.Outputs[0]
+	switch {
+	case len(p.Shape) == 3 && len(input.Shape[1:]) == 3 && p.Shape[0] > 1 && input.Shape[1] != p.Shape[0]:
+		return fmt.Errorf("the preprocessing has the shape %v, with the channels first, but the first input is %v", p.Shape, input)
+	case p.Width() != input.Width():
+		return fmt.Errorf("the preprocessing yields %d numbers for a sample, but the first input is %v", p.Width(), input)
+	case len(p.Targets) > 0 && len(p.Targets) != output.Width():
+		return fmt.Errorf("the preprocessing has %d targets, but the first output is %v", len(p.Targets), output)
+	}
+	return nil
 }
 
 // changedMeaning names a difference between two versions that changes the meaning of requests or responses, or

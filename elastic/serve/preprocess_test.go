@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"path/filepath"
@@ -9,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
+	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	"github.com/ringrun/ringrun/elastic/serve/internal/protocol"
 )
@@ -28,7 +31,11 @@ func identityWith(t *testing.T, p *weights.Preprocessing, mode PreprocessMode) C
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "m.safetensors")
 	must(t, weights.Write(path, nil, weights.Preprocessed(p)))
-	load := func([]byte) (Model, error) { return loadFactor([]byte("1 3")) }
+	load := func([]byte) (Model, error) {
+		m, err := loadFactor([]byte("1 3"))
+		m.Prepare = nil
+		return m, err
+	}
 	return Config{Name: "m", Path: path, Load: load, Preprocess: mode, CacheBytes: 1 << 20}
 }
 
@@ -81,21 +88,85 @@ func TestPreprocessBinaryText(t *testing.T) {
 	}
 }
 
-// TestPreprocessOnlyOnRequest checks that a program which scales its inputs itself does not get them scaled twice.
-func TestPreprocessOnlyOnRequest(t *testing.T) {
-	for _, mode := range []PreprocessMode{0, Elsewhere} {
-		var log strings.Builder
-		c := identityWith(t, houses(), mode)
-		c.Logger = newLogger(&log)
-		s := start(t, c)
-		expect(t, call(s, "POST", inferPath, rawHouse), 200, "[14,0,1]")
+// TestPreprocessByDefault also checks that the statistics of the training data are published only on request.
+func TestPreprocessByDefault(t *testing.T) {
+	for mode, want := range map[PreprocessMode]string{0: "[2,0,105]", Elsewhere: "[14,0,1]"} {
+		s := start(t, identityWith(t, houses(), mode))
+		expect(t, call(s, "POST", inferPath, rawHouse), 200, want)
 
-		warned := strings.Contains(log.String(), "serve.InServer")
-		published := strings.Contains(call(s, "GET", "/v2/models/m", "").Body.String(), "heating")
-		if warned != (mode == 0) || published != (mode == Elsewhere) {
-			t.Errorf("mode %d: warned %t, published %t", mode, warned, published)
+		metadata := call(s, "GET", "/v2/models/m", "")
+		expect(t, metadata, 200, fmt.Sprintf(`"preprocessing_applied":%t`, mode == 0))
+		if published := strings.Contains(metadata.Body.String(), "heating"); published != (mode == Elsewhere) {
+			t.Errorf("mode %d: published %t", mode, published)
 		}
 	}
+}
+
+// withMetadata replaces the file of c.
+func withMetadata(t *testing.T, c Config, metadata map[string]string) Config {
+	t.Helper()
+	must(t, safetensors.WriteFile(c.Path, metadata))
+	return c
+}
+
+// TestPreprocessNeverTwice checks that a server whose inputs may be scaled already must choose.
+func TestPreprocessNeverTwice(t *testing.T) {
+	loading := func(change func(*Model, []byte) error) Config {
+		c := identityWith(t, houses(), 0)
+		load := c.Load
+		c.Load = func(contents []byte) (Model, error) {
+			m, err := load(contents)
+			return m, errors.Join(err, change(&m, contents))
+		}
+		return c
+	}
+	const released = `{"version":1,"columns":[{"name":"area","scaling":{"shift":10,"divisor":2}},{"name":"heating","categories":["gas","oil"]}]}`
+
+	for reason, c := range map[string]Config{
+		"Model.Prepare": loading(func(m *Model, _ []byte) error {
+			m.Prepare = func([][]float32) error { return nil }
+			return nil
+		}),
+		"PreprocessingOf": loading(func(_ *Model, contents []byte) error {
+			_, err := weights.PreprocessingOf(metadataOf(contents))
+			return err
+		}),
+		"0.7.0": withMetadata(t, identityWith(t, nil, 0), map[string]string{weights.PreprocessingKey: released}),
+	} {
+		if _, err := New(c); err == nil || !strings.Contains(err.Error(), reason) || !strings.Contains(err.Error(), "serve.Elsewhere") {
+			t.Errorf("error %v, want %q and the remedy", err, reason)
+		}
+		for mode, want := range map[PreprocessMode]string{InServer: "[2,0,", Elsewhere: "[14,0,1]"} {
+			c.Preprocess = mode
+			expect(t, call(start(t, c), "POST", inferPath, rawHouse), 200, want)
+		}
+	}
+}
+
+// TestPreprocessWithoutScaling checks that a preprocessing which changes no number needs no choice.
+func TestPreprocessWithoutScaling(t *testing.T) {
+	for _, record := range []string{`{"version":1,"shape":[3]}`, `{"version":1,"shape":[5]}`} {
+		c := withMetadata(t, identityWith(t, nil, 0), map[string]string{weights.PreprocessingKey: record})
+		expect(t, call(start(t, c), "POST", inferPath, rawHouse), 200, "[14,0,1]")
+	}
+}
+
+func TestMissingScalingIsRefused(t *testing.T) {
+	c := withMetadata(t, identityWith(t, nil, 0), map[string]string{preprocessing.MissingKey: "it is private"})
+	if _, err := New(c); err == nil || !strings.Contains(err.Error(), "it is private. Set Model.Preprocessing") {
+		t.Errorf("error %v, want the reason and the remedy", err)
+	}
+
+	elsewhere := c
+	elsewhere.Preprocess = Elsewhere
+	expect(t, call(start(t, elsewhere), "POST", inferPath, rawHouse), 200, "[14,0,1]")
+
+	c.Load = func([]byte) (Model, error) {
+		m, err := loadFactor([]byte("1 3"))
+		m.Preprocessing = houses()
+		return m, err
+	}
+	expect(t, call(start(t, c), "POST", inferPath, rawHouse), 200, "[2,0,105]")
 }
 
 func TestPreprocessRefusesFiles(t *testing.T) {

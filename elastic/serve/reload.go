@@ -76,10 +76,6 @@ func (s *Server) reload(ctx context.Context, file *modelfile.Watcher, settle tim
 	s.metrics.loads.Inc()
 	s.current.Store(v)
 	s.config.Logger.Info("loaded the model", zap.String("path", file.Path), zap.String("version", id))
-	if v.preprocessing == nil && hasScaling(contents) {
-		s.config.Logger.Warn("the model was trained with scaling, which this server does not apply: " +
-			"set Config.Preprocess to serve.InServer, or to serve.Elsewhere if your program or its clients scale the data")
-	}
 	if v.sampleTime > s.config.Target {
 		s.config.Logger.Warn("a forward pass with one row takes longer than the latency target",
 			zap.Duration("pass", v.sampleTime), zap.Duration("target", s.config.Target))

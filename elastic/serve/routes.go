@@ -88,8 +88,10 @@ func (s *Server) modelMetadata(w http.ResponseWriter, r *http.Request) {
 		"outputs":  v.signature.Outputs,
 	}
 	if v.preprocessing != nil {
-		metadata["preprocessing"] = v.preprocessing
 		metadata["preprocessing_applied"] = v.preprocesses
+	}
+	if v.preprocessing != nil && v.publishes {
+		metadata["preprocessing"] = v.preprocessing
 	}
 	writeJSON(w, http.StatusOK, metadata)
 }

@@ -84,6 +84,11 @@ type PixelRange struct {
 // A record is the stored form of a Preprocessing. A new field that changes a model's input needs a new version.
 type record struct {
 	Version int `json:"version"`
+
+	// IsAutomatic lets a server apply it without being asked to. Servers up to 0.7.0 never did, so the clients of a file
+	// from that time may scale their samples themselves.
+	IsAutomatic bool `json:"automatic,omitempty"`
+
 	Preprocessing
 }
 
@@ -115,13 +120,32 @@ func Of(metadata map[string]string) (*Preprocessing, error) {
 	return &r.Preprocessing, nil
 }
 
+// IsAutomatic reports whether the metadata of a file has a preprocessing that a server applies by default.
+func IsAutomatic(metadata map[string]string) bool {
+	var r record
+	return json.Unmarshal([]byte(metadata[Key]), &r) == nil && r.IsAutomatic
+}
+
+// Scales reports whether p changes numbers, so that a model computes wrong results unless p is applied exactly once.
+// p may be nil.
+func Scales(p *Preprocessing) bool {
+	if p == nil {
+		return false
+	}
+
+	isScaled := func(c Column) bool { return c.Origin != 0 || c.Scaling != Scaling{} }
+	return p.Pixels != PixelRange{} || len(p.Scaling)+len(p.Targets) > 0 || slices.ContainsFunc(p.Columns, isScaled)
+}
+
 // Record validates p, and returns the text that a file stores under Key.
-func (p *Preprocessing) Record() (string, error) {
+func (p *Preprocessing) Record() (string, error) { return p.encode(true) }
+
+func (p *Preprocessing) encode(isAutomatic bool) (string, error) {
 	if err := p.validate(); err != nil {
 		return "", fmt.Errorf("weights: invalid preprocessing: %w", err)
 	}
 
-	text, err := json.Marshal(record{recordVersion, *p})
+	text, err := json.Marshal(record{recordVersion, isAutomatic, *p})
 	if err != nil {
 		return "", fmt.Errorf("weights: the numbers of a preprocessing must be finite: %w", err)
 	}

@@ -1,12 +1,20 @@
 package weights
 
+import (
+	"fmt"
+	"os"
+	"sync"
+
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
+)
+
 // This file decides which preprocessing Write stores.
 
 // Preprocessed makes Write store the preprocessing of the model, or none if p is nil. For a set of package data, pass
 // set.Preprocessing(). Anyone who gets the file can read the categories and statistics in p.
 //
 // Without this option, tensors that Read has filled keep the preprocessing of their file as long as their values are
-// unchanged. So a model keeps it when it is converted to another Form.
+// unchanged. So a model keeps it when it is converted to another Form. The package comment describes other models.
 func Preprocessed(p *Preprocessing) Option {
 	return func(o *options) {
 		o.preprocessing = p
@@ -41,6 +49,33 @@ func (o options) notePreprocessing(model []Tensor) (err error) {
 	}
 	return err
 }
+
+// noteScaling is called after notePreprocessing. If that has found none, and the program uses scaled data, the file gets
+// the scaling of that data, or a mark that makes a server refuse it. The weights are written in any case.
+func (o options) noteScaling(path string) {
+	if o.notes[PreprocessingKey] != "" {
+		delete(o.notes, preprocessing.MissingKey) // the program may have copied the metadata of another file
+		return
+	}
+
+	record, reason := preprocessing.Process.Scaling()
+	switch {
+	case o.declared:
+		preprocessing.Process.MarkMissing(o.notes, "it was saved with weights.Preprocessed(nil)")
+	case record != "":
+		o.notes[PreprocessingKey] = record
+		delete(o.notes, preprocessing.MissingKey)
+	case reason != "":
+		o.notes[preprocessing.MissingKey] = reason
+		reportMissing.Do(func() {
+			fmt.Fprintf(os.Stderr, "weights: %s is saved without its scaling, so a server will refuse it: %s. "+
+				"Pass weights.Preprocessed, with the preprocessing or with nil\n", path, reason)
+		})
+	}
+}
+
+// reportMissing keeps a program that saves in every epoch from repeating the message.
+var reportMissing sync.Once
 
 // A lastRead describes the file from which a tensor was last filled. It is zero if that file had no preprocessing.
 type lastRead struct {

@@ -37,6 +37,11 @@
 // [PreprocessingOf] returns them. The methods Encode, Apply and Restore of the result convert rows of text, raw numbers
 // and outputs.
 //
+// Without that option, [Write] stores the preprocessing of the data that the program has opened with package data, if
+// that is scaled. It cannot if the program has opened sets that differ in it, if the data is private, or if the model
+// came from a file with a scaling and has changed since. It then marks the file, so that a server refuses it, and reports
+// that on standard error.
+//
 // Anyone who gets the file can read the categories and statistics, and differential privacy does not cover them.
 // With the scale data.Unit they reveal each column's minimum and maximum.
 //
@@ -66,6 +71,6 @@
 //
 // In files from other programs, Read also accepts I8 with one scale for the whole tensor, for each row,
 // for each column, or for equal groups within a row. It rejects zero points and block-wise scales. If the
-// shape of the scales is ambiguous, such as [n] for a matrix [n, n], Read assumes one scale for each row,
-// and reports that in Found.Doubts.
+// shape of the scales is ambiguous, such as [n] for a matrix [n, n], Read refuses the file, unless the option
+// [UsualScales] declares that they follow the rows.
 package weights

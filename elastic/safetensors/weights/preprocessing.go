@@ -22,5 +22,6 @@ type (
 
 // PreprocessingOf returns the preprocessing in the metadata of a file, such as Found.Metadata, or nil if there is none.
 func PreprocessingOf(metadata map[string]string) (*Preprocessing, error) {
+	preprocessing.Process.NoteDecoded()
 	return preprocessing.Of(metadata)
 }

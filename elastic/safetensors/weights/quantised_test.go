@@ -85,18 +85,25 @@ func TestScalesOfOthers(t *testing.T) {
 	}
 }
 
-// readWithDoubts reads the weight "w", whatever else the file has.
+// readWithDoubts reads the weight "w", whatever else the file has. It checks that one with doubts needs UsualScales.
 func readWithDoubts(t *testing.T, path string, shape []int) (w []float32, doubts []string) {
 	t.Helper()
 	w = make([]float32, safetensors.Tensor{Shape: shape}.Len())
-	found, err := Read(path, []Tensor{Of("w", w, shape...)}, Partly())
+	found, err := Read(path, []Tensor{Of("w", w, shape...)}, Partly(), UsualScales())
 	if err != nil {
 		t.Error(err)
+	}
+
+	plain := make([]float32, len(w))
+	_, err = Read(path, []Tensor{Of("w", plain, shape...)}, Partly())
+	isRefused := err != nil && strings.Contains(err.Error(), "weights.UsualScales") && slices.Max(plain) == 0
+	if isRefused != (found.Doubts != nil) {
+		t.Errorf("without UsualScales: %v, error %v; the doubts are %q", plain, err, found.Doubts)
 	}
 	return w, found.Doubts
 }
 
-// Scales with several meanings follow the rows, and Read reports the doubt.
+// Scales with several meanings follow the rows with UsualScales, and Read reports the doubt.
 func TestDoubtfulScales(t *testing.T) {
 	for _, tt := range []struct {
 		shape, scales []int

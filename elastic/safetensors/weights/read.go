@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/allreduce/codec"
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 )
 
@@ -62,6 +63,9 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		if err := p.fits(f, sources[i]); err != nil {
 			return found, err
 		}
+		if doubt := sources[i].doubt; doubt != "" && !o.usualScales {
+			return found, fmt.Errorf("%s has two readings: by the option weights.UsualScales, %s", f.Name(), doubt)
+		}
 	}
 	for i, p := range both {
 		if err := sources[i].fill(p.Tensor); err != nil {
@@ -77,6 +81,9 @@ func ReadFrom(f *safetensors.File, model []Tensor, opts ...Option) (Found, error
 		}
 	}
 	rememberRecord(both, found.Metadata[PreprocessingKey], len(model)+len(found.Unused))
+	if len(found.Missing)+len(found.Unused) == 0 {
+		preprocessing.Process.NoteModel(found.Metadata)
+	}
 	return found, nil
 }
 
@@ -92,8 +99,7 @@ type Found struct {
 	// Metadata is the metadata of the file, including the entries that Note has added.
 	Metadata map[string]string
 
-	// Doubts has a sentence for each weight that is ambiguous in the file, and was read in the most likely
-	// way. Show these sentences to the user.
+	// Doubts has a sentence for each weight that is ambiguous in the file. It is empty without the option UsualScales.
 	Doubts []string
 }
 

@@ -102,6 +102,7 @@ func Write(path string, model []Tensor, opts ...Option) error {
 	if err := o.notePreprocessing(model); err != nil {
 		return err
 	}
+	o.noteScaling(path)
 	if err := o.noteStatistics(placed); err != nil {
 		return err
 	}
@@ -118,13 +119,14 @@ func Write(path string, model []Tensor, opts ...Option) error {
 type Option func(*options)
 
 type options struct {
-	names      map[string]string
-	transposed []string
-	except     []string
-	vectors    bool
-	partly     bool
-	form       Form
-	notes      map[string]string
+	names       map[string]string
+	transposed  []string
+	except      []string
+	vectors     bool
+	partly      bool
+	usualScales bool
+	form        Form
+	notes       map[string]string
 
 	preprocessing *Preprocessing
 	declared      bool // Preprocessed was given, perhaps with nil
@@ -165,6 +167,10 @@ func Except(names ...string) Option {
 // Partly lets Read load only the weights that file and model have in common; there must be at
 // least one. Without it both must have the same set of weights.
 func Partly() Option { return func(o *options) { o.partly = true } }
+
+// UsualScales lets Read load quantised weights whose scales have several meanings, in the most common one: the scales
+// follow the rows, and multiply the integers. Found.Doubts lists these weights. Without it such a file is refused.
+func UsualScales() Option { return func(o *options) { o.usualScales = true } }
 
 // In makes Write store the weights in a smaller Form.
 func In(f Form) Option { return func(o *options) { o.form = f } }

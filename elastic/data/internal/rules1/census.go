@@ -23,6 +23,8 @@ type census struct {
 	fill   bool   // what is missing is no fault
 	like   *Table // whose columns these are; nil: its own
 
+	allowsUnknown bool // a text that like lacks
+
 	semicolons bool // stand between fields, so that points may stand between thousands
 
 	index      index
@@ -42,7 +44,7 @@ type remark struct {
 
 // empty returns a census of the same table that has read nothing.
 func (c *census) empty() *census {
-	e := &census{file: c.file, grammar: c.grammar, choice: c.choice, fields: c.fields, fill: c.fill, like: c.like, semicolons: c.semicolons}
+	e := &census{file: c.file, grammar: c.grammar, choice: c.choice, fields: c.fields, fill: c.fill, like: c.like, allowsUnknown: c.allowsUnknown, semicolons: c.semicolons}
 	e.labels.seen = make(map[string]*class)
 	e.tallies = make([]*tally, len(c.columns))
 	for i, column := range c.columns {
@@ -94,6 +96,9 @@ func (c *census) look(fields []string, end int64) error {
 		}
 		if err != nil && !(c.fill && errors.Is(err, errMissing)) {
 			return c.explain(err, column.name, text)
+		}
+		if err == nil && column.texts != nil && c.like != nil && !c.allowsUnknown && !column.texts.has(text) {
+			return fmt.Errorf("column %s has %.40q, which %s lacks: correct it, or set Options.AllowUnknown to encode it as all zeros", column.name, text, c.like.file.Name)
 		}
 	}
 	switch {

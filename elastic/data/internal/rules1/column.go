@@ -33,6 +33,12 @@ const (
 	fewTexts  = 10  // may all be different
 )
 
+func (v *vocabulary) has(s string) bool {
+	_, isWritten := v.place[s]
+	_, isNamed := v.place[className(s)]
+	return isWritten || isNamed
+}
+
 // write lets x, with a number for each text, be 1 for s. A text that is not known has no 1.
 func (v *vocabulary) write(s string, x []float32) {
 	clear(x)

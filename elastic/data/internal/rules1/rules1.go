@@ -28,6 +28,7 @@ type Options struct {
 	Numbers, Fill           bool
 	Columns, Without, Texts []string
 	Like                    *Table
+	AllowUnknown            bool
 }
 
 // A Table is a file that was checked and indexed.

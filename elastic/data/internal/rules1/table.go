@@ -73,7 +73,7 @@ func (t *Table) learn(o Options) error {
 		return err
 	}
 	as, _ := t.grammar.(dialect)
-	c := &census{file: t.file, grammar: t.grammar, fields: usual(rows), choice: t.chosen, fill: o.Fill, like: o.Like, semicolons: as.comma == ';'}
+	c := &census{file: t.file, grammar: t.grammar, fields: usual(rows), choice: t.chosen, fill: o.Fill, like: o.Like, allowsUnknown: o.AllowUnknown, semicolons: as.comma == ';'}
 	c = c.empty()
 	start := int64(len(head) - len(bytes.TrimPrefix(head, mark)))
 	if err := c.read(start, t.file.Size, skip); err != nil {
