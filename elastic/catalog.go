@@ -4,8 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
+	"github.com/ringrun/ringrun/elastic/internal/preprocessing"
 )
 
 // This file lets a tool read the weights in a checkpoint without the program that wrote it. A saved state has the
@@ -70,8 +73,11 @@ func CatalogsOf(s State) ([]Catalog, error) {
 // encodeCatalogs returns the value of checkpoint.Header.Catalogs.
 func encodeCatalogs(s State) (json.RawMessage, error) {
 	catalogs, err := CatalogsOf(s)
-	if err != nil || len(catalogs) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if catalogs = withMissingScaling(catalogs); len(catalogs) == 0 {
+		return nil, nil
 	}
 
 	encoded, err := json.Marshal(catalogs)
@@ -79,6 +85,22 @@ func encodeCatalogs(s State) (json.RawMessage, error) {
 		return nil, fmt.Errorf("their description has %d bytes, but the limit is %d", len(encoded), checkpoint.MaxCatalogs)
 	}
 	return encoded, err
+}
+
+// withMissingScaling marks the models of a program that uses scaled data, so that a server refuses their exported weights.
+func withMissingScaling(catalogs []Catalog) []Catalog {
+	mark := func(metadata map[string]string) map[string]string {
+		return preprocessing.Process.MarkMissing(maps.Clone(metadata), "it was exported from a checkpoint")
+	}
+	if metadata := mark(nil); len(catalogs) == 0 && metadata != nil {
+		return []Catalog{{Metadata: metadata}}
+	}
+
+	catalogs = slices.Clone(catalogs)
+	for i := range catalogs {
+		catalogs[i].Metadata = mark(catalogs[i].Metadata)
+	}
+	return catalogs
 }
 
 // CheckpointFile is for tools: it is an open checkpoint whose checksum is right.

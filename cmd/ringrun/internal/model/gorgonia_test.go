@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/saved"
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/data"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/ringrun/ringrun/elastic/safetensors/weights"
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
@@ -141,6 +144,38 @@ func TestGorgoniaFilesAgree(t *testing.T) {
 					expectLoads(t, path, trained, newNormNet(t, dtype, 7), G.EvalMode())
 				}
 			})
+		}
+	}
+}
+
+// TestExportLacksScaling runs in a process of its own, since the data set affects all later files of its process.
+func TestExportLacksScaling(t *testing.T) {
+	if os.Getenv("TEST_SCALED_DATA") == "" {
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestExportLacksScaling$")
+		cmd.Env = append(os.Environ(), "TEST_SCALED_DATA=1")
+		if output, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, output)
+		}
+		return
+	}
+
+	sample := func(i int) (x, y []float32, err error) { return []float32{float32(i)}, nil, nil }
+	_, err := data.Func(3, sample, data.Options{Scale: data.Standard})
+	must(t, err)
+
+	for name, train := range trainers {
+		dir := t.TempDir()
+		folder, written, exported := filepath.Join(dir, "saved"), filepath.Join(dir, "written"), filepath.Join(dir, "exported")
+		t.Setenv("RINGRUN_CHECKPOINT_DIR", folder)
+		trained := newNormNet(t, tensor.Float32, 5).derive(t)
+		train(t, trained, written)
+		must(t, export(io.Discard, folder, exported, saved.Options{}))
+
+		for path, key := range map[string]string{written: weights.PreprocessingKey, exported: "ringrun.preprocessing_missing"} {
+			found, err := weights.Read(path, trained.weights(t))
+			if err != nil || found.Metadata[key] == "" {
+				t.Errorf("%s: %s has the metadata %v, error %v; want %s", name, path, found.Metadata, err, key)
+			}
 		}
 	}
 }

@@ -67,9 +67,14 @@ func (m *Model) read(f *elastic.CheckpointFile, models []storedModel, o Options)
 			}
 
 			var notes []string
+			stored := catalog.Metadata
 			catalog, notes = inferCatalog(values, isOfScript(f.Digest))
 			m.Notes = append(m.Notes, notes...)
 			catalog.Metadata = untrainedMetadata(catalog.Entries, values, o.Prefix)
+			if len(stored) > 0 {
+				maps.Copy(stored, catalog.Metadata)
+				catalog.Metadata = stored
+			}
 		} else if len(f.Annex) > 0 && isOfScript(f.Digest) {
 			if catalog.Entries, values, err = withAnnex(f, catalog.Entries, values); err != nil {
 				return err
