@@ -441,7 +441,7 @@ func TestUnusedLayerIsNotRead(t *testing.T) {
 	}
 }
 
-// Flat scales of a square matrix are those of its rows, and -predict reports the doubt.
+// Flat scales of a square matrix may be those of its rows or of its columns.
 func TestFlatScalesOfASquareLayer(t *testing.T) {
 	t.Parallel()
 	layers := sineLayers(classes, classes)
@@ -457,14 +457,12 @@ func TestFlatScalesOfASquareLayer(t *testing.T) {
 		safetensors.Of("2.weight", integers, classes, classes),
 		safetensors.Of("2.weight_scale", scales),
 		safetensors.Of("2.bias", layers[1].bias))...)
-	agrees(t, path, layers)
 
 	table := filepath.Join(t.TempDir(), "digits.csv")
 	writeTable(t, table, generate(9, 0, 3))
-	var stderr bytes.Buffer
-	err := run(t.Context(), []string{"-load", path, "-predict", table}, io.Discard, &stderr)
-	if want := `"2.weight" I8 [10 10] is read with one scale for each row`; err != nil || !strings.Contains(stderr.String(), want) {
-		t.Errorf("error %v, and on stderr %q; want %q", err, &stderr, want)
+	err := run(t.Context(), []string{"-load", path, "-predict", table}, io.Discard, io.Discard)
+	if want := `the shape of "2.weight_scale" F32 [10] is ambiguous`; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("error %v, want %q", err, want)
 	}
 }
 
