@@ -34,24 +34,36 @@ type Finder struct {
 func (f *Finder) ask(ctx context.Context) ([]Host, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, FindWait, fmt.Errorf("no answer within %v", FindWait))
 	defer cancel()
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+
 	cmd := exec.CommandContext(ctx, "sh", "-c", f.Script)
 	cmd.Dir = f.Dir
-	var stdout, stderr limited
+	stdout := limited{overflow: func() { stop(errLongAnswer) }}
+	stderr := limited{overflow: func() {}}
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := proc.RunGuarded(cmd, f.Guard); err != nil {
-		return nil, proc.FailureCause(ctx, err, stderr)
+		return nil, proc.FailureCause(ctx, err, stderr.text)
 	}
-	if len(stdout) > maxAnswer {
-		return nil, fmt.Errorf("the script printed more than %d bytes", maxAnswer)
+	if len(stdout.text) > maxAnswer {
+		return nil, errLongAnswer
 	}
-	return parseHostLines(string(stdout))
+	return parseHostLines(string(stdout.text))
 }
 
-// limited is a buffer that keeps at most maxAnswer+1 bytes, enough to detect an overflow.
-type limited []byte
+var errLongAnswer = fmt.Errorf("the script printed more than %d bytes: it must print each host once, and exit", maxAnswer)
+
+// limited is a buffer that keeps at most maxAnswer+1 bytes. It calls overflow once it has that many.
+type limited struct {
+	text     []byte
+	overflow func()
+}
 
 func (l *limited) Write(p []byte) (int, error) {
-	*l = append(*l, p[:min(len(p), maxAnswer+1-len(*l))]...)
+	l.text = append(l.text, p[:min(len(p), maxAnswer+1-len(l.text))]...)
+	if len(l.text) > maxAnswer {
+		l.overflow()
+	}
 	return len(p), nil
 }
 

@@ -144,8 +144,8 @@ func TestParseListen(t *testing.T) {
 
 // A script that prints without end does not fill the memory.
 func TestAnswerIsLimited(t *testing.T) {
-	var l limited
-	if _, err := io.Copy(&l, io.LimitReader(rand.Reader, 3*maxAnswer)); err != nil || len(l) != maxAnswer+1 {
-		t.Errorf("%d bytes are kept, %v; want %d", len(l), err, maxAnswer+1)
+	l := limited{overflow: func() {}}
+	if _, err := io.Copy(&l, io.LimitReader(rand.Reader, 3*maxAnswer)); err != nil || len(l.text) != maxAnswer+1 {
+		t.Errorf("%d bytes are kept, %v; want %d", len(l.text), err, maxAnswer+1)
 	}
 }
