@@ -163,19 +163,66 @@ func readRecording(path string) (r recording, err error) {
 	return r, nil
 }
 
+// Limits on what is read as an audit. A regular file with records may have any size, since a run may be long.
+const (
+	maxAuditLine  = 64 << 20 // as in elastic.CheckAudit
+	maxAuditGap   = 16 << 20 // bytes between two records
+	maxPipedAudit = 256 << 20
+)
+
 // readUnzipped returns the text of a file. cut reports that it is gzipped, and ends too early.
 func readUnzipped(path string) (text []byte, cut bool, err error) {
-	if text, err = os.ReadFile(path); err != nil {
+	file, err := os.Open(path)
+	if err != nil {
 		return nil, false, err
 	}
-	if z, err := gzip.NewReader(bytes.NewReader(text)); err == nil {
-		text, err = io.ReadAll(z)
-		if cut = err == io.ErrUnexpectedEOF; err != nil && !cut {
+	defer file.Close()
+
+	limit := math.MaxInt
+	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
+		limit = maxPipedAudit
+	}
+
+	buffered := bufio.NewReader(file)
+	var unzipped io.Reader = buffered
+	if magic, _ := buffered.Peek(2); string(magic) == "\x1f\x8b" { // the next read reports an error
+		if unzipped, err = gzip.NewReader(buffered); err != nil {
 			return nil, false, fmt.Errorf("%s: %w", path, err)
 		}
 	}
-	text, err = io.ReadAll(input.Reader(bytes.NewReader(text)))
-	return text, cut, err
+
+	text, err = readRecordLines(input.Reader(unzipped), limit)
+	if cut = err == io.ErrUnexpectedEOF; err != nil && !cut {
+		return nil, false, fmt.Errorf("%s: %w", path, err)
+	}
+	return text, cut, nil
+}
+
+// readRecordLines reads up to limit bytes. It stops early if they are not records, so that a wrong file is not read to its end.
+func readRecordLines(r io.Reader, limit int) (text []byte, err error) {
+	const remedy = "name a file that a run has written with -audit"
+
+	lines := bufio.NewScanner(r)
+	lines.Buffer(nil, maxAuditLine)
+	endOfRecords := 0
+	for lines.Scan() {
+		text = append(append(text, lines.Bytes()...), '\n')
+		if bytes.Contains(lines.Bytes(), []byte(`"kind"`)) {
+			endOfRecords = len(text)
+		}
+
+		switch {
+		case len(text)-endOfRecords > maxAuditGap:
+			return nil, fmt.Errorf("it has over %d MB without a record: %s", maxAuditGap>>20, remedy)
+		case len(text) > limit:
+			return nil, fmt.Errorf("it is not a regular file, and has over %d MB: save the records in a file first", limit>>20)
+		}
+	}
+
+	if lines.Err() == bufio.ErrTooLong {
+		return nil, fmt.Errorf("it has a line of over %d MB: %s", maxAuditLine>>20, remedy)
+	}
+	return text, lines.Err()
 }
 
 // readReplay reads the file of -replay, and sets the shares by which its run has divided each step.

@@ -3,6 +3,8 @@ package launcher
 import (
 	"bytes"
 	"compress/gzip"
+	"io"
+	"math"
 	"strings"
 	"testing"
 
@@ -39,6 +41,28 @@ func TestReplayReadsGoodLines(t *testing.T) {
 	damaged := checks.TempFile(t, firstView+tornStep+"\n"+firstStep, 0o600)
 	if _, err := readOptions(t, "program: true", "-replay", damaged); err == nil || !strings.Contains(err.Error(), "line 2") {
 		t.Errorf("a line that is damaged within a run: %v", err)
+	}
+}
+
+// An endless reader repeats its text.
+type endless string
+
+func (e endless) Read(b []byte) (n int, err error) {
+	for n < len(b) {
+		n += copy(b[n:], e)
+	}
+	return n, nil
+}
+
+func TestEndlessAuditIsRefused(t *testing.T) {
+	if err := checkAudit(io.Discard, []string{"/dev/zero"}); err == nil || !strings.Contains(err.Error(), "/dev/zero: it has a line of over 64 MB") {
+		t.Errorf("zeros: %v", err)
+	}
+	if _, err := readRecordLines(endless("1,2,3,a row of a table\n"), math.MaxInt); err == nil || !strings.Contains(err.Error(), "16 MB without a record") {
+		t.Errorf("a table: %v", err)
+	}
+	if _, err := readRecordLines(endless(firstStep), 1<<20); err == nil || !strings.Contains(err.Error(), "over 1 MB: save the records") {
+		t.Errorf("records from a pipe: %v", err)
 	}
 }
 
