@@ -33,6 +33,8 @@ type savedVariable struct {
 	// label describes it for people and for ringrun model.
 	label              string
 	elements, gradient pieces
+	// isCopyOfWeight is set in a loaded state if it began with the values of a weight, as a target network does.
+	isCopyOfWeight bool
 	// source is the variable of this process from which it was taken, or nil.
 	source *variable
 }
@@ -135,6 +137,17 @@ func (vs *variables) save(v *variable, hasOwnInputs bool) (saved savedVariable, 
 	return saved, true
 }
 
+// markCopies sets isCopyOfWeight. Such a copy differs between processes whenever their first weights do.
+func markCopies(all []savedVariable) {
+	isOfWeight := map[uint64]bool{}
+	for _, v := range all {
+		isOfWeight[v.First] = isOfWeight[v.First] || v.Role == weightRole
+	}
+	for i, v := range all {
+		all[i].isCopyOfWeight = v.First != 0 && isOfWeight[v.First]
+	}
+}
+
 // accumulated returns the memory of a gradient to which the next pass would add, or nil if that is zero.
 func (v *variable) accumulated() []byte {
 	node := v.liveNode()
@@ -159,7 +172,7 @@ func (vs *variables) set(v *variable, saved savedVariable) error {
 	}
 
 	// A variable of a later graph may follow from the training, and so may any once this process has run the body.
-	if !saved.IsNeeded && v.Role == otherRole && !saved.IsLate && !v.IsLate && vs.steps == 0 {
+	if !saved.IsNeeded && !saved.isCopyOfWeight && v.Role == otherRole && !saved.IsLate && !v.IsLate && vs.steps == 0 {
 		vs.replaced = append(vs.replaced, saved.label)
 	}
 
