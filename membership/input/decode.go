@@ -90,6 +90,20 @@ func (newlines) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err erro
 	return nDst, nSrc, nil
 }
 
+// LongLines returns [bufio.ScanLines] for one Scanner whose lines may have megabytes. ScanLines alone searches the whole
+// line again after each read, and [Reader] returns only a few kilobytes at a time.
+func LongLines() bufio.SplitFunc {
+	searched := 0
+	return func(data []byte, atEOF bool) (int, []byte, error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	}
+}
+
 // ErrNotText reports a NUL, or a byte that is not valid in the encoding. Its text ends with the remedy.
 var ErrNotText = errors.New("has bytes that are not text: save the file as UTF-8")
 
