@@ -167,6 +167,7 @@ func readAudit(files []io.Reader) ([]*auditChecker, error) {
 	for _, f := range files {
 		lines := bufio.NewScanner(input.Reader(f))
 		lines.Buffer(nil, 64<<20)
+		lines.Split(input.LongLines())
 		for n := 1; lines.Scan(); n++ {
 			if len(bytes.TrimSpace(lines.Bytes())) == 0 {
 				continue

@@ -204,6 +204,7 @@ func readRecordLines(r io.Reader, limit int) (text []byte, err error) {
 
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxAuditLine)
+	lines.Split(input.LongLines())
 	endOfRecords := 0
 	for lines.Scan() {
 		text = append(append(text, lines.Bytes()...), '\n')
