@@ -156,5 +156,8 @@ func TestBridgeSavesPreprocessing(t *testing.T) {
 		if got, err := weights.PreprocessingOf(found.Metadata); err != nil || !reflect.DeepEqual(got, tt.want) {
 			t.Errorf("%s: got %+v, error %v; want %+v", tt.name, got, err, tt.want)
 		}
+		if isAutomatic := preprocessing.IsAutomatic(found.Metadata); isAutomatic != (tt.want != nil) {
+			t.Errorf("%s: a server applies it by default: %t", tt.name, isAutomatic)
+		}
 	}
 }
