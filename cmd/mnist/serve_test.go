@@ -48,7 +48,7 @@ func randomModelFile(t *testing.T, sh shape, form string) string {
 	must(t, err)
 	opts, _ := matching(sh.layers(), sh.layers())
 	path := filepath.Join(t.TempDir(), "m.safetensors")
-	must(t, weights.Write(path, tensors, append(opts, weights.In(parsed))...))
+	must(t, weights.Write(path, tensors, append(opts, weights.In(parsed), weights.Preprocessed(nil))...))
 	return path
 }
 
