@@ -28,7 +28,6 @@
 //	protocol.go             the connection to each peer
 //	tape.go                 the weights of the first run, from which the others continue
 //	files.go, results.go    the files that a run leaves, and which of them count
-//	editable.go             the editable installs that a script imports from
 //	verdict.go              the verdict on a trial; package compare has its arithmetic
 //	report.go, words.go, progress.go   the output
 //	kill.go                 one run with a kill, for ringrun doctor -devices
@@ -42,6 +41,8 @@ import (
 	"slices"
 
 	"github.com/ringrun/ringrun/cmd/internal/cmdline"
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/confined"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/launcher"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -54,8 +55,8 @@ const description = `Runs PROG on this host with one peer, with two peers, with 
 It compares the weights and the declared state after every step, and the files that are left. PROG is a Go program, or a
 script with Replica, with ringrun.join or for -elastic, and needs no change.
 
-Each run works in a scratch copy of this directory and of what its links and editable installs lead to, and has its own
-checkpoints and privacy budgets. Other paths and outside services are not protected.`
+The runs change none of your files, wherever the program writes: a write goes to a scratch copy, or is denied. On a host
+that can do neither, the check refuses to begin. Outside services, such as an experiment tracker, see each run.`
 
 const exitStatus = "The exit status is 0 if all runs are the same, 1 if one is different, 2 for a mistake on the command line, " +
 	"and 3 if the check cannot tell."
@@ -66,15 +67,11 @@ type options struct {
 	// steps is 0 by default, and accumulate without -elastic.
 	steps, accumulate int
 	isElastic, asJSON bool
-
-	// installs are the folders of the editable installs that have been found, if protectsInstalls is set.
-	protectsInstalls bool
-	installs         []string
 }
 
 // Command returns ringrun check.
 func Command() *cli.Command {
-	o := &options{protectsInstalls: true}
+	o := new(options)
 	return &cli.Command{
 		Name: "check", Usage: "verify that a program trains the same model with more peers, and through failures",
 		ArgsUsage: "PROG [arguments of PROG]", Description: description, StopOnNthArg: new(1),
@@ -146,30 +143,20 @@ func (o *options) check(ctx context.Context, program remote.Program) (*Report, e
 	}
 	o.command = slices.Concat([]string{executable}, o.command[1:])
 
-	out.Note("each run works in a scratch copy of this directory, with the targets of its links; other paths and outside services are not protected")
-	for {
-		report, err := o.checkOnce(ctx, out)
-		folder, isUnprotected := errors.AsType[unprotectedError](err)
-		if !isUnprotected || slices.Contains(o.installs, string(folder)) {
-			return report, err
-		}
-		out.Note("the program imports from an editable install, so the check begins again with a scratch copy of %s too", string(folder))
-		o.installs = append(o.installs, string(folder))
+	space, err := scratch.New(ctx, ".", confined.OwnCache()...)
+	if err != nil {
+		return nil, err
 	}
-}
-
-func (o *options) checkOnce(ctx context.Context, out *console.Printer) (*Report, error) {
-	c, err := newChecker(ctx, ".", *o, newProgress(os.Stderr))
+	c, err := newChecker(space, *o, newProgress(os.Stderr))
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
 
-	for _, text := range c.space.Notes() {
-		out.Note("%s", text)
+	if space.IsCopy() {
+		out.Note("the runs work in a copy of this directory; a write elsewhere may be denied, and its file is then not compared")
 	}
-	report := c.check(ctx)
-	return report, c.unprotected
+	return c.check(ctx), nil
 }
 
 // build compiles Go code once, in its own folder, where the relative paths of its go.mod are right.

@@ -15,14 +15,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/torchfile"
 	"github.com/ringrun/ringrun/elastic/safetensors"
 	"github.com/zeebo/xxh3"
 )
 
-// files are those that a run has written, by their paths in the folder.
+// files are those that a run has written, by their paths from the folder.
 type files map[string]*file
 
 // A file is what the check keeps of one.
@@ -42,8 +42,9 @@ const (
 	mostJSONBytes = 64 << 20
 )
 
-// notResults matches the files that Python and ringrun write for themselves.
-var notResults = regexp.MustCompile(`(^|/)(__pycache__/|\.cache/|\.ringrun-)`)
+// notResults matches the files that Python and ringrun write for themselves. Outside the folder it also matches hidden paths,
+// where libraries keep caches and settings.
+var notResults = regexp.MustCompile(`(^|/)(__pycache__/|\.cache/|\.ringrun-)|^\.\./(.*/)?\.[^.]`)
 
 func readFiles(ctx context.Context, space *scratch.Space) (files, error) {
 	written, err := space.Written()

@@ -7,13 +7,18 @@ import (
 	"os"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 )
 
-// RunWithKill is the trial with a kill on its own, for a program that judges its result itself. It runs a command on some
-// peers in a scratch copy of folder, replaces the first peer in a step, and returns the contents of the written files.
+// RunWithKill is the trial with a kill on its own, for a program of ringrun's that judges its result itself. It runs a command
+// on some peers in a scratch copy of folder, replaces the first peer in a step, and returns the contents of the written files.
 func RunWithKill(ctx context.Context, folder string, command []string, peers, step int) (map[string][]byte, error) {
-	c, err := newChecker(ctx, folder, options{command: command, steps: math.MaxInt}, silentProgress())
+	space, err := scratch.NewForOwnProgram(ctx, folder)
+	if err != nil {
+		return nil, err
+	}
+	c, err := newChecker(space, options{command: command, steps: math.MaxInt}, silentProgress())
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 )
 
 // A process is a launcher (see launch.go) as the check sees it, with the connections of its peers.
@@ -45,7 +45,7 @@ func startProcess(space *scratch.Space, command []string, j job) (p *process, er
 	}
 
 	p.cmd = space.Command(self, append([]string{"_trial"}, command...)...)
-	p.cmd.Env = append(trialEnv(p.cmd.Env, j.Dir), "TMPDIR="+tempOf(space))
+	p.cmd.Env = trialEnv(p.cmd.Env, j.Dir)
 	p.cmd.SysProcAttr.Setpgid = true // Ctrl-C must not let the workers save
 	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
 	p.cmd.WaitDelay = endTime
@@ -88,28 +88,6 @@ func trialEnv(env []string, dir string) []string {
 		return strings.HasPrefix(variable, "RINGRUN_") && !strings.HasPrefix(variable, "RINGRUN_TABLE_RULES=")
 	})
 	return append(env, "XDG_STATE_HOME="+dir, "XDG_RUNTIME_DIR="+dir)
-}
-
-func tempOf(space *scratch.Space) string { return filepath.Join(space.Dir(), "tmp") }
-
-// mirrorTemp creates the TMPDIR of the runs, whose killed workers cannot remove their temporary files. It has links to what
-// the user's has, which may be the data.
-func mirrorTemp(space *scratch.Space) error {
-	original, err := filepath.Abs(os.TempDir())
-	if err != nil {
-		return err
-	}
-	if err := os.Mkdir(tempOf(space), 0o700); err != nil {
-		return err
-	}
-
-	entries, _ := os.ReadDir(original) // without any there is nothing to link
-	for _, e := range entries {
-		if err := os.Symlink(filepath.Join(original, e.Name()), filepath.Join(tempOf(space), e.Name())); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func (p *process) readNews(pipe *os.File) {

@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,7 +42,7 @@ type runner struct {
 func (c *checker) execute(ctx context.Context, p plan) *run {
 	r := &runner{checker: c, run: &run{plan: p, trainings: map[int]int{}, sets: map[string]bool{}}, dir: filepath.Join(c.space.Dir(), "run")}
 	r.Starts = map[int]compare.Snapshot{}
-	if r.err = cmp.Or(context.Cause(ctx), c.unprotected); r.err == nil {
+	if r.err = context.Cause(ctx); r.err == nil {
 		c.progress.begin(p.title())
 		r.err = r.launchAll(ctx)
 	}
@@ -54,14 +53,10 @@ func (r *runner) launchAll(ctx context.Context) error {
 	if err := r.prepareFolders(ctx); err != nil {
 		return err
 	}
-	if err := r.writeProtected(); err != nil {
-		return err
-	}
 
 	for i := 0; ; i++ {
-		err := r.launch(ctx, i)
-		if r.unprotected = r.readUnprotected(); r.unprotected != nil || err != nil {
-			return cmp.Or(r.unprotected, err)
+		if err := r.launch(ctx, i); err != nil {
+			return err
 		}
 
 		written, err := readFiles(ctx, r.space)

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/scratch"
 )
 
 // The names of the trials are in the JSON report, and must not change.
@@ -42,23 +42,12 @@ type checker struct {
 	nudged map[*run]*run
 	// needsItsSize is set if a script cannot be judged by micro-batches of another size.
 	needsItsSize bool
-
-	// unprotected is set once a worker has found an editable install outside the scratch copy. No further run begins then.
-	unprotected error
 }
 
-// newChecker prepares the scratch copy of a folder. The caller must call close.
-func newChecker(ctx context.Context, folder string, o options, p *progress) (*checker, error) {
-	space, err := scratch.New(ctx, folder, o.installs...)
-	if err != nil {
-		return nil, err
-	}
-
+// newChecker takes over space. The caller must call close.
+func newChecker(space *scratch.Space, o options, p *progress) (_ *checker, err error) {
 	c := &checker{options: o, space: space, progress: p, nudged: map[*run]*run{}}
 	c.tape, err = newTape(filepath.Join(space.Dir(), "weights"))
-	if err == nil {
-		err = mirrorTemp(space)
-	}
 	if err != nil {
 		c.close()
 		return nil, err

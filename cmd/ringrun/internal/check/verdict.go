@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/check/compare"
 )
 
@@ -195,7 +196,11 @@ func same(r *run, gaps *compare.Comparison) Trial {
 }
 
 func unknown(r *run, why string) Trial {
-	return Trial{Name: r.name, Verdict: Unknown, Detail: why, output: r.outputOfError()}
+	t := Trial{Name: r.name, Verdict: Unknown, Detail: why, output: r.outputOfError()}
+	if r.err != nil {
+		t.Advice = scratch.Explain(why + strings.Join(t.output, "\n"))
+	}
+	return t
 }
 
 func (c *checker) different(t trial, e evidence) Trial {
@@ -209,7 +214,7 @@ func (c *checker) different(t trial, e evidence) Trial {
 	for _, f := range e.files {
 		verdict.Files = append(verdict.Files, f.path)
 	}
-	verdict.Advice = c.adviceFor(t.run, verdict.Step)
+	verdict.Advice = cmp.Or(scratch.Explain(strings.Join(verdict.output, "\n")), c.adviceFor(t.run, verdict.Step))
 	return verdict
 }
 

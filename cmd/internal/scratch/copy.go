@@ -3,6 +3,7 @@ package scratch
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -16,20 +17,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A realCopy keeps the copy of each path at mirror+path. The ancestors of the places are mirrored too, with links to
+// A realCopy keeps the copy of each path at mirror+path. The ancestors of what it copies are mirrored too, with links to
 // their other entries, so that paths such as ../data work.
 type realCopy struct {
 	layout
-	mirror    string
-	ancestors map[string]bool
-
-	// leftOut has the names of the places that only their permissions protect.
-	leftOut []string
+	mirror string
 
 	// plan describes the mirror after the last reset, and stamps the files that were copied into it.
 	// The keys of both are the original paths.
 	plan   plan
 	stamps map[string]stamp
+	// places are the folder, and the targets of its links that were copied.
+	places places
 }
 
 // A stamp changes whenever its file is changed or replaced.
@@ -40,45 +39,22 @@ type stamp struct {
 	modified, changed unix.Timespec
 }
 
-func openCopy(ctx context.Context, l layout) (method, error) {
-	c := newCopy(l)
-	err := c.reset(ctx)
-
-	// Root can write any file, but still needs a way to mark data as too large to copy.
-	if errors.Is(err, errTooLarge) {
-		isReadOnly := func(p *place) bool { return !p.hasWriteBits }
-		leftOut := l.places.names(isReadOnly)
-		if len(leftOut) == 0 {
-			return nil, err
-		}
-
-		l.places = maps.Clone(l.places)
-		maps.DeleteFunc(l.places, func(_ string, p *place) bool { return isReadOnly(p) })
-		c = newCopy(l)
-		c.leftOut = leftOut
-		err = c.reset(ctx)
+// newCopy copies the folder of l into mirror.
+func newCopy(ctx context.Context, l layout, mirror string) (*realCopy, error) {
+	if l.Folder == "/" {
+		return nil, errors.New("the program needs a scratch copy of its directory, which is /: work in a folder that holds only your project")
 	}
-	if err != nil {
-		return nil, err
+
+	c := &realCopy{layout: l, mirror: mirror, stamps: map[string]stamp{}}
+	if err := c.reset(ctx); err != nil {
+		return nil, fmt.Errorf("make a scratch copy of %s in %s, which TMPDIR can move: %w", l.Folder, l.Root, err)
 	}
 	return c, nil
 }
 
-func newCopy(l layout) *realCopy {
-	c := &realCopy{layout: l, mirror: filepath.Join(l.root, "copy"), ancestors: map[string]bool{}, stamps: map[string]stamp{}}
-	for path := range l.places {
-		for path != "/" {
-			path = filepath.Dir(path)
-			c.ancestors[path] = true
-		}
-	}
-	return c
-}
-
-func (c *realCopy) prefix() string { return c.mirror }
-
+// redirect changes cmd, so that it works in the copy.
 func (c *realCopy) redirect(cmd *exec.Cmd) {
-	cmd.Dir = c.mirror + c.folder
+	cmd.Dir = c.mirror + c.Folder
 	cmd.Path = c.rewrite(cmd.Path)
 	for i, arg := range cmd.Args {
 		cmd.Args[i] = c.rewrite(arg)
@@ -100,14 +76,14 @@ func (c *realCopy) written() (map[string]string, error) {
 }
 
 func (c *realCopy) reset(ctx context.Context) error {
-	next, err := c.survey(ctx)
+	next, copied, err := planCopy(ctx, c.layout, c.mirror)
 	if err != nil {
 		return err
 	}
 	if err := c.prune(next); err != nil {
 		return err
 	}
-	c.plan = next
+	c.plan, c.places = next, copied
 
 	paths := slices.Sorted(maps.Keys(c.plan))
 	for _, path := range paths {
@@ -125,23 +101,6 @@ func (c *realCopy) reset(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-func (c *realCopy) notes() []string {
-	notes := []string{"Absolute paths into the folder are protected only in arguments and environment variables, not in code or configuration files."}
-
-	shared := slices.Clone(c.leftOut)
-	for path, item := range c.plan {
-		if item.unprotected {
-			_, name := c.places.find(path)
-			shared = append(shared, name)
-		}
-	}
-	if len(shared) > 0 {
-		slices.Sort(shared)
-		notes = append(notes, "These directories are not copied, and so not protected: "+strings.Join(shared, ", ")+".")
-	}
-	return notes
 }
 
 // isUntouched reports whether a file in the mirror is still as it was copied.
@@ -202,7 +161,7 @@ func (c *realCopy) restore(ctx context.Context, original string) error {
 
 	err := copyFile(ctx, original, path, item.clonable)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // another process has removed the original since the survey
+		return nil // another process has removed the original since the plan was made
 	}
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 // separators can stand around a path in an argument or a variable, as in --out=/a or PYTHONPATH=/a:/b.
 const separators = "=:,;@<>[]\"' \n"
 
-// rewrite makes the absolute paths in text that lead into a place lead into the copy.
+// rewrite makes the absolute paths in text that lead into a place lead into the copy. The barrier would deny writes to them.
 func (c *realCopy) rewrite(text string) string {
 	var result strings.Builder
 	for i := 0; i < len(text); {
