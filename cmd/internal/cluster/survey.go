@@ -41,6 +41,9 @@ type Survey struct {
 	Transport string `json:"transport"`
 	Local     int    `json:"local"`
 
+	// CanConfine is set by a launcher that keeps a study from changing files; see scratch.RequestEnv.
+	CanConfine bool `json:"can_confine"`
+
 	// ProgramWords is the number of arguments from PROG on.
 	ProgramWords int `json:"program_words"`
 }
@@ -51,8 +54,8 @@ type Host struct {
 	Slots int    `json:"slots"`
 }
 
-// ErrOlderLauncher reports a ringrun that lacks the SurveyCommand.
-var ErrOlderLauncher = errors.New("this ringrun is older than ringbench, and cannot measure the links between hosts: install both from the same source")
+// ErrOlderLauncher reports a ringrun that lacks the SurveyCommand, or a part of its answer.
+var ErrOlderLauncher = errors.New("this ringrun is older than ringbench: install both from the same source")
 
 var launcherPrefix = regexp.MustCompile(`(?m)^ringrun: `)
 

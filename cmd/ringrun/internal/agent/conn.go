@@ -19,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/confined"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
@@ -110,7 +111,7 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	if h.Local {
 		err = launch(exec.Command(self, "_agent", prog))
 	} else {
-		script := "exec " + proc.Quote(self) + " _agent " + proc.Quote(self) + " " + proc.Quote(prog) + " " + proc.Quote(data.Sent())
+		script := confined.ShellPrefix() + "exec " + proc.Quote(self) + " _agent " + proc.Quote(self) + " " + proc.Quote(prog) + " " + proc.Quote(data.Sent())
 		err = r.Login.Try(ctx, func() (*exec.Cmd, string, error) {
 			cmd := r.Login.Command(context.WithoutCancel(ctx), script)
 			cmd.Args = outlastLease(cmd.Args, cmp.Or(lease, DefaultLease))

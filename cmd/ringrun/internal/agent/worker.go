@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
@@ -122,6 +123,9 @@ func startWorker(a *agent, s Start) (*worker, error) {
 		return nil, err
 	}
 	w.cmd.Env = append(w.cmd.Env, a.results.variable(), inputs)
+	if err := scratch.Redirect(context.Background(), w.cmd); err != nil {
+		return nil, err
+	}
 	theirs, err := w.openPipes()
 	if err != nil {
 		return nil, err

@@ -74,6 +74,9 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.isMeasured() {
 		scratch := o.divertCheckpoints()
 		defer os.RemoveAll(scratch)
+		if err := o.confine(scratch); err != nil {
+			return err
+		}
 	}
 
 	out := o.printer()

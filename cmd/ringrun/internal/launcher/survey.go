@@ -39,6 +39,7 @@ func printSurvey(ctx context.Context, c *cli.Command, o *options, measure LinkMe
 	s := cluster.Survey{
 		InSlurm:      len(o.hosts) > 0 && o.hosts[0].Via == hosts.ViaSlurm,
 		Emulated:     emulatedLink(o.worker.Link),
+		CanConfine:   true,
 		Workers:      o.n,
 		Codec:        o.worker.Codec,
 		Transport:    o.worker.Transport,

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringrun/ringrun/cmd/internal/scratch"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/xdg"
@@ -67,7 +68,7 @@ func (s *Project) openCopy(ownDir string, runDirs []string, archives ...string) 
 	c := &folderCopy{dir: records, records: records, runDirs: runDirs, wanted: contents{}}
 
 	// Beside the directory for which it stands in, paths such as ../data still lead to the right place.
-	if ownDir != "" && s.at(ownDir).hasRoomBeside() {
+	if ownDir != "" && s.at(ownDir).hasRoomBeside() && scratch.MayWriteIn(filepath.Dir(ownDir)) {
 		c.dir = filepath.Join(filepath.Dir(ownDir), "."+filepath.Base(ownDir)+".ringrun")
 		c.records += ".beside"
 	}
