@@ -39,10 +39,6 @@ type study struct {
 	results report.Study
 	// saved is set while file has all results.
 	saved bool
-
-	backup *report.Backup
-	// changedFiles has the messages of backup.
-	changedFiles []string
 }
 
 const reportHelp = `The arguments after -- are run under ringrun with each number of peers: with a constant global batch size (strong
@@ -55,6 +51,9 @@ that matches its batches. The default program is the example mnist.
 Each run warms up, is measured for at least -time and 20 steps, or 3 slow steps, and is then killed. A program that ends sooner is
 measured to its end. The tables have the medians of -turns runs. After Ctrl-C or a failed run they have the results so far, and the
 exit status is 1.
+
+The runs change none of your files on any host, wherever the program writes: a write goes to a scratch copy, or is denied. If a host can
+do neither, the program is not started there, and the study ends.
 
 The links between hosts are measured once before the runs, as ringrun doctor does. The predicted step assumes that every peer has idle
 CPUs of its own, and that half a batch takes half the time.
@@ -118,7 +117,7 @@ func (s *study) run(ctx context.Context, p *program) error {
 		return fmt.Errorf("-plot %s: expected a file in a directory that exists", s.plot)
 	}
 
-	// The backup must also be written if the terminal is closed.
+	// The run must also be ended, and the scratch files removed, if the terminal is closed.
 	if !signal.Ignored(syscall.SIGHUP) {
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
@@ -142,7 +141,7 @@ func (s *study) run(ctx context.Context, p *program) error {
 	return err
 }
 
-// prepare finds the launcher and the default program, or builds them into dir, and makes the backup.
+// prepare finds the launcher and the default program, or builds them into dir.
 func (s *study) prepare(ctx context.Context, p *program, dir string) error {
 	var usual []examples.Example
 	if len(s.Args) == 0 {
@@ -162,17 +161,8 @@ func (s *study) prepare(ctx context.Context, p *program, dir string) error {
 	s.Ringrun = files["ringrun"]
 	if usual != nil {
 		s.Args[0] = files[usual[0].Name]
-		s.backup = new(report.Backup) // the example writes no file
-		return nil
+		s.IsHarmless = true
 	}
-
-	// Any argument may name the program's output, as in -save=FILE.
-	paths := []string{"."}
-	for _, arg := range s.Args {
-		_, value, _ := strings.Cut(arg, "=")
-		paths = append(paths, arg, value)
-	}
-	s.backup = report.NewBackup(paths, []string{s.file, s.plot})
 	return nil
 }
 
@@ -213,7 +203,6 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 func (s *study) measure(ctx context.Context, p *program, turn, peers int, scaling string) (report.Measurement, error) {
 	position := fmt.Sprintf("turn %d of %d", turn, s.turns)
 	m, err := s.Measure(ctx, scaling, peers, p.runProgress(fmt.Sprintf("%s, -n %d", position, peers)))
-	s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
 	if err != nil {
 		return m, err
 	}
@@ -235,7 +224,6 @@ func (s *study) measurePlain(ctx context.Context, p *program, turn int) error {
 
 	position := fmt.Sprintf("turn %d of %d", turn, s.turns)
 	m, err := s.Measure(ctx, report.Plain, 1, p.runProgress(position+", plain"))
-	s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
 	if err != nil && ctx.Err() != nil {
 		return err
 	}
@@ -291,7 +279,7 @@ func (s *study) save() error {
 	return s.results.SavePlot(s.plot)
 }
 
-// printResults prints the summary of a study, which may be unfinished, and names the files that have changed.
+// printResults prints the summary of a study, which may be unfinished.
 func (s *study) printResults(p *program) {
 	p.line.clear()
 	if gains := s.results.Gains(); s.json && gains != nil {
@@ -306,10 +294,6 @@ func (s *study) printResults(p *program) {
 	if !s.json && s.saved {
 		s.results.WriteText(p.stdout)
 		fmt.Fprintf(p.stdout, "The study is in %s.\n", s.file)
-	}
-
-	for _, message := range s.changedFiles {
-		fmt.Fprintf(p.stderr, "ringbench: %s\n", message)
 	}
 }
 

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -25,12 +24,11 @@ func (s *study) surveyHosts(ctx context.Context, p *program) error {
 
 	p.line.show("looking at the hosts")
 	found, err := cluster.TakeSurvey(ctx, s.Ringrun, args, p.line.above(p.stderr))
-	if errors.Is(err, cluster.ErrOlderLauncher) {
-		fmt.Fprintf(p.line.above(p.stderr), "ringbench: %v\n", err)
-		return nil
-	}
 	if err != nil {
 		return err
+	}
+	if !found.CanConfine {
+		return cluster.ErrOlderLauncher
 	}
 
 	// That launcher would train by itself, and this study would wait for its steps.
@@ -90,7 +88,6 @@ func (s *study) tryRemedies(ctx context.Context, p *program) error {
 
 			// The row is of the default batch policy, even if the program has scaled weakly under it.
 			m, err := run.Measure(ctx, report.Strong, remedy.Peers, p.runProgress(position))
-			s.changedFiles = append(s.changedFiles, s.backup.KeepChanged()...)
 			if ctx.Err() != nil {
 				return cmp.Or(s.save(), ctx.Err())
 			}

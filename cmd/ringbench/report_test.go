@@ -5,11 +5,14 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
@@ -18,6 +21,7 @@ import (
 
 // TestStudy measures the kinds of program that users have, under the real launcher, in a directory with a model.
 func TestStudy(t *testing.T) {
+	systemPath := os.Getenv("PATH")
 	prepareStudy(t, "./testdata/sleeper")
 
 	const study = "report -n 1-2 -turns 1 -time 1ms "
@@ -39,9 +43,8 @@ func TestStudy(t *testing.T) {
 
 	t.Run("checkpoints", func(t *testing.T) {
 		t.Chdir(t.TempDir())
-		writeScript(t, "sleeper.sh", `sleeper -steps 8 && echo "$RINGRUN_CHECKPOINT_DIR"/* >written`)
+		writeScript(t, "sleeper.sh", `sleeper -steps 8 && echo "$RINGRUN_CHECKPOINT_DIR"/* | while read -r names; do case $names in *.ckpt*) ;; *) exit 1 ;; esac; done`)
 		says(t, "report -n 1 -turns 1 -time 1ms -- -checkpoint saved ./sleeper.sh", `batches/s`)
-		checkFile(t, "written", ".ckpt", true)
 		if left, _ := filepath.Glob(".ringbench-*"); left != nil {
 			t.Errorf("the study has left %v behind", left)
 		}
@@ -62,7 +65,36 @@ func TestStudy(t *testing.T) {
 
 	t.Run("short", func(t *testing.T) {
 		says(t, study+sleeper+"-steps 8 -fixed 4", `Strong scaling: .*fastest`, `ended before a full measurement`)
-		checkFile(t, "model.before-study-1", "trained", true)
+		checkFile(t, "model", "trained", true)
+	})
+
+	// This ssh starts a shell here, without the launcher's variables.
+	t.Run("elsewhere", func(t *testing.T) {
+		disk, tools := t.TempDir(), t.TempDir()
+		t.Setenv("PATH", tools+":"+os.Getenv("PATH")+":"+systemPath)
+		writeScript(t, filepath.Join(tools, "ssh"), fmt.Sprintf(`[ "$1" != -G ] || exit 0
+			for last; do :; done
+			exec env -i HOME='%s' PATH="$PATH" sh -c "$last"`, t.TempDir()))
+		writeScript(t, filepath.Join(disk, "model"), "trained")
+		program := fmt.Sprintf(`echo overwritten >'%s/model'; echo overwritten >model && exec sleeper -fixed 4`, disk)
+
+		for _, host := range []string{"localhost", "other"} {
+			args := strings.Fields("report -n 1 -turns 1 -time 1ms -- -audit model -H " + host + " sh -c")
+			if out, errs, status := ringbench(t, append(args, program)...); status != 0 {
+				t.Errorf("%s: status %d\n%s\n%s", host, status, out, errs)
+			}
+			checkFile(t, "model", "overwritten", false)
+			checkFile(t, "model", "trained", true)
+			checkFile(t, filepath.Join(disk, "model"), "trained", true)
+		}
+	})
+
+	t.Run("older launcher", func(t *testing.T) {
+		t.Setenv("PATH", t.TempDir())
+		writeScript(t, filepath.Join(os.Getenv("PATH"), "ringrun"), `echo '{"workers":1}'`)
+		if _, errs, status := ringbench(t, "report", "--", "sleeper"); status != 1 || !strings.Contains(errs, "older than ringbench") {
+			t.Errorf("status %d, want a refusal\n%s", status, errs)
+		}
 	})
 
 	t.Run("hosts", func(t *testing.T) {
@@ -131,9 +163,23 @@ func TestStudyOfALoop(t *testing.T) {
 	const study = "report -n 2 -turns 1 -time 1ms "
 	const loop = " -- -silence 30s loop "
 
-	says(t, study+"-json"+loop, `"strong","np":2.*"per_step":1,`, `"plain","np":0.*"per_step":1,`, `"gains".*"kernels"`)
-	checkFile(t, "parts", "gonum.Implementation gorgonia.StandardEngine", true)
-	checkFile(t, "parts", "blas.Implementation", true)
+	// The program can report its kernels only through a socket, since the study discards its files.
+	parts, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer parts.Close()
+
+	says(t, study+"-json"+loop+"-tell "+parts.LocalAddr().String(), `"strong","np":2.*"per_step":1,`, `"plain","np":0.*"per_step":1,`, `"gains".*"kernels"`)
+	missing := []string{"gonum.Implementation gorgonia.StandardEngine", "blas.Implementation"}
+	_ = parts.SetReadDeadline(time.Now().Add(time.Minute)) // all has been sent
+	for message := make([]byte, 1000); len(missing) > 0; {
+		n, _, err := parts.ReadFrom(message)
+		if err != nil {
+			t.Fatalf("no run had %q: %v", missing, err)
+		}
+		missing = slices.DeleteFunc(missing, func(want string) bool { return bytes.Contains(message[:n], []byte(want)) })
+	}
 
 	says(t, study+loop+"-epochs 2", `against plain`, `Weak scaling: not measured.*constant`)
 	checkFile(t, "model", "trained", true)

@@ -1,5 +1,4 @@
-// Loop is a wrapped Gorgonia loop that overwrites the file "model" after each epoch. It appends to the file "parts" which
-// kernels it has got.
+// Loop is a wrapped Gorgonia loop that overwrites the file "model" after each epoch.
 package main
 
 import (
@@ -7,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"math/rand/v2"
+	"net"
 	"os"
 	"time"
 
@@ -21,6 +21,7 @@ var (
 	epochs       = flag.Int("epochs", 1e6, "epochs to train")
 	width        = flag.Int("width", 64, "the weights are a square of this width")
 	pause        = flag.Duration("pause", 0, "sleep for this time for each of this peer's rows, in place of a larger model")
+	tell         = flag.String("tell", "", "send the types of the kernels to this UDP address")
 	needsKernels = flag.Bool("needs-kernels", false, "fail with Gorgonia's own kernels")
 )
 
@@ -44,10 +45,12 @@ func main() {
 		log.Fatal("no kernels")
 	}
 
-	parts, err := os.OpenFile("parts", os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o666)
-	check(err)
-	fmt.Fprintf(parts, "%T %T\n", G.WhichBLAS(), vm.Engine)
-	check(parts.Close())
+	if *tell != "" {
+		parts, err := net.Dial("udp", *tell)
+		check(err)
+		fmt.Fprintf(parts, "%T %T\n", G.WhichBLAS(), vm.Engine)
+		check(parts.Close())
+	}
 
 	for range ring.Epochs(*epochs) {
 		for b := range ring.Batches(samples / rows) {
