@@ -124,10 +124,9 @@ sys.meta_path.append(Finder)
 """
 
 
-@pytest.mark.parametrize("has_overlay", [True, False])
 @pytest.mark.parametrize("has_finder", [True, False])
 @pytest.mark.parametrize("installed", ["project", "elsewhere"])
-def test_editable_installs_are_protected(tmp_path, installed, has_finder, has_overlay):
+def test_editable_installs_are_protected(tmp_path, installed, has_finder):
     project = tmp_path / "project"
     project.mkdir()
     source = tmp_path / installed / "src"
@@ -141,8 +140,6 @@ def test_editable_installs_are_protected(tmp_path, installed, has_finder, has_ov
     (site,) = project.glob(".venv/lib/*/site-packages")
     (site / "finder.py").write_text(FINDER.format(source=str(source)))
     (site / "library.pth").write_text("import finder" if has_finder else str(source))
-    if not has_overlay:  # root could create this file, and / cannot get an overlay
-        (project / "stale").symlink_to("/ringrun-test-missing")
 
     # The script fails at its end, so that the check prints its output.
     script = "from library import MODEL\nMODEL.write_text(MODEL.read_text() + ' again')\nexit(MODEL.read_text())\n"

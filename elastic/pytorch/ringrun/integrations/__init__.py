@@ -6,6 +6,6 @@ horovod    horovod.torch
 recovery   -recover: a spare copy of the process of each rank
 written    which files any script writes
 fanotify   what Linux knows about that
-check      what ringrun check changes in a script, with check_layers and check_editable
+check      what ringrun check changes in a script, with check_layers
 checkup    the training of ringrun doctor -devices
 """

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import functools
 import os
-from pathlib import Path
 from typing import Any
 
 from ..core.imports import when_imported
 from ..core.trials import IS_SIMPLIFIED, leave_sign
-from . import check_editable, check_layers
+from . import check_layers
 
 
 def install() -> None:
@@ -21,7 +20,6 @@ def install() -> None:
     when_imported("torch", _watch_autocast)
     if IS_SIMPLIFIED:
         when_imported("torch", check_layers.simplify)
-    check_editable.install(Path(os.environ["RINGRUN_TRIAL"]))
 
 
 def _watch_autocast(torch: Any) -> None:
