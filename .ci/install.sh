@@ -22,6 +22,7 @@ full_packages=(
 	munge slurmctld slurmd slurm-client openssl curl
 	libgloo-dev # a rival in the benchmarks
 	bindfs      # a folder that hangs
+	strace      # a fault at each system call
 	llvm-19     # estimates the speed of the kernels for ARM
 	man-db zsh fish
 )

@@ -14,6 +14,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+
+	"github.com/ringrun/ringrun/elastic/internal/statedir"
 )
 
 // A Budget is the record of all steps that have used one data set on this host. It is a file of JSON lines that only
@@ -43,7 +45,7 @@ const budgetVersion = 1
 func OpenBudget(dir, set string) (*Budget, error) {
 	if dir == "" {
 		var err error
-		if dir, err = defaultDir(); err != nil {
+		if dir, err = statedir.Path("budgets"); err != nil {
 			return nil, err
 		}
 	}
@@ -62,18 +64,6 @@ func OpenBudget(dir, set string) (*Budget, error) {
 		return nil, errors.Join(err, file.Close())
 	}
 	return b, nil
-}
-
-func defaultDir() (string, error) {
-	state := os.Getenv("XDG_STATE_HOME")
-	if !filepath.IsAbs(state) {
-		home, err := os.UserHomeDir()
-		if err != nil {
-			return "", err
-		}
-		state = filepath.Join(home, ".local", "state")
-	}
-	return filepath.Join(state, "ringrun", "budgets"), nil
 }
 
 var unsafeInNames = regexp.MustCompile(`[^A-Za-z0-9_-]+`)
