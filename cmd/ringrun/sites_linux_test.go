@@ -34,7 +34,7 @@ func TestSitesExample(t *testing.T) {
 		start(west, "west", "-join", north.ticket("-uses", "1")),
 	}
 	for _, run := range runs {
-		run.ends(0, `of the 500 test records`, `done: 3 peers, 40 steps.*; sets north \(2000 samples.*ε = [23]\.\d+ of 3`)
+		run.ends(0, `of the (250|150|100) test records of this site`, `done: 3 peers, 40 steps.*; sets north \(2000 samples.*ε = [23]\.\d+ of 3`)
 	}
 
 	var models [][]byte

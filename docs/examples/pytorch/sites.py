@@ -46,5 +46,6 @@ for epoch in ring.epochs(args.epochs):
         optimizer.step()
 
     right, count = ring.sum(score, len(test), set=args.site)
-    print(f"epoch {epoch}: {right} of the {count} test records of all sites are right")
+    whose = "this site" if privacy else "all sites"  # a sum has no noise, so with a budget it is not sent
+    print(f"epoch {epoch}: {right} of the {count} test records of {whose} are right")
 ring.save(lambda: torch.save(model.state_dict(), args.out))

@@ -449,7 +449,7 @@ class Ring:
             batch: The maximum number of indices in one call of the function.
             set: A name for this peer's samples, if the peers hold different data. The total then covers every set that a
                 current peer holds. If the run trains on named sets and this argument is omitted, nothing is sent, and
-                each peer gets the total of its own samples.
+                each peer gets the total of its own samples. The same holds for every sum once a loader has epsilon=.
 
         Returns:
             The total, in the structure that the function returns. Tensors are float64 or int64, on the CPU.

@@ -597,7 +597,7 @@ class Member(Loop):
 
     def sum(self, task: sums.Task) -> sums.Result:
         name = _name_of_call(Here().site, "sum")
-        if self.link.task is not None or (self.has_own_data and not task.set):
+        if self.link.task is not None or self.private is not None or (self.has_own_data and not task.set):
             return task.compute_all()
 
         result = None if self._is_passing() else self._evaluate(name, task)
