@@ -91,6 +91,9 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	if e == nil {
 		return nil
 	}
+	if err := m.private.checkDivergence(all, e); err != nil {
+		return err
+	}
 	e.heals = e.heals && m.cfg.OnDivergence != "stop"
 	if !mine.guest || m.cfg.OnDivergence != "stop" {
 		if source := all[p.Source]; !source.guest && diverged(withoutGuests(all), p.Source, c.history, "") == nil {

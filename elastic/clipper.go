@@ -19,8 +19,9 @@ import (
 type Clipper struct {
 	m      *member
 	gen    *generation
-	noise  float64      // the multiplier that the peers of gen have agreed on
-	charge func() error // records a step in the budget, or refuses it
+	comm   *allreduce.Comm // see NoisyComm
+	noise  float64         // the multiplier that the peers of gen have agreed on
+	charge func() error    // records a step in the budget, or refuses it
 	isUsed bool
 
 	hasGradient bool // Add has been called in this pass
@@ -120,6 +121,10 @@ func (c *Clipper) ReduceAlone() error {
 	expected, _ := c.m.sampler.Expected(c.gen.rank)
 	return c.addNoise(1, expected)
 }
+
+// NoisyComm returns the communicator for values that follow from noisy gradients alone, such as the weights after local
+// steps. Call it in the reduce function of Commit, whose own communicator sends nothing.
+func (c *Clipper) NoisyComm() *allreduce.Comm { return c.comm }
 
 // roundingSlack covers the error of a norm that was computed in float32.
 const roundingSlack = 1 + 1e-4

@@ -25,6 +25,9 @@ type privateSteps struct {
 	run         string          // names this run in the budget
 	history     privacy.History // of this run
 	chargedStep uint64          // the last step of the group for which this peer has charged the budget
+
+	isDeclared bool // the program has named its budget; see sealed.go
+	hasSentSum bool // before that, a Sum has sent results of this peer's samples
 }
 
 const (
@@ -46,6 +49,10 @@ func (p *privateSteps) checkSamples(s *Samples) (err error) {
 		return nil
 	}
 
+	if err := p.declare(*s); err != nil {
+		return err
+	}
+
 	s.Private.Delta = cmp.Or(s.Private.Delta, defaultDelta)
 	if s.Private.Epochs == 0 && s.Private.Steps == 0 {
 		s.Private.Epochs, s.Private.Steps = s.Epochs, s.Steps
@@ -62,7 +69,6 @@ func (p *privateSteps) checkSamples(s *Samples) (err error) {
 	}
 	m.clipper = &Clipper{m: m, charge: p.charge}
 	m.sampler.Rule.Poisson = privacy.Poisson
-	m.monitor.confidential.Store(true)
 	return nil
 }
 
@@ -126,12 +132,13 @@ func (p *privateSteps) readStatuses(_ *generation, _ []status, plan plan) error 
 	return nil
 }
 
-// attend agrees on the noise.
+// attend seals the communicator, and agrees on the noise.
 func (p *privateSteps) attend(ctx context.Context, gen *generation, all []status) error {
 	c := p.m.clipper
 	if c == nil {
 		return nil
 	}
+	p.seal(gen)
 	p.adoptUnverified(all)
 	if err := p.shareHistory(ctx, gen); err != nil {
 		return err

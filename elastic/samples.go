@@ -64,8 +64,8 @@ type Samples struct {
 	Private Privacy `json:",omitzero"`
 }
 
-// Privacy is the budget of Samples.Private. It covers the gradients, and so the model. Averaged losses, the results of
-// Group.Sum and the choice of hyperparameters are outside of it.
+// Privacy is the budget of Samples.Private. It covers the gradients, and so the model. Losses, other averages and the
+// results of Group.Sum have no noise, so they stay at their site. The choice of hyperparameters is outside of the budget.
 type Privacy = struct {
 	// Epsilon is the ε of (ε, δ)-differential privacy. It bounds what all runs on a set together reveal about one
 	// sample; see Config.Budgets. It must be above 0.

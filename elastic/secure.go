@@ -64,10 +64,15 @@ func (s *secureSum) attend(ctx context.Context, gen *generation, all []status) (
 	if gen.masks, err = s.exchangeKeys(ctx, gen); err != nil {
 		return err
 	}
-	gen.participants = everybody{gen.comm.Delegate(func(ctx context.Context, vectors []allreduce.Vector) error {
-		return s.m.sumInputs(ctx, gen, vectors...)
-	})}
+	gen.participants = everybody{s.m.maskedComm(gen)}
 	return nil
+}
+
+// maskedComm returns a communicator that masks its sums, and refuses all other collectives.
+func (m *member) maskedComm(gen *generation) *allreduce.Comm {
+	return gen.comm.Delegate(func(ctx context.Context, vectors []allreduce.Vector) error {
+		return m.sumInputs(ctx, gen, vectors...)
+	})
 }
 
 // A keyOffer is the public key of a peer for one view, and its signature.

@@ -17,7 +17,7 @@ import (
 // This feature (see features.go) evaluates a model over the ring. Package evaluation has the protocol, and this file runs it.
 
 // Sum divides an evaluation among the peers. It calls add for batches of s.Batch consecutive samples out of s.Count,
-// and sets sums to the total over all batches, with the same bits on every peer. Of the other fields of s only Set counts.
+// and sets sums to the total over all batches, with the same bits on every peer. Of the other fields of s only Set and Private count.
 // add gets a zeroed slice of the length of sums, and adds the results of its samples to it.
 //
 // Each sample counts once, whichever peers come and go. add may be called again for the batches of a peer that has
@@ -27,6 +27,9 @@ import (
 // peer at that time, and a warning names that set; so count the samples in one of the sums. In a run with named sets, a
 // Sum without s.Set sends nothing: each peer computes all its samples, and gets their total. With Config.Secure the sums are
 // masked. They are NaN if too few sets take part, or if a peer is lost while they are added up.
+//
+// With a privacy budget, a Sum sends nothing, since its results have no noise: each peer gets the total of its own samples.
+// A Sum before the first Shards must have the budget in s.Private, unless Group.Sets has had it.
 //
 // All peers call Sum, outside of a loop over Shards. A program need not train at all. On a newcomer that passes
 // through the epochs that it has missed, Sum leaves zeros; see EpochEnded. Sum returns ErrDrained if this peer was
@@ -43,7 +46,7 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 
 	clear(sums)
 	if g.replica.keepsData() && s.Set == "" && s.Batch > 0 {
-		total, err := (&setSum{samples: s, compute: compute}).part(0, 1)
+		total, err := sumOwn(s, compute)
 		copy(sums, total.Sums)
 		return err
 	}
@@ -56,6 +59,28 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 // SumNamed is Group.Sum for adapters that learn the shape of the result only from computing a batch. name identifies
 // the call among the peers. ok is false if this peer is behind the run, and has skipped the sum.
 func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
+	if err := g.private.declare(s); err != nil {
+		return Summand{}, false, err
+	}
+	if g.private.isDeclared && s.Batch > 0 {
+		total, err := sumOwn(s, compute)
+		return total, err == nil, err
+	}
+
+	total, ok, err = SumPublic(ctx, g, name, s, compute)
+	if gen := g.current(); ok && s.Count > 0 && gen != nil && len(gen.view.Peers) > 1 {
+		g.private.hasSentSum = true
+	}
+	return total, ok, err
+}
+
+// sumOwn computes all batches on this peer.
+func sumOwn(s Samples, compute func(from, to int) (Summand, error)) (Summand, error) {
+	return (&setSum{samples: s, compute: compute}).part(0, 1)
+}
+
+// SumPublic is SumNamed for numbers that depend on no sample. They are sent also with a privacy budget.
+func SumPublic(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
 	switch {
 	case s.Count < 0 || s.Batch < 1:
 		return Summand{}, false, fmt.Errorf("elastic: cannot compute a Sum of %d samples in batches of %d: set Samples.Count and Samples.Batch", s.Count, s.Batch)

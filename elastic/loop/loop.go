@@ -167,7 +167,7 @@ func (t *Trainer) Keep(name string, what any) {
 
 // Average averages a number, such as the loss, like a gradient. The program sets or adds to *x in each
 // pass. When Step returns true, *x is the mean over all peers; when the next pass begins, it is zero.
-// With local steps it is the mean over this peer's samples only.
+// With local steps it is the mean over this peer's samples only. So it is with Samples.Private, where it is never sent.
 func (t *Trainer) Average(x *float64) {
 	if t.adapter != nil {
 		t.fail(errors.New("loop: Average was called after the first pass: call it before Shards"))

@@ -9,7 +9,7 @@ import (
 )
 
 // With elastic.Samples.Private each pass has one sample. Its gradient goes to the elastic.Clipper and is zeroed at once, so
-// the reducer never has a gradient without noise.
+// the reducer never has a gradient without noise. Averages and hyperparameters are not sent: each peer has its own.
 
 // clipPass is closePass for such a pass.
 func (a *Adapter) clipPass(c *elastic.Clipper, more bool) error {
@@ -46,17 +46,29 @@ func (a *Adapter) privateStep(clipper *elastic.Clipper, zeroes bool, update func
 		r.finish(used && zeroes)
 	}()
 
-	peers, passes := 0, 0.0
+	var peers int
+	var weights elastic.Weights
+	var votes []float64
+	voter, hasVotes := a.framework.(Voter)
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
-		peers, passes = c.Size(), w.Total
-		if err := clipper.Reduce(ctx); err != nil {
+		peers = c.Size()
+		weights = w
+		if err := clipper.Reduce(ctx); err != nil || !hasVotes {
 			return err
 		}
-		r.trailer.pack(a.gradients, w, false)
-		return r.trailer.sumApart(ctx, c, nil)
+
+		votes = append(votes[:0], voter.Votes()...)
+		return c.Plain().With(nil).AllReduce(ctx, allreduce.Of(votes), allreduce.Sum)
 	}
 	apply := func() error {
-		r.trailer.deliver(a.gradients)
+		for _, m := range r.trailer.metrics {
+			m.last = ownMean(m.sum, weights)
+			m.now = m.last
+		}
+		if hasVotes {
+			voter.Counted(votes)
+		}
+
 		if err := a.deliverNoisy(clipper, 1); err != nil {
 			return err
 		}
@@ -67,10 +79,26 @@ func (a *Adapter) privateStep(clipper *elastic.Clipper, zeroes bool, update func
 
 	counted, err := a.group.Commit(ctx, reduce, apply)
 	if err == nil && counted {
-		a.passes += passes
+		a.passes += weights.Total
 		r.stats.add(Stats{}, peers, a.gradients.bytes)
 	}
 	return err
+}
+
+// ownMean divides the sum of a metric over this peer's passes by the number of samples that the peer expects to draw.
+func ownMean(sum float64, w elastic.Weights) float64 {
+	if w.Mine == 0 {
+		return 0
+	}
+	return sum / w.Mine
+}
+
+// reducePrivate is rounds.reduce with a privacy budget. Only the weights are averaged. The Rider is constant.
+func (l *rounds) reducePrivate(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
+	for i, sum := range l.sums {
+		l.means[i] = ownMean(sum, w)
+	}
+	return l.outer.Reduce(ctx, c, w)
 }
 
 // deliverNoisy makes the noisy mean, times a factor, the framework's gradient. All its rows have noise.

@@ -31,7 +31,8 @@ type rounds struct {
 	sums          []float64    // of each metric, over the passes of this peer in this round
 	means         []float64    // of each metric, over the passes of all peers
 
-	// isOptimizerOwn is set with a secure sum. The optimizer's state then stays here, and Save has the initial one.
+	// isOptimizerOwn is set with a secure sum or a privacy budget. The optimizer's state then stays here, and Save has
+	// the initial one.
 	isOptimizerOwn bool
 }
 
@@ -312,8 +313,29 @@ func (l *rounds) commit() error {
 	return nil
 }
 
-// reduce averages the round's weight changes, metrics and Rider over all peers.
+// reduce ends the round on all peers, and in a whole round shares the state of the optimizer.
 func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
+	a := l.adapter
+	var err error
+	if clipper := elastic.ClipperOf(a.Of); clipper != nil {
+		err = l.reducePrivate(ctx, clipper.NoisyComm(), w)
+	} else {
+		err = l.reduceAll(ctx, c, w)
+	}
+	if err != nil {
+		return err
+	}
+
+	l.nextOptimizer.reset()
+	l.isOptimizerOwn = c.Delegates() && !a.WithholdsMoments
+	if !w.Whole || l.isOptimizerOwn {
+		return nil
+	}
+	return l.shareOptimizer(ctx, c.Plain())
+}
+
+// reduceAll averages the round's weight changes, metrics and Rider over all peers.
+func (l *rounds) reduceAll(ctx context.Context, c *allreduce.Comm, w elastic.Weights) error {
 	a := l.adapter
 	if err := l.outer.Reduce(ctx, c, w); err != nil {
 		return err
@@ -330,21 +352,10 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 		}
 	}
 	w, err := a.reducer.withoutBounded(ctx, c, w, func(i int) float64 { return l.sums[i] }, l.means)
-	if err != nil {
+	if err != nil || a.rider == nil {
 		return err
 	}
-	if a.rider != nil {
-		if err := a.rider.Reduce(ctx, c, w); err != nil {
-			return err
-		}
-	}
-
-	l.nextOptimizer.reset()
-	l.isOptimizerOwn = c.Delegates() && !a.WithholdsMoments
-	if !w.Whole || l.isOptimizerOwn {
-		return nil
-	}
-	return l.shareOptimizer(ctx, c.Plain())
+	return a.rider.Reduce(ctx, c, w)
 }
 
 // shareOptimizer broadcasts the optimizer state of rank 0, so that all peers can save the same
@@ -365,14 +376,15 @@ func (l *rounds) shareOptimizer(ctx context.Context, c *allreduce.Comm) error {
 // apply updates the weights with the result of the round.
 func (l *rounds) apply() error {
 	a := l.adapter
+	isShared := elastic.ClipperOf(a.Of) == nil
 	for i, m := range a.reducer.trailer.metrics {
 		m.last = l.means[i]
-		if m.Name == "loss" {
+		if m.Name == "loss" && isShared {
 			l.outer.SetLoss(m.last)
 		}
 	}
 	l.outer.Apply()
-	if a.rider != nil {
+	if a.rider != nil && isShared {
 		a.rider.Commit()
 	}
 	if l.nextOptimizer.length == 0 {

@@ -32,7 +32,7 @@ type trailer struct {
 const meetFlag = 1 << 24
 
 // A Mean is a number that is averaged along with the gradients, over all passes of all peers in a
-// step, and weighted like them.
+// step, and weighted like them. With a privacy budget it covers only the passes of this peer.
 type Mean struct {
 	Name string
 	read func() (float64, error)
@@ -176,7 +176,8 @@ func (t *trailer) deliverOwn(gs *gradients, total float64) {
 
 // A Voter is a framework that adds up numbers of its own in each step, without weights and without a further all-reduce.
 type Voter interface {
-	// Votes returns this peer's terms. All peers have equally many.
+	// Votes returns this peer's terms. All peers have equally many. They are sent without masks or noise, so with
+	// either they must not depend on the samples.
 	Votes() []float64
 	// Counted receives the sums, before the update. It must not keep the slice.
 	Counted(sums []float64)

@@ -18,7 +18,7 @@ func (p *peer) comm() *allreduce.Comm {
 	if p.updating {
 		return p.group.comm
 	}
-	if p.options.Secure { // it would not be masked
+	if p.options.Secure || p.isPrivate() { // it would have no masks and no noise
 		return nil
 	}
 	return p.guide.Comm()
@@ -74,10 +74,17 @@ func (p *peer) add(ctx context.Context) (answer, error) {
 	return outcome(c.With(nil).SumEach(ctx, sums))
 }
 
+// constantsSum names the sum in which the sites count who has set each constant of the model; see constants.py.
+const constantsSum = "constants"
+
 // sum evaluates over the ring, between two steps. The answer has Failed if the run has gone on without this peer.
 func (p *peer) sum(ctx context.Context) error {
 	r := &p.script.request
-	total, ok, err := elastic.SumNamed(ctx, p.group.Group, r.Name, r.Samples.elastic(), p.compute)
+	sum := elastic.SumNamed
+	if r.Name == constantsSum {
+		sum = elastic.SumPublic
+	}
+	total, ok, err := sum(ctx, p.group.Group, r.Name, r.Samples.elastic(), p.compute)
 	if err != nil {
 		return err
 	}

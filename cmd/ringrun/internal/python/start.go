@@ -164,6 +164,9 @@ func (p *peer) enter(ctx context.Context) error {
 	asked := p.script.request.Samples
 	p.samples = asked.elastic()
 	p.state.training = true
+	if p.samples.Private != (elastic.Privacy{}) { // the moments follow from noisy gradients
+		p.adapter.WithholdsMoments = true
+	}
 	if digest := p.script.request.Digest; digest != "" {
 		p.group.SetDataDigest([]byte(digest), nil)
 	}

@@ -87,6 +87,10 @@ func (p *peer) step(ctx context.Context) error {
 		return err
 	}
 
+	if len(p.model.sums) > 0 && p.isPrivate() {
+		return p.guide.Failure(errors.New("with epsilon= a step cannot add up values of its samples, which would have no noise: keep them at their site"), true, true)
+	}
+
 	p.model.addRows(r)
 	p.model.side, p.model.rates = p.adapter.Side(), nil
 	if !p.claim.More {
@@ -141,12 +145,15 @@ func (p *peer) update(ctx context.Context) error {
 			m.Unused = append(m.Unused, i)
 		}
 	}
+	if p.isPrivate() { // the means are this peer's own, and each parameter that is not frozen has a gradient
+		m.Unused = slices.Clone(r.Unused)
+	}
 
 	votes, sums := p.model.splitVotes(p.model.votes)
 	if !p.options.Local {
 		ballots := readBallots(votes, p.claim)
 		p.count(m, ballots)
-		if p.amount != nil {
+		if p.amount != nil && !p.isPrivate() {
 			m.Amount = number(p.amount.Now() * p.claim.Total)
 		}
 		p.guide.Record(consumed(ballots, p.claim))
