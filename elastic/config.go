@@ -436,7 +436,7 @@ func FromEnv() (Config, error) {
 	if os.Getenv("SLURM_JOB_ID") != "" && c.Report == nil && os.Getenv("RINGRUN_DRAIN_FAILS") == "" {
 		c.DrainFails = true // without a launcher, only the exit status shows Slurm that the run is unfinished
 	}
-	if c.launched || c.Report != nil {
+	if c.launched || c.Report != nil || c.Checkpoint.Dir != "" {
 		c.history = &workerHistory
 	}
 	if c.Grace > 0 || c.Checkpoint.Dir != "" {

@@ -94,6 +94,6 @@
 //   - A launcher with -join that loses all its workers in the first training reports only the outcome of that training.
 //
 // The checkpoints of later trainings are in subdirectories such as training-2. When the run resumes, each finished
-// training loads its final checkpoint and takes no step. Without a launcher, independent trainings each need their own
-// Checkpoint.Dir.
+// training loads its final checkpoint and takes no step. A program that sets Checkpoint.Dir itself and runs without a
+// launcher needs another for each independent training.
 package elastic

@@ -33,6 +33,7 @@ var workerHistory history
 type history struct {
 	mu        sync.Mutex          // guards the fields below
 	busy      bool                // a training is in progress
+	failures  []int               // for each training that has failed on the only worker, how many were complete before it
 	completed int                 // the number of trainings that this peer has completed
 	meeting   *membership.Meeting // leads to the next group; nil before the second training
 	refusal   error               // why this peer takes part in no further training, or nil
@@ -85,6 +86,7 @@ func (h *history) begin(cfg *Config) (*training, error) {
 
 	h.busy = true
 	t := &training{history: h}
+	cfg.Checkpoint.Dir = h.checkpointDir(cfg.Checkpoint.Dir)
 	if h.completed == 0 {
 		return t, nil
 	}
@@ -99,7 +101,6 @@ func (h *history) begin(cfg *Config) (*training, error) {
 	cfg.training = t.number
 	cfg.Size = cfg.Membership.Expect
 	cfg.Membership.ID = freshID(cmp.Or(cfg.Membership.ID, "peer")) + fmt.Sprintf("%04x", t.number)
-	cfg.Checkpoint.Dir = h.checkpointDir(cfg.Checkpoint.Dir, t.number)
 	return t, nil
 }
 
@@ -114,18 +115,23 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// checkpointDir returns the directory for the checkpoints of a later training. If an earlier training has used dir, that
+// checkpointDir returns the directory for the checkpoints of the next training. If an earlier training has used dir, that
 // is a subdirectory. Its name changes with each start from scratch, so that a resumed run does not find the later
 // trainings of a run before that.
-func (h *history) checkpointDir(dir string, number int) string {
-	begun, used := h.begun[dir]
+//
+// The call after a failure may repeat that training or begin another, so it gets a name of its own too.
+func (h *history) checkpointDir(dir string) string {
+	origin, used := h.begun[dir]
 	if dir == "" || !used {
 		return dir
 	}
 
-	name := fmt.Sprintf("training-%d", number)
-	if begun != "" {
-		name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE([]byte(begun)))
+	if len(h.failures) > 0 {
+		origin += fmt.Sprint(h.failures)
+	}
+	name := fmt.Sprintf("training-%d", h.completed+1)
+	if origin != "" {
+		name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE([]byte(origin)))
 	}
 	return filepath.Join(dir, name)
 }
@@ -221,7 +227,10 @@ func (t *training) end(cfg Config, err error) {
 	case g == nil && t.meeting == nil: // the program may try to join again
 	case t.askedToLeave.Load() || signalled:
 		h.refusal = errNoMoreTraining
-	case alone && (err != nil || g == nil): // the next call repeats this training
+	case alone && g == nil: // the next call repeats this training
+	case alone && err != nil:
+		h.failures = append(h.failures, h.completed)
+		h.noteCheckpoints(g)
 	case g == nil || (err != nil && !errors.Is(err, ErrDrained)):
 		h.refusal = fmt.Errorf("elastic: training %d has failed on this peer, so it takes part in no further training: %w", h.completed+1, err)
 	case g.ending.Late != nil:
@@ -238,7 +247,11 @@ func (h *history) complete(g *Group) {
 	h.completed++
 	h.meeting = g.node().NextMeeting(g.lastOrCurrent().view)
 	h.release = g.lateRelease
+	h.noteCheckpoints(g)
+}
 
+// noteCheckpoints records that g has used its checkpoint directory. It is called with mu held.
+func (h *history) noteCheckpoints(g *Group) {
 	if h.begun == nil {
 		h.begun = map[string]string{}
 	}
