@@ -61,6 +61,9 @@ type Header struct {
 	// Catalogs describes the tensors in the state: see elastic.Catalog. Older files lack it, and resuming does not read it.
 	Catalogs json.RawMessage `json:",omitempty"`
 
+	// Updates compares the updates of the run with its first one: see elastic.NoteUpdate. Older files lack it.
+	Updates json.RawMessage `json:",omitempty"`
+
 	head int64 // bytes before the state, in a file that was read
 }
 
