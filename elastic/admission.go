@@ -35,6 +35,7 @@ type common struct {
 	Prelude   bool         `json:",omitempty"` // the peer has not begun to train
 	Sets      []Set        `json:",omitempty"`
 	Inputs    sampleHashes `json:",omitempty"` // see NoteInputs
+	Rows      [][]uint32   `json:",omitempty"` // see NoteRows
 	Processor string       // GOARCH
 	mustMatch
 }
@@ -58,6 +59,7 @@ func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	c.Steps = g.monitor.Committed()
 	c.Sets = g.monitor.knownSets()
 	c.Inputs = g.inputs.published()
+	c.Rows = g.ownBatches.rows.published()
 	answerJSON(w, c)
 }
 

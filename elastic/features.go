@@ -39,6 +39,8 @@ type sideFeatures struct {
 	private    privateSteps   // private.go: differential privacy for each sample
 	ownBatches ownBatches     // ownbatches.go: loops that cut their own batches
 	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails
+	refusal    refusal        // refusal.go: a fault that one peer finds in the program ends the run
+	restarts   restarts       // restarts.go: state that begins anew after a checkpoint
 	tradeoffs  tradeoffs      // tradeoffs.go: warnings that name -local and -codec
 	backups    backups        // backups.go: a copy of the saved model on another host
 	trials     trials         // trials.go: the runs of ringrun check
@@ -56,7 +58,9 @@ func (m *member) switchOn() {
 	m.features = []feature{
 		&m.subgroups,
 		&m.bounds,
+		&m.refusal,
 		&m.ignored,
+		&m.restarts,
 		m.ownBatches.attach(m),
 		m.flush.attach(m),
 		m.local.attach(m),

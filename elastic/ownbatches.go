@@ -40,6 +40,9 @@ func areAllOfShards(headers map[string]checkpoint.Header) bool {
 // begins that count at 0. So it may continue a run only if it has asked Group.Steps where the run is.
 func CountsOwnSteps(g *Group) { g.ownBatches.countsSteps = true }
 
+// CommittedSteps is Group.Steps for adapters. It does not count as the program's question for its position.
+func CommittedSteps(g *Group) uint64 { return g.sampler.Steps }
+
 // ownBatches is the feature (see features.go) for such programs.
 type ownBatches struct {
 	noHooks
@@ -50,6 +53,8 @@ type ownBatches struct {
 	// lacksPosition is set if this process has got the state of a later step, until its first step has been checked.
 	lacksPosition bool
 	isNewcomer    bool // that state came from another peer
+
+	rows rowWatch
 }
 
 func (o *ownBatches) attach(m *member) feature {
@@ -72,6 +77,7 @@ func (o *ownBatches) afterSync(_ context.Context, _ *generation, _ []status, loa
 		o.hasSynced = true
 		o.lacksPosition = o.countsSteps && o.m.sampler.Steps > 0
 		o.isNewcomer = loaded
+		o.m.stepsWereRead.Store(false) // so far Group.Steps has returned 0
 	}
 	return nil
 }

@@ -138,6 +138,7 @@ type resumeInfo struct {
 	Clashes   int    `json:",omitempty"` // see clashes
 	Called    string `json:",omitempty"` // its own collective in the Clash, if it had reached that
 	Complaint string `json:",omitempty"` // see Guide.Insist
+	Objection string `json:",omitempty"` // see Refuse
 
 	InStep   bool      `json:",omitempty"` // it is in the middle of a step, where it has no state to describe
 	Standing *standing `json:",omitempty"` // nil without a Lockstep

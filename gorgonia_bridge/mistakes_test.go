@@ -112,26 +112,28 @@ func TestIgnoredMistakesFailTheRun(t *testing.T) {
 	}
 }
 
-// TestStepsWithoutPassOnlyWarn has a loop that calls Step also when it has no batch. With the option VM such a Step fails,
-// and otherwise it contributes zeros.
-func TestStepsWithoutPassOnlyWarn(t *testing.T) {
-	for withVM, steps := range map[bool]uint64{false: 6, true: 3} {
-		run := newJoinedRun(t)
-		result := run.joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
-			if withVM {
-				m.useVM(b)
-			}
-			s := b.Solver(adam())
-			for _, hasBatch := range []bool{true, true, false, false, true, false} {
-				if hasBatch {
-					m.pass(0)
+// TestStepWithoutPassFailsTheRun has a loop that calls Step twice without running its machine, and then trains on.
+func TestStepWithoutPassFailsTheRun(t *testing.T) {
+	for _, withVM := range []bool{false, true} {
+		for _, forgets := range []bool{false, true} {
+			result := newJoinedRun(t).joinedPeer(0, 1, func(_ int, b *Bridge, m *mlp) error {
+				if withVM {
+					m.useVM(b)
 				}
-				stepOn(s, m.weights...)
+				s := b.Solver(adam())
+				for _, hasBatch := range []bool{true, true, false, false, true} {
+					if hasBatch {
+						m.pass(0)
+					}
+					if err := s.Step(G.NodesToValueGrads(m.weights)); err != nil && forgets {
+						b.Forget()
+					}
+				}
+				return nil
+			})
+			if (result.err == nil) != forgets || strings.Contains(fmt.Sprint(result.err), "was it Reset") == forgets {
+				t.Errorf("VM %t, Forget %t: error %v", withVM, forgets, result.err)
 			}
-			return nil
-		})
-		if result.err != nil || result.steps != steps || run.logs.FilterMessageSnippet("was it Reset").Len() != 1 {
-			t.Errorf("VM %t: %d steps, error %v, warnings %v", withVM, result.steps, result.err, run.logs.All())
 		}
 	}
 }
@@ -182,24 +184,113 @@ func overShards(t *testing.T, count, epochs int, padding float64, rowOf func(pee
 
 func sameRow(_, sample int) int { return sample }
 
-func TestWarningsAboutShards(t *testing.T) {
-	for _, tt := range []struct {
-		name string
-		loop joinedLoop
-		want string
-	}{
-		{"harmless padding", overShards(t, 46, 3, 0, sameRow), ""},
-		{"random inputs", overShards(t, 48, 3, 0, func(int, int) int { return rand.Intn(48) }), ""},
-		{"learned padding", overShards(t, 46, 3, 1, sameRow), "padding rows have a gradient"},
-		{"another order on each peer", overShards(t, 48, 3, 0, func(peer, sample int) int { return (sample + peer) % 48 }), `different values of the input "x"`},
-	} {
-		run := newJoinedRun(t)
-		results := run.joinedPair(tt.loop)
-		run.expect(results[0].weights, results...)
-		if found := run.logs.FilterMessageSnippet(tt.want).Len() > 0; found != (tt.want != "") {
-			t.Errorf("%s: warnings %v, want %q", tt.name, run.logs.All(), tt.want)
+// TestRefusalsOfShards has loops that ignore the errors of Step. A fault that one peer finds must end the run on both.
+func TestRefusalsOfShards(t *testing.T) {
+	peertest.Simulate(t, func(t *testing.T) {
+		rarelyRandom := func(_, sample int) int {
+			if rand.Intn(20) == 0 {
+				return rand.Intn(48)
+			}
+			return sample
 		}
+
+		for _, tt := range []struct {
+			name string
+			loop joinedLoop
+			want string
+		}{
+			{"harmless padding", overShards(t, 46, 3, 0, sameRow), ""},
+			{"random inputs", overShards(t, 48, 3, 0, func(int, int) int { return rand.Intn(48) }), ""},
+			{"rarely random inputs", overShards(t, 48, 6, 0, rarelyRandom), ""},
+			{"learned padding", overShards(t, 46, 3, 1, sameRow), "padding rows have a gradient"},
+			{"another order on each peer", overShards(t, 48, 6, 0, func(peer, sample int) int { return (sample + peer) % 48 }), "different values of the input"},
+		} {
+			run := newJoinedRun(t)
+			results := run.joinedPair(tt.loop)
+			if tt.want == "" {
+				run.expect(results[0].weights, results...)
+				continue
+			}
+			for peer, result := range results {
+				if !strings.Contains(fmt.Sprint(result.err), tt.want) {
+					t.Errorf("%s: peer %d ends with %v, want %q", tt.name, peer, result.err, tt.want)
+				}
+			}
+		}
+	})
+}
+
+// TestOwnBatchesNoticeOtherShuffles lets each of two peers take its half of each epoch from an order of its own.
+func TestOwnBatchesNoticeOtherShuffles(t *testing.T) {
+	peertest.Simulate(t, func(t *testing.T) {
+		const samples = 128
+		for _, isSameSeed := range []bool{true, false} {
+			run := newJoinedRun(t)
+			results := run.joinedPair(func(peer int, b *Bridge, m *mlp) error {
+				s := b.Solver(adam())
+				random := rand.New(rand.NewSource(int64(peer)))
+				if isSameSeed {
+					random.Seed(7)
+				}
+
+				m.xs, m.ys = noiseOf(5, samples*joinedRows, 5), noiseOf(2, samples*joinedRows, 2)
+				for range 2 {
+					order := random.Perm(samples)
+					for at := peer; at < samples; at += 2 {
+						m.pass(order[at])
+						stepOn(s, m.weights...)
+					}
+				}
+				return nil
+			})
+
+			run.expect(results[0].weights, results...)
+			if warnings := run.logs.FilterMessageSnippet("shuffle differently").Len(); (warnings == 0) != isSameSeed {
+				t.Errorf("the same seed %t: warnings %v", isSameSeed, run.logs.All())
+			}
+		}
+	})
+}
+
+// scheduledLoop trains up to an epoch, with a rate that falls with a counter of the process or with the run's steps.
+func scheduledLoop(t *testing.T, epochs int, fromSteps bool) joinedLoop {
+	return func(_ int, b *Bridge, m *mlp) error {
+		own := adam()
+		s := b.Solver(own)
+		counter := uint64(0)
+		for _, err := range b.Group().Shards(t.Context(), elastic.Samples{Count: 48, Batch: joinedRows, Epochs: epochs}) {
+			if err != nil {
+				return err
+			}
+			if fromSteps {
+				counter = b.Group().Steps()
+			}
+
+			G.WithLearnRate(0.02 / float64(1+counter))(own)
+			counter++
+			m.pass(0)
+			stepOn(s, m.weights...)
+		}
+		return nil
 	}
+}
+
+func TestScheduleThatBeginsAgainIsRefused(t *testing.T) {
+	peertest.Simulate(t, func(t *testing.T) {
+		for _, fromSteps := range []bool{false, true} {
+			dir := t.TempDir()
+			var result joinedResult
+			for epochs := 1; epochs <= 2; epochs++ {
+				run := newJoinedRun(t)
+				run.Configure = func(_ int, c *elastic.Config) { c.Checkpoint.Dir = dir }
+				result = run.joinedPeer(0, 1, scheduledLoop(t, epochs, fromSteps))
+			}
+
+			if (result.err == nil) != fromSteps || strings.Contains(fmt.Sprint(result.err), "gone back to its first value") == fromSteps {
+				t.Errorf("a rate from Steps %t: the resumed run ends with %v", fromSteps, result.err)
+			}
+		}
+	})
 }
 
 func TestJoinThenShardsResumes(t *testing.T) {
@@ -279,6 +370,8 @@ func TestReplacementDoesNotProlongOwnBatches(t *testing.T) {
 
 // ownLoop trains up to a step, and counts the steps that it makes. With fromSteps it takes its position from the run.
 func ownLoop(b *Bridge, m *mlp, fromSteps bool, last int) (made int, err error) {
+	m.useVM(b)
+	b.Group().Steps() // before Solver this is not the position
 	s := b.Solver(adam())
 	first := 0
 	if fromSteps {

@@ -58,4 +58,5 @@ package loop
 //	loop.go   a Trainer, and what is attached to it
 //	pass.go   the loop: Shards, Ready and Step
 //	rows.go   Rows and Touched
+//	updates.go  what the program's optimizer does, and whether it has lost its state
 //	model.go  the attached slices, as package adapter sees them; that package does the reducing

@@ -85,7 +85,7 @@ func TestNeverFinite(t *testing.T) {
 	}
 }
 
-// A program that goes on from a checkpoint and keeps nothing is told what begins anew.
+// A program that resumes, keeps nothing, and has an update that is not plain SGD is told what begins anew.
 func TestHintAfterACheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	for epochs := 1; epochs <= 2; epochs++ {
@@ -98,18 +98,19 @@ func TestHintAfterACheckpoint(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w, dw := []float32{0}, []float32{0}
+		w, dw := []float32{0, 0}, []float32{0, 0}
 		tr.Param("w", w, dw)
 		for range tr.Shards(elastic.Samples{Count: 10, Batch: 2, Epochs: epochs}) {
-			dw[0] = 1
+			dw[0], dw[1] = 1, 1
 			if tr.Step() {
 				w[0] -= dw[0]
+				w[1] -= 2 * dw[1]
 			}
 		}
 		if err := tr.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if n := logs.FilterMessageSnippet("its counter restarts at 0").Len(); n != epochs-1 {
+		if n := logs.FilterMessageSnippet("has given nothing to Keep").Len(); n != epochs-1 {
 			t.Errorf("run %d: said %d times: %v", epochs, n, logs.All())
 		}
 	}

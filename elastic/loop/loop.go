@@ -25,7 +25,8 @@ type Trainer struct {
 	scale   float64          // what the gradients of this pass are multiplied by
 	count   float64          // the weight of this pass, for what is attached by Weights
 	inPass  bool             // a pass has begun, and Step has not been called
-	updates bool             // Step has returned true, and the step is not committed yet
+	probe   updateProbe
+	updates bool // Step has returned true, and the step is not committed yet
 
 	resume func() (updating, ok bool) // resumes the coroutine passes; nil before the first Step
 	stop   func()
@@ -39,7 +40,7 @@ type run struct {
 	err   error      // the first error, which ends the loop
 	nets  []*Trainer // more than one: see Net
 
-	hinted bool // see warnIfResumed
+	hinted bool // an update has been checked for a lost state; see endUpdate
 }
 
 // An Option changes how a Trainer works. All peers must use the same options, except for With.

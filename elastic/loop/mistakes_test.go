@@ -1,6 +1,7 @@
 package loop
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -8,6 +9,8 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/ringrun/ringrun/elastic"
 )
 
 // Mistakes come from Close, with the name of what is wrong; the loop does not begin.
@@ -191,21 +194,30 @@ func TestOtherSlices(t *testing.T) {
 	}
 }
 
-// Gradients that are means, though nobody has said so, are found out: else steps would change with the
-// number of peers.
+// Gradients that are means without MeanLoss are refused, since the steps would change with the number of peers.
 func TestMeansUnsaid(t *testing.T) {
-	for _, means := range []bool{false, true} {
-		s := newCluster(t)
-		core, logs := observer.New(zap.WarnLevel)
-		s.logger = zap.New(core)
-		samples := testSamples
-		samples.Epochs = 20
-		s.together(2, samples, func(s *program) { s.means = means })
-		told := logs.FilterMessageSnippet("loop.MeanLoss()").Len()
-		if want := map[bool]int{true: 2}[means]; told != want {
-			t.Errorf("means %t: %d peers warn, want %d", means, told, want)
+	simulate(t, func(t *testing.T) {
+		for _, means := range []bool{false, true} {
+			samples := elastic.Samples{Count: 640, Batch: 64, Epochs: 7}
+			c := newCluster(t)
+
+			var wait sync.WaitGroup
+			for i := range 2 {
+				wait.Go(func() {
+					tr, err := c.join(i, 2)
+					if err == nil {
+						p := newProgram(i)
+						p.means = means
+						err = p.learn(tr, samples)
+					}
+					if (err != nil) != means || strings.Contains(fmt.Sprint(err), "loop.MeanLoss()") != means {
+						t.Errorf("means %t: peer %d ends with %v", means, i, err)
+					}
+				})
+			}
+			wait.Wait()
 		}
-	}
+	})
 }
 
 // Peers whose programs differ are told in what.

@@ -159,7 +159,7 @@ func (m *model) scaleMeans(by float64) {
 	}
 }
 
-// meansWarning is the warning that gradients seem to be means although MeanLoss is not set.
+// meansWarning is the message that gradients seem to be means although MeanLoss is not set.
 const meansWarning = "loop: gradients do not grow with the number of samples in a pass, so they seem to be means, not sums. " +
 	"The gradients after Step are then far too small, and depend on the number of peers: use loop.Join(ctx, loop.MeanLoss()), or sum over the samples without dividing, and clip only after Step"
 
@@ -175,10 +175,7 @@ func (m *model) adapt(g adapter.Group, of *elastic.Group, cut func() bool) *adap
 	return adapter.New(g, m, c)
 }
 
-func changed(param string) string {
-	return fmt.Sprintf("gradients were changed between Ready and Step, starting with %q. The changed values are used, but the change applies to one peer's gradient, not to the mean: "+
-		"to clip or scale the mean over all peers, do so after Step has returned true", param)
-}
+var changed = &adapter.ChangeAdvice{When: "between Ready and Step", Remedy: "To change the mean, do so after Step has returned true"}
 
 // Weights returns the program's slice.
 func (m *model) Weights(i int) (array.Array, error) { return m.params[i].weights, nil }

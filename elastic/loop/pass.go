@@ -22,7 +22,7 @@ import (
 //
 // Without Samples.Shard each peer makes one pass per step, over its whole share, whose size changes with
 // the number and speed of the peers. Some of the first steps have two passes, to test whether gradients
-// are sums over their samples; if they are not, a warning in the log explains the fix.
+// are sums over their samples; if they are not, the run is refused.
 func (t *Trainer) Shards(s elastic.Samples) iter.Seq[elastic.Shard] {
 	return Over(t, func(ctx context.Context, g *elastic.Group, s elastic.Samples) iter.Seq2[elastic.Shard, error] {
 		return g.Shards(ctx, s)
@@ -170,7 +170,6 @@ func (t *Trainer) runPass(yield func() bool) bool {
 		o.model.catchUp()
 		o.inPass = true
 	}
-	t.warnIfResumed()
 	more := yield()
 	t.finishCommit()
 	stepped := false
@@ -182,19 +181,6 @@ func (t *Trainer) runPass(yield func() bool) bool {
 		t.fail(errors.New("loop: a pass ended without Step: call Step once in every iteration of the loop, even if gradients only accumulate"))
 	}
 	return more && t.err == nil && !t.closed()
-}
-
-// warnIfResumed warns once if training has resumed from a checkpoint and the program has not called
-// Keep, because the program's own counters then restart at 0.
-func (t *Trainer) warnIfResumed() {
-	if t.hinted {
-		return
-	}
-	t.hinted = true
-	if elastic.Resumed(t.group) && elastic.Eldest(t.group) && len(t.model.items.Names()) == 0 {
-		t.group.Warn(fmt.Sprintf("loop: training resumes from a checkpoint after step %d. If the program counts steps itself, for example for a learning rate schedule, its counter restarts at 0: "+
-			"take the number from Group().Steps(), or give the counter to Keep", t.group.Steps()))
-	}
 }
 
 // Ready marks a parameter's gradient as complete, during the backward pass, so that it can be sent while
@@ -274,9 +260,10 @@ func (t *Trainer) passes(yield func(updating bool) bool) {
 			t.model.applyLearned()
 			t.model.publish()
 			t.model.setMeans()
+			t.beginUpdate()
 			yield(true)
 			t.model.zeroMeans()
-			return nil
+			return t.endUpdate()
 		}))
 		t.model.behind = t.model.behind || t.group.Local() > 1 // a round of local steps may have ended
 		t.model.catchUp()

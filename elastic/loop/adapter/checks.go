@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/ringrun/ringrun/allreduce"
@@ -12,9 +11,8 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/array"
 )
 
-// This file has three checks that an Adapter makes in a step, for common mistakes of training loops:
-// gradients that are not finite (nonFinite), gradients that are changed after they were sent
-// (fingerprint), and gradients that are means where sums are expected (meanProbe).
+// This file has two checks that an Adapter makes in a step, for common mistakes of training loops:
+// gradients that are not finite (nonFinite), and gradients that are changed after they were sent (fingerprint).
 
 // nonFinite records whether the mean gradient of the current step has a NaN or an infinity, which would soon
 // spread to all weights of all peers. The program gets that mean unchanged, because it may use loss scaling
@@ -165,16 +163,6 @@ type fingerprint uint64
 
 func fingerprintOf(a array.Array) fingerprint { return fingerprint(vectorOf(a).Hash()) }
 
-// watchedSteps is the number of first steps in which gradients that are not sent early have fingerprints.
-const watchedSteps = 20
-
-// watches reports whether fingerprints are taken although nothing is sent early. A modification cannot
-// corrupt the sum then, but the user is still warned that it applies to one peer's gradient, not to the mean.
-func (r *reducer) watches() bool {
-	f := &r.inFlight
-	return f.comm != nil && f.atOnce && f.comm.Size() > 1 && r.stats.Steps < watchedSteps
-}
-
 // takeFingerprints records the fingerprints of a bucket's gradients.
 func (r *reducer) takeFingerprints(b bucket) {
 	if r.changed == nil {
@@ -194,7 +182,7 @@ func (gs *gradients) sent(g *gradient) array.Array {
 	return g.grad
 }
 
-// recheck compares the gradients with their fingerprints, and on a mismatch warns and requests a redo.
+// recheck compares the gradients with their fingerprints, and on a mismatch requests a redo.
 func (r *reducer) recheck() {
 	f, gs := &r.inFlight, r.gradients
 	if f.comm == nil || f.redo || r.changed == nil {
@@ -209,50 +197,10 @@ func (r *reducer) recheck() {
 			if fingerprintOf(gs.sent(g)) == g.sent {
 				continue
 			}
-			f.redo, r.changedAfterReady = !f.atOnce, true
-			if text := r.changed(gs.params[p.param].Name); text != "" {
-				gs.warn(text)
-			}
+			f.redo = true
+			r.changedAfterReady = true
+			r.changed(p.param)
 			return
 		}
 	}
-}
-
-// A meanProbe detects a loop whose gradients are means over the samples of a pass where they should be
-// sums. With one peer that makes no difference, but four peers would take steps that are four times too
-// large. So each of the first steps is split into two passes, the second with a quarter of the samples
-// (see elastic.CutPasses). The second pass increases a sum by a third at most, but doubles a mean.
-type meanProbe struct {
-	first         float64 // the squared norm of the gradient after the first pass
-	n             float64 // steps that were measured
-	mean, squares float64 // of the logarithm of its growth, by Welford's method
-	known         bool    // the verdict has been reached
-}
-
-const (
-	minProbeSteps = 8   // steps before there is a verdict
-	minStdErrors  = 3.0 // standard errors that the mean must be away from halfway
-)
-
-// halfway lies between the logarithms of the two growths of the squared norm, (4/3)² and 2².
-var halfway = math.Log(16./9*4) / 2
-
-// detect measures the gradient after a pass. It returns true once, when the gradients have turned out
-// to be means.
-func (g *meanProbe) detect(gs *gradients, cut func() bool) bool {
-	if g.known || !cut() {
-		return false
-	}
-	now, was := gs.squaredNorm(), g.first
-	if g.first = now; gs.passes != 1 || !(was > 0 && now >= 0) || math.IsInf(now, 0) {
-		return false
-	}
-	x := math.Log(min(max(now/was, 1./256), 16)) // clamped: gradients that nearly cancel give outliers
-	g.n++
-	d := x - g.mean
-	g.mean += d / g.n
-	g.squares += d * (x - g.mean)
-	away := g.mean - halfway
-	g.known = g.n >= minProbeSteps && math.Abs(away) > minStdErrors*math.Sqrt(g.squares/(g.n-1)/g.n)
-	return g.known && away > 0
 }

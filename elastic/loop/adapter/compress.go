@@ -15,7 +15,6 @@ import (
 type compressor interface {
 	Method() compress.Method  // or nil
 	Choice() *compress.Choice // nil if this step has no codec
-	Steps() uint64
 }
 
 // method returns the group's compression method, or nil.
@@ -51,7 +50,7 @@ func (r *reducer) compress(ctx context.Context, m compress.Method) error {
 	}
 
 	if len(tensors) > 0 {
-		step := stepOf(r.gradients.memory.(compressor).Steps(), w)
+		step := stepOf(r.steps(), w)
 		if err := m.Sum(ctx, c, step, tensors); err != nil {
 			return err
 		}
@@ -99,7 +98,7 @@ func (r *reducer) checkCodec(ctx context.Context) error {
 	if !ok || g.Choice() == nil || !g.Choice().Due() {
 		return nil
 	}
-	return g.Choice().Look(ctx, stepOf(g.Steps(), r.inFlight.weights), r.tensors(func(_, _ array.Array) {}))
+	return g.Choice().Look(ctx, stepOf(r.steps(), r.inFlight.weights), r.tensors(func(_, _ array.Array) {}))
 }
 
 // lossy reports whether the codec loses precision. The trailer is then sent without it.

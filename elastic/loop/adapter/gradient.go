@@ -21,6 +21,9 @@ type gradients struct {
 	warn      func(string)
 	distinct  bool // see Config
 
+	// keepsPassesApart makes each pass begin with zeros, also at home.
+	keepsPassesApart bool
+
 	memory  allocator
 	slots   []slot   // of the tensors' gradients, in the order in which they become ready
 	bytes   int      // of an arena
@@ -198,6 +201,7 @@ func (gs *gradients) collect(more bool) error {
 		if err != nil {
 			return err
 		}
+		home = home && !(more && gs.keepsPassesApart)
 		g := &gs.each[i]
 		g.grad, g.home, g.early = a, home, false
 		gs.collectRows(i, more)

@@ -37,8 +37,10 @@ type reducer struct {
 	// early returns the communicator on which buckets may start during the backward pass, if there is one.
 	early func() (*allreduce.Comm, elastic.Weights, bool)
 
-	// changed and largest are Config.Changed and Config.Largest.
-	changed func(param string) string
+	// changed is called with a parameter whose gradient was modified after it was sent. It is nil without Config.Changed.
+	changed func(param int)
+
+	// largest is Config.Largest.
 	largest func(array.Array) int
 
 	inFlight inFlight
@@ -131,10 +133,8 @@ func (r *reducer) ready(g *gradient) {
 	// All peers must start the buckets in the same order, so a complete bucket waits for the earlier ones. The
 	// fingerprints reveal later whether the loop has modified a gradient after this point.
 	r.notReady[g.bucket]--
-	for (f.mayStart() || r.watches()) && f.readyBuckets < len(r.notReady) && r.notReady[f.readyBuckets] == 0 {
-		if !f.atOnce {
-			r.launchUpTo(f.readyBuckets + 1)
-		}
+	for f.mayStart() && f.readyBuckets < len(r.notReady) && r.notReady[f.readyBuckets] == 0 {
+		r.launchUpTo(f.readyBuckets + 1)
 		if !f.held[f.readyBuckets] {
 			r.takeFingerprints(r.gradients.buckets[f.readyBuckets])
 		}

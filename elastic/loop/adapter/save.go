@@ -285,6 +285,15 @@ func (s *Items) Names() []string {
 	return names
 }
 
+// HasVector reports whether an item is more than one number, so that it could be the moments of an optimizer.
+func (s *Items) HasVector() bool {
+	const numberBytes = 8
+	return slices.ContainsFunc(s.all, func(it item) bool {
+		var saved bytes.Buffer
+		return it.Save(&saved) != nil || saved.Len() > numberBytes
+	})
+}
+
 // Save writes the items and then the model.
 //
 //	+--------+---------+-------+------------------------------------+
