@@ -56,8 +56,8 @@ func NoteUpdate(g *Group, u Update) Restart {
 		found = RateRestart
 	}
 
-	h.Rule.add(hasFirstRule)
-	h.Rate.add(hasFirstRate)
+	h.Rule.add(hasFirstRule, isFirstResumed)
+	h.Rate.add(hasFirstRate, isFirstResumed)
 	return found
 }
 
@@ -82,22 +82,24 @@ type updateHistory struct {
 type departure struct {
 	// Away counts the updates that had another value.
 	Away int `json:",omitempty"`
-	// HasReturned is set if the first value has come again after another, as in a cyclic schedule.
-	HasReturned bool `json:",omitempty"`
+	// MayReturn is set if the first value has come again after another, as in a cyclic schedule, or if it was left only when
+	// the run resumed, as with another option.
+	MayReturn bool `json:",omitempty"`
 }
 
-func (d *departure) add(isFirstValue bool) {
+func (d *departure) add(isFirstValue, isFirstResumed bool) {
 	if isFirstValue {
-		d.HasReturned = d.HasReturned || d.Away > 0
-	} else {
-		d.Away++
+		d.MayReturn = d.MayReturn || d.Away > 0
+		return
 	}
+	d.MayReturn = d.MayReturn || (isFirstResumed && d.Away == 0)
+	d.Away++
 }
 
 // leastAway keeps a value that comes and goes, as with clipping, from counting as left in a very short run.
 const leastAway = 8
 
-func (d departure) hasLeftForGood() bool { return d.Away >= leastAway && !d.HasReturned }
+func (d departure) hasLeftForGood() bool { return d.Away >= leastAway && !d.MayReturn }
 
 func (r *restarts) fillCheckpoint(h *checkpoint.Header) {
 	if r.history != nil {

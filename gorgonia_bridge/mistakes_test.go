@@ -202,7 +202,7 @@ func TestRefusalsOfShards(t *testing.T) {
 			{"harmless padding", overShards(t, 46, 3, 0, sameRow), ""},
 			{"random inputs", overShards(t, 48, 3, 0, func(int, int) int { return rand.Intn(48) }), ""},
 			{"rarely random inputs", overShards(t, 48, 6, 0, rarelyRandom), ""},
-			{"learned padding", overShards(t, 46, 3, 1, sameRow), "padding rows have a gradient"},
+			{"padding whose gradient reaches no weight", overShards(t, 46, 3, 1, sameRow), ""},
 			{"another order on each peer", overShards(t, 48, 6, 0, func(peer, sample int) int { return (sample + peer) % 48 }), "different values of the input"},
 		} {
 			run := newJoinedRun(t)
