@@ -59,7 +59,7 @@ func serveCommon(g *Group, w http.ResponseWriter, _ *http.Request) {
 	c.Steps = g.monitor.Committed()
 	c.Sets = g.monitor.knownSets()
 	c.Inputs = g.inputs.published()
-	c.Rows = g.ownBatches.rows.published()
+	c.Rows = g.ownRows.published()
 	answerJSON(w, c)
 }
 

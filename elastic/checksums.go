@@ -91,8 +91,10 @@ func (c *checksums) readStatuses(gen *generation, all []status, p plan) error {
 	if e == nil {
 		return nil
 	}
-	if err := m.private.checkDivergence(all, e); err != nil {
-		return err
+	if m.forbidsRepair(all) {
+		e.heals = false
+		e.Why = ownStateAdvice
+		return incompatible{e}
 	}
 	e.heals = e.heals && m.cfg.OnDivergence != "stop"
 	if !mine.guest || m.cfg.OnDivergence != "stop" {

@@ -64,6 +64,13 @@ func (m *member) sumInputs(ctx context.Context, gen *generation, vectors ...allr
 	return gen.masks.Sum(ctx, gen.comm, vectors...)
 }
 
+// maskedComm returns a communicator that masks its sums, and refuses all other collectives.
+func (m *member) maskedComm(gen *generation) *allreduce.Comm {
+	return gen.comm.Delegate(func(ctx context.Context, vectors []allreduce.Vector) error {
+		return m.sumInputs(ctx, gen, vectors...)
+	})
+}
+
 // publicRequests are those that a confidential peer answers to other sites. They steer the run, or return names, counts
 // and times.
 var publicRequests = []string{

@@ -47,6 +47,8 @@ type sideFeatures struct {
 
 	subgroups subgroups
 	bounds    boundTables
+	sealed    sealedSite
+	ownRows   rowWatch
 }
 
 // switchOn attaches the features. The core calls them in this order, which matters: local times a round and

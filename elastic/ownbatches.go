@@ -53,8 +53,6 @@ type ownBatches struct {
 	// lacksPosition is set if this process has got the state of a later step, until its first step has been checked.
 	lacksPosition bool
 	isNewcomer    bool // that state came from another peer
-
-	rows rowWatch
 }
 
 func (o *ownBatches) attach(m *member) feature {

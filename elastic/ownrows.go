@@ -8,8 +8,8 @@ import (
 )
 
 // A loop that cuts its own batches usually gives each rank a slice of one shuffled order. If the peers shuffle differently,
-// their slices overlap. Each peer remembers the hashes of its rows until one comes again, which is about an epoch, and the
-// senior peer compares its own with those of another.
+// their slices overlap. Each peer remembers the hashes of its rows until one comes again, which is about an epoch, and
+// rank 0 compares its own with those of another.
 //
 // The result is only a warning: peers that draw their samples independently on purpose look the same.
 
@@ -25,7 +25,7 @@ const (
 // NoteRows is for adapters, which call it after each pass of a loop without Shards. hashes returns a hash of each row of the
 // inputs. It is called only in the first passes of a run.
 func NoteRows(g *Group, hashes func() []uint32) {
-	w := &g.ownBatches.rows
+	w := &g.ownRows
 	if w.isDone || g.sampler.State != nil || !ExpectsPeers(g) {
 		return
 	}
@@ -45,7 +45,7 @@ func NoteRows(g *Group, hashes func() []uint32) {
 		return
 	}
 	w.isDone = wasFull
-	if Eldest(g) && g.Size() > 1 {
+	if g.Rank() == 0 && g.Size() > 1 {
 		compareRows(g, w)
 	}
 }

@@ -25,9 +25,6 @@ type privateSteps struct {
 	run         string          // names this run in the budget
 	history     privacy.History // of this run
 	chargedStep uint64          // the last step of the group for which this peer has charged the budget
-
-	isDeclared bool // the program has named its budget; see sealed.go
-	hasSentSum bool // before that, a Sum has sent results of this peer's samples
 }
 
 const (
@@ -49,7 +46,7 @@ func (p *privateSteps) checkSamples(s *Samples) (err error) {
 		return nil
 	}
 
-	if err := p.declare(*s); err != nil {
+	if err := m.declareBudget(*s); err != nil {
 		return err
 	}
 
@@ -138,7 +135,7 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, all []status
 	if c == nil {
 		return nil
 	}
-	p.seal(gen)
+	p.m.sealComm(gen)
 	p.adoptUnverified(all)
 	if err := p.shareHistory(ctx, gen); err != nil {
 		return err

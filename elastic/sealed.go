@@ -18,42 +18,45 @@ import (
 var errSealed = errors.New("elastic: with a privacy budget only the noisy gradients leave a site, and this sum has no noise: " +
 	"end each step with elastic.Mean or Step, and keep other values at their site")
 
-// seal makes the communicator of Commit refuse every collective, and gives the Clipper the one that it replaces.
-func (p *privateSteps) seal(gen *generation) {
-	p.m.clipper.comm = gen.comm
+// sealComm makes the communicator of Commit refuse every collective, and gives the Clipper the one that it replaces.
+func (m *member) sealComm(gen *generation) {
+	m.clipper.comm = gen.comm
 	if gen.masks != nil {
-		p.m.clipper.comm = p.m.maskedComm(gen)
+		m.clipper.comm = m.maskedComm(gen)
 	}
 
 	refuse := func(context.Context, []allreduce.Vector) error { return incompatible{errSealed} }
 	gen.participants = everybody{gen.comm.Delegate(refuse)}
 }
 
-// declare notes that the program has named its budget, which it may do before it trains.
-func (p *privateSteps) declare(s Samples) error {
+// A sealedSite records when a program has named its budget, which it may do before it trains.
+type sealedSite struct {
+	hasBudget bool
+	// hasSentSum is set if, before that, a Sum has sent results of this peer's samples.
+	hasSentSum bool
+}
+
+// declareBudget is called with all Samples that the program passes.
+func (m *member) declareBudget(s Samples) error {
 	if s.Private == (Privacy{}) {
 		return nil
 	}
-	if p.hasSentSum {
+	if m.sealed.hasSentSum {
 		return incompatible{errors.New("elastic: an earlier Sum has sent results of this site's samples without noise, before the privacy budget was known: " +
 			"give that Sum the same Samples.Private, or in a script create the loader with epsilon= before ring.sum")}
 	}
 
-	p.isDeclared = true
-	p.m.monitor.confidential.Store(true)
+	m.sealed.hasBudget = true
+	m.monitor.confidential.Store(true)
 	return nil
 }
 
-// checkDivergence returns an error if peers of different sets have diverged. A repair would send one site's state to the
-// others, and what differs in that state does not come from the noisy gradients.
-func (p *privateSteps) checkDivergence(all []status, e *DivergedError) error {
-	isOtherSet := func(s status) bool { return s.Holding != nil && s.Holding.Name != p.m.sampler.Local.Name }
-	if p.m.clipper == nil || !slices.ContainsFunc(all, isOtherSet) {
-		return nil
-	}
-
-	e.heals = false
-	e.Why = "With a privacy budget, losses, averages and sums are a site's own, and a state that follows from them must not reach another site: " +
-		"do not keep them or set the learning rate by them, and use the same program, libraries and kind of CPU at all sites"
-	return incompatible{e}
+// forbidsRepair reports whether peers that have diverged must fail. A repair would send one site's state to the others, and
+// what differs in that state does not come from the noisy gradients.
+func (m *member) forbidsRepair(all []status) bool {
+	isOtherSet := func(s status) bool { return s.Holding != nil && s.Holding.Name != m.sampler.Local.Name }
+	return m.sealed.hasBudget && slices.ContainsFunc(all, isOtherSet)
 }
+
+const ownStateAdvice = "With a privacy budget, losses, averages and sums are a site's own, and a state that follows from them must not reach another site: " +
+	"do not keep them or set the learning rate by them, and use the same program, libraries and kind of CPU at all sites"

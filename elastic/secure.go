@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
 	"github.com/ringrun/ringrun/elastic/internal/secure"
 )
@@ -66,13 +65,6 @@ func (s *secureSum) attend(ctx context.Context, gen *generation, all []status) (
 	}
 	gen.participants = everybody{s.m.maskedComm(gen)}
 	return nil
-}
-
-// maskedComm returns a communicator that masks its sums, and refuses all other collectives.
-func (m *member) maskedComm(gen *generation) *allreduce.Comm {
-	return gen.comm.Delegate(func(ctx context.Context, vectors []allreduce.Vector) error {
-		return m.sumInputs(ctx, gen, vectors...)
-	})
 }
 
 // A keyOffer is the public key of a peer for one view, and its signature.

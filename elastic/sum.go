@@ -59,17 +59,17 @@ func (g *Group) Sum(ctx context.Context, s Samples, sums []float64, add func(sam
 // SumNamed is Group.Sum for adapters that learn the shape of the result only from computing a batch. name identifies
 // the call among the peers. ok is false if this peer is behind the run, and has skipped the sum.
 func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
-	if err := g.private.declare(s); err != nil {
+	if err := g.declareBudget(s); err != nil {
 		return Summand{}, false, err
 	}
-	if g.private.isDeclared && s.Batch > 0 {
+	if g.sealed.hasBudget && s.Batch > 0 {
 		total, err := sumOwn(s, compute)
 		return total, err == nil, err
 	}
 
 	total, ok, err = SumPublic(ctx, g, name, s, compute)
 	if gen := g.current(); ok && s.Count > 0 && gen != nil && len(gen.view.Peers) > 1 {
-		g.private.hasSentSum = true
+		g.sealed.hasSentSum = true
 	}
 	return total, ok, err
 }

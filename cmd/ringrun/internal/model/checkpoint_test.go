@@ -16,8 +16,12 @@ import (
 // train resumes two models from dir/saved, and trains up to a step. Their weights count the steps, upwards and downwards.
 func train(t *testing.T, dir string, steps uint64) {
 	t.Helper()
-	t.Setenv("RINGRUN_CHECKPOINT_DIR", filepath.Join(dir, "saved"))
-	first, err := loop.Join(t.Context())
+	cfg, err := elastic.FromEnv()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.Checkpoint.Dir = filepath.Join(dir, "saved") // from the environment, each training would get a directory of its own
+	first, err := loop.Join(t.Context(), loop.With(cfg))
 	if err != nil {
 		t.Fatal(err)
 	}
