@@ -93,3 +93,11 @@ def pooled(script, loss=MEAN):
     with torch.no_grad():
         right = (scope["model"](scope["X"]).argmax(1) == scope["Y"]).sum()
     return {**scope["model"].state_dict(), "right": right, "count": 100}
+
+
+def right_at_all_sites(result: dict) -> int:
+    """Returns how many samples a saved model gets right. With a privacy budget, its own count covers only one site."""
+    scope: dict = {}
+    exec(HEAD.replace(", ringrun", ""), scope)
+    scope["model"].load_state_dict(result, strict=False)
+    return int((scope["model"](scope["X"]).argmax(1) == scope["Y"]).sum())

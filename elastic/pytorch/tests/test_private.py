@@ -88,8 +88,8 @@ def test_private_script(tmp_path, options, kills, workers):
         script.path.write_text(script.path.read_text().replace("        loss =", KILL + "        loss ="))
     outcome = script.run(peers=3, options=f"{options} -budgets budgets")
 
-    assert outcome.status == 0 and outcome.result["count"] == 70, outcome.output  # the sum is north's own
-    assert outcome.result["right"] > 0.6 * 70, outcome.output
+    assert outcome.status == 0 and sites.right_at_all_sites(outcome.result) > 60, outcome.output
+    assert outcome.result["count"] in sites.SIZES.values()  # the sum has stayed at its site
     assert "of 40 at δ = 1e-05 is spent" in outcome.output.splitlines()[-1]
     assert ("waits for set south" in outcome.output) == kills
 

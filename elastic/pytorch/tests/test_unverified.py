@@ -197,7 +197,7 @@ def test_epsilon_is_marked_for_the_set_that_was_not_followed(tmp_path, options):
     text = sites.text(PRIVATE, NUMPY, epochs=8).replace("        loss =", KILL + "        loss =")
     script = Script(tmp_path, text)
     outcome = script.run(peers=2, options=f"{options} -budgets budgets")
-    assert outcome.status == 0 and outcome.result["right"] > 0.45 * outcome.result["count"], outcome.output
+    assert outcome.status == 0 and sites.right_at_all_sites(outcome.result) > 45, outcome.output
 
     line = text[: text.index(CULPRIT)].count("\n") + 1
     assert outcome.output.count(f"train.py:{line}: warning: ε is not verified") == 1, outcome.output
