@@ -51,7 +51,11 @@ func train(ctx context.Context, name string) error {
 		t.Keep("updates", &updates)
 	}
 
-	for shard := range t.Shards(elastic.Samples{Count: rows, Batch: 20, Epochs: 5}) {
+	samples := elastic.Samples{Count: rows, Batch: 20, Epochs: 5}
+	if name == "mean-gradient" { // a longer run would be refused
+		samples.Epochs = 2
+	}
+	for shard := range t.Shards(samples) {
 		scale := 1.0
 		if name == "mean-gradient" {
 			scale /= float64(len(shard.Samples))
