@@ -34,6 +34,9 @@ const (
 	mostNoiseGrowth = 2
 )
 
+var errStudyOfBudget = errors.New("elastic: a study changes no file, so it cannot record in the privacy budget what other hosts learn: " +
+	"measure on one host, or on public data without a budget")
+
 func (p *privateSteps) attach(m *member) feature {
 	p.m = m
 	return p
@@ -136,6 +139,10 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, all []status
 		return nil
 	}
 	p.m.sealComm(gen)
+	if hosts, _ := firstRanks(p.m.session.Hosts(gen.view)); p.m.cfg.measured && len(hosts) > 1 {
+		return incompatible{errStudyOfBudget}
+	}
+
 	p.adoptUnverified(all)
 	if err := p.shareHistory(ctx, gen); err != nil {
 		return err

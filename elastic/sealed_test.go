@@ -117,3 +117,23 @@ func TestOwnStateIsNotCopied(t *testing.T) {
 		}
 	})
 }
+
+// The budget file of a study is discarded, so its gradients must stay on their host.
+//
+// Promise: privacy budget.
+func TestStudySpendsNoBudgetOnOtherHosts(t *testing.T) {
+	t.Parallel()
+	simulate(t, func(t *testing.T) {
+		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r.hosts = []string{"a", "b"}
+		r.configure(func(cfg *Config) {
+			cfg.Budgets = r.budgets
+			cfg.measured = true
+		})
+
+		r.expectOnAll("measure on one host")
+		if spent := r.spent("north"); len(spent) > 0 {
+			t.Errorf("the study has spent %v", spent)
+		}
+	})
+}
