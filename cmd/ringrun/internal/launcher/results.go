@@ -109,6 +109,8 @@ func (j *job) hasSites() bool { return j.notices.end.sets != "" || j.notices.wri
 
 // collect returns an error if the project may be left with an outdated file, or without a result.
 func (c *collector) collect(ctx context.Context, all []*hostSlots) error {
+	adoptNamesakes(all)
+
 	// Each result is fetched from the first host that supplies its last version.
 	pending := c.lastVersions(all)
 	failures := map[string]error{}
@@ -147,6 +149,25 @@ func (c *collector) collect(ctx context.Context, all []*hostSlots) error {
 			console.Few(c.shorten(targets)), failures[targets[0]], c.run)
 	}
 	return c.checkUnknown(all)
+}
+
+// adoptNamesakes counts a file as the run's if it may be a save's, and a worker on another host has written one of that name.
+// A Go program that writes just before it exits reports that only if it is slow enough.
+func adoptNamesakes(all []*hostSlots) {
+	isOfProgram := map[string]bool{}
+	for _, h := range all {
+		for _, file := range h.results {
+			isOfProgram[file.Home] = isOfProgram[file.Home] || file.Writer == agent.ByRun
+		}
+	}
+
+	for _, h := range all {
+		for i, file := range h.results {
+			if file.MayBeSaved && file.Home != "" && isOfProgram[file.Home] {
+				h.results[i].Writer = agent.ByRun
+			}
+		}
+	}
 }
 
 // lastVersions returns the copies of the last version of each result, by the path that it is to have here. It leaves out

@@ -33,6 +33,8 @@ func with(file agent.Written, change func(*agent.Written)) agent.Written {
 	return file
 }
 
+func mayBeSaved(f *agent.Written) { f.Writer, f.MayBeSaved = agent.ByUnknown, true }
+
 func TestLastVersions(t *testing.T) {
 	backup := func(f *agent.Written) { f.IsBackup, f.Path = true, "/backup/"+f.Name }
 	for what, tt := range map[string]struct {
@@ -55,9 +57,13 @@ func TestLastVersions(t *testing.T) {
 		)}, ""},
 		"paths outside of the project": {[]*hostSlots{hostWith("b", fileOf("../models/m", 1, 1), fileOf("../etc/m", 1, 1), fileOf("../etc/n", 0, 1))},
 			"/models/m:b /p/ringrun-r/etc/m:b"},
+		"a namesake that has changed as a worker exited": {[]*hostSlots{
+			hostWith("b", fileOf("m", 0, 1)), hostWith("c", with(fileOf("m", 0, 2), mayBeSaved), with(fileOf("n", 0, 2), mayBeSaved)),
+		}, "/p/m:c"},
 		"hidden files": {[]*hostSlots{hostWith("b", fileOf(".git/config", 0, 1))}, ""},
 	} {
 		c := collector{origin: "/p", project: "/p", places: []string{"/models"}, run: "r"}
+		adoptNamesakes(tt.hosts)
 		versions := c.lastVersions(tt.hosts)
 		var got []string
 		for _, target := range slices.Sorted(maps.Keys(versions)) {
@@ -79,7 +85,6 @@ func TestOutdatedResultIsAFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 	later := time.Now().Unix() + 9
-	mayBeSaved := func(f *agent.Written) { f.Writer, f.MayBeSaved = agent.ByUnknown, true }
 
 	for _, tt := range []struct {
 		file agent.Written

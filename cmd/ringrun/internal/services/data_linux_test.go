@@ -142,7 +142,7 @@ func TestSSHProjectIsReadOnly(t *testing.T) {
 	server.root("chown -R root: /home/ada/project")
 
 	laptop.login("cd project && ringrun -H server -checkpoint saved ./reader data/rows").ends(0, "server reads launcher", `in server:/home/ada/\.project\.ringrun: model`)
-	expect(t, server.run("ls -R .project.ringrun"), `\A\S+\nmodel\s*\z`)
+	expect(t, server.run("ls .project.ringrun"), `\Amodel\nsaved\s*\z`)
 }
 
 func TestSSHProjectsKeepTheirCheckpoints(t *testing.T) {

@@ -27,7 +27,7 @@ func TestModelOutlivesItsHost(t *testing.T) {
 			expect(t, a.read("model"), rightResult)
 			a.losePower()
 
-			f.ringrun(c, "attach").ends(0, "fetched from host [bc] into /home/ada: model$")
+			f.ringrun(c, "attach").ends(0, "fetched from host [bc] into /home/ada: model(,|$)")
 			expect(t, c.read("model"), "^"+rightResult+"$")
 		})
 	}
