@@ -139,14 +139,16 @@ func (b *batchJob) stopWorkers(ctx context.Context) {
 	const why = "because Slurm had taken the nodes of its peers out of the job"
 
 	b.note("the workers wait for peers whose nodes Slurm has taken out of the job, so they are stopped")
-	grace := b.progress.giveUp()
+	b.progress.giveUp()
+	stoppedAt := time.Now()
 	b.agent.signal(syscall.SIGTERM, nil, why)
-	late := time.AfterFunc(grace, func() { b.agent.signal(syscall.SIGKILL, nil, why) })
-	defer late.Stop()
 
 	for range proc.Ticks(ctx, batchTick) {
 		if _, isIdle := b.progress.outcome(); isIdle {
 			return
+		}
+		if b.agent.isStopOverdue(stoppedAt, time.Now()) {
+			b.agent.signal(syscall.SIGKILL, nil, why)
 		}
 	}
 }
@@ -154,7 +156,6 @@ func (b *batchJob) stopWorkers(ctx context.Context) {
 // starts notes the options of a worker that is about to start.
 func (b *batchJob) starts(s Start) {
 	if b != nil {
-		b.progress.setGrace(s.Grace)
 		b.detour.setFormat(value(s.Env, "RINGRUN_LOG_FORMAT"))
 	}
 }

@@ -8,8 +8,8 @@ import (
 
 // An agent that stops its workers by itself gives them the time for their last checkpoint, as a launcher does.
 
-// longestPatience limits that time, since no user may be there to end a worker that hangs.
-const longestPatience = time.Hour
+// LongestPatience limits that time, since no user may be there to end a worker that hangs.
+const LongestPatience = time.Hour
 
 // followCheckpoint takes a report of a worker.
 func (a *agent) followCheckpoint(w *worker, report event.Event) {
@@ -28,15 +28,15 @@ func (a *agent) followCheckpoint(w *worker, report event.Event) {
 }
 
 // isStopOverdue reports whether the workers have had their time to exit.
-func (a *agent) isStopOverdue(now time.Time) bool {
+func (a *agent) isStopOverdue(stoppedAt, now time.Time) bool {
 	grace := a.system.Grace()
 
 	a.liveMu.Lock()
 	defer a.liveMu.Unlock()
 	for _, w := range a.live {
 		if w.hasSteps {
-			grace = longestPatience
+			grace = LongestPatience
 		}
 	}
-	return now.Sub(a.stoppedAt) > grace && (grace == longestPatience || now.Sub(a.savedAt) > grace)
+	return now.Sub(stoppedAt) > grace && (grace == LongestPatience || now.Sub(a.savedAt) > grace)
 }

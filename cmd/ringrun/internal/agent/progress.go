@@ -16,7 +16,6 @@ type progress struct {
 	mu      sync.Mutex
 	run     life.Run
 	running map[int]*tenant
-	grace   time.Duration
 	alarm   bool // a ring has broken since the last takeAlarm
 	stopped bool // the worker that exited last had been asked to
 	gaveUp  bool // the agent itself has asked
@@ -105,19 +104,11 @@ func (p *progress) stuckFor(now time.Time, firstNodeIsLost bool) time.Duration {
 	return now.Sub(latest)
 }
 
-func (p *progress) setGrace(grace time.Duration) {
+// giveUp notes that the agent stops the workers.
+func (p *progress) giveUp() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.grace = grace
-}
-
-// giveUp notes that the agent stops the workers, and returns the time that they have for it.
-func (p *progress) giveUp() (grace time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
 	p.gaveUp = true
-	return p.grace
 }
 
 // outcome returns how the workers have ended, if all have.

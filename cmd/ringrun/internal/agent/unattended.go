@@ -85,7 +85,7 @@ func (a *agent) tend(now time.Time) (exits bool, err error) {
 	case isDone:
 		return a.mayExit(launchers), nil
 	case !a.stoppedAt.IsZero():
-		if a.isStopOverdue(now) {
+		if a.isStopOverdue(a.stoppedAt, now) {
 			a.signal(syscall.SIGKILL, nil, "by ringrun")
 		}
 	case hopeless != "" && a.batch.hasLostFirstNode():

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/ranks"
@@ -66,6 +67,14 @@ func (p *pool) grace() time.Duration {
 		return p.opts.rankGrace
 	}
 	return p.opts.worker.Grace
+}
+
+// timeToSave is grace for workers that may have to end a long step and write the last checkpoint.
+func (p *pool) timeToSave() time.Duration {
+	if c := &p.opts.worker; c.Patient && c.Checkpoint.Dir != "" && !p.run.Fixed {
+		return agent.LongestPatience
+	}
+	return p.grace()
 }
 
 // checkRanks ends a job that has lost a fixed rank.

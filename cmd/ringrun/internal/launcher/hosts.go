@@ -184,7 +184,13 @@ func (sc *scheduler) drainSlots(from []*slot, why string) {
 	}
 	sc.out.Note("%s: %s %s asked to leave", why, console.Workers(leave), console.Either(len(leave), "is", "are"))
 	sc.signal(syscall.SIGTERM, leave...)
-	sc.timers.after(sc.grace(), func() { sc.signal(syscall.SIGKILL, leave...) })
+
+	// If no peer stays, only a checkpoint keeps the steps.
+	grace := sc.grace()
+	if !slices.ContainsFunc(sc.workers, func(w *worker) bool { return w.State == life.Running && !slices.Contains(from, w.slot) }) {
+		grace = sc.timeToSave()
+	}
+	sc.timers.after(grace, func() { sc.signal(syscall.SIGKILL, leave...) })
 }
 
 // dismiss closes the agent of a removed host, once its last worker has exited.

@@ -98,7 +98,7 @@ func (j *job) withdraw(why withdrawal, s syscall.Signal) {
 func (j *job) leaveAgent(h *hostSlots) {
 	switch {
 	case j.withdrawal == hostShutsDown && h.Local:
-		h.conn.ShutDown(j.grace())
+		h.conn.ShutDown(j.timeToSave())
 	case j.withdrawal != stays && h.lasts:
 		h.conn.Send(agent.Request{Withdraw: true})
 		h.conn.Leave()
