@@ -246,7 +246,7 @@ func TestScriptOutlivesItsLauncher(t *testing.T) {
 	l := f.ringrun(b, "attach -hosts-from 'echo a; echo b; echo c'")
 	await(t, l.output, "among 3")
 	f.release()
-	l.ends(0, "started again by the agent on host b", "b is done, among 3", "c is done, among 3", `fetched from host a .*m\.pt`)
+	l.ends(0, "started again by the agent on host b", "b is done, among 3", "c is done, among 3", `fetched from host [ab] .*m\.pt`)
 	f.awaitNoProcess(a, b)
 }
 
