@@ -68,7 +68,7 @@ def test_its_own_snapshot_of_the_last_epoch(usual, look):
     want = train.one_process()
     assert train.run("fail", options=CHECKPOINT).status == 1
 
-    again = train.run(options=CHECKPOINT)
+    again = train.run(options=f"{CHECKPOINT} -checkpoint-anyway")  # its arguments differ, and it trains nothing
     assert_same(again, want)
     assert again.output.count("tested 10") == 2, again.output
 
