@@ -257,8 +257,8 @@ def test_three_starts_of_a_loop(usual, way, options, seeded):
     script = usual(model=SETTINGS, optimizer=OPTIMIZER, after=LAST_RATE, **LOOPS[way])
     script.env["SEEDED"] = seeded
 
-    def run(arguments, peers):
-        outcome = script.run(*arguments.split(), peers=peers, options=f"-checkpoint saved {options}")
+    def run(arguments, peers, more=""):
+        outcome = script.run(*arguments.split(), peers=peers, options=f"-checkpoint saved {options} {more}")
         assert outcome.status == 0 and "last rate 0.000" in outcome.output, outcome.output
         return outcome.output
 
@@ -268,7 +268,7 @@ def test_three_starts_of_a_loop(usual, way, options, seeded):
     assert longer.count(FOLLOWS) == 1
 
     changed = "lr = 0.1 (the script has 0.5)", "eta_min = 0 (the script has 0.01)"
-    assert_notes(run("2 0.5 0.01 4 9", peers=1), *changed)
+    assert_notes(run("2 0.5 0.01 4 9", peers=1, more="-checkpoint-anyway"), *changed)  # nothing is left to train
 
 
 FRAMEWORK = """
@@ -335,8 +335,8 @@ trainer.train()
 def test_three_starts_of_a_framework(tmp_path, text):
     (tmp_path / "own.py").write_text(FRAMEWORK + text)
 
-    def run(arguments, peers):
-        return elastic(tmp_path, f"{tmp_path}/own.py {arguments}", "-checkpoint saved", peers, PEERS="0").ends().output
+    def run(arguments, peers, more=""):
+        return elastic(tmp_path, f"{tmp_path}/own.py {arguments}", f"-checkpoint saved {more}", peers, PEERS="0").ends().output
 
     assert_notes(run("2 0.1 0.01 30 5", peers=1))
     longer = run("4 0.1 0.01 30 5", peers=2)
@@ -345,6 +345,6 @@ def test_three_starts_of_a_framework(tmp_path, text):
 
     changed = "lr = 0.1 (the script has 0.5)", "decay = 0.01 (the script has 0.02)"
     further = "param_groups[1].lr" if text is TRAINER else "EarlyStopping.patience = 30 (the script has 40)"
-    output = run("4 0.5 0.02 40 9", peers=1)
+    output = run("4 0.5 0.02 40 9", peers=1, more="-checkpoint-anyway")
     assert_notes(output, *changed, further)
     assert FOLLOWS not in output
