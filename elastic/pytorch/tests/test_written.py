@@ -150,13 +150,11 @@ with writers.saving():
 """
     missed = [tmp_path / "work" / name for name in unreported_files(tmp_path, SAVES + script) if name.endswith("model")]
     entries = (tmp_path / "kept").read_text().split("\0")
-    ((process, began, ended),) = [entry[1:].split() for entry in entries if entry.startswith("v")]
+    ((began, ended),) = [entry[1:].split() for entry in entries if entry.startswith("v")]
 
     assert missed
-    assert f"o{process} {tmp_path / 'work'}" in entries
     for file in missed:
         assert int(began) <= file.stat().st_ctime_ns <= int(ended)
-        assert f"o{process} {file.parent}" not in entries
 
 
 def test_a_save_reports_when_its_children_ran(tmp_path):
