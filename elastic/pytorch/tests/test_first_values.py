@@ -336,7 +336,8 @@ def test_three_starts_of_a_framework(tmp_path, text):
     (tmp_path / "own.py").write_text(FRAMEWORK + text)
 
     def run(arguments, peers, more=""):
-        return elastic(tmp_path, f"{tmp_path}/own.py {arguments}", f"-checkpoint saved {more}", peers, PEERS="0").ends().output
+        options = f"-checkpoint saved {more}"
+        return elastic(tmp_path, f"{tmp_path}/own.py {arguments}", options, peers, PEERS="0").ends().output
 
     assert_notes(run("2 0.1 0.01 30 5", peers=1))
     longer = run("4 0.1 0.01 30 5", peers=2)
