@@ -51,6 +51,19 @@ func (p project) do(actions string) {
 	}
 }
 
+// awaitFileClock returns once a written file gets a later time. The times of files follow a coarser clock than time.Now.
+func (p project) awaitFileClock(after time.Time) {
+	p.Helper()
+	probe := filepath.Join(p.TempDir(), "probe")
+	for {
+		p.check(os.WriteFile(probe, []byte("now"), 0o600))
+		info, err := os.Stat(probe)
+		if p.check(err); info.ModTime().After(after) {
+			return
+		}
+	}
+}
+
 // run acts as a program that resumes from a checkpoint with these files. It returns the first answer that refuses, or the last.
 func (p project) run(actions string, earlier json.RawMessage, isOtherCommand bool) elastic.InputsAnswer {
 	p.Helper()
@@ -63,7 +76,7 @@ func (p project) run(actions string, earlier json.RawMessage, isOtherCommand boo
 		return answer
 	}
 
-	time.Sleep(10 * time.Millisecond) // the times of files follow a coarser clock
+	p.awaitFileClock(inputs.began)
 	p.do(actions)
 	question.HasStep = true
 	answer, err = inputs.Answer(question)

@@ -20,7 +20,7 @@ type options struct {
 	findings
 }
 
-// A request is what the user has asked for. Nothing changes it once the command line, or the charter, has been read.
+// A request is what the user has asked for. Once the command line or the charter has been read, only confine changes it.
 type request struct {
 	prog      string
 	args      []string
