@@ -152,7 +152,8 @@ def test_the_last_survivor_computes_no_row_twice(victim, micro_batch_size):
         return train(layers=lambda: [layer], micro_batch_size=micro_batch_size)
 
     assert_trained(Run(script), plain())
-    assert sum(rows[:-1]) == 3 * ROWS  # the last pass follows the loop
+    in_trials = 0 if micro_batch_size else 4 + 2 + 2
+    assert sum(rows[:-1]) == 3 * ROWS + in_trials  # the last pass follows the loop
 
 
 def test_resumes_from_every_step():
@@ -400,7 +401,6 @@ class Maximum(nn.Module):
         ({"inside": "state['log'] = [1, object()]"}, "state['log'][1] has the type object, which cannot be stored"),
         ({"inside": "optimizer.add_param_group({'params': torch.zeros(1)})"}, "parameter group was added"),
         ({"layers": lambda: [Maximum()]}, "the buffer 1.seen differs"),
-        ({"layers": lambda: [nn.SyncBatchNorm(5)]}, "SyncBatchNorm"),
         ({"layers": lambda: [nn.BatchNorm1d(5)], "inside": "replica.sum(lambda _: model(x), shuffled())"}, "model.eval()"),
         ({"loader": lambda number: DataLoader(list(tokens())[:: 1 - 2 * number], 8)}, "the data differ"),
         ({"loader": lambda number: DataLoader(tokens(), 8, sampler=range(number, 20 + number))}, "different batches"),

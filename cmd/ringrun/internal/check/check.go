@@ -8,10 +8,7 @@
 // Batches it then computes all rows of that step, so that trial rounds differently from the one with two peers.
 //
 // When one peer and two run once more, dropout is off in layers, functions, attention, recurrent layers and masks from
-// bernoulli_. Batch norm leaves the running statistics alone. The single peer's micro-batches have half the size, or twice the
-// size if that is below 4. If that differs, a further run computes some rows both whole and in halves. If no weights for the
-// halves would remove four fifths of the difference in the gradient, the script needs its size, and is judged with it. So is
-// a script that fails with the other size.
+// bernoulli_. Batch norm leaves the running statistics alone.
 //
 // Files of torch.save are read without running code from them. A new process may number its folder anew, such as version_3
 // for version_1. Tensors and numbers in JSON are then compared across the two.

@@ -39,12 +39,9 @@ type variant string
 const (
 	// otherSeeds changes the random numbers that depend on how a batch is divided.
 	otherSeeds variant = "seeds"
-	// halves makes a Replica compute some rows of each batch twice, whole and in halves; see halves.py.
-	halves variant = "halves"
 
-	// simplified and resized stand for plan.isSimplified and plan.isResized, and may follow another variant after a space.
+	// simplified stands for plan.isSimplified, and may follow another variant after a space.
 	simplified variant = "simplified"
-	resized    variant = "resized"
 )
 
 // news is a message of the launcher about one worker.

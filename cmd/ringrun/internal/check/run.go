@@ -14,8 +14,6 @@ type plan struct {
 	variant variant
 	// isSimplified is set if a script runs without dropout and batch norm; see simplify.
 	isSimplified bool
-	// isResized is set if such a run has micro-batches of another size with one peer.
-	isResized bool
 	// nudges is set if each step begins with slightly other weights than in the first run.
 	nudges bool
 
@@ -75,9 +73,6 @@ const (
 	dropoutSign      = "dropout"
 	batchNormSign    = "batch-norm"
 )
-
-// A run of the variant halves leaves this sign if no weights would make micro-batches of two sizes agree.
-const noWeightsHelpSign = "no-weights-help"
 
 // A failure is an error of the program. Any other error of a run says nothing about the program.
 type failure string

@@ -66,7 +66,7 @@ func (r *runner) launchAll(ctx context.Context) error {
 		if r.isCut || !r.isStopping {
 			r.files = written
 			r.signs = map[string]bool{}
-			for _, name := range []string{autocastSign, microBatchesSign, dropoutSign, batchNormSign, noWeightsHelpSign} {
+			for _, name := range []string{autocastSign, microBatchesSign, dropoutSign, batchNormSign} {
 				r.signs[name] = r.hasSign(name)
 			}
 			return nil
@@ -92,9 +92,6 @@ func (r *runner) launch(ctx context.Context, number int) error {
 	}
 	if r.isSimplified {
 		j.Variant += " " + simplified
-	}
-	if r.isResized {
-		j.Variant += " " + resized
 	}
 	p, err := startProcess(r.space, r.command, j)
 	if err != nil {

@@ -40,8 +40,6 @@ type checker struct {
 	results *results
 	// nudged has the repetitions with other weights that have been needed so far, by their originals.
 	nudged map[*run]*run
-	// needsItsSize is set if a script cannot be judged by micro-batches of another size.
-	needsItsSize bool
 }
 
 // newChecker takes over space. The caller must call close.
@@ -103,8 +101,8 @@ func (c *checker) check(ctx context.Context) *Report {
 
 	c.results = findResults(first, again, resumed)
 	verdicts := []Trial{c.judgeAgain(again)}
-	divided, ofTwo := c.judgeTwoPeers(ctx, trial{first, two})
-	verdicts = append(verdicts, ofTwo, c.judge(ctx, trial{two, killed}), c.judge(ctx, trial{first, resumed}))
+	divided := c.simplify(ctx, trial{first, two})
+	verdicts = append(verdicts, c.judge(ctx, divided), c.judge(ctx, trial{two, killed}), c.judge(ctx, trial{first, resumed}))
 
 	report := newReport(len(first.Steps), verdicts...)
 	report.NotCovered = c.notCovered(divided.base)
@@ -134,45 +132,19 @@ func (c *checker) tryKill(ctx context.Context, two *run) *run {
 	return c.execute(ctx, p)
 }
 
-// judgeTwoPeers returns the trial by which a program is judged with two peers, and its verdict.
-//
-// Equal micro-batches would hide a wrongly weighted loss, so the single peer gets others. But a script may have fixed their
-// size for a reason, such as a loss that compares rows. It is then judged with its own size.
-func (c *checker) judgeTwoPeers(ctx context.Context, t trial) (trial, Trial) {
-	divided := c.simplify(ctx, t, t.base.signs[microBatchesSign])
-	verdict := c.judge(ctx, divided)
-	if verdict.Verdict == Same || !divided.base.isResized || c.couldWeightsHelp(ctx) {
-		return divided, verdict
-	}
-
-	c.needsItsSize = true
-	divided = c.simplify(ctx, t, false)
-	return divided, c.judge(ctx, divided)
-}
-
-// couldWeightsHelp returns false if a further run shows that no weights would make micro-batches of two sizes agree.
-func (c *checker) couldWeightsHelp(ctx context.Context) bool {
-	r := c.execute(ctx, plan{name: "one peer, with halves of a micro-batch", peers: 1, variant: halves, isSimplified: true})
-	return r.err != nil || !r.signs[noWeightsHelpSign]
-}
-
-// simplify returns the trial in which a right script agrees with two peers. If dropout or batch norm may prevent that, or
-// with resizes, both runs are repeated with dropout switched off and with batch norm over single rows. With resizes, their
-// micro-batches have two sizes, unless the script fails with the other one.
+// simplify returns the trial in which a right script agrees with two peers. If dropout or batch norm may prevent that, both
+// runs are repeated with dropout switched off and with batch norm over single rows.
 //
 // The other trials keep the script as it is, so that an undeclared schedule for the rate of dropout still shows.
-func (c *checker) simplify(ctx context.Context, t trial, resizes bool) trial {
+func (c *checker) simplify(ctx context.Context, t trial) trial {
 	canTell := t.base.first.state.IsOfScript && t.run.err == nil && c.chance == nil && t.obstacle() == ""
-	if !canTell || (!resizes && len(c.compare(t).Suspects()) == 0) {
+	if !canTell || len(c.compare(t).Suspects()) == 0 {
 		return t
 	}
 
-	one := c.execute(ctx, plan{name: firstName, peers: 1, isSimplified: true, isResized: resizes})
-	two := plan{name: twoPeersName, peers: 2, isSimplified: true, isResized: resizes}
+	one := c.execute(ctx, plan{name: firstName, peers: 1, isSimplified: true})
+	two := plan{name: twoPeersName, peers: 2, isSimplified: true}
 	switch {
-	case resizes && errors.As(one.err, new(failure)):
-		c.needsItsSize = true
-		return c.simplify(ctx, t, false)
 	case one.err != nil: // the program may be right, and only unfit for these changes
 		why := fmt.Errorf("without dropout and batch norm, %s", describeError(one))
 		return trial{t.base, &run{plan: two, err: why, output: one.output}}

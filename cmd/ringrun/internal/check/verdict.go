@@ -85,7 +85,7 @@ func (c *checker) chanceFor(ctx context.Context, t trial, gaps *compare.Comparis
 
 	other := c.execute(ctx, plan{
 		name: "one peer, with other random numbers", peers: 1, variant: otherSeeds,
-		isSimplified: t.base.isSimplified, isResized: t.base.isResized,
+		isSimplified: t.base.isSimplified,
 	})
 	if other.err != nil {
 		return nil, fmt.Errorf("with other random numbers %s", describeError(other))

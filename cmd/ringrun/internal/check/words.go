@@ -73,9 +73,6 @@ func (r *run) describeChanges() string {
 			changes = append(changes, each.change)
 		}
 	}
-	if r.isResized {
-		changes = append(changes, "micro-batches of two sizes")
-	}
 	return strings.Join(changes, ", ")
 }
 
@@ -179,12 +176,9 @@ func (c *checker) adviceFor(r *run, step int) string {
 		return undeclared + "a counter, a cursor, a decaying rate, an average, a best loss, a shuffle or a generator that was not given to Keep. See docs/go/loops.md."
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
-	case r.name == twoPeersName && r.isResized:
-		return "Training depends on the size of the micro-batches or on the peers. Usual causes: a loss that is a sum, " +
-			"or a mean over tokens or class weights without weight=; a decision or a count from one peer's rows. See docs/check.md."
 	case r.name == twoPeersName:
-		return divided + "a loss that is a sum, or a mean over tokens or class weights; a loss that compares rows; " +
-			"unmasked padding; a decision or a count from one peer's rows; data without a seed. See docs/check.md."
+		return divided + "a decision or a count from one peer's rows; data without a seed; with ringrun.join, a loss that " +
+			"compares rows, or unmasked padding. See docs/check.md."
 	case state.IsOfScript:
 		return undeclared + "a schedule, a counter, an average, a best loss or a generator that is not declared, " +
 			"or that changes in code which runs twice for a batch. See docs/check.md."
@@ -227,8 +221,7 @@ func (c *checker) notCovered(one *run) (all []string) {
 	add(one.signs[dropoutSign], "one peer against two with dropout, which may draw other numbers")
 	add(one.signs[batchNormSign], "one peer against two with batch norm: its running statistics, and so evaluations, may depend on the peers, "+
 		"and the weights do if it normalises over each peer's part of a batch")
-	add(c.needsItsSize, "micro-batches of another size, and so the weights of the loss: with them the script fails, or differs "+
-		"in a way that no weights explain, as with a loss that compares rows, unmasked padding or noise")
+	add(first.signs[microBatchesSign], "micro-batches against whole batches: batch norm, and a loss that compares rows, see one micro-batch")
 
 	var plainFiles []string
 	for _, path := range slices.Sorted(maps.Keys(c.results.stable)) {

@@ -41,7 +41,7 @@ func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
 		return answer{Failed: true}, nil, err
 	}
 
-	if p.lockstep && !p.updating { // the roll call is where fast peers wait for slow ones
+	if !p.updating { // fast peers wait for slow ones here: at the roll call of a round, or in batch norm
 		defer p.guide.Waiting()()
 	}
 

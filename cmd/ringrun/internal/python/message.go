@@ -164,6 +164,7 @@ type options struct {
 	Scale    bool `json:"scale"`   // the batch grows with the number of peers
 	Strict   bool `json:"strict"`  // peers that differ end the run
 	Secure   bool `json:"secure"`  // sums are masked
+	Lossy    bool `json:"lossy"`   // gradients are compressed, so they must have their true size
 	Flushes  bool `json:"flushes"` // the last round must be whole, for a checkpoint or for the residuals of a codec
 }
 

@@ -58,6 +58,7 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	p := &peer{group: &group{Group: g, model: m}, guide: elastic.GuideOf(g), script: s, model: m}
 	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale", Strict: cfg.OnDivergence == "stop", Secure: cfg.Secure > 0}
 	p.options.Flushes = cfg.Checkpoint.Dir != "" || g.Method() != nil
+	p.options.Lossy = cfg.Codec != "" && cfg.Codec != "raw"
 
 	p.loss = adapter.NewMean("loss", func() (float64, error) {
 		loss := s.request.Loss

@@ -3,9 +3,10 @@
 The core reads neither the source nor the variables of a script, and replaces no function of torch for good, except
 for the writers of files in writers.py. It does not use views.py, which is there for the two other parts.
 
-Three folders list their own files:
+Four folders list their own files:
 
     replica                       Replica, and its sessions
+    division                      whether a batch may be computed in parts, and their weights
     state                         the state that a script declares
     hosting                       one model on each host
 

@@ -18,6 +18,8 @@ class Flag(enum.IntFlag):
     WHOLE = 16  # this batch cannot be divided
     INDIVISIBLE = 32  # no batch can
     UNCHANGED = 64  # it has left out the batch before a forward pass has changed any buffer
+    NO_ITEMS = 128  # its loss is a mean over nothing
+    MISTAKEN = 256  # earlier batches should not have been divided
 
 
 class Ballot(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 
@@ -13,12 +12,6 @@ VARIES_SEEDS = "seeds" in _VARIANTS
 
 # Is set in the runs that compare one peer with two, without dropout and batch norm.
 IS_SIMPLIFIED = "simplified" in _VARIANTS
-
-# Is set in those of them whose single peer has micro-batches of another size.
-IS_RESIZED = "resized" in _VARIANTS
-
-# Is set in the run that finds out why that size matters; see halves.py.
-COMPARES_HALVES = "halves" in _VARIANTS
 
 
 def seed_for_part(seed: int) -> int:
@@ -31,10 +24,3 @@ def leave_sign(name: str) -> None:
     """Creates a file that tells the check what the script uses, if the check has started it; see run.go."""
     if "RINGRUN_TRIAL_SEED" in os.environ:
         os.close(os.open(os.path.join(os.environ["RINGRUN_TRIAL"], name), os.O_CREAT | os.O_WRONLY, 0o600))
-
-
-def remove_sign(name: str) -> None:
-    """Undoes leave_sign, in a script that the check has started."""
-    leave_sign.cache_clear()
-    with contextlib.suppress(FileNotFoundError):
-        os.remove(os.path.join(os.environ["RINGRUN_TRIAL"], name))

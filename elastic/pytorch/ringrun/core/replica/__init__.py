@@ -4,7 +4,9 @@ The files:
 
     replica, scaling          what a script calls, and its GradScaler
     pieces, reader            its micro-batches, and loading their rows
-    halves                    why their size matters, for ringrun check
+    weighing, probing         the weight of a micro-batch, and the test whether its loss adds up
+    whole_batches             agreeing that it does not
+    statistics                batch norm over the whole batch
     training_order            how a new process reaches the run's batch
     session, peer_session     its updates, alone and in a run
     local_session, roll_call  its rounds with -local, and agreeing on their ends

@@ -21,9 +21,12 @@ class Accumulation:
         self._amount = 0.0
         self._loss = 0.0
 
-    def add(self, loss: torch.Tensor, value: float, amount: float, rows: range, part: range) -> float | None:
-        """Runs the backward pass for some rows of a part. After the last, it sets p.grad and returns the mean loss."""
-        if amount and rows == part:
+    def add(self, loss: torch.Tensor, value: float, amount: float, factor: float, rows: range, part: range) -> float | None:
+        """Runs the backward pass for some rows of a part. After the last, it sets p.grad and returns the mean loss.
+
+        value, amount and factor are as in Loss.
+        """
+        if amount and rows == part and factor == 1:
             loss.backward()
             return value
 
@@ -33,9 +36,9 @@ class Accumulation:
             self._loss = 0.0
         if amount:
             self._expected = self._expected or amount / len(rows) * len(part)
-            self._backward(loss * (amount / self._expected))
+            self._backward(loss * (factor * amount / self._expected))
             self._amount += amount
-            self._loss += value * amount
+            self._loss += factor * value * amount
         if rows.stop != part.stop:
             return None
         if not self._amount:

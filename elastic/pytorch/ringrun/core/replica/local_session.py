@@ -169,7 +169,7 @@ class LocalSession(PeerSession):
                 "with -local, leave it trainable until then, and set requires_grad at the top of the loop"
             )
 
-        mean = self._accumulation.add(loss.tensor, loss.value, loss.amount, piece.rows, piece.part)
+        mean = self._accumulation.add(loss.tensor, loss.value, loss.amount, loss.factor, piece.rows, piece.part)
         if mean is None:
             return None
         if not piece.part and loss.tensor.requires_grad:

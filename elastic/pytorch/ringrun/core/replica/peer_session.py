@@ -14,7 +14,7 @@ from typing import Any, Callable
 import torch
 
 from .. import ballots, buffers, compatibility, fingerprints, serial, unlike
-from ..ballots import Ballot, Finding
+from ..ballots import Ballot, Finding, Flag
 from ..errors import Error, note, refusal
 from ..gradients import Gradients
 from ..hosting import clipping
@@ -37,6 +37,13 @@ from .session import INSIDE_IF, UNLIKE_SUMS, Loss, Piece, Session
 
 NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
 LAPS = 4  # how often a newcomer follows the run to a later batch before it lets the others wait
+
+# A lossy codec needs gradients of their true size, but the total count of a batch is known only after the all-reduce.
+# If the expected count was too small or too large by these factors, the attempt is repeated.
+MOST_WEIGHT = 8
+MOST_CORRECTION = 256
+
+SIGNATURE_BITS = 32  # of a ballot's pattern. The 16 bits above them identify the shape of the sums
 
 UNSUPPORTED = {"secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
 
@@ -63,8 +70,6 @@ class PeerSession(Session):
         how_to_agree: The advice for a value that differs between the peers.
         why_unshared: The likely causes of an update that has not gone through step.
     """
-
-    takes_local_steps = False
 
     def __init__(
         self, declared: Declared, program: str, averages_buffers: bool, length: Any, loop: LoopState | None = None
@@ -223,29 +228,42 @@ class PeerSession(Session):
             position = (0, 0) if is_last else (self.progress.epoch, self.progress.index)
             self._link.extra["place"] = {"steps": self.progress.steps, "position": position, "saved": self._saved_in}
 
+    def gather_in_pass(self, mine: bytes) -> list[bytes] | None:
+        return self._stepper.gather(mine)
+
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
         batch = piece.batch
         expected = batch.size * self.progress.unit
-        weight = loss.amount * loss.factor / expected
-        weighted = loss.value * weight if weight else 0.0
 
         salvaged = self._salvage
         part = range(batch.size) if salvaged else piece.part
         if salvaged and piece.is_first:
             self._amount += salvaged.amount
             self._add_sums(salvaged.sums)
+
+        flags = self._flags_of(loss, expected)
+        weight = 0.0 if flags & Flag.SPOILED else loss.amount * loss.factor / expected
+        weighted = loss.value * weight if weight else 0.0
+        if salvaged and piece.is_first:
             weighted += salvaged.loss
         self._loss += weighted
 
         # Gradients travel without the scale of a GradScaler, which would overflow a codec and change its residuals.
+        statistics = loss.statistics
         run = loss.tensor.backward if weight else lambda: None
+        if statistics is not None:
+            run = statistics.backward_pass(loss.tensor, weight)
         adds = salvaged is not None or not piece.is_first
-        computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds, loss=loss.tensor)
+        overlaps = statistics is None or not statistics.is_used
+        computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds, overlaps, loss.tensor)
+        if statistics is not None:
+            flags |= statistics.flags
 
         # The shape of the sums is part of the identity too, since the peer ignores the pattern of a ballot without rows.
-        pattern = zlib.crc32(self.sums.shape.encode()) if self.sums.numbers else 0
-        identity = mix_numbers(batch.digest() ^ pattern, *computed.thawed)
-        ballot = Ballot(part.start, part.stop, self._amount, 0, pattern, identity, buffers.digest(computed.changed))
+        shape = zlib.crc32(self.sums.shape.encode()) if self.sums.numbers else 0
+        identity = mix_numbers(batch.digest() ^ shape, *computed.thawed)
+        pattern = (shape & 0xFFFF) << SIGNATURE_BITS | loss.signature
+        ballot = Ballot(part.start, part.stop, self._amount, int(flags), pattern, identity, buffers.digest(computed.changed))
 
         rates = [float(group.get("lr") or 0) for group in self.declared.groups()]
         room = self.progress.room_for_sums if piece.is_last else 0
@@ -254,9 +272,9 @@ class PeerSession(Session):
         if not piece.is_last:
             return None
 
-        self._salvage = self._salvage_of(piece, reduction)
+        self._salvage = self._salvage_of(piece, loss, reduction)
         means = reduction.means
-        is_whole = means is not None and self._exchange_reports(loss) and self._is_whole(reduction, batch)
+        is_whole = means is not None and self._exchange_reports(loss) and self._is_whole(reduction, ballot, batch)
         if means is None or not is_whole or not self._stepper.exchange_rest(reduction) or not self._take_sums(reduction):
             self._committed.undo_attempt()
             return None
@@ -269,6 +287,17 @@ class PeerSession(Session):
         self.progress.unit = reduction.amount / batch.size
         return float(means["loss"]) * reduction.factor / loss.scale
 
+    def _flags_of(self, loss: Loss, expected: float) -> Flag:
+        """Returns the flags of the ballot, as far as they are known before the backward pass."""
+        flags = loss.flags | self.whole_batches.flags_at(self.progress.steps)
+        if self._options.get("lossy") and self._amount > MOST_WEIGHT * expected:
+            flags |= Flag.SPOILED
+
+        # The last survivor would have a single ballot for two parts.
+        if self._salvage is not None and (flags or loss.signature != self._salvage.signature):
+            flags |= Flag.SPOILED
+        return flags
+
     def _take_rates(self, own: list[float], rates: list[float]) -> None:
         """Refuses learning rates that differ from the oldest peer's by more than the rounding of another torch."""
         if not all(math.isclose(a, b, rel_tol=1e-12) for a, b in zip(own, rates)):
@@ -278,31 +307,44 @@ class PeerSession(Session):
             if mine != rate:
                 group["lr"] = rate
 
-    def _salvage_of(self, piece: Piece, reduction: Reduction) -> salvage.Salvage | None:
+    def _salvage_of(self, piece: Piece, loss: Loss, reduction: Reduction) -> salvage.Salvage | None:
         division = self._division
         if not self._may_salvage or not salvage.is_possible(division, piece, reduction, self.model):
             return None
         rest = Division(1 - division.rank, division.shares)
-        return salvage.Salvage(rest, self._amount, self._loss, self.sums)
+        return salvage.Salvage(rest, self._amount, self._loss, self.sums, loss.signature)
 
-    def _is_whole(self, reduction: Reduction, batch: Batch) -> bool:
-        """Returns whether the peers have computed every row of the same batch once."""
-        if not self.progress.steps and not self._compare_start():
+    def _is_whole(self, reduction: Reduction, own: Ballot, batch: Batch) -> bool:
+        """Returns whether the peers have computed every row of the same batch once, and with the right weights."""
+        steps = self.progress.steps
+        if not steps and not self._compare_start():
             return False
         if not reduction.ballots:
-            return True
+            return self._has_true_size(reduction, batch) and self.whole_batches.accept([], own, True, steps)
 
-        if unlike.dismiss_unequal(self._link, [ballot.pattern for ballot in reduction.ballots], UNLIKE_SUMS):
+        if unlike.dismiss_unequal(self._link, [each.pattern >> SIGNATURE_BITS for each in reduction.ballots], UNLIKE_SUMS):
             return False
 
-        finding = ballots.judge(reduction.ballots, batch.size)
+        finding = ballots.judge([each._replace(flags=0, pattern=0) for each in reduction.ballots], batch.size)
         if finding is Finding.OTHER_BATCHES:
-            text = f"the peers have different batches in step {self.progress.steps + 1}: {SAME_BATCHES}"
+            text = f"the peers have different batches in step {steps + 1}: {SAME_BATCHES}"
             unlike.dismiss_unequal(self._link, [ballot.batch for ballot in reduction.ballots], text)
+            return False
+
+        is_complete = finding is Finding.NONE
+        has_true_size = not is_complete or self._has_true_size(reduction, batch)
+        if not self.whole_batches.accept(reduction.ballots, own, is_complete, steps) or not has_true_size:
+            return False
+
         digests = [ballot.buffers if ballot.high > ballot.low else None for ballot in reduction.ballots]
-        return finding is Finding.NONE and (
-            self.model.averages_buffers or self._have_equal_buffers(reduction.changed, digests)
-        )
+        return self.model.averages_buffers or self._have_equal_buffers(reduction.changed, digests)
+
+    def _has_true_size(self, reduction: Reduction, batch: Batch) -> bool:
+        """Returns whether the gradients had about their true size in a lossy codec. Otherwise the next attempt has that."""
+        if not self._options.get("lossy") or 1 / MOST_WEIGHT <= reduction.factor <= MOST_CORRECTION:
+            return True
+        self.progress.unit = reduction.amount / batch.size
+        return False
 
     def _have_equal_buffers(self, changed: dict[int, torch.Tensor], digests: list[int | None]) -> bool:
         """Returns False if other peers leave, because their forward passes have changed a buffer in another way."""

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import functools
 from collections.abc import Iterator
 from typing import Any
+
+import torch
 
 from .. import ballots
 from ..errors import note_once
 from ..order import Batch
 from ..stepper import Division
-from ..trials import COMPARES_HALVES, IS_RESIZED, leave_sign, seed_for_part
-from . import halves
-from .reader import Reader, Request, reseed
-from .session import Piece, Progress, Session
+from ..sums import Result
+from ..trials import IS_SIMPLIFIED, leave_sign, seed_for_part
+from . import probing
+from .probing import Prober, SavedBuffers
+from .reader import Reader, Request, reseed, reseed_part
+from .session import Loss, Piece, Progress, Session
+from .statistics import Layers, SharedStatistics
 from .training_order import TrainingOrder
+from .weighing import Weigher
 
 
 @dataclasses.dataclass
@@ -25,6 +33,7 @@ class Schedule:
     steps: int | None
     micro_batch_size: int | None
     seed: int
+    sync_batchnorm: bool
 
     def has_more(self, progress: Progress) -> bool:
         """Returns whether another update is due."""
@@ -32,15 +41,28 @@ class Schedule:
         has_steps = self.steps is None or progress.steps < self.steps
         return has_epochs and has_steps and not progress.has_stopped
 
+    def ends_with(self, batch: Batch, progress: Progress) -> bool:
+        """Returns whether the next update, which has this batch, is the last."""
+        return progress.steps + 1 == self.steps or (batch.ends_epoch and batch.epoch + 1 == self.epochs)
+
 
 class Pieces:
-    """Yields each Piece with its data. The caller passes it to Session.backward before it asks for the next."""
+    """Yields each Piece with its data. The caller calls backward before it asks for the next."""
 
     def __init__(self, session: Session, order: TrainingOrder, reader: Reader, schedule: Schedule) -> None:
         self._session = session
         self._order = order
         self._reader = reader
         self._schedule = schedule
+
+        is_free = not schedule.micro_batch_size and not session.takes_local_steps
+        self._layers = Layers(session.model)
+        self._shares_statistics = is_free and schedule.sync_batchnorm and bool(self._layers) and not IS_SIMPLIFIED
+        self._statistics: SharedStatistics | None = None  # of the present piece
+        self._prober = Prober(session.model, self._layers, self._shares_statistics)
+        self._weigher = Weigher(session, self._prober, bool(schedule.micro_batch_size))
+        self._has_weighed = False
+        self._is_put_off = False  # the present piece, until after a probe
 
     def __iter__(self) -> Iterator[tuple[Piece, Any]]:
         progress = self._session.progress
@@ -57,70 +79,108 @@ class Pieces:
         self._session.end()
         reseed(self._schedule.seed, "end")  # a peer that has joined after the last update has drawn other numbers
 
+    def backward(
+        self, piece: Piece, plain: torch.Tensor, scaled: torch.Tensor, scale: float, stated: float | None, sums: Result
+    ) -> bool:
+        """Is Replica.backward. scaled is the plain loss times the scale of a GradScaler, and stated is weight=."""
+        if self._prober.is_in_trial:
+            self._prober.record(piece, plain, stated)
+            return False
+
+        value = plain.item()
+        weight = self._weigher.weigh(piece, plain, value, stated)
+        self._is_put_off = weight is None
+        if weight is None:
+            return False
+
+        self._has_weighed = self._has_weighed or weight.amount > 0
+        loss = Loss(scaled, value, scale=scale, sums=sums, statistics=self._statistics, **vars(weight))
+        return self._session.backward(piece, loss)
+
     def close(self) -> None:
         """Ends the loader's workers."""
         self._reader.close()
         self._order.close()
 
     def _attempt(self, division: Division) -> Iterator[tuple[Piece, Any]]:
-        progress = self._session.progress
         batch = self._order.next_batch(self._session)
-
-        writes_notes = len(division.shares) > 1 and division.rank == 0
-        if writes_notes and self._order.warning:
+        if len(division.shares) > 1 and division.rank == 0 and self._order.warning:
             note_once(self._order.warning)
-        if writes_notes and self._needs_pairs():
-            note_once(
-                "batch norm normalises over each peer's part of a batch, so the weights depend on the number of peers: "
-                "pass micro_batch_size= to replica.batches to avoid that"
-            )
 
         pieces = self._cut(batch, division)
+        is_last = self._schedule.ends_with(batch, self._session.progress)
+        if pieces[0].is_cut and pieces[0].rows and self._weigher.needs_probe(is_last):
+            yield from self._probe(pieces[0])
+            pieces = self._cut(batch, division)
+
         for i, piece in enumerate(pieces):
-            data = self._reader.read(self._request(piece), self._predict(pieces[i + 1 :], batch, division))
-            reseed(seed_for_part(self._schedule.seed), progress.steps, piece.rows.start)
+            upcoming = functools.partial(self._predict, pieces[i + 1 :], batch, division)
+
+            # With micro_batch_size, only the first loss shows whether it needs a probe.
+            may_be_put_off = piece.is_cut and self._schedule.micro_batch_size and not self._has_weighed
+            buffers = SavedBuffers(self._session.model) if may_be_put_off else None
+            yield from self._serve(piece, upcoming(), division)
+
+            if self._is_put_off:
+                if buffers is not None:
+                    buffers.restore()
+                yield from self._probe(piece)
+                yield from self._serve(piece, upcoming(), division)
+
+    def _serve(self, piece: Piece, upcoming: Iterator[Request], division: Division) -> Iterator[tuple[Piece, Any]]:
+        data = self._reader.read(self._request(piece), upcoming)
+        self._reseed(piece)
+
+        # A peer that computes a whole batch shares nothing, but another may not know yet that batches stay whole.
+        self._statistics = None
+        with contextlib.ExitStack() as stack:
+            if self._shares_statistics and len(division.shares) > 1:
+                self._statistics = SharedStatistics(self._layers, self._session.gather_in_pass, bool(piece.rows))
+                if piece.is_cut:
+                    stack.enter_context(self._statistics.in_place())
             yield piece, data
 
-    def _needs_pairs(self) -> bool:
-        """Returns whether a part must have at least two rows, which batch norm needs."""
-        return self._session.model.has_batch_norm and not self._schedule.micro_batch_size
+    def _probe(self, piece: Piece) -> Iterator[tuple[Piece, Any]]:
+        whole, *parts = probing.cut(piece)
+        request = Request.of(piece.batch, whole)
+        request.trials = tuple(range(rows.start - whole.start, rows.stop - whole.start) for rows in (whole, *parts))
 
-    def _most_rows(self, batch: Batch, division: Division) -> int | None:
-        """Returns the size of a micro-batch.
+        batches = self._reader.read(request, ())
+        yield from self._prober.run(piece, batches, functools.partial(self._reseed, piece))
+        self._weigher.after_probe()
 
-        Equal micro-batches would hide a wrongly weighted loss from ringrun check, so its single peer gets others. Whole
-        batches might not fit into memory, and many scripts cannot compute a single row.
-        """
-        most = self._schedule.micro_batch_size
-        if most is None or most >= batch.size:
-            return most
+    def _reseed(self, piece: Piece) -> None:
+        seed, steps = seed_for_part(self._schedule.seed), self._session.progress.steps
+        reseed_part(seed, steps, 0 if self._weigher.may_keep_whole else piece.rows.start, piece.rows.start)
 
-        leave_sign("micro-batches")
-        if IS_RESIZED and len(division.shares) == 1:
-            return 2 * most if most < 4 else (most + 1) // 2
-        return most
+    def _stays_whole(self) -> bool:
+        return bool(self._session.whole_batches.flags_at(self._session.progress.steps))
 
     def _cut(self, batch: Batch, division: Division) -> list[Piece]:
-        most = self._most_rows(batch, division)
-        part = range(0)
-        if division.shares and self._needs_pairs() and batch.size > 1:
+        most = self._schedule.micro_batch_size
+        if most and most < batch.size:
+            leave_sign("micro-batches")
+        if not division.shares:
+            return [Piece(batch, range(0), range(0))]
+
+        if self._stays_whole():
+            offsets = ballots.cut(batch.size, division.shares, batch.size)
+        elif self._layers and not most and batch.size > 1:  # batch norm may need two rows
             even = batch.size // 2 * 2
             offsets = [batch.size if each == even else each for each in ballots.cut(even, division.shares, 2)]
-            part = range(*offsets[division.rank : division.rank + 2])
-        elif division.shares:
-            part = range(*ballots.cut(batch.size, division.shares, most or 1)[division.rank : division.rank + 2])
+        else:
+            offsets = ballots.cut(batch.size, division.shares, most or 1)
+        part = range(*offsets[division.rank : division.rank + 2])
+        is_cut = len(set(offsets)) > 2 or (most or batch.size) < batch.size
 
         # A peer without rows must still reach the update, so it gets a piece that does not count.
         if not part or not most:
-            return [Piece(batch, part, part)]
-        if COMPARES_HALVES:
-            return [Piece(batch, rows, part) for rows in halves.cut(most, batch.size)]
-        return [Piece(batch, part[i : i + most], part) for i in range(0, len(part), most)]
+            return [Piece(batch, part, part, is_cut)]
+        return [Piece(batch, part[i : i + most], part, is_cut) for i in range(0, len(part), most)]
 
     def _request(self, piece: Piece) -> Request:
-        if COMPARES_HALVES and self._schedule.micro_batch_size:
-            return Request.of(piece.batch, halves.rows_to_read(piece, self._schedule.micro_batch_size))
-        filler = range(min(self._schedule.micro_batch_size or 2, piece.batch.size))
+        size = piece.batch.size
+        filler = range(size if self._stays_whole() else min(self._schedule.micro_batch_size or 2, size))
         return Request.of(piece.batch, piece.rows or filler)
 
     def _predict(self, rest: list[Piece], batch: Batch, division: Division) -> Iterator[Request]:

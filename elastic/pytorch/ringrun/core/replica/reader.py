@@ -17,6 +17,7 @@ import torch
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate, get_worker_info
 
 from .. import devices, streams
+from ..division.steady import steady
 from ..order import Batch
 from ..seeds import DEVICE_GENERATOR, mix
 from ..trials import seed_for_part
@@ -25,11 +26,17 @@ from ..workers import init_wrapped, start_loader, worker_options
 
 @dataclasses.dataclass
 class Request:
-    """The rows at some positions of an epoch. samples is as in Batch."""
+    """The rows at some positions of an epoch.
+
+    Attributes:
+        samples: As in Batch.
+        trials: For a probe. The answer is then a list, with a batch for each of these ranges of the rows.
+    """
 
     epoch: int
     positions: range
     samples: list[Any] = dataclasses.field(compare=False)
+    trials: tuple[range, ...] = ()
 
     @staticmethod
     def of(batch: Batch, rows: range) -> Request:
@@ -124,9 +131,22 @@ class _Rows:
         self.epoch = request.epoch
 
         rows = self._load(request)
+        if request.trials:
+            return [self._collate_trial(request, rows, taken) for taken in request.trials]
         if self._collate is not default_collate:
             reseed(seed_for_part(self._seed), "collate", request.epoch, request.positions.start)
         return self._collate(rows)
+
+    def _collate_trial(self, request: Request, rows: Any, taken: range) -> Any:
+        """The rows were loaded once for all trials, since a data set may augment them with a generator of its own."""
+        if type(rows) is list and len(rows) == len(request.samples):
+            rows = streams.copy_rows(rows[taken.start : taken.stop])
+        else:  # __getitems__ has collated them
+            rows = self._fetch(request.samples[taken.start : taken.stop])
+
+        reseed(self._seed, "collate", request.epoch, request.positions.start)
+        with steady():
+            return self._collate(rows)
 
     def _load(self, request: Request) -> Any:
         if isinstance(self.dataset, IterableDataset):
@@ -172,6 +192,19 @@ def reseed(*place: object) -> None:
     random.seed(seed ^ 1)
     if "numpy" in sys.modules:
         sys.modules["numpy"].random.seed(seed ^ 2)
+
+
+def reseed_part(seed: int, step: int, batch_start: int, part_start: int) -> None:
+    """Is reseed for a part of a batch that a probe has allowed to divide.
+
+    Torch gets a seed of the part, for dropout and noise. random and numpy get that of the batch: what they draw for each row
+    fails the probe, and what they draw for the batch must be equal in all its parts.
+    """
+    reseed(seed, step, batch_start)
+    if part_start != batch_start:
+        own = mix(seed, step, part_start)
+        torch.default_generator.manual_seed(own)
+        devices.seed(own)
 
 
 def _draw() -> list[float]:

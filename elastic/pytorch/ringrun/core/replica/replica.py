@@ -19,8 +19,7 @@ from ..model import Model
 from ..optimizers import NO_LBFGS
 from ..state.declared import Declared, check_declaration
 from ..sums import Result
-from ..trials import COMPARES_HALVES
-from . import gathering, halves
+from . import gathering
 from .early_saves import EarlySaves
 from .evaluation import Evaluation
 from .local_session import LocalSession
@@ -28,7 +27,7 @@ from .peer_session import PeerSession
 from .pieces import Pieces, Schedule
 from .reader import Reader, reseed
 from .scaling import Scaling
-from .session import INSIDE_IF, LoneSession, Loss, Piece, Progress, Session
+from .session import INSIDE_IF, LoneSession, Piece, Progress, Session
 from .skips import Skips
 from .training_order import TrainingOrder
 
@@ -100,7 +99,7 @@ class Replica:
         self._session: Session | None = None
         self._progress = Progress()
         self._piece: Piece | None = None
-        self._halves = halves.Comparison() if COMPARES_HALVES else None
+        self._pieces: Pieces | None = None
         self._awaits_backward = False
         self._is_in_job = False  # of sum, gather or save
         self._early_saves = EarlySaves()
@@ -154,6 +153,7 @@ class Replica:
         micro_batch_size: int | None = None,
         seed: int = 0,
         average_buffers: bool = False,
+        sync_batchnorm: bool = True,
     ) -> Iterator[Any]:
         """Joins the run, loads its state, and returns this peer's micro-batches from the run's position on.
 
@@ -165,10 +165,13 @@ class Replica:
             epochs: The number of epochs of the whole run.
             steps: The number of updates of the whole run.
             micro_batch_size: The most rows that are computed at once. Batches are cut at its multiples, so the result
-                does not depend on the number of peers even with dropout. By default each peer gets one piece.
+                does not depend on the number of peers even with dropout. Batch norm, and a loss that compares rows, see
+                one micro-batch. By default each peer gets one piece, or the whole batch if its loss does not add up.
             seed: Determines the order of the data, and the global random numbers in the loop.
             average_buffers: Averages buffers that differ between peers after the forward pass. By default only the
                 statistics of batch norm may differ.
+            sync_batchnorm: Gives batch norm the statistics of the whole batch, for two exchanges in each layer and update.
+                With False, each peer's rows have their own, and the model depends on the peers.
 
         Raises:
             Error: If the loader cannot be divided, the state cannot be stored, or the run cannot be joined.
@@ -204,7 +207,7 @@ class Replica:
         """
         if self._session is not None:
             raise refusal(ONE_LOOP)
-        schedule = _schedule(epochs, steps, micro_batch_size, seed)
+        schedule = _schedule(epochs, steps, micro_batch_size, seed, sync_batchnorm)
         order = TrainingOrder(loader, schedule.seed, self._state)
 
         self._seed = schedule.seed
@@ -213,16 +216,18 @@ class Replica:
         session.enter(order)
         self._early_saves.settle(has_run_begun=self.steps > 0)
 
-        pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
+        self._pieces = pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
         return Batches(self._loop(session, pieces, self._watch_steps(session)))
 
     def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None) -> bool:
         """Adds the gradient of a micro-batch. Call it once for each; no zero_grad is needed.
 
         Args:
-            loss: The mean loss of the micro-batch. A declared GradScaler scales it, unless the script has done so.
-            weight: The number of items that loss is the mean of, such as tokens. The default is the number of rows.
-                0 leaves the micro-batch out of the loss.
+            loss: The loss of the micro-batch, written as for a whole batch. ringrun reads from it whether it is a sum or a
+                mean, and over how many items. If the result is True, this tensor has the value of the global batch's loss,
+                except with -local. A declared GradScaler scales it, unless the script has done so.
+            weight: The number of items that loss is the mean of, such as tokens. It is needed only where ringrun cannot
+                read that, as from a compiled loss. 0 leaves the micro-batch out of the loss.
             sums: Sums over the rows of the micro-batch: numbers, tensors or arrays, or a tuple, list or dict of them.
                 They travel with the gradient, and replica.sums has their total. weight does not apply to them.
                 With -local they cost an exchange in every update. Otherwise only an update that has more numbers than any
@@ -236,21 +241,23 @@ class Replica:
         Raises:
             Error: If it is called twice for one micro-batch, or the run has failed.
         """
-        if not self._awaits_backward or self._session is None or self._piece is None:
+        if not self._awaits_backward or self._session is None or self._pieces is None or self._piece is None:
             raise refusal("call replica.backward once for each batch of replica.batches: add several losses up")
         if not isinstance(loss, torch.Tensor) or loss.numel() != 1:
             raise refusal("replica.backward needs a tensor with one element: pass the mean loss of the micro-batch")
-        amount = float(len(self._piece.rows) if weight is None else weight)
-        if not 0 <= amount < math.inf:
-            raise refusal(f"weight is {amount}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
+        stated = None if weight is None else float(weight)
+        if stated is not None and not 0 <= stated < math.inf:
+            raise refusal(f"weight is {stated}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
 
         self._awaits_backward = False
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
-        counted = Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale, sums=Result.of(sums))
-        if self._halves:
-            self._halves.add(self._piece, counted, self._session.model.names)
-        if not self._session.backward(self._piece, counted):
+        if not self._pieces.backward(self._piece, plain, scaled, scale, stated, Result.of(sums)):
             return False
+
+        # Scripts log loss.item(), and decide by it. With -local the peers have no common value for a single batch.
+        if not self._session.takes_local_steps and (self._piece.is_cut or not self._piece.rows):
+            scaled.data.fill_(self.loss * scale)
+            plain.data.fill_(self.loss)
         reseed(self._seed, self.steps, "update")
         return True
 
@@ -473,13 +480,9 @@ def _check_parts(model: Any, optimizers: list[Any]) -> None:
     for module in model.modules():
         if isinstance(module, torch.nn.parallel.DistributedDataParallel):
             raise refusal("Replica averages the gradients itself: remove DistributedDataParallel")
-        if isinstance(module, torch.nn.SyncBatchNorm):
-            raise refusal(
-                "Replica does not support SyncBatchNorm: use plain batch norm with micro_batch_size=, or ringrun.join"
-            )
 
 
-def _schedule(epochs: Any, steps: Any, micro_batch_size: Any, seed: Any) -> Schedule:
+def _schedule(epochs: Any, steps: Any, micro_batch_size: Any, seed: Any, sync_batchnorm: bool) -> Schedule:
     example = "replica.batches(loader, epochs=4)"
     if epochs is None and steps is None:
         raise refusal(f"replica.batches needs epochs= or steps=, as in {example}")
@@ -492,4 +495,5 @@ def _schedule(epochs: Any, steps: Any, micro_batch_size: Any, seed: Any) -> Sche
         steps=optional(steps, 0, "steps"),
         micro_batch_size=optional(micro_batch_size, 1, "micro_batch_size"),
         seed=whole_number(seed, 0, "seed", "seed=1"),
+        sync_batchnorm=bool(sync_batchnorm),
     )

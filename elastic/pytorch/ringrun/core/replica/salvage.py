@@ -21,12 +21,14 @@ class Salvage:
     Attributes:
         rest: The division that gives this peer the missing rows.
         amount, loss, sums: The totals over its pieces, as they were sent to the peer.
+        signature: That of their losses.
     """
 
     rest: Division
     amount: float
     loss: float
     sums: Result
+    signature: int
 
 
 def is_possible(division: Division, piece: Piece, reduction: Reduction, model: Model) -> bool:
@@ -35,5 +37,8 @@ def is_possible(division: Division, piece: Piece, reduction: Reduction, model: M
     is_partial = 0 < len(piece.part) < piece.batch.size
     is_unreduced = reduction.side == reduction.target.side  # a compression method runs even on one peer
 
-    has_more = reduction.thawed or reduction.changed or model.vectors or any(each.sparse for each in model.embeddings())
-    return is_alone and is_partial and is_unreduced and not has_more
+    # The rows that batch norm has seen are those of both peers.
+    has_more = model.has_batch_norm or reduction.thawed or reduction.changed or model.vectors
+    has_tables = any(each.sparse for each in model.embeddings())
+    has_flags = any(ballot.flags for ballot in reduction.ballots)
+    return is_alone and is_partial and is_unreduced and not (has_more or has_tables or has_flags)

@@ -16,6 +16,7 @@ from typing import Any, Callable
 
 import torch
 
+from ..ballots import Flag
 from ..errors import Error, refusal
 from ..order import Batch, Order
 from ..state.declared import Declared, differing
@@ -25,6 +26,8 @@ from ..sums import Result, add_up
 from . import gathering
 from .accumulation import Accumulation
 from .evaluation import Evaluation
+from .statistics import SharedStatistics
+from .whole_batches import WholeBatches
 
 WATCHED_STEPS = 3  # the first steps of a process, in which it looks for changes outside of the update
 CHECK_EVERY = 100  # updates
@@ -68,11 +71,13 @@ class Piece:
     Attributes:
         rows: Those of the global batch that it has. It is empty if the micro-batch does not count.
         part: The rows of all micro-batches of this peer.
+        is_cut: Whether the batch has several micro-batches that count, on all peers together.
     """
 
     batch: Batch
     rows: range
     part: range
+    is_cut: bool = False
 
     @property
     def is_first(self) -> bool:
@@ -90,9 +95,11 @@ class Loss:
     Attributes:
         tensor: What the backward pass begins at, which is value times scale.
         amount: The number of items that value is the mean of.
-        factor: For a PeerSession. It multiplies value and its gradient, without changing how the backward pass rounds.
+        factor: Multiplies value and its gradient, without changing how the backward pass rounds.
         report: For a PeerSession. All peers get those of the last pieces before they update. All pass one, or none does.
         sums: What the script adds up over the global batch.
+        flags, signature: For the ballot; see WholeBatches.
+        statistics: The exchanges of batch norm, which the backward pass continues.
     """
 
     tensor: torch.Tensor
@@ -102,6 +109,9 @@ class Loss:
     factor: float = 1.0
     report: bytes | None = None
     sums: Result = dataclasses.field(default_factory=Result)
+    flags: Flag = Flag(0)
+    signature: int = 0
+    statistics: SharedStatistics | None = None
 
 
 class Session:
@@ -117,6 +127,8 @@ class Session:
         sums: The total of Loss.sums over this peer's pieces so far. In an update, that over the global batch.
     """
 
+    takes_local_steps = False
+
     def __init__(self, declared: Declared) -> None:
         self.declared = declared
         self.model = declared.model
@@ -130,6 +142,7 @@ class Session:
             "add the losses up for replica.backward, or use torch.autograd.grad. A GAN needs ringrun.join"
         )
         self.sums = Result()
+        self.whole_batches = WholeBatches()
 
         self._groups = len(declared.groups())
         self._attempts = 0
@@ -249,6 +262,10 @@ class Session:
         """Returns when a peer has called write."""
         write()
 
+    def gather_in_pass(self, mine: bytes) -> list[bytes] | None:
+        """Returns the bytes of all peers before their gradients are averaged, or None if they cannot be reached."""
+        return [mine]
+
     def _add_sums(self, sums: Result) -> None:
         if sums.shape != self.sums.shape:
             raise refusal(UNLIKE_SUMS)
@@ -319,4 +336,4 @@ class LoneSession(Session):
         return Division(0, (1,))
 
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
-        return self._accumulation.add(loss.tensor, loss.value, loss.amount, piece.rows, piece.part)
+        return self._accumulation.add(loss.tensor, loss.value, loss.amount, loss.factor, piece.rows, piece.part)

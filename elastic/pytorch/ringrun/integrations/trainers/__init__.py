@@ -12,7 +12,7 @@ For all frameworks:
     settings              comparing the arguments of the workers
     feed                  the batches, in the order of one process
     division, evaluation  dividing an update, and an evaluation
-    rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
+    rows, merging         whether a batch may be cut into rows, and joining the parts' records
     records, attributes   what a step does besides its gradient, and the changes to the script's objects
     reach, variables      the objects of any library that a step can change, and their state outside of attributes
     metrics               the objects of torchmetrics

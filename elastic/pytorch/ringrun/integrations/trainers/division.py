@@ -12,17 +12,20 @@ from typing import Any, Callable
 import torch
 
 from ...core import ballots
+from ...core.division.probe import Verdict
+from ...core.division.terms import Terms, Unknown
+from ...core.division.weights import weights_of
 from ...core.replica.jobs import meeting
 from ...core.replica.peer_session import PeerSession
-from ...core.replica.reader import reseed
+from ...core.replica.reader import reseed_part
 from ...core.replica.session import Loss, Piece
 from ...core.stepper import Division
 from ...core.trials import seed_for_part
-from . import merging, rows, terms, values
+from . import merging, rows, values
 from .feed import Update
 from .merging import Part
 from .records import Recorder
-from .rows import Verdict
+from .rows import Findings
 
 LEAST_GAIN = 1.15  # by which rows must shorten the work of the busiest peer
 
@@ -46,13 +49,14 @@ class Work:
         """Calls step for some rows of a batch, with the random numbers of their place in the run."""
         span, whole = self.update.spans[batch], self.update.whole
         data = values.take_rows(self.update.data[batch], len(span), taken)
-        reseed(seed_for_part(seed), whole.epoch, whole.first + span.start + taken.start)
+        first = whole.first + span.start
+        reseed_part(seed_for_part(seed), whole.epoch, first, first if is_probe else first + taken.start)
         with torch.enable_grad():
-            return rows.check_no_draws(lambda: self.step(batch, data)) if is_probe else self.step(batch, data)
+            return self.step(batch, data)
 
 
 class Attempt:
-    """One attempt at an update. Its report has this peer's Parts, and the new Verdict if this peer has found one."""
+    """One attempt at an update. Its report has this peer's Parts, and the new Findings if this peer has any."""
 
     def __init__(self, session: PeerSession, recorder: Recorder, work: Work, seed: int, report: dict[str, Any]) -> None:
         self._session = session
@@ -62,8 +66,9 @@ class Attempt:
         self._spans = work.update.spans
         self._report = {**report, "parts": []}
 
-    def run(self, division: Division, verdict: Verdict) -> bool:
+    def run(self, division: Division, findings: Findings) -> bool:
         """Returns whether p.grad is the gradient of the whole update."""
+        verdict = findings.verdict
         if not division.shares:
             return self._send(range(0), [])
 
@@ -76,19 +81,19 @@ class Attempt:
             if self._session.progress.steps >= verdict.due:
                 idlest = min(reversed(range(len(by_batches))), key=lambda rank: len(by_batches[rank]))
                 if division.rank == idlest:
-                    self._probe(verdict)
-            elif verdict.kind and (outcome := self._run_rows(by_rows[division.rank], verdict)) is not None:
+                    self._probe(findings)
+            elif verdict.kinds and (outcome := self._run_rows(by_rows[division.rank], verdict)) is not None:
                 return outcome
 
         mine = by_batches[division.rank]
         return self._send(mine, itertools.starmap(self._forward, self._pieces(mine)))
 
-    def _probe(self, verdict: Verdict) -> None:
+    def _probe(self, findings: Findings) -> None:
         session = self._session
         batch = max(range(len(self._spans)), key=lambda i: len(self._spans[i]))
         compute = functools.partial(self._forward, batch, is_probe=True)
-        found = rows.probe(verdict, session.model, compute, len(self._spans[batch]), session.progress.steps)
-        self._report["verdict"] = vars(found)
+        found = rows.probe(findings, session.model, compute, len(self._spans[batch]), session.progress.steps)
+        self._report["findings"] = dataclasses.asdict(found)
 
     def _run_rows(self, mine: range, verdict: Verdict) -> bool | None:
         """Is like run, but returns None on all peers if the losses turn out not to add up."""
@@ -99,9 +104,11 @@ class Attempt:
         # The weight of a mean depends on the counts of the other parts, which only their forward passes show.
         try:
             computed = list(itertools.starmap(self._forward, cut))
-            found = [(part.batch, part.rows.start, vars(terms.terms_of(loss))) for loss, part in computed]
-        except (values.NoRows, terms.Unknown) as objection:
-            self._report["verdict"] = vars(Verdict(objection=str(objection)))
+            found = [
+                (part.batch, part.rows.start, dataclasses.asdict(rows.read_terms(loss, part))) for loss, part in computed
+            ]
+        except (values.NoRows, Unknown) as objection:
+            self._report["findings"] = dataclasses.asdict(Findings(Verdict(objection=str(objection))))
             found = None
         everybody = self._session.jobs.exchange(meeting("terms"), found)
         if everybody is None:
@@ -175,9 +182,11 @@ def _weigh(entries: Iterable[Any], verdict: Verdict) -> dict[tuple[int, int], fl
     """Returns the weight of each part by its batch and first row, or None if a loss is unlike those that were probed."""
     found: dict[tuple[int, int], float] = {}
     for batch, group in itertools.groupby(entries, key=lambda entry: entry[0]):
-        parts = {(batch, start): terms.Terms(**fields) for _, start, fields in group}
-        weights = terms.weights_of(list(parts.values()), verdict.kind, verdict.tolerance)
-        if weights is None or any(part.pattern() not in verdict.patterns for part in parts.values()):
+        parts = {(batch, start): Terms.from_dict(fields) for _, start, fields in group}
+        losses = list(parts.values())
+        kind = verdict.kinds.get(losses[0].pattern)
+        weights = None if kind is None else weights_of(losses, kind)
+        if weights is None or not all(weights):  # a part without items would log NaN
             return None
         found.update(zip(parts, weights))
     return found

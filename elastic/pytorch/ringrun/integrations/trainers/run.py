@@ -12,6 +12,7 @@ peer that gets such a state leads its framework to that update, and loads the st
 from __future__ import annotations
 
 import copy
+import dataclasses
 import functools
 import math
 import os
@@ -21,6 +22,7 @@ from typing import Any, Callable
 import torch
 
 from ...core import compatibility
+from ...core.division.probe import Verdict
 from ...core.environment import find_ringrun
 from ...core.errors import Error, note, refusal
 from ...core.model import Model
@@ -40,7 +42,7 @@ from .files import Folders
 from .launch import accumulation_factor, is_founder, is_newcomer
 from .merging import Part
 from .records import Recorder
-from .rows import Verdict
+from .rows import LATE, Findings
 
 VERSION = 1
 FEW_ROWS = 4  # with fewer for each peer, more peers hardly help
@@ -77,7 +79,7 @@ class Run:
 
         self._driver = driver
         self._setup = setup
-        self._verdict = Verdict(objection=setup.objection)
+        self._findings = Findings(Verdict(objection=setup.objection))
         self._is_compared = False  # whether this peer's settings have passed
         self._own_token = self._token = secrets.randbits(62)  # the latter is the same on all peers
         self._has_files = False
@@ -154,7 +156,7 @@ class Run:
                 self._take_state()
                 raise Replaced
             report = {"token": self._own_token, "has_files": self._has_files, "is_compared": self._is_compared}
-            is_complete = Attempt(session, self.recorder, work, self.seed, report).run(division, self._verdict)
+            is_complete = Attempt(session, self.recorder, work, self.seed, report).run(division, self._findings)
 
         self.feed.set_random_states(self._random_states)
         self._read_reports(work.update, self._reports)
@@ -168,13 +170,13 @@ class Run:
         if batch:
             self._check_independent(work, batch, changed)
 
-        record = merging.merge(parts, self._verdict.rules, self._verdict.tolerance)
+        record = merging.merge(parts, self._findings.rules, self._findings.tolerance)
         if record is not None:
             return self.recorder.replay(record)
 
         if all(part.record is not None for part in parts):
-            self._verdict.hasten(self.session.progress.steps)
-            name = merging.name_unmerged(parts, self._verdict.rules, self._verdict.tolerance)
+            self._findings.verdict.hasten(self.session.progress.steps)
+            name = merging.name_unmerged(parts, self._findings.rules, self._findings.tolerance)
             self.tell(f"where {name} does not follow from a batch's parts, each peer repeats the forward pass")
         with seeded(0):
             return work.run(self.seed, batch, range(parts[-1].rows.stop))[1]
@@ -182,6 +184,8 @@ class Run:
     def _accepts_reports(self) -> bool:
         """Compares the settings if a peer is new, before its gradient counts."""
         self._reports = [values.loads(each) for each in self.session.reports]
+        if any("findings" in report and report["findings"]["verdict"]["is_late"] for report in self._reports):
+            raise refusal(LATE)
         if all(report["is_compared"] for report in self._reports):
             return True
 
@@ -203,10 +207,10 @@ class Run:
         for report in reports:
             for fields in report["parts"]:
                 self._parts[fields["batch"]].append(Part(**fields))
-            if "verdict" in report:
-                self._verdict = Verdict(**report["verdict"])
+            if "findings" in report:
+                self._findings = Findings.from_dict(report["findings"])
             if "wants_probe" in report:
-                self._verdict.hasten(self.session.progress.steps)
+                self._findings.verdict.hasten(self.session.progress.steps)
             if "obstacle" in report:
                 self.tell(f"each peer repeats the forward pass of a step that {report['obstacle']}", "obstacle")
 
@@ -224,8 +228,9 @@ class Run:
             f"More peers can work if you raise {self._setup.accumulation} or pass -accumulate N, but that changes the "
             "training: it makes fewer and larger updates"
         )
-        if self._verdict.objection and count < self.peers:
-            self.tell(f"only {count} of {self.peers} peers can work, because {self._verdict.objection}. {remedy}", "rows")
+        objection = self._findings.verdict.objection
+        if objection and count < self.peers:
+            self.tell(f"only {count} of {self.peers} peers can work, because {objection}. {remedy}", "rows")
         elif self.peers > 1 and size < FEW_ROWS * self.peers:
             self.tell(f"with fewer than {FEW_ROWS} rows for each peer, further peers help little. {remedy}")
 
@@ -242,7 +247,7 @@ class Run:
         part = self._parts[batch][0]
         with seeded(0):
             loss, _ = self.recorder.record(lambda: work.run(self.seed, batch, part.rows))
-        if math.isfinite(part.loss) and not math.isclose(value_of(loss), part.loss, rel_tol=self._verdict.tolerance):
+        if math.isfinite(part.loss) and not math.isclose(value_of(loss), part.loss, rel_tol=self._findings.tolerance):
             raise refusal(
                 f"the loss depends on {' or '.join(causes[:3])}, which changes between the batches of one update, but peers "
                 f"compute these at the same time: change it once for each update, or set {self._setup.accumulation}=1"
@@ -350,7 +355,7 @@ class Run:
             "seed": self.seed,
             "origin": self.feed.origin,
             "random": self._random_states,
-            "verdict": vars(self._verdict),
+            "findings": dataclasses.asdict(self._findings),
             "token": self._token,
             "settings": self._setup.settings.binding,
         }
@@ -394,7 +399,8 @@ class Run:
             raise refusal(f"the run trains with -accumulate {saved['factor']}: pass that value, or use -checkpoint-anew")
 
         self.seed, self._token = saved["seed"], saved["token"]
-        self._verdict = Verdict(**saved["verdict"])
+        if "findings" in saved:  # without them, the loss is probed anew
+            self._findings = Findings.from_dict(saved["findings"])
         self._carried.load_state_dict(saved["attributes"])
         self._driver.load_state_dict(saved["framework"])
         self.feed.set_random_states(saved["random"])

@@ -20,8 +20,8 @@ from typing import Any, Callable
 import torch
 
 from ...core import devices, serial
+from ...core.division.steady import WatchingPrecision
 from ...core.replica.peer_session import PeerSession
-from .rows import WatchingPrecision
 from .values import dumps, leaves
 
 SAME_VALUES = "give all workers the same options, and seed any search or other random choice, since each makes its own"
