@@ -152,6 +152,7 @@ class Run:
         self._all = []
         self._place = {}
         self._totals = []
+        self._ring = []  # the peers that can reach each other, unless that is broken
         self._is_broken = False
 
         def register(handler):
@@ -235,12 +236,14 @@ class Run:
 
     def _serve_together(self):
         if self._members("gather", "add"):
-            self._within_update()
+            self._within_step()
         elif self._synchronise():
             pass
         elif beginning := self._members("next", "abandon"):
             shares = [self._random.randint(1, 3) if self._faults else 1 for _ in beginning]
             division = {} if self._members("step") else {"shares": shares, "early": True}
+            self._ring = beginning if division else []
+            self._is_broken = False
             for rank, peer in enumerate(beginning):
                 peer.loss = 0.0
                 if peer.op == "abandon" and "keeps" not in peer.request:
@@ -256,10 +259,11 @@ class Run:
             for peer in self._members():
                 peer.answer({"over": True})
 
-    def _within_update(self):
+    def _within_step(self):
         peers = self._members("gather", "add")
         answer = {"payload": [peer.request["bytes"] for peer in peers]}
         if self._is_broken or peers != self._ring:
+            self._is_broken = True
             answer = {"failed": True}
 
         for region in peers[0].request.get("regions", ()):

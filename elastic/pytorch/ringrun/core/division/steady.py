@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import torch
-from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._python_dispatch import TorchDispatchMode, _pop_mode_temporarily
 
 TABLE = 1021  # the numbers in each draw. Longer rows repeat them
 
@@ -75,6 +75,11 @@ def steady() -> Iterator[WatchingPrecision]:
         mode = _Steady()
         stack.enter_context(mode)
         yield mode
+
+
+def paused() -> contextlib.AbstractContextManager[object]:
+    """Leaves a trial's mode for a while. Within it, torch cannot read a Python number that a node of autograd has saved."""
+    return _pop_mode_temporarily()
 
 
 def _draw(func: Any, named: dict[str, Any]) -> Any:

@@ -151,10 +151,10 @@ def _linear_inputs(node: Any, path: _Path) -> list[tuple[Any, _Path]] | None:
 
     # The other operand may be a learned weight of the term. Its own gradient adds up as the term does.
     if operation in ("Mul", "Div") and first is not None and (second is None or _is_of_parameters(second)):
-        number = _number(node._saved_other)
+        number = float(node._saved_other)
         return [(first, path.times(number) if operation == "Mul" else path.over(number))]
     if operation == "Mul" and (first is None or _is_of_parameters(first)):
-        return [(second, path.times(_number(node._saved_self)))]
+        return [(second, path.times(float(node._saved_self)))]
 
     if operation in ("Sum", "Mean") and _operation(first) == "Stack" and _elements(node) == len(_inputs(first)):
         stacked = _inputs(first)
@@ -173,7 +173,7 @@ def _read_term(node: Any, path: _Path) -> Term:
             classes = _shape(node)[:2][-1]
     elif name in ("Sum", "Mean"):
         return _read_reductions(node, path)
-    elif name in ("CompiledFunction", "torch::jit::(anonymous namespace)::DifferentiableGraph"):
+    elif name == "CompiledFunction":
         raise Unknown("the loss comes from compiled code, which hides what it is divided by")
     else:
         raise Unknown(f"the loss ends in the operation {name}, and not in sums or means")
@@ -257,10 +257,6 @@ def _operation(node: Any) -> str:
 
 def _inputs(node: Any) -> list[Any]:
     return [each for each, _ in node.next_functions]
-
-
-def _number(saved: Any) -> float:
-    return float(saved.item() if isinstance(saved, torch.Tensor) else saved)
 
 
 def _shape(node: Any) -> tuple[int, ...]:

@@ -11,7 +11,7 @@ import torch
 
 from ..buffers import assign
 from ..division.probe import ROWS_INTERACT, Trial, Verdict, sample_gradients, tolerance_for
-from ..division.steady import steady
+from ..division.steady import paused, steady
 from ..division.terms import Terms, Unknown, terms_of
 from ..errors import note
 from ..model import Model
@@ -89,7 +89,8 @@ class Prober:
         value = loss.item()
         outcome = _Outcome(None, None if weight is None else Terms.stated(value, len(piece.rows), weight), [])
         try:
-            outcome.read = terms_of(loss, value, len(piece.rows))
+            with paused():
+                outcome.read = terms_of(loss, value, len(piece.rows))
         except Unknown as unknown:
             outcome.why_unknown = str(unknown)
 

@@ -9,7 +9,7 @@ import dataclasses
 from typing import Any, Callable
 
 from ...core.division.probe import Trial, Verdict, sample_gradients, tolerance_for
-from ...core.division.steady import steady
+from ...core.division.steady import paused, steady
 from ...core.division.terms import Terms, Unknown, terms_of
 from ...core.errors import Error
 from ...core.model import BatchNorm, Model
@@ -59,7 +59,8 @@ def probe(before: Findings, model: Model, compute: Callable[[range], tuple[Any, 
         try:
             with steady() as mode:
                 loss, part = compute(rows)
-                terms = read_terms(loss, part)
+                with paused():
+                    terms = read_terms(loss, part)
                 trials.append(Trial(terms, sample_gradients(loss, model)))
         except Error:
             raise
