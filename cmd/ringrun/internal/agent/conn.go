@@ -34,6 +34,9 @@ const (
 	answerWait = 30 * time.Second // for one answer about files
 )
 
+// ErrEnded reports that the connection to a job's agent has ended before it has given an answer.
+var ErrEnded = errors.New("the connection has ended")
+
 // A Conn is the launcher's end of the connection to an agent: the agent's stdin and stdout, through ssh or
 // srun for another host. The launcher and ringrun doctor get one from Dial.
 type Conn struct {
@@ -46,6 +49,9 @@ type Conn struct {
 	lines *bufio.Reader // of stdout
 	errs  io.Closer
 	notes sync.WaitGroup // reads errs
+
+	// ownsLogin is set once the agent is ready. Until then Dial may need the login for another attempt.
+	ownsLogin atomic.Bool
 
 	// Data is what the host has of the program's project.
 	Data remote.Delivery
@@ -66,7 +72,13 @@ type Conn struct {
 	heartbeat heartbeat
 	silent    atomic.Bool
 	reading   atomic.Bool   // Read is blocked on the agent, not in its callback
+	opened    chan struct{} // closed by Open
 	readDone  chan struct{} // closed when Read has returned
+	closed    chan struct{} // closed when the process at this end has exited
+	waited    sync.Once
+
+	fetches  int                      // how many FetchVersion has begun
+	transfer atomic.Pointer[transfer] // the one that is under way, if any
 
 	questions int        // how many askNetwork has sent
 	answers   chan Event // from Read to askNetwork; nil before Open
@@ -105,7 +117,12 @@ func Dial(ctx context.Context, in *remote.Installer, r *remote.Remote, lease tim
 	}
 
 	launch := func(cmd *exec.Cmd) error {
-		c = &Conn{Host: h, guard: in.Guard, login: r.Login, readDone: make(chan struct{}), cmd: cmd, Prog: prog, Data: data, IsOrigin: h.Local}
+		c = newConn(h)
+		c.guard = in.Guard
+		c.login = r.Login
+		c.cmd = cmd
+		c.Prog = prog
+		c.Data = data
 		return c.launch(ctx, in.Out.Note)
 	}
 	if h.Local {
@@ -138,15 +155,22 @@ func (c *Conn) launch(ctx context.Context, note func(string, ...any)) error {
 		c.wait()
 		return err
 	}
+	c.ownsLogin.Store(true)
 	return nil
 }
 
 // NewConn returns a connection to an agent that needs no process at this end, such as one of Supervise. Closing events
 // must break the connection.
 func NewConn(h hosts.Host, requests io.WriteCloser, events io.ReadCloser) *Conn {
-	c := &Conn{Host: h, IsOrigin: h.Local, in: &sendQueue{to: requests}, errs: events, readDone: make(chan struct{})}
+	c := newConn(h)
+	c.in = &sendQueue{to: requests}
+	c.errs = events
 	c.lines = bufio.NewReader(heartbeatReader{events, c.heartbeat.heard})
 	return c
+}
+
+func newConn(h hosts.Host) *Conn {
+	return &Conn{Host: h, IsOrigin: h.Local, opened: make(chan struct{}), readDone: make(chan struct{}), closed: make(chan struct{})}
 }
 
 func (c *Conn) start(note func(string, ...any)) error {
@@ -174,14 +198,15 @@ func (c *Conn) start(note func(string, ...any)) error {
 		return err
 	}
 	c.in = &sendQueue{to: stdin}
+	isNoise := c.login.NoiseFilter()
 	c.notes.Go(func() {
 		console.EachLine(stderr, func(line []byte) {
 			text := strings.TrimSpace(string(line))
-			if remote.IsNoise(text) {
-				return
-			}
 			if len(c.firstStderr) < console.MaxLine {
 				c.firstStderr += text + "\n"
+			}
+			if isNoise(text) {
+				return
 			}
 			c.stderrMu.Lock()
 			c.stderr = text
@@ -249,36 +274,12 @@ func (c *Conn) Find(ctx context.Context, q jobs.Query) ([]jobs.Found, error) {
 	return e.Found, err
 }
 
-// Fetch copies a file of the host. Call it before Open. After any error but a FileError the connection is of no more use.
-func (c *Conn) Fetch(ctx context.Context, path string, to io.Writer) error {
-	return c.FetchVersion(ctx, path, time.Time{}, to)
+// Has reports whether the host has a file at each of the paths that are not empty. Call it before Open.
+func (c *Conn) Has(ctx context.Context, paths ...string) (bool, error) {
+	c.Send(Request{Check: paths})
+	e, err := c.awaitAnswer(ctx, evChecked)
+	return err == nil && e.Text == "", err
 }
-
-// FetchVersion is Fetch for a file that must not have changed since it had a modification time.
-func (c *Conn) FetchVersion(ctx context.Context, path string, modified time.Time, to io.Writer) error {
-	c.Send(Request{Fetch: path, Version: modified})
-	for number := uint64(1); ; number++ {
-		e, err := c.awaitAnswer(ctx, evPiece)
-		switch {
-		case err != nil:
-			return err
-		case e.Text != "":
-			return FileError(e.Text)
-		case e.Number != number:
-			return fmt.Errorf("piece %d of %s was damaged on the way from host %s", number, path, c.Host.Name)
-		case len(e.Line) == 0:
-			return nil
-		}
-		if _, err := to.Write(e.Line); err != nil {
-			return err
-		}
-	}
-}
-
-// A FileError reports that a host cannot read one of its files.
-type FileError string
-
-func (e FileError) Error() string { return string(e) }
 
 // awaitAnswer is await with a timeout.
 func (c *Conn) awaitAnswer(ctx context.Context, kind string) (Event, error) {
@@ -297,6 +298,19 @@ func (c *Conn) Open(o Open) {
 	c.Send(Request{Open: &o})
 	if !c.Host.Local && c.cmd != nil {
 		c.mourner = startMourner(c)
+	}
+	close(c.opened)
+}
+
+// AwaitOpen waits until another goroutine has called Open. It returns ErrEnded if that has closed the connection instead.
+func (c *Conn) AwaitOpen(ctx context.Context) error {
+	select {
+	case <-c.opened:
+		return nil
+	case <-c.closed:
+		return ErrEnded
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 
@@ -355,6 +369,8 @@ func (c *Conn) Read(f func(Event)) {
 			case c.answers <- e:
 			default:
 			}
+		case e.Kind == evPiece:
+			c.transfer.Load().deliver(e)
 		case e.Kind != evAlive:
 			e.Time += behind
 			for i := range e.Files {
@@ -371,7 +387,7 @@ func (c *Conn) Send(r Request) {
 }
 
 // Close ends the agent with its workers, unless it has another launcher or is detached. It waits for the process at
-// this end of the connection, and kills one that is late.
+// this end of the connection, and kills one that is late. It may be called again, also concurrently.
 func (c *Conn) Close() {
 	c.Send(Request{Gone: true})
 	c.mourner.dismiss()
@@ -397,10 +413,13 @@ func (c *Conn) Kill() {
 		return
 	}
 	_ = syscall.Kill(-c.cmd.Process.Pid, syscall.SIGKILL)
-	c.login.Close() // the link may be dead, and the next agent needs a new one
+	c.closeLogin() // the link may be dead, and the next agent needs a new one
 }
 
-func (c *Conn) wait() {
+func (c *Conn) wait() { c.waited.Do(c.reap) }
+
+func (c *Conn) reap() {
+	defer close(c.closed)
 	if c.cmd == nil {
 		<-c.in.close()
 		c.Kill()
@@ -408,11 +427,17 @@ func (c *Conn) wait() {
 	}
 
 	_ = c.cmd.Wait() // closes the pipes
-	c.login.Close()
+	c.closeLogin()
 	c.in.close()
 	c.notes.Wait()
 	if !c.Host.Local {
 		c.guard.Release(c.cmd.Process.Pid)
+	}
+}
+
+func (c *Conn) closeLogin() {
+	if c.ownsLogin.Load() {
+		c.login.Close()
 	}
 }
 

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
@@ -76,7 +75,7 @@ func (c *Conn) awaitFromRead(ctx context.Context, question string) (Event, error
 				return e, nil
 			}
 		case <-c.readDone:
-			return Event{}, errors.New("the connection has ended")
+			return Event{}, ErrEnded
 		case <-ctx.Done():
 			return Event{}, context.Cause(ctx)
 		}

@@ -55,7 +55,7 @@ func (a *attachment) findEarlier(ctx context.Context, o *options, conns []*agent
 
 	// The job may live on hosts that this command does not begin with.
 	if newest := all[0]; !newest.Live && !newest.Collected && newest.Command == command && o.hostsFrom != "" {
-		all[0] = a.refresh(ctx, newest)
+		all[0] = a.refresh(ctx, newest, conns)
 	}
 	a.found = all[max(slices.IndexFunc(all, func(f jobs.Found) bool { return f.Live }), 0)]
 
@@ -77,7 +77,7 @@ func (a *attachment) askForEarlier(ctx context.Context, o *options, conns []*age
 	})
 	all := slices.Concat(answers...)
 	if conns == nil {
-		all, _ = a.search(ctx, o.hosts, query) // the caller has an error for the hosts that do not answer
+		all, _ = a.search(ctx, o.hosts, nil, query) // the caller has an error for the hosts that do not answer
 	}
 	if o.hostsFrom != "" {
 		all = append(all, jobs.Find(ctx, query)...)

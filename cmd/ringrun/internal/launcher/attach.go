@@ -129,7 +129,7 @@ func (a *attachment) locate(ctx context.Context, c *cli.Command) error {
 	}
 	switch {
 	case len(named) > 0 && query.Key != nil:
-		answers, err := a.search(ctx, named, query)
+		answers, err := a.search(ctx, named, nil, query)
 		if all = jobs.Merge(append(all, answers...)); len(all) == 0 {
 			return cmp.Or(err, fmt.Errorf("no run with this secret is known on %s: is it the right secret?", console.Few(namesOf(named))))
 		}
@@ -142,7 +142,7 @@ func (a *attachment) locate(ctx context.Context, c *cli.Command) error {
 	// Only a job's own hosts know whether it is live.
 	for i := range min(len(all), mostRefreshed) {
 		if (i == 0 || !all[i].Collected) && all[i].Private == nil {
-			all[i] = a.refresh(ctx, all[i])
+			all[i] = a.refresh(ctx, all[i], nil)
 		}
 	}
 	if ctx.Err() != nil {
@@ -232,8 +232,8 @@ func chooseJob(all []jobs.Found) (jobs.Found, error) {
 	return *chosen, nil
 }
 
-// refresh adds what the hosts of a job know about it.
-func (a attachment) refresh(ctx context.Context, f jobs.Found) jobs.Found {
+// refresh adds what the hosts of a job know about it. For conns see search.
+func (a attachment) refresh(ctx context.Context, f jobs.Found, conns []*agent.Conn) jobs.Found {
 	o, _, err := optionsOf(f.Charter)
 	if err != nil {
 		return f // follow reports that
@@ -247,22 +247,29 @@ func (a attachment) refresh(ctx context.Context, f jobs.Found) jobs.Found {
 			others = append(others, h)
 		}
 	}
-	answers, _ := a.search(ctx, others, jobs.Query{Name: f.ID, Key: f.Key}) // the job reports hosts that it cannot reach
+	answers, _ := a.search(ctx, others, conns, jobs.Query{Name: f.ID, Key: f.Key}) // the job reports hosts that it cannot reach
 	return jobs.Merge(append([]jobs.Found{f}, answers...))[0]
 }
 
 // search asks hosts for their jobs. It returns the answers that it gets, and the error of the first host without one.
-func (a *attachment) search(ctx context.Context, all []hosts.Host, query jobs.Query) ([]jobs.Found, error) {
+// conns are the connections that the launcher has already, none of which is open yet.
+func (a *attachment) search(ctx context.Context, all []hosts.Host, conns []*agent.Conn, query jobs.Query) ([]jobs.Found, error) {
 	installer := a.installer(remote.Program{})
 	errs := make([]error, len(all))
 	answers, _ := forAll(ctx, all, func(ctx context.Context, i int, h hosts.Host) (found []jobs.Found, _ error) {
 		if slices.Contains(a.unreachable, h.Name) {
 			return nil, nil
 		}
-		errs[i] = visit(ctx, installer, h, func(c *agent.Conn) (err error) {
+
+		ask := func(c *agent.Conn) (err error) {
 			found, err = c.Find(ctx, query)
 			return err
-		})
+		}
+		if at := slices.IndexFunc(conns, func(c *agent.Conn) bool { return c.Host.Name == h.Name }); at >= 0 {
+			errs[i] = ask(conns[at])
+		} else {
+			errs[i] = visit(ctx, installer, h, ask)
+		}
 		return found, nil
 	})
 	return slices.Concat(answers...), cmp.Or(errs...)
@@ -270,20 +277,6 @@ func (a *attachment) search(ctx context.Context, all []hosts.Host, query jobs.Qu
 
 func (a *attachment) installer(prog remote.Program) *remote.Installer {
 	return &remote.Installer{Prog: prog, Cache: a.cache, Guard: a.guard, Out: a.out, Logins: a.logins}
-}
-
-// visit calls f with a connection to a host that belongs to no job.
-func visit(ctx context.Context, installer *remote.Installer, h hosts.Host, f func(*agent.Conn) error) error {
-	r, err := installer.Reach(ctx, h)
-	if err != nil {
-		return err
-	}
-	c, err := agent.Dial(ctx, installer, r, 0)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return f(c)
 }
 
 // follow runs the event loop for a.found. It returns no job if it could not begin.

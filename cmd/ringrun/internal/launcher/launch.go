@@ -14,6 +14,7 @@
 //	attach.go, again.go     ringrun attach, and a command that finds the run that it has started before
 //	charter.go, program.go, fetch.go   the options and the files that such a launcher gets from the hosts
 //	results.go, written.go  the results that lie on other hosts
+//	visit.go                asking a host for files, without a second ssh session
 //	unsaved.go              the last checkpoint
 //	code.go                 the run's code, for agents that start later
 //	deaths.go               proofs of death, for peers that are paused

@@ -23,6 +23,7 @@ type supplier struct {
 	attachment *attachment
 	opts       *options
 	plain      *dialer // installs only ringrun
+	sessions   sessions
 
 	mu      sync.Mutex         // guards dialers, and is held while the program is copied
 	dialers map[string]*dialer // these install the program too; by the argument of dialerFor
@@ -39,12 +40,10 @@ func (s *supplier) startAgent(ctx context.Context, h hosts.Host, entry jobs.Host
 		return s.supply(ctx, h, entry)
 	}
 
-	c, err := s.plain.lateHost(ctx, h)
+	c, err := s.reconnect(ctx, h, entry)
 	if err != nil {
 		return nil, err
 	}
-	c.Prog = entry.Prog
-	c.Data = entry.Data
 	if entry.Prog == "" || s.opts.prog == "" { // the host sees the project, or no worker is to start
 		return c, nil
 	}
@@ -52,32 +51,48 @@ func (s *supplier) startAgent(ctx context.Context, h hosts.Host, entry jobs.Host
 	// A live agent has pinned the program. Any other host may have lost it, or its whole disk.
 	charter := s.attachment.found.Charter
 	found, err := c.Find(ctx, jobs.Query{Name: charter.ID, Key: charter.Key})
-	if err != nil {
-		c.Close()
-		return nil, err
-	}
 	knowsJob := len(found) > 0
-	if (knowsJob && found[0].Live) || s.hasProgram(ctx, h, entry) {
+	isReady := knowsJob && found[0].Live
+	if err == nil && !isReady {
+		isReady, err = hasProgram(ctx, c, entry)
+	}
+	if err == nil && isReady {
 		return c, nil
+	}
+	c.Close() // the copy needs its session
+	if err != nil {
+		return nil, err
 	}
 
 	supplied, err := s.supply(ctx, h, entry)
 	if err != nil && knowsJob {
 		s.plain.out.Note("%v", err)
-		return c, nil // its journal is still needed, and its agent refuses the workers
+		return s.reconnect(ctx, h, entry) // its journal is still needed, and its agent refuses the workers
 	}
-	c.Close()
 	return supplied, err
 }
 
+// reconnect starts an agent on a host, with the files that the charter lists for it.
+func (s *supplier) reconnect(ctx context.Context, h hosts.Host, entry jobs.Host) (*agent.Conn, error) {
+	c, err := s.sessions.dial(ctx, s.plain, h)
+	if err == nil {
+		c.Prog = entry.Prog
+		c.Data = entry.Data
+	}
+	return c, err
+}
+
 // hasProgram reports whether a host is known to have the files that the charter lists for it.
-func (s *supplier) hasProgram(ctx context.Context, h hosts.Host, entry jobs.Host) bool {
-	if h.Local {
-		return isProgramOf(entry, entry.Prog)
+func hasProgram(ctx context.Context, c *agent.Conn, entry jobs.Host) (bool, error) {
+	if c.Host.Local {
+		return isProgramOf(entry, entry.Prog), nil
 	}
 
 	// Only the cache names files by their contents. Any other path may have a new build.
-	return remote.IsCached(entry.Prog) && s.plain.installer.Has(ctx, h, entry.Prog, entry.Data.Sent())
+	if !remote.IsCached(entry.Prog) {
+		return false, nil
+	}
+	return c.Has(ctx, entry.Prog, entry.Data.Sent())
 }
 
 // isProgramOf reports whether a file of this host is the program that a host has had. Charters of 61ee11f have no checksum.
@@ -92,7 +107,7 @@ func (s *supplier) supply(ctx context.Context, h hosts.Host, entry jobs.Host) (*
 	if err != nil {
 		return nil, fmt.Errorf("host %s: %w", h.Name, err)
 	}
-	c, err := x.lateHost(ctx, h)
+	c, err := s.sessions.dial(ctx, x, h)
 	if err == nil {
 		c.IsOrigin = h.Local && s.attachment.isOnOrigin()
 	}
@@ -105,7 +120,7 @@ func (s *supplier) dialerFor(ctx context.Context, sum string) (*dialer, error) {
 	defer s.mu.Unlock()
 
 	if s.dialers[sum] == nil {
-		prog, err := s.attachment.findProgram(ctx, s.opts, sum)
+		prog, err := s.attachment.findProgram(ctx, &s.sessions, s.opts, sum)
 		if err != nil {
 			return nil, err
 		}
@@ -117,7 +132,7 @@ func (s *supplier) dialerFor(ctx context.Context, sum string) (*dialer, error) {
 		for _, entry := range s.attachment.found.Hosts {
 			earlier = append(earlier, entry.Data)
 		}
-		prog.Data.SetSecondHand(earlier, s.attachment.findData(ctx, s.opts))
+		prog.Data.SetSecondHand(earlier, s.attachment.findData(ctx, &s.sessions, s.opts))
 		s.dialers[sum] = newDialer(s.opts, s.attachment.installer(prog))
 	}
 	return s.dialers[sum], nil
@@ -126,7 +141,7 @@ func (s *supplier) dialerFor(ctx context.Context, sum string) (*dialer, error) {
 // findProgram returns the program for hosts that lack it. That is a copy of the executable, or of the packed code,
 // from a host of the job: the original may have changed, or be lost with its host. A host whose program has the given
 // checksum is asked first.
-func (a *attachment) findProgram(ctx context.Context, o *options, sum string) (remote.Program, error) {
+func (a *attachment) findProgram(ctx context.Context, ss *sessions, o *options, sum string) (remote.Program, error) {
 	dir, err := a.found.Folder()
 	if err != nil {
 		return remote.Program{}, err
@@ -146,7 +161,7 @@ func (a *attachment) findProgram(ctx context.Context, o *options, sum string) (r
 	installer := a.installer(remote.Program{})
 	for _, entry := range append(alike, others...) {
 		copied := filepath.Join(dir, "program", proc.ShellSafe("of-"+entry.Label), filepath.Base(entry.Prog))
-		err = visit(ctx, installer, hostOf(entry, a.found.Charter, a.found.ThisMachine(ctx)), func(c *agent.Conn) error {
+		err = ss.visit(ctx, installer, hostOf(entry, a.found.Charter, a.found.ThisMachine(ctx)), func(c *agent.Conn) error {
 			return fetchFile(ctx, c, entry.Prog, copied, 0o700)
 		})
 		if err == nil && isProgramOf(entry, copied) {
@@ -169,7 +184,7 @@ func (a *attachment) findProgram(ctx context.Context, o *options, sum string) (r
 }
 
 // findData is findProgram for the packed data. It returns the path of a copy, or "" if no host supplies one.
-func (a *attachment) findData(ctx context.Context, o *options) string {
+func (a *attachment) findData(ctx context.Context, ss *sessions, o *options) string {
 	dir, err := a.found.Folder()
 	if err != nil {
 		return ""
@@ -181,7 +196,7 @@ func (a *attachment) findData(ctx context.Context, o *options) string {
 		if entry.Data.Archive == "" {
 			continue
 		}
-		err := visit(ctx, installer, hostOf(entry, a.found.Charter, a.found.ThisMachine(ctx)), func(c *agent.Conn) error {
+		err := ss.visit(ctx, installer, hostOf(entry, a.found.Charter, a.found.ThisMachine(ctx)), func(c *agent.Conn) error {
 			return fetchFile(ctx, c, entry.Data.Archive, copied, 0o600)
 		})
 		if err == nil {

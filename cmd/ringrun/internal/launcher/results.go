@@ -93,6 +93,11 @@ func (j *job) collectResults(signals <-chan syscall.Signal) error {
 		return nil
 	}
 
+	// The files come through the job's connections. Their readers must not wait for the event loop, which has ended, and
+	// no other connection may be starting or closing.
+	j.cancel()
+	j.background.Wait()
+
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	go func() {
@@ -275,6 +280,10 @@ func (c *collector) fetch(ctx context.Context, h *hostSlots, files map[string]ve
 	written := datafiles.Written{}
 	fetchAll := func(conn *agent.Conn) error {
 		for _, target := range slices.Sorted(maps.Keys(files)) {
+			if _, isTried := outcomes[target]; isTried {
+				continue
+			}
+
 			file := files[target]
 			earlier, err := place(ctx, conn, file.Written, target)
 			if errors.As(err, new(agent.FileError)) {
@@ -297,7 +306,7 @@ func (c *collector) fetch(ctx context.Context, h *hostSlots, files map[string]ve
 
 	err := fmt.Errorf("host %s cannot be reached", h.Name)
 	if !h.away {
-		err = visit(ctx, c.installer, h.Host, fetchAll)
+		err = visitThrough(ctx, c.installer, h.Host, h.conn, fetchAll)
 	}
 	for target := range files {
 		if _, isTried := outcomes[target]; !isTried {

@@ -39,13 +39,28 @@ var (
 	beforeGreeting = regexp.MustCompile(`ssh: connect to host |exchange_identification: `)
 )
 
-// Try calls attempt, which runs one Command and returns it with its stderr. If that needs a login of its own, Try waits
-// for a slot, and calls attempt again if the login was turned away. It returns the error of the last call.
+// Try calls attempt, which runs one Command and returns it with its stderr. That logs in by itself only if there is no shared
+// connection, or if the server refuses a session on it twice. Without a shared connection Try waits for a slot. It calls
+// attempt again if a login was turned away, and returns the error of the last call.
 func (l *Login) Try(ctx context.Context, attempt func() (cmd *exec.Cmd, stderr string, err error)) error {
 	if l.master != nil {
 		resume := l.master.keeper.pause()
 		defer resume()
 		l.master.keeper.awaitHandover(ctx)
+	}
+
+	// sshd counts a session until it has handled its end. If that arrives together with the request for the next, a server
+	// with MaxSessions=1 refuses this one. The refusal shows that the end has arrived, so a second request needs no pause.
+	if l.master.isAlive() {
+		l.isSharedOnly = true
+		cmd, stderr, err := attempt()
+		l.isSharedOnly = false
+
+		l.hasAnswered = l.hasAnswered || err == nil
+		hasNotStarted := noSession.MatchString(stderr) || beforeGreeting.MatchString(stderr)
+		if err == nil || cmd.ProcessState.ExitCode() != 255 || !hasNotStarted {
+			return err
+		}
 	}
 
 	for failures := 0; ; failures++ {

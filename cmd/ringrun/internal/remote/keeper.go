@@ -59,8 +59,8 @@ func (k *keeper) openSession() {
 	ended := make(chan struct{})
 	k.stop, k.ended = stop, ended
 
-	// If the session is refused, the proxy keeps ssh from trying a login of its own, which might count as a failure.
-	args := append(m.clientOptions("ProxyCommand=false"), k.host, forAnyShell("exec cat >/dev/null"))
+	// A login of its own might count as a failure.
+	args := append(m.clientOptions(noOwnLogin), k.host, forAnyShell("exec cat >/dev/null"))
 	cmd := exec.Command("ssh", args...)
 	cmd.Stdin = pulse{ctx}
 	proc.InGroup(cmd)

@@ -3,14 +3,12 @@ package remote
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"maps"
 	"os/exec"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/sources"
@@ -83,28 +81,6 @@ func (in *Installer) ProgramSum(ctx context.Context, r *Remote) string {
 		return ""
 	}
 	return file.Sum()
-}
-
-// Has reports whether a host answers that it has a file at each of the paths that are not empty.
-func (in *Installer) Has(ctx context.Context, h hosts.Host, paths ...string) bool {
-	ctx, cancel := context.WithTimeout(ctx, h.Patience(checkWait))
-	defer cancel()
-
-	script := ""
-	for _, path := range paths {
-		if path != "" {
-			script += fmt.Sprintf("[ -f %s ] || exit 0\n", proc.Quote(path))
-		}
-	}
-
-	login, err := in.Logins.Open(ctx, h, in.Guard)
-	if err != nil {
-		return false
-	}
-	defer login.Close()
-	r := &Remote{Host: h, Login: login, guard: in.Guard}
-	said, err := r.script(ctx, script+"echo '"+Marker+"has all'")
-	return err == nil && said["has"] == "all"
 }
 
 // checkPacked returns an error if workers have loaded another version of a file that is about to be packed.

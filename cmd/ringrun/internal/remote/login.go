@@ -58,6 +58,7 @@ type Login struct {
 	hasUsersMaster bool              // the user has a connection of their own, which ssh finds by itself
 	master         *master           // nil if ringrun has none
 	hasAnswered    bool              // a command has succeeded
+	isSharedOnly   bool              // the present Command must not log in by itself; see Try
 	resumeKeeper   func()            // nil before StartLasting
 	closed         sync.Once
 }
@@ -202,9 +203,11 @@ func (l *Login) Command(ctx context.Context, script string) *exec.Cmd {
 		return slurm.Srun(ctx, l.host.Name, script, os.Environ())
 	}
 
-	// If the server refuses a further session, ssh logs in again by itself.
 	args := sshOptions(l.config)
-	if l.master.isAlive() {
+	switch {
+	case l.isSharedOnly:
+		args = l.master.clientOptions(noOwnLogin)
+	case l.master.isAlive():
 		args = l.master.clientOptions()
 	}
 	return exec.CommandContext(ctx, "ssh", append(args, l.host.Name, forAnyShell(script))...)
@@ -257,7 +260,13 @@ func (l *Login) stderrOf(err error, stderr []byte) []byte {
 	return stderr
 }
 
-// IsNoise reports whether a line from the stderr of a Command says nothing that the user needs to know.
-func IsNoise(line string) bool {
-	return slurm.IsNoise(line) || strings.HasPrefix(line, "mux_client_") // ssh goes on with a login of its own
+// NoiseFilter returns a function for the lines from the stderr of the present Command, in their order. That reports whether
+// a line says nothing that the user needs to know. l may be nil.
+func (l *Login) NoiseFilter() func(line string) bool {
+	isSharedOnly := l != nil && l.isSharedOnly
+	isRepeated := false
+	return func(line string) bool {
+		isRepeated = isRepeated || (isSharedOnly && noSession.MatchString(line))
+		return isRepeated || slurm.IsNoise(line) || strings.HasPrefix(line, "mux_client_") // ssh goes on with a login of its own
+	}
 }

@@ -227,6 +227,12 @@ func (m *master) makeFolder() (err error) {
 	return err
 }
 
+// noOwnLogin is the option for a client that must not log in by itself when it gets no session from the master.
+const noOwnLogin = "ProxyCommand=false"
+
+// noSession matches the output of a client that has got no session from the master, and so has not started its command.
+var noSession = regexp.MustCompile(`(?m)^(mux_client_(hello_exchange|request_alive|request_session)|muxclient|Control socket connect)\b`)
+
 // clientOptions is sshOptions for a command that uses the master.
 func (m *master) clientOptions(first ...string) []string {
 	first = append(first, "ControlPath="+m.socket(), "ClearAllForwardings=yes") // the master has the ports
