@@ -213,10 +213,10 @@ def test_which_values_are_compared():
 
 
 @long
-def test_reentrant_checkpoints_get_their_remedy(tmp_path):
+def test_reentrant_checkpoints_are_divided(tmp_path):
     run = elastic(tmp_path, "line.py reentrant", peers=2)
     assert_as_plain(run, "line.py usual")
-    assert "Pass use_reentrant=False" in run.output
+    assert "peers can work" not in run.output
 
 
 @pytest.mark.parametrize("use_cpu", [False, pytest.param(True, marks=long)])

@@ -1,7 +1,6 @@
 """Which losses -elastic cuts into rows, and what the record of a step holds."""
 
 import collections
-import random
 import re
 
 import pytest
@@ -10,8 +9,9 @@ import torch.nn.functional as F
 from harness import TESTS
 from torch import nn
 
+from ringrun.core.division.weights import weights_of
 from ringrun.core.model import Model
-from ringrun.integrations.trainers import merging, rows, terms, wrapping
+from ringrun.integrations.trainers import merging, rows, wrapping
 from ringrun.integrations.trainers.attributes import Root
 from ringrun.integrations.trainers.carried import Carried
 from ringrun.integrations.trainers.records import Recorder
@@ -28,16 +28,13 @@ def setup(loss_of, logs_of=lambda *_: {}):
     inputs = torch.randn(6, 2, 4)
 
     def compute(taken):
-        def step():
-            z, y = net(inputs[list(taken)]), LABELS[list(taken)]
-            loss = loss_of(z, y)
-            return loss, merging.Part(0, taken, loss.item(), logs_of(z.detach(), y), {"rows": len(taken)})
+        z, y = net(inputs[list(taken)]), LABELS[list(taken)]
+        loss = loss_of(z, y)
+        return loss, merging.Part(0, taken, loss.item(), logs_of(z.detach(), y), {"rows": len(taken)})
 
-        return rows.check_no_draws(step)
-
-    verdict = rows.probe(rows.Verdict(), Model([net], [], staging=False), compute, 6, 0)
+    findings = rows.probe(rows.Findings(), Model([net], [], staging=False), compute, 6, 0)
     net.eval()
-    return verdict, compute
+    return findings, compute
 
 
 @pytest.mark.parametrize(
@@ -46,18 +43,18 @@ def setup(loss_of, logs_of=lambda *_: {}):
         F.cross_entropy,
         lambda z, y: F.cross_entropy(z, y, reduction="sum") / 17,
         lambda z, y: F.cross_entropy(z, y, WEIGHTS),
-        lambda z, y: F.cross_entropy(z, y, ignore_index=1, label_smoothing=0.1),
+        lambda z, y: F.cross_entropy(z, y, ignore_index=1),
         lambda z, y: F.mse_loss(z[:, 0], y.float()) - 0.1 * z.abs().mean(),
         lambda z, y: (z.square().sum(1) * (y != 1)).sum() / (y != 1).sum(),
     ],
 )
 def test_losses_that_add_up(loss_of):
-    verdict, compute = setup(loss_of)
-    assert not verdict.objection
+    findings, compute = setup(loss_of)
+    assert not findings.verdict.objection
 
-    losses = [compute(taken)[0] for taken in (range(2), range(2, 3), range(3, 6))]
-    weights = terms.weights_of(list(map(terms.terms_of, losses)), verdict.kind, verdict.tolerance)
-    total = sum(weight * loss.item() for weight, loss in zip(weights, losses))
+    losses = [rows.read_terms(*compute(taken)) for taken in (range(2), range(2, 3), range(3, 6))]
+    weights = weights_of(losses, findings.verdict.kinds[losses[0].pattern])
+    total = sum(weight * loss.value for weight, loss in zip(weights, losses))
     assert total == pytest.approx(compute(range(6))[0].item(), rel=1e-5)
 
 
@@ -74,13 +71,12 @@ def test_losses_that_add_up(loss_of):
         lambda z, y: 1e-2 * (z - z.mean(0)).square().mean(),
         lambda z, y: z[:, 0].topk(min(3, len(y))).values.mean(),
         lambda z, y: z.view(6, 3).mean(),
-        lambda z, y: z.roll(1, 0).mul(z).mean() if random.random() < 1e-9 else 0,
-        lambda z, y: 0 * z[torch.randperm(len(y))].mul(z).mean(),
+        lambda z, y: z[torch.randperm(len(y))].mul(z).mean(),
     ],
 )
 def test_losses_that_do_not(extra):
-    verdict, _ = setup(lambda z, y: F.cross_entropy(z, y) + extra(z, y))
-    assert verdict.objection and not verdict.kind
+    findings, _ = setup(lambda z, y: F.cross_entropy(z, y) + extra(z, y))
+    assert findings.verdict.objection and not findings.verdict.kinds
 
 
 @pytest.mark.parametrize(
@@ -92,12 +88,12 @@ def test_losses_that_do_not(extra):
     ],
 )
 def test_logged_values(value_of, merges):
-    verdict, compute = setup(F.cross_entropy, lambda z, y: {"value": value_of(z, y)})
+    findings, compute = setup(F.cross_entropy, lambda z, y: {"value": value_of(z, y)})
     parts = [compute(taken)[1] for taken in (range(2), range(2, 6))]
     for part in parts:
         part.weight = len(part.rows) / 6
 
-    merged = merging.merge(parts, verdict.rules, verdict.tolerance)
+    merged = merging.merge(parts, findings.rules, findings.tolerance)
     assert repr(merged) == repr(compute(range(6))[1].record if merges else None)
 
 

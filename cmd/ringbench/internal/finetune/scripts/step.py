@@ -37,7 +37,10 @@ def with_replica() -> None:
     import ringrun
 
     replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
-    for x, y in replica.batches(DataLoader(data, job.batch), epochs=1, micro_batch_size=job.rows):
+
+    # With micro_batch_size, batch norm would not have the statistics of the whole batch, as it has by default.
+    micro_batch_size = None if job.net == "resnet" else job.rows
+    for x, y in replica.batches(DataLoader(data, job.batch), epochs=1, micro_batch_size=micro_batch_size):
         if replica.backward(nets.loss(job, model, x, y)):
             replica.step(max_grad_norm=max_grad_norm)
             scheduler.step()
