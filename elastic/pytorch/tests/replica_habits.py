@@ -387,7 +387,9 @@ def _add_start(habits: Habits, parts: dict[str, list[str]]) -> None:
     options += ["collate_fn=collate"] * (not INPUTS[habits.inputs][1])
     parts["start"].append(f"loader = DataLoader(data, {', '.join(options)})")
     if habits.evaluates:
-        parts["start"].append(f"test_loader = DataLoader(data, batch_size=20{', collate_fn=collate' * ('collate' in options[-1])})")
+        parts["start"].append(
+            f"test_loader = DataLoader(data, batch_size=20{', collate_fn=collate' * ('collate' in options[-1])})"
+        )
 
 
 def _add_loss(habits: Habits, parts: dict[str, list[str]]) -> None:

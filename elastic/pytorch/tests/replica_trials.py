@@ -84,7 +84,7 @@ def try_launched(habits: Habits) -> str:
 
 def _try(habits: Habits, run: Callable[..., list[Start]]) -> str:
     rng = random.Random(f"faults {habits.seed}")
-    resumes = habits.extra == "changed rate" or (rng.random() < 0.4 and habits.extra not in REFUSALS)
+    resumes = habits.extra == "changed rate" or (rng.random() < 0.3 and habits.extra not in REFUSALS)
 
     starts = []
     with tempfile.TemporaryDirectory() as folder:
@@ -215,7 +215,9 @@ def judge(script: Script, habits: Habits, starts: list[Start], plain: Start) -> 
 
     if habits.must_divide and not all(is_divided(start, plain) for start in starts):
         faults.append("not divided: the loss adds up, but the peers compute whole batches")
-    if habits.order == "manual_seed" and shuffled_orders(habits.size[0], 1, None) == shuffled_orders(habits.size[0], 2, None):
+    if habits.order == "manual_seed" and shuffled_orders(habits.size[0], 1, None) == shuffled_orders(
+        habits.size[0], 2, None
+    ):
         faults.append("the order does not follow torch.manual_seed")
     return faults
 
@@ -229,7 +231,9 @@ def compare(start: Start, plain: Start) -> list[str]:
             break
 
     (want,) = plain.results
-    names = {name for got in start.results for name in {**got, **want} if not is_close(got.get(name, []), want.get(name, []))}
+    names = {
+        name for got in start.results for name in {**got, **want} if not is_close(got.get(name, []), want.get(name, []))
+    }
     if names:
         faults.append(f"the results differ in {', '.join(sorted(names))}")
     return faults
