@@ -328,6 +328,10 @@ stage_generated_scripts() {
 	for ((first = 0; first < $(amount 300 50); first += 25)); do
 		job "25 seeds from $first" try_scripts $first 25
 	done
+
+	# The full tier has the seeds below these.
+	job "Replica in new forks" python3 $package/tests/replica_trials.py 2000 "$(amount 1000 20)" --fresh
+	job "Replica under the launcher" python3 $package/tests/replica_trials.py 3000 "$(amount 200 5)" --launcher
 }
 
 try_scripts() {

@@ -1,4 +1,4 @@
-"""Losses as users write them, each with a tiny model and its data. Libraries are imported only by the kinds that use them."""
+"""Losses as users write them, each with a tiny model and its data. A kind imports the libraries that it needs."""
 
 from __future__ import annotations
 
@@ -399,7 +399,7 @@ def next_words(model, shortest=2, passes_weight=False, in_bfloat16=False):
 @divided("gpt2_with_dropout", [0.1, {}], is_random=True, needs=TRANSFORMERS)
 @divided("gpt2_with_weight", [0.0, {"passes_weight": True}], needs=TRANSFORMERS)
 @divided("gpt2_in_bfloat16", [0.0, {"in_bfloat16": True}], tolerance=BFLOAT16, needs=TRANSFORMERS)
-@divided("gpt2_with_like_lengths", [0.0, {"shortest": 13}], needs=TRANSFORMERS)
+@divided("gpt2_with_like_lengths", [0.0, {"shortest": 12}], needs=TRANSFORMERS)
 def gpt2(dropout, options):
     from transformers import GPT2Config, GPT2LMHeadModel
 

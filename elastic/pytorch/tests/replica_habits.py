@@ -286,9 +286,13 @@ def write(habits: Habits, rate: float = RATE) -> str:
         attributes = "\n".join(f"self.{name} = {value}" for name, value in VARIABLES.items())
         definitions.append(f"class Tracker:\n    def __init__(self):\n{_indent(attributes, 2)}\n")
 
+    norm = LAYERS[habits.layer].format(2 if habits.inputs == "images" else 1)
+    if habits.inputs == "images":
+        norm = norm.replace("LayerNorm(6)", "LayerNorm([6, 2, 2])")
+
     return SKELETON.format(
         front=INPUTS[habits.inputs][0],
-        norm=LAYERS[habits.layer].format(2 if habits.inputs == "images" else 1),
+        norm=norm,
         forward=_indent(_write_forward(habits), 2),
         build=_indent(_write_build(habits)),
         definitions="".join(f"{each}\n\n" for each in definitions),

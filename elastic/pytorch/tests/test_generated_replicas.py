@@ -9,7 +9,7 @@ from replica_trials import try_in_forks, try_launched
 long = pytest.mark.long
 pytestmark = pytest.mark.skipif(torch.__version__.startswith("1."), reason="needs torch 2")
 
-LONG_SEEDS = 200
+LONG_SEEDS = 1000
 
 # Each of these scripts has several habits that need the work of ringrun. The other habits are chosen by chance.
 USUAL = {"term": "none", "inputs": "vectors", "layer": "none", "size": (35, 16, 3), "extra": "none"}
@@ -39,13 +39,13 @@ def test_story(forks, seed, story):
 
 
 @long
-@pytest.mark.parametrize("first", range(0, LONG_SEEDS, 25))
+@pytest.mark.parametrize("first", range(0, LONG_SEEDS, 50))
 def test_in_forks(forks, first):
-    assert_right(try_in_forks(choose(seed), forks) for seed in range(first, first + 25))
+    assert_right(try_in_forks(choose(seed), forks) for seed in range(first, first + 50))
 
 
 @long
-@pytest.mark.parametrize("seed", range(1000, 1016))
+@pytest.mark.parametrize("seed", range(LONG_SEEDS, LONG_SEEDS + 30))
 def test_under_the_launcher(seed):
     assert_right([try_launched(choose(seed))])
 
