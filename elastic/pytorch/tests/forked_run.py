@@ -68,6 +68,13 @@ class ForkedRun(memory_run.Run):
             self._is_broken = False
         super()._serve_together()
 
+    def _synchronise(self):
+        # The states of these peers were compared when their step began, and reading them again takes time.
+        members = self._members()
+        if all(peer.op == "step" and not peer.batch and peer.steps == members[0].steps for peer in members):
+            return False
+        return super()._synchronise()
+
 
 class Forks(contextlib.AbstractContextManager):
     """The processes of some runs.
