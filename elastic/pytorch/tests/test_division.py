@@ -148,10 +148,12 @@ def test_other_losses_keep_batches_whole(name, capsys):
     run_as_plain(WHOLE[name], peers=3, faults=0.1)
 
 
-def test_a_divisor_that_is_clamped():
+@pytest.mark.parametrize("guard", [lambda count: count.clamp(min=1), lambda count: count.double() + 1e-12])
+@pytest.mark.parametrize("shift", [0.2, 0.7])
+def test_a_guarded_divisor_of_few_items(shift, guard):
     def loss_of(model, x, y, step):
-        total, count = masked(model(x), x - 0.5)
-        return total / count.clamp(min=1)
+        total, count = masked(model(x), x - shift)
+        return total / guard(count)
 
     run_as_plain(loss_of, peers=4)
     run_as_plain(loss_of, micro_batch_size=2)

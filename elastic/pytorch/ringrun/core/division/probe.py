@@ -80,7 +80,11 @@ class Verdict:
         Rows without items, or with a gradient that is not finite, show nothing and change nothing.
         """
         size = float(torch.cat(whole.gradients).norm())
-        if whole.loss.is_empty or not math.isfinite(size + whole.loss.value):
+        if whole.loss.is_empty or not 0 < size + abs(whole.loss.value) < math.inf:
+            return None
+
+        # A sum with at most one item looks alike whether it is divided by its count or by the constant 1.
+        if _is_doubtful(whole) and not all(part.loss.value for part in parts):
             return None
 
         pattern = whole.loss.pattern

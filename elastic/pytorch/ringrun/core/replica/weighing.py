@@ -115,12 +115,13 @@ class Weigher:
         verdict = self._prober.verdict
         has_mean = not terms.terms or leading_term(terms).is_mean
         kind = MEAN if has_mean else verdict.kinds.get(terms.pattern)
-        if kind is None and self._has_micro_batches and not verdict.objection:
-            if self._probed_at != self._session.progress.steps:
-                self.wants_probe = True
-                return None
-        if kind is None:
-            return self._weigh_by_rows(piece, verdict.objection or "a test of the loss has shown nothing")
+        if kind is None and (verdict.objection or not self._has_micro_batches):
+            return self._weigh_by_rows(piece, verdict.objection)
+        if kind is None and self._probed_at != self._session.progress.steps:
+            self.wants_probe = True
+            return None
+        if kind is None:  # the rows of the probe had too few items, so the next update has another
+            kind = MEAN if leading_term(terms).divisor else SUM
 
         share = share_of(without_doubt(terms) if kind == MEAN else terms, kind)
         if share is None:
