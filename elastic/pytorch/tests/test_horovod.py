@@ -69,6 +69,32 @@ def test_batch_norm_timeline_and_a_second_init(tmp_path):
     assert [event["name"] for event in json.loads((tmp_path / "timeline.json").read_text())].count("ALLREDUCE") == 3
 
 
+@pytest.mark.versions
+def test_layers_that_are_thawed_or_added_are_summed(tmp_path):
+    body = """
+        def train(is_distributed, has_names=False):
+            torch.manual_seed(0)
+            thawed, added, head = model = torch.nn.Sequential(*(torch.nn.Linear(3, 3) for _ in range(3)))
+            model[:2].requires_grad_(False)
+            optimizer = torch.optim.SGD([*thawed.parameters(), *head.parameters()], 0.1, weight_decay=0.1)
+            if is_distributed:
+                optimizer = hvd.DistributedOptimizer(optimizer, model.named_parameters() if has_names else None)
+
+            for step, x in enumerate(torch.randn(8, 4, 3)):
+                thawed.requires_grad_(2 <= step < 6)
+                if step == 4:
+                    optimizer.add_param_group({"params": added.requires_grad_().parameters()})
+                optimizer.zero_grad(set_to_none=True)
+                model(x[rank::2] if is_distributed else x).square().mean().backward()
+                optimizer.step()
+            return model.state_dict()
+
+        for has_names in True, False:
+            torch.testing.assert_close(train(True, has_names), train(False))
+    """
+    ringrun(tmp_path, "-n 2", write_script(tmp_path, body, START)).ends()
+
+
 def test_different_calls(tmp_path):
     body = "if rank == 0: hvd.allreduce(torch.ones(1), name='loss')\nhvd.barrier()"
     run = ringrun(tmp_path, "-n 2", write_script(tmp_path, body, START)).ends(1)
@@ -80,7 +106,9 @@ def test_elastic_ranks_go_on_and_take_a_newcomer(tmp_path, victim):
     body = f"""
         model = torch.nn.Embedding(48, 1)
         torch.nn.init.zeros_(model.weight)
+        model.requires_grad_({victim} == 0)
         optimizer = hvd.DistributedOptimizer(torch.optim.SGD(model.parameters(), 1), op=hvd.Sum)
+        model.requires_grad_()
 
         @hvd.elastic.run
         def train(state):

@@ -15,6 +15,7 @@ from typing import Any, Callable
 import torch
 
 from ...core import frozen
+from ...core.model import parameters_of
 from ..ranks import lifetime
 from ..ranks.collectives import Group, bucket_numbers
 from ..ranks.updates import updates
@@ -85,18 +86,25 @@ class Gradients:
     def __init__(self, names: dict[torch.Tensor, str], options: Options) -> None:
         self.options = options
         self.passes: collections.Counter[torch.Tensor] = collections.Counter()
-        self._names = names
-        self._buckets = _divide(names)
-        self._nodes = []  # autograd drops a node, with its hooks, when nobody has it
+        self._names: dict[torch.Tensor, str] = {}
+        self._buckets: list[Bucket] = []
+        self._hooks: dict[torch.Tensor, tuple[Any, Any]] = {}  # autograd drops a node, with its hooks, when nobody has it
         _all_gradients.add(self)
         updates.add_model(names)
 
-        for bucket in self._buckets:
-            for p in bucket.parameters:
+        self._add(names)
+        self._first_buckets = len(self._buckets)
+
+    def _add(self, names: dict[torch.Tensor, str]) -> None:
+        """Gives some parameters buckets of their own, since the others may be under way."""
+        self._names.update(names)
+        for bucket in _divide(names):
+            self._buckets.append(bucket)
+            for p in filter(lambda p: p.requires_grad, bucket.parameters):
                 with torch.enable_grad():
                     node = p.view_as(p).grad_fn.next_functions[0][0]
-                node.register_hook(functools.partial(_call_if_alive, weakref.WeakMethod(self._count), bucket, p))
-                self._nodes.append(node)
+                hook = functools.partial(_call_if_alive, weakref.WeakMethod(self._count), bucket, p)
+                self._hooks[p] = node, node.register_hook(hook)
 
     def _count(self, bucket: Bucket, p: torch.Tensor) -> None:
         if size() == 1:
@@ -173,8 +181,13 @@ class Gradients:
 
         bucket.finishers.append(finish)
 
-    def synchronize(self) -> None:
-        """Reduces all gradients, also those that the passes have not completed."""
+    def synchronize(self, names: dict[torch.Tensor, str]) -> None:
+        """Reduces the gradients of these parameters, also those that the passes have not completed."""
+        unknown = [p for p in names if p not in self._names]
+        self._add({p: names[p] for p in unknown if p.requires_grad or p.grad is not None})
+
+        # With a gradient of zeros, momentum and weight decay would move a layer that has been frozen again.
+        refrozen = [p for p in self._late_parameters() if not p.requires_grad and p.grad is None]
         for bucket in self._buckets:
             if not bucket.finishers and size() > 1:
                 self._start(bucket)
@@ -183,6 +196,21 @@ class Gradients:
         self.forget_step()
         for finish in finishers:
             finish()
+        for p in refrozen:
+            p.grad = None
+
+    def forget_late_parameters(self) -> None:
+        """Returns to the buckets that a new rank begins with."""
+        for p in self._late_parameters():
+            del self._names[p]
+            if p in self._hooks:
+                self._hooks.pop(p)[1].remove()
+        del self._buckets[self._first_buckets :]
+
+    def _late_parameters(self) -> Iterator[torch.Tensor]:
+        """Yields the parameters that were thawed or added after the optimizer was wrapped."""
+        for bucket in self._buckets[self._first_buckets :]:
+            yield from bucket.parameters
 
     def forget_step(self) -> None:
         """Prepares for the first pass of a step."""
@@ -194,9 +222,10 @@ class Gradients:
 
 
 def forget_steps() -> None:
-    """Drops the step that all optimizers are in, because it has lost a rank."""
+    """Drops the step that all optimizers are in, because the ranks change."""
     for gradients in _all_gradients:
         gradients.forget_step()
+        gradients.forget_late_parameters()
 
 
 def _call_if_alive(method: Any, bucket: Bucket, p: torch.Tensor, *_: Any) -> None:
@@ -232,7 +261,9 @@ class _Distributed:
 
     _plain: Any  # that class
     _gradients: Gradients
-    _parameter_names: dict[torch.Tensor, str]
+    _given_names: dict[torch.Tensor, str]
+    _reduces: bool  # whether this rank reduces gradients
+    param_groups: list[dict[str, Any]]
     _unshared: Iterable[torch.Tensor] = ()  # until the first step, by which the script has broadcast them
     _is_synchronized = False
     _skips = False
@@ -247,8 +278,15 @@ class _Distributed:
 
     def synchronize(self) -> None:
         """Waits for the reduced gradients, as is needed before clipping them."""
-        self._gradients.synchronize()
+        self._reduce()
         self._is_synchronized = True
+
+    def _reduce(self) -> None:
+        self._gradients.synchronize(self._name_parameters() if self._reduces else {})
+
+    def _name_parameters(self) -> dict[torch.Tensor, str]:
+        """Returns the present parameters. One without a given name is matched by its position."""
+        return {p: self._given_names.get(p) or f"parameter {i:05}" for i, p in enumerate(parameters_of(self))}
 
     @contextlib.contextmanager
     def skip_synchronize(self) -> Iterator[None]:
@@ -277,11 +315,11 @@ class _Distributed:
 
         def compute_and_reduce() -> Any:
             loss = closure()
-            self._gradients.synchronize()
+            self._reduce()
             return loss
 
         if not self._skips and (closure is None or self._gradients.passes):
-            self._gradients.synchronize()
+            self._reduce()
         self._is_synchronized = False
         return (
             self._plain.step(self)
@@ -294,7 +332,7 @@ class _Distributed:
     def _step_by_adasum(self, closure: Any) -> Any:
         """Combines the changes of the parameters, and not the gradients."""
         options = self._gradients.options
-        names = self._parameter_names
+        names = self._name_parameters()
         trained = sorted((p for p in names if p.requires_grad), key=names.__getitem__)
         before = [p.detach().clone() for p in trained]
         loss = self._plain.step(self, closure)
@@ -335,7 +373,7 @@ def DistributedOptimizer(
     """Wraps an optimizer, so that step reduces the gradients over the ranks before it updates the parameters.
 
     Args:
-        optimizer: The optimizer to wrap. Its parameters and its state are kept.
+        optimizer: The optimizer to wrap. Its parameters and its state are kept. Parameters may be thawed or added later.
         named_parameters: The names by which the ranks match their parameters; by default their positions.
         compression: How gradients are compressed for sending, such as hvd.Compression.fp16.
         backward_passes_per_step: How many passes add up their gradients before a step.
@@ -354,29 +392,26 @@ def DistributedOptimizer(
     if backward_passes_per_step < 1:
         raise ValueError(f"backward_passes_per_step is {backward_passes_per_step}: expected at least 1")
     named = None if named_parameters is None else list(named_parameters)
-    names = _name_parameters(optimizer, named)
+    given_names = {} if named is None else _check_names(optimizer, named)
 
     plain = type(optimizer)
     result: Any = object.__new__(type(plain.__name__, (_Distributed, plain), {"_plain": plain}))
     vars(result).update(vars(optimizer))
     vars(result).pop("step", None)  # a scheduler has bound it to the other optimizer
-    result._parameter_names = names
+    result._given_names = given_names
+    names = result._name_parameters()
     result._unshared = list(dict.fromkeys([*names, *(p for _, p in named or ())]))
     result.process_set = process_set
     result.op = op
 
-    reduces = process_set.included() and op != Adasum
+    result._reduces = reduces = process_set.included() and op != Adasum
     options = Options(compression, backward_passes_per_step, op, gradient_predivide_factor, sparse_as_dense, process_set)
     result._gradients = Gradients({p: name for p, name in names.items() if reduces and p.requires_grad}, options)
     return result
 
 
-def _name_parameters(optimizer: torch.optim.Optimizer, named: Iterable[Any] | None) -> dict[torch.Tensor, str]:
-    parameters = [p for group in optimizer.param_groups for p in group["params"]]
-    if named is None:
-        return {p: f"parameter {i:05}" for i, p in enumerate(parameters)}
-
-    pairs = list(named)
+def _check_names(optimizer: torch.optim.Optimizer, pairs: list[Any]) -> dict[torch.Tensor, str]:
+    """Returns the name of each parameter in named_parameters."""
     if not all(isinstance(pair, tuple) for pair in pairs):
         raise ValueError("named_parameters must have pairs of a name and a parameter, as model.named_parameters() has")
     repeated = [name for name, count in collections.Counter(name for name, _ in pairs).items() if count > 1]
@@ -384,7 +419,7 @@ def _name_parameters(optimizer: torch.optim.Optimizer, named: Iterable[Any] | No
         raise ValueError(f"named_parameters has duplicates: {', '.join(repeated)}. Give each model's names a prefix")
 
     names = {p: name for name, p in pairs}
-    missing = [tuple(p.shape) for p in parameters if p not in names]
+    missing = [tuple(p.shape) for p in parameters_of(optimizer) if p not in names]
     if missing:
         raise ValueError(f"named_parameters lacks parameters of the optimizer, with the shapes {missing}")
-    return {p: names[p] for p in parameters}
+    return names
