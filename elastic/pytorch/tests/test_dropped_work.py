@@ -12,37 +12,78 @@ from pathlib import Path
 import pytest
 import torch
 from harness import assert_same
-from replicas import codebook
 from test_replica_runs import text_of
 
 import ringrun
-from ringrun.core import errors, kept_files
+from ringrun.core import kept_files
 from ringrun.core.replica.early_saves import EarlySaves
 
 
-@pytest.mark.skipif(not hasattr(torch.optim.Optimizer, "register_step_pre_hook"), reason="needs torch 2, for its hooks")
+def two_optimizers(inside, before="", is_plain=False, **state):
+    """Runs statements in the loop of a Replica, or with is_plain in that of torch, and returns the weights."""
+    torch.manual_seed(0)
+    model = torch.nn.Linear(2, 1)
+    a, b = both = [torch.optim.SGD([p], 0.1) for p in model.parameters()]
+    whole = torch.optim.Adam(model.parameters())
+    loader = torch.utils.data.DataLoader(torch.randn(24, 2), 4)
+    names = {"math": math, "torch": torch, **state, **locals()}
+
+    if is_plain:
+        for names["step"], x in enumerate(loader, 1):
+            exec(before, names)
+            model(x).square().mean().backward()
+            exec(inside, names)
+    else:
+        names["replica"] = replica = ringrun.Replica(model, [*both, whole], **state)
+        for x in replica.batches(loader, epochs=1, micro_batch_size=2):
+            names["step"] = replica.steps + 1
+            exec(before, names)
+            if replica.backward(model(x).square().mean()):
+                exec(inside, names)
+    return list(model.parameters())
+
+
+@pytest.mark.versions
 @pytest.mark.parametrize(
-    "instead, is_noted",
+    "inside, before",
     [
-        (lambda model, optimizer: None, True),
-        (lambda model, optimizer: optimizer.step(), False),
-        (lambda model, optimizer: optimizer.zero_grad(set_to_none=False), False),
-        (lambda model, optimizer: model.head.bias.grad.fill_(math.inf), False),
+        ("if step % 3 == 0: whole.step(); whole.zero_grad()", ""),
+        ("if step % 3 == 0: replica.step()", ""),
+        ("if step % 3 == 0: whole.step()", "if step % 3 == 1: model.zero_grad()"),
+        ("a.step(); a.zero_grad()\nif step % 3 == 0: b.step(); b.zero_grad()", ""),
     ],
 )
-def test_an_update_without_a_step(instead, is_noted, capsys, monkeypatch):
-    monkeypatch.setattr(errors, "_noted", set())
-    model, optimizer, loader = codebook.parts()
-    replica = ringrun.Replica(model, optimizer)
-    for x, y in replica.batches(loader, epochs=2, micro_batch_size=4):
-        if not replica.backward(model(x, y)[0]):
-            continue
-        if replica.steps % 2:
-            replica.step()
-        else:
-            instead(model, optimizer)
+def test_own_accumulation_is_refused(inside, before):
+    with pytest.raises(ringrun.Error, match="update 1 has ended without a step of .*micro_batch_size="):
+        two_optimizers(inside, before)
 
-    assert capsys.readouterr().err.count("without a step of Adam, so its gradient is dropped") == is_noted
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "inside, before",
+    [
+        ("if step % 2: whole.step()\nwhole.zero_grad(set_to_none=False)", ""),
+        ("if step % 2: whole.step()", "model.zero_grad()"),
+        ("both[step % 2].step(); model.zero_grad()", ""),
+        ("both[step % 3 == 0].step()", "both[step % 3 == 0].zero_grad(set_to_none=False)"),
+    ],
+)
+def test_a_gradient_that_the_script_clears_is_dropped_as_in_torch(inside, before):
+    torch.testing.assert_close(two_optimizers(inside, before), two_optimizers(inside, before, is_plain=True))
+
+
+def test_optimizers_of_the_same_parameters_may_follow_each_other():
+    inside = "for each in both if step > 3 else [whole]: each.step()"
+    torch.testing.assert_close(two_optimizers(inside), two_optimizers(inside, "model.zero_grad()", is_plain=True))
+
+
+@pytest.mark.skipif(not hasattr(torch.amp, "GradScaler"), reason="needs torch 2, for a GradScaler without CUDA")
+@pytest.mark.parametrize("clip", ["", "torch.nn.utils.clip_grad_value_(model.parameters(), 1)"])
+def test_a_grad_scaler_may_skip_a_step(clip):
+    scaler = torch.amp.GradScaler("cpu", 1024)
+    overflow = "if step == 2: model.bias.grad.fill_(math.inf)"
+    two_optimizers(f"{overflow}\nscaler.unscale_(whole)\n{clip}\nscaler.step(whole); scaler.update()", scaler=scaler)
+    assert scaler.get_scale() == 512
 
 
 @pytest.mark.parametrize("fault", ["kill 15", "stop 15"])

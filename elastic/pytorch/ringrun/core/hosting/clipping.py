@@ -46,7 +46,7 @@ def can_defer(optimizer: Optimizer) -> bool:
     step: Any = optimizer.step
     while step is not None:
         module = getattr(step, "__globals__", {}).get("__name__", "")
-        if not module.startswith(("torch.optim.", "torch.autograd.")):
+        if not module.startswith(("torch.optim.", "torch.autograd.")) and not is_our_module(module):
             return False
         step = getattr(step, "__wrapped__", None)
     return True

@@ -21,6 +21,7 @@ class Scaling:
     def __init__(self, scaler: Any) -> None:
         self._scaler = scaler
         self._results: list[tuple[Any, Any]] = []  # of the script's calls of scale, with their arguments
+        self._scale = 0.0  # of the last loss
 
     @staticmethod
     def among(objects: Iterable[Any]) -> Scaling | None:
@@ -49,15 +50,20 @@ class Scaling:
         """Returns the script's loss with and without the scale, and the scale."""
         results = self._results
         self.unwatch()
+        self._scale = self._scaler.get_scale()
         for scaled, plain in results:
             if scaled is loss:
-                return scaled, plain, self._scaler.get_scale()
+                return scaled, plain, self._scale
         if results:
             raise refusal(
                 "the script has called scaler.scale, but this loss is not the result: "
                 "write replica.backward(scaler.scale(loss)), with the sum of all terms as the loss"
             )
-        return self._scaler.scale(loss), loss, self._scaler.get_scale()
+        return self._scaler.scale(loss), loss, self._scale
+
+    def has_overflowed(self) -> bool:
+        """Returns whether the scaler has lowered its scale since the last loss."""
+        return bool(self._scaler.get_scale() < self._scale)
 
     def unscale(self, optimizers: list[torch.optim.Optimizer]) -> None:
         """Divides the gradients by the scale."""
