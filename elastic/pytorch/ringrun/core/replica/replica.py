@@ -104,6 +104,7 @@ class Replica:
         self._awaits_backward = False
         self._is_in_job = False  # of sum, gather or save
         self._early_saves = EarlySaves()
+        self._skips = Skips([])
 
     @property
     def device(self) -> torch.device:
@@ -245,6 +246,7 @@ class Replica:
             raise refusal(f"weight is {amount}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
 
         self._awaits_backward = False
+        self._skips.after_forward()
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
         counted = Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale, sums=Result.of(sums))
         if self._halves:
@@ -384,7 +386,7 @@ class Replica:
         hooked = [each for each in self._optimizers if hasattr(each, "_optimizer_step_pre_hooks")]
         for optimizer in hooked:
             optimizer.register_step_pre_hook(lambda *_: session.before_step())
-        skips = Skips(hooked)
+        self._skips = skips = Skips(self._optimizers)
 
         def after_step(*_: object) -> None:
             if skips.have_all_stepped() and not session.is_torn:  # replica.step reports its end itself
@@ -403,17 +405,19 @@ class Replica:
                 self._awaits_backward = True
                 if self._scaling:
                     self._scaling.watch()
+                skips.before_forward(self.steps)
                 yield data
 
                 if self._awaits_backward:
                     raise refusal("a batch has had no replica.backward: to leave a batch out, pass weight=0")
                 if session.is_updating:
-                    skips.end_update(self.steps)
+                    skips.end_update(self.steps, self._scaling is not None and self._scaling.has_overflowed())
         except Error as error:
             session.failure = error
             raise
         finally:
             self._piece = None
+            skips.close()
             if self._scaling:
                 self._scaling.unwatch()
             if os.getpid() == script:
