@@ -15,7 +15,7 @@ applies to such a script.
     pickles       objects from a guest
     run           this process as a rank
     updates       the heap and the optimizers of a large model
-    lone_trainer  a Trainer of transformers that ignores the other ranks
+    lone_trainer  a framework that ignores the other ranks
     lifetime      its exit handlers, and whether it has a spare
     channel       requests to the peer
 """

@@ -45,7 +45,7 @@ def install() -> None:
     worker.explain_exceptions()
     written.install()
     when_imported("torch.distributed.distributed_c10d", _wrap_init)
-    when_imported("transformers.trainer_callback", lone_trainer.watch)
+    lone_trainer.install()
     sys.meta_path.insert(0, _HorovodImporter())
     atexit.register(lambda: [handler() for handler in at_exit])
 
