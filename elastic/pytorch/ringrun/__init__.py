@@ -76,7 +76,7 @@ else:
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
         from .core.replica.replica import Replica
-        from .core.world import watch_world_size as _watch_world_size
+        from .core.world_size import watch as _watch_world_size
 
         if _typing.TYPE_CHECKING:
             from .auto.api import Ring, join

@@ -128,6 +128,7 @@ sys.modules["_ringrun"] = importlib.util.module_from_spec(_package)
 importlib.import_module("_ringrun.integrations.recovery.keeper").start()
 WORKER = os.getpid()
 importlib.import_module("_ringrun.integrations.ranks.hooks").install()
+importlib.import_module("_ringrun.core.world_size").watch()
 importlib.import_module("_ringrun.core.sources").install(FOLDER)
 if "RINGRUN_IMPORTS" in os.environ:
     importlib.import_module("_ringrun.core.own_code").install(os.environ["RINGRUN_IMPORTS"])

@@ -93,7 +93,12 @@ def test_a_replacement_does_not_wait_for_such_a_group(usual):
 
 
 @pytest.mark.parametrize(
-    "before, status, text", [(GROUP, 1, "init_process_group"), ('os.getenv("WORLD_SIZE")', 0, "reads WORLD")]
+    "before, status, text",
+    [
+        (GROUP, 1, "init_process_group"),
+        ('name = "WORLD_SIZE"\nsize = lambda: os.getenv(name)\nsize()', 1, "reads WORLD_SIZE"),
+        ('dict(os.environ), os.environ.copy(), os.environ["RANK"], "WORLD_SIZE" in os.environ', 0, ""),
+    ],
 )
 def test_a_replica_beside_other_ranks(usual, before, status, text):
     loop = """
@@ -103,6 +108,18 @@ def test_a_replica_beside_other_ranks(usual, before, status, text):
     """
     outcome = usual(before=before, join="replica = ringrun.Replica(model, optimizer)", loader="", loop=loop, save="").run()
     assert outcome.status == status and text in outcome.output, outcome.output
+
+
+def test_a_replica_whose_script_has_read_the_ranks_before_its_imports(script):
+    train = script("""
+        import os
+        batch = 16 // int(os.environ["WORLD_SIZE"])  # culprit
+        import torch, ringrun
+        model = torch.nn.Linear(1, 1)
+        replica = ringrun.Replica(model, torch.optim.SGD(model.parameters(), 0.1))
+        replica.batches(torch.utils.data.DataLoader(torch.ones(32, 1), batch), epochs=1)
+    """)
+    assert_refused(train, train.run(), "global batch size")
 
 
 LATE = """

@@ -12,7 +12,7 @@ from typing import Any
 
 import torch
 
-from ...core import compatibility, devices, worker
+from ...core import compatibility, devices, worker, world_size
 from ...core.errors import Error, note, refusal, script_line
 from ..recovery import keeper
 from . import lifetime
@@ -36,6 +36,7 @@ def join(rank: int | None = None, has_nccl: bool = False) -> Run:
                 "this worker has already joined the run, through ringrun.join or in its parent process: join only once"
             )
         compatibility.note_untested_versions()
+        world_size.take_readers()  # ends the watch, since a script with fixed ranks is meant to know their number
         _run = Run(int(os.environ.get("RANK", 0)) if rank is None else rank, has_nccl)
     return _run
 

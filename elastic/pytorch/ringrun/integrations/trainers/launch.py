@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from ...core import world_size
 from ...core.environment import find_ringrun
 from ...core.errors import note, shorten_refusals
 
@@ -17,6 +18,7 @@ def can_join() -> bool:
         return False
 
     shorten_refusals()  # for a script that has named the integration itself
+    world_size.refuse_readers()
     return True
 
 
