@@ -16,7 +16,16 @@ import numpy
 import pytest
 import torch
 from memory_run import Run
-from torch.utils.data import DataLoader, Dataset, IterableDataset, WeightedRandomSampler, default_collate, get_worker_info
+from torch.utils.data import (
+    DataLoader,
+    Dataset,
+    IterableDataset,
+    Subset,
+    TensorDataset,
+    WeightedRandomSampler,
+    default_collate,
+    get_worker_info,
+)
 
 import ringrun
 from ringrun.core import errors, fingerprints, streams
@@ -161,9 +170,61 @@ def test_declared_state_steers_the_loader(script, seeds, monkeypatch):
         assert_trained(Run(script, peers=3, faults=0.15, seed=seed), want)
 
 
-def test_a_change_that_the_sampler_sees_late_gets_a_note(capsys):
-    declared_sampler(0)
-    assert "sampler changes within an epoch" in capsys.readouterr().err
+@pytest.mark.versions
+@pytest.mark.parametrize("at_once", [False, True])
+def test_a_sampler_that_follows_its_state_within_an_epoch_is_refused(at_once):
+    class Shifted:
+        def __init__(self, state):
+            self.state = state
+            self.generator = torch.Generator()
+
+        def __iter__(self):
+            for i in torch.randperm(12, generator=self.generator):
+                yield (i + self.state["shift"]) % 12
+
+    def script(_):
+        state = {"shift": 0}
+        loader = DataLoader(ROWS, 2, sampler=Shifted(state))
+        return train(
+            loader, lambda replica: (at_once or replica.ends_epoch) and state.update(shift=replica.steps), state=state
+        )
+
+    run = Run(script)
+    assert len(run.errors) == 2 * at_once and all("state changes within an epoch" in str(each) for each in run.errors)
+
+
+class Scaled(Dataset):
+    def __init__(self):
+        self.options = types.SimpleNamespace(scale=1, unused=0)
+
+    def __len__(self):
+        return len(ROWS)
+
+    def __getitem__(self, index):
+        return ROWS[index] * self.options.scale
+
+
+@pytest.mark.parametrize(
+    "name, step, persistent, remedy",
+    [
+        ("scale", 1, False, "when an epoch ends"),
+        ("scale", 3, True, "set_epoch"),
+        ("scale", 3, False, ""),
+        ("unused", 1, True, ""),
+    ],
+)
+def test_a_data_set_that_changes_under_its_workers(name, step, persistent, remedy):
+    def script(**options):
+        data = Scaled()
+        return train(
+            DataLoader(data, 4, **options), lambda replica: replica.steps == step and setattr(data.options, name, 2), 2
+        )
+
+    if remedy:
+        with pytest.raises(ringrun.Error, match=f"dataset.options.scale has changed.*{remedy}"):
+            script(persistent_workers=persistent, **FORKED)
+    else:
+        assert script(persistent_workers=persistent, **FORKED) == script()
 
 
 GROWING = """
@@ -190,7 +251,7 @@ def test_a_run_resumes_in_an_epoch_that_is_longer_than_the_first(tmp_path):
 
 
 @pytest.mark.parametrize("moves_at_the_end", [False, True])
-def test_a_stream_with_state_does_not_start_again_unnoticed(moves_at_the_end, capsys):
+def test_a_stream_with_state_does_not_start_again_unnoticed(moves_at_the_end):
     def script(_):
         place = [0]
 
@@ -203,13 +264,10 @@ def test_a_stream_with_state_does_not_start_again_unnoticed(moves_at_the_end, ca
 
     checkpoints = Run(script, peers=1).checkpoints
     assert_trained(Run(script, peers=1, checkpoint=checkpoints[3]), script(0))
-    assert "set_epoch" not in capsys.readouterr().err
-
-    assert not Run(script, peers=1, checkpoint=checkpoints[9]).errors
-    assert "give it a method set_epoch" in capsys.readouterr().err
+    assert "give it a method set_epoch" in str(Run(script, peers=1, checkpoint=checkpoints[9]).errors[0])
 
 
-def test_a_stream_that_shuffles_in_place_resumes_but_takes_no_newcomer(capsys, monkeypatch):
+def test_a_stream_that_shuffles_in_place_takes_no_newcomer(monkeypatch):
     monkeypatch.setattr(peer_session, "NOTICE_EVERY", -1)
 
     def script(_):
@@ -221,15 +279,19 @@ def test_a_stream_that_shuffles_in_place_resumes_but_takes_no_newcomer(capsys, m
 
         return train(DataLoader(Stream(shuffled), 4), epochs=4)
 
-    checkpoint = Run(script, peers=1).checkpoints[9]
-    assert_trained(Run(script, peers=2, checkpoint=checkpoint), Run(script, peers=1, checkpoint=checkpoint).results[0])
-    assert "the resumed run gets other batches" in capsys.readouterr().err
     assert "cannot continue it" in str(Run(script, peers=2, arrivals=[9]).errors[0])
 
 
-def test_a_stream_learns_that_its_workers_do_not_persist(capsys):
-    batches_of(DataLoader(Stream(lambda: ROWS), 12, persistent_workers=True, **FORKED), epochs=2)
-    assert "even with persistent_workers" in capsys.readouterr().err
+@pytest.mark.versions
+def test_only_a_stream_with_state_in_persistent_workers_is_refused():
+    def shuffled_by(generator):
+        stream = Stream(lambda: generator.sample(list(ROWS), 12))
+        return batches_of(DataLoader(stream, 12, persistent_workers=True, **FORKED), epochs=2)
+
+    first, second = shuffled_by(random)
+    assert not torch.equal(first, second)
+    with pytest.raises(ringrun.Error, match="even with persistent_workers: give it a method set_epoch"):
+        shuffled_by(random.Random(0))
 
 
 def test_a_stream_needs_no_descriptor_for_each_row():
@@ -344,6 +406,52 @@ def test_objects_are_compared(sample, container):
 
     assert not difference(loader(range(8)), loader(range(8)))
     assert "the data differ" in difference(loader(range(8)), loader(range(1, 9)))
+
+
+class Labelled(Dataset):
+    def __init__(self, x, y):
+        self.x, self.y = x.numpy(), y.tolist()
+        self.cache = torch.rand(len(x))
+
+    def __len__(self):
+        return len(self.x)
+
+    def __getitem__(self, index):
+        return torch.tensor(self.x[index]), self.y[index]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "container",
+    [TensorDataset, Labelled, lambda x, y: Subset(Labelled(x, y), range(199, -1, -1)), lambda *xy: list(zip(*xy))],
+)
+def test_all_rows_in_memory_are_compared(container):
+    x, y = torch.randn(200, 3, generator=torch.Generator().manual_seed(0)), torch.arange(200) % 5
+    is_other = torch.arange(200) == 2
+    assert not {2, 199 - 2} & set(fingerprints.spread(200))
+
+    def compare(other_x, other_y):
+        return difference(DataLoader(container(x, y), 4), DataLoader(container(other_x, other_y), 4))
+
+    assert not compare(x * (1 + 1e-6), y)
+    assert "some rows of sample[0]" in compare(x + is_other[:, None], y)
+    assert "some rows of sample[1]" in compare(x, y + is_other)
+
+
+def test_further_rows_are_compared_after_each_epoch():
+    class Loaded(Dataset):
+        def __init__(self, odd_row):
+            self.odd_row = odd_row
+
+        def __len__(self):
+            return 160
+
+        def __getitem__(self, index):
+            return ROWS[index % 12] + (index == self.odd_row)
+
+    row = min(set(fingerprints.spread(160, 2)).difference(fingerprints.spread(160), fingerprints.spread(160, 1)))
+    run = Run(lambda number: train(DataLoader(Loaded(row if number == 2 else None), 80)), peers=3)
+    assert len(run.results) == 2 and "further rows of sample" in str(run.errors[0])
 
 
 def test_an_attribute_that_differs_alone_gets_a_note(capsys):

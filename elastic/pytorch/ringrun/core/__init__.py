@@ -24,6 +24,7 @@ One step:
     lookups                       the gradient of a large embedding, as rows
     batchnorm, same_bits, seeds   SyncBatchNorm, equal rounding, and random numbers
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
+    columns                       comparing all rows of a data set that is in memory
     unlike                        which peers leave when their scripts differ
     rounds                        rounds of local steps, whose samples the peer deals out
 
@@ -43,6 +44,7 @@ The peer, and basics:
     peer, link                    the child process that does everything that needs a network, and its orders
     answers                       the types of its messages
     signals, environment          what the launcher sends to the script
+    world, world_size             a script that acts on the number of ranks
     stacks                        where the script is, for a step that hangs
     trials                        how the runs of ringrun check differ
     executable                    the peer's program, which must have the version of this package

@@ -47,8 +47,16 @@ def is_peer() -> bool:
 def has_checkpoint() -> bool:
     """Returns whether this host has a checkpoint of ringrun, so that the run will either resume or fail."""
     folder = os.environ.get("RINGRUN_CHECKPOINT_DIR")
-    starts_anew = os.environ.get("RINGRUN_CHECKPOINT_ANEW", "").lower() not in ("", "0", "f", "false", "no", "off")
-    return bool(folder and not starts_anew and any(Path(folder).glob(CHECKPOINT_NAME)))
+    return bool(folder and not _is_set("RINGRUN_CHECKPOINT_ANEW") and any(Path(folder).glob(CHECKPOINT_NAME)))
+
+
+def accepts_new_data() -> bool:
+    """Returns whether the run has -checkpoint-anyway."""
+    return _is_set("RINGRUN_CHECKPOINT_ANYWAY")
+
+
+def _is_set(option: str) -> bool:
+    return os.environ.get(option, "").lower() not in ("", "0", "f", "false", "no", "off")
 
 
 def find_ringrun() -> str | None:

@@ -16,6 +16,7 @@ from typing import Any, Callable
 import torch
 from torch.utils.data import DataLoader
 
+from .environment import accepts_new_data
 from .errors import note_once, refusal, script_line
 from .samples import fields_of, is_array, object_fields_of
 from .seeds import generators, seeded
@@ -27,6 +28,16 @@ TOLERANCE = 1e-3  # CPUs and image libraries round differently
 
 # Begins the name of a field within an object. Such a field may be something that training never reads, such as a time.
 IN_OBJECT = "the content of "
+
+# Begins the name of a field whose summaries are those of blocks of rows, which cover the data set; see columns.py.
+WHOLE = "some rows of "
+
+# Begins the name of a field of the samples that the peers compare after an epoch.
+FURTHER = "further rows of "
+
+FAR = 4  # times the allowance for rounding. In these two kinds of fields, a single summary that is so far off counts
+
+Fields = dict[str, list[list[float]]]
 
 
 @dataclasses.dataclass
@@ -62,9 +73,10 @@ def of_samples(samples: list[Any]) -> Fingerprint:
     return Fingerprint(_summaries(samples[:PROBED], "sample"), script_line(), "")
 
 
-def spread(count: int) -> list[int]:
-    """Returns the indices of the samples that are compared."""
-    return sorted({(i * count + count * (i * 7 % 11) // 11) // PROBED for i in range(PROBED)})
+def spread(count: int, epochs: int = 0) -> list[int]:
+    """Returns the indices of the samples that are compared after so many epochs."""
+    indices = {(i * count + count * (i * 7 % 11) // 11) // PROBED for i in range(PROBED)}
+    return sorted((index + epochs) % max(count, 1) for index in indices)
 
 
 def signature(row: Any) -> list[list[float]]:
@@ -186,6 +198,8 @@ def digest(fingerprints: Iterable[Fingerprint]) -> str:
 
 def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
     """Refuses data that differ from those of another peer, or of the run."""
+    if accepts_new_data():
+        own = dataclasses.replace(own, fields={name: each for name, each in own.fields.items() if WHOLE not in name})
     text = difference(own, other, whose)
     if text and own.turns == other.turns:
         raise refusal(text, own.line)
@@ -196,7 +210,7 @@ def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
 def difference(own: Fingerprint, other: Fingerprint, whose: str = "another peer") -> str:
     """Returns in which field two data sets differ, with a remedy, or nothing. A doubtful difference only gets a note."""
     names = sorted(own.fields.keys() & other.fields.keys())
-    differing = [name for name in names if _differ(own.fields[name], other.fields[name])]
+    differing = [name for name in names if _differ(name, own.fields[name], other.fields[name])]
     if not differing:
         return ""
 
@@ -214,8 +228,10 @@ def difference(own: Fingerprint, other: Fingerprint, whose: str = "another peer"
     return ""
 
 
-def _differ(own: list[list[float]], other: list[list[float]]) -> bool:
+def _differ(name: str, own: list[list[float]], other: list[list[float]]) -> bool:
     pairs = list(zip(own, other))
+    if name.startswith((WHOLE, FURTHER)):
+        return any(abs(a - b) > FAR * max(slack_a, slack_b) for (a, slack_a), (b, slack_b) in pairs)
     differing = sum(abs(a - b) > max(slack_a, slack_b) for (a, slack_a), (b, slack_b) in pairs)
 
     # An augmentation with its own generator may strike too rarely to be noticed as one.

@@ -15,11 +15,13 @@ from torch.utils import data
 from torch.utils.data import DataLoader, IterableDataset
 
 from . import fingerprints, streams
+from .columns import Columns
 from .errors import refusal
 from .seeds import DEVICE_GENERATOR, Generator, host_generators, mix
 
 CHUNK = 8192  # indices that are drawn at once. A sampler may be endless
 ROOM = 1 << (40 if sys.maxsize > 1 << 32 else 24)  # the positions of an epoch of unknown length, as in layout.go
+SHORT_EPOCH = 32  # updates. Comparing samples after each shorter epoch would slow the training down
 
 SAME_BATCHES = (
     "use the same data, batch size and seed on all peers and when resuming. "
@@ -99,6 +101,7 @@ class Order:
         self._loader = loader
         self._seed = seed
         self._sets_epoch = sets_epoch
+        self._has_uncompared_rows = False  # whether fingerprint has left out rows of the data set
 
         self._epoch = -1
         self._source: Iterator[Any] | None = None  # until the epoch has ended
@@ -125,7 +128,7 @@ class Order:
         found = fingerprints.of_samples(self.seek(0, 0).samples if self.is_stream else [])
         unsteady: list[str] = []
         if not self.is_stream and hasattr(loader.dataset, "__len__"):
-            found, unsteady = fingerprints.of_keys(loader, fingerprints.spread(len(loader.dataset)))
+            found, unsteady = self._fingerprint_table()
         if not (self.is_stream or found.fields or unsteady) and self._window:  # the keys need not be numbers from 0
             found, unsteady = fingerprints.of_keys(loader, self._window[0].samples)
 
@@ -137,6 +140,32 @@ class Order:
         elif not found.fields:
             self.warning = NOT_COMPARED
         return found
+
+    def _fingerprint_table(self) -> tuple[fingerprints.Fingerprint, list[str]]:
+        """Is like fingerprints.of_keys for a data set with a length, and adds its columns."""
+        dataset = self._loader.dataset
+        keys = fingerprints.spread(len(dataset))
+        if len(dataset) <= fingerprints.PROBED:
+            return fingerprints.of_keys(self._loader, keys)
+
+        columns = Columns(dataset, keys)
+        found, unsteady = fingerprints.of_keys(self._loader, keys)
+        whole = columns.summarise(found.fields)
+        self._has_uncompared_rows = bool(unsteady) or any(fingerprints.WHOLE + name not in whole for name in found.fields)
+        found.fields.update(whole)
+        return found, unsteady
+
+    def is_due(self, epochs: int, index: int, steps: int) -> bool:
+        """Returns whether the peers compare further_rows at a position of the run."""
+        if index or not epochs or not self._has_uncompared_rows:
+            return False
+        return steps >= SHORT_EPOCH * epochs or epochs & (epochs - 1) == 0
+
+    def further_rows(self, epochs: int) -> fingerprints.Fields:
+        """Returns the fields of the samples that the peers compare after so many epochs."""
+        found, _ = fingerprints.of_keys(self._loader, fingerprints.spread(len(self._loader.dataset), epochs))
+        names = [name for name in found.fields if not name.startswith(fingerprints.IN_OBJECT)]
+        return {fingerprints.FURTHER + name: found.fields[name] for name in names}
 
     def first_size(self) -> int:
         """Returns the rows of the first batch. It is called before any other batch."""

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import copy
+import itertools
 import pickle
 from collections.abc import Iterator
 from multiprocessing import reduction
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, IterableDataset
 
-from . import samples
+from . import fingerprints, samples
 from .errors import refusal
 from .pages import memory_file
+from .seeds import host_generators
 from .serial import bytes_of, is_numpy, is_tensor
-from .workers import start_loader, worker_options
+from .workers import init_wrapped, start_loader, worker_options
 
 WATCHED_ELEMENTS = 16  # of each array in the last row of a batch
 
@@ -26,6 +28,10 @@ HUGE = 1 << 25
 def read(loader: DataLoader) -> Iterator[list[Any]]:
     """Begins an epoch of a loader's stream, and returns the rows of each batch."""
     options = {"batch_size": loader.batch_size, "drop_last": loader.drop_last, **worker_options(loader)}
+    if loader.persistent_workers and not hasattr(loader.dataset, "set_epoch") and not _is_pipe(loader.dataset):
+        stream = _ReadTwice(loader)
+        options["worker_init_fn"] = init_wrapped
+        return stream.refusing_state(start_loader(DataLoader(stream, collate_fn=_PackedRows, **options)))
     if loader.num_workers:
         return start_loader(DataLoader(loader.dataset, collate_fn=_PackedRows, **options))
     return _refusing_overwrites(iter(DataLoader(loader.dataset, collate_fn=list, **options)))
@@ -68,6 +74,47 @@ def _refusing_overwrites(batches: Iterator[list[Any]]) -> Iterator[list[Any]]:
 def _glance(arrays: list[Any]) -> bytes:
     """Returns some elements of each array, in a form in which NaN equals itself."""
     return pickle.dumps([samples.thinned(array, WATCHED_ELEMENTS).tolist() for array in arrays])
+
+
+def _is_pipe(dataset: Any) -> bool:
+    """Returns whether a stream is a DataPipe, which torch divides among the workers only if nothing wraps it."""
+    return isinstance(dataset, getattr(torch.utils.data, "IterDataPipe", ()))
+
+
+class _ReadTwice(IterableDataset):
+    """The stream of a loader with persistent_workers, in which torch would keep state from one epoch to the next.
+
+    Here each epoch has new workers, so that any process can begin it. Each of them therefore begins a second reading after
+    its last row, with the same random numbers, and compares the first rows.
+    """
+
+    def __init__(self, loader: DataLoader) -> None:
+        self.dataset = loader.dataset
+        self.init_worker = loader.worker_init_fn
+        self._has_state = torch.zeros((), dtype=torch.bool, device="cpu").share_memory_()
+
+    def __iter__(self) -> Iterator[Any]:
+        states = [(generator, generator.get_state()) for generator in host_generators().values()]
+        first = []
+        for row in self.dataset:
+            if len(first) < fingerprints.PROBED:
+                first.append(fingerprints.signature(row))
+            yield row
+
+        for generator, state in states:
+            generator.set_state(state)
+        if first != list(map(fingerprints.signature, itertools.islice(self.dataset, len(first)))):
+            self._has_state.fill_(True)
+
+    def refusing_state(self, batches: Iterator[list[Any]]) -> Iterator[list[Any]]:
+        """Passes on the batches that the workers make of this stream, and then reports what they have found."""
+        yield from batches
+        if self._has_state:
+            raise refusal(
+                f"{type(self.dataset).__name__} yields other rows each time that it is read, but each epoch of a stream has "
+                "new workers, even with persistent_workers: give it a method set_epoch, and compute its position and its "
+                "seed from that epoch"
+            )
 
 
 class _PackedRows:

@@ -6,11 +6,12 @@ The files:
     pieces, reader            its micro-batches, and loading their rows
     halves                    why their size matters, for ringrun check
     training_order            how a new process reaches the run's batch
+    steering, edits           a sampler, and a data set, that training changes after they were read
     session, peer_session     its updates, alone and in a run
     local_session, roll_call  its rounds with -local, and agreeing on their ends
     accumulation              a gradient that stays in this process
     salvage                   what the last survivor keeps of an interrupted gradient
-    skips                     an update that drops its gradient
+    skips                     refusing a script's own accumulation
     committed                 what the peer sees of its state
     evaluation, gathering     its evaluations, and their results in order
     jobs                      dividing evaluations and saves within an update

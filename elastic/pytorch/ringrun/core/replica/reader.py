@@ -16,11 +16,13 @@ from typing import Any
 import torch
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate, get_worker_info
 
-from .. import devices, streams
+from .. import devices, fingerprints, streams
+from ..errors import refusal
 from ..order import Batch
-from ..seeds import DEVICE_GENERATOR, mix
+from ..seeds import DEVICE_GENERATOR, mix, seeded
 from ..trials import seed_for_part
 from ..workers import init_wrapped, start_loader, worker_options
+from .edits import Edits
 
 
 @dataclasses.dataclass
@@ -51,6 +53,7 @@ class Reader:
         self._requests = _Requests()
         self._is_persistent = loader.persistent_workers
         self._iterator: Iterator[Any] | None = None
+        self._edits: Edits | None = None  # since the workers have started
 
         options = {} if isinstance(loader.dataset, IterableDataset) else worker_options(loader)
         self._loader = None
@@ -69,6 +72,12 @@ class Reader:
             self.close()
         self._rows.epoch = request.epoch
 
+        if self._edits is not None and (places := self._edits.take()):
+            self._refuse_stale_workers(request, places)
+        return self._load(request, upcoming)
+
+    def _load(self, request: Request, upcoming: Iterable[Request]) -> Any:
+        assert self._loader is not None
         requests = self._requests
         if request not in requests.sent:
             requests.planned = itertools.chain([request], upcoming)
@@ -78,15 +87,33 @@ class Reader:
             if request.positions.start:
                 reseed(self._seed, "workers", request.epoch, request.positions.start)
             self._iterator = start_loader(self._loader)
+            self._edits = Edits(self._rows.dataset) if self._loader.num_workers else None
 
         while True:
             batch = next(self._iterator)
             if requests.sent.popleft() == request:
                 return batch
 
+    def _refuse_stale_workers(self, request: Request, places: list[str]) -> None:
+        """Refuses changes to the data set if a new worker, such as that of a new peer, loads other rows than the present."""
+        assert self._loader is not None
+        first, second = (fingerprints.of_samples([self._load(request, ())]).fields for _ in range(2))
+
+        options = {**worker_options(self._loader), "num_workers": 1, "collate_fn": _unchanged}
+        with seeded(0):
+            (batch,) = start_loader(DataLoader(self._rows, batch_size=None, sampler=[request], **options))
+
+        # A data set with a random generator of its own never loads the same rows twice.
+        if first == second != fingerprints.of_samples([batch]).fields:
+            when = "only in its method set_epoch" if self._is_persistent else "only when an epoch ends"
+            raise refusal(
+                f"{places[0]} has changed while the loader's workers run, so they load other rows than new workers would: "
+                f"change the data set {when}, or use num_workers=0"
+            )
+
     def close(self) -> None:
         """Ends the workers."""
-        self._iterator = None
+        self._iterator = self._edits = None
         self._requests.sent.clear()
         self._requests.planned = iter(())
 

@@ -12,21 +12,20 @@ Progress.order has these keys, which older checkpoints lack:
 
 from __future__ import annotations
 
-import io
-import zlib
 from typing import Any
 
 import torch
 from torch.utils.data import DataLoader
 
-from .. import serial
-from ..errors import note_once, refusal
+from ..errors import refusal
 from ..order import CHUNK, SAME_BATCHES, Batch, Order, are_alike
-from ..state.storable import SCALARS, Decoder, Encoder
+from . import steering
 from .session import Progress, Session
 
 # A trail covers one row of each batch. With fewer batches than these it proves little, and reading them is quick.
 SHORT_TRAIL = 64
+
+MOST_TRIALS = 8  # changes within an epoch that a sampler must ignore, before it is taken to ignore all
 
 
 class TrainingOrder(Order):
@@ -35,14 +34,12 @@ class TrainingOrder(Order):
     def __init__(self, loader: DataLoader, seed: int, state: dict[str, Any]) -> None:
         super().__init__(loader, seed)
         self._state = state
-        self._first_digest = -1, 0  # an epoch, and a hash of the samplers' declared state when it was first seen
+        self._steering: steering.Steering | None = None  # of the present epoch
+        self._trials = 0
         self._unchecked_epoch: int | None = None  # one in which the stream was read without the run's state
-        self._follows_others = False  # whether other peers had trained when this process came
         self._keeps_state = self.is_stream and not loader.num_workers  # workers read a new copy in each epoch
 
     def approach(self, epoch: int, index: int) -> None:
-        self._follows_others = True
-
         # Only the first epoch begins with the state that every process starts with.
         if not self.is_stream and epoch == 0:
             self._read_to(epoch, index)
@@ -57,7 +54,10 @@ class TrainingOrder(Order):
     def begin_epoch(self, session: Session) -> None:
         """Begins the run's epoch if the samplers hold declared state. In a new epoch they may change that state."""
         progress = session.progress
-        if progress.epoch == self._epoch or not self._held_state():
+        if progress.epoch == self._epoch:
+            return
+        self._steering = None
+        if not self._held_state():
             return
 
         present = self._dump(session)
@@ -90,22 +90,18 @@ class TrainingOrder(Order):
             if not batch.follows(progress.signature):
                 raise refusal(f"the loader yields other batches than the run has trained on: {SAME_BATCHES}")
 
-        if not self._is_stateless and not self.is_stream and (batch.ends_epoch or batch.index & (batch.index - 1) == 0):
-            self._note_late_changes(session)
+        if batch.ends_epoch or batch.index & (batch.index - 1) == 0:
+            self._check_steering()
+        is_watched = not self._is_stateless and not self.is_stream and self._trials < MOST_TRIALS
+        if is_watched and self._steering is None and self._held_state():
+            self._steering = steering.Steering(self._samplers, self._state, session.model)
         progress.order["trail"] = batch.trail
         return batch
 
     # Streams.
 
     def _check_next_epoch(self, progress: Progress) -> None:
-        """Reports a stream that would begin an epoch without what it has kept from the earlier ones."""
-        name = type(self._loader.dataset).__name__
-        if self._loader.persistent_workers and not hasattr(self._loader.dataset, "set_epoch"):
-            note_once(
-                f"each epoch of a stream has new workers, even with persistent_workers, so {name} keeps nothing from the "
-                "last one: if it counts its epochs or has its own random generator, give it a method set_epoch"
-            )
-
+        """Refuses a stream that would begin an epoch without what it has kept from the earlier ones."""
         # Within an epoch, the batch before the run's shows whether the stream is in the right place.
         previous = progress.epoch - 1
         if progress.index or not self._keeps_state or are_alike(self._last_batch(previous).signature, progress.signature):
@@ -116,70 +112,46 @@ class TrainingOrder(Order):
         for _ in range(2):
             self._start(previous)
             trails.add(self._last_batch(previous).trail)
-        if len(trails) == 1:
-            return
-
-        # The peers of a resumed run have read their streams equally often. A newcomer has not, and would get other batches.
-        cause = f"{name} yields other rows each time that it is read"
-        remedy = "give it a method set_epoch, and compute its position and its seed from that epoch"
-        if self._follows_others:
-            raise refusal(f"{cause}, so this process cannot continue it at epoch {progress.epoch}: {remedy}")
-        note_once(f"{cause}, so the resumed run gets other batches than an uninterrupted one: {remedy}")
+        if len(trails) > 1:
+            raise refusal(
+                f"{type(self._loader.dataset).__name__} yields other rows each time that it is read, so this process cannot "
+                f"continue it at epoch {progress.epoch}: give it a method set_epoch, and compute its position and its seed "
+                "from that epoch"
+            )
 
     # Samplers.
 
-    def _note_late_changes(self, session: Session) -> None:
-        """Writes a note if training changes a sampler's state within an epoch. Under torch it might follow at once."""
-        names = ", ".join(self._held_state())
-        if not names:
+    def _draw(self) -> None:
+        """Keeps the changes that a sampler makes to its own state apart from those of training."""
+        if self._steering is None:
+            super()._draw()
             return
 
-        digest = self._epoch, zlib.crc32(serial.bytes_of(self._dump(session)))
-        if self._first_digest[0] != self._epoch:
-            self._first_digest = digest
-        if self._first_digest != digest:
-            note_once(
-                f"{names} changes within an epoch, but ringrun draws {CHUNK} indices ahead: "
-                "if the sampler is to follow that at once, let it end its epoch where the state changes"
+        self._check_steering()
+        super()._draw()
+        if self._steering is not None:
+            self._steering.accept()
+
+    def _check_steering(self) -> None:
+        """Refuses a sampler that would have followed a change within its epoch, after ringrun has drawn its indices."""
+        if self._steering is None or (earlier := self._steering.take_change()) is None:
+            return
+        if self._steering.is_followed(earlier, self._loader):
+            raise refusal(
+                f"{', '.join(self._held_state())} changes within an epoch, and the sampler may follow that at once, but "
+                f"ringrun draws {CHUNK} indices ahead: change it only when replica.ends_epoch is true, or let the sampler "
+                "draw all indices of an epoch when that begins"
             )
 
-    def _held_state(self) -> dict[str, Any]:
-        """Returns the declared objects, and the items of declared dicts, that are samplers or attributes of one."""
-        held = set()
-        for sampler in self._samplers:
-            for value in (sampler, *getattr(sampler, "__dict__", {}).values()):
-                if not isinstance(value, (*SCALARS, torch.nn.Module)):
-                    held.add(id(value))
+        self._trials += 1
+        if self._trials == MOST_TRIALS:
+            self._steering = None
 
-        found = {}
-        for name, declared in self._state.items():
-            if id(declared) in held:
-                found[name] = declared
-            elif isinstance(declared, dict) and (items := {k: v for k, v in declared.items() if id(v) in held}):
-                found[name] = items
-        return found
+    def _held_state(self) -> dict[str, Any]:
+        return steering.held_by(self._samplers, self._state)
 
     def _dump(self, session: Session) -> torch.Tensor:
-        encoder = Encoder(session.model.weights())
-        parts = {name: encoder.encode(_content(held), name) for name, held in self._held_state().items()}
-        return torch.frombuffer(bytearray().join(serial.pack({"parts": parts}, encoder.tensors)), dtype=torch.uint8)
+        return steering.dump(self._held_state(), session.model.weights())
 
     def _load(self, session: Session, packed: torch.Tensor) -> None:
-        if torch.equal(packed, self._dump(session)):
-            return
-
-        state = serial.receive(io.BytesIO(serial.bytes_of(packed)), len(packed))
-        for name, held in self._held_state().items():
-            if name not in state.head["parts"]:
-                continue
-            decoder = Decoder(state.tensors, session.model.weights(), in_place=isinstance(held, dict))
-            content = decoder.decode(state.head["parts"][name], _content(held))
-            if isinstance(held, dict):
-                held.clear()
-                held.update(content)
-            else:
-                held.load_state_dict(content)
-
-
-def _content(held: Any) -> Any:
-    return dict(held) if isinstance(held, dict) else held.state_dict()
+        steering.load(self._held_state(), session.model.weights(), packed)
