@@ -89,6 +89,7 @@ class PeerSession(Session):
         self._signals = Signals(self._link.peer, lambda _: None)
         self._same_bits = SameBits()
         self._loop = loop
+        self._order: Order | None = None
         self._is_resuming = False  # from a checkpoint, until finish_resuming
         self._may_salvage = loop is None  # the loop of a framework needs a report for every part
         self._salvage: salvage.Salvage | None = None  # of the last attempt
@@ -123,6 +124,7 @@ class PeerSession(Session):
             raise refusal(NO_LOCAL_STEPS)
 
         samples = {"count": order.rows(), "batch": order.first_size()}
+        self._order = order
         self._committed.data = order.fingerprint()
         if self._options["newcomer"]:
             self._follow(order)
@@ -424,6 +426,10 @@ class PeerSession(Session):
 
     def _compare(self, digests: dict[str, int]) -> None:
         self._dismiss_unlike(digests)
+        progress = self.progress
+        if self._peers > 1 and self._order and self._order.is_due(progress.epoch, progress.index, progress.steps):
+            rows = self.jobs.exchange(meeting("rows"), self._order.further_rows(progress.epoch)) or []
+            unlike.dismiss(self._link, [fingerprints.Fingerprint(each, "", "") for each in rows], fingerprints.difference)
 
     def _exchange(self, topic: str, value: Any) -> list[Any] | None:
         return self.jobs.exchange(topic, value)
