@@ -144,9 +144,78 @@ def test_a_buffer_may_differ_by_rounding():
     assert not Run(functools.partial(train, inside="model[1].value *= 1 + 1e-8 * number")).errors
 
 
-def test_a_non_persistent_buffer_from_own_rows_is_named(capfd):
-    Run(functools.partial(train, layer=lambda _: Shift(persistent=False), inside="model[1].value += x.mean(0)"))
-    assert "the buffer 1.value [8] differs between the peers" in capfd.readouterr().err
+def test_a_non_persistent_buffer_from_own_rows_is_refused():
+    run = Run(functools.partial(train, layer=lambda _: Shift(persistent=False), inside="model[1].value += x.mean(0)"))
+    assert_refused(run, "the buffer 1.value [8] differs between the peers")
+
+
+class Writer(nn.Module):
+    """Runs statements on its non-persistent buffer in each forward pass."""
+
+    def __init__(self, statements):
+        super().__init__()
+        self.statements = statements
+        self.register_buffer("kept", torch.zeros(24, 8), persistent=False)
+
+    def forward(self, x):
+        names = {"self": self, "rows": x.detach(), "n": len(x), "shift": 0, "torch": torch}
+        exec(self.statements, names)
+        return x + names["shift"]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "self.kept = rows",
+        "self.kept[:n] = rows; shift = self.kept[:n].tanh()",
+        "self.kept[:n, :4].copy_(rows[:, :4]); shift = self.kept[:n, :4].sum(1, keepdim=True)",
+        "shift = torch.sin(rows, out=self.kept[: n * (self.kept.shape[1] // 8)]) / 2",
+    ],
+)
+def test_scratch_memory_may_differ(statements):
+    assert_as_alone(functools.partial(train, layer=lambda _: Writer(statements)), arrivals=[5])
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "self.kept.lerp_(rows.mean(0), 0.1)",
+        "self.kept = 0.9 * self.kept + rows.mean(0)",
+        "self.kept[:n] = rows; shift = self.kept.mean(0)",
+        "shift = self.kept.mean(0); self.kept.copy_(rows.mean(0))",
+    ],
+)
+def test_a_buffer_that_carries_own_rows_to_the_next_pass_is_refused(statements):
+    assert_refused(Run(functools.partial(train, layer=lambda _: Writer(statements))), "the buffer 1.kept [24, 8] differs")
+
+
+class Counted(nn.Identity):
+    count = 0
+
+    def get_extra_state(self):
+        return {"count": self.count}
+
+    def set_extra_state(self, state):
+        self.count = state["count"]
+
+
+@pytest.mark.parametrize(
+    "changes, cause",
+    [
+        ({"inside": "model[1].count += x.sum().item()"}, "1._extra_state differs between the peers"),
+        ({"before": "model[1].count += 1"}, "the forward pass changes 1._extra_state"),
+    ],
+)
+def test_extra_state_that_depends_on_the_peers_is_refused(changes, cause):
+    assert_refused(Run(functools.partial(train, layer=lambda _: Counted(), **changes)), cause)
+
+
+def test_a_newcomer_whose_extra_state_differs_leaves_alone():
+    script = functools.partial(train, layer=lambda _: Counted(), inside="model[1].count += 1 + (number == 2)")
+    run = Run(script, arrivals=[2])
+    assert len(run.errors) == 1 and len(run.results) == 2
 
 
 @pytest.mark.parametrize("persistent", [False, True])
@@ -230,6 +299,18 @@ def test_a_changed_structure_trains_on_but_is_not_restored(change, name, capfd):
 
     for step in (3, "last"):
         assert_refused(Run(script, checkpoint=run.checkpoints[step]), name)
+
+
+@pytest.mark.parametrize("change", ["prune.l1_unstructured(model[0], 'weight', 0.5)", "model[2] = nn.Sigmoid()"])
+def test_a_changed_structure_reaches_no_checkpoint(change, monkeypatch):
+    monkeypatch.setenv("RINGRUN_CHECKPOINT_DIR", "saved")
+    run = Run(functools.partial(train, inside=f"if step == 3: {change}"))
+    assert_refused(run, "prune.identity")
+    assert max(run.checkpoints) == 2
+
+    # Every process makes the first of these changes, and no update follows the second.
+    assert not Run(functools.partial(train, before=f"if step == 1: {change}")).errors
+    assert not Run(functools.partial(train, inside=f"if step == 12: {change}")).errors
 
 
 def test_a_script_may_repeat_its_change_in_a_new_process():

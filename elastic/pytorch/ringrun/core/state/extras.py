@@ -1,7 +1,6 @@
 """The entries of a model's state_dict that are neither parameters nor buffers, such as those of get_extra_state.
 
-They travel in the annex. The script has not declared them, and they may hold times or paths. So one that cannot be stored,
-or that differs between the peers, gets a note and not a refusal.
+They travel in the annex. The script has not declared them, so one that cannot be stored gets a note and not a refusal.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
 """Changes to the structure of a model during training, such as pruning, or replacing a layer.
 
-A state has values, but no code, so it cannot repeat such a change in a new process. The peers that have made the change
-train on, with a note. A process that loads their state is refused, unless it has made the same change by its first loss.
+A state has values, but no code, so it cannot repeat such a change in a new process. With -checkpoint the change is refused
+before it reaches a checkpoint. Otherwise the peers that have made it train on, with a note. A process that loads their state
+is refused, unless it has made the same change by its first loss.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
+from typing import Any
 
 import torch
 from torch import nn
@@ -37,6 +40,11 @@ class Inventory:
         self._first = self._describe()
         self._awaited: dict[str, str] = {}  # the changes in a loaded state
 
+        self._has_checkpoints = bool(os.environ.get("RINGRUN_CHECKPOINT_DIR"))
+        self._at_first_loss: dict[str, str] | None = None  # the changes that this process had made by then
+        self._holders: list[Any] = []  # the dicts in which the modules keep their modules and parameters
+        self._identities: list[int] = []  # of their contents
+
     def check(self) -> None:
         """Refuses the changes with which not even the present peers can train. It is cheap enough for each update."""
         for entry in self._buffers:
@@ -55,6 +63,33 @@ class Inventory:
                 "averaged: create all parameters before training, and reset a layer in place, as with reset_parameters()"
             )
         self._optimized = optimized
+
+    def check_resumable(self) -> None:
+        """Refuses a change that a resumed run would lack. It is called before an update is committed."""
+        if self._at_first_loss is None or self._identify() == self._identities:
+            return
+
+        self._remember_identities()
+        if names := [name for name, text in self.changes().items() if self._at_first_loss.get(name) != text]:
+            raise refusal(
+                f"the structure of the model has changed during training ({listed(names)}), so the run could not resume "
+                f"from its next checkpoint: {REMEDY}"
+            )
+
+    def _remember_identities(self) -> None:
+        modules = list(self._model.modules())
+        self._holders = [each._modules for each in modules] + [each._parameters for each in modules]
+        self._identities = self._identify()
+
+    def _identify(self) -> list[int]:
+        """Returns numbers that change with the structure. It is much faster than changes."""
+        found = []
+        for holder in self._holders:
+            found += [id(value) for _, value in holder.items()]
+        if self._ties:
+            weights = self._model.weights()
+            found += [len({weights[number].data_ptr() for number in tie}) for tie in self._ties]
+        return found
 
     def note_changes(self) -> None:
         """Tells the user, before any failure, that a new process will not get the model."""
@@ -76,7 +111,10 @@ class Inventory:
         self._awaited = changes
 
     def check_restored(self) -> None:
-        """Refuses a model that lacks those changes."""
+        """Refuses a model that lacks those changes. It is called when a loss has been computed."""
+        if self._has_checkpoints and self._at_first_loss is None:
+            self._at_first_loss = self.changes()
+            self._remember_identities()
         if not self._awaited:
             return
 

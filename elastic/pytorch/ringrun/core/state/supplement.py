@@ -7,12 +7,12 @@ from typing import Any, Callable, TypedDict
 from torch import nn
 
 from .. import layouts, serial
-from ..errors import note_once, refusal
+from ..errors import refusal
 from ..layouts import Layout, Named
 from ..model import Model
 from . import outlines
 from .extras import Extras, SavedExtras
-from .inventory import Inventory
+from .inventory import Inventory, listed
 from .storable import Encoder
 from .unlisted import SavedModule, Unlisted
 
@@ -48,6 +48,7 @@ class Supplement:
         self._extras = Extras(model)
         self._has_further_state = self._unlisted.exist() or bool(self._extras.states())
         self._before_forward: dict[str, outlines.Outline] = {}
+        self._changed_by_forward: set[str] = set()
 
     def before_forward(self, is_watched: bool) -> None:
         """Is called when an attempt begins. If it is watched, the extra state is compared after the forward pass."""
@@ -57,33 +58,37 @@ class Supplement:
     def after_forward(self) -> None:
         """Is called before the last backward pass of an attempt."""
         self._unlisted.after_forward()
-        if self._before_forward and (names := _differing(self._before_forward, _outlines(self._extras.states()))):
-            note_once(
-                f"the forward pass changes {names}, but it sees only this peer's rows, and may be repeated. If training "
-                "depends on that state, change it after the optimizer's step",
-                topic="extra state",
+        if not self._before_forward:
+            return
+
+        # A single change may be one by which a module completes itself in its first call.
+        names = _differing(self._before_forward, _outlines(self._extras.states()))
+        if repeated := [name for name in names if name in self._changed_by_forward]:
+            raise refusal(
+                f"the forward pass changes {listed(repeated)}, but it sees only this peer's rows, and may be repeated: "
+                "change that state after the optimizer's step, or leave it out of get_extra_state"
             )
+        self._changed_by_forward.update(names)
 
     def check_restored(self) -> None:
         """Refuses a model that a loaded state could not make equal to the run's."""
         self.inventory.check_restored()
         self._unlisted.check_restored()
 
-    def compare(self, exchange: Callable[[str, Any], list[Any] | None]) -> None:
-        """Writes a note if the further state differs between the peers. All peers call it within an update."""
+    def compare(self, exchange: Callable[[str, Any], list[Any] | None], dismiss: Callable[..., object]) -> None:
+        """Refuses further state that differs between the peers. All call it in an update, with methods of their Session."""
         if not self._has_further_state:
             return
 
-        # Caches of different lengths get different names.
-        buffers = {f"the buffer {name} {list(each.shape)}": each for name, each in self._unlisted.changed().items()}
-        own = _outlines({**buffers, **self._extras.states()})
-        for theirs in exchange("further state", own) or ():
-            if names := _differing(own, theirs):
-                note_once(
-                    f"{names} differs between the peers. If training depends on it, compute it from values that are "
-                    "equal on all peers; with a Replica, pass sums= to replica.backward and use replica.sums",
-                    topic="further state",
-                )
+        own = _outlines({**self._unlisted.changed(), **self._extras.states()})
+        everybody = exchange("further state", (own, self._unlisted.untried())) or []
+        untried: set[str] = set()
+        for theirs, labels in everybody:
+            untried.update(labels)
+            self._unlisted.try_out(_differing(own, theirs))
+
+        certain = [{name: each for name, each in theirs.items() if name not in untried} for theirs, _ in everybody]
+        dismiss(certain, _describe_difference)
 
     def dump(self, with_caches: bool) -> Saved:
         """Returns the supplement. with_caches is for a loop that restores the modules' attributes, which describe caches."""
@@ -141,7 +146,15 @@ def _outlines(contents: dict[str, Any]) -> dict[str, outlines.Outline]:
     return {name: outlines.rough_outline_of(content) for name, content in contents.items()}
 
 
-def _differing(first: dict[str, outlines.Outline], second: dict[str, outlines.Outline]) -> str:
-    """Returns some of the names that both have, with different contents."""
-    names = [name for name in first if name in second and outlines.difference(first[name], second[name]) is not None]
-    return ", ".join(names[:3])
+def _differing(first: dict[str, outlines.Outline], second: dict[str, outlines.Outline]) -> list[str]:
+    """Returns the names that both have, with different contents."""
+    return [name for name in first if name in second and outlines.difference(first[name], second[name]) is not None]
+
+
+def _describe_difference(first: dict[str, outlines.Outline], second: dict[str, outlines.Outline]) -> str:
+    names = listed(_differing(first, second))
+    return names and (
+        f"{names} differs between the peers: compute it after the optimizer's step, from values that are equal on all "
+        "peers; with a Replica, pass sums= to replica.backward and use replica.sums. If training does not depend on it, "
+        "keep it in a plain attribute"
+    )

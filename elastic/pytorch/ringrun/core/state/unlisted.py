@@ -5,6 +5,7 @@ They travel in the annex. What happens to such a buffer shows what it is:
     nothing changes it             a constant, which may be random. Of a large one only a summary travels
     an update changes it           state
     a forward pass resizes it      a cache, which follows this peer's rows, and which each process builds itself
+    a forward pass overwrites it   scratch memory, which may differ between the peers; see scratch.py
 
 An evaluation within an update may rebuild a cache too. A module usually keeps the length of its cache in an attribute, so
 the plain attributes that have changed travel with a changed buffer.
@@ -24,6 +25,7 @@ from .. import devices, serial
 from ..errors import note_once, refusal
 from ..model import is_same
 from . import outlines
+from .scratch import Trial
 from .storable import SCALARS
 
 CONSTANT_BYTES = 16 << 20  # of all unchanged buffers that travel
@@ -71,10 +73,12 @@ class Unlisted:
         """Is called when an attempt begins."""
         for owner in self._active():
             owner.stamps = owner.stamp()
+            owner.begin_trials()
 
     def after_forward(self) -> None:
         """Finds what the forward passes have changed since."""
         for owner in self._active():
+            owner.finish_trials()
             owner.count_changes()
 
     def check_restored(self) -> None:
@@ -88,12 +92,27 @@ class Unlisted:
         self._unlike.clear()
 
     def changed(self) -> dict[str, torch.Tensor]:
-        """Returns the buffers that training has changed, by name."""
+        """Returns the buffers that training has changed, apart from scratch memory, by their labels."""
+        return {label: tensor for label, (_, _, tensor) in self._changed().items()}
+
+    def untried(self) -> list[str]:
+        """Returns the labels of those that a forward pass has written, and that may yet turn out to be scratch memory."""
+        changed = self._changed().items()
+        return [label for label, (owner, key, _) in changed if key in owner.passes and key not in owner.is_scratch]
+
+    def try_out(self, labels: Container[str]) -> None:
+        """Lets the next forward pass show whether some buffers are scratch memory."""
+        for label, (owner, key, _) in self._changed().items():
+            if label in labels and key not in owner.is_scratch:
+                owner.wanted_trials.add(key)
+
+    def _changed(self) -> dict[str, tuple[_Owner, str, torch.Tensor]]:
         found = {}
         for owner in self._active():
             for key, tensor in owner.buffers().items():
-                if tensor is not None and owner.has_changed(key):
-                    found[owner.name_of(key)] = tensor
+                if tensor is not None and owner.has_changed(key) and not owner.is_scratch.get(key):
+                    # Caches of different lengths get different labels.
+                    found[f"the buffer {owner.name_of(key)} {list(tensor.shape)}"] = owner, key, tensor
         return found
 
     def dump(self, with_caches: bool) -> dict[str, SavedModule]:
@@ -152,6 +171,7 @@ class _Owner:
         stamps: Those of the unlisted buffers before the forward pass.
         passes: How many forward passes have changed each buffer.
         is_caching: Whether a forward pass has resized a buffer.
+        wanted_trials, is_scratch: The buffers that await a Trial, and the results of those that have had one.
     """
 
     def __init__(self, path: str, module: nn.Module) -> None:
@@ -162,7 +182,10 @@ class _Owner:
         self.stamps = self.stamp()
         self.passes: collections.Counter[str] = collections.Counter()
         self.is_caching = False
+        self.wanted_trials: set[str] = set()
+        self.is_scratch: dict[str, bool] = {}
 
+        self._trials: dict[str, Trial] = {}
         self._module = module
         self._first_attributes = {key: _mark_of(value) for key, value in self._attributes().items()}
 
@@ -175,6 +198,17 @@ class _Owner:
 
     def stamp(self) -> dict[str, tuple[Any, ...]]:
         return {key: _stamp_of(each) for key, each in self.buffers().items() if each is not None}
+
+    def begin_trials(self) -> None:
+        for key in self.wanted_trials - self._trials.keys():
+            if self.buffers().get(key) is not None:
+                self._trials[key] = Trial(self._module, key)
+
+    def finish_trials(self) -> None:
+        while self._trials:
+            key, trial = self._trials.popitem()
+            self.is_scratch[key] = trial.finish()
+            self.wanted_trials.remove(key)
 
     def count_changes(self) -> None:
         for key, stamp in self.stamp().items():
