@@ -281,15 +281,21 @@ class Session:
 
         supplement = self.declared.supplement
         supplement.inventory.check()
+        if not is_last:
+            supplement.inventory.check_resumable()
 
         steps = self.progress.steps
         is_power_of_two = steps & (steps - 1) == 0
         if self.is_updating and (is_last or is_power_of_two or steps % CHECK_EVERY == 0 or self.progress.index == 0):
             supplement.inventory.note_changes()
-            supplement.compare(self._exchange)
+            supplement.compare(self._exchange, self.dismiss)
             self._compare(self.declared.digests())
 
     # What differs with peers.
+
+    def dismiss(self, values: list[Any], difference: Callable[[Any, Any], str]) -> bool:
+        """Refuses a value that differs from those of the other peers. Returns whether other peers leave."""
+        return False
 
     def _compare(self, digests: dict[str, int]) -> None:
         """Refuses a state that differs between the peers."""
