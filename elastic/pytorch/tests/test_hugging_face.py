@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 import torch
-from launching import ringrun
+from launching import ringrun, write_script
 from test_elastic import LOOP, SCRIPTS, assert_as_plain, command, elastic, plain, work_of
 
 from ringrun.integrations.trainers import settings
@@ -194,7 +194,24 @@ def test_a_resumed_run_names_the_learning_rate_that_it_ignores(tmp_path):
 
 @long
 def test_random_data_are_not_blamed_on_a_setting(tmp_path):
-    elastic(tmp_path, "line.py noise label=pid max_steps=2", peers=2).ends()
+    elastic(tmp_path, "line.py noise label=str(pid) max_steps=2", peers=2).ends()
+
+
+def test_numbers_are_binding_if_the_losses_cannot_be_compared(tmp_path):
+    run = elastic(tmp_path, "line.py noise scale=1+slot max_steps=2", peers=2)
+    run.ends(1).until(r"ringrun.Error.*model.config.scale is \d instead of \d")
+
+
+@long
+def test_a_loss_that_depends_on_the_list_of_an_accumulated_step(tmp_path):
+    elastic(tmp_path, "lit.py reads,follows", peers=2).ends(1).until("the loss depends on .*losses")
+
+
+@long
+def test_a_step_that_reads_its_list(tmp_path):
+    run = elastic(tmp_path, "lit.py reads", peers=2)
+    assert_as_plain(run, "lit.py reads")
+    assert "reads __main__.losses" in run.output
 
 
 @long
@@ -219,9 +236,39 @@ def test_reentrant_checkpoints_get_their_remedy(tmp_path):
     assert "Pass use_reentrant=False" in run.output
 
 
-@pytest.mark.parametrize("use_cpu", [False, pytest.param(True, marks=long)])
-def test_fixed_ranks_on_cpus(tmp_path, use_cpu):
-    line = f"line.py usual use_cpu={use_cpu} save_strategy='no'"
-    output = ringrun(tmp_path, "-n 2", *command(line), CUDA_VISIBLE_DEVICES="").ends().output
-    assert output.count("set use_cpu=True") == (not use_cpu), output
-    assert output.count("'grad_norm'") == (12 if use_cpu else 2 * 20)
+@long
+def test_fixed_ranks_on_cpus(tmp_path):
+    output = ringrun(tmp_path, "-n 2", *command("line.py usual save_strategy='no'"), CUDA_VISIBLE_DEVICES="").ends().output
+    assert output.count("'grad_norm'") == 12
+
+
+def test_a_trainer_whose_ranks_would_train_alone(tmp_path):
+    run = ringrun(tmp_path, "-n 2", *command("line.py usual use_cpu=False save_strategy='no'"), CUDA_VISIBLE_DEVICES="")
+    run.ends(1).until(r"ringrun.Error: line.py:\d+: .*set use_cpu=True")
+
+
+LONE_LIGHTNING = """
+    import lightning
+    class Module(lightning.LightningModule):
+        def training_step(self, x):
+            return self.net(x).mean()
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), 0.1)
+    module = Module()
+    module.net = torch.nn.Linear(1, 1)
+    if rank == 0 or "all" in sys.argv:
+        lightning.Trainer(max_epochs=1, barebones=True).fit(module, torch.utils.data.DataLoader(torch.ones(2, 1)))
+"""
+LONE_ACCELERATE = """
+    import accelerate
+    if rank == 0 or "all" in sys.argv:
+        accelerate.Accelerator().backward(torch.ones((), requires_grad=True))
+"""
+
+
+@long
+@pytest.mark.parametrize("body, remedy", [(LONE_LIGHTNING, 'strategy="ddp"'), (LONE_ACCELERATE, "cpu=True")], ids=["L", "A"])
+def test_only_rank_0_may_train_alone(tmp_path, body, remedy):
+    script = write_script(tmp_path, body)
+    ringrun(tmp_path, "-n 2", *command(str(script)), CUDA_VISIBLE_DEVICES="").ends()
+    ringrun(tmp_path, "-n 2", *command(f"{script} all"), CUDA_VISIBLE_DEVICES="").ends(1).until(f"ringrun.Error.*{remedy}")

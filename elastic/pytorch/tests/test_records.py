@@ -1,6 +1,7 @@
 """A recorded step leaves the objects of libraries as they were, so that each peer can run it for all rows."""
 
 import array
+import collections
 import sys
 import threading
 import types
@@ -152,6 +153,38 @@ def test_an_object_with_a_thread_is_not_undone(library):
     monitor.thread = threading.Thread()
     assert recorder_of(monitor).record(lambda: (None, monitor.add(3)))[1] is not None
     assert monitor.count() == 3
+
+
+@pytest.mark.parametrize("read", [len, sum, str, bool, torch.tensor, lambda items: items[-1], lambda items: items + []])
+@pytest.mark.parametrize("make", [lambda: {"losses": []}, lambda: collections.defaultdict(list)])
+def test_only_a_step_that_reads_its_list_has_no_record(make, read):
+    kept = make()
+    recorder = recorder_of(kept)
+
+    def step(reads):
+        kept["losses"].append(1.5)
+        return 7, read(kept["losses"]) if reads else None
+
+    for count, reads in enumerate([True, False, False, True]):
+        loss, record = recorder.record(lambda reads=reads: step(reads))
+        assert loss == 7 and (record is None) == reads and recorder.obstacle.startswith("reads self.kept")
+        recorder.replay(record) if record else step(reads)
+        assert kept["losses"] == [1.5] * (count + 1) and type(kept["losses"]) is list
+
+
+def test_a_list_with_a_hidden_name_may_be_read():
+    hidden = []
+    recorder = recorder_of(hidden)
+    assert recorder.record(lambda: (hidden.append(1), len(hidden)))[1] is None and not hidden
+
+
+def test_the_error_of_a_step_that_appends_is_its_own():
+    kept = {"losses": []}
+    recorder = recorder_of(kept)
+    recorder.record(lambda: (None, kept["losses"].append(1)))
+    with pytest.raises(ZeroDivisionError):
+        recorder.record(lambda: (kept["losses"].append(1), 1 / 0))
+    assert kept == {"losses": []}
 
 
 def test_a_writer_gets_nothing_from_a_part():

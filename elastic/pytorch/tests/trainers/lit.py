@@ -52,6 +52,10 @@ class Classifier(L.LightningModule):
         self.accuracy(logits, y)
         self.log_dict({"loss": loss, "accuracy": self.accuracy}, on_epoch=True, prog_bar=True)
         losses.append(loss.item())
+        if "reads" in habits and batch_idx % 4 == 1:
+            self.log("recent", sum(losses[-3:]))
+        if "follows" in habits:
+            loss = loss / len(losses)
         return loss
 
     def validation_step(self, batch):

@@ -14,6 +14,7 @@ For all frameworks:
     division, evaluation  dividing an update, and an evaluation
     rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
     records, attributes   what a step does besides its gradient, and the changes to the script's objects
+    outputs               whether a step reads a list to which steps append
     reach, variables      the objects of any library that a step can change, and their state outside of attributes
     metrics               the objects of torchmetrics
     files, ending         folders that only some peers share, and the rest of the script

@@ -4,8 +4,9 @@ A record has the step's result, its calls of some methods such as log, what it h
 of batch norm. A step that does anything else gets no record, and each peer runs its forward pass when the framework does.
 
 For example, a step gets no record if it changes another attribute or buffer, an object of a library, or a metric of
-torchmetrics that is not a submodule. Neither does one that asks the framework to stop, returns more than MOST_BYTES or
-writes to a SummaryWriter, or, under Lightning, uses is_global_zero, logger.experiment or save_checkpoint.
+torchmetrics that is not a submodule. Neither does one that reads a list to which steps append, asks the framework to stop,
+returns more than MOST_BYTES or writes to a SummaryWriter, or, under Lightning, uses is_global_zero, logger.experiment or
+save_checkpoint.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from ...core.model import BatchNorm
 from . import attributes, values
 from .attributes import Path, Place, Root, Roots, Snapshot
 from .metrics import Guard, metrics_of
+from .outputs import Outputs
 from .reach import SINKS, Reach
 from .wrapping import Wrappers
 
@@ -84,6 +86,32 @@ class Recorder:
 
         With is_optional, the step is not run if it could change something unnoticed.
         """
+        known = len(self._outputs)
+        outcome = self._try_with_stand_ins(step, is_optional)
+        if len(self._outputs) == known:
+            return outcome
+
+        # Only now can the lists that the step appends to have stand-ins.
+        del outcome
+        return self._try_with_stand_ins(step, is_optional)
+
+    def _try_with_stand_ins(self, step: Callable[[], tuple[Any, Any]], is_optional: bool) -> tuple[Any, Record]:
+        outputs = Outputs(self._outputs)
+        try:
+            outcome = self._try(step, is_optional, outputs)
+            if not outputs.read:
+                return outcome
+        except Exception:
+            if not outputs.names:
+                raise
+
+        # If the error had another cause than a stand-in, it comes again.
+        loss, _ = self._try(step, is_optional, Outputs(()))
+        self.obstacle = f"reads {outputs.read or outputs.names[0]}, to which steps append"
+        self.only_writes = False
+        return loss, None
+
+    def _try(self, step: Callable[[], tuple[Any, Any]], is_optional: bool, outputs: Outputs) -> tuple[Any, Record]:
         self._calls = []
         self._withheld = []
         before = Reach(self._roots, self._outputs)
@@ -98,10 +126,11 @@ class Recorder:
         try:
             with contextlib.closing(self._wrappers), contextlib.closing(self._mute_sinks(before)), self._guard.watching():
                 self._intercept()
-                loss, result = step()
+                with outputs.standing_in(before.places):
+                    loss, result = step()
                 strays = self._guard.changed()
             changes = before.changes()
-            return loss, self._describe(result, before, changes, strays)
+            return loss, self._describe(result, before, changes, strays, outputs)
         finally:
             self.is_recording = False
             self._scratch.clear()
@@ -124,7 +153,7 @@ class Recorder:
             getattr(self._norms[name], key).data.mul_(decay).add_(term)
         return record["result"]
 
-    def _describe(self, result: Any, before: Reach, changes: list[Place], strays: list[str]) -> Record:
+    def _describe(self, result: Any, before: Reach, changes: list[Place], strays: list[str], outputs: Outputs) -> Record:
         record = {"result": result, "calls": self._calls, "appended": {}, "statistics": {}}
         passes = {
             place.path[0]: _count(place.present() - place.contents)
@@ -142,6 +171,8 @@ class Recorder:
             elif before.may_repeat(place) and (items := place.appended()) is not None:
                 record["appended"][place.path] = items
                 self._outputs.add(place.path)
+                if not outputs.has_seen(place):
+                    obstacles.append(f"appends to {place.name}, and may read it")
             else:
                 obstacles.append(f"changes {place.name}")
 

@@ -34,6 +34,9 @@ TOLERANCE = 1e-5  # for a number that two hosts have computed
 # Values with such names are neither sent nor printed.
 SECRET = re.compile(r"(token|key|secret|password)$", re.IGNORECASE)
 
+# Numbers with such names describe the host, and not the training.
+OF_HOST = re.compile(r"(workers|threads|num_proc|pin_memory|prefetch_factor|local_rank)$")
+
 Values = dict[str, Any]  # numbers, texts and None, by their paths
 
 
@@ -43,7 +46,7 @@ class Settings:
     Attributes:
         binding: The values that are known to change the training. A worker with others is refused.
         others: The values that may rightly differ, such as a name with the time. They are named in a note, and a worker
-            is refused only if it also computes another loss.
+            is refused only if it also computes another loss. If the losses cannot be compared, all numbers are binding.
         initial: The values that go into the optimizer's state. They are binding only before the first update, since a
             later peer takes that state from the run.
     """
@@ -109,7 +112,7 @@ def compare(
     samples = session.jobs.exchange("loss", taken and vars(taken))
     if samples is None:
         return False
-    if session.dismiss([fields and (Sample(**fields), values) for fields, values in zip(samples, others)], _other_loss):
+    if session.dismiss([(fields and Sample(**fields), values) for fields, values in zip(samples, others)], _other_loss):
         return False
 
     for values in unlike:
@@ -158,14 +161,21 @@ def _other_binding(first: Values, second: Values) -> str:
     return text and f"the workers differ ({text}): {SAME_VALUES}"
 
 
-def _other_loss(first: tuple[Sample, Values], second: tuple[Sample, Values]) -> str:
+def _other_loss(first: tuple[Sample | None, Values], second: tuple[Sample | None, Values]) -> str:
     (ours, our_values), (theirs, their_values) = first, second
-    if ours.conditions != theirs.conditions:
-        return ""
+    if ours is None or theirs is None or ours.conditions != theirs.conditions:
+        return _other_numbers(our_values, their_values)
     if math.isclose(ours.loss, theirs.loss, rel_tol=10 * TOLERANCE, abs_tol=TOLERANCE):
         return ""
     text = describe(our_values, their_values)
     return text and f"the workers compute different losses for the same batch ({text}): {SAME_VALUES}"
+
+
+def _other_numbers(first: Values, second: Values) -> str:
+    """Stands for _other_loss where no loss can show that a difference is harmless. Texts are mostly names and paths."""
+    paths = [path for path in differing(first, second) if not OF_HOST.search(path)]
+    unequal = {path: first[path] for path in paths if not isinstance(first[path], str) and not isinstance(second[path], str)}
+    return _other_binding(unequal, second)
 
 
 def _items(mapping: Mapping[Any, Any]) -> list[tuple[Any, Any]]:
