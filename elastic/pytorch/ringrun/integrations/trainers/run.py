@@ -232,7 +232,8 @@ class Run:
     def _check_independent(self, work: Work, batch: int, changed: Any) -> None:
         """Refuses a loss that depends on what has happened since it was computed, at the beginning of the update."""
         assert self._at_compute is not None
-        causes = [place.name for place in self._at_compute.changes() if place.appended() is None]
+        may_read_lists = any(part.record is None for part in self._parts[batch])
+        causes = [place.name for place in self._at_compute.changes() if may_read_lists or place.appended() is None]
         if changed is not None:
             work.update.data[batch] = changed
             causes.insert(0, "the batch")
