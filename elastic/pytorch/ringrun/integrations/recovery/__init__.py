@@ -7,7 +7,7 @@ script, so nothing needs to be known about it.
     keeper       the process that wakes the spare
     spare        when one is forked, and how it takes over; pacing has the limits on its age and its journal
     unsharing    the pages that a rank changes after a fork
-    workers      the workers of DataLoaders, which keep spares too
+    workers      the workers of DataLoaders, which keep spares too; worker_writes has the files that they change
     saves        torch's async_save, which is made to block
     notes        how the user learns of an obstacle
     patches      how calls of the script are intercepted
@@ -56,8 +56,10 @@ The spare cannot take over, and all ranks restart, in these cases:
 - The rank uses a GPU, or autograd has started a thread for one. The remedy for an unused device is to hide it from torch.
 - The rank has other threads, child processes or writable shared memory than those above. Files can be mapped read-only.
 - The rank or one of its workers reads from the pipe of a running command.
-- Since its last fork, the rank has run an external command, modified a file in place, appended through a new io.FileIO, or
-  read a stream from a socket.
+- Since its last fork, the rank has run an external command, modified a file in place, appended through a new io.FileIO,
+  opened or used a connection, or sent a datagram.
+- The rank or one of its workers has a device, a pipe to another process, or a socket other than TCP open for writing.
+- A worker has appended to a file since the last fork, or has ever opened one to change it in place.
 - A signal handler has caused the last fork while the rank was copying the data of a collective. A handler should only set a
   flag, and leave the saving to the loop.
 - Another process has taken a file lock that the rank held at its last fork.
@@ -68,7 +70,5 @@ These are not restored, and get a note, but do not prevent a recovery:
   for more than a second.
 - Timers from timer_create, the signals of file leases, memory with MADV_DONTFORK, and processes that native code starts
   during training.
-- Open sockets, pipes and devices. The spare repeats what was written to them. It does not take over if it can tell that it
-  has missed input.
-- Files that a DataLoader worker appends to or updates. The worker's spare repeats these writes.
+- Pipes and socketpairs whose two ends the rank has itself. The spare does not take over if it has missed input.
 """

@@ -16,6 +16,7 @@ import struct
 from typing import Any, Callable, Protocol
 
 from ...core.errors import Error
+from . import worker_writes
 from .descriptors import Descriptor, Identity, describe, identity_of, plain_fstat, plain_lseek
 from .drafts import Draft
 from .notes import Obstacle, lasting_memory, plain_write, warn
@@ -158,7 +159,7 @@ class AppendedFile(Stream):
     def write(self, plain: Callable[[bytes], int], descriptor: int, data: Any) -> int:
         """Is the write method of a file."""
         if not self._rank.is_rank():
-            warn_of_worker(self._path)
+            worker_writes.note_append(self._path)
         elif self.is_observed:
             self.is_observed = False
             self._rank.before_rewrite()
@@ -278,14 +279,6 @@ class AppendedFile(Stream):
             for chunk in draft.chunks():
                 super().write(functools.partial(plain_write, draft.original), draft.original, chunk)
         self._marks.end = plain_fstat(draft.original).st_size
-
-
-def warn_of_worker(path: str) -> None:
-    """Is called when a child of the rank writes to a file."""
-    warn(
-        f"-recover cannot restore {path}, which a child process writes: a worker of a DataLoader would write it again",
-        topic="a child writes",
-    )
 
 
 class Appends:

@@ -1,7 +1,7 @@
 """Deals with the open descriptors, whose state a fork shares. This file imports no torch.
 
 Files and folders get their offsets back, and a few devices have no state. Nothing else can be put back. Yet libraries keep
-many idle connections and pipes, so these are named at once, and stop a takeover only if they were used after the fork.
+many idle connections and pipes, so these are named at once, and stop a takeover if they may have been used after the fork.
 """
 
 from __future__ import annotations
@@ -129,9 +129,11 @@ def with_effects(descriptors: list[Descriptor]) -> set[Identity]:
 
 
 def watch_unrestorable(descriptors: list[Descriptor]) -> Callable[[], None]:
-    """Is called before a fork. Returns the function that raises an Obstacle in the spare if it has missed some input."""
+    """Is called before a fork. Returns the function that stops a spare that would miss input or repeat output."""
     written = {each.identity for each in descriptors if each.is_writable}
+    read = {each.identity for each in descriptors if each.is_readable}
     watched = []
+    unseen = []
     for each in descriptors:
         if _is_harmless(each):
             continue
@@ -141,13 +143,16 @@ def watch_unrestorable(descriptors: list[Descriptor]) -> Callable[[], None]:
             raise Obstacle(f"it reads from {name}, and a spare cannot read the same data again: read from a file")
         if stat.S_ISFIFO(each.info.st_mode) and each.is_readable and _waiting_bytes(each.number):
             warn(f"if the rank reads from {name} and then dies, all ranks restart: read from a file")
-        warn(
-            f"-recover cannot restore {name}: a spare would write to it again what the rank has written since the fork, "
-            "and would miss what the rank has read"
-        )
-        watched.append((name, _watch(each)))
+        if _hides_output(each, has_both_ends=each.identity in read):
+            warn(f"-recover cannot restore {name}, and cannot see writes to it: if the rank dies now, all ranks restart")
+            unseen.append(name)
+        else:
+            warn(f"-recover cannot restore {name}: if the rank uses it and dies before its next fork, all ranks restart")
+            watched.append((name, _watch(each)))
 
     def check() -> None:
+        if unseen:
+            raise Obstacle(f"it may have written to {unseen[0]} since its spare was forked, which must not be repeated")
         for name, has_changed in watched:
             if has_changed():
                 raise Obstacle(f"it has used {name} since its spare was forked, which cannot be repeated")
@@ -175,6 +180,27 @@ def _may_change_unseen(each: Descriptor, has_both_ends: bool) -> bool:
     return not has_both_ends and not _waiting_bytes(each.number)
 
 
+def _hides_output(each: Descriptor, has_both_ends: bool) -> bool:
+    """Returns whether writes to a descriptor leave this process without being counted, by the kernel or by appends.py."""
+    if not each.is_writable or each.flags & os.O_APPEND or each.path.startswith("anon_inode:"):
+        return False
+    if stat.S_ISFIFO(each.info.st_mode):
+        return not has_both_ends
+    if not stat.S_ISSOCK(each.info.st_mode):
+        return True
+
+    with _as_socket(each.number) as connection:
+        if connection.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+            return False
+        if connection.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) != socket.AF_UNIX:
+            return _tcp_traffic(each.number) is None
+
+        # Only the two ends of a socketpair have no names. They wake up an event loop of this process.
+        with contextlib.suppress(OSError):
+            return bool(connection.getsockname() or connection.getpeername())
+    return True
+
+
 def _name_of(each: Descriptor) -> str:
     if each.number == 0:
         return "the standard input"
@@ -197,11 +223,11 @@ def _watch(each: Descriptor) -> Callable[[], bool]:
         state = _state_of(each)
         return lambda: _has_lost(state, _state_of(each))
 
-    def has_lost_input() -> bool:
+    def was_used() -> bool:
         sent, read = _tcp_traffic(each.number) or traffic
-        return sent == traffic[0] and read > traffic[1] + 1  # requests get their answers again; a FIN counts as one byte
+        return sent > traffic[0] or read > traffic[1] + 1  # a FIN counts as one byte
 
-    return has_lost_input
+    return was_used
 
 
 @dataclasses.dataclass
@@ -250,7 +276,8 @@ def _tcp_traffic(number: int) -> tuple[int, int] | None:
     """Returns the bytes that were sent and read, or None if this is not a TCP connection."""
     with contextlib.suppress(OSError, struct.error), _as_socket(number) as connection:
         sent, received = TCP_COUNTERS.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_COUNTERS.size))
-        return sent, received - _waiting_bytes(number)
+        unacknowledged = struct.unpack("i", fcntl.ioctl(number, termios.TIOCOUTQ, bytes(4)))[0]
+        return sent + unacknowledged, received - _waiting_bytes(number)
     return None
 
 

@@ -20,7 +20,7 @@ from ...core.errors import Error
 from ..ranks import lifetime
 from ..ranks.channel import Call, Channel, Kind
 from ..ranks.updates import updates
-from . import children, clocks, descriptors, files, forks, memory, pacing, signals, unsharing, workers
+from . import children, clocks, descriptors, files, forks, memory, pacing, signals, unsharing, worker_writes, workers
 from .appends import Appends
 from .locks import Locks
 from .notes import Obstacle, note_aside, own_mappings, warn
@@ -255,6 +255,7 @@ class Spares:
             with workers.spares() as turn_to_spares, threads.paused(), clocks.without_watchdog(), _signals_blocked():
                 repairs: list[Callable[[], object]] = [
                     check_input,
+                    worker_writes.watch(workers.end_orphans),
                     _save_memory(shared),
                     self._files.save(open_now),
                     undo,
