@@ -69,20 +69,21 @@ class Replica:
         - Buffers are restored. They must be equal on all peers after the if, apart from rounding and the statistics of
           batch norm. To follow the batch, compute them from replica.sums.
         - Buffers with persistent=False, and those that appear during training, are restored too, and all peers begin
-          with the same values. A later difference gets a note if the model had such a buffer at the start. Of those that
+          with the same values. A later difference is refused if the model had such a buffer at the start. Of those that
           never change, 16 MiB are copied; the others are compared, and refused if they differ.
-        - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache. Each
-          peer has its own, and a repeated step does not undo the change.
+        - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache, and
+          a repeated step does not undo the change. It may differ in its shape, or if it is overwritten before it is read.
         - The result of get_extra_state, and other entries of state_dict(), are restored. Extra state gets a note if it
-          cannot be stored, changes in the forward pass, or differs between the peers.
-        - The structure, which is the set of modules and parameters, cannot be restored. After a change, as by pruning,
-          the peers train on with a note. A replacement or a resumed run is refused unless it has made the same change by
-          its first loss.
+          cannot be stored. It is refused if forward passes change it, or if it differs between the peers.
+        - The structure, which is the set of modules and parameters, cannot be restored. With -checkpoint a change, as
+          by pruning, is refused. Otherwise the peers train on with a note, and a replacement is refused unless it has made
+          the same change by its first loss.
 
     Spot checks:
         The peers compare their states in the first steps and at least every 100 steps, on a sample of each large tensor.
-        They compare 32 samples of the data set, and also look into objects, such as graphs and images. If these differ
-        only in some attributes, or nothing can be compared, there is a note.
+        They compare 32 samples of the data set, all rows of the tensors that these come from, and further samples after an
+        epoch. They also look into objects, such as graphs and images. If these differ only in some attributes, or nothing
+        can be compared, there is a note.
     """
 
     __module__ = "ringrun"
@@ -189,14 +190,14 @@ class Replica:
             Every peer reads the whole of an IterableDataset, and collates its own part of each batch in the script's
             process. A new peer reads from the start of the epoch; between two epochs it may read the last one again, as a
             check. The stream must yield the same rows on every reading of an epoch, and must not overwrite them. If it
-            keeps state from epoch to epoch, the run takes no newcomer, and resumes between two epochs with other batches
-            and a note.
+            keeps state from epoch to epoch, a newcomer or a resumed run is refused. With persistent_workers such a stream
+            is refused after its first epoch.
 
         Steering the data:
             Declared state may steer a sampler, a stream or a data set. Change it when replica.ends_epoch is true, since
             ringrun reads ahead: 8,192 indices of a sampler, and one batch of a stream. A declared sampler, or a declared
             attribute such as sampler.weights, may change in any update, if the sampler reads it only when an epoch begins.
-            Running workers do not see a change to their data set, but those of a new peer do, without a note. So change a
+            Running workers do not see a change to their data set, so it is refused if it alters the next rows. Change a
             data set with persistent_workers only in its set_epoch.
 
         Random numbers:
