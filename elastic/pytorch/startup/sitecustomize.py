@@ -68,6 +68,7 @@ def on_first_backward() -> None:
     frames = [sys._getframe(2)]
     while frames[-1].f_back is not None:
         frames.append(frames[-1].f_back)
+    frames = [frame for frame in frames if not frame.f_code.co_filename.endswith("lone_trainer.py")]  # it wraps frameworks
     own = [frame for frame in frames if not re.search("-packages|sitecustomize", frame.f_code.co_filename)]
     caller = own[0] if own else frames[-1]
     place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"

@@ -95,7 +95,7 @@ class _ReadTwice(IterableDataset):
 
     def __iter__(self) -> Iterator[Any]:
         states = [(generator, generator.get_state()) for generator in host_generators().values()]
-        first = []
+        first: list[Any] = []
         for row in self.dataset:
             if len(first) < fingerprints.PROBED:
                 first.append(fingerprints.signature(row))

@@ -19,6 +19,9 @@ _Environ: Any = type(os.environ)
 # The package is loaded under two names, so the list of Readers is kept in this attribute of os.environ.
 _READERS = "_ringrun_readers"
 
+# Iterating over the environment yields these very objects, so that a copy of all variables does not count as reading.
+_LISTED = {name: name.encode().decode() for name in WORLD_SIZES}
+
 
 class Reader(NamedTuple):
     """A line of the script that has read one of the WORLD_SIZES."""
@@ -32,19 +35,15 @@ class Reader(NamedTuple):
         return f"{os.path.basename(self.file)}:{self.line}"
 
 
-class _Listed(str):
-    """A name that comes from iterating over the environment. A copy of all variables does not count as reading."""
-
-
 class _WatchedEnviron(_Environ):
     plain_class = _Environ
 
     def __iter__(self) -> Iterator[str]:
-        return (_Listed(name) if name in WORLD_SIZES else name for name in super().__iter__())
+        return (_LISTED.get(name, name) for name in super().__iter__())
 
     def __getitem__(self, name: str) -> Any:
         value = super().__getitem__(name)
-        if name in WORLD_SIZES and type(name) is not _Listed and value != "1":
+        if name is not _LISTED.get(name, name) and value != "1":
             _note_reader(name, sys._getframe(1))
         return value
 

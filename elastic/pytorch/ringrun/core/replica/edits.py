@@ -42,7 +42,7 @@ def _is_power_of_two(number: int) -> bool:
 
 def _marks_of(dataset: Any) -> dict[str, Any]:
     """Returns, by its path, something that changes with each value."""
-    marks = {}
+    marks: dict[str, Any] = {}
     seen = set()
     queue = collections.deque([("dataset", dataset)])
     while queue and len(marks) < MOST_PLACES:
