@@ -168,7 +168,10 @@ class Writer(nn.Module):
     "statements",
     [
         "self.kept = rows",
-        "self.kept[:n] = rows; shift = self.kept[:n].tanh()",
+        pytest.param(
+            "self.kept[:n] = rows; shift = self.kept[:n].tanh()",
+            marks=pytest.mark.skipif(torch.__version__ < "2", reason="needs torch 2, whose modes see indexing"),
+        ),
         "self.kept[:n, :4].copy_(rows[:, :4]); shift = self.kept[:n, :4].sum(1, keepdim=True)",
         "shift = torch.sin(rows, out=self.kept[: n * (self.kept.shape[1] // 8)]) / 2",
     ],
