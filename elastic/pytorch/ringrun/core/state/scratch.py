@@ -1,7 +1,7 @@
 """Tells scratch memory from state, for a buffer that the forward pass writes, and that differs between the peers.
 
 It is scratch memory if its module replaces or overwrites it, and reads nothing of it that an earlier pass has left.
-Torch 1.13 hides an assignment to an index from modes, so a buffer that is written in that way counts as state there.
+Torch 1.13 hides the assignment of a tensor to an index from modes, so a buffer that is written so counts as state there.
 """
 
 from __future__ import annotations
