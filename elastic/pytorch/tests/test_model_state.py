@@ -194,6 +194,28 @@ def test_a_buffer_that_carries_own_rows_to_the_next_pass_is_refused(statements):
     assert_refused(Run(functools.partial(train, layer=lambda _: Writer(statements))), "the buffer 1.kept [24, 8] differs")
 
 
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(nn.Module, "compile"), reason="needs torch 2")
+def test_scratch_memory_of_a_compiled_model_may_differ(script):
+    outcome = script("""
+        import torch, ringrun
+        class Layer(torch.nn.Linear):
+            def forward(self, x):
+                self.last.copy_(x.mean(0))
+                return super().forward(x)
+
+        torch.manual_seed(0)
+        model = Layer(8, 1)
+        model.register_buffer("last", torch.zeros(8), persistent=False)
+        model.compile(backend="eager")
+        replica = ringrun.Replica(model, torch.optim.SGD(model.parameters(), 0.1))
+        for x in replica.batches(torch.utils.data.DataLoader(torch.randn(32, 8), 8), steps=5):
+            if replica.backward(model(x).square().mean()):
+                replica.step()
+    """).run()
+    assert outcome.status == 0, outcome.output
+
+
 class Counted(nn.Identity):
     count = 0
 

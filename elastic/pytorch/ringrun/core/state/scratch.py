@@ -6,6 +6,8 @@ Torch 1.13 hides the assignment of a tensor to an index from modes, so a buffer 
 
 from __future__ import annotations
 
+import contextlib
+import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -34,16 +36,19 @@ class Trial(Mode):
         self._is_read = False
         self._is_replaced = False
 
-        self._hooks = []
+        self._undo = contextlib.ExitStack()
         if not type(module).__module__.startswith("torch.jit"):  # a module of TorchScript takes no hooks
-            self._hooks.append(module.register_forward_pre_hook(uncompiled(lambda *_: self.start())))
-            self._hooks.append(module.register_forward_hook(uncompiled(lambda *_: self._after_call())))
+            self._undo.enter_context(module.register_forward_pre_hook(uncompiled(lambda *_: self.start())))
+            self._undo.enter_context(module.register_forward_hook(uncompiled(lambda *_: self._after_call())))
+
+        # Compiled code would hide its operations. Stances exist since torch 2.6.
+        if "torch._dynamo" in sys.modules and hasattr(getattr(torch, "compiler", None), "set_stance"):
+            self._undo.enter_context(torch.compiler.set_stance("force_eager"))
 
     def finish(self) -> bool:
         """Returns whether the buffer has been used as scratch memory."""
         self.stop()
-        for hook in self._hooks:
-            hook.remove()
+        self._undo.close()
         return (self._is_replaced or bool(self._written)) and not self._is_read
 
     def _after_call(self) -> None:
