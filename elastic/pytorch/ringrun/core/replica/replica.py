@@ -68,20 +68,21 @@ class Replica:
         - Buffers are restored. They must be equal on all peers after the if, apart from rounding and the statistics of
           batch norm. To follow the batch, compute them from replica.sums.
         - Buffers with persistent=False, and those that appear during training, are restored too, and all peers begin
-          with the same values. A later difference gets a note if the model had such a buffer at the start. Of those that
+          with the same values. A later difference is refused if the model had such a buffer at the start. Of those that
           never change, 16 MiB are copied; the others are compared, and refused if they differ.
-        - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache. Each
-          peer has its own, and a repeated step does not undo the change.
+        - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache, and
+          a repeated step does not undo the change. It may differ in its shape, or if it is overwritten before it is read.
         - The result of get_extra_state, and other entries of state_dict(), are restored. Extra state gets a note if it
-          cannot be stored, changes in the forward pass, or differs between the peers.
-        - The structure, which is the set of modules and parameters, cannot be restored. After a change, as by pruning,
-          the peers train on with a note. A replacement or a resumed run is refused unless it has made the same change by
-          its first loss.
+          cannot be stored. It is refused if forward passes change it, or if it differs between the peers.
+        - The structure, which is the set of modules and parameters, cannot be restored. With -checkpoint a change, as
+          by pruning, is refused. Otherwise the peers train on with a note, and a replacement is refused unless it has made
+          the same change by its first loss.
 
     Spot checks:
         The peers compare their states in the first steps and at least every 100 steps, on a sample of each large tensor.
-        They compare 32 samples of the data set, and also look into objects, such as graphs and images. If these differ
-        only in some attributes, or nothing can be compared, there is a note.
+        They compare 32 samples of the data set, all rows of the tensors that these come from, and further samples after an
+        epoch. They also look into objects, such as graphs and images. If these differ only in some attributes, or nothing
+        can be compared, there is a note.
     """
 
     __module__ = "ringrun"
@@ -103,6 +104,7 @@ class Replica:
         self._awaits_backward = False
         self._is_in_job = False  # of sum, gather or save
         self._early_saves = EarlySaves()
+        self._skips = Skips([])
 
     @property
     def device(self) -> torch.device:
@@ -191,14 +193,14 @@ class Replica:
             Every peer reads the whole of an IterableDataset, and collates its own part of each batch in the script's
             process. A new peer reads from the start of the epoch; between two epochs it may read the last one again, as a
             check. The stream must yield the same rows on every reading of an epoch, and must not overwrite them. If it
-            keeps state from epoch to epoch, the run takes no newcomer, and resumes between two epochs with other batches
-            and a note.
+            keeps state from epoch to epoch, a newcomer or a resumed run is refused. With persistent_workers such a stream
+            is refused after its first epoch.
 
         Steering the data:
             Declared state may steer a sampler, a stream or a data set. Change it when replica.ends_epoch is true, since
             ringrun reads ahead: 8,192 indices of a sampler, and one batch of a stream. A declared sampler, or a declared
             attribute such as sampler.weights, may change in any update, if the sampler reads it only when an epoch begins.
-            Running workers do not see a change to their data set, but those of a new peer do, without a note. So change a
+            Running workers do not see a change to their data set, so it is refused if it alters the next rows. Change a
             data set with persistent_workers only in its set_epoch.
 
         Random numbers:
@@ -250,6 +252,7 @@ class Replica:
             raise refusal(f"weight is {stated}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
 
         self._awaits_backward = False
+        self._skips.after_forward()
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
         if not self._pieces.backward(self._piece, plain, scaled, scale, stated, Result.of(sums)):
             return False
@@ -391,7 +394,7 @@ class Replica:
         hooked = [each for each in self._optimizers if hasattr(each, "_optimizer_step_pre_hooks")]
         for optimizer in hooked:
             optimizer.register_step_pre_hook(lambda *_: session.before_step())
-        skips = Skips(hooked)
+        self._skips = skips = Skips(self._optimizers)
 
         def after_step(*_: object) -> None:
             if skips.have_all_stepped() and not session.is_torn:  # replica.step reports its end itself
@@ -410,17 +413,19 @@ class Replica:
                 self._awaits_backward = True
                 if self._scaling:
                     self._scaling.watch()
+                skips.before_forward(self.steps)
                 yield data
 
                 if self._awaits_backward:
                     raise refusal("a batch has had no replica.backward: to leave a batch out, pass weight=0")
                 if session.is_updating:
-                    skips.end_update(self.steps)
+                    skips.end_update(self.steps, self._scaling is not None and self._scaling.has_overflowed())
         except Error as error:
             session.failure = error
             raise
         finally:
             self._piece = None
+            skips.close()
             if self._scaling:
                 self._scaling.unwatch()
             if os.getpid() == script:
