@@ -112,7 +112,7 @@ ADDING_UP = {
     "penalty": lambda model, x, y, step: F.cross_entropy(model(x), y, CLASS_WEIGHTS) + penalty(model),
     "learned weight": lambda model, x, y, step: MEAN(model, x, y, step) * model[0].bias[0].exp() - model[0].bias[0],
     "annealed term": lambda model, x, y, step: MEAN(model, x, y, step) + step * 0.1 * model(x).square().mean(),
-    "masked mean": lambda model, x, y, step: torch.div(*masked(model(x), x)),
+    "masked mean": lambda model, x, y, step: torch.div(*masked(model(x), x + 0.7)),
     "checkpoint": lambda model, x, y, step: F.cross_entropy(checkpoint(model, x.requires_grad_(), use_reentrant=True), y),
 }
 
@@ -161,6 +161,26 @@ def test_a_guarded_divisor_of_few_items(shift, guard):
 
 def test_a_batch_without_labels_makes_its_update():
     assert run_as_plain(lambda model, x, y, step: F.cross_entropy(model(x), y * 0 - 100 if step == 2 else y)) == [3]
+
+
+def test_padding_that_no_probe_has_seen_keeps_its_batch_whole():
+    """All rows of the first batch have the same length. Later only the first row of a batch is long."""
+    rows = [(torch.rand(3 if i == BATCH else 2, 4, dtype=torch.float64), i % 3) for i in range(2 * BATCH)]
+
+    def collate(rows):
+        inputs, labels = zip(*rows)
+        return nn.utils.rnn.pad_sequence(inputs, batch_first=True), torch.tensor(labels)
+
+    def script(number):
+        model, optimizer = network()
+        replica = ringrun.Replica(model, optimizer)
+        for x, y in replica.batches(DataLoader(rows, BATCH, collate_fn=collate), steps=3):
+            if replica.backward(F.cross_entropy(model(x).mean(1), y)):
+                replica.step()
+        return model.state_dict()
+
+    run = Run(script)
+    assert not run.errors and distance(run.results[0], script(0)) < 1e-10
 
 
 def test_a_new_term_is_probed():

@@ -101,6 +101,9 @@ class Verdict:
             if weights is None:
                 continue
 
+            if sum(map(bool, weights)) < 2:  # a single part with items has no rows to be compared with
+                return None
+
             has_weights = True
             if _has_same_items(whole.loss, losses, weights, tolerance) and self._adds_up(whole, parts, weights, tolerance):
                 self._accept(pattern, kind, abs(whole.loss.value), size)
@@ -193,6 +196,6 @@ def _has_same_items(whole: Terms, parts: list[Terms], weights: list[float], tole
     # A term that does not grow with the rows has reduced them earlier, out of sight, as in x.mean(0).square().sum().
     counting = [part for weight, part in zip(weights, parts) if weight]
     for i, wanted in enumerate(whole.terms):
-        if len(counting) > 1 and all(part.terms[i].elements == wanted.elements for part in counting):
+        if all(part.terms[i].elements == wanted.elements for part in counting):
             return False
     return True

@@ -34,6 +34,7 @@ from .committed import Committed, CommittedRound, LoopState
 from .evaluation import Evaluation
 from .jobs import Jobs, meeting
 from .session import INSIDE_IF, UNLIKE_SUMS, Loss, Piece, Session
+from .whole_batches import SIGNATURE_BITS
 
 NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
 LAPS = 4  # how often a newcomer follows the run to a later batch before it lets the others wait
@@ -42,8 +43,6 @@ LAPS = 4  # how often a newcomer follows the run to a later batch before it lets
 # If the expected count was too small or too large by these factors, the attempt is repeated.
 MOST_WEIGHT = 8
 MOST_CORRECTION = 256
-
-SIGNATURE_BITS = 32  # of a ballot's pattern. The 16 bits above them identify the shape of the sums
 
 UNSUPPORTED = {"secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
 
@@ -264,7 +263,7 @@ class PeerSession(Session):
         # The shape of the sums is part of the identity too, since the peer ignores the pattern of a ballot without rows.
         shape = zlib.crc32(self.sums.shape.encode()) if self.sums.numbers else 0
         identity = mix_numbers(batch.digest() ^ shape, *computed.thawed)
-        pattern = (shape & 0xFFFF) << SIGNATURE_BITS | loss.signature
+        pattern = (shape & 0x1FF) << SIGNATURE_BITS | loss.signature  # it travels as a float64, so it has 53 bits
         ballot = Ballot(part.start, part.stop, self._amount, int(flags), pattern, identity, buffers.digest(computed.changed))
 
         rates = [float(group.get("lr") or 0) for group in self.declared.groups()]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -95,7 +96,20 @@ class Pieces:
 
         self._has_weighed = self._has_weighed or weight.amount > 0
         loss = Loss(scaled, value, scale=scale, sums=sums, statistics=self._statistics, **vars(weight))
-        return self._session.backward(piece, loss)
+        if not self._session.backward(piece, loss):
+            return False
+
+        # No micro-batch has had an item. One process would have a gradient of zeros, with which momentum still acts.
+        if (
+            piece.is_cut
+            and stated is None
+            and not self._session.takes_local_steps
+            and math.isnan(self._session.progress.loss)
+        ):
+            for p in self._session.model.names:
+                if p.requires_grad and p.grad is None:
+                    p.grad = torch.zeros_like(p)
+        return True
 
     def close(self) -> None:
         """Ends the loader's workers."""
@@ -129,6 +143,7 @@ class Pieces:
 
     def _serve(self, piece: Piece, upcoming: Iterator[Request], division: Division) -> Iterator[tuple[Piece, Any]]:
         data = self._reader.read(self._request(piece), upcoming)
+        self._weigher.look_at(piece, data)
         self._reseed(piece)
 
         # A peer that computes a whole batch shares nothing, but another may not know yet that batches stay whole.

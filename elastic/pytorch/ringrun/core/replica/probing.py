@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from collections.abc import Iterator
+import zlib
+from collections.abc import Iterator, Mapping
 from typing import Any, Callable
 
 import torch
@@ -51,11 +52,13 @@ class Prober:
 
     Attributes:
         is_in_trial: Whether the script has the rows of a trial.
+        ignores_padding: Whether a probe has passed although its parts had another padding than their whole.
     """
 
     def __init__(self, model: Model, layers: Layers, shares_statistics: bool) -> None:
         self.verdict = Verdict()
         self.is_in_trial = False
+        self.ignores_padding = False
         self._model = model
         self._layers = layers
         self._shares_statistics = shares_statistics
@@ -69,6 +72,7 @@ class Prober:
         is_coarse = False
         self._outcomes = []
 
+        paddings = [padding_of(data, len(rows)) for rows, data in zip(cut(piece), batches)]
         for rows, data in zip(cut(piece), batches):
             reseed()
             statistics.counts = 0
@@ -78,7 +82,9 @@ class Prober:
             counts.append(statistics.counts)
             is_coarse = is_coarse or mode.is_coarse
 
-        self._judge(is_coarse)
+        weights = self._judge(is_coarse) or []
+        if any(weight and padding != paddings[0] for weight, padding in zip(weights, paddings[1:])):
+            self.ignores_padding = True
 
         # Batch norm then sees padding, or other values that are not of a row.
         if self._shares_statistics and counts[0] != sum(counts[1:]) and not self.verdict.objection:
@@ -112,8 +118,8 @@ class Prober:
         finally:
             self.is_in_trial = False
 
-    def _judge(self, is_coarse: bool) -> None:
-        """Judges the terms that were read, and also those that were stated, which count where the loss is compiled."""
+    def _judge(self, is_coarse: bool) -> list[float] | None:
+        """Is Verdict.judge for the terms that were read, and for the stated ones, which count if the loss is compiled."""
         outcomes, self._outcomes = self._outcomes, []
         tolerance = tolerance_for(self._model, is_coarse)
         read = [Trial(each.read, each.gradients) for each in outcomes if each.read is not None]
@@ -121,12 +127,32 @@ class Prober:
 
         if len(read) < len(outcomes) and len(stated) < len(outcomes):
             self.verdict.objection = max(each.why_unknown for each in outcomes)
-        elif len(read) < len(outcomes):
-            self.verdict.judge(stated[0], stated[1:], tolerance)
-        elif self.verdict.judge(read[0], read[1:], tolerance) and len(stated) == len(outcomes):
+            return None
+        if len(read) < len(outcomes):
+            return self.verdict.judge(stated[0], stated[1:], tolerance)
+
+        weights = self.verdict.judge(read[0], read[1:], tolerance)
+        if weights and len(stated) == len(outcomes):
             other = Verdict()
             other.judge(stated[0], stated[1:], tolerance)
             self.verdict.kinds.update(other.kinds)
+        return weights
+
+
+def padding_of(data: Any, rows: int) -> int:
+    """Returns a hash of the shapes in a collated batch, without the axis of its rows."""
+    shapes = []
+    waiting = [data]
+    while waiting:
+        value = waiting.pop()
+        if isinstance(value, torch.Tensor) and not value.is_nested:
+            shape = list(value.shape)
+            if rows in shape:
+                shape.remove(rows)
+            shapes.append(shape)
+        elif isinstance(value, (Mapping, list, tuple)):
+            waiting += value.values() if isinstance(value, Mapping) else value
+    return zlib.crc32(repr(shapes).encode())
 
 
 def cut(piece: Piece) -> list[range]:

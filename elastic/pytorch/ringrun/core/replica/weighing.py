@@ -7,7 +7,7 @@ parts, so such a loss is taken as a mean over each part's rows.
 from __future__ import annotations
 
 import dataclasses
-import zlib
+from typing import Any
 
 import torch
 
@@ -15,8 +15,9 @@ from ..ballots import Flag
 from ..division.terms import Terms, Unknown, terms_of
 from ..division.weights import MEAN, SUM, Share, leading_term, share_of, without_doubt
 from ..errors import note_once
-from .probing import Prober
+from .probing import Prober, padding_of
 from .session import Piece, Session
+from .whole_batches import signature_of
 
 
 @dataclasses.dataclass
@@ -44,6 +45,7 @@ class Weigher:
         self._prober = prober
         self._has_micro_batches = has_micro_batches
         self._probed_at = -1
+        self._padding: int | None = None
         self._signature = ""  # of this peer's first micro-batch with items in the present batch
 
     def needs_probe(self, is_last_update: bool) -> bool:
@@ -54,7 +56,8 @@ class Weigher:
         steps = self._session.progress.steps
         if not self.may_keep_whole or self._probed_at == steps:
             return self.wants_probe
-        return self.wants_probe or is_last_update or steps >= self._prober.verdict.due
+        is_due = steps >= self._prober.verdict.due or self._session.whole_batches.was_repeated(steps - 1)
+        return self.wants_probe or is_last_update or is_due
 
     def after_probe(self) -> None:
         """Takes the verdict."""
@@ -64,6 +67,11 @@ class Weigher:
         verdict.begin_probe(self._probed_at)
         if self.may_keep_whole and verdict.objection:
             self._session.whole_batches.object(verdict.objection, verdict.is_late)
+
+    def look_at(self, piece: Piece, data: Any) -> None:
+        """Is called before the script gets the data of a micro-batch."""
+        is_needed = piece.is_cut and self.may_keep_whole and not self._prober.ignores_padding
+        self._padding = padding_of(data, len(piece.rows)) if is_needed else None
 
     def weigh(self, piece: Piece, loss: torch.Tensor, value: float, stated: float | None) -> Weight | None:
         """Returns the weight of a micro-batch, or None if it is to be computed again after a probe."""
@@ -89,7 +97,7 @@ class Weigher:
 
         kind = self._prober.verdict.kinds.get(terms.pattern)
         if stated == 0 or (terms.is_empty and kind != SUM):
-            return Weight(0, flags=Flag.NO_ITEMS)
+            return Weight(0, flags=Flag.NO_ITEMS, signature=signature_of("", self._padding))
         if kind is None and self._probed_at != self._session.progress.steps:
             self.wants_probe = True
             return Weight(0, flags=Flag.SPOILED)
@@ -98,7 +106,7 @@ class Weigher:
         if kind is None or share is None:
             return Weight(0, flags=Flag.WHOLE)
         weight = self._weight_of(piece, share, kind)
-        weight.signature = zlib.crc32(f"{kind == SUM} {share.signature}".encode())
+        weight.signature = signature_of(f"{kind == SUM} {share.signature}", self._padding)
         return weight
 
     def _weigh_as_asked(self, piece: Piece, loss: torch.Tensor, value: float) -> Weight | None:

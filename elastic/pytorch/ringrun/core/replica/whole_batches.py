@@ -5,10 +5,15 @@ An attempt in which they disagree is repeated, so a newcomer needs no state for 
 
 from __future__ import annotations
 
+import zlib
+
 from ..ballots import Ballot, Flag
 from ..errors import note_once, refusal
 
 FEW_REPEATS = 2  # of updates that had to be computed again as a whole. More are allowed in one update of four
+
+PADDINGS = 1 << 12
+SIGNATURE_BITS = 32 + 12
 
 REMEDY = (
     "To divide the batches anyway, pass micro_batch_size= to replica.batches: each micro-batch then has a loss of its own"
@@ -19,6 +24,12 @@ LATE = (
     "may have been wrong. Start anew with micro_batch_size= in replica.batches; the loader's batch size keeps batches "
     "whole. A run that resumes from a checkpoint keeps those updates, and tests again"
 )
+
+
+def signature_of(terms: str, padding: int | None) -> int:
+    """Returns the hashes that all parts of a batch must share. padding is None if a probe has shown it to be harmless."""
+    own_padding = 0 if padding is None else 1 + padding % (PADDINGS - 1)
+    return zlib.crc32(terms.encode()) * PADDINGS + own_padding
 
 
 class WholeBatches:
@@ -36,6 +47,10 @@ class WholeBatches:
         """Keeps all further batches whole. is_late is as in Verdict."""
         self._objection = self._objection or why
         self._is_late = self._is_late or is_late
+
+    def was_repeated(self, steps: int) -> bool:
+        """Returns whether the batch after so many updates has had to be computed again as a whole."""
+        return steps == self._step >= 0
 
     def flags_at(self, steps: int) -> Flag:
         """Returns the flags of this peer's ballot for the batch after so many updates. With any, that batch stays whole."""
@@ -76,8 +91,10 @@ class WholeBatches:
             return False
 
         # Without any items the loss is NaN, but one process would still make its update.
-        signatures = {ballot.pattern for ballot in ballots if ballot.amount}
-        are_unlike = len(signatures) > 1 or (not signatures and flags & Flag.NO_ITEMS)
+        terms = {ballot.pattern // PADDINGS for ballot in ballots if ballot.amount}
+        are_unlike = len(terms) > 1 or (not terms and flags & Flag.NO_ITEMS)
+        paddings = {ballot.pattern % PADDINGS for ballot in ballots if ballot.high > ballot.low}
+        are_unlike = are_unlike or (len(paddings) > 1 and 0 not in paddings)
         is_divided = sum(ballot.high > ballot.low for ballot in ballots) > 1
         if is_divided and (are_unlike or flags & (Flag.WHOLE | Flag.INDIVISIBLE)):
             self._repeat_whole(steps)
