@@ -96,7 +96,8 @@ class Replica:
         self.optimizer = optimizer
         self.steps = 0
 
-    def batches(self, loader, epochs=10**9, steps=None, micro_batch_size=None, seed=0):
+    def batches(self, loader, epochs=10**9, steps=None, micro_batch_size=None, seed=None):
+        seed = torch.initial_seed() if seed is None else seed
         for self.epoch in range(epochs):
             torch.manual_seed(seed + self.epoch)
             if isinstance(loader.dataset, torch.utils.data.IterableDataset):

@@ -8,7 +8,7 @@ import types
 import pytest
 import torch
 
-from ringrun.integrations.trainers.attributes import Root
+from ringrun.core.state.attributes import Root
 from ringrun.integrations.trainers.records import Recorder
 
 # Each metric counts the rows that add gets, and count returns their number.

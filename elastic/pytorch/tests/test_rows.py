@@ -11,9 +11,9 @@ from harness import TESTS
 from torch import nn
 
 from ringrun.core.model import Model
+from ringrun.core.state.attributes import Root
+from ringrun.core.state.carried import Carried
 from ringrun.integrations.trainers import merging, rows, terms, wrapping
-from ringrun.integrations.trainers.attributes import Root
-from ringrun.integrations.trainers.carried import Carried
 from ringrun.integrations.trainers.records import Recorder
 
 pytestmark = pytest.mark.skipif(torch.__version__ < "2.2", reason="needs torch 2")

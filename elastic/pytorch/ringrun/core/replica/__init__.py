@@ -6,6 +6,8 @@ The files:
     pieces, reader            its micro-batches, and loading their rows
     halves                    why their size matters, for ringrun check
     training_order            how a new process reaches the run's batch
+    seeding                   the seed of the run
+    loop_variables            the script's variables, for a new process
     session, peer_session     its updates, alone and in a run
     local_session, roll_call  its rounds with -local, and agreeing on their ends
     accumulation              a gradient that stays in this process

@@ -13,8 +13,10 @@ from ..answers import Answer
 from ..buffers import Buffers, BufferValues, assign
 from ..fingerprints import Fingerprint
 from ..model import is_same
+from ..state.changed_settings import ChangedSettings
 from ..state.declared import Declared
-from ..state.first_values import FirstValues
+from .loop_variables import LoopVariables
+from .seeding import SeededOrder
 from .session import Progress
 
 # The attributes of Progress, by their keys in a checkpoint.
@@ -47,7 +49,7 @@ class LoopState(Protocol):
         """Is the reverse of dump."""
 
     def options(self) -> dict[str, Any]:
-        """Returns its schedulers and dicts of options, by name. The loop calls finish_resuming when they are loaded."""
+        """Returns its objects with a state_dict, by name. The loop calls finish_resuming when they are loaded."""
 
     def first_step(self) -> int:
         """Returns the number of updates that the loop has loaded from a checkpoint of its own."""
@@ -62,13 +64,16 @@ class Committed:
         data: The fingerprint of this peer's data set. It is set when the peer is about to enter the run.
         start: Is set during an attempt.
         final: The common part and the annex, once the script has left its loop and may change anything.
+        order, variables: Those of a Replica. A loop of a framework has its seed and its variables in its own state.
     """
 
     def __init__(self, declared: Declared, buffers: Buffers, progress: Progress, loop: LoopState | None) -> None:
         self.data: Fingerprint | None = None
         self.start: Start | None = None
         self.final: tuple[serial.Pieces, serial.Pieces] | None = None
-        self.first_values = FirstValues()
+        self.first_values = ChangedSettings(declared)
+        self.order: SeededOrder | None = None
+        self.variables: LoopVariables | None = None
 
         self._declared = declared
         self._model = declared.model
@@ -110,6 +115,9 @@ class Committed:
         """Takes the rest of a state whose weights the peer has loaded."""
         self.start = None
         saved = serial.loads(annex) if annex else {}
+        if annex and self.order is not None:  # a declared sampler must begin its first epoch before it is loaded
+            self.order.take_seed(saved.get("seed", 0))  # older checkpoints lack it, and their default was 0
+
         supplement = saved.get("supplement")  # older checkpoints lack it
         if supplement is not None:
             self._declared.supplement.before_load(supplement)
@@ -126,7 +134,10 @@ class Committed:
         self._progress.room_for_sums = saved.get("room_for_sums", 0)  # older checkpoints lack it
         self._load_buffers(BufferValues(*saved["buffers"]), saved.get("retyped", []))
         if supplement is not None:
-            self._declared.supplement.load(supplement, with_caches=self._loop is not None, has_trained=saved["steps"] > 0)
+            has_attributes = self._loop is not None or "variables" in saved
+            self._declared.supplement.load(supplement, with_caches=has_attributes, has_trained=saved["steps"] > 0)
+        if self.variables is not None and "variables" in saved:
+            self.variables.load(bytes(serial.bytes_of(saved["variables"])))
         if self._loop is not None:
             self._loop.load(bytes(serial.bytes_of(saved["loop"])))
         if not self._progress.steps:
@@ -193,7 +204,7 @@ class Committed:
         annex["buffers"] = values.vectors, changed
         annex["room_for_sums"] = self._progress.room_for_sums
         annex["retyped"] = [i for i, value in changed.items() if value.dtype != self._first_types[i]]
-        annex["supplement"] = self._declared.supplement.dump(with_caches=self._loop is not None)
+        annex["supplement"] = self._declared.supplement.dump(with_caches=True)
         annex["data"] = self.data.fields if self.data else {}
         annex["first_values"] = self.first_values.stored
         annex["order"] = self._progress.order
@@ -203,6 +214,10 @@ class Committed:
             annex["on_device"] = serial.numbers_on_device(self._declared.dump().tensors)
         if self._loop is not None:
             annex["loop"] = torch.frombuffer(bytearray(self._loop.dump()), dtype=torch.uint8)
+        if self.order is not None:
+            annex["seed"] = self.order.seed
+        if self.variables is not None and (packed := self.variables.dump()):
+            annex["variables"] = torch.frombuffer(bytearray(packed), dtype=torch.uint8)
         return annex
 
     def before_load(self, common: serial.Unpacked) -> None:

@@ -33,6 +33,8 @@ from . import gathering, salvage
 from .committed import Committed, CommittedRound, LoopState
 from .evaluation import Evaluation
 from .jobs import Jobs, meeting
+from .loop_variables import LoopVariables
+from .seeding import SeededOrder
 from .session import INSIDE_IF, UNLIKE_SUMS, Loss, Piece, Session
 
 NOTICE_EVERY = 0.05  # seconds between two reports of the progress, for newcomers
@@ -59,6 +61,7 @@ class PeerSession(Session):
     Attributes:
         reports: Those in the Losses of this update, by rank.
         jobs: The collectives of an update.
+        settings: What a resumed script has changed.
         accepts_reports: Is called on all peers when reports is set. If it returns False, the attempt is repeated.
         how_to_agree: The advice for a value that differs between the peers.
         why_unshared: The likely causes of an update that has not gone through step.
@@ -106,7 +109,8 @@ class PeerSession(Session):
         self._last_outlines: Outlines | None = None  # likewise
         self._earlier_error = getattr(sys, "last_value", None)
 
-        self._committed.first_values.begin(self._objects, loop.first_step() if loop else 0, length)
+        self.settings = self._committed.first_values
+        self.settings.begin(self._objects, loop.first_step() if loop else 0, length)
         layout = self._stepper.lay_out()
         atexit.register(self.leave)
         answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True, lockstep=self.takes_local_steps)
@@ -114,6 +118,13 @@ class PeerSession(Session):
         self._is_first = not answer.get("rank")
         self.jobs = Jobs(self._link)
         self._signals.catch_sigterm()
+
+    def carry(self, order: SeededOrder, variables: LoopVariables) -> None:
+        """Makes the seed and the variables of a Replica part of the state. It is called before enter."""
+        self._committed.order = order
+        self._committed.variables = variables
+        self.settings.note_seed(order.script_seed)
+        variables.compare = self.settings.compare_variables
 
     def enter(self, order: Order) -> None:
         for field, option in UNSUPPORTED.items():
@@ -152,7 +163,9 @@ class PeerSession(Session):
         """Compares the settings of this start with those of the run, if it has just resumed from a checkpoint."""
         if self._is_resuming:
             self._is_resuming = False
-            self._committed.first_values.resume(is_reporter=self._is_first)
+            was_torn, self.is_torn = self.is_torn, True  # a refusal must leave the checkpoint as it is
+            self.settings.resume(is_reporter=self._is_first)
+            self.is_torn = was_torn
 
     def _objects(self) -> dict[str, Any]:
         of_loop = self._loop.options() if self._loop else {}
@@ -166,6 +179,8 @@ class PeerSession(Session):
             position = tuple(place.get("position", reached))
             if position <= reached:
                 return
+            if self._committed.order is not None:
+                self._committed.order.take_seed(place.get("seed", 0))
             order.approach(*position)
             reached = position
 
@@ -222,6 +237,8 @@ class PeerSession(Session):
             self._signals.claim_ctrl_c()
             position = (0, 0) if is_last else (self.progress.epoch, self.progress.index)
             self._link.extra["place"] = {"steps": self.progress.steps, "position": position, "saved": self._saved_in}
+            if self._committed.order is not None:
+                self._link.extra["place"]["seed"] = self._committed.order.seed
 
     def _accumulate(self, piece: Piece, loss: Loss) -> float | None:
         batch = piece.batch

@@ -12,7 +12,7 @@ import torch
 from torch.optim import Optimizer
 from torch.utils.data import DataLoader
 
-from .. import compatibility, devices, rounds, world
+from .. import compatibility, devices, opacus, rounds, world
 from ..environment import check_accelerate, find_ringrun
 from ..errors import Error, refusal, whole_number
 from ..model import Model
@@ -24,13 +24,14 @@ from . import gathering, halves
 from .early_saves import EarlySaves
 from .evaluation import Evaluation
 from .local_session import LocalSession
+from .loop_variables import LoopVariables
 from .peer_session import PeerSession
 from .pieces import Pieces, Schedule
 from .reader import Reader, reseed
 from .scaling import Scaling
+from .seeding import ScriptSeed, SeededOrder
 from .session import INSIDE_IF, LoneSession, Loss, Piece, Progress, Session
 from .skips import Skips
-from .training_order import TrainingOrder
 
 ONE_LOOP = "a Replica has one loop over replica.batches: pass epochs= to it, and test replica.ends_epoch"
 
@@ -44,8 +45,9 @@ class Replica:
                 replica.step(max_grad_norm=1.0)
                 scheduler.step()
 
-    Declare what training changes, and change it only inside the if. The code before the if may be repeated. Without a
-    launcher the script trains alone.
+    Declare the objects with a state_dict that training changes. The script's plain variables, and the attributes of its own
+    objects, reach a new process without that. Change all of these only inside the if, since the code before the if may be
+    repeated. Without a launcher the script trains alone.
 
     With ringrun -local K, each peer updates with the gradient of its own rows. So inside the if, p.grad, the weights, the
     statistics of batch norm and the optimizer's moments are this peer's own, while all properties of the Replica stay equal
@@ -56,13 +58,13 @@ class Replica:
     Args:
         model: The module to train. Put several into a ModuleList.
         optimizer: An optimizer, or a list of them.
-        **state: All else that training changes: objects with state_dict and load_state_dict, or dicts. They go into
+        **state: Objects with state_dict and load_state_dict that training changes, or dicts. They go into
             checkpoints and to peers that join, and must stay equal on all peers. They may hold numbers, strings, bytes,
             tensors and numpy arrays, in lists, tuples, sets, deques and dicts. Tensors keep their memory format, and a view
             within another tensor stays its view.
 
     Raises:
-        Error: If an argument is of another kind.
+        Error: If an argument is of another kind, or belongs to Opacus.
 
     What belongs to the model, here and with ringrun -elastic:
         - The training mode, and which parameters are frozen, are restored.
@@ -72,7 +74,7 @@ class Replica:
           with the same values. A later difference gets a note if the model had such a buffer at the start. Of those that
           never change, 16 MiB are copied; the others are compared, and refused if they differ.
         - If the forward pass changes such a buffer, as with a rotary table or a causal mask, it counts as a cache. Each
-          peer has its own, and a repeated step does not undo the change.
+          peer has its own, a new process gets a copy, and a repeated step does not undo the change.
         - The result of get_extra_state, and other entries of state_dict(), are restored. Extra state gets a note if it
           cannot be stored, changes in the forward pass, or differs between the peers.
         - The structure, which is the set of modules and parameters, cannot be restored. After a change, as by pruning,
@@ -97,6 +99,8 @@ class Replica:
         self._state = state
         self._scaling = Scaling.among(state.values())
         self._seed = 0
+        self._script_seed = ScriptSeed()
+        self._variables: LoopVariables | None = None
         self._session: Session | None = None
         self._progress = Progress()
         self._piece: Piece | None = None
@@ -152,7 +156,7 @@ class Replica:
         epochs: int | None = None,
         steps: int | None = None,
         micro_batch_size: int | None = None,
-        seed: int = 0,
+        seed: int | None = None,
         average_buffers: bool = False,
     ) -> Iterator[Any]:
         """Joins the run, loads its state, and returns this peer's micro-batches from the run's position on.
@@ -166,7 +170,8 @@ class Replica:
             steps: The number of updates of the whole run.
             micro_batch_size: The most rows that are computed at once. Batches are cut at its multiples, so the result
                 does not depend on the number of peers even with dropout. By default each peer gets one piece.
-            seed: Determines the order of the data, and the global random numbers in the loop.
+            seed: Determines the order of the data, and the global random numbers in the loop. The default is
+                torch.initial_seed() of the run's first peer, which torch.manual_seed sets. New processes get that seed.
             average_buffers: Averages buffers that differ between peers after the forward pass. By default only the
                 statistics of batch norm may differ.
 
@@ -204,17 +209,20 @@ class Replica:
         """
         if self._session is not None:
             raise refusal(ONE_LOOP)
-        schedule = _schedule(epochs, steps, micro_batch_size, seed)
-        order = TrainingOrder(loader, schedule.seed, self._state)
+        schedule = _schedule(epochs, steps, micro_batch_size, 0 if seed is None else seed)
+        order = SeededOrder(loader, schedule.seed, self._state, self._script_seed.read() if seed is None else None)
 
-        self._seed = schedule.seed
         self._session = session = self._open(schedule, average_buffers)
         self._progress = session.progress
+        self._variables = LoopVariables(session, order.data())
+        if isinstance(session, PeerSession):
+            session.carry(order, self._variables)
         session.enter(order)
+        self._seed = schedule.seed = order.settle()
         self._early_saves.settle(has_run_begun=self.steps > 0)
 
         pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
-        return Batches(self._loop(session, pieces, self._watch_steps(session)))
+        return Batches(self._variables.around(self._loop(session, pieces, self._watch_steps(session))))
 
     def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None) -> bool:
         """Adds the gradient of a micro-batch. Call it once for each; no zero_grad is needed.
@@ -244,6 +252,8 @@ class Replica:
         if not 0 <= amount < math.inf:
             raise refusal(f"weight is {amount}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
 
+        if self._variables is not None:
+            self._variables.end_forward()
         self._awaits_backward = False
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
         counted = Loss(scaled, plain.item(), amount if self._piece.rows else 0.0, scale, sums=Result.of(sums))
@@ -438,7 +448,8 @@ class Replica:
             yield session if is_shared else None
         finally:
             self._is_in_job = was_in_job
-            reseed(seed)
+            with self._script_seed.kept():
+                reseed(seed)
 
 
 class Batches:
@@ -469,6 +480,7 @@ def _check_parts(model: Any, optimizers: list[Any]) -> None:
         if isinstance(each, torch.optim.LBFGS):
             raise refusal(NO_LBFGS)
 
+    opacus.refuse(model.parameters(), optimizers)
     world.refuse_sharded(model)
     for module in model.modules():
         if isinstance(module, torch.nn.parallel.DistributedDataParallel):

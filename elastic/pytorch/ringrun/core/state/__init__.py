@@ -6,6 +6,11 @@ The files:
     supplement                   what travels beside that state, such as strides and ties
     unlisted, extras, inventory  non-persistent buffers, extra state, and changes of the model's structure
     first_values, options        what a resumed script has changed, and the options that are compared for that
+    changed_settings, literals   what becomes of those changes, and telling a setting from a time or a random number
+    carried, watch               the undeclared variables and attributes that training has changed, and finding them
+    attributes, variables        the places of the script's objects, within and outside of their __dict__
+    objects, packing             the values of those places as JSON and tensors, and as bytes
+    loading, metrics             what the loading of data changes, and the counts of torchmetrics
     schedules                    following a schedule of another length after resuming
     outlines                     how the states of two peers differ
 """

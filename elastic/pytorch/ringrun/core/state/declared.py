@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch.optim import Optimizer
 
-from .. import optimizers, serial, transfers
+from .. import opacus, optimizers, serial, transfers
 from ..buffers import Norm
 from ..devices import GradScaler
 from ..errors import refusal
@@ -46,6 +46,7 @@ class Declared:
     """
 
     def __init__(self, model: Model, given: list[Optimizer], objects: dict[str, Any]) -> None:
+        opacus.refuse(model.names, given)
         self.model = model
         self.optimizers = given
         self._objects = dict(sorted(objects.items()))
@@ -67,6 +68,10 @@ class Declared:
         for optimizer in self.optimizers:
             found += optimizer.param_groups
         return found
+
+    def objects(self) -> dict[str, Any]:
+        """Returns the named objects."""
+        return dict(self._objects)
 
     def schedulers(self) -> dict[str, Any]:
         """Returns the named objects that are schedulers."""

@@ -4,8 +4,8 @@ A state mixes settings with progress, and loading replaces both. The loaded stat
 since training may change any value too. So the state also has the values with which the run began. A schedule that begins
 with another length is followed, and a note names each other option that the checkpoint replaces.
 
-Only the options of optimizers and schedulers are compared, and the patience of Lightning's EarlyStopping. Any other state
-may begin with a time, a path or a random number, and nothing tells those from a setting.
+That is all for ringrun.join, which compares only the options of optimizers and schedulers. Replica and -elastic use the
+subclass in changed_settings.py.
 """
 
 from __future__ import annotations
@@ -33,11 +33,17 @@ class Record(TypedDict, total=False):
         command: A hash of what is known to decide the length of the run.
         place: Shows how far the script has come by loading a checkpoint of its own.
         parts: The options of each object, by its name.
+        seed, draws, weights, tensors, names: See ChangedSettings.
     """
 
     command: int
     place: list[int]
     parts: dict[str, Options]
+    seed: int
+    draws: int
+    weights: list[list[float]]
+    tensors: dict[str, Any]
+    names: dict[str, list[str]]
 
 
 class FirstValues:

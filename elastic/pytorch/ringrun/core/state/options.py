@@ -42,6 +42,51 @@ def are_alike(a: Any, b: Any) -> bool:
     return bool(a == b or not (a or b))  # some defaults of torch have changed from False to None
 
 
+def set_options(owner: Any, wanted: Options) -> None:
+    """Is the reverse of options_of, for some paths."""
+    if isinstance(owner, dict):
+        _with_options(owner, "", wanted)
+        return
+    if not isinstance(owner, Optimizer):
+        owner.load_state_dict(_with_options(owner.state_dict(), "", wanted))
+        return
+
+    for i, group in enumerate(owner.param_groups):
+        path = f".param_groups[{i}]"
+        own = dict(wanted)
+        if f"{path}.lr" in own and "initial_lr" in group:  # the schedule stays at its fraction of the first rate
+            fraction = float(group["lr"] / group["initial_lr"]) if group["initial_lr"] else 1.0
+            own[f"{path}.initial_lr"] = own[f"{path}.lr"]
+            own[f"{path}.lr"] *= fraction
+        _with_options(group, path, own)
+
+
+def _with_options(value: Any, path: str, wanted: Options) -> Any:
+    """Returns a value with the wanted options. Dicts and lists are changed in place."""
+    if path in wanted:
+        return _as_type_of(value, wanted[path])
+    if not any(each.startswith(path) for each in wanted):
+        return value
+
+    if isinstance(value, dict):
+        for key, item in list(value.items()):
+            value[key] = _with_options(item, f"{path}[{key}]" if type(key) is int else f"{path}.{key}", wanted)
+    elif type(value) in (list, tuple):
+        return _as_type_of(value, [_with_options(item, f"{path}[{i}]", wanted) for i, item in enumerate(value)])
+    return value
+
+
+def _as_type_of(old: Any, new: Any) -> Any:
+    if isinstance(new, list) and isinstance(old, list):
+        old[:] = map(_as_type_of, old, new) if len(old) == len(new) else new
+        return old
+    if isinstance(new, list) and type(old) in (tuple, collections.Counter):
+        return type(old)(new)
+    if isinstance(new, (int, float)) and serial.is_tensor(old):
+        return old.new_tensor(new)
+    return new
+
+
 def _collect(value: Any, path: str, found: Options, depth: int = DEPTH) -> None:
     if isinstance(value, collections.Counter):  # the milestones of a scheduler
         value = list(value.keys())

@@ -8,13 +8,13 @@ For all frameworks:
 
     startup, launch       finding the framework, and how this worker was started
     driver, wrapping      what a framework's driver provides, and standing in for its methods
-    run, carried          a peer's part in the run, and the script's attributes for a newcomer
+    run                   a peer's part in the run
     settings              comparing the arguments of the workers
     feed                  the batches, in the order of one process
     division, evaluation  dividing an update, and an evaluation
     rows, terms, merging  whether a batch may be cut into rows, the terms of its loss, and joining the parts' records
-    records, attributes   what a step does besides its gradient, and the changes to the script's objects
-    reach, variables      the objects of any library that a step can change, and their state outside of attributes
+    records               what a step does besides its gradient
+    reach                 the objects of any library that a step can change
     metrics               the objects of torchmetrics
     files, ending         folders that only some peers share, and the rest of the script
     values                nested values as bytes, and their rows

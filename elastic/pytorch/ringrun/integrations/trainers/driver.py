@@ -7,12 +7,12 @@ from typing import Any, Protocol
 
 import torch
 
-from . import attributes
-from .attributes import Root, Roots
+from ...core.state import attributes
+from ...core.state.attributes import Root, Roots
+from ...core.state.variables import is_script_code, is_unwatched, script_variables_of
 from .metrics import metrics_of
 from .reach import is_watched
 from .settings import Settings
-from .variables import is_unwatched
 
 
 class Driver(Protocol):
@@ -86,7 +86,28 @@ def roots_of(setup: Setup) -> tuple[Roots, Roots]:
     owners = [setup.owner, *setup.model.modules()]
     everything = {"the model": Root({"itself": setup.model}), **of_steps, **others}  # the model has metrics
     everything.update(attributes.globals_of([*owners, *setup.helpers.values()]))
+    everything.update(_closures([*owners, *setup.helpers.values()], setup))
     return {**of_steps, **attributes.globals_of(owners), **_further_roots(setup, of_steps)}, everything
+
+
+def known_objects(setup: Setup) -> list[Any]:
+    """Returns the objects that every process has, and whose state_dict travels without Carried."""
+    helpers = [*setup.declared.values(), *setup.helpers.values()]
+    return [*setup.model.modules(), *setup.model.parameters(), setup.optimizer, setup.owner, *helpers]
+
+
+def _closures(owners: list[Any], setup: Setup) -> Roots:
+    """Returns the closures, class attributes and global variables that the script's hooks reach through its functions."""
+    users = {f"the variables of {name}": type(each) for name, each in attributes.by_class(_one_of_each(owners)).items()}
+    users.update((f"the variables of {name}", each) for name, each in setup.functions.items())
+    for name, module in setup.model.named_modules(prefix="model"):
+        for i, hook in enumerate([*module._forward_pre_hooks.values(), *module._forward_hooks.values()]):
+            users[f"the variables of hook {i} of {name}"] = hook
+    return {name: Root(script_variables_of(each)) for name, each in users.items() if is_script_code(each)}
+
+
+def _one_of_each(owners: list[Any]) -> list[Any]:
+    return list({type(each): each for each in owners}.values())
 
 
 def _further_roots(setup: Setup, known: Roots) -> Roots:

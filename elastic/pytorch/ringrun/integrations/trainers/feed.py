@@ -15,6 +15,7 @@ from ...core.errors import refusal
 from ...core.order import ROOM, STATELESS, Batch, Order
 from ...core.replica.reader import Reader, Request
 from ...core.seeds import Generator, mix
+from ...core.state.loading import data_sets_in
 from . import values
 
 
@@ -83,6 +84,10 @@ class Feed(Order):
         if loader.generator is not None:
             own = loader.generator
             self._generators.insert(-1, Generator(own.get_state, own.set_state, own.manual_seed))
+
+    def data_sets(self) -> list[Any]:
+        """Returns the loader's data set, and those that it wraps."""
+        return data_sets_in(self._loader.dataset)
 
     def random_states(self) -> list[Any]:
         """Returns the states of the global generators, and of the loader's."""

@@ -21,8 +21,8 @@ from ...core.environment import check_accelerate, has_checkpoint
 from ...core.errors import SHARDING, refusal
 from ...core.modes import Mode
 from ...core.replica.jobs import meeting
+from ...core.state.attributes import Root
 from . import launch, wrapping
-from .attributes import Root
 from .division import Work
 from .driver import Setup, roots_of
 from .evaluation import Evaluation

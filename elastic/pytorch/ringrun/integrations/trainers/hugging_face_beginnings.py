@@ -9,8 +9,9 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
-from . import attributes, values
-from .attributes import Place, Roots, Snapshot
+from ...core.state import attributes
+from ...core.state.attributes import Place, Roots, Snapshot
+from . import values
 
 # The types of the values that are carried from each event on. The texts and flags of on_train_begin usually describe
 # the files and loggers of one process.

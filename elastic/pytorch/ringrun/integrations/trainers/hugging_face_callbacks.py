@@ -8,7 +8,7 @@ from typing import Any, Callable
 from transformers.trainer_callback import ExportableState, PrinterCallback, ProgressCallback, TrainerCallback
 
 from ...core.errors import note
-from .attributes import by_class
+from ...core.state.attributes import by_class
 from .wrapping import overrides
 
 CONSOLE = (PrinterCallback, ProgressCallback)

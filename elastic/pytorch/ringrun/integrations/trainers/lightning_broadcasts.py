@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from . import attributes, values
+from ...core.state import attributes
+from . import values
 
 
 class EarlyBroadcasts:

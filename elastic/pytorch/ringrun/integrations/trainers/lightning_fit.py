@@ -18,9 +18,10 @@ from ...core.model import is_same, parameters_of
 from ...core.replica.jobs import meeting, turn
 from ...core.replica.reader import reseed
 from ...core.seeds import seeded
+from ...core.state import attributes
+from ...core.state.attributes import Root
 from ...core.transfers import on_host
-from . import attributes, launch, lightning_checks, values
-from .attributes import Root
+from . import launch, lightning_checks, values
 from .division import Work
 from .driver import Setup
 from .evaluation import Evaluation

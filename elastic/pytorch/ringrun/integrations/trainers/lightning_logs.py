@@ -12,7 +12,7 @@ import os
 import warnings
 from typing import Any, Callable
 
-from .attributes import is_script_class
+from ...core.state.attributes import is_script_class
 from .wrapping import Wrappers
 
 Points = dict[tuple[str, int], list[float]]  # of TensorBoard, by tag and step

@@ -13,7 +13,8 @@ from typing import Any
 import torch
 
 from ...core.errors import refusal
-from . import launch, metrics
+from ...core.state import metrics
+from . import launch
 from .files import PREFIX, within
 from .lightning_broadcasts import EarlyBroadcasts, saves_config
 from .lightning_logs import Logs

@@ -17,8 +17,8 @@ import torch
 from torch.utils.data import Dataset
 
 from ...core import serial
-from .attributes import CONTAINERS, OUTSIDE, Path, Place, Root, Roots, Snapshot, is_carried_object
-from .variables import is_opaque, is_unwatched, variables_of
+from ...core.state.attributes import CONTAINERS, OUTSIDE, Path, Place, Root, Roots, Snapshot, is_carried_object
+from ...core.state.variables import is_opaque, is_unwatched, variables_of
 
 # TensorBoard's writers, and the metrics of Hugging Face's evaluate. What is added to them cannot be undone.
 SINKS = ("SummaryWriter", "EvaluationModule")

@@ -18,8 +18,9 @@ from typing import Any, Callable, Optional
 import torch
 
 from ...core.model import BatchNorm
-from . import attributes, values
-from .attributes import Path, Place, Root, Roots, Snapshot
+from ...core.state import attributes
+from ...core.state.attributes import Path, Place, Root, Roots, Snapshot
+from . import values
 from .metrics import Guard, metrics_of
 from .reach import SINKS, Reach
 from .wrapping import Wrappers

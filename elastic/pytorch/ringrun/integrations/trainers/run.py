@@ -28,12 +28,13 @@ from ...core.optimizers import NO_LBFGS, settings_of
 from ...core.replica.jobs import meeting
 from ...core.replica.peer_session import PeerSession
 from ...core.seeds import seeded
+from ...core.state.attributes import Snapshot
+from ...core.state.carried import Carried
 from ...core.state.declared import PARAMETERS, Declared
+from ...core.state.watch import is_stateful
 from . import merging, settings, values
-from .attributes import Snapshot
-from .carried import Carried
 from .division import Attempt, Work, value_of
-from .driver import Driver, Setup, roots_of
+from .driver import Driver, Setup, known_objects, roots_of
 from .ending import Ending, joining, skip_rest, skip_rest_after
 from .feed import Feed, Update
 from .files import Folders
@@ -94,7 +95,7 @@ class Run:
 
         changed_by_steps, everything = roots_of(setup)
         self.recorder = Recorder(setup.model, {**changed_by_steps, "trainer": setup.stopping}, setup.loggers)
-        self._carried = Carried(everything, [*setup.model.modules(), *setup.declared.values(), *setup.helpers.values()])
+        self._carried = Carried(everything, known_objects(setup), model.weights, feed.data_sets())
         values.dumps(driver.state_dict())  # refuses now what could not be stored later
 
         # The name makes the session refuse the checkpoint of another kind of script.
@@ -109,6 +110,7 @@ class Run:
         )
         self.session.how_to_agree = settings.SAME_VALUES
         self.session.accepts_reports = self._accepts_reports
+        self.session.settings.note_seed(self.seed)
         self.folders = Folders(self.session.jobs)
 
     def enter(self) -> None:
@@ -132,7 +134,8 @@ class Run:
             seed, states = self.agree(meeting(f"epoch {epoch}"), (self.seed, self.feed.random_states()))
             self.seed = seed
             self.feed.shuffle(epoch, states)
-        return self.feed.load(epoch, index, count, self.seed)
+        with self._carried.loading.watching(begins_epoch=not index):
+            return self.feed.load(epoch, index, count, self.seed)
 
     def compute(self, work: Work) -> None:
         """Commits the last update, and leaves the gradient of this one in p.grad.
@@ -363,9 +366,14 @@ class Run:
             self._is_fresh = True
 
     def options(self) -> dict[str, Any]:
-        """Returns the schedulers and the options in that state."""
-        patiences = {name: {"patience": each.patience} for name, each in self._setup.early_stoppers.items()}
-        return {**self._carried.schedulers(), **patiences}
+        """Returns the objects in that state whose state_dict may have settings."""
+        helpers = {name: each for name, each in self._setup.helpers.items() if is_stateful(each)}
+        return {**self._carried.objects(), **helpers, **self._setup.early_stoppers}
+
+    def _settled_objects(self) -> dict[str, Any]:
+        """Returns the objects whose state may differ from the loaded one, because a resumed script has other settings."""
+        changed = {name: each for name, each in self.options().items() if name in self.session.settings.applied}
+        return {**changed, **self._setup.declared}
 
     def first_step(self) -> int:
         """Returns the step of the framework's own checkpoint, or 0."""
@@ -376,11 +384,14 @@ class Run:
         self.target = progress.epoch, progress.index
         self._is_fresh = False
         self._has_files = False
+        self.session.is_torn = True  # a refusal must leave the checkpoint as it is
         saved = self._restore()
         self.has_ended = saved["batch"] is None
         self.session.finish_resuming()
+        self.session.settings.compare_variables(self._carried.starts)
+        self.session.is_torn = False
 
-        states = {name: each.state_dict() for name, each in self._setup.declared.items()}
+        states = {name: each.state_dict() for name, each in self._settled_objects().items()}
         self._settings = copy.deepcopy((settings_of(self._setup.optimizer), states, self._digest_of_weights()))
 
     def _restore(self) -> dict[str, Any]:
@@ -416,7 +427,7 @@ class Run:
                 )
 
             for name, state in states.items():
-                self._setup.declared[name].load_state_dict(state)
+                self._settled_objects()[name].load_state_dict(state)
             for group, saved in zip(self._setup.optimizer.param_groups, groups):
                 group.update(saved)
 

@@ -17,11 +17,11 @@ from typing import Any, Callable
 import torch
 from torch.utils.data import Dataset
 
-from ...core import devices, serial
-from ...core.errors import refusal
-from ...core.model import is_same, unequal_pairs
-from ...core.state.storable import SCALARS
-from ...core.views import View, is_script_module
+from .. import devices, serial
+from ..errors import refusal
+from ..model import is_same, unequal_pairs
+from ..views import is_script_module
+from .storable import SCALARS
 from .variables import names_in
 
 MOST_ITEMS = 1000  # the items of a larger container are compared by their identity
@@ -30,6 +30,7 @@ MOST_ELEMENTS = 1 << 20  # a larger tensor is compared by torch's count of its c
 
 SEQUENCES = (list, collections.deque)
 CONTAINERS = (dict, set, tuple, *SEQUENCES)
+MAPPINGS = (dict, MutableMapping)  # dict comes first, since its test is faster
 ABSENT = object()
 OUTSIDE = "<variables>"  # in a Path, leads from an object to the result of variables_of
 
@@ -75,7 +76,7 @@ class Place:
     def present(self) -> Any:
         """Returns the value that it has now, or ABSENT."""
         key = self.path[-1]
-        exists = key in self.holder if isinstance(self.holder, (dict, View)) else key < len(self.holder)
+        exists = key in self.holder if isinstance(self.holder, MAPPINGS) else key < len(self.holder)
         return self.holder[key] if exists else ABSENT
 
     def is_on_device(self) -> bool:
@@ -137,7 +138,7 @@ class Place:
             for _ in self.appended() or ():
                 value.pop()
         elif not torch.is_tensor(value):
-            _refill(value, self.contents)
+            refill(value, self.contents)
         elif (is_in_place or isinstance(self.holder, tuple)) and value.shape == self.contents.shape:
             with torch.inference_mode(value.is_inference()):
                 value.detach().copy_(self.contents)
@@ -153,6 +154,8 @@ class Snapshot:
     """
 
     depth = 6
+    most_copied = MOST_COPIED
+    most_elements = MOST_ELEMENTS
 
     def __init__(self, roots: Roots) -> None:
         self.places: list[Place] = []
@@ -160,7 +163,7 @@ class Snapshot:
         self._keys: list[tuple[Path, Root, set[Any]]] = []
         self._entered = {id(root.entries) for root in roots.values()}
         for name, root in roots.items():
-            self._enter((name,), root)
+            self._enter((name,), root, self.most_elements)
 
     def changes(self) -> list[Place]:
         """Returns the places that have changed since, the outer ones first."""
@@ -170,6 +173,10 @@ class Snapshot:
         unequal = set(unequal_pairs(remote))
 
         found = [place for i, place in enumerate(self.places) if (i in unequal if i in remote else place.has_changed())]
+        return found + self._added()
+
+    def _added(self) -> list[Place]:
+        found = []
         for path, root, keys in self._keys:
             added = [key for key in list(root.entries) if key not in keys and root.includes(key)]
             found += [Place((*path, key), root.entries, ABSENT) for key in added]
@@ -203,7 +210,7 @@ class Snapshot:
             self._enter_object(place)
         if isinstance(value, CONTAINERS):
             self._add_container(place, most_elements)
-        elif serial.is_numpy(value) and value.size <= MOST_ELEMENTS:
+        elif serial.is_numpy(value) and value.size <= self.most_elements:
             place.contents = value.copy()
         elif serial.is_tensor(value) and value.requires_grad and value.is_leaf:
             return
@@ -220,7 +227,7 @@ class Snapshot:
             self._enter(place.path, Root(value), most_elements)
             return
 
-        if len(value) > MOST_COPIED:
+        if len(value) > self.most_copied:
             place.contents = len(value) if self._may_refuse(place) else None
             self.unseen.append(place.name)
             return
@@ -267,7 +274,7 @@ def assign(roots: Roots, path: Path, value: Any) -> None:
     holder = find_holder(roots, path)
     own = Place(path, holder, ABSENT).present()
     if type(own) is type(value) and isinstance(own, (dict, set, *SEQUENCES)):
-        _refill(own, value)
+        refill(own, value)
     else:
         holder[path[-1]] = value
 
@@ -318,7 +325,8 @@ def _accumulates(kind: type) -> bool:
     return (is_meter and not hasattr(kind, "refresh")) or hasattr(kind, "partial_fit")
 
 
-def _refill(container: Any, contents: Any) -> None:
+def refill(container: Any, contents: Any) -> None:
+    """Replaces the contents of a container or an array."""
     if serial.is_numpy(container):
         container[...] = contents
         return

@@ -11,8 +11,8 @@ import weakref
 from collections.abc import Iterator, MutableMapping
 from typing import Any
 
-from ...core.errors import is_our_module
-from ...core.views import Addresses, View, cells_of, read, slots_in, slots_of
+from ..errors import is_our_module, is_script_file
+from ..views import Addresses, View, cells_of, is_script_module, read, slots_in, slots_of
 
 # The packages whose objects count no rows, and are not watched. Undoing a change in them could break a thread or a
 # connection. A package that is missing here only costs time.
@@ -57,6 +57,28 @@ def variables_of(value: Any) -> View:
     if issubclass(kind, (dict, list, set, tuple)) and kind.__dictoffset__:
         addresses["__dict__"] = value, _field(kind, "__dict__")
     return View(addresses)
+
+
+def script_variables_of(user: Any) -> View:
+    """Returns the variables that a function or a class of the script uses, without those of libraries."""
+    addresses = {}
+    for name, (owner, key) in _used_by(user).items():
+        if isinstance(owner, type):
+            is_own = is_script_code(owner)
+        elif type(owner) is dict:
+            is_own = "__name__" not in owner or is_script_module(owner["__name__"])
+        else:
+            is_own = True  # a cell
+        if is_own:
+            addresses[name] = owner, key
+    return View(addresses)
+
+
+def is_script_code(value: Any) -> bool:
+    """Returns whether a value is a function or a class that the user has written."""
+    if type(value) is types.FunctionType:
+        return not is_our_module(value.__globals__.get("__name__")) and is_script_file(value.__code__.co_filename)
+    return issubclass(type(value), type) and is_script_module(str(value.__module__))
 
 
 @functools.cache

@@ -1,0 +1,93 @@
+"""Tells what the loading of batches changes from what training changes.
+
+A data set fills caches and moves cursors while it is read, and a new process does that for itself. But training may also
+steer it, as by raising the level of a curriculum. Only the moment of a change shows which of the two it is.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from ..views import attributes_of
+from .attributes import ABSENT, MOST_ITEMS, Path, Roots
+from .watch import Watch
+
+# All variables are compared around so many of a process's first loads, and of those that begin an epoch.
+THOROUGH_LOADS = 2
+THOROUGH_EPOCHS = 2
+
+
+class Loading:
+    """Collects the places that change while batches are loaded. data has the attributes of the data sets and samplers.
+
+    Attributes:
+        paths: Those places.
+    """
+
+    def __init__(self, watch: Watch, data: Roots) -> None:
+        self.paths: set[Path] = set()
+        self._watch = watch
+        self._data = data
+        self._loads = 0
+        self._epochs = 0
+        self._attributes: dict[str, dict[str, Any]] | None = None  # of data, when this load began
+        self._changed: set[Path] | None = None  # all changes at that time, if this load is compared thoroughly
+
+    def covers(self, path: Path) -> bool:
+        """Returns whether a place belongs to the loading."""
+        return bool(self.paths) and any(path[:length] in self.paths for length in range(2, len(path) + 1))
+
+    @contextlib.contextmanager
+    def watching(self, begins_epoch: bool) -> Iterator[None]:
+        """Surrounds a load."""
+        self._loads += 1
+        is_thorough = self._loads <= THOROUGH_LOADS
+        if begins_epoch and not is_thorough:
+            self._epochs += 1
+            is_thorough = self._epochs <= THOROUGH_EPOCHS
+
+        self._begin(is_thorough)
+        try:
+            yield
+        finally:
+            self._end()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Surrounds the reading or the replacing of the state, which may come within a load."""
+        is_loading, is_thorough = self._attributes is not None, self._changed is not None
+        self._end()
+        yield
+        if is_loading:
+            self._begin(is_thorough)
+
+    def _begin(self, is_thorough: bool) -> None:
+        self._attributes = {name: dict(root.entries) for name, root in self._data.items()}
+        self._changed = self._changed_paths() if is_thorough else None
+
+    def _end(self) -> None:
+        for name, before in (self._attributes or {}).items():
+            present = self._data[name].entries
+            self.paths.update((name, key) for key, value in present.items() if before.get(key, ABSENT) is not value)
+
+        # A cache that has got one item will get others.
+        for path in self._changed_paths() - self._changed if self._changed is not None else ():
+            self.paths.add(path[:-1] if path[:-1] in self._watch.dicts else path)
+        self._attributes = self._changed = None
+
+    def _changed_paths(self) -> set[Path]:
+        return {place.path for place in [*self._watch.rebound(), *self._watch.mutated()]}
+
+
+def data_sets_in(dataset: Any) -> list[Any]:
+    """Returns a data set, and those that it wraps as Subset and ConcatDataset do."""
+    found = [dataset]
+    for each in found:
+        attributes = attributes_of(each)
+        parts = attributes.get("datasets")
+        for inner in [attributes.get("dataset"), *(parts if type(parts) in (list, tuple) else ())]:
+            if attributes_of(inner) and len(found) < MOST_ITEMS:
+                found.append(inner)
+    return found
