@@ -1,4 +1,4 @@
-"""A resumed run follows a new schedule, and names each other option that its checkpoint replaces."""
+"""A setting that a resumed script has changed takes effect, or is refused by name. ringrun.join only names it."""
 
 import functools
 import importlib.util
@@ -21,6 +21,8 @@ long = pytest.mark.long
 
 NOTE = "the checkpoint replaces settings"
 FOLLOWS = "follows the new schedule"
+APPLIED = "the resumed run follows the script"
+KEPT = "the resumed run keeps"
 STEPS = 4  # in an epoch
 
 
@@ -53,7 +55,10 @@ def train(number, epochs=2, schedule="", seed=None, lr=0.1, decay=0.0, betas=(0.
 
     optimizer = torch.optim.AdamW(model.parameters(), lr, betas, weight_decay=decay)
     schedulers = SCHEDULES[schedule](optimizer, epochs * STEPS) if schedule else [lr_scheduler.StepLR(optimizer, 3, gamma)]
+    if others.get("plateau"):
+        schedulers = [lr_scheduler.ReduceLROnPlateau(optimizer, patience=others["plateau"])]
     state = {"patience": others.get("patience", 100), "mode": others.get("mode", "min"), "log": []}
+    state.update(others.get("further", {}))
     if others.get("stamps"):
         state.update(began=time.time(), folder=f"runs/{time.time_ns()}", average=model[0].weight.detach().clone())
     for _ in range(others.get("loaded", 0)):  # as from a checkpoint of its own
@@ -63,16 +68,19 @@ def train(number, epochs=2, schedule="", seed=None, lr=0.1, decay=0.0, betas=(0.
 
     rates = []
     replica = ringrun.Replica(model, optimizer, state=state, **{f"scheduler{i}": x for i, x in enumerate(schedulers)})
-    for x in replica.batches(DataLoader(torch.arange(96.0).view(32, 3).sin(), 8), epochs=epochs):
+    batches = replica.batches(DataLoader(torch.arange(96.0).view(32, 3).sin(), 8), epochs=epochs)
+    first_step = replica.steps
+    for x in batches:
         if replica.backward((model(x) * model.classes).square().mean()):
             rates.append(optimizer.param_groups[0]["lr"])
             replica.step()
             state["patience"] -= 1
             for scheduler in schedulers:
-                scheduler.step()
+                scheduler.step(*[1.0] * ("plateau" in others))
             if replica.steps == 5 and "stretch" in others:
                 schedulers[0].T_max *= others["stretch"]
-    return rates
+    others.get("seen", {}).update(state, **optimizer.param_groups[0])
+    return rates[first_step:]
 
 
 @pytest.fixture
@@ -83,34 +91,63 @@ def start(capsys):
         checkpoint = earlier and earlier.checkpoints["last"]
         result = Run(functools.partial(train, **options), peers, checkpoint=checkpoint, arrivals=arrivals)
         assert not result.errors and "diverged" not in result.events
-        result.notes = [line for line in capsys.readouterr().err.splitlines() if NOTE in line or FOLLOWS in line]
+        lines = capsys.readouterr().err.splitlines()
+        result.notes = [line for line in lines if NOTE in line or FOLLOWS in line or APPLIED in line]
+        result.kept = [line for line in lines if KEPT in line]
         return result
 
     return run
 
 
+def refusal_of(earlier, **options):
+    (error,) = Run(functools.partial(train, **options), 1, checkpoint=earlier.checkpoints["last"]).errors
+    return str(error)
+
+
 @pytest.mark.versions
+@pytest.mark.parametrize("change", [{"lr": 0.5}, {"lr": 0.1234567}, {"gamma": 0.5}])
+def test_a_changed_schedule_is_followed(start, change):
+    (want,) = start(epochs=4, **change).results
+    second = start(start(stamps=True), epochs=3, stamps=True, **change)
+    assert second.results[0] == pytest.approx(want[2 * STEPS : 3 * STEPS]) and len(second.notes) == 1
+
+    third = start(second, epochs=4, stamps=True, **change)
+    assert third.results[0] == pytest.approx(want[3 * STEPS :]) and not third.notes
+
+
+@pytest.mark.versions
+def test_other_settings_take_effect(start):
+    seen = {}
+    changes = dict(decay=0.01, betas=(0.8, 0.99), mode="max", further={"new": 3})
+    second = start(start(stamps=True), epochs=3, stamps=True, seen=seen, **changes)
+    assert (seen["weight_decay"], seen["betas"], seen["mode"], seen["new"]) == (0.01, (0.8, 0.99), "max", 3)
+    assert seen["patience"] == 100 - 3 * STEPS
+    assert "optimizer.param_groups[0].weight_decay from 0 to 0.01" in second.notes[0]
+    assert not start(second, epochs=4, stamps=True, **changes).notes
+
+
+def test_a_schedule_that_cannot_be_repeated_gets_the_settings(start):
+    second = start(start(plateau=100), peers=2, arrivals=[10], epochs=3, plateau=1, lr=0.5)
+    assert second.results[0] == pytest.approx([0.5, 0.05, 0.05, 0.005])
+
+
 @pytest.mark.parametrize(
-    "change, text",
+    "seed, change, text",
     [
-        ({"lr": 0.5}, "optimizer.param_groups[0].lr = 0.1 (the script has 0.5)"),
-        ({"lr": 0.1234567}, "optimizer.param_groups[0].lr = 0.1 (the script has 0.1234567)"),
-        ({"decay": 0.01}, "optimizer.param_groups[0].weight_decay = 0 (the script has 0.01)"),
-        ({"betas": (0.8, 0.99)}, "optimizer.param_groups[0].betas = [0.9, 0.99] (the script has [0.8, 0.99])"),
-        ({"gamma": 0.5}, "scheduler0.gamma = 0.9 (the script has 0.5)"),
+        (None, {"patience": 7}, "state.patience from 100 to 7"),
+        (None, {"classes": [5.0, 0.1, 1.0]}, "the buffer classes"),
+        (1, {"scale": 3**0.5}, "the buffer table"),
     ],
 )
-def test_only_the_changed_option_is_named(start, change, text):
-    second = start(start(stamps=True), epochs=3, stamps=True, **change)
-    assert len(second.notes) == 1 and f"Training continues with {text}. To" in second.notes[0]
-
-    # The run still has its first value.
-    assert start(second, epochs=4, stamps=True, **change).notes == second.notes
-    assert not start(second, epochs=4, stamps=True).notes
+def test_a_setting_that_cannot_take_effect_is_refused(start, seed, change, text):
+    assert f"this script has changed {text} since the run began" in refusal_of(start(seed=seed), seed=seed, **change)
 
 
-def test_other_state_is_not_judged(start):
-    assert not start(start(seed=1), seed=1, patience=7, mode="max", classes=[5.0, 0.1, 1.0], scale=2).notes
+def test_times_and_random_values_are_those_of_the_run(start):
+    first, second = {}, {}
+    (note,) = start(start(stamps=True, seen=first), epochs=3, stamps=True, seen=second).kept
+    assert (first["began"], first["folder"]) == (second["began"], second["folder"])
+    assert "state.folder" in note and "the buffer projection" in note
 
 
 @pytest.mark.parametrize("seed", [None, 1])
@@ -125,7 +162,8 @@ def test_an_unchanged_script_gets_no_note(start, seed):
 def test_a_script_that_has_resumed_by_itself(start):
     first = start()
     assert not start(first, loaded=4).notes
-    assert "with optimizer.param_groups[0].lr = 0.1 (the script has 0.5). To" in start(first, loaded=4, lr=0.5).notes[0]
+    (want,) = start(epochs=3, lr=0.5).results
+    assert start(first, epochs=3, loaded=4, lr=0.5).results[0] == pytest.approx(want[2 * STEPS :])
 
 
 @pytest.mark.versions
@@ -141,9 +179,8 @@ def test_a_longer_schedule_is_followed(start, schedule):
     assert third.results[0] == pytest.approx(want[17:]) and not third.notes
 
 
-def test_a_schedule_that_ends_before_the_checkpoint_is_named(start):
-    second = start(start(schedule="one cycle"), epochs=1, schedule="one cycle")
-    assert "scheduler0.total_steps = 8 (the script has 4)" in second.notes[0]
+def test_a_schedule_that_ends_before_the_checkpoint_is_refused(start):
+    assert "scheduler0.total_steps from 8 to 4" in refusal_of(start(schedule="one cycle"), epochs=1, schedule="one cycle")
 
 
 def as_of_release(run, step, release):
@@ -192,7 +229,7 @@ def test_a_checkpoint_without_first_values(start):
     first = as_of_release(start(schedule="cosine"), "last", "0.5.0")
     second = start(first, epochs=3, schedule="cosine", patience=7)
     assert len(second.notes) == 1 and FOLLOWS in second.notes[0]
-    assert not start(second, epochs=3, schedule="cosine").notes
+    assert not start(second, epochs=3, schedule="cosine", patience=7).notes
 
 
 # Real runs. Their scripts take the settings from the command line.
@@ -268,7 +305,19 @@ def test_three_starts_of_a_loop(usual, way, options, seeded):
     assert longer.count(FOLLOWS) == 1
 
     changed = "lr = 0.1 (the script has 0.5)", "eta_min = 0 (the script has 0.01)"
-    assert_notes(run("2 0.5 0.01 4 9", peers=1, more="-checkpoint-anyway"), *changed)  # nothing is left to train
+    if way == "join":
+        assert_notes(run("2 0.5 0.01 4 9", peers=1, more="-checkpoint-anyway"), *changed)  # nothing is left to train
+        return
+
+    def resume(arguments):
+        return script.run(*arguments.split(), peers=2, options=f"-checkpoint saved {options}")
+
+    finished = resume("2 0.5 0.01 4 5")
+    assert finished.status == 1 and "nothing was trained" in finished.output, finished.output
+    edited = resume("3 0.5 0.01 4 9")
+    assert edited.status == 1 and "has changed the buffer classes" in edited.output, edited.output
+    longer = resume("3 0.5 0.01 4 5")
+    assert longer.status == 0 and "last rate 0.010" in longer.output and "diverged" not in longer.output, longer.output
 
 
 FRAMEWORK = """
@@ -301,6 +350,7 @@ build(model)
 callbacks = [lightning.pytorch.callbacks.EarlyStopping("loss", patience=patience), lightning.pytorch.callbacks.Timer()]
 trainer = lightning.Trainer(max_epochs=epochs, callbacks=callbacks, enable_progress_bar=False)
 trainer.fit(model, torch.utils.data.DataLoader(points, 16))
+print("patience", callbacks[0].patience)
 """
 
 TRAINER = """
@@ -344,8 +394,14 @@ def test_three_starts_of_a_framework(tmp_path, text):
     assert_notes(longer)
     assert longer.count(FOLLOWS) == 1 and "rate 0.0500" in longer and "rate 0.0250" in longer, longer
 
-    changed = "lr = 0.1 (the script has 0.5)", "decay = 0.01 (the script has 0.02)"
-    further = "param_groups[1].lr" if text is TRAINER else "EarlyStopping.patience = 30 (the script has 40)"
-    output = run("4 0.5 0.02 40 9", peers=1, more="-checkpoint-anyway")
-    assert_notes(output, *changed, further)
-    assert FOLLOWS not in output
+    refused = elastic(tmp_path, f"{tmp_path}/own.py 5 0.1 0.01 30 9", "-checkpoint saved", 1, PEERS="0").ends(1).output
+    assert "has changed the buffer classes" in refused, refused
+
+    # The callback of Trainer counts its patience down, so that another first value cannot take effect.
+    if text is TRAINER:
+        refused = elastic(tmp_path, f"{tmp_path}/own.py 5 0.1 0.01 40 5", "-checkpoint saved", 1, PEERS="0").ends(1).output
+        assert "has changed Countdown.patience from 30 to 40" in refused, refused
+
+    output = run(f"5 0.5 0.02 {30 if text is TRAINER else 40} 5", peers=1)
+    assert "rate 0.1000" in output and "weight_decay from 0.01 to 0.02" in output, output
+    assert text is TRAINER or ("EarlyStopping.patience from 30 to 40" in output and "patience 40" in output), output

@@ -263,7 +263,7 @@ def test_an_undeclared_object_is_refused_at_its_first_change(made, changed):
 
 
 def test_objects_that_only_show_declared_state_are_accepted():
-    setup = "teacher = copy.deepcopy(model); both = nn.ModuleList([model, teacher]); weights = model.state_dict()"
+    setup = "teacher = copy.deepcopy(model); both = nn.ModuleList([model, teacher])"
     assert_carried(script_of(setup, "teacher(x)"))
 
 

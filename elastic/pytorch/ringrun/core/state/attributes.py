@@ -76,8 +76,9 @@ class Place:
     def present(self) -> Any:
         """Returns the value that it has now, or ABSENT."""
         key = self.path[-1]
-        exists = key in self.holder if isinstance(self.holder, MAPPINGS) else key < len(self.holder)
-        return self.holder[key] if exists else ABSENT
+        if isinstance(self.holder, MAPPINGS):
+            return self.holder.get(key, ABSENT)
+        return self.holder[key] if key < len(self.holder) else ABSENT
 
     def is_on_device(self) -> bool:
         """Returns whether it has the same tensor as before, whose comparison would wait for an accelerator."""
@@ -178,6 +179,8 @@ class Snapshot:
     def _added(self) -> list[Place]:
         found = []
         for path, root, keys in self._keys:
+            if keys.issuperset(root.entries):
+                continue
             added = [key for key in list(root.entries) if key not in keys and root.includes(key)]
             found += [Place((*path, key), root.entries, ABSENT) for key in added]
         return found

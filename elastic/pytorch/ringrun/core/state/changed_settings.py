@@ -165,7 +165,7 @@ class ChangedSettings(FirstValues):
         """Also counts the other options of the scheduler, and the rates of its optimizer."""
         if super()._has_changed(course, first):
             return True
-        if self._own["place"] != first["place"]:
+        if self._own["place"] != first.get("place"):
             return False
 
         paths = {course.name: course.options.keys() - lengths_in(course.options).keys()}

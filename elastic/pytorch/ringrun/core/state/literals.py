@@ -52,7 +52,7 @@ def is_time(value: Any, clocks: Any = CLOCKS) -> bool:
     """Returns whether a number may be a recent reading of a clock, in seconds or in nanoseconds."""
     if type(value) not in (int, float):
         return False
-    return any(abs(value / unit - clock()) < 24 * HOUR for clock in clocks for unit in (1, 10**9))
+    return any(abs(value / unit - clock()) < HOUR for clock in clocks for unit in (1, 10**9))
 
 
 class Timers:

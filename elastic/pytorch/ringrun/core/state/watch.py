@@ -69,11 +69,11 @@ class Watch(Snapshot):
         self._shallow = {(name,) for name in shallow or ()}
         self._marks: dict[int, tuple[Place, Any]] = {}  # for the values whose Place cannot show a change, by their ids
         super().__init__({**roots, **(shallow or {})})
+        self._named = [place for place in self.places if not isinstance(place.holder, (tuple, *SEQUENCES))]
 
     def rebound(self) -> list[Place]:
         """Returns the variables, attributes and items of dicts that have another value, or none, or are new."""
-        named = [place for place in self.places if not isinstance(place.holder, (tuple, *SEQUENCES))]
-        return [place for place in named if place.present() is not place.value and place.has_changed()] + self._added()
+        return [place for place in self._named if place.present() is not place.value and place.has_changed()] + self._added()
 
     def mutated(self) -> list[Place]:
         """Returns a place for each first value that has changed within, wherever that value is now."""
@@ -140,9 +140,8 @@ class Watch(Snapshot):
             self._entered.add(id(attributes))
 
             numbers = {key for key, value in attributes.items() if type(value) in (int, float, bool)} - OF_TORCH
-            root = (
-                Root.without(module, OF_TORCH) if is_script_class(type(module)) else Root(attributes, numbers.__contains__)
-            )
+            is_own = is_script_class(type(module))
+            root = Root.without(module, OF_TORCH) if is_own else Root(attributes, numbers.__contains__)
             self._enter((*place.path, name or OUTSIDE), root)
 
     def _enters(self, value: Any) -> bool:
@@ -155,7 +154,7 @@ class Watch(Snapshot):
         value = place.value
         if isinstance(value, type):
             bases = [base for base in reversed(value.__mro__) if is_script_code(base)]
-            outside = View({name: (base, name) for base in bases for name in vars(base) if name[:2] != "__"})
+            outside = View({name: (base, name) for base in bases for name in vars(base) if _may_hold_state(base, name)})
         elif type(value) is types.FunctionType:
             outside = View(cells_of(value))
         else:
@@ -163,7 +162,8 @@ class Watch(Snapshot):
 
         if type(value) is types.FunctionType or is_carried_object(value):
             self._enter(place.path, Root(vars(value), lambda name: name != "__wrapped__"))
-        self._enter((*place.path, OUTSIDE), Root(outside))
+        if outside or slots_of(value):
+            self._enter((*place.path, OUTSIDE), Root(outside))
 
     def _has_place(self, item: Any, path: Path) -> bool:
         return type(item) not in SCALARS
@@ -185,6 +185,14 @@ def mark_of_tensor(tensor: torch.Tensor) -> tuple[int, int]:
     """Returns numbers that change with a large tensor. Torch does not count a change through .data, so it has a sample."""
     # Tensor._version counts the changes in place. Tried with torch 1.13 and 2.16.
     return 0 if tensor.is_inference() else tensor._version, digest_of([tensor])
+
+
+def _may_hold_state(kind: type, name: str) -> bool:
+    """Returns whether an attribute of a class is a variable, or a method with a closure."""
+    value = vars(kind)[name]
+    if type(value) is types.FunctionType:
+        return bool(set(value.__code__.co_freevars) - {"__class__"})
+    return name[:2] != "__" and not hasattr(type(value), "__get__")
 
 
 def _pinned(place: Place) -> Place:
