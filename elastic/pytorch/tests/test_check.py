@@ -91,7 +91,7 @@ def test_batch_norm_passes_with_the_workers_note(tmp_path, capsys):
 @pytest.mark.long
 def test_a_fault_in_a_file_alone(tmp_path):
     (tmp_path / "best.pt").write_text("the user's model")
-    _, trials = check_case(tmp_path, "replica_wrong.py", "undeclared-best-loss")
+    _, trials = check_case(tmp_path, "replica_wrong.py", "hidden-best-loss")
     assert trials["a stop and a resume"]["files"] == ["best.pt"]
     assert "step" not in trials["a stop and a resume"]
     assert (tmp_path / "best.pt").read_text() == "the user's model"

@@ -77,9 +77,6 @@ def replaced_item():
     fit(AnnealedByItem([1.0] * 2000))
 
 
-# Wrong scripts
-
-
 def closure():
     temperature = 1.0
 
@@ -92,6 +89,37 @@ def closure():
             temperature *= 0.7
 
     fit(Annealed())
+
+
+def large_array():
+    fit(AnnealedByItem(numpy.ones(1_100_000, dtype=numpy.float32)))
+
+
+def outside_metric():
+    confusion = MulticlassConfusionMatrix(toy.CLASSES)
+
+    class Measured(Classifier):
+        def training_step(self, batch, index):
+            x, y = batch
+            logits = self(x)
+            confusion.update(logits, y)
+            return cross_entropy(logits, y)
+
+    fit(Measured())
+    Path("confusion.json").write_text(json.dumps(confusion.compute().tolist()))
+
+
+def averaged_snapshots():
+    snapshots = []
+
+    def take_snapshot(trainer, module):
+        snapshots.append(torch.nn.utils.parameters_to_vector(module.parameters()).detach())
+
+    fit(Classifier(), callbacks=[LambdaCallback(on_train_epoch_end=take_snapshot)])
+    torch.save(torch.stack(snapshots).mean(0), "average.pt")
+
+
+# Wrong scripts
 
 
 def large_container():
@@ -113,10 +141,6 @@ def huge_container():
     fit(AnnealedByItem([1.0] * 200_000))
 
 
-def large_array():
-    fit(AnnealedByItem(numpy.ones(1_100_000, dtype=numpy.float32)))
-
-
 def late_statistics():
     """The rows depend on each other only after the probe of the first update."""
 
@@ -125,32 +149,6 @@ def late_statistics():
             return self.network(x - x.mean(0) if self.current_epoch >= 2 else x)
 
     fit(Centred())
-
-
-def outside_metric():
-    """Only confusion.json is wrong: the metric is not part of the model, and counts the rows of one peer."""
-    confusion = MulticlassConfusionMatrix(toy.CLASSES)
-
-    class Measured(Classifier):
-        def training_step(self, batch, index):
-            x, y = batch
-            logits = self(x)
-            confusion.update(logits, y)
-            return cross_entropy(logits, y)
-
-    fit(Measured())
-    Path("confusion.json").write_text(json.dumps(confusion.compute().tolist()))
-
-
-def averaged_snapshots():
-    """Only average.pt is wrong: a new worker lacks the snapshots of the earlier epochs."""
-    snapshots = []
-
-    def take_snapshot(trainer, module):
-        snapshots.append(torch.nn.utils.parameters_to_vector(module.parameters()).detach())
-
-    fit(Classifier(), callbacks=[LambdaCallback(on_train_epoch_end=take_snapshot)])
-    torch.save(torch.stack(snapshots).mean(0), "average.pt")
 
 
 if __name__ == "__main__":

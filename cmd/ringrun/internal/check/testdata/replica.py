@@ -136,6 +136,23 @@ def float64_early_stopping():
     replica.save(lambda: Path("result.json").write_text(json.dumps(best)))
 
 
+def plain_variables():
+    """None of this state is declared."""
+    model = toy.mlp(nn.Dropout(0.5))
+    best = math.inf
+    losses = []
+    replica = ringrun.Replica(model, toy.sgd(model))
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+        if replica.backward(cross_entropy(model(x), y, label_smoothing=min(len(losses) / 100, 0.4))):
+            replica.step()
+            losses.append(replica.loss)
+            model[2].p *= 0.95
+            if replica.ends_epoch and (loss := toy.validate(model)) < best:
+                best = loss
+                replica.save(lambda: torch.save(model.state_dict(), "best.pt"))
+    replica.save(lambda: Path("result.json").write_text(json.dumps({"mean_loss": sum(losses) / len(losses)})))
+
+
 def ema_and_unfreezing_in_dated_folder():
     model = toy.mlp()
     optimizer = toy.sgd(model)

@@ -1,8 +1,7 @@
 """Wrong uses of ringrun.Replica, with one fault each. The argument names a case of cases.txt."""
 
-import json
 import math
-from pathlib import Path
+from collections import UserDict
 
 import torch
 from torch import nn
@@ -85,31 +84,22 @@ def token_mean_in_micro_batches():
     train_on_sentences(toy.token_loss, micro_batch_size=4)
 
 
-# State that is not declared
-
-
-def updates(model, optimizer, **state):
-    """Trains the model, and yields the replica inside the `if` of each update."""
-    replica = ringrun.Replica(model, optimizer, **state)
-    for x, y in replica.batches(toy.loader(), epochs=6):
-        if replica.backward(cross_entropy(model(x), y)):
-            replica.step()
-            yield replica
+# State within an object of a library, which ringrun does not see
 
 
 def train_with_warmup(model, bf16=False):
     """Counts the steps of a warm-up outside the state. The rate stays equal on all peers, so nothing is refused."""
     replica = ringrun.Replica(model, toy.sgd(model))
-    steps = 0
+    counts = UserDict(steps=0)
     for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
         with torch.autocast("cpu", dtype=torch.bfloat16, enabled=bf16):
-            loss = cross_entropy(model(x), y, label_smoothing=min(steps / 100, 0.4))
+            loss = cross_entropy(model(x), y, label_smoothing=min(counts["steps"] / 100, 0.4))
         if replica.backward(loss):
             replica.step()
-            steps += 1
+            counts["steps"] += 1
 
 
-def undeclared_counter():
+def hidden_counter():
     train_with_warmup(toy.mlp())
 
 
@@ -121,41 +111,16 @@ def schedule_with_bf16():
     train_with_warmup(toy.mlp(), bf16=True)
 
 
-def undeclared_dropout_rate():
-    model = toy.mlp(nn.Dropout(0.5))
-    for _ in updates(model, toy.sgd(model)):
-        model[2].p *= 0.95
-
-
-def undeclared_scheduler():
-    model = toy.mlp()
-    optimizer = toy.sgd(model)
-    scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: 0.97**step)
-    for _ in updates(model, optimizer):
-        scheduler.step()
-
-
-def undeclared_ema():
-    """Only average.pt is wrong."""
-    model = toy.mlp()
-    average = torch.optim.swa_utils.AveragedModel(model, avg_fn=lambda old, new, _: old.lerp(new, 0.05))
-    for replica in updates(model, toy.sgd(model)):
-        average.update_parameters(model)
-        if replica.ends_epoch:
-            replica.save(lambda: torch.save(average.module.state_dict(), "average.pt"))
-
-
-def undeclared_best_loss():
+def hidden_best_loss():
     """Only best.pt is wrong."""
     model = toy.mlp()
-    best = math.inf
+    best = UserDict(loss=math.inf)
     replica = ringrun.Replica(model, toy.sgd(model))
 
     def save_if_best():
-        nonlocal best
         loss = toy.validate(model)
-        if loss < best:
-            best = loss
+        if loss < best["loss"]:
+            best["loss"] = loss
             torch.save(model.state_dict(), "best.pt")
 
     for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
@@ -163,30 +128,6 @@ def undeclared_best_loss():
             replica.step()
             if replica.ends_epoch:
                 replica.save(save_if_best)
-
-
-def undeclared_patience():
-    """A run that resumes after its second epoch stops too late."""
-    model = toy.mlp()
-    best = {"loss": math.inf}
-    bad_epochs = 0
-    for replica in updates(model, toy.sgd(model), best=best):
-        if replica.ends_epoch:
-            loss = toy.validate(model)
-            bad_epochs = 0 if loss < best["loss"] else bad_epochs + 1
-            best["loss"] = min(best["loss"], loss)
-            if bad_epochs == 4:
-                break
-
-
-def json_result():
-    """Only result.json is wrong: its mean lacks the steps before a resume."""
-    model = toy.mlp()
-    losses = []
-    for replica in updates(model, toy.sgd(model)):
-        losses.append(replica.loss)
-    result = {"mean_loss": sum(losses) / len(losses)}
-    replica.save(lambda: Path("result.json").write_text(json.dumps(result)))
 
 
 if __name__ == "__main__":

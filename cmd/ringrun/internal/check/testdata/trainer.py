@@ -79,9 +79,6 @@ def dropout():
     train(dropout=0.1)
 
 
-# Wrong scripts
-
-
 class Curriculum(TrainerCallback):
     def __init__(self, data):
         self.data = data
@@ -93,6 +90,9 @@ class Curriculum(TrainerCallback):
 def changed_dataset():
     data = Sentences(toy.ROWS, seed=1, visible=2)
     train(data, callbacks=[Curriculum(data)])
+
+
+# Wrong scripts
 
 
 def deleted_output():

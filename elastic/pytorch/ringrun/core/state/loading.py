@@ -87,7 +87,7 @@ def data_sets_in(dataset: Any) -> list[Any]:
     for each in found:
         attributes = attributes_of(each)
         parts = attributes.get("datasets")
-        for inner in [attributes.get("dataset"), *(parts if type(parts) in (list, tuple) else ())]:
+        for inner in [attributes.get("dataset"), *(parts if isinstance(parts, (list, tuple)) else ())]:
             if attributes_of(inner) and len(found) < MOST_ITEMS:
                 found.append(inner)
     return found

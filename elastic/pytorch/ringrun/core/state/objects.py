@@ -168,7 +168,7 @@ class ObjectDecoder(Decoder):
         ((kind, content),) = encoded.items()
         if kind == "first":
             number, inner = content
-            self._decoded[number] = self._object(*inner["object"], number) if "object" in inner else self.decode(inner, own)
+            self._decoded[number] = self._object(number, *inner["object"]) if "object" in inner else self.decode(inner, own)
             return self._decoded[number]
         if kind == "again":
             return self._decoded.get(content, Missing("a container", "one that contains itself"))
@@ -194,7 +194,7 @@ class ObjectDecoder(Decoder):
     def _tensor(self, number: int, own: Any) -> torch.Tensor:
         return self._tensors[number]
 
-    def _object(self, module: str, name: str, attributes: dict[str, Any], number: int) -> Any:
+    def _object(self, number: int, module: str, name: str, attributes: dict[str, Any]) -> Any:
         """Returns an object without calling its class."""
         kind = self._class(module, name)
         result = None
@@ -233,9 +233,9 @@ class ObjectDecoder(Decoder):
 
 def belongs_to_process(value: Any) -> bool:
     """Returns whether a value is a file, a connection or a display, or an object of the script that has one."""
-    if is_resource(type(value)):
-        return True
-    return is_carried_object(value) and any(is_resource(type(each)) for each in vars(value).values())
+    held = vars(value).values() if is_carried_object(value) else ()
+    kinds: list[type] = [type(each) for each in (value, *held)]
+    return any(map(is_resource, kinds))
 
 
 @functools.cache

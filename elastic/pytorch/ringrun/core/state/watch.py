@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import functools
 import gc
 import itertools
 import operator
@@ -135,7 +134,7 @@ class Watch(Snapshot):
         """Enters the attributes of the script's modules, and the numbers of the others, such as the rate of a dropout."""
         for name, module in place.value.named_modules():
             attributes = vars(module)
-            if id(attributes) in self._entered or _is_metric(type(module)):
+            if id(attributes) in self._entered or _is_metric(module):
                 continue
             self._entered.add(id(attributes))
 
@@ -200,9 +199,8 @@ def _pinned(place: Place) -> Place:
     return dataclasses.replace(place, holder={place.path[-1]: place.value})
 
 
-@functools.cache
-def _is_metric(kind: type) -> bool:
-    return any(str(base.__module__).startswith("torchmetrics.") for base in kind.__mro__)
+def _is_metric(module: torch.nn.Module) -> bool:
+    return any(str(base.__module__).startswith("torchmetrics.") for base in type(module).__mro__)
 
 
 def _mark_of(value: Any) -> Any:
@@ -226,7 +224,8 @@ def _mark_of(value: Any) -> Any:
 def _parts_of(iterator: Any, depth: int = 4) -> list[Any]:
     """Returns an iterator, and those that it reads from."""
     found = [iterator]
-    if not depth or is_resource(type(iterator)):
+    kind: type = type(iterator)
+    if not depth or is_resource(kind):
         return found
 
     if isinstance(iterator, types.GeneratorType):
