@@ -2,6 +2,7 @@
 
 import argparse
 import importlib.util
+import re
 import shutil
 
 import pytest
@@ -185,11 +186,11 @@ def test_harmless_differences_are_only_named(tmp_path):
     assert "model.config.label is" in run.output and "learning_rate is 1.1" in run.output
 
 
-def test_a_resumed_run_names_the_learning_rate_that_it_ignores(tmp_path):
+def test_a_resumed_run_follows_another_learning_rate(tmp_path):
     elastic(tmp_path, "line.py usual", "-checkpoint saved", peers=1, FAULTS="3:all:stop").wait()
-    run = elastic(tmp_path, "line.py usual learning_rate=0.5", "-checkpoint saved", peers=1)
-    assert_as_plain(run, "line.py usual")
-    assert "param_groups[0].lr = 0.1 (the script has 0.5)" in run.output
+    run = elastic(tmp_path, "line.py usual learning_rate=0.5", "-checkpoint saved", peers=1).ends()
+    assert "the learning rate goes from 0.085 to 0.425" in run.output, run.output
+    assert re.findall(r"'learning_rate': '(.*?)'", run.output)[:3] == ["0.425", "0.4", "0.375"], run.output
 
 
 @long

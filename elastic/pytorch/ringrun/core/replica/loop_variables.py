@@ -94,7 +94,7 @@ class LoopVariables:
                 yield data
 
                 self._updates += session.is_updating
-                if session.is_updating and (self._is_watched(self._updates) or session.progress.index == 0):
+                if session.is_updating and (self._is_watched() or session.progress.index == 0):
                     _refuse_undeclared(carried)
             _refuse_undeclared(carried)
         except Error as error:
@@ -151,9 +151,9 @@ class LoopVariables:
             found.update({(name, key): value for key, value in list(root.entries.items()) if root.includes(key)})
         return found
 
-    def _is_watched(self, updates: int) -> bool:
+    def _is_watched(self) -> bool:
         steps = self._session.progress.steps
-        return updates <= WATCHED_STEPS or steps & (steps - 1) == 0 or steps % CHECK_EVERY == 0
+        return self._updates <= WATCHED_STEPS or steps & (steps - 1) == 0 or steps % CHECK_EVERY == 0
 
 
 def _refuse_undeclared(carried: Carried) -> None:

@@ -103,6 +103,7 @@ class Carried:
 
         self._places = {place.path: place for place in self._watch.places}
         self._references = _name_objects(known, parts or {}, self._watch.places)
+        self._paths = {id(each): path for path, each in reversed(self._references.items())}  # the first of each
         self._stateful = self._find_stateful()
         self._first_marks = self._marks()
         self._dumped: tuple[int, list[Any]] = 0, []  # the stamp of the last dump, and the values that it has withheld
@@ -166,12 +167,11 @@ class Carried:
         with self.loading.paused():
             changes = self._changes()
 
-        references = {id(each): path for path, each in reversed(self._references.items())}
-        encoder = ObjectEncoder(self._weights(), references)
+        encoder = ObjectEncoder(self._weights(), self._paths)
         entries = []
         lost = []
         for kind, place in changes:
-            if all(_is_plain(key) or id(key) in references for key in place.path):
+            if all(_is_plain(key) or id(key) in self._paths for key in place.path):
                 entries.append(self._entry(kind, place, encoder))
             else:
                 lost.append(self._places.get(place.path[:2], place).name)

@@ -170,7 +170,8 @@ class ChangedSettings(FirstValues):
 
         paths = {course.name: course.options.keys() - lengths_in(course.options).keys()}
         for name, each in self._objects().items():
-            if each is course.scheduler.optimizer:
+            # The scheduler may have a wrapper of the optimizer.
+            if isinstance(each, Optimizer) and each.param_groups is course.scheduler.optimizer.param_groups:
                 paths[name] = {path for path in self._own["parts"][name] if path.endswith(("lr", "_momentum"))}
 
         for name, compared in paths.items():

@@ -41,6 +41,15 @@ FEW_ITEMS = 16  # the items of a longer container share the room for copies
 OF_TORCH = frozenset(vars(torch.nn.Module()))  # the hooks, the parameters and the mode of a module
 
 
+@dataclasses.dataclass
+class _Marked:
+    """A value whose Place cannot show a change, with its first result of _mark_of. state is that of a generator."""
+
+    place: Place
+    mark: Any
+    state: Any
+
+
 class Watch(Snapshot):
     """A Snapshot that tells a place with another value from a value with other contents.
 
@@ -66,9 +75,10 @@ class Watch(Snapshot):
         self._excluded = set(map(id, excluded))
         self._weights = set(map(storage_of, weights))
         self._shallow = {(name,) for name in shallow or ()}
-        self._marks: dict[int, tuple[Place, Any]] = {}  # for the values whose Place cannot show a change, by their ids
+        self._marks: dict[int, _Marked] = {}  # by the ids of their values
         super().__init__({**roots, **(shallow or {})})
         self._named = [place for place in self.places if not isinstance(place.holder, (tuple, *SEQUENCES))]
+        self._copied = [(place, _pinned(place)) for place in self.places if place.contents is not None]
 
     def rebound(self) -> list[Place]:
         """Returns the variables, attributes and items of dicts that have another value, or none, or are new."""
@@ -76,17 +86,17 @@ class Watch(Snapshot):
 
     def mutated(self) -> list[Place]:
         """Returns a place for each first value that has changed within, wherever that value is now."""
-        found = {id(each.value): each for each in self.places if each.contents is not None and _pinned(each).has_changed()}
-        for place, mark in self._marks.values():
-            if id(place.value) not in found and _mark_of(place.value) != mark[0]:
-                found[id(place.value)] = place
+        found = {id(place.value): place for place, pinned in self._copied if pinned.has_changed()}
+        for identity, marked in self._marks.items():
+            if identity not in found and _mark_of(marked.place.value) != marked.mark:
+                found[identity] = marked.place
         return list(found.values())
 
     def undo_within(self, place: Place) -> bool:
         """Undoes the change of a result of mutated, and returns False if too little is known for that."""
-        _, (_, state) = self._marks.get(id(place.value), (place, (None, None)))
-        if state is not None:
-            set_generator_state(place.value, state)
+        marked = self._marks.get(id(place.value))
+        if marked is not None and marked.state is not None:
+            set_generator_state(place.value, marked.state)
             return True
 
         pinned = _pinned(place)
@@ -116,7 +126,7 @@ class Watch(Snapshot):
         super()._add(place, most_elements)
         is_copied = isinstance(place.contents, torch.Tensor) or serial.is_numpy(place.contents)
         if is_new and kind not in SCALARS and not is_copied and (mark := _mark_of(value)) is not None:
-            self._marks[id(value)] = place, (mark, generator_state(value))
+            self._marks[id(value)] = _Marked(place, mark, generator_state(value))
 
     def _add_container(self, place: Place, most_elements: int) -> None:
         value = place.value
@@ -159,7 +169,7 @@ class Watch(Snapshot):
         else:
             outside = variables_of(value) if type(value) in BOUND else View(slots_of(value))
 
-        if type(value) is types.FunctionType or is_carried_object(value):
+        if is_carried_object(value) or (type(value) is types.FunctionType and vars(value)):
             self._enter(place.path, Root(vars(value), lambda name: name != "__wrapped__"))
         if outside or slots_of(value):
             self._enter((*place.path, OUTSIDE), Root(outside))
