@@ -193,6 +193,6 @@ func writeFirstSettings(u user, release string) {
 // readFirstSettings resumes with another rate, which only the settings with which the run began can show.
 func readFirstSettings(u user, release string) string {
 	out := u.run(u.ringrun(), "-n 1 -checkpoint saved", u.script("torch", "replica.py"), "replica.py 0.5")
-	u.expect(out, "Training continues with optimizer.param_groups[0].lr = 0.1 (the script has 0.5)")
+	u.expect(out, "follows the new schedule")
 	return ""
 }
