@@ -69,8 +69,8 @@ def advance(schedulers, optimizer, state):
     edit(schedulers, optimizer, state)
 """
 
-# These differ in every start, and some look like what a person writes.
-STAMPS = "began=time.time(), number=os.getpid() % 100, name=random.SystemRandom().choice(['a', 'b', 'c'])"
+# These differ in every start. The number looks like what a person writes, so that a resumed run takes the new one.
+STAMPS = "began=time.time(), number=os.getpid() % 100, name=f'run{random.SystemRandom().random()}'"
 
 
 @dataclasses.dataclass

@@ -247,7 +247,7 @@ def train(seeds, start, steps=STEPS, can_share=False):
 
     data = TensorDataset(torch.randn(32, WIDTH, generator=torch.Generator().manual_seed(0)))
     replica = ringrun.Replica(networks, [each.optimizer for each in networks], **state)
-    for (x,) in replica.batches(DataLoader(data, 8, shuffle=True), steps=steps, micro_batch_size=4):
+    for (x,) in replica.batches(DataLoader(data, 8, shuffle=True), steps=steps, micro_batch_size=4, seed=0):
         if replica.backward(sum(each.loss(x) for each in networks)):
             replica.step()
             for network in networks:

@@ -355,6 +355,13 @@ def test_another_seed_is_refused_by_name():
     assert_trained(Run(timed, peers=1, checkpoint=first.checkpoints[3]), first.results[0])
 
 
+def test_a_seed_that_has_the_rank_in_it_is_no_change(monkeypatch):
+    first = Run(functools.partial(seeded, torch_seed=lambda _: 1337), peers=1)
+    monkeypatch.setenv("RANK", "3")
+    second = Run(functools.partial(seeded, torch_seed=lambda _: 1340), peers=1, checkpoint=first.checkpoints[3])
+    assert_trained(second, first.results[0])
+
+
 def test_opacus_is_refused():
     model = nn.Linear(3, 1)
     optimizer = torch.optim.SGD(model.parameters(), 0.1)

@@ -64,6 +64,7 @@ class ChangedSettings(FirstValues):
     Its Record also has these keys, which older checkpoints lack:
 
         seed      that of torch, unless the script has passed its own to ringrun
+        rank      RANK in the process that has had this seed
         draws     a hash of the global generators that the script has drawn from
         weights   summaries of some of the first weights
         tensors   a Sketch of each buffer and each declared tensor, by name
@@ -97,7 +98,9 @@ class ChangedSettings(FirstValues):
     def note_seed(self, seed: int | None) -> None:
         """Adds the seed that the script has given to torch, if the run follows that. It is called after begin."""
         if seed is not None:
+            rank = os.environ.get("RANK", "")
             self._own["seed"] = seed
+            self._own["rank"] = int(rank) if rank.isdigit() else 0
             self.stored = json.dumps(self._own)
 
     def resume(self, is_reporter: bool) -> None:
@@ -273,10 +276,16 @@ class ChangedSettings(FirstValues):
         if "seed" not in self._own or self._own["seed"] == first["seed"]:
             return
 
+        # A script may add its rank, or a multiple of it, to its seed.
+        ranks = self._own["rank"] - first["rank"]
+        apart = self._own["seed"] - first["seed"]
+        if apart * ranks > 0 and apart % ranks == 0:
+            return
+
         value = Versions("the seed of torch", first["seed"], first["seed"], self._own["seed"])
         if value.is_written():
             outcome.refused.append(value)
-            first["seed"] = value.own
+            first["seed"], first["rank"] = value.own, self._own["rank"]
         elif value.own < SYSTEM_SEEDS:
             outcome.kept.append(value)
 

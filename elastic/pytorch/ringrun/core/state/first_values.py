@@ -33,13 +33,14 @@ class Record(TypedDict, total=False):
         command: A hash of what is known to decide the length of the run.
         place: Shows how far the script has come by loading a checkpoint of its own.
         parts: The options of each object, by its name.
-        seed, draws, weights, tensors, names: See ChangedSettings.
+        seed, rank, draws, weights, tensors, names: See ChangedSettings.
     """
 
     command: int
     place: list[int]
     parts: dict[str, Options]
     seed: int
+    rank: int
     draws: int
     weights: list[list[float]]
     tensors: dict[str, Any]
