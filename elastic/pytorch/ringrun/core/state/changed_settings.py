@@ -152,15 +152,12 @@ class ChangedSettings(FirstValues):
 
     def _begins_afresh(self, first: Record) -> bool:
         """Returns False for a script that has loaded a checkpoint of its own, whose values are progress."""
-        has_loaded_weights = self._own["draws"] == first["draws"] and not self._has_same_weights(first)
-        return self._own["place"] == first["place"] and not has_loaded_weights
-
-    def _has_same_weights(self, first: Record) -> bool:
-        return all(map(outlines.are_close, self._own["weights"], first["weights"]))
+        return self._own["place"] == first["place"]
 
     def _repeats_draws(self, first: Record) -> bool:
         """Returns whether this start has drawn the random numbers of the run's, so that they explain no difference."""
-        return self._own["draws"] == first["draws"] and self._has_same_weights(first)
+        has_same_weights = all(map(outlines.are_close, self._own["weights"], first["weights"]))
+        return self._own["draws"] == first["draws"] and has_same_weights
 
     # Plain values.
 
@@ -213,10 +210,9 @@ class ChangedSettings(FirstValues):
             return None
 
         # A script that has resumed by itself begins with the progress of its schedule.
-        has_same_place = self._own["place"] == first["place"]
         if isinstance(owner, Optimizer) or value.name.endswith(".base_lrs"):
-            return _Outcome.APPLY if is_untouched or has_same_place else None
-        if not (has_same_place if is_scheduler(owner) else self._begins_afresh(first)):
+            return _Outcome.APPLY if is_untouched or self._begins_afresh(first) else None
+        if not self._begins_afresh(first):
             return None
 
         if not is_untouched:
