@@ -168,7 +168,10 @@ HABITS = {
 }
 
 
-@pytest.mark.parametrize("habit", HABITS)
+USUAL = ("log under two names", "record", "closure", "generators", "curriculum", "temporary object")  # for the merge tier
+
+
+@pytest.mark.parametrize("habit", [name if name in USUAL else pytest.param(name, marks=pytest.mark.long) for name in HABITS])
 def test_global_variables(habit):
     assert_carried(script_of(*HABITS[habit]))
 
@@ -203,6 +206,7 @@ def test_the_variables_of_a_caller_with_a_break():
     assert_trained(Run(longer, checkpoint=run.checkpoints["last"]), longer(0))
 
 
+@pytest.mark.long
 def test_faults_leave_the_variables_as_in_one_process():
     script = script_of(*HABITS["attribute"])
     for seed in range(3):

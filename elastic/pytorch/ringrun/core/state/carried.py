@@ -99,7 +99,7 @@ class Carried:
         self._carries_objects = carries_objects
         self._timers = literals.Timers()
         self._watch = Watch(roots, shallow, [*self._known, *data], self._known_tensors())
-        self.loading = Loading(self._watch, shallow)
+        self.loading = Loading(self._watch, shallow, list(dict.fromkeys(map(type, data))))
 
         self._places = {place.path: place for place in self._watch.places}
         self._references = _name_objects(known, parts or {}, self._watch.places)
