@@ -57,7 +57,7 @@ def plain():
     loader = shuffled()
     log = []
     for epoch in range(3):
-        torch.manual_seed(epoch)
+        torch.manual_seed(2 + epoch)
         for indices in list(loader.batch_sampler):
             optimizer.zero_grad()
             loss = loss_of(model, *loader.dataset[indices])

@@ -9,6 +9,8 @@ The files:
     statistics                batch norm over the whole batch
     training_order            how a new process reaches the run's batch
     steering, edits           a sampler, and a data set, that training changes after they were read
+    seeding                   the seed of the run
+    loop_variables            the script's variables, for a new process
     session, peer_session     its updates, alone and in a run
     local_session, roll_call  its rounds with -local, and agreeing on their ends
     accumulation              a gradient that stays in this process

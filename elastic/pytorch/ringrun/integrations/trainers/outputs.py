@@ -12,7 +12,7 @@ import functools
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NoReturn
 
-from .attributes import SEQUENCES, Path, Place
+from ...core.state.attributes import SEQUENCES, Path, Place
 
 
 class ReadError(Exception):
