@@ -68,16 +68,9 @@ def test_faults_are_exact_in_spite_of_dropout(tmp_path):
     assert trials["a stop and a resume"]["step"] == 18
 
 
-def test_micro_batches_hide_no_fault(tmp_path):
-    status, trials = check(tmp_path, CASES, "replica_wrong.py", "token-mean-in-micro-batches", options="-steps 4")
-    assert status == 1
-    assert "weight=" in trials["two peers"]["advice"]
-
-
-@pytest.mark.long
-def test_a_loss_that_compares_rows_keeps_its_micro_batches(tmp_path, capsys):
+def test_micro_batches_are_not_compared_with_whole_batches(tmp_path, capsys):
     assert check(tmp_path, CASES, "replica.py", "contrastive-in-micro-batches", options="-steps 4")[0] == 0
-    assert "micro-batches of another size" in capsys.readouterr().out
+    assert "micro-batches against whole batches" in capsys.readouterr().out
 
 
 @pytest.mark.long

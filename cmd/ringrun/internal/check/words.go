@@ -180,8 +180,8 @@ func (c *checker) adviceFor(r *run, step int) string {
 		return divided + "a decision or a count from one peer's rows; data without a seed; with ringrun.join, a loss that " +
 			"compares rows, or unmasked padding. See docs/check.md."
 	case state.IsOfScript:
-		return undeclared + "a schedule, a counter, an average, a best loss or a generator that is not declared, " +
-			"or that changes in code which runs twice for a batch. See docs/check.md."
+		return undeclared + "a schedule, a counter, an average, a best loss or a generator inside a library's object, " +
+			"or one that changes in code which runs twice for a batch. See docs/check.md."
 	}
 	return undeclared + "a learning rate, a counter, a best loss, a shuffle or a generator that was not given to Keep, " +
 		"or that changes in code which runs twice for a batch. See docs/check.md."

@@ -222,25 +222,42 @@ def batch_norm_in_micro_batches():
         torch.jit.script(model)
 
 
-def train_in_micro_batches(loss_of):
+def train_with_loss(loss_of, **options):
     model = toy.mlp()
     replica = ringrun.Replica(model, toy.sgd(model))
-    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS, micro_batch_size=4):
+    for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS, **options):
         if replica.backward(loss_of(model, x, y)):
             replica.step()
 
 
+def contrastive(**options):
+    train_with_loss(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(len(x))), **options)
+
+
+def class_weights():
+    train_with_loss(lambda model, x, y: cross_entropy(model(x), y, weight=torch.tensor([1.0, 2.0, 8.0])))
+
+
+def summed_loss_in_micro_batches():
+    train_with_loss(lambda model, x, y: cross_entropy(model(x), y, reduction="sum") / toy.BATCH_SIZE, micro_batch_size=5)
+
+
 def contrastive_in_micro_batches():
-    train_in_micro_batches(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(len(x))))
+    contrastive(micro_batch_size=4)
 
 
 def labels_for_one_size():
     """It fails with micro-batches of any other size."""
-    train_in_micro_batches(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(4)))
+    train_with_loss(lambda model, x, _: cross_entropy(model(x) @ model(x.sign()).T, torch.arange(4)), micro_batch_size=4)
 
 
 def noise_in_micro_batches():
-    train_in_micro_batches(lambda model, x, y: cross_entropy(model(x + 0.3 * torch.randn_like(x)), y))
+    train_with_loss(lambda model, x, y: cross_entropy(model(x + 0.3 * torch.randn_like(x)), y), micro_batch_size=4)
+
+
+def batch_norm():
+    model = toy.mlp(nn.BatchNorm1d(32))
+    train(model, toy.sgd(model), toy.loader())
 
 
 def numbered_folder():
