@@ -186,12 +186,19 @@ def test_scratch_memory_may_differ(statements):
     [
         "self.kept.lerp_(rows.mean(0), 0.1)",
         "self.kept = 0.9 * self.kept + rows.mean(0)",
-        "self.kept[:n] = rows; shift = self.kept.mean(0)",
-        "shift = self.kept.mean(0); self.kept.copy_(rows.mean(0))",
     ],
 )
 def test_a_buffer_that_carries_own_rows_to_the_next_pass_is_refused(statements):
     assert_refused(Run(functools.partial(train, layer=lambda _: Writer(statements))), "the buffer 1.kept [24, 8] differs")
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize(
+    "statements",
+    ["self.kept[:n] = rows; shift = self.kept.mean(0)", "shift = self.kept.mean(0); self.kept.copy_(rows.mean(0))"],
+)
+def test_a_buffer_through_which_rows_affect_each_other_keeps_batches_whole(statements):
+    assert_as_alone(functools.partial(train, layer=lambda _: Writer(statements)))
 
 
 @pytest.mark.long

@@ -50,7 +50,7 @@ def has_checkpoint() -> bool:
     return bool(folder and not _is_set("RINGRUN_CHECKPOINT_ANEW") and any(Path(folder).glob(CHECKPOINT_NAME)))
 
 
-def accepts_new_data() -> bool:
+def resumes_anyway() -> bool:
     """Returns whether the run has -checkpoint-anyway."""
     return _is_set("RINGRUN_CHECKPOINT_ANYWAY")
 

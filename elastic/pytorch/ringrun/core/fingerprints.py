@@ -16,7 +16,7 @@ from typing import Any, Callable
 import torch
 from torch.utils.data import DataLoader
 
-from .environment import accepts_new_data
+from .environment import resumes_anyway
 from .errors import note_once, refusal, script_line
 from .samples import fields_of, is_array, object_fields_of
 from .seeds import generators, seeded
@@ -198,7 +198,7 @@ def digest(fingerprints: Iterable[Fingerprint]) -> str:
 
 def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
     """Refuses data that differ from those of another peer, or of the run."""
-    if accepts_new_data():
+    if resumes_anyway():
         own = dataclasses.replace(own, fields={name: each for name, each in own.fields.items() if WHOLE not in name})
     text = difference(own, other, whose)
     if text and own.turns == other.turns:

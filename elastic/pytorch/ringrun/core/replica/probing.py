@@ -15,7 +15,7 @@ from ..division.probe import ROWS_INTERACT, Trial, Verdict, sample_gradients, to
 from ..division.steady import paused, steady
 from ..division.terms import Terms, Unknown, terms_of
 from ..errors import note
-from ..model import Model
+from ..model import Model, is_same
 from .session import Piece
 from .statistics import FixedStatistics, Layers
 
@@ -47,6 +47,26 @@ class SavedBuffers:
             assign(tensor, value)
 
 
+class _SavedCaches:
+    """The buffers with persistent=False. The first trial fills a true cache, so one that later trials write to is state."""
+
+    def __init__(self, model: Model) -> None:
+        persistent = {id(each.tensor) for each in model.vectors + model.matrices + model.empty}
+        buffers = [each for module in model.modules() for each in module.buffers(recurse=False)]
+        self._first = [(each, each.detach().clone()) for each in buffers if id(each) not in persistent]
+        self._filled: list[torch.Tensor] = []
+
+    def note_filled(self) -> None:
+        """Is called after the first trial."""
+        self._filled = [tensor.detach().clone() for tensor, _ in self._first]
+
+    def restore(self) -> None:
+        """Gives those that are state their values from before the trials."""
+        for (tensor, first), filled in zip(self._first, self._filled):
+            if tensor.shape == first.shape and not is_same(tensor, filled):
+                assign(tensor, first)
+
+
 class Prober:
     """Runs the probes of one process. No other peer takes part.
 
@@ -67,8 +87,9 @@ class Prober:
     def run(self, piece: Piece, batches: list[Any], reseed: Callable[[], None]) -> Iterator[tuple[Piece, Any]]:
         """Yields the trials for a piece, and updates the verdict. batches has the data for the result of cut."""
         buffers = SavedBuffers(self._model)
+        caches = _SavedCaches(self._model)
         statistics = FixedStatistics()
-        counts = []
+        counts: list[int] = []
         is_coarse = False
         self._outcomes = []
 
@@ -79,9 +100,12 @@ class Prober:
             with self._trial(len(rows)), self._layers.replaced(statistics.normalise), steady() as mode:
                 yield Piece(piece.batch, rows, rows), data
             buffers.restore()
+            if not counts:
+                caches.note_filled()
             counts.append(statistics.counts)
             is_coarse = is_coarse or mode.is_coarse
 
+        caches.restore()
         weights = self._judge(is_coarse) or []
         if any(weight and padding != paddings[0] for weight, padding in zip(weights, paddings[1:])):
             self.ignores_padding = True

@@ -17,11 +17,12 @@ import torch
 from torch.optim import Optimizer
 
 from .. import serial
+from ..environment import resumes_anyway
 from ..errors import refusal
 from ..views import attributes_of
 from . import attributes, literals, metrics, packing
 from .attributes import ABSENT, CONTAINERS, Path, Place, Root, Roots
-from .changed_settings import Versions, resumes_anyway
+from .changed_settings import Versions
 from .loading import Loading
 from .objects import (
     REMEDY,

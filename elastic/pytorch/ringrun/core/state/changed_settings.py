@@ -26,6 +26,7 @@ import torch
 from torch.optim import Optimizer
 
 from ..buffers import Norm
+from ..environment import resumes_anyway
 from ..errors import note, refusal
 from ..seeds import host_generators, mix
 from . import literals, outlines
@@ -328,11 +329,6 @@ class _Outcome:
             self.refused.append(value)
         elif verdict == self.KEEP:
             self.kept.append(value)
-
-
-def resumes_anyway() -> bool:
-    """Returns whether the user has passed -checkpoint-anyway."""
-    return os.environ.get("RINGRUN_CHECKPOINT_ANYWAY", "").lower() not in ("", "0", "f", "false", "no", "off")
 
 
 def _digest_of_draws() -> int:
