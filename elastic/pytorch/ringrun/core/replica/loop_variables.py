@@ -85,7 +85,8 @@ class LoopVariables:
         try:
             carried = self._begin()
             while True:
-                with carried.loading.watching(begins_epoch=session.progress.index == 0):
+                begins_batch = session.is_updating or not self._batches
+                with carried.loading.watching(session.progress.index == 0, begins_batch):
                     data = next(loop, ABSENT)
                 if data is ABSENT:
                     break

@@ -54,11 +54,11 @@ class Loading:
         return bool(self.paths) and any(path[:length] in self.paths for length in range(2, len(path) + 1))
 
     @contextlib.contextmanager
-    def watching(self, begins_epoch: bool) -> Iterator[None]:
-        """Surrounds a load."""
-        self._loads += 1
-        is_thorough = self._loads <= THOROUGH_LOADS
-        if begins_epoch and not is_thorough:
+    def watching(self, begins_epoch: bool, begins_batch: bool = True) -> Iterator[None]:
+        """Surrounds a load. The further micro-batches and the trials of a batch must not use up the thorough loads."""
+        self._loads += begins_batch
+        is_thorough = begins_batch and self._loads <= THOROUGH_LOADS
+        if begins_batch and begins_epoch and not is_thorough:
             self._epochs += 1
             is_thorough = self._epochs <= THOROUGH_EPOCHS
 
