@@ -60,6 +60,7 @@ class Options(TypedDict, total=False):
     scale: bool
     strict: bool
     secure: bool
+    lossy: bool
     flushes: bool
 
 
