@@ -76,7 +76,7 @@ class Prober:
     """
 
     def __init__(self, model: Model, layers: Layers, shares_statistics: bool) -> None:
-        self.verdict = Verdict()
+        self.verdict = Verdict(probes=1)  # a probe can cost four updates, so the second comes only after 64
         self.is_in_trial = False
         self.ignores_padding = False
         self._model = model
