@@ -15,8 +15,6 @@ from torch.utils.data import DataLoader, TensorDataset
 import ringrun
 from ringrun.core import errors
 
-pytestmark = pytest.mark.versions
-
 BATCH = 16
 STEPS = 6
 CLASS_WEIGHTS = torch.tensor([1.0, 2.0, 30.0], dtype=torch.float64)
@@ -128,6 +126,7 @@ WHOLE = {
 }
 
 
+@pytest.mark.versions
 @pytest.mark.parametrize("name", ADDING_UP)
 def test_a_loss_that_adds_up_is_divided(name, capsys):
     assert run_as_plain(ADDING_UP[name]) == []
@@ -218,6 +217,7 @@ def test_micro_batches_keep_their_size_for_a_mean():
     assert not run.errors and distance(run.results[0], train(0, fixed, micro_batch_size=4)) < 1e-10
 
 
+@pytest.mark.versions
 @pytest.mark.parametrize(
     "noise",
     [
@@ -272,6 +272,7 @@ NORMS = {
 }
 
 
+@pytest.mark.versions
 @pytest.mark.parametrize("name", NORMS)
 def test_batch_norm_has_the_statistics_of_the_batch(name):
     assert run_as_plain(ADDING_UP["class weights"], NORMS[name]) == []
