@@ -131,7 +131,7 @@ class Pieces:
             upcoming = functools.partial(self._predict, pieces[i + 1 :], batch, division)
 
             # With micro_batch_size, only the first loss shows whether it needs a probe.
-            may_be_put_off = piece.is_cut and self._schedule.micro_batch_size and not self._has_weighed
+            may_be_put_off = piece.rows and piece.is_cut and self._schedule.micro_batch_size and not self._has_weighed
             buffers = SavedBuffers(self._session.model) if may_be_put_off else None
             yield from self._serve(piece, upcoming(), division)
 

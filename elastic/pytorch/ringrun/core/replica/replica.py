@@ -254,7 +254,7 @@ class Replica:
         if not self._awaits_backward or self._session is None or self._pieces is None or self._piece is None:
             raise refusal("call replica.backward once for each batch of replica.batches: add several losses up")
         if not isinstance(loss, torch.Tensor) or loss.numel() != 1:
-            raise refusal("replica.backward needs a tensor with one element: pass the mean loss of the micro-batch")
+            raise refusal("replica.backward needs a tensor with one element: pass a mean or a sum over the rows")
         stated = None if weight is None else float(weight)
         if stated is not None and not 0 <= stated < math.inf:
             raise refusal(f"weight is {stated}, expected a finite count of at least 0, as in weight=(y != -100).sum()")
