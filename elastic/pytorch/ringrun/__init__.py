@@ -8,10 +8,8 @@
     replica.save(lambda: torch.save(model.state_dict(), "m.pt"))      # one peer writes
 
 The loader's batch size is the global batch size, so the learning rate does not depend on the number of peers. Started as
-python3 train.py, the script trains alone on the same batches. docs/pytorch/replica.md is the manual.
-
-ringrun.join leaves a loop as it is, and finds out its state instead; see docs/pytorch/join.md. torch is this package's only
-dependency.
+python3 train.py, the script trains alone on the same batches. docs/pytorch/replica.md is the manual. torch is this package's
+only dependency.
 
 A worker consists of two processes: the script, and a ringrun child process that communicates with the other peers. If
 either is killed, both end. A script that stays suspended for 3 s, as after SIGSTOP, is killed. ringrun status shows the
@@ -22,20 +20,18 @@ A peer whose torch or Python differs from another peer's logs a warning, and tra
 optimizer or scheduler that only one of the versions has, and allows for rounding in the rest of the declared state.
 """
 
-# The package has three parts. tests/test_imports.py holds their imports to these arrows, and allows no cycle.
+# The package has two parts. tests/test_imports.py holds their imports to this arrow, and allows no cycle.
 #
-#     auto ──▶ core ◀── integrations
+#     core ◀── integrations
 #
 #     core          Replica, and the step that all peers make together. The caller names the state and the batch.
-#     auto          join, which finds these out from the script, and drives the same step. _lazy.py loads it on demand.
 #     integrations  Scripts that were written for torchrun or horovodrun.
 
 import importlib.util as _importlib_util
 import os as _os
 import sys as _sys
-import typing as _typing
 
-__all__ = ["Error", "Replica", "Ring", "Sampler", "device", "join"]
+__all__ = ["Error", "Replica", "device"]
 
 
 def _is_command() -> bool:
@@ -46,9 +42,17 @@ def _is_command() -> bool:
     return importer is not None and importer.f_globals.get("__name__") == "runpy"
 
 
-def _missing_torch(name: str) -> None:
-    """Is the package's __getattr__ where torch is not installed."""
-    if name in __all__:
+def _missing(name: str) -> None:
+    """Is the package's __getattr__."""
+    if name in ("join", "Ring", "Sampler"):
+        from .core.errors import refusal, shorten_refusals
+
+        shorten_refusals()
+        raise refusal(
+            f"ringrun.{name} has been removed: convert the script to ringrun.Replica, "
+            "as docs/upgrading.md#converting-a-script-from-join describes"
+        )
+    if name in __all__ and _importlib_util.find_spec("torch") is None:
         raise ModuleNotFoundError(f"ringrun.{name} needs torch: {_sys.executable} -m pip install torch", name="torch")
     raise AttributeError(f"module 'ringrun' has no attribute {name!r}")
 
@@ -65,29 +69,18 @@ else:
     from .core.errors import Error
     from .version import __version__ as __version__
 
-    if _importlib_util.find_spec("torch") is None:
-        globals()["__getattr__"] = _missing_torch  # hidden from type checkers, which would accept any name
-    elif not _is_command():
+    globals()["__getattr__"] = _missing  # hidden from type checkers, which would accept any name
+
+    if _importlib_util.find_spec("torch") is not None and not _is_command():
         from .core.compatibility import check_core as _check_core
 
         _check_core()  # the next imports use some of the names
-        from . import _lazy
         from .core.devices import own_device as device
         from .core.environment import hide_ranks_from_accelerate as _hide_ranks_from_accelerate
         from .core.environment import take_secrets as _take_secrets
         from .core.replica.replica import Replica
         from .core.world_size import watch as _watch_world_size
 
-        if _typing.TYPE_CHECKING:
-            from .auto.api import Ring, join
-            from .auto.samplers import Sampler
-        else:
-            __getattr__ = _lazy.load
-
-            def __dir__() -> "list[str]":
-                return sorted({*globals(), *_lazy.MODULES, *_lazy.OBJECTS})
-
         _take_secrets()
         _hide_ranks_from_accelerate()
         _watch_world_size()
-        _lazy.watch_draws()

@@ -35,7 +35,7 @@ IS_ELASTIC = "RINGRUN_ELASTIC" in os.environ
 
 
 def has_joined() -> bool:
-    return getattr(sys.modules.get("ringrun.auto.api"), "join_was_called", False) or "RINGRUN_JOINED" in os.environ
+    return "RINGRUN_JOINED" in os.environ
 
 
 def may_join_later(frames: "list[types.FrameType]", joins: str) -> bool:

@@ -10,9 +10,6 @@ from usual import write
 # uv installs no bytecode. With this variable, every script would then compile all of torch again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-# Private steps parse the source of their script, and the collector would visit that tree many times while it grows.
-gc.set_threshold(50_000)
-
 
 def pytest_addoption(parser):
     parser.addoption("--long", action="store_true", help="also run the tests that are marked long")

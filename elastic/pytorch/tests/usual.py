@@ -20,33 +20,28 @@ PARTS = {
     "model": "model = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3))",
     "optimizer": "optimizer = torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.9)",
     "before": "",
-    "join": "ring = ringrun.join(model, optimizer)",
-    "loader": "loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True))",
+    "loader": "loader = DataLoader(data, batch_size=16, shuffle=True)",
+    "replica": "replica = ringrun.Replica(model, optimizer)",
     "setup": "",
-    "epochs": "for epoch in range(4):",
-    "batches": "for i, (x, y) in enumerate(loader):",
+    "batches": "for x, y in replica.batches(loader, epochs=4):",
     "first": "",
     "loss": "loss = F.cross_entropy(model(x), y)",
-    "update": """
-        optimizer.zero_grad()
-        loss.backward()
-        optimizer.step()
-    """,
+    "backward": "if replica.backward(loss):",
+    "update": "replica.step()",
     "last": "",
-    "evaluate": "",
     "after": "",
-    "save": 'ring.save(lambda: torch.save(dict(model.state_dict()), "result.pt"))',
+    "save": 'replica.save(lambda: torch.save(dict(model.state_dict()), "result.pt"))',
 }
 
-DEPTHS = {"batches": 1, "first": 2, "loss": 2, "update": 2, "last": 2, "evaluate": 1}
+DEPTHS = {"first": 1, "loss": 1, "backward": 1, "update": 2, "last": 2}
 
 
 def write(loop=None, **changes):
-    """Returns the script with some parts replaced. loop replaces all from epochs to evaluate."""
+    """Returns the script with some parts replaced. loop replaces all from batches to last."""
     assert changes.keys() <= PARTS.keys()
     parts = {**PARTS, **changes}
     if loop is not None:
-        parts.update(dict.fromkeys(DEPTHS, ""), epochs=loop)
+        parts.update(dict.fromkeys(DEPTHS, ""), batches=loop)
 
     blocks = [textwrap.indent(textwrap.dedent(text).strip(), "    " * DEPTHS.get(name, 0)) for name, text in parts.items()]
     return "".join(f"{block}\n" for block in blocks if block)

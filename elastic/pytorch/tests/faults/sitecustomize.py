@@ -1,13 +1,10 @@
 """Strikes a script at a step of the run, without a change to its text. FAULT is a kind, a step and a number of peers.
 
-    kill      worker 1 dies. Once its replacement trains, the other first workers die too
-    lose      worker 1 dies
-    crash     all workers die
-    stop      all workers get SIGTERM
-    raise     all raise an exception in the backward pass
-    late      all raise one directly after the next update
-
-With +N after the step, the fault comes in the N-th further backward pass of that step.
+kill      worker 1 dies. Once its replacement trains, the other first workers die too
+lose      worker 1 dies
+crash     all workers die
+stop      all workers get SIGTERM
+raise     all raise an exception in the backward pass
 """
 
 import os
@@ -19,11 +16,10 @@ import types
 import torch
 
 KIND, WHEN, PEERS = os.environ.get("FAULT", "none 0 0").split()
-STEP, PASS = map(int, f"{WHEN}+0".split("+")[:2])
+STEP = int(WHEN)
 WORKER = int(os.environ.get("RANK", 0))
 
 torch.set_default_dtype(getattr(torch, os.environ.get("DTYPE", "float64")))
-plain_backward = torch.autograd.backward
 state = {"struck": False, "complete_at": None}
 
 
@@ -55,20 +51,6 @@ def hold_for_replacement(loop):
             die()
 
 
-def fail_after_update(loop):
-    update = loop.update
-
-    def failing(*args):
-        update(*args)
-        raise ValueError("a fault after the update")
-
-    def failing_later(*_):  # a script that updates by hand calls no optimizer
-        raise ValueError("a fault after the update")
-
-    loop.update = failing
-    loop.fetch = failing_later
-
-
 def strike(loop):
     if KIND == "crash" or (KIND in ("kill", "lose") and WORKER == 1):
         die()
@@ -79,17 +61,6 @@ def strike(loop):
         time.sleep(0.1)
     elif KIND == "raise":
         raise ValueError("a fault before the update")
-    elif KIND == "late":
-        fail_after_update(loop)
-
-
-def backward(*args, **kwargs):
-    ring = getattr(sys.modules.get("ringrun.auto.api"), "_ring", None)
-    if ring is not None and WORKER < int(PEERS):
-        loop = ring._loop
-        if not loop.step.muted and (loop.steps, loop.step.backwards) >= (STEP, PASS):
-            strike(loop)
-    plain_backward(*args, **kwargs)
 
 
 def strike_replica(module):
@@ -107,7 +78,6 @@ def strike_replica(module):
 if KIND != "none":
     sys.modules["_ringrun.core.imports"].when_imported("ringrun.core.replica.peer_session", strike_replica)
 
-torch.autograd.backward = backward
 if KIND == "kill" and WORKER >= int(PEERS):
     import atexit
 

@@ -30,7 +30,7 @@ FRESH = "TEST_FRESH_PACKAGE"
 # What most scripts load, by the two names that the package has under the launcher. Do not add the modules that keep
 # the spare of -recover: they copy functions that are patched in a certain order.
 MODULES = {
-    "ringrun": ["core.replica.replica", "auto.api"],
+    "ringrun": ["core.replica.replica"],
     "_ringrun": ["integrations.ranks.hooks", "integrations.ranks.distributed", "integrations.trainers.run", "core.sources"],
 }
 
