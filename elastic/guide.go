@@ -108,13 +108,6 @@ func (d Guide) ShouldEndRound() bool {
 	return d.Comm() == nil || d.g.expectsChange(d.g.current())
 }
 
-// Progress returns the epoch that the run is in, the first position in it that no step has reached, and the earlier
-// positions that no step has consumed.
-func (d Guide) Progress() (epoch, cursor int, left []int) {
-	st := d.g.sampler.State
-	return st.Epoch, st.Cursor, st.Back
-}
-
 // Begin waits until all peers have the same State, and returns this peer's rank, and the weights by which the ranks
 // divide the next batch. shares is nil if other peers have divided that batch in an earlier view.
 func (d Guide) Begin(ctx context.Context) (rank int, shares []int, err error) {
@@ -194,6 +187,27 @@ func (d Guide) Draw() []int { return d.g.sampler.Draw(d.g.syncedView.Rank(d.g.sy
 func (d Guide) Due(b GuidedBatch) (samples int, last bool) {
 	s := &d.g.sampler
 	return s.Due(sampler.Batch(b)), s.State.Layout().Streams() && s.StreamsEnd(b.Epoch, b.First+b.Size)
+}
+
+// Masks reports whether the sums of the steps are secure ones. It is known after Enter, and can change when a set joins.
+func (d Guide) Masks() bool { return d.g.lastOrCurrent().masks != nil }
+
+// IsInterrupted reports, in the reduce function of Commit, whether the peers have changed since the batch was divided, and
+// none has sent its input. With masks or noise, only such a step can be abandoned and repeated.
+func (d Guide) IsInterrupted() bool {
+	return d.g.guiding.interrupted && d.g.spentStep != d.g.sampler.Steps+1
+}
+
+// IsDropped reports there whether the samples of the step count as missed, because they cannot be in a secure or private sum.
+func (d Guide) IsDropped() bool { return d.g.sampler.Next.Dropped }
+
+// SumSets is Group.Sum with a named set, for the apply function of Commit. A ring that breaks is not replaced. With a
+// privacy budget it sends nothing.
+func (d Guide) SumSets(ctx context.Context, s Samples, compute func(from, to int) (Summand, error)) (Summand, error) {
+	if d.g.sealed.hasBudget {
+		return sumOwn(s, compute)
+	}
+	return (&setSum{samples: s, compute: compute}).total(ctx, &d.g.member, d.g.lastOrCurrent())
 }
 
 // Abandon forgets a step that the program has not applied, or has undone.

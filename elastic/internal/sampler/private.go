@@ -88,7 +88,12 @@ func (s *Sampler) countPrivateSteps() {
 	if st.PrivateSteps == nil {
 		st.PrivateSteps = map[string]int64{}
 	}
+
+	steps := st.Local()
+	if s.Rule.Guided { // the program may end a round early
+		steps = max(s.Next.Guided.Steps, 1)
+	}
 	for name := range s.holders {
-		st.PrivateSteps[name] += int64(st.Local())
+		st.PrivateSteps[name] += int64(steps)
 	}
 }

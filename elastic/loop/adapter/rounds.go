@@ -327,11 +327,11 @@ func (l *rounds) reduce(ctx context.Context, c *allreduce.Comm, w elastic.Weight
 	}
 
 	l.nextOptimizer.reset()
-	l.isOptimizerOwn = c.Delegates() && !a.WithholdsMoments
+	l.isOptimizerOwn = c.Delegates()
 	if !w.Whole || l.isOptimizerOwn {
 		return nil
 	}
-	return l.shareOptimizer(ctx, c.Plain())
+	return l.shareOptimizer(ctx, c)
 }
 
 // reduceAll averages the round's weight changes, metrics and Rider over all peers.

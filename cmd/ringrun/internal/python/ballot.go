@@ -31,14 +31,8 @@ type claim struct {
 	More                bool    // another pass comes before the update
 	Last                bool    // the batch is the last of its epoch
 
-	// The batch has Size positions of an Epoch from First on, and after these the positions in Owed. Those that are left
-	// over from an earlier epoch are -1. Foreign is set if the batch is not of the script's first sampler.
-	Epoch, First, Size int
-	Owed               []int
-	Foreign            bool
+	Epoch, First, Size int // the batch has Size positions of an Epoch from First on
 }
-
-func (c claim) length() int { return c.Size + len(c.Owed) }
 
 // votes returns a vector with this ballot at a rank and zeros elsewhere, whose sum over the peers has all ballots.
 func (b ballot) votes(rank, peers int) []float64 {
@@ -77,7 +71,7 @@ func readBallots(sum []float64, c claim) []ballot {
 				b[i] = x
 			}
 		}
-		b[ballotTo] = min(math.Floor(b[ballotTo]), float64(c.length()))
+		b[ballotTo] = min(math.Floor(b[ballotTo]), float64(c.Size))
 		b[ballotFrom] = min(math.Floor(b[ballotFrom]), b[ballotTo])
 	}
 	return all
@@ -111,11 +105,8 @@ func regular(all []ballot, due int) bool {
 // count adds the result of the ballots to the means.
 func (p *peer) count(m *means, all []ballot) {
 	c := p.claim
-	due := c.length()
-	if p.samples.Set != "" {
-		due, m.Ends = p.guide.Due(elastic.GuidedBatch{Epoch: c.Epoch, First: c.First, Size: c.Size})
-		m.Excused = c.length() - due
-	}
+	due, ends := p.due(c.Epoch, c.First, c.Size)
+	m.Excused, m.Ends = c.Size-due, ends
 
 	m.Peers = len(all)
 	for _, b := range all {
@@ -128,20 +119,12 @@ func (p *peer) count(m *means, all []ballot) {
 
 // consumed returns the positions that each peer has computed.
 func consumed(all []ballot, c claim) elastic.GuidedBatch {
-	batch := elastic.GuidedBatch{Foreign: c.Foreign, Epoch: c.Epoch, First: c.First, Parts: make([][]int, len(all))}
-	if !c.Foreign {
-		batch.Size = c.Size
-	}
-
+	batch := elastic.GuidedBatch{Epoch: c.Epoch, First: c.First, Size: c.Size, Parts: make([][]int, len(all))}
 	for rank, b := range all {
 		from, to := int(b[ballotFrom]), int(b[ballotTo])
 		part := make([]int, 0, to-from)
 		for offset := from; offset < to; offset++ {
-			if offset < c.Size {
-				part = append(part, c.First+offset)
-			} else if owed := c.Owed[offset-c.Size]; owed >= 0 {
-				part = append(part, owed)
-			}
+			part = append(part, c.First+offset)
 		}
 		batch.Parts[rank] = part
 	}

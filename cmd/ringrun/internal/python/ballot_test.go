@@ -37,7 +37,7 @@ func FuzzBallots(f *testing.F) {
 	f.Add(1e300, -1.0, 0.5, math.NaN())
 
 	f.Fuzz(func(t *testing.T, from, to, amount, flags float64) {
-		c := claim{First: 10, Size: 4, Owed: []int{7}}
+		c := claim{First: 10, Size: 5}
 		mine, theirs := ballot{ballotTo: 2}, ballot{from, to, amount, flags}
 		all := readBallots(slices.Concat(mine[:], theirs[:]), c)
 
@@ -48,7 +48,7 @@ func FuzzBallots(f *testing.F) {
 		}
 
 		positions := slices.Concat(consumed(all, c).Parts...)
-		if regular(all, c.length()) && !slices.Equal(positions, []int{10, 11, 12, 13, 7}) {
+		if regular(all, c.Size) && !slices.Equal(positions, []int{10, 11, 12, 13, 14}) {
 			t.Errorf("the ballots %v are regular, and cover %v", all, positions)
 		}
 	})

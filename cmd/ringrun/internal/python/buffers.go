@@ -63,6 +63,13 @@ func (b *buffers) show() {
 	}
 }
 
+// keep stands for Reduce in a step that does not average the changes. b may be nil.
+func (b *buffers) keep() {
+	if b != nil {
+		copy(b.mean, b.shared)
+	}
+}
+
 // Commit adopts the means.
 func (b *buffers) Commit() { copy(b.shared, b.mean) }
 

@@ -18,9 +18,6 @@ func (p *peer) comm() *allreduce.Comm {
 	if p.updating {
 		return p.group.comm
 	}
-	if p.options.Secure || p.isPrivate() { // it would have no masks and no noise
-		return nil
-	}
 	return p.guide.Comm()
 }
 
@@ -37,7 +34,7 @@ func outcome(err error) (answer, error) {
 func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
 	mine, err := p.script.payload(&p.script.request)
 	c := p.comm()
-	if err != nil || c == nil {
+	if err != nil || c == nil || (p.isConfidential() && !p.script.request.Public) {
 		return answer{Failed: true}, nil, err
 	}
 
@@ -45,7 +42,7 @@ func (p *peer) gather(ctx context.Context) (answer, [][]byte, error) {
 		defer p.guide.Waiting()()
 	}
 
-	all, err := guardedGather(ctx, c, mine)
+	all, err := guardedGather(ctx, c.Plain(), mine)
 	a, err := outcome(err)
 	a.Rank = c.Rank()
 	a.Writes = p.guide.WritesResult() || p.guide.SavesCopy()
@@ -62,7 +59,7 @@ func guardedGather(ctx context.Context, c *allreduce.Comm, mine []byte) ([][]byt
 // add sums regions of the shared memory over all peers, in place.
 func (p *peer) add(ctx context.Context) (answer, error) {
 	c := p.comm()
-	if c == nil {
+	if c == nil || !p.updating { // only the communicator of Commit masks its sums
 		return answer{Failed: true}, nil
 	}
 
@@ -74,17 +71,10 @@ func (p *peer) add(ctx context.Context) (answer, error) {
 	return outcome(c.With(nil).SumEach(ctx, sums))
 }
 
-// constantsSum names the sum in which the sites count who has set each constant of the model; see constants.py.
-const constantsSum = "constants"
-
 // sum evaluates over the ring, between two steps. The answer has Failed if the run has gone on without this peer.
 func (p *peer) sum(ctx context.Context) error {
 	r := &p.script.request
-	sum := elastic.SumNamed
-	if r.Name == constantsSum {
-		sum = elastic.SumPublic
-	}
-	total, ok, err := sum(ctx, p.group.Group, r.Name, r.Samples.elastic(), p.compute)
+	total, ok, err := elastic.SumNamed(ctx, p.group.Group, r.Name, r.Samples.elastic(), p.compute)
 	if err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ func (m *model) hashFrozen() string {
 func (m *model) equalTensors(hashes string) map[int]bool {
 	theirs := strings.Split(hashes, ".")
 	if len(theirs) != maxHashes {
-		return nil
+		return map[int]bool{}
 	}
 
 	mine := strings.Split(m.hashFrozen(), ".")

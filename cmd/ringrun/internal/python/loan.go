@@ -22,7 +22,7 @@ const tokenBytes = 16
 
 // Loan lets package elastic hand the state to a newcomer of this host without a copy.
 func (s *scriptState) Loan() elastic.State {
-	if !s.lends || !s.training {
+	if !s.training {
 		return nil
 	}
 	return loan{s.model}

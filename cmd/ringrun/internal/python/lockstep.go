@@ -27,6 +27,9 @@ type round struct {
 	Parts []spans
 	Loss  number
 
+	// A site keeps its loss out of the roll call. OwnLoss has the sum of its losses, and the number of items in that.
+	OwnLoss []number `json:",omitempty"`
+
 	Whole, Short bool // see elastic.Weights
 	NeedsModel   bool // the script will use the weights before it can repeat the round
 }
@@ -63,10 +66,11 @@ const (
 	counted fate = "counted" // it has all its rows
 	partial fate = "partial" // the peers that are left get the mean of their weights, until they repeat it
 	dropped fate = "dropped" // the peers return to the global weights
+	missed  fate = "missed"  // likewise, but they go on, since its samples cannot be in a sum
 )
 
-// fateOf judges an interrupted round by the accounts of all peers, and returns their parts.
-func fateOf(accounts []round) (fate, []spans) {
+// fateOf judges an interrupted round by the accounts of all peers, and returns their parts. It should have due rows.
+func fateOf(accounts []round, due int) (fate, []spans) {
 	first := &accounts[0]
 	var parts []spans
 	for _, each := range accounts {
@@ -78,10 +82,10 @@ func fateOf(accounts []round) (fate, []spans) {
 
 	_, rows := first.batch(parts)
 	switch {
+	case rows == due && !slices.ContainsFunc(accounts, func(r round) bool { return r.Parts == nil }):
+		return counted, parts
 	case rows == 0:
 		return dropped, nil
-	case rows == first.Size && !slices.ContainsFunc(accounts, func(r round) bool { return r.Parts == nil }):
-		return counted, parts
 	case slices.ContainsFunc(accounts, func(r round) bool { return r.NeedsModel }):
 		return partial, parts
 	}
@@ -89,7 +93,8 @@ func fateOf(accounts []round) (fate, []spans) {
 }
 
 // gatherAccounts returns the round as each peer has seen it.
-func gatherAccounts(ctx context.Context, c *allreduce.Comm, own *round) ([]round, error) {
+func gatherAccounts(ctx context.Context, c *allreduce.Comm, own round) ([]round, error) {
+	own.OwnLoss = nil
 	mine, err := json.Marshal(own)
 	if err != nil {
 		return nil, err
@@ -119,34 +124,53 @@ func (p *peer) endRound(ctx context.Context) error {
 	}
 	inBatches := func(rows int) float64 { return float64(rows) / float64(p.samples.Batch) }
 	p.guide.Claim(elastic.Weights{Mine: inBatches(len(r.positions(r.Own))), Total: inBatches(r.Size), Whole: r.Whole, Short: r.Short})
+	if length := p.script.request.StreamLength; length > 0 {
+		p.guide.EndStream(length)
+	}
 
 	result, parts := counted, r.Parts
+	loss := float64(r.Loss)
 	var record elastic.GuidedBatch
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error {
 		p.group.comm = c
 		if r.Parts == nil || p.guide.Comm() == nil { // the roll call has failed, or was on an earlier ring
-			accounts, err := gatherAccounts(ctx, c, r)
+			accounts, err := gatherAccounts(ctx, c.Plain(), *r)
 			if err != nil {
 				return err
 			}
-			result, parts = fateOf(accounts)
+			due, _ := p.due(r.Epoch, r.First, r.Size)
+			result, parts = fateOf(accounts, due)
 		}
-		if result == dropped {
+
+		// The mean of the survivors, minus that of the repeated round, would reveal the site that was lost.
+		if result == dropped || (result == partial && c.Delegates()) {
 			return errAbandoned
 		}
 
 		var rows int
-		record, rows = r.batch(parts)
+		if record, rows = r.batch(parts); rows == 0 || p.guide.IsDropped() {
+			result = missed
+			record, _ = r.batch(make([]spans, c.Size()))
+			return nil
+		}
+
 		w.Total = inBatches(rows)
 		w.Whole = w.Whole && result == counted
-		return steps.Reduce(ctx, c, w)
+		if err := steps.Reduce(ctx, c, w); err != nil || r.OwnLoss == nil {
+			return err
+		}
+
+		sums := []float64{float64(r.OwnLoss[0]), float64(r.OwnLoss[1])}
+		err := c.With(nil).AllReduce(ctx, allreduce.Of(sums), allreduce.Sum)
+		loss = sums[0] / sums[1]
+		return err
 	}
 
 	isAnswered := false
 	_, err := p.group.Group.Commit(ctx, reduce, func() error {
 		isAnswered = true
 		p.guide.Record(record)
-		return p.applyRound(ctx, r, result)
+		return p.applyRound(ctx, result, loss)
 	})
 	switch {
 	case errors.Is(err, errAbandoned):
@@ -164,26 +188,35 @@ func (p *peer) endRound(ctx context.Context) error {
 }
 
 // applyRound gives the script the new weights, and waits until it commits the round or drops it.
-func (p *peer) applyRound(ctx context.Context, r *round, result fate) error {
+func (p *peer) applyRound(ctx context.Context, result fate, loss float64) error {
 	outer, err := p.outer()
 	if err != nil {
 		return err
 	}
 
-	if result == counted {
-		outer.SetLoss(float64(r.Loss))
-		p.group.Observe("loss", float64(r.Loss))
+	if result == counted && !p.isPrivate() {
+		outer.SetLoss(loss)
+		p.group.Observe("loss", loss)
+	}
+	switch result {
+	case counted:
 		if err := p.adapter.GuidedRound().Apply(); err != nil {
 			return err
 		}
-	} else {
+	case partial:
 		outer.Preview()
+	case missed:
+		outer.Reset()
+	}
+
+	if result == missed || p.isPrivate() {
+		p.model.buffers.keep()
 	}
 	p.model.buffers.show()
 
 	p.updating = true
 	defer func() { p.updating = false }()
-	err = p.reply(ctx, answer{Fate: result, Size: p.group.comm.Size()})
+	err = p.reply(ctx, answer{Fate: result, Size: p.group.comm.Size(), Means: &means{Loss: number(loss)}})
 
 	switch next := &p.script.request; {
 	case err != nil:

@@ -27,7 +27,7 @@ func TestFateOf(t *testing.T) {
 		"a newcomer":                   {[]round{account(0, 2, true, true), {}}, dropped},
 		"no rows":                      {[]round{account(0, 0, false, true)}, dropped},
 	} {
-		if got, _ := fateOf(tt.accounts); got != tt.want {
+		if got, _ := fateOf(tt.accounts, 8); got != tt.want {
 			t.Errorf("%s: the round is %s, want %s", name, got, tt.want)
 		}
 	}
@@ -43,7 +43,7 @@ func FuzzAccounts(f *testing.F) {
 		}
 
 		own := round{First: 10, Size: 8, Steps: 2, NeedsModel: true}
-		_, parts := fateOf(append(accounts, own))
+		_, parts := fateOf(append(accounts, own), own.Size)
 		batch, _ := own.batch(parts)
 		for _, part := range batch.Parts {
 			isOutside := slices.ContainsFunc(part, func(p int) bool { return p < 10 || p >= 18 })

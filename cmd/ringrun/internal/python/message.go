@@ -13,7 +13,6 @@ import (
 //
 //	script                        peer
 //	join: the tensors      ──▶    meets the initial peers, or fetches the weights of the run
-//	set: its name          ──▶    answers with the named sets of all peers
 //	peek                   ──▶    asks a peer where the run is; for a newcomer
 //	enter: the samples     ──▶    resumes from a checkpoint, or is admitted
 //	next                   ──▶    waits for the other peers; answers with their shares
@@ -21,17 +20,17 @@ import (
 //	ready: gradients       ──▶    starts their all-reduce; no answer
 //	step: a ballot, sums   ──▶    answers when the means and the total of the sums are there
 //	   clip, update
-//	again: a ballot        ──▶    averages the gradients of a further backward pass
 //	abandon                ──▶    forgets the step, which the script will repeat; any other request commits it
 //	sum                    ──▶    evaluates over the ring
-//	stop, leave, fail
+//	leave, fail
 //
-// Within a step the script may also send gather and add, which are collectives, and at any time shuffle, draw, ahead, remap,
-// judge, unverified and look, which is peek for a peer in the group. With local steps it sends passes in place of next, and one answer may have several.
+// Within a step the script may also send gather, add and total, which are collectives, and at any time draw, remap, judge and
+// look, which is peek for a peer in the group.
 //
-// A script that takes its local steps in lockstep sends next once in a round, and then:
+// A script that takes local steps sends next once in a round, and then:
 //
 //	poll                   ──▶    answers whether the round is to be cut short
+//	noise                  ──▶    makes the clipped gradients of a local step private
 //	round: its positions   ──▶    averages the weights, and answers with the fate of the round
 //	rebase, moments        ──▶    adopts the script's weights; makes one peer's optimizer state that of the checkpoints
 //	drop                   ──▶    returns to the weights of the last round; next commits this one instead
@@ -45,36 +44,29 @@ type request struct {
 	Bytes int // that follow the line
 
 	Model   *layout // join
-	Samples spec    // enter, shuffle, sum
+	Samples spec    // enter, sum, total; join: only the Set
 	Name    string  // sum
-	Epoch   int     // shuffle; passes: the loops over the samples that the script has completed
-	From    int     // shuffle
-	To      int     // shuffle
-	Count   int     // ahead: how many samples to predict
 	Ends    bool    // next: the script is at the end of an epoch
 	Keeps   bool    // abandon: the next attempt may add to the gradients of this one
-	Took    bool    // the script has taken all local steps of the last answer
+	Public  bool    // gather: the bytes do not depend on samples, so a confidential peer may send them
 
-	EntersAtOnce bool   // join: the script computes nothing before enter, so a newcomer needs no trained weights yet
-	Lends        bool   // join: the script obeys the orders lend and borrow
-	Lockstep     bool   // join: see lockstep.go
+	Lockstep     bool   // join: the script can take local steps; see lockstep.go
 	Planned      int    // with any request up to enter: the local steps of the whole run, if they are known
 	Prepares     bool   // enter: see prepareGradients
 	Digest       string // enter: of the samples of a named set
-	StreamLength int    // step, passes: the samples that the script's stream has in this epoch, once it has ended
+	StreamLength int    // step, round: the samples that the script's stream has in this epoch, once it has ended
 
-	// Place and Facts are for newcomers; see notice.
-	Place, Facts json.RawMessage
+	Place json.RawMessage // with any request; see notice
 
 	Claim    *claim      // the first ready or step of a pass
-	Ballot   ballot      // step, again
+	Ballot   ballot      // step
 	Ready    []int       // ready, step: parameters whose gradients are complete
-	Unused   []int       // step, again: parameters without a gradient
+	Unused   []int       // step: parameters without a gradient
 	Rows     map[int]int // step: the count of each table's rows, by parameter
 	Whole    []int       // step: tables to whose buffers the script has added a dense gradient
 	Rates    []float64   // step: learning rates
 	Expected float64     // step: the sum of the ballots' amounts that the gradients are weighted for
-	Loss     number      // step, again, and with Took: times the weights of the passes
+	Loss     number      // step: times the weight of the pass
 	Regions  []tensor    // add
 	Round    *round      // round
 	Kinds    []int       // judge; see elastic.Guide.Judge
@@ -90,7 +82,7 @@ type request struct {
 	Error  string // fail; done, after compute
 	Intact bool   // fail: the state is that of a whole step
 	Final  bool   // fail: a replacement would fail in the same way
-	Undone bool   // fail, stop, leave: the script has undone the step in progress
+	Undone bool   // fail: the script has undone the step in progress
 	Shape  string // done, after compute
 
 	Declined bool // done, after lend and borrow
@@ -98,10 +90,9 @@ type request struct {
 
 // A spec is what the script has asked of a sampler.
 type spec struct {
-	Count, Batch, Shard int
-	Steps, Seed         uint64
-	Set                 string
-	Private             elastic.Privacy
+	Count, Batch int
+	Set          string
+	Private      elastic.Privacy
 }
 
 // An answer is a line from the peer. answers.py has the same types.
@@ -112,7 +103,6 @@ type answer struct {
 
 	Rank    int    `json:"rank,omitempty"`
 	Size    int    `json:"size,omitempty"`
-	Steps   uint64 `json:"steps,omitempty"`
 	Unstage bool   `json:"unstage,omitempty"` // the weights in the shared memory may have changed
 	Over    bool   `json:"over,omitempty"`    // this peer has left
 	Error   string `json:"error,omitempty"`   // with Over
@@ -127,11 +117,10 @@ type answer struct {
 	// this peer calls that function again, for a copy.
 	Writes bool `json:"writes,omitempty"`
 
-	Run      *options  `json:"run,omitempty"`      // to join
-	Notice   *notice   `json:"notice,omitempty"`   // to join and peek
-	Progress *progress `json:"progress,omitempty"` // to enter
-	Homes    [][2]int  `json:"homes,omitempty"`    // to enter: the offsets of both buffers of each gradient
-	Sets     *setNews  `json:"sets,omitempty"`     // to set, and later when they change
+	Run    *options `json:"run,omitempty"`    // to join
+	Notice *notice  `json:"notice,omitempty"` // to join and peek
+	Homes  [][2]int `json:"homes,omitempty"`  // to enter: the offsets of both buffers of each gradient
+	Sets   *setNews `json:"sets,omitempty"`   // to enter, and later when they change
 
 	Shares []int `json:"shares,omitempty"` // to next; none: they stay as they were
 	Side   int   `json:"side,omitempty"`   // the buffer for the next gradients; with Means, the one that has them
@@ -142,10 +131,8 @@ type answer struct {
 	Cuts   bool `json:"cuts,omitempty"`   // to poll
 	Fate   fate `json:"fate,omitempty"`   // to round and drop
 
-	Means   *means   `json:"means,omitempty"`   // to step and again; nil: the script must not update
-	Passes  []pass   `json:"passes,omitempty"`  // to passes; none: the epoch has ended
-	Samples [][]int  `json:"samples,omitempty"` // to ahead
-	Shape   string   `json:"shape,omitempty"`   // to sum
+	Means   *means   `json:"means,omitempty"`   // to step; nil: the script must not update. To round: only the loss
+	Shape   string   `json:"shape,omitempty"`   // to sum and total
 	Verdict *verdict `json:"verdict,omitempty"` // to judge
 }
 
@@ -162,17 +149,8 @@ type options struct {
 	Resumes  bool `json:"resumes"`
 	Local    bool `json:"local"`   // peers take local steps
 	Scale    bool `json:"scale"`   // the batch grows with the number of peers
-	Strict   bool `json:"strict"`  // peers that differ end the run
-	Secure   bool `json:"secure"`  // sums are masked
 	Lossy    bool `json:"lossy"`   // gradients are compressed, so they must have their true size
 	Flushes  bool `json:"flushes"` // the last round must be whole, for a checkpoint or for the residuals of a codec
-}
-
-// progress is the result of elastic.Guide.Progress.
-type progress struct {
-	Epoch  int   `json:"epoch"`
-	Cursor int   `json:"cursor"`
-	Left   []int `json:"left,omitempty"`
 }
 
 // means describes the averaged gradients.
@@ -192,7 +170,7 @@ type means struct {
 	Ends bool `json:"ends,omitempty"`
 }
 
-// asInt64s returns the bytes that follow the answer to shuffle.
+// asInt64s returns the bytes that follow the answer to draw.
 func asInt64s(samples []int) []byte {
 	b := make([]byte, 0, 8*len(samples))
 	for _, sample := range samples {

@@ -27,7 +27,7 @@ func TestAnswersHaveTheKeysOfThePythonTypes(t *testing.T) {
 		}
 	}
 
-	for _, message := range []any{answer{}, options{}, notice{}, progress{}, setNews{}, means{}, onHost{}, team{}, pass{}, verdict{}} {
+	for _, message := range []any{answer{}, options{}, notice{}, setNews{}, means{}, onHost{}, team{}, verdict{}} {
 		kind := reflect.TypeOf(message)
 		var want []string
 		for _, field := range reflect.VisibleFields(kind) {

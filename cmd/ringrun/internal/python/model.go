@@ -30,7 +30,8 @@ type layout struct {
 	Weights, Socket int        // descriptors of the weightsFile
 	Host            *hostNeeds // nil if the model cannot be shared
 
-	Catalog []elastic.CatalogEntry // see catalog.py
+	Catalog   []elastic.CatalogEntry // see catalog.py
+	Constants constants              // nil without a named set
 }
 
 // A tensor is a part of the shared memory. A frozen one may have any type; its bytes count as float32.

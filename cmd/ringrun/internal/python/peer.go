@@ -1,6 +1,7 @@
 package python
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,19 +25,19 @@ type peer struct {
 	versions otherVersions
 	options  options
 	samples  elastic.Samples
+	hasSet   bool // the script holds a named set
 
 	loss     *adapter.Mean
-	amount   *adapter.Mean   // see ownAmount; nil without a secure sum
+	amount   *adapter.Mean   // see ownAmount; nil without a named set
 	used     []*adapter.Mean // by parameter: the share of the samples that have given it a gradient
 	claim    claim           // of the current pass
 	updating bool            // the script has the means, and the step is not committed
 	mixed    bool            // see answer.Mixed
 	isUnlike bool            // see request.Unlike
-	rounds   rounds
-	lockstep bool         // see request.Lockstep
-	planned  int          // see request.Planned
-	team     adapter.Team // the last one that the script was told of
-	sets     setNews      // likewise
+	lockstep bool            // see request.Lockstep
+	planned  int             // see request.Planned
+	team     adapter.Team    // the last one that the script was told of
+	sets     setNews         // likewise
 
 	admitted atomic.Bool // this peer is in the group
 	notice   atomic.Pointer[notice]
@@ -46,7 +47,7 @@ var errState = errors.New("the training state does not belong to this script")
 
 const inexact = "All peers had the same gradients, so the scripts apply them differently. Possible causes are different versions of torch, a fused optimizer on " +
 	"different kinds of CPU, or values that differ between peers, such as a local accuracy, the clock or random numbers. " +
-	"Take metrics from replica.sum or ring.sum, which gives all peers the same total"
+	"Take metrics from replica.sum, which gives all peers the same total"
 
 // newPeer connects the model in the script's first request to the group.
 func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer, error) {
@@ -56,7 +57,8 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		return nil, err
 	}
 	p := &peer{group: &group{Group: g, model: m}, guide: elastic.GuideOf(g), script: s, model: m}
-	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale", Strict: cfg.OnDivergence == "stop", Secure: cfg.Secure > 0}
+	p.hasSet = s.request.Samples.Set != ""
+	p.options = options{Local: g.Local() > 1, Scale: cfg.Batch == "scale"}
 	p.options.Flushes = cfg.Checkpoint.Dir != "" || g.Method() != nil
 	p.options.Lossy = cfg.Codec != "" && cfg.Codec != "raw"
 
@@ -75,11 +77,10 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 	}
 
 	c.Who, c.Bad, c.Of, c.Means = "ringrun", errState, g, append([]*adapter.Mean{p.loss}, p.used...)
-	c.RiderIsConstant = true // see private.py
-	if p.options.Secure {
+	c.RiderIsConstant = true // the script refuses a private pass that changes a buffer
+	if p.hasSet {
 		p.amount = adapter.NewMean("amount", p.ownAmount)
 		c.Means = append(c.Means, p.amount)
-		c.WithholdsMoments = true
 	}
 	if s.request.Lockstep {
 		p.lockstep = true
@@ -95,10 +96,10 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 		p.adapter.Host().Share(leastShared, l.Host.Room)
 	}
 
-	p.state = &scriptState{model: m, lends: s.request.Lends, catalog: elastic.Catalog{Entries: l.Catalog}}
+	p.state = &scriptState{model: m, catalog: elastic.Catalog{Entries: l.Catalog}}
 	g.SetState(p.state)
 	g.SetCheck(elastic.Check{State: p.adapter.Sums, Inexact: inexact}) // a hash of the means would cost each step a pass over them
-	p.digest = digest{p.adapter.Digest(), l.Rounding, l.Versions}
+	p.digest = digest{p.adapter.Digest(), l.Rounding, l.Versions, l.Constants}
 	p.versions.own = l.Versions
 	p.digest.Averages, p.digest.Order = nil, nil // both follow from the parameters
 	g.SetDigest(adapter.Encode(p.digest), p.compare)
@@ -108,8 +109,9 @@ func newPeer(g *elastic.Group, cfg elastic.Config, s *script, mem []byte) (*peer
 // A digest is what peers compare before they train.
 type digest struct {
 	adapter.Digest
-	Rounding uint32
-	Versions string `json:",omitempty"`
+	Rounding  uint32
+	Versions  string    `json:",omitempty"`
+	Constants constants `json:",omitempty"`
 }
 
 // compare checks that the peers have the same model, and notes whether they round alike.
@@ -118,7 +120,7 @@ func (p *peer) compare(ids []string, all [][]byte) error {
 	return adapter.CompareAll("ringrun", ids, all, func(d, e digest, a, b string) error {
 		p.mixed = p.mixed || d.Rounding != e.Rounding
 		p.versions.note(b, e.Versions)
-		return d.Compare(e.Digest, a, b)
+		return cmp.Or(d.Compare(e.Digest, a, b), d.Constants.compare(e.Constants, a, b))
 	})
 }
 
@@ -130,24 +132,18 @@ func (p *peer) serve(ctx context.Context) error {
 		switch r.Op {
 		case "peek":
 			err = p.peek(ctx)
-		case "set":
-			err = p.nameSet(ctx)
 		case "enter":
 			err = p.enter(ctx)
 		case "next", "abandon":
 			err = p.next(ctx)
 		case "step":
 			err = p.step(ctx)
-		case "passes":
-			err = p.epoch(ctx)
 		case "round":
 			err = p.endRound(ctx)
 		case "drop":
 			err = p.dropRound(ctx)
 		case "sum":
 			err = p.sum(ctx)
-		case "stop":
-			p.guide.Withdraw()
 		case "fail":
 			return p.guide.Failure(errors.New(r.Error), r.Intact && !p.isUnlike, r.Final)
 		case "leave":
@@ -175,14 +171,10 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 		var err error
 		a, payload = answer{}, nil
 		switch r.Op {
-		case "shuffle":
-			payload = [][]byte{asInt64s(p.guide.Shuffled(r.Samples.elastic(), r.Epoch, r.From, r.To))}
 		case "draw":
 			payload = [][]byte{asInt64s(p.guide.Draw())}
-		case "unverified":
-			elastic.ClipperOf(p.group.Group).MarkUnverified()
-		case "ahead":
-			a.Samples = elastic.UpcomingPasses(p.group.Group, r.Count)
+		case "noise":
+			err = p.adapter.GuidedRound().AddNoise()
 		case "look":
 			a.Notice, err = p.lookAtRun(ctx, false)
 		case "remap": // reading the line has done that
@@ -199,6 +191,8 @@ func (p *peer) reply(ctx context.Context, a answer, payload ...[]byte) error {
 			a, err = outcome(p.adapter.GuidedRound().ShareOptimizer(ctx, p.group.comm))
 		case "add":
 			a, err = p.add(ctx)
+		case "total":
+			a, payload, err = p.total(ctx)
 		default:
 			return nil
 		}
@@ -241,15 +235,11 @@ func (p *peer) receive() error {
 	}
 }
 
-// place returns an answer with the rank, the number of peers and the steps.
+// place returns an answer with the rank and the number of peers.
 func (p *peer) place() answer {
-	return answer{Rank: max(p.group.Rank(), 0), Size: max(p.group.Size(), 1), Steps: p.group.OwnSteps()}
+	return answer{Rank: max(p.group.Rank(), 0), Size: max(p.group.Size(), 1)}
 }
 
 func (s spec) elastic() elastic.Samples {
-	samples := elastic.Samples{Count: s.Count, Batch: s.Batch, Shard: s.Shard, Steps: s.Steps, Seed: s.Seed, Set: s.Set, Private: s.Private}
-	if s.Steps == 0 {
-		samples.Epochs = 1
-	}
-	return samples
+	return elastic.Samples{Count: s.Count, Batch: s.Batch, Epochs: 1, Set: s.Set, Private: s.Private}
 }

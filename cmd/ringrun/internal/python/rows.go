@@ -82,12 +82,3 @@ func (m *model) moveRows() (counts map[int]int) {
 	}
 	return counts
 }
-
-// zeroTables is for the end of an update in which further backward passes have used both buffers whole.
-func (m *model) zeroTables() {
-	for _, t := range m.tables {
-		rows, _ := m.adapter.Rows(t.param).OfMean()
-		rows.Fill()
-		m.adapter.Homes(t.param)[m.side].Zero()
-	}
-}

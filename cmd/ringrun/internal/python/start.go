@@ -11,15 +11,14 @@ import (
 	"github.com/ringrun/ringrun/elastic/loop/adapter"
 )
 
-// This file brings a script into the run, in two stages. join gives it a rank and the weights. enter, at its first
-// batch, gives it the rest of the state. A newcomer stays outside of the group in between, and follows the notices of a
-// peer until its loop has caught up.
+// This file brings a script into the run, in two stages. join gives it a rank and the frozen weights. enter gives it the
+// rest of the state. A newcomer stays outside of the group in between, and follows the notices of a peer until its
+// loader has caught up.
 
-// A notice tells a newcomer where the run is. The scripts write and read Place and Facts; see catchup.py.
+// A notice tells a newcomer where the run is. The scripts write and read Place.
 type notice struct {
 	Size  int             `json:"size"`
 	Place json.RawMessage `json:"place,omitempty"`
-	Facts json.RawMessage `json:"facts,omitempty"`
 }
 
 // A preview is the first line of the answer to a newcomer. If it has a Model, the bytes of the weights follow.
@@ -83,9 +82,6 @@ func (p *peer) lookAtRun(ctx context.Context, weights bool) (found *notice, misf
 	if weights {
 		query = "weights&frozen=" + p.model.hashFrozen()
 	}
-	if weights && p.script.request.EntersAtOnce {
-		query += "&untrained"
-	}
 
 	_ = elastic.PreviewPeer(ctx, p.group.Group, query, func(body io.Reader) error {
 		in := bufio.NewReader(io.LimitReader(body, maxPreview+int64(len(p.model.mem))+int64(len(p.script.weights.Bytes))))
@@ -119,37 +115,22 @@ func (p *peer) admit() {
 
 // publish updates the notice from a request.
 func (p *peer) publish(r *request) {
-	if r.Place == nil && r.Facts == nil {
-		return
-	}
-
-	var n notice
-	if last := p.notice.Load(); last != nil {
-		n = *last
-	}
 	if r.Place != nil {
-		n.Place = r.Place
+		p.notice.Store(&notice{Place: r.Place})
 	}
-	if r.Facts != nil {
-		n.Facts = r.Facts
-	}
-	p.notice.Store(&n)
 }
 
-// servePreview answers a newcomer. Training goes on meanwhile, so the weights may be of several steps.
+// servePreview answers a newcomer. Training goes on meanwhile.
 func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 	var mine preview
 	if n := p.notice.Load(); n != nil {
 		mine.Notice = *n
 	}
 	mine.Notice.Size = p.group.Size()
-	areOwn := p.options.Local && p.options.Secure // the weights have the local steps of this site alone
-	if r.URL.Query().Has("weights") && !areOwn {
+	if r.URL.Query().Has("weights") {
 		mine.Model = &p.digest
 		mine.Equal = p.model.equalTensors(r.URL.Query().Get("frozen"))
-	}
-	if mine.Equal != nil && r.URL.Query().Has("untrained") {
-		for i := range p.adapter.Params {
+		for i := range p.adapter.Params { // enter brings them. Within a round they would be this site's own
 			mine.Equal[i] = true
 		}
 	}
@@ -161,12 +142,8 @@ func (p *peer) servePreview(w http.ResponseWriter, r *http.Request) {
 
 // enter begins to train.
 func (p *peer) enter(ctx context.Context) error {
-	asked := p.script.request.Samples
-	p.samples = asked.elastic()
+	p.samples = p.script.request.Samples.elastic()
 	p.state.training = true
-	if p.samples.Private != (elastic.Privacy{}) { // the moments follow from noisy gradients
-		p.adapter.WithholdsMoments = true
-	}
 	if digest := p.script.request.Digest; digest != "" {
 		p.group.SetDataDigest([]byte(digest), nil)
 	}
@@ -183,10 +160,11 @@ func (p *peer) enter(ctx context.Context) error {
 	}
 
 	a := p.place()
-	a.Progress = new(progress)
-	a.Progress.Epoch, a.Progress.Cursor, a.Progress.Left = p.guide.Progress()
-	if !p.options.Local || asked.Shard > 0 {
+	if !p.options.Local || p.isPrivate() {
 		a.Homes = p.model.homes()
+	}
+	if p.options.Local && p.isPrivate() {
+		p.adapter.GuidedRound().ExpectNoise()
 	}
 	return p.reply(ctx, a)
 }

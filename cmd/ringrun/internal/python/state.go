@@ -11,7 +11,6 @@ import (
 type scriptState struct {
 	model    *model
 	training bool
-	lends    bool
 	catalog  elastic.Catalog
 }
 

@@ -36,6 +36,12 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 	mismatches := 0
 	return g.Group.Commit(ctx, func(c *allreduce.Comm, w elastic.Weights) error {
 		g.comm = c
+
+		// Rows are missing, and a confidential peer can repeat the step only as long as it has not been in a sum.
+		if c.Delegates() && elastic.GuideOf(g.Group).IsInterrupted() {
+			return errInterrupted
+		}
+
 		ballots := g.model.script.request.Ballot.public(c, w.Mine).votes(c.Rank(), c.Size())
 		g.model.votes = append(ballots, g.model.sums...)
 		err := reduce(c, w)
@@ -51,7 +57,10 @@ func (g *group) Commit(ctx context.Context, reduce func(*allreduce.Comm, elastic
 	}, apply)
 }
 
-var errAbandoned = errors.New("the script repeats the step")
+var (
+	errAbandoned   = errors.New("the script repeats the step")
+	errInterrupted = errors.New("the peers have changed during the step")
+)
 
 // next begins a step.
 func (p *peer) next(ctx context.Context) error {
@@ -64,7 +73,7 @@ func (p *peer) next(ctx context.Context) error {
 	if p.lockstep {
 		a.Length = p.guide.RoundLength(p.planned)
 	}
-	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.options.Secure && !p.isPrivate() {
+	if c := p.guide.Comm(); c != nil && p.group.Method() == nil && !p.isConfidential() {
 		a.Early = c.Size() > 1 && !c.AtOnce() && !p.adapter.Host().Sums(c)
 	}
 	return p.reply(ctx, a)
@@ -87,8 +96,8 @@ func (p *peer) step(ctx context.Context) error {
 		return err
 	}
 
-	if len(p.model.sums) > 0 && p.isPrivate() {
-		return p.guide.Failure(errors.New("with epsilon= a step cannot add up values of its samples, which would have no noise: keep them at their site"), true, true)
+	if len(p.model.sums) > 0 && p.hasSet {
+		return p.guide.Failure(errors.New("the script of a site has sent sums that would travel without masks"), true, true)
 	}
 
 	p.model.addRows(r)
@@ -107,6 +116,9 @@ func (p *peer) step(ctx context.Context) error {
 	case errors.Is(err, errAbandoned):
 		p.guide.Abandon()
 		return nil
+	case errors.Is(err, errInterrupted):
+		p.guide.Abandon()
+		return p.reply(ctx, answer{Side: p.adapter.Side()})
 	case err != nil:
 		return err
 	case !updated && p.group.Drained():
@@ -150,16 +162,14 @@ func (p *peer) update(ctx context.Context) error {
 	}
 
 	votes, sums := p.model.splitVotes(p.model.votes)
-	if !p.options.Local {
-		ballots := readBallots(votes, p.claim)
-		p.count(m, ballots)
-		if p.amount != nil && !p.isPrivate() {
-			m.Amount = number(p.amount.Now() * p.claim.Total)
-		}
-		p.guide.Record(consumed(ballots, p.claim))
-		if !p.isPrivate() { // then they are constant, and are not averaged
-			p.model.buffers.show()
-		}
+	ballots := readBallots(votes, p.claim)
+	p.count(m, ballots)
+	if p.hasSet && !p.isPrivate() {
+		m.Amount = number(p.amount.Now() * p.claim.Total)
+	}
+	p.guide.Record(consumed(ballots, p.claim))
+	if !p.isPrivate() { // then they are constant, and are not averaged
+		p.model.buffers.show()
 	}
 
 	var err error
@@ -175,13 +185,7 @@ func (p *peer) update(ctx context.Context) error {
 	p.updating = true
 	defer func() { p.updating = false }()
 	err = p.reply(ctx, answer{Means: m, Side: p.model.side}, payload...)
-	if r.Op == "again" {
-		defer p.model.zeroTables()
-	}
-	for err == nil && r.Op == "again" {
-		err = p.again(ctx)
-	}
-	if r.Op == "fail" || r.Op == "stop" || r.Op == "leave" {
+	if r.Op == "fail" || r.Op == "leave" {
 		p.adapter.Host().EndTeam()
 	}
 
@@ -194,69 +198,4 @@ func (p *peer) update(ctx context.Context) error {
 		return p.guide.Failure(errors.New(r.Error), false, r.Final)
 	}
 	return nil
-}
-
-// again averages the gradients of a further backward pass in the step, as of the generator of a GAN.
-func (p *peer) again(ctx context.Context) error {
-	m, err := p.reduceAgain(ctx, p.group.comm, 1-p.model.side)
-	a, err := outcome(err)
-	if err != nil {
-		return err
-	}
-
-	if !a.Failed {
-		a.Means = m
-	}
-	return p.reply(ctx, a)
-}
-
-// sumHead sums numbers that depend on the samples, and the ballots, which a secure sum leaves open.
-func sumHead(ctx context.Context, c *allreduce.Comm, head, votes []float64) error {
-	if !c.Delegates() {
-		return c.AllReduceAll(ctx, []allreduce.Vector{allreduce.Of(head), allreduce.Of(votes)}, allreduce.Sum)
-	}
-	if err := c.Plain().AllReduce(ctx, allreduce.Of(votes), allreduce.Sum); err != nil {
-		return err
-	}
-	return c.AllReduce(ctx, allreduce.Of(head), allreduce.Sum)
-}
-
-// reduceAgain averages the gradients where they lie.
-func (p *peer) reduceAgain(ctx context.Context, c *allreduce.Comm, side int) (*means, error) {
-	r := &p.script.request
-	params := len(p.used)
-	head := slices.Concat(slices.Repeat([]float64{1}, params), []float64{float64(r.Loss), r.Ballot[ballotAmount]})
-	used := head[:params]
-	for _, i := range r.Unused {
-		used[i] = 0
-	}
-	votes := r.Ballot.public(c, p.claim.Mine).votes(c.Rank(), c.Size())
-	if err := sumHead(ctx, c.With(nil), head, votes); err != nil {
-		return nil, err
-	}
-
-	m := &means{Loss: number(head[params] / p.claim.Total)}
-	p.count(m, readBallots(votes, p.claim))
-	m.Amount = number(head[params+1])
-	p.zero(slices.DeleteFunc(r.Unused, func(i int) bool { return used[i] == 0 }), side)
-
-	var sums []allreduce.Into
-	for i := range used {
-		if v := vector(p.adapter.Homes(i)[side]); used[i] > 0 {
-			sums = append(sums, allreduce.Into{To: v, From: v, By: 1 / p.claim.Total})
-		} else {
-			m.Unused = append(m.Unused, i)
-		}
-	}
-	if err := c.SumEach(ctx, sums); err != nil {
-		return nil, err
-	}
-
-	if b := p.model.buffers; b != nil {
-		if err := b.Reduce(ctx, c, elastic.Weights{Mine: p.claim.Mine, Total: p.claim.Total}); err != nil {
-			return nil, err
-		}
-		b.show()
-	}
-	return m, nil
 }

@@ -18,7 +18,6 @@ class Answer(TypedDict, total=False):
 
     rank: int
     size: int
-    steps: int
     unstage: bool
     over: bool
     error: str
@@ -31,7 +30,6 @@ class Answer(TypedDict, total=False):
 
     run: Options
     notice: Notice
-    progress: Progress
     homes: list[list[int]]
     sets: SetNews
 
@@ -45,8 +43,6 @@ class Answer(TypedDict, total=False):
     fate: str
 
     means: Means
-    passes: list[Pass]
-    samples: list[list[int]]
     shape: str
     verdict: Verdict
 
@@ -58,26 +54,15 @@ class Options(TypedDict, total=False):
     resumes: bool
     local: bool
     scale: bool
-    strict: bool
-    secure: bool
     lossy: bool
     flushes: bool
 
 
 class Notice(TypedDict, total=False):
-    """Where the run is. The peer only passes place and facts on from another script."""
+    """Where the run is. The peer only passes place on from another script."""
 
     size: int
     place: dict[str, Any]
-    facts: Any
-
-
-class Progress(TypedDict, total=False):
-    """The position of the peer's sampler."""
-
-    epoch: int
-    cursor: int
-    left: list[int]
 
 
 class SetNews(TypedDict, total=False):
@@ -85,7 +70,7 @@ class SetNews(TypedDict, total=False):
 
     all: list[dict[str, Any]]
     holders: list[int]
-    savesCopy: bool
+    masked: bool
 
 
 class Means(TypedDict, total=False):
@@ -118,16 +103,6 @@ class Team(TypedDict):
     members: int
     means: int
     room: int
-
-
-class Pass(TypedDict, total=False):
-    """A backward pass of a local step."""
-
-    epoch: int
-    positions: list[int]
-    weight: float
-    first: bool
-    last: bool
 
 
 class Verdict(TypedDict):

@@ -1,10 +1,9 @@
 """What a forward pass changes in the model: buffers, and the rows of an embedding with max_norm.
 
 The peers average numbers and vectors in every step; see buffers.go. That is right for the running statistics of batch
-norm. All other buffers are watched: if they come to differ between the peers, the reducer checks whether their mean is
-what one process would have. A Replica takes no means of watched buffers, unless the script asks for them.
+norm. All other buffers are watched, and the peers take their means only if the script asks for that.
 
-A vector that stays at its site is blank, which is NaN, wherever the peer reads it. The mean of blanks is a blank.
+A withheld vector is blank, which is NaN, wherever the peer reads it. The mean of blanks is a blank.
 """
 
 from __future__ import annotations
@@ -71,11 +70,8 @@ class Buffers:
         self._shared: torch.Tensor | None = None  # the vectors after the last step, in float64
         self._own: torch.Tensor | None = None  # those that this peer sends, and the means that it gets
         self._views: list[tuple[Entry, torch.Tensor]] = []  # into the latter
-        self._withheld: dict[Entry, tuple[Watched, torch.Tensor]] = {}  # with their parts of the former
-        self._has_begun = False
         self._stamp: int | None = None  # of the vectors, while they equal it
-        self._comparisons = 0
-        self._is_thorough: bool | None = None  # in this attempt of a Replica
+        self._is_thorough = True  # in this attempt
         self._assumed: dict[int, tuple[int, int]] = {}  # in the last comparison
 
         custom = [entry for entry in model.vectors + model.matrices + model.empty if not isinstance(entry.module, Norm)]
@@ -98,67 +94,11 @@ class Buffers:
         self._own = self._model.flat(layout["own"]["at"], count, torch.float64)
 
         first = 0
-        watched = {each.entry: each for each in self.watched}
         for entry in self._model.vectors:
             shape = entry.tensor.shape
             self._views.append((entry, self._own[first : first + shape.numel()].view(shape)))
-            if entry in self._model.withheld:
-                self._withheld[entry] = watched[entry], self._shared[first : first + shape.numel()].fill_(math.nan)
             first += shape.numel()
         self.share()
-
-    # Buffers that stay at their site.
-
-    def begin(self, has_own_data: bool) -> None:
-        """Is called at the first batch. What the script has written to a withheld buffer so far is not a change."""
-        self._has_begun = True
-        if not has_own_data:
-            self._model.withheld.clear()
-            self._withheld.clear()
-            self._stamp = None
-
-        for watched in self.watched:
-            if watched.entry in self._model.withheld:
-                watched.agreed = watched.entry.tensor.detach().clone()
-                watched.has_changed = False
-
-    def is_blank(self, entry: Entry) -> bool:
-        """Returns whether the state has a blank for any buffer or frozen parameter."""
-        return _is_blank(self._withheld[entry][1]) if entry in self._withheld else self._model.is_blank(entry)
-
-    def fill_blank(self, entry: Entry) -> None:
-        """Gives the state this peer's values of a withheld tensor. It is for the time before the first step."""
-        if entry not in self._withheld:
-            self._model.fill_blank(entry)
-            return
-
-        _, shared = self._withheld[entry]
-        if shared.numel() == entry.tensor.numel():
-            shared.copy_(entry.tensor.data.flatten().cpu())
-
-    def make_blank(self, entry: Entry) -> None:
-        """Undoes fill_blank."""
-        if entry in self._withheld:
-            self._withheld[entry][1].fill_(math.nan)
-            self._stamp = None
-        else:
-            self._model.make_blank(entry)
-
-    def is_copy_of_withheld(self, key: str, value: Any) -> bool:
-        """Returns whether a tensor of another module, such as an averaged model, stands for a constant of this site."""
-        for entry in self._model.withheld:
-            if entry.name.rpartition(".")[2] != key or entry.tensor.shape != getattr(value, "shape", None):
-                continue
-            is_changed_buffer = any(each.entry is entry and each.has_changed for each in self.watched)
-            if not is_changed_buffer and not self._model.has_changed(entry) and self.is_blank(entry):
-                return True
-        return False
-
-    def _stays_blank(self, entry: Entry) -> bool:
-        """Returns whether training has changed a withheld vector neither here nor in the state of the run."""
-        watched, shared = self._withheld[entry]
-        has_changed = self._has_begun and (watched.has_changed or not is_same(entry.tensor, watched.agreed))
-        return not has_changed and _is_blank(shared)
 
     # Vectors.
 
@@ -168,7 +108,7 @@ class Buffers:
         remote = []
         for entry, view in self._views:
             buffer = entry.owner[entry.key]
-            if entry in self._withheld and self._stays_blank(entry):
+            if entry in self._model.withheld:
                 view.fill_(math.nan)
             elif buffer.shape != view.shape:
                 continue
@@ -194,7 +134,7 @@ class Buffers:
         remote = []
         for entry, view in views:
             buffer = entry.owner[entry.key]
-            if buffer.shape != view.shape or (entry in self._withheld and _is_blank(view)):
+            if buffer.shape != view.shape or entry in self._model.withheld:
                 continue
             values = view if buffer.is_floating_point() else view.round()
             if buffer.is_cpu:
@@ -216,18 +156,6 @@ class Buffers:
             self._own.copy_(self._shared)
             self._take_all()
 
-    def common(self) -> torch.Tensor | None:
-        """Returns a copy of the vectors of the state."""
-        return None if self._shared is None else self._shared.clone()
-
-    def level_statistics(self) -> None:
-        """Drops what batch norm has seen on this peer alone since the last backward pass, so that all evaluate alike."""
-        if self._own is not None:
-            self._own.copy_(self._shared)
-            self._stamp = None
-        norms = [(entry, view) for entry, view in self._views if isinstance(entry.module, Norm)]
-        self._take([(entry, view) for entry, view in norms if not isinstance(entry.module, nn.SyncBatchNorm)])
-
     def _versions(self) -> int:
         # Tensor._version counts the changes in place. Tried with torch 1.13 and 2.13.
         return sum([entry.owner[entry.key]._version for entry, _ in self._views])
@@ -236,17 +164,15 @@ class Buffers:
 
     def changed(self) -> dict[int, torch.Tensor]:
         """Returns the watched tensors that differ from their agreed values."""
-        self._comparisons += 1
-        thorough = self._comparisons < 16 or self._comparisons % 128 < 3
-        if self._is_thorough is not None:
-            thorough = self._is_thorough
-
         suspects = {}
         self._assumed = {}
         for i, watched in enumerate(self.watched):
+            if watched.entry in self._model.withheld:
+                continue
             tensor = watched.entry.tensor
             stamp = _stamp_of(tensor)
-            suspect = thorough or watched.has_changed or stamp != watched.stamp or tensor.numel() <= ALWAYS_COMPARED
+            is_small = tensor.numel() <= ALWAYS_COMPARED
+            suspect = self._is_thorough or watched.has_changed or stamp != watched.stamp or is_small
             watched.stamp = stamp
             if not tensor.is_cpu:  # the script may have moved its model since it joined
                 watched.agreed = watched.agreed.to(tensor.device)
@@ -314,7 +240,7 @@ class Buffers:
         """Returns the present values. Unless it is thorough, it may miss a write to a vector through .data."""
         watched = {}
         if self.watched:
-            watched = {i: each.agreed for i, each in enumerate(self.watched)}
+            watched = {i: each.agreed for i, each in enumerate(self.watched) if each.entry not in self._model.withheld}
             watched.update((i, tensor.clone()) for i, tensor in self.changed().items())
         if self._own is None:
             return BufferValues(None, watched, self._assumed)
@@ -323,11 +249,10 @@ class Buffers:
             self.give()
         return BufferValues(self._own.clone(), watched, self._assumed)
 
-    def begin_step(self, values: BufferValues) -> None:
-        """Notes the weights of embeddings, which the last update has changed on all peers alike."""
-        for i, value in values.watched.items():
-            if self.watched[i].limited is not None:
-                self.watched[i].agreed = value
+    def has_vectors_of(self, values: BufferValues) -> bool:
+        """Returns whether the vectors have exactly the captured values."""
+        present = self.capture(thorough=True).vectors
+        return present is None or values.vectors is None or is_same(present, values.vectors)
 
     def restore(self, values: BufferValues) -> None:
         """Is the reverse of capture."""
@@ -365,10 +290,6 @@ def assign(tensor: torch.Tensor, value: torch.Tensor) -> None:
 
 def _stamp_of(tensor: torch.Tensor) -> tuple[int, int]:
     return tensor._version, tensor.data_ptr()
-
-
-def _is_blank(vector: torch.Tensor) -> bool:
-    return bool(vector.isnan().all())
 
 
 def _limit_rows(watched: Watched, rows: list[torch.Tensor]) -> None:

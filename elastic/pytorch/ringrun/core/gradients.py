@@ -256,15 +256,13 @@ class Gradients:
             for i in self._order:
                 self.parameters[i].grad = None
 
-    def claim(self) -> Callable[[], None]:
-        """Returns a backward pass that yields the gradients which the script has put into p.grad itself."""
-        gradients = self.current()
-        self.show({})
+    def giving(self, gradients: dict[torch.Tensor, torch.Tensor]) -> Callable[[], None]:
+        """Returns a backward pass for collect that yields a given gradient for each trained parameter."""
 
         def run() -> None:
-            self.show(gradients)
-            for i in range(len(self.model.trained)):
-                self._complete(i)
+            assert self._pass is not None
+            for i, p in enumerate(self.model.trained):
+                self._store(i, gradients[p], self._pass.weight)
 
         return run
 

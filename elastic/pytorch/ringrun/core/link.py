@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Callable, Protocol
 
 from . import frozen, kept_files, pages, sums, writers
-from .answers import Answer
+from .answers import Answer, SetNews
 from .errors import Error, refusal
 from .model import Model
 from .peer import Peer
@@ -44,6 +44,7 @@ class Link:
         extra: Fields that go along with the next request.
         drained: Whether the peer has left the run early.
         has_missed_end: Whether the run has ended without the peer.
+        sets: What the peer has last said about the named sets of the run.
         lend, borrow: Carry out the orders of these names, or return None; see loans.py.
     """
 
@@ -57,6 +58,7 @@ class Link:
         self.extra: dict[str, Any] = {}
         self.drained = False
         self.has_missed_end = False
+        self.sets: SetNews = {}
         self.lend: Callable[[], bytes | None] = lambda: None
         self.borrow: Callable[[bytes], Unpacked | None] = lambda _: None
 
@@ -75,7 +77,7 @@ class Link:
         """
         if self.drained:
             raise SystemExit(0)
-        if self.task is not None and op != "sum":
+        if self.task is not None and op not in ("sum", "total"):
             raise Error(
                 "the function passed to sum or save tries to communicate with other peers: "
                 "it runs on one peer only, so it must not train"
@@ -86,6 +88,7 @@ class Link:
         answer = self.peer.ask(request, payload)
         self._holder.resume(answer)
         self.has_missed_end = "missed" in answer
+        self.sets = answer.get("sets", self.sets)
 
         if self._failure is not None:
             raise self._failure

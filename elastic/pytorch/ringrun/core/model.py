@@ -43,7 +43,7 @@ class Entry:
 
 
 class Model:
-    """The parameters and buffers of all models that were given to join.
+    """The parameters and buffers of some models.
 
     Weights on the CPU move into the shared memory. Others, on a GPU or in 16 bits, are staged: they are copied there when
     the peer needs them, and back. So are weights of which the script has views, since these could not move along.
@@ -55,10 +55,7 @@ class Model:
         matrices: The buffers of other shapes, which usually are constant.
         empty: The buffers that had no elements at join.
         averages_buffers: Whether the peers take the means of all vectors, and not only of the statistics of batch norm.
-        withheld: The constants that stay at this site while the state has a blank for them; see constants.py.
-        per_site, common: The constants that the script has declared to stay at their site, or to be equal at all.
-        baselines: The withheld parameters at the first batch. The state gets one once it differs. The annex does that
-            for matrices.
+        withheld: The constants that stay in this process. The state has a blank for them.
         aliased: The ids of the tensors that stay in their memory because something else refers to it.
         offsets: Those of the trained parameters in the weights' memory, by id. Their gradients have the same in a buffer.
         trained_bytes, frozen_bytes: The two parts of that memory.
@@ -92,9 +89,6 @@ class Model:
         self._frozen_offsets, self.frozen_bytes = _lay_out([(p, p.dtype) for p in self.frozen])
 
         self.withheld: set[Entry] = set()
-        self.per_site: set[Entry] = set()
-        self.common: set[Entry] = set()
-        self.baselines: dict[Entry, torch.Tensor] = {}
         self.aliased: set[int] = set()
         self.weights_memory: mmap.mmap | None = None
         self._memory: mmap.mmap | None = None
@@ -182,12 +176,7 @@ class Model:
         """Copies the tensors that lie elsewhere into the shared memory."""
         staged = list(self._staged())
         self._vacate(staged)
-
-        pairs = []
-        for entry, shared in staged:
-            if not self._is_blank(entry, shared) or self.has_changed(entry):
-                pairs.append((shared, entry.tensor.data))
-        _update(pairs, transfers.read)
+        _update([(shared, entry.tensor.data) for entry, shared in staged], transfers.read)
 
     def _vacate(self, staged: list[tuple[Entry, torch.Tensor]]) -> None:
         """Frees the places that staging will change. After p.data = other, the script may still hold the earlier tensor."""
@@ -210,34 +199,9 @@ class Model:
         """Copies them back."""
         pairs = []
         for entry, shared in self._staged():
-            if not self._is_blank(entry, shared) and not _is_rounded(shared, entry.tensor.data):
+            if not _is_rounded(shared, entry.tensor.data):
                 pairs.append((entry.tensor.data, shared))
         _update(pairs, transfers.write)
-
-    def has_changed(self, entry: Entry) -> bool:
-        """Returns whether a tensor has a baseline, and differs from it."""
-        return entry in self.baselines and not is_same(entry.tensor, self.baselines[entry])
-
-    def is_blank(self, entry: Entry) -> bool:
-        """Returns whether the state has a blank for a matrix or a parameter."""
-        return entry in self.withheld and all(
-            self._is_blank(entry, shared) for each, shared in self._placed if each is entry
-        )
-
-    def fill_blank(self, entry: Entry) -> None:
-        """Gives the state this peer's values of a withheld matrix or parameter."""
-        for each, shared in self._staged():
-            if each is entry:
-                shared.copy_(entry.tensor.data)
-
-    def make_blank(self, entry: Entry) -> None:
-        """Undoes fill_blank."""
-        for each, shared in self._staged():
-            if each is entry:
-                _bytes_of(shared).fill_(BLANK)
-
-    def _is_blank(self, entry: Entry, shared: torch.Tensor) -> bool:
-        return entry in self.withheld and bool(_bytes_of(shared).min() == BLANK)
 
     def _place(self, entry: Entry, dtype: torch.dtype, offset: int) -> dict[str, Any]:
         tensor = entry.tensor
@@ -263,6 +227,8 @@ class Model:
     def _staged(self) -> Iterator[tuple[Entry, torch.Tensor]]:
         for entry, shared in self._placed:
             tensor = entry.tensor
+            if entry in self.withheld:
+                continue
             if tensor.data_ptr() == shared.data_ptr() and (
                 tensor.shape != shared.shape or has_strides(tensor, shared.stride())
             ):
@@ -375,7 +341,7 @@ def _name_parameters(models: list[nn.Module], optimizers: list[torch.optim.Optim
 
     for p, name in names.items():
         if isinstance(p, nn.parameter.UninitializedParameter):
-            raise refusal(f"{name} has no shape yet: run the model once before ringrun.join or replica.batches")
+            raise refusal(f"{name} has no shape yet: run the model once before replica.batches")
         if p.layout != torch.strided or (p.requires_grad and not p.is_floating_point()):
             raise refusal(f"{name} is {p.dtype}, {p.layout}: only dense tensors of real numbers can be trained")
     return names

@@ -89,15 +89,16 @@ class Order:
     Attributes:
         is_stream: Whether the data set is an IterableDataset. Every peer then reads all of it.
         warning: Why several peers may not train on the data of one process, if fingerprint has found a reason.
-        keep_from: The epoch and the index of a batch that may be needed again, with all that follow it.
+        turns: How many batches in a row have the rows of each batch of the loader.
     """
 
     def __init__(self, loader: DataLoader, seed: int, sets_epoch: bool = True) -> None:
-        self._samplers = _samplers_of(loader)
+        self._samplers = samplers_of(loader)
         self.is_stream = isinstance(loader.dataset, IterableDataset)
         self._is_stateless = all(type(each) in STATELESS for each in self._samplers)
         self.warning = ""
-        self.keep_from = -1, 0
+        self.turns = 1
+        self._keep_from = -1, 0
         self._loader = loader
         self._seed = seed
         self._sets_epoch = sets_epoch
@@ -116,11 +117,11 @@ class Order:
 
     def rows(self) -> int:
         """Returns a bound for the rows of an epoch."""
-        return len(self._samplers[1]) if self._is_stateless and len(self._samplers) == 2 else ROOM
+        return self.turns * len(self._samplers[1]) if self._is_stateless and len(self._samplers) == 2 else ROOM
 
     def batches(self) -> int:
         """Returns the batches of an epoch, or 0 if that is not known."""
-        return len(self._samplers[0]) if self._is_stateless else 0
+        return self.turns * len(self._samplers[0]) if self._is_stateless else 0
 
     def fingerprint(self) -> fingerprints.Fingerprint:
         """Returns what the peers compare of the data set. It is called directly after first_size."""
@@ -193,6 +194,14 @@ class Order:
             batch = self._window[batch.index + 1 - self._window[0].index]
             yield batch
 
+    def following(self, batch: Batch) -> Iterator[Batch]:
+        """Is after, for a batch that the loop has got."""
+        return self.after(batch)
+
+    def keep(self, epoch: int, index: int) -> None:
+        """Notes that a batch may be needed again, with all that follow it."""
+        self._keep_from = epoch, index
+
     def close(self) -> None:
         """Ends the workers that read a stream."""
         self._source = None
@@ -223,7 +232,7 @@ class Order:
             self._start(self._epoch + 1)
 
     def _forget(self, before: int) -> None:
-        epoch, index = self.keep_from
+        epoch, index = self._keep_from
         if epoch == self._epoch:
             before = min(before, index)
         while len(self._window) > 1 and self._window[0].index < before:
@@ -255,7 +264,8 @@ class Order:
         rows = 0
         with self._own_generators():
             while (samples := next(self._source, None)) is not None:
-                rows += self._add(list(samples))
+                samples = list(samples)
+                rows += sum(self._add(samples) for _ in range(self.turns))
                 if self.is_stream or rows >= CHUNK:
                     return
 
@@ -308,7 +318,7 @@ def are_alike(own: list[list[float]], other: list[list[float]]) -> bool:
     return all(abs(a - b) <= slack for (a, slack), (b, _) in zip(own, other))
 
 
-def _samplers_of(loader: Any) -> list[Any]:
+def samplers_of(loader: Any) -> list[Any]:
     """Returns a loader's batch sampler and the samplers that this wraps. It refuses a loader that cannot be divided."""
     if not isinstance(loader, DataLoader):
         raise refusal(f"Replica needs a DataLoader, but got a {type(loader).__name__}: wrap replica.batches(loader) instead")

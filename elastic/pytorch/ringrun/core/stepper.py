@@ -1,4 +1,4 @@
-"""One step of all peers. Replica and join both make their steps through this module; step.go is the peer's side.
+"""One step of all peers. step.go is the peer's side.
 
     join ─▶ enter ─▶ begin ─▶ backward ─▶ reduce ─▶ exchange_rest ─▶ accept ─▶ the update
                        ▲          ▲         │ │                                    │
@@ -40,8 +40,6 @@ class Claim(TypedDict, total=False):
     epoch: int
     first: int
     size: int
-    owed: list[int]
-    foreign: bool
 
 
 @dataclasses.dataclass
@@ -76,7 +74,6 @@ class Reduction(Computed):
         means: The peer's description of the means; None if there are none.
         side: The buffer that has them.
         ballots: Those of all peers, unless they were regular.
-        mismatch: Whether the peers have called different collectives.
         expected: The sum of the ballots' amounts that the gradients were weighted for.
         sums: The total of the sums that the peers have passed to reduce.
     """
@@ -84,7 +81,6 @@ class Reduction(Computed):
     means: answers.Means | None
     side: int
     ballots: list[Ballot]
-    mismatch: bool
     expected: float
     sums: bytes
 
@@ -129,7 +125,7 @@ class Stepper:
         self._sends_early = False
         self._claim: Claim | None = None  # until it is sent
 
-    def lay_out(self, interruptible: bool = False) -> dict[str, Any]:
+    def lay_out(self) -> dict[str, Any]:
         """Moves the model into the shared memory, and returns the layout for the request to join; see model.go."""
         model = self._gradients.model
         peer = self.link.peer
@@ -144,7 +140,6 @@ class Stepper:
         layout["host"] = self.host.needs()
         layout["rounding"] = probe_rounding(next(iter(model.names)).device)
         layout["versions"] = f"torch {torch.__version__} with Python {sys.version_info.major}.{sys.version_info.minor}"
-        layout["interruptible"] = interruptible
         return layout
 
     def prepare_pass(self) -> None:
@@ -192,7 +187,7 @@ class Stepper:
 
         Args:
             run: The backward pass.
-            claim: Describes it. It is not used for a further loss of a step that is open.
+            claim: Describes it.
             weight: The factor for its gradients.
             adds: Whether this peer has made an earlier pass for the same loss.
             overlaps: Whether gradients may be sent during the pass, which must then have no collectives of its own.
@@ -200,13 +195,10 @@ class Stepper:
         """
         gradients = self._gradients
         is_last = not claim.get("more")
-        if self.is_open:
-            target = Pass(1 - gradients.shown, weight, adds, by_rows=False)
-        else:
-            target = Pass(self._side, weight, adds, is_last)
-            self._claim = claim
-            if self._sends_early and is_last and overlaps:
-                target.send_ready = self._send_ready
+        target = Pass(self._side, weight, adds, is_last)
+        self._claim = claim
+        if self._sends_early and is_last and overlaps:
+            target.send_ready = self._send_ready
 
         thawed = gradients.thawed()
         unused = gradients.collect(run, target, gradients.current(), thawed, loss)
@@ -227,7 +219,7 @@ class Stepper:
             ballot: Describes all passes of this peer for the loss.
             loss: The loss of this pass, times its weight.
             expected: See Reduction.
-            sums: Numbers of float64 to add up, with the last pass of a step's first loss. All peers pass equally many.
+            sums: Numbers of float64 to add up, with the last pass. All peers pass equally many.
             **fields: Further fields of the request.
         """
         target = computed.target
@@ -242,15 +234,14 @@ class Stepper:
         }
         fields.update((name, value) for name, value in optional.items() if value)
 
-        is_first = not self.is_open
-        answer = self.ask("step" if is_first else "again", ballot=ballot, loss=repr(loss), expected=expected, **fields)
+        answer = self.ask("step", ballot=ballot, loss=repr(loss), expected=expected, **fields)
         means = answer.get("means")
-        side = answer.get("side", 0) if is_first else target.side
+        side = answer.get("side", 0)
 
-        if is_first and means:
+        if means:
             self.is_open = True
             self._gradients.find_means(side, self.host.begin_update(means.get("host"), side))
-        elif is_first:
+        else:
             self._side = side
 
         odd = ballots.read(means["odd"]) if means and "odd" in means else []
@@ -259,7 +250,6 @@ class Stepper:
             means=means,
             side=side,
             ballots=odd,
-            mismatch="mismatch" in answer,
             expected=expected,
             sums=b"".join(answer.get("payload", ())),
         )
@@ -301,8 +291,15 @@ class Stepper:
 
     def sum(self, name: str, task: Task) -> Answer:
         """Commits the open step, and divides a task among the peers. name identifies the call among them."""
+        return self._divide("sum", task, name=name)
+
+    def total(self, task: Task) -> Answer:
+        """Is like sum for a task with a named set, within an update. It commits nothing, and fails if the ring breaks."""
+        return self._divide("total", task)
+
+    def _divide(self, op: str, task: Task, **fields: Any) -> Answer:
         self.link.task = task
         try:
-            return self.ask("sum", name=name, samples={"count": task.count, "batch": task.batch, "set": task.set})
+            return self.ask(op, **fields, samples={"count": task.count, "batch": task.batch, "set": task.set})
         finally:
             self.link.task = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import io
-from typing import Any, Protocol
+from typing import Any, Callable, Protocol
 
 import torch
 
@@ -65,6 +65,7 @@ class Committed:
         start: Is set during an attempt.
         final: The common part and the annex, once the script has left its loop and may change anything.
         order, variables: Those of a Replica. A loop of a framework has its seed and its variables in its own state.
+        censor: Returns what the annex may have of a description of the state.
     """
 
     def __init__(self, declared: Declared, buffers: Buffers, progress: Progress, loop: LoopState | None) -> None:
@@ -74,6 +75,7 @@ class Committed:
         self.first_values = ChangedSettings(declared)
         self.order: SeededOrder | None = None
         self.variables: LoopVariables | None = None
+        self.censor: Callable[[dict[str, Any]], dict[str, Any]] = lambda annex: annex
 
         self._declared = declared
         self._model = declared.model
@@ -218,7 +220,7 @@ class Committed:
             annex["seed"] = self.order.seed
         if self.variables is not None and (packed := self.variables.dump()):
             annex["variables"] = torch.frombuffer(bytearray(packed), dtype=torch.uint8)
-        return annex
+        return self.censor(annex)
 
     def before_load(self, common: serial.Unpacked) -> None:
         self.start = None

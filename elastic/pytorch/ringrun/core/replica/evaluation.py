@@ -23,7 +23,7 @@ class Evaluation:
         after_batch: Is called after the function.
     """
 
-    def __init__(self, function: Callable[[Any], Any], loader: DataLoader, seed: int) -> None:
+    def __init__(self, function: Callable[[Any], Any], loader: DataLoader, seed: int, may_be_empty: bool = False) -> None:
         self._function = function
         self._seed = mix(seed, "sum")
         self._order = Order(loader, seed, sets_epoch=False)
@@ -33,6 +33,11 @@ class Evaluation:
         self.after_batch: Callable[[], None] = lambda: None
 
         self.digest = 0
+        if may_be_empty and not self._order.is_stream and not len(loader):
+            self._requests.append(Request(0, range(1), [0]))  # it shows the shape of the results
+            self.task = Task(lambda indices: self.compute(*indices), 0, 1)
+            return
+
         batch = None
         while batch is None or not batch.ends_epoch:
             batch = self._order.seek(0, batch.index + 1 if batch else 0)
@@ -43,7 +48,7 @@ class Evaluation:
 
     def compute_all(self) -> Any:
         """Returns the total without other peers."""
-        return self.compute_part(0, 1).value()
+        return (self.compute_part(0, 1) if self.task.count else self.task.compute_all()).value()
 
     def compute_part(self, part: int, parts: int) -> Result:
         """Returns the total of every parts-th batch. There must be at least one."""

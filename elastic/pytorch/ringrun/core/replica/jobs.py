@@ -39,6 +39,7 @@ class Jobs:
 
     Attributes:
         is_out_of_step: Whether the peers have asked different questions, and have not met since.
+        public: The topics whose values depend on no sample. A confidential peer exchanges no others.
     """
 
     def __init__(self, link: Link) -> None:
@@ -46,6 +47,7 @@ class Jobs:
         self.rank = 0  # in the last exchange; the group may have changed since the step began
         self._writes = False  # likewise
         self.is_out_of_step = False
+        self.public: frozenset[str] = frozenset()
 
     def begin_attempt(self) -> None:
         """Is called when an update is committed or abandoned."""
@@ -59,7 +61,7 @@ class Jobs:
         label = f"{topic}{'' if is_meeting else _running_hooks()}\n".encode()
 
         while True:
-            answer = self._link.ask("gather", [label, mine])
+            answer = self._link.ask("gather", [label, mine], public=topic in self.public)
             entries = [] if "failed" in answer else list(map(bytes, answer["payload"]))
             others = [each for each in entries if not each.startswith(label)]
 

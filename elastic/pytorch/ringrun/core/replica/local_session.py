@@ -20,6 +20,7 @@ import time
 from typing import Any, Callable, TypedDict
 
 from .. import buffers, serial, unlike
+from ..answers import Answer
 from ..errors import Error, note, note_once, refusal
 from ..order import SAME_BATCHES, Order
 from ..rounds import thawed_name
@@ -55,7 +56,7 @@ class Round:
         batches, frozen: A hash of the batches, and one of the frozen parameters at the start.
         cut_at: The update of the run after which it is to be cut short, as far as this peer knows.
         is_due: Whether the present update is its last.
-        fate: As in lockstep.go, once it has ended.
+        fate: As in lockstep.go, once it has ended. A missed round is counted here.
         has_strayed: See roll_call.Verdict.
         weights: Identifies the weights that it has ended with.
         lacks_moments: Whether a last checkpoint would have older optimizer states than this round's.
@@ -151,7 +152,7 @@ class LocalSession(PeerSession):
         division = super()._synchronise(is_last)
         if not is_last:
             assert self._order is not None
-            self._order.keep_from = self.progress.epoch, self.progress.index
+            self._order.keep(self.progress.epoch, self.progress.index)
             self._peers = len(division.shares)
             self._round = Round(division, self._stepper.round_length, digest_of(self.model.frozen))
         return division
@@ -176,7 +177,7 @@ class LocalSession(PeerSession):
             self._gradients.discard(loss.tensor.backward)
 
         total = mean * self._amount if self._amount else 0.0
-        if (self.sums.numbers or not self.progress.steps) and not self._add_up_batch(current, total):
+        if not self._add_up_batch(current, piece, total):
             self.clear_gradients()
             return None
 
@@ -197,25 +198,29 @@ class LocalSession(PeerSession):
         current.batches = mix_numbers(current.batches, batch.digest())
         current.is_due = current.steps >= current.length or batch.ends_epoch or self.progress.steps + 1 == self._steps
 
-    def _add_up_batch(self, current: Round, loss: float) -> bool:
-        """Totals sums=, and gives the first round a loss to show. Returns False if the round has been dropped."""
+    def _add_up_batch(self, current: Round, piece: Piece, loss: float) -> bool:
+        """Serves sums= and gather=, and gives the first round a loss to show. Returns False if the round is dropped."""
         is_first = not self.progress.steps
-        if self.sums.numbers and self._peers > 1 and not current.division.rank:
+        if not (is_first or self.sums.numbers or self.rows):
+            return True
+        if (self.sums.numbers or self.rows) and self._peers > 1 and not current.division.rank:
+            argument = "sums=" if self.sums.numbers else "gather="
             note_once(
-                "with -local, sums= makes the peers wait for each other in every update; replica.sum does so only once"
+                f"with -local, {argument} makes the peers wait for each other in every update; replica.sum does so only once"
             )
 
-        mine = self.sums.shape, self.sums.vector(), loss, self._amount
+        mine = self.sums.shape, self.sums.vector(), loss, self._amount, self.rows.packed()
         everybody = self._meet(current, Call(self.progress.steps + 1, Place.BACKWARD), mine)
         if everybody is None:
             return False
 
-        shapes, vectors, losses, amounts = zip(*everybody)
+        shapes, vectors, losses, amounts, rows = zip(*everybody)
         if unlike.dismiss_unequal(self._link, shapes, UNLIKE_SUMS) or (is_first and not self._compare_start()):
             self._average(current, None, needs_model=False)
             return False
 
         self.sums = add_up([Result(self.sums.shape, bytes(serial.bytes_of(vector))) for vector in vectors])
+        self.rows.take(list(rows))
         if is_first:
             self.progress.loss = _mean(sum(losses), sum(amounts))
         return True
@@ -378,7 +383,6 @@ class LocalSession(PeerSession):
         progress = self.progress
         told = {"epoch": current.epoch, "first": current.first, "size": current.size, "steps": current.steps}
         request: dict[str, Any] = {**told, "own": current.spans, "needsModel": needs_model}
-        loss = progress.loss
         flushes = False
         if accounts is not None:
             loss = _mean(sum(each["loss"] for each in accounts), sum(each["amount"] for each in accounts))
@@ -391,8 +395,8 @@ class LocalSession(PeerSession):
             request["short"] = progress.index > 0 and 2 * current.steps <= current.length
 
         self._buffers.give()
-        answer = self._link.ask("round", round=request)
-        current.fate = answer["fate"]
+        answer = self._ask_to_average(current, request)
+        current.fate = "counted" if answer["fate"] == "missed" else answer["fate"]
         self.jobs.begin_attempt()
 
         # A whole state waits until the update is over. Without an annex, the peer has loaded only optimizer states.
@@ -407,12 +411,18 @@ class LocalSession(PeerSession):
         self._buffers.take()
         self._peers = answer["size"]
         if current.fate == "counted":
-            progress.loss = loss
+            progress.loss = self._loss_of_round(answer)
             current.weights = self._identify_weights()
             current.lacks_moments = flushes and not request["whole"]
             self._first_state = self._first_outlines = None
             self._committed.end_round()
             self._counted_rounds += 1
+
+    def _ask_to_average(self, current: Round, request: dict[str, Any]) -> Answer:
+        return self._link.ask("round", round=request)
+
+    def _loss_of_round(self, answer: Answer) -> float:
+        return float(answer["means"]["loss"]) if answer["fate"] == "counted" else self.progress.loss
 
     def _identify_weights(self) -> tuple[int, int]:
         # Tensor._version counts the changes in place, except those through .data. Tried with torch 1.13 and 2.13.

@@ -96,8 +96,8 @@ class LoopVariables:
 
                 self._updates += session.is_updating
                 if session.is_updating and (self._is_watched() or session.progress.index == 0):
-                    _refuse_undeclared(carried)
-            _refuse_undeclared(carried)
+                    self._check(carried)
+            self._check(carried)
         except Error as error:
             session.failure = error
             raise
@@ -118,6 +118,13 @@ class LoopVariables:
         self._carried.of_batches = self._carried.of_batches & assigned if self._carried.has_own_batch else set(assigned)
         self._carried.has_own_batch = True
 
+    def replace_those_of_batch(self, replacement: Callable[[str, Any], Any]) -> None:
+        """Gives each variable that every micro-batch assigns the result of a function of its name and its value."""
+        for root, name in self._carried.of_batches if self._carried else ():
+            variables = self._roots[root].entries
+            if name in variables:
+                variables[name] = replacement(name, variables[name])
+
     def _begin(self) -> Carried:
         declared = self._session.declared
         self._roots = _find_variables()
@@ -132,14 +139,19 @@ class LoopVariables:
         )
 
         self._session.is_torn = True  # a refusal must leave the checkpoint as it is
+        self._carried = carried
         if self._pending:
-            carried.load_state_dict(packing.loads(self._pending))
+            self.load(self._pending)
         self.compare(carried.starts)
         self._session.is_torn = False
 
         self._pending = b""
-        self._carried = carried
         return carried
+
+    def _check(self, carried: Carried) -> None:
+        """Refuses the changes that a new process would lack."""
+        for name in carried.changed_objects():
+            raise refusal(undeclared(name))
 
     def _begin_forward(self) -> None:
         self._batches += 1
@@ -155,11 +167,6 @@ class LoopVariables:
     def _is_watched(self) -> bool:
         steps = self._session.progress.steps
         return self._updates <= WATCHED_STEPS or steps & (steps - 1) == 0 or steps % CHECK_EVERY == 0
-
-
-def _refuse_undeclared(carried: Carried) -> None:
-    for name in carried.changed_objects():
-        raise refusal(undeclared(name))
 
 
 def _find_variables() -> Roots:

@@ -27,7 +27,7 @@ from ..signals import Signals
 from ..state import outlines
 from ..state.declared import PARAMETERS, Declared, differing
 from ..state.first_values import name_optimizers
-from ..stepper import Claim, Division, Reduction, Stepper
+from ..stepper import Claim, Computed, Division, Reduction, Stepper
 from ..sums import Result, Task, add_up
 from . import gathering, salvage
 from .committed import Committed, CommittedRound, LoopState
@@ -46,7 +46,9 @@ LAPS = 4  # how often a newcomer follows the run to a later batch before it lets
 MOST_WEIGHT = 8
 MOST_CORRECTION = 256
 
-UNSUPPORTED = {"secure": "-secure", "scale": "-batch-policy scale"}  # by field of options in message.go
+NO_SCALING = (
+    "Replica does not support -batch-policy scale, nor does -elastic: leave it out, and give the loader a larger batch size"
+)
 
 NO_LOCAL_STEPS = (
     "-elastic does not support -local, since a framework's loop cannot repeat a round. To send less, use -codec int8, and "
@@ -116,13 +118,17 @@ class PeerSession(Session):
 
         self.settings = self._committed.first_values
         self.settings.begin(self._objects, loop.first_step() if loop else 0, length)
-        layout = self._stepper.lay_out()
+        self.jobs = Jobs(self._link)
+        request = self._introduce()
         atexit.register(self.leave)
-        answer = self._link.ask("join", model=layout, entersAtOnce=True, lends=True, lockstep=self.takes_local_steps)
+        answer = self._link.ask("join", **request)
         self._options = answer["run"]
         self._is_first = not answer.get("rank")
-        self.jobs = Jobs(self._link)
         self._signals.catch_sigterm()
+
+    def _introduce(self) -> dict[str, Any]:
+        """Returns the fields of the first request. Nothing has been sent before."""
+        return {"model": self._stepper.lay_out(), "lockstep": self.takes_local_steps}
 
     def carry(self, order: SeededOrder, variables: LoopVariables) -> None:
         """Makes the seed and the variables of a Replica part of the state. It is called before enter."""
@@ -132,9 +138,8 @@ class PeerSession(Session):
         variables.compare = self.settings.compare_variables
 
     def enter(self, order: Order) -> None:
-        for field, option in UNSUPPORTED.items():
-            if self._options.get(field):
-                raise refusal(f"Replica does not support {option}, nor does -elastic: leave it out, or use ringrun.join")
+        if self._options["scale"]:
+            raise refusal(NO_SCALING)
         if self._options["local"] != self.takes_local_steps:
             raise refusal(NO_LOCAL_STEPS)
 
@@ -145,9 +150,8 @@ class PeerSession(Session):
             self._follow(order)
             self._stepper.prepare_pass()
 
-        self._buffers.begin(has_own_data=False)
         self._gradients.find_staged()
-        self._stepper.enter(samples)
+        self._ask_to_enter(samples)
         if self._link.common is not None and not self._options["newcomer"] and not self._options["resumes"]:
             own = self.declared.dump()
             self._first_state = serial.Unpacked(own.head, [tensor.to("cpu", copy=True) for tensor in own.tensors])
@@ -164,6 +168,9 @@ class PeerSession(Session):
                 note(
                     f"the script left its loop by break after step {self.progress.steps}; the resumed run goes on from there"
                 )
+
+    def _ask_to_enter(self, samples: dict[str, Any]) -> None:
+        self._stepper.enter(samples)
 
     def finish_resuming(self) -> None:
         """Compares the settings of this start with those of the run, if it has just resumed from a checkpoint."""
@@ -276,10 +283,11 @@ class PeerSession(Session):
         computed = self._stepper.backward(run, _claim(piece, part), weight / loss.scale, adds, overlaps, loss.tensor)
         if statistics is not None:
             flags |= statistics.flags
+        self._check_pass(computed)
 
         # The shape of the sums is part of the identity too, since the peer ignores the pattern of a ballot without rows.
         shape = zlib.crc32(self.sums.shape.encode()) if self.sums.numbers else 0
-        identity = mix_numbers(batch.digest() ^ shape, *computed.thawed)
+        identity = mix_numbers(batch.digest() ^ shape, bool(self.rows), *computed.thawed)
         pattern = (shape & 0x1FF) << SIGNATURE_BITS | loss.signature  # it travels as a float64, so it has 53 bits
         ballot = Ballot(part.start, part.stop, self._amount, int(flags), pattern, identity, buffers.digest(computed.changed))
 
@@ -293,7 +301,8 @@ class PeerSession(Session):
         self._salvage = self._salvage_of(piece, loss, reduction)
         means = reduction.means
         is_whole = means is not None and self._exchange_reports(loss) and self._is_whole(reduction, ballot, batch)
-        if means is None or not is_whole or not self._stepper.exchange_rest(reduction) or not self._take_sums(reduction):
+        is_whole = is_whole and self._stepper.exchange_rest(reduction) and self._take_sums(reduction) and self._take_rows()
+        if means is None or not is_whole:
             self._committed.undo_attempt()
             return None
         if "rates" in means:
@@ -304,6 +313,9 @@ class PeerSession(Session):
             return math.nan
         self.progress.unit = reduction.amount / batch.size
         return float(means["loss"]) * reduction.factor / loss.scale
+
+    def _check_pass(self, computed: Computed) -> None:
+        """Is called before the results of a backward pass are sent."""
 
     def _flags_of(self, loss: Loss, expected: float) -> Flag:
         """Returns the flags of the ballot, as far as they are known before the backward pass."""
@@ -327,7 +339,7 @@ class PeerSession(Session):
 
     def _salvage_of(self, piece: Piece, loss: Loss, reduction: Reduction) -> salvage.Salvage | None:
         division = self._division
-        if not self._may_salvage or not salvage.is_possible(division, piece, reduction, self.model):
+        if not self._may_salvage or self.rows or not salvage.is_possible(division, piece, reduction, self.model):
             return None
         rest = Division(1 - division.rank, division.shares)
         return salvage.Salvage(rest, self._amount, self._loss, self.sums, loss.signature)
@@ -415,6 +427,13 @@ class PeerSession(Session):
             return False
         self.sums = add_up([Result(own.shape, numbers) for numbers in everybody])
         return True
+
+    def _take_rows(self) -> bool:
+        """Does the same for gather=."""
+        everybody = self.jobs.exchange(meeting("gather"), self.rows.packed()) if self.rows else []
+        if everybody:
+            self.rows.take(everybody)
+        return everybody is not None
 
     def _compare_start(self) -> bool:
         """Compares the data sets and the declared states of the first peers. Returns whether all peers are still there."""
@@ -504,8 +523,12 @@ class PeerSession(Session):
 
         suspects = {name: digest for name, digest in digests.items() if name in names}
         own = self.declared.outline(suspects) if earlier is None else {name: earlier[name] for name in suspects}
-        everybody = self.jobs.exchange("outlines", own) or []
+        everybody = self.jobs.exchange("outlines", self._shown(own)) or []
         return bool(unlike.dismiss(self._link, everybody, self._describe_difference))
+
+    def _shown(self, own: Outlines) -> Outlines:
+        """Returns what the other peers may see of some outlines."""
+        return own
 
     def _describe_difference(self, first: Outlines, second: Outlines) -> str:
         details = {}
@@ -574,6 +597,10 @@ class PeerSession(Session):
         self.jobs.save(is_writer, write, self.progress.steps)
         self._saved_in = self.progress.steps
         self._noticed_at = 0.0  # a peer that comes late to this save must learn that it is done
+
+    def _meets_for_job(self) -> bool:
+        """Returns whether all peers have one model, for an evaluation or a save."""
+        return True
 
     def _is_with_others(self) -> bool:
         """Commits the update before a break. Returns False if this peer is leaving alone, as in a finally clause."""

@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import functools
 import math
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
 import torch
@@ -47,6 +47,18 @@ class Schedule:
         return progress.steps + 1 == self.steps or (batch.ends_epoch and batch.epoch + 1 == self.epochs)
 
 
+@dataclasses.dataclass
+class Outcome:
+    """The arguments of Replica.backward. scaled is the plain loss times the scale of a GradScaler, and stated is weight=."""
+
+    plain: torch.Tensor
+    scaled: torch.Tensor
+    scale: float
+    stated: float | None
+    sums: Any
+    rows: Any
+
+
 class Pieces:
     """Yields each Piece with its data. The caller calls backward before it asks for the next."""
 
@@ -80,10 +92,14 @@ class Pieces:
         self._session.end()
         reseed(self._schedule.seed, "end")  # a peer that has joined after the last update has drawn other numbers
 
-    def backward(
-        self, piece: Piece, plain: torch.Tensor, scaled: torch.Tensor, scale: float, stated: float | None, sums: Result
-    ) -> bool:
-        """Is Replica.backward. scaled is the plain loss times the scale of a GradScaler, and stated is weight=."""
+    def around(self, loop: Generator[Any, None, None]) -> Generator[Any, None, None]:
+        """Surrounds the loop, so that nothing comes between the result and the script."""
+        return loop
+
+    def backward(self, piece: Piece, outcome: Outcome) -> bool:
+        """Is Replica.backward."""
+        plain, stated = outcome.plain, outcome.stated
+        sums = Result.of(outcome.sums)
         if self._prober.is_in_trial:
             self._prober.record(piece, plain, stated)
             return False
@@ -95,7 +111,8 @@ class Pieces:
             return False
 
         self._has_weighed = self._has_weighed or weight.amount > 0
-        loss = Loss(scaled, value, scale=scale, sums=sums, statistics=self._statistics, **vars(weight))
+        loss = Loss(outcome.scaled, value, scale=outcome.scale, sums=sums, rows=outcome.rows, **vars(weight))
+        loss.statistics = self._statistics
         if not self._session.backward(piece, loss):
             return False
 
@@ -130,9 +147,7 @@ class Pieces:
         for i, piece in enumerate(pieces):
             upcoming = functools.partial(self._predict, pieces[i + 1 :], batch, division)
 
-            # With micro_batch_size, only the first loss shows whether it needs a probe.
-            may_be_put_off = piece.rows and piece.is_cut and self._schedule.micro_batch_size and not self._has_weighed
-            buffers = SavedBuffers(self._session.model) if may_be_put_off else None
+            buffers = SavedBuffers(self._session.model) if piece.rows and piece.is_cut and self._may_put_off() else None
             yield from self._serve(piece, upcoming(), division)
 
             if self._is_put_off:
@@ -140,6 +155,10 @@ class Pieces:
                     buffers.restore()
                 yield from self._probe(piece)
                 yield from self._serve(piece, upcoming(), division)
+
+    def _may_put_off(self) -> bool:
+        """With micro_batch_size, only the first loss shows whether it needs a probe."""
+        return bool(self._schedule.micro_batch_size) and not self._has_weighed
 
     def _serve(self, piece: Piece, upcoming: Iterator[Request], division: Division) -> Iterator[tuple[Piece, Any]]:
         data = self._reader.read(self._request(piece), upcoming)
@@ -178,27 +197,37 @@ class Pieces:
         if not division.shares:
             return [Piece(batch, range(0), range(0))]
 
-        if self._stays_whole():
-            offsets = ballots.cut(batch.size, division.shares, batch.size)
-        elif self._layers and not most and batch.size > 1:  # batch norm may need two rows
-            even = batch.size // 2 * 2
-            offsets = [batch.size if each == even else each for each in ballots.cut(even, division.shares, 2)]
-        else:
-            offsets = ballots.cut(batch.size, division.shares, most or 1)
-        part = range(*offsets[division.rank : division.rank + 2])
-        is_cut = len(set(offsets)) > 2 or (most or batch.size) < batch.size
+        part, is_divided = self._part(batch, division)
+        is_cut = is_divided or (most or batch.size) < batch.size
 
         # A peer without rows must still reach the update, so it gets a piece that does not count.
         if not part or not most:
             return [Piece(batch, part, part, is_cut)]
         return [Piece(batch, part[i : i + most], part, is_cut) for i in range(0, len(part), most)]
 
-    def _request(self, piece: Piece) -> Request:
+    def _part(self, batch: Batch, division: Division) -> tuple[range, bool]:
+        """Returns this peer's rows, and whether several peers have any."""
+        offsets = self._offsets(batch.size, division.shares)
+        return range(*offsets[division.rank : division.rank + 2]), len(set(offsets)) > 2
+
+    def _offsets(self, size: int, shares: tuple[int, ...]) -> list[int]:
+        most = self._schedule.micro_batch_size
+        if self._stays_whole():
+            return ballots.cut(size, shares, size)
+        if self._layers and not most and size > 1:  # batch norm may need two rows
+            even = size // 2 * 2
+            return [size if each == even else each for each in ballots.cut(even, shares, 2)]
+        return ballots.cut(size, shares, most or 1)
+
+    def rows_of(self, piece: Piece) -> range:
+        """Returns the rows that the script gets for a piece, also if they do not count."""
         size = piece.batch.size
-        filler = range(size if self._stays_whole() else min(self._schedule.micro_batch_size or 2, size))
-        return Request.of(piece.batch, piece.rows or filler)
+        return piece.rows or range(size if self._stays_whole() else min(self._schedule.micro_batch_size or 2, size))
+
+    def _request(self, piece: Piece) -> Request:
+        return Request.of(piece.batch, self.rows_of(piece))
 
     def _predict(self, rest: list[Piece], batch: Batch, division: Division) -> Iterator[Request]:
         yield from map(self._request, rest)
-        for later in self._order.after(batch):
+        for later in self._order.following(batch):
             yield from map(self._request, self._cut(later, division))

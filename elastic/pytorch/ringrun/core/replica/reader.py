@@ -33,12 +33,14 @@ class Request:
     Attributes:
         samples: As in Batch.
         trials: For a probe. The answer is then a list, with a batch for each of these ranges of the rows.
+        secret: For private rows, the seed of their augmentation. The answer is then a list, with a batch for each row.
     """
 
     epoch: int
     positions: range
     samples: list[Any] = dataclasses.field(compare=False)
     trials: tuple[range, ...] = ()
+    secret: int | None = None
 
     @staticmethod
     def of(batch: Batch, rows: range) -> Request:
@@ -156,6 +158,10 @@ class _Rows:
         if request.epoch != self.epoch and get_worker_info() is not None and hasattr(self.dataset, "set_epoch"):
             self.dataset.set_epoch(request.epoch)
         self.epoch = request.epoch
+
+        if request.secret is not None:  # neither the data set nor collate_fn may see two rows together
+            reseed(request.secret)
+            return [self._collate(self._fetch([index])) for index in request.samples]
 
         rows = self._load(request)
         if request.trials:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Any, Callable
 
 import torch
@@ -17,22 +17,25 @@ from ..environment import check_accelerate, find_ringrun
 from ..errors import Error, refusal, whole_number
 from ..model import Model
 from ..optimizers import NO_LBFGS
+from ..sites import site as sites
 from ..state.declared import Declared, check_declaration
-from ..sums import Result
-from . import gathering
+from . import gathering, loaders
 from .early_saves import EarlySaves
 from .evaluation import Evaluation
 from .local_session import LocalSession
 from .loop_variables import LoopVariables
 from .peer_session import PeerSession
-from .pieces import Pieces, Schedule
+from .pieces import Outcome, Pieces, Schedule
 from .reader import Reader, reseed
 from .scaling import Scaling
 from .seeding import ScriptSeed, SeededOrder
 from .session import INSIDE_IF, LoneSession, Piece, Progress, Session
 from .skips import Skips
 
-ONE_LOOP = "a Replica has one loop over replica.batches: pass epochs= to it, and test replica.ends_epoch"
+ONE_LOOP = (
+    "a Replica has one loop over replica.batches: pass epochs= to it, and test replica.ends_epoch. "
+    "To change the loader at some epochs, pass a dict, as in {0: first_loader, 3: second_loader}"
+)
 
 
 class Replica:
@@ -105,6 +108,8 @@ class Replica:
         self._progress = Progress()
         self._piece: Piece | None = None
         self._pieces: Pieces | None = None
+        self._order: SeededOrder | None = None
+        self._has_plain_rows = True  # the rows of a batch are the samples of one loader, which all peers have
         self._awaits_backward = False
         self._is_in_job = False  # of sum, gather or save
         self._early_saves = EarlySaves()
@@ -135,10 +140,42 @@ class Replica:
         return self._progress.steps > 0 and self._progress.index == 0
 
     @property
+    def steps_per_epoch(self) -> int:
+        """The updates of the present epoch, from replica.batches on. With set= it depends on the sets of all sites."""
+        steps = 0 if self._order is None else self._order.batches()
+        if not steps:
+            raise refusal("replica.steps_per_epoch is known after replica.batches, for one loader with a sampler of torch")
+        return steps
+
+    @property
+    def turn(self) -> int:
+        """With turns=, how many updates the present batch has had before this one."""
+        if self._piece is None or self._order is None:
+            raise refusal("replica.turn belongs into the loop over replica.batches")
+        return self._piece.batch.index % self._order.turns
+
+    @property
+    def rows(self) -> slice:
+        """The place of the present micro-batch in the global batch, as for taking its part of replica.gathered."""
+        if self._piece is None or self._pieces is None or not self._has_plain_rows:
+            raise refusal("replica.rows belongs into the loop over replica.batches, with one loader and without set=")
+        rows = self._pieces.rows_of(self._piece)
+        return slice(rows.start, rows.stop)
+
+    @property
+    def gathered(self) -> Any:
+        """The value of backward's gather= for all rows of the global batch, inside the if. It is detached from autograd."""
+        session = self._session
+        if session is None or not session.is_updating or session.has_ended or not session.rows:
+            raise refusal(f"replica.gathered belongs {INSIDE_IF}, and needs gather= in that call")
+        return session.rows.value()
+
+    @property
     def loss(self) -> float:
         """The weighted mean loss of the last global batch, without the scale of a GradScaler.
 
-        With -local it is that of the last round that has ended, and until then that of the first batch.
+        With -local it is that of the last round that has ended, and until then that of the first batch. With epsilon= it
+        covers only this peer's rows.
         """
         return self._progress.loss
 
@@ -152,7 +189,7 @@ class Replica:
 
     def batches(
         self,
-        loader: DataLoader,
+        loader: DataLoader | Sequence[DataLoader] | Mapping[int, DataLoader | Sequence[DataLoader]],
         *,
         epochs: int | None = None,
         steps: int | None = None,
@@ -160,6 +197,13 @@ class Replica:
         seed: int | None = None,
         average_buffers: bool = False,
         sync_batchnorm: bool = True,
+        turns: int = 1,
+        set: str | None = None,
+        per_site: Sequence[str] = (),
+        common: Sequence[str] = (),
+        epsilon: float | None = None,
+        clip: float | None = None,
+        delta: float | None = None,
     ) -> Iterator[Any]:
         """Joins the run, loads its state, and returns this peer's micro-batches from the run's position on.
 
@@ -167,7 +211,9 @@ class Replica:
         that step, with a note. A peer that has no part of a batch gets a few rows that do not count.
 
         Args:
-            loader: Each of its batches is the global batch of one update.
+            loader: Each of its batches is the global batch of one update. With a list of loaders the loop gets a tuple
+                with a part of each, and an epoch ends with the shortest. A dict has the loader, or the list, for the
+                epochs from each key on. Several loaders share the workers of the one that has the most.
             epochs: The number of epochs of the whole run.
             steps: The number of updates of the whole run.
             micro_batch_size: The most rows that are computed at once. Batches are cut at its multiples, so the result
@@ -179,6 +225,16 @@ class Replica:
                 statistics of batch norm may differ.
             sync_batchnorm: Gives batch norm the statistics of the whole batch, for two exchanges in each layer and update.
                 With False, each peer's rows have their own, and the model depends on the peers.
+            turns: The number of updates in a row that get each batch, as 2 for a GAN. See replica.turn.
+            set: A name for this peer's data, if the sites hold different data; see docs/run/federated.md. Each global
+                batch then takes the same fraction of every set.
+            per_site: With set, the names of the buffers, frozen parameters, submodules and variables of which each site
+                has its own.
+            common: With set, the names of the constants that differ between the sites, and that all take from the first.
+            epsilon: With set, the privacy budget for all runs on this data; see docs/run/privacy.md. Batches are then
+                drawn in secret, the loop gets one row at a time, and the if gets a gradient with noise.
+            clip: With epsilon, the norm to which the gradient of each row is clipped.
+            delta: With epsilon, the delta of the guarantee. The default is 1e-5.
 
         Raises:
             Error: If the loader cannot be divided, the state cannot be stored, or the run cannot be joined.
@@ -215,21 +271,39 @@ class Replica:
         if self._session is not None:
             raise refusal(ONE_LOOP)
         schedule = _schedule(epochs, steps, micro_batch_size, 0 if seed is None else seed, sync_batchnorm)
-        order = SeededOrder(loader, schedule.seed, self._state, self._script_seed.read() if seed is None else None)
+        turns = whole_number(turns, 1, "turns", "turns=2")
+        script_seed = self._script_seed.read() if seed is None else None
+        program = find_ringrun()
+        site = sites.declare(set, per_site, common, epsilon, clip, delta, is_alone=program is None)
 
-        self._session = session = self._open(schedule, average_buffers)
+        stages = loader.values() if isinstance(loader, Mapping) else [loader]
+        self._has_plain_rows = site is None and not any(isinstance(each, (list, tuple)) for each in stages)
+        loader = loaders.combine(loader)
+        if site is None:
+            self._order = order = SeededOrder(loader, schedule.seed, self._state, script_seed)
+            order.turns = turns
+        else:
+            self._order = order = site.order(loader, schedule.seed, self._state, script_seed, turns)
+
+        self._session = session = self._open(program, schedule, average_buffers, site)
         self._progress = session.progress
-        self._variables = LoopVariables(session, order.data())
+        self._variables = LoopVariables(session, order.data()) if site is None else site.variables(session, order)
         if isinstance(session, PeerSession):
             session.carry(order, self._variables)
         session.enter(order)
         self._seed = schedule.seed = order.settle()
         self._early_saves.settle(has_run_begun=self.steps > 0)
 
-        self._pieces = pieces = Pieces(session, order, Reader(loader, schedule.seed), schedule)
-        return Batches(self._variables.around(self._loop(session, pieces, self._watch_steps(session))))
+        reader = Reader(loader, schedule.seed)
+        if site is None:
+            self._pieces = pieces = Pieces(session, order, reader, schedule)
+        else:
+            self._pieces = pieces = site.pieces(session, order, reader, schedule, self._variables)
+        return Batches(pieces.around(self._variables.around(self._loop(session, pieces, self._watch_steps(session)))))
 
-    def backward(self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None) -> bool:
+    def backward(
+        self, loss: torch.Tensor, weight: float | torch.Tensor | None = None, *, sums: Any = None, gather: Any = None
+    ) -> bool:
         """Adds the gradient of a micro-batch. Call it once for each; no zero_grad is needed.
 
         Args:
@@ -243,6 +317,8 @@ class Replica:
                 With -local they cost an exchange in every update. Otherwise only an update that has more numbers than any
                 before it needs a further exchange. All micro-batches of an update need the same keys and shapes. Each row
                 counts once, also if a peer dies, and codecs do not apply.
+            gather: A tensor with the rows of the micro-batch in its first dimension, or a tuple, list or dict of them.
+                replica.gathered has them for the global batch. That costs an exchange in every update.
 
         Returns:
             Whether p.grad is now the gradient of the global batch, so that the script is to update. With -local it is
@@ -264,7 +340,7 @@ class Replica:
         self._awaits_backward = False
         self._skips.after_forward()
         scaled, plain, scale = self._scaling.scale(loss) if self._scaling else (loss, loss, 1.0)
-        if not self._pieces.backward(self._piece, plain, scaled, scale, stated, Result.of(sums)):
+        if not self._pieces.backward(self._piece, Outcome(plain, scaled, scale, stated, sums, gather)):
             return False
 
         # Scripts log loss.item(), and decide by it. With -local the peers have no common value for a single batch.
@@ -327,13 +403,15 @@ class Replica:
             loader: The data. After a failure a batch may be computed again, but it counts once.
 
         Returns:
-            The total, which is equal on all peers. Tensors are float64 or int64, on the CPU.
+            The total, which is equal on all peers. Tensors are float64 or int64, on the CPU. With set= it is the total over
+            the loaders of all sites, and NaN if a peer is lost meanwhile. With epsilon= it is that of this peer alone.
 
         Raises:
             Error: If it is called elsewhere in the loop, or the results of two batches have different shapes.
         """
         with self._job("replica.sum", function) as session:
-            with contextlib.closing(Evaluation(function, loader, self._seed)) as evaluation:
+            may_be_empty = session is not None and session.may_lack_data
+            with contextlib.closing(Evaluation(function, loader, self._seed, may_be_empty)) as evaluation:
                 return session.sum(evaluation) if session else evaluation.compute_all()
 
     def gather(self, function: Callable[[Any], Any], loader: DataLoader) -> list[Any]:
@@ -350,7 +428,7 @@ class Replica:
             The whole list, on every peer. Tensors keep their types, and are on the CPU.
 
         Raises:
-            Error: If it is called elsewhere in the loop, or a result has another type.
+            Error: If it is called elsewhere in the loop, or with set=, or a result has another type.
         """
         with self._job("replica.gather", function) as session:
             with contextlib.closing(Evaluation(function, loader, self._seed)) as evaluation:
@@ -377,10 +455,12 @@ class Replica:
             else:
                 write()
 
-    def _open(self, schedule: Schedule, average_buffers: bool) -> Session:
+    def _open(self, program: str | None, schedule: Schedule, average_buffers: bool, site: sites.Site | None) -> Session:
         model = Model([self._model], self._optimizers, staging=False)
         if not model.trained:
             raise refusal("no parameter of the model requires a gradient")
+        if site is not None:
+            model.withheld = site.own_constants(model)
         declared = Declared(model, self._optimizers, self._state)
 
         compatibility.note_untested_versions()
@@ -391,9 +471,10 @@ class Replica:
                 'and put the training under if __name__ == "__main__":'
             )
         check_accelerate()
-        program = find_ringrun()
         if program is None:
             return LoneSession(declared)
+        if site is not None:
+            return site.session(declared, program, average_buffers, schedule)
         if rounds.are_wanted():
             return LocalSession(declared, program, average_buffers, schedule.epochs, schedule.steps)
         return PeerSession(declared, program, average_buffers, [schedule.epochs, schedule.steps])

@@ -25,6 +25,7 @@ from ..stepper import Division
 from ..sums import Result, add_up
 from . import gathering
 from .accumulation import Accumulation
+from .batch_rows import BatchRows
 from .evaluation import Evaluation
 from .statistics import SharedStatistics
 from .whole_batches import WholeBatches
@@ -97,7 +98,7 @@ class Loss:
         amount: The number of items that value is the mean of.
         factor: Multiplies value and its gradient, without changing how the backward pass rounds.
         report: For a PeerSession. All peers get those of the last pieces before they update. All pass one, or none does.
-        sums: What the script adds up over the global batch.
+        sums, rows: What the script adds up over the global batch, and what it gathers.
         flags, signature: For the ballot; see WholeBatches.
         statistics: The exchanges of batch norm, which the backward pass continues.
     """
@@ -109,6 +110,7 @@ class Loss:
     factor: float = 1.0
     report: bytes | None = None
     sums: Result = dataclasses.field(default_factory=Result)
+    rows: Any = None
     flags: Flag = Flag(0)
     signature: int = 0
     statistics: SharedStatistics | None = None
@@ -125,9 +127,11 @@ class Session:
         where_to_update: Completes the advice "change it only".
         how_to_add_losses: The advice for a script with a backward pass of its own.
         sums: The total of Loss.sums over this peer's pieces so far. In an update, that over the global batch.
+        rows: Loss.rows, likewise.
     """
 
     takes_local_steps = False
+    may_lack_data = False
 
     def __init__(self, declared: Declared) -> None:
         self.declared = declared
@@ -139,9 +143,10 @@ class Session:
         self.failure: Error | None = None
         self.where_to_update = INSIDE_IF
         self.how_to_add_losses = (
-            "add the losses up for replica.backward, or use torch.autograd.grad. A GAN needs ringrun.join"
+            "add the losses up for replica.backward, or use torch.autograd.grad. For a GAN, pass turns=2 to replica.batches"
         )
         self.sums = Result()
+        self.rows = BatchRows()
         self.whole_batches = WholeBatches()
 
         self._groups = len(declared.groups())
@@ -181,7 +186,7 @@ class Session:
 
     def backward(self, piece: Piece, loss: Loss) -> bool:
         """Adds the gradient of a piece, and returns whether p.grad is that of the global batch."""
-        self._drop_stray_gradients()
+        self.drop_stray_gradients()
         if piece.is_last:
             self.declared.supplement.after_forward()
             self._check_restored()
@@ -190,8 +195,10 @@ class Session:
         self._amount += loss.amount
         if piece.is_first:
             self.sums = loss.sums if piece.rows else loss.sums.zeros()
+            self.rows = BatchRows()
         else:
             self._add_sums(loss.sums)
+        self.rows.add(loss.rows, counts=bool(piece.rows))
 
         mean = self._accumulate(piece, loss)
         if mean is None:
@@ -272,7 +279,8 @@ class Session:
         if sums.numbers:
             self.sums = add_up([self.sums, sums])
 
-    def _drop_stray_gradients(self) -> None:
+    def drop_stray_gradients(self) -> None:
+        """Sets every p.grad to None, and refuses one that the script's own backward pass has computed."""
         for p, name in self.model.names.items():
             if p.grad is not None and p.grad.to_dense().any():
                 raise refusal(
@@ -301,12 +309,16 @@ class Session:
         if not is_last:
             supplement.inventory.check_resumable()
 
-        steps = self.progress.steps
-        is_power_of_two = steps & (steps - 1) == 0
-        if self.is_updating and (is_last or is_power_of_two or steps % CHECK_EVERY == 0 or self.progress.index == 0):
+        if self.is_updating and self._is_checked(is_last):
             supplement.inventory.note_changes()
             supplement.compare(self._exchange, self.dismiss)
             self._compare(self.declared.digests())
+
+    def _is_checked(self, is_last: bool) -> bool:
+        """Returns whether the peers compare their states after the present update."""
+        steps = self.progress.steps
+        is_power_of_two = steps & (steps - 1) == 0
+        return is_last or is_power_of_two or steps % CHECK_EVERY == 0 or self.progress.index == 0
 
     # What differs with peers.
 

@@ -118,6 +118,12 @@ class Carried:
         """Returns the objects whose state_dict has changed, by name."""
         return {name: self._stateful[name] for name, mark in self._marks().items() if mark != self._first_marks[name]}
 
+    def changed_places(self) -> list[Place]:
+        """Returns the places that training has changed, apart from the variables that every micro-batch assigns."""
+        with self.loading.paused():
+            changes = self._changes()
+        return [place for kind, place in changes if kind == MUTATED or place.path not in self.of_batches]
+
     # Finding the changes.
 
     def _find_stateful(self) -> dict[str, Any]:

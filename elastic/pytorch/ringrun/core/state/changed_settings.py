@@ -96,6 +96,11 @@ class ChangedSettings(FirstValues):
         self._own["names"] = {name: list(map(repr, each)) for name, each in self._dicts.items()}
         self.stored = json.dumps(self._own)
 
+    def keep_tensors(self, is_kept: Callable[[str], bool]) -> None:
+        """Leaves the other tensors out of the Record. It is called after begin."""
+        self._own["tensors"] = {name: each for name, each in self._own["tensors"].items() if is_kept(name)}
+        self.stored = json.dumps(self._own)
+
     def note_seed(self, seed: int | None) -> None:
         """Adds the seed that the script has given to torch, if the run follows that. It is called after begin."""
         if seed is not None:

@@ -43,6 +43,7 @@ class Declared:
 
     Attributes:
         has_entered: Whether this peer has the buffers of the run. Until then they may differ, as without a seed.
+        withheld: For each declared module, the keys in its state_dict that are copies of the model's withheld constants.
     """
 
     def __init__(self, model: Model, given: list[Optimizer], objects: dict[str, Any]) -> None:
@@ -52,6 +53,8 @@ class Declared:
         self._objects = dict(sorted(objects.items()))
         self._optimizers = {f"optimizer {i} ({type(each).__name__})": each for i, each in enumerate(given, 1)}
         self.has_entered = False
+        modules = {name: each for name, each in objects.items() if isinstance(each, torch.nn.Module) and model.withheld}
+        self.withheld = {name: _copies_in(each, model) for name, each in modules.items()}
 
         # The supplement finds the tensors of modules itself.
         others = {name: each for name, each in self._objects.items() if not isinstance(each, torch.nn.Module)}
@@ -134,14 +137,15 @@ class Declared:
     def _parameters(self) -> dict[torch.Tensor, str]:
         """Returns the parameters that only an update may change, with their names."""
         limited = {module.weight for module in self.model.embeddings() if module.max_norm is not None}
-        return {p: name for p, name in self.model.names.items() if p not in limited}
+        withheld = {entry.tensor for entry in self.model.withheld}
+        return {p: name for p, name in self.model.names.items() if p not in limited and p not in withheld}
 
     def _buffers(self) -> dict[str, torch.Tensor]:
         """Returns the buffers that must be equal on all peers after an update."""
         model = self.model
         if model.averages_buffers or not self.has_entered:
             return {}
-        entries = model.vectors + model.matrices + model.empty
+        entries = [entry for entry in model.vectors + model.matrices + model.empty if entry not in model.withheld]
         return {entry.name: entry.tensor for entry in entries if not isinstance(entry.module, Norm)}
 
     def _parts(self, with_optimizers: bool) -> dict[str, Any]:
@@ -205,6 +209,8 @@ class Declared:
             copying.reuses_devices = isinstance(target, (Optimizer, torch.nn.Module))
             copying.skips_foreign_code = _is_scheduler(target)
             content = (in_place if isinstance(target, dict) else copying).decode(head["parts"][name], own)
+            if name in self.withheld:
+                content.update((key, value) for key, value in target.state_dict().items() if key in self.withheld[name])
             try:
                 _load(target, content)
             except (KeyError, RuntimeError, ValueError) as error:
@@ -225,14 +231,30 @@ class Declared:
                 f"the run has {', '.join(head['parts'])}, but this script declares {', '.join(own)}: {SAME_SCRIPT}"
             )
 
-    @staticmethod
-    def _contents(objects: dict[str, Any]) -> dict[str, Any]:
-        return {name: _content(each) for name, each in objects.items()}
+    def _contents(self, objects: dict[str, Any]) -> dict[str, Any]:
+        contents = {name: _content(each) for name, each in objects.items()}
+        for name in contents.keys() & self.withheld.keys():
+            for key in self.withheld[name]:
+                del contents[name][key]
+        return contents
 
 
 def differing(first: dict[str, int], second: dict[str, int]) -> list[str]:
     """Returns the names whose digests differ."""
     return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
+
+
+def _copies_in(module: torch.nn.Module, model: Model) -> list[str]:
+    """Returns the keys of a module, such as an averaged model, that have the last name and the shape of a withheld tensor."""
+    forms = {(entry.name.rpartition(".")[2], entry.tensor.shape) for entry in model.withheld}
+    entries = model.vectors + model.matrices + model.empty + model.frozen_entries
+    others = tuple(f".{entry.name}" for entry in entries if entry not in model.withheld)
+
+    found = []
+    for key, value in module.state_dict().items():
+        if (key.rpartition(".")[2], getattr(value, "shape", None)) in forms and not f".{key}".endswith(others):
+            found.append(key)
+    return found
 
 
 def _content(declared: Any) -> Any:

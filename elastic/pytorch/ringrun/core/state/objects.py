@@ -59,6 +59,13 @@ class Missing:
         self.ringrun_name = name
         self.ringrun_kind = kind
 
+    def ringrun_text(self) -> str:
+        """Returns the refusal."""
+        return (
+            f"training has changed {self.ringrun_name}, but this process has joined or resumed later, and "
+            f"{self.ringrun_kind} cannot be stored: {REMEDY}"
+        )
+
     def __repr__(self) -> str:
         return f"<{self.ringrun_name}, which this process has not got from the run>"
 
@@ -77,10 +84,7 @@ class Missing:
 
 
 def _refuse(missing: Missing, *_: Any, **__: Any) -> NoReturn:
-    raise refusal(
-        f"training has changed {missing.ringrun_name}, but this process has joined or resumed later, and "
-        f"{missing.ringrun_kind} cannot be stored: {REMEDY}"
-    )
+    raise refusal(missing.ringrun_text())
 
 
 for _name in USES:

@@ -75,6 +75,14 @@ class Supplement:
         self.inventory.check_restored()
         self._unlisted.check_restored()
 
+    def extra_states(self) -> dict[str, Any]:
+        """Returns the results of get_extra_state, by name."""
+        return self._extras.states()
+
+    def unlisted_buffers(self) -> dict[str, bool]:
+        """Returns for each buffer that the state does not list whether anything but a forward pass has changed it."""
+        return self._unlisted.are_updated()
+
     def compare(self, exchange: Callable[[str, Any], list[Any] | None], dismiss: Callable[..., object]) -> None:
         """Refuses further state that differs between the peers. All call it in an update, with methods of their Session."""
         if not self._has_further_state:

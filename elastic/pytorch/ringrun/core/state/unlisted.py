@@ -95,6 +95,14 @@ class Unlisted:
         """Returns the buffers that training has changed, apart from scratch memory, by their labels."""
         return {label: tensor for label, (_, _, tensor) in self._changed().items()}
 
+    def are_updated(self) -> dict[str, bool]:
+        """Returns for the name of each buffer whether it has changed, and no forward pass has written it."""
+        found = {}
+        for owner in self._active():
+            for key in owner.buffers():
+                found[owner.name_of(key)] = owner.has_changed(key) and key not in owner.passes
+        return found
+
     def untried(self) -> list[str]:
         """Returns the labels of those that a forward pass has written, and that may yet turn out to be scratch memory."""
         changed = self._changed().items()
