@@ -11,21 +11,18 @@ import os
 import re
 import sys
 import threading
-import types
 from typing import Any
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 PATIENCE = 3.0  # seconds from the first backward pass; a script may try its model before it joins
-REMEDY = (
-    "Add `ring = ringrun.join(model, optimizer)` and `loader = ring.loader(loader)` before the loop, or use ringrun.Replica"
-)
+TRIAL_PASSES = 100  # that such a script may make, unless it has imported one of the JOINERS
+REMEDY = "Write its loop with ringrun.Replica, or call init_process_group before it trains"
 OTHER_REMEDIES = {
     "transformers.trainer": "A Trainer needs no change with ringrun -elastic",
     "lightning.pytorch": "Lightning needs no change with ringrun -elastic",
     "accelerate": "Accelerate and Trainer are distributed on CPUs only with cpu=True, use_cpu=True or ACCELERATE_USE_CPU=1",
     "lightning": 'Lightning is distributed only with strategy="ddp", and devices= set to the number of workers per host',
 }
-JOINS = r"ringrun\.(?:join|Replica)|from ringrun import|import ringrun as|init_process_group|import horovod"
 
 IS_CHECKED = "RINGRUN_TRIAL_SEED" in os.environ
 
@@ -33,25 +30,12 @@ IS_CHECKED = "RINGRUN_TRIAL_SEED" in os.environ
 IS_WORKER = os.environ.pop("RINGRUN_SCRIPT", "") == "1" and (os.environ.get("WORLD_SIZE") != "1" or IS_CHECKED)
 IS_ELASTIC = "RINGRUN_ELASTIC" in os.environ
 
+# The modules with which a script may join after it has trained by itself.
+JOINERS = ("ringrun", *(("transformers.trainer", "lightning.pytorch", "pytorch_lightning") if IS_ELASTIC else ("horovod",)))
+
 
 def has_joined() -> bool:
     return "RINGRUN_JOINED" in os.environ
-
-
-def may_join_later(frames: "list[types.FrameType]", joins: str) -> bool:
-    """Returns whether any of the loaded source files joins the run."""
-    files = {frame.f_code.co_filename for frame in frames}
-    for module in list(sys.modules.values()):
-        file = getattr(module, "__dict__", {}).get("__file__") or ""
-        if file.endswith(".py") and not file.startswith((sys.prefix, sys.base_prefix, FOLDER)):
-            files.add(file)
-
-    texts = list(getattr(sys, "orig_argv", []))
-    for file in files:
-        if os.path.isfile(file):
-            with open(file, errors="replace") as source:
-                texts.append(source.read())
-    return any(re.search(rf"(?m)^[^#\n]*({joins})", text) for text in texts)
 
 
 def report(text: str, fails: bool) -> None:
@@ -64,7 +48,8 @@ def report(text: str, fails: bool) -> None:
         os._exit(1)
 
 
-def on_first_backward() -> None:
+def describe_lone_training() -> str:
+    """Returns the message for the backward pass that is beginning."""
     frames = [sys._getframe(2)]
     while frames[-1].f_back is not None:
         frames.append(frames[-1].f_back)
@@ -72,19 +57,16 @@ def on_first_backward() -> None:
     own = [frame for frame in frames if not re.search("-packages|sitecustomize", frame.f_code.co_filename)]
     caller = own[0] if own else frames[-1]
     place = f"{os.path.basename(caller.f_code.co_filename)}:{caller.f_lineno}"
-    text = f"{place}: the script trains but has not called ringrun.join, so it would train alone. {REMEDY}"
-    text += "".join(f". {remedy}" for library, remedy in OTHER_REMEDIES.items() if library in sys.modules)
 
-    joins = JOINS
     if IS_ELASTIC:
         trainers = sys.modules["_ringrun.integrations.trainers.startup"]
-        text = f"{place}: {trainers.advice_for_own_loop()}"
-        joins = r"Trainer\(|LightningCLI\(|ringrun\.(?:join|Replica)"
+        return f"{place}: {trainers.advice_for_own_loop()}"
+    text = f"{place}: the script trains but has not joined the run, so it would train alone. {REMEDY}"
+    return text + "".join(f". {remedy}" for library, remedy in OTHER_REMEDIES.items() if library in sys.modules)
 
-    if not may_join_later(frames, joins):
-        report(text, fails=True)
-        return
 
+def expect_joining(text: str) -> None:
+    """Writes the text if the script does not join soon, and fails with it if the script ends without having joined."""
     reminder = threading.Timer(PATIENCE, report, [text, False])
     reminder.daemon = True
     reminder.start()
@@ -93,15 +75,18 @@ def on_first_backward() -> None:
 
 def watch_backward(autograd: Any) -> None:
     plain = autograd.backward
-    first = True
+    passes = 0  # before the script has joined
 
     @functools.wraps(plain)
     def backward(*args: Any, **kwargs: Any) -> Any:
-        nonlocal first
-        if first and not has_joined():
-            on_first_backward()
-        first = False
-        if autograd.backward is backward:  # unless something has wrapped it since
+        nonlocal passes
+        if not has_joined():
+            passes += 1
+            if passes == 1:
+                expect_joining(describe_lone_training())
+            elif passes == TRIAL_PASSES + 1 and not any(name in sys.modules for name in JOINERS):
+                report(describe_lone_training(), fails=True)
+        elif autograd.backward is backward:  # unless something has wrapped it since
             autograd.backward = plain
         return plain(*args, **kwargs)
 
@@ -121,7 +106,7 @@ def is_ours(folder: str) -> bool:
     return os.path.exists(os.path.join(folder, "ringrun_redirect.py"))
 
 
-# The package gets a second name, without its __init__.py, which would import torch and prepare for ringrun.join.
+# The package gets a second name, without its __init__.py, which would import torch and prepare for a Replica.
 _package = importlib.machinery.ModuleSpec("_ringrun", None, is_package=True)
 _package.submodule_search_locations = [os.path.join(FOLDER, "ringrun")]
 sys.modules["_ringrun"] = importlib.util.module_from_spec(_package)

@@ -17,7 +17,7 @@ def test_any_division_is_complete_until_a_part_is_lost():
         size = rng.randint(1, 70)
         shares = [rng.randint(1, 9), *rng.choices(range(9), k=rng.randrange(6))]
         rng.shuffle(shares)
-        offsets = cut(size, tuple(shares), rng.choice([1, 1, 8]), rng.random() < 0.5)
+        offsets = cut(size, tuple(shares), rng.choice([1, 1, 8]))
         parts = [ballot(low, high) for low, high in zip(offsets, offsets[1:])]
 
         assert judge(parts, size) is Finding.NONE
@@ -30,9 +30,9 @@ def test_any_division_is_complete_until_a_part_is_lost():
     "second, finding",
     [
         (ballot(3, 7), Finding.INCOMPLETE),
-        (ballot(4, 8, batch=1, flags=Flag.SKIPPED), Finding.OTHER_BATCHES),
-        (ballot(4, 8, flags=Flag.SKIPPED), Finding.SOME_SKIPPED),
-        (ballot(4, 8, flags=Flag.SPOILED | Flag.PROBE), Finding.INCOMPLETE),
+        (ballot(4, 8, batch=1, flags=Flag.SPOILED), Finding.OTHER_BATCHES),
+        (ballot(4, 8, flags=Flag.SPOILED | Flag.INDIVISIBLE), Finding.INDIVISIBLE),
+        (ballot(4, 8, flags=Flag.SPOILED | Flag.WHOLE), Finding.INCOMPLETE),
         (ballot(4, 8, pattern=1), Finding.UNLIKE_LOSSES),
     ],
 )

@@ -1,7 +1,7 @@
 """The step that all peers make together. Every Python of a run loads this file, so it imports no torch.
 
-The core reads neither the source nor the variables of a script, and replaces no function of torch for good, except
-for the writers of files in writers.py. It does not use views.py, which is there for the two other parts.
+The core reads no source of a script, and replaces no function of torch for good, except for the writers of files in
+writers.py.
 
 Four folders list their own files:
 
@@ -27,7 +27,7 @@ One step:
     sums, fingerprints            the results of an evaluation, and comparing the peers' data
     columns                       comparing all rows of a data set that is in memory
     unlike                        which peers leave when their scripts differ
-    rounds                        rounds of local steps, whose samples the peer deals out
+    rounds                        rounds of local steps
 
 Accelerators:
 
@@ -54,7 +54,7 @@ The peer, and basics:
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
     catalog                       where a checkpoint has each tensor of the state_dict
     aliases, layouts              what else refers to the memory of a tensor, and its strides and ties
-    views                         the slots and closures of objects, for those that search a script
+    views                         the slots and closures of objects, for the search of a script's variables
     imports, modes                waiting for the import of a package, and intercepting the operations of torch
     compatibility, errors         the tested versions and the private names that torch must have, and messages
 """

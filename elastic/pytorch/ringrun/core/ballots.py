@@ -11,13 +11,9 @@ from typing import NamedTuple
 class Flag(enum.IntFlag):
     """What a peer reports besides its gradient."""
 
-    SKIPPED = 1  # its script has left out the batch
     SPOILED = 2  # a collective in its pass has failed
-    DOUBT = 4  # it needs the peers to consult about the loss
-    PROBE = 8  # it needs another division of this batch
     WHOLE = 16  # this batch cannot be divided
     INDIVISIBLE = 32  # no batch can
-    UNCHANGED = 64  # it has left out the batch before a forward pass has changed any buffer
     NO_ITEMS = 128  # its loss is a mean over nothing
     MISTAKEN = 256  # earlier batches should not have been divided
 
@@ -38,12 +34,9 @@ class Finding(enum.Enum):
     """What is the matter with a step, the gravest first."""
 
     OTHER_BATCHES = enum.auto()
-    ALL_SKIPPED = enum.auto()
-    SOME_SKIPPED = enum.auto()
     INDIVISIBLE = enum.auto()
     INCOMPLETE = enum.auto()
     WHOLE = enum.auto()
-    PROBE = enum.auto()
     UNLIKE_LOSSES = enum.auto()
     NONE = enum.auto()
 
@@ -65,40 +58,31 @@ def missing(ballots: list[Ballot], size: int) -> list[int]:
 
 def judge(ballots: list[Ballot], size: int, excused: int = 0) -> Finding:
     """Returns what is the matter with a step, of whose samples some may be excused. All peers get the same answer."""
-    skipped = [bool(ballot.flags & Flag.SKIPPED) for ballot in ballots]
     active = [ballot for ballot in ballots if ballot.high > ballot.low]
     computed = sum(ballot.high - ballot.low for ballot in active)
     is_complete = 0 < computed == size - excused and len(missing(ballots, size)) == excused
 
     checks = [
         (len({ballot.batch for ballot in ballots}) > 1, Finding.OTHER_BATCHES),
-        (all(skipped) and is_complete, Finding.ALL_SKIPPED),
-        (any(skipped), Finding.SOME_SKIPPED),
         (any_has(ballots, Flag.INDIVISIBLE), Finding.INDIVISIBLE),
         (not is_complete or any_has(ballots, Flag.SPOILED), Finding.INCOMPLETE),
         (any_has(ballots, Flag.WHOLE), Finding.WHOLE),
-        (any_has(ballots, Flag.PROBE), Finding.PROBE),
         (len({ballot.pattern for ballot in active}) > 1, Finding.UNLIKE_LOSSES),
     ]
     return next((finding for holds, finding in checks if holds), Finding.NONE)
 
 
 @functools.lru_cache(maxsize=256)
-def cut(size: int, shares: tuple[int, ...], unit: int = 1, probe: bool = False) -> list[int]:
+def cut(size: int, shares: tuple[int, ...], unit: int = 1) -> list[int]:
     """Returns the offsets at which a batch is divided, as in elastic/internal/shares: rank r has those from r to r + 1.
 
-    Parts are multiples of unit. With probe one sample moves, so that two parts have other sizes.
+    Parts are multiples of unit.
     """
     units = -(-size // unit)
     counts = [units * share // sum(shares) for share in shares]
     working = [rank for rank, share in enumerate(shares) if share]
     for _ in range(units - sum(counts)):
         counts[min(working, key=lambda rank: (fractions.Fraction(counts[rank] + 1, shares[rank]), counts[rank]))] += 1
-
-    largest = sorted(working, key=lambda rank: -counts[rank])[:2]
-    if probe and counts[largest[-1]]:
-        counts[largest[0]] += 1
-        counts[largest[-1]] -= 1
 
     offsets = [0]
     for count in counts:

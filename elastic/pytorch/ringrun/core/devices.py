@@ -175,11 +175,6 @@ def set_random_states(states: dict[str, list[torch.Tensor]]) -> None:
             _module(device.type).set_rng_state(states[device.type][i], device)
 
 
-def is_default_generator(generator: object) -> bool:
-    """Returns whether an object is the global generator of a device."""
-    return any(each is generator for each in getattr(_module(kind()), "default_generators", ()))
-
-
 def seed(number: int) -> None:
     """Seeds those in use. A module's manual_seed would seed the current device, which need not be the model's."""
     for i, device in enumerate(in_use):

@@ -11,7 +11,7 @@ import dataclasses
 import json
 import zlib
 from collections.abc import Iterable
-from typing import Any, Callable
+from typing import Any
 
 import torch
 from torch.utils.data import DataLoader
@@ -19,7 +19,7 @@ from torch.utils.data import DataLoader
 from .environment import resumes_anyway
 from .errors import note_once, refusal, script_line
 from .samples import fields_of, is_array, object_fields_of
-from .seeds import generators, seeded
+from .seeds import seeded
 from .serial import is_numpy
 from .workers import init_wrapped
 
@@ -47,30 +47,22 @@ class Fingerprint:
     Attributes:
         fields: For each field of a sample, or each variable, a pair of numbers for each sample that was read.
         line: Where the script has named the data.
-        turns: The counters of the loops around that line. Data that is made in a loop may change with them.
     """
 
     fields: dict[str, list[list[float]]]
     line: str
-    turns: str
-
-
-def of_loader(loader: DataLoader, turns: str = "") -> tuple[Fingerprint, list[str]]:
-    """Returns the fingerprint of a loader's data set, and the global generators that its samples draw from."""
-    probe = _Probe(loader, spread(len(loader.dataset)))
-    fields, used, _ = _run(probe, loader, loader.worker_init_fn)
-    return Fingerprint(fields, script_line(), turns), used
+    turns: str = ""
 
 
 def of_keys(loader: DataLoader, keys: list[Any]) -> tuple[Fingerprint, list[str]]:
     """Returns the fingerprint of some samples as a Reader loads them, and the fields that differ between two readings."""
-    fields, _, unsteady = _run(_ReaderProbe(loader, keys[:PROBED]), loader, init_wrapped)
-    return Fingerprint(fields, script_line(), ""), unsteady
+    fields, unsteady = _run(_Probe(loader, keys[:PROBED]), loader)
+    return Fingerprint(fields, script_line()), unsteady
 
 
 def of_samples(samples: list[Any]) -> Fingerprint:
     """Returns the fingerprint of the first samples of a stream."""
-    return Fingerprint(_summaries(samples[:PROBED], "sample"), script_line(), "")
+    return Fingerprint(_summaries(samples[:PROBED], "sample"), script_line())
 
 
 def spread(count: int, epochs: int = 0) -> list[int]:
@@ -96,61 +88,41 @@ def _summaries(samples: Iterable[Any], name: str) -> dict[str, list[list[float]]
     return fields
 
 
-def _run(probe: _Probe, loader: DataLoader, init_worker: Callable[[int], None] | None) -> Any:
+def _run(probe: _Probe, loader: DataLoader) -> Any:
     # A data set that is meant for workers may open files when it is first read, which a fork must not inherit.
     with seeded(0):
         if not loader.num_workers:
             return json.loads(probe[0])
 
-        options = {"worker_init_fn": init_worker, "multiprocessing_context": loader.multiprocessing_context}
+        options = {"worker_init_fn": init_wrapped, "multiprocessing_context": loader.multiprocessing_context}
         timeout = loader.timeout * loader.num_workers * (1 + 2 * PROBED / (loader.batch_size or 1))
         (report,) = DataLoader(probe, batch_size=None, num_workers=1, timeout=timeout, **options)
         return json.loads(report)
 
 
 class _Probe:
-    """A data set whose only item describes some samples of another."""
+    """A data set whose only item describes some samples of another.
+
+    It also reads a data set that worker_init_fn completes, or that has only __getitems__.
+    """
 
     def __init__(self, loader: DataLoader, keys: list[Any]) -> None:
         self.dataset = loader.dataset
         self._probed_keys = [[key] for key in keys] if loader.batch_sampler is None else keys
         self._sample_name = "sample"
+        self._init_worker = loader.worker_init_fn
 
     def __len__(self) -> int:
         return 1
 
-    def __getattr__(self, name: str) -> Any:  # for a worker_init_fn
-        if name.startswith("__") or name == "dataset":
-            raise AttributeError(name)
-        return getattr(self.dataset, name)
-
     def __getitem__(self, _: int) -> str:
-        used: set[str] = set()
         try:
-            first, second = self._read(used), self._read(used)
+            first, second = self._read(), self._read()
         except Exception:  # the script's own loop reports a sample that cannot be read, if it ever needs it
-            return json.dumps([{}, sorted(generators()), []])
+            return json.dumps([{}, []])
 
         steady = {name: numbers for name, numbers in first.items() if second.get(name) == numbers}
-        return json.dumps([steady, sorted(used), sorted(first.keys() - steady.keys())])
-
-    def _read(self, used: set[str]) -> dict[str, list[list[float]]]:
-        with seeded(0):
-            before = {name: generator.digest() for name, generator in generators().items()}
-            fields = _summaries(map(self._probed_sample, self._probed_keys), self._sample_name)
-            used.update(name for name, generator in generators().items() if generator.digest() != before.get(name))
-        return fields
-
-    def _probed_sample(self, key: Any) -> Any:
-        return self.dataset[key]
-
-
-class _ReaderProbe(_Probe):
-    """Also reads a data set that worker_init_fn completes, or that has only __getitems__."""
-
-    def __init__(self, loader: DataLoader, keys: list[Any]) -> None:
-        super().__init__(loader, keys)
-        self._init_worker = loader.worker_init_fn
+        return json.dumps([steady, sorted(first.keys() - steady.keys())])
 
     def init_worker(self, worker: int) -> None:
         attributes = getattr(self.dataset, "__dict__", {})
@@ -161,6 +133,10 @@ class _ReaderProbe(_Probe):
         # Under the usual name, older checkpoints describe the samples as they are without these changes.
         if any(value is not before.get(name) for name, value in attributes.items()):
             self._sample_name = "a worker's sample"
+
+    def _read(self) -> dict[str, list[list[float]]]:
+        with seeded(0):
+            return _summaries(map(self._probed_sample, self._probed_keys), self._sample_name)
 
     def _probed_sample(self, key: Any) -> Any:
         try:
@@ -200,11 +176,8 @@ def compare(own: Fingerprint, other: Fingerprint, whose: str) -> None:
     """Refuses data that differ from those of another peer, or of the run."""
     if resumes_anyway():
         own = dataclasses.replace(own, fields={name: each for name, each in own.fields.items() if WHOLE not in name})
-    text = difference(own, other, whose)
-    if text and own.turns == other.turns:
+    if text := difference(own, other, whose):
         raise refusal(text, own.line)
-    if text:
-        note_once(f"{text}. Ignore this if the data change from epoch to epoch", own.line)
 
 
 def difference(own: Fingerprint, other: Fingerprint, whose: str = "another peer") -> str:

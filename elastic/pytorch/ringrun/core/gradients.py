@@ -2,7 +2,7 @@
 
 Each trained parameter has two gradient buffers in the shared memory. Autograd's result is written to one, from which
 the peers read it. p.grad is then the other one, with the mean. A sparse gradient and its mean pass through a third
-place, as rows and their numbers. A parameter that is unfrozen after join has one buffer, which is summed in place.
+place, as rows and their numbers. A parameter that is unfrozen during the run has one buffer, which is summed in place.
 
 A gradient is kept if the script refers to it other than through p.grad. Torch would never replace such a tensor, nor
 write to it once it has left p.grad, so this module does neither; see lending.py.
@@ -16,7 +16,6 @@ import dataclasses
 import functools
 import mmap
 import sys
-from collections.abc import Iterable
 from typing import Any, Callable
 
 import torch
@@ -62,21 +61,13 @@ class Gradients:
     """The gradients of a model. Parameters are numbered: first the trained ones, then the frozen ones.
 
     Attributes:
-        pending: The gradients that a later step will add to, and that so belong to the state. They are aliases of p.grad,
-            so that references to them do not count as the script's.
-        uncleared: The parameters whose gradients the script does not clear after an update.
-        zeroed: The parameters whose gradient would be zeros in one process, and is None here.
         has_strays: Is set when a backward pass outside of collect reaches a trained parameter.
     """
 
     def __init__(self, model: Model) -> None:
         self.model = model
         self.parameters = model.trained + model.frozen
-        self.numbers = {id(p): i for i, p in enumerate(self.parameters)}
         self.hooks = Hooks(model)
-        self.pending: dict[int, torch.Tensor] = {}
-        self.uncleared: set[int] = set()
-        self.zeroed: set[int] = set()
         self.has_strays = False
         self.shown = 0  # the side that has the means
         self.buffers_at = [0, 0]  # the offset of each side
@@ -97,7 +88,6 @@ class Gradients:
         self._order: list[int] = []  # in which the last pass has completed the gradients
         self._pass: Pass | None = None
         self._filled: set[int] = set()  # the gradient is in its buffer, in this step
-        self._fresh: set[int] = set()  # no optimizer has used the gradient
 
     def reserve(self, layout: dict[str, Any]) -> None:
         """Adds tables, and buffers for frozen parameters, to the layout."""
@@ -145,7 +135,7 @@ class Gradients:
             p.grad = gradients.get(i)
 
     def thawed(self) -> list[int]:
-        """Returns the parameters that were frozen at join, and are not now."""
+        """Returns the parameters that were frozen at the start, and are not now."""
         return [i for i, p in enumerate(self.model.frozen, len(self.model.trained)) if p.requires_grad]
 
     # Gradients that the script keeps.
@@ -167,14 +157,6 @@ class Gradients:
             if not self._is_kept(i):
                 p.grad = None
 
-    def set_aside(self, numbers: Iterable[int]) -> dict[int, torch.Tensor]:
-        """Returns the values of some gradients, for adopt after a pass that does not count."""
-        values = {}
-        for i in numbers:
-            is_safe = self._is_pending(i) and not self._is_kept(i)
-            values[i] = self.pending[i] if is_safe else self.parameters[i].grad.clone()
-        return values
-
     def _is_kept(self, i: int) -> bool:
         p = self.parameters[i]
         if p.grad is None or p.grad.is_sparse:
@@ -183,35 +165,13 @@ class Gradients:
             return True
         if self._means is not None and self._is_in_buffer(i):
             return self._means.aliases(i) > 1
-        return Users(p.grad).count() > 1 + self._is_pending(i)
+        return Users(p.grad).count() > 1
 
     def _is_in_buffer(self, i: int) -> bool:
         means = self._means.tensors if self._means is not None else []
         return i < len(means) and _is_alias(self.parameters[i].grad, means[i])
 
-    def _is_pending(self, i: int) -> bool:
-        return i in self.pending and _is_alias(self.parameters[i].grad, self.pending[i])
-
     # The backward pass.
-
-    def leave_buffers(self, skipped: bool = False) -> dict[int, torch.Tensor]:
-        """Moves the gradients that the script has not cleared out of the buffers, and returns all that remain.
-
-        A script that has skipped its batch may have skipped zero_grad too, so that shows nothing about its habits.
-        """
-        self.release_kept()
-        for i, p in enumerate(self.parameters):
-            if p.grad is None or i in self.pending:
-                continue
-            if bool((p.grad._values() if p.grad.is_sparse else p.grad).any()):
-                if not skipped:
-                    self.uncleared.add(i)
-                if self._is_in_buffer(i):
-                    p.grad = p.grad.clone()
-            elif not self._is_kept(i):
-                self.zeroed.add(i)
-                p.grad = None
-        return self.current()
 
     def collect(
         self,
@@ -278,15 +238,6 @@ class Gradients:
                 p.grad = kept[i]
             elif p.grad is not None:
                 p.grad = torch.zeros_like(p.grad)
-
-    def show_zeros(self, unused: Iterable[int] = ()) -> None:
-        """Does the same after collect. The hooks get zeros too, since the script may read what they record."""
-        unused = set(unused)
-        self._zero_kept()
-        self._add({i: self._zeros(i) for i, p in enumerate(self.parameters) if p.requires_grad and i not in unused})
-        for i in self.hooks.hooked:
-            if self.parameters[i].grad is not None:
-                self.parameters[i].grad.zero_()
 
     def _zero_kept(self) -> dict[int, torch.Tensor]:
         """Fills the kept gradients with zeros and returns them. It removes the others."""
@@ -411,9 +362,8 @@ class Gradients:
         gradients = dict(thawed or {})
         for i, (p, mean) in enumerate(zip(self.parameters, buffer.tensors)):
             if i in unused:
-                if i in self.zeroed and p.grad is None:
-                    p.grad = self._zeros(i)
-            elif rows and str(i) in rows:
+                continue
+            if rows and str(i) in rows:
                 gradients[i] = self._rows_as_gradient(i, rows[str(i)], factor)
             else:
                 if factor != 1:
@@ -423,7 +373,6 @@ class Gradients:
                 else:
                     gradients[i] = self._as_gradient(i, self._lend(i, mean, p.grad is not None))
 
-        self._fresh.update(gradients)
         if self._offloaded:
             self._upload(gradients)
         self._add(gradients)
@@ -497,61 +446,6 @@ class Gradients:
         values = (rows[:count] * factor).to(p)
         options = {"dtype": p.dtype, "layout": torch.sparse_coo, "device": p.device}
         return torch.ops.aten._sparse_coo_tensor_unsafe(indices, values, p.shape, **options)._coalesced_(True)
-
-    def _zeros(self, i: int) -> torch.Tensor:
-        if i in self._tables:
-            return self._rows_as_gradient(i, 0, 1)
-        return self._as_gradient(i, torch.zeros_like(self.parameters[i]))
-
-    # After the update.
-
-    def spend(self, optimizer: torch.optim.Optimizer) -> bool:
-        """Notes that an optimizer uses its gradients, and returns whether all its parameters are of the model."""
-        numbers: list[int | None] = []
-        for group in optimizer.param_groups:
-            numbers += map(self.numbers.get, map(id, group["params"]))
-        self._fresh.difference_update(numbers)
-        return None not in numbers
-
-    def before_zeroing(self, parameters: Iterable[torch.Tensor]) -> None:
-        """Drops the gradients that zero_grad is about to fill with zeros. That saves two passes over their memory."""
-        for p in parameters:
-            if p.grad is not None and id(p) in self.numbers and not self._is_kept(self.numbers[id(p)]):
-                p.grad = None
-                self.zeroed.add(self.numbers[id(p)])
-
-    def carry(self) -> None:
-        """Finds the pending gradients after a step, and moves them out of the buffers."""
-        self.release_kept()
-        self._make_pending(sorted(self._fresh | self.uncleared))
-
-    def adopt(self, pending: dict[int, torch.Tensor]) -> None:
-        """Makes copies of some gradients the pending ones. Of the others, only those remain that the script keeps."""
-        self.release_kept()
-        self.drop_unkept()
-        for i, gradient in pending.items():
-            p = self.parameters[i]
-            if gradient.is_sparse:
-                p.grad = gradient.to(p.device, copy=True)
-            elif p.grad is None:
-                p.grad = self._as_gradient(i, torch.empty_like(p).copy_(gradient))
-            else:
-                p.grad.data.copy_(gradient)
-
-        self._fresh = set(pending)
-        self._make_pending(pending)
-
-    def _make_pending(self, numbers: Iterable[int]) -> None:
-        pending = {}
-        for i in numbers:
-            p = self.parameters[i]
-            if self._is_in_buffer(i):
-                p.grad = p.grad.clone()
-            if self._is_pending(i):
-                pending[i] = self.pending[i]
-            elif p.grad is not None:
-                pending[i] = p.grad if p.grad.is_sparse else p.grad.data
-        self.pending = pending
 
 
 def _is_alias(gradient: torch.Tensor | None, other: torch.Tensor) -> bool:

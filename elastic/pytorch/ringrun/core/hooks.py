@@ -26,14 +26,11 @@ class Hooks:
 
     Attributes:
         hooked: The parameters that had hooks of the script when these were last suspended.
-        on_activations: Whether the script has ever hooked into the gradient of a tensor that is not a parameter.
     """
 
     def __init__(self, model: Model) -> None:
         self.hooked: set[int] = set()
-        self.on_activations = False
 
-        self._model = model
         self._parameters = model.trained + model.frozen
         self._own: set[int] = set()  # the keys of this package's hooks
         self._nodes: list[Any] = []  # of autograd, whose hooks live as long as they do
@@ -51,11 +48,7 @@ class Hooks:
         p.requires_grad_(required)
 
     def look(self) -> None:
-        """Finds the hooks of modules and of autograd's nodes. That would take too long for every step."""
-        for module in self._model.modules():
-            if module._backward_hooks or getattr(module, "_backward_pre_hooks", None):
-                self.on_activations = True
-
+        """Finds the hooks of autograd's nodes. That would take too long for every step."""
         self._node_tables = {}
         for i, p in enumerate(self._parameters):
             tables = tables_of(_accumulator(p)) if p.requires_grad else []

@@ -37,10 +37,6 @@ class Signals:
             self._claimed = True
             _install(signal.SIGURG, lambda *_: None)
 
-    def script_has_handler(self) -> bool:
-        """Returns whether the script reacts to a stop itself, and so may be saving its work."""
-        return self._claimed or signal.getsignal(signal.SIGTERM) != self._on_sigterm
-
     def _on_sigterm(self, *_: object) -> None:
         if not self._peer.is_open():
             exit_now(-signal.SIGTERM)

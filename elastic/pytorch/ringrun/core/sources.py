@@ -51,7 +51,7 @@ def _report(path: str, foreign: tuple[str, ...]) -> None:
         return
 
     with contextlib.suppress(OSError):  # Python reports a file that it cannot read
-        # The loader reads past the replacements of open that -recover and ringrun.join install.
+        # The loader reads past the replacements of open that -recover installs.
         digest = hashlib.sha256(SourceFileLoader("", path).get_data(path)).hexdigest()
         line = f"\0source {digest} {os.stat(path).st_ctime_ns} {os.path.abspath(path)}\n"
         os.write(pipe, os.fsencode(line))

@@ -19,8 +19,6 @@ What is copied, always in buckets:
   micro-batches of a step add up on the device, and are copied once. Their means return without a wait.
 - Running statistics are copied in every step.
 - The weights and the optimizer's state are copied for comparisons, newcomers, checkpoints and overflows.
-- The copies from which ringrun.join repeats a step stay in main memory. A loop with several updates in a step, such as a
-  GAN, makes them in every step.
 
 Weights and gradients of 16 bits go through a float32 buffer in main memory. A restored tensor returns to the kind of device
 that it was on. Without pinned memory, and on Apple's GPUs, each bucket blocks. On a device without float64, ringrun computes

@@ -1,8 +1,7 @@
 """The state that an object has outside its __dict__, as mappings.
 
-Both ringrun.join and -elastic search a script's objects. They decide by different rules which objects to enter, and
-checkpoints store the paths of the former. This module has what both need in order to read and to set a variable. No
-function here runs code of the object that it looks at.
+This module has what a search of a script's objects needs in order to read and to set a variable. No function here runs code
+of the object that it looks at.
 """
 
 from __future__ import annotations

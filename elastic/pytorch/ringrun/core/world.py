@@ -6,7 +6,7 @@ import torch
 import torch.distributed as dist
 
 from . import world_size
-from .errors import SHARDING, note_once, refusal
+from .errors import SHARDING, refusal
 
 REMEDY = "remove the code that depends on RANK and WORLD_SIZE"
 
@@ -14,24 +14,9 @@ REMEDY = "remove the code that depends on RANK and WORLD_SIZE"
 SHARDED_CLASSES = {"DTensor", "ShardedTensor", "FlatParameter", "FSDPModule", "FullyShardedDataParallel"}
 
 
-def take_readers() -> list[tuple[str, int]]:
-    """Returns the files and the numbers of the lines that have read the number of ranks."""
-    return [(reader.file, reader.line) for reader in world_size.take_readers()]
-
-
 def has_group() -> bool:
     """Returns whether the script has a process group of torch with several ranks."""
     return bool(dist.is_available() and dist.is_initialized() and dist.get_world_size() > 1)
-
-
-def note_other_ranks() -> None:
-    """Writes a note if the script knows the number of ranks."""
-    consequence = f"If it divides its batches or its data among the ranks, they are divided twice: {REMEDY}"
-    readers = world_size.take_readers()
-    if has_group():
-        note_once(f"the script has a process group of torch, which cannot survive the loss of a peer. {consequence}")
-    elif readers:
-        note_once(f"the script reads {readers[0].variable}, which the launcher sets. {consequence}", readers[0].place)
 
 
 def refuse_other_ranks() -> None:

@@ -1,8 +1,8 @@
 """Audit events for writes that Python does not see. It imports no torch.
 
 The files of a save are found whatever has written them; see integrations/written.py. The list below is for the rest: a
-script that does not call save, and all that must know of a file before it is overwritten. Those are an early save, the
-spare of -recover, and a script with ringrun.join that passes through finished epochs.
+script that does not call save, and all that must know of a file before it is overwritten. Those are an early save, and
+the spare of -recover.
 """
 
 from __future__ import annotations

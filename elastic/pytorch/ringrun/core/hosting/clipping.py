@@ -21,13 +21,9 @@ def measure(gradients: list[torch.Tensor], max_norm: float) -> tuple[float, torc
         norm = torch.nn.utils.get_total_norm(gradients)
     else:
         norm = torch.stack([gradient.detach().norm(2.0) for gradient in gradients]).norm(2.0)
-    return float(norm), factor_for(norm, max_norm)
 
-
-def factor_for(norm: torch.Tensor, max_norm: float) -> torch.Tensor | None:
-    """Returns the factor that clips gradients of a norm, or None if that is 1."""
     factor = torch.clamp(float(max_norm) / (norm + 1e-6), max=1.0)
-    return None if factor == 1 else factor
+    return float(norm), None if factor == 1 else factor
 
 
 def can_defer(optimizer: Optimizer) -> bool:

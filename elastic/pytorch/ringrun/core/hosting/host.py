@@ -3,13 +3,12 @@
 The peers form the teams; see Go's package host. hosted.py puts a model into the file of store.py, blocks.py cuts an update,
 and team.py divides it. loans.py hands the file to a newcomer.
 
-Each block gets the bits of torch's own code, and fused=True still makes Adam and AdamW faster. With Replica the model stays
-shared through accumulation, step(max_grad_norm=) and 16-bit weights. With ringrun.join it stays shared through
-clip_grad_norm_, given torch 2.6 and weights of at least 32 bits.
+Each block gets the bits of torch's own code, and fused=True still makes Adam and AdamW faster. The model stays shared
+through accumulation, step(max_grad_norm=) and 16-bit weights.
 
 docs/reference/memory.md lists the usual causes for a model of its own. These are the others:
 
-- The script calls clip_grad_value_, or clip_grad_norm_ with Replica. Or it passes max_grad_norm=, and the optimizer is a
+- The script calls clip_grad_value_ or clip_grad_norm_. Or it passes max_grad_norm=, and the optimizer is a
   subclass, or has a hook or a wrapper on its step.
 - Trainer's optimizer has further parameters than its model, such as a classifier in the loss.
 - The script has a view of the optimizer's state.
@@ -41,7 +40,7 @@ from ..aliases import Users
 from ..gradients import Gradients
 from ..heap import Heap
 from ..link import Link
-from . import blocks, clipping, loans, team
+from . import blocks, loans, team
 from .forks import Forks
 from .hosted import NO_STORE, Disturbance, Hosted
 from .means import Means
@@ -146,9 +145,9 @@ class Host:
         peer = self._link.peer
         if side is None:
             assert self._team is not None
-            self._mapped[side] = Means(self._model, self._team.file, self._team.shared, self._team_means_at)
+            self._mapped[side] = Means(self._model, self._team.file, self._team_means_at)
         else:
-            self._mapped[side] = Means(self._model, peer.memory_file, peer.memory, self._gradients.buffers_at[side])
+            self._mapped[side] = Means(self._model, peer.memory_file, self._gradients.buffers_at[side])
         return self._mapped[side]
 
     def _enter(self, told: answers.Team) -> None:
@@ -237,15 +236,6 @@ class Host:
     def cuts_updates(self) -> bool:
         """Returns whether step computes by blocks. Outside of a team, several threads do better with whole tensors."""
         return self._team is not None or (bool(self._large) and torch.get_num_threads() == 1)
-
-    def clip(self, parameters: list[torch.Tensor], max_norm: float, norm: torch.Tensor) -> bool:
-        """Clips p.grad so that the model stays shared. Returns False if the caller must clip, as outside of a team."""
-        if self._team is None or self._means is None or self._team.has_ended or not self._means.are_shown_by(parameters):
-            return False
-        factor = clipping.factor_for(norm, max_norm)
-        if factor is not None:
-            self._means.scale(parameters, factor, self._team)
-        return True
 
     def step(
         self, optimizer: torch.optim.Optimizer, plain: Callable[[], object], steps: int, factor: torch.Tensor | None = None

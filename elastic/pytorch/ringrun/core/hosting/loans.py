@@ -8,7 +8,7 @@ When a worker dies, the other scripts of its host keep the model where it is. It
 - The lost worker, or a worker of its DataLoader, still exists after store.EXIT_TIME. A suspended process could wake up and
   write to the model.
 - A death has interrupted the update, and several scripts of the host survive. Each has finished it in its own pages.
-- The newcomer uses ringrun.join, comes to a host that has shared no model yet, or cannot see the others in /proc.
+- The newcomer comes to a host that has shared no model yet, or cannot see the others in /proc.
 - Frozen weights or constant buffers, which are not in the Store, have changed while the newcomer was starting.
 """
 

@@ -1,6 +1,6 @@
 """Runs scripts that were written for torchrun or horovodrun, and do not import ringrun.
 
-sitecustomize.py loads the package under the name _ringrun, without its __init__.py, so that nothing of ringrun.join
+sitecustomize.py loads the package under the name _ringrun, without its __init__.py, so that nothing of ringrun.Replica
 applies to such a script.
 
     hooks         what is patched when Python starts

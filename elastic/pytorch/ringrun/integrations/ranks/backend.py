@@ -114,7 +114,7 @@ class _Shared:
                 complete(self._group.earlier(), 0)
 
     def _refuse_other_ranks(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise refusal("a process group cannot get other ranks under ringrun: use new_group, -recover or ringrun.join")
+        raise refusal("a process group cannot get other ranks under ringrun: use new_group, -recover or ringrun.Replica")
 
     get_reconfigure_handle = merge = merge_remote_group = reconfigure = _refuse_other_ranks
 

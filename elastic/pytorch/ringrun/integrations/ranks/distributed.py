@@ -75,7 +75,7 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
 def _is_for_the_run(asked: dict[str, Any]) -> bool:
     """Returns whether the group is to be that of the launcher's workers, and not one that the script arranges itself."""
     if int(os.environ.get("RINGRUN_SECURE") or 0):
-        raise refusal("-secure cannot mask the collectives of torch.distributed: use ringrun.join, and set= in ring.loader")
+        raise refusal("-secure cannot mask the collectives of torch.distributed: use ringrun.Replica, with set=")
     if run.current() is None and ("RINGRUN_JOINED" in os.environ or "ringrun.core.stepper" in sys.modules):
         _check_newcomer(asked)
         return False
@@ -116,7 +116,7 @@ def _check_newcomer(asked: dict[str, Any]) -> None:
     if is_late and rank == worker and asked.get("world_size") != 1 and asked.get("backend") != "fake":
         raise refusal(
             "a worker that joins a run in progress cannot enter the process group of the first workers: "
-            "remove init_process_group from a script that uses ringrun.Replica or ringrun.join"
+            "remove init_process_group from a script that uses ringrun.Replica"
         )
 
 

@@ -33,7 +33,7 @@ def join(rank: int | None = None, has_nccl: bool = False) -> Run:
     if _run is None:
         if "RINGRUN_JOINED" in os.environ:
             raise refusal(
-                "this worker has already joined the run, through ringrun.join or in its parent process: join only once"
+                "this worker has already joined the run, through ringrun.Replica or in its parent process: join only once"
             )
         compatibility.note_untested_versions()
         world_size.take_readers()  # ends the watch, since a script with fixed ranks is meant to know their number

@@ -16,6 +16,7 @@ import signal
 import sys
 import threading
 import time
+import types
 from collections.abc import Iterator
 from typing import Any, Callable
 
@@ -52,6 +53,7 @@ def install() -> None:
     wrap_function(resource, "getrusage", lambda plain, who: _add_usage(plain(who), who))
     wrap_function(os, "times", lambda plain: _add_usage(plain(), resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
 
+    wrap_function(time, "sleep", _sleep)
     wrap_function(faulthandler, "dump_traceback_later", _start_watchdog)
     wrap_function(faulthandler, "cancel_dump_traceback_later", _cancel_watchdog)
 
@@ -64,6 +66,16 @@ def install() -> None:
 
     timer_class: Any = threading.Timer
     timer_class.start = start
+
+
+def is_asleep(frame: types.FrameType) -> bool:
+    """Returns whether the thread with this innermost frame is in time.sleep."""
+    return frame.f_code is _sleep.__code__
+
+
+def _sleep(plain: Callable[[float], None], seconds: float) -> None:
+    """Gives a sleeping thread a frame by which it can be told from a working one."""
+    plain(seconds)
 
 
 def save() -> Callable[[], None]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import linecache
 import os
 import sys
 import threading
@@ -16,7 +15,7 @@ from typing import Any, NamedTuple
 import torch
 
 from . import pools
-from .clocks import TIMER_START
+from .clocks import TIMER_START, is_asleep
 from .notes import Obstacle, note_aside, warn
 
 OUR_THREAD = "ringrun"
@@ -110,14 +109,13 @@ def check_threads() -> Threads:
         if kind == "_ChildProcessObserver":  # Lightning's; it has nothing to observe, since a child would be an obstacle
             continue
 
-        is_asleep = "sleep(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno or 0)
         if kind == "_AsyncWriterThread":
             found.writers.append(thread)
         elif kind == "_RefreshThread" and hasattr(thread, "live"):
             found.painters.append(thread)
         elif isinstance(thread, threading.Timer) and type(thread).run is threading.Timer.run and _await_timer(thread):
             found.timers[thread] = _remaining_time(thread)
-        elif isinstance(thread, threading.Timer) or (thread.daemon and is_asleep):
+        elif isinstance(thread, threading.Timer) or (thread.daemon and is_asleep(frame)):
             found.sleepers.append(thread.name)
             warn(f"-recover cannot restore the sleeping thread {thread.name!r}: a spare would continue without it")
         else:

@@ -9,7 +9,6 @@ import inspect
 import math
 import os
 import re
-import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Callable
 
@@ -207,7 +206,7 @@ class _Driver:
             optimizer=trainer.optimizer.optimizer,
             declared={name: each for name, each in declared.items() if each is not None},
             owner=trainer,
-            root=Root.without(trainer, re.findall(r"self\.(\w+)", inspect.getsource(sys.modules[Trainer.__module__]))),
+            root=Root.without(trainer, wrapping.attributes_used_by(Trainer)),
             stopping=Root(vars(trainer.control), {"should_training_stop", "should_epoch_stop"}.__contains__),
             helpers=self._callbacks.of_script(),
             loggers=[(trainer, "log")],

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import dis
 import functools
+import inspect
 import sys
-from collections.abc import Iterable
+import types
+from collections.abc import Iterable, Iterator
 from typing import Any, Callable
 
 from ...core.compatibility import missing_names
@@ -69,3 +72,31 @@ def note_untested(package: str) -> None:
     version = sys.modules[package].__version__
     if not version.startswith(TESTED[package] + "."):
         note(f"-elastic was not tested with {package} {version}; the tested version is {TESTED[package]}")
+
+
+@functools.cache
+def attributes_used_by(kind: type) -> frozenset[str]:
+    """Returns the attributes of self that the methods of a framework's class use. All others are the script's.
+
+    An object does not show them, since the framework sets many of them only while it trains.
+    """
+    names: set[str] = set()
+    for member in vars(kind).values():
+        for function in (member.fget, member.fset) if isinstance(member, property) else (member,):
+            if inspect.isfunction(function):
+                names.update(_attributes_of_self(inspect.unwrap(function).__code__))
+    return frozenset(names)
+
+
+def _attributes_of_self(code: types.CodeType) -> Iterator[str]:
+    is_self = False
+    for each in dis.get_instructions(code):
+        if is_self and each.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR"):
+            yield each.argval
+        if each.opname not in ("EXTENDED_ARG", "COPY", "DUP_TOP"):  # the last two come before the attribute of a +=
+            variable = each.argval[-1] if isinstance(each.argval, tuple) and each.argval else each.argval
+            is_self = ("LOAD_FAST" in each.opname or each.opname == "LOAD_DEREF") and variable == "self"
+
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _attributes_of_self(constant)
