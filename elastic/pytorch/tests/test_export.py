@@ -60,22 +60,7 @@ for (x,) in replica.batches(loader, epochs=2):
         replica.save(lambda: torch.save(copy.deepcopy(model.state_dict()), f"{replica.steps}.pt"))
 """
 
-JOIN = """
-import ringrun
-ring = ringrun.join(model, optimizer)
-loader = ring.loader(loader)
-for epoch in range(2):
-    for (x,) in loader:
-        optimizer.zero_grad()
-        model(x).square().mean().backward()
-        optimizer.step()
-        model.count()
-        ring.save(lambda: torch.save(copy.deepcopy(model.state_dict()), f"{int(model.updates)}.pt"))
-"""
 
-ONLY_AT_THE_END = (
-    JOIN.partition("        model.count()")[0] + 'ring.save(lambda: torch.save(model.state_dict(), "result.pt"))'
-)
 
 TYPES = {"F64": "float64", "F32": "float32", "F16": "float16", "BF16": "bfloat16", "I64": "int64", "BOOL": "bool"}
 

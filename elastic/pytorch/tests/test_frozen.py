@@ -24,14 +24,14 @@ def tell_file():
             print("is in file", line.split()[4], flush=True)
 """
 
+AFTER_EPOCH = "if replica.ends_epoch: "
 TEACHER = "model[0].bias.data.lerp_(model[2].weight.data[0], 0.1)"
 
 WRITES = {
     "teacher": {"last": TEACHER},
-    "early teacher": {"first": TEACHER},
     "numpy": {"last": "model[0].bias.numpy()[0] += 0.01"},
-    "load": {"evaluate": "model.load_state_dict({name: value / 2 for name, value in model.state_dict().items()})"},
-    "thaw": {"evaluate": "model[0].requires_grad_(True)"},
+    "load": {"last": AFTER_EPOCH + "model.load_state_dict({name: each / 2 for name, each in model.state_dict().items()})"},
+    "thaw": {"last": AFTER_EPOCH + "model[0].requires_grad_(True)"},
     "other values": {"before": 'model.base.data[-1] = int(os.environ.get("RANK", 0))'},
 }
 
@@ -44,9 +44,9 @@ def files_in(output):
 def test_a_newcomer_previews_without_them(usual, change):
     tell_reads = """
         if os.environ.get("RANK") == "2":
-            print(open(f"/proc/{ring._loop.peer.process.pid}/io").readline())
+            print(open(f"/proc/{replica._session._link.peer.process.pid}/io").readline())
     """
-    train = usual(model=MODEL, evaluate=f"tell_file(); {change}", after=tell_reads)
+    train = usual(model=MODEL, last=f"{AFTER_EPOCH}tell_file(); {change}", after=tell_reads)
     want = train.one_process()
     outcome = train.survive("kill 9", options="-transport tcp")
 
@@ -57,7 +57,7 @@ def test_a_newcomer_previews_without_them(usual, change):
         assert len(files) > 2 and len(set(files)) == 1, outcome.output
 
 
-@pytest.mark.parametrize("fault", ["kill 9", pytest.param("stop 9", marks=long), pytest.param("late 9", marks=long)])
+@pytest.mark.parametrize("fault", ["kill 9", pytest.param("stop 9", marks=long)])
 @pytest.mark.parametrize("write", WRITES)
 def test_a_script_that_changes_them(usual, write, fault):
     train = usual(model=MODEL, **WRITES[write])

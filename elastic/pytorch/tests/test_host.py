@@ -59,16 +59,15 @@ def test_bits_of_torch(usual, dtype):
         # A layer is used only now and then, and the loss divides by a count that differs from batch to batch.
         "loss": """
             hidden = model[:5](x)
-            loss = F.cross_entropy(model[6](model[5](hidden) if i % 3 == 2 else hidden), y, ignore_index=0)
+            loss = F.cross_entropy(model[6](model[5](hidden) if replica.steps % 3 == 2 else hidden), y, ignore_index=0)
         """,
         "update": """
-            model.zero_grad(set_to_none=True)
-            loss.backward()
-            for each in optimizer:
-                each.step()
+            replica.step()
             schedule.step()
+            if replica.ends_epoch:
+                model.load_state_dict({name: each.clone() for name, each in model.state_dict().items()})
         """,
-        "evaluate": "model.load_state_dict({name: each.clone() for name, each in model.state_dict().items()})",
+        "replica": "replica = ringrun.Replica(model, optimizer, schedule=schedule)",
     }
     train = usual(**{**PARTS, **changes})
     train.env["DTYPE"] = dtype
@@ -92,13 +91,13 @@ def test_killed_in_a_block(usual, peers):
 
 @long
 def test_stopped_in_a_block(usual):
-    train = usual(**PARTS, last="print('updated', epoch, i, flush=True)")
+    train = usual(**PARTS, last="print('updated', replica.steps, flush=True)")
     want = train.one_process()
     train.env["STRIKE"] = "stop 10"
 
     process = train.start(options=ALWAYS)
     victim = next(int(line.split()[-1]) for line in process.stdout if "struck" in line)
-    wait_for(process, "updated 1 3")
+    wait_for(process, "updated 11")
     os.kill(victim, signal.SIGCONT)
     assert_same(train.finish(process), want)
 
@@ -264,22 +263,9 @@ replica = """
 
 
 def between(line):
-    return {"update": f"optimizer.zero_grad()\nloss.backward()\n{line}\noptimizer.step()"}
+    return {"update": f"{line}\nreplica.step()"}
 
 
-@pytest.mark.parametrize("options", ["", "-codec zstd"])
-def test_join_shares_with_clipping(usual, options):
-    lines = """
-want = [p.grad.clone() for p in model.parameters()]
-norm = nn.utils.clip_grad_norm_(model.parameters(), 0.1)
-assert all(torch.equal(p.grad, each * (0.1 / (norm + 1e-6)).clamp(max=1)) for p, each in zip(model.parameters(), want))"""
-    train = usual(**PARTS, **between(lines))
-    want = train.one_process()
-
-    outcome = train.run(options=f"{ALWAYS} {options}")
-    assert_same(outcome, want)
-    assert bool(reasons(outcome)) == (torch.__version__ < "2.6"), outcome.output
-    assert reasons(outcome) or shared_updates(outcome) >= STEPS, outcome.output
 
 
 HABITS = [
@@ -289,7 +275,7 @@ HABITS = [
     ({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight"),
     ({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state"),
     ({"optimizer": "optimizer = torch.optim.Adagrad(model.parameters())"}, "Adagrad"),
-    ({"update": "loss.backward()\nif i % 2: optimizer.step(); optimizer.zero_grad()"}, "adds up"),
+    ({"update": "for p in model.parameters(): p.data.sub_(0.1 * p.grad)\nmodel.zero_grad()"}, "updates the weights itself"),
 ]
 
 

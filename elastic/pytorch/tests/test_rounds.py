@@ -15,13 +15,10 @@ REGRESSION = """
     model = torch.nn.Linear(8, 1)
     parameters = model.parameters()
     optimizer = {}
-    ring = ringrun.join(model, optimizer)
-    loader = ring.loader(torch.utils.data.DataLoader(data, 32, shuffle=True))
-    for epoch in range(10):
-        for x, y in loader:
-            optimizer.zero_grad()
-            torch.nn.functional.mse_loss(model(x), y).backward()
-            optimizer.step()
+    replica = ringrun.Replica(model, optimizer)
+    for x, y in replica.batches(torch.utils.data.DataLoader(data, 32, shuffle=True), epochs=10):
+        if replica.backward(torch.nn.functional.mse_loss(model(x), y)):
+            replica.step()
     torch.save(dict(error=(model.weight.detach() - truth).abs().max()), "result.pt")
 """
 MOMENTUM = "SGD(parameters, lr=0.02, momentum=0.9)"

@@ -1,4 +1,4 @@
-"""What holds when join returns, and scripts that must not begin to train."""
+"""What holds when a script has joined the run, and scripts that must not begin to train."""
 
 import json
 import os
@@ -12,12 +12,14 @@ from harness import HANG_TIME, TESTS, assert_refused, assert_same, launcher
 
 long = pytest.mark.long
 
+CULPRIT = "for x, y in replica.batches(loader, epochs=4):  # culprit"
+
 TORCHRUN = """RANK WORLD_SIZE LOCAL_RANK LOCAL_WORLD_SIZE GROUP_RANK GROUP_WORLD_SIZE ROLE_NAME ROLE_RANK ROLE_WORLD_SIZE
 MASTER_ADDR MASTER_PORT TORCHELASTIC_RUN_ID TORCHELASTIC_RESTART_COUNT TORCHELASTIC_MAX_RESTARTS""".split()
 
 
 @pytest.mark.cold
-def test_join_returns_with_the_run(usual):
+def test_the_workers_begin_alike(usual):
     train = usual(
         before="""
             import json
@@ -27,49 +29,33 @@ def test_join_returns_with_the_run(usual):
                 time.sleep(0.01)
         """,
         setup="""
-            facts = {"size": ring.size, "bias": model[0].bias.tolist(), "hash": hash("cat"), "names": list(os.environ)}
-            with open(f"rank{ring.rank}", "w") as file:
+            batches = replica.batches(loader, epochs=1)
+            facts = {"bias": model[0].bias.tolist(), "hash": hash("cat"), "names": list(os.environ)}
+            with open("rank" + os.environ["RANK"], "w") as file:
                 json.dump(facts, file)
         """,
+        batches="for x, y in batches:",
     )
     outcome = train.run()
     assert outcome.status == 0, outcome.output
 
     first, second = (json.loads((train.work / f"rank{rank}").read_text()) for rank in (0, 1))
     assert set(TORCHRUN) <= set(first.pop("names")) & set(second.pop("names"))
-    assert first == second and first["size"] == 2
+    assert first == second
 
 
-def test_a_replacement_does_not_open_the_log(usual):
-    train = usual(setup='if ring.rank == 0: print("opened", file=open("log", "a"), flush=True)')
-    want = train.one_process()
-    assert_same(train.survive("kill 9"), want)
-    assert (train.work / "log").read_text() == "opened\n"
 
 
-def test_a_process_group_finds_its_address(usual):
-    train = usual(before='torch.distributed.init_process_group("gloo"); torch.distributed.barrier()')
-    train.env["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
-    outcome = train.run()
-    assert outcome.status == 0 and outcome.result, outcome.output
 
 
 def test_data_that_differ(usual):
     train = usual(
         before="data, _ = torch.utils.data.random_split(data, [80, 20], torch.Generator().manual_seed(os.getpid()))",
-        loader="loader = ring.loader(DataLoader(data, batch_size=16))  # culprit",
+        batches=CULPRIT,
     )
     assert_refused(train, train.run(), "random_split")
 
 
-def test_tensors_that_differ(usual):
-    train = usual(
-        before='Y = (Y + int(os.environ["RANK"])) % 3',
-        loader="batches = ring.sampler(100, 16)  # culprit",
-        batches="for rows in batches:",
-        first="x, y = X[rows], Y[rows]",
-    )
-    assert_refused(train, train.run(), "in Y")
 
 
 AUGMENTED = """
@@ -82,28 +68,52 @@ AUGMENTED = """
 """
 
 
-@pytest.mark.parametrize("noise", ["torch.randn(6) + random.random() + numpy.random.rand()", "self.own.random()"])
-def test_augmentation_is_allowed(usual, noise):
-    outcome = usual(before=AUGMENTED.format(noise)).run()
-    assert outcome.status == 0 and outcome.result and "differ" not in outcome.output, outcome.output
+def test_augmentation_from_a_generator_of_the_data_set_is_allowed(usual):
+    outcome = usual(before=AUGMENTED.format("self.own.random()")).run()
+    assert outcome.status == 0 and outcome.result and "data differ" not in outcome.output, outcome.output
 
 
-@pytest.mark.parametrize("imports", ["", "import ringrun"])
+@pytest.mark.parametrize(
+    "imports, loop", [("", "while True:"), ("import ringrun", "for _ in range(200):")], ids=["endless", "at its end"]
+)
 @pytest.mark.cold
-def test_never_joins(script, imports):
+def test_a_script_that_never_joins_fails(script, imports, loop):
     train = script(f"""
         import torch
         {imports}
         weight = torch.ones(1, requires_grad=True)
-        while True:
+        {loop}
             weight.sum().backward()  # culprit
     """)
-    assert_refused(train, train.run(), "ringrun.join(model, optimizer)")
+    assert_refused(train, train.run(), "ringrun.Replica")
 
 
-def test_joins_and_keeps_its_own_loader(usual):
-    train = usual(loader="loader = DataLoader(data, batch_size=16)", update="loss.backward()\noptimizer.step()  # culprit")
-    assert_refused(train, train.run(), "ring.loader")
+def test_a_script_may_train_by_itself_before_its_replica(usual):
+    train = usual(before="for _ in range(200):\n    model(X).sum().backward()\nmodel.zero_grad()")
+    want = train.one_process()
+    assert_same(train.run(), want)
+
+
+def test_a_script_may_try_its_model_before_its_process_group(script):
+    train = script("""
+        import torch
+        torch.ones(1, requires_grad=True).sum().backward()
+        torch.distributed.init_process_group("gloo")
+        for _ in range(200):
+            torch.ones(1, requires_grad=True).sum().backward()
+    """)
+    outcome = train.run()
+    assert outcome.status == 0, outcome.output
+
+
+@pytest.mark.parametrize(
+    "line, peers", [("ringrun.join(model, optimizer)", 1), ("from ringrun import Ring", 2), ("ringrun.Sampler", 0)]
+)
+def test_a_script_for_join_is_led_to_the_guide(usual, line, peers):
+    train = usual(replica=f"{line}  # culprit")
+    outcome = train.run(peers=peers)
+    assert_refused(train, outcome, "docs/upgrading.md#converting-a-script-from-join")
+    assert "starts again" not in outcome.output and "Traceback" not in outcome.output, outcome.output
 
 
 @pytest.mark.parametrize(
@@ -115,7 +125,7 @@ def test_joins_and_keeps_its_own_loader(usual):
     ],
 )
 def test_another_launcher_without_ringrun(usual, variables):
-    train = usual(join="ring = ringrun.join(model, optimizer)  # culprit")
+    train = usual(batches=CULPRIT)
     train.env.update(variables, PATH=str(train.folder))
     assert_refused(train, train.run(peers=0), "no ringrun in PATH")
 
@@ -123,13 +133,13 @@ def test_another_launcher_without_ringrun(usual, variables):
 @long
 @pytest.mark.skipif(not shutil.which("mpirun"), reason="needs Open MPI")
 def test_mpirun(usual):
-    train = usual(after='print("peers:", ring.size)')
+    train = usual(backward="if replica.backward(loss, sums=1):", last='print("parts:", replica.sums)')
     env = {**os.environ, "RINGRUN_EXE": launcher(), "RINGRUN_SECRET": os.urandom(16).hex(), "PYTHONPATH": str(TESTS.parent)}
     with socket.create_server(("127.0.0.1", 0)) as free:
         env.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free.getsockname()[1]))
     command = ["mpirun", "--allow-run-as-root", "--oversubscribe", "-n", "2", sys.executable, train.path]
     done = subprocess.run(command, cwd=train.work, env=env, capture_output=True, text=True, timeout=HANG_TIME)
-    assert done.stdout.count("peers: 2") == 2, done.stderr
+    assert done.returncode == 0 and "parts: 2" in done.stdout, done.stderr
 
 
 @long

@@ -18,81 +18,6 @@ def loopback(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "size",
-    [
-        'ranks = int(os.getenv("WORLD_SIZE", 1))',
-        f"{GROUP}\nranks = torch.distributed.get_world_size()",
-    ],
-    ids=["variable", "group"],
-)
-def test_a_script_that_divides_its_batches_itself(usual, size):
-    train = usual(
-        before=f"{size}\nbatch = 16 // ranks  # culprit",
-        loader="loader = ring.loader(DataLoader(data, batch, shuffle=True))",
-    )
-    assert_refused(train, train.run(), "WORLD_SIZE")
-
-
-UPDATES = """
-    batches = iter(ring.sampler(100, {batch}, steps=200))
-    for step in range({steps}):
-        optimizer.zero_grad()
-        for _ in range(parts):
-            rows = next(batches)
-            F.cross_entropy(model(X[rows]), Y[rows]).backward()
-        optimizer.step()
-"""
-
-
-@pytest.mark.parametrize(
-    "sizes, batch, steps",
-    [
-        ("parts = 1", "16", "20 // ranks"),
-        ("parts = 1; own = 16 // ranks", "own * ranks", "5"),
-        ("parts = 32 // (8 * ranks); batch = 8; batch *= ranks", "batch", "5"),
-        ("parts = 32 // (8 * ranks)  # culprit", "8", "5"),
-    ],
-)
-def test_only_work_that_is_divided_twice_is_refused(usual, sizes, batch, steps):
-    before = f'ranks = int(os.getenv("WORLD_SIZE", 2))\n{sizes}'
-    train = usual(before=before, loader="", loop=UPDATES.format(batch=batch, steps=steps))
-    if "culprit" in sizes:
-        assert_refused(train, train.run(), "WORLD_SIZE")
-    else:
-        assert_same(train.run(), train.one_process())
-
-
-def test_such_code_that_does_not_run(usual):
-    train = usual(
-        before='ranks = 1\nif sys.argv[1:]:\n    ranks = int(os.environ["WORLD_SIZE"])',
-        loader="loader = ring.loader(DataLoader(data, 16 // ranks, shuffle=True))",
-    )
-    outcome = train.run()
-    assert_same(outcome, train.one_process())
-    assert "WORLD_SIZE" not in outcome.output
-
-
-@pytest.mark.versions
-def test_a_group_that_divides_nothing(usual):
-    train = usual(
-        before=f'{GROUP}\nwrapped = nn.parallel.DistributedDataParallel(model) if "RANK" in os.environ else model',
-        loss="loss = F.cross_entropy(wrapped(x), y)",
-    )
-    outcome = train.run()
-    assert_same(outcome, train.one_process())
-    assert "has a process group of torch" in outcome.output
-
-
-def test_a_replacement_does_not_wait_for_such_a_group(usual):
-    train = usual(
-        before=f'import atexit\natexit.register(lambda: open("ended", "w"))\n{GROUP}',
-        last="if epoch and ring.rank: os.kill(os.getpid(), 9)",
-        after='while not os.path.exists("ended"): time.sleep(0.1)',
-    )
-    assert "cannot enter the process group" in train.run().output
-
-
-@pytest.mark.parametrize(
     "before, status, text",
     [
         (GROUP, 1, "init_process_group"),
@@ -101,12 +26,7 @@ def test_a_replacement_does_not_wait_for_such_a_group(usual):
     ],
 )
 def test_a_replica_beside_other_ranks(usual, before, status, text):
-    loop = """
-        for x, y in replica.batches(DataLoader(data, 16), steps=2):
-            if replica.backward(F.cross_entropy(model(x), y)):
-                replica.step()
-    """
-    outcome = usual(before=before, join="replica = ringrun.Replica(model, optimizer)", loader="", loop=loop, save="").run()
+    outcome = usual(before=before).run()
     assert outcome.status == status and text in outcome.output, outcome.output
 
 
@@ -134,12 +54,16 @@ LATE = """
         open("started", "w")
         await_file("ended")
 """
+LOSES_A_WORKER = """
+    if os.environ["RANK"] == "1": os.kill(os.getpid(), 9)
+    if replica.epoch: await_file("started")
+"""
 
 
 @long
 @pytest.mark.cold
 def test_a_replacement_that_comes_after_the_end(usual):
-    train = usual(before=LATE, last='if ring.rank: os.kill(os.getpid(), 9)\nif epoch: await_file("started")')
+    train = usual(before=LATE, last=LOSES_A_WORKER)
     outcome = train.run()
     assert outcome.status == 0 and "Traceback" not in outcome.output, outcome.output
 

@@ -1,6 +1,6 @@
 """What the manual says of unchanged scripts holds for each framework, and the manual's first scripts survive a kill.
 
-For ringrun.join, test_scripts.py has the kills and the resumed runs.
+For Replica, test_replica_runs.py and test_scripts.py have the kills and the resumed runs.
 """
 
 import importlib.util

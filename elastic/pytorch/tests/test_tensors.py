@@ -1,4 +1,4 @@
-"""Views, kept gradients and hooks mean under ringrun.join what they mean in one process."""
+"""Views, kept gradients and hooks mean under a Replica what they mean in one process."""
 
 import numpy
 import pytest
@@ -10,7 +10,7 @@ from ringrun.core.aliases import find_aliased
 SHARED = "-host-model always"
 
 # Each script adds up in `seen` what it reads through its references.
-SAVE = 'ring.save(lambda: torch.save({**model.state_dict(), "seen": seen}, "result.pt"))'
+SAVE = 'replica.save(lambda: torch.save({**model.state_dict(), "seen": seen}, "result.pt"))'
 
 VIEWS = """
     seen = torch.zeros(7)
@@ -35,8 +35,12 @@ READS_VIEWS = {
 }
 
 SCRIPTS = {
-    "views from before join": {**READS_VIEWS, "before": VIEWS},
-    "views from after join": {**READS_VIEWS, "setup": VIEWS},
+    "views from before the run": {**READS_VIEWS, "before": VIEWS},
+    "views from within the run": {
+        **READS_VIEWS,
+        "setup": "\n    batches = replica.batches(loader, epochs=4)" + VIEWS,
+        "batches": "for x, y in batches:",
+    },
     "weights in one memory": {
         "model": """
             model = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 6), nn.Tanh(), nn.Linear(6, 3))
@@ -58,41 +62,10 @@ SCRIPTS = {
     "kept gradients": {
         "setup": "seen, history = torch.zeros(3), []",
         "update": """
-            optimizer.zero_grad(set_to_none=True)
-            loss.backward()
             optimizer.step()
             history.append((model[0].weight.grad, model[0].bias.grad[2:], model[2].weight.grad.numpy()))
             del history[:-3]
             seen += torch.tensor([float(abs(each).sum()) for each in history[0]])
-        """,
-    },
-    "gradients of two losses": {
-        "setup": "seen = torch.zeros(1)",
-        "update": """
-            optimizer.zero_grad(set_to_none=True)
-            loss.backward()
-            first = [p.grad for p in model.parameters()]
-            optimizer.zero_grad(set_to_none=True)
-            model(x).square().mean().backward()
-            for p, other in zip(model.parameters(), first):
-                p.grad.data = 0.1 * p.grad.data + other
-            optimizer.step()
-        """,
-    },
-    "gradients in one vector": {
-        "before": """
-            seen, vector = torch.zeros(1), torch.zeros(83)
-            for p, part in zip(model.parameters(), vector.split([48, 8, 24, 3])):
-                p.grad = part.view_as(p)
-        """,
-        "loss": "loss = F.cross_entropy(model(x), y, reduction='sum') / 16",
-        "update": """
-            loss.backward()
-            if i % 2:
-                vector.clamp_(-0.05, 0.05)
-                seen += vector.norm()
-                optimizer.step()
-                optimizer.zero_grad(set_to_none=False)
         """,
     },
     "hooks": {
@@ -132,35 +105,20 @@ SCRIPTS = {
                     nodes.append(p.view(-1).grad_fn.next_functions[0][0])
                     nodes[-1].register_hook(update)
         """,
-        "update": "loss.backward()",
+        "update": "pass",
     },
 }
-SHORT_SET = {"views from before join", "kept gradients", "hooks"}
+SHORT_SET = {"views from before the run", "kept gradients", "hooks"}
 
 
+@pytest.mark.parametrize("fault, options", [("kill 9", SHARED), pytest.param("stop 10", "", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.versions if name in SHORT_SET else ()) for name in SCRIPTS]
 )
-def test_as_in_one_process(usual, name):
-    train = usual(**SCRIPTS[name], save=SAVE)
-    want = train.one_process()
-    assert_same(train.run(), want)
-
-
-@pytest.mark.parametrize("fault, options", [("kill 9", SHARED), ("stop 10", "")])
-@pytest.mark.parametrize("name", SCRIPTS)
-def test_through_faults(usual, name, fault, options):
+def test_as_in_one_process(usual, name, fault, options):
     train = usual(**SCRIPTS[name], save=SAVE)
     want = train.one_process()
     assert_same(train.survive(fault, options=options), want)
-
-
-@pytest.mark.parametrize("name", ["gradients in one vector", "hooks"])
-def test_with_shards(usual, name):
-    loader = "loader = ring.loader(DataLoader(data, batch_size=16, shuffle=True), shard=3)"
-    train = usual(**{**SCRIPTS[name], "loader": loader, "loss": SCRIPTS["hooks on activations"]["loss"]})
-    want = train.one_process()
-    assert_same(train.run(), want)
 
 
 @pytest.mark.parametrize(
@@ -180,11 +138,9 @@ def test_sharing_ends_only_with_a_reason(usual, changes, reason):
     assert reason in outcome.output and ("a model of its own" in outcome.output) == bool(reason), outcome.output
 
 
-@pytest.mark.parametrize("set_to_none", [False, True])
 @pytest.mark.versions
-def test_ordinary_script_needs_no_copies(usual, set_to_none):
-    update = f"optimizer.zero_grad(set_to_none={set_to_none}); loss.backward(); optimizer.step()"
-    train = usual(update=update, after="assert ring._loop.state.gradients._lends and not ring._loop.model.aliased")
+def test_ordinary_script_needs_no_copies(usual):
+    train = usual(after="assert replica._session._gradients._lends and not replica._session.model.aliased")
     outcome = train.run()
     assert outcome.status == 0, outcome.output
 

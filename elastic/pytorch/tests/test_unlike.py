@@ -92,18 +92,7 @@ def test_options_that_only_one_torch_has_are_ignored(group, number):
 
 # Real runs. All peers have the same script, and an argument makes one differ.
 
-IS_UNLIKE = "('unlike' in sys.argv)"
 
-REPLICA = """
-    replica = ringrun.Replica(model, optimizer, scheduler=scheduler, state=state)
-    for x, y in replica.batches(DataLoader(data, batch_size=16, shuffle=True), steps=STEPS):
-        pace(x)
-        if replica.backward(F.cross_entropy(model(x), y)):
-            replica.step()
-            scheduler.step()
-            state["count"] += 1 + ("unlike" in sys.argv)
-    replica.save(lambda: torch.save(dict(model.state_dict()), "result.pt"))
-"""
 
 # The first peer is slow until it has shared a batch.
 PACE = """
@@ -119,67 +108,54 @@ PACE = """
 """
 
 
-def paced(folder, way, **changes):
-    if way == "Replica":
-        return Script(folder, write(before=PACE, join="", loader="", loop=REPLICA, save="", **changes))
-    changes = {"first": "pace(x)", "last": "scheduler.step()", **changes}
-    return Script(folder, write(before=PACE, epochs="for epoch in range(STEPS // 7):", **changes))
+def paced(folder, **changes):
+    text = write(
+        before=PACE,
+        replica="replica = ringrun.Replica(model, optimizer, scheduler=scheduler, state=state)",
+        batches="for x, y in replica.batches(loader, steps=STEPS):",
+        first="pace(x)",
+        last='scheduler.step()\nstate["count"] += 1 + ("unlike" in sys.argv)',
+        **changes,
+    )
+    return Script(folder, text)
 
 
 def with_newcomer(script, argument="like"):
     """Returns the outcomes of a run with one peer, and of a second launcher that joins it."""
     first = script.start("waits", peers=1)
     address = next(filter(None, map(re.compile(r"127\.0\.0\.1:\d+").search, first.stdout)))[0]
-    wait_for(first, "waiting", 5)  # join must have seen the fourth batch, for which some scripts make an extra pass
+    wait_for(first, "waiting", 5)
 
     second = script.start(argument, peers=1, options=f"-join {address}")
     return script.finish(first), script.finish(second)
 
 
-SECOND_PASS = "optimizer.zero_grad(); F.cross_entropy(model(x), y).backward(); optimizer.step()"
-METRICS = f"ring.sum(lambda _: [1] * (1 + {IS_UNLIKE}), 100, batch=10)"
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "way, cause, changes",
-    [
-        ("Replica", "state['count'] differs", {}),
-        ("join", "different batches", {"last": f"if {IS_UNLIKE} and i == 3 and os.path.exists('joined'): break"}),
-        ("join", "extra backward pass", {"last": f"if {IS_UNLIKE} and i == 3: {SECOND_PASS}"}),
-        ("join", "extra backward pass", {"last": f"if not {IS_UNLIKE} and i == 3: {SECOND_PASS}"}),
-        ("join", "Sum: a batch gives", {"evaluate": METRICS}),
-    ],
-)
-def test_a_real_run_outlasts_an_unlike_newcomer(tmp_path, way, cause, changes):
-    script = paced(tmp_path, way, **changes)
+def test_a_real_run_outlasts_an_unlike_newcomer(tmp_path):
+    script = paced(tmp_path)
     want = script.run(peers=1).result
     run, newcomer = with_newcomer(script, "unlike")
 
-    assert newcomer.status == 1 and cause in newcomer.output, newcomer.output + run.output
+    assert newcomer.status == 1 and "state['count'] differs" in newcomer.output, newcomer.output + run.output
     assert "The run continues without" in run.output, run.output
     assert_same(run, want)
 
 
-@pytest.mark.long
-def test_a_minority_with_other_data_leaves_join(usual):
-    script = usual(join="ring = ringrun.join(model, optimizer)\nif ring.size == 3 and ring.rank == 0: X += 1")
-    want = script.one_process()
-    outcome = script.run(peers=3)
-    assert "the data differ" in outcome.output and distance(outcome.result, want) < 1e-6, outcome.output
 
 
 @pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("order", [1, -1])
-@pytest.mark.parametrize("way, optimizer", [("Replica", "AdamW"), ("join", "AdamW"), ("Replica", "RMSprop")])
-def test_another_torch_gives_a_warning(tmp_path, monkeypatch, way, optimizer, order):
+@pytest.mark.parametrize("optimizer", ["AdamW", "RMSprop"])
+def test_another_torch_gives_a_warning(tmp_path, monkeypatch, optimizer, order):
     other = "/usr/bin/python3"
     found = os.path.exists(other) and subprocess.getoutput(f"{other} -c 'import torch; print(torch.__version__)'")
     if not found or not found[0].isdigit() or found == torch.__version__:
         pytest.skip("the system's Python has no other torch")
 
-    script = paced(tmp_path, way, optimizer=f"optimizer = torch.optim.{optimizer}(model.parameters())")
+    script = paced(tmp_path, optimizer=f"optimizer = torch.optim.{optimizer}(model.parameters())")
     pythons = iter([other, preloaded.python()][::order])
     monkeypatch.setattr(preloaded, "python", lambda: next(pythons))
     run, newcomer = with_newcomer(script)

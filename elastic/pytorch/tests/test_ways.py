@@ -25,7 +25,6 @@ from test_elastic import LIBRARIES
 ROOT = TESTS.parents[2]
 FIXED_RANKS = "fixed ranks"
 GO_PROGRAMS = {"Batches": ("batches", "plain"), "Shards": ("shards", "momentum")}
-SCRIPTS = {"Replica": "replica.py", "join": "joined.py"}
 
 
 class Way:
@@ -46,7 +45,7 @@ class Way:
             return ["-elastic", preloaded.python(*LIBRARIES), CASES / "trainer.py", "plain"]
         if self.name == FIXED_RANKS:
             return [preloaded.python(), UNCHANGED / "ddp.py", "--epochs=1"]
-        return [preloaded.python(), CASES / SCRIPTS[self.name], "plain"]
+        return [preloaded.python(), CASES / "replica.py", "plain"]
 
     def new_folder(self) -> Path:
         return Path(tempfile.mkdtemp(dir=self.folder))
