@@ -325,17 +325,10 @@ stage_cold_python() {
 stage_generated_scripts() {
 	use_current_torch
 	use_ringrun
-	for ((first = 0; first < $(amount 300 50); first += 25)); do
-		job "25 seeds from $first" try_scripts $first 25
-	done
 
 	# The full tier has the seeds below these.
 	job "Replica in new forks" python3 $package/tests/replica_trials.py 2000 "$(amount 1000 20)" --fresh
 	job "Replica under the launcher" python3 $package/tests/replica_trials.py 3000 "$(amount 200 5)" --launcher
-}
-
-try_scripts() {
-	python3 $package/tests/soak.py "$@" --keep "$job_folder/scripts"
 }
 
 stage_kills() {

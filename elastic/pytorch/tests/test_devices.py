@@ -38,10 +38,12 @@ ON_DEVICE = {
         extra = {}
     """,
     "model": "model = nn.Sequential(nn.Linear(6, 8), nn.Tanh(), nn.Linear(8, 3)).to(device)",
+    "replica": "replica = ringrun.Replica(model, optimizer, extra=extra)",
     "loss": "loss = F.cross_entropy(model(x.to(device)), y.to(device))",
+    "update": "replica.step(max_grad_norm=1)",
     "save": """
         result = {name: torch.as_tensor(value).cpu() for name, value in {**model.state_dict(), **extra}.items()}
-        ring.save(lambda: torch.save(result, "result.pt"))
+        replica.save(lambda: torch.save(result, "result.pt"))
     """,
 }
 
@@ -59,14 +61,7 @@ OVERFLOWING = """
 SCALED = {
     "before": SCALER,
     "loss": OVERFLOWING,
-    "update": """
-        scaler.scale(loss).backward()
-        scaler.unscale_(optimizer)
-        nn.utils.clip_grad_norm_(model.parameters(), 1)
-        scaler.step(optimizer)
-        scaler.update()
-        optimizer.zero_grad()
-    """,
+    "replica": "replica = ringrun.Replica(model, optimizer, extra=extra, scaler=scaler)",
     "last": 'extra["losses"] = extra.get("losses", 0) + loss.item()',
     "after": "extra.update(scaler.state_dict())",
 }
@@ -80,47 +75,25 @@ TRANSFORMER = {
 }
 
 
-def replica(state="", options="", inside="pass"):
-    return {
-        "join": f"ring = ringrun.Replica(model, optimizer, extra=extra, {state})",
-        "loader": "loader = DataLoader(data, batch_size=16, shuffle=True)",
-        "epochs": "if True:",
-        "batches": f"for x, y in ring.batches(loader, epochs=4, {options}):",
-        "update": f"if ring.backward(loss):\n    ring.step(max_grad_norm=1)\n    {inside}",
-        "last": "",
-    }
+def batches(options):
+    return {"batches": f"for x, y in replica.batches(loader, epochs=4, {options}):"}
 
 
 HABITS = {
-    "replica": replica(options="micro_batch_size=3", inside=AVERAGE),
-    "accumulation": {
+    "accumulation": {**batches("micro_batch_size=3"), "last": AVERAGE},
+    "a hook and a thaw": {
         "before": "model[0].requires_grad_(False)\nmodel[2].weight.register_hook(lambda g: g.clamp(-0.02, 0.02))",
-        "update": "loss.backward()\nif i % 2:\n    optimizer.step()\n    optimizer.zero_grad()",
-        "last": AVERAGE,
-        "evaluate": "model.requires_grad_(True)",
+        "last": f"{AVERAGE}\nif replica.ends_epoch: model.requires_grad_(True)",
     },
     "moved later": {
         "model": "model = nn.Sequential(nn.Linear(6, 3))\nmodel.register_buffer('mask', torch.ones(2, 2))",
-        "setup": "model.to(getattr(ring, 'device', device))\nring.keep(extra)",
+        "setup": "model.to(replica.device)",
         "last": AVERAGE,
     },
-    "synchronised": {
-        "model": "model = nn.Sequential(nn.Linear(6, 8), nn.SyncBatchNorm(8), nn.Tanh(), nn.Linear(8, 3)).to(device)"
-    },
-    "shuffled on the device": {
-        "loader": "batches = ring.sampler(100, 16, shuffle=False)",
-        "epochs": "for epoch in range(4):\n    order = torch.randperm(100, device=device)",
-        "batches": "for rows in batches:",
-        "first": "x, y = X[order[rows].cpu()], Y[order[rows].cpu()]",
+    "batch norm": {
+        "model": "model = nn.Sequential(nn.Linear(6, 8), nn.BatchNorm1d(8), nn.Tanh(), nn.Linear(8, 3)).to(device)"
     },
     "scaler": SCALED,
-    "shards, and a scaler for each epoch": {
-        **SCALED,
-        "before": "",
-        "loader": "loader = ring.loader(DataLoader(data, batch_size=16), shard=5)",
-        "epochs": f"for epoch in range(4):\n    {SCALER}",
-        "last": "",
-    },
     "transformer": {**SCALED, **TRANSFORMER},
 }
 
@@ -172,43 +145,23 @@ def test_copies_and_their_waits(tmp_path, lacks):
 @pytest.mark.parametrize(
     "habit, fault, lacks",
     [
-        ("replica", "kill 9", ""),
-        *((habit, "kill 9", "") for habit in HABITS if habit != "replica"),
-        *((habit, "kill 9", LIKE_APPLE) for habit in ("replica", "synchronised")),
-        *((habit, "crash 11", "") for habit in ("scaler", "shuffled on the device")),
+        *((habit, "kill 9", "") for habit in HABITS),
+        *((habit, "kill 9", LIKE_APPLE) for habit in ("accumulation", "batch norm")),
+        ("transformer", "crash 11", ""),
     ],
 )
 def test_the_model_is_that_of_one_process(on_device, habit, fault, lacks):
-    train = on_device(lacks, **HABITS[habit])
+    setup = HABITS[habit].get("setup", "") + "\nchosen.report(model)"
+    train = on_device(lacks, **{**HABITS[habit], "setup": setup})
     want = plain(train).result
     outcome = train.survive(fault)
     assert_same(outcome, want, 2e-3 if habit == "transformer" else 1e-5)
     assert not re.search("cannot be restored|whole batch", outcome.output), outcome.output
-
-
-@pytest.mark.parametrize("fault", ["kill 9", "crash 11"])
-def test_a_replica_with_mixed_precision(on_device, fault):
-    train = on_device(**{**SCALED, **TRANSFORMER, **replica("scaler=scaler"), "setup": "chosen.report(model)"})
-    want = train.run(peers=0).result
-    outcome = train.survive(fault)
-    assert_same(outcome, want, 2e-3)
     assert_own_devices(outcome.output, 3)
 
 
-@pytest.mark.parametrize("line, batch", [("optimizer.zero_grad()", 0), ("scaler.unscale_(optimizer)", 2)])
-def test_an_exception_in_the_step_of_a_scaler(on_device, line, batch):
-    """The first batch of each epoch overflows."""
-    failing = f"{line}\n        if os.environ.get('FAILS') and epoch == 1 and i == {batch}: 1 / 0"
-    changes = {"update": SCALED["update"].replace(line, failing), "loader": "loader = ring.loader(DataLoader(data, 16))"}
-    train = on_device(**{**SCALED, **changes})
-    want = plain(train).result
 
-    train.env["FAILS"] = "1"
-    assert "ZeroDivisionError" in train.run(options="-checkpoint saved -restart never").output
-    del train.env["FAILS"]
-    outcome = train.run(options="-checkpoint saved")
-    assert_same(outcome, want, 1e-5)
-    assert "goes on from step" in outcome.output
+
 
 
 @pytest.mark.parametrize("options", ["-codec int8", "-codec topk:0.5", "-local 2"])
@@ -221,15 +174,14 @@ def test_overflows_leave_no_trace(on_device, options):
     assert outcome.status == 0 and outcome.result["right"] > 80 and outcome.result["scale"] >= 2**20, outcome.output
 
 
-def test_peers_draw_different_noise_and_the_same_order(on_device):
-    noise = "print('noise', torch.rand((), device=device).item())"
-    held = "generators = getattr(torch.get_device_module(device), 'default_generators', ())"
-    outcome = on_device(before=held, first=noise, evaluate=noise.replace("noise", "order")).run()
-    assert len(set(figures(outcome.output, "noise"))) == 2 * 28
-    assert len(set(figures(outcome.output, "order"))) == 4
+def test_peers_draw_different_noise_but_the_same_in_an_update(on_device):
+    draw = "torch.rand((), device=device).item()"
+    outcome = on_device(first=f"own = {draw}", last=f"print('own', own, 'common', {draw})").run(options="-shares even")
+    assert len(set(figures(outcome.output, "own"))) == 2 * 28
+    assert len(set(figures(outcome.output, "common"))) == 28
 
 
-@pytest.mark.parametrize("habit", ["accumulation", "replica"])
+@pytest.mark.parametrize("habit", ["accumulation", "a hook and a thaw"])
 def test_a_cpu_trains_beside_a_device(on_device, habit):
     imports = ON_DEVICE["imports"].replace("device()", "device() if os.environ.get('LOCAL_RANK') == '1' else 'cpu'")
     train = on_device(LIKE_APPLE, **{**HABITS[habit], "imports": imports})
@@ -242,23 +194,19 @@ def test_a_shared_device_is_noted(on_device):
     assert output.count("to ringrun.device()") == ("of 1 uses" not in output)
 
 
-PRIVATE = "loader = ring.loader(DataLoader(data, batch_size=16), set='north', epsilon=50, clip=1, epochs=4)"
+PRIVATE = {**batches("set='north', epsilon=50, clip=1"), "update": "replica.step()"}
 
 
 def test_private_training(on_device):
     score = "extra['right'] = (model(X.to(device)).argmax(1).cpu() == Y).sum()"
-    outcome = on_device(LIKE_APPLE, loader=PRIVATE, after=score).run(options="-budgets budgets")
+    outcome = on_device(LIKE_APPLE, **PRIVATE, after=score).run(options="-budgets budgets -secure off")
     assert outcome.status == 0 and outcome.result["right"] > 60, outcome.output
-
-    train = on_device(loader=PRIVATE, before=SCALER, update="scaler.scale(loss).backward()  # culprit")
-    assert_refused(train, train.run(options="-budgets budgets"), "remove the scaler")
 
 
 @long
-@pytest.mark.parametrize("changes", [{}, replica(options="micro_batch_size=4")], ids=["join", "replica"])
-def test_a_fault_takes_little_memory(on_device, changes):
+def test_a_fault_takes_little_memory(on_device):
     train = on_device(
-        **changes,
+        **batches("micro_batch_size=4"),
         model="model = nn.Sequential(nn.Linear(6, 256), *(nn.Linear(256, 256) for _ in range(8))).to(device)",
         optimizer="optimizer = torch.optim.Adam(model.parameters(), eps=1e-3, fused=True)",
         first="print('peak', chosen.peak_bytes() / sum(p.nbytes for p in model.parameters()))",
@@ -274,7 +222,7 @@ def test_a_fault_takes_little_memory(on_device, changes):
 
 @long
 @simulated
-@pytest.mark.parametrize("loop", ["lightning", "ddp", "horovod", "join", "replica"])
+@pytest.mark.parametrize("loop", ["lightning", "ddp", "horovod", "replica"])
 def test_resnet(tmp_path, loop):
     options = "-n 2 -silence 60s -shares even" + " -elastic" * (loop == "lightning")
     command = [preloaded.python(*LIBRARIES), SCRIPTS / "resnet.py", loop]

@@ -62,6 +62,8 @@ for (x,) in replica.batches(loader, epochs=2):
 
 
 
+ONLY_AT_THE_END = REPLICA.partition("        model.count()")[0] + 'replica.save(lambda: torch.save(model.state_dict(), "result.pt"))'
+
 TYPES = {"F64": "float64", "F32": "float32", "F16": "float16", "BF16": "bfloat16", "I64": "int64", "BOOL": "bool"}
 
 
@@ -98,15 +100,10 @@ def assert_equal(got, want):
 
 
 @pytest.mark.parametrize(
-    "loop, options",
-    [
-        pytest.param(REPLICA, "", id="replica", marks=pytest.mark.versions),
-        pytest.param(JOIN, "", id="join"),
-        pytest.param(REPLICA, "-host-model always", id="one model"),
-    ],
+    "options", [pytest.param("", id="replica", marks=pytest.mark.versions), pytest.param("-host-model always", id="one model")]
 )
-def test_each_checkpoint_has_its_step(script, loop, options):
-    script = script((MODEL.replace(".bfloat16()", "") if options else MODEL) + loop)
+def test_each_checkpoint_has_its_step(script, options):
+    script = script((MODEL.replace(".bfloat16()", "") if options else MODEL) + REPLICA)
     train(script, options)
 
     checkpoints = list((script.work / "saved").glob("*.ckpt"))
@@ -125,8 +122,8 @@ def test_local_steps(script):
 
 
 def test_constants_of_a_site_are_left_out(script):
-    script = script(MODEL + ONLY_AT_THE_END.replace("loader(loader)", 'loader(loader, set="north")'))
-    want = train(script)
+    script = script(MODEL + ONLY_AT_THE_END.replace("epochs=2", 'epochs=2, set="north"'))
+    want = train(script, "-secure off")
     got, _, messages = export(script, "saved")
 
     assert_equal(got, {name: want[name] for name in got})

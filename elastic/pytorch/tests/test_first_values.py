@@ -1,4 +1,4 @@
-"""A setting that a resumed script has changed takes effect, or is refused by name. ringrun.join only names it."""
+"""A setting that a resumed script has changed takes effect, or is refused by name."""
 
 import functools
 import importlib.util
@@ -247,31 +247,12 @@ OPTIMIZER = """
 """
 LAST_RATE = 'print("last rate %.3f" % optimizer.param_groups[0]["lr"])'
 
-LOOPS = {
-    "join": dict(
-        setup="""
-            state = ring.keep({"patience": patience})
-            left = 100 * patience
-            began = time.time()
-            average = ring.keep({name: x.clone() for name, x in model.state_dict().items()})
-            anchor = model[2].bias.detach().clone()
-            criterion = nn.CrossEntropyLoss(torch.tensor([3.0, 2.0, weight]))
-        """,
-        loss="loss = criterion(model(x), y)",
-        epochs="for epoch in range(epochs):",
-        last='scheduler.step()\nstate["patience"] -= 1\nleft -= 1\nif not left: break',
-    ),
-    "Replica": dict(
-        join='state = {"patience": patience}\nring = ringrun.Replica(model, optimizer, scheduler=scheduler, state=state)',
-        loader="",
-        loop="""
-            for x, y in ring.batches(DataLoader(data, 16), epochs=epochs):
-                if ring.backward(F.cross_entropy(model(x), y)):
-                    ring.step()
-                    scheduler.step()
-        """,
-    ),
-}
+LOOP = dict(
+    loader="loader = DataLoader(data, 16)",
+    replica='replica = ringrun.Replica(model, optimizer, scheduler=scheduler, state={"patience": patience})',
+    batches="for x, y in replica.batches(loader, epochs=epochs):",
+    last="scheduler.step()",
+)
 
 
 def assert_notes(output, *texts):
@@ -281,21 +262,13 @@ def assert_notes(output, *texts):
     assert "diverged" not in output, output
 
 
-@pytest.mark.parametrize(
-    "way, options, seeded",
-    [
-        ("join", "", "yes"),
-        pytest.param("join", "", "", marks=long),
-        pytest.param("Replica", "", "", marks=long),
-        pytest.param("Replica", "-local 3", "yes", marks=long),
-    ],
-)
-def test_three_starts_of_a_loop(usual, way, options, seeded):
-    script = usual(model=SETTINGS, optimizer=OPTIMIZER, after=LAST_RATE, **LOOPS[way])
+@pytest.mark.parametrize("options, seeded", [("", ""), pytest.param("-local 3", "yes", marks=long)])
+def test_three_starts_of_a_loop(usual, options, seeded):
+    script = usual(model=SETTINGS, optimizer=OPTIMIZER, after=LAST_RATE, **LOOP)
     script.env["SEEDED"] = seeded
 
-    def run(arguments, peers, more=""):
-        outcome = script.run(*arguments.split(), peers=peers, options=f"-checkpoint saved {options} {more}")
+    def run(arguments, peers):
+        outcome = script.run(*arguments.split(), peers=peers, options=f"-checkpoint saved {options}")
         assert outcome.status == 0 and "last rate 0.000" in outcome.output, outcome.output
         return outcome.output
 
@@ -303,11 +276,6 @@ def test_three_starts_of_a_loop(usual, way, options, seeded):
     longer = run("2 0.1 0 3 5", peers=2)
     assert_notes(longer)
     assert longer.count(FOLLOWS) == 1
-
-    changed = "lr = 0.1 (the script has 0.5)", "eta_min = 0 (the script has 0.01)"
-    if way == "join":
-        assert_notes(run("2 0.5 0.01 4 9", peers=1, more="-checkpoint-anyway"), *changed)  # nothing is left to train
-        return
 
     def resume(arguments):
         return script.run(*arguments.split(), peers=2, options=f"-checkpoint saved {options}")

@@ -38,18 +38,6 @@ for x in replica.batches(loader, epochs={EPOCHS}):
         advance(schedulers, optimizer, state)
 """
 
-JOIN = f"""
-import ringrun
-ring = ringrun.join(model, optimizer)
-loader = ring.loader(loader)
-for epoch in range({EPOCHS}):
-    for x in loader:
-        optimizer.zero_grad()
-        (model(x) - 1).square().mean().backward()
-        optimizer.step()
-        advance(schedulers, optimizer, state)
-ring.save(lambda: torch.save(dict(model.state_dict(), rates=state["rates"]), "result.pt"))
-"""
 
 LIGHTNING = f"""
 import lightning
@@ -153,20 +141,6 @@ def test_more_epochs_alone_change_no_schedule(seed, capsys):
     assert not re.search(NOTES, capsys.readouterr().err), source
 
 
-@pytest.mark.parametrize("seed", seeds(2, 60))
-def test_join(script, seed):
-    train = script(generate(seed).source + DATA + MODEL + JOIN)
-    want = train.one_process()
-
-    output = ""
-    for step in stops_for(seed):
-        output += train.run(peers=1 + step % 2, options="-checkpoint saved -restart never", fault=f"stop {step}").output
-    last = train.run(options="-checkpoint saved")
-
-    assert_same(last, want)
-    assert last.result["rates"] == want["rates"]
-    assert "the run goes on from step" in last.output
-    assert not re.search(NOTES, output + last.output), output + last.output
 
 
 @pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")

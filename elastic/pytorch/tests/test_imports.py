@@ -1,4 +1,4 @@
-"""The imports of the package run one way: auto ──▶ core ◀── integrations, without a cycle.
+"""The imports of the package run one way: core ◀── integrations, without a cycle.
 
 The tests read syntax trees, and need no torch. Every reference to a module counts: an import under TYPE_CHECKING or in a
 function, and a name that is passed to importlib or looked up in sys.modules.
@@ -13,9 +13,9 @@ import pytest
 PACKAGE = Path(__file__).parent.parent / "ringrun"
 ALLOWED = {
     "core": {"core", "version"},
-    "auto": {"auto", "core", "version"},
     "integrations": {"integrations", "core", "version"},
 }
+SOURCE_READERS = {"ast", "tokenize", "getsource", "getsourcelines", "findsource", "getline", "getlines"}
 
 
 def read_imports(folder):
@@ -123,8 +123,34 @@ def test_imports_run_toward_the_core(imports):
 def test_only_integrations_build_on_replica(imports):
     folder = "ringrun.core.replica"
     users = [module for module, targets in imports.items() if any(each.startswith(folder) for each in targets)]
-    below = [module for module in users if module.startswith(("ringrun.core", "ringrun.auto"))]
+    below = [module for module in users if module.startswith("ringrun.core")]
     assert below and [module for module in below if not module.startswith(folder)] == []
+
+
+def readings_of_source(text):
+    """Returns the names in some code by which it could read or parse the source of a script."""
+    names = set()
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Import):
+            names.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and not node.level:
+            names.update([node.module, *(alias.name for alias in node.names)])
+        elif isinstance(node, ast.Attribute):
+            names.add(node.attr)
+    return names & SOURCE_READERS
+
+
+def test_the_package_reads_no_source():
+    files = [*PACKAGE.rglob("*.py"), *PACKAGE.with_name("startup").glob("*.py")]
+    found = {file.name: names for file in files if (names := readings_of_source(file.read_text(encoding="utf-8")))}
+    assert found == {}
+
+
+@pytest.mark.parametrize(
+    "text", ["import ast", "from tokenize import open", "inspect.getsource(f)", "from linecache import getlines"]
+)
+def test_every_form_of_reading_counts(text):
+    assert readings_of_source(text)
 
 
 def test_there_is_no_cycle(imports):
@@ -134,24 +160,24 @@ def test_there_is_no_cycle(imports):
 @pytest.mark.parametrize(
     "text",
     [
-        "import ringrun.auto.high",
-        "from ..auto import high",
-        "if TYPE_CHECKING:\n    from ..auto.high import Loop",
-        "def later():\n    from ringrun.auto.high import Loop",
-        "importlib.import_module('..auto.high', __package__)",
-        "importlib.import_module('..auto' + name, __package__)",
-        "importlib.import_module(f'{PACKAGE}.auto.{name}')",
-        "sys.modules['_ringrun.auto.high']",
-        "sys.modules.get('ringrun.auto.high')",
-        "'ringrun.auto.high' in sys.modules",
+        "import ringrun.integrations.high",
+        "from ..integrations import high",
+        "if TYPE_CHECKING:\n    from ..integrations.high import Loop",
+        "def later():\n    from ringrun.integrations.high import Loop",
+        "importlib.import_module('..integrations.high', __package__)",
+        "importlib.import_module('..integrations' + name, __package__)",
+        "importlib.import_module(f'{PACKAGE}.integrations.{name}')",
+        "sys.modules['_ringrun.integrations.high']",
+        "sys.modules.get('ringrun.integrations.high')",
+        "'ringrun.integrations.high' in sys.modules",
     ],
 )
 def test_every_form_of_import_counts(tmp_path, text):
-    for name, source in {"core/low.py": text, "auto/high.py": "from ..core import low"}.items():
+    for name, source in {"core/low.py": text, "integrations/high.py": "from ..core import low"}.items():
         file = tmp_path / "ringrun" / name
         file.parent.mkdir(parents=True)
         file.write_text(source)
 
     imports = read_imports(tmp_path / "ringrun")
-    assert forbidden_imports(imports) == ["ringrun.core.low -> ringrun.auto.high"]
-    assert cycles(imports) == ["ringrun.auto.high -> ringrun.core.low -> ringrun.auto.high"]
+    assert forbidden_imports(imports) == ["ringrun.core.low -> ringrun.integrations.high"]
+    assert cycles(imports) == ["ringrun.core.low -> ringrun.integrations.high -> ringrun.core.low"]

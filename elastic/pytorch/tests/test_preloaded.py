@@ -24,7 +24,7 @@ def audit(event, args):
 sys.addaudithook(audit)
 import ringrun
 print("has", sorted(name for name in sys.modules if name.startswith("ringrun")))
-ringrun.join
+import ringrun.core.batchnorm
 print("has", sorted(name for name in sys.modules if name.startswith("ringrun")))
 print("from", ringrun.core.replica.replica.__file__, ringrun.core.trials.VARIES_SEEDS)
 """

@@ -143,7 +143,7 @@ def test_peer_of_another_version(user: User, venv: Venv) -> None:
 
 
 def test_missing_torch(user: User, torchless: Venv) -> None:
-    assert "pip install torch" in user.run(torchless.bin / "python", "-c", "from ringrun import join", status=1)
+    assert "pip install torch" in user.run(torchless.bin / "python", "-c", "from ringrun import Replica", status=1)
 
 
 def test_missing_go(user: User, torchless: Venv) -> None:

@@ -9,13 +9,11 @@ inputs = torch.linspace(-1, 1, 64)[:, None]
 model = torch.nn.Linear(1, 1)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.3)
 
-ring = ringrun.join(model, optimizer)
-peers = ring.size
-loader = ring.loader(DataLoader(TensorDataset(inputs, 3 * inputs), 16, shuffle=True))
-for _ in range(15):
-    for x, y in loader:
-        optimizer.zero_grad()
-        torch.nn.functional.mse_loss(model(x), y).backward()
-        optimizer.step()
+peers = 0
+replica = ringrun.Replica(model, optimizer)
+for x, y in replica.batches(DataLoader(TensorDataset(inputs, 3 * inputs), 16, shuffle=True), epochs=15):
+    if replica.backward(torch.nn.functional.mse_loss(model(x), y), sums=1):  # each peer with rows counts itself
+        replica.step()
+        peers = max(peers, replica.sums)
 
 print(f"ringrun {ringrun.__version__}: slope {model.weight.item():.2f} with {peers} peers")

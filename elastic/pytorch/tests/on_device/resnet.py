@@ -1,4 +1,4 @@
-"""Prints what a step of ResNet-18 with Adam costs on the simulated device: resnet.py replica|join|lightning|ddp|horovod"""
+"""Prints what a step of ResNet-18 with Adam costs on the simulated device: resnet.py replica|lightning|ddp|horovod"""
 
 import os
 import sys
@@ -38,10 +38,6 @@ if sys.argv[1] == "replica":
     for batch in replica.batches(loader, epochs=1):
         if replica.backward(loss_of(*batch)):
             replica.step()
-elif sys.argv[1] == "join":
-    import ringrun
-
-    train(ringrun.join(model, optimizer).loader(loader), optimizer)
 elif sys.argv[1] == "lightning":
     import lightning
 

@@ -1,13 +1,12 @@
-"""An image classifier with options, meters, a best model, and its own code to resume."""
+"""An image classifier with options, meters, batch norm and a best model."""
 
 import argparse
-import os
 
 import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset, random_split
 
-import ringrun  # changed
+import ringrun
 
 best_accuracy = 0
 
@@ -29,58 +28,44 @@ def pictures(count):
     return TensorDataset(images, labels)
 
 
-def train(loader, model, criterion, optimizer, epoch):
+def train(replica, batches, model, criterion, end_epoch):
     losses = Meter()
-    model.train()
-    for i, (images, labels) in enumerate(loader):
-        loss = criterion(model(images), labels)
-        losses.add(loss.item(), len(images))
-        optimizer.zero_grad()
-        loss.backward()
-        optimizer.step()
-        if i % 5 == 0:
-            print(f"epoch {epoch}, batch {i} of {len(loader)}: loss {losses.total / losses.count:.3f}")
+    for images, labels in batches:
+        if replica.backward(criterion(model(images), labels), sums=len(images)):
+            replica.step()
+            losses.add(replica.loss, replica.sums)
+            if replica.ends_epoch:
+                end_epoch()
+    return losses.total / losses.count
 
 
-@torch.no_grad()
-def validate(loader, model):
+def validate(replica, loader, model):
     model.eval()
-    return sum((model(images).argmax(1) == labels).sum().item() for images, labels in loader) / len(loader.dataset)
+    right = replica.sum(lambda batch: (model(batch[0]).argmax(1) == batch[1]).sum().item(), loader)
+    model.train()
+    return right / len(loader.dataset)
 
 
 def main():
-    global best_accuracy
     parser = argparse.ArgumentParser()
     parser.add_argument("--epochs", type=int, default=5)
-    parser.add_argument("--start-epoch", type=int, default=0)
     args = parser.parse_args()
 
     torch.manual_seed(0)
     training, validation = random_split(pictures(190), [150, 40])
     loader = DataLoader(training, batch_size=16, shuffle=True)
     model = nn.Sequential(nn.Conv2d(1, 6, 3, bias=False), nn.BatchNorm2d(6), nn.ReLU(), nn.Flatten(), nn.Linear(216, 4))
-    model = nn.SyncBatchNorm.convert_sync_batchnorm(model)  # changed
     optimizer = torch.optim.SGD(model.parameters(), 0.02, momentum=0.9, weight_decay=1e-4)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, step_size=2, gamma=0.3)
-    parts = {"model": model, "optimizer": optimizer, "scheduler": scheduler}
 
-    if os.path.isfile("last.pt"):
-        saved = torch.load("last.pt")
-        args.start_epoch = saved["epoch"]
-        best_accuracy = saved["best"]
-        for name, part in parts.items():
-            part.load_state_dict(saved[name])
-
-    ring = ringrun.join(model, optimizer)  # changed
-    loader = ring.loader(loader)  # changed
-    for epoch in range(args.start_epoch, args.epochs):
-        train(loader, model, nn.CrossEntropyLoss(), optimizer, epoch)
-        best_accuracy = max(best_accuracy, validate(DataLoader(validation, batch_size=16), model))
+    def end_epoch():
+        global best_accuracy
+        best_accuracy = max(best_accuracy, validate(replica, DataLoader(validation, batch_size=16), model))
         scheduler.step()
-        states = {name: part.state_dict() for name, part in parts.items()}
-        torch.save({"epoch": epoch + 1, "best": best_accuracy, **states}, "last.pt")
 
-    torch.save({**model.state_dict(), "best": best_accuracy}, "result.pt")
+    replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
+    loss = train(replica, replica.batches(loader, epochs=args.epochs), model, nn.CrossEntropyLoss(), end_epoch)
+    replica.save(lambda: torch.save({**model.state_dict(), "best": best_accuracy, "loss": loss}, "result.pt"))
 
 
 if __name__ == "__main__":

@@ -1,13 +1,14 @@
-"""A small GPT without a DataLoader: tied weights, accumulation, a schedule by its counter, and a batch fetched ahead."""
+"""A small GPT on windows of a text: tied weights, accumulation, and a schedule by the number of the update."""
 
 import math
 
 import torch
 from torch import nn
+from torch.utils.data import DataLoader
 
-import ringrun  # changed
+import ringrun
 
-SYMBOLS, CONTEXT, WIDTH, BATCH, ACCUMULATE, UPDATES = 20, 8, 16, 6, 3, 16
+SYMBOLS, CONTEXT, WIDTH, BATCH, ACCUMULATE, UPDATES = 20, 8, 16, 6, 3, 32
 
 
 class GPT(nn.Module):
@@ -30,8 +31,6 @@ def windows_at(starts):
     return windows[:, :-1], windows[:, 1:]
 
 
-def next_batch():
-    return windows_at(next(starts))  # changed
 
 
 def rate_at(update):
@@ -45,28 +44,17 @@ matrices = [p for p in model.parameters() if p.dim() > 1]
 vectors = [p for p in model.parameters() if p.dim() == 1]
 optimizer = torch.optim.AdamW([{"params": matrices}, {"params": vectors, "weight_decay": 0}], eps=1e-6, weight_decay=0.1)
 
-ring = ringrun.join(model, optimizer)  # changed
-starts = iter(ring.sampler(len(text) - CONTEXT, batch=BATCH, steps=UPDATES * ACCUMULATE + 1))  # changed
-inputs, targets = next_batch()
-update = 0
+loader = DataLoader(range(len(text) - CONTEXT), BATCH * ACCUMULATE, shuffle=True, collate_fn=windows_at)
 best = math.inf
-while True:
+replica = ringrun.Replica(model, optimizer)
+for inputs, targets in replica.batches(loader, steps=UPDATES, micro_batch_size=BATCH):
     for group in optimizer.param_groups:
-        group["lr"] = rate_at(update)
-    if update % 5 == 0:
-        with torch.no_grad():
-            best = min(best, model(*windows_at(range(0, 400, 40))).item())
+        group["lr"] = rate_at(replica.steps)
 
-    for _ in range(ACCUMULATE):
-        loss = model(inputs, targets) / ACCUMULATE
-        inputs, targets = next_batch()
-        loss.backward()
-    nn.utils.clip_grad_norm_(model.parameters(), 1.0)
-    optimizer.step()
-    optimizer.zero_grad(set_to_none=True)
+    if replica.backward(model(inputs, targets)):
+        replica.step(max_grad_norm=1.0)
+        if replica.steps % 5 == 0:
+            with torch.no_grad():
+                best = min(best, model(*windows_at(range(0, 400, 40))).item())
 
-    update += 1
-    if update == UPDATES:
-        break
-
-ring.save(lambda: torch.save({**dict(model.named_parameters()), "best": best}, "result.pt"))  # changed
+replica.save(lambda: torch.save({**model.state_dict(), "best": best}, "result.pt"))

@@ -6,7 +6,7 @@ from torch.nn.utils.rnn import pad_sequence
 from torch.utils.data import DataLoader
 from transformers import LlamaConfig, LlamaForCausalLM, get_linear_schedule_with_warmup
 
-import ringrun  # changed
+import ringrun
 
 EPOCHS = 4
 
@@ -27,18 +27,13 @@ model = get_peft_model(LlamaForCausalLM(config), LoraConfig(task_type="CAUSAL_LM
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.003, eps=1e-5)
 scheduler = get_linear_schedule_with_warmup(optimizer, 5, EPOCHS * len(loader))
 
-ring = ringrun.join(model, optimizer)  # changed
-loader = ring.loader(loader)  # changed
-for epoch in range(EPOCHS):
-    model.train()
-    total = 0
-    for batch in loader:
-        outputs = model(**batch)
-        outputs.loss.backward()
-        total += outputs.loss.detach()
-        optimizer.step()
+total = 0
+replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
+for batch in replica.batches(loader, epochs=EPOCHS):
+    outputs = model(**batch)
+    if replica.backward(outputs.loss):
+        replica.step()
         scheduler.step()
-        optimizer.zero_grad()
-    print(f"epoch {epoch}: perplexity {torch.exp(total / len(loader)):.2f}")
+        total += outputs.loss.detach()
 
-ring.save(lambda: torch.save(get_peft_model_state_dict(model), "result.pt"))  # changed
+replica.save(lambda: torch.save({**get_peft_model_state_dict(model), "total": total}, "result.pt"))

@@ -1,9 +1,10 @@
-"""A word-level LSTM. It carries its hidden state from batch to batch, updates by hand, and anneals on a plateau."""
+"""A word-level LSTM. It carries its hidden state from batch to batch, and anneals on a plateau."""
 
 import torch
 from torch import nn
+from torch.utils.data import DataLoader
 
-import ringrun  # changed
+import ringrun
 
 WORDS, COLUMNS, WINDOW, WIDTH = 30, 10, 6, 12
 
@@ -24,39 +25,41 @@ def corpus(length):
     return (torch.randint(1, 3, (length * COLUMNS,)).cumsum(0) % WORDS).view(COLUMNS, length).t()
 
 
-def window(text, number):
-    piece = text[number * WINDOW : (number + 1) * WINDOW + 1]
+def window(pairs):
+    """A row of a batch is a column of the text. All rows of a batch have the same window."""
+    start = pairs[0][0] * WINDOW
+    piece = training[start : start + WINDOW + 1, [column for _, column in pairs]]
     return piece[:-1], piece[1:].flatten()
 
 
-def train():
-    hidden = (torch.zeros(2, COLUMNS, WIDTH), torch.zeros(2, COLUMNS, WIDTH))
-    windows = -(-(len(training) - 1) // WINDOW)
-    for number, columns in enumerate(ring.sampler(COLUMNS, batch=COLUMNS, steps=windows, shuffle=False)):  # changed
-        tokens, targets = window(training[:, columns], number)  # changed
-        model.zero_grad()
-        output, hidden = model(tokens, tuple(each[:, columns] for each in hidden))  # changed
-        hidden = ring.gather(hidden, dim=1)  # changed
-        nn.functional.nll_loss(output, targets).backward()
-
-        nn.utils.clip_grad_norm_(model.parameters(), 0.25)
-        for p in model.parameters():
-            p.data.sub_(rate * p.grad)
+def first_hidden():
+    return torch.zeros(2, COLUMNS, WIDTH), torch.zeros(2, COLUMNS, WIDTH)
 
 
 torch.manual_seed(0)
 training, validation = corpus(58), corpus(20)
+windows = -(-(len(training) - 1) // WINDOW)
+pairs = [(number, column) for number in range(windows) for column in range(COLUMNS)]
+loader = DataLoader(pairs, COLUMNS, collate_fn=window)
 model = LanguageModel()
-ring = ringrun.join(model)  # changed
+optimizer = torch.optim.SGD(model.parameters(), lr=8.0)
 
-rate = 8.0
 best = None
-for _ in range(5):
-    train()
-    with torch.no_grad():
-        loss = nn.functional.nll_loss(model(validation[:-1], None)[0], validation[1:].flatten()).item()
-    if best is None or loss < 0.9 * best:
-        best = loss
-    else:
-        rate /= 2
-torch.save({**model.state_dict(), "rate": rate}, "result.pt")
+hidden = first_hidden()
+replica = ringrun.Replica(model, optimizer)
+for tokens, targets in replica.batches(loader, epochs=5):
+    output, own = model(tokens, tuple(each[:, replica.rows].contiguous() for each in hidden))
+    if replica.backward(nn.functional.nll_loss(output, targets), gather=tuple(each.transpose(0, 1) for each in own)):
+        replica.step(max_grad_norm=0.25)
+        hidden = tuple(each.transpose(0, 1) for each in replica.gathered)
+
+        if replica.ends_epoch:
+            hidden = first_hidden()
+            with torch.no_grad():
+                loss = nn.functional.nll_loss(model(validation[:-1], None)[0], validation[1:].flatten()).item()
+            if best is None or loss < 0.9 * best:
+                best = loss
+            else:
+                optimizer.param_groups[0]["lr"] /= 2
+
+replica.save(lambda: torch.save({**model.state_dict(), "rate": optimizer.param_groups[0]["lr"]}, "result.pt"))

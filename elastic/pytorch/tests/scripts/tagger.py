@@ -7,7 +7,7 @@ from torch import nn
 from torch.nn.utils.rnn import pack_padded_sequence, pad_packed_sequence, pad_sequence
 from torch.utils.data import DataLoader
 
-import ringrun  # changed
+import ringrun
 
 PAD = 0
 
@@ -16,7 +16,7 @@ class ByLength:
     """Batches of at most so many tokens, in an order from a generator of its own."""
 
     def __init__(self, sentences, tokens):
-        self.random = random.Random(3)
+        self.set_epoch(0)
         self.batches = [[]]
         for i in sorted(range(len(sentences)), key=lambda i: len(sentences[i])):
             if (len(self.batches[-1]) + 1) * len(sentences[i]) > tokens:
@@ -27,8 +27,10 @@ class ByLength:
         return len(self.batches)
 
     def __iter__(self):
-        self.random.shuffle(self.batches)
-        return iter(self.batches)
+        return iter(self.random.sample(self.batches, len(self.batches)))
+
+    def set_epoch(self, epoch):
+        self.random = random.Random(3 + epoch)
 
 
 class Tagger(nn.Module):
@@ -55,19 +57,18 @@ class Trainer:
         self.optimizer = torch.optim.Adam(model.parameters())
         self.criterion = nn.CrossEntropyLoss(torch.tensor([0.0, 1.0, 2.5, 0.5]), ignore_index=PAD)
         self.updates = 0
-        self.loader = ringrun.join(model, self.optimizer).loader(loader)  # changed
+        self.loader = loader
+        self.replica = ringrun.Replica(model, self.optimizer)
 
-    def update(self, words, tags):
+    def update(self):
         self.updates += 1
         self.optimizer.param_groups[0]["lr"] = 0.05 * min(self.updates**-0.5, self.updates / 100)
-        self.optimizer.zero_grad()
-        self.criterion(self.model(words), tags).backward()
         self.optimizer.step()
 
     def fit(self, epochs):
-        for _ in range(epochs):
-            for batch in self.loader:
-                self.update(*batch)
+        for words, tags in self.replica.batches(self.loader, epochs=epochs):
+            if self.replica.backward(self.criterion(self.model(words), tags)):
+                self.update()
 
 
 torch.manual_seed(0)
@@ -78,4 +79,4 @@ vocabulary = {word: i for i, word in enumerate(sorted(lexicon), 1)}
 
 trainer = Trainer(Tagger(), DataLoader(sentences, batch_sampler=ByLength(sentences, 75), collate_fn=collate))
 trainer.fit(5)
-torch.save(trainer.model.state_dict(), "result.pt")
+trainer.replica.save(lambda: torch.save(trainer.model.state_dict(), "result.pt"))

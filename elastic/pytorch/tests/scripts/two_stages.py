@@ -1,4 +1,4 @@
-"""Fine-tuning in two stages: first the head, then all layers with a new optimizer and smaller batches."""
+"""Fine-tuning in two stages: first the head, then all layers with another optimizer and smaller batches."""
 
 import copy
 
@@ -6,34 +6,14 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-import ringrun  # changed
+import ringrun
+
+LAST_EPOCHS = (1, 5)  # of each stage
 
 
-def fit(optimizer, scheduler, batch_size, epochs):
-    loaders = {phase: DataLoader(data, batch_size, shuffle=phase == "train") for phase, data in sets.items()}
-    loaders["train"] = ring.loader(loaders["train"])  # changed
-    best_loss = float("inf")
-    best_weights = copy.deepcopy(model.state_dict())
-
-    for _ in range(epochs):
-        for phase in ("train", "validate"):
-            model.train(phase == "train")
-            total = 0.0
-            for inputs, labels in loaders[phase]:
-                optimizer.zero_grad()
-                with torch.set_grad_enabled(phase == "train"):
-                    loss = nn.functional.cross_entropy(model(inputs), labels)
-                    if phase == "train":
-                        loss.backward()
-                        optimizer.step()
-                total += loss.item()
-
-            if phase == "train":
-                scheduler.step()
-            elif total < best_loss:
-                best_loss = total
-                best_weights = copy.deepcopy(model.state_dict())
-    model.load_state_dict(best_weights)
+def score(batch):
+    inputs, labels = batch
+    return nn.functional.cross_entropy(model(inputs), labels, reduction="sum").item()
 
 
 torch.manual_seed(0)
@@ -44,11 +24,33 @@ backbone = nn.Sequential(nn.Linear(10, 24), nn.GELU(), nn.Linear(24, 12), nn.Lay
 head = nn.Linear(12, 3)
 model = nn.Sequential(backbone, head)
 
-optimizer = torch.optim.SGD(head.parameters(), lr=0.3, momentum=0.9)
-ring = ringrun.join(model, optimizer)  # changed
-fit(optimizer, torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5), batch_size=25, epochs=2)
+optimizers = [
+    torch.optim.SGD(head.parameters(), lr=0.3, momentum=0.9),
+    torch.optim.AdamW([{"params": backbone.parameters(), "lr": 0.003}, {"params": head.parameters()}], lr=0.01),
+]
+schedulers = [
+    torch.optim.lr_scheduler.StepLR(optimizers[0], 1, 0.5),
+    torch.optim.lr_scheduler.CosineAnnealingLR(optimizers[1], 4),
+]
+loaders = {0: DataLoader(sets["train"], 25, shuffle=True), 2: DataLoader(sets["train"], 11, shuffle=True)}
 
-backbone.requires_grad_(True)
-optimizer = torch.optim.AdamW([{"params": backbone.parameters(), "lr": 0.003}, {"params": head.parameters()}], lr=0.01)
-fit(optimizer, torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 4), batch_size=11, epochs=4)
-ring.save(lambda: torch.save(model.state_dict(), "result.pt"))  # changed
+stage = 0
+best_loss, best_weights = float("inf"), None
+replica = ringrun.Replica(model, optimizers, first=schedulers[0], second=schedulers[1])
+for inputs, labels in replica.batches(loaders, epochs=6):
+    if replica.backward(nn.functional.cross_entropy(model(inputs), labels)):
+        optimizers[stage].step()
+        model.zero_grad()
+
+        if replica.ends_epoch:
+            schedulers[stage].step()
+            total = replica.sum(score, DataLoader(sets["validate"], 8))
+            if total < best_loss:
+                best_loss, best_weights = total, copy.deepcopy(model.state_dict())
+
+            if replica.epoch == LAST_EPOCHS[stage]:
+                model.load_state_dict(best_weights)
+                backbone.requires_grad_(True)
+                stage, best_loss = stage + 1, float("inf")
+
+replica.save(lambda: torch.save(model.state_dict(), "result.pt"))
