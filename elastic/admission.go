@@ -139,9 +139,6 @@ func fetchCommon(ctx context.Context, m *member) *common {
 // differs returns an error that names how the newcomer m differs from the group: an option, the model or
 // the samples.
 func (c *common) differs(m *member) error {
-	if err := checkMasking(c.ID, c.Secure, m.id(), m.cfg.Secure); err != nil {
-		return err
-	}
 	if err := c.otherOption(m, "transport", "tls", "codec", "order", "robust", "sparse", "outer"); err != nil {
 		return err
 	}
@@ -169,7 +166,7 @@ func (c *common) otherOption(m *member, flags ...string) error {
 
 // matchOf returns what a peer must have in common with the others.
 func matchOf(m *member) mustMatch {
-	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.commonData().digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse, Outer: m.cfg.Outer, Secure: m.cfg.Secure}
+	c := mustMatch{Digest: m.replica.model.digest, Data: m.replica.commonData().digest, Shares: m.sampler.Parts.Spec, Robust: m.cfg.Robust, Sparse: m.cfg.Sparse, Outer: m.cfg.Outer}
 	if m.sampler.State != nil {
 		c.Samples = Samples(m.sampler.State.Samples)
 	}
@@ -248,9 +245,6 @@ func (m incompatible) Unwrap() error { return m.error }
 
 func checkAlike(all []status, compare func([]status) error) error {
 	for _, s := range all {
-		if err := checkMasking(all[0].ID, all[0].Secure, s.ID, s.Secure); err != nil {
-			return err
-		}
 		if s.Samples.Set != all[0].Samples.Set {
 			return fmt.Errorf("elastic: only one of %s and %s names its set: name the set of every peer, or of none", all[0].ID, s.ID)
 		}
@@ -259,17 +253,6 @@ func checkAlike(all []status, compare func([]status) error) error {
 		return err
 	}
 	return cmp.Or(checkSamples(all), checkOptions(all))
-}
-
-// checkMasking checks that both of two peers have a Config.Secure, or neither.
-func checkMasking(a string, ofA int, b string, ofB int) error {
-	if (ofA > 0) == (ofB > 0) {
-		return nil
-	}
-	if ofA == 0 {
-		a, b = b, a
-	}
-	return fmt.Errorf("elastic: %s has -secure %d, but %s does not: every site must pass that option itself", a, max(ofA, ofB), b)
 }
 
 // checkOptions checks that all peers have the same options of those that decide which collectives they run, and

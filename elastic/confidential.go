@@ -2,6 +2,7 @@ package elastic
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -10,22 +11,23 @@ import (
 	"github.com/ringrun/ringrun/membership"
 )
 
-// A peer is confidential with Config.Secure or Samples.Private. This file closes the ways, besides the sums, by which
-// other sites could learn of its data. A site is the owner of the run, or one guest.
+// A peer is confidential with Samples.Private, and with a named set unless it has SecureOff. This file closes the ways,
+// besides the sums, by which other sites could learn of its data. A site is the owner of the run, or one guest.
 
-// leastSecure is the least Config.Secure. Of two sites, each could subtract its own term from the sum.
+// leastSecure is the least number of sets in a secure sum. Of two sites, each could subtract its own term from the sum.
 const leastSecure = 3
 
-// closeSideChannels changes the defaults that would reveal the gradient of one peer: its norm, its rows, or its memory.
-func (c *Config) closeSideChannels() {
-	if c.Robust == "warn" {
-		c.Robust = "off"
-	}
-	if c.Sparse == "auto" {
-		c.Sparse = "never"
-	}
-	if c.hostModel == "auto" {
-		c.hostModel = "off"
+// ExpectSet is for adapters that know before Run that their program will name a set. The peer is then confidential from the start.
+func ExpectSet(c *Config) { c.expectsSet = true }
+
+func (c *Config) isConfidential() bool {
+	return c.Secure > 0 || (c.expectsSet && c.Secure != SecureOff)
+}
+
+// declareSet is called with all Samples that the program passes.
+func (m *member) declareSet(s Samples) {
+	if s.Set != "" && m.cfg.Secure != SecureOff {
+		m.monitor.confidential.Store(true)
 	}
 }
 
@@ -33,24 +35,34 @@ func (c *Config) closeSideChannels() {
 // conflicts with Secure. Run makes the same check.
 func (c Config) CheckSecure() error {
 	c = c.withDefaults()
-	conflict := func(option, value, why string) error {
-		return fmt.Errorf("-secure does not work with -%s %s, which %s: leave that option out", option, value, why)
+	switch conflict := c.conflictWithMasks(); {
+	case c.Secure <= 0:
+	case c.Secure < leastSecure:
+		return fmt.Errorf("-secure %d: must be at least %d, since with two sites each can subtract its own gradient from the sum and see the other's", c.Secure, leastSecure)
+	case conflict != "":
+		return errors.New("-secure " + conflict)
+	}
+	return nil
+}
+
+// conflictWithMasks describes an option that would reveal the gradient of one peer, or returns "". The defaults of these
+// options yield to a secure sum by themselves.
+func (c *Config) conflictWithMasks() string {
+	conflict := func(option, value, why string) string {
+		return fmt.Sprintf("does not work with -%s %s, as that %s: leave that option out", option, value, why)
 	}
 
 	switch {
-	case c.Secure == 0:
-	case c.Secure < leastSecure:
-		return fmt.Errorf("-secure %d: must be at least %d, since with two sites each can subtract its own gradient from the sum and see the other's", c.Secure, leastSecure)
 	case c.Codec != allreduce.Raw.Name():
 		return conflict("codec", c.Codec, "cannot add or compress masked numbers")
-	case c.Robust != "off":
+	case c.boundsOwners():
 		return conflict("robust", c.Robust, "compares the contributions of single peers")
-	case c.Sparse != "never":
+	case c.Sparse == "always":
 		return conflict("sparse", c.Sparse, "sends the rows of each peer")
-	case c.hostModel != "off":
+	case c.hostModel == "always":
 		return conflict("host-model", c.hostModel, "lets peers read each other's gradients")
 	}
-	return nil
+	return ""
 }
 
 // sumInputs sums vectors that come from the samples of the step in progress, and notes that these are spent.

@@ -197,10 +197,13 @@ type Between struct {
 	// -sparse.
 	Sparse string
 
-	// Secure turns on secure aggregation: this peer contributes only to masked sums of at least this many named sets;
-	// see Samples.Set. The minimum is 3. Every peer must set it itself. The communicator that Commit passes to reduce
-	// can then only sum, and a step whose sum is interrupted is dropped with its samples. With the default, 0,
-	// gradients are not masked. Flag: -secure.
+	// Secure controls secure aggregation, which hides the gradients of each named set (see Samples.Set) in a masked sum. The
+	// communicator that Commit passes to reduce can then only sum, and a step whose sum is interrupted is dropped with its samples.
+	//
+	// With the default, 0, this peer contributes only to masked sums of all sets. Where those are not possible, as with two sets,
+	// Run fails. A run in which all peers hold the same set needs no masks. With 3 or more, a sum of that many sets suffices.
+	// With SecureOff, the other sites may see this peer's gradients; sums are open once all peers with samples have that
+	// value. Flag: -secure.
 	Secure int
 
 	// Outer selects how a round of local steps ends. "nesterov" applies the mean of the peers' updates with momentum,
@@ -241,6 +244,7 @@ type hooks struct {
 	inputFiles   string         // none; the JSON of InputFiles
 	noBackup     bool           // see -no-backup
 	minSets      int            // MinSize, if the user has set it
+	expectsSet   bool           // see ExpectSet
 	completions  int            // none; see latecomers.go
 	partner      partner        // none; see ComputedBy
 	stackPipes   string         // none; see stacks.OpenScript
@@ -307,8 +311,8 @@ func (c *Config) settings() settings.Table {
 		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
 			Help: "the scheduler restarts processes until `N` have succeeded, as in a Kubernetes Job; one peer then stays after the run to notify late workers that it has ended"},
 	}), settings.About("Sites with data of their own", settings.Table{
-		{At: &c.Secure, Flag: "secure", Env: "RINGRUN_SECURE", Min: "0",
-			Help: "secure aggregation: this site contributes only to masked sums of at least `N` named data sets (3 or more); every site must pass this option"},
+		{At: (*secureOption)(&c.Secure), Flag: "secure", Env: "RINGRUN_SECURE",
+			Help: "this site contributes only to masked sums of at least `N` named data sets (3 or more; default: all sets); off lets the other sites see its gradients"},
 		{At: &c.Budgets, Flag: "budgets", Env: "RINGRUN_BUDGETS", Path: true,
 			Help: "record in this `DIR` how much of its privacy budget each data set has spent (default: ~/.local/state/ringrun/budgets)"},
 	}), c.Checkpoint.settings(), settings.About("Checkpoints", settings.Table{
@@ -347,9 +351,6 @@ func (c Config) withDefaults() Config {
 	}
 
 	c.settings().Defaults()
-	if c.Secure > 0 {
-		c.closeSideChannels()
-	}
 	c.Size, c.MinSize, c.VerifyEvery = max(c.Size, 1), max(c.MinSize, 1), cmp.Or(c.VerifyEvery, 64)
 	c.lockTimeout = cmp.Or(c.lockTimeout, lockTimeout)
 	c.measureTime = cmp.Or(c.measureTime, measureTimeout)

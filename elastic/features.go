@@ -35,7 +35,7 @@ type sideFeatures struct {
 	namedSets  namedSets      // sets.go: peers that hold different data
 	dataScope  dataScope      // owndata.go: a run is refused if its data files are not those of the other hosts, or of its checkpoint
 	rollCall   rollCall       // rollcall.go: before a sum, the peers find out which sets have samples in it
-	secureSum  secureSum      // secure.go: masked sums
+	secureSum  secureSum      // secure.go: masked sums, wherever consent.go asks for them
 	private    privateSteps   // private.go: differential privacy for each sample
 	ownBatches ownBatches     // ownbatches.go: loops that cut their own batches
 	ignored    ignoredErrors  // ignored.go: a run whose program has ignored an error fails

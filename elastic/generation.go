@@ -50,6 +50,7 @@ type generation struct {
 	stateSynced  bool          // the peers have made their states equal
 	savesCopy    bool          // this peer writes the result too, for a guest with a set of its own
 	stepped      bool          // they have committed a step
+	demand       demand        // what the sites ask of its sums
 	masks        *secure.Masks // nil: sums are open
 	leastSets    int           // that a sum must have
 

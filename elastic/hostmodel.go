@@ -44,7 +44,8 @@ func (h *hostModel) afterSync(_ context.Context, gen *generation, all []status, 
 		h.peer.Key = fmt.Sprintln(identity, os.Getuid(), hosts[gen.rank])
 	}
 
-	wanted := !slices.ContainsFunc(all, func(s status) bool { return !s.HostModel })
+	// Peers that keep one model read each other's gradients, which a secure sum must hide.
+	wanted := gen.demand.Least == 0 && !slices.ContainsFunc(all, func(s status) bool { return !s.HostModel })
 	h.peer.Agree(wanted, len(all))
 	return nil
 }

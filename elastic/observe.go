@@ -261,9 +261,10 @@ type monitor struct {
 	privacy    atomic.Pointer[PrivacySpent] // nil without Samples.Private
 	loss       atomic.Uint64                // the bits of the metric "loss"; 0 once it was read
 
-	work         workCounter // see work.go
-	confidential atomic.Bool // see confidential.go
-	guest        string      // whose peer this is; "": the owner's
+	work         workCounter  // see work.go
+	confidential atomic.Bool  // see confidential.go
+	leastSets    atomic.Int64 // generation.leastSets of the last masked sums
+	guest        string       // whose peer this is; "": the owner's
 }
 
 // knownSets returns the named sets of the run. Any goroutine may call it.
@@ -334,7 +335,7 @@ func newMonitor(cfg *Config) *monitor {
 	}
 
 	made := &monitor{Stats: w, box: box, log: raw, guest: membership.GuestOf(m.ID)}
-	made.confidential.Store(cfg.Secure > 0)
+	made.confidential.Store(cfg.isConfidential())
 	return made
 }
 

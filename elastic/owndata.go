@@ -75,7 +75,7 @@ func (d *dataScope) attach(m *member) feature {
 func AllowOwnData(g *Group) { g.dataScope.isOwn = true }
 
 func (d *dataScope) mayDiffer() bool {
-	return d.isOwn || d.m.replica.keepsData() || d.m.cfg.Secure > 0
+	return d.isOwn || d.m.replica.keepsData()
 }
 
 func (d *dataScope) checkHosts() error {

@@ -90,7 +90,7 @@ func TestPrivateSteps(t *testing.T) {
 		const batch, clip, epsilon = 30, 0.5, 200 // so large that the samples show through the noise
 
 		// Under masks three sites add half of the variance each. In the open each of the four peers adds all of it.
-		for secure, variance := range map[int]float64{3: 1.5, 0: 4} {
+		for secure, variance := range map[int]float64{3: 1.5, 0: 1.5, SecureOff: 4} {
 			r := newPrivateRun(t, secure, t.TempDir(), Samples{Batch: batch, Shard: 1, Epochs: 3, Private: Privacy{Epsilon: epsilon, Clip: clip}})
 			r.found("north", "north", "south", "west", "cloud")
 			r.succeed()
@@ -139,7 +139,7 @@ func TestPrivateRunWithADeath(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
 		for frame := range 6 {
-			r := newPrivateRun(t, 3*(frame%2), t.TempDir(), smallBudget)
+			r := newPrivateRun(t, []int{SecureOff, 3, 0}[frame%3], t.TempDir(), smallBudget)
 			r.killAtFrame(2 * frame)
 			r.found("north", "south", "west")
 			r.awaitNotice("waits for set south")
@@ -251,7 +251,7 @@ func TestUnverifiedEpsilon(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		budgets := t.TempDir()
 		for run, epsilon := range []float64{1, 100} {
-			r := newPrivateRun(t, 0, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
+			r := newPrivateRun(t, SecureOff, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
 			r.at = func(p *peer, shard Shard) error {
 				if run == 0 && p.samples.Set == "north" && shard.Step == 1 {
 					ClipperOf(p.g).MarkUnverified()

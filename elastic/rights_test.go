@@ -146,7 +146,7 @@ func TestKeyOfTheSecureSumIsSigned(t *testing.T) {
 		c.at = func(p *peer, _ Shard) error {
 			m := &p.g.member
 			posing := &generation{comm: m.current().comm, view: membership.View{Peers: []membership.Peer{{ID: "other"}}}}
-			_, err := (&secureSum{m: m}).exchangeKeys(c.ctx, posing)
+			_, err := exchangeKeys(c.ctx, m, posing, m.replica.save)
 			return err
 		}
 		p := c.start(1)

@@ -10,7 +10,7 @@ import (
 // rollCall is the feature (see features.go) for steps whose samples are settled only when the peers have computed them.
 // Before the sum, one small all-reduce tells all peers which sets have samples, and where the streams have ended.
 //
-// Confidential peers then drop the step if it has too few sets, or if any peer has sent its input for this step before:
+// With masks or a privacy budget, they then drop the step if it has too few sets, or if any peer has sent its input for this step before:
 // a sum with a site, minus the same sum without it, is that site's input. A peer that dies while the others compute
 // costs no step, since the roll call fails before any input is sent.
 type rollCall struct {
@@ -23,9 +23,9 @@ func (r *rollCall) attach(m *member) feature {
 	return r
 }
 
-func (r *rollCall) isNeeded() bool {
+func (r *rollCall) isNeeded(gen *generation) bool {
 	st := r.m.sampler.State
-	return st != nil && (st.Layout().Streams() || r.m.monitor.confidential.Load())
+	return st != nil && (st.Layout().Streams() || gen.demand.Least > 0 || r.m.sealed.hasBudget)
 }
 
 func (r *rollCall) fillStatus(_ *generation, s *status) { s.SpentStep = r.m.spentStep }
@@ -38,17 +38,17 @@ func (r *rollCall) readStatuses(_ *generation, all []status, _ plan) error {
 }
 
 // attend refuses programs that sum before Commit, and so before the roll call.
-func (r *rollCall) attend(context.Context, *generation, []status) error {
-	if r.isNeeded() && r.m.sampler.Rule.Restart {
-		return incompatible{errors.New("elastic: SyncBatchNorm and models that are updated in turns do not work with streams, -secure or private training: use one model, without SyncBatchNorm")}
+func (r *rollCall) attend(_ context.Context, gen *generation, _ []status) error {
+	if r.isNeeded(gen) && r.m.sampler.Rule.Restart {
+		return incompatible{errors.New("elastic: SyncBatchNorm and models that are updated in turns do not work with streams or private training: use one model, without SyncBatchNorm")}
 	}
 	return nil
 }
 
-func (r *rollCall) mayStartEarly(*generation) bool { return !r.isNeeded() }
+func (r *rollCall) mayStartEarly(gen *generation) bool { return !r.isNeeded(gen) }
 
 func (r *rollCall) beforeReduce(ctx context.Context, gen *generation) (bool, error) {
-	if !r.isNeeded() {
+	if !r.isNeeded(gen) {
 		return true, nil
 	}
 

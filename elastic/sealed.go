@@ -43,7 +43,7 @@ func (m *member) declareBudget(s Samples) error {
 	}
 	if m.sealed.hasSentSum {
 		return incompatible{errors.New("elastic: an earlier Sum has sent results of this site's samples without noise, before the privacy budget was known: " +
-			"give that Sum the same Samples.Private, or in a script create the loader with epsilon= before ring.sum")}
+			"give that Sum the same Samples.Private, or in a script call replica.batches(loader, epsilon=…) before replica.sum")}
 	}
 
 	m.sealed.hasBudget = true

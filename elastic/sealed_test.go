@@ -36,7 +36,7 @@ func (r *privateRun) expectOnAll(text string) {
 func TestSumStaysAtItsSite(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r := newPrivateRun(t, SecureOff, t.TempDir(), smallBudget)
 		train := r.loop
 		r.loop = func(ctx context.Context, g *Group, p *peer) error {
 			before, errBefore := countOwn(ctx, g, p.samples)
@@ -57,7 +57,7 @@ func TestSumStaysAtItsSite(t *testing.T) {
 func TestNoBudgetAfterAnOpenSum(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r := newPrivateRun(t, SecureOff, t.TempDir(), smallBudget)
 		train := r.loop
 		r.loop = func(ctx context.Context, g *Group, p *peer) error {
 			if _, err := countOwn(ctx, g, Samples{Set: p.samples.Set, Count: p.samples.Count, Batch: 8}); err != nil {
@@ -75,7 +75,7 @@ func TestNoBudgetAfterAnOpenSum(t *testing.T) {
 func TestCommitIsSealed(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r := newPrivateRun(t, SecureOff, t.TempDir(), smallBudget)
 		r.at = func(p *peer, shard Shard) error {
 			if shard.Step == 0 || !shard.Last {
 				return nil
@@ -97,7 +97,7 @@ func TestCommitIsSealed(t *testing.T) {
 func TestOwnStateIsNotCopied(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r := newPrivateRun(t, SecureOff, t.TempDir(), smallBudget)
 		r.diverge = ""
 		r.at = func(p *peer, shard Shard) error {
 			if p.samples.Set == "south" && shard.Step == 1 && shard.Last {
@@ -124,7 +124,7 @@ func TestOwnStateIsNotCopied(t *testing.T) {
 func TestStudySpendsNoBudgetOnOtherHosts(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		r := newPrivateRun(t, 0, t.TempDir(), smallBudget)
+		r := newPrivateRun(t, SecureOff, t.TempDir(), smallBudget)
 		r.hosts = []string{"a", "b"}
 		r.configure(func(cfg *Config) {
 			cfg.Budgets = r.budgets

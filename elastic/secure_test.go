@@ -234,13 +234,7 @@ func TestSecureRefusals(t *testing.T) {
 		unnamed := newSecureFederation(t, Samples{Batch: 5, Epochs: 1})
 		unnamed.start(1)
 
-		alone := newFederation(t, Samples{Batch: 50, Epochs: 1})
-		alone.add(3, "north")
-		alone.add(3, "south")
-		alone.configure(func(cfg *Config) { cfg.Secure = 3 })
-		alone.add(3, "west")
-
-		for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed, "every site must pass": alone} {
+		for want, f := range map[string]*federation{"take a larger batch": small, "names none": unnamed} {
 			f.wait()
 			if err := f.peers[len(f.peers)-1].err; !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("got %v, want %q", err, want)
@@ -255,8 +249,11 @@ func TestSecureRefusals(t *testing.T) {
 func TestConfidentialRequests(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		f := newSecureFederation(t, Samples{})
-		f.loop = func(_ context.Context, g *Group, _ *peer) error {
+		f := newDefaultFederation(t, Samples{Batch: 10})
+		f.loop = func(ctx context.Context, g *Group, p *peer) error {
+			if _, err := g.Sets(ctx, p.samples); err != nil {
+				return err
+			}
 			g.Observe("own loss", 1)
 			for _, path := range []string{"/status", "/glance?points=0", "/metrics", "/stacks", "/blackbox", "/debug/pprof/heap"} {
 				for client, isOwn := range map[string]bool{"control": true, "control@0123abcd": false} {
@@ -275,7 +272,7 @@ func TestConfidentialRequests(t *testing.T) {
 			}
 			return nil
 		}
-		f.start(1)
+		f.found("north")
 		f.succeed()
 
 		view := membership.View{Peers: []membership.Peer{{ID: "p0"}, {ID: "south@0123abcd"}}}

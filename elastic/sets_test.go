@@ -36,6 +36,7 @@ type federation struct {
 	lastLine string
 }
 
+// newFederation returns one whose sums are open.
 func newFederation(t *testing.T, s Samples) *federation {
 	s.Count = pooledSamples
 	f := &federation{cluster: newCluster(t, s), waits: make(chan string, 100)}
@@ -64,6 +65,7 @@ func (f *federation) configure(change func(cfg *Config)) {
 		if i == 0 {
 			cfg.Audit = "founder"
 		}
+		cfg.Secure = SecureOff
 		change(cfg)
 	}
 }

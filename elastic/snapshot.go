@@ -122,7 +122,7 @@ type StatusPart struct {
 	Set string `json:"set,omitempty"`
 	// Sets lists all named sets of the run.
 	Sets []Set `json:"sets,omitempty"`
-	// Secure is Config.Secure.
+	// Secure is the least number of sets in a masked sum, or 0 if the sums are open; see Config.Secure.
 	Secure int `json:"secure,omitempty"`
 	// Privacy is how much of its privacy budget this peer's set has spent. It is nil without Samples.Private.
 	Privacy *PrivacySpent `json:"privacy,omitempty"`
@@ -179,7 +179,7 @@ func (g *Group) inspect() Status {
 	if s.Trained > 0 {
 		s.Unit = g.monitor.work.unit()
 	}
-	s.Secure = g.cfg.Secure
+	s.Secure = max(g.cfg.Secure, int(g.monitor.leastSets.Load()))
 	s.Privacy = g.monitor.privacy.Load()
 	s.Sets = g.monitor.knownSets()
 	if s.Sets != nil { // the name was set before these were published, and never changes

@@ -216,7 +216,7 @@ func (s *speeds) slowdown(gen *generation, accounts stats.Extremes) stats.Slowdo
 		Codec:           cfg.Codec,
 		Transport:       cfg.Transport,
 		CanUseLocal:     l.Rule.Local && !takesLocalSteps && suitsLocalSteps,
-		CanUseAutoCodec: cfg.Robust != "median" && cfg.Secure == 0 && !l.IsPrivate(),
+		CanUseAutoCodec: cfg.Robust != "median" && gen.masks == nil && !l.IsPrivate(),
 		FixedShares:     l.Parts.Fixed(),
 		HasSets:         l.HasSets(),
 	}

@@ -108,7 +108,6 @@ type mustMatch struct {
 	Robust  string `json:",omitempty"` // Config.Robust
 	Sparse  string `json:",omitempty"` // Config.Sparse
 	Outer   string `json:",omitempty"` // Config.Outer
-	Secure  int    `json:",omitempty"` // Config.Secure; its value may differ, if it is not 0
 }
 
 // resumeInfo is what a peer was started with, what it found on disk, and where its program is.
@@ -145,6 +144,8 @@ type resumeInfo struct {
 
 	Holding   *holding `json:",omitempty"` // nil without Samples.Set
 	SpentStep uint64   `json:",omitempty"` // see member.spentStep
+	Secure    int      `json:",omitempty"` // Config.Secure
+	Demand    demand   `json:",omitzero"`  // see secureSum.met
 
 	UnverifiedSet string `json:",omitempty"` // the name of its set, if the privacy budget has that mark
 }
@@ -153,7 +154,7 @@ type resumeInfo struct {
 type holding struct {
 	Name  string
 	Count int
-	// Digest must be equal on the peers of the set; see SetEncodingDigest.
+	// Digest must be equal on the peers of the set; see SetEncodingDigest. It is keyed, so other sites cannot test a guess of the data.
 	Digest []byte `json:",omitempty"`
 	// Joined are the sets that this peer knows of, and that are not in the state yet.
 	Joined sampler.Layout `json:",omitempty"`
@@ -161,6 +162,10 @@ type holding struct {
 	Enough int `json:",omitempty"`
 	// Least is the number of sets that this peer demands in any case.
 	Least int `json:",omitempty"`
+	// Training is the number of sets in the epoch of its state. It is 0 before the first step.
+	Training int `json:",omitempty"`
+	// Obstacle is why it cannot mask its sums; see secureSum.obstacle.
+	Obstacle string `json:",omitempty"`
 }
 
 // A seniority decides which peer is right when bits differ and there is no majority.

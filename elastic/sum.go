@@ -25,8 +25,8 @@ import (
 //
 // With s.Set each named set has s.Count samples of its own, and the total is over all sets. It lacks a set that has no
 // peer at that time, and a warning names that set; so count the samples in one of the sums. In a run with named sets, a
-// Sum without s.Set sends nothing: each peer computes all its samples, and gets their total. With Config.Secure the sums are
-// masked. They are NaN if too few sets take part, or if a peer is lost while they are added up.
+// Sum without s.Set sends nothing: each peer computes all its samples, and gets their total. Sums over sets are masked; see
+// Config.Secure. They are then NaN if too few sets take part, or if a peer is lost while they are added up.
 //
 // With a privacy budget, a Sum sends nothing, since its results have no noise: each peer gets the total of its own samples.
 // A Sum before the first Shards must have the budget in s.Private, unless Group.Sets has had it.
@@ -70,6 +70,9 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 	total, ok, err = SumPublic(ctx, g, name, s, compute)
 	if gen := g.current(); ok && s.Count > 0 && gen != nil && len(gen.view.Peers) > 1 {
 		g.sealed.hasSentSum = true
+		if s.Set == "" && !g.replica.keepsData() {
+			g.secureSum.hasSentUnnamedSum = true
+		}
 	}
 	return total, ok, err
 }
@@ -90,6 +93,7 @@ func SumPublic(ctx context.Context, g *Group, name string, s Samples, compute fu
 		return Summand{}, true, nil
 	}
 
+	g.declareSet(s)
 	if behind, err := g.summing.prepare(ctx); behind || err != nil {
 		return Summand{}, false, err
 	}

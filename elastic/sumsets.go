@@ -5,12 +5,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"maps"
 	"math"
 	"slices"
 	"strings"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic/internal/secure"
 )
 
 // A setSum is one peer's side of a Group.Sum over named sets. The peers of each set divide its batches evenly, and one
@@ -32,6 +34,7 @@ type setOffer struct {
 	Numbers      int
 	Shape        string
 	Spent        bool
+	IsOpen       bool // its peer has SecureOff
 }
 
 // maxSummand bounds the numbers that a peer without samples allocates on the word of another.
@@ -39,7 +42,7 @@ const maxSummand = 1 << 27
 
 // total returns the sum over all sets of a generation.
 func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand, error) {
-	mine := setOffer{Set: s.samples.Set, Count: s.samples.Count, Batch: s.samples.Batch, Spent: s.isSpent}
+	mine := setOffer{Set: s.samples.Set, Count: s.samples.Count, Batch: s.samples.Batch, Spent: s.isSpent, IsOpen: m.cfg.Secure == SecureOff}
 	offers, err := gatherJSON(ctx, gen.comm, mine)
 	if err != nil {
 		return Summand{}, err
@@ -47,6 +50,14 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 	holders, err := holdersOf(offers, ids(gen.view))
 	if err != nil {
 		return Summand{}, cmp.Or[error](dismissUnlikeOffers(ctx, m, gen, offers), incompatible{err})
+	}
+
+	isSpent := slices.ContainsFunc(offers, func(o setOffer) bool { return o.Spent })
+	masks := gen.masks
+	if masks == nil && !isSpent {
+		if masks, err = masksForOffers(ctx, m, gen, offers, len(holders)); err != nil {
+			return Summand{}, err
+		}
 	}
 
 	var own Summand
@@ -70,15 +81,37 @@ func (s *setSum) total(ctx context.Context, m *member, gen *generation) (Summand
 	}
 
 	warnOfUnevaluated(m, offers)
-	if len(holders) < gen.leastSets || slices.ContainsFunc(offers, func(o setOffer) bool { return o.Spent }) {
-		m.warnOfSets(fmt.Sprintf("the evaluation after step %d gives NaN: -secure needs %d sets in it, and allows no second attempt", m.sampler.Steps, gen.leastSets))
+	if len(holders) < gen.leastSets || isSpent {
+		m.warnOfSets(fmt.Sprintf("the evaluation after step %d gives NaN: the secure sum needs %d sets in it, and allows no second attempt", m.sampler.Steps, max(gen.leastSets, leastSecure)))
 		total.Sums = slices.Repeat([]float64{math.NaN()}, len(total.Sums))
 		return total, nil
 	}
 
-	s.isSpent = gen.masks != nil
+	s.isSpent = masks != nil
 	copy(total.Sums, own.Sums)
-	return total, gen.masks.SumPrecisely(ctx, gen.comm, allreduce.Of(total.Sums))
+	return total, masks.SumPrecisely(ctx, gen.comm, allreduce.Of(total.Sums))
+}
+
+// masksForOffers applies the rule of consent.go to a sum in a generation without masks, as before the program has named the
+// set that it trains on. It returns nil if the sum may be open.
+func masksForOffers(ctx context.Context, m *member, gen *generation, offers []setOffer, sets int) (*secure.Masks, error) {
+	var protected []string
+	for _, o := range offers {
+		if o.Count > 0 && !o.IsOpen {
+			protected = append(protected, o.Set)
+		}
+	}
+	if len(protected) == 0 || !slices.ContainsFunc(offers, func(o setOffer) bool { return o.Set != "" && o.Set != protected[0] }) {
+		return nil, nil
+	}
+
+	if sets < leastSecure {
+		lastBarrier(ctx, gen.comm)
+		return nil, incompatible{refuseOpenSums(tooFewSets(sets), protected)}
+	}
+
+	// The states are not part of the keys, since a program may have changed its own since they were made equal.
+	return exchangeKeys(ctx, m, gen, func(io.Writer) error { return nil })
 }
 
 // part returns the sum over the batches of one of a set's peers.

@@ -190,9 +190,9 @@ func (s *Summer) Begin(c *allreduce.Comm, step uint64) {
 // A peer that has missed a step sees a gap in the numbers, and the others have used another communicator.
 func (s *Summer) follows() bool { return s.now.comm == s.last.comm && s.now.step-s.last.step <= 1 }
 
-// considers reports whether a vector may ever travel as rows.
+// considers reports whether a vector may ever travel as rows. On a Comm that only sums, they would reveal the vector of one peer.
 func (s *Summer) considers(v *Vector) bool {
-	if s.Mode != Auto && s.Mode != Always || s.now.comm.Size() == 1 {
+	if s.Mode != Auto && s.Mode != Always || s.now.comm.Size() == 1 || s.now.comm.Delegates() {
 		return false
 	}
 	large := false

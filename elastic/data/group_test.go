@@ -57,6 +57,7 @@ func lateGroup(t *testing.T, size int, late <-chan struct{}, train func(ctx cont
 	start := func(i int, cfg elastic.Config) {
 		cfg.Membership.ID, cfg.Membership.Run, cfg.Membership.Secret = fmt.Sprintf("p%d", i), t.Name(), []byte("a secret of the test")
 		cfg.Size, cfg.Silence, cfg.Shares = size, 20*time.Second, "even" // however busy the machine is
+		cfg.Secure = elastic.SecureOff                                   // two peers may name different sets
 		all.Go(func() {
 			errs[i] = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error { return train(ctx, g, i) })
 		})

@@ -14,7 +14,7 @@ func TestLossStaysAtItsSite(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, local := range []int{1, 2} {
 			c, budgets := newCluster(t), t.TempDir()
-			c.config = func(_ int, cfg *elastic.Config) { cfg.Budgets = budgets }
+			c.config = func(_ int, cfg *elastic.Config) { cfg.Secure, cfg.Budgets = elastic.SecureOff, budgets }
 
 			var seen [2]float64
 			var sites sync.WaitGroup

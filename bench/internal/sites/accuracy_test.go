@@ -1,6 +1,7 @@
 package sites
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math"
@@ -116,7 +117,7 @@ func (tr trial) accuracy(t testing.TB, all []sample, seed uint64) (right float64
 	}
 
 	nets := make([]net, tr.sites)
-	runSites(t, tr.sites, elastic.Between{Secure: tr.secure}, func(site int, trainer *loop.Trainer) {
+	runSites(t, tr.sites, elastic.Between{Secure: cmp.Or(tr.secure, elastic.SecureOff)}, func(site int, trainer *loop.Trainer) {
 		nets[site] = tr.train(trainer, fmt.Sprint("site ", site), sets[site], seed)
 	})
 

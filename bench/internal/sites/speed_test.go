@@ -44,7 +44,7 @@ func BenchmarkSecureSum(b *testing.B) {
 		b.Run(link, func(b *testing.B) {
 			var open, masked time.Duration
 			for b.Loop() {
-				open = stepTime(b, weights, elastic.Between{Link: link})
+				open = stepTime(b, weights, elastic.Between{Link: link, Secure: elastic.SecureOff})
 				masked = stepTime(b, weights, elastic.Between{Link: link, Secure: 3})
 			}
 

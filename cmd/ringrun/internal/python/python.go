@@ -139,6 +139,9 @@ func train(ctx context.Context, s *script, memory Memory) (missed bool, err erro
 	if err != nil {
 		return false, err
 	}
+	if s.request.Samples.Set != "" {
+		elastic.ExpectSet(&cfg)
+	}
 	err = elastic.Run(ctx, cfg, func(ctx context.Context, g *elastic.Group) error {
 		p, err := newPeer(g, cfg, s, memory.Bytes)
 		if err != nil {
