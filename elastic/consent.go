@@ -65,9 +65,10 @@ func demandOf(all []status) (d demand, err error) {
 		return d, refuseOpenSums(tooFewSets(sets)+", and start with -min-n 3 to wait for them", protectedSets(all))
 	}
 	for _, s := range all {
-		if h := s.Holding; h.Obstacle != "" {
+		switch h := s.Holding; {
+		case h.Obstacle != "":
 			return d, refuseOpenSums(h.Obstacle, protectedSets(all))
-		} else if d.AllSets && h.Enough > 0 && h.Enough < leastSecure {
+		case d.AllSets && h.Enough > 0 && h.Enough < leastSecure:
 			return d, refuseOpenSums(fmt.Sprintf("cannot go on with as few sets as -min-n %d allows: raise that option, or leave it out", h.Enough), protectedSets(all))
 		}
 	}
@@ -95,6 +96,56 @@ func countSets(all []status) (sets int, isShared bool) {
 	furthest := slices.MaxFunc(all, func(a, b status) int { return cmp.Compare(a.Steps, b.Steps) })
 	sets = max(cmp.Or(furthest.Holding.Training, len(names)), awaited)
 	return sets, isShared || sets > 1
+}
+
+// checkedSteps bounds the work of checkSteps.
+const checkedSteps = 1000
+
+// checkSteps returns an error if full steps would be dropped, because some sets are too small to have a sample in each.
+func (d demand) checkSteps(s *sampler.Sampler, all []status, layout sampler.Layout) error {
+	st := s.State
+	least := d.setsOf(layout)
+	if least == 0 || st == nil || len(layout) < least || s.IsPrivate() { // then every set adds noise to every step
+		return nil
+	}
+
+	batch := st.BatchSize()
+	if st.Samples.Scale { // the state does not know the peers of this view yet
+		batch = st.Samples.Batch * len(all)
+	}
+
+	size := batch * max(st.RoundLength(), 1)
+	for step := range min(layout.Total()/size, checkedSteps) {
+		before, after := layout.Taken(step*size), layout.Taken((step+1)*size)
+		var empty []string
+		for k, set := range layout {
+			if before[k] == after[k] {
+				empty = append(empty, set.Name)
+			}
+		}
+
+		if len(layout)-len(empty) < least {
+			const obstacle = "needs samples from %d sets in each step, but a step of %d samples may have none of %s: take a larger batch, or -local"
+			return refuseOpenSums(fmt.Sprintf(obstacle, least, size, nameSets(empty)), protectedSets(all))
+		}
+	}
+	return nil
+}
+
+// latecomerOf returns the rank of a peer without which a run that has trained may go on as before, or -1. That is a
+// newcomer, and if possible one that brings another set.
+func latecomerOf(all []status) int {
+	if !slices.ContainsFunc(all, func(s status) bool { return s.WasShared && s.Steps > 0 }) {
+		return -1
+	}
+
+	bringsSet := func(s status) bool {
+		return !slices.ContainsFunc(all, func(t status) bool { return t.WasShared && t.Holding.Name == s.Holding.Name })
+	}
+	if rank := slices.IndexFunc(all, bringsSet); rank >= 0 {
+		return rank
+	}
+	return slices.IndexFunc(all, func(s status) bool { return !s.WasShared })
 }
 
 // protectedSets returns the names of the sets of which some peer does not have SecureOff.

@@ -56,6 +56,7 @@ type Samples struct {
 	// Shards yields indices into it. Peers with the same name must hold the same samples, and divide them among
 	// themselves. Each step takes the same fraction of every set, so sets count by their size. A peer whose Count is 0
 	// contributes nothing. By default the run waits for a set that has lost all its peers; see Config.MinSize.
+	// The gradients of different sets are hidden from each other in a secure sum; see Config.Secure.
 	Set string `json:",omitempty"`
 
 	// Private turns on differential privacy for each sample. It is off by default, and needs a Set. Each step then

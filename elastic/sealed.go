@@ -34,6 +34,8 @@ type sealedSite struct {
 	hasBudget bool
 	// hasSentSum is set if, before that, a Sum has sent results of this peer's samples.
 	hasSentSum bool
+	// hasSentUnnamedSum is set if such a Sum named no set, so that it had no masks either.
+	hasSentUnnamedSum bool
 }
 
 // declareBudget is called with all Samples that the program passes.

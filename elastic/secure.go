@@ -2,15 +2,11 @@ package elastic
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
 
 	"github.com/ringrun/ringrun/elastic/event"
 	"github.com/ringrun/ringrun/elastic/internal/sampler"
-	"github.com/ringrun/ringrun/elastic/internal/secure"
 	"github.com/ringrun/ringrun/ring"
 )
 
@@ -24,10 +20,8 @@ type secureSum struct {
 
 	// met is the demand of the earlier views. It outlasts the sites that made it: an open sum without them, subtracted from a
 	// masked one, would reveal their gradients.
-	met demand
-	// hasSentUnnamedSum is set if a Sum was divided among the peers before the program named its set.
-	hasSentUnnamedSum bool
-	hasWarned         bool
+	met       demand
+	hasWarned bool
 }
 
 func (s *secureSum) attach(m *member) feature {
@@ -67,7 +61,7 @@ func (s *secureSum) obstacle() string {
 	switch {
 	case s.m.sampler.Rule.Restart:
 		return "does not work with SyncBatchNorm, or with models that are updated in turns: use one model, without SyncBatchNorm"
-	case s.hasSentUnnamedSum:
+	case s.m.sealed.hasSentUnnamedSum:
 		return "comes too late for an earlier Sum without Samples.Set, whose results were sent unmasked: name the set in that Sum, or call Group.Sets before it"
 	}
 	return s.m.cfg.conflictWithMasks()
@@ -84,22 +78,6 @@ func (s *secureSum) beforePlan(gen *generation, all []status) (err error) {
 		return fmt.Errorf("%w: %w", ring.ErrBroken, err)
 	}
 	return incompatible{err}
-}
-
-// latecomerOf returns the rank of a peer without which a run that has trained may go on as before, or -1. That is a
-// newcomer, and if possible one that brings another set.
-func latecomerOf(all []status) int {
-	if !slices.ContainsFunc(all, func(s status) bool { return s.WasShared && s.Steps > 0 }) {
-		return -1
-	}
-
-	bringsSet := func(s status) bool {
-		return !slices.ContainsFunc(all, func(t status) bool { return t.WasShared && t.Holding.Name == s.Holding.Name })
-	}
-	if rank := slices.IndexFunc(all, bringsSet); rank >= 0 {
-		return rank
-	}
-	return slices.IndexFunc(all, func(s status) bool { return !s.WasShared })
 }
 
 // attend exchanges keys.
@@ -130,82 +108,18 @@ func (s *secureSum) afterApply(gen *generation, _ *event.Event, _ int) error {
 }
 
 func (s *secureSum) countLeast(gen *generation) {
-	layout := s.m.namedSets.joined
+	var layout sampler.Layout
 	if st := s.m.sampler.State; st != nil {
 		layout = st.Layout().In(st.Epoch)
+	} else {
+		layout = layoutOf(s.m.monitor.knownSets())
 	}
+
 	gen.leastSets = gen.demand.setsOf(layout)
 	s.m.monitor.leastSets.Store(int64(gen.leastSets))
-}
 
-// A keyOffer is the public key of a peer for one view, and its signature.
-type keyOffer struct{ Key, Signature []byte }
-
-// exchangeKeys returns masks that cancel only among peers for which common writes the same bytes.
-func exchangeKeys(ctx context.Context, m *member, gen *generation, common func(io.Writer) error) (*secure.Masks, error) {
-	key, err := secure.NewKey()
-	if err != nil {
-		return nil, err
-	}
-
-	node := m.node()
-	view := fmt.Appendf(nil, "secure sum %q %d %q ", gen.view.Group, gen.view.Epoch, ids(gen.view))
-	offers, err := gatherJSON(ctx, gen.comm, keyOffer{key.Public(), node.Sign(slices.Concat(view, key.Public()))})
-	if err != nil {
-		return nil, err
-	}
-
-	publics := make([][]byte, len(offers))
-	for rank, o := range offers {
-		id := gen.view.Peers[rank].ID
-		if !node.SignedBy(id, slices.Concat(view, o.Key), o.Signature) {
-			return nil, fmt.Errorf("elastic: the key of %s for the secure sum does not have a valid signature", id)
-		}
-		publics[rank] = o.Key
-	}
-
-	context := sha256.New()
-	context.Write(view)
-	if err := common(context); err != nil {
-		return nil, err
-	}
-	return key.Agree(gen.rank, publics, context.Sum(nil))
-}
-
-// checkedSteps bounds the work of checkSets.
-const checkedSteps = 1000
-
-// checkSets returns an error if full steps would be dropped, because some sets are too small to have a sample in each.
-func (s *secureSum) checkSets(gen *generation, all []status, layout sampler.Layout) error {
-	st := s.m.sampler.State
-	least := gen.demand.setsOf(layout)
-	if least == 0 || st == nil || len(layout) < least || s.m.sampler.IsPrivate() { // then every set adds noise to every step
-		return nil
-	}
-	if len(layout) > least && !s.hasWarned {
+	if len(layout) > gen.leastSets && !s.hasWarned && !s.m.sampler.IsPrivate() {
 		s.hasWarned = true
-		s.m.warnOfSets(fmt.Sprintf("-secure %d with %d sets: if the run continues after losing a set, the sums before and after reveal much of that set's gradient", least, len(layout)))
+		s.m.warnOfSets(fmt.Sprintf("-secure %d with %d sets: if the run continues after losing a set, the sums before and after reveal much of that set's gradient", gen.leastSets, len(layout)))
 	}
-
-	batch := st.BatchSize()
-	if st.Samples.Scale { // the state does not know the peers of this view yet
-		batch = st.Samples.Batch * len(all)
-	}
-
-	size := batch * max(st.RoundLength(), 1)
-	for step := range min(layout.Total()/size, checkedSteps) {
-		before, after := layout.Taken(step*size), layout.Taken((step+1)*size)
-		var empty []string
-		for k, set := range layout {
-			if before[k] == after[k] {
-				empty = append(empty, set.Name)
-			}
-		}
-
-		if len(layout)-len(empty) < least {
-			const obstacle = "needs samples from %d sets in each step, but a step of %d samples may have none of %s: take a larger batch, or -local"
-			return refuseOpenSums(fmt.Sprintf(obstacle, least, size, nameSets(empty)), protectedSets(all))
-		}
-	}
-	return nil
 }

@@ -168,6 +168,8 @@ type holding struct {
 	Obstacle string `json:",omitempty"`
 }
 
+func lacksSet(s status) bool { return s.Holding == nil }
+
 // A seniority decides which peer is right when bits differ and there is no majority.
 type seniority struct {
 	Joined   uint64 // steps that the group had made when this peer came

@@ -71,7 +71,7 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 	if gen := g.current(); ok && s.Count > 0 && gen != nil && len(gen.view.Peers) > 1 {
 		g.sealed.hasSentSum = true
 		if s.Set == "" && !g.replica.keepsData() {
-			g.secureSum.hasSentUnnamedSum = true
+			g.sealed.hasSentUnnamedSum = true
 		}
 	}
 	return total, ok, err
