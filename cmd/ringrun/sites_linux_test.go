@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -23,7 +24,7 @@ func TestSitesExample(t *testing.T) {
 	start := func(p *place, site string, options ...string) *command {
 		p.env = append(p.env, "PYTHONDONTWRITEBYTECODE=1", "OMP_NUM_THREADS=1")
 		program := []string{python, script, "--site", site, "--epsilon", "3", "--epochs", "2", "--out", filepath.Join(p.dir, "sites.pt")}
-		return p.ringrun(slices.Concat(options, []string{"-secure", "3"}, program)...)
+		return p.ringrun(slices.Concat(options, program)...)
 	}
 
 	owner := start(north, "north", "-network", "eth0", "-port", "7946", "-min-n", "3")
@@ -48,4 +49,33 @@ func TestSitesExample(t *testing.T) {
 	if len(slices.CompactFunc(models, bytes.Equal)) > 1 {
 		t.Error("the sites have different models")
 	}
+}
+
+// A guest does not inherit -secure off from the owner, and the workers of each launcher do.
+//
+// Promise: secure sum.
+func TestEachSiteSaysOff(t *testing.T) {
+	parallel(t)
+	owner, guest := newStage(t), newStage(t)
+	site := func(name string, options ...string) []string {
+		return append(options, trainerProg(t), "-leave", "-data", "1000", "-set", name)
+	}
+
+	run := owner.ringrun(site("north", "-n", "2", "-secure", "off")...)
+	run.until(1, `^ringrun: view 2: 2 peers`)
+	ticket := owner.invite()
+	shows := func(pattern string, options ...string) func() bool {
+		return func() bool {
+			return regexp.MustCompile(pattern).MatchString(owner.ringrun(append([]string{"status"}, options...)...).wait())
+		}
+	}
+	eventually(t, "a step, after which a refusal ends only the newcomer", shows(`"steps":[1-9]`, "-json"))
+
+	guest.ringrun(site("south", "-join", ticket)...).ends(1, `-secure off on the command line of each; that is missing for set south`)
+
+	joined := guest.ringrun(site("south", "-join", ticket, "-secure", "off")...)
+	eventually(t, "the guest's set", shows(`set south .* is on \S+@`))
+	owner.ringrun("stop").ends(0)
+	run.ends(0)
+	joined.wait()
 }

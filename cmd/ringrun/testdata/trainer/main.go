@@ -31,6 +31,7 @@ var (
 	walk  = flag.Int("walk", 0, "and for that walks through so many `MB` of memory again and again")
 	parts = flag.Int("buckets", 1, "all-reduces in a step; three of them begin before the backward pass ends")
 	data  = flag.Int("data", 0, "take samples from a set of `N`")
+	site  = flag.String("set", "", "the `NAME` of that set")
 	kind  = flag.String("model", "", "name of the model, which all peers must have alike")
 	pause = flag.Duration("pause", 0, "how long a step computes (default: 5ms with -steps; else 40ms, since a test mostly waits then)")
 	brake = flag.String("brake", "", "make no more than half of the steps while this `FILE` is there")
@@ -277,7 +278,7 @@ func sameModel(ids []string, all [][]byte) error {
 
 // trainOn takes its samples from a data set.
 func trainOn(ctx context.Context, g *elastic.Group, m *model) error {
-	for s, err := range g.Shards(ctx, elastic.Samples{Count: *data, Batch: 10}) {
+	for s, err := range g.Shards(ctx, elastic.Samples{Set: *site, Count: *data, Batch: 10}) {
 		if err != nil {
 			return err
 		}
