@@ -34,6 +34,8 @@ type sealedSite struct {
 	hasBudget bool
 	// hasSentSum is set if, before that, a Sum has sent results of this peer's samples.
 	hasSentSum bool
+	// hasSentUnnamedSum is set if such a Sum named no set, so that it had no masks either.
+	hasSentUnnamedSum bool
 }
 
 // declareBudget is called with all Samples that the program passes.
@@ -43,7 +45,7 @@ func (m *member) declareBudget(s Samples) error {
 	}
 	if m.sealed.hasSentSum {
 		return incompatible{errors.New("elastic: an earlier Sum has sent results of this site's samples without noise, before the privacy budget was known: " +
-			"give that Sum the same Samples.Private, or in a script create the loader with epsilon= before ring.sum")}
+			"give that Sum the same Samples.Private, or in a script call replica.batches(loader, epsilon=…) before replica.sum")}
 	}
 
 	m.sealed.hasBudget = true
