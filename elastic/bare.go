@@ -26,7 +26,7 @@ func BareOf(g *Group) Bare { return Bare{g} }
 func (b Bare) Open(ctx context.Context, least int) (*allreduce.Comm, membership.View, error) {
 	g := b.g
 	if g.cfg.Secure > 0 {
-		return nil, membership.View{}, incompatible{errors.New("elastic: -secure cannot mask the collectives of a script for torchrun or Horovod: use ringrun.join, and ring.loader with set=")}
+		return nil, membership.View{}, incompatible{errors.New("elastic: -secure cannot mask the collectives of a script for torchrun or Horovod: use ringrun.Replica, and replica.batches with set=")}
 	}
 	for _, f := range g.features {
 		if err := f.checkBare(); err != nil {

@@ -1,7 +1,7 @@
 """Measures what a host pays for a model, beyond the same run with a tiny one. It needs Linux.
 
     python3 bench/versus/memory.py                        # all cases
-    python3 bench/versus/memory.py lora-join --kill 0     # after worker 0 was killed and replaced
+    python3 bench/versus/memory.py lora-replica --kill 0  # after worker 0 was killed and replaced
     python3 bench/versus/memory.py --options="-host-model off"
 
 The memory of a run is the anonymous PSS of its processes, and all pages of their memory files, mapped or not.
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import itertools
 import os
 import signal
 import statistics
@@ -21,7 +20,7 @@ import tempfile
 import time
 from pathlib import Path
 
-LAYERS = {"lora-join": 100, "lora-ddp": 100, "lora-horovod": 100, "adam-join": 25}
+LAYERS = {"lora-replica": 100, "lora-ddp": 100, "lora-horovod": 100, "adam-replica": 25}
 WIDTH = 1000  # a layer has 4 MB
 TINY_WIDTH = 8
 WARM_STEPS = 8
@@ -30,7 +29,7 @@ PATIENCE = 300  # seconds
 
 
 def train(case: str, width: int) -> None:
-    """Is the script of a worker. It adds a byte to a file for each step that all workers make."""
+    """Is the script of a worker. It adds a byte to a file for each step that it makes."""
     import torch
     from torch import nn
 
@@ -49,14 +48,22 @@ def train(case: str, width: int) -> None:
     optimizer = torch.optim.Adam([p for p in model.parameters() if p.requires_grad], lr=1e-5)
     peers = int(os.environ["MEMORY_PEERS"])
     data = torch.randn(16 * peers, width)
-    batches = itertools.repeat(data[:1])
 
-    if api == "join":
+    def count_step() -> None:
+        with open(f"steps-{os.environ['RANK']}-{os.getpid()}", "a") as file:
+            file.write(".")
+
+    if api == "replica":
         import ringrun
 
-        ring = ringrun.join(model, optimizer)
-        batches = ring.loader(torch.utils.data.DataLoader(data, batch_size=peers), steps=10**6)
-    elif api == "ddp":
+        replica = ringrun.Replica(model, optimizer)
+        for x in replica.batches(torch.utils.data.DataLoader(data, batch_size=peers), steps=10**6):
+            if replica.backward(model(x).square().mean()):
+                replica.step()
+                count_step()
+        return
+
+    if api == "ddp":
         torch.distributed.init_process_group("gloo")
         model = nn.parallel.DistributedDataParallel(model)
     else:
@@ -66,13 +73,11 @@ def train(case: str, width: int) -> None:
         hvd.broadcast_parameters(model.state_dict(), root_rank=0)
         optimizer = hvd.DistributedOptimizer(optimizer, model.named_parameters())
 
-    for x in batches:
+    while True:
         optimizer.zero_grad()
-        model(x).square().mean().backward()
+        model(data[:1]).square().mean().backward()
         optimizer.step()
-        if api != "join" or ring.size == peers:
-            with open(f"steps-{os.environ['RANK']}-{os.getpid()}", "a") as file:
-                file.write(".")
+        count_step()
 
 
 def descendants(root: int) -> list[int]:

@@ -19,7 +19,7 @@ func TestFinetuneFlags(t *testing.T) {
 		"versus -rivals gloo-ring -transport shm": "none of [gloo-ring] uses shm",
 		"versus-ddp -works gpt3":                  `"gpt3", expected one of gpt2,`,
 		"versus-ddp -ways ddp,ddp":                `"ddp" is listed twice`,
-		"versus-ddp -works trainer -ways join":    "trainer has only the ways [elastic ",
+		"versus-ddp -works trainer -ways replica": "trainer has only the ways [elastic ",
 		"versus-ddp -other ./absent":              "-other: ",
 		"versus-ddp -python ./absent":             "-python ./absent: ",
 		"versus-ddp -python true":                 "not a Python interpreter",
@@ -85,7 +85,7 @@ func oneTurn[Row any](t *testing.T, expected int, args ...string) (rows []Row) {
 
 // The MLP has no dropout, so all ways that communicate in every step must learn the same weights.
 func TestVersusDDPWaysAgree(t *testing.T) {
-	rows := oneTurn[speedRow](t, 8, "versus-ddp", "-works", "mlp", "-steps", "3")
+	rows := oneTurn[speedRow](t, 7, "versus-ddp", "-works", "mlp", "-steps", "3")
 	for _, row := range rows {
 		if (row.Options != "") != (row.Way == "tuned") {
 			t.Errorf("%s has the options %q", row.Way, row.Options)

@@ -59,10 +59,10 @@ func TestScriptHangs(t *testing.T) {
 		options, loop, hang string
 		status              int
 	}{
-		"replica":  {"-restart never", "replica", "native", 0},
-		"join":     {"-restart never", "join", "python", 0},
-		"torchrun": {"-max-restarts 0", "ddp", "native", 1},
-		"recover":  {"-max-restarts 0 -recover", "ddp", "python", 0},
+		"replica":    {"-restart never", "replica", "native", 0},
+		"batch norm": {"-restart never", "batch-norm", "python", 0},
+		"torchrun":   {"-max-restarts 0", "ddp", "native", 1},
+		"recover":    {"-max-restarts 0 -recover", "ddp", "python", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTorchStage(t)

@@ -137,12 +137,11 @@ func TestPythonAsOneProcess(t *testing.T) {
 		name, options, args string
 		peers               int
 	}{
-		{"workers and accumulation", "-n 2", "compare,workers,persistent,accumulate,peek", 2},
-		{"uneven shares in several passes", "-n 3 -transport tcp -shares 3,1,1", "compare,shard,cycle --width 200", 3},
-		{"staged as on a GPU", "-n 2", "compare,accumulate,staged", 2},
+		{"workers and accumulation", "-n 2", "compare,workers,persistent,accumulate", 2},
+		{"uneven shares in several passes", "-n 3 -transport tcp -shares 3,1,1", "compare,accumulate,cycle --width 200", 3},
 		{"stand-in for the hook of torch 2", "-n 2 -transport tcp", "compare,stand-in --width 200", 2},
-		{"embeddings in several passes", "-n 3 -transport tcp -sparse always", "compare,tables,shard --epochs 2", 3},
-		{"embeddings and a peer without samples", "-n 2", "compare,tables,accumulate,twice --epochs 6", 2},
+		{"embeddings in several passes", "-n 3 -transport tcp -sparse always", "compare,tables,accumulate --epochs 2", 3},
+		{"embeddings and a peer without samples", "-n 2", "compare,tables --epochs 6", 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTorchStage(t)
@@ -155,7 +154,7 @@ func TestPythonAsOneProcess(t *testing.T) {
 func TestPythonEmbeddings(t *testing.T) {
 	s := newTorchStage(t)
 	s.slowDown()
-	l := s.train("-n 2", "compare,tables,accumulate,twice --epochs 6 --count 350") // every batch has over 100 rows, whichever status sees
+	l := s.train("-n 2", "compare,tables --epochs 6 --count 350") // every batch has over 100 rows, whichever status sees
 	l.until(1, `step 3 of 2 peers`)
 	s.ringrun("status").ends(0, `^gradients were sent as sparse rows in the last step: \d{3} of 36000 `)
 	s.speedUp()
@@ -166,14 +165,14 @@ func TestPythonAlone(t *testing.T) {
 	s := newTorchStage(t)
 	writeFile(t, filepath.Join(s.dir, "ringrun.py"), s.ringrun("module").ends(0), 0o600)
 	s.env = append(s.env, "PYTHONPATH="+s.dir)
-	s.start(exec.Command(s.python, "testdata/torch/train.py", "compare,workers,peek,best")).ends(0, `^as one process`, `^writes the best`)
+	s.start(exec.Command(s.python, "testdata/torch/train.py", "compare,workers,best")).ends(0, `^as one process`, `^writes the best`)
 }
 
 // Batches are the same with newcomers and without, so all must end as one process does: with the optimizers'
-// state, the schedule and the accumulated gradients of the run, though their loops begin at the first batch.
+// state and the schedule of the run.
 func TestPythonNewcomer(t *testing.T) {
 	group(t)
-	for _, has := range []string{"accumulate", "gan,epochs"} {
+	for _, has := range []string{"accumulate", "gan"} {
 		t.Run(has, func(t *testing.T) {
 			s := newTorchStage(t)
 			s.slowDown()
@@ -187,9 +186,6 @@ func TestPythonNewcomer(t *testing.T) {
 			text := newcomer.ends(0, `as one process`)
 			if strings.Contains(text, "epoch 0:") {
 				t.Errorf("the newcomer reports on an epoch that it has missed:\n%s", text)
-			}
-			if passed := strings.Index(text, "the run has done"); has == "accumulate" && (passed < 0 || passed > strings.Index(text, "2 peers")) {
-				t.Errorf("the newcomer is admitted before it has gone through the epochs that it has missed:\n%s", text)
 			}
 			neverDiverged(t, l.ends(0, `as one process`)+text, 2)
 		})
@@ -209,7 +205,7 @@ func TestPythonCheckpoint(t *testing.T) {
 	}
 	s.speedUp()
 	args = strings.Replace(args, ",workers", "", 1)
-	neverDiverged(t, s.train(options, args).ends(0, `the run has done \d+ epochs`, `as one process`), 2)
+	neverDiverged(t, s.train(options, args).ends(0, `the run goes on from step \d+`, `as one process`), 2)
 }
 
 // A newcomer joins, and either half of the elder worker is killed, in turns. In the soak tier no step may take
@@ -289,7 +285,7 @@ func TestPythonLocalSteps(t *testing.T) {
 	s := newTorchStage(t)
 	audit := filepath.Join(s.dir, "audit")
 	s.slowDown()
-	l := s.train("-n 2 -local 5 -codec int8 -audit "+audit, "norm,nan,staged --epochs 60")
+	l := s.train("-n 2 -local 5 -codec int8 -audit "+audit, "norm,nan --epochs 60")
 	l.until(1, `epoch 1:`)
 	kill(t, scriptOf(l, 0), syscall.SIGKILL)
 	scriptOf(l, 2)
@@ -306,7 +302,7 @@ func TestPythonSameBits(t *testing.T) {
 	})
 	t.Run("a script that differs", func(t *testing.T) {
 		s := newTorchStage(t)
-		sameWeights(t, s.train("-n 2", "noise,skip,stop,bfloat16 --epochs 40").ends(0, `diverged.*The run continues with the state of`), 2)
+		sameWeights(t, s.train("-n 2", "noise,stop,bfloat16 --epochs 40").ends(0, `diverged.*The run continues with the state of`), 2)
 	})
 }
 
@@ -316,9 +312,8 @@ func TestPythonException(t *testing.T) {
 	s.ringrun("autopsy").ends(0, `^  Traceback \(most recent call last\):\n    File ".*train.py", line \d+, in <module>\n(.*\n)+  ValueError: bad sample$`)
 }
 
-func TestPythonMistakes(t *testing.T) {
+func TestPythonMissingScript(t *testing.T) {
 	s := newTorchStage(t)
-	s.ringrun(s.python, "testdata/torch/mistakes.py").ends(0, `all refused`)
 	s.ringrun(s.python, "-u", "tran.py").ends(1, `no such script: tran.py`)
 }
 
@@ -344,7 +339,7 @@ func TestPythonOnHosts(t *testing.T) {
 	if err := os.CopyFS(folder, os.DirFS("testdata/torch")); err != nil {
 		t.Fatal(err)
 	}
-	stale := strings.Replace(s.ringrun("module").ends(0), "def join(", "def renamed(", 1)
+	stale := strings.ReplaceAll(s.ringrun("module").ends(0), "def batches(", "def renamed(")
 	writeFile(t, filepath.Join(folder, "ringrun.py"), stale, 0o600)
 	neverDiverged(t, s.ringrun("-H", "a,b", "-shares", "even", s.python, filepath.Join(folder, "train.py"), "compare").ends(0, `as one process`), 2)
 	if copies, _ := filepath.Glob(envOf(s.stage, "TEST_HOSTS") + "/b/.local/state/ringrun/scripts/*"); len(copies) > 0 {

@@ -11,8 +11,8 @@ import torch
 loop, hang, mark = sys.argv[1:]
 is_culprit = os.environ["RINGRUN_ID"].startswith("p1-")
 
-# With SyncBatchNorm the other peer waits within its pass.
-norm = torch.nn.SyncBatchNorm(2) if loop == "join" else torch.nn.Identity()
+# With batch norm the other peer waits within its pass.
+norm = torch.nn.BatchNorm1d(2) if loop == "batch-norm" else torch.nn.Identity()
 model = torch.nn.Sequential(torch.nn.Linear(2, 2), norm)
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 loader = torch.utils.data.DataLoader(torch.arange(160.0).view(80, 2), batch_size=8)
@@ -29,26 +29,23 @@ def read_sample(step: int) -> None:
     sys.exit("the sleep was interrupted")
 
 
-if loop == "replica":
-    import ringrun
-
-    replica = ringrun.Replica(model, optimizer)
-    for x in replica.batches(loader, epochs=1):
-        if replica.backward(model(x).mean()):
-            read_sample(replica.steps)
-            replica.step()
-else:
-    if loop == "join":
-        import ringrun
-
-        loader = ringrun.join(model, optimizer).loader(loader)
-    else:
-        torch.distributed.init_process_group("gloo")
-        model = torch.nn.parallel.DistributedDataParallel(model)
-
+if loop == "ddp":
+    torch.distributed.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(model)
     for step, x in enumerate(loader):
         read_sample(step)
         optimizer.zero_grad()
         model(x).mean().backward()
         optimizer.step()
+else:
+    import ringrun
+
+    replica = ringrun.Replica(model, optimizer)
+    for x in replica.batches(loader, epochs=1):
+        if loop == "batch-norm":
+            read_sample(replica.steps)
+        if replica.backward(model(x).mean()):
+            if loop == "replica":
+                read_sample(replica.steps)
+            replica.step()
 print("trained")

@@ -12,7 +12,7 @@ import (
 )
 
 // A script needs seconds to import torch, so all workers of a script start at once, before the founder listens. The
-// variables that depend on the founder's address follow in a file, for which ringrun.join waits.
+// variables that depend on the founder's address follow in a file, for which the script's peer waits.
 
 // startAhead returns the variable that names that file.
 func (a *agent) startAhead(s Start) string {

@@ -50,7 +50,7 @@ import (
 
 const description = `Runs PROG on this host with one peer, with two peers, with a kill and a newcomer, and with a stop and a resume.
 It compares the weights and the declared state after every step, and the files that are left. PROG is a Go program, or a
-script with Replica, with ringrun.join or for -elastic, and needs no change.
+script with Replica or for -elastic, and needs no change.
 
 The runs change none of your files, wherever the program writes: a write goes to a scratch copy, or is denied. On a host
 that can do neither, the check refuses to begin. Outside services, such as an experiment tracker, see each run.`

@@ -83,5 +83,5 @@ var (
 	errOtherRelease = errors.New("the program was built with another release of ringrun: build it with this one")
 	errNoState      = errors.New("the program has no state that the peers share (Group.SetState), so there is nothing to compare")
 	errFixedRanks   = errors.New("the script uses torch.distributed or Horovod, and keeps its state itself: " +
-		"the check is for Replica, ringrun.join and, with -elastic, Trainer and Lightning")
+		"the check is for Replica and, with -elastic, Trainer and Lightning")
 )

@@ -177,8 +177,8 @@ func (c *checker) adviceFor(r *run, step int) string {
 	case r.name == twoPeersName && !state.IsOfScript:
 		return divided + "a loss that is weighted wrongly, batch norm, a loss that compares rows, or the program's own random numbers. See docs/go/shards.md."
 	case r.name == twoPeersName:
-		return divided + "a decision or a count from one peer's rows; data without a seed; with ringrun.join, a loss that " +
-			"compares rows, or unmasked padding. See docs/check.md."
+		return divided + "a decision or a count from one peer's rows; data without a seed; rows that affect each other " +
+			"only in some batches. See docs/check.md."
 	case state.IsOfScript:
 		return undeclared + "a schedule, a counter, an average, a best loss or a generator inside a library's object, " +
 			"or one that changes in code which runs twice for a batch. See docs/check.md."

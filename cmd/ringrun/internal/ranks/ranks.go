@@ -191,7 +191,7 @@ func checkOptions(cfg elastic.Config) error {
 		return nil
 	}
 	return fmt.Errorf("%s does not apply to a script for torch.distributed or Horovod, which keeps its own state and "+
-		"divides its own samples: remove the option, or use ringrun.Replica or ringrun.join", option)
+		"divides its own samples: remove the option, or use ringrun.Replica", option)
 }
 
 // serveQuery answers other peers and launchers.

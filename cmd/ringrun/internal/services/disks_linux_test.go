@@ -80,17 +80,13 @@ func TestResumeWithoutADisk(t *testing.T) {
 // Promise: no single disk.
 func TestScriptSavesToTwoHosts(t *testing.T) {
 	notShort(t)
-	for script, files := range map[string]int{"replica.py": 2, "train.py": 1} {
-		t.Run(script, func(t *testing.T) {
-			f := newFarm(newCluster(t))
-			f.laptop.put("project/train.py", readFile(t, "testdata/"+script))
-			f.laptop.login("cd project && ringrun -silence 20s -min-n 2 -env PATH,OMP_NUM_THREADS -H a,b python3 train.py 2").ends(0, `a backup .*m\.pt`)
+	f := newFarm(newCluster(t))
+	f.laptop.put("project/train.py", readFile(t, "testdata/replica.py"))
+	f.laptop.login("cd project && ringrun -silence 20s -min-n 2 -env PATH,OMP_NUM_THREADS -H a,b python3 train.py").ends(0, `a backup .*m\.pt`)
 
-			const list = `find . -name '*.pt' -exec md5sum {} + | cut -c -32 | sort`
-			onA, onB := f.servers[0].run(list), f.servers[1].run(list)
-			if onA != onB || len(strings.Fields(onA)) != files {
-				t.Errorf("the hosts have the files %q and %q, want %d equal ones", onA, onB, files)
-			}
-		})
+	const list = `find . -name '*.pt' -exec md5sum {} + | cut -c -32 | sort`
+	onA, onB := f.servers[0].run(list), f.servers[1].run(list)
+	if onA != onB || len(strings.Fields(onA)) != 2 {
+		t.Errorf("the hosts have the files %q and %q, want two equal ones", onA, onB)
 	}
 }

@@ -89,13 +89,11 @@ func TestSSHScriptWithItsOwnData(t *testing.T) {
 	const script = `import ringrun, sys, torch
 print("reads", open("data/rows").read())
 model = torch.nn.Linear(1, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-ring = ringrun.join(model, optimizer)
+replica = ringrun.Replica(model, torch.optim.SGD(model.parameters(), lr=0.1))
 loader = torch.utils.data.DataLoader(torch.ones(8, 1), batch_size=4)
-for x in ring.loader(loader, set=sys.argv[1] or None):
-    optimizer.zero_grad()
-    model(x).mean().backward()
-    optimizer.step()
+for x in replica.batches(loader, epochs=1, set=sys.argv[1] or None):
+    if replica.backward(model(x).mean()):
+        replica.step()
 `
 	laptop.put("project/train.py", script)
 	const train = "cd project && ringrun -H server python3 train.py "

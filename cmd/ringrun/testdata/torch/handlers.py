@@ -8,16 +8,14 @@ import ringrun
 import torch
 
 model = torch.nn.Linear(2, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-ring = ringrun.join(model, optimizer)
+replica = ringrun.Replica(model, torch.optim.SGD(model.parameters(), lr=0.1))
+batches = replica.batches(torch.utils.data.DataLoader(torch.zeros(1_000_000, 2), batch_size=4), epochs=1)
 for name in sys.argv[1:]:
     signal.signal(getattr(signal, name), lambda number, _: print("got", signal.Signals(number).name))
 
-data = torch.zeros(1_000_000, 2)
-for step, batch in enumerate(ring.sampler(len(data), batch=4)):
-    optimizer.zero_grad()
-    model(data[batch]).mean().backward()
-    optimizer.step()
-    if step == 3:
-        print("training")
-    time.sleep(0.01)
+for x in batches:
+    if replica.backward(model(x).mean()):
+        replica.step()
+        if replica.steps == 4:
+            print("training")
+        time.sleep(0.01)

@@ -13,7 +13,7 @@ class Points(torch.utils.data.Dataset):
         return len(self.x)
 
     def __getitem__(self, i):
-        return self.x[i], self.y[i], i
+        return self.x[i], self.y[i]
 
 
 class Net(nn.Module):

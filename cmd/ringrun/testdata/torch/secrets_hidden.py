@@ -28,13 +28,12 @@ class Data:
 
 def train():
     net = torch.nn.Linear(1, 1)
-    optimizer = torch.optim.SGD(net.parameters(), lr=0.01)
-    ring = ringrun.join(net, optimizer)
-    with open(f"/proc/{ring._loop.peer.process.pid}/environ") as peer:
-        assert "RINGRUN_TURN=alice:hunter2@" in peer.read()
-    for x in DataLoader(Data(), batch_sampler=ring.sampler(4, batch=2), num_workers=1):
-        net(x).sum().backward()
-        optimizer.step()
+    replica = ringrun.Replica(net, torch.optim.SGD(net.parameters(), lr=0.01))
+    for x in replica.batches(DataLoader(Data(), batch_size=2, num_workers=1), epochs=1):
+        with open(f"/proc/{replica._session._link.peer.process.pid}/environ") as peer:
+            assert "RINGRUN_TURN=alice:hunter2@" in peer.read()
+        if replica.backward(net(x).sum()):
+            replica.step()
     print("trained")
 
 

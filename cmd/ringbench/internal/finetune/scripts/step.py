@@ -47,13 +47,6 @@ def with_replica() -> None:
             record("update", step=replica.steps)
 
 
-def with_join() -> None:
-    import ringrun
-
-    ring = ringrun.join(model, optimizer)
-    plain_loop(model, ring.loader(DataLoader(data, job.rows * job.workers)))
-
-
 def with_ddp() -> None:
     # The default bucket would hold all of the emulated model, which stands for a larger one on a faster link.
     # A bucket for each of its layers is the fastest.
@@ -138,7 +131,6 @@ def plain_loop(module: torch.nn.Module, loader: DataLoader) -> None:
 first_weights = nets.some_weights(model)
 loops = {
     "replica": with_replica,
-    "join": with_join,
     "ddp": with_ddp,
     "horovod": with_horovod,
     "hivemind": with_hivemind,

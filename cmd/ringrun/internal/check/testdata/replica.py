@@ -11,7 +11,7 @@ from pathlib import Path
 
 import torch
 from torch import nn
-from torch.nn.functional import cross_entropy, mse_loss
+from torch.nn.functional import cross_entropy, mse_loss, softplus
 from torch.utils.data import DataLoader, TensorDataset
 
 import ringrun
@@ -271,6 +271,48 @@ def numbered_folder():
             replica.step()
             if replica.ends_epoch:
                 replica.save(lambda: torch.save({"model": model.state_dict(), "folder": str(folder)}, folder / "last.pt"))
+
+
+def best_model_with_tensorboard():
+    from torch.utils.tensorboard import SummaryWriter
+
+    model = toy.mlp()
+    optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)
+    scheduler = torch.optim.lr_scheduler.StepLR(optimizer, step_size=2, gamma=0.5)
+    replica = ringrun.Replica(model, optimizer, scheduler=scheduler)
+    best = math.inf
+
+    with SummaryWriter() as writer:
+        for x, y in replica.batches(toy.loader(), epochs=toy.EPOCHS):
+            if replica.backward(cross_entropy(model(x), y)):
+                replica.step(max_grad_norm=1.0)
+                if replica.ends_epoch:
+                    scheduler.step()
+                    loss = toy.validate(model)
+                    writer.add_scalar("loss", loss, replica.epoch)
+                    if loss < best:
+                        best = loss
+                        replica.save(lambda: torch.save(model.state_dict(), "best.pt"))
+
+
+def gan_with_fixed_noise():
+    generator = toy.mlp()
+    critic = nn.Sequential(nn.Linear(toy.CLASSES, 16), nn.LeakyReLU(0.2), nn.Linear(16, 1))
+    models = nn.ModuleList([critic, generator])
+    optimizers = [torch.optim.Adam(each.parameters(), lr=0.002, betas=(0.5, 0.999)) for each in models]
+    data = TensorDataset(1 + torch.randn(toy.ROWS, toy.CLASSES), torch.randn(toy.ROWS, toy.FEATURES))
+
+    replica = ringrun.Replica(models, optimizers)
+    for real, noise in replica.batches(toy.loader(data), epochs=4, turns=2):
+        fake = generator(noise)
+        if replica.turn == 0:
+            loss = softplus(-critic(real)).mean() + softplus(critic(fake.detach())).mean()
+        else:
+            loss = softplus(-critic(fake)).mean()
+        if replica.backward(loss):
+            optimizers[replica.turn].step()
+            models.zero_grad()
+    replica.save(lambda: torch.save(generator.state_dict(), "generator.pt"))
 
 
 def unseeded_augmentation_in_workers():

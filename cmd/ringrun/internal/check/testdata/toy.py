@@ -68,33 +68,16 @@ def mlp(*middle):
     return nn.Sequential(nn.Linear(FEATURES, 32), nn.Tanh(), *middle, nn.Linear(32, CLASSES))
 
 
-def tagger():
-    return nn.Sequential(nn.Embedding(WORDS, FEATURES), mlp())
-
-
 def sgd(model):
     return torch.optim.SGD(model.parameters(), lr=0.1, momentum=0.5)
 
 
 class NoisyPoints(TensorDataset):
-    """Augments the points with noise from a generator, by default the global one."""
-
-    def __init__(self, generator=None):
-        super().__init__(*points())
-        self.generator = generator
-
-    def __getitem__(self, index):
-        x, y = super().__getitem__(index)
-        return x + 0.3 * torch.randn(FEATURES, generator=self.generator), y
-
-
-class ScaledPoints(TensorDataset):
-    """Scales the points by a factor that the training changes, as a curriculum does."""
+    """Augments the points with noise from the global generator."""
 
     def __init__(self):
         super().__init__(*points())
-        self.curriculum = {"scale": 1.0}
 
     def __getitem__(self, index):
         x, y = super().__getitem__(index)
-        return x * self.curriculum["scale"], y
+        return x + 0.3 * torch.randn(FEATURES), y

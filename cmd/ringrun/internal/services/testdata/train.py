@@ -15,6 +15,11 @@ def is_held(name: str) -> bool:
     return os.path.exists(os.path.expanduser(f"~/hold-{name}"))
 
 
+def peers() -> int:
+    """Returns how many peers have made the last update."""
+    return replica._session._peers
+
+
 @atexit.register
 def upload() -> None:
     """Stands for what a program does after its peer has left the run."""
@@ -27,20 +32,17 @@ host = socket.gethostname()
 print(f"{host} runs {os.path.abspath(__file__)} with {sys.executable}, and reads {sorted(glob.glob('data/*'))}")
 
 torch.manual_seed(0)
-x = torch.randn(320, 4)
+loader = torch.utils.data.DataLoader(torch.randn(320, 4), batch_size=32, shuffle=True)
 model = torch.nn.Linear(4, 1)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
-ring = ringrun.join(model, optimizer)
-batches = ring.sampler(len(x), batch=32)
+replica = ringrun.Replica(model, torch.optim.SGD(model.parameters(), lr=0.05))
 
-for epoch in ring.epochs(int(sys.argv[1])):
-    for samples in batches:
-        optimizer.zero_grad()
-        torch.nn.functional.mse_loss(model(x[samples]), x[samples].sum(1, keepdim=True)).backward()
-        optimizer.step()
-        if epoch > 0 and is_held("training"):
+for x in replica.batches(loader, epochs=int(sys.argv[1])):
+    if replica.backward(torch.nn.functional.mse_loss(model(x), x.sum(1, keepdim=True))):
+        replica.step()
+        if replica.epoch > 0 and is_held("training"):
             time.sleep(0.5)
-    print(f"{host} has finished epoch {epoch} among {ring.size}")
+        if replica.ends_epoch:
+            print(f"{host} has finished epoch {replica.epoch} among {peers()}")
 
-ring.save(lambda: torch.save(model.state_dict(), "m.pt"))
-print(f"{host} is done, among {ring.size}")
+replica.save(lambda: torch.save(model.state_dict(), "m.pt"))
+print(f"{host} is done, among {peers()}")
