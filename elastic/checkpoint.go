@@ -247,7 +247,12 @@ func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.D
 // restore loads a checkpoint, and returns its header and its file; "": there is none that can be used.
 func (d *disk) restore(r *replica, id string) (h checkpoint.Header, path string, err error) {
 	d.restored = true
-	h, path, refused, err := d.Restore(checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.commonData().fits(), Resume: r.resume})
+	program := checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.commonData().fits(), Resume: r.resume, Inherits: r.inherits}
+	h, path, refused, err := d.Restore(program)
+	if path != "" && r.hasInherited {
+		err = checkpoint.Preserve(path, h.Steps)
+	}
+
 	switch {
 	case path != "":
 		d.resumed, d.begun, d.named = h.Steps, h.Begun, h.Lineage.ID()

@@ -55,6 +55,8 @@ type replica struct {
 	encoding   fingerprint // see SetEncodingDigest
 	hasOwnData bool        // the program must name a set, though it may not have done so yet
 
+	hasInherited bool // the checkpoint that was loaded is of another kind of program; see Heir
+
 	applying bool             // a step is being applied, or that has failed: the state is not consistent
 	intact   bool             // the program has failed, and vouches for the state
 	choice   *compress.Choice // the choice of codec; may be nil
@@ -216,7 +218,7 @@ func (r *replica) resume(digest []byte, from io.Reader) error {
 		err = s.Load(from)
 	}
 	if s, annexed := r.state.(Annexed); annexed && err == nil {
-		err = s.LoadAnnex(annex)
+		err = r.resumeAnnex(s, p, annex)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: load state: %w", ErrCheckpoint, err)

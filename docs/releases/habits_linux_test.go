@@ -2,7 +2,6 @@ package releases
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 )
 
@@ -59,12 +58,8 @@ func (h habit) scenario() scenario {
 func (h habit) write(u user, release string) {
 	u.run(u.ringrun(), steady(release), "-n 2 -checkpoint all -checkpoint-every 1 -checkpoint-keep 1000", h.options, h.program(u), "-dawdle", h.name)
 	for _, step := range h.steps {
-		found, _ := filepath.Glob(u.path(fmt.Sprintf("all/*-%012d.ckpt", step))) // the pattern is valid
-		if len(found) != 1 {
-			u.Fatalf("%s has no checkpoint of step %d, perhaps because the machine is busy", h.name, step)
-		}
 		u.run("mkdir", folderOf(step))
-		u.run("mv", found[0], folderOf(step))
+		u.run("mv", u.checkpointOf("all", step), folderOf(step))
 	}
 	u.run("rm -rf all ../.local")
 }

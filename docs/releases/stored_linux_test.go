@@ -59,7 +59,10 @@ func collections() (all []collection) {
 		scenarios = slices.DeleteFunc(scenarios, func(s scenario) bool { return !isSince(release, s.since) })
 		all = append(all, collection{release, release, scenarios})
 	}
-	return append(all, collection{lastWithProbes + "-habits", lastWithProbes, habitScenarios})
+	return append(all,
+		collection{lastWithProbes + "-habits", lastWithProbes, habitScenarios},
+		collection{lastWithJoin + "-join", lastWithJoin, joinScenarios},
+	)
 }
 
 // archive has a home folder for each scenario.
@@ -191,6 +194,14 @@ func steady(release string) string {
 		return "-silence 1m"
 	}
 	return "-silence 1m -shares even"
+}
+
+// unprotected returns the option with which fewer than three sites train. The releases needed none.
+func unprotected() string {
+	if isRecording() {
+		return ""
+	}
+	return "-secure off"
 }
 
 // interrupt runs a program on two peers, and keeps only a checkpoint from the middle, as if the run had crashed there.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 )
@@ -23,8 +24,8 @@ var goScenarios = []scenario{
 }
 
 var scriptScenarios = []scenario{
-	script("join", "01b817e", "", "torch", "join.py"),
-	script("variables", "dd65944", "", "torch", "join.py variables"),
+	joinOfRelease("join", "01b817e"),
+	joinOfRelease("variables", "dd65944", "variables"),
 	script("replica", "61ee11f", "", "torch", "replica.py 0.1"),
 	{name: "first-settings", since: "448a37b", write: writeFirstSettings, read: readFirstSettings},
 	script("trainer", "61ee11f", "-elastic", "transformers", "trainer.py").inFullTier(),
@@ -182,7 +183,7 @@ func script(name, since, options, library, command string) scenario {
 // script copies the script of a command into the project, and returns a Python that has a library.
 func (u user) script(library, command string) string {
 	name := strings.Fields(command)[0]
-	u.write(name, readFile(u.T, "testdata/programs/"+name))
+	u.write(path.Base(name), readFile(u.T, "testdata/programs/"+name))
 	return pythonWith(u.T, library)
 }
 

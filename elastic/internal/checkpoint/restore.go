@@ -27,6 +27,8 @@ type Program struct {
 	FitsData func(digest []byte) error
 	// Resume loads a saved state, or fails and changes nothing.
 	Resume func(digest []byte, saved io.Reader) error
+	// Inherits reports whether the program can resume from a saved state with another Count or Seed. It may be nil.
+	Inherits func(saved io.Reader) bool
 
 	anySamples bool // Count and Seed are not known yet
 }
@@ -147,7 +149,7 @@ func (p Program) checkHeader(path string) (Header, error) {
 		}
 	}
 	switch {
-	case !p.anySamples && (h.Count != p.Count || h.Seed != p.Seed):
+	case !p.anySamples && (h.Count != p.Count || h.Seed != p.Seed) && !p.inherits(path):
 		hint := ""
 		if len(h.Data) == 0 && len(p.Data) > 0 { // files of the first releases have no digest of the data
 			hint = "; it is older than version 2 of the rules for tables, so pass -table-rules 1 to ringrun if the samples are a table"

@@ -87,7 +87,7 @@ func export(log io.Writer, from, to string, o saved.Options) error {
 		return err
 	}
 
-	fmt.Fprintf(log, "%s: %s of step %s, from %s\n", to, console.Count(len(s.saved.Parts), "tensor"), s.saved.Metadata["steps"], s.file.Name())
+	fmt.Fprintf(log, "%s: %s of step %d, from %s\n", to, console.Count(len(s.saved.Parts), "tensor"), s.saved.Steps, s.file.Name())
 	printNotes(log, s.saved.Notes)
 	return nil
 }

@@ -41,18 +41,21 @@ func Command() *cli.Command {
 			{At: &target, Flag: "export", Help: "write the weights of a checkpoint to this safetensors `FILE`"},
 			{At: &selection.Prefix, Flag: "prefix", Help: "take only the tensors of a checkpoint whose names begin with this `TEXT`, and remove it from the names"},
 			{At: &selection.Stored, Flag: "stored", Help: "take the tensors of a checkpoint as training stores them, not as a model file has them"},
+			{At: &selection.Variables, Flag: "variables", Help: "take the script's variables from a checkpoint of ringrun.join, in place of the weights"},
 		}),
 		Action: func(_ context.Context, c *cli.Command) error {
 			paths := c.Args().Slice()
 			switch {
 			case target != "" && (len(paths) != 1 || all || asJSON):
 				return console.Usagef("-export needs one checkpoint, and neither -range nor -json, as in: ringrun model -export model.safetensors saved")
+			case selection.Variables && (selection.Stored || selection.Prefix != ""):
+				return console.Usagef("-variables needs neither -prefix nor -stored")
 			case target != "":
 				return export(os.Stderr, paths[0], target, selection)
 			case len(paths) == 0:
 				return console.Usagef("no FILE given: name a safetensors file or a checkpoint")
 			case selection != saved.Options{} && !slices.ContainsFunc(paths, isCheckpoint):
-				return console.Usagef("-prefix and -stored apply only to checkpoints, and %s is not a checkpoint", paths[0])
+				return console.Usagef("-prefix, -stored and -variables apply only to checkpoints, and %s is not a checkpoint", paths[0])
 			}
 
 			reports, err := examine(paths, all, selection)

@@ -1,14 +1,15 @@
 // Package saved reads the weights in a checkpoint of any release, without the program that wrote it.
 //
-//	saved.go    a Model: the tensors under their names
-//	formats.go  finds the values in the saved states of the adapters
-//	pieces.go   reads a part of a state that is stored in pieces
-//	labels.go   recovers names, types and shapes from the labels of values, where there is no elastic.Catalog
-//	ring.go     arranges the tensors of a bridge.Ring as bridge.Weights lists them
-//	annex.go    finds the newest values of the buffers of a PyTorch script
-//	view.go     turns a part of a value into a tensor
-//	state.go    a State: all that the peers have in common, for ringrun check
-//	declared.go names the optimizers and the declared state of a PyTorch script
+//	saved.go     a Model: the tensors under their names
+//	formats.go   finds the values in the saved states of the adapters
+//	pieces.go    reads a part of a state that is stored in pieces
+//	labels.go    recovers names, types and shapes from the labels of values, where there is no elastic.Catalog
+//	ring.go      arranges the tensors of a bridge.Ring as bridge.Weights lists them
+//	annex.go     finds the newest values of the buffers of a PyTorch script
+//	view.go      turns a part of a value into a tensor
+//	state.go     a State: all that the peers have in common, for ringrun check
+//	declared.go  names the optimizers and the declared state of a PyTorch script
+//	variables.go finds the variables in a checkpoint of ringrun.join
 package saved
 
 import (
@@ -26,6 +27,8 @@ type Options struct {
 	Prefix string
 	// Stored ignores the catalogs, and gives the values as the state has them.
 	Stored bool
+	// Variables gives the variables of a script with ringrun.join in place of the weights.
+	Variables bool
 }
 
 // A Model is the weights in a checkpoint.
@@ -33,19 +36,23 @@ type Model struct {
 	// Parts read from the checkpoint, which must still be open.
 	Parts    []safetensors.Part
 	Metadata map[string]string
+	// Steps are those of the checkpoint.
+	Steps uint64
 	// Notes name what is missing or uncertain.
 	Notes []string
 }
 
 // Read returns the weights in a checkpoint. If it has several models, their names begin with "0.", "1." and so on.
 func Read(f *elastic.CheckpointFile, o Options) (*Model, error) {
-	m := &Model{Metadata: map[string]string{"format": "pt", "steps": fmt.Sprint(f.Steps)}}
+	m := &Model{Steps: f.Steps, Metadata: map[string]string{"format": "pt", "steps": fmt.Sprint(f.Steps)}}
 	for _, err := range f.Skipped {
 		m.Notes = append(m.Notes, "skipped "+err.Error())
 	}
 
 	models, err := readModels(f.State)
-	if err == nil {
+	if err == nil && o.Variables {
+		err = m.readVariables(f, models)
+	} else if err == nil {
 		err = m.read(f, models, o)
 	}
 	if err != nil {

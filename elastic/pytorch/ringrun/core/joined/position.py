@@ -1,0 +1,118 @@
+"""How far a run of ringrun.join had come. A walk is one time through the data of a loader, and a position is a place in it.
+
+A checkpoint has the state after the last step, without the code that follows the loop of an epoch. If the script was left
+in the middle of a step, it has that step's updates, but the variables and the positions from before it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+from .stored import Checkpoint
+
+
+@dataclasses.dataclass
+class Feed:
+    """A loader in the middle of a walk. With named sets its positions are those of all sets together.
+
+    Attributes:
+        count: The samples of its data set; 0 with named sets.
+        shuffles, is_custom: Whether join has shuffled them, or the script's sampler has chosen. With sets they are None.
+        owed: The walks and positions that an earlier step has missed.
+        digest: Identifies the batches of a custom sampler in this walk, unless it is 0.
+    """
+
+    count: int
+    batch: int
+    seed: int
+    walk: int
+    position: int
+    shuffles: bool | None = None
+    is_custom: bool | None = None
+    owed: list[tuple[int, int]] = dataclasses.field(default_factory=list)
+    digest: int = 0
+
+
+@dataclasses.dataclass
+class Position:
+    """The place of the run. Its first feed is the one that the script loops over.
+
+    Attributes:
+        steps: The batches that it has trained on.
+        passes: The loops over a loader that have ended before the present one.
+        ends_pass: Whether the present loop has had all its batches, as far as the checkpoint tells.
+        lacks_end_of_step: Whether the last update was made, and the code after it is missing from the state.
+    """
+
+    epoch: int
+    steps: int
+    passes: int
+    feeds: list[Feed]
+    ends_pass: bool = False
+    lacks_end_of_step: bool = False
+
+
+def position_of(checkpoint: Checkpoint) -> Position:
+    """Returns the Position. Only the peer has counted the samples in the first release, and with local steps."""
+    is_local = checkpoint.head.get("notes", {}).get("local")
+    return _counted_by_script(checkpoint) if checkpoint.head and not is_local else _counted_by_peer(checkpoint)
+
+
+def _counted_by_script(checkpoint: Checkpoint) -> Position:
+    place, rest = checkpoint.head["place"], checkpoint.rest
+    unfinished = rest.get("unfinished") or {}
+    is_done = bool(unfinished.get("updates")) or ("weights",) in map(tuple, unfinished.get("updated", []))
+
+    feeds = {}
+    for name, (cursor, held) in rest["feeds"].items():
+        if not (held or cursor):
+            continue
+
+        # A script that fetches ahead has not trained on the batches that it holds.
+        walk, position = (held[0] if held else cursor)[:2]
+        kind = name.rpartition(" #")[0]
+        feeds[name] = feed = _feed_of(kind, walk, position)
+        feed.owed = list(rest["tracks"][kind].get("owed", ()))
+        feed.position += feed.batch if is_done else 0
+        if name == place["feed"] and walk == place["walk"]:
+            feed.digest = place["order"]
+
+    if not feeds:
+        return _counted_by_peer(checkpoint)
+    main, *others = sorted(feeds, key=lambda name: name != place["feed"])
+    walk = feeds[main].walk
+
+    # With steps= a loop is shorter or longer than a walk. The epochs of a Replica are walks.
+    counts_steps = _numbers_of(main.rpartition(" #")[0])[3] > 0
+    epoch = walk if counts_steps else max(place["passes"] - (place["walk"] - walk), 0)
+    ordered = [feeds[name] for name in (main, *others)]
+    return Position(epoch, place["steps"] + is_done, place["passes"], ordered, place["ends"], is_done)
+
+
+def _counted_by_peer(checkpoint: Checkpoint) -> Position:
+    legacy = checkpoint.legacy
+    passes = checkpoint.head["place"]["passes"] if checkpoint.head else checkpoint.common.head["epoch"]
+    epoch, cursor = legacy["epoch"], legacy["cursor"]
+
+    # The first release has shuffled in any case.
+    feed = Feed(legacy["count"], legacy["batch"], legacy["seed"], epoch, cursor, shuffles=True, is_custom=False)
+    for kind in checkpoint.rest.get("tracks", ()):
+        named = _feed_of(kind, epoch, cursor)
+        if (named.count, named.batch, named.seed) == (feed.count, feed.batch, feed.seed):
+            feed = named
+            break
+
+    feed.owed = [(epoch, position) for position in legacy.get("left", ())]
+    return Position(epoch, legacy["steps"], passes, [feed], ends_pass=epoch > passes and not cursor)
+
+
+def _feed_of(kind: str, walk: int, position: int) -> Feed:
+    count, batch, seed, _steps, _shard, *flags = _numbers_of(kind)
+    options: dict[str, Any] = {"shuffles": bool(flags[0]), "is_custom": bool(flags[2])} if count else {}
+    return Feed(count, batch, seed, walk, position, **options)
+
+
+def _numbers_of(kind: str) -> list[int]:
+    """Returns the arguments of a sampler, by which the annex names it."""
+    return list(map(int, kind.split()))
