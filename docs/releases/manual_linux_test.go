@@ -41,7 +41,6 @@ var manualPrograms = []manualProgram{
 	{source: "docs/examples/pytorch/mlp.py", figure: `accuracy (\S+)`, low: 0.6, high: 1},
 	{source: "docs/examples/pytorch/conv.py", args: "--epochs 2", figure: `accuracy ([\d.]+)`, low: 0.6, high: 1},
 	{source: "docs/examples/pytorch/text.py", figure: `batch \d+: loss (\S+)`, low: 0, high: 3},
-	{source: "docs/examples/pytorch/sites.py", args: "--site north", figure: `(\d+) of the 250 test records`, low: 150, high: 250},
 }
 
 func TestManualPrograms(t *testing.T) {
@@ -59,6 +58,21 @@ func TestManualPrograms(t *testing.T) {
 			if figure, err := strconv.ParseFloat(text, 64); err != nil || figure < p.low || figure > p.high {
 				t.Errorf("%s is %s, want %v to %v", p.figure, text, p.low, p.high)
 			}
+		})
+	}
+}
+
+// TestProgramsWithJoin checks that the programs which no longer work name the way to convert them.
+func TestProgramsWithJoin(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	for source, args := range map[string]string{"docs/examples/pytorch/sites.py": "--site north", "docs/pytorch/join.md": ""} {
+		t.Run(source, func(t *testing.T) {
+			t.Parallel()
+
+			u := newUser(t)
+			out := u.refused(append([]string{u.ringrun(), "-n 1"}, append(u.commandOf(source), args)...)...)
+			u.expect(out, "ringrun.join has been removed")
+			u.expect(out, "docs/upgrading.md#converting-a-script-from-join")
 		})
 	}
 }
