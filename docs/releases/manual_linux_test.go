@@ -62,19 +62,13 @@ func TestManualPrograms(t *testing.T) {
 	}
 }
 
-// TestProgramsWithJoin checks that the programs which no longer work name the way to convert them.
-func TestProgramsWithJoin(t *testing.T) {
+// TestProgramWithJoin checks that the only program of that manual which no longer works names the way to convert it.
+func TestProgramWithJoin(t *testing.T) {
 	ringtest.NeedTier(t, ringtest.Merge)
-	for source, args := range map[string]string{"docs/examples/pytorch/sites.py": "--site north", "docs/pytorch/join.md": ""} {
-		t.Run(source, func(t *testing.T) {
-			t.Parallel()
-
-			u := newUser(t)
-			out := u.refused(append([]string{u.ringrun(), "-n 1"}, append(u.commandOf(source), args)...)...)
-			u.expect(out, "ringrun.join has been removed")
-			u.expect(out, "docs/upgrading.md#converting-a-script-from-join")
-		})
-	}
+	u := newUser(t)
+	out := u.refused(append([]string{u.ringrun(), "-n 1"}, append(u.commandOf("docs/examples/pytorch/sites.py"), "--site north")...)...)
+	u.expect(out, "ringrun.join has been removed")
+	u.expect(out, "docs/upgrading.md#converting-a-script-from-join")
 }
 
 // likes returns a table in which each user chooses among the items of one of 50 groups.

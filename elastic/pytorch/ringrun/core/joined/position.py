@@ -19,6 +19,7 @@ class Feed:
     Attributes:
         count: The samples of its data set; 0 with named sets.
         shuffles, is_custom: Whether join has shuffled them, or the script's sampler has chosen. With sets they are None.
+        index: The batches before its position.
         owed: The walks and positions that an earlier step has missed.
         digest: Identifies the batches of a custom sampler in this walk, unless it is 0.
     """
@@ -28,6 +29,7 @@ class Feed:
     seed: int
     walk: int
     position: int
+    index: int
     shuffles: bool | None = None
     is_custom: bool | None = None
     owed: list[tuple[int, int]] = dataclasses.field(default_factory=list)
@@ -74,7 +76,11 @@ def _counted_by_script(checkpoint: Checkpoint) -> Position:
         kind = name.rpartition(" #")[0]
         feeds[name] = feed = _feed_of(kind, walk, position)
         feed.owed = list(rest["tracks"][kind].get("owed", ()))
-        feed.position += feed.batch if is_done else 0
+        if cursor and not _counts_steps(kind):  # a sampler of the script may have batches of any size
+            feed.index = max(cursor[2] - len(held), 0)
+        if is_done:
+            feed.position += feed.batch
+            feed.index += 1
         if name == place["feed"] and walk == place["walk"]:
             feed.digest = place["order"]
 
@@ -84,8 +90,7 @@ def _counted_by_script(checkpoint: Checkpoint) -> Position:
     walk = feeds[main].walk
 
     # With steps= a loop is shorter or longer than a walk. The epochs of a Replica are walks.
-    counts_steps = _numbers_of(main.rpartition(" #")[0])[3] > 0
-    epoch = walk if counts_steps else max(place["passes"] - (place["walk"] - walk), 0)
+    epoch = walk if _counts_steps(main.rpartition(" #")[0]) else max(place["passes"] - (place["walk"] - walk), 0)
     ordered = [feeds[name] for name in (main, *others)]
     return Position(epoch, place["steps"] + is_done, place["passes"], ordered, place["ends"], is_done)
 
@@ -96,7 +101,8 @@ def _counted_by_peer(checkpoint: Checkpoint) -> Position:
     epoch, cursor = legacy["epoch"], legacy["cursor"]
 
     # The first release has shuffled in any case.
-    feed = Feed(legacy["count"], legacy["batch"], legacy["seed"], epoch, cursor, shuffles=True, is_custom=False)
+    index = -(-cursor // legacy["batch"])
+    feed = Feed(legacy["count"], legacy["batch"], legacy["seed"], epoch, cursor, index, shuffles=True, is_custom=False)
     for kind in checkpoint.rest.get("tracks", ()):
         named = _feed_of(kind, epoch, cursor)
         if (named.count, named.batch, named.seed) == (feed.count, feed.batch, feed.seed):
@@ -110,7 +116,11 @@ def _counted_by_peer(checkpoint: Checkpoint) -> Position:
 def _feed_of(kind: str, walk: int, position: int) -> Feed:
     count, batch, seed, _steps, _shard, *flags = _numbers_of(kind)
     options: dict[str, Any] = {"shuffles": bool(flags[0]), "is_custom": bool(flags[2])} if count else {}
-    return Feed(count, batch, seed, walk, position, **options)
+    return Feed(count, batch, seed, walk, position, -(-position // batch), **options)
+
+
+def _counts_steps(kind: str) -> bool:
+    return _numbers_of(kind)[3] > 0
 
 
 def _numbers_of(kind: str) -> list[int]:

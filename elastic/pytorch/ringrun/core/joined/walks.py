@@ -18,6 +18,7 @@ from .. import streams
 from ..seeds import generators, mix
 
 BLOCK = 1 << 14  # positions that are shuffled at once
+LEAST_LISTED = 64  # batches that join has drawn from a sampler at once
 GOLDEN = 0x9E3779B97F4A7C15
 
 
@@ -31,6 +32,8 @@ class Walks:
         position: The first position of that walk that no step has reached.
         used: How many of the earlier ones count as trained.
         owed: The samples that come before that position, since an earlier step has missed them.
+        listed, digest: How many samples join has drawn from a sampler at once, and their hash in that walk, or 0.
+        has_strayed: Whether the sampler has yielded other samples than under join.
     """
 
     count: int
@@ -41,6 +44,9 @@ class Walks:
     position: int = 0
     used: int = 0
     owed: list[int] = dataclasses.field(default_factory=list)
+    listed: int = 0
+    digest: int = 0
+    has_strayed: bool = dataclasses.field(default=False, compare=False)
 
     def open(self, loader: DataLoader, epoch: int) -> Iterator[list[Any]] | None:
         """Returns the batches of an epoch, or None if the loader's own count. It may seed the global generators."""
@@ -48,9 +54,8 @@ class Walks:
         if isinstance(loader.dataset, IterableDataset):
             _seed(mix(self.seed, walk))
             return self._read(streams.read(loader), walk)
-        if not self.count:
-            _seed(mix(self.seed, walk))
-            return iter(loader.batch_sampler)
+        if not self.count:  # a sampler may depend on its earlier epochs, so all get the seeds of join
+            return self._draw(loader, walk)
 
         size, drop_last = loader.batch_sampler.batch_size, getattr(loader.batch_sampler, "drop_last", False)
         if epoch == self.epoch:
@@ -68,6 +73,22 @@ class Walks:
         for start in range(first, end, BLOCK):
             positions = torch.arange(start, min(start + BLOCK, end), device="cpu")
             yield from (_permute(positions, self.count, self.seed, walk) if self.shuffles else positions).tolist()
+
+    def _draw(self, loader: DataLoader, walk: int) -> Iterator[list[Any]]:
+        _seed(mix(self.seed, walk))
+        rest = iter(loader.batch_sampler)
+
+        batches: list[list[Any]] = []
+        ends = [0]
+        for batch in rest:
+            batches.append([int(index) if hasattr(index, "__index__") else index for index in batch])
+            ends.append(ends[-1] + len(batch))
+            if len(batches) >= LEAST_LISTED and ends[-1] >= self.listed:
+                break
+
+        if walk == self.walk and self.digest:
+            self.has_strayed = mix(list(itertools.chain.from_iterable(batches)), ends[1:]) != self.digest
+        return itertools.chain(batches, rest)
 
     def _read(self, batches: Iterator[list[Any]], walk: int) -> Iterator[list[Any]]:
         rows = 0
