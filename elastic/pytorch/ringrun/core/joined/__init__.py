@@ -6,5 +6,6 @@ The files:
     stored    the format, and the optimizers
     owners    the place of each value in the converted script
     position  how far the run had come
-    walks     its order of the samples, which it keeps
+    course    the same position in the loaders of the Replica
+    walks     the order of the samples, which the run keeps
 """

@@ -40,10 +40,12 @@ class Owners:
     """Hands the values out in two stages, since a script may set its plain variables until its loop begins.
 
     Attributes:
+        given_optimizers: The declared ones that stand for those of join, in its order.
         kept_numbers: The place in Checkpoint.kept that each declared object has got, by its name.
     """
 
     def __init__(self, checkpoint: Checkpoint, declared: Declared) -> None:
+        self.given_optimizers: list[Optimizer] = []
         self.kept_numbers: dict[str, int] = {}
         self._checkpoint = checkpoint
         self._declared = declared
@@ -143,7 +145,8 @@ class Owners:
 
         has_name = {each for _, _, named in further for each in named}
         candidates = sorted(own, key=has_name.__contains__)
-        self._filled.update(map(id, stored.load_given_optimizers(self._checkpoint.common, candidates, with_settings=True)))
+        self.given_optimizers = stored.load_given_optimizers(self._checkpoint.common, candidates)
+        self._filled.update(map(id, self.given_optimizers))
 
         for saved, kind, named in further:
             free = [each for each in own if id(each) not in self._filled and each not in has_name]

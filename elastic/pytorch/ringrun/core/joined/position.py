@@ -7,6 +7,7 @@ in the middle of a step, it has that step's updates, but the variables and the p
 from __future__ import annotations
 
 import dataclasses
+import math
 from typing import Any
 
 from .stored import Checkpoint
@@ -44,6 +45,8 @@ class Position:
         steps: The batches that it has trained on.
         passes: The loops over a loader that have ended before the present one.
         ends_pass: Whether the present loop has had all its batches, as far as the checkpoint tells.
+        ends_walk: Whether the streams of the present walk have ended. Other loaders show their end themselves.
+        repeats_step: Whether a further step had its gradients, but no update yet.
         lacks_end_of_step: Whether the last update was made, and the code after it is missing from the state.
     """
 
@@ -52,13 +55,14 @@ class Position:
     passes: int
     feeds: list[Feed]
     ends_pass: bool = False
+    ends_walk: bool = False
+    repeats_step: bool = False
     lacks_end_of_step: bool = False
 
 
 def position_of(checkpoint: Checkpoint) -> Position:
     """Returns the Position. Only the peer has counted the samples in the first release, and with local steps."""
-    is_local = checkpoint.head.get("notes", {}).get("local")
-    return _counted_by_script(checkpoint) if checkpoint.head and not is_local else _counted_by_peer(checkpoint)
+    return _counted_by_script(checkpoint) if checkpoint.head and not checkpoint.is_local else _counted_by_peer(checkpoint)
 
 
 def _counted_by_script(checkpoint: Checkpoint) -> Position:
@@ -91,8 +95,17 @@ def _counted_by_script(checkpoint: Checkpoint) -> Position:
 
     # With steps= a loop is shorter or longer than a walk. The epochs of a Replica are walks.
     epoch = walk if _counts_steps(main.rpartition(" #")[0]) else max(place["passes"] - (place["walk"] - walk), 0)
-    ordered = [feeds[name] for name in (main, *others)]
-    return Position(epoch, place["steps"] + is_done, place["passes"], ordered, place["ends"], is_done)
+    end_of_streams = checkpoint.head["notes"]["facts"].get("ends", {}).get(str(walk), math.inf)
+    return Position(
+        epoch=epoch,
+        steps=place["steps"] + is_done,
+        passes=place["passes"],
+        feeds=[feeds[name] for name in (main, *others)],
+        ends_pass=place["ends"],
+        ends_walk=feeds[main].position >= end_of_streams,
+        repeats_step=bool(unfinished) and not is_done,
+        lacks_end_of_step=is_done,
+    )
 
 
 def _counted_by_peer(checkpoint: Checkpoint) -> Position:

@@ -70,6 +70,7 @@ class Checkpoint:
     Attributes:
         kept: The encoded contents of the kept objects. Their tensors are those of common.
         further_optimizers: Those that were not given to join.
+        is_local, has_sets: Whether the run had local steps, and named sets.
         has_gradients: Whether some batches have given gradients to an update that was still to come.
     """
 
@@ -82,6 +83,8 @@ class Checkpoint:
         self.rest: dict[str, Any] = serial.decode(self.head.get("rest"), self.tensors) or {}
 
         self.kept: list[Any] = common.head["settings"]["tuple"][1]["list"]
+        self.is_local = bool(self.head.get("notes", {}).get("local"))
+        self.has_sets = not self.legacy["count"]
         self.has_gradients = bool(common.head["moments"]["tuple"][1]["dict"])
         self.variables = [Variable.at(path, value, changed) for path, changed, value in self.head.get("variables", [])]
         self.objects = [(Variable.at(path, state), kind) for path, kind, state in self.head.get("objects", [])]
@@ -93,7 +96,7 @@ class Checkpoint:
         return list(dict.fromkeys([*self.head.get("withheld", []), *opaque]))
 
 
-def load_given_optimizers(common: serial.Unpacked, candidates: list[Optimizer], with_settings: bool) -> list[Optimizer]:
+def load_given_optimizers(common: serial.Unpacked, candidates: list[Optimizer]) -> list[Optimizer]:
     """Gives the state of each optimizer of join to the first candidate of its type. Returns the ones that were chosen."""
     head = common.head
     misfit = _misfit(f"{', '.join(head['optimizers'])}, but this script has {_types_of(candidates)}")
@@ -115,7 +118,7 @@ def load_given_optimizers(common: serial.Unpacked, candidates: list[Optimizer], 
         _load_moments(optimizer, states)
 
     own_groups = [group for each in chosen for group in each.param_groups]
-    for group, saved in zip(own_groups, groups if with_settings else ()):
+    for group, saved in zip(own_groups, groups):
         group.update(serial.decode(saved, common.tensors, group))
     return chosen
 
