@@ -41,7 +41,6 @@ var manualPrograms = []manualProgram{
 	{source: "docs/examples/pytorch/mlp.py", figure: `accuracy (\S+)`, low: 0.6, high: 1},
 	{source: "docs/examples/pytorch/conv.py", args: "--epochs 2", figure: `accuracy ([\d.]+)`, low: 0.6, high: 1},
 	{source: "docs/examples/pytorch/text.py", figure: `batch \d+: loss (\S+)`, low: 0, high: 3},
-	{source: "docs/examples/pytorch/sites.py", args: "--site north", figure: `(\d+) of the 250 test records`, low: 150, high: 250},
 }
 
 func TestManualPrograms(t *testing.T) {
@@ -61,6 +60,15 @@ func TestManualPrograms(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestProgramWithJoin checks that the only program of that manual which no longer works names the way to convert it.
+func TestProgramWithJoin(t *testing.T) {
+	ringtest.NeedTier(t, ringtest.Merge)
+	u := newUser(t)
+	out := u.refused(append([]string{u.ringrun(), "-n 1"}, append(u.commandOf("docs/examples/pytorch/sites.py"), "--site north")...)...)
+	u.expect(out, "ringrun.join has been removed")
+	u.expect(out, "docs/upgrading.md#converting-a-script-from-join")
 }
 
 // likes returns a table in which each user chooses among the items of one of 50 groups.
