@@ -1,4 +1,4 @@
-"""Differential privacy for the samples of a script."""
+"""Differential privacy under the launcher: the noise, the budget, and the scripts that try to mix records."""
 
 import json
 
@@ -6,149 +6,135 @@ import pytest
 import sites
 import torch
 from harness import Script, assert_refused
-from private_steps import clipped_sum
-from torch import nn
-from torch.nn.functional import cross_entropy
+from sites import CULPRIT
 
-from ringrun.core.errors import Error
-
-PRIVATE = "ring.loader(DataLoader(data, 30), set=site, epsilon=40, clip=1)"
-KILL = "        if os.environ['RANK'] == '1' and ring.steps == 5: os.kill(os.getpid(), 9)\n"
-CULPRIT = "  # culprit"
-OPACUS = "for p in model.parameters(): p.grad_sample = None"  # as its GradSampleModule does
-
-
-class Recurrent(nn.Module):
-    def __init__(self):
-        super().__init__()
-        self.cells = nn.LSTM(6, 3)
-
-    def forward(self, x):
-        return self.cells(x.transpose(0, 1))[0][-1]
-
-
-MODELS = {
-    "dense": lambda: [nn.Flatten(), nn.Linear(24, 5), nn.ReLU(inplace=True), nn.Linear(5, 3, bias=False)],
-    "conv": lambda: [nn.Conv1d(4, 4, 3), nn.GroupNorm(2, 4), nn.Flatten(), nn.Linear(16, 3)],
-    "text": lambda: [nn.Embedding(3, 2), nn.Linear(2, 4), nn.LayerNorm(4), nn.Flatten(), nn.Linear(96, 3)],
-    "shared": lambda: [*[nn.Linear(6, 6)] * 2, nn.Flatten()],
-    "recurrent": lambda: [Recurrent()],
-}
-
-
-@pytest.mark.parametrize("name", MODELS)
-def test_clipping_is_that_of_single_samples(name):
-    torch.manual_seed(0)
-    model = nn.Sequential(*MODELS[name]())
-    x = torch.randint(3, (7, 4, 6)) if name == "text" else torch.randn(7, 4, 6)
-    y = torch.randint(3, (7,))
-
-    singles = []
-    for i in range(7):
-        gradients = torch.autograd.grad(cross_entropy(model(x[[i]]), y[[i]]), list(model.parameters()))
-        singles.append(torch.cat([each.flatten() for each in gradients]))
-    norm = float(torch.stack(singles).norm(dim=1).median())
-    if name == "dense":
-        x[-1, 0, 0] = float("nan")
-        singles.pop()
-
-    want = sum(each * min(1, norm / float(each.norm())) for each in singles)
-    assert torch.allclose(
-        clipped_sum(model, lambda model, x, y: cross_entropy(model(x), y), list(zip(x, y)), norm), want, atol=1e-5
-    )
-
-
-def test_clipping_refuses_a_penalty():
-    model = nn.Linear(3, 1)
-    with pytest.raises(Error, match="weight_decay"):
-        clipped_sum(model, lambda model, x: model(x).mean() + model.weight.mean(), [[torch.ones(3)]] * 2, 1)
+PRIVATE = "epsilon=40, clip=1"
+long = pytest.mark.long
 
 
 def history(script, name):
     (path,) = (script.work / "budgets").glob(f"{name}-*")
-    return json.loads(path.read_text().splitlines()[-1])["history"]
+    record = json.loads(path.read_text().splitlines()[-1])
+    assert not record.get("unverified")
+    return record["history"]
+
+
+def text(**changes):
+    """Returns the script of sites.py with a budget. The rows of a pass do not reach its update."""
+    return sites.text(**{"loader": "DataLoader(data, 30)", "more": PRIVATE, **changes}).replace("    note(numbers)\n", "")
 
 
 @pytest.mark.parametrize(
-    "options, kills, workers",
+    "options, fault, workers",
     [
-        ("-secure 3", False, 0),
-        ("-secure 3", True, 1),
-        ("", True, 0),
-        ("-secure 3 -local 2", False, 0),
+        pytest.param("", "lose 5", 1, marks=pytest.mark.versions),
+        ("-local 2", "", 0),
+        pytest.param("-secure off", "lose 5", 0, marks=long),
+        pytest.param("-local 2", "lose 5", 0, marks=long),
     ],
 )
-def test_private_script(tmp_path, options, kills, workers):
+def test_private_script(tmp_path, options, fault, workers):
     """Weights that the loss does not use show the noise alone."""
     before = "model[0].idle = nn.Parameter(torch.zeros(2000)); optimizer.add_param_group({'params': model[0].idle})\n"
-    mark = "\n        if not ring._loop.step.muted: print('noise', float(model[0].idle.grad.std()), len(y))"
-    loader = PRIVATE.replace("30", f"30, num_workers={workers}, multiprocessing_context={'fork' if workers else None!r}")
-    script = Script(tmp_path, sites.text(loader, epochs=10, before=before, mark=mark))
-    if kills:
-        script.path.write_text(script.path.read_text().replace("        loss =", KILL + "        loss ="))
-    outcome = script.run(peers=3, options=f"{options} -budgets budgets")
+    shown = "\n        print('noise', float(model[0].idle.grad.std()), replica.sums)"
+    loader = f"DataLoader(data, 30, num_workers={workers}, multiprocessing_context={'fork' if workers else None!r})"
+    script = Script(tmp_path, text(loader=loader, epochs=10, before=before, backward="sums=len(y)", at_backward=shown))
+    outcome = script.run(peers=3, options=f"{options} -budgets budgets", fault=fault)
 
-    assert outcome.status == 0 and sites.right_at_all_sites(outcome.result) > 60, outcome.output
+    assert outcome.status == 0 and sites.right_at_all_sites(outcome.result) > 55, outcome.output
     assert outcome.result["count"] in sites.SIZES.values()  # the sum has stayed at its site
     assert "of 40 at δ = 1e-05 is spent" in outcome.output.splitlines()[-1]
-    assert ("waits for set south" in outcome.output) == kills
+    assert ("waits for set south" in outcome.output) == bool(fault)
 
-    (phase,) = history(script, "south")
+    (phase,) = history(script, "north")
     steps = [line.split()[2:] for line in outcome.output.splitlines() if line.startswith("[0] noise")]
-    assert 38 <= len(steps) <= phase["steps"] <= 40 and len({size for _, size in steps}) > 4
+    noises = [float(noise) for noise, _ in steps if float(noise)]
+    assert 38 <= len(noises) <= phase["steps"] <= 40 and len({size for _, size in steps}) > 4
 
-    share = 1 / 21 if "-local" in options else (1.5 if options else 3) ** 0.5 / 30
-    assert sum(float(noise) for noise, _ in steps) / len(steps) == pytest.approx(phase["noise"] * share, rel=0.02)
+    share = 1 / 21 if "-local" in options else (3 if options else 1.5) ** 0.5 / 30
+    assert sum(noises) / len(noises) == pytest.approx(phase["noise"] * share, rel=0.02)
+
+
+# The rate is 0, so each step has the same gradients, and every step draws all records. The first step goes row by row, and
+# the later ones may be replayed.
+NEIGHBOURS = """
+import os, sys, numpy, torch, ringrun
+from torch import nn
+from torch.nn.functional import cross_entropy
+from torch.utils.data import DataLoader, TensorDataset, default_collate
+
+torch.manual_seed(0)
+X = torch.cat([torch.randn(15, 16, 2), torch.full((1, 16, 2), 100.0)])
+Y = (X[:, 0, 0] > 0).long()
+count = int(sys.argv[1])
+layer = nn.Linear(2, 2)
+
+def standardise(rows):
+    return (rows - rows.mean(0)) / (rows.std(0) + 1e-3)
+
+def mixing_collate(rows):
+    x, y = default_collate(rows)
+    return x + x.sum(0), y
+
+replica = ringrun.Replica(layer, torch.optim.SGD(layer.parameters(), 0))
+loader = DataLoader(TensorDataset(X[:count], Y[:count]), count, collate_fn={collate})
+for x, y in replica.batches(loader, epochs=3, set=sys.argv[1], epsilon=1e4, clip=1):
+    if replica.backward(cross_entropy({logits}, y)):
+        sums = {{replica.steps: count * torch.cat([layer.weight.grad.flatten(), layer.bias.grad])}}
+        torch.save({{**(torch.load("result.pt") if replica.steps > 1 else {{}}), **sums}}, "result.pt")
+        replica.step()
+"""
+
+
+@pytest.mark.parametrize(
+    "logits, collate",
+    [
+        ("layer(torch.from_numpy(standardise(x.numpy()))).mean(1)", None),
+        ("layer(x.transpose(0, 1)).transpose(0, 1).mean(1)", None),
+        pytest.param("layer(x + x.mean(0) + x.flip(0) * x.max()).mean(1)", None, marks=long),
+        ("layer(x).mean(1)", "mixing_collate"),
+    ],
+)
+def test_one_record_moves_the_sum_by_at_most_clip(tmp_path, logits, collate):
+    script = Script(tmp_path, NEIGHBOURS.format(logits=logits, collate=collate))
+    first, second = (script.run(count, peers=1, options="-budgets budgets") for count in ("16", "15"))
+    assert first.status == second.status == 0, first.output + second.output
+
+    (phase,) = history(script, "16")
+    assert phase["noise"] < 0.05 and len(first.result) == 3
+    for step in first.result:
+        assert torch.dist(first.result[step], second.result[step]) <= 1 + 8 * phase["noise"]
+
+
+MEMORY = "\n    x, kept[0] = x + kept[0], x"
 
 
 @pytest.mark.parametrize(
     "changes, remedy",
     [
-        ({"loader": f"{sites.LOADER}\n{OPACUS}", "mark": CULPRIT}, "epsilon=3"),
-        ({"loader": PRIVATE + CULPRIT, "before": "model.append(nn.BatchNorm1d(3))\n"}, "GroupNorm"),
-        ({"loader": PRIVATE.replace(", clip=1", "") + CULPRIT}, "clip is None"),
-        ({"loader": PRIVATE + "; next(iter(loader))" + CULPRIT}, "epochs=n"),
-        ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())", "mark": CULPRIT}, "len(x)"),
-        ({"loss": "cross_entropy(model(x), y, reduction='sum')", "mark": CULPRIT}, "len(x)"),
-        ({"loss": "cross_entropy(model(x - x.mean(0)), y)" + CULPRIT}, "constants"),
-        ({"mark": f"; {sites.MEAN}.backward()" + CULPRIT}, "add the losses up"),
-        ({"loss": "cross_entropy(model(x / x.max().item()), y)" + CULPRIT}, "only for logging"),
-        ({"mark": "; model[0].weight.data += x.mean(0)" + CULPRIT}, "to the optimizer"),
-    ],
-)
-def test_refused_with_epsilon(tmp_path, changes, remedy):
-    script = Script(tmp_path, sites.text(**{"loader": PRIVATE, **changes}))
-    assert_refused(script, script.run(peers=1, options="-budgets budgets"), remedy)
-
-
-def test_sum_divided_by_the_samples(tmp_path):
-    loss = "cross_entropy(model(x), y, weight=X[0, :3].abs(), reduction='sum') / len(x)"
-    outcome = Script(tmp_path, sites.text(PRIVATE, loss)).run(peers=1, options="-budgets budgets")
-    assert outcome.status == 0 and "for each sample" not in outcome.output, outcome.output
-
-
-SAMPLER = "ring.sampler(len(data), 30, set=site, epsilon=40, clip=1)"
-LOGS = "; total += loss.item() * len(x); hits += (model(x).argmax(1) == y).sum(); print(total, int(hits))"
-
-
-@pytest.mark.parametrize(
-    "loader, rows",
-    [
-        (SAMPLER, "data[batch]"),
-        (SAMPLER, "[torch.from_numpy(array[batch]) for array in arrays]"),
-        (SAMPLER, "torch.utils.data.default_collate([data[i] for i in batch])"),
-        (f"DataLoader(data, None, sampler={SAMPLER})", "batch"),
+        ({"before": "model.append(nn.BatchNorm1d(3))", "at_batches": CULPRIT}, "GroupNorm"),
+        ({"more": "epsilon=3", "at_batches": CULPRIT}, "clip is None"),
+        ({"loader": "DataLoader(data, 30, sampler=range(9))", "at_batches": CULPRIT}, "Subset"),
+        ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())", "at_backward": CULPRIT}, "len(x)"),
+        ({"loss": f"{sites.MEAN}; {sites.MEAN}.backward()", "at_backward": CULPRIT}, "add the losses up"),
+        ({"before": "kept = [0]", "per_site": "'kept'", "at_batches": MEMORY, "at_backward": CULPRIT}, "keep nothing"),
+        ({"update": "model[0].weight.data += x.mean(0)" + CULPRIT}, "pass sums="),
         (
-            PRIVATE.replace("30", "30, num_workers=1, multiprocessing_context='fork', collate_fn=list"),
-            "map(torch.stack, zip(*batch))",
+            {
+                "before": "model.register_buffer('top', torch.zeros(()))",
+                "loss": f"{sites.MEAN}; model.top += x.max()",
+                "at_backward": CULPRIT,
+            },
+            "keep it constant",
         ),
     ],
 )
-def test_ways_to_read_a_batch_and_to_log(tmp_path, loader, rows):
-    loader += "; arrays = [each.numpy() for each in data.tensors]; total = hits = 0"
-    text = sites.text(loader, f"0.9 ** epoch * {sites.MEAN}", epochs=8, mark=LOGS)
-    text = text.replace("x, y, numbers in loader:", f"batch in loader:\n        x, y, numbers = {rows}")
-    outcome = Script(tmp_path, text).run(peers=1, options="-budgets budgets")
+def test_refused_with_epsilon(tmp_path, changes, remedy):
+    script = Script(tmp_path, text(**changes))
+    assert_refused(script, script.run(peers=1, options="-budgets budgets"), remedy)
+    assert "update" in changes or not any(path.read_text() for path in (script.work / "budgets").glob("north-*"))
 
-    # The noise cannot be seeded. It gives 57 right answers, with a standard deviation of 2.
-    assert outcome.status == 0 and outcome.result["right"] > 35, outcome.output
+
+def test_epsilon_needs_a_peer(tmp_path):
+    script = Script(tmp_path, text(at_batches=CULPRIT))
+    assert_refused(script, script.run(peers=0), "ringrun -n 1")

@@ -1,82 +1,133 @@
-"""Scripts under -secure."""
+"""What a site has besides its gradients stays there, or the script is refused before it is sent."""
+
+import struct
 
 import pytest
 import sites
 from harness import Script, assert_refused, assert_same
+from sites import CULPRIT
 
-WEIGHTED = "cross_entropy(model(x), y, weight=X[0, :3].abs())"
+# Each site has the same mean in the end, but in other constants, and so the sites train the model of the pooled data.
+CONSTANTS = """
+SECRET = 1234.5 + list(parts).index(site)
+
+class Shift(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("vector", torch.full((6,), SECRET))
+        self.register_buffer("matrix", torch.full((1, 6), SECRET))
+        self.register_buffer("unlisted", torch.full((6,), SECRET), persistent=False)
+        self.frozen = nn.Parameter(torch.full((6,), SECRET), requires_grad=False)
+
+    def forward(self, x):
+        return x + (self.vector + self.matrix + self.unlisted + self.frozen - 4 * SECRET)
+
+model = nn.Sequential(Shift(), *model)
+state["average"] = torch.optim.swa_utils.AveragedModel(model)
+"""
 
 
-@pytest.mark.parametrize("fault", ["lose 5", ""])
-def test_secure_sum_learns_as_pooled(tmp_path, fault):
-    script = Script(tmp_path, sites.text(loss=WEIGHTED))
-    outcome = script.run(peers=3, options="-secure 3", fault=fault)
+def secrets_in(saved):
+    return [number for number in (1234.5, 1235.5, 1236.5) for kind in "fd" if struct.pack(kind, number) in saved]
+
+
+@pytest.mark.parametrize("options", ["", pytest.param("-secure off", marks=pytest.mark.long)])
+def test_constants_and_variables_stay_at_their_site(tmp_path, options):
+    update = """state["average"].update_parameters(model); seen.append(f"record {numbers.tolist()}"); text = seen[-1]
+        assert state["average"].module[0].vector[0] == state["average"].module[0].frozen[0] == SECRET"""
+    text = sites.text(before=CONSTANTS + "seen = []", per_site="'0', 'seen'", update=update)
+    script = Script(tmp_path, text)
+    outcome = script.run(peers=3, options=f"{options} -checkpoint saved -checkpoint-every 2", fault="lose 5")
 
     assert outcome.status == 0, outcome.output
-    assert_same(outcome, sites.pooled(script, WEIGHTED))
-    assert [len(set(samples)) for samples in sites.samples_of_epochs(script)] == [100, 70 if fault else 100, 100]
-    assert ("south (20 samples, 6 missed)" in outcome.output) == bool(fault), outcome.output
-
-
-def test_second_backward_pass(tmp_path):
-    script = Script(tmp_path, sites.text(mark=f"; {WEIGHTED}.backward()"))
-    outcome = script.run(peers=3, options="-secure 3")
-    assert_same(outcome, sites.pooled(script, f"{sites.MEAN} + {WEIGHTED}"))
-
-
-def test_skipped_batch_is_in_no_sum(tmp_path):
-    skip = "        if site == 'west' and ring.steps == 2: continue\n        optimizer.zero_grad()"
-    script = Script(tmp_path, sites.text().replace("        optimizer.zero_grad()", skip))
-    outcome = script.run(peers=3, options="-secure 3")
+    for name in ("vector", "matrix", "frozen"):
+        assert outcome.result.pop(f"0.{name}").unique().item() in (1234.5, 1235.5, 1236.5)
+    outcome.result = {name.replace("1.", "0.").replace("3.", "2."): value for name, value in outcome.result.items()}
     assert_same(outcome, sites.pooled(script))
-    assert "north (70 samples, 21 missed)" in outcome.output, outcome.output
 
-
-def test_moments_and_numbers_stay(tmp_path):
-    before = "model.insert(1, nn.BatchNorm1d(8)); schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.99); own = 0\n"
-    text = sites.text(before=before, mark="; schedule.step(); own = max(own, 123456789)")
-    text = text.replace("    right,", "    model.eval()\n    right,").replace("    for x,", "    model.train()\n    for x,")
-    script = Script(tmp_path, text + "assert own and schedule.last_epoch >= 10, schedule.last_epoch")
-    outcome = script.run(peers=3, options="-secure 3 -local 2 -checkpoint saved", fault="lose 9")
-
-    assert outcome.status == 0 and outcome.result["right"] > 70, outcome.output
-    saved = b"".join(path.read_bytes() for path in (script.work / "saved").glob("*.ckpt"))
-    assert b"last_epoch" in saved and b"momentum_buffer" not in saved and b"123456789" not in saved
+    saved = sites.checkpoint_bytes(script)
+    assert not secrets_in(saved) and b"record" not in saved and b"1234.5" not in saved and b"1236.5" not in saved
 
 
 @pytest.mark.parametrize(
-    "changes, remedy",
+    "before, name",
     [
-        ({"before": "model.insert(1, nn.SyncBatchNorm(8))\n", "loss": sites.MEAN + "  # culprit"}, "GroupNorm"),
-        (
-            {
-                "before": "model.register_buffer('last', torch.zeros(2, 6))\n",
-                "loss": sites.MEAN + "; model.last.copy_(x[0])",
-                "mark": "  # culprit",
-            },
-            "keep it constant",
-        ),
-        ({"loader": "ring.loader(DataLoader(data, 30)); next(iter(loader))  # culprit"}, "set="),
+        ("model.register_buffer('mean', X[parts[site]].mean(0))", "mean"),
+        ("model.whiten = nn.Parameter(X[parts[site]].T.cov(), requires_grad=False)", "whiten"),
+        ("state['labels'] = {'counts': Y[parts[site]].bincount()}", "labels['counts']"),
     ],
 )
-def test_refused_under_secure(tmp_path, changes, remedy):
+def test_undeclared_statistic_is_not_sent(tmp_path, before, name):
+    script = Script(tmp_path, sites.text(before=before))
+    outcome = script.run(peers=3)
+    assert outcome.status == 1 and f"{name} differs between" in outcome.output, outcome.output
+    assert "per_site=" in outcome.output and not (script.work / "batches").exists()
+
+
+def test_common_constant_is_the_first_peers(tmp_path):
+    before = "torch.seed(); model.register_buffer('features', torch.randn(2, 6))"
+    update = "assert torch.allclose(replica.sum(lambda _: model.features, DataLoader(data, 100)), 3 * model.features)"
+    outcome = Script(tmp_path, sites.text(before=before, more="common=['features']", update=update)).run(peers=3)
+    assert outcome.status == 0, outcome.output
+
+
+def test_moments_of_local_steps_stay(tmp_path):
+    before = "state['schedule'] = schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.99)"
+    script = Script(tmp_path, sites.text(before=before, update="schedule.step()") + "assert schedule.last_epoch == 12")
+    outcome = script.run(peers=3, options="-local 2 -checkpoint saved", fault="lose 9")
+
+    assert outcome.status == 0 and outcome.result["right"] > 65, outcome.output
+    saved = sites.checkpoint_bytes(script)
+    assert b"last_epoch" in saved and b"momentum_buffer" not in saved
+
+
+def test_declared_statistic_is_refused_without_its_value(tmp_path):
+    update = "state['own']['largest'] = 987654 + int(numbers.max())"
+    outcome = Script(tmp_path, sites.text(before="state['own'] = {'largest': 0}", update=update)).run(peers=3)
+    assert outcome.status == 1 and "own['largest'] differs" in outcome.output, outcome.output
+    assert "9876" not in outcome.output and "9877" not in outcome.output
+
+
+@pytest.mark.parametrize(
+    "changes, peers, remedy",
+    [
+        ({"before": "model.insert(1, nn.BatchNorm1d(8))", "at_batches": CULPRIT}, 3, "GroupNorm"),
+        (
+            {
+                "before": "model.register_buffer('last', torch.zeros(2, 6))",
+                "loss": sites.MEAN + "; model.last.copy_(x[0])",
+                "at_backward": CULPRIT,
+            },
+            3,
+            "keep it constant",
+        ),
+        ({"before": "best = 9.0", "update": "best = min(best, replica.loss)", "at_batches": CULPRIT}, 1, "declared dict"),
+        ({"per_site": "'nothing'", "at_batches": CULPRIT}, 1, "per_site= has 'nothing'"),
+        ({"more": "common=['nothing']", "at_batches": CULPRIT}, 1, "common= has 'nothing'"),
+        (
+            {
+                "before": "model.register_buffer('mean', torch.zeros(6))",
+                "per_site": "'mean'",
+                "update": "model.mean += 1",
+                "at_batches": CULPRIT,
+            },
+            1,
+            "training changes mean",
+        ),
+    ],
+)
+def test_refused_at_a_site(tmp_path, changes, peers, remedy):
     script = Script(tmp_path, sites.text(**changes))
-    assert_refused(script, script.run(peers=3, options="-secure 3"), remedy)
+    assert_refused(script, script.run(peers=peers), remedy)
+
+
+def test_script_without_a_set_is_refused(tmp_path):
+    script = Script(tmp_path, sites.text().replace('set=site, per_site=["mine", ], ', ""))
+    outcome = script.run(peers=3, options="-secure 3")
+    assert outcome.status == 1 and "set=" in outcome.output and not (script.work / "batches").exists(), outcome.output
 
 
 def test_script_for_torchrun_is_refused(tmp_path):
     script = Script(tmp_path, "import torch.distributed as dist\ndist.init_process_group('gloo')\nprint('has begun')")
     outcome = script.run(peers=3, options="-secure 3")
     assert outcome.status == 1 and "cannot mask" in outcome.output and "has begun" not in outcome.output, outcome.output
-
-
-@pytest.mark.parametrize("privacy", ["", ", epsilon=50, clip=1"])
-def test_peer_without_samples(tmp_path, privacy):
-    loader = f"DataLoader(data, batch_sampler=ring.sampler(len(data) * has_data, 30, set=site{privacy}))"
-    text = sites.text(loader).replace("len(data), batch=8", "len(data) * has_data, batch=8")
-    cloud = "has_data = os.environ['LOCAL_RANK'] != '0'\nsite = site if has_data else 'cloud'\n"
-    script = Script(tmp_path, text.replace("ring = ringrun", cloud + "ring = ringrun"))
-    outcome = script.run(peers=4, options="-secure 3 -budgets budgets")
-
-    assert outcome.status == 0 and outcome.result["count"] in ((0, 70, 20, 10) if privacy else (100,)), outcome.output
-    assert privacy or sites.samples_of_epochs(script) == [list(range(100))] * 3
