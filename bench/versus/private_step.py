@@ -11,12 +11,14 @@ ghost clipping.
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +78,33 @@ def cpu_seconds(process: int) -> float:
     return total
 
 
+def with_ringrun(model: nn.Module, optimizer: Any, criterion: Any, loader: Any) -> Iterator[None]:
+    """Yields after each update."""
+    import ringrun
+
+    replica = ringrun.Replica(model, optimizer)
+    for x, y in replica.batches(loader, epochs=1, set="bench", epsilon=3, clip=1, per_site=["clocks"]):
+        if replica.backward(criterion(model(x), y)):
+            replica.step()
+            yield
+
+
+def with_opacus(mode: str, model: nn.Module, optimizer: Any, criterion: Any, loader: Any) -> Iterator[None]:
+    """Does the same in a mode of Opacus."""
+    import opacus
+
+    parts = {"module": model, "optimizer": optimizer, "criterion": criterion, "data_loader": loader}
+    private = opacus.PrivacyEngine().make_private(**parts, noise_multiplier=1, max_grad_norm=1, grad_sample_mode=mode)
+    model, optimizer, *_, loader = private
+    criterion = private[2] if mode == "ghost" else criterion
+
+    for x, y in loader:
+        optimizer.zero_grad()
+        criterion(model(x), y).backward()
+        optimizer.step()
+        yield
+
+
 def train(system: str, name: str, steps: int) -> None:
     """Prints the milliseconds of a step: on the clock, and of CPU time."""
     torch.set_num_threads(1)
@@ -87,23 +116,10 @@ def train(system: str, name: str, steps: int) -> None:
 
     count = BATCH * (WARM_UP + steps + 1)
     loader: Any = DataLoader(TensorDataset(inputs[torch.arange(count) % BATCH], torch.arange(count) % 10), BATCH)
-    if system == "ringrun":
-        import ringrun
-
-        loader = ringrun.join(model, optimizer).loader(loader, set="bench", epsilon=3, clip=1, epochs=1)
-    else:
-        import opacus
-
-        parts = {"module": model, "optimizer": optimizer, "criterion": criterion, "data_loader": loader}
-        private = opacus.PrivacyEngine().make_private(**parts, noise_multiplier=1, max_grad_norm=1, grad_sample_mode=system)
-        model, optimizer, *_, loader = private
-        criterion = private[2] if system == "ghost" else criterion
+    updates = with_ringrun if system == "ringrun" else functools.partial(with_opacus, system)
 
     clocks = []
-    for step, (x, y) in enumerate(loader, 1):
-        optimizer.zero_grad()
-        criterion(model(x), y).backward()
-        optimizer.step()
+    for step, _ in enumerate(updates(model, optimizer, criterion, loader), 1):
         if step in (WARM_UP, WARM_UP + steps):
             clocks.append((time.perf_counter(), cpu_seconds(os.getpid())))
     print("result", *(1000 * (end - start) / steps for start, end in zip(*clocks)))

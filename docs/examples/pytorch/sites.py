@@ -25,27 +25,24 @@ def own_records(count: int, seed: int) -> TensorDataset:
     return TensorDataset(*default_collate(own))
 
 
-def score(indices: list) -> tuple:
+def score(batch: list) -> tuple:
     """Returns how many of these test records the model gets right, and their number."""
-    x, y = test[indices]
+    x, y = batch
     return (model(x).argmax(1) == y).sum(), len(y)
 
 
-train = own_records(4000, seed=1)
-test = own_records(500, seed=2)
+train = DataLoader(own_records(4000, seed=1), batch_size=200, shuffle=True)
+test = DataLoader(own_records(500, seed=2), batch_size=200)
 model = nn.Sequential(nn.Flatten(), nn.Linear(256, 64), nn.ReLU(), nn.Linear(64, 10))
 optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
 privacy = {"epsilon": args.epsilon, "clip": 1.0} if args.epsilon is not None else {}
+whose = "this site" if privacy else "all sites"  # a sum has no noise, so with a budget it is not sent
 
-ring = ringrun.join(model, optimizer)
-loader = ring.loader(DataLoader(train, batch_size=200, shuffle=True), set=args.site, **privacy)
-for epoch in ring.epochs(args.epochs):
-    for x, y in loader:
-        optimizer.zero_grad()
-        nn.functional.cross_entropy(model(x), y).backward()
-        optimizer.step()
-
-    right, count = ring.sum(score, len(test), set=args.site)
-    whose = "this site" if privacy else "all sites"  # a sum has no noise, so with a budget it is not sent
-    print(f"epoch {epoch}: {right} of the {count} test records of {whose} are right")
-ring.save(lambda: torch.save(model.state_dict(), args.out))
+replica = ringrun.Replica(model, optimizer)
+for x, y in replica.batches(train, epochs=args.epochs, set=args.site, **privacy):
+    if replica.backward(nn.functional.cross_entropy(model(x), y)):
+        replica.step()
+        if replica.ends_epoch:
+            right, count = replica.sum(score, test)
+            print(f"epoch {replica.epoch}: {right} of the {count} test records of {whose} are right")
+replica.save(lambda: torch.save(model.state_dict(), args.out))
