@@ -160,10 +160,6 @@ def test_the_model_is_that_of_one_process(on_device, habit, fault, lacks):
     assert_own_devices(outcome.output, 3)
 
 
-
-
-
-
 @pytest.mark.parametrize("options", ["-codec int8", "-codec topk:0.5", "-local 2"])
 def test_overflows_leave_no_trace(on_device, options):
     wide = "model = nn.Sequential(nn.Linear(6, 300), nn.Tanh(), nn.Linear(300, 300), nn.Linear(300, 3)).to(device)"

@@ -141,8 +141,6 @@ def test_more_epochs_alone_change_no_schedule(seed, capsys):
     assert not re.search(NOTES, capsys.readouterr().err), source
 
 
-
-
 @pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")
 @pytest.mark.parametrize("seed", seeds(2, 40))
 def test_elastic(tmp_path, seed):

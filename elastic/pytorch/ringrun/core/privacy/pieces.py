@@ -34,7 +34,9 @@ from .tape import Recorder, Tape
 
 Passes = Iterator[tuple[Piece, Any]]
 
-NO_BATCH_NORM = "epsilon= does not work with batch norm, which mixes the rows: use GroupNorm or LayerNorm, or call its eval()"
+NO_BATCH_NORM = (
+    "epsilon= does not work with batch norm, which mixes the rows: use GroupNorm or LayerNorm, or call its eval()"
+)
 CARRIED_OVER = (
     "with epsilon= the gradient of a row must depend on that row alone, but the same row has given another one after the "
     "other rows: keep nothing from one pass of the loop for the next, and draw from the global random generators"

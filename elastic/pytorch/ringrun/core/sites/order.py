@@ -14,7 +14,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any, Callable
 
-from torch.utils.data import BatchSampler, DataLoader
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 
 from .. import fingerprints
 from ..answers import SetNews

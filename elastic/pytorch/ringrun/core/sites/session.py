@@ -38,8 +38,7 @@ PUBLIC_KEYS = frozenset(
 )
 
 NO_GATHER = (
-    "with set= {} would send values of single samples to other sites: "
-    "use {}, or a loop of your own for this site's results"
+    "with set= {} would send values of single samples to other sites: use {}, or a loop of your own for this site's results"
 )
 UNLIKE_LOSSES = (
     "the losses of the sites have other terms, or terms with different counts, and with set= no peer has a whole batch: "
