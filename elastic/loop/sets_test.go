@@ -84,13 +84,19 @@ func checkPooled(t *testing.T, programs []*program, batches map[uint64][]int) {
 func TestSetsGiveThePooledGradient(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, means := range []bool{false, true} {
-			programs, batches := trainSites(newCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) {
+			programs, batches := trainSites(newOpenCluster(t), elastic.Samples{Batch: 96, Epochs: 1}, func(_ int, p *program) {
 				p.means = means
 				p.ready = true
 			})
 			checkPooled(t, programs, batches)
 		}
 	})
+}
+
+func newOpenCluster(t *testing.T) *cluster {
+	c := newCluster(t)
+	c.config = func(_ int, cfg *elastic.Config) { cfg.Secure = elastic.SecureOff }
+	return c
 }
 
 func newSecureCluster(t *testing.T) *cluster {
@@ -112,7 +118,7 @@ func TestSecureSumGivesThePooledGradient(t *testing.T) {
 func TestMomentsStayAtTheirSite(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		samples := elastic.Samples{Batch: 100, Epochs: 1, Local: 5}
-		open, _ := trainSites(newCluster(t), samples, func(int, *program) {})
+		open, _ := trainSites(newOpenCluster(t), samples, func(int, *program) {})
 		masked, _ := trainSites(newSecureCluster(t), samples, func(int, *program) {})
 
 		if masked[1].distance(open[1]) > 1e-5 || masked[1].distance(masked[0]) > 0 {
@@ -146,7 +152,7 @@ func TestSecureSumUndoesNaN(t *testing.T) {
 func TestPrivateLoop(t *testing.T) {
 	for _, local := range []int{1, 2} {
 		samples := elastic.Samples{Batch: 500, Epochs: 2, Local: local}
-		want, _ := trainSites(newCluster(t), samples, func(int, *program) {})
+		want, _ := trainSites(newOpenCluster(t), samples, func(int, *program) {})
 
 		c, budgets := newCluster(t), t.TempDir()
 		c.config = func(_ int, cfg *elastic.Config) { cfg.Secure, cfg.Budgets = 3, budgets }
