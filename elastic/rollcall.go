@@ -3,8 +3,10 @@ package elastic
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/ringrun/ringrun/allreduce"
+	"github.com/ringrun/ringrun/elastic/internal/sampler"
 )
 
 // rollCall is the feature (see features.go) for steps whose samples are settled only when the peers have computed them.
@@ -79,5 +81,34 @@ func (r *rollCall) beforeReduce(ctx context.Context, gen *generation) (bool, err
 	if sets < gen.leastSets || r.m.spentStep == s.Steps+1 {
 		s.Drop()
 	}
+	if sets < gen.leastSets && gen.demand.AllSets && layout.Streams() {
+		err := checkStreams(layout.In(s.State.Epoch), ends, contributes)
+		if err != nil {
+			lastBarrier(ctx, gen.comm)
+			r.m.replica.intact = true
+			return false, incompatible{err}
+		}
+	}
 	return true, nil
+}
+
+// checkStreams returns an error if a stream goes on beyond a step in which another has no samples left. Without it all
+// further samples of that epoch would be missed, and not only those of a short last step.
+func checkStreams(layout sampler.Layout, ends, contributes []int64) error {
+	var ended, longer []string
+	for k, set := range layout {
+		switch {
+		case ends[k] > 0 && contributes[k] == 0:
+			ended = append(ended, set.Name)
+		case ends[k] == 0 && contributes[k] > 0:
+			longer = append(longer, set.Name)
+		}
+	}
+	if len(ended) == 0 || len(longer) == 0 {
+		return nil
+	}
+
+	const obstacle = "needs samples of every stream in each step, but %s has ended before %s: give the streams one length, " +
+		"as by repeating the shorter ones, or use sets of a known size"
+	return refuseOpenSums(fmt.Sprintf(obstacle, nameSets(ended), nameSets(longer)), nil)
 }

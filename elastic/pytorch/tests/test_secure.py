@@ -61,7 +61,21 @@ def test_undeclared_statistic_is_not_sent(tmp_path, before, name):
     script = Script(tmp_path, sites.text(before=before))
     outcome = script.run(peers=3)
     assert outcome.status == 1 and f"{name} differs between" in outcome.output, outcome.output
-    assert "per_site=" in outcome.output and not (script.work / "batches").exists()
+    assert "per_site=" in outcome.output and "so far: set north (70 samples)" in outcome.output, outcome.output
+
+
+def test_resumed_site_needs_its_constants_declared(tmp_path):
+    before = "model.register_buffer('mean', X[parts[site]].mean(0)); state['options'] = {'patience': PATIENCE}"
+
+    def run(epochs, per_site):
+        script.path.write_text(sites.text(epochs=epochs, before=before.replace("PATIENCE", str(epochs)), per_site=per_site))
+        return script.run(peers=1, options="-checkpoint saved")
+
+    script = Script(tmp_path, "")
+    first, refused, resumed = run(1, "'mean'"), run(2, ""), run(2, "'mean'")
+    assert refused.status == 1 and "mean differs between the checkpoint" in refused.output, refused.output
+    assert resumed.status == 0 and resumed.result["mean"].equal(first.result["mean"]), resumed.output
+    assert len(sites.batches_of(script)) == 6
 
 
 def test_common_constant_is_the_first_peers(tmp_path):

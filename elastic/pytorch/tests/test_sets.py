@@ -62,6 +62,19 @@ def test_batch_with_too_few_sets_is_in_no_sum(tmp_path):
     assert "north (70 samples, 3 missed)" in outcome.output, outcome.output
 
 
+@pytest.mark.parametrize("options", ["", pytest.param("-local 2", marks=long)])
+def test_masks_need_streams_of_one_length(tmp_path, options):
+    script = Script(tmp_path, sites.text(STREAM))
+    outcome = script.run(peers=3, options=options)
+    assert outcome.status == 1 and "set west has ended before" in outcome.output.replace("sets south, west", "set west")
+    assert OPEN in outcome.output and not outcome.result
+
+    script.clean()
+    script.path.write_text(sites.text(STREAM.replace("30", "12"), before="data = TensorDataset(*data[:10])"))
+    outcome = script.run(peers=3, options=options)
+    assert outcome.status == 0 and list(map(len, sites.samples_of_epochs(script))) == [30] * 3, outcome.output
+
+
 def test_run_goes_on_without_a_set(tmp_path):
     script = Script(tmp_path, sites.text())
     outcome = script.run(peers=3, options=f"{OPEN} -audit audit -min-n 2 -restart never", fault="lose 5")
@@ -104,7 +117,7 @@ def federated_average(script, rounds):
     batches = list(sites.batches_of(script).values())
     for first in range(0, len(batches), rounds):
         steps = batches[first : first + rounds]
-        total = {name: 0 for name in scope["model"].state_dict()}
+        total = dict.fromkeys(scope["model"].state_dict(), 0)
         for part in scope["parts"].values():
             model = copy.deepcopy(scope["model"])
             own = [[row for row in rows if row in part] for rows in steps]

@@ -64,14 +64,20 @@ func (p *peer) total(ctx context.Context) (answer, [][]byte, error) {
 // by name, a short hash or what the script has declared. They are compared before one peer's state replaces the others'.
 type constants map[string]string
 
+const perSite = "per site"
+
 func (c constants) compare(other constants, a, b string) error {
 	if c == nil || other == nil {
 		return nil
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(c)) {
+		// The script compares its first values with those of a checkpoint itself, but cannot fill the checkpoint's blanks.
+		if a == "the checkpoint" && (c[name] != perSite || other[name] == perSite) {
+			continue
+		}
 		if c[name] != other[name] {
-			return fmt.Errorf("ringrun: %s differs between %s and %s, and may describe a site's data. In replica.batches of all sites, "+
+			return fmt.Errorf("%s differs between %s and %s, and may describe a site's data. In replica.batches of all sites, "+
 				"name it in per_site= if each site keeps its own, or in common= if all take the first peer's", name, a, b)
 		}
 	}

@@ -46,7 +46,7 @@ class Dense:
 
 @dataclasses.dataclass
 class Products:
-    """The gradients of a matrix, which are sums of outer products and need not be formed (Goodfellow, 2015; Li et al., 2022).
+    """The gradients of a matrix, as sums of outer products that need not be formed (Goodfellow, 2015; Li et al., 2022).
 
     left and right have the dimensions row, position and feature.
     """

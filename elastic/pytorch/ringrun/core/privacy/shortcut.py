@@ -1,7 +1,7 @@
 """Decides whether a step may be replayed from a blank row. Privacy does not depend on that decision, but the result does.
 
-A script may compute with a row where no Tape shows it, as in an extension, or may have a backward pass of its own. So the Tape
-of a blank row must once give the gradient that the script itself has computed for a real one.
+A script may compute with a row where no Tape shows it, as in an extension, or may have its own backward pass. So the
+Tape of a blank row must once give the gradient that the script itself has computed for a real one.
 """
 
 from __future__ import annotations

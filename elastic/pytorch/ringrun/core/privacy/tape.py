@@ -16,7 +16,8 @@ from ..trees import leaves_of, map_leaves
 # These tell a script only what all rows with the same form have in common.
 FORM = frozenset(
     "shape size dim ndim ndimension numel nelement __len__ stride is_contiguous dtype device layout type element_size "
-    "is_floating_point is_complex is_cpu is_cuda is_xpu is_mps is_meta is_sparse is_nested is_quantized requires_grad".split()
+    "is_floating_point is_complex is_cpu is_cuda is_xpu is_mps is_meta is_sparse is_nested is_quantized "
+    "requires_grad".split()
 )
 
 

@@ -24,7 +24,7 @@ STAGES = "{0: first_loader, 3: second_loader}"
 
 
 def combine(given: Any) -> DataLoader:
-    """Returns the loader for the first argument of Replica.batches: a loader, a list of them, or a dict of these by epoch."""
+    """Returns the loader for the argument of Replica.batches: a loader, a list of them, or a dict of these by epoch."""
     if not isinstance(given, (list, tuple, Mapping)):
         return given
 

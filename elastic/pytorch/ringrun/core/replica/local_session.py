@@ -115,7 +115,6 @@ class LocalSession(PeerSession):
     ) -> None:
         self._epochs = epochs
         self._steps = steps
-        self._order: Order | None = None
         self._round: Round | None = None
         self._accumulation = Accumulation(declared.model)
         self._polled_at = 0.0

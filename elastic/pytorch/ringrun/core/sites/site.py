@@ -80,7 +80,8 @@ class Site:
     def session(self, declared: Declared, program: str, averages_buffers: bool, schedule: Schedule) -> SiteSession:
         """Joins the run."""
         limits = [schedule.epochs, schedule.steps]
-        arguments = self._declaration, declared, program, averages_buffers, *(limits if rounds.are_wanted() else [limits])
+        arguments: list[Any] = [self._declaration, declared, program, averages_buffers]
+        arguments += limits if rounds.are_wanted() else [limits]
         if self._budget is None:
             return SiteRounds(*arguments) if rounds.are_wanted() else SiteSession(*arguments)
 

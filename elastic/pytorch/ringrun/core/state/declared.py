@@ -245,7 +245,7 @@ def differing(first: dict[str, int], second: dict[str, int]) -> list[str]:
 
 
 def _copies_in(module: torch.nn.Module, model: Model) -> list[str]:
-    """Returns the keys of a module, such as an averaged model, that have the last name and the shape of a withheld tensor."""
+    """Returns the keys of a module, such as an averaged model, with the last name and the shape of a withheld tensor."""
     forms = {(entry.name.rpartition(".")[2], entry.tensor.shape) for entry in model.withheld}
     entries = model.vectors + model.matrices + model.empty + model.frozen_entries
     others = tuple(f".{entry.name}" for entry in entries if entry not in model.withheld)

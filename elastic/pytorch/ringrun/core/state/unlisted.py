@@ -96,11 +96,13 @@ class Unlisted:
         return {label: tensor for label, (_, _, tensor) in self._changed().items()}
 
     def are_updated(self) -> dict[str, bool]:
-        """Returns for the name of each buffer whether it has changed, and no forward pass has written it."""
+        """Returns for the name of each buffer whether it has other values than at first, and no forward pass has written it."""
         found = {}
         for owner in self._active():
-            for key in owner.buffers():
-                found[owner.name_of(key)] = owner.has_changed(key) and key not in owner.passes
+            for key, tensor in owner.buffers().items():
+                original = owner.originals.get(key)
+                is_as_first = original is not None and tensor is not None and original.has_values_of(tensor)
+                found[owner.name_of(key)] = owner.has_changed(key) and not is_as_first and key not in owner.passes
         return found
 
     def untried(self) -> list[str]:
@@ -168,7 +170,10 @@ class _Original:
 
     def matches(self, tensor: torch.Tensor) -> bool:
         is_untouched = self.reference() is tensor and self.stamp == _stamp_of(tensor)
-        return is_untouched and is_same(outlines.sample(tensor), self.sample)
+        return is_untouched and self.has_values_of(tensor)
+
+    def has_values_of(self, tensor: torch.Tensor) -> bool:
+        return is_same(outlines.sample(tensor), self.sample)
 
 
 class _Owner:

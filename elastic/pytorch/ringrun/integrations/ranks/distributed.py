@@ -74,7 +74,7 @@ def init(plain: Callable[..., None], args: tuple[Any, ...], kwargs: dict[str, An
 
 def _is_for_the_run(asked: dict[str, Any]) -> bool:
     """Returns whether the group is to be that of the launcher's workers, and not one that the script arranges itself."""
-    if int(os.environ.get("RINGRUN_SECURE") or 0):
+    if os.environ.get("RINGRUN_SECURE", "").strip().lower() not in ("", "0", "off"):
         raise refusal("-secure cannot mask the collectives of torch.distributed: use ringrun.Replica, with set=")
     if run.current() is None and ("RINGRUN_JOINED" in os.environ or "ringrun.core.stepper" in sys.modules):
         _check_newcomer(asked)
