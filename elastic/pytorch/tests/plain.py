@@ -2,7 +2,7 @@
 
 import torch
 
-from ringrun.core.devices import own_device as device  # noqa: F401
+from ringrun.core.devices import own_device as device
 
 
 class Replica:

@@ -12,7 +12,7 @@ from pathlib import Path
 import preloaded
 import pytest
 import torch
-from harness import TESTS, assert_refused, assert_same, distance
+from harness import TESTS, assert_same, distance
 from launching import Launch, ringrun, write_script
 from test_elastic import LIBRARIES
 
@@ -158,10 +158,6 @@ def test_the_model_is_that_of_one_process(on_device, habit, fault, lacks):
     assert_same(outcome, want, 2e-3 if habit == "transformer" else 1e-5)
     assert not re.search("cannot be restored|whole batch", outcome.output), outcome.output
     assert_own_devices(outcome.output, 3)
-
-
-
-
 
 
 @pytest.mark.parametrize("options", ["-codec int8", "-codec topk:0.5", "-local 2"])

@@ -61,8 +61,9 @@ for (x,) in replica.batches(loader, epochs=2):
 """
 
 
-
-ONLY_AT_THE_END = REPLICA.partition("        model.count()")[0] + 'replica.save(lambda: torch.save(model.state_dict(), "result.pt"))'
+ONLY_AT_THE_END = (
+    REPLICA.partition("        model.count()")[0] + 'replica.save(lambda: torch.save(model.state_dict(), "result.pt"))'
+)
 
 TYPES = {"F64": "float64", "F32": "float32", "F16": "float16", "BF16": "bfloat16", "I64": "int64", "BOOL": "bool"}
 
@@ -100,7 +101,8 @@ def assert_equal(got, want):
 
 
 @pytest.mark.parametrize(
-    "options", [pytest.param("", id="replica", marks=pytest.mark.versions), pytest.param("-host-model always", id="one model")]
+    "options",
+    [pytest.param("", id="replica", marks=pytest.mark.versions), pytest.param("-host-model always", id="one model")],
 )
 def test_each_checkpoint_has_its_step(script, options):
     script = script((MODEL.replace(".bfloat16()", "") if options else MODEL) + REPLICA)

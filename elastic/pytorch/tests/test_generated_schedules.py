@@ -7,7 +7,7 @@ import re
 import pytest
 import torch
 from generated_schedules import EPOCHS, PER_EPOCH, STEPS, generate
-from harness import assert_same, distance
+from harness import distance
 from launching import Launch
 from memory_run import Run
 from test_elastic import SEARCH_PATH, command, elastic
@@ -139,8 +139,6 @@ def test_more_epochs_alone_change_no_schedule(seed, capsys):
     shorter = run(1 + seed % (EPOCHS - 1))
     assert run(EPOCHS, shorter.checkpoints["last"]).results == run(EPOCHS).results != [], source
     assert not re.search(NOTES, capsys.readouterr().err), source
-
-
 
 
 @pytest.mark.skipif(not importlib.util.find_spec("transformers"), reason="needs transformers")

@@ -266,8 +266,6 @@ def between(line):
     return {"update": f"{line}\nreplica.step()"}
 
 
-
-
 HABITS = [
     pytest.param({"last": "model[2].weight.detach().numpy()[30] *= 0.9"}, "changes weights"),
     pytest.param(between("nn.utils.clip_grad_value_(model.parameters(), 0.01)"), "changes the mean gradients"),

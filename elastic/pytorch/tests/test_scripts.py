@@ -38,8 +38,6 @@ def trials():
                 yield pytest.param(name, fault, marks=pytest.mark.long)
 
 
-
-
 @pytest.mark.parametrize("name, fault", list(trials()))
 def test_as_one_process(script, name, fault):
     if not importlib.util.find_spec(SCRIPTS[name][1]):

@@ -44,18 +44,12 @@ def test_the_workers_begin_alike(usual):
     assert first == second
 
 
-
-
-
-
 def test_data_that_differ(usual):
     train = usual(
         before="data, _ = torch.utils.data.random_split(data, [80, 20], torch.Generator().manual_seed(os.getpid()))",
         batches=CULPRIT,
     )
     assert_refused(train, train.run(), "random_split")
-
-
 
 
 AUGMENTED = """

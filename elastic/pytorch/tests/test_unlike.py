@@ -93,7 +93,6 @@ def test_options_that_only_one_torch_has_are_ignored(group, number):
 # Real runs. All peers have the same script, and an argument makes one differ.
 
 
-
 # The first peer is slow until it has shared a batch.
 PACE = """
     STEPS = 210
@@ -130,8 +129,6 @@ def with_newcomer(script, argument="like"):
     return script.finish(first), script.finish(second)
 
 
-
-
 @pytest.mark.long
 def test_a_real_run_outlasts_an_unlike_newcomer(tmp_path):
     script = paced(tmp_path)
@@ -141,8 +138,6 @@ def test_a_real_run_outlasts_an_unlike_newcomer(tmp_path):
     assert newcomer.status == 1 and "state['count'] differs" in newcomer.output, newcomer.output + run.output
     assert "The run continues without" in run.output, run.output
     assert_same(run, want)
-
-
 
 
 @pytest.mark.long

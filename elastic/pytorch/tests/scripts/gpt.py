@@ -31,8 +31,6 @@ def windows_at(starts):
     return windows[:, :-1], windows[:, 1:]
 
 
-
-
 def rate_at(update):
     return 0.01 * min((update + 1) / 6, 0.55 + 0.45 * math.cos(math.pi * update / UPDATES))
 
