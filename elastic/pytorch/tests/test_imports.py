@@ -120,11 +120,11 @@ def test_imports_run_toward_the_core(imports):
     assert forbidden_imports(imports) == []
 
 
-def test_only_integrations_build_on_replica(imports):
-    folder = "ringrun.core.replica"
-    users = [module for module, targets in imports.items() if any(each.startswith(folder) for each in targets)]
+def test_the_rest_of_the_core_does_not_build_on_replica(imports):
+    folders = tuple(f"ringrun.core.{name}" for name in ("replica", "sites", "privacy", "joined"))
+    users = [module for module, targets in imports.items() if any(each.startswith(folders) for each in targets)]
     below = [module for module in users if module.startswith("ringrun.core")]
-    assert below and [module for module in below if not module.startswith(folder)] == []
+    assert below and [module for module in below if not module.startswith(folders)] == []
 
 
 def readings_of_source(text):

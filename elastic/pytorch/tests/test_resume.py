@@ -31,7 +31,7 @@ def test_fewer_epochs_than_the_checkpoint_has(usual):
     assert train.run("3", options=CHECKPOINT).status == 0
 
     shorter = train.run("2", options=CHECKPOINT)
-    assert shorter.status == 1 and "epochs=" in shorter.output, shorter.output
+    assert shorter.status == 1 and "already has 21 steps" in shorter.output, shorter.output
 
 
 def test_sigterm_waits_for_an_evaluation(usual):
