@@ -7,7 +7,7 @@ import re
 import pytest
 import torch
 from generated_schedules import EPOCHS, PER_EPOCH, STEPS, generate
-from harness import assert_same, distance
+from harness import distance
 from launching import Launch
 from memory_run import Run
 from test_elastic import SEARCH_PATH, command, elastic
