@@ -302,7 +302,10 @@ func TestPythonSameBits(t *testing.T) {
 	})
 	t.Run("a script that differs", func(t *testing.T) {
 		s := newTorchStage(t)
-		sameWeights(t, s.train("-n 2", "noise,stop,bfloat16 --epochs 40").ends(0, `diverged.*The run continues with the state of`), 2)
+		text := s.train("-n 2", "noise,stop,bfloat16 --epochs 40").ends(0, `diverged.* after step 11\..*The run continues with the state of`)
+
+		// The script reports on the first epoch within step 11, before the peers have compared their weights.
+		sameWeights(t, strings.ReplaceAll(text, "epoch 0: weights", "before the repair:"), 2)
 	})
 }
 

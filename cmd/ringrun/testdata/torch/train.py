@@ -21,13 +21,14 @@ from nets import Net, Points, Tables
 parser = argparse.ArgumentParser()
 parser.add_argument("has", type=lambda words: set(words.split(",")))
 parser.add_argument("--epochs", type=int, default=3)
-parser.add_argument("--count", type=int, default=321)  # the last batch has one sample
+parser.add_argument("--count", type=int)
 parser.add_argument("--width", type=int, default=16)
 parser.add_argument("--slow", default="", help="updates take at least --pause seconds while this file exists")
 parser.add_argument("--pause", type=float, default=0.1)
 parser.add_argument("--hold", default="", help="no update ends while this file exists; a script removes it before it joins")
 parser.add_argument("--save", default="")
 args = parser.parse_args()
+args.count = args.count or (330 if "norm" in args.has else 321)  # a last batch of one sample, which batch norm refuses
 has, BATCH, TURNS = args.has, 32, 2 if "gan" in args.has else 1
 UPDATES = args.epochs * -(-args.count // BATCH) * TURNS
 
