@@ -250,7 +250,7 @@ func (d *disk) restore(r *replica, id string) (h checkpoint.Header, path string,
 	program := checkpoint.Program{Lineage: d.lineage(r), Fits: r.fits(), FitsData: r.commonData().fits(), Resume: r.resume, Inherits: r.inherits}
 	h, path, refused, err := d.Restore(program)
 	if path != "" && r.hasInherited {
-		err = checkpoint.Preserve(path, h.Steps)
+		err = checkpoint.Preserve(path)
 	}
 
 	switch {

@@ -9,8 +9,8 @@ import (
 // An Heir is for adapters: it is a State that also resumes from the checkpoints of another kind of program. That may
 // have described the same data by other Samples, so the Heir compares these itself.
 //
-// It may have no use for a part of such a checkpoint. So the file gets a second name in its directory,
-// inherited-STEPS.ckpt, which is never removed.
+// It may have no use for a part of such a checkpoint. So the file is also kept in the subdirectory inherited,
+// from which the run removes nothing.
 type Heir interface {
 	Annexed
 
@@ -23,8 +23,8 @@ type Heir interface {
 
 // A Legacy is for adapters: it tells an Heir how far the program that wrote a checkpoint had come.
 type Legacy struct {
-	// File is the second name of the checkpoint, without its directory.
-	File string `json:"file"`
+	// Folder is the subdirectory in which the checkpoint is kept.
+	Folder string `json:"folder"`
 	// Steps is the number of its steps, in which each local step counts.
 	Steps uint64 `json:"steps"`
 
@@ -60,7 +60,7 @@ func (r *replica) resumeAnnex(s Annexed, p progress, annex []byte) error {
 
 	at := p.Ledger
 	return heir.Inherit(annex, Legacy{
-		File: checkpoint.InheritedName(p.Steps), Steps: p.Steps + at.Own,
+		Folder: checkpoint.InheritedFolder, Steps: p.Steps + at.Own,
 		Count: at.Samples.Count, Batch: at.Samples.Batch, Seed: at.Samples.Seed,
 		Epoch: at.Epoch, Cursor: at.Cursor, Left: at.Back,
 	})

@@ -149,7 +149,7 @@ func (u user) checkUnowned(out string) {
 		u.Errorf("the values without an owner are %q, want seen and worst", names)
 	}
 
-	file := u.last(out, `ringrun model -variables (\S+\.ckpt)`)
+	file := u.last(out, `ringrun model -variables (\S+inherited)`)
 	var report struct {
 		Metadata map[string]json.RawMessage
 		Tensors  []struct {

@@ -28,12 +28,16 @@ func (p Program) inherits(path string) bool {
 	return err == nil && p.Inherits(r)
 }
 
-// InheritedName returns the name that Preserve gives to a checkpoint. No run resumes from such a file, or removes it.
-func InheritedName(steps uint64) string { return fmt.Sprintf("inherited-%d.ckpt", steps) }
+// InheritedFolder is the subfolder for Preserve.
+const InheritedFolder = "inherited"
 
-// Preserve gives the checkpoint of a step that further name. The peers of a host may call it at the same time.
-func Preserve(path string, steps uint64) error {
-	kept := filepath.Join(filepath.Dir(path), InheritedName(steps))
+// Preserve links a checkpoint into that subfolder, where the run does not remove it. The peers of a host may call it at the
+// same time.
+func Preserve(path string) error {
+	kept := filepath.Join(filepath.Dir(path), InheritedFolder, filepath.Base(path))
+	if err := os.MkdirAll(filepath.Dir(kept), 0o700); err != nil {
+		return fmt.Errorf("elastic: cannot keep a copy of the checkpoint %s: %w", path, err)
+	}
 	if err := os.Link(path, kept); err == nil || errors.Is(err, os.ErrExist) {
 		return nil
 	}

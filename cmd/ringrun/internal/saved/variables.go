@@ -19,7 +19,7 @@ import (
 // A checkpoint of ringrun.join has the script's variables and further optimizers in its annex, and the objects of
 // ring.keep beside its optimizers. joined/stored.py describes the format, and gives the values the same names.
 
-var errNoVariables = errors.New("-variables is for checkpoints of ringrun.join: name the file, as in saved/inherited-100.ckpt")
+var errNoVariables = errors.New("-variables is for checkpoints of ringrun.join: after resuming, that is in the subdirectory inherited")
 
 // joinedHead has the fields of both parts that name values.
 type joinedHead struct {

@@ -65,12 +65,12 @@ class Heir:
         (checkpoint, owners), self._waiting = self._waiting, None
         owners.give_plain(roots)
 
-        path = os.path.join(os.environ.get("RINGRUN_CHECKPOINT_DIR", ""), checkpoint.legacy["file"])
-        notes = [f"the run continues from a checkpoint of ringrun.join, which is kept as {path}", *self._notes]
+        path = os.path.join(os.environ.get("RINGRUN_CHECKPOINT_DIR", ""), checkpoint.legacy["folder"])
+        notes = [f"the run continues from a checkpoint of ringrun.join, which is kept in {path}", *self._notes]
         if unowned := owners.unowned():
             notes.append(
                 f"this script has no place for {_listed(unowned)}. If training needs one of these, declare it under that "
-                f"name, and resume from the kept checkpoint again. To read them: ringrun model -variables {path}"
+                f"name, and resume with -checkpoint {path}. To read them: ringrun model -variables {path}"
             )
         if not checkpoint.head:
             notes.append("that release of ringrun did not save the script's variables, so they have their first values")
