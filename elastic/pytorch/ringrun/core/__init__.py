@@ -8,6 +8,7 @@ Four folders list their own files:
     replica                       Replica, and its sessions
     division                      whether a batch may be computed in parts, and their weights
     state                         the state that a script declares
+    joined                        resuming from a checkpoint of ringrun.join
     hosting                       one model on each host
 
 Data and files:

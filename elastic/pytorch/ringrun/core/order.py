@@ -8,7 +8,7 @@ import dataclasses
 import operator
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Callable
 
 import torch
 from torch.utils import data
@@ -100,6 +100,7 @@ class Order:
         self.turns = 1
         self._keep_from = -1, 0
         self._loader = loader
+        self._other_source: Callable[[int], Iterator[Any] | None] = lambda _: None  # see SeededOrder.draw_with
         self._seed = seed
         self._sets_epoch = sets_epoch
         self._has_uncompared_rows = False  # whether fingerprint has left out rows of the data set
@@ -256,6 +257,8 @@ class Order:
             if self._sets_epoch and hasattr(each, "set_epoch"):
                 each.set_epoch(epoch)
 
+        if (batches := self._other_source(epoch)) is not None:
+            return batches
         return streams.read(loader) if self.is_stream else iter(loader.batch_sampler)
 
     def _draw(self) -> None:

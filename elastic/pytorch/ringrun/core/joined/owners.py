@@ -25,13 +25,13 @@ from ..devices import GradScaler
 from ..state import attributes
 from ..state.attributes import ABSENT, Roots
 from ..state.declared import Declared
-from . import stored
-from .stored import Checkpoint, Variable
 from ..state.objects import generator_state, set_generator_state
 from ..state.schedules import is_scheduler
 from ..state.storable import SCALARS
 from ..state.watch import storage_of
 from ..views import attributes_of
+from . import stored
+from .stored import Checkpoint, Variable
 
 Home = tuple[Any, Any]  # a mapping or a list, and a key in it
 

@@ -11,7 +11,10 @@ import torch
 from .. import devices, fingerprints, serial
 from ..answers import Answer
 from ..buffers import Buffers, BufferValues, assign
+from ..errors import refusal
 from ..fingerprints import Fingerprint
+from ..joined.heir import Heir
+from ..joined.stored import LEGACY
 from ..model import is_same
 from ..state.changed_settings import ChangedSettings
 from ..state.declared import Declared
@@ -64,7 +67,7 @@ class Committed:
         data: The fingerprint of this peer's data set. It is set when the peer is about to enter the run.
         start: Is set during an attempt.
         final: The common part and the annex, once the script has left its loop and may change anything.
-        order, variables: Those of a Replica. A loop of a framework has its seed and its variables in its own state.
+        order, variables, heir: Those of a Replica. A loop of a framework has its seed and its variables in its own state.
         censor: Returns what the annex may have of a description of the state.
     """
 
@@ -75,6 +78,7 @@ class Committed:
         self.first_values = ChangedSettings(declared)
         self.order: SeededOrder | None = None
         self.variables: LoopVariables | None = None
+        self.heir: Heir | None = None
         self.censor: Callable[[dict[str, Any]], dict[str, Any]] = lambda annex: annex
 
         self._declared = declared
@@ -116,6 +120,12 @@ class Committed:
     def load(self, common: serial.Unpacked | None, annex: bytes | None) -> None:
         """Takes the rest of a state whose weights the peer has loaded."""
         self.start = None
+        if annex and annex.startswith(LEGACY):
+            if self.heir is None or common is None:
+                raise refusal("the checkpoint is of ringrun.join: resume it with a Replica, or use -checkpoint-anew")
+            self.heir.inherit(common, annex, self.first_values)
+            return
+
         saved = serial.loads(annex) if annex else {}
         if annex and self.order is not None:  # a declared sampler must begin its first epoch before it is loaded
             self.order.take_seed(saved.get("seed", 0))  # older checkpoints lack it, and their default was 0
@@ -131,6 +141,8 @@ class Committed:
         if "objects" in saved:  # see CommittedRound
             self.unpack_objects(serial.bytes_of(saved["objects"]))
         self._progress.order = saved.get("order", {})  # older checkpoints lack it
+        if self.heir is not None:
+            self.heir.course.follow()
         for key, attribute in PROGRESS.items():
             setattr(self._progress, attribute, saved[key])
         self._progress.room_for_sums = saved.get("room_for_sums", 0)  # older checkpoints lack it

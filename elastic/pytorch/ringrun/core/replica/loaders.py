@@ -7,7 +7,7 @@ the batch has the same fraction of each loader's batch.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import torch
@@ -51,6 +51,17 @@ def combine(given: Any) -> DataLoader:
     return DataLoader(samples, batch_sampler=_Batches(loaders, numbers), collate_fn=samples.collate, **options)
 
 
+def parts_of(loader: DataLoader, epoch: int) -> dict[int, DataLoader]:
+    """Returns the loaders that a result of combine uses in an epoch, by their numbers."""
+    batches = loader.batch_sampler
+    return {i: batches.loaders[i] for i in batches.used_in(epoch)} if isinstance(batches, _Batches) else {0: loader}
+
+
+def batches_of(loader: DataLoader, parts: dict[int, Iterable[Any]]) -> Iterator[Any]:
+    """Returns the batches of a result of combine, if its loaders have these."""
+    return _combined(parts) if isinstance(loader.batch_sampler, _Batches) else iter(parts[0])
+
+
 def _check(loaders: list[Any]) -> None:
     if not loaders:
         raise refusal("replica.batches has got an empty list of loaders")
@@ -64,12 +75,16 @@ class _Batches:
     """The batch sampler. numbers has the loaders of each stage, by its first epoch."""
 
     def __init__(self, loaders: list[DataLoader], numbers: dict[int, range]) -> None:
+        self.loaders = loaders
         self._samplers = [samplers_of(each) for each in loaders]
         self._numbers = numbers
         self._used = numbers[0]
 
+    def used_in(self, epoch: int) -> range:
+        return self._numbers[max(first for first in self._numbers if first <= epoch)]
+
     def set_epoch(self, epoch: int) -> None:
-        self._used = self._numbers[max(first for first in self._numbers if first <= epoch)]
+        self._used = self.used_in(epoch)
         for number in self._used:
             for sampler in self._samplers[number]:
                 if isinstance(getattr(sampler, "generator", None), torch.Generator):  # the run's seed takes its place
@@ -78,11 +93,14 @@ class _Batches:
                     sampler.set_epoch(epoch)
 
     def __iter__(self) -> Iterator[list[Key]]:
-        used = self._used
-        for batches in zip(*(map(tuple, self._samplers[number][0]) for number in used)):
-            rows = math.gcd(*map(len, batches))
-            columns = [[(number, part) for part in _split(batch, rows)] for number, batch in zip(used, batches)]
-            yield list(zip(*columns))
+        return _combined({number: self._samplers[number][0] for number in self._used})
+
+
+def _combined(parts: dict[int, Iterable[Any]]) -> Iterator[list[Key]]:
+    for batches in zip(*(map(tuple, each) for each in parts.values())):
+        rows = math.gcd(*map(len, batches))
+        columns = [[(number, part) for part in _split(batch, rows)] for number, batch in zip(parts, batches)]
+        yield list(zip(*columns))
 
 
 def _split(indices: tuple[Any, ...], parts: int) -> list[tuple[Any, ...]]:

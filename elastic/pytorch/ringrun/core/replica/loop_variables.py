@@ -55,10 +55,12 @@ class LoopVariables:
 
     Attributes:
         compare: Is called with the first values of the variables that a state has set, and may refuse them.
+        complete: Is called with the variables when the loop begins. What it sets counts as a change by training.
     """
 
     def __init__(self, session: Session, data: list[Any]) -> None:
         self.compare: Callable[[list[Versions]], None] = lambda _: None
+        self.complete: Callable[[Roots], None] = lambda _: None
         self._session = session
         self._data = data
         self._roots: Roots = {}
@@ -127,7 +129,7 @@ class LoopVariables:
 
     def _begin(self) -> Carried:
         declared = self._session.declared
-        self._roots = _find_variables()
+        self._roots = find_variables()
         modules = Root({str(i): each for i, each in enumerate(_outermost(declared))})
         carried = Carried(
             {**self._roots, "<declared>": modules},
@@ -142,6 +144,7 @@ class LoopVariables:
         self._carried = carried
         if self._pending:
             self.load(self._pending)
+        self.complete(self._roots)
         self.compare(carried.starts)
         self._session.is_torn = False
 
@@ -169,7 +172,7 @@ class LoopVariables:
         return self._updates <= WATCHED_STEPS or steps & (steps - 1) == 0 or steps % CHECK_EVERY == 0
 
 
-def _find_variables() -> Roots:
+def find_variables() -> Roots:
     """Returns the variables of the script's running functions, and of the modules that they use."""
     roots: Roots = {}
     namespaces: dict[int, dict[str, Any]] = {}

@@ -18,6 +18,7 @@ from ..ballots import Ballot, Finding, Flag
 from ..errors import Error, note, refusal
 from ..gradients import Gradients
 from ..hosting import clipping
+from ..joined.heir import Heir
 from ..link import Link
 from ..order import SAME_BATCHES, Batch, Order
 from ..peer import exit_now
@@ -136,6 +137,9 @@ class PeerSession(Session):
         self._committed.variables = variables
         self.settings.note_seed(order.script_seed)
         variables.compare = self.settings.compare_variables
+
+        self._committed.heir = heir = Heir(self.declared, self._buffers, self.progress, order, self._is_first)
+        variables.complete = heir.begin_loop
 
     def enter(self, order: Order) -> None:
         if self._options["scale"]:

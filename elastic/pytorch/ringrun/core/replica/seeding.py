@@ -11,7 +11,7 @@ import io
 import os
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Callable
 
 import torch
 from torch.utils.data import DataLoader
@@ -69,6 +69,11 @@ class SeededOrder(TrainingOrder):
         held = [place.value for place in self._unread.places]
         self._keeps_first_epoch = any(isinstance(each, io.IOBase) or hasattr(type(each), "__next__") for each in held)
 
+    @property
+    def loader(self) -> DataLoader:
+        """The loader whose epochs this order draws."""
+        return self._loader
+
     def data(self) -> list[Any]:
         """Returns the loader's data sets and samplers."""
         return [*data_sets_in(self._loader.dataset), *self._samplers]
@@ -91,6 +96,25 @@ class SeededOrder(TrainingOrder):
         self.close()
         self._undo_reading()
         self._start(0)
+
+    def draw_with(self, source: Callable[[int], Iterator[Any] | None]) -> bool:
+        """Begins again with the batches that source returns for each epoch, or the loader's where it returns None.
+
+        It is called before settle. It returns False, and has no effect, if the samplers cannot be reset.
+        """
+        has_state = not self._is_stateless and not self.is_stream
+        if self._keeps_first_epoch or (has_state and self.script_seed is None):
+            return False
+
+        self._other_source = source
+        self.close()
+        self._undo_reading()
+        self._start(0)
+        return True
+
+    def has_batch(self, epoch: int, index: int) -> bool:
+        """Returns whether an epoch has so many batches, and one more."""
+        return self._read_to(epoch, index).index == index
 
     def settle(self) -> int:
         """Is called when this process has entered the run, or is alone. Returns the seed."""

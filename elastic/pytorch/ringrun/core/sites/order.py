@@ -101,6 +101,9 @@ class SetOrder(SeededOrder):
     def batches(self) -> int:
         return 0 if self.is_stream else -(-self._length(self._present_epoch) // self.batch_size)
 
+    def has_batch(self, epoch: int, index: int) -> bool:
+        return index * self.batch_size < self._length(epoch)
+
     def begin_epoch(self, session: Session) -> None:
         self._present_epoch = session.progress.epoch
 

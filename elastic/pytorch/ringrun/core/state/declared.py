@@ -14,6 +14,7 @@ from .. import opacus, optimizers, serial, transfers
 from ..buffers import Norm
 from ..devices import GradScaler
 from ..errors import refusal
+from ..joined.stored import load_given_optimizers
 from ..model import Model, parameters_of
 from . import outlines
 from .schedules import is_scheduler
@@ -50,6 +51,7 @@ class Declared:
         opacus.refuse(model.names, given)
         self.model = model
         self.optimizers = given
+        self.names = list(objects)  # in the script's order
         self._objects = dict(sorted(objects.items()))
         self._optimizers = {f"optimizer {i} ({type(each).__name__})": each for i, each in enumerate(given, 1)}
         self.has_entered = False
@@ -200,6 +202,10 @@ class Declared:
 
     def _load_parts(self, state: serial.Unpacked, targets: dict[str, Any], on_device: list[int] | None) -> None:
         head, tensors = state.head, state.tensors
+        if "replica" not in head:  # with -local the peer keeps the moments of a checkpoint of join for some rounds
+            load_given_optimizers(state, self.optimizers)
+            return
+
         self._check(head)
         copying = Decoder(tensors, self.model.weights(), in_place=False, on_device=on_device)
         in_place = Decoder(tensors, self.model.weights(), in_place=True, on_device=on_device)
@@ -217,8 +223,6 @@ class Declared:
                 raise refusal(f"{name} cannot load the state that it has in the run ({error}): {SAME_SCRIPT}") from error
 
     def _check(self, head: dict[str, Any]) -> None:
-        if "replica" not in head:
-            raise refusal(f"the run trains with ringrun.join, but this script with ringrun.Replica: {SAME_SCRIPT}")
         if head["replica"] != VERSION:
             raise refusal(
                 f"the state of the run has format version {head['replica']}, but this ringrun reads {VERSION}: "
