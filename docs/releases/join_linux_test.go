@@ -199,7 +199,10 @@ func readBreak(u user, _ string) string {
 
 var private = joined{name: "private", options: "-n 1", hasSets: true}
 
-func writePrivate(u user, _ string) { u.run(private.command(u, "saved", "6")...) }
+func writePrivate(u user, _ string) {
+	u.run(private.command(u, "saved", "6")...)
+	u.run("find ../.local/state/ringrun -mindepth 1 -maxdepth 1 ! -name budgets -exec rm -r {} +")
+}
 
 // readPrivate spends the rest of the budget, and then tries to spend it again in a new run.
 func readPrivate(u user, _ string) string {

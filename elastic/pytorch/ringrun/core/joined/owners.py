@@ -116,8 +116,10 @@ class Owners:
             homes += [(self._objects, variable.name)] if variable.name in self._objects else []
             homes += self._items_named(variable.name)
 
-        # An object may be declared under another name than that of its variable.
+        # An object may be declared under another name than that of its variable, or within a SequentialLR.
         declared = [*self._objects.values(), *self._declared.optimizers]
+        for each in declared:
+            declared.extend(attributes_of(each).get("_schedulers", ()))
         for holder, key in self._plain_homes(variable, roots):
             homes += [(holder, key)] if any(holder[key] is each for each in declared) else []
         return homes
