@@ -27,7 +27,7 @@ type Clipper struct {
 	hasGradient bool // Add has been called in this pass
 	isRepeated  bool // Add was called twice in some pass, so no further step is sent
 
-	isUnverified bool // a peer of this set has called MarkUnverified in this run
+	isUnverified bool // the budget of another peer of this set has that mark
 
 	sum       []float64 // of the clipped gradients of this step
 	noisy     []int32
@@ -79,7 +79,7 @@ func (c *Clipper) Add(gradient []allreduce.Vector) {
 	}
 
 	factor := 1.0
-	if !s.Rule.Positions {
+	if !s.Rule.Guided {
 		factor = min(1, s.State.Samples.Private.Clip/math.Sqrt(squares))
 	}
 	sum := c.sum
@@ -92,10 +92,6 @@ func (c *Clipper) Add(gradient []allreduce.Vector) {
 		sum = sum[x.Len():]
 	}
 }
-
-// MarkUnverified declares that the adapter could not check that the samples of this step do not affect each other. The
-// budget records that with the step, and the set's PrivacySpent is Unverified from then on.
-func (c *Clipper) MarkUnverified() { c.isUnverified = true }
 
 // Reduce records the step in the budget, adds this peer's noise, and sums over all peers.
 //

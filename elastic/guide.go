@@ -35,9 +35,6 @@ type guiding struct {
 
 	// ended is set from EndEpoch until the next step.
 	ended bool
-
-	// choosesRounds is set by ChooseRounds.
-	choosesRounds bool
 }
 
 func (d *guiding) attach(m *member) feature {
@@ -70,29 +67,22 @@ func (d Guide) Meet(ctx context.Context) (met bool, err error) {
 }
 
 // Enter names the samples, resumes from a checkpoint, and gives all peers the same State. A newcomer is admitted here.
-//
-// With local steps the program then takes its samples from Group.Shards, which yields their positions in the order of
-// the epoch. It does not call Begin, Claim, Record or Abandon, unless it has called ChooseRounds.
 func (d Guide) Enter(ctx context.Context, s Samples) error {
 	g := d.g
-	g.sampler.Rule.Positions = true
+	g.sampler.Rule.Guided = true
 	if _, err := g.beginShards(s); err != nil {
 		return err
 	}
 	g.sampler.Calls = 0
-	g.sampler.Rule.Guided = g.sampler.State.Samples.Local == 0 || g.guiding.choosesRounds
 
 	defer g.setPhase(g.setPhase(Waiting))
 	_, err := g.awaitGeneration(ctx)
 	return err
 }
 
-// ChooseRounds declares that the program chooses its batches also with local steps. Each step of the Guide is then a
+// ChooseRounds declares that the program can take local steps. Each step of the Guide is then a
 // round, which the program divides and ends itself. Call it before Enter.
-func (d Guide) ChooseRounds() {
-	d.g.guiding.choosesRounds = true
-	d.g.sampler.Rule.Local = true
-}
+func (d Guide) ChooseRounds() { d.g.sampler.Rule.Local = true }
 
 // RoundLength returns the number of local steps for the round after Begin. planned is the number of local steps in the
 // whole training, or 0 if that is unknown. With AutoLocal it limits the result, so that the training has enough rounds.
@@ -293,11 +283,6 @@ func (d Guide) ExplainRounding(kinds []int) string {
 // Insist reports that a collective has failed with allreduce.ErrMismatch, and that the program cannot do without it. In the
 // next generation either the peers that insist leave the run, or the others; see Judge. complaint is for their error.
 func (d Guide) Insist(complaint string) { d.g.clashes.complaint = complaint }
-
-// Shuffled returns the samples at the positions from lo up to hi in the order of an epoch.
-func (Guide) Shuffled(s Samples, epoch, lo, hi int) []int {
-	return sampler.Shuffled(s.Count, s.Seed, epoch, lo, hi)
-}
 
 // CountBatches declares that each position passed to Record is a whole batch, whose size ringrun does not know. The
 // status and ringbench report then count batches instead of samples. Call it before Enter.

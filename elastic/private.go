@@ -88,7 +88,7 @@ func (p *privateSteps) validate(s *Samples) error {
 		why = "a named set, under which the budget is kept: set Samples.Set"
 	case s.Count == sampler.Stream:
 		why = "to draw from all samples, so it does not work with a stream"
-	case s.Shard != 1 && !p.m.sampler.Rule.Positions:
+	case s.Shard != 1 && !p.m.sampler.Rule.Guided:
 		why = fmt.Sprintf("the gradient of each sample by itself, and a pass has %d: set Samples.Shard to 1", s.Shard)
 	case s.Scale:
 		why = "a constant batch: leave out -batch-policy scale"
@@ -172,11 +172,12 @@ func (p *privateSteps) attend(ctx context.Context, gen *generation, all []status
 	return nil
 }
 
-// adoptUnverified takes the mark of this set from its peers on other hosts, which have budget files of their own.
+// adoptUnverified takes the mark of this set from its peers on other hosts, which have budget files of their own. Only
+// ringrun.join has set that mark, for steps in which it could not follow the samples.
 func (p *privateSteps) adoptUnverified(all []status) {
 	for _, s := range all {
 		if s.UnverifiedSet == p.m.sampler.Local.Name {
-			p.m.clipper.MarkUnverified()
+			p.m.clipper.isUnverified = true
 		}
 	}
 }

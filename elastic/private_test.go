@@ -254,7 +254,7 @@ func TestUnverifiedEpsilon(t *testing.T) {
 			r := newPrivateRun(t, SecureOff, budgets, Samples{Batch: 30, Shard: 1, Steps: 2, Private: Privacy{Epsilon: epsilon, Clip: 1}})
 			r.at = func(p *peer, shard Shard) error {
 				if run == 0 && p.samples.Set == "north" && shard.Step == 1 {
-					ClipperOf(p.g).MarkUnverified()
+					ClipperOf(p.g).isUnverified = true
 				}
 				return nil
 			}

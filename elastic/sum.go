@@ -67,7 +67,7 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 		return total, err == nil, err
 	}
 
-	total, ok, err = SumPublic(ctx, g, name, s, compute)
+	total, ok, err = sumOverRing(ctx, g, name, s, compute)
 	if gen := g.current(); ok && s.Count > 0 && gen != nil && len(gen.view.Peers) > 1 {
 		g.sealed.hasSentSum = true
 		if s.Set == "" && !g.replica.keepsData() {
@@ -82,8 +82,8 @@ func sumOwn(s Samples, compute func(from, to int) (Summand, error)) (Summand, er
 	return (&setSum{samples: s, compute: compute}).part(0, 1)
 }
 
-// SumPublic is SumNamed for numbers that depend on no sample. They are sent also with a privacy budget.
-func SumPublic(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
+// sumOverRing is SumNamed without a privacy budget.
+func sumOverRing(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
 	switch {
 	case s.Count < 0 || s.Batch < 1:
 		return Summand{}, false, fmt.Errorf("elastic: cannot compute a Sum of %d samples in batches of %d: set Samples.Count and Samples.Batch", s.Count, s.Batch)

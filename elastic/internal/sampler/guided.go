@@ -53,13 +53,3 @@ func (st *State) follow(b Batch) int {
 	}
 	return st.Epoch
 }
-
-// Shuffled returns the samples at the positions from lo up to hi in the order of an epoch.
-func Shuffled(count int, seed uint64, epoch, lo, hi int) []int {
-	o := newOrder(count, seed, epoch)
-	samples := make([]int, hi-lo)
-	for i := range samples {
-		samples[i] = o.at(lo + i)
-	}
-	return samples
-}

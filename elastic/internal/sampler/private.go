@@ -55,7 +55,7 @@ func (s *Sampler) Draw(rank int) []int {
 	return drawn
 }
 
-// drawPasses replaces the passes of the step in progress. Each has one sample, unless the program clips them itself.
+// drawPasses replaces the passes of the step in progress. Each has one sample.
 func (s *Sampler) drawPasses(rank int) {
 	n := &s.Next
 	mine, total := s.Expected(rank)
@@ -70,7 +70,7 @@ func (s *Sampler) drawPasses(rank int) {
 	for range steps {
 		lo := len(n.drawn)
 		n.drawn = append(n.drawn, s.Draw(rank)...)
-		for ; !s.Rule.Positions && lo < len(n.drawn)-1; lo++ {
+		for ; lo < len(n.drawn)-1; lo++ {
 			n.passes = append(n.passes, pass{lo: lo, hi: lo + 1})
 		}
 

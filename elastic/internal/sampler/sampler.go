@@ -57,7 +57,6 @@ type Rule struct {
 	Probe       bool // split the single pass of the first steps in two; see elastic.CutPasses
 	Guided      bool // the program chooses the batch of each step; see guided.go
 	LearnsBatch bool // with Guided: only the steps show the rows of a batch; see State.Largest
-	Positions   bool // the program gets positions, and maps them to samples itself
 	LocalSteps  int  // length of the next rounds, as the peers agreed; 0: unchanged
 
 	// Poisson returns each number below count with a probability; see private.go.
@@ -306,7 +305,7 @@ func (s *Sampler) Pass() Shard {
 // samplesAt returns what the program gets for some of this peer's positions.
 func (s *Sampler) samplesAt(positions []int) (samples []int) {
 	first := s.firstPosition()
-	isShuffled := !s.Rule.Positions && s.Local.Count != Stream
+	isShuffled := s.Local.Count != Stream
 	o := newOrder(cmp.Or(s.State.Samples.Count, s.Local.Count), seedOfSet(s.State.Samples.Seed, s.Local.Name), s.State.Epoch)
 
 	for _, position := range positions {

@@ -204,27 +204,6 @@ func (l *rounds) pass(zeroes bool, update func() error) error {
 	return nil
 }
 
-// Stepped is Pass for a local step of one pass under Shards, which the framework has taken by itself: the
-// Adapter does not touch its gradients. Weights that are not finite are found at the end of the round; this
-// peer's steps in that round are then undone.
-func (a *Adapter) Stepped() error {
-	l, t := &a.rounds, &a.reducer.trailer
-	if err := t.add(); err != nil {
-		return err
-	}
-	if l.group.OwnWeight() > 0 {
-		l.count()
-	}
-	if t.clear(); l.group.Accumulating() {
-		l.outer.Advance(l.group.Local()-l.own, l.group.EarlyRound)
-		return nil
-	}
-	if err := l.undoNotFinite(); err != nil {
-		return err
-	}
-	return l.commit()
-}
-
 // undoNotFinite returns to the global weights, and to the last optimizer state that all peers had, if a weight
 // is not finite.
 func (l *rounds) undoNotFinite() error {

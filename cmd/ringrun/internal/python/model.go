@@ -26,7 +26,6 @@ type layout struct {
 	Free            int        // offset
 	Rounding        uint32     // equal on processors that round alike
 	Versions        string     // of torch and Python
-	Interruptible   bool       // the script handles SIGIO; see interrupt
 	Weights, Socket int        // descriptors of the weightsFile
 	Host            *hostNeeds // nil if the model cannot be shared
 

@@ -11,14 +11,14 @@
 //	start.go        joining the run; frozen.go finds the tensors that a newcomer has already
 //	step.go         a step; ballot.go checks that it covers its batch
 //	sets.go         named sets
-//	rounds.go       local steps
+//	lockstep.go     local steps
+//	joined.go       the checkpoints of earlier releases
 //	collectives.go  evaluation, and collectives within a step
 //	model.go        the tensors in the shared memory, as package adapter sees them; weights.go has the parameters
 //	host.go         one model for the scripts of a host
 package python
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -154,12 +154,7 @@ func train(ctx context.Context, s *script, memory Memory) (missed bool, err erro
 		watching.Go(func() { p.watch(serving, pid, max(cfg.Silence, time.Second)) })
 		asked := make(chan os.Signal, 1)
 		signal.Notify(asked, syscall.SIGUSR1)
-		interruptible := s.request.Model.Interruptible && cfg.Checkpoint.Dir != ""
-		watching.Go(func() {
-			if p.awaitDrain(serving, asked) && interruptible {
-				interrupt(serving, pid, cmp.Or(cfg.Grace, defaultGrace)/2)
-			}
-		})
+		watching.Go(func() { p.awaitDrain(serving, asked) })
 		if err = p.serve(ctx); errors.Is(err, errGone) {
 			os.Exit(1) // a worker that has died, for the others and for the launcher
 		}
@@ -179,34 +174,13 @@ func (p *peer) hasLeftUnasked() bool {
 	}
 }
 
-// awaitDrain reports whether this peer is asked to leave before ctx ends. The script passes its SIGTERM on as SIGUSR1,
-// since a second SIGTERM would end this process.
-func (p *peer) awaitDrain(ctx context.Context, asked <-chan os.Signal) bool {
+// awaitDrain makes this peer leave when its script asks for that. The script passes its SIGTERM on as SIGUSR1, since a second
+// SIGTERM would end this process.
+func (p *peer) awaitDrain(ctx context.Context, asked <-chan os.Signal) {
 	select {
 	case <-asked:
 		p.group.Drain()
-	case <-p.guide.Draining():
 	case <-ctx.Done():
-		return false
-	}
-	return true
-}
-
-const (
-	defaultGrace   = 30 * time.Second // as in elastic.Config
-	interruptEvery = 100 * time.Millisecond
-)
-
-// interrupt makes a script hand over its state if it has not come to the end of a step in time, as in a long evaluation.
-// The script ignores the signal while its state is changing, so it is sent again and again.
-func interrupt(ctx context.Context, pid int, after time.Duration) {
-	for wait := after; ; wait = interruptEvery {
-		select {
-		case <-time.After(wait):
-			_ = syscall.Kill(pid, syscall.SIGIO) // watch notices a script that is gone
-		case <-ctx.Done():
-			return
-		}
 	}
 }
 

@@ -16,16 +16,11 @@ NO_HANDLER = (signal.default_int_handler, signal.SIG_DFL, signal.SIG_IGN)
 
 
 class Signals:
-    """The handlers of the script. Handlers that it has installed itself stay as they are.
+    """The handlers of the script. Handlers that it has installed itself stay as they are."""
 
-    Attributes:
-        interruptible: Whether the peer may send SIGIO to a script that does not end its step in time.
-    """
-
-    def __init__(self, peer: Peer, on_interrupt: Callable[[types.FrameType | None], None]) -> None:
+    def __init__(self, peer: Peer) -> None:
         self._peer = peer
         self._claimed = False
-        self.interruptible = _install(signal.SIGIO, lambda _, frame: on_interrupt(frame))
 
     def catch_sigterm(self) -> None:
         """From now on SIGTERM lets this peer finish its step."""
@@ -43,11 +38,9 @@ class Signals:
         self._peer.process.send_signal(signal.SIGUSR1)
 
 
-def _install(number: int, handler: Callable[[int, types.FrameType | None], None]) -> bool:
-    if threading.current_thread() is not threading.main_thread() or signal.getsignal(number) != signal.SIG_DFL:
-        return False
-    signal.signal(number, handler)
-    return True
+def _install(number: int, handler: Callable[[int, types.FrameType | None], None]) -> None:
+    if threading.current_thread() is threading.main_thread() and signal.getsignal(number) == signal.SIG_DFL:
+        signal.signal(number, handler)
 
 
 @contextlib.contextmanager

@@ -96,7 +96,7 @@ class PeerSession(Session):
         self._stepper.host.heap.first_trim = 1  # this loop takes no snapshots
         self._link.lend = self._lend
         self._link.borrow = self._stepper.host.borrow
-        self._signals = Signals(self._link.peer, lambda _: None)
+        self._signals = Signals(self._link.peer)
         self._same_bits = SameBits()
         self._loop = loop
         self._order: Order | None = None
