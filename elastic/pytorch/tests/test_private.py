@@ -107,6 +107,7 @@ def test_one_record_moves_the_sum_by_at_most_clip(tmp_path, logits, collate):
 
 
 MEMORY = "\n    x, kept[0] = x + kept[0], x"
+FIRST_SCALE = "\n    scale = x.std() if scale is None else scale; x = x / scale"
 
 
 @pytest.mark.parametrize(
@@ -118,6 +119,7 @@ MEMORY = "\n    x, kept[0] = x + kept[0], x"
         ({"loss": "cross_entropy(model(x), y, weight=X[0, :3].abs())", "at_backward": CULPRIT}, "len(x)"),
         ({"loss": f"{sites.MEAN}; {sites.MEAN}.backward()", "at_backward": CULPRIT}, "add the losses up"),
         ({"before": "kept = [0]", "per_site": "'kept'", "at_batches": MEMORY, "at_backward": CULPRIT}, "keep nothing"),
+        ({"before": "scale = None", "at_batches": FIRST_SCALE, "at_backward": CULPRIT}, "training changes scale"),
         ({"update": "model[0].weight.data += x.mean(0)" + CULPRIT}, "pass sums="),
         (
             {

@@ -29,7 +29,7 @@ class Loop(PrivatePieces):
         session = LoneSession(Declared(Model([module], [], staging=False), [], {}))
         session.backward = self._take_sum
         order = types.SimpleNamespace(spare=types.SimpleNamespace(samples=[0]), next_batch=lambda _: None)
-        variables = types.SimpleNamespace(replace_those_of_batch=lambda _: None)
+        variables = types.SimpleNamespace(replace_those_of_batch=lambda _: None, check_early=lambda: None)
         super().__init__(session, order, None, Schedule(1, None, most_rows, 0, True), variables, norm)
 
     def _take_sum(self, _, loss):

@@ -125,6 +125,8 @@ class PrivatePieces(SitePieces):
         sums = step.sums or Result.of(outcome.sums).zeros()
         loss = ClippedLoss(outcome.plain, mean, step.rows, 1.0, sums=sums, totals=step.clipped.totals)
 
+        # A variable that only the first pass sets would reach all rows, and the repetition of that pass would not show it.
+        self._variables.check_early()
         self._variables.replace_those_of_batch(lambda name, value: _hide(name, value, outcome.plain))
         if not self._session.backward(step.piece, loss):
             return False

@@ -120,6 +120,11 @@ class LoopVariables:
         self._carried.of_batches = self._carried.of_batches & assigned if self._carried.has_own_batch else set(assigned)
         self._carried.has_own_batch = True
 
+    def check_early(self) -> None:
+        """Makes the check that follows a watched update before it too."""
+        if self._carried is not None and self._is_watched():
+            self._check(self._carried)
+
     def replace_those_of_batch(self, replacement: Callable[[str, Any], Any]) -> None:
         """Gives each variable that every micro-batch assigns the result of a function of its name and its value."""
         for root, name in self._carried.of_batches if self._carried else ():
