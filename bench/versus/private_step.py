@@ -1,17 +1,16 @@
 """Times a private step of ringrun and of Opacus, in turns.
 
-    go build -o ringrun ./cmd/ringrun
-    python3 bench/versus/private_step.py ./ringrun
+    python3 bench/versus/private_step.py
 
 Both train in a process of their own, with one thread, the same model, and equal expected batches. A step includes the
 loader, the noise and the update; with ringrun also the record in the budget file. Opacus runs in its default mode, and with
-ghost clipping.
+ghost clipping, and the speeds are against the faster of these. The system "rows" is a script that keeps ringrun from
+replaying its pass, and so gets each row by itself.
 """
 
 from __future__ import annotations
 
 import argparse
-import functools
 import os
 import statistics
 import subprocess
@@ -19,6 +18,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from torch.utils.data import DataLoader, TensorDataset
 
 BATCH = 64
 WARM_UP = 5
-SYSTEMS = ("ringrun", "hooks", "ghost")
+SYSTEMS = ("ringrun", "rows", "hooks", "ghost")
 
 
 class Block(nn.Module):
@@ -78,13 +78,16 @@ def cpu_seconds(process: int) -> float:
     return total
 
 
-def with_ringrun(model: nn.Module, optimizer: Any, criterion: Any, loader: Any) -> Iterator[None]:
+def with_ringrun(way: str, model: nn.Module, optimizer: Any, criterion: Any, loader: Any) -> Iterator[None]:
     """Yields after each update."""
     import ringrun
 
     replica = ringrun.Replica(model, optimizer)
     for x, y in replica.batches(loader, epochs=1, set="bench", epsilon=3, clip=1, per_site=["clocks"]):
-        if replica.backward(criterion(model(x), y)):
+        loss = criterion(model(x), y)
+        if way == "rows":
+            loss.item()
+        if replica.backward(loss):
             replica.step()
             yield
 
@@ -116,10 +119,10 @@ def train(system: str, name: str, steps: int) -> None:
 
     count = BATCH * (WARM_UP + steps + 1)
     loader: Any = DataLoader(TensorDataset(inputs[torch.arange(count) % BATCH], torch.arange(count) % 10), BATCH)
-    updates = with_ringrun if system == "ringrun" else functools.partial(with_opacus, system)
+    updates = with_ringrun if system in SYSTEMS[:2] else with_opacus
 
     clocks = []
-    for step, _ in enumerate(updates(model, optimizer, criterion, loader), 1):
+    for step, _ in enumerate(updates(system, model, optimizer, criterion, loader), 1):
         if step in (WARM_UP, WARM_UP + steps):
             clocks.append((time.perf_counter(), cpu_seconds(os.getpid())))
     print("result", *(1000 * (end - start) / steps for start, end in zip(*clocks)))
@@ -128,8 +131,8 @@ def train(system: str, name: str, steps: int) -> None:
 def measure(launcher: str, system: str, name: str, steps: int) -> list[float]:
     """Runs train in a new process, and returns what it prints."""
     with tempfile.TemporaryDirectory() as budgets:
-        command = [launcher, "-n", "1", "-budgets", budgets] if system == "ringrun" else []
-        command += [sys.executable, __file__, launcher, "--train", system, "--models", name, "--steps", str(steps)]
+        command = [launcher, "-n", "1", "-budgets", budgets] if system in SYSTEMS[:2] else []
+        command += [sys.executable, __file__, "--train", system, "--models", name, "--steps", str(steps)]
         run = subprocess.run(command, capture_output=True, text=True, check=False)
     if run.returncode:
         sys.exit(run.stdout + run.stderr)
@@ -138,7 +141,7 @@ def measure(launcher: str, system: str, name: str, steps: int) -> list[float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("launcher", help="the executable ringrun")
+    parser.add_argument("--launcher", default="ringrun", help="the executable")
     parser.add_argument("--models", nargs="+", choices=MODELS, default=list(MODELS))
     parser.add_argument("--steps", type=int, default=50)
     parser.add_argument("--turns", type=int, default=3)
@@ -148,11 +151,14 @@ def main() -> None:
         train(args.train, args.models[0], args.steps)
         return
 
-    print("| median ms per step (CPU time) | ringrun | Opacus | Opacus, ghost clipping |\n|---|---|---|---|")
+    print(f"# batches of {BATCH}; torch {torch.__version__}, Opacus {version('opacus')}; medians of {args.turns} turns")
+    print(f"{'ms (CPU time)':14}", *(f"{system:>15}" for system in SYSTEMS), f"{'speed':>20} {'speed of rows':>20}")
     for name in args.models:
         turns = [[measure(args.launcher, system, name, args.steps) for system in SYSTEMS] for _ in range(args.turns)]
-        cells = ["{:.1f} ({:.1f})".format(*map(statistics.median, zip(*results))) for results in zip(*turns)]
-        print("|", " | ".join([name, *cells]), "|", flush=True)
+        times = ["{:.1f} ({:.1f})".format(*map(statistics.median, zip(*results))) for results in zip(*turns)]
+        speeds = [[min(turn[2][0], turn[3][0]) / turn[own][0] for turn in turns] for own in (0, 1)]
+        ratios = [f"{statistics.median(each):.2f} ({min(each):.2f} to {max(each):.2f})" for each in speeds]
+        print(f"{name:14}", *(f"{each:>15}" for each in times), *(f"{each:>20}" for each in ratios), flush=True)
 
 
 if __name__ == "__main__":

@@ -6,12 +6,16 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
-// TestSitesExample follows docs/run/federated.md from the tickets to the model, with both guests behind NATs.
+// TestSitesExample follows docs/run/federated.md from the tickets to the model, with both guests behind NATs. One of
+// them loses its worker.
 func TestSitesExample(t *testing.T) {
 	python := newTorchStage(t).python
 	script, err := filepath.Abs("../../docs/examples/pytorch/sites.py")
@@ -23,7 +27,7 @@ func TestSitesExample(t *testing.T) {
 	north, south, west := i.at("public", slow.Line{}), i.at("port", slow.Line{}), i.at("carrier", slow.Line{})
 	start := func(p *place, site string, options ...string) *command {
 		p.env = append(p.env, "PYTHONDONTWRITEBYTECODE=1", "OMP_NUM_THREADS=1")
-		program := []string{python, script, "--site", site, "--epsilon", "3", "--epochs", "2", "--out", filepath.Join(p.dir, "sites.pt")}
+		program := []string{python, script, "--site", site, "--epsilon", "3", "--epochs", "5", "--out", filepath.Join(p.dir, "sites.pt")}
 		return p.ringrun(slices.Concat(options, program)...)
 	}
 
@@ -34,8 +38,27 @@ func TestSitesExample(t *testing.T) {
 		start(south, "south", "-join", north.ticket("-uses", "1")),
 		start(west, "west", "-join", north.ticket("-uses", "1")),
 	}
+
+	runs[2].until(1, `epoch 0: `)
+	for pid, line := range west.left() {
+		if strings.HasPrefix(line, python) {
+			kill(t, pid, syscall.SIGKILL)
+		}
+	}
+	owner.until(1, `waits for set west`)
+
+	right := 0
 	for _, run := range runs {
-		run.ends(0, `of the (250|150|100) test records of this site`, `done: 3 peers, 40 steps.*; sets north \(2000 samples.*ε = [23]\.\d+ of 3`)
+		out := run.ends(0, `done: 3 peers, 100 steps.*; sets north \(2000 samples.*ε = [23]\.\d+ of 3`)
+		score := regexp.MustCompile(`epoch 4: (\d+) of the (?:250|150|100) test records of this site`).FindStringSubmatch(out)
+		if score == nil {
+			t.Fatalf("a site has not evaluated the last epoch:\n%s", out)
+		}
+		count, _ := strconv.Atoi(score[1])
+		right += count
+	}
+	if t.Logf("%d of the 500 test records are right", right); right < 250 {
+		t.Error("the sites have not learned each other's digits")
 	}
 
 	var models [][]byte
