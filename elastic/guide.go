@@ -35,6 +35,9 @@ type guiding struct {
 
 	// ended is set from EndEpoch until the next step.
 	ended bool
+
+	// choosesRounds is set by ChooseRounds.
+	choosesRounds bool
 }
 
 func (d *guiding) attach(m *member) feature {
@@ -82,7 +85,10 @@ func (d Guide) Enter(ctx context.Context, s Samples) error {
 
 // ChooseRounds declares that the program can take local steps. Each step of the Guide is then a
 // round, which the program divides and ends itself. Call it before Enter.
-func (d Guide) ChooseRounds() { d.g.sampler.Rule.Local = true }
+func (d Guide) ChooseRounds() {
+	d.g.guiding.choosesRounds = true
+	d.g.sampler.Rule.Local = true
+}
 
 // RoundLength returns the number of local steps for the round after Begin. planned is the number of local steps in the
 // whole training, or 0 if that is unknown. With AutoLocal it limits the result, so that the training has enough rounds.
