@@ -46,13 +46,18 @@ def test_private_script(tmp_path, options, fault, workers):
     assert "of 40 at δ = 1e-05 is spent" in outcome.output.splitlines()[-1]
     assert ("waits for set south" in outcome.output) == bool(fault)
 
-    (phase,) = history(script, "north")
+    # A round that is lost has been charged, so the later steps get more noise.
+    phases = history(script, "north")
+    charged = sum(each["steps"] for each in phases)
+    multiplier = sum(each["noise"] * each["steps"] for each in phases) / charged
+    assert len(phases) == 1 or (fault and "-local" in options)
+
     steps = [line.split()[2:] for line in outcome.output.splitlines() if line.startswith("[0] noise")]
     noises = [float(noise) for noise, _ in steps if float(noise)]
-    assert 38 <= len(noises) <= phase["steps"] <= 40 and len({size for _, size in steps}) > 4
+    assert 38 <= len(noises) <= charged <= 40 and len({size for _, size in steps}) > 4
 
     share = 1 / 21 if "-local" in options else (3 if options else 1.5) ** 0.5 / 30
-    assert sum(noises) / len(noises) == pytest.approx(phase["noise"] * share, rel=0.02)
+    assert sum(noises) / len(noises) == pytest.approx(multiplier * share, rel=0.02)
 
 
 # The rate is 0, so each step has the same gradients, and every step draws all records. The first step goes row by row, and
