@@ -184,7 +184,7 @@ for x, y in replica.batches(loader, epochs=args.epochs, micro_batch_size=5 if "a
 
     loss = training.loss(x, y, replica.turn)
     if "nan" in has and replica.steps == 4 and RANK == 1:
-        loss = loss * float("nan")
+        loss.register_hook(lambda gradient: gradient * float("nan"))
     if not replica.backward(loss):
         continue
 
