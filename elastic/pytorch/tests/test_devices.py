@@ -12,7 +12,7 @@ from pathlib import Path
 import preloaded
 import pytest
 import torch
-from harness import TESTS, assert_refused, assert_same, distance
+from harness import TESTS, assert_same, distance
 from launching import Launch, ringrun, write_script
 from test_elastic import LIBRARIES
 

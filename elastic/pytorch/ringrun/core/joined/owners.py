@@ -25,13 +25,13 @@ from ..devices import GradScaler
 from ..state import attributes
 from ..state.attributes import ABSENT, Roots
 from ..state.declared import Declared
-from . import stored
-from .stored import Checkpoint, Variable
 from ..state.objects import generator_state, set_generator_state
 from ..state.schedules import is_scheduler
 from ..state.storable import SCALARS
 from ..state.watch import storage_of
 from ..views import attributes_of
+from . import stored
+from .stored import Checkpoint, Variable
 
 Home = tuple[Any, Any]  # a mapping or a list, and a key in it
 
@@ -116,8 +116,10 @@ class Owners:
             homes += [(self._objects, variable.name)] if variable.name in self._objects else []
             homes += self._items_named(variable.name)
 
-        # An object may be declared under another name than that of its variable.
+        # An object may be declared under another name than that of its variable, or within a SequentialLR.
         declared = [*self._objects.values(), *self._declared.optimizers]
+        for each in declared:
+            declared.extend(attributes_of(each).get("_schedulers", ()))
         for holder, key in self._plain_homes(variable, roots):
             homes += [(holder, key)] if any(holder[key] is each for each in declared) else []
         return homes
