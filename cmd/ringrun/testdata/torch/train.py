@@ -134,10 +134,9 @@ def checksum(training):
     return hashlib.sha256(repr(torch.cat(tensors(training)).tolist()).encode()).hexdigest()[:12]
 
 
-@torch.no_grad()
 def accuracy(training):
     training.model.eval()
-    right = (training.predict(data.x).argmax(1) == data.y).sum().item()
+    right = replica.sum(lambda batch: (training.predict(batch[0]).argmax(1) == batch[1]).sum().item(), DataLoader(data, 128))
     training.model.train()
     return right / len(data)
 
