@@ -249,7 +249,11 @@ class _Normalise(torch.autograd.Function):
             scale = gain * inverse
             slope, offset = context.average(torch.stack([by_weight, by_bias])) * -scale
             by_x = _apply(x, mean, variance, slope, offset, context.eps)
-            by_x.addcmul_(gradient, scale.view(-1, *[1] * (x.dim() - 2)))
+            scale = scale.view(-1, *[1] * (x.dim() - 2))
+            if scale.dtype == gradient.dtype:
+                by_x.addcmul_(gradient, scale)
+            else:  # under autocast, where addcmul_ of torch 1.13 fails
+                by_x += gradient * scale
         return by_x, by_weight if needs_weight else None, by_bias if needs_bias else None, None, None, None, None
 
 
