@@ -13,6 +13,7 @@ from ringrun.core.model import Model
 from ringrun.core.privacy import replay
 from ringrun.core.privacy.clipping import ClippedSum, Products
 from ringrun.core.privacy.pieces import PrivatePieces
+from ringrun.core.privacy.rows import Rows
 from ringrun.core.replica.pieces import Outcome, Schedule
 from ringrun.core.replica.session import LoneSession
 from ringrun.core.state.declared import Declared
@@ -38,7 +39,7 @@ class Loop(PrivatePieces):
         return True
 
     def _load(self, *_):
-        return self.rows
+        return Rows(self.rows)
 
     def step(self, rows, loss_of):
         """Returns the ClippedLoss, and the number of passes."""

@@ -6,9 +6,15 @@ import copy
 from collections.abc import Iterable, MutableMapping
 from typing import Any, Callable
 
+import torch
+
+PLAIN = (int, float, str, type(None), torch.Tensor)  # the usual values, for which the test for a mapping would be slow
+
 
 def leaves_of(tree: Any) -> list[Any]:
     """Returns the values that are not such containers."""
+    if isinstance(tree, PLAIN):
+        return [tree]
     if isinstance(tree, MutableMapping):
         tree = list(tree.values())
     if not isinstance(tree, (tuple, list)):
@@ -24,6 +30,8 @@ def with_leaves(tree: Any, leaves: Iterable[Any]) -> Any:
 
 def map_leaves(function: Callable[[Any], Any], tree: Any) -> Any:
     """Returns a copy of the containers with the result of a function for each value."""
+    if isinstance(tree, PLAIN):
+        return function(tree)
     if isinstance(tree, MutableMapping):
         result = copy.copy(tree)
         result.update({key: map_leaves(function, item) for key, item in tree.items()})

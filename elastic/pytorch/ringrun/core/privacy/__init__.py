@@ -12,6 +12,7 @@ The files:
 
     budget     the arguments of Replica.batches
     pieces     the passes of a step
+    rows       the rows that were drawn for it
     shortcut   the choice between the two ways
     session    the exchange with the peer
     clipping   the sum of the clipped gradients

@@ -28,6 +28,7 @@ from ..stepper import Division
 from ..sums import Result, add_up
 from ..trees import leaves_of, with_leaves
 from .clipping import ClippedSum, are_alike
+from .rows import Rows
 from .session import ClippedLoss, PrivateSession
 from .shortcut import Shortcut
 from .tape import Recorder, Tape
@@ -160,7 +161,7 @@ class PrivatePieces(SitePieces):
 
     # The two ways.
 
-    def _replay(self, piece: Piece, rows: list[Any]) -> Passes:
+    def _replay(self, piece: Piece, rows: Rows) -> Passes:
         step = self._begin_step(piece)
 
         def take(outcome: Outcome, tape: Tape | None) -> bool:
@@ -180,7 +181,7 @@ class PrivatePieces(SitePieces):
         _seed_secretly()
         yield self._pass(piece, self._shortcut.blank(), take, is_recorded=True)
 
-    def _row_by_row(self, piece: Piece, rows: list[Any]) -> Passes:
+    def _row_by_row(self, piece: Piece, rows: Rows) -> Passes:
         step = self._begin_step(piece)
 
         def add(outcome: Outcome) -> dict[Tensor, Tensor]:
@@ -193,7 +194,7 @@ class PrivatePieces(SitePieces):
         seed = _seed_secretly()
         if not rows:  # the script needs a pass to reach its update
             spare = Request(piece.batch.epoch, range(1), self._order.spare.samples[:1], secret=seed)
-            yield self._pass(piece, self._reader.read(spare, ())[0], lambda *_: True)
+            yield self._pass(piece, Rows(self._reader.read(spare, ()))[0], lambda *_: True)
             return
 
         first = copy.deepcopy(rows[0])
@@ -215,8 +216,8 @@ class PrivatePieces(SitePieces):
             add(outcome)
             return False
 
-        for row in rows[1:]:
-            yield self._pass(piece, row, take_further)
+        for number in range(1, len(rows)):
+            yield self._pass(piece, rows[number], take_further)
 
         # One row at a time keeps the rows apart, unless the script carries something from pass to pass.
         blank = self._shortcut.blank_for(tapes[0], first) if tapes else None
@@ -254,19 +255,18 @@ class PrivatePieces(SitePieces):
 
     # Drawing the rows.
 
-    def _load(self, batch: Batch, division: Division) -> list[Any]:
-        """Returns this peer's rows for an attempt, each as a batch of one. No draw serves twice."""
+    def _load(self, batch: Batch, division: Division) -> Rows:
+        """Returns this peer's rows for an attempt. No draw serves twice."""
         holders = self._session.holders(division)
         if self._drawn_for != (batch.epoch, holders):
             self._drawn_for = batch.epoch, holders
             self._draws.clear()
             self._order.seek(batch.epoch, 0)  # for set_epoch of the data set
         if not holders:
-            return []
+            return Rows([])
 
         request = self._draws.popleft() if self._draws else self._draw(batch.epoch)
-        rows: list[Any] = self._reader.read(request, self._draw_ahead(batch.epoch))
-        return rows
+        return Rows(self._reader.read(request, self._draw_ahead(batch.epoch)))
 
     def _draw(self, epoch: int) -> Request:
         samples = self._session.draw()

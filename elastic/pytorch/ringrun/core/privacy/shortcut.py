@@ -18,6 +18,7 @@ from ..model import Model
 from ..trees import leaves_of, map_leaves
 from .clipping import ClippedSum, are_alike
 from .replay import Replay, is_available
+from .rows import Rows, form_of
 from .tape import Tape
 
 WEIGHTED_MEAN = (
@@ -38,21 +39,19 @@ class Shortcut:
         self._due = 0  # the step of the next trial
         self._gap = 1
 
-    def serves(self, rows: list[Any]) -> bool:
+    def serves(self, rows: Rows) -> bool:
         """Returns whether some rows have the form of those that have passed a trial."""
-        form = None if self._blank is None else _form_of(self._blank)
-        return form is not None and all(_form_of(row) == form for row in rows)
+        return self._blank is not None and rows.have_form(form_of(self._blank))
 
     def blank(self) -> Any:
         """Returns such a row with zeros."""
         return map_leaves(torch.zeros_like, self._blank)
 
-    def add(self, tape: Tape, rows: list[Any], total: ClippedSum) -> list[Tensor] | None:
+    def add(self, tape: Tape, rows: Rows, total: ClippedSum) -> list[Tensor] | None:
         """Is Replay.add. It returns None if the rows must be computed one by one, and total is then of no use."""
         if tape.is_closed and tape.form() == self._form:
-            stacked = [torch.stack(column) for column in zip(*map(leaves_of, rows))]
             try:
-                outputs = Replay(tape, self._trained()).add(stacked, total, self._most_rows)
+                outputs = Replay(tape, self._trained()).add(rows.stacked(), total, self._most_rows)
             except Exception:  # vmap lacks rules for some calls. An error of the script comes again in its own pass
                 pass
             else:
@@ -111,7 +110,3 @@ class Shortcut:
 
     def _trained(self) -> list[Tensor]:
         return [p for p in self._model.trained if p.requires_grad]
-
-
-def _form_of(row: Any) -> list[Any]:
-    return [(each.shape, each.dtype) if torch.is_tensor(each) else None for each in leaves_of(row)]

@@ -33,7 +33,7 @@ class Request:
     Attributes:
         samples: As in Batch.
         trials: For a probe. The answer is then a list, with a batch for each of these ranges of the rows.
-        secret: For private rows, the seed of their augmentation. The answer is then a list, with a batch for each row.
+        secret: For private rows, the seed of their augmentation. The answer then has a batch for each row; see Rows.
     """
 
     epoch: int
@@ -159,9 +159,8 @@ class _Rows:
             self.dataset.set_epoch(request.epoch)
         self.epoch = request.epoch
 
-        if request.secret is not None:  # neither the data set nor collate_fn may see two rows together
-            reseed(request.secret)
-            return [self._collate(self._fetch([index])) for index in request.samples]
+        if request.secret is not None:
+            return self._load_apart(request)
 
         rows = self._load(request)
         if request.trials:
@@ -169,6 +168,15 @@ class _Rows:
         if self._collate is not default_collate:
             reseed(seed_for_part(self._seed), "collate", request.epoch, request.positions.start)
         return self._collate(rows)
+
+    def _load_apart(self, request: Request) -> Any:
+        """Neither the data set nor collate_fn may see two rows together. Plain tensors have no code that could."""
+        if type(self.dataset) is TensorDataset and self._collate is default_collate:
+            indices = torch.tensor(request.samples, dtype=torch.int64, device="cpu")
+            return {"columns": [each[indices].unsqueeze(1) for each in self.dataset.tensors]}
+
+        reseed(request.secret)
+        return [self._collate(self._fetch([index])) for index in request.samples]
 
     def _collate_trial(self, request: Request, rows: Any, taken: range) -> Any:
         """The rows were loaded once for all trials, since a data set may augment them with a generator of its own."""
