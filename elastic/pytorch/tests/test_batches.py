@@ -130,6 +130,14 @@ def test_loop_trains_the_plain_model(tmp_path, loop, peers, fault):
     assert "whole batches" not in outcome.output, outcome.output
 
 
+def test_each_turn_is_probed(tmp_path):
+    loop = GAN.replace("error(real, 1) + error(fake.detach(), 0)", "error(real, 1)")
+    script = Script(tmp_path, HEAD + loop.replace("else error(fake, 1)", "else error(fake - fake.mean(0), 1)") + SAVE)
+    outcome = script.run()
+    assert outcome.status == 1 and "affect each other" in outcome.output, outcome.output
+    assert "the run ends after step 1," in outcome.output, outcome.output
+
+
 def test_gather_with_local_steps(tmp_path):
     outcome = Script(tmp_path, HEAD + GATHER.replace("MICRO", "None") + SAVE).run(options="-local 3")
     assert outcome.status == 0 and "gather= makes the peers wait" in outcome.output, outcome.output

@@ -140,6 +140,8 @@ class Pieces:
 
         pieces = self._cut(batch, division)
         is_last = self._schedule.ends_with(batch, self._session.progress)
+        if batch.index % self._order.turns:
+            self._weigher.follow_last_turn()
         if pieces[0].is_cut and pieces[0].rows and self._weigher.needs_probe(is_last):
             yield from self._probe(pieces[0])
             pieces = self._cut(batch, division)

@@ -59,6 +59,11 @@ class Weigher:
         is_due = steps >= self._prober.verdict.due or self._session.whole_batches.was_repeated(steps - 1)
         return self.wants_probe or is_last_update or is_due
 
+    def follow_last_turn(self) -> None:
+        """Asks for a probe if the last update had one. Each turn has another loss, which may have the same terms."""
+        if self.may_keep_whole and self._probed_at == self._session.progress.steps - 1 >= 0:
+            self.wants_probe = True
+
     def after_probe(self) -> None:
         """Takes the verdict."""
         verdict = self._prober.verdict
