@@ -175,5 +175,5 @@ def _used(feed: Feed) -> int:
 
 def _counts_of(loader: DataLoader) -> set[int]:
     """Returns the numbers that join may have had as the count of a loader's samples."""
-    sized = [loader.dataset, getattr(loader.batch_sampler, "sampler", None)]
+    sized: list[Any] = [loader.dataset, getattr(loader.batch_sampler, "sampler", None)]
     return {len(each) for each in sized if hasattr(each, "__len__")}

@@ -82,7 +82,7 @@ class Owners:
             if self._give(variable, self._plain_homes(variable, roots)):
                 continue
 
-            key = variable.keys[0] if len(variable.keys) == 1 and variable.name not in of_torch else None
+            key: Any = variable.keys[0] if len(variable.keys) == 1 and variable.name not in of_torch else None
             is_unique = self._uses_of_keys[key] == 1 and not self._uses[key]
             if not (is_unique and self._give(variable, self._items_named(key), keys=())):
                 self._waiting.append(variable)
