@@ -7,7 +7,19 @@ from pathlib import Path
 
 import ringrun
 import torch
-from parts import INPUTS, Shadow, Stream, linear, loss_of, normalized, sgd, show, shuffled, site, weighted
+from parts import (
+    INPUTS,
+    Shadow,
+    Stream,
+    linear,
+    loss_of,
+    normalized,
+    sgd,
+    show,
+    shuffled,
+    site,
+    weighted,
+)
 from torch.optim import lr_scheduler, swa_utils
 from torch.utils.data import DataLoader
 
