@@ -62,8 +62,8 @@ SCRIPTS = {
     "kept gradients": {
         "setup": "seen, history = torch.zeros(3), []",
         "update": """
-            optimizer.step()
             history.append((model[0].weight.grad, model[0].bias.grad[2:], model[2].weight.grad.numpy()))
+            replica.step()
             del history[:-3]
             seen += torch.tensor([float(abs(each).sum()) for each in history[0]])
         """,

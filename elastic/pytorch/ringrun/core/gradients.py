@@ -250,7 +250,7 @@ class Gradients:
         """Moves a gradient from autograd to its buffer."""
         target = self._pass
         if target is None:
-            self.has_strays = True
+            self.has_strays |= not self.hooks.is_feeding
             return
         p = self.parameters[i]
         gradient = p.grad

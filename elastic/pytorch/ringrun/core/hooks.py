@@ -26,10 +26,12 @@ class Hooks:
 
     Attributes:
         hooked: The parameters that had hooks of the script when these were last suspended.
+        is_feeding: Whether the backward pass in progress is that of feed. A hook may step an optimizer in it.
     """
 
     def __init__(self, model: Model) -> None:
         self.hooked: set[int] = set()
+        self.is_feeding = False
 
         self._parameters = model.trained + model.frozen
         self._own: set[int] = set()  # the keys of this package's hooks
@@ -76,7 +78,12 @@ class Hooks:
         with torch.enable_grad():
             # Autograd begins with the node that was created last.
             roots = [_Source.apply(self._parameters[i], [gradients[i]]) for i in reversed(gradients)]
-        torch.autograd.backward(roots)
+
+        self.is_feeding = True
+        try:
+            torch.autograd.backward(roots)
+        finally:
+            self.is_feeding = False
 
     def _find(self) -> Iterator[tuple[int, Table, int]]:
         """Yields the parameter, the table and the key of each hook of the script."""

@@ -55,4 +55,4 @@ for inputs, targets in replica.batches(loader, steps=UPDATES, micro_batch_size=B
             with torch.no_grad():
                 best = min(best, model(*windows_at(range(0, 400, 40))).item())
 
-replica.save(lambda: torch.save({**model.state_dict(), "best": best}, "result.pt"))
+replica.save(lambda: torch.save({**dict(model.named_parameters()), "best": best}, "result.pt"))
