@@ -34,7 +34,9 @@ from .tape import Recorder, Tape
 
 Passes = Iterator[tuple[Piece, Any]]
 
-NO_BATCH_NORM = "epsilon= does not work with batch norm, which mixes the rows: use GroupNorm or LayerNorm, or call its eval()"
+NO_BATCH_NORM = (
+    "epsilon= does not work with batch norm, which mixes the rows: use GroupNorm or LayerNorm, or call its eval()"
+)
 CARRIED_OVER = (
     "with epsilon= the gradient of a row must depend on that row alone, but the same row has given another one after the "
     "other rows: keep nothing from one pass of the loop for the next, and draw from the global random generators"
@@ -123,6 +125,8 @@ class PrivatePieces(SitePieces):
         sums = step.sums or Result.of(outcome.sums).zeros()
         loss = ClippedLoss(outcome.plain, mean, step.rows, 1.0, sums=sums, totals=step.clipped.totals)
 
+        # A variable that only the first pass sets would reach all rows, and the repetition of that pass would not show it.
+        self._variables.check_early()
         self._variables.replace_those_of_batch(lambda name, value: _hide(name, value, outcome.plain))
         if not self._session.backward(step.piece, loss):
             return False

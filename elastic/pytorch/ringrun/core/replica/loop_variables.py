@@ -55,10 +55,12 @@ class LoopVariables:
 
     Attributes:
         compare: Is called with the first values of the variables that a state has set, and may refuse them.
+        complete: Is called with the variables when the loop begins. What it sets counts as a change by training.
     """
 
     def __init__(self, session: Session, data: list[Any]) -> None:
         self.compare: Callable[[list[Versions]], None] = lambda _: None
+        self.complete: Callable[[Roots], None] = lambda _: None
         self._session = session
         self._data = data
         self._roots: Roots = {}
@@ -118,6 +120,11 @@ class LoopVariables:
         self._carried.of_batches = self._carried.of_batches & assigned if self._carried.has_own_batch else set(assigned)
         self._carried.has_own_batch = True
 
+    def check_early(self) -> None:
+        """Makes the check that follows a watched update before it too."""
+        if self._carried is not None and self._is_watched():
+            self._check(self._carried)
+
     def replace_those_of_batch(self, replacement: Callable[[str, Any], Any]) -> None:
         """Gives each variable that every micro-batch assigns the result of a function of its name and its value."""
         for root, name in self._carried.of_batches if self._carried else ():
@@ -127,7 +134,7 @@ class LoopVariables:
 
     def _begin(self) -> Carried:
         declared = self._session.declared
-        self._roots = _find_variables()
+        self._roots = find_variables()
         modules = Root({str(i): each for i, each in enumerate(_outermost(declared))})
         carried = Carried(
             {**self._roots, "<declared>": modules},
@@ -142,6 +149,7 @@ class LoopVariables:
         self._carried = carried
         if self._pending:
             self.load(self._pending)
+        self.complete(self._roots)
         self.compare(carried.starts)
         self._session.is_torn = False
 
@@ -169,7 +177,7 @@ class LoopVariables:
         return self._updates <= WATCHED_STEPS or steps & (steps - 1) == 0 or steps % CHECK_EVERY == 0
 
 
-def _find_variables() -> Roots:
+def find_variables() -> Roots:
     """Returns the variables of the script's running functions, and of the modules that they use."""
     roots: Roots = {}
     namespaces: dict[int, dict[str, Any]] = {}

@@ -14,7 +14,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any, Callable
 
-from torch.utils.data import BatchSampler, DataLoader
+from torch.utils.data import BatchSampler, DataLoader, IterableDataset
 
 from .. import fingerprints
 from ..answers import SetNews
@@ -100,6 +100,9 @@ class SetOrder(SeededOrder):
 
     def batches(self) -> int:
         return 0 if self.is_stream else -(-self._length(self._present_epoch) // self.batch_size)
+
+    def has_batch(self, epoch: int, index: int) -> bool:
+        return index * self.batch_size < self._length(epoch)
 
     def begin_epoch(self, session: Session) -> None:
         self._present_epoch = session.progress.epoch
