@@ -32,7 +32,7 @@ func awaitFounder() error {
 		return fmt.Errorf("the address of worker 0, which starts the group: %w", err)
 	}
 	if len(text) == 0 {
-		return errors.New("worker 0 has ended without calling ringrun.join or replica.batches, so there is no run: call it on all workers")
+		return errors.New("worker 0 has ended without calling replica.batches, so there is no run: call it on all workers")
 	}
 
 	for variable := range strings.SplitSeq(string(text), "\x00") {

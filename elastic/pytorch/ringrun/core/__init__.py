@@ -3,9 +3,10 @@
 The core reads no source of a script, and replaces no function of torch for good, except for the writers of files in
 writers.py.
 
-Four folders list their own files:
+These folders list their own files:
 
     replica                       Replica, and its sessions
+    sites, privacy                what set= and epsilon= add to it
     division                      whether a batch may be computed in parts, and their weights
     state                         the state that a script declares
     joined                        resuming from a checkpoint of ringrun.join
@@ -55,6 +56,7 @@ The peer, and basics:
     model, serial, optimizers     tensors in shared memory and as bytes, and the state of optimizers
     catalog                       where a checkpoint has each tensor of the state_dict
     aliases, layouts              what else refers to the memory of a tensor, and its strides and ties
+    trees                         the values in nested containers
     views                         the slots and closures of objects, for the search of a script's variables
     imports, modes                waiting for the import of a package, and intercepting the operations of torch
     compatibility, errors         the tested versions and the private names that torch must have, and messages

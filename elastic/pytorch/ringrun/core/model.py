@@ -49,11 +49,11 @@ class Model:
     the peer needs them, and back. So are weights of which the script has views, since these could not move along.
 
     Attributes:
-        trained: The parameters that required a gradient at join.
+        trained: The parameters that required a gradient at the start.
         frozen: The other parameters.
         vectors: The buffers that are numbers or vectors. The peers average them in every step.
         matrices: The buffers of other shapes, which usually are constant.
-        empty: The buffers that had no elements at join.
+        empty: The buffers that had no elements at the start.
         averages_buffers: Whether the peers take the means of all vectors, and not only of the statistics of batch norm.
         withheld: The constants that stay in this process. The state has a blank for them.
         aliased: The ids of the tensors that stay in their memory because something else refers to it.

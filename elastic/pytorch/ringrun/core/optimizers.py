@@ -91,27 +91,3 @@ def load_in_place(optimizer: Optimizer, state_dict: dict[str, Any]) -> None:
         optimizer.load_state_dict(state_dict)
     for each in (optimizer, *sharers):
         each.param_groups = groups
-
-
-def export_state(optimizer: Optimizer) -> dict[Any, Any]:
-    """Returns what an optimizer keeps for each parameter, by the number of the parameter."""
-    numbers = {id(p): i for i, p in enumerate(parameters_of(optimizer))}
-    return {numbers.get(id(key), key): state for key, state in optimizer.state.items()}
-
-
-def import_state(optimizer: Optimizer, states: dict[Any, Any]) -> None:
-    """Is the reverse of export_state."""
-    parameters = list(parameters_of(optimizer))
-    _reuse_devices(optimizer, states)
-    optimizer.state.clear()
-    for key, state in states.items():
-        if not isinstance(key, int):
-            optimizer.state[key] = state
-            continue
-
-        p = parameters[key]
-        on_device = optimizer.defaults.get("fused") or optimizer.defaults.get("capturable")
-        for name, value in state.items():
-            if isinstance(value, torch.Tensor) and (value.dim() or on_device):
-                state[name] = value.to(p.device)
-        optimizer.state[p] = state

@@ -1,8 +1,10 @@
-"""Replica, and the sessions that -elastic drives too. The rest of the core and ringrun.join import none of it.
+"""Replica, and the sessions that -elastic drives too.
 
 The files:
 
     replica, scaling          what a script calls, and its GradScaler
+    loaders                   several loaders as one
+    batch_rows                what the script gathers for the rows of a batch
     pieces, reader            its micro-batches, and loading their rows
     weighing, probing         the weight of a micro-batch, and the test whether its loss adds up
     whole_batches             agreeing that it does not

@@ -2,10 +2,7 @@
 
 A state mixes settings with progress, and loading replaces both. The loaded state cannot show what the script has changed,
 since training may change any value too. So the state also has the values with which the run began. A schedule that begins
-with another length is followed, and a note names each other option that the checkpoint replaces.
-
-That is all for ringrun.join, which compares only the options of optimizers and schedulers. Replica and -elastic use the
-subclass in changed_settings.py.
+with another length is followed. The subclass in changed_settings.py deals with all other settings.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ from typing import Any, Callable, TypedDict
 from torch.optim import Optimizer
 
 from ..errors import note
-from .options import Options, are_alike, options_of
+from .options import Options, options_of
 from .schedules import SCHEDULED, SCHEDULERS, Course, Plan, Plans, lengths_in, steps_of
 
 MOST_NAMED = 20  # in the note
@@ -52,12 +49,10 @@ class FirstValues:
 
     Attributes:
         stored: The run's Record as JSON. It is empty if the checkpoint is from a release before 0.6.0.
-        follows_unrecorded: Whether such a checkpoint gets the script's lengths, as in those releases with ringrun.join.
     """
 
-    def __init__(self, follows_unrecorded: bool = False) -> None:
+    def __init__(self) -> None:
         self.stored = ""
-        self.follows_unrecorded = follows_unrecorded
         self.plans = Plans()
         self._objects: Callable[[], dict[str, Any]] = dict
         self._own = Record(command=0, place=[], parts={})
@@ -82,21 +77,10 @@ class FirstValues:
         self.stored = json.dumps(self._own)
 
     def resume(self, is_reporter: bool) -> None:
-        """Is called when the state of a checkpoint is in place. It follows new schedules, and names what is replaced."""
-        first: Record = json.loads(self.stored or "{}")
-        followed = self.plans.follow(lambda course: self._has_changed(course, first))
-        notes = [text for _, text in followed]
-
-        objects = self._objects()
-        if first:
-            for plan, _ in followed:
-                self._adopt(plan, objects, first)
-            notes += _note_on(self._replaced(objects, first), "that this script has changed since the run began")
-        else:
-            notes += _note_on(self._other_lengths(objects), "that this script or training has changed")
-
-        # The next start is compared with this one, where nothing older is known.
-        self.stored = json.dumps({**self._own, **first, "command": self._own["command"]})
+        """Is called when a checkpoint without a Record is in place. It follows new schedules, and names what is replaced."""
+        notes = [text for _, text in self.plans.follow(lambda course: self._has_changed(course, Record()))]
+        notes += _note_on(self._other_lengths(self._objects()))
+        self.stored = json.dumps(self._own)  # the next start is compared with this one
 
         for text in notes if is_reporter else ():
             note(text)
@@ -116,7 +100,7 @@ class FirstValues:
         has_other_command = first.get("command", self._own["command"]) != self._own["command"]
         has_sign = has_other_command or course.has_run_out()
         if own != loaded:
-            return has_sign or (self.follows_unrecorded and "command" not in first)
+            return has_sign
         return has_sign and course.has_other_function(recorded or {})
 
     def _adopt(self, plan: Plan, objects: dict[str, Any], first: Record) -> None:
@@ -126,25 +110,6 @@ class FirstValues:
                 first["parts"][name] = own
             elif objects.get(name) is plan.optimizer:
                 first["parts"].get(name, {}).update((path, own[path]) for path in own if path.endswith(SCHEDULED))
-
-    def _replaced(self, objects: dict[str, Any], first: Record) -> list[str]:
-        """Describes the options that the script has changed, and has lost in the load."""
-        has_same_place = self._own["place"] == first["place"]
-
-        texts = []
-        for name, options in self._own["parts"].items():
-            loaded = options_of(objects.get(name, {}))
-            for path, own in options.items():
-                old = first["parts"].get(name, {}).get(path, own)
-                now = loaded.get(path, own)
-                is_comparable = not path.endswith(RATES) and not isinstance(old, dict)  # 0.6.0 has summaries of tensors
-                if not is_comparable or are_alike(own, old) or are_alike(own, now):
-                    continue
-
-                # A script that has resumed by itself begins with other progress, and has loaded its objects too.
-                if has_same_place or (isinstance(objects[name], Optimizer) and are_alike(old, now)):
-                    texts.append(_describe(name + path, now, own))
-        return texts
 
     def _other_lengths(self, objects: dict[str, Any]) -> list[str]:
         """Describes the lengths of schedules that a checkpoint without a Record has replaced."""
@@ -167,13 +132,14 @@ def _describe(name: str, loaded: Any, own: Any) -> str:
     return f"{name} = {shown[0]} (the script has {shown[1]})"
 
 
-def _note_on(replaced: list[str], which: str) -> list[str]:
+def _note_on(replaced: list[str]) -> list[str]:
     """Returns one note, or none if nothing is replaced."""
     if not replaced:
         return []
     if len(replaced) > MOST_NAMED:
         replaced = [*replaced[:MOST_NAMED], f"{len(replaced) - MOST_NAMED} more"]
     return [
-        f"the checkpoint replaces settings {which}. Training continues with {', '.join(replaced)}. "
+        "the checkpoint replaces settings that this script or training has changed. "
+        f"Training continues with {', '.join(replaced)}. "
         "To train with the script's values, set them during training, or start a new run"
     ]

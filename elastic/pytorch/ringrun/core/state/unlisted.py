@@ -96,7 +96,7 @@ class Unlisted:
         return {label: tensor for label, (_, _, tensor) in self._changed().items()}
 
     def are_updated(self) -> dict[str, bool]:
-        """Returns for the name of each buffer whether it has other values than at first, and no forward pass has written it."""
+        """Returns for each buffer whether it has other values than at first, and no forward pass has written it."""
         found = {}
         for owner in self._active():
             for key, tensor in owner.buffers().items():
