@@ -28,16 +28,19 @@ type Legacy struct {
 	// Steps is the number of its steps, in which each local step counts.
 	Steps uint64 `json:"steps"`
 
-	// Count, Batch and Seed are those of its Samples.
-	Count int    `json:"count"`
-	Batch int    `json:"batch"`
-	Seed  uint64 `json:"seed"`
+	// Count is the number of its samples.
+	Count int `json:"count"`
+	// Batch is the size of its global batch.
+	Batch int `json:"batch"`
+	// Seed is the seed of its order of samples.
+	Seed uint64 `json:"seed"`
 
-	// Epoch is the epoch that it was in, Cursor the first position that no step had reached, and Left the earlier
-	// positions that no step had consumed.
-	Epoch  int   `json:"epoch"`
-	Cursor int   `json:"cursor"`
-	Left   []int `json:"left,omitempty"`
+	// Epoch is the epoch that it was in.
+	Epoch int `json:"epoch"`
+	// Cursor is the first position that no step had reached.
+	Cursor int `json:"cursor"`
+	// Left has the earlier positions that no step had consumed.
+	Left []int `json:"left,omitempty"`
 }
 
 // inherits reports whether the State is the Heir of a checkpoint. It reads only the beginning.

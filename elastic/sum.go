@@ -77,11 +77,6 @@ func SumNamed(ctx context.Context, g *Group, name string, s Samples, compute fun
 	return total, ok, err
 }
 
-// sumOwn computes all batches on this peer.
-func sumOwn(s Samples, compute func(from, to int) (Summand, error)) (Summand, error) {
-	return (&setSum{samples: s, compute: compute}).part(0, 1)
-}
-
 // sumOverRing is SumNamed without a privacy budget.
 func sumOverRing(ctx context.Context, g *Group, name string, s Samples, compute func(from, to int) (Summand, error)) (total Summand, ok bool, err error) {
 	switch {

@@ -37,6 +37,11 @@ type setOffer struct {
 	IsOpen       bool // its peer has SecureOff
 }
 
+// sumOwn computes all batches on this peer.
+func sumOwn(s Samples, compute func(from, to int) (Summand, error)) (Summand, error) {
+	return (&setSum{samples: s, compute: compute}).part(0, 1)
+}
+
 // maxSummand bounds the numbers that a peer without samples allocates on the word of another.
 const maxSummand = 1 << 27
 
