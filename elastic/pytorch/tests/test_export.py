@@ -124,7 +124,7 @@ def test_local_steps(script):
 
 
 def test_constants_of_a_site_are_left_out(script):
-    script = script(MODEL + ONLY_AT_THE_END.replace("epochs=2", 'epochs=2, set="north"'))
+    script = script(MODEL + ONLY_AT_THE_END.replace("epochs=2", 'epochs=2, set="north", per_site=["ids", "flag"]'))
     want = train(script, "-secure off")
     got, _, messages = export(script, "saved")
 
@@ -141,7 +141,7 @@ class Other(nn.Linear):
         return {"version": 2}
 optimizer.add_param_group({"params": [nn.Parameter(torch.ones(1))]})
 """
-    script = script(MODEL + other + ONLY_AT_THE_END.replace("join(model,", "join([Other(1, 1), model],"))
+    script = script(MODEL + other + ONLY_AT_THE_END.replace("Replica(model,", "Replica(nn.ModuleList([Other(1, 1), model]),"))
     want = train(script)
     assert_equal(export(script, "-prefix", "1.", "saved")[0], want)
 

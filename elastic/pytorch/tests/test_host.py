@@ -86,7 +86,7 @@ def test_killed_in_a_block(usual, peers):
 
     outcome = train.run(peers=peers, options=f"{ALWAYS} -restart never")
     assert_same(outcome, want)
-    assert "struck" in outcome.output and shared_updates(outcome) == (STEPS if peers == 3 else 11), outcome.output
+    assert "struck" in outcome.output and shared_updates(outcome) == (STEPS if peers == 3 else 10), outcome.output
 
 
 @long
@@ -97,7 +97,7 @@ def test_stopped_in_a_block(usual):
 
     process = train.start(options=ALWAYS)
     victim = next(int(line.split()[-1]) for line in process.stdout if "struck" in line)
-    wait_for(process, "updated 11")
+    wait_for(process, "updated 10")
     os.kill(victim, signal.SIGCONT)
     assert_same(train.finish(process), want)
 
@@ -273,7 +273,7 @@ HABITS = [
     ({"last": "model[2].weight.data = model[2].weight.data * 0.9"}, "2.weight"),
     ({"last": "optimizer.state[model[2].weight]['exp_avg'].zero_()"}, "optimizer's state"),
     ({"optimizer": "optimizer = torch.optim.Adagrad(model.parameters())"}, "Adagrad"),
-    ({"update": "for p in model.parameters(): p.data.sub_(0.1 * p.grad)\nmodel.zero_grad()"}, "updates the weights itself"),
+    ({"update": "for p in model.parameters(): p.data.sub_(0.1 * p.grad)\nmodel.zero_grad()"}, "skips it"),
 ]
 
 
