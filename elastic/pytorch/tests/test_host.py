@@ -64,8 +64,6 @@ def test_bits_of_torch(usual, dtype):
         "update": """
             replica.step()
             schedule.step()
-            if replica.ends_epoch:
-                model.load_state_dict({name: each.clone() for name, each in model.state_dict().items()})
         """,
         "replica": "replica = ringrun.Replica(model, optimizer, schedule=schedule)",
     }
