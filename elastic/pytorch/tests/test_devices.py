@@ -165,7 +165,7 @@ def test_overflows_leave_no_trace(on_device, options):
     wide = "model = nn.Sequential(nn.Linear(6, 300), nn.Tanh(), nn.Linear(300, 300), nn.Linear(300, 3)).to(device)"
     score = "extra['right'] = (model(X.to(device)).argmax(1).cpu() == Y).sum()\nextra['scale'] = scaler.get_scale()"
     changes = {"model": wide, "optimizer": "optimizer = torch.optim.SGD(model.parameters(), 0.1)", "after": score}
-    train = on_device(**{**SCALED, **changes, "before": SCALER.replace("256", "2**24")})
+    train = on_device(**{**SCALED, **changes, "last": "", "before": SCALER.replace("256", "2**24")})
     outcome = train.run(options=f"-transport tcp {options}")
     assert outcome.status == 0 and outcome.result["right"] > 80 and outcome.result["scale"] >= 2**20, outcome.output
 
