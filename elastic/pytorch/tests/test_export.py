@@ -141,7 +141,9 @@ class Other(nn.Linear):
         return {"version": 2}
 optimizer.add_param_group({"params": [nn.Parameter(torch.ones(1))]})
 """
-    script = script(MODEL + other + ONLY_AT_THE_END.replace("Replica(model,", "Replica(nn.ModuleList([Other(1, 1), model]),"))
+    script = script(
+        MODEL + other + ONLY_AT_THE_END.replace("Replica(model,", "Replica(nn.ModuleList([Other(1, 1), model]),")
+    )
     want = train(script)
     assert_equal(export(script, "-prefix", "1.", "saved")[0], want)
 

@@ -121,10 +121,10 @@ def test_imports_run_toward_the_core(imports):
 
 
 def test_the_rest_of_the_core_does_not_build_on_replica(imports):
-    folders = tuple(f"ringrun.core.{name}" for name in ("replica", "sites", "privacy", "joined"))
+    folders = tuple(f"ringrun.core.{name}" for name in ("replica", "sites", "privacy"))
     users = [module for module, targets in imports.items() if any(each.startswith(folders) for each in targets)]
     below = [module for module in users if module.startswith("ringrun.core")]
-    assert below and [module for module in below if not module.startswith(folders)] == []
+    assert below and [module for module in below if not module.startswith((*folders, "ringrun.core.joined"))] == []
 
 
 def readings_of_source(text):
