@@ -375,7 +375,9 @@ class PeerSession(Session):
 
     def _has_true_size(self, reduction: Reduction, batch: Batch) -> bool:
         """Returns whether the gradients had about their true size in a lossy codec. Otherwise the next attempt has that."""
-        if not self._options.get("lossy") or 1 / MOST_WEIGHT <= reduction.factor <= MOST_CORRECTION:
+        # reduction.factor would have the scale of a GradScaler in it.
+        factor = batch.size * self.progress.unit / reduction.amount if reduction.amount else 1.0
+        if not self._options.get("lossy") or 1 / MOST_WEIGHT <= factor <= MOST_CORRECTION:
             return True
         self.progress.unit = reduction.amount / batch.size
         return False

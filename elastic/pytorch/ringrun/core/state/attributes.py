@@ -211,6 +211,8 @@ class Snapshot:
 
         if is_object:
             self._enter_object(place)
+        if isinstance(value, dict) and type(value).items not in (dict.items, collections.OrderedDict.items):
+            return  # it computes its values, as the tables of transformers do by importing a model
         if isinstance(value, CONTAINERS):
             self._add_container(place, most_elements)
         elif serial.is_numpy(value) and value.size <= self.most_elements:
