@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sync"
 
 	"github.com/ringrun/ringrun/allreduce"
 	"github.com/ringrun/ringrun/elastic/internal/privacy"
@@ -144,16 +145,23 @@ func (c *Clipper) addNoise(share, expected float64) error {
 	if s.Local.Count == 0 || s.Next.Dropped || c.m.spentStep == s.Steps+1 {
 		return nil
 	}
-	if err := c.charge(); err != nil {
-		return err
-	}
 
-	for i, x := range c.sum {
-		c.noisy[i] = int32(int64(math.RoundToEven(x / grid)))
+	// The noise is drawn while the record of the step goes to the disk.
+	var drawing sync.WaitGroup
+	drawing.Go(func() {
+		for i, x := range c.sum {
+			c.noisy[i] = int32(int64(math.RoundToEven(x / grid)))
+		}
+		sensitivity := roundingSlack*clip/grid + math.Sqrt(float64(len(c.sum))) // a sample can change each rounding by 1
+		privacy.AddNoise(c.noisy, c.noise*sensitivity*math.Sqrt(share))
+	})
+	err := c.charge()
+	drawing.Wait()
+
+	if err != nil {
+		clear(c.noisy)
 	}
-	sensitivity := roundingSlack*clip/grid + math.Sqrt(float64(len(c.sum))) // a sample can change each rounding by 1
-	privacy.AddNoise(c.noisy, c.noise*sensitivity*math.Sqrt(share))
-	return nil
+	return err
 }
 
 // Store writes the noisy mean, times a factor, to a gradient.
