@@ -142,6 +142,12 @@ def test_refused_with_epsilon(tmp_path, changes, remedy):
     assert "update" in changes or not any(path.read_text() for path in (script.work / "budgets").glob("north-*"))
 
 
+@pytest.mark.skipif(not hasattr(torch, "GradScaler"), reason="needs torch 2.3")
+def test_a_scaler_is_refused(tmp_path):
+    script = Script(tmp_path, text(before="state['scaler'] = torch.GradScaler('cpu')", at_batches=CULPRIT))
+    assert_refused(script, script.run(peers=1, options="-budgets budgets"), "bfloat16")
+
+
 def test_epsilon_needs_a_peer(tmp_path):
     script = Script(tmp_path, text(at_batches=CULPRIT))
     assert_refused(script, script.run(peers=0), "ringrun -n 1")

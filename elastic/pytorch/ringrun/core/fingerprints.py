@@ -51,7 +51,6 @@ class Fingerprint:
 
     fields: dict[str, list[list[float]]]
     line: str
-    turns: str = ""
 
 
 def of_keys(loader: DataLoader, keys: list[Any]) -> tuple[Fingerprint, list[str]]:

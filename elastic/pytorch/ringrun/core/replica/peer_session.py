@@ -512,7 +512,7 @@ class PeerSession(Session):
         progress = self.progress
         if self._peers > 1 and self._order and self._order.is_due(progress.epoch, progress.index, progress.steps):
             rows = self.jobs.exchange(meeting("rows"), self._order.further_rows(progress.epoch)) or []
-            unlike.dismiss(self._link, [fingerprints.Fingerprint(each, "", "") for each in rows], fingerprints.difference)
+            unlike.dismiss(self._link, [fingerprints.Fingerprint(each, "") for each in rows], fingerprints.difference)
 
     def _exchange(self, topic: str, value: Any) -> list[Any] | None:
         return self.jobs.exchange(topic, value)
