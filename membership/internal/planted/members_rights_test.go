@@ -37,7 +37,7 @@ var rightsFaults = slices.Concat(
 			`seen[host] || membership.GuestOf(p.ID) != ""`, `seen[host]`},
 	}),
 
-	removalsIn("rights", "elastic/secure.go", []removal{
+	removalsIn("rights", "elastic/maskkeys.go", []removal{
 		{"keys of the secure sum need no signature", "TestKeyOfTheSecureSumIsSigned",
 			`!node.SignedBy(`, `false && !node.SignedBy(`},
 	}),
