@@ -153,8 +153,10 @@ func TestForgottenCounterIsRefused(t *testing.T) {
 				dir, atCrash := t.TempDir(), t.TempDir()
 				first := newRingRun(t, program).also(func(c *elastic.Config) { c.Checkpoint.Dir, c.Checkpoint.Every = dir, 3 })
 				first.onBody = func(_ int, r *Ring, _ func()) {
+					// Each step waits until the files are written. A slow disk would otherwise put off a checkpoint
+					// until the step of the crash, which comes before its note.
+					time.Sleep(time.Second)
 					if r.group.Steps() == 8 {
-						time.Sleep(time.Second) // until the files are written
 						must(os.CopyFS(atCrash, os.DirFS(dir)))
 					}
 				}
