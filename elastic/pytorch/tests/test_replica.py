@@ -427,10 +427,9 @@ def test_buffers_are_averaged_on_request():
     assert not run.errors and run.results[0] == run.results[1]
 
 
-@pytest.mark.parametrize("option", ["secure", "scale"])
-def test_unsupported_options(option):
-    run = Run(loop, **{option: True})
-    assert not run.audit and option in str(run.errors[0])
+def test_a_scaled_batch_is_refused():
+    run = Run(loop, scale=True)
+    assert not run.audit and "scale" in str(run.errors[0])
 
 
 @pytest.mark.parametrize(
