@@ -1,19 +1,18 @@
 """Tests the promise of private training itself: one sample moves the sum of clipped gradients by at most the bound.
 
 Each seed generates a model and a loss. The samples move through all dimensions, which often have equal sizes, and operations
-take dimensions at random. The generator knows where the samples are, so it also knows which trainings must be accepted.
+take dimensions at random. Many of these trainings would mix the samples of a batch.
 """
 
-import collections
 import math
 import random
-import runpy
 
 import pytest
 import torch
-from private_steps import Net, assert_clips_each_sample, clipped_sum
+from test_private_gradients import Loop, flat
+from torch import nn
 
-from ringrun.core.errors import Error
+from ringrun.core.privacy import replay
 
 BOUND = 0.01
 
@@ -57,35 +56,31 @@ LAYERS = {
     "h / float(h.detach().abs().max())": (),
 }
 
-# The values say whether the loss is a plain mean.
-LOSSES = {
-    "F.cross_entropy(scores, y)": True,
-    "F.cross_entropy(scores, y, weights, reduction='sum') / len(y)": True,
-    "(each * weights[y]).mean()": True,
-    "0.5 * each.mean() + h.square().mean()": True,
-    "F.cross_entropy(scores, y, weights)": False,
-    "each.mean() / weights[y].mean()": False,
-    "each.mean() / weights[y].mean().item()": False,
-    "(each * weights[y]).sum() / weights[y].sum()": False,
-    "0.6 * each.mean() + 0.4 * F.cross_entropy(scores, y.roll(1))": False,
-    "each.mean() * len(y)": False,
-    "each.mean().exp()": False,
-    "each.max()": False,
-}
+LOSSES = [
+    "F.cross_entropy(scores, y)",
+    "F.cross_entropy(scores, y, weights, reduction='sum') / len(y)",
+    "(each * weights[y]).mean()",
+    "0.5 * each.mean() + h.square().mean()",
+    "each.mean() / weights[y].mean()",
+    "each.mean() / weights[y].mean().item()",
+    "(each * weights[y]).sum() / weights[y].sum()",
+    "0.6 * each.mean() + 0.4 * F.cross_entropy(scores, y.roll(1))",
+    "each.mean() * len(y)",
+    "each.mean().exp()",
+    "each.max()",
+]
 
 
 def generate(rng):
-    """Returns the source of a function loss_of, and whether it keeps the samples apart."""
+    """Returns the source of a function loss_of."""
     lines = ["h = x * model.w0"]
     dim = 0
-    keeps_apart = True
     for i in range(1, rng.randint(2, 6)):
         order = rng.sample(range(3), 3)
         lines.append(f"h = h.permute({order}){rng.choice(['', '.contiguous()'])}")
         dim = order.index(dim)
 
-        is_safe = rng.random() < 0.85
-        keeps_apart &= is_safe
+        is_safe = rng.random() < 0.6
         if rng.random() < 0.4:
             other = rng.choice([d for d in range(3) if (d != dim) == is_safe])
             lines.append("h = " + rng.choice(ALONG).format(d=other - rng.choice([0, 3])))
@@ -94,50 +89,41 @@ def generate(rng):
             fitting = [text for text, dims in LAYERS.items() if (dim in dims) == is_safe and (is_safe or "{w}" not in text)]
             lines.append("h = " + rng.choice(fitting).format(w=f"model.w{rng.randint(0, i)}"))
 
-    is_plain = rng.random() < 0.8
     lines += [
         f"scores = h.movedim({dim}, 0).sin().mean(1) @ model.w5",
         "weights = 10.0 ** torch.arange(scores.shape[1]).double()",
         "each = F.cross_entropy(scores, y, reduction='none')",
-        "return " + rng.choice([text for text in LOSSES if LOSSES[text] == is_plain]),
+        "return " + rng.choice(LOSSES),
     ]
     head = "import torch\nimport torch.nn.functional as F\ndef loss_of(model, x, y):"
-    return "\n    ".join([head, *lines]), keeps_apart and is_plain
+    return "\n    ".join([head, *lines])
 
 
-def check(seed, folder):
-    """Checks the training of a seed, and returns whether it was accepted."""
+def check(seed):
+    """Checks the training of a seed, row by row and then with a blank row. It returns whether that was replayed."""
     rng = random.Random(seed)
-    source, keeps_apart = generate(rng)
-    path = folder / f"seed{seed}.py"
-    path.write_text(source)
-    loss_of = runpy.run_path(str(path))["loss_of"]
+    source = generate(rng)
+    scope = {}
+    exec(source, scope)
 
     torch.manual_seed(seed)
     size = rng.randint(3, 5)
-    count = rng.choice([size, size, size + 1, size * size])
-    model = Net(None, **{f"w{i}": torch.randn(size, size) for i in range(6)}).double()
-    samples = [(torch.randn(size, size).double(), torch.tensor(rng.randrange(size))) for _ in range(count)]
-    odd = rng.randrange(count)
-    samples[odd][0].mul_(rng.choice([1, 100, 100, math.nan]))
+    model = nn.ParameterDict({f"w{i}": nn.Parameter(torch.randn(size, size).double()) for i in range(6)})
+    rows = [(torch.randn(1, size, size).double(), torch.tensor([rng.randrange(size)])) for _ in range(size + seed % 2)]
+    odd = rng.randrange(len(rows))
+    rows[odd][0].mul_(rng.choice([1, 100, 100, math.nan]))
 
-    sums = []
-    for batch in (samples, samples[:odd] + samples[odd + 1 :]):
-        try:
-            sums.append(clipped_sum(model, loss_of, batch, BOUND))
-        except Error as error:
-            assert not keeps_apart, f"{path} is refused needlessly: {error}"
-    if not sums:
-        return False
-
-    assert len(sums) == 2, f"{path} is refused for only one of the batches"
-    assert (sums[0] - sums[1]).norm() <= BOUND * (1 + 1e-6), f"{path} breaks the bound"
-    assert_clips_each_sample(model, loss_of, samples)
-    return True
+    loops = Loop(model, BOUND), Loop(model, BOUND)
+    for _ in range(2):
+        sums = []
+        for loop, batch in zip(loops, (rows, rows[:odd] + rows[odd + 1 :])):
+            loss, passes = loop.step(batch, lambda x, y: scope["loss_of"](model, x, y))
+            sums.append(flat(loss.totals.get(p, torch.zeros_like(p)) for p in model.parameters()))
+        assert torch.dist(*sums) <= BOUND * (1 + 1e-6), f"seed {seed} breaks the bound:\n{source}"
+    return passes == 1 and bool(sums[1].any())
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(1100, marks=pytest.mark.long)])
-def test_one_sample_moves_the_sum_by_at_most_the_bound(tmp_path, count):
-    outcomes = collections.Counter(check(seed, tmp_path) for seed in range(count))
-    print(f"{outcomes[True]} accepted, {outcomes[False]} refused")
-    assert min(outcomes[True], outcomes[False]) > count / 4
+def test_one_sample_moves_the_sum_by_at_most_the_bound(count):
+    replayed = sum(map(check, range(count)))
+    assert replayed > count / 2 or not replay.is_available()

@@ -78,7 +78,7 @@ def tied():
 
 
 def gpt2():
-    transformers = pytest.importorskip("transformers")
+    transformers = pytest.importorskip("transformers", reason="needs transformers")
     config = transformers.GPT2Config(vocab_size=9, n_embd=64, n_layer=1, n_head=2, bos_token_id=0, eos_token_id=0)
     return Call(lambda x, model: model(x[:, 0], use_cache=False).logits[:, -1], transformers.GPT2LMHeadModel(config).eval())
 
