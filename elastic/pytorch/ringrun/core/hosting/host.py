@@ -12,7 +12,14 @@ docs/reference/memory.md lists the usual causes for a model of its own. These ar
   subclass, or has a hook or a wrapper on its step.
 - Trainer's optimizer has further parameters than its model, such as a classifier in the loss.
 - The script has a view of the optimizer's state.
+- The script changes the weights or the optimizer's state itself, as by clamping or Lookahead, or the averaged gradients, as
+  with a GradScaler or a parameter's hook.
+- The script has a view of the weights when it joins, such as a state_dict() or the result of a forward pass.
 - The system has no /proc/self/pagemap, as in some sandboxes, or limits the address space.
+
+A forked child keeps the weights of the time of the fork, so it can save them in the background. But the workers of a
+DataLoader see later updates. So does any child, with a note, if a copy for each worker would take over a quarter of the
+host's memory.
 
 A trainable parameter that has a view when the script joins also takes its memory twice. Later views of weights cost nothing,
 except in a model with 16-bit trainable weights, where they can end the sharing.

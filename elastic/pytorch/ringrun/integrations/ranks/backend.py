@@ -6,9 +6,18 @@ torch.ops.c10d, and the calls that a hook, the profiler or a dispatch mode is to
 
 tests/test_gloo.py compares all of this with gloo.
 
-docs/pytorch/torchrun.md lists the differences from gloo that most scripts meet. These are the others:
+These are the differences from gloo and torchrun:
 
-- new_group refuses use_local_synchronization, unless the group has all ranks.
+- All ranks must call new_group, including those outside the new group. It refuses use_local_synchronization, unless the
+  group has all ranks.
+- A value in the store has at most 256 KiB. Queues and list_keys raise an error, and so does every call in a run with a
+  guest. To avoid these limits, pass store= to init_process_group.
+- No store listens at MASTER_PORT. A script that connects a TCPStore to it must create the server, with is_master=True.
+- Torch's flight recorder records nothing, and TORCHELASTIC_ERROR_FILE is not set: use ringrun autopsy. Variables such as
+  PET_NNODES are ignored, and SIGQUIT is not passed on.
+- While a rank waits for a future, or has another thread that may still call a collective, a deadlock ends only with the
+  group's timeout.
+- With -recover, a result for which nobody waits reaches its tensor only during a later wait, barrier or other blocking call.
 - reconfigure and merge_remote_group are refused, since the ranks are fixed.
 - split_group, a group's hooks and the profiler's c10d:: events need torch 2.16.
 - A sum of sparse tensors is never asynchronous. get_future waits for the collective inside DDP or a backward pass, and with

@@ -40,7 +40,8 @@ What a script sees in a spare:
   needed, without their thread-local variables. A fork waits up to a second for the executor's tasks.
 - The handlers that the script has given to os.register_at_fork have not run.
 
-A spare has another process ID, and its pages are not locked by mlock.
+A spare has another process ID, and its pages are not locked by mlock. It repeats what native code has printed, and what it
+has sent or written through a connection or a file that it opened and closed between two collectives.
 
 A rank forks its next spare at the first collective or batch after a limit of pacing. It also forks when the script creates,
 overwrites, renames or removes a file, writes to a file that it has read back, or handles a signal. So a partly written file
