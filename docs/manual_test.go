@@ -36,7 +36,11 @@ var (
 	evaluate func() float64
 	correct  func(samples []int) float64
 	write    func() error
+	check    func(error)
+	adam     gorgonia.Solver
 )
+
+const batches, rate, warmUp, maxNorm = 100, 0.001, 10, 1
 `
 
 // imports are the packages that the manual uses without saying so, by their names.
@@ -102,7 +106,7 @@ func goBlocks(page string) (blocks []string) {
 // TestLoops holds the loops over Shards to the examples that run, line by line: a
 // line of the manual stands in the example, after those before it.
 func TestLoops(t *testing.T) {
-	examples := []string{"../gorgonia_bridge/example_loop_test.go", "../elastic/loop/example_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
+	examples := []string{"../elastic/loop/example_test.go", "../gorgonia_bridge/example_loop_test.go", "../cmd/ringrun/testdata/epochs/main.go"}
 	blocks := goBlocks(readPage(t, "go/shards.md"))
 	blocks = slices.DeleteFunc(blocks, func(block string) bool { return !strings.Contains(block, ".Shards(") })
 	if len(blocks) != len(examples) {
@@ -117,6 +121,23 @@ func TestLoops(t *testing.T) {
 func TestEvaluation(t *testing.T) {
 	_, section, _ := strings.Cut(readPage(t, "go/evaluating.md"), "## A graph for evaluating")
 	expectLines(t, "../gorgonia_bridge/evaluating_test.go", goBlocks(section)[0], 7)
+}
+
+// TestRecipes holds the recipes for a wrapped loop to the example that TestCheck of docs/examples takes through a kill, a
+// newcomer and a resume.
+func TestRecipes(t *testing.T) {
+	for _, recipe := range []struct{ page, heading string }{
+		{"go/loops.md", "## Clipping gradients"},
+		{"go/loops.md", "## Accumulating gradients"},
+		{"go/loops.md", "## Scheduling the learning rate"},
+		{"go/evaluating.md", "# Evaluating, stopping early and saving"},
+	} {
+		_, section, found := strings.Cut(readPage(t, recipe.page), recipe.heading)
+		if !found {
+			t.Fatalf("%s has no heading %q", recipe.page, recipe.heading)
+		}
+		expectLines(t, "examples/recipes/main.go", goBlocks(section)[0], 6)
+	}
 }
 
 // expectLines checks that a file has the lines of a block, at least so many, in their order.

@@ -68,7 +68,10 @@ func Seed(seed int64) RingOption {
 
 // MustJoin is [JoinRing] for a main function. After any error, also a later one, it prints the error and exits with
 // status 1. On Ctrl-C the peers finish their step, write a checkpoint if the run has any, and exit inside the loop, so
-// that no later code mistakes the weights for final. The program's own handler gets the signal just before that exit.
+// that no later code mistakes the weights for final. On Linux the program's own handler gets the signal just before that exit,
+// and has 10 s if it handles SIGINT. A signal that is sent directly to a worker reaches its handler at once.
+//
+// Before that exit, a run with checkpoints begins the body once more, without Once and Save, to record its next inputs.
 func MustJoin(opts ...RingOption) *Ring {
 	r, err := JoinRing(context.Background(), opts...)
 	if err != nil {
@@ -80,7 +83,8 @@ func MustJoin(opts ...RingOption) *Ring {
 }
 
 // JoinRing returns a Ring for the run that the launcher describes. It connects to the other peers in the first call of
-// [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close] returns that error.
+// [Ring.Epochs] or [Ring.Batches]. After an error, the loops yield nothing more, and [Ring.Close] returns that error. That is also how
+// Ctrl-C ends the program: the process does not exit, and the error is [elastic.ErrDrained].
 //
 // Under a launcher it replaces Gorgonia's default BLAS by the faster one of package blas, which rounds differently.
 func JoinRing(ctx context.Context, opts ...RingOption) (*Ring, error) {
@@ -122,8 +126,10 @@ func (r *Ring) BatchSize(n int) int { return r.loop.BatchSize(n) }
 // and in [Ring.Once], [Ring.Save] and [Ring.Sum], a machine computes alone.
 //
 // After a pass of a graph with gradients, the program can read the variables and their gradients, the scalars, what
-// gorgonia.Read names, and a classifier's predictions. Reading another node panics, also without a launcher. A graph without
-// gradients keeps every node. A value that the program holds is not overwritten, except a gradient or the target of Read.
+// gorgonia.Read names, and a classifier's predictions. These are the output of the last layer and what follows from it before the
+// labels come in, if they have at most 64 numbers for each row, or fewer than the largest input. Reading another node panics, also
+// without a launcher. A graph without gradients keeps every node, and so does a machine with gorgonia.TraceExec. A value that the
+// program holds is not overwritten, except a gradient or the target of Read.
 //
 // The variables of a graph with gradients are in checkpoints, and so are those of any other graph that have the name or the
 // shape of a weight. The numbers of Dropout and of random nodes follow from [Seed], the call of Batches and the batch.
@@ -159,6 +165,9 @@ func (r *Ring) Solver(s gorgonia.Solver, opts ...Option) gorgonia.Solver {
 //
 // If an earlier epoch has built a graph, created a solver or switched to other weights, Epochs first yields that one. Current is
 // false there too, and Batches yields nothing. After a Shuffle of Rand whose slice is not kept, it yields all epochs.
+//
+// Without Epochs, a new process does not know where an earlier training has stopped early, so Rand may then shuffle differently. Such
+// a program should seed its shuffles from its own fold and epoch.
 func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 
 // Batches replaces "for b := 0; b < n; b++". Every peer runs the body once for each batch, and all must compute the same
@@ -172,7 +181,10 @@ func (r *Ring) Epochs(n int) iter.Seq[int] { return r.loop.Epochs(n) }
 // With ringrun -local K, a pass computes this peer's rows and takes them for the whole batch, and the peers combine their
 // weights after a round of K batches. Inside the body the weights, the solver, the loss and the statistics of batch norm are then
 // this peer's own, while [Ring.Metric] and [Ring.Save] have the result of the last round. A call ends with a round, so after it all
-// peers have one model.
+// peers have one model. The others learn of a break at the end of the round, and a lost peer's part of its round is lost. The solvers'
+// moments are never averaged. gorgonia.Read of a node with rows makes the peers wait for each other in every step.
+//
+// The status and the audit count batches, not rows. The audit leaves out calls with more batches than the first.
 func (r *Ring) Batches(n int) iter.Seq[int] {
 	_, file, line, _ := runtime.Caller(1)
 	return r.loop.Batches(n, fmt.Sprint(file, ":", line))

@@ -125,7 +125,7 @@ func TestWitness(t *testing.T) {
 	s.ringrun("witness", addr).ends(1, `nothing answers there`)
 }
 
-// The loop of "What one peer does" in docs/go/shards.md does what that page says, although rank 0 dies and a
+// The loop of "Evaluating and stopping early" in docs/go/shards.md does what that page says, although rank 0 dies and a
 // newcomer joins. Chaos accepts that the program changes its state between two steps.
 func TestWhatOnePeerDoes(t *testing.T) {
 	parallel(t)

@@ -6,7 +6,11 @@
 //	barrier_darwin.go   sandbox-exec, which does the same
 //
 // A folder that gets no overlay is copied (copy.go), so that the program can still write its results. The copy protects
-// nothing: a path that misses it meets the barrier.
+// nothing: a path that misses it meets the barrier. The copy takes the folder's entries whole, the smallest first; the others
+// can only be read, as can .git and Python environments. Absolute paths lead into it only from arguments and environment variables.
+//
+// A file that is mounted by itself gets no overlay. Without root, neither do the files of other users and groups, nor those directly
+// in a folder that has a mount point below it. A disk that is mounted on demand must be mounted beforehand.
 //
 // The barriers are against accidents. They do not stop a program that tries to escape, or asks a service to write.
 package scratch

@@ -3,6 +3,11 @@
 //
 // docs/check.md has the rules: the trials, what is compared, and the tolerances. These details are not there:
 //
+// Each trial is compared with the first run, which has one peer, except that the kill is compared with the two peers. These divide
+// each batch 3 to 2, where the loop allows that. The kill comes about halfway. The resume comes after about a third of the steps, and
+// usually again before the last epoch. In Go, solvers and kept variables count only after a kill or a resume. A Go program that saves
+// its state in a format of its own, takes local steps or scales its batch has only the trial with the resume.
+//
 // All runs begin with the same weights, also without a seed, and a script's first worker gets the same seed for torch. The
 // kill hits the first of two peers after its backward pass, and the other waits for the replacement. In a loop over
 // Batches it then computes all rows of that step, so that trial rounds differently from the one with two peers.
