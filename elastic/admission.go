@@ -190,6 +190,10 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 	if err == nil {
 		return nil
 	}
+	if err := checkFirstSites(all, compare); err != nil {
+		return incompatible{err}
+	}
+
 	model, split := reference(all, compare)
 	if split != nil {
 		return incompatible{split}
@@ -203,6 +207,17 @@ func checkFit(all []status, rank int, compare func([]status) error) error {
 		}
 	}
 	return incompatible{err}
+}
+
+// checkFirstSites checks that the owner's initial peers are alike before the first step, if they have their own data.
+// No other peer could train on the data of one that leaves, and the run does not know its set yet, so would not wait for it.
+func checkFirstSites(all []status, compare func([]status) error) error {
+	sites := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.guest || !s.HasState })
+	hasOwnData := slices.ContainsFunc(sites, func(s status) bool { return s.HasOwnData })
+	if !hasOwnData || slices.ContainsFunc(sites, func(s status) bool { return s.Steps > 0 }) {
+		return nil
+	}
+	return checkAlike(sites, compare)
 }
 
 // reference returns the peer with which all are compared. If some peers have trained together it is one of

@@ -62,3 +62,25 @@ func TestFit(t *testing.T) {
 		}
 	}
 }
+
+// TestSitesDoNotStartWithoutOne lets the last of four sites differ. All fail only if it is an initial peer of the owner.
+func TestSitesDoNotStartWithoutOne(t *testing.T) {
+	for _, tt := range []struct {
+		peers   string
+		steps   uint64
+		allFail bool
+	}{{"iiii", 0, true}, {"iiig", 0, false}, {"iiie", 0, false}, {"iiii", 9, false}} {
+		all := statusesOf(tt.peers)
+		for rank := range all {
+			all[rank].Steps, all[rank].HasOwnData = tt.steps, true
+		}
+		all[3].Samples.Batch = 8
+
+		for rank := range all {
+			err := checkFit(all, rank, func([]status) error { return nil })
+			if fails, want := errors.As(err, new(incompatible)), tt.allFail || rank == 3; fails != want {
+				t.Errorf("%s after %d steps: rank %d gets %v, want it to fail: %v", tt.peers, tt.steps, rank, err, want)
+			}
+		}
+	}
+}

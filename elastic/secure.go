@@ -51,6 +51,7 @@ func (s *secureSum) mayStartEarly(gen *generation) bool { return gen.masks == ni
 
 func (s *secureSum) fillStatus(_ *generation, mine *status) {
 	mine.Secure, mine.Demand = s.m.cfg.Secure, s.met
+	mine.HasOwnData = s.m.cfg.expectsSet || s.m.replica.keepsData()
 	if mine.Holding != nil {
 		mine.Holding.Obstacle = s.obstacle()
 	}

@@ -147,6 +147,7 @@ type resumeInfo struct {
 	Secure    int      `json:",omitempty"` // Config.Secure
 	Demand    demand   `json:",omitzero"`  // see secureSum.met
 
+	HasOwnData    bool   `json:",omitempty"` // its program has named a set, or is known to name one later
 	UnverifiedSet string `json:",omitempty"` // the name of its set, if the privacy budget has that mark
 }
 

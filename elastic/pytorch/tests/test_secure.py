@@ -61,7 +61,8 @@ def test_undeclared_statistic_is_not_sent(tmp_path, before, name):
     script = Script(tmp_path, sites.text(before=before))
     outcome = script.run(peers=3)
     assert outcome.status == 1 and f"{name} differs between" in outcome.output, outcome.output
-    assert "per_site=" in outcome.output and "so far: set north (70 samples)" in outcome.output, outcome.output
+    assert "per_site=" in outcome.output and not outcome.result, outcome.output
+    assert not (script.work / "batches").exists(), "a site has trained without the others"
 
 
 def test_resumed_site_needs_its_constants_declared(tmp_path):
