@@ -41,6 +41,23 @@ func TestDetach(t *testing.T) {
 	}
 }
 
+func TestDetachRefusesAHostThatKillsAtLogout(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withHosts()
+	s.env = append(s.env, "XDG_SESSION_ID=7")
+	for host, kills := range map[string]string{"a": "false", "b": "true"} {
+		bin := filepath.Join(envOf(s, "TEST_HOSTS"), host, "bin")
+		if err := os.MkdirAll(bin, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, filepath.Join(bin, "busctl"), "#!/bin/sh\necho b "+kills+"; echo as 0; echo 'as 1 \"another\"'\n", 0o700)
+	}
+
+	s.ringrun("-H", "a,b", "-detach", trainerProg(t)).ends(1, `^ringrun: -detach: host b would kill its workers .*KillUserProcesses=no`)
+	s.nothingLeft()
+	s.ringrun("-H", "a,b", workerProg(t)).ends(0)
+}
+
 func TestOutput(t *testing.T) {
 	parallel(t)
 	s := newStage(t)

@@ -64,6 +64,9 @@ type Conn struct {
 	Capacity doctor.Capacity // measured before any worker started there
 	Leaving  bool            // the agent has received SIGTERM; only the job's event loop uses this field
 
+	// KillsAtLogout is set if the agent and its workers end with the login that has started them.
+	KillsAtLogout bool
+
 	Machine  string // the name that the host gives itself
 	Hardware string // see jobs.Hardware
 	IsOrigin bool   // the job's first launcher was started on this host
@@ -231,6 +234,7 @@ func (c *Conn) awaitReady(ctx context.Context) error {
 		return err
 	}
 	c.Env, c.Capacity = e.Env, e.Capacity
+	c.KillsAtLogout = e.KillsAtLogout
 	c.Addresses = e.Addresses
 	c.Machine = e.Text
 	c.Hardware = e.ID

@@ -96,7 +96,7 @@ func Gather(ctx context.Context, q Query) Facts {
 	f.NoShared = tryShared(f.Same)
 	f.Features, f.Lacks = processor()
 	f.Files = FileLimit()
-	f.KillsAtLogout = killsAtLogout(ctx)
+	f.KillsAtLogout = KillsAtLogout(ctx)
 	f.system()
 	f.folders(q)
 	_, err := exec.LookPath("ssh")

@@ -38,7 +38,7 @@ func TestLogindIsAskedInASession(t *testing.T) {
 
 	for session, want := range map[string]bool{"": false, "7": true} {
 		t.Setenv("XDG_SESSION_ID", session)
-		findings := JudgeHost("h", Facts{KillsAtLogout: killsAtLogout(t.Context())}, Plan{})
+		findings := JudgeHost("h", Facts{KillsAtLogout: KillsAtLogout(t.Context())}, Plan{})
 		warns := slices.ContainsFunc(findings, func(f Finding) bool { return strings.Contains(f.Remedy, "KillUserProcesses=no") })
 		if warns != want {
 			t.Errorf("in session %q the warning is %v, want %v", session, warns, want)

@@ -12,8 +12,11 @@ import (
 // An agent and its workers stay in the login session that has started them. systemd-logind may kill all processes of a
 // session when it ends, even for a user who has enabled lingering.
 
-// killsAtLogout asks logind whether it does that to this process. It returns false if there is no logind to ask.
-func killsAtLogout(ctx context.Context) bool {
+// LogoutRemedy tells a user how to keep logind from doing that.
+const LogoutRemedy = "in /etc/systemd/logind.conf, set KillUserProcesses=no or add this user to KillExcludeUsers; then systemctl restart systemd-logind"
+
+// KillsAtLogout asks logind whether it kills this process at logout. It returns false if there is no logind to ask.
+func KillsAtLogout(ctx context.Context) bool {
 	if os.Getenv("XDG_SESSION_ID") == "" {
 		return false
 	}
@@ -56,7 +59,7 @@ func logindKills(answer, name string) bool {
 func (p *checklist) logout(f Facts) {
 	if f.KillsAtLogout {
 		p.add(Warn, "logout", "workers on this host end with the login that has started them: after -detach, or when the launcher's connection is lost",
-			"in /etc/systemd/logind.conf, set KillUserProcesses=no or add this user to KillExcludeUsers; then systemctl restart systemd-logind",
+			LogoutRemedy,
 			"systemd-logind kills this user's processes at logout")
 	}
 }

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/agent"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/console"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/doctor"
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/hosts"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/jobs"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/life"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/proc"
@@ -20,6 +23,18 @@ import (
 
 // detachWait is how long -detach waits for the workers to form one view, once all listen; then the job fails.
 const detachWait = 30 * time.Second
+
+// checkOutliveLogins returns an error if a host would kill its workers when the launcher closes its ssh connection.
+// The login on this host does not end with the launcher.
+func checkOutliveLogins(conns []*agent.Conn) error {
+	for _, c := range conns {
+		if c.KillsAtLogout && !c.Host.Local && c.Host.Via != hosts.ViaSlurm {
+			return fmt.Errorf("-detach: host %s would kill its workers as soon as the launcher logs out there: leave out -detach, or on that host %s",
+				c.Host.Name, doctor.LogoutRemedy)
+		}
+	}
+	return nil
+}
 
 // tryDetach detaches when all workers that were started are in one view. The deadline begins only when all
 // listen, because a program may load data for long before that.

@@ -55,6 +55,9 @@ func (x *dialer) connect(ctx context.Context, earlier *attachment) (hasEarlier b
 	if err == nil {
 		err = x.checkCapacity()
 	}
+	if err == nil && x.opts.detach {
+		err = checkOutliveLogins(x.conns)
+	}
 	if err == nil {
 		shareDifference(x.conns)
 		err = x.chooseAddresses(ctx)
