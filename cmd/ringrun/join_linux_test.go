@@ -39,6 +39,26 @@ func TestJoinTicket(t *testing.T) {
 	join.ends(0)
 }
 
+// TestAddedHostIsPartOfTheRun runs the first command of docs/run/resizing.md. Afterwards ringrun attach needs no name,
+// and follows the command that began the run.
+func TestAddedHostIsPartOfTheRun(t *testing.T) {
+	parallel(t)
+	s := newStage(t).withHosts()
+	first := s.ringrun("-H", "localhost,a", trainerProg(t))
+	addr := first.until(1, `to add one more peer: ringrun -join (\S+)`)[0][1]
+	first.until(1, `^ringrun: view 2: 2 peers`)
+
+	added := s.ringrun("-H", "b", "-join", addr, trainerProg(t))
+	first.until(1, `^ringrun: view 3: 3 peers`)
+	attached := s.ringrun("attach")
+	attached.until(1, `^\[1\] step 1$`) // the added host has only a worker 0
+
+	s.ringrun("stop").ends(0)
+	first.ends(0)
+	added.ends(0)
+	attached.ends(0)
+}
+
 // No process of a run, here or beyond ssh, shows the secret to those who list
 // processes.
 func TestSecretIsNotShown(t *testing.T) {
