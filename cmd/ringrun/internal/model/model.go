@@ -40,7 +40,8 @@ func Command() *cli.Command {
 			{At: &asJSON, Flag: "json", Help: "print one JSON object for each file"},
 			{At: &target, Flag: "export", Help: "write the weights of a checkpoint to this safetensors `FILE`"},
 			{At: &selection.Prefix, Flag: "prefix", Help: "take only the tensors of a checkpoint whose names begin with this `TEXT`, and remove it from the names"},
-			{At: &selection.Stored, Flag: "stored", Help: "take the tensors of a checkpoint as training stores them, not as a model file has them"},
+			{At: &selection.Stored, Flag: "stored", Help: "take the tensors of a checkpoint as training stores them: for PyTorch, tied weights under their first name, " +
+				"trained ones with at least 32 bits, channels_last in the order of memory, and all buffers that are numbers or vectors as one tensor"},
 			{At: &selection.Variables, Flag: "variables", Help: "take the script's variables from a checkpoint of ringrun.join, in place of the weights"},
 		}),
 		Action: func(_ context.Context, c *cli.Command) error {
