@@ -296,3 +296,7 @@ func (d Guide) CountBatches() { d.g.monitor.work.inBatches.Store(true) }
 
 // Measured reports whether ringbench report has started this run only to time it. Such a run should save no model.
 func (d Guide) Measured() bool { return d.g.cfg.measured }
+
+// Describe passes on what the program knows of its loop, for the next steps of a measured run. The epoch, its work and the
+// parts of a batch count only in a Lockstep; otherwise they follow from the samples.
+func (d Guide) Describe(c event.Course) { d.g.monitor.work.described = c }

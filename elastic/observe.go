@@ -419,7 +419,7 @@ func (m *member) emitStep(gen *generation, epoch int, done sampler.Step) (*event
 
 	m.countWork(done)
 	if m.cfg.measured {
-		m.reportTotals(gen)
+		m.reportTotals(gen, epoch)
 	}
 	return &e, nil
 }

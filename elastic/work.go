@@ -1,7 +1,9 @@
 package elastic
 
 import (
+	"cmp"
 	"os"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -26,6 +28,10 @@ type workCounter struct {
 	// reportedAt and reportedCommits are the time and the commits of the last report to the launcher.
 	reportedAt      time.Time
 	reportedCommits uint64
+
+	// described is the last argument of Guide.Describe, and totals are those of the last commit of a measured run.
+	described event.Course
+	totals    event.Totals
 }
 
 func (w *workCounter) unit() string {
@@ -60,42 +66,63 @@ func (m *member) countWork(done sampler.Step) {
 const totalsInterval = 100 * time.Millisecond
 
 // reportTotals sends this peer's counters to the launcher, if they are due. They are also due whenever the steps have
-// grown by an eighth, so that a run can be measured however soon it ends.
-func (m *member) reportTotals(gen *generation) {
+// grown by an eighth, so that a run can be measured however soon it ends. epoch is that of the committed step.
+func (m *member) reportTotals(gen *generation, epoch int) {
 	w := &m.monitor.work
-	if time.Since(w.reportedAt) < totalsInterval && w.commits < w.reportedCommits+w.reportedCommits/8 {
+	now, reading := time.Now(), m.monitor.Read()
+	t := event.Totals{
+		ID:          gen.view.Peers[gen.rank].ID,
+		View:        gen.view.Epoch,
+		Size:        len(gen.view.Peers),
+		Steps:       m.sampler.Steps,
+		Commits:     w.commits,
+		Trained:     float64(w.trained.Load()),
+		Unit:        w.unit(),
+		Batch:       w.largestBatch,
+		Elapsed:     now.Sub(processBegan).Seconds(),
+		Computing:   reading.Spent[stats.Computing].Seconds(),
+		Reducing:    reading.Spent[stats.Reducing].Seconds(),
+		Applying:    reading.Spent[stats.Applying].Seconds(),
+		Overlapping: reading.Overlapping.Seconds(),
+		Course:      m.course(epoch),
+	}
+
+	isReportable := t.Follow(w.totals)
+	w.totals = t
+	isDue := now.Sub(w.reportedAt) >= totalsInterval || w.commits >= w.reportedCommits+w.reportedCommits/8
+	if !isReportable || !isDue {
 		return
 	}
-	w.reportedAt = time.Now()
+	w.reportedAt = now
 	w.reportedCommits = w.commits
 
-	callBatches := 0
+	traffic := gen.traffic()
+	t.Sent, t.SentWithin = traffic.Sent, traffic.SentWithin
+	t.Link = (*event.Link)(m.statusLink(gen))
+	t.Why = m.monitor.Why()
+	t.Host, _ = os.Hostname() // it only serves to count the hosts
+	t.Course.Threads = cmp.Or(t.Course.Threads, runtime.GOMAXPROCS(0))
 	if m.sampler.Rule.LearnsBatch { // only a loop over Ring.Batches has this rule
-		callBatches = m.sampler.State.Samples.Count
+		t.CallBatches = m.sampler.State.Samples.Count
+	}
+	m.emit(event.Event{Kind: event.Measured, Totals: &t})
+}
+
+// course completes what an adapter has described with what the sampler knows.
+func (m *member) course(epoch int) event.Course {
+	w, state := &m.monitor.work, m.sampler.State
+	c := w.described
+	if state == nil || m.sampler.Rule.LearnsBatch { // the epochs of a loop over Ring.Batches may have several calls
+		return c
 	}
 
-	reading, traffic := m.monitor.Read(), gen.traffic()
-	host, _ := os.Hostname() // it only serves to count the hosts
-	m.emit(event.Event{Kind: event.Measured, Totals: &event.Totals{
-		ID:        gen.view.Peers[gen.rank].ID,
-		Host:      host,
-		View:      gen.view.Epoch,
-		Size:      len(gen.view.Peers),
-		Steps:     m.sampler.Steps,
-		Commits:   w.commits,
-		Trained:   float64(w.trained.Load()),
-		Unit:      w.unit(),
-		Batch:     w.largestBatch,
-		Elapsed:   w.reportedAt.Sub(processBegan).Seconds(),
-		Computing: reading.Spent[stats.Computing].Seconds(),
-		Reducing:  reading.Spent[stats.Reducing].Seconds(),
-		Applying:  reading.Spent[stats.Applying].Seconds(),
-		Sent:      traffic.Sent,
-		Link:      (*event.Link)(m.statusLink(gen)),
+	c.Epoch = epoch
+	c.PerEpoch = float64(max(state.Count(), 0))
+	c.Parts = int(w.largestBatch) / state.Samples.Shard
 
-		Overlapping: reading.Overlapping.Seconds(),
-		SentWithin:  traffic.SentWithin,
-		CallBatches: callBatches,
-		Why:         m.monitor.Why(),
-	}})
+	// The limits hold for each call of Shards, and nothing shows how many calls a program will make after its second.
+	if !m.sampler.Rule.Guided && m.sampler.Calls == 1 {
+		c.MaxEpochs, c.MaxSteps = state.Samples.Epochs, int(state.Samples.Steps)
+	}
+	return c
 }

@@ -48,6 +48,12 @@ type Totals struct {
 	// all-reduce of two levels.
 	Sent       uint64 `json:"sent"`
 	SentWithin uint64 `json:"sent_within,omitempty"`
+
+	// Course is zero for a script for torchrun or Horovod.
+	Course Course `json:"course,omitzero"`
+	// Epochs is set by Follow.
+	Epochs Epochs `json:"epochs,omitzero"`
+
 	// Link is nil if the links of the ring were not measured.
 	Link *Link `json:"link,omitempty"`
 }

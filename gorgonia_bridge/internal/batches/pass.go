@@ -3,6 +3,7 @@ package batches
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"gorgonia.org/tensor"
 
@@ -22,6 +23,9 @@ func (s *step) train(m *machine, seed uint64) error {
 	if err := r.outside.check(m); err != nil {
 		return err
 	}
+
+	s.countOwnTime()
+	defer func() { s.ownSince = time.Now() }()
 
 	r.recent.add(m)
 	s.trainings++
@@ -175,7 +179,7 @@ func (r *Ring) describe(plan *divide.Plan, format string) {
 	}
 	for _, reason := range plan.Undivided {
 		if len(r.reported) < maxReported {
-			r.announce("not divided: " + reason)
+			r.noteUndivided(reason)
 		}
 	}
 }

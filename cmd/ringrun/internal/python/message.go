@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/ringrun/ringrun/elastic"
+	"github.com/ringrun/ringrun/elastic/event"
 )
 
 // Script and peer take turns on a socket, with one line of JSON each. Bytes may follow a line. Both are from the same
@@ -55,6 +56,8 @@ type request struct {
 	Prepares     bool   // enter: see prepareGradients
 	Digest       string // enter: of the samples of a named set
 	StreamLength int    // step, round: the samples that the script's stream has in this epoch, once it has ended
+
+	Course *event.Course // with any request up to enter: the limits of the loop, and the script's threads
 
 	Place json.RawMessage // with any request; see notice
 

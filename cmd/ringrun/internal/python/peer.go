@@ -216,6 +216,9 @@ func (p *peer) receive() error {
 			p.adapter.Host().Disturb(r.Disturbance)
 		}
 		p.planned = max(p.planned, r.Planned)
+		if r.Course != nil {
+			p.guide.Describe(*r.Course)
+		}
 		p.isUnlike = p.isUnlike || r.Unlike
 		if r.Complaint != "" {
 			p.guide.Insist(r.Complaint)

@@ -141,6 +141,14 @@ class PeerSession(Session):
         self._committed.heir = heir = Heir(self.declared, self._buffers, self.progress, order, self._is_first)
         variables.complete = heir.begin_loop
 
+    def describe(self, epochs: int | None, steps: int | None) -> None:
+        """Passes the limits of the loop on to ringbench report. None, a negative number and a huge one mean no limit."""
+        course = {"threads": torch.get_num_threads()}
+        for name, limit in (("max_epochs", epochs), ("max_steps", steps)):
+            if limit is not None and 0 < limit < sys.maxsize:
+                course[name] = int(limit)
+        self._link.extra["course"] = course
+
     def enter(self, order: Order) -> None:
         if self._options["scale"]:
             raise refusal(NO_SCALING)

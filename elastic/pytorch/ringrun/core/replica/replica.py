@@ -55,7 +55,9 @@ class Replica:
     statistics of batch norm and the optimizer's moments are this peer's own, while all properties of the Replica stay equal
     on all peers. A round ends in the step of its K-th update, of an epoch's last and of the loop's last, and at sum, gather,
     save and break. From there to the next batch, all peers have one model. A round that loses a peer is repeated from its
-    declared state, with the code inside the if. See docs/pytorch/local-steps.md.
+    declared state, with the code inside the if; only the optimizer's moments stay. A break in the interrupted update ends
+    the run without the dead peer's rows of that round. A peer that leaves its loop alone returns to the model of the last
+    round. A round that is cut to half of K or less gets no outer momentum. See docs/pytorch/local-steps.md.
 
     Args:
         model: The module to train. Put several into a ModuleList.
@@ -83,11 +85,27 @@ class Replica:
           by pruning, is refused. Otherwise the peers train on with a note, and a replacement is refused unless it has made
           the same change by its first loss.
 
+    Plain variables:
+        A new process gets those that the loop has changed: the script's global variables, the local variables of the
+        function with the loop and of its callers, and what they lead to in containers, closures, modules and the script's
+        own objects. It also gets the assigned attributes of the data set and the sampler.
+        - Numbers, strings, paths, tensors, arrays, random generators and containers are carried.
+        - Files, loggers, timers, and caches that the loading of batches fills stay each process's own.
+        - Of a variable of each micro-batch, such as x, it gets up to 4 KiB of one peer's tensors.
+        - A process is refused when it uses any other changed value, such as copy.deepcopy(model), or an iterator that has
+          advanced. Keep a state_dict() instead.
+        - A change is not seen inside a library's object that has no state_dict, or inside an item of a container with over
+          1000 items. Of a container with over 131,072 items only the length is seen, and of an array over 16 MiB a sample.
+
+    Stopping:
+        A peer that is asked to leave finishes its step with the whole if, and its loop then raises SystemExit. If all peers
+        raise an exception inside the if, the update is incomplete, so the run resumes from its last regular checkpoint.
+
     Spot checks:
         The peers compare their states in the first steps and at least every 100 steps, on a sample of each large tensor.
-        They compare 32 samples of the data set, all rows of the tensors that these come from, and further samples after an
-        epoch. They also look into objects, such as graphs and images. If these differ only in some attributes, or nothing
-        can be compared, there is a note.
+        They compare 32 samples of the data set, all rows of the tensors that these come from, up to 33 million elements,
+        and further samples after an epoch. They also look into objects, such as graphs and images. If these differ only in
+        some attributes, or nothing can be compared, there is a note.
     """
 
     __module__ = "ringrun"
@@ -213,7 +231,9 @@ class Replica:
         Args:
             loader: Each of its batches is the global batch of one update. With a list of loaders the loop gets a tuple
                 with a part of each, and an epoch ends with the shortest. A dict has the loader, or the list, for the
-                epochs from each key on. Several loaders share the workers of the one that has the most.
+                epochs from each key on. Several loaders share the workers of the one that has the most. Each peer gets the
+                same fraction of every loader's batch, so with sizes of 64 and 96 at most 32 peers have work. A stream
+                cannot be one of several loaders.
             epochs: The number of epochs of the whole run.
             steps: The number of updates of the whole run.
             micro_batch_size: The most rows that are computed at once. Batches are cut at its multiples, so the result
@@ -225,7 +245,8 @@ class Replica:
                 statistics of batch norm may differ.
             sync_batchnorm: Gives batch norm the statistics of the whole batch, for two exchanges in each layer and update.
                 With False, each peer's rows have their own, and the model depends on the peers.
-            turns: The number of updates in a row that get each batch, as 2 for a GAN. See replica.turn.
+            turns: The number of updates in a row that get each batch, as 2 for a GAN. See replica.turn. Each turn has
+                its own forward pass and random numbers, and counts in replica.steps.
             set: A name for this peer's data, if the sites hold different data; see docs/run/federated.md. Each global
                 batch then takes the same fraction of every set.
             per_site: With set, the names of the buffers, frozen parameters, submodules and variables of which each site
@@ -290,6 +311,7 @@ class Replica:
         self._variables = LoopVariables(session, order.data()) if site is None else site.variables(session, order)
         if isinstance(session, PeerSession):
             session.carry(order, self._variables)
+            session.describe(schedule.epochs, schedule.steps)
         session.enter(order)
         self._seed = schedule.seed = order.settle()
         self._early_saves.settle(has_run_begun=self.steps > 0)
@@ -326,6 +348,16 @@ class Replica:
 
         Raises:
             Error: If it is called twice for one micro-batch, or the run has failed.
+
+        The test of the loss:
+            To find out whether the losses of parts add up, the loop first yields up to 8 rows and then their parts, without
+            dropout, and the result is False. That is repeated when the loss has other terms, after 64 updates, then every
+            512, and in the last one. A later test that fails ends the run. An effect below 1 % of the gradient, or 10 % in
+            16 bits, can pass, and five times that in later tests. With micro_batch_size= only a loss that is a sum, or
+            divides one itself, is tested, on at most twice that many rows.
+
+            A single batch also stays whole if its parts do not fit together, as when only some have a term, or if they have
+            a padding that no test has covered.
         """
         if not self._awaits_backward or self._session is None or self._pieces is None or self._piece is None:
             raise refusal("call replica.backward once for each batch of replica.batches: add several losses up")

@@ -189,6 +189,7 @@ class _Driver:
 
         self._run = Run(self, self._setup(), Feed(_unwrapped(loader), reading))
         self._has_entered = True
+        self._run.session.describe(epochs=None, steps=trainer.state.max_steps)
         self._run.enter()
 
         if self._needs_state:

@@ -179,6 +179,7 @@ class Fit:
         self._run = Run(self, self._setup(), self._new_feed(0))
         self._has_entered = True
         self._fetcher = Fetcher(self._run, trainer)
+        self._run.session.describe(trainer.max_epochs, trainer.max_steps)
         self._run.enter()
         if self._run.target is None:
             versions, broadcasts = self._run.agree(meeting("start"), (self.logs.versions(), self._state.broadcasts.dump()))
