@@ -50,26 +50,42 @@ type Point struct{ X, Y, Low, High float64 }
 
 type line struct {
 	label  string
-	dashed bool
+	style  style
 	points []Point
 }
+
+// A style is the way in which a line is drawn.
+type style int
+
+const (
+	solid     style = iota
+	dashed          // in the colour of the solid line with its label, and without a legend of its own
+	reference       // grey and dashed, without dots
+	marks           // rings without a line
+)
 
 // Add appends a point to the line with the given label. A non-empty mark labels a tick on the
 // X axis at p.X. A chart without marks gets numeric ticks.
 func (c *Chart) Add(label string, p Point, mark string) {
-	c.add(label, false, p)
+	c.add(label, solid, p)
 	if mark != "" {
 		c.ticks = append(c.ticks, plot.Tick{Value: p.X, Label: mark})
 	}
 }
 
 // AddDashed is like Add, for a second, dashed line with the same label and colour.
-func (c *Chart) AddDashed(label string, p Point) { c.add(label, true, p) }
+func (c *Chart) AddDashed(label string, p Point) { c.add(label, dashed, p) }
 
-func (c *Chart) add(label string, dashed bool, p Point) {
-	i := slices.IndexFunc(c.lines, func(l *line) bool { return l.label == label && l.dashed == dashed })
+// AddReference is like Add, for a grey line that is not measured, such as the ideal speedup.
+func (c *Chart) AddReference(label string, p Point) { c.add(label, reference, p) }
+
+// AddMark is like Add, for points that are not joined, since some may be missing.
+func (c *Chart) AddMark(label string, p Point) { c.add(label, marks, p) }
+
+func (c *Chart) add(label string, s style, p Point) {
+	i := slices.IndexFunc(c.lines, func(l *line) bool { return l.label == label && l.style == s })
 	if i < 0 {
-		i, c.lines = len(c.lines), append(c.lines, &line{label: label, dashed: dashed})
+		i, c.lines = len(c.lines), append(c.lines, &line{label: label, style: s})
 	}
 	c.lines[i].points = append(c.lines[i].points, p)
 }
@@ -94,7 +110,7 @@ func (c *Chart) plot() (*plot.Plot, error) {
 	p.Add(plotter.NewGrid())
 	labels := slices.Clone(c.Stressed) // with a colour each
 	for _, l := range c.lines {
-		if c.Stressed == nil && !slices.Contains(labels, l.label) {
+		if c.Stressed == nil && l.style != reference && !slices.Contains(labels, l.label) {
 			labels = append(labels, l.label)
 		}
 	}
@@ -107,7 +123,7 @@ func (c *Chart) plot() (*plot.Plot, error) {
 			}
 		}
 	}
-	c.scale(p, len(labels))
+	c.scale(p, len(labels)+1)
 	return p, nil
 }
 
@@ -176,12 +192,26 @@ func (l *line) draw(p *plot.Plot, i int, dotted bool) error {
 	if !dotted {
 		line.Width, dots.Radius = vg.Points(float64(2+min(i, 0))), 0
 	}
-	p.Add(line, dots)
-	if l.dashed {
+
+	switch l.style {
+	case solid:
+		p.Add(line, dots)
+		if i >= 0 {
+			p.Legend.Add(l.label, line, dots)
+		}
+	case dashed:
 		line.Dashes = plotutil.Dashes(1)
-	} else if i >= 0 {
-		p.Legend.Add(l.label, line, dots)
+		p.Add(line, dots)
+	case reference:
+		line.Color, line.Dashes = color.Gray{Y: 120}, plotutil.Dashes(1)
+		p.Add(line)
+		p.Legend.Add(l.label, line)
+	case marks:
+		dots.Shape, dots.Radius = draw.RingGlyph{}, vg.Points(4)
+		p.Add(dots)
+		p.Legend.Add(l.label, dots)
 	}
+
 	if !bars {
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -48,8 +49,13 @@ that matches its batches. The default program is the example mnist.
   ringbench report -- -H a,b,c,d .
   ringbench report -n 1,2,4,8 -json -- -H a:4,b:4 python3 train.py >old.json
 
-Each run warms up, is measured for at least -time and 20 steps, or 3 slow steps, and is then killed. A program that ends sooner is
-measured to its end. The tables have the medians of -turns runs. After Ctrl-C or a failed run they have the results so far, and the
+The report begins with the command for the fewest hosts and peers that no other run has clearly beaten. A run is clearly faster if its
+median is 5 % better, and four of its five turns beat every turn of the other. The time of the whole training is the measured start of the
+program, plus its epochs or steps at the measured speed. It assumes that the program trains once, and does not stop early.
+
+Each run warms up, is measured for at least -time and 20 steps, or 3 slow steps, and is then killed. If one peer needs at most -epoch for
+an epoch, each run also goes on into its next epoch, and the work between epochs counts in the time of a step. A program that ends
+sooner is measured to its end. The tables have the medians of -turns runs. After Ctrl-C or a failed run they have the results so far, and the
 exit status is 1.
 
 The runs change none of your files on any host, wherever the program writes: a write goes to a scratch copy, or is denied. If a host can
@@ -57,6 +63,9 @@ do neither, the program is not started there, and the study ends.
 
 The links between hosts are measured once before the runs, as ringrun doctor does. The predicted step assumes that every peer has idle
 CPUs of its own, and that half a batch takes half the time.
+
+The peers of a host divide its CPUs, and a single peer has them all. To compare threads with peers, one peer is also run with one
+thread, and several hosts with one peer each.
 
 If slow links hold the largest run back, -codec int8 and -local are measured too, unless you have given such an option. A script for
 torchrun or Horovod gets only the codec. Each remedy has up to three runs. It counts as a gain if it beats the fastest row by a tenth.
@@ -70,8 +79,12 @@ does a BLAS that it chooses itself, and Ring.Save writes no trained model. If th
 -json prints an object for each run, and the remedies on standard error. The main fields are:
   scaling, np       strong, weak or plain, and the number of peers (plain: 0)
   hosts, on         the number of hosts, and their names and peers
-  step_ms           the time of a step, which is the sum of the next four
-  computing_ms      the passes, with any wait for data, and the Step of a Ring
+  step_ms           the time of a step, the sum of computing, applying,
+                    communicating and waiting
+  computing_ms      the passes, with any wait for data, and the next three
+  before_pass_ms    in a loop over Ring.Batches, the code before RunAll
+  after_pass_ms     the code after RunAll, such as Step
+  between_epochs_ms a step's share of the work between epochs, if covers_epoch
   applying_ms       the update; the table counts it as computing
   communicating_ms  the time in which no peer computes
   waiting_ms        the time in which a peer is idle while another computes
@@ -82,6 +95,8 @@ After the runs, the list gains compares each row with the plain program:
   kernels           one peer against plain; includes what the wrapper costs
   peers             several peers against one; the column speedup
   total             the product of both; the column against plain
+The object advice has the command, its np and hosts, the seconds of the whole training
+with it, the alone_seconds, their ratio as speedup, and within_noise.
 If the study is incomplete, the last object has the field unfinished.`
 
 func reportCommand(p *program) *cli.Command {
@@ -95,6 +110,7 @@ func reportCommand(p *program) *cli.Command {
 			s.peersFlag("1,2,4", "numbers of peers: a list, or a range such as 1-4; on hosts, the default doubles up to all slots"),
 			{At: &s.turns, Flag: "turns", Default: "5", Min: "1", Help: "how many times each configuration is measured"},
 			{At: &s.Time, Flag: "time", Default: "1s", Min: "1ms", Help: "time of training in each turn"},
+			{At: &s.LongestEpoch, Flag: "epoch", Default: "30s", Help: "include the work between epochs if one peer needs at most this long for an epoch"},
 			{At: &s.file, Flag: "o", Default: "report.html", Path: true, Help: "write the study to this `FILE`"},
 			s.jsonFlag(),
 			s.plotFlag(),
@@ -187,6 +203,12 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 			}
 		}
 
+		if turn == 1 {
+			s.results.ChooseThreadings()
+		}
+		if err := s.measureThreadings(ctx, p, turn); err != nil {
+			return err
+		}
 		if err := s.measurePlain(ctx, p, turn); err != nil {
 			return err
 		}
@@ -202,7 +224,7 @@ func (s *study) takeTurns(ctx context.Context, p *program) error {
 // measure makes one run, and saves the study with its result, marked as unfinished.
 func (s *study) measure(ctx context.Context, p *program, turn, peers int, scaling string) (report.Measurement, error) {
 	position := fmt.Sprintf("turn %d of %d", turn, s.turns)
-	m, err := s.Measure(ctx, scaling, peers, p.runProgress(fmt.Sprintf("%s, -n %d", position, peers)))
+	m, err := s.runWith(nil).Measure(ctx, scaling, peers, p.runProgress(fmt.Sprintf("%s, -n %d", position, peers)))
 	if err != nil {
 		return m, err
 	}
@@ -213,6 +235,45 @@ func (s *study) measure(ctx context.Context, p *program, turn, peers int, scalin
 
 	s.printRun(p, m, position)
 	return m, err
+}
+
+// runWith returns the settings of a run with a further option of ringrun. All runs include the work between epochs if the
+// first one has, however long that takes.
+func (s *study) runWith(option []string) report.Run {
+	run := s.Run
+	run.Args = report.WithOption(s.Args, s.results.Survey.ProgramWords, option)
+	if all := s.results.All; len(all) > 0 {
+		run.LongestEpoch = 0
+		if all[0].CoversEpoch {
+			run.LongestEpoch = math.MaxInt64
+		}
+	}
+	return run
+}
+
+// measureThreadings makes one run with each of the study's Threadings. One whose run fails is dropped.
+func (s *study) measureThreadings(ctx context.Context, p *program, turn int) error {
+	for i, t := range s.results.Threadings {
+		if t.Failure != nil {
+			continue
+		}
+
+		position := fmt.Sprintf("turn %d of %d, with %s", turn, s.turns, t)
+		m, err := s.runWith(t.Option).Measure(ctx, report.Strong, t.Peers, p.runProgress(position))
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil {
+			s.results.Threadings[i].Failure = err
+			fmt.Fprintf(p.line.above(p.stderr), "ringbench: a run with %s cannot be measured: %v\n", t, err)
+			continue
+		}
+
+		s.results.AddToThreading(i, m)
+		m.Scaling = report.Strong
+		p.showRun(m, position)
+	}
+	return nil
 }
 
 // measurePlain is measure for the plain program, if there is one. The study goes on if that fails, as a program may
@@ -240,9 +301,16 @@ func (s *study) measurePlain(ctx context.Context, p *program, turn int) error {
 }
 
 func (s *study) printRun(p *program, m report.Measurement, position string) {
-	p.row(s.json, m, func(w io.Writer) {
-		fmt.Fprintf(w, "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, m.Peers, m.StepMS, m.Rate(), m.Unit, position)
-	})
+	if s.json {
+		p.row(true, m, nil)
+	} else {
+		p.showRun(m, position)
+	}
+}
+
+// showRun prints a result as progress, so that the standard output begins with the advice.
+func (p *program) showRun(m report.Measurement, position string) {
+	fmt.Fprintf(p.line.above(p.stderr), "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, m.Peers, m.StepMS, m.Rate(), m.Unit, position)
 }
 
 // progressEvery is the time between two lines of progress where there is no terminal.
@@ -285,6 +353,9 @@ func (s *study) printResults(p *program) {
 	if gains := s.results.Gains(); s.json && gains != nil {
 		p.row(true, map[string]any{"gains": gains}, nil)
 	}
+	if s.json && s.saved {
+		p.row(true, map[string]any{"advice": s.results.Advise()}, nil)
+	}
 	if s.json && s.results.Unfinished != "" {
 		p.row(true, map[string]string{"unfinished": s.results.Unfinished}, nil)
 	}
@@ -292,6 +363,7 @@ func (s *study) printResults(p *program) {
 		s.results.WriteRemedies(p.stderr)
 	}
 	if !s.json && s.saved {
+		fmt.Fprintln(p.stderr)
 		s.results.WriteText(p.stdout)
 		fmt.Fprintf(p.stdout, "The study is in %s.\n", s.file)
 	}

@@ -47,6 +47,7 @@ func (s *study) surveyHosts(ctx context.Context, p *program) error {
 	}
 
 	s.results.Survey = found
+	s.results.Args = s.Args
 	if !s.hasPeers && len(found.Hosts) > 0 {
 		s.peers = usualPeers(found.Hosts)
 	}
@@ -80,9 +81,7 @@ func (s *study) tryRemedies(ctx context.Context, p *program) error {
 	s.results.Unfinished = "all turns were measured, but not all remedies"
 
 	for i, remedy := range s.results.Remedies {
-		run := s.Run
-		run.Args = withOption(s.Args, s.results.Survey.ProgramWords, remedy.Option)
-
+		run := s.runWith(remedy.Option)
 		for range min(s.turns, remedyTurns) {
 			position := fmt.Sprintf("-n %d with %s", remedy.Peers, remedy)
 
@@ -102,13 +101,4 @@ func (s *study) tryRemedies(ctx context.Context, p *program) error {
 		}
 	}
 	return nil
-}
-
-// withOption inserts an option after the other options of ringrun, so that it overrides them.
-func withOption(args []string, programWords int, option []string) []string {
-	at := len(args) - programWords
-	if at > 0 && args[at-1] == "--" {
-		at--
-	}
-	return slices.Concat(args[:at], option, args[at:])
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"math"
 	"net"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/ringrun/ringrun/bench"
 	"github.com/ringrun/ringrun/cmd/internal/cluster"
+	"github.com/ringrun/ringrun/cmd/ringbench/internal/report"
 	"github.com/ringrun/ringrun/ring/ringtest"
 )
 
@@ -32,7 +34,7 @@ func TestStudy(t *testing.T) {
 		says(t, study+"-json"+sleeper+"-loop own", `"weak","np":2.*"per_step":2,.*"batches"`)
 		says(t, study+"-json"+sleeper+"-fixed 4", `"strong","np":2.*"per_step":4,.*"batches"`)
 		says(t, study+sleeper, `own batches`, `divides one batch among the peers`) // whether the speedup is given depends on the times
-		says(t, study+sleeper+"-fixed 4", `Weak scaling: not measured.*constant`, `batches/s +speedup +efficiency`)
+		says(t, study+sleeper+"-fixed 4", `Weak scaling: not measured.*constant`, `batches/s +its range +speedup +efficiency`)
 
 		checkFile(t, "model", "trained", true)
 		checkFile(t, "report.html", "Unfinished", false)
@@ -53,9 +55,9 @@ func TestStudy(t *testing.T) {
 	t.Run("interrupted", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		out := &interrupter{interrupt: cancel}
+		out := new(bytes.Buffer)
 
-		status := run(ctx, strings.Fields("ringbench "+study+"-plot p.svg"+sleeper), out, t.Output())
+		status := run(ctx, strings.Fields("ringbench "+study+"-plot p.svg"+sleeper), out, interrupter(cancel))
 		if status != 1 || !strings.Contains(out.String(), "UNFINISHED") {
 			t.Errorf("status %d\n%s", status, out)
 		}
@@ -64,7 +66,7 @@ func TestStudy(t *testing.T) {
 	})
 
 	t.Run("short", func(t *testing.T) {
-		says(t, study+sleeper+"-steps 8 -fixed 4", `Strong scaling: .*fastest`, `ended before a full measurement`)
+		says(t, study+sleeper+"-steps 8 -fixed 4", `Strong scaling: .*(fastest|faster|noise)`, `ended before a full measurement`)
 		checkFile(t, "model", "trained", true)
 	})
 
@@ -181,12 +183,55 @@ func TestStudyOfALoop(t *testing.T) {
 		missing = slices.DeleteFunc(missing, func(want string) bool { return bytes.Contains(message[:n], []byte(want)) })
 	}
 
-	says(t, study+loop+"-epochs 2", `against plain`, `Weak scaling: not measured.*constant`)
+	says(t, study+loop+"-epochs 2", `^Train with this command:\s+ringrun -n [12] -silence 30s loop -epochs 2\s+The training of 2 epochs takes`,
+		`against plain`, `Weak scaling: not measured.*constant`)
 	checkFile(t, "model", "trained", true)
 
 	out, errs, status := ringbench(t, strings.Fields(study+loop+"-needs-kernels")...)
 	if status != 0 || !strings.Contains(out, "plain program has failed") || !strings.Contains(errs, "no kernels") {
 		t.Errorf("status %d, want 0 and the failure of the plain program\n%s\n%s", status, out, errs)
+	}
+}
+
+// TestStudyCoversAnEpoch checks that each run goes on into the next epoch, although it has enough steps before.
+func TestStudyCoversAnEpoch(t *testing.T) {
+	prepareStudy(t, "./testdata/loop")
+	const loop = " -- -silence 30s -env GOMAXPROCS=1 loop -batches 200 -validate 1s"
+
+	says(t, "report -n 2 -turns 1 -time 1ms -json"+loop, `"np":1.*"between_epochs_ms".*"covers_epoch":true`,
+		`"np":2.*"between_epochs_ms".*"covers_epoch":true`, `"plain".*"covers_epoch":true`, `"advice":\{"command":"ringrun -n .*"alone_seconds"`)
+	says(t, "report -n 1 -turns 1 -time 1ms -epoch 0"+loop+" -batches 1000000", `between epochs, such as evaluating, is missing`)
+}
+
+// BenchmarkWholeRun compares the speedup and the time in a report with those of whole runs, for a loop that validates after each epoch.
+func BenchmarkWholeRun(b *testing.B) {
+	prepareStudy(b, "./testdata/loop")
+	program := strings.Fields("loop -epochs 6 -batches 40 -pause 4ms -validate 800ms")
+	wholeRun := func(peers int) float64 {
+		began := time.Now()
+		if out, err := exec.Command("ringrun", append([]string{"-n", fmt.Sprint(peers)}, program...)...).CombinedOutput(); err != nil {
+			b.Fatalf("%v\n%s", err, out)
+		}
+		return time.Since(began).Seconds()
+	}
+
+	for b.Loop() {
+		var out bytes.Buffer
+		if status := run(b.Context(), append(strings.Fields("ringbench report -n 4 -turns 1 -json --"), program...), &out, b.Output()); status != 0 {
+			b.Fatalf("status %d", status)
+		}
+
+		var last struct{ Advice report.Advice }
+		lines := bytes.Split(bytes.TrimSpace(out.Bytes()), []byte("\n"))
+		if err := json.Unmarshal(lines[len(lines)-1], &last); err != nil {
+			b.Fatal(err)
+		}
+
+		alone, advised := wholeRun(1), wholeRun(last.Advice.Peers)
+		b.ReportMetric(last.Advice.Speedup, "reported-speedup")
+		b.ReportMetric(alone/advised, "whole-speedup")
+		b.ReportMetric(last.Advice.Seconds, "reported-s")
+		b.ReportMetric(advised, "whole-s")
 	}
 }
 
@@ -227,14 +272,14 @@ func TestWithOption(t *testing.T) {
 		"-codec raw prog -x":    "-codec raw -codec int8 prog -x",
 		"-codec raw -- prog -x": "-codec raw -codec int8 -- prog -x",
 	} {
-		if got := strings.Join(withOption(strings.Fields(args), 2, []string{"-codec", "int8"}), " "); got != want {
+		if got := strings.Join(report.WithOption(strings.Fields(args), 2, []string{"-codec", "int8"}), " "); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }
 
 // prepareStudy builds the launcher and a program into bin, which becomes the PATH, and enters a directory with a model.
-func prepareStudy(t *testing.T, program string) {
+func prepareStudy(t testing.TB, program string) {
 	t.Helper()
 	ringtest.NeedTier(t, ringtest.Merge)
 	bin := t.TempDir()
@@ -257,15 +302,14 @@ func writeScript(t *testing.T, file, command string) {
 	}
 }
 
-// An interrupter is a standard output that interrupts the study at its first result.
-type interrupter struct {
-	bytes.Buffer
-	interrupt func()
-}
+// An interrupter is a standard error that interrupts the study at its first result.
+type interrupter func()
 
-func (w *interrupter) Write(b []byte) (int, error) {
-	w.interrupt()
-	return w.Buffer.Write(b)
+func (interrupt interrupter) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte("ms a step")) {
+		interrupt()
+	}
+	return len(b), nil
 }
 
 func checkFile(t *testing.T, file, text string, want bool) {

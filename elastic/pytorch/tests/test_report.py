@@ -12,6 +12,7 @@ from launching import Launch
 from test_ways import FIXED_RANKS, ROOT, TABLE, Way
 
 SECRET = "hf_0123456789"
+VERDICT = ".*(fastest|faster than one|within the noise)"
 
 # A pass sleeps for each row. The launcher asks a rank for its steps only now and then, so the script must not end.
 RANK_SCRIPT = """
@@ -66,8 +67,9 @@ def test_a_way_gets_the_scaling_that_it_supports(programs, tmp_path, name):
     way = Way(name, tmp_path)
     output = study(programs, way.new_folder(), *way.command)
 
-    assert re.search(r"Strong scaling: .*fastest", output), output
-    weak = {"yes": ".*fastest", "no": "not measured.*constant", "refused": "not measured.*refuses -batch-policy"}
+    assert re.search(r"The training of \d+ (epoch|step)s? takes", output), output
+    assert re.search("Strong scaling: " + VERDICT, output), output
+    weak = {"yes": VERDICT, "no": "not measured.*constant", "refused": "not measured.*refuses -batch-policy"}
     assert re.search("Weak scaling: " + weak[TABLE[name]["-batch-policy"]], output), output
 
 

@@ -3,6 +3,7 @@ package report
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // A bottleneck is a part of a step that takes longer than it would with perfect scaling.
@@ -10,7 +11,10 @@ type bottleneck int
 
 const (
 	slowPasses bottleneck = iota
+	beforePass
+	afterPass
 	update
+	betweenEpochs
 	communicating
 	waiting
 	noBottleneck
@@ -26,28 +30,40 @@ func bottleneckOf(rows []Row) bottleneck {
 		return noBottleneck
 	}
 
-	workOfAPeer := last.PerStep / one.PerStep / float64(last.Peers)
+	workOfAPeer := last.workOfAPeer(one.Measurement)
 	lost := []float64{
-		slowPasses:    last.ComputingMS - one.ComputingMS*workOfAPeer,
+		slowPasses:    last.passesMS() - one.passesMS()*workOfAPeer,
+		beforePass:    last.BeforePassMS - one.BeforePassMS*workOfAPeer,
+		afterPass:     last.AfterPassMS - one.AfterPassMS*workOfAPeer,
 		update:        last.ApplyingMS - one.ApplyingMS*workOfAPeer,
+		betweenEpochs: last.BetweenEpochsMS - one.BetweenEpochsMS*workOfAPeer,
 		communicating: last.CommunicatingMS,
 		waiting:       last.WaitingMS,
 	}
 	return bottleneck(slices.Index(lost, slices.Max(lost)))
 }
 
-// finding says how many peers and hosts are the fastest, and what holds the largest number back.
+// finding says how many peers and hosts are the fastest, and what holds more back: the largest number, and any smaller one
+// that gains nothing for another reason.
 func (s *Study) finding(rows []Row) string {
 	text := s.headline(rows)
 
+	lastCause := s.cause(rows)
+	for i := 1; i < len(rows)-1; i++ {
+		cause := s.cause(rows[:i+1])
+		isAnother := cause != "" && bottleneckOf(rows[:i+1]) != bottleneckOf(rows)
+		if isAnother && !byRate.isClearlyFaster(rows[i], rows[i-1]) {
+			text += fmt.Sprintf(" %s gain nothing over %s, because %s.", rows[i].describe(), rows[i-1].describe(), cause)
+		}
+	}
+
 	last := rows[len(rows)-1]
-	cause := s.cause(rows)
-	if cause != "" {
-		text += fmt.Sprintf(" With %s, the main bottleneck is that %s.", last.describe(), cause)
+	if lastCause != "" {
+		text += fmt.Sprintf(" With %s, the main bottleneck is that %s.", last.describe(), lastCause)
 	}
 
 	// The headline must not sound more certain than the notes.
-	if cause != last.slowedCause() && slices.ContainsFunc(s.All, Measurement.wasDisturbed) {
+	if lastCause != last.slowedCause() && slices.ContainsFunc(s.All, Measurement.wasDisturbed) {
 		text += " Peers were slowed down in some runs, so this is uncertain."
 	}
 	return text
@@ -57,8 +73,11 @@ func (s *Study) finding(rows []Row) string {
 func (s *Study) headline(rows []Row) string {
 	best, last := fastest(rows), rows[len(rows)-1]
 	ofRows := fmt.Sprintf("%s are the fastest, %.2f times as fast as one.", best.describe(), best.Speedup)
-	if best.Peers == 1 {
-		ofRows = "One peer is the fastest."
+	if enough, _ := byRate.choose(rows); enough.Peers < best.Peers {
+		ofRows = fmt.Sprintf("%s have a speedup of %.2f, and %s of %.2f, which is the same within the noise.",
+			best.describe(), best.Speedup, enough.describe(), enough.Speedup)
+	} else if best.Peers == 1 {
+		ofRows = "No number of peers is faster than one."
 	}
 
 	outcomes := s.outcomes(rows)
@@ -76,38 +95,93 @@ func (s *Study) headline(rows []Row) string {
 
 // cause describes the bottleneck of the last row, or returns "" if it has none.
 func (s *Study) cause(rows []Row) string {
-	last := rows[len(rows)-1]
+	one, last := rows[0], rows[len(rows)-1]
 	kind := bottleneckOf(rows)
+	if kind == noBottleneck {
+		return ""
+	}
+	if last.hasReserve && (kind == waiting || kind == communicating) {
+		return "a host has more peers than CPUs, so some are idle in reserve"
+	}
 
-	// A peer without a CPU is late in every part of a step. Only the speed of the links can rule that out.
-	if kind != noBottleneck && last.wasDisturbed() && !s.linksExplain(rows) {
+	// A peer without a CPU is late in every part of a step. Only the speed of the links can rule that out, or a part that
+	// took at least half as long on one peer.
+	if last.wasDisturbed() && !s.linksExplain(rows) && !isRepeated(kind, one, last) {
 		return last.slowedCause()
 	}
-	if (kind == slowPasses || kind == waiting) && last.Slowed != "" && rows[0].Slowed == "" {
+	if (kind == slowPasses || kind == waiting) && last.Slowed != "" && one.Slowed == "" {
 		return last.slowedCause()
 	}
 
 	switch kind {
 	case slowPasses:
-		if last.isWrapped {
-			return "only RunAll is divided, and every peer runs the rest of the loop, such as preparing the batch and Step: " +
-				"a larger batch or a faster solver would help, unless peers compete for CPUs or memory"
-		}
-		return "passes are slower than their batch size explains: peers compete for CPUs or memory, or their batches are too small"
+		return s.slowPassesCause(one, last)
+	case beforePass:
+		return fmt.Sprintf("every peer prepares the whole batch, in the code before RunAll, which takes %s: prepare the data before the loop",
+			last.share(last.BeforePassMS))
+	case afterPass:
+		return fmt.Sprintf("every peer makes the whole update, in the code after RunAll, which takes %s: ringrun's solvers or a larger batch would help",
+			last.share(last.AfterPassMS))
 	case update:
-		return "every peer updates all weights: a larger batch would help"
-	case waiting:
-		return fmt.Sprintf("peers wait for each other for %.0f %% of a step: their hosts or batches are unequal, or some are idle in reserve",
-			100*last.WaitingMS/last.StepMS)
-	case communicating:
-		text := fmt.Sprintf("peers wait for the all-reduce for %.0f %% of a step", 100*last.CommunicatingMS/last.StepMS)
-		if links := s.Survey.Among(last.On); len(links) > 0 {
-			text += ": their slowest link " + links.Describe()
+		return fmt.Sprintf("every peer updates all weights, which takes %s: a larger batch would help", last.share(last.ApplyingMS))
+	case betweenEpochs:
+		remedy := "divide an evaluation with Ring.Sum"
+		if !last.isWrapped {
+			remedy = "divide an evaluation with replica.sum or Group.Sum"
 		}
-		return text
+		return fmt.Sprintf("the work between epochs, such as evaluating and saving, takes %.0f %% of the time: %s, or evaluate less often",
+			100*last.BetweenEpochsMS/last.StepMS, remedy)
+	case waiting:
+		return last.waitingCause()
 	}
-	return ""
+
+	text := "peers wait for the all-reduce for " + last.share(last.CommunicatingMS)
+	if links := s.Survey.Among(last.On); len(links) > 0 {
+		text += ": their slowest link " + links.Describe()
+	}
+	return text
 }
+
+// isRepeated reports whether a bottleneck is work that every peer repeats, and that was much of its present time on one peer too.
+func isRepeated(kind bottleneck, one, last Row) bool {
+	for _, p := range parts {
+		if p.kind == kind && kind != slowPasses {
+			return 2*p.ms(one) >= p.ms(last)
+		}
+	}
+	return false
+}
+
+func (s *Study) slowPassesCause(one, last Row) string {
+	if reasons := last.course.Undivided; len(reasons) > 0 {
+		return fmt.Sprintf("a part of the graph is not divided (%s)", strings.Join(reasons[:min(len(reasons), mostReasons)], "; "))
+	}
+	if s.threadsExplain(one, last) {
+		return fmt.Sprintf("the peers of a host share the CPUs that one peer already uses for its %d threads", one.Threads)
+	}
+	return "passes are slower than their batch size explains: peers compete for CPUs or memory, or their batches are too small"
+}
+
+// mostReasons limits the undivided operations that a finding names.
+const mostReasons = 3
+
+func (r Row) waitingCause() string {
+	text := "peers wait for each other for " + r.share(r.WaitingMS)
+
+	// With parts that do not divide evenly, the peers wait for one that has a part more.
+	if pieces := r.course.Parts; pieces > 0 {
+		most := (pieces + r.Peers - 1) / r.Peers
+		idleShare := 1 - float64(pieces)/float64(most*r.Peers)
+		if 2*idleShare*r.StepMS >= r.WaitingMS && idleShare > 1-goodEfficiency {
+			return fmt.Sprintf("%s: a step has only %d parts that cannot be divided further, so one of %d peers still computes %d; smaller parts or a larger batch would help",
+				text, pieces, r.Peers, most)
+		}
+	}
+	return text + ": their hosts or batches are unequal"
+}
+
+// share formats a time as a part of the step.
+func (r Row) share(ms float64) string { return fmt.Sprintf("%.0f %% of a step", 100*ms/r.StepMS) }
 
 // linksExplain reports whether the last row is held back by communicating, and the links account for half of that.
 func (s *Study) linksExplain(rows []Row) bool {

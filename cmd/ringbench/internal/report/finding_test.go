@@ -43,7 +43,8 @@ func TestFinding(t *testing.T) {
 		"efficient":           {Measurement{ComputingMS: 50}, "2 peers on 2 hosts are the fastest, 2.00 times as fast as one."},
 		"slow passes":         {Measurement{ComputingMS: 80, WaitingMS: 10}, "their batches are too small."},
 		"a long update":       {Measurement{ComputingMS: 50, ApplyingMS: 30}, "a larger batch would help."},
-		"unequal peers":       {Measurement{ComputingMS: 50, CommunicatingMS: 10, WaitingMS: 40}, "or some are idle in reserve."},
+		"unequal peers":       {Measurement{ComputingMS: 50, CommunicatingMS: 10, WaitingMS: 40}, "their hosts or batches are unequal."},
+		"too few CPUs":        {Measurement{ComputingMS: 50, WaitingMS: 50, hasReserve: true}, "idle in reserve."},
 		"a slow link":         {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6}, link},
 		"a link and load":     {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6, Slowed: load}, link + " Peers were slowed down in some runs, so this is uncertain."},
 		"a link and sleep":    {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6, Slowed: data}, link},
@@ -90,7 +91,7 @@ func TestRemedies(t *testing.T) {
 		"the best speedup is 1.00, with one peer.", ">With -local 16<",
 		"hosts: -local 16 4.00 times as fast, speedup 1.60; the model",
 		"-codec int8 2.50 times as fast, speedup 1.00; no clear gain over one peer without it")
-	expect(t, written(125), "One peer is the fastest. The best option, -codec int8, gives 2 peers on 2 hosts a speedup of 0.80.", ">With -codec int8<")
+	expect(t, written(125), "No number of peers is faster than one. The best option, -codec int8, gives 2 peers on 2 hosts a speedup of 0.80.", ">With -codec int8<")
 	if got := written(); strings.Contains(got, "-codec") {
 		t.Errorf("got %q for remedies that were not measured", got)
 	}
@@ -126,7 +127,7 @@ func TestOwnBatches(t *testing.T) {
 	}
 
 	expect(t, study(100, 125), "Weak scaling: 2 peers are the fastest, 1.60 times", "the speedup with 2 peers is only 0.80.", "speedup efficiency")
-	expect(t, study(50, 125), "the speedup is unknown", "peers: One peer is the fastest.", "instead, the speedup with 2 peers is 1.60.")
+	expect(t, study(50, 125), "the speedup is unknown", "peers: No number of peers is faster than one.", "instead, the speedup with 2 peers is 1.60.")
 
 	divides := study(50, 62.5)
 	expect(t, divides, "the speedup is unknown", "among the peers: 2 peers are the fastest, 1.60 times", "peers steps/s turns", ">Only if the peers divide")

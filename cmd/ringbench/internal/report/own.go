@@ -54,6 +54,7 @@ func asDivided(rows []Row) []Row {
 		share := rows[0].PerStep / r.PerStep
 		r.PerStep = rows[0].PerStep
 		r.MedianRate, r.LowRate, r.HighRate = share*r.MedianRate, share*r.LowRate, share*r.HighRate
+		r.sureRate *= share
 		r.Speedup, r.Efficiency = share*r.Speedup, share*r.Efficiency
 		r.PredictedMS = 0
 	}

@@ -21,6 +21,7 @@ func (s *Study) WritePage(w io.Writer) error {
 	type illustrated struct {
 		section
 		Picture template.URL
+		Parts   string
 	}
 
 	var sections []illustrated
@@ -32,6 +33,10 @@ func (s *Study) WritePage(w io.Writer) error {
 				return err
 			}
 			next.Picture = template.URL("data:image/svg+xml;base64," + base64.StdEncoding.EncodeToString(svg))
+
+			var parts strings.Builder
+			part.writeParts(&parts)
+			next.Parts = parts.String()
 		}
 		sections = append(sections, next)
 	}
@@ -39,7 +44,9 @@ func (s *Study) WritePage(w io.Writer) error {
 	var remedies strings.Builder
 	s.WriteRemedies(&remedies)
 
+	advice := s.Advise()
 	return page.Execute(w, map[string]any{
+		"Command": advice.Command, "Advice": advice.sentences, "Threads": s.compareThreads(),
 		"About": s.About, "Unfinished": s.Unfinished, "Unit": s.All[0].Unit, "Sections": sections, "Notes": s.notes(), "All": s.All, "Plain": s.Plain,
 		"Remedies": remedies.String(),
 	})
@@ -59,8 +66,15 @@ func (s *Study) plotTitle() string {
 
 // charts returns the charts of speedup and efficiency, with a line for each section.
 func (s *Study) charts(sections ...section) []*chart.Chart {
-	speedup := &chart.Chart{Title: "Speed-up; dashed: predicted", X: "peers", Y: "times the " + s.All[0].Unit + "/s of one peer"}
-	efficiency := &chart.Chart{Title: "Efficiency; dashed: predicted", X: "peers", Y: "speed-up for each peer"}
+	speedup := &chart.Chart{Title: "Speedup", X: "peers", Y: "times the " + s.All[0].Unit + "/s of one peer"}
+	efficiency := &chart.Chart{Title: "Efficiency", X: "peers", Y: "speedup for each peer"}
+
+	if rows := sections[0].Rows; len(rows) > 1 { // a line needs two points
+		for _, r := range rows {
+			speedup.AddReference("Ideal", chart.Point{X: float64(r.Peers), Y: float64(r.Peers)})
+			efficiency.AddReference("Ideal", chart.Point{X: float64(r.Peers), Y: 1})
+		}
+	}
 
 	for _, part := range sections {
 		if part.Rows == nil {
@@ -98,6 +112,6 @@ func (r Row) draw(c *chart.Chart, label string, base float64) {
 	x := float64(r.Peers)
 	c.Add(label, chart.Point{X: x, Y: r.MedianRate / base, Low: r.LowRate / base, High: r.HighRate / base}, strconv.Itoa(r.Peers))
 	if r.PredictedMS > 0 {
-		c.AddDashed(label, chart.Point{X: x, Y: 1e3 * r.PerStep / r.PredictedMS / base})
+		c.AddMark(label+", predicted", chart.Point{X: x, Y: 1e3 * r.PerStep / r.PredictedMS / base})
 	}
 }

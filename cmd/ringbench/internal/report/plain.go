@@ -27,6 +27,12 @@ func (s *Study) AddPlain(m Measurement) Measurement {
 	m.Scaling = Plain
 	m.Peers = 0
 	m.CommunicatingMS, m.WaitingMS = 0, 0 // it reports no phases, so all its time has counted as idle
+
+	// The plain program may be too slow for a whole epoch. Its own work between epochs is then hardly shorter than this.
+	m = s.withLikeEpochs(m)
+	if !m.CoversEpoch {
+		m.addBetweenEpochs(s.rows(Strong)[0].BetweenEpochsMS)
+	}
 	s.Plain = append(s.Plain, m)
 	return m
 }
@@ -75,5 +81,8 @@ func (s *Study) plainNotes() (notes []string) {
 		return notes
 	}
 
+	if s.All[0].CoversEpoch && !s.Plain[0].CoversEpoch {
+		notes = append(notes, "An epoch of the plain program was too long to measure, so its work between epochs counts as much as that of one peer.")
+	}
 	return append(notes, "The plain program is the same loop alone, with Gorgonia's own machine and kernels, on the CPUs that one peer has.")
 }

@@ -34,17 +34,6 @@ func TestGains(t *testing.T) {
 	}
 }
 
-// TestUndividedBody has two peers that each compute for almost as long as one.
-func TestUndividedBody(t *testing.T) {
-	var s Study
-	s.Add(wrappedRun(1, 20))
-	s.Add(wrappedRun(2, 18))
-
-	if got := s.sections()[0].Finding; !strings.Contains(got, "only RunAll is divided") {
-		t.Errorf("the finding %q does not name the code around RunAll", got)
-	}
-}
-
 func wrappedRun(peers int, stepMS float64) Measurement {
 	return Measurement{Peers: peers, PerStep: 1, Batch: 1, Unit: event.Batches, StepMS: stepMS, ComputingMS: stepMS, isWrapped: true}
 }

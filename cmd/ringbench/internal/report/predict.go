@@ -25,17 +25,17 @@ func (s *Study) nearPrediction(m, one Measurement) float64 {
 }
 
 // setupOf describes the run of m to package plan. The times come from the run of one peer, and the links from the survey.
-// m supplies only what one peer cannot show of the program: its bytes, and how early in a step it begins to send them.
+// m supplies only what one peer cannot show of the program: its bytes, how early in a step it begins to send them, and
+// the time of its own code around the passes.
 func (s *Study) setupOf(m, one Measurement) plan.Setup {
-	workOfAPeer := m.PerStep / one.PerStep / float64(m.Peers)
 	setup := plan.Setup{
 		Peers:   m.Peers,
 		Slots:   m.Peers,
-		Compute: max(duration(one.ComputingMS*workOfAPeer), 1),
-		Update:  max(duration(one.StepMS-one.ComputingMS), 0),
+		Compute: max(duration(one.passesMS()*m.workOfAPeer(one)), 1),
+		Update:  max(duration(one.StepMS-one.ComputingMS+m.ComputingMS-m.passesMS()), 0),
 	}
-	if !m.isRankScript() && m.ComputingMS > 0 {
-		setup.Forward = min(max(1-m.overlappingMS/m.ComputingMS, 0.01), 0.99)
+	if !m.isRankScript() && m.passesMS() > 0 {
+		setup.Forward = min(max(1-m.overlappingMS/m.passesMS(), 0.01), 0.99)
 		setup.Late = m.overlappingMS == 0
 	}
 

@@ -59,7 +59,7 @@ func localSteps(r Row) int {
 
 // AddToRemedy adds a measurement with Remedies[i].
 func (s *Study) AddToRemedy(i int, m Measurement) {
-	s.Remedies[i].rates = append(s.Remedies[i].rates, m.Rate())
+	s.Remedies[i].rates = append(s.Remedies[i].rates, s.withLikeEpochs(m).Rate())
 }
 
 // leastGain is the speedup below which a remedy is not worth its price.

@@ -123,7 +123,7 @@ func TestRows(t *testing.T) {
 
 	var page strings.Builder
 	err := study.WritePage(&page)
-	if want := "-turn me:…@t -H a:4,me@b &lt;b&gt;"; err != nil || !strings.Contains(page.String(), want) {
+	if want := "-turn me:…@t -H a:4,me@b &#39;&lt;b&gt;&#39;"; err != nil || !strings.Contains(page.String(), want) {
 		t.Errorf("%v; want a page with %s", err, want)
 	}
 

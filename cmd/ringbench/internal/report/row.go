@@ -21,6 +21,10 @@ type Row struct {
 	// Turns is the number of measurements. The rates are the median and the extremes of their Rate.
 	Turns                         int
 	MedianRate, LowRate, HighRate float64
+	// sureRate is the rate that four of five turns have reached.
+	sureRate float64
+	// option is what its runs have added to the study's arguments.
+	option []string
 }
 
 // BusyMS returns the part of a step in which a peer computes its passes or the update.
@@ -28,6 +32,14 @@ func (r Row) BusyMS() float64 { return r.ComputingMS + r.ApplyingMS }
 
 // StepRate returns the steps in a second.
 func (r Row) StepRate() float64 { return 1e3 / r.StepMS }
+
+// rateRange returns the rates of the slowest and the fastest turn.
+func (r Row) rateRange() string {
+	if r.Turns == 1 {
+		return "-"
+	}
+	return fmt.Sprintf("%.2f to %.2f", r.LowRate, r.HighRate)
+}
 
 // Where returns the number of hosts, with their names if they are known.
 func (r Row) Where() string {
@@ -83,16 +95,20 @@ func summarize(turns []Measurement) Row {
 	r := Row{Measurement: between(turns[(len(turns)-1)/2], turns[len(turns)/2]), Turns: len(turns)}
 	r.LowMS, r.HighMS = turns[0].StepMS, turns[len(turns)-1].StepMS
 
-	var rates []float64
+	var rates, starts []float64
 	var causes []string
 	for _, m := range turns {
 		rates = append(rates, m.Rate())
+		starts = append(starts, m.StartS)
 		if m.Slowed != "" {
 			causes = append(causes, m.Slowed)
 		}
 	}
+	slices.Sort(rates)
 	r.MedianRate = median(rates)
-	r.LowRate, r.HighRate = slices.Min(rates), slices.Max(rates)
+	r.LowRate, r.HighRate = rates[0], rates[len(rates)-1]
+	r.sureRate = rates[len(rates)/5]
+	r.StartS = median(starts)
 
 	// A cause explains the medians only if most turns had one.
 	r.Slowed = ""
@@ -109,6 +125,9 @@ func between(a, b Measurement) Measurement {
 	a.ApplyingMS = (a.ApplyingMS + b.ApplyingMS) / 2
 	a.CommunicatingMS = (a.CommunicatingMS + b.CommunicatingMS) / 2
 	a.WaitingMS = (a.WaitingMS + b.WaitingMS) / 2
+	a.BetweenEpochsMS = (a.BetweenEpochsMS + b.BetweenEpochsMS) / 2
+	a.BeforePassMS = (a.BeforePassMS + b.BeforePassMS) / 2
+	a.AfterPassMS = (a.AfterPassMS + b.AfterPassMS) / 2
 	return a
 }
 

@@ -9,6 +9,7 @@ import (
 var (
 	// envOption matches the options of ringrun that set a variable, with the variable if it is in the same word.
 	envOption = regexp.MustCompile(`^--?(?:env|x)(=|$)`)
+	plainWord = regexp.MustCompile(`^[\w@%+=:,./…-]+$`)
 	password  = regexp.MustCompile(`:[^:@,\s]+@`)
 )
 
@@ -25,7 +26,19 @@ func CommandLine(args []string) string {
 			words[i+1] = withoutValue(args[i+1])
 		}
 	}
-	return password.ReplaceAllString("ringrun "+strings.Join(words, " "), ":…@")
+	return password.ReplaceAllString(shellLine(words), ":…@")
+}
+
+// shellLine returns the command that starts ringrun with these arguments, as it is typed into a shell.
+func shellLine(args []string) string {
+	line := "ringrun"
+	for _, word := range args {
+		if !plainWord.MatchString(word) {
+			word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+		line += " " + word
+	}
+	return line
 }
 
 func withoutValue(variable string) string {

@@ -24,6 +24,8 @@ const (
 type history struct {
 	peers     int
 	leastTime time.Duration
+	// longestEpoch is Run.LongestEpoch.
+	longestEpoch time.Duration
 
 	byPeer map[string][]event.Totals
 	// steps is the last step that was made with all peers.
@@ -57,11 +59,21 @@ func (h *history) add(t event.Totals) error {
 // isComplete reports whether all peers have been measured for long enough.
 func (h *history) isComplete() bool {
 	for _, totals := range h.byPeer {
-		if _, _, complete := h.window(totals); !complete {
+		if from, to, complete := h.window(totals); !complete || h.awaitsEpoch(from, to) {
 			return false
 		}
 	}
 	return len(h.byPeer) == h.peers
+}
+
+// awaitsEpoch reports whether a window lacks the work between two epochs, although an epoch is short enough.
+func (h *history) awaitsEpoch(from, to event.Totals) bool {
+	if to.Epochs.Begun > from.Epochs.Begun || to.Course.PerEpoch == 0 {
+		return false
+	}
+
+	rate := (to.Trained - from.Trained) / (to.Elapsed - from.Elapsed)
+	return max(to.Course.PerEpoch, to.Epochs.Work)/rate <= h.longestEpoch.Seconds()
 }
 
 // window returns the totals of one peer between which it is measured. If they are not complete, the warm-up is the
@@ -88,41 +100,37 @@ func (h *history) spans(from, to event.Totals, fraction float64) bool {
 }
 
 // measurement returns the means over the peers. It does not set Scaling.
+//
+// A window has whole boundaries of epochs, but seldom whole epochs. So the steps within epochs are measured apart, and each
+// then gets its share of the extra time that a boundary takes.
 func (h *history) measurement() (Measurement, error) {
-	m := Measurement{Peers: h.peers, Short: !h.isComplete()}
+	m := Measurement{Peers: h.peers}
 	if len(h.byPeer) < h.peers {
 		return m, errors.New("the program has ended without a training step of all peers: check that its loop uses ringrun")
 	}
 
 	hosts := map[string]bool{}
-	var trained, commits float64
+	var windows [][]event.Totals
+	var trained, commits, boundarySeconds float64
 	for _, totals := range h.byPeer {
-		from, to, _ := h.window(totals)
+		from, to, isComplete := h.window(totals)
 		if to.Steps-from.Steps < fewestSteps {
 			return m, fmt.Errorf("the program has ended after step %d, too soon to be measured: let it train longer", h.steps)
 		}
 
-		weight := 1 / float64(to.Steps-from.Steps) / float64(h.peers)
-		m.StepMS += 1e3 * weight * (to.Elapsed - from.Elapsed)
-		m.ComputingMS += 1e3 * weight * (to.Computing - from.Computing)
-		m.ReducingMS += 1e3 * weight * (to.Reducing - from.Reducing)
-		m.ApplyingMS += 1e3 * weight * (to.Applying - from.Applying)
-		m.Sent += weight * float64(to.Sent-from.Sent)
-		m.sentWithin += weight * float64(to.SentWithin-from.SentWithin)
-		m.overlappingMS += 1e3 * weight * (to.Overlapping - from.Overlapping)
-		if to.Overlapping < 0 {
-			m.overlappingMS = -1
-		}
+		// A program that has ended in its first epoch has no work between epochs.
+		m.CoversEpoch = m.CoversEpoch || to.Epochs.Begun > from.Epochs.Begun || h.awaitsEpoch(from, to)
+		m.Short = m.Short || !isComplete
+		m.addPeer(from, to)
+
+		steps, extra := withinEpochs(totals, from, to)
+		m.addSteps(steps[0], steps[len(steps)-1])
+		windows = append(windows, steps)
+		boundarySeconds += extra / float64(h.peers)
 
 		// A peer in reserve skips steps, and counts only the work of those that it commits.
 		trained += to.Trained - from.Trained
 		commits += float64(to.Commits - from.Commits)
-
-		m.Unit = to.Unit
-		m.isWrapped = to.CallBatches > 0
-		m.Slowed = cmp.Or(m.Slowed, to.Why)
-		m.Batch = max(m.Batch, to.Batch)
-		m.Link = cmp.Or(m.Link, (*elastic.StatusLink)(to.Link))
 		hosts[to.Host] = true
 	}
 
@@ -133,25 +141,81 @@ func (h *history) measurement() (Measurement, error) {
 	m.Hosts = len(hosts)
 
 	idleMS := max(0, m.StepMS-m.ComputingMS-m.ApplyingMS)
-	m.CommunicatingMS = min(idleMS, 1e3*h.commonIdleTime())
+	m.CommunicatingMS = min(idleMS, 1e3*commonIdleTime(windows))
 	m.WaitingMS = idleMS - m.CommunicatingMS
+	if boundarySeconds > 0 {
+		m.addBetweenEpochs(1e3 * boundarySeconds * m.PerStep / m.course.PerEpoch)
+	}
 	return m, nil
+}
+
+// withinEpochs returns a peer's totals in a window, without the steps at the boundaries of epochs. extra is the number of
+// seconds by which the steps of one boundary are longer than usual. Epochs of one or two steps cannot be taken apart so, and
+// their totals stay as they are.
+func withinEpochs(totals []event.Totals, from, to event.Totals) (steps []event.Totals, extra float64) {
+	steps = slices.DeleteFunc(slices.Clone(totals), func(t event.Totals) bool { return t.Steps < from.Steps })
+	first, last := from.WithinEpochs(), to.WithinEpochs()
+	boundaries := to.Epochs.Begun - from.Epochs.Begun
+	if boundaries == 0 || last.Steps == first.Steps {
+		return steps, 0
+	}
+
+	for i, t := range steps {
+		steps[i] = t.WithinEpochs()
+	}
+	usualStep := (last.Elapsed - first.Elapsed) / float64(last.Steps-first.Steps)
+	asUsual := usualStep * float64(to.Steps-from.Steps)
+	return steps, max(0, to.Elapsed-from.Elapsed-asUsual) / float64(boundaries)
+}
+
+// addSteps adds one peer's part of the mean times.
+func (m *Measurement) addSteps(from, to event.Totals) {
+	weight := 1e3 / float64(to.Steps-from.Steps) / float64(m.Peers)
+	m.StepMS += weight * (to.Elapsed - from.Elapsed)
+	m.ComputingMS += weight * (to.Computing - from.Computing)
+	m.ReducingMS += weight * (to.Reducing - from.Reducing)
+	m.ApplyingMS += weight * (to.Applying - from.Applying)
+	m.BeforePassMS += weight * (to.Course.BeforePass - from.Course.BeforePass)
+	m.AfterPassMS += weight * (to.Course.AfterPass - from.Course.AfterPass)
+
+	m.overlappingMS += weight * (to.Overlapping - from.Overlapping)
+	if to.Overlapping < 0 {
+		m.overlappingMS = -1
+	}
+}
+
+// addPeer adds what one peer has reported besides its times.
+func (m *Measurement) addPeer(from, to event.Totals) {
+	weight := 1 / float64(to.Steps-from.Steps) / float64(m.Peers)
+	m.Sent += weight * float64(to.Sent-from.Sent)
+	m.sentWithin += weight * float64(to.SentWithin-from.SentWithin)
+
+	m.Unit = to.Unit
+	m.Batch = max(m.Batch, to.Batch)
+	m.Threads = max(m.Threads, to.Course.Threads)
+	m.Slowed = cmp.Or(m.Slowed, to.Why)
+	m.Link = cmp.Or(m.Link, (*elastic.StatusLink)(to.Link))
+
+	m.isWrapped = to.CallBatches > 0
+	m.hasReserve = m.hasReserve || 2*(to.Commits-from.Commits) < to.Steps-from.Steps
+	if to.Course.PerEpoch >= m.course.PerEpoch { // a peer in reserve has counted only a part of an epoch
+		m.course = to.Course
+	}
 }
 
 // commonIdleTime returns the seconds of a step in which no peer computes: the idle time of the peer that is idle least,
 // since that one has waited for nobody. It may be another peer in each step, so each step has its own minimum.
-func (h *history) commonIdleTime() float64 {
+func commonIdleTime(windows [][]event.Totals) float64 {
 	first, last := uint64(0), uint64(math.MaxUint64)
-	for _, totals := range h.byPeer {
-		from, to, _ := h.window(totals)
-		first, last = max(first, from.Steps), min(last, to.Steps)
+	for _, totals := range windows {
+		first, last = max(first, totals[0].Steps), min(last, totals[len(totals)-1].Steps)
 	}
 	if first >= last { // one peer's reports are late, so take the last step that all have reported
 		first = last - 1
 	}
 
 	least := slices.Repeat([]float64{math.Inf(1)}, int(last-first))
-	for _, totals := range h.byPeer {
+	for _, totals := range windows {
 		// Fast steps are reported several at a time, and then each gets their mean.
 		for i, to := range totals[1:] {
 			from := totals[i]

@@ -2,6 +2,7 @@ package report
 
 import (
 	"math"
+	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -52,5 +53,48 @@ func TestWaitingIsNotCommunicating(t *testing.T) {
 	m, err := h.measurement()
 	if err != nil || math.Abs(m.CommunicatingMS-1e3*communicating) > 1e-6 || math.Abs(m.WaitingMS-1e3*late/2) > 1e-6 {
 		t.Errorf("got %+v, error %v", m, err)
+	}
+}
+
+// TestWorkBetweenEpochs checks on generated programs that a step includes its share of the work between epochs, wherever the
+// window lies, and whether that work belongs to the last step of an epoch or to the first of the next.
+func TestWorkBetweenEpochs(t *testing.T) {
+	const longestEpoch = 30 * time.Second
+	for seed := range uint64(300) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		steps := 1 + int(math.Pow(1000, random.Float64()))
+		stepSeconds := 1e-3 * math.Pow(300, random.Float64())
+		between := float64(steps) * stepSeconds * random.Float64()
+		slowPlace := []int{0, steps - 1}[random.IntN(2)]
+
+		h := history{peers: 1, leastTime: time.Second, longestEpoch: longestEpoch, byPeer: map[string][]event.Totals{}}
+		var before event.Totals
+		for step := 0; len(h.byPeer) == 0 || !h.isComplete(); step++ {
+			next := before
+			next.Size, next.Steps, next.Commits, next.Trained = 1, uint64(step+1), uint64(step+1), float64(8*(step+1))
+			next.Course = event.Course{Epoch: step / steps, PerEpoch: float64(8 * steps)}
+			next.Elapsed += stepSeconds
+			if step%steps == slowPlace {
+				next.Elapsed += between
+			}
+			next.Computing = next.Elapsed
+
+			if next.Follow(before) {
+				if err := h.add(next); err != nil {
+					t.Fatal(err)
+				}
+			}
+			before = next
+		}
+
+		m, err := h.measurement()
+		want := stepSeconds + between/float64(steps)
+		isShort := float64(steps)*stepSeconds <= longestEpoch.Seconds()
+		if !isShort {
+			want = stepSeconds
+		}
+		if err != nil || m.CoversEpoch != isShort || math.Abs(m.StepMS/1e3/want-1) > 1e-6 || m.WaitingMS+m.CommunicatingMS > 1e-6 {
+			t.Errorf("seed %d, %d steps of %.4f s and %.4f s at step %d: got %+v, error %v; want a step of %.4f s", seed, steps, stepSeconds, between, slowPlace, m, err, want)
+		}
 	}
 }

@@ -15,10 +15,12 @@ import (
 	bridge "github.com/ringrun/ringrun/gorgonia_bridge"
 )
 
-const samples, rows = 480, 24
+const rows = 24
 
 var (
 	epochs       = flag.Int("epochs", 1e6, "epochs to train")
+	batches      = flag.Int("batches", 20, "batches in an epoch")
+	validate     = flag.Duration("validate", 0, "sleep for this time after each epoch, in place of an evaluation")
 	width        = flag.Int("width", 64, "the weights are a square of this width")
 	pause        = flag.Duration("pause", 0, "sleep for this time for each of this peer's rows, in place of a larger model")
 	tell         = flag.String("tell", "", "send the types of the kernels to this UDP address")
@@ -53,7 +55,7 @@ func main() {
 	}
 
 	for range ring.Epochs(*epochs) {
-		for b := range ring.Batches(samples / rows) {
+		for b := range ring.Batches(*batches) {
 			input[0] = float32(b)
 			time.Sleep(rows * *pause / time.Duration(ring.Group().Size())) // stands for the computation
 			check(vm.RunAll())
@@ -61,6 +63,7 @@ func main() {
 			vm.Reset()
 		}
 
+		time.Sleep(*validate)
 		steps := ring.Group().Steps()
 		ring.Save(func() error { return os.WriteFile("model", fmt.Append(nil, steps), 0o666) })
 	}
