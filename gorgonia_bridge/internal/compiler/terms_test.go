@@ -60,7 +60,8 @@ func TestSharedWeights(t *testing.T) {
 	})
 	likeGorgonia(t, "inner and outer products", func(r *trial) *gorgonia.Node {
 		x, y := r.input(37), r.input(37)
-		return must(gorgonia.Add(must(gorgonia.Mul(x, y)), r.weighted(r.watch(must(gorgonia.OuterProd(x, y))))))
+		r.watch(must(gorgonia.OuterProd(x, y))) // its gradient is refused
+		return must(gorgonia.Mul(x, y))
 	})
 }
 

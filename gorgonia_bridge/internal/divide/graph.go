@@ -102,6 +102,7 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 		g.add(n)
 	}
 
+	g.refusal = cmp.Or(g.refusal, g.checkGradients())
 	g.findWeights()
 	g.numberStreams()
 	g.structure = g.hashStructure()

@@ -28,7 +28,7 @@ type Hooks struct {
 
 	// Run takes the place of the program in each RunAll that has work to do: the first one, and each after a Reset or an error.
 	// It runs on the goroutine of RunAll, which returns its error unchanged. It may block. It is not called for a graph with
-	// gorgonia.Set, which RunAll refuses.
+	// gorgonia.Set or a gradient that Gorgonia has got wrong, which RunAll refuses.
 	Run func(*Machine) error
 
 	// isWhole is set by Whole. A pass of Gorgonia's own program can then take the place of Run.

@@ -96,7 +96,7 @@ var opKinds = map[string]opKind{
 	"maxPoolOp":           {"MaxPool2D", imageRule, onlyImages},
 	"maxPoolDiffOp":       {gradientOf + "MaxPool2D", imageRule, onlyImages},
 	"avgPoolOp":           {"AveragePool2D", imageRule, onlyImages},
-	"avgPoolDiffOp":       {gradientOf + "AveragePool2D", imageRule, onlyImages},
+	"avgPoolDiffOp":       {gradientOf + "AveragePool2D", nil, "it is wrong, and a graph with it is refused"},
 	"globalAveragePoolOp": {"GlobalAveragePool2D", imageRule, onlyImages},
 	"upsampleOp":          {"Upsample2D", imageRule, onlyImages},
 	"upsampleDiffOp":      {gradientOf + "Upsample2D", imageRule, onlyImages},

@@ -152,7 +152,7 @@ var ruleCases = map[string]ruleCase{
 	"MaxPool2D that package blas leaves to Gorgonia": {build: weightless(func(_ *model, x *G.Node) (*G.Node, error) {
 		return G.Tanh(G.Must(G.MaxPool2D(x, twos, twos, twos)))
 	})},
-	"AveragePool2D": {build: onImages(func(_ *model, x *G.Node) (*G.Node, error) { return G.AveragePool2D(x, twos, zeros, twos) })},
+	"AveragePool2D": {build: weightless(func(_ *model, x *G.Node) (*G.Node, error) { return G.AveragePool2D(x, twos, zeros, twos) })},
 	"GlobalAveragePool2D": {build: beside(func(_ *model, x *G.Node) (*G.Node, error) {
 		images := reshaped(x, batch, 1, 2, 3)
 		G.Must(G.Neg(images)) // Grad refuses an op without a gradient as the only reader of a node

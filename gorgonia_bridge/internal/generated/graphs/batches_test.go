@@ -161,10 +161,10 @@ func averagePool(g *generator, x *value) {
 	shape := w.resultShape(x.shape, x.shape[1])
 
 	g.apply(call{
-		function:       "AveragePool2D",
-		hasOddGradient: true,
-		operands:       []*value{x},
-		options:        []any{w.kernel, w.stride},
+		function:         "AveragePool2D",
+		hasWrongGradient: true,
+		operands:         []*value{x},
+		options:          []any{w.kernel, w.stride},
 		build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
 			return gorgonia.AveragePool2D(in[0], tensor.Shape(w.kernel), w.pad, w.stride)
 		},
