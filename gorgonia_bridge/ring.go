@@ -201,11 +201,17 @@ func (r *Ring) Rand() *rand.Rand { return r.loop.Rand() }
 
 // Keep adds a variable to the state that checkpoints store and newcomers receive, such as the best loss or a count of steps. It
 // may change anywhere. what is a pointer to anything that package gob encodes, tensors included; a slice, a map or a tensor,
-// which is then restored in place; or a type with the methods of elastic.State, or with MarshalBinary and UnmarshalBinary.
+// which is then restored in place; a *rand.Rand of math/rand or math/rand/v2; or a type with the methods of elastic.State, or
+// with MarshalBinary and UnmarshalBinary.
 //
 // A later Keep with the same name replaces the earlier one. A resumed run warns if the program begins with another value than
 // the run did, since the checkpoint replaces it.
 func (r *Ring) Keep(name string, what any) { r.loop.Keep(name, what) }
+
+// KeepAll calls [Ring.Keep] for each name and variable:
+//
+//	ring.KeepAll(map[string]any{"step": &step, "best": &best, "order": order, "random": random})
+func (r *Ring) KeepAll(variables map[string]any) { r.loop.KeepAll(variables) }
 
 // Sum divides an evaluation among the peers. It calls add for some of the batches from 0 to n-1, and sets sums to the
 // total over all batches, which is the same on every peer. add must add the results of batch b to the slice that it gets.

@@ -255,7 +255,7 @@ const (
 	repeatAdvice = "Peers that repeat a pass after a fault may round its results differently from the others, so give Ring.Keep each variable " +
 		"that passes such a result to the next step, as a hidden state does"
 	keepAdvice = "A new process has only the state of the graphs and the solvers, so give Ring.Keep each other variable that one step or epoch passes " +
-		"to the next, such as a counter, a cursor, a decaying rate or an order that is shuffled in place"
+		"to the next, such as a counter, a cursor, a decaying rate, a *rand.Rand or an order that is shuffled in place"
 )
 
 // refuseDifference describes the first difference between the findings of two peers. rounding is the result of

@@ -28,7 +28,7 @@
 //	values.go     treats a variable as bytes, and saved_variables.go saves and sets it
 //	owners.go     matches them with saved ones
 //	solvers.go    the solvers; adams.go speeds up one kind
-//	kept.go       Keep and Total, with kept_values.go and first_values.go
+//	kept.go       Keep and Total, with kept_values.go, kept_generators.go and first_values.go
 //	forgotten.go  notices a resumed program that lacks some of its state, with input_marks.go
 //
 // plain.go serves ringbench report, and trial.go ringrun check.

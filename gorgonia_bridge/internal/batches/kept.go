@@ -58,6 +58,13 @@ func (r *Ring) Keep(name string, what any) {
 	}
 }
 
+// KeepAll implements the method of bridge.Ring.
+func (r *Ring) KeepAll(variables map[string]any) {
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		r.Keep(name, variables[name])
+	}
+}
+
 // Total implements the method of bridge.Ring.
 func (r *Ring) Total(name string, number any) {
 	if _, isNumber := numberAt(number); !isNumber {

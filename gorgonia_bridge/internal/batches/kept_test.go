@@ -2,6 +2,7 @@ package batches
 
 import (
 	"math/rand"
+	randv2 "math/rand/v2"
 	"reflect"
 	"testing"
 
@@ -51,6 +52,55 @@ func TestKeepRestores(t *testing.T) {
 	}
 }
 
+func TestKeptGeneratorContinues(t *testing.T) {
+	type generator interface{ Uint64() uint64 }
+
+	for name, seeded := range map[string]func(seed byte) generator{
+		"NewSource": func(seed byte) generator { return rand.New(rand.NewSource(int64(seed))) },
+		"PCG":       func(seed byte) generator { return randv2.New(randv2.NewPCG(uint64(seed), 0)) },
+		"ChaCha8":   func(seed byte) generator { return randv2.New(randv2.NewChaCha8([32]byte{seed})) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			used, fresh := seeded(1), seeded(2)
+			from, to := aloneRing(t), aloneRing(t)
+			from.Keep("it", used)
+			to.KeepAll(map[string]any{"it": fresh})
+			for range 100 {
+				used.Uint64()
+			}
+
+			saved, err := from.state.kept.capture()
+			if err == nil {
+				err = to.state.kept.install(saved)
+			}
+			if err != nil || from.err != nil {
+				t.Fatal(err, from.err)
+			}
+			for i := range 2 * registerWords {
+				if got, want := fresh.Uint64(), used.Uint64(); got != want {
+					t.Fatalf("number %d is %d, want %d", i, got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestKeptGeneratorFollowsItsVariable(t *testing.T) {
+	r, random := aloneRing(t), rand.New(rand.NewSource(1))
+	r.Keep("it", &random)
+	random = rand.New(rand.NewSource(2))
+	saved, err := r.state.kept.capture()
+	want := random.Int63()
+
+	random = rand.New(rand.NewSource(3))
+	if err == nil {
+		err = r.state.kept.install(saved)
+	}
+	if got := random.Int63(); err != nil || got != want {
+		t.Errorf("the next number is %d, with the error %v; want %d", got, err, want)
+	}
+}
+
 // contentsOf leaves out what does not belong to a value: addresses, engines, and whether an empty slice is nil.
 func contentsOf(what any) any {
 	v := reflect.ValueOf(what)
@@ -86,7 +136,12 @@ func TestKeepAndTotalRefuse(t *testing.T) {
 	for want, misuse := range map[string]func(r *Ring){
 		"pass a pointer to the variable": func(r *Ring) { r.Keep("it", 3) },
 		"the field cursor":               func(r *Ring) { r.Keep("it", &hidden{cursor: 1}) },
-		"draw from Ring.Rand":            func(r *Ring) { r.Keep("it", rand.New(rand.NewSource(1))) },
+		"draw from Ring.Rand":            func(r *Ring) { r.Keep("it", rand.New(struct{ rand.Source }{rand.NewSource(1)})) },
+		"do not keep it":                 func(r *Ring) { r.Keep("it", r.Rand()) },
+		"the generator is nil":           func(r *Ring) { r.Keep("it", new(*rand.Rand)) },
+		"[]interface {} points":          func(r *Ring) { r.Keep("it", []any{new(1), new(0.5)}) },
+		"give them to Ring.KeepAll":      func(r *Ring) { r.Keep("it", map[string]*int{"step": new(1)}) },
+		`Keep("best"): a float64`:        func(r *Ring) { r.KeepAll(map[string]any{"step": new(1), "best": 0.5}) },
 		"got a float64":                  func(r *Ring) { r.Total("it", 0.5) },
 	} {
 		r := aloneRing(t)

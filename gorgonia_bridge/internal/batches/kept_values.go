@@ -3,10 +3,10 @@ package batches
 import (
 	"encoding"
 	"encoding/gob"
-	"errors"
 	"fmt"
 	"io"
 	"math/rand"
+	randv2 "math/rand/v2"
 	"reflect"
 
 	"gorgonia.org/gorgonia"
@@ -36,13 +36,17 @@ func statesOf(what any) (state, plain elastic.State, err error) {
 		if err == nil {
 			return plain, plain, nil
 		}
-	case *rand.Rand:
-		return nil, nil, errors.New("a *rand.Rand does not show its state: draw from Ring.Rand, or keep the PCG of a generator of math/rand/v2")
+	case *rand.Rand, *randv2.Rand, **rand.Rand, **randv2.Rand:
+		generator := keptGenerator{reflect.ValueOf(what)}
+		return generator, generator, generator.Save(io.Discard)
 	}
 
 	at := reflect.ValueOf(what)
 	if kind := at.Kind(); (kind != reflect.Pointer && kind != reflect.Slice && kind != reflect.Map) || (kind != reflect.Slice && at.IsNil()) {
 		return nil, nil, fmt.Errorf("a %T cannot be restored: pass a pointer to the variable", what)
+	}
+	if listsVariables(at) {
+		return nil, nil, fmt.Errorf("the variables to which this %T points would not be restored: give them to Ring.KeepAll", what)
 	}
 	if field := hiddenField(at.Type(), map[reflect.Type]bool{}); field != "" {
 		return nil, nil, fmt.Errorf("the field %s would be lost: export it, or give the type the methods Save and Load", field)
@@ -54,6 +58,23 @@ func statesOf(what any) (state, plain elastic.State, err error) {
 	}
 	state = gobState{at}
 	return state, plain, state.Save(io.Discard)
+}
+
+// listsVariables reports whether a slice or a map has pointers to variables, as in []any{&step, &best}. A load would
+// replace these pointers, and leave the variables as they are. Pointers to structs are usual elements, and so are tensors.
+func listsVariables(at reflect.Value) bool {
+	if kind := at.Type().Elem().Kind(); at.Kind() == reflect.Pointer || (kind != reflect.Pointer && kind != reflect.Interface) {
+		return false
+	}
+
+	for _, element := range at.Seq2() {
+		_, isValue := element.Interface().(gorgonia.Value)
+		to := reflect.ValueOf(element.Interface())
+		if !isValue && to.Kind() == reflect.Pointer && !to.IsNil() && to.Elem().Kind() != reflect.Struct {
+			return true
+		}
+	}
+	return false
 }
 
 // hiddenField returns the name of a field that gob would leave out without an error, or "".
