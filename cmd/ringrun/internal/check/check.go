@@ -31,6 +31,7 @@
 //	tape.go                 the weights of the first run, from which the others continue
 //	files.go, results.go    the files that a run leaves, and which of them count
 //	verdict.go              the verdict on a trial; package compare has its arithmetic
+//	printed.go              numbers that a resumed run prints differently
 //	report.go, words.go, progress.go   the output
 //	kill.go                 one run with a kill, for ringrun doctor -devices
 package check

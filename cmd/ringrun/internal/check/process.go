@@ -141,13 +141,20 @@ func (p *process) end() error {
 	return err
 }
 
-// lastLines keeps the end of a launcher's output, and the first notes of its workers.
+// lastLines keeps the end of a launcher's output, and the first notes and lines of its workers.
 type lastLines struct {
 	text  []byte
 	notes []string
+	// printed has the lines without the number of their worker.
+	printed []string
 }
 
 const keptLines, keptBytes, keptNotes = 20, 16 << 10, 20
+
+// These bound the memory for the lines that describePrinted compares.
+const keptPrinted, longestPrinted = 10_000, 500
+
+var workerLine = regexp.MustCompile(`(?m)^\[\d+\] (.*)\n`)
 
 // workerNote matches a line in which a worker's ringrun addresses the user.
 var workerNote = regexp.MustCompile(`(?m)^\[\d+\] (?:ringrun|bridge|elastic): (.*)\n`)
@@ -157,6 +164,9 @@ func (l *lastLines) Write(b []byte) (int, error) {
 	l.text = append(l.text, b...)
 	for _, match := range workerNote.FindAllSubmatch(l.text[unread:], keptNotes-len(l.notes)) {
 		l.notes = append(l.notes, string(match[1]))
+	}
+	for _, match := range workerLine.FindAllSubmatch(l.text[unread:], keptPrinted-len(l.printed)) {
+		l.printed = append(l.printed, string(match[1][:min(len(match[1]), longestPrinted)]))
 	}
 
 	l.text = l.text[max(len(l.text)-keptBytes, 0):]

@@ -38,8 +38,8 @@ type run struct {
 	first *visit
 	// signs has the names of the files that the workers have created for the check.
 	signs map[string]bool
-	// notes are the workers' notes for the user.
-	notes []string
+	// notes are the workers' notes for the user, and printed has their first lines of any kind.
+	notes, printed []string
 
 	// isCut is set if the check has ended the run, and not the program.
 	isCut bool

@@ -108,6 +108,7 @@ func (r *runner) launch(ctx context.Context, number int) error {
 	}
 	r.output = p.output.lines()
 	r.notes = append(r.notes, p.output.notes...)
+	r.printed = append(r.printed, p.output.printed...)
 	return err
 }
 

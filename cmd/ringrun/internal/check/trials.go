@@ -102,11 +102,16 @@ func (c *checker) check(ctx context.Context) *Report {
 	c.results = findResults(first, again, resumed)
 	verdicts := []Trial{c.judgeAgain(again)}
 	divided := c.simplify(ctx, trial{first, two})
-	verdicts = append(verdicts, c.judge(ctx, divided), c.judge(ctx, trial{two, killed}), c.judge(ctx, trial{first, resumed}))
+	verdicts = append(verdicts, c.judge(ctx, divided), c.judge(ctx, trial{two, killed}))
+	resumption := c.judge(ctx, trial{first, resumed})
+	verdicts = append(verdicts, resumption)
 
 	report := newReport(len(first.Steps), verdicts...)
 	report.NotCovered = c.notCovered(divided.base)
 	report.notes = describeNotes(first, two, killed, resumed)
+	if hasSameBits := resumption.Verdict == Same && resumption.Detail == ""; hasSameBits && first.isOfRing() {
+		report.notes = append(report.notes, describePrinted(first, again, resumed)...)
+	}
 	report.coverage = c.coverage()
 	return report
 }

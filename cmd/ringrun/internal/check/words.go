@@ -81,6 +81,9 @@ func describeNotes(runs ...*run) (all []string) {
 	isSeen := map[string]bool{}
 	for _, r := range runs {
 		for _, text := range r.notes {
+			if r.err != nil && strings.Contains(r.err.Error(), text) {
+				continue // the trial's own line has it
+			}
 			if pattern := numbers.ReplaceAllString(text, ""); !isSeen[pattern] {
 				isSeen[pattern] = true
 				all = append(all, fmt.Sprintf("Note from %q: %s", r.name, text))
