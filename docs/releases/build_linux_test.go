@@ -23,6 +23,10 @@ func TestMain(m *testing.M) {
 	defer os.RemoveAll(dir)
 	buildDir = dir
 	m.Run()
+
+	if preloaded.stop != nil {
+		preloaded.stop()
+	}
 }
 
 // checkout returns the source of the programs that the tests run: this one, or that of -record.

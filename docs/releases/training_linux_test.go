@@ -184,7 +184,7 @@ func script(name, since, options, library, command string) scenario {
 func (u user) script(library, command string) string {
 	name := strings.Fields(command)[0]
 	u.write(path.Base(name), readFile(u.T, "testdata/programs/"+name))
-	return pythonWith(u.T, library)
+	return quickPython(u.T, library)
 }
 
 func writeFirstSettings(u user, release string) {
