@@ -43,13 +43,35 @@ func summarize(command, output string) string {
 	var summary strings.Builder
 	for line := range strings.Lines(output) {
 		if match := goMetrics.FindStringSubmatch(line); match != nil {
-			metrics := strings.Fields(strings.ReplaceAll(match[2], "\t", ", "))
-			fmt.Fprintf(&summary, "%s: %s\n", match[1], strings.Join(metrics, " "))
+			fmt.Fprintf(&summary, "%s: %s\n", match[1], withRanges(strings.Fields(match[2])))
 		} else if !isGo && !singleTurn.MatchString(line) {
 			fmt.Fprintln(&summary, strings.TrimRight(line, " \n"))
 		}
 	}
 	return summary.String()
+}
+
+// withRanges formats the metrics of a Go benchmark, whose words are a value and its unit by turns. The units min-UNIT and
+// max-UNIT become the range of UNIT.
+func withRanges(words []string) string {
+	values := map[string]string{}
+	var units []string
+	for i := 1; i < len(words); i += 2 {
+		values[words[i]] = words[i-1]
+		if !strings.HasPrefix(words[i], "min-") && !strings.HasPrefix(words[i], "max-") {
+			units = append(units, words[i])
+		}
+	}
+
+	var metrics []string
+	for _, unit := range units {
+		text := values[unit] + " " + unit
+		if low, hasRange := values["min-"+unit]; hasRange {
+			text += fmt.Sprintf(" (%s to %s)", low, values["max-"+unit])
+		}
+		metrics = append(metrics, text)
+	}
+	return strings.Join(metrics, ", ")
 }
 
 // unsetVariables returns the variables that the commands of a page use, and that the environment lacks.

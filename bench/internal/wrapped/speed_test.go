@@ -48,10 +48,15 @@ func buildIn(b *testing.B, root string) (program, launcher string) {
 	return filepath.Join(dir, "wrapped"), filepath.Join(dir, "ringrun")
 }
 
+// reportMedians reports the median of each unit. Where the turns differ, it adds their extremes as min-UNIT and max-UNIT.
 func reportMedians(b *testing.B, results map[string][]float64) {
 	b.ReportMetric(0, "ns/op")
 	for unit, all := range results {
 		b.ReportMetric(median(all), unit)
+		if low, high := slices.Min(all), slices.Max(all); low < high {
+			b.ReportMetric(low, "min-"+unit)
+			b.ReportMetric(high, "max-"+unit)
+		}
 	}
 }
 
