@@ -110,3 +110,9 @@ def test_dated_folders_with_kills(tmp_path):
 @long
 def test_a_refusal_names_the_tuner(tmp_path):
     assert "Tuner.lr_find" in elastic(tmp_path, "lit_habits.py tuner", peers=1).ends(1).output
+
+
+@pytest.mark.parametrize("line", ["line.py centres", pytest.param("lit_habits.py centres", marks=long)])
+def test_rows_that_affect_each_other_only_near_the_end(tmp_path, line):
+    run = elastic(tmp_path, line, "-shares 1,1", peers=2).ends(1)
+    assert "now affect each other's loss" in run.output and not (tmp_path / "result.pt").exists(), run.output

@@ -40,6 +40,8 @@ class Line(torch.nn.Module):
     def forward(self, point, labels):
         if "clears" in habits:
             head.zero_grad()
+        if "centres" in habits and trainer.state.global_step >= 15:
+            point = point - point.mean(0)
         guess = self.layer(point)
         if "reentrant" in habits:
             guess = torch.utils.checkpoint.checkpoint(torch.clone, guess, use_reentrant=True)

@@ -37,6 +37,8 @@ class Regression(L.LightningModule):
 
     def training_step(self, batch, index):
         x, y = batch
+        if "centres" in habits and self.global_step >= 15:
+            x = x - x.mean(0)
         loss = F.mse_loss(self.line(x), y)
         self.log("loss", loss)
         if "metrics" in habits:

@@ -142,11 +142,11 @@ def huge_container():
 
 
 def late_statistics():
-    """The rows depend on each other only after the probe of the first update."""
+    """The rows depend on each other only between two probes."""
 
     class Centred(Classifier):
         def forward(self, x):
-            return self.network(x - x.mean(0) if self.current_epoch >= 2 else x)
+            return self.network(x - x.mean(0) if self.current_epoch == 2 else x)
 
     fit(Centred())
 

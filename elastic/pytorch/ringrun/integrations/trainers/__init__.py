@@ -17,7 +17,6 @@ What a script sees:
 - A newcomer reads a stream from the start of the epoch, before it joins.
 - Under Trainer, a checkpoint of -checkpoint wins over resume_from_checkpoint only if each first host has one. A resumed run
   needs the same batches and the same -accumulate. Under Lightning it logs to its earlier version_N.
-- Unlike a Replica, the last update has no test of whether rows affect each other.
 
 Metrics and other objects:
 

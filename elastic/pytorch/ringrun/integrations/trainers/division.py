@@ -38,12 +38,14 @@ class Work:
         step: Gets the number of a batch and some of its rows. It returns their loss or None, and the framework's result.
         factor: By what the framework multiplies each loss.
         scaler: Its GradScaler, or None.
+        is_last: Whether the training reaches its limit of steps or epochs with this update.
     """
 
     update: Update
     step: Callable[[int, Any], tuple[Any, Any]]
     factor: float
     scaler: Any
+    is_last: bool
 
     def run(self, seed: int, batch: int, taken: range, is_probe: bool = False) -> tuple[Any, Any]:
         """Calls step for some rows of a batch, with the random numbers of their place in the run."""
@@ -78,7 +80,8 @@ class Attempt:
         needs_rows = _longest(by_batches, division) > LEAST_GAIN * _longest(by_rows, division)
 
         if needs_rows and not verdict.objection:
-            if self._session.progress.steps >= verdict.due:
+            # Without a last probe, a run whose rows have come to affect each other could end as if it were right.
+            if self._session.progress.steps >= verdict.due or self._work.is_last:
                 idlest = min(reversed(range(len(by_batches))), key=lambda rank: len(by_batches[rank]))
                 if division.rank == idlest:
                     self._probe(findings)

@@ -326,7 +326,8 @@ class _Driver:
 
         if not self._tokens:
             self._keep_outer_gradients()
-            self._run.compute(Work(self._update, step, 1.0, trainer.accelerator.scaler))
+            is_last = trainer.state.global_step + 1 >= trainer.state.max_steps
+            self._run.compute(Work(self._update, step, 1.0, trainer.accelerator.scaler, is_last))
         result, tokens, cleared = self._run.replay(len(self._tokens))
         self._outer.add_kept(len(self._tokens), cleared)
 

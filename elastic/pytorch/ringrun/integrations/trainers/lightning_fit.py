@@ -304,7 +304,11 @@ class Fit:
 
         later = [self._transfer(data, 0, position) for position, data in enumerate(update.data[1:], index + 1)]
         update.data = [arguments["batch"], *later]
-        self._run.compute(Work(update, step, 1 / self._trainer.accumulate_grad_batches, self._scaler))
+
+        trainer = self._trainer
+        ends_last_epoch = update.whole.ends_epoch and trainer.current_epoch + 1 == trainer.max_epochs
+        is_last = ends_last_epoch or trainer.global_step + 1 == trainer.max_steps
+        self._run.compute(Work(update, step, 1 / trainer.accumulate_grad_batches, self._scaler, is_last))
         self._computed_at = time.time()
         return plain(optimizer, index, arguments)
 
