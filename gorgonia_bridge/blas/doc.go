@@ -32,6 +32,7 @@
 //
 // The results are Gorgonia's up to rounding, also for NaN and infinity, with these exceptions:
 //
+//   - The faults of Gorgonia that docs/go/gorgonia.md lists as corrected.
 //   - In a matrix product, 0 times NaN or infinity is NaN. Gorgonia may skip the term.
 //   - A pooling window with only NaN or −∞ yields that. Gorgonia yields the lowest finite number, and its backward pass panics.
 //   - Max along neighbouring axes is NaN if an element is. Gorgonia may skip it.

@@ -82,10 +82,6 @@ func (b *batchNorm[T]) forward(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	} else {
 		b.apply(b.Sub, y, x, engine.Data[T](*b.runningMean), block)
 		b.setScale(engine.Data[T](*b.runningVariance), 1)
-		if kernels.SizeOf[T]() == 8 { // Gorgonia does this only for float64, and the gradient shows it
-			clear(mean)
-			clear(squares)
-		}
 	}
 
 	b.apply(b.Mul, y, y, b.scale, block)
@@ -141,12 +137,8 @@ func (b *batchNorm[T]) gradient(s *fastOp, in []gorgonia.Value) gorgonia.Value {
 	dx := engine.Data[T](to)
 
 	if !*b.training {
-		// For images, Gorgonia takes the variance of the last batch in both modes.
-		if b.layout.Inner > 1 {
-			b.setScale(engine.Data[T](*b.squares), b.count)
-		} else {
-			b.setScale(engine.Data[T](*b.runningVariance), 1)
-		}
+		// For images, Gorgonia's op wrongly takes the variance of the last training batch.
+		b.setScale(engine.Data[T](*b.runningVariance), 1)
 		b.apply(b.Mul, dx, dy, b.scale, block)
 		return to
 	}

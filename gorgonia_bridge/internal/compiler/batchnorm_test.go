@@ -22,7 +22,8 @@ func TestBatchNorm(t *testing.T) {
 					return append(floats(mean), floats(variance)...)
 				})
 				r.beforePass = func(pass int) {
-					if pass >= 3 {
+					// In evaluation mode Gorgonia's gradient of images is wrong. The generated graphs check ours.
+					if pass >= 3 && shape[2:].TotalSize() <= 1 {
 						_ = op.SetTraining(pass == 5)
 					}
 				}

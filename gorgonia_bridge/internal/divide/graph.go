@@ -73,6 +73,11 @@ type node struct {
 	// wasInPlace is set for a division by which Gorgonia's machine would overwrite an operand.
 	wasInPlace bool
 
+	// rightDivisor is set for a division in a gradient that Gorgonia has got wrong. It maps each element of the divisor.
+	rightDivisor func(float64) float64
+	// isCorrected is set for the function whose gradient has such a division.
+	isCorrected bool
+
 	ruleFacts
 }
 
@@ -102,7 +107,8 @@ func newGraph(sorted gorgonia.Nodes) *graph {
 		g.add(n)
 	}
 
-	g.refusal = cmp.Or(g.refusal, g.checkGradients())
+	g.correctDivisors()
+	g.refusal = cmp.Or(g.refusal, g.checkOps())
 	g.findWeights()
 	g.numberStreams()
 	g.structure = g.hashStructure()
@@ -188,6 +194,14 @@ func (g *graph) accumulate(bound gorgonia.Nodes) {
 			g.accumulated = append(g.accumulated, n.source)
 		}
 	}
+}
+
+// hasUnusedGradient reports whether a pass would add to a gradient that no solver has zeroed.
+func (g *graph) hasUnusedGradient() bool {
+	return slices.ContainsFunc(g.accumulated, func(weight *gorgonia.Node) bool {
+		gradient, err := weight.Grad()
+		return err == nil && slices.ContainsFunc(memoryOf(gradient), func(b byte) bool { return b != 0 })
+	})
 }
 
 // equals reports whether two machines would compute and deliver the same.

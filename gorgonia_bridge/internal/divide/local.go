@@ -14,6 +14,10 @@ import (
 // their shapes from their operands, and serve as they are.
 func (b *passBuilder) localOp(s *step, operands gorgonia.Nodes, shape tensor.Shape) gorgonia.Op {
 	n, rows := s.node, b.place.own()
+	if corrected := n.correctedOp(); corrected != nil {
+		return corrected
+	}
+
 	switch n.kind {
 	case "BatchNormOp", "batchnormDiffOp":
 		return b.norms.opFor(n)

@@ -26,9 +26,9 @@ type Hooks struct {
 	// It is also called for a Lisp machine, which is otherwise left alone. The options after this one have not been applied then.
 	Created func(*Machine)
 
-	// Run takes the place of the program in each RunAll that has work to do: the first one, and each after a Reset or an error.
-	// It runs on the goroutine of RunAll, which returns its error unchanged. It may block. It is not called for a graph with
-	// gorgonia.Set or a gradient that Gorgonia has got wrong, which RunAll refuses.
+	// Run takes the place of the program in each RunAll, except in one without a Reset that would add to the gradients of the
+	// last pass. It runs on the goroutine of RunAll, which returns its error unchanged. It may block. It is not called for a graph
+	// with gorgonia.Set or an op of wrong.go, which RunAll refuses.
 	Run func(*Machine) error
 
 	// isWhole is set by Whole. A pass of Gorgonia's own program can then take the place of Run.
@@ -207,13 +207,18 @@ func (t *takeover) announce() {
 // run is called at the end of each RunAll.
 func (t *takeover) run() error {
 	if !t.hasRun {
-		if err := t.prepareFirstPass(); err != nil {
+		// Gorgonia's own program may have made this pass.
+		if err := t.prepareFirstPass(); err != nil || *t.doneMark != nil {
 			return err
 		}
 	}
-	if *t.doneMark != nil {
+
+	// Without a Reset, Gorgonia would keep the results of the last pass, although the inputs or the weights may have changed.
+	// To compute them again does no harm, unless that would count a batch twice.
+	if *t.doneMark != nil && t.machine.graph.hasUnusedGradient() {
 		return nil
 	}
+	*t.doneMark = nil
 
 	if err := t.machine.graph.refusal; err != nil {
 		return err

@@ -111,7 +111,7 @@ func TestModesMayChangeBetweenPasses(t *testing.T) {
 					check(m.norms[0].SetTraining(pass == 5))
 				}
 			})
-			return m.fit(m.normalize(m.images()))
+			return m.fit(m.normalize(m.hidden())) // in evaluation mode, Gorgonia's gradient of images is wrong
 		}
 
 		plain := newModelOf(dt, build).startPlain()

@@ -79,8 +79,8 @@ var opKinds = map[string]opKind{
 	"sliceOp":           {"Slice", sliceRule, "it takes only some of the rows"},
 	"sliceIncrOp":       {gradientOf + "Slice", sliceGradientRule, "it has only some of the rows"},
 	"concatOp":          {"Concat", concatRule, "it joins the rows with others"},
-	"byIndicesOp":       {"ByIndices", byIndicesRule, "it chooses among the rows, or on an inner axis"},
-	"byIndicesOpDiffOp": {gradientOf + "ByIndices", byIndicesGradientRule, "it chooses among the rows, or not on axis 0"},
+	"byIndicesOp":       {"ByIndices", byIndicesRule, "it chooses among the rows"},
+	"byIndicesOpDiffOp": {gradientOf + "ByIndices", byIndicesGradientRule, "it chooses among the rows"},
 	"atOp":              {"At", atRule, "its operand is not of floats"},
 	"diagFlatOp":        {"DiagFlat", diagFlatRule, "both axes of its result are the rows"},
 

@@ -124,10 +124,10 @@ func concatRule(n *node) rule {
 	return r
 }
 
-// byIndicesRule has no links for an inner axis. Gorgonia's result is wrong there, in a way that depends on the shape.
+// byIndicesRule is for the op whose operands are the table and the indices.
 func byIndicesRule(n *node) (r rule) {
 	table, indices, chosen := n.operands[0], n.operands[1], n.number("axis")
-	if table.size == 1 || (chosen != 0 && chosen != len(table.shape)-1) {
+	if table.size == 1 {
 		return r
 	}
 
@@ -142,16 +142,19 @@ func byIndicesRule(n *node) (r rule) {
 	return r
 }
 
-// byIndicesGradientRule is for the op whose operands are the table, the gradient and the indices. Gorgonia's is right only on axis 0.
+// byIndicesGradientRule is for the op whose operands are the table, the gradient and the indices.
 func byIndicesGradientRule(n *node) (r rule) {
-	if n.size == 1 || n.number("axis") != 0 {
+	if n.size == 1 {
 		return r
 	}
 
 	r.linear = []int{1}
-	r.link(n, summed, none, 0, n.operands[2].longAxis())
-	for axis := 1; axis < len(n.shape); axis++ {
-		r.link(n, axis, axis, axis, none)
+	for axis := range n.shape {
+		if axis == n.number("axis") {
+			r.link(n, summed, none, axis, n.operands[2].longAxis())
+		} else {
+			r.link(n, axis, axis, axis, none)
+		}
 	}
 	return r
 }

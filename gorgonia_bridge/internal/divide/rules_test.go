@@ -172,7 +172,7 @@ var ruleCases = map[string]ruleCase{
 		first, second := G.Must(G.Slice(x, G.S(0, batch))), G.Must(G.Slice(x, G.S(batch, 2*batch)))
 		return m.fit(G.Must(G.Concat(0, m.normalize(first), m.normalize(second))))
 	}},
-	"the mean of CTCLoss": {build: ctc(G.ReductionMean, batch, 2)},
+	"the mean of CTCLoss": {build: ctc(G.ReductionMean, batch, 2), differs: true},
 	"the sum of CTCLoss":  {build: ctc(G.ReductionSum, batch, 2)},
 	"CTCLoss of one vector of targets": {waits: 1, build: ctc(G.ReductionSum, 2*batch),
 		undivided: []string{"CTCLoss is computed whole"}},

@@ -270,7 +270,7 @@ func (g *generator) concat(axis int, parts ...*value) *value {
 
 // byIndices leaves out what both machines get wrong: inner axes, and a table of one element.
 func byIndices(g *generator, x *value) {
-	axis := oneOf(g, 0, len(x.shape)-1)
+	axis := oneOf(g, 0, g.IntN(len(x.shape)))
 	require(sizeOf(x.shape) > 1)
 	count := g.length()
 	if g.rows > 0 && g.chance(0.5) {
@@ -279,10 +279,9 @@ func byIndices(g *generator, x *value) {
 	chosen := g.newLeaf(indices, []int{count}, func() float64 { return float64(g.IntN(x.shape[axis])) })
 
 	g.apply(call{
-		function:         "ByIndices",
-		hasWrongGradient: axis > 0,
-		operands:         []*value{x, chosen},
-		options:          []any{axis},
+		function: "ByIndices",
+		operands: []*value{x, chosen},
+		options:  []any{axis},
 		build: func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) {
 			return gorgonia.ByIndices(in[0], in[1], axis)
 		},

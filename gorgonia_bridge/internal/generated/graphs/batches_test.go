@@ -77,8 +77,6 @@ func (g *generator) addAlignmentLoss() {
 			}
 			return array{data: []float64{total}}
 		},
-
-		hasOddGradient: reduction == gorgonia.ReductionMean, // it is that of the sum
 	})
 }
 
@@ -155,9 +153,10 @@ func im2col(g *generator, x *value) {
 	})
 }
 
-// averagePool follows Gorgonia, which divides the sum of a window by the width of the image.
+// averagePool has windows with as many pixels as the image is wide. Gorgonia divides by that width, and any other size is refused.
 func averagePool(g *generator, x *value) {
-	w := window{kernel: []int{2, oneOf(g, 1, 2)}, pad: []int{0, 0}, stride: []int{oneOf(g, 1, 2), 2}, dilation: []int{1, 1}}
+	height := 2 - x.shape[3]%2
+	w := window{kernel: []int{height, x.shape[3] / height}, pad: []int{0, 0}, stride: []int{oneOf(g, 1, 2), 2}, dilation: []int{1, 1}}
 	shape := w.resultShape(x.shape, x.shape[1])
 
 	g.apply(call{

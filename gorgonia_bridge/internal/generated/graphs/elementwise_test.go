@@ -43,11 +43,6 @@ func apply(f unary) func(*generator, *value) {
 	return func(g *generator, x *value) { g.unary(f, x) }
 }
 
-// forward is apply for a function whose gradient Gorgonia has got wrong.
-func forward(f unary) func(*generator, *value) {
-	return func(g *generator, x *value) { g.unary(f, x).hasWrongGradient = true }
-}
-
 func (g *generator) unary(f unary, x *value) *value {
 	return g.apply(call{
 		function:      f.name,
@@ -187,6 +182,12 @@ func vectorWithMatrix(g *generator, x *value) {
 		operands = slices.Insert(operands, g.IntN(2), g.operand(n))
 	}
 
+	// The gradient of the vector is a matrix. Some ops mistake a column for a row, and a graph with them is refused.
+	mayMistake := func(v *value) bool {
+		return len(v.shape) == 1 && slices.Contains([]string{"Sum", "Mean", "Sparsemax"}, v.function)
+	}
+	isMistaken := func(v *value) bool { return len(v.shape) == 1 && g.anySource(v, hasSlope, mayMistake) }
+
 	g.apply(call{
 		function:      f.name,
 		isElementwise: true,
@@ -194,8 +195,7 @@ func vectorWithMatrix(g *generator, x *value) {
 		build:         func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return f.build(in[0], in[1]) },
 		eval:          func(in []array) array { return in[0].reshaped(shape).with(in[1].reshaped(shape), f.eval) },
 
-		// The gradient of the vector is a matrix, which the op that has computed it may mistake.
-		hasWrongGradient: slices.ContainsFunc(operands, func(v *value) bool { return isResult(v) && len(v.shape) == 1 }),
+		hasWrongGradient: shape[1] == 1 && slices.ContainsFunc(operands, isMistaken),
 	})
 }
 

@@ -123,9 +123,6 @@ type call struct {
 	// isElementwise is set if the call or its gradient may overwrite an operand.
 	isElementwise bool
 
-	// hasOddGradient is set if the gradient is wrong, but in the same way on all machines. They are then compared without the reference.
-	hasOddGradient bool
-
 	// isDeadEnd is set if Gorgonia cannot differentiate a graph in which the loss depends on the call.
 	isDeadEnd bool
 

@@ -105,7 +105,7 @@ func (v *verdict) compare(g *graph, o observation, theirs, got array) string {
 	problem := g.mismatch(got, theirs)
 
 	// Finite differences cannot decide for a result: its elements may be tied, and Gorgonia may have merged its node with another.
-	if o.kind == innerGradient || (o.kind == gradientValue && g.hasOddGradient()) {
+	if o.kind == innerGradient {
 		if g.trapOf(o) != "" {
 			return ""
 		}
@@ -125,10 +125,6 @@ func (v *verdict) compare(g *graph, o observation, theirs, got array) string {
 		v.blamePlain(g.trapOf(o), fmt.Sprintf("%v: %s", o, g.mismatch(theirs, got)))
 	}
 	return wrong
-}
-
-func (g *graph) hasOddGradient() bool {
-	return g.anySource(g.loss, hasSlope, func(v *value) bool { return v.hasOddGradient })
 }
 
 // comparePeers describes how the peers differ from a machine that has computed alone, or in any bit from each other.
@@ -189,9 +185,6 @@ func (g *graph) checkWithReference(o observation, got, other array) string {
 	case statistics:
 		return g.mismatch(got, o.value.statistics(o.pass))
 	case gradientValue:
-		if g.hasOddGradient() {
-			return ""
-		}
 		return g.checkGradient(o.value, o.pass, got, other)
 	}
 	if got.data == nil || got.norm() != 0 {

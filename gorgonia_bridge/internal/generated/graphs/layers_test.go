@@ -247,9 +247,6 @@ func batchNorm(g *generator, x *value) {
 			}
 			return normalize(in, mean, variance).with(in[1], multiply).with(in[2], add)
 		},
-
-		// In evaluation mode, the gradient of images uses the variance of the last training batch.
-		hasWrongGradient: !isTraining && sizeOf(x.shape[2:]) > 1,
 	})
 
 	count := float64(sizeOf(x.shape) / x.shape[1])

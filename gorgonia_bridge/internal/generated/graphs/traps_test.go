@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"gorgonia.org/gorgonia"
 )
 
 // A trap is a case in which plain Gorgonia is wrong or fails. It excuses only Gorgonia: our machines must be right.
@@ -39,7 +41,17 @@ var traps = []trap{
 		return g.loss != nil && len(v.shape) == 4 && slices.Max(append(repeatedAxes(v), 0)) == 2
 	}},
 	{"`ByIndices` of a vector", wrongGradient | failure, func(g *graph, v *value) bool {
-		return g.loss != nil && v.function == "ByIndices" && len(v.shape) == 1
+		return g.loss != nil && v.function == "ByIndices" && (len(v.shape) == 1 || v.options[0].(int) > 0)
+	}},
+	{"`ByIndices` on an inner axis", wrongValue | failure, func(_ *graph, v *value) bool {
+		return v.function == "ByIndices" && v.options[0].(int) > 0 && v.options[0].(int) < len(v.shape)-1
+	}},
+	{"`InverseSqrt` or `Log2`", wrongGradient, func(_ *graph, v *value) bool { return v.function == "InverseSqrt" || v.function == "Log2" }},
+	{"`CTCLoss`", wrongGradient, func(_ *graph, v *value) bool {
+		return v.function == "CTCLoss" && v.options[0] == gorgonia.ReductionMean
+	}},
+	{"`BatchNorm` of images in evaluation mode", wrongGradient, func(_ *graph, v *value) bool {
+		return v.function == "BatchNorm" && v.options[0] == "evaluating" && sizeOf(v.shape[2:]) > 1
 	}},
 	{"an elementwise operation after `Reshape(x)`", wrongValue, func(g *graph, v *value) bool {
 		sharing := where(g.values, func(x *value) bool { return x.owner() == v.owner() })

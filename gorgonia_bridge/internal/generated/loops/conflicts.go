@@ -37,9 +37,9 @@ func (h Habits) fitMachine() {
 		h.drop("start", "dropout")
 	}
 
-	// A machine that is not reset makes one pass, whose results a late process has not seen.
+	// A machine that is not reset may skip its passes, and then keeps results that a late process has not seen.
 	if h.Has("reset", "forgotten") {
-		h.drop("building", "steps", "gradients", "skipping", "recurrence", "totals", "history", "held")
+		h.drop("building", "steps", "updates", "gradients", "skipping", "recurrence", "totals", "history", "held")
 		h.dropIf("rate", "by the last loss")
 		h.dropIf("evaluation", "on the training machine", "on the training machine in Sum")
 		h.dropIf("solver", "barzilai-borwein")

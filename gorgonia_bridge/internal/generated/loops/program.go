@@ -238,7 +238,8 @@ func (p *program) learn() {
 		defer p.net.vm.Close()
 	}
 
-	if p.has("reset", "before the pass") {
+	// ring.VM makes the pass without a Reset too.
+	if p.has("reset", "before the pass") || (p.has("reset", "forgotten") && p.isPlain() && !p.has("machine", "plain")) {
 		p.net.vm.Reset()
 	}
 	check(p.net.vm.RunAll())
