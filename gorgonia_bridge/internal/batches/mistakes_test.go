@@ -57,6 +57,10 @@ var mistakes = map[string]ringProgram{
 		p.solver(G.NewAdamW())
 		return nil
 	},
+	"to the velocity instead of the weights": func(p *process) G.Nodes {
+		p.solver(G.NewMomentum(G.WithL2Reg(0.1)))
+		return nil
+	},
 }
 
 func TestMistakesAreRefused(t *testing.T) {

@@ -24,8 +24,8 @@ func (r *Ring) AddSolver(s gorgonia.Solver, o graph.SolverOptions) {
 	for _, average := range o.Averages {
 		r.averages[average.Name] = average
 	}
-	if _, isBroken := s.(*gorgonia.AdamW); isBroken && r.plain == nil {
-		r.Fail(refuse("Gorgonia's NewAdamW never changes the weights: use NewAdamW of ringrun's package solver"))
+	if err := graph.CheckSolver(s); err != nil && r.plain == nil {
+		r.Fail(refusal{err})
 	}
 	if r.plain == nil {
 		r.adams.add(s)
