@@ -27,6 +27,9 @@ if os.path.exists("edit during the start"):
 with open("generated.py", "w") as file:
     file.write(f"# {os.getpid()}")
 import generated, model.loss, shared
+open("run.yaml").read()
+open("progress.yaml").read()
+open("progress.yaml", "w").write(f"pid: {os.getpid()}")
 print("process", os.getpid(), os.environ["RINGRUN_EXE"])
 os.execv("./trainer", ["trainer"])
 `
@@ -43,6 +46,8 @@ func newEditedProject(s *stage) *editedProject {
 	p.replace("trainer", p.read(trainerProg(s.t)))
 	p.replace("train.py", editedScript)
 	p.replace("model/loss.py", "")
+	p.replace("run.yaml", "")
+	p.replace("progress.yaml", "")
 	p.replace("../library/shared.py", "")
 	p.replace("go.sh", "#!/bin/sh\necho process $$\nexec ./trainer\n")
 	p.replace("python.sh", "#!/bin/sh\nexec python3 train.py\n")
@@ -104,6 +109,7 @@ func TestChangedCodeIsRefusedUntilRestored(t *testing.T) {
 	}{
 		{"python3 -m train", "model/loss.py", ringtest.Merge},
 		{"./go.sh", "trainer", ringtest.Merge},
+		{"python3 train.py", "run.yaml", ringtest.Merge},
 		{"python3 train.py", "train.py", ringtest.Full},
 		{"python3 -m train", "train.py", ringtest.Full},
 		{"python3 train.py", "../library/shared.py", ringtest.Full},

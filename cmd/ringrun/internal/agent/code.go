@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/ringrun/ringrun/cmd/ringrun/internal/datafiles"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/pinned"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/python"
 	"github.com/ringrun/ringrun/cmd/ringrun/internal/remote"
@@ -29,6 +30,7 @@ import (
 //	if this has changed                             a later worker
 //	ringrun, or the program's executable            starts from a copy; see package pinned
 //	a script, a module, or a wrapper's executable   is refused; see package sources
+//	settings that a script read before it joined    is refused too
 //	one of these, while the worker is starting      is killed
 //
 // Scripts do not start from a copy, since they find their data and put their results by their own path.
@@ -185,12 +187,16 @@ type codeWatch struct {
 	// mayRefuse is set for a later worker until it has joined. From then on it may have the only copy of the model.
 	mayRefuse bool
 	isRefused bool
+	hasJoined bool
 
 	interrupted []byte // the beginning of a long report, into which a script has written its line
 }
 
 // sourceMarker begins the lines of sources.py on the pipe for reports. The hash, the ctime and the path follow.
 var sourceMarker = []byte("\x00source ")
+
+// writtenHash stands for the hash in the line about a file of settings that the worker writes.
+const writtenHash = "written"
 
 // filter takes a line from the pipe for reports. It returns the report, unless the line is about a source.
 func (c *codeWatch) filter(line []byte) (report []byte, isReport bool) {
@@ -204,7 +210,12 @@ func (c *codeWatch) filter(line []byte) (report []byte, isReport bool) {
 	c.interrupted = append(c.interrupted, before...)
 	if fields := strings.SplitN(string(source), " ", 3); len(fields) == 3 {
 		written, _ := strconv.ParseInt(fields[1], 10, 64) // 0 is long ago
-		c.compare(sources.Load{Hash: fields[0], Written: time.Unix(0, written), Path: fields[2]})
+		load := sources.Load{Hash: fields[0], Written: time.Unix(0, written), Path: fields[2]}
+		if datafiles.HasSettingsType(load.Path) {
+			c.compareSettings(load)
+		} else {
+			c.compare(load)
+		}
 	}
 	return nil, false
 }
@@ -220,6 +231,7 @@ func (c *codeWatch) follow(report event.Event, group int, tasks *sync.WaitGroup)
 	}
 	if report.Kind == event.View {
 		c.mayRefuse = false
+		c.hasJoined = true
 	}
 }
 
@@ -251,6 +263,18 @@ func (c *codeWatch) compareExecutables(group int) {
 
 func (c *codeWatch) compare(load sources.Load) {
 	if !c.record(load) {
+		c.differs(load.Path)
+	}
+}
+
+// compareSettings ignores what a worker reads after it has joined, which the user may be meant to edit.
+func (c *codeWatch) compareSettings(load sources.Load) {
+	known := c.agent.code.sources
+	switch {
+	case load.Hash == writtenHash:
+		known.Release(load.Path)
+	case c.hasJoined, c.isRefused:
+	case !known.AddSettings(load) && c.mayRefuse:
 		c.differs(load.Path)
 	}
 }

@@ -39,6 +39,9 @@ var (
 	settingsName = regexp.MustCompile(`\.(yaml|yml|toml|ini|cfg|gin)$`)
 )
 
+// HasSettingsType reports whether a file's name ends like one of Settings.
+func HasSettingsType(name string) bool { return settingsName.MatchString(name) }
+
 // KindOf returns the kind of a file.
 func KindOf(path string, mode fs.FileMode) Kind {
 	name := filepath.Base(path)
@@ -46,7 +49,7 @@ func KindOf(path string, mode fs.FileMode) Kind {
 	switch {
 	case isExecutable, IsLog(name), IsHidden(name), codeName.MatchString(name), noteName.MatchString(name):
 		return Other
-	case settingsName.MatchString(name):
+	case HasSettingsType(name):
 		return Settings
 	}
 	return Data

@@ -143,6 +143,34 @@ func (h *Host) Add(load Load, started time.Time) (news *File, isSame bool) {
 	return news, true
 }
 
+// AddSettings is Add for a file of settings. It counts only in the project, and only on this host, since hosts may have
+// their own. One that was written since the first worker started may be generated, and does not count either.
+func (h *Host) AddSettings(load Load) (isSame bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	name := h.nameOf(load.Path)
+	known, isKnown := h.versions[name]
+	switch {
+	case isKnown:
+		return known.origin == recent || load.Hash == known.hash
+	case !filepath.IsAbs(name) && !load.Written.After(h.began):
+		h.versions[name] = version{load.Hash, original}
+	}
+	return true
+}
+
+// Release lets a file of settings change from now on, because a worker writes it.
+func (h *Host) Release(path string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	name := h.nameOf(path)
+	if _, isKnown := h.versions[name]; isKnown {
+		h.versions[name] = version{origin: recent}
+	}
+}
+
 func (h *Host) nameOf(path string) string {
 	for _, root := range h.roots {
 		if name, err := filepath.Rel(root, path); err == nil && filepath.IsLocal(name) {

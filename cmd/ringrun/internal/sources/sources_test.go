@@ -65,6 +65,31 @@ func TestWorkersMayGenerateCode(t *testing.T) {
 	}
 }
 
+func TestSettingsCountUntilAWorkerWritesThem(t *testing.T) {
+	dir := t.TempDir()
+	h := NewHost(dir, at(10), nil)
+	h.AddSettings(write(t, dir, "run.yaml", "first", 1))
+	h.AddSettings(write(t, dir, "generated.yaml", "first", 11))
+	elsewhere := t.TempDir()
+	h.AddSettings(write(t, elsewhere, "library.yaml", "first", 1))
+
+	write(t, dir, "generated.yaml", "other", 20)
+	write(t, elsewhere, "library.yaml", "other", 20)
+	expect(t, h, "")
+
+	edited := write(t, dir, "run.yaml", "other", 20)
+	expect(t, h, "run.yaml has changed")
+	if h.AddSettings(edited) {
+		t.Error("an edit during a worker's start is accepted")
+	}
+
+	h.Release(edited.Path)
+	expect(t, h, "")
+	if !h.AddSettings(edited) {
+		t.Error("a file that a worker writes is refused")
+	}
+}
+
 func TestLaterAgentsLearnTheVersions(t *testing.T) {
 	var run Run
 	dirs := map[string]string{"a": t.TempDir(), "b": t.TempDir(), "new": t.TempDir()}

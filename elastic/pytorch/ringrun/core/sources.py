@@ -1,4 +1,4 @@
-"""Reports the files of the user's code that this process loads. Every Python of a run loads this file.
+"""Reports the files of the user's code and settings that this process loads. Every Python of a run loads this file.
 
 The agent compares them with those of earlier workers; see code.go in its package.
 """
@@ -21,6 +21,11 @@ LIBRARY = re.compile(r"/(site-packages|dist-packages|torchinductor_[^/]*|transfo
 
 STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
+# The same types as in kinds.go of package datafiles.
+SETTINGS = (".yaml", ".yml", ".toml", ".ini", ".cfg", ".gin")
+
+_settings_read: set[str] = set()
+
 
 def install(own_folder: str) -> None:
     """Reports the script now, and each module when it is loaded.
@@ -42,17 +47,38 @@ def install(own_folder: str) -> None:
         _report(script, foreign)
 
 
+def report_read(file: str | bytes) -> None:
+    """Reports a file that this process opens for reading, if it holds settings and is opened for the first time."""
+    path = os.fsdecode(file)
+    if path.endswith(SETTINGS) and path not in _settings_read:
+        _settings_read.add(path)  # the report opens it again
+        _report(path, (STANDARD_LIBRARY,))
+
+
+def report_write(file: str | bytes) -> None:
+    """Reports that this process writes a file of settings, whose changes are then not the user's."""
+    path = os.fsdecode(file)
+    if path.endswith(SETTINGS):
+        _send("written", 0, path)
+
+
 def _report(path: str, foreign: tuple[str, ...]) -> None:
     # A script may come from a pipe, which can be read only once.
-    if path.startswith(foreign) or LIBRARY.search(path) or "\n" in path or not os.path.isfile(path):
-        return
-    pipe = worker.find_report_pipe()
-    if pipe is None:
+    if path.startswith(foreign) or LIBRARY.search(path) or not os.path.isfile(path):
         return
 
     with contextlib.suppress(OSError):  # Python reports a file that it cannot read
         # The loader reads past the replacements of open that -recover installs.
         digest = hashlib.sha256(SourceFileLoader("", path).get_data(path)).hexdigest()
-        line = f"\0source {digest} {os.stat(path).st_ctime_ns} {os.path.abspath(path)}\n"
-        os.write(pipe, os.fsencode(line))
-    os.close(pipe)
+        _send(digest, os.stat(path).st_ctime_ns, path)
+
+
+def _send(digest: str, changed: int, path: str) -> None:
+    pipe = None if "\n" in path else worker.find_report_pipe()
+    if pipe is None:
+        return
+
+    try:
+        os.write(pipe, os.fsencode(f"\0source {digest} {changed} {os.path.abspath(path)}\n"))
+    finally:
+        os.close(pipe)
