@@ -270,7 +270,6 @@ func (s *study) measureThreadings(ctx context.Context, p *program, turn int) err
 		}
 
 		s.results.AddToThreading(i, m)
-		m.Scaling = report.Strong
 		p.showRun(m, position)
 	}
 	return nil
@@ -310,7 +309,14 @@ func (s *study) printRun(p *program, m report.Measurement, position string) {
 
 // showRun prints a result as progress, so that the standard output begins with the advice.
 func (p *program) showRun(m report.Measurement, position string) {
-	fmt.Fprintf(p.line.above(p.stderr), "%6s %4d %10.2f ms a step %12.2f %s/s   %s\n", m.Scaling, m.Peers, m.StepMS, m.Rate(), m.Unit, position)
+	run := fmt.Sprint("-n ", m.Peers)
+	switch m.Scaling {
+	case report.Weak:
+		run += " with a larger batch"
+	case report.Plain:
+		run = "the plain program"
+	}
+	fmt.Fprintf(p.line.above(p.stderr), "%10.2f ms a step %12.2f %s/s   %s, %s\n", m.StepMS, m.Rate(), m.Unit, run, position)
 }
 
 // progressEvery is the time between two lines of progress where there is no terminal.

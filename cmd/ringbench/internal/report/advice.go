@@ -6,6 +6,8 @@ import (
 	"math"
 	"slices"
 	"strconv"
+
+	"github.com/ringrun/ringrun/cmd/internal/cluster"
 )
 
 // Advice is the decision with which a report begins.
@@ -54,6 +56,9 @@ func (s *Study) Advise() Advice {
 	}
 
 	a.sentences = []string{job.describeTimes(chosen, alone)}
+	if len(chosen.On) > 0 && len(chosen.On) < len(s.Survey.Hosts) {
+		a.sentences = append(a.sentences, fmt.Sprintf("Of your hosts, it uses only %s.", cluster.List(chosen.On)))
+	}
 	if a.IsWithinNoise {
 		a.sentences = append(a.sentences, fmt.Sprintf("With %s the median is %s, but the difference is within the noise, so this command has the fewest hosts and peers.",
 			best.describe(), formatSeconds(job.usualTime(best))))
@@ -107,6 +112,9 @@ func (s *Study) conditions(part section) (sentences []string) {
 		sentences = append(sentences, "This holds if the program divides one batch among the peers.")
 	case part.Rows[1].Scaling == Weak:
 		sentences = append(sentences, "This holds if each peer keeps its batch size. The larger global batch may learn less from each sample.")
+	}
+	if slices.ContainsFunc(s.All, Measurement.wasDisturbed) {
+		sentences = append(sentences, "Peers were slowed down in some runs, as by other load, so idle hosts may give another answer.")
 	}
 	if one.Turns < turnsForNoise {
 		sentences = append(sentences, fmt.Sprintf("With fewer than %d turns, the noise is not known.", turnsForNoise))
@@ -185,12 +193,20 @@ func (t task) choose(rows []Row) (chosen, best Row) {
 }
 
 func (t task) describeTimes(chosen, alone Row) string {
-	if chosen.Peers == 1 {
-		return fmt.Sprintf("%s takes about %s alone, with one peer.", t.name, formatSeconds(t.usualTime(alone)))
+	text := fmt.Sprintf("%s takes about %s alone, with one peer.", t.name, formatSeconds(t.usualTime(alone)))
+	if chosen.Peers > 1 {
+		text = fmt.Sprintf("%s takes about %s with %s, and %s alone: a speedup of %.2f.",
+			t.name, formatSeconds(t.usualTime(chosen)), chosen.describe(), formatSeconds(t.usualTime(alone)), t.usualTime(alone)/t.usualTime(chosen))
 	}
-	return fmt.Sprintf("%s takes about %s with %s, and %s alone: a speedup of %.2f.",
-		t.name, formatSeconds(t.usualTime(chosen)), chosen.describe(), formatSeconds(t.usualTime(alone)), t.usualTime(alone)/t.usualTime(chosen))
+
+	if t.isWhole && chosen.StartS >= notableStart*t.usualTime(chosen) {
+		text += fmt.Sprintf(" That includes %s until the first step.", formatSeconds(chosen.StartS))
+	}
+	return text
 }
+
+// notableStart is the share of a training from which the advice names the time of its start.
+const notableStart = 0.05
 
 // formatSeconds gives a time in the largest unit of which it has two or more.
 func formatSeconds(seconds float64) string {

@@ -55,7 +55,7 @@ func TestAdvice(t *testing.T) {
 func TestReportBeginsWithAdvice(t *testing.T) {
 	s := threeHosts(tenEpochs, []float64{198, 200, 202}, []float64{99, 105, 110}, []float64{95, 100, 108})
 	const want = "Train with this command: ringrun -n 2 -env KEY=secret -H a,b,c ./prog 'two words' " +
-		"The training of 10 epochs takes about 108.0 s with 2 peers on 2 hosts, and 3.4 min alone: a speedup of 1.87. " +
+		"The training of 10 epochs takes about 108.0 s with 2 peers on 2 hosts, and 3.4 min alone: a speedup of 1.87. Of your hosts, it uses only a,b. " +
 		"With 3 peers on 3 hosts the median is 104.0 s, but the difference is within the noise"
 	text := textAndPlot(t, s)
 	if !strings.HasPrefix(text, want) || strings.Contains(text, "fastest") {
@@ -128,7 +128,7 @@ func TestUndividedPart(t *testing.T) {
 		"prepares the whole batch, in the code before RunAll, which takes 67 %": {BeforePassMS: 100},
 		"makes the whole update, in the code after RunAll, which takes 67 %":    {AfterPassMS: 100},
 		"every peer updates all weights, which takes 67 %":                      {ApplyingMS: 100},
-		"evaluating and saving, takes 67 % of the time":                         {BetweenEpochsMS: 100, Slowed: load},
+		"evaluating and saving, is not divided, which takes 67 %":               {BetweenEpochsMS: 100, Slowed: load},
 		"a part of the graph is not divided (myOp has no rule)":                 {course: event.Course{Undivided: []string{"myOp has no rule"}}},
 	} {
 		s := new(Study)
@@ -141,6 +141,18 @@ func TestUndividedPart(t *testing.T) {
 		}
 		expect(t, s.sections()[0].Finding, want)
 	}
+}
+
+// The work between epochs matters on one host, although the link holds two hosts back.
+func TestUndividedPartOfFewerPeers(t *testing.T) {
+	s := new(Study)
+	for i, m := range []Measurement{{ComputingMS: 140}, {ComputingMS: 90, Slowed: "other load"}, {ComputingMS: 70, CommunicatingMS: 500}} {
+		m.Peers, m.PerStep, m.Batch, m.StepMS = i+1, 8, 8, m.ComputingMS+m.CommunicatingMS
+		m.BetweenEpochsMS, m.CoversEpoch = 40, true
+		s.Add(m)
+	}
+	expect(t, s.sections()[0].Finding, "With 3 peers, the main bottleneck is that peers wait for the all-reduce", "With 2 peers, the work between epochs")
+	expect(t, strings.Join(s.Advise().sentences, " "), "slowed down in some runs")
 }
 
 func TestThirdPeerGainsNothing(t *testing.T) {

@@ -48,7 +48,6 @@ func bottleneckOf(rows []Row) bottleneck {
 func (s *Study) finding(rows []Row) string {
 	text := s.headline(rows)
 
-	lastCause := s.cause(rows)
 	for i := 1; i < len(rows)-1; i++ {
 		cause := s.cause(rows[:i+1])
 		isAnother := cause != "" && bottleneckOf(rows[:i+1]) != bottleneckOf(rows)
@@ -57,14 +56,16 @@ func (s *Study) finding(rows []Row) string {
 		}
 	}
 
-	last := rows[len(rows)-1]
-	if lastCause != "" {
-		text += fmt.Sprintf(" With %s, the main bottleneck is that %s.", last.describe(), lastCause)
+	if cause := s.cause(rows); cause != "" {
+		text += fmt.Sprintf(" With %s, the main bottleneck is that %s.", rows[len(rows)-1].describe(), cause)
 	}
 
-	// The headline must not sound more certain than the notes.
-	if lastCause != last.slowedCause() && slices.ContainsFunc(s.All, Measurement.wasDisturbed) {
-		text += " Peers were slowed down in some runs, so this is uncertain."
+	// On fewer peers, work that is not divided may matter more than that bottleneck.
+	if len(rows) > 1 {
+		best := fastest(rows[1:])
+		if kind := mostRepeated(rows[0], best); kind != noBottleneck && !strings.Contains(text, parts[kind].work) {
+			text += fmt.Sprintf(" With %s, %s.", best.describe(), best.repeatedCause(kind))
+		}
 	}
 	return text
 }
@@ -104,9 +105,9 @@ func (s *Study) cause(rows []Row) string {
 		return "a host has more peers than CPUs, so some are idle in reserve"
 	}
 
-	// A peer without a CPU is late in every part of a step. Only the speed of the links can rule that out, or a part that
-	// took at least half as long on one peer.
-	if last.wasDisturbed() && !s.linksExplain(rows) && !isRepeated(kind, one, last) {
+	// A peer without a CPU is late in every part of a step. Only the speed of the links can rule that out, or work that
+	// took much of that time on one peer too.
+	if last.wasDisturbed() && !s.linksExplain(rows) && kind != mostRepeated(one, last) {
 		return last.slowedCause()
 	}
 	if (kind == slowPasses || kind == waiting) && last.Slowed != "" && one.Slowed == "" {
@@ -116,21 +117,8 @@ func (s *Study) cause(rows []Row) string {
 	switch kind {
 	case slowPasses:
 		return s.slowPassesCause(one, last)
-	case beforePass:
-		return fmt.Sprintf("every peer prepares the whole batch, in the code before RunAll, which takes %s: prepare the data before the loop",
-			last.share(last.BeforePassMS))
-	case afterPass:
-		return fmt.Sprintf("every peer makes the whole update, in the code after RunAll, which takes %s: ringrun's solvers or a larger batch would help",
-			last.share(last.AfterPassMS))
-	case update:
-		return fmt.Sprintf("every peer updates all weights, which takes %s: a larger batch would help", last.share(last.ApplyingMS))
-	case betweenEpochs:
-		remedy := "divide an evaluation with Ring.Sum"
-		if !last.isWrapped {
-			remedy = "divide an evaluation with replica.sum or Group.Sum"
-		}
-		return fmt.Sprintf("the work between epochs, such as evaluating and saving, takes %.0f %% of the time: %s, or evaluate less often",
-			100*last.BetweenEpochsMS/last.StepMS, remedy)
+	case beforePass, afterPass, update, betweenEpochs:
+		return last.repeatedCause(kind)
 	case waiting:
 		return last.waitingCause()
 	}
@@ -140,16 +128,6 @@ func (s *Study) cause(rows []Row) string {
 		text += ": their slowest link " + links.Describe()
 	}
 	return text
-}
-
-// isRepeated reports whether a bottleneck is work that every peer repeats, and that was much of its present time on one peer too.
-func isRepeated(kind bottleneck, one, last Row) bool {
-	for _, p := range parts {
-		if p.kind == kind && kind != slowPasses {
-			return 2*p.ms(one) >= p.ms(last)
-		}
-	}
-	return false
 }
 
 func (s *Study) slowPassesCause(one, last Row) string {

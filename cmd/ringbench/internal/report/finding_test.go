@@ -46,7 +46,7 @@ func TestFinding(t *testing.T) {
 		"unequal peers":       {Measurement{ComputingMS: 50, CommunicatingMS: 10, WaitingMS: 40}, "their hosts or batches are unequal."},
 		"too few CPUs":        {Measurement{ComputingMS: 50, WaitingMS: 50, hasReserve: true}, "idle in reserve."},
 		"a slow link":         {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6}, link},
-		"a link and load":     {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6, Slowed: load}, link + " Peers were slowed down in some runs, so this is uncertain."},
+		"a link and load":     {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6, Slowed: load}, link},
 		"a link and sleep":    {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e6, Slowed: data}, link},
 		"load, and few bytes": {Measurement{ComputingMS: 50, CommunicatingMS: 200, Sent: 2e3, Slowed: load}, "(" + load + ")."},
 		"a shared disk":       {Measurement{ComputingMS: 90, Slowed: data}, "(" + data + ")."},

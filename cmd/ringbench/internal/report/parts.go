@@ -10,17 +10,51 @@ import (
 // A part is a piece of the time in which a peer computes.
 type part struct {
 	name string
-	kind bottleneck
 	ms   func(Row) float64
+	// work and remedy are for a sentence about a part that the peers do not divide.
+	work, remedy string
 }
 
-// parts add up to Row.BusyMS.
+// parts add up to Row.BusyMS. Their index is a bottleneck.
 var parts = []part{
-	{"passes", slowPasses, Row.passesMS},
-	{"before RunAll", beforePass, func(r Row) float64 { return r.BeforePassMS }},
-	{"after RunAll", afterPass, func(r Row) float64 { return r.AfterPassMS }},
-	{"update", update, func(r Row) float64 { return r.ApplyingMS }},
-	{"between epochs", betweenEpochs, func(r Row) float64 { return r.BetweenEpochsMS }},
+	slowPasses: {name: "passes", ms: Row.passesMS},
+	beforePass: {
+		name: "before RunAll", ms: func(r Row) float64 { return r.BeforePassMS },
+		work: "every peer prepares the whole batch, in the code before RunAll", remedy: "prepare the data before the loop",
+	},
+	afterPass: {
+		name: "after RunAll", ms: func(r Row) float64 { return r.AfterPassMS },
+		work: "every peer makes the whole update, in the code after RunAll", remedy: "ringrun's solvers or a larger batch would help",
+	},
+	update: {
+		name: "update", ms: func(r Row) float64 { return r.ApplyingMS },
+		work: "every peer updates all weights", remedy: "a larger batch would help",
+	},
+	betweenEpochs: {
+		name: "between epochs", ms: func(r Row) float64 { return r.BetweenEpochsMS },
+		work: "the work between epochs, such as evaluating and saving, is not divided", remedy: "evaluate with ringrun's Sum, or less often",
+	},
+}
+
+// notableLoss is the share of a step from which a finding names work that is not divided.
+const notableLoss = 0.1
+
+// mostRepeated returns the part besides the passes that costs a row the most time by not being divided, or noBottleneck. A
+// part that has more than doubled against one peer has another cause.
+func mostRepeated(one, r Row) bottleneck {
+	most, mostLost := noBottleneck, notableLoss*r.StepMS
+	for kind := beforePass; kind <= betweenEpochs; kind++ {
+		alone, now := parts[kind].ms(one), parts[kind].ms(r)
+		if lost := now - alone*r.workOfAPeer(one.Measurement); lost >= mostLost && now <= 2*alone {
+			most, mostLost = kind, lost
+		}
+	}
+	return most
+}
+
+func (r Row) repeatedCause(kind bottleneck) string {
+	p := parts[kind]
+	return fmt.Sprintf("%s, which takes %.0f %% of the time: %s", p.work, 100*p.ms(r)/r.StepMS, p.remedy)
 }
 
 // passesMS returns the time of a step that goes to the forward and backward passes.
