@@ -10,9 +10,8 @@ import (
 // checkOps refuses a graph with an op that Gorgonia v0.9.18 has got wrong, and that a pass does not correct.
 func (g *graph) checkOps() error {
 	for _, n := range g.nodes {
-		// To correct the result would make a model that is wrong on each machine without the option, as one that evaluates.
-		if n.kind == "avgPoolOp" && n.number("h")*n.number("w") != n.operands[0].shape[3] {
-			return fmt.Errorf("cannot compute gorgonia.AveragePool2D, because Gorgonia divides by the width of the image instead of the size of the window: %s", poolingRemedy)
+		if err := n.checkResult(); err != nil {
+			return err
 		}
 
 		if !g.hasGradient(n) || !slices.ContainsFunc(n.operands, g.hasGradient) {
@@ -21,6 +20,22 @@ func (g *graph) checkOps() error {
 		if function, remedy := g.wrongGradient(n); function != "" {
 			return fmt.Errorf("cannot train through %s, because Gorgonia computes a wrong gradient for it: %s", function, remedy)
 		}
+	}
+	return nil
+}
+
+// largestGroup is the most elements of which GroupNorm gets the variance right.
+const largestGroup = 263
+
+// checkResult refuses the ops whose results are off by a factor. With the right one, a model would then be wrong on each machine
+// without the option, such as one that evaluates.
+func (n *node) checkResult() error {
+	switch {
+	case n.kind == "avgPoolOp" && n.number("h")*n.number("w") != n.operands[0].shape[3]:
+		return fmt.Errorf("cannot compute gorgonia.AveragePool2D, because Gorgonia divides by the width of the image instead of the size of the window: %s", poolingRemedy)
+	case n.kind == "GroupNormOp" && n.size/n.shape[0]/n.number("numGroups") > largestGroup:
+		return fmt.Errorf("cannot compute gorgonia.GroupNorm, because Gorgonia gets a wrong variance for a group of more than %d elements: "+
+			"Reshape to a matrix with a row for each group, and normalize the rows with Mean and InverseSqrt", largestGroup)
 	}
 	return nil
 }
@@ -42,8 +57,29 @@ func (g *graph) wrongGradient(n *node) (function, remedy string) {
 		return "gorgonia.AveragePool2D", poolingRemedy
 	case n.mistakesColumn(g.bySource[n.source.Deriv()]):
 		return "a vector that an elementwise operation combines with a matrix of one column", "Reshape the vector to a column first"
+	case n.kind == "concatOp" && g.confusesParts(n):
+		return "gorgonia.Concat of parts of one size that begin a multiple of 256 apart",
+			"Reshape those parts so that each has a new axis of length 1, Concat along that axis, and Reshape the result"
 	}
 	return "", ""
+}
+
+// confusesParts reports whether an operand of a Concat gets the gradient of an earlier one. These gradients are slices, and
+// Gorgonia merges two slices of one shape whose bounds are equal modulo 256.
+func (g *graph) confusesParts(concat *node) bool {
+	type bounds struct{ start, length int }
+	isTaken := make(map[bounds]bool)
+
+	start, axis := 0, concat.number("axis")
+	for _, part := range concat.operands {
+		b := bounds{start % 256, part.shape[axis]}
+		if isTaken[b] && g.hasGradient(part) {
+			return true
+		}
+		isTaken[b] = true
+		start += b.length
+	}
+	return false
 }
 
 // mistakesColumn reports whether the node is a vector whose gradient is a column, and its op then mixes up the elements of that.

@@ -1,6 +1,7 @@
 package divide_test
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -69,6 +70,15 @@ func checkWithFiniteDifferences(t *testing.T, f function) {
 	}
 }
 
+// widened returns the product of x with a constant matrix of positive numbers.
+func widened(x *G.Node, columns int) *G.Node {
+	numbers := make([]float64, 4*columns)
+	for i := range numbers {
+		numbers[i] = 0.1 * (1.5 + math.Sin(float64(i)))
+	}
+	return G.Must(G.Mul(x, constantOf(x, fmt.Sprint("wide", columns), numbers, 4, columns)))
+}
+
 func averageByConvolution(x *G.Node) (*G.Node, error) {
 	filter := constantOf(x, "filter", []float64{0.5, 0.5}, 1, 1, 2, 1)
 	return G.Conv2d(reshaped(x, 2, 1, 2, 4), filter, []int{2, 1}, zeros, ones, ones)
@@ -102,6 +112,14 @@ func TestWrongGradientsAreRefused(t *testing.T) {
 				return G.Sub(reshaped(G.Must(G.Sparsemax(G.Must(G.Mean(x, 1)))), 4, 1), columnFor(x))
 			},
 			"a vector",
+		},
+		"Concat of parts 256 apart": {
+			func(x *G.Node) (*G.Node, error) { return G.Concat(1, widened(x, 256), G.Must(G.Sqrt(widened(x, 256)))) },
+			func(x *G.Node) (*G.Node, error) {
+				both := G.Must(G.Concat(1, reshaped(widened(x, 256), 4, 1, 256), reshaped(G.Must(G.Sqrt(widened(x, 256))), 4, 1, 256)))
+				return reshaped(both, 4, 512), nil
+			},
+			"gorgonia.Concat",
 		},
 		"InverseSqrt, if the program also has the divisor of its gradient": {
 			func(x *G.Node) (*G.Node, error) {
@@ -143,6 +161,31 @@ func TestWrongAveragesAreRefused(t *testing.T) {
 	}
 }
 
+func TestWrongVariancesAreRefused(t *testing.T) {
+	const epsilon = 1e-12
+	groupNorm := func(size int) function {
+		return func(x *G.Node) (*G.Node, error) {
+			scale, bias := constantOf(x, "scale", []float64{1}, 1, 1, 1, 1), constantOf(x, "bias", []float64{0}, 1, 1, 1, 1)
+			return G.GroupNorm(reshaped(widened(x, size), 4, 1, 1, size), scale, bias, 1, 1, epsilon)
+		}
+	}
+	advised := func(x *G.Node) (*G.Node, error) {
+		groups := widened(x, 264)
+		centered := G.Must(G.BroadcastSub(groups, G.Must(G.Mean(groups, 1)), nil, []byte{1}))
+		variance := G.Must(G.Add(G.Must(G.Mean(G.Must(G.Square(centered)), 1)), G.NewConstant(epsilon)))
+		return G.BroadcastHadamardProd(centered, G.Must(G.InverseSqrt(variance)), nil, []byte{1})
+	}
+
+	if _, _, _, err := passThrough(groupNorm(264), sixteen, false); err == nil || !strings.Contains(err.Error(), "cannot compute gorgonia.GroupNorm") {
+		t.Errorf("got the error %v, want a refusal", err)
+	}
+	for size, f := range map[int]function{263: groupNorm(263), 264: advised} {
+		if _, squares, _, err := passThrough(f, sixteen, false); err != nil || !(math.Abs(squares/float64(4*size)-1) < 1e-6) {
+			t.Errorf("groups of %d have the variance %v and the error %v, want 1", size, squares/float64(4*size), err)
+		}
+	}
+}
+
 func alignmentLoss(reduction G.Reduction, inputLengths ...int) function {
 	return func(x *G.Node) (*G.Node, error) {
 		scores := G.Must(G.LogSoftMax(reshaped(G.Must(G.Concat(0, x, G.Must(G.Sqrt(x)))), 4, 2, 4)))
@@ -168,10 +211,14 @@ func TestGradientsAreRight(t *testing.T) {
 			scale := G.Must(G.InverseSqrt(G.Must(G.Mean(G.Must(G.Square(x)), 1))))
 			return G.Tanh(G.Must(G.BroadcastHadamardProd(x, scale, nil, []byte{1})))
 		},
-		"ByIndices of columns":       selectionOn(1, 4, 4),
-		"ByIndices on an inner axis": selectionOn(1, 2, 4, 2),
-		"the mean of CTCLoss":        alignmentLoss(G.ReductionMean, 4, 4),
-		"CTCLoss of a short input":   alignmentLoss(G.ReductionSum, 4, 3),
+		"ByIndices of columns":         selectionOn(1, 4, 4),
+		"ByIndices on an inner axis":   selectionOn(1, 2, 4, 2),
+		"the mean of CTCLoss":          alignmentLoss(G.ReductionMean, 4, 4),
+		"CTCLoss of a short input":     alignmentLoss(G.ReductionSum, 4, 3),
+		"Concat of parts of two sizes": func(x *G.Node) (*G.Node, error) { return G.Concat(1, widened(x, 256), widened(x, 512)) },
+		"Concat with a constant 256 later": func(x *G.Node) (*G.Node, error) {
+			return G.Concat(1, widened(x, 256), constantOf(x, "zeros", make([]float64, 4*256), 4, 256))
+		},
 		"the sums of rows with a column": func(x *G.Node) (*G.Node, error) {
 			return G.Sub(G.Must(G.Sum(x, 1)), columnFor(x))
 		},
