@@ -56,6 +56,11 @@ func TestDetachRefusesAHostThatKillsAtLogout(t *testing.T) {
 	s.ringrun("-H", "a,b", "-detach", trainerProg(t)).ends(1, `^ringrun: -detach: host b would kill its workers .*KillUserProcesses=no`)
 	s.nothingLeft()
 	s.ringrun("-H", "a,b", workerProg(t)).ends(0)
+
+	s.env = append(s.env, "PATH="+filepath.Join(envOf(s, "TEST_HOSTS"), "b", "bin")+":"+os.Getenv("PATH"))
+	s.ringrun("-n", "2", "-detach", trainerProg(t)).ends(1, `^ringrun: -detach: this host would kill its workers .*KillUserProcesses=no`)
+	s.nothingLeft()
+	s.ringrun("-n", "2", workerProg(t)).ends(0)
 }
 
 func TestOutput(t *testing.T) {

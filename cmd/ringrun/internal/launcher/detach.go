@@ -24,11 +24,15 @@ import (
 // detachWait is how long -detach waits for the workers to form one view, once all listen; then the job fails.
 const detachWait = 30 * time.Second
 
-// checkOutliveLogins returns an error if a host would kill its workers when the launcher closes its ssh connection.
-// The login on this host does not end with the launcher.
+// checkOutliveLogins returns an error if a host would kill its workers at the end of the login that starts them. That
+// is the user's own login on this host, and the launcher's ssh connection on another.
 func checkOutliveLogins(conns []*agent.Conn) error {
 	for _, c := range conns {
-		if c.KillsAtLogout && !c.Host.Local && c.Host.Via != hosts.ViaSlurm {
+		switch {
+		case !c.KillsAtLogout || c.Host.Via == hosts.ViaSlurm:
+		case c.Host.Local:
+			return fmt.Errorf("-detach: this host would kill its workers when you log out: leave out -detach and stay logged in, or %s", doctor.LogoutRemedy)
+		default:
 			return fmt.Errorf("-detach: host %s would kill its workers as soon as the launcher logs out there: leave out -detach, or on that host %s",
 				c.Host.Name, doctor.LogoutRemedy)
 		}
