@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/ringrun/ringrun/elastic/internal/checkpoint"
 	"github.com/ringrun/ringrun/elastic/internal/session"
 	"github.com/ringrun/ringrun/membership"
+	"github.com/ringrun/ringrun/membership/first"
 	"github.com/ringrun/ringrun/membership/input"
 	"github.com/ringrun/ringrun/membership/settings"
 	"go.uber.org/zap"
@@ -34,7 +36,8 @@ import (
 // that any of its initial peers finds; after a start with Anew, only checkpoints since the latest such start
 // count. If there are checkpoints and none can be used, Run fails and names the difference.
 //
-// A Dir is for one run at a time: a second run with as many samples and the same seed fails.
+// A Dir is for one run at a time: a second run with as many samples and the same seed fails, also if the first
+// has continued only on other hosts.
 type Checkpoint struct {
 	// Dir is the directory for the checkpoints. It is created if necessary. By default it is empty, and no checkpoints
 	// are written. Flag: -checkpoint.
@@ -222,26 +225,67 @@ func (d *disk) lineage(r *replica) checkpoint.Lineage {
 
 // lock locks the folder against other runs with as many samples and the same seed. It needs the name of the
 // run, and so the first view.
-func (d *disk) lock(ctx context.Context, r *replica, run string, patience time.Duration) {
+func (d *disk) lock(ctx context.Context, m *member, gen *generation) {
 	if d.Dir == "" || d.locked {
 		return
 	}
 	d.locked = true
-	l := d.lineage(r)
+	l := d.lineage(&m.replica)
 	l = checkpoint.Lineage{Count: l.Count, Seed: l.Seed} // the digest changes with options, so it cannot tell runs apart
-	ctx, cancel := context.WithTimeout(ctx, patience)
+
+	// Only the peers that begin a run could begin a second one.
+	var search checkpoint.Search
+	if gen.founding || gen.view.Group == gen.view.Peers[gen.rank].ID {
+		search = func(run string, peers []checkpoint.Peer) string { return findSurvivor(ctx, m, gen.view, run, peers) }
+	}
+
+	waiting, cancel := context.WithTimeout(ctx, m.cfg.lockTimeout)
 	defer cancel()
 	var err error
-	d.folder, err = checkpoint.Hold(ctx, d.Dir, l, run)
-	if at := d.folder.Elsewhere(); at != "" {
-		d.Logger.Warn(fmt.Sprintf("the run that has written into %s went on without this host, with the peers at %s: if it is still running, this run "+
-			"trains separately from the same step (ringrun status %[2]s shows the other run, and ringrun -join %[2]s joins it)", d.Dir, at))
-	}
+	d.folder, err = checkpoint.Hold(waiting, d.Dir, l, m.cfg.Membership.Run+" ("+gen.founder()+")", search)
 	if errors.Is(err, checkpoint.ErrTaken) {
 		d.taken = err.Error()
 	} else if err != nil {
 		d.Logger.Debug("the checkpoint directory cannot be locked against other runs", zap.Error(err))
 	}
+}
+
+// recordPeers notes in the folder where a later run can ask whether this one is still running.
+func (d *disk) recordPeers(v membership.View) {
+	var peers []checkpoint.Peer
+	for _, p := range v.Peers {
+		if !membership.OnlyDialsOut(p.Addr) {
+			peers = append(peers, checkpoint.Peer{ID: p.ID, Addr: p.Addr})
+		}
+	}
+	d.folder.Record(peers)
+}
+
+// survivorTimeout is how long the peers of a folder's previous run have to answer.
+const survivorTimeout = 1500 * time.Millisecond
+
+// findSurvivor asks the peers of a folder's previous run, and returns the address of one that is still in it, or "".
+// holder is the name of that run, followed by that of its founder. ours is the view of this run.
+func findSurvivor(ctx context.Context, m *member, ours membership.View, holder string, peers []checkpoint.Peer) string {
+	ctx, cancel := context.WithTimeout(ctx, survivorTimeout)
+	defer cancel()
+
+	var ways []func(context.Context) (string, error)
+	for _, p := range peers {
+		if ours.Rank(p.ID) >= 0 {
+			continue
+		}
+		ways = append(ways, func(ctx context.Context) (string, error) {
+			// Runs with one secret have one name, and so only the ID tells their peers apart.
+			run, id, err := m.node().Identify(ctx, p.Addr)
+			if err == nil && (!strings.HasPrefix(holder, run+" (") || (run == m.cfg.Membership.Run && id != p.ID)) {
+				err = errors.New("another peer has the address")
+			}
+			return p.Addr, err
+		})
+	}
+	addr, _ := first.Race[string]{}.Run(ctx, ways...)
+	return addr
 }
 
 // restore loads a checkpoint, and returns its header and its file; "": there is none that can be used.

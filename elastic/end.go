@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -416,20 +417,16 @@ func (m *member) leave() {
 	m.session.Close()
 }
 
-// survivorAddr returns the address of a peer on another host that continues after this one has left, or "".
-func survivorAddr(m *member) string {
-	gen := m.current()
+// mayGoOnElsewhere reports whether peers on other hosts may continue the run after this one has left or failed.
+func mayGoOnElsewhere(m *member) bool {
+	gen := m.lastOrCurrent()
 	phase := m.ending.Phase()
-	if gen == nil || (phase != ending.Drained && phase != ending.Alone) {
-		return ""
+	if gen == nil || gen.rank < 0 || (phase != ending.Training && phase != ending.Drained && phase != ending.Alone) {
+		return false
 	}
 
-	for rank, p := range gen.view.Peers {
-		if rank != gen.rank && hostOf(p) != hostOf(gen.view.Peers[gen.rank]) {
-			return p.Addr
-		}
-	}
-	return ""
+	own := hostOf(gen.view.Peers[gen.rank])
+	return slices.ContainsFunc(gen.view.Peers, func(p membership.Peer) bool { return hostOf(p) != own })
 }
 
 // reportEnd closes the features, and emits this peer's last event: too late, drained, failed or done. It turns

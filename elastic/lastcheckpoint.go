@@ -67,7 +67,7 @@ func writesFinalCheckpoint(m *member, err error) bool {
 // close waits for the last write and releases the folder. If well is set, it first writes a final checkpoint.
 func (d *disk) close(m *member, well bool) {
 	d.writeLast(m, well)
-	d.folder.Release(survivorAddr(m))
+	d.folder.Release(mayGoOnElsewhere(m))
 }
 
 // writeLast is close without releasing the folder.

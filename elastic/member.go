@@ -362,7 +362,8 @@ func (m *member) syncState(ctx context.Context, gen *generation) error {
 		m.sampler.Next = sampler.Step{} // the collectives of the step ran on the previous ring
 	}
 	if !m.prelude.active {
-		m.disk.lock(ctx, &m.replica, m.cfg.Membership.Run+" ("+gen.founder()+")", m.cfg.lockTimeout)
+		m.disk.lock(ctx, m, gen)
+		m.disk.recordPeers(gen.view)
 	}
 	mine, err := m.status(gen)
 	if err != nil {

@@ -62,7 +62,7 @@ func (m *member) syncAgain() {
 	m.syncedID = ""
 	m.current().stateSynced = false
 
-	m.disk.folder.Release("")
+	m.disk.folder.Release(false)
 	m.disk.folder = nil
 	m.disk.locked = false
 	m.disk.restored = false

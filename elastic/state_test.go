@@ -454,17 +454,67 @@ func TestWriterIsReplaced(t *testing.T) {
 				again := newRestart(t, func(int) string { return dir }, 5).with(func(cfg *Config) { cfg.Membership.Run = "another" })
 				again.start(1)
 				again.check()
-				warned := 0
-				for _, e := range again.logs.All() {
-					if strings.Contains(e.Message, "went on without this host, with the peers at "+r.peers[1].g.node().Addr()) {
-						warned++
-					}
-				}
-				if (warned == 1) != (host == "b") {
-					t.Errorf("the next run in this folder was warned %d times of the one that went on elsewhere", warned)
-				}
 				if last := got[len(got)-1]; (last == "48") != (host == "a") || (said > 0) == (host == "a") || lapsed == (host == "a") {
 					t.Errorf("the last checkpoint is of step %s; that there are no more was said %d times, and status says %t", last, said, lapsed)
+				}
+			})
+		})
+	}
+}
+
+// The only host with checkpoints fails, and the other peers go on. Its folder cannot be resumed until they have ended.
+func TestNoSecondRunBesideSurvivors(t *testing.T) {
+	t.Parallel()
+	for name, run := range map[string]string{"the same secret": "test", "another secret": "another"} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				dir := t.TempDir()
+				first := newRestart(t, func(i int) string { return []string{dir, "", ""}[i] }, 5)
+				first.hosts = []string{"a", "b", "c"}
+				release := make(chan struct{})
+				first.at = func(p *peer, s Shard) error {
+					switch {
+					case s.Step == 12 && p.index() == 0:
+						p.kill()
+						return errKilled
+					case s.Step == 15:
+						<-release
+					}
+					return p.g.disk.Wait()
+				}
+				for range 3 {
+					first.start(3)
+				}
+				<-first.peers[0].done
+
+				resume := func(dir string) error {
+					r := newRestart(t, func(int) string { return dir }, 5).with(func(cfg *Config) {
+						cfg.Membership.Run = run
+						cfg.Membership.ID = "p0-again"
+					})
+					r.net = first.net
+					p := r.start(1)
+					r.wait()
+					return p.err
+				}
+				for range 2 { // a refusal leaves the list of peers in place
+					if err := resume(dir); err == nil || !strings.Contains(err.Error(), "ringrun -join 127.0.0.1:") {
+						t.Errorf("resuming beside the survivors: %v, want a refusal with their address", err)
+					}
+				}
+
+				copied := t.TempDir()
+				if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
+					t.Error(err)
+				}
+				if err := resume(copied); err != nil {
+					t.Errorf("resuming from a copy of the folder: %v", err)
+				}
+
+				close(release)
+				first.wait()
+				if err := resume(dir); err != nil {
+					t.Errorf("resuming after the survivors have ended: %v", err)
 				}
 			})
 		})

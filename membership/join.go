@@ -66,6 +66,19 @@ func Find(ctx context.Context, cfg Config, view uint64, dead []string) (addr str
 	return addr, nil
 }
 
+// Identify is for package elastic: it asks the peer at an address for the name of its run, which needs no secret. id is
+// the peer's ID if it has the name and the secret of this node's run, and otherwise "".
+func (n *Node) Identify(ctx context.Context, addr string) (run, id string, err error) {
+	w, _, err := n.gossip.port.relay.Ask(ctx, addr)
+	if err == nil {
+		return n.cfg.Run, w.ID, nil
+	}
+	if refusal, ok := errors.AsType[*handshake.Refusal](err); ok {
+		return refusal.Text, "", nil
+	}
+	return "", "", err
+}
+
 // join enters the gossip of an existing group, or reports that this peer founds the group. It also tries
 // the members that call at this peer's port.
 func (g *gossip) join(ctx context.Context, cfg Config) (founded bool, err error) {

@@ -31,6 +31,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -199,18 +201,34 @@ func verify(r io.Reader, size int64) (Header, error) {
 
 // A Lock keeps other runs of the same lineage out of a checkpoint folder. It is a file that names the run, on
 // which each of the run's peers holds a shared flock. The system releases that when a peer dies.
+//
+// The run may outlive all holders, on other hosts. So the file also lists some of its peers, which the next run can ask.
+// It has three lines: the run's name, its start time, and a roster in JSON.
 type Lock struct {
-	file      *os.File
-	elsewhere string
+	file *os.File
+	dir  string // absolute
+	head int64  // the length of the first two lines
+
+	roster  atomic.Pointer[[]byte] // the newest third line
+	writers sync.WaitGroup
+	writing sync.Mutex
 }
 
-// Elsewhere returns the address at which the folder's previous run went on without this host, or "".
-func (c *Lock) Elsewhere() string {
-	if c == nil {
-		return ""
-	}
-	return c.elsewhere
+// A Peer is a peer of the run that has a folder.
+type Peer struct{ ID, Addr string }
+
+type roster struct {
+	Dir   string // in a copy of the folder, the roster does not count
+	Peers []Peer
 }
+
+const (
+	maxRoster   = 16      // peers
+	maxLockFile = 1 << 14 // bytes
+)
+
+// A Search returns the address of a peer that is still in a run, or "".
+type Search func(run string, peers []Peer) string
 
 // ErrTaken reports that another run has the folder.
 var ErrTaken = errors.New("elastic: the checkpoint directory is in use")
@@ -218,11 +236,21 @@ var ErrTaken = errors.New("elastic: the checkpoint directory is in use")
 // retryPause is the time between two attempts to get the lock.
 const retryPause = 150 * time.Millisecond
 
-// Hold locks a folder against other runs of the same lineage. It waits while one of them has the lock, and
-// fails with [ErrTaken] when ctx ends. Where files cannot be locked, no run is kept out.
-func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error) {
+// Hold locks a folder against other runs of the same lineage. It waits while one of them has the lock or is found by
+// search, which may be nil, and fails with [ErrTaken] when ctx ends. Where files cannot be locked, no run is kept out.
+func Hold(ctx context.Context, dir string, l Lineage, run string, search Search) (*Lock, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	path := filepath.Join(dir, "."+l.ID()+".run")
+
 	for {
-		c, err := tryHold(dir, l.ID(), run)
+		var c *Lock
+		err := checkSurvivors(path, run, search)
+		if err == nil {
+			c, err = tryHold(path, run)
+		}
 		if !errors.Is(err, ErrTaken) {
 			return c, err
 		}
@@ -234,52 +262,100 @@ func Hold(ctx context.Context, dir string, l Lineage, run string) (*Lock, error)
 	}
 }
 
-// tryHold is one attempt of Hold.
-func tryHold(dir, lineage, run string) (*Lock, error) {
-	path := filepath.Join(dir, "."+lineage+".run")
+// checkSurvivors returns an error if the lock file names another run, and search finds a peer of it.
+func checkSurvivors(path, run string, search Search) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	name, since, r := readLock(f)
+	f.Close()
+	if search == nil || name == run || r.Dir != filepath.Dir(path) {
+		return nil
+	}
+
+	addr := search(name, r.Peers)
+	if addr == "" {
+		return nil
+	}
+	return fmt.Errorf("%w. It has a peer at %s: ringrun -join %[2]s adds workers to it, and ringrun stop %[2]s stops it", takenBy(r.Dir, name, since), addr)
+}
+
+func takenBy(dir, run, since string) error {
+	return fmt.Errorf("%w: %s, by run %s, since %s, with the same number of samples and the same seed: give each run its own directory, or stop that run",
+		ErrTaken, dir, run, since)
+}
+
+// tryHold is one attempt to lock the file.
+func tryHold(path, run string) (*Lock, error) {
 	for {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 		if err != nil {
 			return nil, err
 		}
-		who, elsewhere, err := lockAndRead(f, run)
+		err = lockFor(f, run)
 		if err == nil && !isSameFile(f, path) {
 			f.Close() // its last holder has removed it meanwhile
 			continue
 		}
-		if name, since, _ := strings.Cut(who, "\n"); err == nil && name != run {
-			err = fmt.Errorf("%w: %s, by run %s, since %s, with the same number of samples and the same seed: give each run its own directory, or stop that run",
-				ErrTaken, dir, name, strings.TrimSpace(since))
+
+		name, since, _ := readLock(f)
+		if err == nil && name != run {
+			err = takenBy(filepath.Dir(path), name, since)
 		}
 		if err != nil {
 			f.Close()
 			return nil, err
 		}
-		return &Lock{f, elsewhere}, nil
+		return &Lock{file: f, dir: filepath.Dir(path), head: int64(len(name + "\n" + since + "\n"))}, nil
 	}
 }
 
-// lockAndRead takes a shared lock on the file and returns its contents: the run's name and start time, one per line.
-// If no run had the lock, it first writes these for this run, and returns the address that Release left.
-func lockAndRead(f *os.File, run string) (who, elsewhere string, err error) {
+// lockFor takes a shared lock on the file. If no run had the lock, it first writes the name and the start time of this one.
+func lockFor(f *os.File, run string) error {
 	if alone, err := lockAlone(f); err != nil {
-		return "", "", err
+		return err
 	} else if alone {
-		was, _ := io.ReadAll(io.NewSectionReader(f, 0, 1<<10)) // an unreadable file counts as empty
-		if lines := strings.Split(string(was), "\n"); len(lines) > 2 && lines[0] != run {
-			elsewhere = lines[2]
-		}
-		text := run + "\n" + time.Now().Format(time.DateTime) + "\n"
-		_, err := f.WriteAt([]byte(text), 0)
-		if err := errors.Join(err, f.Truncate(int64(len(text)))); err != nil {
-			return "", "", err
+		if err := replaceFrom(f, 0, []byte(run+"\n"+time.Now().Format(time.DateTime)+"\n")); err != nil {
+			return err
 		}
 	}
-	if err := lockTogether(f); err != nil {
-		return "", "", err
+	return lockTogether(f)
+}
+
+// replaceFrom replaces the contents of a file from an offset on.
+func replaceFrom(f *os.File, offset int64, text []byte) error {
+	_, err := f.WriteAt(text, offset)
+	return errors.Join(err, f.Truncate(offset+int64(len(text))))
+}
+
+// readLock returns the lines of a lock file. A line that cannot be read counts as empty.
+func readLock(f *os.File) (run, since string, r roster) {
+	b, _ := io.ReadAll(io.NewSectionReader(f, 0, maxLockFile))
+	run, rest, _ := strings.Cut(string(b), "\n")
+	since, rest, _ = strings.Cut(rest, "\n")
+	_ = json.NewDecoder(strings.NewReader(rest)).Decode(&r)
+	return run, since, r
+}
+
+// Record lists the peers of the run in the file, or an even sample of them. It writes in the background, since
+// training must not wait for a slow disk.
+func (c *Lock) Record(peers []Peer) {
+	if c == nil {
+		return
 	}
-	b, err := io.ReadAll(io.NewSectionReader(f, 0, 1<<10))
-	return string(b), elsewhere, err
+	r := roster{Dir: c.dir, Peers: make([]Peer, min(len(peers), maxRoster))}
+	for i := range r.Peers {
+		r.Peers[i] = peers[i*len(peers)/len(r.Peers)]
+	}
+	line, _ := json.Marshal(r) // it has only strings
+	c.roster.Store(&line)
+
+	c.writers.Go(func() {
+		c.writing.Lock()
+		defer c.writing.Unlock()
+		_ = replaceFrom(c.file, c.head, *c.roster.Load()) // the checkpoints report a disk that fails
+	})
 }
 
 // isSameFile reports whether path still names the open file f.
@@ -289,18 +365,14 @@ func isSameFile(f *os.File, path string) bool {
 	return err == nil && err2 == nil && os.SameFile(a, b)
 }
 
-// Release unlocks the folder. The last peer removes the file or, if the run goes on elsewhere, leaves that
-// address in it.
-func (c *Lock) Release(elsewhere string) {
+// Release unlocks the folder. The last peer removes the file, unless the run may go on elsewhere.
+func (c *Lock) Release(mayGoOn bool) {
 	if c == nil {
 		return
 	}
-	if last, err := lockAlone(c.file); err == nil && last && elsewhere == "" {
+	c.writers.Wait()
+	if last, err := lockAlone(c.file); err == nil && last && !mayGoOn {
 		os.Remove(c.file.Name())
-	} else if err == nil && last {
-		if st, err := c.file.Stat(); err == nil {
-			_, _ = c.file.WriteAt([]byte(elsewhere+"\n"), st.Size()) // if this fails, the next run only misses a warning
-		}
 	}
 	c.file.Close()
 }
