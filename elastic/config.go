@@ -208,8 +208,8 @@ type Between struct {
 
 	// Outer selects how a round of local steps ends. "nesterov" applies the mean of the peers' updates with momentum,
 	// and "average" averages their weights. The default, "auto", takes the program's option of package local, or else
-	// the rule of the checkpoint; without either it begins with momentum, and switches to averaging if training
-	// becomes unstable. All peers must use the same value. Flag: -outer.
+	// the rule of the checkpoint; without either it averages.
+	// All peers must use the same value. Flag: -outer.
 	Outer string
 }
 
@@ -283,7 +283,7 @@ func (c *Config) settings() settings.Table {
 		{At: (*localSteps)(&c.Local), Flag: "local", Env: "RINGRUN_LOCAL", Default: "1",
 			Help: "take `K` local steps between two all-reduces; auto chooses K from the measured compute and network times"},
 		{At: &c.Outer, Flag: "outer", Env: "RINGRUN_OUTER", Default: "auto", Words: []string{"auto", "nesterov", "average"},
-			Help: "`RULE` that ends a round of -local: nesterov applies the mean update with momentum, average only averages the weights, and auto switches from nesterov to average if training becomes unstable"},
+			Help: "`RULE` that ends a round of -local: nesterov applies the mean update with momentum, average only averages the weights, and auto is average unless the program or the checkpoint has another rule"},
 		{At: &c.Shares, Flag: "shares", Env: "RINGRUN_SHARES", Default: "auto", Read: readShares,
 			Help: "the peers' `SHARES` of the global batch: auto (faster peers get more), even, or one weight for each peer, such as 2,2,1"},
 		{At: &c.Order, Flag: "order", Env: "RINGRUN_ORDER", Default: "hosts", Words: []string{"hosts", "measured"},
@@ -309,7 +309,7 @@ func (c *Config) settings() settings.Table {
 		{At: &c.Patient, Env: "RINGRUN_PATIENT", Internal: true, Help: "the user has not given -grace"},
 		{At: &c.DrainFails, Env: "RINGRUN_DRAIN_FAILS", Help: "a peer that leaves early on request (is drained) returns an error, for schedulers that restart only failed processes"},
 		{At: &c.completions, Env: "RINGRUN_COMPLETIONS", Min: "0",
-			Help: "the scheduler restarts processes until `N` have succeeded, as in a Kubernetes Job; one peer then stays after the run to notify late workers that it has ended"},
+			Help: "the scheduler restarts processes until `N` have succeeded, as in a Kubernetes Job; a run then begins only with all of them, unless RINGRUN_MIN_N is set, and one peer stays after it to notify late workers that it has ended"},
 	}), settings.About("Sites with data of their own", settings.Table{
 		{At: (*secureOption)(&c.Secure), Flag: "secure", Env: "RINGRUN_SECURE",
 			Help: "this site contributes only to masked sums of at least `N` named data sets (3 or more; default: all sets); off lets the other sites see its gradients"},
@@ -357,7 +357,7 @@ func (c Config) withDefaults() Config {
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	m := &c.Membership
 	m.Logger, m.Expect = cmp.Or(m.Logger, c.Logger), cmp.Or(m.Expect, c.Size)
-	m.Least = cmp.Or(m.Least, c.MinSize)
+	m.Least = cmp.Or(m.Least, c.minSets, c.completions, 1) // see latecomers.go
 	m.ExpectTimeout = cmp.Or(m.ExpectTimeout, quietTime(time.Since(processBegan)+c.partner.lead(), m.JoinWait))
 	if m.Sockets != nil {
 		c.simulateHost()

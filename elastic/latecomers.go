@@ -12,6 +12,9 @@ import (
 // A Kubernetes Job is complete when a pod of each index has ended well. A pod that starts after the end of the run, as
 // the replacement of an evicted one or on a full cluster, would find nobody, and fail again and again. So if the run ends
 // with fewer peers than RINGRUN_COMPLETIONS, one peer stays to report the end. The others exit, and free their nodes.
+//
+// Pods that come later still must not train again, and overwrite the results. An index that has ended well never starts
+// again, so it is enough that a new group needs the pods of all indexes.
 type latecomers struct {
 	noHooks
 	m *member

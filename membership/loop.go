@@ -150,7 +150,8 @@ func (l *loop) flush() {
 		l.publish(consensus.View{}, &EndedError{*s.End})
 	}
 	if s.Alone {
-		l.publish(consensus.View{}, fmt.Errorf("membership: no other peer has joined within %v, or too few to begin training", l.cfg.StartTimeout))
+		l.publish(consensus.View{}, fmt.Errorf("membership: no other peer has joined within %v, or too few to begin training, which takes %d peers: "+
+			"start the others, unless they have already finished the run, or allow fewer with -min-n", l.cfg.StartTimeout, max(l.cfg.Least, 2)))
 	}
 	if s.Abandoned {
 		l.publish(consensus.View{}, fmt.Errorf("%w: %s was about to leave, and most members of view %d are dead", ErrExcluded, l.cfg.ID, v.Epoch))

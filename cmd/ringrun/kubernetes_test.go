@@ -60,6 +60,8 @@ func TestManifest(t *testing.T) {
 		{"-user 1000 prog", variable("HOME"), `[]`},
 		{"-env HOME=/data/$X prog", variable("HOME"), `["/data/$$X"]`},
 		{"-cpu 500m prog", variable("OMP_NUM_THREADS"), `["1"]`},
+		{"prog", variable("RINGRUN_MIN_N"), `[]`},
+		{"-min-n 1 prog", variable("RINGRUN_MIN_N"), `["1"]`},
 		{"-cpu 8.5 prog", variable("OMP_NUM_THREADS"), `["8"]`},
 		{"-checkpoint /data/saved prog", variable("RINGRUN_CHECKPOINT_DIR"), `["/data/saved"]`},
 	} {

@@ -90,6 +90,7 @@ func (m *manifest) settings() settings.Table {
 		{At: new(string), Flag: "secret-file", Path: true, Help: "read the run's shared secret from this `FILE` (default: RINGRUN_SECRET, " +
 			"else a secret derived from the options and a key of this user)"},
 	}), settings.About("The run", m.peer.Settings().Only("checkpoint", "codec", "min-n", "grace").With(
+		settings.Setting{Flag: "min-n", Help: "the run needs `N` pods to begin and to continue; without this option it begins only with all pods"},
 		settings.Setting{Flag: "grace", Min: "2s", Help: "an evicted pod has this `TIME` to finish its step, and a minute more to exit"},
 	)))
 }
@@ -131,6 +132,9 @@ func (m *manifest) parse(c *cli.Command) error {
 
 	m.Env = pairs(env)
 	m.addDefaultEnv(c.IsSet("user"))
+	if !c.IsSet("min-n") {
+		m.peer.MinSize = 0 // so that the run begins only with all pods
+	}
 	m.configurePeers()
 	return m.chooseSecret(c.String("secret-file"))
 }
