@@ -125,7 +125,7 @@ func (s *settings) flags(stderr io.Writer) *flag.FlagSet {
 	f.StringVar(&s.course, "course", "", "write the learning curve to this `FILE`, one JSON object a second")
 	f.IntVar(&s.local, "local", 0, "take `K` local steps between two all-reduces (default: ringrun's -local)")
 	f.IntVar(&s.delay, "delay", 0, "overlap the all-reduce with the last `N` steps of a round")
-	f.BoolVar(&s.average, "average", false, "end each round of local steps by averaging the weights, without momentum")
+	f.BoolVar(&s.average, "average", false, "end each round of local steps by averaging the weights, also if the checkpoint was trained with momentum")
 	f.IntVar(&s.shape.context, "context", 8, "predict from the last `N` characters")
 	f.IntVar(&s.shape.embedding, "embedding", 16, "`WIDTH` of a character's embedding")
 	f.IntVar(&s.shape.hidden, "hidden", 256, "`WIDTH` of a hidden layer")

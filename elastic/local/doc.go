@@ -22,13 +22,12 @@
 // All peers begin with the same weights, called the global weights. At the end of the round each peer
 // computes the difference between the global weights and its own. The mean of these differences, weighted
 // by the numbers of samples, is the gradient for one step of the outer optimizer on the global weights. By
-// default that is SGD with Nesterov momentum, as in DiLoCo (Douillard et al., 2023). With [Average] the
-// result is the plain mean of all peers' weights, which is local SGD. All peers continue from the new
-// global weights.
+// default, and with [Average], the result is the plain mean of all peers' weights, which is local SGD. With
+// [Nesterov] the outer optimizer has momentum, as in DiLoCo (Douillard et al., 2023). All peers continue from
+// the new global weights.
 //
-// In short rounds, the outer momentum and the momentum of the peers' own optimizer can make training
-// unstable. The default then switches to [Average] for the rest of the run, with a warning; see
-// elastic.Config.Outer.
+// The outer momentum is not the default, because it can cost much accuracy without a symptom, above all if the
+// peers' own optimizer has momentum too. The peers warn of the symptoms that they know; see elastic.Config.Outer.
 //
 // A round ends early when a peer joins or is asked to leave. Such a round neither uses nor changes the
 // velocity (the momentum buffer), because several rounds with few samples may follow each other, and the
@@ -47,7 +46,7 @@ package local
 // The source files:
 //
 //	outer.go   the outer optimizer, for any tensors
-//	guard.go   the switch to plain averaging when training is unstable
+//	guard.go   the watch for unstable training
 //	median.go  the median of the sites, in place of the mean
 //	rows.go    differences that are mostly zero travel as rows
 //	local.go   a Model connects it to a group, for weights in slices

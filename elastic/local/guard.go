@@ -26,7 +26,7 @@ func (o *Outer) SetGroup(g *elastic.Group) {
 	case "average":
 		Average()(&o.asked)
 	case "nesterov":
-		Nesterov(usualRate, usualMomentum)(&o.asked)
+		Nesterov(dilocoRate, dilocoMomentum)(&o.asked)
 	}
 	o.rule = o.asked
 }
@@ -35,8 +35,8 @@ func (o *Outer) SetGroup(g *elastic.Group) {
 // and lets the Outer recognise unstable training more reliably.
 func (o *Outer) SetLoss(loss float64) { o.guard.loss = loss }
 
-// checkStability judges the round that is about to be applied. If training is unstable, it replaces the default rule by
-// plain averaging. A rule that was chosen stays, with a warning.
+// checkStability judges the round that is about to be applied. If training is unstable, a rule that was chosen stays,
+// with a warning. Momentum that a checkpoint has brought as its release's default is replaced by plain averaging.
 func (o *Outer) checkStability() {
 	g := &o.guard
 	if g.group == nil || g.group.Local() <= 1 || o.short || o.rule.momentum == 0 {

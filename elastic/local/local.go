@@ -49,7 +49,7 @@ func New(g *elastic.Group, weights [][]float32, opts ...Option) (*Model, error) 
 
 // Step ends a pass. Call it after the loop has updated the weights; a pass without samples must not change
 // them. At the end of a round, Step replaces the weights by the new global weights. If local steps are not
-// enabled, every step is a round, and the default option is [Average].
+// enabled, every step is a round.
 func (m *Model) Step(ctx context.Context) error {
 	g := m.group
 	weight, last := g.OwnWeight(), !g.Accumulating()
@@ -64,9 +64,8 @@ func (m *Model) Step(ctx context.Context) error {
 		m.outer.Advance(left, g.EarlyRound)
 		return nil
 	}
-	if r := &m.outer.rule; g.Local() <= 1 && m.usual {
-		r.rate, r.momentum = 1, 0
-		r.usual = true // so that a checkpoint does not impose this on a run with local steps
+	if g.Local() <= 1 && m.usual {
+		Average()(&m.outer.rule) // whatever rule a checkpoint has brought
 	}
 	m.own = 0
 	reduce := func(c *allreduce.Comm, w elastic.Weights) error { return m.outer.Reduce(ctx, c, w) }
@@ -116,15 +115,15 @@ type Option func(*rule)
 // A rule holds the options of the outer optimizer.
 type rule struct {
 	rate, momentum float32
-	usual          bool // rate and momentum are the defaults
+	usual          bool // nobody has chosen rate and momentum
 	delay          int
 }
 
-// The default outer optimizer is that of DiLoCo.
-const usualRate, usualMomentum = 0.7, 0.9
+// These are the options of -outer nesterov, as in DiLoCo. They were the default of release 8131332e and earlier ones.
+const dilocoRate, dilocoMomentum = 0.7, 0.9
 
 func newRule(opts []Option) (rule, error) {
-	r := rule{rate: usualRate, momentum: usualMomentum, usual: true}
+	r := rule{rate: 1, usual: true}
 	for _, o := range opts {
 		o(&r)
 	}
@@ -154,17 +153,20 @@ func Describe(opts ...Option) string {
 	if err != nil {
 		return err.Error()
 	}
+	if r.usual {
+		r.rate, r.momentum = dilocoRate, dilocoMomentum // the digests of stored checkpoints include this text
+	}
 	return r.String()
 }
 
-// Nesterov sets the learning rate and the momentum of the outer optimizer. The default is 0.7 and 0.9, as in DiLoCo,
-// with a switch to [Average] if training becomes unstable. With this option there is only a warning.
+// Nesterov sets the learning rate and the momentum of the outer optimizer. DiLoCo uses 0.7 and 0.9. That can learn
+// faster than [Average], or lose much accuracy, so compare the two.
 func Nesterov(rate, momentum float64) Option {
 	return func(r *rule) { r.rate, r.momentum, r.usual = float32(rate), float32(momentum), false }
 }
 
-// Average ends each round with the plain mean of all peers' weights, which is local SGD. It is equivalent
-// to Nesterov(1, 0).
+// Average ends each round with the plain mean of all peers' weights, which is local SGD. It is the default,
+// and equivalent to Nesterov(1, 0).
 func Average() Option { return Nesterov(1, 0) }
 
 // Delay overlaps communication with computation: the differences are sent during the last steps of a round, one

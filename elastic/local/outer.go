@@ -426,7 +426,7 @@ type head struct {
 
 // A tail follows the velocity, from version 2 on.
 type tail struct {
-	Rate, Momentum float32 // both zero while the default rule is in force
+	Rate, Momentum float32 // both zero for the default of release 8131332e, which the guard may replace
 	History        stability.Rounds
 }
 
@@ -450,7 +450,7 @@ func (o *Outer) Save(w io.Writer) error {
 	}
 
 	t := tail{History: o.guard.history}
-	if !o.rule.usual {
+	if !o.rule.usual || o.rule.momentum == 0 {
 		t.Rate, t.Momentum = o.rule.rate, o.rule.momentum
 	}
 	return binary.Write(w, binary.LittleEndian, &t)
@@ -474,8 +474,12 @@ func (o *Outer) Load(r io.Reader, weights func() error) error {
 
 	o.guard.history = s.History
 	o.rule = o.asked
-	if o.asked.usual && s.Rate != 0 {
+	switch {
+	case !o.asked.usual:
+	case s.Rate != 0:
 		Nesterov(float64(s.Rate), float64(s.Momentum))(&o.rule)
+	case s.Version != 0:
+		o.rule.rate, o.rule.momentum = dilocoRate, dilocoMomentum
 	}
 	o.Reset()
 	return nil
@@ -498,7 +502,7 @@ func (o *Outer) read(r io.Reader) (*saved, error) {
 	}
 
 	if s.Version == 1 { // its default never switched to averaging
-		s.Rate, s.Momentum = usualRate, usualMomentum
+		s.Rate, s.Momentum = dilocoRate, dilocoMomentum
 		return s, nil
 	}
 	if err := binary.Read(r, binary.LittleEndian, &s.tail); err != nil {

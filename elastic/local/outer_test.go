@@ -3,6 +3,7 @@ package local
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -157,7 +158,7 @@ func (c *crew) equal(weights bool) {
 // The global weights moves as in DiLoCo, by the mean over samples; a peer without samples counts
 // nothing, whatever it has made of its weights.
 func TestNesterov(t *testing.T) {
-	c := newCrew(t, 3)
+	c := newCrew(t, 3, Nesterov(0.7, 0.9))
 	anchor, velocity := 0.0, 0.0
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 5 {
@@ -350,4 +351,34 @@ func TestStateOfVersion1(t *testing.T) {
 			t.Errorf("rule %#v, %d rounds, velocity %v, weight %v", o.rule, o.rounds, o.velocity, w)
 		}
 	}
+}
+
+// A new run averages. A checkpoint that was written with the default of release 8131332e keeps its momentum.
+func TestDefaultRule(t *testing.T) {
+	w := []float32{0}
+	o, err := NewOuter(carrier{}, []Tensor{{"w", []int{1}, func() allreduce.Vector { return allreduce.Of(w) }}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	save := func() []byte {
+		var b bytes.Buffer
+		if err := o.Save(&b); err != nil {
+			t.Fatal(err)
+		}
+		return b.Bytes()
+	}
+	load := func(name string, state []byte, want rule) {
+		if err := o.Load(bytes.NewReader(state), func() error { return nil }); err != nil || o.rule != want {
+			t.Errorf("%s: rule %#v, want %#v; error %v", name, o.rule, want, err)
+		}
+	}
+
+	load("no state", nil, rule{rate: 1, usual: true})
+	load("the state of a new run", save(), rule{rate: 1})
+
+	stored := save()
+	clear(stored[len(stored)-binary.Size(tail{}):])
+	inherited := rule{rate: 0.7, momentum: 0.9, usual: true}
+	load("a stored state", stored, inherited)
+	load("that state, saved again", save(), inherited)
 }

@@ -81,11 +81,11 @@ func TestWarningsNameTheOption(t *testing.T) {
 			settles bool
 			warning string // "": no option is named
 		}{
-			{parabola{steps: 200, local: 2}, true, "with -local 2 training begins to diverge"},
+			{parabola{steps: 200, local: 2}, true, ""},
 			{parabola{steps: 200, local: 2, outer: "average"}, true, ""},
 			{parabola{steps: 100, local: 2, outer: "nesterov"}, false, "Use -outer average"},
 			{parabola{steps: 480, local: 16}, true, ""},
-			{parabola{steps: 100, local: 50}, false, "with -local 50 this run had only 2 of"},
+			{parabola{steps: 100, local: 50}, true, "with -local 50 this run had only 2 of"},
 			{parabola{steps: 4, local: 2, codec: "onebit"}, false, "-local 2 -codec onebit may give"},
 			{parabola{steps: 50, codec: "int8", climbs: true}, false, "The cause may be -codec int8"},
 			{parabola{steps: 50, climbs: true}, false, ""},
@@ -102,11 +102,11 @@ func TestWarningsNameTheOption(t *testing.T) {
 	})
 }
 
-// TestResumeKeepsOuterRule stops before and after the switch to averaging, and resumes without -outer.
+// TestResumeKeepsOuterRule stops a run with each rule, and resumes without -outer.
 func TestResumeKeepsOuterRule(t *testing.T) {
 	t.Parallel()
 	simulate(t, func(t *testing.T) {
-		for _, first := range []parabola{{steps: 12}, {steps: 60}, {steps: 12, outer: "average"}, {steps: 12, outer: "nesterov"}} {
+		for _, first := range []parabola{{steps: 12}, {steps: 12, outer: "average"}, {steps: 12, outer: "nesterov"}} {
 			first.local = 2
 			first.checkpoint = t.TempDir()
 			first.train(t)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -43,23 +42,24 @@ func TestGrid(t *testing.T) {
 	}
 }
 
-func TestShortRoundsWithMomentumAreRescued(t *testing.T) {
+func TestRoundsKeepTheAccuracyAtHighRates(t *testing.T) {
 	g := usualGrid(t)
-	fixed := train(t, g, "-local 2 -outer nesterov", "momentum")
-	for _, g.hidesLoss = range []bool{false, true} {
-		if r := train(t, g, "-local 2", "momentum"); r.accuracy < fixed.accuracy+20 || len(r.warnings) == 0 {
-			t.Errorf("loss hidden: %t: accuracy %v, and %v with -outer nesterov; warnings %q", g.hidesLoss, r.accuracy, fixed.accuracy, r.warnings)
+	g.epochs = 5
+	g.rateScale = 3
+	for _, optimizer := range []string{"momentum", "adamw"} {
+		plain, r := train(t, g, "", optimizer), train(t, g, "-local 8", optimizer)
+		if r.accuracy < plain.accuracy-tolerance || len(r.warnings) > 0 {
+			t.Errorf("%s: accuracy %v, and %v without -local; warnings %q", optimizer, r.accuracy, plain.accuracy, r.warnings)
 		}
 	}
 }
 
-func TestHealthyRoundsAreLeftAlone(t *testing.T) {
+func TestHealthyMomentumGetsNoWarning(t *testing.T) {
 	g := usualGrid(t)
 	g.epochs = 5
 	for optimizer, options := range map[string]string{"sgd": "-local 2", "momentum": "-local 16", "adamw": "-local 6"} {
-		got, want := train(t, g, options, optimizer), train(t, g, options+" -outer nesterov", optimizer)
-		if same := slices.Equal(got.model.hidden.weights, want.model.hidden.weights); !same || len(got.warnings) > 0 {
-			t.Errorf("%s with %s: same weights as with -outer nesterov: %t; warnings %q", options, optimizer, same, got.warnings)
+		if r := train(t, g, options+" -outer nesterov", optimizer); len(r.warnings) > 0 {
+			t.Errorf("%s with %s: warnings %q", options, optimizer, r.warnings)
 		}
 	}
 }

@@ -25,19 +25,16 @@ MOMENTUM = "SGD(parameters, lr=0.02, momentum=0.9)"
 
 
 @pytest.mark.parametrize(
-    "optimizer, options, switches",
+    "optimizer, options",
     [
-        (MOMENTUM, "-local 2", True),
-        (MOMENTUM, "-local 4", True),
-        ("AdamW(parameters, lr=0.01)", "-local 2", True),
-        ("AdamW(parameters, lr=0.05)", "-local 4", True),
-        (MOMENTUM, "-local 2 -outer average", False),
-        (MOMENTUM, "-local 10", False),
-        ("SGD(parameters, lr=0.05)", "-local 2", False),
+        (MOMENTUM, "-local 2"),
+        (MOMENTUM, "-local 10"),
+        ("AdamW(parameters, lr=0.01)", "-local 2"),
+        ("AdamW(parameters, lr=0.05)", "-local 4"),
+        ("SGD(parameters, lr=0.05)", "-local 2 -outer nesterov"),
     ],
 )
-def test_regression_settles(script, optimizer, options, switches):
+def test_regression_settles(script, optimizer, options):
     outcome = script(REGRESSION.format(optimizer)).run(options=f"-shares even {options}")
     assert outcome.status == 0 and outcome.result["error"] < 0.05, (outcome.result, outcome.output)
-    assert outcome.output.count("diverge") == switches, outcome.output
-    assert (f"with {options} " in outcome.output) == switches, outcome.output
+    assert "diverge" not in outcome.output, outcome.output

@@ -85,9 +85,6 @@ func run(ctx context.Context, c *cli.Command, o *options) error {
 	if o.misplaced != "" {
 		out.Note("starting only one worker: %s comes after %s, so it is passed to that program; put ringrun's options before the program", o.misplaced, o.prog)
 	}
-	if caution := roundsCaution(o.worker); caution != "" {
-		out.Note("%s", caution)
-	}
 	if names := torchrunVariables(os.Environ()); len(names) > 0 {
 		out.Note("ignoring %s: torchrun reads its options from such variables, but ringrun needs them on the command line", console.Few(names))
 	}
