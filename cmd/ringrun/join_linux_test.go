@@ -10,6 +10,33 @@ import (
 	"github.com/ringrun/ringrun/ring/slow"
 )
 
+// The first command's workers leave, and those of another command train on without its checkpoint folder.
+func TestNoResumeBesideAnotherCommand(t *testing.T) {
+	parallel(t)
+	s := newStage(t)
+	command := []string{"-checkpoint", t.TempDir(), trainerProg(t)}
+	first := s.ringrun(command...)
+	first.until(1, `step 1$`)
+	text := s.ringrun("ticket").ends(0)
+	ticket, _, _ := strings.Cut(text[strings.Index(text, "ringrun-ticket-"):], "\n")
+
+	elsewhere := newStage(t)
+	elsewhere.env = append(elsewhere.env, "RINGRUN_HOST=elsewhere")
+	joined := elsewhere.ringrun("-join", ticket, trainerProg(t))
+	joined.until(1, `step \d+1$`)
+	first.signal(syscall.SIGTERM)
+	first.ends(143)
+
+	s.ringrun(command...).ends(1, `checkpoint directory is in use: .*ringrun -join 127\.0\.0\.1:\d+ adds workers`)
+
+	joined.signal(syscall.SIGTERM)
+	joined.ends(143)
+	resumed := s.ringrun(command...)
+	resumed.until(1, `goes on from step`)
+	resumed.signal(syscall.SIGTERM)
+	resumed.ends(143)
+}
+
 func TestJoinTicket(t *testing.T) {
 	parallel(t)
 	s := newStage(t)
