@@ -32,7 +32,7 @@ var parts = []part{
 	},
 	betweenEpochs: {
 		name: "between epochs", ms: func(r Row) float64 { return r.BetweenEpochsMS },
-		work: "the work between epochs, such as evaluating and saving, is not divided", remedy: "evaluate with ringrun's Sum, or less often",
+		work: "the peers do not divide the work between epochs, such as evaluating", remedy: "divide an evaluation with Ring.Sum or replica.sum, or evaluate less often",
 	},
 }
 
