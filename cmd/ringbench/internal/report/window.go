@@ -143,7 +143,7 @@ func (h *history) measurement() (Measurement, error) {
 	idleMS := max(0, m.StepMS-m.ComputingMS-m.ApplyingMS)
 	m.CommunicatingMS = min(idleMS, 1e3*commonIdleTime(windows))
 	m.WaitingMS = idleMS - m.CommunicatingMS
-	if boundarySeconds > 0 {
+	if m.course.PerEpoch > 0 {
 		m.addBetweenEpochs(1e3 * boundarySeconds * m.PerStep / m.course.PerEpoch)
 	}
 	return m, nil
