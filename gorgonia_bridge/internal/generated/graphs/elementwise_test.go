@@ -182,9 +182,10 @@ func vectorWithMatrix(g *generator, x *value) {
 		operands = slices.Insert(operands, g.IntN(2), g.operand(n))
 	}
 
-	// The gradient of the vector is a matrix. Some ops mistake a column for a row, and a graph with them is refused.
+	// The gradient of the vector is a matrix. Some ops mistake a column for a row, and a graph with them is refused. For
+	// reductions and products, Gorgonia often cannot even build the gradient from a matrix.
 	mayMistake := func(v *value) bool {
-		return len(v.shape) == 1 && slices.Contains([]string{"Sum", "Mean", "Sparsemax"}, v.function)
+		return len(v.shape) == 1 && slices.Contains([]string{"Sum", "Mean", "Max", "Mul", "Sparsemax"}, v.function)
 	}
 	isMistaken := func(v *value) bool { return len(v.shape) == 1 && g.anySource(v, hasSlope, mayMistake) }
 
@@ -195,7 +196,7 @@ func vectorWithMatrix(g *generator, x *value) {
 		build:         func(_ *machine, in gorgonia.Nodes) (*gorgonia.Node, error) { return f.build(in[0], in[1]) },
 		eval:          func(in []array) array { return in[0].reshaped(shape).with(in[1].reshaped(shape), f.eval) },
 
-		hasWrongGradient: shape[1] == 1 && slices.ContainsFunc(operands, isMistaken),
+		hasWrongGradient: slices.ContainsFunc(operands, isMistaken),
 	})
 }
 
