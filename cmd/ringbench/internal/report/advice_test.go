@@ -128,7 +128,7 @@ func TestUndividedPart(t *testing.T) {
 		"prepares the whole batch, in the code before RunAll, which takes 67 %": {BeforePassMS: 100},
 		"makes the whole update, in the code after RunAll, which takes 67 %":    {AfterPassMS: 100},
 		"every peer updates all weights, which takes 67 %":                      {ApplyingMS: 100},
-		"between epochs, such as evaluating, which takes 67 %":               {BetweenEpochsMS: 100, Slowed: load},
+		"between epochs, such as evaluating, which takes 67 %":                  {BetweenEpochsMS: 100, Slowed: load},
 		"a part of the graph is not divided (myOp has no rule)":                 {course: event.Course{Undivided: []string{"myOp has no rule"}}},
 	} {
 		s := new(Study)
