@@ -132,11 +132,17 @@ func (m *manifest) parse(c *cli.Command) error {
 
 	m.Env = pairs(env)
 	m.addDefaultEnv(c.IsSet("user"))
-	if !c.IsSet("min-n") {
-		m.peer.MinSize = 0 // so that the run begins only with all pods
-	}
 	m.configurePeers()
-	return m.chooseSecret(c.String("secret-file"))
+	if err := m.chooseSecret(c.String("secret-file")); err != nil {
+		return err
+	}
+
+	// Without this variable, the run begins only with all pods. It goes after the secret has been derived from the manifest,
+	// since a stored key must give a command the same secret in every release.
+	if !c.IsSet("min-n") {
+		m.Own = slices.DeleteFunc(m.Own, func(p pair) bool { return p.Name == "RINGRUN_MIN_N" })
+	}
+	return nil
 }
 
 var resourceName = regexp.MustCompile(`^([a-z0-9.-]+/[\w.-]+|ephemeral-storage|hugepages-\w+)$`)
