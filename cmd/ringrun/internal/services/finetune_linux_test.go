@@ -43,7 +43,8 @@ func TestFineTune(t *testing.T) {
 			f.install(d)
 			f.startSSHD(d)
 			for _, h := range append([]*host{f.laptop, d}, f.servers...) {
-				h.root(fmt.Sprintf("mkdir /run/env && mount --bind %s /run/env && chmod -R a+rX %s", environment, f.path("models")))
+				h.mountEnvironment(environment)
+				h.root("chmod -R a+rX " + f.path("models"))
 			}
 
 			// With -min-n the run cannot end before the new host has joined. With even shares no batch is cut, so
@@ -73,6 +74,15 @@ func TestFineTune(t *testing.T) {
 			d.run(offline + " /run/env/bin/python -c '" + load + "' $(find . -name tuned)")
 		})
 	}
+}
+
+// mountEnvironment gives the user a virtual environment as /run/env. The environment and the Python that it links to may both
+// be in a folder that only root can enter, so each gets a mount.
+func (h *host) mountEnvironment(environment string) {
+	h.t.Helper()
+	h.root(fmt.Sprintf(`python=$(realpath %[1]s/bin/python) && mkdir -p /run/python /run/env/bin /run/env/lib &&
+		mount --bind "${python%%/bin/*}" /run/python && mount --bind %[1]s/lib /run/env/lib &&
+		ln -s "/run/python/bin/${python##*/}" /run/env/bin/python && echo 'home = /run/python/bin' >/run/env/pyvenv.cfg`, environment))
 }
 
 func heldOutLoss(t *testing.T, output string) float64 {

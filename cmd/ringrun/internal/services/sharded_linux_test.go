@@ -23,7 +23,7 @@ func newShardedFarm(t *testing.T) rangeFarm {
 
 	f := newRangeFarm(c)
 	for _, h := range append([]*host{f.laptop}, f.servers...) {
-		h.root("mkdir /run/env && mount --bind " + environment + " /run/env")
+		h.mountEnvironment(environment)
 		h.put("project/sharded.py", readFile(t, "../../../../docs/examples/pytorch/sharded.py"))
 		h.put("project/unsharded.py", readFile(t, "testdata/unsharded.py"))
 	}
