@@ -47,7 +47,10 @@ func (s *study) surveyHosts(ctx context.Context, p *program) error {
 	}
 
 	s.results.Survey = found
-	s.results.Args = s.Args
+	s.results.Args = slices.Clone(s.Args)
+	if s.IsHarmless { // the example's executable is removed after the study, so the advice names its source
+		s.results.Args[len(s.Args)-found.ProgramWords] = "./cmd/mnist"
+	}
 	if !s.hasPeers && len(found.Hosts) > 0 {
 		s.peers = usualPeers(found.Hosts)
 	}

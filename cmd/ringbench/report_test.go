@@ -198,7 +198,7 @@ func TestStudyCoversAnEpoch(t *testing.T) {
 	prepareStudy(t, "./testdata/loop")
 	const loop = " -- -silence 30s -env GOMAXPROCS=1 loop -batches 200 -validate 1s"
 
-	says(t, "report -n 2 -turns 1 -time 1ms -json"+loop, `"np":1.*"between_epochs_ms".*"covers_epoch":true`,
+	says(t, "report -n 2 -turns 1 -time 1ms -epoch 1h -json"+loop, `"np":1.*"between_epochs_ms".*"covers_epoch":true`,
 		`"np":2.*"between_epochs_ms".*"covers_epoch":true`, `"plain".*"covers_epoch":true`, `"advice":\{"command":"ringrun -n .*"alone_seconds"`)
 	says(t, "report -n 1 -turns 1 -time 1ms -epoch 0"+loop+" -batches 1000000", `between epochs, such as evaluating, is missing`)
 }

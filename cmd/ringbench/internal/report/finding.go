@@ -102,7 +102,7 @@ func (s *Study) cause(rows []Row) string {
 		return ""
 	}
 	if last.hasReserve && (kind == waiting || kind == communicating) {
-		return "a host has more peers than CPUs, so some are idle in reserve"
+		return "a host has too few CPUs or a batch too few parts, so some peers are idle in reserve"
 	}
 
 	// A peer without a CPU is late in every part of a step. Only the speed of the links can rule that out, or work that
